@@ -240,6 +240,11 @@ impl AreaStore {
         admits
     }
 
+    /// Counts bytes as admitted that are known to be wanted again; the policy is not asked.
+    pub fn admit(&self, bytes: ByteRange) {
+        self.0.count(|counts| counts.admitted_bytes += bytes.len());
+    }
+
     /// What is so now.
     pub fn usage(&self) -> AreaUsage {
         let area = &self.0;

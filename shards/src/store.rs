@@ -222,6 +222,21 @@ impl Store {
         self.forget(number);
     }
 
+    /// Has the policy count so many reads of a block that did not happen: for bytes that are known to be wanted, which
+    /// a full store would else take for a scan's and let go first.
+    pub fn credit(&mut self, id: BlockId, uses: u8) {
+        if let Some(place) = self.index.find(id).and_then(|number| self.index.get(number).place) {
+            (0..uses).for_each(|_| self.eviction.touch(place));
+        }
+    }
+
+    /// Has a block leave before any that the policy would choose, unless it is read before room is needed.
+    pub fn demote(&mut self, id: BlockId) {
+        if let Some(number) = self.index.find(id) {
+            self.index.demote(number);
+        }
+    }
+
     /// Takes returned leases back. True when memory or leases were gained since the last call, by
     /// this or by anything else: whoever waits for [`Read::Full`] or [`NoSpace`] tries again.
     pub fn reclaim(&mut self) -> bool {
@@ -289,8 +304,13 @@ impl Store {
         Stop::End
     }
 
-    /// Lets the policy's choice go; false when no block may leave.
+    /// Lets a demoted block go, else the policy's choice; false when no block may leave.
     fn evict(&mut self) -> bool {
+        if let Some(id) = self.index.take_demoted() {
+            self.evictions += 1;
+            self.remove(id);
+            return true;
+        }
         let index = &self.index;
         let Some(id) = self.eviction.evict(&|id| index.may_leave(id)) else { return false };
         let number = self.index.find(id).expect("a policy holds blocks of the index alone");

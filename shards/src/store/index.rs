@@ -2,6 +2,8 @@
 //! A block has a number for as long as it is in the index or a fill of it goes on; a fill holds
 //! the number, so it outlives the block's id. Never more blocks than slots: each has a sector.
 
+use std::collections::VecDeque;
+
 use nilas_base::HashMap;
 
 use super::BlockId;
@@ -24,6 +26,10 @@ pub(super) struct Block {
     pub(super) sectors: SectorTable,
     /// Where the next read of the same reader begins; `None` before the first.
     read_end: Option<u64>,
+    /// To leave before all others; a read takes that back.
+    pub(super) is_demoted: bool,
+    /// Its number stands in `Index::demoted`, whichever block has had it since.
+    is_queued: bool,
 }
 
 impl Block {
@@ -31,6 +37,7 @@ impl Block {
     /// ended, or that gets what it missed before, is the same use; so is the first read after the
     /// first fill, which is what the fill was for.
     pub(super) fn note_read(&mut self, start: u64, end: u64) -> bool {
+        self.is_demoted = false;
         self.read_end.replace(end).is_some_and(|expected| expected != start)
     }
 
@@ -45,11 +52,18 @@ pub(super) struct Index {
     numbers: HashMap<BlockId, BlockNumber>,
     blocks: Vec<Block>,
     vacant: Vec<BlockNumber>,
+    /// Blocks that were demoted, in order; each number once.
+    demoted: VecDeque<BlockNumber>,
 }
 
 impl Index {
     pub(super) fn new() -> Index {
-        Index { numbers: HashMap::default(), blocks: Vec::new(), vacant: Vec::new() }
+        Index {
+            numbers: HashMap::default(),
+            blocks: Vec::new(),
+            vacant: Vec::new(),
+            demoted: VecDeque::new(),
+        }
     }
 
     /// Blocks under an id.
@@ -86,6 +100,8 @@ impl Index {
                 place: None,
                 sectors: SectorTable::new(),
                 read_end: None,
+                is_demoted: false,
+                is_queued: false,
             });
             BlockNumber(self.blocks.len() as u32 - 1)
         });
@@ -95,10 +111,30 @@ impl Index {
         number
     }
 
+    pub(super) fn demote(&mut self, number: BlockNumber) {
+        let block = self.get_mut(number);
+        block.is_demoted = true;
+        if !std::mem::replace(&mut block.is_queued, true) {
+            self.demoted.push_back(number);
+        }
+    }
+
+    /// The block that was demoted first and is neither read since nor being filled.
+    pub(super) fn take_demoted(&mut self) -> Option<BlockId> {
+        loop {
+            let number = self.demoted.pop_front()?;
+            let block = self.get_mut(number);
+            block.is_queued = false;
+            if std::mem::take(&mut block.is_demoted) && block.fills == 0 {
+                return Some(block.id);
+            }
+        }
+    }
+
     /// Takes a block from under its id; its number stays.
     pub(super) fn unlink(&mut self, number: BlockNumber) {
         let block = &mut self.blocks[number.0 as usize];
-        block.linked = false;
+        (block.linked, block.is_demoted) = (false, false);
         self.numbers.remove(&block.id);
     }
 
@@ -115,7 +151,7 @@ impl Index {
         let map_entry_bytes = size_of::<(BlockId, BlockNumber)>() + 1;
         let tables = self.numbers.capacity() * map_entry_bytes
             + self.blocks.capacity() * size_of::<Block>()
-            + self.vacant.capacity() * size_of::<BlockNumber>()
+            + (self.vacant.capacity() + self.demoted.capacity()) * size_of::<BlockNumber>()
             // A table grows by doubling.
             + sectors as usize * 2 * size_of::<Sector>();
         tables as u64

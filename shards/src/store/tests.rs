@@ -399,3 +399,17 @@ fn an_index_grows_with_what_is_held_and_not_with_what_passes() {
     }
     assert!(store.usage().index_bytes <= 2 * early_bytes);
 }
+
+#[test]
+fn a_demoted_block_leaves_first_under_every_policy_unless_it_is_read_again() {
+    for kind in EvictionKind::ALL {
+        let mut store = Store::new(config(4), kind.build()).expect("a small arena can be mapped");
+        (0..4).for_each(|index| fill(&mut store, index, range(0, BLOCK)));
+        store.credit(id(2), 10);
+        [1, 2, 2, 9].into_iter().for_each(|index| store.demote(id(index)));
+        check_hit(&mut store, 1, range(0, 1), range(0, 1));
+        fill(&mut store, 4, range(0, BLOCK));
+        let is_gone = |index: &u32| store.pieces(id(*index), range(0, 1)).is_empty();
+        assert_eq!((0..5).filter(is_gone).collect::<Vec<_>>(), [2], "{kind:?}");
+    }
+}
