@@ -4,6 +4,7 @@
 //! `admin/lifecycle` holds the phase, `admin/listener` the bounds, `admin/route` the pages.
 
 mod catalog;
+mod heat;
 mod hint;
 mod lifecycle;
 mod listener;

@@ -1,6 +1,6 @@
 //! What the watched catalogs vouch for, brought to the shards: an index that each takes in the place of
 //! the one before, and the files that no snapshot lists any more. Those are forgotten where they are at
-//! home: the next reader has the origin asked. Their bytes stay until others need the room, so that a
+//! home: the next reader has the origin asked. Their bytes are the first to go when others need the room; until then a
 //! reader of a file that is still there loses nothing.
 
 #[cfg(test)]
@@ -18,9 +18,9 @@ use tokio::sync::{mpsc, oneshot};
 use crate::call::{Call, RetireCall};
 use crate::freshness::Vouchers;
 use crate::identity::NameRef;
-use crate::invalidate;
 use crate::mapping::{Freshness, Walk};
 use crate::shard::Shard;
+use crate::{invalidate, residency};
 
 /// Announcements that wait.
 const ANNOUNCEMENTS_WAITING_MAX: usize = 4;
@@ -164,12 +164,13 @@ async fn forget_unvouched<'a>(shard: &Shard, names: impl Iterator<Item = NameRef
 
 /// Forgets what is believed for good of objects, here and on the disk.
 async fn forget<'a>(shard: &Shard, names: impl Iterator<Item = NameRef<'a>>) {
-    let mut gone = Vec::new();
+    let (mut gone, mut versions) = (Vec::new(), Vec::new());
     for name in names {
         let mut mappings = shard.mappings.borrow_mut();
         let known = mappings.peek(name).map(|entry| entry.freshness);
         drop(mappings);
         if known == Some(Freshness::Immutable) {
+            versions.extend(residency::peek_here(shard, name));
             invalidate::forget(shard, name);
         }
         // One that was evicted may still be on the disk.
@@ -177,6 +178,9 @@ async fn forget<'a>(shard: &Shard, names: impl Iterator<Item = NameRef<'a>>) {
     }
     if let Some(persist) = shard.persist.as_ref().filter(|it| it.must_know_gone(&gone)) {
         persist.gone(&gone).await;
+    }
+    for mapping in &versions {
+        residency::demote_version(shard, mapping).await;
     }
 }
 

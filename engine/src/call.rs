@@ -16,12 +16,14 @@ use crate::authority::TableRoots;
 use crate::client::Scarce;
 use crate::epoch::Moment;
 use crate::freshness::Vouchers;
+use crate::identity::ObjectName;
 use crate::invalidate::Stage;
 use crate::mapping::{Mapping, StoreClass};
 use crate::origin::{IdentityId, OriginAnswer, OriginError, Signer};
 use crate::persist::WriteId;
 use crate::purge::{Heard, Purge};
 use crate::put::Brought;
+use crate::residency::{self, ResidentCall};
 use crate::shard::Shard;
 use crate::{authority, fill, invalidate, open, purge, relief, written};
 
@@ -57,6 +59,12 @@ pub enum Call {
     Unlisted(Arc<TableRoots>),
     /// To the home: no table lists these files any more.
     Retire(RetireCall),
+    /// To the home: which version is known, if any? The origin is not asked.
+    Peek(Arc<ObjectName>, Option<Arc<Mapping>>),
+    /// To an owner of blocks: what of this range do you hold?
+    Resident(ResidentCall),
+    /// To an owner of blocks: those of this version are to be evicted first.
+    Demote(Arc<Mapping>),
     /// To the home of a root: is it a table's? Answered when every shard has been told.
     DecideRoot(NameCall),
     /// To every shard: `key` is the root of a table, or (where not `is_table`) of none, as far as was
@@ -217,6 +225,8 @@ pub struct BlockWant {
     pub class: StoreClass,
     /// Whether a read of the node's own wants them.
     pub is_own: bool,
+    /// How many reads the tiers are to count for them when they come; none but for what is preloaded.
+    pub uses: u8,
     /// As whom the origin is asked for what of them is missing.
     pub signer: Signer,
 }
@@ -301,6 +311,18 @@ pub fn serve(shard: &Rc<Shard>, mut delivered: Delivered<Call>) {
         }
         Call::Unlisted(_) => authority::serve_unlisted(shard, delivered),
         Call::Retire(_) => authority::serve_retire(shard, delivered),
+        Call::Peek(name, mapping) => {
+            *mapping = residency::peek_here(shard, ObjectName::as_ref(name));
+            delivered.reply();
+        }
+        Call::Resident(call) => {
+            residency::resident_here(shard, call);
+            delivered.reply();
+        }
+        Call::Demote(mapping) => {
+            residency::demote_here(shard, mapping);
+            delivered.reply();
+        }
         Call::DecideRoot(_) => open::table::serve_decide(shard, delivered),
         Call::NoteRoot(name, is_table, since) => {
             if shard.purges.borrow().heard() <= *since {

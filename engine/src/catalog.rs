@@ -4,6 +4,7 @@
 //! `catalog/watcher` is the story, `catalog/schedule` says what is asked when, `catalog/status` what is shown.
 
 mod client;
+mod commit;
 mod event;
 mod hint;
 mod latest;

@@ -157,10 +157,10 @@ pub async fn close(shard: &Shard) {
     disk.data.close().await;
 }
 
-/// Whether what is wanted of a block begins on the device.
-pub fn has_first_byte(shard: &Shard, want: &BlockWant) -> bool {
-    let Some(disk) = &shard.disk else { return false };
-    disk.of(want.class).find(want.id(), want.range).is_some()
+/// How many of the first wanted bytes of a block one record of the device holds.
+pub fn held_bytes(shard: &Shard, want: &BlockWant) -> u64 {
+    let Some(disk) = &shard.disk else { return 0 };
+    disk.of(want.class).find(want.id(), want.range).map_or(0, ByteRange::len)
 }
 
 /// The beginning of a missing run that comes from one source, whole sectors of it.
@@ -220,7 +220,12 @@ fn next_read(shard: &Shard, want: &BlockWant, permit: &FillPermit) -> ByteRange 
 /// is room.
 pub fn keep(shard: &Rc<Shard>, want: &BlockWant, run: ByteRange) {
     let Some(disk) = &shard.disk else { return };
-    if run.is_empty() || !disk.of(want.class).admits(want.id(), run) {
+    if run.is_empty() {
+        return;
+    }
+    if want.uses > 0 {
+        disk.of(want.class).admit(run);
+    } else if !disk.of(want.class).admits(want.id(), run) {
         return;
     }
     let mut backlog = disk.backlog.borrow_mut();

@@ -70,7 +70,7 @@ pub fn block_want(
     let (class, slice) = mapping.first_of_a_class(slice);
     let (index, range) = shard.geometry.first_block(slice, mapping.length)?;
     let (mapping, signer) = (Arc::clone(mapping), signer.clone());
-    Some(BlockWant { mapping, index, range, class, is_own: false, signer })
+    Some(BlockWant { mapping, index, range, class, is_own: false, uses: 0, signer })
 }
 
 /// How an answer of these bytes reads.
@@ -294,6 +294,9 @@ fn end(shard: &Rc<Shard>, want: &BlockWant, permit: FillPermit, result: Result<(
 fn settle(shard: &Shard, want: &BlockWant, permit: FillPermit, how: FillEnd) -> (ByteRange, u64) {
     let (run, came_to) = (permit.run(), permit.remaining().start);
     shard.stores.borrow_mut().of(want.class).end_fill(permit);
+    if want.uses > 0 {
+        shard.stores.borrow_mut().of(want.class).credit(want.id(), want.uses);
+    }
     shard.counters.fill_ended(how, came_to - run.start);
     shard.report_use();
     (run, came_to)

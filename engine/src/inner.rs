@@ -13,8 +13,9 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 use crate::call::{Call, Found, OpenAnswer, OpenWant, ReadAnswer, ReadCall};
 use crate::fill;
 use crate::get;
-use crate::identity::NameRef;
+use crate::identity::{NameRef, ObjectName};
 use crate::origin::Signer;
+use crate::residency;
 use crate::shard::Shard;
 
 /// Reads that wait; one more is refused.
@@ -85,7 +86,14 @@ pub enum InnerReadError {
 }
 
 type Answer = Result<InnerBytes, InnerReadError>;
-type Order = (InnerRead, oneshot::Sender<Answer>);
+
+#[derive(Debug)]
+enum Order {
+    /// With the uses that the tiers are to count for what it brings.
+    Read(InnerRead, u8, oneshot::Sender<Answer>),
+    Resident(Arc<ObjectName>, ByteRange, oneshot::Sender<Vec<ByteRange>>),
+    Demote(Arc<ObjectName>, oneshot::Sender<()>),
+}
 
 /// Has things read; clones reach the same node.
 #[derive(Clone, Debug)]
@@ -108,36 +116,77 @@ impl InnerReadPort {
 
     /// Reads. Dropped, the read goes on to its end, and what it brings is kept.
     pub async fn read(&self, what: InnerRead) -> Answer {
+        self.preload(what, 0).await
+    }
+
+    /// The same for bytes that are known to be wanted: nothing beyond their sectors is fetched, the device admits them,
+    /// and memory counts them as read `uses` times.
+    pub async fn preload(&self, what: InnerRead, uses: u8) -> Answer {
+        self.ask(|reply| Order::Read(what, uses, reply)).await?
+    }
+
+    /// The parts of a range of an object that the node holds.
+    pub async fn resident(
+        &self,
+        (bucket, key): (&str, &str),
+        range: ByteRange,
+    ) -> Result<Vec<ByteRange>, InnerReadError> {
+        self.ask(|reply| Order::Resident(NameRef { bucket, key }.to_name(), range, reply)).await
+    }
+
+    /// Has an object's bytes evicted before others, unless they are read again.
+    pub async fn demote(&self, (bucket, key): (&str, &str)) -> Result<(), InnerReadError> {
+        self.ask(|reply| Order::Demote(NameRef { bucket, key }.to_name(), reply)).await
+    }
+
+    async fn ask<T>(
+        &self,
+        order: impl FnOnce(oneshot::Sender<T>) -> Order,
+    ) -> Result<T, InnerReadError> {
         let (reply, answer) = oneshot::channel();
-        self.orders.try_send((what, reply)).map_err(|error| match error {
+        self.orders.try_send(order(reply)).map_err(|error| match error {
             mpsc::error::TrySendError::Full(_) => InnerReadError::Busy,
             mpsc::error::TrySendError::Closed(_) => InnerReadError::Stopping,
         })?;
-        answer.await.unwrap_or(Err(InnerReadError::Stopping))
+        answer.await.map_err(|_| InnerReadError::Stopping)
     }
 }
 
 /// Reads what is asked for, some at a time, until nobody can ask any more.
 pub async fn serve(shard: Rc<Shard>, mut queue: InnerReadQueue) {
     let places = Rc::new(Semaphore::new(INNER_READS_MAX));
-    while let Some((what, reply)) = queue.orders.recv().await {
+    while let Some(order) = queue.orders.recv().await {
         let acquired = places.acquire().await.map(tokio::sync::SemaphorePermit::forget);
         acquired.expect("the semaphore is never closed");
         let (reading, places) = (Rc::clone(&shard), Rc::clone(&places));
         shard.spawn(async move {
-            let answer = read(&reading, &what).await;
+            carry_out(&reading, order).await;
             places.add_permits(1);
-            // What was read is kept, whether anybody still wants it or not.
-            let _ = reply.send(answer);
         });
     }
 }
 
-async fn read(shard: &Rc<Shard>, what: &InnerRead) -> Answer {
+/// What was done stays done, whether anybody still wants the answer or not.
+async fn carry_out(shard: &Rc<Shard>, order: Order) {
+    match order {
+        Order::Read(what, uses, reply) => drop(reply.send(read(shard, &what, uses).await)),
+        Order::Resident(name, range, reply) => {
+            drop(reply.send(residency::resident(shard, name, range).await));
+        }
+        Order::Demote(name, reply) => {
+            residency::demote(shard, name).await;
+            let _ = reply.send(());
+        }
+    }
+}
+
+async fn read(shard: &Rc<Shard>, what: &InnerRead, uses: u8) -> Answer {
     let name = NameRef { bucket: &what.bucket, key: &what.key };
+    // The home is not told which bytes are preloaded, or it would fetch them, and more, as a client's.
+    let body = uses == 0;
     let want = OpenWant {
-        body: true,
-        range: what.range,
+        body,
+        range: if body { what.range } else { RangeForm::Absent },
         checksums: false,
         tail_start: what.tail_start,
         is_own: true,
@@ -145,7 +194,7 @@ async fn read(shard: &Rc<Shard>, what: &InnerRead) -> Answer {
     for _ in 0..RESTARTS_MAX {
         match get::open(shard, name, want, &Signer::Node).await {
             OpenAnswer::Found(found) => {
-                if let Some(answer) = read_found(shard, what, found).await {
+                if let Some(answer) = read_found(shard, what, uses, found).await {
                     return answer;
                 }
             }
@@ -160,7 +209,7 @@ async fn read(shard: &Rc<Shard>, what: &InnerRead) -> Answer {
 }
 
 /// Reads a version; `None` where it has gone meanwhile.
-async fn read_found(shard: &Rc<Shard>, what: &InnerRead, found: Found) -> Option<Answer> {
+async fn read_found(shard: &Rc<Shard>, what: &InnerRead, uses: u8, found: Found) -> Option<Answer> {
     let Found { mapping, leases, mut waited } = found;
     drop(leases);
     let mut rest = match what.range.resolve(mapping.length) {
@@ -175,7 +224,7 @@ async fn read_found(shard: &Rc<Shard>, what: &InnerRead, found: Found) -> Option
     let mut bytes = BytesMut::new();
     while !rest.is_empty() {
         let mut want = fill::block_want(shard, &mapping, &Signer::Node, rest)?;
-        want.is_own = true;
+        (want.is_own, want.uses) = (true, uses);
         let owner = shard.geometry.owner(mapping.home_hash, want.index);
         let kind = fill::read_kind(rest);
         let _place = shard.place_of_read(owner, kind).await;

@@ -157,7 +157,8 @@ fn watch_tables(
         telling.take(event);
     };
     let catalogs =
-        Catalogs::start(settings, runtime, clock, rng, tell).map_err(StartError::Catalog)?;
+        Catalogs::start(settings, runtime, (clock, rng), tables.pressure().clone(), tell)
+            .map_err(StartError::Catalog)?;
     if !config.catalogs.is_empty() {
         let _inside = runtime.enter();
         tables.start(&config.tables, ports, catalogs.clone());
@@ -208,6 +209,7 @@ impl Node {
         let audit = audit(config, &clock)?;
         let log = audit.as_ref().map(|thread| thread.log().clone()).unwrap_or_default();
         let plan = Plan::new(config, origin.id(), clock, port).with_seed(seed).with_audit(log);
+        let plan = plan.with_tables(&tables);
         if let Some(path) = config.auth.credentials_file.clone() {
             let source = CredentialSource::new(config);
             control.spawn(access::follow(plan.access().clone(), source, path));
@@ -349,6 +351,7 @@ impl Node {
             self.control.handle().block_on(async { tokio::time::sleep(DRAIN_LOOK_INTERVAL).await });
         }
         self.end_shards();
+        self.tables.heat().checkpoint();
     }
 
     fn end_shards(&mut self) {

@@ -48,6 +48,14 @@ pub struct Flight {
     is_beforehand: bool,
 }
 
+impl Flight {
+    /// How many clients wait for it.
+    pub fn clients(&self) -> usize {
+        let is_clients = |call: &Call| matches!(call, Call::Open(open) if !open.want.is_own);
+        self.waiters.borrow().iter().filter(|waiter| is_clients(waiter)).count()
+    }
+}
+
 /// Answers [`Call::Open`].
 pub fn serve(shard: &Rc<Shard>, mut delivered: Delivered<Call>) {
     let Call::Open(call) = &mut *delivered else { return };

@@ -28,6 +28,7 @@ use crate::metrics::{Resource, ShardCounters, Tier};
 use crate::open::{Flight, SequentialReads};
 use crate::persist::{self, Persist};
 use crate::purge::PurgeLog;
+use crate::sample::Samples;
 use crate::settings::NodeSettings;
 use crate::source::{OriginSource, Sources};
 use crate::trace::Tracer;
@@ -85,6 +86,8 @@ pub struct Shard {
     pub audit: AuditLog,
     /// Where what is read is noted, for whoever records it.
     pub tracer: Tracer,
+    /// The same, for the heat ledger.
+    pub samples: Samples,
     /// Checks signatures.
     pub verifier: RefCell<Verifier>,
     /// Calls whose boxes are used again.

@@ -62,9 +62,13 @@ pub fn probe(config: &Config) -> Result<ProbeReport, Refusal> {
     findings.extend(config.log.audit_file.as_deref().and_then(audit::probe));
     findings.extend(config.auth.credentials_file.as_deref().and_then(exposed));
     let tables = &config.tables;
+    findings.extend(tables.heat.checkpoint_file.as_deref().and_then(heat_checkpoint));
     let tables_bytes = match config.catalogs.is_empty() {
         true => 0,
-        false => tables.memory_bytes.saturating_add(tables.footer_bytes),
+        false => tables
+            .memory_bytes
+            .saturating_add(tables.footer_bytes)
+            .saturating_add(tables.heat.all_memory_bytes()),
     };
     let shards = config.server.shard_count;
     findings.extend(memory::probe(&config.cache, &config.limits, tables_bytes, shards));
@@ -83,6 +87,13 @@ pub fn probe(config: &Config) -> Result<ProbeReport, Refusal> {
             Err(Refusal { findings })
         }
     }
+}
+
+fn heat_checkpoint(path: &Path) -> Option<Finding> {
+    let is_folder = || path.is_dir().then(|| format!("{} is a folder.", path.display()));
+    let cure = "Set heat.checkpoint_file to a file in a folder that this user may write to.";
+    let cause = audit::folder_problem(path).or_else(is_folder)?;
+    Some(warning(cause, "Heat will not outlive the node.", cure.to_owned()))
 }
 
 fn exposed(path: &Path) -> Option<Finding> {

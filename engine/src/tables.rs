@@ -1,18 +1,23 @@
 //! The tables of the watched catalogs, and what is done for them: `read` keeps the state of each, `index`
 //! tells the shards which files those vouch for, `warm` has read what engines plan with, `jobs` what else
-//! somebody wants at hand, `lender` hands on what catalogs lend to read with. All of it runs beside the serving
+//! somebody wants at hand, `heat` what clients read, `prefetch` what a commit puts in its place;
+//! `lender` hands on what catalogs lend to read with. All of it runs beside the serving
 //! path and reads through it, by `reader`. `shelf` is where these meet; `nilas-iceberg` says what the bytes mean.
 
+mod footers;
+mod heat;
 mod index;
 mod jobs;
 mod lender;
 mod places;
 mod plan;
+mod prefetch;
 mod read;
 mod reader;
 mod settings;
 mod shelf;
 mod warm;
+mod work;
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -22,17 +27,23 @@ use nilas_iceberg::state::TableState;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
-pub use jobs::{Job, Jobs, OrderError, WarmOrder};
+pub use heat::{HeatCounts, HeatKeeper, HeatRow, PublishError, TableHeat};
+pub use jobs::{Cause, Job, Jobs, OrderError, PrefetchCounts, WarmOrder};
 pub use lender::Lender;
 pub use places::Places;
-pub use settings::{TablesSettings, WarmRule};
+pub use settings::{HeatSettings, Prefetch, TablesSettings, WarmRule};
 pub use shelf::{Shelf, Shelved, TableId, Warmth};
 
 use crate::authority::AuthorityPort;
 use crate::catalog::{CatalogEvent, Catalogs};
 use crate::inner::InnerReadPort;
+use crate::pressure::Pressure;
 use crate::purge::{Purge, PurgeScope};
+use crate::sample::Samples;
+use footers::Footers;
+use heat::KeeperParts;
 use index::{Indexer, Latest};
+use prefetch::Prefetcher;
 use read::Reading;
 use reader::Reader;
 use warm::Warmer;
@@ -41,14 +52,20 @@ use warm::Warmer;
 const TABLES_READ_AT_ONCE: usize = 4;
 /// Of a store, in percent, what is filled before anybody asks: its shards are never filled quite alike.
 const STORE_PERCENT: u64 = 80;
+/// Of the data store, what one prefetch may fill: the files that it replaces may need as much.
+const PREFETCH_PERCENT: u64 = 50;
 /// Files outside of a table's own folders that are purged one by one.
 const STRAYS_MAX: usize = 10_000;
+
 /// The tables; clones are the same.
 #[derive(Clone)]
 pub struct Tables {
     shelf: Shelf,
     latest: Latest,
-    footers: Arc<Mutex<FooterCache>>,
+    footers: Footers,
+    heat: Arc<HeatKeeper>,
+    samples: Samples,
+    pressure: Pressure,
     jobs: Jobs,
     places: Places,
     reading: Arc<Reading>,
@@ -84,8 +101,9 @@ impl Tables {
         runtime: &Handle,
     ) -> Tables {
         let limits = (settings.requests_max, settings.bytes_per_second);
+        let (port, pressure) = (ports.reads.clone(), Pressure::new(clock.clone()));
         let reader =
-            Arc::new(Reader::new(ports.reads.clone(), places.clone(), limits, clock.clone()));
+            Arc::new(Reader::new(port, places.clone(), limits, clock.clone(), pressure.clone()));
         let hash = Arc::new(PathHash::new(secret));
         let footer_bytes = usize::try_from(settings.footer_bytes).unwrap_or(usize::MAX);
         let mut footers = FooterCache::new(Arc::clone(&hash), footer_bytes);
@@ -101,11 +119,28 @@ impl Tables {
         };
         let of_store = |bytes: u64| bytes / 100 * STORE_PERCENT;
         let rules = (settings.rules.clone(), of_store(settings.data_bytes));
-        let jobs = Jobs::new(shelf.clone(), reader, (clock.clone(), runtime.clone()), rules);
+        let footers =
+            Footers { reader: Arc::clone(&reader), parsed: Arc::new(Mutex::new(footers)) };
+        let samples = Samples::new(settings.heat.shards, settings.heat.samples_max);
+        let heat = HeatKeeper::new(KeeperParts {
+            settings: settings.heat.clone(),
+            samples: samples.clone(),
+            shelf: shelf.clone(),
+            latest: latest.clone(),
+            reader,
+            footers: footers.clone(),
+            reads_footers: settings.warms,
+            clock: clock.clone(),
+        });
+        let jobs =
+            Jobs::new(shelf.clone(), footers.clone(), (clock.clone(), runtime.clone()), rules);
         Tables {
             shelf,
             latest,
-            footers: Arc::new(Mutex::new(footers)),
+            footers,
+            heat,
+            samples,
+            pressure,
             jobs,
             places,
             reading: Arc::new(reading),
@@ -126,6 +161,7 @@ impl Tables {
             metadata_bytes: 0,
             data_bytes: 0,
             rules: Vec::new(),
+            heat: HeatSettings { half_life: std::time::Duration::MAX, ..HeatSettings::default() },
         };
         let ports =
             TablesPorts { reads: InnerReadPort::pair().0, authority: AuthorityPort::pair().0 };
@@ -141,13 +177,19 @@ impl Tables {
             places: self.places.clone(),
             catalogs,
             authority: ports.authority,
-            footers: Arc::clone(&self.footers),
+            footers: Arc::clone(&self.footers.parsed),
             latest: self.latest.clone(),
         };
         let warmer = Warmer {
             shelf: self.shelf.clone(),
-            reader: Arc::clone(&self.reading.reader),
-            footers: Arc::clone(&self.footers),
+            footers: self.footers.clone(),
+            prefetcher: Prefetcher {
+                heat: Arc::clone(&self.heat),
+                jobs: self.jobs.clone(),
+                reader: Arc::clone(&self.reading.reader),
+                room_bytes: settings.data_bytes / 100 * PREFETCH_PERCENT,
+                clock: self.reading.clock.clone(),
+            },
             jobs: self.jobs.clone(),
             room_bytes: self.room_bytes,
             is_on: settings.warms,
@@ -156,6 +198,8 @@ impl Tables {
         };
         tokio::spawn(indexer.run());
         tokio::spawn(warmer.run());
+        tokio::spawn(Arc::clone(&self.heat).run());
+        tokio::spawn(Arc::clone(&self.heat).keep_checkpoints());
     }
 
     /// Takes note of what a catalog says; never waits.
@@ -188,8 +232,23 @@ impl Tables {
 
     /// Footers that are known, and the memory that they take, in bytes.
     pub fn footers(&self) -> (usize, usize) {
-        let footers = self.footers.lock().unwrap_or_else(PoisonError::into_inner);
+        let footers = self.footers.parsed.lock().unwrap_or_else(PoisonError::into_inner);
         (footers.len(), footers.charged_bytes())
+    }
+
+    /// What clients read of them.
+    pub fn heat(&self) -> &Arc<HeatKeeper> {
+        &self.heat
+    }
+
+    /// Where the shards note that.
+    pub(crate) fn samples(&self) -> &Samples {
+        &self.samples
+    }
+
+    /// What all this work gives way to.
+    pub fn pressure(&self) -> &Pressure {
+        &self.pressure
     }
 
     /// Data that is read because somebody said so.
@@ -251,10 +310,7 @@ impl Tables {
 
     /// Something of a bucket was purged: what lies there is no longer believed to be at hand.
     pub fn purged(&self, bucket: &str) {
-        let tables = self.shelf.tables();
-        let states = tables.iter().filter_map(|(id, it)| Some((id.clone(), it.state.clone()?)));
-        let states: Vec<_> = states.collect();
-        drop(tables);
+        let states = self.shelf.states();
         for (id, _) in states.into_iter().filter(|(_, state)| self.lies_in(state, bucket)) {
             self.shelf.with(&id, |table| table.warmth = Warmth::default());
         }

@@ -20,7 +20,7 @@ use crate::manifest::{File, FileKey, Manifest};
 use crate::metadata::{Reference, TableMetadata};
 use crate::state::TableState;
 
-pub use commit::{Commit, Shown};
+pub use commit::{Commit, Shown, commits};
 pub use lineage::Lineage;
 #[cfg(test)]
 pub(crate) use model::supplied;
@@ -102,7 +102,7 @@ impl Change {
             objects_kept: new_objects.len() - objects_added.len(),
             objects_added,
             objects_removed: difference(&old_objects, &new_objects),
-            commits: commit::commits(old, new),
+            commits: commits(old, new),
             expired: expired(old.metadata(), new.metadata()),
             references: references(&old.metadata().references, &new.metadata().references),
             lineage: lineage::lineage(old.metadata(), new.metadata()),

@@ -10,8 +10,10 @@ mod snapshot;
 mod tests;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use crate::fault::{Fault, Faults};
+use crate::footer::NameMapping;
 
 pub use field::{Field, PartitionField, PartitionSpec};
 pub use snapshot::{
@@ -28,6 +30,9 @@ pub const ELEMENT_BYTES_MAX: usize = 4 << 20;
 pub const FIELD_TEXT_BYTES_MAX: usize = 64 << 20;
 /// The latest format that is read.
 pub const FORMAT_VERSION_MAX: u32 = 3;
+
+/// Iceberg's default of `history.expire.max-snapshot-age-ms`: five days.
+const SNAPSHOT_AGE_MAX_DEFAULT: Duration = Duration::from_secs(5 * 24 * 3600);
 
 /// What a metadata.json says.
 #[derive(Clone, Debug, PartialEq)]
@@ -73,6 +78,7 @@ pub struct TableMetadata {
 /// Properties that are kept.
 pub const PROPERTIES_USED: &[&str] = &[
     "history.expire.max-snapshot-age-ms",
+    "schema.name-mapping.default",
     "write.data.path",
     "write.metadata.path",
     "write.object-storage.path",
@@ -119,6 +125,39 @@ impl TableMetadata {
     pub fn folders(&self) -> impl Iterator<Item = &str> {
         let named = self.properties.iter().filter(|(name, _)| name.ends_with(".path"));
         std::iter::once(&*self.location).chain(named.map(|(_, folder)| &**folder))
+    }
+
+    /// The folder that new metadata files go to, without a last slash.
+    pub fn metadata_folder(&self) -> String {
+        match self.property("write.metadata.path") {
+            Some(folder) => folder.trim_end_matches('/').to_owned(),
+            None => format!("{}/metadata", self.location.trim_end_matches('/')),
+        }
+    }
+
+    /// What the table is known by whatever it is called: its uuid, or its root where it has none.
+    pub fn identity(&self) -> &str {
+        self.uuid.as_deref().unwrap_or(&self.location)
+    }
+
+    /// Field ids for files that were written without them, where the table has a sound mapping.
+    pub fn name_mapping(&self) -> Option<Arc<NameMapping>> {
+        NameMapping::parse(self.property("schema.name-mapping.default")?).ok().map(Arc::new)
+    }
+
+    /// The age from which its snapshots may be expired.
+    pub fn snapshot_age_max(&self) -> Duration {
+        let said = self.property("history.expire.max-snapshot-age-ms");
+        said.and_then(|ms| ms.parse().ok()).map_or(SNAPSHOT_AGE_MAX_DEFAULT, Duration::from_millis)
+    }
+
+    /// The statistics file of the current snapshot, or of its nearest ancestor that has one.
+    pub fn latest_statistics(&self) -> Option<&StatisticsFile> {
+        self.statistics.first()?;
+        let ancestry = std::iter::successors(self.current(), |it| self.snapshot(it.parent_id?));
+        // Parents may form a ring.
+        let mut ancestry = ancestry.take(self.snapshots.len());
+        ancestry.find_map(|it| self.statistics.iter().find(|file| file.snapshot_id == it.id))
     }
 
     /// A property among [`PROPERTIES_USED`].

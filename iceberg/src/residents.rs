@@ -108,7 +108,7 @@ impl Part {
 /// All residents of a table: see [`visit`], which keeps none of them.
 pub fn residents<'a>(state: &'a TableState, change: Option<&Change>) -> Vec<Resident<'a>> {
     let mut residents = Vec::new();
-    let _ = visit(state, change, |resident| {
+    let _ = visit(state, change, &[], |resident| {
         residents.push(resident);
         ControlFlow::Continue(())
     });
@@ -116,10 +116,12 @@ pub fn residents<'a>(state: &'a TableState, change: Option<&Change>) -> Vec<Resi
 }
 
 /// Shows the residents of a table, the most valuable first, each part once, until `take` breaks off.
-/// After a change, what it brought comes first within its kind.
+/// After a change, what it brought comes first within its kind; before that come the footers of the `hottest`
+/// partitions, in their order.
 pub fn visit<'a>(
     state: &'a TableState,
     change: Option<&Change>,
+    hottest: &[&str],
     take: impl FnMut(Resident<'a>) -> ControlFlow<()>,
 ) -> ControlFlow<()> {
     let mut listing = Listing::new(state, change, take);
@@ -133,6 +135,9 @@ pub fn visit<'a>(
         listing.lists(&snapshots)?;
         let files = listing.manifests(&snapshots);
         listing.manifest_objects(&files)?;
+        if tier == Tier::Current && !hottest.is_empty() {
+            listing.hot_footers(hottest)?;
+        }
         listing.footers(&files)?;
         listing.statistics(&snapshots)?;
     }
@@ -213,6 +218,21 @@ impl<'a, 'c, T: FnMut(Resident<'a>) -> ControlFlow<()>> Listing<'a, 'c, T> {
             self.push(path, ResidentKind::Manifest, Part::Whole { size: file.length }, "")?;
         }
         ControlFlow::Continue(())
+    }
+
+    fn hot_footers(&mut self, hottest: &[&str]) -> ControlFlow<()> {
+        let ranks: HashMap<&str, usize> = hottest.iter().copied().zip(0..).collect();
+        let state = self.state;
+        let list = state.metadata().current().and_then(|snapshot| state.list(snapshot));
+        let listed = list.into_iter().flat_map(|list| &list.manifests);
+        let mut hot = Vec::new();
+        for manifest in listed.filter_map(|file| state.manifest(&file.path)) {
+            for (index, file) in manifest.live_files() {
+                hot.extend(ranks.get(&*file.partition.text).map(|rank| (*rank, manifest, index)));
+            }
+        }
+        hot.sort_by_key(|(rank, ..)| *rank);
+        hot.into_iter().try_for_each(|(_, manifest, index)| self.footer(manifest.file(index)))
     }
 
     fn footers(&mut self, files: &[&'a Arc<ManifestFile>]) -> ControlFlow<()> {

@@ -339,6 +339,23 @@ impl TableState {
         files.map(|(_, file)| file).filter(move |file| seen.insert(file.key()))
     }
 
+    /// The files of a snapshot, as far as its manifests are held.
+    pub fn files_of<'a>(&'a self, snapshot: &'a Snapshot) -> impl Iterator<Item = File<'a>> {
+        let manifests = self.list(snapshot).into_iter().flat_map(|list| &list.manifests);
+        let held = manifests.filter_map(|file| self.manifest(&file.path));
+        held.flat_map(|manifest| manifest.live_files()).map(|(_, file)| file)
+    }
+
+    /// The same of the current snapshot.
+    pub fn current_files(&self) -> impl Iterator<Item = File<'_>> {
+        self.metadata.current().into_iter().flat_map(|snapshot| self.files_of(snapshot))
+    }
+
+    /// Whether nothing of the current snapshot is still to be fetched.
+    pub fn has_current(&self) -> bool {
+        self.missing(1).iter().all(|missing| missing.tier != Tier::Current)
+    }
+
     /// Snapshots by what they are worth: see [`Tier`].
     pub fn tiers(&self) -> Vec<(Tier, &Snapshot)> {
         tier::tiers(&self.metadata)

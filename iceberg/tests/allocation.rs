@@ -3,10 +3,12 @@
 
 use std::hint::black_box;
 use std::sync::Arc;
+use std::time::Duration;
 
 use allocation_counter::measure;
-use nilas_base::{ByteRange, Rng};
+use nilas_base::{ByteRange, Rng, UnixMillis};
 use nilas_iceberg::footer::{Column, Footer, Part, RowGroup, Span, read_footer};
+use nilas_iceberg::heat::{FieldHeat, Ledger};
 use nilas_iceberg::mapper::{
     FileFormat, FileKind, FooterCache, ListedFile, Mapper, MapperBuilder, PathHash,
 };
@@ -142,5 +144,28 @@ fn a_hostile_footer_takes_no_more_than_its_size_allows() {
         let file = [b"PAR1", &thrift[..], &length, b"PAR1"].concat();
         let counted = measure(|| drop(black_box(read_footer(&file, file.len() as u64, None))));
         assert!(counted.bytes_max < 10_000, "{} bytes for {prefix:x?}", counted.bytes_max);
+    }
+}
+
+#[test]
+fn a_million_keys_of_heat_stay_under_the_ceiling_however_they_are_spread() {
+    const KEYS: u64 = 1_000_000;
+    const CEILING_BYTES: usize = 64 << 20;
+    for (fields, all_fit) in [(50, true), (10, true), (1, false)] {
+        let mut ledger = Ledger::new(Duration::from_secs(60), CEILING_BYTES);
+        let mut heat = FieldHeat::default();
+        heat.count((0..fields).map(|id| (id as i32, 1000)));
+        let counted = measure(|| {
+            for number in 0..KEYS / fields {
+                let (table, partition) = (number % 100, format!("day={number:010}"));
+                ledger.add(&table.to_string(), &partition, &heat, UnixMillis(number));
+            }
+        });
+        let usage = ledger.usage();
+        println!("{fields} fields a partition: {usage:?}, at most {} bytes", counted.bytes_max);
+        assert!(counted.bytes_max <= CEILING_BYTES as u64, "{counted:?}");
+        assert!(counted.bytes_current <= usage.memory_bytes as i64, "{counted:?}");
+        assert_eq!(usage.keys as u64 + usage.evicted_keys, KEYS);
+        assert_eq!(usage.evicted_keys == 0, all_fit);
     }
 }

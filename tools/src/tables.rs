@@ -1,12 +1,15 @@
 //! `nilas tables` and `nilas warm`: the tables of the catalogs that a node watches, as its admin port tells
 //! of them, and data that is fetched before anybody asks for it. `report` says it for people.
 
+mod heat;
 mod report;
 
 use std::time::Duration;
 
 use clap::Args;
 use serde_json::{Value, json};
+
+pub use heat::HeatArguments;
 
 use crate::admin::NodeArguments;
 use crate::progress::Progress;

@@ -36,6 +36,8 @@ pub(super) async fn answer(State(state): State<Arc<AdminState>>, request: Reques
             Err((StatusCode::PAYLOAD_TOO_LARGE, message))
         }
     };
+    // The hint has gone on; its answer waits, so that a flood of them slows itself down.
+    node.tables.pressure().give_way().await;
     match taken {
         Ok(taken) => (StatusCode::ACCEPTED, Json(taken)).into_response(),
         Err((status, message)) => (status, Json(json!({"error": message}))).into_response(),

@@ -1,11 +1,11 @@
-//! What the audit file is told of the admin port: who was refused, and who had what purged. Reading
+//! What the audit file is told of the admin port: who was refused, and who had what purged or published. Reading
 //! leaves no record.
 
 use axum::extract::{ConnectInfo, Request};
 use axum::http::{Extensions, StatusCode};
 
-use super::AdminState;
 use super::listener::Peer;
+use super::{AdminState, NodeView};
 use crate::audit::{Outcome, Record};
 use crate::purge::{Purge, PurgeScope};
 
@@ -41,6 +41,15 @@ pub(super) fn note_purge(
         .from(peer, "")
         .about(what.map(|what| what.bucket.as_str()), key)
         .under(prefix)
+        .answered(status.as_u16(), "");
+    node.audit.write(record);
+}
+
+/// Records an order to publish a table's heat.
+pub(super) fn note_publish(node: &NodeView, peer: String, table: &str, status: StatusCode) {
+    let record = Record::new("PublishHeat", "POST", Outcome::of(status.as_u16()))
+        .from(peer, "")
+        .about(None, Some(table))
         .answered(status.as_u16(), "");
     node.audit.write(record);
 }

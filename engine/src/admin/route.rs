@@ -13,7 +13,7 @@ use serde_json::json;
 use sha2::{Digest, Sha256};
 use subtle::ConstantTimeEq;
 
-use super::{AdminState, Phase, catalog, hint, purge, record, tables, trace};
+use super::{AdminState, Phase, catalog, heat, hint, purge, record, tables, trace};
 use crate::config::Secret;
 use crate::metrics::{CONTENT_TYPE, NodeFacts, prometheus_text, stats_json, tables_text};
 use crate::origin::OriginSnapshot;
@@ -29,6 +29,8 @@ pub(super) fn routes(state: Arc<AdminState>) -> Router {
         .route("/admin/tables/file", get(tables::file))
         .route("/admin/tables/warm", get(tables::jobs).post(tables::warm))
         .route("/admin/tables/warm/{job}", get(tables::job))
+        .route("/admin/heat", get(heat::answer))
+        .route("/admin/heat/publish", post(heat::publish))
         .route("/admin/trace", get(trace::answer))
         .route("/admin/purge", post(purge::answer).fallback(purge::only_post))
         .route_layer(middleware::from_fn_with_state(Arc::clone(&state), ask_for_token));
@@ -139,7 +141,8 @@ pub(super) fn starting() -> Response {
 
 async fn unknown(uri: http::Uri) -> Response {
     let pages = "/healthz /readyz /metrics /admin/stats /admin/config /admin/catalogs /admin/tables \
-                 /admin/tables/file /admin/tables/warm /admin/trace /admin/purge /admin/catalog/events";
+                 /admin/tables/file /admin/tables/warm /admin/heat /admin/heat/publish \
+                 /admin/trace /admin/purge /admin/catalog/events";
     (StatusCode::NOT_FOUND, format!("there is no {}; there are {pages}\n", uri.path()))
         .into_response()
 }

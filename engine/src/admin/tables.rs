@@ -260,6 +260,8 @@ fn job_json(job: &Job) -> Value {
     json!({
         "job": job.number,
         "table": job.table.to_string(),
+        "cause": format!("{:?}", job.cause).to_lowercase(),
+        "cancelled": job.is_cancelled,
         "began_at": date(Some(job.began_at)),
         "ended_at": date(job.ended_at),
         "files": job.files,

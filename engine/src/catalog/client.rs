@@ -8,7 +8,7 @@ use bytes::Bytes;
 use http::header::IF_NONE_MATCH;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Uri};
 use nilas_base::Clock;
-use nilas_iceberg::catalog::{Answer, CatalogError, Question};
+use nilas_iceberg::catalog::{Answer, CatalogError, Question, Routes, ServerConfig};
 
 use super::proof::Proof;
 use super::settings::CatalogSettings;
@@ -82,19 +82,40 @@ impl Client {
         Ok(Client { root, wants_credentials, transport, proof, status })
     }
 
-    /// Asks, a second time where the catalog refuses the proof and there is another.
-    pub(super) async fn ask(&self, question: &Question) -> Result<Answer, Trouble> {
-        let (answer, is_refused) = self.ask_once(question).await?;
-        if is_refused {
-            let (answer, _) = self.ask_once(question).await?;
-            return Ok(answer);
-        }
-        Ok(answer)
+    /// Asks the server where it has things.
+    pub(super) async fn routes(&self, settings: &CatalogSettings) -> Result<Routes, Trouble> {
+        let config = self.ask(&Routes::config(settings.warehouse.as_deref())).await?;
+        let config = ServerConfig::read(&config).map_err(|error| match error {
+            CatalogError::Missing { said } => CatalogError::Unusable {
+                cause: format!("there is no /v1/config ({said}); is its url without /v1 right?"),
+            },
+            error => error,
+        })?;
+        Ok(Routes::of(&config, settings.prefix.as_deref()))
     }
 
-    /// Asks, and says whether to ask again with another proof.
-    async fn ask_once(&self, question: &Question) -> Result<(Answer, bool), Trouble> {
-        let mut call = self.call(question)?;
+    /// Asks.
+    pub(super) async fn ask(&self, question: &Question) -> Result<Answer, Trouble> {
+        self.send(self.call(question)?).await
+    }
+
+    /// Sends JSON to where a question would go. It may arrive twice.
+    pub(super) async fn post(&self, to: &Question, body: Bytes) -> Result<Answer, Trouble> {
+        let mut call = Call { method: Method::POST, body, ..self.call(to)? };
+        call.set(http::header::CONTENT_TYPE, "application/json")?;
+        self.send(call).await
+    }
+
+    /// Sends a call, a second time where the catalog refuses the proof and there is another.
+    async fn send(&self, call: Call) -> Result<Answer, Trouble> {
+        match self.send_once(call.clone()).await? {
+            (_, true) => Ok(self.send_once(call).await?.0),
+            (answer, false) => Ok(answer),
+        }
+    }
+
+    /// Sends, and says whether to send again with another proof.
+    async fn send_once(&self, mut call: Call) -> Result<(Answer, bool), Trouble> {
         let proved = self.proof.prove(&mut call, &self.transport, &self.status).await?;
         self.status.count(CatalogCount::Requests);
         let answer = self.transport.send(&call).await?;

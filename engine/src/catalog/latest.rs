@@ -9,6 +9,7 @@ use nilas_iceberg::catalog::{StorageCredentials, TableName};
 use tokio::sync::mpsc;
 
 use super::event::{CatalogEvent, TableSeen};
+use crate::pressure::Pressure;
 
 /// What a catalog last said of a table.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,14 +35,21 @@ type Facts = BTreeMap<(Arc<str>, TableName), TableFacts>;
 pub(super) struct Latest(Arc<Mutex<Facts>>);
 
 impl Latest {
-    /// Takes events until there are no more watchers, and tells them on.
+    /// Takes events until there are no more watchers, and tells them on. Commits give way to clients; meanwhile
+    /// the watchers wait, so that a flood of commits becomes a few.
     pub(super) async fn follow(
         self,
         mut events: mpsc::Receiver<CatalogEvent>,
         clock: Clock,
+        pressure: Pressure,
         mut tell: impl FnMut(&CatalogEvent),
     ) {
         while let Some(event) = events.recv().await {
+            if let CatalogEvent::TableSeen(seen) = &event
+                && self.of(&seen.catalog, &seen.table).is_some()
+            {
+                pressure.give_way().await;
+            }
             tell(&event);
             self.take(event, clock.wall());
         }

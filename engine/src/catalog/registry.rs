@@ -9,6 +9,7 @@ use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
 use super::client::Client;
+use super::commit::OpenTable;
 use super::event::CatalogEvent;
 use super::hint::{HintEnd, HintPort};
 use super::latest::{Latest, TableFacts};
@@ -16,6 +17,7 @@ use super::settings::CatalogSettings;
 use super::status::{CatalogSnapshot, CatalogStatus};
 use super::watcher::{Watcher, WatcherParts};
 use crate::config::Secret;
+use crate::pressure::Pressure;
 
 /// Events that wait for whoever acts on them. Few: each may hold a table's whole metadata.
 pub const EVENTS_WAITING_MAX: usize = 4;
@@ -39,13 +41,13 @@ impl Catalogs {
     pub fn start(
         settings: &[CatalogSettings],
         runtime: &Handle,
-        clock: &Clock,
-        rng: Rng,
+        (clock, rng): (&Clock, Rng),
+        pressure: Pressure,
         tell: impl FnMut(&CatalogEvent) + Send + 'static,
     ) -> Result<Catalogs, String> {
         let (sender, receiver) = mpsc::channel(EVENTS_WAITING_MAX);
         let catalogs = Catalogs::start_telling(settings, runtime, (clock, rng), sender)?;
-        runtime.spawn(catalogs.latest.clone().follow(receiver, clock.clone(), tell));
+        runtime.spawn(catalogs.latest.clone().follow(receiver, clock.clone(), pressure, tell));
         Ok(catalogs)
     }
 
@@ -95,6 +97,19 @@ impl Catalogs {
             return Some(HintEnd::Unwatched);
         }
         Some(watched.hints.hint(table, &watched.status))
+    }
+
+    /// A table at its catalog, to be changed there.
+    pub async fn open(
+        &self,
+        catalog: &str,
+        table: &TableName,
+        clock: &Clock,
+    ) -> Result<OpenTable, String> {
+        let watched = self.watched.iter().find(|one| one.settings.name == catalog);
+        let Watched { settings, status, .. } = watched.ok_or("there is no such catalog")?;
+        let client = Client::new(settings, Arc::clone(status), clock.clone())?;
+        OpenTable::new(client, settings, table).await
     }
 
     /// The catalogs that take hints, each with the secret that these are signed with.

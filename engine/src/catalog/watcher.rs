@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use nilas_base::{Clock, HashMap, Monotonic, Rng};
 use nilas_iceberg::catalog::{
-    CatalogError, Listed, Listing, ListingLimits, LoadedTable, Routes, ServerConfig,
-    StorageCredentials, TableAnswer, TableName, credentials_answer,
+    CatalogError, Listed, Listing, ListingLimits, LoadedTable, Routes, StorageCredentials,
+    TableAnswer, TableName, credentials_answer,
 };
 use tokio::sync::mpsc;
 use tokio::task::{Id, JoinError, JoinSet};
@@ -376,14 +376,7 @@ impl Watcher {
 /// Lists everything. A catalog that is busy in the middle is waited for, so that a long listing does not begin anew
 /// for ever.
 async fn list(client: &Client, settings: &Arc<CatalogSettings>) -> Outcome {
-    let config = client.ask(&Routes::config(settings.warehouse.as_deref())).await?;
-    let config = ServerConfig::read(&config).map_err(|error| match error {
-        CatalogError::Missing { said } => CatalogError::Unusable {
-            cause: format!("there is no /v1/config ({said}); is its url without /v1 right?"),
-        },
-        error => error,
-    })?;
-    let routes = Routes::of(&config, settings.prefix.as_deref());
+    let routes = client.routes(settings).await?;
     let limits = ListingLimits { tables_max: settings.tables_max, namespaces_max: NAMESPACES_MAX };
     let wants = Arc::clone(settings);
     let mut listing = Listing::new(routes.clone(), limits, Box::new(move |name| wants.wants(name)));

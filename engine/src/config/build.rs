@@ -28,7 +28,7 @@ use crate::access::Unproven;
 use crate::origin::{
     Addressing, CredentialSource, LocalDirectorySettings, OriginSettings, S3Settings,
 };
-use crate::tables::{TablesSettings, WarmRule};
+use crate::tables::{HeatSettings, Prefetch, TablesSettings, WarmRule};
 
 /// Makes a configuration of `settings`, and checks it as a whole.
 pub(super) fn config(settings: Settings, inputs: &Inputs) -> Result<Config, ConfigErrors> {
@@ -49,14 +49,16 @@ pub(super) fn config(settings: Settings, inputs: &Inputs) -> Result<Config, Conf
     if !errors.is_empty() {
         return Err(ConfigErrors(errors));
     }
+    let server = server(&reader, stores, inputs.cores);
+    let sampled_shards = if catalogs.is_empty() { 0 } else { server.shard_count };
     Ok(Config {
-        server: server(&reader, stores, inputs.cores),
+        server,
         origin: origin(&reader),
         buckets_allow: reader.globs("buckets", "allow"),
         credentials,
         credentials_of_file,
         catalogs,
-        tables: tables(&reader, stores, rules),
+        tables: tables(&reader, stores, rules, sampled_shards),
         auth,
         cache,
         disk,
@@ -190,7 +192,12 @@ fn cache(reader: &Reader<'_>) -> CacheConfig {
 }
 
 /// What is on the device counts where there is one: all that is in memory is there, too.
-fn tables(reader: &Reader<'_>, stores: Stores<'_>, rules: Vec<WarmRule>) -> TablesSettings {
+fn tables(
+    reader: &Reader<'_>,
+    stores: Stores<'_>,
+    rules: Vec<WarmRule>,
+    sampled_shards: u16,
+) -> TablesSettings {
     let Stores { cache, disk } = stores;
     let kept = |memory: u64, on_disk: Option<u64>| on_disk.unwrap_or(0).max(memory);
     TablesSettings {
@@ -203,6 +210,31 @@ fn tables(reader: &Reader<'_>, stores: Stores<'_>, rules: Vec<WarmRule>) -> Tabl
         metadata_bytes: kept(cache.metadata_bytes, disk.map(|disk| disk.metadata_bytes)),
         data_bytes: kept(cache.data_bytes, disk.map(|disk| disk.data_bytes)),
         rules,
+        heat: heat(reader, disk, sampled_shards),
+    }
+}
+
+fn heat(reader: &Reader<'_>, disk: Option<&DiskConfig>, shards: u16) -> HeatSettings {
+    // A directory that is not there yet may be made; only a device has no room beside it.
+    let folder = disk.map(|disk| &disk.path).filter(|path| path.is_dir() || !path.exists());
+    let beside_cache = folder.map(|folder| folder.join("nilas.heat"));
+    HeatSettings {
+        shards,
+        samples_max: reader.count("heat", "samples_max"),
+        half_life: reader.duration("heat", "half_life"),
+        memory_bytes: reader.size("heat", "memory_bytes"),
+        checkpoint_file: reader
+            .path("heat", "checkpoint_file")
+            .or(beside_cache)
+            .filter(|_| shards > 0),
+        checkpoint_interval: reader.duration("heat", "checkpoint_interval"),
+        publishes: matches!(reader.value("heat", "publish"), Value::Boolean(true)),
+        prefetch: match reader.text("heat", "prefetch").as_str() {
+            "off" => Prefetch::Off,
+            "compactions" => Prefetch::Compactions,
+            _ => Prefetch::CompactionsAndAppends,
+        },
+        passes_min: reader.count("heat", "hot_percent") as f64 / 100.0,
     }
 }
 
@@ -354,7 +386,7 @@ mod tests {
         let cache = cache(&reader);
         let disk = disk(&reader);
         server(&reader, Stores { cache: &cache, disk: disk.as_ref() }, 2);
-        tables(&reader, Stores { cache: &cache, disk: disk.as_ref() }, Vec::new());
+        tables(&reader, Stores { cache: &cache, disk: disk.as_ref() }, Vec::new(), 2);
         origin(&reader);
         s3(&reader);
         limits(&reader);

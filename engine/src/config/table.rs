@@ -244,6 +244,28 @@ pub static KEYS: &[Key] = &[
     key("tables", "footer_bytes", BUDGET, Some("64MiB"),
         "Memory for parsed footers, beside that."),
 
+    key("heat", "prefetch", Kind::Choice(&["off", "compactions", "compactions-and-appends"]), Some("compactions"),
+        "After which commits the hot columns of new files are fetched, within tables.bytes_per_second. Needs \
+         tables.warm."),
+    key("heat", "hot_percent", Kind::Count { min: 1, max: 100_000 }, Some("5"),
+        "A column of a partition is hot when its heat is at least so many percent of its size; 200 is two recent \
+         reads of all of it."),
+    key("heat", "half_life", Kind::Duration { min_ns: SECOND, max_ns: 365 * DAY }, Some("6h"),
+        "The age at which a read counts half."),
+    key("heat", "memory_bytes", Kind::Size { min: 64 * KIB, max: 1 << 40 }, Some("64MiB"),
+        "Memory for the ledger: 24 bytes a key and about 230 a partition. Above it the coldest partitions are \
+         forgotten."),
+    key("heat", "samples_max", Kind::Count { min: 1, max: 1 << 24 }, Some("32768"),
+        "Reads of one shard that wait for the ledger, which takes them ten times a second; more are dropped and \
+         counted."),
+    key("heat", "checkpoint_file", Kind::Path, None,
+        "Where heat outlives the node. Without it: nilas.heat in disk.path where that is a directory, else nowhere."),
+    key("heat", "checkpoint_interval", Kind::Duration { min_ns: SECOND / 10, max_ns: DAY }, Some("1m"),
+        "How often it is written there: what a crash loses at most."),
+    key("heat", "publish", Kind::Boolean, Some("false"),
+        "Whether nilas heat --publish may write a table's heat to its bucket and commit it to its catalog, as a \
+         Puffin blob on the current snapshot."),
+
     key("warm", "tables", Kind::Globs, None,
         "Tables whose data is fetched before anybody asks for it, and after each commit, as patterns of \
          catalog.namespace.table."),

@@ -78,5 +78,27 @@ pub fn tables_text(tables: &Tables) -> String {
     ] {
         page.gauge(name, help).sample(&[], value);
     }
+    heat_families(&mut page, tables);
     page.into_text()
+}
+
+#[rustfmt::skip]
+fn heat_families(page: &mut Exposition, tables: &Tables) {
+    let (heat, prefetches) = (tables.heat().counts(), tables.jobs().prefetches());
+    page.gauge("nilas_heat_keys", "Keys (table, partition, field) in the heat ledger.").sample(&[], heat.usage.keys);
+    page.gauge("nilas_heat_memory_bytes", "Memory of these, in bytes.").sample(&[], heat.usage.memory_bytes);
+    for (name, help, value) in [
+        ("nilas_heat_samples_total", "Reads that reached the ledger's keeper.", heat.samples),
+        ("nilas_heat_samples_dropped_total", "Reads that found their shard's queue full.", heat.dropped),
+        ("nilas_heat_keys_evicted_total", "Keys dropped for want of memory.", heat.usage.evicted_keys),
+        ("nilas_heat_checkpoints_total", "Checkpoints written.", heat.checkpoints),
+        ("nilas_heat_checkpoint_failures_total", "Checkpoints not written or not read.", heat.checkpoint_failures),
+        ("nilas_prefetches_total", "Prefetches begun after commits.", prefetches.begun),
+        ("nilas_prefetches_cancelled_total", "Prefetches whose snapshot was superseded.", prefetches.cancelled),
+        ("nilas_prefetch_origin_bytes_total", "Bytes that prefetches asked of the origin.", prefetches.origin_bytes),
+        ("nilas_prefetch_failed_files_total", "Files that prefetches could not read.", prefetches.failed_files),
+        ("nilas_background_yields_total", "Waits of background work for clients.", tables.pressure().yields()),
+    ] {
+        page.counter(name, help).sample(&[], value);
+    }
 }

@@ -31,9 +31,12 @@ use crate::metrics::{Resource, ShardCounters};
 use crate::open::SequentialReads;
 use crate::origin::OriginPort;
 use crate::persist::{self, Persist};
+use crate::pressure::Pressure;
+use crate::sample::Samples;
 use crate::settings::{ClientLimits, NodeSettings};
 use crate::shard::{LARGE_READS_MAX, Shard, Stores};
 use crate::source::{OriginHealth, OriginPatience, OriginSource, Sources};
+use crate::tables::Tables;
 use crate::trace::Tracer;
 use crate::written::WRITTEN_MAX;
 
@@ -51,6 +54,8 @@ pub struct Plan {
     access: AccessDoor,
     audit: AuditLog,
     tracer: Tracer,
+    samples: Samples,
+    pressure: Option<Pressure>,
     geometry: Geometry,
     budgets: Budgets,
     eviction: EvictionKind,
@@ -103,6 +108,8 @@ impl Plan {
             access: AccessDoor::new(CredentialSource::new(config).roster()),
             audit: AuditLog::default(),
             tracer: Tracer::default(),
+            samples: Samples::default(),
+            pressure: None,
             geometry: Geometry { origin_id, block_bytes: config.cache.block_bytes, shards },
             budgets: Budgets {
                 data_bytes: share(config.cache.data_bytes),
@@ -140,6 +147,13 @@ impl Plan {
     #[must_use]
     pub fn with_audit(self, audit: AuditLog) -> Plan {
         Plan { audit, ..self }
+    }
+
+    /// The same plan, whose shards tell those who work on tables what is read and how busy they are.
+    #[must_use]
+    pub fn with_tables(self, tables: &Tables) -> Plan {
+        let pressure = self.settings.freshness.watches_catalogs.then(|| tables.pressure().clone());
+        Plan { samples: tables.samples().clone(), pressure, ..self }
     }
 
     /// Where its shards note what is read.
@@ -211,6 +225,7 @@ impl Plan {
             access: self.access.view(),
             audit: self.audit.clone(),
             tracer: self.tracer.clone(),
+            samples: self.samples.clone(),
             verifier: RefCell::default(),
             call_pool: RefCell::default(),
             calls_in_flight: Cell::new(0),
@@ -226,7 +241,7 @@ impl Plan {
             draining: Cell::new(false),
             reactor,
         });
-        begin_work(&shard, listener);
+        begin_work(&shard, listener, self.pressure.clone());
         Ok(shard)
     }
 
@@ -288,7 +303,7 @@ impl Plan {
 }
 
 /// What a shard does from its beginning on.
-fn begin_work(shard: &Rc<Shard>, listener: Listener) {
+fn begin_work(shard: &Rc<Shard>, listener: Listener, pressure: Option<Pressure>) {
     let answering = Rc::downgrade(shard);
     shard.exchange.serve(move |delivered| {
         if let Some(shard) = answering.upgrade() {
@@ -308,6 +323,9 @@ fn begin_work(shard: &Rc<Shard>, listener: Listener) {
     shard.spawn(connection::accept(Rc::clone(shard), listener));
     shard.spawn(disk::recover(Rc::clone(shard)));
     shard.spawn(report(Rc::downgrade(shard)));
+    if let Some(pressure) = pressure {
+        shard.spawn(pressure.watch(Rc::downgrade(shard)));
+    }
 }
 
 /// Tells now and then what is in use; a shard without work wakes for nothing else.

@@ -144,7 +144,7 @@ pub(super) fn is_missing_here(
     let Resolved::Slice(slice) = want.range.resolve(mapping.length) else { return false };
     fill::block_want(shard, mapping, signer, slice).is_some_and(|first| {
         shard.geometry.owner(mapping.home_hash, first.index) == shard.id
-            && !disk::has_first_byte(shard, &first)
+            && disk::held_bytes(shard, &first) == 0
     })
 }
 

@@ -83,6 +83,7 @@ async fn offer(
     let index = shard.geometry.block_index(piece.start);
     let block_start = u64::from(index) * shard.geometry.block_bytes;
     let want = BlockWant {
+        uses: 0,
         mapping: Arc::clone(mapping),
         index,
         range: ByteRange::new(piece.start - block_start, piece.end - block_start),

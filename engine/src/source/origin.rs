@@ -140,7 +140,8 @@ impl OriginSource {
     /// wins, the other request is given up.
     async fn hedged(&self, request: &OriginRequest, is_own: bool) -> OriginResult {
         let mut first = pin!(self.once(copy(request), is_own));
-        let Some(delay) = self.hedge_delay(request) else { return first.await };
+        // Nobody waits for the node's own reads, and their bytes have a budget.
+        let Some(delay) = self.hedge_delay(request).filter(|_| !is_own) else { return first.await };
         let waited = self.reactor.timeout(delay, first.as_mut()).await;
         if let Ok(answer) = waited {
             return answer;

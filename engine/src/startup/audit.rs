@@ -23,7 +23,8 @@ pub(super) fn probe(path: &Path) -> Option<Finding> {
     ))
 }
 
-fn folder_problem(path: &Path) -> Option<String> {
+/// What is wrong with the folder that a file is to be made in.
+pub(super) fn folder_problem(path: &Path) -> Option<String> {
     let folder = match path.parent() {
         Some(folder) if !folder.as_os_str().is_empty() => folder,
         _ => Path::new("."),

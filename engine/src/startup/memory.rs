@@ -64,7 +64,7 @@ impl Memory {
 fn judge(needed_bytes: u64, memory: &Memory) -> Option<Finding> {
     let needed = rounded(needed_bytes);
     let sum = "cache.data_bytes, cache.metadata_bytes, cache.mapping_bytes, limits.buffer_bytes, \
-               with [[catalog]] tables.memory_bytes and tables.footer_bytes, and the node's own overhead (limits.connections_per_shard_max counts)";
+               with [[catalog]] tables.memory_bytes, tables.footer_bytes and heat.memory_bytes, and the node's own overhead (limits.connections_per_shard_max counts)";
     let lower = "Lower cache.data_bytes or cache.metadata_bytes";
     if let Some(limit) = memory.group_limit_bytes.filter(|limit| needed_bytes > *limit) {
         return Some(fatal(

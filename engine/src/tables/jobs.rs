@@ -1,5 +1,5 @@
-//! Data that is to be at hand because somebody said so: an order of the moment, or a rule of the
-//! configuration, which holds for every state of its tables. A job is one such reading, with an estimate
+//! Data that is to be at hand before it is asked for: by an order of the moment, by a rule of the
+//! configuration, which holds for every state of its tables, or by `prefetch`. A job is one such reading, with an estimate
 //! before and its progress while it runs.
 
 use std::collections::BTreeMap;
@@ -7,22 +7,17 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use nilas_base::{ByteRange, Clock, HashSet, UnixMillis};
-use nilas_iceberg::manifest::{File, Format};
+use nilas_base::{Clock, HashSet, UnixMillis};
 use nilas_iceberg::state::TableState;
 use tokio::runtime::Handle;
-use tokio::task::{AbortHandle, JoinSet};
+use tokio::task::AbortHandle;
 
+use super::footers::Footers;
 use super::plan;
-use super::reader::{Extent, Piece, ReadTrouble, Reader};
 use super::settings::WarmRule;
 use super::shelf::{FAILURES_SHOWN_MAX, Shelf, TableId};
-use super::warm::read_footer;
+use super::work::{Progress, Want, Work, WorkFile};
 
-/// Bytes of one read of data.
-const PIECE_BYTES: u64 = 8 << 20;
-/// Files that a job has begun and not ended.
-const FILES_BEGUN_MAX: usize = 32;
 /// Jobs that are remembered; the oldest that has ended leaves first.
 const JOBS_MAX: usize = 256;
 /// How often what is pinned is looked after.
@@ -68,6 +63,30 @@ pub enum OrderError {
     Busy,
 }
 
+/// Why a job runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Cause {
+    /// `nilas warm`.
+    Order,
+    /// A `[[warm]]` rule.
+    Rule,
+    /// A commit brought files that inherit heat.
+    Prefetch,
+}
+
+/// What all prefetches have come to.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct PrefetchCounts {
+    /// Those that began.
+    pub begun: u64,
+    /// Those that a later commit cancelled.
+    pub cancelled: u64,
+    /// Bytes that the origin was asked for.
+    pub origin_bytes: u64,
+    /// Files that could not be read.
+    pub failed_files: u64,
+}
+
 /// How far a job is.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Job {
@@ -75,13 +94,17 @@ pub struct Job {
     pub number: u64,
     /// The table.
     pub table: TableId,
+    /// Why it runs.
+    pub cause: Cause,
+    /// Whether it ended because its snapshot was superseded.
+    pub is_cancelled: bool,
     /// When it began.
     pub began_at: UnixMillis,
     /// When it ended.
     pub ended_at: Option<UnixMillis>,
     /// Files in all.
     pub files: u64,
-    /// Bytes in all: exact for whole files, else by the share of the columns.
+    /// Bytes in all: exact for whole files, else by the share of the columns; zero of a prefetch.
     pub estimated_bytes: u64,
     /// Files that were read.
     pub files_done: u64,
@@ -103,7 +126,7 @@ pub struct Jobs(Arc<Inner>);
 
 struct Inner {
     shelf: Shelf,
-    reader: Arc<Reader>,
+    footers: Footers,
     clock: Clock,
     runtime: Handle,
     rules: Vec<WarmRule>,
@@ -115,6 +138,7 @@ struct Inner {
 #[derive(Default)]
 struct Known {
     last: u64,
+    prefetches: PrefetchCounts,
     jobs: BTreeMap<u64, Job>,
     /// By table and rule: what looks after it.
     rules: BTreeMap<(TableId, usize), Follower>,
@@ -126,30 +150,39 @@ struct Follower {
     job: Arc<AtomicU64>,
 }
 
-/// What a job has to read.
-struct Work {
-    files: Vec<WorkFile>,
-    ids: Arc<HashSet<i32>>,
-    left_out: u64,
-    estimated_bytes: u64,
+/// A job that is cancelled when this is dropped.
+pub(super) struct JobHandle {
+    jobs: Jobs,
+    number: u64,
+    task: AbortHandle,
 }
 
-struct WorkFile {
-    location: Box<str>,
-    bytes: u64,
-    has_footer: bool,
-    has_columns: bool,
+impl JobHandle {
+    pub(super) fn is_running(&self) -> bool {
+        !self.task.is_finished()
+    }
+}
+
+impl Drop for JobHandle {
+    fn drop(&mut self) {
+        self.task.abort();
+        let known = &mut *self.jobs.known();
+        if let Some(job) = known.jobs.get_mut(&self.number).filter(|job| job.ended_at.is_none()) {
+            (job.ended_at, job.is_cancelled) = (Some(self.jobs.0.clock.wall()), true);
+            known.prefetches.cancelled += 1;
+        }
+    }
 }
 
 impl Jobs {
     pub(super) fn new(
         shelf: Shelf,
-        reader: Arc<Reader>,
+        footers: Footers,
         (clock, runtime): (Clock, Handle),
         (rules, data_bytes): (Vec<WarmRule>, u64),
     ) -> Jobs {
         let known = Mutex::default();
-        Jobs(Arc::new(Inner { shelf, reader, clock, runtime, rules, data_bytes, known }))
+        Jobs(Arc::new(Inner { shelf, footers, clock, runtime, rules, data_bytes, known }))
     }
 
     fn known(&self) -> MutexGuard<'_, Known> {
@@ -169,10 +202,23 @@ impl Jobs {
     /// Begins what an order says; gives the job, whose estimate stands.
     pub fn begin(&self, order: &WarmOrder) -> Result<Job, OrderError> {
         let work = self.work(order, self.0.data_bytes)?;
-        let job = self.enter(order, &work)?;
+        let job = self.enter(&order.table, Cause::Order, &work)?;
         let (jobs, number) = (self.clone(), job.number);
         self.0.runtime.spawn(async move { jobs.run(number, work).await });
         Ok(job)
+    }
+
+    /// Begins a prefetch.
+    pub(super) fn prefetch(&self, table: &TableId, work: Work) -> Result<JobHandle, OrderError> {
+        let (jobs, number) = (self.clone(), self.enter(table, Cause::Prefetch, &work)?.number);
+        self.known().prefetches.begun += 1;
+        let task = self.0.runtime.spawn(async move { jobs.run(number, work).await });
+        Ok(JobHandle { jobs: self.clone(), number, task: task.abort_handle() })
+    }
+
+    /// What all prefetches have come to.
+    pub fn prefetches(&self) -> PrefetchCounts {
+        self.known().prefetches
     }
 
     /// Begins anew what rules say of a table that has changed.
@@ -211,7 +257,7 @@ impl Jobs {
                 }
             };
             self.known().jobs.remove(&job.load(Ordering::Relaxed));
-            let Ok(entered) = self.enter(&order, &work) else {
+            let Ok(entered) = self.enter(&order.table, Cause::Rule, &work) else {
                 tokio::time::sleep(PIN_INTERVAL).await;
                 continue;
             };
@@ -266,8 +312,8 @@ impl Jobs {
         (ids, room_bytes): (HashSet<i32>, u64),
     ) -> Work {
         let share = plan::share_of_columns(state.metadata(), &ids);
-        let mut work =
-            Work { files: Vec::new(), ids: Arc::default(), left_out: 0, estimated_bytes: 0 };
+        let (ids, names) = (Arc::new(ids), state.metadata().name_mapping());
+        let mut work = Work { room_bytes, ..Work::default() };
         for file in plan::files(state, order.snapshot_id, &order.rule) {
             let has_columns = !ids.is_empty() && plan::has_columns(&file);
             let share = if has_columns { share } else { 1.0 };
@@ -277,13 +323,12 @@ impl Jobs {
                 continue;
             }
             work.estimated_bytes += bytes;
-            work.files.push(work_file(&file, has_columns));
+            work.files.push(WorkFile::new(&file, names.clone(), Want::Columns(Arc::clone(&ids))));
         }
-        work.ids = Arc::new(ids);
         work
     }
 
-    fn enter(&self, order: &WarmOrder, work: &Work) -> Result<Job, OrderError> {
+    fn enter(&self, table: &TableId, cause: Cause, work: &Work) -> Result<Job, OrderError> {
         let mut known = self.known();
         if known.jobs.len() >= JOBS_MAX {
             let ended = known.jobs.values().find(|job| job.ended_at.is_some());
@@ -293,7 +338,9 @@ impl Jobs {
         known.last += 1;
         let job = Job {
             number: known.last,
-            table: order.table.clone(),
+            table: table.clone(),
+            cause,
+            is_cancelled: false,
             began_at: self.0.clock.wall(),
             ended_at: None,
             files: work.files.len() as u64,
@@ -310,25 +357,8 @@ impl Jobs {
     }
 
     async fn run(&self, number: u64, work: Work) {
-        let mut reads = JoinSet::new();
-        let mut files = work.files.into_iter();
-        loop {
-            while reads.len() < FILES_BEGUN_MAX
-                && let Some(file) = files.next()
-            {
-                let (reader, ids) = (Arc::clone(&self.0.reader), Arc::clone(&work.ids));
-                reads.spawn(async move { read_file(&reader, file, &ids).await });
-            }
-            let Some(ended) = reads.join_next().await else { break };
-            let ended = match ended {
-                Ok(ended) => ended,
-                Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
-                Err(_) => return,
-            };
-            if let Some(job) = self.known().jobs.get_mut(&number) {
-                note(job, ended);
-            }
-        }
+        let jobs = self.clone();
+        work.run(self.0.footers.clone(), move |progress| jobs.known().note(number, progress)).await;
         let now = self.0.clock.wall();
         if let Some(job) = self.known().jobs.get_mut(&number) {
             job.ended_at = Some(now);
@@ -336,53 +366,26 @@ impl Jobs {
     }
 }
 
-fn work_file(file: &File<'_>, has_columns: bool) -> WorkFile {
-    let has_footer = matches!(file.format, Format::Parquet) && file.size > 0;
-    WorkFile { location: file.path.to_string().into(), bytes: file.size, has_footer, has_columns }
-}
-
-/// Bytes that are at hand, and bytes that the origin was asked for.
-type Ended = Result<(u64, u64), (Box<str>, ReadTrouble)>;
-
-fn note(job: &mut Job, ended: Ended) {
-    match ended {
-        Ok((bytes, origin_bytes)) => {
-            job.files_done += 1;
-            job.bytes_done += bytes;
-            job.origin_bytes += origin_bytes;
-        }
-        Err((location, trouble)) => {
-            job.failed += 1;
-            if job.failures.len() < FAILURES_SHOWN_MAX {
-                job.failures.push(format!("{location}: {}", trouble.cause()));
+impl Known {
+    fn note(&mut self, number: u64, progress: Progress) {
+        let Some(job) = self.jobs.get_mut(&number) else { return };
+        let mut others = PrefetchCounts::default();
+        let counts = if job.cause == Cause::Prefetch { &mut self.prefetches } else { &mut others };
+        match progress {
+            Progress::Read { bytes, origin_bytes } => {
+                job.bytes_done += bytes;
+                job.origin_bytes += origin_bytes;
+                counts.origin_bytes += origin_bytes;
+            }
+            Progress::Done => job.files_done += 1,
+            Progress::LeftOut => job.left_out += 1,
+            Progress::Failed(why) => {
+                job.failed += 1;
+                counts.failed_files += 1;
+                if job.failures.len() < FAILURES_SHOWN_MAX {
+                    job.failures.push(why);
+                }
             }
         }
     }
-}
-
-async fn read_file(reader: &Reader, file: WorkFile, ids: &HashSet<i32>) -> Ended {
-    let WorkFile { location, bytes, has_footer, has_columns } = file;
-    let failed = |trouble| (location.clone(), trouble);
-    let (mut done, mut origin) = (0, 0);
-    let mut ranges = vec![ByteRange::new(0, bytes)];
-    if has_footer {
-        let (footer, asked) = read_footer(reader, &location, bytes).await.map_err(failed)?;
-        origin += asked;
-        if let Some(footer) = footer.filter(|_| has_columns) {
-            ranges = plan::column_ranges(&footer, ids);
-        }
-    }
-    for range in ranges {
-        let mut start = range.start;
-        while start < range.end {
-            let end = (start + PIECE_BYTES).min(range.end);
-            let extent = Extent::Range(ByteRange::new(start, end));
-            let piece = Piece { extent, tail_start: None, gives_bytes: false };
-            let read = reader.read(&location, piece).await.map_err(failed)?;
-            done += read.read_bytes;
-            origin += read.origin_bytes();
-            start = end;
-        }
-    }
-    Ok((done, origin))
 }

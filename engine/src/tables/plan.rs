@@ -51,13 +51,14 @@ pub(super) struct Plan {
 pub(super) fn metadata(
     state: &TableState,
     change: Option<&Change>,
+    hottest: &[&str],
     room_bytes: u64,
     at_hand: &HashMap<u64, u64>,
 ) -> Plan {
     let mut plan = Plan::default();
     let mut taken = 0;
     let hasher = nilas_base::HashMap::<u64, u64>::default().hasher().clone();
-    let end = residents::visit(state, change, |resident| {
+    let end = residents::visit(state, change, hottest, |resident| {
         if room_bytes - taken < METADATA_SECTOR_BYTES {
             plan.left_out += 1;
             return ControlFlow::Continue(());
@@ -123,12 +124,9 @@ pub(super) fn files<'a>(
         Some(id) => metadata.snapshot(id),
         None => metadata.current(),
     };
-    let list = snapshot.and_then(|snapshot| state.list(snapshot));
-    let manifests = list.into_iter().flat_map(|list| &list.manifests);
-    let held = manifests.filter_map(|file| state.manifest(&file.path));
     let mut seen: HashSet<&str> = HashSet::default();
     let mut files = Vec::new();
-    for (_, file) in held.flat_map(|manifest| manifest.live_files()) {
+    for file in snapshot.into_iter().flat_map(|snapshot| state.files_of(snapshot)) {
         let is_meant = means_partition(rule, &file.partition.text);
         // Several vectors share a file, and no two files of a table share a name in a folder.
         let is_new = file.content != Content::DeletionVector || seen.insert(file.path.name);
@@ -169,22 +167,32 @@ pub(super) fn share_of_columns(metadata: &TableMetadata, ids: &HashSet<i32>) -> 
 
 /// Whether columns of a file can be told apart.
 pub(super) fn has_columns(file: &File<'_>) -> bool {
-    file.format == Format::Parquet && !file.encrypted
+    (file.content, file.format) == (Content::Data, Format::Parquet)
+        && !file.encrypted
+        && file.size > 0
 }
 
-/// The ranges of a file that some columns take, neighbours together.
-pub(super) fn column_ranges(footer: &Footer, ids: &HashSet<i32>) -> Vec<ByteRange> {
-    let mut ranges: Vec<ByteRange> = Vec::new();
-    for span in footer.spans.iter().filter(|span| span.part == ColumnPart::Data) {
-        let column = footer.columns.get(span.column as usize);
-        let is_wanted = column.and_then(|it| it.field_id).is_some_and(|id| ids.contains(&id));
-        match ranges.last_mut() {
-            _ if !is_wanted => {}
-            Some(last) if span.range.start <= last.end + GAP_BYTES_MAX => {
-                last.end = last.end.max(span.range.end);
-            }
-            _ => ranges.push(span.range),
+/// The ranges of a file that some columns take.
+pub(super) fn column_chunks(
+    footer: &Footer,
+    ids: &HashSet<i32>,
+) -> impl Iterator<Item = ByteRange> {
+    let data = footer.spans.iter().filter(|span| span.part == ColumnPart::Data);
+    data.filter_map(|span| {
+        let id = footer.columns.get(span.column as usize)?.field_id?;
+        ids.contains(&id).then_some(span.range)
+    })
+}
+
+/// Ranges with their uses, neighbours together, as engines read them.
+pub(super) fn coalesce(mut ranges: Vec<(ByteRange, u8)>) -> Vec<(ByteRange, u8)> {
+    ranges.sort_unstable_by_key(|(range, _)| range.start);
+    ranges.dedup_by(|(next, next_uses), (last, uses)| {
+        let is_near = next.start <= last.end.saturating_add(GAP_BYTES_MAX);
+        if is_near {
+            (last.end, *uses) = (last.end.max(next.end), (*uses).max(*next_uses));
         }
-    }
+        is_near
+    });
     ranges
 }

@@ -11,11 +11,18 @@ use tokio::sync::Semaphore;
 
 use super::places::Places;
 use crate::inner::{InnerBytes, InnerRead, InnerReadError, InnerReadPort};
+use crate::node::assembly::DATA_SECTOR_BYTES;
+use crate::pressure::Pressure;
 
 /// How often a read is tried that finds no place.
 const TRIES_MAX: u32 = 5;
 /// How long the first wait is; each doubles.
 const WAIT: Duration = Duration::from_millis(100);
+
+/// Bytes of one read of data: a block as it is by default.
+const PIECE_BYTES_MAX: u64 = 2 << 20;
+/// Pieces that a second's budget is cut into at least, so that the rate is even.
+const PIECES_A_SECOND_MIN: u64 = 16;
 
 /// Why an object was not read.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,6 +41,15 @@ impl ReadTrouble {
         match self {
             ReadTrouble::Elsewhere => "it does not lie in a bucket that this node serves",
             ReadTrouble::Refused(cause) | ReadTrouble::Later(cause) => cause,
+        }
+    }
+}
+
+impl From<InnerReadError> for ReadTrouble {
+    fn from(error: InnerReadError) -> ReadTrouble {
+        match is_passing(&error) {
+            true => ReadTrouble::Later(error.to_string()),
+            false => ReadTrouble::Refused(error.to_string()),
         }
     }
 }
@@ -91,6 +107,11 @@ pub struct Reader {
     port: InnerReadPort,
     places: Places,
     turns: Semaphore,
+    /// Data has fewer, so that planning metadata never waits behind it.
+    data_turns: Semaphore,
+    pressure: Pressure,
+    /// Under pressure data passes here one piece at a time.
+    gate: tokio::sync::Mutex<()>,
     pace: Pace,
 }
 
@@ -101,9 +122,17 @@ impl Reader {
         places: Places,
         (requests_max, bytes_per_second): (usize, u64),
         clock: Clock,
+        pressure: Pressure,
     ) -> Reader {
-        let turns = Semaphore::new(requests_max);
-        Reader { port, places, turns, pace: Pace::new(bytes_per_second, clock) }
+        Reader {
+            port,
+            places,
+            turns: Semaphore::new(requests_max),
+            data_turns: Semaphore::new((requests_max * 3 / 4).max(1)),
+            pressure,
+            gate: tokio::sync::Mutex::default(),
+            pace: Pace::new(bytes_per_second, clock),
+        }
     }
 
     /// Where objects lie.
@@ -111,31 +140,86 @@ impl Reader {
         &self.places
     }
 
-    /// Reads a piece of an object, by its location.
+    /// Reads a piece of an object, by its location. It is paid for afterwards: its size may not be known.
     pub async fn read(&self, location: &str, piece: Piece) -> Result<InnerBytes, ReadTrouble> {
-        let (bucket, key) = self.places.object(location).ok_or(ReadTrouble::Elsewhere)?;
+        let (bucket, key) = self.object(location)?;
         let _turn = self.turns.acquire().await.expect("it is never closed");
-        let mut trouble = String::new();
-        for tried in 0..TRIES_MAX {
-            if tried > 0 {
-                tokio::time::sleep(WAIT * (1 << tried)).await;
-            }
-            self.pace.wait().await;
-            match self.port.read(inner_read(bucket, key, piece)).await {
-                Ok(read) => {
-                    self.pace.spend(read.origin_bytes());
-                    return Ok(read);
-                }
-                // There is no place for it now; the origin has its own retries.
-                Err(error @ InnerReadError::Busy) => trouble = error.to_string(),
-                Err(error) if is_passing(&error) => {
-                    return Err(ReadTrouble::Later(error.to_string()));
-                }
-                Err(error) => return Err(ReadTrouble::Refused(error.to_string())),
-            }
-        }
-        Err(ReadTrouble::Later(trouble))
+        self.pace.wait().await;
+        let read = patiently(|| self.port.read(inner_read(bucket, key, piece))).await?;
+        self.pace.spend(read.origin_bytes());
+        Ok(read)
     }
+
+    /// A range of data in the pieces that [`Reader::preload`] takes.
+    pub fn pieces(&self, range: ByteRange) -> impl Iterator<Item = ByteRange> + use<> {
+        let even = self.pace.bytes_per_second / PIECES_A_SECOND_MIN;
+        let unit: u64 = 1 << even.clamp(DATA_SECTOR_BYTES, PIECE_BYTES_MAX).ilog2();
+        let starts = (range.start / unit..range.end.div_ceil(unit)).map(move |index| index * unit);
+        starts.filter_map(move |start| ByteRange::new(start, start + unit).intersection(range))
+    }
+
+    /// Brings a piece of a file's data into the cache, as if read `uses` times; gives the bytes that were missing.
+    /// These are paid for before they are asked for, and give way to clients.
+    pub async fn preload(
+        &self,
+        location: &str,
+        file_bytes: u64,
+        piece: ByteRange,
+        uses: u8,
+    ) -> Result<u64, ReadTrouble> {
+        let (bucket, key) = self.object(location)?;
+        let _data_turn = self.data_turns.acquire().await.expect("it is never closed");
+        let mut sectors = piece.rounded_out(DATA_SECTOR_BYTES);
+        sectors.end = sectors.end.min(file_bytes);
+        let held = self.resident(location, sectors).await?;
+        let missing_bytes = sectors.len() - held.into_iter().map(ByteRange::len).sum::<u64>();
+        if missing_bytes > 0 {
+            let gate = self.gate.lock().await;
+            self.pressure.give_way().await;
+            drop(gate);
+            self.pace.pay(missing_bytes).await;
+        }
+        let _turn = self.turns.acquire().await.expect("it is never closed");
+        let piece = Piece { extent: Extent::Range(piece), tail_start: None, gives_bytes: false };
+        patiently(|| self.port.preload(inner_read(bucket, key, piece), uses)).await?;
+        Ok(missing_bytes)
+    }
+
+    /// The parts of a range of an object that the node holds.
+    pub async fn resident(
+        &self,
+        location: &str,
+        range: ByteRange,
+    ) -> Result<Vec<ByteRange>, ReadTrouble> {
+        let name = self.object(location)?;
+        patiently(|| self.port.resident(name, range)).await
+    }
+
+    /// Has an object evicted before others.
+    pub async fn demote(&self, location: &str) {
+        if let Ok(name) = self.object(location) {
+            // Advice that is lost leaves the choice to the eviction policy.
+            let _ = patiently(|| self.port.demote(name)).await;
+        }
+    }
+
+    fn object<'a>(&self, location: &'a str) -> Result<(&'a str, &'a str), ReadTrouble> {
+        self.places.object(location).ok_or(ReadTrouble::Elsewhere)
+    }
+}
+
+/// Asks again while there is no place for it; the origin has its own retries.
+async fn patiently<T, F>(ask: impl Fn() -> F) -> Result<T, ReadTrouble>
+where
+    F: Future<Output = Result<T, InnerReadError>>,
+{
+    for tried in 1..TRIES_MAX {
+        match ask().await {
+            Err(InnerReadError::Busy) => tokio::time::sleep(WAIT * (1 << tried)).await,
+            ended => return Ok(ended?),
+        }
+    }
+    Ok(ask().await?)
 }
 
 fn inner_read(bucket: &str, key: &str, piece: Piece) -> InnerRead {
@@ -174,10 +258,17 @@ impl Pace {
         }
     }
 
-    fn spend(&self, bytes: u64) {
+    /// Waits until the budget has grown by so many bytes that nobody else has taken.
+    async fn pay(&self, bytes: u64) {
+        tokio::time::sleep(self.spend(bytes).since(self.clock.now())).await;
+    }
+
+    /// Gives when they will have been paid for.
+    fn spend(&self, bytes: u64) -> Monotonic {
         let time = Duration::from_secs_f64(bytes as f64 / self.bytes_per_second as f64);
         let mut free_at = self.free_at.lock().unwrap_or_else(PoisonError::into_inner);
         *free_at = (*free_at).max(self.clock.now()).after(time);
+        *free_at
     }
 }
 

@@ -1,6 +1,10 @@
 //! What the operator says of tables.
 
+use std::path::PathBuf;
+use std::time::Duration;
+
 use crate::config::Glob;
+use crate::sample::SAMPLE_BYTES;
 
 /// How tables are read and warmed.
 #[derive(Clone, Debug)]
@@ -23,6 +27,50 @@ pub struct TablesSettings {
     pub data_bytes: u64,
     /// What else is to be at hand.
     pub rules: Vec<WarmRule>,
+    /// How heat is kept, and what is done with it.
+    pub heat: HeatSettings,
+}
+
+/// How heat is kept.
+#[derive(Clone, Debug, Default)]
+pub struct HeatSettings {
+    /// Shards whose reads are sampled: none where no catalog is watched.
+    pub shards: u16,
+    /// Samples that wait, of each.
+    pub samples_max: usize,
+    /// The age at which a read counts half.
+    pub half_life: Duration,
+    /// Memory for the ledger.
+    pub memory_bytes: u64,
+    /// Where it outlives the node.
+    pub checkpoint_file: Option<PathBuf>,
+    /// How often it is written there.
+    pub checkpoint_interval: Duration,
+    /// Whether it may be written to a table's snapshot.
+    pub publishes: bool,
+    /// After which commits hot data is fetched.
+    pub prefetch: Prefetch,
+    /// From how many passes over it a column is hot.
+    pub passes_min: f64,
+}
+
+impl HeatSettings {
+    /// Memory for the ledger and the samples together.
+    pub fn all_memory_bytes(&self) -> u64 {
+        self.memory_bytes + u64::from(self.shards) * self.samples_max as u64 * SAMPLE_BYTES
+    }
+}
+
+/// After which commits hot data is fetched.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Prefetch {
+    /// None.
+    Off,
+    /// Those that rewrite rows.
+    #[default]
+    Compactions,
+    /// Also those that add rows to hot partitions.
+    CompactionsAndAppends,
 }
 
 /// Data that is fetched before anybody asks for it.

@@ -169,6 +169,11 @@ impl Shelf {
         self.tables.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// The tables that have been read, with their states.
+    pub fn states(&self) -> Vec<(TableId, Arc<TableState>)> {
+        self.tables().iter().filter_map(|(id, it)| Some((id.clone(), it.state.clone()?))).collect()
+    }
+
     /// Puts news of a table down; gives what tells of them where the table is new.
     pub fn put_news(
         &self,

@@ -3,21 +3,22 @@
 //! What it reads it reads as a client would, within the bounds of `reader`.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use nilas_base::{ByteRange, Clock, HashMap, Monotonic};
 use nilas_iceberg::change::Change;
-use nilas_iceberg::footer::{self, Footer, FooterRead};
-use nilas_iceberg::mapper::FooterCache;
+use nilas_iceberg::footer::{self, NameMapping};
 use nilas_iceberg::state::{TableState, Tier};
 use tokio::task::JoinSet;
 
+use super::footers::{Footers, Keep, ParquetFile};
 use super::jobs::Jobs;
 use super::plan::{self, Item, Plan};
+use super::prefetch::{Followed, Prefetcher};
 use super::read::{blocking, ended_in};
-use super::reader::{Extent, Piece, ReadTrouble, Reader};
+use super::reader::{Extent, Piece, ReadTrouble};
 use super::shelf::{FAILURES_SHOWN_MAX, Generation, Shelf, TableId, Warmth};
 use crate::source::doubled;
 
@@ -27,6 +28,8 @@ const RETRY_WAIT_MAX: Duration = Duration::from_secs(300);
 /// Reads that are begun and not ended, for one table; how many run is the reader's to say.
 const READS_BEGUN_MAX: usize = 64;
 
+/// Partitions of a table whose footers come first for their heat.
+const HOT_PARTITIONS_MAX: usize = 4096;
 /// Reads in a row that may be had later: then the rest of the table is not tried before that.
 const LATER_IN_A_ROW_MAX: u32 = 16;
 
@@ -46,13 +49,15 @@ struct Kept {
     /// When it is tried again, and how often it was.
     retry_at: Option<Monotonic>,
     retries: u32,
+    /// What its commits have set going.
+    followed: Followed,
 }
 
 /// Warms tables.
 pub(super) struct Warmer {
     pub(super) shelf: Shelf,
-    pub(super) reader: Arc<Reader>,
-    pub(super) footers: Arc<Mutex<FooterCache>>,
+    pub(super) footers: Footers,
+    pub(super) prefetcher: Prefetcher,
     pub(super) jobs: Jobs,
     /// What of the metadata store may be used.
     pub(super) room_bytes: u64,
@@ -142,13 +147,7 @@ impl Warmer {
         let is_purged = self.shelf.with(id, |it| it.warmth.generation == 0).unwrap_or(false);
         let at_hand = if is_purged { HashMap::default() } else { std::mem::take(&mut own.at_hand) };
         let old = own.state.replace(Arc::clone(&state));
-        let (plan, mut at_hand) = blocking(move || {
-            // One that is tried again has not changed.
-            let old = old.filter(|old| !Arc::ptr_eq(old, &state));
-            let change = old.as_ref().map(|old| Change::between(old, &state));
-            (plan::metadata(&state, change.as_ref(), room_bytes, &at_hand), at_hand)
-        })
-        .await;
+        let (plan, mut at_hand) = self.plan((old, Arc::clone(&state)), room_bytes, at_hand).await;
         let Plan { items, kept: planned, left_out } = plan;
         let planned_bytes: u64 = planned.values().sum();
         own.spare_bytes = Arc::new(AtomicU64::new(match self.page_indexes {
@@ -176,6 +175,7 @@ impl Warmer {
         let (current, rest) = items.into_iter().partition(|item| item.tier != Tier::History);
         own.rest = rest;
         let is_done = self.fetch(id, own, current).await;
+        self.prefetcher.follow(id, &mut own.followed, state).await;
         let is_over = own.rest.is_empty();
         self.shelf.with(id, |table| {
             // A purge in between has said that nothing is at hand.
@@ -191,6 +191,26 @@ impl Warmer {
         is_done
     }
 
+    /// Plans a state's metadata, and gives `at_hand` back.
+    async fn plan(
+        &self,
+        (old, state): (Option<Arc<TableState>>, Arc<TableState>),
+        room_bytes: u64,
+        at_hand: HashMap<u64, u64>,
+    ) -> (Plan, HashMap<u64, u64>) {
+        let heat = Arc::clone(&self.prefetcher.heat);
+        blocking(move || {
+            // One that is tried again has not changed.
+            let old = old.filter(|old| !Arc::ptr_eq(old, &state));
+            let change = old.as_ref().map(|old| Change::between(old, &state));
+            let table = state.metadata().identity();
+            let hottest = heat.look(|ledger, now| ledger.hottest(table, HOT_PARTITIONS_MAX, now));
+            let hottest: Vec<&str> = hottest.iter().map(|(name, _)| &**name).collect();
+            (plan::metadata(&state, change.as_ref(), &hottest, room_bytes, &at_hand), at_hand)
+        })
+        .await
+    }
+
     async fn warm_history(&self, id: &TableId, own: &mut Kept) -> bool {
         let rest = std::mem::take(&mut own.rest);
         let is_done = self.fetch(id, own, rest).await;
@@ -200,6 +220,7 @@ impl Warmer {
 
     /// Reads some items, and notes what came of each; false where some may be had later.
     async fn fetch(&self, id: &TableId, own: &mut Kept, items: Vec<Item>) -> bool {
+        let names = own.state.as_ref().and_then(|state| state.metadata().name_mapping());
         let mut reads = JoinSet::new();
         let mut items = items.into_iter();
         let (mut is_done, mut later_in_a_row) = (true, 0);
@@ -208,8 +229,8 @@ impl Warmer {
                 && later_in_a_row < LATER_IN_A_ROW_MAX
                 && let Some(item) = items.next()
             {
-                let (reader, footers) = (Arc::clone(&self.reader), Arc::clone(&self.footers));
-                reads.spawn(warm_one(reader, footers, item, Arc::clone(&own.spare_bytes)));
+                let (footers, names) = (self.footers.clone(), names.clone());
+                reads.spawn(warm_one(footers, names, item, Arc::clone(&own.spare_bytes)));
             }
             let Some(ended) = reads.join_next().await else { break };
             let (item, ended) = match ended {
@@ -247,35 +268,31 @@ fn note(warmth: &mut Warmth, item: &Item, ended: Result<u64, ReadTrouble>) {
 
 /// Reads one item; gives the bytes that the origin was asked for.
 async fn warm_one(
-    reader: Arc<Reader>,
-    footers: Arc<Mutex<FooterCache>>,
+    footers: Footers,
+    names: Option<Arc<NameMapping>>,
     mut item: Item,
     spare_bytes: Arc<AtomicU64>,
 ) -> (Item, Result<u64, ReadTrouble>) {
     let read = match item.footer_of {
-        Some(file_bytes) => {
-            warm_footer(&reader, &footers, &mut item, file_bytes, &spare_bytes).await
+        Some(bytes) => {
+            let file = ParquetFile { location: item.location.clone(), bytes, names };
+            warm_footer(&footers, &file, &mut item, &spare_bytes).await
         }
-        None => reader.read(&item.location, item.piece).await.map(|read| read.origin_bytes()),
+        None => footers.reader.read(&item.location, item.piece).await.map(|it| it.origin_bytes()),
     };
     (item, read)
 }
 
 /// Reads a footer, and the page indexes before it as far as there is room for them.
 async fn warm_footer(
-    reader: &Reader,
-    footers: &Mutex<FooterCache>,
+    footers: &Footers,
+    file: &ParquetFile,
     item: &mut Item,
-    file_bytes: u64,
     spare_bytes: &AtomicU64,
 ) -> Result<u64, ReadTrouble> {
-    let (footer, mut origin_bytes) = read_footer(reader, &item.location, file_bytes).await?;
+    let (footer, mut origin_bytes) = footers.read(file, Keep::AsMetadata).await?;
     let Some(footer) = footer else { return Ok(origin_bytes) };
-    if let Some((bucket, key)) = reader.places().object(&item.location) {
-        let mut footers = footers.lock().unwrap_or_else(PoisonError::into_inner);
-        footers.insert(bucket.as_bytes(), key.as_bytes(), &footer);
-    }
-    let read_from = footer.start.min(file_bytes.saturating_sub(footer::WINDOW_BYTES));
+    let read_from = footer.start.min(file.bytes.saturating_sub(footer::WINDOW_BYTES));
     let indexes = footer.indexes_start().map(|start| ByteRange { start, end: read_from });
     if let Some(indexes) = indexes.filter(|it| it.start < it.end) {
         let bytes = plan::sectors(indexes.len());
@@ -283,34 +300,9 @@ async fn warm_footer(
         if spare_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok() {
             let (extent, tail_start) = (Extent::Range(indexes), Some(indexes.start));
             let piece = Piece { extent, tail_start, gives_bytes: false };
-            origin_bytes += reader.read(&item.location, piece).await?.origin_bytes();
+            origin_bytes += footers.reader.read(&item.location, piece).await?.origin_bytes();
             item.bytes += bytes;
         }
     }
     Ok(origin_bytes)
-}
-
-/// A file's footer, where it has one that can be read: the window at its end, and once more of it where
-/// the footer is larger. Also gives the bytes that the origin was asked for.
-pub(super) async fn read_footer(
-    reader: &Reader,
-    location: &str,
-    file_bytes: u64,
-) -> Result<(Option<Footer>, u64), ReadTrouble> {
-    let mut wanted = footer::WINDOW_BYTES;
-    let mut origin_bytes = 0;
-    for _ in 0..2 {
-        let range = ByteRange::new(file_bytes.saturating_sub(wanted), file_bytes);
-        let extent = Extent::Range(range);
-        let piece = Piece { extent, tail_start: Some(range.start), gives_bytes: true };
-        let read = reader.read(location, piece).await?;
-        origin_bytes += read.origin_bytes();
-        match footer::read_footer(&read.bytes, file_bytes, None) {
-            Ok(FooterRead::Whole(footer)) => return Ok((Some(footer), origin_bytes)),
-            Ok(FooterRead::Needs(bytes)) => wanted = bytes,
-            // Puffin, encrypted or damaged: its bytes are at hand all the same.
-            Err(_) => break,
-        }
-    }
-    Ok((None, origin_bytes))
 }

@@ -36,6 +36,13 @@ pub struct Commit {
     pub removed: Vec<FileRef>,
 }
 
+impl Commit {
+    /// Whether it is in the history of `main`.
+    pub fn is_on_main(&self) -> bool {
+        self.branches.iter().any(|name| &**name == "main")
+    }
+}
+
 /// What the manifests of a commit show, in files and rows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Shown {
@@ -101,7 +108,7 @@ impl Shown {
 }
 
 /// Every snapshot of the new state that the old one has not, the oldest first.
-pub(super) fn commits(old: &TableState, new: &TableState) -> Vec<Commit> {
+pub fn commits(old: &TableState, new: &TableState) -> Vec<Commit> {
     let known: HashSet<i64> = old.metadata().snapshots.iter().map(|snapshot| snapshot.id).collect();
     let snapshots = &new.metadata().snapshots;
     let mut fresh: Vec<&Snapshot> =

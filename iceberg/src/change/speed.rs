@@ -92,7 +92,7 @@ fn a_million_files() {
     assert_eq!((change.added.len(), change.removed.len()), (0, 0));
     let mut count = 0_u64;
     let shown = timed("residents shown", || {
-        residents::visit(&third, Some(&change), |_| {
+        residents::visit(&third, Some(&change), &[], |_| {
             count += 1;
             ControlFlow::Continue(())
         })

@@ -148,7 +148,7 @@ fn a_vector_that_cannot_be_where_its_entry_says_is_no_resident() {
 fn who_has_no_room_left_breaks_off() {
     let table = table();
     let mut taken = 0;
-    let broken = visit(&table.second, None, |_| {
+    let broken = visit(&table.second, None, &[], |_| {
         taken += 1;
         if taken == 3 { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     });

@@ -89,6 +89,20 @@ def wait_until_warm(node, locations):
     return wait_for(node, is_warm)
 
 
+def heat(node, query=""):
+    return json.loads(node.admin(f"/admin/heat{query}"))
+
+
+def jobs(node):
+    return json.loads(node.admin("/admin/tables/warm"))["jobs"]
+
+
+def wait_for_jobs(node):
+    """All jobs, once they have ended. A commit's prefetch has begun when its table is reported warm."""
+    wait_for(node, lambda _: all(job["ended_at"] for job in jobs(node)))
+    return jobs(node)
+
+
 def order(node, path, body):
     """The status and the answer of an order to the admin port."""
     url = f"http://127.0.0.1:{node.admin_port}{path}"
@@ -131,11 +145,12 @@ def _is_planning(record, footers):
     if not key.endswith(".parquet") or record["method"] == "HEAD":
         return True
     start, size = footers.start(bucket, key)
-    first, last = _range_of(record["range"], size)
+    first, last = range_of(record["range"], size)
     return last >= start and first < size
 
 
-def _range_of(text, size):
+def range_of(text, size):
+    """The first and the last byte that a Range header asks for."""
     if not text:
         return 0, size - 1
     first, last = text.removeprefix("bytes=").split("-")

@@ -11,7 +11,7 @@ use clap::{Args, CommandFactory, Parser, Subcommand};
 use nilas_tools::admin::{NodeArguments, Purge};
 use nilas_tools::cache::command::{CODE_UNREAD, CacheArguments, InspectArguments, Told};
 use nilas_tools::credential::command::CredentialArguments;
-use nilas_tools::tables::{TablesArguments, WarmArguments};
+use nilas_tools::tables::{HeatArguments, TablesArguments, WarmArguments};
 use nilas_tools::trace::RecordArguments;
 
 /// Asks something of a running node, changes the credentials that it follows, or looks at its cache device.
@@ -28,6 +28,8 @@ enum Command {
     Purge(PurgeArguments),
     /// Shows the tables of the catalogs that a node watches: how far each is warm, and what is wrong with it.
     Tables(TablesArguments),
+    /// Shows the hottest tables, partitions and columns, and how much of each is resident.
+    Heat(HeatArguments),
     /// Has a table's data fetched before anybody asks for it, and waits until it is at hand.
     Warm(WarmArguments),
     /// Makes, lists, renews and withdraws the credentials of a node, while it runs.
@@ -68,18 +70,10 @@ struct PurgeArguments {
 fn main() -> ExitCode {
     match Arguments::parse().command {
         Command::Purge(arguments) => end(purge(arguments).and_then(|told| print(&told)), 1),
-        Command::Tables(arguments) => {
-            let told = runtime().and_then(|runtime| runtime.block_on(arguments.carry_out()));
-            end(told.and_then(|told| print(&told)), 1)
-        }
-        Command::Warm(arguments) => {
-            let told = runtime().and_then(|runtime| runtime.block_on(arguments.carry_out()));
-            end(told.and_then(|told| print(&told)), 1)
-        }
-        Command::Trace(Trace::Record(arguments)) => {
-            let told = runtime().and_then(|runtime| runtime.block_on(arguments.carry_out()));
-            end(told.and_then(|told| print(&told)), 1)
-        }
+        Command::Tables(arguments) => ask(arguments.carry_out()),
+        Command::Heat(arguments) => ask(arguments.carry_out()),
+        Command::Warm(arguments) => ask(arguments.carry_out()),
+        Command::Trace(Trace::Record(arguments)) => ask(arguments.carry_out()),
         Command::Credential(arguments) => {
             end(credential(&arguments).and_then(|told| print_secret(&told)), 1)
         }
@@ -92,6 +86,11 @@ fn main() -> ExitCode {
             Err(error) => end(Err(error), CODE_UNREAD),
         },
     }
+}
+
+/// Prints what a node was asked for.
+fn ask(asking: impl Future<Output = Result<String, String>>) -> ExitCode {
+    end(runtime().and_then(|runtime| runtime.block_on(asking)).and_then(|told| print(&told)), 1)
 }
 
 fn end(done: Result<(), String>, code_failed: u8) -> ExitCode {

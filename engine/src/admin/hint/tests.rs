@@ -33,7 +33,13 @@ fn catalogs() -> Catalogs {
         other => panic!("not a configuration: {other:?}"),
     };
     let (clock, rng) = (Clock::system(), Rng::from_seed(1));
-    let started = Catalogs::start(&config.catalogs, &Handle::current(), &clock, rng, |_| ());
+    let started = Catalogs::start(
+        &config.catalogs,
+        &Handle::current(),
+        (&clock, rng),
+        crate::pressure::Pressure::new(clock.clone()),
+        |_| (),
+    );
     started.expect("these can be used")
 }
 

@@ -1,0 +1,52 @@
+//! The one way in which the node changes a catalog in its own name: an update of a table, on an operator's order.
+//! It has a client of its own, so that the watcher's schedule knows nothing of it.
+
+use bytes::Bytes;
+use nilas_iceberg::catalog::{Question, TableAnswer, TableName};
+use nilas_iceberg::metadata::TableMetadata;
+use serde_json::{Value, json};
+
+use super::client::Client;
+use super::settings::CatalogSettings;
+
+/// A table at its catalog. Errors are sentences for the operator.
+pub struct OpenTable {
+    client: Client,
+    question: Question,
+}
+
+impl OpenTable {
+    pub(super) async fn new(
+        client: Client,
+        settings: &CatalogSettings,
+        name: &TableName,
+    ) -> Result<OpenTable, String> {
+        let routes = client.routes(settings).await.map_err(of_catalog)?;
+        let question = Question { lends_credentials: false, ..routes.table(name, None) };
+        Ok(OpenTable { client, question })
+    }
+
+    /// What the catalog says of it now, and the document that says so.
+    pub async fn load(&self) -> Result<(TableMetadata, Bytes), String> {
+        let answer = self.client.ask(&self.question).await.map_err(of_catalog)?;
+        let TableAnswer::Loaded(table) = TableAnswer::read(&answer, false).map_err(of_catalog)?
+        else {
+            return Err(of_catalog("it sends no metadata"));
+        };
+        let location = table.metadata_location.unwrap_or_default();
+        Ok((TableMetadata::parse(&location, &table.metadata).map_err(of_catalog)?, table.metadata))
+    }
+
+    /// Commits an update, if the name is still that of the table which was loaded.
+    pub async fn commit(&self, loaded: &TableMetadata, update: Value) -> Result<(), String> {
+        let same = loaded.uuid.iter().map(|it| json!({"type": "assert-table-uuid", "uuid": it}));
+        let body = json!({"requirements": same.collect::<Value>(), "updates": [update]});
+        let question = Question { query: String::new(), ..self.question.clone() };
+        let answer = self.client.post(&question, body.to_string().into()).await;
+        answer.map_err(of_catalog)?.error().map_or(Ok(()), |error| Err(of_catalog(error)))
+    }
+}
+
+fn of_catalog(error: impl std::fmt::Display) -> String {
+    format!("the catalog: {error}")
+}

@@ -1,0 +1,72 @@
+"""A real compaction under a real engine: the first wave of queries after it finds its bytes, and does not where
+prefetch is off. Recorders before and behind the node say what was asked for and what was fetched."""
+
+import uuid
+
+import pyarrow
+import pytest
+
+from lakehouse import compaction, engine, tables
+from lakehouse.recorder import Recorder, reads_of_objects
+from lakehouse.watch import Footers, catalog_settings, heat, hint_at, wait_for_jobs, wait_until_warm
+
+pytestmark = pytest.mark.usefixtures("needs_node")
+
+REWRITERS = [compaction.rewrite]
+
+
+@pytest.fixture()
+def table(seaweed, origin):
+    catalog = tables.open_catalog(seaweed, origin)
+    name = f"compacted_{uuid.uuid4().hex[:8]}"
+    yield compaction.make(catalog, name)
+    catalog.drop_table(f"{tables.NAMESPACE}.{name}")
+
+
+@pytest.mark.parametrize("prefetch, ring", [("compactions", "io_uring"), ("compactions", "epoll"), ("off", "io_uring")])
+@pytest.mark.parametrize("rewrite", REWRITERS)
+def test_the_first_wave_after_a_compaction_hits_with_prefetch_and_misses_without(
+    rewrite, prefetch, ring, table, seaweed, origin, start_behind, proxy, tmp_path, request
+):
+    name = table.name()[-1]
+    settings = catalog_settings(seaweed, include=[f"{tables.NAMESPACE}.{name}"])
+    node = start_behind(ring=ring, catalogs=[settings], keys={"heat.prefetch": prefetch})
+    front = Recorder(node.endpoint, tmp_path)
+    request.addfinalizer(front.stop)
+    wait_until_warm(node, {name: table.metadata_location})
+    connection = engine.attach_duckdb(seaweed, front.endpoint)
+    expected = compaction.wave(connection, name)
+    pinned = f"iceberg_scan('{table.metadata_location}')"
+
+    # One hot column gets a cold one's name, and the other another place.
+    with table.update_schema() as schema:
+        schema.rename_column("f", "g")
+    with table.update_schema() as schema:
+        schema.rename_column("b", "f")
+        schema.move_first("d")
+    # iceberg-compaction reads by the schema of the last snapshot.
+    table.append(pyarrow.table({column: [0] for column in table.schema().column_names}))
+    rewrite(seaweed, name)
+    assert table.refresh().current_snapshot().summary.operation.value == "replace"
+    committed = proxy.mark()
+    hint_at(node, name)
+    assert compaction.wave(connection, pinned) == expected
+    wait_until_warm(node, {name: table.metadata_location})
+    wait_for_jobs(node)
+    (told,) = heat(node)["tables"]
+    assert {each["name"] for each in told["columns"][:2]} == {"f", "d"}
+    assert {each["name"] for each in told["partitions"]} == {"day=2", "day=3"}
+    prefetched_bytes = sum(each["bytes_sent"] for each in proxy.since(committed))
+    assert prefetched_bytes < told["size_bytes"] / 4, "a sixth of the table is hot"
+
+    marks = front.mark(), proxy.mark()
+    assert compaction.wave(connection, name, columns=("f", "d")) == expected
+    fetched = reads_of_objects(proxy.since(marks[1]))
+    hits = compaction.hit_ratio(front.since(marks[0]), fetched, Footers(origin.boto3()))
+    print(f"{prefetch}: {hits:.2%} hit, {len(fetched)} origin requests; {prefetched_bytes} of {told['size_bytes']} bytes")
+    assert hits <= 0.05 if prefetch == "off" else hits >= 0.99 and fetched == []
+
+    assert compaction.wave(connection, pinned) == expected
+    old = table.scan(snapshot_id=table.snapshots()[2].snapshot_id).plan_files()
+    names = tuple(task.file.file_path.rpartition("/")[2] for task in old)
+    assert len(names) == 12 and [each for each in proxy.since(committed) if each["path"].endswith(names)] == []

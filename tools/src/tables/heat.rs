@@ -1,0 +1,93 @@
+//! `nilas heat`: the hottest tables, partitions and columns of a node, and how much of each it holds.
+
+use clap::Args;
+use serde_json::{Value, json};
+
+use super::report::{number, text};
+use crate::admin::NodeArguments;
+use crate::cache::text::size_text;
+
+/// Of `nilas heat`.
+#[derive(Args)]
+pub struct HeatArguments {
+    /// One table, as catalog.namespace.table, instead of the hottest.
+    table: Option<String>,
+    /// Tables to show, and partitions and columns of each.
+    #[arg(long, default_value_t = 10)]
+    limit: usize,
+    /// Write the table's heat as a Puffin blob on its current snapshot; needs heat.publish.
+    #[arg(long, requires = "table")]
+    publish: bool,
+    /// Print what the node says, as JSON.
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    node: NodeArguments,
+}
+
+impl HeatArguments {
+    /// What is to be printed.
+    pub async fn carry_out(self) -> Result<String, String> {
+        let port = self.node.port()?;
+        let page = if self.publish {
+            port.order("/admin/heat/publish", &json!({"table": self.table})).await?
+        } else {
+            let mut path = format!("/admin/heat?limit={}", self.limit);
+            if let Some(table) = &self.table {
+                path.push_str("&table=");
+                path.extend(table.bytes().map(|byte| format!("%{byte:02X}")));
+            }
+            port.page(&path).await?
+        };
+        Ok(match (self.json, self.publish) {
+            (true, _) => format!("{page:#}"),
+            (false, true) => format!("published as {}", text(&page["statistics_path"])),
+            (false, false) => report(&page),
+        })
+    }
+}
+
+fn report(page: &Value) -> String {
+    let mut rows = Vec::new();
+    for table in list(&page["tables"]) {
+        rows.push((text(&table["name"]).to_owned(), table));
+        for (kind, parts) in [("partition", &table["partitions"]), ("column", &table["columns"])] {
+            let named = list(parts).filter(|part| part["name"] != "");
+            rows.extend(
+                named.map(|it| (format!("  {kind} {}", text(&it["name"]).escape_debug()), it)),
+            );
+        }
+    }
+    if rows.is_empty() {
+        return "no heat: no data of a watched table was read through this node yet".to_owned();
+    }
+    let width = rows.iter().map(|(name, _)| name.chars().count()).max().unwrap_or(0);
+    let line = |[name, read, requests, size, resident]: [&str; 5]| {
+        format!("{name:<width$}  {read:>10}  {requests:>9}  {size:>10}  {resident:>8}")
+    };
+    let mut lines = vec![line(["", "read", "requests", "size", "resident"])];
+    for (name, row) in &rows {
+        let (read, size) = (number(&row["bytes"]), number(&row["size_bytes"]));
+        let percent = (100 * number(&row["resident_bytes"])).checked_div(size);
+        let resident = percent.map_or("-".to_owned(), |percent| format!("{percent} %"));
+        let requests = format!("{:.1}", row["requests"].as_f64().unwrap_or(0.0));
+        lines.push(line([name, &size_text(read), &requests, &size_text(size), &resident]));
+    }
+    lines.push(format!(
+        "reads count half after {} s; {} sampled, {} dropped",
+        page["half_life_seconds"].as_f64().unwrap_or(0.0),
+        number(&page["samples"]),
+        number(&page["samples_dropped"]),
+    ));
+    let left_out: u64 = list(&page["tables"]).map(|it| number(&it["files_left_out"])).sum();
+    if left_out > 0 {
+        lines.push(format!(
+            "size and resident leave out {left_out} files of the coldest partitions"
+        ));
+    }
+    lines.join("\n")
+}
+
+fn list(value: &Value) -> impl Iterator<Item = &Value> {
+    value.as_array().into_iter().flatten()
+}
