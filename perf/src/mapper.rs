@@ -170,6 +170,12 @@ fn look_up(
         overlaps.map(|overlap| overlap.bytes).sum()
     };
     let their_range: Lookup<'_> = &|key, at| paths.range(key, lake.range(at));
+    let tally = std::cell::RefCell::new(nilas_iceberg::heat::Tally::new(mapper));
+    let heat: Lookup<'_> = &|key, at| {
+        let [bucket, key] = [BUCKET, key].map(|it| str::from_utf8(it).expect("names are text"));
+        black_box(tally.borrow_mut().count(bucket, key, lake.range(at)));
+        0
+    };
     let kinds = [
         ("known file", 0..options.files, file, their_file),
         ("unknown file", strangers.clone(), file, their_file),
@@ -194,6 +200,9 @@ fn look_up(
         let none = Latencies::new();
         let what = format!("one byte of as much memory{after}");
         rows.push(MapperRow::of_lookups(options, &what, (&floor, &none), &clock_ns));
+        let counted = timer.time(0..footers, heat);
+        let what = format!("heat of a read{after}");
+        rows.push(MapperRow::of_lookups(options, &what, (&counted, &none), &clock_ns));
     }
     rows
 }

@@ -99,7 +99,7 @@ enum Condition {
     Of(Mood),
 }
 
-const CONDITIONS: [(Condition, &str); 8] = [
+const CONDITIONS: [(Condition, &str); 10] = [
     (Condition::None, "none"),
     (Condition::NoneAgain, "none again"),
     (Condition::Of(Mood::Unchanged), "unchanged"),
@@ -108,6 +108,8 @@ const CONDITIONS: [(Condition, &str); 8] = [
     (Condition::Of(Mood::Wrong), "wrong"),
     (Condition::Of(Mood::Flooding), "flooding"),
     (Condition::Of(Mood::Committing), "commits to a large table"),
+    (Condition::Of(Mood::Hot), "heat"),
+    (Condition::Of(Mood::Compacted), row::PREFETCH),
 ];
 
 /// What one burst saw.
@@ -229,7 +231,7 @@ impl<'a> Ground<'a> {
         let objects = make_objects(options.size_bytes, 16);
         let folder = object_folder(&objects)?;
         let (manifests, files_a_manifest) = (options.manifests, options.files_a_manifest);
-        let lake = Lake::make(folder.path(), LakePlan { manifests, files_a_manifest })?;
+        let lake = Lake::make(folder.path(), LakePlan { manifests, files_a_manifest }, &objects)?;
         Ok(Ground { options, layout, objects, folder, lake: Arc::new(lake) })
     }
 }
@@ -239,7 +241,7 @@ impl Watching {
     fn start(ground: &Ground<'_>, condition: Condition) -> Result<Watching> {
         let tables = match condition {
             Condition::Of(Mood::Flooding) => FLOODING_TABLES,
-            Condition::Of(Mood::Committing) => 1,
+            Condition::Of(Mood::Committing | Mood::Hot | Mood::Compacted) => 1,
             _ => ground.options.tables,
         };
         let stub = match condition {
@@ -280,6 +282,7 @@ impl Watching {
             Condition::Of(Mood::Unchanged | Mood::Flooding) => {
                 self.wait_for("nilas_tables_read", tables as f64)
             }
+            Condition::Of(Mood::Hot | Mood::Compacted) => self.wait_for("nilas_tables_warm", 1.0),
             Condition::Of(Mood::Committing) => {
                 self.wait_for("nilas_table_index_files", ground.lake.files as f64)
             }
@@ -317,6 +320,17 @@ impl Watching {
         let targets = self.targets(ground)?;
         let (requests, polls) = (self.catalog_requests(), self.polls(condition)?);
         let time = || self.node.processor_time();
+        let compacted = self.stub.as_ref().filter(|_| condition == Condition::Of(Mood::Compacted));
+        if let Some(stub) = compacted {
+            // The table is hot, and the node busy, when the commit comes.
+            run_burst(
+                self.node.address,
+                &targets,
+                &BurstPlan { measured: plan.warm_up, ..plan },
+                &time,
+            )?;
+            stub.commit(1);
+        }
         let (burst, known_after) = std::thread::scope(|scope| -> Result<_> {
             let hints = match (condition, self.node.admin()) {
                 (Condition::Of(Mood::Flooding), Some(admin)) => Some(Hints::start(scope, admin)),
@@ -334,10 +348,23 @@ impl Watching {
                 "no commit became known in a burst: take a longer one".to_owned(),
             ));
         }
+        if compacted.is_some() {
+            self.check_prefetch()?;
+        }
         let now = self.catalog_requests();
         let polls = self.polls(condition)? - polls;
         let (catalog_requests, table_requests) = (now.0 - requests.0, now.1 - requests.1);
         Ok(Seen { burst, catalog_requests, table_requests, polls, known_after })
+    }
+
+    /// A burst says something of prefetch only if one was under way to its end.
+    fn check_prefetch(&self) -> Result<()> {
+        match self.node.gauge("nilas_prefetch_origin_bytes_total")? as u64 {
+            1..lake::REWRITTEN_BYTES => Ok(()),
+            bytes => {
+                Err(Error::Failed(format!("no prefetch ran throughout a burst: {bytes} bytes")))
+            }
+        }
     }
 
     fn catalog_requests(&self) -> (u64, u64) {
@@ -361,7 +388,7 @@ fn config(condition: Condition, stub: Option<SocketAddr>) -> Result<String> {
         (_, None) => crate::server::free_address()?,
     };
     let (poll_interval, warm) = match condition {
-        Condition::Of(Mood::Flooding) => ("100ms", true),
+        Condition::Of(Mood::Flooding | Mood::Compacted) => ("100ms", true),
         // Its files are not there.
         Condition::Of(Mood::Committing) => ("200ms", false),
         _ => ("1s", true),

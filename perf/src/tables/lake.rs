@@ -8,7 +8,7 @@ use apache_avro::{Schema, Writer};
 use serde_json::json;
 
 use crate::error::{Doing, Result};
-use crate::object::BUCKET;
+use crate::object::{BUCKET, Object};
 
 /// Documents that a flooding catalog goes through, and bytes of each.
 const DOCUMENTS: u64 = 64;
@@ -16,11 +16,19 @@ const DOCUMENT_BYTES: usize = 256 << 10;
 /// Commits that are made.
 pub(super) const COMMITS_MAX: u64 = 48;
 
+/// Files that a compaction of the hot table brings, and bytes of each: nearly what one prefetch may fill.
+const REWRITTEN_FILES: u64 = 7;
+const REWRITTEN_FILE_BYTES: u64 = 16 << 20;
+/// All of them.
+pub(super) const REWRITTEN_BYTES: u64 = REWRITTEN_FILES * REWRITTEN_FILE_BYTES;
+
 /// Places and documents of tables' metadata.
 pub(super) struct Lake {
     small: (String, String),
     documents: Vec<(String, String)>,
     large: Vec<(String, String)>,
+    /// The table of the objects that the load reads, and the same after a compaction.
+    hot: [(String, String); 2],
     /// Files of the large table before its first commit, and of each commit.
     pub(super) files: u64,
     pub(super) files_a_commit: u64,
@@ -42,9 +50,9 @@ struct Listed {
 
 impl Lake {
     /// Makes all of it under the origin's root.
-    pub(super) fn make(root: &Path, plan: LakePlan) -> Result<Lake> {
+    pub(super) fn make(root: &Path, plan: LakePlan, objects: &[Object]) -> Result<Lake> {
         let bucket = root.join(BUCKET);
-        for folder in ["tables", "large/metadata"] {
+        for folder in ["tables", "large/metadata", "hot/metadata"] {
             std::fs::create_dir_all(bucket.join(folder)).doing("making the tables' folders")?;
         }
         let put = |path: &str, body: &[u8]| {
@@ -64,7 +72,7 @@ impl Lake {
         let schema = manifest_schema();
         let manifest = |number: u64, commit: u64| -> Result<Listed> {
             let path = format!("large/metadata/{number:06}-m0.avro");
-            let body = manifest(&schema, number, plan.files_a_manifest);
+            let body = large_manifest(&schema, number, plan.files_a_manifest);
             put(&path, &body)?;
             Ok(Listed { path: location(&path), bytes: body.len(), commit })
         };
@@ -77,7 +85,7 @@ impl Lake {
             if commit > 0 {
                 listed.push(manifest(plan.manifests + commit, commit)?);
             }
-            put(&list_path(commit), &manifest_list(&listed, plan.files_a_manifest))?;
+            put(&list_path("large", commit), &manifest_list(&listed, plan.files_a_manifest))?;
             let path = format!("large/metadata/{commit:05}.metadata.json");
             let text = document("large", commit, &json!({}));
             put(&path, text.as_bytes())?;
@@ -85,7 +93,7 @@ impl Lake {
         }
         let files_a_commit = plan.files_a_manifest;
         let files = plan.manifests * files_a_commit;
-        Ok(Lake { small, documents, large, files, files_a_commit })
+        Ok(Lake { small, documents, large, hot: hot_table(objects, &put)?, files, files_a_commit })
     }
 
     /// A table without any file.
@@ -99,6 +107,12 @@ impl Lake {
         (location, text)
     }
 
+    /// The hot table before any commit, or after its compaction.
+    pub(super) fn hot(&self, commit: u64) -> (&str, &str) {
+        let (location, text) = &self.hot[usize::from(commit > 0)];
+        (location, text)
+    }
+
     /// The large table at a commit.
     pub(super) fn large(&self, commit: u64) -> (&str, &str) {
         let (location, text) = &self.large[commit.min(COMMITS_MAX) as usize];
@@ -106,26 +120,53 @@ impl Lake {
     }
 }
 
+/// Makes the hot table. Its files pass for ORC, into which the node does not look.
+fn hot_table(
+    objects: &[Object],
+    put: &dyn Fn(&str, &[u8]) -> Result<()>,
+) -> Result<[(String, String); 2]> {
+    let commit = |commit: u64, files: Vec<(String, u64)>| -> Result<(String, String)> {
+        let (path, count) = (format!("hot/metadata/{commit}-m0.avro"), files.len() as u64);
+        let body = manifest(&manifest_schema(), "2026-01-01", "ORC", files.into_iter());
+        put(&path, &body)?;
+        let listed = Listed { path: location(&path), bytes: body.len(), commit };
+        put(&list_path("hot", commit), &manifest_list(&[listed], count))?;
+        let path = format!("hot/metadata/{commit}.metadata.json");
+        let text = document("hot", commit, &json!({}));
+        put(&path, text.as_bytes())?;
+        Ok((location(&path), text))
+    };
+    let mut rewritten = Vec::new();
+    for number in 0..REWRITTEN_FILES {
+        let path = format!("hot/{number}.orc");
+        put(&path, &vec![1; REWRITTEN_FILE_BYTES as usize])?;
+        rewritten.push((location(&path), REWRITTEN_FILE_BYTES));
+    }
+    let read = objects.iter().map(|it| (location(&it.key), it.bytes.len() as u64));
+    Ok([commit(0, read.collect())?, commit(1, rewritten)?])
+}
+
 fn location(path: &str) -> String {
     format!("s3://{BUCKET}/{path}")
 }
 
-fn list_path(commit: u64) -> String {
-    format!("large/metadata/snap-{commit:05}.avro")
+fn list_path(folder: &str, commit: u64) -> String {
+    format!("{folder}/metadata/snap-{commit:05}.avro")
 }
 
-/// A table's metadata; it has the snapshots of this commit and of the one before, if it is the large one.
+/// A table's metadata; it has the snapshots of this commit and of the one before, if it has any files.
 fn document(folder: &str, commit: u64, properties: &serde_json::Value) -> String {
-    let is_large = folder == "large";
+    let has_files = folder != "tables";
     let snapshot = |commit: u64| {
+        let operation = if folder == "hot" && commit > 0 { "replace" } else { "append" };
         json!({"snapshot-id": commit + 1, "sequence-number": commit + 1, "timestamp-ms": commit + 1,
-               "manifest-list": location(&list_path(commit)), "summary": {"operation": "append"},
-               "schema-id": 0})
+               "manifest-list": location(&list_path(folder, commit)), "summary": {"operation": operation},
+               "schema-id": 0, "parent-snapshot-id": (commit > 0).then_some(commit)})
     };
     let first = commit.saturating_sub(1);
     let snapshots: Vec<_> =
-        if is_large { (first..=commit).map(snapshot).collect() } else { Vec::new() };
-    let current = if is_large { json!(commit + 1) } else { json!(null) };
+        if has_files { (first..=commit).map(snapshot).collect() } else { Vec::new() };
+    let current = if has_files { json!(commit + 1) } else { json!(null) };
     json!({
         "format-version": 2, "table-uuid": "0f2b1a52-3b32-4a0e-9d4d-3f1f6a8a2b11",
         "location": location(folder), "last-sequence-number": commit + 1,
@@ -165,7 +206,22 @@ fn manifest_schema() -> Schema {
     Schema::parse(&entry).expect("a sound schema")
 }
 
-fn manifest(schema: &Schema, number: u64, files: u64) -> Vec<u8> {
+fn large_manifest(schema: &Schema, number: u64, files: u64) -> Vec<u8> {
+    let day = format!("2026-{:02}-{:02}", number % 336 / 28 + 1, number % 28 + 1);
+    let file = |file| {
+        let name = format!("{file:05}-7-45268d71-54eb-476c-b42c-{number:012x}-00001.parquet");
+        (location(&format!("large/data/day={day}/{name}")), 1 << 20)
+    };
+    manifest(schema, &day, "PARQUET", (0..files).map(file))
+}
+
+/// Of files of one partition and format, each with its location and size.
+fn manifest(
+    schema: &Schema,
+    day: &str,
+    format: &str,
+    files: impl Iterator<Item = (String, u64)>,
+) -> Vec<u8> {
     let mut writer = Writer::new(schema, Vec::new());
     for (name, value) in [
         ("partition-spec", json!([spec_field()]).to_string()),
@@ -175,19 +231,16 @@ fn manifest(schema: &Schema, number: u64, files: u64) -> Vec<u8> {
     ] {
         writer.add_user_metadata(name.to_owned(), value).expect("no reserved name");
     }
-    let day = format!("2026-{:02}-{:02}", number % 336 / 28 + 1, number % 28 + 1);
-    for file in 0..files {
-        let path = format!(
-            "s3://{BUCKET}/large/data/day={day}/{file:05}-7-45268d71-54eb-476c-b42c-{number:012x}-00001.parquet"
-        );
-        let partition = Value::Record(vec![("day".to_owned(), maybe(Value::String(day.clone())))]);
+    for (path, bytes) in files {
+        let partition =
+            Value::Record(vec![("day".to_owned(), maybe(Value::String(day.to_owned())))]);
         let data_file = record(vec![
             ("content", Value::Int(0)),
             ("file_path", Value::String(path)),
-            ("file_format", Value::String("PARQUET".to_owned())),
+            ("file_format", Value::String(format.to_owned())),
             ("partition", partition),
             ("record_count", Value::Long(1000)),
-            ("file_size_in_bytes", Value::Long(1 << 20)),
+            ("file_size_in_bytes", Value::Long(bytes as i64)),
         ]);
         let none = || Value::Union(0, Box::new(Value::Null));
         let entry = record(vec![
@@ -259,7 +312,7 @@ mod tests {
     fn a_commit_adds_one_manifest_to_the_table_before_it() {
         let root = tempfile::tempdir().expect("a temporary folder");
         let plan = LakePlan { manifests: 3, files_a_manifest: 5 };
-        let lake = Lake::make(root.path(), plan).expect("a writable folder");
+        let lake = Lake::make(root.path(), plan, &[]).expect("a writable folder");
         assert_eq!((lake.files, lake.files_a_commit), (15, 5));
         let body = |location: &str| {
             let path = location.strip_prefix("s3://").expect("a location");

@@ -7,6 +7,9 @@ use crate::record::{RecordRow, number, plain};
 
 /// What a catalog may add to the p99 of warm GETs.
 const P99_RATIO_AIM: f64 = 1.05;
+/// The row of a prefetch that runs, and what that may add.
+pub(super) const PREFETCH: &str = "prefetch";
+const PREFETCH_P99_RATIO_AIM: f64 = 1.1;
 /// Requests for one poll of one unchanged table.
 const REQUESTS_A_POLL_AIM: f64 = 1.0;
 
@@ -129,8 +132,9 @@ pub fn missed_aims(rows: &[TablesRow]) -> Option<String> {
     let mut missed = Vec::new();
     for row in rows {
         let (condition, ratio, polls) = (&row.condition, row.p99_ratio, row.requests_a_poll);
-        if ratio > P99_RATIO_AIM {
-            missed.push(format!("p99 beside {condition}: {ratio:.2}, aim {P99_RATIO_AIM:.2}"));
+        let aim = if condition == PREFETCH { PREFETCH_P99_RATIO_AIM } else { P99_RATIO_AIM };
+        if ratio > aim {
+            missed.push(format!("p99 beside {condition}: {ratio:.2}, aim {aim:.2}"));
         }
         if polls > REQUESTS_A_POLL_AIM {
             missed.push(format!(

@@ -31,6 +31,10 @@ pub(super) enum Mood {
     Flooding,
     /// It has one large table with a commit now and then.
     Committing,
+    /// It has one table, whose files the load reads.
+    Hot,
+    /// The same, which is compacted meanwhile.
+    Compacted,
 }
 
 /// What its connections share.
@@ -88,7 +92,7 @@ impl Stub {
         (of(&self.shared.requests), of(&self.shared.table_requests))
     }
 
-    /// Has the large table be at its commit of that number.
+    /// Has its one table be at its commit of that number.
     pub(super) fn commit(&self, number: u64) {
         self.shared.commit.store(number, Ordering::Relaxed);
     }
@@ -168,6 +172,10 @@ fn table(shared: &Shared, known: Option<&str>) -> Vec<u8> {
         Mood::Committing => {
             let commit = shared.commit.load(Ordering::Relaxed);
             (format!("\"{commit}\""), shared.lake.large(commit))
+        }
+        Mood::Hot | Mood::Compacted => {
+            let commit = shared.commit.load(Ordering::Relaxed);
+            (format!("\"{commit}\""), shared.lake.hot(commit))
         }
         Mood::Wrong => return wrong(asked),
     };
