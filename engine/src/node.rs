@@ -131,8 +131,8 @@ pub enum StartError {
     Control(std::io::Error),
 }
 
-/// Control threads share the shards' cores where there are no others.
-fn give_way_to_shards() {
+/// For control threads and the admin port's, which share the shards' cores where there are no others.
+pub fn give_way_to_shards() {
     if let Err(error) = give_way() {
         tracing::debug!(%error, "the scheduler does not let control threads give way");
     }

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use nilas_base::Clock;
-use nilas_shards::processor_time;
+use nilas_shards::runnable_time;
 
 use crate::call::Call;
 use crate::shard::Shard;
@@ -17,7 +17,8 @@ use crate::shard::Shard;
 const BEAT: Duration = Duration::from_millis(100);
 /// How long pressure lasts after a shard saw it.
 const HOLD: Duration = Duration::from_millis(300);
-/// The share of its core from which a shard that serves clients is busy.
+/// The share of the time that a shard which serves clients wants its core, from which it is busy. What it gets would not
+/// do: that is least when background work takes most.
 const BUSY_SHARE: f64 = 0.5;
 /// Clients' reads that wait on one shard for the origin, the device or memory, from which it is busy as well.
 const WAITING_READS_MAX: usize = 16;
@@ -65,7 +66,7 @@ impl Pressure {
     pub(crate) async fn watch(self, shard: Weak<Shard>) {
         let mut before = (self.0.clock.now(), Duration::ZERO, 0);
         while let Some(shard) = shard.upgrade() {
-            let spent = processor_time().unwrap_or_default();
+            let spent = runnable_time().unwrap_or_default();
             let now = (self.0.clock.now(), spent, shard.requests_begun.get());
             let works = now.1.saturating_sub(before.1) > now.0.since(before.0).mul_f64(BUSY_SHARE);
             if (works && now.2 > before.2) || waiting_reads(&shard) >= WAITING_READS_MAX {

@@ -29,6 +29,14 @@ pub fn processor_time() -> io::Result<Duration> {
     scheduling::processor_time()
 }
 
+/// How long the calling thread has wanted a core since it began: on one, or in line for one. Where the kernel keeps no
+/// `schedstat`, the first alone.
+pub fn runnable_time() -> io::Result<Duration> {
+    let counts = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
+    let waited_ns = counts.split(' ').nth(1).and_then(|count| count.parse().ok());
+    Ok(processor_time()? + Duration::from_nanos(waited_ns.unwrap_or(0)))
+}
+
 /// Has the calling thread, and those that it starts, interrupt nobody who runs on their core; their share of it stays
 /// what it was.
 pub fn give_way() -> io::Result<()> {

@@ -84,6 +84,8 @@ async fn live(config: Config, report: ProbeReport, is_generated: bool) -> Result
     let admin_address = admin.address()?;
     tokio::spawn(admin.serve(Arc::clone(&state)));
     let (node, config) = start(config, report).await?;
+    // Only now: the shards, which are started from here, would inherit it.
+    nilas_engine::node::give_way_to_shards();
     state.show(NodeView {
         metrics: node.metrics().clone(),
         origin: Arc::clone(node.origin()),
