@@ -279,10 +279,10 @@ impl Watching {
                 std::thread::park_timeout(DOUBT);
                 Ok(())
             }
-            Condition::Of(Mood::Unchanged | Mood::Flooding) => {
-                self.wait_for("nilas_tables_read", tables as f64)
+            Condition::Of(Mood::Flooding) => self.wait_for("nilas_tables_read", tables as f64),
+            Condition::Of(Mood::Unchanged | Mood::Hot | Mood::Compacted) => {
+                self.wait_for("nilas_tables_warm", tables as f64)
             }
-            Condition::Of(Mood::Hot | Mood::Compacted) => self.wait_for("nilas_tables_warm", 1.0),
             Condition::Of(Mood::Committing) => {
                 self.wait_for("nilas_table_index_files", ground.lake.files as f64)
             }

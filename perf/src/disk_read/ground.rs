@@ -20,6 +20,8 @@ use crate::server::{NodeOrigin, NodePlan, Server, start_node};
 const DEVICE_SLACK_BYTES: u64 = 512 * MIB;
 /// Objects of one size at most.
 const OBJECTS_MAX: u64 = 50_000;
+/// Passes over them until the device has all.
+const PASSES_MAX: usize = 4;
 /// So often it is looked whether more was written.
 const WRITTEN_LOOK_INTERVAL: Duration = Duration::from_millis(5);
 /// A device that has written nothing for so long has written all, and the node has counted it.
@@ -67,7 +69,7 @@ impl<'a> Ground<'a> {
 }
 
 impl Held {
-    /// A node that has read all objects of this size once, and written them.
+    /// A node that has read all objects of this size, and written them.
     pub(super) fn start(ground: &Ground<'_>, size_bytes: usize) -> Result<Held> {
         let count = (ground.options.mebibytes * MIB / size_bytes as u64).min(OBJECTS_MAX);
         let objects = make_objects(size_bytes, count as usize);
@@ -75,8 +77,15 @@ impl Held {
         let record_bytes = (size_bytes as u64).max(64 << 10) + (4 << 10);
         let needed = count * record_bytes * 5 / 4 + DEVICE_SLACK_BYTES;
         let held = Held::with(ground, objects, needed)?;
-        fetch_each(held.node.address, &held.targets_in_order()?)?;
-        held.wait_until_written()?;
+        // A device that is slower than the origin does not take everything the first time.
+        for _ in 0..PASSES_MAX {
+            let asked = held.node.origin_requests()?;
+            fetch_each(held.node.address, &held.targets_in_order()?)?;
+            if held.node.origin_requests()? == asked {
+                break;
+            }
+            held.wait_until_written()?;
+        }
         Ok(held)
     }
 
