@@ -85,5 +85,6 @@ fn check_tree(root: &Path) -> io::Result<Count> {
 fn end_to_end(root: &Path, interpreter: &Path) -> io::Result<Count> {
     let mut command = Command::new(interpreter);
     command.args(["-m", "pytest", "--color=no", "--durations=5"]).current_dir(python::folder(root));
-    step::run(&mut command)
+    // Most tests wait more than they work. A file stays with one worker, which has an origin of its own.
+    step::run(command.args(["--numprocesses=2", "--dist=loadfile"]))
 }

@@ -4,7 +4,9 @@ A child dies with its parent even when the parent is killed, so that no test lea
 """
 
 import ctypes
+import errno
 import pathlib
+import secrets
 import signal
 import socket
 import subprocess
@@ -13,18 +15,34 @@ import time
 PR_SET_PDEATHSIG = 1
 START_SECONDS_MAX = 60
 STOP_SECONDS_MAX = 10
+FIRST_PORT, PORTS_MIN = 11_000, 10_000
+CLAIMS_MAX = 64
+
+_claims = []
 
 
 def free_ports(count):
-    """`count` different TCP ports that nobody listened on a moment ago."""
-    sockets = [socket.socket() for _ in range(count)]
-    try:
-        for each in sockets:
-            each.bind(("127.0.0.1", 0))
-        return [each.getsockname()[1] for each in sockets]
-    finally:
-        for each in sockets:
-            each.close()
+    """`count` different TCP ports that nobody listens on. They lie below the range that the kernel hands out by
+    itself, and each is claimed, so that tests in other processes do not take it before its server does."""
+    first_ephemeral = int(pathlib.Path("/proc/sys/net/ipv4/ip_local_port_range").read_text().split()[0])
+    ports = []
+    while len(ports) < count:
+        port = FIRST_PORT + secrets.randbelow(max(first_ephemeral - FIRST_PORT, PORTS_MIN))
+        claim = socket.socket(socket.AF_UNIX)
+        try:
+            claim.bind(f"\0nilas-test-port-{port}")
+            with socket.socket() as probe:
+                probe.bind(("", port))
+        except OSError as error:
+            claim.close()
+            if error.errno != errno.EADDRINUSE:
+                raise
+            continue
+        ports.append(port)
+        _claims.append(claim)
+        if len(_claims) > CLAIMS_MAX:
+            _claims.pop(0).close()
+    return ports
 
 
 def accepts(port):

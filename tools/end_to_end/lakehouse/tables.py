@@ -4,6 +4,7 @@ The catalog alone is shared by every way of reading; the data's endpoint is the 
 wins over whatever the catalog hands out.
 """
 
+import fcntl
 import pathlib
 import subprocess
 import sys
@@ -46,11 +47,14 @@ def generate(scale, folder):
     """Parquet files of the eight tables at `scale`, made once and kept under `folder`."""
     folder = pathlib.Path(folder) / f"tpch-{scale}"
     done = folder / "done"
-    if not done.exists():
-        generator = pathlib.Path(sys.executable).with_name("tpchgen-cli")
-        command = [generator, "parquet", "-s", str(scale), "--output-dir", folder]
-        subprocess.run([str(part) for part in command], check=True, capture_output=True)
-        done.touch()
+    folder.mkdir(parents=True, exist_ok=True)
+    with open(folder / "lock", "w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not done.exists():
+            generator = pathlib.Path(sys.executable).with_name("tpchgen-cli")
+            command = [generator, "parquet", "-s", str(scale), "--output-dir", folder]
+            subprocess.run([str(part) for part in command], check=True, capture_output=True)
+            done.touch()
     return folder
 
 

@@ -16,10 +16,11 @@ impl Count {
     pub(super) const FAILED: Count = Count { passed: 0, failed: 1 };
 
     /// What a line of a runner's output counts: cargo's `test result: ok. 3 passed; 0 failed; …`,
-    /// pytest's `1 failed, 2 passed, 1 error in 3.40s`.
+    /// pytest's `1 failed, 2 passed, 1 error in 3.40s`, with `(0:01:03)` behind it from a minute on.
     pub(super) fn of_line(line: &str) -> Count {
         let is_cargo = line.starts_with("test result: ");
-        let is_pytest = line.contains(" in ") && line.trim_matches('=').trim().ends_with('s');
+        let is_pytest =
+            line.contains(" in ") && line.trim_matches('=').trim().ends_with(['s', ')']);
         if !is_cargo && !is_pytest {
             return Count::default();
         }
