@@ -6,13 +6,29 @@ import uuid
 import pyarrow
 import pytest
 
-from lakehouse import compaction, engine, tables
+from lakehouse import compaction, engine, spark, tables
 from lakehouse.recorder import Recorder, reads_of_objects
 from lakehouse.watch import Footers, catalog_settings, heat, hint_at, wait_for_jobs, wait_until_warm
 
 pytestmark = pytest.mark.usefixtures("needs_node")
 
-REWRITERS = [compaction.rewrite]
+
+def move_a_hot_column(table):
+    with table.refresh().update_schema() as schema:
+        schema.move_after("d", "day")
+
+
+def by_iceberg_compaction(seaweed, table):
+    """It reads by the last snapshot's schema, hence the append; and mixes up moved columns, hence the order."""
+    table.append(pyarrow.table({column: [0] for column in table.schema().column_names}))
+    compaction.rewrite(seaweed, table.name()[-1])
+    move_a_hot_column(table)
+
+
+def by_spark(seaweed, table):
+    move_a_hot_column(table)
+    call = f"CALL system.rewrite_data_files(table => '{'.'.join(table.name())}', options => map('rewrite-all', 'true'))"
+    spark.run(seaweed.catalog_url, spark.seaweed_properties(seaweed, seaweed.endpoint), [call])
 
 
 @pytest.fixture()
@@ -24,7 +40,7 @@ def table(seaweed, origin):
 
 
 @pytest.mark.parametrize("prefetch, ring", [("compactions", "io_uring"), ("compactions", "epoll"), ("off", "io_uring")])
-@pytest.mark.parametrize("rewrite", REWRITERS)
+@pytest.mark.parametrize("rewrite", [by_iceberg_compaction, pytest.param(by_spark, marks=spark.opt_in)])
 def test_the_first_wave_after_a_compaction_hits_with_prefetch_and_misses_without(
     rewrite, prefetch, ring, table, seaweed, origin, start_behind, proxy, tmp_path, request
 ):
@@ -43,10 +59,7 @@ def test_the_first_wave_after_a_compaction_hits_with_prefetch_and_misses_without
         schema.rename_column("f", "g")
     with table.update_schema() as schema:
         schema.rename_column("b", "f")
-        schema.move_first("d")
-    # iceberg-compaction reads by the schema of the last snapshot.
-    table.append(pyarrow.table({column: [0] for column in table.schema().column_names}))
-    rewrite(seaweed, name)
+    rewrite(seaweed, table)
     assert table.refresh().current_snapshot().summary.operation.value == "replace"
     committed = proxy.mark()
     hint_at(node, name)

@@ -17,6 +17,7 @@ from lakehouse import compaction, engine, tables
 from lakehouse.client import Client, put, target, until
 from lakehouse.device import kill
 from lakehouse.handmade import File, Table, parquet, place, puffin
+from lakehouse.manifest import FIELDS
 from lakehouse.node import Node
 from lakehouse.recorder import BINARIES
 from lakehouse.scripted_catalog import ScriptedCatalog
@@ -100,15 +101,17 @@ def lake(origin, proxy, tmp_path):
 
 
 @functools.cache
-def two_columns(has_ids=True):
-    """A Parquet file, and the first and last byte of its first column."""
+def two_columns(has_ids=True, is_reversed=False):
+    """A Parquet file, and the first and last byte of its column `n`."""
     chance = random.Random(1)
-    body = parquet([(chance.getrandbits(62), chance.randbytes(16).hex()) for _ in range(40_000)], use_dictionary=False)
+    step = -1 if is_reversed else 1
+    rows = [(chance.getrandbits(62), chance.randbytes(16).hex())[::step] for _ in range(40_000)]
+    body = parquet(rows, FIELDS[::step], use_dictionary=False)
     if not has_ids:
         rows, sink = pyarrow.parquet.read_table(io.BytesIO(body)).to_pydict(), io.BytesIO()
         pyarrow.parquet.write_table(pyarrow.table(rows), sink, use_dictionary=False)
         body = sink.getvalue()
-    chunk = pyarrow.parquet.read_metadata(io.BytesIO(body)).row_group(0).column(0)
+    chunk = pyarrow.parquet.read_metadata(io.BytesIO(body)).row_group(0).column(int(is_reversed))
     return body, (chunk.data_page_offset, chunk.data_page_offset + chunk.total_compressed_size - 1)
 
 
@@ -202,7 +205,7 @@ def test_whole_files_of_hot_partitions_are_fetched_after_the_commits_that_are_na
     assert [lake.read(each) == 0 for each in new] == [is_fetched, False]
 
 
-def test_heat_follows_rows_into_another_partition_spec(lake):
+def test_heat_follows_rows_into_another_partition_spec_and_columns_to_another_place(lake):
     body, extent = two_columns()
     lake.table.is_partitioned = False
     old = lake.commit(lake.file(form="PARQUET", body=body))
@@ -210,6 +213,7 @@ def test_heat_follows_rows_into_another_partition_spec(lake):
     lake.read(old, *extent, times=2)
     until("it is counted", lambda: lake.heat()["columns"], SECONDS_MAX)
     lake.table.is_partitioned = True
+    body, extent = two_columns(is_reversed=True)
     new = [lake.file(partition=each, form="PARQUET", body=body) for each in "ab"]
     lake.commit(*new, removed=[old])
     (job,) = wait_for_jobs(lake.node)
