@@ -211,10 +211,17 @@ impl RecordHeader {
             return true;
         }
         let checksums = PageSeed { block: self.block, life: self.life }.checksums();
-        (first..).zip(pages).all(|(page, bytes)| {
-            let expected = self.page_checksums.get(page as usize);
-            expected.is_some_and(|expected| *expected == checksums.of(page, bytes))
-        })
+        let mut pages = (first..).zip(pages).peekable();
+        while let Some((page, bytes)) = pages.next() {
+            // The checksum reads a page in several streams, which the processor does not foresee.
+            if let Some((_, next)) = pages.peek() {
+                crate::sys::prefetch::prefetch(next);
+            }
+            if self.page_checksums.get(page as usize) != Some(&checksums.of(page, bytes)) {
+                return false;
+            }
+        }
+        true
     }
 }
 
