@@ -218,7 +218,6 @@ async fn answer_found(
     if want.body {
         let bytes = shape.bytes(mapping.length);
         shard.tracer.note(mapping, bytes);
-        shard.samples.note(shard.id, &mapping.name, bytes);
         Stream::new(shard, found, &request.sender.grant.signer, bytes)
             .send(client, request, shape)
             .await

@@ -184,6 +184,7 @@ impl Tables {
             shelf: self.shelf.clone(),
             footers: self.footers.clone(),
             prefetcher: Prefetcher {
+                shelf: self.shelf.clone(),
                 heat: Arc::clone(&self.heat),
                 jobs: self.jobs.clone(),
                 reader: Arc::clone(&self.reading.reader),

@@ -26,7 +26,7 @@ pub const FOOTER_BYTES_MAX: u64 = 64 << 20;
 /// The metadata's length and the magic.
 const TRAILER_BYTES: u64 = 8;
 /// The magic at a file's beginning.
-const HEAD_BYTES: u64 = 4;
+pub(crate) const HEAD_BYTES: u64 = 4;
 
 /// What the end of a file gave.
 #[derive(Clone, Debug, PartialEq, Eq)]

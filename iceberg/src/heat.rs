@@ -21,6 +21,8 @@ pub const WHOLE_FILE: i32 = -1;
 /// The field id of delete files.
 pub const DELETES: i32 = -2;
 
+/// Fields of a partition that are told apart; further ones count as [`WHOLE_FILE`].
+const FIELDS_MAX: usize = 16 << 10;
 /// What a partition is charged beside its name and fields: its place in a B-tree node that may be less than half
 /// full, two allocator headers, and its place in the list that eviction sorts.
 const PARTITION_BYTES: usize = 208;
@@ -103,6 +105,8 @@ impl FieldHeat {
     }
 
     fn field_mut(&mut self, id: i32) -> &mut Heat {
+        let has_room = self.fields.len() < FIELDS_MAX || self.position(id).is_ok();
+        let id = if has_room { id } else { WHOLE_FILE };
         let at = self.position(id).unwrap_or_else(|at| {
             self.fields.insert(at, (id, Heat::default()));
             at

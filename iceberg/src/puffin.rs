@@ -1,23 +1,55 @@
 //! Puffin files (Iceberg's "Puffin file format", version 1): magic, blobs, magic, a JSON footer, its length, flags,
-//! magic. Blobs are opaque here and what the footer says of them is kept verbatim, so that a file can be written
+//! magic. Blobs are opaque here and what the footer says of them is kept, so that a file can be written
 //! again with one blob more and lose nothing of the others.
 
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
+
+use crate::metadata::Snapshot;
 
 const MAGIC: &[u8; 4] = b"PFA1";
+/// The longest footer that is read: sketches of some ten thousand columns.
+const FOOTER_BYTES_MAX: usize = 4 << 20;
 
-/// One blob.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// One blob, and its entry in the footer.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(rename_all = "kebab-case")]
 pub struct Blob<'a> {
-    /// Its entry in the footer, an object, without `offset` and `length`.
-    pub about: Value,
+    /// What it is.
+    #[serde(rename = "type")]
+    pub kind: String,
+    fields: Vec<i32>,
+    snapshot_id: i64,
+    sequence_number: i64,
+    offset: usize,
+    length: usize,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    compression_codec: Option<String>,
+    /// Not parsed: a tree of a stranger's JSON may take a hundred times its text.
+    #[serde(borrow, skip_serializing_if = "Option::is_none")]
+    properties: Option<&'a RawValue>,
     /// Its bytes, compressed if the entry says so.
+    #[serde(skip)]
     pub bytes: &'a [u8],
+}
+
+impl<'a> Blob<'a> {
+    /// An uncompressed one about some fields of a snapshot.
+    pub fn new(kind: &str, fields: Vec<i32>, of: &Snapshot, bytes: &'a [u8]) -> Blob<'a> {
+        let (kind, snapshot_id, sequence_number) = (kind.to_owned(), of.id, of.sequence_number);
+        Blob { kind, fields, snapshot_id, sequence_number, bytes, ..Blob::default() }
+    }
+}
+
+#[derive(Deserialize, Serialize)]
+struct Footer<'a> {
+    #[serde(borrow)]
+    blobs: Vec<Blob<'a>>,
 }
 
 /// Why a file is not read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("it is no Puffin file with an uncompressed footer")]
+#[error("it is no Puffin file with an uncompressed footer of at most {FOOTER_BYTES_MAX} bytes")]
 pub struct NotPuffin;
 
 /// The blobs of a file; together they are no longer than it.
@@ -25,36 +57,30 @@ pub fn read(file: &[u8]) -> Result<Vec<Blob<'_>>, NotPuffin> {
     let blobs = || {
         let inner = file.strip_prefix(MAGIC)?.strip_suffix(MAGIC)?.strip_suffix(&[0; 4])?;
         let (inner, length) = inner.split_last_chunk::<4>()?;
-        let start = inner.len().checked_sub(u32::from_le_bytes(*length) as usize)?;
-        let footer: Value = serde_json::from_slice(&inner[start..]).ok()?;
+        let length =
+            Some(u32::from_le_bytes(*length) as usize).filter(|it| *it <= FOOTER_BYTES_MAX)?;
+        let Footer { mut blobs } =
+            serde_json::from_slice(&inner[inner.len().checked_sub(length)?..]).ok()?;
         let mut left = file.len();
-        let blob = |about: &Value| {
-            let mut about = about.as_object()?.clone();
-            let mut number = |name: &str| usize::try_from(about.remove(name)?.as_u64()?).ok();
-            let bytes = file.get(number("offset")?..)?.get(..number("length")?)?;
-            left = left.checked_sub(bytes.len())?;
-            Some(Blob { about: about.into(), bytes })
-        };
-        footer["blobs"].as_array()?.iter().map(blob).collect::<Option<_>>()
+        for blob in &mut blobs {
+            blob.bytes = file.get(blob.offset..)?.get(..blob.length)?;
+            left = left.checked_sub(blob.length)?;
+        }
+        Some(blobs)
     };
     blobs().ok_or(NotPuffin)
 }
 
 /// A file of these blobs, and the length of its footer as table metadata states it.
-pub fn write(blobs: &[Blob<'_>]) -> (Vec<u8>, usize) {
+pub fn write(mut blobs: Vec<Blob<'_>>) -> (Vec<u8>, usize) {
     let mut file = MAGIC.to_vec();
-    let mut entries = Vec::new();
-    for Blob { about, bytes } in blobs {
-        let mut about = about.clone();
-        about["offset"] = json!(file.len());
-        about["length"] = json!(bytes.len());
-        entries.push(about);
-        file.extend_from_slice(bytes);
+    for blob in &mut blobs {
+        (blob.offset, blob.length) = (file.len(), blob.bytes.len());
+        file.extend_from_slice(blob.bytes);
     }
-    let created_by = concat!("nilas ", env!("CARGO_PKG_VERSION"));
-    let payload = json!({"blobs": entries, "properties": {"created-by": created_by}}).to_string();
+    let payload = serde_json::to_vec(&Footer { blobs }).expect("numbers and texts are JSON");
     let length = (payload.len() as u32).to_le_bytes();
-    let footer = [MAGIC, payload.as_bytes(), &length, &[0; 4], MAGIC].concat();
+    let footer = [MAGIC, &payload[..], &length, &[0; 4], MAGIC].concat();
     file.extend_from_slice(&footer);
     (file, footer.len())
 }
@@ -68,11 +94,10 @@ mod tests {
     proptest! {
         #[test]
         fn blobs_are_read_as_written_and_no_damage_panics(all: [Vec<u8>; 3], at: usize, byte: u8) {
-            let about = json!({"type": "t", "compression-codec": "zstd"});
-            let blobs: Vec<_> = all.iter().map(|bytes| Blob { about: about.clone(), bytes }).collect();
-            let (mut file, footer_bytes) = write(&blobs);
-            prop_assert!(file[file.len() - footer_bytes..].starts_with(b"PFA1{"));
-            prop_assert_eq!(read(&file), Ok(blobs));
+            let blobs = all.iter().map(|bytes| Blob { bytes, ..Blob::default() });
+            let (mut file, footer_bytes) = write(blobs.collect());
+            prop_assert!(file[file.len() - footer_bytes..].starts_with(MAGIC));
+            prop_assert!(read(&file).unwrap().iter().map(|blob| blob.bytes).eq(&all));
             let at = at % file.len();
             file[at] = byte;
             let _ = (read(&file), read(&file[..at]));

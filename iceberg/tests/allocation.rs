@@ -169,3 +169,16 @@ fn a_million_keys_of_heat_stay_under_the_ceiling_however_they_are_spread() {
         assert_eq!(usage.evicted_keys == 0, all_fit);
     }
 }
+
+#[test]
+fn a_hostile_puffin_footer_takes_little_more_than_its_size() {
+    let (entry, junk) =
+        (r#""type":"t","fields":[],"snapshot-id":1,"sequence-number":1"#, r#"{"a":1},"#);
+    let junk = junk.repeat(400_000);
+    let footer =
+        format!(r#"{{"blobs":[{{{entry},"offset":4,"length":0,"properties":[{junk}1]}}]}}"#);
+    let length = (footer.len() as u32).to_le_bytes();
+    let file = [b"PFA1PFA1", footer.as_bytes(), &length, b"\0\0\0\0PFA1"].concat();
+    let counted = measure(|| assert!(nilas_iceberg::puffin::read(&file).is_ok()));
+    assert!(counted.bytes_max < file.len() as u64, "{counted:?}");
+}

@@ -3,6 +3,7 @@ prefetch is off. Recorders before and behind the node say what was asked for and
 
 import uuid
 
+import polars
 import pyarrow
 import pytest
 
@@ -83,3 +84,34 @@ def test_the_first_wave_after_a_compaction_hits_with_prefetch_and_misses_without
     old = table.scan(snapshot_id=table.snapshots()[2].snapshot_id).plan_files()
     names = tuple(task.file.file_path.rpartition("/")[2] for task in old)
     assert len(names) == 12 and [each for each in proxy.since(committed) if each["path"].endswith(names)] == []
+
+
+def polars_reads(seaweed, endpoint, name):
+    table = tables.open_catalog(seaweed, endpoint).load_table(name)
+    rows = polars.scan_iceberg(table, reader_override="native", storage_options=engine.polars_options(endpoint))
+    return rows.filter(polars.col("day") >= 2).select(polars.col("b", "d").max()).collect().rows()
+
+
+def pyiceberg_reads(seaweed, endpoint, name):
+    table = tables.open_catalog(seaweed, endpoint).load_table(name)
+    return table.scan(row_filter="day >= 2", selected_fields=("b", "d")).to_arrow().sort_by("b")
+
+
+def spark_reads(seaweed, endpoint, name):
+    query = f"SELECT bit_xor(b), bit_xor(d) FROM {name} WHERE day >= 2"
+    return spark.run(seaweed.catalog_url, spark.seaweed_properties(seaweed, endpoint), [query])
+
+
+@pytest.mark.parametrize("read", [polars_reads, pyiceberg_reads, pytest.param(spark_reads, marks=spark.opt_in)])
+def test_other_engines_ask_the_origin_for_nothing_after_a_compaction(read, table, seaweed, start_behind, proxy):
+    full_name, name = ".".join(table.name()), table.name()[-1]
+    node = start_behind(catalogs=[catalog_settings(seaweed, include=[full_name])])
+    wait_until_warm(node, {name: table.metadata_location})
+    expected = read(seaweed, node.endpoint, full_name)
+    compaction.rewrite(seaweed, name)
+    hint_at(node, name)
+    wait_until_warm(node, {name: table.refresh().metadata_location})
+    wait_for_jobs(node)
+    mark = proxy.mark()
+    assert read(seaweed, node.endpoint, full_name) == expected
+    assert reads_of_objects(proxy.since(mark)) == []

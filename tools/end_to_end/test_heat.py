@@ -2,11 +2,13 @@
 the node, what is prefetched and how fast, and what becomes of the files that were replaced."""
 
 import concurrent.futures
+import dataclasses
 import functools
 import io
 import json
 import random
 import subprocess
+import time
 import uuid
 
 import pyarrow.parquet
@@ -16,7 +18,7 @@ import pytest
 from lakehouse import compaction, engine, tables
 from lakehouse.client import Client, put, target, until
 from lakehouse.device import kill
-from lakehouse.handmade import File, Table, parquet, place, puffin
+from lakehouse.handmade import POSITION_DELETES, File, Table, parquet, place, puffin
 from lakehouse.manifest import FIELDS
 from lakehouse.node import Node
 from lakehouse.recorder import BINARIES
@@ -139,6 +141,39 @@ def test_reads_are_counted_by_partition_and_column_and_shown_with_what_is_reside
     assert "partition kind=hot" in shown and shown.splitlines()[3].endswith("50 %"), shown
     assert "no watched catalog has a table" in nilas(node, "heat", "n.other &").stderr
     assert "from 1 to" in nilas(node, "heat", "--limit", "0").stderr
+
+
+@pytest.mark.parametrize("is_last", [False, True])
+def test_a_read_from_a_column_to_the_end_of_the_file_is_no_look_for_its_footer(is_last, lake):
+    body, (first, _) = two_columns(is_reversed=is_last)
+    file = lake.commit(lake.file(form="PARQUET", body=body))
+    lake.start()
+    until("its footer is in the index", lambda: lake.heat()["size_bytes"] < len(body), SECONDS_MAX)
+    lake.read(file, first, "")
+    assert {each["name"] for each in lake.heat()["columns"]} == ({"n"} if is_last else {"n", "kind"})
+
+
+def test_a_prefetch_outlasts_an_outage_and_brings_what_it_has_room_for(lake, proxy):
+    old, new = lake.commit(lake.file(4 * MIB)), lake.file(20 * MIB)
+    node = lake.start(cache__data_bytes="32MiB")
+    lake.read(old)
+    proxy.play({"fault": "reset", "prefix": target(place(new.path)[1])})
+    lake.commit(new, removed=[old])
+    time.sleep(2)
+    proxy.lift()
+    (job,) = wait_for_jobs(node)
+    assert (job["failed"], job["left_out"]) == (0, 1) and lake.read(new, 0, 12 * MIB) == 0
+
+
+def test_neither_delete_files_of_cold_partitions_nor_absurd_sizes_are_fetched(lake):
+    old = lake.commit(lake.file())
+    node = lake.start()
+    lake.read(old, 0, 0)
+    absurd = [dataclasses.replace(lake.file(1, "other"), size_bytes=2**63 - 1) for _ in range(3)]
+    deletes = dataclasses.replace(lake.file(), content=POSITION_DELETES)
+    lake.table.commit([lake.file(), *absurd], [deletes], removed=[old], operation="replace")
+    lake.tell()
+    assert [job["origin_bytes"] for job in wait_for_jobs(node)] == [0] and lake.heat()["files_left_out"] == 3
 
 
 def test_heat_decays_and_what_has_cooled_is_not_prefetched(lake):
@@ -304,7 +339,7 @@ def test_a_full_cache_takes_what_is_prefetched_for_hot_and_not_for_a_scan(tier, 
     assert lake.read(new) == 0
 
 
-@pytest.mark.parametrize("fate", ["kept", "aged", "expired"])
+@pytest.mark.parametrize("fate", ["kept", "rolled back", "aged", "expired"])
 def test_a_replaced_file_stays_warm_until_its_snapshot_is_old_or_expired_and_is_always_served(fate, lake, origin):
     if fate == "aged":
         lake.table.properties["history.expire.max-snapshot-age-ms"] = "1"
@@ -313,12 +348,19 @@ def test_a_replaced_file_stays_warm_until_its_snapshot_is_old_or_expired_and_is_
     lake.start(cache__data_bytes="32MiB")
     scan(lake, origin, 16)
     lake.read(old, times=5)
+    if fate == "rolled back":
+        lake.table.properties["history.expire.max-snapshot-age-ms"] = "2000"
     lake.commit(lake.file(), removed=[old])
+    if fate == "rolled back":
+        lake.table.roll_back(snapshot)
+        lake.tell()
+        lake.read(old)
+        time.sleep(2)
     if fate == "expired":
         lake.table.expire(snapshot)
         lake.tell()
     scan(lake, origin, 40)
-    assert (lake.read(old) == 0) == (fate == "kept")
+    assert (lake.read(old) == 0) == (fate in ("kept", "rolled back"))
 
 
 @pytest.mark.parametrize("has_others", [True, False])
@@ -357,6 +399,8 @@ def test_published_heat_breaks_no_engine_and_is_taken_up_by_a_new_node(has_other
     assert ours["type"] == "nilas-heat-v1" and table.current_snapshot() == snapshot
     assert compaction.wave(connection, "published") == expected
 
-    other = start()
+    other = start(**{"heat.publish": True})
     assert {each["name"] for each in heat(other)["tables"][0]["columns"][:2]} == {"b", "d"}
+    other = start()
+    assert heat(other)["tables"] == []
     assert "heat.publish" in nilas(other, "heat", name, "--publish").stderr

@@ -264,7 +264,7 @@ pub static KEYS: &[Key] = &[
         "How often it is written there: what a crash loses at most."),
     key("heat", "publish", Kind::Boolean, Some("false"),
         "Whether nilas heat --publish may write a table's heat to its bucket and commit it to its catalog, as a \
-         Puffin blob on the current snapshot."),
+         Puffin blob on the current snapshot; and whether such a blob is taken up at the start."),
 
     key("warm", "tables", Kind::Globs, None,
         "Tables whose data is fetched before anybody asks for it, and after each commit, as patterns of \

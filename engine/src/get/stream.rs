@@ -76,7 +76,7 @@ impl<'a> Stream<'a> {
         request: &Request<'_>,
         shape: Shape<'_>,
     ) -> Served {
-        let first = std::mem::take(&mut self.first);
+        let (start, first) = (self.rest.start, std::mem::take(&mut self.first));
         let mut piece = match self.first_piece(client, first).await {
             Ok(leases) => leases,
             Err(served) => return served,
@@ -89,6 +89,7 @@ impl<'a> Stream<'a> {
             }
             piece.drain(..).for_each(|lease| parts.push_lease(lease));
             if self.rest.is_empty() {
+                self.sample(start);
                 let sent = client.send(parts).await;
                 return self.end(request, shape, sent.map_err(|error| error.failure()));
             }
@@ -104,8 +105,15 @@ impl<'a> Stream<'a> {
                 Ok(((), Piece::Busy)) => Some(Failure::Overloaded),
                 Err(error) => error.failure(),
             };
+            self.sample(start);
             return self.end(request, shape, Err(cut_by));
         }
+    }
+
+    /// Notes for the heat ledger how far the answer came: some readers ask for all the rest of a file, and hang up.
+    fn sample(&self, start: u64) {
+        let sent = ByteRange::new(start, self.rest.start);
+        self.shard.samples.note(self.shard.id, &self.mapping.name, sent);
     }
 
     /// The first bytes; before them nothing was sent, so everything can still be answered.

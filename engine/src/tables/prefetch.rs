@@ -5,7 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use nilas_base::Clock;
+use nilas_base::{Clock, HashSet};
 use nilas_iceberg::change::{self, Commit, FileRef, is_another_table};
 use nilas_iceberg::heat::transition::{self, Heir};
 use nilas_iceberg::state::TableState;
@@ -16,7 +16,7 @@ use super::jobs::{JobHandle, Jobs};
 use super::read::blocking;
 use super::reader::Reader;
 use super::settings::Prefetch;
-use super::shelf::TableId;
+use super::shelf::{Shelf, TableId};
 use super::work::{Want, Work, WorkFile};
 
 /// Prefetches of one table that run side by side; with one more they become one.
@@ -29,6 +29,7 @@ const REQUESTS_MIN: f64 = 0.01;
 pub(super) struct Prefetcher {
     pub(super) heat: Arc<HeatKeeper>,
     pub(super) jobs: Jobs,
+    pub(super) shelf: Shelf,
     pub(super) reader: Arc<Reader>,
     /// What one prefetch may bring.
     pub(super) room_bytes: u64,
@@ -74,7 +75,7 @@ impl Prefetcher {
         *table = blocking(move || {
             let commits = change::commits(&old, &new);
             prefetcher.prefetch(&id, &mut followed, &new, &commits);
-            prefetcher.age(&mut followed, &new, commits);
+            prefetcher.age(&id, &mut followed, &new, commits);
             followed
         })
         .await;
@@ -120,19 +121,31 @@ impl Prefetcher {
         Work { files: files.collect(), room_bytes: self.room_bytes, ..Work::default() }
     }
 
-    fn age(&self, table: &mut Followed, state: &TableState, commits: Vec<Commit>) {
+    /// Demotes files after a wait, but for those that a rollback has made current again.
+    async fn demote(self, id: TableId, files: Vec<FileRef>, wait: Duration) {
+        tokio::time::sleep(wait).await;
+        let Some(state) = self.shelf.with(&id, |table| table.state.clone()).flatten() else {
+            return;
+        };
+        let locations: Vec<String> = blocking(move || {
+            let current = transition::current_among(&state, &files);
+            let current: HashSet<_> = current.iter().map(|it| it.file().path).collect();
+            let paths = files.iter().map(|it| it.file().path);
+            paths.filter(|path| !current.contains(path)).map(|path| path.to_string()).collect()
+        })
+        .await;
+        for location in locations {
+            self.reader.demote(&location).await;
+        }
+    }
+
+    fn age(&self, id: &TableId, table: &mut Followed, state: &TableState, commits: Vec<Commit>) {
         let metadata = state.metadata();
         for commit in commits.into_iter().filter(|it| it.is_on_main() && !it.removed.is_empty()) {
             let Some(snapshot_id) = commit.parent_id else { continue };
             let age_ms = self.clock.wall().0.saturating_sub(commit.timestamp_ms.max(0) as u64);
             let wait = metadata.snapshot_age_max().saturating_sub(Duration::from_millis(age_ms));
-            let reader = Arc::clone(&self.reader);
-            let task = tokio::spawn(async move {
-                tokio::time::sleep(wait).await;
-                for file in &commit.removed {
-                    reader.demote(&file.file().path.to_string()).await;
-                }
-            });
+            let task = tokio::spawn(self.clone().demote(id.clone(), commit.removed, wait));
             table.ageing.push(Ageing { snapshot_id, task: task.abort_handle() });
         }
         let is_due = |it: &Ageing| metadata.snapshot(it.snapshot_id).is_some();

@@ -107,7 +107,7 @@ pub struct Reader {
     port: InnerReadPort,
     places: Places,
     turns: Semaphore,
-    /// Data has fewer, so that planning metadata never waits behind it.
+    /// Data has fewer, so that planning metadata waits behind a few pieces at most.
     data_turns: Semaphore,
     pressure: Pressure,
     /// Under pressure data passes here one piece at a time.

@@ -3,9 +3,11 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use nilas_base::{ByteRange, HashSet};
 use nilas_iceberg::footer::{Footer, NameMapping};
+use nilas_iceberg::heat::DELETES;
 use nilas_iceberg::heat::transition::Demand;
 use nilas_iceberg::manifest::{Content, File};
 use tokio::task::JoinSet;
@@ -22,9 +24,11 @@ const PIECES_BEGUN_MAX: usize = 8;
 /// would turn it away; the most is what its frequency sketch can count.
 const USES_MIN: u8 = 2;
 const USES_MAX: u8 = 15;
-/// Engines guess at the footer of a large file by reading one part in so many of its end, up to a bound.
-const FOOTER_GUESS_DIVISOR: u64 = 500;
-const FOOTER_GUESS_BYTES_MAX: u64 = 256 << 10;
+/// What Polars, and DuckDB of a large file, read of its end in search of the footer.
+const FOOTER_GUESS_BYTES: u64 = 256 << 10;
+/// How often a prefetch asks again for what may be had later, and its first wait; each doubles. Nobody is there to order it anew.
+const RETRIES_MAX: u32 = 6;
+const RETRY_WAIT: Duration = Duration::from_secs(1);
 
 /// What is wanted of a file.
 pub(super) enum Want {
@@ -38,19 +42,18 @@ pub(super) enum Want {
 pub(super) struct WorkFile {
     file: ParquetFile,
     has_columns: bool,
+    is_data: bool,
     want: Want,
 }
 
 impl WorkFile {
-    /// Delete files are read whole: whoever reads any column of a partition needs them.
     pub(super) fn new(file: &File<'_>, names: Option<Arc<NameMapping>>, want: Want) -> WorkFile {
-        let has_columns = plan::has_columns(file);
-        let want = if file.content == Content::Data { want } else { Want::Columns(Arc::default()) };
+        let (has_columns, is_data) = (plan::has_columns(file), file.content == Content::Data);
         let file = ParquetFile { location: file.path.to_string().into(), bytes: file.size, names };
-        WorkFile { file, has_columns, want }
+        WorkFile { file, has_columns, is_data, want }
     }
 
-    /// The ranges to read, each with its uses.
+    /// The ranges to read, each with its uses, the hottest first.
     fn ranges(&self, footer: Option<&Footer>) -> Vec<(ByteRange, u8)> {
         let whole = ByteRange::new(0, self.file.bytes);
         let uses = |passes: f64| (passes.ceil() as u8).saturating_add(1).clamp(USES_MIN, USES_MAX);
@@ -63,15 +66,20 @@ impl WorkFile {
                 let chunks = demand.hot_chunks(footer, *passes_min);
                 chunks.into_iter().map(|(range, passes)| (range, uses(passes))).collect()
             }
-            (Want::Hot(demand, passes_min), None) => Vec::from_iter(
-                (demand.passes() >= *passes_min).then(|| (whole, uses(demand.passes()))),
-            ),
+            (Want::Hot(demand, passes_min), None) => {
+                // Whoever reads any column of a partition reads its delete files.
+                let deletes = if self.is_data { 0.0 } else { demand.heat.field(DELETES).bytes };
+                let passes = demand.passes().max(deletes / whole.end.max(1) as f64);
+                Vec::from_iter((passes >= *passes_min).then(|| (whole, uses(passes))))
+            }
         };
-        let guess = (whole.end / FOOTER_GUESS_DIVISOR).min(FOOTER_GUESS_BYTES_MAX);
-        if !ranges.is_empty() && guess > nilas_iceberg::footer::WINDOW_BYTES {
-            ranges.push((ByteRange::new(whole.end - guess, whole.end), USES_MIN));
+        if !ranges.is_empty() && matches!(self.want, Want::Hot(..)) {
+            let guess = ByteRange::new(whole.end.saturating_sub(FOOTER_GUESS_BYTES), whole.end);
+            ranges.push((guess, USES_MIN));
         }
-        plan::coalesce(ranges)
+        let mut ranges = plan::coalesce(ranges);
+        ranges.sort_by_key(|(_, uses)| std::cmp::Reverse(*uses));
+        ranges
     }
 }
 
@@ -93,7 +101,7 @@ pub(super) enum Progress {
     Read { bytes: u64, origin_bytes: u64 },
     /// A file is done.
     Done,
-    /// A file has no room.
+    /// A file has no room, or not all of it.
     LeftOut,
     /// A file cannot be read: which, and why.
     Failed(String),
@@ -129,25 +137,28 @@ impl Work {
 
 impl<T: Fn(Progress) + Send + Sync + 'static> Running<T> {
     async fn read_file(self: &Arc<Self>, work: &WorkFile) -> Result<Progress, ReadTrouble> {
+        let retries = if matches!(work.want, Want::Hot(..)) { RETRIES_MAX } else { 0 };
         let (footer, origin_bytes) = match work.has_columns {
-            true => self.footers.read(&work.file, Keep::AsItIs).await?,
+            true => retried(retries, || self.footers.read(&work.file, Keep::AsItIs)).await?,
             false => (None, 0),
         };
         (self.tell)(Progress::Read { bytes: 0, origin_bytes });
         let ranges = work.ranges(footer.as_ref());
         drop(footer);
-        let take = |room: u64| room.checked_sub(ranges.iter().map(|(it, _)| it.len()).sum());
-        if self.room_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_err() {
-            return Ok(Progress::LeftOut);
-        }
-        let mut reads = Bounded::new(PIECES_BEGUN_MAX);
-        for (range, uses) in ranges {
+        let (mut reads, mut end) = (Bounded::new(PIECES_BEGUN_MAX), Progress::Done);
+        'ranges: for (range, uses) in ranges {
             for piece in self.footers.reader.pieces(range) {
-                let (running, location) = (Arc::clone(self), work.file.location.clone());
-                let file_bytes = work.file.bytes;
+                let take = |room: u64| room.checked_sub(piece.len());
+                if self.room_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_err()
+                {
+                    end = Progress::LeftOut;
+                    break 'ranges;
+                }
+                let (running, file) = (Arc::clone(self), work.file.clone());
                 let read = async move {
-                    let reader = &running.footers.reader;
-                    let origin_bytes = reader.preload(&location, file_bytes, piece, uses).await?;
+                    let preload =
+                        || running.footers.reader.preload(&file.location, file.bytes, piece, uses);
+                    let origin_bytes = retried(retries, preload).await?;
                     (running.tell)(Progress::Read { bytes: piece.len(), origin_bytes });
                     Ok::<(), ReadTrouble>(())
                 };
@@ -155,8 +166,21 @@ impl<T: Fn(Progress) + Send + Sync + 'static> Running<T> {
             }
         }
         while reads.next().await.transpose()?.is_some() {}
-        Ok(Progress::Done)
+        Ok(end)
     }
+}
+
+async fn retried<T, F>(retries: u32, read: impl Fn() -> F) -> Result<T, ReadTrouble>
+where
+    F: Future<Output = Result<T, ReadTrouble>>,
+{
+    for retry in 0..retries {
+        match read().await {
+            Err(ReadTrouble::Later(_)) => tokio::time::sleep(RETRY_WAIT * (1 << retry)).await,
+            ended => return ended,
+        }
+    }
+    read().await
 }
 
 /// Tasks, so many at a time; dropped, they end.

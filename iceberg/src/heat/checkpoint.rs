@@ -13,8 +13,11 @@ use super::{FieldHeat, Heat, Ledger};
 
 /// The format and its version; also the type of the Puffin blob.
 pub const FORMAT: &str = "nilas-heat-v1";
-/// The longest line: a partition with some hundred thousand columns.
+/// The longest line, far above a partition with all the fields that it may have.
 const LINE_BYTES_MAX: u64 = 16 << 20;
+
+/// The largest count, so that no sum of them becomes infinite.
+const COUNT_MAX: f32 = u64::MAX as f32;
 
 type Row<'a> = (Cow<'a, str>, Cow<'a, str>, u64, f32, f32, Vec<(i32, f32, f32)>);
 
@@ -31,9 +34,9 @@ pub fn write(ledger: &Ledger, only: Option<&str>, out: &mut impl Write) -> io::R
     for (table, partitions) in tables {
         for (partition, entry) in partitions {
             let FieldHeat { total, fields } = &entry.heat;
-            let fields = fields.iter().map(|(id, it)| (*id, it.bytes as f32, it.requests as f32));
+            let fields = fields.iter().map(|(id, it)| (*id, stored(it.bytes), stored(it.requests)));
             let (table, partition) = (Cow::from(&**table), Cow::from(&**partition));
-            let (bytes, requests) = (total.bytes as f32, total.requests as f32);
+            let (bytes, requests) = (stored(total.bytes), stored(total.requests));
             let row: Row<'_> = (table, partition, entry.at.0, bytes, requests, fields.collect());
             line.clear();
             serde_json::to_writer(&mut line, &row)?;
@@ -84,16 +87,19 @@ fn rows(
         let mut sum = FieldHeat { total: heat(bytes, requests)?, fields: Vec::new() };
         fields.sort_unstable_by_key(|(id, ..)| *id);
         for (id, bytes, requests) in fields {
-            *sum.field_mut(id) = heat(bytes, requests)?;
+            *sum.field_mut(id) += heat(bytes, requests)?;
         }
         take(&table, &partition, &sum, UnixMillis(at));
     }
     if line == last_line(&hash) { Ok(()) } else { Err(invalid("its checksum is missing or wrong")) }
 }
 
-/// Bounded, so that no sum of counts becomes infinite.
+fn stored(count: f64) -> f32 {
+    (count as f32).min(COUNT_MAX)
+}
+
 fn heat(bytes: f32, requests: f32) -> io::Result<Heat> {
-    match [bytes, requests].iter().all(|count| (0.0..=u64::MAX as f32).contains(count)) {
+    match [bytes, requests].iter().all(|count| (0.0..=COUNT_MAX).contains(count)) {
         true => Ok(Heat { bytes: bytes.into(), requests: requests.into() }),
         false => Err(invalid("a count is out of range")),
     }

@@ -4,8 +4,11 @@
 use nilas_base::{ByteRange, HashMap};
 
 use super::{DELETES, FieldHeat, WHOLE_FILE};
-use crate::footer::Part;
+use crate::footer::{HEAD_BYTES, Part};
 use crate::mapper::{FileFact, FileFormat, FileKind, Mapper, PartitionNumber, TableNumber};
+
+/// The most that an engine reads of a file's end in search of its footer.
+const FOOTER_GUESS_BYTES_MAX: u64 = 1 << 20;
 
 /// What became of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,17 +33,29 @@ impl<'a> Tally<'a> {
         Tally { index, sums: HashMap::default() }
     }
 
-    /// Counts a client's read. One that ends where a Parquet file ends and is not all of it looks for the footer:
-    /// the columns that it overlaps were not wanted.
+    /// Counts a client's read, unless it only looks for a footer.
     pub fn count(&mut self, bucket: &str, key: &str, range: ByteRange) -> Counted {
-        let Some(fact) = self.index.file(bucket.as_bytes(), key.as_bytes()) else {
-            return Counted::NoData;
-        };
-        let is_suffix = range.start > 0 && range.end >= fact.file.bytes;
-        match fact.file.format {
-            FileFormat::Parquet if is_suffix => Counted::NoData,
-            _ => self.count_bytes((bucket, key), fact, range),
+        match self.index.file(bucket.as_bytes(), key.as_bytes()) {
+            Some(fact) if !self.seeks_footer((bucket, key), fact, range) => {
+                self.count_bytes((bucket, key), fact, range)
+            }
+            _ => Counted::NoData,
         }
+    }
+
+    /// Whether a read is a guess at a Parquet footer, which does not want the columns that it overlaps. Iceberg's Java
+    /// reader also reads data up to the file's end, but from where a column chunk begins.
+    fn seeks_footer(&self, (bucket, key): (&str, &str), fact: FileFact, range: ByteRange) -> bool {
+        let chunk_at = |at: u64| {
+            let mut found =
+                self.index.range(bucket.as_bytes(), key.as_bytes(), ByteRange::new(at, at + 1))?;
+            found.next().map(|it| (it.row_group, it.column))
+        };
+        fact.file.format == FileFormat::Parquet
+            && range.start > HEAD_BYTES
+            && range.end >= fact.file.bytes
+            && range.len() <= FOOTER_GUESS_BYTES_MAX
+            && chunk_at(range.start - 1) == chunk_at(range.start)
     }
 
     /// Counts a range of a listed file, whatever it was read for.

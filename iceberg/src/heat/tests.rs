@@ -119,3 +119,14 @@ fn a_column_is_hot_by_how_much_of_it_was_read_not_by_its_size() {
     assert_eq!(hot(&[(WHOLE_FILE, 2000)]), ranges.map(|range| (range, 1.0)));
     assert_eq!(hot(&[(DELETES, 2000)]), []);
 }
+
+#[test]
+fn whatever_a_ledger_holds_its_own_checkpoint_is_read() {
+    let reads: Vec<Read> = (0..3).map(|_| (0, 0, 1, u64::MAX, 0)).collect();
+    let mut ledger = play(&reads, usize::MAX);
+    let wide: Vec<_> = (0..100_000).map(|id| (id, 1)).collect();
+    ledger.add("0", "wide", &read_of(&wide), NOW);
+    let mut again = play(&[], usize::MAX);
+    checkpoint::read(&mut again, None, Cursor::new(written(&ledger, None)), NOW).unwrap();
+    assert!((FIELDS_MAX..=FIELDS_MAX + 2).contains(&again.usage().keys));
+}

@@ -86,15 +86,15 @@ pub struct Sums {
 impl Sums {
     pub(super) fn add(&mut self, file: &ListedFile) {
         self.files += 1;
-        self.bytes += file.bytes;
+        self.bytes = self.bytes.saturating_add(file.bytes);
         if file.kind == FileKind::Data {
-            self.rows += file.rows;
+            self.rows = self.rows.saturating_add(file.rows);
         }
     }
 
     pub(super) fn merge(&mut self, other: Sums) {
         self.files += other.files;
-        self.bytes += other.bytes;
-        self.rows += other.rows;
+        self.bytes = self.bytes.saturating_add(other.bytes);
+        self.rows = self.rows.saturating_add(other.rows);
     }
 }

@@ -142,12 +142,8 @@ def attach_duckdb(place, endpoint):
     return connection
 
 
-def polars(job):
-    """A scan with filter and projection by Polars' own reader."""
-    import polars
-
-    endpoint = job.endpoint
-    options = {
+def polars_options(endpoint):
+    return {
         "aws_access_key_id": endpoint.access_key,
         "aws_secret_access_key": endpoint.secret_key,
         "aws_region": REGION,
@@ -155,6 +151,13 @@ def polars(job):
         "aws_allow_http": "true",
         "aws_virtual_hosted_style_request": "false",
     }
+
+
+def polars(job):
+    """A scan with filter and projection by Polars' own reader."""
+    import polars
+
+    options = polars_options(job.endpoint)
     rows = polars.scan_iceberg(job.lineitem(), reader_override="native", storage_options=options)
     shipped = polars.col("l_shipdate").is_between(SHIP_DATE_MIN, SHIP_DATE_END, closed="left")
     rows = rows.filter(shipped & (polars.col("l_quantity") < QUANTITY_MAX)).select(COLUMNS)

@@ -66,11 +66,9 @@ impl HeatKeeper {
         };
         let blobs = before.as_deref().map_or(Ok(Vec::new()), puffin::read);
         let mut blobs = blobs.map_err(|it| Failed(format!("the table's statistics file: {it}")))?;
-        blobs.retain(|blob| blob.about["type"] != FORMAT);
-        let about = json!({"type": FORMAT, "fields": fields, "snapshot-id": snapshot.id,
-            "sequence-number": snapshot.sequence_number});
-        blobs.push(Blob { about, bytes: &heat });
-        let (file, footer_bytes) = puffin::write(&blobs);
+        blobs.retain(|blob| blob.kind != FORMAT);
+        blobs.push(Blob::new(FORMAT, fields, snapshot, &heat));
+        let (file, footer_bytes) = puffin::write(blobs);
         let name = hex::encode(&Sha256::digest(&file)[..16]);
         let location = format!("{}/{}-{name}{ENDING}", metadata.metadata_folder(), snapshot.id);
         let listed = hidden.and_then(|file| listed_blobs(&document, &file.path));
@@ -94,17 +92,20 @@ impl HeatKeeper {
         })
     }
 
-    /// Takes up what was published of a table, unless this node has heat of it.
+    /// Takes up what was published of a table, unless this node has heat of it. Only with the operator's leave: whoever
+    /// writes the table can write that.
     pub(in crate::tables) async fn adopt(self: &Arc<Self>, metadata: &TableMetadata) {
         let published = metadata.latest_statistics().filter(|it| it.path.ends_with(ENDING));
-        let Some(path) = published.map(|file| &*file.path) else { return };
+        let Some(path) = published.filter(|_| self.settings().publishes).map(|file| &*file.path)
+        else {
+            return;
+        };
         let file = self.read_whole(path).await;
         let (keeper, table) = (Arc::clone(self), metadata.identity().to_owned());
         let adopted = blocking(move || {
             let file = file?;
             let blobs = puffin::read(&file).map_err(|error| error.to_string())?;
-            let blob =
-                blobs.iter().find(|it| it.about["type"] == FORMAT).ok_or("it has no heat")?;
+            let blob = blobs.iter().find(|it| it.kind == FORMAT).ok_or("it has no heat")?;
             let read = keeper.change(|ledger, now| match ledger.table(&table, now) {
                 Some(_) => Ok(()),
                 None => checkpoint::read(ledger, Some(&table), Cursor::new(blob.bytes), now),

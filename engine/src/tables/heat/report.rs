@@ -142,7 +142,7 @@ impl Survey {
         files.sort_unstable();
         files.dedup();
         let mut bytes_left = FILE_BYTES_MAX / tables as u64;
-        let chosen = files.iter().take(FILES_MAX / tables).map_while(|(_, path, bytes)| {
+        let chosen = files.iter().take(FILES_MAX / tables).filter_map(|(_, path, bytes)| {
             bytes_left = bytes_left.checked_sub(*bytes)?;
             Some(path.to_string())
         });
