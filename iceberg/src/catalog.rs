@@ -4,11 +4,13 @@
 
 mod answer;
 mod credential;
+mod envelope;
 mod error;
 mod listing;
 mod name;
 mod page;
 mod percent;
+mod resource;
 mod route;
 mod server;
 mod table;
@@ -16,10 +18,12 @@ mod token;
 
 pub use answer::Answer;
 pub use credential::{StorageCredential, StorageCredentials, credentials_answer};
+pub use envelope::Envelope;
 pub use error::CatalogError;
 pub use listing::{Listed, Listing, ListingLimits};
 pub use name::{Namespace, TableName};
 pub use page::PAGES_MAX;
+pub use resource::Resource;
 pub use route::{Question, Routes};
 pub use server::ServerConfig;
 pub use table::{LoadedTable, TableAnswer};

@@ -4,7 +4,7 @@
 use std::fmt;
 
 use nilas_base::UnixMillis;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 use super::{Answer, CatalogError, Properties};
 
@@ -20,7 +20,7 @@ const MILLIS_MIN: u64 = 100_000_000_000;
 const SECRET_KEYS: [&str; 3] = ["s3.access-key-id", "gcs.oauth2.token", "adls.sas-token"];
 
 /// Credentials for the locations that begin with a prefix.
-#[derive(Clone, Default, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub struct StorageCredential {
     /// As the catalog wrote it.
     pub prefix: String,

@@ -5,7 +5,7 @@ use super::percent::{decode, encode, keep_legal, segment};
 use super::{Namespace, ServerConfig, TableName};
 
 /// Between the levels of a namespace where the server names nothing else: the unit separator.
-const SEPARATOR_DEFAULT: &str = "%1F";
+pub(super) const SEPARATOR_DEFAULT: &str = "%1F";
 const CREDENTIALS_ENDPOINT: &str =
     "GET /v1/{prefix}/namespaces/{namespace}/tables/{table}/credentials";
 const VIEWS_ENDPOINT: &str = "GET /v1/{prefix}/namespaces/{namespace}/views";

@@ -1,0 +1,65 @@
+//! A catalog response opened for editing: its top-level fields, each kept byte for byte until it is replaced.
+//! Table metadata is never re-encoded. Not `Debug`: it may hold credentials.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::value::{RawValue, to_raw_value};
+
+use super::{CatalogError, StorageCredentials};
+
+/// The top-level fields of a JSON response.
+pub struct Envelope<'a>(BTreeMap<String, Cow<'a, RawValue>>);
+
+#[derive(Deserialize)]
+struct Located {
+    location: String,
+    #[serde(default, rename = "table-uuid")]
+    uuid: String,
+}
+
+impl<'a> Envelope<'a> {
+    /// Parses a JSON object. Errors never quote the input.
+    pub fn parse(body: &'a [u8]) -> Result<Envelope<'a>, CatalogError> {
+        let fields: BTreeMap<String, &RawValue> = serde_json::from_slice(body)
+            .map_err(|_| CatalogError::unusable("the body is not a JSON object"))?;
+        Ok(Envelope(fields.into_iter().map(|(name, raw)| (name, Cow::Borrowed(raw))).collect()))
+    }
+
+    /// A field; the type's default if it is absent or null.
+    pub fn get<T: DeserializeOwned + Default>(&self, name: &str) -> Result<T, CatalogError> {
+        let text = self.0.get(name).map_or("null", |raw| raw.get());
+        serde_json::from_str::<Option<T>>(text)
+            .map(Option::unwrap_or_default)
+            .map_err(|_| CatalogError::unusable(format!("the field {name:?} is malformed")))
+    }
+
+    /// Adds or replaces a field.
+    pub fn set(&mut self, name: &str, value: &impl Serialize) {
+        let raw = to_raw_value(value).expect("every key is a string");
+        self.0.insert(name.to_owned(), Cow::Owned(raw));
+    }
+
+    /// The base location in the table metadata, if there is any.
+    pub fn table_location(&self) -> Option<String> {
+        Some(self.get::<Option<Located>>("metadata").ok()??.location)
+    }
+
+    /// What identifies this version of a table. Some catalogs reuse metadata locations when a table is created again.
+    pub fn table_version(&self) -> Option<String> {
+        let metadata_location = self.get::<Option<String>>("metadata-location").ok()??;
+        Some(self.get::<Option<Located>>("metadata").ok()??.uuid + &metadata_location)
+    }
+
+    /// The vended credentials, those in `config` included.
+    pub fn credentials(&self) -> Result<StorageCredentials, CatalogError> {
+        StorageCredentials::new(self.get("storage-credentials")?, &self.get("config")?)
+    }
+
+    /// The response as JSON.
+    pub fn encode(&self) -> Vec<u8> {
+        serde_json::to_vec(&self.0).expect("every key is a string")
+    }
+}
