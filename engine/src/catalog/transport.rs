@@ -78,17 +78,25 @@ impl Transport {
     }
 
     async fn exchange(&self, call: &Call) -> Result<Answer, Trouble> {
-        if let Some(mut sender) = self.take_idle(&call.endpoint)
+        let (response, sender) = self.begin(call).await?;
+        self.receive(call, response, sender).await
+    }
+
+    /// Sends a call and waits for the response head; the caller bounds the time. A mutation gets a new connection and
+    /// is never repeated: a second commit would conflict with the first, and its client delete committed files.
+    pub(super) async fn begin(&self, call: &Call) -> Result<(Response<Incoming>, Sender), Trouble> {
+        if call.method.is_safe()
+            && let Some(mut sender) = self.take_idle(&call.endpoint)
             && let Ok(response) = sender.send_request(request(call)).await
         {
-            return self.receive(call, response, sender).await;
+            return Ok((response, sender));
         }
         // A connection that was idle may have been closed just now: a new one decides.
         let connecting = self.connector.connect::<Full<Bytes>>(&call.endpoint).await;
         let mut sender =
             connecting.map_err(|error| Trouble::Unreachable { cause: error.to_string() })?;
         let response = sender.send_request(request(call)).await.map_err(|error| broken(&error))?;
-        self.receive(call, response, sender).await
+        Ok((response, sender))
     }
 
     async fn receive(
@@ -149,7 +157,8 @@ impl Transport {
         Some(idle.remove(at).1)
     }
 
-    fn keep(&self, call: &Call, sender: Sender) {
+    /// Keeps a connection whose response was read to the end.
+    pub(super) fn keep(&self, call: &Call, sender: Sender) {
         let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
         if idle.len() < IDLE_CONNECTIONS_MAX {
             idle.push((call.endpoint.clone(), sender, self.clock.now()));
