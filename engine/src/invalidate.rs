@@ -295,8 +295,8 @@ pub async fn gone_here(shard: &Shard, hash: HomeHash) {
 /// The home's part when the origin refuses an object to an identity: others may still be shown it.
 /// Says whether nobody is any more.
 pub fn refuse_here(shard: &Shard, name: NameRef<'_>, identity: IdentityId) -> bool {
-    let is_left =
-        !shard.access.has_one_identity() && shard.mappings.borrow_mut().refuse(name, identity);
+    let has_others = !shard.access.has_one_identity() || identity.is_vended();
+    let is_left = has_others && shard.mappings.borrow_mut().refuse(name, identity);
     if !is_left {
         forget(shard, name);
     }

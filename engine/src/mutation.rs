@@ -149,7 +149,7 @@ mod torn {
         let (later, whole) = (Rc::clone(shard), Arc::clone(mapping));
         shard.spawn(async move {
             later.reactor.sleep(GAP).await;
-            crate::open::install(&later, &whole, hash, moment);
+            crate::open::install(&later, &whole, hash, moment, &crate::origin::Signer::Node);
         });
         Arc::new(torn(mapping, old.length))
     }

@@ -129,11 +129,16 @@ fn is_seen_immutable(shard: &Shard, entry: &mut Entry) -> bool {
 
 /// Whether the origin has shown an object to an identity, and would still do so at `now`.
 fn is_allowed(shard: &Shard, entry: &Entry, signer: &Signer, now: Monotonic) -> bool {
-    shard.access.has_one_identity()
+    is_shared(shard, entry, signer)
         || signer
             .identity()
             .and_then(|identity| entry.allows_until(identity))
             .is_some_and(|until| until > now)
+}
+
+/// Whether an entry needs no authorisation: it was learnt with the one identity that all configured clients have.
+fn is_shared(shard: &Shard, entry: &Entry, signer: &Signer) -> bool {
+    shard.access.has_one_identity() && !signer.is_vended() && !entry.is_vended_only
 }
 
 /// Whether something has happened to an entry's bucket, or to all that it is part of, since it was
@@ -414,7 +419,7 @@ fn at_hand(shard: &Shard, name: NameRef<'_>, signer: &Signer) -> Option<Arc<Mapp
         return None;
     }
     let until = match (entry.freshness, signer.identity()) {
-        (Freshness::Until(until), _) if shard.access.has_one_identity() => until,
+        (Freshness::Until(until), _) if is_shared(shard, entry, signer) => until,
         (Freshness::Until(until), Some(identity)) => until.min(entry.allows_until(identity)?),
         (Freshness::Immutable, Some(identity)) => entry.allows_until(identity)?,
         _ => return None,
@@ -433,8 +438,8 @@ fn known(shard: &Shard, name: &ObjectName) -> Option<Arc<Mapping>> {
 /// Installs what an answer proved, and notes to whom it was shown.
 fn learn(shard: &Rc<Shard>, mapping: &Arc<Mapping>, asking: Asking<'_>) {
     let Asking { hash, moment, signer, .. } = asking;
-    let Some(freshness) = install(shard, mapping, hash, moment) else { return };
-    if shard.access.has_one_identity() {
+    let Some(freshness) = install(shard, mapping, hash, moment, signer) else { return };
+    if shard.access.has_one_identity() && !signer.is_vended() {
         return;
     }
     let until = match freshness {
@@ -470,6 +475,7 @@ pub(crate) fn install(
     mapping: &Arc<Mapping>,
     hash: HomeHash,
     moment: Moment,
+    signer: &Signer,
 ) -> Option<Freshness> {
     let name = mapping.name.as_ref().as_ref();
     if shard.moment(name, hash) != moment && !Mutation::EpochUnchecked.is_planted() {
@@ -484,7 +490,9 @@ pub(crate) fn install(
     let installed = mutation::whole_or_torn(shard, mapping, hash, moment);
     let mut mappings = shard.mappings.borrow_mut();
     let evicted = mappings.evicted();
-    mappings.install(Entry::new(installed, freshness, generation));
+    let mut entry = Entry::new(installed, freshness, generation);
+    entry.is_vended_only = signer.is_vended();
+    mappings.install(entry);
     shard.counters.mapping_installed();
     if let Some(entry) = mappings.peek(name) {
         persist::keep(shard, entry);

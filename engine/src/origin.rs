@@ -72,6 +72,12 @@ pub trait Origin: Send + Sync + 'static {
     /// One phrase for logs and error messages; holds no secret.
     fn describe(&self) -> String;
 
+    /// Whether requests for this bucket are authorised by their signer's key. If not, a [`Signer::Vended`] would act
+    /// with the node's own rights, so the port refuses it.
+    fn checks_keys(&self, _bucket: &str) -> bool {
+        false
+    }
+
     /// Requests, bytes and latency, where they are counted.
     fn counters(&self) -> Option<Arc<OriginCounters>> {
         None

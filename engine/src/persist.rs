@@ -186,6 +186,7 @@ impl Persist {
         self.overtake(hash);
         let Some(journal) = self.journal.get() else { return true };
         if known.journaled == Some(now)
+            || known.is_vended_only
             || known.freshness != Freshness::Immutable
             || self.writes.borrow().concern(hash, name.bucket)
             || shard.is_held(name, hash)

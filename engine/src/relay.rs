@@ -158,8 +158,9 @@ async fn forget_refused(shard: &Rc<Shard>, request: &Request<'_>, outcome: &Outc
     if !is_refusal(answer.status) || names_a_part(request.head.query_raw()) {
         return;
     }
-    match (answer.status, request.sender.grant.signer.identity()) {
-        (401 | 403, identity) if !shard.access.has_one_identity() => {
+    let signer = &request.sender.grant.signer;
+    match (answer.status, signer.identity()) {
+        (401 | 403, identity) if !shard.access.has_one_identity() || signer.is_vended() => {
             if let Some(identity) = identity {
                 invalidate::refuse(shard, name, identity).await;
             }

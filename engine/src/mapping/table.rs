@@ -37,6 +37,8 @@ pub struct Entry {
     pub journaled: Option<CheckpointNumber>,
     /// Whether it came back from the journal on the word of a catalog, which may have taken that back since.
     pub is_hearsay: bool,
+    /// Whether the origin has shown this version to vended keys only, so that it says nothing of the node's other clients.
+    pub is_vended_only: bool,
 }
 
 /// Counts the checkpoints of a journal, from the node's start.
@@ -66,6 +68,7 @@ impl Entry {
             read_since: false,
             journaled: None,
             is_hearsay: false,
+            is_vended_only: false,
         }
     }
 
@@ -188,6 +191,7 @@ impl MappingTable {
                 }
                 if old.mapping.version == entry.mapping.version {
                     entry.readers = old.readers;
+                    entry.is_vended_only &= old.is_vended_only;
                 }
             }
             None => self.hand.push_back(Arc::clone(&name)),
@@ -227,11 +231,11 @@ impl MappingTable {
     }
 
     /// Notes that the origin has refused an object to an identity; says whether somebody else is
-    /// still allowed it.
+    /// still allowed it. The refusal of a vended key, which may just have been revoked, says nothing of others.
     pub fn refuse(&mut self, name: NameRef<'_>, identity: IdentityId) -> bool {
         let Some(entry) = self.entries.get_mut(&name) else { return false };
         entry.readers.refuse(identity);
-        !entry.readers.is_empty()
+        !entry.readers.is_empty() || identity.is_vended()
     }
 
     /// Forgets a name; says whether it was known.

@@ -94,6 +94,10 @@ impl Origin for Observed {
         })
     }
 
+    fn checks_keys(&self, bucket: &str) -> bool {
+        self.origin.checks_keys(bucket)
+    }
+
     fn id(&self) -> [u8; 16] {
         self.origin.id()
     }

@@ -141,6 +141,9 @@ async fn answer_one(
     mut replier: Replier,
     place: Place,
 ) {
+    if request.signer.is_vended() && !origin.checks_keys(&request.bucket) {
+        return replier.reply(Ok(super::OriginAnswer::empty(403, http::HeaderMap::new())));
+    }
     tokio::select! {
         answer = origin.handle(request) => replier.reply(answer.map(|mut answer| {
             answer.body.hold(place);
@@ -216,6 +219,18 @@ mod tests {
         replier.reply(Ok(OriginAnswer::empty(204, http::HeaderMap::new())));
         let Poll::Ready(Ok(answer)) = poll_once(asked.as_mut()) else { panic!("it was answered") };
         assert_eq!(answer.status, 204);
+    }
+
+    #[tokio::test]
+    async fn a_vended_key_never_reaches_an_origin_that_would_ignore_it() {
+        use super::super::{IdentityId, Signer, SigningKey};
+        let (origin, _bodies) = slow();
+        let port =
+            OriginPort::start(&tokio::runtime::Handle::current(), origin, PortLimits::default());
+        let key =
+            SigningKey { access_key: "a".into(), secret_key: "s".into(), session_token: None };
+        let signer = Signer::Vended(Arc::new(key), IdentityId::vended(1));
+        assert_eq!(port.ask(OriginRequest { signer, ..request() }).await.unwrap().status, 403);
     }
 
     #[test]

@@ -82,7 +82,7 @@ impl S3Relay {
         }
         let key = match &request.signer {
             Signer::Node => self.own_key().await?,
-            Signer::Key(key) => Some(Arc::clone(key)),
+            Signer::Key(key) | Signer::Vended(key, _) => Some(Arc::clone(key)),
             Signer::Nobody | Signer::AsSent => None,
         };
         let head = self.head(&request, key.as_deref())?;
@@ -142,6 +142,10 @@ fn is_refusal(answer: &OriginAnswer) -> bool {
 impl Origin for S3Relay {
     fn handle(self: Arc<Self>, request: OriginRequest) -> BoxFuture<'static, OriginResult> {
         Box::pin(async move { self.relay(request).await })
+    }
+
+    fn checks_keys(&self, _: &str) -> bool {
+        true
     }
 
     fn id(&self) -> [u8; 16] {

@@ -31,6 +31,8 @@ pub enum Signer {
     Node,
     /// With a key of its own.
     Key(Arc<SigningKey>),
+    /// With a key that a catalog vended to the client. Only an origin that checks this key may answer.
+    Vended(Arc<SigningKey>, IdentityId),
     /// As nobody: the request goes unsigned.
     Nobody,
     /// As whoever signed the request: the client's proof goes along as it came.
@@ -41,14 +43,35 @@ pub enum Signer {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct IdentityId(u64);
 
+impl IdentityId {
+    /// Set in the identities of vended keys, and in no others.
+    const VENDED_BIT: u64 = 1 << 63;
+
+    /// The identity of a vended key with this unpredictable digest.
+    pub fn vended(digest: u64) -> IdentityId {
+        IdentityId(digest | IdentityId::VENDED_BIT)
+    }
+
+    /// Whether it is a vended key's.
+    pub fn is_vended(self) -> bool {
+        self.0 & IdentityId::VENDED_BIT != 0
+    }
+}
+
 impl Signer {
+    /// Whether it is a vended key, which shares authorisation with no other.
+    pub fn is_vended(&self) -> bool {
+        matches!(self, Signer::Vended(..))
+    }
+
     /// Whose it is; `None` where only the origin can tell.
     pub fn identity(&self) -> Option<IdentityId> {
         match self {
             Signer::Node => Some(IdentityId(0)),
             Signer::Nobody => Some(IdentityId(1)),
             // The lowest two are taken. A secret is not part of it: a rotated one is the same person's.
-            Signer::Key(key) => Some(IdentityId(xxh3_64(key.access_key.as_bytes()).max(2))),
+            Signer::Key(key) => Some(IdentityId((xxh3_64(key.access_key.as_bytes()) >> 1).max(2))),
+            Signer::Vended(_, identity) => Some(*identity),
             Signer::AsSent => None,
         }
     }

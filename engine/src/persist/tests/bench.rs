@@ -265,7 +265,8 @@ impl Bench {
             class,
             tail_start: version,
         });
-        open::install(home, &mapping, hash, moment).expect("nothing has happened since");
+        open::install(home, &mapping, hash, moment, &crate::origin::Signer::Node)
+            .expect("nothing has happened since");
         mapping
     }
 

@@ -62,7 +62,8 @@ fn long_mapping(bench: &Bench, number: usize) -> Arc<Mapping> {
         class: StoreClass::Metadata,
         tail_start: 0,
     });
-    open::install(home, &mapping, home_hash, moment).expect("nothing has happened since");
+    open::install(home, &mapping, home_hash, moment, &crate::origin::Signer::Node)
+        .expect("nothing has happened since");
     mapping
 }
 
