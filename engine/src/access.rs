@@ -2,18 +2,20 @@
 //! signature, or the lack of one, against the credentials of the moment; then its bucket, and what
 //! its credential may do.
 //! What the credentials are is `roster`; where they come from, `source`; how they are replaced while
-//! the node runs, `door`.
+//! the node runs, `door`. Short-lived ones from the catalog proxy are `session`.
 
 mod door;
 mod limits;
 mod roster;
 mod scope;
+mod session;
 mod source;
 
 pub use door::{AccessDoor, AccessView};
 pub use limits::{Account, LimitNumbers, Limits};
 pub use roster::{Grant, Roster, Unproven};
 pub use scope::{Mode, Scope, is_administrative};
+pub use session::{Session, SessionIssuer};
 pub use source::{CredentialSource, follow};
 
 use std::sync::Arc;
@@ -82,7 +84,11 @@ fn prove(
         let signer = if is_of_shared_key() { Signer::AsSent } else { Signer::Nobody };
         return left_to_origin(head, roster, signer);
     }
-    let presented = match shard.verifier.borrow_mut().authenticate(head, roster, now) {
+    let presented = shard.verifier.borrow_mut().authenticate(head, roster, now);
+    let presented = match presented {
+        Err(error) if error.code == Code::InvalidAccessKeyId => {
+            return prove_session(shard, head, error);
+        }
         // No origin takes such a lifetime, but each has words of its own for it.
         Err(_) if has_odd_lifetime(head) && is_of_shared_key() => {
             return left_to_origin(head, roster, Signer::AsSent);
@@ -108,6 +114,23 @@ fn prove(
         Presented::SigV2 => {
             unproven(roster.sigv2, Signer::AsSent, Code::InvalidRequest, SIGV2_REFUSED)
         }
+    }
+}
+
+/// A sender whose access key is `unknown` to the roster. Tried last, so that configured keys pay nothing for it.
+fn prove_session(
+    shard: &Shard,
+    head: &RequestHead<'_>,
+    unknown: S3Error,
+) -> Result<Sender, S3Error> {
+    let now = shard.reactor.clock().wall();
+    let grant = session::token(head).and_then(|token| shard.access.session(&token, now));
+    let grant = grant.unwrap_or(Err(unknown))?;
+    match shard.verifier.borrow_mut().authenticate(head, &*grant, now)? {
+        Presented::V4(verified) => {
+            Ok(Sender { grant, payload: verified.payload, is_form: false, chain: verified.chain })
+        }
+        Presented::Anonymous | Presented::SigV2 => Err(S3Error::new(Code::AccessDenied)),
     }
 }
 

@@ -212,6 +212,8 @@ pub struct AuthConfig {
     pub anonymous: Unproven,
     /// Requests with a signature of version 2.
     pub sigv2: Unproven,
+    /// What session credentials are sealed with.
+    pub session_secret: Option<Secret>,
 }
 
 /// `[cache]`. Budgets are for the whole node; each shard gets an equal share.

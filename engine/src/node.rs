@@ -16,11 +16,11 @@ use nilas_shards::device::{DeviceError, OpenDevice};
 use nilas_shards::{Doorbell, Exchange, RingBody, give_way};
 use tokio::runtime::Runtime;
 
-use crate::access::{self, CredentialSource};
+use crate::access::{self, CredentialSource, SessionIssuer};
 use crate::audit::{AuditLog, AuditThread};
 use crate::authority::AuthorityPort;
 use crate::call::Call;
-use crate::catalog::{CatalogEvent, Catalogs};
+use crate::catalog::{CatalogEvent, Catalogs, ProxyContext, ProxyServer};
 use crate::config::Config;
 use crate::disk::{self, DevicePlace, ShardDisk};
 use crate::inner::InnerReadPort;
@@ -46,6 +46,7 @@ pub struct Node {
     metrics: Metrics,
     origin: Arc<dyn Origin>,
     catalogs: Catalogs,
+    proxies: Vec<ProxyServer>,
     purges: PurgePort,
     inner_reads: InnerReadPort,
     tables: Tables,
@@ -165,6 +166,24 @@ fn watch_tables(
     Ok((tables, catalogs))
 }
 
+/// Starts the catalog proxies, and has the S3 port accept the credentials that they issue.
+fn start_proxies(
+    config: &Config,
+    catalogs: &Catalogs,
+    plan: &Plan,
+    control: &Runtime,
+) -> Result<Vec<ProxyServer>, StartError> {
+    let issuer =
+        SessionIssuer::new(config.auth.session_secret.as_ref()).map_err(StartError::Randomness)?;
+    if config.catalogs.iter().any(|catalog| catalog.issues_sessions()) {
+        plan.access().trust(issuer.clone());
+    }
+    let (places, clock) = (places(config), plan.clock().clone());
+    let context = ProxyContext { catalogs: catalogs.clone(), issuer, places, clock };
+    let _inside = control.enter();
+    catalogs.start_proxies(&context).map_err(StartError::Catalog)
+}
+
 /// Where tables' locations lead to.
 fn places(config: &Config) -> Places {
     let directory = match &config.origin.settings {
@@ -218,6 +237,7 @@ impl Node {
             ring,
             metrics,
             origin,
+            proxies: start_proxies(config, &catalogs, &plan, &control)?,
             catalogs,
             purges,
             inner_reads,
@@ -301,6 +321,11 @@ impl Node {
         &self.catalogs
     }
 
+    /// Its catalog proxies.
+    pub fn proxies(&self) -> &[ProxyServer] {
+        &self.proxies
+    }
+
     /// Its cache device, if it has one.
     pub fn device(&self) -> Option<&OpenDevice> {
         self.device.as_ref()
@@ -340,6 +365,7 @@ impl Node {
     pub fn stop(mut self) {
         // First of all: who comes now finds nobody, instead of one who will not serve.
         self.socket_file = None;
+        self.proxies.iter().for_each(ProxyServer::drain);
         self.signals.draining.store(true, Ordering::SeqCst);
         self.ring_all();
         let clock = Clock::system();
@@ -363,7 +389,8 @@ impl Node {
     fn connections(&self) -> u64 {
         use crate::metrics::Resource;
         let cells = self.metrics.shards().iter();
-        cells.map(|cells| cells.used[Resource::Connections.index()].get()).sum()
+        let of_shards = cells.map(|cells| cells.used[Resource::Connections.index()].get());
+        of_shards.chain(self.proxies.iter().map(ProxyServer::connections)).sum()
     }
 
     fn ring_all(&self) {

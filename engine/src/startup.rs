@@ -67,7 +67,10 @@ pub fn probe(config: &Config) -> Result<ProbeReport, Refusal> {
         false => tables.memory_bytes.saturating_add(tables.footer_bytes),
     };
     let shards = config.server.shard_count;
-    findings.extend(memory::probe(&config.cache, &config.limits, tables_bytes, shards));
+    let proxies = config.catalogs.iter().filter_map(|catalog| catalog.proxy.as_ref());
+    let catalog_bytes =
+        proxies.map(|it| it.memory_bytes as u64).fold(tables_bytes, u64::saturating_add);
+    findings.extend(memory::probe(&config.cache, &config.limits, catalog_bytes, shards));
     let shards = nilas_shards::probe(config.server.ring, usize::from(config.server.shard_count));
     match shards {
         Ok(report) if !findings.iter().any(|finding| finding.severity == Severity::Fatal) => {

@@ -4,9 +4,13 @@
 use std::cell::{Cell, Ref, RefCell};
 use std::rc::Rc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, RwLock};
+use std::sync::{Arc, OnceLock, RwLock};
 
-use super::Roster;
+use nilas_base::UnixMillis;
+use nilas_net::S3Error;
+
+use super::session::{SessionCache, SessionIssuer};
+use super::{Grant, Roster};
 
 /// Where a roster is hung up.
 #[derive(Clone, Debug)]
@@ -17,6 +21,7 @@ struct Shared {
     /// How often it was replaced; written after the roster.
     edition: AtomicU64,
     roster: RwLock<Arc<Roster>>,
+    issuer: OnceLock<SessionIssuer>,
 }
 
 /// One shard's sight of it.
@@ -25,13 +30,19 @@ pub struct AccessView {
     door: AccessDoor,
     edition: Cell<u64>,
     seen: RefCell<Arc<Roster>>,
+    sessions: RefCell<SessionCache>,
 }
 
 impl AccessDoor {
     /// A door with its first roster.
     pub fn new(roster: Roster) -> AccessDoor {
         let roster = RwLock::new(Arc::new(roster));
-        AccessDoor(Arc::new(Shared { edition: AtomicU64::new(0), roster }))
+        AccessDoor(Arc::new(Shared { edition: AtomicU64::new(0), roster, issuer: OnceLock::new() }))
+    }
+
+    /// Accepts this issuer's session credentials from now on. Called once at most.
+    pub fn trust(&self, issuer: SessionIssuer) {
+        assert!(self.0.issuer.set(issuer).is_ok(), "a node has one issuer");
     }
 
     /// Replaces the roster: requests that begin from now on are held against the new one.
@@ -49,7 +60,7 @@ impl AccessDoor {
     pub fn view(&self) -> Rc<AccessView> {
         let edition = Cell::new(self.0.edition.load(Ordering::Acquire));
         let seen = RefCell::new(self.roster());
-        Rc::new(AccessView { door: self.clone(), edition, seen })
+        Rc::new(AccessView { door: self.clone(), edition, seen, sessions: RefCell::default() })
     }
 }
 
@@ -62,6 +73,15 @@ impl AccessView {
             self.seen.replace(self.door.roster());
         }
         Ref::map(self.seen.borrow(), |seen| &**seen)
+    }
+
+    /// What a session token grants; `None` if this node accepts none.
+    pub(super) fn session(
+        &self,
+        token: &str,
+        now: UnixMillis,
+    ) -> Option<Result<Arc<Grant>, S3Error>> {
+        Some(self.sessions.borrow_mut().grant(self.door.0.issuer.get()?, token, now))
     }
 
     /// See [`Roster::has_one_identity`].

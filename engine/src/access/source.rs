@@ -137,7 +137,7 @@ mod tests {
 
     fn source(of_file: Vec<ClientCredential>) -> CredentialSource {
         let (anonymous, sigv2) = (Unproven::Deny, Unproven::Deny);
-        let auth = AuthConfig { credentials_file: None, anonymous, sigv2 };
+        let auth = AuthConfig { credentials_file: None, anonymous, sigv2, session_secret: None };
         CredentialSource { configured: Vec::new(), of_file, auth, own_key: None }
     }
 

@@ -132,6 +132,12 @@ fn welcome(
         node.ring(),
         node.origin().describe(),
     );
+    for proxy in node.proxies() {
+        text.push_str(&format!(
+            "  catalog proxy for {}: http://{}\n",
+            proxy.catalog, proxy.address
+        ));
+    }
     if let Some(device) = node.device() {
         text.push_str(&format!("  cache device: {}\n", device.path.display()));
     }

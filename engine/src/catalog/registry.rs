@@ -12,6 +12,7 @@ use super::client::Client;
 use super::event::CatalogEvent;
 use super::hint::{HintEnd, HintPort};
 use super::latest::{Latest, TableFacts};
+use super::proxy::{ProxyContext, ProxyServer};
 use super::settings::CatalogSettings;
 use super::status::{CatalogSnapshot, CatalogStatus};
 use super::watcher::{Watcher, WatcherParts};
@@ -78,6 +79,14 @@ impl Catalogs {
         Ok(Catalogs { watched: watched.into(), latest: Latest::default() })
     }
 
+    /// Starts the proxies that are configured; inside a tokio runtime.
+    pub fn start_proxies(&self, context: &ProxyContext) -> Result<Vec<ProxyServer>, String> {
+        let start = |Watched { settings, status, .. }: &Watched| {
+            Some(ProxyServer::start(settings, settings.proxy.as_ref()?, status, context))
+        };
+        self.watched.iter().filter_map(start).collect()
+    }
+
     /// What is shown of each, in the order of the configuration.
     pub fn snapshots(&self) -> Vec<CatalogSnapshot> {
         self.watched.iter().map(|one| one.status.snapshot()).collect()
@@ -91,6 +100,7 @@ impl Catalogs {
     /// Has a table asked for at once. `None` where there is no such catalog.
     pub fn hint(&self, catalog: &str, table: TableName) -> Option<HintEnd> {
         let watched = self.watched.iter().find(|one| one.settings.name == catalog)?;
+        watched.status.proxy.invalidate(&table);
         if !watched.settings.wants(&table) {
             return Some(HintEnd::Unwatched);
         }

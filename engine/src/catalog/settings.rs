@@ -1,6 +1,7 @@
 //! Which catalog is watched, how it is reached, and by what requests prove who asks; what configuration is
 //! turned into.
 
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -44,6 +45,21 @@ pub struct CatalogSettings {
     pub ca_bundle: Option<PathBuf>,
     /// What commit hints are signed with.
     pub hint_secret: Option<Secret>,
+    /// Its proxy, if enabled.
+    pub proxy: Option<ProxySettings>,
+}
+
+/// The proxy of a catalog.
+#[derive(Clone, Debug)]
+pub struct ProxySettings {
+    /// Where it listens.
+    pub listen: SocketAddr,
+    /// How long a response is served without revalidation.
+    pub ttl: Duration,
+    /// Memory for bodies, cached and in flight.
+    pub memory_bytes: usize,
+    /// The S3 endpoint that engines are sent to; `None` leaves table configuration as it is.
+    pub s3_endpoint: Option<String>,
 }
 
 /// How requests prove who asks.
@@ -86,6 +102,11 @@ pub struct SigV4Settings {
 }
 
 impl CatalogSettings {
+    /// Whether its proxy issues session credentials.
+    pub fn issues_sessions(&self) -> bool {
+        self.proxy.as_ref().is_some_and(|proxy| proxy.s3_endpoint.is_some())
+    }
+
     /// Whether a table is watched.
     pub fn wants(&self, name: &TableName) -> bool {
         let text = name.to_string();

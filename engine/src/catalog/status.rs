@@ -8,6 +8,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use nilas_base::UnixMillis;
 use nilas_iceberg::catalog::TableName;
 
+use super::proxy::{ProxyStats, ProxyStatus};
+
 /// What is counted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CatalogCount {
@@ -109,6 +111,8 @@ pub struct CatalogSnapshot {
     pub listing_troubles: Vec<String>,
     /// Each table that is watched.
     pub tables: BTreeMap<TableName, TableStatus>,
+    /// Its proxy's counters, if it has one.
+    pub proxy: Option<ProxyStats>,
 }
 
 impl CatalogSnapshot {
@@ -122,13 +126,18 @@ impl CatalogSnapshot {
 pub(super) struct CatalogStatus {
     counts: [AtomicU64; CatalogCount::ALL.len()],
     shown: Mutex<CatalogSnapshot>,
+    pub(super) proxy: ProxyStatus,
 }
 
 impl CatalogStatus {
     pub(super) fn new(name: &str, url: &str) -> CatalogStatus {
         let (name, url) = (name.into(), url.into());
         let shown = CatalogSnapshot { name, url, ..CatalogSnapshot::default() };
-        CatalogStatus { counts: Default::default(), shown: Mutex::new(shown) }
+        CatalogStatus {
+            counts: Default::default(),
+            shown: Mutex::new(shown),
+            proxy: ProxyStatus::new(),
+        }
     }
 
     pub(super) fn count(&self, what: CatalogCount) {
@@ -166,6 +175,7 @@ impl CatalogStatus {
     /// Everything, now.
     pub(super) fn snapshot(&self) -> CatalogSnapshot {
         let mut snapshot = self.shown().clone();
+        snapshot.proxy = self.proxy.stats();
         for (number, count) in self.counts.iter().enumerate() {
             snapshot.counts[number] = count.load(Ordering::Relaxed);
         }

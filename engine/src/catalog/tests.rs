@@ -40,6 +40,7 @@ fn settings(stub: &Stub) -> CatalogSettings {
         proof: ProofSource::None,
         ca_bundle: None,
         hint_secret: None,
+        proxy: None,
     }
 }
 

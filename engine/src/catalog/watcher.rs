@@ -272,6 +272,7 @@ impl Watcher {
         }
         known.state = Some(state);
         known.credentials = credentials.clone();
+        self.status.proxy.invalidate(&table);
         self.status.count(CatalogCount::TablesSeen);
         self.plan_renewal(&table, &credentials);
         let catalog = Arc::clone(&self.name);
@@ -347,6 +348,7 @@ impl Watcher {
         if !was_seen {
             return Ok(());
         }
+        self.status.proxy.invalidate(&table);
         self.status.count(CatalogCount::TablesGone);
         self.tell(CatalogEvent::TableGone { catalog: Arc::clone(&self.name), table }).await
     }

@@ -169,6 +169,7 @@ fn auth(reader: &Reader<'_>) -> AuthConfig {
         credentials_file: reader.path("auth", "credentials_file"),
         anonymous: unproven("anonymous"),
         sigv2: unproven("sigv2"),
+        session_secret: reader.secret("auth", "session_secret"),
     }
 }
 

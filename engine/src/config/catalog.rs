@@ -1,6 +1,8 @@
 //! The catalogs that are watched: each item of `[[catalog]]` with what its keys say together. Secrets are
 //! never repeated in an error.
 
+mod proxy;
+
 use super::credential::read_file;
 use super::error::ConfigError;
 use super::item::Item;
@@ -43,6 +45,7 @@ pub(super) fn read_all(settings: &Settings, errors: &mut Vec<ConfigError>) -> Ve
             Err(error) => errors.push(error),
         }
     }
+    errors.extend(proxy::check_session_secret(settings));
     catalogs
 }
 
@@ -52,8 +55,10 @@ impl Item<'_> {
         let Some(url) = self.text("url") else {
             return Err(self.wrong("no url", "set it to the catalog's address, without /v1"));
         };
+        let proof = self.proof(&url)?;
         Ok(CatalogSettings {
-            proof: self.proof(&url)?,
+            proxy: self.proxy(&proof)?,
+            proof,
             name,
             url,
             warehouse: self.text("warehouse"),

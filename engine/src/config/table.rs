@@ -191,9 +191,22 @@ pub static KEYS: &[Key] = &[
         "A PEM file of certificates to trust instead of the usual public ones."),
     key("catalog", "hint_secret", Kind::Secret, None,
         "What commit hints at /admin/catalog/events are signed with; without one none are taken for this catalog."),
+    key("catalog", "proxy_listen", Kind::Address, None,
+        "The address of a caching proxy for this catalog, which engines use as their catalog URI; none: no proxy."),
+    key("catalog", "proxy_s3_endpoint", Kind::Endpoint, None,
+        "This node's S3 endpoint as engines reach it. If set, the proxy puts it into table configuration and replaces \
+         vended credentials by session credentials for it."),
+    key("catalog", "proxy_ttl", Kind::Duration { min_ns: 0, max_ns: DAY }, Some("5s"),
+        "How long the proxy repeats a response to the same caller without asking the catalog; catalog.poll_interval \
+         at most."),
+    key("catalog", "proxy_memory_bytes", BUDGET, Some("256MiB"),
+        "The proxy's memory for requests and responses; cached ones take half of it at most."),
 
     key("auth", "credentials_file", Kind::Path, None,
         "A file of more [[credentials]], read again whenever it changes; see `nilas credential`."),
+    key("auth", "session_secret", Kind::Secret, None,
+        "Seals the catalog proxy's session credentials: 32 random characters or more, the same on all nodes behind one \
+         endpoint. Without it, sessions end at a restart."),
     key("auth", "anonymous", Kind::Choice(&["deny", "relay"]), Some("deny"),
         "s3: unsigned requests. deny: refused. relay: asked of the origin unsigned, which decides."),
     key("auth", "sigv2", Kind::Choice(&["deny", "relay"]), Some("deny"),

@@ -2,7 +2,7 @@
 //! them than a page can hold.
 
 use super::exposition::Exposition;
-use crate::catalog::{CatalogCount, CatalogSnapshot};
+use crate::catalog::{CatalogCount, CatalogSnapshot, ProxyOutcome};
 
 /// The families, in order; nothing where no catalog is watched.
 pub(super) fn write(page: &mut Exposition, catalogs: &[CatalogSnapshot]) {
@@ -40,6 +40,26 @@ pub(super) fn write(page: &mut Exposition, catalogs: &[CatalogSnapshot]) {
     for catalog in catalogs {
         let seconds = catalog.last_success.map_or(0, |at| at.0 / 1000);
         success.sample(&[("catalog", &catalog.name)], seconds);
+    }
+    write_proxies(page, catalogs);
+}
+
+fn write_proxies(page: &mut Exposition, catalogs: &[CatalogSnapshot]) {
+    let proxies: Vec<_> =
+        catalogs.iter().filter_map(|it| Some((&*it.name, it.proxy.as_ref()?))).collect();
+    if proxies.is_empty() {
+        return;
+    }
+    let help = "Requests to the catalog proxy, by how they were answered.";
+    let mut requests = page.counter("nilas_catalog_proxy_requests_total", help);
+    for (name, stats) in &proxies {
+        for (outcome, count) in ProxyOutcome::LABELS.into_iter().zip(stats.requests) {
+            requests.sample(&[("catalog", name), ("outcome", outcome)], count);
+        }
+    }
+    let mut cached = page.gauge("nilas_catalog_proxy_cache_bytes", "Size of cached responses.");
+    for (name, stats) in &proxies {
+        cached.sample(&[("catalog", name)], stats.cache_bytes);
     }
 }
 

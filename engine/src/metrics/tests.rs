@@ -196,10 +196,12 @@ fn a_catalogs_numbers_stand_under_its_name() {
     let catalog = CatalogSnapshot {
         name: "lake".into(),
         last_success: Some(nilas_base::UnixMillis(1_700_000_000_000)),
+        proxy: Some(crate::catalog::ProxyStats { cache_bytes: 7, ..Default::default() }),
         ..CatalogSnapshot::default()
     };
     let samples = checked(&prometheus_text(&busy_metrics(), None, &[catalog], NODE));
     let success = "nilas_catalog_last_success_seconds{catalog=\"lake\"}";
+    assert_eq!(samples["nilas_catalog_proxy_cache_bytes{catalog=\"lake\"}"], 7.0);
     assert_eq!(samples[success], 1_700_000_000.0);
     assert_eq!(samples["nilas_catalog_tables{catalog=\"lake\"}"], 0.0);
     assert_eq!(samples["nilas_catalog_hints_total{catalog=\"lake\",end=\"taken\"}"], 0.0);

@@ -122,3 +122,18 @@ fn contradictions_are_told_with_their_cure_and_without_secrets() {
     let twice = "[[catalog]]\nname = \"a\"\nurl = \"http://a\"\n".repeat(2);
     assert!(config(&twice, &[]).expect_err("twice").contains("catalog.1"));
 }
+
+#[test]
+fn a_proxy_is_off_by_default_and_refused_where_it_would_grant_too_much() {
+    assert!(one("").unwrap().proxy.is_none());
+    assert!(one("proxy_listen = '0.0.0.0:1'\ntoken = 't'").unwrap().proxy.is_some());
+    for (lines, expected) in [
+        ("proxy_ttl = '1s'", "set proxy_listen"),
+        ("proxy_listen = '0.0.0.0:1'", "without authentication"),
+        ("proxy_listen = '127.0.0.1:1'\nproxy_s3_endpoint = 'http://n'", "only an S3 origin"),
+        ("[auth]\nsession_secret = 'short'", "openssl rand"),
+    ] {
+        let error = one(lines).unwrap_err();
+        assert!(error.contains(expected), "{error}");
+    }
+}

@@ -1,0 +1,130 @@
+//! The proxy's listener, on the control runtime. Connections are bounded in number and age. Unlike the admin port's they
+//! are closed between requests, because a commit that is cut off leaves its client without the outcome.
+
+use std::net::SocketAddr;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use http_body_util::Full;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::time::{sleep, timeout};
+
+use super::{Proxy, ProxyContext};
+use crate::catalog::status::CatalogStatus;
+use crate::catalog::{CatalogSettings, ProxySettings};
+
+/// Open connections, and so requests in flight; more wait in the kernel's queue.
+const CONNECTIONS_MAX: usize = 256;
+/// A connection's read buffer, and so the longest request head.
+const BUFFER_BYTES_MAX: usize = 64 << 10;
+/// How long a connection may be idle or take for a request head.
+const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
+/// After this a connection ends with its current request, so that a client that never reads cannot keep it.
+const CONNECTION_AGE_MAX: Duration = Duration::from_secs(300);
+/// Steps of a request that may each take `request_timeout`: its body, two exchanges, its response.
+const STEPS_MAX: u32 = 4;
+/// A pause after a failed accept: the process may be out of descriptors.
+const ACCEPT_RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+/// A running catalog proxy.
+pub struct ProxyServer {
+    /// The catalog's name.
+    pub catalog: String,
+    /// Where it listens.
+    pub address: SocketAddr,
+    slots: Arc<Semaphore>,
+    draining: watch::Sender<()>,
+}
+
+impl ProxyServer {
+    /// Listens and serves; inside a tokio runtime.
+    pub(in crate::catalog) fn start(
+        settings: &Arc<CatalogSettings>,
+        own: &ProxySettings,
+        status: &Arc<CatalogStatus>,
+        context: &ProxyContext,
+    ) -> Result<ProxyServer, String> {
+        let bind = || -> std::io::Result<_> {
+            let listener = std::net::TcpListener::bind(own.listen)?;
+            listener.set_nonblocking(true)?;
+            Ok((listener.local_addr()?, TcpListener::from_std(listener)?))
+        };
+        let (address, listener) = bind().map_err(|cause| {
+            format!("cannot listen on {}: {cause}; choose another catalog.proxy_listen", own.listen)
+        })?;
+        let proxy = Proxy::new(Arc::clone(settings), own, Arc::clone(status), context)?;
+        status.proxy.enable();
+        let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+        let (draining, mut signal) = watch::channel(());
+        let accepting = accept(listener, Arc::new(proxy), Arc::clone(&slots), signal.clone());
+        tokio::spawn(async move {
+            tokio::select! {
+                () = accepting => {}
+                _ = signal.changed() => {}
+            }
+        });
+        Ok(ProxyServer { catalog: settings.name.clone(), address, slots, draining })
+    }
+
+    /// Stops accepting; open connections end after their current request.
+    pub fn drain(&self) {
+        self.draining.send_replace(());
+    }
+
+    /// Connections that are open.
+    pub fn connections(&self) -> u64 {
+        (CONNECTIONS_MAX - self.slots.available_permits()) as u64
+    }
+}
+
+async fn accept(
+    listener: TcpListener,
+    proxy: Arc<Proxy>,
+    slots: Arc<Semaphore>,
+    draining: watch::Receiver<()>,
+) {
+    loop {
+        let Ok((stream, _)) = listener.accept().await else {
+            sleep(ACCEPT_RETRY_PAUSE).await;
+            continue;
+        };
+        let slot = Arc::clone(&slots).acquire_owned().await.expect("it is never closed");
+        tokio::spawn(serve(stream, Arc::clone(&proxy), Arc::new(slot), draining.clone()));
+    }
+}
+
+async fn serve(
+    stream: TcpStream,
+    proxy: Arc<Proxy>,
+    slot: Arc<OwnedSemaphorePermit>,
+    mut draining: watch::Receiver<()>,
+) {
+    // Without it responses are only slower.
+    let _ = stream.set_nodelay(true);
+    let grace = proxy.settings.request_timeout * STEPS_MAX;
+    let service = service_fn(move |request| {
+        let (proxy, slot) = (Arc::clone(&proxy), Arc::clone(&slot));
+        // A task of its own: a commit must invalidate even if its client has disconnected.
+        tokio::spawn(async move {
+            let _slot = slot;
+            proxy.respond(request).await.map(Full::new)
+        })
+    });
+    let mut builder = http1::Builder::new();
+    builder
+        .timer(TokioTimer::new())
+        .header_read_timeout(HEAD_TIMEOUT)
+        .max_buf_size(BUFFER_BYTES_MAX);
+    let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), service));
+    tokio::select! {
+        _ = &mut connection => return,
+        _ = timeout(CONNECTION_AGE_MAX, draining.changed()) => {}
+    }
+    connection.as_mut().graceful_shutdown();
+    let _ = timeout(grace, connection).await;
+}
