@@ -21,8 +21,8 @@ class Node:
     further items of its credentials, each a table of keys, beside its own, unless it has none;
     `catalogs` and `warm` are items too. Without an origin its keys name one."""
 
-    def __init__(self, origin, folder, keys=None, shards=2, ring="auto", clients=(), has_own=True, catalogs=(), warm=()):
-        port, self.admin_port = free_ports(2)
+    def __init__(self, origin, folder, keys=None, shards=2, ring="auto", clients=(), has_own=True, catalogs=(), warm=(), ports=None):
+        port, self.admin_port = ports or free_ports(2)
         self.endpoint = Endpoint(port, NODE_ACCESS_KEY, NODE_SECRET_KEY)
         settings = {
             "server.listen": self.endpoint.host,
