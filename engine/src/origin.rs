@@ -17,6 +17,7 @@ mod port;
 #[cfg(test)]
 mod question;
 mod request;
+mod s3_api;
 mod s3_relay;
 mod settings;
 mod signer;

@@ -6,14 +6,9 @@
 mod bucket;
 mod buckets;
 mod call;
-mod checksums;
 mod commit;
-mod condition;
 mod copy;
 mod delete;
-mod described;
-mod document;
-mod failure;
 mod file_body;
 mod form;
 mod incoming;
@@ -25,24 +20,36 @@ mod put;
 mod read;
 mod root;
 mod sidecar;
+
+impl From<io::Error> for Failure {
+    fn from(error: io::Error) -> Failure {
+        let code = match error.kind() {
+            io::ErrorKind::PermissionDenied => Code::AccessDenied,
+            _ => Code::InternalError,
+        };
+        Failure::Refused(S3Error::because(code, format!("the origin's directory: {error}")))
+    }
+}
+
 #[cfg(test)]
 mod tests;
 mod walk;
-mod xml;
 
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
 use http::Method;
 use nilas_base::Clock;
-use nilas_net::Code;
+use nilas_net::{Code, S3Error};
 use sha2::{Digest, Sha256};
 
-use self::call::{Call, parse_query};
-use self::copy::COPY_SOURCE;
-use self::failure::{Outcome, not_implemented, refused, settle};
+use self::call::Call;
 use self::file_body::blocking;
-use self::incoming::{Expected, receive_small};
+use super::s3_api::body::{Expected, receive_small};
+use super::s3_api::call::unknown;
+use super::s3_api::copy::COPY_SOURCE;
+use super::s3_api::failure::{Failure, Outcome, settle};
 use super::{BoxFuture, Origin, OriginAnswer, OriginRequest, OriginResult, RequestBody};
 
 /// Bytes of a small body that is read and not needed: a bucket's location.
@@ -71,20 +78,8 @@ impl LocalDirectory {
     }
 
     async fn route(&self, request: OriginRequest) -> Outcome<OriginAnswer> {
-        // What it expects is not known here, so it cannot be met.
-        if request.headers.contains_key(http::header::EXPECT) {
-            return Err(refused(Code::ExpectationFailed));
-        }
-        let body = request.body;
-        let call = Call {
-            root: Arc::clone(&self.root),
-            clock: self.clock.clone(),
-            method: request.method,
-            bucket_name: request.bucket,
-            key: request.key.unwrap_or_default(),
-            query: parse_query(&request.query_raw)?,
-            headers: request.headers,
-        };
+        let (request, body) = super::s3_api::call::Call::decode(request, &self.clock)?;
+        let call = Call { root: Arc::clone(&self.root), request };
         match (call.bucket_name.is_empty(), call.key.is_empty()) {
             (true, _) => service(call).await,
             (false, true) => bucket_operation(call, body).await,
@@ -137,11 +132,6 @@ async fn object_operation(call: Call, body: RequestBody) -> Outcome<OriginAnswer
         Method::DELETE => blocking(move || delete::delete_object(&call)).await,
         _ => Err(unknown(&call)),
     }
-}
-
-fn unknown(call: &Call) -> failure::Failure {
-    let parameters: Vec<&str> = call.query.iter().map(|(name, _)| name.as_str()).collect();
-    not_implemented(&format!("{} with the parameters {parameters:?}", call.method))
 }
 
 impl Origin for LocalDirectory {

@@ -1,28 +1,24 @@
 //! Operations on buckets as such: make, remove, look for, list, locate.
 
-use std::fs;
-use std::io;
 use std::path::Path;
 use std::time::UNIX_EPOCH;
+use std::{fs, io};
 
-use bytes::Bytes;
-use http::{HeaderMap, HeaderValue};
+use http::HeaderMap;
 use nilas_base::UnixMillis;
 use nilas_net::Code;
 
 use super::bucket::{Bucket, is_readable_name, is_valid_new_name};
 use super::call::Call;
-use super::failure::{Failure, Outcome, refused, xml_answer};
 use super::key_path::HIDDEN_FOLDER;
-use super::list::{iso, write_owner};
 use super::object::is_absent;
-use super::read::value_of;
 use super::walk::{Walk, Wanted};
-use super::xml::XmlWriter;
 use crate::origin::OriginAnswer;
-
-/// The region that a directory is in.
-const REGION: &str = "us-east-1";
+use crate::origin::s3_api::bucket::{
+    bucket_list_response, head_bucket_response, location_response,
+};
+use crate::origin::s3_api::failure::{Failure, Outcome, refused};
+use crate::origin::s3_api::read::value_of;
 
 /// Answers `GET /`.
 pub(super) fn list_buckets(call: &Call) -> Outcome<OriginAnswer> {
@@ -38,18 +34,7 @@ pub(super) fn list_buckets(call: &Call) -> Outcome<OriginAnswer> {
         }
     }
     buckets.sort();
-    let xml = XmlWriter::document("ListAllMyBucketsResult", |xml| {
-        write_owner(xml);
-        xml.group("Buckets", |xml| {
-            for (name, made) in &buckets {
-                xml.group("Bucket", |xml| {
-                    xml.text("Name", name);
-                    xml.text("CreationDate", &iso(*made));
-                });
-            }
-        });
-    });
-    Ok(xml_answer(200, xml.into()))
+    Ok(bucket_list_response(&buckets))
 }
 
 /// Answers `PUT /bucket`. The body, a location constraint, has been read: a directory is where it is.
@@ -115,15 +100,12 @@ fn not_empty(error: io::Error) -> Failure {
 pub(super) fn head_bucket(call: &Call) -> Outcome<OriginAnswer> {
     call.allow_parameters(&[])?;
     let _: Bucket = call.bucket()?;
-    let mut headers = HeaderMap::new();
-    headers.insert("x-amz-bucket-region", HeaderValue::from_static(REGION));
-    Ok(OriginAnswer::empty(200, headers))
+    Ok(head_bucket_response())
 }
 
-/// Answers `GET /bucket?location`. The default region is written as none, as on S3.
+/// Answers `GET /bucket?location`.
 pub(super) fn bucket_location(call: &Call) -> Outcome<OriginAnswer> {
     call.allow_parameters(&["location"])?;
     let _: Bucket = call.bucket()?;
-    let xml = XmlWriter::document("LocationConstraint", |_| {});
-    Ok(xml_answer(200, Bytes::from(xml)))
+    Ok(location_response())
 }

@@ -1,18 +1,17 @@
 //! Where a key changes: under the bucket's lock, by one rename. Conditions are checked under the
 //! same lock, so that of writers who race for `If-None-Match: *` exactly one wins.
 
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use nilas_net::{Code, S3Error};
 
 use super::bucket::{Bucket, Temporary, make_folders};
-use super::condition::Conditions;
-use super::failure::{Failure, Outcome};
 use super::key_path::{path_beside_folder, path_of};
 use super::object::{StoredObject, is_absent, is_without_links};
 use super::sidecar::{FileIdentity, Sidecar};
+use crate::origin::s3_api::condition::Conditions;
+use crate::origin::s3_api::failure::{Failure, Outcome};
 
 /// What is to take a key's place. The file is whole and on the disk.
 #[derive(Debug)]
@@ -31,7 +30,7 @@ pub(super) fn commit(
 ) -> Outcome<()> {
     let _lock = bucket.lock()?;
     let old = StoredObject::open(bucket, key)?;
-    conditions.allow_write(old.as_ref())?;
+    conditions.allow_write(old.as_ref().map(StoredObject::head))?;
     under_lock()?;
     let path = free_path(bucket, key)?;
     let identity = FileIdentity::of(&content.file.file.metadata()?);
@@ -55,7 +54,7 @@ fn forget(bucket: &Bucket, old: &StoredObject, new_path: &Path) -> io::Result<()
 pub(super) fn remove(bucket: &Bucket, key: &str, conditions: &Conditions) -> Outcome<()> {
     let _lock = bucket.lock()?;
     let mut current = StoredObject::open(bucket, key)?;
-    conditions.allow_write(current.as_ref())?;
+    conditions.allow_write(current.as_ref().map(StoredObject::head))?;
     // Twice at most: a crash can leave one file beside the folder and one in its place.
     while let Some(object) = current {
         fs::remove_file(&object.path)?;

@@ -10,7 +10,7 @@ use nilas_base::ByteRange;
 use rustix::buffer::spare_capacity;
 use rustix::io::Errno;
 
-use super::failure::{Failure, Outcome};
+use crate::origin::s3_api::failure::{Failure, Outcome};
 use crate::origin::{AnswerBody, AnswerSender, BODY_PART_BYTES_MAX, OriginError};
 
 /// Parts that are read in one go to the blocking pool, each of which takes four switches of threads.

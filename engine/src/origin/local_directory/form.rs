@@ -8,10 +8,10 @@ use nilas_net::form::FormRewrite;
 use nilas_net::percent::{encode_path, encode_query};
 
 use super::call::Call;
-use super::described::KEPT_HEADERS;
-use super::failure::{Outcome, not_implemented, refused_because, xml_answer};
 use super::put::put_object;
-use super::xml::XmlWriter;
+use crate::origin::s3_api::described::KEPT_HEADERS;
+use crate::origin::s3_api::failure::{Outcome, not_implemented, refused_because, xml_answer};
+use crate::origin::s3_api::xml::XmlWriter;
 use crate::origin::{OriginAnswer, RequestBody};
 
 /// The form that is made around a body, if one is.
@@ -24,14 +24,16 @@ pub(super) fn form_of(body: &RequestBody) -> Option<FormRewrite> {
 
 /// Answers `POST /bucket`.
 pub(super) async fn post_object(
-    call: Call,
+    mut call: Call,
     body: RequestBody,
     form: FormRewrite,
 ) -> Outcome<OriginAnswer> {
     let headers = headers(&form)?;
     let (bucket, key) = (call.bucket_name.clone(), form.key().to_owned());
-    let put = Call { method: Method::PUT, key: key.clone(), headers, ..call };
-    let answer = put_object(put, body).await?;
+    call.request.method = Method::PUT;
+    call.request.key.clone_from(&key);
+    call.request.headers = headers;
+    let answer = put_object(call, body).await?;
     match answer.status {
         200 => Ok(told(answer, &form, (&bucket, &key))),
         _ => Ok(answer),

@@ -1,16 +1,17 @@
 //! One object as it is: its file, held open, and what is known of it. What was opened stays
 //! whole while it is read, whatever becomes of the key. No symbolic link is followed below the root.
 
-use std::fs::{self, File};
-use std::io;
+use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
+use std::{fs, io};
 
 use nilas_base::UnixMillis;
 
 use super::bucket::Bucket;
 use super::key_path::{path_beside_folder, path_of};
 use super::sidecar::{FileIdentity, Sidecar};
+use crate::origin::s3_api::described::ObjectHead;
 
 /// How often an object is opened again because it was replaced in between.
 const OPEN_TRIES_MAX: usize = 16;
@@ -27,6 +28,10 @@ pub(super) struct StoredObject {
 }
 
 impl StoredObject {
+    pub(super) fn head(&self) -> ObjectHead<'_> {
+        ObjectHead { metadata: &self.sidecar, bytes: self.bytes, modified: self.modified }
+    }
+
     /// The object of `key`; `None` where there is none.
     pub(super) fn open(bucket: &Bucket, key: &str) -> io::Result<Option<StoredObject>> {
         let plain = bucket.folder().join(path_of(key));

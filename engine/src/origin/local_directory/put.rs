@@ -3,16 +3,18 @@
 use http::HeaderMap;
 use http::header::ETAG;
 
-use super::call::{Call, check_key};
-use super::checksums::FULL_OBJECT;
+use super::call::Call;
 use super::commit::{Content, commit};
-use super::condition::Conditions;
-use super::described::{WRITE_HEADERS, describe};
-use super::failure::Outcome;
 use super::file_body::blocking;
-use super::incoming::{Expected, Received, receive};
-use super::read::{quoted, value_of};
+use super::incoming::{Received, receive};
 use super::sidecar::Sidecar;
+use crate::origin::s3_api::body::Expected;
+use crate::origin::s3_api::call::check_key;
+use crate::origin::s3_api::checksums::FULL_OBJECT;
+use crate::origin::s3_api::condition::Conditions;
+use crate::origin::s3_api::described::{WRITE_HEADERS, describe};
+use crate::origin::s3_api::failure::Outcome;
+use crate::origin::s3_api::read::{quoted, value_of};
 use crate::origin::{OriginAnswer, RequestBody};
 
 /// Answers `PUT /bucket/key`.

@@ -3,34 +3,21 @@
 //! it is written before its file takes the key's place, and a file changed by hand has none.
 //! JSON, one line, in `.nilas/metadata/<two digits of the inode>/`.
 
-use std::collections::BTreeMap;
-use std::fs::{self, Metadata};
-use std::io;
+use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
+use std::{fs, io};
 
 use md5::{Digest, Md5};
-use serde::{Deserialize, Serialize};
 
 use super::bucket::Bucket;
+use crate::origin::s3_api::described::ObjectMetadata;
 
 /// The largest sidecar that is read. S3's limits on headers and metadata are far below.
 const SIDECAR_BYTES_MAX: u64 = 64 * 1024;
 
-/// What is kept of an object beside its bytes.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Sidecar {
-    /// The ETag without quotes.
-    pub(super) etag: String,
-    /// System headers of the object by lower-case name: content type, cache control, and so on.
-    pub(super) headers: BTreeMap<String, String>,
-    /// User metadata by lower-case name, without `x-amz-meta-`.
-    pub(super) metadata: BTreeMap<String, String>,
-    /// Checksums by header name, as base64.
-    pub(super) checksums: BTreeMap<String, String>,
-    /// `FULL_OBJECT` or `COMPOSITE`, where there are checksums.
-    pub(super) checksum_type: Option<String>,
-}
+/// The content of a sidecar file.
+pub(super) type Sidecar = ObjectMetadata;
 
 /// What tells one state of a file from another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

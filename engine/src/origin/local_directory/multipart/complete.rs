@@ -10,23 +10,19 @@ use nilas_net::{Code, S3Error};
 
 use super::super::bucket::Bucket;
 use super::super::call::Call;
-use super::super::checksums::write_checksums;
 use super::super::commit::{Content, commit};
-use super::super::condition::Conditions;
-use super::super::document::{CompletedPart, read_completed_parts};
-use super::super::failure::{Failure, Outcome, refused, refused_because, xml_answer};
 use super::super::file_body::{blocking, read_exactly};
-use super::super::incoming::{Expected, Received, Writer, receive_small};
+use super::super::incoming::{Received, Writer};
 use super::super::sidecar::Sidecar;
-use super::super::xml::XmlWriter;
-use super::part::{PART_NUMBER_MAX, Part};
+use super::part::Part;
 use super::upload::Upload;
+use crate::origin::s3_api::condition::Conditions;
+use crate::origin::s3_api::document::CompletedPart;
+use crate::origin::s3_api::failure::{Failure, Outcome, refused};
+use crate::origin::s3_api::multipart::{
+    check_part_order, check_part_sizes, check_size, completed, read_part_list,
+};
 use crate::origin::{BODY_PART_BYTES_MAX, OriginAnswer, RequestBody};
-
-/// S3's lower limit on every part but the last.
-const PART_BYTES_MIN: u64 = 5 * 1024 * 1024;
-/// Bytes of a list of all parts, with their checksums.
-const PART_LIST_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// Answers `POST /bucket/key?uploadId`.
 pub(in super::super) async fn complete_upload(
@@ -35,9 +31,7 @@ pub(in super::super) async fn complete_upload(
 ) -> Outcome<OriginAnswer> {
     call.allow_parameters(&["uploadId"])?;
     call.allow_headers(&["x-amz-checksum-", "x-amz-mp-object-size"])?;
-    // Checksums in its headers are the object's, not the list's.
-    let list = receive_small(body, Expected::default(), PART_LIST_BYTES_MAX).await?;
-    let named = read_completed_parts(&list, PART_NUMBER_MAX as usize)?;
+    let named = read_part_list(body).await?;
     blocking(move || complete(&call, &named)).await
 }
 
@@ -64,9 +58,7 @@ fn complete(call: &Call, named: &[CompletedPart]) -> Outcome<OriginAnswer> {
 
 fn chosen(upload: &Upload, named: &[CompletedPart]) -> Outcome<Vec<Part>> {
     let there = upload.parts()?;
-    if named.windows(2).any(|pair| pair[0].number >= pair[1].number) {
-        return Err(refused(Code::InvalidPartOrder));
-    }
+    check_part_order(named)?;
     let find = |wanted: &CompletedPart| {
         let found = there.iter().find(|part| part.number == wanted.number && wanted.fits(part));
         found.cloned().ok_or_else(|| {
@@ -77,16 +69,8 @@ fn chosen(upload: &Upload, named: &[CompletedPart]) -> Outcome<Vec<Part>> {
         })
     };
     let parts = named.iter().map(find).collect::<Outcome<Vec<Part>>>()?;
-    let all_but_last = parts.split_last().map_or(&[][..], |(_, others)| others);
-    match all_but_last.iter().find(|part| part.bytes < PART_BYTES_MIN) {
-        Some(part) => {
-            let error = S3Error::new(Code::EntityTooSmall)
-                .with("PartNumber", part.number.to_string())
-                .with("MinSizeAllowed", PART_BYTES_MIN.to_string());
-            Err(Failure::Refused(error))
-        }
-        None => Ok(parts),
-    }
+    check_part_sizes(parts.iter().map(|part| (part.number, part.bytes)))?;
+    Ok(parts)
 }
 
 impl CompletedPart {
@@ -110,16 +94,6 @@ fn join(bucket: &Bucket, upload: &Upload, parts: &[Part]) -> Outcome<Received> {
         }
     }
     writer.finish()
-}
-
-fn check_size(call: &Call, bytes: u64) -> Outcome<()> {
-    match call.header("x-amz-mp-object-size")? {
-        Some(said) if said.parse() != Ok(bytes) => {
-            let message = format!("x-amz-mp-object-size is {said}, the parts have {bytes} bytes");
-            Err(refused_because(Code::InvalidRequest, message))
-        }
-        _ => Ok(()),
-    }
 }
 
 fn sidecar_of(upload: &Upload, parts: &[Part], received: &Received) -> Outcome<Sidecar> {
@@ -165,16 +139,4 @@ fn check_checksums(call: &Call, sidecar: &Sidecar) -> Outcome<()> {
         }
     }
     Ok(())
-}
-
-fn completed(call: &Call, sidecar: &Sidecar) -> OriginAnswer {
-    let xml = XmlWriter::document("CompleteMultipartUploadResult", |xml| {
-        xml.text("Location", &format!("/{}/{}", call.bucket_name, call.key));
-        xml.text("Bucket", &call.bucket_name);
-        xml.text("Key", &call.key);
-        xml.text("ETag", &format!("\"{}\"", sidecar.etag));
-        write_checksums(xml, &sidecar.checksums);
-        xml.optional("ChecksumType", sidecar.checksum_type.as_deref());
-    });
-    xml_answer(200, xml.into())
 }

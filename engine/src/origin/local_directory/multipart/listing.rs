@@ -5,13 +5,15 @@ use std::fs;
 use nilas_base::UnixMillis;
 
 use super::super::call::Call;
-use super::super::checksums::xml_name;
-use super::super::failure::{Outcome, not_implemented, xml_answer};
-use super::super::list::{PAGE_ENTRIES_MAX, encoded_name, encodes_names, iso, write_owner};
 use super::super::object::is_absent;
-use super::super::xml::XmlWriter;
 use super::upload::{Upload, uploads_folder};
 use crate::origin::OriginAnswer;
+use crate::origin::s3_api::checksums::xml_name;
+use crate::origin::s3_api::failure::{Outcome, not_implemented, xml_answer};
+use crate::origin::s3_api::list::{
+    PAGE_ENTRIES_MAX, encoded_name, encodes_names, iso, write_owner,
+};
+use crate::origin::s3_api::xml::XmlWriter;
 
 /// Answers `GET /bucket/key?uploadId`.
 pub(in super::super) fn list_parts(call: &Call) -> Outcome<OriginAnswer> {

@@ -1,28 +1,25 @@
 //! UploadPart. A part is a file of bytes and a small file that names it; writing the latter is
 //! what makes it the part of its number.
 
-use std::fs;
-use std::io;
 use std::path::PathBuf;
+use std::{fs, io};
 
 use http::HeaderMap;
 use http::header::ETAG;
-use nilas_net::Code;
 use nilas_net::checksum::Algorithm;
 use serde::{Deserialize, Serialize};
 
 use super::super::bucket::{Bucket, unique_name};
 use super::super::call::Call;
-use super::super::copy::COPY_SOURCE;
-use super::super::failure::{Outcome, not_implemented, refused_because};
 use super::super::file_body::blocking;
-use super::super::incoming::{Expected, Received, receive};
-use super::super::read::{quoted, value_of};
+use super::super::incoming::{Received, receive};
 use super::upload::Upload;
+use crate::origin::s3_api::body::Expected;
+use crate::origin::s3_api::copy::COPY_SOURCE;
+use crate::origin::s3_api::failure::{Outcome, not_implemented};
+use crate::origin::s3_api::multipart::part_number;
+use crate::origin::s3_api::read::{quoted, value_of};
 use crate::origin::{OriginAnswer, RequestBody};
-
-/// S3's limit on part numbers.
-pub(super) const PART_NUMBER_MAX: u32 = 10_000;
 
 /// A part that was received.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -62,16 +59,6 @@ pub(in super::super) async fn upload_part(call: Call, body: RequestBody) -> Outc
     expected.also(algorithm);
     let received = receive(&bucket, body, expected).await?;
     blocking(move || keep(&call, &bucket, &upload, received, number)).await
-}
-
-fn part_number(call: &Call) -> Outcome<u32> {
-    let number = call.number("partNumber", 0)?;
-    if (1..=PART_NUMBER_MAX).contains(&number) {
-        return Ok(number);
-    }
-    let message =
-        format!("Part number must be an integer between 1 and {PART_NUMBER_MAX}, inclusive");
-    Err(refused_because(Code::InvalidArgument, message))
 }
 
 fn keep(

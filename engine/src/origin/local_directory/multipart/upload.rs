@@ -1,26 +1,25 @@
 //! An upload on disk: created, found again, aborted. Its parts are `part`'s; it becomes an object
 //! in `complete`.
 
-use std::fs;
-use std::io;
 use std::path::PathBuf;
+use std::{fs, io};
 
-use bytes::Bytes;
 use http::HeaderMap;
 use nilas_net::Code;
 use nilas_net::checksum::Algorithm;
 use serde::{Deserialize, Serialize};
 
 use super::super::bucket::{Bucket, make_folders, unique_name};
-use super::super::call::{Call, check_key};
-use super::super::checksums::{FULL_OBJECT, algorithm_named, multipart_types};
-use super::super::described::{WRITE_HEADERS, describe};
-use super::super::failure::{Outcome, not_implemented, refused, refused_because, xml_answer};
+use super::super::call::Call;
 use super::super::object::is_absent;
 use super::super::sidecar::Sidecar;
-use super::super::xml::XmlWriter;
 use super::part::Part;
 use crate::origin::OriginAnswer;
+use crate::origin::s3_api::call::check_key;
+use crate::origin::s3_api::checksums::{FULL_OBJECT, algorithm_named, multipart_types};
+use crate::origin::s3_api::described::{WRITE_HEADERS, describe};
+use crate::origin::s3_api::failure::{Outcome, not_implemented, refused, refused_because};
+use crate::origin::s3_api::multipart::initiated;
 
 /// Bytes of an upload's id, hexadecimal digits.
 const UPLOAD_ID_BYTES: usize = 32;
@@ -138,12 +137,7 @@ pub(in super::super) fn create_upload(call: &Call) -> Outcome<OriginAnswer> {
     let text = serde_json::to_vec(&said).expect("strings and maps of them are always JSON");
     bucket.write_whole(&folder.join("upload.json"), &text)?;
 
-    let xml = XmlWriter::document("InitiateMultipartUploadResult", |xml| {
-        xml.text("Bucket", &call.bucket_name);
-        xml.text("Key", &call.key);
-        xml.text("UploadId", &id);
-    });
-    let mut answer = xml_answer(200, Bytes::from(xml));
+    let mut answer = initiated(call, &id);
     answer.headers.extend(checksum_headers(&said));
     Ok(answer)
 }

@@ -6,13 +6,13 @@ const NAMESPACE: &str = "http://s3.amazonaws.com/doc/2006-03-01/";
 
 /// A document in the making.
 #[derive(Debug)]
-pub(super) struct XmlWriter {
+pub struct XmlWriter {
     text: String,
 }
 
 impl XmlWriter {
     /// The whole document: a root element in S3's namespace, filled by `content`.
-    pub(super) fn document(root: &str, content: impl FnOnce(&mut XmlWriter)) -> String {
+    pub fn document(root: &str, content: impl FnOnce(&mut XmlWriter)) -> String {
         let mut writer =
             XmlWriter { text: String::from(r#"<?xml version="1.0" encoding="UTF-8"?>"#) };
         write!(writer.text, "\n<{root} xmlns=\"{NAMESPACE}\">").expect("a string takes all text");
@@ -22,21 +22,21 @@ impl XmlWriter {
     }
 
     /// An element of elements.
-    pub(super) fn group(&mut self, name: &str, content: impl FnOnce(&mut XmlWriter)) {
+    pub fn group(&mut self, name: &str, content: impl FnOnce(&mut XmlWriter)) {
         write!(self.text, "<{name}>").expect("a string takes all text");
         content(self);
         write!(self.text, "</{name}>").expect("a string takes all text");
     }
 
     /// An element of text.
-    pub(super) fn text(&mut self, name: &str, value: &str) {
+    pub fn text(&mut self, name: &str, value: &str) {
         write!(self.text, "<{name}>").expect("a string takes all text");
         self.escape(value);
         write!(self.text, "</{name}>").expect("a string takes all text");
     }
 
     /// An element of text, where there is one.
-    pub(super) fn optional(&mut self, name: &str, value: Option<&str>) {
+    pub fn optional(&mut self, name: &str, value: Option<&str>) {
         if let Some(value) = value {
             self.text(name, value);
         }

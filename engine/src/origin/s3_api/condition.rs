@@ -6,12 +6,12 @@ use nilas_base::UnixMillis;
 use nilas_net::date::{UnixSeconds, parse_http_date};
 use nilas_net::{Code, S3Error};
 
+use super::described::ObjectHead;
 use super::failure::{Failure, Outcome, not_implemented, refused};
-use super::object::StoredObject;
 
 /// The conditions of one request.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Conditions {
+pub struct Conditions {
     matches: Option<String>,
     none_match: Option<String>,
     modified_since: Option<UnixSeconds>,
@@ -20,7 +20,7 @@ pub(super) struct Conditions {
 
 /// What conditions make of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Verdict {
+pub enum Verdict {
     Proceed,
     NotModified,
     Failed(&'static str),
@@ -29,7 +29,7 @@ pub(super) enum Verdict {
 impl Conditions {
     /// The conditions in the headers whose names are `prefix` and the usual name. A date that is
     /// none is no condition (RFC 9110 §13.1.3).
-    pub(super) fn of(headers: &HeaderMap, prefix: &str) -> Conditions {
+    pub fn of(headers: &HeaderMap, prefix: &str) -> Conditions {
         let text = |name: &str| {
             let value = headers.get(format!("{prefix}{name}"))?;
             Some(String::from_utf8_lossy(value.as_bytes()).into_owned())
@@ -44,7 +44,7 @@ impl Conditions {
     }
 
     /// What becomes of a read of an object that is known by these.
-    pub(super) fn verdict(&self, etag: &str, modified: UnixMillis) -> Verdict {
+    pub fn verdict(&self, etag: &str, modified: UnixMillis) -> Verdict {
         let modified = UnixSeconds::from(modified);
         match (&self.matches, self.unmodified_since) {
             (Some(tags), _) if !names(tags, etag) => return Verdict::Failed("If-Match"),
@@ -60,8 +60,8 @@ impl Conditions {
     }
 
     /// Refuses a copy from a source that is not as it should be.
-    pub(super) fn allow_source(&self, source: &StoredObject) -> Outcome<()> {
-        match self.verdict(&source.sidecar.etag, source.modified) {
+    pub fn allow_source(&self, source: ObjectHead<'_>) -> Outcome<()> {
+        match self.verdict(&source.metadata.etag, source.modified) {
             Verdict::Proceed => Ok(()),
             Verdict::NotModified => Err(failed("x-amz-copy-source-If-None-Match")),
             Verdict::Failed(condition) => Err(failed(condition)),
@@ -69,10 +69,10 @@ impl Conditions {
     }
 
     /// Refuses a write over an object that is not as it should be.
-    pub(super) fn allow_write(&self, current: Option<&StoredObject>) -> Outcome<()> {
+    pub fn allow_write(&self, current: Option<ObjectHead<'_>>) -> Outcome<()> {
         match (&self.matches, current) {
             (Some(_), None) => return Err(refused(Code::NoSuchKey)),
-            (Some(tags), Some(object)) if !names(tags, &object.sidecar.etag) => {
+            (Some(tags), Some(object)) if !names(tags, &object.metadata.etag) => {
                 return Err(failed("If-Match"));
             }
             _ => {}
@@ -84,7 +84,7 @@ impl Conditions {
     }
 
     /// Refuses what no write of S3's can ask for.
-    pub(super) fn check_write_form(&self) -> Outcome<()> {
+    pub fn check_write_form(&self) -> Outcome<()> {
         if self.none_match.as_deref().is_some_and(|tags| tags.trim() != "*") {
             return Err(not_implemented("If-None-Match on a write with anything but *"));
         }
@@ -95,12 +95,12 @@ impl Conditions {
     }
 }
 
-fn failed(condition: &str) -> Failure {
+pub fn failed(condition: &str) -> Failure {
     Failure::Refused(S3Error::new(Code::PreconditionFailed).with("Condition", condition))
 }
 
 /// Whether a list of entity tags names this one. Weak tags match, quotes may be missing.
-pub(super) fn names(tags: &str, etag: &str) -> bool {
+pub fn names(tags: &str, etag: &str) -> bool {
     tags.split(',').map(str::trim).any(|tag| {
         let tag = tag.strip_prefix("W/").unwrap_or(tag);
         tag == "*" || tag.trim_matches('"') == etag

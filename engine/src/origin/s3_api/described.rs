@@ -2,14 +2,15 @@
 
 use std::collections::BTreeMap;
 
+use nilas_base::UnixMillis;
 use nilas_net::{Code, hop};
+use serde::{Deserialize, Serialize};
 
 use super::call::{Call, text_of};
 use super::failure::{Outcome, not_implemented, refused};
-use super::sidecar::Sidecar;
 
 /// Content headers that are kept and given back.
-pub(super) const KEPT_HEADERS: [&str; 6] = [
+pub const KEPT_HEADERS: [&str; 6] = [
     "cache-control",
     "content-disposition",
     "content-encoding",
@@ -21,23 +22,46 @@ pub(super) const KEPT_HEADERS: [&str; 6] = [
 const METADATA_BYTES_MAX: usize = 2048;
 
 /// `x-amz-` headers of every write.
-pub(super) const WRITE_HEADERS: [&str; 4] =
+pub const WRITE_HEADERS: [&str; 4] =
     ["x-amz-acl", "x-amz-checksum-", "x-amz-meta-", "x-amz-storage-class"];
 
+/// What is kept of an object beside its bytes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ObjectMetadata {
+    /// The ETag without quotes.
+    pub etag: String,
+    /// System headers of the object by lower-case name: content type, cache control, and so on.
+    pub headers: BTreeMap<String, String>,
+    /// User metadata by lower-case name, without `x-amz-meta-`.
+    pub metadata: BTreeMap<String, String>,
+    /// Checksums by header name, as base64.
+    pub checksums: BTreeMap<String, String>,
+    /// `FULL_OBJECT` or `COMPOSITE`, where there are checksums.
+    pub checksum_type: Option<String>,
+}
+
+/// One version of an object, as a HEAD describes it.
+#[derive(Clone, Copy, Debug)]
+pub struct ObjectHead<'a> {
+    pub metadata: &'a ObjectMetadata,
+    pub bytes: u64,
+    pub modified: UnixMillis,
+}
+
 /// Reads what the request says of the object. The ETag and the checksums come later.
-pub(super) fn describe(call: &Call) -> Outcome<Sidecar> {
+pub fn describe(call: &Call) -> Outcome<ObjectMetadata> {
     check_only_value(call, "x-amz-acl", &["private", "bucket-owner-full-control"])?;
     check_only_value(call, "x-amz-storage-class", &["STANDARD"])?;
-    let mut sidecar = Sidecar { metadata: metadata(call)?, ..Sidecar::default() };
+    let mut described = ObjectMetadata { metadata: metadata(call)?, ..ObjectMetadata::default() };
     for name in KEPT_HEADERS {
         let Some(value) = call.header(name)? else { continue };
         let kept = match name {
             "content-encoding" => hop::content_encoding_at_rest(value),
             _ => Some(value.to_owned()),
         };
-        sidecar.headers.extend(kept.map(|value| (name.to_owned(), value)));
+        described.headers.extend(kept.map(|value| (name.to_owned(), value)));
     }
-    Ok(sidecar)
+    Ok(described)
 }
 
 fn check_only_value(call: &Call, name: &str, known: &[&str]) -> Outcome<()> {

@@ -9,11 +9,11 @@ use super::failure::{Outcome, refused};
 
 /// A part as the client names it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct CompletedPart {
-    pub(super) number: u32,
-    pub(super) etag: String,
+pub struct CompletedPart {
+    pub number: u32,
+    pub etag: String,
     /// By whichever algorithm the upload has, as base64.
-    pub(super) checksum: Option<String>,
+    pub checksum: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -42,7 +42,7 @@ struct Named {
 }
 
 /// Reads the list; at least one part, at most `parts_max`.
-pub(super) fn read_completed_parts(xml: &[u8], parts_max: usize) -> Outcome<Vec<CompletedPart>> {
+pub fn read_completed_parts(xml: &[u8], parts_max: usize) -> Outcome<Vec<CompletedPart>> {
     let malformed = || refused(Code::MalformedXML);
     let text = std::str::from_utf8(xml).map_err(|_| malformed())?;
     let list: List = from_str(text).map_err(|_| malformed())?;

@@ -1,7 +1,5 @@
 //! Why a request was not done: an S3 error, which is an answer, or an exchange that broke.
 
-use std::io;
-
 use bytes::Bytes;
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE};
 use http::{HeaderMap, HeaderValue};
@@ -11,7 +9,7 @@ use crate::origin::{AnswerBody, OriginAnswer, OriginError, OriginResult};
 
 /// Why not.
 #[derive(Debug)]
-pub(super) enum Failure {
+pub enum Failure {
     /// The answer is this error.
     Refused(S3Error),
     /// There is no answer.
@@ -19,7 +17,7 @@ pub(super) enum Failure {
 }
 
 /// What an operation comes to.
-pub(super) type Outcome<T> = Result<T, Failure>;
+pub type Outcome<T> = Result<T, Failure>;
 
 impl From<S3Error> for Failure {
     fn from(error: S3Error) -> Failure {
@@ -33,38 +31,24 @@ impl From<OriginError> for Failure {
     }
 }
 
-impl From<io::Error> for Failure {
-    fn from(error: io::Error) -> Failure {
-        let code = match error.kind() {
-            io::ErrorKind::PermissionDenied => Code::AccessDenied,
-            _ => Code::InternalError,
-        };
-        Failure::Refused(S3Error::because(code, format!("the origin's directory: {error}")))
-    }
-}
-
 /// What this origin does not do; said, never passed over.
-pub(super) fn not_implemented(what: &str) -> Failure {
-    let message = format!("a local-directory origin does not implement {what}");
+pub fn not_implemented(what: &str) -> Failure {
+    let message = format!("this bucket's origin does not implement {what}");
     Failure::Refused(S3Error::because(Code::NotImplemented, message))
 }
 
 /// An error with its default message.
-pub(super) fn refused(code: Code) -> Failure {
+pub fn refused(code: Code) -> Failure {
     Failure::Refused(S3Error::new(code))
 }
 
 /// An error that says what to change.
-pub(super) fn refused_because(code: Code, message: impl Into<String>) -> Failure {
+pub fn refused_because(code: Code, message: impl Into<String>) -> Failure {
     Failure::Refused(S3Error::because(code, message.into()))
 }
 
 /// Turns a refusal into the answer that carries it.
-pub(super) fn settle(
-    outcome: Outcome<OriginAnswer>,
-    resource: &str,
-    is_head: bool,
-) -> OriginResult {
+pub fn settle(outcome: Outcome<OriginAnswer>, resource: &str, is_head: bool) -> OriginResult {
     match outcome {
         Ok(answer) => Ok(answer),
         Err(Failure::Broken(error)) => Err(error),
@@ -86,7 +70,7 @@ fn error_answer(error: &S3Error, resource: &str, is_head: bool) -> OriginAnswer 
 }
 
 /// An answer with an XML body.
-pub(super) fn xml_answer(status: u16, xml: Bytes) -> OriginAnswer {
+pub fn xml_answer(status: u16, xml: Bytes) -> OriginAnswer {
     let mut headers = HeaderMap::new();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/xml"));
     headers.insert(CONTENT_LENGTH, HeaderValue::from(xml.len()));
