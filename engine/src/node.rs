@@ -169,7 +169,7 @@ fn watch_tables(
 fn places(config: &Config) -> Places {
     let directory = match &config.origin.settings {
         OriginSettings::LocalDirectory(local) => std::path::absolute(&local.path).ok(),
-        OriginSettings::S3(_) => None,
+        OriginSettings::S3(_) | OriginSettings::Cloud(_) => None,
     };
     Places { buckets: config.buckets_allow.clone(), directory }
 }

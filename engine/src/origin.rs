@@ -1,9 +1,10 @@
-//! Where bytes come from: one port, two bodies (`s3_relay`, `local_directory`), two wrappers
+//! Where bytes come from: one port, three bodies (`s3_relay`, `cloud`, `local_directory`), two wrappers
 //! (`observed`, `latency`). Shards ask through [`OriginPort`]; the work runs on the control runtime.
 //! Nothing here caches, and no client credential gets this far: see `relay` and `get` for who asks.
 
 mod answer;
 mod build;
+mod cloud;
 mod counters;
 mod credentials;
 mod error;
@@ -46,7 +47,8 @@ pub use request::{
 pub use s3_relay::S3Relay;
 pub(crate) use s3_relay::{Connector, Endpoint};
 pub use settings::{
-    Addressing, CredentialSource, LocalDirectorySettings, OriginSettings, S3Settings,
+    Addressing, CloudService, CloudSettings, CredentialSource, LocalDirectorySettings,
+    OriginSettings, S3Settings,
 };
 pub use signer::{IdentityId, Signer, SigningKey};
 

@@ -26,7 +26,8 @@ use super::{
 };
 use crate::access::Unproven;
 use crate::origin::{
-    Addressing, CredentialSource, LocalDirectorySettings, OriginSettings, S3Settings,
+    Addressing, CloudService, CloudSettings, CredentialSource, LocalDirectorySettings,
+    OriginSettings, S3Settings,
 };
 use crate::tables::{TablesSettings, WarmRule};
 
@@ -110,22 +111,48 @@ fn proxy(reader: &Reader<'_>) -> Option<ProxyTrust> {
 }
 
 fn origin(reader: &Reader<'_>) -> OriginConfig {
-    let settings = if reader.text("origin", "kind") == "s3" {
-        OriginSettings::S3(s3(reader))
-    } else {
-        OriginSettings::LocalDirectory(LocalDirectorySettings {
-            path: reader.path("origin", "path").expect("it has a default"),
-            first_byte_latency: reader.duration("origin", "first_byte_latency"),
-        })
-    };
     OriginConfig {
-        settings,
+        settings: origin_settings(reader),
         create_directory: reader.is_default("origin", "path"),
         in_flight_requests_max: reader.count("origin", "in_flight_requests_max"),
         first_byte_timeout: reader.duration("origin", "first_byte_timeout"),
         body_idle_timeout: reader.duration("origin", "body_idle_timeout"),
         hedge: matches!(reader.value("origin", "hedge"), Value::Boolean(true)),
     }
+}
+
+fn origin_settings(reader: &Reader<'_>) -> OriginSettings {
+    match reader.text("origin", "kind").as_str() {
+        "s3" => OriginSettings::S3(s3(reader)),
+        "azure" => cloud(reader, azure(reader)),
+        "gcs" => cloud(reader, gcs(reader)),
+        _ => OriginSettings::LocalDirectory(LocalDirectorySettings {
+            path: reader.path("origin", "path").expect("it has a default"),
+            first_byte_latency: reader.duration("origin", "first_byte_latency"),
+        }),
+    }
+}
+
+fn azure(reader: &Reader<'_>) -> CloudService {
+    CloudService::Azure {
+        account: reader.optional_text("origin", "account").unwrap_or_default(),
+        account_key: reader.secret("origin", "account_key"),
+        sas_token: reader.secret("origin", "sas_token"),
+    }
+}
+
+fn gcs(reader: &Reader<'_>) -> CloudService {
+    CloudService::Gcs { service_account_file: reader.path("origin", "service_account_file") }
+}
+
+fn cloud(reader: &Reader<'_>, service: CloudService) -> OriginSettings {
+    OriginSettings::Cloud(CloudSettings {
+        service,
+        endpoint: reader.optional_text("origin", "endpoint"),
+        is_anonymous: reader.text("origin", "credentials") == "anonymous",
+        ca_bundle: reader.path("origin", "ca_bundle"),
+        write_timeout: reader.duration("origin", "write_timeout"),
+    })
 }
 
 fn s3(reader: &Reader<'_>) -> S3Settings {
@@ -357,6 +384,8 @@ mod tests {
         tables(&reader, Stores { cache: &cache, disk: disk.as_ref() }, Vec::new());
         origin(&reader);
         s3(&reader);
+        azure(&reader);
+        gcs(&reader);
         limits(&reader);
         log(&reader);
         auth(&reader);

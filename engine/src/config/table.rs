@@ -26,6 +26,8 @@ const BUDGET: Kind = Kind::Size { min: MIB, max: 1 << 50 };
 /// A time that must pass before something is given up.
 const TIMEOUT: Kind = Kind::Duration { min_ns: SECOND / 100, max_ns: DAY };
 
+const ORIGIN_KINDS: Kind = Kind::Choice(&["local", "s3", "azure", "gcs"]);
+
 /// A simulated latency.
 const LATENCY: Kind = Kind::Duration { min_ns: 0, max_ns: 60 * SECOND };
 
@@ -61,14 +63,15 @@ pub static KEYS: &[Key] = &[
     key("server", "drain_timeout", TIMEOUT, Some("30s"),
         "How long a stopping node waits for requests in flight."),
 
-    key("origin", "kind", Kind::Choice(&["local", "s3"]), Some("local"),
-        "What holds the objects: a directory of this machine, or something that speaks S3."),
+    key("origin", "kind", ORIGIN_KINDS, Some("local"),
+        "What holds the objects: a directory of this machine, something that speaks S3, Azure Blob Storage, \
+         or Google Cloud Storage."),
     key("origin", "path", Kind::Path, Some("nilas-data"),
         "local: the directory; its sub-directories are buckets. Only the default one is created."),
     key("origin", "first_byte_latency", LATENCY, Some("0s"),
         "local: a simulated wait before each answer."),
     key("origin", "endpoint", Kind::Endpoint, None,
-        "s3: http:// or https://, host, and port."),
+        "s3: http:// or https://, host, and port. azure, gcs: the same, instead of the public endpoint."),
     key("origin", "region", Kind::Text, Some("us-east-1"),
         "s3: the region that signatures name."),
     key("origin", "addressing", Kind::Choice(&["path", "virtual_host"]), Some("path"),
@@ -76,7 +79,8 @@ pub static KEYS: &[Key] = &[
     key("origin", "credentials", Kind::Choice(&["auto", "config", "anonymous"]), Some("auto"),
         "s3: config: origin.access_key and origin.secret_key. auto: those where given, else \
          environment, profile file, web identity, container and instance metadata, in this \
-         order. anonymous: requests go unsigned."),
+         order. anonymous: requests go unsigned. azure, gcs: likewise, with the keys of that kind; auto \
+         falls back to the environment and workload identity."),
     key("origin", "access_key", Kind::Text, None,
         "s3: the access key that requests are signed with."),
     key("origin", "secret_key", Kind::Secret, None,
@@ -85,8 +89,16 @@ pub static KEYS: &[Key] = &[
         "s3: the session token of temporary credentials."),
     key("origin", "profile", Kind::Text, None,
         "s3: the profile to take from the AWS files."),
+    key("origin", "account", Kind::Text, None,
+        "azure: the storage account; its containers are the buckets."),
+    key("origin", "account_key", Kind::Secret, None,
+        "azure: the account's shared key."),
+    key("origin", "sas_token", Kind::Secret, None,
+        "azure: a shared access signature instead, as a query string."),
+    key("origin", "service_account_file", Kind::Path, None,
+        "gcs: the JSON key file of a service account."),
     key("origin", "ca_bundle", Kind::Path, None,
-        "s3: a PEM file of certificates to trust instead of the usual public ones."),
+        "s3, azure, gcs: a PEM file of certificates to trust instead of the usual public ones."),
     key("origin", "in_flight_requests_max", Kind::Count { min: 1, max: 65_536 }, Some("512"),
         "Requests in flight at the origin; more of them queue."),
     key("origin", "first_byte_timeout", TIMEOUT, Some("10s"),
@@ -94,7 +106,7 @@ pub static KEYS: &[Key] = &[
     key("origin", "body_idle_timeout", TIMEOUT, Some("10s"),
         "How long an answer's body may stand still; then its rest is asked for anew."),
     key("origin", "write_timeout", TIMEOUT, Some("5m"),
-        "s3: how long a write may wait for the origin's answer once the origin has its last byte; then \
+        "s3, azure, gcs: how long a write may wait for the origin's answer once the origin has its last byte; then \
          its outcome is unknown."),
     key("origin", "hedge", Kind::Boolean, Some("true"),
         "Whether a read whose first byte is slower than 95 of 100 is asked a second time beside \

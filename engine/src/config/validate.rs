@@ -1,6 +1,8 @@
 //! What must hold between keys: budgets against blocks and shards, addresses against each other,
 //! an origin's keys against its kind, and who may ask from beyond loopback.
 
+pub(super) mod origin;
+
 use std::net::SocketAddr;
 
 use nilas_shards::device::{SHARDS_MAX, area_budget_min};
@@ -24,22 +26,6 @@ const SHARDS_AUTO_MAX: u64 = 256;
 /// From this many cores on, `auto` leaves one to the control threads.
 const CORES_WITH_SPARE_MIN: u64 = 4;
 
-/// Keys that only an S3 origin reads.
-const S3_KEYS: &[&str] = &[
-    "endpoint",
-    "region",
-    "addressing",
-    "credentials",
-    "access_key",
-    "secret_key",
-    "session_token",
-    "profile",
-    "ca_bundle",
-    "write_timeout",
-];
-/// Keys that only a local directory reads.
-const LOCAL_KEYS: &[&str] = &["path", "first_byte_latency"];
-
 /// Checks everything.
 pub(super) fn all(
     settings: &Settings,
@@ -52,8 +38,7 @@ pub(super) fn all(
     errors.extend(rules.idle_keys());
     errors.extend(rules.nobody_to_trust());
     errors.extend(rules.exposure(without_credentials));
-    errors.extend(rules.origin_kind());
-    errors.extend(rules.origin_credentials());
+    errors.extend(origin::check(settings, "origin"));
     errors.extend(rules.origin_decides());
     errors.extend(rules.budgets(stores));
     errors.extend(stores.disk.into_iter().flat_map(|disk| rules.disk(disk, stores.cache)));
@@ -200,8 +185,12 @@ impl Rules<'_> {
             let setting = self.settings.named("auth", name);
             setting.is_some_and(|it| it.value == Value::Text("relay".to_owned()))
         };
+        let reason = match self.text("kind") {
+            Some("local") => "a local directory refuses nobody",
+            _ => "only an S3 origin can authorise S3 requests",
+        };
         let conflict = |problem: String| ConfigError::Conflict {
-            problem: format!("{problem}, but a local directory refuses nobody"),
+            problem: format!("{problem}, but {reason}"),
             cure: "take it out, or set origin.kind = \"s3\"".to_owned(),
         };
         let mut errors: Vec<ConfigError> = ["anonymous", "sigv2"]
@@ -215,85 +204,6 @@ impl Rules<'_> {
             conflict(format!("{CREDENTIALS}.{} has an origin_access_key", id.item))
         }));
         errors
-    }
-
-    fn origin_kind(&self) -> Vec<ConfigError> {
-        let is_s3 = self.text("kind") == Some("s3");
-        let (strange, other) = if is_s3 { (LOCAL_KEYS, "local") } else { (S3_KEYS, "s3") };
-        let mut errors: Vec<ConfigError> = strange
-            .iter()
-            .filter(|name| self.is_set("origin", name))
-            .map(|name| ConfigError::Conflict {
-                problem: format!(
-                    "{} is set, but {}",
-                    self.said("origin", name),
-                    self.said("origin", "kind")
-                ),
-                cure: format!("set origin.kind = \"{other}\", or remove origin.{name}"),
-            })
-            .collect();
-        if is_s3 && self.settings.named("origin", "endpoint").is_none() {
-            errors.push(ConfigError::Conflict {
-                problem: format!(
-                    "{}, but there is no origin.endpoint",
-                    self.said("origin", "kind")
-                ),
-                cure: "set origin.endpoint, such as \
-                       \"https://s3.eu-central-1.amazonaws.com\""
-                    .to_owned(),
-            });
-        }
-        errors
-    }
-
-    fn origin_credentials(&self) -> Option<ConfigError> {
-        let keys = ["access_key", "secret_key"].map(|name| self.is_set("origin", name));
-        match keys {
-            [true, false] => self.lonely("access_key", "origin.secret_key"),
-            [false, true] => self.lonely("secret_key", "origin.access_key"),
-            [true, true] => self.overruled_keys(),
-            [false, false] => self.missing_keys(),
-        }
-    }
-
-    /// Both keys are given: nothing else may say who asks.
-    fn overruled_keys(&self) -> Option<ConfigError> {
-        if self.text("credentials") == Some("anonymous") {
-            self.contradiction("access_key", "credentials")
-        } else if self.is_set("origin", "profile") {
-            self.contradiction("access_key", "profile")
-        } else {
-            None
-        }
-    }
-
-    /// No key is given: nothing may need one.
-    fn missing_keys(&self) -> Option<ConfigError> {
-        if self.is_set("origin", "session_token") {
-            return self.lonely("session_token", "origin.access_key and origin.secret_key");
-        }
-        match self.text("credentials") {
-            Some("config") => self.lonely("credentials", "origin.access_key and origin.secret_key"),
-            Some("anonymous") if self.is_set("origin", "profile") => {
-                self.contradiction("profile", "credentials")
-            }
-            _ => None,
-        }
-    }
-
-    fn lonely(&self, name: &str, missing: &str) -> Option<ConfigError> {
-        Some(ConfigError::Conflict {
-            problem: format!("{} stands without {missing}", self.said("origin", name)),
-            cure: format!("set {missing}, or remove origin.{name}"),
-        })
-    }
-
-    fn contradiction(&self, one: &str, other: &str) -> Option<ConfigError> {
-        let (one, other) = (self.said("origin", one), self.said("origin", other));
-        Some(ConfigError::Conflict {
-            problem: format!("{one} contradicts {other}"),
-            cure: "remove one of them".to_owned(),
-        })
     }
 
     /// The shards that are asked for; one where it is the budgets that decide.

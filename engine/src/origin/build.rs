@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use nilas_base::Clock;
 
+use super::cloud::CloudOrigin;
 use super::{Latency, LentKeys, LocalDirectory, Observed, Origin, OriginSettings, S3Relay};
 
 /// Why there is no origin: the cause and the cure, in one sentence.
@@ -22,6 +23,9 @@ pub fn build(
         OriginSettings::S3(settings) => {
             let relay = S3Relay::new(settings, clock.clone()).map_err(OriginSetupError)?;
             Arc::new(relay.with_lent(lent.clone()))
+        }
+        OriginSettings::Cloud(settings) => {
+            Arc::new(CloudOrigin::new(settings, clock.clone()).map_err(OriginSetupError)?)
         }
         OriginSettings::LocalDirectory(settings) => {
             let directory = LocalDirectory::open(&settings.path, clock.clone());

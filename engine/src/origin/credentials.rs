@@ -13,7 +13,7 @@ use reqsign_aws_v4::{Credential, DefaultCredentialProvider};
 use reqsign_core::{Context, FileRead, OsEnv, ProvideCredential, SigningCredential};
 use tokio::sync::Mutex;
 
-use self::send::CredentialSend;
+pub(super) use self::send::CredentialSend;
 use super::CredentialSource;
 use super::s3_relay::Connector;
 use super::signer::SigningKey;

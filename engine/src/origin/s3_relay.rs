@@ -3,6 +3,7 @@
 //! both ways, bounded; one that breaks off takes its connection with it, so that neither side can
 //! mistake it for a whole one.
 
+mod client;
 mod connector;
 mod download;
 mod endpoint;
@@ -20,6 +21,7 @@ use http::Method;
 use nilas_base::Clock;
 use sha2::{Digest, Sha256};
 
+pub(super) use client::PooledClient;
 pub(crate) use connector::Connector;
 pub(crate) use endpoint::Endpoint;
 pub(super) use exchange::Patience;

@@ -5,6 +5,8 @@ use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use crate::config::Secret;
+
 /// Which origin.
 #[derive(Clone, Debug)]
 pub enum OriginSettings {
@@ -12,16 +14,18 @@ pub enum OriginSettings {
     S3(S3Settings),
     /// A directory of this machine.
     LocalDirectory(LocalDirectorySettings),
+    /// Azure Blob Storage or Google Cloud Storage.
+    Cloud(CloudSettings),
 }
 
 impl OriginSettings {
-    /// The host and port that name it in its own answers; `None` of a directory.
+    /// The host and port that name it in its own answers; `None` unless it speaks S3.
     pub fn authority(&self) -> Option<String> {
         match self {
             OriginSettings::S3(s3) => {
                 super::s3_relay::Endpoint::parse(&s3.endpoint).ok().map(|it| it.host_header())
             }
-            OriginSettings::LocalDirectory(_) => None,
+            OriginSettings::LocalDirectory(_) | OriginSettings::Cloud(_) => None,
         }
     }
 
@@ -107,4 +111,38 @@ pub struct LocalDirectorySettings {
     pub path: PathBuf,
     /// A simulated wait before each answer; zero for none.
     pub first_byte_latency: Duration,
+}
+
+/// An Azure Blob Storage or Google Cloud Storage origin.
+#[derive(Clone, Debug)]
+pub struct CloudSettings {
+    /// Which service, and its credentials.
+    pub service: CloudService,
+    /// `http(s)://host[:port]`, where it is not the service's public one.
+    pub endpoint: Option<String>,
+    /// Whether requests are sent without credentials.
+    pub is_anonymous: bool,
+    /// A PEM file of certificates to trust instead of the usual public ones.
+    pub ca_bundle: Option<PathBuf>,
+    /// How long a write may wait for its response, from the last byte that was sent.
+    pub write_timeout: Duration,
+}
+
+/// A cloud service. Credentials that are not given are taken from the environment.
+#[derive(Clone, Debug)]
+pub enum CloudService {
+    /// Azure Blob Storage; containers are buckets.
+    Azure {
+        /// The storage account.
+        account: String,
+        /// Its shared key.
+        account_key: Option<Secret>,
+        /// A shared access signature, as a query string.
+        sas_token: Option<Secret>,
+    },
+    /// Google Cloud Storage.
+    Gcs {
+        /// The JSON key file of a service account.
+        service_account_file: Option<PathBuf>,
+    },
 }

@@ -4,7 +4,6 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::header::HOST;
 use http_body_util::{BodyExt, Full, Limited};
 use reqsign_core::{Error, HttpSend, Result};
 
@@ -18,13 +17,13 @@ const REQUEST_TIME_MAX: Duration = Duration::from_secs(5);
 const CONNECT_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// Sends them.
-#[derive(Debug)]
-pub(super) struct CredentialSend {
+#[derive(Clone, Debug)]
+pub(in crate::origin) struct CredentialSend {
     connector: Connector,
 }
 
 impl CredentialSend {
-    pub(super) fn new(connector: Connector) -> CredentialSend {
+    pub(in crate::origin) fn new(connector: Connector) -> CredentialSend {
         CredentialSend { connector: connector.with_time_max(CONNECT_TIME_MAX) }
     }
 
@@ -33,15 +32,7 @@ impl CredentialSend {
         request: http::Request<Bytes>,
     ) -> std::result::Result<http::Response<Bytes>, String> {
         let (mut parts, body) = request.into_parts();
-        let uri = parts.uri.clone();
-        let authority = uri.authority().ok_or("the address has no host")?;
-        let scheme = uri.scheme_str().unwrap_or("https");
-        let endpoint = Endpoint::parse(&format!("{scheme}://{authority}"))?;
-        let host = endpoint.host_header().parse().map_err(|_| "the host cannot be a header")?;
-        parts.headers.insert(HOST, host);
-        let target = uri.path_and_query().map_or("/", |target| target.as_str());
-        parts.uri = target.parse().map_err(|_| "the path is none")?;
-
+        let endpoint = Endpoint::take_from(&mut parts)?;
         let mut sender = self.connector.connect::<Full<Bytes>>(&endpoint).await.map_err(text)?;
         let request = http::Request::from_parts(parts, Full::new(body));
         let answer = sender.send_request(request).await.map_err(text)?;

@@ -5,7 +5,7 @@ use http::header::{CONTENT_LENGTH, CONTENT_TYPE};
 use http::{HeaderMap, HeaderValue};
 use nilas_net::{Code, S3Error};
 
-use crate::origin::{AnswerBody, OriginAnswer, OriginError, OriginResult};
+use crate::origin::{AnswerBody, OriginAnswer, OriginError, OriginResult, Signer};
 
 /// Why not.
 #[derive(Debug)]
@@ -76,4 +76,20 @@ pub fn xml_answer(status: u16, xml: Bytes) -> OriginAnswer {
     headers.insert(CONTENT_LENGTH, HeaderValue::from(xml.len()));
     let length = Some(xml.len() as u64);
     OriginAnswer { status, headers, body: AnswerBody::whole(xml), length }
+}
+
+/// The code in an XML error body of S3, Azure or GCS.
+pub fn error_code(xml: &[u8]) -> Option<&str> {
+    let (_, rest) = xml.utf8_chunks().next()?.valid().split_once("<Code>")?;
+    let (code, _) = rest.split_once("</Code>")?;
+    code.bytes().all(|byte| byte.is_ascii_alphanumeric()).then_some(code)
+}
+
+/// Refuses a request that the origin is meant to authorise, at an origin that knows no S3 identities.
+pub fn require_node_identity(signer: &Signer) -> Outcome<()> {
+    let message = "This bucket's origin is not S3 and cannot authorise this request. Sign it with an access key \
+        of this node that has no origin_access_key.";
+    (*signer == Signer::Node)
+        .then_some(())
+        .ok_or_else(|| refused_because(Code::AccessDenied, message))
 }

@@ -40,6 +40,21 @@ impl Endpoint {
         Ok(Endpoint { is_tls, host: host.to_ascii_lowercase(), port })
     }
 
+    /// Where a request with an absolute URI goes. Leaves it with a `Host` header and a relative URI.
+    pub(in crate::origin) fn take_from(
+        parts: &mut http::request::Parts,
+    ) -> Result<Endpoint, String> {
+        let uri = parts.uri.clone();
+        let authority = uri.authority().ok_or("the address has no host")?;
+        let scheme = uri.scheme_str().unwrap_or("https");
+        let endpoint = Endpoint::parse(&format!("{scheme}://{authority}"))?;
+        let host = endpoint.host_header().parse().map_err(|_| "the host cannot be a header")?;
+        parts.headers.insert(http::header::HOST, host);
+        let target = uri.path_and_query().map_or("/", |target| target.as_str());
+        parts.uri = target.parse().map_err(|_| "the path is none")?;
+        Ok(endpoint)
+    }
+
     /// The `Host` header of requests to `host`; the usual port is not written.
     pub(crate) fn host_header(&self) -> String {
         let host =

@@ -3,6 +3,7 @@
 use http::{HeaderMap, Method};
 
 use super::S3Relay;
+use crate::origin::s3_api::failure::error_code;
 use crate::origin::{Origin, OriginRequest, RequestBody, Signer};
 
 /// Bytes of an error's XML that are looked at.
@@ -28,14 +29,8 @@ pub(super) async fn probe(relay: &S3Relay, bucket: Option<&str>) -> Result<Strin
         return Ok(format!("{origin} answers and lets these credentials read {what}"));
     }
     let text = answer.body.collect(ERROR_BYTES_MAX).await.unwrap_or_default();
-    let code = code_of(&String::from_utf8_lossy(&text));
-    Err(format!("{origin} answers {status} {code} for {what}: {}", cure(&code, status)))
-}
-
-fn code_of(xml: &str) -> String {
-    let code = xml.split_once("<Code>").and_then(|(_, rest)| rest.split_once("</Code>"));
-    let plain = |code: &&str| code.bytes().all(|byte| byte.is_ascii_alphanumeric());
-    code.map(|(code, _)| code).filter(plain).unwrap_or("without an S3 error code").to_owned()
+    let code = error_code(&text).unwrap_or("without an S3 error code");
+    Err(format!("{origin} answers {status} {code} for {what}: {}", cure(code, status)))
 }
 
 fn cure(code: &str, status: u16) -> &'static str {
