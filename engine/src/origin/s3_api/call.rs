@@ -15,7 +15,8 @@ const KEY_BYTES_MAX: usize = 1024;
 const QUERY_IGNORED: [&str; 1] = ["x-id"];
 
 /// `x-amz-` headers that change nothing here: signatures, body framing, and hints.
-const HEADERS_IGNORED: [&str; 9] = [
+const HEADERS_IGNORED: [&str; 10] = [
+    "x-amz-api-version",
     "x-amz-content-sha256",
     "x-amz-date",
     "x-amz-decoded-content-length",

@@ -1,4 +1,5 @@
 //! ListObjects, both versions: prefix, delimiter, pages, `encoding-type=url`.
+//! Finding the entries of a page is left to the origin.
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
