@@ -76,6 +76,11 @@ impl Client {
         }
     }
 
+    /// Its connection, to be looked at while the client is borrowed.
+    pub fn link(&self) -> Rc<Link> {
+        Rc::clone(&self.link)
+    }
+
     /// Where it comes from, for a record.
     pub fn peer_text(&self) -> String {
         self.peer.map(|peer| peer.to_string()).unwrap_or_default()

@@ -290,6 +290,7 @@ async fn exchange(
     let Some(sending) = sending else {
         return Outcome::Answered(shard.origin.ask(asked).await);
     };
+    let link = client.link();
     let mut kept_open = Some(sending.keep_open());
     let mut ask = pin!(shard.origin.ask(asked));
     let mut send = pin!(async {
@@ -300,6 +301,7 @@ async fn exchange(
         sending.send(shard, client).await
     });
     let mut sent = None;
+    let mut answer = Poll::Pending;
     poll_fn(move |context| {
         if sent.is_none()
             && let Poll::Ready(result) = send.as_mut().poll(context)
@@ -310,7 +312,14 @@ async fn exchange(
                 Err(error) => return Poll::Ready(Outcome::Refused(error)),
             }
         }
-        ask.as_mut().poll(context).map(|answer| match sent {
+        if answer.is_pending() {
+            answer = ask.as_mut().poll(context);
+        }
+        // Abandoning a `100 Continue` in flight would leave the socket unable to send the answer.
+        if link.is_sending() {
+            return Poll::Pending;
+        }
+        std::mem::replace(&mut answer, Poll::Pending).map(|answer| match sent {
             Some(true) => Outcome::Answered(answer),
             Some(false) | None => Outcome::AnsweredEarly(answer, kept_open.take()),
         })

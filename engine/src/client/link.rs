@@ -88,6 +88,11 @@ impl Link {
         }
     }
 
+    /// Whether a send is under way.
+    pub fn is_sending(&self) -> bool {
+        self.progress.get().is_some()
+    }
+
     /// Ends the connection if it is between two requests.
     pub fn close_if_idle(&self) {
         if self.is_idle.get() {
