@@ -4,6 +4,7 @@
 //! What the credentials are is `roster`; where they come from, `source`; how they are replaced while
 //! the node runs, `door`.
 
+mod bucket_policy;
 mod door;
 mod limits;
 mod roster;
@@ -56,6 +57,9 @@ pub fn admit(
             Code::AccessDenied,
             "This bucket is not served here. Add it to buckets.allow in the node's configuration.",
         )),
+        Some(bucket) if bucket_policy::is_refused_write(&shard.settings, head, bucket) => {
+            Err(S3Error::because(Code::AccessDenied, READ_ONLY))
+        }
         _ => Ok(sender),
     }
 }
@@ -102,6 +106,9 @@ fn prove(
             is_form: true,
             chain: None,
         }),
+        Presented::Anonymous if bucket_policy::is_public_read(&shard.settings, head, target) => {
+            left_to_origin(head, roster, Signer::Node)
+        }
         Presented::Anonymous => {
             unproven(roster.anonymous, Signer::Nobody, Code::AccessDenied, ANONYMOUS_REFUSED)
         }
@@ -134,6 +141,8 @@ fn is_form(head: &RequestHead<'_>, target: &Target<'_>) -> bool {
     operation == Operation::PostObject
 }
 
+const READ_ONLY: &str =
+    "This bucket is read-only here: see buckets.read_only in the node's configuration.";
 const ANONYMOUS_REFUSED: &str = "Anonymous requests are not served. Sign the request with an access \
     key of this node, or let the operator set auth.anonymous.";
 const SIGV2_REFUSED: &str = "Signature version 2 is not served. Please use AWS4-HMAC-SHA256.";

@@ -2,6 +2,7 @@
 //! [`load`] reads every layer and gives typed values, or everything that is wrong at once.
 //! Nothing here opens a port or a directory; see `startup` for what the machine must have.
 
+mod bucket_group;
 mod build;
 mod catalog;
 mod credential;
@@ -53,7 +54,7 @@ use nilas_shards::eviction::EvictionKind;
 
 pub use crate::access::{LimitNumbers, Mode, Scope, Unproven};
 use crate::catalog::CatalogSettings;
-use crate::origin::{OriginSettings, SigningKey};
+use crate::origin::{BucketGroup, OriginSettings, SigningKey};
 pub use crate::put::WriteAllocate;
 use crate::tables::TablesSettings;
 
@@ -95,6 +96,12 @@ pub struct Config {
     pub origin: OriginConfig,
     /// Which buckets are served: a bucket that one of these fits.
     pub buckets_allow: Vec<Glob>,
+    /// Which of them no client may write to.
+    pub buckets_read_only: Vec<Glob>,
+    /// Which of them may be read without a signature.
+    pub buckets_public: Vec<Glob>,
+    /// Buckets that are at other origins than `origin`.
+    pub bucket_groups: Vec<BucketGroup>,
     /// Who may ask. Empty on loopback where none are configured: then one is to be generated.
     pub credentials: Vec<ClientCredential>,
     /// How many of them, the last ones, stand in the credentials file.
@@ -333,6 +340,12 @@ fn layers(
 }
 
 impl Config {
+    /// Every origin, in the order in which [`crate::origin::Routes`] numbers them.
+    pub fn origins(&self) -> impl Iterator<Item = &OriginSettings> {
+        std::iter::once(&self.origin.settings)
+            .chain(self.bucket_groups.iter().map(|group| &group.origin))
+    }
+
     /// What is wanted of the cache device, if there is one.
     pub fn device_plan(&self) -> Option<DevicePlan> {
         let disk = self.disk.as_ref()?;

@@ -230,7 +230,9 @@ pub fn begin_ahead(shard: &Rc<Shard>, want: &BlockWant) {
         return;
     }
     let usage = shard.stores.borrow_mut().of(want.class).usage();
-    if has_room_ahead(&usage, want.range.len()) && shard.origin.is_at_ease() {
+    if has_room_ahead(&usage, want.range.len())
+        && shard.origin.of(&want.mapping.name.bucket).is_at_ease()
+    {
         begin_missing(shard, want);
     }
 }

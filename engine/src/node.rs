@@ -165,6 +165,23 @@ fn watch_tables(
     Ok((tables, catalogs))
 }
 
+/// The ports of the default origin and of the groups. Each has its own queue and an equal share of the
+/// memory, so that an origin that hangs cannot take the others' places.
+fn start_ports(
+    config: &Config,
+    runtime: &tokio::runtime::Handle,
+    origin: &Arc<dyn Origin>,
+) -> (OriginPort, Vec<OriginPort>) {
+    let bytes = config.limits.buffer_bytes - clients_share(config.limits.buffer_bytes);
+    let limits = PortLimits {
+        in_flight_max: config.origin.in_flight_requests_max,
+        bytes_max: bytes / config.origins().count() as u64,
+        ..PortLimits::default()
+    };
+    let start = || OriginPort::start(runtime, Arc::clone(origin), limits);
+    (start(), config.bucket_groups.iter().map(|_| start()).collect())
+}
+
 /// Where tables' locations lead to.
 fn places(config: &Config) -> Places {
     let directory = match &config.origin.settings {
@@ -188,14 +205,9 @@ impl Node {
         let lent = LentKeys::default();
         let origin = {
             let _inside = control.enter();
-            origin::build(&config.origin.settings, &clock, &lent)?
+            origin::build(config, &clock, &lent)?
         };
-        let limits = PortLimits {
-            in_flight_max: config.origin.in_flight_requests_max,
-            bytes_max: config.limits.buffer_bytes - clients_share(config.limits.buffer_bytes),
-            ..PortLimits::default()
-        };
-        let port = OriginPort::start(control.handle(), Arc::clone(&origin), limits);
+        let (port, group_ports) = start_ports(config, control.handle(), &origin);
         let (metrics, counters) = Metrics::new(usize::from(config.server.shard_count));
         // Two nodes that start together are not to do everything together.
         let seed = clock.wall().0 ^ u64::from(std::process::id()).rotate_left(40);
@@ -207,7 +219,8 @@ impl Node {
             watch_tables(config, control.handle(), (&clock, seed), (ports, lent))?;
         let audit = audit(config, &clock)?;
         let log = audit.as_ref().map(|thread| thread.log().clone()).unwrap_or_default();
-        let plan = Plan::new(config, origin.id(), clock, port).with_seed(seed).with_audit(log);
+        let plan = Plan::new(config, origin.id(), clock, port).with_group_ports(group_ports);
+        let plan = plan.with_seed(seed).with_audit(log);
         if let Some(path) = config.auth.credentials_file.clone() {
             let source = CredentialSource::new(config);
             control.spawn(access::follow(plan.access().clone(), source, path));

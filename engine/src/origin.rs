@@ -18,6 +18,8 @@ mod port;
 #[cfg(test)]
 mod question;
 mod request;
+mod router;
+mod routes;
 mod s3_api;
 mod s3_relay;
 mod settings;
@@ -44,10 +46,11 @@ pub use request::{
     BodyFraming, BodyPart, BodySender, BodyStream, OriginForm, OriginRequest, PayloadHash,
     REQUEST_PARTS_MAX, RequestBody,
 };
+pub use routes::Routes;
 pub use s3_relay::S3Relay;
 pub(crate) use s3_relay::{Connector, Endpoint};
 pub use settings::{
-    Addressing, CloudService, CloudSettings, CredentialSource, LocalDirectorySettings,
+    Addressing, BucketGroup, CloudService, CloudSettings, CredentialSource, LocalDirectorySettings,
     OriginSettings, S3Settings,
 };
 pub use signer::{IdentityId, Signer, SigningKey};

@@ -7,6 +7,7 @@ use nilas_net::target::Addressing;
 use crate::config::{Glob, ProxyTrust};
 use crate::freshness::FreshnessRules;
 use crate::mapping::StoreClass;
+use crate::origin::Routes;
 use crate::put::WriteAllocate;
 
 /// A node's settings.
@@ -14,10 +15,16 @@ use crate::put::WriteAllocate;
 pub struct NodeSettings {
     /// Under which hosts buckets are named.
     pub addressing: Addressing,
-    /// The host and port by which the origin names itself.
-    pub origin_authority: Option<String>,
+    /// Which origin holds a bucket.
+    pub routes: Routes,
+    /// The host and port by which each origin names itself.
+    pub origin_authorities: Vec<Option<String>>,
     /// Which buckets may be asked for: patterns on their names.
     pub bucket_globs: Vec<Glob>,
+    /// Which of them no client may write to.
+    pub read_only_globs: Vec<Glob>,
+    /// Which of them may be read without a signature.
+    pub public_globs: Vec<Glob>,
     /// Whether TCP connections begin with a PROXY header, and whose are believed.
     pub proxy: Option<ProxyTrust>,
     /// How long mappings are believed.
@@ -60,6 +67,11 @@ impl NodeSettings {
             StoreClass::Metadata => self.metadata_sector_bytes,
             StoreClass::Data => self.data_sector_bytes,
         }
+    }
+
+    /// The host and port by which a bucket's origin names itself.
+    pub fn origin_authority(&self, bucket: &str) -> Option<&str> {
+        self.origin_authorities[self.routes.origin_of(bucket)].as_deref()
     }
 
     /// Whether every bucket may be asked for.

@@ -29,7 +29,7 @@ use crate::open::{Flight, SequentialReads};
 use crate::persist::{self, Persist};
 use crate::purge::PurgeLog;
 use crate::settings::NodeSettings;
-use crate::source::{OriginSource, Sources};
+use crate::source::{Origins, Sources};
 use crate::trace::Tracer;
 use crate::written::WrittenTable;
 
@@ -44,7 +44,7 @@ pub struct Shard {
     /// Where a miss is answered from.
     pub sources: Sources,
     /// The last of them, which also answers what is no miss.
-    pub origin: Rc<OriginSource>,
+    pub origin: Rc<Origins>,
     /// How the node is set up; the same on every shard.
     pub settings: Arc<NodeSettings>,
     /// How objects are cut and spread; the same on every shard.

@@ -8,11 +8,13 @@ mod breaker;
 mod budget;
 mod health;
 mod origin;
+mod origins;
 mod percentile;
 
 pub use backoff::doubled;
 pub use health::OriginHealth;
 pub use origin::{OriginPatience, OriginSource, is_failure};
+pub use origins::Origins;
 
 use std::pin::Pin;
 use std::rc::Rc;
@@ -93,7 +95,7 @@ pub struct Sources {
 
 impl Sources {
     /// The origin alone.
-    pub fn of_origin(origin: Rc<OriginSource>) -> Sources {
+    pub fn of_origin(origin: Rc<Origins>) -> Sources {
         Sources { first: Vec::new(), last: origin }
     }
 

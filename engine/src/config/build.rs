@@ -44,6 +44,8 @@ pub(super) fn config(settings: Settings, inputs: &Inputs) -> Result<Config, Conf
     let rules = warm::read_all(&settings, !catalogs.is_empty(), &mut errors);
     let cache = cache(&reader);
     let disk = disk(&reader);
+    let bucket_groups =
+        super::bucket_group::read_all(&settings, limits(&reader).buffer_bytes, &mut errors);
     let is_open_to_nobody = credentials.is_empty() && auth.credentials_file.is_none();
     let stores = Stores { cache: &cache, disk: disk.as_ref() };
     validate::all(&settings, stores, is_open_to_nobody, &mut errors);
@@ -54,6 +56,9 @@ pub(super) fn config(settings: Settings, inputs: &Inputs) -> Result<Config, Conf
         server: server(&reader, stores, inputs.cores),
         origin: origin(&reader),
         buckets_allow: reader.globs("buckets", "allow"),
+        buckets_read_only: reader.globs("buckets", "read_only"),
+        buckets_public: reader.globs("buckets", "public"),
+        bucket_groups,
         credentials,
         credentials_of_file,
         catalogs,
@@ -119,6 +124,11 @@ fn origin(reader: &Reader<'_>) -> OriginConfig {
         body_idle_timeout: reader.duration("origin", "body_idle_timeout"),
         hedge: matches!(reader.value("origin", "hedge"), Value::Boolean(true)),
     }
+}
+
+/// The `[origin]` of settings that were checked.
+pub(super) fn origin_of(settings: &Settings) -> OriginSettings {
+    origin_settings(&Reader::new(settings))
 }
 
 fn origin_settings(reader: &Reader<'_>) -> OriginSettings {
@@ -390,6 +400,8 @@ mod tests {
         log(&reader);
         auth(&reader);
         reader.globs("buckets", "allow");
+        reader.globs("buckets", "read_only");
+        reader.globs("buckets", "public");
         let read = reader.read.borrow();
         for key in KEYS.iter().filter(|key| !is_listed(key.section)) {
             let name = (key.section.to_owned(), key.name.to_owned());

@@ -44,8 +44,10 @@ pub(super) const CREDENTIALS: &str = "credentials";
 pub(super) const CATALOGS: &str = "catalog";
 /// The section of the rules of what is to be at hand: `[[warm]]`.
 pub(super) const WARM_RULES: &str = "warm";
+/// The section of the buckets that have an origin of their own: `[[bucket_group]]`.
+pub(super) const BUCKET_GROUPS: &str = "bucket_group";
 /// The sections whose keys come once for each item.
-pub(super) const LISTED_SECTIONS: [&str; 3] = [CREDENTIALS, CATALOGS, WARM_RULES];
+pub(super) const LISTED_SECTIONS: [&str; 4] = [BUCKET_GROUPS, CREDENTIALS, CATALOGS, WARM_RULES];
 
 /// Whether a section's keys come once for each item.
 pub(super) fn is_listed(section: &str) -> bool {

@@ -19,6 +19,11 @@ const fn key(
     Key { section, name, kind, default, short_flag: None, help }
 }
 
+/// A key of `[origin]` that each bucket group has, too.
+const fn group_key(name: &'static str, kind: Kind) -> Key {
+    key("bucket_group", name, kind, None, "As in [origin], with the same default.")
+}
+
 const SECOND: u64 = 1_000_000_000;
 const DAY: u64 = 86_400 * SECOND;
 /// A budget in bytes: what a machine can have.
@@ -114,6 +119,32 @@ pub static KEYS: &[Key] = &[
 
     key("buckets", "allow", Kind::Globs, Some("*"),
         "Buckets that are served, as patterns; others are refused with AccessDenied."),
+    key("buckets", "read_only", Kind::Globs, Some(""),
+        "Buckets that no client may write to, as patterns."),
+    key("buckets", "public", Kind::Globs, Some(""),
+        "Buckets that anybody may read and list without a signature, as patterns. The origin is asked with \
+         the node's credentials."),
+
+    key("bucket_group", "buckets", Kind::Globs, None,
+        "Buckets that this group's origin holds, as patterns. The first group that matches is used; other \
+         buckets are at [origin]."),
+    group_key("kind", ORIGIN_KINDS),
+    group_key("path", Kind::Path),
+    group_key("first_byte_latency", LATENCY),
+    group_key("endpoint", Kind::Endpoint),
+    group_key("region", Kind::Text),
+    group_key("addressing", Kind::Choice(&["path", "virtual_host"])),
+    group_key("credentials", Kind::Choice(&["auto", "config", "anonymous"])),
+    group_key("access_key", Kind::Text),
+    group_key("secret_key", Kind::Secret),
+    group_key("session_token", Kind::Secret),
+    group_key("profile", Kind::Text),
+    group_key("account", Kind::Text),
+    group_key("account_key", Kind::Secret),
+    group_key("sas_token", Kind::Secret),
+    group_key("service_account_file", Kind::Path),
+    group_key("ca_bundle", Kind::Path),
+    group_key("write_timeout", TIMEOUT),
 
     key("credentials", "access_key", Kind::Text, None,
         "An access key that clients may sign with."),

@@ -37,7 +37,7 @@ pub(super) async fn fetch(
         let has_progressed = permit.remaining().start - before >= PROGRESS_BYTES_MIN;
         barren_tries = if has_progressed { 0 } else { barren_tries + 1 };
         tracing::debug!(%error, "an origin's body broke off; the rest is asked for");
-        if !shard.origin.pause_before_resuming(barren_tries).await {
+        if !shard.origin.of(&want.mapping.name.bucket).pause_before_resuming(barren_tries).await {
             return Err(FillError::BrokeOff(error));
         }
         shard.counters.origin_event(OriginEvent::Resume);

@@ -29,11 +29,11 @@ use crate::identity::{Digest16, Geometry};
 use crate::mapping::MappingTable;
 use crate::metrics::{Resource, ShardCounters};
 use crate::open::SequentialReads;
-use crate::origin::OriginPort;
+use crate::origin::{OriginPort, OriginSettings, Routes};
 use crate::persist::{self, Persist};
 use crate::settings::{ClientLimits, NodeSettings};
 use crate::shard::{LARGE_READS_MAX, Shard, Stores};
-use crate::source::{OriginHealth, OriginPatience, OriginSource, Sources};
+use crate::source::{OriginHealth, OriginPatience, OriginSource, Origins, Sources};
 use crate::trace::Tracer;
 use crate::written::WRITTEN_MAX;
 
@@ -57,8 +57,8 @@ pub struct Plan {
     /// Of the cache device, where there is one.
     policies: AreaPolicies,
     clock: Clock,
-    origin: OriginPort,
-    health: OriginHealth,
+    /// As `Routes` numbers them.
+    origins: Vec<(OriginPort, OriginHealth)>,
     patience: OriginPatience,
     seed: u64,
 }
@@ -113,8 +113,7 @@ impl Plan {
             eviction: config.cache.eviction,
             policies: config.disk.as_ref().map(|disk| disk.policies).unwrap_or_default(),
             clock,
-            origin,
-            health: OriginHealth::default(),
+            origins: vec![(origin, OriginHealth::default())],
             patience: OriginPatience {
                 first_byte: config.origin.first_byte_timeout,
                 body_idle: config.origin.body_idle_timeout,
@@ -122,6 +121,13 @@ impl Plan {
             },
             seed: 0,
         }
+    }
+
+    /// The same plan with one port for each bucket group, which a configuration with groups needs.
+    #[must_use]
+    pub fn with_group_ports(mut self, ports: Vec<OriginPort>) -> Plan {
+        self.origins.extend(ports.into_iter().map(|port| (port, OriginHealth::default())));
+        self
     }
 
     /// The same plan with another seed for what is drawn at random.
@@ -172,13 +178,7 @@ impl Plan {
         let Budgets { mapping_bytes, buffer_bytes, .. } = self.budgets;
         let (stores, tables) = self.stores(&reactor, disk.as_ref())?;
         let counters = Rc::new(counters);
-        let origin = Rc::new(OriginSource::new(
-            self.origin.clone(),
-            (reactor.clone(), self.geometry),
-            Rc::clone(&counters),
-            (self.health.clone(), self.patience),
-            Rng::from_seed(self.seed ^ u64::from(id.0).rotate_left(32)),
-        ));
+        let origin = Rc::new(self.origins_of_shard(id, &reactor, &counters));
         self.announce_ceilings(id, &counters, &stores);
         let disk = disk.map(|disk| DiskTier::new(&reactor, &disk, tables, self.policies));
         disk.iter().for_each(|disk| disk.announce_ceilings(&counters));
@@ -230,11 +230,30 @@ impl Plan {
         Ok(shard)
     }
 
+    fn origins_of_shard(
+        &self,
+        id: ShardId,
+        reactor: &Reactor,
+        counters: &Rc<ShardCounters>,
+    ) -> Origins {
+        let sources = self.origins.iter().enumerate().map(|(number, (port, health))| {
+            OriginSource::new(
+                (number, port.clone()),
+                (reactor.clone(), self.geometry),
+                Rc::clone(counters),
+                (health.clone(), self.patience),
+                Rng::from_seed(self.seed ^ u64::from(id.0).rotate_left(32) ^ number as u64),
+            )
+        });
+        Origins::new(self.settings.routes.clone(), sources.collect())
+    }
+
     fn announce_ceilings(&self, id: ShardId, counters: &ShardCounters, stores: &Stores) {
         let (data, metadata) = (stores.data.usage(), stores.metadata.usage());
         let arena_bytes = data.budget_bytes + metadata.budget_bytes;
         let calls = CALLS_IN_FLIGHT_MAX as u64 * u64::from(self.geometry.shards);
-        let origin_bytes = if id.0 == 0 { self.origin.reserved_bytes().1 } else { 0 };
+        let port_bytes = self.origins.iter().map(|(port, _)| port.reserved_bytes().1);
+        let origin_bytes = if id.0 == 0 { port_bytes.sum() } else { 0 };
         let Budgets { data_bytes, metadata_bytes, mapping_bytes, buffer_bytes } = self.budgets;
         for (resource, ceiling) in [
             (Resource::DataBytes, data_bytes),
@@ -326,9 +345,12 @@ const USE_REPORT_INTERVAL: Duration = Duration::from_secs(1);
 fn settings(config: &Config) -> NodeSettings {
     NodeSettings {
         addressing: Addressing::new(config.server.domains.iter().cloned()),
-        origin_authority: config.origin.settings.authority(),
+        routes: Routes::new(&config.bucket_groups),
+        origin_authorities: config.origins().map(OriginSettings::authority).collect(),
         proxy: config.server.proxy.clone(),
         bucket_globs: config.buckets_allow.clone(),
+        read_only_globs: config.buckets_read_only.clone(),
+        public_globs: config.buckets_public.clone(),
         freshness: FreshnessRules {
             mutable_ttl: config.cache.mutable_ttl,
             stale_if_error: config.cache.stale_if_error,

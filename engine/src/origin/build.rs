@@ -5,16 +5,43 @@ use std::sync::Arc;
 use nilas_base::Clock;
 
 use super::cloud::CloudOrigin;
-use super::{Latency, LentKeys, LocalDirectory, Observed, Origin, OriginSettings, S3Relay};
+use super::router::{Member, Router};
+use super::{Latency, LentKeys, LocalDirectory, Observed, Origin, OriginSettings, Routes, S3Relay};
+use crate::config::Config;
 
 /// Why there is no origin: the cause and the cure, in one sentence.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct OriginSetupError(String);
 
-/// Makes the origin that `settings` describe. A directory must be there and writable; an S3 endpoint
+/// Makes the configured origins, as one. A directory must be there and writable; an S3 endpoint
 /// is not asked yet, see [`Origin::probe`]. What it is read with in the node's own name may be lent.
 pub fn build(
+    config: &Config,
+    clock: &Clock,
+    lent: &LentKeys,
+) -> Result<Arc<dyn Origin>, OriginSetupError> {
+    let member = |settings: &OriginSettings| {
+        let is_s3 = matches!(settings, OriginSettings::S3(_));
+        build_one(settings, clock, lent).map(|origin| Member { origin, is_s3 })
+    };
+    let mut members = vec![member(&config.origin.settings)?];
+    for (number, group) in config.bucket_groups.iter().enumerate() {
+        let placed = |error| OriginSetupError(format!("bucket_group.{number}: {error}"));
+        members.push(member(&group.origin).map_err(placed)?);
+    }
+    let origin: Arc<dyn Origin> = match &members[..] {
+        [only] => Arc::clone(&only.origin),
+        _ => Arc::new(Router {
+            routes: Routes::new(&config.bucket_groups),
+            members,
+            clock: clock.clone(),
+        }),
+    };
+    Ok(Arc::new(Observed::new(origin, clock.clone())))
+}
+
+fn build_one(
     settings: &OriginSettings,
     clock: &Clock,
     lent: &LentKeys,
@@ -37,5 +64,5 @@ pub fn build(
             }
         }
     };
-    Ok(Arc::new(Observed::new(origin, clock.clone())))
+    Ok(origin)
 }

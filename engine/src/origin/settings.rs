@@ -5,7 +5,7 @@ use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::config::Secret;
+use crate::config::{Glob, Secret};
 
 /// Which origin.
 #[derive(Clone, Debug)]
@@ -39,6 +39,15 @@ impl OriginSettings {
             _ => None,
         }
     }
+}
+
+/// Buckets that have an origin of their own.
+#[derive(Clone, Debug)]
+pub struct BucketGroup {
+    /// Patterns of their names.
+    pub buckets: Vec<Glob>,
+    /// Where they are.
+    pub origin: OriginSettings,
 }
 
 /// An S3 origin.

@@ -29,7 +29,7 @@ impl<'a> Addresses<'a> {
     /// Those of a request; `None` where the origin has no address that could be told.
     pub(super) fn of(shard: &'a Shard, request: &'a Request<'_>) -> Option<Addresses<'a>> {
         Some(Addresses {
-            origin: shard.settings.origin_authority.as_deref()?,
+            origin: shard.settings.origin_authority(request.target.bucket?)?,
             host: request.head.host(),
             bucket: request.target.bucket?,
             is_virtual_host: request.target.is_virtual_host,

@@ -50,6 +50,8 @@ pub struct OriginPatience {
 
 /// The origin, as one shard asks it.
 pub struct OriginSource {
+    /// Which group's it is, for the log; `None` for the default origin.
+    bucket_group: Option<usize>,
     port: OriginPort,
     reactor: Reactor,
     geometry: Geometry,
@@ -71,14 +73,15 @@ struct UnderWay<'a> {
 impl OriginSource {
     /// The origin behind a port.
     pub fn new(
-        port: OriginPort,
+        (number, port): (usize, OriginPort),
         (reactor, geometry): (Reactor, Geometry),
         counters: Rc<ShardCounters>,
         (health, patience): (OriginHealth, OriginPatience),
         rng: Rng,
     ) -> OriginSource {
         let rng = RefCell::new(rng);
-        OriginSource { port, reactor, geometry, counters, health, patience, rng }
+        let bucket_group = number.checked_sub(1);
+        OriginSource { bucket_group, port, reactor, geometry, counters, health, patience, rng }
     }
 
     /// Memory reserved for answers' bodies on their way, over all shards.
@@ -235,13 +238,14 @@ impl OriginSource {
             Some(Change::Opened) => {
                 self.counters.origin_event(OriginEvent::BreakerOpened);
                 tracing::warn!(
+                    bucket_group = self.bucket_group,
                     "the origin fails and is left alone for a while: {cause}; what is cached is \
                      served, everything else is answered 503 until it recovers"
                 );
             }
             Some(Change::Closed) => {
                 self.counters.origin_event(OriginEvent::BreakerClosed);
-                tracing::warn!("the origin answers again");
+                tracing::warn!(bucket_group = self.bucket_group, "the origin answers again");
             }
             None => {}
         }

@@ -17,13 +17,11 @@ use crate::origin::OriginSettings;
 /// Looks at the device, where one is configured; makes and changes nothing.
 pub(super) fn probe(config: &Config) -> Option<Finding> {
     let plan = config.device_plan()?;
-    if let OriginSettings::LocalDirectory(local) = &config.origin.settings {
-        let served = served_as_object(&plan.path, &local.path);
-        if served.is_some() {
-            return served;
-        }
-    }
-    check_device(&plan).err().map(|error| refused(&error))
+    let served = config.origins().find_map(|origin| match origin {
+        OriginSettings::LocalDirectory(local) => served_as_object(&plan.path, &local.path),
+        _ => None,
+    });
+    served.or_else(|| check_device(&plan).err().map(|error| refused(&error)))
 }
 
 /// What a start would do with the device, a sentence; `None` without one, or where it could not be used.
