@@ -1,9 +1,10 @@
-//! Where bytes come from: one port, two bodies (`s3_relay`, `local_directory`), two wrappers
+//! Where bytes come from: one port, three bodies (`s3_relay`, `cloud`, `local_directory`), two wrappers
 //! (`observed`, `latency`). Shards ask through [`OriginPort`]; the work runs on the control runtime.
 //! Nothing here caches, and no client credential gets this far: see `relay` and `get` for who asks.
 
 mod answer;
 mod build;
+mod cloud;
 mod counters;
 mod credentials;
 mod error;
@@ -17,6 +18,9 @@ mod port;
 #[cfg(test)]
 mod question;
 mod request;
+mod router;
+mod routes;
+mod s3_api;
 mod s3_relay;
 mod settings;
 mod signer;
@@ -42,10 +46,12 @@ pub use request::{
     BodyFraming, BodyPart, BodySender, BodyStream, OriginForm, OriginRequest, PayloadHash,
     REQUEST_PARTS_MAX, RequestBody,
 };
+pub use routes::Routes;
 pub use s3_relay::S3Relay;
 pub(crate) use s3_relay::{Connector, Endpoint};
 pub use settings::{
-    Addressing, CredentialSource, LocalDirectorySettings, OriginSettings, S3Settings,
+    Addressing, BucketGroup, CloudService, CloudSettings, CredentialSource, LocalDirectorySettings,
+    OriginSettings, S3Settings,
 };
 pub use signer::{IdentityId, Signer, SigningKey};
 

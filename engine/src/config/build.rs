@@ -26,7 +26,8 @@ use super::{
 };
 use crate::access::Unproven;
 use crate::origin::{
-    Addressing, CredentialSource, LocalDirectorySettings, OriginSettings, S3Settings,
+    Addressing, CloudService, CloudSettings, CredentialSource, LocalDirectorySettings,
+    OriginSettings, S3Settings,
 };
 use crate::tables::{HeatSettings, Prefetch, TablesSettings, WarmRule};
 
@@ -43,6 +44,8 @@ pub(super) fn config(settings: Settings, inputs: &Inputs) -> Result<Config, Conf
     let rules = warm::read_all(&settings, !catalogs.is_empty(), &mut errors);
     let cache = cache(&reader);
     let disk = disk(&reader);
+    let bucket_groups =
+        super::bucket_group::read_all(&settings, limits(&reader).buffer_bytes, &mut errors);
     let is_open_to_nobody = credentials.is_empty() && auth.credentials_file.is_none();
     let stores = Stores { cache: &cache, disk: disk.as_ref() };
     validate::all(&settings, stores, is_open_to_nobody, &mut errors);
@@ -55,6 +58,9 @@ pub(super) fn config(settings: Settings, inputs: &Inputs) -> Result<Config, Conf
         server,
         origin: origin(&reader),
         buckets_allow: reader.globs("buckets", "allow"),
+        buckets_read_only: reader.globs("buckets", "read_only"),
+        buckets_public: reader.globs("buckets", "public"),
+        bucket_groups,
         credentials,
         credentials_of_file,
         catalogs,
@@ -112,22 +118,53 @@ fn proxy(reader: &Reader<'_>) -> Option<ProxyTrust> {
 }
 
 fn origin(reader: &Reader<'_>) -> OriginConfig {
-    let settings = if reader.text("origin", "kind") == "s3" {
-        OriginSettings::S3(s3(reader))
-    } else {
-        OriginSettings::LocalDirectory(LocalDirectorySettings {
-            path: reader.path("origin", "path").expect("it has a default"),
-            first_byte_latency: reader.duration("origin", "first_byte_latency"),
-        })
-    };
     OriginConfig {
-        settings,
+        settings: origin_settings(reader),
         create_directory: reader.is_default("origin", "path"),
         in_flight_requests_max: reader.count("origin", "in_flight_requests_max"),
         first_byte_timeout: reader.duration("origin", "first_byte_timeout"),
         body_idle_timeout: reader.duration("origin", "body_idle_timeout"),
         hedge: matches!(reader.value("origin", "hedge"), Value::Boolean(true)),
     }
+}
+
+/// The `[origin]` of settings that were checked.
+pub(super) fn origin_of(settings: &Settings) -> OriginSettings {
+    origin_settings(&Reader::new(settings))
+}
+
+fn origin_settings(reader: &Reader<'_>) -> OriginSettings {
+    match reader.text("origin", "kind").as_str() {
+        "s3" => OriginSettings::S3(s3(reader)),
+        "azure" => cloud(reader, azure(reader)),
+        "gcs" => cloud(reader, gcs(reader)),
+        _ => OriginSettings::LocalDirectory(LocalDirectorySettings {
+            path: reader.path("origin", "path").expect("it has a default"),
+            first_byte_latency: reader.duration("origin", "first_byte_latency"),
+        }),
+    }
+}
+
+fn azure(reader: &Reader<'_>) -> CloudService {
+    CloudService::Azure {
+        account: reader.optional_text("origin", "account").unwrap_or_default(),
+        account_key: reader.secret("origin", "account_key"),
+        sas_token: reader.secret("origin", "sas_token"),
+    }
+}
+
+fn gcs(reader: &Reader<'_>) -> CloudService {
+    CloudService::Gcs { service_account_file: reader.path("origin", "service_account_file") }
+}
+
+fn cloud(reader: &Reader<'_>, service: CloudService) -> OriginSettings {
+    OriginSettings::Cloud(CloudSettings {
+        service,
+        endpoint: reader.optional_text("origin", "endpoint"),
+        is_anonymous: reader.text("origin", "credentials") == "anonymous",
+        ca_bundle: reader.path("origin", "ca_bundle"),
+        write_timeout: reader.duration("origin", "write_timeout"),
+    })
 }
 
 fn s3(reader: &Reader<'_>) -> S3Settings {
@@ -390,10 +427,14 @@ mod tests {
         tables(&reader, Stores { cache: &cache, disk: disk.as_ref() }, Vec::new(), 2);
         origin(&reader);
         s3(&reader);
+        azure(&reader);
+        gcs(&reader);
         limits(&reader);
         log(&reader);
         auth(&reader);
         reader.globs("buckets", "allow");
+        reader.globs("buckets", "read_only");
+        reader.globs("buckets", "public");
         let read = reader.read.borrow();
         for key in KEYS.iter().filter(|key| !is_listed(key.section)) {
             let name = (key.section.to_owned(), key.name.to_owned());

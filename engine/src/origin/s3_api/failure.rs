@@ -1,17 +1,15 @@
 //! Why a request was not done: an S3 error, which is an answer, or an exchange that broke.
 
-use std::io;
-
 use bytes::Bytes;
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE};
 use http::{HeaderMap, HeaderValue};
 use nilas_net::{Code, S3Error};
 
-use crate::origin::{AnswerBody, OriginAnswer, OriginError, OriginResult};
+use crate::origin::{AnswerBody, OriginAnswer, OriginError, OriginResult, Signer};
 
 /// Why not.
 #[derive(Debug)]
-pub(super) enum Failure {
+pub enum Failure {
     /// The answer is this error.
     Refused(S3Error),
     /// There is no answer.
@@ -19,7 +17,7 @@ pub(super) enum Failure {
 }
 
 /// What an operation comes to.
-pub(super) type Outcome<T> = Result<T, Failure>;
+pub type Outcome<T> = Result<T, Failure>;
 
 impl From<S3Error> for Failure {
     fn from(error: S3Error) -> Failure {
@@ -33,38 +31,24 @@ impl From<OriginError> for Failure {
     }
 }
 
-impl From<io::Error> for Failure {
-    fn from(error: io::Error) -> Failure {
-        let code = match error.kind() {
-            io::ErrorKind::PermissionDenied => Code::AccessDenied,
-            _ => Code::InternalError,
-        };
-        Failure::Refused(S3Error::because(code, format!("the origin's directory: {error}")))
-    }
-}
-
 /// What this origin does not do; said, never passed over.
-pub(super) fn not_implemented(what: &str) -> Failure {
-    let message = format!("a local-directory origin does not implement {what}");
+pub fn not_implemented(what: &str) -> Failure {
+    let message = format!("this bucket's origin does not implement {what}");
     Failure::Refused(S3Error::because(Code::NotImplemented, message))
 }
 
 /// An error with its default message.
-pub(super) fn refused(code: Code) -> Failure {
+pub fn refused(code: Code) -> Failure {
     Failure::Refused(S3Error::new(code))
 }
 
 /// An error that says what to change.
-pub(super) fn refused_because(code: Code, message: impl Into<String>) -> Failure {
+pub fn refused_because(code: Code, message: impl Into<String>) -> Failure {
     Failure::Refused(S3Error::because(code, message.into()))
 }
 
 /// Turns a refusal into the answer that carries it.
-pub(super) fn settle(
-    outcome: Outcome<OriginAnswer>,
-    resource: &str,
-    is_head: bool,
-) -> OriginResult {
+pub fn settle(outcome: Outcome<OriginAnswer>, resource: &str, is_head: bool) -> OriginResult {
     match outcome {
         Ok(answer) => Ok(answer),
         Err(Failure::Broken(error)) => Err(error),
@@ -86,10 +70,26 @@ fn error_answer(error: &S3Error, resource: &str, is_head: bool) -> OriginAnswer 
 }
 
 /// An answer with an XML body.
-pub(super) fn xml_answer(status: u16, xml: Bytes) -> OriginAnswer {
+pub fn xml_answer(status: u16, xml: Bytes) -> OriginAnswer {
     let mut headers = HeaderMap::new();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/xml"));
     headers.insert(CONTENT_LENGTH, HeaderValue::from(xml.len()));
     let length = Some(xml.len() as u64);
     OriginAnswer { status, headers, body: AnswerBody::whole(xml), length }
+}
+
+/// The code in an XML error body of S3, Azure or GCS.
+pub fn error_code(xml: &[u8]) -> Option<&str> {
+    let (_, rest) = xml.utf8_chunks().next()?.valid().split_once("<Code>")?;
+    let (code, _) = rest.split_once("</Code>")?;
+    code.bytes().all(|byte| byte.is_ascii_alphanumeric()).then_some(code)
+}
+
+/// Refuses a request that the origin is meant to authorise, at an origin that knows no S3 identities.
+pub fn require_node_identity(signer: &Signer) -> Outcome<()> {
+    let message = "This bucket's origin is not S3 and cannot authorise this request. Sign it with an access key \
+        of this node that has no origin_access_key.";
+    (*signer == Signer::Node)
+        .then_some(())
+        .ok_or_else(|| refused_because(Code::AccessDenied, message))
 }
