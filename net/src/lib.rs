@@ -39,6 +39,8 @@ pub mod response;
 pub mod sigv4;
 /// Bucket and key out of host and path.
 pub mod target;
+/// TLS sessions, certificates and trust.
+pub mod tls;
 
 mod sink;
 

@@ -21,6 +21,8 @@ mod proxy;
 mod range;
 #[path = "../fuzz/targets/sigv4.rs"]
 mod sigv4;
+#[path = "../fuzz/targets/tls.rs"]
+mod tls;
 
 /// Mutations of one target.
 const MUTATIONS: usize = 4000;
@@ -127,4 +129,9 @@ fn no_bytes_break_proxy_headers() {
 #[test]
 fn no_bytes_break_ranges() {
     replay("range", range::run);
+}
+
+#[test]
+fn no_bytes_break_tls() {
+    replay("tls", tls::run);
 }

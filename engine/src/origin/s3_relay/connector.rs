@@ -9,13 +9,11 @@ use std::time::Duration;
 use http_body::Body;
 use hyper::client::conn::http1::{self, SendRequest};
 use hyper_util::rt::TokioIo;
+use nilas_net::tls::{self, ClientConfig, Trust};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
-use tokio_rustls::rustls::crypto::ring;
-use tokio_rustls::rustls::pki_types::pem::PemObject;
-use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName};
-use tokio_rustls::rustls::{ClientConfig, RootCertStore};
+use tokio_rustls::rustls::pki_types::ServerName;
 
 use super::endpoint::Endpoint;
 use crate::origin::OriginError;
@@ -39,17 +37,11 @@ impl std::fmt::Debug for Connector {
 impl Connector {
     /// A connector that trusts the certificates in `ca_bundle`, or else the usual public ones.
     pub(crate) fn new(ca_bundle: Option<&Path>) -> Result<Connector, String> {
-        let roots = match ca_bundle {
+        let tls = match ca_bundle {
             Some(path) => read_bundle(path)?,
-            None => webpki_roots::TLS_SERVER_ROOTS.iter().cloned().collect(),
+            None => Trust::from_anchors(webpki_roots::TLS_SERVER_ROOTS).client_config()?,
         };
-        let mut tls = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
-            .with_safe_default_protocol_versions()
-            .map_err(|error| format!("TLS cannot be set up: {error}"))?
-            .with_root_certificates(roots)
-            .with_no_client_auth();
-        tls.alpn_protocols = vec![b"http/1.1".to_vec()];
-        Ok(Connector { tls: Arc::new(tls), connect_time_max: CONNECT_TIME_MAX })
+        Ok(Connector { tls, connect_time_max: CONNECT_TIME_MAX })
     }
 
     /// The same, giving up sooner.
@@ -73,7 +65,7 @@ impl Connector {
             Ok(Ok(sender)) => Ok(sender),
             Ok(Err(error)) => Err(OriginError::Unreachable {
                 origin: endpoint.to_string(),
-                cause: error.to_string(),
+                cause: describe(&error),
             }),
             Err(_) => Err(OriginError::TimedOut {
                 origin: endpoint.to_string(),
@@ -113,20 +105,19 @@ where
     Ok(sender)
 }
 
-fn read_bundle(path: &Path) -> Result<RootCertStore, String> {
-    let wrong = |cause: &dyn std::fmt::Display| {
+fn describe(error: &io::Error) -> String {
+    match error.get_ref().and_then(|inner| inner.downcast_ref()) {
+        Some(error) => format!("TLS failed: {}", tls::explain(error, "ca_bundle")),
+        None => error.to_string(),
+    }
+}
+
+fn read_bundle(path: &Path) -> Result<Arc<ClientConfig>, String> {
+    let pem = std::fs::read(path).map_err(|error| error.to_string());
+    pem.and_then(|pem| Trust::from_pem(&pem)?.client_config()).map_err(|cause| {
         format!(
             "the CA bundle {} cannot be used: {cause}; give a file of PEM certificates",
             path.display()
         )
-    };
-    let mut roots = RootCertStore::empty();
-    for certificate in CertificateDer::pem_file_iter(path).map_err(|error| wrong(&error))? {
-        let certificate = certificate.map_err(|error| wrong(&error))?;
-        roots.add(certificate).map_err(|error| wrong(&error))?;
-    }
-    if roots.is_empty() {
-        return Err(wrong(&"it holds no certificate"));
-    }
-    Ok(roots)
+    })
 }

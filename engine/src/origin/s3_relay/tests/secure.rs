@@ -17,7 +17,7 @@ use crate::origin::{Addressing, OriginError, S3Settings};
 
 /// Made for these tests, for `localhost` and 127.0.0.1; their authority's key was thrown away.
 fn made(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("src/origin/s3_relay/tests/tls").join(name)
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../net/tests/tls").join(name)
 }
 
 fn acceptor() -> TlsAcceptor {

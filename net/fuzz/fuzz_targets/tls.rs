@@ -1,0 +1,7 @@
+//! The libFuzzer door to `targets/tls.rs`.
+#![no_main]
+
+#[path = "../targets/tls.rs"]
+mod tls;
+
+libfuzzer_sys::fuzz_target!(|data: &[u8]| tls::run(data));
