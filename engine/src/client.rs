@@ -4,6 +4,7 @@
 pub mod body;
 mod link;
 mod proxy;
+mod tls;
 
 use std::io;
 use std::net::Shutdown;
@@ -21,6 +22,7 @@ use crate::shard::Shard;
 
 pub use link::{Link, Links, Scarce, SendError};
 pub use proxy::is_trusted;
+pub use tls::HandshakeError;
 
 /// Memory for heads that a connection keeps from one request to the next.
 const HEAD_BYTES_KEPT_MAX: usize = 8 << 10;
@@ -62,7 +64,8 @@ impl Client {
     /// A client on a fresh connection.
     pub fn new(shard: Rc<Shard>, socket: Socket) -> Client {
         // Asked at once: of a connection that was reset nobody can tell any more.
-        let peer = shard.audit.is_on().then(|| socket.peer().ok()).flatten();
+        let is_recorded = shard.audit.is_on() || shard.tls.is_some();
+        let peer = is_recorded.then(|| socket.peer().ok()).flatten();
         let link = Rc::new(Link::new(socket));
         shard.links.borrow_mut().add(&link);
         Client {
@@ -133,17 +136,17 @@ impl Client {
     /// Receives what comes next. False where nothing more will come; `None` where nothing did in time.
     async fn receive(&self, limit: Duration, bytes: &mut Vec<u8>) -> Option<bool> {
         self.link.is_idle.set(bytes.is_empty());
-        let receiving = self.link.socket.receive_head();
+        let receiving = async {
+            if let Some(tls) = self.link.tls.get() {
+                return self.receive_plaintext(tls, bytes).await;
+            }
+            let Ok(received) = self.link.socket.receive_head().await else { return false };
+            bytes.extend_from_slice(&received);
+            !received.is_empty()
+        };
         let received = self.shard.reactor.timeout(limit, receiving).await;
         self.link.is_idle.set(false);
-        match received {
-            Ok(Ok(received)) => {
-                bytes.extend_from_slice(&received);
-                Some(!received.is_empty())
-            }
-            Ok(Err(_)) => Some(false),
-            Err(_) => None,
-        }
+        received.ok()
     }
 
     /// What is left of the time for a head: each further byte gains none.
@@ -185,6 +188,7 @@ impl Client {
     /// Closes the connection so that the client can still read the answer that was sent: the
     /// sending side first, the receiving side when the client has closed its own, or has had time.
     pub async fn linger(self) {
+        self.close_tls().await;
         if self.link.socket.shutdown(Shutdown::Write).is_err() {
             return;
         }

@@ -56,6 +56,7 @@ use crate::catalog::CatalogSettings;
 use crate::origin::{OriginSettings, SigningKey};
 pub use crate::put::WriteAllocate;
 use crate::tables::TablesSettings;
+use crate::tls::TlsSettings;
 
 /// What configuration is made from.
 #[derive(Clone, Debug, Default)]
@@ -122,6 +123,8 @@ pub struct Config {
 pub struct ServerConfig {
     /// The S3 endpoint's address; port 0 takes any free one.
     pub listen: SocketAddr,
+    /// `[tls]`, where connections to `listen` use TLS.
+    pub tls: Option<TlsSettings>,
     /// A Unix socket that it is served on, too.
     pub unix_socket: Option<UnixSocketConfig>,
     /// Whether connections to `listen` begin with a PROXY header, and whose are believed.

@@ -11,7 +11,7 @@ use nilas_shards::{Listener, Socket};
 use crate::access::admit;
 use crate::answer;
 use crate::audit::{self, Notes};
-use crate::client::{Client, NoHead, is_trusted};
+use crate::client::{Client, HandshakeError, NoHead, is_trusted};
 use crate::get;
 use crate::metrics::{Failure, Resource};
 use crate::relay;
@@ -22,7 +22,7 @@ use crate::shard::Shard;
 const ACCEPT_RETRY: std::time::Duration = std::time::Duration::from_millis(10);
 
 /// Connections over the limit that are being told so at one time; more are closed without a word.
-const TURNED_AWAY_MAX: usize = 256;
+pub const TURNED_AWAY_MAX: usize = 256;
 
 /// Accepts connections until the node drains, and serves each in a task of its own.
 pub async fn accept(shard: Rc<Shard>, mut listener: Listener) {
@@ -58,11 +58,15 @@ pub async fn accept(shard: Rc<Shard>, mut listener: Listener) {
 
 /// Says SlowDown without waiting for the request, and gives the client a while to read it.
 async fn turn_away(shard: Rc<Shard>, socket: Socket) {
-    let client = Client::new(Rc::clone(&shard), socket);
-    let error = S3Error::because(Code::SlowDown, TURNED_AWAY);
-    if answer::refuse_unread(&shard, &client, &error).await == Next::Linger {
-        client.linger().await;
+    let mut client = Client::new(Rc::clone(&shard), socket);
+    if client.is_tls()
+        && let Err(next) = establish(&shard, &mut client).await
+    {
+        return close(client, next).await;
     }
+    let error = S3Error::because(Code::SlowDown, TURNED_AWAY);
+    let next = answer::refuse_unread(&shard, &client, &error).await;
+    close(client, next).await;
 }
 
 const TURNED_AWAY: &str = "Please reduce your request rate: this node has as many connections as \
@@ -71,8 +75,8 @@ const TURNED_AWAY: &str = "Please reduce your request rate: this node has as man
 async fn serve(counted: Counted, socket: Socket) {
     let shard = &counted.0;
     let mut client = Client::new(Rc::clone(shard), socket);
-    if !client.receive_proxy_header().await {
-        return;
+    if let Err(next) = establish(shard, &mut client).await {
+        return close(client, next).await;
     }
     let next = loop {
         match one_request(shard, &mut client).await {
@@ -80,8 +84,31 @@ async fn serve(counted: Counted, socket: Socket) {
             next => break next,
         }
     };
-    if next == Next::Linger {
-        client.linger().await;
+    close(client, next).await;
+}
+
+/// What may precede the first request: a PROXY header, then a TLS handshake.
+async fn establish(shard: &Rc<Shard>, client: &mut Client) -> Result<(), Next> {
+    if !client.receive_proxy_header().await {
+        return Err(Next::Close);
+    }
+    match client.accept_tls().await {
+        Ok(()) => Ok(()),
+        Err(HandshakeError::Gone) => Err(Next::Close),
+        Err(HandshakeError::Refused) => Err(Next::Linger),
+        Err(HandshakeError::PlainHttp) => {
+            let error = S3Error::because(Code::InvalidRequest, PLAIN_HTTP);
+            Err(answer::refuse_unread(shard, client, &error).await)
+        }
+    }
+}
+
+const PLAIN_HTTP: &str = "This port requires TLS: change the endpoint from http:// to https://.";
+
+async fn close(client: Client, next: Next) {
+    match next {
+        Next::Linger => client.linger().await,
+        Next::Close | Next::KeepAlive => client.close_tls().await,
     }
 }
 

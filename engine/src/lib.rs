@@ -13,6 +13,7 @@ pub mod origin;
 pub mod purge;
 pub mod reading;
 pub mod startup;
+pub mod tls;
 pub mod trace;
 
 mod access;

@@ -30,6 +30,7 @@ use crate::purge::PurgePort;
 use crate::socket_file::{SocketFile, SocketFileError};
 use crate::startup;
 use crate::tables::{Lender, Places, Tables, TablesPorts};
+use crate::tls::Certificates;
 use crate::trace::Tracer;
 use assembly::{Plan, clients_share};
 use thread::Orders;
@@ -86,6 +87,9 @@ pub enum StartError {
     /// A catalog cannot be set up.
     #[error("{0}")]
     Catalog(String),
+    /// A file of `[tls]` cannot be used.
+    #[error("{0}")]
+    Tls(String),
     /// The address cannot be listened on.
     #[error(
         "cannot listen on {address}: {cause}; choose another address with --listen, or stop what uses it"
@@ -212,6 +216,7 @@ impl Node {
             let source = CredentialSource::new(config);
             control.spawn(access::follow(plan.access().clone(), source, path));
         }
+        let plan = with_tls(plan, config, &control)?;
         let mut node = Node {
             endpoint: config.server.listen,
             socket_file: socket_file(config)?,
@@ -378,6 +383,16 @@ impl Drop for Node {
     fn drop(&mut self) {
         self.end_shards();
     }
+}
+
+/// Loads the files of `[tls]`, if there are any, and keeps reloading them.
+fn with_tls(plan: Plan, config: &Config, control: &Runtime) -> Result<Plan, StartError> {
+    let Some(settings) = &config.server.tls else { return Ok(plan) };
+    let certificates =
+        Certificates::load(settings, plan.clock().clone()).map_err(StartError::Tls)?;
+    let plan = plan.with_tls(&certificates);
+    control.spawn(certificates.follow());
+    Ok(plan)
 }
 
 fn socket_file(config: &Config) -> Result<Option<SocketFile>, StartError> {

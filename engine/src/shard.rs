@@ -30,6 +30,7 @@ use crate::persist::{self, Persist};
 use crate::purge::PurgeLog;
 use crate::settings::NodeSettings;
 use crate::source::{OriginSource, Sources};
+use crate::tls::ShardTls;
 use crate::trace::Tracer;
 use crate::written::WrittenTable;
 
@@ -106,6 +107,8 @@ pub struct Shard {
     pub connections: Cell<usize>,
     /// The connections themselves.
     pub links: RefCell<Links>,
+    /// What they share, where the listener uses TLS.
+    pub tls: Option<Rc<ShardTls>>,
     /// Set when the node drains: connections end after the answer under way.
     pub draining: Cell<bool>,
 }
@@ -190,6 +193,9 @@ impl Shard {
         self.counters.in_use(Resource::WaitingReads, (waiting + in_line) as u64);
         self.counters.in_use(Resource::Flights, self.flights.borrow().len() as u64);
         self.counters.in_use(Resource::BufferBytes, self.buffers.reserved_bytes());
+        if let Some(tls) = &self.tls {
+            self.counters.in_use(Resource::TlsBytes, tls.slabs.taken_bytes());
+        }
         let mut stores = self.stores.borrow_mut();
         stores.data.take_returns();
         stores.metadata.take_returns();

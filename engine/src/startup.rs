@@ -24,7 +24,9 @@ pub use generate::{generate_credential, random_bytes};
 pub use log::start_log;
 
 use crate::config::Config;
+use crate::connection::TURNED_AWAY_MAX;
 use crate::origin::OriginSettings;
+use crate::tls::{Certificates, TlsSettings};
 
 /// The node cannot start: at least one finding is fatal.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -59,6 +61,7 @@ pub fn probe(config: &Config) -> Result<ProbeReport, Refusal> {
     findings.extend(port::probe("server.listen", "--listen", config.server.listen).err());
     findings.extend(config.server.unix_socket.as_ref().and_then(unix_socket::probe));
     findings.extend(port::probe("server.admin", "--server.admin", config.server.admin).err());
+    findings.extend(config.server.tls.as_ref().and_then(unusable_tls));
     findings.extend(config.log.audit_file.as_deref().and_then(audit::probe));
     findings.extend(config.auth.credentials_file.as_deref().and_then(exposed));
     let tables = &config.tables;
@@ -67,7 +70,8 @@ pub fn probe(config: &Config) -> Result<ProbeReport, Refusal> {
         false => tables.memory_bytes.saturating_add(tables.footer_bytes),
     };
     let shards = config.server.shard_count;
-    findings.extend(memory::probe(&config.cache, &config.limits, tables_bytes, shards));
+    let other_bytes = tables_bytes.saturating_add(tls_bytes(config));
+    findings.extend(memory::probe(&config.cache, &config.limits, other_bytes, shards));
     let shards = nilas_shards::probe(config.server.ring, usize::from(config.server.shard_count));
     match shards {
         Ok(report) if !findings.iter().any(|finding| finding.severity == Severity::Fatal) => {
@@ -83,6 +87,19 @@ pub fn probe(config: &Config) -> Result<ProbeReport, Refusal> {
             Err(Refusal { findings })
         }
     }
+}
+
+fn unusable_tls(settings: &TlsSettings) -> Option<Finding> {
+    let cause = Certificates::load(settings, nilas_base::Clock::system()).err()?;
+    let cure = "Correct the file, or name another.".to_owned();
+    Some(fatal(format!("{cause}."), "Clients could not connect.", cure))
+}
+
+/// The memory that TLS takes at most, over all shards.
+fn tls_bytes(config: &Config) -> u64 {
+    let connections = config.limits.connections_per_shard_max + TURNED_AWAY_MAX;
+    let shard_bytes = config.server.tls.as_ref().map_or(0, |tls| tls.shard_bytes_max(connections));
+    shard_bytes * u64::from(config.server.shard_count)
 }
 
 fn exposed(path: &Path) -> Option<Finding> {

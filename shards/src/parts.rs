@@ -86,7 +86,7 @@ impl Parts {
     }
 
     /// The bytes, part by part.
-    pub(crate) fn slices(&self) -> impl Iterator<Item = &[u8]> {
+    pub fn slices(&self) -> impl Iterator<Item = &[u8]> {
         self.body().parts.iter().map(Part::bytes)
     }
 

@@ -6,6 +6,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use nilas_net::chunked::{ChunkedDecoder, ChunkedError, Step};
 use nilas_net::head::{BodyLength, RequestHead};
+use nilas_net::tls::RECORD_BYTES_MAX;
 use nilas_shards::Buffer;
 
 use super::Client;
@@ -102,8 +103,10 @@ impl Body {
         }
         if !self.is_paused {
             self.is_paused = true;
-            let received = client.pause_heads().await;
-            self.arrived.extend(received.iter().map(|piece| Bytes::copy_from_slice(piece)));
+            for received in client.pause_heads().await {
+                let piece = client.plaintext_of(Bytes::copy_from_slice(&received));
+                self.arrived.push_back(piece.ok_or(BodyError::Gone)?);
+            }
         }
         if let Some(piece) = self.arrived.pop_front() {
             return Ok(piece);
@@ -112,14 +115,20 @@ impl Body {
             Framing::Length { remaining_bytes } => (*remaining_bytes).min(PIECE_BYTES_MAX as u64),
             Framing::Chunked(_) => PIECE_BYTES_MAX as u64,
         };
+        let room = match client.link.tls.get() {
+            None => room as usize,
+            Some(tls) if tls.peer_has_closed() => return Err(BodyError::Ended),
+            // Records are longer than their plaintext, and one may have begun in the last receive.
+            Some(_) => (room as usize + RECORD_BYTES_MAX).min(PIECE_BYTES_MAX - RECORD_BYTES_MAX),
+        };
         let limit = client.limits().body_idle_timeout;
         let reactor = client.shard.reactor.clone();
-        let receiving = client.receive_into(Buffer::with_capacity(room as usize));
+        let receiving = client.receive_into(Buffer::with_capacity(room));
         let (result, buffer) =
             reactor.timeout(limit, receiving).await.map_err(|_| BodyError::Slow)?;
         match result {
             Ok(0) => Err(BodyError::Ended),
-            Ok(_) => Ok(buffer.into_bytes()),
+            Ok(_) => client.plaintext_of(buffer.into_bytes()).ok_or(BodyError::Gone),
             Err(_) => Err(BodyError::Gone),
         }
     }

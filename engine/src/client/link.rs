@@ -1,7 +1,7 @@
 //! A connection as its shard knows it: whether it is idle, what a send under way keeps from others,
 //! and since when its client has taken nothing. Who closes the longest-stalled one is `relief`.
 
-use std::cell::Cell;
+use std::cell::{Cell, OnceCell};
 use std::io;
 use std::net::Shutdown;
 use std::pin::pin;
@@ -11,6 +11,7 @@ use std::time::Duration;
 use nilas_base::{Monotonic, ShardId};
 use nilas_shards::{Parts, Reactor, Socket};
 
+use super::tls::TlsLayer;
 use crate::mapping::StoreClass;
 use crate::metrics::Failure;
 use crate::settings::ClientLimits;
@@ -38,6 +39,8 @@ pub enum Scarce {
 /// A connection as its shard knows it.
 pub struct Link {
     pub(super) socket: Socket,
+    /// Set when a TLS handshake begins. Boxed, so that a plain connection stays small.
+    pub(super) tls: OnceCell<Box<TlsLayer>>,
     pub(super) is_idle: Cell<bool>,
     /// What the send under way keeps.
     sending: Cell<Option<Scarce>>,
@@ -80,6 +83,7 @@ impl Link {
     pub(super) fn new(socket: Socket) -> Link {
         Link {
             socket,
+            tls: OnceCell::new(),
             is_idle: Cell::new(true),
             sending: Cell::default(),
             ahead: Cell::default(),
@@ -110,10 +114,15 @@ impl Link {
     ) -> Result<(), SendError> {
         let shortest = limits.send_idle_timeout.min(limits.send_stall_max);
         let sending = Sending::begin(self, reactor.clock().now());
-        let mut sent = pin!(self.socket.send(parts));
+        let mut sent = pin!(async {
+            match self.tls.get() {
+                None => self.socket.send(parts).await.map(drop),
+                Some(tls) => tls.send(&self.socket, parts).await,
+            }
+        });
         loop {
             match reactor.timeout(shortest / LOOKS_A_LIMIT, sent.as_mut()).await {
-                Ok(Ok(_)) => return Ok(()),
+                Ok(Ok(())) => return Ok(()),
                 Ok(Err(_)) if self.is_cut.get() => return Err(SendError::Cut),
                 Ok(Err(_)) => return Err(SendError::Gone),
                 Err(_) => {

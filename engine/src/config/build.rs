@@ -29,6 +29,7 @@ use crate::origin::{
     Addressing, CredentialSource, LocalDirectorySettings, OriginSettings, S3Settings,
 };
 use crate::tables::{TablesSettings, WarmRule};
+use crate::tls::TlsSettings;
 
 /// Makes a configuration of `settings`, and checks it as a whole.
 pub(super) fn config(settings: Settings, inputs: &Inputs) -> Result<Config, ConfigErrors> {
@@ -69,6 +70,7 @@ pub(super) fn config(settings: Settings, inputs: &Inputs) -> Result<Config, Conf
 fn server(reader: &Reader<'_>, stores: Stores<'_>, cores: usize) -> ServerConfig {
     ServerConfig {
         listen: reader.address("server", "listen"),
+        tls: tls(reader),
         unix_socket: unix_socket(reader),
         proxy: proxy(reader),
         admin: reader.address("server", "admin"),
@@ -89,6 +91,19 @@ fn server(reader: &Reader<'_>, stores: Stores<'_>, cores: usize) -> ServerConfig
         },
         drain_timeout: reader.duration("server", "drain_timeout"),
     }
+}
+
+fn tls(reader: &Reader<'_>) -> Option<TlsSettings> {
+    let private_key = reader.path("tls", "private_key");
+    Some(TlsSettings {
+        client_ca_bundle: reader.path("tls", "client_ca_bundle"),
+        client_crl: reader.path("tls", "client_crl"),
+        requires_client_certificate: reader.text("tls", "client_auth") == "required",
+        handshake_timeout: reader.duration("tls", "handshake_timeout"),
+        buffer_bytes_per_shard: reader.size("tls", "buffer_bytes_per_shard"),
+        certificate: reader.path("tls", "certificate")?,
+        private_key: private_key.expect("checked by `validate`"),
+    })
 }
 
 fn unix_socket(reader: &Reader<'_>) -> Option<UnixSocketConfig> {

@@ -61,6 +61,24 @@ pub static KEYS: &[Key] = &[
     key("server", "drain_timeout", TIMEOUT, Some("30s"),
         "How long a stopping node waits for requests in flight."),
 
+    key("tls", "certificate", Kind::Path, None,
+        "A PEM file with the certificate chain, leaf first. With it, server.listen accepts only TLS. \
+         All files of this section are reloaded when they change."),
+    key("tls", "private_key", Kind::Path, None,
+        "A PEM file with the certificate's unencrypted private key."),
+    key("tls", "client_ca_bundle", Kind::Path, None,
+        "A PEM file of the CAs that issue client certificates. Without it, none are requested."),
+    key("tls", "client_auth", Kind::Choice(&["required", "optional"]), Some("required"),
+        "With tls.client_ca_bundle: whether a client must present a certificate. One that is \
+         presented is always verified."),
+    key("tls", "client_crl", Kind::Path, None,
+        "A PEM file of certificate revocation lists for client certificates and intermediate CAs."),
+    key("tls", "handshake_timeout", TIMEOUT, Some("10s"),
+        "How long a whole handshake may take."),
+    key("tls", "buffer_bytes_per_shard", BUDGET, Some("32MiB"),
+        "Memory for encrypted responses being sent. Beyond it, responses are sent one record at a \
+         time, which costs more CPU."),
+
     key("origin", "kind", Kind::Choice(&["local", "s3"]), Some("local"),
         "What holds the objects: a directory of this machine, or something that speaks S3."),
     key("origin", "path", Kind::Path, Some("nilas-data"),

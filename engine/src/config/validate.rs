@@ -148,6 +148,13 @@ impl Rules<'_> {
         [
             ("server", "unix_socket_mode", "unix_socket", "there is no server.unix_socket"),
             ("server", "proxy_protocol_from", "proxy_protocol", "server.proxy_protocol is off"),
+            ("tls", "certificate", "private_key", "there is no tls.private_key"),
+            ("tls", "private_key", "certificate", "there is no tls.certificate"),
+            ("tls", "client_ca_bundle", "certificate", "there is no tls.certificate"),
+            ("tls", "client_auth", "client_ca_bundle", "there is no tls.client_ca_bundle"),
+            ("tls", "client_crl", "client_ca_bundle", "there is no tls.client_ca_bundle"),
+            ("tls", "handshake_timeout", "certificate", "there is no tls.certificate"),
+            ("tls", "buffer_bytes_per_shard", "certificate", "there is no tls.certificate"),
             ("disk", "data_bytes", "path", "there is no disk.path"),
             ("disk", "metadata_bytes", "path", "there is no disk.path"),
             ("disk", "mapping_bytes", "path", "there is no disk.path"),

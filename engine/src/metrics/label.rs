@@ -105,6 +105,8 @@ labels! {
         /// A connection that did not begin with the PROXY header that was asked of it, or came from where none
         /// is taken from.
         ProxyHeader = "proxy_header",
+        /// A failed TLS handshake, an invalid record, or a client certificate that is no longer accepted.
+        Tls = "tls",
         /// A body whose digest, checksum or chunk signature did not hold.
         BodyCheck = "body_check",
         /// The client was too slow: PROXY header, head, body or keep-alive time-out.
@@ -283,6 +285,8 @@ labels! {
         FillBytes = "fill_bytes",
         /// Memory reserved for bodies on their way that are in no store.
         BufferBytes = "buffer_bytes",
+        /// Slabs that hold TLS records being sent.
+        TlsBytes = "tls_bytes",
         /// Reserved for answers of the origin on their way to the stores; told by shard 0.
         OriginBytes = "origin_bytes",
         /// The device's tables and buffers in memory: part of the budgets of data and metadata.

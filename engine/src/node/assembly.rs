@@ -34,6 +34,7 @@ use crate::persist::{self, Persist};
 use crate::settings::{ClientLimits, NodeSettings};
 use crate::shard::{LARGE_READS_MAX, Shard, Stores};
 use crate::source::{OriginHealth, OriginPatience, OriginSource, Sources};
+use crate::tls::{Certificates, CurrentAcceptor, ShardTls, TlsSettings};
 use crate::trace::Tracer;
 use crate::written::WRITTEN_MAX;
 
@@ -49,6 +50,7 @@ pub const METADATA_SECTOR_BYTES: u64 = 4 << 10;
 pub struct Plan {
     settings: Arc<NodeSettings>,
     access: AccessDoor,
+    tls: Option<(TlsSettings, CurrentAcceptor)>,
     audit: AuditLog,
     tracer: Tracer,
     geometry: Geometry,
@@ -101,6 +103,7 @@ impl Plan {
         Plan {
             settings: Arc::new(settings(config)),
             access: AccessDoor::new(CredentialSource::new(config).roster()),
+            tls: None,
             audit: AuditLog::default(),
             tracer: Tracer::default(),
             geometry: Geometry { origin_id, block_bytes: config.cache.block_bytes, shards },
@@ -140,6 +143,12 @@ impl Plan {
     #[must_use]
     pub fn with_audit(self, audit: AuditLog) -> Plan {
         Plan { audit, ..self }
+    }
+
+    /// The same plan with TLS on the TCP listener.
+    #[must_use]
+    pub fn with_tls(self, certificates: &Certificates) -> Plan {
+        Plan { tls: Some(certificates.subscribe()), ..self }
     }
 
     /// Where its shards note what is read.
@@ -192,6 +201,7 @@ impl Plan {
             parts: RefCell::default(),
             settings: Arc::clone(&self.settings),
             geometry: self.geometry,
+            tls: self.shard_tls(&counters),
             counters,
             mappings: RefCell::new(MappingTable::new(persist::mapping_bytes(
                 persist.as_ref(),
@@ -228,6 +238,13 @@ impl Plan {
         });
         begin_work(&shard, listener);
         Ok(shard)
+    }
+
+    fn shard_tls(&self, counters: &ShardCounters) -> Option<Rc<ShardTls>> {
+        let (settings, acceptor) = self.tls.as_ref()?;
+        let tls = ShardTls::new(settings, acceptor.clone());
+        counters.ceiling(Resource::TlsBytes, tls.slabs.bytes_max());
+        Some(Rc::new(tls))
     }
 
     fn announce_ceilings(&self, id: ShardId, counters: &ShardCounters, stores: &Stores) {

@@ -18,6 +18,8 @@ const ADDRESS_BYTES_MAX: usize = 4096;
 pub(super) struct Addresses<'a> {
     /// The origin's host and port.
     origin: &'a str,
+    /// `http` or `https`.
+    scheme: &'static str,
     /// The Host header that the client sent.
     host: &'a str,
     bucket: &'a str,
@@ -27,12 +29,17 @@ pub(super) struct Addresses<'a> {
 
 impl<'a> Addresses<'a> {
     /// Those of a request; `None` where the origin has no address that could be told.
-    pub(super) fn of(shard: &'a Shard, request: &'a Request<'_>) -> Option<Addresses<'a>> {
+    pub(super) fn of(
+        shard: &'a Shard,
+        request: &'a Request<'_>,
+        is_tls: bool,
+    ) -> Option<Addresses<'a>> {
         Some(Addresses {
             origin: shard.settings.origin_authority.as_deref()?,
             host: request.head.host(),
             bucket: request.target.bucket?,
             is_virtual_host: request.target.is_virtual_host,
+            scheme: if is_tls { "https" } else { "http" },
         })
     }
 
@@ -45,10 +52,10 @@ impl<'a> Addresses<'a> {
             bucket if bucket.strip_suffix('.') == Some(self.bucket) => path,
             _ => return None,
         };
-        let host = self.host;
+        let Addresses { scheme, host, .. } = self;
         Some(match self.is_virtual_host {
-            true => format!("http://{host}/{key}"),
-            false => format!("http://{host}/{}/{key}", self.bucket),
+            true => format!("{scheme}://{host}/{key}"),
+            false => format!("{scheme}://{host}/{}/{key}", self.bucket),
         })
     }
 }
@@ -122,6 +129,7 @@ mod tests {
 
     const PATH_STYLE: Addresses<'static> = Addresses {
         origin: "origin:8333",
+        scheme: "http",
         host: "node:9000",
         bucket: "lake",
         is_virtual_host: false,

@@ -81,7 +81,7 @@ async fn passed_on(
     (answer, body): (&OriginAnswer, &mut Passing<'_>),
     next: Next,
 ) -> Next {
-    let addresses = Addresses::of(shard, request);
+    let addresses = Addresses::of(shard, request, client.is_tls());
     let mut retelling = addresses
         .filter(|_| matches!(answer.status, 200 | 201) && answer.length != Some(0))
         .filter(|_| location::is_told_in_body(request.classified.operation))

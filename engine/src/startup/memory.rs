@@ -24,10 +24,10 @@ const GROUP_DEPTH_MAX: usize = 64;
 pub(super) fn probe(
     cache: &CacheConfig,
     limits: &LimitsConfig,
-    tables_bytes: u64,
+    other_bytes: u64,
     shard_count: u16,
 ) -> Option<Finding> {
-    let needed = needed_bytes(cache, limits, shard_count).saturating_add(tables_bytes);
+    let needed = needed_bytes(cache, limits, shard_count).saturating_add(other_bytes);
     judge(needed, &Memory::of(Path::new("/")))
 }
 
@@ -64,6 +64,7 @@ impl Memory {
 fn judge(needed_bytes: u64, memory: &Memory) -> Option<Finding> {
     let needed = rounded(needed_bytes);
     let sum = "cache.data_bytes, cache.metadata_bytes, cache.mapping_bytes, limits.buffer_bytes, \
+               with [tls] tls.buffer_bytes_per_shard, \
                with [[catalog]] tables.memory_bytes and tables.footer_bytes, and the node's own overhead (limits.connections_per_shard_max counts)";
     let lower = "Lower cache.data_bytes or cache.metadata_bytes";
     if let Some(limit) = memory.group_limit_bytes.filter(|limit| needed_bytes > *limit) {

@@ -2,8 +2,9 @@
 
 use std::net::SocketAddr;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use nilas_net::sigv4::{PayloadHash, SigningIdentity, ToSign, sign};
+use nilas_net::tls::{RECORD_BYTES_MAX, Session};
 use nilas_shards::{Reactor, Socket};
 
 /// One connection.
@@ -13,6 +14,7 @@ pub struct SimulatedClient {
     host: String,
     keys: (&'static str, &'static str),
     ahead: Vec<u8>,
+    tls: Option<Session>,
 }
 
 /// One answer.
@@ -32,7 +34,27 @@ impl SimulatedClient {
     ) -> SimulatedClient {
         let socket = reactor.connect(address).await.expect("the node listens");
         let (reactor, host) = (reactor.clone(), address.to_string());
-        SimulatedClient { reactor, socket, host, keys, ahead: Vec::new() }
+        SimulatedClient { reactor, socket, host, keys, ahead: Vec::new(), tls: None }
+    }
+
+    /// Does a handshake, whose last message travels with the first request.
+    pub async fn start_tls(&mut self, session: Session) {
+        self.tls = Some(session);
+        while self.tls.as_ref().is_some_and(Session::is_handshaking) {
+            self.send(b"").await;
+            self.receive().await;
+        }
+    }
+
+    async fn send(&mut self, mut bytes: &[u8]) {
+        let mut sent = BytesMut::with_capacity(bytes.len() + RECORD_BYTES_MAX);
+        match &mut self.tls {
+            Some(session) => session.encrypt(&mut bytes, &mut sent).expect("the session is open"),
+            None => sent.extend_from_slice(bytes),
+        }
+        let mut parts = self.reactor.parts();
+        parts.push_bytes(sent.freeze());
+        self.socket.send(parts).await.expect("the node reads");
     }
 
     /// Sends a signed request and reads its answer.
@@ -44,10 +66,7 @@ impl SimulatedClient {
         body: &[u8],
     ) -> Answer {
         let head = self.head(method, path, headers, body.len());
-        let mut parts = self.reactor.parts();
-        parts.push_bytes(Bytes::from(head));
-        parts.push_bytes(Bytes::copy_from_slice(body));
-        self.socket.send(parts).await.expect("the node reads");
+        self.send(&[head.as_bytes(), body].concat()).await;
         self.answer().await
     }
 
@@ -106,6 +125,9 @@ impl SimulatedClient {
     async fn receive(&mut self) {
         let received = self.socket.receive_head().await.expect("the node answers");
         assert!(!received.is_empty(), "the connection ended within an answer");
-        self.ahead.extend_from_slice(&received);
+        match &mut self.tls {
+            Some(session) => session.decrypt(&received, &mut self.ahead).expect("valid records"),
+            None => self.ahead.extend_from_slice(&received),
+        }
     }
 }

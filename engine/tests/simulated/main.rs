@@ -4,14 +4,18 @@
 mod client;
 mod origin;
 
+use std::path::{Path, PathBuf};
 use std::rc::Rc;
+use std::time::Duration;
 
 use bytes::Bytes;
-use nilas_base::{Rng, ShardId};
+use nilas_base::{Clock, Rng, ShardId};
 use nilas_engine::config::{ClientCredential, Inputs, Order, load};
 use nilas_engine::metrics::Metrics;
 use nilas_engine::node::assembly::{Plan, ShardParts};
 use nilas_engine::origin::{ORIGIN_QUEUE_MAX, OriginPort};
+use nilas_engine::tls::{Certificates, TlsSettings};
+use nilas_net::tls::{Session, Trust};
 use nilas_shards::ring::simulated::SimulatedWorld;
 use nilas_shards::{Exchange, RingBody};
 
@@ -46,9 +50,42 @@ fn ranges_overwrites_and_deletes_are_right_under_many_seeds() {
     }
 }
 
+#[test]
+fn tls_changes_no_answer() {
+    for seed in 200..206 {
+        // Odd seeds have no slab, and send one record at a time.
+        let certificates = certificates(if seed % 2 == 0 { 1 << 20 } else { 0 });
+        assert_eq!(run_with(seed, Some(&certificates)).answered_bytes, run(seed).answered_bytes);
+    }
+}
+
+fn tls_file(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../net/tests/tls").join(name)
+}
+
+fn certificates(buffer_bytes_per_shard: u64) -> Certificates {
+    let settings = TlsSettings {
+        certificate: tls_file("certificate.pem"),
+        private_key: tls_file("key.pem"),
+        client_ca_bundle: None,
+        client_crl: None,
+        requires_client_certificate: false,
+        handshake_timeout: Duration::from_secs(60),
+        buffer_bytes_per_shard,
+    };
+    Certificates::load(&settings, Clock::system()).expect("a valid pair")
+}
+
 fn run(seed: u64) -> Run {
+    run_with(seed, None)
+}
+
+fn run_with(seed: u64, tls: Option<&Certificates>) -> Run {
     let world = SimulatedWorld::new(seed);
-    let (origin, plan) = origin_and_plan(&world, seed);
+    let (origin, mut plan) = origin_and_plan(&world, seed);
+    if let Some(certificates) = tls {
+        plan = plan.with_tls(certificates);
+    }
     let (_metrics, counters) = Metrics::new(usize::from(SHARDS));
     let seats = Exchange::mesh(usize::from(SHARDS));
     let mut shards = Vec::new();
@@ -60,7 +97,8 @@ fn run(seed: u64) -> Run {
         shards.push(plan.assemble(parts, listener).expect("a shard"));
     }
     let client = world.reactor();
-    let answered_bytes = world.block_on(scenario(client.clone(), Rc::clone(&origin), seed));
+    let answered_bytes =
+        world.block_on(scenario(client.clone(), Rc::clone(&origin), seed, tls.is_some()));
     for shard in &shards {
         shard.reactor.close();
     }
@@ -84,9 +122,14 @@ fn origin_and_plan(world: &SimulatedWorld, seed: u64) -> (Rc<SimulatedOrigin>, P
 
 /// Reads whole objects and ranges, overwrites and deletes, on two connections in turn; every answer
 /// is checked against what was written last.
-async fn scenario(reactor: nilas_shards::Reactor, origin: Rc<SimulatedOrigin>, seed: u64) -> u64 {
+async fn scenario(
+    reactor: nilas_shards::Reactor,
+    origin: Rc<SimulatedOrigin>,
+    seed: u64,
+    is_tls: bool,
+) -> u64 {
     let mut rng = Rng::from_seed(seed);
-    let mut clients = [connect(&reactor).await, connect(&reactor).await];
+    let mut clients = [connect(&reactor, is_tls).await, connect(&reactor, is_tls).await];
     let mut objects: Vec<Bytes> = Vec::new();
     for number in 0..4 {
         let length = [100, 70_000, (2 << 20) + 5, 5 << 20][number];
@@ -123,9 +166,15 @@ async fn read(client: &mut SimulatedClient, number: usize, bytes: &Bytes, rng: &
     expected.len() as u64
 }
 
-async fn connect(reactor: &nilas_shards::Reactor) -> SimulatedClient {
+async fn connect(reactor: &nilas_shards::Reactor, is_tls: bool) -> SimulatedClient {
     let address = ADDRESS.parse().expect("an address");
-    SimulatedClient::connect(reactor, address, (ACCESS_KEY, SECRET_KEY)).await
+    let mut client = SimulatedClient::connect(reactor, address, (ACCESS_KEY, SECRET_KEY)).await;
+    if is_tls {
+        let bundle = std::fs::read(tls_file("authority.pem")).expect("a readable file");
+        let config = Trust::from_pem(&bundle).and_then(Trust::client_config).expect("a bundle");
+        client.start_tls(Session::connect(config, address.ip()).expect("a session")).await;
+    }
+    client
 }
 
 fn path(number: usize) -> String {
