@@ -5,6 +5,7 @@
 
 pub mod admin;
 pub mod cache;
+pub mod connect;
 pub mod credential;
 mod progress;
 pub mod python;

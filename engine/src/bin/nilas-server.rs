@@ -123,11 +123,12 @@ fn welcome(
     admin_address: std::net::SocketAddr,
     is_generated: bool,
 ) -> String {
+    let url = connect::url(node.endpoint(), config.server.tls.is_some());
     let mut text = format!(
         "Nilas {} serves S3 on {}\n  {} shards on {}, origin: {}\n  admin: http://{admin_address} \
          (/readyz, /metrics, /admin/stats)\n",
         env!("CARGO_PKG_VERSION"),
-        connect::url(node.endpoint()),
+        url,
         config.server.shard_count,
         node.ring(),
         node.origin().describe(),
@@ -140,7 +141,8 @@ fn welcome(
     }
     if let (true, [credential]) = (is_generated, &config.credentials[..]) {
         let endpoint = connect::Endpoint {
-            address: node.endpoint(),
+            url: &url,
+            ca_bundle: None,
             access_key: &credential.access_key,
             secret_key: credential.secret_key.expose(),
         };

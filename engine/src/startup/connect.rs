@@ -1,176 +1,136 @@
-//! Lines to paste: how each engine is told of the endpoint and its credentials. Texts are quoted
-//! as each language quotes, so that any secret can be pasted.
+//! Client settings to paste: the table in `connect/clients.toml`, filled in for one endpoint.
+//! Values are quoted as each language quotes, so that any secret can be pasted.
 
-use std::fmt::Write;
+use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
-/// The region that clients name; the node takes any.
-const REGION: &str = "us-east-1";
+use serde::{Deserialize, Serialize};
 
 /// Where clients connect, and as whom.
 #[derive(Clone, Copy, Debug)]
 pub struct Endpoint<'a> {
-    /// Host and port.
-    pub address: SocketAddr,
+    /// Scheme, host and port.
+    pub url: &'a str,
     /// The access key.
     pub access_key: &'a str,
     /// The secret key, which the lines show.
     pub secret_key: &'a str,
+    /// The file of a private CA that clients must trust.
+    pub ca_bundle: Option<&'a str>,
 }
 
-/// The lines for one engine.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Snippet {
-    /// The engine.
-    pub engine: &'static str,
-    /// What to paste.
-    pub lines: String,
+/// One row of the table.
+#[derive(Debug, Default, Deserialize, Serialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct ClientSettings {
+    /// The client.
+    pub name: String,
+    /// Shell commands to run before it starts.
+    pub environment: String,
+    /// The language of `code` and `example`, as Markdown names it.
+    pub language: String,
+    /// What configures it.
+    pub code: String,
+    /// A first use.
+    pub example: String,
+    /// Operations of the client matrix that it has no API for.
+    pub lacks: Vec<String>,
+    /// Whether the client matrix leaves it out.
+    pub untested: bool,
+    /// Whether a starting server prints it.
+    #[serde(skip_serializing)]
+    at_start: bool,
 }
 
-impl Endpoint<'_> {
-    /// `http://host:port`, as this machine's clients reach it.
-    pub fn url(&self) -> String {
-        url(self.address)
+impl fmt::Display for ClientSettings {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(formatter, "{}:", self.name)?;
+        for text in [&self.environment, &self.code, &self.example] {
+            text.lines().try_for_each(|line| writeln!(formatter, "  {line}"))?;
+        }
+        writeln!(formatter)
     }
-
-    fn authority(&self) -> String {
-        authority(self.address)
-    }
 }
 
-/// `http://host:port`, as this machine's clients reach an address.
-pub fn url(address: SocketAddr) -> String {
-    format!("http://{}", authority(address))
-}
-
-fn authority(address: SocketAddr) -> String {
+/// `http://host:port` or `https://host:port`, as this machine's clients reach an address.
+pub fn url(address: SocketAddr, is_tls: bool) -> String {
     let host = match address.ip() {
         IpAddr::V4(ip) if ip.is_unspecified() => IpAddr::V4(Ipv4Addr::LOCALHOST),
         IpAddr::V6(ip) if ip.is_unspecified() => IpAddr::V6(Ipv6Addr::LOCALHOST),
         ip => ip,
     };
-    SocketAddr::new(host, address.port()).to_string()
+    let scheme = if is_tls { "https" } else { "http" };
+    format!("{scheme}://{}", SocketAddr::new(host, address.port()))
 }
 
-/// The lines for every engine.
-pub fn snippets(endpoint: Endpoint<'_>) -> Vec<Snippet> {
-    vec![
-        Snippet { engine: "DuckDB", lines: duckdb(endpoint) },
-        Snippet { engine: "Polars", lines: polars(endpoint) },
-        Snippet { engine: "PyIceberg", lines: pyiceberg(endpoint) },
-        Snippet { engine: "Spark", lines: spark(endpoint) },
-        Snippet { engine: "Trino", lines: trino(endpoint) },
-        Snippet { engine: "AWS CLI", lines: aws_cli(endpoint) },
-    ]
+/// The settings of every client.
+pub fn clients(endpoint: Endpoint<'_>) -> Vec<ClientSettings> {
+    #[derive(Deserialize)]
+    struct Table {
+        client: Vec<ClientSettings>,
+    }
+    let mut table: Table =
+        toml::from_str(include_str!("connect/clients.toml")).expect("the tests parse the table");
+    for client in &mut table.client {
+        client.environment = endpoint.fill(&client.environment, "sh");
+        client.code = endpoint.fill(&client.code, &client.language);
+    }
+    table.client
 }
 
-/// All of it as one text.
+/// What a starting server prints: the settings of the most used clients.
 pub fn text(endpoint: Endpoint<'_>) -> String {
-    let mut text = String::new();
-    for snippet in snippets(endpoint) {
-        let _ = writeln!(text, "{}:", snippet.engine);
-        for line in snippet.lines.lines() {
-            let _ = writeln!(text, "  {line}");
+    clients(endpoint).iter().filter(|client| client.at_start).map(ToString::to_string).collect()
+}
+
+impl Endpoint<'_> {
+    /// In one pass, because a secret may itself look like a placeholder.
+    fn fill(&self, template: &str, language: &str) -> String {
+        let mut text = String::new();
+        let applies = |line: &&str| self.ca_bundle.is_some() || !line.contains("{ca_bundle}");
+        for line in template.lines().filter(applies) {
+            for piece in line.split_inclusive('}') {
+                let found = piece.strip_suffix('}').and_then(|piece| piece.rsplit_once('{'));
+                match found.and_then(|(before, name)| Some((before, self.value(name, language)?))) {
+                    Some((before, value)) => text.extend([before, &value]),
+                    None => text.push_str(piece),
+                }
+            }
+            text.push('\n');
         }
-        text.push('\n');
+        text
     }
-    text
-}
 
-fn duckdb(endpoint: Endpoint<'_>) -> String {
-    format!(
-        "INSTALL httpfs; LOAD httpfs;\n\
-         CREATE OR REPLACE SECRET nilas (TYPE s3, KEY_ID {}, SECRET {},\n    \
-         ENDPOINT {}, REGION '{REGION}', URL_STYLE 'path', USE_SSL false);\n\
-         SELECT * FROM read_parquet('s3://BUCKET/KEY.parquet');",
-        sql(endpoint.access_key),
-        sql(endpoint.secret_key),
-        sql(&endpoint.authority()),
-    )
-}
-
-fn polars(endpoint: Endpoint<'_>) -> String {
-    format!(
-        "import polars\n\
-         polars.scan_parquet(\"s3://BUCKET/KEY.parquet\", storage_options={{\n    \
-         \"aws_endpoint_url\": {},\n    \
-         \"aws_access_key_id\": {},\n    \
-         \"aws_secret_access_key\": {},\n    \
-         \"aws_region\": \"{REGION}\", \"aws_allow_http\": \"true\"}}).collect()",
-        python(&endpoint.url()),
-        python(endpoint.access_key),
-        python(endpoint.secret_key),
-    )
-}
-
-fn pyiceberg(endpoint: Endpoint<'_>) -> String {
-    format!(
-        "from pyiceberg.catalog import load_catalog\n\
-         catalog = load_catalog(\"lake\", **{{\"type\": \"rest\", \"uri\": \"http://CATALOG\",\n    \
-         \"s3.endpoint\": {}, \"s3.region\": \"{REGION}\",\n    \
-         \"s3.access-key-id\": {},\n    \
-         \"s3.secret-access-key\": {}}})",
-        python(&endpoint.url()),
-        python(endpoint.access_key),
-        python(endpoint.secret_key),
-    )
-}
-
-fn spark(endpoint: Endpoint<'_>) -> String {
-    let mut lines = "spark-sql".to_owned();
-    let settings = [
-        ("spark.sql.catalog.lake", "org.apache.iceberg.spark.SparkCatalog".to_owned()),
-        ("spark.sql.catalog.lake.type", "rest".to_owned()),
-        ("spark.sql.catalog.lake.uri", "http://CATALOG".to_owned()),
-        ("spark.sql.catalog.lake.io-impl", "org.apache.iceberg.aws.s3.S3FileIO".to_owned()),
-        ("spark.sql.catalog.lake.s3.endpoint", endpoint.url()),
-        ("spark.sql.catalog.lake.s3.path-style-access", "true".to_owned()),
-        ("spark.sql.catalog.lake.client.region", REGION.to_owned()),
-        ("spark.sql.catalog.lake.s3.access-key-id", endpoint.access_key.to_owned()),
-        ("spark.sql.catalog.lake.s3.secret-access-key", endpoint.secret_key.to_owned()),
-    ];
-    for (name, value) in settings {
-        let _ = write!(lines, " \\\n    --conf {}", shell(&format!("{name}={value}")));
+    fn value(&self, placeholder: &str, language: &str) -> Option<String> {
+        let (scheme, host) = self.url.split_once("://")?;
+        Some(match placeholder {
+            "url" => quoted(self.url, language),
+            "host" => quoted(host, language),
+            "access_key" => quoted(self.access_key, language),
+            "secret_key" => quoted(self.secret_key, language),
+            "ca_bundle" => quoted(self.ca_bundle?, language),
+            "tls" => boolean(scheme == "https", language),
+            "plain" => boolean(scheme != "https", language),
+            _ => return None,
+        })
     }
-    lines
 }
 
-fn trino(endpoint: Endpoint<'_>) -> String {
-    format!(
-        "# etc/catalog/lake.properties\n\
-         connector.name=iceberg\n\
-         iceberg.catalog.type=rest\n\
-         iceberg.rest-catalog.uri=http://CATALOG\n\
-         fs.native-s3.enabled=true\n\
-         s3.endpoint={}\n\
-         s3.region={REGION}\n\
-         s3.path-style-access=true\n\
-         s3.aws-access-key={}\n\
-         s3.aws-secret-key={}",
-        endpoint.url(),
-        property(endpoint.access_key),
-        property(endpoint.secret_key),
-    )
+fn boolean(value: bool, language: &str) -> String {
+    match (language, value) {
+        ("python", true) => "True".to_owned(),
+        ("python", false) => "False".to_owned(),
+        _ => value.to_string(),
+    }
 }
 
-fn aws_cli(endpoint: Endpoint<'_>) -> String {
-    format!(
-        "export AWS_ACCESS_KEY_ID={} AWS_REGION={REGION} \\\n    \
-         AWS_SECRET_ACCESS_KEY={} \\\n    \
-         AWS_ENDPOINT_URL={}\n\
-         aws s3 ls",
-        shell(endpoint.access_key),
-        shell(endpoint.secret_key),
-        shell(&endpoint.url()),
-    )
-}
-
-fn sql(text: &str) -> String {
-    format!("'{}'", text.replace('\'', "''"))
-}
-
-fn python(text: &str) -> String {
-    format!("\"{}\"", text.replace('\\', "\\\\").replace('"', "\\\""))
+fn quoted(text: &str, language: &str) -> String {
+    match language {
+        "sh" => shell(text),
+        "sql" => format!("'{}'", text.replace('\'', "''")),
+        "properties" => text.replace('\\', "\\\\"),
+        _ => format!("\"{}\"", text.replace('\\', "\\\\").replace('"', "\\\"")),
+    }
 }
 
 /// Plain where every character is harmless, else in single quotes.
@@ -182,45 +142,45 @@ fn shell(text: &str) -> String {
     format!("'{}'", text.replace('\'', "'\\''"))
 }
 
-/// A value of a Java properties file.
-fn property(text: &str) -> String {
-    text.replace('\\', "\\\\")
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn endpoint<'a>(address: &str, secret_key: &'a str) -> Endpoint<'a> {
-        let address = address.parse().expect("an address");
-        Endpoint { address, access_key: "NILASKEY", secret_key }
+    fn endpoint(secret_key: &str) -> Endpoint<'_> {
+        Endpoint {
+            url: "http://127.0.0.1:9000",
+            access_key: "NILASKEY",
+            secret_key,
+            ca_bundle: None,
+        }
     }
 
     #[test]
     fn every_engine_is_told_endpoint_and_keys() {
-        for snippet in snippets(endpoint("127.0.0.1:9000", "s3cret")) {
-            for part in ["127.0.0.1:9000", "NILASKEY", "s3cret", "us-east-1"] {
-                assert!(snippet.lines.contains(part), "{part} is not in {}", snippet.lines);
+        let clients = clients(Endpoint { ca_bundle: Some("ca.pem"), ..endpoint("s3{url}") });
+        for lines in clients.iter().map(ToString::to_string) {
+            for part in ["127.0.0.1:9000", "NILASKEY", "s3{url}", "us-east-1", "ca.pem"] {
+                assert!(lines.contains(part), "{part} is not in {lines}");
             }
         }
-        let engines: Vec<&str> =
-            snippets(endpoint("127.0.0.1:1", "s")).iter().map(|it| it.engine).collect();
+        let engines: Vec<_> = clients.iter().filter(|it| it.at_start).map(|it| &it.name).collect();
         assert_eq!(engines, ["DuckDB", "Polars", "PyIceberg", "Spark", "Trino", "AWS CLI"]);
     }
 
     #[test]
     fn an_unspecified_address_is_told_as_loopback() {
-        assert_eq!(endpoint("0.0.0.0:9000", "").url(), "http://127.0.0.1:9000");
-        assert_eq!(endpoint("[::]:9000", "").url(), "http://[::1]:9000");
-        assert_eq!(endpoint("10.1.2.3:80", "").url(), "http://10.1.2.3:80");
+        let url = |address: &str, is_tls| url(address.parse().expect("an address"), is_tls);
+        assert_eq!(url("0.0.0.0:9000", false), "http://127.0.0.1:9000");
+        assert_eq!(url("[::]:9000", true), "https://[::1]:9000");
+        assert_eq!(url("10.1.2.3:80", false), "http://10.1.2.3:80");
     }
 
     #[test]
     fn any_secret_is_quoted_as_each_language_quotes() {
-        let endpoint = endpoint("127.0.0.1:9000", "a'b\"c\\d$e");
-        assert!(duckdb(endpoint).contains("SECRET 'a''b\"c\\d$e'"));
-        assert!(polars(endpoint).contains(r#""a'b\"c\\d$e""#));
-        assert!(aws_cli(endpoint).contains(r#"AWS_SECRET_ACCESS_KEY='a'\''b"c\d$e'"#));
-        assert!(trino(endpoint).contains(r#"s3.aws-secret-key=a'b"c\\d$e"#));
+        let text = text(endpoint("a'b\"c\\d$e"));
+        assert!(text.contains("SECRET 'a''b\"c\\d$e'"));
+        assert!(text.contains(r#""a'b\"c\\d$e""#));
+        assert!(text.contains(r#"AWS_SECRET_ACCESS_KEY='a'\''b"c\d$e'"#));
+        assert!(text.contains(r#"s3.aws-secret-key=a'b"c\\d$e"#));
     }
 }

@@ -55,12 +55,17 @@ impl House {
 
     /// Where the node serves S3.
     pub(crate) fn endpoint_url(&self) -> String {
-        self.endpoint().url()
+        connect::url(self.node.endpoint(), false)
     }
 
     /// How other engines reach the node.
     pub(crate) fn connect_text(&self) -> String {
-        connect::text(self.endpoint())
+        connect::text(connect::Endpoint {
+            url: &self.endpoint_url(),
+            access_key: &self.access_key,
+            secret_key: &self.secret_key,
+            ca_bundle: None,
+        })
     }
 
     /// A catalog in memory whose tables are read and written through the node.
@@ -82,14 +87,6 @@ impl House {
         let counters = self.node.origin().counters().expect("a node counts at its origin");
         let snapshot = counters.snapshot();
         OriginCounts { requests: snapshot.requests(), bytes: snapshot.bytes_received() }
-    }
-
-    fn endpoint(&self) -> connect::Endpoint<'_> {
-        connect::Endpoint {
-            address: self.node.endpoint(),
-            access_key: &self.access_key,
-            secret_key: &self.secret_key,
-        }
     }
 }
 

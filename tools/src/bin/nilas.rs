@@ -10,6 +10,7 @@ use clap::error::ErrorKind;
 use clap::{Args, CommandFactory, Parser, Subcommand};
 use nilas_tools::admin::{NodeArguments, Purge};
 use nilas_tools::cache::command::{CODE_UNREAD, CacheArguments, InspectArguments, Told};
+use nilas_tools::connect::ConnectArguments;
 use nilas_tools::credential::command::CredentialArguments;
 use nilas_tools::tables::{TablesArguments, WarmArguments};
 use nilas_tools::trace::RecordArguments;
@@ -32,6 +33,8 @@ enum Command {
     Warm(WarmArguments),
     /// Makes, lists, renews and withdraws the credentials of a node, while it runs.
     Credential(CredentialArguments),
+    /// Prints the settings that point an S3 client or a query engine at a node.
+    Connect(ConnectArguments),
     /// Shows what lies on a node's cache device; the node may run.
     Inspect(InspectArguments),
     /// Works on the cache device of a stopped node.
@@ -83,6 +86,7 @@ fn main() -> ExitCode {
         Command::Credential(arguments) => {
             end(credential(&arguments).and_then(|told| print_secret(&told)), 1)
         }
+        Command::Connect(arguments) => end(arguments.carry_out().and_then(|told| print(&told)), 1),
         Command::Inspect(arguments) => end(arguments.carry_out().and_then(|told| print(&told)), 1),
         Command::Cache(arguments) => match arguments.carry_out() {
             Ok(Told { text, code }) => match print(&text) {
