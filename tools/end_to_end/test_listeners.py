@@ -55,10 +55,13 @@ class LocalNode(Child):
 
     def failures(self, kind):
         """So many failures of a kind, as the node's metrics tell."""
+        return self.metric(f'nilas_failures_total{{kind="{kind}"}}')
+
+    def metric(self, series):
         with socket.create_connection(("127.0.0.1", self.admin_port), timeout=ANSWER_SECONDS_MAX) as wire:
             wire.sendall(b"GET /metrics HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
             page = b"".join(iter(lambda: wire.recv(65536), b"")).decode()
-        line = next(line for line in page.splitlines() if line.startswith(f'nilas_failures_total{{kind="{kind}"}}'))
+        line = next(line for line in page.splitlines() if line.startswith(series))
         return int(float(line.split(" ")[1]))
 
     def recorded_clients(self):

@@ -81,7 +81,9 @@ class Client:
 
     def __init__(self, endpoint, timeout=ANSWER_SECONDS_MAX):
         self._endpoint = endpoint
-        self._connection = http.client.HTTPConnection("127.0.0.1", endpoint.port, timeout=timeout)
+        context = endpoint.tls_context()
+        kind = functools.partial(http.client.HTTPSConnection, context=context) if context else http.client.HTTPConnection
+        self._connection = kind("127.0.0.1", endpoint.port, timeout=timeout)
 
     def ask(self, method, target, headers=None, body=None):
         """Asks once. A connection that ends early is a cut answer; silence is an error."""

@@ -1,6 +1,7 @@
 """An S3 endpoint as a client sees it: address, credentials, region, and clients that use it."""
 
 import dataclasses
+import ssl
 
 import boto3
 import botocore.config
@@ -16,6 +17,8 @@ class Endpoint:
     port: int
     access_key: str
     secret_key: str
+    # With it the endpoint speaks TLS, and this file verifies its certificate.
+    ca_bundle: str | None = None
 
     @property
     def host(self):
@@ -23,7 +26,11 @@ class Endpoint:
 
     @property
     def url(self):
-        return f"http://{self.host}"
+        return f"{'https' if self.ca_bundle else 'http'}://{self.host}"
+
+    def tls_context(self):
+        """None for a plain endpoint."""
+        return self.ca_bundle and ssl.create_default_context(cafile=self.ca_bundle)
 
     def boto3(self, **options):
         """A client with boto3's own defaults but for path-style addresses and no retries."""
@@ -36,6 +43,7 @@ class Endpoint:
             aws_access_key_id=self.access_key,
             aws_secret_access_key=self.secret_key,
             config=config,
+            verify=self.ca_bundle,
         )
 
     def arrow(self):

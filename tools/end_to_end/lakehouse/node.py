@@ -21,9 +21,9 @@ class Node:
     further items of its credentials, each a table of keys, beside its own, unless it has none;
     `catalogs` and `warm` are items too. Without an origin its keys name one."""
 
-    def __init__(self, origin, folder, keys=None, shards=2, ring="auto", clients=(), has_own=True, catalogs=(), warm=()):
+    def __init__(self, origin, folder, keys=None, shards=2, ring="auto", clients=(), has_own=True, catalogs=(), warm=(), ca_bundle=None):
         port, self.admin_port = free_ports(2)
-        self.endpoint = Endpoint(port, NODE_ACCESS_KEY, NODE_SECRET_KEY)
+        self.endpoint = Endpoint(port, NODE_ACCESS_KEY, NODE_SECRET_KEY, ca_bundle)
         settings = {
             "server.listen": self.endpoint.host,
             "server.admin": f"127.0.0.1:{self.admin_port}",
