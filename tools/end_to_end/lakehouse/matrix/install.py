@@ -1,0 +1,58 @@
+"""The clients that are not in requirements.txt, installed under target/ on first use.
+
+`python -m lakehouse.matrix.install` installs all of them ahead of the tests.
+"""
+
+import fcntl
+import functools
+import subprocess
+import sys
+
+from .. import npm
+from ..recorder import REPOSITORY
+
+TARGET = REPOSITORY / "target"
+RUST_CLIENTS = REPOSITORY / "tools" / "end_to_end" / "rust_clients"
+# s3fs needs an older botocore than boto3 does. chDB brings pandas, which PyArrow would then import
+# in every other test.
+ISOLATED = {
+    "s3fs": ["s3fs==2026.9.0", "aiobotocore==3.10.0"],
+    "chDB": ["--no-deps", "chdb-core==26.11.1"],
+}
+
+
+def python_path(name):
+    """The folder with an isolated client's packages."""
+    folder = TARGET / "python-clients" / name
+    folder.mkdir(parents=True, exist_ok=True)
+    wanted = " ".join([sys.implementation.cache_tag, *ISOLATED[name]])
+    with (folder / "installed.txt").open("a+") as stamp:
+        fcntl.flock(stamp, fcntl.LOCK_EX)
+        stamp.seek(0)
+        if stamp.read() != wanted:
+            options = ["--quiet", "--upgrade", "--no-compile", "--no-warn-conflicts", "--target", folder]
+            subprocess.run([sys.executable, "-m", "pip", "install", *options, *ISOLATED[name]], check=True)
+            stamp.truncate(0)
+            stamp.write(wanted)
+    return folder
+
+
+def node_path():
+    """The `node_modules` with the AWS SDK for JavaScript."""
+    packages = [f"@aws-sdk/{name}@3.1184.0" for name in ("client-s3", "lib-storage", "s3-request-presigner")]
+    return npm.install("aws-sdk", *packages) / "node_modules"
+
+
+@functools.cache
+def rust_driver():
+    """The program that drives `object_store` and `aws-sdk-s3`."""
+    folder = TARGET / "rust-clients"
+    subprocess.run(["cargo", "build", "--quiet", "--locked", "--target-dir", folder], cwd=RUST_CLIENTS, check=True)
+    return folder / "debug" / "nilas-rust-clients"
+
+
+if __name__ == "__main__":
+    for each in ISOLATED:
+        python_path(each)
+    node_path()
+    rust_driver()
