@@ -5,7 +5,7 @@
 //! is counted, no byte of it is copied, and so the client stays cheaper than a server.
 
 use std::io::Write;
-use std::net::{SocketAddr, TcpStream};
+use std::net::TcpStream;
 
 use nilas_base::Monotonic;
 use rustix::io::Errno;
@@ -13,7 +13,9 @@ use rustix::net::{RecvFlags, recv};
 
 use crate::answer::{HEAD_BYTES_MAX, parse_answer_head};
 use crate::error::{Doing, Error, Result};
+use crate::load::Destination;
 use crate::request::Target;
+use crate::tls::TlsClient;
 
 /// Bytes of a body taken by one receive at most.
 pub(crate) const BODY_PIECE_BYTES_MAX: usize = 256 << 10;
@@ -48,6 +50,7 @@ enum Phase {
 #[derive(Debug)]
 pub(crate) struct Connection {
     stream: TcpStream,
+    tls: Option<TlsClient>,
     head: Vec<u8>,
     phase: Phase,
     reading: Reading,
@@ -59,10 +62,11 @@ pub(crate) struct Connection {
 
 impl Connection {
     /// Connects; the socket blocks until [`Connection::stop_blocking`].
-    pub(crate) fn open(address: SocketAddr) -> Result<Connection> {
-        let stream = TcpStream::connect(address).doing("connecting to a server")?;
+    pub(crate) fn open(to: Destination) -> Result<Connection> {
+        let stream = TcpStream::connect(to.address).doing("connecting to a server")?;
         stream.set_nodelay(true).doing("setting TCP_NODELAY")?;
         Ok(Connection {
+            tls: to.is_tls.then(|| TlsClient::connect(&stream)).transpose()?,
             stream,
             head: vec![0; HEAD_BYTES_MAX],
             phase: Phase::Head { filled: 0 },
@@ -86,8 +90,12 @@ impl Connection {
     pub(crate) fn ask(&mut self, target: &Target, reading: Reading) -> Result<()> {
         self.phase = Phase::Head { filled: 0 };
         self.reading = reading;
-        let taken = self.stream.write(&target.request).doing("sending a request")?;
-        if taken < target.request.len() {
+        let request = match &mut self.tls {
+            Some(tls) => tls.encrypt(&target.request)?,
+            None => &target.request,
+        };
+        let taken = self.stream.write(request).doing("sending a request")?;
+        if taken < request.len() {
             return Err(Error::Answer("the socket took only a part of a request".to_owned()));
         }
         Ok(())
@@ -95,6 +103,21 @@ impl Connection {
 
     /// Receives what has come. `scratch` holds [`BODY_PIECE_BYTES_MAX`].
     pub(crate) fn receive(&mut self, target: &Target, scratch: &mut [u8]) -> Result<Progress> {
+        if let Some(tls) = &mut self.tls
+            && let Some(count) = receive_some(&self.stream, None, scratch, Reading::Copy)?
+        {
+            tls.decrypt(&scratch[..count])?;
+        }
+        // No event of the socket announces what is already decrypted.
+        while self.advance(target, scratch)? == Progress::Waiting {
+            if !self.tls.as_ref().is_some_and(TlsClient::has_plaintext) {
+                return Ok(Progress::Waiting);
+            }
+        }
+        Ok(Progress::Answered)
+    }
+
+    fn advance(&mut self, target: &Target, scratch: &mut [u8]) -> Result<Progress> {
         if let Phase::Head { filled } = self.phase {
             let Some(received) = self.receive_head(target, filled)? else {
                 return Ok(Progress::Waiting);
@@ -109,7 +132,8 @@ impl Connection {
 
     /// The number of body bytes that came with the whole head, if it is whole.
     fn receive_head(&mut self, target: &Target, filled: usize) -> Result<Option<usize>> {
-        let Some(count) = receive_some(&self.stream, &mut self.head[filled..], Reading::Copy)?
+        let Some(count) =
+            receive_some(&self.stream, self.tls.as_mut(), &mut self.head[filled..], Reading::Copy)?
         else {
             return Ok(None);
         };
@@ -132,7 +156,8 @@ impl Connection {
         };
         let wanted = (target.bytes.len() - received).min(BODY_PIECE_BYTES_MAX);
         let piece = &mut scratch[..wanted];
-        let Some(count) = receive_some(&self.stream, piece, self.reading)? else {
+        let Some(count) = receive_some(&self.stream, self.tls.as_mut(), piece, self.reading)?
+        else {
             return Ok(Progress::Waiting);
         };
         self.check(target, received, &scratch[..count])?;
@@ -160,7 +185,15 @@ impl Connection {
 }
 
 /// Bytes received into `buffer`, or only counted when discarding; `None` when there are none yet.
-fn receive_some(stream: &TcpStream, buffer: &mut [u8], reading: Reading) -> Result<Option<usize>> {
+fn receive_some(
+    stream: &TcpStream,
+    tls: Option<&mut TlsClient>,
+    buffer: &mut [u8],
+    reading: Reading,
+) -> Result<Option<usize>> {
+    if let Some(tls) = tls {
+        return Ok(tls.read(buffer));
+    }
     let flags = match reading {
         Reading::Discard => RecvFlags::TRUNC,
         Reading::Compare | Reading::Copy => RecvFlags::empty(),

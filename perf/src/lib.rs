@@ -26,5 +26,6 @@ pub mod suite;
 pub mod table;
 pub mod tables;
 pub mod time_row;
+mod tls;
 pub mod upload;
 pub mod warm_get;

@@ -26,6 +26,21 @@ const WAIT: Timespec = Timespec { tv_sec: 0, tv_nsec: 20_000_000 };
 /// Without one answer for so long, the server is taken for dead.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 
+/// Where the load connects. An address alone is plain HTTP.
+#[derive(Clone, Copy, Debug)]
+pub struct Destination {
+    /// The server's address.
+    pub address: SocketAddr,
+    /// Whether it speaks TLS.
+    pub is_tls: bool,
+}
+
+impl From<SocketAddr> for Destination {
+    fn from(address: SocketAddr) -> Destination {
+        Destination { address, is_tls: false }
+    }
+}
+
 /// How a burst is driven.
 #[derive(Clone, Copy, Debug)]
 pub struct BurstPlan {
@@ -72,8 +87,8 @@ impl Burst {
 }
 
 /// Fetches every target once on one connection and compares every byte.
-pub fn fetch_each(address: SocketAddr, targets: &[Target]) -> Result<()> {
-    let mut connection = Connection::open(address)?;
+pub fn fetch_each(to: impl Into<Destination>, targets: &[Target]) -> Result<()> {
+    let mut connection = Connection::open(to.into())?;
     let mut scratch = vec![0; BODY_PIECE_BYTES_MAX];
     for target in targets {
         connection.ask(target, Reading::Compare)?;
@@ -82,14 +97,14 @@ pub fn fetch_each(address: SocketAddr, targets: &[Target]) -> Result<()> {
     Ok(())
 }
 
-/// Asks the server at `address` for `targets` in turn; `server_time` tells what it has used.
+/// Asks the server for `targets` in turn; `server_time` tells what it has used.
 pub fn run_burst(
-    address: SocketAddr,
+    to: impl Into<Destination>,
     targets: &[Target],
     plan: &BurstPlan,
     server_time: &dyn Fn() -> Result<ProcessorTime>,
 ) -> Result<Burst> {
-    let mut load = Load::start(address, targets, plan)?;
+    let mut load = Load::start(to.into(), targets, plan)?;
     let warm_until = load.clock.now().after(plan.warm_up);
     load.drive(warm_until)?;
     load.forget();
@@ -117,7 +132,7 @@ struct Load<'a> {
 }
 
 impl<'a> Load<'a> {
-    fn start(address: SocketAddr, targets: &'a [Target], plan: &BurstPlan) -> Result<Load<'a>> {
+    fn start(to: Destination, targets: &'a [Target], plan: &BurstPlan) -> Result<Load<'a>> {
         let clock = Clock::system();
         let mut load = Load {
             targets,
@@ -132,7 +147,7 @@ impl<'a> Load<'a> {
             asked: 0,
         };
         for number in 0..plan.connections {
-            let connection = Connection::open(address)?;
+            let connection = Connection::open(to)?;
             connection.stop_blocking()?;
             let data = epoll::EventData::new_u64(number as u64);
             epoll::add(&load.epoll, connection.socket(), data, epoll::EventFlags::IN)

@@ -92,8 +92,8 @@ fn check_warm(servers: &[Server], asked_before: &[u64]) -> Result<()> {
 fn warm(servers: &[Server], class: &SizeClass) -> Result<()> {
     for server in servers {
         let targets = targets(server, class)?;
-        fetch_each(server.address, &targets)?;
-        fetch_each(server.address, &targets)?;
+        fetch_each(server.destination(), &targets)?;
+        fetch_each(server.destination(), &targets)?;
     }
     Ok(())
 }
@@ -112,7 +112,7 @@ fn measure_cell(
         for (server, bursts) in servers.iter().zip(&mut bursts) {
             let targets = targets(server, class)?;
             let time = || server.processor_time();
-            bursts.push(run_burst(server.address, &targets, &burst_plan, &time)?);
+            bursts.push(run_burst(server.destination(), &targets, &burst_plan, &time)?);
         }
     }
     Ok(bursts)

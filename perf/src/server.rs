@@ -18,12 +18,13 @@ use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
 use crate::error::{Doing, Error, Result};
+use crate::load::Destination;
 use crate::object::Object;
 use crate::processor::{ProcessorTime, resident_bytes_max, spawn_on, written_bytes};
 use crate::request::Access;
 
 pub use nginx::{start_nginx, start_slice_cache};
-pub use node::{NodeOrigin, NodePlan, start_node};
+pub use node::{NodeOrigin, NodePlan, start_node, start_tls_node};
 pub use origin::{start_origin, start_upload_origin};
 pub use runtime::{Runtime, start_runtime};
 
@@ -47,6 +48,7 @@ pub struct Server {
     pub address: SocketAddr,
     /// How requests to it are made.
     pub access: Access,
+    is_tls: bool,
     admin: Option<SocketAddr>,
     process: Child,
     clock: Clock,
@@ -90,6 +92,11 @@ impl Launch {
 }
 
 impl Server {
+    /// Where and how the load connects to it.
+    pub fn destination(&self) -> Destination {
+        Destination { address: self.address, is_tls: self.is_tls }
+    }
+
     /// The processor time it has used by now.
     pub fn processor_time(&self) -> Result<ProcessorTime> {
         ProcessorTime::of_server(self.process.id())
@@ -152,6 +159,7 @@ impl Server {
             clock,
             started_at,
             folder,
+            is_tls: false,
             kept: None,
         };
         server.wait_until_listening()?;

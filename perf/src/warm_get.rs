@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use crate::error::Result;
 use crate::matrix::run_matrix;
 use crate::record::Row;
-use crate::server::{NodeOrigin, NodePlan, Server, object_folder, start_nginx, start_node};
+use crate::server::{NodeOrigin, NodePlan, object_folder, start_nginx, start_node, start_tls_node};
 use crate::suite::{Outcome, RunOptions, all_objects};
 
 const SUITE: &str = "warm-get";
@@ -16,6 +16,11 @@ const REFERENCE: &str = "nginx";
 
 /// Highest ratio to nginx aimed at, by object size in bytes.
 const AIMS: [(usize, f64); 2] = [(4096, 0.9), (65_536, 1.2)];
+
+const TLS_SUITE: &str = "warm-get-tls";
+const NILAS_TLS: &str = "nilas-tls";
+/// Highest ratio of the node with TLS to the node without.
+const TLS_AIMS: [(usize, f64); 2] = [(65_536, 1.5), (1_048_576, 1.6)];
 
 /// Options of the suite.
 #[derive(Clone, Debug, clap::Args)]
@@ -32,6 +37,9 @@ pub struct WarmGetOptions {
     /// Measure nginx alone, to see how quiet the machine is.
     #[arg(long)]
     pub nginx_alone: bool,
+    /// Compare the node over TLS with the node over plain HTTP, without nginx.
+    #[arg(long, conflicts_with_all = ["nginx_alone", "discard"])]
+    pub tls: bool,
 }
 
 /// Runs the suite; one line a cell goes to `progress`.
@@ -43,33 +51,40 @@ pub fn measure(
     let layout = run.layout(options.shards)?;
     let classes = run.size_classes();
     let folder = object_folder(&all_objects(&classes))?;
-    let mut servers: Vec<Server> = Vec::new();
-    if !options.nginx_alone {
-        servers.push(start_node(&NodePlan {
-            binary: options.server_binary.clone(),
-            origin: NodeOrigin::Folder(folder.path().to_owned()),
-            cores: layout.server_cores.clone(),
-            shards: options.shards,
-            ring: options.ring.clone(),
-            data_bytes: "1GiB".to_owned(),
-            flags: Vec::new(),
-            config: String::new(),
-        })?);
-    }
-    servers.push(start_nginx(folder.path(), &layout.server_cores)?);
-    let plan = run.plan(SUITE, REFERENCE, &layout);
+    let node = NodePlan {
+        binary: options.server_binary.clone(),
+        origin: NodeOrigin::Folder(folder.path().to_owned()),
+        cores: layout.server_cores.clone(),
+        shards: options.shards,
+        ring: options.ring.clone(),
+        data_bytes: "1GiB".to_owned(),
+        flags: Vec::new(),
+        config: String::new(),
+    };
+    let nginx = || start_nginx(folder.path(), &layout.server_cores);
+    let (suite, reference, servers) = if options.tls {
+        (TLS_SUITE, NILAS, vec![start_tls_node(&node, NILAS_TLS)?, start_node(&node)?])
+    } else if options.nginx_alone {
+        (SUITE, REFERENCE, vec![nginx()?])
+    } else {
+        (SUITE, REFERENCE, vec![start_node(&node)?, nginx()?])
+    };
+    let plan = run.plan(suite, reference, &layout);
     let rows = run_matrix(&plan, &servers, &classes, progress)?;
     let mut facts = run.facts(&layout);
     facts.push(("shards".to_owned(), options.shards.to_string()));
     facts.push(("ring".to_owned(), options.ring.clone()));
-    Ok(Outcome { suite: SUITE, reference: REFERENCE, facts, rows })
+    Ok(Outcome { suite, reference, facts, rows })
 }
 
 /// The highest ratio aimed at for `row`, if there is one.
 pub fn aim(row: &Row) -> Option<f64> {
-    let measured_here = row.suite == SUITE && row.server == NILAS;
-    let aims = AIMS.iter().filter(|(size_bytes, _)| measured_here && *size_bytes == row.size_bytes);
-    aims.map(|(_, ratio)| *ratio).next()
+    let aims = match (row.suite.as_str(), row.server.as_str()) {
+        (SUITE, NILAS) => AIMS,
+        (TLS_SUITE, NILAS_TLS) => TLS_AIMS,
+        _ => return None,
+    };
+    aims.iter().find(|(size_bytes, _)| *size_bytes == row.size_bytes).map(|(_, ratio)| *ratio)
 }
 
 /// The aims that `rows` miss, in words; `None` when every aim is met.

@@ -62,6 +62,14 @@ pub fn start_node(plan: &NodePlan) -> Result<Server> {
     Server::launch(launch, &plan.cores)
 }
 
+/// Starts the same node with TLS, under another name.
+pub fn start_tls_node(plan: &NodePlan, name: &'static str) -> Result<Server> {
+    let flags = [plan.flags.clone(), crate::tls::node_flags()].concat();
+    let mut server = start_node(&NodePlan { flags, ..plan.clone() })?;
+    (server.name, server.is_tls) = (name, true);
+    Ok(server)
+}
+
 fn node_config(
     plan: &NodePlan,
     address: SocketAddr,
