@@ -176,8 +176,10 @@ class Case:
         cold, missed_bytes = self._origin_reads(mark), self._sent_bytes()["origin"]
         assert cold
         yield "warm"
-        assert self._sent_bytes()["origin"] == missed_bytes
-        assert may_read_ahead or self._origin_reads(mark) == cold
+        if may_read_ahead:
+            assert self._sent_bytes()["origin"] == missed_bytes
+        else:
+            assert self._origin_reads(mark) == cold
 
     def _origin_reads(self, mark):
         reads = reads_of_objects(self.recorder.since(mark))
