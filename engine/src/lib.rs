@@ -14,6 +14,7 @@ pub mod pressure;
 pub mod purge;
 pub mod reading;
 pub mod startup;
+pub mod tls;
 pub mod trace;
 
 mod access;

@@ -37,6 +37,7 @@ use crate::settings::{ClientLimits, NodeSettings};
 use crate::shard::{LARGE_READS_MAX, Shard, Stores};
 use crate::source::{OriginHealth, OriginPatience, OriginSource, Origins, Sources};
 use crate::tables::Tables;
+use crate::tls::{Certificates, CurrentAcceptor, ShardTls, TlsSettings};
 use crate::trace::Tracer;
 use crate::written::WRITTEN_MAX;
 
@@ -52,6 +53,7 @@ pub const METADATA_SECTOR_BYTES: u64 = 4 << 10;
 pub struct Plan {
     settings: Arc<NodeSettings>,
     access: AccessDoor,
+    tls: Option<(TlsSettings, CurrentAcceptor)>,
     audit: AuditLog,
     tracer: Tracer,
     samples: Samples,
@@ -106,6 +108,7 @@ impl Plan {
         Plan {
             settings: Arc::new(settings(config)),
             access: AccessDoor::new(CredentialSource::new(config).roster()),
+            tls: None,
             audit: AuditLog::default(),
             tracer: Tracer::default(),
             samples: Samples::default(),
@@ -162,6 +165,12 @@ impl Plan {
         Plan { samples: tables.samples().clone(), pressure, ..self }
     }
 
+    /// The same plan with TLS on the TCP listener.
+    #[must_use]
+    pub fn with_tls(self, certificates: &Certificates) -> Plan {
+        Plan { tls: Some(certificates.subscribe()), ..self }
+    }
+
     /// Where its shards note what is read.
     pub fn tracer(&self) -> &Tracer {
         &self.tracer
@@ -206,6 +215,7 @@ impl Plan {
             parts: RefCell::default(),
             settings: Arc::clone(&self.settings),
             geometry: self.geometry,
+            tls: self.shard_tls(&counters),
             counters,
             mappings: RefCell::new(MappingTable::new(persist::mapping_bytes(
                 persist.as_ref(),
@@ -261,6 +271,13 @@ impl Plan {
             )
         });
         Origins::new(self.settings.routes.clone(), sources.collect())
+    }
+
+    fn shard_tls(&self, counters: &ShardCounters) -> Option<Rc<ShardTls>> {
+        let (settings, acceptor) = self.tls.as_ref()?;
+        let tls = ShardTls::new(settings, acceptor.clone());
+        counters.ceiling(Resource::TlsBytes, tls.slabs.bytes_max());
+        Some(Rc::new(tls))
     }
 
     fn announce_ceilings(&self, id: ShardId, counters: &ShardCounters, stores: &Stores) {
