@@ -270,3 +270,9 @@ def test_an_engine_reads_and_commits_through_the_node_with_no_storage_setting(ru
     direct = tables.open_catalog(store, store.endpoint).load_table(name)
     direct.append(pyarrow.table({"n": [3]}))
     assert sorted(direct.scan().to_arrow()["n"].to_pylist()) == [1, 2, 3]
+
+
+def test_a_session_reads_through_a_node_that_has_bucket_groups(upstream, start, file, tmp_path):
+    node = start({"bucket_group": [{"buckets": ["near"], "kind": "local", "path": str(tmp_path)}]})
+    assert outcome(s3(session(node, upstream, vended("reader"))).get_object, **file) == b"content"
+    assert outcome(s3(session(node, upstream, vended("stranger"))).get_object, **file) == "AccessDenied"
