@@ -46,6 +46,13 @@ pub struct Sender {
     pub chain: Option<Box<ChunkChain>>,
 }
 
+impl Sender {
+    /// Whether it proved nothing, and reads a public bucket under the node's own signature.
+    pub fn is_public(&self) -> bool {
+        self.grant.signer == Signer::Node && self.grant.access_key.is_empty()
+    }
+}
+
 /// Admits a request, or says why not.
 pub fn admit(
     shard: &Shard,
@@ -55,11 +62,13 @@ pub fn admit(
     let roster = shard.access.current();
     let sender = prove(shard, &roster, (head, target))?;
     match target.bucket {
-        Some(bucket) if !shard.settings.allows_bucket(bucket) => Err(S3Error::because(
-            Code::AccessDenied,
-            "This bucket is not served here. Add it to buckets.allow in the node's configuration.",
-        )),
-        Some(bucket) if bucket_policy::is_refused_write(&shard.settings, head, bucket) => {
+        Some(bucket) if !bucket_policy::is_served(&shard.settings, head, bucket) => {
+            Err(S3Error::because(
+                Code::AccessDenied,
+                "This bucket is not served here. Add it to buckets.allow in the node's configuration.",
+            ))
+        }
+        Some(_) if bucket_policy::is_refused_write(&shard.settings, head, target) => {
             Err(S3Error::because(Code::AccessDenied, READ_ONLY))
         }
         _ => Ok(sender),

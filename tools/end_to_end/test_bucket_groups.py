@@ -9,7 +9,7 @@ import pytest
 from lakehouse import device, origins
 from lakehouse.client import until
 from lakehouse.http_service import HttpService
-from lakehouse.node import run
+from lakehouse.node import NODE_ACCESS_KEY, NODE_SECRET_KEY, Node, run
 from lakehouse.origins import Directory, error_code, node_before, object_reads, read
 
 WAIT_SECONDS_MAX = 60
@@ -23,9 +23,9 @@ def directory(folder, *buckets):
     return store
 
 
-def unsigned(node, method, target):
+def unsigned(node, method, target, headers=None):
     connection = http.client.HTTPConnection(node.endpoint.host)
-    connection.request(method, target)
+    connection.request(method, target, headers=headers or {})
     response = connection.getresponse()
     return response.status, response.read()
 
@@ -110,6 +110,38 @@ def test_a_public_read_only_bucket_is_read_by_anybody_and_written_by_nobody(tmp_
             assert error_code(write, Bucket="open", Key="key") == "AccessDenied"
         s3.copy_object(Bucket="open-drop", Key="copy", CopySource="open/key")
     assert store.get("open", "key") == store.get("open-drop", "copy") == b"data"
+
+
+def test_a_public_reader_cannot_use_the_nodes_signature_for_more_than_reading(origin, tmp_path):
+    origin.boto3().put_object(Bucket="objects", Key="public", Body=b"data")
+    with node_before(origins.S3(origin).keys, tmp_path, {"buckets.public": ["objects"]}) as node:
+        assert b"<ListBucketResult" in unsigned(node, "GET", "/objects?prefix=;acl")[1]
+        assert unsigned(node, "GET", "/objects?prefix=%00")[0] == 403
+        assert unsigned(node, "GET", "/objects?list-type=2", {"Content-Length": "99999999"})[0] == 403
+    store = directory(tmp_path / "data", "open")
+    with node_before(store.keys, tmp_path / "local", {"buckets.public": ["open"]}) as node:
+        assert unsigned(node, "GET", "/open?list-type=2", {"x-amz-unknown": "501 where it arrives"})[0] == 200
+
+
+def test_a_public_reader_is_not_served_what_only_another_identity_was_shown(origin, tmp_path):
+    origin.boto3().put_object(Bucket="objects", Key="not-public", Body=b"data")
+    own = {"access_key": NODE_ACCESS_KEY, "secret_key": NODE_SECRET_KEY}
+    client = {**own, "origin_access_key": origin.access_key, "origin_secret_key": origin.secret_key}
+    keys = {"buckets.public": ["objects"], "origin.access_key": "unknown-there"}
+    node = Node(origin, tmp_path, keys, clients=[client], has_own=False)
+    try:
+        assert read(node.endpoint.boto3(), "objects", "not-public") == b"data"
+        assert unsigned(node, "GET", "/objects/not-public")[0] == 403
+    finally:
+        node.stop()
+
+
+def test_a_copy_reads_no_bucket_that_is_not_served(tmp_path):
+    with node_before(directory(tmp_path / "data", "lake", "hidden").keys, tmp_path, {"buckets.allow": ["lake"]}) as node:
+        copy = node.endpoint.boto3().copy_object
+        for source in ("hidden/key", "lake/../hidden/key"):
+            assert error_code(copy, Bucket="lake", Key="copy", CopySource=source) == "AccessDenied"
+        copy(Bucket="lake", Key="copy", CopySource="lake/key")
 
 
 def test_requests_left_to_the_origin_do_not_reach_one_that_cannot_judge_them(origin, tmp_path):

@@ -103,6 +103,12 @@ impl Roster {
         Roster { grants, by_access_key, anonymous, sigv2, has_one_identity }
     }
 
+    /// The same beside readers of public buckets, for whom the origin is asked as the node.
+    pub fn with_public_readers(mut self) -> Roster {
+        self.has_one_identity &= self.grants.iter().all(|grant| grant.signer == Signer::Node);
+        self
+    }
+
     /// The credential at this place.
     pub fn grant(&self, index: usize) -> &Arc<Grant> {
         &self.grants[index]

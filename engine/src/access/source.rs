@@ -21,6 +21,7 @@ pub struct CredentialSource {
     /// What stood in the file when the configuration was read.
     of_file: Vec<ClientCredential>,
     auth: AuthConfig,
+    has_public_buckets: bool,
     /// The key of the node itself at the origin, where it is given outright.
     own_key: Option<(String, String)>,
 }
@@ -34,6 +35,7 @@ impl CredentialSource {
             configured: config.credentials[..own].to_vec(),
             of_file: config.credentials[own..].to_vec(),
             auth: config.auth.clone(),
+            has_public_buckets: !config.buckets_public.is_empty(),
             own_key: config.origin.settings.own_key(),
         }
     }
@@ -48,7 +50,8 @@ impl CredentialSource {
     fn roster_after(&self, before: &Roster, of_file: &[ClientCredential]) -> Roster {
         let all = self.configured.iter().chain(of_file);
         let grants = all.map(|one| self.grant(before, one)).collect();
-        Roster::new(grants, self.auth.anonymous, self.auth.sigv2)
+        let roster = Roster::new(grants, self.auth.anonymous, self.auth.sigv2);
+        if self.has_public_buckets { roster.with_public_readers() } else { roster }
     }
 
     fn grant(&self, before: &Roster, credential: &ClientCredential) -> Grant {
@@ -138,7 +141,13 @@ mod tests {
     fn source(of_file: Vec<ClientCredential>) -> CredentialSource {
         let (anonymous, sigv2) = (Unproven::Deny, Unproven::Deny);
         let auth = AuthConfig { credentials_file: None, anonymous, sigv2, session_secret: None };
-        CredentialSource { configured: Vec::new(), of_file, auth, own_key: None }
+        CredentialSource {
+            has_public_buckets: false,
+            configured: Vec::new(),
+            of_file,
+            auth,
+            own_key: None,
+        }
     }
 
     #[test]

@@ -281,6 +281,7 @@ fn heat(reader: &Reader<'_>, disk: Option<&DiskConfig>, shards: u16) -> HeatSett
             .or(beside_cache)
             .filter(|_| shards > 0),
         checkpoint_interval: reader.duration("heat", "checkpoint_interval"),
+        read_only_buckets: reader.globs("buckets", "read_only"),
         publishes: matches!(reader.value("heat", "publish"), Value::Boolean(true)),
         prefetch: match reader.text("heat", "prefetch").as_str() {
             "off" => Prefetch::Off,

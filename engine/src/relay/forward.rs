@@ -7,6 +7,18 @@ use nilas_net::hop::{connection_names, is_body_framing, is_client_auth, is_hop_b
 use crate::origin::{OriginRequest, RequestBody};
 use crate::request::Request;
 
+/// All that the node signs for somebody who has proved nothing.
+const PUBLIC_HEADERS: [&str; 8] = [
+    "if-match",
+    "if-modified-since",
+    "if-none-match",
+    "if-range",
+    "if-unmodified-since",
+    "origin",
+    "range",
+    "x-amz-checksum-mode",
+];
+
 /// The request to the origin.
 pub(super) fn origin_request(request: &Request<'_>, body: RequestBody) -> OriginRequest {
     let mut path = Vec::new();
@@ -24,7 +36,8 @@ pub(super) fn origin_request(request: &Request<'_>, body: RequestBody) -> Origin
         bucket: request.target.bucket.unwrap_or_default().to_owned(),
         key: request.target.key.map(str::to_owned),
         path_raw: text(path),
-        query_raw: text(query),
+        // Some origins take `;` for `&`, and would find parameters that nobody here has admitted.
+        query_raw: if keeps_proof { text(query) } else { text(query).replace(';', "%3B") },
         signer: request.sender.grant.signer.clone(),
         headers: end_to_end_headers(request, keeps_proof),
         body,
@@ -38,6 +51,8 @@ fn end_to_end_headers(request: &Request<'_>, keeps_proof: bool) -> HeaderMap {
     for (name, value) in request.head.headers() {
         let ends_here = is_hop_by_hop(name)
             || (!keeps_proof && is_client_auth(name))
+            || (request.sender.is_public()
+                && !PUBLIC_HEADERS.iter().any(|it| it.eq_ignore_ascii_case(name)))
             || is_body_framing(name)
             || connection_names(connection, name)
             || name.eq_ignore_ascii_case("host")

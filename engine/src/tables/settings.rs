@@ -48,6 +48,8 @@ pub struct HeatSettings {
     pub checkpoint_interval: Duration,
     /// Whether it may be written to a table's snapshot.
     pub publishes: bool,
+    /// Buckets in which it may not.
+    pub read_only_buckets: Vec<Glob>,
     /// After which commits hot data is fetched.
     pub prefetch: Prefetch,
     /// From how many passes over it a column is hot.

@@ -127,6 +127,9 @@ impl HeatKeeper {
     async fn upload(&self, origin: Arc<dyn Origin>, to: &str, file: Bytes) -> Result<(), String> {
         let place = self.parts.reader.places().object(to);
         let (bucket, key) = place.ok_or_else(|| format!("{to} is in no bucket of this node"))?;
+        if self.settings().read_only_buckets.iter().any(|glob| glob.matches(bucket)) {
+            return Err(format!("the bucket {bucket} is in buckets.read_only"));
+        }
         let payload_sha256 = PayloadHash::Sha256(Sha256::digest(&file).into());
         let framing = BodyFraming::Plain { payload_sha256 };
         let (sender, body) = BodyStream::channel(Some(file.len() as u64), framing);
