@@ -27,6 +27,8 @@ pub struct ListedObject {
     pub key: String,
     /// A version of it, if one is named.
     pub version_id: Option<String>,
+    /// Whether its entry says more, as a condition does: `ETag`, `Size`, `LastModifiedTime`.
+    pub is_conditional: bool,
 }
 
 /// Parses the body.
@@ -99,6 +101,7 @@ struct Walk {
     text: String,
     key: Option<String>,
     version_id: Option<String>,
+    is_conditional: bool,
     list: DeleteList,
 }
 
@@ -116,6 +119,8 @@ impl Walk {
         if self.open.len() == DEPTH_MAX {
             return Err(malformed());
         }
+        self.is_conditional |=
+            element == Element::Other && self.open.last() == Some(&Element::Object);
         self.seen_root = true;
         self.open.push(element);
         self.text.clear();
@@ -141,7 +146,8 @@ impl Walk {
             return Err(malformed());
         }
         let version_id = self.version_id.take().filter(|version| !version.is_empty());
-        self.list.objects.push(ListedObject { key, version_id });
+        let is_conditional = std::mem::take(&mut self.is_conditional);
+        self.list.objects.push(ListedObject { key, version_id, is_conditional });
         Ok(())
     }
 

@@ -307,3 +307,12 @@ def test_an_optional_feature_works_or_is_501_as_documented(s3, store, key, featu
         assert (code, store.get(BUCKET, key)) == ("NotImplemented", b"old")
     else:
         assert code is None
+
+
+def test_a_wrong_etag_in_a_list_of_parts_or_deletes_leaves_the_object(s3):
+    s3.put_object(Key="guarded", Body=SMALL)
+    upload = s3.stage("guarded", {1: b"new"})
+    upload["MultipartUpload"]["Parts"][0]["ETag"] = "bogus-0"
+    assert error_code(s3.complete_multipart_upload, **upload) == "InvalidPart"
+    assert "Errors" in s3.delete_objects(Delete={"Objects": [{"Key": "guarded", "ETag": '"wrong"'}]})
+    assert s3.read("guarded") == SMALL

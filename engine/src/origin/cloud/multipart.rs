@@ -27,6 +27,9 @@ use crate::origin::s3_api::multipart::{
 use crate::origin::s3_api::read::quoted;
 use crate::origin::{OriginAnswer, RequestBody};
 
+/// The id of a part without bytes, which Azure never hears of.
+const EMPTY_PART: &str = "empty";
+
 /// Bytes of an upload id of GCS's; a longer one would not fit a URL.
 const UPLOAD_ID_BYTES_MAX: usize = 1024;
 
@@ -99,7 +102,7 @@ pub(super) async fn upload_part(
     // Azure has no empty blocks; such a part is left out of the block list.
     if store.is_azure && bytes == 0 {
         receive_small(body, expected, 0).await?;
-        return etag_response("empty-0");
+        return etag_response(&format!("{EMPTY_PART}-0"));
     }
     let amendment = Amendment { upload: Some(body), ..amendment };
     let part = store.run(amendment, store.api.put_part(&path, &upload.id, index, payload)).await?;
@@ -145,8 +148,8 @@ fn service_parts(store: &Store, call: &Call, named: &[CompletedPart]) -> Outcome
     let sizes = parts.iter().map(|(_, bytes)| *bytes);
     check_part_sizes(named.iter().map(|part| part.number).zip(sizes.clone()))?;
     check_size(call, sizes.fold(0, u64::saturating_add))?;
-    let ids = parts.into_iter().filter_map(|(id, bytes)| match store.is_azure {
-        true => (bytes > 0).then(|| id.to_owned()),
+    let ids = parts.into_iter().filter_map(|(id, _)| match store.is_azure {
+        true => (id != EMPTY_PART).then(|| id.to_owned()),
         false => Some(format!("\"{id}\"")),
     });
     Ok(ids.map(|content_id| PartId { content_id }).collect())
