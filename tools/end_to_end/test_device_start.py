@@ -93,7 +93,7 @@ def test_a_path_that_is_no_directory_refuses_the_start_with_its_cure(what, argum
 
 @pytest.mark.parametrize("why", ["another user's", "mounted read-only"])
 def test_a_directory_that_cannot_be_written_refuses_the_start_instead_of_failing_queries(why, arguments, tmp_path):
-    for folder in (tmp_path, *tmp_path.parents[:2]):
+    for folder in (tmp_path, *(each for each in tmp_path.parents if "pytest-of-" in str(each))):
         folder.chmod(0o755)
     path = tmp_path / "device"
     path.mkdir(mode=0o755)
