@@ -184,7 +184,8 @@ fn start_proxies(
         plan.access().trust(issuer.clone());
     }
     let (places, clock) = (places(config), plan.clock().clone());
-    let context = ProxyContext { catalogs: catalogs.clone(), issuer, places, clock };
+    let routes = origin::Routes::new(&config.bucket_groups);
+    let context = ProxyContext { routes, catalogs: catalogs.clone(), issuer, places, clock };
     let _inside = control.enter();
     catalogs.start_proxies(&context).map_err(StartError::Catalog)
 }

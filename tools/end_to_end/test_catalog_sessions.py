@@ -5,7 +5,9 @@ import contextlib
 import dataclasses
 import os
 import signal
+import socket
 import time
+import urllib.parse
 import uuid
 
 import boto3
@@ -276,3 +278,18 @@ def test_a_session_reads_through_a_node_that_has_bucket_groups(upstream, start, 
     node = start({"bucket_group": [{"buckets": ["near"], "kind": "local", "path": str(tmp_path)}]})
     assert outcome(s3(session(node, upstream, vended("reader"))).get_object, **file) == b"content"
     assert outcome(s3(session(node, upstream, vended("stranger"))).get_object, **file) == "AccessDenied"
+
+
+def test_a_table_in_another_origins_bucket_is_not_redirected(upstream, start, tmp_path):
+    node = start({"bucket_group": [{"buckets": [OBJECT_BUCKET], "kind": "local", "path": str(tmp_path)}]})
+    key = vended("reader")
+    assert session(node, upstream, key) == key
+
+
+def test_idle_connections_make_room_at_the_proxy(start):
+    url = start().ask(TABLE).url
+    with contextlib.ExitStack() as idle:
+        for _ in range(270):
+            idle.enter_context(socket.create_connection(("127.0.0.1", urllib.parse.urlsplit(url).port)))
+        # By themselves they would end after 30 s.
+        assert requests.get(url, timeout=20).status_code == 401

@@ -40,6 +40,8 @@ const REQUEST_BYTES_MAX: usize = 16 << 20;
 
 /// What proxies need from their node.
 pub struct ProxyContext {
+    /// Which buckets are the default origin's, the only one that sessions are good for.
+    pub routes: crate::origin::Routes,
     /// The watchers, which are told of commits.
     pub catalogs: Catalogs,
     /// Issues credentials for the S3 port.

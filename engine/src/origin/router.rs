@@ -163,8 +163,9 @@ impl Origin for Router {
     }
 
     /// Covers every origin and pattern, so that this id and a bucket's name together name one origin.
+    /// A key that was vended for one store is not shown to another.
     fn checks_keys(&self, bucket: &str) -> bool {
-        self.members[self.routes.origin_of(bucket)].origin.checks_keys(bucket)
+        self.routes.origin_of(bucket) == 0 && self.members[0].origin.checks_keys(bucket)
     }
 
     fn id(&self) -> [u8; 16] {

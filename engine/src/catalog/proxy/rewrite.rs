@@ -10,6 +10,7 @@ use nilas_iceberg::location::{Location, Scheme};
 
 use super::ProxyContext;
 use crate::access::{Session, SessionIssuer};
+use crate::origin::Routes;
 use crate::tables::Places;
 
 /// Lifetime of a session whose vended key states none: the longest of an AWS role session.
@@ -65,6 +66,7 @@ pub(super) struct Rewriter {
     endpoint: String,
     issuer: SessionIssuer,
     places: Places,
+    routes: Routes,
     clock: Clock,
 }
 
@@ -74,12 +76,13 @@ impl Rewriter {
             endpoint: endpoint.to_owned(),
             issuer: context.issuer.clone(),
             places: context.places.clone(),
+            routes: context.routes.clone(),
             clock: context.clock.clone(),
         }
     }
 
     /// Rewrites a response about the table at `location`; `is_load` if its schema has a `config`. Engines use one
-    /// endpoint for a table, so one that is even partly in a bucket not served here is left as it is.
+    /// endpoint for a table, so one that is even partly in a bucket that sessions do not reach is left as it is.
     pub(super) fn table(
         &self,
         envelope: &mut Envelope<'_>,
@@ -87,7 +90,13 @@ impl Rewriter {
         is_load: bool,
     ) -> Result<(), CatalogError> {
         let mut credentials: Vec<StorageCredential> = envelope.get("storage-credentials")?;
-        let is_elsewhere = |text: &str| is_in_s3_bucket(text) && self.places.prefix(text).is_none();
+        let is_elsewhere = |text: &str| {
+            is_in_s3_bucket(text)
+                && self
+                    .places
+                    .prefix(text)
+                    .is_none_or(|(bucket, _)| self.routes.origin_of(&bucket) != 0)
+        };
         if !is_in_s3_bucket(location)
             || is_elsewhere(location)
             || credentials.iter().any(|it| is_elsewhere(&it.prefix))

@@ -11,7 +11,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::{sleep, timeout};
 
 use super::{Proxy, ProxyContext};
@@ -26,6 +26,9 @@ const BUFFER_BYTES_MAX: usize = 64 << 10;
 const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
 /// After this a connection ends with its current request, so that a client that never reads cannot keep it.
 const CONNECTION_AGE_MAX: Duration = Duration::from_secs(300);
+/// When a new connection has waited so long for a slot, the oldest ends with its current request, if it is so old.
+const SLOT_WAIT: Duration = Duration::from_millis(5);
+const CONNECTION_AGE_MIN: Duration = Duration::from_secs(1);
 /// Steps of a request that may each take `request_timeout`: its body, two exchanges, its response.
 const STEPS_MAX: u32 = 4;
 /// A pause after a failed accept: the process may be out of descriptors.
@@ -88,13 +91,25 @@ async fn accept(
     slots: Arc<Semaphore>,
     draining: watch::Receiver<()>,
 ) {
+    let crowded = Arc::new(Notify::new());
     loop {
         let Ok((stream, _)) = listener.accept().await else {
             sleep(ACCEPT_RETRY_PAUSE).await;
             continue;
         };
-        let slot = Arc::clone(&slots).acquire_owned().await.expect("it is never closed");
-        tokio::spawn(serve(stream, Arc::clone(&proxy), Arc::new(slot), draining.clone()));
+        let slot = loop {
+            match timeout(SLOT_WAIT, Arc::clone(&slots).acquire_owned()).await {
+                Ok(slot) => break slot.expect("it is never closed"),
+                Err(_) => crowded.notify_one(),
+            }
+        };
+        tokio::spawn(serve(
+            stream,
+            Arc::clone(&proxy),
+            Arc::new(slot),
+            draining.clone(),
+            Arc::clone(&crowded),
+        ));
     }
 }
 
@@ -103,6 +118,7 @@ async fn serve(
     proxy: Arc<Proxy>,
     slot: Arc<OwnedSemaphorePermit>,
     mut draining: watch::Receiver<()>,
+    crowded: Arc<Notify>,
 ) {
     // Without it responses are only slower.
     let _ = stream.set_nodelay(true);
@@ -124,6 +140,7 @@ async fn serve(
     tokio::select! {
         _ = &mut connection => return,
         _ = timeout(CONNECTION_AGE_MAX, draining.changed()) => {}
+        () = async { sleep(CONNECTION_AGE_MIN).await; crowded.notified().await } => {}
     }
     connection.as_mut().graceful_shutdown();
     let _ = timeout(grace, connection).await;

@@ -28,7 +28,10 @@ impl Item<'_> {
         let kind = self.settings.named("origin", "kind").map(|setting| &setting.value);
         if s3_endpoint.is_some() && !matches!(kind, Some(Value::Text(kind)) if kind == "s3") {
             let problem = "proxy_s3_endpoint, but only an S3 origin can check vended credentials";
-            return Err(self.wrong(problem, "remove it, and give engines a key of this node"));
+            return Err(self.wrong(
+                problem,
+                "set origin.kind = \"s3\", or remove it, and give engines a key of this node",
+            ));
         }
         let (ttl, memory_bytes) = (self.duration("proxy_ttl"), self.number("proxy_memory_bytes"));
         Ok(Some(ProxySettings { listen, ttl, memory_bytes, s3_endpoint }))
