@@ -294,6 +294,7 @@ def gauge(node, name):
     return sum(float(line.rsplit(" ", 1)[1]) for line in lines)
 
 
+@pytest.mark.alone
 @pytest.mark.parametrize("ring", RINGS)
 def test_after_a_hard_reboot_a_large_cache_is_looked_through_while_requests_are_answered(ring, proxy, origin, tmp_path):
     folder = f"device/large-{ring}/table"

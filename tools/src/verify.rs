@@ -83,8 +83,12 @@ fn check_tree(root: &Path) -> io::Result<Count> {
 }
 
 fn end_to_end(root: &Path, interpreter: &Path) -> io::Result<Count> {
-    let mut command = Command::new(interpreter);
-    command.args(["-m", "pytest", "--color=no", "--durations=5"]).current_dir(python::folder(root));
+    let pytest = |which: &[&str]| {
+        let mut command = Command::new(interpreter);
+        command.args(["-m", "pytest", "--color=no", "--durations=5"]).args(which);
+        step::run(command.current_dir(python::folder(root)))
+    };
     // Most tests wait more than they work. A file stays with one worker, which has an origin of its own.
-    step::run(command.args(["--numprocesses=2", "--dist=loadfile"]))
+    let together = pytest(&["-m", "not alone", "--numprocesses=2", "--dist=loadfile"])?;
+    Ok([together, pytest(&["-m", "alone"])?].into_iter().sum())
 }
