@@ -161,17 +161,22 @@ fn every_connection_of_a_shared_listener_is_accepted_once(stage: &Stage) {
         });
     }
     let total = || accepted.iter().map(|accepted| accepted.get()).sum::<usize>();
-    stage.block_on(async {
-        for number in 1..=40 {
-            let mut client = place.connect();
+    // Until both stand in line: who is not yet back in it when the next client comes loses its turn.
+    let settle =
+        || reactors.iter().for_each(|it| while !it.turn(nilas_shards::Wait::No).is_idle() {});
+    settle();
+    for number in 1..=40 {
+        let mut client = place.connect();
+        stage.block_on(async {
             while total() < number {
                 reactors[0].sleep(Duration::from_millis(1)).await;
             }
-            let mut greeting = [0; 5];
-            client.read_exact(&mut greeting).expect("it was accepted");
-            assert_eq!(&greeting, b"hello");
-        }
-    });
+        });
+        settle();
+        let mut greeting = [0; 5];
+        client.read_exact(&mut greeting).expect("it was accepted");
+        assert_eq!(&greeting, b"hello");
+    }
     assert_eq!(total(), 40);
     if reactors[0].ring_body() == nilas_shards::RingBody::IoUring {
         let each = accepted.map(|accepted| accepted.get());
