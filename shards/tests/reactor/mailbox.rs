@@ -81,11 +81,11 @@ pub(crate) fn a_full_mailbox_waits_in_order(stage: &Stage) {
             order.borrow_mut().push(number);
         });
     }
-    stage.until(&caller, || held.borrow().len() == CALLS_IN_FLIGHT_MAX);
     while order.borrow().len() < calls as usize {
+        stage.until(&caller, || held.borrow().len() == CALLS_IN_FLIGHT_MAX);
         let answered = order.borrow().len();
         held.borrow_mut().drain(..).for_each(add);
-        stage.until(&caller, || order.borrow().len() > answered);
+        stage.until(&caller, || order.borrow().len() == answered + CALLS_IN_FLIGHT_MAX);
     }
     assert_eq!(peak.get(), CALLS_IN_FLIGHT_MAX);
     assert_eq!(*order.borrow(), (0..calls).collect::<Vec<_>>());
