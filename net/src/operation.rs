@@ -216,12 +216,14 @@ fn plain_read_query(query_raw: &str) -> Option<(bool, Option<u16>)> {
     Some((checksum_mode, part))
 }
 
-/// Headers of S3 that leave a read plain. The SDK for C++, hence PyArrow, names the API's version.
-const PLAIN_READ_HEADERS: [&str; 5] = [
+/// Headers of S3 that leave a read plain. The SDK for C++, hence PyArrow, names the API's version. The one for Java,
+/// hence Spark, offers with `x-amz-te` to take an MD5 behind the body, and looks for one only where the answer says so.
+const PLAIN_READ_HEADERS: [&str; 6] = [
     "x-amz-api-version",
     "x-amz-content-sha256",
     "x-amz-date",
     "x-amz-security-token",
+    "x-amz-te",
     "x-amz-user-agent",
 ];
 
@@ -495,6 +497,7 @@ mod tests {
     fn what_sdks_add_to_every_read_leaves_it_plain() {
         let pyarrow = "x-amz-api-version: 2006-03-01\r\namz-sdk-request: attempt=1\r\n\
                        content-type: application/xml\r\nx-amz-checksum-mode: enabled\r\n";
+        assert_eq!(of("GET /b/k", "x-amz-te: append-md5\r\n").kind, Kind::ServedGet);
         assert_eq!(of("GET /b/k", pyarrow).kind, Kind::ServedGet);
         assert_eq!(of("HEAD /b/k", pyarrow).kind, Kind::ServedHead);
     }

@@ -15,7 +15,7 @@ const KEY_BYTES_MAX: usize = 1024;
 const QUERY_IGNORED: [&str; 1] = ["x-id"];
 
 /// `x-amz-` headers that change nothing here: signatures, body framing, and hints.
-const HEADERS_IGNORED: [&str; 10] = [
+const HEADERS_IGNORED: [&str; 11] = [
     "x-amz-api-version",
     "x-amz-content-sha256",
     "x-amz-date",
@@ -23,6 +23,7 @@ const HEADERS_IGNORED: [&str; 10] = [
     "x-amz-request-payer",
     "x-amz-sdk-checksum-algorithm",
     "x-amz-security-token",
+    "x-amz-te",
     "x-amz-trailer",
     "x-amz-user-agent",
     "x-amz-checksum-mode",
