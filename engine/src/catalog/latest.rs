@@ -35,8 +35,8 @@ type Facts = BTreeMap<(Arc<str>, TableName), TableFacts>;
 pub(super) struct Latest(Arc<Mutex<Facts>>);
 
 impl Latest {
-    /// Takes events until there are no more watchers, and tells them on. Commits give way to clients; meanwhile
-    /// the watchers wait, so that a flood of commits becomes a few.
+    /// Takes events until there are no more watchers, and tells them on. Commits and troubles give way to clients; meanwhile
+    /// the watchers wait, so that a flood of them becomes a few.
     pub(super) async fn follow(
         self,
         mut events: mpsc::Receiver<CatalogEvent>,
@@ -45,9 +45,12 @@ impl Latest {
         mut tell: impl FnMut(&CatalogEvent),
     ) {
         while let Some(event) = events.recv().await {
-            if let CatalogEvent::TableSeen(seen) = &event
-                && self.of(&seen.catalog, &seen.table).is_some()
-            {
+            let may_flood = match &event {
+                CatalogEvent::TableSeen(seen) => self.of(&seen.catalog, &seen.table).is_some(),
+                CatalogEvent::CatalogTrouble { .. } => true,
+                CatalogEvent::CredentialsRenewed { .. } | CatalogEvent::TableGone { .. } => false,
+            };
+            if may_flood {
                 pressure.give_way().await;
             }
             tell(&event);
