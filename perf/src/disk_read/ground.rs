@@ -79,7 +79,8 @@ impl Held {
         let held = Held::with(ground, objects, needed)?;
         // A device that is slower than the origin does not take everything the first time.
         for _ in 0..PASSES_MAX {
-            let asked = held.node.origin_requests()?;
+            // A node that has not asked yet does not tell of it.
+            let asked = held.node.origin_requests().unwrap_or(0);
             fetch_each(held.node.address, &held.targets_in_order()?)?;
             if held.node.origin_requests()? == asked {
                 break;

@@ -58,9 +58,10 @@ fn commit(stub: &Stub, node: &Server, lake: &Lake, is_over: &AtomicBool) -> Resu
     let clock = Clock::system();
     let mut known_after = Vec::new();
     for number in 1..=COMMITS_MAX {
+        // Not reckoned from the data files: the index counts manifests too.
+        let files = node.gauge("nilas_table_index_files")? + lake.files_a_commit as f64;
         let began = clock.now();
         stub.commit(number);
-        let files = (lake.files + number * lake.files_a_commit) as f64;
         let mut is_known = false;
         while !is_known || clock.now().since(began) < COMMIT_INTERVAL {
             if is_over.load(Ordering::Relaxed) {
