@@ -9,6 +9,8 @@ use crate::record::{RecordRow, number, plain};
 
 /// What half of the lookups may take at most, ns.
 const LOOKUP_AIM_NS: f64 = 200.0;
+/// The same of counting a read as heat.
+const HEAT_AIM_NS: f64 = 300.0;
 
 /// What one thing cost.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -93,7 +95,8 @@ impl MapperRow {
     }
 
     fn aim(&self) -> Option<f64> {
-        (self.unit == "ns" && !self.what.starts_with("one byte")).then_some(LOOKUP_AIM_NS)
+        let aim = if self.what.starts_with("heat") { HEAT_AIM_NS } else { LOOKUP_AIM_NS };
+        (self.unit == "ns" && !self.what.starts_with("one byte")).then_some(aim)
     }
 }
 
