@@ -244,6 +244,9 @@ fn plain_read_headers(head: &RequestHead<'_>) -> Option<bool> {
         if name.eq_ignore_ascii_case(b"x-amz-checksum-mode") {
             checksum_mode = value.eq_ignore_ascii_case(b"ENABLED");
             checksum_mode.then_some(())?;
+        } else if name.eq_ignore_ascii_case(b"x-amz-checksum-crc32") {
+            // The SDK for Java sends that of the request's empty body.
+            (value == b"AAAAAA==").then_some(())?;
         } else if !PLAIN_READ_HEADERS
             .iter()
             .any(|plain| name.eq_ignore_ascii_case(plain.as_bytes()))
@@ -497,7 +500,9 @@ mod tests {
     fn what_sdks_add_to_every_read_leaves_it_plain() {
         let pyarrow = "x-amz-api-version: 2006-03-01\r\namz-sdk-request: attempt=1\r\n\
                        content-type: application/xml\r\nx-amz-checksum-mode: enabled\r\n";
-        assert_eq!(of("GET /b/k", "x-amz-te: append-md5\r\n").kind, Kind::ServedGet);
+        let spark = "x-amz-te: append-md5\r\nx-amz-checksum-crc32: AAAAAA==\r\n";
+        assert_eq!(of("GET /b/k", "x-amz-checksum-crc32: AAAAAQ==\r\n").kind, Kind::Relayed);
+        assert_eq!(of("GET /b/k", spark).kind, Kind::ServedGet);
         assert_eq!(of("GET /b/k", pyarrow).kind, Kind::ServedGet);
         assert_eq!(of("HEAD /b/k", pyarrow).kind, Kind::ServedHead);
     }
