@@ -195,6 +195,28 @@ def test_samples_that_find_no_room_are_counted_and_cost_no_read(lake):
     assert lake.metric("heat_samples_dropped_total") == told["samples_dropped"] > 0
 
 
+def test_the_ledger_keeps_to_its_memory_and_counts_what_it_forgets(lake):
+    files = [lake.file(10, f"{number:0500}") for number in range(120)]
+    lake.commit(*files)
+    client = Client(lake.start(heat__memory_bytes="64KiB").endpoint)
+    assert {client.get(target(place(file.path)[1])).status for file in files} == {200}
+    client.close()
+    assert heat(lake.node)["samples"] == lake.metric("heat_samples_total") == 120
+    assert 0 < lake.metric("heat_keys_evicted_total") == 120 - lake.metric("heat_keys")
+    assert 0 < lake.metric("heat_memory_bytes") <= 64 << 10
+
+
+def test_a_missing_file_is_named_and_counted_and_the_rest_is_prefetched(lake):
+    old, missing = lake.commit(lake.file()), lake.file()
+    lake.table.remove(missing.path)
+    lake.start()
+    lake.read(old)
+    lake.commit(missing, lake.file(), removed=[old])
+    assert missing.path in wait_for_jobs(lake.node)[0]["failures"][0]
+    counts = ["prefetches_total", "prefetch_failed_files_total", "prefetch_origin_bytes_total"]
+    assert [lake.metric(name) for name in counts] == [1, 1, MIB]
+
+
 def test_heat_outlives_a_stop_and_a_crash_and_a_damaged_checkpoint_stops_nothing(lake, tmp_path):
     old, path = lake.commit(lake.file()), tmp_path / "heat"
     keys = {"heat__checkpoint_file": path, "heat__half_life": "1000h"}
