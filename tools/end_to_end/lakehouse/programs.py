@@ -1,0 +1,59 @@
+"""Programs that tests need: taken from the PATH, or installed from Debian or conda-forge."""
+
+import contextlib
+import fcntl
+import os
+import shutil
+import subprocess
+
+from .recorder import REPOSITORY
+
+ROOT = REPOSITORY / "target" / "programs"
+
+
+class Missing(RuntimeError):
+    """A program is not installed, and this process cannot install it."""
+
+
+def debian(program, *packages):
+    """The path of `program`. As root, apt installs `packages` (default: its name) if it is missing."""
+    packages = packages or (program,)
+    with _lock():
+        if not _which(program):
+            if os.geteuid() != 0 or not shutil.which("apt-get"):
+                raise Missing(f"{program} is not on the PATH: sudo apt-get install {' '.join(packages)}")
+            apt = ["apt-get", "--quiet=2", "--option=DPkg::Lock::Timeout=300"]
+            quiet = {**os.environ, "DEBIAN_FRONTEND": "noninteractive"}
+            subprocess.run([*apt, "update"], check=True)
+            subprocess.run([*apt, "install", "--yes", "--no-install-recommends", *packages], check=True, env=quiet)
+    return _which(program)
+
+
+def conda(program, pinned_package):
+    """The path of `program` from conda-forge's `name=version`, installed under target/ by micromamba.
+
+    Without micromamba, the program on the PATH is used, whatever its version.
+    """
+    if not shutil.which("micromamba"):
+        if found := _which(program):
+            return found
+        raise Missing(f"{program} is not on the PATH: install it, or micromamba to have it installed")
+    folder = ROOT / pinned_package.replace("=", "-")
+    with _lock():
+        if not (folder / "bin" / program).exists():
+            place = ["--root-prefix", ROOT / "mamba", "--prefix", folder]
+            source = ["--override-channels", "--channel", "conda-forge", pinned_package]
+            subprocess.run(["micromamba", "create", "--yes", "--quiet", *place, *source], check=True)
+    return str(folder / "bin" / program)
+
+
+def _which(program):
+    return shutil.which(program) or shutil.which(program, path="/usr/sbin:/sbin")
+
+
+@contextlib.contextmanager
+def _lock():
+    ROOT.mkdir(parents=True, exist_ok=True)
+    with (ROOT / "lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        yield
