@@ -10,6 +10,8 @@ mod tests;
 pub use error::HeadError;
 pub use parse::parse_head;
 
+use crate::ascii::same_name;
+
 /// Bytes of the request line: a key of 1024 bytes, each escaped, and a presigned query with a long token.
 pub const REQUEST_LINE_BYTES_MAX: usize = 8 * 1024;
 /// Bytes of header names and values together: S3's limit.
@@ -223,9 +225,11 @@ impl<'a> RequestHead<'a> {
         &self,
         name: &'n str,
     ) -> impl Iterator<Item = &'a [u8]> + Clone + use<'a, 'n, '_> {
-        self.fields()
-            .filter(move |(found, _)| found.eq_ignore_ascii_case(name.as_bytes()))
-            .map(|(_, value)| value)
+        let (bytes, fields) = (self.bytes, self.fields[..self.field_count].iter());
+        fields
+            .filter(move |field| usize::from(field.name_length) == name.len())
+            .map(move |field| field.read(bytes))
+            .filter_map(move |(found, value)| same_name(found, name.as_bytes()).then_some(value))
     }
 }
 

@@ -4,6 +4,7 @@
 #![forbid(unsafe_code)]
 
 /// Bodies in S3's own chunks: decoded, verified, framed anew.
+mod ascii;
 pub mod aws_chunked;
 /// Checksums of bodies.
 pub mod checksum;

@@ -105,28 +105,30 @@ pub(crate) fn recode<S: Sink + ?Sized>(
 /// Appends the decoded text to `decoded`. What was there stays, also on an error.
 pub fn decode(raw: &[u8], plus: Plus, decoded: &mut Vec<u8>) -> Result<(), BadEscape> {
     let mut at = 0;
-    while at < raw.len() {
-        match raw[at] {
-            b'%' => {
-                decoded.push(escaped_byte(raw, at).ok_or(BadEscape { at })?);
-                at += 3;
-            }
-            b'+' if plus == Plus::Space => {
-                decoded.push(b' ');
-                at += 1;
-            }
-            byte => {
-                decoded.push(byte);
-                at += 1;
-            }
-        }
+    while let Some(plain) = first_escape(&raw[at..], plus) {
+        decoded.extend_from_slice(&raw[at..at + plain]);
+        at += plain;
+        let (byte, width) = match raw[at] {
+            b'%' => (escaped_byte(raw, at).ok_or(BadEscape { at })?, 3),
+            _ => (b' ', 1),
+        };
+        decoded.push(byte);
+        at += width;
     }
+    decoded.extend_from_slice(&raw[at..]);
     Ok(())
 }
 
 /// Whether decoding would change nothing.
 pub fn is_plain(raw: &[u8], plus: Plus) -> bool {
-    !raw.iter().any(|&byte| byte == b'%' || (byte == b'+' && plus == Plus::Space))
+    first_escape(raw, plus).is_none()
+}
+
+fn first_escape(raw: &[u8], plus: Plus) -> Option<usize> {
+    match plus {
+        Plus::Literal => memchr::memchr(b'%', raw),
+        Plus::Space => memchr::memchr2(b'%', b'+', raw),
+    }
 }
 
 fn escaped_byte(raw: &[u8], at: usize) -> Option<u8> {

@@ -4,6 +4,7 @@
 use std::borrow::Cow;
 
 use crate::Sink;
+use crate::ascii::{split, split_once};
 use crate::percent::{self, BadEscape, Plus};
 
 /// One `name=value` as sent; a name alone has no value.
@@ -31,7 +32,7 @@ const PRESIGN: [&str; 8] = [
 
 /// The pairs of a raw query, in order.
 pub fn pairs(query_raw: &str) -> impl Iterator<Item = Pair<'_>> + Clone {
-    query_raw.split('&').filter(|piece| !piece.is_empty()).map(Pair::of)
+    split(query_raw, b'&').filter(|piece| !piece.is_empty()).map(Pair::of)
 }
 
 /// The first pair of this (decoded) name.
@@ -75,7 +76,7 @@ pub fn is_presign(name: &str) -> bool {
 impl<'a> Pair<'a> {
     /// The pair of one piece between ampersands.
     fn of(piece: &'a str) -> Pair<'a> {
-        let (name, value) = match piece.split_once('=') {
+        let (name, value) = match split_once(piece, b'=') {
             Some((name, value)) => (name, Some(value)),
             None => (piece, None),
         };

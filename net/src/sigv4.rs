@@ -101,9 +101,7 @@ impl PayloadHash {
     pub fn parse(value: &[u8]) -> Option<PayloadHash> {
         // By far the most common first.
         if value.len() == 64 {
-            let mut digest = [0; 32];
-            hex::decode_to_slice(value, &mut digest).ok()?;
-            return Some(PayloadHash::Sha256(digest));
+            return key::unhex32(value).map(PayloadHash::Sha256);
         }
         match value {
             b"UNSIGNED-PAYLOAD" => Some(PayloadHash::Unsigned),

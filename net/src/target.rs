@@ -1,6 +1,7 @@
 //! Bucket and key out of host and path, path-style or virtual-host style. The key is decoded exactly
 //! once and never normalised: `//`, `.`, `..`, `+` and `%2F` are what they are.
 
+use crate::ascii::{rsplit_once, split_once};
 use crate::percent::{self, Plus};
 use crate::{Code, S3Error};
 
@@ -112,7 +113,7 @@ impl Target<'_> {
 }
 
 fn without_port(host: &str) -> &str {
-    match host.rsplit_once(':') {
+    match rsplit_once(host, b':') {
         Some((name, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => name,
         _ => host,
     }
@@ -126,7 +127,7 @@ fn resolve_path_style<'a>(
     if rest.is_empty() {
         return Ok(target(None, "", "", path_raw, false));
     }
-    let (bucket_raw, key_raw) = rest.split_once('/').unwrap_or((rest, ""));
+    let (bucket_raw, key_raw) = split_once(rest, b'/').unwrap_or((rest, ""));
     if bucket_raw.is_empty() {
         return Err(TargetError::EmptyBucket);
     }

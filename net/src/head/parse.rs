@@ -8,6 +8,7 @@ use super::{
     METHOD_BYTES_MAX, Method, Parsed, REQUEST_LINE_BYTES_MAX, RequestHead, USER_METADATA_BYTES_MAX,
     Version,
 };
+use crate::ascii::split_once;
 use crate::hop::tokens;
 
 const USER_METADATA_PREFIX: &str = "x-amz-meta-";
@@ -113,7 +114,7 @@ fn split_target(whole: &str) -> Result<TargetParts<'_>, HeadError> {
     if authority.is_some_and(|authority| !is_host(authority)) {
         return Err(HeadError::BadTarget);
     }
-    let (path_raw, query_raw) = rest.split_once('?').unwrap_or((rest, ""));
+    let (path_raw, query_raw) = split_once(rest, b'?').unwrap_or((rest, ""));
     let path_raw = if path_raw.is_empty() { "/" } else { path_raw };
     Ok(TargetParts { whole, authority, path_raw, query_raw })
 }

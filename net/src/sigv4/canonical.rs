@@ -4,6 +4,7 @@
 
 use sha2::{Digest, Sha256};
 
+use crate::ascii::{same_name, split};
 use crate::percent::{BadEscape, Plus, Slash, recode};
 use crate::query;
 
@@ -47,7 +48,7 @@ impl Canonical {
         self.text.push(b'\n');
         self.put_query(parts.query_raw)?;
         self.text.push(b'\n');
-        for name in parts.signed_headers.split(';') {
+        for name in split(parts.signed_headers, b';') {
             self.put_header(name, parts.headers.clone());
         }
         self.text.push(b'\n');
@@ -95,7 +96,7 @@ impl Canonical {
         self.text[start..].make_ascii_lowercase();
         self.text.push(b':');
         let mut first = true;
-        for (_, value) in headers.filter(|(found, _)| found.eq_ignore_ascii_case(name.as_bytes())) {
+        for (_, value) in headers.filter(|(found, _)| same_name(found, name.as_bytes())) {
             if !first {
                 self.text.push(b',');
             }
@@ -106,7 +107,8 @@ impl Canonical {
     }
 
     fn put_value(&mut self, value: &[u8]) {
-        if !value.iter().any(u8::is_ascii_whitespace) {
+        // Without an early exit, so that it is vectorised.
+        if value.iter().fold(true, |is_plain, byte| is_plain & (*byte > b' ')) {
             return self.text.extend_from_slice(value);
         }
         let words = value.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty());

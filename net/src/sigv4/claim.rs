@@ -5,8 +5,10 @@ use std::borrow::Cow;
 
 use super::key::Scope;
 use super::{ALGORITHM, PRESIGN_SECONDS_MAX, SERVICE, SIGNED_HEADERS_MAX, TERMINATOR, refusal};
+use crate::ascii::{split, split_once};
 use crate::date::{UnixSeconds, amz_date, parse_amz_date, parse_http_date};
 use crate::head::RequestHead;
+use crate::percent::{self, Plus};
 use crate::query::{self, Pair};
 use crate::{Code, S3Error};
 
@@ -36,13 +38,19 @@ impl SignedClaim<'_> {
     }
 }
 
+/// Memory for the decoded credential and signed headers of a presigned query.
+pub(super) type Decoded = [Vec<u8>; 2];
+
 /// Reads the claim of a request.
-pub(super) fn read<'a>(head: &RequestHead<'a>) -> Result<Claim<'a>, S3Error> {
+pub(super) fn read<'a>(
+    head: &RequestHead<'a>,
+    decoded: &'a mut Decoded,
+) -> Result<Claim<'a>, S3Error> {
     let presign = Presign::gather(head.query_raw());
     let mut authorizations = head.headers_named("authorization");
     let Some(authorization) = authorizations.next() else {
         return match presign {
-            Presign { is_v4: true, .. } => presign.claim().map(Claim::V4),
+            Presign { is_v4: true, .. } => presign.claim(decoded).map(Claim::V4),
             Presign { is_v2: true, .. } => Ok(Claim::SigV2),
             _ => Ok(Claim::Anonymous),
         };
@@ -93,9 +101,9 @@ fn from_header<'a>(head: &RequestHead<'a>, text: &'a str) -> Result<SignedClaim<
         return Err(refusal::algorithm(algorithm));
     }
     let (mut credential, mut signed_headers, mut signature) = (None, None, None);
-    for part in rest.split(',').map(str::trim) {
+    for part in split(rest, b',').map(str::trim) {
         let (name, value) =
-            part.split_once('=').ok_or_else(|| refusal::malformed("a part is not name=value"))?;
+            split_once(part, b'=').ok_or_else(|| refusal::malformed("a part is not name=value"))?;
         let slot = match name {
             "Credential" => &mut credential,
             "SignedHeaders" => &mut signed_headers,
@@ -150,8 +158,8 @@ fn check_form(claim: &SignedClaim<'_>, malformed: &dyn Fn(&str) -> S3Error) -> R
     if scope.date.as_bytes() != &claim.amz_date[..8] {
         return Err(malformed("the Credential's date is not the date of the request's time"));
     }
-    let mut names = claim.signed_headers.split(';');
-    if claim.signed_headers.split(';').count() > SIGNED_HEADERS_MAX {
+    let mut names = split(&claim.signed_headers, b';');
+    if memchr::memchr_iter(b';', claim.signed_headers.as_bytes()).count() >= SIGNED_HEADERS_MAX {
         return Err(malformed("SignedHeaders has too many names"));
     }
     if !names.any(|name| name.eq_ignore_ascii_case("host")) {
@@ -198,7 +206,10 @@ impl<'a> Presign<'a> {
         found
     }
 
-    fn claim(self) -> Result<SignedClaim<'a>, S3Error> {
+    fn claim(
+        self,
+        [credential, signed_headers]: &'a mut Decoded,
+    ) -> Result<SignedClaim<'a>, S3Error> {
         if self.is_repeated {
             return Err(refusal::bad_presign("A parameter is there twice. Send each once."));
         }
@@ -213,8 +224,8 @@ impl<'a> Presign<'a> {
             )
         })?;
         let claim = SignedClaim {
-            credential: text(self.credential)?,
-            signed_headers: text(self.signed_headers)?,
+            credential: text_in(self.credential, credential)?,
+            signed_headers: text_in(self.signed_headers, signed_headers)?,
             signature: text(self.signature)?,
             time,
             amz_date: amz_date(time),
@@ -238,6 +249,17 @@ fn text(pair: Option<Pair<'_>>) -> Result<Cow<'_, str>, S3Error> {
     })?;
     pair.decoded()
         .map_err(|bad| S3Error::because(Code::InvalidURI, format!("In a query parameter, {bad}.")))
+}
+
+/// The same without an allocation, for values that usually have escapes.
+fn text_in<'a>(pair: Option<Pair<'a>>, memory: &'a mut Vec<u8>) -> Result<Cow<'a, str>, S3Error> {
+    memory.clear();
+    match pair.and_then(|pair| pair.value) {
+        Some(raw) if percent::decode(raw.as_bytes(), Plus::Space, memory).is_ok() => {
+            Ok(String::from_utf8_lossy(memory))
+        }
+        _ => text(pair),
+    }
 }
 
 fn expires(text: &str) -> Result<u64, S3Error> {

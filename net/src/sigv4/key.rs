@@ -7,6 +7,7 @@ use sha2::Sha256;
 use subtle::ConstantTimeEq;
 
 use super::{ALGORITHM, SERVICE, SIGNING_KEYS_MAX, TERMINATOR};
+use crate::ascii::rsplit_once;
 use crate::date::parse_amz_date;
 
 /// The parts of `access-key/20130524/us-east-1/s3/aws4_request`.
@@ -24,10 +25,10 @@ pub(super) struct Scope<'a> {
 impl<'a> Scope<'a> {
     /// `None` when parts are missing. The access key may hold slashes.
     pub(super) fn parse(credential: &'a str) -> Option<Scope<'a>> {
-        let mut parts = credential.rsplitn(5, '/');
-        let (terminator, service) = (parts.next()?, parts.next()?);
-        let (region, date) = (parts.next()?, parts.next()?);
-        let access_key = parts.next()?;
+        let (rest, terminator) = rsplit_once(credential, b'/')?;
+        let (rest, service) = rsplit_once(rest, b'/')?;
+        let (rest, region) = rsplit_once(rest, b'/')?;
+        let (access_key, date) = rsplit_once(rest, b'/')?;
         let text = &credential[access_key.len() + 1..];
         Some(Scope { access_key, date, region, service, terminator, text })
     }
@@ -114,9 +115,29 @@ pub fn is_form_credential(credential: &str, amz_date: &str) -> bool {
 
 /// Lower-case hexadecimal.
 pub(super) fn hex32(bytes: &[u8; 32]) -> [u8; 64] {
+    let digit = |nibble: u8| nibble + if nibble < 10 { b'0' } else { b'a' - 10 };
     let mut text = [0; 64];
-    hex::encode_to_slice(bytes, &mut text).expect("two digits a byte");
+    for (pair, byte) in text.as_chunks_mut().0.iter_mut().zip(bytes) {
+        *pair = [digit(byte >> 4), digit(byte & 15)];
+    }
     text
+}
+
+/// The reverse, of either case. Digits and letters alternate at random, so it does not branch on them.
+pub(super) fn unhex32(text: &[u8]) -> Option<[u8; 32]> {
+    let text: &[u8; 64] = text.try_into().ok()?;
+    let nibble = |at: usize| (text[at] & 15) + 9 * (text[at] >> 6);
+    let is_hex = text.iter().fold(true, |is_hex, byte| is_hex & byte.is_ascii_hexdigit());
+    is_hex.then(|| std::array::from_fn(|at| nibble(2 * at) << 4 | nibble(2 * at + 1)))
+}
+
+/// Equality in a time that depends on the lengths only; by words, since `subtle` makes a call for each element.
+pub(super) fn same_secret(one: &[u8], other: &[u8]) -> bool {
+    let ((words, rest), (other_words, other_rest)) = (one.as_chunks(), other.as_chunks());
+    let same = words.iter().zip(other_words).fold(rest.ct_eq(other_rest), |same, (one, other)| {
+        same & u64::from_ne_bytes(*one).ct_eq(&u64::from_ne_bytes(*other))
+    });
+    one.len() == other.len() && same.into()
 }
 
 /// Signing keys by credential text (access key and scope).
@@ -134,7 +155,7 @@ impl KeyCache {
     /// The key kept for this credential text, if it came from this very secret.
     pub(super) fn find(&self, credential: &str, secret: &str) -> Option<&SigningKey> {
         let kept = self.keys.get(credential)?;
-        bool::from(kept.secret.ct_eq(secret.as_bytes())).then_some(&kept.key)
+        same_secret(&kept.secret, secret.as_bytes()).then_some(&kept.key)
     }
 
     /// Keeps a key. Only for keys that verified a request: a stranger cannot fill the cache.
@@ -150,6 +171,27 @@ impl KeyCache {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    proptest::proptest! {
+        #[test]
+        fn digests_are_coded_as_the_library_does(bytes: [u8; 32], at in 0..64_usize, byte: u8) {
+            let mut text = hex32(&bytes);
+            assert_eq!(text, hex::encode(bytes).as_bytes());
+            text[at] = byte;
+            assert_eq!(unhex32(&text).map(Vec::from), hex::decode(text).ok());
+            assert_eq!(unhex32(&text[..at]), None);
+        }
+
+        #[test]
+        fn secrets_differ_by_any_byte_or_by_length(secret: Vec<u8>) {
+            assert!(same_secret(&secret, &secret));
+            for at in 0..secret.len() {
+                let mut other = secret.clone();
+                other[at] ^= 1;
+                assert!(!same_secret(&secret, &other) && !same_secret(&secret, &secret[..at]));
+            }
+        }
+    }
 
     #[test]
     fn a_scope_is_read_from_its_end() {

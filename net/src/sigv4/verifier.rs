@@ -2,13 +2,13 @@
 //! With the signing key kept, a header-signed request is verified without allocating.
 
 use nilas_base::UnixMillis;
-use subtle::ConstantTimeEq;
 
 use super::canonical::{Canonical, Parts};
 use super::chain::ChunkChain;
 use super::claim::{self, Claim, SignedClaim};
-use super::key::{KeyCache, Scope, SigningKey};
+use super::key::{KeyCache, Scope, SigningKey, same_secret, unhex32};
 use super::{Credential, Credentials, PayloadHash, Presented, SKEW_SECONDS_MAX, Verified, refusal};
+use crate::ascii::{same_name, split};
 use crate::date::UnixSeconds;
 use crate::head::RequestHead;
 use crate::{Code, S3Error, query};
@@ -18,6 +18,7 @@ use crate::{Code, S3Error, query};
 pub struct Verifier {
     keys: KeyCache,
     canonical: Canonical,
+    decoded: claim::Decoded,
 }
 
 impl std::fmt::Debug for Verifier {
@@ -40,7 +41,8 @@ impl Verifier {
         credentials: &C,
         now: UnixMillis,
     ) -> Result<Presented, S3Error> {
-        match claim::read(head)? {
+        let Verifier { keys, canonical, decoded } = self;
+        match claim::read(head, decoded)? {
             Claim::Anonymous => Ok(Presented::Anonymous),
             Claim::SigV2 => Ok(Presented::SigV2),
             Claim::V4(claim) => {
@@ -50,13 +52,14 @@ impl Verifier {
                 })?;
                 check_time(&claim, now)?;
                 refuse_unsigned_headers(head, &claim.signed_headers)?;
-                self.verify(head, &claim, scope, credential).map(Presented::V4)
+                Verifier::verify((keys, canonical), head, &claim, scope, credential)
+                    .map(Presented::V4)
             }
         }
     }
 
     fn verify(
-        &mut self,
+        (keys, canonical): (&mut KeyCache, &mut Canonical),
         head: &RequestHead<'_>,
         claim: &SignedClaim<'_>,
         scope: Scope<'_>,
@@ -71,11 +74,11 @@ impl Verifier {
             signed_headers: &claim.signed_headers,
             payload_hash: &payload_text,
         };
-        let digest = self.canonical.digest(&parts).map_err(|bad| {
+        let digest = canonical.digest(&parts).map_err(|bad| {
             S3Error::because(Code::InvalidURI, format!("Couldn't parse the specified URI: {bad}."))
         })?;
         let derived;
-        let kept = self.keys.find(&claim.credential, credential.secret);
+        let kept = keys.find(&claim.credential, credential.secret);
         let key = match kept {
             Some(key) => key,
             None => {
@@ -85,13 +88,13 @@ impl Verifier {
         };
         let expected = key.sign_request(&claim.amz_date, scope.text, digest);
         if !same_signature(&claim.signature, &expected) {
-            return Err(refusal::mismatch(claim, self.canonical.text(), digest));
+            return Err(refusal::mismatch(claim, canonical.text(), digest));
         }
         let chain = matches!(payload, PayloadHash::StreamingSigned { .. })
             .then(|| Box::new(ChunkChain::new(key.clone(), claim.amz_date, scope.text, expected)));
         if kept.is_none() {
             let key = key.clone();
-            self.keys.keep(&claim.credential, credential.secret, key);
+            keys.keep(&claim.credential, credential.secret, key);
         }
         let presigned = claim.expires_seconds.is_some();
         Ok(Verified { credential: credential.index, presigned, payload, chain })
@@ -99,8 +102,7 @@ impl Verifier {
 }
 
 fn same_signature(provided: &str, expected: &[u8; 32]) -> bool {
-    let mut bytes = [0; 32];
-    hex::decode_to_slice(provided, &mut bytes).is_ok() && bool::from(bytes.ct_eq(expected))
+    unhex32(provided.as_bytes()).is_some_and(|provided| same_secret(&provided, expected))
 }
 
 fn has_session_token(head: &RequestHead<'_>) -> bool {
@@ -127,8 +129,8 @@ fn check_time(claim: &SignedClaim<'_>, now: UnixMillis) -> Result<(), S3Error> {
 fn refuse_unsigned_headers(head: &RequestHead<'_>, signed_headers: &str) -> Result<(), S3Error> {
     for (name, _) in head.fields() {
         let is_amz = name.get(..6).is_some_and(|prefix| prefix.eq_ignore_ascii_case(b"x-amz-"));
-        let mut signed = signed_headers.as_bytes().split(|&byte| byte == b';');
-        if is_amz && !signed.any(|signed| signed.eq_ignore_ascii_case(name)) {
+        let mut signed = split(signed_headers, b';');
+        if is_amz && !signed.any(|signed| same_name(signed.as_bytes(), name)) {
             return Err(refusal::unsigned_header(&String::from_utf8_lossy(name)));
         }
     }
