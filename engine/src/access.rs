@@ -21,6 +21,7 @@ pub use source::{CredentialSource, follow};
 
 use std::sync::Arc;
 
+use nilas_base::UnixMillis;
 use nilas_net::head::{Method, RequestHead};
 use nilas_net::operation::{Operation, classify};
 use nilas_net::sigv4::{
@@ -97,10 +98,14 @@ fn prove(
         let signer = if is_of_shared_key() { Signer::AsSent } else { Signer::Nobody };
         return left_to_origin(head, roster, signer);
     }
+    let session_refusal = match prove_session(shard, head, now) {
+        Some(Ok(sender)) => return Ok(sender),
+        other => other.and_then(Result::err),
+    };
     let presented = shard.verifier.borrow_mut().authenticate(head, roster, now);
     let presented = match presented {
         Err(error) if error.code == Code::InvalidAccessKeyId => {
-            return prove_session(shard, head, error);
+            return Err(session_refusal.unwrap_or(error));
         }
         // No origin takes such a lifetime, but each has words of its own for it.
         Err(_) if has_odd_lifetime(head) && is_of_shared_key() => {
@@ -133,21 +138,23 @@ fn prove(
     }
 }
 
-/// A sender whose access key is `unknown` to the roster. Tried last, so that configured keys pay nothing for it.
+/// A sender with a session token of this node; `None` without one.
 fn prove_session(
     shard: &Shard,
     head: &RequestHead<'_>,
-    unknown: S3Error,
-) -> Result<Sender, S3Error> {
-    let now = shard.reactor.clock().wall();
-    let grant = session::token(head).and_then(|token| shard.access.session(&token, now));
-    let grant = grant.unwrap_or(Err(unknown))?;
-    match shard.verifier.borrow_mut().authenticate(head, &*grant, now)? {
+    now: UnixMillis,
+) -> Option<Result<Sender, S3Error>> {
+    let prove = |grant: Arc<Grant>| match shard
+        .verifier
+        .borrow_mut()
+        .authenticate(head, &*grant, now)?
+    {
         Presented::V4(verified) => {
             Ok(Sender { grant, payload: verified.payload, is_form: false, chain: verified.chain })
         }
         Presented::Anonymous | Presented::SigV2 => Err(S3Error::new(Code::AccessDenied)),
-    }
+    };
+    Some(shard.access.session(head, now)?.and_then(prove))
 }
 
 /// A sender whom the origin judges. One who claims a key of this node has no more than its scope.

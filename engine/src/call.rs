@@ -1,6 +1,7 @@
 //! What shards ask of one another. Question and answer travel in one box, there and back, so that
 //! a call in the steady state allocates nothing. `serve` sends each to the story that answers it.
 
+use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,6 +31,8 @@ use crate::{authority, fill, invalidate, open, purge, relief, written};
 /// One call between shards.
 #[derive(Debug)]
 pub enum Call {
+    /// What a box holds between two uses.
+    Empty,
     /// To the home: which version is current?
     Open(OpenCall),
     /// To a block's owner: bytes of it, please.
@@ -70,6 +73,29 @@ pub enum Call {
     /// To every shard: `key` is the root of a table, or (where not `is_table`) of none, as far as was
     /// known after so many purges.
     NoteRoot(NameCall, bool, Heard),
+}
+
+/// Boxes of calls that are kept for the next ones.
+const POOLED_CALLS_MAX: usize = 256;
+
+/// Boxes of answered calls.
+#[derive(Default)]
+#[expect(clippy::vec_box, reason = "the boxes travel to other shards and back")]
+pub struct CallPool(RefCell<Vec<Box<Call>>>);
+
+impl CallPool {
+    /// A used box, or a new one of what `make` gives.
+    pub fn take(&self, make: impl FnOnce() -> Call) -> Box<Call> {
+        self.0.borrow_mut().pop().unwrap_or_else(|| Box::new(make()))
+    }
+
+    /// Keeps a box for the next call.
+    pub fn keep(&self, call: Box<Call>) {
+        let mut pool = self.0.borrow_mut();
+        if pool.len() < POOLED_CALLS_MAX {
+            pool.push(call);
+        }
+    }
 }
 
 /// A bucket and a key, in strings that are used again.
@@ -291,10 +317,12 @@ pub struct AdoptCall {
 /// Answers a call, at once or later.
 pub fn serve(shard: &Rc<Shard>, mut delivered: Delivered<Call>) {
     match &mut *delivered {
+        Call::Empty => delivered.reply(),
         Call::Open(_) => open::serve(shard, delivered),
         Call::Read(_) => fill::serve_read(shard, delivered),
         Call::Prepare(want) => {
             fill::begin_ahead(shard, want);
+            *delivered = Call::Empty;
             delivered.reply();
         }
         Call::Adopt(_) => fill::serve_adopt(shard, delivered),

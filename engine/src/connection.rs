@@ -78,8 +78,9 @@ async fn serve(counted: Counted, socket: Socket) {
     if let Err(next) = establish(shard, &mut client).await {
         return close(client, next).await;
     }
+    let mut decoded_path = Vec::new();
     let next = loop {
-        match one_request(shard, &mut client).await {
+        match one_request(shard, &mut client, &mut decoded_path).await {
             Next::KeepAlive if !shard.draining.get() => {}
             next => break next,
         }
@@ -136,13 +137,14 @@ impl Drop for Counted {
     }
 }
 
-async fn one_request(shard: &Rc<Shard>, client: &mut Client) -> Next {
+async fn one_request(shard: &Rc<Shard>, client: &mut Client, decoded_path: &mut Vec<u8>) -> Next {
     let mut bytes = client.take_ahead();
     let next = loop {
-        match parse_head(&bytes) {
+        // Between requests there is nothing to parse.
+        match if bytes.is_empty() { Ok(Parsed::Partial) } else { parse_head(&bytes) } {
             Ok(Parsed::Whole(head, consumed)) => {
                 client.put_back(&bytes, consumed);
-                break answer_head(shard, client, &head).await;
+                break answer_head(shard, client, &head, decoded_path).await;
             }
             Ok(Parsed::Partial) => {}
             Err(error) => {
@@ -165,11 +167,15 @@ async fn one_request(shard: &Rc<Shard>, client: &mut Client) -> Next {
 }
 
 /// Routes a request whose head is whole.
-async fn answer_head(shard: &Rc<Shard>, client: &mut Client, head: &RequestHead<'_>) -> Next {
+async fn answer_head(
+    shard: &Rc<Shard>,
+    client: &mut Client,
+    head: &RequestHead<'_>,
+    decoded_path: &mut Vec<u8>,
+) -> Next {
     let started = shard.reactor.clock().now();
     let id = RequestId(shard.next_request_id());
-    let mut decoded = Vec::new();
-    let target = shard.settings.addressing.resolve(head.host(), head.path_raw(), &mut decoded);
+    let target = shard.settings.addressing.resolve(head.host(), head.path_raw(), decoded_path);
     let found = target.as_ref().ok().copied();
     let admitted = target
         .map_err(S3Error::from)

@@ -170,16 +170,17 @@ enum Begun {
     Nothing,
 }
 
+/// The first run of a want that is neither held nor in flight.
+fn missing(shard: &Shard, want: &BlockWant) -> Option<ByteRange> {
+    let block_bytes = shard.geometry.block_range(want.index, want.mapping.length).len();
+    shard.stores.borrow_mut().of(want.class).missing(want.id(), want.range, block_bytes)
+}
+
 /// Begins fills for what is neither held nor in flight of a want, as far as there is memory.
 fn begin_missing(shard: &Rc<Shard>, want: &BlockWant) -> Begun {
-    let block_bytes = shard.geometry.block_range(want.index, want.mapping.length).len();
     let mut begun = Begun::Nothing;
     loop {
-        let missing = {
-            let mut stores = shard.stores.borrow_mut();
-            stores.of(want.class).missing(want.id(), want.range, block_bytes)
-        };
-        let Some(run) = missing else { return Begun::First };
+        let Some(run) = missing(shard, want) else { return Begun::First };
         let (run, source) = disk::first_part(shard, want, run);
         let Some(permit) = permit(shard, want, run) else { return begun };
         begun = Begun::First;
@@ -218,15 +219,14 @@ fn prepare(shard: &Rc<Shard>, want: BlockWant) {
         begin_ahead(shard, &want);
         return;
     }
-    let asking = Rc::clone(shard);
-    shard.spawn(async move {
-        asking.call(owner, Box::new(Call::Prepare(want))).await;
-    });
+    shard.counters.exchange_call();
+    shard.exchange.notify(owner, Call::Prepare(want));
 }
 
 /// Answers [`Call::Prepare`]: where memory or the origin is short, those who wait go first.
 pub fn begin_ahead(shard: &Rc<Shard>, want: &BlockWant) {
-    if shard.lines.borrow().has(want.class, Lack::Fill) {
+    // First: the origin's health is behind a lock, which a warm read must not take.
+    if missing(shard, want).is_none() || shard.lines.borrow().has(want.class, Lack::Fill) {
         return;
     }
     let usage = shard.stores.borrow_mut().of(want.class).usage();

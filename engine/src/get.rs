@@ -8,6 +8,7 @@ mod stream;
 use std::rc::Rc;
 
 use nilas_net::conditional::{Conditions, Validators, Verdict};
+use nilas_net::date::parse_http_date;
 use nilas_net::operation::Kind;
 use nilas_net::range::{RangeForm, Resolved};
 use nilas_net::{Code, S3Error};
@@ -16,7 +17,7 @@ use crate::answer;
 use crate::call::{Call, Found, NameCall, OpenAnswer, OpenCall, OpenWant};
 use crate::client::Client;
 use crate::identity::NameRef;
-use crate::mapping::{Part, PartAsked};
+use crate::mapping::{Mapping, Part, PartAsked};
 use crate::metrics::{Failure, Tier};
 use crate::naming::table_root_of_metadata;
 use crate::open;
@@ -142,15 +143,14 @@ pub(crate) async fn open(
         shard.counters.hit(Tier::Mapping, 0);
         return OpenAnswer::Found(found);
     }
-    let pooled = shard.call_pool.borrow_mut().pop();
-    let mut call = pooled.unwrap_or_else(|| Box::new(Call::Open(OpenCall::empty())));
+    let mut call = shard.open_calls.take(|| Call::Open(OpenCall::empty()));
     if let Call::Open(call) = &mut *call {
         call.begin(name, want, signer);
     }
     let mut call = shard.call(home, call).await;
     let Call::Open(open) = &mut *call else { return OpenAnswer::Relay };
     let answer = std::mem::replace(&mut open.answer, OpenAnswer::Pending);
-    shard.recycle(call);
+    shard.open_calls.keep(call);
     answer
 }
 
@@ -191,15 +191,7 @@ async fn answer_found(
     if part.is_some_and(|part| !part.is_of(mapping)) {
         return Served::Relay;
     }
-    let clock = shard.reactor.clock();
-    let validators = Validators {
-        etag: mapping.etag.as_bytes(),
-        last_modified: mapping
-            .last_modified
-            .as_deref()
-            .and_then(|date| nilas_net::date::parse_http_date(date.as_bytes())),
-    };
-    match Conditions::of(request.head).verdict(validators, clock.wall()) {
+    match verdict(shard, request, mapping) {
         Verdict::Proceed => {}
         Verdict::Relay => return Served::Relay,
         Verdict::NotModified => return head::not_modified(shard, client, request, mapping).await,
@@ -224,6 +216,17 @@ async fn answer_found(
     } else {
         head::alone(shard, client, request, mapping, shape).await
     }
+}
+
+fn verdict(shard: &Shard, request: &Request<'_>, mapping: &Mapping) -> Verdict {
+    let conditions = Conditions::of(request.head);
+    if conditions.is_empty() {
+        return Verdict::Proceed;
+    }
+    let last_modified =
+        mapping.last_modified.as_deref().and_then(|date| parse_http_date(date.as_bytes()));
+    let validators = Validators { etag: mapping.etag.as_bytes(), last_modified };
+    conditions.verdict(validators, shard.reactor.clock().wall())
 }
 
 fn known_part(shard: &Shard, name: NameRef<'_>, asked: PartAsked) -> Option<Rc<Part>> {

@@ -227,11 +227,7 @@ async fn read_found(shard: &Rc<Shard>, what: &InnerRead, uses: u8, found: Found)
         (want.is_own, want.uses) = (true, uses);
         let owner = shard.geometry.owner(mapping.home_hash, want.index);
         let kind = fill::read_kind(rest);
-        let _place = shard.place_of_read(owner, kind).await;
-        let answer = ReadAnswer::Pending;
-        let call = ReadCall { want, kind, joined: true, waited: false, answer };
-        let told = shard.call(owner, Box::new(Call::Read(call))).await;
-        let Call::Read(ReadCall { answer, waited: has_waited, .. }) = *told else { return None };
+        let ReadCall { answer, waited: has_waited, .. } = shard.read(owner, want, kind).await;
         waited |= has_waited;
         match answer {
             ReadAnswer::Bytes(leases) => {

@@ -52,3 +52,5 @@ mod source;
 pub mod tables;
 mod wire;
 mod written;
+
+pub use access::{Session, SessionIssuer};

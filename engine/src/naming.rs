@@ -44,10 +44,10 @@ fn is_table_metadata(file: &str) -> bool {
 
 /// The table's root, with its slash, if the key is that of a `*.metadata.json` in its `metadata/`.
 pub fn table_root_of_metadata(key: &str) -> Option<&str> {
-    let (folder, file) = key.rsplit_once('/')?;
-    if !is_table_metadata(file) {
+    if !is_table_metadata(key) {
         return None;
     }
+    let (folder, _) = key.rsplit_once('/')?;
     let root = folder.strip_suffix("metadata")?;
     (root.is_empty() || root.ends_with('/')).then_some(root)
 }

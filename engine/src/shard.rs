@@ -9,13 +9,12 @@ use std::sync::Arc;
 use nilas_base::{HashMap, ShardId};
 use nilas_net::sigv4::Verifier;
 use nilas_shards::store::{BlockId, ReadKind, Store, Usage};
-use nilas_shards::{CALLS_IN_FLIGHT_MAX, Delivered, Exchange, Reactor};
-use tokio::sync::{Semaphore, SemaphorePermit};
+use nilas_shards::{CALLS_IN_FLIGHT_MAX, Delivered, Exchange, LocalSemaphore, Reactor};
 
 use crate::access::AccessView;
 use crate::audit::AuditLog;
 use crate::buffers::Buffers;
-use crate::call::Call;
+use crate::call::{BlockWant, Call, CallPool, ReadAnswer, ReadCall};
 use crate::client::Links;
 use crate::disk::{self, DiskTier};
 use crate::epoch::{Moment, WriteEpochs};
@@ -91,9 +90,10 @@ pub struct Shard {
     pub samples: Samples,
     /// Checks signatures.
     pub verifier: RefCell<Verifier>,
-    /// Calls whose boxes are used again.
-    #[expect(clippy::vec_box, reason = "the boxes travel to other shards and back")]
-    pub call_pool: RefCell<Vec<Box<Call>>>,
+    /// Used boxes of [`Call::Open`], with their strings.
+    pub open_calls: CallPool,
+    /// Used boxes of [`Call::Read`], emptied.
+    pub read_calls: CallPool,
     /// Calls that have not come back.
     pub calls_in_flight: Cell<usize>,
     /// Reads that wait for memory.
@@ -101,7 +101,7 @@ pub struct Shard {
     /// Memory for bytes that are in no store.
     pub buffers: Buffers,
     /// Places of large reads, by the shard they are asked of.
-    pub large_reads: Vec<Semaphore>,
+    pub large_reads: Vec<LocalSemaphore>,
     /// Whether a task looks for stalled sends that others wait for.
     pub seeks_relief: Cell<bool>,
     /// Requests begun, for request ids.
@@ -165,24 +165,26 @@ impl Drop for CallInFlight<'_> {
     }
 }
 
-/// Boxes of calls that are kept for the next ones.
-const POOLED_CALLS_MAX: usize = 256;
-
 /// Reads of large answers that one shard asks of another at a time: half of the calls, so that
 /// readers who wait in line for memory leave places to everybody else.
 pub const LARGE_READS_MAX: usize = CALLS_IN_FLIGHT_MAX / 2;
 
 impl Shard {
-    /// Waits, in turn, for a place among the reads that are asked of a shard; small ones need none.
-    pub async fn place_of_read(
-        &self,
-        owner: ShardId,
-        kind: ReadKind,
-    ) -> Option<SemaphorePermit<'_>> {
-        match kind {
+    /// Asks a block's owner for bytes. Large reads first wait, in turn, for a place among those asked of it.
+    pub async fn read(&self, owner: ShardId, want: BlockWant, kind: ReadKind) -> ReadCall {
+        let _place = match kind {
             ReadKind::Small => None,
-            ReadKind::Large => self.large_reads[usize::from(owner.0)].acquire().await.ok(),
-        }
+            ReadKind::Large => Some(self.large_reads[owner.index()].acquire().await),
+        };
+        let mut call = self.read_calls.take(|| Call::Empty);
+        let answer = ReadAnswer::Pending;
+        *call = Call::Read(ReadCall { want, kind, joined: true, waited: false, answer });
+        let mut call = self.call(owner, call).await;
+        let Call::Read(read) = std::mem::replace(&mut *call, Call::Empty) else {
+            unreachable!("a call comes back as the kind it was");
+        };
+        self.read_calls.keep(call);
+        read
     }
 
     /// Tells the counters what is in use now.
@@ -249,14 +251,6 @@ impl Shard {
     pub async fn call_all_then(&self, make: impl Fn() -> Call, mut look: impl FnMut(&Call)) {
         for shard in 0..self.geometry.shards {
             look(&*self.call(ShardId(shard), Box::new(make())).await);
-        }
-    }
-
-    /// Keeps an answered call's box for the next one.
-    pub fn recycle(&self, call: Box<Call>) {
-        let mut pool = self.call_pool.borrow_mut();
-        if pool.len() < POOLED_CALLS_MAX {
-            pool.push(call);
         }
     }
 

@@ -6,6 +6,7 @@ mod mesh;
 mod slots;
 
 pub use mesh::ExchangeSeat;
+pub use slots::LocalSemaphore;
 
 use crate::reactor::Reactor;
 use mesh::{Mesh, Parcel};
@@ -54,7 +55,8 @@ impl<C: Send + 'static> Exchange<C> {
     }
 
     fn sit(mesh: Arc<Mesh<C>>, me: ShardId, reactor: &Reactor) -> Exchange<C> {
-        let calls = (0..mesh.shards()).map(|_| RefCell::default()).collect();
+        let calls =
+            (0..mesh.shards()).map(|_| RefCell::new(Slots::new(CALLS_IN_FLIGHT_MAX))).collect();
         let handler = RefCell::default();
         mesh.seated(me, reactor.doorbell());
         let closing = reactor.closing_flag();
@@ -89,6 +91,20 @@ impl<C: Send + 'static> Exchange<C> {
         let slot = slots::reserve(calls).await;
         self.0.send(to, slot.call(), question);
         slot.answer().await
+    }
+
+    /// Sends a hint whose answer nobody waits for; it is dropped if no place is free. Its box is kept for the next
+    /// one as it comes back, so the handler should leave nothing in it.
+    pub fn notify(&self, to: ShardId, notice: C) {
+        let taken = self.0.calls[to.index()].borrow_mut().take_for_notice();
+        match taken {
+            Some((slot, Some(mut used))) => {
+                *used = notice;
+                self.0.send(to, slot, used);
+            }
+            Some((slot, None)) => self.0.send(to, slot, Box::new(notice)),
+            None => {}
+        }
     }
 }
 

@@ -39,7 +39,7 @@ mod timer;
 pub use buffer::Buffer;
 pub use doorbell::Doorbell;
 pub use endpoint::{Peer, Transport};
-pub use exchange::{CALLS_IN_FLIGHT_MAX, Delivered, Exchange, ExchangeSeat};
+pub use exchange::{CALLS_IN_FLIGHT_MAX, Delivered, Exchange, ExchangeSeat, LocalSemaphore};
 pub use file::File;
 pub use listener::Listener;
 pub use parts::{HEAD_BUFFER_BYTES, HeadBuffer, HeadFull, PARTS_MAX, Parts};

@@ -8,8 +8,9 @@ use std::sync::{Arc, OnceLock, RwLock};
 
 use nilas_base::UnixMillis;
 use nilas_net::S3Error;
+use nilas_net::head::RequestHead;
 
-use super::session::{SessionCache, SessionIssuer};
+use super::session::{self, SessionCache, SessionIssuer};
 use super::{Grant, Roster};
 
 /// Where a roster is hung up.
@@ -75,13 +76,14 @@ impl AccessView {
         Ref::map(self.seen.borrow(), |seen| &**seen)
     }
 
-    /// What a session token grants; `None` if this node accepts none.
+    /// What a request's session token grants; `None` if it has none, or this node accepts none.
     pub(super) fn session(
         &self,
-        token: &str,
+        head: &RequestHead<'_>,
         now: UnixMillis,
     ) -> Option<Result<Arc<Grant>, S3Error>> {
-        Some(self.sessions.borrow_mut().grant(self.door.0.issuer.get()?, token, now))
+        let (issuer, token) = (self.door.0.issuer.get()?, session::token(head)?);
+        Some(self.sessions.borrow_mut().grant(issuer, &token, now))
     }
 
     /// See [`Roster::has_one_identity`].

@@ -3,6 +3,9 @@
 
 use std::fmt;
 
+/// Places of a pattern that are followed on the stack.
+const INLINE_PLACES_MAX: usize = 256;
+
 /// A pattern.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Glob {
@@ -34,36 +37,51 @@ impl Glob {
 
     /// The one name that fits, where the pattern has no `*` and no `?`.
     pub fn literal(&self) -> Option<String> {
-        let is_literal = self.tokens.iter().all(|token| matches!(token, Token::Literal(_)));
-        is_literal.then(|| self.text.clone())
+        self.is_literal().then(|| self.text.clone())
     }
 
-    /// Whether the whole of `name` fits. Time is at most the product of both lengths.
+    /// Whether the whole of `name` fits. Time is at most the product of both lengths, and a pattern as long as a
+    /// bucket's name allocates nothing.
     pub fn matches(&self, name: &str) -> bool {
-        // One flag for each place in the pattern that the name so far can have reached.
-        let mut reached = vec![false; self.tokens.len() + 1];
+        if let [Token::Run { crosses_slashes }] = self.tokens[..] {
+            return crosses_slashes || !name.bytes().any(|byte| byte == b'/');
+        }
+        if self.is_literal() {
+            return self.text == name;
+        }
+        match [false; INLINE_PLACES_MAX].get_mut(..=self.tokens.len()) {
+            Some(reached) => self.walk(name, reached),
+            None => self.walk(name, &mut vec![false; self.tokens.len() + 1]),
+        }
+    }
+
+    fn is_literal(&self) -> bool {
+        self.tokens.iter().all(|token| matches!(token, Token::Literal(_)))
+    }
+
+    /// `reached` has a flag for each place in the pattern that the name so far can have reached.
+    fn walk(&self, name: &str, reached: &mut [bool]) -> bool {
         reached[0] = true;
-        self.skip_runs(&mut reached);
+        self.skip_runs(reached);
         for character in name.chars() {
-            reached = self.step(&reached, character);
-            self.skip_runs(&mut reached);
+            self.step(reached, character);
+            self.skip_runs(reached);
         }
         reached[self.tokens.len()]
     }
 
-    fn step(&self, reached: &[bool], character: char) -> Vec<bool> {
-        let mut next = vec![false; reached.len()];
-        for (place, token) in self.tokens.iter().enumerate().filter(|(place, _)| reached[*place]) {
-            match token {
-                Token::Literal(literal) if *literal == character => next[place + 1] = true,
-                Token::One if character != '/' => next[place + 1] = true,
-                Token::Run { crosses_slashes } if *crosses_slashes || character != '/' => {
-                    next[place] = true;
-                }
-                _ => {}
-            }
+    /// From the end, so that no place is written before it was read.
+    fn step(&self, reached: &mut [bool], character: char) {
+        reached[self.tokens.len()] = false;
+        for (place, token) in self.tokens.iter().enumerate().rev() {
+            let was_reached = std::mem::take(&mut reached[place]);
+            let (next, fits) = match *token {
+                Token::Literal(literal) => (place + 1, literal == character),
+                Token::One => (place + 1, character != '/'),
+                Token::Run { crosses_slashes } => (place, crosses_slashes || character != '/'),
+            };
+            reached[next] |= was_reached && fits;
         }
-        next
     }
 
     /// A run may stand for nothing.

@@ -146,23 +146,19 @@ impl<'a> Stream<'a> {
             self.take(client, owner, (&leases, false));
             return Piece::Bytes(leases);
         }
-        let _place = self.shard.place_of_read(owner, self.kind).await;
-        let answer = ReadAnswer::Pending;
-        let call = ReadCall { want, kind: self.kind, joined: true, waited: false, answer };
-        match *self.shard.call(owner, Box::new(Call::Read(call))).await {
-            Call::Read(ReadCall { answer: ReadAnswer::Bytes(leases), waited, .. }) => {
+        let ReadCall { answer, waited, .. } = self.shard.read(owner, want, self.kind).await;
+        match answer {
+            ReadAnswer::Bytes(leases) => {
                 self.take(client, owner, (&leases, waited));
                 Piece::Bytes(leases)
             }
-            Call::Read(ReadCall { answer: ReadAnswer::VersionGone, .. }) => {
+            ReadAnswer::VersionGone => {
                 self.forget().await;
                 Piece::VersionGone
             }
-            Call::Read(ReadCall { answer: ReadAnswer::Unavailable(error), .. }) => {
-                Piece::Unavailable(error)
-            }
-            Call::Read(ReadCall { answer: ReadAnswer::Busy, .. }) => Piece::Busy,
-            _ => Piece::Failed,
+            ReadAnswer::Unavailable(error) => Piece::Unavailable(error),
+            ReadAnswer::Busy => Piece::Busy,
+            ReadAnswer::Failed | ReadAnswer::Pending => Piece::Failed,
         }
     }
 

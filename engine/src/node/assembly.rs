@@ -13,13 +13,12 @@ use nilas_shards::area::AreaPolicies;
 use nilas_shards::eviction::EvictionKind;
 use nilas_shards::journal::JournalConfig;
 use nilas_shards::store::{INDEX_BYTES_FIXED, INDEX_BYTES_PER_SECTOR_MAX, Store, StoreConfig};
-use nilas_shards::{CALLS_IN_FLIGHT_MAX, ExchangeSeat, Listener, Reactor};
-use tokio::sync::Semaphore;
+use nilas_shards::{CALLS_IN_FLIGHT_MAX, ExchangeSeat, Listener, LocalSemaphore, Reactor};
 
 use crate::access::{AccessDoor, CredentialSource};
 use crate::audit::AuditLog;
 use crate::buffers::Buffers;
-use crate::call::{self, Call};
+use crate::call::{self, Call, CallPool};
 use crate::config::Config;
 use crate::connection;
 use crate::disk::{self, DiskBudget, DiskTier};
@@ -237,12 +236,13 @@ impl Plan {
             tracer: self.tracer.clone(),
             samples: self.samples.clone(),
             verifier: RefCell::default(),
-            call_pool: RefCell::default(),
+            open_calls: CallPool::default(),
+            read_calls: CallPool::default(),
             calls_in_flight: Cell::new(0),
             lines: RefCell::default(),
             buffers: Buffers::new(buffer_bytes),
             large_reads: (0..self.geometry.shards)
-                .map(|_| Semaphore::new(LARGE_READS_MAX))
+                .map(|_| LocalSemaphore::new(LARGE_READS_MAX))
                 .collect(),
             seeks_relief: Cell::new(false),
             requests_begun: Cell::new(0),

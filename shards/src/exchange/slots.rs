@@ -1,7 +1,6 @@
 //! The places of replies: of one shard, for the calls to one other. A call that finds none free waits
 //! behind those that came before it, and a place that becomes free is handed to the first of them.
 
-use super::CALLS_IN_FLIGHT_MAX;
 use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -13,6 +12,9 @@ pub(super) struct Slots<C> {
     free: Vec<u32>,
     waiting: VecDeque<Waiting>,
     tickets: u64,
+    slots_max: usize,
+    /// Boxes of notices that have come back; no more than there are places.
+    spare: Vec<Box<C>>,
 }
 
 enum Slot<C> {
@@ -23,6 +25,8 @@ enum Slot<C> {
     Answered(Box<C>),
     /// Nobody waits for the box that will come back.
     Abandoned,
+    /// The same, and the box is kept for the next notice.
+    Notified,
 }
 
 struct Waiting {
@@ -31,9 +35,18 @@ struct Waiting {
     granted: Option<u32>,
 }
 
-impl<C> Default for Slots<C> {
-    fn default() -> Slots<C> {
-        Slots { slots: Vec::new(), free: Vec::new(), waiting: VecDeque::new(), tickets: 0 }
+/// A fair semaphore for the tasks of one shard: no lock and no atomic.
+pub struct LocalSemaphore(RefCell<Slots<()>>);
+
+impl LocalSemaphore {
+    /// One with so many permits.
+    pub fn new(permits: usize) -> LocalSemaphore {
+        LocalSemaphore(RefCell::new(Slots::new(permits)))
+    }
+
+    /// Waits, in turn, for a permit, which is returned when dropped.
+    pub async fn acquire(&self) -> impl Sized + use<'_> {
+        reserve(&self.0).await
     }
 }
 
@@ -83,10 +96,13 @@ pub(super) fn fill<C>(slots: &RefCell<Slots<C>>, number: u32, content: Box<C>) {
                 waker.wake();
             }
         }
-        Slot::Abandoned => {
+        unawaited @ (Slot::Abandoned | Slot::Notified) => {
             let next = table.give_back(number);
             drop(table);
-            drop(content);
+            match unawaited {
+                Slot::Notified => slots.borrow_mut().spare.push(content),
+                _ => drop(content),
+            }
             if let Some(waker) = next {
                 waker.wake();
             }
@@ -116,7 +132,7 @@ impl<C> Reserved<'_, C> {
                     };
                     return Poll::Ready(content);
                 }
-                Slot::Free | Slot::Reserved | Slot::Abandoned => {
+                Slot::Free | Slot::Reserved | Slot::Abandoned | Slot::Notified => {
                     unreachable!("called, and not dropped")
                 }
             }
@@ -165,6 +181,18 @@ impl<C> Drop for InLine<'_, C> {
 }
 
 impl<C> Slots<C> {
+    pub(super) fn new(slots_max: usize) -> Slots<C> {
+        let (slots, free, waiting, spare) = Default::default();
+        Slots { slots, free, waiting, tickets: 0, slots_max, spare }
+    }
+
+    /// A place for a notice if one is free, and a used box if there is one.
+    pub(super) fn take_for_notice(&mut self) -> Option<(u32, Option<Box<C>>)> {
+        let number = self.take_free()?;
+        self.slots[number as usize] = Slot::Notified;
+        Some((number, self.spare.pop()))
+    }
+
     fn take_free(&mut self) -> Option<u32> {
         // Those in line come first.
         if self.waiting.back().is_some_and(|last| last.granted.is_none()) {
@@ -172,7 +200,7 @@ impl<C> Slots<C> {
         }
         let number = match self.free.pop() {
             Some(number) => number,
-            None if self.slots.len() < CALLS_IN_FLIGHT_MAX => {
+            None if self.slots.len() < self.slots_max => {
                 self.slots.push(Slot::Free);
                 (self.slots.len() - 1) as u32
             }
