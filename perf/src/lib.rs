@@ -7,6 +7,7 @@ pub mod cold_read;
 mod connection;
 pub mod disk_read;
 pub mod error;
+pub mod instructions;
 pub mod latency;
 pub mod link;
 pub mod load;

@@ -11,6 +11,7 @@ use nilas_perf::bake_off::{self, serve_runtime};
 use nilas_perf::cold_read::{self, ColdReadOptions, serve_origin};
 use nilas_perf::disk_read::{self, DiskReadOptions, DiskReadOutcome, disk_read_table};
 use nilas_perf::error::{Error, Result};
+use nilas_perf::instructions::{self, InstructionOptions};
 use nilas_perf::link::Link;
 use nilas_perf::machine::{machine_facts, utc_text};
 use nilas_perf::mapper::{self, MapperOptions, mapper_table};
@@ -48,6 +49,8 @@ enum Action {
         #[arg(long)]
         gate: bool,
     },
+    /// Instructions, atomics and allocations of warm requests, by callgrind, against their budgets.
+    Instructions(InstructionOptions),
     /// Cold reads through nilas-server, beside reading directly and nginx's slice cache.
     ColdRead {
         #[command(flatten)]
@@ -201,6 +204,7 @@ fn run(action: Action) -> Result<()> {
             finish(outcome, facts, &keep)?;
             judge(missed, gate)
         }
+        Action::Instructions(options) => instructions::run(&options, &mut stdout()),
         Action::ColdRead { options, keep, gate } => {
             let facts = machine_facts(&Clock::system());
             let outcome = cold_read::measure(&options, &mut stderr())?;

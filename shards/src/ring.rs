@@ -4,6 +4,7 @@
 
 pub(crate) mod epoll;
 pub(crate) mod kernel;
+pub mod scripted;
 pub mod simulated;
 
 use crate::buffer::Buffer;

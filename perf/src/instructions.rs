@@ -1,0 +1,169 @@
+//! The instruction gate: callgrind counts what a warm request executes between the ring's completion and the
+//! next submission, and the counts are held against `perf/budgets.json`. They do not depend on load.
+//! What is counted is `subject`, on the node of `rig`.
+
+mod callgrind;
+pub mod case;
+pub mod rig;
+mod subject;
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use serde::{Deserialize, Serialize};
+
+use crate::error::{Doing, Error, Result};
+use callgrind::Profile;
+use subject::{COUNTED_FUNCTION, REPETITIONS, Slowdown};
+
+/// How far a count may be from its budget. Downwards too: slack would hide the next regression.
+const TOLERANCE: f64 = 0.02;
+
+/// Options of `nilas-perf instructions`.
+#[derive(Debug, clap::Args)]
+pub struct InstructionOptions {
+    /// The file of budgets.
+    #[arg(long, default_value = concat!(env!("CARGO_MANIFEST_DIR"), "/budgets.json"), hide_default_value = true)]
+    budgets: PathBuf,
+    /// Make the counts the new budgets for this compiler, architecture and profile.
+    #[arg(long, conflicts_with = "plant")]
+    update: bool,
+    /// Keep callgrind's profiles in this folder, one for each row.
+    #[arg(long)]
+    profiles: Option<PathBuf>,
+    /// Add slowdowns, to see the gate fail.
+    #[arg(long, value_delimiter = ',')]
+    plant: Vec<Slowdown>,
+    /// Be the process that callgrind counts.
+    #[arg(long, hide = true)]
+    subject: bool,
+}
+
+/// What one operation executes.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+struct Cost {
+    instructions: u64,
+    hashing: u64,
+    atomics: u64,
+}
+
+/// By build, then by operation.
+type Budgets = BTreeMap<String, BTreeMap<String, Cost>>;
+
+/// Counts and prints a table. Fails on a count off its budget, an allocation or a lock.
+pub fn run(options: &InstructionOptions, out: &mut dyn Write) -> Result<()> {
+    if options.subject {
+        return subject::run(&options.plant).doing("running the hot path");
+    }
+    let reading = format!("reading {}", options.budgets.display());
+    let text = fs::read_to_string(&options.budgets).doing(&reading)?;
+    let mut budgets: Budgets = serde_json::from_str(&text).doing(&reading)?;
+    let scratch = tempfile::tempdir().doing("making a temporary folder")?;
+    let profiles = count(options.profiles.as_deref().unwrap_or(scratch.path()))?;
+    let build = build()?;
+    if options.update {
+        let costs = profiles.iter().map(|(name, profile)| (name.to_string(), Cost::of(profile)));
+        budgets.insert(build.clone(), costs.collect());
+        let text = serde_json::to_string_pretty(&budgets).expect("names and numbers");
+        fs::write(&options.budgets, text + "\n").doing("writing the budgets")?;
+    }
+    let mut report = format!(
+        "{build}\n\n| operation | instructions | budget | software SHA-256 | atomics | allocations |\n\
+         |---|---:|---:|---:|---:|---:|\n"
+    );
+    let mut faults = Vec::new();
+    for (name, profile) in &profiles {
+        let budget = budgets.get(&build).and_then(|budgets| budgets.get(*name));
+        let allowed = budget.map_or("none yet: --update".into(), |it| it.instructions.to_string());
+        let Cost { instructions, hashing, atomics } = Cost::of(profile);
+        let allocations = profile.allocations as f64 / REPETITIONS as f64;
+        report += &format!(
+            "| {name} | {instructions} | {allowed} | {hashing} | {atomics} | {allocations} |\n"
+        );
+        faults.extend(judge(profile, budget).iter().map(|fault| format!("\n  {name}: {fault}")));
+    }
+    out.write_all(report.as_bytes()).doing("printing")?;
+    if faults.is_empty() {
+        return Ok(());
+    }
+    Err(Error::Failed(format!(
+        "the hot path has changed:{}\nSee where with --profiles FOLDER; accept new counts with --update.",
+        faults.concat()
+    )))
+}
+
+impl Cost {
+    fn of(profile: &Profile) -> Cost {
+        Cost {
+            instructions: profile.instructions / REPETITIONS,
+            hashing: profile.hashing / REPETITIONS,
+            atomics: profile.atomics / REPETITIONS,
+        }
+    }
+}
+
+fn judge(profile: &Profile, budget: Option<&Cost>) -> Vec<String> {
+    let mut faults: Vec<_> =
+        profile.locking.iter().map(|name| format!("a lock in {name}")).collect();
+    if profile.allocations > 0 {
+        faults.push(format!("{} allocations in {REPETITIONS} requests", profile.allocations));
+    }
+    let (cost, Some(budget)) = (Cost::of(profile), budget) else { return faults };
+    for (what, counted, allowed) in [
+        ("instructions", cost.instructions, budget.instructions),
+        ("instructions of SHA-256", cost.hashing, budget.hashing),
+        ("atomics", cost.atomics, budget.atomics),
+    ] {
+        if counted.abs_diff(allowed) as f64 > allowed as f64 * TOLERANCE {
+            faults.push(format!("{counted} {what}, budget {allowed}"));
+        }
+    }
+    faults
+}
+
+/// Runs this same command again as callgrind's subject.
+fn count(folder: &Path) -> Result<Vec<(&'static str, Profile)>> {
+    fs::create_dir_all(folder).doing(format!("making {}", folder.display()))?;
+    let ran = Command::new("valgrind")
+        .args([
+            "--quiet",
+            "--tool=callgrind",
+            "--collect-bus=yes",
+            "--callgrind-out-file=callgrind",
+        ])
+        .args(["--compress-strings=no", "--compress-pos=no"])
+        .args(
+            ["--toggle-collect", "--zero-before", "--dump-after"]
+                .map(|flag| format!("{flag}={COUNTED_FUNCTION}")),
+        )
+        .arg(std::env::current_exe().doing("finding this program")?)
+        .args(std::env::args_os().skip(1))
+        .arg("--subject")
+        .current_dir(folder)
+        .output()
+        .doing("starting valgrind (Debian: apt-get install valgrind)")?;
+    if !ran.status.success() {
+        return Err(Error::Answer(String::from_utf8_lossy(&ran.stderr).into_owned()));
+    }
+    let read = |(name, number): (&'static str, u32)| {
+        let path = folder.join(format!("callgrind.{name}"));
+        let moved = fs::rename(folder.join(format!("callgrind.{number}")), &path);
+        let text = moved.and_then(|()| fs::read_to_string(&path)).doing("reading a profile")?;
+        Ok((name, Profile::read(&text)))
+    };
+    subject::names().zip(1..).map(read).collect()
+}
+
+/// What the counts depend on, besides the source.
+fn build() -> Result<String> {
+    let compiler = Command::new("rustc").arg("--version").output().doing("starting rustc")?.stdout;
+    let compiler = String::from_utf8_lossy(&compiler);
+    let version = compiler.split(' ').nth(1).unwrap_or_default();
+    let profile = if cfg!(debug_assertions) { "dev" } else { "release" };
+    let libc = Command::new("getconf").arg("GNU_LIBC_VERSION").output().map(|it| it.stdout);
+    let libc = String::from_utf8_lossy(libc.as_deref().unwrap_or_default());
+    Ok(format!("rustc {version}, {}, {}, {profile}", libc.trim(), std::env::consts::ARCH))
+}
