@@ -146,6 +146,10 @@ pub struct ServerConfig {
     pub ring: RingChoice,
     /// Whether shards are pinned to cores.
     pub pin: bool,
+    /// The NUMA nodes of those cores: `all`, or a list such as `0-1,3`.
+    pub numa_nodes: Option<String>,
+    /// Whether large, hot ranges are spliced to sockets.
+    pub zero_copy: bool,
     /// Domains of virtual-host requests, in lower case.
     pub domains: Vec<String>,
     /// How long a stopping node waits for requests in flight.

@@ -2,6 +2,7 @@
 //! `assembly` makes a shard from its parts, on whatever ring; `thread` is the real one's life.
 
 pub mod assembly;
+mod placement;
 mod thread;
 
 use std::net::SocketAddr;
@@ -109,6 +110,9 @@ pub enum StartError {
         /// Why.
         cause: SocketFileError,
     },
+    /// The shards cannot have the cores that are asked for.
+    #[error("{0}")]
+    Placement(String),
     /// A shard cannot be made.
     #[error("shard {shard} cannot start: {cause}")]
     Shard {
@@ -291,6 +295,7 @@ impl Node {
         counters: Vec<crate::metrics::ShardCounters>,
         orders: Orders,
     ) -> Result<(), StartError> {
+        let cores = placement::shard_cores(&config.server).map_err(StartError::Placement)?;
         let seats = Exchange::<Call>::mesh(counters.len());
         let mut orders = Some(orders);
         for (number, (seat, counters)) in seats.into_iter().zip(counters).enumerate() {
@@ -304,7 +309,7 @@ impl Node {
                 orders: orders.take(),
                 plan: plan.clone(),
                 ring: self.ring,
-                core: config.server.pin.then_some(number),
+                core: cores.get(number).copied(),
                 listen: self.endpoint,
                 unix: unix.map_err(failed)?,
                 signals: Arc::clone(&self.signals),

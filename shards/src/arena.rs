@@ -9,6 +9,7 @@ use std::ops::Range;
 use crate::doorbell::Doorbell;
 use crate::store::ReadKind;
 use crate::sys::memory::{Lease, Returned, SlotMemory, SlotNumber, SlotRoom};
+use crate::sys::splice;
 
 /// One part in so many of each ceiling on leases is kept for small reads.
 const SMALL_SHARE_DIVISOR: u32 = 4;
@@ -56,6 +57,7 @@ pub(crate) struct Arena {
     slots_leased_max: u32,
     /// Something a waiter may wait for has happened since `take_gain` was last asked.
     gained: bool,
+    is_zero_copy: bool,
 }
 
 impl Arena {
@@ -67,6 +69,7 @@ impl Arena {
             counts: SlotCounts { free: shape.slots, ..SlotCounts::default() },
             slots_leased_max: shape.slots_leased_max,
             gained: false,
+            is_zero_copy: false,
             memory,
         })
     }
@@ -154,6 +157,19 @@ impl Arena {
         let lease = self.memory.lease(slot, range)?;
         self.counts.leased += u32::from(first);
         Some(lease)
+    }
+
+    pub(crate) fn enable_zero_copy(&mut self) -> io::Result<()> {
+        splice::probe().and_then(|()| self.memory.probe_replacing())?;
+        self.is_zero_copy = true;
+        Ok(())
+    }
+
+    /// These leases make one send that is worth doing without a copy.
+    pub(crate) fn note_large_read(&mut self, leases: &mut [Lease]) {
+        if self.is_zero_copy {
+            leases.iter_mut().for_each(|lease| self.memory.note_large_read(lease));
+        }
     }
 
     /// Takes all returned leases back. Ends: no more than the most leases that can be out.

@@ -162,6 +162,14 @@ impl Endpoint {
         self.shutdown(Shutdown::Both)
     }
 
+    pub(crate) fn set_nonblocking(&self) -> io::Result<()> {
+        match &self.0 {
+            Kind::Stream(stream) => stream.set_nonblocking(true),
+            Kind::UnixStream(stream, _) => stream.set_nonblocking(true),
+            Kind::Listener(_) | Kind::UnixListener(_) | Kind::Simulated(_) => Ok(()),
+        }
+    }
+
     /// Ends one direction of a connection, or both.
     pub fn shutdown(&self, how: Shutdown) -> io::Result<()> {
         match &self.0 {

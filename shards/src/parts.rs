@@ -90,6 +90,16 @@ impl Parts {
         self.body().parts.iter().map(Part::bytes)
     }
 
+    /// Where the body begins, if all that follows the head may be sent without a copy.
+    pub(crate) fn zero_copy_start(&self) -> Option<usize> {
+        let (start, body) = match &self.body().parts[..] {
+            [Part::Head(head), body @ ..] => (head.len(), body),
+            body => (0, body),
+        };
+        let is_zero_copy = |part: &Part| matches!(part, Part::Lease(lease) if lease.is_zero_copy());
+        (!body.is_empty() && body.iter().all(is_zero_copy)).then_some(start)
+    }
+
     /// The message the kernel is given: all bytes but the first `skipped_bytes`. Its memory lies in
     /// this value's box and in the parts, none of which move while the value is kept.
     pub(crate) fn message(&mut self, skipped_bytes: usize) -> &mut Message<PARTS_MAX> {

@@ -32,6 +32,7 @@ pub(crate) struct SocketCore {
     pub(crate) heads: Inbox<Received>,
     sending: Cell<Direction>,
     receiving: Cell<Direction>,
+    is_nonblocking: Cell<bool>,
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -45,8 +46,8 @@ enum Direction {
 impl Socket {
     pub(crate) fn new(reactor: &Reactor, endpoint: Endpoint) -> Socket {
         let heads = Inbox::new(HEADS_ARRIVED_MAX);
-        let (sending, receiving) = Default::default();
-        let core = Rc::new(SocketCore { endpoint, heads, sending, receiving });
+        let (sending, receiving, is_nonblocking) = Default::default();
+        let core = Rc::new(SocketCore { endpoint, heads, sending, receiving, is_nonblocking });
         Socket { core, reactor: reactor.clone() }
     }
 
@@ -108,6 +109,10 @@ impl Socket {
             return Ok(0);
         }
         let claim = Claim::of(&self.core.sending)?;
+        // A splice has no flag of its own that keeps it from waiting for the socket.
+        if parts.zero_copy_start().is_some() && !self.core.is_nonblocking.replace(true) {
+            self.core.endpoint.set_nonblocking()?;
+        }
         let operation = Operation::Send { socket: self.core.endpoint.key(), parts };
         match self.operate(operation).await {
             Outcome::Sent(Ok(count), _) => {

@@ -34,6 +34,10 @@ pub const LEASES_PER_READ_MAX: usize = 16;
 /// Bytes that one read gives at most: what one send may lease.
 pub const READ_BYTES_MAX: u64 = 256 << 10;
 
+/// The smallest read that is sent without a copy: that takes three system calls, which cost about as much as
+/// copying 64 KiB.
+const ZERO_COPY_BYTES_MIN: usize = 128 << 10;
+
 /// A block: which version of which object (in which geometry, from which origin), and which block
 /// of it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -144,6 +148,12 @@ impl Store {
         })
     }
 
+    /// Lets sockets send large reads of hot sectors without a copy. For a store that is still empty; an error is
+    /// the system's refusal, and leaves it as it was.
+    pub fn enable_zero_copy(&mut self) -> io::Result<()> {
+        self.arena.enable_zero_copy()
+    }
+
     /// Leases a prefix of `want`, which lies within the block and within the object.
     pub fn read(&mut self, id: BlockId, want: ByteRange, kind: ReadKind) -> Read {
         assert!(!want.is_empty(), "a read wants a byte");
@@ -167,6 +177,9 @@ impl Store {
         }
         self.hits += 1;
         let bytes: usize = leases.iter().map(|lease| lease.len()).sum();
+        if bytes >= ZERO_COPY_BYTES_MIN {
+            self.arena.note_large_read(&mut leases);
+        }
         let is_new_read = block.note_read(want.start, want.start + bytes as u64);
         if let Some(place) = block.place
             && is_new_read

@@ -14,6 +14,7 @@ pub(crate) mod prefetch;
 pub(crate) mod provided;
 pub(crate) mod scheduling;
 pub(crate) mod socket;
+pub(crate) mod splice;
 pub(crate) mod thread;
 pub(crate) mod unix;
 pub(crate) mod uring;

@@ -63,6 +63,11 @@ pub static KEYS: &[Key] = &[
         "How the kernel is asked. auto: io_uring where it is allowed, else epoll.").short("ring"),
     key("server", "pin", Kind::Boolean, Some("true"),
         "Whether each shard stays on one core."),
+    key("server", "numa_nodes", Kind::Text, None,
+        "NUMA nodes over which shards, and so their memory, are spread evenly: all, or a list such as 0 or \
+         0-1,3. Without it, shards take the usable cores in order."),
+    key("server", "zero_copy", Kind::Boolean, Some("true"),
+        "Whether often-read ranges of 128 KiB or more are sent without a copy. Not used with TLS."),
     key("server", "domains", Kind::Domains, Some(""),
         "Domains under which a bucket may be a host name (bucket.domain)."),
     key("server", "drain_timeout", TIMEOUT, Some("30s"),

@@ -13,7 +13,9 @@ use nilas_shards::area::AreaPolicies;
 use nilas_shards::eviction::EvictionKind;
 use nilas_shards::journal::JournalConfig;
 use nilas_shards::store::{INDEX_BYTES_FIXED, INDEX_BYTES_PER_SECTOR_MAX, Store, StoreConfig};
-use nilas_shards::{CALLS_IN_FLIGHT_MAX, ExchangeSeat, Listener, LocalSemaphore, Reactor};
+use nilas_shards::{
+    CALLS_IN_FLIGHT_MAX, ExchangeSeat, Listener, LocalSemaphore, Reactor, RingBody,
+};
 
 use crate::access::{AccessDoor, CredentialSource};
 use crate::audit::AuditLog;
@@ -60,6 +62,7 @@ pub struct Plan {
     geometry: Geometry,
     budgets: Budgets,
     eviction: EvictionKind,
+    zero_copy: bool,
     /// Of the cache device, where there is one.
     policies: AreaPolicies,
     clock: Clock,
@@ -120,6 +123,7 @@ impl Plan {
                 buffer_bytes: share(clients_share(config.limits.buffer_bytes)),
             },
             eviction: config.cache.eviction,
+            zero_copy: config.server.zero_copy && config.server.tls.is_none(),
             policies: config.disk.as_ref().map(|disk| disk.policies).unwrap_or_default(),
             clock,
             origins: vec![(origin, OriginHealth::default())],
@@ -316,10 +320,16 @@ impl Plan {
         let data = StoreBudget::new(data_bytes, disk.map(|it| it.data.length), data_sector_bytes);
         let metadata_area_bytes = disk.map(|it| it.metadata.length);
         let metadata = StoreBudget::new(metadata_bytes, metadata_area_bytes, metadata_sector_bytes);
-        let stores = Stores {
+        let mut stores = Stores {
             data: self.store(reactor, data.store_bytes, data_sector_bytes)?,
             metadata: self.store(reactor, metadata.store_bytes, metadata_sector_bytes)?,
         };
+        if self.zero_copy
+            && reactor.ring_body() != RingBody::Simulated
+            && let Err(error) = stores.data.enable_zero_copy()
+        {
+            tracing::warn!(%error, "large responses are copied; allow vmsplice and splice, or set server.zero_copy = false");
+        }
         Ok((stores, (data.disk, metadata.disk)))
     }
 

@@ -13,7 +13,6 @@ use std::time::Duration;
 use nilas_base::ShardId;
 use nilas_shards::{
     Doorbell, ExchangeSeat, Reactor, RingBody, RingOptions, go_first, open_ring, pin_to_core,
-    usable_cores,
 };
 
 use super::assembly::{Plan, ShardParts};
@@ -48,7 +47,7 @@ pub(super) struct Start {
     pub(super) orders: Option<Orders>,
     pub(super) plan: Plan,
     pub(super) ring: RingBody,
-    /// The number of its core among those usable; `None` for wherever the kernel likes.
+    /// Its core; `None` for wherever the kernel likes.
     pub(super) core: Option<usize>,
     pub(super) listen: SocketAddr,
     /// The Unix socket that all shards accept from.
@@ -110,8 +109,8 @@ const FLUSH_TIME_MAX: Duration = Duration::from_secs(5);
 fn prepare(start: Start) -> Result<(Rc<Shard>, SocketAddr), StartError> {
     let shard = start.id.0;
     let failed = |cause| StartError::Shard { shard, cause };
-    if let Some(number) = start.core {
-        pin(number).map_err(failed)?;
+    if let Some(core) = start.core {
+        pin_to_core(core).map_err(failed)?;
     }
     // Where the control threads share its core, what clients wait for goes before what is fetched.
     if let Err(error) = go_first() {
@@ -136,12 +135,6 @@ fn prepare(start: Start) -> Result<(Rc<Shard>, SocketAddr), StartError> {
     }
     watch(&shard, signals);
     Ok((shard, endpoint))
-}
-
-/// More shards than cores share them in turn.
-fn pin(number: usize) -> io::Result<()> {
-    let cores = usable_cores()?;
-    pin_to_core(cores[number % cores.len()])
 }
 
 /// Passes the node's signals on to the shard, at the turn that the doorbell begins.

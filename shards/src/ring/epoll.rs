@@ -12,6 +12,7 @@ use crate::sys::epoll::{Poller, Readiness};
 use crate::sys::eventfd::EventFd;
 use crate::sys::provided::BufferPool;
 use crate::sys::socket;
+use crate::sys::splice::Splicer;
 use attempt::{Attempt, Attempted};
 use disk::DiskPool;
 use nilas_base::HashMap;
@@ -28,6 +29,7 @@ pub(crate) struct EpollRing {
     doorbell: Doorbell,
     heads: Rc<BufferPool>,
     disk: DiskPool,
+    splicer: Splicer,
     /// By descriptor. An entry outlives its socket, until another one has the number.
     sockets: HashMap<i32, Watched>,
     /// By the tokens' index.
@@ -68,6 +70,7 @@ impl EpollRing {
         poller.watch_readable(event_of(&doorbell).descriptor())?;
         Ok(EpollRing {
             poller,
+            splicer: Splicer::default(),
             disk: DiskPool::new(doorbell.clone()),
             doorbell,
             heads: BufferPool::listed(options.head_buffers, options.head_buffer_bytes),
@@ -262,8 +265,13 @@ impl Ring for EpollRing {
             Operation::Receive { socket, buffer } => {
                 self.start_on_socket(token, Attempt::Receive { socket, buffer });
             }
-            Operation::Send { socket, parts } => {
-                self.start_on_socket(token, Attempt::Send { socket, parts, sent_bytes: 0 });
+            Operation::Send { socket, mut parts } => {
+                let sent_bytes = self.splicer.send(socket.0, &mut parts);
+                if sent_bytes == parts.len() {
+                    let outcome = Outcome::Sent(Ok(sent_bytes), parts);
+                    return self.finished.push(Completion { token, outcome, more: false });
+                }
+                self.start_on_socket(token, Attempt::Send { socket, parts, sent_bytes });
             }
             operation @ (Operation::ReadAt { .. }
             | Operation::WriteAt { .. }

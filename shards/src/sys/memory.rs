@@ -18,6 +18,10 @@ use crate::doorbell::Doorbell;
 #[cfg(test)]
 mod tests;
 
+/// Large reads after which a slot's pages may be handed to the kernel. Replacing them at eviction costs about as
+/// much as ten copies, so what is read once or twice is copied.
+const HOT_READS_MIN: u8 = 12;
+
 /// A slot's place in the mapping, counted from its start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct SlotNumber(u32);
@@ -43,6 +47,8 @@ struct SlotState {
     leases: u32,
     /// Its room is lent, or was and has not been taken back.
     has_room_out: bool,
+    /// Since it was cleared; from `HOT_READS_MIN` on, sockets may hold its pages.
+    large_reads: u8,
 }
 
 /// What comes home.
@@ -157,9 +163,39 @@ impl SlotMemory {
             bytes: range.end - range.start,
             slot,
             shared: self.shared.clone(),
+            is_zero_copy: false,
             #[cfg(feature = "mutations")]
             is_freed: false,
         })
+    }
+
+    /// Whether slots can be given new pages: not if they share pages, or if the memory is locked.
+    pub(crate) fn probe_replacing(&mut self) -> io::Result<()> {
+        // Not the first one, which begins a page whatever its size.
+        self.replace_pages(SlotNumber(1))
+    }
+
+    /// Counts a large read, and allows zero-copy sends of a hot slot. Only after `probe_replacing` has succeeded.
+    pub(crate) fn note_large_read(&mut self, lease: &mut Lease) {
+        let reads = &mut self.slots[lease.slot.index()].large_reads;
+        *reads = reads.saturating_add(1);
+        lease.is_zero_copy = *reads >= HOT_READS_MIN;
+    }
+
+    /// Unmaps the pages of an empty slot. Sockets keep the old ones; the next write gets new ones.
+    fn replace_pages(&mut self, slot: SlotNumber) -> io::Result<()> {
+        assert!(self.filled_bytes(slot) == 0 && !self.is_out(slot), "nobody can read it");
+        let advise = |advice| {
+            // SAFETY: the slot exists and nothing refers to its bytes. The kernel refuses a start within a page, so
+            // the probe has shown that slots are whole pages.
+            super::socket::check(unsafe {
+                let start = self.shared.mapping.base.add(slot.index() * self.slot_bytes);
+                libc::madvise(start.as_ptr().cast(), self.slot_bytes, advice)
+            })
+        };
+        // Splits a huge page where it can, whose unmapped part would else stay until memory is short.
+        let _ = advise(libc::MADV_COLD);
+        advise(libc::MADV_DONTNEED)
     }
 
     /// All the bytes of an empty slot, for one operation to write into; `None` when as many leases and rooms are out
@@ -216,6 +252,9 @@ impl SlotMemory {
         let state = &mut self.slots[slot.index()];
         assert!(state.leases == 0 && !state.has_room_out, "a leased slot is never reused");
         state.filled_bytes = 0;
+        if std::mem::take(&mut state.large_reads) >= HOT_READS_MIN {
+            self.replace_pages(slot).expect("it was probed");
+        }
     }
 
     /// From now on the next return rings the doorbell. The caller looks at the returns once more
@@ -242,6 +281,7 @@ pub struct Lease {
     bytes: u32,
     slot: SlotNumber,
     shared: Arc<Shared>,
+    is_zero_copy: bool,
     #[cfg(feature = "mutations")]
     is_freed: bool,
 }
@@ -264,6 +304,11 @@ impl Deref for Lease {
 }
 
 impl Lease {
+    /// Whether its pages keep their bytes for whoever still holds them after the lease has ended.
+    pub(crate) fn is_zero_copy(&self) -> bool {
+        self.is_zero_copy
+    }
+
     /// The planted fault of a simulated world: the slot goes home while this lease reads on. All is
     /// on one thread there, so a read sees old bytes or new ones, and never a write half-way.
     #[cfg(feature = "mutations")]

@@ -62,6 +62,12 @@ impl<const N: usize> Message<N> {
         self.header.msg_iovlen = count as _;
     }
 
+    /// What the last `fill` pointed at.
+    pub(crate) fn slices(&self) -> &[libc::iovec] {
+        let count: usize = self.header.msg_iovlen as _;
+        &self.slices[..count]
+    }
+
     /// The header, valid while neither this value nor the bytes it points at move.
     pub(crate) fn header(&self) -> *const libc::msghdr {
         &raw const self.header

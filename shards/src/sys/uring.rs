@@ -9,6 +9,7 @@ use super::eventfd::EventFd;
 use super::message::Rooms;
 use super::provided::BufferPool;
 use super::socket::{self, SocketAddress};
+use super::splice::Splicer;
 use crate::buffer::{Buffer, advance_all};
 use crate::doorbell::Doorbell;
 use crate::endpoint::{Endpoint, EndpointKey, Transport};
@@ -60,8 +61,9 @@ pub(crate) struct Uring {
     /// Where the kernel writes the doorbell's count.
     wake_count: Box<u64>,
     wake_is_armed: bool,
-    /// Operations that have failed before they reached the kernel.
-    failed: Vec<Completion>,
+    /// Operations that have ended without an entry.
+    ended: Vec<Completion>,
+    splicer: Splicer,
     /// What the kernel's word is worth that work waits for this thread.
     work_hint: WorkHint,
 }
@@ -120,7 +122,8 @@ impl Uring {
             doorbell,
             wake_count: Box::new(0),
             wake_is_armed: false,
-            failed: Vec::new(),
+            ended: Vec::new(),
+            splicer: Splicer::default(),
             work_hint: WorkHint::default(),
         })
     }
@@ -142,9 +145,9 @@ impl Uring {
 
     /// Takes an operation; the kernel sees it at the next `enter`.
     pub(crate) fn start(&mut self, token: Token, operation: Operation) {
-        match submission::begin(operation) {
+        match submission::begin(operation, &mut self.splicer) {
             Ok(held) => self.submit(token, held),
-            Err(outcome) => self.failed.push(Completion { token, outcome, more: false }),
+            Err(outcome) => self.ended.push(Completion { token, outcome, more: false }),
         }
     }
 
@@ -176,7 +179,7 @@ impl Uring {
     pub(crate) fn has_completions(&mut self) -> bool {
         let (_, mut submissions, completions) = self.ring.split();
         submissions.sync();
-        !self.failed.is_empty()
+        !self.ended.is_empty()
             || !completions.is_empty()
             || self.work_hint.is_news(submissions.taskrun())
             || submissions.cq_overflow()
@@ -192,7 +195,7 @@ impl Uring {
             }
         }
         let wait =
-            if self.failed.is_empty() && self.backlog.is_empty() { wait } else { RingWait::No };
+            if self.ended.is_empty() && self.backlog.is_empty() { wait } else { RingWait::No };
         let (submitter, submissions, completions) = self.ring.split();
         let queued = submissions.len();
         let work_waits = submissions.taskrun() || submissions.cq_overflow();
@@ -227,7 +230,7 @@ impl Uring {
 
     /// Appends what has completed.
     pub(crate) fn reap(&mut self, completions: &mut Vec<Completion>) {
-        completions.append(&mut self.failed);
+        completions.append(&mut self.ended);
         let Uring { ring, in_flight, in_flight_count, backlog, heads, .. } = self;
         let mut woken = false;
         for entry in ring.completion() {
@@ -366,7 +369,8 @@ fn result_of(result: i32) -> io::Result<usize> {
 fn rest_of_send(known: &mut InFlight, result: i32) -> Option<squeue::Entry> {
     let Held::Send { socket, parts, sent_bytes } = &mut known.held else { return None };
     *sent_bytes += usize::try_from(result).unwrap_or(0);
-    (result > 0 && *sent_bytes < parts.len() && !known.cancelled)
+    // The kernel's workers do not wait on a socket that a splice has made nonblocking.
+    ((result > 0 || result == -libc::EAGAIN) && *sent_bytes < parts.len() && !known.cancelled)
         .then(|| submission::send(*socket, parts, *sent_bytes))
 }
 

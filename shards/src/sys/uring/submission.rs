@@ -8,6 +8,7 @@ use crate::parts::Parts;
 use crate::ring::{Operation, Outcome};
 use crate::sys::message::Rooms;
 use crate::sys::socket::{self, SocketAddress};
+use crate::sys::splice::Splicer;
 use crate::sys::uring::HEADS_GROUP;
 use io_uring::types::{Fd, FsyncFlags};
 use io_uring::{opcode, squeue};
@@ -22,8 +23,8 @@ pub(super) struct Begun {
     pub(super) entry: squeue::Entry,
 }
 
-/// Makes the entry. An outcome is the error of what had to be done before.
-pub(super) fn begin(operation: Operation) -> Result<Begun, Outcome> {
+/// Makes the entry. An outcome is that of an operation which needs none.
+pub(super) fn begin(operation: Operation, splicer: &mut Splicer) -> Result<Begun, Outcome> {
     let begun = match operation {
         Operation::Accept { listener, transport } => {
             Begun { held: Held::Accept(transport), entry: accept(Fd(listener.0), transport) }
@@ -39,8 +40,12 @@ pub(super) fn begin(operation: Operation) -> Result<Begun, Outcome> {
             Begun { held: Held::Receive(buffer), entry }
         }
         Operation::Send { socket, mut parts } => {
-            let entry = send(socket, &mut parts, 0);
-            Begun { held: Held::Send { socket, parts, sent_bytes: 0 }, entry }
+            let sent_bytes = splicer.send(socket.0, &mut parts);
+            if sent_bytes > 0 && sent_bytes == parts.len() {
+                return Err(Outcome::Sent(Ok(sent_bytes), parts));
+            }
+            let entry = send(socket, &mut parts, sent_bytes);
+            Begun { held: Held::Send { socket, parts, sent_bytes }, entry }
         }
         Operation::ReadAt { file, buffers, offset_bytes } => match file.descriptor() {
             Ok(descriptor) => read(Fd(descriptor), (file, buffers), offset_bytes),

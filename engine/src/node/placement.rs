@@ -1,0 +1,84 @@
+//! Which core each shard runs on. A shard is the first to touch its arena, so the kernel takes that memory from the
+//! NUMA node of its core: choosing cores places memory too.
+
+use std::fs;
+use std::path::Path;
+
+use crate::config::ServerConfig;
+
+const NODES: &str = "/sys/devices/system/node";
+
+/// A core for each shard, or none where shards are not pinned. An error says what to change.
+pub(super) fn shard_cores(server: &ServerConfig) -> Result<Vec<usize>, String> {
+    let shards = usize::from(server.shard_count);
+    let usable = || nilas_shards::usable_cores().map_err(|error| error.to_string());
+    match (server.pin, &server.numa_nodes) {
+        (false, None) => Ok(Vec::new()),
+        (false, Some(_)) => Err("server.numa_nodes needs server.pin = true".to_owned()),
+        // More shards than cores share them in turn.
+        (true, None) => Ok(usable()?.into_iter().cycle().take(shards).collect()),
+        (true, Some(nodes)) => spread(Path::new(NODES), nodes, &usable()?, shards)
+            .map_err(|cause| format!("server.numa_nodes = {nodes:?}: {cause}")),
+    }
+}
+
+/// Deals shards out over `nodes` in turn. `folder` is laid out as the kernel's is.
+fn spread(
+    folder: &Path,
+    nodes: &str,
+    usable: &[usize],
+    shards: usize,
+) -> Result<Vec<usize>, String> {
+    let read = |name: &str| fs::read_to_string(folder.join(name)).ok().and_then(|it| list(&it));
+    let present = read("has_cpu").ok_or("this kernel shows no NUMA nodes; remove the key")?;
+    let chosen = if nodes == "all" { Some(present.clone()) } else { list(nodes) };
+    let chosen = chosen.filter(|chosen| chosen.iter().all(|node| present.contains(node)));
+    let chosen = chosen.ok_or(format!(
+        "expected \"all\" or some of the nodes {present:?}, such as \"0\" or \"0-1,3\""
+    ))?;
+    let mut ranked = Vec::new();
+    for node in present.iter().filter(|node| chosen.contains(node)) {
+        let cores = read(&format!("node{node}/cpulist")).unwrap_or_default();
+        ranked.extend(cores.into_iter().filter(|core| usable.contains(core)).enumerate());
+    }
+    if ranked.len() < shards {
+        let cores = ranked.len();
+        return Err(format!(
+            "{cores} usable cores are too few for {shards} shards; lower server.shards or name more nodes"
+        ));
+    }
+    ranked.sort_unstable();
+    Ok(ranked.into_iter().take(shards).map(|(_, core)| core).collect())
+}
+
+/// A list such as `0-3,8` (cpuset(7), "List format").
+fn list(text: &str) -> Option<Vec<usize>> {
+    let mut numbers = Vec::new();
+    for range in text.split(',').map(str::trim) {
+        let (first, last) = range.split_once('-').unwrap_or((range, range));
+        numbers.extend((first.parse::<u16>().ok()?..=last.parse().ok()?).map(usize::from));
+    }
+    Some(numbers)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn shards_are_dealt_over_the_chosen_nodes() {
+        let folder = tempfile::tempdir().unwrap();
+        fs::write(folder.path().join("has_cpu"), "0-1\n").unwrap();
+        for (node, cores) in [("node0", "0-1,4-5\n"), ("node1", "2-3,6-7\n")] {
+            fs::create_dir(folder.path().join(node)).unwrap();
+            fs::write(folder.path().join(node).join("cpulist"), cores).unwrap();
+        }
+        let spread = |nodes, shards| spread(folder.path(), nodes, &[0, 1, 2, 3, 4, 5, 7], shards);
+        assert_eq!(spread("all", 4).unwrap(), [0, 2, 1, 3]);
+        assert_eq!(spread("1,1", 3).unwrap(), [2, 3, 7]);
+        assert!(spread("1", 4).unwrap_err().contains("lower server.shards"));
+        for wrong in ["2", "", "first", "0-"] {
+            assert!(spread(wrong, 1).unwrap_err().contains("[0, 1]"), "{wrong}");
+        }
+    }
+}

@@ -1,0 +1,83 @@
+//! Zero-copy sends: arena pages go into a pipe by reference (`vmsplice`) and from there to the socket. The kernel
+//! may hold such a page long after the send, so `memory` replaces it instead of overwriting it.
+//! Nothing here waits or fails: what was not sent is left to an ordinary send, which also reports errors.
+
+use std::fs::File;
+use std::io::{self, PipeReader, PipeWriter, Write};
+use std::os::fd::{AsRawFd, RawFd};
+use std::ptr;
+
+use super::socket::check;
+use crate::parts::Parts;
+use crate::store::READ_BYTES_MAX;
+
+/// A whole send fits, its head and partial pages included.
+const PIPE_BYTES: libc::c_int = 2 * READ_BYTES_MAX as libc::c_int;
+
+/// One ring's pipe, which is empty between sends.
+#[derive(Default)]
+pub(crate) struct Splicer(Option<Pipe>);
+
+struct Pipe {
+    reader: PipeReader,
+    writer: PipeWriter,
+    null: File,
+}
+
+impl Splicer {
+    /// Sends as much of zero-copy `parts` as the nonblocking socket takes now; the count of bytes.
+    pub(crate) fn send(&mut self, socket: RawFd, parts: &mut Parts) -> usize {
+        let Some(head_bytes) = parts.zero_copy_start() else { return 0 };
+        let Ok(pipe) = self.0.take().map_or_else(Pipe::new, Ok) else { return 0 };
+        let Ok(queued_bytes) = pipe.fill(parts, head_bytes) else { return 0 };
+        let sent_bytes = pipe.drain(socket, queued_bytes).unwrap_or(0);
+        let left_bytes = queued_bytes - sent_bytes;
+        // A pipe that may hold one client's bytes is closed, not used for the next.
+        if left_bytes == 0 || pipe.drain(pipe.null.as_raw_fd(), left_bytes).ok() == Some(left_bytes)
+        {
+            self.0 = Some(pipe);
+        }
+        sent_bytes
+    }
+}
+
+/// Whether this process may splice; seccomp profiles and limits on pipes can forbid it.
+pub(crate) fn probe() -> io::Result<()> {
+    let pipe = Pipe::new()?;
+    pipe.lend(&[libc::iovec { iov_base: b"?".as_ptr().cast_mut().cast(), iov_len: 1 }])?;
+    pipe.drain(pipe.null.as_raw_fd(), 1).map(drop)
+}
+
+impl Pipe {
+    fn new() -> io::Result<Pipe> {
+        let (reader, writer) = io::pipe()?;
+        // SAFETY: this command takes no pointer.
+        check(unsafe { libc::fcntl(writer.as_raw_fd(), libc::F_SETPIPE_SZ, PIPE_BYTES) })?;
+        Ok(Pipe { reader, writer, null: File::options().write(true).open("/dev/null")? })
+    }
+
+    /// The head is copied, since its buffer is used again; it is far smaller than the pipe.
+    fn fill(&self, parts: &mut Parts, head_bytes: usize) -> io::Result<usize> {
+        let first = parts.slices().next().unwrap_or_default();
+        (&self.writer).write_all(&first[..head_bytes])?;
+        Ok(head_bytes + self.lend(parts.message(head_bytes).slices())?)
+    }
+
+    fn lend(&self, slices: &[libc::iovec]) -> io::Result<usize> {
+        let (pipe, flags) = (self.writer.as_raw_fd(), libc::SPLICE_F_NONBLOCK);
+        // SAFETY: pointer and length are a slice's. The kernel only reads what it points at, by page references of its own.
+        count(unsafe { libc::vmsplice(pipe, slices.as_ptr(), slices.len(), flags) })
+    }
+
+    fn drain(&self, to: RawFd, bytes: usize) -> io::Result<usize> {
+        let (pipe, no_offset) = (self.reader.as_raw_fd(), ptr::null_mut());
+        // SAFETY: both pointers are null, as they may be.
+        count(unsafe {
+            libc::splice(pipe, no_offset, to, no_offset, bytes, libc::SPLICE_F_NONBLOCK)
+        })
+    }
+}
+
+fn count(result: isize) -> io::Result<usize> {
+    usize::try_from(result).map_err(|_| io::Error::last_os_error())
+}
