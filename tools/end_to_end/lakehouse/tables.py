@@ -58,14 +58,14 @@ def generate(scale, folder):
     return folder
 
 
-def load(catalog, folder):
+def load(catalog, folder, names=TABLES, rows_a_file=ROWS_A_FILE):
     """Writes every table into the catalog: several commits, hence several data files and manifests."""
     catalog.create_namespace_if_not_exists(NAMESPACE)
-    for name in TABLES:
+    for name in names:
         rows = pyarrow.parquet.read_table(pathlib.Path(folder) / f"{name}.parquet")
         table = catalog.create_table(f"{NAMESPACE}.{name}", schema=_plain(rows.schema))
-        for start in range(0, max(rows.num_rows, 1), ROWS_A_FILE):
-            table.append(rows.slice(start, ROWS_A_FILE).cast(_plain(rows.schema)))
+        for start in range(0, max(rows.num_rows, 1), rows_a_file):
+            table.append(rows.slice(start, rows_a_file).cast(_plain(rows.schema)))
 
 
 def _plain(schema):

@@ -1,0 +1,154 @@
+"""The ways of reading, in turn, round after round. A pass whose rows differ from the direct one ends the run."""
+
+import collections
+import contextlib
+import dataclasses
+import itertools
+import json
+import pathlib
+import shutil
+import subprocess
+import sys
+import tempfile
+
+import rich.console
+import rich.progress
+
+from .. import compaction, engine, node, tables, watch
+from ..recorder import BINARIES, REPOSITORY, Recorder
+from ..seaweed import Seaweed
+from . import lake
+
+# DuckDB alone reads from nginx too: the bare Parquet files, and the whole tables.
+FLOORS = ["nginx-parquet", "nginx-iceberg"]
+WAYS = ["direct", "cold", "warm", "restarted"]
+
+
+@dataclasses.dataclass
+class Pass:
+    """All queries, once."""
+
+    engine: str
+    latency_ms: int
+    way: str
+    seconds: dict
+    # Counted by the proxy that adds the latency; at 0 ms there is none.
+    origin_requests: int | None = None
+    origin_bytes: int | None = None
+    distinct_bytes: int | None = None
+
+
+def measure(options):
+    """Every pass, in the order in which it ran."""
+    if not (BINARIES / "nilas-recorder").exists():
+        subprocess.run(["cargo", "build", "--bin", "nilas-recorder"], cwd=REPOSITORY, check=True)
+    cells = list(itertools.product(options.engines, options.latencies_ms))
+    passes = sum(options.rounds * len(WAYS + FLOORS * (name == "duckdb")) + 1 for name, _ in cells)
+    with contextlib.ExitStack() as stack:
+        wave, nodes = _Wave(options, stack, passes), {}
+        for cell in cells * options.rounds:
+            if cell in nodes:
+                nodes[cell].stop()
+            nodes[cell] = wave.round(*cell)
+        wave.compact(nodes.values())
+        for cell, cache in nodes.items():
+            wave.read(*cell, "compacted", cache.endpoint)
+        return wave.passes
+
+
+class _Wave:
+    def __init__(self, options, stack, passes):
+        self.options, self.stack, self.queries = options, stack, lake.queries()
+        self.passes, self.digests = [], {}
+        self.progress = stack.enter_context(rich.progress.Progress(console=rich.console.Console(stderr=True)))
+        self.task = self.progress.add_task("writing the tables", total=passes * len(self.queries))
+        self.folder = pathlib.Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="nilas-wave-")))
+        self.seaweed = self._kept(Seaweed(self.folder / "seaweed"))
+        origin = self.seaweed.endpoint
+        self.catalog = tables.open_catalog(self.seaweed, origin)
+        lake.load(self.catalog, options.scale)
+        self.tables = lake.describe(self.catalog)
+        nginx, self.static = lake.serve_copy(origin, self.folder / "nginx")
+        self._kept(nginx)
+        self.proxies = {ms: self._kept(Recorder(origin, self.folder / str(ms), ms)) for ms in options.latencies_ms if ms}
+
+    def round(self, name, latency_ms):
+        """Each way once. Gives the restarted node, which watches the catalog; the cold one knows nothing."""
+        origin, folder = self.proxies.get(latency_ms, self.seaweed).endpoint, self.folder / f"{name}-{latency_ms}"
+        shutil.rmtree(folder, ignore_errors=True)
+        budget = f"{max(int(768 * float(self.options.scale)), 256)}MiB"
+        keys = {"cache.data_bytes": budget, "disk.path": folder, "disk.data_bytes": budget}
+        keys |= {"disk.metadata_bytes": "128MiB", "disk.mapping_bytes": "64MiB"}
+        self.read(name, latency_ms, "direct", origin)
+        cache = self._kept(node.Node(origin, folder, keys, self.options.shards))
+        self.read(name, latency_ms, "cold", cache.endpoint)
+        self.read(name, latency_ms, "warm", cache.endpoint)
+        if name == "duckdb":
+            self.read(name, latency_ms, "nginx-parquet", self.static, as_parquet=True)
+            self.read(name, latency_ms, "nginx-iceberg", self.static)
+        cache.stop()
+        watched = [watch.catalog_settings(self.seaweed)]
+        cache = self._kept(node.Node(origin, folder, keys, self.options.shards, catalogs=watched))
+        self._wait_for(cache)
+        self.read(name, latency_ms, "restarted", cache.endpoint)
+        return cache
+
+    def compact(self, nodes):
+        """Rewrites every table of several files, and lets the nodes prefetch."""
+        self.progress.update(self.task, description="compacting")
+        for name in [name for name, table in self.tables.items() if len(table["files"]) > 1]:
+            compaction.rewrite(self.seaweed, name)
+            for cache in nodes:
+                watch.hint_at(cache, name)
+        self.tables = lake.describe(self.catalog)
+        for cache in nodes:
+            self._wait_for(cache)
+
+    def read(self, name, latency_ms, way, endpoint, **options):
+        self.progress.update(self.task, description=f"{name}, {latency_ms} ms, {way}".ljust(30))
+        proxy, seconds = self.proxies.get(latency_ms), {}
+        mark = proxy and proxy.mark()
+        job = {"engine": name, "endpoint": dataclasses.asdict(endpoint), "options": options}
+        for query, seconds[query], digest in _work({**job, "tables": self.tables, "queries": self.queries}):
+            if self.digests.setdefault((name, query), digest) != digest:
+                sys.exit(f"{name} gave other rows for {query} {way} than direct")
+            self.progress.advance(self.task)
+        self.passes.append(Pass(name, latency_ms, way, seconds, *(_traffic(proxy.since(mark)) if proxy else ())))
+
+    def _wait_for(self, cache):
+        watch.wait_until_warm(cache, {name: table["metadata"] for name, table in self.tables.items()})
+        watch.wait_for_jobs(cache)
+
+    def _kept(self, server):
+        self.stack.callback(server.stop)
+        return server
+
+
+def _work(job):
+    command, pipe = [sys.executable, "-m", "lakehouse.wave.worker"], subprocess.PIPE
+    with subprocess.Popen(command, stdin=pipe, stdout=pipe, cwd=engine.FOLDER, env=node.quiet_environment()) as worker:
+        with worker.stdin:
+            worker.stdin.write(json.dumps(job).encode())
+        yield from map(json.loads, worker.stdout)
+    if worker.returncode:
+        sys.exit(f"{job['engine']} ended with status {worker.returncode}")
+
+
+def _traffic(records):
+    """Requests that the origin answered, the bytes it sent, and how many of them were distinct."""
+    pieces = collections.defaultdict(list)
+    for record in records:
+        if record["method"] == "GET" and record["status"] in (200, 206):
+            first = (record["range"] or "bytes=0-").removeprefix("bytes=").split("-")[0]
+            # Where a suffix begins is not known: beyond every other byte.
+            start = int(first) if first else 1 << 60
+            pieces[record["path"], record["query"]].append((start, start + record["bytes_sent"]))
+    return len(records), sum(record["bytes_sent"] for record in records), sum(map(_union_length, pieces.values()))
+
+
+def _union_length(pieces):
+    length, reached = 0, 0
+    for start, end in sorted(pieces):
+        length += max(end - max(start, reached), 0)
+        reached = max(reached, end)
+    return length

@@ -1,0 +1,39 @@
+"""The engine wave at a small scale: every way gives the direct rows, and the ratios are what their names say."""
+
+import csv
+import subprocess
+import sys
+
+import pytest
+
+from lakehouse import engine, node, programs
+from lakehouse.wave import report, worker
+from lakehouse.wave.run import Pass
+
+
+@pytest.mark.timeout(900)
+def test_every_engine_reads_the_same_rows_in_every_way(tmp_path):
+    try:
+        programs.debian("nginx", "nginx-light")
+    except programs.Missing as missing:
+        pytest.skip(str(missing))
+    options = ["--scale", "0.01", "--latencies-ms", "1", "--record", tmp_path, "--server-binary", node.SERVER]
+    subprocess.run([sys.executable, "-m", "lakehouse.wave", *options], cwd=engine.FOLDER, check=True)
+    (record,) = tmp_path.glob("*-wave.csv")
+    rows = list(csv.DictReader(line for line in record.read_text().splitlines() if not line.startswith("#")))
+    assert sum(name.startswith("tpc") for name in rows[0]) == 25
+    for name in worker.ENGINES:
+        fetched = {row["way"]: int(row["origin_bytes"]) for row in rows if row["engine"] == name}
+        assert fetched["direct"] > fetched["cold"] > fetched["compacted"]
+        assert fetched["warm"] == fetched["restarted"] == 0
+
+
+def test_ratios_are_medians_of_passes_of_the_same_round():
+    seconds = {"direct": (40, 10), "cold": (6, 11), "warm": (4, 1), "nginx-parquet": (3.2, 1)}
+    passes = [
+        Pass("duckdb", 30, way, {"tpch/q01": tpch * pace, "tpcds/count": tpcds * pace}, 1, 110, 100)
+        for pace in (1, 2, 9)
+        for way, (tpch, tpcds) in seconds.items()
+    ]
+    found = [(each["value"], each["met"]) for each in report.ratios(passes)]
+    assert found == [(1.25, False), (10, True), (0.15, True), (10, False), (1.1, False), (1.1, True)]
