@@ -142,9 +142,9 @@ async fn one_request(shard: &Rc<Shard>, client: &mut Client, decoded_path: &mut 
     let next = loop {
         // Between requests there is nothing to parse.
         match if bytes.is_empty() { Ok(Parsed::Partial) } else { parse_head(&bytes) } {
-            Ok(Parsed::Whole(head, consumed)) => {
+            Ok(Parsed::Whole(ref head, consumed)) => {
                 client.put_back(&bytes, consumed);
-                break answer_head(shard, client, &head, decoded_path).await;
+                break answer_head(shard, client, head, decoded_path).await;
             }
             Ok(Parsed::Partial) => {}
             Err(error) => {

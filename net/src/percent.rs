@@ -22,7 +22,7 @@ pub enum Plus {
 
 const HEX_UPPER: &[u8; 16] = b"0123456789ABCDEF";
 
-const fn unreserved_table() -> [bool; 256] {
+const fn unreserved_table(with_slash: bool) -> [bool; 256] {
     let mut table = [false; 256];
     let mut byte = 0;
     while byte < 256 {
@@ -30,14 +30,16 @@ const fn unreserved_table() -> [bool; 256] {
             b'A'..=b'Z' | b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.' | b'_' | b'~');
         byte += 1;
     }
+    table[b'/' as usize] = with_slash;
     table
 }
 
-static UNRESERVED: [bool; 256] = unreserved_table();
+static UNRESERVED: [bool; 256] = unreserved_table(false);
+static UNRESERVED_IN_PATH: [bool; 256] = unreserved_table(true);
 
 /// Encodes a key or path: `/` stays.
 pub fn encode_path<S: Sink + ?Sized>(decoded: &[u8], sink: &mut S) {
-    encode(decoded, sink, |byte| UNRESERVED[usize::from(byte)] || byte == b'/');
+    encode(decoded, sink, |byte| UNRESERVED_IN_PATH[usize::from(byte)]);
 }
 
 /// Encodes a query name or value: `/` becomes `%2F`.
@@ -82,7 +84,8 @@ pub(crate) fn recode<S: Sink + ?Sized>(
     slash: Slash,
     sink: &mut S,
 ) -> Result<(), BadEscape> {
-    let stays = |byte: u8| UNRESERVED[usize::from(byte)] || (byte == b'/' && slash == Slash::Kept);
+    let table = if slash == Slash::Kept { &UNRESERVED_IN_PATH } else { &UNRESERVED };
+    let stays = |byte: u8| table[usize::from(byte)];
     let mut at = 0;
     while at < raw.len() {
         let plain = raw[at..].iter().position(|&byte| !stays(byte)).unwrap_or(raw.len() - at);

@@ -28,6 +28,7 @@ impl<'s, S: Sink + ?Sized> ResponseHead<'s, S> {
     }
 
     /// Writes a header.
+    #[inline]
     pub fn header(self, name: &str, value: &[u8]) -> Self {
         self.sink.put(name.as_bytes());
         self.sink.put(b": ");
@@ -45,6 +46,7 @@ impl<'s, S: Sink + ?Sized> ResponseHead<'s, S> {
     }
 
     /// Writes a header whose value is a number.
+    #[inline]
     pub fn number(self, name: &str, value: u64) -> Self {
         self.sink.put(name.as_bytes());
         self.sink.put(b": ");
