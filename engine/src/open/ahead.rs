@@ -1,6 +1,6 @@
 //! Reading ahead of a reader who reads an object from front to back in many requests. The home sees
 //! every request, so it sees that one begins where another ended; then the next bytes are fetched
-//! before they are asked for: as many as the reader has asked for so far, never more than some.
+//! before they are asked for: as many as the reader had asked for before, never more than some.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -88,7 +88,8 @@ impl SequentialReads {
         if goes_on {
             reader.asked_bytes = before.asked_bytes.saturating_add(slice.len());
             reader.ahead_end = before.ahead_end.max(slice.end);
-            let window = reader.asked_bytes.min(AHEAD_BYTES_MAX);
+            // Not counting this request: two column chunks side by side look like a sequence too.
+            let window = before.asked_bytes.min(AHEAD_BYTES_MAX);
             // In few large steps rather than many small ones.
             if reader.ahead_end - slice.end <= window / 2 {
                 let end = slice.end.saturating_add(window).min(length);
