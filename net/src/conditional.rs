@@ -7,6 +7,8 @@ use nilas_base::UnixMillis;
 use crate::date::{UnixSeconds, parse_http_date};
 use crate::head::RequestHead;
 
+const EMPTY_TAG: &[u8] = b"\"\"";
+
 /// The conditional headers of one request, as sent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Conditions<'a> {
@@ -72,7 +74,10 @@ impl<'a> Conditions<'a> {
 
     /// Decides; `now` tells a date in the future, which origins may ignore.
     pub fn verdict(&self, validators: Validators<'_>, now: UnixMillis) -> Verdict {
-        if self.is_empty() {
+        // SeaweedFS gives its catalog's metadata files an empty tag, and ClickHouse sends it back.
+        let echoes_empty_tag = validators.etag == EMPTY_TAG
+            && *self == Conditions { if_match: Some(EMPTY_TAG), ..Conditions::default() };
+        if self.is_empty() || echoes_empty_tag {
             return Verdict::Proceed;
         }
         self.decide(validators, UnixSeconds::from(now)).unwrap_or(Verdict::Relay)
@@ -163,6 +168,20 @@ mod tests {
 
     const NO_MATCH: Verdict = Verdict::PreconditionFailed("If-Match");
     const TOO_NEW: Verdict = Verdict::PreconditionFailed("If-Unmodified-Since");
+
+    #[test]
+    fn an_empty_tag_matches_itself_and_decides_nothing_else() {
+        let verdict = |conditions: Conditions<'_>, etag| {
+            conditions.verdict(Validators { etag, last_modified: None }, UnixMillis(0))
+        };
+        let echo = Conditions { if_match: Some(EMPTY_TAG), ..Conditions::default() };
+        assert_eq!(verdict(echo, EMPTY_TAG), Verdict::Proceed);
+        assert_eq!(verdict(echo, b"\"a\""), Verdict::Relay);
+        assert_eq!(
+            verdict(Conditions { if_none_match: Some(EMPTY_TAG), ..echo }, EMPTY_TAG),
+            Verdict::Relay
+        );
+    }
 
     #[test]
     fn one_condition_decides_alone() {
