@@ -63,8 +63,9 @@ def test_a_stalled_reader_gets_the_old_bytes_after_their_memory_was_refilled(sta
     node = start(ring)
     body = read_often(node, tmp_path, "hot", MIB)
     whole, odd = stalled_reader(node, "hot"), stalled_reader(node, "hot", ("Range", "bytes=1001-700000"))
-    for number in range(20):
-        read_often(node, tmp_path, f"other-{number}", 2 * MIB, reads=2)
+    # Of the same size: larger ones evict two objects at once, and leave these sectors unused.
+    for number in range(40):
+        read_often(node, tmp_path, f"other-{number}", MIB, reads=2)
     assert rest(whole) == body and rest(odd) == body[1001:700001]
 
 
