@@ -13,6 +13,7 @@ pub struct Buffer {
     skipped: usize,
     filled: usize,
     limit: usize,
+    discards: bool,
 }
 
 /// Whose bytes they are.
@@ -43,7 +44,7 @@ impl Buffer {
     /// An empty buffer of `capacity_bytes`, zeroed by the kernel where it is large.
     pub fn with_capacity(capacity_bytes: usize) -> Buffer {
         let memory = Memory::Own(vec![0; capacity_bytes]);
-        Buffer { memory, skipped: 0, filled: 0, limit: capacity_bytes }
+        Buffer { memory, skipped: 0, filled: 0, limit: capacity_bytes, discards: false }
     }
 
     /// A buffer whose first byte lies at a multiple of `alignment_bytes`, a power of two: what
@@ -52,13 +53,25 @@ impl Buffer {
         assert!(alignment_bytes.is_power_of_two(), "an alignment is a power of two");
         let bytes = vec![0; capacity_bytes + alignment_bytes - 1];
         let skipped = bytes.as_ptr().addr().wrapping_neg() & (alignment_bytes - 1);
-        Buffer { memory: Memory::Own(bytes), skipped, filled: 0, limit: capacity_bytes }
+        Buffer {
+            memory: Memory::Own(bytes),
+            skipped,
+            filled: 0,
+            limit: capacity_bytes,
+            discards: false,
+        }
     }
 
     /// An empty buffer of the first `capacity_bytes` of an arena's slot.
     pub(crate) fn of_slot(room: SlotRoom, capacity_bytes: usize) -> Buffer {
         assert!(capacity_bytes <= room.bytes().len(), "a slot has no more room than its size");
-        Buffer { memory: Memory::Slot(room), skipped: 0, filled: 0, limit: capacity_bytes }
+        Buffer {
+            memory: Memory::Slot(room),
+            skipped: 0,
+            filled: 0,
+            limit: capacity_bytes,
+            discards: false,
+        }
     }
 
     /// The slot's room, of a buffer that was made of one.
@@ -72,7 +85,7 @@ impl Buffer {
     /// A full buffer that holds these bytes.
     pub fn from_vec(bytes: Vec<u8>) -> Buffer {
         let filled = bytes.len();
-        Buffer { memory: Memory::Own(bytes), skipped: 0, filled, limit: filled }
+        Buffer { memory: Memory::Own(bytes), skipped: 0, filled, limit: filled, discards: false }
     }
 
     /// Lets operations fill it up to `limit_bytes` in all, and no further: a body's receive must not
@@ -84,6 +97,16 @@ impl Buffer {
         );
         assert!(self.filled <= limit_bytes, "a limit is not below what is filled");
         self.limit = limit_bytes;
+    }
+
+    /// Allows TCP receives to count bytes as filled without copying them (`MSG_TRUNC`), for a reader
+    /// that only needs their number. Only io_uring makes use of it.
+    pub fn set_discarding(&mut self, discards: bool) {
+        self.discards = discards;
+    }
+
+    pub(crate) fn discards(&self) -> bool {
+        self.discards
     }
 
     /// Filled bytes.

@@ -35,7 +35,8 @@ pub(super) fn begin(operation: Operation) -> Result<Begun, Outcome> {
         }
         Operation::Receive { socket, mut buffer } => {
             let (pointer, length) = room(&mut buffer);
-            let entry = opcode::Recv::new(Fd(socket.0), pointer, length).build();
+            let flags = if buffer.discards() { libc::MSG_TRUNC } else { 0 };
+            let entry = opcode::Recv::new(Fd(socket.0), pointer, length).flags(flags).build();
             Begun { held: Held::Receive(buffer), entry }
         }
         Operation::Send { socket, mut parts } => {
