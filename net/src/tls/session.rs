@@ -31,6 +31,12 @@ impl Session {
         Ok(Session::new(ClientConnection::new(config, server.into())?.into()))
     }
 
+    /// The same for a server that is given as text: a DNS name or an IP address.
+    pub fn connect_to_host(config: Arc<ClientConfig>, host: &str) -> Result<Session, Error> {
+        let name = host.to_owned().try_into().map_err(|_| Error::UnsupportedNameType)?;
+        Ok(Session::new(ClientConnection::new(config, name)?.into()))
+    }
+
     /// Whether the handshake is still in progress.
     pub fn is_handshaking(&self) -> bool {
         self.connection.is_handshaking()
