@@ -6,7 +6,7 @@ use crate::error::{Error, Result};
 /// A longer head is refused.
 pub const HEAD_BYTES_MAX: usize = 16 << 10;
 /// More headers are refused.
-const HEADERS_MAX: usize = 64;
+pub(crate) const HEADERS_MAX: usize = 64;
 
 /// What the load generator reads from a head.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,20 +23,28 @@ pub struct AnswerHead {
 pub fn parse_answer_head(received: &[u8]) -> Result<Option<AnswerHead>> {
     let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
     let mut response = httparse::Response::new(&mut headers);
-    let head_bytes = match response.parse(received) {
-        Ok(httparse::Status::Complete(head_bytes)) => head_bytes,
-        Ok(httparse::Status::Partial) if received.len() < HEAD_BYTES_MAX => return Ok(None),
-        Ok(httparse::Status::Partial) => {
-            return Err(Error::Answer(format!("a head of more than {HEAD_BYTES_MAX} bytes")));
-        }
-        Err(error) => return Err(Error::Answer(format!("not an HTTP/1.1 head: {error}"))),
-    };
+    let Some(head_bytes) = parse_head(&mut response, received)? else { return Ok(None) };
     let status = response.code.expect("a complete head has a status");
     let body_bytes = content_length(response.headers)?;
     Ok(Some(AnswerHead { status, head_bytes, body_bytes }))
 }
 
-fn content_length(headers: &[httparse::Header<'_>]) -> Result<u64> {
+/// Fills `response` and gives the head's length; `None` when more must arrive first.
+pub(crate) fn parse_head<'a>(
+    response: &mut httparse::Response<'_, 'a>,
+    received: &'a [u8],
+) -> Result<Option<usize>> {
+    match response.parse(received) {
+        Ok(httparse::Status::Complete(head_bytes)) => Ok(Some(head_bytes)),
+        Ok(httparse::Status::Partial) if received.len() < HEAD_BYTES_MAX => Ok(None),
+        Ok(httparse::Status::Partial) => {
+            Err(Error::Answer(format!("a head of more than {HEAD_BYTES_MAX} bytes")))
+        }
+        Err(error) => Err(Error::Answer(format!("not an HTTP/1.1 head: {error}"))),
+    }
+}
+
+pub(crate) fn content_length(headers: &[httparse::Header<'_>]) -> Result<u64> {
     let mut lengths =
         headers.iter().filter(|header| header.name.eq_ignore_ascii_case("content-length"));
     let length = lengths.next().ok_or_else(|| Error::Answer("no content-length".to_owned()))?;

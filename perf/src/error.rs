@@ -28,6 +28,9 @@ pub enum Error {
     /// A server's answer was not the one asked for: no figure of this run may be kept.
     #[error("wrong answer: {0}")]
     Answer(String),
+    /// A body differed from the object at this path.
+    #[error("wrong answer: {0} came with wrong bytes")]
+    Corrupt(String),
     /// A record could not be read back.
     #[error("record, line {line}: {cause}")]
     Record {

@@ -6,12 +6,48 @@ use std::time::Duration;
 use hdrhistogram::Histogram;
 
 /// Longer answers are counted as this long.
-const LATENCY_NS_MAX: u64 = 60_000_000_000;
+const LATENCY_NS_MAX: u64 = 3_600_000_000_000;
 const DIGITS: u8 = 3;
 
 /// A histogram of latencies.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
+#[serde(from = "Buckets", into = "Buckets")]
 pub struct Latencies(Histogram<u64>);
+
+/// A histogram in a record: the occupied buckets, each upper bound as the step from the one before.
+#[derive(serde::Serialize, serde::Deserialize)]
+struct Buckets {
+    step_ns: Vec<u64>,
+    count: Vec<u64>,
+}
+
+impl From<Latencies> for Buckets {
+    fn from(latencies: Latencies) -> Buckets {
+        let mut last_ns = 0;
+        let step = |(ns, count)| (ns - std::mem::replace(&mut last_ns, ns), count);
+        let (step_ns, count) = latencies.buckets().map(step).unzip();
+        Buckets { step_ns, count }
+    }
+}
+
+impl From<Buckets> for Latencies {
+    fn from(buckets: Buckets) -> Latencies {
+        let (mut latencies, mut ns) = (Latencies::new(), 0_u64);
+        for (step_ns, count) in buckets.step_ns.into_iter().zip(buckets.count) {
+            ns = ns.saturating_add(step_ns);
+            latencies.0.saturating_record_n(ns, count);
+        }
+        latencies
+    }
+}
+
+impl<'a> std::iter::Sum<&'a Latencies> for Latencies {
+    fn sum<I: Iterator<Item = &'a Latencies>>(all: I) -> Latencies {
+        let mut sum = Latencies::new();
+        all.for_each(|latencies| sum.add(latencies));
+        sum
+    }
+}
 
 impl Latencies {
     /// No latency yet.
@@ -34,6 +70,11 @@ impl Latencies {
     /// How many were counted.
     pub fn count(&self) -> u64 {
         self.0.len()
+    }
+
+    /// The occupied buckets in ascending order: upper bound in ns, and count.
+    pub fn buckets(&self) -> impl Iterator<Item = (u64, u64)> {
+        self.0.iter_recorded().map(|bucket| (bucket.value_iterated_to(), bucket.count_at_value()))
     }
 
     /// The latency that `share` (0 to 1) of the requests did not exceed, µs.
@@ -69,7 +110,16 @@ mod tests {
     #[test]
     fn an_absurd_latency_is_kept_at_the_limit() {
         let mut latencies = Latencies::new();
-        latencies.record(Duration::from_secs(1000));
-        assert!(latencies.quantile_us(1.0) >= 59_000_000.0);
+        latencies.record(Duration::from_secs(100_000));
+        assert!(latencies.quantile_us(1.0) >= 3_590_000_000.0);
+    }
+
+    #[test]
+    fn json_keeps_every_bucket() {
+        let mut latencies = Latencies::new();
+        (0..5000).for_each(|number| latencies.record(Duration::from_nanos(number / 3 * number)));
+        latencies.record(Duration::MAX);
+        let text = serde_json::to_string(&latencies).unwrap();
+        assert_eq!(serde_json::from_str::<Latencies>(&text).unwrap().0, latencies.0);
     }
 }

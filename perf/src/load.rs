@@ -1,44 +1,248 @@
-//! The load: one thread, one epoll, a closed loop of one request a connection. Latency is from
-//! the request's send to the answer's last byte; processor time is sampled at both ends of the
-//! measured window, so that warming up and taking down cost neither.
+//! The load generator: threads with a reactor each run a warm-up phase and a measured phase.
+//! Each phase ends with no request in flight, so counters read between phases belong to exactly
+//! the measured requests. `client` schedules and times requests; `connection` speaks HTTP.
+
+mod client;
+mod connection;
+mod multipart;
+mod response;
+mod schedule;
+mod tally;
 
 use std::net::SocketAddr;
-use std::os::fd::OwnedFd;
+use std::num::NonZeroU64;
+use std::rc::Rc;
+use std::sync::mpsc::{Receiver, Sender, channel};
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-use nilas_base::{Clock, Monotonic};
-use rustix::buffer::spare_capacity;
-use rustix::event::{Timespec, epoll};
-use rustix::io::Errno;
+use nilas_base::Clock;
+use nilas_shards::{Reactor, RingBody, RingChoice, RingOptions, Wait, open_ring, probe};
 
-use crate::connection::{BODY_PIECE_BYTES_MAX, Connection, Progress, Reading};
 use crate::error::{Doing, Error, Result};
 use crate::latency::Latencies;
-use crate::processor::ProcessorTime;
+use crate::processor::{ProcessorTime, pin_to};
 use crate::request::Target;
+use crate::tls::TlsPeer;
 
-/// One answer in this many has its bytes compared.
-const COMPARE_EVERY: u64 = 64;
-/// Events taken by one look at the kernel.
-const EVENTS_MAX: usize = 64;
-/// A wait ends by then, so that the window's ends are seen.
-const WAIT: Timespec = Timespec { tv_sec: 0, tv_nsec: 20_000_000 };
-/// Without one answer for so long, the server is taken for dead.
-const SILENCE_MAX: Duration = Duration::from_secs(10);
+pub use multipart::Upload;
+pub use schedule::Pace;
+pub use tally::{Operation, Tally};
+
+use client::Client;
+use schedule::{Limit, Share};
+
+/// One body in this many is compared. A prime, so that a cycle of objects is sampled whole.
+const VERIFY_EVERY: u64 = 61;
 
 /// Where the load connects. An address alone is plain HTTP.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct Destination {
     /// The server's address.
     pub address: SocketAddr,
-    /// Whether it speaks TLS.
-    pub is_tls: bool,
+    /// How it is verified, if it speaks TLS.
+    pub tls: Option<TlsPeer>,
 }
 
 impl From<SocketAddr> for Destination {
     fn from(address: SocketAddr) -> Destination {
-        Destination { address, is_tls: false }
+        Destination { address, tls: None }
     }
+}
+
+/// What is timed as one operation.
+#[derive(Clone)]
+pub enum Job {
+    /// One request.
+    Request(Operation, Rc<Target>),
+    /// Create, upload every part, complete.
+    Multipart(Rc<Upload>),
+}
+
+/// Gives the job that has a sequence number. Each thread has its own.
+pub type Source = Box<dyn FnMut(u64) -> Result<Job>>;
+
+/// A sequence of requests over a pool of connections.
+#[derive(Clone)]
+pub struct Stream {
+    /// The server.
+    pub destination: Destination,
+    /// Makes a thread's source.
+    pub source: Arc<dyn Fn() -> Source + Send + Sync>,
+    /// Sequence number of the first job.
+    pub first: u64,
+    /// Connections over all threads, each with at most one request in flight.
+    pub connections: usize,
+    /// When requests are due.
+    pub pace: Pace,
+    /// One body in this many is compared with what is expected.
+    pub verify_every: u64,
+    /// Discard the other bodies in the kernel.
+    pub discard: bool,
+    /// Count failed requests and reconnect. Wrong bytes still end the run.
+    pub allow_errors: bool,
+}
+
+impl Stream {
+    /// A saturating stream over one connection.
+    pub fn new(to: Destination, source: impl Fn() -> Source + Send + Sync + 'static) -> Stream {
+        Stream {
+            destination: to,
+            source: Arc::new(source),
+            first: 0,
+            connections: 1,
+            pace: Pace::Saturate,
+            verify_every: VERIFY_EVERY,
+            discard: false,
+            allow_errors: false,
+        }
+    }
+
+    /// The same, of `targets` in a cycle.
+    pub fn of_targets(to: impl Into<Destination>, targets: &[Target]) -> Stream {
+        let targets = targets.to_vec();
+        Stream::new(to.into(), move || {
+            let job = |target: &Target| Job::Request(Operation::Get, Rc::new(target.clone()));
+            let jobs: Vec<Job> = targets.iter().map(job).collect();
+            Box::new(move |number| Ok(jobs[number as usize % jobs.len()].clone()))
+        })
+    }
+
+    /// Runs `count` jobs on the calling thread and compares every byte.
+    pub fn run_each(self, count: u64) -> Result<()> {
+        with_reactor(|reactor| {
+            reactor.block_on(async {
+                let stream = Stream { verify_every: 1, ..self };
+                let client = Client::connect(reactor, stream, Share::WHOLE).await?;
+                client.start(Limit::Requests(count));
+                client.finish().await.map(drop)
+            })
+        })
+    }
+}
+
+/// How long and where a load runs.
+#[derive(Clone, Debug)]
+pub struct Phases {
+    /// The phase that is not recorded.
+    pub warm_up: Duration,
+    /// The phase that is.
+    pub measured: Duration,
+    /// One thread on each; if empty, one thread on the caller's cores.
+    pub cores: Vec<usize>,
+    /// Never sleep at a fixed rate, so that the generator's wake-ups are not counted as latency.
+    pub busy_poll: bool,
+}
+
+/// The measured phase of a load.
+#[derive(Debug)]
+pub struct Measured<T> {
+    /// One for each stream.
+    pub tallies: Vec<Tally>,
+    /// CPU time of the busiest load thread, ns.
+    pub client_ns: u64,
+    /// What was sampled before the phase.
+    pub before: T,
+    /// What was sampled after it, with all connections still open.
+    pub after: T,
+}
+
+/// A thread's tallies and CPU time of one phase.
+type Report = Result<(Vec<Tally>, u64)>;
+
+/// Runs `streams` at the same time: the first on all threads, the others on the first thread.
+pub fn run_load<T>(
+    streams: &[Stream],
+    phases: &Phases,
+    sample: &mut dyn FnMut() -> Result<T>,
+) -> Result<Measured<T>> {
+    let threads = phases.cores.len().min(streams[0].connections).max(1);
+    std::thread::scope(|scope| {
+        let spawn = |thread| {
+            let ((order, orders), (report, reports)) = (channel(), channel());
+            let share = Share { thread, threads };
+            scope.spawn(move || {
+                if let Err(error) = run_thread(streams, phases, share, &orders, &report) {
+                    let _ = report.send(Err(error));
+                }
+            });
+            (order, reports)
+        };
+        let links: Vec<(Sender<Duration>, Receiver<Report>)> = (0..threads).map(spawn).collect();
+        let phase = |duration| -> Report {
+            for (order, _) in &links {
+                // A thread that has ended has left its error in its reports.
+                let _ = order.send(duration);
+            }
+            let reports = links.iter().map(|(_, reports)| {
+                reports.recv().map_err(|_| Error::Failed("a load thread panicked".to_owned()))?
+            });
+            let reports = reports.collect::<Result<Vec<_>>>()?;
+            let merged = reports.into_iter().reduce(|(mut all, all_ns), (one, one_ns)| {
+                all[0].add(&one[0]);
+                (all, all_ns.max(one_ns))
+            });
+            Ok(merged.expect("there is a thread"))
+        };
+        phase(phases.warm_up)?;
+        let before = sample()?;
+        let (tallies, client_ns) = phase(phases.measured)?;
+        Ok(Measured { tallies, client_ns, before, after: sample()? })
+    })
+}
+
+fn run_thread(
+    streams: &[Stream],
+    phases: &Phases,
+    share: Share,
+    orders: &Receiver<Duration>,
+    reports: &Sender<Report>,
+) -> Result<()> {
+    if let Some(core) = phases.cores.get(share.thread) {
+        pin_to(&[*core])?;
+    }
+    // The default of 50 µs would be added to every latency at a fixed rate.
+    rustix::thread::set_current_timer_slack(NonZeroU64::new(1)).doing("setting the timer slack")?;
+    let polls = phases.busy_poll && streams[0].pace != Pace::Saturate;
+    with_reactor(|reactor| {
+        let connect = |stream: &Stream, share| {
+            reactor.block_on(Client::connect(reactor, stream.clone(), share))
+        };
+        let mut clients = vec![connect(&streams[0], share)?];
+        for stream in streams[1..].iter().filter(|_| share.thread == 0) {
+            clients.push(connect(stream, Share::WHOLE)?);
+        }
+        for duration in orders {
+            let before_ns = ProcessorTime::of_this_thread()?;
+            clients.iter().rev().for_each(|client| client.start(Limit::Time(duration)));
+            while polls && clients[0].is_running() {
+                if reactor.turn(Wait::No).is_idle() {
+                    std::hint::spin_loop();
+                }
+            }
+            let tallies = clients.iter().map(|client| reactor.block_on(client.finish()));
+            let tallies = tallies.collect::<Result<_>>()?;
+            let _ = reports.send(Ok((tallies, ProcessorTime::of_this_thread()? - before_ns)));
+        }
+        Ok(())
+    })
+}
+
+/// What the generator runs on: io_uring, or epoll where that is denied. Records name it.
+pub fn ring_body() -> RingBody {
+    static BODY: LazyLock<RingBody> =
+        LazyLock::new(|| probe(RingChoice::Auto, 1).map_or(RingBody::Epoll, |report| report.ring));
+    *BODY
+}
+
+fn with_reactor(work: impl FnOnce(&Reactor) -> Result<()>) -> Result<()> {
+    // Responses are received into each connection's own buffer.
+    let options = RingOptions { head_buffers: 4, ..RingOptions::default() };
+    let ring = open_ring(ring_body(), options).doing("opening the load's ring")?;
+    let reactor = Reactor::new(ring, Clock::system());
+    let outcome = work(&reactor);
+    reactor.close();
+    outcome
 }
 
 /// How a burst is driven.
@@ -88,129 +292,34 @@ impl Burst {
 
 /// Fetches every target once on one connection and compares every byte.
 pub fn fetch_each(to: impl Into<Destination>, targets: &[Target]) -> Result<()> {
-    let mut connection = Connection::open(to.into())?;
-    let mut scratch = vec![0; BODY_PIECE_BYTES_MAX];
-    for target in targets {
-        connection.ask(target, Reading::Compare)?;
-        while connection.receive(target, &mut scratch)? == Progress::Waiting {}
-    }
-    Ok(())
+    Stream::of_targets(to, targets).run_each(targets.len() as u64)
 }
 
-/// Asks the server for `targets` in turn; `server_time` tells what it has used.
+/// Saturates the server with `targets` in a cycle; `server_time` tells what it has used.
 pub fn run_burst(
     to: impl Into<Destination>,
     targets: &[Target],
     plan: &BurstPlan,
     server_time: &dyn Fn() -> Result<ProcessorTime>,
 ) -> Result<Burst> {
-    let mut load = Load::start(to.into(), targets, plan)?;
-    let warm_until = load.clock.now().after(plan.warm_up);
-    load.drive(warm_until)?;
-    load.forget();
-    let (server_before, client_before) = (server_time()?, ProcessorTime::of_this_thread()?);
-    let began = load.clock.now();
-    load.drive(began.after(plan.measured))?;
-    let elapsed = load.clock.now().since(began);
-    let client_ns = ProcessorTime::of_this_thread()?.saturating_sub(client_before);
-    let server_ns = server_time()?.since_ns(&server_before);
-    let latencies = load.latencies;
-    Ok(Burst { requests: latencies.count(), elapsed, latencies, server_ns, client_ns })
+    run_paced_burst(to, targets, (plan, Pace::Saturate), server_time)
 }
 
-struct Load<'a> {
-    targets: &'a [Target],
-    discard: bool,
-    connections: Vec<Connection>,
-    epoll: OwnedFd,
-    events: Vec<epoll::Event>,
-    scratch: Vec<u8>,
-    clock: Clock,
-    latencies: Latencies,
-    asked: u64,
-    answered_at: Monotonic,
-}
-
-impl<'a> Load<'a> {
-    fn start(to: Destination, targets: &'a [Target], plan: &BurstPlan) -> Result<Load<'a>> {
-        let clock = Clock::system();
-        let mut load = Load {
-            targets,
-            discard: plan.discard,
-            connections: Vec::with_capacity(plan.connections),
-            epoll: epoll::create(epoll::CreateFlags::CLOEXEC).doing("making an epoll")?,
-            events: Vec::with_capacity(EVENTS_MAX),
-            scratch: vec![0; BODY_PIECE_BYTES_MAX],
-            answered_at: clock.now(),
-            clock,
-            latencies: Latencies::new(),
-            asked: 0,
-        };
-        for number in 0..plan.connections {
-            let connection = Connection::open(to)?;
-            connection.stop_blocking()?;
-            let data = epoll::EventData::new_u64(number as u64);
-            epoll::add(&load.epoll, connection.socket(), data, epoll::EventFlags::IN)
-                .doing("watching a socket")?;
-            load.connections.push(connection);
-            load.ask(number, load.clock.now())?;
-        }
-        Ok(load)
-    }
-
-    /// Answers events until `until`.
-    fn drive(&mut self, until: Monotonic) -> Result<()> {
-        while self.clock.now() < until {
-            self.wait()?;
-            for position in 0..self.events.len() {
-                let data = self.events[position].data;
-                self.receive(data.u64() as usize)?;
-            }
-        }
-        Ok(())
-    }
-
-    fn wait(&mut self) -> Result<()> {
-        self.events.clear();
-        match epoll::wait(&self.epoll, spare_capacity(&mut self.events), Some(&WAIT)) {
-            Ok(_) | Err(Errno::INTR) => {}
-            Err(error) => return Err(error).doing("waiting for answers"),
-        }
-        if self.events.is_empty() && self.clock.now().since(self.answered_at) > SILENCE_MAX {
-            return Err(Error::Answer(format!("no answer for {SILENCE_MAX:?}")));
-        }
-        Ok(())
-    }
-
-    fn receive(&mut self, number: usize) -> Result<()> {
-        let connection = &mut self.connections[number];
-        let target = &self.targets[connection.target];
-        if connection.receive(target, &mut self.scratch)? == Progress::Answered {
-            let now = self.clock.now();
-            self.latencies.record(now.since(connection.asked_at));
-            self.answered_at = now;
-            self.ask(number, now)?;
-        }
-        Ok(())
-    }
-
-    fn ask(&mut self, number: usize, now: Monotonic) -> Result<()> {
-        let reading = match self.discard {
-            _ if self.asked.is_multiple_of(COMPARE_EVERY) => Reading::Compare,
-            true => Reading::Discard,
-            false => Reading::Copy,
-        };
-        let connection = &mut self.connections[number];
-        connection.target = (self.asked % self.targets.len() as u64) as usize;
-        connection.asked_at = now;
-        self.asked += 1;
-        connection.ask(&self.targets[connection.target], reading)
-    }
-
-    /// What was seen so far was warming up.
-    fn forget(&mut self) {
-        self.latencies = Latencies::new();
-    }
+/// The same at any pace.
+pub fn run_paced_burst(
+    to: impl Into<Destination>,
+    targets: &[Target],
+    (plan, pace): (&BurstPlan, Pace),
+    server_time: &dyn Fn() -> Result<ProcessorTime>,
+) -> Result<Burst> {
+    let &BurstPlan { connections, warm_up, measured, discard } = plan;
+    let stream = Stream { connections, discard, pace, ..Stream::of_targets(to, targets) };
+    let phases = Phases { warm_up, measured, cores: Vec::new(), busy_poll: true };
+    let Measured { tallies, client_ns, before, after } =
+        run_load(&[stream], &phases, &mut || server_time())?;
+    let (tally, server_ns) = (&tallies[0], after.since_ns(&before));
+    let (requests, latencies) = (tally.completed(), tally.latency());
+    Ok(Burst { requests, elapsed: tally.elapsed, latencies, server_ns, client_ns })
 }
 
 #[cfg(test)]

@@ -2,16 +2,16 @@
 //! costs the load nothing. A signature is valid for fifteen minutes, far longer than a burst.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
 
-use nilas_base::UnixMillis;
+use bytes::Bytes;
+use nilas_base::{ByteRange, UnixMillis};
 use nilas_net::sigv4::{PayloadHash, Signed, SigningIdentity, ToSign, sign};
 
 use crate::error::{Error, Result};
 use crate::object::Object;
 
 /// The region that signatures name; the node takes any.
-const REGION: &str = "us-east-1";
+pub(crate) const REGION: &str = "us-east-1";
 
 /// How a server is asked.
 #[derive(Clone, Debug)]
@@ -23,12 +23,22 @@ pub enum Access {
 }
 
 /// A key pair that a server was told to accept.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct Credential {
     /// Its public half.
     pub access_key: String,
     /// Its secret half.
     pub secret_key: String,
+    /// The token of temporary credentials.
+    pub session_token: Option<String>,
+    /// The region that signatures name.
+    pub region: String,
+}
+
+impl std::fmt::Debug for Credential {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(formatter, "Credential({}, secrets hidden)", self.access_key)
+    }
 }
 
 impl Credential {
@@ -37,19 +47,125 @@ impl Credential {
         Credential {
             access_key: "nilas-perf".to_owned(),
             secret_key: "guards-only-the-objects-of-a-measurement".to_owned(),
+            session_token: None,
+            region: REGION.to_owned(),
         }
     }
 }
 
-/// One object as it is asked for, and what must come back.
+/// One request, and what must come back.
 #[derive(Clone, Debug)]
 pub struct Target {
     /// The path, for messages.
     pub path: String,
-    /// The request's bytes.
-    pub request: Vec<u8>,
+    /// The request's head.
+    pub request: Bytes,
+    /// The request's body.
+    pub upload: Bytes,
+    /// The status that must come.
+    pub status: u16,
     /// The body that must come.
-    pub bytes: Arc<[u8]>,
+    pub expected: Expected,
+}
+
+/// What a response must carry.
+#[derive(Clone, Debug)]
+pub enum Expected {
+    /// These bytes.
+    Body(Bytes),
+    /// This `content-length` and no body: the response to a HEAD.
+    Length(u64),
+    /// Any body.
+    Any,
+}
+
+impl Target {
+    /// An unsigned GET of a page on loopback, whatever it holds.
+    pub fn page(path: &str) -> Target {
+        let request = format!("GET {path} HTTP/1.1\r\nhost: 127.0.0.1\r\n\r\n");
+        Target::new(path, request.into_bytes(), Expected::Any)
+    }
+
+    fn new(path: &str, request: Vec<u8>, expected: Expected) -> Target {
+        let (path, request) = (path.to_owned(), request.into());
+        Target { path, request, upload: Bytes::new(), status: 200, expected }
+    }
+}
+
+/// Builds the requests to one server.
+#[derive(Clone, Debug)]
+pub struct Requester {
+    /// The `host` header.
+    pub host: String,
+    /// How requests are signed.
+    pub access: Access,
+}
+
+impl Requester {
+    /// For a server that is named by its address.
+    pub fn new(access: &Access, address: SocketAddr) -> Requester {
+        Requester { host: address.to_string(), access: access.clone() }
+    }
+
+    /// A GET of an object that holds `bytes`.
+    pub fn get(
+        &self,
+        path: &str,
+        bytes: Bytes,
+        range: Option<ByteRange>,
+        wall: UnixMillis,
+    ) -> Result<Target> {
+        let (status, header, body) = match range {
+            None => (200, String::new(), bytes),
+            Some(ByteRange { start, end }) => {
+                let header = format!("range: bytes={start}-{}\r\n", end - 1);
+                (206, header, bytes.slice(start as usize..end as usize))
+            }
+        };
+        let request = self.request("GET", (path, ""), &header, wall)?;
+        Ok(Target { status, ..Target::new(path, request, Expected::Body(body)) })
+    }
+
+    /// A HEAD of an object of `length` bytes.
+    pub fn head(&self, path: &str, length: u64, wall: UnixMillis) -> Result<Target> {
+        Ok(Target::new(path, self.request("HEAD", (path, ""), "", wall)?, Expected::Length(length)))
+    }
+
+    /// A PUT or POST with an unsigned payload.
+    pub fn write(
+        &self,
+        method: &str,
+        (path, query): (&str, &str),
+        upload: Bytes,
+        wall: UnixMillis,
+    ) -> Result<Target> {
+        let header = format!("content-length: {}\r\n", upload.len());
+        let request = self.request(method, (path, query), &header, wall)?;
+        Ok(Target { upload, ..Target::new(path, request, Expected::Any) })
+    }
+
+    /// `unsigned` holds whole header lines.
+    fn request(
+        &self,
+        method: &str,
+        (path_raw, query_raw): (&str, &str),
+        unsigned: &str,
+        wall: UnixMillis,
+    ) -> Result<Vec<u8>> {
+        let (host, mark) = (&self.host, if query_raw.is_empty() { "" } else { "?" });
+        let mut request =
+            format!("{method} {path_raw}{mark}{query_raw} HTTP/1.1\r\nhost: {host}\r\n{unsigned}");
+        if let Access::Signed(credential) = &self.access {
+            let is_read = matches!(method, "GET" | "HEAD");
+            let payload = if is_read { PayloadHash::empty() } else { PayloadHash::Unsigned };
+            let to_sign = ToSign { method, host, path_raw, query_raw, headers: &[], payload };
+            for (name, value) in sign_as(credential, &to_sign, wall)?.headers {
+                request.extend([name, ": ", &value, "\r\n"]);
+            }
+        }
+        request.push_str("\r\n");
+        Ok(request.into_bytes())
+    }
 }
 
 /// Builds the request of each of `objects` to the server at `address`.
@@ -59,14 +175,11 @@ pub fn make_targets(
     objects: &[Object],
     wall: UnixMillis,
 ) -> Result<Vec<Target>> {
-    objects
-        .iter()
-        .map(|object| {
-            let path = object.path();
-            let request = range_request(access, (address, &path), None, wall)?;
-            Ok(Target { path, request, bytes: object.bytes.clone() })
-        })
-        .collect()
+    let requester = Requester::new(access, address);
+    let get = |object: &Object| {
+        requester.get(&object.path(), Bytes::from_owner(object.bytes.clone()), None, wall)
+    };
+    objects.iter().map(get).collect()
 }
 
 /// A GET of `path` at `address`, of the `range` that its header names where there is one.
@@ -76,26 +189,8 @@ pub(crate) fn range_request(
     range: Option<&str>,
     wall: UnixMillis,
 ) -> Result<Vec<u8>> {
-    let host = address.to_string();
-    let mut request = format!("GET {path} HTTP/1.1\r\nhost: {host}\r\n");
-    if let Some(range) = range {
-        request.push_str(&format!("range: {range}\r\n"));
-    }
-    if let Access::Signed(credential) = access {
-        let get = ToSign {
-            method: "GET",
-            host: &host,
-            path_raw: path,
-            query_raw: "",
-            headers: &[],
-            payload: PayloadHash::empty(),
-        };
-        for (name, value) in sign_as(credential, &get, wall)?.headers {
-            request.push_str(&format!("{name}: {value}\r\n"));
-        }
-    }
-    request.push_str("\r\n");
-    Ok(request.into_bytes())
+    let header = range.map(|range| format!("range: {range}\r\n")).unwrap_or_default();
+    Requester::new(access, address).request("GET", (path, ""), &header, wall)
 }
 
 /// The proof of `request`.
@@ -107,8 +202,8 @@ pub(crate) fn sign_as(
     let identity = SigningIdentity {
         access_key: &credential.access_key,
         secret: &credential.secret_key,
-        session_token: None,
-        region: REGION,
+        session_token: credential.session_token.as_deref(),
+        region: &credential.region,
     };
     sign(&identity, request, wall)
         .map_err(|error| Error::Failed(format!("{} cannot be signed: {error}", request.path_raw)))
@@ -125,7 +220,7 @@ mod tests {
         let wall = UnixMillis(1_700_000_000_000);
         let targets =
             make_targets(access, address, &make_objects(7, 1), wall).expect("can be made");
-        String::from_utf8(targets[0].request.clone()).expect("ASCII")
+        String::from_utf8(targets[0].request.to_vec()).expect("ASCII")
     }
 
     #[test]

@@ -22,6 +22,7 @@ use crate::load::Destination;
 use crate::object::Object;
 use crate::processor::{ProcessorTime, resident_bytes_max, spawn_on, written_bytes};
 use crate::request::Access;
+use crate::tls::TlsPeer;
 
 pub use nginx::{start_nginx, start_slice_cache};
 pub use node::{NodeOrigin, NodePlan, start_node, start_tls_node};
@@ -48,7 +49,7 @@ pub struct Server {
     pub address: SocketAddr,
     /// How requests to it are made.
     pub access: Access,
-    is_tls: bool,
+    tls: Option<TlsPeer>,
     admin: Option<SocketAddr>,
     process: Child,
     clock: Clock,
@@ -94,7 +95,7 @@ impl Launch {
 impl Server {
     /// Where and how the load connects to it.
     pub fn destination(&self) -> Destination {
-        Destination { address: self.address, is_tls: self.is_tls }
+        Destination { address: self.address, tls: self.tls.clone() }
     }
 
     /// The processor time it has used by now.
@@ -159,7 +160,7 @@ impl Server {
             clock,
             started_at,
             folder,
-            is_tls: false,
+            tls: None,
             kept: None,
         };
         server.wait_until_listening()?;

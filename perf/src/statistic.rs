@@ -26,6 +26,11 @@ pub fn paired_ratio(values: &[f64], references: &[f64]) -> Option<f64> {
     median(&ratios)
 }
 
+/// A random number from 0 up to, but not including, 1.
+pub fn uniform(rng: &mut nilas_base::Rng) -> f64 {
+    (rng.next_u64() >> 11) as f64 / (1_u64 << 53) as f64
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

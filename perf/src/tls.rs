@@ -1,11 +1,10 @@
 //! TLS for measurements: the node serves the tree's test certificate, and the load verifies it.
 //! Handshakes end before a burst's measured window, so only records are measured.
 
-use std::io::{Read, Write};
-use std::net::{Ipv4Addr, TcpStream};
+use std::path::Path;
+use std::sync::Arc;
 
-use bytes::BytesMut;
-use nilas_net::tls::{RECORD_BYTES_MAX, Session, Trust};
+use nilas_net::tls::{ClientConfig, Session, Trust};
 
 use crate::error::{Doing, Error, Result};
 
@@ -19,59 +18,32 @@ pub(crate) fn node_flags() -> Vec<String> {
     ]
 }
 
-/// The load's side of a TLS connection.
-#[derive(Debug)]
-pub(crate) struct TlsClient {
-    session: Session,
-    records: BytesMut,
-    plaintext: Vec<u8>,
-    consumed: usize,
+/// A TLS server's name and what its certificate is verified against.
+#[derive(Clone, Debug)]
+pub struct TlsPeer {
+    config: Arc<ClientConfig>,
+    host: String,
 }
 
-impl TlsClient {
-    /// Does the handshake on a blocking socket; its last message travels with the first request.
-    pub(crate) fn connect(mut stream: &TcpStream) -> Result<TlsClient> {
-        let bundle = std::fs::read(format!("{FOLDER}/authority.pem")).doing("reading the CA")?;
-        let config = Trust::from_pem(&bundle).and_then(Trust::client_config).map_err(failed)?;
-        let session = Session::connect(config, Ipv4Addr::LOCALHOST.into()).map_err(failed)?;
-        let records = BytesMut::with_capacity(RECORD_BYTES_MAX);
-        let mut client = TlsClient { session, records, plaintext: Vec::new(), consumed: 0 };
-        let mut received = [0; RECORD_BYTES_MAX];
-        while client.session.is_handshaking() {
-            stream.write_all(client.encrypt(b"")?).doing("sending a handshake")?;
-            match stream.read(&mut received).doing("receiving a handshake")? {
-                0 => return Err(failed("the server closed the connection")),
-                count => client.decrypt(&received[..count])?,
-            }
-        }
-        Ok(client)
+impl TlsPeer {
+    /// `host`, with a certificate from a CA in the PEM file `bundle`.
+    pub(crate) fn new(host: &str, bundle: &Path) -> Result<TlsPeer> {
+        let pem =
+            std::fs::read(bundle).doing(format!("reading --ca-bundle {}", bundle.display()))?;
+        let config = Trust::from_pem(&pem).and_then(Trust::client_config).map_err(failed)?;
+        Ok(TlsPeer { config, host: host.to_owned() })
     }
 
-    /// The records of a request.
-    pub(crate) fn encrypt(&mut self, mut request: &[u8]) -> Result<&[u8]> {
-        self.records.clear();
-        self.session.encrypt(&mut request, &mut self.records).map_err(failed)?;
-        assert!(request.is_empty(), "a request fits into one record");
-        Ok(&self.records)
+    /// A node that was started with [`node_flags`].
+    pub(crate) fn of_node() -> Result<TlsPeer> {
+        TlsPeer::new("127.0.0.1", &Path::new(FOLDER).join("authority.pem"))
     }
 
-    pub(crate) fn decrypt(&mut self, received: &[u8]) -> Result<()> {
-        self.plaintext.drain(..std::mem::take(&mut self.consumed));
-        self.session.decrypt(received, &mut self.plaintext).map_err(failed)
-    }
-
-    pub(crate) fn has_plaintext(&self) -> bool {
-        self.consumed < self.plaintext.len()
-    }
-
-    /// Moves decrypted bytes to `buffer`; `None` when there are none.
-    pub(crate) fn read(&mut self, buffer: &mut [u8]) -> Option<usize> {
-        let count = (&self.plaintext[self.consumed..]).read(buffer).ok()?;
-        self.consumed += count;
-        (count > 0).then_some(count)
+    pub(crate) fn session(&self) -> Result<Session> {
+        Session::connect_to_host(Arc::clone(&self.config), &self.host).map_err(failed)
     }
 }
 
-fn failed(cause: impl std::fmt::Display) -> Error {
+pub(crate) fn failed(cause: impl std::fmt::Display) -> Error {
     Error::Answer(format!("TLS failed: {cause}"))
 }

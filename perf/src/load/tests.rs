@@ -100,7 +100,9 @@ fn an_answer_may_come_in_pieces() {
 
 #[test]
 fn a_wrong_answer_ends_the_burst() {
-    for manner in [Manner::WrongByte, Manner::ShortLength, Manner::NotFound] {
+    assert!(matches!(burst(Manner::WrongByte, 70_000, true), Err(Error::Corrupt(_))));
+    assert!(matches!(burst(Manner::WrongByte, 100, false), Err(Error::Corrupt(_))));
+    for manner in [Manner::ShortLength, Manner::NotFound] {
         assert!(matches!(burst(manner, 70_000, true), Err(Error::Answer(_))));
         assert!(matches!(burst(manner, 100, false), Err(Error::Answer(_))));
     }
@@ -112,7 +114,7 @@ fn fetching_each_compares_every_byte() {
     let honest = serve(Manner::Honest, objects.clone());
     fetch_each(honest, &targets(&objects, honest)).expect("an honest server");
     let liar = serve(Manner::WrongByte, objects.clone());
-    assert!(matches!(fetch_each(liar, &targets(&objects, liar)), Err(Error::Answer(_))));
+    assert!(matches!(fetch_each(liar, &targets(&objects, liar)), Err(Error::Corrupt(_))));
 }
 
 #[test]
@@ -122,4 +124,29 @@ fn a_server_that_leaves_is_an_error() {
     std::thread::spawn(move || drop(listener.accept()));
     let objects = make_objects(10, 1);
     assert!(fetch_each(address, &targets(&objects, address)).is_err());
+}
+
+#[test]
+fn a_stall_on_real_sockets_shows_in_the_median() {
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a free port");
+    let address = listener.local_addr().expect("bound");
+    let objects = make_objects(10, 1);
+    let stream = Stream::of_targets(address, &targets(&objects, address));
+    let stall = Duration::from_millis(400);
+    std::thread::spawn(move || {
+        let (stream, _) = listener.accept().expect("the load connects");
+        stream.peek(&mut [0]).expect("the first request");
+        let clock = Clock::system();
+        crate::link::pause_until(&clock, clock.now().after(stall));
+        answer(Manner::Honest, &objects, stream);
+    });
+    let streams = [Stream { pace: Pace::Constant(500.0), ..stream }];
+    let phases =
+        Phases { warm_up: Duration::ZERO, measured: stall, cores: Vec::new(), busy_poll: true };
+    let latency = run_load(&streams, &phases, &mut || Ok(())).expect("slow").tallies[0].latency();
+    // Lower bounds only: a busy machine can only add to them.
+    assert_eq!(latency.count(), 200);
+    for share in [0.25, 0.5, 0.9, 1.0] {
+        assert!(latency.quantile_us(share) >= share * 399_000.0, "{share}");
+    }
 }

@@ -66,7 +66,7 @@ pub fn start_node(plan: &NodePlan) -> Result<Server> {
 pub fn start_tls_node(plan: &NodePlan, name: &'static str) -> Result<Server> {
     let flags = [plan.flags.clone(), crate::tls::node_flags()].concat();
     let mut server = start_node(&NodePlan { flags, ..plan.clone() })?;
-    (server.name, server.is_tls) = (name, true);
+    (server.name, server.tls) = (name, Some(crate::tls::TlsPeer::of_node()?));
     Ok(server)
 }
 
@@ -78,7 +78,7 @@ fn node_config(
 ) -> String {
     let NodePlan { ring, shards, data_bytes, config, .. } = plan;
     let origin = origin_config(&plan.origin);
-    let Credential { access_key, secret_key } = credential;
+    let Credential { access_key, secret_key, .. } = credential;
     format!(
         "[server]
 listen = \"{address}\"
@@ -100,7 +100,7 @@ data_bytes = \"{data_bytes}\"
 }
 
 fn origin_config(origin: &NodeOrigin) -> String {
-    let Credential { access_key, secret_key } = Credential::for_measurement();
+    let Credential { access_key, secret_key, .. } = Credential::for_measurement();
     match origin {
         NodeOrigin::Folder(root) => {
             format!("kind = \"local\"\npath = \"{}\"\n", root.display())
