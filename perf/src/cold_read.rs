@@ -18,7 +18,7 @@ use crate::error::Result;
 use crate::link::Link;
 use crate::time_row::{TimeOutcome, TimeRow};
 
-pub use origin::serve_origin;
+pub use origin::{sent_bytes, serve_origin};
 
 use self::contest::Contest;
 use self::ground::Ground;
@@ -64,6 +64,9 @@ pub struct ColdReadOptions {
     /// Links to measure, by their place: 0 is no latency, 1 is latency, 2 is latency and a rate.
     #[arg(long, value_delimiter = ',', default_values_t = [0, 1, 2])]
     pub links: Vec<usize>,
+    /// Leave out the ranges.
+    #[arg(long)]
+    pub object_alone: bool,
 }
 
 /// The highest ratio of time aimed at for `row`, if there is one.
@@ -84,10 +87,11 @@ pub fn aim(row: &TimeRow) -> Option<f64> {
 pub fn measure(options: &ColdReadOptions, progress: &mut dyn Write) -> Result<TimeOutcome> {
     let bytes = options.mebibytes * MIB;
     let workloads = [Workload::object(bytes), Workload::ranges(bytes, options.connections)];
-    let ground = Ground::lay(&options.memory_folder, &workloads)?;
+    let workloads = if options.object_alone { &workloads[..1] } else { &workloads[..] };
+    let ground = Ground::lay(&options.memory_folder, workloads)?;
     let mut rows = Vec::new();
     for link in Link::measured(&options.links)? {
-        rows.extend(measure_link(options, link, &ground, &workloads, progress)?);
+        rows.extend(measure_link(options, link, &ground, workloads, progress)?);
     }
     let facts = [
         ("shards", options.shards.to_string()),

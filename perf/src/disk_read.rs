@@ -14,7 +14,7 @@ use std::time::Duration;
 use nilas_base::MIB;
 
 use crate::error::{Error, Result};
-use crate::load::{Burst, BurstPlan, run_burst};
+use crate::load::{Burst, BurstPlan, Pace, run_paced_burst};
 use crate::processor::pin_to;
 use crate::statistic::{median, minimum, paired_ratio};
 
@@ -69,6 +69,9 @@ pub struct DiskReadOptions {
     /// Leave out the hits.
     #[arg(long)]
     pub fills_alone: bool,
+    /// Also measure the p99 of hits in an open loop at half the saturating rate, beside fio's.
+    #[arg(long, conflicts_with = "fills_alone")]
+    pub half_load: bool,
     /// Another policy of eviction from memory.
     #[arg(long)]
     pub eviction: Option<String>,
@@ -95,7 +98,7 @@ pub fn measure(options: &DiskReadOptions, progress: &mut dyn Write) -> Result<Di
     for size_bytes in sizes {
         // A progress line that cannot be written is no reason to lose the run.
         let _ = writeln!(progress, "hits of {size_bytes} bytes");
-        rows.push(hits(&ground, *size_bytes)?);
+        rows.extend(hits(&ground, *size_bytes)?);
     }
     if !options.reads_alone {
         let _ = writeln!(progress, "fills");
@@ -115,7 +118,7 @@ pub fn measure(options: &DiskReadOptions, progress: &mut dyn Write) -> Result<Di
 }
 
 /// Random hits, in turns with fio's random reads of the same file.
-fn hits(ground: &Ground<'_>, size_bytes: usize) -> Result<DiskReadRow> {
+fn hits(ground: &Ground<'_>, size_bytes: usize) -> Result<Vec<DiskReadRow>> {
     let held = Held::start(ground, size_bytes)?;
     let options = ground.options;
     let folder = ground.folder()?;
@@ -139,7 +142,7 @@ fn hits(ground: &Ground<'_>, size_bytes: usize) -> Result<DiskReadRow> {
     let cpu: Vec<f64> = bursts.iter().map(Burst::server_us_per_request).collect();
     let mut latencies = crate::latency::Latencies::new();
     bursts.iter().for_each(|burst| latencies.add(&burst.latencies));
-    Ok(DiskReadRow {
+    let row = DiskReadRow {
         suite: SUITE.to_owned(),
         version: held.version(),
         what: format!("hits of {} KiB", size_bytes >> 10),
@@ -152,12 +155,45 @@ fn hits(ground: &Ground<'_>, size_bytes: usize) -> Result<DiskReadRow> {
         p99_us: latencies.quantile_us(0.99),
         client_busy: median(&bursts.iter().map(Burst::client_busy).collect::<Vec<_>>())
             .unwrap_or_default(),
+    };
+    let half = options.half_load.then(|| half_load(ground, &held, &job, &row)).transpose()?;
+    Ok([row].into_iter().chain(half).collect())
+}
+
+/// The p99 of both sides at one rate: half of what the slower side reached in `saturated`.
+fn half_load(
+    ground: &Ground<'_>,
+    held: &Held,
+    job: &FioJob,
+    saturated: &DiskReadRow,
+) -> Result<DiskReadRow> {
+    let rate = (saturated.nilas.min(saturated.reference) / 2.0).ceil();
+    let (mut fio, mut bursts) = (Vec::new(), Vec::new());
+    for _ in 0..ground.options.rounds {
+        let p99_us = job.run_at(rate)?.p99_us;
+        fio.push(p99_us.ok_or_else(|| Error::Answer("fio reports no p99".to_owned()))?);
+        bursts.push(burst_of(ground, held, (job.depth, false), Pace::Constant(rate))?);
+    }
+    let of = |figure: fn(&Burst) -> f64| bursts.iter().map(figure).collect::<Vec<_>>();
+    let middle = |values: &[f64]| median(values).unwrap_or_default();
+    let p99 = of(|burst| burst.latencies.quantile_us(0.99));
+    Ok(DiskReadRow {
+        what: format!("p99 of {} KiB at half load", job.block_bytes >> 10),
+        unit: "µs".to_owned(),
+        reference: middle(&fio),
+        nilas: middle(&p99),
+        ratio: paired_ratio(&p99, &fio).unwrap_or_default(),
+        server_us: middle(&of(Burst::server_us_per_request)),
+        p50_us: middle(&of(|burst| burst.latencies.quantile_us(0.5))),
+        p99_us: middle(&p99),
+        client_busy: middle(&of(Burst::client_busy)),
+        ..saturated.clone()
     })
 }
 
 /// One burst, all of whose answers came from the device, but for the few that memory holds.
 fn burst(ground: &Ground<'_>, held: &Held, connections: usize) -> Result<Burst> {
-    burst_of(ground, held, (connections, false))
+    burst_of(ground, held, (connections, false), Pace::Saturate)
 }
 
 /// The same; `beside_others` that may ask the origin.
@@ -165,6 +201,7 @@ fn burst_of(
     ground: &Ground<'_>,
     held: &Held,
     (connections, beside_others): (usize, bool),
+    pace: Pace,
 ) -> Result<Burst> {
     let plan = BurstPlan {
         connections,
@@ -174,7 +211,8 @@ fn burst_of(
     };
     let (asked, hits) = (held.node.origin_requests()?, held.device_hits()?);
     let time = || held.node.processor_time();
-    let burst = run_burst(held.node.address, &held.targets()?, &plan, &time)?;
+    let burst = run_paced_burst(held.node.address, &held.next_targets()?, (&plan, pace), &time)?;
+    held.advance(burst.next);
     let asked = held.node.origin_requests()? - asked;
     let hits = held.device_hits()? - hits;
     if (asked > 0 && !beside_others) || hits < burst.requests as f64 * HITS_MIN {

@@ -33,7 +33,7 @@ use client::Client;
 use schedule::{Limit, Share};
 
 /// One body in this many is compared. A prime, so that a cycle of objects is sampled whole.
-const VERIFY_EVERY: u64 = 61;
+pub(crate) const VERIFY_EVERY: u64 = 61;
 
 /// Where the load connects. An address alone is plain HTTP.
 #[derive(Clone, Debug)]
@@ -271,6 +271,8 @@ pub struct Burst {
     pub server_ns: u64,
     /// Processor time of the load itself, ns.
     pub client_ns: u64,
+    /// The sequence number after its last request, the warm-up counted.
+    pub next: u64,
 }
 
 impl Burst {
@@ -319,7 +321,14 @@ pub fn run_paced_burst(
         run_load(&[stream], &phases, &mut || server_time())?;
     let (tally, server_ns) = (&tallies[0], after.since_ns(&before));
     let (requests, latencies) = (tally.completed(), tally.latency());
-    Ok(Burst { requests, elapsed: tally.elapsed, latencies, server_ns, client_ns })
+    Ok(Burst {
+        requests,
+        elapsed: tally.elapsed,
+        latencies,
+        server_ns,
+        client_ns,
+        next: tally.next,
+    })
 }
 
 #[cfg(test)]

@@ -20,6 +20,17 @@ pub fn machine_facts(clock: &Clock) -> Vec<(String, String)> {
     ]
 }
 
+/// `NILAS_PERF_COMMIT`, or the commit of the tree that this was built from, marked if it has changes.
+pub fn commit() -> String {
+    let described = || {
+        let mut git = std::process::Command::new("git");
+        git.args(["describe", "--always", "--dirty", "--exclude=*", "--abbrev=12"]);
+        let output = git.current_dir(env!("CARGO_MANIFEST_DIR")).output();
+        first_word(&String::from_utf8_lossy(&output.map(|it| it.stdout).unwrap_or_default()))
+    };
+    std::env::var("NILAS_PERF_COMMIT").unwrap_or_else(|_| described())
+}
+
 /// `2026-01-31T235959Z`: sorts by time, and may stand in a file's name.
 pub fn utc_text(wall: UnixMillis) -> String {
     let (year, month, day) = civil_date(wall.0 / DAY_MS);

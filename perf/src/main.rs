@@ -1,26 +1,27 @@
 //! The command line of the performance yard. Measures on this machine, prints a table, keeps a
 //! record; what is measured and how is in the library.
 
-use std::io::{Write, stderr, stdout};
-use std::path::{Path, PathBuf};
+use std::io::{Write, stderr};
+use std::path::PathBuf;
 use std::process::ExitCode;
 
-use clap::{Args, Parser, Subcommand};
+use clap::{Parser, Subcommand};
 use nilas_base::Clock;
 use nilas_perf::bake_off::{self, serve_runtime};
 use nilas_perf::cold_read::{self, ColdReadOptions, serve_origin};
+use nilas_perf::command::{Harness, say};
 use nilas_perf::disk_read::{self, DiskReadOptions, DiskReadOutcome, disk_read_table};
 use nilas_perf::error::{Error, Result};
+use nilas_perf::keep::Keep;
 use nilas_perf::link::Link;
-use nilas_perf::machine::{machine_facts, utc_text};
+use nilas_perf::machine::machine_facts;
 use nilas_perf::mapper::{self, MapperOptions, mapper_table};
 use nilas_perf::record::{Record, RecordRow};
 use nilas_perf::recovery::{self, RecoveryOptions, RecoveryOutcome, recovery_table};
-use nilas_perf::regression::{check_comparisons, compare_texts};
 use nilas_perf::replay::{self, ReplayOptions, device_table, replay_table};
 use nilas_perf::server::Runtime;
 use nilas_perf::suite::{Outcome, RunOptions};
-use nilas_perf::table::{comparisons_table, rows_table, time_rows_table};
+use nilas_perf::table::{rows_table, time_rows_table};
 use nilas_perf::tables::{self, TablesOptions, TablesOutcome, tables_table};
 use nilas_perf::time_row::{TimeOutcome, TimeRow, missed_aims};
 use nilas_perf::upload::{self, UploadOptions, serve_uploads};
@@ -36,6 +37,8 @@ struct Command {
 
 #[derive(Debug, Subcommand)]
 enum Action {
+    #[command(flatten)]
+    Harness(Harness),
     /// Signed warm GETs through nilas-server beside nginx serving the same files unsigned.
     ServeMatrix {
         #[command(flatten)]
@@ -125,16 +128,6 @@ enum Action {
         #[command(flatten)]
         keep: Keep,
     },
-    /// Compares two records by their ratios; fails when one grew by more than the tolerance.
-    Regression {
-        /// The older record.
-        before: PathBuf,
-        /// The newer record.
-        after: PathBuf,
-        /// Growth allowed: 0.1 is a tenth.
-        #[arg(long, default_value_t = 0.1)]
-        tolerance: f64,
-    },
     /// Serves a folder's files behind a link, for `cold-read`.
     #[command(hide = true)]
     ColdOrigin {
@@ -167,16 +160,6 @@ enum Action {
     },
 }
 
-#[derive(Debug, Args)]
-struct Keep {
-    /// The folder for the record.
-    #[arg(long, default_value = concat!(env!("CARGO_MANIFEST_DIR"), "/record"), hide_default_value = true)]
-    record: PathBuf,
-    /// Keep no record of this run.
-    #[arg(long)]
-    no_record: bool,
-}
-
 fn main() -> ExitCode {
     // Aliases may or may not put a `--` before the arguments; it means nothing here.
     let mut arguments: Vec<_> = std::env::args_os().collect();
@@ -194,6 +177,7 @@ fn main() -> ExitCode {
 
 fn run(action: Action) -> Result<()> {
     match action {
+        Action::Harness(harness) => harness.run(),
         Action::ServeMatrix { options, run, keep, gate } => {
             let facts = machine_facts(&Clock::system());
             let outcome = warm_get::measure(&options, &run, &mut stderr())?;
@@ -252,11 +236,6 @@ fn run(action: Action) -> Result<()> {
             let outcome = bake_off::measure(&runtimes, &run, &mut stderr())?;
             finish(outcome, facts, &keep)
         }
-        Action::Regression { before, after, tolerance } => {
-            let comparisons = compare_texts(&read_record(&before)?, &read_record(&after)?)?;
-            say(&comparisons_table(&comparisons, tolerance));
-            check_comparisons(&comparisons, tolerance)
-        }
         Action::UploadOrigin { address, discard, link } => serve_uploads(address, link, discard),
         Action::ColdOrigin { address, root, link } => serve_origin(address, &root, link),
         Action::BakeOffServer { runtime, address, root } => serve_runtime(runtime, address, &root),
@@ -311,52 +290,8 @@ fn finish_workloads(
 }
 
 fn keep_record<R: RecordRow>(suite: &str, record: &Record<R>, keep: &Keep) -> Result<()> {
-    if keep.no_record {
-        return Ok(());
+    if let Some(path) = keep.write(suite, "csv", &record.to_csv())? {
+        say(&format!("\nrecord: {}\n", path.display()));
     }
-    let date = utc_text(Clock::system().wall());
-    let path = free_path(&keep.record, &format!("{date}-{suite}"));
-    std::fs::create_dir_all(&keep.record)
-        .and_then(|()| std::fs::write(&path, record.to_csv()))
-        .map_err(|source| Error::System { doing: "keeping the record".to_owned(), source })?;
-    say(&format!("\nrecord: {}\n", path.display()));
     Ok(())
-}
-
-/// A file that is not there yet: two runs may end within the same second.
-fn free_path(folder: &Path, name: &str) -> PathBuf {
-    let mut path = folder.join(format!("{name}.csv"));
-    for number in 2.. {
-        if !path.exists() {
-            break;
-        }
-        path = folder.join(format!("{name}-{number}.csv"));
-    }
-    path
-}
-
-fn read_record(path: &Path) -> Result<String> {
-    std::fs::read_to_string(path).map_err(|source| Error::System {
-        doing: format!("reading record {}", path.display()),
-        source,
-    })
-}
-
-fn say(text: &str) {
-    // A closed pipe at the end of a run is the reader's choice.
-    let _ = stdout().write_all(text.as_bytes());
-}
-
-#[cfg(test)]
-mod tests {
-    use super::free_path;
-
-    #[test]
-    fn a_record_takes_no_other_ones_place() {
-        let folder = tempfile::tempdir().expect("a temporary folder");
-        let first = free_path(folder.path(), "now-replay");
-        assert_eq!(first, folder.path().join("now-replay.csv"));
-        std::fs::write(&first, "kept").expect("a writable folder");
-        assert_eq!(free_path(folder.path(), "now-replay"), folder.path().join("now-replay-2.csv"));
-    }
 }

@@ -188,7 +188,7 @@ mod tests {
         }
         let elapsed = Duration::from_millis(10);
         let (server_ns, client_ns) = (server_us * 1000, 5_000_000);
-        Burst { requests, elapsed, latencies, server_ns, client_ns }
+        Burst { requests, elapsed, latencies, server_ns, client_ns, next: requests }
     }
 
     #[test]

@@ -72,6 +72,13 @@ impl ProcessorTime {
             .sum()
     }
 
+    /// The same without the threads whose names begin with `prefix`.
+    pub fn without_threads(mut self, prefix: &str) -> ProcessorTime {
+        let name = |thread| fs::read_to_string(format!("/proc/{thread}/comm")).unwrap_or_default();
+        self.0.retain(|thread, _| !name(*thread).starts_with(prefix));
+        self
+    }
+
     fn add_process(&mut self, process: u32) -> Result<()> {
         let threads = fs::read_dir(format!("/proc/{process}/task"))
             .doing(format!("listing the threads of process {process}"))?;
@@ -108,7 +115,15 @@ pub fn written_bytes(process: u32) -> Result<u64> {
     bytes.ok_or_else(|| Error::Failed("no write_bytes of a server".to_owned()))
 }
 
-fn children(process: u32) -> Result<Vec<u32>> {
+/// CPU time of `process` including its threads that have ended, in steps of 10 ms (`USER_HZ`).
+pub fn process_time(process: u32) -> Result<std::time::Duration> {
+    let stat = fs::read_to_string(format!("/proc/{process}/stat")).doing("reading a CPU time")?;
+    let fields = stat.rsplit(')').next().unwrap_or_default().split_whitespace();
+    let user_and_system = fields.skip(11).take(2).filter_map(|ticks| ticks.parse::<u64>().ok());
+    Ok(std::time::Duration::from_millis(user_and_system.sum::<u64>() * 10))
+}
+
+pub(crate) fn children(process: u32) -> Result<Vec<u32>> {
     let listed = fs::read_to_string(format!("/proc/{process}/task/{process}/children"))
         .doing(format!("listing the children of process {process}"))?;
     Ok(listed.split_whitespace().take(CHILDREN_MAX).filter_map(|pid| pid.parse().ok()).collect())

@@ -1,4 +1,4 @@
-//! Compares two records by their ratios to the reference: machines differ, ratios travel.
+//! Compares two CSV records by their ratios to the reference: machines differ, ratios travel.
 //! Absolutes are never compared, and a row that went missing counts as worse.
 
 use crate::disk_read::DiskReadRow;

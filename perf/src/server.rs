@@ -6,6 +6,7 @@ mod nginx;
 mod node;
 mod origin;
 mod runtime;
+mod varnish;
 
 use std::fs::File;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
@@ -21,16 +22,20 @@ use crate::error::{Doing, Error, Result};
 use crate::load::Destination;
 use crate::object::Object;
 use crate::processor::{ProcessorTime, resident_bytes_max, spawn_on, written_bytes};
-use crate::request::Access;
+use crate::request::{Access, Requester};
+use crate::round::Observer;
 use crate::tls::TlsPeer;
 
-pub use nginx::{start_nginx, start_slice_cache};
+pub(crate) use metric::MetricsPage;
+pub use nginx::{start_nginx, start_slice_cache, start_warm_slice_cache};
+pub(crate) use node::build_node;
 pub use node::{NodeOrigin, NodePlan, start_node, start_tls_node};
 pub use origin::{start_origin, start_upload_origin};
 pub use runtime::{Runtime, start_runtime};
+pub use varnish::start_varnish;
 
 /// A server that does not listen by then is given up.
-const START_MAX: Duration = Duration::from_secs(30);
+pub(crate) const START_MAX: Duration = Duration::from_secs(30);
 /// A server that has not ended by then, once told to, is killed.
 const STOP_MAX: Duration = Duration::from_secs(5);
 /// Between two looks at a server that starts or stops.
@@ -96,6 +101,22 @@ impl Server {
     /// Where and how the load connects to it.
     pub fn destination(&self) -> Destination {
         Destination { address: self.address, tls: self.tls.clone() }
+    }
+
+    /// What builds requests to it.
+    pub fn requester(&self) -> Requester {
+        Requester::new(&self.access, self.address)
+    }
+
+    /// What can be observed of it.
+    pub fn observer(&self) -> Observer {
+        Observer { process: Some(self.process.id()), admin: self.admin, admin_token: None }
+    }
+
+    /// The same under another name.
+    pub fn named(mut self, name: &'static str) -> Server {
+        self.name = name;
+        self
     }
 
     /// The processor time it has used by now.
@@ -190,43 +211,61 @@ impl Server {
             cause: format!("{what}; its last words:\n{}", &said[from..]),
         }
     }
-
-    fn stop(&mut self) {
-        let process = i32::try_from(self.process.id()).ok().and_then(Pid::from_raw);
-        if let Some(process) = process {
-            // It may have ended by itself: then there is nothing to tell.
-            let _ = kill_process(process, Signal::TERM);
-        }
-        let waiting = Waiting::for_at_most(STOP_MAX);
-        while matches!(self.process.try_wait(), Ok(None)) {
-            if !waiting.pause() {
-                let _ = self.process.kill();
-                let _ = self.process.wait();
-            }
-        }
-    }
 }
 
 impl Drop for Server {
     fn drop(&mut self) {
-        self.stop();
+        stop_process(&mut self.process);
     }
 }
 
-struct Waiting {
+/// Asks a process to end, and kills it if it does not.
+pub(crate) fn stop_process(child: &mut Child) {
+    let process = i32::try_from(child.id()).ok().and_then(Pid::from_raw);
+    if let Some(process) = process {
+        // It may have ended by itself: then there is nothing to tell.
+        let _ = kill_process(process, Signal::TERM);
+    }
+    let waiting = Waiting::for_at_most(STOP_MAX);
+    while matches!(child.try_wait(), Ok(None)) {
+        if !waiting.pause() {
+            let _ = child.kill();
+            let _ = child.wait();
+        }
+    }
+}
+
+/// The word after `marker` in what a program prints of its version; `package` is Debian's.
+pub(crate) fn version_of(
+    [program, flag]: [&str; 2],
+    marker: &str,
+    package: &str,
+) -> Result<String> {
+    let output = Command::new(program).arg(flag).output().map_err(|error| Error::Server {
+        server: program.to_owned(),
+        cause: format!(
+            "cannot be run ({error}): apt-get install --no-install-recommends {package}"
+        ),
+    })?;
+    let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    let version = said.split_once(marker).and_then(|(_, rest)| rest.split_whitespace().next());
+    Ok(version.unwrap_or("unknown").to_owned())
+}
+
+pub(crate) struct Waiting {
     clock: Clock,
     until: Monotonic,
 }
 
 impl Waiting {
-    fn for_at_most(duration: Duration) -> Waiting {
+    pub(crate) fn for_at_most(duration: Duration) -> Waiting {
         let clock = Clock::system();
         let until = clock.now().after(duration);
         Waiting { clock, until }
     }
 
     /// Pauses; false, at once, when the time is over.
-    fn pause(&self) -> bool {
+    pub(crate) fn pause(&self) -> bool {
         let in_time = self.clock.now() < self.until;
         if in_time {
             std::thread::park_timeout(LOOK_AGAIN);

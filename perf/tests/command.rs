@@ -1,5 +1,5 @@
 //! The program itself: the bake-off's server on the shards' reactor answers the load truly, and
-//! `regression` says by its exit code what it found. No peer is needed, nothing is measured.
+//! `compare` says by its exit code what it found. No peer is needed, nothing is measured.
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::path::Path;
@@ -101,7 +101,7 @@ fn record_with_ratio(folder: &Path, name: &str, cpu_ratio: f64) -> String {
 
 fn compare(before: &str, after: &str) -> Output {
     // The first `--` is what an alias may leave there.
-    Command::new(PROGRAM).args(["--", "regression", before, after]).output().expect("it runs")
+    Command::new(PROGRAM).args(["--", "compare", before, after]).output().expect("it runs")
 }
 
 #[test]

@@ -115,6 +115,10 @@ impl Serving {
             return self.send_text("404 Not Found", "");
         };
         let facts = file.metadata()?;
+        if facts.is_dir() && !question.is_head && !question.path.trim_matches('/').contains('/') {
+            // s3fs lists a bucket before it mounts it.
+            return self.send_text("200 OK", "<ListBucketResult/>");
+        }
         if !facts.is_file() {
             return self.send_text("404 Not Found", "");
         }

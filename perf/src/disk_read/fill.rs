@@ -10,7 +10,7 @@ use super::fio::{Direction, FioJob};
 use super::ground::{Ground, Held};
 use super::{DiskReadRow, SUITE, burst};
 use crate::error::Result;
-use crate::load::{Burst, fetch_each};
+use crate::load::{Burst, Pace, fetch_each};
 use crate::object::make_objects;
 use crate::request::Target;
 use crate::statistic::{median, paired_ratio};
@@ -173,7 +173,7 @@ fn burst_beside(
             }
             Ok(())
         });
-        let burst = super::burst_of(ground, held, (READ_CONNECTIONS, true));
+        let burst = super::burst_of(ground, held, (READ_CONNECTIONS, true), Pace::Saturate);
         is_over.store(true, Ordering::Relaxed);
         filling.join().expect("the reader ends")?;
         burst

@@ -38,6 +38,8 @@ pub(super) struct FioJob {
 pub(super) struct Said {
     pub(super) operations_per_second: f64,
     pub(super) bytes_per_second: f64,
+    /// From submission to completion.
+    pub(super) p99_us: Option<f64>,
 }
 
 /// Its version, which also says whether it is there.
@@ -65,13 +67,22 @@ impl FioJob {
 
     /// Runs it.
     pub(super) fn run(&self) -> Result<Said> {
+        self.run_with(&[])
+    }
+
+    /// Runs it at so many operations a second, and has it report percentiles.
+    pub(super) fn run_at(&self, rate: f64) -> Result<Said> {
+        self.run_with(&[&format!("--rate_iops={rate:.0}"), "--lat_percentiles=1"])
+    }
+
+    fn run_with(&self, flags: &[&str]) -> Result<Said> {
         let name = match self.direction {
             Direction::RandomRead => "randread",
             Direction::Write => "write",
         };
         let mut command = Command::new("fio");
         command.args(["--name=nilas", "--direct=1", "--ioengine=io_uring", "--output-format=json"]);
-        command.args(["--time_based", "--randrepeat=0", "--norandommap"]);
+        command.args(["--time_based", "--randrepeat=0", "--norandommap"]).args(flags);
         command.arg(format!("--rw={name}")).arg(format!("--bs={}", self.block_bytes));
         command.arg(format!("--iodepth={}", self.depth)).arg(format!("--size={}", self.bytes));
         command.arg(format!("--runtime={}ms", self.runtime.as_millis()));
@@ -95,11 +106,12 @@ fn said(text: &str, direction: Direction) -> Result<Said> {
     let number = |field: &str| {
         let start = text.find('{')?;
         let value: Value = serde_json::from_str(&text[start..]).ok()?;
-        value["jobs"][0][side][field].as_f64()
+        value["jobs"][0][side].pointer(field)?.as_f64()
     };
-    match (number("iops"), number("bw_bytes")) {
+    match (number("/iops"), number("/bw_bytes")) {
         (Some(operations_per_second), Some(bytes_per_second)) => {
-            Ok(Said { operations_per_second, bytes_per_second })
+            let p99_us = number("/lat_ns/percentile/99.000000").map(|ns| ns / 1e3);
+            Ok(Said { operations_per_second, bytes_per_second, p99_us })
         }
         _ => Err(Error::Answer(format!("fio does not say how fast it was: {text}"))),
     }
@@ -114,7 +126,10 @@ mod tests {
         let text = r#"fio: a note
 {"jobs": [{"read": {"iops": 12.5, "bw_bytes": 800}, "write": {"iops": 0, "bw_bytes": 0}}]}"#;
         let read = said(text, Direction::RandomRead).expect("it is there");
-        assert_eq!(read, Said { operations_per_second: 12.5, bytes_per_second: 800.0 });
+        assert_eq!(
+            read,
+            Said { operations_per_second: 12.5, bytes_per_second: 800.0, p99_us: None }
+        );
         assert!(said("fio: no", Direction::Write).is_err());
     }
 }

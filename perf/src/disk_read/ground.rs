@@ -2,6 +2,7 @@
 //! Everything goes with what it is dropped with.
 
 use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use nilas_base::{Clock, MIB, Rng};
@@ -41,6 +42,7 @@ pub(super) struct Ground<'a> {
 pub(super) struct Held {
     pub(super) node: Server,
     pub(super) objects: Vec<Object>,
+    position: AtomicU64,
     _device: TempDir,
     _origin: TempDir,
 }
@@ -110,7 +112,7 @@ impl Held {
             flags: flags(options, device.path(), device_bytes),
             config: String::new(),
         })?;
-        Ok(Held { node, objects, _device: device, _origin: origin })
+        Ok(Held { node, objects, position: AtomicU64::new(0), _device: device, _origin: origin })
     }
 
     /// The node's version.
@@ -129,6 +131,19 @@ impl Held {
         let mut targets = self.targets_in_order()?;
         Rng::from_seed(1).shuffle(&mut targets);
         Ok(targets)
+    }
+
+    /// The same from where the last burst ended: short bursts that all began with the same objects
+    /// would find them in memory.
+    pub(super) fn next_targets(&self) -> Result<Vec<Target>> {
+        let mut targets = self.targets()?;
+        targets.rotate_left(self.position.load(Ordering::Relaxed) as usize % self.objects.len());
+        Ok(targets)
+    }
+
+    /// A burst has made so many requests.
+    pub(super) fn advance(&self, requests: u64) {
+        self.position.fetch_add(requests, Ordering::Relaxed);
     }
 
     /// Reads that the device has answered.

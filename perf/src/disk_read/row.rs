@@ -43,6 +43,7 @@ impl Aim {
         match row.what.as_str() {
             "hits of 64 KiB" => Some(Aim::AtLeast(0.85)),
             "hits of 4 KiB" | "fills" => Some(Aim::AtLeast(0.7)),
+            "p99 of 64 KiB at half load" => Some(Aim::AtMost(1.5)),
             "written" => Some(Aim::AtMost(1.3)),
             "p99 while filling" => Some(Aim::AtMost(2.0)),
             _ => None,

@@ -19,13 +19,36 @@ pub(super) fn origin_requests(admin: SocketAddr) -> Result<u64> {
 
 /// The sum of a family's samples, of the node whose admin port is `admin`.
 pub(super) fn sum_of(admin: SocketAddr, family: &str) -> Result<f64> {
-    let mut page = String::new();
-    let mut stream = TcpStream::connect(admin).doing("connecting to the admin port")?;
-    stream.set_read_timeout(Some(ANSWER_MAX)).doing("limiting a wait")?;
-    write!(stream, "GET /metrics HTTP/1.1\r\nhost: {admin}\r\nconnection: close\r\n\r\n")
-        .and_then(|()| stream.take(PAGE_BYTES_MAX).read_to_string(&mut page))
-        .doing("reading the admin port's page")?;
-    sum_on(&page, family)
+    MetricsPage::fetch(admin, None)?.sum(family)
+}
+
+/// One scrape.
+pub(crate) struct MetricsPage(String);
+
+impl MetricsPage {
+    pub(crate) fn fetch(admin: SocketAddr, token: Option<&str>) -> Result<MetricsPage> {
+        let mut request =
+            format!("GET /metrics HTTP/1.1\r\nhost: {admin}\r\nconnection: close\r\n");
+        request.extend(token.map(|token| format!("authorization: Bearer {token}\r\n")));
+        let mut page = String::new();
+        let mut stream = TcpStream::connect(admin).doing("connecting to the admin port")?;
+        stream.set_read_timeout(Some(ANSWER_MAX)).doing("limiting a wait")?;
+        stream
+            .write_all((request + "\r\n").as_bytes())
+            .and_then(|()| stream.take(PAGE_BYTES_MAX).read_to_string(&mut page))
+            .doing("reading the admin port's page")?;
+        match page.split(' ').nth(1).unwrap_or("none") {
+            "200" => Ok(MetricsPage(page)),
+            status => Err(Error::Answer(format!(
+                "/metrics gave status {status}: check --admin and NILAS_ADMIN_TOKEN"
+            ))),
+        }
+    }
+
+    /// The sum of a family's samples.
+    pub(crate) fn sum(&self, family: &str) -> Result<f64> {
+        sum_on(&self.0, family)
+    }
 }
 
 fn sum_on(page: &str, family: &str) -> Result<f64> {

@@ -7,8 +7,8 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
 
-use super::{Launch, Server, free_address, server_folder};
-use crate::error::{Doing, Error, Result};
+use super::{Launch, Server, free_address, server_folder, version_of};
+use crate::error::{Doing, Result};
 use crate::request::Access;
 
 /// Starts nginx on the files under `root`, with one worker for each of `cores`.
@@ -35,13 +35,31 @@ pub fn start_slice_cache(
     memory_folder: &Path,
     cores: &[usize],
 ) -> Result<Server> {
+    launch_slice_cache(origin, memory_folder, cores, "")
+}
+
+/// The same for hits: it keeps the slices' files open, as the static server does.
+pub fn start_warm_slice_cache(
+    origin: SocketAddr,
+    memory_folder: &Path,
+    cores: &[usize],
+) -> Result<Server> {
+    launch_slice_cache(origin, memory_folder, cores, "open_file_cache max=1000 inactive=1h;\n")
+}
+
+fn launch_slice_cache(
+    origin: SocketAddr,
+    memory_folder: &Path,
+    cores: &[usize],
+    more: &str,
+) -> Result<Server> {
     let cache = tempfile::Builder::new()
         .prefix("nilas-perf-")
         .permissions(std::fs::Permissions::from_mode(0o777))
         .tempdir_in(memory_folder)
         .doing("making the slice cache's folder")?;
     let workers = format!("worker_processes {};", cores.len());
-    let http = slice_cache(origin, cache.path());
+    let http = slice_cache(origin, cache.path()) + more;
     let mut server = launch("nginx-slice", cores, &Config { workers, http })?;
     server.keep(cache);
     Ok(server)
@@ -57,7 +75,7 @@ struct Config {
 }
 
 fn launch(name: &'static str, cores: &[usize], config: &Config) -> Result<Server> {
-    let version = nginx_version()?;
+    let version = version_of(["nginx", "-v"], "nginx/", "nginx-light")?;
     let folder = server_folder()?;
     let address = free_address()?;
     let path = folder.path().join("nginx.conf");
@@ -67,18 +85,6 @@ fn launch(name: &'static str, cores: &[usize], config: &Config) -> Result<Server
     command.arg("-p").arg(folder.path()).arg("-c").arg(&path).args(["-e", "stderr"]);
     let access = Access::Open;
     Server::launch(Launch { name, version, address, access, admin: None, command, folder }, cores)
-}
-
-fn nginx_version() -> Result<String> {
-    let output = Command::new("nginx").arg("-v").output().map_err(|error| Error::Server {
-        server: "nginx".to_owned(),
-        cause: format!(
-            "cannot be run ({error}): apt-get install --no-install-recommends nginx-light"
-        ),
-    })?;
-    let said = String::from_utf8_lossy(&output.stderr);
-    let version = said.rsplit("nginx/").next().unwrap_or_default();
-    Ok(version.split_whitespace().next().unwrap_or_default().to_owned())
 }
 
 fn nginx_config(config: &Config, folder: &Path, address: SocketAddr) -> String {

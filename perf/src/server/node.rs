@@ -116,7 +116,7 @@ secret_key = \"{secret_key}\"
 }
 
 /// Builds the node for release beside this program and says where it is.
-fn build_node() -> Result<PathBuf> {
+pub(crate) fn build_node() -> Result<PathBuf> {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let manifest = concat!(env!("CARGO_MANIFEST_DIR"), "/../Cargo.toml");
     let status = Command::new(cargo)
@@ -138,7 +138,12 @@ fn node_version(binary: &Path) -> Result<String> {
         .output()
         .map_err(|error| failed(&format!("cannot be run ({error})")))?;
     let said = String::from_utf8_lossy(&output.stdout);
-    Ok(said.split_whitespace().last().unwrap_or("unknown").to_owned())
+    Ok(said
+        .lines()
+        .next()
+        .and_then(|line| line.split_once(' '))
+        .map_or("unknown", |it| it.1)
+        .to_owned())
 }
 
 fn failed(cause: &str) -> Error {

@@ -1,0 +1,61 @@
+//! Starts the engine wave, which is Python: `lakehouse.wave` in tools/end_to_end.
+
+// By path: `perf` does not depend on `tools`, and both must find the same environment.
+#[path = "../../tools/src/python.rs"]
+mod python;
+
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use crate::error::{Doing, Error, Result};
+use crate::run::Ratio;
+use crate::server::build_node;
+
+const BINARY_FLAG: &str = "--server-binary";
+
+fn command() -> Result<Command> {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("perf is in the tree");
+    let interpreter = match std::env::var_os("NILAS_PYTHON") {
+        Some(interpreter) => interpreter.into(),
+        None => python::prepare(root).doing("preparing Python (or set NILAS_PYTHON)")?,
+    };
+    let mut command = Command::new(interpreter);
+    command.args(["-m", "lakehouse.wave"]).current_dir(python::folder(root));
+    command.stderr(Stdio::inherit());
+    Ok(command)
+}
+
+/// Runs it to its end; gives its standard output unless that is inherited.
+fn finish(command: &mut Command) -> Result<Vec<u8>> {
+    let output = command.output().doing("starting Python (see NILAS_PYTHON)")?;
+    let failed = || Error::Failed(format!("the wave failed ({})", output.status));
+    if output.status.success() { Ok(output.stdout) } else { Err(failed()) }
+}
+
+/// Runs it with `arguments`, on a release build unless they name a binary.
+pub fn run(arguments: &[String]) -> Result<()> {
+    let (mut command, mut binary, mut rest) = (command()?, None, arguments.iter());
+    while let Some(argument) = rest.next() {
+        match argument.split_once('=') {
+            Some((BINARY_FLAG, path)) => binary = Some(path),
+            _ if argument == BINARY_FLAG => binary = Some(rest.next().map_or("", String::as_str)),
+            _ => _ = command.arg(argument),
+        }
+    }
+    if !arguments.iter().any(|argument| argument == "--help" || argument == "-h") {
+        let absolute = |path| std::path::absolute(path).doing(BINARY_FLAG);
+        command.arg(BINARY_FLAG).arg(binary.map_or_else(build_node, absolute)?);
+    }
+    finish(command.stdout(Stdio::inherit())).map(drop)
+}
+
+/// Runs it for its ratios.
+pub(crate) fn ratios(binary: &Path) -> Result<Vec<Ratio>> {
+    #[derive(serde::Deserialize)]
+    struct Line {
+        ratios: Vec<Ratio>,
+    }
+    let line = finish(command()?.args(["--json", BINARY_FLAG]).arg(binary))?;
+    let unreadable = |error| Error::Failed(format!("the wave printed no ratios: {error}"));
+    Ok(serde_json::from_slice::<Line>(&line).map_err(unreadable)?.ratios)
+}

@@ -1,0 +1,218 @@
+"""The performance harness against real servers. No figure is judged by wall-clock time."""
+
+import collections
+import html
+import json
+import os
+import re
+import subprocess
+import xml.etree.ElementTree
+
+import pytest
+
+from lakehouse import programs
+from lakehouse.node import SERVER, quiet_environment
+from lakehouse.recorder import BINARIES, REPOSITORY
+
+NODE = f"--server-binary={SERVER}"
+BRIEF = ["--rounds=1", "--duration-ms=50", "--warm-up-ms=0"]
+CERTIFICATES = REPOSITORY / "net" / "tests" / "tls"
+
+
+def needs(program, *packages):
+    try:
+        return programs.debian(program, *packages)
+    except programs.Missing as missing:
+        pytest.skip(str(missing))
+
+
+def perf(*arguments, status=0, **variables):
+    environment = {**quiet_environment(), "PATH": os.environ["PATH"] + ":/usr/sbin", **variables}
+    done = subprocess.run([BINARIES / "nilas-perf", *arguments], env=environment, capture_output=True, text=True)
+    assert done.returncode == status, done.stdout + done.stderr
+    return done
+
+
+def recorded(folder, *arguments, **variables):
+    done = perf(*arguments, f"--record={folder}", **variables)
+    with open(re.search("^record: (.*)", done.stderr, re.MULTILINE)[1]) as file:
+        return json.load(file)
+
+
+def save(path, text):
+    path.write_text(text)
+    path.chmod(0o755)
+    return path
+
+
+def test_a_mixed_load_over_tls_counts_what_the_node_counts(origin, start_behind, needs_node, tmp_path):
+    origin.boto3().create_bucket(Bucket="perf-mixed")
+    keys = {"tls.certificate": CERTIFICATES / "certificate.pem", "tls.private_key": CERTIFICATES / "key.pem"}
+    node = start_behind(keys=keys, ca_bundle=str(CERTIFICATES / "authority.pem"))
+    endpoint = node.endpoint
+    secrets = {"AWS_ACCESS_KEY_ID": endpoint.access_key, "AWS_SECRET_ACCESS_KEY": endpoint.secret_key}
+    load = ["load", f"--endpoint=https://localhost:{endpoint.port}", "--bucket=perf-mixed", *BRIEF]
+    assert "--ca-bundle" in perf(*load, status=1, **secrets).stderr
+    load.append(f"--ca-bundle={endpoint.ca_bundle}")
+    assert "set AWS_ACCESS_KEY_ID" in perf(*load, status=1).stderr
+    assert re.search("--populate.*NoSuchKey", perf(*load, status=1, **secrets).stderr)
+    load += ["--populate", "--mix=get=6,head=2,put=1,multipart=1", "--range=4KiB", "--parts=1", "--part-size=300KiB"]
+    load += ["--rate=1000", "--threads=2", "--no-busy-poll", f"--admin=127.0.0.1:{node.admin_port}"]
+    record = recorded(tmp_path, *load, f"--server-pid={node.pid}", **secrets)
+    (series,) = record["series"]
+    counts = {operation: sum(histogram["count"]) for operation, histogram in series["latency"].items()}
+    assert set(counts) == {"get", "head", "put", "multipart"} and sum(counts.values()) == 50
+    # Each of the 16 objects was uploaded and preloaded; a multipart upload is three requests.
+    assert node.served_requests() == 2 * 16 + 50 + 2 * counts["multipart"]
+    assert series["rounds"][0]["origin_requests"] >= counts["put"] + 3 * counts["multipart"]
+    assert series["rounds"][0]["cpu_us"] > 0
+    stored = origin.boto3().list_objects_v2(Bucket="perf-mixed")["Contents"]
+    assert {each["Size"] for each in stored} == {64 << 10, 300 << 10}
+    assert not any(private in json.dumps(record) for private in [*secrets.values(), "localhost", "perf-mixed"])
+
+
+def test_a_trace_is_replayed_and_its_read_amplification_measured(tmp_path):
+    reads = "".join(f"{number},4000,0,1000\n" for number in range(10))
+    trace = save(tmp_path / "trace.csv", "object,length,start,end\n" + reads)
+    load = ["load", NODE, f"--trace={trace}", "--no-preload", "--rate=200", *BRIEF[1:], "--rounds=2"]
+    cold, warm = recorded(tmp_path, *load)["series"][0]["rounds"]
+    assert (cold["requests"], cold["origin_requests"], cold["read_amplification"]) == (10, 10, 4)
+    assert (warm["requests"], warm["origin_requests"], warm["read_amplification"]) == (10, 0, 0)
+
+
+# A shard reads the clock for every request.
+COPY_UNDER_A_LOCK = """
+#define _GNU_SOURCE
+#include <pthread.h>
+#include <string.h>
+#include <sys/syscall.h>
+#include <unistd.h>
+pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
+char from[4 << 20], to[4 << 20];
+int clock_gettime(clockid_t clock, struct timespec *time) {
+    pthread_mutex_lock(&lock);
+    memcpy(to, from, sizeof to);
+    pthread_mutex_unlock(&lock);
+    return syscall(SYS_clock_gettime, clock, time);
+}
+"""
+
+
+def test_compare_catches_a_server_with_an_extra_copy_under_a_lock(tmp_path):
+    library = tmp_path / "slow.so"
+    subprocess.run(["cc", "-shared", "-fPIC", "-xc", "-o", library, "-"], input=COPY_UNDER_A_LOCK, text=True, check=True)
+    slowed = save(tmp_path / "slowed", f'#!/bin/sh\nLD_PRELOAD={library} exec {SERVER} "$@"\n')
+    compare = ["compare", SERVER, slowed, "--cases=get-4k-c16", "--duration-ms=40", "--warm-up-ms=10", "--no-record"]
+    assert "--rounds 9" in perf(*compare, "--rounds=8", status=1).stderr
+    assert "regression: get-4k-c16 CPU µs/req +" in perf(*compare, "--rounds=14", status=1).stderr
+
+
+@pytest.fixture(scope="module")
+def baseline(tmp_path_factory):
+    needs("nginx", "nginx-light")
+    return recorded(tmp_path_factory.mktemp("baseline"), "baseline", NODE, *BRIEF, NILAS_PERF_COMMIT="1111111")
+
+
+def test_records_are_compared_relative_to_nginx(baseline, tmp_path):
+    def variant(name, slower):
+        series = []
+        for each in baseline["series"]:
+            (figures,) = each["rounds"]
+            cpu_us = figures["cpu_us"] * (1.2 if slower(each["case"], each["server"]) else 1)
+            series.append({**each, "rounds": [{**figures, "cpu_us": cpu_us}] * 8})
+        return save(tmp_path / f"{name}.json", json.dumps({**baseline, "series": series}))
+
+    before = variant("before", lambda *_: False)
+    perf("compare", before, variant("slower-machine", lambda *_: True))
+    after = variant("slower-node", lambda *names: names == ("head-c16", "nilas"))
+    assert perf("compare", before, after, status=1).stderr.endswith("regression: head-c16 nilas CPU µs/req × nginx +20.0 %\n")
+    assert "better" in perf("compare", after, before).stdout
+    empty = save(tmp_path / "empty.json", json.dumps({**baseline, "series": []}))
+    assert "B lacks" in perf("compare", before, empty, status=1).stderr
+
+
+PROBE = """<script>
+const all = (selector, root = document) => [...root.querySelectorAll(selector)];
+const box = element => element.getBoundingClientRect();
+const inside = (a, b) => a.left >= b.left && a.right <= b.right && a.top >= b.top && a.bottom <= b.bottom;
+const overlap = (a, b) => a.left < b.right && b.left < a.right && a.top < b.bottom && b.top < a.bottom;
+const red = colour => Number(colour.match(/\\d+/)[0]);
+document.title = JSON.stringify({
+  plots: all("svg").map(svg => svg.getAttribute("aria-label")),
+  clipped: all("text, polyline, .mark").filter(it => !inside(box(it), box(it.closest("svg")))).map(it => it.outerHTML),
+  overlapping: all("text").filter(a => all("text", a.closest("svg")).some(b => a != b && overlap(box(a), box(b)))).map(it => it.outerHTML),
+  blank: all("polyline").filter(it => box(it).width == 0 || getComputedStyle(it).stroke == "none").length,
+  scrolls: document.documentElement.scrollWidth > innerWidth,
+  backgrounds: [getComputedStyle(document.body).backgroundColor, getComputedStyle(all(".paper")[0]).fill].map(red),
+  foreign: all("i, [src], link").length,
+});
+</script>"""
+
+
+@pytest.mark.parametrize("is_dark, width", [(False, 1300), (True, 500)])
+def test_the_report_renders_in_a_browser(baseline, tmp_path, is_dark, width):
+    chromium = needs("chromium")
+    # On a starved machine a round may hold one request, which makes no curve.
+    latency = {"get": {"step_ns": [90_000, 60_000, 9_000_000], "count": [9000, 990, 10]}}
+    series = [{**each, "latency": {**each["latency"], "put": latency["get"]}} for each in baseline["series"]]
+    save(tmp_path / "old.json", json.dumps(baseline))
+    save(tmp_path / "new.json", json.dumps({**baseline, "series": series, "date_utc": "3000", "commit": "<i>2222"}))
+    page = tmp_path / "report.html"
+    perf("report", tmp_path, f"--output={page}", f"--svg={tmp_path}")
+    save(page, page.read_text() + PROBE)
+    flags = ["--headless", "--no-sandbox", "--disable-gpu", "--disable-background-networking", "--dump-dom"]
+    flags += [f"--user-data-dir={tmp_path}/profile", f"--window-size={width},900"]
+    flags.append(f"--blink-settings=preferredColorScheme={0 if is_dark else 1}")
+    dom = subprocess.run([chromium, *flags, page.as_uri()], capture_output=True, text=True, check=True).stdout
+    seen = json.loads(html.unescape(re.search("<title>(.*?)</title>", dom)[1]))
+    plots = seen.pop("plots")
+    titles = collections.Counter(plot.split(":")[0] for plot in plots)
+    assert titles == dict.fromkeys(["History", *baseline["settings"]["cases"]], 4)
+    assert all((red < 128) == is_dark for red in seen.pop("backgrounds"))
+    assert not any(seen.values()), seen
+    files = [xml.etree.ElementTree.parse(file).getroot() for file in tmp_path.glob("*.svg")]
+    assert sorted(svg.get("aria-label") for svg in files) == sorted(plots)
+
+
+def test_every_peer_serves_the_same_objects_warm(tmp_path):
+    needs("nginx", "nginx-light")
+    needs("varnishd", "varnish")
+    peers = ["direct", "nginx", "nginx-slice", "varnish"]
+    if os.access("/dev/fuse", os.W_OK) and needs("s3fs"):
+        peers.append("s3fs")
+    record = recorded(tmp_path, "peers", NODE, *BRIEF, "--cases=get-64k-c16", f"--peers={','.join(peers)}")
+    assert {series["server"] for series in record["series"] if series["rounds"][0]["requests"]} == {"nilas", *peers}
+
+
+def test_bars_prints_one_line_and_goes_on_after_a_group_fails(tmp_path):
+    needs("nginx", "nginx-light")
+    bars = ["--", "bars", "--json", NODE, *BRIEF, f"--record={tmp_path}", f"--folder={tmp_path}/missing"]
+    wave = {"name": "wave/total", "value": 2.0, "aim": 1.0, "met": False}
+    python = save(tmp_path / "python", f"#!/bin/sh\necho '{json.dumps({'ratios': [wave]})}'\n")
+    done = perf(*bars, "--only=warm,tail,shards,idle,disk,wave", "--mebibytes=64", status=1, NILAS_PYTHON=python)
+    (line,) = map(json.loads, done.stdout.splitlines())
+    *measured, disk, last = line["ratios"]
+    assert (disk, last) == ({"name": "disk", "value": None, "aim": None, "met": False}, wave)
+    assert [ratio["aim"] for ratio in measured] == [0.75, 0.65, 1, 1, 1, 5, 1.1, 1.1, 0.01], done.stderr
+    assert all(ratio["met"] == (ratio["value"] <= ratio["aim"]) for ratio in measured)
+    assert 0.2 < line["figures"]["shards/spread-4k-c64/hop-share"] < 0.8
+    assert json.loads(next(tmp_path.glob("*-bars.json")).read_text())["ratios"] == line["ratios"]
+    perf(*bars, "--only=wave", NILAS_PYTHON=python)
+    assert "wave/total" in perf(*bars, "--only=wave", "--gate", status=1, NILAS_PYTHON=python).stderr
+
+
+@pytest.mark.alone
+def test_a_warm_get_takes_at_most_three_tenths_of_a_system_call(tmp_path):
+    probe = [needs("perf", "linux-perf"), "stat", "-e", "raw_syscalls:sys_enter", "true"]
+    if subprocess.run(probe, capture_output=True).returncode:
+        pytest.skip("this user may not count system calls with perf")
+
+    def calls(ring, rounds):
+        load = ["load", NODE, "--size=4KiB", "--connections=16", "--counters", "--duration-ms=200", "--warm-up-ms=20"]
+        (series,) = recorded(tmp_path, *load, f"--ring={ring}", f"--rounds={rounds}")["series"]
+        return [figures["system_calls"] for figures in series["rounds"]]
+
+    # The best round: a client that is descheduled makes the node sleep, which is a call.
+    assert 0 < min(calls("io_uring", 5)) <= 0.3
+    # The counter counts: with epoll, each request is a receive and a send.
+    assert min(calls("epoll", 1)) >= 2
