@@ -95,9 +95,8 @@ impl Bars<'_> {
             Group::Admin => self.admin(),
             Group::Cold => self.cold(),
             Group::Disk => self.disk(),
-            Group::Wave => {
-                crate::wave::ratios(&self.node.binary()?).map(|it| self.run.ratios.extend(it))
-            }
+            Group::Wave => crate::wave::ratios(&self.node.binary()?, self.keep)
+                .map(|it| self.run.ratios.extend(it)),
         }
     }
 

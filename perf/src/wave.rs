@@ -8,6 +8,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use crate::error::{Doing, Error, Result};
+use crate::keep::Keep;
 use crate::run::Ratio;
 use crate::server::build_node;
 
@@ -50,12 +51,15 @@ pub fn run(arguments: &[String]) -> Result<()> {
 }
 
 /// Runs it for its ratios.
-pub(crate) fn ratios(binary: &Path) -> Result<Vec<Ratio>> {
+pub(crate) fn ratios(binary: &Path, keep: &Keep) -> Result<Vec<Ratio>> {
     #[derive(serde::Deserialize)]
     struct Line {
         ratios: Vec<Ratio>,
     }
-    let line = finish(command()?.args(["--json", BINARY_FLAG]).arg(binary))?;
+    let mut command = command()?;
+    command.arg("--record").arg(std::path::absolute(&keep.record).doing("--record")?);
+    command.args(keep.no_record.then_some("--no-record"));
+    let line = finish(command.args(["--json", BINARY_FLAG]).arg(binary))?;
     let unreadable = |error| Error::Failed(format!("the wave printed no ratios: {error}"));
     Ok(serde_json::from_slice::<Line>(&line).map_err(unreadable)?.ratios)
 }
