@@ -116,6 +116,9 @@ impl Page {
             let mut ratios = ratio_table(run);
             let rows = ratios.0.split_off(1);
             ratios.0.extend(rows.into_iter().filter(|row| shown.insert(row[0].clone())));
+            // A group that failed is listed by its name; a later measurement supersedes that.
+            let groups = run.ratios.iter().filter_map(|ratio| ratio.name.split_once('/'));
+            shown.extend(groups.map(|(group, _)| group.to_owned()));
             if ratios.0.len() > 1 {
                 self.add_card(&table(&ratios), Vec::new(), &details(run, ""));
             }
