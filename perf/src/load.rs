@@ -150,7 +150,8 @@ pub struct Measured<T> {
 /// A thread's tallies and CPU time of one phase.
 type Report = Result<(Vec<Tally>, u64)>;
 
-/// Runs `streams` at the same time: the first on all threads, the others on the first thread.
+/// Runs the first of `streams` on all threads. The others are background traffic on the first
+/// thread: they go on through both phases, and nothing waits for their last responses.
 pub fn run_load<T>(
     streams: &[Stream],
     phases: &Phases,
@@ -208,19 +209,21 @@ fn run_thread(
         let connect = |stream: &Stream, share| {
             reactor.block_on(Client::connect(reactor, stream.clone(), share))
         };
-        let mut clients = vec![connect(&streams[0], share)?];
-        for stream in streams[1..].iter().filter(|_| share.thread == 0) {
-            clients.push(connect(stream, Share::WHOLE)?);
-        }
+        let client = connect(&streams[0], share)?;
+        let background = streams[1..].iter().filter(|_| share.thread == 0);
+        let background =
+            background.map(|it| connect(it, Share::WHOLE)).collect::<Result<Vec<_>>>()?;
+        background.iter().for_each(|client| client.start(Limit::Requests(u64::MAX)));
         for duration in orders {
             let before_ns = ProcessorTime::of_this_thread()?;
-            clients.iter().rev().for_each(|client| client.start(Limit::Time(duration)));
-            while polls && clients[0].is_running() {
+            client.start(Limit::Time(duration));
+            while polls && client.is_running() {
                 if reactor.turn(Wait::No).is_idle() {
                     std::hint::spin_loop();
                 }
             }
-            let tallies = clients.iter().map(|client| reactor.block_on(client.finish()));
+            let tallies = [reactor.block_on(client.finish())].into_iter();
+            let tallies = tallies.chain(background.iter().map(|client| client.take_tally()));
             let tallies = tallies.collect::<Result<_>>()?;
             let _ = reports.send(Ok((tallies, ProcessorTime::of_this_thread()? - before_ns)));
         }

@@ -48,8 +48,8 @@ impl Observer {
         if let Some((before, after)) = before.2.zip(after.0) {
             let all_ns = after.since_ns(&before) as f64;
             figures.insert(Metric::CpuUs, all_ns / 1e3 / requests);
-            if self.admin.is_some() {
-                let control_ns = after.without_threads("nilas-shard").since_ns(&before) as f64;
+            let control_ns = after.without_threads("nilas-shard").since_ns(&before) as f64;
+            if control_ns < all_ns {
                 figures.insert(Metric::ControlCpuShare, control_ns / all_ns);
             }
         }

@@ -10,6 +10,7 @@ use crate::link::pause_until;
 use crate::load::{Operation, Pace, Phases, Stream};
 use crate::option::from_flags;
 use crate::request::Target;
+use crate::round::Observer;
 use crate::run::{Metric, NGINX, NILAS, Series};
 use crate::server::{NodePlan, Server, start_nginx, start_node};
 use crate::statistic::median;
@@ -34,6 +35,8 @@ const TAIL_SCAN_RATE: f64 = 20.0;
 
 /// An admin round is so many times `--duration-ms`.
 const ADMIN_DURATIONS: u32 = 2;
+/// Its warm-up is so many times `--warm-up-ms`, for a flood to reach its steady state.
+const ADMIN_WARM_UPS: u32 = 5;
 /// What a scraper and an open dashboard ask for.
 const ADMIN_PAGES: [&str; 3] = ["/metrics", "/admin/stats", "/admin/top"];
 const FLOOD_CONNECTIONS: usize = 8;
@@ -160,9 +163,12 @@ impl Bars<'_> {
             ("monitored", vec![hits.clone(), monitor]),
             ("flooded", vec![hits, refusable, flood]),
         ];
-        let phases = lengthened(&testbed, ADMIN_DURATIONS);
+        let mut phases = lengthened(&testbed, ADMIN_DURATIONS);
+        phases.warm_up *= ADMIN_WARM_UPS;
+        // The harness's own scrape would queue behind the flood, and pause the load meanwhile.
+        let observer = Observer { admin: None, ..node.observer() };
         for (name, streams) in testbed.each_round().flat_map(|_| shuffled(&conditions)) {
-            self.run.add(CASE, (name, &node.version), node.observer().round(streams, &phases)?);
+            self.run.add(CASE, (name, &node.version), observer.round(streams, &phases)?);
         }
         for (name, _) in &conditions[1..] {
             let [p99, cpu] =

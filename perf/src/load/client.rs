@@ -96,6 +96,11 @@ impl Client {
             if self.is_running() { Poll::Pending } else { Poll::Ready(()) }
         })
         .await;
+        self.take_tally()
+    }
+
+    /// What was seen since the last call, or the first failure.
+    pub(super) fn take_tally(&self) -> Result<Tally> {
         let mut state = self.state.borrow_mut();
         let mut elapsed = self.reactor.clock().now().since(state.schedule.began);
         if let Limit::Time(duration) = state.schedule.limit {

@@ -150,3 +150,16 @@ fn a_stall_on_real_sockets_shows_in_the_median() {
         assert!(latency.quantile_us(share) >= share * 399_000.0, "{share}");
     }
 }
+
+#[test]
+fn background_traffic_that_is_never_answered_holds_up_no_phase() {
+    let objects = make_objects(10, 1);
+    let silent = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a free port");
+    let streams = [serve(Manner::Honest, objects.clone()), silent.local_addr().expect("bound")]
+        .map(|address| Stream::of_targets(address, &targets(&objects, address)));
+    let short = Duration::from_millis(10);
+    let phases = Phases { warm_up: short, measured: short, cores: Vec::new(), busy_poll: false };
+    let tallies = run_load(&streams, &phases, &mut || Ok(())).expect("no time-out").tallies;
+    assert!(tallies[0].completed() > 0 && tallies[1].completed() == 0);
+    assert!(silent.accept().expect("it connected").0.peek(&mut [0]).expect("it asked") > 0);
+}

@@ -89,7 +89,7 @@ fn percentiles_are_the_scripted_delays_with_any_number_of_threads() {
 #[test]
 fn a_stall_is_charged_to_every_request_that_was_due_in_it() {
     let stall: Script =
-        |_, at| if at < 4000 * MS { 0 * MS } else { (6000 * MS).saturating_sub(at) };
+        |_, at| if at < 4000 * MS { Duration::ZERO } else { (6000 * MS).saturating_sub(at) };
     let tally = run(Pace::Constant(1000.0), (1, 1), stall);
     assert_eq!(tally.completed(), 10_000);
     // The n-th request of the backlog was due n ms later and is answered n round trips later.
