@@ -66,7 +66,7 @@ pub fn start_node(plan: &NodePlan) -> Result<Server> {
 pub fn start_tls_node(plan: &NodePlan, name: &'static str) -> Result<Server> {
     let flags = [plan.flags.clone(), crate::tls::node_flags()].concat();
     let mut server = start_node(&NodePlan { flags, ..plan.clone() })?;
-    (server.name, server.is_tls) = (name, true);
+    (server.name, server.tls) = (name, Some(crate::tls::TlsPeer::of_node()?));
     Ok(server)
 }
 
@@ -78,7 +78,7 @@ fn node_config(
 ) -> String {
     let NodePlan { ring, shards, data_bytes, config, .. } = plan;
     let origin = origin_config(&plan.origin);
-    let Credential { access_key, secret_key } = credential;
+    let Credential { access_key, secret_key, .. } = credential;
     format!(
         "[server]
 listen = \"{address}\"
@@ -100,7 +100,7 @@ data_bytes = \"{data_bytes}\"
 }
 
 fn origin_config(origin: &NodeOrigin) -> String {
-    let Credential { access_key, secret_key } = Credential::for_measurement();
+    let Credential { access_key, secret_key, .. } = Credential::for_measurement();
     match origin {
         NodeOrigin::Folder(root) => {
             format!("kind = \"local\"\npath = \"{}\"\n", root.display())
@@ -116,7 +116,7 @@ secret_key = \"{secret_key}\"
 }
 
 /// Builds the node for release beside this program and says where it is.
-fn build_node() -> Result<PathBuf> {
+pub(crate) fn build_node() -> Result<PathBuf> {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let manifest = concat!(env!("CARGO_MANIFEST_DIR"), "/../Cargo.toml");
     let status = Command::new(cargo)
@@ -138,7 +138,12 @@ fn node_version(binary: &Path) -> Result<String> {
         .output()
         .map_err(|error| failed(&format!("cannot be run ({error})")))?;
     let said = String::from_utf8_lossy(&output.stdout);
-    Ok(said.split_whitespace().last().unwrap_or("unknown").to_owned())
+    Ok(said
+        .lines()
+        .next()
+        .and_then(|line| line.split_once(' '))
+        .map_or("unknown", |it| it.1)
+        .to_owned())
 }
 
 fn failed(cause: &str) -> Error {
