@@ -3,8 +3,8 @@
 //! A request passes the rooms in the order of the list: head, target, operation, sigv4, then its body.
 #![forbid(unsafe_code)]
 
-/// Bodies in S3's own chunks: decoded, verified, framed anew.
 mod ascii;
+/// Bodies in S3's own chunks: decoded, verified, framed anew.
 pub mod aws_chunked;
 /// Checksums of bodies.
 pub mod checksum;

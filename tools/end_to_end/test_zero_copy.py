@@ -4,7 +4,9 @@ import http.client
 import os
 import pathlib
 import random
+import re
 import socket
+import time
 
 import pytest
 
@@ -106,3 +108,29 @@ def test_shards_are_placed_on_the_named_numa_nodes(start):
     assert (place / f"cpu{core}").exists()
     with pytest.raises(RuntimeError, match='server.numa_nodes = "999": expected "all"'):
         start(numa_nodes="999")
+
+
+def test_a_half_closed_reader_is_waited_for_without_spinning(start, tmp_path):
+    node = start("io_uring")
+    body = read_often(node, tmp_path, "large", 12 * MIB)
+    reader = stalled_reader(node, "large")
+    reader.shutdown(socket.SHUT_WR)
+
+    def ticks():
+        return sum(map(int, pathlib.Path(f"/proc/{node.pid}/stat").read_text().split()[13:15]))
+
+    def rests():
+        before = ticks()
+        time.sleep(0.5)
+        return ticks() - before <= 1
+
+    until("the node rests", rests, 10)
+    assert rest(reader) == body
+
+
+def test_spliced_sectors_are_not_in_huge_pages_which_a_stalled_reader_would_pin_whole(start, tmp_path):
+    node = start()
+    read_often(node, tmp_path, "large", 12 * MIB)
+    mappings = pathlib.Path(f"/proc/{node.pid}/smaps").read_text()
+    arenas = re.findall(r"AnonHugePages: +(\d+) kB(?:(?!VmFlags).)*VmFlags:[^\n]* (?:hg|nh) ", mappings, re.DOTALL)
+    assert sum(map(int, arenas)) == 0

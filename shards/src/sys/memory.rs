@@ -39,6 +39,8 @@ pub(crate) struct SlotMemory {
     slots: Vec<SlotState>,
     slot_bytes: usize,
     leases_out: usize,
+    /// The first so many slots get no new huge pages.
+    unmerged_slots: usize,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -91,6 +93,7 @@ impl SlotMemory {
             slots: vec![SlotState::default(); slots as usize],
             slot_bytes,
             leases_out: 0,
+            unmerged_slots: 0,
         })
     }
 
@@ -180,22 +183,37 @@ impl SlotMemory {
         let reads = &mut self.slots[lease.slot.index()].large_reads;
         *reads = reads.saturating_add(1);
         lease.is_zero_copy = *reads >= HOT_READS_MIN;
+        if *reads == HOT_READS_MIN {
+            self.split_huge_page(lease.slot);
+        }
     }
 
     /// Unmaps the pages of an empty slot. Sockets keep the old ones; the next write gets new ones.
     fn replace_pages(&mut self, slot: SlotNumber) -> io::Result<()> {
         assert!(self.filled_bytes(slot) == 0 && !self.is_out(slot), "nobody can read it");
-        let advise = |advice| {
-            // SAFETY: the slot exists and nothing refers to its bytes. The kernel refuses a start within a page, so
-            // the probe has shown that slots are whole pages.
-            super::socket::check(unsafe {
-                let start = self.shared.mapping.base.add(slot.index() * self.slot_bytes);
-                libc::madvise(start.as_ptr().cast(), self.slot_bytes, advice)
-            })
-        };
-        // Splits a huge page where it can, whose unmapped part would else stay until memory is short.
-        let _ = advise(libc::MADV_COLD);
-        advise(libc::MADV_DONTNEED)
+        self.advise(slot.index()..slot.index() + 1, libc::MADV_DONTNEED)
+    }
+
+    /// A socket that holds part of a huge page keeps all of it, outside the budget. Kernels without huge pages refuse.
+    fn split_huge_page(&mut self, slot: SlotNumber) {
+        let end = slot.index() + 1;
+        // Advice on a part of a huge page splits it.
+        let _ = self.advise(slot.index()..end, libc::MADV_COLD);
+        // Keeps it from being merged again; for a whole prefix, since a process may have only so many mappings.
+        if end > self.unmerged_slots {
+            let _ = self.advise(self.unmerged_slots..end, libc::MADV_NOHUGEPAGE);
+            self.unmerged_slots = end;
+        }
+    }
+
+    fn advise(&mut self, slots: Range<usize>, advice: libc::c_int) -> io::Result<()> {
+        assert!(slots.start < slots.end && slots.end <= self.slots.len(), "the slots exist");
+        // SAFETY: the range is within the mapping, and only `replace_pages` changes bytes, to which nothing refers.
+        // The kernel refuses a start within a page, so the probe has shown that slots are whole pages.
+        super::socket::check(unsafe {
+            let start = self.shared.mapping.base.add(slots.start * self.slot_bytes);
+            libc::madvise(start.as_ptr().cast(), slots.len() * self.slot_bytes, advice)
+        })
     }
 
     /// All the bytes of an empty slot, for one operation to write into; `None` when as many leases and rooms are out

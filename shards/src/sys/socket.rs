@@ -146,6 +146,13 @@ pub(crate) fn reset_on_close(socket: RawFd) -> io::Result<()> {
     })
 }
 
+/// Sets whether calls on a socket fail instead of waiting.
+pub(super) fn set_nonblocking(socket: RawFd, nonblocking: bool) -> io::Result<()> {
+    let on = libc::c_int::from(nonblocking);
+    // SAFETY: the pointer is that of an integer that lives until the call returns.
+    check(unsafe { libc::ioctl(socket, libc::FIONBIO, &raw const on) })
+}
+
 /// Takes a nonblocking connection from a listener.
 pub(crate) fn accept_nonblocking(listener: RawFd) -> io::Result<OwnedFd> {
     let flags = libc::SOCK_CLOEXEC | libc::SOCK_NONBLOCK;

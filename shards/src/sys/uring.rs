@@ -88,6 +88,8 @@ enum Held {
         socket: EndpointKey,
         parts: Parts,
         sent_bytes: usize,
+        /// A nonblocking socket is blocking for the rest of this send.
+        is_made_blocking: bool,
     },
     Read(
         #[expect(dead_code, reason = "held for its descriptor")] File,
@@ -367,10 +369,15 @@ fn result_of(result: i32) -> io::Result<usize> {
 /// What is to be sent again when the kernel has sent a part only: older kernels do, `MSG_WAITALL` or
 /// not, and all do before an error, which then shows.
 fn rest_of_send(known: &mut InFlight, result: i32) -> Option<squeue::Entry> {
-    let Held::Send { socket, parts, sent_bytes } = &mut known.held else { return None };
+    let Held::Send { socket, parts, sent_bytes, is_made_blocking } = &mut known.held else {
+        return None;
+    };
     *sent_bytes += usize::try_from(result).unwrap_or(0);
-    // The kernel's workers do not wait on a socket that a splice has made nonblocking.
-    ((result > 0 || result == -libc::EAGAIN) && *sent_bytes < parts.len() && !known.cancelled)
+    // Where polling fails, as on a half-closed socket, a worker of the kernel sends; it waits on a blocking one only.
+    let waits_now = result == -libc::EAGAIN
+        && !std::mem::replace(is_made_blocking, true)
+        && socket::set_nonblocking(socket.0, false).is_ok();
+    ((result > 0 || waits_now) && *sent_bytes < parts.len() && !known.cancelled)
         .then(|| submission::send(*socket, parts, *sent_bytes))
 }
 
@@ -409,8 +416,10 @@ fn finished(held: Held, result: io::Result<usize>) -> Outcome {
             let buffer = filled(buffer, &result);
             Outcome::Received(result, buffer)
         }
-        Held::Send { parts, sent_bytes, .. } => {
-            let whole = match result {
+        Held::Send { socket, parts, sent_bytes, is_made_blocking } => {
+            let restored =
+                if is_made_blocking { socket::set_nonblocking(socket.0, true) } else { Ok(()) };
+            let whole = match restored.and(result) {
                 Ok(_) if sent_bytes == parts.len() => Ok(sent_bytes),
                 Ok(_) => Err(io::Error::from_raw_os_error(libc::ECANCELED)),
                 Err(error) => Err(error),

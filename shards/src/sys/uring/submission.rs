@@ -46,7 +46,7 @@ pub(super) fn begin(operation: Operation, splicer: &mut Splicer) -> Result<Begun
                 return Err(Outcome::Sent(Ok(sent_bytes), parts));
             }
             let entry = send(socket, &mut parts, sent_bytes);
-            Begun { held: Held::Send { socket, parts, sent_bytes }, entry }
+            Begun { held: Held::Send { socket, parts, sent_bytes, is_made_blocking: false }, entry }
         }
         Operation::ReadAt { file, buffers, offset_bytes } => match file.descriptor() {
             Ok(descriptor) => read(Fd(descriptor), (file, buffers), offset_bytes),
