@@ -52,3 +52,6 @@ mod source;
 pub mod tables;
 mod wire;
 mod written;
+
+/// The semantic version, then the commit, the build profile and the features, on one line.
+pub const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (", env!("BUILD_DETAILS"), ")");

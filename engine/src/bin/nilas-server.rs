@@ -38,7 +38,7 @@ fn run() -> Result<bool, Failure> {
     match config::load(&inputs())? {
         Order::Help => print(&config::help_text()),
         Order::Reference => print(&config::reference_markdown()),
-        Order::Version => print(&format!("nilas-server {}\n", env!("CARGO_PKG_VERSION"))),
+        Order::Version => print(&format!("nilas-server {}\n", nilas_engine::VERSION)),
         Order::Run { config, check_only: true } => {
             return Ok(startup::check(&config, &mut io::stdout().lock())?);
         }

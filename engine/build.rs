@@ -1,0 +1,47 @@
+//! Records the commit, the profile and the features for `nilas_engine::VERSION`. Only release builds
+//! ask git, so that a commit never invalidates a development build. `BUILD_COMMIT` overrides it.
+
+use std::env;
+use std::path::Path;
+use std::process::Command;
+
+/// What the server is built from; a change in these marks the commit as dirty.
+const SOURCES: [&str; 8] = [
+    "src",
+    "Cargo.toml",
+    "../base/src",
+    "../iceberg/src",
+    "../net/src",
+    "../shards/src",
+    "../Cargo.toml",
+    "../Cargo.lock",
+];
+
+fn main() {
+    println!("cargo::rerun-if-env-changed=BUILD_COMMIT");
+    let variable = |name| env::var(name).ok().filter(|value| !value.is_empty());
+    let profile = variable("PROFILE").expect("cargo sets it");
+    let commit = variable("BUILD_COMMIT").or_else(|| (profile == "release").then(head)?);
+    let commit = commit.as_deref().unwrap_or("unknown");
+    let optional = variable("CARGO_CFG_FEATURE").map(|it| format!(",{it}")).unwrap_or_default();
+    let features = format!("io_uring,epoll,tls,s3,azure,gcs{optional}");
+    println!("cargo::rustc-env=BUILD_DETAILS=commit {commit}; {profile}; features {features}");
+}
+
+fn head() -> Option<String> {
+    // An unpacked archive may lie inside an unrelated repository.
+    Path::new("../.git").exists().then_some(())?;
+    let commit = git(&["rev-parse", "--short=12", "HEAD"])?;
+    let references = ["HEAD", "logs/HEAD"].map(|name| git(&["rev-parse", "--git-path", name]));
+    let watched = references.iter().flatten().map(String::as_str).chain(SOURCES);
+    for path in watched.filter(|path| Path::new(path).exists()) {
+        println!("cargo::rerun-if-changed={path}");
+    }
+    let changes = git(&[&["status", "--porcelain", "--"][..], &SOURCES].concat())?;
+    Some(if changes.is_empty() { commit } else { format!("{commit}-dirty") })
+}
+
+fn git(arguments: &[&str]) -> Option<String> {
+    let output = Command::new("git").arg("--no-optional-locks").args(arguments).output().ok()?;
+    output.status.success().then(|| String::from_utf8_lossy(&output.stdout).trim().to_owned())
+}
