@@ -24,6 +24,7 @@ mod suggest;
 mod table;
 mod unit;
 mod validate;
+mod value_file;
 mod warm;
 
 #[cfg(test)]
@@ -341,6 +342,7 @@ fn layers(
     settings.overlay(environment::parse(&inputs.variables, &exempt, errors));
     settings.overlay(flags);
     settings.fill_items();
+    value_file::resolve(&mut settings, errors);
     settings
 }
 

@@ -452,7 +452,7 @@ mod tests {
         reader.globs("buckets", "read_only");
         reader.globs("buckets", "public");
         let read = reader.read.borrow();
-        for key in KEYS.iter().filter(|key| !is_listed(key.section)) {
+        for key in KEYS.iter().filter(|key| !is_listed(key.section) && !key.is_value_file) {
             let name = (key.section.to_owned(), key.name.to_owned());
             assert!(read.contains(&name), "{} is in the table but nothing reads it", key.dotted());
         }

@@ -3,12 +3,10 @@
 
 mod proxy;
 
-use super::credential::read_file;
 use super::error::ConfigError;
 use super::item::Item;
 use super::key::CATALOGS;
 use super::kind::Value;
-use super::secret::Secret;
 use super::setting::Settings;
 use crate::catalog::{CatalogSettings, OAuth2Settings, ProofSource, SigV4Settings};
 use crate::origin::CredentialSource;
@@ -141,16 +139,7 @@ impl Item<'_> {
     }
 
     fn oauth2(&self) -> Result<ProofSource, ConfigError> {
-        let file = self.path("oauth2_client_secret_file");
-        let secret = match (self.secret("oauth2_client_secret"), &file) {
-            (Some(_), Some(_)) => {
-                let problem = "both oauth2_client_secret and oauth2_client_secret_file";
-                return Err(self.wrong(problem, "keep one of them"));
-            }
-            (Some(secret), None) => Some(secret),
-            (None, Some(path)) => Some(self.of_file(path)?),
-            (None, None) => None,
-        };
+        let secret = self.secret("oauth2_client_secret");
         let (Some(client_id), Some(client_secret)) = (self.text("oauth2_client_id"), secret) else {
             let problem = "one of oauth2_client_id and its secret without the other";
             return Err(self.wrong(problem, "set both"));
@@ -161,17 +150,6 @@ impl Item<'_> {
             scope: self.text("oauth2_scope").expect("it has a default"),
             server_url: self.text("oauth2_server_url"),
         }))
-    }
-
-    fn of_file(&self, path: &std::path::Path) -> Result<Secret, ConfigError> {
-        match read_file(path) {
-            Ok(text) if !text.is_empty() => Ok(Secret::new(text)),
-            Ok(_) => Err(self.wrong("an empty oauth2_client_secret_file", "put the secret there")),
-            Err(cause) => {
-                let problem = format!("an oauth2_client_secret_file that cannot be read: {cause}");
-                Err(self.wrong(&problem, "name one that can"))
-            }
-        }
     }
 
     fn sigv4(&self, url: &str) -> Result<ProofSource, ConfigError> {

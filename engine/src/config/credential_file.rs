@@ -12,7 +12,8 @@ use super::{ClientCredential, Inputs, credential, file};
 /// of what stands in it.
 pub fn read_credentials_file(path: &Path) -> Result<Vec<ClientCredential>, ConfigErrors> {
     let mut errors = Vec::new();
-    let settings = file::read(path, &mut errors);
+    let mut settings = file::read(path, &mut errors);
+    super::value_file::resolve(&mut settings, &mut errors);
     for (id, setting) in settings.iter() {
         if id.key.key().section != CREDENTIALS {
             errors.push(ConfigError::Conflict {

@@ -31,7 +31,10 @@ pub(super) fn text(settings: &Settings) -> String {
 
 fn write_keys(text: &mut String, settings: &Settings, section: &str, item: usize) {
     for key in KeyIndex::all().filter(|key| key.key().section == section) {
-        if let Some(Setting { value, source }) = settings.get(SettingId { item, key }) {
+        let id = SettingId { item, key };
+        if let Some(Setting { value, source }) = settings.get(id)
+            && !super::value_file::is_resolved(settings, id)
+        {
             let line = format!("{} = {}", key.key().name, toml_value(value));
             let _ = writeln!(text, "{line:SOURCE_COLUMN$} # {source}");
         }

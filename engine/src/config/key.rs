@@ -17,6 +17,8 @@ pub struct Key {
     pub default: Option<&'static str>,
     /// A shorter flag.
     pub short_flag: Option<&'static str>,
+    /// Whether it names a file that holds the value of the key without the `_file` suffix.
+    pub(super) is_value_file: bool,
     /// What it does, in a sentence.
     pub help: &'static str,
 }

@@ -16,7 +16,13 @@ const fn key(
     default: Option<&'static str>,
     help: &'static str,
 ) -> Key {
-    Key { section, name, kind, default, short_flag: None, help }
+    Key { section, name, kind, default, short_flag: None, is_value_file: false, help }
+}
+
+/// `name` is another key's with `_file` appended; see `value_file`.
+const fn file_key(section: &'static str, name: &'static str) -> Key {
+    let help = "A file that holds the value of the key without _file, instead of that key.";
+    Key { is_value_file: true, ..key(section, name, Kind::Path, None, help) }
 }
 
 /// A key of `[origin]` that each bucket group has, too.
@@ -56,6 +62,7 @@ pub static KEYS: &[Key] = &[
         "Address of the admin port. Beyond loopback it needs server.admin_token."),
     key("server", "admin_token", Kind::Secret, None,
         "Bearer token that the admin port asks for; /healthz and /readyz stay open."),
+    file_key("server", "admin_token_file"),
     key("server", "shards", Kind::CountOrAuto { max: 1024 }, Some("auto"),
         "Serving threads. auto: one a core, leaving one core in four or more to the control \
          threads, and no more than the budgets can feed.").short("shards"),
@@ -106,18 +113,23 @@ pub static KEYS: &[Key] = &[
          falls back to the environment and workload identity."),
     key("origin", "access_key", Kind::Text, None,
         "s3: the access key that requests are signed with."),
+    file_key("origin", "access_key_file"),
     key("origin", "secret_key", Kind::Secret, None,
         "s3: the secret key that requests are signed with."),
+    file_key("origin", "secret_key_file"),
     key("origin", "session_token", Kind::Secret, None,
         "s3: the session token of temporary credentials."),
+    file_key("origin", "session_token_file"),
     key("origin", "profile", Kind::Text, None,
         "s3: the profile to take from the AWS files."),
     key("origin", "account", Kind::Text, None,
         "azure: the storage account; its containers are the buckets."),
     key("origin", "account_key", Kind::Secret, None,
         "azure: the account's shared key."),
+    file_key("origin", "account_key_file"),
     key("origin", "sas_token", Kind::Secret, None,
         "azure: a shared access signature instead, as a query string."),
+    file_key("origin", "sas_token_file"),
     key("origin", "service_account_file", Kind::Path, None,
         "gcs: the JSON key file of a service account."),
     key("origin", "ca_bundle", Kind::Path, None,
@@ -154,12 +166,17 @@ pub static KEYS: &[Key] = &[
     group_key("addressing", Kind::Choice(&["path", "virtual_host"])),
     group_key("credentials", Kind::Choice(&["auto", "config", "anonymous"])),
     group_key("access_key", Kind::Text),
+    file_key("bucket_group", "access_key_file"),
     group_key("secret_key", Kind::Secret),
+    file_key("bucket_group", "secret_key_file"),
     group_key("session_token", Kind::Secret),
+    file_key("bucket_group", "session_token_file"),
     group_key("profile", Kind::Text),
     group_key("account", Kind::Text),
     group_key("account_key", Kind::Secret),
+    file_key("bucket_group", "account_key_file"),
     group_key("sas_token", Kind::Secret),
+    file_key("bucket_group", "sas_token_file"),
     group_key("service_account_file", Kind::Path),
     group_key("ca_bundle", Kind::Path),
     group_key("write_timeout", TIMEOUT),
@@ -176,6 +193,7 @@ pub static KEYS: &[Key] = &[
         "s3: the access key that its requests are signed with for the origin, instead of the node's."),
     key("credentials", "origin_secret_key", Kind::Secret, None,
         "s3: the secret key that goes with it."),
+    file_key("credentials", "origin_secret_key_file"),
 
     key("credentials", "mode", Kind::Choice(&["read_only", "read_write", "admin"]), None,
         "What it may do: read_only reads and lists objects, read_write also writes and deletes them, \
@@ -228,8 +246,7 @@ pub static KEYS: &[Key] = &[
         "The client of OAuth2's client credentials."),
     key("catalog", "oauth2_client_secret", Kind::Secret, None,
         "Its secret."),
-    key("catalog", "oauth2_client_secret_file", Kind::Path, None,
-        "A file that holds its secret instead."),
+    file_key("catalog", "oauth2_client_secret_file"),
     key("catalog", "oauth2_scope", Kind::Text, Some("catalog"),
         "The scope that tokens are asked for with."),
     key("catalog", "oauth2_server_url", Kind::Url, None,
@@ -244,14 +261,17 @@ pub static KEYS: &[Key] = &[
          origin.credentials = \"auto\"."),
     key("catalog", "secret_key", Kind::Secret, None,
         "sigv4: the secret key that goes with it."),
+    file_key("catalog", "secret_key_file"),
     key("catalog", "session_token", Kind::Secret, None,
         "sigv4: the session token of temporary credentials."),
+    file_key("catalog", "session_token_file"),
     key("catalog", "profile", Kind::Text, None,
         "sigv4: the profile to take from the AWS files."),
     key("catalog", "ca_bundle", Kind::Path, None,
         "A PEM file of certificates to trust instead of the usual public ones."),
     key("catalog", "hint_secret", Kind::Secret, None,
         "What commit hints at /admin/catalog/events are signed with; without one none are taken for this catalog."),
+    file_key("catalog", "hint_secret_file"),
     key("catalog", "proxy_listen", Kind::Address, None,
         "The address of a caching proxy for this catalog, which engines use as their catalog URI; none: no proxy."),
     key("catalog", "proxy_s3_endpoint", Kind::Endpoint, None,
@@ -268,6 +288,7 @@ pub static KEYS: &[Key] = &[
     key("auth", "session_secret", Kind::Secret, None,
         "Seals the catalog proxy's session credentials: 32 random characters or more, the same on all nodes behind one \
          endpoint. Without it, sessions end at a restart."),
+    file_key("auth", "session_secret_file"),
     key("auth", "anonymous", Kind::Choice(&["deny", "relay"]), Some("deny"),
         "s3: unsigned requests. deny: refused. relay: asked of the origin unsigned, which decides."),
     key("auth", "sigv2", Kind::Choice(&["deny", "relay"]), Some("deny"),
