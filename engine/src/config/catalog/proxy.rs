@@ -33,9 +33,24 @@ impl Item<'_> {
                 "set origin.kind = \"s3\", or remove it, and give engines a key of this node",
             ));
         }
+        if s3_endpoint.as_ref().is_some_and(|url| is_http_to_tls_port(self.settings, url)) {
+            let problem = "an http:// proxy_s3_endpoint, but with [tls] that port accepts only TLS";
+            return Err(self.wrong(problem, "change it to https://"));
+        }
         let (ttl, memory_bytes) = (self.duration("proxy_ttl"), self.number("proxy_memory_bytes"));
         Ok(Some(ProxySettings { listen, ttl, memory_bytes, s3_endpoint }))
     }
+}
+
+/// Another port may be that of a sidecar that adds TLS.
+fn is_http_to_tls_port(settings: &Settings, url: &str) -> bool {
+    let listen = settings.named("server", "listen").map(|setting| &setting.value);
+    let (Some(Value::Address(listen)), Ok(url)) = (listen, url.parse::<http::Uri>()) else {
+        return false;
+    };
+    settings.named("tls", "certificate").is_some()
+        && url.scheme_str() == Some("http")
+        && url.port_u16().unwrap_or(80) == listen.port()
 }
 
 pub(super) fn check_session_secret(settings: &Settings) -> Option<ConfigError> {
