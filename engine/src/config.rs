@@ -141,6 +141,8 @@ pub struct ServerConfig {
     pub admin: SocketAddr,
     /// What the admin port asks for.
     pub admin_token: Option<Secret>,
+    /// The user to switch to at the start.
+    pub user: Option<String>,
     /// Serving threads, `auto` already worked out.
     pub shard_count: u16,
     /// How the kernel is asked.

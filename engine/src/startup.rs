@@ -11,6 +11,7 @@ mod generate;
 mod log;
 mod memory;
 mod port;
+mod privileges;
 mod unix_socket;
 
 use std::fmt;
@@ -22,6 +23,7 @@ pub use check::check;
 pub use device::open_cache_device;
 pub use generate::{generate_credential, random_bytes};
 pub use log::start_log;
+pub use privileges::drop_privileges;
 
 use crate::config::Config;
 use crate::connection::TURNED_AWAY_MAX;

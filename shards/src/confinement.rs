@@ -1,8 +1,10 @@
 //! Less than this machine allows: what containers and careful administrators take away, taken away
-//! by a test, so that the fallbacks are tried where everything is allowed.
+//! by a test, so that the fallbacks are tried, or by a node that drops its privileges.
 
 use crate::sys;
 use std::io;
+
+pub use sys::user::{is_root, switch_user};
 
 /// How io_uring is denied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

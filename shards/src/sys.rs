@@ -17,3 +17,4 @@ pub(crate) mod socket;
 pub(crate) mod thread;
 pub(crate) mod unix;
 pub(crate) mod uring;
+pub(crate) mod user;

@@ -40,6 +40,7 @@ fn run() -> Result<bool, Failure> {
         Order::Reference => print(&config::reference_markdown()),
         Order::Version => print(&format!("nilas-server {}\n", nilas_engine::VERSION)),
         Order::Run { config, check_only: true } => {
+            startup::drop_privileges(&config)?;
             return Ok(startup::check(&config, &mut io::stdout().lock())?);
         }
         Order::Run { config, check_only: false } => serve(*config)?,
@@ -58,6 +59,7 @@ fn inputs() -> Inputs {
 
 fn serve(mut config: Config) -> Result<(), Failure> {
     startup::start_log(&config.log);
+    startup::drop_privileges(&config)?;
     let report = startup::probe(&config)?;
     for finding in &report.findings {
         tracing::warn!("{finding}");

@@ -83,6 +83,7 @@ fn server(reader: &Reader<'_>, stores: Stores<'_>, cores: usize) -> ServerConfig
         proxy: proxy(reader),
         admin: reader.address("server", "admin"),
         admin_token: reader.secret("server", "admin_token"),
+        user: reader.optional_text("server", "user"),
         shard_count: match reader.value("server", "shards") {
             Value::Count(count) => u16::try_from(*count).expect("the table bounds it"),
             _ => stores.shard_count_auto(cores),

@@ -63,6 +63,9 @@ pub static KEYS: &[Key] = &[
     key("server", "admin_token", Kind::Secret, None,
         "Bearer token that the admin port asks for; /healthz and /readyz stay open."),
     file_key("server", "admin_token_file"),
+    key("server", "user", Kind::Text, None,
+        "The user that a node started as root switches to once it has read its configuration. Ports below 1024 \
+         can still be bound."),
     key("server", "shards", Kind::CountOrAuto { max: 1024 }, Some("auto"),
         "Serving threads. auto: one a core, leaving one core in four or more to the control \
          threads, and no more than the budgets can feed.").short("shards"),
