@@ -151,8 +151,19 @@ pub struct ServerConfig {
     pub pin: bool,
     /// Domains of virtual-host requests, in lower case.
     pub domains: Vec<String>,
-    /// How long a stopping node waits for requests in flight.
-    pub drain_timeout: Duration,
+    /// How it shuts down.
+    pub drain: DrainConfig,
+}
+
+/// The `drain_` keys of `[server]`.
+#[derive(Clone, Copy, Debug)]
+pub struct DrainConfig {
+    /// How long a stopping node still accepts connections.
+    pub delay: Duration,
+    /// How long it then waits for a request on an idle connection.
+    pub idle_timeout: Duration,
+    /// How long it then waits for requests in flight.
+    pub timeout: Duration,
 }
 
 /// A Unix socket.

@@ -12,6 +12,7 @@ use crate::access::admit;
 use crate::answer;
 use crate::audit::{self, Notes};
 use crate::client::{Client, HandshakeError, NoHead, is_trusted};
+use crate::drain::DrainingListener;
 use crate::get;
 use crate::metrics::{Failure, Resource};
 use crate::relay;
@@ -25,11 +26,12 @@ const ACCEPT_RETRY: std::time::Duration = std::time::Duration::from_millis(10);
 pub const TURNED_AWAY_MAX: usize = 256;
 
 /// Accepts connections until the node drains, and serves each in a task of its own.
-pub async fn accept(shard: Rc<Shard>, mut listener: Listener) {
+pub async fn accept(shard: Rc<Shard>, listener: Listener) {
     shard.counters.ceiling(Resource::Connections, shard.settings.client.connections_max as u64);
     let turned_away = Rc::new(());
-    while !shard.draining.get() {
-        match listener.accept().await {
+    let mut listener = DrainingListener::new(&shard, listener);
+    while let Some(accepted) = listener.accept(&shard).await {
+        match accepted {
             Ok(stranger) if !is_trusted(shard.settings.proxy.as_ref(), &stranger) => {
                 shard.counters.failure(Failure::ProxyHeader);
             }
@@ -80,7 +82,7 @@ async fn serve(counted: Counted, socket: Socket) {
     }
     let next = loop {
         match one_request(shard, &mut client).await {
-            Next::KeepAlive if !shard.draining.get() => {}
+            Next::KeepAlive => {}
             next => break next,
         }
     };

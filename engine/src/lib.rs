@@ -27,6 +27,7 @@ mod call;
 mod client;
 mod connection;
 mod disk;
+mod drain;
 mod epoch;
 mod fill;
 mod freshness;

@@ -15,6 +15,7 @@ use nilas_base::{Clock, Rng, ShardId};
 use nilas_shards::device::{DeviceError, OpenDevice};
 use nilas_shards::{Doorbell, Exchange, RingBody, give_way};
 use tokio::runtime::Runtime;
+use tokio::sync::watch;
 
 use crate::access::{self, CredentialSource, SessionIssuer};
 use crate::audit::{AuditLog, AuditThread};
@@ -23,6 +24,7 @@ use crate::call::Call;
 use crate::catalog::{CatalogEvent, Catalogs, ProxyContext, ProxyServer};
 use crate::config::Config;
 use crate::disk::{self, DevicePlace, ShardDisk};
+use crate::drain::Stage;
 use crate::inner::InnerReadPort;
 use crate::metrics::Metrics;
 use crate::origin::{self, LentKeys, Origin, OriginPort, OriginSettings, PortLimits};
@@ -58,15 +60,15 @@ pub struct Node {
     /// Locked until the node has gone.
     device: Option<OpenDevice>,
     shards: Vec<ShardThread>,
-    drain_timeout: Duration,
+    drain: crate::config::DrainConfig,
     control: Control,
 }
 
 /// What the node tells its shards.
 #[derive(Debug, Default)]
 pub struct Signals {
-    /// No new connections; those open end after the answer under way.
-    draining: AtomicBool,
+    /// A shard holds a receiver until its listeners are closed.
+    stage: watch::Sender<Stage>,
     /// The threads end.
     stopping: AtomicBool,
 }
@@ -267,7 +269,7 @@ impl Node {
             signals: Arc::default(),
             device: startup::open_cache_device(config)?,
             shards: Vec::new(),
-            drain_timeout: config.server.drain_timeout,
+            drain: config.server.drain,
             control: Control(Some(control)),
         };
         node.start_shards(
@@ -381,18 +383,24 @@ impl Node {
         self.control.handle()
     }
 
-    /// Stops: no new connections, those open end after their answer or after the drain time-out.
+    /// Stops gracefully: serves on for the drain delay, then refuses new connections and waits for those
+    /// that are open, up to the drain timeout.
     pub fn stop(mut self) {
-        // First of all: who comes now finds nobody, instead of one who will not serve.
+        let drain = self.drain;
+        self.signals.stage.send_replace(Stage::Announced);
+        self.control.sleep(drain.delay);
         self.socket_file = None;
         self.proxies.iter().for_each(ProxyServer::drain);
-        self.signals.draining.store(true, Ordering::SeqCst);
-        self.ring_all();
+        self.signals.stage.send_replace(Stage::Closing(drain.idle_timeout));
         let clock = Clock::system();
-        let deadline = clock.now().after(self.drain_timeout);
-        while self.connections() > 0 && clock.now() < deadline {
-            // A sleep belongs to the runtime it is made in.
-            self.control.handle().block_on(async { tokio::time::sleep(DRAIN_LOOK_INTERVAL).await });
+        let deadline = clock.now().after(drain.timeout);
+        while !self.signals.stage.is_closed() || self.connections() > 0 {
+            if clock.now() >= deadline {
+                let connections = self.connections();
+                tracing::warn!(connections, "server.drain_timeout has passed; closing connections");
+                break;
+            }
+            self.control.sleep(DRAIN_LOOK_INTERVAL);
         }
         self.end_shards();
         self.tables.heat().checkpoint();
@@ -455,6 +463,11 @@ fn audit(config: &Config, clock: &Clock) -> Result<Option<AuditThread>, StartErr
 struct Control(Option<Runtime>);
 
 impl Control {
+    fn sleep(&self, duration: Duration) {
+        // A sleep belongs to the runtime it is made in.
+        self.handle().block_on(async { tokio::time::sleep(duration).await });
+    }
+
     fn handle(&self) -> &tokio::runtime::Handle {
         self.0.as_ref().expect("present until dropped").handle()
     }

@@ -78,7 +78,7 @@ impl<'a> Request<'a> {
 
     /// What follows a complete answer to a request whose body was read.
     pub fn next(&self, shard: &Shard) -> Next {
-        match self.head.keep_alive() && !shard.draining.get() {
+        match self.head.keep_alive() && !shard.drain.closes_after(self.id) {
             true => Next::KeepAlive,
             false => Next::Close,
         }

@@ -18,6 +18,7 @@ use crate::buffers::Buffers;
 use crate::call::Call;
 use crate::client::Links;
 use crate::disk::{self, DiskTier};
+use crate::drain::Drain;
 use crate::epoch::{Moment, WriteEpochs};
 use crate::fill::line::Lines;
 use crate::freshness::FreshnessJudge;
@@ -112,8 +113,8 @@ pub struct Shard {
     pub links: RefCell<Links>,
     /// What they share, where the listener uses TLS.
     pub tls: Option<Rc<ShardTls>>,
-    /// Set when the node drains: connections end after the answer under way.
-    pub draining: Cell<bool>,
+    /// How far its shutdown has come.
+    pub drain: Drain,
 }
 
 /// The stores of one shard.

@@ -112,6 +112,13 @@ impl Endpoint {
         }
     }
 
+    pub(crate) fn refuse_new_connections(&self) -> io::Result<()> {
+        match &self.0 {
+            Kind::Listener(listener) => crate::sys::socket::refuse_new_connections(listener),
+            _ => Ok(()),
+        }
+    }
+
     /// This side's address; a Unix socket has none.
     pub fn local_address(&self) -> io::Result<SocketAddr> {
         match &self.0 {

@@ -54,6 +54,11 @@ impl Listener {
         self.core.endpoint.local_address()
     }
 
+    /// Has the kernel refuse new TCP connections. Those already established can still be accepted.
+    pub fn refuse_new_connections(&self) -> io::Result<()> {
+        self.core.endpoint.refuse_new_connections()
+    }
+
     fn begin(&self) {
         let (listener, transport) = (self.core.endpoint.key(), self.core.endpoint.transport());
         let operation = Operation::Accept { listener, transport };

@@ -207,11 +207,10 @@ impl Links {
         self.links.push(Rc::downgrade(link));
     }
 
-    /// Ends those that are between two requests.
-    pub fn close_idle(&self) {
-        for link in self.links.iter().filter_map(Weak::upgrade) {
-            link.close_if_idle();
-        }
+    /// Those that are between two requests.
+    pub fn idle(&self) -> Vec<Weak<Link>> {
+        let is_idle = |link: &&Weak<Link>| link.upgrade().is_some_and(|link| link.is_idle.get());
+        self.links.iter().filter(is_idle).cloned().collect()
     }
 
     /// For how long the longest-stalled of those that keep `scarce` has stalled.

@@ -98,7 +98,11 @@ fn server(reader: &Reader<'_>, stores: Stores<'_>, cores: usize) -> ServerConfig
             Value::Names(names) => names.clone(),
             other => reader.mistaken(other),
         },
-        drain_timeout: reader.duration("server", "drain_timeout"),
+        drain: super::DrainConfig {
+            delay: reader.duration("server", "drain_delay"),
+            idle_timeout: reader.duration("server", "drain_idle_timeout"),
+            timeout: reader.duration("server", "drain_timeout"),
+        },
     }
 }
 

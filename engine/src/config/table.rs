@@ -75,6 +75,11 @@ pub static KEYS: &[Key] = &[
         "Whether each shard stays on one core."),
     key("server", "domains", Kind::Domains, Some(""),
         "Domains under which a bucket may be a host name (bucket.domain)."),
+    key("server", "drain_delay", Kind::Duration { min_ns: 0, max_ns: DAY }, Some("0s"),
+        "How long a stopping node still accepts connections while /readyz fails: the time that a load balancer \
+         needs to take it out."),
+    key("server", "drain_idle_timeout", TIMEOUT, Some("1s"),
+        "How long a stopping node then waits for a last request on an idle connection."),
     key("server", "drain_timeout", TIMEOUT, Some("30s"),
         "How long a stopping node waits for requests in flight."),
 

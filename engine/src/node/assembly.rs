@@ -23,6 +23,7 @@ use crate::call::{self, Call};
 use crate::config::Config;
 use crate::connection;
 use crate::disk::{self, DiskBudget, DiskTier};
+use crate::drain::Drain;
 use crate::fill;
 use crate::freshness::{FreshnessJudge, FreshnessRules};
 use crate::identity::{Digest16, Geometry};
@@ -248,7 +249,7 @@ impl Plan {
             requests_begun: Cell::new(0),
             connections: Cell::new(0),
             links: RefCell::default(),
-            draining: Cell::new(false),
+            drain: Drain::default(),
             reactor,
         });
         begin_work(&shard, listener, self.pressure.clone());

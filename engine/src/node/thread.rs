@@ -1,12 +1,10 @@
 //! The life of a real shard: its thread is pinned, its ring opened, its shard assembled; then it
 //! turns until it is told to stop.
 
-use std::cell::Cell;
 use std::io;
 use std::net::SocketAddr;
 use std::os::unix::net::UnixListener;
 use std::rc::Rc;
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
@@ -22,6 +20,7 @@ use crate::authority::{self, AuthorityQueue};
 use crate::call::Call;
 use crate::connection;
 use crate::disk::{self, ShardDisk};
+use crate::drain;
 use crate::inner::{self, InnerReadQueue};
 use crate::metrics::ShardCounters;
 use crate::persist;
@@ -134,7 +133,7 @@ fn prepare(start: Start) -> Result<(Rc<Shard>, SocketAddr), StartError> {
         shard.spawn(inner::serve(Rc::clone(&shard), reads));
         shard.spawn(authority::serve(Rc::clone(&shard), authority));
     }
-    watch(&shard, signals);
+    shard.spawn(drain::follow(Rc::clone(&shard), signals.stage.subscribe()));
     Ok((shard, endpoint))
 }
 
@@ -142,20 +141,4 @@ fn prepare(start: Start) -> Result<(Rc<Shard>, SocketAddr), StartError> {
 fn pin(number: usize) -> io::Result<()> {
     let cores = usable_cores()?;
     pin_to_core(cores[number % cores.len()])
-}
-
-/// Passes the node's signals on to the shard, at the turn that the doorbell begins.
-fn watch(shard: &Rc<Shard>, signals: Arc<Signals>) {
-    let watching = Rc::downgrade(shard);
-    let is_seen = Cell::new(false);
-    shard.reactor.add_hook(move || {
-        let Some(shard) = watching.upgrade() else { return false };
-        if is_seen.get() || !signals.draining.load(Ordering::Relaxed) {
-            return false;
-        }
-        is_seen.set(true);
-        shard.draining.set(true);
-        shard.links.borrow().close_idle();
-        true
-    });
 }

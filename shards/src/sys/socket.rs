@@ -177,12 +177,19 @@ pub(super) fn open_family(family: i32, nonblocking: bool) -> io::Result<OwnedFd>
 }
 
 fn set_option(socket: &OwnedFd, level: i32, option: i32) -> io::Result<()> {
-    let on: i32 = 1;
-    let length = size_of_val(&on) as libc::socklen_t;
+    set_integer(socket.as_raw_fd(), level, option, 1)
+}
+
+/// Binds a listener to an interface that does not exist, so that no new SYN finds it. Unlike `close`
+/// and `shutdown`, this does not reset queued connections. Unprivileged since Linux 5.7.
+pub(crate) fn refuse_new_connections(listener: &TcpListener) -> io::Result<()> {
+    set_integer(listener.as_raw_fd(), libc::SOL_SOCKET, libc::SO_BINDTOIFINDEX, i32::MAX)
+}
+
+fn set_integer(socket: RawFd, level: i32, option: i32, value: i32) -> io::Result<()> {
+    let length = size_of_val(&value) as libc::socklen_t;
     // SAFETY: pointer and length are those of an integer that lives until the call returns.
-    check(unsafe {
-        libc::setsockopt(socket.as_raw_fd(), level, option, (&raw const on).cast(), length)
-    })
+    check(unsafe { libc::setsockopt(socket, level, option, (&raw const value).cast(), length) })
 }
 
 pub(super) fn check(result: i32) -> io::Result<()> {

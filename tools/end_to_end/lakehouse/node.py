@@ -29,6 +29,7 @@ class Node:
             "server.admin": f"127.0.0.1:{self.admin_port}",
             "server.shards": shards,
             "server.ring": ring,
+            "server.drain_idle_timeout": "10ms",
             "cache.data_bytes": "1GiB",
             "log.level": "info",
             **(s3_origin(origin) if origin else {}),
