@@ -17,7 +17,7 @@ pub use limits::{Account, LimitNumbers, Limits};
 pub use roster::{Grant, Roster, Unproven};
 pub use scope::{Mode, Scope, is_administrative};
 pub use session::{Session, SessionIssuer};
-pub use source::{CredentialSource, follow};
+pub use source::{CredentialSource, LiveCredentials};
 
 use std::sync::Arc;
 

@@ -4,6 +4,7 @@
 //! `admin/lifecycle` holds the phase, `admin/listener` the bounds, `admin/route` the pages.
 
 mod catalog;
+mod configured;
 mod heat;
 mod hint;
 mod lifecycle;
@@ -22,7 +23,7 @@ mod tests;
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, RwLock};
 
 use nilas_base::Clock;
 use tokio::net::TcpListener;
@@ -32,12 +33,13 @@ pub use listener::{CONNECTION_LIFETIME, CONNECTIONS_MAX};
 
 use crate::audit::AuditLog;
 use crate::catalog::Catalogs;
-use crate::config::{Config, Secret};
+use crate::config::Config;
 use crate::metrics::Metrics;
 use crate::origin::Origin;
 use crate::purge::PurgePort;
 use crate::tables::Tables;
 use crate::trace::Tracer;
+use configured::Configured;
 use listener::{BoundedListener, Peer};
 use reachability::Reachability;
 
@@ -69,8 +71,7 @@ pub struct AdminState {
     lifecycle: Lifecycle,
     node: OnceLock<NodeView>,
     reachability: Reachability,
-    config: serde_json::Value,
-    token: Option<Secret>,
+    configured: RwLock<Configured>,
     start_time_s: u64,
     clock: Clock,
 }
@@ -81,8 +82,7 @@ impl AdminState {
         Arc::new(AdminState {
             lifecycle,
             node: OnceLock::new(),
-            config: config.effective_json(),
-            token: config.server.admin_token.clone(),
+            configured: RwLock::new(Configured::new(config, Default::default())),
             start_time_s: clock.wall().0 / 1000,
             reachability: Reachability::new(clock.clone()),
             clock,

@@ -101,8 +101,8 @@ impl Client {
         }
     }
 
-    fn limits(&self) -> &ClientLimits {
-        &self.shard.settings.client
+    fn limits(&self) -> ClientLimits {
+        self.shard.limits.get()
     }
 
     /// Takes what has been received and not consumed: the beginning of the next head.
@@ -165,7 +165,7 @@ impl Client {
     /// too long is an error too.
     pub async fn send(&self, parts: Parts) -> Result<(), SendError> {
         self.pay(parts.len() as u64);
-        let sent = self.link.send(&self.shard.reactor, self.limits(), parts).await;
+        let sent = self.link.send(&self.shard.reactor, &self.shard.limits, parts).await;
         if let Err(SendError::TimedOut) = &sent {
             self.shard.counters.failure(Failure::ClientTimeout);
         }

@@ -18,6 +18,7 @@ mod item;
 mod key;
 mod kind;
 mod network;
+mod reload;
 mod secret;
 mod setting;
 mod suggest;
@@ -81,6 +82,8 @@ pub enum Order {
         /// Whether only to check.
         check_only: bool,
     },
+    /// Nothing: the configuration was only to be validated, and is valid.
+    Validated,
     /// Print the flags.
     Help,
     /// Print every key.
@@ -329,13 +332,16 @@ pub fn load(inputs: &Inputs) -> Result<Order, ConfigErrors> {
         Task::Help => return Ok(Order::Help),
         Task::Reference => return Ok(Order::Reference),
         Task::Version => return Ok(Order::Version),
-        Task::Serve | Task::Check => {}
+        Task::Serve | Task::Check | Task::Validate => {}
     }
     let settings = layers(inputs, line.settings, line.file, &mut errors);
     if !errors.is_empty() {
         return Err(ConfigErrors(errors));
     }
     let config = build::config(settings, inputs)?;
+    if line.task == Task::Validate {
+        return Ok(Order::Validated);
+    }
     Ok(Order::Run { config: Box::new(config), check_only: line.task == Task::Check })
 }
 
@@ -345,8 +351,7 @@ fn layers(
     file_flag: Option<PathBuf>,
     errors: &mut Vec<ConfigError>,
 ) -> Settings {
-    let named = inputs.variables.iter().find(|(name, _)| name == environment::FILE_VARIABLE);
-    let path = file_flag.or_else(|| named.map(|(_, value)| PathBuf::from(value)));
+    let path = file_path(inputs, file_flag);
     let file = path.map(|path| file::read(&path, errors)).unwrap_or_default();
     let exempt: Vec<String> =
         [&file, &flags].into_iter().flat_map(credential::secret_variables).collect();
@@ -359,11 +364,26 @@ fn layers(
     settings
 }
 
+fn file_path(inputs: &Inputs, flag: Option<PathBuf>) -> Option<PathBuf> {
+    let named = inputs.variables.iter().find(|(name, _)| name == environment::FILE_VARIABLE);
+    flag.or_else(|| named.map(|(_, value)| PathBuf::from(value)))
+}
+
 impl Config {
     /// Every origin, in the order in which [`crate::origin::Routes`] numbers them.
     pub fn origins(&self) -> impl Iterator<Item = &OriginSettings> {
         std::iter::once(&self.origin.settings)
             .chain(self.bucket_groups.iter().map(|group| &group.origin))
+    }
+
+    /// Whether neither `[[credentials]]` nor a credentials file is configured.
+    pub fn lacks_credentials(&self) -> bool {
+        self.settings.items(key::CREDENTIALS) == 0 && self.auth.credentials_file.is_none()
+    }
+
+    /// The credentials that are not from the credentials file.
+    pub(crate) fn own_credentials(&self) -> &[ClientCredential] {
+        &self.credentials[..self.credentials.len() - self.credentials_of_file]
     }
 
     /// What is wanted of the cache device, if there is one.

@@ -27,7 +27,7 @@ pub const TURNED_AWAY_MAX: usize = 256;
 
 /// Accepts connections until the node drains, and serves each in a task of its own.
 pub async fn accept(shard: Rc<Shard>, listener: Listener) {
-    shard.counters.ceiling(Resource::Connections, shard.settings.client.connections_max as u64);
+    shard.counters.ceiling(Resource::Connections, shard.limits.get().connections_max as u64);
     let turned_away = Rc::new(());
     let mut listener = DrainingListener::new(&shard, listener);
     while let Some(accepted) = listener.accept(&shard).await {
@@ -35,7 +35,7 @@ pub async fn accept(shard: Rc<Shard>, listener: Listener) {
             Ok(stranger) if !is_trusted(shard.settings.proxy.as_ref(), &stranger) => {
                 shard.counters.failure(Failure::ProxyHeader);
             }
-            Ok(socket) if shard.connections.get() < shard.settings.client.connections_max => {
+            Ok(socket) if shard.connections.get() < shard.limits.get().connections_max => {
                 // Counted here: a burst is accepted before the first of its tasks runs.
                 shard.spawn(serve(Counted::new(&shard), socket));
             }

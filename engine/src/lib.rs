@@ -13,6 +13,7 @@ pub mod origin;
 pub mod pressure;
 pub mod purge;
 pub mod reading;
+pub mod reload;
 pub mod startup;
 pub mod tls;
 pub mod trace;

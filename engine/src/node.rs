@@ -2,7 +2,10 @@
 //! `assembly` makes a shard from its parts, on whatever ring; `thread` is the real one's life.
 
 pub mod assembly;
+mod live;
 mod thread;
+
+pub use live::LiveSettings;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -17,7 +20,7 @@ use nilas_shards::{Doorbell, Exchange, RingBody, give_way};
 use tokio::runtime::Runtime;
 use tokio::sync::watch;
 
-use crate::access::{self, CredentialSource, SessionIssuer};
+use crate::access::SessionIssuer;
 use crate::audit::{AuditLog, AuditThread};
 use crate::authority::AuthorityPort;
 use crate::call::Call;
@@ -32,7 +35,6 @@ use crate::purge::PurgePort;
 use crate::socket_file::{SocketFile, SocketFileError};
 use crate::startup;
 use crate::tables::{Lender, Places, Tables, TablesPorts};
-use crate::tls::Certificates;
 use crate::trace::Tracer;
 use assembly::{Plan, clients_share};
 use thread::Orders;
@@ -60,7 +62,7 @@ pub struct Node {
     /// Locked until the node has gone.
     device: Option<OpenDevice>,
     shards: Vec<ShardThread>,
-    drain: crate::config::DrainConfig,
+    live: LiveSettings,
     control: Control,
 }
 
@@ -248,11 +250,7 @@ impl Node {
         let log = audit.as_ref().map(|thread| thread.log().clone()).unwrap_or_default();
         let plan = Plan::new(config, origin.id(), clock, port).with_group_ports(group_ports);
         let plan = plan.with_seed(seed).with_audit(log).with_tables(&tables);
-        if let Some(path) = config.auth.credentials_file.clone() {
-            let source = CredentialSource::new(config);
-            control.spawn(access::follow(plan.access().clone(), source, path));
-        }
-        let plan = with_tls(plan, config, &control)?;
+        let (live, plan) = LiveSettings::start(config, plan, &origin, &tables, control.handle())?;
         let mut node = Node {
             endpoint: config.server.listen,
             socket_file: socket_file(config)?,
@@ -269,7 +267,7 @@ impl Node {
             signals: Arc::default(),
             device: startup::open_cache_device(config)?,
             shards: Vec::new(),
-            drain: config.server.drain,
+            live,
             control: Control(Some(control)),
         };
         node.start_shards(
@@ -309,6 +307,7 @@ impl Node {
                 core: config.server.pin.then_some(number),
                 listen: self.endpoint,
                 unix: unix.map_err(failed)?,
+                limits: self.live.limits.subscribe(),
                 signals: Arc::clone(&self.signals),
             };
             let (endpoint, shard) = thread::spawn(start)?;
@@ -378,6 +377,11 @@ impl Node {
         &self.inner_reads
     }
 
+    /// What a reload changes.
+    pub fn live_settings(&self) -> &LiveSettings {
+        &self.live
+    }
+
     /// The runtime of everything but the shards.
     pub fn control(&self) -> &tokio::runtime::Handle {
         self.control.handle()
@@ -386,7 +390,7 @@ impl Node {
     /// Stops gracefully: serves on for the drain delay, then refuses new connections and waits for those
     /// that are open, up to the drain timeout.
     pub fn stop(mut self) {
-        let drain = self.drain;
+        let drain = *self.live.drain.borrow();
         self.signals.stage.send_replace(Stage::Announced);
         self.control.sleep(drain.delay);
         self.socket_file = None;
@@ -434,16 +438,6 @@ impl Drop for Node {
     fn drop(&mut self) {
         self.end_shards();
     }
-}
-
-/// Loads the files of `[tls]`, if there are any, and keeps reloading them.
-fn with_tls(plan: Plan, config: &Config, control: &Runtime) -> Result<Plan, StartError> {
-    let Some(settings) = &config.server.tls else { return Ok(plan) };
-    let certificates =
-        Certificates::load(settings, plan.clock().clone()).map_err(StartError::Tls)?;
-    let plan = plan.with_tls(&certificates);
-    control.spawn(certificates.follow());
-    Ok(plan)
 }
 
 fn socket_file(config: &Config) -> Result<Option<SocketFile>, StartError> {

@@ -84,6 +84,9 @@ pub trait Origin: Send + Sync + 'static {
         false
     }
 
+    /// Takes the static S3 keys of reloaded settings: one item for each origin that this one stands for.
+    fn rotate_keys(&self, _settings: &[&OriginSettings]) {}
+
     /// Requests, bytes and latency, where they are counted.
     fn counters(&self) -> Option<Arc<OriginCounters>> {
         None

@@ -33,7 +33,7 @@ pub fn begin(shard: &Rc<Shard>) {
 }
 
 async fn seek(shard: Rc<Shard>) {
-    let stall_max = shard.settings.client.send_stall_max;
+    let stall_max = shard.limits.get().send_stall_max;
     let mut pause = LOOK_PAUSE_MIN;
     loop {
         shard.reactor.sleep(pause).await;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use nilas_net::target::Addressing;
 
-use crate::config::{Glob, ProxyTrust};
+use crate::config::{Glob, LimitsConfig, ProxyTrust};
 use crate::freshness::FreshnessRules;
 use crate::mapping::StoreClass;
 use crate::origin::Routes;
@@ -39,8 +39,6 @@ pub struct NodeSettings {
     pub data_sector_bytes: u64,
     /// Sectors of the metadata store, in bytes.
     pub metadata_sector_bytes: u64,
-    /// What a client may do to us.
-    pub client: ClientLimits,
 }
 
 /// Limits on a client's connection.
@@ -58,6 +56,19 @@ pub struct ClientLimits {
     pub send_stall_max: Duration,
     /// Between two requests.
     pub keep_alive_idle: Duration,
+}
+
+impl From<&LimitsConfig> for ClientLimits {
+    fn from(limits: &LimitsConfig) -> ClientLimits {
+        ClientLimits {
+            connections_max: limits.connections_per_shard_max,
+            header_timeout: limits.header_timeout,
+            body_idle_timeout: limits.body_idle_timeout,
+            send_idle_timeout: limits.send_idle_timeout,
+            send_stall_max: limits.send_stall_max,
+            keep_alive_idle: limits.keep_alive_idle,
+        }
+    }
 }
 
 impl NodeSettings {

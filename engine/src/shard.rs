@@ -30,7 +30,7 @@ use crate::open::{Flight, SequentialReads};
 use crate::persist::{self, Persist};
 use crate::purge::PurgeLog;
 use crate::sample::Samples;
-use crate::settings::NodeSettings;
+use crate::settings::{ClientLimits, NodeSettings};
 use crate::source::{Origins, Sources};
 use crate::tls::ShardTls;
 use crate::trace::Tracer;
@@ -113,6 +113,8 @@ pub struct Shard {
     pub links: RefCell<Links>,
     /// What they share, where the listener uses TLS.
     pub tls: Option<Rc<ShardTls>>,
+    /// The limits on connections; a reload replaces them.
+    pub limits: Cell<ClientLimits>,
     /// How far its shutdown has come.
     pub drain: Drain,
 }

@@ -22,7 +22,7 @@ use nilas_shards::{Finding, ProbeReport, Severity};
 pub use check::check;
 pub use device::open_cache_device;
 pub use generate::{generate_credential, random_bytes};
-pub use log::start_log;
+pub use log::{LogLevel, start_log};
 pub use privileges::drop_privileges;
 
 use crate::config::Config;
@@ -68,19 +68,7 @@ pub fn probe(config: &Config) -> Result<ProbeReport, Refusal> {
     findings.extend(config.auth.credentials_file.as_deref().and_then(exposed));
     let tables = &config.tables;
     findings.extend(tables.heat.checkpoint_file.as_deref().and_then(heat_checkpoint));
-    let tables_bytes = match config.catalogs.is_empty() {
-        true => 0,
-        false => tables
-            .memory_bytes
-            .saturating_add(tables.footer_bytes)
-            .saturating_add(tables.heat.all_memory_bytes()),
-    };
-    let shards = config.server.shard_count;
-    let proxies = config.catalogs.iter().filter_map(|catalog| catalog.proxy.as_ref());
-    let catalog_bytes =
-        proxies.map(|it| it.memory_bytes as u64).fold(tables_bytes, u64::saturating_add);
-    let other_bytes = catalog_bytes.saturating_add(tls_bytes(config));
-    findings.extend(memory::probe(&config.cache, &config.limits, other_bytes, shards));
+    findings.extend(memory_finding(config));
     let shards = nilas_shards::probe(config.server.ring, usize::from(config.server.shard_count));
     match shards {
         Ok(report) if !findings.iter().any(|finding| finding.severity == Severity::Fatal) => {
@@ -96,6 +84,28 @@ pub fn probe(config: &Config) -> Result<ProbeReport, Refusal> {
             Err(Refusal { findings })
         }
     }
+}
+
+/// Refuses budgets beyond the memory of the machine or the control group.
+pub(crate) fn check_memory(config: &Config) -> Result<(), Finding> {
+    memory_finding(config).filter(|it| it.severity == Severity::Fatal).map_or(Ok(()), Err)
+}
+
+fn memory_finding(config: &Config) -> Option<Finding> {
+    let tables = &config.tables;
+    let tables_bytes = match config.catalogs.is_empty() {
+        true => 0,
+        false => tables
+            .memory_bytes
+            .saturating_add(tables.footer_bytes)
+            .saturating_add(tables.heat.all_memory_bytes()),
+    };
+    let shards = config.server.shard_count;
+    let proxies = config.catalogs.iter().filter_map(|catalog| catalog.proxy.as_ref());
+    let catalog_bytes =
+        proxies.map(|it| it.memory_bytes as u64).fold(tables_bytes, u64::saturating_add);
+    let other_bytes = catalog_bytes.saturating_add(tls_bytes(config));
+    memory::probe(&config.cache, &config.limits, other_bytes, shards)
 }
 
 fn heat_checkpoint(path: &Path) -> Option<Finding> {

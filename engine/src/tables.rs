@@ -148,6 +148,11 @@ impl Tables {
         }
     }
 
+    /// Changes `tables.bytes_per_second`.
+    pub(crate) fn set_bytes_per_second(&self, rate: u64) {
+        self.reading.reader.set_bytes_per_second(rate);
+    }
+
     /// The tables of a node that watches no catalog.
     #[cfg(test)]
     pub(crate) fn none() -> Tables {

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use nilas_base::Monotonic;
 
+pub(crate) use certificates::LiveCertificates;
 pub use certificates::{Certificates, CurrentAcceptor};
 pub(crate) use slab::{Slab, Slabs};
 
@@ -23,7 +24,7 @@ const CLIENT_CHAIN_BYTES_MAX: u64 = 64 << 10;
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// `[tls]`.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TlsSettings {
     /// The certificate chain, leaf first.
     pub certificate: PathBuf,

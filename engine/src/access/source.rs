@@ -2,14 +2,15 @@
 //! the node runs. A file that cannot be used leaves the last good roster in force.
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use nilas_net::sigv4::Credentials;
 
 use super::{AccessDoor, Grant, Limits, Roster};
 use crate::config::{AuthConfig, ClientCredential, Config, exposure, read_credentials_file};
 use crate::origin::Signer;
+use crate::reload::FileStamp;
 
 /// How often the file is looked at: what was withdrawn in it is believed for so long.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
@@ -29,8 +30,7 @@ pub struct CredentialSource {
 impl CredentialSource {
     /// What a configuration says; its credentials may include those of the file.
     pub fn new(config: &Config) -> CredentialSource {
-        let from_file = config.credentials_of_file;
-        let own = config.credentials.len() - from_file;
+        let own = config.own_credentials().len();
         CredentialSource {
             configured: config.credentials[..own].to_vec(),
             of_file: config.credentials[own..].to_vec(),
@@ -86,40 +86,65 @@ fn limits_after(before: &Roster, credential: &ClientCredential) -> Arc<Limits> {
     }
 }
 
-/// Replaces the roster whenever the file has changed, for as long as the node runs.
-pub async fn follow(door: AccessDoor, source: CredentialSource, path: PathBuf) {
-    // The first look finds what has changed while the node was starting.
-    let (mut seen, mut in_force) = (None, source.of_file.clone());
-    loop {
-        tokio::time::sleep(LOOK_INTERVAL).await;
-        let now = facts(&path);
-        if now == seen {
-            continue;
+/// Keeps the roster up to date. The credentials file is followed apart from the configuration, so
+/// that a mistake in the latter cannot delay a revocation.
+#[derive(Clone)]
+pub struct LiveCredentials {
+    door: AccessDoor,
+    source: Arc<Mutex<CredentialSource>>,
+}
+
+impl LiveCredentials {
+    /// For a door whose roster was made from `source`.
+    pub fn new(door: AccessDoor, source: CredentialSource) -> LiveCredentials {
+        LiveCredentials { door, source: Arc::new(Mutex::new(source)) }
+    }
+
+    /// Takes the credentials of a reloaded configuration.
+    pub fn reconfigure(&self, config: &Config) {
+        let mut source = self.source.lock().expect("no holder panics");
+        // What `config` has of the file may be older than what `follow` has applied since.
+        let of_file = std::mem::take(&mut source.of_file);
+        *source = CredentialSource { of_file, ..CredentialSource::new(config) };
+        match &config.auth.credentials_file {
+            Some(path) => self.read_file(&mut source, path),
+            None => self.publish(&source),
         }
-        seen = now;
-        match read_credentials_file(&path) {
-            Ok(credentials) if credentials == in_force => {}
+    }
+
+    /// Replaces the roster whenever the file has changed, for as long as the node runs.
+    pub async fn follow(self, path: PathBuf) {
+        // The first look finds what has changed while the node was starting.
+        let mut seen = None;
+        loop {
+            tokio::time::sleep(LOOK_INTERVAL).await;
+            if std::mem::replace(&mut seen, FileStamp::of(&path)) != seen {
+                self.read_file(&mut self.source.lock().expect("no holder panics"), &path);
+            }
+        }
+    }
+
+    fn read_file(&self, source: &mut CredentialSource, path: &Path) {
+        match read_credentials_file(path) {
+            Ok(credentials) if credentials == source.of_file => {}
             Ok(credentials) => {
-                if let Some(warning) = exposure(&path) {
+                if let Some(warning) = exposure(path) {
                     tracing::warn!("auth.credentials_file: {warning}");
                 }
-                door.replace(source.roster_after(&door.roster(), &credentials));
                 tracing::info!(count = credentials.len(), "the credentials file has changed");
-                in_force = credentials;
+                source.of_file = credentials;
             }
             Err(errors) => tracing::warn!(
                 "the credentials file cannot be used, and what was read before stays in force: \
                  {errors}"
             ),
         }
+        self.publish(source);
     }
-}
 
-/// What tells that a file has changed: a new one in its place, too.
-fn facts(path: &Path) -> Option<(u64, u64, SystemTime)> {
-    use std::os::unix::fs::MetadataExt;
-    let facts = std::fs::metadata(path).ok()?;
-    Some((facts.ino(), facts.len(), facts.modified().ok()?))
+    fn publish(&self, source: &CredentialSource) {
+        self.door.replace(source.roster_after(&self.door.roster(), &source.of_file));
+    }
 }
 
 #[cfg(test)]
@@ -175,7 +200,7 @@ mod tests {
         std::fs::write(&path, text).expect("the folder can be written");
         let source = source(vec![limited("withdrawn", 1)]);
         let door = AccessDoor::new(source.roster());
-        let following = tokio::spawn(follow(door.clone(), source, path));
+        let following = tokio::spawn(LiveCredentials::new(door.clone(), source).follow(path));
         let found = tokio::time::timeout(4 * LOOK_INTERVAL, async {
             while door.roster().find("late").is_none() {
                 tokio::time::sleep(LOOK_INTERVAL / 50).await;

@@ -48,7 +48,8 @@ async fn ask_for_token(
     request: Request,
     next: Next,
 ) -> Response {
-    match &state.token {
+    let token = state.configured().token.clone();
+    match &token {
         Some(token) if !bears(request.headers(), token) => {
             record::note_refused(&state, &request);
             (
@@ -124,11 +125,12 @@ async fn stats(State(state): State<Arc<AdminState>>) -> Response {
         "start_time_seconds": state.start_time_s,
         "origin": node.origin.describe(),
     });
+    page["reload"] = json!(state.configured().reload);
     Json(page).into_response()
 }
 
 async fn config(State(state): State<Arc<AdminState>>) -> Response {
-    Json(state.config.clone()).into_response()
+    Json(state.configured().page.clone()).into_response()
 }
 
 fn origin_snapshot(state: &AdminState) -> Option<OriginSnapshot> {

@@ -12,7 +12,8 @@ use nilas_base::Clock;
 use nilas_engine::admin::{AdminPort, AdminState, Lifecycle, NodeView, Phase};
 use nilas_engine::config::{self, Config, Inputs, Order};
 use nilas_engine::node::Node;
-use nilas_engine::startup::{self, connect};
+use nilas_engine::reload::{ReloadTargets, Reloader};
+use nilas_engine::startup::{self, LogLevel, connect};
 use nilas_shards::{ProbeReport, usable_cores};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
@@ -35,7 +36,9 @@ fn main() -> ExitCode {
 
 /// Does what the command line asks; false where a check found something.
 fn run() -> Result<bool, Failure> {
-    match config::load(&inputs())? {
+    let inputs = inputs();
+    match config::load(&inputs)? {
+        Order::Validated => print("ok: the configuration is valid\n"),
         Order::Help => print(&config::help_text()),
         Order::Reference => print(&config::reference_markdown()),
         Order::Version => print(&format!("nilas-server {}\n", nilas_engine::VERSION)),
@@ -43,7 +46,7 @@ fn run() -> Result<bool, Failure> {
             startup::drop_privileges(&config)?;
             return Ok(startup::check(&config, &mut io::stdout().lock())?);
         }
-        Order::Run { config, check_only: false } => serve(*config)?,
+        Order::Run { config, check_only: false } => serve(*config, inputs)?,
     }
     Ok(true)
 }
@@ -57,27 +60,32 @@ fn inputs() -> Inputs {
     }
 }
 
-fn serve(mut config: Config) -> Result<(), Failure> {
-    startup::start_log(&config.log);
+fn serve(mut config: Config, inputs: Inputs) -> Result<(), Failure> {
+    let log = startup::start_log(&config.log);
     startup::drop_privileges(&config)?;
     let report = startup::probe(&config)?;
     for finding in &report.findings {
         tracing::warn!("{finding}");
     }
-    let is_generated = config.credentials.is_empty() && config.auth.credentials_file.is_none();
-    if is_generated {
+    if config.lacks_credentials() {
         config.credentials.push(startup::generate_credential()?);
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let served = runtime.block_on(live(config, report, is_generated));
+    let served = runtime.block_on(live(config, report, inputs, log));
     // An admin connection that is still open is not waited for.
     runtime.shutdown_background();
     served
 }
 
 /// A node's life, from the first signal handler to the last connection.
-async fn live(config: Config, report: ProbeReport, is_generated: bool) -> Result<(), Failure> {
+async fn live(
+    config: Config,
+    report: ProbeReport,
+    inputs: Inputs,
+    log: LogLevel,
+) -> Result<(), Failure> {
     let mut signals = Signals::new()?;
+    let hangup = signal(SignalKind::hangup())?;
     let lifecycle = Lifecycle::default();
     let state = AdminState::new(&config, lifecycle.clone(), Clock::system());
     let admin = AdminPort::bind(config.server.admin).await.map_err(|error| {
@@ -100,7 +108,9 @@ async fn live(config: Config, report: ProbeReport, is_generated: bool) -> Result
         ring: node.ring().name(),
     });
     lifecycle.advance(Phase::Ready);
-    print(&welcome(&config, &node, admin_address, is_generated));
+    print(&welcome(&config, &node, admin_address));
+    let targets = ReloadTargets { node: node.live_settings().clone(), admin: state, log };
+    tokio::spawn(Reloader::new(inputs, config, targets).follow(hangup));
     signals.next().await;
     lifecycle.advance(Phase::Draining);
     let stopped = tokio::task::spawn_blocking(move || node.stop());
@@ -121,12 +131,7 @@ async fn start(config: Config, report: ProbeReport) -> Result<(Node, Config), Fa
     Ok(started.await??)
 }
 
-fn welcome(
-    config: &Config,
-    node: &Node,
-    admin_address: std::net::SocketAddr,
-    is_generated: bool,
-) -> String {
+fn welcome(config: &Config, node: &Node, admin_address: std::net::SocketAddr) -> String {
     let url = connect::url(node.endpoint(), config.server.tls.is_some());
     let mut text = format!(
         "Nilas {} serves S3 on {}\n  {} shards on {}, origin: {}\n  admin: http://{admin_address} \
@@ -149,7 +154,7 @@ fn welcome(
     if let Some(socket) = &config.server.unix_socket {
         text.push_str(&format!("  Unix socket: {}\n", socket.path.display()));
     }
-    if let (true, [credential]) = (is_generated, &config.credentials[..]) {
+    if let (true, [credential]) = (config.lacks_credentials(), &config.credentials[..]) {
         let endpoint = connect::Endpoint {
             url: &url,
             ca_bundle: None,

@@ -114,10 +114,11 @@ impl Link {
     pub(super) async fn send(
         &self,
         reactor: &Reactor,
-        limits: &ClientLimits,
+        limits: &Cell<ClientLimits>,
         parts: Parts,
     ) -> Result<(), SendError> {
-        let shortest = limits.send_idle_timeout.min(limits.send_stall_max);
+        let ClientLimits { send_idle_timeout, send_stall_max, .. } = limits.get();
+        let shortest = send_idle_timeout.min(send_stall_max);
         let sending = Sending::begin(self, reactor.clock().now());
         let mut sent = pin!(async {
             match self.tls.get() {
@@ -132,7 +133,7 @@ impl Link {
                 Ok(Err(_)) => return Err(SendError::Gone),
                 Err(_) => {
                     let now = reactor.clock().now();
-                    if sending.0.stalled_for(now) >= limits.send_idle_timeout {
+                    if sending.0.stalled_for(now) >= send_idle_timeout {
                         return Err(SendError::TimedOut);
                     }
                 }

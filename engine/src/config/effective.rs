@@ -58,7 +58,7 @@ pub(super) fn toml_value(value: &Value) -> String {
 
 /// JSON's texts, numbers, booleans and lists are TOML's too, save for control characters, which no
 /// kind but a path lets in.
-fn json_value(value: &Value) -> serde_json::Value {
+pub(super) fn json_value(value: &Value) -> serde_json::Value {
     match value {
         Value::Address(address) => json!(address.to_string()),
         Value::Boolean(boolean) => json!(boolean),

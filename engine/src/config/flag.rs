@@ -18,6 +18,8 @@ pub enum Task {
     Serve,
     /// Say whether it would serve.
     Check,
+    /// Validate the configuration, without probing machine or origin.
+    Validate,
     /// Show the flags.
     Help,
     /// Show every key, as a page in Markdown.
@@ -32,6 +34,7 @@ const TASKS: &[(&str, Task)] = &[
     ("--help", Task::Help),
     ("-h", Task::Help),
     ("--reference", Task::Reference),
+    ("--validate", Task::Validate),
     ("--version", Task::Version),
     ("-V", Task::Version),
 ];

@@ -23,6 +23,7 @@ Sizes and durations have units: 64KiB, 2GiB, 1GB; 30ms, 5s, 15m. Lists are separ
 
       --config FILE      the TOML file [NILAS_CONFIG]
       --check            check configuration, machine and origin, print what was found, and end
+      --validate         check only the configuration; works beside a running node
       --help             this text
       --reference        every key, as a page in Markdown
       --version          the version
@@ -107,7 +108,8 @@ pub fn reference_markdown() -> String {
          the environment, which wins over the file, which wins over the default. Keys of \
          `[[credentials]]` and `[[catalog]]` mean the first item there; \
          `--credentials.1.access_key` and `NILAS_CREDENTIALS_1_ACCESS_KEY` mean the second. In flags and variables, lists are \
-         separated by commas. An unknown key is refused.\n",
+         separated by commas. An unknown key is refused. Keys marked **Reloadable** \
+         [change without a restart](DEPLOYMENT.md#reload).\n",
     );
     for section in sections() {
         let brackets = brackets(section);
@@ -120,7 +122,9 @@ pub fn reference_markdown() -> String {
                 None => String::new(),
             };
             let expected = key.kind.expected();
-            let _ = writeln!(page, "| `{}` | {expected} | {default} | {} |", key.name, key.help);
+            let mark = if key.is_reloadable() { " **Reloadable.**" } else { "" };
+            let _ =
+                writeln!(page, "| `{}` | {expected} | {default} | {}{mark} |", key.name, key.help);
         }
     }
     page

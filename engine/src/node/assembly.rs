@@ -53,6 +53,7 @@ pub const METADATA_SECTOR_BYTES: u64 = 4 << 10;
 #[derive(Clone)]
 pub struct Plan {
     settings: Arc<NodeSettings>,
+    limits: ClientLimits,
     access: AccessDoor,
     tls: Option<(TlsSettings, CurrentAcceptor)>,
     audit: AuditLog,
@@ -108,6 +109,7 @@ impl Plan {
         let share = |bytes: u64| bytes / u64::from(shards);
         Plan {
             settings: Arc::new(settings(config)),
+            limits: ClientLimits::from(&config.limits),
             access: AccessDoor::new(CredentialSource::new(config).roster()),
             tls: None,
             audit: AuditLog::default(),
@@ -249,6 +251,7 @@ impl Plan {
             requests_begun: Cell::new(0),
             connections: Cell::new(0),
             links: RefCell::default(),
+            limits: Cell::new(self.limits),
             drain: Drain::default(),
             reactor,
         });
@@ -398,13 +401,5 @@ fn settings(config: &Config) -> NodeSettings {
         write_allocate: config.cache.write_allocate,
         data_sector_bytes: DATA_SECTOR_BYTES,
         metadata_sector_bytes: METADATA_SECTOR_BYTES,
-        client: ClientLimits {
-            connections_max: config.limits.connections_per_shard_max,
-            header_timeout: config.limits.header_timeout,
-            body_idle_timeout: config.limits.body_idle_timeout,
-            send_idle_timeout: config.limits.send_idle_timeout,
-            send_stall_max: config.limits.send_stall_max,
-            keep_alive_idle: config.limits.keep_alive_idle,
-        },
     }
 }

@@ -25,6 +25,7 @@ use crate::inner::{self, InnerReadQueue};
 use crate::metrics::ShardCounters;
 use crate::persist;
 use crate::purge::{self, PurgeQueue};
+use crate::settings::ClientLimits;
 use crate::shard::Shard;
 
 /// What the control side has shards do.
@@ -52,6 +53,7 @@ pub(super) struct Start {
     pub(super) listen: SocketAddr,
     /// The Unix socket that all shards accept from.
     pub(super) unix: Option<UnixListener>,
+    pub(super) limits: tokio::sync::watch::Receiver<ClientLimits>,
     pub(super) signals: Arc<Signals>,
 }
 
@@ -121,7 +123,7 @@ fn prepare(start: Start) -> Result<(Rc<Shard>, SocketAddr), StartError> {
     let listen = |cause| StartError::Listen { address: start.listen, cause };
     let listener = reactor.listen(start.listen).map_err(listen)?;
     let endpoint = listener.local_address().map_err(listen)?;
-    let Start { id, seat, counters, disk, orders, plan, signals, unix, .. } = start;
+    let Start { id, seat, counters, disk, orders, plan, signals, unix, limits, .. } = start;
     let unix = unix.map(|unix| reactor.listen_unix(unix)).transpose().map_err(failed)?;
     let parts = ShardParts { id, seat, counters, disk, reactor };
     let shard = plan.assemble(parts, listener).map_err(failed)?;
@@ -133,6 +135,7 @@ fn prepare(start: Start) -> Result<(Rc<Shard>, SocketAddr), StartError> {
         shard.spawn(inner::serve(Rc::clone(&shard), reads));
         shard.spawn(authority::serve(Rc::clone(&shard), authority));
     }
+    shard.spawn(super::live::follow_limits(Rc::clone(&shard), limits));
     shard.spawn(drain::follow(Rc::clone(&shard), signals.stage.subscribe()));
     Ok((shard, endpoint))
 }

@@ -5,7 +5,7 @@
 mod send;
 
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, RwLock};
 use std::time::Duration;
 
 use nilas_base::{Clock, Monotonic};
@@ -29,7 +29,7 @@ const SEARCH_TIME_MAX: Duration = Duration::from_secs(20);
 /// Gives the key of the moment.
 #[derive(Debug)]
 pub(crate) enum Credentials {
-    Fixed(Arc<SigningKey>),
+    Fixed(RwLock<Arc<SigningKey>>),
     Found(Box<Search>),
     Anonymous,
 }
@@ -65,7 +65,8 @@ impl Credentials {
         match source.clone() {
             CredentialSource::Anonymous => Credentials::Anonymous,
             CredentialSource::Keys { access_key, secret_key, session_token } => {
-                Credentials::Fixed(Arc::new(SigningKey { access_key, secret_key, session_token }))
+                let key = SigningKey { access_key, secret_key, session_token };
+                Credentials::Fixed(RwLock::new(Arc::new(key)))
             }
             CredentialSource::Default { profile } => {
                 let context = Context::new()
@@ -77,10 +78,20 @@ impl Credentials {
         }
     }
 
+    /// Replaces static keys by other static keys.
+    pub(crate) fn rotate(&self, source: &CredentialSource) {
+        if let Credentials::Fixed(current) = self
+            && let CredentialSource::Keys { access_key, secret_key, session_token } = source.clone()
+        {
+            let key = SigningKey { access_key, secret_key, session_token };
+            *current.write().expect("no holder panics") = Arc::new(key);
+        }
+    }
+
     /// The key to sign with now; none where requests go unsigned. The error says what was tried.
     pub(crate) async fn key(&self) -> Result<Option<Arc<SigningKey>>, String> {
         match self {
-            Credentials::Fixed(key) => Ok(Some(Arc::clone(key))),
+            Credentials::Fixed(key) => Ok(Some(key.read().expect("no holder panics").clone())),
             Credentials::Anonymous => Ok(None),
             Credentials::Found(search) => search.key().await.map(Some),
         }

@@ -7,7 +7,8 @@ use nilas_base::Clock;
 
 use super::meter::BodyMeter;
 use super::{
-    BoxFuture, Origin, OriginCounters, OriginOperation, OriginRequest, OriginResult, RequestBody,
+    BoxFuture, Origin, OriginCounters, OriginOperation, OriginRequest, OriginResult,
+    OriginSettings, RequestBody,
 };
 
 /// An origin whose requests are counted.
@@ -108,6 +109,10 @@ impl Origin for Observed {
 
     fn counters(&self) -> Option<Arc<OriginCounters>> {
         Some(Arc::clone(&self.counters))
+    }
+
+    fn rotate_keys(&self, settings: &[&OriginSettings]) {
+        self.origin.rotate_keys(settings);
     }
 
     fn probe(

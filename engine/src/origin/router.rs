@@ -20,7 +20,8 @@ use super::s3_api::failure::{
     Outcome, not_implemented, refused_because, require_node_identity, settle,
 };
 use super::{
-    BoxFuture, Origin, OriginAnswer, OriginRequest, OriginResult, RequestBody, Routes, Signer,
+    BoxFuture, Origin, OriginAnswer, OriginRequest, OriginResult, OriginSettings, RequestBody,
+    Routes, Signer,
 };
 use crate::config::Glob;
 
@@ -180,6 +181,12 @@ impl Origin for Router {
 
     fn describe(&self) -> String {
         self.members.iter().map(|member| member.origin.describe()).collect::<Vec<_>>().join(", ")
+    }
+
+    fn rotate_keys(&self, settings: &[&OriginSettings]) {
+        for (member, settings) in self.members.iter().zip(settings) {
+            member.origin.rotate_keys(&[settings]);
+        }
     }
 
     fn probe(

@@ -32,7 +32,7 @@ use self::pool::Pool;
 use super::credentials::Credentials;
 use super::{
     Addressing, BoxFuture, LentKeys, Origin, OriginAnswer, OriginError, OriginRequest,
-    OriginResult, RequestBody, S3Settings, Signer, SigningKey,
+    OriginResult, OriginSettings, RequestBody, S3Settings, Signer, SigningKey,
 };
 
 /// An S3 origin.
@@ -157,6 +157,12 @@ impl Origin for S3Relay {
 
     fn describe(&self) -> String {
         format!("S3 at {}", self.endpoint)
+    }
+
+    fn rotate_keys(&self, settings: &[&OriginSettings]) {
+        if let [OriginSettings::S3(settings)] = settings {
+            self.credentials.rotate(&settings.credentials);
+        }
     }
 
     fn probe(

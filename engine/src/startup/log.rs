@@ -6,36 +6,47 @@ use tracing::level_filters::LevelFilter;
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::fmt::MakeWriter;
 use tracing_subscriber::layer::{Layer, SubscriberExt};
+use tracing_subscriber::{Registry, reload};
 
 use crate::config::{LogConfig, LogFormat};
 
 /// Our own crates' lines begin with this.
 const OWN_TARGETS: [&str; 4] = ["nilas_engine", "nilas_shards", "nilas_net", "nilas_server"];
 
-/// Starts the log of this process. Later calls change nothing.
-pub fn start_log(config: &LogConfig) {
-    // A second start finds the first one's log in place, which is what it wants.
-    let _ = tracing::subscriber::set_global_default(subscriber(config, std::io::stderr));
+/// Changes the level of a log that has started.
+pub struct LogLevel(reload::Handle<Targets, Registry>);
+
+impl LogLevel {
+    pub(crate) fn set(&self, level: LevelFilter) {
+        // Fails only if another log was started first.
+        let _ = self.0.reload(targets(level));
+    }
 }
 
-fn subscriber<W>(config: &LogConfig, writer: W) -> Box<dyn Subscriber + Send + Sync>
+/// Starts the log of this process. Later calls change nothing.
+pub fn start_log(config: &LogConfig) -> LogLevel {
+    let (log, level) = subscriber(config, std::io::stderr);
+    // A second start finds the first one's log in place, which is what it wants.
+    let _ = tracing::subscriber::set_global_default(log);
+    level
+}
+
+fn targets(level: LevelFilter) -> Targets {
+    let others = level.min(LevelFilter::WARN);
+    Targets::new().with_default(others).with_targets(OWN_TARGETS.map(|target| (target, level)))
+}
+
+fn subscriber<W>(config: &LogConfig, writer: W) -> (Box<dyn Subscriber + Send + Sync>, LogLevel)
 where
     W: for<'a> MakeWriter<'a> + Send + Sync + 'static,
 {
-    let others = config.level.min(LevelFilter::WARN);
-    let targets = Targets::new()
-        .with_default(others)
-        .with_targets(OWN_TARGETS.map(|target| (target, config.level)));
+    let (filter, handle) = reload::Layer::new(targets(config.level));
     let lines = tracing_subscriber::fmt::layer().with_writer(writer).with_ansi(false);
-    match config.format {
-        LogFormat::Human => {
-            Box::new(tracing_subscriber::registry().with(lines.with_filter(targets)))
-        }
-        LogFormat::Json => {
-            let lines = lines.json().flatten_event(true);
-            Box::new(tracing_subscriber::registry().with(lines.with_filter(targets)))
-        }
-    }
+    let lines = match config.format {
+        LogFormat::Human => lines.boxed(),
+        LogFormat::Json => lines.json().flatten_event(true).boxed(),
+    };
+    (Box::new(tracing_subscriber::registry().with(lines.with_filter(filter))), LogLevel(handle))
 }
 
 #[cfg(test)]
@@ -62,7 +73,7 @@ mod tests {
         let page = Page::default();
         let writer = page.clone();
         let config = LogConfig { level, format, audit_file: None };
-        let log = subscriber(&config, move || writer.clone());
+        let (log, _) = subscriber(&config, move || writer.clone());
         tracing::subscriber::with_default(log, || {
             tracing::error!(target: "nilas_engine::node", shard = 1, "own error");
             tracing::info!(target: "nilas_engine::node", "own info");

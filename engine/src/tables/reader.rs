@@ -3,6 +3,7 @@
 
 use std::sync::Mutex;
 use std::sync::PoisonError;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use nilas_base::{ByteRange, Clock, Monotonic};
@@ -135,6 +136,11 @@ impl Reader {
         }
     }
 
+    /// Changes the rate for reads that have not been paid for yet.
+    pub fn set_bytes_per_second(&self, rate: u64) {
+        self.pace.bytes_per_second.store(rate, Ordering::Relaxed);
+    }
+
     /// Where objects lie.
     pub fn places(&self) -> &Places {
         &self.places
@@ -152,7 +158,7 @@ impl Reader {
 
     /// A range of data in the pieces that [`Reader::preload`] takes.
     pub fn pieces(&self, range: ByteRange) -> impl Iterator<Item = ByteRange> + use<> {
-        let even = self.pace.bytes_per_second / PIECES_A_SECOND_MIN;
+        let even = self.pace.rate() / PIECES_A_SECOND_MIN;
         let unit: u64 = 1 << even.clamp(DATA_SECTOR_BYTES, PIECE_BYTES_MAX).ilog2();
         let starts = (range.start / unit..range.end.div_ceil(unit)).map(move |index| index * unit);
         starts.filter_map(move |start| ByteRange::new(start, start + unit).intersection(range))
@@ -239,7 +245,7 @@ fn is_passing(error: &InnerReadError) -> bool {
 
 /// Bytes a second: who has spent more than was due makes the next wait.
 struct Pace {
-    bytes_per_second: u64,
+    bytes_per_second: AtomicU64,
     clock: Clock,
     free_at: Mutex<Monotonic>,
 }
@@ -247,7 +253,11 @@ struct Pace {
 impl Pace {
     fn new(bytes_per_second: u64, clock: Clock) -> Pace {
         let free_at = Mutex::new(clock.now());
-        Pace { bytes_per_second: bytes_per_second.max(1), clock, free_at }
+        Pace { bytes_per_second: bytes_per_second.into(), clock, free_at }
+    }
+
+    fn rate(&self) -> u64 {
+        self.bytes_per_second.load(Ordering::Relaxed).max(1)
     }
 
     async fn wait(&self) {
@@ -265,7 +275,7 @@ impl Pace {
 
     /// Gives when they will have been paid for.
     fn spend(&self, bytes: u64) -> Monotonic {
-        let time = Duration::from_secs_f64(bytes as f64 / self.bytes_per_second as f64);
+        let time = Duration::from_secs_f64(bytes as f64 / self.rate() as f64);
         let mut free_at = self.free_at.lock().unwrap_or_else(PoisonError::into_inner);
         *free_at = (*free_at).max(self.clock.now()).after(time);
         *free_at

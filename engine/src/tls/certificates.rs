@@ -5,7 +5,7 @@ use std::fmt::Display;
 use std::fs::File;
 use std::io::Read;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use nilas_base::{Clock, MIB};
@@ -43,20 +43,6 @@ impl Certificates {
         (self.settings.clone(), self.acceptor.subscribe())
     }
 
-    /// Reloads for as long as the node runs. Each problem is logged once.
-    pub(crate) async fn follow(mut self) {
-        let mut logged = None;
-        loop {
-            tokio::time::sleep(POLL_INTERVAL).await;
-            let polling = tokio::task::spawn_blocking(move || (self.poll().err(), self));
-            let Ok((problem, polled)) = polling.await else { return };
-            if let Some(problem) = problem.as_ref().filter(|_| problem != logged) {
-                tracing::warn!("{problem}; the TLS files that were loaded before stay in use");
-            }
-            (logged, self) = (problem, polled);
-        }
-    }
-
     fn poll(&mut self) -> Result<(), String> {
         let previous = self.candidate.take();
         let files = Files::read(&self.settings)?;
@@ -71,6 +57,51 @@ impl Certificates {
             tracing::info!("the TLS files were reloaded");
         }
         Ok(())
+    }
+}
+
+/// The files of a running node, shared by their polling and by reloads of the configuration.
+#[derive(Clone)]
+pub(crate) struct LiveCertificates(Arc<Mutex<Certificates>>);
+
+impl LiveCertificates {
+    pub(crate) fn new(certificates: Certificates) -> LiveCertificates {
+        LiveCertificates(Arc::new(Mutex::new(certificates)))
+    }
+
+    pub(crate) fn acceptor(&self) -> CurrentAcceptor {
+        self.lock().acceptor.subscribe()
+    }
+
+    /// Polls for as long as the node runs. Each problem is logged once.
+    pub(crate) async fn follow(self) {
+        let mut logged = None;
+        loop {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            let shared = self.clone();
+            let polling = tokio::task::spawn_blocking(move || shared.lock().poll().err());
+            let Ok(problem) = polling.await else { return };
+            if let Some(problem) = problem.as_ref().filter(|_| problem != logged) {
+                tracing::warn!("{problem}; the TLS files that were loaded before stay in use");
+            }
+            logged = problem;
+        }
+    }
+
+    /// Switches to other paths. New content at the same paths is left to the polling, so that an
+    /// expired certificate does not block other changes.
+    pub(crate) fn reload(&self, settings: &TlsSettings) -> Result<(), String> {
+        let mut current = self.lock();
+        if current.settings != *settings {
+            let files = Files::read(settings)?;
+            current.acceptor.send_replace(files.acceptor(settings, &current.clock)?);
+            (current.settings, current.in_force) = (settings.clone(), files);
+        }
+        Ok(())
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Certificates> {
+        self.0.lock().expect("no holder panics")
     }
 }
 

@@ -1,0 +1,40 @@
+//! What the admin port takes from the configuration; replaced at each reload.
+
+use std::sync::RwLockReadGuard;
+
+use serde_json::{Value, json};
+
+use super::AdminState;
+use crate::config::{Config, Secret};
+use crate::reload::ReloadStatus;
+
+pub(super) struct Configured {
+    /// `/admin/config`: the values in force, with `pending` where a restart would change one.
+    pub(super) page: Value,
+    pub(super) token: Option<Secret>,
+    pub(super) reload: ReloadStatus,
+}
+
+impl Configured {
+    pub(super) fn new(config: &Config, reload: ReloadStatus) -> Configured {
+        let mut page = config.effective_json();
+        for (key, pending) in &reload.restart_required {
+            if page[key].is_null() {
+                page[key] = json!({"value": null, "source": "default"});
+            }
+            page[key]["pending"] = pending.clone();
+        }
+        Configured { page, token: config.server.admin_token.clone(), reload }
+    }
+}
+
+impl AdminState {
+    pub(crate) fn reconfigure(&self, config: &Config, reload: &ReloadStatus) {
+        *self.configured.write().expect("no holder panics") =
+            Configured::new(config, reload.clone());
+    }
+
+    pub(super) fn configured(&self) -> RwLockReadGuard<'_, Configured> {
+        self.configured.read().expect("no holder panics")
+    }
+}

@@ -1,0 +1,89 @@
+//! The parts of a running node whose settings can change.
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+
+use super::StartError;
+use super::assembly::Plan;
+use crate::access::{CredentialSource, LiveCredentials};
+use crate::config::{Config, DrainConfig};
+use crate::metrics::Resource;
+use crate::origin::Origin;
+use crate::settings::ClientLimits;
+use crate::shard::Shard;
+use crate::tables::Tables;
+use crate::tls::{Certificates, CurrentAcceptor, LiveCertificates};
+
+/// Handles on them; clones reach the same node.
+#[derive(Clone)]
+pub struct LiveSettings {
+    credentials: LiveCredentials,
+    certificates: Option<LiveCertificates>,
+    origin: Arc<dyn Origin>,
+    tables: Tables,
+    pub(super) limits: watch::Sender<ClientLimits>,
+    pub(super) drain: watch::Sender<DrainConfig>,
+}
+
+impl LiveSettings {
+    /// Starts following the credentials file and the TLS files; gives the plan back with its TLS.
+    pub(super) fn start(
+        config: &Config,
+        mut plan: Plan,
+        origin: &Arc<dyn Origin>,
+        tables: &Tables,
+        control: &Handle,
+    ) -> Result<(LiveSettings, Plan), StartError> {
+        let credentials =
+            LiveCredentials::new(plan.access().clone(), CredentialSource::new(config));
+        if let Some(path) = config.auth.credentials_file.clone() {
+            control.spawn(credentials.clone().follow(path));
+        }
+        let mut certificates = None;
+        if let Some(settings) = &config.server.tls {
+            let loaded =
+                Certificates::load(settings, plan.clock().clone()).map_err(StartError::Tls)?;
+            plan = plan.with_tls(&loaded);
+            control.spawn(certificates.insert(LiveCertificates::new(loaded)).clone().follow());
+        }
+        let live = LiveSettings {
+            credentials,
+            certificates,
+            origin: Arc::clone(origin),
+            tables: tables.clone(),
+            limits: watch::Sender::new(ClientLimits::from(&config.limits)),
+            drain: watch::Sender::new(config.server.drain),
+        };
+        Ok((live, plan))
+    }
+
+    /// The certificate in force, if the node has `[tls]`.
+    pub fn acceptor(&self) -> Option<CurrentAcceptor> {
+        self.certificates.as_ref().map(LiveCertificates::acceptor)
+    }
+
+    /// Applies the reloadable keys of `config`; after an error nothing has changed.
+    pub(crate) fn apply(&self, config: &Config) -> Result<(), String> {
+        if let (Some(certificates), Some(settings)) = (&self.certificates, &config.server.tls) {
+            certificates.reload(settings)?;
+        }
+        self.origin.rotate_keys(&config.origins().collect::<Vec<_>>());
+        self.credentials.reconfigure(config);
+        self.tables.set_bytes_per_second(config.tables.bytes_per_second);
+        self.limits.send_replace(ClientLimits::from(&config.limits));
+        self.drain.send_replace(config.server.drain);
+        Ok(())
+    }
+}
+
+/// Copies new limits into a shard, whose requests then read them without synchronisation.
+pub(super) async fn follow_limits(shard: Rc<Shard>, mut limits: watch::Receiver<ClientLimits>) {
+    while limits.changed().await.is_ok() {
+        let limits = *limits.borrow();
+        shard.limits.set(limits);
+        shard.counters.ceiling(Resource::Connections, limits.connections_max as u64);
+    }
+}
