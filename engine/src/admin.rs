@@ -1,5 +1,5 @@
 //! The admin port: health, readiness, metrics, statistics and the effective configuration, over
-//! plain HTTP. It runs on a runtime of its own thread and reads what others count, so that however
+//! HTTP(S). It runs on a runtime of its own thread and reads what others count, so that however
 //! it is flooded, the shards do not notice; purges go to them through a bounded queue.
 //! `admin/lifecycle` holds the phase, `admin/listener` the bounds, `admin/route` the pages.
 
@@ -17,6 +17,7 @@ mod route;
 mod signature;
 mod tables;
 mod trace;
+mod transport;
 
 #[cfg(test)]
 mod tests;
@@ -38,6 +39,7 @@ use crate::metrics::Metrics;
 use crate::origin::Origin;
 use crate::purge::PurgePort;
 use crate::tables::Tables;
+use crate::tls::CurrentAcceptor;
 use crate::trace::Tracer;
 use configured::Configured;
 use listener::{BoundedListener, Peer};
@@ -98,12 +100,19 @@ impl AdminState {
 /// A bound admin port; connections wait until it serves.
 pub struct AdminPort {
     listener: TcpListener,
+    tls: Option<CurrentAcceptor>,
 }
 
 impl AdminPort {
     /// Listens on `address`; inside a tokio runtime.
     pub async fn bind(address: SocketAddr) -> io::Result<AdminPort> {
-        Ok(AdminPort { listener: TcpListener::bind(address).await? })
+        Ok(AdminPort { listener: TcpListener::bind(address).await?, tls: None })
+    }
+
+    /// The same port, accepting only TLS.
+    #[must_use]
+    pub fn with_tls(self, acceptor: CurrentAcceptor) -> AdminPort {
+        AdminPort { tls: Some(acceptor), ..self }
     }
 
     /// The address, with the port that was taken where none was named.
@@ -114,6 +123,6 @@ impl AdminPort {
     /// Serves until the future is dropped.
     pub async fn serve(self, state: Arc<AdminState>) -> io::Result<()> {
         let pages = route::routes(state).into_make_service_with_connect_info::<Peer>();
-        axum::serve(BoundedListener::new(self.listener), pages).await
+        axum::serve(BoundedListener::new(self.listener, self.tls), pages).await
     }
 }

@@ -142,6 +142,8 @@ pub struct ServerConfig {
     pub proxy: Option<ProxyTrust>,
     /// The admin port's address; port 0 takes any free one.
     pub admin: SocketAddr,
+    /// Whether the admin port uses the certificate of `tls`.
+    pub admin_uses_tls: bool,
     /// What the admin port asks for.
     pub admin_token: Option<Secret>,
     /// The user to switch to at the start.

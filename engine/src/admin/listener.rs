@@ -6,15 +6,18 @@ use std::io::{Error, ErrorKind, Result};
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use axum::extract::connect_info::Connected;
 use axum::serve::IncomingStream;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Sleep;
+
+use super::transport::Transport;
+use crate::tls::CurrentAcceptor;
 
 /// Connections at a time; the next wait in the kernel's queue.
 pub const CONNECTIONS_MAX: usize = 32;
@@ -27,13 +30,17 @@ const ACCEPT_RETRY_PAUSE: Duration = Duration::from_millis(100);
 pub(super) struct BoundedListener {
     listener: TcpListener,
     places: Arc<Semaphore>,
+    tls: Option<CurrentAcceptor>,
     lifetime: Duration,
 }
 
 impl BoundedListener {
     /// Bounds `listener`.
-    pub(super) fn new(listener: TcpListener) -> BoundedListener {
-        BoundedListener::with(listener, CONNECTIONS_MAX, CONNECTION_LIFETIME)
+    pub(super) fn new(listener: TcpListener, tls: Option<CurrentAcceptor>) -> BoundedListener {
+        BoundedListener {
+            tls,
+            ..BoundedListener::with(listener, CONNECTIONS_MAX, CONNECTION_LIFETIME)
+        }
     }
 
     pub(super) fn with(
@@ -41,7 +48,12 @@ impl BoundedListener {
         connections_max: usize,
         lifetime: Duration,
     ) -> BoundedListener {
-        BoundedListener { listener, places: Arc::new(Semaphore::new(connections_max)), lifetime }
+        BoundedListener {
+            listener,
+            places: Arc::new(Semaphore::new(connections_max)),
+            tls: None,
+            lifetime,
+        }
     }
 }
 
@@ -55,6 +67,7 @@ impl axum::serve::Listener for BoundedListener {
         loop {
             match self.listener.accept().await {
                 Ok((stream, peer)) => {
+                    let stream = Transport::new(stream, self.tls.as_ref());
                     let end = Box::pin(tokio::time::sleep(self.lifetime));
                     return (BoundedStream { stream, end, _place: place }, peer);
                 }
@@ -80,7 +93,7 @@ impl Connected<IncomingStream<'_, BoundedListener>> for Peer {
 
 /// A connection that holds a place until it is closed.
 pub(super) struct BoundedStream {
-    stream: TcpStream,
+    stream: Transport,
     end: Pin<Box<Sleep>>,
     _place: OwnedSemaphorePermit,
 }
@@ -101,7 +114,7 @@ impl AsyncRead for BoundedStream {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<Result<()>> {
         self.poll_end(context)?;
-        Pin::new(&mut self.stream).poll_read(context, buffer)
+        ready!(self.stream.poll_open(context))?.poll_read(context, buffer)
     }
 }
 
@@ -112,14 +125,16 @@ impl AsyncWrite for BoundedStream {
         bytes: &[u8],
     ) -> Poll<Result<usize>> {
         self.poll_end(context)?;
-        Pin::new(&mut self.stream).poll_write(context, bytes)
+        ready!(self.stream.poll_open(context))?.poll_write(context, bytes)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(context)
+        self.poll_end(context)?;
+        ready!(self.stream.poll_open(context))?.poll_flush(context)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(context)
+        self.poll_end(context)?;
+        ready!(self.stream.poll_open(context))?.poll_shutdown(context)
     }
 }

@@ -92,8 +92,7 @@ async fn live(
         format!("cannot listen on {} (server.admin): {error}", config.server.admin)
     })?;
     let admin_address = admin.address()?;
-    tokio::spawn(admin.serve(Arc::clone(&state)));
-    let (node, config) = start(config, report).await?;
+    let (node, config) = start_with_admin(config, report, admin, Arc::clone(&state)).await?;
     // Only now: the shards, which are started from here, would inherit it.
     nilas_engine::node::give_way_to_shards();
     state.show(NodeView {
@@ -123,6 +122,23 @@ async fn live(
     }
 }
 
+/// A plain admin port answers during the start; with TLS it needs the node's certificate first.
+async fn start_with_admin(
+    config: Config,
+    report: ProbeReport,
+    admin: AdminPort,
+    state: Arc<AdminState>,
+) -> Result<(Node, Config), Failure> {
+    if !config.server.admin_uses_tls {
+        tokio::spawn(admin.serve(state));
+        return start(config, report).await;
+    }
+    let (node, config) = start(config, report).await?;
+    let acceptor = node.live_settings().acceptor().expect("tls.admin needs a certificate");
+    tokio::spawn(admin.with_tls(acceptor).serve(state));
+    Ok((node, config))
+}
+
 async fn start(config: Config, report: ProbeReport) -> Result<(Node, Config), Failure> {
     // The start waits for threads; the admin port answers meanwhile.
     let started = tokio::task::spawn_blocking(move || {
@@ -133,8 +149,9 @@ async fn start(config: Config, report: ProbeReport) -> Result<(Node, Config), Fa
 
 fn welcome(config: &Config, node: &Node, admin_address: std::net::SocketAddr) -> String {
     let url = connect::url(node.endpoint(), config.server.tls.is_some());
+    let scheme = if config.server.admin_uses_tls { "https" } else { "http" };
     let mut text = format!(
-        "Nilas {} serves S3 on {}\n  {} shards on {}, origin: {}\n  admin: http://{admin_address} \
+        "Nilas {} serves S3 on {}\n  {} shards on {}, origin: {}\n  admin: {scheme}://{admin_address} \
          (/readyz, /metrics, /admin/stats)\n",
         env!("CARGO_PKG_VERSION"),
         url,

@@ -82,6 +82,7 @@ fn server(reader: &Reader<'_>, stores: Stores<'_>, cores: usize) -> ServerConfig
         unix_socket: unix_socket(reader),
         proxy: proxy(reader),
         admin: reader.address("server", "admin"),
+        admin_uses_tls: matches!(reader.value("tls", "admin"), Value::Boolean(true)),
         admin_token: reader.secret("server", "admin_token"),
         user: reader.optional_text("server", "user"),
         shard_count: match reader.value("server", "shards") {

@@ -88,6 +88,9 @@ pub static KEYS: &[Key] = &[
          All files of this section are reloaded when they change."),
     key("tls", "private_key", Kind::Path, None,
         "A PEM file with the certificate's unencrypted private key."),
+    key("tls", "admin", Kind::Boolean, Some("false"),
+        "Whether the admin port accepts only TLS too, with the same certificate. It never asks for a client \
+         certificate."),
     key("tls", "client_ca_bundle", Kind::Path, None,
         "A PEM file of the CAs that issue client certificates. Without it, none are requested."),
     key("tls", "client_auth", Kind::Choice(&["required", "optional"]), Some("required"),

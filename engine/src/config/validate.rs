@@ -135,6 +135,7 @@ impl Rules<'_> {
             ("server", "proxy_protocol_from", "proxy_protocol", "server.proxy_protocol is off"),
             ("tls", "certificate", "private_key", "there is no tls.private_key"),
             ("tls", "private_key", "certificate", "there is no tls.certificate"),
+            ("tls", "admin", "certificate", "there is no tls.certificate"),
             ("tls", "client_ca_bundle", "certificate", "there is no tls.certificate"),
             ("tls", "client_auth", "client_ca_bundle", "there is no tls.client_ca_bundle"),
             ("tls", "client_crl", "client_ca_bundle", "there is no tls.client_ca_bundle"),

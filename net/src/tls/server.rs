@@ -91,6 +91,17 @@ impl Acceptor {
         Session::new(connection.expect("the fragment size is the default").into())
     }
 
+    /// A configuration with the same certificate, for a listener that asks clients for none.
+    pub fn without_client_auth(&self) -> Arc<ServerConfig> {
+        let mut config = ServerConfig::builder_with_details(provider(), self.time.clone())
+            .with_safe_default_protocol_versions()
+            .expect("ring supports the default versions")
+            .with_no_client_auth()
+            .with_cert_resolver(Arc::clone(&self.config.cert_resolver));
+        config.session_storage = Arc::new(NoServerSessionStorage {});
+        Arc::new(config)
+    }
+
     /// Whether the server's own certificate is within its validity period now.
     pub fn check_validity(&self) -> Result<(), IdentityError> {
         let leaf = ParsedCertificate::try_from(&self.leaf).map_err(unusable_pair)?;
