@@ -12,6 +12,7 @@ mod log;
 mod memory;
 mod port;
 mod privileges;
+mod systemd;
 mod unix_socket;
 
 use std::fmt;
@@ -24,6 +25,7 @@ pub use device::open_cache_device;
 pub use generate::{generate_credential, random_bytes};
 pub use log::{LogLevel, start_log};
 pub use privileges::drop_privileges;
+pub use systemd::notify_systemd;
 
 use crate::config::Config;
 use crate::connection::TURNED_AWAY_MAX;

@@ -110,8 +110,10 @@ async fn live(
     print(&welcome(&config, &node, admin_address));
     let targets = ReloadTargets { node: node.live_settings().clone(), admin: state, log };
     tokio::spawn(Reloader::new(inputs, config, targets).follow(hangup));
+    startup::notify_systemd("READY=1");
     signals.next().await;
     lifecycle.advance(Phase::Draining);
+    startup::notify_systemd("STOPPING=1");
     let stopped = tokio::task::spawn_blocking(move || node.stop());
     tokio::select! {
         ended = stopped => Ok(ended?),
