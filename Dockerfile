@@ -1,24 +1,32 @@
-# The node alone: built from the lock file, run without privileges on a slim Debian.
+# docker build --build-arg BUILD_COMMIT=$(git rev-parse --short=12 HEAD) --tag nilas:0.1.0 .
+# Docker's default seccomp profile denies io_uring, so the node falls back to epoll. For io_uring, run
+# it with --security-opt seccomp=deploy/seccomp.json. See docs/DEPLOYMENT.md.
 FROM rust:1.95-slim-bookworm AS build
 RUN apt-get update \
     && apt-get install --yes --no-install-recommends gcc libc6-dev \
     && rm -rf /var/lib/apt/lists/*
 WORKDIR /build
 COPY . .
-RUN cargo build --locked --release --package nilas-engine --bin nilas-server
+ARG BUILD_COMMIT
+RUN CARGO_PROFILE_RELEASE_DEBUG=false cargo build --locked --release \
+    --package nilas-engine --bin nilas-server --package nilas-tools --bin nilas
 
 FROM debian:bookworm-slim
+LABEL org.opencontainers.image.title="Nilas" org.opencontainers.image.licenses="Apache-2.0"
 RUN apt-get update \
     && apt-get install --yes --no-install-recommends ca-certificates curl \
     && rm -rf /var/lib/apt/lists/* \
-    && useradd --system --user-group --uid 10001 --home-dir /data nilas \
-    && install --directory --owner=nilas --group=nilas /data
-COPY --from=build /build/target/release/nilas-server /usr/local/bin/
-USER nilas
+    && groupadd --gid 10001 nilas \
+    && useradd --uid 10001 --gid 10001 --home-dir /data --shell /usr/sbin/nologin nilas \
+    && install --directory --owner=nilas --group=nilas /data /var/cache/nilas
+COPY --from=build /build/target/release/nilas-server /build/target/release/nilas /usr/local/bin/
+# Numeric, so that Kubernetes can verify runAsNonRoot.
+USER 10001:10001
 WORKDIR /data
-# Within a container loopback reaches nobody: give NILAS_SERVER_LISTEN=0.0.0.0:9000 and credentials
-# (NILAS_CREDENTIALS_0_ACCESS_KEY, NILAS_CREDENTIALS_0_SECRET_KEY), without which it refuses to start.
+# To be reachable, the node needs NILAS_SERVER_LISTEN=0.0.0.0:9000, and for that, credentials.
 EXPOSE 9000 9001
-HEALTHCHECK --interval=10s --timeout=3s --start-period=5s \
-    CMD ["curl", "--fail", "--silent", "--output", "/dev/null", "http://127.0.0.1:9001/healthz"]
+# Change it together with server.admin or tls.admin.
+ENV HEALTHCHECK_URL=http://127.0.0.1:9001/readyz
+HEALTHCHECK --interval=10s --timeout=3s --start-period=60s \
+    CMD curl --fail --silent --show-error --insecure --noproxy '*' "$HEALTHCHECK_URL" || exit 1
 ENTRYPOINT ["nilas-server"]

@@ -1,0 +1,40 @@
+# One node in front of an S3 origin. docs/DEPLOYMENT.md shows how to fill ./secrets.
+name: nilas
+services:
+  nilas:
+    image: nilas:0.1.0
+    build: ../..
+    restart: unless-stopped
+    environment:
+      NILAS_SERVER_LISTEN: 0.0.0.0:9000
+      NILAS_SERVER_ADMIN: 0.0.0.0:9001
+      NILAS_SERVER_ADMIN_TOKEN_FILE: /run/secrets/admin-token
+      NILAS_AUTH_CREDENTIALS_FILE: /run/secrets/credentials.toml
+      NILAS_ORIGIN_KIND: s3
+      NILAS_ORIGIN_ENDPOINT: ${ORIGIN_ENDPOINT:?set it to the URL of the S3 origin}
+      NILAS_ORIGIN_REGION: ${ORIGIN_REGION:-us-east-1}
+      NILAS_ORIGIN_ACCESS_KEY_FILE: /run/secrets/origin-access-key
+      NILAS_ORIGIN_SECRET_KEY_FILE: /run/secrets/origin-secret-key
+      NILAS_CACHE_DATA_BYTES: ${MEMORY_CACHE:-1GiB}
+      NILAS_DISK_PATH: /var/cache/nilas
+      NILAS_DISK_DATA_BYTES: ${DISK_CACHE:-10GiB}
+      NILAS_LOG_LEVEL: info
+    ports:
+      - 127.0.0.1:9000:9000
+      - 127.0.0.1:9001:9001
+    volumes:
+      - cache:/var/cache/nilas
+      # The directory, because a mount of a single file does not follow its replacement.
+      - ./secrets:/run/secrets:ro
+    read_only: true
+    cap_drop: [ALL]
+    security_opt:
+      - no-new-privileges:true
+      - seccomp=../seccomp.json
+    ulimits:
+      memlock: -1
+      nofile: 524288
+    # server.drain_timeout, and time to flush the disk cache.
+    stop_grace_period: 45s
+volumes:
+  cache:
