@@ -1,0 +1,7 @@
+apiVersion: v2
+name: nilas
+description: Iceberg-aware S3 cache nodes on local NVMe
+type: application
+version: 0.1.0
+appVersion: 0.1.0
+kubeVersion: ">=1.27.0-0"

@@ -1,0 +1,58 @@
+{{/* The keys that the chart sets. */}}
+{{- define "nilas.managedConfig" -}}
+server:
+  listen: 0.0.0.0:9000
+  admin: 0.0.0.0:9001
+  admin_token_file: /etc/nilas/secrets/admin-token
+  drain_delay: {{ .Values.drain.delaySeconds }}s
+  drain_timeout: {{ .Values.drain.timeoutSeconds }}s
+auth:
+  credentials_file: /etc/nilas/secrets/credentials.toml
+disk:
+  path: /var/cache/nilas
+{{- if .Values.tls.existingSecret }}
+tls:
+  certificate: /etc/nilas/tls/tls.crt
+  private_key: /etc/nilas/tls/tls.key
+  admin: true
+{{- end }}
+{{- end -}}
+
+{{/* nilas.toml. Values are written as JSON, which keeps whole numbers whole. */}}
+{{- define "nilas.config" -}}
+{{- $config := deepCopy .Values.config -}}
+{{- if and (eq $config.origin.kind "s3") (not $config.origin.endpoint) -}}
+  {{- fail "set config.origin.endpoint, such as https://s3.eu-central-1.amazonaws.com" -}}
+{{- end -}}
+{{- $managed := include "nilas.managedConfig" . | fromYaml -}}
+{{- range $section, $table := $managed -}}
+  {{- range $key := keys $table -}}
+    {{- if hasKey (get $config $section | default dict) $key -}}
+      {{- fail (printf "remove config.%s.%s: the chart sets it" $section $key) -}}
+    {{- end -}}
+  {{- end -}}
+{{- end -}}
+{{- $config = mergeOverwrite $config $managed -}}
+{{- if not .Values.persistence.enabled }}{{ $config = omit $config "disk" }}{{ end -}}
+{{- range $section, $content := $config -}}
+  {{- $isList := kindIs "slice" $content -}}
+  {{- range $table := ternary $content (list $content) $isList -}}
+    {{- printf (ternary "[[%s]]\n" "[%s]\n" $isList) $section -}}
+    {{- range $key, $value := $table -}}
+      {{- if regexMatch "(secret|secret_key|account_key|token)$" $key -}}
+        {{- fail (printf "config.%s.%s would be stored in a ConfigMap: put it into existingSecret and set %s_file" $section $key $key) -}}
+      {{- end -}}
+      {{- printf "%s = %s\n" $key (toJson $value) -}}
+    {{- end -}}
+  {{- end -}}
+{{- end -}}
+{{- end -}}
+
+{{/* Rolls the pods when `config` changes, except for the limits, the rate and the log level, which reload. */}}
+{{- define "nilas.restartChecksum" -}}
+{{- $config := .Values.config -}}
+{{- $limits := pick ($config.limits | default dict) "buffer_bytes" -}}
+{{- $log := omit ($config.log | default dict) "level" -}}
+{{- $tables := omit ($config.tables | default dict) "bytes_per_second" -}}
+{{- list (omit $config "limits" "log" "tables") $limits $log $tables | toJson | sha256sum -}}
+{{- end -}}

@@ -1,0 +1,5 @@
+apiVersion: v1
+kind: ConfigMap
+metadata: {{- include "nilas.metadata" . | nindent 2 }}
+data:
+  nilas.toml: | {{- include "nilas.config" . | trim | nindent 4 }}

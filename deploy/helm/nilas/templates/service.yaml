@@ -1,0 +1,30 @@
+apiVersion: v1
+kind: Service
+metadata: {{- include "nilas.metadata" . | nindent 2 }}
+  annotations: {{ toJson .Values.service.annotations }}
+spec:
+  type: {{ .Values.service.type }}
+  sessionAffinity: {{ .Values.service.sessionAffinity }}
+  selector: {{- include "nilas.selector" . | nindent 4 }}
+  ports:
+    - {name: s3, port: {{ .Values.service.port }}, targetPort: s3}
+    {{- range $index, $catalog := .Values.config.catalog }}
+    {{- with $catalog.proxy_listen }}
+    - {name: catalog-{{ $index }}, port: {{ splitList ":" . | last }}}
+    {{- end }}
+    {{- end }}
+---
+# Only this Service has the admin port, so that a LoadBalancer never publishes it.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ include "nilas.name" . }}-headless
+  namespace: {{ .Release.Namespace | quote }}
+  labels: {{- include "nilas.labels" . | nindent 4 }}
+    app.kubernetes.io/component: admin
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector: {{- include "nilas.selector" . | nindent 4 }}
+  ports:
+    - {name: admin, port: 9001, targetPort: admin}

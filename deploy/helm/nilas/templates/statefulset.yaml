@@ -1,0 +1,101 @@
+{{- $scheme := empty .Values.tls.existingSecret | ternary "HTTP" "HTTPS" -}}
+apiVersion: apps/v1
+kind: StatefulSet
+metadata: {{- include "nilas.metadata" . | nindent 2 }}
+spec:
+  replicas: {{ .Values.replicas }}
+  serviceName: {{ include "nilas.name" . }}-headless
+  # Affects scaling only; updates still roll one pod at a time.
+  podManagementPolicy: Parallel
+  minReadySeconds: 5
+  selector:
+    matchLabels: {{- include "nilas.selector" . | nindent 6 }}
+  template:
+    metadata:
+      labels: {{- include "nilas.labels" . | nindent 8 }}
+        {{- with .Values.podLabels }}{{ toYaml . | nindent 8 }}{{ end }}
+      annotations:
+        checksum/config: {{ include "nilas.restartChecksum" . | quote }}
+        {{- with .Values.podAnnotations }}{{ toYaml . | nindent 8 }}{{ end }}
+    spec:
+      serviceAccountName: {{ include "nilas.name" . }}
+      enableServiceLinks: false
+      # The drain, and time to flush the disk cache.
+      terminationGracePeriodSeconds: {{ add .Values.drain.delaySeconds .Values.drain.timeoutSeconds 15 }}
+      imagePullSecrets: {{ toJson .Values.image.pullSecrets }}
+      nodeSelector: {{ toJson .Values.nodeSelector }}
+      tolerations: {{ toJson .Values.tolerations }}
+      affinity: {{ toJson .Values.affinity }}
+      topologySpreadConstraints:
+        - maxSkew: 1
+          topologyKey: kubernetes.io/hostname
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels: {{- include "nilas.selector" . | nindent 14 }}
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 10001
+        runAsGroup: 10001
+        fsGroup: 10001
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: {{ toJson .Values.seccompProfile }}
+      containers:
+        - name: nilas
+          image: "{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
+          imagePullPolicy: {{ .Values.image.pullPolicy }}
+          args: [--config, /etc/nilas/config/nilas.toml]
+          env: {{ toJson .Values.env }}
+          resources: {{ toJson .Values.resources }}
+          terminationMessagePolicy: FallbackToLogsOnError
+          ports:
+            - {name: s3, containerPort: 9000}
+            - {name: admin, containerPort: 9001}
+          startupProbe:
+            httpGet: {path: /readyz, port: admin, scheme: {{ $scheme }}}
+            periodSeconds: 2
+            failureThreshold: 150
+          readinessProbe:
+            httpGet: {path: /readyz, port: admin, scheme: {{ $scheme }}}
+            periodSeconds: 3
+            timeoutSeconds: 3
+          livenessProbe:
+            httpGet: {path: /healthz, port: admin, scheme: {{ $scheme }}}
+            periodSeconds: 15
+            timeoutSeconds: 5
+            failureThreshold: 6
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+          # No subPath: the kubelet does not update such mounts, so nothing would reload.
+          volumeMounts:
+            - {name: config, mountPath: /etc/nilas/config, readOnly: true}
+            - {name: secrets, mountPath: /etc/nilas/secrets, readOnly: true}
+            {{- if .Values.tls.existingSecret }}
+            - {name: tls, mountPath: /etc/nilas/tls, readOnly: true}
+            {{- end }}
+            {{- if .Values.persistence.enabled }}
+            - {name: cache, mountPath: /var/cache/nilas}
+            {{- end }}
+      volumes:
+        - name: config
+          configMap: {name: {{ include "nilas.name" . }}}
+        - name: secrets
+          secret:
+            secretName: {{ required "set existingSecret to a Secret with the keys credentials.toml and admin-token" .Values.existingSecret | quote }}
+            defaultMode: 0440
+        {{- with .Values.tls.existingSecret }}
+        - name: tls
+          secret: {secretName: {{ quote . }}, defaultMode: 0440}
+        {{- end }}
+  {{- if .Values.persistence.enabled }}
+  volumeClaimTemplates:
+    - metadata: {name: cache}
+      spec:
+        accessModes: [ReadWriteOnce]
+        {{- with .Values.persistence.storageClass }}
+        storageClassName: {{ quote . }}
+        {{- end }}
+        resources:
+          requests: {storage: {{ quote .Values.persistence.size }}}
+  {{- end }}

@@ -1,0 +1,94 @@
+# Replicas are independent caches of the same origin.
+replicas: 2
+
+image:
+  # Build the Dockerfile and push it to your registry.
+  repository: nilas
+  # Default: the chart's appVersion.
+  tag: ""
+  pullPolicy: IfNotPresent
+  pullSecrets: []
+
+# Required. A Secret with the keys credentials.toml and admin-token, mounted at /etc/nilas/secrets.
+# Name further keys of it in `config`, e.g. origin.secret_key_file: /etc/nilas/secrets/origin-secret-key.
+existingSecret: ""
+
+# nilas.toml (docs/CONFIGURATION.md); a list is a [[section]]. The chart sets the addresses, the drain
+# times and the paths of its volumes.
+config:
+  server:
+    # Match resources.requests.cpu: `auto` would count the host's cores.
+    shards: 2
+    # Turn it on with the kubelet's static CPU policy.
+    pin: false
+  origin:
+    # s3 requires `endpoint`.
+    kind: s3
+  cache:
+    data_bytes: 4GiB
+  disk:
+    data_bytes: 85GiB
+    metadata_bytes: 4GiB
+  log:
+    level: info
+    format: json
+
+drain:
+  # How long a terminating pod still accepts connections while its endpoint is being removed.
+  delaySeconds: 10
+  timeoutSeconds: 30
+
+tls:
+  # A kubernetes.io/tls Secret. With it, the S3 port and the admin port accept only TLS.
+  existingSecret: ""
+
+persistence:
+  # false: memory only, and config.disk is ignored.
+  enabled: true
+  # A class of local NVMe volumes with volumeBindingMode WaitForFirstConsumer. "": the default class.
+  storageClass: local-nvme
+  # More than the sum of the budgets in config.disk.
+  size: 100Gi
+
+resources:
+  requests:
+    cpu: 2
+    memory: 7Gi
+  limits:
+    # The node refuses to start if its budgets exceed this.
+    memory: 7Gi
+
+# Where RuntimeDefault denies io_uring, the node uses epoll. For io_uring, copy deploy/seccomp.json to
+# /var/lib/kubelet/seccomp/nilas.json on each host and set {type: Localhost, localhostProfile: nilas.json}.
+seccompProfile:
+  type: RuntimeDefault
+
+service:
+  type: ClusterIP
+  port: 9000
+  # ClientIP keeps a client on one replica, so that it reads its own overwrites at once.
+  sessionAffinity: ClientIP
+  annotations: {}
+
+serviceAccount:
+  # For workload identity, e.g. eks.amazonaws.com/role-arn.
+  annotations: {}
+
+podDisruptionBudget:
+  enabled: true
+  maxUnavailable: 1
+
+serviceMonitor:
+  # Needs the Prometheus Operator.
+  enabled: false
+  interval: 30s
+  labels: {}
+  # With TLS: serverName, and ca for a private CA.
+  tlsConfig: {}
+
+env: []
+podAnnotations: {}
+podLabels: {}
+nodeSelector: {}
+tolerations: []
+affinity: {}
