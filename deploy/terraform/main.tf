@@ -1,0 +1,95 @@
+# An Auto Scaling group of Nilas nodes on instance-store NVMe behind an internal Network Load Balancer.
+
+terraform {
+  required_version = ">= 1.7"
+  required_providers {
+    aws = {
+      source  = "hashicorp/aws"
+      version = "~> 6.0"
+    }
+  }
+}
+
+data "aws_region" "current" {}
+
+data "aws_partition" "current" {}
+
+data "aws_ec2_instance_type" "node" {
+  instance_type = var.instance_type
+
+  lifecycle {
+    postcondition {
+      condition     = self.instance_storage_supported && self.memory_size >= 8192
+      error_message = "Choose an instance_type with local NVMe storage and 8 GiB of memory or more, such as i4i.xlarge."
+    }
+  }
+}
+
+resource "aws_launch_template" "node" {
+  name_prefix            = "${var.name}-"
+  image_id               = var.ami_id
+  instance_type          = var.instance_type
+  vpc_security_group_ids = [aws_security_group.node.id]
+
+  user_data = base64encode(templatefile("${path.module}/user-data.sh.tftpl", {
+    region       = data.aws_region.current.region
+    endpoint     = "https://s3.${data.aws_region.current.region}.${data.aws_partition.current.dns_suffix}"
+    memory_mib   = data.aws_ec2_instance_type.node.memory_size
+    storage_gb   = data.aws_ec2_instance_type.node.total_instance_storage
+    buckets      = var.buckets
+    read_only    = var.read_only
+    package      = var.package
+    secret_arns  = var.secret_arns
+    extra_config = var.extra_config
+  }))
+
+  iam_instance_profile {
+    arn = aws_iam_instance_profile.node.arn
+  }
+
+  metadata_options {
+    http_endpoint = "enabled"
+    http_tokens   = "required"
+  }
+
+  # Secrets are kept on the root volume.
+  block_device_mappings {
+    device_name = "/dev/xvda"
+    ebs {
+      encrypted   = true
+      volume_type = "gp3"
+    }
+  }
+}
+
+resource "aws_autoscaling_group" "node" {
+  name_prefix               = "${var.name}-"
+  min_size                  = var.instance_count
+  desired_capacity          = var.instance_count
+  max_size                  = var.instance_count + 1
+  vpc_zone_identifier       = var.subnet_ids
+  target_group_arns         = [aws_lb_target_group.s3.arn]
+  health_check_type         = "ELB"
+  health_check_grace_period = 300
+
+  launch_template {
+    id      = aws_launch_template.node.id
+    version = aws_launch_template.node.latest_version
+  }
+
+  instance_refresh {
+    strategy = "Rolling"
+    preferences {
+      min_healthy_percentage = 100
+      max_healthy_percentage = 110
+    }
+  }
+
+  tag {
+    key                 = "Name"
+    value               = var.name
+    propagate_at_launch = true
+  }
+
+  depends_on = [aws_iam_role_policy.node]
+}

@@ -1,0 +1,97 @@
+resource "aws_lb" "s3" {
+  name               = var.name
+  internal           = true
+  load_balancer_type = "network"
+  subnets            = var.subnet_ids
+  security_groups    = [aws_security_group.balancer.id]
+}
+
+resource "aws_lb_target_group" "s3" {
+  name                 = var.name
+  vpc_id               = var.vpc_id
+  protocol             = "TCP"
+  port                 = 9000
+  deregistration_delay = 60
+
+  # Keeps a client on one node of a zone.
+  stickiness {
+    type = "source_ip"
+  }
+
+  health_check {
+    protocol            = "HTTP"
+    port                = 9001
+    path                = "/readyz"
+    interval            = 5
+    timeout             = 3
+    healthy_threshold   = 2
+    unhealthy_threshold = 2
+  }
+
+  # A draining node fails its health check but finishes its requests.
+  target_health_state {
+    enable_unhealthy_connection_termination = false
+  }
+}
+
+resource "aws_lb_listener" "s3" {
+  load_balancer_arn = aws_lb.s3.arn
+  protocol          = "TCP"
+  port              = 9000
+
+  default_action {
+    type             = "forward"
+    target_group_arn = aws_lb_target_group.s3.arn
+  }
+}
+
+resource "aws_security_group" "balancer" {
+  name_prefix = "${var.name}-balancer-"
+  vpc_id      = var.vpc_id
+
+  ingress {
+    description = "S3 clients"
+    protocol    = "tcp"
+    from_port   = 9000
+    to_port     = 9000
+    cidr_blocks = var.client_cidrs
+  }
+
+  egress {
+    description = "Requests and health checks"
+    protocol    = "tcp"
+    from_port   = 9000
+    to_port     = 9001
+    cidr_blocks = ["0.0.0.0/0"]
+  }
+}
+
+resource "aws_security_group" "node" {
+  name_prefix = "${var.name}-node-"
+  vpc_id      = var.vpc_id
+
+  ingress {
+    description     = "Requests"
+    protocol        = "tcp"
+    from_port       = 9000
+    to_port         = 9000
+    security_groups = [aws_security_group.balancer.id]
+  }
+
+  ingress {
+    description     = "Health checks and administration"
+    protocol        = "tcp"
+    from_port       = 9001
+    to_port         = 9001
+    security_groups = [aws_security_group.balancer.id]
+    cidr_blocks     = var.admin_cidrs
+  }
+
+  egress {
+    description = "Origin, catalogs and package mirrors"
+    protocol    = "-1"
+    from_port   = 0
+    to_port     = 0
+    cidr_blocks = ["0.0.0.0/0"]
+  }
+}
