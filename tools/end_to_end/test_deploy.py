@@ -1,0 +1,241 @@
+"""The files in deploy/, checked by their own tools and by starting the node from them; privileges; releases."""
+
+import errno
+import hashlib
+import json
+import os
+import pathlib
+import pwd
+import re
+import shutil
+import subprocess
+import sys
+import tomllib
+
+import pytest
+
+from lakehouse import pki, seccomp
+from lakehouse.deployment import CHART, DEPLOY, SECRETS, SMALL, Host, Pod, chart_inputs, output, render_chart, tool, wait
+from lakehouse.node import SERVER, Node, quiet_environment, run
+from lakehouse.process import Child
+from lakehouse.recorder import REPOSITORY
+from lakehouse.seaweed import OBJECT_BUCKET
+
+VALUES = {"existingSecret": "keys", "config": {"origin": {"endpoint": "https://s3.example.com"}}}
+needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="only root can switch users")
+
+
+def test_licences_bans_and_sources_of_dependencies():
+    output(tool("cargo-deny"), "--locked", "check", "licenses", "bans", "sources", cwd=REPOSITORY)
+
+
+def test_every_artifact_names_the_version_of_the_binary():
+    version = re.fullmatch(r"nilas-server (\d+\.\d+\.\d+) \(commit \S+; debug; features \S+\)\n", run(["--version"])[1])[1]
+    assert f"\n## {version}" in (REPOSITORY / "CHANGELOG.md").read_text()
+    assert f"version: {version}\nappVersion: {version}\n" in (CHART / "Chart.yaml").read_text()
+    assert f"image: nilas:{version}\n" in (DEPLOY / "compose" / "compose.yaml").read_text()
+
+
+def test_only_release_builds_depend_on_git(tmp_path):
+    script, crate = tmp_path / "build", tmp_path / "engine"
+    output("rustc", "--edition=2024", REPOSITORY / "engine" / "build.rs", "-o", script)
+    crate.mkdir()
+
+    def build(profile, commit=""):
+        return output(script, cwd=crate, env={**os.environ, "PROFILE": profile, "BUILD_COMMIT": commit})
+
+    assert "commit unknown;" in build("release") and "commit abc;" in build("release", "abc")
+    git = ["git", "-C", tmp_path, "-c", "user.name=test", "-c", "user.email=test@example.com"]
+    output(*git, "init")
+    output(*git, "commit", "--allow-empty", "--no-gpg-sign", "--message=first")
+    head = output(*git, "rev-parse", "HEAD")[:12]
+    assert f"commit {head};" in build("release") and "logs/HEAD" in build("release")
+    assert head not in build("debug") and "rerun-if-changed" not in build("debug")
+    (crate / "Cargo.toml").touch()
+    assert f"commit {head}-dirty;" in build("release")
+
+
+@pytest.mark.parametrize("address", ["0.0.0.0:0", "[::]:0"])
+@pytest.mark.parametrize(("key", "remedy"), [("listen", "[[credentials]]"), ("admin", "server.admin_token")])
+def test_no_port_opens_beyond_loopback_without_authentication(tmp_path, address, key, remedy):
+    status, text = run([f"--server.{key}", address], cwd=tmp_path)
+    assert status == 1 and "beyond loopback" in text and remedy in text
+
+
+def test_the_catalog_proxy_may_not_send_plain_http_to_the_tls_port():
+    flags = "--validate --tls.certificate=c --tls.private_key=k --origin.kind=s3 --origin.endpoint=http://o".split()
+    flags += "--catalog.name=c --catalog.url=http://c --catalog.proxy_listen=127.0.0.1:0 --catalog.proxy_s3_endpoint".split()
+    status, text = run([*flags, "http://node:9000"])
+    assert status == 1 and "change it to https://" in text
+    assert [run([*flags, url])[0] for url in ["https://node:9000", "http://sidecar:8080"]] == [0, 0]
+
+
+def assert_unprivileged(pid, capabilities):
+    user = pwd.getpwnam("nobody")
+    for path in pathlib.Path(f"/proc/{pid}/task").glob("*/status"):
+        status = {name: set(values) for name, *values in map(str.split, path.read_text().splitlines())}
+        assert status["Uid:"] == {str(user.pw_uid)} and status["Gid:"] == status["Groups:"] == {str(user.pw_gid)}
+        assert status["CapPrm:"] == status["CapEff:"] == {f"{capabilities:016x}"} and status["NoNewPrivs:"] == {"1"}
+
+
+@needs_root
+def test_every_thread_drops_its_privileges(tmp_path, origin):
+    node = Node(origin, tmp_path, keys={"server.user": "nobody"})
+    try:
+        assert node.endpoint.boto3().list_buckets()["Buckets"]
+        assert_unprivileged(node.pid, 0)
+    finally:
+        node.stop()
+
+
+@needs_root
+def test_a_low_port_keeps_only_the_capability_to_bind_it(tmp_path):
+    if subprocess.run(["unshare", "--net", "true"]).returncode:
+        pytest.skip("needs a network namespace")
+    flags = ["--server.user=nobody", "--listen=127.0.0.1:443", "--origin.kind=s3", "--origin.endpoint=http://o"]
+    command = ["unshare", "--net", "sh", "-c", f'{tool("ip", "iproute2")} link set lo up && exec "$@"', "-", SERVER, *flags]
+    log = tmp_path / "log"
+    with Child("the node", command, log, quiet_environment(), lambda: "serves S3" in log.read_text()) as child:
+        assert_unprivileged(child.pid, 1 << 10)
+
+
+def test_an_unknown_user_is_refused(tmp_path):
+    status, text = run(["--server.user=no-such-user"], cwd=tmp_path)
+    assert status == 1 and "useradd" in text
+
+
+def confined(profile):
+    tool("scmp_sys_resolver", "seccomp")
+    return [sys.executable, "-I", seccomp.__file__, profile]
+
+
+@pytest.mark.parametrize("ring", ["io_uring", "epoll"])
+def test_the_compose_service_runs_under_its_seccomp_profile(tmp_path, origin, ring):
+    folder, variables = DEPLOY / "compose", {**os.environ, "ORIGIN_ENDPOINT": f"http://localhost:{origin.port}"}
+    service = json.loads(output(tool("docker-compose"), "config", "--format=json", cwd=folder, env=variables))["services"]["nilas"]
+    profile = json.loads((folder / service["security_opt"][-1].removeprefix("seccomp=")).read_text())
+    # Stricter than shipped, so that a call that the profile lacks cannot go unnoticed.
+    profile["defaultAction"] = "SCMP_ACT_KILL_PROCESS"
+    profile["syscalls"].append({"names": ["clone3"], "action": "SCMP_ACT_ERRNO", "errnoRet": errno.ENOSYS})
+    if ring == "epoll":
+        # EPERM for io_uring, as in Docker's default profile.
+        profile["syscalls"][0]["action"] = "SCMP_ACT_ERRNO"
+    (tmp_path / "profile.json").write_text(json.dumps(profile))
+    secrets = {**SECRETS, "origin-access-key": origin.access_key, "origin-secret-key": origin.secret_key}
+    with Host(tmp_path) as host:
+        for volume in service["volumes"]:
+            host.mount(volume["target"], secrets if volume["type"] == "bind" else None)
+        host.mount("/var/lib/nilas")
+        local = {"BUCKETS": "local", "KIND": "local", "PATH": "/var/lib/nilas"}
+        local = {f"NILAS_BUCKET_GROUP_{name}": value for name, value in local.items()}
+        host.start([*confined(tmp_path / "profile.json"), SERVER], service["environment"] | SMALL | local)
+        assert host.ring() == ring and ("seccomp" in host.text().replace(str(tmp_path), "")) == (ring == "epoll")
+        host.assert_serves()
+        s3 = host.endpoint.boto3()
+        s3.create_bucket(Bucket="local")
+        s3.put_object(Bucket="local", Key="a/b", Body=b"x")
+        s3.copy_object(Bucket="local", Key="c", CopySource="local/a/b")
+        s3.delete_object(Bucket="local", Key="a/b")
+        assert s3.list_objects_v2(Bucket="local")["KeyCount"] == 1
+        s3.close()
+        host.terminate()
+        assert host.exit_status() == 0
+
+
+def test_the_seccomp_profile_denies_what_it_does_not_list():
+    with pytest.raises(AssertionError, match="not implemented"):
+        output(*confined(DEPLOY / "seccomp.json"), "env", "LC_ALL=C", "unshare", "--user", "true")
+
+
+def test_systemd_accepts_the_unit_and_rates_it_hardened(tmp_path):
+    analyze, unit = tool("systemd-analyze", "systemd"), tmp_path / "nilas.service"
+    unit.write_text((DEPLOY / "systemd" / unit.name).read_text().replace("/usr/bin/nilas-server", str(SERVER)))
+    output(analyze, "verify", "--recursive-errors=no", unit)
+    output(analyze, "security", "--offline=true", "--threshold=15", unit)
+
+
+def test_the_chart_passes_lint_and_its_selectors_match():
+    output(tool("helm"), "lint", "--strict", CHART, "--values=-", input=json.dumps(VALUES))
+    objects = render_chart(VALUES, "--set=serviceMonitor.enabled=true")
+    pod = objects["StatefulSet"]["spec"]["template"]
+
+    def selects(kind, target):
+        selector = objects[kind]["spec"]["selector"]
+        return selector.get("matchLabels", selector).items() <= target["metadata"]["labels"].items()
+
+    assert all(selects(kind, pod) for kind in ["StatefulSet", "Service", "Headless", "PodDisruptionBudget"])
+    assert selects("ServiceMonitor", objects["Headless"]) and not selects("ServiceMonitor", objects["Service"])
+
+
+@pytest.mark.parametrize(
+    ("value", "message"),
+    [
+        ("existingSecret=", "set existingSecret"),
+        ("config.origin.endpoint=", "set config.origin.endpoint"),
+        ("config.origin.secret_key=x", "set secret_key_file"),
+        ("config.server.listen=x", "the chart sets it"),
+    ],
+)
+def test_the_chart_refuses_bad_values(value, message):
+    with pytest.raises(AssertionError, match=message):
+        render_chart(VALUES, "--set", value)
+
+
+def test_a_pod_with_tls_reloads_what_does_not_roll_it(tmp_path, origin):
+    authority = pki.Certificate(is_ca=True)
+    leaf = pki.Certificate(authority)
+    values, secrets = chart_inputs(origin)
+    secrets["tls"] = {"tls.crt": leaf.pem.decode(), "tls.key": leaf.key_pem.decode()}
+    values |= {"tls": {"existingSecret": "tls"}, "persistence": {"enabled": False}}
+    values["config"]["catalog"] = [{"name": "lake", "url": "http://127.0.0.1:1", "tables_max": 1_000_000}]
+    first, resized = render_chart(values), render_chart(values, "--set=config.limits.buffer_bytes=1GiB")
+    tuned = render_chart(values, "--set=config.log.level=debug,config.limits.connections_per_shard_max=5000")
+    assert first["StatefulSet"] == tuned["StatefulSet"] != resized["StatefulSet"]
+    with Pod(tmp_path, pki.write(tmp_path / "ca.pem", authority.pem)) as pod:
+        pod.apply(first, secrets)
+        pod.run({"NILAS_CACHE_DATA_BYTES": "64MiB"})
+        pod.assert_serves()
+        pod.apply(tuned, secrets)
+        wait("the ConfigMap is reloaded", lambda: pod.setting("log.level")["value"] == "debug")
+        assert pod.stats()["reload"]["restart_required"] == {}
+
+
+# What user data does to EC2 and to the machine is recorded instead.
+INSTANCE = """
+for name in apt-get mdadm mkfs.xfs mount systemctl; do eval "$name() { echo $name \\$*; }"; done
+lsblk() { echo '/dev/ebs Amazon Elastic Block Store'; printf '%s Amazon EC2 NVMe Instance Storage\\n' $DISKS; }
+aws() { if [ $1 = s3 ]; then printf $PACKAGE >$4; else cat store/$4; fi; }
+"""
+
+
+@pytest.mark.parametrize(("disks", "formatted"), [("/dev/a", "/dev/a"), ("/dev/a /dev/b", "/dev/md0")])
+def test_terraform_user_data_configures_a_working_node(tmp_path, origin, disks, formatted):
+    output(tool("tofu"), "fmt", "-check", "-recursive", DEPLOY / "terraform")
+    variables = {
+        **{"region": "us-east-1", "endpoint": origin.url, "memory_mib": 32768, "storage_gb": 937},
+        **{"buckets": [OBJECT_BUCKET], "read_only": False, "extra_config": '[limits]\nheader_timeout = "9s"'},
+        "package": {"bucket": "b", "key": "k", "sha256": hashlib.sha256(b"genuine").hexdigest()},
+        "secret_arns": {name: name for name in SECRETS},
+    }
+    shutil.copy(DEPLOY / "terraform" / "user-data.sh.tftpl", tmp_path / "template")
+    expression = f'jsonencode(templatefile("template", {json.dumps(variables)}))'
+    rendered = output(tool("tofu"), "console", "-no-color", input=expression, cwd=tmp_path).splitlines()[-1]
+    script = json.loads(json.loads(rendered)).replace("$${", "${")
+    with Host(tmp_path) as host:
+        host.mount("store", SECRETS)
+        config = host.mount("/etc/nilas") / "nilas.toml"
+
+        def boot(package):
+            environment = {**os.environ, "DISKS": disks, "PACKAGE": package, "TMPDIR": str(tmp_path)}
+            return output("bash", "-c", INSTANCE + host.relocate(script), cwd=tmp_path, env=environment)
+
+        with pytest.raises(AssertionError, match="sha256sum"):
+            boot("tampered")
+        commands = boot("genuine")
+        assert f"-L nilas {formatted}\n" in commands and "/dev/ebs" not in commands
+        assert run(["--config", config, "--validate"])[0] == 0
+        assert tomllib.loads(config.read_text())["disk"]["data_bytes"] == "796GB"
+        role = {"AWS_ACCESS_KEY_ID": origin.access_key, "AWS_SECRET_ACCESS_KEY": origin.secret_key}
+        host.start([SERVER, "--config=/etc/nilas/nilas.toml"], SMALL | role)
+        host.assert_serves()
+        assert host.setting("limits.header_timeout")["value"] == "9s"

@@ -1,0 +1,192 @@
+"""The image under runc, the package under systemd, the chart on an API server, the module against its provider.
+
+Opt-in, as root: NILAS_PACKAGING=1. Downloads about 1 GB and needs cargo-deb. The binaries of target/debug stand in
+for the release build.
+"""
+
+import json
+import os
+import re
+import shutil
+import ssl
+import subprocess
+import sys
+import urllib.request
+
+import pytest
+
+from lakehouse import pki
+from lakehouse.deployment import CHART, CREDENTIAL, DEPLOY, SMALL, TOKEN, Host, output, tool, wait
+from lakehouse.process import Child, accepts, free_ports
+from lakehouse.recorder import BINARIES, REPOSITORY
+from lakehouse.seaweed import OBJECT_BUCKET
+
+pytestmark = [pytest.mark.skipif(not os.environ.get("NILAS_PACKAGING"), reason="set NILAS_PACKAGING=1"), pytest.mark.timeout(1800)]
+
+PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+
+
+@pytest.fixture
+def root(tmp_path):
+    """A fresh minimal Debian 12."""
+    base = REPOSITORY / "target" / "programs" / "bookworm"
+    if not base.exists():
+        output(tool("debootstrap"), "--variant=minbase", "bookworm", tmp_path / "base")
+        shutil.move(tmp_path / "base", base)
+    output("cp", "--archive", base, tmp_path / "debian")
+    for name in ["hosts", "resolv.conf"]:
+        shutil.copy(f"/etc/{name}", tmp_path / "debian" / "etc")
+    return tmp_path / "debian"
+
+
+def chroot(root, script):
+    return output("chroot", root, "sh", "-ec", script, env={**os.environ, "PATH": PATH, "DEBIAN_FRONTEND": "noninteractive"})
+
+
+def replay_last_stage(root):
+    """Runs the Dockerfile's RUN and COPY; returns its instructions by name."""
+    stage = (REPOSITORY / "Dockerfile").read_text().replace("\\\n", "").split("FROM debian:bookworm-slim\n")[1]
+    instructions = re.findall(r"^([A-Z]+) (.*)$", stage, re.MULTILINE)
+    for name, arguments in instructions:
+        if name == "RUN":
+            chroot(root, arguments)
+        elif name == "COPY":
+            _, *sources, destination = arguments.split()
+            for source in sources:
+                shutil.copy(BINARIES / source.removeprefix("/build/target/release/"), f"{root}{destination}")
+    return dict(instructions)
+
+
+def test_the_image_runs_under_runc_with_and_without_io_uring(root, tmp_path):
+    image, runc = replay_last_stage(root), [tool("runc"), "--root", tmp_path / "state"]
+    output(*runc, "spec", cwd=tmp_path)
+    spec = json.loads((tmp_path / "config.json").read_text())
+    spec["root"] = {"path": str(root), "readonly": True}
+    spec["mounts"] += [{"source": f"{root}{it}", "destination": it, "options": ["bind"]} for it in ["/data", "/var/cache/nilas"]]
+    spec["linux"]["namespaces"].remove({"type": "network"})
+    spec["linux"]["seccomp"] = json.loads((DEPLOY / "seccomp.json").read_text())
+    user = dict(zip(["uid", "gid"], map(int, image["USER"].split(":"))))
+    for ring, action in [("io_uring", "SCMP_ACT_ALLOW"), ("epoll", "SCMP_ACT_ERRNO")]:
+        host = Host(tmp_path)
+        name = f"nilas-test-{host.admin_port}"
+        variables = {"PATH": PATH, "NILAS_DISK_PATH": "/var/cache/nilas", "NILAS_SERVER_LISTEN": host.endpoint.host, **SMALL}
+        variables |= {f"NILAS_CREDENTIALS_{key.upper()}": value for key, value in CREDENTIAL.items()}
+        environment = [*map("=".join, variables.items()), *map(host.relocate, [image["ENV"], "NILAS_SERVER_ADMIN=127.0.0.1:9001"])]
+        spec["process"] |= {"terminal": False, "capabilities": {}, "user": user, "env": environment}
+        spec["process"] |= {"args": json.loads(image["ENTRYPOINT"]), "cwd": image["WORKDIR"]}
+        spec["linux"]["seccomp"]["syscalls"][0]["action"] = action
+        (tmp_path / "config.json").write_text(json.dumps(spec))
+        try:
+            host.start([*runc, "run", "--bundle", tmp_path, name])
+            assert host.ring() == ring
+            output(*runc, "exec", name, "mkdir", "-p", f"nilas-data/{OBJECT_BUCKET}")
+            host.assert_serves()
+            output(*runc, "exec", name, "sh", "-c", image["HEALTHCHECK"].partition("CMD ")[2])
+            output(*runc, "exec", name, "nilas", "tables", f"--admin=http://127.0.0.1:{host.admin_port}")
+            host.terminate()
+            assert host.exit_status() == 0
+        finally:
+            subprocess.run([*runc, "delete", "--force", name])
+
+
+# Runs in a booted container with a network of its own.
+PACKAGE_LIFE = r"""
+dpkg --install /nilas.deb
+test "$(systemctl is-active nilas)" = inactive
+test -s /usr/share/man/man1/nilas.1.gz -a -s /usr/share/bash-completion/completions/nilas
+sed -i s/10GiB/256MiB/ /etc/nilas/nilas.toml
+user=$(nilas credential create --file /etc/nilas/credentials.toml --json | jq -r '.access_key + ":" + .secret_key')
+s3() { curl -sS --fail-with-body --aws-sigv4 aws:amz:us-east-1:s3 -u "$user" -H x-amz-content-sha256:UNSIGNED-PAYLOAD "$@"; }
+stats() { curl -sS 127.0.0.1:9001/admin/stats | jq -e "$1"; }
+systemctl enable --now nilas
+stats '.node.ring == "io_uring"'
+pid=$(systemctl show --value -p MainPID nilas)
+test "$(stat -c %U /proc/$pid)" = nilas
+s3 -X PUT 127.0.0.1:9000/bucket
+s3 -T /etc/passwd 127.0.0.1:9000/bucket/key
+systemctl reload nilas
+until stats '.reload.succeeded == 1'; do sleep 0.1; done
+echo mistake >>/etc/nilas/nilas.toml
+if systemctl reload nilas; then exit 1; fi
+sed -i /mistake/d /etc/nilas/nilas.toml
+test "$(systemctl show --value -p MainPID nilas)" = $pid
+dpkg --install /nilas.deb
+test "$(systemctl show --value -p MainPID nilas)" != $pid
+grep 256MiB /etc/nilas/nilas.toml
+s3 127.0.0.1:9000/bucket/key | cmp - /etc/passwd
+systemctl restart nilas
+s3 127.0.0.1:9000/bucket/key | cmp - /etc/passwd
+dpkg --purge nilas
+test "$(systemctl is-active nilas)" = inactive
+test ! -e /var/cache/nilas/nilas.cache -a -e /var/lib/nilas/nilas-data/bucket
+touch /passed
+"""
+DRIVER = """[Unit]
+SuccessAction=exit
+FailureAction=exit
+[Service]
+RuntimeMaxSec=300
+ExecStart=/bin/sh -c 'sh -ex /life.sh >/life.log 2>&1; journalctl -u nilas >>/life.log'
+"""
+
+
+def test_the_package_installs_reloads_upgrades_and_purges_under_systemd(root):
+    output(DEPLOY / "debian" / "build.sh", "--prebuilt-debug", "--fast", "--compress-type=gzip", "--output", root / "nilas.deb")
+    chroot(root, "apt-get update; apt-get install --yes --no-install-recommends systemd curl jq")
+    (root / "life.sh").write_text(PACKAGE_LIFE)
+    (root / "etc/systemd/system/life.service").write_text(DRIVER)
+    nspawn = [tool("systemd-nspawn", "systemd-container"), "--register=no", "--keep-unit", "--private-network"]
+    output(*nspawn, "--directory", root, "--boot", "systemd.unit=life.service", stdin=subprocess.DEVNULL)
+    log = (root / "life.log").read_text()
+    sys.stdout.write(log)
+    assert (root / "passed").exists()
+
+
+def test_an_api_server_accepts_the_chart_under_the_restricted_pod_security_standard(tmp_path):
+    client, peer, port = free_ports(3)
+    store, url = f"http://127.0.0.1:{client}", f"https://127.0.0.1:{port}"
+    authority = pki.Certificate(is_ca=True)
+    bundle = pki.write(tmp_path / "ca.pem", authority.pem)
+    certificate, key = pki.Certificate(authority).install(tmp_path).values()
+    (tmp_path / "tokens").write_text(f"{TOKEN},admin,1,system:masters\n")
+    etcd = [tool("etcd"), f"--data-dir={tmp_path}/etcd", f"--listen-peer-urls=http://127.0.0.1:{peer}"]
+    etcd += [f"--listen-client-urls={store}", f"--advertise-client-urls={store}"]
+    server = [tool("kube-apiserver"), f"--etcd-servers={store}", "--bind-address=127.0.0.1", f"--secure-port={port}"]
+    server += [f"--tls-cert-file={certificate}", f"--tls-private-key-file={key}", f"--token-auth-file={tmp_path}/tokens"]
+    server += [f"--service-account-{it}" for it in [f"issuer={url}", f"key-file={certificate}", f"signing-key-file={key}"]]
+    server += ["--advertise-address=192.0.2.1", "--service-cluster-ip-range=10.0.0.0/24"]
+
+    def api(path, body=None):
+        headers = {"Authorization": f"Bearer {TOKEN}", "Content-Type": "application/json"}
+        request = urllib.request.Request(url + path, body and json.dumps(body).encode(), headers)
+        try:
+            return urllib.request.urlopen(request, context=ssl.create_default_context(cafile=bundle)).read()
+        except OSError:
+            return None
+
+    with Child("etcd", etcd, tmp_path / "etcd.log"), Child("the API server", server, tmp_path / "api.log", ready=lambda: accepts(port)):
+        wait("the API server is ready", lambda: api("/readyz"))
+        assert api("/api/v1/namespaces", {"metadata": {"name": "lake", "labels": {"pod-security.kubernetes.io/enforce": "restricted"}}})
+        helm = [tool("helm"), f"--kube-apiserver={url}", f"--kube-token={TOKEN}", f"--kube-ca-file={bundle}", "--kubeconfig=/dev/null"]
+        helm += ["upgrade", "--install", "nilas", CHART, "--namespace=lake", "--set=existingSecret=keys,config.origin.endpoint=https://o"]
+        output(*helm)
+        output(*helm, "--set=tls.existingSecret=tls,seccompProfile.type=Localhost,seccompProfile.localhostProfile=nilas.json")
+        spec = json.loads(api("/apis/apps/v1/namespaces/lake/statefulsets/nilas"))["spec"]["template"]["spec"]
+        spec["volumes"].append({"name": "cache", "persistentVolumeClaim": {"claimName": "cache-nilas-0"}})
+        pods = "/api/v1/namespaces/lake/pods?dryRun=All"
+        assert api(pods, {"metadata": {"name": "nilas-0"}, "spec": spec})
+        assert not api(pods, {"metadata": {"name": "nilas-0"}, "spec": spec | {"securityContext": {}}})
+
+
+def test_the_module_validates_and_plans_with_the_schema_of_the_aws_provider(tmp_path):
+    provider = REPOSITORY / "target" / "programs" / "terraform-provider-aws-6.46.0"
+    if not provider.exists():
+        source = ["--override-channels", "--channel=conda-forge", "terraform-provider-aws=6.46.0"]
+        output("micromamba", "create", "--yes", "--root-prefix", provider.with_name("mamba"), "--prefix", provider, *source)
+    for registry in ["registry.terraform.io", "registry.opentofu.org"]:
+        output("mkdir", "-p", tmp_path / "plugins" / registry)
+        output("cp", "-rs", provider / "plugins/registry.terraform.io/hashicorp", tmp_path / "plugins" / registry)
+    for program in filter(None, [tool("tofu"), shutil.which("terraform")]):
+        module = shutil.copytree(DEPLOY / "terraform", tmp_path / os.path.basename(program))
+        for arguments in [["init", f"-plugin-dir={tmp_path}/plugins"], ["validate"], ["test"]]:
+            output(program, *arguments, "-no-color", cwd=module, env={**os.environ, "CHECKPOINT_DISABLE": "1"})
