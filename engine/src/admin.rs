@@ -8,6 +8,7 @@ mod heat;
 mod hint;
 mod lifecycle;
 mod listener;
+mod live;
 mod order;
 mod purge;
 mod reachability;
@@ -33,10 +34,12 @@ pub use listener::{CONNECTION_LIFETIME, CONNECTIONS_MAX};
 use crate::audit::AuditLog;
 use crate::catalog::Catalogs;
 use crate::config::{Config, Secret};
-use crate::metrics::Metrics;
+use crate::metrics::{Metrics, Prices};
+use crate::node::Node;
 use crate::origin::Origin;
 use crate::purge::PurgePort;
 use crate::tables::Tables;
+use crate::telemetry::Telemetry;
 use crate::trace::Tracer;
 use listener::{BoundedListener, Peer};
 use reachability::Reachability;
@@ -58,10 +61,30 @@ pub struct NodeView {
     pub audit: AuditLog,
     /// Tells what is read.
     pub tracer: Tracer,
+    /// Sampled requests.
+    pub telemetry: Telemetry,
     /// The address of the S3 endpoint.
     pub endpoint: SocketAddr,
     /// The name of the ring body.
     pub ring: &'static str,
+}
+
+impl NodeView {
+    /// The view of a running node.
+    pub fn of(node: &Node) -> NodeView {
+        NodeView {
+            metrics: node.metrics().clone(),
+            origin: Arc::clone(node.origin()),
+            catalogs: node.catalogs().clone(),
+            tables: node.tables().clone(),
+            purges: node.purges().clone(),
+            audit: node.audit(),
+            tracer: node.tracer().clone(),
+            telemetry: node.telemetry().clone(),
+            endpoint: node.endpoint(),
+            ring: node.ring().name(),
+        }
+    }
 }
 
 /// Everything that the pages are made from.
@@ -72,6 +95,7 @@ pub struct AdminState {
     config: serde_json::Value,
     token: Option<Secret>,
     start_time_s: u64,
+    prices: Prices,
     clock: Clock,
 }
 
@@ -84,6 +108,7 @@ impl AdminState {
             config: config.effective_json(),
             token: config.server.admin_token.clone(),
             start_time_s: clock.wall().0 / 1000,
+            prices: config.prices.clone(),
             reachability: Reachability::new(clock.clone()),
             clock,
         })

@@ -19,6 +19,7 @@ use crate::access::Account;
 use crate::metrics::Failure;
 use crate::settings::ClientLimits;
 use crate::shard::Shard;
+use crate::telemetry::ResponseMeter;
 
 pub use link::{Link, Links, Scarce, SendError};
 pub use proxy::is_trusted;
@@ -47,6 +48,8 @@ pub struct Client {
     account: Option<Account>,
     /// Where it comes from, if that is to be recorded.
     peer: Option<Peer>,
+    /// What was sent of the current response.
+    pub meter: ResponseMeter,
 }
 
 /// Why no head came.
@@ -64,7 +67,7 @@ impl Client {
     /// A client on a fresh connection.
     pub fn new(shard: Rc<Shard>, socket: Socket) -> Client {
         // Asked at once: of a connection that was reset nobody can tell any more.
-        let is_recorded = shard.audit.is_on() || shard.tls.is_some();
+        let is_recorded = shard.audit.is_on() || shard.tls.is_some() || shard.sampler.is_detailed();
         let peer = is_recorded.then(|| socket.peer().ok()).flatten();
         let link = Rc::new(Link::new(socket));
         shard.links.borrow_mut().add(&link);
@@ -76,12 +79,18 @@ impl Client {
             head_deadline: None,
             account: None,
             peer,
+            meter: ResponseMeter::default(),
         }
     }
 
     /// Its connection, to be looked at while the client is borrowed.
     pub fn link(&self) -> Rc<Link> {
         Rc::clone(&self.link)
+    }
+
+    /// Where it comes from; asks the kernel if that was not recorded.
+    pub fn peer(&self) -> Option<Peer> {
+        self.peer.or_else(|| self.link.socket.peer().ok())
     }
 
     /// Where it comes from, for a record.
@@ -164,7 +173,9 @@ impl Client {
     /// Sends one answer's next parts, all of them or an error. A client that takes none of them for
     /// too long is an error too.
     pub async fn send(&self, parts: Parts) -> Result<(), SendError> {
-        self.pay(parts.len() as u64);
+        let bytes = parts.len() as u64;
+        self.pay(bytes);
+        self.shard.sampler.sending(&self.meter, bytes);
         let sent = self.link.send(&self.shard.reactor, self.limits(), parts).await;
         if let Err(SendError::TimedOut) = &sent {
             self.shard.counters.failure(Failure::ClientTimeout);

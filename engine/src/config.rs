@@ -54,9 +54,11 @@ use nilas_shards::eviction::EvictionKind;
 
 pub use crate::access::{LimitNumbers, Mode, Scope, Unproven};
 use crate::catalog::CatalogSettings;
+use crate::metrics::Prices;
 use crate::origin::{BucketGroup, OriginSettings, SigningKey};
 pub use crate::put::WriteAllocate;
 use crate::tables::TablesSettings;
+use crate::telemetry::TelemetrySettings;
 use crate::tls::TlsSettings;
 
 /// What configuration is made from.
@@ -119,6 +121,10 @@ pub struct Config {
     pub disk: Option<DiskConfig>,
     /// What one client may take.
     pub limits: LimitsConfig,
+    /// What the origin charges.
+    pub prices: Prices,
+    /// What is recorded of single requests.
+    pub telemetry: TelemetrySettings,
     /// What is logged.
     pub log: LogConfig,
     /// Every value and its source, for people.

@@ -180,7 +180,9 @@ async fn answer_head(shard: &Rc<Shard>, client: &mut Client, head: &RequestHead<
             shard.counters.failure(Failure::Refused);
             audit::note_refused(shard, client, (head, found.as_ref()), &error, id);
             let about = (head.path_raw(), head.method() == Method::Head, id);
-            return answer::refuse(shard, client, &error, about, started).await;
+            let next = answer::refuse(shard, client, &error, about, started).await;
+            shard.sampler.rejected(client, (head, found.as_ref()), &error, (id, started));
+            return next;
         }
     };
     let classified = classify(head, target.bucket.is_some(), target.key.is_some());
@@ -189,11 +191,14 @@ async fn answer_head(shard: &Rc<Shard>, client: &mut Client, head: &RequestHead<
     if let Err(error) = authorise(&request, client) {
         shard.counters.failure(Failure::Refused);
         audit::note_refused(shard, client, (head, found.as_ref()), &error, id);
-        return answer::fail(shard, client, &request, &error, Next::Linger).await;
+        let next = answer::fail(shard, client, &request, &error, Next::Linger).await;
+        shard.sampler.answered(client, &request);
+        return next;
     }
     let next = route(shard, client, &request).await;
     client.set_account(None);
     audit::note_answered(shard, client, &request);
+    shard.sampler.answered(client, &request);
     next
 }
 

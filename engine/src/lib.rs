@@ -14,6 +14,7 @@ pub mod pressure;
 pub mod purge;
 pub mod reading;
 pub mod startup;
+pub mod telemetry;
 pub mod tls;
 pub mod trace;
 
@@ -35,6 +36,7 @@ mod hold;
 mod identity;
 pub mod inner;
 mod invalidate;
+mod log_file;
 mod mapping;
 mod naming;
 mod open;

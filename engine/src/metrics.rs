@@ -11,6 +11,7 @@ mod exposition;
 mod family;
 mod histogram;
 mod label;
+mod savings;
 mod shard;
 mod stats;
 mod tables;
@@ -28,8 +29,9 @@ pub use label::{
     DiskCount, Failure, FillEnd, JournalCount, Operation, OriginEvent, PurgeKind, Resource,
     StatusClass, Tier, WriteAllocation,
 };
+pub use savings::Prices;
 pub use shard::{ShardCells, ShardCounters};
-pub use stats::stats_json;
+pub use stats::{stats_json, summary_json};
 pub use tables::tables_text;
 
 /// The reading side of every shard's counters. Clones read the same cells.

@@ -30,6 +30,7 @@ use crate::purge::PurgePort;
 use crate::socket_file::{SocketFile, SocketFileError};
 use crate::startup;
 use crate::tables::{Lender, Places, Tables, TablesPorts};
+use crate::telemetry::{Telemetry, TelemetryService};
 use crate::tls::Certificates;
 use crate::trace::Tracer;
 use assembly::{Plan, clients_share};
@@ -53,6 +54,7 @@ pub struct Node {
     tables: Tables,
     /// Ends after the shards, whose last records it writes.
     audit: Option<AuditThread>,
+    telemetry: TelemetryService,
     tracer: Tracer,
     signals: Arc<Signals>,
     /// Locked until the node has gone.
@@ -88,6 +90,9 @@ pub enum StartError {
     /// A catalog cannot be set up.
     #[error("{0}")]
     Catalog(String),
+    /// The access log or the trace exporter cannot be set up.
+    #[error("{0}")]
+    Telemetry(String),
     /// A file of `[tls]` cannot be used.
     #[error("{0}")]
     Tls(String),
@@ -251,6 +256,7 @@ impl Node {
             control.spawn(access::follow(plan.access().clone(), source, path));
         }
         let plan = with_tls(plan, config, &control)?;
+        let (plan, telemetry) = with_telemetry(plan, config, &metrics, &control)?;
         let mut node = Node {
             endpoint: config.server.listen,
             socket_file: socket_file(config)?,
@@ -263,6 +269,7 @@ impl Node {
             inner_reads,
             tables,
             audit,
+            telemetry,
             tracer: plan.tracer().clone(),
             signals: Arc::default(),
             device: startup::open_cache_device(config)?,
@@ -356,6 +363,11 @@ impl Node {
         self.audit.as_ref().map(|thread| thread.log().clone()).unwrap_or_default()
     }
 
+    /// Its sampled requests.
+    pub fn telemetry(&self) -> &Telemetry {
+        &self.telemetry.telemetry
+    }
+
     /// Tells what clients read.
     pub fn tracer(&self) -> &Tracer {
         &self.tracer
@@ -436,6 +448,18 @@ fn with_tls(plan: Plan, config: &Config, control: &Runtime) -> Result<Plan, Star
     let plan = plan.with_tls(&certificates);
     control.spawn(certificates.follow());
     Ok(plan)
+}
+
+fn with_telemetry(
+    plan: Plan,
+    config: &Config,
+    metrics: &Metrics,
+    control: &Runtime,
+) -> Result<(Plan, TelemetryService), StartError> {
+    let service =
+        TelemetryService::start(&config.telemetry, metrics, plan.clock(), control.handle())
+            .map_err(StartError::Telemetry)?;
+    Ok((plan.with_telemetry(&service.telemetry), service))
 }
 
 fn socket_file(config: &Config) -> Result<Option<SocketFile>, StartError> {

@@ -91,8 +91,8 @@ impl<'a> Request<'a> {
 
     /// Counts the answer.
     pub fn count(&self, shard: &Shard, status: u16, tier: Tier) {
-        self.notes.status(status);
         let latency = shard.reactor.clock().now().since(self.started);
+        self.notes.answered(status, tier, latency.as_nanos() as u64);
         let operation = metrics_operation(self.classified.operation);
         shard.counters.request(operation, status, tier, latency.as_nanos() as u64);
     }

@@ -31,6 +31,7 @@ use crate::purge::PurgeLog;
 use crate::sample::Samples;
 use crate::settings::NodeSettings;
 use crate::source::{Origins, Sources};
+use crate::telemetry::Sampler;
 use crate::tls::ShardTls;
 use crate::trace::Tracer;
 use crate::written::WrittenTable;
@@ -89,6 +90,8 @@ pub struct Shard {
     pub tracer: Tracer,
     /// The same, for the heat ledger.
     pub samples: Samples,
+    /// Picks requests for the access log, traces and the dashboard.
+    pub sampler: Sampler,
     /// Checks signatures.
     pub verifier: RefCell<Verifier>,
     /// Calls whose boxes are used again.

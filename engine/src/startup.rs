@@ -63,6 +63,7 @@ pub fn probe(config: &Config) -> Result<ProbeReport, Refusal> {
     findings.extend(port::probe("server.admin", "--server.admin", config.server.admin).err());
     findings.extend(config.server.tls.as_ref().and_then(unusable_tls));
     findings.extend(config.log.audit_file.as_deref().and_then(audit::probe));
+    findings.extend(config.telemetry.access_log_file.as_deref().and_then(audit::probe_access_log));
     findings.extend(config.auth.credentials_file.as_deref().and_then(exposed));
     let tables = &config.tables;
     findings.extend(tables.heat.checkpoint_file.as_deref().and_then(heat_checkpoint));
@@ -77,7 +78,8 @@ pub fn probe(config: &Config) -> Result<ProbeReport, Refusal> {
     let proxies = config.catalogs.iter().filter_map(|catalog| catalog.proxy.as_ref());
     let catalog_bytes =
         proxies.map(|it| it.memory_bytes as u64).fold(tables_bytes, u64::saturating_add);
-    let other_bytes = catalog_bytes.saturating_add(tls_bytes(config));
+    let queue_bytes = config.telemetry.queue_bytes_per_shard() * u64::from(shards);
+    let other_bytes = catalog_bytes.saturating_add(tls_bytes(config)).saturating_add(queue_bytes);
     findings.extend(memory::probe(&config.cache, &config.limits, other_bytes, shards));
     let shards = nilas_shards::probe(config.server.ring, usize::from(config.server.shard_count));
     match shards {

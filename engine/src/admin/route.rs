@@ -13,7 +13,7 @@ use serde_json::json;
 use sha2::{Digest, Sha256};
 use subtle::ConstantTimeEq;
 
-use super::{AdminState, Phase, catalog, heat, hint, purge, record, tables, trace};
+use super::{AdminState, NodeView, Phase, catalog, heat, hint, live, purge, record, tables, trace};
 use crate::config::Secret;
 use crate::metrics::{CONTENT_TYPE, NodeFacts, prometheus_text, stats_json, tables_text};
 use crate::origin::OriginSnapshot;
@@ -23,6 +23,9 @@ pub(super) fn routes(state: Arc<AdminState>) -> Router {
     let guarded = Router::new()
         .route("/metrics", get(metrics))
         .route("/admin/stats", get(stats))
+        .route("/admin/top", get(live::top))
+        .route("/admin/slow", get(live::slow))
+        .route("/admin/live", get(live::poll))
         .route("/admin/config", get(config))
         .route("/admin/catalogs", get(catalog::answer))
         .route("/admin/tables", get(tables::answer))
@@ -112,26 +115,32 @@ async fn metrics(State(state): State<Arc<AdminState>>) -> Response {
 
 async fn stats(State(state): State<Arc<AdminState>>) -> Response {
     let Some(node) = state.node.get() else { return starting() };
-    let mut page = stats_json(&node.metrics, origin_snapshot(&state).as_ref());
+    let origin = origin_snapshot(&state);
+    let mut page = stats_json(&node.metrics, origin.as_ref());
+    page["savings"] = json!(state.prices.savings(&node.metrics, origin.as_ref()));
     page["audit"] = node.audit.counts().map_or(json!(null), |counts| {
         json!({"written": counts.written, "dropped": counts.dropped, "failed": counts.failed})
     });
-    page["node"] = json!({
+    page["node"] = node_json(&state, node);
+    Json(page).into_response()
+}
+
+pub(super) fn node_json(state: &AdminState, node: &NodeView) -> serde_json::Value {
+    json!({
         "version": env!("CARGO_PKG_VERSION"),
-        "phase": phase_label(&state),
+        "phase": phase_label(state),
         "endpoint": node.endpoint.to_string(),
         "ring": node.ring,
         "start_time_seconds": state.start_time_s,
         "origin": node.origin.describe(),
-    });
-    Json(page).into_response()
+    })
 }
 
 async fn config(State(state): State<Arc<AdminState>>) -> Response {
     Json(state.config.clone()).into_response()
 }
 
-fn origin_snapshot(state: &AdminState) -> Option<OriginSnapshot> {
+pub(super) fn origin_snapshot(state: &AdminState) -> Option<OriginSnapshot> {
     Some(state.node.get()?.origin.counters()?.snapshot())
 }
 
@@ -142,7 +151,7 @@ pub(super) fn starting() -> Response {
 async fn unknown(uri: http::Uri) -> Response {
     let pages = "/healthz /readyz /metrics /admin/stats /admin/config /admin/catalogs /admin/tables \
                  /admin/tables/file /admin/tables/warm /admin/heat /admin/heat/publish \
-                 /admin/trace /admin/purge /admin/catalog/events";
+                 /admin/top /admin/slow /admin/trace /admin/purge /admin/catalog/events";
     (StatusCode::NOT_FOUND, format!("there is no {}; there are {pages}\n", uri.path()))
         .into_response()
 }

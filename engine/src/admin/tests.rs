@@ -80,6 +80,7 @@ impl Server {
             purges,
             audit: self.audit.clone(),
             tracer: Tracer::default(),
+            telemetry: Telemetry::default(),
             endpoint: self.address,
             ring: "epoll",
         });

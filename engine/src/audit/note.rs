@@ -14,6 +14,7 @@ use nilas_net::target::Target;
 use super::{Outcome, Record};
 use crate::access::is_administrative;
 use crate::client::Client;
+use crate::metrics::Tier;
 use crate::origin::OriginAnswer;
 use crate::request::{Request, RequestId};
 use crate::shard::Shard;
@@ -23,6 +24,10 @@ use crate::shard::Shard;
 pub struct Notes {
     /// The status of the answer; zero while there is none.
     status: Cell<u16>,
+    /// Where the answer came from.
+    tier: Cell<Option<Tier>>,
+    /// How long it took.
+    latency_ns: Cell<u64>,
     /// The code of an error of the node's own.
     code: Cell<&'static str>,
     /// The access key in a request's body.
@@ -32,9 +37,21 @@ pub struct Notes {
 }
 
 impl Notes {
-    /// An answer has this status.
-    pub fn status(&self, status: u16) {
+    /// The request was answered.
+    pub fn answered(&self, status: u16, tier: Tier, latency_ns: u64) {
         self.status.set(status);
+        self.tier.set(Some(tier));
+        self.latency_ns.set(latency_ns);
+    }
+
+    /// How long the answer took; zero while there is none.
+    pub fn latency_ns(&self) -> u64 {
+        self.latency_ns.get()
+    }
+
+    /// The answer's status, error code and source.
+    pub fn outcome(&self) -> (u16, &'static str, Tier) {
+        (self.status.get(), self.code.get(), self.tier.get().unwrap_or(Tier::Node))
     }
 
     /// An answer of the node's own has this code.

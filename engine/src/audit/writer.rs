@@ -2,10 +2,8 @@
 //! looked at now and then: one that was moved away or removed is opened anew under its name, so that
 //! whatever rotates logs may rotate this one.
 
-use std::fs::{File, OpenOptions};
-use std::io::{self, Write};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
-use std::path::{Path, PathBuf};
+use std::io;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
@@ -14,37 +12,27 @@ use std::time::Duration;
 use nilas_base::{Clock, Monotonic};
 
 use super::{Message, Tally};
+use crate::log_file::LogFile;
 
 /// How often the file is looked at.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 /// Records that are written at once.
 const BATCH_RECORDS_MAX: usize = 256;
-/// Who may read a new file: its owner.
-const FILE_MODE: u32 = 0o600;
 
 /// The writing side.
 #[derive(Debug)]
 pub(super) struct Writer {
-    path: PathBuf,
-    file: File,
+    file: LogFile,
     clock: Clock,
     tally: Arc<Tally>,
     looked: Monotonic,
-    told: Told,
-}
-
-/// What the log was told, so that it is told once.
-#[derive(Debug, Default)]
-struct Told {
-    dropped: bool,
-    failing: bool,
-    unopened: bool,
+    has_warned_of_drops: bool,
 }
 
 impl Writer {
     pub(super) fn open(path: &Path, clock: Clock, tally: Arc<Tally>) -> io::Result<Writer> {
-        let (file, looked) = (open(path)?, clock.now());
-        Ok(Writer { path: path.to_owned(), file, clock, tally, looked, told: Told::default() })
+        let (file, looked) = (LogFile::open("log.audit_file", path)?, clock.now());
+        Ok(Writer { file, clock, tally, looked, has_warned_of_drops: false })
     }
 
     /// Writes until the end is told, or nobody is left to tell it.
@@ -68,51 +56,22 @@ impl Writer {
     }
 
     fn write(&mut self, lines: &[u8], count: u64) {
-        // What failed may have left half a line.
-        let first: &[u8] = if self.told.failing { b"\n" } else { b"" };
-        match self.file.write_all(first).and_then(|()| self.file.write_all(lines)) {
-            Ok(()) => {
-                self.tally.written.fetch_add(count, Ordering::Relaxed);
-                if std::mem::take(&mut self.told.failing) {
-                    tracing::warn!("log.audit_file {} is written again", self.path.display());
-                }
-            }
-            Err(error) => {
-                self.tally.failed.fetch_add(count, Ordering::Relaxed);
-                if !std::mem::replace(&mut self.told.failing, true) {
-                    tracing::warn!(
-                        "log.audit_file {} cannot be written: {error}; records are lost until it can",
-                        self.path.display()
-                    );
-                }
-            }
-        }
+        let counter =
+            if self.file.append(lines) { &self.tally.written } else { &self.tally.failed };
+        counter.fetch_add(count, Ordering::Relaxed);
     }
 
     /// Opens the file anew where it is no longer the one under its name; tells what was lost.
     fn look(&mut self) {
         self.looked = self.clock.now();
-        if self.tally.dropped.load(Ordering::Relaxed) > 0 && !self.told.dropped {
-            self.told.dropped = true;
+        if self.tally.dropped.load(Ordering::Relaxed) > 0 && !self.has_warned_of_drops {
+            self.has_warned_of_drops = true;
             tracing::warn!(
                 "records for log.audit_file came faster than they could be written, and some were \
                  lost; nilas_audit_lost_total counts them"
             );
         }
-        let here = self.file.metadata().map(|facts| (facts.dev(), facts.ino())).ok();
-        let named = std::fs::metadata(&self.path).map(|facts| (facts.dev(), facts.ino())).ok();
-        if here.is_some() && here == named {
-            return;
-        }
-        match open(&self.path) {
-            Ok(file) => (self.file, self.told.unopened) = (file, false),
-            Err(error) if !std::mem::replace(&mut self.told.unopened, true) => tracing::warn!(
-                "log.audit_file {} is gone and cannot be opened anew: {error}; records still go to the \
-                 file that was there",
-                self.path.display()
-            ),
-            Err(_) => {}
-        }
+        self.file.reopen_if_rotated();
     }
 }
 
@@ -132,10 +91,6 @@ fn gather(queue: &Receiver<Message>, lines: &mut Vec<u8>) -> (u64, bool) {
         }
     }
     (BATCH_RECORDS_MAX as u64, false)
-}
-
-fn open(path: &Path) -> io::Result<File> {
-    OpenOptions::new().append(true).create(true).mode(FILE_MODE).open(path)
 }
 
 #[cfg(test)]
@@ -180,7 +135,7 @@ mod tests {
         writer(&path).write(b"{}\n", 1);
         assert_eq!(lines(&path), 2);
         let mode = std::fs::metadata(&path).expect("a file").permissions().mode();
-        assert_eq!(mode & 0o777, FILE_MODE);
+        assert_eq!(mode & 0o777, crate::log_file::FILE_MODE);
     }
 
     #[test]

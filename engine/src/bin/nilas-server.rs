@@ -86,17 +86,7 @@ async fn live(config: Config, report: ProbeReport, is_generated: bool) -> Result
     let (node, config) = start(config, report).await?;
     // Only now: the shards, which are started from here, would inherit it.
     nilas_engine::node::give_way_to_shards();
-    state.show(NodeView {
-        metrics: node.metrics().clone(),
-        origin: Arc::clone(node.origin()),
-        catalogs: node.catalogs().clone(),
-        tables: node.tables().clone(),
-        purges: node.purges().clone(),
-        audit: node.audit(),
-        tracer: node.tracer().clone(),
-        endpoint: node.endpoint(),
-        ring: node.ring().name(),
-    });
+    state.show(NodeView::of(&node));
     lifecycle.advance(Phase::Ready);
     print(&welcome(&config, &node, admin_address, is_generated));
     signals.next().await;

@@ -15,7 +15,7 @@ use tracing::level_filters::LevelFilter;
 
 use super::error::{ConfigError, ConfigErrors};
 use super::glob::Glob;
-use super::kind::Value;
+use super::kind::{DECIMAL_SCALE, Value};
 use super::secret::Secret;
 use super::setting::{Settings, Source};
 use super::validate::Stores;
@@ -25,11 +25,13 @@ use super::{
     credential, validate, warm,
 };
 use crate::access::Unproven;
+use crate::metrics::Prices;
 use crate::origin::{
     Addressing, CloudService, CloudSettings, CredentialSource, LocalDirectorySettings,
     OriginSettings, S3Settings,
 };
 use crate::tables::{HeatSettings, Prefetch, TablesSettings, WarmRule};
+use crate::telemetry::{TelemetrySettings, TracingSettings};
 use crate::tls::TlsSettings;
 
 /// Makes a configuration of `settings`, and checks it as a whole.
@@ -70,6 +72,8 @@ pub(super) fn config(settings: Settings, inputs: &Inputs) -> Result<Config, Conf
         cache,
         disk,
         limits: limits(&reader),
+        prices: prices(&reader),
+        telemetry: telemetry(&reader),
         log: log(&reader),
         settings,
     })
@@ -317,6 +321,35 @@ fn limits(reader: &Reader<'_>) -> LimitsConfig {
     }
 }
 
+fn prices(reader: &Reader<'_>) -> Prices {
+    Prices {
+        get_per_1000: reader.decimal("prices", "get_per_1000"),
+        transfer_per_gb: reader.decimal("prices", "transfer_per_gb"),
+        currency: reader.text("prices", "currency"),
+    }
+}
+
+fn telemetry(reader: &Reader<'_>) -> TelemetrySettings {
+    TelemetrySettings {
+        slow_threshold: Some(reader.duration("monitoring", "slow_request_threshold")),
+        top_samples_per_second: reader.count("monitoring", "top_samples_per_second") as u64,
+        access_log_file: reader.path("access_log", "file"),
+        access_log_ratio: reader.decimal("access_log", "sample_ratio"),
+        tracing: trace_export(reader),
+    }
+}
+
+fn trace_export(reader: &Reader<'_>) -> Option<TracingSettings> {
+    Some(TracingSettings {
+        ratio: reader.decimal("tracing", "sample_ratio"),
+        is_parent_based: matches!(reader.value("tracing", "parent_based"), Value::Boolean(true)),
+        service_name: reader.text("tracing", "service_name"),
+        headers: reader.secret("tracing", "headers"),
+        ca_bundle: reader.path("tracing", "ca_bundle"),
+        endpoint: reader.optional_text("tracing", "endpoint")?,
+    })
+}
+
 fn log(reader: &Reader<'_>) -> LogConfig {
     LogConfig {
         level: match reader.text("log", "level").as_str() {
@@ -384,6 +417,13 @@ impl<'a> Reader<'a> {
         }
     }
 
+    fn decimal(&self, section: &str, name: &str) -> f64 {
+        match self.value(section, name) {
+            Value::Decimal(scaled) => *scaled as f64 / DECIMAL_SCALE,
+            other => self.mistaken(other),
+        }
+    }
+
     fn duration(&self, section: &str, name: &str) -> Duration {
         match self.value(section, name) {
             Value::Duration(duration) => *duration,
@@ -446,6 +486,8 @@ mod tests {
         azure(&reader);
         gcs(&reader);
         limits(&reader);
+        prices(&reader);
+        telemetry(&reader);
         log(&reader);
         auth(&reader);
         reader.globs("buckets", "allow");

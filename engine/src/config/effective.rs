@@ -6,7 +6,7 @@ use std::fmt::Write;
 use serde_json::json;
 
 use super::key::{KeyIndex, brackets, is_listed, sections};
-use super::kind::Value;
+use super::kind::{DECIMAL_SCALE, Value};
 use super::secret::HIDDEN;
 use super::setting::{Setting, SettingId, Settings};
 use super::unit::{duration_text, size_text};
@@ -61,6 +61,7 @@ fn json_value(value: &Value) -> serde_json::Value {
         Value::Boolean(boolean) => json!(boolean),
         Value::Text(text) => json!(text),
         Value::Count(count) => json!(count),
+        Value::Decimal(scaled) => json!(*scaled as f64 / DECIMAL_SCALE),
         Value::Auto => json!("auto"),
         Value::Size(bytes) => json!(size_text(*bytes)),
         Value::Duration(duration) => json!(duration_text(*duration)),

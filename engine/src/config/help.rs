@@ -66,7 +66,7 @@ fn placeholder(kind: &Kind) -> String {
         Kind::Address => "IP:PORT".to_owned(),
         Kind::Boolean => "true|false".to_owned(),
         Kind::Choice(words) => words.join("|"),
-        Kind::Count { .. } => "NUMBER".to_owned(),
+        Kind::Count { .. } | Kind::Decimal { .. } => "NUMBER".to_owned(),
         Kind::CountOrAuto { .. } => "NUMBER|auto".to_owned(),
         Kind::Size { .. } | Kind::PowerOfTwoSize { .. } => "SIZE".to_owned(),
         Kind::Duration { .. } => "DURATION".to_owned(),

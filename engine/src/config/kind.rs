@@ -16,6 +16,9 @@ use super::unit::{duration_text, parse_duration, parse_size, size_text};
 /// Characters of a wrong value that an error repeats.
 const FOUND_CHARACTERS_MAX: usize = 80;
 
+/// What one is in [`Value::Decimal`].
+pub(super) const DECIMAL_SCALE: f64 = 1e9;
+
 /// What a key can be.
 #[derive(Clone, Copy, Debug)]
 pub enum Kind {
@@ -34,6 +37,11 @@ pub enum Kind {
     },
     /// A whole number from one, or `auto`.
     CountOrAuto {
+        /// The most.
+        max: u64,
+    },
+    /// A number from zero, with up to nine decimal places.
+    Decimal {
         /// The most.
         max: u64,
     },
@@ -93,6 +101,8 @@ pub enum Value {
     Text(String),
     /// Of [`Kind::Count`].
     Count(u64),
+    /// Of [`Kind::Decimal`], in billionths.
+    Decimal(u64),
     /// Of [`Kind::CountOrAuto`].
     Auto,
     /// Of [`Kind::Size`] and [`Kind::PowerOfTwoSize`], in bytes.
@@ -142,6 +152,10 @@ impl Kind {
             (Kind::Count { .. } | Kind::CountOrAuto { .. }, DeValue::Integer(number)) => {
                 u64::from_str_radix(number.as_str(), number.radix()).ok().map(Value::Count)
             }
+            (Kind::Decimal { .. }, DeValue::Float(number)) => self.parse_word(number.as_str()),
+            (Kind::Decimal { .. }, DeValue::Integer(number)) if number.radix() == 10 => {
+                self.parse_word(number.as_str())
+            }
             (Kind::CountOrAuto { .. }, DeValue::String(text)) if text == "auto" => {
                 Some(Value::Auto)
             }
@@ -168,6 +182,10 @@ impl Kind {
             Kind::Address => parse_address(text).map(Value::Address),
             Kind::Choice(words) => words.contains(&text).then(|| Value::Text(text.to_owned())),
             Kind::Size { .. } | Kind::PowerOfTwoSize { .. } => parse_size(text).map(Value::Size),
+            Kind::Decimal { max } => {
+                let number = text.parse().ok().filter(|it| (0.0..=*max as f64).contains(it))?;
+                Some(Value::Decimal(f64::round(number * DECIMAL_SCALE) as u64))
+            }
             Kind::Duration { .. } => parse_duration(text).map(Value::Duration),
             Kind::Text if !text.trim().is_empty() => Some(Value::Text(text.to_owned())),
             Kind::Secret if !text.is_empty() => Some(Value::Secret(Secret::new(text))),
@@ -236,6 +254,7 @@ impl Kind {
             Kind::Boolean => "true or false".to_owned(),
             Kind::Choice(words) => format!("one of {}", words.join(", ")),
             Kind::Count { min, max } => format!("a whole number from {min} to {max}"),
+            Kind::Decimal { max } => format!("a number from 0 to {max}, such as 0.25"),
             Kind::CountOrAuto { max } => format!("auto or a whole number from 1 to {max}"),
             Kind::Size { min, max } => format!(
                 "a size with a unit from {} to {}, such as 64KiB, 2GiB or 1GB",

@@ -33,6 +33,9 @@ const TIMEOUT: Kind = Kind::Duration { min_ns: SECOND / 100, max_ns: DAY };
 
 const ORIGIN_KINDS: Kind = Kind::Choice(&["local", "s3", "azure", "gcs"]);
 
+const PRICE: Kind = Kind::Decimal { max: 1_000_000 };
+const RATIO: Kind = Kind::Decimal { max: 1 };
+
 /// A simulated latency.
 const LATENCY: Kind = Kind::Duration { min_ns: 0, max_ns: 60 * SECOND };
 
@@ -383,6 +386,36 @@ pub static KEYS: &[Key] = &[
          of the origin), over all shards; more of them wait, and are refused with SlowDown last."),
     key("limits", "keep_alive_idle", TIMEOUT, Some("75s"),
         "How long a connection may wait for its next request."),
+
+    key("prices", "get_per_1000", PRICE, Some("0.0004"),
+        "What the origin charges for 1,000 GET or HEAD requests. Prices are used only to report savings."),
+    key("prices", "transfer_per_gb", PRICE, Some("0"),
+        "What the origin charges for each GB (2^30 bytes) sent to this node."),
+    key("prices", "currency", Kind::Text, Some("USD"),
+        "The currency of these prices."),
+
+    key("monitoring", "slow_request_threshold", Kind::Duration { min_ns: 1000, max_ns: DAY }, Some("1s"),
+        "Requests that take at least this long are listed on the dashboard and always written to the access log."),
+    key("monitoring", "top_samples_per_second", Kind::Count { min: 0, max: 256 }, Some("64"),
+        "Requests that each shard samples to find the hottest keys and tables; 0 turns this off."),
+
+    key("access_log", "file", Kind::Path, None,
+        "A file to which sampled S3 requests are appended as JSON lines. It is reopened after rotation."),
+    key("access_log", "sample_ratio", RATIO, Some("1"),
+        "The share of requests that are logged. Slow requests and 5xx responses are always logged."),
+
+    key("tracing", "endpoint", Kind::Url, None,
+        "An OpenTelemetry collector's OTLP/HTTP address, such as http://localhost:4318. Without it tracing is off."),
+    key("tracing", "sample_ratio", RATIO, Some("0.01"),
+        "The share of requests that are traced."),
+    key("tracing", "parent_based", Kind::Boolean, Some("true"),
+        "Whether the sampled flag of an accepted request's traceparent header overrides tracing.sample_ratio."),
+    key("tracing", "service_name", Kind::Text, Some("nilas"),
+        "The service.name of exported spans."),
+    key("tracing", "headers", Kind::Secret, None,
+        "Headers for the collector, as name=value pairs separated by commas; values may be percent-encoded."),
+    key("tracing", "ca_bundle", Kind::Path, None,
+        "A PEM file of certificates that verify the collector, instead of the public roots."),
 
     key("log", "level", Kind::Choice(&["error", "warn", "info", "debug", "trace"]), Some("warn"),
         "The least severe lines that are written, to standard error."),

@@ -40,8 +40,18 @@ pub(super) fn all(
     errors.extend(rules.exposure(without_credentials));
     errors.extend(origin::check(settings, "origin"));
     errors.extend(rules.origin_decides());
+    errors.extend(tracing_headers(settings));
     errors.extend(rules.budgets(stores));
     errors.extend(stores.disk.into_iter().flat_map(|disk| rules.disk(disk, stores.cache)));
+}
+
+fn tracing_headers(settings: &Settings) -> Option<ConfigError> {
+    let Value::Secret(headers) = &settings.named("tracing", "headers")?.value else { return None };
+    crate::telemetry::parse_headers(headers.expose()).is_none().then(|| ConfigError::Value {
+        place: "tracing.headers".to_owned(),
+        found: "something else (hidden)".to_owned(),
+        expected: "name=value pairs separated by commas".to_owned(),
+    })
 }
 
 /// The least that a store's budget must be.
@@ -140,6 +150,12 @@ impl Rules<'_> {
             ("tls", "client_crl", "client_ca_bundle", "there is no tls.client_ca_bundle"),
             ("tls", "handshake_timeout", "certificate", "there is no tls.certificate"),
             ("tls", "buffer_bytes_per_shard", "certificate", "there is no tls.certificate"),
+            ("access_log", "sample_ratio", "file", "there is no access_log.file"),
+            ("tracing", "sample_ratio", "endpoint", "there is no tracing.endpoint"),
+            ("tracing", "parent_based", "endpoint", "there is no tracing.endpoint"),
+            ("tracing", "service_name", "endpoint", "there is no tracing.endpoint"),
+            ("tracing", "headers", "endpoint", "there is no tracing.endpoint"),
+            ("tracing", "ca_bundle", "endpoint", "there is no tracing.endpoint"),
             ("disk", "data_bytes", "path", "there is no disk.path"),
             ("disk", "metadata_bytes", "path", "there is no disk.path"),
             ("disk", "mapping_bytes", "path", "there is no disk.path"),

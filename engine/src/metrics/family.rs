@@ -306,6 +306,16 @@ impl Metrics {
         self.total(|shard| shard.requests[operation.index()][status.index()].get())
     }
 
+    /// Requests of every operation and status.
+    pub fn all_requests(&self) -> u64 {
+        self.total(|shard| shard.requests.iter().flatten().map(Cell::get).sum())
+    }
+
+    /// Body bytes sent to clients from these tiers.
+    pub fn sent_bytes(&self, tiers: &[Tier]) -> u64 {
+        self.total(|shard| tiers.iter().map(|tier| shard.sent_bytes[tier.index()].get()).sum())
+    }
+
     /// The latencies of every operation and tier that has any, over all shards.
     pub fn latencies(&self) -> Vec<(Operation, Tier, HistogramSnapshot)> {
         let mut latencies = Vec::new();

@@ -84,6 +84,16 @@ impl HistogramSnapshot {
         self.buckets.iter().sum()
     }
 
+    /// What was counted after `earlier`.
+    #[must_use]
+    pub fn since(&self, earlier: &HistogramSnapshot) -> HistogramSnapshot {
+        let buckets = self.buckets.iter().zip(&earlier.buckets).map(|(now, then)| now - then);
+        HistogramSnapshot {
+            buckets: buckets.collect(),
+            sum_ns: self.sum_ns.wrapping_sub(earlier.sum_ns),
+        }
+    }
+
     /// The latency, in microseconds, that `per_mille` of a thousand do not exceed; the border of
     /// its bucket. Zero when nothing was counted.
     pub fn quantile_us(&self, per_mille: u64) -> u64 {

@@ -22,9 +22,7 @@ pub fn stats_json(metrics: &Metrics, origin: Option<&OriginSnapshot>) -> Value {
             "misses": by_tier(metrics, &LOOKUP_TIERS, |shard| &shard.misses),
             "evictions": by_tier(metrics, &LOOKUP_TIERS, |shard| &shard.evictions),
             "fills_begun": total(|shard| &shard.fills_begun),
-            "fills_ended": by_label(FillEnd::ALL.iter().map(|how| {
-                (how.label(), metrics.total(|shard| shard.fills_ended[how.index()].get()))
-            })),
+            "fills_ended": fills_ended(metrics),
             "filled_bytes": total(|shard| &shard.filled_bytes),
             "purges": by_label(PurgeKind::ALL.iter().map(|kind| {
                 (kind.label(), metrics.total(|shard| shard.purges[kind.index()].get()))
@@ -49,9 +47,7 @@ pub fn stats_json(metrics: &Metrics, origin: Option<&OriginSnapshot>) -> Value {
             "requests": requests(metrics),
             "latencies": latencies(metrics),
         },
-        "failures": by_label(Failure::ALL.iter().map(|kind| {
-            (kind.label(), metrics.total(|shard| shard.failures[kind.index()].get()))
-        })),
+        "failures": failures(metrics),
         "origin_events": by_label(OriginEvent::ALL.iter().map(|event| {
             (event.label(), metrics.origin_events(*event))
         })),
@@ -61,6 +57,43 @@ pub fn stats_json(metrics: &Metrics, origin: Option<&OriginSnapshot>) -> Value {
         "shards": metrics.shards().iter().map(|shard| one_shard(shard)).collect::<Vec<_>>(),
         "origin": origin.map(origin_json),
     })
+}
+
+/// The few totals that the dashboard polls; its size does not depend on the number of shards.
+pub fn summary_json(metrics: &Metrics, origin: Option<&OriginSnapshot>) -> Value {
+    let resources = Resource::ALL.iter().map(|resource| {
+        let used = metrics.total(|shard| shard.used[resource.index()].get());
+        let ceiling = metrics.total(|shard| shard.ceilings[resource.index()].get());
+        (resource.label(), json!({"used": used, "ceiling": ceiling}))
+    });
+    json!({
+        "shards": metrics.shards().len(),
+        "resources": resources.collect::<Value>(),
+        "sent_bytes": by_tier(metrics, Tier::ALL, |shard| &shard.sent_bytes),
+        "fills_ended": fills_ended(metrics),
+        "filled_bytes": metrics.total(|shard| shard.filled_bytes.get()),
+        "failures": failures(metrics),
+        "origin_requests": origin.map_or(0, OriginSnapshot::requests),
+        "origin_retries": metrics.origin_events(OriginEvent::Retry),
+        "origin_breaker_open": metrics.is_breaker_open(),
+        "disk_failing": metrics.cache_device().is_failing(),
+    })
+}
+
+fn fills_ended(metrics: &Metrics) -> Value {
+    by_label(
+        FillEnd::ALL
+            .iter()
+            .map(|how| (how.label(), metrics.total(|shard| shard.fills_ended[how.index()].get()))),
+    )
+}
+
+fn failures(metrics: &Metrics) -> Value {
+    by_label(
+        Failure::ALL
+            .iter()
+            .map(|kind| (kind.label(), metrics.total(|shard| shard.failures[kind.index()].get()))),
+    )
 }
 
 fn by_label(entries: impl Iterator<Item = (&'static str, u64)>) -> Value {

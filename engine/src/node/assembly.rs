@@ -37,6 +37,7 @@ use crate::settings::{ClientLimits, NodeSettings};
 use crate::shard::{LARGE_READS_MAX, Shard, Stores};
 use crate::source::{OriginHealth, OriginPatience, OriginSource, Origins, Sources};
 use crate::tables::Tables;
+use crate::telemetry::{Sampler, Telemetry};
 use crate::tls::{Certificates, CurrentAcceptor, ShardTls, TlsSettings};
 use crate::trace::Tracer;
 use crate::written::WRITTEN_MAX;
@@ -57,6 +58,7 @@ pub struct Plan {
     audit: AuditLog,
     tracer: Tracer,
     samples: Samples,
+    telemetry: Telemetry,
     pressure: Option<Pressure>,
     geometry: Geometry,
     budgets: Budgets,
@@ -112,6 +114,7 @@ impl Plan {
             audit: AuditLog::default(),
             tracer: Tracer::default(),
             samples: Samples::default(),
+            telemetry: Telemetry::default(),
             pressure: None,
             geometry: Geometry { origin_id, block_bytes: config.cache.block_bytes, shards },
             budgets: Budgets {
@@ -163,6 +166,12 @@ impl Plan {
     pub fn with_tables(self, tables: &Tables) -> Plan {
         let pressure = self.settings.freshness.watches_catalogs.then(|| tables.pressure().clone());
         Plan { samples: tables.samples().clone(), pressure, ..self }
+    }
+
+    /// The same plan, whose shards sample requests.
+    #[must_use]
+    pub fn with_telemetry(self, telemetry: &Telemetry) -> Plan {
+        Plan { telemetry: telemetry.clone(), ..self }
     }
 
     /// The same plan with TLS on the TCP listener.
@@ -236,6 +245,7 @@ impl Plan {
             audit: self.audit.clone(),
             tracer: self.tracer.clone(),
             samples: self.samples.clone(),
+            sampler: Sampler::new(&self.telemetry, id, reactor.clock()),
             verifier: RefCell::default(),
             call_pool: RefCell::default(),
             calls_in_flight: Cell::new(0),
@@ -368,6 +378,7 @@ fn begin_work(shard: &Rc<Shard>, listener: Listener, pressure: Option<Pressure>)
 async fn report(shard: Weak<Shard>) {
     while let Some(shard) = shard.upgrade() {
         shard.report_use();
+        shard.sampler.tick();
         let pause = shard.reactor.sleep(USE_REPORT_INTERVAL);
         drop(shard);
         pause.await;

@@ -1,4 +1,4 @@
-//! The audit file: it can be appended to, or made. Nothing is made yet.
+//! The audit file and the access log: each can be appended to, or made. Nothing is made yet.
 
 use std::fs::OpenOptions;
 use std::io::ErrorKind;
@@ -10,17 +10,23 @@ use super::fatal;
 
 /// Looks at the file, or at the folder that it is to be made in.
 pub(super) fn probe(path: &Path) -> Option<Finding> {
+    probe_log(path, "log.audit_file", "Refused and administrative requests could not be recorded.")
+}
+
+/// The same for the access log.
+pub(super) fn probe_access_log(path: &Path) -> Option<Finding> {
+    probe_log(path, "access_log.file", "Requests could not be logged.")
+}
+
+fn probe_log(path: &Path, setting: &str, consequence: &'static str) -> Option<Finding> {
     let problem = match OpenOptions::new().append(true).open(path) {
         Ok(_) => return None,
         Err(error) if error.kind() == ErrorKind::NotFound => folder_problem(path)?,
         Err(error) => format!("{} cannot be appended to: {error}.", path.display()),
     };
-    Some(fatal(
-        problem,
-        "Refused and administrative requests could not be recorded.",
-        "Give this user the right to write there, or set log.audit_file to another path."
-            .to_owned(),
-    ))
+    let cure =
+        format!("Give this user the right to write there, or set {setting} to another path.");
+    Some(fatal(problem, consequence, cure))
 }
 
 /// What is wrong with the folder that a file is to be made in.

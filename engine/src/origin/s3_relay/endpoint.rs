@@ -41,9 +41,7 @@ impl Endpoint {
     }
 
     /// Where a request with an absolute URI goes. Leaves it with a `Host` header and a relative URI.
-    pub(in crate::origin) fn take_from(
-        parts: &mut http::request::Parts,
-    ) -> Result<Endpoint, String> {
+    pub(crate) fn take_from(parts: &mut http::request::Parts) -> Result<Endpoint, String> {
         let uri = parts.uri.clone();
         let authority = uri.authority().ok_or("the address has no host")?;
         let scheme = uri.scheme_str().unwrap_or("https");

@@ -1,0 +1,94 @@
+//! Per-request telemetry: the access log, OpenTelemetry spans, slow requests and the hottest keys.
+//! A shard decides whether a request is sampled (`sampler`) and copies it into a preallocated queue (`queue`):
+//! no allocation, lock or wake-up. Formatting and I/O happen on other threads (`access_log`, `otlp`, `live`).
+//! A `record` has no field for a query string or a credential, so no consumer can leak one.
+
+mod access_log;
+mod history;
+mod live;
+mod otlp;
+mod queue;
+mod record;
+mod sampler;
+mod settings;
+mod top;
+mod trace_context;
+mod worker;
+
+use std::sync::Arc;
+
+use nilas_base::Clock;
+use tokio::runtime::Handle;
+
+pub(crate) use otlp::parse_headers;
+pub(crate) use queue::Queues;
+pub(crate) use sampler::{ResponseMeter, Sampler};
+pub use settings::{TelemetrySettings, TracingSettings};
+
+use crate::metrics::Metrics;
+use live::Live;
+use worker::Worker;
+
+/// The queues and what was gathered from them; clones share both. The default records nothing.
+#[derive(Clone, Default)]
+pub struct Telemetry(Arc<Shared>);
+
+#[derive(Default)]
+struct Shared {
+    settings: TelemetrySettings,
+    /// Of sampling decisions and span ids.
+    seed: u64,
+    access_log: Queues,
+    spans: Queues,
+    live: Live,
+}
+
+/// The running consumers. Dropping it flushes them.
+pub(crate) struct TelemetryService {
+    pub(crate) telemetry: Telemetry,
+    _workers: Vec<Worker>,
+}
+
+impl TelemetryService {
+    /// Starts what `settings` enable. The error names the setting to change.
+    pub(crate) fn start(
+        settings: &TelemetrySettings,
+        metrics: &Metrics,
+        clock: &Clock,
+        control: &Handle,
+    ) -> Result<TelemetryService, String> {
+        let shards = metrics.shards().len();
+        let seed = crate::startup::random_bytes().map_err(|error| error.to_string())?;
+        let mut shared = Shared {
+            settings: settings.clone(),
+            seed: u64::from_le_bytes(seed),
+            live: Live::new(shards),
+            ..Shared::default()
+        };
+        let mut workers = Vec::new();
+        if let Some(path) = &settings.access_log_file {
+            shared.access_log = Queues::new(shards, access_log::QUEUED_RECORDS_MAX);
+            workers.push(access_log::start(path, shared.access_log.clone())?);
+        }
+        if let Some(tracing) = &settings.tracing {
+            shared.spans = Queues::new(shards, otlp::QUEUED_SPANS_MAX);
+            workers.push(otlp::start(tracing, shared.spans.clone())?);
+        }
+        let telemetry = Telemetry(Arc::new(shared));
+        control.spawn(live::follow(telemetry.clone(), metrics.clone(), clock.clone()));
+        Ok(TelemetryService { telemetry, _workers: workers })
+    }
+}
+
+impl Telemetry {
+    /// What the dashboard shows.
+    pub(crate) fn live(&self) -> &Live {
+        &self.0.live
+    }
+
+    /// Each consumer's queues, by its label in the metrics.
+    pub(crate) fn sinks(&self) -> [(&'static str, &Queues); 4] {
+        let Shared { access_log, spans, live, .. } = &*self.0;
+        [("access_log", access_log), ("traces", spans), ("slow", &live.slow), ("top", &live.top)]
+    }
+}
