@@ -15,6 +15,7 @@ pub mod purge;
 pub mod reading;
 pub mod reload;
 pub mod startup;
+pub mod telemetry;
 pub mod tls;
 pub mod trace;
 
@@ -37,6 +38,7 @@ mod hold;
 mod identity;
 pub mod inner;
 mod invalidate;
+mod log_file;
 mod mapping;
 mod naming;
 mod open;

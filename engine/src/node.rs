@@ -35,6 +35,7 @@ use crate::purge::PurgePort;
 use crate::socket_file::{SocketFile, SocketFileError};
 use crate::startup;
 use crate::tables::{Lender, Places, Tables, TablesPorts};
+use crate::telemetry::{Telemetry, TelemetryService};
 use crate::trace::Tracer;
 use assembly::{Plan, clients_share};
 use thread::Orders;
@@ -57,6 +58,7 @@ pub struct Node {
     tables: Tables,
     /// Ends after the shards, whose last records it writes.
     audit: Option<AuditThread>,
+    telemetry: TelemetryService,
     tracer: Tracer,
     signals: Arc<Signals>,
     /// Locked until the node has gone.
@@ -92,6 +94,9 @@ pub enum StartError {
     /// A catalog cannot be set up.
     #[error("{0}")]
     Catalog(String),
+    /// The access log or the trace exporter cannot be set up.
+    #[error("{0}")]
+    Telemetry(String),
     /// A file of `[tls]` cannot be used.
     #[error("{0}")]
     Tls(String),
@@ -251,6 +256,7 @@ impl Node {
         let plan = Plan::new(config, origin.id(), clock, port).with_group_ports(group_ports);
         let plan = plan.with_seed(seed).with_audit(log).with_tables(&tables);
         let (live, plan) = LiveSettings::start(config, plan, &origin, &tables, control.handle())?;
+        let (plan, telemetry) = with_telemetry(plan, config, &metrics, &control)?;
         let mut node = Node {
             endpoint: config.server.listen,
             socket_file: socket_file(config)?,
@@ -263,6 +269,7 @@ impl Node {
             inner_reads,
             tables,
             audit,
+            telemetry,
             tracer: plan.tracer().clone(),
             signals: Arc::default(),
             device: startup::open_cache_device(config)?,
@@ -357,6 +364,11 @@ impl Node {
         self.audit.as_ref().map(|thread| thread.log().clone()).unwrap_or_default()
     }
 
+    /// Its sampled requests.
+    pub fn telemetry(&self) -> &Telemetry {
+        &self.telemetry.telemetry
+    }
+
     /// Tells what clients read.
     pub fn tracer(&self) -> &Tracer {
         &self.tracer
@@ -438,6 +450,18 @@ impl Drop for Node {
     fn drop(&mut self) {
         self.end_shards();
     }
+}
+
+fn with_telemetry(
+    plan: Plan,
+    config: &Config,
+    metrics: &Metrics,
+    control: &Runtime,
+) -> Result<(Plan, TelemetryService), StartError> {
+    let service =
+        TelemetryService::start(&config.telemetry, metrics, plan.clock(), control.handle())
+            .map_err(StartError::Telemetry)?;
+    Ok((plan.with_telemetry(&service.telemetry), service))
 }
 
 fn socket_file(config: &Config) -> Result<Option<SocketFile>, StartError> {
