@@ -35,7 +35,7 @@ pub struct ClientSettings {
     pub example: String,
     /// Operations of the client matrix that it has no API for.
     pub lacks: Vec<String>,
-    /// Whether the client matrix leaves it out.
+    /// Whether the client matrix leaves it out; `test_connect.py` then runs it.
     pub untested: bool,
     /// Whether a starting server prints it.
     #[serde(skip_serializing)]
@@ -105,6 +105,7 @@ impl Endpoint<'_> {
         let (scheme, host) = self.url.split_once("://")?;
         Some(match placeholder {
             "url" => quoted(self.url, language),
+            "url_slash" => quoted(&format!("{}/", self.url), language),
             "host" => quoted(host, language),
             "access_key" => quoted(self.access_key, language),
             "secret_key" => quoted(self.secret_key, language),
