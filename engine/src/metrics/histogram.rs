@@ -108,6 +108,12 @@ impl HistogramSnapshot {
         0
     }
 
+    /// The buckets that are not empty: `(upper border in µs, count)`.
+    pub fn buckets(&self) -> Vec<(u64, u64)> {
+        let buckets = self.buckets.iter().enumerate().filter(|(_, count)| **count > 0);
+        buckets.map(|(index, count)| (upper_border_us(index), *count)).collect()
+    }
+
     /// Cumulative counts at 1, 2, 4 … 2^26 µs: `(border in µs, latencies not above it)`. What is
     /// longer is in `count` only.
     pub fn octaves(&self) -> Vec<(u64, u64)> {

@@ -1,4 +1,4 @@
-//! The same numbers as the Prometheus page, as JSON, with quantiles instead of buckets. Made on the
+//! The same numbers as the Prometheus page, as JSON, with quantiles beside the buckets. Made on the
 //! asker's thread, like the page; see `family` for what each number means.
 
 use serde_json::{Map, Value, json};
@@ -132,6 +132,7 @@ fn latencies(metrics: &Metrics) -> Vec<Value> {
             "p90_us": latency.quantile_us(900),
             "p99_us": latency.quantile_us(990),
             "p999_us": latency.quantile_us(999),
+            "buckets": latency.buckets(),
         })
     });
     told.collect()
