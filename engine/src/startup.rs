@@ -6,6 +6,7 @@ mod audit;
 mod check;
 pub mod connect;
 mod device;
+pub mod diagnosis;
 mod directory;
 mod generate;
 mod log;

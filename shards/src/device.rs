@@ -131,13 +131,27 @@ fn open_target(target: &Target, plan: &DevicePlan) -> Result<OpenDevice, DeviceP
 /// Those of [`open_device`], as far as they can be told without writing.
 pub fn check_device(plan: &DevicePlan) -> Result<DeviceProspect, DeviceError> {
     let target = Target::find(&plan.path)?;
-    check_target(&target, plan).map_err(|problem| target.error(problem))
+    check_target(&target, plan, Target::open_existing).map_err(|problem| target.error(problem))
 }
 
-fn check_target(target: &Target, plan: &DevicePlan) -> Result<DeviceProspect, DeviceProblem> {
+/// The same for the device of a running node: opened read-only, and not locked.
+///
+/// # Errors
+/// Those of [`check_device`], except that it is in use.
+pub fn check_device_in_use(plan: &DevicePlan) -> Result<DeviceProspect, DeviceError> {
+    let target = Target::find(&plan.path)?;
+    check_target(&target, plan, |target| target.open_to_read().map(Some))
+        .map_err(|problem| target.error(problem))
+}
+
+fn check_target(
+    target: &Target,
+    plan: &DevicePlan,
+    open: fn(&Target) -> Result<Option<StdFile>, DeviceProblem>,
+) -> Result<DeviceProspect, DeviceProblem> {
     let wanted = plan.lay_out(random_id()?)?;
     let path = target.path.clone();
-    let Some(file) = target.open_existing()? else {
+    let Some(file) = open(target)? else {
         let folder = target.folder()?;
         room::check(&folder, target.kind, wanted.device_bytes)?;
         let access = direct::of_filesystem(&folder, target.kind);

@@ -17,11 +17,15 @@ use crate::origin::OriginSettings;
 /// Looks at the device, where one is configured; makes and changes nothing.
 pub(super) fn probe(config: &Config) -> Option<Finding> {
     let plan = config.device_plan()?;
-    let served = config.origins().find_map(|origin| match origin {
-        OriginSettings::LocalDirectory(local) => served_as_object(&plan.path, &local.path),
+    served_by_an_origin(config, &plan.path)
+        .or_else(|| check_device(&plan).err().map(|error| refused(&error)))
+}
+
+pub(super) fn served_by_an_origin(config: &Config, device: &Path) -> Option<Finding> {
+    config.origins().find_map(|origin| match origin {
+        OriginSettings::LocalDirectory(local) => served_as_object(device, &local.path),
         _ => None,
-    });
-    served.or_else(|| check_device(&plan).err().map(|error| refused(&error)))
+    })
 }
 
 /// What a start would do with the device, a sentence; `None` without one, or where it could not be used.
@@ -84,10 +88,14 @@ fn warn_of_weakness(device: &OpenDevice) {
     }
 }
 
-fn refused(error: &DeviceError) -> Finding {
+pub(super) fn refused(error: &DeviceError) -> Finding {
     let DeviceError { path, problem } = error;
     let cure = match problem {
         DeviceProblem::Missing => format!("{} Or set disk.path.", error.cure()),
+        DeviceProblem::NoRoom { .. } | DeviceProblem::TooSmall { .. } => format!(
+            "{} The budgets are disk.data_bytes, disk.metadata_bytes and disk.mapping_bytes.",
+            error.cure()
+        ),
         _ => error.cure(),
     };
     fatal(

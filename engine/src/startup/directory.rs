@@ -5,6 +5,7 @@ use std::io::ErrorKind;
 use std::path::Path;
 
 use nilas_shards::Finding;
+use rustix::fs::{Access, access};
 
 use super::fatal;
 
@@ -16,8 +17,24 @@ pub(super) fn probe(path: &Path, create: bool) -> Result<(), Finding> {
     if create {
         create_directory(path)?;
     }
+    expect_directory(path)?;
+    let trial = path.join(format!("{TRIAL_PREFIX}{}", std::process::id()));
+    expect_writable(path, std::fs::write(&trial, b"").and_then(|()| std::fs::remove_file(&trial)))
+}
+
+/// The same without a write. Of a directory that a start would create, the parent is checked.
+pub(super) fn probe_read_only(path: &Path, create: bool) -> Result<(), Finding> {
+    let path = match create {
+        true => path.ancestors().find(|it| it.exists()).unwrap_or(Path::new(".")),
+        false => path,
+    };
+    expect_directory(path)?;
+    expect_writable(path, access(path, Access::WRITE_OK | Access::EXEC_OK).map_err(Into::into))
+}
+
+fn expect_directory(path: &Path) -> Result<(), Finding> {
     match std::fs::metadata(path) {
-        Ok(facts) if facts.is_dir() => try_to_write(path),
+        Ok(facts) if facts.is_dir() => Ok(()),
         Ok(_) => Err(fatal(
             format!("{} is not a directory.", path.display()),
             "The local origin has no place for its objects.",
@@ -46,9 +63,8 @@ fn create_directory(path: &Path) -> Result<(), Finding> {
     })
 }
 
-fn try_to_write(path: &Path) -> Result<(), Finding> {
-    let trial = path.join(format!("{TRIAL_PREFIX}{}", std::process::id()));
-    std::fs::write(&trial, b"").and_then(|()| std::fs::remove_file(&trial)).map_err(|error| {
+fn expect_writable(path: &Path, trial: std::io::Result<()>) -> Result<(), Finding> {
+    trial.map_err(|error| {
         fatal(
             format!("The directory {} cannot be written: {error}.", path.display()),
             "Every write through the node would fail.",

@@ -1,0 +1,56 @@
+//! Whether a catalog is reachable and accepts the configured credentials. Uses the watcher's client.
+
+use std::sync::Arc;
+
+use nilas_base::Clock;
+use nilas_iceberg::catalog::{CatalogError, Namespace};
+use nilas_shards::{Finding, Severity};
+
+use super::client::Client;
+use super::settings::{CatalogSettings, ProofSource};
+use super::status::CatalogStatus;
+use super::trouble::Trouble;
+
+/// Reads the catalog's configuration and its first page of namespaces.
+pub async fn probe(settings: &CatalogSettings) -> Result<(), Finding> {
+    let finding = |cause: String, cure: &str| Finding {
+        cause: format!("Catalog {:?} at {}: {cause}.", settings.name, settings.url),
+        consequence: "Its tables are not watched, warmed or prefetched.".to_owned(),
+        cure: cure.to_owned(),
+        severity: Severity::Fatal,
+    };
+    let status = Arc::new(CatalogStatus::new(&settings.name, &settings.url));
+    let client = Client::new(settings, status, Clock::system())
+        .map_err(|cause| finding(cause, "Correct its [[catalog]] section."))?;
+    let listed = async {
+        let routes = client.routes(settings).await?;
+        // Some catalogs serve /v1/config without authentication.
+        let answer = client.ask(&routes.namespaces(&Namespace::default(), "")).await?;
+        answer.error().map_or(Ok(()), |error| Err(Trouble::from(error)))
+    };
+    listed.await.map_err(|trouble| finding(trouble.to_string(), cure(&trouble, &settings.proof)))
+}
+
+fn cure(trouble: &Trouble, proof: &ProofSource) -> &'static str {
+    use CatalogError::{Busy, Failed, Refused, Unauthorised};
+    match trouble {
+        Trouble::Proof { .. }
+        | Trouble::Answered(Unauthorised { .. } | Refused { status: 403, .. }) => match proof {
+            ProofSource::None => "Configure credentials; see `nilas config explain catalog.auth`.",
+            ProofSource::Token(_) => "Set catalog.token to a valid token that may list namespaces.",
+            ProofSource::TokenFile(_) => "Write a valid token to catalog.token_file.",
+            ProofSource::OAuth2(_) => {
+                "Check catalog.oauth2_client_id, oauth2_client_secret, oauth2_scope and oauth2_server_url."
+            }
+            ProofSource::SigV4(_) => {
+                "Check catalog.access_key, secret_key, region and signing_name."
+            }
+        },
+        Trouble::Answered(Busy { .. } | Failed { .. }) => "Check the catalog server's log.",
+        Trouble::Answered(_) => "Check catalog.url (without /v1), warehouse and prefix.",
+        Trouble::TooLong { .. } => "Raise catalog.answer_bytes_max.",
+        Trouble::Unreachable { .. } | Trouble::Slow { .. } | Trouble::Broken { .. } => {
+            "Check catalog.url and the network; for a private CA, set catalog.ca_bundle."
+        }
+    }
+}
