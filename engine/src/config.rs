@@ -40,14 +40,15 @@ pub use credential_file::{exposure, read_credentials_file};
 pub use error::{ConfigError, ConfigErrors};
 pub use flag::Task;
 pub use glob::Glob;
-pub use help::{help_text, reference_markdown};
+pub use help::{help_text, reference_markdown, wrapped};
 pub use key::{Key, KeyIndex, sections};
 pub use kind::{Kind, Value};
 pub use network::Network;
 pub use secret::{HIDDEN, Secret};
 pub use setting::{Setting, SettingId, Settings, Source};
+pub use suggest::nearest;
 pub use table::KEYS;
-pub use unit::{duration_text, size_text};
+pub use unit::{duration_text, parse_duration, parse_size, size_text};
 
 pub use nilas_shards::RingChoice;
 use nilas_shards::area::AreaPolicies;

@@ -28,7 +28,7 @@ mod signer;
 pub use answer::{
     AnswerBody, AnswerSender, BODY_PART_BYTES_MAX, BODY_PARTS_MAX, OriginAnswer, ReceiverGone,
 };
-pub use build::{OriginSetupError, build};
+pub use build::{OriginSetupError, build, build_one};
 pub use counters::{
     LATENCY_BOUNDS_MICROS, OPERATIONS, OperationSnapshot, OriginCounters, OriginOperation,
     OriginSnapshot,
@@ -47,8 +47,8 @@ pub use request::{
     REQUEST_PARTS_MAX, RequestBody,
 };
 pub use routes::Routes;
-pub use s3_relay::S3Relay;
-pub(crate) use s3_relay::{Connector, Endpoint};
+pub use s3_relay::{Connector, Endpoint};
+pub use s3_relay::{S3Relay, s3_error_cure};
 pub use settings::{
     Addressing, BucketGroup, CloudService, CloudSettings, CredentialSource, LocalDirectorySettings,
     OriginSettings, S3Settings,

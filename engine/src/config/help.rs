@@ -83,7 +83,8 @@ fn placeholder(kind: &Kind) -> String {
     }
 }
 
-fn wrapped(text: &str, characters_max: usize) -> Vec<String> {
+/// Breaks a text into lines at its spaces.
+pub fn wrapped(text: &str, characters_max: usize) -> Vec<String> {
     let mut lines = vec![String::new()];
     for word in text.split(' ') {
         let last = lines.last_mut().expect("there is always a line");

@@ -36,7 +36,7 @@ impl SettingId {
 
     /// The value that a dotted name means; in a listed section the item may be left out, which
     /// means the first.
-    pub(super) fn from_dotted(name: &str) -> Option<SettingId> {
+    pub fn from_dotted(name: &str) -> Option<SettingId> {
         let (section, rest) = name.split_once('.')?;
         if let (true, Some((item, key_name))) = (is_listed(section), rest.split_once('.')) {
             let item = parse_item(item)?;

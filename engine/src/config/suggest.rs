@@ -7,7 +7,7 @@ fn edits_max(name: &str) -> usize {
 }
 
 /// The candidate nearest to `name`, the first of equals, where one is near enough.
-pub(super) fn nearest<'a, I>(name: &str, candidates: I) -> Option<&'a str>
+pub fn nearest<'a, I>(name: &str, candidates: I) -> Option<&'a str>
 where
     I: IntoIterator<Item = &'a str>,
 {

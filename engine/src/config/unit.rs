@@ -28,12 +28,12 @@ const DURATION_UNITS: &[(&str, u64)] = &[
 ];
 
 /// Bytes of `text`, such as `64KiB`; `None` when it is not a size.
-pub(super) fn parse_size(text: &str) -> Option<u64> {
+pub fn parse_size(text: &str) -> Option<u64> {
     parse(text, SIZE_UNITS)
 }
 
 /// The duration that `text` names, such as `30ms`; `None` when it is not one.
-pub(super) fn parse_duration(text: &str) -> Option<Duration> {
+pub fn parse_duration(text: &str) -> Option<Duration> {
     parse(text, DURATION_UNITS).map(Duration::from_nanos)
 }
 

@@ -41,7 +41,8 @@ pub fn build(
     Ok(Arc::new(Observed::new(origin, clock.clone())))
 }
 
-fn build_one(
+/// Makes one origin, without counters.
+pub fn build_one(
     settings: &OriginSettings,
     clock: &Clock,
     lent: &LentKeys,

@@ -22,9 +22,10 @@ use nilas_base::Clock;
 use sha2::{Digest, Sha256};
 
 pub(super) use client::PooledClient;
-pub(crate) use connector::Connector;
-pub(crate) use endpoint::Endpoint;
+pub use connector::Connector;
+pub use endpoint::Endpoint;
 pub(super) use exchange::Patience;
+pub use probe::s3_error_cure;
 
 use self::exchange::Exchange;
 use self::head::{Head, Signing};

@@ -23,7 +23,7 @@ pub(super) const CONNECT_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// Makes connections.
 #[derive(Clone)]
-pub(crate) struct Connector {
+pub struct Connector {
     tls: Arc<ClientConfig>,
     connect_time_max: Duration,
 }
@@ -36,7 +36,7 @@ impl std::fmt::Debug for Connector {
 
 impl Connector {
     /// A connector that trusts the certificates in `ca_bundle`, or else the usual public ones.
-    pub(crate) fn new(ca_bundle: Option<&Path>) -> Result<Connector, String> {
+    pub fn new(ca_bundle: Option<&Path>) -> Result<Connector, String> {
         let tls = match ca_bundle {
             Some(path) => read_bundle(path)?,
             None => Trust::from_anchors(webpki_roots::TLS_SERVER_ROOTS).client_config()?,
@@ -51,10 +51,7 @@ impl Connector {
     }
 
     /// A new connection.
-    pub(crate) async fn connect<B>(
-        &self,
-        endpoint: &Endpoint,
-    ) -> Result<SendRequest<B>, OriginError>
+    pub async fn connect<B>(&self, endpoint: &Endpoint) -> Result<SendRequest<B>, OriginError>
     where
         B: Body + Send + 'static,
         B::Data: Send,

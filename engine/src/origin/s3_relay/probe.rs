@@ -30,10 +30,11 @@ pub(super) async fn probe(relay: &S3Relay, bucket: Option<&str>) -> Result<Strin
     }
     let text = answer.body.collect(ERROR_BYTES_MAX).await.unwrap_or_default();
     let code = error_code(&text).unwrap_or("without an S3 error code");
-    Err(format!("{origin} answers {status} {code} for {what}: {}", cure(code, status)))
+    Err(format!("{origin} answers {status} {code} for {what}: {}", s3_error_cure(code, status)))
 }
 
-fn cure(code: &str, status: u16) -> &'static str {
+/// What to do about an S3 error in response to a listing.
+pub fn s3_error_cure(code: &str, status: u16) -> &'static str {
     match (code, status) {
         ("InvalidAccessKeyId" | "SignatureDoesNotMatch", _) => {
             "check the access key and the secret key"
