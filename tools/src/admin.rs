@@ -1,210 +1,278 @@
-//! The operator's side of a node's admin port: one request, one answer, in plain HTTP. What the node
-//! says is wrong is repeated to the person who asked; nothing is tried twice.
+//! The client of a node's admin port: one request per connection, with a timeout and no retry.
+//! The node's error messages are passed on to the user.
 
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HOST, HeaderValue};
-use hyper::http::response::Parts;
-use hyper::{Method, Request, Uri, client::conn::http1};
-use hyper_util::rt::TokioIo;
+use hyper::{Method, Request, Response};
+use nilas_engine::origin::{Connector, Endpoint, OriginError};
 use serde_json::{Value, json};
-use tokio::net::TcpStream;
+
+use crate::exit::{Exit, Failure};
+use crate::output::escape;
 
 #[cfg(test)]
 mod tests;
 
-/// How long the node may take to answer.
-const ANSWER_TIME_MAX: Duration = Duration::from_secs(30);
-/// The longest answer that is read.
-const ANSWER_BYTES_MAX: usize = 1 << 20;
+const DEFAULT_URL: &str = "http://127.0.0.1:9001";
+/// The second is the node's own, so that commands work inside its container.
+const TOKEN_VARIABLES: [&str; 2] = ["NILAS_ADMIN_TOKEN", "NILAS_SERVER_ADMIN_TOKEN"];
+/// The node closes admin connections after this time.
+const RESPONSE_TIME_MAX: Duration = nilas_engine::admin::CONNECTION_LIFETIME;
+/// The longest response: ten thousand tables.
+const RESPONSE_BYTES_MAX: usize = 64 << 20;
 
-/// The longest page: ten thousand tables.
-const PAGE_BYTES_MAX: usize = 64 << 20;
-/// The longest piece of a trace: 65,536 lines of four numbers.
-const TRACE_BYTES_MAX: usize = 8 << 20;
-const NO_TOKEN: &str =
-    "the node asks for a token: give server.admin_token with --token or in NILAS_ADMIN_TOKEN";
-
-/// What is to be purged.
+/// What to purge.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Purge {
-    /// A bucket, or a part of it.
-    Objects {
-        /// The bucket.
-        bucket: String,
-        /// One object of it.
-        key: Option<String>,
-        /// What begins so of it.
-        prefix: Option<String>,
-    },
-    /// A table of a watched catalog.
+pub(crate) enum Purge {
+    Objects { bucket: String, key: Option<String>, prefix: Option<String> },
     Table(String),
 }
 
-/// Which node, and what it asks for.
-#[derive(Clone, Debug, clap::Args)]
-pub struct NodeArguments {
-    /// The node's admin port.
-    #[arg(long, default_value = "http://127.0.0.1:9001")]
+#[derive(Debug, clap::Args)]
+#[command(next_help_heading = "Node options")]
+pub(crate) struct NodeArguments {
+    /// The node's admin port
+    #[arg(long, value_name = "URL", default_value = DEFAULT_URL)]
     admin: String,
-    /// The node's server.admin_token. Without it NILAS_ADMIN_TOKEN is used, which other users of
-    /// this machine cannot see.
+    #[command(flatten)]
+    access: AccessArguments,
+}
+
+#[derive(Debug, clap::Args)]
+#[command(next_help_heading = "Node options")]
+pub(crate) struct NodesArguments {
+    /// The nodes' admin ports; repeat it or use commas
+    #[arg(long, value_name = "URL", default_value = DEFAULT_URL, value_delimiter = ',')]
+    admin: Vec<String>,
+    /// How long to wait for each node
+    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = parse_duration)]
+    timeout: Duration,
+    #[command(flatten)]
+    access: AccessArguments,
+}
+
+#[derive(Debug, clap::Args)]
+struct AccessArguments {
+    /// The value of server.admin_token [env: NILAS_ADMIN_TOKEN]
     #[arg(long)]
     token: Option<String>,
+    /// A file with the token [env: NILAS_SERVER_ADMIN_TOKEN_FILE]
+    #[arg(long, value_name = "FILE", conflicts_with = "token")]
+    token_file: Option<PathBuf>,
+    /// PEM file of the CAs to trust for an https admin port
+    #[arg(long, value_name = "FILE")]
+    ca_bundle: Option<PathBuf>,
 }
 
 impl NodeArguments {
-    /// The port that they mean.
-    pub fn port(&self) -> Result<AdminPort, String> {
-        let token = self.token.clone().or_else(|| std::env::var("NILAS_ADMIN_TOKEN").ok());
-        AdminPort::new(&self.admin, token.as_deref())
+    pub(crate) fn port(&self) -> Result<AdminPort, Failure> {
+        AdminPort::new(
+            &self.admin,
+            self.access.token()?.as_deref(),
+            self.access.ca_bundle.as_deref(),
+        )
     }
+}
+
+impl NodesArguments {
+    /// A node that is named twice counts once.
+    pub(crate) fn ports(&self) -> Result<Vec<AdminPort>, Failure> {
+        let (token, mut ports) = (self.access.token()?, Vec::<AdminPort>::new());
+        for url in &self.admin {
+            let port = AdminPort::new(url, token.as_deref(), self.access.ca_bundle.as_deref())?;
+            if ports.iter().all(|other| other.endpoint != port.endpoint) {
+                ports.push(port.with_timeout(self.timeout));
+            }
+        }
+        Ok(ports)
+    }
+}
+
+impl AccessArguments {
+    fn token(&self) -> Result<Option<String>, Failure> {
+        let variable = |name| std::env::var(name).ok();
+        let token = self.token.clone().or_else(|| TOKEN_VARIABLES.into_iter().find_map(variable));
+        let fallback = variable("NILAS_SERVER_ADMIN_TOKEN_FILE").filter(|_| token.is_none());
+        let Some(path) = self.token_file.clone().or(fallback.map(PathBuf::from)) else {
+            return Ok(token);
+        };
+        match std::fs::read_to_string(&path) {
+            Ok(text) => Ok(Some(text.trim_end().to_owned())),
+            Err(error) => {
+                Err(Exit::InvalidInput.because(format!("cannot read {}: {error}", path.display())))
+            }
+        }
+    }
+}
+
+pub(crate) fn parse_duration(text: &str) -> Result<Duration, &'static str> {
+    let duration = nilas_engine::config::parse_duration(text);
+    duration
+        .filter(|it| it.as_millis() >= 100)
+        .ok_or("expected at least 100ms, with a unit: 500ms, 5s, 1m")
+}
+
+/// Asks all nodes at once; the results are in their order.
+pub(crate) async fn ask_all<F>(ports: &[AdminPort], ask: impl Fn(AdminPort) -> F) -> Vec<F::Output>
+where
+    F: Future<Output: Send> + Send + 'static,
+{
+    let tasks: Vec<_> = ports.iter().map(|port| tokio::spawn(ask(port.clone()))).collect();
+    let mut results = Vec::new();
+    for task in tasks {
+        results.push(task.await.expect("a request does not panic"));
+    }
+    results
 }
 
 /// A node's admin port.
-pub struct AdminPort {
-    host: String,
+#[derive(Clone)]
+pub(crate) struct AdminPort {
+    endpoint: Endpoint,
+    connector: Connector,
     token: Option<HeaderValue>,
+    timeout: Duration,
 }
 
 impl AdminPort {
-    /// The port at `http://host:port`, and what it asks for.
-    pub fn new(url: &str, token: Option<&str>) -> Result<AdminPort, String> {
-        let uri: Uri = url.parse().map_err(|error| format!("{url:?} is no URL: {error}"))?;
-        let host = uri.authority().map(|authority| authority.as_str().to_owned());
-        let (Some("http"), Some(host), "/" | "") = (uri.scheme_str(), host, uri.path()) else {
-            return Err(format!(
-                "{url:?} is no admin port: give http://host:port, the node's server.admin"
-            ));
-        };
-        let bearer = |token| {
-            HeaderValue::from_str(&format!("Bearer {token}"))
-                .map_err(|_| "the token holds characters that no header can".to_owned())
-        };
-        Ok(AdminPort { host, token: token.map(bearer).transpose()? })
+    pub(crate) fn new(
+        url: &str,
+        token: Option<&str>,
+        ca_bundle: Option<&Path>,
+    ) -> Result<AdminPort, Failure> {
+        let invalid = |message: String| Exit::InvalidInput.because(message);
+        let token = token.map(|token| format!("Bearer {token}").parse()).transpose();
+        Ok(AdminPort {
+            endpoint: Endpoint::parse(url).map_err(|error| invalid(format!("--admin: {error}")))?,
+            connector: Connector::new(ca_bundle).map_err(invalid)?,
+            token: token
+                .map_err(|_| invalid("the token contains control characters".to_owned()))?,
+            timeout: RESPONSE_TIME_MAX,
+        })
     }
 
-    /// Has the node forget; returns when it has.
-    pub async fn purge(&self, what: &Purge) -> Result<(), String> {
+    pub(crate) fn with_timeout(self, timeout: Duration) -> AdminPort {
+        AdminPort { timeout, ..self }
+    }
+
+    pub(crate) fn host(&self) -> String {
+        self.endpoint.host_header()
+    }
+
+    /// Returns when the purge is done.
+    pub(crate) async fn purge(&self, what: &Purge) -> Result<(), Failure> {
         let order = match what {
             Purge::Table(table) => json!({"table": table}),
-            Purge::Objects { bucket, key, prefix } => {
-                let mut order = json!({"bucket": bucket});
-                for (name, value) in [("key", key), ("prefix", prefix)] {
-                    if let Some(value) = value {
-                        order[name] = json!(value);
-                    }
-                }
-                order
+            Purge::Objects { bucket, key: Some(key), .. } => json!({"bucket": bucket, "key": key}),
+            Purge::Objects { bucket, prefix: Some(prefix), .. } => {
+                json!({"bucket": bucket, "prefix": prefix})
             }
+            Purge::Objects { bucket, .. } => json!({"bucket": bucket}),
         };
-        let answer = tokio::time::timeout(ANSWER_TIME_MAX, self.post("/admin/purge", &order));
-        let (status, text) = answer.await.map_err(|_| {
-            format!(
-                "{} has not answered within {} s; purge again to know",
-                self.host,
-                ANSWER_TIME_MAX.as_secs()
-            )
-        })??;
-        match status {
-            200 => Ok(()),
-            401 => Err(NO_TOKEN.to_owned()),
-            _ => Err(format!("the node says {status}: {}", complaint(&text))),
-        }
+        self.order("/admin/purge", &order).await.map(drop)
     }
 
-    /// What clients have read since this recorder asked last: lines, the first of which names their
-    /// columns, and how many more reads were lost.
-    pub async fn fetch_trace(&self, recorder: u64) -> Result<(String, u64), String> {
-        let path = format!("/admin/trace?recorder={recorder}");
-        let request = self.request(Method::GET, &path, Full::default());
-        let (head, text) = self.ask(request, TRACE_BYTES_MAX).await?;
+    /// The reads since this recorder last asked, as CSV with a header, and how many were lost.
+    pub(crate) async fn fetch_trace(&self, recorder: u64) -> Result<(String, u64), Failure> {
+        let response = self.send(&format!("/admin/trace?recorder={recorder}"), None).await?;
         let lost =
-            head.headers.get("x-nilas-lost").and_then(|lost| lost.to_str().ok()?.parse().ok());
-        match (head.status.as_u16(), lost) {
-            (200, Some(lost)) => Ok((text, lost)),
-            (200 | 404, _) => Err("the node is too old to be recorded".to_owned()),
-            (401, _) => Err(NO_TOKEN.to_owned()),
-            (status, _) => Err(format!("the node says {status}: {}", complaint(&text))),
+            response.headers().get("x-nilas-lost").and_then(|it| it.to_str().ok()?.parse().ok());
+        Ok((response.into_body(), lost.ok_or("the node does not support traces".to_owned())?))
+    }
+
+    /// GETs JSON.
+    pub(crate) async fn page(&self, path: &str) -> Result<Value, Failure> {
+        self.parse(&self.send(path, None).await?)
+    }
+
+    /// POSTs JSON.
+    pub(crate) async fn order(&self, path: &str, order: &Value) -> Result<Value, Failure> {
+        self.parse(&self.send(path, Some(order)).await?)
+    }
+
+    fn parse(&self, response: &Response<String>) -> Result<Value, Failure> {
+        serde_json::from_str(response.body())
+            .ok()
+            .filter(Value::is_object)
+            .ok_or_else(|| self.wrong_port())
+    }
+
+    fn wrong_port(&self) -> Failure {
+        format!("{} is not a Nilas admin port; set --admin to the node's server.admin", self.host())
+            .into()
+    }
+
+    async fn send(&self, path: &str, body: Option<&Value>) -> Result<Response<String>, Failure> {
+        let host = self.host();
+        let response = tokio::time::timeout(self.timeout, self.exchange(path, body)).await;
+        let response =
+            response.unwrap_or_else(|_| Err(format!("timed out after {:?}", self.timeout)));
+        let response = response.map_err(|cause| {
+            Exit::Unreachable.because(format!(
+                "{host} does not answer: {cause}; check --admin and that the node is running"
+            ))
+        })?;
+        match response.status().as_u16() {
+            200 | 202 => Ok(response),
+            401 => {
+                let problem =
+                    if self.token.is_some() { "refuses the token" } else { "needs a token" };
+                Err(Exit::Denied.because(format!(
+                    "{host} {problem}; give server.admin_token in NILAS_ADMIN_TOKEN or --token-file"
+                )))
+            }
+            // The XML of the S3 port, or a web page.
+            400..500 if response.body().starts_with('<') => Err(self.wrong_port()),
+            status => Err(format!("{host} says {status}: {}", complaint(response.body())).into()),
         }
     }
 
-    /// A page in JSON.
-    pub async fn page(&self, path: &str) -> Result<Value, String> {
-        let request = self.request(Method::GET, path, Full::default());
-        let (head, text) = self.ask(request, PAGE_BYTES_MAX).await?;
-        self.understood(head.status.as_u16(), &text)
-    }
-
-    /// What the node answers to an order.
-    pub async fn order(&self, path: &str, order: &Value) -> Result<Value, String> {
-        let (status, text) = self.post(path, order).await?;
-        self.understood(status, &text)
-    }
-
-    fn understood(&self, status: u16, text: &str) -> Result<Value, String> {
-        match status {
-            200 | 202 => serde_json::from_str(text)
-                .map_err(|error| format!("{} answers with no JSON: {error}", self.host)),
-            401 => Err(NO_TOKEN.to_owned()),
-            _ => Err(format!("the node says {status}: {}", complaint(text))),
-        }
-    }
-
-    async fn post(&self, path: &str, body: &Value) -> Result<(u16, String), String> {
-        let mut request =
-            self.request(Method::POST, path, Full::new(Bytes::from(body.to_string())));
-        request.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
-        let (head, text) = self.ask(request, ANSWER_BYTES_MAX).await?;
-        Ok((head.status.as_u16(), text))
-    }
-
-    async fn ask(
-        &self,
-        request: Request<Full<Bytes>>,
-        bytes_max: usize,
-    ) -> Result<(Parts, String), String> {
-        let away =
-            |error: &dyn std::fmt::Display| format!("{} does not answer: {error}", self.host);
-        let socket = TcpStream::connect(self.address()).await.map_err(|error| away(&error))?;
-        let (mut sender, connection) =
-            http1::handshake(TokioIo::new(socket)).await.map_err(|error| away(&error))?;
-        // It ends with the answer; how it ends is told by the answer.
-        tokio::spawn(async move {
-            let _ = connection.await;
-        });
-        let answer = sender.send_request(request).await.map_err(|error| away(&error))?;
-        let (head, body) = answer.into_parts();
-        let bytes = Limited::new(body, bytes_max).collect().await;
-        let bytes = bytes.map_err(|error| away(&error))?.to_bytes();
-        Ok((head, String::from_utf8_lossy(&bytes).into_owned()))
-    }
-
-    /// Host and port.
-    fn address(&self) -> String {
-        let has_port =
-            self.host.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
-        if has_port { self.host.clone() } else { format!("{}:80", self.host) }
-    }
-
-    fn request(&self, method: Method, path: &str, body: Full<Bytes>) -> Request<Full<Bytes>> {
-        let mut request = Request::new(body);
-        *request.method_mut() = method;
-        *request.uri_mut() = path.parse().expect("a path is a URI");
-        let headers = request.headers_mut();
-        headers.insert(HOST, HeaderValue::from_str(&self.host).expect("it came from a URI"));
+    async fn exchange(&self, path: &str, body: Option<&Value>) -> Result<Response<String>, String> {
+        let mut request = Request::get(path).header(HOST, self.host());
         if let Some(token) = &self.token {
-            headers.insert(AUTHORIZATION, token.clone());
+            request = request.header(AUTHORIZATION, token);
         }
-        request
+        if body.is_some() {
+            request = request.method(Method::POST).header(CONTENT_TYPE, "application/json");
+        }
+        let body = Full::<Bytes>::from(body.map(Value::to_string).unwrap_or_default());
+        let request = request.body(body).map_err(|error| error.to_string())?;
+        let mut sender =
+            self.connector.connect(&self.endpoint).await.map_err(|error| match error {
+                OriginError::Unreachable { cause, .. } => cause.replace("ca_bundle", "--ca-bundle"),
+                _ => "timed out while connecting".to_owned(),
+            })?;
+        let (head, body) =
+            sender.send_request(request).await.map_err(|error| error.to_string())?.into_parts();
+        let body = Limited::new(body, RESPONSE_BYTES_MAX)
+            .collect()
+            .await
+            .map_err(|error| error.to_string())?;
+        Ok(Response::from_parts(head, String::from_utf8_lossy(&body.to_bytes()).into_owned()))
     }
 }
 
-/// What an answer says is wrong: its `error`, or all of it.
+/// A response's `error` field, or all of it.
 fn complaint(text: &str) -> String {
-    let told: Option<Value> = serde_json::from_str(text).ok();
-    let error = told.as_ref().and_then(|told| told["error"].as_str());
-    error.unwrap_or(text.trim()).to_owned()
+    let document: Value = serde_json::from_str(text).unwrap_or_default();
+    document["error"].as_str().unwrap_or(text.trim()).to_owned()
+}
+
+/// A number in a response; zero if it is missing.
+pub(crate) fn number(value: &Value) -> u64 {
+    value.as_u64().unwrap_or(0)
+}
+
+/// A string in a response, safe to print; `-` if it is missing.
+pub(crate) fn text(value: &Value) -> String {
+    escape(value.as_str().unwrap_or("-"))
+}
+
+/// The items of an array in a response.
+pub(crate) fn list(value: &Value) -> impl Iterator<Item = &Value> {
+    value.as_array().into_iter().flatten()
 }

@@ -8,7 +8,7 @@ mod device;
 mod fact;
 mod inspect;
 mod segment;
-pub(crate) mod text;
+mod text;
 mod verify;
 
 #[cfg(test)]

@@ -2,8 +2,13 @@
 //! clients. It contacts nothing. Its Markdown output is docs/CLIENTS.md.
 
 use std::fmt::Write;
+use std::sync::LazyLock;
 
+use clap::builder::{PossibleValue, PossibleValuesParser};
 use nilas_engine::startup::connect::{ClientSettings, Endpoint, clients};
+
+use crate::exit::{Exit, Failure, Report};
+use crate::output::{Style, json_text};
 
 /// The operations of the client matrix.
 const OPERATIONS: [&str; 10] = [
@@ -40,45 +45,77 @@ warm ([how](CONFORMANCE.md#client-matrix)). A dash: the client has no API for th
 /// Arguments of `nilas connect`.
 #[derive(Debug, clap::Args)]
 pub struct ConnectArguments {
-    /// One client, such as duckdb or boto3; all by default.
+    /// The engine or client [default: all]
+    #[arg(ignore_case = true, value_parser = PossibleValuesParser::new(names()))]
     client: Option<String>,
     /// The node's S3 endpoint.
-    #[arg(long, default_value = "http://127.0.0.1:9000")]
+    #[arg(long, value_name = "URL", default_value = "http://127.0.0.1:9000")]
     endpoint: String,
     /// The PEM file of the private CA that issued the node's certificate.
-    #[arg(long)]
+    #[arg(long, value_name = "FILE")]
     ca_bundle: Option<String>,
-    /// Print JSON.
-    #[arg(long)]
-    json: bool,
-    /// Print the documentation page of all clients.
+    /// Print the settings of all clients as Markdown
     #[arg(long, exclusive = true)]
     reference: bool,
 }
 
 impl ConnectArguments {
     /// What to print. The keys are placeholders, so that no secret reaches a terminal.
-    pub fn carry_out(&self) -> Result<String, String> {
+    pub(crate) fn run(&self, json: bool) -> Result<Report, Failure> {
         if self.reference {
-            return Ok(reference());
+            return Ok(if json {
+                json_text(&serde_json::json!({"markdown": reference()}))
+            } else {
+                reference()
+            }
+            .into());
         }
         let url = self.endpoint.trim_end_matches('/');
-        if !matches!(url.split_once("://"), Some(("http" | "https", host)) if !host.contains('/')) {
-            return Err("--endpoint must be http://HOST[:PORT] or https://HOST[:PORT]".to_owned());
-        }
+        nilas_engine::origin::Endpoint::parse(url)
+            .map_err(|error| Exit::InvalidInput.because(error))?;
         let mut chosen = clients(Endpoint { url, ca_bundle: self.ca_bundle.as_deref(), ..EXAMPLE });
-        if let Some(name) = &self.client {
-            let names: Vec<String> = chosen.iter().map(|client| client.name.clone()).collect();
-            chosen.retain(|client| client.name.eq_ignore_ascii_case(name));
-            if chosen.is_empty() {
-                return Err(format!("unknown client {name:?}; choose from {}", names.join(", ")));
-            }
-        }
-        Ok(match self.json {
-            true => serde_json::to_string_pretty(&chosen).expect("strings can be serialised"),
-            false => chosen.iter().map(ClientSettings::to_string).collect(),
-        })
+        chosen.retain(|it| self.client.as_ref().is_none_or(|name| slug(name) == slug(&it.name)));
+        Ok(Report::from(match &chosen[..] {
+            _ if json => json_text(&chosen),
+            [only] => pasteable(only),
+            _ => chosen.iter().map(ClientSettings::to_string).collect(),
+        }))
     }
+}
+
+fn slug(name: &str) -> String {
+    name.to_ascii_lowercase().replace(' ', "-")
+}
+
+/// The clients, for help, completions and suggestions.
+fn names() -> Vec<PossibleValue> {
+    static NAMES: LazyLock<Vec<(String, String)>> = LazyLock::new(|| {
+        clients(EXAMPLE).into_iter().map(|it| (slug(&it.name), it.name)).collect()
+    });
+    NAMES
+        .iter()
+        .map(|(slug, name)| PossibleValue::new(slug.as_str()).alias(name.as_str()))
+        .collect()
+}
+
+/// Valid source in the client's language: what belongs in a shell is a comment.
+fn pasteable(client: &ClientSettings) -> String {
+    let mark = match client.language.as_str() {
+        "sql" => "--",
+        "js" | "rust" => "//",
+        _ => "#",
+    };
+    let comment = |text: String| Style::Dim.paint(&format!("{mark} {text}")) + "\n";
+    let environment = match client.language.as_str() {
+        "sh" => client.environment.clone(),
+        _ => client
+            .environment
+            .lines()
+            .map(|line| comment(format!("In the shell first: {line}")))
+            .collect(),
+    };
+    let title = comment(format!("{}: replace the upper-case placeholders.", client.name));
+    format!("{title}{environment}{}{}", client.code, client.example).trim_end().to_owned()
 }
 
 fn reference() -> String {
@@ -90,7 +127,11 @@ fn reference() -> String {
         let _ = write!(page, "\n| {} | {} |", client.name, OPERATIONS.map(mark).join(" | "));
     }
     for client in &clients {
-        let note = if client.untested { "\n\nNot run by the client matrix." } else { "" };
+        let note = if client.untested {
+            "\n\nNot in the client matrix; see [how it is tested](CONFORMANCE.md#printed-settings)."
+        } else {
+            ""
+        };
         let _ = write!(page, "\n\n## {}{note}", client.name);
         let code = format!("{}{}", client.code, client.example);
         for (language, text) in [("sh", &client.environment), (&client.language, &code)] {

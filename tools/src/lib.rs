@@ -1,18 +1,29 @@
 //! The yard's tools: `tidy` holds the tree to its own rules, `verify` runs every check, `python`
-//! prepares what tests and lab share, `recorder` counts what reaches an origin. `admin`,
-//! `credential`, `tables` and `cache` are what operators use, by the command `nilas`.
+//! prepares what tests and lab share, `recorder` counts what reaches an origin. `cli` is the
+//! operators' command `nilas`, with one module for each of its commands.
 //! Nothing that serves a client depends on this crate.
 
-pub mod admin;
-pub mod cache;
-pub mod connect;
+mod admin;
+mod cache;
+pub mod cli;
+mod config;
+mod connect;
 pub mod credential;
+mod doctor;
+mod exit;
+pub mod launch;
+mod manual;
+mod object;
+mod output;
 mod progress;
+mod purge;
 pub mod python;
 pub mod recorder;
-pub mod tables;
+mod status;
+mod tables;
 pub mod tidy;
-pub mod trace;
+mod top;
+mod trace;
 pub mod verify;
 
 use std::path::Path;

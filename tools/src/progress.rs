@@ -1,11 +1,11 @@
 //! A bar that grows with the bytes that are done: on a terminal only, and gone at the end.
 
-use std::io::{self, IsTerminal, Stderr, Write};
+use std::io::{self, Stderr, Write};
 use std::time::Duration;
 
 use nilas_base::{Clock, Monotonic};
 
-use crate::cache::text::size_text;
+use crate::output::{is_ansi_terminal, size_text};
 
 /// Columns of the bar.
 const BAR_COLUMNS: u64 = 30;
@@ -23,10 +23,10 @@ pub(crate) struct Progress<W: Write> {
 }
 
 impl Progress<Stderr> {
-    /// On standard error, if that is a terminal.
+    /// On standard error, if that is a terminal. A total of zero is unknown.
     pub(crate) fn on_terminal(bytes_total: u64) -> Progress<Stderr> {
         let out = io::stderr();
-        Progress::new(out.is_terminal().then_some(out), Clock::system(), bytes_total)
+        Progress::new(is_ansi_terminal(&out).then_some(out), Clock::system(), bytes_total)
     }
 }
 
@@ -43,13 +43,19 @@ impl<W: Write> Progress<W> {
             return;
         }
         self.drawn = Some(now);
-        let line = line(bytes_done, self.bytes_total, now.since(self.start));
+        let line = match self.bytes_total {
+            0 => size_text(bytes_done),
+            total => line(bytes_done, total, now.since(self.start)),
+        };
         self.draw(&line);
     }
 
-    /// A terminal that takes nothing is no reason to stop.
-    fn draw(&mut self, line: &str) {
+    /// Replaces the line. A failed write is no reason to stop.
+    pub(crate) fn draw(&mut self, line: &str) {
         if let Some(out) = &mut self.out {
+            // A line that wraps could not be erased.
+            let columns = rustix::termios::tcgetwinsize(io::stderr()).map_or(0, |it| it.ws_col);
+            let line = line.get(..usize::from(columns).wrapping_sub(1)).unwrap_or(line);
             let _ = write!(out, "\r\x1b[K{line}").and_then(|()| out.flush());
         }
     }

@@ -11,7 +11,8 @@ use serde_json::{Value, json};
 
 pub use heat::HeatArguments;
 
-use crate::admin::NodeArguments;
+use crate::admin::{NodeArguments, number};
+use crate::exit::{Exit, Failure, Report};
 use crate::progress::Progress;
 
 /// How often a job is asked after.
@@ -20,18 +21,15 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(200);
 /// Of `nilas tables`.
 #[derive(Args)]
 pub struct TablesArguments {
-    /// One table, as catalog.namespace.table: with its faults, and what could not be fetched.
+    /// Show one table in detail, as [catalog.]namespace.table
     table: Option<String>,
-    /// Print what the node says, as JSON.
-    #[arg(long)]
-    json: bool,
     #[command(flatten)]
     node: NodeArguments,
 }
 
 impl TablesArguments {
     /// What is to be printed.
-    pub async fn carry_out(self) -> Result<String, String> {
+    pub(crate) async fn run(self, json: bool) -> Result<Report, Failure> {
         let mut page = self.node.port()?.page("/admin/tables").await?;
         if let Some(name) = &self.table {
             let tables = page["tables"].as_array_mut().map(std::mem::take).unwrap_or_default();
@@ -40,16 +38,17 @@ impl TablesArguments {
             if found.is_empty() {
                 return Err(format!(
                     "the node watches no table {name:?}; `nilas tables` lists them"
-                ));
+                )
+                .into());
             }
-            if !self.json {
-                return Ok(found.iter().map(report::table).collect::<Vec<_>>().join("\n\n"));
+            if !json {
+                return Ok(found.iter().map(report::table).collect::<Vec<_>>().join("\n\n").into());
             }
             page["tables"] = Value::Array(found);
         }
-        match self.json {
-            true => Ok(format!("{page:#}")),
-            false => Ok(report::tables(&page)),
+        match json {
+            true => Ok(format!("{page:#}").into()),
+            false => Ok(report::tables(&page).into()),
         }
     }
 }
@@ -57,30 +56,27 @@ impl TablesArguments {
 /// Of `nilas warm`.
 #[derive(Args)]
 pub struct WarmArguments {
-    /// The table, as catalog.namespace.table, or without the catalog where one alone has it.
+    /// The table, as [catalog.]namespace.table
     table: String,
-    /// Only these columns, and what lies in them, where the format tells columns apart.
+    /// Only these columns and their nested fields (Parquet only)
     #[arg(long, value_delimiter = ',')]
     columns: Vec<String>,
-    /// Only partitions that one of these patterns fits, such as day=2026-*.
+    /// Only partitions that match these patterns, such as day=2026-*
     #[arg(long, value_delimiter = ',')]
     partitions: Vec<String>,
-    /// The files of this snapshot instead of the current one.
+    /// A snapshot ID [default: the current snapshot]
     #[arg(long)]
     snapshot: Option<i64>,
-    /// Do not wait until it is done.
+    /// Start the job and return at once
     #[arg(long)]
     no_wait: bool,
-    /// Print the job as the node tells of it, as JSON.
-    #[arg(long)]
-    json: bool,
     #[command(flatten)]
     node: NodeArguments,
 }
 
 impl WarmArguments {
-    /// What is to be printed at the end; an error where some of it could not be fetched.
-    pub async fn carry_out(self) -> Result<String, String> {
+    /// What is to be printed at the end; the exit code says whether every file was fetched.
+    pub(crate) async fn run(self, json: bool) -> Result<Report, Failure> {
         let port = self.node.port()?;
         let mut order = json!({
             "table": self.table,
@@ -93,17 +89,14 @@ impl WarmArguments {
         let mut job = port.order("/admin/tables/warm", &order).await?;
         if !self.no_wait {
             let path = format!("/admin/tables/warm/{}", job["job"]);
-            let mut progress = Progress::on_terminal(report::number(&job["estimated_bytes"]));
+            let mut progress = Progress::on_terminal(number(&job["estimated_bytes"]));
             while job["ended_at"].is_null() {
-                progress.tell(report::number(&job["bytes_done"]));
+                progress.tell(number(&job["bytes_done"]));
                 tokio::time::sleep(LOOK_INTERVAL).await;
                 job = port.page(&path).await?;
             }
         }
-        let told = if self.json { format!("{job:#}") } else { report::job(&job) };
-        match report::number(&job["failed"]) {
-            0 => Ok(told),
-            _ => Err(format!("some files could not be fetched\n{told}")),
-        }
+        let text = if json { format!("{job:#}") } else { report::job(&job) };
+        Ok(Report { text, exit: Exit::failed_if(number(&job["failed"]) > 0) })
     }
 }

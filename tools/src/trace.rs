@@ -8,8 +8,12 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
+use serde_json::json;
 
 use crate::admin::NodeArguments;
+use crate::exit::{Failure, Report, interruption};
+use crate::output::json_text;
+use crate::progress::Progress;
 
 #[cfg(test)]
 mod tests;
@@ -20,9 +24,9 @@ const FETCH_INTERVAL: Duration = Duration::from_millis(250);
 /// Arguments of the command.
 #[derive(Args, Debug)]
 pub struct RecordArguments {
-    /// The file to write; one that is there is refused.
+    /// The CSV file to write; it must not exist
     file: PathBuf,
-    /// Seconds to record; until it is interrupted by default.
+    /// Stop after this many seconds [default: at Ctrl-C]
     #[arg(long)]
     seconds: Option<u64>,
     #[command(flatten)]
@@ -34,8 +38,10 @@ impl RecordArguments {
     ///
     /// # Errors
     /// What the node or the file said, in words. What was recorded by then is in the file.
-    pub async fn carry_out(self) -> Result<String, String> {
+    pub(crate) async fn run(self, json: bool) -> Result<Report, Failure> {
         let port = self.node.port()?;
+        // An unreachable node leaves no empty file that would block the next try.
+        port.page("/admin/stats").await?;
         let name = self.file.display().to_string();
         let file = File::create_new(&self.file).map_err(|error| format!("{name}: {error}"))?;
         let mut recording = Recording::new(BufWriter::new(file));
@@ -43,9 +49,11 @@ impl RecordArguments {
         let end = until_end(self.seconds);
         tokio::pin!(end);
         let mut is_over = false;
+        let mut progress = Progress::on_terminal(0);
         loop {
             let (lines, lost) = port.fetch_trace(recorder).await?;
             recording.take(&lines, lost).map_err(|error| format!("{name}: {error}"))?;
+            progress.draw(&format!("recording, Ctrl-C stops: {}", recording.told()));
             if is_over {
                 break;
             }
@@ -54,21 +62,23 @@ impl RecordArguments {
                 () = &mut end => is_over = true,
             }
         }
-        Ok(format!("{name}: {}", recording.told()))
+        let Recording { reads, numbers, lost, .. } = &recording;
+        Ok(Report::from(match json {
+            true => json_text(
+                &json!({"file": name, "reads": reads, "objects": numbers.len(), "lost": lost}),
+            ),
+            false => format!("{name}: {}", recording.told()),
+        }))
     }
 }
 
 /// So many seconds, where there are any, or until it is interrupted.
-async fn until_end(seconds: Option<u64>) {
-    let interrupted = tokio::signal::ctrl_c();
-    match seconds {
-        Some(seconds) => tokio::select! {
-            () = tokio::time::sleep(Duration::from_secs(seconds)) => {}
-            _ = interrupted => {}
-        },
-        // Where it cannot be interrupted well, it is ended otherwise.
-        None if interrupted.await.is_err() => std::future::pending().await,
-        None => {}
+fn until_end(seconds: Option<u64>) -> impl Future<Output = ()> {
+    let interrupted = interruption();
+    async move {
+        let _ =
+            tokio::time::timeout(seconds.map_or(Duration::MAX, Duration::from_secs), interrupted)
+                .await;
     }
 }
 

@@ -1,11 +1,7 @@
 //! `cargo demo`: a node before a local directory that is made to answer like a distant object
 //! store, a sample Iceberg table of TPC-H rows, and one question asked of it twice. The second time
 //! nothing is fetched. Then the node stays up, for other engines to be tried.
-#![allow(
-    clippy::print_stdout,
-    clippy::print_stderr,
-    reason = "a program that speaks to a terminal"
-)]
+#![allow(clippy::print_stderr, reason = "a program that speaks to a terminal")]
 
 mod house;
 mod http;
@@ -15,6 +11,7 @@ mod sample;
 mod storage;
 
 use std::error::Error;
+use std::io::{self, Write};
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -38,6 +35,17 @@ struct Arguments {
     json: bool,
 }
 
+impl Arguments {
+    /// Prints for people: with `--json`, to standard error. A closed pipe does not stop the demo.
+    fn say(&self, text: std::fmt::Arguments<'_>) {
+        let _ = if self.json {
+            writeln!(io::stderr(), "{text}")
+        } else {
+            writeln!(io::stdout(), "{text}")
+        };
+    }
+}
+
 fn main() -> ExitCode {
     // The alias takes arguments with and without a leading `--`.
     let arguments = Arguments::parse_from(std::env::args().filter(|argument| argument != "--"));
@@ -53,14 +61,14 @@ fn main() -> ExitCode {
 fn run(arguments: &Arguments) -> Result<(), Box<dyn Error>> {
     let house = House::open()?;
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
-    let (report, metadata_location) = runtime.block_on(show(&house))?;
-    print!("\n{}", report.table());
+    let (report, metadata_location) = runtime.block_on(show(&house, arguments))?;
+    arguments.say(format_args!("\n{}", report.table().trim_end()));
     if !arguments.once {
-        println!("\nThe node stays up. The table: {metadata_location}");
-        println!("{}\nCtrl-C ends it.", house.connect_text());
+        arguments.say(format_args!("\nThe node stays up. The table: {metadata_location}"));
+        arguments.say(format_args!("{}\nCtrl-C ends it.", house.connect_text()));
     }
     if arguments.json {
-        println!("{}", serde_json::to_string(&report)?);
+        let _ = writeln!(io::stdout(), "{}", serde_json::to_string(&report)?);
     }
     if !arguments.once {
         runtime.block_on(tokio::signal::ctrl_c())?;
@@ -70,28 +78,28 @@ fn run(arguments: &Arguments) -> Result<(), Box<dyn Error>> {
 }
 
 /// Writes the table, reads it twice, and measures. The text is where the table's metadata is.
-async fn show(house: &House) -> Result<(Report, String), Box<dyn Error>> {
-    println!(
+async fn show(house: &House, arguments: &Arguments) -> Result<(Report, String), Box<dyn Error>> {
+    arguments.say(format_args!(
         "A node on {}, before a local directory that waits {} ms before each first byte.",
         house.endpoint_url(),
         house::FIRST_BYTE_LATENCY_MS
-    );
+    ));
     let catalog = house.catalog().await?;
     let progress = bar("writing", sample::FILES as u64, "data files");
     let expected = sample::write(&catalog, &progress).await?;
     progress.finish();
-    println!(
+    arguments.say(format_args!(
         "An Iceberg table of TPC-H's lineitem, {} data files. The question is TPC-H's sixth:",
         sample::FILES
-    );
-    println!("what was earned in 1994 on small orders with a small discount?");
+    ));
+    arguments.say(format_args!("what was earned in 1994 on small orders with a small discount?"));
     let cold = measure(house, &catalog, "cold", expected).await?;
     let warm = measure(house, &catalog, "warm", expected).await?;
-    println!(
+    arguments.say(format_args!(
         "Both readings found {} rows and earned {}.",
         grouped(expected.rows),
         expected.revenue / 10_000
-    );
+    ));
     let table = catalog.load_table(&sample::table_name()).await?;
     let metadata_location = table.metadata_location_result()?.to_owned();
     Ok((Report { cold, warm }, metadata_location))

@@ -4,7 +4,9 @@ Started by `cargo lab`, which builds the node and this environment first.
 """
 
 import argparse
+import json
 import signal
+import sys
 import tempfile
 
 from . import tables
@@ -46,6 +48,7 @@ def main():
     parser = argparse.ArgumentParser(prog="cargo lab")
     parser.add_argument("--scale", default="0.1")
     parser.add_argument("--latency-ms", type=int, default=0)
+    parser.add_argument("--json", action="store_true")
     arguments = parser.parse_args()
     # Ctrl-C ends the lab from wherever it is; until then the signal is an exception like any other.
     signal.signal(signal.SIGTERM, signal.default_int_handler)
@@ -58,10 +61,11 @@ def main():
             tables.load(catalog, tables.generate(arguments.scale, REPOSITORY / "target" / "lakehouse"))
             node = _keep(started, Node(recorder.endpoint, f"{folder}/node"))
             rows = catalog.load_table(f"{tables.NAMESPACE}.lineitem").scan().count()
-            print(_text(arguments.scale, rows, seaweed, node), flush=True)
+            facts = _facts(arguments.scale, rows, seaweed, node)
+            print(json.dumps(facts) if arguments.json else CONNECT.format(**facts), flush=True)
             signal.pause()
         except KeyboardInterrupt:
-            print("\nThe lab ends.")
+            print("\nThe lab ends.", file=sys.stderr)
         finally:
             for each in reversed(started):
                 each.stop()
@@ -72,8 +76,8 @@ def _keep(started, server):
     return server
 
 
-def _text(scale, rows, seaweed, node):
-    return CONNECT.format(
+def _facts(scale, rows, seaweed, node):
+    return dict(
         scale=scale,
         rows=rows,
         host=node.endpoint.host,

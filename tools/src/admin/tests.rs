@@ -39,7 +39,7 @@ async fn a_purge_is_sent_as_json_with_its_token() {
         (purge(None, Some("db/t/")), r#"{"bucket":"lake","prefix":"db/t/"}"#),
     ] {
         let (url, served) = stand_in(ok);
-        let port = AdminPort::new(&url, Some("t0ken")).expect("a URL");
+        let port = AdminPort::new(&url, Some("t0ken"), None).expect("a URL");
         port.purge(&what).await.expect("it is answered with 200");
         let request = served.join().expect("one request").to_lowercase();
         assert!(request.starts_with("post /admin/purge http/1.1\r\n"), "{request}");
@@ -59,9 +59,9 @@ async fn what_the_node_complains_of_is_repeated() {
         ("nothing of HTTP\r\n\r\n", "does not answer"),
     ] {
         let (url, _served) = stand_in(answer);
-        let port = AdminPort::new(&url, None).expect("a URL");
+        let port = AdminPort::new(&url, None, None).expect("a URL");
         let error = port.purge(&purge(None, None)).await.expect_err(answer);
-        assert!(error.contains(expected), "{error}");
+        assert!(error.message.contains(expected), "{error:?}");
     }
 }
 
@@ -70,16 +70,16 @@ async fn a_node_that_is_not_there_is_said_to_be_so() {
     let listener = TcpListener::bind("127.0.0.1:0").expect("loopback has a free port");
     let url = format!("http://{}", listener.local_addr().expect("it is bound"));
     drop(listener);
-    let port = AdminPort::new(&url, None).expect("a URL");
+    let port = AdminPort::new(&url, None, None).expect("a URL");
     let error = port.purge(&purge(None, None)).await.expect_err("nobody listens");
-    assert!(error.contains("does not answer"), "{error}");
+    assert!(error.message.contains("does not answer"), "{error:?}");
 }
 
 #[test]
 fn what_is_no_admin_port_is_refused() {
-    for url in ["", "127.0.0.1:9001", "https://node:9001", "http://node:9001/admin/purge"] {
-        let error = AdminPort::new(url, None).err().expect(url);
-        assert!(error.contains(&format!("{url:?}")), "{error}");
+    for url in ["", "127.0.0.1:9001", "ftp://node:9001", "http://node:9001/admin/purge"] {
+        let error = AdminPort::new(url, None, None).err().expect(url);
+        assert!(error.message.contains(&format!("{url:?}")), "{error:?}");
     }
-    assert!(AdminPort::new("http://node:9001", Some("a\nb")).is_err());
+    assert!(AdminPort::new("http://node:9001", Some("a\nb"), None).is_err());
 }

@@ -8,17 +8,17 @@ use std::os::unix::process::CommandExt;
 use std::process::{Command, ExitCode};
 
 use clap::Parser;
+use nilas_tools::launch::LabArguments;
 use nilas_tools::{python, root};
 
 /// A real lakehouse on this machine, and the node before it.
 #[derive(Parser)]
 struct Arguments {
-    /// TPC-H's scale: 0.1 is 35 MB, 1 is 350 MB.
-    #[arg(long, default_value = "0.1")]
-    scale: String,
-    /// Milliseconds added before each of the node's requests to the origin.
-    #[arg(long, default_value_t = 0)]
-    latency_ms: u64,
+    #[command(flatten)]
+    lab: LabArguments,
+    /// Print the addresses and keys as one line of JSON.
+    #[arg(long)]
+    json: bool,
 }
 
 fn main() -> ExitCode {
@@ -41,8 +41,9 @@ fn run(arguments: &Arguments) -> io::Result<std::convert::Infallible> {
     }
     let interpreter = python::prepare(root())?;
     let mut lab = Command::new(interpreter);
-    lab.args(["-m", "lakehouse.lab", "--scale", &arguments.scale])
-        .arg(format!("--latency-ms={}", arguments.latency_ms))
+    lab.args(["-m", "lakehouse.lab"])
+        .args(arguments.lab.flags())
+        .args(arguments.json.then_some("--json"))
         .current_dir(python::folder(root()));
     // The lab takes this process's place, so that Ctrl-C reaches it and nothing is in between.
     Err(lab.exec())

@@ -3,34 +3,33 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use serde::Serialize;
 
 use super::device::{CacheDevice, Sharing};
 use super::inspect::{Subject, inspect};
 use super::text::{inspection_text, verification_text};
 use super::verify::{Verdict, bytes_of, verify};
+use crate::cli::examples;
+use crate::exit::{Exit, Failure, Report};
+use crate::output::json_text;
 use crate::progress::Progress;
 
 /// What is to be shown of which device.
 #[derive(Args, Debug)]
 pub struct InspectArguments {
-    /// The node's cache directory, the file nilas.cache in it, or its block device.
+    /// The cache directory, its nilas.cache file, or the block device
     path: PathBuf,
-    /// Shows the segments of the data and metadata areas.
+    /// List the segments of the data and metadata areas
     #[arg(long, conflicts_with_all = ["segment", "block"])]
     segments: bool,
-    /// Only this area, by its number.
+    /// Only this area
     #[arg(long, value_name = "NUMBER")]
     area: Option<u16>,
-    /// Shows the records of this segment of an area, and checks them.
+    /// List and verify the records of this segment
     #[arg(long, value_name = "NUMBER", requires = "area", conflicts_with = "block")]
     segment: Option<u32>,
-    /// Shows where a block lies: its version in hex, or VERSION:INDEX.
+    /// Locate a block by its version in hex, or VERSION:INDEX
     #[arg(long, value_name = "HEX", value_parser = parse_block)]
     block: Option<WantedBlock>,
-    /// Prints JSON.
-    #[arg(long)]
-    json: bool,
 }
 
 /// A version, and one of its blocks or all.
@@ -49,41 +48,30 @@ pub struct CacheArguments {
 
 #[derive(Subcommand, Debug)]
 enum Task {
-    /// Reads all that a stopped node has on its cache device, and checks every page. Exits with 0 when all is whole,
-    /// 1 when something is damaged, 2 when something cannot be read.
+    /// Verify the checksum of every page
+    ///
+    /// Exits with 0 if the device is intact, 1 if it is damaged, 2 if it is unreadable.
+    #[command(after_help = examples(&["cache verify /var/cache/nilas"]))]
     Verify(VerifyArguments),
 }
 
 #[derive(Args, Debug)]
 struct VerifyArguments {
-    /// The node's cache directory, the file nilas.cache in it, or its block device.
+    /// The cache directory, its nilas.cache file, or the block device
     path: PathBuf,
-    /// Prints JSON.
-    #[arg(long)]
-    json: bool,
 }
-
-/// What a command has to say, and how it exits.
-#[derive(Debug)]
-pub struct Told {
-    /// To be printed.
-    pub text: String,
-    /// The exit code.
-    pub code: u8,
-}
-
-/// The exit code of a device that cannot be read.
-pub const CODE_UNREAD: u8 = 2;
 
 impl InspectArguments {
     /// Does it; gives the text to print.
-    pub fn carry_out(&self) -> Result<String, String> {
-        let device = CacheDevice::open(&self.path, Sharing::Shared)?;
+    pub(crate) fn run(&self, json: bool) -> Result<Report, Failure> {
+        let device = CacheDevice::open(&self.path, Sharing::Shared)
+            .map_err(|error| Exit::InvalidInput.because(error))?;
         let inspection = inspect(&device, self.subject())?;
-        Ok(match self.json {
+        Ok(match json {
             true => json_text(&inspection),
             false => inspection_text(&inspection),
-        })
+        }
+        .into())
     }
 
     fn subject(&self) -> Subject {
@@ -101,10 +89,11 @@ impl CacheArguments {
     /// Does it.
     ///
     /// # Errors
-    /// The device cannot be read at all: the command exits with [`CODE_UNREAD`].
-    pub fn carry_out(&self) -> Result<Told, String> {
-        let Task::Verify(VerifyArguments { path, json }) = &self.task;
-        let device = CacheDevice::open(path, Sharing::Alone)?;
+    /// The device cannot be read at all.
+    pub(crate) fn run(&self, json: bool) -> Result<Report, Failure> {
+        let Task::Verify(VerifyArguments { path }) = &self.task;
+        let device = CacheDevice::open(path, Sharing::Alone)
+            .map_err(|error| Exit::InvalidInput.because(error))?;
         let mut progress = Progress::on_terminal(bytes_of(&device));
         let verification = verify(&device, &mut |bytes_done| progress.tell(bytes_done));
         drop(progress);
@@ -112,17 +101,13 @@ impl CacheArguments {
             true => json_text(&verification),
             false => verification_text(&verification),
         };
-        let code = match verification.verdict {
-            Verdict::Whole => 0,
-            Verdict::Damaged => 1,
-            Verdict::Unread => CODE_UNREAD,
+        let exit = match verification.verdict {
+            Verdict::Whole => Exit::Success,
+            Verdict::Damaged => Exit::Failed,
+            Verdict::Unread => Exit::InvalidInput,
         };
-        Ok(Told { text, code })
+        Ok(Report { text, exit })
     }
-}
-
-fn json_text(facts: &impl Serialize) -> String {
-    serde_json::to_string_pretty(facts).expect("facts have names for keys")
 }
 
 fn parse_block(text: &str) -> Result<WantedBlock, String> {

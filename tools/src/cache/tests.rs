@@ -6,7 +6,8 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use serde_json::Value;
 
-use super::command::{CacheArguments, InspectArguments, Told};
+use super::command::{CacheArguments, InspectArguments};
+use crate::exit::Report;
 
 mod device;
 
@@ -17,6 +18,8 @@ use device::{
 
 #[derive(Parser)]
 struct Arguments {
+    #[arg(long, global = true)]
+    json: bool,
     #[command(subcommand)]
     command: Command,
 }
@@ -27,14 +30,15 @@ enum Command {
     Cache(CacheArguments),
 }
 
-fn run(device: &TestDevice, before: &[&str], after: &[&str]) -> Result<Told, String> {
+fn run(device: &TestDevice, before: &[&str], after: &[&str]) -> Result<Report, String> {
     let path = device.folder.path().display().to_string();
     let arguments = [&["nilas"], before, &[path.as_str()], after].concat();
     let parsed = Arguments::try_parse_from(arguments).map_err(|error| error.to_string())?;
     match parsed.command {
-        Command::Inspect(it) => it.carry_out().map(|text| Told { text, code: 0 }),
-        Command::Cache(it) => it.carry_out(),
+        Command::Inspect(it) => it.run(parsed.json),
+        Command::Cache(it) => it.run(parsed.json),
     }
+    .map_err(|failure| failure.message)
 }
 
 fn inspect(device: &TestDevice, flags: &[&str]) -> String {
@@ -49,7 +53,7 @@ fn inspect_json(device: &TestDevice, flags: &[&str]) -> Value {
 /// The exit code, and what was found.
 fn verify(device: &TestDevice) -> (u8, Value) {
     let told = run(device, &["cache", "verify"], &["--json"]).expect("it can be verified");
-    (told.code, serde_json::from_str(&told.text).expect("one document"))
+    (told.exit as u8, serde_json::from_str(&told.text).expect("one document"))
 }
 
 /// A number of the data area.

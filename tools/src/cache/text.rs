@@ -1,21 +1,10 @@
 //! What was found, for people: aligned columns, sizes in units that can be read. Nothing is judged here: `inspect` and
 //! `verify` have done so.
 
-use nilas_base::{GIB, KIB, MIB};
-
 use super::fact::{AreaFact, SuperblockFact};
 use super::inspect::{Inspection, RecordFact, SegmentFact};
 use super::verify::{AreaCount, Finding, Verdict, Verification};
-
-/// A size in the largest unit that leaves it whole, or to a tenth.
-pub(crate) fn size_text(bytes: u64) -> String {
-    let units = [(GIB << 10, "TiB"), (GIB, "GiB"), (MIB, "MiB"), (KIB, "KiB")];
-    match units.into_iter().find(|(unit, _)| bytes >= *unit) {
-        None => format!("{bytes} B"),
-        Some((unit, name)) if bytes.is_multiple_of(unit) => format!("{} {name}", bytes / unit),
-        Some((unit, name)) => format!("{:.1} {name}", bytes as f64 / unit as f64),
-    }
-}
+use crate::output::{size_text, table};
 
 /// What [`super::inspect::inspect`] found.
 pub(super) fn inspection_text(inspection: &Inspection) -> String {
@@ -174,28 +163,4 @@ fn verdict_text(verdict: Verdict) -> &'static str {
              the kernel's log (dmesg) and the device's own (smartctl, nvme smart-log), and replace the device."
         }
     }
-}
-
-/// Aligned columns: numbers to the right, all else to the left.
-fn table<const COLUMNS: usize>(
-    heads: [&str; COLUMNS],
-    rows: impl Iterator<Item = [String; COLUMNS]>,
-) -> String {
-    let rows: Vec<[String; COLUMNS]> = rows.collect();
-    let is_number = |cell: &String| cell == "-" || cell.parse::<u64>().is_ok();
-    let columns: [(usize, bool); COLUMNS] = std::array::from_fn(|column| {
-        let cells = || rows.iter().map(|row| &row[column]);
-        let width = cells().map(|cell| cell.chars().count()).max().unwrap_or(0);
-        (width.max(heads[column].chars().count()), cells().all(is_number))
-    });
-    let line = |cells: &[String; COLUMNS]| {
-        let put = |(cell, (width, is_right)): (&String, (usize, bool))| match is_right {
-            true => format!("{cell:>width$}"),
-            false => format!("{cell:width$}"),
-        };
-        let cells: Vec<String> = cells.iter().zip(columns).map(put).collect();
-        cells.join("  ").trim_end().to_owned()
-    };
-    let heads = line(&heads.map(str::to_owned));
-    std::iter::once(heads).chain(rows.iter().map(line)).collect::<Vec<_>>().join("\n")
 }

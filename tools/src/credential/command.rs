@@ -10,6 +10,9 @@ use nilas_engine::config::ClientCredential;
 use serde_json::json;
 
 use super::{Changed, CredentialsFile, Listed, NewItem, place};
+use crate::cli::examples;
+use crate::exit::{Exit, Failure, Report};
+use crate::output;
 
 /// Variables that name the file; the second is the node's own.
 const FILE_VARIABLES: [&str; 2] = ["NILAS_CREDENTIALS_FILE", "NILAS_AUTH_CREDENTIALS_FILE"];
@@ -17,67 +20,83 @@ const FILE_VARIABLES: [&str; 2] = ["NILAS_CREDENTIALS_FILE", "NILAS_AUTH_CREDENT
 /// What is to be done, and in which file.
 #[derive(Args, Debug)]
 pub struct CredentialArguments {
-    /// The node's auth.credentials_file. Without it NILAS_CREDENTIALS_FILE or
-    /// NILAS_AUTH_CREDENTIALS_FILE is used.
+    /// The node's auth.credentials_file [env: NILAS_CREDENTIALS_FILE]
     #[arg(long, global = true)]
     file: Option<PathBuf>,
-    /// Prints JSON.
-    #[arg(long, global = true)]
-    json: bool,
     #[command(subcommand)]
     task: Task,
 }
 
 #[derive(Subcommand, Debug)]
 enum Task {
-    /// Makes a credential and prints its keys, once.
+    /// Create a credential and print its secret, once
+    #[command(after_help = examples(&["credential create --mode read_only --bucket lake --file keys.toml"]))]
     Create(CreateArguments),
-    /// Shows the credentials and what each may do, without secrets.
+    /// List the credentials and their permissions, without secrets
+    #[command(after_help = examples(&["credential list --file keys.toml"]))]
     List,
-    /// Gives a credential a new secret and prints it, once; the old one is refused from then on.
+    /// Replace a secret and print the new one, once
+    #[command(after_help = examples(&["credential rotate analytics --file keys.toml"]))]
     Rotate(AccessKey),
-    /// Withdraws a credential.
+    /// Delete a credential
+    #[command(after_help = examples(&["credential revoke analytics --file keys.toml"]))]
     Revoke(AccessKey),
 }
 
 #[derive(Args, Debug)]
 struct AccessKey {
-    /// Which: its access key.
+    /// The access key
     access_key: String,
 }
 
 #[derive(Args, Debug)]
 struct CreateArguments {
-    /// Its access key; a new one where none is named.
+    /// The access key [default: generated]
     #[arg(long, value_parser = NonEmptyStringValueParser::new())]
     access_key: Option<String>,
-    /// What it may do: read and list objects, also write and delete them, or everything.
+    /// Permissions
     #[arg(long, value_parser = ["read_only", "read_write", "admin"])]
     mode: Option<String>,
-    /// A bucket that it covers, as a pattern; may be given again. All, where there is none.
+    /// Allow only buckets that match; repeatable
     #[arg(long, value_name = "PATTERN", value_parser = NonEmptyStringValueParser::new())]
     bucket: Vec<String>,
-    /// A beginning of keys that it covers; may be given again. All, where there is none.
+    /// Allow only keys with this prefix; repeatable
     #[arg(long, value_parser = NonEmptyStringValueParser::new())]
     prefix: Vec<String>,
-    /// Requests a second.
+    /// Request rate limit
     #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(i64).range(1..=1_000_000_000))]
     requests_per_second: Option<i64>,
-    /// Bytes a second, sent and received, such as 10MiB.
+    /// Bandwidth limit, sent plus received, such as 10MiB
     #[arg(long, value_name = "SIZE", value_parser = NonEmptyStringValueParser::new())]
     bytes_per_second: Option<String>,
-    /// Requests under way at once.
+    /// Concurrent request limit
     #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(i64).range(1..=1_000_000))]
     requests_in_flight: Option<i64>,
-    /// The access key that its requests are signed with for the origin, instead of the node's.
+    /// Sign its origin requests with this key instead of the node's
     #[arg(long, requires = "origin_secret_key_file", value_parser = NonEmptyStringValueParser::new())]
     origin_access_key: Option<String>,
-    /// A file that holds the secret key that goes with it.
+    /// A file with the secret of --origin-access-key
     #[arg(long, value_name = "PATH", requires = "origin_access_key")]
     origin_secret_key_file: Option<PathBuf>,
 }
 
 impl CredentialArguments {
+    pub(crate) fn run(&self, json: bool) -> Result<Report, Failure> {
+        let missing = "name the credentials file with --file or in NILAS_CREDENTIALS_FILE";
+        let file =
+            self.file(|name| std::env::var_os(name)).ok_or(Exit::InvalidInput.because(missing))?;
+        let Changed { value, warnings } = self.carry_out(&file, json)?;
+        warnings.iter().for_each(|warning| output::warn(&format!("nilas: {warning}")));
+        if matches!(self.task, Task::List | Task::Revoke(_)) {
+            return Ok(value.into());
+        }
+        // A secret is shown only once, so here a closed pipe is a failure.
+        output::write_line(&value).map_err(|it| {
+            format!("{}; the secret was saved but not shown, so rotate it", it.message)
+        })?;
+        Ok(String::new().into())
+    }
+
     /// The file that is named, by flag or by variable.
     pub fn file(&self, variable: impl Fn(&str) -> Option<OsString>) -> Option<CredentialsFile> {
         let named = || FILE_VARIABLES.iter().find_map(|name| variable(name)).map(PathBuf::from);
@@ -85,30 +104,30 @@ impl CredentialArguments {
     }
 
     /// Does it; gives the text to print.
-    pub fn carry_out(&self, file: &CredentialsFile) -> Result<Changed<String>, String> {
+    pub fn carry_out(&self, file: &CredentialsFile, json: bool) -> Result<Changed<String>, String> {
         match &self.task {
             Task::Create(arguments) => {
                 let changed = file.create(&arguments.item()?)?;
-                Ok(changed.map(|new| self.keys_text(file, &new)))
+                Ok(changed.map(|new| Self::keys_text(file, &new, json)))
             }
             Task::Rotate(which) => {
                 let changed = file.rotate(&which.access_key)?;
-                Ok(changed.map(|new| self.keys_text(file, &new)))
+                Ok(changed.map(|new| Self::keys_text(file, &new, json)))
             }
-            Task::Revoke(which) => Ok(file.revoke(&which.access_key)?.map(|()| match self.json {
+            Task::Revoke(which) => Ok(file.revoke(&which.access_key)?.map(|()| match json {
                 true => json!({"revoked": which.access_key}).to_string(),
                 false => format!("revoked {}", which.access_key),
             })),
-            Task::List => Ok(file.list()?.map(|items| match self.json {
+            Task::List => Ok(file.list()?.map(|items| match json {
                 true => json!(items).to_string(),
                 false => list_text(&items),
             })),
         }
     }
 
-    fn keys_text(&self, file: &CredentialsFile, new: &ClientCredential) -> String {
+    fn keys_text(file: &CredentialsFile, new: &ClientCredential, json: bool) -> String {
         let (access_key, secret_key) = (&new.access_key, new.secret_key.expose());
-        match self.json {
+        match json {
             true => json!({
                 "access_key": access_key,
                 "secret_key": secret_key,
@@ -158,8 +177,7 @@ fn list_text(items: &[Listed]) -> String {
         texts => texts.join(","),
     };
     let heads = ["ACCESS KEY", "MODE", "BUCKETS", "PREFIXES", "LIMITS", "ORIGIN KEY"];
-    let mut rows = vec![heads.map(str::to_owned)];
-    rows.extend(items.iter().map(|item| {
+    let rows = items.iter().map(|item| {
         [
             item.access_key.clone(),
             item.mode.clone(),
@@ -168,15 +186,9 @@ fn list_text(items: &[Listed]) -> String {
             limits_text(item),
             item.origin_access_key.clone().unwrap_or_else(|| "the node's".to_owned()),
         ]
-    }));
-    let widths: [usize; 6] = std::array::from_fn(|column| {
-        rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0)
+        .map(|cell| output::escape(&cell))
     });
-    let line = |row: &[String; 6]| {
-        let cells = row.iter().zip(widths).map(|(cell, width)| format!("{cell:width$}"));
-        cells.collect::<Vec<_>>().join("  ").trim_end().to_owned()
-    };
-    rows.iter().map(line).collect::<Vec<_>>().join("\n")
+    output::table(heads, rows)
 }
 
 fn limits_text(item: &Listed) -> String {

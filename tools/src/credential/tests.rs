@@ -11,6 +11,8 @@ use super::*;
 
 #[derive(Parser)]
 struct Line {
+    #[arg(long, global = true)]
+    json: bool,
     #[command(flatten)]
     arguments: CredentialArguments,
 }
@@ -39,7 +41,7 @@ fn text(file: &CredentialsFile) -> String {
 fn run(file: &CredentialsFile, line: &[&str]) -> Result<String, String> {
     let parsed = Line::try_parse_from([&["credential"], line].concat());
     let parsed = parsed.unwrap_or_else(|error| panic!("{error}"));
-    parsed.arguments.carry_out(file).map(|changed| changed.value)
+    parsed.arguments.carry_out(file, parsed.json).map(|changed| changed.value)
 }
 
 fn create(file: &CredentialsFile, access_key: &str) -> Result<ClientCredential, String> {

@@ -3,31 +3,28 @@
 use clap::Args;
 use serde_json::{Value, json};
 
-use super::report::{number, text};
-use crate::admin::NodeArguments;
-use crate::cache::text::size_text;
+use crate::admin::{NodeArguments, list, number, text};
+use crate::exit::{Failure, Report};
+use crate::output::{Style, size_text};
 
 /// Of `nilas heat`.
 #[derive(Args)]
 pub struct HeatArguments {
-    /// One table, as catalog.namespace.table, instead of the hottest.
+    /// Only this table, as catalog.namespace.table
     table: Option<String>,
-    /// Tables to show, and partitions and columns of each.
+    /// How many tables to show, and partitions and columns of each
     #[arg(long, default_value_t = 10)]
     limit: usize,
-    /// Write the table's heat as a Puffin blob on its current snapshot; needs heat.publish.
+    /// Write the table's heat to a Puffin file; needs heat.publish
     #[arg(long, requires = "table")]
     publish: bool,
-    /// Print what the node says, as JSON.
-    #[arg(long)]
-    json: bool,
     #[command(flatten)]
     node: NodeArguments,
 }
 
 impl HeatArguments {
     /// What is to be printed.
-    pub async fn carry_out(self) -> Result<String, String> {
+    pub(crate) async fn run(self, json: bool) -> Result<Report, Failure> {
         let port = self.node.port()?;
         let page = if self.publish {
             port.order("/admin/heat/publish", &json!({"table": self.table})).await?
@@ -39,23 +36,22 @@ impl HeatArguments {
             }
             port.page(&path).await?
         };
-        Ok(match (self.json, self.publish) {
+        Ok(match (json, self.publish) {
             (true, _) => format!("{page:#}"),
             (false, true) => format!("published as {}", text(&page["statistics_path"])),
             (false, false) => report(&page),
-        })
+        }
+        .into())
     }
 }
 
 fn report(page: &Value) -> String {
     let mut rows = Vec::new();
     for table in list(&page["tables"]) {
-        rows.push((text(&table["name"]).to_owned(), table));
+        rows.push((text(&table["name"]), table));
         for (kind, parts) in [("partition", &table["partitions"]), ("column", &table["columns"])] {
             let named = list(parts).filter(|part| part["name"] != "");
-            rows.extend(
-                named.map(|it| (format!("  {kind} {}", text(&it["name"]).escape_debug()), it)),
-            );
+            rows.extend(named.map(|it| (format!("  {kind} {}", text(&it["name"])), it)));
         }
     }
     if rows.is_empty() {
@@ -65,7 +61,8 @@ fn report(page: &Value) -> String {
     let line = |[name, read, requests, size, resident]: [&str; 5]| {
         format!("{name:<width$}  {read:>10}  {requests:>9}  {size:>10}  {resident:>8}")
     };
-    let mut lines = vec![line(["", "read", "requests", "size", "resident"])];
+    let mut lines =
+        vec![Style::Bold.paint(&line(["NAME", "READ", "REQUESTS", "SIZE", "RESIDENT"]))];
     for (name, row) in &rows {
         let (read, size) = (number(&row["bytes"]), number(&row["size_bytes"]));
         let percent = (100 * number(&row["resident_bytes"])).checked_div(size);
@@ -86,8 +83,4 @@ fn report(page: &Value) -> String {
         ));
     }
     lines.join("\n")
-}
-
-fn list(value: &Value) -> impl Iterator<Item = &Value> {
-    value.as_array().into_iter().flatten()
 }

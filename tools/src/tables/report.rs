@@ -3,16 +3,8 @@
 
 use serde_json::Value;
 
-use crate::cache::text::size_text;
-
-/// A number of a page; zero where there is none.
-pub(super) fn number(value: &Value) -> u64 {
-    value.as_u64().unwrap_or(0)
-}
-
-pub(super) fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or("-")
-}
+use crate::admin::{number, text};
+use crate::output::{self, Style, escape, size_text};
 
 fn name(table: &Value) -> String {
     let levels = table["namespace"].as_array().into_iter().flatten().filter_map(Value::as_str);
@@ -21,7 +13,7 @@ fn name(table: &Value) -> String {
 }
 
 /// As the node writes it, a level that has a dot of its own in backquotes.
-fn full_name(table: &Value) -> &str {
+fn full_name(table: &Value) -> String {
     text(&table["table"])
 }
 
@@ -41,24 +33,23 @@ pub(super) fn tables(page: &Value) -> String {
                 /admin/catalogs)"
             .to_owned();
     }
-    let width = tables.iter().map(|table| full_name(table).chars().count()).max().unwrap_or(0);
-    let mut lines = vec![format!(
-        "{:<width$}  {:<11}  {:>12}  {:>8}  faults",
-        "table", "state", "warm", "left out"
-    )];
-    for table in tables {
-        let warmth = &table["warmth"];
-        lines.push(format!(
-            "{:<width$}  {:<11}  {:>12}  {:>8}  {}",
+    let row = |table: &Value| {
+        let (warmth, state) = (&table["warmth"], text(&table["state"]));
+        let faults = number(&table["fault_count"])
+            + number(&warmth["failed"])
+            + u64::from(table["trouble"].is_string());
+        [
             full_name(table),
-            text(&table["state"]),
+            if state == "warm" { Style::Green } else { Style::Yellow }.paint(&state),
             size_text(number(&warmth["done_bytes"])),
-            number(&warmth["left_out"]),
-            number(&table["fault_count"])
-                + number(&warmth["failed"])
-                + u64::from(table["trouble"].is_string()),
-        ));
-    }
+            number(&warmth["left_out"]).to_string(),
+            faults.to_string(),
+        ]
+    };
+    let mut lines = vec![output::table(
+        ["TABLE", "STATE", "WARM", "LEFT OUT", "FAULTS"],
+        tables.iter().map(row),
+    )];
     let index = &page["index"];
     lines.push(format!(
         "{} tables; {} of {} of planning metadata; {} files and {} footers known in {}",
@@ -80,7 +71,7 @@ pub(super) fn tables(page: &Value) -> String {
 pub(super) fn table(table: &Value) -> String {
     let warmth = &table["warmth"];
     let mut lines = vec![
-        full_name(table).to_owned(),
+        Style::Bold.paint(&full_name(table)),
         format!("state      {}", text(&table["state"])),
         format!("metadata   {}", text(&table["metadata_location"])),
         format!("format     {}", number(&table["format_version"])),
@@ -96,12 +87,12 @@ pub(super) fn table(table: &Value) -> String {
             number(&warmth["failed"]),
         ),
     ];
-    if let Some(trouble) = table["trouble"].as_str() {
+    if let Some(trouble) = table["trouble"].as_str().map(escape) {
         lines.push(format!("trouble    {trouble}"));
     }
     for (what, list) in [("fault", &table["faults"]), ("failed", &warmth["failures"])] {
         let all = list.as_array().into_iter().flatten().filter_map(Value::as_str);
-        lines.extend(all.map(|one| format!("{what:<9}  {one}")));
+        lines.extend(all.map(escape).map(|one| format!("{what:<9}  {one}")));
     }
     lines.join("\n")
 }
@@ -119,7 +110,7 @@ pub(super) fn job(job: &Value) -> String {
         ));
     } else {
         lines.push(format!(
-            "{table}: {} of {} files, {} at hand, {} of them fetched now",
+            "{table}: {} of {} files, {} cached, {} of them fetched now",
             number(&job["files_done"]),
             number(&job["files"]),
             size_text(number(&job["bytes_done"])),
@@ -131,7 +122,7 @@ pub(super) fn job(job: &Value) -> String {
         lines.push(format!("{left_out} files were left out: the cache has no room for them"));
     }
     let failures = job["failures"].as_array().into_iter().flatten().filter_map(Value::as_str);
-    lines.extend(failures.map(|one| format!("failed: {one}")));
+    lines.extend(failures.map(escape).map(|one| format!("failed: {one}")));
     lines.join("\n")
 }
 
@@ -203,8 +194,7 @@ mod tests {
         );
         told["ended_at"] = json!("2026-01-01T00:00:00Z");
         assert!(
-            job(&told)
-                .starts_with("lake.a.t: 2 of 3 files, 1 KiB at hand, 0 B of them fetched now")
+            job(&told).starts_with("lake.a.t: 2 of 3 files, 1 KiB cached, 0 B of them fetched now")
         );
     }
 }

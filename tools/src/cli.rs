@@ -1,0 +1,211 @@
+//! The `nilas` command line: its commands and help texts, and how their results are printed.
+//! Completions and man pages are generated from the same definitions. See docs/CLI.md.
+
+use std::io::Write;
+use std::process::ExitCode;
+
+use clap::{CommandFactory, Parser, Subcommand};
+use serde_json::json;
+
+use crate::cache::command::{CacheArguments, InspectArguments};
+use crate::config::ConfigCommand;
+use crate::connect::ConnectArguments;
+use crate::credential::command::CredentialArguments;
+use crate::doctor::DoctorArguments;
+use crate::exit::{EXIT_CODES, Exit, Failure, Report};
+use crate::launch::{DemoArguments, LabArguments};
+use crate::manual::{CompletionsArguments, ManArguments};
+use crate::object::{GetArguments, HeadArguments, ListArguments, PutArguments};
+use crate::output::{self, ColorChoice};
+use crate::purge::PurgeArguments;
+use crate::status::StatusArguments;
+use crate::tables::{HeatArguments, TablesArguments, WarmArguments};
+use crate::top::TopArguments;
+use crate::trace::RecordArguments;
+
+/// Operate Nilas, an Iceberg-aware S3 cache
+#[derive(Parser)]
+#[command(name = "nilas", version = nilas_engine::VERSION, after_help = format!("{}\n\n{EXIT_CODES}", examples(&[
+    "doctor --config nilas.toml", "status", "connect duckdb", "help get",
+])))]
+struct Arguments {
+    /// Print JSON
+    #[arg(long, global = true, help_heading = "Global options")]
+    json: bool,
+    /// When to use colours
+    #[arg(
+        long,
+        global = true,
+        help_heading = "Global options",
+        value_name = "WHEN",
+        default_value = "auto"
+    )]
+    color: ColorChoice,
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Subcommand)]
+enum Command {
+    /// Show health, cache usage, hit ratio and origin savings
+    #[command(after_help = examples(&["status", "status --admin http://node-0:9001,http://node-1:9001"]))]
+    Status(StatusArguments),
+    /// Watch request rates, latencies and the hottest tables and keys
+    #[command(after_help = examples(&["top", "top --interval 5s --count 1 --json"]))]
+    Top(TopArguments),
+    /// Check the machine, origins and catalogs, and suggest fixes
+    ///
+    /// Changes nothing and is safe beside a running node. Run it where the node runs,
+    /// with the same limits. Exits with 1 if there is a warning or an error.
+    #[command(verbatim_doc_comment, after_help = examples(&["doctor --config nilas.toml", "doctor -- --disk.path /var/cache/nilas"]))]
+    Doctor(DoctorArguments),
+    /// Validate a configuration, or explain a setting
+    #[command(subcommand)]
+    Config(ConfigCommand),
+    /// Print the settings that point a query engine or client at a node
+    #[command(after_help = examples(&["connect duckdb", "connect spark --endpoint https://nilas.example:9000"]))]
+    Connect(ConnectArguments),
+    /// List buckets or objects
+    #[command(after_help = examples(&["ls", "ls --recursive s3://lake/events/"]))]
+    Ls(ListArguments),
+    /// Show an object's metadata
+    #[command(after_help = examples(&["head s3://lake/events/a.parquet"]))]
+    Head(HeadArguments),
+    /// Download an object or a byte range
+    #[command(after_help = examples(&["get s3://lake/events/a.parquet .", "get s3://lake/events/a.parquet --range -4"]))]
+    Get(GetArguments),
+    /// Upload a file or standard input
+    #[command(after_help = examples(&["put a.parquet s3://lake/events/", "put - s3://lake/backup.tar < backup.tar"]))]
+    Put(PutArguments),
+    /// List the watched Iceberg tables and their state
+    #[command(after_help = examples(&["tables", "tables lake.sales.orders"]))]
+    Tables(TablesArguments),
+    /// Show the most read tables, partitions and columns
+    #[command(after_help = examples(&["heat", "heat lake.sales.orders --limit 20"]))]
+    Heat(HeatArguments),
+    /// Load a table's data into the cache
+    #[command(after_help = examples(&["warm lake.sales.orders --columns id,total --partitions 'day=2026-*'"]))]
+    Warm(WarmArguments),
+    /// Remove objects from the cache; the origin is not changed
+    #[command(after_help = examples(&["purge --bucket lake --prefix events/", "purge --table lake.sales.orders"]))]
+    Purge(PurgeArguments),
+    /// Create, list, rotate and revoke client credentials
+    Credential(CredentialArguments),
+    /// Record which byte ranges clients read
+    #[command(subcommand)]
+    Trace(Trace),
+    /// Show the contents of a cache device, even while it is in use
+    #[command(after_help = examples(&["inspect /var/cache/nilas", "inspect /var/cache/nilas --area 0 --segment 3"]))]
+    Inspect(InspectArguments),
+    /// Verify the cache device of a stopped node
+    Cache(CacheArguments),
+    /// Query a sample Iceberg table through a node, cold and warm
+    #[command(after_help = examples(&["demo --once"]))]
+    Demo(DemoArguments),
+    /// Start a local lakehouse: S3 origin, catalog, TPC-H tables and a node
+    #[command(after_help = examples(&["lab --scale 1 --latency-ms 30"]))]
+    Lab(LabArguments),
+    /// Print a shell completion script
+    #[command(after_help = examples(&["completions bash > /etc/bash_completion.d/nilas"]))]
+    Completions(CompletionsArguments),
+    /// Write the man pages to a directory
+    #[command(after_help = examples(&["man /usr/local/share/man/man1"]))]
+    Man(ManArguments),
+}
+
+#[derive(Subcommand)]
+enum Trace {
+    /// Write an anonymised trace of reads, for `cargo perf replay`
+    #[command(after_help = examples(&["trace record reads.csv --seconds 600"]))]
+    Record(RecordArguments),
+}
+
+/// The last section of a command's help.
+pub(crate) fn examples(lines: &[&str]) -> String {
+    format!("Examples:\n  nilas {}", lines.join("\n  nilas "))
+}
+
+/// Runs the command that the process's arguments name.
+pub fn main() -> ExitCode {
+    let Arguments { json, color, command } = Arguments::parse();
+    color.apply();
+    let exit = execute(command, json).and_then(print).unwrap_or_else(|failure| {
+        match (failure.exit, json) {
+            (Exit::Success, _) => {}
+            (_, true) => drop(writeln!(std::io::stderr(), "{}", json!({"error": failure}))),
+            (_, false) => output::warn(&format!("nilas: {}", failure.message)),
+        }
+        failure.exit
+    });
+    ExitCode::from(exit as u8)
+}
+
+/// A closed pipe does not change the report's exit code.
+fn print(report: Report) -> Result<Exit, Failure> {
+    if !report.text.is_empty()
+        && let Err(failure) = output::write_line(&report.text)
+        && failure.exit != Exit::Success
+    {
+        return Err(failure);
+    }
+    Ok(report.exit)
+}
+
+/// Runs a command that uses the network. Connections have their own threads, so it may block.
+pub(crate) fn block_on<T>(command: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
+    let runtime =
+        tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
+    let runtime = runtime.map_err(|error| format!("cannot start threads: {error}"))?;
+    let result = runtime.block_on(command);
+    // A read of standard input may never return.
+    runtime.shutdown_background();
+    result
+}
+
+fn execute(command: Command, json: bool) -> Result<Report, Failure> {
+    match command {
+        Command::Status(it) => block_on(it.run(json)),
+        Command::Top(it) => block_on(it.run(json)),
+        Command::Doctor(it) => it.run(json),
+        Command::Config(it) => it.run(json),
+        Command::Connect(it) => it.run(json),
+        Command::Ls(it) => block_on(it.run(json)),
+        Command::Head(it) => block_on(it.run(json)),
+        Command::Get(it) => block_on(it.run(json)),
+        Command::Put(it) => block_on(it.run(json)),
+        Command::Tables(it) => block_on(it.run(json)),
+        Command::Heat(it) => block_on(it.run(json)),
+        Command::Warm(it) => block_on(it.run(json)),
+        Command::Purge(it) => block_on(it.run(json)),
+        Command::Credential(it) => it.run(json),
+        Command::Trace(Trace::Record(it)) => block_on(it.run(json)),
+        Command::Inspect(it) => it.run(json),
+        Command::Cache(it) => it.run(json),
+        Command::Demo(it) => Err(it.exec(json)),
+        Command::Lab(it) => Err(it.exec(json)),
+        Command::Completions(it) => Ok(it.run(Arguments::command(), json)),
+        Command::Man(it) => it.run(Arguments::command(), json),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_command_has_examples_that_parse() {
+        Arguments::command().debug_assert();
+        let mut commands = vec![Arguments::command()];
+        while let Some(command) = commands.pop() {
+            commands.extend(command.get_subcommands().cloned());
+            let help = command.get_after_help().map(ToString::to_string).unwrap_or_default();
+            assert!(command.has_subcommands() || help.contains("  nilas "), "{command}");
+            for line in help.lines().filter(|line| line.starts_with("  nilas ")) {
+                let words = line.split_whitespace().take_while(|word| !"<>".contains(word));
+                if let Err(error) = Arguments::try_parse_from(words) {
+                    assert!(!error.use_stderr(), "{line}: {error}");
+                }
+            }
+        }
+    }
+}

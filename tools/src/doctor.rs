@@ -1,0 +1,193 @@
+//! `nilas doctor`: runs every check for a configuration and prints each finding with its fix.
+//! The machine's checks are the server's start-up probes (`nilas_engine::startup::diagnosis`);
+//! `origin` and `clock` use the network. Nothing is written anywhere.
+
+mod clock;
+mod origin;
+
+use std::time::Duration;
+
+use clap::Args;
+use nilas_base::KIB;
+use nilas_engine::catalog::{self, CatalogSettings};
+use nilas_engine::config::{Config, RingChoice, Secret};
+use nilas_engine::startup::diagnosis::{self, Check, Outcome};
+use nilas_engine::startup::{connect, drop_privileges};
+use nilas_shards::{Finding, Severity};
+use rustix::process::{Resource, geteuid, getrlimit};
+use serde_json::{Value, json};
+
+use crate::admin::{AdminPort, parse_duration};
+use crate::cli::block_on;
+use crate::config::ConfigSource;
+use crate::exit::{Exit, Failure, Report};
+use crate::output::{Style, escape, json_text, size_text, wrap};
+use crate::progress::Progress;
+
+/// Locked memory for one ring's queues, rounded up. A test starts a node with just this much.
+const RING_LOCKED_BYTES: u64 = 160 * KIB;
+/// The column at which a check's text begins.
+const TEXT_COLUMN: usize = 22;
+
+#[derive(Args)]
+pub(crate) struct DoctorArguments {
+    /// A bucket to test the origin's credentials on [default: from buckets.allow]
+    #[arg(long)]
+    bucket: Option<String>,
+    /// How long to wait for each origin and catalog
+    #[arg(long, default_value = "15s", value_name = "DURATION", value_parser = parse_duration)]
+    timeout: Duration,
+    #[command(flatten)]
+    source: ConfigSource,
+}
+
+impl DoctorArguments {
+    pub(crate) fn run(self, json: bool) -> Result<Report, Failure> {
+        let invalid = |cause| {
+            let cure = "Correct the setting; `nilas config explain KEY` describes it.";
+            Check::found("config", error(cause, "Nothing else was checked.", cure))
+        };
+        let checks = match self.source.load() {
+            Ok(config) => {
+                let mut checks = vec![
+                    Check::new("config", None, self.source.valid_text()),
+                    user(&config),
+                    kernel(),
+                    memlock(&config),
+                ];
+                checks.extend(block_on(async { Ok(self.probes(&config).await) })?);
+                checks
+            }
+            Err(errors) => errors.into_iter().map(|it| invalid(it + ".")).collect(),
+        };
+        let count = |wanted| checks.iter().filter(|it| status(it).0 == wanted).count();
+        let (errors, warnings) = (count("error"), count("warning"));
+        let text = if json {
+            let checks: Vec<Value> = checks.iter().map(check_json).collect();
+            json_text(&json!({"errors": errors, "warnings": warnings, "checks": checks}))
+        } else {
+            let lines: String = checks.iter().map(check_text).collect();
+            match errors + warnings {
+                0 => format!("{lines}\nNo problems found."),
+                _ => format!("{lines}\nErrors: {errors}. Warnings: {warnings}."),
+            }
+        };
+        Ok(Report { text, exit: Exit::failed_if(errors + warnings > 0) })
+    }
+
+    async fn probes(&self, config: &Config) -> Vec<Check> {
+        let mut progress = Progress::on_terminal(0);
+        progress.draw("checking the machine, origins and catalogs...");
+        let mut remote = vec![tokio::spawn(clock::check(clock::references(config), self.timeout))];
+        let origins = origin::targets(config, self.bucket.clone());
+        remote.extend(origins.into_iter().map(|it| tokio::spawn(it.check(self.timeout))));
+        remote.extend(
+            config.catalogs.iter().map(|it| tokio::spawn(check_catalog(it.clone(), self.timeout))),
+        );
+        let mut checks =
+            diagnosis::machine(config, running_node(config, self.timeout).await.as_ref());
+        for task in remote {
+            checks.push(task.await.expect("a check does not panic"));
+        }
+        checks
+    }
+}
+
+/// The configuration of the node that listens at `server.admin`.
+async fn running_node(config: &Config, timeout: Duration) -> Option<Value> {
+    if config.server.admin_uses_tls {
+        // Its certificate is not for this address, so a listener is assumed to be the node.
+        let listener = std::net::TcpStream::connect_timeout(&config.server.admin, timeout);
+        return listener.ok().map(|_| config.effective_json());
+    }
+    let token = config.server.admin_token.as_ref().map(Secret::expose);
+    let port = AdminPort::new(&connect::url(config.server.admin, false), token, None).ok()?;
+    port.with_timeout(timeout).page("/admin/config").await.ok()
+}
+
+/// Switches to `server.user` as the server does, before any thread exists, to check its permissions.
+fn user(config: &Config) -> Check {
+    let cure = "Create server.user, and run this command as root or as that user.";
+    let failed =
+        |cause| error(format!("{cause}."), "Permissions were checked for another user.", cure);
+    let finding = drop_privileges(config).err().map(failed);
+    Check::new("user", finding, format!("checking as uid {}", geteuid().as_raw()))
+}
+
+/// Only informs: vendors backport, so the io_uring check tries the features instead.
+fn kernel() -> Check {
+    let system = rustix::system::uname();
+    let (release, machine) =
+        (system.release().to_string_lossy(), system.machine().to_string_lossy());
+    Check::new("kernel", None, format!("Linux {release} on {machine}"))
+}
+
+/// By calculation: a trial would pass under sudo, and one ring may fit where all do not.
+fn memlock(config: &Config) -> Check {
+    if config.server.ring == RingChoice::Epoll {
+        return Check::skipped("memlock", "epoll locks no memory");
+    }
+    // One more for the start-up probe's ring, which the kernel frees late.
+    let needed = (u64::from(config.server.shard_count) + 1) * RING_LOCKED_BYTES;
+    let limit = getrlimit(Resource::Memlock).current;
+    let summary = format!(
+        "RLIMIT_MEMLOCK is {}; io_uring needs {}",
+        limit.map_or("unlimited".to_owned(), size_text),
+        size_text(needed)
+    );
+    let finding = limit.is_some_and(|limit| limit < needed).then(|| Finding {
+        cause: format!("{summary}."),
+        consequence: "Without CAP_IPC_LOCK the node may fall back to epoll or fail to start.".to_owned(),
+        cure: format!(
+            "Raise it: `ulimit -l {}`, LimitMEMLOCK=infinity in systemd, or `--ulimit memlock=-1` in Docker.",
+            needed / KIB
+        ),
+        severity: Severity::Warning,
+    });
+    Check::new("memlock", finding, summary)
+}
+
+async fn check_catalog(mut settings: CatalogSettings, timeout: Duration) -> Check {
+    settings.request_timeout = settings.request_timeout.min(timeout);
+    let summary = format!("{:?} at {} lists its namespaces", settings.name, settings.url);
+    Check::new("catalog", catalog::probe(&settings).await.err(), summary)
+}
+
+fn error(cause: String, consequence: &str, cure: &str) -> Finding {
+    Finding {
+        cause,
+        consequence: consequence.to_owned(),
+        cure: cure.to_owned(),
+        severity: Severity::Fatal,
+    }
+}
+
+fn status(check: &Check) -> (&'static str, Style) {
+    match &check.outcome {
+        Outcome::Passed(_) => ("ok", Style::Green),
+        Outcome::Skipped(_) => ("skipped", Style::Dim),
+        Outcome::Found(Finding { severity: Severity::Warning, .. }) => ("warning", Style::Yellow),
+        Outcome::Found(_) => ("error", Style::Red),
+    }
+}
+
+fn check_json(check: &Check) -> Value {
+    let (message, impact, fix) = match &check.outcome {
+        Outcome::Passed(text) | Outcome::Skipped(text) => (text, None, None),
+        Outcome::Found(it) => (&it.cause, Some(&it.consequence), Some(&it.cure)),
+    };
+    json!({"check": check.name, "status": status(check).0, "message": message, "impact": impact, "fix": fix})
+}
+
+fn check_text(check: &Check) -> String {
+    let (label, style) = status(check);
+    let block = |text: &str| wrap(&escape(text), TEXT_COLUMN);
+    let text = match &check.outcome {
+        Outcome::Passed(text) | Outcome::Skipped(text) => block(text),
+        Outcome::Found(Finding { cause, consequence, cure, .. }) => {
+            let fix = Style::Bold.paint(&format!("{:>TEXT_COLUMN$}", "fix: "));
+            format!("{}\n{fix}{}", block(&format!("{cause} {consequence}")), block(cure))
+        }
+    };
+    format!("{}{:13}{text}\n", style.paint(&format!("{label:9}")), check.name)
+}

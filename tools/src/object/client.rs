@@ -1,0 +1,167 @@
+//! The S3 client of the command line. Signing, TLS, credential lookup, pooling and timeouts are the
+//! engine's `S3Relay`; this adds request building, and errors with exit codes.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use hyper::{HeaderMap, Method};
+use nilas_base::Clock;
+use nilas_engine::origin::{
+    Addressing, BODY_PART_BYTES_MAX, BodyFraming, BodyPart, BodyStream, CredentialSource, Origin,
+    OriginAnswer, OriginError, OriginRequest, OriginResult, PayloadHash, RequestBody, S3Relay,
+    S3Settings, Signer,
+};
+use nilas_net::percent;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use sha2::{Digest, Sha256};
+
+use super::{Location, header};
+use crate::exit::{Exit, Failure};
+
+/// The largest XML response: a page of 1,000 keys of 1 KiB, percent-encoded, fits four times.
+const DOCUMENT_BYTES_MAX: usize = 16 << 20;
+/// How long a write may wait for its response.
+const WRITE_TIME_MAX: Duration = Duration::from_secs(300);
+
+#[derive(Clone)]
+pub(crate) struct Client(Arc<S3Relay>);
+
+/// The settings for unsigned requests to an endpoint.
+pub(crate) fn anonymous(endpoint: &str) -> S3Settings {
+    S3Settings {
+        endpoint: endpoint.trim_end_matches('/').to_owned(),
+        region: "us-east-1".to_owned(),
+        addressing: Addressing::Path,
+        credentials: CredentialSource::Anonymous,
+        ca_bundle: None,
+        write_timeout: WRITE_TIME_MAX,
+    }
+}
+
+impl Client {
+    pub(crate) fn new(settings: &S3Settings) -> Result<Client, Failure> {
+        let relay = S3Relay::new(settings, Clock::system());
+        Ok(Client(Arc::new(relay.map_err(|error| Exit::InvalidInput.because(error))?)))
+    }
+
+    /// The response, whatever its status.
+    pub(crate) async fn exchange(&self, request: OriginRequest) -> OriginResult {
+        Arc::clone(&self.0).handle(request).await
+    }
+
+    /// The response, if its status is 2xx.
+    pub(super) async fn send(&self, request: OriginRequest) -> Result<OriginAnswer, Failure> {
+        let action = format!("{} {}", request.method, request.path_raw);
+        let has_body = request.method != Method::HEAD;
+        let response = self.exchange(request).await?;
+        let is_xml = header(&response.headers, "content-type").is_some_and(|it| it.contains("xml"));
+        let (exit, hint) = match response.status {
+            200..300 => return Ok(response),
+            401 | 403 => (
+                Exit::Denied,
+                "; check AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and the key's permissions",
+            ),
+            404 if has_body && !is_xml => {
+                (Exit::Failed, "; this is not an S3 error, check --endpoint")
+            }
+            404 => (Exit::NotFound, ""),
+            _ => (Exit::Failed, ""),
+        };
+        let status = response.status;
+        let ErrorDocument { code, message } = ErrorDocument::of(response).await;
+        let error = format!("{action}: {status} {code}: {message}");
+        Err(exit.because(format!("{}{hint}", error.trim_end_matches([' ', ':', '.']))))
+    }
+}
+
+/// A request without a body.
+pub(crate) fn request(method: Method, at: &Location, query: &[(&str, &str)]) -> OriginRequest {
+    let encode = |how: fn(&[u8], &mut Vec<u8>), text: &str| {
+        let mut encoded = Vec::new();
+        how(text.as_bytes(), &mut encoded);
+        String::from_utf8(encoded).expect("percent-encoding is ASCII")
+    };
+    let slash = if at.key.is_empty() { "" } else { "/" };
+    let pairs = query
+        .iter()
+        .map(|(name, value)| format!("{name}={}", encode(percent::encode_query, value)));
+    OriginRequest {
+        method,
+        bucket: at.bucket.clone(),
+        key: Some(at.key.clone()).filter(|key| !key.is_empty()),
+        path_raw: encode(percent::encode_path, &format!("/{}{slash}{}", at.bucket, at.key)),
+        query_raw: pairs.collect::<Vec<_>>().join("&"),
+        signer: Signer::Node,
+        headers: HeaderMap::new(),
+        body: RequestBody::Empty,
+    }
+}
+
+/// Adds a body. The signature covers its SHA-256, so the server verifies it.
+pub(super) fn with_body(request: OriginRequest, bytes: Bytes) -> OriginRequest {
+    if bytes.is_empty() {
+        return request;
+    }
+    let payload_sha256 = PayloadHash::Sha256(Sha256::digest(&bytes).into());
+    let (sender, stream) =
+        BodyStream::channel(Some(bytes.len() as u64), BodyFraming::Plain { payload_sha256 });
+    // A send fails only once the exchange has ended, and its result says why.
+    tokio::spawn(async move {
+        for chunk in bytes.chunks(BODY_PART_BYTES_MAX) {
+            sender.send(BodyPart::Data(bytes.slice_ref(chunk))).await?;
+        }
+        sender.send(BodyPart::End).await
+    });
+    OriginRequest { body: RequestBody::Stream(stream), ..request }
+}
+
+/// Parses an XML body. S3 may report an error there after a 200.
+pub(crate) async fn document<T: DeserializeOwned>(response: OriginAnswer) -> Result<T, Failure> {
+    let body = response.body.collect(DOCUMENT_BYTES_MAX).await?;
+    quick_xml::de::from_reader(&body[..]).map_err(|error| {
+        Failure::from(match quick_xml::de::from_reader(&body[..]) {
+            Ok(ErrorDocument { code, message }) => format!("{code}: {message}"),
+            Err(_) => format!("the response is not S3's XML ({error}); check the endpoint"),
+        })
+    })
+}
+
+/// The body of an S3 error.
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub(crate) struct ErrorDocument {
+    pub(crate) code: String,
+    #[serde(default)]
+    message: String,
+}
+
+impl ErrorDocument {
+    /// Without a body, the code is the status's reason phrase.
+    pub(crate) async fn of(response: OriginAnswer) -> ErrorDocument {
+        let status = hyper::StatusCode::from_u16(response.status).ok();
+        let code = status.and_then(|it| it.canonical_reason()).unwrap_or_default().to_owned();
+        document(response).await.unwrap_or(ErrorDocument { code, message: String::new() })
+    }
+}
+
+/// Reworded, because the peer is a node here and not its origin.
+impl From<OriginError> for Failure {
+    fn from(error: OriginError) -> Failure {
+        match error {
+            OriginError::Unreachable { origin, cause } => {
+let cause = cause.replace("ca_bundle", "--ca-bundle");
+                Exit::Unreachable.because(format!("cannot connect to {origin}: {cause}; check --endpoint"))
+            }
+            OriginError::TimedOut { origin, step, waited } => {
+                Exit::Unreachable.because(format!("{origin} timed out after {waited:?} while {step}"))
+            }
+            OriginError::Credentials { .. } => Exit::Denied.because(
+                "no credentials found; set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or use --profile or --no-sign-request",
+            ),
+            OriginError::Broken { cause } => format!("the connection failed: {cause}").into(),
+            other => other.to_string().into(),
+        }
+    }
+}

@@ -1,0 +1,131 @@
+//! `nilas ls`: ListBuckets, or ListObjectsV2 printed page by page, so memory does not grow with
+//! the bucket. With `--json` each entry is one line.
+
+use clap::Args;
+use hyper::Method;
+use nilas_net::percent::{self, Plus};
+use serde::Deserialize;
+use serde_json::json;
+
+use super::client::{Client, document, request};
+use super::{EndpointArguments, Location};
+use crate::exit::{Exit, Failure, Report};
+use crate::output::{Style, escape, size_text, write_line};
+
+#[derive(Args)]
+pub(crate) struct ListArguments {
+    /// s3://BUCKET or s3://BUCKET/PREFIX [default: list the buckets]
+    location: Option<Location>,
+    /// List all keys under the prefix instead of grouping them at "/"
+    #[arg(long, short, requires = "location")]
+    recursive: bool,
+    /// Keys to ask for in each request
+    #[arg(long, default_value_t = 1000, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..=1000))]
+    page_size: u16,
+    #[command(flatten)]
+    endpoint: EndpointArguments,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Page {
+    is_truncated: bool,
+    next_continuation_token: Option<String>,
+    encoding_type: Option<String>,
+    #[serde(default)]
+    contents: Vec<Entry>,
+    #[serde(default)]
+    common_prefixes: Vec<Entry>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct BucketList {
+    buckets: Buckets,
+}
+
+#[derive(Deserialize)]
+struct Buckets {
+    #[serde(default, rename = "Bucket")]
+    entries: Vec<Entry>,
+}
+
+/// An object, a common prefix or a bucket.
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Entry {
+    #[serde(alias = "Key", alias = "Prefix")]
+    name: String,
+    #[serde(alias = "CreationDate")]
+    last_modified: Option<String>,
+    size: Option<u64>,
+    e_tag: Option<String>,
+}
+
+impl ListArguments {
+    pub(crate) async fn run(self, json: bool) -> Result<Report, Failure> {
+        let client = self.endpoint.client()?;
+        if let Some(location) = &self.location {
+            self.objects(&client, location, json).await?;
+        } else {
+            let response = client.send(request(Method::GET, &Location::default(), &[])).await?;
+            let list: BucketList = document(response).await?;
+            list.buckets.entries.iter().try_for_each(|it| write_line(&it.line("bucket", json)))?;
+        }
+        Ok(String::new().into())
+    }
+
+    async fn objects(&self, client: &Client, at: &Location, json: bool) -> Result<(), Failure> {
+        let bucket = Location { bucket: at.bucket.clone(), key: String::new() };
+        let (page_size, mut token) = (self.page_size.to_string(), None::<String>);
+        loop {
+            // XML cannot carry every key unless it is URL-encoded.
+            let mut query = vec![
+                ("list-type", "2"),
+                ("encoding-type", "url"),
+                ("max-keys", &page_size),
+                ("prefix", &at.key),
+            ];
+            query.extend((!self.recursive).then_some(("delimiter", "/")));
+            query.extend(token.as_deref().map(|token| ("continuation-token", token)));
+            let page: Page =
+                document(client.send(request(Method::GET, &bucket, &query)).await?).await?;
+            for (kind, entries) in [("prefix", page.common_prefixes), ("object", page.contents)] {
+                for mut entry in entries {
+                    if page.encoding_type.as_deref() == Some("url") {
+                        entry.name = decode(entry.name);
+                    }
+                    write_line(&entry.line(kind, json))?;
+                }
+            }
+            match page.next_continuation_token {
+                _ if !page.is_truncated => return Ok(()),
+                Some(next) if token.as_ref() != Some(&next) => token = Some(next),
+                _ => {
+                    return Err(Exit::Failed
+                        .because("the listing is truncated without a new continuation token"));
+                }
+            }
+        }
+    }
+}
+
+impl Entry {
+    fn line(&self, kind: &str, json: bool) -> String {
+        let Entry { name, last_modified, size, e_tag } = self;
+        if json {
+            return json!({"type": kind, "name": name, "size": size, "last_modified": last_modified, "etag": e_tag}).to_string();
+        }
+        let time = escape(last_modified.as_deref().unwrap_or_default()).replace('T', " ");
+        match size {
+            Some(size) => format!("{time:19.19}  {:>10}  {}", size_text(*size), escape(name)),
+            None => format!("{time:19.19}  {kind:>10}  {}", Style::Cyan.paint(&escape(name))),
+        }
+    }
+}
+
+fn decode(name: String) -> String {
+    let mut decoded = Vec::new();
+    let result = percent::decode(name.as_bytes(), Plus::Space, &mut decoded);
+    result.map_or(name, |()| String::from_utf8_lossy(&decoded).into_owned())
+}

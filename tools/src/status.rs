@@ -1,0 +1,197 @@
+//! `nilas status`: health, tiers, hit ratio and origin savings of one or more nodes since they
+//! started. A node that fails is shown beside the others and sets the exit code.
+
+pub(crate) mod sample;
+
+use std::collections::BTreeMap;
+
+use clap::Args;
+use nilas_base::{Clock, GIB};
+use serde::Serialize;
+use serde_json::{Value, json};
+
+use crate::admin::{AdminPort, NodesArguments, ask_all, list, number, text};
+use crate::exit::{Exit, Failure, Report};
+use crate::output::{Style, escape, json_text, percent_text, size_text, table};
+use sample::{Sample, Tier, Traffic, tiers, tiers_text};
+
+#[derive(Args)]
+pub(crate) struct StatusArguments {
+    /// Price of 1,000 origin GETs [default: the node's prices.get_per_1000]
+    #[arg(long, value_name = "PRICE", value_parser = parse_price)]
+    get_per_1000: Option<f64>,
+    /// Price of a GiB from the origin [default: the node's prices.transfer_per_gb]
+    #[arg(long, value_name = "PRICE", value_parser = parse_price)]
+    transfer_per_gb: Option<f64>,
+    #[command(flatten)]
+    nodes: NodesArguments,
+}
+
+/// Of one node or of all.
+#[derive(Serialize)]
+struct Summary {
+    traffic: Traffic,
+    hit_ratio: Option<f64>,
+    tiers: Vec<Tier>,
+    savings: Savings,
+}
+
+#[derive(Default, Serialize)]
+struct Savings {
+    requests: u64,
+    bytes: u64,
+    /// By currency: nodes may differ.
+    money: BTreeMap<String, f64>,
+}
+
+type Node<'a> = (&'a AdminPort, &'a Result<Sample, Failure>);
+
+impl StatusArguments {
+    pub(crate) async fn run(self, json: bool) -> Result<Report, Failure> {
+        let ports = self.nodes.ports()?;
+        let results =
+            ask_all(&ports, |port| priced_sample(port, self.get_per_1000, self.transfer_per_gb))
+                .await;
+        if let ([Err(failure)], false) = (&results[..], json) {
+            return Err(failure.clone());
+        }
+        let nodes: Vec<Node> = ports.iter().zip(&results).collect();
+        let total = Summary::of(&results.iter().flatten().collect::<Vec<_>>());
+        let text = match json {
+            true => json_text(
+                &json!({"nodes": nodes.iter().map(node_json).collect::<Value>(), "total": total}),
+            ),
+            false => report(&nodes, &total),
+        };
+        let exits = results.iter().map(|result| match result {
+            Ok(sample) => Exit::failed_if(!sample.is_healthy()),
+            Err(failure) => failure.exit,
+        });
+        Ok(Report { text, exit: exits.fold(Exit::Success, Exit::max) })
+    }
+}
+
+fn parse_price(text: &str) -> Result<f64, &'static str> {
+    text.parse()
+        .ok()
+        .filter(|it: &f64| it.is_finite() && *it >= 0.0)
+        .ok_or("expected a number such as 0.02")
+}
+
+async fn priced_sample(
+    port: AdminPort,
+    get: Option<f64>,
+    transfer: Option<f64>,
+) -> Result<Sample, Failure> {
+    let mut sample = Sample::take(port.clone()).await?;
+    if get.is_some() || transfer.is_some() {
+        let config = port.page("/admin/config").await?;
+        let price =
+            |given: Option<f64>, key: &str| given.or(config[key]["value"].as_f64()).unwrap_or(0.0);
+        let saved = |what: &str| number(&sample.0["savings"][what]) as f64;
+        let money = saved("requests") / 1000.0 * price(get, "prices.get_per_1000")
+            + saved("bytes") / GIB as f64 * price(transfer, "prices.transfer_per_gb");
+        if let Some(field) = sample.0.pointer_mut("/savings/money") {
+            *field = json!(money);
+        }
+    }
+    Ok(sample)
+}
+
+impl Summary {
+    fn of(samples: &[&Sample]) -> Summary {
+        let traffic = samples.iter().map(|it| it.traffic()).fold(Traffic::default(), Traffic::plus);
+        let mut savings = Savings::default();
+        for saved in samples.iter().filter_map(|sample| sample.0.get("savings")) {
+            savings.requests += number(&saved["requests"]);
+            savings.bytes += number(&saved["bytes"]);
+            *savings.money.entry(text(&saved["currency"])).or_default() +=
+                saved["money"].as_f64().unwrap_or(0.0);
+        }
+        Summary { traffic, hit_ratio: traffic.hit_ratio(), tiers: tiers(samples), savings }
+    }
+}
+
+fn node_json((port, result): &Node) -> Value {
+    let sample = match result {
+        Ok(sample) => sample,
+        Err(failure) => {
+            return json!({"admin": port.host(), "state": "unavailable", "error": failure});
+        }
+    };
+    let mut node = json!(Summary::of(&[sample]));
+    node["admin"] = json!(port.host());
+    node["state"] = json!(sample.state());
+    node["shards"] = json!(list(&sample.0["shards"]).count());
+    for field in ["version", "endpoint", "ring", "origin", "start_time_seconds"] {
+        node[field] = sample.0["node"][field].clone();
+    }
+    node
+}
+
+fn node_row((port, result): &Node) -> [String; 8] {
+    let Ok(sample) = result else {
+        let mut row = ["-"; 8].map(str::to_owned);
+        (row[0], row[1]) = (port.host(), Style::Red.paint("unavailable"));
+        return row;
+    };
+    let style = if sample.is_healthy() { Style::Green } else { Style::Yellow };
+    [
+        port.host(),
+        style.paint(&escape(sample.state())),
+        text(&sample.0["node"]["version"]),
+        uptime_text((Clock::system().wall().0 / 1000).saturating_sub(sample.start_time_s())),
+        list(&sample.0["shards"]).count().to_string(),
+        text(&sample.0["node"]["ring"]),
+        sample.traffic().requests.to_string(),
+        percent_text(sample.traffic().hit_ratio()),
+    ]
+}
+
+fn report(nodes: &[Node], total: &Summary) -> String {
+    let heads = ["NODE", "STATE", "VERSION", "UPTIME", "SHARDS", "I/O", "REQUESTS", "HIT RATIO"];
+    let mut parts = vec![table(heads, nodes.iter().map(node_row))];
+    if nodes.iter().any(|(_, result)| result.is_ok()) {
+        parts.extend([tiers_text(&total.tiers), totals_text(total)]);
+    }
+    let failures = nodes.iter().filter_map(|(_, result)| result.as_ref().err());
+    parts.extend(
+        failures.map(|it| format!("{}: {}", Style::Red.paint("error"), escape(&it.message))),
+    );
+    parts.join("\n\n")
+}
+
+fn totals_text(Summary { traffic, hit_ratio, savings, .. }: &Summary) -> String {
+    let amount =
+        |requests: f64, bytes: f64| format!("{requests} requests, {}", size_text(bytes as u64));
+    let money = savings
+        .money
+        .iter()
+        .map(|(currency, sum)| format!(", {sum:.0$} {currency}", if *sum < 1.0 { 4 } else { 2 }));
+    let lines = [
+        (
+            "Served",
+            format!(
+                "{}; {} server errors",
+                amount(traffic.requests, traffic.sent_bytes),
+                traffic.server_errors
+            ),
+        ),
+        ("Origin", amount(traffic.origin_requests, traffic.origin_bytes)),
+        ("Hit ratio", format!("{} (by bytes)", percent_text(*hit_ratio))),
+        (
+            "Saved",
+            amount(savings.requests as f64, savings.bytes as f64) + &money.collect::<String>(),
+        ),
+    ];
+    lines.map(|(label, value)| Style::Bold.paint(&format!("{label:11}")) + &value).join("\n")
+}
+
+fn uptime_text(seconds: u64) -> String {
+    match seconds {
+        0..60 => format!("{seconds}s"),
+        60..3600 => format!("{}m{}s", seconds / 60, seconds % 60),
+        3600..86_400 => format!("{}h{}m", seconds / 3600, seconds / 60 % 60),
+        _ => format!("{}d{}h", seconds / 86_400, seconds / 3600 % 24),
+    }
+}
