@@ -9,6 +9,7 @@ mod heat;
 mod hint;
 mod lifecycle;
 mod listener;
+mod live;
 mod order;
 mod purge;
 mod reachability;
@@ -35,10 +36,12 @@ pub use listener::{CONNECTION_LIFETIME, CONNECTIONS_MAX};
 use crate::audit::AuditLog;
 use crate::catalog::Catalogs;
 use crate::config::Config;
-use crate::metrics::Metrics;
+use crate::metrics::{Metrics, Prices};
+use crate::node::Node;
 use crate::origin::Origin;
 use crate::purge::PurgePort;
 use crate::tables::Tables;
+use crate::telemetry::Telemetry;
 use crate::tls::CurrentAcceptor;
 use crate::trace::Tracer;
 use configured::Configured;
@@ -62,10 +65,30 @@ pub struct NodeView {
     pub audit: AuditLog,
     /// Tells what is read.
     pub tracer: Tracer,
+    /// Sampled requests.
+    pub telemetry: Telemetry,
     /// The address of the S3 endpoint.
     pub endpoint: SocketAddr,
     /// The name of the ring body.
     pub ring: &'static str,
+}
+
+impl NodeView {
+    /// The view of a running node.
+    pub fn of(node: &Node) -> NodeView {
+        NodeView {
+            metrics: node.metrics().clone(),
+            origin: Arc::clone(node.origin()),
+            catalogs: node.catalogs().clone(),
+            tables: node.tables().clone(),
+            purges: node.purges().clone(),
+            audit: node.audit(),
+            tracer: node.tracer().clone(),
+            telemetry: node.telemetry().clone(),
+            endpoint: node.endpoint(),
+            ring: node.ring().name(),
+        }
+    }
 }
 
 /// Everything that the pages are made from.
@@ -75,6 +98,7 @@ pub struct AdminState {
     reachability: Reachability,
     configured: RwLock<Configured>,
     start_time_s: u64,
+    prices: Prices,
     clock: Clock,
 }
 
@@ -86,6 +110,7 @@ impl AdminState {
             node: OnceLock::new(),
             configured: RwLock::new(Configured::new(config, Default::default())),
             start_time_s: clock.wall().0 / 1000,
+            prices: config.prices.clone(),
             reachability: Reachability::new(clock.clone()),
             clock,
         })

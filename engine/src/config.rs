@@ -40,14 +40,15 @@ pub use credential_file::{exposure, read_credentials_file};
 pub use error::{ConfigError, ConfigErrors};
 pub use flag::Task;
 pub use glob::Glob;
-pub use help::{help_text, reference_markdown};
+pub use help::{help_text, reference_markdown, wrapped};
 pub use key::{Key, KeyIndex, sections};
 pub use kind::{Kind, Value};
 pub use network::Network;
 pub use secret::{HIDDEN, Secret};
 pub use setting::{Setting, SettingId, Settings, Source};
+pub use suggest::nearest;
 pub use table::KEYS;
-pub use unit::{duration_text, size_text};
+pub use unit::{duration_text, parse_duration, parse_size, size_text};
 
 pub use nilas_shards::RingChoice;
 use nilas_shards::area::AreaPolicies;
@@ -56,9 +57,11 @@ use nilas_shards::eviction::EvictionKind;
 
 pub use crate::access::{LimitNumbers, Mode, Scope, Unproven};
 use crate::catalog::CatalogSettings;
+use crate::metrics::Prices;
 use crate::origin::{BucketGroup, OriginSettings, SigningKey};
 pub use crate::put::WriteAllocate;
 use crate::tables::TablesSettings;
+use crate::telemetry::TelemetrySettings;
 use crate::tls::TlsSettings;
 
 /// What configuration is made from.
@@ -123,6 +126,10 @@ pub struct Config {
     pub disk: Option<DiskConfig>,
     /// What one client may take.
     pub limits: LimitsConfig,
+    /// What the origin charges.
+    pub prices: Prices,
+    /// What is recorded of single requests.
+    pub telemetry: TelemetrySettings,
     /// What is logged.
     pub log: LogConfig,
     /// Every value and its source, for people.

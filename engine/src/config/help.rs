@@ -67,7 +67,7 @@ fn placeholder(kind: &Kind) -> String {
         Kind::Address => "IP:PORT".to_owned(),
         Kind::Boolean => "true|false".to_owned(),
         Kind::Choice(words) => words.join("|"),
-        Kind::Count { .. } => "NUMBER".to_owned(),
+        Kind::Count { .. } | Kind::Decimal { .. } => "NUMBER".to_owned(),
         Kind::CountOrAuto { .. } => "NUMBER|auto".to_owned(),
         Kind::Size { .. } | Kind::PowerOfTwoSize { .. } => "SIZE".to_owned(),
         Kind::Duration { .. } => "DURATION".to_owned(),
@@ -83,7 +83,8 @@ fn placeholder(kind: &Kind) -> String {
     }
 }
 
-fn wrapped(text: &str, characters_max: usize) -> Vec<String> {
+/// Breaks a text into lines at its spaces.
+pub fn wrapped(text: &str, characters_max: usize) -> Vec<String> {
     let mut lines = vec![String::new()];
     for word in text.split(' ') {
         let last = lines.last_mut().expect("there is always a line");

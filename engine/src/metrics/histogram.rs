@@ -84,6 +84,16 @@ impl HistogramSnapshot {
         self.buckets.iter().sum()
     }
 
+    /// What was counted after `earlier`.
+    #[must_use]
+    pub fn since(&self, earlier: &HistogramSnapshot) -> HistogramSnapshot {
+        let buckets = self.buckets.iter().zip(&earlier.buckets).map(|(now, then)| now - then);
+        HistogramSnapshot {
+            buckets: buckets.collect(),
+            sum_ns: self.sum_ns.wrapping_sub(earlier.sum_ns),
+        }
+    }
+
     /// The latency, in microseconds, that `per_mille` of a thousand do not exceed; the border of
     /// its bucket. Zero when nothing was counted.
     pub fn quantile_us(&self, per_mille: u64) -> u64 {
@@ -96,6 +106,12 @@ impl HistogramSnapshot {
             }
         }
         0
+    }
+
+    /// The buckets that are not empty: `(upper border in µs, count)`.
+    pub fn buckets(&self) -> Vec<(u64, u64)> {
+        let buckets = self.buckets.iter().enumerate().filter(|(_, count)| **count > 0);
+        buckets.map(|(index, count)| (upper_border_us(index), *count)).collect()
     }
 
     /// Cumulative counts at 1, 2, 4 … 2^26 µs: `(border in µs, latencies not above it)`. What is
