@@ -446,6 +446,7 @@ pub static KEYS: &[Key] = &[
         "The service.name of exported spans."),
     key("tracing", "headers", Kind::Secret, None,
         "Headers for the collector, as name=value pairs separated by commas; values may be percent-encoded."),
+    file_key("tracing", "headers_file"),
     key("tracing", "ca_bundle", Kind::Path, None,
         "A PEM file of certificates that verify the collector, instead of the public roots."),
 

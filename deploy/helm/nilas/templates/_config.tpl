@@ -39,7 +39,7 @@ tls:
   {{- range $table := ternary $content (list $content) $isList -}}
     {{- printf (ternary "[[%s]]\n" "[%s]\n" $isList) $section -}}
     {{- range $key, $value := $table -}}
-      {{- if regexMatch "(secret|secret_key|account_key|token)$" $key -}}
+      {{- if regexMatch "(secret|secret_key|account_key|token|^headers)$" $key -}}
         {{- fail (printf "config.%s.%s would be stored in a ConfigMap: put it into existingSecret and set %s_file" $section $key $key) -}}
       {{- end -}}
       {{- printf "%s = %s\n" $key (toJson $value) -}}
