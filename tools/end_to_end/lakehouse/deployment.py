@@ -160,6 +160,7 @@ class Pod(Host):
             self.mount(mount["mountPath"], contents[mount["name"]])
 
     def run(self, environment):
+        environment = {it["name"]: it["value"] for it in self.container["env"]} | environment
         self.start([SERVER, *self.container["args"]], environment, ready=lambda: self.passes("startupProbe"))
 
     def passes(self, probe):

@@ -44,7 +44,8 @@ spec:
           image: "{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           args: [--config, /etc/nilas/config/nilas.toml]
-          env: {{ toJson .Values.env }}
+          # The variable also authenticates `kubectl exec POD -- nilas status`.
+          env: {{ dict "name" "NILAS_SERVER_ADMIN_TOKEN_FILE" "value" "/etc/nilas/secrets/admin-token" | prepend .Values.env | toJson }}
           resources: {{ toJson .Values.resources }}
           terminationMessagePolicy: FallbackToLogsOnError
           ports:
