@@ -131,7 +131,7 @@ ExecStart=/bin/sh -c 'sh -ex /life.sh >/life.log 2>&1; journalctl -u nilas >>/li
 
 
 def test_the_package_installs_reloads_upgrades_and_purges_under_systemd(root):
-    output(DEPLOY / "debian" / "build.sh", "--prebuilt-debug", "--fast", "--compress-type=gzip", "--output", root / "nilas.deb")
+    output(DEPLOY / "debian" / "build.sh", "--prebuilt-debug", "--fast", "-Zgzip", "--compress-system", "--output", root / "nilas.deb")
     chroot(root, "apt-get update; apt-get install --yes --no-install-recommends systemd curl jq")
     (root / "life.sh").write_text(PACKAGE_LIFE)
     (root / "etc/systemd/system/life.service").write_text(DRIVER)
@@ -139,7 +139,7 @@ def test_the_package_installs_reloads_upgrades_and_purges_under_systemd(root):
     output(*nspawn, "--directory", root, "--boot", "systemd.unit=life.service", stdin=subprocess.DEVNULL)
     log = (root / "life.log").read_text()
     sys.stdout.write(log)
-    assert (root / "passed").exists()
+    assert (root / "passed").exists() and "Failed with result" not in log
 
 
 def test_an_api_server_accepts_the_chart_under_the_restricted_pod_security_standard(tmp_path):
