@@ -142,6 +142,12 @@ def test_reads_are_counted_by_partition_and_column_and_shown_with_what_is_reside
     assert "no watched catalog has a table" in nilas(node, "heat", "n.other &").stderr
     assert "from 1 to" in nilas(node, "heat", "--limit", "0").stderr
 
+    def top_shows_the_table():
+        lake.read(hot, first, last)
+        return f"  {told['name']}\n" in nilas(node, "top", "-n1", "-d100ms").stdout
+
+    until("nilas top shows the table", top_shows_the_table, SECONDS_MAX)
+
 
 @pytest.mark.parametrize("is_last", [False, True])
 def test_a_read_from_a_column_to_the_end_of_the_file_is_no_look_for_its_footer(is_last, lake):

@@ -68,20 +68,25 @@ def run(catalog_url, properties, statements):
         return json.loads(pathlib.Path(folder, "rows.json").read_text())
 
 
-def _session(properties):
-    import pyspark.sql
-
-    catalog = {
-        "type": "rest",
-        # The default factory links against the SDK's Glue, DynamoDB and STS clients, which the jar lacks.
-        "s3.client-factory-impl": "org.apache.iceberg.aws.s3.DefaultS3FileIOAwsClientFactory",
-        **properties,
-    }
-    settings = {
+def installation():
+    """The settings that this installation of Spark needs, whatever it reads."""
+    factory = "org.apache.iceberg.aws.s3.DefaultS3FileIOAwsClientFactory"
+    return {
         "spark.master": "local[1]",
         "spark.ui.enabled": "false",
         "spark.driver.extraClassPath": str(_jar()),
         "spark.driver.extraJavaOptions": "-XX:TieredStopAtLevel=1 -XX:+UseSerialGC",
+        # The default factory links against the SDK's Glue, DynamoDB and STS clients, which the jar lacks.
+        f"spark.sql.catalog.{CATALOG}.s3.client-factory-impl": factory,
+    }
+
+
+def _session(properties):
+    import pyspark.sql
+
+    catalog = {"type": "rest", **properties}
+    settings = {
+        **installation(),
         "spark.sql.shuffle.partitions": "1",
         "spark.sql.extensions": "org.apache.iceberg.spark.extensions.IcebergSparkSessionExtensions",
         "spark.sql.defaultCatalog": CATALOG,

@@ -18,6 +18,8 @@ RUST_CLIENTS = REPOSITORY / "tools" / "end_to_end" / "rust_clients"
 ISOLATED = {
     "s3fs": ["s3fs==2026.9.0", "aiobotocore==3.10.0"],
     "chDB": ["--no-deps", "chdb-core==26.11.1"],
+    "DataFusion": ["--no-deps", "datafusion==55.0.0"],
+    "pandas": ["pandas==3.1.2"],
 }
 
 
