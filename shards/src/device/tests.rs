@@ -431,7 +431,7 @@ impl RawDevice {
 #[test]
 fn a_blank_block_device_is_laid_out_and_then_kept() {
     let raw = RawDevice::of(30 * MIB, &[]);
-    let checked = check_target(&raw.target, &raw.plan).expect("it is blank");
+    let checked = check_target(&raw.target, &raw.plan, Target::open_existing).expect("it is blank");
     assert_eq!(checked.content, Content::Fresh(Fresh::New));
     let open = || open_target(&raw.target, &raw.plan).expect("it is blank or ours");
     let first = open();
@@ -449,7 +449,8 @@ fn a_block_device_that_holds_something_else_is_never_touched() {
     content[1080] = 0x53;
     let raw = RawDevice::of(30 * MIB, &content);
     let before = raw.content();
-    let problem = check_target(&raw.target, &raw.plan).expect_err("it is somebody's");
+    let problem =
+        check_target(&raw.target, &raw.plan, Target::open_existing).expect_err("it is somebody's");
     assert!(matches!(problem, DeviceProblem::Foreign));
     let problem = open_target(&raw.target, &raw.plan).expect_err("it is somebody's");
     let error = raw.target.error(problem);
@@ -471,7 +472,7 @@ fn a_block_device_of_ours_whose_superblock_is_damaged_is_laid_out_anew() {
 fn a_block_device_that_is_too_small_is_refused_with_both_figures() {
     let raw = RawDevice::of(20 * MIB, &[]);
     for problem in [
-        check_target(&raw.target, &raw.plan).map(drop),
+        check_target(&raw.target, &raw.plan, Target::open_existing).map(drop),
         open_target(&raw.target, &raw.plan).map(drop),
     ] {
         let problem = problem.expect_err("it is too small").to_string();
