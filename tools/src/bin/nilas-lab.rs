@@ -8,7 +8,7 @@ use std::os::unix::process::CommandExt;
 use std::process::{Command, ExitCode};
 
 use clap::Parser;
-use nilas_tools::launch::LabArguments;
+use nilas_tools::launch::{LabArguments, cargo};
 use nilas_tools::{python, root};
 
 /// A real lakehouse on this machine, and the node before it.
@@ -33,10 +33,9 @@ fn main() -> ExitCode {
 }
 
 fn run(arguments: &Arguments) -> io::Result<std::convert::Infallible> {
-    let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-    let mut build = Command::new(cargo);
-    build.args(["build", "--quiet", "--bin", "nilas-server", "--bin", "nilas-recorder"]);
-    if !build.current_dir(root()).status()?.success() {
+    let mut build = cargo("build");
+    build.args(["--quiet", "--bin", "nilas-server", "--bin", "nilas-recorder"]);
+    if !build.status()?.success() {
         return Err(io::Error::other("the node did not build"));
     }
     let interpreter = python::prepare(root())?;
