@@ -20,8 +20,8 @@ mod tests;
 const DEFAULT_URL: &str = "http://127.0.0.1:9001";
 /// The second is the node's own, so that commands work inside its container.
 const TOKEN_VARIABLES: [&str; 2] = ["NILAS_ADMIN_TOKEN", "NILAS_SERVER_ADMIN_TOKEN"];
-/// The node closes admin connections after this time.
-const RESPONSE_TIME_MAX: Duration = nilas_engine::admin::CONNECTION_LIFETIME;
+/// For commands without `--timeout`.
+const RESPONSE_TIME_MAX: Duration = Duration::from_secs(60);
 /// The longest response: ten thousand tables.
 const RESPONSE_BYTES_MAX: usize = 64 << 20;
 
