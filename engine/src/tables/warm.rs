@@ -19,7 +19,7 @@ use super::plan::{self, Item, Plan};
 use super::prefetch::{Followed, Prefetcher};
 use super::read::{blocking, ended_in};
 use super::reader::{Extent, Piece, ReadTrouble};
-use super::shelf::{FAILURES_SHOWN_MAX, Generation, Shelf, TableId, Warmth};
+use super::shelf::{FAILURES_SHOWN_MAX, Generation, Shelf, Shelved, TableId, Warmth};
 use crate::source::doubled;
 
 /// How long the warmer rests before it tries again what could not be had; doubled each time, up to the longest.
@@ -32,6 +32,8 @@ const READS_BEGUN_MAX: usize = 64;
 const HOT_PARTITIONS_MAX: usize = 4096;
 /// Reads in a row that may be had later: then the rest of the table is not tried before that.
 const LATER_IN_A_ROW_MAX: u32 = 16;
+/// Tables that are warmed after one scan of the shelf. A scan for each would make a large catalog's start quadratic.
+const BATCH_TABLES_MAX: usize = 256;
 
 /// What the warmer knows of a table.
 #[derive(Default)]
@@ -73,10 +75,7 @@ impl Warmer {
     pub(super) async fn run(self) {
         let mut kept: BTreeMap<TableId, Kept> = BTreeMap::new();
         loop {
-            while let Some((id, generation, state)) = self.next(&mut kept) {
-                let is_done = self.warm_current(&mut kept, &id, generation, state).await;
-                self.plan_retry(&mut kept, &id, is_done);
-            }
+            while self.warm_batch(&mut kept).await {}
             let history = kept.iter_mut().find(|(_, it)| !it.rest.is_empty());
             if let Some((id, one)) = history {
                 let id = id.clone();
@@ -110,40 +109,51 @@ impl Warmer {
         own.retry_at = Some(self.clock.now().after(wait));
     }
 
-    /// The next table whose state the shards know and the warmer does not.
-    fn next(
-        &self,
-        kept: &mut BTreeMap<TableId, Kept>,
-    ) -> Option<(TableId, Generation, Arc<TableState>)> {
+    /// Warms some of the tables that are due; false if none is.
+    async fn warm_batch(&self, kept: &mut BTreeMap<TableId, Kept>) -> bool {
+        let due = self.due(kept);
+        let mut used_bytes: u64 = kept.values().map(|it| it.at_hand_bytes).sum();
+        for id in &due {
+            // It may have changed or gone while those before it were warmed.
+            let Some(state) = self.shelf.with(id, |table| indexed_state(table)).flatten() else {
+                continue;
+            };
+            let own = kept.entry(id.clone()).or_default();
+            used_bytes -= own.at_hand_bytes;
+            let is_done =
+                self.warm_current(own, id, state, self.room_bytes.saturating_sub(used_bytes)).await;
+            used_bytes += own.at_hand_bytes;
+            self.plan_retry(kept, id, is_done);
+        }
+        !due.is_empty()
+    }
+
+    /// The next tables whose state the shards know and the warmer does not.
+    fn due(&self, kept: &mut BTreeMap<TableId, Kept>) -> Vec<TableId> {
         if !self.is_on {
-            return None;
+            return Vec::new();
         }
         let tables = self.shelf.tables();
         kept.retain(|id, _| tables.contains_key(id));
         let now = self.clock.now();
-        let mut new = tables.iter().filter(|(id, table)| {
+        let new = tables.iter().filter(|(id, table)| {
             let is_known = table.warmth.generation == table.generation
                 && kept.get(id).is_some_and(|it| {
                     it.generation == table.generation && it.retry_at.is_none_or(|at| at > now)
                 });
-            table.indexed == table.generation && table.state.is_some() && !is_known
+            !is_known && indexed_state(table).is_some()
         });
-        let (id, table) = new.next()?;
-        Some((id.clone(), table.generation, Arc::clone(table.state.as_ref()?)))
+        new.take(BATCH_TABLES_MAX).map(|(id, _)| id.clone()).collect()
     }
 
     /// Reads what a state's current snapshot, branches and tags need; false where some may be had later.
     async fn warm_current(
         &self,
-        kept: &mut BTreeMap<TableId, Kept>,
+        own: &mut Kept,
         id: &TableId,
-        generation: Generation,
-        state: Arc<TableState>,
+        (generation, state): (Generation, Arc<TableState>),
+        room_bytes: u64,
     ) -> bool {
-        let others = kept.iter().filter(|(other, _)| *other != id);
-        let used: u64 = others.map(|(_, it)| it.at_hand_bytes).sum();
-        let room_bytes = self.room_bytes.saturating_sub(used);
-        let own = kept.entry(id.clone()).or_default();
         let is_purged = self.shelf.with(id, |it| it.warmth.generation == 0).unwrap_or(false);
         let at_hand = if is_purged { HashMap::default() } else { std::mem::take(&mut own.at_hand) };
         let old = own.state.replace(Arc::clone(&state));
@@ -248,6 +258,11 @@ impl Warmer {
         own.at_hand_bytes = own.at_hand.values().sum();
         is_done
     }
+}
+
+/// A table's latest state, if the shards know it.
+fn indexed_state(table: &Shelved) -> Option<(Generation, Arc<TableState>)> {
+    (table.indexed == table.generation).then_some((table.generation, table.state.clone()?))
 }
 
 fn note(warmth: &mut Warmth, item: &Item, ended: Result<u64, ReadTrouble>) {
