@@ -1,15 +1,17 @@
-//! The admin port: health, readiness, metrics, statistics and the effective configuration, over
-//! plain HTTP. It runs on a runtime of its own thread and reads what others count, so that however
-//! it is flooded, the shards do not notice; purges go to them through a bounded queue.
-//! `admin/lifecycle` holds the phase, `admin/listener` the bounds, `admin/route` the pages.
+//! The admin port: health, readiness, metrics, the dashboard and the admin API, over plain HTTP. It runs on a
+//! thread of its own, within a CPU budget, and reads what others count; purges go to the shards through a bounded
+//! queue. `admin/lifecycle` holds the phase, `admin/listener` and `admin/pacer` the limits, `admin/route` the pages.
 
 mod catalog;
+mod dashboard;
 mod heat;
 mod hint;
 mod lifecycle;
 mod listener;
 mod live;
 mod order;
+mod overview;
+mod pacer;
 mod purge;
 mod reachability;
 mod record;
@@ -23,13 +25,14 @@ mod tests;
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 
-use nilas_base::Clock;
+use nilas_base::{Clock, Monotonic};
 use tokio::net::TcpListener;
 
 pub use lifecycle::{Lifecycle, Phase};
 pub use listener::{CONNECTION_LIFETIME, CONNECTIONS_MAX};
+pub use pacer::CpuShares;
 
 use crate::audit::AuditLog;
 use crate::catalog::Catalogs;
@@ -41,7 +44,7 @@ use crate::purge::PurgePort;
 use crate::tables::Tables;
 use crate::telemetry::Telemetry;
 use crate::trace::Tracer;
-use listener::{BoundedListener, Peer};
+use pacer::Pacer;
 use reachability::Reachability;
 
 /// What the pages tell of a node that has started.
@@ -96,6 +99,9 @@ pub struct AdminState {
     token: Option<Secret>,
     start_time_s: u64,
     prices: Prices,
+    pacer: Pacer,
+    /// The last `/metrics` page, and when it was rendered.
+    scraped: Mutex<Option<(Monotonic, bytes::Bytes)>>,
     clock: Clock,
 }
 
@@ -109,6 +115,8 @@ impl AdminState {
             token: config.server.admin_token.clone(),
             start_time_s: clock.wall().0 / 1000,
             prices: config.prices.clone(),
+            pacer: Pacer::new(config.admin_cpu, clock.clone()),
+            scraped: Mutex::default(),
             reachability: Reachability::new(clock.clone()),
             clock,
         })
@@ -116,6 +124,7 @@ impl AdminState {
 
     /// The node has started. Called once.
     pub fn show(&self, node: NodeView) {
+        self.pacer.watch(&node.metrics);
         assert!(self.node.set(node).is_ok(), "a node starts once");
     }
 }
@@ -136,9 +145,13 @@ impl AdminPort {
         self.listener.local_addr()
     }
 
-    /// Serves until the future is dropped.
-    pub async fn serve(self, state: Arc<AdminState>) -> io::Result<()> {
-        let pages = route::routes(state).into_make_service_with_connect_info::<Peer>();
-        axum::serve(BoundedListener::new(self.listener), pages).await
+    /// Serves until the future is dropped; on a current-thread runtime, whose CPU time is what is paced.
+    pub async fn serve(self, state: Arc<AdminState>) {
+        listener::serve(self.listener, state, CONNECTIONS_MAX).await;
     }
+}
+
+/// Where a browser on this machine finds the dashboard of the admin port at `address`.
+pub fn dashboard_url(address: SocketAddr) -> String {
+    format!("{}/", crate::startup::connect::url(address, false))
 }

@@ -53,6 +53,7 @@ use nilas_shards::device::DevicePlan;
 use nilas_shards::eviction::EvictionKind;
 
 pub use crate::access::{LimitNumbers, Mode, Scope, Unproven};
+use crate::admin::CpuShares;
 use crate::catalog::CatalogSettings;
 use crate::metrics::Prices;
 use crate::origin::{BucketGroup, OriginSettings, SigningKey};
@@ -121,6 +122,8 @@ pub struct Config {
     pub disk: Option<DiskConfig>,
     /// What one client may take.
     pub limits: LimitsConfig,
+    /// The admin port's CPU budget.
+    pub admin_cpu: CpuShares,
     /// What the origin charges.
     pub prices: Prices,
     /// What is recorded of single requests.

@@ -11,6 +11,7 @@ mod exposition;
 mod family;
 mod histogram;
 mod label;
+mod monitoring;
 mod savings;
 mod shard;
 mod stats;
@@ -29,6 +30,7 @@ pub use label::{
     DiskCount, Failure, FillEnd, JournalCount, Operation, OriginEvent, PurgeKind, Resource,
     StatusClass, Tier, WriteAllocation,
 };
+pub(crate) use monitoring::monitoring_text;
 pub use savings::Prices;
 pub use shard::{ShardCells, ShardCounters};
 pub use stats::{stats_json, summary_json};

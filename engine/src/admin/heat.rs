@@ -1,4 +1,5 @@
 //! `GET /admin/heat?table=…&limit=…`: the hottest tables, partitions and columns, and what of them is resident.
+//! With `matrix=true`, each column of each partition of one table too.
 //! `POST /admin/heat/publish`: an order to put a table's heat on its snapshot.
 
 use std::sync::Arc;
@@ -18,6 +19,7 @@ use crate::tables::{HeatRow, PublishError, TableHeat};
 /// Tables of a page, and partitions and columns of each.
 const ROWS_DEFAULT: usize = 10;
 const ROWS_MAX: usize = 500;
+const MATRIX_ROWS_MAX: usize = 50;
 
 /// What is asked about.
 #[derive(Deserialize)]
@@ -25,6 +27,8 @@ const ROWS_MAX: usize = 500;
 pub(super) struct HeatQuery {
     table: Option<String>,
     limit: Option<usize>,
+    #[serde(default)]
+    matrix: bool,
 }
 
 /// Answers with the heat.
@@ -46,9 +50,13 @@ pub(super) async fn answer(
 }
 
 async fn page(node: &NodeView, query: HeatQuery) -> Result<Value, Refusal> {
+    if query.matrix && (query.table.is_none() || query.limit > Some(MATRIX_ROWS_MAX)) {
+        let cure = format!("a matrix needs a table, and a limit of at most {MATRIX_ROWS_MAX}");
+        return Err((StatusCode::BAD_REQUEST, cure));
+    }
     let only = query.table.map(|name| find(&node.tables, &name)).transpose()?;
     let heat = node.tables.heat();
-    let tables = heat.report(only, query.limit.unwrap_or(ROWS_DEFAULT)).await;
+    let tables = heat.report(only, query.limit.unwrap_or(ROWS_DEFAULT), query.matrix).await;
     let counts = heat.counts();
     Ok(json!({
         "tables": tables.iter().map(table_json).collect::<Value>(),
@@ -66,6 +74,9 @@ fn table_json(table: &TableHeat) -> Value {
     let mut page = row_json(&table.table);
     page["partitions"] = table.partitions.iter().map(row_json).collect();
     page["columns"] = table.columns.iter().map(row_json).collect();
+    for (index, cells) in table.matrix.iter().enumerate() {
+        page["partitions"][index]["columns"] = cells.iter().map(row_json).collect();
+    }
     page["files_left_out"] = json!(table.files_left_out);
     page
 }

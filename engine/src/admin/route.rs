@@ -1,9 +1,10 @@
-//! The pages. `/healthz` and `/readyz` are open to all who reach the port, hints of catalogs are signed; the
+//! The pages. `/healthz`, `/readyz` and the dashboard's files are open to all, hints of catalogs are signed; the
 //! others ask for the token where one is configured.
 
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError};
+use std::time::Duration;
 
-use axum::extract::{Request, State};
+use axum::extract::{Extension, Request, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Json, Response};
@@ -13,10 +14,20 @@ use serde_json::json;
 use sha2::{Digest, Sha256};
 use subtle::ConstantTimeEq;
 
-use super::{AdminState, NodeView, Phase, catalog, heat, hint, live, purge, record, tables, trace};
+use super::listener::Backlogged;
+use super::pacer::{Lane, cpu_time};
+use super::{
+    AdminState, NodeView, Phase, catalog, dashboard, heat, hint, live, overview, purge, record,
+    tables, trace,
+};
 use crate::config::Secret;
-use crate::metrics::{CONTENT_TYPE, NodeFacts, prometheus_text, stats_json, tables_text};
+use crate::metrics::{
+    CONTENT_TYPE, NodeFacts, monitoring_text, prometheus_text, stats_json, tables_text,
+};
 use crate::origin::OriginSnapshot;
+
+/// The age up to which scrapes that queue behind each other share a page.
+const SHARED_SCRAPE_AGE_MAX: Duration = Duration::from_secs(2);
 
 /// The pages of `state`.
 pub(super) fn routes(state: Arc<AdminState>) -> Router {
@@ -26,6 +37,7 @@ pub(super) fn routes(state: Arc<AdminState>) -> Router {
         .route("/admin/top", get(live::top))
         .route("/admin/slow", get(live::slow))
         .route("/admin/live", get(live::poll))
+        .route("/admin/overview", get(overview::answer))
         .route("/admin/config", get(config))
         .route("/admin/catalogs", get(catalog::answer))
         .route("/admin/tables", get(tables::answer))
@@ -42,8 +54,29 @@ pub(super) fn routes(state: Arc<AdminState>) -> Router {
         .route("/readyz", get(readiness))
         .route("/admin/catalog/events", post(hint::answer).fallback(hint::only_post))
         .merge(guarded)
+        .merge(dashboard::routes())
         .fallback(unknown)
+        .layer(middleware::map_response(dashboard::add_security_headers))
         .with_state(state)
+}
+
+/// The lane in which a request waits while the port is over its CPU budget.
+pub(super) fn lane(
+    state: &AdminState,
+    path: &str,
+    headers: &HeaderMap,
+    is_back_to_back: bool,
+) -> Lane {
+    match path {
+        _ if path == "/admin/catalog/events" || dashboard::has(path) => Lane::Public,
+        _ if is_back_to_back => Lane::Bulk,
+        "/healthz" | "/readyz" => Lane::Probe,
+        _ if state.token.as_ref().is_some_and(|token| !bears(headers, token)) => Lane::Bulk,
+        "/metrics" => Lane::Scrape,
+        "/admin/tables" | "/admin/catalogs" | "/admin/heat" | "/admin/overview" => Lane::Report,
+        _ if path.starts_with("/admin/") => Lane::Api,
+        _ => Lane::Bulk,
+    }
 }
 
 async fn ask_for_token(
@@ -99,9 +132,20 @@ fn phase_label(state: &AdminState) -> &'static str {
     }
 }
 
-async fn metrics(State(state): State<Arc<AdminState>>) -> Response {
+async fn metrics(
+    State(state): State<Arc<AdminState>>,
+    Extension(Backlogged(is_backlogged)): Extension<Backlogged>,
+) -> Response {
     let Some(node) = state.node.get() else { return starting() };
-    let origin = origin_snapshot(&state);
+    let now = state.clock.now();
+    let mut scraped = state.scraped.lock().unwrap_or_else(PoisonError::into_inner);
+    scraped.take_if(|(at, _)| !is_backlogged || now.since(*at) > SHARED_SCRAPE_AGE_MAX);
+    let (_, page) = scraped.get_or_insert_with(|| (now, metrics_text(&state, node).into()));
+    ([(header::CONTENT_TYPE, CONTENT_TYPE)], page.clone()).into_response()
+}
+
+fn metrics_text(state: &AdminState, node: &NodeView) -> String {
+    let origin = origin_snapshot(state);
     let facts = NodeFacts {
         is_ready: state.lifecycle.phase() == Phase::Ready,
         start_time_s: state.start_time_s,
@@ -110,7 +154,7 @@ async fn metrics(State(state): State<Arc<AdminState>>) -> Response {
     let mut text =
         prometheus_text(&node.metrics, origin.as_ref(), &node.catalogs.snapshots(), facts);
     text.push_str(&tables_text(&node.tables));
-    ([(header::CONTENT_TYPE, CONTENT_TYPE)], text).into_response()
+    text + &monitoring_text(&node.telemetry, cpu_time(), state.pacer.delayed())
 }
 
 async fn stats(State(state): State<Arc<AdminState>>) -> Response {
@@ -149,7 +193,7 @@ pub(super) fn starting() -> Response {
 }
 
 async fn unknown(uri: http::Uri) -> Response {
-    let pages = "/healthz /readyz /metrics /admin/stats /admin/config /admin/catalogs /admin/tables \
+    let pages = "/ /healthz /readyz /metrics /admin/stats /admin/config /admin/catalogs /admin/tables \
                  /admin/tables/file /admin/tables/warm /admin/heat /admin/heat/publish \
                  /admin/top /admin/slow /admin/trace /admin/purge /admin/catalog/events";
     (StatusCode::NOT_FOUND, format!("there is no {}; there are {pages}\n", uri.path()))

@@ -90,7 +90,7 @@ fn table_json(id: &TableId, table: &Shelved) -> Value {
 }
 
 /// One word for people and scripts.
-fn state_text(table: &Shelved) -> &'static str {
+pub(super) fn state_text(table: &Shelved) -> &'static str {
     let is_current = table.warmth.generation == table.generation;
     match () {
         () if table.state.is_none() && table.trouble.is_some() => "unreadable",

@@ -246,9 +246,8 @@ async fn what_is_no_order_is_refused_in_json() {
 async fn silent_connections_lose_their_places() {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("loopback has a free port");
     let address = listener.local_addr().expect("it is bound");
-    let bounded = BoundedListener::with(listener, 2, Duration::from_millis(50));
     let state = AdminState::new(&config(&[]), Lifecycle::default(), Clock::system());
-    tokio::spawn(async { axum::serve(bounded, route::routes(state)).await });
+    tokio::spawn(listener::serve(listener, state, 2));
     let mut silent = Vec::new();
     for _ in 0..4 {
         silent.push(TcpStream::connect(address).await.expect("the kernel queues it"));
@@ -258,6 +257,8 @@ async fn silent_connections_lose_their_places() {
     let audit = AuditLog::default();
     let (status, _) = Server { address, state, lifecycle, audit }.get("/healthz", "").await;
     assert_eq!(status, 200, "a place came free");
+    let closed = tokio::time::timeout(CONNECTION_LIFETIME / 2, silent[0].read_u8()).await;
+    closed.expect("the oldest was closed for it").expect_err("nothing was sent");
 }
 
 #[tokio::test]

@@ -125,6 +125,7 @@ fn welcome(
         node.ring(),
         node.origin().describe(),
     );
+    text.push_str(&format!("  dashboard: {}\n", nilas_engine::admin::dashboard_url(admin_address)));
     for proxy in node.proxies() {
         text.push_str(&format!(
             "  catalog proxy for {}: http://{}\n",

@@ -25,6 +25,7 @@ use super::{
     credential, validate, warm,
 };
 use crate::access::Unproven;
+use crate::admin::CpuShares;
 use crate::metrics::Prices;
 use crate::origin::{
     Addressing, CloudService, CloudSettings, CredentialSource, LocalDirectorySettings,
@@ -72,6 +73,7 @@ pub(super) fn config(settings: Settings, inputs: &Inputs) -> Result<Config, Conf
         cache,
         disk,
         limits: limits(&reader),
+        admin_cpu: admin_cpu(&reader),
         prices: prices(&reader),
         telemetry: telemetry(&reader),
         log: log(&reader),
@@ -321,6 +323,11 @@ fn limits(reader: &Reader<'_>) -> LimitsConfig {
     }
 }
 
+fn admin_cpu(reader: &Reader<'_>) -> CpuShares {
+    let share = |name| reader.decimal("monitoring", name) / 100.0;
+    CpuShares { busy: share("admin_busy_cpu_percent"), idle: share("admin_idle_cpu_percent") }
+}
+
 fn prices(reader: &Reader<'_>) -> Prices {
     Prices {
         get_per_1000: reader.decimal("prices", "get_per_1000"),
@@ -486,6 +493,7 @@ mod tests {
         azure(&reader);
         gcs(&reader);
         limits(&reader);
+        admin_cpu(&reader);
         prices(&reader);
         telemetry(&reader);
         log(&reader);

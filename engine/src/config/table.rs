@@ -398,6 +398,11 @@ pub static KEYS: &[Key] = &[
         "Requests that take at least this long are listed on the dashboard and always written to the access log."),
     key("monitoring", "top_samples_per_second", Kind::Count { min: 0, max: 256 }, Some("64"),
         "Requests that each shard samples to find the hottest keys and tables; 0 turns this off."),
+    key("monitoring", "admin_busy_cpu_percent", Kind::Decimal { max: 100 }, Some("0.2"),
+        "Percent of one core that the admin port may use while the node serves 1,000 requests a second or more. \
+         Beyond it, admin requests are slowed to guaranteed minimum rates."),
+    key("monitoring", "admin_idle_cpu_percent", Kind::Decimal { max: 100 }, Some("50"),
+        "The same, at lower request rates."),
 
     key("access_log", "file", Kind::Path, None,
         "A file to which sampled S3 requests are appended as JSON lines. It is reopened after rotation."),

@@ -5,6 +5,8 @@ use std::sync::Arc;
 
 use iceberg::CatalogBuilder;
 use iceberg::memory::{MEMORY_CATALOG_WAREHOUSE, MemoryCatalog, MemoryCatalogBuilder};
+use nilas_base::Clock;
+use nilas_engine::admin::{self, AdminPort, AdminState, Lifecycle, NodeView, Phase};
 use nilas_engine::config::{self, Config, Inputs, Order};
 use nilas_engine::node::Node;
 use nilas_engine::startup::{self, connect};
@@ -20,6 +22,7 @@ const BUCKET: &str = "lake";
 /// A node before a folder.
 pub(crate) struct House {
     node: Node,
+    pub(crate) dashboard_url: String,
     access_key: String,
     secret_key: String,
     /// Removed when the house is closed.
@@ -45,7 +48,8 @@ impl House {
             (credential.access_key.clone(), credential.secret_key.expose().to_owned());
         config.credentials.push(credential);
         let node = Node::start(&config, report.ring)?;
-        Ok(House { node, access_key, secret_key, _folder: folder })
+        let dashboard_url = serve_admin(&config, &node)?;
+        Ok(House { node, dashboard_url, access_key, secret_key, _folder: folder })
     }
 
     /// Stops the node, then removes the folder.
@@ -88,6 +92,19 @@ impl House {
         let snapshot = counters.snapshot();
         OriginCounts { requests: snapshot.requests(), bytes: snapshot.bytes_received() }
     }
+}
+
+/// Serves the admin port on a thread of its own until the process ends; gives the dashboard's URL.
+fn serve_admin(config: &Config, node: &Node) -> std::io::Result<String> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let port = runtime.block_on(AdminPort::bind(config.server.admin))?;
+    let url = admin::dashboard_url(port.address()?);
+    let lifecycle = Lifecycle::default();
+    lifecycle.advance(Phase::Ready);
+    let state = AdminState::new(config, lifecycle, Clock::system());
+    state.show(NodeView::of(node));
+    std::thread::spawn(move || runtime.block_on(port.serve(state)));
+    Ok(url)
 }
 
 /// The node's configuration, as its command line would give it.

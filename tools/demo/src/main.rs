@@ -57,7 +57,8 @@ fn run(arguments: &Arguments) -> Result<(), Box<dyn Error>> {
     print!("\n{}", report.table());
     if !arguments.once {
         println!("\nThe node stays up. The table: {metadata_location}");
-        println!("{}\nCtrl-C ends it.", house.connect_text());
+        println!("{}", house.connect_text());
+        println!("The dashboard: {}\nCtrl-C ends it.", house.dashboard_url);
     }
     if arguments.json {
         println!("{}", serde_json::to_string(&report)?);

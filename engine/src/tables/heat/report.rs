@@ -1,6 +1,7 @@
 //! The hottest tables, partitions and columns, and how much of each is resident. Residency is not kept anywhere: the
 //! shards are asked, file by file, for the current snapshot, the hottest partitions first and up to a bound.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use nilas_base::{ByteRange, HashMap};
@@ -13,6 +14,8 @@ use super::{HeatKeeper, TableId, blocking};
 /// Files whose residency one report looks at, over all its tables, and their bytes.
 const FILES_MAX: usize = 20_000;
 const FILE_BYTES_MAX: u64 = 1 << 40;
+/// A matrix is polled by dashboards, so it looks at this many times less.
+const MATRIX_DIVISOR: usize = 20;
 
 /// A table, a partition or a column.
 #[derive(Clone, Debug)]
@@ -38,6 +41,8 @@ pub struct TableHeat {
     pub partitions: Vec<HeatRow>,
     /// Its columns.
     pub columns: Vec<HeatRow>,
+    /// For each of those partitions, each of those columns; empty unless it was asked for.
+    pub matrix: Vec<Vec<HeatRow>>,
     /// Files that sizes and residency do not include.
     pub files_left_out: usize,
 }
@@ -48,27 +53,44 @@ struct Survey {
     state: Arc<TableState>,
     heat: FieldHeat,
     partitions: Vec<(Box<str>, Heat)>,
+    /// The fields of each of them, for a matrix.
+    matrix: Vec<FieldHeat>,
     files: Vec<String>,
     files_left_out: usize,
 }
 
 impl HeatKeeper {
+    /// The heat of every table that has any.
+    pub async fn bytes_by_table(self: &Arc<Self>) -> BTreeMap<TableId, f64> {
+        let (keeper, states) = (Arc::clone(self), self.parts.shelf.states());
+        blocking(move || {
+            keeper.look(|ledger, now| {
+                let heat = |(id, state): (TableId, Arc<TableState>)| {
+                    Some((id, ledger.table(state.metadata().identity(), now)?.total.bytes))
+                };
+                states.into_iter().filter_map(heat).collect()
+            })
+        })
+        .await
+    }
+
     /// The `rows_max` hottest tables, or `only` one, with as many partitions and columns each.
     pub async fn report(
         self: &Arc<Self>,
         only: Option<TableId>,
         rows_max: usize,
+        has_matrix: bool,
     ) -> Vec<TableHeat> {
         let _turn = self.order_turn.lock().await;
         let keeper = Arc::clone(self);
         let mut tables = Vec::new();
-        for survey in blocking(move || keeper.surveys(only.as_ref(), rows_max)).await {
+        for survey in blocking(move || keeper.surveys(only.as_ref(), rows_max, has_matrix)).await {
             tables.push(self.measure(survey, rows_max).await);
         }
         tables
     }
 
-    fn surveys(&self, only: Option<&TableId>, rows_max: usize) -> Vec<Survey> {
+    fn surveys(&self, only: Option<&TableId>, rows_max: usize, has_matrix: bool) -> Vec<Survey> {
         let mut states = self.parts.shelf.states();
         states.retain(|(id, _)| only.is_none_or(|only| only == id));
         let mut surveys: Vec<Survey> = self.look(|ledger, now| {
@@ -76,13 +98,24 @@ impl HeatKeeper {
                 let table = state.metadata().identity();
                 let heat = ledger.table(table, now).or(only.map(|_| FieldHeat::default()))?;
                 let partitions = ledger.hottest(table, rows_max, now);
-                Some(Survey { id, state, heat, partitions, files: Vec::new(), files_left_out: 0 })
+                let fields = |name| ledger.partition(table, name, now).unwrap_or_default();
+                let matrix =
+                    partitions.iter().filter(|_| has_matrix).map(|it| fields(&it.0)).collect();
+                Some(Survey {
+                    id,
+                    state,
+                    heat,
+                    partitions,
+                    matrix,
+                    files: Vec::new(),
+                    files_left_out: 0,
+                })
             };
             states.into_iter().filter_map(survey).collect()
         });
         surveys.sort_by(|a, b| b.heat.total.bytes.total_cmp(&a.heat.total.bytes));
         surveys.truncate(rows_max);
-        let tables = surveys.len();
+        let tables = surveys.len() * if has_matrix { MATRIX_DIVISOR } else { 1 };
         surveys.iter_mut().for_each(|survey| survey.choose_files(tables));
         surveys
     }
@@ -116,7 +149,7 @@ impl HeatKeeper {
 #[derive(Default)]
 struct Sums<'a> {
     fields: FieldHeat,
-    partitions: HashMap<&'a str, f64>,
+    partitions: HashMap<&'a str, FieldHeat>,
 }
 
 impl<'a> Sums<'a> {
@@ -124,7 +157,7 @@ impl<'a> Sums<'a> {
         let mut sums = Sums::default();
         for (_, partition, bytes) in tally.sums() {
             sums.fields.add(bytes, 1.0);
-            *sums.partitions.entry(partition).or_default() += bytes.total.bytes;
+            sums.partitions.entry(partition).or_default().add(bytes, 1.0);
         }
         sums
     }
@@ -159,11 +192,24 @@ impl Survey {
             resident_bytes: bytes(&residents) as u64,
         };
         let partitions = self.partitions.iter().map(|(name, heat)| {
-            row(name, None, *heat, &|it| it.partitions.get(&**name).copied().unwrap_or_default())
+            row(name, None, *heat, &|it| {
+                it.partitions.get(&**name).map_or(0.0, |it| it.total.bytes)
+            })
         });
         let mut fields = self.heat.fields().to_vec();
         fields.sort_by(|a, b| b.1.bytes.total_cmp(&a.1.bytes));
-        let columns = fields.into_iter().take(rows_max).map(|(id, heat)| {
+        fields.truncate(rows_max);
+        let matrix = self.partitions.iter().zip(&self.matrix).map(|((name, _), heat)| {
+            let bytes = |sums: &Sums<'_>, id| {
+                sums.partitions.get(&**name).map_or(0.0, |it| it.field(id).bytes)
+            };
+            let column = |id| column_name(self.state.metadata(), id);
+            fields
+                .iter()
+                .map(|&(id, _)| row(column(id), None, heat.field(id), &|it| bytes(it, id)))
+                .collect()
+        });
+        let columns = fields.iter().map(|&(id, heat)| {
             let name = column_name(self.state.metadata(), id);
             row(name, (id >= 0).then_some(id), heat, &|it| it.fields.field(id).bytes)
         });
@@ -171,6 +217,7 @@ impl Survey {
             table: row(&self.id.to_string(), None, self.heat.total, &|it| it.fields.total.bytes),
             partitions: partitions.collect(),
             columns: columns.collect(),
+            matrix: matrix.collect(),
             files_left_out: self.files_left_out,
         }
     }

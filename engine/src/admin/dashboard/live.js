@@ -1,0 +1,93 @@
+// The panels that /admin/live feeds.
+
+import { Chart } from "./chart.js";
+import { NONE, bar, bytes, clock, compact, count, duration, element, empty, microseconds, pair, percent, show, table, wrapped } from "./view.js";
+
+const HISTORY_MS = 600_000;
+const RESOURCES = {
+  data_bytes: "Memory: data",
+  metadata_bytes: "Memory: table metadata",
+  mapping_bytes: "Memory: object mappings",
+  disk_data_bytes: "Disk: data",
+  disk_metadata_bytes: "Disk: table metadata",
+  disk_mapping_bytes: "Disk: object mappings",
+  fill_bytes: "Fills in progress",
+  buffer_bytes: "Transfer buffers",
+  connections: "Connections",
+};
+const charts = [
+  new Chart("requests", "Requests", compact, [["requests", "all", "blue"], ["client_errors", "4xx", "amber"], ["server_errors", "5xx", "red"]]),
+  new Chart("latency", "GET latency", microseconds, [["p50_us", "p50", "blue"], ["p90_us", "p90", "green"], ["p99_us", "p99", "amber"]]),
+  new Chart("throughput", "Bytes served", bytes, [["cache_bytes", "from cache", "blue"], ["origin_bytes", "from origin", "amber"]]),
+  new Chart("faults", "Fills and errors", compact, [["fills", "fills/s", "blue"], ["server_errors", "5xx/s", "red"]]),
+];
+let history = [];
+
+export const liveQuery = () => ({ since: history.at(-1)?.time_ms ?? 0 });
+
+export function showLive(live) {
+  const { node, time_ms: now } = live;
+  history = [...history, ...live.history].filter((point) => point.time_ms > now - HISTORY_MS && point.time_ms < now + 1000);
+  charts.forEach((chart) => chart.draw(history));
+  const uptime = duration(Math.ceil(now / 1000 - node.start_time_seconds));
+  show("node", `${node.endpoint} · v${node.version} · ${live.shards} shards on ${node.ring} · up ${uptime} · origin: ${node.origin}`);
+  show("figures", figures(live));
+  show("tiers", tiers(live.resources));
+  show("counts", counts(live));
+  show("top", hottest(live.top.keys));
+  const headings = ["Time", "Duration", "Operation", "Object", "Status", "Source", "Sent", "Client"];
+  show("slow", table(headings, live.slow.map(slowRow), "No slow requests."));
+}
+
+function figures({ savings, sent_bytes: sent, origin_requests }) {
+  const last = history.at(-1) ?? { requests: 0, cache_bytes: 0, origin_bytes: 0 };
+  const cached = sent.data + sent.metadata;
+  const [hit, missed] = ["cache_bytes", "origin_bytes"].map((field) => history.slice(-60).reduce((sum, point) => sum + point[field], 0));
+  const money = savings.money.toLocaleString("en", { minimumFractionDigits: 2, maximumFractionDigits: savings.money < 1 ? 4 : 2 });
+  return [
+    ["Requests", `${compact(last.requests)}/s`, `${bytes(last.cache_bytes + last.origin_bytes)}/s`],
+    ["GET p99", microseconds(last.p99_us), `median ${microseconds(last.p50_us)}`],
+    ["Byte hit ratio", percent(cached / (cached + sent.origin)), `last minute ${percent(hit / (hit + missed))}`],
+    ["Requests saved", compact(savings.requests), `${compact(origin_requests)} sent to the origin`],
+    ["Transfer saved", bytes(savings.bytes), "net of warming"],
+    ["Cost saved", `${money} ${savings.currency}`, "since start"],
+  ].map(([name, value, note]) =>
+    element("div", { class: "card" }, element("dt", {}, name), element("dd", { class: "figure" }, value), element("dd", { class: "note" }, note)),
+  );
+}
+
+function tiers(resources) {
+  return Object.entries(RESOURCES).flatMap(([name, label]) => {
+    const [{ used, ceiling }, format] = [resources[name], name.endsWith("_bytes") ? bytes : count];
+    return ceiling ? element("div", {}, pair(label, `${format(used)} of ${format(ceiling)}`), bar(used / ceiling, "blue")) : [];
+  });
+}
+
+function counts({ fills_ended: fills, filled_bytes, origin_retries, failures }) {
+  const errors = Object.entries(failures).filter(([, total]) => total);
+  return [
+    ["Fills completed", `${count(fills.complete)} (${bytes(filled_bytes)})`],
+    ["Fills failed", count(fills.failed)],
+    ["Fills abandoned", count(fills.abandoned)],
+    ["Origin retries", count(origin_retries)],
+    ...errors.map(([kind, total]) => [`Errors: ${kind.replaceAll("_", " ")}`, count(total), "red"]),
+    ...(errors.length ? [] : [["Errors", "0"]]),
+  ].map(([name, value, colour = ""]) => element("div", { class: "pair" }, element("dt", {}, name), element("dd", { class: colour }, value)));
+}
+
+function hottest(keys) {
+  const row = ({ bucket, key, requests_per_second: rate }) =>
+    element("div", {}, pair(`${bucket}/${key}`, `${compact(rate)}/s`), bar(rate / keys[0].requests_per_second, "blue"));
+  return keys.length ? keys.map(row) : empty("No recent requests.");
+}
+
+const slowRow = (request) => [
+  element("time", { title: request.time }, clock(new Date(request.time))),
+  duration(request.duration_seconds),
+  request.operation,
+  wrapped(`${request.bucket}/${request.key}`),
+  `${request.status || "closed"} ${request.code}`,
+  request.tier,
+  bytes(request.sent_bytes),
+  request.client ?? NONE,
+];

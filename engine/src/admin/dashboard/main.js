@@ -1,0 +1,153 @@
+// Polling, sign-in and controls. One request is in flight at a time, and none while the tab is hidden or paused.
+
+import { liveQuery, showLive } from "./live.js";
+import { showHeat, showOverview } from "./tables.js";
+import { byId, show, table, wrapped } from "./view.js";
+
+// Longer than what the admin port takes for a flood.
+const REQUEST_GAP_MS = 150;
+const RETRY_MS = 3000;
+const TIMEOUT_MS = 20_000;
+const TYPING_MS = 250;
+const HEAT_ROWS = 12;
+
+const state = { isPaused: false, offset: 0, selected: null, overview: null, config: {} };
+const feeds = {
+  live: { intervalMs: 2000, load: loadLive },
+  overview: { intervalMs: 20_000, load: loadOverview },
+  heat: { intervalMs: 30_000, load: loadHeat },
+  config: { intervalMs: 60_000, load: loadConfig },
+};
+
+async function get(page, query = {}) {
+  const token = sessionStorage.getItem("token");
+  // A header value is a string of bytes.
+  const headers = token ? { Authorization: `Bearer ${String.fromCharCode(...new TextEncoder().encode(token))}` } : {};
+  const response = await fetch(`admin/${page}?${new URLSearchParams(query)}`, { headers, signal: AbortSignal.timeout(TIMEOUT_MS) });
+  if (response.ok) return response.json();
+  throw Object.assign(new Error((await response.text()).trim()), { status: response.status });
+}
+
+async function loadLive() {
+  const live = await get("live", liveQuery());
+  byId("panels").hidden = false;
+  byId("sign-out").hidden = !sessionStorage.getItem("token");
+  showLive(live);
+  if (state.isPaused) return showStatus("paused", "amber");
+  showStatus(live.node.phase, live.node.phase === "ready" ? "green" : "amber");
+  const origin = "An origin is failing: cached data is served, but misses and writes are not. ";
+  const disk = "The cache device is failing: reads go to the origin instead.";
+  return (live.origin_breaker_open ? origin : "") + (live.disk_failing ? disk : "");
+}
+
+async function loadOverview() {
+  state.overview = await get("overview", { search: byId("search").value.trim(), faulty: byId("faulty").checked, offset: state.offset });
+  if (!state.selected && state.overview.tables.length) select(state.overview.tables[0].table);
+  else showOverview(state.overview, state.selected);
+}
+
+async function loadHeat() {
+  const name = state.selected;
+  try {
+    showHeat(name, name && (await get("heat", { table: name, matrix: true, limit: HEAT_ROWS })));
+  } catch (error) {
+    if (error.status !== 404) throw error;
+    select(null);
+    request(feeds.overview);
+  }
+}
+
+async function loadConfig() {
+  state.config = await get("config");
+  show("threshold", `the latest that took ${state.config["monitoring.slow_request_threshold"].value} or more`);
+  showConfig();
+}
+
+function showConfig() {
+  const settings = Object.entries(state.config).filter(([, { source }]) => byId("defaults").checked || source !== "default");
+  const rows = settings.map(([name, { value, source }]) => [name, wrapped(String(value)), wrapped(source)]);
+  show("config", table(["Setting", "Value", "Source"], rows, "Every setting has its default."));
+}
+
+function showStatus(text, colour) {
+  show("status", text);
+  byId("status").className = `badge ${colour}`;
+}
+
+function select(name) {
+  state.selected = name;
+  showOverview(state.overview, name);
+  request(feeds.heat);
+}
+
+// What the user asks for is loaded even while polling is paused.
+function request(feed, delayMs = 0) {
+  Object.assign(feed, { due: performance.now() + delayMs, isRequested: true });
+}
+
+function turnTo(offset, delayMs) {
+  state.offset = Math.max(0, offset);
+  request(feeds.overview, delayMs);
+}
+
+function askForToken() {
+  const wasRejected = sessionStorage.getItem("token");
+  sessionStorage.removeItem("token");
+  byId("panels").hidden = byId("sign-out").hidden = true;
+  byId("sign-in").hidden = false;
+  byId("token").focus();
+  showStatus("signed out", "amber");
+  return wasRejected && "The node rejected this token.";
+}
+
+async function run(feed) {
+  Object.assign(feed, { due: performance.now() + feed.intervalMs, isRequested: false });
+  try {
+    feed.problem = await feed.load();
+  } catch (error) {
+    feed.due = performance.now() + RETRY_MS;
+    if (feed === feeds.live) showStatus("unreachable", "red");
+    feed.problem = error.status === 401 ? askForToken() : `Cannot update (${error.message}). The figures are stale; retrying.`;
+  }
+  show("problem", Object.values(feeds).find((each) => each.problem)?.problem ?? []);
+}
+
+async function poll() {
+  const due = Object.values(feeds).filter((feed) => feed.due <= performance.now() && (feed.isRequested || !state.isPaused));
+  if (due.length && !document.hidden && byId("sign-in").hidden) await run(due.sort((a, b) => a.due - b.due)[0]);
+  setTimeout(poll, REQUEST_GAP_MS);
+}
+
+function setTheme(theme) {
+  document.documentElement.style.colorScheme = byId("theme").value = theme;
+  localStorage.setItem("theme", theme);
+}
+
+const requestAll = () => Object.values(feeds).forEach((feed) => request(feed));
+
+byId("sign-in").onsubmit = (event) => {
+  event.preventDefault();
+  sessionStorage.setItem("token", byId("token").value.trim());
+  event.target.reset();
+  event.target.hidden = true;
+  requestAll();
+};
+byId("sign-out").onclick = () => {
+  sessionStorage.removeItem("token");
+  location.reload();
+};
+byId("pause").onclick = () => {
+  state.isPaused = !state.isPaused;
+  show("pause", state.isPaused ? "Resume" : "Pause");
+  request(feeds.live);
+};
+byId("tables").onclick = (event) => select(event.target.closest("button")?.value ?? state.selected);
+byId("search").oninput = byId("faulty").onchange = () => turnTo(0, TYPING_MS);
+byId("previous").onclick = () => state.overview && turnTo(state.overview.offset - state.overview.page_size);
+byId("next").onclick = () => state.overview && turnTo(state.overview.offset + state.overview.page_size);
+byId("defaults").onchange = showConfig;
+byId("theme").onchange = (event) => setTheme(event.target.value);
+
+setTheme(localStorage.getItem("theme") ?? "light dark");
+requestAll();
+poll();
