@@ -15,7 +15,8 @@ pub(super) fn write(page: &mut Exposition, catalogs: &[CatalogSnapshot]) {
             family.sample(&[("catalog", &catalog.name)], catalog.count(*what));
         }
     }
-    let mut hints = page.counter("nilas_catalog_hints_total", "Hints, by what became of them.");
+    let mut hints =
+        page.counter("nilas_catalog_hints_total", "Commit notifications received, by outcome.");
     for catalog in catalogs {
         for (what, end) in [
             (CatalogCount::HintsTaken, "taken"),
@@ -29,14 +30,15 @@ pub(super) fn write(page: &mut Exposition, catalogs: &[CatalogSnapshot]) {
     for catalog in catalogs {
         watched.sample(&[("catalog", &catalog.name)], catalog.tables.len());
     }
-    let help = "Of these, tables whose last answer was none of use.";
+    let help = "Watched tables whose last poll failed.";
     let mut failing = page.gauge("nilas_catalog_tables_failing", help);
     for catalog in catalogs {
         let count = catalog.tables.values().filter(|it| it.last_error.is_some()).count();
         failing.sample(&[("catalog", &catalog.name)], count);
     }
-    let help = "When the catalog last answered well, in seconds since 1970-01-01 UTC; zero: never.";
-    let mut success = page.gauge("nilas_catalog_last_success_seconds", help);
+    let help =
+        "Time of the last successful catalog request, in seconds since the Unix epoch; 0 if none.";
+    let mut success = page.gauge("nilas_catalog_last_success_timestamp_seconds", help);
     for catalog in catalogs {
         let seconds = catalog.last_success.map_or(0, |at| at.0 / 1000);
         success.sample(&[("catalog", &catalog.name)], seconds);
@@ -66,19 +68,23 @@ fn write_proxies(page: &mut Exposition, catalogs: &[CatalogSnapshot]) {
 const FAMILIES: &[(CatalogCount, &str, &str)] = &[
     (CatalogCount::Requests, "nilas_catalog_requests_total", "Requests to the catalog."),
     (CatalogCount::TokenRequests, "nilas_catalog_token_requests_total", "Requests for tokens."),
-    (CatalogCount::Polls, "nilas_catalog_polls_total", "Tables asked for."),
+    (CatalogCount::Polls, "nilas_catalog_polls_total", "Table polls."),
     (
         CatalogCount::PollsUnchanged,
         "nilas_catalog_polls_unchanged_total",
-        "Answers that a table is what it was.",
+        "Table polls that found no change.",
     ),
-    (CatalogCount::Failures, "nilas_catalog_failures_total", "Questions without an answer of use."),
+    (CatalogCount::Failures, "nilas_catalog_failures_total", "Catalog requests that failed."),
     (CatalogCount::Listings, "nilas_catalog_listings_total", "Listings of all tables."),
     (CatalogCount::TablesSeen, "nilas_catalog_tables_seen_total", "Tables seen with new metadata."),
-    (CatalogCount::TablesGone, "nilas_catalog_tables_gone_total", "Tables that went."),
+    (
+        CatalogCount::TablesGone,
+        "nilas_catalog_tables_gone_total",
+        "Tables that disappeared from the catalog.",
+    ),
     (
         CatalogCount::CredentialsRenewed,
         "nilas_catalog_credentials_renewed_total",
-        "Credentials that were lent anew.",
+        "Renewals of vended credentials.",
     ),
 ];

@@ -14,7 +14,7 @@ pub(super) fn write(metrics: &Metrics, page: &mut Exposition) {
     for (what, name, help) in FAMILIES {
         page.counter(name, help).sample(&[], count(what));
     }
-    let help = "What the cache device did not do as it should, by kind.";
+    let help = "Cache device faults, by kind.";
     let mut faults = page.counter("nilas_disk_faults_total", help);
     for what in FAULTS {
         faults.sample(&[("kind", what.label())], count(what));
@@ -30,15 +30,14 @@ pub(super) fn write(metrics: &Metrics, page: &mut Exposition) {
 
 fn write_recovery(metrics: &Metrics, page: &mut Exposition) {
     let count = |what: DiskCount| metrics.total(|shard| shard.disk[what.index()].get());
-    let help = "One when all that the cache device held at the start has been found.";
+    let help = "1 once recovery of the cache device has finished, else 0.";
     page.gauge("nilas_disk_recovered", help).sample(&[], u8::from(!metrics.is_recovering()));
-    let help = "How long the start has looked through the cache device, the slowest shard; zero until it ends.";
+    let help = "Duration of recovery on the slowest shard; 0 until it ends.";
     let micros = |shard: &super::ShardCells| shard.disk[DiskCount::RecoveryMicros.index()].get();
     let slowest = metrics.shards().iter().map(|shard| micros(shard)).max().unwrap_or(0);
     let is_known = u64::from(!metrics.is_recovering());
     page.gauge("nilas_disk_recovery_seconds", help).sample(&[], (slowest * is_known) as f64 / 1e6);
-    let help =
-        "Segments that the start has looked at: all, such as were read through, and damaged ones.";
+    let help = "Segments examined during recovery.";
     let mut segments = page.gauge("nilas_disk_recovery_segments", help);
     for (kind, what) in [
         ("all", DiskCount::RecoverySegments),
@@ -47,7 +46,7 @@ fn write_recovery(metrics: &Metrics, page: &mut Exposition) {
     ] {
         segments.sample(&[("kind", kind)], count(what));
     }
-    let help = "Records that the start has found.";
+    let help = "Records found during recovery.";
     page.gauge("nilas_disk_recovery_records", help).sample(&[], count(DiskCount::RecoveryRecords));
 }
 
@@ -59,11 +58,11 @@ fn write_journal(metrics: &Metrics, page: &mut Exposition) {
     for (what, name, help) in JOURNAL_FAMILIES {
         page.counter(name, help).sample(&[], count(what));
     }
-    let help = "Journals of mappings that cannot be written any more: until the next start, nothing more outlives the node.";
+    let help = "Mapping journals that cannot be written; their mappings are not persisted until a restart.";
     page.gauge("nilas_journal_failed", help).sample(&[], count(JournalCount::Failed));
-    let help = "Journals of mappings of which nothing was believed at the start.";
+    let help = "Mapping journals discarded as damaged at start-up.";
     page.gauge("nilas_journal_damaged", help).sample(&[], count(JournalCount::Damaged));
-    let help = "Entries that the start has found in the journals of mappings.";
+    let help = "Journal entries replayed at start-up.";
     page.gauge("nilas_journal_replayed_entries", help).sample(&[], count(JournalCount::Replayed));
 }
 
@@ -78,17 +77,13 @@ const FAMILIES: [(DiskCount, &str, &str); 9] = [
     (
         DiskCount::Refused,
         "nilas_disk_refused_total",
-        "Runs of bytes that were not kept on the cache device, for want of a buffer, a segment or memory.",
+        "Extents not written to the cache device for lack of a buffer, a segment or memory.",
     ),
-    (
-        DiskCount::Unadmitted,
-        "nilas_disk_unadmitted_total",
-        "Runs of bytes that disk.admission did not let onto the cache device.",
-    ),
+    (DiskCount::Unadmitted, "nilas_disk_unadmitted_total", "Extents rejected by disk.admission."),
     (
         DiskCount::AdmittedBytes,
         "nilas_disk_admitted_bytes_total",
-        "Bytes from the origin that were let onto the cache device, as far as there was room for them.",
+        "Bytes admitted to the cache device.",
     ),
     (
         DiskCount::Evictions,
@@ -126,6 +121,6 @@ const JOURNAL_FAMILIES: [(JournalCount, &str, &str); 5] = [
     (
         JournalCount::Checkpoints,
         "nilas_journal_checkpoints_total",
-        "Checkpoints that have ended: what was live was appended anew, and the rest forgotten.",
+        "Journal checkpoints completed.",
     ),
 ];

@@ -59,13 +59,15 @@ fn write_node(page: &mut Exposition, node: NodeFacts) {
         .sample(&[("version", env!("CARGO_PKG_VERSION"))], 1);
     page.gauge("nilas_ready", "One while requests are served, else zero.")
         .sample(&[], u8::from(node.is_ready));
-    page.gauge("nilas_start_time_seconds", "When the node began, in seconds since 1970-01-01 UTC.")
-        .sample(&[], node.start_time_s);
+    page.gauge(
+        "nilas_start_time_seconds",
+        "Start time of the node, in seconds since the Unix epoch.",
+    )
+    .sample(&[], node.start_time_s);
     let Some(audit) = node.audit else { return };
     page.counter("nilas_audit_written_total", "Records written to the audit file.")
         .sample(&[], audit.written);
-    let help =
-        "Records that are not in the audit file, by why: too many waited, or no write worked.";
+    let help = "Audit records lost to a full queue (dropped) or a write error (failed).";
     let mut lost = page.counter("nilas_audit_lost_total", help);
     lost.sample(&[("reason", "dropped")], audit.dropped);
     lost.sample(&[("reason", "failed")], audit.failed);
@@ -114,25 +116,25 @@ impl Shards<'_> {
     fn write_work(&self, page: &mut Exposition) {
         let help = "Body bytes received from clients.";
         self.total(page, "nilas_received_bytes_total", help, |it| &it.received_bytes);
-        self.total(page, "nilas_fills_begun_total", "Fills begun.", |it| &it.fills_begun);
-        let mut ended = page.counter("nilas_fills_ended_total", "Fills ended, by how.");
+        self.total(page, "nilas_fills_begun_total", "Cache fills started.", |it| &it.fills_begun);
+        let mut ended = page.counter("nilas_fills_ended_total", "Cache fills ended, by outcome.");
         for how in FillEnd::ALL {
             let total = self.0.total(|shard| shard.fills_ended[how.index()].get());
             ended.sample(&[("how", how.label())], total);
         }
         let help = "Bytes that fills brought into the cache.";
         self.total(page, "nilas_filled_bytes_total", help, |it| &it.filled_bytes);
-        let help = "Uploads that were to populate the cache, by what became of that.";
+        let help = "Uploads considered for caching, by outcome.";
         let mut allocations = page.counter("nilas_write_allocations_total", help);
         for how in WriteAllocation::ALL {
             let total = self.0.total(|shard| shard.write_allocations[how.index()].get());
             allocations.sample(&[("how", how.label())], total);
         }
-        let help = "Mappings installed.";
+        let help = "Mappings (an object's version and headers) added to the cache.";
         self.total(page, "nilas_mappings_installed_total", help, |it| &it.mappings_installed);
         let help = "Mappings dropped by writes, deletes and purges.";
         self.total(page, "nilas_mappings_invalidated_total", help, |it| &it.mappings_invalidated);
-        let mut purges = page.counter("nilas_purges_total", "Purges, by how much they named.");
+        let mut purges = page.counter("nilas_purges_total", "Purges, by scope.");
         for kind in PurgeKind::ALL {
             let total = self.0.total(|shard| shard.purges[kind.index()].get());
             purges.sample(&[("scope", kind.label())], total);
@@ -153,29 +155,30 @@ impl Shards<'_> {
     }
 
     fn write_origin_events(&self, page: &mut Exposition) {
-        let help = "Retries, hedges, resumes and turns of the circuit breaker, by kind.";
+        let help = "Retries, hedged requests, resumed downloads and circuit breaker transitions.";
         let mut events = page.counter("nilas_origin_events_total", help);
         for event in OriginEvent::ALL {
             events.sample(&[("kind", event.label())], self.0.origin_events(*event));
         }
-        let help = "One while the origin fails and is left alone, else zero.";
+        let help = "1 while the circuit breaker of an origin is open, else 0.";
         page.gauge("nilas_origin_breaker_open", help)
             .sample(&[], u8::from(self.0.is_breaker_open()));
     }
 
     fn write_requests(&self, page: &mut Exposition) {
-        let mut requests = page.counter("nilas_requests_total", "Requests answered.");
+        let mut requests = page.counter(
+            "nilas_requests_total",
+            "S3 requests answered, by operation and status class.",
+        );
         for operation in Operation::ALL {
             for status in StatusClass::ALL {
-                let total = self.0.requests(*operation, *status);
-                if total > 0 {
-                    let labels: Labels<'_> =
-                        &[("operation", operation.label()), ("status", status.label())];
-                    requests.sample(labels, total);
-                }
+                // Zeros too: `rate` misses the errors with which a series begins.
+                let labels: Labels<'_> =
+                    &[("operation", operation.label()), ("status", status.label())];
+                requests.sample(labels, self.0.requests(*operation, *status));
             }
         }
-        let help = "From a request's head to the last byte of its answer, by operation and source.";
+        let help = "Time from a request's headers to the last byte of its response, by operation and source.";
         let mut latencies = page.histogram("nilas_request_duration_seconds", help);
         for (operation, tier, latency) in self.0.latencies() {
             let labels: Labels<'_> = &[("operation", operation.label()), ("tier", tier.label())];
@@ -190,12 +193,12 @@ impl Shards<'_> {
         self.by_resource(family, &bytes, |shard, it| Some(shard.used[it.index()].get()));
         let family = page.gauge(
             "nilas_ceiling_bytes",
-            "The most that may be used of memory, and with disk_* of the cache device.",
+            "Limit of nilas_used_bytes. Resources disk_data, disk_metadata and disk_mapping are on the cache device.",
         );
         self.by_resource(family, &bytes, ceiling);
-        let family = page.gauge("nilas_used", "Things in use, by resource and shard.");
+        let family = page.gauge("nilas_used", "Count of items in use, by resource and shard.");
         self.by_resource(family, &counts, |shard, it| Some(shard.used[it.index()].get()));
-        let family = page.gauge("nilas_ceiling", "The most of them that may be in use.");
+        let family = page.gauge("nilas_ceiling", "Limit of nilas_used.");
         self.by_resource(family, &counts, ceiling);
     }
 
@@ -230,7 +233,7 @@ fn write_origin(page: &mut Exposition, origin: &OriginSnapshot) {
         ("nilas_origin_requests_total", "Requests to the origin.", |it| it.requests),
         (
             "nilas_origin_failures_total",
-            "Requests to the origin without an answer, and answers that broke off.",
+            "Origin requests with no response or a truncated one.",
             |it| it.failures,
         ),
         ("nilas_origin_received_bytes_total", "Body bytes from the origin.", |it| {
@@ -244,18 +247,18 @@ fn write_origin(page: &mut Exposition, origin: &OriginSnapshot) {
             family.sample(&[("operation", operation.operation.label())], number(operation));
         }
     }
-    let mut errors = page.counter("nilas_origin_errors_total", "Error answers of the origin.");
+    let mut errors = page.counter("nilas_origin_errors_total", "Error responses from the origin.");
     for it in &origin.operations {
         for (status, count) in [("4xx", it.answers_4xx), ("5xx", it.answers_5xx)] {
             errors.sample(&[("operation", it.operation.label()), ("status", status)], count);
         }
     }
-    page.gauge("nilas_origin_in_flight", "Requests at the origin whose answer has not ended.")
+    page.gauge("nilas_origin_in_flight", "Origin requests in progress.")
         .sample(&[], origin.in_flight);
 }
 
 fn write_origin_latency(page: &mut Exposition, origin: &OriginSnapshot) {
-    let help = "From a request to the head of the origin's answer.";
+    let help = "Time from an origin request to its response headers.";
     let mut family = page.histogram("nilas_origin_first_byte_seconds", help);
     for it in origin.operations.iter().filter(|it| it.requests > 0) {
         let mut below = 0;

@@ -38,18 +38,24 @@ impl Counts {
 type Family = (&'static str, &'static str, fn(&Counts) -> u64);
 
 const FAMILIES: &[Family] = &[
-    ("nilas_tables_read", "Tables whose files the shards know.", |it| it.read),
-    ("nilas_tables_warm", "Tables whose planning metadata is at hand.", |it| it.warm),
+    ("nilas_tables_read", "Tables whose current files are indexed.", |it| it.read),
+    ("nilas_tables_warm", "Tables whose planning metadata is fully cached.", |it| it.warm),
+    ("nilas_tables_unreadable", "Tables whose metadata could not be read completely.", |it| {
+        it.unreadable
+    }),
+    ("nilas_table_faults", "Missing or invalid metadata files and entries.", |it| it.faults),
+    ("nilas_table_warmed_bytes", "Size of the planning metadata that was warmed.", |it| {
+        it.warmed_bytes
+    }),
     (
-        "nilas_tables_unreadable",
-        "Tables of which something may be had later, or nothing is known.",
-        |it| it.unreadable,
+        "nilas_table_parts_left_out",
+        "Metadata files and footers skipped because the metadata budget is full.",
+        |it| it.left_out,
     ),
-    ("nilas_table_faults", "Pieces of tables that are not what they should be.", |it| it.faults),
-    ("nilas_table_warmed_bytes", "Planning metadata at hand, in bytes.", |it| it.warmed_bytes),
-    ("nilas_table_parts_left_out", "Parts of it that there is no room for.", |it| it.left_out),
-    ("nilas_table_parts_failed", "Parts of it that cannot be had.", |it| it.failed),
-    ("nilas_table_memory_bytes", "Memory for what manifests say, in bytes.", |it| it.memory_bytes),
+    ("nilas_table_parts_failed", "Metadata files and footers that could not be fetched.", |it| {
+        it.failed
+    }),
+    ("nilas_table_memory_bytes", "Memory used by parsed manifests.", |it| it.memory_bytes),
 ];
 
 /// The families, in order; nothing where no table is known.
@@ -71,10 +77,10 @@ pub fn tables_text(tables: &Tables) -> String {
     let index = tables.index();
     let (footers, footer_bytes) = tables.footers();
     for (name, help, value) in [
-        ("nilas_table_index_files", "Files that tables vouch for.", index.file_count()),
-        ("nilas_table_index_bytes", "Memory of their index, in bytes.", index.memory_bytes()),
+        ("nilas_table_index_files", "Files in the index of watched tables.", index.file_count()),
+        ("nilas_table_index_bytes", "Memory used by the file index.", index.memory_bytes()),
         ("nilas_table_footers", "Parsed footers.", footers),
-        ("nilas_table_footer_bytes", "Memory of these, in bytes.", footer_bytes),
+        ("nilas_table_footer_bytes", "Memory used by parsed footers.", footer_bytes),
     ] {
         page.gauge(name, help).sample(&[], value);
     }
@@ -86,18 +92,18 @@ pub fn tables_text(tables: &Tables) -> String {
 fn heat_families(page: &mut Exposition, tables: &Tables) {
     let (heat, prefetches) = (tables.heat().counts(), tables.jobs().prefetches());
     page.gauge("nilas_heat_keys", "Keys (table, partition, field) in the heat ledger.").sample(&[], heat.usage.keys);
-    page.gauge("nilas_heat_memory_bytes", "Memory of these, in bytes.").sample(&[], heat.usage.memory_bytes);
+    page.gauge("nilas_heat_memory_bytes", "Memory used by the heat ledger.").sample(&[], heat.usage.memory_bytes);
     for (name, help, value) in [
-        ("nilas_heat_samples_total", "Reads that reached the ledger's keeper.", heat.samples),
-        ("nilas_heat_samples_dropped_total", "Reads that found their shard's queue full.", heat.dropped),
-        ("nilas_heat_keys_evicted_total", "Keys dropped for want of memory.", heat.usage.evicted_keys),
+        ("nilas_heat_samples_total", "Reads processed for the heat ledger.", heat.samples),
+        ("nilas_heat_samples_dropped_total", "Reads lost to the heat ledger because a queue was full.", heat.dropped),
+        ("nilas_heat_keys_evicted_total", "Keys evicted from the heat ledger by its memory limit.", heat.usage.evicted_keys),
         ("nilas_heat_checkpoints_total", "Checkpoints written.", heat.checkpoints),
         ("nilas_heat_checkpoint_failures_total", "Checkpoints not written or not read.", heat.checkpoint_failures),
         ("nilas_prefetches_total", "Prefetches begun after commits.", prefetches.begun),
         ("nilas_prefetches_cancelled_total", "Prefetches whose snapshot was superseded.", prefetches.cancelled),
         ("nilas_prefetch_origin_bytes_total", "Bytes that prefetches asked of the origin.", prefetches.origin_bytes),
         ("nilas_prefetch_failed_files_total", "Files that prefetches could not read.", prefetches.failed_files),
-        ("nilas_background_yields_total", "Waits of background work for clients.", tables.pressure().yields()),
+        ("nilas_background_yields_total", "Times that background work paused for client traffic.", tables.pressure().yields()),
     ] {
         page.counter(name, help).sample(&[], value);
     }

@@ -200,7 +200,7 @@ fn a_catalogs_numbers_stand_under_its_name() {
         ..CatalogSnapshot::default()
     };
     let samples = checked(&prometheus_text(&busy_metrics(), None, &[catalog], NODE));
-    let success = "nilas_catalog_last_success_seconds{catalog=\"lake\"}";
+    let success = "nilas_catalog_last_success_timestamp_seconds{catalog=\"lake\"}";
     assert_eq!(samples["nilas_catalog_proxy_cache_bytes{catalog=\"lake\"}"], 7.0);
     assert_eq!(samples[success], 1_700_000_000.0);
     assert_eq!(samples["nilas_catalog_tables{catalog=\"lake\"}"], 0.0);
