@@ -88,6 +88,12 @@ impl Latest {
     }
 }
 
+/// The result of `work`, and the CPU time that it took.
+fn timed<T>(work: impl FnOnce() -> T) -> (T, Duration) {
+    let (before, result) = (processor_time(), work());
+    (result, before.and_then(|before| Ok(processor_time()? - before)).unwrap_or(SPENT_UNKNOWN))
+}
+
 impl Indexer {
     /// Builds an index whenever there are news, until the node stops.
     pub(super) async fn run(self) {
@@ -98,11 +104,11 @@ impl Indexer {
         loop {
             self.shelf.changed().await;
             tokio::time::sleep(rest.max(GATHER)).await;
-            let news = self.news(&shown);
+            let (news, scanning) = timed(|| self.news(&shown));
             let Built { mapper, news, left, spent } = self.build(news).await;
-            rest = spent * REST_FACTOR;
             note(&mut shown, &news);
-            let (roots, is_whole) = self.reach(&news);
+            let ((roots, is_whole), reaching) = timed(|| self.reach(&news));
+            rest = (scanning + spent + reaching) * REST_FACTOR;
             let roots = Arc::new(roots);
             let must_sweep = is_whole && !was_whole;
             was_whole |= is_whole;
@@ -149,15 +155,14 @@ impl Indexer {
         let (old, places) = (self.latest.get(), self.places.clone());
         let footers = Arc::clone(&self.footers);
         blocking(move || {
-            let before = processor_time();
-            let mut footers = footers.lock().unwrap_or_else(PoisonError::into_inner);
-            footers.note_uses(&old);
-            let (mapper, left) = match news.is_empty() {
-                true => (old.with_footers(&mut footers), Left::default()),
-                false => build(&old, &news, &places, &mut footers),
-            };
-            let times = before.and_then(|before| Ok((before, processor_time()?)));
-            let spent = times.map_or(SPENT_UNKNOWN, |(before, after)| after - before);
+            let ((mapper, left), spent) = timed(|| {
+                let mut footers = footers.lock().unwrap_or_else(PoisonError::into_inner);
+                footers.note_uses(&old);
+                match news.is_empty() {
+                    true => (old.with_footers(&mut footers), Left::default()),
+                    false => build(&old, &news, &places, &mut footers),
+                }
+            });
             Built { mapper, news, left, spent }
         })
         .await
