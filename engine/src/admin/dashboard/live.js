@@ -75,9 +75,12 @@ function counts({ fills_ended: fills, filled_bytes, origin_retries, failures }) 
   ].map(([name, value, colour = ""]) => element("div", { class: "pair" }, element("dt", {}, name), element("dd", { class: colour }, value)));
 }
 
+// The files of one write share a UUID, which would fill the whole row.
+const abbreviated = (key) => key.replace(/([\da-f]{4})[\da-f]{4}(-[\da-f]{4}){3}-[\da-f]{12}/g, "$1…");
+
 function hottest(keys) {
   const row = ({ bucket, key, requests_per_second: rate }) =>
-    element("div", {}, pair(`${bucket}/${key}`, `${compact(rate)}/s`), bar(rate / keys[0].requests_per_second, "blue"));
+    element("div", {}, pair(`${bucket}/${abbreviated(key)}`, `${compact(rate)}/s`, `${bucket}/${key}`), bar(rate / keys[0].requests_per_second, "blue"));
   return keys.length ? keys.map(row) : empty("No recent requests.");
 }
 

@@ -3,7 +3,7 @@
 import { NONE, bar, byId, bytes, clipped, count, duration, element, empty, pair, percent, show, small, table, wrapped } from "./view.js";
 
 export function showOverview({ catalogs, tables, matches, offset, heat_bytes_max }, selected) {
-  const headings = ["Catalog", "Tables warm", "Last commit seen", "Commit lag", "Oldest poll", "Faults"];
+  const headings = ["Catalog", "Tables warm", "Last commit seen", "Commit lag", "Oldest poll", "Polling faults"];
   const advice = "No catalog is watched. Add a [[catalog]] to the configuration to see tables and their heat.";
   show("catalogs", table(headings, catalogs.map(catalogRow), advice));
   byId("tables-card").hidden = byId("heat-card").hidden = !catalogs.length;

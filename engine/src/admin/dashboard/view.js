@@ -25,8 +25,8 @@ export function show(id, ...children) {
 export const small = (text) => element("small", {}, text);
 export const empty = (text) => element("p", { class: "empty" }, text);
 export const wrapped = (text, colour = "") => element("bdi", { class: `wrap ${colour}` }, text);
-export const clipped = (text) => element("span", { class: "clip", title: text }, element("bdi", {}, text));
-export const pair = (name, value) => element("span", { class: "pair" }, clipped(name), small(value));
+export const clipped = (text, title = text) => element("span", { class: "clip", title }, element("bdi", {}, text));
+export const pair = (name, value, title) => element("span", { class: "pair" }, clipped(name, title), small(value));
 export const bar = (share, colour = "") => element("span", { class: `bar ${colour}`, "--share": `${(100 * share || 0).toFixed(1)}%` });
 
 export function table(headings, rows, whenEmpty) {
