@@ -1,0 +1,155 @@
+# promtool test rules alerts.test.yml
+# Each input is healthy for 40 minutes and faulty afterwards.
+rule_files: [alerts.yml]
+evaluation_interval: 1m
+tests:
+  - interval: 1m
+    input_series:
+      - series: up{job="nilas",instance="a"}
+        values: 1+0x40 0+0x60
+    alert_rule_test:
+      - {alertname: NilasDown, eval_time: 40m, exp_alerts: []}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="NilasDown", alertstate="firing", instance="a"})
+        eval_time: 95m
+        exp_samples: [{labels: "{}", value: 1}]
+  - interval: 1m
+    input_series:
+      - series: nilas_start_time_seconds{job="nilas",instance="a"}
+        values: 1+0x20 2+0x19 3+1x60
+    alert_rule_test:
+      - {alertname: NilasRestarting, eval_time: 40m, exp_alerts: []}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="NilasRestarting", alertstate="firing", instance="a"})
+        eval_time: 95m
+        exp_samples: [{labels: "{}", value: 1}]
+  - interval: 1m
+    input_series:
+      - series: nilas_requests_total{job="nilas",instance="a",status="5xx"}
+        values: 0+1x40 60+20x60
+      - series: nilas_requests_total{job="nilas",instance="a",status="2xx"}
+        values: 0+1000x101
+    alert_rule_test:
+      - {alertname: NilasHighErrorRate, eval_time: 40m, exp_alerts: []}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="NilasHighErrorRate", alertstate="firing", instance="a"})
+        eval_time: 95m
+        exp_samples: [{labels: "{}", value: 1}]
+  - interval: 1m
+    input_series:
+      - series: nilas_request_duration_seconds_bucket{job="nilas",instance="a",tier="metadata",le="0.001024"}
+        values: 0+100x40 4050+50x60
+      - series: nilas_request_duration_seconds_bucket{job="nilas",instance="a",tier="metadata",le="0.524288"}
+        values: 0+100x101
+      - series: nilas_request_duration_seconds_bucket{job="nilas",instance="a",tier="metadata",le="+Inf"}
+        values: 0+100x101
+    alert_rule_test:
+      - {alertname: NilasSlowMetadataHits, eval_time: 40m, exp_alerts: []}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="NilasSlowMetadataHits", alertstate="firing", instance="a"})
+        eval_time: 95m
+        exp_samples: [{labels: "{}", value: 1}]
+  - interval: 1m
+    input_series:
+      - series: nilas_sent_bytes_total{job="nilas",instance="a",tier="data"}
+        values: 0+9e8x40 36e9+0x60
+      - series: nilas_sent_bytes_total{job="nilas",instance="a",tier="origin"}
+        values: 0+1e8x101
+    alert_rule_test:
+      - {alertname: NilasLowHitRatio, eval_time: 40m, exp_alerts: []}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="NilasLowHitRatio", alertstate="firing", instance="a"})
+        eval_time: 95m
+        exp_samples: [{labels: "{}", value: 1}]
+  - interval: 1m
+    input_series:
+      - series: nilas_failures_total{job="nilas",instance="a",kind="overloaded"}
+        values: 0+0x40 60+60x60
+    alert_rule_test:
+      - {alertname: NilasOverloaded, eval_time: 40m, exp_alerts: []}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="NilasOverloaded", alertstate="firing", instance="a"})
+        eval_time: 95m
+        exp_samples: [{labels: "{}", value: 1}]
+  - interval: 1m
+    input_series:
+      - series: nilas_origin_breaker_open{job="nilas",instance="a"}
+        values: 0+0x40 1+0x60
+    alert_rule_test:
+      - {alertname: NilasOriginUnavailable, eval_time: 40m, exp_alerts: []}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="NilasOriginUnavailable", alertstate="firing", instance="a"})
+        eval_time: 95m
+        exp_samples: [{labels: "{}", value: 1}]
+  - interval: 1m
+    input_series:
+      - series: nilas_disk_failing{job="nilas",instance="a"}
+        values: 0+0x40 1+0x60
+    alert_rule_test:
+      - {alertname: NilasDiskFailing, eval_time: 40m, exp_alerts: []}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="NilasDiskFailing", alertstate="firing", instance="a"})
+        eval_time: 95m
+        exp_samples: [{labels: "{}", value: 1}]
+  - interval: 1m
+    input_series:
+      - series: nilas_catalog_last_success_timestamp_seconds{job="nilas",instance="a"}
+        values: 0+60x40 2400+0x60
+      - series: nilas_catalog_failures_total{job="nilas",instance="a"}
+        values: 0+1x101
+    alert_rule_test:
+      - {alertname: NilasCatalogFailing, eval_time: 40m, exp_alerts: []}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="NilasCatalogFailing", alertstate="firing", instance="a"})
+        eval_time: 95m
+        exp_samples: [{labels: "{}", value: 1}]
+  - interval: 1m
+    input_series:
+      - series: nilas_tables_unreadable{job="nilas",instance="a"}
+        values: 0+0x40 1+0x60
+    alert_rule_test:
+      - {alertname: NilasTablesFailing, eval_time: 40m, exp_alerts: []}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="NilasTablesFailing", alertstate="firing", instance="a"})
+        eval_time: 95m
+        exp_samples: [{labels: "{}", value: 1}]
+  - interval: 1m
+    input_series:
+      - series: nilas_table_parts_left_out{job="nilas",instance="a"}
+        values: 0+0x40 1+0x60
+    alert_rule_test:
+      - {alertname: NilasMetadataBudgetFull, eval_time: 40m, exp_alerts: []}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="NilasMetadataBudgetFull", alertstate="firing", instance="a"})
+        eval_time: 95m
+        exp_samples: [{labels: "{}", value: 1}]
+  - interval: 1m
+    input_series:
+      - series: nilas_audit_lost_total{job="nilas",instance="a"}
+        values: 0+0x40 60+60x60
+    alert_rule_test:
+      - {alertname: NilasAuditRecordsLost, eval_time: 40m, exp_alerts: []}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="NilasAuditRecordsLost", alertstate="firing", instance="a"})
+        eval_time: 95m
+        exp_samples: [{labels: "{}", value: 1}]
+  - interval: 1m
+    input_series:
+      - series: nilas_telemetry_records_total{job="nilas",instance="a",sink="traces",outcome="failed"}
+        values: 0+0x40 60+60x60
+    alert_rule_test:
+      - {alertname: NilasTelemetryLost, eval_time: 40m, exp_alerts: []}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="NilasTelemetryLost", alertstate="firing", instance="a"})
+        eval_time: 95m
+        exp_samples: [{labels: "{}", value: 1}]
+  - interval: 1m
+    input_series:
+      - series: nilas_admin_throttled_total{job="nilas",instance="a"}
+        values: 0+0x40 60+60x60
+    alert_rule_test:
+      - {alertname: NilasAdminPortFlooded, eval_time: 40m, exp_alerts: []}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="NilasAdminPortFlooded", alertstate="firing", instance="a"})
+        eval_time: 95m
+        exp_samples: [{labels: "{}", value: 1}]

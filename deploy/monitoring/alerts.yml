@@ -1,0 +1,113 @@
+# Prometheus alert rules for Nilas. The thresholds are starting points.
+# NilasDown assumes that the scrape job has "nilas" in its name.
+groups:
+  - name: nilas
+    rules:
+      - alert: NilasDown
+        expr: up{job=~".*nilas.*"} == 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: The node cannot be scraped.
+          description: Check the process, the network, and the admin token of the scrape job.
+      - alert: NilasRestarting
+        expr: changes(nilas_start_time_seconds[30m]) > 2
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: The node restarted more than twice in 30 minutes.
+          description: Look for out-of-memory kills and failed liveness probes.
+      - alert: NilasHighErrorRate
+        expr: |
+          sum by (job, instance) (rate(nilas_requests_total{status="5xx"}[5m]))
+          / sum by (job, instance) (rate(nilas_requests_total[5m])) > 0.01
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: More than 1% of requests fail with 5xx.
+          description: nilas_failures_total gives the cause.
+      - alert: NilasSlowMetadataHits
+        expr: |
+          histogram_quantile(0.99, sum by (job, instance, le) (
+            rate(nilas_request_duration_seconds_bucket{tier=~"metadata|mapping"}[5m]))) > 0.1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: The p99 latency of cached metadata reads is above 100 ms.
+          description: Check for CPU throttling, a saturated network or a slow cache device.
+      - alert: NilasLowHitRatio
+        expr: |
+          sum by (job, instance) (rate(nilas_sent_bytes_total{tier=~"data|metadata"}[15m]))
+          / (sum by (job, instance) (rate(nilas_sent_bytes_total[15m])) > 1e6) < 0.5
+        for: 30m
+        labels: {severity: info}
+        annotations:
+          summary: Less than half of the bytes served come from the cache.
+          description: The working set may exceed cache.data_bytes and disk.data_bytes.
+      - alert: NilasOverloaded
+        expr: rate(nilas_failures_total{kind="overloaded"}[5m]) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: Requests are rejected with SlowDown.
+          description: Compare nilas_used and nilas_used_bytes with their ceilings, and raise the limit that is reached.
+      - alert: NilasOriginUnavailable
+        expr: nilas_origin_breaker_open == 1
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: An origin is failing; only cached data is served.
+          description: Check the object store and the network. /readyz shows the last probe.
+      - alert: NilasDiskFailing
+        expr: nilas_disk_failing == 1 or nilas_journal_failed > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The cache device is failing.
+          description: Reads fall back to the origin. See nilas_disk_faults_total and the kernel log.
+      - alert: NilasCatalogFailing
+        expr: |
+          time() - nilas_catalog_last_success_timestamp_seconds > 300
+          and increase(nilas_catalog_failures_total[15m]) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: A catalog has not answered for five minutes.
+          description: New commits are not warmed. /admin/catalogs shows the last error.
+      - alert: NilasTablesFailing
+        expr: nilas_tables_unreadable > 0 or nilas_catalog_tables_failing > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: Some tables cannot be polled or read.
+          description: The dashboard of the node lists tables with faults.
+      - alert: NilasMetadataBudgetFull
+        expr: nilas_table_parts_left_out > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: Planning metadata does not fit into the cache.
+          description: Raise cache.metadata_bytes or disk.metadata_bytes, or watch fewer tables.
+      - alert: NilasAuditRecordsLost
+        expr: sum by (job, instance) (increase(nilas_audit_lost_total[10m])) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: Audit records are being lost.
+          description: Check the space and speed of the file system of log.audit_file.
+      - alert: NilasTelemetryLost
+        expr: |
+          sum by (job, instance, sink) (
+            rate(nilas_telemetry_records_total{sink=~"access_log|traces", outcome!="delivered"}[5m])) > 0
+        for: 15m
+        labels: {severity: info}
+        annotations:
+          summary: Access log lines or spans are being lost.
+          description: Check the log file or the collector, or lower the sample ratio.
+      - alert: NilasAdminPortFlooded
+        expr: sum by (job, instance) (rate(nilas_admin_throttled_total[5m])) > 0.1
+        for: 15m
+        labels: {severity: info}
+        annotations:
+          summary: The admin port is over its CPU budget.
+          description: Find the client that polls too often, or raise monitoring.admin_busy_cpu_percent.
