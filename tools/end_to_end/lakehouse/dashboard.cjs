@@ -1,0 +1,139 @@
+// One visit to the dashboard, step by step. test_dashboard.py starts the nodes.
+
+const assert = require("node:assert/strict");
+const axe = require("axe-core");
+const playwright = require("playwright-core");
+
+const { chromium, url, bareUrl, token, hostile } = JSON.parse(process.argv[2]);
+const [requests, errors] = [[], []];
+let page;
+
+const sees = (selector, hasText) => page.locator(selector, { hasText }).first().waitFor();
+const background = () => page.evaluate(() => getComputedStyle(document.body).backgroundColor);
+
+async function signIn(text) {
+  await sees("#token:focus");
+  await page.keyboard.insertText(text);
+  await page.keyboard.press("Enter");
+}
+
+async function audit(name) {
+  if (process.env.NILAS_SCREENSHOTS) await page.screenshot({ path: `${process.env.NILAS_SCREENSHOTS}/${name}.png`, fullPage: true });
+  const { violations, passes } = await page.evaluate(() => axe.run({ preload: false }));
+  assert.deepEqual(violations.flatMap((rule) => rule.nodes.map((node) => `${name}: ${node.target}: ${node.failureSummary}`)), []);
+  assert(passes.some((rule) => rule.id === "color-contrast"));
+  assert(await page.evaluate(() => document.documentElement.scrollWidth <= innerWidth), `${name} scrolls sideways`);
+}
+
+const steps = {
+  async "asks for the token and rejects a wrong one"() {
+    await page.goto(url);
+    await signIn("wrong");
+    await sees("#problem", "rejected");
+    await audit("sign-in");
+    await signIn(token);
+    await sees("#status", "ready");
+  },
+
+  async "fills every panel"() {
+    await sees("#figures", /Byte hit ratio[1-9][\d.]*%.*Requests saved[1-9].*USD/);
+    await sees("#latency .legend", /p50 \d.*p99 \d/);
+    await sees("#requests path.area[d*='L']");
+    await sees("#tiers", /Memory: data.* of 1 GiB/);
+    await sees("#counts", /Fills completed[1-9]/);
+    await sees("#catalogs", /9,999 of 10,000.*lake\.db\.t0007\d/);
+    await sees("#heat tbody tr", /kind=hot.*iB read, 100% of .* resident0 B read/);
+    await sees("#config", /server\.admin_token.*hidden/);
+    assert(!(await page.content()).includes(token));
+  },
+
+  async "shows hostile names as text"() {
+    for (const panel of ["#tables", "#heat", "#top", "#slow"]) await sees(panel, hostile);
+    assert.equal(await page.locator("main img, main script").count(), 0);
+  },
+
+  async "is accessible in light, dark and narrow, and silent while paused"() {
+    await page.click("#pause");
+    await sees("#status", "paused");
+    const [sent, light] = [requests.length, await background()];
+    await audit("light");
+    await page.emulateMedia({ colorScheme: "dark" });
+    assert.notEqual(await background(), light);
+    await audit("dark");
+    await page.selectOption("#theme", "light");
+    assert.equal(await background(), light);
+    await page.setViewportSize({ width: 360, height: 800 });
+    await audit("narrow");
+    await page.clock.runFor(5000);
+    assert.deepEqual(requests.slice(sent).filter((each) => each.includes("/admin/")), []);
+  },
+
+  async "pages and searches 10,000 tables by keyboard, in a small document"() {
+    await page.press("#next", "Enter");
+    await sees("#matches", "11–20 of 10,000");
+    assert((await page.locator("*").count()) < 1500);
+    await page.fill("#search", hostile.toLowerCase());
+    await sees("#matches", /of 1$/);
+    for (const key of ["Tab", "Tab", "Enter"]) await page.keyboard.press(key);
+    await sees("#heat-table", hostile);
+    await sees("#tables [aria-pressed=true]:focus");
+    await page.fill("#search", "");
+    await page.press("#faulty", "Space");
+    await sees("#tables li:only-child", /lake\.db\.broken.*unreadable/);
+    await page.press("#latency svg", "ArrowLeft");
+    await sees("#latency [aria-live]", "p99");
+  },
+
+  async "has used no other origin, no token in a URL, and nothing that its policy forbids"() {
+    assert.deepEqual(requests.filter((each) => !each.startsWith(url) || each.includes(token)), []);
+    assert.deepEqual(errors.filter((each) => !each.includes("401")), []);
+  },
+
+  async "has a policy that blocks markup and other origins"() {
+    await assert.rejects(page.evaluate(() => (document.body.innerHTML = "<b>")), /TrustedHTML/);
+    await assert.rejects(page.evaluate((other) => fetch(other, { mode: "no-cors" }), bareUrl));
+  },
+
+  async "reports an outage and recovers"() {
+    await page.context().setOffline(true);
+    await page.click("#pause");
+    await sees("#problem", "stale");
+    await page.context().setOffline(false);
+    await page.clock.fastForward(5000);
+    await sees("#status", "ready");
+  },
+
+  async "works without a catalog or traffic, and signs out"() {
+    await page.goto(bareUrl);
+    await signIn(token);
+    await sees("#catalogs", "No catalog is watched");
+    assert.doesNotMatch(await page.innerHTML("body"), /NaN|undefined|null|Cannot update/);
+    await page.click("#sign-out");
+    await sees("#status", "signed out");
+  },
+};
+
+async function main() {
+  const args = ["--disable-gpu", "--disable-quic", "--disable-background-networking", "--disable-component-update", "--disable-sync"];
+  const browser = await playwright.chromium.launch({ executablePath: chromium, args });
+  try {
+    page = await browser.newPage({ viewport: { width: 1360, height: 900 } });
+    page.setDefaultTimeout(60_000);
+    await page.clock.install();
+    await page.addInitScript(axe.source);
+    page.on("request", (request) => requests.push(request.url()));
+    page.on("pageerror", (error) => errors.push(error.message));
+    page.on("console", (message) => message.type() === "error" && errors.push(message.text()));
+    for (const [claim, step] of Object.entries(steps)) {
+      console.log(claim);
+      await step();
+    }
+  } catch (error) {
+    console.error(errors, await page?.innerText("body"));
+    throw error;
+  } finally {
+    await browser.close();
+  }
+}
+
+main();
