@@ -1,16 +1,18 @@
-//! The admin port: health, readiness, metrics, statistics and the effective configuration, over
-//! HTTP(S). It runs on a runtime of its own thread and reads what others count, so that however
-//! it is flooded, the shards do not notice; purges go to them through a bounded queue.
-//! `admin/lifecycle` holds the phase, `admin/listener` the bounds, `admin/route` the pages.
+//! The admin port: health, readiness, metrics, the dashboard and the admin API, over HTTP(S). It runs on a
+//! thread of its own, within a CPU budget, and reads what others count; purges go to the shards through a bounded
+//! queue. `admin/lifecycle` holds the phase, `admin/listener` and `admin/pacer` the limits, `admin/route` the pages.
 
 mod catalog;
 mod configured;
+mod dashboard;
 mod heat;
 mod hint;
 mod lifecycle;
 mod listener;
 mod live;
 mod order;
+mod overview;
+mod pacer;
 mod purge;
 mod reachability;
 mod record;
@@ -25,13 +27,15 @@ mod tests;
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, OnceLock, RwLock};
+use std::sync::{Arc, Mutex, OnceLock, RwLock};
 
-use nilas_base::Clock;
+use nilas_base::{Clock, Monotonic};
 use tokio::net::TcpListener;
 
+pub use configured::Configured;
 pub use lifecycle::{Lifecycle, Phase};
 pub use listener::{CONNECTION_LIFETIME, CONNECTIONS_MAX};
+use pacer::CpuShares;
 
 use crate::audit::AuditLog;
 use crate::catalog::Catalogs;
@@ -44,8 +48,7 @@ use crate::tables::Tables;
 use crate::telemetry::Telemetry;
 use crate::tls::CurrentAcceptor;
 use crate::trace::Tracer;
-use configured::Configured;
-use listener::{BoundedListener, Peer};
+use pacer::Pacer;
 use reachability::Reachability;
 
 /// What the pages tell of a node that has started.
@@ -99,6 +102,9 @@ pub struct AdminState {
     configured: RwLock<Configured>,
     start_time_s: u64,
     prices: Prices,
+    pacer: Pacer,
+    /// The last `/metrics` page, and when it was rendered.
+    scraped: Mutex<Option<(Monotonic, bytes::Bytes)>>,
     clock: Clock,
 }
 
@@ -111,6 +117,8 @@ impl AdminState {
             configured: RwLock::new(Configured::new(config, Default::default())),
             start_time_s: clock.wall().0 / 1000,
             prices: config.prices.clone(),
+            pacer: Pacer::new(config.admin_cpu, clock.clone()),
+            scraped: Mutex::default(),
             reachability: Reachability::new(clock.clone()),
             clock,
         })
@@ -118,6 +126,7 @@ impl AdminState {
 
     /// The node has started. Called once.
     pub fn show(&self, node: NodeView) {
+        self.pacer.watch(&node.metrics);
         assert!(self.node.set(node).is_ok(), "a node starts once");
     }
 }
@@ -145,9 +154,13 @@ impl AdminPort {
         self.listener.local_addr()
     }
 
-    /// Serves until the future is dropped.
-    pub async fn serve(self, state: Arc<AdminState>) -> io::Result<()> {
-        let pages = route::routes(state).into_make_service_with_connect_info::<Peer>();
-        axum::serve(BoundedListener::new(self.listener, self.tls), pages).await
+    /// Serves until the future is dropped; on a current-thread runtime, whose CPU time is what is paced.
+    pub async fn serve(self, state: Arc<AdminState>) {
+        listener::serve(self.listener, self.tls, state, CONNECTIONS_MAX).await;
     }
+}
+
+/// Where a browser on this machine finds the dashboard of the admin port at `address`.
+pub fn dashboard_url(address: SocketAddr, is_tls: bool) -> String {
+    format!("{}/", crate::startup::connect::url(address, is_tls))
 }

@@ -151,6 +151,8 @@ fn welcome(config: &Config, node: &Node, admin_address: std::net::SocketAddr) ->
         node.ring(),
         node.origin().describe(),
     );
+    let dashboard = nilas_engine::admin::dashboard_url(admin_address, config.server.admin_uses_tls);
+    text.push_str(&format!("  dashboard: {dashboard}\n"));
     for proxy in node.proxies() {
         text.push_str(&format!(
             "  catalog proxy for {}: http://{}\n",

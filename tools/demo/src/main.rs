@@ -65,7 +65,8 @@ fn run(arguments: &Arguments) -> Result<(), Box<dyn Error>> {
     arguments.say(format_args!("\n{}", report.table().trim_end()));
     if !arguments.once {
         arguments.say(format_args!("\nThe node stays up. The table: {metadata_location}"));
-        arguments.say(format_args!("{}\nCtrl-C ends it.", house.connect_text()));
+        arguments.say(format_args!("{}", house.connect_text()));
+        arguments.say(format_args!("The dashboard: {}\nCtrl-C ends it.", house.dashboard_url));
     }
     if arguments.json {
         let _ = writeln!(io::stdout(), "{}", serde_json::to_string(&report)?);
