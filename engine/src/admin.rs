@@ -32,10 +32,9 @@ use std::sync::{Arc, Mutex, OnceLock, RwLock};
 use nilas_base::{Clock, Monotonic};
 use tokio::net::TcpListener;
 
-pub use configured::Configured;
 pub use lifecycle::{Lifecycle, Phase};
 pub use listener::{CONNECTION_LIFETIME, CONNECTIONS_MAX};
-use pacer::CpuShares;
+pub use pacer::CpuShares;
 
 use crate::audit::AuditLog;
 use crate::catalog::Catalogs;
@@ -48,6 +47,7 @@ use crate::tables::Tables;
 use crate::telemetry::Telemetry;
 use crate::tls::CurrentAcceptor;
 use crate::trace::Tracer;
+use configured::Configured;
 use pacer::Pacer;
 use reachability::Reachability;
 
