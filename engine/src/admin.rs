@@ -1,14 +1,18 @@
-//! The admin port: health, readiness, metrics, statistics and the effective configuration, over
-//! plain HTTP. It runs on a runtime of its own thread and reads what others count, so that however
-//! it is flooded, the shards do not notice; purges go to them through a bounded queue.
-//! `admin/lifecycle` holds the phase, `admin/listener` the bounds, `admin/route` the pages.
+//! The admin port: health, readiness, metrics, the dashboard and the admin API, over HTTP(S). It runs on a
+//! thread of its own, within a CPU budget, and reads what others count; purges go to the shards through a bounded
+//! queue. `admin/lifecycle` holds the phase, `admin/listener` and `admin/pacer` the limits, `admin/route` the pages.
 
 mod catalog;
+mod configured;
+mod dashboard;
 mod heat;
 mod hint;
 mod lifecycle;
 mod listener;
+mod live;
 mod order;
+mod overview;
+mod pacer;
 mod purge;
 mod reachability;
 mod record;
@@ -16,29 +20,35 @@ mod route;
 mod signature;
 mod tables;
 mod trace;
+mod transport;
 
 #[cfg(test)]
 mod tests;
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock, RwLock};
 
-use nilas_base::Clock;
+use nilas_base::{Clock, Monotonic};
 use tokio::net::TcpListener;
 
 pub use lifecycle::{Lifecycle, Phase};
 pub use listener::{CONNECTION_LIFETIME, CONNECTIONS_MAX};
+pub use pacer::CpuShares;
 
 use crate::audit::AuditLog;
 use crate::catalog::Catalogs;
-use crate::config::{Config, Secret};
-use crate::metrics::Metrics;
+use crate::config::Config;
+use crate::metrics::{Metrics, Prices};
+use crate::node::Node;
 use crate::origin::Origin;
 use crate::purge::PurgePort;
 use crate::tables::Tables;
+use crate::telemetry::Telemetry;
+use crate::tls::CurrentAcceptor;
 use crate::trace::Tracer;
-use listener::{BoundedListener, Peer};
+use configured::Configured;
+use pacer::Pacer;
 use reachability::Reachability;
 
 /// What the pages tell of a node that has started.
@@ -58,10 +68,30 @@ pub struct NodeView {
     pub audit: AuditLog,
     /// Tells what is read.
     pub tracer: Tracer,
+    /// Sampled requests.
+    pub telemetry: Telemetry,
     /// The address of the S3 endpoint.
     pub endpoint: SocketAddr,
     /// The name of the ring body.
     pub ring: &'static str,
+}
+
+impl NodeView {
+    /// The view of a running node.
+    pub fn of(node: &Node) -> NodeView {
+        NodeView {
+            metrics: node.metrics().clone(),
+            origin: Arc::clone(node.origin()),
+            catalogs: node.catalogs().clone(),
+            tables: node.tables().clone(),
+            purges: node.purges().clone(),
+            audit: node.audit(),
+            tracer: node.tracer().clone(),
+            telemetry: node.telemetry().clone(),
+            endpoint: node.endpoint(),
+            ring: node.ring().name(),
+        }
+    }
 }
 
 /// Everything that the pages are made from.
@@ -69,9 +99,12 @@ pub struct AdminState {
     lifecycle: Lifecycle,
     node: OnceLock<NodeView>,
     reachability: Reachability,
-    config: serde_json::Value,
-    token: Option<Secret>,
+    configured: RwLock<Configured>,
     start_time_s: u64,
+    prices: Prices,
+    pacer: Pacer,
+    /// The last `/metrics` page, and when it was rendered.
+    scraped: Mutex<Option<(Monotonic, bytes::Bytes)>>,
     clock: Clock,
 }
 
@@ -81,9 +114,11 @@ impl AdminState {
         Arc::new(AdminState {
             lifecycle,
             node: OnceLock::new(),
-            config: config.effective_json(),
-            token: config.server.admin_token.clone(),
+            configured: RwLock::new(Configured::new(config, Default::default())),
             start_time_s: clock.wall().0 / 1000,
+            prices: config.prices.clone(),
+            pacer: Pacer::new(config.admin_cpu, clock.clone()),
+            scraped: Mutex::default(),
             reachability: Reachability::new(clock.clone()),
             clock,
         })
@@ -91,6 +126,7 @@ impl AdminState {
 
     /// The node has started. Called once.
     pub fn show(&self, node: NodeView) {
+        self.pacer.watch(&node.metrics);
         assert!(self.node.set(node).is_ok(), "a node starts once");
     }
 }
@@ -98,12 +134,19 @@ impl AdminState {
 /// A bound admin port; connections wait until it serves.
 pub struct AdminPort {
     listener: TcpListener,
+    tls: Option<CurrentAcceptor>,
 }
 
 impl AdminPort {
     /// Listens on `address`; inside a tokio runtime.
     pub async fn bind(address: SocketAddr) -> io::Result<AdminPort> {
-        Ok(AdminPort { listener: TcpListener::bind(address).await? })
+        Ok(AdminPort { listener: TcpListener::bind(address).await?, tls: None })
+    }
+
+    /// The same port, accepting only TLS.
+    #[must_use]
+    pub fn with_tls(self, acceptor: CurrentAcceptor) -> AdminPort {
+        AdminPort { tls: Some(acceptor), ..self }
     }
 
     /// The address, with the port that was taken where none was named.
@@ -111,9 +154,13 @@ impl AdminPort {
         self.listener.local_addr()
     }
 
-    /// Serves until the future is dropped.
-    pub async fn serve(self, state: Arc<AdminState>) -> io::Result<()> {
-        let pages = route::routes(state).into_make_service_with_connect_info::<Peer>();
-        axum::serve(BoundedListener::new(self.listener), pages).await
+    /// Serves until the future is dropped; on a current-thread runtime, whose CPU time is what is paced.
+    pub async fn serve(self, state: Arc<AdminState>) {
+        listener::serve(self.listener, self.tls, state, CONNECTIONS_MAX).await;
     }
+}
+
+/// Where a browser on this machine finds the dashboard of the admin port at `address`.
+pub fn dashboard_url(address: SocketAddr, is_tls: bool) -> String {
+    format!("{}/", crate::startup::connect::url(address, is_tls))
 }

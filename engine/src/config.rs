@@ -18,12 +18,14 @@ mod item;
 mod key;
 mod kind;
 mod network;
+mod reload;
 mod secret;
 mod setting;
 mod suggest;
 mod table;
 mod unit;
 mod validate;
+mod value_file;
 mod warm;
 
 #[cfg(test)]
@@ -38,14 +40,15 @@ pub use credential_file::{exposure, read_credentials_file};
 pub use error::{ConfigError, ConfigErrors};
 pub use flag::Task;
 pub use glob::Glob;
-pub use help::{help_text, reference_markdown};
+pub use help::{help_text, reference_markdown, wrapped};
 pub use key::{Key, KeyIndex, sections};
 pub use kind::{Kind, Value};
 pub use network::Network;
 pub use secret::{HIDDEN, Secret};
 pub use setting::{Setting, SettingId, Settings, Source};
+pub use suggest::nearest;
 pub use table::KEYS;
-pub use unit::{duration_text, size_text};
+pub use unit::{duration_text, parse_duration, parse_size, size_text};
 
 pub use nilas_shards::RingChoice;
 use nilas_shards::area::AreaPolicies;
@@ -53,10 +56,13 @@ use nilas_shards::device::DevicePlan;
 use nilas_shards::eviction::EvictionKind;
 
 pub use crate::access::{LimitNumbers, Mode, Scope, Unproven};
+use crate::admin::CpuShares;
 use crate::catalog::CatalogSettings;
+use crate::metrics::Prices;
 use crate::origin::{BucketGroup, OriginSettings, SigningKey};
 pub use crate::put::WriteAllocate;
 use crate::tables::TablesSettings;
+use crate::telemetry::TelemetrySettings;
 use crate::tls::TlsSettings;
 
 /// What configuration is made from.
@@ -80,6 +86,8 @@ pub enum Order {
         /// Whether only to check.
         check_only: bool,
     },
+    /// Nothing: the configuration was only to be validated, and is valid.
+    Validated,
     /// Print the flags.
     Help,
     /// Print every key.
@@ -119,6 +127,12 @@ pub struct Config {
     pub disk: Option<DiskConfig>,
     /// What one client may take.
     pub limits: LimitsConfig,
+    /// The admin port's CPU budget.
+    pub admin_cpu: CpuShares,
+    /// What the origin charges.
+    pub prices: Prices,
+    /// What is recorded of single requests.
+    pub telemetry: TelemetrySettings,
     /// What is logged.
     pub log: LogConfig,
     /// Every value and its source, for people.
@@ -138,8 +152,12 @@ pub struct ServerConfig {
     pub proxy: Option<ProxyTrust>,
     /// The admin port's address; port 0 takes any free one.
     pub admin: SocketAddr,
+    /// Whether the admin port uses the certificate of `tls`.
+    pub admin_uses_tls: bool,
     /// What the admin port asks for.
     pub admin_token: Option<Secret>,
+    /// The user to switch to at the start.
+    pub user: Option<String>,
     /// Serving threads, `auto` already worked out.
     pub shard_count: u16,
     /// How the kernel is asked.
@@ -152,8 +170,19 @@ pub struct ServerConfig {
     pub zero_copy: bool,
     /// Domains of virtual-host requests, in lower case.
     pub domains: Vec<String>,
-    /// How long a stopping node waits for requests in flight.
-    pub drain_timeout: Duration,
+    /// How it shuts down.
+    pub drain: DrainConfig,
+}
+
+/// The `drain_` keys of `[server]`.
+#[derive(Clone, Copy, Debug)]
+pub struct DrainConfig {
+    /// How long a stopping node still accepts connections.
+    pub delay: Duration,
+    /// How long it then waits for a request on an idle connection.
+    pub idle_timeout: Duration,
+    /// How long it then waits for requests in flight.
+    pub timeout: Duration,
 }
 
 /// A Unix socket.
@@ -319,13 +348,16 @@ pub fn load(inputs: &Inputs) -> Result<Order, ConfigErrors> {
         Task::Help => return Ok(Order::Help),
         Task::Reference => return Ok(Order::Reference),
         Task::Version => return Ok(Order::Version),
-        Task::Serve | Task::Check => {}
+        Task::Serve | Task::Check | Task::Validate => {}
     }
     let settings = layers(inputs, line.settings, line.file, &mut errors);
     if !errors.is_empty() {
         return Err(ConfigErrors(errors));
     }
     let config = build::config(settings, inputs)?;
+    if line.task == Task::Validate {
+        return Ok(Order::Validated);
+    }
     Ok(Order::Run { config: Box::new(config), check_only: line.task == Task::Check })
 }
 
@@ -335,8 +367,7 @@ fn layers(
     file_flag: Option<PathBuf>,
     errors: &mut Vec<ConfigError>,
 ) -> Settings {
-    let named = inputs.variables.iter().find(|(name, _)| name == environment::FILE_VARIABLE);
-    let path = file_flag.or_else(|| named.map(|(_, value)| PathBuf::from(value)));
+    let path = file_path(inputs, file_flag);
     let file = path.map(|path| file::read(&path, errors)).unwrap_or_default();
     let exempt: Vec<String> =
         [&file, &flags].into_iter().flat_map(credential::secret_variables).collect();
@@ -345,7 +376,13 @@ fn layers(
     settings.overlay(environment::parse(&inputs.variables, &exempt, errors));
     settings.overlay(flags);
     settings.fill_items();
+    value_file::resolve(&mut settings, errors);
     settings
+}
+
+fn file_path(inputs: &Inputs, flag: Option<PathBuf>) -> Option<PathBuf> {
+    let named = inputs.variables.iter().find(|(name, _)| name == environment::FILE_VARIABLE);
+    flag.or_else(|| named.map(|(_, value)| PathBuf::from(value)))
 }
 
 impl Config {
@@ -353,6 +390,16 @@ impl Config {
     pub fn origins(&self) -> impl Iterator<Item = &OriginSettings> {
         std::iter::once(&self.origin.settings)
             .chain(self.bucket_groups.iter().map(|group| &group.origin))
+    }
+
+    /// Whether neither `[[credentials]]` nor a credentials file is configured.
+    pub fn lacks_credentials(&self) -> bool {
+        self.settings.items(key::CREDENTIALS) == 0 && self.auth.credentials_file.is_none()
+    }
+
+    /// The credentials that are not from the credentials file.
+    pub(crate) fn own_credentials(&self) -> &[ClientCredential] {
+        &self.credentials[..self.credentials.len() - self.credentials_of_file]
     }
 
     /// What is wanted of the cache device, if there is one.

@@ -12,6 +12,7 @@ use crate::access::admit;
 use crate::answer;
 use crate::audit::{self, Notes};
 use crate::client::{Client, HandshakeError, NoHead, is_trusted};
+use crate::drain::DrainingListener;
 use crate::get;
 use crate::metrics::{Failure, Resource};
 use crate::relay;
@@ -25,15 +26,16 @@ const ACCEPT_RETRY: std::time::Duration = std::time::Duration::from_millis(10);
 pub const TURNED_AWAY_MAX: usize = 256;
 
 /// Accepts connections until the node drains, and serves each in a task of its own.
-pub async fn accept(shard: Rc<Shard>, mut listener: Listener) {
-    shard.counters.ceiling(Resource::Connections, shard.settings.client.connections_max as u64);
+pub async fn accept(shard: Rc<Shard>, listener: Listener) {
+    shard.counters.ceiling(Resource::Connections, shard.limits.get().connections_max as u64);
     let turned_away = Rc::new(());
-    while !shard.draining.get() {
-        match listener.accept().await {
+    let mut listener = DrainingListener::new(&shard, listener);
+    while let Some(accepted) = listener.accept(&shard).await {
+        match accepted {
             Ok(stranger) if !is_trusted(shard.settings.proxy.as_ref(), &stranger) => {
                 shard.counters.failure(Failure::ProxyHeader);
             }
-            Ok(socket) if shard.connections.get() < shard.settings.client.connections_max => {
+            Ok(socket) if shard.connections.get() < shard.limits.get().connections_max => {
                 // Counted here: a burst is accepted before the first of its tasks runs.
                 shard.spawn(serve(Counted::new(&shard), socket));
             }
@@ -81,7 +83,7 @@ async fn serve(counted: Counted, socket: Socket) {
     let mut decoded_path = Vec::new();
     let next = loop {
         match one_request(shard, &mut client, &mut decoded_path).await {
-            Next::KeepAlive if !shard.draining.get() => {}
+            Next::KeepAlive => {}
             next => break next,
         }
     };
@@ -186,7 +188,9 @@ async fn answer_head(
             shard.counters.failure(Failure::Refused);
             audit::note_refused(shard, client, (head, found.as_ref()), &error, id);
             let about = (head.path_raw(), head.method() == Method::Head, id);
-            return answer::refuse(shard, client, &error, about, started).await;
+            let next = answer::refuse(shard, client, &error, about, started).await;
+            shard.sampler.rejected(client, (head, found.as_ref()), &error, (id, started));
+            return next;
         }
     };
     let classified = classify(head, target.bucket.is_some(), target.key.is_some());
@@ -195,11 +199,14 @@ async fn answer_head(
     if let Err(error) = authorise(&request, client) {
         shard.counters.failure(Failure::Refused);
         audit::note_refused(shard, client, (head, found.as_ref()), &error, id);
-        return answer::fail(shard, client, &request, &error, Next::Linger).await;
+        let next = answer::fail(shard, client, &request, &error, Next::Linger).await;
+        shard.sampler.answered(client, &request);
+        return next;
     }
     let next = route(shard, client, &request).await;
     client.set_account(None);
     audit::note_answered(shard, client, &request);
+    shard.sampler.answered(client, &request);
     next
 }
 

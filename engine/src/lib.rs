@@ -13,7 +13,9 @@ pub mod origin;
 pub mod pressure;
 pub mod purge;
 pub mod reading;
+pub mod reload;
 pub mod startup;
+pub mod telemetry;
 pub mod tls;
 pub mod trace;
 
@@ -27,6 +29,7 @@ mod call;
 mod client;
 mod connection;
 mod disk;
+mod drain;
 mod epoch;
 mod fill;
 mod freshness;
@@ -35,6 +38,7 @@ mod hold;
 mod identity;
 pub mod inner;
 mod invalidate;
+mod log_file;
 mod mapping;
 mod naming;
 mod open;
@@ -54,3 +58,6 @@ mod wire;
 mod written;
 
 pub use access::{Session, SessionIssuer};
+
+/// The semantic version, then the commit, the build profile and the features, on one line.
+pub const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (", env!("BUILD_DETAILS"), ")");

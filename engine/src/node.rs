@@ -2,8 +2,11 @@
 //! `assembly` makes a shard from its parts, on whatever ring; `thread` is the real one's life.
 
 pub mod assembly;
+mod live;
 mod placement;
 mod thread;
+
+pub use live::LiveSettings;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -16,14 +19,16 @@ use nilas_base::{Clock, Rng, ShardId};
 use nilas_shards::device::{DeviceError, OpenDevice};
 use nilas_shards::{Doorbell, Exchange, RingBody, give_way};
 use tokio::runtime::Runtime;
+use tokio::sync::watch;
 
-use crate::access::{self, CredentialSource, SessionIssuer};
+use crate::access::SessionIssuer;
 use crate::audit::{AuditLog, AuditThread};
 use crate::authority::AuthorityPort;
 use crate::call::Call;
 use crate::catalog::{CatalogEvent, Catalogs, ProxyContext, ProxyServer};
 use crate::config::Config;
 use crate::disk::{self, DevicePlace, ShardDisk};
+use crate::drain::Stage;
 use crate::inner::InnerReadPort;
 use crate::metrics::Metrics;
 use crate::origin::{self, LentKeys, Origin, OriginPort, OriginSettings, PortLimits};
@@ -31,7 +36,7 @@ use crate::purge::PurgePort;
 use crate::socket_file::{SocketFile, SocketFileError};
 use crate::startup;
 use crate::tables::{Lender, Places, Tables, TablesPorts};
-use crate::tls::Certificates;
+use crate::telemetry::{Telemetry, TelemetryService};
 use crate::trace::Tracer;
 use assembly::{Plan, clients_share};
 use thread::Orders;
@@ -54,20 +59,21 @@ pub struct Node {
     tables: Tables,
     /// Ends after the shards, whose last records it writes.
     audit: Option<AuditThread>,
+    telemetry: TelemetryService,
     tracer: Tracer,
     signals: Arc<Signals>,
     /// Locked until the node has gone.
     device: Option<OpenDevice>,
     shards: Vec<ShardThread>,
-    drain_timeout: Duration,
+    live: LiveSettings,
     control: Control,
 }
 
 /// What the node tells its shards.
 #[derive(Debug, Default)]
 pub struct Signals {
-    /// No new connections; those open end after the answer under way.
-    draining: AtomicBool,
+    /// A shard holds a receiver until its listeners are closed.
+    stage: watch::Sender<Stage>,
     /// The threads end.
     stopping: AtomicBool,
 }
@@ -89,6 +95,9 @@ pub enum StartError {
     /// A catalog cannot be set up.
     #[error("{0}")]
     Catalog(String),
+    /// The access log or the trace exporter cannot be set up.
+    #[error("{0}")]
+    Telemetry(String),
     /// A file of `[tls]` cannot be used.
     #[error("{0}")]
     Tls(String),
@@ -250,11 +259,8 @@ impl Node {
         let log = audit.as_ref().map(|thread| thread.log().clone()).unwrap_or_default();
         let plan = Plan::new(config, origin.id(), clock, port).with_group_ports(group_ports);
         let plan = plan.with_seed(seed).with_audit(log).with_tables(&tables);
-        if let Some(path) = config.auth.credentials_file.clone() {
-            let source = CredentialSource::new(config);
-            control.spawn(access::follow(plan.access().clone(), source, path));
-        }
-        let plan = with_tls(plan, config, &control)?;
+        let (live, plan) = LiveSettings::start(config, plan, &origin, &tables, control.handle())?;
+        let (plan, telemetry) = with_telemetry(plan, config, &metrics, &control)?;
         let mut node = Node {
             endpoint: config.server.listen,
             socket_file: socket_file(config)?,
@@ -267,11 +273,12 @@ impl Node {
             inner_reads,
             tables,
             audit,
+            telemetry,
             tracer: plan.tracer().clone(),
             signals: Arc::default(),
             device: startup::open_cache_device(config)?,
             shards: Vec::new(),
-            drain_timeout: config.server.drain_timeout,
+            live,
             control: Control(Some(control)),
         };
         node.start_shards(
@@ -312,6 +319,7 @@ impl Node {
                 core: cores.get(number).copied(),
                 listen: self.endpoint,
                 unix: unix.map_err(failed)?,
+                limits: self.live.limits.subscribe(),
                 signals: Arc::clone(&self.signals),
             };
             let (endpoint, shard) = thread::spawn(start)?;
@@ -361,6 +369,11 @@ impl Node {
         self.audit.as_ref().map(|thread| thread.log().clone()).unwrap_or_default()
     }
 
+    /// Its sampled requests.
+    pub fn telemetry(&self) -> &Telemetry {
+        &self.telemetry.telemetry
+    }
+
     /// Tells what clients read.
     pub fn tracer(&self) -> &Tracer {
         &self.tracer
@@ -381,23 +394,34 @@ impl Node {
         &self.inner_reads
     }
 
+    /// What a reload changes.
+    pub fn live_settings(&self) -> &LiveSettings {
+        &self.live
+    }
+
     /// The runtime of everything but the shards.
     pub fn control(&self) -> &tokio::runtime::Handle {
         self.control.handle()
     }
 
-    /// Stops: no new connections, those open end after their answer or after the drain time-out.
+    /// Stops gracefully: serves on for the drain delay, then refuses new connections and waits for those
+    /// that are open, up to the drain timeout.
     pub fn stop(mut self) {
-        // First of all: who comes now finds nobody, instead of one who will not serve.
+        let drain = *self.live.drain.borrow();
+        self.signals.stage.send_replace(Stage::Announced);
+        self.control.sleep(drain.delay);
         self.socket_file = None;
         self.proxies.iter().for_each(ProxyServer::drain);
-        self.signals.draining.store(true, Ordering::SeqCst);
-        self.ring_all();
+        self.signals.stage.send_replace(Stage::Closing(drain.idle_timeout));
         let clock = Clock::system();
-        let deadline = clock.now().after(self.drain_timeout);
-        while self.connections() > 0 && clock.now() < deadline {
-            // A sleep belongs to the runtime it is made in.
-            self.control.handle().block_on(async { tokio::time::sleep(DRAIN_LOOK_INTERVAL).await });
+        let deadline = clock.now().after(drain.timeout);
+        while !self.signals.stage.is_closed() || self.connections() > 0 {
+            if clock.now() >= deadline {
+                let connections = self.connections();
+                tracing::warn!(connections, "server.drain_timeout has passed; closing connections");
+                break;
+            }
+            self.control.sleep(DRAIN_LOOK_INTERVAL);
         }
         self.end_shards();
         self.tables.heat().checkpoint();
@@ -433,14 +457,16 @@ impl Drop for Node {
     }
 }
 
-/// Loads the files of `[tls]`, if there are any, and keeps reloading them.
-fn with_tls(plan: Plan, config: &Config, control: &Runtime) -> Result<Plan, StartError> {
-    let Some(settings) = &config.server.tls else { return Ok(plan) };
-    let certificates =
-        Certificates::load(settings, plan.clock().clone()).map_err(StartError::Tls)?;
-    let plan = plan.with_tls(&certificates);
-    control.spawn(certificates.follow());
-    Ok(plan)
+fn with_telemetry(
+    plan: Plan,
+    config: &Config,
+    metrics: &Metrics,
+    control: &Runtime,
+) -> Result<(Plan, TelemetryService), StartError> {
+    let service =
+        TelemetryService::start(&config.telemetry, metrics, plan.clock(), control.handle())
+            .map_err(StartError::Telemetry)?;
+    Ok((plan.with_telemetry(&service.telemetry), service))
 }
 
 fn socket_file(config: &Config) -> Result<Option<SocketFile>, StartError> {
@@ -460,6 +486,11 @@ fn audit(config: &Config, clock: &Clock) -> Result<Option<AuditThread>, StartErr
 struct Control(Option<Runtime>);
 
 impl Control {
+    fn sleep(&self, duration: Duration) {
+        // A sleep belongs to the runtime it is made in.
+        self.handle().block_on(async { tokio::time::sleep(duration).await });
+    }
+
     fn handle(&self) -> &tokio::runtime::Handle {
         self.0.as_ref().expect("present until dropped").handle()
     }

@@ -17,6 +17,7 @@ use crate::buffers::Buffers;
 use crate::call::{BlockWant, Call, CallPool, ReadAnswer, ReadCall};
 use crate::client::Links;
 use crate::disk::{self, DiskTier};
+use crate::drain::Drain;
 use crate::epoch::{Moment, WriteEpochs};
 use crate::fill::line::Lines;
 use crate::freshness::FreshnessJudge;
@@ -28,8 +29,9 @@ use crate::open::{Flight, SequentialReads};
 use crate::persist::{self, Persist};
 use crate::purge::PurgeLog;
 use crate::sample::Samples;
-use crate::settings::NodeSettings;
+use crate::settings::{ClientLimits, NodeSettings};
 use crate::source::{Origins, Sources};
+use crate::telemetry::Sampler;
 use crate::tls::ShardTls;
 use crate::trace::Tracer;
 use crate::written::WrittenTable;
@@ -88,6 +90,8 @@ pub struct Shard {
     pub tracer: Tracer,
     /// The same, for the heat ledger.
     pub samples: Samples,
+    /// Picks requests for the access log, traces and the dashboard.
+    pub sampler: Sampler,
     /// Checks signatures.
     pub verifier: RefCell<Verifier>,
     /// Used boxes of [`Call::Open`], with their strings.
@@ -112,8 +116,10 @@ pub struct Shard {
     pub links: RefCell<Links>,
     /// What they share, where the listener uses TLS.
     pub tls: Option<Rc<ShardTls>>,
-    /// Set when the node drains: connections end after the answer under way.
-    pub draining: Cell<bool>,
+    /// The limits on connections; a reload replaces them.
+    pub limits: Cell<ClientLimits>,
+    /// How far its shutdown has come.
+    pub drain: Drain,
 }
 
 /// The stores of one shard.

@@ -18,3 +18,4 @@ pub(crate) mod splice;
 pub(crate) mod thread;
 pub(crate) mod unix;
 pub(crate) mod uring;
+pub(crate) mod user;

@@ -12,7 +12,8 @@ use nilas_base::Clock;
 use nilas_engine::admin::{AdminPort, AdminState, Lifecycle, NodeView, Phase};
 use nilas_engine::config::{self, Config, Inputs, Order};
 use nilas_engine::node::Node;
-use nilas_engine::startup::{self, connect};
+use nilas_engine::reload::{ReloadTargets, Reloader};
+use nilas_engine::startup::{self, LogLevel, connect};
 use nilas_shards::{ProbeReport, usable_cores};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
@@ -35,14 +36,17 @@ fn main() -> ExitCode {
 
 /// Does what the command line asks; false where a check found something.
 fn run() -> Result<bool, Failure> {
-    match config::load(&inputs())? {
+    let inputs = inputs();
+    match config::load(&inputs)? {
+        Order::Validated => print("ok: the configuration is valid\n"),
         Order::Help => print(&config::help_text()),
         Order::Reference => print(&config::reference_markdown()),
-        Order::Version => print(&format!("nilas-server {}\n", env!("CARGO_PKG_VERSION"))),
+        Order::Version => print(&format!("nilas-server {}\n", nilas_engine::VERSION)),
         Order::Run { config, check_only: true } => {
+            startup::drop_privileges(&config)?;
             return Ok(startup::check(&config, &mut io::stdout().lock())?);
         }
-        Order::Run { config, check_only: false } => serve(*config)?,
+        Order::Run { config, check_only: false } => serve(*config, inputs)?,
     }
     Ok(true)
 }
@@ -56,51 +60,50 @@ fn inputs() -> Inputs {
     }
 }
 
-fn serve(mut config: Config) -> Result<(), Failure> {
-    startup::start_log(&config.log);
+fn serve(mut config: Config, inputs: Inputs) -> Result<(), Failure> {
+    let log = startup::start_log(&config.log);
+    startup::drop_privileges(&config)?;
     let report = startup::probe(&config)?;
     for finding in &report.findings {
         tracing::warn!("{finding}");
     }
-    let is_generated = config.credentials.is_empty() && config.auth.credentials_file.is_none();
-    if is_generated {
+    if config.lacks_credentials() {
         config.credentials.push(startup::generate_credential()?);
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let served = runtime.block_on(live(config, report, is_generated));
+    let served = runtime.block_on(live(config, report, inputs, log));
     // An admin connection that is still open is not waited for.
     runtime.shutdown_background();
     served
 }
 
 /// A node's life, from the first signal handler to the last connection.
-async fn live(config: Config, report: ProbeReport, is_generated: bool) -> Result<(), Failure> {
+async fn live(
+    config: Config,
+    report: ProbeReport,
+    inputs: Inputs,
+    log: LogLevel,
+) -> Result<(), Failure> {
     let mut signals = Signals::new()?;
+    let hangup = signal(SignalKind::hangup())?;
     let lifecycle = Lifecycle::default();
     let state = AdminState::new(&config, lifecycle.clone(), Clock::system());
     let admin = AdminPort::bind(config.server.admin).await.map_err(|error| {
         format!("cannot listen on {} (server.admin): {error}", config.server.admin)
     })?;
     let admin_address = admin.address()?;
-    tokio::spawn(admin.serve(Arc::clone(&state)));
-    let (node, config) = start(config, report).await?;
+    let (node, config) = start_with_admin(config, report, admin, Arc::clone(&state)).await?;
     // Only now: the shards, which are started from here, would inherit it.
     nilas_engine::node::give_way_to_shards();
-    state.show(NodeView {
-        metrics: node.metrics().clone(),
-        origin: Arc::clone(node.origin()),
-        catalogs: node.catalogs().clone(),
-        tables: node.tables().clone(),
-        purges: node.purges().clone(),
-        audit: node.audit(),
-        tracer: node.tracer().clone(),
-        endpoint: node.endpoint(),
-        ring: node.ring().name(),
-    });
+    state.show(NodeView::of(&node));
     lifecycle.advance(Phase::Ready);
-    print(&welcome(&config, &node, admin_address, is_generated));
+    print(&welcome(&config, &node, admin_address));
+    let targets = ReloadTargets { node: node.live_settings().clone(), admin: state, log };
+    tokio::spawn(Reloader::new(inputs, config, targets).follow(hangup));
+    startup::notify_systemd("READY=1");
     signals.next().await;
     lifecycle.advance(Phase::Draining);
+    startup::notify_systemd("STOPPING=1");
     let stopped = tokio::task::spawn_blocking(move || node.stop());
     tokio::select! {
         ended = stopped => Ok(ended?),
@@ -111,6 +114,23 @@ async fn live(config: Config, report: ProbeReport, is_generated: bool) -> Result
     }
 }
 
+/// A plain admin port answers during the start; with TLS it needs the node's certificate first.
+async fn start_with_admin(
+    config: Config,
+    report: ProbeReport,
+    admin: AdminPort,
+    state: Arc<AdminState>,
+) -> Result<(Node, Config), Failure> {
+    if !config.server.admin_uses_tls {
+        tokio::spawn(admin.serve(state));
+        return start(config, report).await;
+    }
+    let (node, config) = start(config, report).await?;
+    let acceptor = node.live_settings().acceptor().expect("tls.admin needs a certificate");
+    tokio::spawn(admin.with_tls(acceptor).serve(state));
+    Ok((node, config))
+}
+
 async fn start(config: Config, report: ProbeReport) -> Result<(Node, Config), Failure> {
     // The start waits for threads; the admin port answers meanwhile.
     let started = tokio::task::spawn_blocking(move || {
@@ -119,15 +139,11 @@ async fn start(config: Config, report: ProbeReport) -> Result<(Node, Config), Fa
     Ok(started.await??)
 }
 
-fn welcome(
-    config: &Config,
-    node: &Node,
-    admin_address: std::net::SocketAddr,
-    is_generated: bool,
-) -> String {
+fn welcome(config: &Config, node: &Node, admin_address: std::net::SocketAddr) -> String {
     let url = connect::url(node.endpoint(), config.server.tls.is_some());
+    let scheme = if config.server.admin_uses_tls { "https" } else { "http" };
     let mut text = format!(
-        "Nilas {} serves S3 on {}\n  {} shards on {}, origin: {}\n  admin: http://{admin_address} \
+        "Nilas {} serves S3 on {}\n  {} shards on {}, origin: {}\n  admin: {scheme}://{admin_address} \
          (/readyz, /metrics, /admin/stats)\n",
         env!("CARGO_PKG_VERSION"),
         url,
@@ -135,6 +151,8 @@ fn welcome(
         node.ring(),
         node.origin().describe(),
     );
+    let dashboard = nilas_engine::admin::dashboard_url(admin_address, config.server.admin_uses_tls);
+    text.push_str(&format!("  dashboard: {dashboard}\n"));
     for proxy in node.proxies() {
         text.push_str(&format!(
             "  catalog proxy for {}: http://{}\n",
@@ -147,7 +165,7 @@ fn welcome(
     if let Some(socket) = &config.server.unix_socket {
         text.push_str(&format!("  Unix socket: {}\n", socket.path.display()));
     }
-    if let (true, [credential]) = (is_generated, &config.credentials[..]) {
+    if let (true, [credential]) = (config.lacks_credentials(), &config.credentials[..]) {
         let endpoint = connect::Endpoint {
             url: &url,
             ca_bundle: None,

@@ -114,10 +114,11 @@ impl Link {
     pub(super) async fn send(
         &self,
         reactor: &Reactor,
-        limits: &ClientLimits,
+        limits: &Cell<ClientLimits>,
         parts: Parts,
     ) -> Result<(), SendError> {
-        let shortest = limits.send_idle_timeout.min(limits.send_stall_max);
+        let ClientLimits { send_idle_timeout, send_stall_max, .. } = limits.get();
+        let shortest = send_idle_timeout.min(send_stall_max);
         let sending = Sending::begin(self, reactor.clock().now());
         let mut sent = pin!(async {
             match self.tls.get() {
@@ -132,7 +133,7 @@ impl Link {
                 Ok(Err(_)) => return Err(SendError::Gone),
                 Err(_) => {
                     let now = reactor.clock().now();
-                    if sending.0.stalled_for(now) >= limits.send_idle_timeout {
+                    if sending.0.stalled_for(now) >= send_idle_timeout {
                         return Err(SendError::TimedOut);
                     }
                 }
@@ -207,11 +208,10 @@ impl Links {
         self.links.push(Rc::downgrade(link));
     }
 
-    /// Ends those that are between two requests.
-    pub fn close_idle(&self) {
-        for link in self.links.iter().filter_map(Weak::upgrade) {
-            link.close_if_idle();
-        }
+    /// Those that are between two requests.
+    pub fn idle(&self) -> Vec<Weak<Link>> {
+        let is_idle = |link: &&Weak<Link>| link.upgrade().is_some_and(|link| link.is_idle.get());
+        self.links.iter().filter(is_idle).cloned().collect()
     }
 
     /// For how long the longest-stalled of those that keep `scarce` has stalled.

@@ -15,7 +15,7 @@ use tracing::level_filters::LevelFilter;
 
 use super::error::{ConfigError, ConfigErrors};
 use super::glob::Glob;
-use super::kind::Value;
+use super::kind::{DECIMAL_SCALE, Value};
 use super::secret::Secret;
 use super::setting::{Settings, Source};
 use super::validate::Stores;
@@ -25,11 +25,14 @@ use super::{
     credential, validate, warm,
 };
 use crate::access::Unproven;
+use crate::admin::CpuShares;
+use crate::metrics::Prices;
 use crate::origin::{
     Addressing, CloudService, CloudSettings, CredentialSource, LocalDirectorySettings,
     OriginSettings, S3Settings,
 };
 use crate::tables::{HeatSettings, Prefetch, TablesSettings, WarmRule};
+use crate::telemetry::{TelemetrySettings, TracingSettings};
 use crate::tls::TlsSettings;
 
 /// Makes a configuration of `settings`, and checks it as a whole.
@@ -70,6 +73,9 @@ pub(super) fn config(settings: Settings, inputs: &Inputs) -> Result<Config, Conf
         cache,
         disk,
         limits: limits(&reader),
+        admin_cpu: admin_cpu(&reader),
+        prices: prices(&reader),
+        telemetry: telemetry(&reader),
         log: log(&reader),
         settings,
     })
@@ -82,7 +88,9 @@ fn server(reader: &Reader<'_>, stores: Stores<'_>, cores: usize) -> ServerConfig
         unix_socket: unix_socket(reader),
         proxy: proxy(reader),
         admin: reader.address("server", "admin"),
+        admin_uses_tls: matches!(reader.value("tls", "admin"), Value::Boolean(true)),
         admin_token: reader.secret("server", "admin_token"),
+        user: reader.optional_text("server", "user"),
         shard_count: match reader.value("server", "shards") {
             Value::Count(count) => u16::try_from(*count).expect("the table bounds it"),
             _ => stores.shard_count_auto(cores),
@@ -99,7 +107,11 @@ fn server(reader: &Reader<'_>, stores: Stores<'_>, cores: usize) -> ServerConfig
             Value::Names(names) => names.clone(),
             other => reader.mistaken(other),
         },
-        drain_timeout: reader.duration("server", "drain_timeout"),
+        drain: super::DrainConfig {
+            delay: reader.duration("server", "drain_delay"),
+            idle_timeout: reader.duration("server", "drain_idle_timeout"),
+            timeout: reader.duration("server", "drain_timeout"),
+        },
     }
 }
 
@@ -319,6 +331,40 @@ fn limits(reader: &Reader<'_>) -> LimitsConfig {
     }
 }
 
+fn admin_cpu(reader: &Reader<'_>) -> CpuShares {
+    let share = |name| reader.decimal("monitoring", name) / 100.0;
+    CpuShares { busy: share("admin_busy_cpu_percent"), idle: share("admin_idle_cpu_percent") }
+}
+
+fn prices(reader: &Reader<'_>) -> Prices {
+    Prices {
+        get_per_1000: reader.decimal("prices", "get_per_1000"),
+        transfer_per_gb: reader.decimal("prices", "transfer_per_gb"),
+        currency: reader.text("prices", "currency"),
+    }
+}
+
+fn telemetry(reader: &Reader<'_>) -> TelemetrySettings {
+    TelemetrySettings {
+        slow_threshold: Some(reader.duration("monitoring", "slow_request_threshold")),
+        top_samples_per_second: reader.count("monitoring", "top_samples_per_second") as u64,
+        access_log_file: reader.path("access_log", "file"),
+        access_log_ratio: reader.decimal("access_log", "sample_ratio"),
+        tracing: trace_export(reader),
+    }
+}
+
+fn trace_export(reader: &Reader<'_>) -> Option<TracingSettings> {
+    Some(TracingSettings {
+        ratio: reader.decimal("tracing", "sample_ratio"),
+        is_parent_based: matches!(reader.value("tracing", "parent_based"), Value::Boolean(true)),
+        service_name: reader.text("tracing", "service_name"),
+        headers: reader.secret("tracing", "headers"),
+        ca_bundle: reader.path("tracing", "ca_bundle"),
+        endpoint: reader.optional_text("tracing", "endpoint")?,
+    })
+}
+
 fn log(reader: &Reader<'_>) -> LogConfig {
     LogConfig {
         level: match reader.text("log", "level").as_str() {
@@ -386,6 +432,13 @@ impl<'a> Reader<'a> {
         }
     }
 
+    fn decimal(&self, section: &str, name: &str) -> f64 {
+        match self.value(section, name) {
+            Value::Decimal(scaled) => *scaled as f64 / DECIMAL_SCALE,
+            other => self.mistaken(other),
+        }
+    }
+
     fn duration(&self, section: &str, name: &str) -> Duration {
         match self.value(section, name) {
             Value::Duration(duration) => *duration,
@@ -448,13 +501,16 @@ mod tests {
         azure(&reader);
         gcs(&reader);
         limits(&reader);
+        admin_cpu(&reader);
+        prices(&reader);
+        telemetry(&reader);
         log(&reader);
         auth(&reader);
         reader.globs("buckets", "allow");
         reader.globs("buckets", "read_only");
         reader.globs("buckets", "public");
         let read = reader.read.borrow();
-        for key in KEYS.iter().filter(|key| !is_listed(key.section)) {
+        for key in KEYS.iter().filter(|key| !is_listed(key.section) && !key.is_value_file) {
             let name = (key.section.to_owned(), key.name.to_owned());
             assert!(read.contains(&name), "{} is in the table but nothing reads it", key.dotted());
         }

@@ -6,7 +6,7 @@ use std::fmt::Write;
 use serde_json::json;
 
 use super::key::{KeyIndex, brackets, is_listed, sections};
-use super::kind::Value;
+use super::kind::{DECIMAL_SCALE, Value};
 use super::secret::HIDDEN;
 use super::setting::{Setting, SettingId, Settings};
 use super::unit::{duration_text, size_text};
@@ -31,7 +31,10 @@ pub(super) fn text(settings: &Settings) -> String {
 
 fn write_keys(text: &mut String, settings: &Settings, section: &str, item: usize) {
     for key in KeyIndex::all().filter(|key| key.key().section == section) {
-        if let Some(Setting { value, source }) = settings.get(SettingId { item, key }) {
+        let id = SettingId { item, key };
+        if let Some(Setting { value, source }) = settings.get(id)
+            && !super::value_file::is_resolved(settings, id)
+        {
             let line = format!("{} = {}", key.key().name, toml_value(value));
             let _ = writeln!(text, "{line:SOURCE_COLUMN$} # {source}");
         }
@@ -55,12 +58,13 @@ pub(super) fn toml_value(value: &Value) -> String {
 
 /// JSON's texts, numbers, booleans and lists are TOML's too, save for control characters, which no
 /// kind but a path lets in.
-fn json_value(value: &Value) -> serde_json::Value {
+pub(super) fn json_value(value: &Value) -> serde_json::Value {
     match value {
         Value::Address(address) => json!(address.to_string()),
         Value::Boolean(boolean) => json!(boolean),
         Value::Text(text) => json!(text),
         Value::Count(count) => json!(count),
+        Value::Decimal(scaled) => json!(*scaled as f64 / DECIMAL_SCALE),
         Value::Auto => json!("auto"),
         Value::Size(bytes) => json!(size_text(*bytes)),
         Value::Duration(duration) => json!(duration_text(*duration)),

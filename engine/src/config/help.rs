@@ -23,6 +23,7 @@ Sizes and durations have units: 64KiB, 2GiB, 1GB; 30ms, 5s, 15m. Lists are separ
 
       --config FILE      the TOML file [NILAS_CONFIG]
       --check            check configuration, machine and origin, print what was found, and end
+      --validate         check only the configuration; works beside a running node
       --help             this text
       --reference        every key, as a page in Markdown
       --version          the version
@@ -66,7 +67,7 @@ fn placeholder(kind: &Kind) -> String {
         Kind::Address => "IP:PORT".to_owned(),
         Kind::Boolean => "true|false".to_owned(),
         Kind::Choice(words) => words.join("|"),
-        Kind::Count { .. } => "NUMBER".to_owned(),
+        Kind::Count { .. } | Kind::Decimal { .. } => "NUMBER".to_owned(),
         Kind::CountOrAuto { .. } => "NUMBER|auto".to_owned(),
         Kind::Size { .. } | Kind::PowerOfTwoSize { .. } => "SIZE".to_owned(),
         Kind::Duration { .. } => "DURATION".to_owned(),
@@ -82,7 +83,8 @@ fn placeholder(kind: &Kind) -> String {
     }
 }
 
-fn wrapped(text: &str, characters_max: usize) -> Vec<String> {
+/// Breaks a text into lines at its spaces.
+pub fn wrapped(text: &str, characters_max: usize) -> Vec<String> {
     let mut lines = vec![String::new()];
     for word in text.split(' ') {
         let last = lines.last_mut().expect("there is always a line");
@@ -107,7 +109,8 @@ pub fn reference_markdown() -> String {
          the environment, which wins over the file, which wins over the default. Keys of \
          `[[credentials]]` and `[[catalog]]` mean the first item there; \
          `--credentials.1.access_key` and `NILAS_CREDENTIALS_1_ACCESS_KEY` mean the second. In flags and variables, lists are \
-         separated by commas. An unknown key is refused.\n",
+         separated by commas. An unknown key is refused. Keys marked **Reloadable** \
+         [change without a restart](DEPLOYMENT.md#reload).\n",
     );
     for section in sections() {
         let brackets = brackets(section);
@@ -120,7 +123,9 @@ pub fn reference_markdown() -> String {
                 None => String::new(),
             };
             let expected = key.kind.expected();
-            let _ = writeln!(page, "| `{}` | {expected} | {default} | {} |", key.name, key.help);
+            let mark = if key.is_reloadable() { " **Reloadable.**" } else { "" };
+            let _ =
+                writeln!(page, "| `{}` | {expected} | {default} | {}{mark} |", key.name, key.help);
         }
     }
     page

@@ -16,7 +16,13 @@ const fn key(
     default: Option<&'static str>,
     help: &'static str,
 ) -> Key {
-    Key { section, name, kind, default, short_flag: None, help }
+    Key { section, name, kind, default, short_flag: None, is_value_file: false, help }
+}
+
+/// `name` is another key's with `_file` appended; see `value_file`.
+const fn file_key(section: &'static str, name: &'static str) -> Key {
+    let help = "A file that holds the value of the key without _file, instead of that key.";
+    Key { is_value_file: true, ..key(section, name, Kind::Path, None, help) }
 }
 
 /// A key of `[origin]` that each bucket group has, too.
@@ -32,6 +38,9 @@ const BUDGET: Kind = Kind::Size { min: MIB, max: 1 << 50 };
 const TIMEOUT: Kind = Kind::Duration { min_ns: SECOND / 100, max_ns: DAY };
 
 const ORIGIN_KINDS: Kind = Kind::Choice(&["local", "s3", "azure", "gcs"]);
+
+const PRICE: Kind = Kind::Decimal { max: 1_000_000 };
+const RATIO: Kind = Kind::Decimal { max: 1 };
 
 /// A simulated latency.
 const LATENCY: Kind = Kind::Duration { min_ns: 0, max_ns: 60 * SECOND };
@@ -56,6 +65,10 @@ pub static KEYS: &[Key] = &[
         "Address of the admin port. Beyond loopback it needs server.admin_token."),
     key("server", "admin_token", Kind::Secret, None,
         "Bearer token that the admin port asks for; /healthz and /readyz stay open."),
+    file_key("server", "admin_token_file"),
+    key("server", "user", Kind::Text, None,
+        "The user that a node started as root switches to once it has read its configuration. Ports below 1024 \
+         can still be bound."),
     key("server", "shards", Kind::CountOrAuto { max: 1024 }, Some("auto"),
         "Serving threads. auto: one a core, leaving one core in four or more to the control \
          threads, and no more than the budgets can feed.").short("shards"),
@@ -70,6 +83,11 @@ pub static KEYS: &[Key] = &[
         "Whether often-read ranges of 128 KiB or more are sent without a copy. Not used with TLS."),
     key("server", "domains", Kind::Domains, Some(""),
         "Domains under which a bucket may be a host name (bucket.domain)."),
+    key("server", "drain_delay", Kind::Duration { min_ns: 0, max_ns: DAY }, Some("0s"),
+        "How long a stopping node still accepts connections while /readyz fails: the time that a load balancer \
+         needs to take it out."),
+    key("server", "drain_idle_timeout", TIMEOUT, Some("1s"),
+        "How long a stopping node then waits for a last request on an idle connection."),
     key("server", "drain_timeout", TIMEOUT, Some("30s"),
         "How long a stopping node waits for requests in flight."),
 
@@ -78,6 +96,9 @@ pub static KEYS: &[Key] = &[
          All files of this section are reloaded when they change."),
     key("tls", "private_key", Kind::Path, None,
         "A PEM file with the certificate's unencrypted private key."),
+    key("tls", "admin", Kind::Boolean, Some("false"),
+        "Whether the admin port accepts only TLS too, with the same certificate. It never asks for a client \
+         certificate."),
     key("tls", "client_ca_bundle", Kind::Path, None,
         "A PEM file of the CAs that issue client certificates. Without it, none are requested."),
     key("tls", "client_auth", Kind::Choice(&["required", "optional"]), Some("required"),
@@ -111,18 +132,23 @@ pub static KEYS: &[Key] = &[
          falls back to the environment and workload identity."),
     key("origin", "access_key", Kind::Text, None,
         "s3: the access key that requests are signed with."),
+    file_key("origin", "access_key_file"),
     key("origin", "secret_key", Kind::Secret, None,
         "s3: the secret key that requests are signed with."),
+    file_key("origin", "secret_key_file"),
     key("origin", "session_token", Kind::Secret, None,
         "s3: the session token of temporary credentials."),
+    file_key("origin", "session_token_file"),
     key("origin", "profile", Kind::Text, None,
         "s3: the profile to take from the AWS files."),
     key("origin", "account", Kind::Text, None,
         "azure: the storage account; its containers are the buckets."),
     key("origin", "account_key", Kind::Secret, None,
         "azure: the account's shared key."),
+    file_key("origin", "account_key_file"),
     key("origin", "sas_token", Kind::Secret, None,
         "azure: a shared access signature instead, as a query string."),
+    file_key("origin", "sas_token_file"),
     key("origin", "service_account_file", Kind::Path, None,
         "gcs: the JSON key file of a service account."),
     key("origin", "ca_bundle", Kind::Path, None,
@@ -159,12 +185,17 @@ pub static KEYS: &[Key] = &[
     group_key("addressing", Kind::Choice(&["path", "virtual_host"])),
     group_key("credentials", Kind::Choice(&["auto", "config", "anonymous"])),
     group_key("access_key", Kind::Text),
+    file_key("bucket_group", "access_key_file"),
     group_key("secret_key", Kind::Secret),
+    file_key("bucket_group", "secret_key_file"),
     group_key("session_token", Kind::Secret),
+    file_key("bucket_group", "session_token_file"),
     group_key("profile", Kind::Text),
     group_key("account", Kind::Text),
     group_key("account_key", Kind::Secret),
+    file_key("bucket_group", "account_key_file"),
     group_key("sas_token", Kind::Secret),
+    file_key("bucket_group", "sas_token_file"),
     group_key("service_account_file", Kind::Path),
     group_key("ca_bundle", Kind::Path),
     group_key("write_timeout", TIMEOUT),
@@ -181,6 +212,7 @@ pub static KEYS: &[Key] = &[
         "s3: the access key that its requests are signed with for the origin, instead of the node's."),
     key("credentials", "origin_secret_key", Kind::Secret, None,
         "s3: the secret key that goes with it."),
+    file_key("credentials", "origin_secret_key_file"),
 
     key("credentials", "mode", Kind::Choice(&["read_only", "read_write", "admin"]), None,
         "What it may do: read_only reads and lists objects, read_write also writes and deletes them, \
@@ -233,8 +265,7 @@ pub static KEYS: &[Key] = &[
         "The client of OAuth2's client credentials."),
     key("catalog", "oauth2_client_secret", Kind::Secret, None,
         "Its secret."),
-    key("catalog", "oauth2_client_secret_file", Kind::Path, None,
-        "A file that holds its secret instead."),
+    file_key("catalog", "oauth2_client_secret_file"),
     key("catalog", "oauth2_scope", Kind::Text, Some("catalog"),
         "The scope that tokens are asked for with."),
     key("catalog", "oauth2_server_url", Kind::Url, None,
@@ -249,14 +280,17 @@ pub static KEYS: &[Key] = &[
          origin.credentials = \"auto\"."),
     key("catalog", "secret_key", Kind::Secret, None,
         "sigv4: the secret key that goes with it."),
+    file_key("catalog", "secret_key_file"),
     key("catalog", "session_token", Kind::Secret, None,
         "sigv4: the session token of temporary credentials."),
+    file_key("catalog", "session_token_file"),
     key("catalog", "profile", Kind::Text, None,
         "sigv4: the profile to take from the AWS files."),
     key("catalog", "ca_bundle", Kind::Path, None,
         "A PEM file of certificates to trust instead of the usual public ones."),
     key("catalog", "hint_secret", Kind::Secret, None,
         "What commit hints at /admin/catalog/events are signed with; without one none are taken for this catalog."),
+    file_key("catalog", "hint_secret_file"),
     key("catalog", "proxy_listen", Kind::Address, None,
         "The address of a caching proxy for this catalog, which engines use as their catalog URI; none: no proxy."),
     key("catalog", "proxy_s3_endpoint", Kind::Endpoint, None,
@@ -273,6 +307,7 @@ pub static KEYS: &[Key] = &[
     key("auth", "session_secret", Kind::Secret, None,
         "Seals the catalog proxy's session credentials: 32 random characters or more, the same on all nodes behind one \
          endpoint. Without it, sessions end at a restart."),
+    file_key("auth", "session_secret_file"),
     key("auth", "anonymous", Kind::Choice(&["deny", "relay"]), Some("deny"),
         "s3: unsigned requests. deny: refused. relay: asked of the origin unsigned, which decides."),
     key("auth", "sigv2", Kind::Choice(&["deny", "relay"]), Some("deny"),
@@ -388,6 +423,42 @@ pub static KEYS: &[Key] = &[
          of the origin), over all shards; more of them wait, and are refused with SlowDown last."),
     key("limits", "keep_alive_idle", TIMEOUT, Some("75s"),
         "How long a connection may wait for its next request."),
+
+    key("prices", "get_per_1000", PRICE, Some("0.0004"),
+        "What the origin charges for 1,000 GET or HEAD requests. Prices are used only to report savings."),
+    key("prices", "transfer_per_gb", PRICE, Some("0"),
+        "What the origin charges for each GB (2^30 bytes) sent to this node."),
+    key("prices", "currency", Kind::Text, Some("USD"),
+        "The currency of these prices."),
+
+    key("monitoring", "slow_request_threshold", Kind::Duration { min_ns: 1000, max_ns: DAY }, Some("1s"),
+        "Requests that take at least this long are listed on the dashboard and always written to the access log."),
+    key("monitoring", "top_samples_per_second", Kind::Count { min: 0, max: 256 }, Some("64"),
+        "Requests that each shard samples to find the hottest keys and tables; 0 turns this off."),
+    key("monitoring", "admin_busy_cpu_percent", Kind::Decimal { max: 100 }, Some("0.2"),
+        "Percent of one core that the admin port may use while the node serves 1,000 requests a second or more. \
+         Beyond it, admin requests are slowed to guaranteed minimum rates."),
+    key("monitoring", "admin_idle_cpu_percent", Kind::Decimal { max: 100 }, Some("50"),
+        "The same, at lower request rates."),
+
+    key("access_log", "file", Kind::Path, None,
+        "A file to which sampled S3 requests are appended as JSON lines. It is reopened after rotation."),
+    key("access_log", "sample_ratio", RATIO, Some("1"),
+        "The share of requests that are logged. Slow requests and 5xx responses are always logged."),
+
+    key("tracing", "endpoint", Kind::Url, None,
+        "An OpenTelemetry collector's OTLP/HTTP address, such as http://localhost:4318. Without it tracing is off."),
+    key("tracing", "sample_ratio", RATIO, Some("0.01"),
+        "The share of requests that are traced."),
+    key("tracing", "parent_based", Kind::Boolean, Some("true"),
+        "Whether the sampled flag of an accepted request's traceparent header overrides tracing.sample_ratio."),
+    key("tracing", "service_name", Kind::Text, Some("nilas"),
+        "The service.name of exported spans."),
+    key("tracing", "headers", Kind::Secret, None,
+        "Headers for the collector, as name=value pairs separated by commas; values may be percent-encoded."),
+    file_key("tracing", "headers_file"),
+    key("tracing", "ca_bundle", Kind::Path, None,
+        "A PEM file of certificates that verify the collector, instead of the public roots."),
 
     key("log", "level", Kind::Choice(&["error", "warn", "info", "debug", "trace"]), Some("warn"),
         "The least severe lines that are written, to standard error."),

@@ -24,6 +24,7 @@ use crate::call::{self, Call, CallPool};
 use crate::config::Config;
 use crate::connection;
 use crate::disk::{self, DiskBudget, DiskTier};
+use crate::drain::Drain;
 use crate::fill;
 use crate::freshness::{FreshnessJudge, FreshnessRules};
 use crate::identity::{Digest16, Geometry};
@@ -38,6 +39,7 @@ use crate::settings::{ClientLimits, NodeSettings};
 use crate::shard::{LARGE_READS_MAX, Shard, Stores};
 use crate::source::{OriginHealth, OriginPatience, OriginSource, Origins, Sources};
 use crate::tables::Tables;
+use crate::telemetry::{Sampler, Telemetry};
 use crate::tls::{Certificates, CurrentAcceptor, ShardTls, TlsSettings};
 use crate::trace::Tracer;
 use crate::written::WRITTEN_MAX;
@@ -53,11 +55,13 @@ pub const METADATA_SECTOR_BYTES: u64 = 4 << 10;
 #[derive(Clone)]
 pub struct Plan {
     settings: Arc<NodeSettings>,
+    limits: ClientLimits,
     access: AccessDoor,
     tls: Option<(TlsSettings, CurrentAcceptor)>,
     audit: AuditLog,
     tracer: Tracer,
     samples: Samples,
+    telemetry: Telemetry,
     pressure: Option<Pressure>,
     geometry: Geometry,
     budgets: Budgets,
@@ -109,11 +113,13 @@ impl Plan {
         let share = |bytes: u64| bytes / u64::from(shards);
         Plan {
             settings: Arc::new(settings(config)),
+            limits: ClientLimits::from(&config.limits),
             access: AccessDoor::new(CredentialSource::new(config).roster()),
             tls: None,
             audit: AuditLog::default(),
             tracer: Tracer::default(),
             samples: Samples::default(),
+            telemetry: Telemetry::default(),
             pressure: None,
             geometry: Geometry { origin_id, block_bytes: config.cache.block_bytes, shards },
             budgets: Budgets {
@@ -166,6 +172,12 @@ impl Plan {
     pub fn with_tables(self, tables: &Tables) -> Plan {
         let pressure = self.settings.freshness.watches_catalogs.then(|| tables.pressure().clone());
         Plan { samples: tables.samples().clone(), pressure, ..self }
+    }
+
+    /// The same plan, whose shards sample requests.
+    #[must_use]
+    pub fn with_telemetry(self, telemetry: &Telemetry) -> Plan {
+        Plan { telemetry: telemetry.clone(), ..self }
     }
 
     /// The same plan with TLS on the TCP listener.
@@ -239,6 +251,7 @@ impl Plan {
             audit: self.audit.clone(),
             tracer: self.tracer.clone(),
             samples: self.samples.clone(),
+            sampler: Sampler::new(&self.telemetry, id, reactor.clock()),
             verifier: RefCell::default(),
             open_calls: CallPool::default(),
             read_calls: CallPool::default(),
@@ -252,7 +265,8 @@ impl Plan {
             requests_begun: Cell::new(0),
             connections: Cell::new(0),
             links: RefCell::default(),
-            draining: Cell::new(false),
+            limits: Cell::new(self.limits),
+            drain: Drain::default(),
             reactor,
         });
         begin_work(&shard, listener, self.pressure.clone());
@@ -378,6 +392,7 @@ fn begin_work(shard: &Rc<Shard>, listener: Listener, pressure: Option<Pressure>)
 async fn report(shard: Weak<Shard>) {
     while let Some(shard) = shard.upgrade() {
         shard.report_use();
+        shard.sampler.tick();
         let pause = shard.reactor.sleep(USE_REPORT_INTERVAL);
         drop(shard);
         pause.await;
@@ -407,13 +422,5 @@ fn settings(config: &Config) -> NodeSettings {
         write_allocate: config.cache.write_allocate,
         data_sector_bytes: DATA_SECTOR_BYTES,
         metadata_sector_bytes: METADATA_SECTOR_BYTES,
-        client: ClientLimits {
-            connections_max: config.limits.connections_per_shard_max,
-            header_timeout: config.limits.header_timeout,
-            body_idle_timeout: config.limits.body_idle_timeout,
-            send_idle_timeout: config.limits.send_idle_timeout,
-            send_stall_max: config.limits.send_stall_max,
-            keep_alive_idle: config.limits.keep_alive_idle,
-        },
     }
 }

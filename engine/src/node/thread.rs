@@ -1,12 +1,10 @@
 //! The life of a real shard: its thread is pinned, its ring opened, its shard assembled; then it
 //! turns until it is told to stop.
 
-use std::cell::Cell;
 use std::io;
 use std::net::SocketAddr;
 use std::os::unix::net::UnixListener;
 use std::rc::Rc;
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
@@ -21,10 +19,12 @@ use crate::authority::{self, AuthorityQueue};
 use crate::call::Call;
 use crate::connection;
 use crate::disk::{self, ShardDisk};
+use crate::drain;
 use crate::inner::{self, InnerReadQueue};
 use crate::metrics::ShardCounters;
 use crate::persist;
 use crate::purge::{self, PurgeQueue};
+use crate::settings::ClientLimits;
 use crate::shard::Shard;
 
 /// What the control side has shards do.
@@ -52,6 +52,7 @@ pub(super) struct Start {
     pub(super) listen: SocketAddr,
     /// The Unix socket that all shards accept from.
     pub(super) unix: Option<UnixListener>,
+    pub(super) limits: tokio::sync::watch::Receiver<ClientLimits>,
     pub(super) signals: Arc<Signals>,
 }
 
@@ -121,7 +122,7 @@ fn prepare(start: Start) -> Result<(Rc<Shard>, SocketAddr), StartError> {
     let listen = |cause| StartError::Listen { address: start.listen, cause };
     let listener = reactor.listen(start.listen).map_err(listen)?;
     let endpoint = listener.local_address().map_err(listen)?;
-    let Start { id, seat, counters, disk, orders, plan, signals, unix, .. } = start;
+    let Start { id, seat, counters, disk, orders, plan, signals, unix, limits, .. } = start;
     let unix = unix.map(|unix| reactor.listen_unix(unix)).transpose().map_err(failed)?;
     let parts = ShardParts { id, seat, counters, disk, reactor };
     let shard = plan.assemble(parts, listener).map_err(failed)?;
@@ -133,22 +134,7 @@ fn prepare(start: Start) -> Result<(Rc<Shard>, SocketAddr), StartError> {
         shard.spawn(inner::serve(Rc::clone(&shard), reads));
         shard.spawn(authority::serve(Rc::clone(&shard), authority));
     }
-    watch(&shard, signals);
+    shard.spawn(super::live::follow_limits(Rc::clone(&shard), limits));
+    shard.spawn(drain::follow(Rc::clone(&shard), signals.stage.subscribe()));
     Ok((shard, endpoint))
-}
-
-/// Passes the node's signals on to the shard, at the turn that the doorbell begins.
-fn watch(shard: &Rc<Shard>, signals: Arc<Signals>) {
-    let watching = Rc::downgrade(shard);
-    let is_seen = Cell::new(false);
-    shard.reactor.add_hook(move || {
-        let Some(shard) = watching.upgrade() else { return false };
-        if is_seen.get() || !signals.draining.load(Ordering::Relaxed) {
-            return false;
-        }
-        is_seen.set(true);
-        shard.draining.set(true);
-        shard.links.borrow().close_idle();
-        true
-    });
 }

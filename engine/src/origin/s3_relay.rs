@@ -22,9 +22,10 @@ use nilas_base::Clock;
 use sha2::{Digest, Sha256};
 
 pub(super) use client::PooledClient;
-pub(crate) use connector::Connector;
-pub(crate) use endpoint::Endpoint;
+pub use connector::Connector;
+pub use endpoint::Endpoint;
 pub(super) use exchange::Patience;
+pub use probe::s3_error_cure;
 
 use self::exchange::Exchange;
 use self::head::{Head, Signing};
@@ -32,7 +33,7 @@ use self::pool::Pool;
 use super::credentials::Credentials;
 use super::{
     Addressing, BoxFuture, LentKeys, Origin, OriginAnswer, OriginError, OriginRequest,
-    OriginResult, RequestBody, S3Settings, Signer, SigningKey,
+    OriginResult, OriginSettings, RequestBody, S3Settings, Signer, SigningKey,
 };
 
 /// An S3 origin.
@@ -157,6 +158,12 @@ impl Origin for S3Relay {
 
     fn describe(&self) -> String {
         format!("S3 at {}", self.endpoint)
+    }
+
+    fn rotate_keys(&self, settings: &[&OriginSettings]) {
+        if let [OriginSettings::S3(settings)] = settings {
+            self.credentials.rotate(&settings.credentials);
+        }
     }
 
     fn probe(
