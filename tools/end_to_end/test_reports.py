@@ -19,6 +19,8 @@ from conftest import RINGS
 from lakehouse import engine
 from lakehouse.client import Client, put, target, until
 from lakehouse.device import Device
+from lakehouse.http_service import HttpService
+from lakehouse.node import Node
 from lakehouse.seaweed import OBJECT_BUCKET
 from lakehouse.wire import Question, Wire, signed_chunks, unsigned_chunks
 
@@ -122,6 +124,25 @@ def test_of_writers_that_create_one_key_one_wins_and_the_others_are_told_so(node
     assert len(won) == 1
     assert lost <= {(409, "ConditionalRequestConflict"), (412, "PreconditionFailed")}
     assert Wire(node.endpoint).ask(Question("GET", path(key))).body == str(won[0]).encode()
+
+
+@pytest.mark.parametrize("status, code", [(409, "ConditionalRequestConflict"), (412, "PreconditionFailed")])
+def test_the_origins_refusal_of_a_conditional_write_reaches_the_client(status, code, origin, tmp_path):
+    """A real race cannot be made to end in 409, so this origin is scripted."""
+    error, requests = f"<Error><Code>{code}</Code></Error>".encode(), []
+
+    def refuse(request):
+        requests.append(request)
+        return status, {}, error
+
+    with HttpService(refuse) as service:
+        node = Node(origin, tmp_path, {"origin.endpoint": service.url})
+        try:
+            response = Wire(node.endpoint).ask(Question("PUT", path("raced"), "", (("If-None-Match", "*"),), b"x"))
+        finally:
+            node.stop()
+    assert (response.status, response.body) == (status, error)
+    assert [each.headers["if-none-match"] for each in requests if each.method == "PUT"] == ["*"]
 
 
 def test_the_etag_of_an_object_in_parts_is_the_origins(node, origin):

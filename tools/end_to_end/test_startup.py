@@ -14,6 +14,7 @@ import urllib.request
 import pytest
 
 from conftest import HAS_NODE
+from lakehouse import mount
 from lakehouse.node import RUN_SECONDS_MAX, SERVER, configuration_text, quiet_environment, run
 from lakehouse.process import free_ports
 
@@ -23,10 +24,10 @@ AUDIT_ARCH_X86_64 = 0xC000003E
 IO_URING_SETUP = 425
 
 
-def refuse_io_uring():
+def refuse_io_uring(error=errno.EPERM):
     """A seccomp filter, as a container's profile would have it: io_uring_setup gives EPERM."""
     load, jump_if_equal, give_back = 0x20, 0x15, 0x06
-    refuse, allow = 0x00050000 | errno.EPERM, 0x7FFF0000
+    refuse, allow = 0x00050000 | error, 0x7FFF0000
     steps = [(load, 0, 0, 0), (jump_if_equal, 0, 1, IO_URING_SETUP), (give_back, 0, 0, refuse), (give_back, 0, 0, allow)]
     code = b"".join(struct.pack("HBBI", *step) for step in steps)
     buffer = ctypes.create_string_buffer(code)
@@ -195,6 +196,48 @@ def test_a_small_memlock_is_no_obstacle_or_is_explained(local):
     assert running.is_ready()
     status, said = running.end()
     assert status == 0 and "panicked" not in said
+
+
+def log_after_serving_an_object(local, folder, prepare):
+    (folder / "lake").mkdir()
+    (folder / "lake" / "key").write_bytes(b"content")
+    running = Running([*local, "--buckets.public", "lake"], prepare)
+    try:
+        assert running.is_ready()
+        with urllib.request.urlopen(f"http://{local[1]}/lake/key", timeout=RUN_SECONDS_MAX) as response:
+            assert response.read() == b"content"
+    finally:
+        status, log = running.end()
+    assert status == 0, log
+    return log
+
+
+def test_a_memlock_limit_that_binds_is_explained_and_objects_are_served(local, tmp_path):
+    def confine():
+        small_memlock()
+        # Only some kernels charge rings to the limit, and never for root. This is their error.
+        refuse_io_uring(errno.ENOMEM)
+
+    log = log_after_serving_an_object(local, tmp_path, confine)
+    assert "shards on epoll" in log and "16384 bytes may be locked" in log and "LimitMEMLOCK" in log, log
+
+
+@pytest.mark.parametrize("disabled, fix", [(0, "seccomp="), (1, "kernel.io_uring_group"), (2, "sysctl kernel.io_uring_disabled=0")])
+def test_denied_io_uring_is_explained_and_objects_are_served(disabled, fix, local, tmp_path):
+    """The sysctl is global, so the node sees a substitute for it, and seccomp supplies the EPERM."""
+    (tmp_path / "sysctl").write_text(f"{disabled}\n")
+    substitute = ["mount", "--bind", tmp_path / "sysctl", "/proc/sys/kernel/io_uring_disabled"]
+    mount.run("unshare", "--mount", *substitute)
+
+    def confine():
+        new_mount_namespace = 0x20000
+        assert ctypes.CDLL(None).unshare(new_mount_namespace) == 0
+        subprocess.run(["mount", "--make-rprivate", "/"], check=True)
+        subprocess.run(substitute, check=True)
+        refuse_io_uring()
+
+    log = log_after_serving_an_object(local, tmp_path, confine)
+    assert "shards on epoll" in log and fix in log, log
 
 
 def test_a_small_file_limit_is_raised_or_explained(local):
