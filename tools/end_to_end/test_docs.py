@@ -1,0 +1,88 @@
+"""The documentation builds as a site, and the pages, anchors, tests and settings that it names exist."""
+
+import functools
+import html.parser
+import re
+import subprocess
+import urllib.parse
+
+import pytest
+
+from lakehouse import programs
+from lakehouse.docs import page
+from lakehouse.recorder import REPOSITORY
+
+FAILURE_MODES = 49
+
+
+class Html(html.parser.HTMLParser):
+    """The anchors and links of a page."""
+
+    def __init__(self, path):
+        super().__init__()
+        self.anchors, self.links = set(), set()
+        self.feed(path.read_text())
+
+    def handle_starttag(self, tag, attributes):
+        self.anchors.update(value for name, value in attributes if name == "id")
+        self.links.update(value for name, value in attributes if name in ("href", "src"))
+
+
+def test_the_site_has_every_page_and_no_broken_link(tmp_path):
+    try:
+        mdbook = programs.conda("mdbook", "mdbook=0.5.2")
+    except programs.Missing as missing:
+        pytest.skip(str(missing))
+    built = subprocess.run([mdbook, "build", "--dest-dir", tmp_path, REPOSITORY], capture_output=True, text=True)
+    assert built.returncode == 0 and not re.search("WARN|ERROR", built.stderr), built.stderr
+    parse, broken = functools.cache(Html), []
+    for name in page.PAGES:
+        path = (tmp_path / name).with_suffix(".html")
+        assert path.exists(), f"add {name} to site/SUMMARY.md"
+        for link in map(urllib.parse.urlsplit, parse(path).links):
+            if link.scheme:
+                continue
+            target = (path.parent / urllib.parse.unquote(link.path)).resolve() if link.path else path
+            if not target.is_file() or (link.fragment and urllib.parse.unquote(link.fragment) not in parse(target).anchors):
+                broken.append(f"{name}: {link.geturl()}")
+    assert not broken, "\n".join(broken)
+
+
+@functools.cache
+def defined_tests():
+    """pytest functions, `#[test]` functions, and Rust tests that a macro lists to run them on each ring."""
+    names = set()
+    for path in REPOSITORY.glob("tools/end_to_end/test_*.py"):
+        names.update(re.findall(r"^def (test_\w+)", path.read_text(), re.M))
+    for path in [*REPOSITORY.glob("*/src/**/*.rs"), *REPOSITORY.glob("*/tests/**/*.rs")]:
+        text = path.read_text()
+        names.update(re.findall(r"#\[(?:tokio::)?test\b.*\s+(?:async )?fn (\w+)", text))
+        names.update(set(re.findall(r"^fn (\w+)\(ring", text, re.M)) & set(re.findall(r"^ +(\w+)$", text, re.M)))
+    return names
+
+
+def test_every_failure_mode_names_tests_that_exist():
+    rows = re.findall(r"^\| (\d+) \|.*\| (.*) \|$", page.read("docs/FAILURE_MODES.md"), re.M)
+    assert [int(number) for number, _ in rows] == list(range(1, FAILURE_MODES + 1))
+    named = {name.strip("`") for _, tests in rows for name in tests.split(", ")}
+    assert not named - defined_tests()
+
+
+def test_every_pytest_function_and_file_that_a_page_names_exists():
+    known = defined_tests() | {path.name for path in REPOSITORY.glob("tools/end_to_end/test_*.py")}
+    for name in page.PAGES:
+        # That section names the tests of another project.
+        text = re.sub(r"(?s)## ceph's S3 suite.*?\n## ", "", page.read(name))
+        assert not set(re.findall(r"`(test_\w+(?:\.py)?)`", text)) - known, name
+
+
+@pytest.mark.parametrize("name", ["ARCHITECTURE", "CONCEPTS", "FAQ", "GLOSSARY", "HEAT", "OPERATIONS", "SEMANTICS", "TLS"])
+def test_every_setting_and_metric_that_a_guide_names_is_in_the_reference(name):
+    text = page.read(f"docs/{name}.md")
+    sections = re.findall(r"(?ms)^## `\[+(\w+)\]+`(.*?)(?=^## |\Z)", page.read("docs/CONFIGURATION.md"))
+    assert sections
+    for section, table in sections:
+        for key in re.findall(rf"`{section}\.(\w+)", text):
+            assert f"| `{key}` |" in table, f"{section}.{key}"
+    metrics = set(re.findall(r"nilas_\w+", page.read("docs/METRICS.md")))
+    assert not set(re.findall(r"`(nilas_\w+)[`{]", text)) - metrics
