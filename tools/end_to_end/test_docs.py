@@ -65,7 +65,7 @@ def test_every_failure_mode_names_tests_that_exist():
     rows = re.findall(r"^\| (\d+) \|.*\| (.*) \|$", page.read("docs/FAILURE_MODES.md"), re.M)
     assert [int(number) for number, _ in rows] == list(range(1, FAILURE_MODES + 1))
     named = {name.strip("`") for _, tests in rows for name in tests.split(", ")}
-    assert not named - defined_tests()
+    assert sorted(named - defined_tests()) == []
 
 
 def test_every_pytest_function_and_file_that_a_page_names_exists():
@@ -73,7 +73,7 @@ def test_every_pytest_function_and_file_that_a_page_names_exists():
     for name in page.PAGES:
         # That section names the tests of another project.
         text = re.sub(r"(?s)## ceph's S3 suite.*?\n## ", "", page.read(name))
-        assert not set(re.findall(r"`(test_\w+(?:\.py)?)`", text)) - known, name
+        assert sorted(set(re.findall(r"`(test_\w+(?:\.py)?)`", text)) - known) == [], name
 
 
 @pytest.mark.parametrize("name", ["ARCHITECTURE", "CONCEPTS", "FAQ", "GLOSSARY", "HEAT", "OPERATIONS", "SEMANTICS", "TLS"])
@@ -85,4 +85,4 @@ def test_every_setting_and_metric_that_a_guide_names_is_in_the_reference(name):
         for key in re.findall(rf"`{section}\.(\w+)", text):
             assert f"| `{key}` |" in table, f"{section}.{key}"
     metrics = set(re.findall(r"nilas_\w+", page.read("docs/METRICS.md")))
-    assert not set(re.findall(r"`(nilas_\w+)[`{]", text)) - metrics
+    assert sorted(set(re.findall(r"`(nilas_\w+)[`{]", text)) - metrics) == []

@@ -29,13 +29,10 @@ def run_page(tmp_path_factory):
 
 def variables_for(need, folder):
     if need != "spark":
-        return {"PYTHONPATH": str(install.python_path(need))}
+        return {"PYTHONPATH": os.pathsep.join(str(install.python_path(name)) for name in need.split())}
     if os.environ.get("NILAS_SPARK") != "1":
         pytest.skip("Spark is slow: set NILAS_SPARK=1")
-    (folder / "spark-defaults.conf").write_text(
-        f"spark.driver.extraClassPath {spark._jar()}\n"
-        "spark.sql.catalog.lake.s3.client-factory-impl org.apache.iceberg.aws.s3.DefaultS3FileIOAwsClientFactory\n"
-    )
+    (folder / "spark-defaults.conf").write_text("".join(f"{name} {value}\n" for name, value in spark.installation().items()))
     return {"PATH": SEARCH_PATH, "SPARK_CONF_DIR": str(folder), "SPARK_LOCAL_IP": "127.0.0.1"}
 
 

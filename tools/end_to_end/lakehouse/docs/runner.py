@@ -22,6 +22,7 @@ SECRET = "0123456789abcdef" * 4
 DIRECTORIES = ["/etc/nilas", "/run/nilas", "/run/secrets", "/var/cache/nilas", "/var/log/nilas"]
 NODE_FLAGS = f"""
     --config=/etc/nilas/nilas.toml --server.shards=2 --server.unix_socket=/run/nilas/s3.sock --catalog.hint_secret={SECRET}
+    --server.drain_idle_timeout=10ms
     --disk.path=/var/cache/nilas --disk.data_bytes=72MiB --disk.metadata_bytes=72MiB --disk.mapping_bytes=32MiB
 """.split()
 
