@@ -45,8 +45,9 @@ pub struct ClientSettings {
 impl fmt::Display for ClientSettings {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(formatter, "{}:", self.name)?;
+        // Not indented: Python would reject the lines when they are pasted.
         for text in [&self.environment, &self.code, &self.example] {
-            text.lines().try_for_each(|line| writeln!(formatter, "  {line}"))?;
+            text.lines().try_for_each(|line| writeln!(formatter, "{line}"))?;
         }
         writeln!(formatter)
     }

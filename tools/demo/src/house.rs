@@ -58,14 +58,23 @@ impl House {
         connect::url(self.node.endpoint(), false)
     }
 
-    /// How other engines reach the node.
-    pub(crate) fn connect_text(&self) -> String {
-        connect::text(connect::Endpoint {
-            url: &self.endpoint_url(),
+    /// How other engines reach the node, and last a complete query of the sample table.
+    pub(crate) fn connect_text(&self, metadata_location: &str) -> String {
+        let url = self.endpoint_url();
+        let endpoint = connect::Endpoint {
+            url: &url,
             access_key: &self.access_key,
             secret_key: &self.secret_key,
             ca_bundle: None,
-        })
+        };
+        let duckdb = connect::clients(endpoint).into_iter().find(|client| client.name == "DuckDB");
+        format!(
+            "{}To query the sample table, paste this into DuckDB:\n\
+             INSTALL httpfs; INSTALL iceberg; LOAD httpfs; LOAD iceberg;\n\
+             {}SELECT count(*), sum(l_quantity) FROM iceberg_scan('{metadata_location}');\n",
+            connect::text(endpoint),
+            duckdb.expect("DuckDB is among the clients").code,
+        )
     }
 
     /// A catalog in memory whose tables are read and written through the node.

@@ -56,8 +56,8 @@ fn run(arguments: &Arguments) -> Result<(), Box<dyn Error>> {
     let (report, metadata_location) = runtime.block_on(show(&house))?;
     print!("\n{}", report.table());
     if !arguments.once {
-        println!("\nThe node stays up. The table: {metadata_location}");
-        println!("{}\nCtrl-C ends it.", house.connect_text());
+        println!("\nThe node stays up. The table: {metadata_location}\n");
+        println!("{}\nCtrl-C ends it.", house.connect_text(&metadata_location));
     }
     if arguments.json {
         println!("{}", serde_json::to_string(&report)?);
