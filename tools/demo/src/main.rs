@@ -64,8 +64,8 @@ fn run(arguments: &Arguments) -> Result<(), Box<dyn Error>> {
     let (report, metadata_location) = runtime.block_on(show(&house, arguments))?;
     arguments.say(format_args!("\n{}", report.table().trim_end()));
     if !arguments.once {
-        arguments.say(format_args!("\nThe node stays up. The table: {metadata_location}"));
-        arguments.say(format_args!("{}", house.connect_text()));
+        arguments.say(format_args!("\nThe node stays up. The table: {metadata_location}\n"));
+        arguments.say(format_args!("{}", house.connect_text(&metadata_location)));
         arguments.say(format_args!("The dashboard: {}\nCtrl-C ends it.", house.dashboard_url));
     }
     if arguments.json {
