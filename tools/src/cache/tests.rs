@@ -297,8 +297,8 @@ fn a_superblock_is_shown_with_its_areas() {
         lines[lines.len() - 4..],
         [
             "AREA  KIND      SHARD   OFFSET  LENGTH  SEGMENTS",
-            "   0  mappings      0  1048576  1 MiB          1",
-            "   1  metadata      0  2097152  4 MiB          4",
+            "   0  mappings      0  1048576   1 MiB         1",
+            "   1  metadata      0  2097152   4 MiB         4",
             "   2  data          0  6291456  12 MiB        12",
         ]
     );
