@@ -59,28 +59,34 @@ impl TelemetryService {
     ) -> Result<TelemetryService, String> {
         let shards = metrics.shards().len();
         let seed = crate::startup::random_bytes().map_err(|error| error.to_string())?;
-        let mut shared = Shared {
-            settings: settings.clone(),
-            seed: u64::from_le_bytes(seed),
-            live: Live::new(shards),
-            ..Shared::default()
-        };
+        let telemetry = Telemetry::new(settings, shards, u64::from_le_bytes(seed));
+        let shared = &telemetry.0;
         let mut workers = Vec::new();
         if let Some(path) = &settings.access_log_file {
-            shared.access_log = Queues::new(shards, access_log::QUEUED_RECORDS_MAX);
             workers.push(access_log::start(path, shared.access_log.clone())?);
         }
         if let Some(tracing) = &settings.tracing {
-            shared.spans = Queues::new(shards, otlp::QUEUED_SPANS_MAX);
             workers.push(otlp::start(tracing, shared.spans.clone())?);
         }
-        let telemetry = Telemetry(Arc::new(shared));
         control.spawn(live::follow(telemetry.clone(), metrics.clone(), clock.clone()));
         Ok(TelemetryService { telemetry, _workers: workers })
     }
 }
 
 impl Telemetry {
+    /// The queues that `settings` enable, without consumers.
+    pub fn new(settings: &TelemetrySettings, shards: usize, seed: u64) -> Telemetry {
+        let queues =
+            |is_on, length| if is_on { Queues::new(shards, length) } else { Queues::default() };
+        Telemetry(Arc::new(Shared {
+            settings: settings.clone(),
+            seed,
+            access_log: queues(settings.access_log_file.is_some(), access_log::QUEUED_RECORDS_MAX),
+            spans: queues(settings.tracing.is_some(), otlp::QUEUED_SPANS_MAX),
+            live: Live::new(shards),
+        }))
+    }
+
     /// What the dashboard shows.
     pub(crate) fn live(&self) -> &Live {
         &self.0.live

@@ -10,6 +10,10 @@ const DATA_FILE: &str =
 const METADATA_FILE: &str =
     "/lake/db/orders/metadata/00007-6f1c2e0a-93d4-4b7e-8a55-0c1d2e3f4a5b.metadata.json";
 
+/// Nothing empties the queues, so neither the file nor the collector is used.
+const LOGGED_AND_TRACED: &str =
+    "--access_log.file unused --tracing.endpoint http://localhost --tracing.sample_ratio 1";
+
 /// One kind of request.
 #[derive(Clone, Copy, Debug)]
 pub struct Case {
@@ -21,6 +25,8 @@ pub struct Case {
     pub body_bytes: u64,
     pub(super) proof: Proof,
     path: &'static str,
+    /// Further settings of the node.
+    pub(super) flags: &'static str,
 }
 
 /// How a request is signed.
@@ -32,11 +38,17 @@ pub(super) enum Proof {
     Session,
 }
 
-pub(super) const GET: Case =
-    Case { name: "get-4k", shards: 1, body_bytes: 4 * KIB, proof: Proof::Headers, path: DATA_FILE };
+pub(super) const GET: Case = Case {
+    name: "get-4k",
+    shards: 1,
+    body_bytes: 4 * KIB,
+    proof: Proof::Headers,
+    path: DATA_FILE,
+    flags: "",
+};
 
 /// All of them.
-pub const CASES: [Case; 9] = [
+pub const CASES: [Case; 10] = [
     Case { name: "head", body_bytes: 0, ..GET },
     GET,
     Case { name: "get-64k", body_bytes: 64 * KIB, ..GET },
@@ -44,6 +56,7 @@ pub const CASES: [Case; 9] = [
     Case { name: "get-4k-metadata", path: METADATA_FILE, ..GET },
     Case { name: "get-4k-presigned", proof: Proof::Presigned, ..GET },
     Case { name: "get-4k-session", proof: Proof::Session, ..GET },
+    Case { name: "get-4k-logged-traced", flags: LOGGED_AND_TRACED, ..GET },
     Case { name: "get-4k-other-shard", shards: 2, ..GET },
     Case { name: "get-5m-two-shards", shards: 2, body_bytes: 5 * MIB, ..GET },
 ];

@@ -14,6 +14,7 @@ use nilas_engine::node::assembly::{Plan, ShardParts};
 use nilas_engine::origin::{
     AnswerBody, ORIGIN_QUEUE_MAX, OriginAnswer, OriginPort, OriginQueue, SigningKey,
 };
+use nilas_engine::telemetry::Telemetry;
 use nilas_engine::{Session, SessionIssuer};
 use nilas_net::range::{Resolved, parse_range};
 use nilas_shards::{Exchange, Reactor, Ring, Wait};
@@ -91,13 +92,14 @@ pub(super) fn key() -> SigningKey {
 }
 
 fn plan(case: &Case, port: OriginPort) -> io::Result<Plan> {
-    let flags = format!("{SETTINGS} --shards {}", case.shards);
-    let arguments = flags.split(' ').map(str::to_owned).collect();
+    let flags = format!("{SETTINGS} --shards {} {}", case.shards, case.flags);
+    let arguments = flags.split_whitespace().map(str::to_owned).collect();
     let order = load(&Inputs { arguments, variables: Vec::new(), cores: 2 })
         .map_err(|errors| io::Error::other(errors.to_string()))?;
     let Order::Run { mut config, .. } = order else { unreachable!("the flags say to run") };
     config.credentials = vec![ClientCredential::new(&key().access_key, &key().secret_key)];
-    Ok(Plan::new(&config, ORIGIN_ID, Clock::simulated(NOW), port))
+    let telemetry = Telemetry::new(&config.telemetry, case.shards.into(), 0);
+    Ok(Plan::new(&config, ORIGIN_ID, Clock::simulated(NOW), port).with_telemetry(&telemetry))
 }
 
 fn session_key(plan: &Plan) -> io::Result<SigningKey> {
