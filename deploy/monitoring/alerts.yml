@@ -37,7 +37,7 @@ groups:
           description: Check for CPU throttling, a saturated network or a slow cache device.
       - alert: NilasLowHitRatio
         expr: |
-          sum by (job, instance) (rate(nilas_sent_bytes_total{tier=~"data|metadata"}[15m]))
+          sum by (job, instance) (rate(nilas_sent_bytes_total{tier=~"data|metadata|disk"}[15m]))
           / (sum by (job, instance) (rate(nilas_sent_bytes_total[15m])) > 1e6) < 0.5
         for: 30m
         labels: {severity: info}

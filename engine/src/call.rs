@@ -273,6 +273,8 @@ pub struct ReadCall {
     pub joined: bool,
     /// Whether the bytes were not at hand when they were asked for.
     pub waited: bool,
+    /// Whether they then came from the cache device.
+    pub is_from_disk: bool,
     /// What the owner found.
     pub answer: ReadAnswer,
 }

@@ -261,7 +261,7 @@ async fn fill(shard: Rc<Shard>, want: BlockWant, mut permit: FillPermit, source:
 fn end_disk_fill(shard: &Rc<Shard>, want: &BlockWant, permit: FillPermit) {
     let is_whole = permit.remaining().is_empty();
     settle(shard, want, permit, if is_whole { FillEnd::Complete } else { FillEnd::Abandoned });
-    wake(shard, want.id());
+    wake(shard, want.id(), FillSource::Disk);
 }
 
 /// What was read into the memory of a fill can be read from now on.
@@ -272,13 +272,13 @@ pub fn accept(
     (rooms, bytes): (Vec<Buffer>, u64),
 ) {
     shard.stores.borrow_mut().of(want.class).accept(permit, rooms, bytes);
-    wake(shard, want.id());
+    wake(shard, want.id(), FillSource::Disk);
 }
 
 /// Bytes came: readers of the block look again.
 pub fn append(shard: &Rc<Shard>, want: &BlockWant, permit: &mut FillPermit, bytes: &[u8]) {
     shard.stores.borrow_mut().of(want.class).append(permit, bytes);
-    wake(shard, want.id());
+    wake(shard, want.id(), FillSource::Origin);
 }
 
 /// Ends a fill from the origin.
@@ -287,7 +287,7 @@ fn end(shard: &Rc<Shard>, want: &BlockWant, permit: FillPermit, result: Result<(
     let (run, came_to) = settle(shard, want, permit, how);
     disk::keep(shard, want, ByteRange::new(run.start, kept_to(shard, want, (run, came_to))));
     match result {
-        Ok(()) => wake(shard, want.id()),
+        Ok(()) => wake(shard, want.id(), FillSource::Origin),
         Err(error) => fail(shard, want, &error),
     }
 }
@@ -311,9 +311,12 @@ fn kept_to(shard: &Shard, want: &BlockWant, (run, came_to): (ByteRange, u64)) ->
     if came_to == run.end { came_to } else { whole_sectors.max(run.start) }
 }
 
-fn wake(shard: &Rc<Shard>, id: BlockId) {
+fn wake(shard: &Rc<Shard>, id: BlockId, source: FillSource) {
     let waiting = shard.waiting.borrow_mut().remove(&id);
-    for delivered in waiting.into_iter().flatten() {
+    for mut delivered in waiting.into_iter().flatten() {
+        if let Call::Read(call) = &mut *delivered {
+            call.is_from_disk = matches!(source, FillSource::Disk);
+        }
         serve_read(shard, delivered);
     }
 }

@@ -184,7 +184,14 @@ impl Shard {
         };
         let mut call = self.read_calls.take(|| Call::Empty);
         let answer = ReadAnswer::Pending;
-        *call = Call::Read(ReadCall { want, kind, joined: true, waited: false, answer });
+        *call = Call::Read(ReadCall {
+            want,
+            kind,
+            joined: true,
+            waited: false,
+            is_from_disk: false,
+            answer,
+        });
         let mut call = self.call(owner, call).await;
         let Call::Read(read) = std::mem::replace(&mut *call, Call::Empty) else {
             unreachable!("a call comes back as the kind it was");

@@ -95,6 +95,7 @@ def test_status_counts_a_read_from_disk_as_a_hit(start, disk):
     read(node)
     total = nilas_json("status", admin(node))["total"]
     assert total["hit_ratio"] == 1 and total["traffic"]["disk_bytes"] >= MIB
+    assert [each["tier"] for each in node.stats()["clients"]["latencies"]] == ["disk"]
     assert "disk data" in nilas("status", admin(node)).stdout
 
 

@@ -36,10 +36,9 @@ pub(super) struct Stream<'a> {
     first: Leases,
     /// Whether the answer is a small one, for whom a share of the leases is kept.
     kind: ReadKind,
-    /// Whether bytes came from the origin to find the version.
-    waited: bool,
     /// The first block whose fill was not begun ahead yet.
     ahead: u32,
+    /// The slowest source that it has waited for. What follows was read ahead from there, and counts as its.
     tier: Tier,
 }
 
@@ -62,11 +61,15 @@ impl<'a> Stream<'a> {
         signer: &'a Signer,
         bytes: ByteRange,
     ) -> Stream<'a> {
-        let tier = found.mapping.first_of_a_class(bytes).0.tier();
+        let tier = if found.waited {
+            Tier::Origin
+        } else {
+            found.mapping.first_of_a_class(bytes).0.tier()
+        };
         let ahead = shard.geometry.block_index(bytes.start) + 1;
-        let Found { mapping, leases: first, waited } = found;
+        let Found { mapping, leases: first, .. } = found;
         let kind = fill::read_kind(bytes);
-        Stream { shard, mapping, signer, rest: bytes, first, kind, waited, ahead, tier }
+        Stream { shard, mapping, signer, rest: bytes, first, kind, ahead, tier }
     }
 
     /// Sends the head and all bytes.
@@ -123,7 +126,7 @@ impl<'a> Stream<'a> {
         }
         if !given.is_empty() {
             let home = self.shard.geometry.home(self.mapping.home_hash);
-            self.take(client, home, (&given, false));
+            self.take(client, home, &given);
             return Ok(given);
         }
         match self.next_piece(client).await {
@@ -143,13 +146,17 @@ impl<'a> Stream<'a> {
         if owner == self.shard.id
             && let Some(leases) = fill::read_now(self.shard, &want, self.kind)
         {
-            self.take(client, owner, (&leases, false));
+            self.take(client, owner, &leases);
             return Piece::Bytes(leases);
         }
-        let ReadCall { answer, waited, .. } = self.shard.read(owner, want, self.kind).await;
+        let ReadCall { answer, waited, is_from_disk, .. } =
+            self.shard.read(owner, want, self.kind).await;
         match answer {
             ReadAnswer::Bytes(leases) => {
-                self.take(client, owner, (&leases, waited));
+                if waited && self.tier != Tier::Origin {
+                    self.tier = if is_from_disk { Tier::Disk } else { Tier::Origin };
+                }
+                self.take(client, owner, &leases);
                 Piece::Bytes(leases)
             }
             ReadAnswer::VersionGone => {
@@ -170,16 +177,15 @@ impl<'a> Stream<'a> {
     }
 
     /// Counts bytes that were looked up, which the next send keeps from others.
-    fn take(&mut self, client: &Client, owner: ShardId, (leases, waited): (&Leases, bool)) {
+    fn take(&mut self, client: &Client, owner: ShardId, leases: &Leases) {
         let (class, _) = self.mapping.first_of_a_class(self.rest);
         client.keep_ahead(Scarce::Leases { owner, class });
         let bytes: u64 = leases.iter().map(|lease| lease.len() as u64).sum();
         self.rest.start += bytes;
         let tier = class.tier();
-        if waited || self.waited {
-            self.tier = Tier::Origin;
+        if matches!(self.tier, Tier::Disk | Tier::Origin) {
             self.shard.counters.miss(tier);
-            self.shard.counters.sent(Tier::Origin, bytes);
+            self.shard.counters.sent(self.tier, bytes);
         } else {
             self.shard.counters.hit(tier, bytes);
         }

@@ -36,6 +36,8 @@ labels! {
         Metadata = "metadata",
         /// The mapping alone: HEAD, 304, 412 and 416 answered without a body.
         Mapping = "mapping",
+        /// The cache device, for bytes that were not in memory.
+        Disk = "disk",
         /// The origin: a fill's bytes as they arrive, and everything relayed.
         Origin = "origin",
         /// The node itself: refusals and errors.

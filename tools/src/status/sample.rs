@@ -59,9 +59,9 @@ impl Sample {
         Traffic {
             requests: requests().flat_map(values).map(number).sum::<u64>() as f64,
             server_errors: requests().map(|it| number(&it["5xx"])).sum::<u64>() as f64,
-            sent_bytes: sent("data") + sent("metadata") + sent("origin"),
+            sent_bytes: sent("data") + sent("metadata") + sent("disk") + sent("origin"),
             memory_bytes: sent("data") + sent("metadata"),
-            disk_bytes: number(&self.0["disk"]["read_bytes"]) as f64,
+            disk_bytes: sent("disk"),
             origin_requests: number(&origin["requests"]) as f64,
             origin_bytes: number(&origin["received_bytes"]) as f64,
         }
@@ -73,7 +73,7 @@ impl Sample {
         for row in list(&self.0["clients"]["latencies"]) {
             let operation = row["operation"].as_str().unwrap_or("other");
             let source = match row["tier"].as_str() {
-                Some("origin") if operation == "get_object" => "disk or origin",
+                Some("disk") => "disk",
                 Some("origin") => "origin",
                 Some("node") => "rejected",
                 _ => "memory",
@@ -121,11 +121,9 @@ impl Traffic {
         self.combine(other, |a, b| a + b)
     }
 
-    /// The byte hit ratio. The node counts a read that waits for the disk like one that waits for
-    /// the origin, so of those bytes at most as many were misses as the origin delivered.
+    /// The byte hit ratio.
     pub(crate) fn hit_ratio(&self) -> Option<f64> {
-        let missed = (self.sent_bytes - self.memory_bytes).clamp(0.0, self.origin_bytes);
-        (self.sent_bytes > 0.0).then(|| 1.0 - missed / self.sent_bytes)
+        (self.sent_bytes > 0.0).then(|| (self.memory_bytes + self.disk_bytes) / self.sent_bytes)
     }
 }
 

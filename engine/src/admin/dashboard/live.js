@@ -41,7 +41,7 @@ export function showLive(live) {
 
 function figures({ savings, sent_bytes: sent, origin_requests }) {
   const last = history.at(-1) ?? { requests: 0, cache_bytes: 0, origin_bytes: 0 };
-  const cached = sent.data + sent.metadata;
+  const cached = sent.data + sent.metadata + sent.disk;
   const [hit, missed] = ["cache_bytes", "origin_bytes"].map((field) => history.slice(-60).reduce((sum, point) => sum + point[field], 0));
   const money = savings.money.toLocaleString("en", { minimumFractionDigits: 2, maximumFractionDigits: savings.money < 1 ? 4 : 2 });
   return [
