@@ -256,7 +256,8 @@ impl Watching {
             shards: 1,
             ring: ground.options.ring.clone(),
             data_bytes: "256MiB".to_owned(),
-            flags: Vec::new(),
+            // Else the admin port paces the hints, and the catalogs are not what is measured.
+            flags: ["--monitoring.admin_busy_cpu_percent", "100"].map(str::to_owned).to_vec(),
             config: config(condition, url)?,
         })?;
         let watching = Watching { node, stub };

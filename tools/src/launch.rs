@@ -53,14 +53,14 @@ fn parse_scale(text: &str) -> Result<f64, &'static str> {
 
 /// A cargo command in the source tree, without the package variables that `cargo run` has set:
 /// `ring`'s build script watches them, so everything above it would be rebuilt each time.
-pub fn cargo(subcommand: &str) -> Command {
+pub fn cargo() -> Command {
     let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     for name in std::env::vars_os().filter_map(|(name, _)| name.into_string().ok()) {
         if name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_") {
             command.env_remove(name);
         }
     }
-    command.current_dir(root()).arg(subcommand);
+    command.current_dir(root());
     command
 }
 
@@ -70,8 +70,13 @@ fn exec(name: &str, flags: impl IntoIterator<Item = String>, json: bool) -> Fail
         std::env::current_exe().unwrap_or_default().with_file_name(format!("nilas-{name}"));
     // Under `cargo nilas` the sibling may be out of date.
     let is_under_cargo = std::env::var_os("CARGO").is_some() && root().is_dir();
-    let mut command =
-        if !is_under_cargo && sibling.is_file() { Command::new(sibling) } else { cargo(name) };
+    let mut command = if !is_under_cargo && sibling.is_file() {
+        Command::new(sibling)
+    } else {
+        let mut cargo = cargo();
+        cargo.arg(name);
+        cargo
+    };
     let error = command.args(flags).args(json.then_some("--json")).exec();
     format!("cannot start nilas-{name}: {error}; run `cargo {name}` in a source checkout of Nilas")
         .into()

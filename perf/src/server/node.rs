@@ -119,7 +119,12 @@ secret_key = \"{secret_key}\"
 pub(crate) fn build_node() -> Result<PathBuf> {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let manifest = concat!(env!("CARGO_MANIFEST_DIR"), "/../Cargo.toml");
+    // `ring`'s build script watches what `cargo run` has set: with that, all above it is built again.
+    let is_of_package =
+        |name: &str| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_");
     let status = Command::new(cargo)
+        .env_clear()
+        .envs(std::env::vars_os().filter(|(name, _)| !is_of_package(&name.to_string_lossy())))
         .args(["build", "--release", "--quiet", "-p", "nilas-engine", "--bin", "nilas-server"])
         .args(["--manifest-path", manifest])
         .status()

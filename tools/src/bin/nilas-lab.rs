@@ -33,7 +33,8 @@ fn main() -> ExitCode {
 }
 
 fn run(arguments: &Arguments) -> io::Result<std::convert::Infallible> {
-    let mut build = cargo("build");
+    let mut build = cargo();
+    build.arg("build");
     build.args(["--quiet", "--bin", "nilas-server", "--bin", "nilas-recorder"]);
     if !build.status()?.success() {
         return Err(io::Error::other("the node did not build"));

@@ -9,6 +9,7 @@ use std::time::Duration;
 use nilas_base::Clock;
 
 use super::count::Count;
+use crate::launch;
 
 /// What has been checked so far.
 pub(super) struct Verifier {
@@ -65,8 +66,7 @@ pub(super) fn cargo(root: &Path, arguments: &[&str]) -> io::Result<Count> {
 
 /// Cargo in the tree.
 pub(super) fn cargo_command(root: &Path) -> Command {
-    let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-    let mut command = Command::new(cargo);
+    let mut command = launch::cargo();
     command.current_dir(root);
     command
 }
