@@ -193,7 +193,9 @@ pub async fn read_into(shard: &Rc<Shard>, want: &BlockWant, permit: &mut FillPer
                 let rooms = bytes.into_buffers();
                 fill::accept(shard, want, permit, (rooms, held.len()));
             }
-            Ok(bytes) => bytes.pieces().for_each(|piece| fill::append(shard, want, permit, piece)),
+            Ok(bytes) => bytes
+                .pieces()
+                .for_each(|piece| fill::append(shard, want, permit, piece, FillSource::Disk)),
             // Its memory came back with the answer.
             Err(NotOnDisk::Anothers) => return FillSource::Origin,
             Err(error) => {

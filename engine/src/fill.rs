@@ -276,9 +276,15 @@ pub fn accept(
 }
 
 /// Bytes came: readers of the block look again.
-pub fn append(shard: &Rc<Shard>, want: &BlockWant, permit: &mut FillPermit, bytes: &[u8]) {
+pub fn append(
+    shard: &Rc<Shard>,
+    want: &BlockWant,
+    permit: &mut FillPermit,
+    bytes: &[u8],
+    source: FillSource,
+) {
     shard.stores.borrow_mut().of(want.class).append(permit, bytes);
-    wake(shard, want.id(), FillSource::Origin);
+    wake(shard, want.id(), source);
 }
 
 /// Ends a fill from the origin.

@@ -9,6 +9,7 @@ use nilas_shards::store::FillPermit;
 
 use super::{FillError, append};
 use crate::call::BlockWant;
+use crate::disk::FillSource;
 use crate::mapping::Subject;
 use crate::metrics::OriginEvent;
 use crate::mutation::Mutation;
@@ -118,7 +119,7 @@ async fn pump(
         let bytes = &chunk[skip as usize..];
         let wanted = (bytes.len() as u64).min(permit.remaining().len());
         if wanted > 0 {
-            append(shard, want, permit, &bytes[..wanted as usize]);
+            append(shard, want, permit, &bytes[..wanted as usize], FillSource::Origin);
         }
     }
     // The end is read too, so that the connection can be used again.
