@@ -1,6 +1,6 @@
-//! The load generator: threads with a reactor each run a warm-up phase and a measured phase.
-//! Each phase ends with no request in flight, so counters read between phases belong to exactly
-//! the measured requests. `client` schedules and times requests; `connection` speaks HTTP.
+//! The load generator: threads with a reactor each. A saturating load drains after its warm-up, so
+//! counters belong to exactly the measured requests. At a fixed rate the warm-up and all rounds
+//! follow one schedule without a pause. `client` times requests; `connection` speaks HTTP.
 
 mod client;
 mod connection;
@@ -147,7 +147,22 @@ pub struct Measured<T> {
     pub after: T,
 }
 
-/// A thread's tallies and CPU time of one phase.
+/// Consecutive rounds of a load.
+#[derive(Debug)]
+pub(crate) struct Timeline<T> {
+    /// The rounds, preceded by the warm-up if it was on their schedule.
+    pub(crate) tallies: Vec<Tally>,
+    /// One before each of `tallies`, and one after the last.
+    pub(crate) samples: Vec<T>,
+    /// One for each background stream, over the whole time.
+    pub(crate) background: Vec<Tally>,
+    /// CPU time of the busiest load thread over the whole time, ns.
+    pub(crate) client_ns: u64,
+}
+
+/// When each round of a phase ends, and whom to tell when the next one begins.
+type Order = (Vec<Duration>, Option<Sender<()>>);
+/// A thread's tallies of one phase (rounds, then background streams) and its CPU time.
 type Report = Result<(Vec<Tally>, u64)>;
 
 /// Runs the first of `streams` on all threads. The others are background traffic on the first
@@ -157,6 +172,25 @@ pub fn run_load<T>(
     phases: &Phases,
     sample: &mut dyn FnMut() -> Result<T>,
 ) -> Result<Measured<T>> {
+    let Timeline { mut tallies, mut samples, background, client_ns } =
+        run_rounds(streams, phases, 1, &mut |_| sample())?;
+    let (after, before) = samples.pop().zip(samples.pop()).expect("a round has two samples");
+    let tallies = tallies.pop().into_iter().chain(background).collect();
+    Ok(Measured { tallies, client_ns, before, after })
+}
+
+/// The same for several rounds after one warm-up. `sample` is told whether the load is at rest,
+/// which it is for the first and the last sample. The load does not wait for the others.
+pub(crate) fn run_rounds<T>(
+    streams: &[Stream],
+    phases: &Phases,
+    rounds: usize,
+    sample: &mut dyn FnMut(bool) -> Result<T>,
+) -> Result<Timeline<T>> {
+    let drained = if streams[0].pace == Pace::Saturate { phases.warm_up } else { Duration::ZERO };
+    let scheduled = phases.warm_up - drained;
+    let ends = u32::from(scheduled.is_zero())..=rounds as u32;
+    let ends: Vec<_> = ends.map(|round| scheduled + phases.measured * round).collect();
     let threads = phases.cores.len().min(streams[0].connections).max(1);
     std::thread::scope(|scope| {
         let spawn = |thread| {
@@ -169,26 +203,36 @@ pub fn run_load<T>(
             });
             (order, reports)
         };
-        let links: Vec<(Sender<Duration>, Receiver<Report>)> = (0..threads).map(spawn).collect();
-        let phase = |duration| -> Report {
+        let links: Vec<(Sender<Order>, Receiver<Report>)> = (0..threads).map(spawn).collect();
+        let start = |ends: &[Duration], mut boundaries: Option<Sender<()>>| {
             for (order, _) in &links {
                 // A thread that has ended has left its error in its reports.
-                let _ = order.send(duration);
+                let _ = order.send((ends.to_vec(), boundaries.take()));
             }
+        };
+        let finish = || -> Report {
             let reports = links.iter().map(|(_, reports)| {
                 reports.recv().map_err(|_| Error::Failed("a load thread panicked".to_owned()))?
             });
             let reports = reports.collect::<Result<Vec<_>>>()?;
             let merged = reports.into_iter().reduce(|(mut all, all_ns), (one, one_ns)| {
-                all[0].add(&one[0]);
+                all.iter_mut().zip(&one).for_each(|(all, one)| all.add(one));
                 (all, all_ns.max(one_ns))
             });
             Ok(merged.expect("there is a thread"))
         };
-        phase(phases.warm_up)?;
-        let before = sample()?;
-        let (tallies, client_ns) = phase(phases.measured)?;
-        Ok(Measured { tallies, client_ns, before, after: sample()? })
+        start(&[drained], None);
+        finish()?;
+        let (mut samples, (boundary, boundaries)) = (vec![sample(true)?], channel());
+        start(&ends, Some(boundary));
+        for _ in 1..ends.len() {
+            // Returns at once if the phase is over.
+            let _ = boundaries.recv();
+            samples.push(sample(false)?);
+        }
+        let (mut tallies, client_ns) = finish()?;
+        samples.push(sample(true)?);
+        Ok(Timeline { background: tallies.split_off(ends.len()), tallies, samples, client_ns })
     })
 }
 
@@ -196,7 +240,7 @@ fn run_thread(
     streams: &[Stream],
     phases: &Phases,
     share: Share,
-    orders: &Receiver<Duration>,
+    orders: &Receiver<Order>,
     reports: &Sender<Report>,
 ) -> Result<()> {
     if let Some(core) = phases.cores.get(share.thread) {
@@ -214,17 +258,18 @@ fn run_thread(
         let background =
             background.map(|it| connect(it, Share::WHOLE)).collect::<Result<Vec<_>>>()?;
         background.iter().for_each(|client| client.start(Limit::Requests(u64::MAX)));
-        for duration in orders {
+        for (ends, boundaries) in orders {
+            client.start_rounds(ends, boundaries)?;
             let before_ns = ProcessorTime::of_this_thread()?;
-            client.start(Limit::Time(duration));
             while polls && client.is_running() {
                 if reactor.turn(Wait::No).is_idle() {
                     std::hint::spin_loop();
                 }
             }
-            let tallies = [reactor.block_on(client.finish())].into_iter();
-            let tallies = tallies.chain(background.iter().map(|client| client.take_tally()));
-            let tallies = tallies.collect::<Result<_>>()?;
+            let mut tallies = reactor.block_on(client.finish())?;
+            for client in &background {
+                tallies.extend(client.take_tallies()?);
+            }
             let _ = reports.send(Ok((tallies, ProcessorTime::of_this_thread()? - before_ns)));
         }
         Ok(())

@@ -158,14 +158,18 @@ fn measure_rounds(
     let cores = usable_cores()?.into_iter().rev().cycle().take(threads).collect();
     let phases = Phases { busy_poll: !options.no_busy_poll, ..options.rounds.phases(cores) };
     let mut run = Run::begin("load", options);
-    for round in 1..=options.rounds.rounds {
-        let (mut figures, tally) = observer.round(std::slice::from_ref(&stream), &phases)?;
-        stream.first = tally.next;
-        for events in EVENT_SETS.iter().filter(|_| options.counters) {
-            figures.extend(observer.count(&mut stream, &phases, events)?);
+    // At a fixed rate all rounds follow one schedule, so that no stall falls between two.
+    let together = if pace == Pace::Saturate { 1 } else { options.rounds.rounds };
+    for first in (1..=options.rounds.rounds).step_by(together) {
+        let rounds = observer.rounds(std::slice::from_ref(&stream), &phases, together)?;
+        stream.first = rounds[0].1.next;
+        for (round, (mut figures, tally)) in (first..).zip(rounds) {
+            for events in EVENT_SETS.iter().filter(|_| options.counters) {
+                figures.extend(observer.count(&mut stream, &phases, events)?);
+            }
+            progress(&format!("round {round}: {} requests", tally.completed()));
+            run.add(&options.name, server, (figures, tally));
         }
-        progress(&format!("round {round}: {} requests", tally.completed()));
-        run.add(&options.name, server, (figures, tally));
     }
     Ok(run)
 }

@@ -99,10 +99,8 @@ impl Bars<'_> {
         let phases = lengthened(&testbed, TAIL_DURATIONS);
         // From the middle: a scan-resistant policy has kept the first objects.
         streams[1].first = scan.options.objects / 2;
-        for _ in testbed.each_round() {
-            self.run.add(CASE, (NILAS, &node.version), node.observer().round(&streams, &phases)?);
-            let seconds = (phases.warm_up + phases.measured).as_secs_f64();
-            streams[1].first += (seconds * TAIL_SCAN_RATE).ceil() as u64;
+        for round in node.observer().rounds(&streams, &phases, testbed.rounds)? {
+            self.run.add(CASE, (NILAS, &node.version), round);
         }
         for metric in [Metric::OriginRequests, Metric::Evictions] {
             if self.summary(CASE, NILAS, metric) <= Some(0.0) {

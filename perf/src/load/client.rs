@@ -5,6 +5,7 @@
 use std::cell::RefCell;
 use std::future::poll_fn;
 use std::rc::Rc;
+use std::sync::mpsc::Sender;
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
@@ -21,6 +22,8 @@ use crate::error::{Error, Result};
 const REQUEST_MAX: Duration = Duration::from_secs(60);
 /// How long after a phase's end its backlog is still sent.
 const DRAIN_MAX: Duration = Duration::from_secs(10);
+/// Jobs that are looked at beforehand, to allocate the histograms of their operations.
+const JOBS_PREVIEWED: u64 = 64;
 
 pub(super) struct Client {
     reactor: Reactor,
@@ -36,9 +39,33 @@ struct State {
     /// `None` stands for a connection that must be opened again.
     idle: Vec<Option<Connection>>,
     running: usize,
-    tally: Tally,
+    /// One for each round of the phase. A request belongs to the round in which it was due.
+    tallies: Vec<Tally>,
+    /// When each round ends, from the start of the phase.
+    ends: Vec<Duration>,
+    /// The latest round of which a request was sent.
+    round: usize,
+    /// Told each time that `round` advances.
+    boundaries: Option<Sender<()>>,
     failure: Option<Error>,
     waiter: Option<Waker>,
+}
+
+impl State {
+    fn round_of(&self, due: Monotonic) -> usize {
+        let offset = due.since(self.schedule.began);
+        self.ends.partition_point(|end| *end <= offset)
+    }
+
+    /// Notes that a request is being sent, and gives its round.
+    fn enter_round(&mut self, due: Monotonic) -> usize {
+        let round = self.round_of(due);
+        while self.round < round {
+            self.round += 1;
+            let _ = self.boundaries.as_ref().map(|boundaries| boundaries.send(()));
+        }
+        round
+    }
 }
 
 impl Client {
@@ -58,11 +85,32 @@ impl Client {
             number: stream.first + share.thread as u64,
             idle,
             running: 0,
-            tally: Tally::default(),
+            tallies: vec![Tally::default()],
+            ends: Vec::new(),
+            round: 0,
+            boundaries: None,
             failure: None,
             waiter: None,
         });
         Ok(Rc::new(Client { reactor: reactor.clone(), stream, share, state }))
+    }
+
+    /// Begins a phase of consecutive rounds on one schedule.
+    pub(super) fn start_rounds(
+        self: &Rc<Client>,
+        ends: Vec<Duration>,
+        boundaries: Option<Sender<()>>,
+    ) -> Result<()> {
+        let limit = Limit::Time(*ends.last().expect("there is a round"));
+        let (mut state, mut empty) = (self.state.borrow_mut(), Tally::default());
+        for number in state.number..state.number + JOBS_PREVIEWED {
+            empty.by_operation.entry(operation(&(state.source)(number)?)).or_default();
+        }
+        state.tallies = vec![empty; ends.len()];
+        (state.ends, state.round, state.boundaries) = (ends, 0, boundaries);
+        drop(state);
+        self.start(limit);
+        Ok(())
     }
 
     /// Begins a phase.
@@ -90,27 +138,31 @@ impl Client {
     }
 
     /// Waits for the phase's last response, or its first failure.
-    pub(super) async fn finish(&self) -> Result<Tally> {
+    pub(super) async fn finish(&self) -> Result<Vec<Tally>> {
         poll_fn(|context| {
             self.state.borrow_mut().waiter = Some(context.waker().clone());
             if self.is_running() { Poll::Pending } else { Poll::Ready(()) }
         })
         .await;
-        self.take_tally()
+        self.take_tallies()
     }
 
     /// What was seen since the last call, or the first failure.
-    pub(super) fn take_tally(&self) -> Result<Tally> {
+    pub(super) fn take_tallies(&self) -> Result<Vec<Tally>> {
         let mut state = self.state.borrow_mut();
-        let mut elapsed = self.reactor.clock().now().since(state.schedule.began);
-        if let Limit::Time(duration) = state.schedule.limit {
-            elapsed = elapsed.max(duration);
+        state.boundaries = None;
+        let mut tallies = std::mem::replace(&mut state.tallies, vec![Tally::default()]);
+        let (mut start, mut finished) = (Duration::ZERO, Duration::ZERO);
+        for (tally, end) in tallies.iter_mut().zip(std::mem::take(&mut state.ends)) {
+            // A round lasts from the last response of the one before to its own last response.
+            let previous = finished;
+            finished = finished.max(tally.elapsed).max(end);
+            tally.elapsed = (finished - previous).max(end - start);
+            tally.next = state.number;
+            tally.by_operation.retain(|_, latencies| latencies.count() > 0);
+            start = end;
         }
-        let tally = Tally { elapsed, next: state.number, ..std::mem::take(&mut state.tally) };
-        // Allocated now, and not by the first response of the next phase.
-        let operations = tally.by_operation.keys();
-        state.tally.by_operation = operations.map(|it| (*it, Default::default())).collect();
-        state.failure.take().map_or(Ok(tally), Err)
+        state.failure.take().map_or(Ok(tallies), Err)
     }
 
     async fn work(&self, connection: &mut Option<Connection>) -> Result<()> {
@@ -120,12 +172,16 @@ impl Client {
             if due > free_at {
                 self.reactor.sleep_until(due).await;
             }
+            let round = self.state.borrow_mut().enter_round(due);
             let sent_at = clock.now();
             let lag = sent_at.since(due.max(free_at));
             let performing = self.perform(connection, &job, reading);
             let outcome = self.reactor.timeout(REQUEST_MAX, performing).await;
             free_at = clock.now();
-            let tally = &mut self.state.borrow_mut().tally;
+            let state = &mut *self.state.borrow_mut();
+            // The tallies are gone if another connection has failed the phase.
+            let Some(tally) = state.tallies.get_mut(round) else { break };
+            tally.elapsed = free_at.since(state.schedule.began);
             match outcome.unwrap_or_else(|_| Err(timed_out())) {
                 Ok((read_bytes, written_bytes)) => {
                     let latencies = tally.by_operation.entry(operation(&job)).or_default();
@@ -153,8 +209,10 @@ impl Client {
             if let Limit::Time(duration) = state.schedule.limit
                 && now.since(state.schedule.began) > duration + DRAIN_MAX
             {
-                state.tally.by_operation.entry(operation(&job)).or_default().record(now.since(due));
-                state.tally.unsent += 1;
+                let round = state.round_of(due);
+                let tally = &mut state.tallies[round];
+                tally.by_operation.entry(operation(&job)).or_default().record(now.since(due));
+                tally.unsent += 1;
                 continue;
             }
             let reading = match self.stream.discard {

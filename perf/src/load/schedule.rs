@@ -56,13 +56,11 @@ impl Schedule {
     /// When the next request is due; `None` at the end of the phase.
     pub(super) fn next(&mut self, now: Monotonic) -> Option<Monotonic> {
         let (thread, threads) = (self.share.thread as f64, self.share.threads as f64);
+        if self.issued == 0 {
+            self.began = now;
+        }
         let offset = match self.pace {
-            Pace::Saturate => {
-                if self.issued == 0 {
-                    self.began = now;
-                }
-                now.since(self.began)
-            }
+            Pace::Saturate => now.since(self.began),
             Pace::Constant(rate) => {
                 Duration::from_secs_f64((self.issued as f64 * threads + thread) / rate)
             }

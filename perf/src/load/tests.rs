@@ -127,7 +127,7 @@ fn a_server_that_leaves_is_an_error() {
 }
 
 #[test]
-fn a_stall_on_real_sockets_shows_in_the_median() {
+fn a_stall_that_begins_in_the_warm_up_shows_in_the_median() {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a free port");
     let address = listener.local_addr().expect("bound");
     let objects = make_objects(10, 1);
@@ -137,12 +137,11 @@ fn a_stall_on_real_sockets_shows_in_the_median() {
         let (stream, _) = listener.accept().expect("the load connects");
         stream.peek(&mut [0]).expect("the first request");
         let clock = Clock::system();
-        crate::link::pause_until(&clock, clock.now().after(stall));
+        crate::link::pause_until(&clock, clock.now().after(2 * stall));
         answer(Manner::Honest, &objects, stream);
     });
     let streams = [Stream { pace: Pace::Constant(500.0), ..stream }];
-    let phases =
-        Phases { warm_up: Duration::ZERO, measured: stall, cores: Vec::new(), busy_poll: true };
+    let phases = Phases { warm_up: stall, measured: stall, cores: Vec::new(), busy_poll: true };
     let latency = run_load(&streams, &phases, &mut || Ok(())).expect("slow").tallies[0].latency();
     // Lower bounds only: a busy machine can only add to them.
     assert_eq!(latency.count(), 200);

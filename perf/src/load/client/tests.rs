@@ -40,7 +40,16 @@ fn serve(reactor: &Reactor, script: Script) -> std::net::SocketAddr {
 }
 
 /// Ten seconds of load.
-fn run(pace: Pace, (connections, threads): (usize, usize), script: Script) -> Tally {
+fn run(pace: Pace, pool: (usize, usize), script: Script) -> Tally {
+    run_rounds(pace, pool, script, &[10_000 * MS]).remove(0)
+}
+
+fn run_rounds(
+    pace: Pace,
+    (connections, threads): (usize, usize),
+    script: Script,
+    ends: &[Duration],
+) -> Vec<Tally> {
     let world = SimulatedWorld::new(1);
     world.set_network(NetworkCondition {
         delay_us_max: 21,
@@ -55,10 +64,13 @@ fn run(pace: Pace, (connections, threads): (usize, usize), script: Script) -> Ta
         world.block_on(Client::connect(&world.reactor(), stream.clone(), share)).unwrap()
     };
     let clients: Vec<_> = (0..threads).map(connect).collect();
-    clients.iter().for_each(|client| client.start(Limit::Time(10_000 * MS)));
-    let mut tally = Tally::default();
-    clients.iter().for_each(|client| tally.add(&world.block_on(client.finish()).unwrap()));
-    tally
+    clients.iter().for_each(|client| client.start_rounds(ends.to_vec(), None).unwrap());
+    let mut tallies = vec![Tally::default(); ends.len()];
+    for client in clients {
+        let rounds = world.block_on(client.finish()).unwrap();
+        tallies.iter_mut().zip(&rounds).for_each(|(tally, round)| tally.add(round));
+    }
+    tallies
 }
 
 /// To the histogram's precision of three digits.
@@ -103,6 +115,21 @@ fn a_stall_is_charged_to_every_request_that_was_due_in_it() {
 }
 
 #[test]
+fn round_boundaries_neither_hide_nor_add_latency() {
+    let stall: Script = |_, at| if at < 990 * MS { MS } else { (3990 * MS).saturating_sub(at) };
+    let one_slow: Script = |number, _| if number == 199 { 900 * MS } else { 20 * MS };
+    let ends = [1, 2, 3, 4, 10].map(Duration::from_secs);
+    for script in [stall, one_slow] {
+        let rounds = run_rounds(Pace::Constant(200.0), (16, 2), script, &ends);
+        assert!(rounds.iter().map(Tally::completed).eq([200, 200, 200, 200, 1200]));
+        let pooled: Latencies = rounds.iter().flat_map(|it| it.by_operation.values()).sum();
+        assert!(
+            pooled.buckets().eq(run(Pace::Constant(200.0), (16, 2), script).latency().buckets())
+        );
+    }
+}
+
+#[test]
 fn an_overloaded_server_ends_the_phase_with_every_request_accounted_for() {
     let tally = run(Pace::Constant(100.0), (1, 1), |_, _| 100 * MS);
     assert_eq!((tally.completed(), tally.unsent, tally.latency().count()), (200, 800, 1000));
@@ -134,6 +161,6 @@ fn a_lost_response_is_an_error_and_its_connection_is_replaced() {
     let stream = Stream { allow_errors: true, ..stream };
     let client = world.block_on(Client::connect(&world.reactor(), stream, Share::WHOLE)).unwrap();
     client.start(Limit::Requests(5));
-    let tally = world.block_on(client.finish()).unwrap();
+    let tally = world.block_on(client.finish()).unwrap().remove(0);
     assert_eq!((tally.completed(), tally.errors), (4, 1));
 }
