@@ -10,7 +10,7 @@ use crate::baseline::CASES;
 use crate::error::{Doing, Error, Result};
 use crate::option::within;
 use crate::regression::{check_comparisons, compare_texts};
-use crate::run::{FORMAT, Metric, NGINX, NILAS, Run};
+use crate::run::{FORMAT, Metric, NGINX, NILAS, Run, Series, rounded};
 use crate::server::{NodePlan, start_node};
 use crate::table::comparisons_table;
 use crate::testbed::{NodeOptions, Rounds, Testbed, progress};
@@ -24,6 +24,8 @@ const BINARY_TOLERANCE: f64 = 0.01;
 const JSON_TOLERANCE: f64 = 0.05;
 /// CSV records hold no rounds to test.
 const CSV_TOLERANCE: f64 = 0.1;
+/// The standard normal quantile of a one-sided test at 1 %.
+const FAILURE_Z: f64 = 2.326;
 
 /// Options of `compare`.
 #[derive(Clone, Debug, clap::Args, serde::Serialize)]
@@ -166,9 +168,8 @@ fn record_samples(a: &Run, b: &Run) -> Result<Vec<Samples>> {
         if is_relative && server != NILAS {
             continue;
         }
-        let errors = |run: &Run| run.values(case, server, Metric::Errors).iter().sum::<f64>();
-        if errors(a) == 0.0 && errors(b) > 0.0 {
-            return Err(Error::Failed(format!("regression: {case} has failed requests only in B")));
+        if let Some(other) = b.find(case, server) {
+            check_failures(series, other)?;
         }
         for metric in METRICS.into_iter().filter(|metric| series.summary(*metric).is_some()) {
             let [before, after] = [a, b].map(|run| {
@@ -191,6 +192,29 @@ fn record_samples(a: &Run, b: &Run) -> Result<Vec<Samples>> {
     } else {
         Ok(all)
     }
+}
+
+/// Fails if B's share of errors or of unsent requests exceeds A's: at all where A has none, and
+/// otherwise by a two-proportion z-test.
+fn check_failures(a: &Series, b: &Series) -> Result<()> {
+    let count = |series: &Series, metric| series.summary(metric).unwrap_or(0.0);
+    let outcomes = [Metric::Requests, Metric::Errors, Metric::Unsent];
+    let [due_a, due_b] =
+        [a, b].map(|series| outcomes.iter().map(|it| count(series, *it)).sum::<f64>());
+    for metric in [Metric::Errors, Metric::Unsent] {
+        let (before, after) = (count(a, metric) / due_a, count(b, metric) / due_b);
+        let pooled = (count(a, metric) + count(b, metric)) / (due_a + due_b);
+        let deviation = (pooled * (1.0 - pooled) * (1.0 / due_a + 1.0 / due_b)).sqrt();
+        if after > before && (before == 0.0 || after - before > FAILURE_Z * deviation) {
+            let [before, after] = [before, after].map(|share| rounded(share * 100.0));
+            return Err(Error::Failed(format!(
+                "regression: {} {} rose from {before} % to {after} % of requests",
+                a.case,
+                metric.label()
+            )));
+        }
+    }
+    Ok(())
 }
 
 fn compare_csv(a: &Path, b: &Path, tolerance: f64) -> Result<Compared> {

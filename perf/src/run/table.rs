@@ -59,16 +59,18 @@ pub fn rounded(value: impl Into<Option<f64>>) -> String {
 /// The series of one case: throughput, latency and CPU time; then everything else.
 pub fn series_tables(run: &Run, case: &[&Series]) -> [Table; 2] {
     let name = case[0].case.as_str();
-    let metrics = [Metric::RequestsPerSecond, Metric::MegabytesPerSecond, Metric::CpuUs];
+    let mut metrics = vec![Metric::RequestsPerSecond, Metric::MegabytesPerSecond, Metric::CpuUs];
+    let occurred = |metric: &Metric| case.iter().any(|it| it.summary(*metric) > Some(0.0));
+    metrics.extend([Metric::Errors, Metric::Unsent].into_iter().filter(occurred));
     let reference = run.find(name, NGINX).map(|_| "CPU × nginx");
     let heading = [name].into_iter().chain(PERCENTILES.map(|(label, _)| label));
-    let mut main = Table::new(heading.chain(metrics.map(Metric::label)).chain(reference));
+    let mut main = Table::new(heading.chain(metrics.iter().map(|it| it.label())).chain(reference));
     let begin_row = |name: String, latency: &Latencies| -> Vec<String> {
         [name].into_iter().chain(PERCENTILES.map(|it| rounded(latency.quantile_us(it.1)))).collect()
     };
     for series in case {
         let mut row = begin_row(series.server.clone(), &series.pooled());
-        row.extend(metrics.map(|metric| rounded(series.summary(metric))));
+        row.extend(metrics.iter().map(|metric| rounded(series.summary(*metric))));
         let ratio = run.ratio(name, [&series.server, NGINX], Metric::CpuUs);
         row.extend(reference.map(|_| rounded(ratio)));
         main.0.push(row);
