@@ -7,11 +7,13 @@ use hdrhistogram::Histogram;
 
 /// Longer answers are counted as this long.
 const LATENCY_NS_MAX: u64 = 3_600_000_000_000;
+/// Requests in a stored histogram, at most; sums of histograms then cannot overflow.
+const COUNT_MAX: u64 = 1 << 48;
 const DIGITS: u8 = 3;
 
 /// A histogram of latencies.
 #[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
-#[serde(from = "Buckets", into = "Buckets")]
+#[serde(try_from = "Buckets", into = "Buckets")]
 pub struct Latencies(Histogram<u64>);
 
 /// A histogram in a record: the occupied buckets, each upper bound as the step from the one before.
@@ -30,14 +32,22 @@ impl From<Latencies> for Buckets {
     }
 }
 
-impl From<Buckets> for Latencies {
-    fn from(buckets: Buckets) -> Latencies {
+impl TryFrom<Buckets> for Latencies {
+    type Error = &'static str;
+
+    fn try_from(buckets: Buckets) -> Result<Latencies, Self::Error> {
+        if buckets.step_ns.len() != buckets.count.len() {
+            return Err("a histogram's step_ns and count differ in length");
+        }
+        if buckets.count.iter().copied().fold(0, u64::saturating_add) > COUNT_MAX {
+            return Err("a histogram's counts are out of range");
+        }
         let (mut latencies, mut ns) = (Latencies::new(), 0_u64);
         for (step_ns, count) in buckets.step_ns.into_iter().zip(buckets.count) {
             ns = ns.saturating_add(step_ns);
-            latencies.0.saturating_record_n(ns, count);
+            latencies.0.record_n(ns, count).map_err(|_| "a histogram's latency is out of range")?;
         }
-        latencies
+        Ok(latencies)
     }
 }
 

@@ -89,8 +89,9 @@ fn read_runs(paths: &[PathBuf]) -> Result<Vec<Run>> {
             files.insert(path.clone());
         }
     }
-    let runs = files.iter().filter_map(|file| Run::read(file).transpose());
-    let mut runs = runs.collect::<Result<Vec<Run>>>()?;
+    let warn = |error: &Error| progress(&format!("warning: record skipped: {error}"));
+    let mut runs: Vec<Run> =
+        files.iter().filter_map(|file| Run::read(file).inspect_err(warn).ok()?).collect();
     if runs.is_empty() {
         return Err(Error::Failed("no JSON records: run `cargo perf baseline` first".to_owned()));
     }

@@ -23,6 +23,11 @@ pub const FORMAT: &str = "nilas-perf/1";
 pub const NILAS: &str = "nilas";
 /// The name of the reference server.
 pub const NGINX: &str = "nginx";
+/// No measurement gives a larger figure.
+const FIGURE_MAX: f64 = 1e18;
+/// Settings that choose what is measured and for how long, but change no case.
+const SELECTING: [&str; 8] =
+    ["rounds", "cases", "peers", "only", "skip", "counters", "json", "gate"];
 
 /// What is measured of a round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -162,9 +167,22 @@ impl Run {
     /// Reads a record; `None` for a file of another kind.
     pub fn read(path: &Path) -> Result<Option<Run>> {
         let text = std::fs::read_to_string(path).doing(format!("reading {}", path.display()))?;
-        let damaged = |error| Error::Failed(format!("{} is damaged: {error}", path.display()));
-        let is_ours = text.contains(&format!("\"{FORMAT}\""));
-        is_ours.then(|| serde_json::from_str(&text).map_err(damaged)).transpose()
+        let damaged =
+            |cause: &str| Error::Failed(format!("{} is damaged: {cause}", path.display()));
+        if !text.contains(&format!("\"{FORMAT}\"")) {
+            return Ok(None);
+        }
+        let run: Run = serde_json::from_str(&text).map_err(|error| damaged(&error.to_string()))?;
+        for series in &run.series {
+            if series.rounds.is_empty() || series.pooled().count() == 0 {
+                return Err(damaged("a series has no rounds or no latencies"));
+            }
+            let mut figures = series.rounds.iter().flat_map(Figures::values);
+            if !figures.all(|figure| (0.0..=FIGURE_MAX).contains(figure)) {
+                return Err(damaged("a figure is out of range"));
+            }
+        }
+        Ok(Some(run))
     }
 
     /// The record's text.
@@ -208,6 +226,12 @@ impl Run {
         let place = |case: &str| self.series.iter().position(|series| series.case == case);
         all.sort_by_key(|it| (place(&it.case), it.server != NILAS, it.server != NGINX, &it.server));
         all.chunk_by(|one, other| one.case == other.case).map(<[_]>::to_vec).collect()
+    }
+
+    /// The settings that must agree for cases of one name to be the same workload.
+    pub fn workload_settings(&self) -> Vec<(&String, &serde_json::Value)> {
+        let settings = self.settings.as_object().into_iter().flatten();
+        settings.filter(|(name, _)| !SELECTING.contains(&name.as_str())).collect()
     }
 
     /// CPU model and cores: runs are comparable only where these agree.

@@ -126,9 +126,18 @@ fn history_values(run: &Run) -> Vec<((String, String), &str, f64)> {
 
 /// The runs of one suite, oldest first, by their commits.
 pub(super) fn history_plots(runs: &[&Run]) -> Vec<Plot> {
-    let mut charts = BTreeMap::<_, BTreeMap<&str, Vec<(f64, f64)>>>::new();
+    let mut charts = BTreeMap::<_, BTreeMap<String, Vec<(f64, f64)>>>::new();
+    let mut variants = BTreeMap::<&str, Vec<_>>::new();
     for (index, run) in runs.iter().enumerate() {
-        for (plot, line, value) in history_values(run) {
+        for (plot, name, value) in history_values(run) {
+            // Runs with other settings get a line of their own.
+            let (known, settings) = (variants.entry(name).or_default(), run.workload_settings());
+            let variant = known.iter().position(|it| *it == settings).unwrap_or_else(|| {
+                known.push(settings);
+                known.len() - 1
+            });
+            let line =
+                if variant == 0 { name.to_owned() } else { format!("{name} ({})", variant + 1) };
             charts.entry(plot).or_default().entry(line).or_default().push((index as f64, value));
         }
     }
@@ -140,11 +149,7 @@ pub(super) fn history_plots(runs: &[&Run]) -> Vec<Plot> {
     };
     let mut plots = Vec::new();
     for ((kind, label), lines) in charts {
-        let line = |(colour, (name, points)): (_, (&str, _))| Line {
-            name: name.to_owned(),
-            colour,
-            points,
-        };
+        let line = |(colour, (name, points))| Line { name, colour, points };
         let lines: Vec<Line> = lines.into_iter().enumerate().map(line).collect();
         let commits = Axis(runs.iter().enumerate().map(tick).collect());
         let axes = [commits, Axis::linear(points(&lines).map(|it| it.1), "")];
