@@ -1,9 +1,12 @@
 //! Where a run's record goes.
 
+use std::io::Write;
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use nilas_base::Clock;
 
+use crate::cleanup::unless_interrupted;
 use crate::error::{Doing, Result};
 use crate::machine::utc_text;
 
@@ -30,10 +33,20 @@ impl Keep {
         let date = utc_text(Clock::system().wall());
         let path = free_path(&self.record, &format!("{date}-{suite}"), extension);
         std::fs::create_dir_all(&self.record)
-            .and_then(|()| std::fs::write(&path, text))
+            .and_then(|()| unless_interrupted(|| write_by_rename(&self.record, &path, text)))
             .doing(format!("writing {} (see --record)", path.display()))?;
         Ok(Some(path))
     }
+}
+
+/// A reader sees the whole file or none.
+fn write_by_rename(folder: &Path, path: &Path, text: &str) -> std::io::Result<()> {
+    let permissions = std::fs::Permissions::from_mode(0o666);
+    let mut file = tempfile::Builder::new().permissions(permissions).tempfile_in(folder)?;
+    file.write_all(text.as_bytes())?;
+    file.as_file().sync_all()?;
+    file.persist(path)?;
+    Ok(())
 }
 
 /// A file that is not there yet: two runs may end within the same second.

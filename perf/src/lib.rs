@@ -5,6 +5,7 @@ pub mod answer;
 pub mod bake_off;
 pub mod bars;
 pub mod baseline;
+pub mod cleanup;
 pub mod cold_read;
 pub mod command;
 pub mod compare;

@@ -8,6 +8,7 @@ use std::process::ExitCode;
 use clap::{Parser, Subcommand};
 use nilas_base::Clock;
 use nilas_perf::bake_off::{self, serve_runtime};
+use nilas_perf::cleanup;
 use nilas_perf::cold_read::{self, ColdReadOptions, serve_origin};
 use nilas_perf::command::{Harness, say};
 use nilas_perf::disk_read::{self, DiskReadOptions, DiskReadOutcome, disk_read_table};
@@ -166,7 +167,10 @@ fn main() -> ExitCode {
     if arguments.get(1).is_some_and(|argument| argument == "--") {
         arguments.remove(1);
     }
-    match run(Command::parse_from(arguments).action) {
+    let action = Command::parse_from(arguments).action;
+    let outcome = cleanup::watch_signals().and_then(|()| run(action));
+    // A clean-up makes the run fail, and must finish before the process ends.
+    match cleanup::unless_interrupted(|| outcome) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             let _ = writeln!(stderr(), "nilas-perf: {error}");

@@ -35,7 +35,8 @@ pub fn spawn_on(cores: &[usize], command: &mut Command) -> Result<Child> {
             .spawn(|| {
                 pin_to(cores)?;
                 let program = command.get_program().to_string_lossy().into_owned();
-                command.spawn().doing(format!("starting {program}"))
+                crate::cleanup::unless_interrupted(|| command.spawn())
+                    .doing(format!("starting {program}"))
             })
             .join()
             .expect("starting a child does not panic")

@@ -18,6 +18,7 @@ use nilas_base::{Clock, Monotonic};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
+use crate::cleanup::tracked;
 use crate::error::{Doing, Error, Result};
 use crate::load::Destination;
 use crate::object::Object;
@@ -37,7 +38,7 @@ pub use varnish::start_varnish;
 /// A server that does not listen by then is given up.
 pub(crate) const START_MAX: Duration = Duration::from_secs(30);
 /// A server that has not ended by then, once told to, is killed.
-const STOP_MAX: Duration = Duration::from_secs(5);
+pub(crate) const STOP_MAX: Duration = Duration::from_secs(5);
 /// Between two looks at a server that starts or stops.
 const LOOK_AGAIN: Duration = Duration::from_millis(1);
 /// Bytes of a server's own words that are shown when it fails.
@@ -288,11 +289,13 @@ pub(crate) fn free_address() -> Result<SocketAddr> {
 /// A folder that a server's worker can enter even when it gives up being root.
 fn server_folder() -> Result<TempDir> {
     use std::os::unix::fs::PermissionsExt;
-    tempfile::Builder::new()
-        .prefix("nilas-perf-")
-        .permissions(std::fs::Permissions::from_mode(0o755))
-        .tempdir()
-        .doing("making a server's folder")
+    tracked(|| {
+        tempfile::Builder::new()
+            .prefix("nilas-perf-")
+            .permissions(std::fs::Permissions::from_mode(0o755))
+            .tempdir()
+    })
+    .doing("making a server's folder")
 }
 
 /// A folder with `objects` in it, for servers to stand on.

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use tempfile::TempDir;
 
 use super::workload::Workload;
+use crate::cleanup::tracked;
 use crate::error::{Doing, Result};
 use crate::object::BUCKET;
 
@@ -29,7 +30,8 @@ pub struct Turn<'a> {
 impl Ground {
     /// Writes the files of all workloads into a new folder in `memory_folder`.
     pub fn lay(memory_folder: &Path, workloads: &[Workload]) -> Result<Ground> {
-        let builder = tempfile::Builder::new().prefix("nilas-perf-").tempdir_in(memory_folder);
+        let builder =
+            tracked(|| tempfile::Builder::new().prefix("nilas-perf-").tempdir_in(memory_folder));
         let folder = builder.doing("making the origin's folder")?;
         std::fs::create_dir(folder.path().join(BUCKET)).doing("making the bucket's folder")?;
         let ground = Ground { folder };

@@ -10,6 +10,7 @@ use nilas_shards::admission::AdmissionKind;
 use tempfile::TempDir;
 
 use super::{DiskReadOptions, fio, text};
+use crate::cleanup::tracked;
 use crate::error::{Doing, Error, Result};
 use crate::load::fetch_each;
 use crate::object::{Object, make_objects, write_objects};
@@ -63,8 +64,8 @@ impl<'a> Ground<'a> {
         let mut builder = tempfile::Builder::new();
         let builder = builder.prefix("nilas-perf-");
         let made = match &self.options.folder {
-            Some(folder) => builder.tempdir_in(folder),
-            None => builder.tempdir(),
+            Some(folder) => tracked(|| builder.tempdir_in(folder)),
+            None => tracked(|| builder.tempdir()),
         };
         made.doing("making a folder on the disk")
     }
@@ -99,7 +100,8 @@ impl Held {
         device_bytes: u64,
     ) -> Result<Held> {
         let options = ground.options;
-        let origin = tempfile::tempdir_in(&options.memory_folder).doing("making a folder")?;
+        let origin =
+            tracked(|| tempfile::tempdir_in(&options.memory_folder)).doing("making a folder")?;
         write_objects(origin.path(), &objects)?;
         let device = ground.folder()?;
         let node = start_node(&NodePlan {

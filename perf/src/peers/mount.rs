@@ -10,6 +10,7 @@ use std::time::Duration;
 use nilas_base::Clock;
 use tempfile::TempDir;
 
+use crate::cleanup::tracked;
 use crate::error::{Doing, Error, Result};
 use crate::load::{Operation, Phases, Tally, VERIFY_EVERY};
 use crate::object::BUCKET;
@@ -29,8 +30,14 @@ pub(super) struct Mount {
 impl Mount {
     /// Mounts the bucket and reads the objects of `cases` once.
     pub(super) fn start(origin: SocketAddr, cores: &[usize], cases: &[Case]) -> Result<Mount> {
+        // Not on the main thread: signals go to it, and would wait for a FUSE request in progress.
+        std::thread::scope(|scope| scope.spawn(|| Mount::preloaded(origin, cores, cases)).join())
+            .expect("mounting does not panic")
+    }
+
+    fn preloaded(origin: SocketAddr, cores: &[usize], cases: &[Case]) -> Result<Mount> {
         let version = version_of(["s3fs", "--version"], "System V", "s3fs")?;
-        let folder = tempfile::tempdir().doing("making a folder")?;
+        let folder = tracked(tempfile::tempdir).doing("making a folder")?;
         let point = folder.path().join("mount");
         std::fs::create_dir(&point).doing("making a mount point")?;
         let mut command = Command::new("s3fs");

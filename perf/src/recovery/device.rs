@@ -15,6 +15,7 @@ use rustix::fs::{Advice, OFlags, fadvise};
 use tempfile::TempDir;
 
 use super::{Filling, RecoveryOptions};
+use crate::cleanup::tracked;
 use crate::error::{Doing, Error, Result};
 use crate::processor::ProcessorTime;
 
@@ -83,8 +84,8 @@ impl CacheDevice {
         let mut builder = tempfile::Builder::new();
         let builder = builder.prefix("nilas-perf-");
         let folder = match &options.folder {
-            Some(folder) => builder.tempdir_in(folder),
-            None => builder.tempdir(),
+            Some(folder) => tracked(|| builder.tempdir_in(folder)),
+            None => tracked(|| builder.tempdir()),
         };
         let folder = folder.doing("making the device's folder")?;
         let part = |divisor: u64| (area_bytes / divisor).max(OTHER_BYTES_MIN).next_multiple_of(MIB);

@@ -8,6 +8,7 @@ use std::path::Path;
 use std::process::Command;
 
 use super::{Launch, Server, free_address, server_folder, version_of};
+use crate::cleanup::tracked;
 use crate::error::{Doing, Result};
 use crate::request::Access;
 
@@ -53,11 +54,13 @@ fn launch_slice_cache(
     cores: &[usize],
     more: &str,
 ) -> Result<Server> {
-    let cache = tempfile::Builder::new()
-        .prefix("nilas-perf-")
-        .permissions(std::fs::Permissions::from_mode(0o777))
-        .tempdir_in(memory_folder)
-        .doing("making the slice cache's folder")?;
+    let cache = tracked(|| {
+        tempfile::Builder::new()
+            .prefix("nilas-perf-")
+            .permissions(std::fs::Permissions::from_mode(0o777))
+            .tempdir_in(memory_folder)
+    })
+    .doing("making the slice cache's folder")?;
     let workers = format!("worker_processes {};", cores.len());
     let http = slice_cache(origin, cache.path()) + more;
     let mut server = launch("nginx-slice", cores, &Config { workers, http })?;
