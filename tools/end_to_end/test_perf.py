@@ -1,12 +1,19 @@
 """The performance harness against real servers. No figure is judged by wall-clock time."""
 
 import collections
+import contextlib
 import html
+import http.server
 import json
 import os
 import re
+import signal
 import subprocess
+import tempfile
+import threading
+import time
 import xml.etree.ElementTree
+from pathlib import Path
 
 import pytest
 
@@ -74,10 +81,34 @@ def test_a_mixed_load_over_tls_counts_what_the_node_counts(origin, start_behind,
 def test_a_trace_is_replayed_and_its_read_amplification_measured(tmp_path):
     reads = "".join(f"{number},4000,0,1000\n" for number in range(10))
     trace = save(tmp_path / "trace.csv", "object,length,start,end\n" + reads)
-    load = ["load", NODE, f"--trace={trace}", "--no-preload", "--rate=200", *BRIEF[1:], "--rounds=2"]
-    cold, warm = recorded(tmp_path, *load)["series"][0]["rounds"]
-    assert (cold["requests"], cold["origin_requests"], cold["read_amplification"]) == (10, 10, 4)
-    assert (warm["requests"], warm["origin_requests"], warm["read_amplification"]) == (10, 0, 0)
+    load = ["load", NODE, f"--trace={trace}", "--no-preload", "--rate=200", *BRIEF[1:]]
+    # The second round reads the same bytes again, from the cache.
+    for rounds, amplification in [(1, 4), (2, 2)]:
+        last = recorded(tmp_path, *load, f"--rounds={rounds}")["series"][0]["rounds"][-1]
+        assert (last["requests"], last["origin_requests"], last["read_amplification"]) == (10, 10, amplification)
+
+
+@pytest.mark.parametrize("stalled_round", [0, 1])
+def test_a_stall_at_the_end_of_the_warm_up_or_a_round_delays_the_next_rounds(tmp_path, stalled_round):
+    seen = []
+
+    class Handler(http.server.BaseHTTPRequestHandler):
+        protocol_version = "HTTP/1.1"
+
+        def do_HEAD(self):
+            seen.append(self.path)
+            if len(seen) == 10 * (stalled_round + 1):
+                time.sleep(1)
+            self.wfile.write(b"HTTP/1.1 200 OK\r\nContent-Length: 65536\r\n\r\n")
+
+    with http.server.HTTPServer(("127.0.0.1", 0), Handler) as server:
+        threading.Thread(target=server.handle_request, daemon=True).start()
+        load = ["load", f"--endpoint=http://127.0.0.1:{server.server_port}", "--no-sign-request", "--no-preload", "--mix=head"]
+        load += ["--connections=1", "--rate=100", "--no-busy-poll", "--warm-up-ms=100", "--duration-ms=100", "--rounds=3"]
+        rounds = recorded(tmp_path, *load)["series"][0]["rounds"]
+    assert len(seen) == 40 and [figures["requests"] for figures in rounds] == [10] * 3
+    # A lower bound: a busy machine can only add to it.
+    assert all(figures["p50_us"] > 700_000 for figures in rounds[stalled_round:])
 
 
 # A shard reads the clock for every request.
@@ -131,6 +162,42 @@ def test_records_are_compared_relative_to_nginx(baseline, tmp_path):
     assert "B lacks" in perf("compare", before, empty, status=1).stderr
 
 
+def edited(path, record, figures={}, **fields):
+    series = [{**each, "rounds": [{**each["rounds"][0], **figures}] * 8, **fields} for each in record["series"]]
+    return save(path, json.dumps({**record, "series": series}))
+
+
+@pytest.mark.parametrize("kind", ["errors", "unsent"])
+def test_a_rising_share_of_failures_is_a_regression_and_is_shown(baseline, tmp_path, kind):
+    none, few, similar, many = (edited(tmp_path / f"{n}.json", baseline, {"requests": 1000 - n, kind: n}) for n in [0, 10, 11, 40])
+    assert f"{kind} rose from 1 % to 4 %" in perf("compare", few, many, status=1).stderr
+    perf("compare", none, few, status=1)
+    perf("compare", few, similar)
+    perf("compare", many, few)
+    for record in [none, few]:
+        perf("report", record, f"--output={tmp_path}/page")
+        assert (f">{kind}</th>" in (tmp_path / "page").read_text()) == (record == few)
+
+
+def test_the_report_skips_damaged_records(baseline, tmp_path):
+    good = edited(tmp_path / "good.json", baseline)
+    damaged = [save(tmp_path / "cut.json", good.read_text()[:200]), edited(tmp_path / "huge.json", baseline, {"cpu_us": 1e308})]
+    for number, (steps, counts) in enumerate([([1, 2], [1]), ([], []), ([2**64 - 1], [1]), ([1, 1], [2**64 - 1] * 2)]):
+        damaged.append(edited(tmp_path / f"{number}.json", baseline, latency={"get": {"step_ns": steps, "count": counts}}))
+    warnings = perf("report", tmp_path, f"--output={tmp_path}/page").stderr
+    assert "runs: 1<" in (tmp_path / "page").read_text()
+    for record in damaged:
+        assert f"{record} is damaged" in warnings and "is damaged" in perf("compare", good, record, status=1).stderr
+
+
+def test_history_joins_only_runs_of_the_same_workload(tmp_path):
+    for size, rounds, has_history in [("4KiB", 1, False), ("8KiB", 1, False), ("8KiB", 2, True)]:
+        recorded(tmp_path, "load", NODE, *BRIEF[1:], f"--size={size}", f"--rounds={rounds}")
+        perf("report", tmp_path, f"--output={tmp_path}/page")
+        assert ("History" in (tmp_path / "page").read_text()) == has_history
+    assert sorted(file.suffix for file in tmp_path.iterdir()) == ["", ".json", ".json", ".json"]
+
+
 PROBE = """<script>
 const all = (selector, root = document) => [...root.querySelectorAll(selector)];
 const box = element => element.getBoundingClientRect();
@@ -174,12 +241,45 @@ def test_the_report_renders_in_a_browser(baseline, tmp_path, is_dark, width):
     assert sorted(svg.get("aria-label") for svg in files) == sorted(plots)
 
 
-def test_every_peer_serves_the_same_objects_warm(tmp_path):
+@pytest.fixture
+def peers():
     needs("nginx", "nginx-light")
     needs("varnishd", "varnish")
     peers = ["direct", "nginx", "nginx-slice", "varnish"]
     if os.access("/dev/fuse", os.W_OK) and needs("s3fs"):
         peers.append("s3fs")
+    return peers
+
+
+def programs_in_session(session):
+    found = set()
+    for path in Path("/proc").glob("[0-9]*"):
+        with contextlib.suppress(OSError):
+            name, rest = (path / "stat").read_text().split("(", 1)[1].rsplit(") ", 1)
+            if rest[0] != "Z" and int(rest.split()[3]) == session:
+                found.add(name)
+    return found
+
+
+@pytest.mark.parametrize("send, number", [(os.killpg, signal.SIGINT), (os.kill, signal.SIGTERM), (os.kill, signal.SIGHUP)])
+def test_a_signal_leaves_no_process_mount_or_folder(peers, send, number):
+    # Not under tmp_path, which the servers' unprivileged workers cannot enter.
+    with tempfile.TemporaryDirectory() as folder:
+        os.chmod(folder, 0o755)
+        command = ["env", "--default-signal", f"TMPDIR={folder}", f"PATH={os.environ['PATH']}:/usr/sbin", BINARIES / "nilas-perf"]
+        command += ["peers", NODE, "--cases=get-4k-c16", f"--peers={','.join(peers)}", f"--memory-folder={folder}", "--no-record"]
+        with subprocess.Popen(command, env=quiet_environment(), start_new_session=True) as process:
+            mounts = Path("/proc/mounts")
+            while not (folder in mounts.read_text() if "s3fs" in peers else "varnishd" in programs_in_session(process.pid)):
+                assert process.poll() is None
+                time.sleep(0.05)
+            assert len(programs_in_session(process.pid)) > 1
+            send(process.pid, number)
+        assert (process.returncode, programs_in_session(process.pid), os.listdir(folder)) == (-number, set(), [])
+        assert folder not in mounts.read_text()
+
+
+def test_every_peer_serves_the_same_objects_warm(peers, tmp_path):
     record = recorded(tmp_path, "peers", NODE, *BRIEF, "--cases=get-64k-c16", f"--peers={','.join(peers)}")
     assert {series["server"] for series in record["series"] if series["rounds"][0]["requests"]} == {"nilas", *peers}
 
