@@ -15,6 +15,7 @@ use std::process::Command;
 
 use serde::{Deserialize, Serialize};
 
+use crate::cleanup;
 use crate::error::{Doing, Error, Result};
 use callgrind::Profile;
 use subject::{COUNTED_FUNCTION, REPETITIONS, Slowdown};
@@ -61,7 +62,7 @@ pub fn run(options: &InstructionOptions, out: &mut dyn Write) -> Result<()> {
     let reading = format!("reading {}", options.budgets.display());
     let text = fs::read_to_string(&options.budgets).doing(&reading)?;
     let mut budgets: Budgets = serde_json::from_str(&text).doing(&reading)?;
-    let scratch = tempfile::tempdir().doing("making a temporary folder")?;
+    let scratch = cleanup::tracked(tempfile::tempdir).doing("making a temporary folder")?;
     let profiles = count(options.profiles.as_deref().unwrap_or(scratch.path()))?;
     let build = build()?;
     if options.update {

@@ -11,6 +11,7 @@ use tokio::sync::mpsc;
 
 use super::{append, end, fetch, permit};
 use crate::call::{BlockWant, Call};
+use crate::disk::FillSource;
 use crate::metrics::OriginEvent;
 use crate::shard::Shard;
 
@@ -43,7 +44,7 @@ async fn drink(
     mut bytes: mpsc::Receiver<Bytes>,
 ) {
     while let Some(chunk) = bytes.recv().await {
-        append(&shard, &want, &mut permit, &chunk);
+        append(&shard, &want, &mut permit, &chunk, FillSource::Origin);
     }
     let result = if permit.remaining().is_empty() {
         Ok(())
