@@ -214,3 +214,12 @@ def test_a_secret_given_twice_or_by_an_empty_file_is_refused(tmp_path):
     for environment, message in [({}, "empty"), ({"NILAS_SERVER_ADMIN_TOKEN": TOKEN}, "both set")]:
         status, text = run(flags, environment=environment)
         assert status == 1 and message in text and TOKEN not in text
+
+
+def test_an_emptied_file_does_not_open_the_admin_port(host):
+    host.mount("/run/secrets", {"clients": configuration_text({}, [CREDENTIAL]), "token": TOKEN})
+    host.configure({"auth.credentials_file": "/run/secrets/clients", "server.admin_token_file": "/run/secrets/token"}, clients=[])
+    host.reload(files={"nilas.toml": ""})
+    assert "server.admin_token" in host.reloads()["restart_required"]
+    host.token = "wrong"
+    assert not host.answers("/admin/config")

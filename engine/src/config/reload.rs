@@ -87,6 +87,8 @@ fn can_change(id: SettingId, old: &Settings, new: &Settings) -> bool {
     let is_same = |name| matches!(siblings(name), [old, new] if old == new);
     key.is_reloadable()
         && match key.section {
+            // A truncated file must not open the admin port.
+            "server" if key.name.starts_with("admin_token") => siblings("admin_token")[1].is_some(),
             "tls" => stays_set("certificate"),
             // Keys that were written for another origin must not be sent to the running one.
             "origin" | BUCKET_GROUPS => {
