@@ -223,3 +223,8 @@ def test_an_emptied_file_does_not_open_the_admin_port(host):
     assert "server.admin_token" in host.reloads()["restart_required"]
     host.token = "wrong"
     assert not host.answers("/admin/config")
+
+
+def test_the_server_accepts_the_variables_of_the_command_line():
+    status, text = run(["--validate"], environment={"NILAS_ADMIN_TOKEN": TOKEN, "NILAS_CREDENTIALS_FILE": "none"})
+    assert status == 0, text

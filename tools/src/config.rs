@@ -9,9 +9,6 @@ use crate::cli::examples;
 use crate::exit::{Exit, Failure, Report};
 use crate::output::{Style, escape, json_text, wrap};
 
-/// Variables that configure this program, not the server.
-const OWN_VARIABLES: [&str; 2] = ["NILAS_ADMIN_TOKEN", "NILAS_CREDENTIALS_FILE"];
-
 /// The layers of a configuration, as `nilas-server` takes them.
 #[derive(Args)]
 pub(crate) struct ConfigSource {
@@ -31,9 +28,7 @@ impl ConfigSource {
         let variables = std::env::vars_os().map(|(name, value)| (text(name), text(value)));
         let inputs = Inputs {
             arguments: file.chain(self.server_flags.iter().cloned()).collect(),
-            variables: variables
-                .filter(|(name, _)| !OWN_VARIABLES.contains(&name.as_str()))
-                .collect(),
+            variables: variables.collect(),
             cores: nilas_shards::usable_cores().map_or(1, |cores| cores.len().max(1)),
         };
         match config::load(&inputs) {

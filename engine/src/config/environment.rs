@@ -1,6 +1,6 @@
 //! The environment: `NILAS_SECTION_KEY` for each key, `NILAS_CREDENTIALS_ITEM_KEY` in a listed
-//! section. Every other `NILAS_` variable is refused, except those that Kubernetes sets by itself
-//! in the pods beside a service named `nilas`.
+//! section. Every other `NILAS_` variable is refused, except the command line's and those that
+//! Kubernetes sets by itself in the pods beside a service named `nilas`.
 
 use super::error::ConfigError;
 use super::key::{Key, KeyIndex, LISTED_SECTIONS};
@@ -12,6 +12,8 @@ use super::table::KEYS;
 const PREFIX: &str = "NILAS_";
 /// The variable that names the file; it is not a key.
 pub(super) const FILE_VARIABLE: &str = "NILAS_CONFIG";
+/// Variables of the `nilas` command, which may share a shell with the node.
+const COMMAND_VARIABLES: [&str; 2] = ["NILAS_ADMIN_TOKEN", "NILAS_CREDENTIALS_FILE"];
 
 /// Reads the keys among `variables`. Variables in `exempt` are somebody's secrets, not keys.
 pub(super) fn parse(
@@ -32,7 +34,7 @@ pub(super) fn parse(
                     Err(mismatch) => errors.push(source.refusal(id, mismatch)),
                 }
             }
-            None if is_service_link(name, value) => {}
+            None if COMMAND_VARIABLES.contains(&name.as_str()) || is_service_link(name, value) => {}
             None => errors.push(unknown(name)),
         }
     }
