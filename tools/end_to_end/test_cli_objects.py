@@ -165,3 +165,21 @@ def test_binary_data_is_kept_off_a_terminal(env, key):
     nilas("put", "-", url(key), input="\x1b]0;title\x07", env=env)
     with Terminal("get", url(key), env=env) as terminal:
         assert terminal.wait() == 2 and b"\x1b" not in terminal.output
+
+
+def test_dev_stdout_is_appended_to_and_not_replaced(env, key, tmp_path):
+    nilas("put", "-", url(key), input="new", env=env)
+    (tmp_path / "all").write_text("old")
+    with open(tmp_path / "all", "a") as file:
+        nilas("get", url(key), "/dev/stdout", env=env, stdout=file)
+    assert (tmp_path / "all").read_text() == "oldnew"
+
+
+def test_a_replaced_file_keeps_its_mode_and_owner(env, key, tmp_path):
+    nilas("put", "-", url(key), input="new", env=env)
+    file, owner = tmp_path / "shared", os.geteuid() or 1234
+    file.write_text("old")
+    file.chmod(0o664)
+    os.chown(file, owner, -1)
+    nilas("get", url(key), file, env=env, umask=0o077)
+    assert (file.read_text(), file.stat().st_mode & 0o777, file.stat().st_uid) == ("new", 0o664, owner)

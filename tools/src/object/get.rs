@@ -3,7 +3,7 @@
 
 use std::fs::{self, File, Permissions};
 use std::io::{self, IsTerminal, Write};
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
@@ -56,7 +56,9 @@ impl GetArguments {
 
     /// The file to write; `None` for standard output.
     fn path(&self) -> Result<Option<PathBuf>, Failure> {
-        match self.destination.as_deref().filter(|path| *path != Path::new("-")) {
+        // Saving to these would replace the file that standard output appends to.
+        let stdout = ["-", "/dev/stdout", "/dev/fd/1", "/proc/self/fd/1"].map(Path::new);
+        match self.destination.as_deref().filter(|path| !stdout.contains(path)) {
             Some(directory) if directory.is_dir() => {
                 match Path::new(&self.object.key).file_name() {
                     Some(name) => Ok(Some(directory.join(name))),
@@ -97,9 +99,14 @@ async fn save(response: OriginAnswer, path: &Path) -> Result<Transfer, Failure> 
     let interrupted = interruption();
     let mut file = tempfile::Builder::new()
         .prefix(".nilas-get-")
-        .permissions(existing.map_or(Permissions::from_mode(0o666), |it| it.permissions()))
+        .permissions(existing.as_ref().map_or(Permissions::from_mode(0o666), |it| it.permissions()))
         .tempfile_in(target.parent().unwrap_or(Path::new(".")))
         .map_err(|error| failed(error.kind().into()))?;
+    if let Some(old) = &existing {
+        // Only root can give a file away, and some filesystems have no modes.
+        let _ = fchown(file.as_file(), Some(old.uid()), Some(old.gid()));
+        let _ = file.as_file().set_permissions(Permissions::from_mode(old.mode() & 0o777));
+    }
     let transfer = tokio::select! {
         copied = copy(response, true, |bytes| file.write_all(bytes).map_err(failed)) => copied?,
         failure = interrupted => return Err(failure),
