@@ -239,3 +239,8 @@ def test_terraform_user_data_configures_a_working_node(tmp_path, origin, disks, 
         host.start([SERVER, "--config=/etc/nilas/nilas.toml"], SMALL | role)
         host.assert_serves()
         assert host.setting("limits.header_timeout")["value"] == "9s"
+
+
+def test_doctor_in_a_pod_reads_the_nodes_configuration():
+    [container] = render_chart(VALUES)["StatefulSet"]["spec"]["template"]["spec"]["containers"]
+    assert {"name": "NILAS_CONFIG", "value": container["args"][1]} in container["env"]

@@ -44,8 +44,9 @@ spec:
           image: "{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           args: [--config, /etc/nilas/config/nilas.toml]
-          # The variable also authenticates `kubectl exec POD -- nilas status`.
-          env: {{ dict "name" "NILAS_SERVER_ADMIN_TOKEN_FILE" "value" "/etc/nilas/secrets/admin-token" | prepend .Values.env | toJson }}
+          # For `kubectl exec POD -- nilas doctor` and `nilas status`.
+          {{- $env := dict "name" "NILAS_CONFIG" "value" "/etc/nilas/config/nilas.toml" | prepend .Values.env }}
+          env: {{ dict "name" "NILAS_SERVER_ADMIN_TOKEN_FILE" "value" "/etc/nilas/secrets/admin-token" | prepend $env | toJson }}
           resources: {{ toJson .Values.resources }}
           terminationMessagePolicy: FallbackToLogsOnError
           ports:
