@@ -153,3 +153,13 @@ tests:
       - expr: count(ALERTS{alertname="NilasAdminPortFlooded", alertstate="firing", instance="a"})
         eval_time: 95m
         exp_samples: [{labels: "{}", value: 1}]
+  - interval: 1m
+    input_series:
+      - series: nilas_config_last_reload_successful{job="nilas",instance="a"}
+        values: 1+0x40 0+0x60
+    alert_rule_test:
+      - {alertname: NilasReloadRejected, eval_time: 40m, exp_alerts: []}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="NilasReloadRejected", alertstate="firing", instance="a"})
+        eval_time: 95m
+        exp_samples: [{labels: "{}", value: 1}]

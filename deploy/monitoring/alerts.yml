@@ -111,3 +111,10 @@ groups:
         annotations:
           summary: The admin port is over its CPU budget.
           description: Find the client that polls too often, or raise monitoring.admin_busy_cpu_percent.
+      - alert: NilasReloadRejected
+        expr: nilas_config_last_reload_successful == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The node has rejected its configuration files, so a key rotation may not have happened.
+          description: Read reload.error in /admin/stats, and fix it before the next restart.

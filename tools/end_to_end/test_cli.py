@@ -10,6 +10,7 @@ import threading
 import tomllib
 
 import pytest
+import requests
 
 from lakehouse import pki
 from lakehouse.cli import NILAS, SECONDS_MAX, Terminal, admin, environment, nilas, nilas_json
@@ -294,3 +295,19 @@ def test_every_command_has_a_man_page_and_is_documented(tmp_path):
 def test_demo_prints_only_json_with_json():
     report = nilas_json("demo", "--once")
     assert report["cold"]["origin_requests"] > 0 == report["warm"]["origin_requests"]
+
+
+def test_repricing_counts_bytes_that_were_fetched_in_vain(start):
+    node = start({"prices.get_per_1000": 1, "prices.transfer_per_gb": 100, "cache.immutable_globs": ["**"]})
+    s3 = node.endpoint.boto3()
+    for _ in range(10):
+        s3.get_object(Bucket="lake", Key="large", Range="bytes=0-9")["Body"].read()
+    for flags in [], ["--get-per-1000=1"]:
+        (money,) = nilas_json("status", admin(node), *flags)["total"]["savings"]["money"].values()
+        assert 0 < money < 0.003
+
+
+def test_an_admin_port_without_a_token_refuses_a_rebound_domain(start):
+    url = f"http://127.0.0.1:{start().admin_port}/admin/config"
+    for host, status in {"evil.example:9001": 403, "127.0.0.1.evil.example": 403, "localhost:1": 200, "[::1]:1": 200}.items():
+        assert requests.get(url, headers={"Host": host}).status_code == status, host

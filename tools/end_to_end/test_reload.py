@@ -228,3 +228,12 @@ def test_an_emptied_file_does_not_open_the_admin_port(host):
 def test_the_server_accepts_the_variables_of_the_command_line():
     status, text = run(["--validate"], environment={"NILAS_ADMIN_TOKEN": TOKEN, "NILAS_CREDENTIALS_FILE": "none"})
     assert status == 0, text
+
+
+def test_a_rejected_reload_shows_in_the_metrics_until_it_is_mended(host):
+    keys = {"server.admin_token_file": "/etc/nilas/token"}
+    host.configure(keys, files={"token": f"{TOKEN} \n"})
+    host.reload(keys, files={"token": " \n"}, outcome="failed")
+    assert "\nnilas_config_last_reload_successful 0\n" in host.admin("/metrics")
+    host.reload(keys, files={"token": TOKEN})
+    assert "\nnilas_config_last_reload_successful 1\n" in host.admin("/metrics")

@@ -44,7 +44,8 @@ def test_savings_are_net_of_fetches_and_priced(tmp_path):
             node.get()
         assert node.get(proof="none").status == 403
         money = pytest.approx(10 / 1000 * 0.5 + 10 * len(BODY) / 2**30 * 2)
-        assert node.stats()["savings"] == {"requests": 10, "bytes": 10 * len(BODY), "money": money, "currency": "EUR"}
+        saved = {"requests": 10, "bytes": 10 * len(BODY), "balance": [10, 10 * len(BODY)]}
+        assert node.stats()["savings"] == {**saved, "money": money, "currency": "EUR"}
 
 
 def test_top_lists_fifty_keys_hottest_first_and_nothing_else_is_recorded_by_default(tmp_path):

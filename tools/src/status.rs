@@ -88,11 +88,12 @@ async fn priced_sample(
         let config = port.page("/admin/config").await?;
         let price =
             |given: Option<f64>, key: &str| given.or(config[key]["value"].as_f64()).unwrap_or(0.0);
-        let saved = |what: &str| number(&sample.0["savings"][what]) as f64;
-        let money = saved("requests") / 1000.0 * price(get, "prices.get_per_1000")
-            + saved("bytes") / GIB as f64 * price(transfer, "prices.transfer_per_gb");
+        let [requests, bytes] =
+            [0, 1].map(|at: usize| sample.0["savings"]["balance"][at].as_f64().unwrap_or(0.0));
+        let money = requests / 1000.0 * price(get, "prices.get_per_1000")
+            + bytes / GIB as f64 * price(transfer, "prices.transfer_per_gb");
         if let Some(field) = sample.0.pointer_mut("/savings/money") {
-            *field = json!(money);
+            *field = json!(money.max(0.0));
         }
     }
     Ok(sample)

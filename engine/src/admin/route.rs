@@ -1,6 +1,7 @@
 //! The pages. `/healthz`, `/readyz` and the dashboard's files are open to all, hints of catalogs are signed; the
 //! others ask for the token where one is configured.
 
+use std::net::Ipv4Addr;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
@@ -97,8 +98,19 @@ async fn ask_for_token(
             )
                 .into_response()
         }
+        None if is_for_a_domain(request.headers()) => {
+            (StatusCode::FORBIDDEN, "use localhost or an IP address, or set server.admin_token\n")
+                .into_response()
+        }
         _ => next.run(request).await,
     }
+}
+
+/// A web page can point its own domain at loopback (DNS rebinding); its requests then name that domain.
+fn is_for_a_domain(headers: &HeaderMap) -> bool {
+    let host = headers.get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
+    let name = host.split(':').next().unwrap_or_default();
+    name.contains('.') && name.parse::<Ipv4Addr>().is_err()
 }
 
 /// Digests are compared, in constant time, so that the length tells nothing either.
@@ -157,7 +169,8 @@ fn metrics_text(state: &AdminState, node: &NodeView) -> String {
     let mut text =
         prometheus_text(&node.metrics, origin.as_ref(), &node.catalogs.snapshots(), facts);
     text.push_str(&tables_text(&node.tables));
-    text + &monitoring_text(&node.telemetry, cpu_time(), state.pacer.delayed())
+    let reload = state.configured().reload.clone();
+    text + &monitoring_text(&node.telemetry, &reload, cpu_time(), state.pacer.delayed())
 }
 
 async fn stats(State(state): State<Arc<AdminState>>) -> Response {

@@ -206,7 +206,7 @@ pub(super) fn read_file(path: &Path) -> Result<String, String> {
         return Err(unreadable(format!("it is longer than {SECRET_FILE_BYTES_MAX} bytes")));
     }
     let text = std::fs::read_to_string(path).map_err(|error| unreadable(error.to_string()))?;
-    Ok(text.trim_end_matches(['\n', '\r']).to_owned())
+    Ok(text.trim_ascii_end().to_owned())
 }
 
 fn read_variable(name: &str, inputs: &Inputs) -> Result<String, String> {

@@ -1,13 +1,15 @@
-//! The families about monitoring itself: sampled requests and the admin port's pacing.
+//! The families about monitoring itself: sampled requests, reloads and the admin port's pacing.
 
 use std::time::Duration;
 
 use super::exposition::Exposition;
+use crate::reload::ReloadStatus;
 use crate::telemetry::Telemetry;
 
 /// The families, given the admin thread's CPU time and its delays by lane.
 pub(crate) fn monitoring_text(
     telemetry: &Telemetry,
+    reload: &ReloadStatus,
     admin_cpu: Duration,
     delayed: impl Iterator<Item = (&'static str, u64)>,
 ) -> String {
@@ -24,5 +26,8 @@ pub(crate) fn monitoring_text(
     let help = "Admin connections and requests that were delayed by the admin port's CPU budget.";
     let mut throttled = page.counter("nilas_admin_throttled_total", help);
     delayed.for_each(|(lane, count)| throttled.sample(&[("lane", lane)], count));
+    let help = "0 while the configuration files are rejected, and the previous ones stay in force.";
+    page.gauge("nilas_config_last_reload_successful", help)
+        .sample(&[], u8::from(reload.error.is_none()));
     page.into_text()
 }

@@ -21,6 +21,8 @@ pub struct Prices {
 pub(crate) struct Savings<'a> {
     requests: u64,
     bytes: u64,
+    /// The same two with their signs, which the money is computed from.
+    balance: [i64; 2],
     money: f64,
     currency: &'a str,
 }
@@ -52,6 +54,7 @@ impl Prices {
         Savings {
             requests: requests as u64,
             bytes: bytes as u64,
+            balance: [requests as i64, bytes as i64],
             money: if money > 0.0 { money } else { 0.0 },
             currency: &self.currency,
         }
