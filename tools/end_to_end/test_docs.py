@@ -86,3 +86,8 @@ def test_every_setting_and_metric_that_a_guide_names_is_in_the_reference(name):
             assert f"| `{key}` |" in table, f"{section}.{key}"
     metrics = set(re.findall(r"nilas_\w+", page.read("docs/METRICS.md")))
     assert sorted(set(re.findall(r"`(nilas_\w+)[`{]", text)) - metrics) == []
+
+
+def test_every_record_that_the_benchmarks_cite_exists():
+    cited = set(re.findall(r"\d{4}-\d\d-\d\dT\d{6}Z[\w.-]*\w", page.read("docs/BENCHMARKS.md")))
+    assert cited and sorted(cited - {path.name for path in REPOSITORY.glob("perf/record/*")}) == []
