@@ -123,7 +123,7 @@ pub(crate) async fn document<T: DeserializeOwned>(response: OriginAnswer) -> Res
     quick_xml::de::from_reader(&body[..]).map_err(|error| {
         Failure::from(match quick_xml::de::from_reader(&body[..]) {
             Ok(ErrorDocument { code, message }) => format!("{code}: {message}"),
-            Err(_) => format!("the response is not S3's XML ({error}); check the endpoint"),
+            Err(_) => format!("the response is not S3's XML ({error}); check --endpoint"),
         })
     })
 }
