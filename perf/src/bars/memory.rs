@@ -94,7 +94,8 @@ impl Bars<'_> {
         let mut streams = [
             Stream { pace: Pace::Constant(rate), ..hits },
             Stream { pace: Pace::Constant(TAIL_SCAN_RATE), ..scan.stream(&to, &requester) },
-            each_second(&node, &ADMIN_PAGES[..1]),
+            // The admin port closes a connection after a minute.
+            Stream { allow_errors: true, ..each_second(&node, &ADMIN_PAGES[..1]) },
         ];
         let phases = lengthened(&testbed, TAIL_DURATIONS);
         // From the middle: a scan-resistant policy has kept the first objects.
