@@ -225,16 +225,16 @@ fn prepare(shard: &Rc<Shard>, want: BlockWant) {
 
 /// Answers [`Call::Prepare`]: where memory or the origin is short, those who wait go first.
 pub fn begin_ahead(shard: &Rc<Shard>, want: &BlockWant) {
-    // First: the origin's health is behind a lock, which a warm read must not take.
-    if missing(shard, want).is_none() || shard.lines.borrow().has(want.class, Lack::Fill) {
-        return;
-    }
-    let usage = shard.stores.borrow_mut().of(want.class).usage();
-    if has_room_ahead(&usage, want.range.len())
+    let usage = || shard.stores.borrow_mut().of(want.class).usage();
+    // In this order: the origin's health is behind a lock, which a warm read must not take.
+    if missing(shard, want).is_some()
+        && !shard.lines.borrow().has(want.class, Lack::Fill)
+        && has_room_ahead(&usage(), want.range.len())
         && shard.origin.of(&want.mapping.name.bucket).is_at_ease()
     {
         begin_missing(shard, want);
     }
+    shard.stores.borrow_mut().of(want.class).await_read(want.id());
 }
 
 /// Whether a store has room for so many bytes of which nobody waits for the first.

@@ -4,6 +4,7 @@
 //! a policy of `eviction` chooses who leaves.
 
 use std::cell::RefCell;
+use std::collections::VecDeque;
 use std::hash::{Hash, Hasher};
 use std::io;
 use std::rc::Rc;
@@ -17,6 +18,7 @@ use config::Geometry;
 use fill::Fill;
 use index::{BlockNumber, Index};
 
+mod awaited;
 mod config;
 mod fill;
 mod index;
@@ -125,6 +127,8 @@ pub struct Store {
     arena: Arena,
     index: Index,
     eviction: Box<dyn Eviction>,
+    /// Blocks that the policy does not know yet, with the bytes that they hold; the oldest first.
+    awaited: VecDeque<(BlockId, u64)>,
     /// Fills whose permit was dropped before its end, not settled yet.
     abandoned: Rc<RefCell<Vec<Fill>>>,
     hits: u64,
@@ -142,6 +146,7 @@ impl Store {
             arena,
             index: Index::new(),
             eviction,
+            awaited: VecDeque::new(),
             abandoned: Rc::default(),
             hits: 0,
             evictions: 0,
@@ -181,10 +186,10 @@ impl Store {
             self.arena.note_large_read(&mut leases);
         }
         let is_new_read = block.note_read(want.start, want.start + bytes as u64);
-        if let Some(place) = block.place
-            && is_new_read
-        {
-            self.eviction.touch(place);
+        match block.place {
+            Some(place) if is_new_read => self.eviction.touch(place),
+            Some(_) => {}
+            None => self.stop_awaiting(id),
         }
         Read::Hit(leases)
     }
@@ -228,6 +233,7 @@ impl Store {
     /// Forgets a block at once. Its leased sectors live on until they are returned, and a fill of
     /// it goes on without effect.
     pub fn remove(&mut self, id: BlockId) {
+        self.awaited.retain(|(awaited, _)| *awaited != id);
         let Some(number) = self.index.find(id) else { return };
         if let Some(place) = self.index.get_mut(number).place.take() {
             self.eviction.remove(place);
@@ -238,6 +244,7 @@ impl Store {
     /// Has the policy count so many reads of a block that did not happen: for bytes that are known to be wanted, which
     /// a full store would else take for a scan's and let go first.
     pub fn credit(&mut self, id: BlockId, uses: u8) {
+        self.stop_awaiting(id);
         if let Some(place) = self.index.find(id).and_then(|number| self.index.get(number).place) {
             (0..uses).for_each(|_| self.eviction.touch(place));
         }
@@ -325,7 +332,11 @@ impl Store {
             return true;
         }
         let index = &self.index;
-        let Some(id) = self.eviction.evict(&|id| index.may_leave(id)) else { return false };
+        let Some(id) = self.eviction.evict(&|id| index.may_leave(id)) else {
+            let Some(&(oldest, _)) = self.awaited.front() else { return false };
+            self.stop_awaiting(oldest);
+            return self.evict();
+        };
         let number = self.index.find(id).expect("a policy holds blocks of the index alone");
         self.index.get_mut(number).place = None;
         self.evictions += 1;

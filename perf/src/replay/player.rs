@@ -300,6 +300,7 @@ impl<'a> Player<'a> {
         if has_room_ahead(&usage, want.range.len()) {
             self.begin_missing(want);
         }
+        self.store(want).await_read(want.id());
     }
 
     /// The origin answers, in the order in which it was asked.

@@ -191,7 +191,10 @@ impl Store {
         match block.place {
             _ if kept == 0 => {}
             Some(place) => self.eviction.grow(place, weight_bytes),
-            None => block.place = Some(self.eviction.insert(block.id, weight_bytes)),
+            None => match self.awaited.iter_mut().find(|(id, _)| *id == block.id) {
+                Some((_, held_bytes)) => *held_bytes += weight_bytes,
+                None => block.place = Some(self.eviction.insert(block.id, weight_bytes)),
+            },
         }
         self.drop_if_unused(fill.block);
     }

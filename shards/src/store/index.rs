@@ -21,7 +21,7 @@ pub(super) struct Block {
     pub(super) linked: bool,
     /// Fills that have not ended.
     pub(super) fills: u32,
-    /// With the policy: exactly while it is linked and holds a sector.
+    /// With the policy: exactly while it is linked, holds a sector and is not awaited.
     pub(super) place: Option<Place>,
     pub(super) sectors: SectorTable,
     /// Where the next read of the same reader begins; `None` before the first.
@@ -33,6 +33,11 @@ pub(super) struct Block {
 }
 
 impl Block {
+    /// Whether neither the policy nor a reader has met it.
+    pub(super) fn is_new(&self) -> bool {
+        self.place.is_none() && self.read_end.is_none()
+    }
+
     /// Notes a read; whether it is a use of its own. A read that goes on where the last one
     /// ended, or that gets what it missed before, is the same use; so is the first read after the
     /// first fill, which is what the fill was for.
