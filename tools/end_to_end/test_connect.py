@@ -117,10 +117,19 @@ def test_trino(nodes, placeholders, tmp_path):
     with Child("Trino", command, tmp_path / "log", environment()) as trino:
         until("Trino starts", lambda: "SERVER STARTED" in trino.text() or trino.process.poll() is not None, 600)
         assert trino.process.poll() is None, trino.text()[-4000:]
-        request = urllib.request.Request(f"{url}/v1/statement", b"SELECT * FROM lake.db.words", {"X-Trino-User": "test"})
         rows = []
-        while request:
-            page = json.load(urllib.request.urlopen(request))
-            assert "error" not in page, page["error"]
-            rows, request = rows + page.get("data", []), page.get("nextUri")
+
+        def is_scheduled():
+            request = urllib.request.Request(f"{url}/v1/statement", b"SELECT * FROM lake.db.words", {"X-Trino-User": "test"})
+            while request:
+                page = json.load(urllib.request.urlopen(request))
+                # Trino says that it has started before it has discovered its own worker.
+                if page.get("error", {}).get("errorName") == "NO_NODES_AVAILABLE":
+                    return False
+                assert "error" not in page, page["error"]
+                rows.extend(page.get("data", []))
+                request = page.get("nextUri")
+            return True
+
+        until("Trino has a worker", is_scheduled, 60)
     assert rows == [[WORD]]
