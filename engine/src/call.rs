@@ -26,7 +26,7 @@ use crate::purge::{Heard, Purge};
 use crate::put::Brought;
 use crate::residency::{self, ResidentCall};
 use crate::shard::Shard;
-use crate::{authority, fill, invalidate, open, purge, relief, written};
+use crate::{authority, disk, fill, invalidate, open, purge, relief, written};
 
 /// One call between shards.
 #[derive(Debug)]
@@ -60,6 +60,8 @@ pub enum Call {
     /// To every shard: what lies under these roots of tables, or was believed on a catalog's word, is to be asked for anew
     /// where nobody vouches for it.
     Unlisted(Arc<TableRoots>),
+    /// To every shard: answered once its mappings and its metadata are back from the cache device.
+    Recovered,
     /// To the home: no table lists these files any more.
     Retire(RetireCall),
     /// To the home: which version is known, if any? The origin is not asked.
@@ -344,6 +346,7 @@ pub fn serve(shard: &Rc<Shard>, mut delivered: Delivered<Call>) {
             delivered.reply();
         }
         Call::Unlisted(_) => authority::serve_unlisted(shard, delivered),
+        Call::Recovered => disk::serve_recovered(shard, delivered),
         Call::Retire(_) => authority::serve_retire(shard, delivered),
         Call::Peek(name, mapping) => {
             *mapping = residency::peek_here(shard, ObjectName::as_ref(name));

@@ -19,14 +19,14 @@ use nilas_shards::area::{
 };
 use nilas_shards::disk::{AreaPlace, PAGE_BYTES};
 use nilas_shards::store::FillPermit;
-use nilas_shards::{File, Reactor};
+use nilas_shards::{Delivered, File, Reactor};
 use tokio::sync::Semaphore;
 
 pub use budget::{DiskBudget, StoreBudget};
 pub use place::ShardDisk;
 pub use watch::{DevicePlace, watch};
 
-use crate::call::BlockWant;
+use crate::call::{BlockWant, Call};
 use crate::fill;
 use crate::mapping::StoreClass;
 use crate::metrics::{DiskCount, Resource, ShardCounters};
@@ -42,8 +42,8 @@ const BACKLOG_MAX: usize = 1024;
 /// Fills of a shard that read from the device at a time.
 const READERS_MAX: usize = 64;
 
-/// How often a shard that stops looks whether all that waited has been written.
-const CLOSE_LOOK_INTERVAL: Duration = Duration::from_millis(5);
+/// How often a shard looks whether an area is recovered, or all that waited has been written.
+const LOOK_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Where a run of missing bytes is to come from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -145,13 +145,27 @@ pub async fn recover(shard: Rc<Shard>) {
     shard.counters.disk_is_recovered();
 }
 
+/// Answers [`Call::Recovered`].
+pub fn serve_recovered(shard: &Rc<Shard>, delivered: Delivered<Call>) {
+    let waiting = Rc::clone(shard);
+    shard.spawn(async move {
+        if let (Some(persist), Some(disk)) = (&waiting.persist, &waiting.disk) {
+            persist.taken_back().await;
+            while !disk.metadata.is_recovered() {
+                waiting.reactor.sleep(LOOK_INTERVAL).await;
+            }
+        }
+        delivered.reply();
+    });
+}
+
 /// Writes what is on its way, so that the next start finds it fast.
 pub async fn close(shard: &Shard) {
     let Some(disk) = &shard.disk else { return };
     let is_known = || disk.metadata.is_recovered() && disk.data.is_recovered();
     // What waits for a device that is not known yet is not waited for.
     while !disk.backlog.borrow().is_empty() && is_known() {
-        shard.reactor.sleep(CLOSE_LOOK_INTERVAL).await;
+        shard.reactor.sleep(LOOK_INTERVAL).await;
     }
     disk.metadata.close().await;
     disk.data.close().await;

@@ -4,6 +4,7 @@
 
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use nilas_base::ByteRange;
@@ -26,6 +27,8 @@ const INNER_READS_MAX: usize = 16;
 pub const INNER_READ_BYTES_MAX: u64 = 64 << 20;
 /// How often a read begins anew because its version has gone from the origin.
 const RESTARTS_MAX: usize = 3;
+/// How long the first reads wait for the cache device: one that hangs must not stop warming.
+const RECOVERY_WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// What is to be read.
 #[derive(Clone, Debug)]
@@ -154,6 +157,11 @@ impl InnerReadPort {
 
 /// Reads what is asked for, some at a time, until nobody can ask any more.
 pub async fn serve(shard: Rc<Shard>, mut queue: InnerReadQueue) {
+    // An object that is opened before the journal is read gets a new version, which orphans all its blocks on the
+    // device. Warming opens every file of every table.
+    if shard.disk.is_some() {
+        let _ = shard.reactor.timeout(RECOVERY_WAIT_MAX, shard.call_all(|| Call::Recovered)).await;
+    }
     let places = Rc::new(Semaphore::new(INNER_READS_MAX));
     while let Some(order) = queue.orders.recv().await {
         let acquired = places.acquire().await.map(tokio::sync::SemaphorePermit::forget);

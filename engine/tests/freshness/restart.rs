@@ -21,6 +21,7 @@ on_both_bodies! {
     a_list_of_deletes_before_a_restart_is_seen_after_it
     a_write_of_unknown_outcome_is_held_after_a_restart
     a_purge_holds_beyond_a_restart
+    warming_right_after_a_restart_keeps_what_the_device_holds
     with_the_origin_down_a_restarted_node_serves_the_tail_of_a_data_file
 }
 
@@ -50,14 +51,18 @@ impl House {
     }
 
     fn start(&self) -> TestNode {
+        let node = self.start_recovering();
+        // It waits until the journals are read.
+        purge(&node, PurgeScope::Key("none".to_owned()));
+        node
+    }
+
+    fn start_recovering(&self) -> TestNode {
         let path = self.disk.path().to_str().expect("a temporary path is text");
         let budgets = ["--disk.data_bytes", "34MiB", "--disk.metadata_bytes", "32MiB"];
         let small = ["--disk.mapping_bytes", "16MiB", "--cache.block_bytes", "1MiB"];
         let flags = [&["--disk.path", path][..], &budgets, &small].concat();
-        let node = node_before(&self.origin, self.ring, &flags);
-        // It waits until the journals are read.
-        purge(&node, PurgeScope::Key("none".to_owned()));
-        node
+        node_before(&self.origin, self.ring, &flags)
     }
 
     fn head(&self, node: &TestNode, key: &str) -> (u16, usize) {
@@ -86,6 +91,26 @@ fn what_never_changes_is_told_without_a_question_after_a_restart(ring: RingBody)
         }
         assert!(node.client().get(&target(KEYS[1]), &[]).body == noise(2, 3000));
     }
+}
+
+fn warming_right_after_a_restart_keeps_what_the_device_holds(ring: RingBody) {
+    let house = House::read_once(ring);
+    let warm = |node: &TestNode, key: &str| {
+        let (bucket, key, range) = (BUCKET.to_owned(), key.to_owned(), RangeForm::Absent);
+        let what = InnerRead { bucket, key, range, tail_start: None, gives_bytes: false };
+        node.node().control().block_on(node.node().inner_reads().read(what)).expect("it is there");
+    };
+    let reads = || KEYS.map(|key| house.origin.reads(&target(key)));
+    // A node that stops before it knows its device drops what it was to write.
+    let node = house.start();
+    eventually("it has recovered", || !node.node().metrics().is_recovering());
+    KEYS.iter().for_each(|key| warm(&node, key));
+    drop(node);
+    let before = reads();
+    for key in KEYS[1..].repeat(2) {
+        warm(&house.start_recovering(), key);
+    }
+    assert_eq!(reads(), before);
 }
 
 fn with_the_origin_down_a_restarted_node_tells_what_it_knows(ring: RingBody) {

@@ -14,7 +14,8 @@ import tempfile
 import rich.console
 import rich.progress
 
-from .. import compaction, engine, node, tables, watch
+from .. import compaction, device, engine, node, tables, watch
+from ..client import until
 from ..recorder import BINARIES, REPOSITORY, Recorder
 from ..seaweed import Seaweed
 from . import lake
@@ -22,6 +23,7 @@ from . import lake
 # DuckDB alone reads from nginx too: the bare Parquet files, and the whole tables.
 FLOORS = ["nginx-parquet", "nginx-iceberg"]
 WAYS = ["direct", "cold", "warm", "restarted"]
+RECOVERY_SECONDS_MAX = 120
 
 
 @dataclasses.dataclass
@@ -81,14 +83,17 @@ class _Wave:
         keys |= {"disk.metadata_bytes": "128MiB", "disk.mapping_bytes": "64MiB"}
         self.read(name, latency_ms, "direct", origin)
         cache = self._kept(node.Node(origin, folder, keys, self.options.shards))
+        _wait_for_device(cache)
         self.read(name, latency_ms, "cold", cache.endpoint)
         self.read(name, latency_ms, "warm", cache.endpoint)
         if name == "duckdb":
             self.read(name, latency_ms, "nginx-parquet", self.static, as_parquet=True)
             self.read(name, latency_ms, "nginx-iceberg", self.static)
+        device.until_nothing_is_written(cache)
         cache.stop()
         watched = [watch.catalog_settings(self.seaweed)]
         cache = self._kept(node.Node(origin, folder, keys, self.options.shards, catalogs=watched))
+        _wait_for_device(cache)
         self._wait_for(cache)
         self.read(name, latency_ms, "restarted", cache.endpoint)
         return cache
@@ -122,6 +127,10 @@ class _Wave:
     def _kept(self, server):
         self.stack.callback(server.stop)
         return server
+
+
+def _wait_for_device(cache):
+    until("the device is recovered", lambda: device.is_recovered(cache), RECOVERY_SECONDS_MAX)
 
 
 def _work(job):
