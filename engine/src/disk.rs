@@ -291,12 +291,14 @@ fn keep_now(shard: &Shard, disk: &DiskTier, want: &BlockWant, run: ByteRange) ->
     while at < run.end {
         // Cut at the same places always, so that a record is made needless by the next one of its piece.
         let end = (at + 1).next_multiple_of(longest).min(run.end);
-        let pieces = store.pieces(want.id(), ByteRange::new(at, end));
-        if pieces.is_empty() {
+        let leases = store.lease_for_write(want.id(), ByteRange::new(at, end));
+        let leased_end = at + leases.iter().map(|lease| lease.len() as u64).sum::<u64>();
+        let pieces = store.pieces(want.id(), ByteRange::new(leased_end, end));
+        if leases.is_empty() && pieces.is_empty() {
             area.note_lost();
             return nothing;
         }
-        match area.offer(want.id(), &identity, at as u32, &pieces) {
+        match area.offer_leased(want.id(), &identity, at as u32, (leases, &pieces)) {
             Offered::Taken | Offered::Held => at = end,
             Offered::Busy => return ByteRange::new(at, run.end),
             Offered::Refused => return nothing,

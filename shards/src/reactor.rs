@@ -9,6 +9,7 @@ use crate::buffer::Buffer;
 use crate::doorbell::Doorbell;
 use crate::executor::Executor;
 use crate::file::File;
+use crate::gather::GatherList;
 use crate::listener::Listener;
 use crate::operation::{Keeper, Operations};
 use crate::parts::{HeadBuffer, Parts, Pools};
@@ -175,11 +176,11 @@ impl Reactor {
     pub async fn write_at(
         &self,
         file: &File,
-        buffer: Buffer,
+        bytes: impl Into<GatherList>,
         offset_bytes: u64,
     ) -> (io::Result<usize>, Buffer) {
-        let file = file.clone();
-        let operation = Operation::WriteAt { file: file.clone(), buffer, offset_bytes };
+        let (file, bytes) = (file.clone(), bytes.into());
+        let operation = Operation::WriteAt { file: file.clone(), bytes, offset_bytes };
         match self.operate(operation, Keeper::File(file)).await {
             Outcome::Written(result, buffer) => (result, buffer),
             other => unreachable!("a write gives its buffer back: {other:?}"),

@@ -11,6 +11,7 @@ use crate::buffer::Buffer;
 use crate::doorbell::Doorbell;
 use crate::endpoint::{Endpoint, EndpointKey, Transport};
 use crate::file::File;
+use crate::gather::GatherList;
 use crate::parts::Parts;
 use crate::received::Received;
 use std::fmt;
@@ -135,7 +136,7 @@ pub enum Operation {
         /// An open file.
         file: File,
         /// With something filled.
-        buffer: Buffer,
+        bytes: GatherList,
         /// Where in the file.
         offset_bytes: u64,
     },

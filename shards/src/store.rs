@@ -40,6 +40,10 @@ pub const READ_BYTES_MAX: u64 = 256 << 10;
 /// copying 64 KiB.
 const ZERO_COPY_BYTES_MIN: usize = 128 << 10;
 
+/// Writes to the device lease sectors while less than one part in so many of the ceiling is leased, which is 3 % of
+/// the arena. A device that hangs then starves no reader, and sectors that eviction cannot free yet are few.
+const WRITE_LEASES_DIVISOR: u32 = 8;
+
 /// A block: which version of which object (in which geometry, from which origin), and which block
 /// of it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -228,6 +232,25 @@ impl Store {
             }
         }
         pieces
+    }
+
+    /// Leases the whole sectors at the start of `wanted`, as far as leases are plentiful, for a write to the device.
+    /// Counts as no use of the block.
+    pub fn lease_for_write(&mut self, id: BlockId, wanted: ByteRange) -> Vec<Lease> {
+        let sector_bytes = self.geometry.sector_bytes;
+        let is_aligned = wanted.start.is_multiple_of(sector_bytes.into());
+        let Some(number) = self.index.find(id).filter(|_| is_aligned) else { return Vec::new() };
+        self.arena.take_returns();
+        let leased_max = self.arena.slots_leased_max(ReadKind::Small) / WRITE_LEASES_DIVISOR;
+        let spare = leased_max.saturating_sub(self.arena.counts().leased);
+        let count = (wanted.len() / u64::from(sector_bytes)).min(spare.into());
+        let first = self.geometry.sector_at(wanted.start);
+        let sectors = self.index.get(number).sectors.contiguous_from(first).take(count as usize);
+        let leases = sectors.map_while(|sector| {
+            let is_whole = self.arena.filled_bytes(sector.slot) == sector_bytes;
+            is_whole.then(|| self.arena.lease(sector.slot, 0..sector_bytes, ReadKind::Large))?
+        });
+        leases.collect()
     }
 
     /// Forgets a block at once. Its leased sectors live on until they are returned, and a fill of

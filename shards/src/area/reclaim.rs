@@ -150,9 +150,16 @@ impl Area {
         let slices: Vec<&[u8]> = pieces.iter().flat_map(DiskBytes::pieces).collect();
         let first_byte = range.start as u32;
         let identity = &*header.identity;
-        let offer = Offer { block, identity, first_byte, pieces: &slices, is_carry_over: true };
+        let mut offer = Offer {
+            block,
+            identity,
+            first_byte,
+            pieces: &slices,
+            leases: Vec::new(),
+            is_carry_over: true,
+        };
         loop {
-            match self.append(&offer) {
+            match self.append(&mut offer) {
                 // Of those that make room this is one: only writes in flight help it.
                 Offered::Busy if self.writes_are_in_flight() => self.changed.next().await,
                 Offered::Busy | Offered::Refused => return,

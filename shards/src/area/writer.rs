@@ -13,7 +13,8 @@ use crate::disk::{
     IDENTITY_BYTES_MAX, PAGE_BYTES, PageSeed, Place, RecordHeader, Run, SegmentHeader, Summary,
     SummaryEntry, header_pages, pages_of,
 };
-use crate::store::BlockId;
+use crate::gather::GatherList;
+use crate::store::{BlockId, Lease};
 
 /// Data of a record at most: with its header it fills one operation.
 pub const RECORD_DATA_BYTES_MAX: u32 = 448 << 10;
@@ -59,7 +60,7 @@ pub(super) struct Writer {
 /// Records that will be written together, one behind the other.
 struct Gathering {
     number: u64,
-    buffer: Buffer,
+    bytes: GatherList,
     life: SegmentHeader,
     first_page: u32,
     records: Vec<Gathered>,
@@ -76,14 +77,20 @@ pub(super) struct Offer<'a> {
     pub(super) identity: &'a [u8],
     /// Where in the block it begins: at a page.
     pub(super) first_byte: u32,
-    /// Its bytes, in pieces.
+    /// Its first bytes, whole pages that are written from where they are.
+    pub(super) leases: Vec<Lease>,
+    /// The rest, which is copied.
     pub(super) pieces: &'a [&'a [u8]],
     pub(super) is_carry_over: bool,
 }
 
 impl Offer<'_> {
     fn data_bytes(&self) -> usize {
-        self.pieces.iter().map(|piece| piece.len()).sum()
+        self.leased_bytes() + self.pieces.iter().map(|piece| piece.len()).sum::<usize>()
+    }
+
+    fn leased_bytes(&self) -> usize {
+        self.leases.iter().map(|lease| lease.len()).sum()
     }
 
     fn header_pages(&self) -> u32 {
@@ -153,7 +160,18 @@ impl AreaStore {
         first_byte: u32,
         pieces: &[&[u8]],
     ) -> Offered {
-        let offer = Offer { block, identity, first_byte, pieces, is_carry_over: false };
+        self.offer_leased(block, identity, first_byte, (Vec::new(), pieces))
+    }
+
+    /// The same for the bytes of `leases`, which are whole pages and are not copied, followed by those of `pieces`.
+    pub fn offer_leased(
+        &self,
+        block: BlockId,
+        identity: &[u8],
+        first_byte: u32,
+        (leases, pieces): (Vec<Lease>, &[&[u8]]),
+    ) -> Offered {
+        let mut offer = Offer { block, identity, first_byte, leases, pieces, is_carry_over: false };
         let bytes = offer.data_bytes();
         assert!((1..=RECORD_DATA_BYTES_MAX as usize).contains(&bytes), "{bytes} bytes to keep");
         let start = u64::from(first_byte);
@@ -161,7 +179,7 @@ impl AreaStore {
         if self.find(block, range) == Some(range) {
             return Offered::Held;
         }
-        let offered = self.0.append(&offer);
+        let offered = self.0.append(&mut offer);
         if offered == Offered::Refused {
             self.note_lost();
         }
@@ -198,7 +216,7 @@ impl AreaStore {
 
 impl Area {
     /// Gathers a record, if there is room for it now.
-    pub(super) fn append(self: &Rc<Self>, offer: &Offer<'_>) -> Offered {
+    pub(super) fn append(self: &Rc<Self>, offer: &mut Offer<'_>) -> Offered {
         let pages = offer.pages();
         if !self.may_append(offer) {
             return Offered::Refused;
@@ -222,7 +240,7 @@ impl Area {
         let has_room = {
             let writer = self.writer.borrow();
             let gathering = writer.gathering.as_ref();
-            gathering.is_some_and(|it| it.buffer.room() >= pages as usize * PAGE_BYTES)
+            gathering.is_some_and(|it| it.bytes.room() >= pages as usize * PAGE_BYTES)
         };
         if has_room {
             return true;
@@ -283,8 +301,8 @@ impl Area {
             buffer.extend_from_slice(&life.encode());
             first_page = 0;
         }
-        let records = Vec::new();
-        writer.gathering = Some(Gathering { number, buffer, life, first_page, records });
+        let (bytes, records) = (buffer.into(), Vec::new());
+        writer.gathering = Some(Gathering { number, bytes, life, first_page, records });
         drop((writer, segments));
         let area = Rc::clone(self);
         self.reactor.spawn(async move {
@@ -299,28 +317,35 @@ impl Area {
     }
 
     /// Puts a record, for which there is room, behind what was gathered.
-    fn put(&self, offer: &Offer<'_>) {
+    fn put(&self, offer: &mut Offer<'_>) {
         let mut writer = self.writer.borrow_mut();
         let gathering = writer.gathering.as_mut().expect("there is room in it");
         let (header_pages, pages) = (offer.header_pages(), offer.pages());
-        let bytes = &mut gathering.buffer.unfilled_mut()[..pages as usize * PAGE_BYTES];
+        let buffer = gathering.bytes.buffer_mut();
+        let mut data_offset = buffer.len() + header_pages as usize * PAGE_BYTES;
+        let bytes = &mut buffer.unfilled_mut()[..pages as usize * PAGE_BYTES];
         let (header_bytes, data) = bytes.split_at_mut(header_pages as usize * PAGE_BYTES);
-        let mut rest = &mut *data;
+        let mut rest = &mut data[offer.leased_bytes()..];
         for piece in offer.pieces {
             let (now, later) = rest.split_at_mut(piece.len());
             now.copy_from_slice(piece);
             rest = later;
         }
         rest.fill(0);
-        let data = &data[..offer.data_bytes()];
+        let copied = &data[offer.leased_bytes()..offer.data_bytes()];
+        let pieces: Vec<&[u8]> = offer.leases.iter().map(|it| &it[..]).chain([copied]).collect();
         let seed = PageSeed { block: offer.block, life: gathering.life };
-        let header = RecordHeader::new(seed, offer.identity, offer.first_byte, data);
+        let header = RecordHeader::of_pieces(seed, offer.identity, offer.first_byte, &pieces);
         let mut segments = self.segments.borrow_mut();
         let open = segments.open.as_mut().expect("the gathering's segment is open");
         let place = Place { segment: open.life.number, page: open.next_page };
         header_bytes.fill(0);
         header.encode_into(place.page, header_bytes);
-        gathering.buffer.advance(pages as usize * PAGE_BYTES);
+        buffer.advance(pages as usize * PAGE_BYTES);
+        for lease in offer.leases.drain(..) {
+            data_offset += lease.len();
+            gathering.bytes.replace(data_offset - lease.len(), lease);
+        }
 
         let (first_byte, data_bytes) = (header.first_byte, header.data_bytes);
         let (block, page) = (offer.block, place.page);
@@ -339,9 +364,9 @@ impl Area {
         let pin = self.begin_write(gathering.life.number);
         let area = Rc::clone(self);
         self.reactor.spawn(async move {
-            let Gathering { buffer, life, first_page, records, .. } = gathering;
+            let Gathering { bytes, life, first_page, records, .. } = gathering;
             let offset = area.segments.borrow().offset(life.number, first_page);
-            let (is_written, mut buffer) = area.write(buffer, offset).await;
+            let (is_written, mut buffer) = area.write(bytes, offset).await;
             area.writer.borrow_mut().unindexed -= records.len() as u64;
             if is_written {
                 area.index_records(records, life);
@@ -369,15 +394,15 @@ impl Area {
         let pin = self.begin_write(life.number);
         let area = Rc::clone(self);
         self.reactor.spawn(async move {
-            let (is_written, _) = area.write(buffer, offset).await;
+            let (is_written, _) = area.write(buffer.into(), offset).await;
             area.end_write(pin, is_written);
         });
     }
 
     /// Writes a whole buffer; whether the device took it.
-    async fn write(&self, buffer: Buffer, offset: u64) -> (bool, Buffer) {
+    async fn write(&self, list: GatherList, offset: u64) -> (bool, Buffer) {
         let _turn = self.queue.turn(IoClass::Fill).await;
-        let (written, buffer) = self.reactor.write_at(&self.file, buffer, offset).await;
+        let (written, buffer) = self.reactor.write_at(&self.file, list, offset).await;
         let bytes = written.inspect_err(|error| self.note_error(error)).unwrap_or(0);
         self.count(|counts| counts.written_bytes += bytes as u64);
         (bytes == buffer.len(), buffer)

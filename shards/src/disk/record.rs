@@ -79,7 +79,21 @@ impl RecordHeader {
     /// Where there is no byte, or there are more than a block has, or the run does not begin at a page, or the
     /// identity is too long.
     pub fn new(seed: PageSeed, identity: &[u8], first_byte: u32, data: &[u8]) -> RecordHeader {
-        assert!((1..=DATA_BYTES_MAX).contains(&data.len()), "{} bytes in a record", data.len());
+        RecordHeader::of_pieces(seed, identity, first_byte, &[data])
+    }
+
+    /// The same of bytes in pieces, all but the last of which are whole pages.
+    pub fn of_pieces(
+        seed: PageSeed,
+        identity: &[u8],
+        first_byte: u32,
+        pieces: &[&[u8]],
+    ) -> RecordHeader {
+        let data_bytes = pieces.iter().fold(0, |before: usize, piece| {
+            assert!(before.is_multiple_of(PAGE_BYTES), "a piece that begins at {before}");
+            before + piece.len()
+        });
+        assert!((1..=DATA_BYTES_MAX).contains(&data_bytes), "{data_bytes} bytes in a record");
         assert!(
             (first_byte as usize).is_multiple_of(PAGE_BYTES),
             "a run that begins at {first_byte}"
@@ -90,8 +104,8 @@ impl RecordHeader {
             block: seed.block,
             identity: identity.into(),
             first_byte,
-            data_bytes: data.len() as u32,
-            page_checksums: page_checksums(seed, data),
+            data_bytes: data_bytes as u32,
+            page_checksums: page_checksums(seed, pieces),
         }
     }
 
@@ -232,8 +246,8 @@ fn seed(life: SegmentHeader, page: u32) -> [u8; SEED_BYTES + 4] {
     seed
 }
 
-/// The checksums of all pages of `data`, the last filled up with zeros.
-fn page_checksums(seed: PageSeed, data: &[u8]) -> Box<[u32]> {
+/// The checksums of all pages, the last filled up with zeros.
+fn page_checksums(seed: PageSeed, pieces: &[&[u8]]) -> Box<[u32]> {
     let checksums = seed.checksums();
     let checksum = |(number, piece): (u32, &[u8])| {
         if piece.len() == PAGE_BYTES {
@@ -243,7 +257,7 @@ fn page_checksums(seed: PageSeed, data: &[u8]) -> Box<[u32]> {
         page[..piece.len()].copy_from_slice(piece);
         checksums.of(number, &page)
     };
-    (0..).zip(data.chunks(PAGE_BYTES)).map(checksum).collect()
+    (0..).zip(pieces.iter().flat_map(|piece| piece.chunks(PAGE_BYTES))).map(checksum).collect()
 }
 
 #[cfg(test)]

@@ -67,6 +67,25 @@ fn what_was_filled_is_read_across_sectors() {
 }
 
 #[test]
+fn writes_lease_whole_sectors_and_leave_most_leases_to_readers() {
+    let config = StoreConfig { leases_bytes_max: Some(5 * BLOCK), ..config(20) };
+    let mut store = Store::new(config, Box::new(S3Fifo::new())).unwrap();
+    fill(&mut store, 1, range(0, 3 * SECTOR + 1));
+    fill(&mut store, 2, range(0, BLOCK));
+    assert!(store.lease_for_write(id(1), range(1, BLOCK)).is_empty());
+    let first = store.lease_for_write(id(1), range(SECTOR, BLOCK));
+    let second = store.lease_for_write(id(2), range(0, BLOCK));
+    assert_eq!((first.len(), second.len(), store.usage().hits), (2, 3, 0));
+    store.remove(id(1));
+    fill(&mut store, 3, range(0, BLOCK));
+    assert_eq!(first[1][..], content(1, range(2 * SECTOR, 3 * SECTOR)));
+    assert!(store.lease_for_write(id(3), range(0, BLOCK)).is_empty());
+    check_hit(&mut store, 3, range(0, BLOCK), range(0, BLOCK));
+    drop((first, second));
+    assert_eq!(store.lease_for_write(id(3), range(0, 5 * SECTOR - 1)).len(), 4);
+}
+
+#[test]
 fn a_read_gives_the_prefix_that_is_there() {
     let mut store = store(4);
     fill(&mut store, 1, range(0, 2 * SECTOR));

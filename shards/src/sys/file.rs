@@ -2,7 +2,7 @@
 //! read them. What is done with them in the ring is in `uring`; nothing here waits for a completion.
 
 use std::ffi::CString;
-use std::io::{self, IoSliceMut};
+use std::io::{self, IoSlice, IoSliceMut};
 use std::mem::MaybeUninit;
 use std::os::fd::AsRawFd;
 use std::os::unix::ffi::OsStrExt;
@@ -20,6 +20,19 @@ pub(crate) fn read_vectored_at(
     // descriptor is open while the file is borrowed.
     let read = unsafe { libc::preadv(file.as_raw_fd(), slices.as_mut_ptr().cast(), count, offset) };
     usize::try_from(read).map_err(|_| io::Error::last_os_error())
+}
+
+/// Writes the slices from `offset` on, one behind the other; may write fewer bytes.
+pub(crate) fn write_vectored_at(
+    file: &std::fs::File,
+    slices: &[IoSlice<'_>],
+    offset: u64,
+) -> io::Result<usize> {
+    let count = i32::try_from(slices.len()).map_err(|_| io::ErrorKind::InvalidInput)?;
+    let offset = libc::off_t::try_from(offset).map_err(|_| io::ErrorKind::InvalidInput)?;
+    // SAFETY: as in `read_vectored_at`.
+    let written = unsafe { libc::pwritev(file.as_raw_fd(), slices.as_ptr().cast(), count, offset) };
+    usize::try_from(written).map_err(|_| io::Error::last_os_error())
 }
 
 /// What a filesystem says of itself.

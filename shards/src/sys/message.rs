@@ -1,21 +1,30 @@
-//! The message of one vectored send, the rooms of one vectored read: pointers to memory that its owner keeps in place.
+//! The message of one vectored send, the vector of one read or write: pointers to memory that its owner keeps in place.
 //! Building it is safe; giving it to the kernel is done in this room only, by who keeps the owner.
 
 use std::ptr;
 
 use crate::buffer::Buffer;
+use crate::gather::GatherList;
 
-/// The rooms of buffers that one read fills.
+/// The memory that one read fills, or one write takes.
 #[derive(Default)]
-pub(crate) struct Rooms(Vec<libc::iovec>);
+pub(crate) struct IoVector(Vec<libc::iovec>);
 
-impl Rooms {
-    pub(crate) fn of(buffers: &mut [Buffer]) -> Rooms {
+impl IoVector {
+    pub(crate) fn of_rooms(buffers: &mut [Buffer]) -> IoVector {
         let room = |buffer: &mut Buffer| {
             let room = buffer.unfilled_mut();
             libc::iovec { iov_base: room.as_mut_ptr().cast(), iov_len: room.len() }
         };
-        Rooms(buffers.iter_mut().map(room).collect())
+        IoVector(buffers.iter_mut().map(room).collect())
+    }
+
+    pub(crate) fn of_bytes(bytes: &GatherList) -> IoVector {
+        let slice = |slice: &[u8]| libc::iovec {
+            iov_base: slice.as_ptr().cast_mut().cast(),
+            iov_len: slice.len(),
+        };
+        IoVector(bytes.slices().map(slice).collect())
     }
 
     /// The vector, valid while this value lives and the memory that it points at stays where it is.

@@ -6,7 +6,7 @@ mod submission;
 mod work_hint;
 
 use super::eventfd::EventFd;
-use super::message::Rooms;
+use super::message::IoVector;
 use super::provided::BufferPool;
 use super::socket::{self, SocketAddress};
 use super::splice::Splicer;
@@ -14,6 +14,7 @@ use crate::buffer::{Buffer, advance_all};
 use crate::doorbell::Doorbell;
 use crate::endpoint::{Endpoint, EndpointKey, Transport};
 use crate::file::File;
+use crate::gather::GatherList;
 use crate::parts::Parts;
 use crate::received::Received;
 use crate::ring::{Completion, Operation, Outcome, RingOptions, RingWait, Token};
@@ -94,9 +95,13 @@ enum Held {
     Read(
         #[expect(dead_code, reason = "held for its descriptor")] File,
         Vec<Buffer>,
-        #[expect(dead_code, reason = "the kernel reads it")] Rooms,
+        #[expect(dead_code, reason = "the kernel reads it")] IoVector,
     ),
-    Write(#[expect(dead_code, reason = "held for its descriptor")] File, Buffer),
+    Write(
+        #[expect(dead_code, reason = "held for its descriptor")] File,
+        GatherList,
+        #[expect(dead_code, reason = "the kernel reads it")] IoVector,
+    ),
     Sync(#[expect(dead_code, reason = "held for its descriptor")] File),
 }
 
@@ -430,7 +435,7 @@ fn finished(held: Held, result: io::Result<usize>) -> Outcome {
             advance_all(&mut buffers, *result.as_ref().unwrap_or(&0));
             Outcome::Read(result, buffers)
         }
-        Held::Write(_, buffer) => Outcome::Written(result, buffer),
+        Held::Write(_, bytes, _) => Outcome::Written(result, bytes.into_buffer()),
         Held::Sync(_) => Outcome::Synced(result.map(|_| ())),
     }
 }

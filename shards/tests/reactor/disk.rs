@@ -1,7 +1,10 @@
 //! Claims about files, on all bodies: each has disks of its own kind, and refuses the others'.
 
 use crate::stage::Stage;
-use nilas_shards::{Buffer, File, SimulatedWorld};
+use nilas_base::ByteRange;
+use nilas_shards::eviction::S3Fifo;
+use nilas_shards::store::{BlockId, Store, StoreConfig};
+use nilas_shards::{Buffer, File, GatherList, SimulatedWorld};
 use std::io::ErrorKind;
 use std::time::Duration;
 
@@ -23,6 +26,34 @@ fn what_is_written_is_read_back(stage: &Stage) {
         let (count, buffer) = reactor.read_at(&file, Buffer::with_capacity(10), 1 << 30).await;
         assert_eq!((count.expect("the end is no error"), buffer.len()), (0, 0));
     });
+}
+
+fn leases_are_written_in_their_places_and_returned(stage: &Stage) {
+    let (reactor, file) = (stage.reactor(), stage.file(FILE_BYTES));
+    let config = StoreConfig {
+        budget_bytes: 1 << 20,
+        sector_bytes: 4096,
+        block_bytes: 1 << 16,
+        leases_bytes_max: None,
+        doorbell: reactor.doorbell(),
+    };
+    let mut store = Store::new(config, Box::new(S3Fifo::new())).expect("a small arena");
+    let pages = |bytes: &[u8]| bytes.iter().flat_map(|byte| [*byte; 4096]).collect::<Vec<_>>();
+    let (block, all) = (BlockId { version: [1; 16], index: 0 }, ByteRange::new(0, 3 * 4096));
+    let mut permit = store.begin_fill(block, all).expect("there is room");
+    store.append(&mut permit, &pages(b"XYZ"));
+    store.end_fill(permit);
+    let mut list = GatherList::from(Buffer::from_vec(pages(b"abcdef")));
+    for (page, lease) in [1, 2, 4].into_iter().zip(store.lease_for_write(block, all)) {
+        list.replace(page * 4096, lease);
+    }
+    stage.block_on(async {
+        assert_eq!(reactor.write_at(&file, list, 0).await.0.expect("the disk has room"), 6 * 4096);
+        let (_, read) = reactor.read_at(&file, Buffer::with_capacity(6 * 4096), 0).await;
+        assert!(read.filled() == pages(b"aXYdZf"));
+    });
+    store.take_returns();
+    assert_eq!(store.usage().leased_bytes, 0);
 }
 
 fn one_read_fills_several_buffers_one_behind_the_other(stage: &Stage) {
@@ -109,6 +140,7 @@ fn other_kind(stage: &Stage) -> File {
 
 on_bodies!([io_uring, epoll, simulated] {
     disk::what_is_written_is_read_back,
+    disk::leases_are_written_in_their_places_and_returned,
     disk::one_read_fills_several_buffers_one_behind_the_other,
     disk::a_read_ends_at_the_end_of_the_file,
     disk::a_dropped_read_keeps_its_file_and_buffer,

@@ -4,12 +4,12 @@
 use crate::buffer::{Buffer, advance_all};
 use crate::doorbell::Doorbell;
 use crate::file::File;
+use crate::gather::GatherList;
 use crate::ring::{Operation, Outcome, Token};
-use crate::sys::file::read_vectored_at;
+use crate::sys::file::{read_vectored_at, write_vectored_at};
 use crossbeam_queue::SegQueue;
 use std::collections::VecDeque;
-use std::io::{self, IoSliceMut};
-use std::os::unix::fs::FileExt;
+use std::io::{self, IoSlice, IoSliceMut};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::thread::JoinHandle;
 
@@ -39,7 +39,7 @@ struct Orders {
 
 enum Order {
     Read(File, Vec<Buffer>, u64),
-    Write(File, Buffer, u64),
+    Write(File, GatherList, u64),
     Sync(File),
 }
 
@@ -67,8 +67,8 @@ impl DiskPool {
             Operation::ReadAt { file, buffers, offset_bytes } => {
                 Order::Read(file, buffers, offset_bytes)
             }
-            Operation::WriteAt { file, buffer, offset_bytes } => {
-                Order::Write(file, buffer, offset_bytes)
+            Operation::WriteAt { file, bytes, offset_bytes } => {
+                Order::Write(file, bytes, offset_bytes)
             }
             Operation::Sync { file } => Order::Sync(file),
             other => unreachable!("not a disk operation: {other:?}"),
@@ -153,10 +153,11 @@ impl Order {
                 advance_all(&mut buffers, *read.as_ref().unwrap_or(&0));
                 Done::Read(read, buffers)
             }
-            Order::Write(file, buffer, offset_bytes) => {
-                let bytes = buffer.filled();
-                let written = file.as_std().and_then(|file| file.write_at(bytes, offset_bytes));
-                Done::Written(written, buffer)
+            Order::Write(file, bytes, offset_bytes) => {
+                let slices: Vec<IoSlice<'_>> = bytes.slices().map(IoSlice::new).collect();
+                let written =
+                    file.as_std().and_then(|file| write_vectored_at(file, &slices, offset_bytes));
+                Done::Written(written, bytes.into_buffer())
             }
             Order::Sync(file) => Done::Synced(file.as_std().and_then(std::fs::File::sync_data)),
         }

@@ -16,6 +16,7 @@ use super::network::Network;
 use super::trace::hash_bytes;
 use crate::buffer::Buffer;
 use crate::file::File;
+use crate::gather::GatherList;
 use crate::ring::{Operation, Outcome, Token};
 use drive::Drive;
 use nilas_base::{Clock, Monotonic, Rng};
@@ -49,7 +50,7 @@ struct InFlight {
 
 enum Order {
     Read(Vec<Buffer>, u64),
-    Write(Buffer, u64),
+    Write(GatherList, u64),
     /// Of the first so many of all writes.
     Sync(u64),
 }
@@ -85,8 +86,8 @@ impl Disks {
             Operation::ReadAt { file, buffers, offset_bytes } => {
                 (file, Order::Read(buffers, offset_bytes))
             }
-            Operation::WriteAt { file, buffer, offset_bytes } => {
-                (file, Order::Write(buffer, offset_bytes))
+            Operation::WriteAt { file, bytes, offset_bytes } => {
+                (file, Order::Write(bytes, offset_bytes))
             }
             Operation::Sync { file } => (file, Order::Sync(0)),
             other => unreachable!("not a disk operation: {other:?}"),
@@ -152,8 +153,8 @@ impl Disks {
         for InFlight { token, disk, order, .. } in self.take(|it| it.ring == ring) {
             let drive = &mut self.drives[disk];
             drive.events.cut_short += 1;
-            if let Order::Write(buffer, offset) = &order {
-                drive.interrupt_write(buffer.filled(), *offset);
+            if let Order::Write(bytes, offset) = &order {
+                drive.interrupt_write(&bytes.to_vec(), *offset);
             }
             network.trace.note("end in flight", disk as u64, u64::from(token.index));
             let cancelled = io::Error::from_raw_os_error(libc::ECANCELED);
@@ -169,9 +170,9 @@ impl Disks {
         self.drives[disk].events.cut_short += cut_short.len() as u64;
         for InFlight { ring, token, order, .. } in cut_short {
             match order {
-                Order::Write(buffer, offset) => {
+                Order::Write(bytes, offset) => {
                     waiting.push((ring, token));
-                    writes.push((buffer, offset));
+                    writes.push((bytes, offset));
                 }
                 other => network.complete(ring, token, other.fail(broken())),
             }
@@ -179,8 +180,8 @@ impl Disks {
         let drive = &mut self.drives[disk];
         drive.crash(&writes);
         network.trace.note("crash", disk as u64, drive.events.lost_writes);
-        for ((ring, token), (buffer, offset)) in waiting.into_iter().zip(writes) {
-            network.complete(ring, token, Order::Write(buffer, offset).fail(broken()));
+        for ((ring, token), (bytes, offset)) in waiting.into_iter().zip(writes) {
+            network.complete(ring, token, Order::Write(bytes, offset).fail(broken()));
         }
     }
 
@@ -214,8 +215,8 @@ impl Order {
             Order::Read(mut buffers, offset) => {
                 Outcome::Read(drive.read(&mut buffers, offset), buffers)
             }
-            Order::Write(buffer, offset) => {
-                Outcome::Written(drive.write(buffer.filled(), offset), buffer)
+            Order::Write(bytes, offset) => {
+                Outcome::Written(drive.write(&bytes, offset), bytes.into_buffer())
             }
             Order::Sync(writes) => Outcome::Synced(drive.sync(writes)),
         }
@@ -224,7 +225,7 @@ impl Order {
     fn fail(self, error: io::Error) -> Outcome {
         match self {
             Order::Read(buffers, _) => Outcome::Read(Err(error), buffers),
-            Order::Write(buffer, _) => Outcome::Written(Err(error), buffer),
+            Order::Write(bytes, _) => Outcome::Written(Err(error), bytes.into_buffer()),
             Order::Sync(_) => Outcome::Synced(Err(error)),
         }
     }

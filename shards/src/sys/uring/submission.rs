@@ -6,7 +6,7 @@ use crate::endpoint::{Endpoint, EndpointKey, Transport};
 use crate::file::File;
 use crate::parts::Parts;
 use crate::ring::{Operation, Outcome};
-use crate::sys::message::Rooms;
+use crate::sys::message::IoVector;
 use crate::sys::socket::{self, SocketAddress};
 use crate::sys::splice::Splicer;
 use crate::sys::uring::HEADS_GROUP;
@@ -14,7 +14,7 @@ use io_uring::types::{Fd, FsyncFlags};
 use io_uring::{opcode, squeue};
 use std::os::fd::AsRawFd;
 
-/// Bytes of one read, write or receive: the kernel's own ceiling, rounded down to a page.
+/// Bytes of one read or receive: the kernel's own ceiling, rounded down to a page.
 const BYTES_MAX: usize = 0x7FFF_F000;
 
 /// An entry, and what it points at.
@@ -52,15 +52,16 @@ pub(super) fn begin(operation: Operation, splicer: &mut Splicer) -> Result<Begun
             Ok(descriptor) => read(Fd(descriptor), (file, buffers), offset_bytes),
             Err(error) => return Err(Outcome::Read(Err(error), buffers)),
         },
-        Operation::WriteAt { file, buffer, offset_bytes } => {
+        Operation::WriteAt { file, bytes, offset_bytes } => {
             let descriptor = match file.descriptor() {
                 Ok(descriptor) => Fd(descriptor),
-                Err(error) => return Err(Outcome::Written(Err(error), buffer)),
+                Err(error) => return Err(Outcome::Written(Err(error), bytes.into_buffer())),
             };
-            let (pointer, length) = filled(&buffer);
+            let slices = IoVector::of_bytes(&bytes);
+            let (pointer, count) = slices.vector();
             let entry =
-                opcode::Write::new(descriptor, pointer, length).offset(offset_bytes).build();
-            Begun { held: Held::Write(file, buffer), entry }
+                opcode::Writev::new(descriptor, pointer, count).offset(offset_bytes).build();
+            Begun { held: Held::Write(file, bytes, slices), entry }
         }
         Operation::Sync { file } => {
             let descriptor = file.descriptor().map_err(|error| Outcome::Synced(Err(error)))?;
@@ -75,9 +76,9 @@ fn read(descriptor: Fd, (file, mut buffers): (File, Vec<Buffer>), offset_bytes: 
     if let [buffer] = &mut buffers[..] {
         let (pointer, length) = room(buffer);
         let entry = opcode::Read::new(descriptor, pointer, length).offset(offset_bytes).build();
-        return Begun { held: Held::Read(file, buffers, Rooms::default()), entry };
+        return Begun { held: Held::Read(file, buffers, IoVector::default()), entry };
     }
-    let rooms = Rooms::of(&mut buffers);
+    let rooms = IoVector::of_rooms(&mut buffers);
     let (pointer, count) = rooms.vector();
     let entry = opcode::Readv::new(descriptor, pointer, count).offset(offset_bytes).build();
     Begun { held: Held::Read(file, buffers, rooms), entry }
@@ -114,9 +115,4 @@ fn connect(address: std::net::SocketAddr) -> Result<Begun, std::io::Result<Endpo
 fn room(buffer: &mut Buffer) -> (*mut u8, u32) {
     let room = buffer.unfilled_mut();
     (room.as_mut_ptr(), room.len().min(BYTES_MAX) as u32)
-}
-
-fn filled(buffer: &Buffer) -> (*const u8, u32) {
-    let filled = buffer.filled();
-    (filled.as_ptr(), filled.len().min(BYTES_MAX) as u32)
 }

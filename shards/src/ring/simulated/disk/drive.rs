@@ -6,6 +6,7 @@ use super::event::DiskEvents;
 use super::fault::{Detour, Interruption, draw_fewer, draw_within};
 use super::medium::{Medium, Write};
 use crate::buffer::Buffer;
+use crate::gather::GatherList;
 use nilas_base::Rng;
 use std::io;
 use std::time::Duration;
@@ -72,9 +73,10 @@ impl Drive {
     }
 
     /// Writes to the volatile cache; a disk does not grow, so there is no space beyond its end.
-    pub(super) fn write(&mut self, bytes: &[u8], offset: u64) -> io::Result<usize> {
+    pub(super) fn write(&mut self, list: &GatherList, offset: u64) -> io::Result<usize> {
         self.events.writes += 1;
-        self.check_alignment(bytes, offset)?;
+        list.slices().try_for_each(|slice| self.check_alignment(slice, offset))?;
+        let bytes = list.to_vec();
         let (offset, there) = self.within(offset, bytes.len());
         let is_full = self.strikes(self.condition.no_space_one_in);
         if is_full || there == 0 && !bytes.is_empty() {
@@ -111,13 +113,15 @@ impl Drive {
     }
 
     /// The power is cut, with these writes under way.
-    pub(super) fn crash(&mut self, under_way: &[(Buffer, u64)]) {
+    pub(super) fn crash(&mut self, under_way: &[(GatherList, u64)]) {
         self.events.crashes += 1;
         let writes: Vec<Write> = under_way
             .iter()
-            .map(|(buffer, offset)| {
-                let (offset, there) = self.within(*offset, buffer.len());
-                Write { offset, bytes: buffer.filled()[..there].to_vec() }
+            .map(|(list, offset)| {
+                let mut bytes = list.to_vec();
+                let (offset, there) = self.within(*offset, bytes.len());
+                bytes.truncate(there);
+                Write { offset, bytes }
             })
             .collect();
         self.medium.crash(&writes, (&mut self.rng, &mut self.events));
