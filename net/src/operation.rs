@@ -170,8 +170,9 @@ pub fn classify(head: &RequestHead<'_>, has_bucket: bool, has_key: bool) -> Clas
 
 /// Whether origins differ in what they make of an override: of none at all, and of what no header holds.
 fn is_odd_override(pair: Pair<'_>) -> bool {
-    let is_plain = |value: &str| value.bytes().all(|byte| matches!(byte, b' '..=b'~'));
-    !pair.decoded().is_ok_and(|value| !value.is_empty() && is_plain(&value))
+    let mut is_plain = pair.value.is_some_and(|value| !value.is_empty());
+    let check = |piece: &[u8]| is_plain &= piece.iter().all(|byte| matches!(byte, b' '..=b'~'));
+    pair.decode_pieces(check).is_err() || !is_plain
 }
 
 /// Whether the path's key ends with a slash, be it a backslash: to some origins a directory, of which

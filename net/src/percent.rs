@@ -107,18 +107,27 @@ pub(crate) fn recode<S: Sink + ?Sized>(
 
 /// Appends the decoded text to `decoded`. What was there stays, also on an error.
 pub fn decode(raw: &[u8], plus: Plus, decoded: &mut Vec<u8>) -> Result<(), BadEscape> {
+    decode_pieces(raw, plus, |piece| decoded.extend_from_slice(piece))
+}
+
+/// The same without memory: `take` gets the decoded bytes in order, up to the first bad escape.
+pub(crate) fn decode_pieces(
+    raw: &[u8],
+    plus: Plus,
+    mut take: impl FnMut(&[u8]),
+) -> Result<(), BadEscape> {
     let mut at = 0;
     while let Some(plain) = first_escape(&raw[at..], plus) {
-        decoded.extend_from_slice(&raw[at..at + plain]);
+        take(&raw[at..at + plain]);
         at += plain;
         let (byte, width) = match raw[at] {
             b'%' => (escaped_byte(raw, at).ok_or(BadEscape { at })?, 3),
             _ => (b' ', 1),
         };
-        decoded.push(byte);
+        take(&[byte]);
         at += width;
     }
-    decoded.extend_from_slice(&raw[at..]);
+    take(&raw[at..]);
     Ok(())
 }
 

@@ -100,6 +100,11 @@ impl<'a> Pair<'a> {
     pub fn decoded(&self) -> Result<Cow<'a, str>, BadEscape> {
         decode(self.value.unwrap_or(""))
     }
+
+    /// Gives `take` the decoded value piece by piece, without allocating.
+    pub(crate) fn decode_pieces(&self, take: impl FnMut(&[u8])) -> Result<(), BadEscape> {
+        percent::decode_pieces(self.value.unwrap_or("").as_bytes(), Plus::Space, take)
+    }
 }
 
 #[cfg(test)]

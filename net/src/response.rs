@@ -5,6 +5,7 @@ use nilas_base::ByteRange;
 
 use crate::Sink;
 use crate::date::{UnixSeconds, http_date};
+use crate::query::Pair;
 use crate::sink::put_decimal;
 
 /// The interim answer to `Expect: 100-continue`.
@@ -33,6 +34,15 @@ impl<'s, S: Sink + ?Sized> ResponseHead<'s, S> {
         self.sink.put(name.as_bytes());
         self.sink.put(b": ");
         put_value(self.sink, value);
+        self.sink.put(b"\r\n");
+        self
+    }
+
+    /// Writes a header whose value is a query parameter's, decoded up to its first bad escape.
+    pub fn header_of(self, name: &str, parameter: Pair<'_>) -> Self {
+        self.sink.put(name.as_bytes());
+        self.sink.put(b": ");
+        let _ = parameter.decode_pieces(|piece| put_value(self.sink, piece));
         self.sink.put(b"\r\n");
         self
     }

@@ -83,12 +83,7 @@ fn put_lines<'s>(
             head = head.lines(line);
         }
     }
-    for (name, pair) in overrides(query) {
-        if let Ok(value) = pair.decoded() {
-            head = head.header(name, value.as_bytes());
-        }
-    }
-    head
+    overrides(query).fold(head, |head, (name, pair)| head.header_of(name, pair))
 }
 
 /// Whether a header's line is of this name.

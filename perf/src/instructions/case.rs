@@ -9,6 +9,7 @@ const DATA_FILE: &str =
     "/lake/db/orders/data/day%3D2026-01-31/00000-0-6f1c2e0a-93d4-4b7e-8a55-0c1d2e3f4a5b.parquet";
 const METADATA_FILE: &str =
     "/lake/db/orders/metadata/00007-6f1c2e0a-93d4-4b7e-8a55-0c1d2e3f4a5b.metadata.json";
+const OVERRIDES: &str = "response-content-disposition=attachment%3B%20filename%3Da.parquet";
 
 /// Nothing empties the queues, so neither the file nor the collector is used.
 const LOGGED_AND_TRACED: &str =
@@ -25,6 +26,8 @@ pub struct Case {
     pub body_bytes: u64,
     pub(super) proof: Proof,
     path: &'static str,
+    /// Further parameters of a presigned URL.
+    query: &'static str,
     /// Further settings of the node.
     pub(super) flags: &'static str,
 }
@@ -44,17 +47,19 @@ pub(super) const GET: Case = Case {
     body_bytes: 4 * KIB,
     proof: Proof::Headers,
     path: DATA_FILE,
+    query: "",
     flags: "",
 };
 
 /// All of them.
-pub const CASES: [Case; 10] = [
+pub const CASES: [Case; 11] = [
     Case { name: "head", body_bytes: 0, ..GET },
     GET,
     Case { name: "get-64k", body_bytes: 64 * KIB, ..GET },
     Case { name: "get-1m", body_bytes: MIB, ..GET },
     Case { name: "get-4k-metadata", path: METADATA_FILE, ..GET },
     Case { name: "get-4k-presigned", proof: Proof::Presigned, ..GET },
+    Case { name: "get-4k-overrides", proof: Proof::Presigned, query: OVERRIDES, ..GET },
     Case { name: "get-4k-session", proof: Proof::Session, ..GET },
     Case { name: "get-4k-logged-traced", flags: LOGGED_AND_TRACED, ..GET },
     Case { name: "get-4k-other-shard", shards: 2, ..GET },
@@ -72,7 +77,8 @@ impl Case {
         };
         let method = if self.body_bytes == 0 { "HEAD" } else { "GET" };
         let (path_raw, payload) = (self.path, PayloadHash::empty());
-        let request = ToSign { method, host: HOST, path_raw, query_raw: "", headers: &[], payload };
+        let request =
+            ToSign { method, host: HOST, path_raw, query_raw: self.query, headers: &[], payload };
         let mut headers = vec![
             ("Host", HOST.to_owned()),
             ("Accept", "*/*".to_owned()),
