@@ -9,8 +9,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use nilas_base::ByteRange;
 use nilas_net::range::RangeForm;
-use nilas_shards::Delivered;
 use nilas_shards::store::{Leases, ReadKind};
+use nilas_shards::{Delivered, POOLED_RESPONSES_MAX};
 use tokio::sync::mpsc;
 
 use crate::authority::TableRoots;
@@ -77,9 +77,6 @@ pub enum Call {
     NoteRoot(NameCall, bool, Heard),
 }
 
-/// Boxes of calls that are kept for the next ones.
-const POOLED_CALLS_MAX: usize = 256;
-
 /// Boxes of answered calls.
 #[derive(Default)]
 #[expect(clippy::vec_box, reason = "the boxes travel to other shards and back")]
@@ -94,7 +91,7 @@ impl CallPool {
     /// Keeps a box for the next call.
     pub fn keep(&self, call: Box<Call>) {
         let mut pool = self.0.borrow_mut();
-        if pool.len() < POOLED_CALLS_MAX {
+        if pool.len() < POOLED_RESPONSES_MAX {
             pool.push(call);
         }
     }

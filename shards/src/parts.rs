@@ -5,20 +5,21 @@ use crate::sys::memory::Lease;
 use crate::sys::message::Message;
 use arrayvec::ArrayVec;
 use bytes::Bytes;
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::fmt;
 use std::io;
 use std::rc::Rc;
 
 /// Parts in one send: a head, the sixteen leases of one slice, and some framing around them.
 pub const PARTS_MAX: usize = 20;
-/// Bytes of one head buffer. An S3 response head with 2 KiB of user metadata, twice escaped, fits.
+/// Bytes of one head buffer at most. An S3 response head with 2 KiB of user metadata, twice escaped, fits.
 pub const HEAD_BUFFER_BYTES: usize = 16 << 10;
-/// Boxes of parts that a reactor keeps for the next answer; more are freed. A megabyte or two.
-const POOLED_PARTS_MAX: usize = 1024;
-/// The same of head buffers: two megabytes. A head is in use from its writing to its send's end, so
-/// more than this at once are sends that wait for their clients.
-const POOLED_HEADS_MAX: usize = 128;
+/// What a head buffer begins with: enough for a head without user metadata.
+const HEAD_BUFFER_BYTES_MIN: usize = 1 << 10;
+/// Responses in flight for which a shard keeps memory: one for each connection of the default limit.
+/// Pools only grow to what was in use at one time.
+pub const POOLED_RESPONSES_MAX: usize = 4096;
+const POOLED_HEAD_BYTES_MAX: usize = POOLED_RESPONSES_MAX * HEAD_BUFFER_BYTES_MIN;
 
 /// Owned pieces of one send, in order.
 pub struct Parts {
@@ -140,7 +141,10 @@ impl Drop for Parts {
     fn drop(&mut self) {
         let mut body = self.body.take().expect("present until dropped");
         body.parts.clear();
-        keep(&self.pools.parts, body, POOLED_PARTS_MAX);
+        let mut pool = self.pools.parts.borrow_mut();
+        if pool.len() < POOLED_RESPONSES_MAX {
+            pool.push(body);
+        }
     }
 }
 
@@ -150,10 +154,9 @@ impl fmt::Debug for Parts {
     }
 }
 
-/// A pooled buffer of [`HEAD_BUFFER_BYTES`] for one response head.
+/// A pooled buffer for one head, of up to [`HEAD_BUFFER_BYTES`].
 pub struct HeadBuffer {
-    bytes: Option<Box<[u8; HEAD_BUFFER_BYTES]>>,
-    filled: usize,
+    bytes: Vec<u8>,
     pools: Rc<Pools>,
 }
 
@@ -165,30 +168,31 @@ pub struct HeadFull;
 impl HeadBuffer {
     /// Appends `bytes`, or nothing when they do not all fit.
     pub fn write(&mut self, bytes: &[u8]) -> Result<(), HeadFull> {
-        let room = &mut self.bytes.as_mut().expect("present until dropped")[self.filled..];
-        room.get_mut(..bytes.len()).ok_or(HeadFull)?.copy_from_slice(bytes);
-        self.filled += bytes.len();
+        if self.bytes.len() + bytes.len() > HEAD_BUFFER_BYTES {
+            return Err(HeadFull);
+        }
+        self.bytes.extend_from_slice(bytes);
         Ok(())
     }
 
     /// What is written.
     pub fn filled(&self) -> &[u8] {
-        &self.bytes.as_ref().expect("present until dropped")[..self.filled]
+        &self.bytes
     }
 
     /// Bytes written.
     pub fn len(&self) -> usize {
-        self.filled
+        self.bytes.len()
     }
 
     /// Whether nothing is written.
     pub fn is_empty(&self) -> bool {
-        self.filled == 0
+        self.bytes.is_empty()
     }
 
     /// Forgets what is written.
     pub fn clear(&mut self) {
-        self.filled = 0;
+        self.bytes.clear();
     }
 }
 
@@ -205,26 +209,30 @@ impl io::Write for HeadBuffer {
 
 impl Drop for HeadBuffer {
     fn drop(&mut self) {
-        let bytes = self.bytes.take().expect("present until dropped");
-        keep(&self.pools.heads, bytes, POOLED_HEADS_MAX);
+        let pooled_bytes = self.pools.head_bytes.get() + self.bytes.capacity();
+        if pooled_bytes <= POOLED_HEAD_BYTES_MAX {
+            self.bytes.clear();
+            self.pools.head_bytes.set(pooled_bytes);
+            self.pools.heads.borrow_mut().push(std::mem::take(&mut self.bytes));
+        }
     }
 }
 
 impl fmt::Debug for HeadBuffer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "HeadBuffer({} bytes)", self.filled)
+        write!(f, "HeadBuffer({} bytes)", self.len())
     }
 }
 
 /// Boxes that wait for their next use on one shard.
 #[derive(Default)]
 pub(crate) struct Pools {
-    parts: Pool<PartsBody>,
-    heads: Pool<[u8; HEAD_BUFFER_BYTES]>,
+    #[expect(clippy::vec_box, reason = "the boxes move in and out of operations without a copy")]
+    parts: RefCell<Vec<Box<PartsBody>>>,
+    heads: RefCell<Vec<Vec<u8>>>,
+    /// The capacity of all `heads`.
+    head_bytes: Cell<usize>,
 }
-
-/// The boxes themselves are kept: they move in and out of operations without a copy.
-type Pool<T> = RefCell<Vec<Box<T>>>;
 
 impl Pools {
     pub(crate) fn parts(self: &Rc<Self>) -> Parts {
@@ -236,17 +244,9 @@ impl Pools {
 
     pub(crate) fn head_buffer(self: &Rc<Self>) -> HeadBuffer {
         let pooled = self.heads.borrow_mut().pop();
-        let bytes = pooled.unwrap_or_else(|| {
-            vec![0; HEAD_BUFFER_BYTES].try_into().expect("made with this length")
-        });
-        HeadBuffer { bytes: Some(bytes), filled: 0, pools: Rc::clone(self) }
-    }
-}
-
-fn keep<T>(pool: &Pool<T>, body: Box<T>, pooled_max: usize) {
-    let mut pool = pool.borrow_mut();
-    if pool.len() < pooled_max {
-        pool.push(body);
+        self.head_bytes.update(|all| all - pooled.as_ref().map_or(0, Vec::capacity));
+        let bytes = pooled.unwrap_or_else(|| Vec::with_capacity(HEAD_BUFFER_BYTES_MIN));
+        HeadBuffer { bytes, pools: Rc::clone(self) }
     }
 }
 
@@ -261,6 +261,17 @@ mod tests {
         assert_eq!(head.write(b"ab"), Err(HeadFull));
         assert_eq!(head.len(), HEAD_BUFFER_BYTES - 1);
         assert_eq!(head.write(b"a"), Ok(()));
+    }
+
+    #[test]
+    fn the_pool_of_heads_is_bounded_in_bytes() {
+        let pools = Rc::new(Pools::default());
+        for _ in 0..2 {
+            let mut heads: Vec<_> = (0..300).map(|_| pools.head_buffer()).collect();
+            heads.iter_mut().for_each(|head| head.write(&[7; HEAD_BUFFER_BYTES]).unwrap());
+            drop(heads);
+            assert_eq!(pools.heads.borrow().len(), POOLED_HEAD_BYTES_MAX / HEAD_BUFFER_BYTES);
+        }
     }
 
     #[test]

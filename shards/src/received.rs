@@ -1,6 +1,7 @@
 //! Bytes received into the ring's own buffers: read in place, given back when dropped. When most
 //! buffers are in use the bytes are copied out, so that slow readers cannot take the last ones.
 
+use crate::parts::HeadBuffer;
 use crate::sys::provided::HeldBuffer;
 use std::ops::Deref;
 
@@ -12,7 +13,7 @@ pub struct Received(Kind);
 enum Kind {
     End,
     Held(HeldBuffer),
-    Copied(Box<[u8]>),
+    Copied(HeadBuffer),
 }
 
 impl Received {
@@ -24,10 +25,12 @@ impl Received {
         Received(Kind::End)
     }
 
-    /// The same bytes, with the buffer given back.
-    pub(crate) fn detach(self) -> Received {
+    /// The same bytes in `copy`, with the buffer given back.
+    pub(crate) fn detach(self, mut copy: HeadBuffer) -> Received {
         match self.0 {
-            Kind::Held(buffer) => Received(Kind::Copied(buffer.bytes().into())),
+            Kind::Held(buffer) if copy.write(buffer.bytes()).is_ok() => {
+                Received(Kind::Copied(copy))
+            }
             kind => Received(kind),
         }
     }
@@ -40,7 +43,7 @@ impl Deref for Received {
         match &self.0 {
             Kind::End => &[],
             Kind::Held(buffer) => buffer.bytes(),
-            Kind::Copied(bytes) => bytes,
+            Kind::Copied(copy) => copy.filled(),
         }
     }
 }

@@ -5,7 +5,6 @@
 use super::Reactor;
 use crate::inbox::Reaction;
 use crate::operation::Delivery;
-use crate::received::Received;
 use crate::ring::{Completion, Outcome, RingBody, RingWait};
 use nilas_base::Monotonic;
 use std::pin::pin;
@@ -177,7 +176,8 @@ impl Reactor {
             }
             Delivery::Socket(core, Outcome::Head(result)) => {
                 let scarce = self.0.ring.borrow().head_buffers_are_scarce();
-                let result = if scarce { result.map(Received::detach) } else { result };
+                let result =
+                    result.map(|it| if scarce { it.detach(self.head_buffer()) } else { it });
                 let (reaction, waker) = core.heads.deliver(result, more);
                 if reaction == Reaction::Starved {
                     self.0.starved.borrow_mut().push_back(Rc::downgrade(&core));
@@ -245,13 +245,13 @@ impl Reactor {
         let longest = if in_vain == 0 { SPIN_MAX } else { SPIN_MIN };
         let begin = self.0.clock.now();
         let end = begin.after(longest);
-        let deadline = self.0.timers.borrow().next_deadline().unwrap_or(end);
+        let deadline = self.0.timers.borrow().next_deadline();
         let found = loop {
             if (0..LOOKS_A_READING).any(|_| self.look()) {
                 break true;
             }
             let now = self.0.clock.now();
-            if now >= deadline {
+            if deadline.is_some_and(|deadline| now >= deadline) {
                 break true;
             }
             if now >= end {
