@@ -1,7 +1,8 @@
 //! `bars`: every performance aim as a ratio, in groups. Those of a node that serves from memory
-//! are in `memory`; disk and cold reads come from their own suites, which also keep their records.
+//! are in `memory` and `tail`; disk and cold reads come from their own suites, which also keep their records.
 
 mod memory;
+mod tail;
 
 use std::io::stderr;
 use std::path::PathBuf;
@@ -164,6 +165,7 @@ impl Bars<'_> {
         let ratio = |row: usize| Some(outcome.rows[row].ratio);
         self.aim("disk/get-64k-c64/throughput-vs-fio", ratio(0), f64::ge, 0.9);
         self.aim("disk/get-64k-half-load/p99-vs-fio", ratio(1), f64::le, 1.5);
+        self.state("disk/get-64k-half-load/service-p99-vs-fio", ratio(2));
         let record = Record { facts: [machine, outcome.facts].concat(), rows: outcome.rows };
         self.keep.write(disk_read::SUITE, "csv", &record.to_csv()).map(drop)
     }

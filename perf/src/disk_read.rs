@@ -14,6 +14,7 @@ use std::time::Duration;
 use nilas_base::MIB;
 
 use crate::error::{Error, Result};
+use crate::latency::Latencies;
 use crate::load::{Burst, BurstPlan, Pace, run_paced_burst};
 use crate::processor::pin_to;
 use crate::statistic::{median, minimum, paired_ratio};
@@ -140,7 +141,7 @@ fn hits(ground: &Ground<'_>, size_bytes: usize) -> Result<Vec<DiskReadRow>> {
     }
     let rates: Vec<f64> = bursts.iter().map(Burst::requests_per_second).collect();
     let cpu: Vec<f64> = bursts.iter().map(Burst::server_us_per_request).collect();
-    let mut latencies = crate::latency::Latencies::new();
+    let mut latencies = Latencies::new();
     bursts.iter().for_each(|burst| latencies.add(&burst.latencies));
     let row = DiskReadRow {
         suite: SUITE.to_owned(),
@@ -157,16 +158,17 @@ fn hits(ground: &Ground<'_>, size_bytes: usize) -> Result<Vec<DiskReadRow>> {
             .unwrap_or_default(),
     };
     let half = options.half_load.then(|| half_load(ground, &held, &job, &row)).transpose()?;
-    Ok([row].into_iter().chain(half).collect())
+    Ok([row].into_iter().chain(half.into_iter().flatten()).collect())
 }
 
-/// The p99 of both sides at one rate: half of what the slower side reached in `saturated`.
+/// The p99 of both sides at one rate: half of what the slower side reached in `saturated`. The aim is
+/// for the time from when a request was due; the second row counts from its send, as fio does.
 fn half_load(
     ground: &Ground<'_>,
     held: &Held,
     job: &FioJob,
     saturated: &DiskReadRow,
-) -> Result<DiskReadRow> {
+) -> Result<[DiskReadRow; 2]> {
     let rate = (saturated.nilas.min(saturated.reference) / 2.0).ceil();
     let (mut fio, mut bursts) = (Vec::new(), Vec::new());
     for _ in 0..ground.options.rounds {
@@ -174,21 +176,24 @@ fn half_load(
         fio.push(p99_us.ok_or_else(|| Error::Answer("fio reports no p99".to_owned()))?);
         bursts.push(burst_of(ground, held, (job.depth, false), Pace::Constant(rate))?);
     }
-    let of = |figure: fn(&Burst) -> f64| bursts.iter().map(figure).collect::<Vec<_>>();
+    let of = |figure: &dyn Fn(&Burst) -> f64| bursts.iter().map(figure).collect::<Vec<_>>();
     let middle = |values: &[f64]| median(values).unwrap_or_default();
-    let p99 = of(|burst| burst.latencies.quantile_us(0.99));
-    Ok(DiskReadRow {
-        what: format!("p99 of {} KiB at half load", job.block_bytes >> 10),
-        unit: "µs".to_owned(),
-        reference: middle(&fio),
-        nilas: middle(&p99),
-        ratio: paired_ratio(&p99, &fio).unwrap_or_default(),
-        server_us: middle(&of(Burst::server_us_per_request)),
-        p50_us: middle(&of(|burst| burst.latencies.quantile_us(0.5))),
-        p99_us: middle(&p99),
-        client_busy: middle(&of(Burst::client_busy)),
-        ..saturated.clone()
-    })
+    let row = |name: &str, latencies: fn(&Burst) -> &Latencies| {
+        let p99 = of(&|burst| latencies(burst).quantile_us(0.99));
+        DiskReadRow {
+            what: format!("{name} of {} KiB at half load", job.block_bytes >> 10),
+            unit: "µs".to_owned(),
+            reference: middle(&fio),
+            nilas: middle(&p99),
+            ratio: paired_ratio(&p99, &fio).unwrap_or_default(),
+            server_us: middle(&of(&Burst::server_us_per_request)),
+            p50_us: middle(&of(&|burst| latencies(burst).quantile_us(0.5))),
+            p99_us: middle(&p99),
+            client_busy: middle(&of(&Burst::client_busy)),
+            ..saturated.clone()
+        }
+    };
+    Ok([row("p99", |burst| &burst.latencies), row("service p99", |burst| &burst.service)])
 }
 
 /// One burst, all of whose answers came from the device, but for the few that memory holds.

@@ -315,6 +315,8 @@ pub struct Burst {
     pub elapsed: Duration,
     /// Their latencies.
     pub latencies: Latencies,
+    /// The same from each request's send, not from when it was due.
+    pub service: Latencies,
     /// Processor time of the server, ns.
     pub server_ns: u64,
     /// Processor time of the load itself, ns.
@@ -373,6 +375,7 @@ pub fn run_paced_burst(
         requests,
         elapsed: tally.elapsed,
         latencies,
+        service: tally.service.clone(),
         server_ns,
         client_ns,
         next: tally.next,

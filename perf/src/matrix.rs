@@ -188,7 +188,8 @@ mod tests {
         }
         let elapsed = Duration::from_millis(10);
         let (server_ns, client_ns) = (server_us * 1000, 5_000_000);
-        Burst { requests, elapsed, latencies, server_ns, client_ns, next: requests }
+        let service = latencies.clone();
+        Burst { requests, elapsed, latencies, service, server_ns, client_ns, next: requests }
     }
 
     #[test]

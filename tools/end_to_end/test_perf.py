@@ -296,6 +296,8 @@ def test_bars_prints_one_line_and_goes_on_after_a_group_fails(tmp_path):
     assert [ratio["aim"] for ratio in measured] == [0.75, 0.65, 1, 1, 1, 5, 1.1, 1.1, 0.01], done.stderr
     assert all(ratio["met"] == (ratio["value"] <= ratio["aim"]) for ratio in measured)
     assert 0.2 < line["figures"]["shards/spread-4k-c64/hop-share"] < 0.8
+    floors = ["shards/spread-4k-c64/nginx-cpu-two-vs-one", "tail/get-64k-half-load/nginx-p99.9-vs-p50", "tail/machine-stalls/p99.9-us"]
+    assert all(line["figures"][name] > 0 for name in floors)
     assert json.loads(next(tmp_path.glob("*-bars.json")).read_text())["ratios"] == line["ratios"]
     perf(*bars, "--only=wave", NILAS_PYTHON=python)
     assert "wave/total" in perf(*bars, "--only=wave", "--gate", status=1, NILAS_PYTHON=python).stderr

@@ -1,21 +1,19 @@
-//! The aims of a node that serves from memory: CPU time, system calls, tail latency, scaling to two
+//! The aims of a node that serves from memory: CPU time, system calls, scaling to two
 //! shards, idle cost, and the cost of being monitored.
 
 use nilas_base::Clock;
 
 use super::Bars;
 use crate::counter::EVENT_SETS;
-use crate::error::{Error, Result};
+use crate::error::Result;
 use crate::link::pause_until;
-use crate::load::{Operation, Pace, Phases, Stream};
-use crate::option::from_flags;
+use crate::load::{Pace, Phases, Stream};
 use crate::request::Target;
 use crate::round::Observer;
-use crate::run::{Metric, NGINX, NILAS, Series};
+use crate::run::{Metric, NGINX, NILAS};
 use crate::server::{NodePlan, Server, start_nginx, start_node};
 use crate::statistic::median;
 use crate::testbed::{Testbed, shuffled};
-use crate::workload::Workload;
 
 /// The node's CPU time a request divided by nginx's, at most.
 const WARM_AIMS: [(&str, f64); 5] = [
@@ -26,13 +24,6 @@ const WARM_AIMS: [(&str, f64); 5] = [
     ("head-c16", 1.0),
 ];
 
-/// A tail round is so many times `--duration-ms`: five rounds of 12 s are the aim's minute.
-const TAIL_DURATIONS: u32 = 12;
-/// The scan that causes fills and evictions is four times the node's memory.
-const TAIL_MEMORY: &str = "64MiB";
-const TAIL_SCAN: &str = "--size 1MiB --objects 256 --distribution scan";
-const TAIL_SCAN_RATE: f64 = 20.0;
-
 /// An admin round is so many times `--duration-ms`.
 const ADMIN_DURATIONS: u32 = 2;
 /// Its warm-up is so many times `--warm-up-ms`, for a flood to reach its steady state.
@@ -42,13 +33,13 @@ const ADMIN_PAGES: [&str; 3] = ["/metrics", "/admin/stats", "/admin/top"];
 const FLOOD_CONNECTIONS: usize = 8;
 
 impl Bars<'_> {
-    fn testbed(&self, cases: &[&str]) -> Result<(Testbed, NodePlan)> {
+    pub(super) fn testbed(&self, cases: &[&str]) -> Result<(Testbed, NodePlan)> {
         let testbed = Testbed::new(cases, self.options.rounds)?;
         let plan = self.node.plan(testbed.root(), 1)?;
         Ok((testbed, plan))
     }
 
-    fn summary(&self, case: &str, server: &str, metric: Metric) -> Option<f64> {
+    pub(super) fn summary(&self, case: &str, server: &str, metric: Metric) -> Option<f64> {
         self.run.find(case, server)?.summary(metric)
     }
 
@@ -75,56 +66,27 @@ impl Bars<'_> {
         Ok(())
     }
 
-    pub(super) fn tail(&mut self) -> Result<()> {
-        const CASE: &str = "get-64k-half-load";
-        let (testbed, plan) = self.testbed(&["get-64k-c16"])?;
-        let scan = Workload::new(from_flags(TAIL_SCAN))?;
-        scan.write_files(testbed.root())?;
-        let node = start_node(&NodePlan { data_bytes: TAIL_MEMORY.to_owned(), ..plan })?;
-        let (to, requester) = (node.destination(), node.requester());
-        scan.for_each_object(&to, &requester, Operation::Get)?;
-        let node = testbed.preloaded(node)?;
-        let (hits, mut rates) = (testbed.cases[0].stream(&node), Vec::new());
-        for _ in 0..testbed.rounds {
-            let (figures, _) =
-                node.observer().round(std::slice::from_ref(&hits), &testbed.phases)?;
-            rates.push(figures[&Metric::RequestsPerSecond]);
-        }
-        let rate = median(&rates).expect("there is a round") / 2.0;
-        let mut streams = [
-            Stream { pace: Pace::Constant(rate), ..hits },
-            Stream { pace: Pace::Constant(TAIL_SCAN_RATE), ..scan.stream(&to, &requester) },
-            // The admin port closes a connection after a minute.
-            Stream { allow_errors: true, ..each_second(&node, &ADMIN_PAGES[..1]) },
-        ];
-        let phases = lengthened(&testbed, TAIL_DURATIONS);
-        // From the middle: a scan-resistant policy has kept the first objects.
-        streams[1].first = scan.options.objects / 2;
-        for round in node.observer().rounds(&streams, &phases, testbed.rounds)? {
-            self.run.add(CASE, (NILAS, &node.version), round);
-        }
-        for metric in [Metric::OriginRequests, Metric::Evictions] {
-            if self.summary(CASE, NILAS, metric) <= Some(0.0) {
-                return Err(Error::Failed(format!("the scan caused no {}", metric.label())));
-            }
-        }
-        let latency = self.run.find(CASE, NILAS).map(Series::pooled);
-        let ratio = latency.map(|it| it.quantile_us(0.999) / it.quantile_us(0.5));
-        self.aim(&format!("tail/{CASE}/p99.9-vs-p50"), ratio, f64::le, 5.0);
-        self.state(&format!("tail/{CASE}/requests-per-second"), Some(rate));
-        Ok(())
-    }
-
     pub(super) fn shards(&mut self) -> Result<()> {
         let cases = ["spread-4k-c64", "spread-64k-c64"];
         let names @ [two, one] = ["2 shards", "1 shard"];
         let (testbed, _) = self.testbed(&cases)?;
         let start =
             |shards, name| Ok(start_node(&self.node.plan(testbed.root(), shards)?)?.named(name));
-        testbed.interleave(&mut self.run, &[&|| start(2, two), &|| start(1, one)])?;
+        // Its workers never talk to each other, so its ratio is what the second core costs any server.
+        let workers @ [both, single] = ["nginx, 2 workers", "nginx, 1 worker"];
+        let nginx = |count, name| {
+            let cores = self.node.plan(testbed.root(), count)?.cores;
+            Ok(start_nginx(testbed.root(), &cores)?.named(name))
+        };
+        testbed.interleave(
+            &mut self.run,
+            &[&|| start(2, two), &|| start(1, one), &|| nginx(2, both), &|| nginx(1, single)],
+        )?;
         for case in cases {
             let ratio = self.run.ratio(case, names, Metric::CpuUs);
             self.aim(&format!("shards/{case}/cpu-two-vs-one"), ratio, f64::le, 1.1);
+            let floor = self.run.ratio(case, workers, Metric::CpuUs);
+            self.state(&format!("shards/{case}/nginx-cpu-two-vs-one"), floor);
             // A warm request for a key of its own shard makes no call.
             let hops = self.summary(case, two, Metric::ShardCalls);
             self.state(&format!("shards/{case}/hop-share"), hops);
@@ -184,12 +146,12 @@ impl Bars<'_> {
     }
 }
 
-fn lengthened(testbed: &Testbed, factor: u32) -> Phases {
+pub(super) fn lengthened(testbed: &Testbed, factor: u32) -> Phases {
     Phases { measured: testbed.phases.measured * factor, ..testbed.phases.clone() }
 }
 
 /// Asks the admin port for each of `pages` once a second.
-fn each_second(node: &Server, pages: &[&str]) -> Stream {
+pub(super) fn each_second(node: &Server, pages: &[&str]) -> Stream {
     let targets: Vec<Target> = pages.iter().copied().map(Target::page).collect();
     let stream = Stream::of_targets(node.admin().expect("a node has an admin port"), &targets);
     Stream { pace: Pace::Constant(pages.len() as f64), connections: pages.len(), ..stream }

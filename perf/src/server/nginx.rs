@@ -20,7 +20,7 @@ pub fn start_nginx(root: &Path, cores: &[usize]) -> Result<Server> {
         "    open_file_cache max=1000 inactive=1h;
     open_file_cache_valid 1h;
     server {{
-        listen {LISTEN};
+        listen {LISTEN} reuseport;
         root {};
     }}
 ",
