@@ -25,7 +25,8 @@ def test_every_engine_reads_the_same_rows_in_every_way(tmp_path):
     for name in worker.ENGINES:
         fetched = {row["way"]: int(row["origin_bytes"]) for row in rows if row["engine"] == name}
         assert fetched["direct"] > fetched["cold"] > fetched["compacted"]
-        assert fetched["warm"] == fetched["restarted"] == 0
+        assert fetched["direct"] > fetched["cold-watched"] > 0
+        assert fetched["warm"] == fetched["restarted"] == 0, name
 
 
 def test_ratios_are_medians_of_passes_of_the_same_round():

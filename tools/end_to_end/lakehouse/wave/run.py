@@ -22,7 +22,7 @@ from . import lake
 
 # DuckDB alone reads from nginx too: the bare Parquet files, and the whole tables.
 FLOORS = ["nginx-parquet", "nginx-iceberg"]
-WAYS = ["direct", "cold", "warm", "restarted"]
+WAYS = ["direct", "cold", "cold-watched", "warm", "restarted"]
 RECOVERY_SECONDS_MAX = 120
 
 
@@ -78,12 +78,12 @@ class _Wave:
         """Each way once. Gives the restarted node, which watches the catalog; the cold one knows nothing."""
         origin, folder = self.proxies.get(latency_ms, self.seaweed).endpoint, self.folder / f"{name}-{latency_ms}"
         shutil.rmtree(folder, ignore_errors=True)
-        budget = f"{max(int(768 * float(self.options.scale)), 256)}MiB"
-        keys = {"cache.data_bytes": budget, "disk.path": folder, "disk.data_bytes": budget}
-        keys |= {"disk.metadata_bytes": "128MiB", "disk.mapping_bytes": "64MiB"}
         self.read(name, latency_ms, "direct", origin)
-        cache = self._kept(node.Node(origin, folder, keys, self.options.shards))
-        _wait_for_device(cache)
+        cache = self._start(origin, folder, is_watching=True)
+        self.read(name, latency_ms, "cold-watched", cache.endpoint)
+        cache.stop()
+        shutil.rmtree(folder)
+        cache = self._start(origin, folder, is_watching=False)
         self.read(name, latency_ms, "cold", cache.endpoint)
         self.read(name, latency_ms, "warm", cache.endpoint)
         if name == "duckdb":
@@ -91,10 +91,7 @@ class _Wave:
             self.read(name, latency_ms, "nginx-iceberg", self.static)
         device.until_nothing_is_written(cache)
         cache.stop()
-        watched = [watch.catalog_settings(self.seaweed)]
-        cache = self._kept(node.Node(origin, folder, keys, self.options.shards, catalogs=watched))
-        _wait_for_device(cache)
-        self._wait_for(cache)
+        cache = self._start(origin, folder, is_watching=True)
         self.read(name, latency_ms, "restarted", cache.endpoint)
         return cache
 
@@ -120,6 +117,18 @@ class _Wave:
             self.progress.advance(self.task)
         self.passes.append(Pass(name, latency_ms, way, seconds, *(_traffic(proxy.since(mark)) if proxy else ())))
 
+    def _start(self, origin, folder, is_watching):
+        """A node on the device in `folder`, once it has done all that it does unasked."""
+        budget = f"{max(int(768 * float(self.options.scale)), 256)}MiB"
+        keys = {"cache.data_bytes": budget, "disk.path": folder, "disk.data_bytes": budget}
+        keys |= {"disk.metadata_bytes": "128MiB", "disk.mapping_bytes": "64MiB"}
+        catalogs = [watch.catalog_settings(self.seaweed)] if is_watching else []
+        cache = self._kept(node.Node(origin, folder, keys, self.options.shards, catalogs=catalogs))
+        until("the device is recovered", lambda: device.is_recovered(cache), RECOVERY_SECONDS_MAX)
+        if is_watching:
+            self._wait_for(cache)
+        return cache
+
     def _wait_for(self, cache):
         watch.wait_until_warm(cache, {name: table["metadata"] for name, table in self.tables.items()})
         watch.wait_for_jobs(cache)
@@ -127,10 +136,6 @@ class _Wave:
     def _kept(self, server):
         self.stack.callback(server.stop)
         return server
-
-
-def _wait_for_device(cache):
-    until("the device is recovered", lambda: device.is_recovered(cache), RECOVERY_SECONDS_MAX)
 
 
 def _work(job):
