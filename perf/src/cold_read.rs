@@ -78,7 +78,7 @@ pub fn aim(row: &TimeRow) -> Option<f64> {
     match (&row.link, row.workload.as_str()) {
         (link, _) if *link == near => Some(1.0),
         (link, "ranges") if *link == far || *link == store => Some(1.0),
-        (link, "object") if *link == far || *link == store => Some(0.5),
+        (link, "object") if *link == far || *link == store => Some(0.4),
         _ => None,
     }
 }
@@ -132,8 +132,8 @@ mod tests {
         let [near, far, store] = Link::measured_names();
         assert_eq!(aim(&row(NILAS, &near, "object", 1.0)), Some(1.0));
         assert_eq!(aim(&row(NILAS, &far, "ranges", 1.0)), Some(1.0));
-        assert_eq!(aim(&row(NILAS, &far, "object", 1.0)), Some(0.5));
-        assert_eq!(aim(&row(NILAS, &store, "object", 1.0)), Some(0.5));
+        assert_eq!(aim(&row(NILAS, &far, "object", 1.0)), Some(0.4));
+        assert_eq!(aim(&row(NILAS, &store, "object", 1.0)), Some(0.4));
         assert_eq!(aim(&row(SLICE, &near, "object", 1.0)), None);
     }
 }

@@ -366,7 +366,9 @@ pub fn run_paced_burst(
 ) -> Result<Burst> {
     let &BurstPlan { connections, warm_up, measured, discard } = plan;
     let stream = Stream { connections, discard, pace, ..Stream::of_targets(to, targets) };
-    let phases = Phases { warm_up, measured, cores: Vec::new(), busy_poll: true };
+    // The reference of a paced burst is fio, which has no busy core beside it. Under a CPU quota such a core has the
+    // whole machine throttled.
+    let phases = Phases { warm_up, measured, cores: Vec::new(), busy_poll: false };
     let Measured { tallies, client_ns, before, after } =
         run_load(&[stream], &phases, &mut || server_time())?;
     let (tally, server_ns) = (&tallies[0], after.since_ns(&before));

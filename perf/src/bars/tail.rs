@@ -7,7 +7,7 @@ use nilas_base::{Clock, Monotonic};
 
 use super::Bars;
 use super::memory::{each_second, lengthened};
-use crate::error::{Error, Result};
+use crate::error::{Doing, Error, Result};
 use crate::latency::Latencies;
 use crate::load::{Operation, Pace, Stream};
 use crate::option::from_flags;
@@ -35,6 +35,9 @@ impl Bars<'_> {
         let (testbed, plan) = self.testbed(&["get-64k-c16"])?;
         let scan = Workload::new(from_flags(TAIL_SCAN))?;
         scan.write_files(testbed.root())?;
+        // Else the kernel writes them back in the middle of the measurement.
+        let root = std::fs::File::open(testbed.root()).doing("opening the origin's folder")?;
+        rustix::fs::syncfs(root).doing("flushing the origin's files")?;
         let node = start_node(&NodePlan { data_bytes: TAIL_MEMORY.to_owned(), ..plan.clone() })?;
         let (to, requester) = (node.destination(), node.requester());
         scan.for_each_object(&to, &requester, Operation::Get)?;
