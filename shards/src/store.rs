@@ -13,6 +13,7 @@ use arrayvec::ArrayVec;
 use nilas_base::ByteRange;
 
 use crate::arena::Arena;
+use crate::disk::PAGE_BYTES;
 use crate::eviction::Eviction;
 use config::Geometry;
 use fill::Fill;
@@ -41,7 +42,7 @@ pub const READ_BYTES_MAX: u64 = 256 << 10;
 const ZERO_COPY_BYTES_MIN: usize = 128 << 10;
 
 /// Writes to the device lease sectors while less than one part in so many of the ceiling is leased, which is 3 % of
-/// the arena. A device that hangs then starves no reader, and sectors that eviction cannot free yet are few.
+/// the arena. A device that hangs then starves no reader.
 const WRITE_LEASES_DIVISOR: u32 = 8;
 
 /// A block: which version of which object (in which geometry, from which origin), and which block
@@ -135,6 +136,8 @@ pub struct Store {
     awaited: VecDeque<(BlockId, u64)>,
     /// Fills whose permit was dropped before its end, not settled yet.
     abandoned: Rc<RefCell<Vec<Fill>>>,
+    /// Slots that eviction keeps free, to stand in for evicted ones that a write still leases.
+    spare_slots: u32,
     hits: u64,
     evictions: u64,
 }
@@ -152,6 +155,7 @@ impl Store {
             eviction,
             awaited: VecDeque::new(),
             abandoned: Rc::default(),
+            spare_slots: 0,
             hits: 0,
             evictions: 0,
         })
@@ -161,6 +165,19 @@ impl Store {
     /// the system's refusal, and leaves it as it was.
     pub fn enable_zero_copy(&mut self) -> io::Result<()> {
         self.arena.enable_zero_copy()
+    }
+
+    /// Allows [`Store::lease_for_write`] for writes of at most `in_flight_bytes_max` together, and keeps as much free as
+    /// they may lease. Else evicting a block that is being written would free nothing, and a hot one would follow it.
+    pub fn enable_write_leases(&mut self, in_flight_bytes_max: u64) {
+        let sector_bytes = u64::from(self.geometry.sector_bytes);
+        assert!(sector_bytes >= PAGE_BYTES as u64, "a device writes whole pages");
+        let slots = (in_flight_bytes_max / sector_bytes).min(self.write_leases_max().into());
+        self.spare_slots = slots as u32;
+    }
+
+    fn write_leases_max(&self) -> u32 {
+        self.arena.slots_leased_max(ReadKind::Small) / WRITE_LEASES_DIVISOR
     }
 
     /// Leases a prefix of `want`, which lies within the block and within the object.
@@ -238,12 +255,11 @@ impl Store {
     /// Counts as no use of the block.
     pub fn lease_for_write(&mut self, id: BlockId, wanted: ByteRange) -> Vec<Lease> {
         let sector_bytes = self.geometry.sector_bytes;
-        let is_aligned = wanted.start.is_multiple_of(sector_bytes.into());
-        let Some(number) = self.index.find(id).filter(|_| is_aligned) else { return Vec::new() };
+        let may_lease = self.spare_slots > 0 && wanted.start.is_multiple_of(sector_bytes.into());
+        let Some(number) = self.index.find(id).filter(|_| may_lease) else { return Vec::new() };
         self.arena.take_returns();
-        let leased_max = self.arena.slots_leased_max(ReadKind::Small) / WRITE_LEASES_DIVISOR;
-        let spare = leased_max.saturating_sub(self.arena.counts().leased);
-        let count = (wanted.len() / u64::from(sector_bytes)).min(spare.into());
+        let left = self.write_leases_max().saturating_sub(self.arena.counts().leased);
+        let count = (wanted.len() / u64::from(sector_bytes)).min(left.into());
         let first = self.geometry.sector_at(wanted.start);
         let sectors = self.index.get(number).sectors.contiguous_from(first).take(count as usize);
         let leases = sectors.map_while(|sector| {

@@ -338,6 +338,9 @@ impl Plan {
             data: self.store(reactor, data.store_bytes, data_sector_bytes)?,
             metadata: self.store(reactor, metadata.store_bytes, metadata_sector_bytes)?,
         };
+        if disk.is_some() {
+            stores.data.enable_write_leases(data.disk.buffer_bytes);
+        }
         if self.zero_copy
             && reactor.ring_body() != RingBody::Simulated
             && let Err(error) = stores.data.enable_zero_copy()

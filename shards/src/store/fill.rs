@@ -206,10 +206,10 @@ impl Store {
         if counts.in_flight + slots > all / IN_FLIGHT_DIVISOR {
             return Err(NoSpace);
         }
-        if counts.free < slots {
+        if !self.has_room(slots) {
             self.arena.take_returns();
         }
-        while self.arena.counts().free < slots {
+        while !self.has_room(slots) {
             if !self.evict() {
                 self.arena.take_returns_and_want_more();
                 let free = self.arena.counts().free;
@@ -217,6 +217,11 @@ impl Store {
             }
         }
         Ok(())
+    }
+
+    fn has_room(&self, slots: u32) -> bool {
+        let counts = self.arena.counts();
+        counts.free >= slots + self.spare_slots.saturating_sub(counts.detached)
     }
 
     fn drop_if_unused(&mut self, number: BlockNumber) {

@@ -70,6 +70,7 @@ fn what_was_filled_is_read_across_sectors() {
 fn writes_lease_whole_sectors_and_leave_most_leases_to_readers() {
     let config = StoreConfig { leases_bytes_max: Some(5 * BLOCK), ..config(20) };
     let mut store = Store::new(config, Box::new(S3Fifo::new())).unwrap();
+    store.enable_write_leases(BLOCK);
     fill(&mut store, 1, range(0, 3 * SECTOR + 1));
     fill(&mut store, 2, range(0, BLOCK));
     assert!(store.lease_for_write(id(1), range(1, BLOCK)).is_empty());
@@ -83,6 +84,26 @@ fn writes_lease_whole_sectors_and_leave_most_leases_to_readers() {
     check_hit(&mut store, 3, range(0, BLOCK), range(0, BLOCK));
     drop((first, second));
     assert_eq!(store.lease_for_write(id(3), range(0, 5 * SECTOR - 1)).len(), 4);
+}
+
+#[test]
+fn a_slow_device_does_not_change_what_is_evicted() {
+    let held_after_a_scan = |fills_a_write: u32| {
+        let mut store = Store::new(config(40), EvictionKind::WTinyLfu.build()).unwrap();
+        store.enable_write_leases(u64::MAX);
+        let (sector, mut writing) = (range(0, SECTOR), Vec::new());
+        (0..300).for_each(|index| fill(&mut store, index, sector));
+        (0..900).for_each(|read| drop(check_hit(&mut store, read % 300, sector, sector)));
+        for index in 300..1300 {
+            fill(&mut store, index, sector);
+            writing.extend(store.lease_for_write(id(index), sector));
+            if index % fills_a_write == 0 {
+                assert!(!std::mem::take(&mut writing).is_empty());
+            }
+        }
+        (0..1300).filter(|index| !store.pieces(id(*index), sector).is_empty()).collect::<Vec<_>>()
+    };
+    assert_eq!(held_after_a_scan(30), held_after_a_scan(1));
 }
 
 #[test]

@@ -38,6 +38,7 @@ fn leases_are_written_in_their_places_and_returned(stage: &Stage) {
         doorbell: reactor.doorbell(),
     };
     let mut store = Store::new(config, Box::new(S3Fifo::new())).expect("a small arena");
+    store.enable_write_leases(FILE_BYTES);
     let pages = |bytes: &[u8]| bytes.iter().flat_map(|byte| [*byte; 4096]).collect::<Vec<_>>();
     let (block, all) = (BlockId { version: [1; 16], index: 0 }, ByteRange::new(0, 3 * 4096));
     let mut permit = store.begin_fill(block, all).expect("there is room");
