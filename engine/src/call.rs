@@ -60,8 +60,8 @@ pub enum Call {
     /// To every shard: what lies under these roots of tables, or was believed on a catalog's word, is to be asked for anew
     /// where nobody vouches for it.
     Unlisted(Arc<TableRoots>),
-    /// To every shard: answered once its mappings and its metadata are back from the cache device.
-    Recovered,
+    /// To every shard: answered once its mappings and the blocks of this class are back from the cache device.
+    Recovered(StoreClass),
     /// To the home: no table lists these files any more.
     Retire(RetireCall),
     /// To the home: which version is known, if any? The origin is not asked.
@@ -343,7 +343,7 @@ pub fn serve(shard: &Rc<Shard>, mut delivered: Delivered<Call>) {
             delivered.reply();
         }
         Call::Unlisted(_) => authority::serve_unlisted(shard, delivered),
-        Call::Recovered => disk::serve_recovered(shard, delivered),
+        Call::Recovered(_) => disk::serve_recovered(shard, delivered),
         Call::Retire(_) => authority::serve_retire(shard, delivered),
         Call::Peek(name, mapping) => {
             *mapping = residency::peek_here(shard, ObjectName::as_ref(name));

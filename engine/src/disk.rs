@@ -135,7 +135,7 @@ pub async fn recover(shard: Rc<Shard>) {
         );
     }
     if let Some(persist) = &shard.persist {
-        persist.known().await;
+        persist.taken_back().await;
     }
     let micros = clock.now().since(began).as_micros();
     shard
@@ -147,11 +147,12 @@ pub async fn recover(shard: Rc<Shard>) {
 
 /// Answers [`Call::Recovered`].
 pub fn serve_recovered(shard: &Rc<Shard>, delivered: Delivered<Call>) {
+    let Call::Recovered(class) = *delivered else { return };
     let waiting = Rc::clone(shard);
     shard.spawn(async move {
         if let (Some(persist), Some(disk)) = (&waiting.persist, &waiting.disk) {
             persist.taken_back().await;
-            while !disk.metadata.is_recovered() {
+            while !disk.of(class).is_recovered() {
                 waiting.reactor.sleep(LOOK_INTERVAL).await;
             }
         }

@@ -9,12 +9,13 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use nilas_base::ByteRange;
 use nilas_net::range::{RangeForm, Resolved};
-use tokio::sync::{Semaphore, mpsc, oneshot};
+use tokio::sync::{OnceCell, Semaphore, mpsc, oneshot};
 
 use crate::call::{Call, Found, OpenAnswer, OpenWant, ReadAnswer, ReadCall};
 use crate::fill;
 use crate::get;
 use crate::identity::{NameRef, ObjectName};
+use crate::mapping::StoreClass;
 use crate::origin::Signer;
 use crate::residency;
 use crate::shard::Shard;
@@ -27,7 +28,7 @@ const INNER_READS_MAX: usize = 16;
 pub const INNER_READ_BYTES_MAX: u64 = 64 << 20;
 /// How often a read begins anew because its version has gone from the origin.
 const RESTARTS_MAX: usize = 3;
-/// How long the first reads wait for the cache device: one that hangs must not stop warming.
+/// How long the first reads wait for the cache device, before they ask the origin instead.
 const RECOVERY_WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// What is to be read.
@@ -159,18 +160,31 @@ impl InnerReadPort {
 pub async fn serve(shard: Rc<Shard>, mut queue: InnerReadQueue) {
     // An object that is opened before the journal is read gets a new version, which orphans all its blocks on the
     // device. Warming opens every file of every table.
-    if shard.disk.is_some() {
-        let _ = shard.reactor.timeout(RECOVERY_WAIT_MAX, shard.call_all(|| Call::Recovered)).await;
-    }
+    wait_for_device(&shard, StoreClass::Metadata).await;
+    let data_recovered = Rc::new(OnceCell::new());
     let places = Rc::new(Semaphore::new(INNER_READS_MAX));
     while let Some(order) = queue.orders.recv().await {
         let acquired = places.acquire().await.map(tokio::sync::SemaphorePermit::forget);
         acquired.expect("the semaphore is never closed");
         let (reading, places) = (Rc::clone(&shard), Rc::clone(&places));
+        let data_recovered = Rc::clone(&data_recovered);
         shard.spawn(async move {
+            if let Order::Read(_, 1.., _) = order {
+                data_recovered.get_or_init(|| wait_for_device(&reading, StoreClass::Data)).await;
+            }
             carry_out(&reading, order).await;
             places.add_permits(1);
         });
+    }
+}
+
+async fn wait_for_device(shard: &Shard, class: StoreClass) {
+    let recovered = shard.call_all(|| Call::Recovered(class));
+    if shard.disk.is_some() && shard.reactor.timeout(RECOVERY_WAIT_MAX, recovered).await.is_err() {
+        tracing::warn!(
+            ?class,
+            "the cache device is still being recovered; warming may fetch what it holds"
+        );
     }
 }
 
