@@ -103,6 +103,13 @@ impl DrainingListener {
         if now > *self.deadline.get_or_insert(now.after(BACKLOG_TIME_MAX)) {
             return None;
         }
-        shard.reactor.timeout(BACKLOG_QUIET, self.listener.accept()).await.ok()
+        // Twice: a shard that was descheduled may not have asked the kernel the first time.
+        for _ in 0..2 {
+            if let Ok(accepted) = shard.reactor.timeout(BACKLOG_QUIET, self.listener.accept()).await
+            {
+                return Some(accepted);
+            }
+        }
+        None
     }
 }
