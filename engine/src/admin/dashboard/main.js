@@ -33,7 +33,11 @@ async function loadLive() {
   byId("panels").hidden = false;
   byId("sign-out").hidden = !sessionStorage.getItem("token");
   showLive(live);
-  if (state.isPaused) return showStatus("paused", "amber");
+  if (state.isPaused) {
+    // This answer may have been in flight at the click, which then needs no other.
+    feeds.live.isRequested = false;
+    return showStatus("paused", "amber");
+  }
   showStatus(live.node.phase, live.node.phase === "ready" ? "green" : "amber");
   const origin = "An origin is failing: cached data is served, but misses and writes are not. ";
   const disk = "The cache device is failing: reads go to the origin instead.";
