@@ -48,7 +48,10 @@ pub fn start_node(plan: &NodePlan) -> Result<Server> {
     let version = node_version(&binary)?;
     let folder = server_folder()?;
     let address = free_address()?;
-    let admin = free_address()?;
+    let mut admin = address;
+    while admin == address {
+        admin = free_address()?;
+    }
     let credential = Credential::for_measurement();
     let config = folder.path().join("nilas.toml");
     let text = node_config(plan, address, admin, &credential);
