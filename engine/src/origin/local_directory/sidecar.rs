@@ -4,6 +4,7 @@
 //! JSON, one line, in `.nilas/metadata/<two digits of the inode>/`.
 
 use std::fs::Metadata;
+use std::io::Read;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::{fs, io};
@@ -49,13 +50,16 @@ impl FileIdentity {
 impl Sidecar {
     /// The sidecar of a file in this state; `None` where there is none, or one that makes no sense.
     pub(super) fn read(bucket: &Bucket, identity: FileIdentity) -> io::Result<Option<Sidecar>> {
-        let path = identity.path(bucket);
-        match fs::metadata(&path) {
-            Ok(metadata) if metadata.len() > SIDECAR_BYTES_MAX => return Ok(None),
+        // The path is used once: an overwrite may remove it at any moment.
+        let file = match fs::File::open(identity.path(bucket)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            other => other?,
+            opened => opened?,
         };
-        let found = fs::read(&path)?;
+        if file.metadata()?.len() > SIDECAR_BYTES_MAX {
+            return Ok(None);
+        }
+        let mut found = Vec::new();
+        (&file).read_to_end(&mut found)?;
         Ok(serde_json::from_slice(&found).ok())
     }
 
