@@ -62,10 +62,11 @@ def load(catalog, folder, names=TABLES, rows_a_file=ROWS_A_FILE):
     """Writes every table into the catalog: several commits, hence several data files and manifests."""
     catalog.create_namespace_if_not_exists(NAMESPACE)
     for name in names:
-        rows = pyarrow.parquet.read_table(pathlib.Path(folder) / f"{name}.parquet")
-        table = catalog.create_table(f"{NAMESPACE}.{name}", schema=_plain(rows.schema))
-        for start in range(0, max(rows.num_rows, 1), rows_a_file):
-            table.append(rows.slice(start, rows_a_file).cast(_plain(rows.schema)))
+        source = pyarrow.parquet.ParquetFile(pathlib.Path(folder) / f"{name}.parquet")
+        schema = _plain(source.schema_arrow)
+        table = catalog.create_table(f"{NAMESPACE}.{name}", schema=schema)
+        for rows in source.iter_batches(rows_a_file):
+            table.append(pyarrow.table(rows).cast(schema))
 
 
 def _plain(schema):

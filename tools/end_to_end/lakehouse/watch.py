@@ -67,9 +67,9 @@ def known(node):
     return {each["name"]: each for each in page(node)["tables"]}
 
 
-def wait_for(node, what):
+def wait_for(node, what, seconds_max=WARM_SECONDS_MAX):
     """What is known of the tables once `what` holds of it."""
-    deadline = time.monotonic() + WARM_SECONDS_MAX
+    deadline = time.monotonic() + seconds_max
     while not what(tables_now := known(node)):
         assert time.monotonic() < deadline, json.dumps(tables_now, indent=1) + node.text()[-2000:]
         time.sleep(0.02)
@@ -97,9 +97,9 @@ def jobs(node):
     return json.loads(node.admin("/admin/tables/warm"))["jobs"]
 
 
-def wait_for_jobs(node):
+def wait_for_jobs(node, seconds_max=WARM_SECONDS_MAX):
     """All jobs, once they have ended. A commit's prefetch has begun when its table is reported warm."""
-    wait_for(node, lambda _: all(job["ended_at"] for job in jobs(node)))
+    wait_for(node, lambda _: all(job["ended_at"] for job in jobs(node)), seconds_max)
     return jobs(node)
 
 

@@ -71,17 +71,20 @@ def serve_copy(origin, folder):
 
 def _generate_tpcds(scale):
     folder = GENERATED / f"tpcds-{scale}"
-    if not folder.exists():
-        unfinished, connection = pathlib.Path(tempfile.mkdtemp(dir=GENERATED)), _duckdb("tpcds")
+    if folder.exists():
+        return folder
+    # The generator makes all 24 tables, which at larger scales do not fit into memory.
+    with tempfile.TemporaryDirectory(dir=GENERATED) as scratch, _duckdb("tpcds", f"{scratch}/all.db") as connection:
         connection.execute(f"CALL dsdgen(sf = {float(scale)})")
+        unfinished = pathlib.Path(tempfile.mkdtemp(dir=scratch))
         for name in TPCDS_TABLES:
             connection.table(name).write_parquet(str(unfinished / f"{name}.parquet"))
         unfinished.rename(folder)
     return folder
 
 
-def _duckdb(extension):
-    connection = duckdb.connect()
+def _duckdb(extension, database=":memory:"):
+    connection = duckdb.connect(database)
     duckdb_extensions.import_extension(extension, con=connection)
     connection.load_extension(extension)
     connection.execute("SET enable_progress_bar = false")

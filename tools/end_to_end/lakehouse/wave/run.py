@@ -131,7 +131,7 @@ class _Wave:
 
     def _wait_for(self, cache):
         watch.wait_until_warm(cache, {name: table["metadata"] for name, table in self.tables.items()})
-        watch.wait_for_jobs(cache)
+        watch.wait_for_jobs(cache, watch.WARM_SECONDS_MAX * max(float(self.options.scale), 1))
 
     def _kept(self, server):
         self.stack.callback(server.stop)
