@@ -11,7 +11,7 @@ use nilas_net::Code;
 use super::bucket::{Bucket, is_readable_name, is_valid_new_name};
 use super::call::Call;
 use super::key_path::HIDDEN_FOLDER;
-use super::object::is_absent;
+use super::object::{if_present, is_absent};
 use super::walk::{Walk, Wanted};
 use crate::origin::OriginAnswer;
 use crate::origin::s3_api::bucket::{
@@ -27,9 +27,10 @@ pub(super) fn list_buckets(call: &Call) -> Outcome<OriginAnswer> {
     for entry in fs::read_dir(&call.root)? {
         let entry = entry?;
         let Ok(name) = entry.file_name().into_string() else { continue };
-        if entry.file_type()?.is_dir() && is_readable_name(&name) {
-            let since =
-                entry.metadata()?.modified()?.duration_since(UNIX_EPOCH).unwrap_or_default();
+        if is_readable_name(&name)
+            && let Some(folder) = if_present(entry.metadata())?.filter(fs::Metadata::is_dir)
+        {
+            let since = folder.modified()?.duration_since(UNIX_EPOCH).unwrap_or_default();
             buckets.push((name, UnixMillis(since.as_millis() as u64)));
         }
     }

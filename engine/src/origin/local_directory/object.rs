@@ -120,3 +120,11 @@ pub(super) fn is_without_links(path: &Path) -> io::Result<bool> {
 pub(super) fn is_absent(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory)
 }
+
+/// `None` if the file or folder is not there. Readers take no lock, so any may vanish at any time.
+pub(super) fn if_present<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if is_absent(&error) => Ok(None),
+        result => result.map(Some),
+    }
+}

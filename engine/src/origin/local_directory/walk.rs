@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use super::bucket::Bucket;
 use super::key_path::{Entry, HIDDEN_FOLDER, entry_of, path_beside_folder, path_of};
-use super::object::is_absent;
+use super::object::if_present;
 
 /// Keys in order, one at a time.
 #[derive(Debug)]
@@ -59,13 +59,10 @@ impl<'a> Walk<'a> {
     }
 
     fn open_folder(&mut self, folder: &Pending) -> io::Result<()> {
-        let entries = match fs::read_dir(self.bucket.folder().join(&folder.path)) {
-            Err(error) if is_absent(&error) => return Ok(()),
-            entries => entries?,
-        };
-        for entry in entries {
+        let entries = if_present(fs::read_dir(self.bucket.folder().join(&folder.path)))?;
+        for entry in entries.into_iter().flatten() {
             let entry = entry?;
-            let kind = entry.file_type()?;
+            let Some(kind) = if_present(entry.file_type())? else { continue };
             let (name, path) = (entry.file_name(), folder.path.join(entry.file_name()));
             let is_key_part = kind.is_dir() && path != Path::new(HIDDEN_FOLDER) || kind.is_file();
             let Some(name) = name.to_str().filter(|_| is_key_part) else { continue };

@@ -13,6 +13,7 @@ use super::super::call::Call;
 use super::super::commit::{Content, commit};
 use super::super::file_body::{blocking, read_exactly};
 use super::super::incoming::{Received, Writer};
+use super::super::object::if_present;
 use super::super::sidecar::Sidecar;
 use super::part::Part;
 use super::upload::Upload;
@@ -85,7 +86,11 @@ fn join(bucket: &Bucket, upload: &Upload, parts: &[Part]) -> Outcome<Received> {
         upload.said.algorithm().into_iter().filter(|_| upload.said.is_full_object()).collect();
     let mut writer = Writer::begin(bucket, &whole)?;
     for part in parts {
-        let file = File::open(upload.folder.join(&part.file))?;
+        let Some(file) = if_present(File::open(upload.folder.join(&part.file)))? else {
+            // The upload has ended meanwhile, or the part was replaced.
+            upload.check_is_open()?;
+            return Err(refused(Code::InvalidPart));
+        };
         let mut at = 0;
         while at < part.bytes {
             let piece = ByteRange::new(at, part.bytes.min(at + BODY_PART_BYTES_MAX as u64));

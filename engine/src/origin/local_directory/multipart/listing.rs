@@ -5,7 +5,7 @@ use std::fs;
 use nilas_base::UnixMillis;
 
 use super::super::call::Call;
-use super::super::object::is_absent;
+use super::super::object::if_present;
 use super::upload::{Upload, uploads_folder};
 use crate::origin::OriginAnswer;
 use crate::origin::s3_api::checksums::xml_name;
@@ -110,11 +110,7 @@ fn wanted_uploads(call: &Call, marker: (&str, &str)) -> Outcome<Vec<Upload>> {
     let bucket = call.bucket()?;
     let prefix = call.parameter("prefix").unwrap_or_default();
     let mut uploads = Vec::new();
-    let entries = match fs::read_dir(uploads_folder(&bucket)) {
-        Err(error) if is_absent(&error) => return Ok(uploads),
-        entries => entries?,
-    };
-    for entry in entries {
+    for entry in if_present(fs::read_dir(uploads_folder(&bucket)))?.into_iter().flatten() {
         let Ok(id) = entry?.file_name().into_string() else { continue };
         uploads.extend(Upload::find(&bucket, &id)?);
     }

@@ -1,8 +1,8 @@
 //! UploadPart. A part is a file of bytes and a small file that names it; writing the latter is
 //! what makes it the part of its number.
 
+use std::fs;
 use std::path::PathBuf;
-use std::{fs, io};
 
 use http::HeaderMap;
 use http::header::ETAG;
@@ -13,6 +13,7 @@ use super::super::bucket::{Bucket, unique_name};
 use super::super::call::Call;
 use super::super::file_body::blocking;
 use super::super::incoming::{Received, receive};
+use super::super::object::if_present;
 use super::upload::Upload;
 use crate::origin::s3_api::body::Expected;
 use crate::origin::s3_api::copy::COPY_SOURCE;
@@ -85,20 +86,13 @@ fn keep(
     let text = serde_json::to_vec(&part).expect("strings and numbers are always JSON");
     bucket.write_whole(&path, &text)?;
     if let Some(old) = old {
-        remove_if_there(&upload.folder.join(old.file))?;
+        if_present(fs::remove_file(upload.folder.join(old.file)))?;
     }
     Ok(answer)
 }
 
 fn checksum_of(received: &Received, algorithm: Option<Algorithm>) -> Option<String> {
     received.checksums.get(algorithm?.header_name()).cloned()
-}
-
-fn remove_if_there(path: &std::path::Path) -> io::Result<()> {
-    match fs::remove_file(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        _ => Ok(()),
-    }
 }
 
 fn received_answer(received: &Received) -> Outcome<OriginAnswer> {

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::super::bucket::{Bucket, make_folders, unique_name};
 use super::super::call::Call;
-use super::super::object::is_absent;
+use super::super::object::if_present;
 use super::super::sidecar::Sidecar;
 use super::part::Part;
 use crate::origin::OriginAnswer;
@@ -72,15 +72,12 @@ impl Upload {
             return Ok(None);
         }
         let folder = uploads_folder(bucket).join(id);
-        let said = match fs::read(folder.join("upload.json")) {
-            Err(error) if is_absent(&error) => return Ok(None),
-            said => said?,
-        };
+        let Some(said) = if_present(fs::read(folder.join("upload.json")))? else { return Ok(None) };
         let said = serde_json::from_slice(&said).map_err(io::Error::other)?;
         Ok(Some(Upload { id: id.to_owned(), folder, said }))
     }
 
-    /// Whether it has been neither completed nor aborted. Asked under the bucket's lock.
+    /// Whether it has been neither completed nor aborted. It stays so only under the bucket's lock.
     pub(super) fn check_is_open(&self) -> Outcome<()> {
         match self.folder.join("upload.json").try_exists()? {
             true => Ok(()),
@@ -89,7 +86,14 @@ impl Upload {
     }
 
     /// Its parts by number.
-    pub(super) fn parts(&self) -> io::Result<Vec<Part>> {
+    pub(super) fn parts(&self) -> Outcome<Vec<Part>> {
+        let parts = self.read_parts();
+        // If it has ended meanwhile, the list is incomplete or failed for that reason.
+        self.check_is_open()?;
+        Ok(parts?)
+    }
+
+    fn read_parts(&self) -> io::Result<Vec<Part>> {
         let mut parts = Vec::new();
         for entry in fs::read_dir(&self.folder)? {
             let path = entry?.path();

@@ -75,3 +75,15 @@ fn the_id_is_that_of_the_directory() {
     assert_eq!(id(&one), id(&one));
     assert_ne!(id(&one), id(&other));
 }
+
+#[tokio::test]
+async fn buckets_are_listed_while_others_are_deleted() {
+    let place = Place::with_bucket().await;
+    let folders: Vec<_> = (0..500).map(|it| place.folder.path().join(format!("b-{it}"))).collect();
+    folders.iter().try_for_each(fs::create_dir).expect("made");
+    let deleting = std::thread::spawn(move || folders.iter().try_for_each(fs::remove_dir));
+    while !deleting.is_finished() {
+        let names = get("/").expect(&place.origin, 200).await.elements("Name");
+        assert_eq!(names.last().expect("one stays"), "lake");
+    }
+}

@@ -1,7 +1,10 @@
 //! Multipart uploads.
 
+use std::process::Command;
+
 use nilas_net::checksum::{Algorithm, checksum};
 
+use super::super::key_path::HIDDEN_FOLDER;
 use super::{Place, visible};
 use crate::origin::question::{Told, ask, get, put};
 
@@ -183,5 +186,23 @@ async fn checksums_of_parts_make_that_of_the_whole() {
     for (algorithm, kind) in [("CRC64NVME", "COMPOSITE"), ("SHA1", "FULL_OBJECT")] {
         let create = ask("POST", "/lake/k?uploads").header("x-amz-checksum-algorithm", algorithm);
         create.header("x-amz-checksum-type", kind).expect(&place.origin, 501).await;
+    }
+}
+
+#[tokio::test]
+async fn an_upload_that_is_aborted_while_its_parts_are_read_is_gone() {
+    let place = Place::with_bucket().await;
+    for method in ["GET", "POST"] {
+        let id = create(&place, "/lake/k").await;
+        let target = format!("/lake/k?uploadId={id}");
+        // A pipe in a part's place holds the reader up until the upload has been aborted.
+        let pipe = place.bucket_folder().join(format!("{HIDDEN_FOLDER}/uploads/{id}/00001.part"));
+        assert!(Command::new("mkfifo").arg(&pipe).status().expect("it runs").success());
+        let abort = async {
+            let _writer = tokio::fs::File::create(&pipe).await.expect("the reader opens it");
+            ask("DELETE", &target).expect(&place.origin, 204).await;
+        };
+        let read = ask(method, &target).body(list(&[(1, "any")])).expect(&place.origin, 404);
+        assert_eq!(tokio::join!(read, abort).0.element("Code"), "NoSuchUpload");
     }
 }
