@@ -184,15 +184,12 @@ async fn forget<'a>(shard: &Shard, names: impl Iterator<Item = NameRef<'a>>) {
     }
 }
 
-/// Answers [`Call::Unlisted`]: all mappings are looked at, some at a time, once those are back that the
-/// disk remembers.
+/// Answers [`Call::Unlisted`]: all mappings are looked at, some at a time. It does not wait for the device:
+/// a mapping that is recovered later is judged when it is installed.
 pub fn serve_unlisted(shard: &Rc<Shard>, delivered: Delivered<Call>) {
     let Call::Unlisted(roots) = &*delivered else { return };
     let (looking, roots) = (Rc::clone(shard), Arc::clone(roots));
     shard.spawn(async move {
-        if let Some(persist) = &looking.persist {
-            persist.taken_back().await;
-        }
         looking.mappings.borrow_mut().begin_walk(Walk::Unlisted);
         while !look_on(&looking, &roots).await {
             looking.reactor.sleep(LOOK_PAUSE).await;

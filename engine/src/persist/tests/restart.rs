@@ -4,7 +4,10 @@
 use std::rc::Rc;
 use std::task::Poll;
 
+use nilas_shards::DiskCondition;
+
 use super::bench::{BUCKET, Bench, Disk, Start, checkpoint_of, key, name, persist, write_to};
+use crate::call::Call;
 use crate::identity::NameRef;
 use crate::invalidate::{self, Stage, Touched, Write};
 use crate::persist::{Recovered, WriteId};
@@ -552,4 +555,17 @@ fn until_a_checkpoint_has_ended_what_it_leaves_behind_is_taken_back() {
     drop(bench);
     let bench = started(&disk);
     assert!(bench.find(&key).is_none() && bench.is_held(&key));
+}
+
+#[test]
+fn a_device_that_hangs_at_the_start_does_not_hold_up_the_catalogs() {
+    let disk = Disk::simulated(2, 1);
+    let (world, file) = disk.world();
+    let hung =
+        DiskCondition { stall_one_in: Some(1), stall_ms_max: 1 << 32, ..DiskCondition::default() };
+    world.set_disk(file, hung);
+    let bench = disk.start();
+    let shard = Rc::clone(&bench.shards[0]);
+    bench.run(async move { shard.call_all(|| Call::Unlisted(Default::default())).await });
+    assert_eq!(persist(&bench.shards[0]).recovered.get(), None);
 }
