@@ -40,7 +40,7 @@ pub mod table;
 pub mod tables;
 mod testbed;
 pub mod time_row;
-mod tls;
+pub mod tls;
 pub mod upload;
 pub mod warm_get;
 pub mod wave;

@@ -34,12 +34,13 @@ impl TlsPeer {
         Ok(TlsPeer { config, host: host.to_owned() })
     }
 
-    /// A node that was started with [`node_flags`].
-    pub(crate) fn of_node() -> Result<TlsPeer> {
+    /// A node that was started with the test certificate.
+    pub fn of_node() -> Result<TlsPeer> {
         TlsPeer::new("127.0.0.1", &Path::new(FOLDER).join("authority.pem"))
     }
 
-    pub(crate) fn session(&self) -> Result<Session> {
+    /// The client's side of a new connection.
+    pub fn session(&self) -> Result<Session> {
         Session::connect_to_host(Arc::clone(&self.config), &self.host).map_err(failed)
     }
 }

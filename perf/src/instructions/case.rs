@@ -24,6 +24,8 @@ pub struct Case {
     pub shards: u16,
     /// Bytes of the response body; none is a HEAD.
     pub body_bytes: u64,
+    /// Whether the node listens with TLS, which needs a real socket and a client.
+    pub is_tls: bool,
     pub(super) proof: Proof,
     path: &'static str,
     /// Further parameters of a presigned URL.
@@ -45,6 +47,7 @@ pub(super) const GET: Case = Case {
     name: "get-4k",
     shards: 1,
     body_bytes: 4 * KIB,
+    is_tls: false,
     proof: Proof::Headers,
     path: DATA_FILE,
     query: "",

@@ -15,6 +15,7 @@ use nilas_engine::origin::{
     AnswerBody, ORIGIN_QUEUE_MAX, OriginAnswer, OriginPort, OriginQueue, SigningKey,
 };
 use nilas_engine::telemetry::Telemetry;
+use nilas_engine::tls::Certificates;
 use nilas_engine::{Session, SessionIssuer};
 use nilas_net::range::{Resolved, parse_range};
 use nilas_shards::{Exchange, Reactor, Ring, Wait};
@@ -93,13 +94,17 @@ pub(super) fn key() -> SigningKey {
 
 fn plan(case: &Case, port: OriginPort) -> io::Result<Plan> {
     let flags = format!("{SETTINGS} --shards {} {}", case.shards, case.flags);
-    let arguments = flags.split_whitespace().map(str::to_owned).collect();
+    let tls_flags = if case.is_tls { crate::tls::node_flags() } else { Vec::new() };
+    let arguments = flags.split_whitespace().map(str::to_owned).chain(tls_flags).collect();
     let order = load(&Inputs { arguments, variables: Vec::new(), cores: 2 })
         .map_err(|errors| io::Error::other(errors.to_string()))?;
     let Order::Run { mut config, .. } = order else { unreachable!("the flags say to run") };
     config.credentials = vec![ClientCredential::new(&key().access_key, &key().secret_key)];
     let telemetry = Telemetry::new(&config.telemetry, case.shards.into(), 0);
-    Ok(Plan::new(&config, ORIGIN_ID, Clock::simulated(NOW), port).with_telemetry(&telemetry))
+    let plan =
+        Plan::new(&config, ORIGIN_ID, Clock::simulated(NOW), port).with_telemetry(&telemetry);
+    let Some(tls) = &config.server.tls else { return Ok(plan) };
+    Ok(plan.with_tls(&Certificates::load(tls, Clock::system()).map_err(io::Error::other)?))
 }
 
 fn session_key(plan: &Plan) -> io::Result<SigningKey> {
