@@ -11,7 +11,7 @@ use crate::load::{Pace, Phases, Stream};
 use crate::request::Target;
 use crate::round::Observer;
 use crate::run::{Metric, NGINX, NILAS};
-use crate::server::{NodePlan, Server, start_nginx, start_node};
+use crate::server::{NodePlan, Server, start_nginx, start_node, start_tls_node};
 use crate::statistic::median;
 use crate::testbed::{Testbed, shuffled};
 
@@ -31,6 +31,8 @@ const ADMIN_WARM_UPS: u32 = 5;
 /// What a scraper and an open dashboard ask for.
 const ADMIN_PAGES: [&str; 3] = ["/metrics", "/admin/stats", "/admin/top"];
 const FLOOD_CONNECTIONS: usize = 8;
+
+type Start = fn(&NodePlan) -> Result<Server>;
 
 impl Bars<'_> {
     pub(super) fn testbed(&self, cases: &[&str]) -> Result<(Testbed, NodePlan)> {
@@ -55,15 +57,38 @@ impl Bars<'_> {
     }
 
     pub(super) fn system_calls(&mut self) -> Result<()> {
-        let (testbed, plan) = self.testbed(&["get-4k-c16"])?;
-        let node = testbed.preloaded(start_node(&plan)?)?;
+        let plain: Start = start_node;
+        let tls: Start = |plan| start_tls_node(plan, NILAS);
+        let copying: Start = |plan| {
+            let flags = vec!["--server.zero_copy=false".to_owned()];
+            start_node(&NodePlan { flags, ..plan.clone() })
+        };
+        for (case, variant, start) in [
+            ("get-4k-c16", "", plain),
+            ("get-64k-c16", "", plain),
+            ("head-c16", "", plain),
+            ("get-4k-c16", "-tls", tls),
+        ] {
+            let calls = self.count_system_calls(case, start)?;
+            self.aim(&format!("syscalls/{case}{variant}/per-request"), calls, f64::le, 0.3);
+        }
+        // A response of several sends, with and without splicing.
+        for (variant, start) in [("", plain), ("-copied", copying)] {
+            let calls = self.count_system_calls("get-1m-c16", start)?;
+            self.state(&format!("syscalls/get-1m-c16{variant}/per-request"), calls);
+        }
+        Ok(())
+    }
+
+    fn count_system_calls(&self, case: &str, start: Start) -> Result<Option<f64>> {
+        let (testbed, plan) = self.testbed(&[case])?;
+        let node = testbed.preloaded(start(&plan)?)?;
         let (mut stream, mut calls) = (testbed.cases[0].stream(&node), Vec::new());
         for _ in testbed.each_round() {
             let counts = node.observer().count(&mut stream, &testbed.phases, EVENT_SETS[0])?;
             calls.extend(counts.get(&Metric::SystemCalls));
         }
-        self.aim("syscalls/get-4k-c16/per-request", median(&calls), f64::le, 0.3);
-        Ok(())
+        Ok(median(&calls))
     }
 
     pub(super) fn shards(&mut self) -> Result<()> {
