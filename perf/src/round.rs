@@ -9,7 +9,7 @@ use crate::error::{Error, Result};
 use crate::load::{Pace, Phases, Stream, Tally, Timeline, run_load, run_rounds};
 use crate::processor::ProcessorTime;
 use crate::run::{Figures, Metric};
-use crate::server::MetricsPage;
+use crate::server::{MetricsPage, ORIGIN_REQUESTS};
 
 /// What can be observed of a server besides its responses.
 #[derive(Clone, Default)]
@@ -78,7 +78,7 @@ impl Observer {
         }
         if let [(_, Some(before), _), .., (_, Some(after), _)] = &samples[..] {
             for (metric, family, per) in [
-                (Metric::OriginRequests, "nilas_origin_requests_total", 1.0),
+                (Metric::OriginRequests, ORIGIN_REQUESTS, 1.0),
                 (Metric::ReadAmplification, "nilas_origin_received_bytes_total", read_bytes as f64),
                 (Metric::Evictions, "nilas_evictions_total", 1.0),
                 (Metric::ShardCalls, "nilas_exchange_calls_total", requests),

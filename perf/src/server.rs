@@ -27,7 +27,7 @@ use crate::request::{Access, Requester};
 use crate::round::Observer;
 use crate::tls::TlsPeer;
 
-pub(crate) use metric::MetricsPage;
+pub(crate) use metric::{MetricsPage, ORIGIN_REQUESTS};
 pub use nginx::{start_nginx, start_slice_cache, start_warm_slice_cache};
 pub(crate) use node::build_node;
 pub use node::{NodeOrigin, NodePlan, start_node, start_tls_node};
@@ -138,6 +138,17 @@ impl Server {
     /// How often it has asked its origin by now; a server that has none, never.
     pub fn origin_requests(&self) -> Result<u64> {
         self.admin.map_or(Ok(0), metric::origin_requests)
+    }
+
+    /// Waits until it serves this metric, which a node does a moment after it listens.
+    pub(crate) fn wait_for_metric(&self, name: &str) -> Result<()> {
+        let waiting = Waiting::for_at_most(START_MAX);
+        loop {
+            match self.gauge(name) {
+                Err(_) if waiting.pause() => {}
+                outcome => return outcome.map(drop),
+            }
+        }
     }
 
     /// The sum of a family of its metrics.

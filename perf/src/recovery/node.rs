@@ -12,14 +12,13 @@ use crate::load::fetch_each;
 use crate::object::make_objects;
 use crate::processor::usable_cores;
 use crate::request::make_targets;
-use crate::server::{NodeOrigin, NodePlan, Server, object_folder, start_node};
+use crate::server::{NodeOrigin, NodePlan, Waiting, object_folder, start_node};
 
 const OBJECT_BYTES: usize = 4096;
 /// Memory of the node's cache for each store, of which a quarter may be for the device's index.
 const CACHE_BYTES: u64 = 1 << 30;
-/// Looks at a node that recovers, and the pause between two.
-const LOOKS_MAX: usize = 60_000;
-const PAUSE: Duration = Duration::from_millis(1);
+const RECOVERED: &str = "nilas_disk_recovered";
+const RECOVERY_MAX: Duration = Duration::from_secs(120);
 
 /// What a node did at its start, milliseconds.
 #[derive(Clone, Copy, Debug)]
@@ -44,34 +43,22 @@ pub fn first_answer(
     let targets = make_targets(&node.access, node.address, &objects, Clock::system().wall())?;
     fetch_each(node.address, &targets)?;
     let answered_ms = node.age().as_secs_f64() * 1e3;
-    let came_before_the_end = !is_recovered(&node)?;
-    for _ in 0..LOOKS_MAX {
-        if is_recovered(&node)? {
-            // One that laid the device out anew would have found nothing, and soon.
-            let found = node.gauge("nilas_disk_recovery_records")?;
-            if found < records as f64 / 2.0 {
-                let what = format!("the node has found {found} records of {records}");
-                return Err(Error::Failed(what));
-            }
-            let recovery_ms = node.gauge("nilas_disk_recovery_seconds")? * 1e3;
-            return Ok(FirstAnswer { answered_ms, came_before_the_end, recovery_ms });
+    node.wait_for_metric(RECOVERED)?;
+    let is_recovered = || node.gauge(RECOVERED).map(|it| it > 0.0);
+    let came_before_the_end = !is_recovered()?;
+    let waiting = Waiting::for_at_most(RECOVERY_MAX);
+    while !is_recovered()? {
+        if !waiting.pause() {
+            return Err(Error::Failed(format!("the node did not recover in {RECOVERY_MAX:?}")));
         }
-        std::thread::park_timeout(PAUSE);
     }
-    Err(Error::Failed("the node does not end looking through its device".to_owned()))
-}
-
-/// What the node tells, which it does a moment after it has begun to answer.
-fn is_recovered(node: &Server) -> Result<bool> {
-    let mut told = node.gauge("nilas_disk_recovered");
-    for _ in 0..LOOKS_MAX {
-        if told.is_ok() {
-            break;
-        }
-        std::thread::park_timeout(PAUSE);
-        told = node.gauge("nilas_disk_recovered");
+    // One that laid the device out anew would have found nothing, and soon.
+    let found = node.gauge("nilas_disk_recovery_records")?;
+    if found < records as f64 / 2.0 {
+        return Err(Error::Failed(format!("the node has found {found} records of {records}")));
     }
-    Ok(told? > 0.0)
+    let recovery_ms = node.gauge("nilas_disk_recovery_seconds")? * 1e3;
+    Ok(FirstAnswer { answered_ms, came_before_the_end, recovery_ms })
 }
 
 /// As a configuration has it.

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crate::error::{Doing, Error, Result};
 
-const ORIGIN_REQUESTS: &str = "nilas_origin_requests_total";
+pub(crate) const ORIGIN_REQUESTS: &str = "nilas_origin_requests_total";
 /// A page is shorter, and comes sooner.
 const PAGE_BYTES_MAX: u64 = 4 << 20;
 const ANSWER_MAX: Duration = Duration::from_secs(10);
