@@ -22,19 +22,20 @@ def test_every_engine_reads_the_same_rows_in_every_way(tmp_path):
     (record,) = tmp_path.glob("*-wave.csv")
     rows = list(csv.DictReader(line for line in record.read_text().splitlines() if not line.startswith("#")))
     assert sum(name.startswith("tpc") for name in rows[0]) == 25
+    assert {row["way"] for row in rows if row["engine"] == "duckdb"} == set(report.COLUMNS)
     for name in worker.ENGINES:
-        fetched = {row["way"]: int(row["origin_bytes"]) for row in rows if row["engine"] == name}
+        fetched = {row["way"]: int(row["origin_bytes"]) for row in rows if row["engine"] == name and row["origin_bytes"]}
         assert fetched["direct"] > fetched["cold"] > fetched["compacted"]
         assert fetched["direct"] > fetched["cold-watched"] > 0
         assert fetched["warm"] == fetched["restarted"] == 0, name
 
 
 def test_ratios_are_medians_of_passes_of_the_same_round():
-    seconds = {"direct": (40, 10), "cold": (6, 11), "warm": (4, 1), "nginx-parquet": (3.2, 1)}
+    seconds = {"direct": (40, 10), "cold": (6, 11), "warm": (4, 1), "nginx-parquet": (3.2, 1), "nginx-iceberg": (4, 1)}
     passes = [
         Pass("duckdb", 30, way, {"tpch/q01": tpch * pace, "tpcds/count": tpcds * pace}, 1, 110, 100)
         for pace in (1, 2, 9)
         for way, (tpch, tpcds) in seconds.items()
     ]
     found = [(each["value"], each["met"]) for each in report.ratios(passes)]
-    assert found == [(1.25, False), (10, True), (0.15, True), (10, False), (1.1, False), (1.1, True)]
+    assert found == [(1.25, False), (1, True), (10, True), (0.15, True), (10, False), (1.1, False), (1.1, True)]

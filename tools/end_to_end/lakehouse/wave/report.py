@@ -68,6 +68,7 @@ def ratios(passes):
     worst = max(ratio(query, "cold", "direct") for query in passes[0].seconds)
     aims = [
         ("wave/tpch-warm-by-floor", ratio("tpch", "warm", "nginx-parquet"), operator.le, 1.05),
+        ("wave/tpch-warm-by-iceberg-floor", ratio("tpch", "warm", "nginx-iceberg"), operator.le, 1.05),
         ("wave/tpch-direct-by-warm", ratio("tpch", "direct", "warm"), operator.ge, 9),
         ("wave/tpch-cold-by-direct", ratio("tpch", "cold", "direct"), operator.le, 0.2),
         ("wave/tpcds-direct-by-warm", ratio("tpcds", "direct", "warm"), operator.ge, 14.67),

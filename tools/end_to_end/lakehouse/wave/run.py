@@ -6,6 +6,7 @@ import dataclasses
 import itertools
 import json
 import pathlib
+import random
 import shutil
 import subprocess
 import sys
@@ -54,7 +55,7 @@ def measure(options):
             nodes[cell] = wave.round(*cell)
         wave.compact(nodes.values())
         for cell, cache in nodes.items():
-            wave.read(*cell, "compacted", cache.endpoint)
+            wave.read(*cell, {"compacted": cache.endpoint})
         return wave.passes
 
 
@@ -78,21 +79,19 @@ class _Wave:
         """Each way once. Gives the restarted node, which watches the catalog; the cold one knows nothing."""
         origin, folder = self.proxies.get(latency_ms, self.seaweed).endpoint, self.folder / f"{name}-{latency_ms}"
         shutil.rmtree(folder, ignore_errors=True)
-        self.read(name, latency_ms, "direct", origin)
+        self.read(name, latency_ms, {"direct": origin})
         cache = self._start(origin, folder, is_watching=True)
-        self.read(name, latency_ms, "cold-watched", cache.endpoint)
+        self.read(name, latency_ms, {"cold-watched": cache.endpoint})
         cache.stop()
         shutil.rmtree(folder)
         cache = self._start(origin, folder, is_watching=False)
-        self.read(name, latency_ms, "cold", cache.endpoint)
-        self.read(name, latency_ms, "warm", cache.endpoint)
-        if name == "duckdb":
-            self.read(name, latency_ms, "nginx-parquet", self.static, as_parquet=True)
-            self.read(name, latency_ms, "nginx-iceberg", self.static)
+        self.read(name, latency_ms, {"cold": cache.endpoint})
+        floors = dict.fromkeys(FLOORS, self.static) if name == "duckdb" else {}
+        self.read(name, latency_ms, {"warm": cache.endpoint, **floors})
         device.until_nothing_is_written(cache)
         cache.stop()
         cache = self._start(origin, folder, is_watching=True)
-        self.read(name, latency_ms, "restarted", cache.endpoint)
+        self.read(name, latency_ms, {"restarted": cache.endpoint})
         return cache
 
     def compact(self, nodes):
@@ -106,16 +105,40 @@ class _Wave:
         for cache in nodes:
             self._wait_for(cache)
 
-    def read(self, name, latency_ms, way, endpoint, **options):
-        self.progress.update(self.task, description=f"{name}, {latency_ms} ms, {way}".ljust(30))
-        proxy, seconds = self.proxies.get(latency_ms), {}
+    def read(self, name, latency_ms, endpoints):
+        """A pass for each way in `endpoints`. They take turns at every query, so a drifting machine slows all alike."""
+        self.progress.update(self.task, description=f"{name}, {latency_ms} ms, {next(iter(endpoints))}".ljust(30))
+        proxy, seconds = self.proxies.get(latency_ms), {way: {} for way in endpoints}
         mark = proxy and proxy.mark()
-        job = {"engine": name, "endpoint": dataclasses.asdict(endpoint), "options": options}
-        for query, seconds[query], digest in _work({**job, "tables": self.tables, "queries": self.queries}):
-            if self.digests.setdefault((name, query), digest) != digest:
-                sys.exit(f"{name} gave other rows for {query} {way} than direct")
-            self.progress.advance(self.task)
-        self.passes.append(Pass(name, latency_ms, way, seconds, *(_traffic(proxy.since(mark)) if proxy else ())))
+        with contextlib.ExitStack() as stack:
+            workers = [(way, stack.enter_context(self._worker(name, way, it))) for way, it in endpoints.items()]
+            for query, sql in self.queries.items():
+                random.shuffle(workers)
+                for way, execute in workers:
+                    seconds[way][query], digest = execute(sql)
+                    if self.digests.setdefault((name, query), digest) != digest:
+                        sys.exit(f"{name} gave other rows for {query} {way} than direct")
+                    self.progress.advance(self.task)
+        for way in endpoints:
+            traffic = _traffic(proxy.since(mark)) if proxy and way not in FLOORS else ()
+            self.passes.append(Pass(name, latency_ms, way, seconds[way], *traffic))
+
+    @contextlib.contextmanager
+    def _worker(self, name, way, endpoint):
+        """A function from SQL to its seconds and digest, in a new process of the engine."""
+        options = {"as_parquet": True} if way == "nginx-parquet" else {}
+        job = {"engine": name, "endpoint": dataclasses.asdict(endpoint), "options": options, "tables": self.tables}
+        command = [sys.executable, "-m", "lakehouse.wave.worker"]
+        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
+        with subprocess.Popen(command, **pipes, cwd=engine.FOLDER, env=node.quiet_environment()) as worker:
+
+            def ask(message):
+                print(json.dumps(message), file=worker.stdin, flush=True)
+                return json.loads(worker.stdout.readline() or sys.exit(f"{name} ended with status {worker.wait()}"))
+
+            # Its start must not compete with another worker's query.
+            ask(job)
+            yield ask
 
     def _start(self, origin, folder, is_watching):
         """A node on the device in `folder`, once it has done all that it does unasked."""
@@ -136,16 +159,6 @@ class _Wave:
     def _kept(self, server):
         self.stack.callback(server.stop)
         return server
-
-
-def _work(job):
-    command, pipe = [sys.executable, "-m", "lakehouse.wave.worker"], subprocess.PIPE
-    with subprocess.Popen(command, stdin=pipe, stdout=pipe, cwd=engine.FOLDER, env=node.quiet_environment()) as worker:
-        with worker.stdin:
-            worker.stdin.write(json.dumps(job).encode())
-        yield from map(json.loads, worker.stdout)
-    if worker.returncode:
-        sys.exit(f"{job['engine']} ended with status {worker.returncode}")
 
 
 def _traffic(records):

@@ -1,6 +1,6 @@
 """One pass of one engine, in a process of its own and with its own caches off.
 
-Reads a job as JSON, and prints a line of JSON for each query: its name, seconds and a digest of its rows.
+Reads lines of JSON: a job, answered when the engine is ready, then queries, answered with seconds and a digest of the rows.
 Tables are opened by their metadata files, so no catalog is timed.
 """
 
@@ -77,10 +77,13 @@ def _digest(table):
     return hashlib.sha256(repr(sorted(rows)).encode()).hexdigest()
 
 
-def main(job):
+def main():
+    lines = map(json.loads, sys.stdin)
+    job = next(lines)
     open_table, query = ENGINES[job["engine"]](Endpoint(**job["endpoint"]), job["tables"], **job["options"])
     unopened = set(job["tables"])
-    for name, sql in job["queries"].items():
+    print(json.dumps("ready"), flush=True)
+    for sql in lines:
         # Opening a table reads its metadata: done beforehand, it would warm a cold node for free.
         first_used = sorted(unopened & set(re.findall(r"\w+", sql)))
         unopened.difference_update(first_used)
@@ -88,8 +91,8 @@ def main(job):
         for table in first_used:
             open_table(table)
         rows = query(sql)
-        print(json.dumps([name, time.monotonic() - began, _digest(rows)]), flush=True)
+        print(json.dumps([time.monotonic() - began, _digest(rows)]), flush=True)
 
 
 if __name__ == "__main__":
-    main(json.load(sys.stdin))
+    main()
