@@ -184,18 +184,28 @@ async fn forget<'a>(shard: &Shard, names: impl Iterator<Item = NameRef<'a>>) {
     }
 }
 
-/// Answers [`Call::Unlisted`]: all mappings are looked at, some at a time. It does not wait for the device:
-/// a mapping that is recovered later is judged when it is installed.
+/// Answers [`Call::Unlisted`] without waiting for the device, which may hang: mappings that it has yet
+/// to give back get a second sweep.
 pub fn serve_unlisted(shard: &Rc<Shard>, delivered: Delivered<Call>) {
     let Call::Unlisted(roots) = &*delivered else { return };
     let (looking, roots) = (Rc::clone(shard), Arc::clone(roots));
     shard.spawn(async move {
-        looking.mappings.borrow_mut().begin_walk(Walk::Unlisted);
-        while !look_on(&looking, &roots).await {
-            looking.reactor.sleep(LOOK_PAUSE).await;
-        }
+        let recovering = looking.persist.as_ref().filter(|it| !it.is_taken_back());
+        sweep(&looking, &roots).await;
         delivered.reply();
+        if let Some(persist) = recovering {
+            persist.taken_back().await;
+            sweep(&looking, &roots).await;
+        }
     });
+}
+
+/// Looks at all mappings, some at a time.
+async fn sweep(shard: &Shard, roots: &TableRoots) {
+    shard.mappings.borrow_mut().begin_walk(Walk::Unlisted);
+    while !look_on(shard, roots).await {
+        shard.reactor.sleep(LOOK_PAUSE).await;
+    }
 }
 
 /// Looks at some more; whether that were all.

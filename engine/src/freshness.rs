@@ -81,8 +81,6 @@ impl std::fmt::Debug for Vouchers {
 pub struct FreshnessJudge {
     rules: FreshnessRules,
     vouchers: Vouchers,
-    /// Whether the catalogs have listed everything at least once since the start.
-    has_heard_all: bool,
     roots: HashMap<Box<str>, HashMap<Box<str>, bool>>,
     known: usize,
 }
@@ -91,18 +89,11 @@ impl FreshnessJudge {
     /// A judge that has seen no table yet.
     pub fn new(rules: FreshnessRules) -> FreshnessJudge {
         let vouchers = Vouchers::default();
-        FreshnessJudge {
-            rules,
-            vouchers,
-            has_heard_all: false,
-            roots: HashMap::default(),
-            known: 0,
-        }
+        FreshnessJudge { rules, vouchers, roots: HashMap::default(), known: 0 }
     }
 
     /// Takes what the catalogs say now in the place of what they said.
     pub fn take_vouchers(&mut self, vouchers: Vouchers) {
-        self.has_heard_all |= vouchers.is_whole;
         self.vouchers = vouchers;
     }
 
@@ -165,7 +156,7 @@ impl FreshnessJudge {
     /// A table that was seen then need not be seen anew, nor a catalog's word be heard again that is still
     /// watched and has not said everything yet.
     pub fn still_believes(&self, name: NameRef<'_>, voucher: Voucher) -> bool {
-        let may_vouch = self.rules.watches_catalogs && !self.has_heard_all;
+        let may_vouch = self.rules.watches_catalogs && !self.vouchers.is_whole;
         match (self.mutability(name), voucher) {
             (Mutability::Immutable, _) | (Mutability::Undecided, Voucher::Table) => true,
             (_, Voucher::Catalog) => may_vouch,
@@ -414,9 +405,8 @@ mod tests {
         assert_eq!(believed(&judge), [true, true], "not everything is heard");
         judge.take_vouchers(vouchers(&["odd/x.parquet"], true));
         assert_eq!(believed(&judge), [true, false]);
-        judge.take_vouchers(vouchers(&["odd/x.parquet"], false));
-        assert_eq!(believed(&judge), [true, false], "a new table does not revive it");
-        let judge = FreshnessJudge::new(FreshnessRules { watches_catalogs: false, ..judge.rules });
+        judge.take_vouchers(Vouchers::default());
+        judge.rules.watches_catalogs = false;
         assert_eq!(believed(&judge), [false, false], "nobody would ever say it again");
     }
 

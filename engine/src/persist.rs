@@ -161,10 +161,15 @@ impl Persist {
         }
     }
 
-    /// Waits until every mapping that the journal takes back is there.
+    /// Whether every mapping that the journal takes back is there.
+    pub fn is_taken_back(&self) -> bool {
+        self.recovered.get().is_some() && self.outline.borrow().is_none()
+    }
+
+    /// Waits until [`Persist::is_taken_back`].
     pub async fn taken_back(&self) {
         self.known().await;
-        while self.outline.borrow().is_some() {
+        while !self.is_taken_back() {
             self.reactor.sleep(TAKEN_BACK_LOOK).await;
         }
     }

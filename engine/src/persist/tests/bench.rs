@@ -213,12 +213,7 @@ impl Bench {
     /// Waits until everything is known that the disk tells, and installed; says what it was worth.
     pub fn recover(&self) -> Vec<Recovered> {
         let persists: Vec<&Persist> = self.shards.iter().map(|shard| persist(shard)).collect();
-        self.turn_until(|| {
-            let has_ended = |persist: &&Persist| {
-                persist.recovered.get().is_some() && persist.outline.borrow().is_none()
-            };
-            persists.iter().all(has_ended).then_some(())
-        });
+        self.turn_until(|| persists.iter().all(|it| it.is_taken_back()).then_some(()));
         persists.iter().filter_map(|persist| persist.recovered.get()).collect()
     }
 

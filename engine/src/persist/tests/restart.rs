@@ -2,11 +2,13 @@
 //! each. Lives of a node at random are in `soak`.
 
 use std::rc::Rc;
+use std::sync::Arc;
 use std::task::Poll;
 
 use nilas_shards::DiskCondition;
 
 use super::bench::{BUCKET, Bench, Disk, Start, checkpoint_of, key, name, persist, write_to};
+use crate::authority::TableRoots;
 use crate::call::Call;
 use crate::identity::NameRef;
 use crate::invalidate::{self, Stage, Touched, Write};
@@ -558,14 +560,24 @@ fn until_a_checkpoint_has_ended_what_it_leaves_behind_is_taken_back() {
 }
 
 #[test]
-fn a_device_that_hangs_at_the_start_does_not_hold_up_the_catalogs() {
+fn a_sweep_does_not_wait_for_a_slow_device_and_still_reaches_its_mappings() {
+    const ELSEWHERE: &str = "u/metadata/0.avro";
     let disk = Disk::simulated(2, 1);
+    let bench = disk.start();
+    bench.recover();
+    bench.learn(&key(0), 5);
+    bench.learn(ELSEWHERE, 5);
+    bench.stop();
     let (world, file) = disk.world();
-    let hung =
-        DiskCondition { stall_one_in: Some(1), stall_ms_max: 1 << 32, ..DiskCondition::default() };
-    world.set_disk(file, hung);
+    world.set_disk(file, DiskCondition { stall_one_in: Some(1), ..DiskCondition::default() });
     let bench = disk.start();
     let shard = Rc::clone(&bench.shards[0]);
-    bench.run(async move { shard.call_all(|| Call::Unlisted(Default::default())).await });
-    assert_eq!(persist(&bench.shards[0]).recovered.get(), None);
+    let roots = Arc::new(TableRoots::new([(BUCKET.into(), "t/".into())]));
+    bench.run(async move { shard.call_all(|| Call::Unlisted(Arc::clone(&roots))).await });
+    assert_eq!(persist(bench.home(&key(0))).recovered.get(), None);
+    world.set_disk(file, DiskCondition::default());
+    bench.recover();
+    world.run_for(std::time::Duration::from_secs(1));
+    assert_eq!(bench.find(&key(0)), None, "no snapshot lists it");
+    assert!(bench.find(ELSEWHERE).is_some());
 }

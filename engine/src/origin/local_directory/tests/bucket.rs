@@ -86,4 +86,5 @@ async fn buckets_are_listed_while_others_are_deleted() {
         let names = get("/").expect(&place.origin, 200).await.elements("Name");
         assert_eq!(names.last().expect("one stays"), "lake");
     }
+    deleting.join().expect("it does not panic").expect("deleted");
 }
