@@ -7,6 +7,7 @@ mod python;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+use crate::cleanup::tracked;
 use crate::error::{Doing, Error, Result};
 use crate::keep::Keep;
 use crate::run::Ratio;
@@ -28,6 +29,9 @@ fn command() -> Result<Command> {
 
 /// Runs it to its end; gives its standard output unless that is inherited.
 fn finish(command: &mut Command) -> Result<Vec<u8>> {
+    // Its tables and devices take gigabytes, and a signal leaves it no time to remove them.
+    let folder = tracked(tempfile::tempdir).doing("making the wave's folder")?;
+    command.env("TMPDIR", folder.path());
     let output = command.output().doing("starting Python (see NILAS_PYTHON)")?;
     let failed = || Error::Failed(format!("the wave failed ({})", output.status));
     if output.status.success() { Ok(output.stdout) } else { Err(failed()) }

@@ -279,6 +279,12 @@ def test_a_signal_leaves_no_process_mount_or_folder(peers, send, number):
         assert folder not in mounts.read_text()
 
 
+def test_a_signal_leaves_nothing_of_the_wave(tmp_path):
+    python = save(tmp_path / "python", '#!/bin/sh\ntouch "$TMPDIR/table" && kill $PPID && exec sleep 60\n')
+    perf("wave", NODE, status=-signal.SIGTERM, NILAS_PYTHON=python, TMPDIR=tmp_path)
+    assert os.listdir(tmp_path) == ["python"]
+
+
 def test_every_peer_serves_the_same_objects_warm(peers, tmp_path):
     record = recorded(tmp_path, "peers", NODE, *BRIEF, "--cases=get-64k-c16", f"--peers={','.join(peers)}")
     assert {series["server"] for series in record["series"] if series["rounds"][0]["requests"]} == {"nilas", *peers}

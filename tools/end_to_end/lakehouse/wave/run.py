@@ -129,11 +129,12 @@ class _Wave:
         options = {"as_parquet": True} if way == "nginx-parquet" else {}
         job = {"engine": name, "endpoint": dataclasses.asdict(endpoint), "options": options, "tables": self.tables}
         command = [sys.executable, "-m", "lakehouse.wave.worker"]
-        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
+        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "bufsize": 0}
         with subprocess.Popen(command, **pipes, cwd=engine.FOLDER, env=node.quiet_environment()) as worker:
 
             def ask(message):
-                print(json.dumps(message), file=worker.stdin, flush=True)
+                with contextlib.suppress(BrokenPipeError):
+                    worker.stdin.write(f"{json.dumps(message)}\n".encode())
                 return json.loads(worker.stdout.readline() or sys.exit(f"{name} ended with status {worker.wait()}"))
 
             # Its start must not compete with another worker's query.
