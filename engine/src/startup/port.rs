@@ -2,11 +2,12 @@
 //! among themselves, so that a second node cannot slip in beside a first one.
 
 use std::io::{Error, ErrorKind};
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::sync::mpsc;
 use std::time::Duration;
 
 use nilas_shards::Finding;
+use tokio::net::TcpSocket;
 
 use super::fatal;
 
@@ -15,11 +16,11 @@ use super::fatal;
 const TRIES_MAX: u32 = 40;
 const TRY_INTERVAL: Duration = Duration::from_millis(25);
 
-/// Tries to listen on `address`, which `key` sets, and `flag` changes.
+/// Tries to bind `address`, which `key` sets, and `flag` changes.
 pub(super) fn probe(key: &str, flag: &str, address: SocketAddr) -> Result<(), Finding> {
     let mut tries = 1;
     loop {
-        match TcpListener::bind(address) {
+        match bind(address) {
             Ok(_) => return Ok(()),
             Err(error) if error.kind() == ErrorKind::AddrInUse && tries < TRIES_MAX => {
                 tries += 1;
@@ -28,6 +29,14 @@ pub(super) fn probe(key: &str, flag: &str, address: SocketAddr) -> Result<(), Fi
             Err(error) => return Err(finding(key, flag, address, &error)),
         }
     }
+}
+
+/// Binds without listening: a client that waits for the node would be accepted, and then reset.
+fn bind(address: SocketAddr) -> Result<TcpSocket, Error> {
+    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    socket.set_reuseaddr(true)?;
+    socket.bind(address)?;
+    Ok(socket)
 }
 
 fn pause(time: Duration) {
@@ -64,6 +73,8 @@ fn finding(key: &str, flag: &str, address: SocketAddr, error: &Error) -> Finding
 
 #[cfg(test)]
 mod tests {
+    use std::net::{TcpListener, TcpStream};
+
     use super::*;
 
     #[test]
@@ -89,6 +100,20 @@ mod tests {
         });
         probe("server.listen", "--listen", address).expect("it is free by then");
         holding.join().expect("it only sleeps");
+    }
+
+    #[test]
+    fn no_client_is_accepted_by_the_trial() {
+        let reserved = bind(SocketAddr::from(([127, 0, 0, 1], 0))).expect("a free port");
+        let address = reserved.local_addr().expect("it is bound");
+        let probing = std::thread::spawn(move || {
+            (0..5000).all(|_| probe("server.listen", "--listen", address).is_ok())
+        });
+        while !probing.is_finished() {
+            let error = TcpStream::connect(address).expect_err("nothing listens");
+            assert_eq!(error.kind(), ErrorKind::ConnectionRefused);
+        }
+        assert!(probing.join().expect("it does not panic"));
     }
 
     #[test]
