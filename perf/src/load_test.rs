@@ -13,7 +13,7 @@ use crate::processor::usable_cores;
 use crate::request::{Access, Credential, REGION, Requester};
 use crate::round::Observer;
 use crate::run::{NILAS, Run};
-use crate::server::{NodePlan, ORIGIN_REQUESTS, object_folder, start_node};
+use crate::server::{NodePlan, object_folder, start_node};
 use crate::testbed::{NodeOptions, Rounds, progress};
 use crate::tls::TlsPeer;
 use crate::workload::{Workload, WorkloadOptions};
@@ -114,7 +114,6 @@ pub fn measure(options: &LoadOptions) -> Result<Run> {
             flags: options.set.iter().map(|setting| format!("--{setting}")).collect(),
             ..options.node.plan(folder.path(), options.shards)?
         })?;
-        node.wait_for_metric(ORIGIN_REQUESTS)?;
         let server = (node.destination(), node.requester(), node.observer());
         return measure_rounds(options, &workload, server, (NILAS, &node.version));
     };

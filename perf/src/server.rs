@@ -29,8 +29,8 @@ use crate::tls::TlsPeer;
 
 pub(crate) use metric::{MetricsPage, ORIGIN_REQUESTS};
 pub use nginx::{start_nginx, start_slice_cache, start_warm_slice_cache};
-pub(crate) use node::build_node;
 pub use node::{NodeOrigin, NodePlan, start_node, start_tls_node};
+pub(crate) use node::{build_node, launch_node};
 pub use origin::{start_origin, start_upload_origin};
 pub use runtime::{Runtime, start_runtime};
 pub use varnish::start_varnish;

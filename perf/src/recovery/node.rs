@@ -12,7 +12,7 @@ use crate::load::fetch_each;
 use crate::object::make_objects;
 use crate::processor::usable_cores;
 use crate::request::make_targets;
-use crate::server::{NodeOrigin, NodePlan, Waiting, object_folder, start_node};
+use crate::server::{NodeOrigin, NodePlan, Waiting, launch_node, object_folder};
 
 const OBJECT_BYTES: usize = 4096;
 /// Memory of the node's cache for each store, of which a quarter may be for the device's index.
@@ -39,7 +39,7 @@ pub fn first_answer(
 ) -> Result<FirstAnswer> {
     let objects = make_objects(OBJECT_BYTES, 1);
     let folder = object_folder(&objects)?;
-    let node = start_node(&plan(options, device, folder.path())?)?;
+    let node = launch_node(&plan(options, device, folder.path())?)?;
     let targets = make_targets(&node.access, node.address, &objects, Clock::system().wall())?;
     fetch_each(node.address, &targets)?;
     let answered_ms = node.age().as_secs_f64() * 1e3;

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use super::{Launch, Server, free_address, server_folder};
+use super::{Launch, ORIGIN_REQUESTS, Server, free_address, server_folder};
 use crate::error::{Doing, Error, Result};
 use crate::request::{Access, Credential};
 
@@ -39,8 +39,15 @@ pub enum NodeOrigin {
     S3(SocketAddr),
 }
 
-/// Starts the node by `plan`.
+/// Starts the node by `plan`, and waits until it is ready.
 pub fn start_node(plan: &NodePlan) -> Result<Server> {
+    let node = launch_node(plan)?;
+    node.wait_for_metric(ORIGIN_REQUESTS)?;
+    Ok(node)
+}
+
+/// Starts it, and waits only until it listens.
+pub(crate) fn launch_node(plan: &NodePlan) -> Result<Server> {
     let binary = match &plan.binary {
         Some(binary) => binary.clone(),
         None => build_node()?,
