@@ -106,14 +106,14 @@ mod tests {
     fn no_client_is_accepted_by_the_trial() {
         let reserved = bind(SocketAddr::from(([127, 0, 0, 1], 0))).expect("a free port");
         let address = reserved.local_addr().expect("it is bound");
-        let probing = std::thread::spawn(move || {
-            (0..5000).all(|_| probe("server.listen", "--listen", address).is_ok())
-        });
-        while !probing.is_finished() {
-            let error = TcpStream::connect(address).expect_err("nothing listens");
-            assert_eq!(error.kind(), ErrorKind::ConnectionRefused);
+        let is_refused = move |_| {
+            TcpStream::connect(address).is_err_and(|it| it.kind() == ErrorKind::ConnectionRefused)
+        };
+        let client = std::thread::spawn(move || (0..20_000).all(is_refused));
+        while !client.is_finished() {
+            probe("server.listen", "--listen", address).expect("nothing listens");
         }
-        assert!(probing.join().expect("it does not panic"));
+        assert!(client.join().expect("it does not panic"));
     }
 
     #[test]
