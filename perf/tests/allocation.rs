@@ -110,8 +110,10 @@ impl<'a> Client<'a> {
         }
         assert!(self.received.starts_with(b"HTTP/1.1 20"), "{} was refused", case.name);
         let head_end = self.received.windows(4).position(|it| it == b"\r\n\r\n").expect("a head");
-        while self.received.len() < head_end + 4 + case.body_bytes as usize {
+        let length = head_end + 4 + case.body_bytes as usize;
+        while self.received.len() < length {
             self.receive();
         }
+        assert_eq!(self.received.len(), length, "{}", case.name);
     }
 }

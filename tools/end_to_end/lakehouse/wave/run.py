@@ -140,6 +140,8 @@ class _Wave:
             # Its start must not compete with another worker's query.
             ask(job)
             yield ask
+        if worker.returncode:
+            sys.exit(f"{name} ended with status {worker.returncode}")
 
     def _start(self, origin, folder, is_watching):
         """A node on the device in `folder`, once it has done all that it does unasked."""
