@@ -1,4 +1,4 @@
-//! How long a mapping may be believed (spec/cache.md §4): watched catalogs vouch for the files of their
+//! How long a mapping may be believed (docs/SEMANTICS.md): watched catalogs vouch for the files of their
 //! tables; Iceberg's names and the operator's globs show what else never changes; the rest has a time to
 //! live. Whether a `data/` folder belongs to a table is learnt once, from a request for its metadata or
 //! by a listing, and kept.

@@ -1,4 +1,4 @@
-//! What a key's name alone shows, by Iceberg's conventions (spec/cache.md §4): whether the file can
+//! What a key's name alone shows, by Iceberg's conventions (docs/SEMANTICS.md): whether the file can
 //! ever change, and which store holds it. Pure; `freshness` adds what was learnt from the origin.
 
 /// What a key's name shows.
