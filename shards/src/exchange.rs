@@ -1,10 +1,13 @@
 //! Mailboxes between shards: a question travels in a box and comes back in it with its answer.
 //! A call reserves the place of its reply before it is sent, so a reply never waits and never fails,
-//! and full mailboxes cannot lock each other up. How many calls may be in flight is in `slots`.
+//! and full mailboxes cannot lock each other up. How many calls may be in flight is in `slots`;
+//! `lane` explains why handlers cannot deadlock on those limits.
 
+mod lane;
 mod mesh;
 mod slots;
 
+pub use lane::{HandlerTask, Lane};
 pub use mesh::ExchangeSeat;
 pub use slots::LocalSemaphore;
 
@@ -18,8 +21,7 @@ use std::ops::{Deref, DerefMut};
 use std::rc::Rc;
 use std::sync::Arc;
 
-/// Calls in flight from one shard to another; more wait in the order of their arrival. Both queues
-/// of a pair have this many places.
+/// Calls in flight on [`Lane::Client`] from one shard to another; more wait in the order of their arrival.
 pub const CALLS_IN_FLIGHT_MAX: usize = 512;
 
 /// One shard's end of the mailboxes; clones are the same one.
@@ -30,8 +32,12 @@ struct Desk<C: Send + 'static> {
     mesh: Arc<Mesh<C>>,
     /// Not the reactor itself, which keeps this desk by its hook.
     closing: Rc<Cell<bool>>,
-    /// Calls of this shard, by the shard called.
-    calls: Vec<RefCell<Slots<C>>>,
+    /// Calls of this shard, by the shard called and the lane.
+    calls: Vec<[RefCell<Slots<C>>; Lane::ALL.len()]>,
+    /// Whether a [`HandlerTask`] is being polled.
+    in_handler_task: Rc<Cell<bool>>,
+    /// Immediate calls that were delivered here and have no reply yet.
+    immediate_calls_open: Cell<usize>,
     handler: RefCell<Option<Handler<C>>>,
 }
 
@@ -54,13 +60,21 @@ impl<C: Send + 'static> Exchange<C> {
         mesh::seats(shards)
     }
 
-    fn sit(mesh: Arc<Mesh<C>>, me: ShardId, reactor: &Reactor) -> Exchange<C> {
-        let calls =
-            (0..mesh.shards()).map(|_| RefCell::new(Slots::new(CALLS_IN_FLIGHT_MAX))).collect();
-        let handler = RefCell::default();
+    fn sit(mesh: Arc<Mesh<C>>, me: ShardId, calls_max: usize, reactor: &Reactor) -> Exchange<C> {
+        let slots = |lane: Lane| RefCell::new(Slots::new(lane.calls_max().min(calls_max)));
+        let calls = (0..mesh.shards()).map(|_| Lane::ALL.map(slots)).collect();
+        let (handler, in_handler_task, immediate_calls_open) = Default::default();
         mesh.seated(me, reactor.doorbell());
         let closing = reactor.closing_flag();
-        let desk = Rc::new(Desk { me, mesh, closing, calls, handler });
+        let desk = Rc::new(Desk {
+            me,
+            mesh,
+            closing,
+            calls,
+            in_handler_task,
+            immediate_calls_open,
+            handler,
+        });
         let seated = Seated(Rc::clone(&desk));
         reactor.add_hook(move || seated.0.collect());
         Exchange(desk)
@@ -84,36 +98,69 @@ impl<C: Send + 'static> Exchange<C> {
         self.0.mesh.mark_all(self.0.me);
     }
 
-    /// Sends `question` to a shard and gives it back with its answer. Waits for a place first, in
-    /// turn. When the future is dropped the box is dropped as it returns.
-    pub async fn call(&self, to: ShardId, question: Box<C>) -> Box<C> {
-        let calls = &self.0.calls[to.index()];
-        let slot = slots::reserve(calls).await;
-        self.0.send(to, slot.call(), question);
+    /// [`Exchange::call_on`] on [`Lane::Client`].
+    pub fn call(&self, to: ShardId, question: Box<C>) -> impl Future<Output = Box<C>> {
+        self.call_on(Lane::Client, to, question)
+    }
+
+    /// Sends `request` to a shard and returns it with the response. Waits for a slot of the lane first, in
+    /// arrival order. If the future is dropped, the box is dropped when it returns.
+    ///
+    /// # Panics
+    /// If a [`HandlerTask`] calls on a lane other than [`Lane::Immediate`].
+    pub async fn call_on(&self, lane: Lane, to: ShardId, request: Box<C>) -> Box<C> {
+        assert!(
+            lane == Lane::Immediate || !self.0.in_handler_task.get(),
+            "a handler's task may only make immediate calls, or it could wait for its own slot"
+        );
+        let slot = slots::reserve(self.0.slots(to, lane)).await;
+        self.0.send(to, Parcel { lane, slot: slot.call(), content: request });
         slot.answer().await
+    }
+
+    /// [`Exchange::notify_on`] on [`Lane::Client`].
+    pub fn notify(&self, to: ShardId, notice: C) {
+        self.notify_on(Lane::Client, to, notice);
     }
 
     /// Sends a hint whose answer nobody waits for; it is dropped if no place is free. Its box is kept for the next
     /// one as it comes back, so the handler should leave nothing in it.
-    pub fn notify(&self, to: ShardId, notice: C) {
-        let taken = self.0.calls[to.index()].borrow_mut().take_for_notice();
-        match taken {
-            Some((slot, Some(mut used))) => {
+    pub fn notify_on(&self, lane: Lane, to: ShardId, notice: C) {
+        let taken = self.0.slots(to, lane).borrow_mut().take_for_notice();
+        let Some((slot, used)) = taken else { return };
+        let content = match used {
+            Some(mut used) => {
                 *used = notice;
-                self.0.send(to, slot, used);
+                used
             }
-            Some((slot, None)) => self.0.send(to, slot, Box::new(notice)),
-            None => {}
-        }
+            None => Box::new(notice),
+        };
+        self.0.send(to, Parcel { lane, slot, content });
+    }
+
+    /// Marks a task as one that a handler may wait for.
+    pub fn handler_task<F: Future>(&self, task: F) -> HandlerTask<F> {
+        HandlerTask { task, is_running: Rc::clone(&self.0.in_handler_task) }
+    }
+
+    /// Checks for lanes on which calls wait for a slot while no reply arrives. Call it at a fixed interval: it returns
+    /// for how many consecutive checks the worst lane has been in that state.
+    pub fn check_blocked(&self) -> u64 {
+        let lanes = self.0.calls.iter().flatten();
+        lanes.map(|slots| slots.borrow_mut().check_blocked()).max().unwrap_or(0)
     }
 }
 
 impl<C: Send + 'static> Desk<C> {
-    fn send(self: &Rc<Self>, to: ShardId, slot: u32, question: Box<C>) {
+    fn slots(&self, to: ShardId, lane: Lane) -> &RefCell<Slots<C>> {
+        &self.calls[to.index()][lane as usize]
+    }
+
+    fn send(self: &Rc<Self>, to: ShardId, parcel: Parcel<C>) {
         if to == self.me {
-            self.deliver(self.me, Parcel { slot, content: question });
+            self.deliver(self.me, parcel);
         } else {
-            self.mesh.send_question(self.me, to, Parcel { slot, content: question });
+            self.mesh.send_question(self.me, to, parcel);
         }
     }
 
@@ -121,16 +168,22 @@ impl<C: Send + 'static> Desk<C> {
         // Cloned, since the handler may call, and so come back here, or be replaced.
         let handler = self.handler.borrow().clone();
         let handler = handler.expect("a shard serves before it calls itself");
-        let Parcel { slot, content } = parcel;
-        handler(Delivered { desk: Rc::clone(self), from, slot, content: Some(content) });
+        let Parcel { lane, slot, content } = parcel;
+        let open = &self.immediate_calls_open;
+        let open_before = open.replace(open.get() + usize::from(lane == Lane::Immediate));
+        handler(Delivered { desk: Rc::clone(self), from, lane, slot, content: Some(content) });
+        assert!(
+            open.get() <= open_before,
+            "the handler of an immediate call must not defer its reply"
+        );
     }
 
     /// Takes what other shards have sent: answers to its callers, questions to its handler.
     fn collect(self: &Rc<Self>) -> bool {
         let mut found = false;
         self.mesh.for_each_marked(self.me, |from| {
-            while let Some(Parcel { slot, content }) = self.mesh.take_answer(from, self.me) {
-                slots::fill(&self.calls[from.index()], slot, content);
+            while let Some(Parcel { lane, slot, content }) = self.mesh.take_answer(from, self.me) {
+                slots::fill(self.slots(from, lane), slot, content);
                 found = true;
             }
             while self.handler.borrow().is_some()
@@ -160,6 +213,7 @@ impl<C: Send + 'static> fmt::Debug for Exchange<C> {
 pub struct Delivered<C: Send + 'static> {
     desk: Rc<Desk<C>>,
     from: ShardId,
+    lane: Lane,
     slot: u32,
     content: Option<Box<C>>,
 }
@@ -177,11 +231,14 @@ impl<C: Send + 'static> Delivered<C> {
 
     fn send_back(&mut self) {
         let Some(content) = self.content.take() else { return };
-        let Delivered { desk, from, slot, .. } = self;
-        if *from == desk.me {
-            slots::fill(&desk.calls[from.index()], *slot, content);
+        let Delivered { ref desk, from, lane, slot, .. } = *self;
+        if lane == Lane::Immediate {
+            desk.immediate_calls_open.set(desk.immediate_calls_open.get() - 1);
+        }
+        if from == desk.me {
+            slots::fill(desk.slots(from, lane), slot, content);
         } else {
-            desk.mesh.send_answer(desk.me, *from, Parcel { slot: *slot, content });
+            desk.mesh.send_answer(desk.me, from, Parcel { lane, slot, content });
         }
     }
 }

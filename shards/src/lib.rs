@@ -40,7 +40,9 @@ mod timer;
 pub use buffer::Buffer;
 pub use doorbell::Doorbell;
 pub use endpoint::{Peer, Transport};
-pub use exchange::{CALLS_IN_FLIGHT_MAX, Delivered, Exchange, ExchangeSeat, LocalSemaphore};
+pub use exchange::{
+    CALLS_IN_FLIGHT_MAX, Delivered, Exchange, ExchangeSeat, HandlerTask, Lane, LocalSemaphore,
+};
 pub use file::File;
 pub use gather::GatherList;
 pub use listener::Listener;

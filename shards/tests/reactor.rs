@@ -64,4 +64,5 @@ on_bodies!([io_uring, epoll, simulated] {
     mailbox::a_full_mailbox_waits_in_order,
     mailbox::a_dropped_call_gives_its_place_back,
     mailbox::shards_answer_each_other,
+    mailbox::a_full_lane_delays_no_other_and_is_reported,
 });

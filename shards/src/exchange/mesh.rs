@@ -1,7 +1,7 @@
 //! The queues of all pairs of shards, and the marks that tell a shard which of them to look into.
 //! This is what the threads share; nothing here waits or locks.
 
-use super::{CALLS_IN_FLIGHT_MAX, Exchange};
+use super::{Exchange, Lane};
 use crate::doorbell::Doorbell;
 use crate::reactor::Reactor;
 use crossbeam_queue::ArrayQueue;
@@ -26,6 +26,7 @@ struct Pair<C> {
 
 /// A box on its way, and the place of its reply.
 pub(super) struct Parcel<C> {
+    pub(super) lane: Lane,
     pub(super) slot: u32,
     pub(super) content: Box<C>,
 }
@@ -40,6 +41,7 @@ struct Shard {
 pub struct ExchangeSeat<C: Send + 'static> {
     mesh: Arc<Mesh<C>>,
     me: ShardId,
+    calls_max: usize,
 }
 
 impl<C: Send + 'static> ExchangeSeat<C> {
@@ -48,9 +50,15 @@ impl<C: Send + 'static> ExchangeSeat<C> {
         self.me
     }
 
+    /// The same seat with at most this many calls in flight on each lane, so that a simulation reaches the limits.
+    #[must_use]
+    pub fn with_calls_max(self, calls_max: usize) -> ExchangeSeat<C> {
+        ExchangeSeat { calls_max, ..self }
+    }
+
     /// Takes the seat on this thread's reactor.
     pub fn sit(self, reactor: &Reactor) -> Exchange<C> {
-        Exchange::sit(self.mesh, self.me, reactor)
+        Exchange::sit(self.mesh, self.me, self.calls_max, reactor)
     }
 }
 
@@ -58,7 +66,7 @@ pub(super) fn seats<C: Send + 'static>(shards: usize) -> Vec<ExchangeSeat<C>> {
     let count = u16::try_from(shards).expect("shards are numbered with 16 bits");
     let pair = |number| {
         // No queue to oneself: a place is kept so that pairs are found by multiplication.
-        let places = if number / shards == number % shards { 1 } else { CALLS_IN_FLIGHT_MAX };
+        let places = if number / shards == number % shards { 1 } else { Lane::total_calls_max() };
         Pair { questions: ArrayQueue::new(places), answers: ArrayQueue::new(places) }
     };
     let shard = |_| {
@@ -67,7 +75,9 @@ pub(super) fn seats<C: Send + 'static>(shards: usize) -> Vec<ExchangeSeat<C>> {
     };
     let pairs = (0..shards * shards).map(pair).collect();
     let mesh = Arc::new(Mesh { pairs, shards: (0..shards).map(shard).collect() });
-    (0..count).map(|me| ExchangeSeat { mesh: Arc::clone(&mesh), me: ShardId(me) }).collect()
+    let seat =
+        |me| ExchangeSeat { mesh: Arc::clone(&mesh), me: ShardId(me), calls_max: usize::MAX };
+    (0..count).map(seat).collect()
 }
 
 impl<C> Mesh<C> {

@@ -15,6 +15,8 @@ pub(super) struct Slots<C> {
     slots_max: usize,
     /// Boxes of notices that have come back; no more than there are places.
     spare: Vec<Box<C>>,
+    /// Consecutive checks at which calls waited for a slot, since the last reply.
+    blocked_checks: u64,
 }
 
 enum Slot<C> {
@@ -87,6 +89,7 @@ pub(super) async fn reserve<C>(slots: &RefCell<Slots<C>>) -> Reserved<'_, C> {
 /// The answer to the call at `number` has come.
 pub(super) fn fill<C>(slots: &RefCell<Slots<C>>, number: u32, content: Box<C>) {
     let mut table = slots.borrow_mut();
+    table.blocked_checks = 0;
     let slot = &mut table.slots[number as usize];
     match std::mem::replace(slot, Slot::Free) {
         Slot::Called(waker) => {
@@ -183,7 +186,13 @@ impl<C> Drop for InLine<'_, C> {
 impl<C> Slots<C> {
     pub(super) fn new(slots_max: usize) -> Slots<C> {
         let (slots, free, waiting, spare) = Default::default();
-        Slots { slots, free, waiting, tickets: 0, slots_max, spare }
+        Slots { slots, free, waiting, tickets: 0, slots_max, spare, blocked_checks: 0 }
+    }
+
+    /// See [`super::Exchange::check_blocked`].
+    pub(super) fn check_blocked(&mut self) -> u64 {
+        self.blocked_checks = if self.waiting.is_empty() { 0 } else { self.blocked_checks + 1 };
+        self.blocked_checks
     }
 
     /// A place for a notice if one is free, and a used box if there is one.

@@ -2,7 +2,7 @@
 
 use crate::stage::Stage;
 use nilas_base::ShardId;
-use nilas_shards::{CALLS_IN_FLIGHT_MAX, Delivered, Exchange, Reactor};
+use nilas_shards::{CALLS_IN_FLIGHT_MAX, Delivered, Exchange, Lane, Reactor};
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
@@ -118,4 +118,52 @@ pub(crate) fn a_dropped_call_gives_its_place_back(stage: &Stage) {
             assert_eq!(answer.sum, Some(number + 2));
         }
     });
+}
+
+pub(crate) fn a_full_lane_delays_no_other_and_is_reported(stage: &Stage) {
+    let [(caller, calling), (_callee, serving)] = exchanges(stage);
+    let held = Rc::new(RefCell::new(Vec::new()));
+    serving.serve({
+        let held = Rc::clone(&held);
+        move |call| if call.terms[0] == 0 { held.borrow_mut().push(call) } else { add(call) }
+    });
+    let calls_max = Lane::Background.calls_max();
+    for _ in 0..2 * calls_max + 1 {
+        let calling = calling.clone();
+        caller.spawn(async move {
+            calling.call_on(Lane::Background, ShardId(1), question(0, 0)).await;
+        });
+    }
+    stage.until(&caller, || held.borrow().len() == calls_max);
+    assert_eq!(calling.check_blocked(), 1);
+    for lane in [Lane::Client, Lane::Journal, Lane::Immediate] {
+        assert_eq!(stage.block_on(calling.call_on(lane, ShardId(1), question(1, 2))).sum, Some(3));
+    }
+    assert_eq!(calling.check_blocked(), 2, "replies on other lanes do not count");
+    held.borrow_mut().drain(..).for_each(add);
+    stage.until(&caller, || held.borrow().len() == calls_max);
+    assert_eq!(calling.check_blocked(), 1, "a reply restarts the count");
+    held.borrow_mut().drain(..).for_each(add);
+    stage.until(&caller, || held.borrow().len() == 1);
+    assert_eq!(calling.check_blocked(), 0, "no call waits for a slot");
+    held.borrow_mut().drain(..).for_each(add);
+}
+
+#[test]
+#[should_panic(expected = "may only make immediate calls")]
+fn a_handler_task_cannot_make_a_call_that_waits() {
+    let stage = Stage::simulated();
+    let [(_reactor, exchange)] = exchanges(&stage);
+    exchange.serve(add);
+    stage.block_on(exchange.handler_task(exchange.call(exchange.me(), question(1, 2))));
+}
+
+#[test]
+#[should_panic(expected = "must not defer its reply")]
+fn the_handler_of_an_immediate_call_cannot_defer_its_reply() {
+    let stage = Stage::simulated();
+    let [(_reactor, exchange)] = exchanges(&stage);
+    let held = RefCell::new(Vec::new());
+    exchange.serve(move |call| held.borrow_mut().push(call));
+    stage.block_on(exchange.call_on(Lane::Immediate, exchange.me(), question(1, 2)));
 }
