@@ -103,7 +103,7 @@ fn check_files(files: &[TextFile]) -> Vec<Finding> {
 }
 
 /// Files git knows or would add; what it ignores is nobody's business.
-fn tracked_files(root: &Path) -> io::Result<Vec<TextFile>> {
+pub(crate) fn tracked_files(root: &Path) -> io::Result<Vec<TextFile>> {
     let listing =
         run(root, "git", &["ls-files", "-z", "--cached", "--others", "--exclude-standard"])?;
     let mut paths: Vec<&str> = listing.split('\0').filter(|path| !path.is_empty()).collect();

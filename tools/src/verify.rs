@@ -3,6 +3,7 @@
 
 mod count;
 mod demo;
+mod python_lint;
 mod step;
 
 use std::io;
@@ -32,10 +33,24 @@ pub fn run(root: &Path, quick: bool) -> bool {
         verifier.step("build", || step::cargo(root, &["build", "--quiet", "--workspace"]));
         if let Some(python) = python {
             let python = python.join().expect("preparing Python does not panic");
-            verifier.step("engines", || end_to_end(root, &python?));
+            match python {
+                Ok(python) => {
+                    verifier.step("ruff, mypy", || python_lint::check(root, &python));
+                    verifier.step("engines", || end_to_end(root, &python));
+                }
+                Err(error) => verifier.step("engines", || Err(error)),
+            }
         }
     });
     verifier.step("demo", || demo::check(root));
+    verifier.finish()
+}
+
+/// Runs the tests that take too long for [`run`], and only those. Returns whether all passed.
+pub fn run_long(root: &Path) -> bool {
+    let mut verifier = Verifier::new(Clock::system());
+    verifier.step("build", || step::cargo(root, &["build", "--quiet", "--workspace"]));
+    verifier.step("long", || pytest(root, &python::prepare(root)?, &["-m", "long", "-rP"]));
     verifier.finish()
 }
 
@@ -83,12 +98,16 @@ fn check_tree(root: &Path) -> io::Result<Count> {
 }
 
 fn end_to_end(root: &Path, interpreter: &Path) -> io::Result<Count> {
-    let pytest = |which: &[&str]| {
-        let mut command = Command::new(interpreter);
-        command.args(["-m", "pytest", "--color=no", "--durations=5"]).args(which);
-        step::run(command.current_dir(python::folder(root)))
-    };
     // Most tests wait more than they work. A file stays with one worker, which has an origin of its own.
-    let together = pytest(&["-m", "not alone", "--numprocesses=2", "--dist=loadfile"])?;
-    Ok([together, pytest(&["-m", "alone"])?].into_iter().sum())
+    let in_parallel = ["-m", "not alone and not long", "--numprocesses=2", "--dist=loadfile"];
+    [&in_parallel[..], &["-m", "alone and not long"]]
+        .into_iter()
+        .map(|which| pytest(root, interpreter, which))
+        .sum()
+}
+
+fn pytest(root: &Path, interpreter: &Path, which: &[&str]) -> io::Result<Count> {
+    let mut command = Command::new(interpreter);
+    command.args(["-m", "pytest", "--color=no", "--durations=5"]).args(which);
+    step::run(command.current_dir(python::folder(root)))
 }

@@ -11,14 +11,18 @@ struct Arguments {
     /// Leave out what needs Python.
     #[arg(long)]
     quick: bool,
+    /// Run the tests that are too long for CI, and only those.
+    #[arg(long, conflicts_with = "quick")]
+    long: bool,
 }
 
 fn main() -> ExitCode {
     // The alias takes arguments with and without a leading `--`.
     let arguments = Arguments::parse_from(std::env::args().filter(|argument| argument != "--"));
-    if nilas_tools::verify::run(nilas_tools::root(), arguments.quick) {
-        ExitCode::SUCCESS
-    } else {
-        ExitCode::FAILURE
-    }
+    let root = nilas_tools::root();
+    let passed = match arguments.long {
+        true => nilas_tools::verify::run_long(root),
+        false => nilas_tools::verify::run(root, arguments.quick),
+    };
+    if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
