@@ -15,6 +15,16 @@ tests:
         exp_samples: [{labels: "{}", value: 1}]
   - interval: 1m
     input_series:
+      - series: nilas_ready{job="nilas",instance="a"}
+        values: 1+0x40 0+0x60
+    alert_rule_test:
+      - {alertname: NilasNotReady, eval_time: 40m, exp_alerts: []}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="NilasNotReady", alertstate="firing", instance="a"})
+        eval_time: 95m
+        exp_samples: [{labels: "{}", value: 1}]
+  - interval: 1m
+    input_series:
       - series: nilas_start_time_seconds{job="nilas",instance="a"}
         values: 1+0x20 2+0x19 3+1x60
     alert_rule_test:

@@ -44,6 +44,13 @@ groups:
         annotations:
           summary: Less than half of the bytes served come from the cache.
           description: The working set may exceed cache.data_bytes and disk.data_bytes.
+      - alert: NilasNotReady
+        expr: nilas_ready == 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: A node is running but does not serve requests reliably.
+          description: If /readyz says stalled, a shard has stopped making progress. Save the log and restart the node.
       - alert: NilasOverloaded
         expr: rate(nilas_failures_total{kind="overloaded"}[5m]) > 0
         for: 10m

@@ -21,6 +21,7 @@ mod signature;
 mod tables;
 mod trace;
 mod transport;
+mod watchdog;
 
 #[cfg(test)]
 mod tests;
@@ -50,6 +51,7 @@ use crate::trace::Tracer;
 use configured::Configured;
 use pacer::Pacer;
 use reachability::Reachability;
+use watchdog::Watchdog;
 
 /// What the pages tell of a node that has started.
 #[derive(Clone)]
@@ -99,6 +101,7 @@ pub struct AdminState {
     lifecycle: Lifecycle,
     node: OnceLock<NodeView>,
     reachability: Reachability,
+    watchdog: Watchdog,
     configured: RwLock<Configured>,
     start_time_s: u64,
     prices: Prices,
@@ -120,8 +123,14 @@ impl AdminState {
             pacer: Pacer::new(config.admin_cpu, clock.clone()),
             scraped: Mutex::default(),
             reachability: Reachability::new(clock.clone()),
+            watchdog: Watchdog::default(),
             clock,
         })
+    }
+
+    /// Whether the node should receive requests.
+    fn is_ready(&self) -> bool {
+        self.lifecycle.phase() == Phase::Ready && !self.watchdog.is_stalled()
     }
 
     /// The node has started. Called once.
@@ -156,7 +165,8 @@ impl AdminPort {
 
     /// Serves until the future is dropped; on a current-thread runtime, whose CPU time is what is paced.
     pub async fn serve(self, state: Arc<AdminState>) {
-        listener::serve(self.listener, self.tls, state, CONNECTIONS_MAX).await;
+        let serving = listener::serve(self.listener, self.tls, Arc::clone(&state), CONNECTIONS_MAX);
+        tokio::join!(serving, watchdog::run(&state));
     }
 }
 

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use nilas_base::ByteRange;
 use nilas_net::range::RangeForm;
 use nilas_shards::store::{Leases, ReadKind};
-use nilas_shards::{Delivered, POOLED_RESPONSES_MAX};
+use nilas_shards::{Delivered, Lane, POOLED_RESPONSES_MAX};
 use tokio::sync::mpsc;
 
 use crate::authority::TableRoots;
@@ -70,11 +70,45 @@ pub enum Call {
     Resident(ResidentCall),
     /// To an owner of blocks: those of this version are to be evicted first.
     Demote(Arc<Mapping>),
-    /// To the home of a root: is it a table's? Answered when every shard has been told.
+    /// To the shard that lists a root: is it a table's? The reply follows once every shard knows.
     DecideRoot(NameCall),
     /// To every shard: `key` is the root of a table, or (where not `is_table`) of none, as far as was
     /// known after so many purges.
     NoteRoot(NameCall, bool, Heard),
+}
+
+impl Call {
+    /// The lane on which this call travels, by what its handler may wait for.
+    pub fn lane(&self) -> Lane {
+        match self {
+            Call::Open(OpenCall { want: OpenWant { is_own, .. }, .. })
+            | Call::Read(ReadCall { want: BlockWant { is_own, .. }, .. }) => {
+                if *is_own {
+                    Lane::Background
+                } else {
+                    Lane::Client
+                }
+            }
+            Call::InvalidateKeys(..)
+            | Call::InvalidateBucket(..)
+            | Call::Purge(_)
+            | Call::Forget(_)
+            | Call::Refuse(..) => Lane::Journal,
+            Call::Unlisted(_) | Call::Recovered(_) | Call::Retire(_) | Call::DecideRoot(_) => {
+                Lane::Background
+            }
+            Call::Empty
+            | Call::Prepare(_)
+            | Call::Adopt(_)
+            | Call::Written(_)
+            | Call::Relieve(_)
+            | Call::Vouch(_)
+            | Call::Peek(..)
+            | Call::Resident(_)
+            | Call::Demote(_)
+            | Call::NoteRoot(..) => Lane::Immediate,
+        }
+    }
 }
 
 /// Boxes of answered calls.

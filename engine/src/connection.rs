@@ -37,7 +37,7 @@ pub async fn accept(shard: Rc<Shard>, listener: Listener) {
             }
             Ok(socket) if shard.connections.get() < shard.limits.get().connections_max => {
                 // Counted here: a burst is accepted before the first of its tasks runs.
-                shard.spawn(serve(Counted::new(&shard), socket));
+                shard.spawn_caller(serve(Counted::new(&shard), socket));
             }
             Ok(one_too_many) => {
                 shard.counters.failure(Failure::Overloaded);

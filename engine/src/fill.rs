@@ -220,7 +220,8 @@ fn prepare(shard: &Rc<Shard>, want: BlockWant) {
         return;
     }
     shard.counters.exchange_call();
-    shard.exchange.notify(owner, Call::Prepare(want));
+    let call = Call::Prepare(want);
+    shard.exchange.notify_on(call.lane(), owner, call);
 }
 
 /// Answers [`Call::Prepare`]: where memory or the origin is short, those who wait go first.

@@ -168,7 +168,7 @@ pub async fn serve(shard: Rc<Shard>, mut queue: InnerReadQueue) {
         acquired.expect("the semaphore is never closed");
         let (reading, places) = (Rc::clone(&shard), Rc::clone(&places));
         let data_recovered = Rc::clone(&data_recovered);
-        shard.spawn(async move {
+        shard.spawn_caller(async move {
             if let Order::Read(_, 1.., _) = order {
                 data_recovered.get_or_init(|| wait_for_device(&reading, StoreClass::Data)).await;
             }

@@ -33,11 +33,13 @@ pub enum Mutation {
     WrittenUnmatched,
     /// It is made durable that a write has begun when the origin has answered it, not before it is relayed.
     TombstoneAfterRelay,
+    /// Each object under an unchecked `data/` folder waits for the listing in a call, and all calls share one lane.
+    ListingHoldsCalls,
 }
 
 impl Mutation {
     /// All of them.
-    pub const ALL: [Mutation; 10] = [
+    pub const ALL: [Mutation; 11] = [
         Mutation::MappingFieldByField,
         Mutation::NoBumpBeforeRelay,
         Mutation::NoBumpAfterRelay,
@@ -48,6 +50,7 @@ impl Mutation {
         Mutation::ResumeUnmatched,
         Mutation::WrittenUnmatched,
         Mutation::TombstoneAfterRelay,
+        Mutation::ListingHoldsCalls,
     ];
 
     /// Its name on a command line.
@@ -63,6 +66,7 @@ impl Mutation {
             Mutation::ResumeUnmatched => "resume-unmatched",
             Mutation::WrittenUnmatched => "written-unmatched",
             Mutation::TombstoneAfterRelay => "tombstone-after-relay",
+            Mutation::ListingHoldsCalls => "listing-holds-calls",
         }
     }
 

@@ -262,16 +262,6 @@ async fn ask(
 ) -> Outcome {
     let hash = shard.geometry.home_hash(name.as_ref().as_ref());
     let known = known(shard, name);
-    if let Some(mapping) = &known
-        && !lacks_checksums(mapping, &want)
-        && table::decide(shard, name).await
-        && let Some(mapping) = authoritative(shard, name.as_ref().as_ref(), signer)
-        && (!want.is_own || shard.mappings.borrow().is_immutable(name.as_ref().as_ref()))
-    {
-        return Outcome::Current(mapping, false);
-    }
-    // Looked up anew: a write may have passed while that was settled.
-    let known = self::known(shard, name);
     let moment = shard.moment(name.as_ref().as_ref(), hash);
     let written = written::find(shard, name, moment);
     let plan = match written.is_some() {
@@ -331,7 +321,11 @@ async fn put_question(
                 return Outcome::PassOn(answer);
             }
             match plan.without_range(answer.status) {
-                Some(plan) => Box::pin(put_question(shard, asking, plan, known)).await,
+                Some(plan) => {
+                    // Its body holds a slot at the origin, which the next request may need.
+                    drop(answer);
+                    Box::pin(put_question(shard, asking, plan, known)).await
+                }
                 None => Outcome::Relay,
             }
         }
@@ -415,7 +409,7 @@ pub(crate) fn install(
         persist::keep(shard, entry);
     }
     if freshness != Freshness::Immutable {
-        table::decide_soon(shard, &mapping.name);
+        table::check_soon(shard, &mapping.name);
     }
     shard.counters.evicted(Tier::Mapping, mappings.evicted() - evicted);
     Some(freshness)

@@ -35,6 +35,11 @@ pub struct NodeSettings {
     pub ambiguous_write_hold: Duration,
     /// Which uploads populate the cache.
     pub write_allocate: WriteAllocate,
+    /// How many shards list `metadata/` folders, each one at a time. Listings get at most half of the origin's
+    /// requests in flight, so this can be zero.
+    pub listing_shards: u16,
+    /// How long a full lane of calls may go without a reply before the shard counts as stalled.
+    pub blocked_time_max: Duration,
     /// Sectors of the data store, in bytes.
     pub data_sector_bytes: u64,
     /// Sectors of the metadata store, in bytes.

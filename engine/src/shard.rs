@@ -9,7 +9,7 @@ use std::sync::Arc;
 use nilas_base::{HashMap, ShardId};
 use nilas_net::sigv4::Verifier;
 use nilas_shards::store::{BlockId, ReadKind, Store, Usage};
-use nilas_shards::{CALLS_IN_FLIGHT_MAX, Delivered, Exchange, LocalSemaphore, Reactor};
+use nilas_shards::{CALLS_IN_FLIGHT_MAX, Delivered, Exchange, Lane, LocalSemaphore, Reactor};
 
 use crate::access::AccessView;
 use crate::audit::AuditLog;
@@ -25,6 +25,8 @@ use crate::hold::WriteHolds;
 use crate::identity::{Geometry, HomeHash, NameRef, ObjectName};
 use crate::mapping::{MappingTable, PartTable, StoreClass};
 use crate::metrics::{Resource, ShardCounters, Tier};
+use crate::mutation::Mutation;
+use crate::open::table::RootChecks;
 use crate::open::{Flight, SequentialReads};
 use crate::persist::{self, Persist};
 use crate::purge::PurgeLog;
@@ -74,8 +76,8 @@ pub struct Shard {
     pub purges: RefCell<PurgeLog>,
     /// What is immutable.
     pub judge: RefCell<FreshnessJudge>,
-    /// Lets one listing run at a time.
-    pub listing_turn: tokio::sync::Mutex<()>,
+    /// `data/` folders that may belong to a table and have yet to be checked.
+    pub root_checks: RootChecks,
     /// The blocks owned here.
     pub stores: RefCell<Stores>,
     /// Its part of the cache device, if there is one.
@@ -176,11 +178,13 @@ impl Drop for CallInFlight<'_> {
 pub const LARGE_READS_MAX: usize = CALLS_IN_FLIGHT_MAX / 2;
 
 impl Shard {
-    /// Asks a block's owner for bytes. Large reads first wait, in turn, for a place among those asked of it.
+    /// Asks a block's owner for bytes. Clients' large reads first wait, in turn, for a place among those asked of it.
     pub async fn read(&self, owner: ShardId, want: BlockWant, kind: ReadKind) -> ReadCall {
         let _place = match kind {
-            ReadKind::Small => None,
-            ReadKind::Large => Some(self.large_reads[owner.index()].acquire().await),
+            ReadKind::Large if !want.is_own => {
+                Some(self.large_reads[owner.index()].acquire().await)
+            }
+            ReadKind::Small | ReadKind::Large => None,
         };
         let mut call = self.read_calls.take(|| Call::Empty);
         let answer = ReadAnswer::Pending;
@@ -243,8 +247,17 @@ impl Shard {
         !holds.is_empty() && holds.is_held(hash, name.bucket, self.reactor.clock().now())
     }
 
-    /// Runs a task of this shard's own.
-    pub fn spawn(self: &Rc<Self>, task: impl Future<Output = ()> + 'static) {
+    /// Runs a task that a call's handler may wait for. It may only make calls on [`Lane::Immediate`].
+    pub fn spawn(&self, task: impl Future<Output = ()> + 'static) {
+        if Mutation::ListingHoldsCalls.is_planted() {
+            return self.spawn_caller(task);
+        }
+        self.reactor.spawn(self.exchange.handler_task(task));
+    }
+
+    /// Runs a task that may call on any lane: a connection, or the consumer of a bounded queue. No handler may wait for
+    /// it, and whoever starts such tasks must bound their number.
+    pub fn spawn_caller(&self, task: impl Future<Output = ()> + 'static) {
         self.reactor.spawn(task);
     }
 
@@ -252,7 +265,9 @@ impl Shard {
     pub async fn call(&self, to: ShardId, call: Box<Call>) -> Box<Call> {
         self.counters.exchange_call();
         let _counted = CallInFlight::new(self);
-        self.exchange.call(to, call).await
+        let lane =
+            if Mutation::ListingHoldsCalls.is_planted() { Lane::Client } else { call.lane() };
+        self.exchange.call_on(lane, to, call).await
     }
 
     /// Sends a call to every shard, this one included, and waits until all have answered.

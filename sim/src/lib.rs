@@ -7,6 +7,7 @@ pub mod client;
 pub mod content;
 pub mod device;
 mod final_pass;
+pub mod flood;
 pub mod history;
 pub mod judge;
 pub mod key;

@@ -3,7 +3,7 @@
 
 use std::net::SocketAddr;
 
-use nilas_base::ShardId;
+use nilas_base::{Rng, ShardId};
 use nilas_engine::config::{ClientCredential, Config, Inputs, Order, WriteAllocate, load};
 use nilas_engine::metrics::Metrics;
 use nilas_engine::node::assembly::{Plan, ShardParts, StoreBudget};
@@ -94,6 +94,16 @@ pub fn assemble(
     shape: &NodeShape,
     device: Option<&Device>,
 ) -> (SimulatedNode, OriginQueue) {
+    assemble_with_calls_max(world, shape, device, usize::MAX)
+}
+
+/// The same, with at most `calls_max` calls in flight on each lane between two shards.
+pub fn assemble_with_calls_max(
+    world: &SimulatedWorld,
+    shape: &NodeShape,
+    device: Option<&Device>,
+    calls_max: usize,
+) -> (SimulatedNode, OriginQueue) {
     let (port, queue) = OriginPort::pair(ORIGIN_QUEUE_MAX);
     let sectors = shape.geometry;
     let plan = Plan::new(&config(shape), ORIGIN_ID, world.clock(), port)
@@ -110,6 +120,7 @@ pub fn assemble(
         let listener = reactor.listen(address()).expect("a simulated address is free");
         let id = ShardId(number as u16);
         let disk = device.map(|device| device.of_shard(id));
+        let seat = seat.with_calls_max(calls_max);
         let parts = ShardParts { id, seat, counters, disk, reactor: reactor.clone() };
         let shard = plan.assemble(parts, listener).expect("the geometry is one");
         if let Some(orders) = orders.take() {
@@ -140,6 +151,15 @@ pub fn assemble(
         node.reactors.push(reactor);
     }
     (node, queue)
+}
+
+/// The limit on calls in flight for a seed: tiny in a quarter of the seeds, so that every lane fills up. It has its own
+/// random sequence and changes no other draw.
+pub fn draw_calls_max(seed: u64) -> usize {
+    match Rng::from_seed(!seed).below(8) {
+        draw @ (0 | 1) => draw as usize + 1,
+        _ => usize::MAX,
+    }
 }
 
 /// Where the node listens.

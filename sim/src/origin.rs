@@ -36,6 +36,8 @@ pub struct SimulatedOrigin {
     rng: RefCell<Rng>,
     /// Its faults from now on.
     pub weather: Cell<OriginWeather>,
+    /// How much longer than other requests a listing takes from now on.
+    pub listing_delay: Cell<Duration>,
     overlap: RefCell<Overlap>,
     /// Whether questions may fail, by a fault or by a leap of the clock, and be repeated.
     questions_fail: bool,
@@ -80,6 +82,7 @@ impl SimulatedOrigin {
             history: Rc::clone(history),
             rng: RefCell::new(rng),
             weather: Cell::new(weather),
+            listing_delay: Cell::default(),
             overlap: RefCell::default(),
             questions_fail,
             unsettled: Cell::new(0),

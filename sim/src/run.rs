@@ -15,7 +15,7 @@ use crate::final_pass;
 use crate::history::{Author, History};
 use crate::judge::Leniency;
 use crate::key::{KeyId, draw_keys};
-use crate::node::{NodeShape, SimulatedNode, assemble};
+use crate::node::{NodeShape, SimulatedNode, assemble_with_calls_max, draw_calls_max};
 use crate::origin::SimulatedOrigin;
 use crate::restart::{Change, Restarts};
 use crate::watch::When;
@@ -105,7 +105,8 @@ pub fn run(seed: u64, share: DeviceShare, keeps_journal: bool) -> Outcome {
         }
     };
     let shape = NodeShape::of(&weather, seed);
-    let (node, queue) = assemble(&world, &shape, device.as_ref());
+    let calls_max = draw_calls_max(seed);
+    let (node, queue) = assemble_with_calls_max(&world, &shape, device.as_ref(), calls_max);
     let (reactor, outside) = (world.reactor(), world.reactor());
     let history =
         History::new(world.clock(), draw_keys(&mut rng), weather.mutable_ttl, weather.hold);
@@ -121,8 +122,19 @@ pub fn run(seed: u64, share: DeviceShare, keeps_journal: bool) -> Outcome {
     let leap_one_in = scene.weather.leap_one_in;
     let counts = DeviceCounts { devices: u64::from(device.is_some()), ..DeviceCounts::default() };
     let scene = Rc::new(scene);
-    let mut run =
-        Run { world, outside, shape, node, device, restarts, counts, scene, rng, leap_one_in };
+    let mut run = Run {
+        world,
+        outside,
+        shape,
+        calls_max,
+        node,
+        device,
+        restarts,
+        counts,
+        scene,
+        rng,
+        leap_one_in,
+    };
     run.play();
     run.count_node();
     let history = run.scene.history.borrow();
@@ -141,6 +153,7 @@ struct Run {
     /// Runs the origin.
     outside: Reactor,
     shape: NodeShape,
+    calls_max: usize,
     node: SimulatedNode,
     device: Option<Device>,
     restarts: Option<Restarts>,
@@ -216,7 +229,8 @@ impl Run {
 
     fn begin_node(&mut self) {
         self.shape.seed += 1;
-        let (node, queue) = assemble(&self.world, &self.shape, self.device.as_ref());
+        let (node, queue) =
+            assemble_with_calls_max(&self.world, &self.shape, self.device.as_ref(), self.calls_max);
         self.scene.purges.replace(node.purges.clone());
         self.node = node;
         self.scene.history.borrow_mut().settle(self.is_settling());

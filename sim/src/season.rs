@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use crate::device::DeviceCounts;
+use crate::flood;
 use crate::mistake::{Mistake, plant};
 use crate::run::{Outcome, run};
 use crate::weather::DeviceShare;
@@ -87,18 +88,19 @@ pub fn one(
     plant(mistake);
     listen_to_panics();
     PANIC.take();
-    let outcome = catch_unwind(AssertUnwindSafe(|| run(seed, devices, keeps_journal)))
-        .unwrap_or_else(|_| {
-            let said = PANIC.take().unwrap_or_default();
-            Outcome {
-                seed,
-                violations: vec![format!("panic: {said}")],
-                trace_hash: 0,
-                answers: 0,
-                device: DeviceCounts::default(),
-                journal: Vec::new(),
-            }
-        });
+    let play =
+        || if flood::is_flood(seed) { flood::run(seed) } else { run(seed, devices, keeps_journal) };
+    let outcome = catch_unwind(AssertUnwindSafe(play)).unwrap_or_else(|_| {
+        let said = PANIC.take().unwrap_or_default();
+        Outcome {
+            seed,
+            violations: vec![format!("panic: {said}")],
+            trace_hash: 0,
+            answers: 0,
+            device: DeviceCounts::default(),
+            journal: Vec::new(),
+        }
+    });
     plant(None);
     outcome
 }

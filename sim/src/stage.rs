@@ -17,7 +17,7 @@ use crate::device::Device;
 use crate::history::{Author, History, VersionId};
 use crate::judge::{Leniency, Read, judge};
 use crate::key::{Key, KeyId};
-use crate::node::{NodeShape, SimulatedNode, assemble};
+use crate::node::{NodeShape, SimulatedNode, assemble_with_calls_max};
 use crate::origin::SimulatedOrigin;
 use crate::weather::{OriginWeather, SmallBudget, SmallGeometry, Steady};
 
@@ -83,10 +83,20 @@ pub struct Stage {
 impl Stage {
     /// A world with these keys, none of which has a version; with a blank cache device, if the node is to have one.
     pub fn new(shape: &NodeShape, keys: Vec<Key>, weather: OriginWeather) -> Stage {
+        Stage::with_calls_max(shape, keys, weather, usize::MAX)
+    }
+
+    /// The same, with at most `calls_max` calls in flight on each lane between two shards.
+    pub fn with_calls_max(
+        shape: &NodeShape,
+        keys: Vec<Key>,
+        weather: OriginWeather,
+        calls_max: usize,
+    ) -> Stage {
         let world = SimulatedWorld::new(shape.seed);
         let blocks = (shape.shards, shape.geometry.block_bytes);
         let device = shape.device.map(|size| Device::lay_out(&world, blocks, size));
-        let (node, queue) = assemble(&world, shape, device.as_ref());
+        let (node, queue) = assemble_with_calls_max(&world, shape, device.as_ref(), calls_max);
         let (reactor, outside) = (world.reactor(), world.reactor());
         let history = History::new(world.clock(), keys, shape.mutable_ttl, shape.hold);
         let history = Rc::new(RefCell::new(history));

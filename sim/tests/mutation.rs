@@ -4,12 +4,13 @@
 
 use nilas_engine::mutation::Mutation;
 use nilas_shards::mutation::{DiskMutation, JournalMutation};
-use nilas_sim::mistake::Mistake;
+use nilas_sim::flood::Flood;
+use nilas_sim::mistake::{Mistake, plant};
 use nilas_sim::season::{Season, one, play};
 use nilas_sim::weather::DeviceShare;
 
 /// A mistake, the first seed that showed it, and words of what is seen.
-const KNOWN: [(Mutation, u64, &str); 9] = [
+const KNOWN: [(Mutation, u64, &str); 10] = [
     (Mutation::MappingFieldByField, 13, "is not"),
     (Mutation::NoBumpBeforeRelay, 2, "arrived at"),
     (Mutation::NoBumpAfterRelay, 25, "was acknowledged before"),
@@ -19,6 +20,7 @@ const KNOWN: [(Mutation, u64, &str); 9] = [
     (Mutation::PurgeMissesFills, 15, "purged"),
     (Mutation::ResumeUnmatched, 8, "is not of version"),
     (Mutation::WrittenUnmatched, 153, "is not of version"),
+    (Mutation::ListingHoldsCalls, 255, "hangs"),
 ];
 
 /// The same, of what a node keeps on its cache device. A checksum that is not bound to its place is beyond this judge:
@@ -65,6 +67,18 @@ fn is_found(mistake: Mistake, devices: DeviceShare, (first_seed, words): (u64, &
     let seed = seed.unwrap_or_else(|| panic!("{mistake:?} is not seen from {first_seed} on"));
     let right = one(seed, devices, None, false);
     assert_eq!(right.violations, Vec::<String>::new(), "seed {seed}");
+}
+
+#[test]
+fn the_planted_listing_deadlock_is_found_at_the_real_limits_and_the_shard_reports_it() {
+    plant(Some(Mistake::Node(Mutation::ListingHoldsCalls)));
+    let listing_delay = std::time::Duration::from_millis(30);
+    let violations =
+        Flood { seed: 1, shards: 2, calls_max: usize::MAX, listing_delay }.play().violations;
+    plant(None);
+    for words in ["hangs", "background work is unbounded", "reports that its calls are blocked"] {
+        assert!(violations.iter().any(|it| it.contains(words)), "{words}: {violations:#?}");
+    }
 }
 
 #[test]

@@ -1,5 +1,8 @@
 //! Whole runs: nothing is wrong, and one seed gives one run.
 
+use std::time::Duration;
+
+use nilas_sim::flood::Flood;
 use nilas_sim::season::one;
 use nilas_sim::weather::DeviceShare;
 
@@ -16,6 +19,17 @@ fn assert_right(seed: u64, devices: DeviceShare) {
 #[test]
 fn nothing_is_wrong_in_a_hundred_seeds() {
     (1..=100).for_each(|seed| assert_right(seed, DeviceShare::Half));
+}
+
+#[test]
+fn thousands_of_data_folders_with_slow_listings_delay_no_read_at_any_limit() {
+    for (shards, calls_max, listing_ms) in [(2, usize::MAX, 30), (1, 1, 20_000), (3, 1, 30)] {
+        let flood =
+            Flood { seed: 1, shards, calls_max, listing_delay: Duration::from_millis(listing_ms) };
+        let outcome = flood.play();
+        assert_eq!(outcome.violations, Vec::<String>::new(), "{flood:?}");
+        assert_eq!(outcome.answers, 3000);
+    }
 }
 
 #[test]

@@ -51,7 +51,7 @@ pub(super) fn routes(state: Arc<AdminState>) -> Router {
         .route("/admin/purge", post(purge::answer).fallback(purge::only_post))
         .route_layer(middleware::from_fn_with_state(Arc::clone(&state), ask_for_token));
     Router::new()
-        .route("/healthz", get(|| async { "ok\n" }))
+        .route("/healthz", get(liveness))
         .route("/readyz", get(readiness))
         .route("/admin/catalog/events", post(hint::answer).fallback(hint::only_post))
         .merge(guarded)
@@ -125,10 +125,17 @@ fn bears(headers: &HeaderMap, token: &Secret) -> bool {
     })
 }
 
+async fn liveness(State(state): State<Arc<AdminState>>) -> (StatusCode, &'static str) {
+    match state.watchdog.is_stalled() {
+        false => (StatusCode::OK, "ok\n"),
+        true => {
+            (StatusCode::SERVICE_UNAVAILABLE, "a shard has stopped making progress; see the log\n")
+        }
+    }
+}
+
 async fn readiness(State(state): State<Arc<AdminState>>) -> Response {
-    let phase = state.lifecycle.phase();
-    let status =
-        if phase == Phase::Ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+    let status = if state.is_ready() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     let origin = state.node.get().map(|node| {
         let mut told = state.reachability.tell(&node.origin);
         told["failing"] = json!(node.metrics.is_breaker_open());
@@ -142,6 +149,7 @@ async fn readiness(State(state): State<Arc<AdminState>>) -> Response {
 fn phase_label(state: &AdminState) -> &'static str {
     let is_recovering = state.node.get().is_some_and(|node| node.metrics.is_recovering());
     match state.lifecycle.phase() {
+        Phase::Ready if state.watchdog.is_stalled() => "stalled",
         Phase::Ready if is_recovering => "recovering",
         phase => phase.label(),
     }
@@ -162,7 +170,7 @@ async fn metrics(
 fn metrics_text(state: &AdminState, node: &NodeView) -> String {
     let origin = origin_snapshot(state);
     let facts = NodeFacts {
-        is_ready: state.lifecycle.phase() == Phase::Ready,
+        is_ready: state.is_ready(),
         start_time_s: state.start_time_s,
         audit: node.audit.counts(),
     };

@@ -63,6 +63,10 @@ pub struct ShardCells {
     pub leases: Cell,
     /// Calls made to shards, this one included.
     pub exchange_calls: Cell,
+    /// Increases every second while the shard's thread runs.
+    pub heartbeats: Cell,
+    /// Whether a full lane of its calls has had no reply for longer than any timeout explains.
+    pub calls_blocked: Cell,
     /// In use, by resource.
     pub used: [Cell; Resource::COUNT],
     /// The ceiling, by resource; zero where the shard does not set one.
@@ -221,6 +225,12 @@ impl ShardCounters {
     #[inline]
     pub fn exchange_call(&self) {
         self.cells.exchange_calls.add(1);
+    }
+
+    /// The shard's thread is running; its calls to other shards may be blocked all the same.
+    pub fn heartbeat(&self, calls_blocked: bool) {
+        self.cells.heartbeats.add(1);
+        self.cells.calls_blocked.set(u64::from(calls_blocked));
     }
 
     /// How much of `resource` is in use now.

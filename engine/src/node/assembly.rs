@@ -13,9 +13,7 @@ use nilas_shards::area::AreaPolicies;
 use nilas_shards::eviction::EvictionKind;
 use nilas_shards::journal::JournalConfig;
 use nilas_shards::store::{INDEX_BYTES_FIXED, INDEX_BYTES_PER_SECTOR_MAX, Store, StoreConfig};
-use nilas_shards::{
-    CALLS_IN_FLIGHT_MAX, ExchangeSeat, Listener, LocalSemaphore, Reactor, RingBody,
-};
+use nilas_shards::{ExchangeSeat, Lane, Listener, LocalSemaphore, Reactor, RingBody};
 
 use crate::access::{AccessDoor, CredentialSource};
 use crate::audit::AuditLog;
@@ -30,10 +28,11 @@ use crate::freshness::{FreshnessJudge, FreshnessRules};
 use crate::identity::{Digest16, Geometry};
 use crate::mapping::MappingTable;
 use crate::metrics::{Resource, ShardCounters};
-use crate::open::SequentialReads;
+use crate::open::{self, SequentialReads};
 use crate::origin::{OriginPort, OriginSettings, Routes};
 use crate::persist::{self, Persist};
 use crate::pressure::Pressure;
+use crate::relief::MEMORY_WAIT_MAX;
 use crate::sample::Samples;
 use crate::settings::{ClientLimits, NodeSettings};
 use crate::shard::{LARGE_READS_MAX, Shard, Stores};
@@ -243,7 +242,7 @@ impl Plan {
             purges: RefCell::new(persist::purges(persist.as_ref())),
             persist,
             judge: RefCell::new(FreshnessJudge::new(self.settings.freshness.clone())),
-            listing_turn: tokio::sync::Mutex::new(()),
+            root_checks: open::table::RootChecks::default(),
             stores: RefCell::new(stores),
             disk,
             waiting: RefCell::default(),
@@ -301,7 +300,7 @@ impl Plan {
     fn announce_ceilings(&self, id: ShardId, counters: &ShardCounters, stores: &Stores) {
         let (data, metadata) = (stores.data.usage(), stores.metadata.usage());
         let arena_bytes = data.budget_bytes + metadata.budget_bytes;
-        let calls = CALLS_IN_FLIGHT_MAX as u64 * u64::from(self.geometry.shards);
+        let calls = Lane::total_calls_max() as u64 * u64::from(self.geometry.shards);
         let port_bytes = self.origins.iter().map(|(port, _)| port.reserved_bytes().1);
         let origin_bytes = if id.0 == 0 { port_bytes.sum() } else { 0 };
         let Budgets { data_bytes, metadata_bytes, mapping_bytes, buffer_bytes } = self.budgets;
@@ -385,17 +384,21 @@ fn begin_work(shard: &Rc<Shard>, listener: Listener, pressure: Option<Pressure>)
     }
     shard.spawn(connection::accept(Rc::clone(shard), listener));
     shard.spawn(disk::recover(Rc::clone(shard)));
+    shard.spawn_caller(open::table::check_roots(Rc::clone(shard)));
     shard.spawn(report(Rc::downgrade(shard)));
     if let Some(pressure) = pressure {
         shard.spawn(pressure.watch(Rc::downgrade(shard)));
     }
 }
 
-/// Tells now and then what is in use; a shard without work wakes for nothing else.
+/// Publishes resource use and the heartbeat that `admin/watchdog` reads; a shard without work wakes for nothing else.
 async fn report(shard: Weak<Shard>) {
     while let Some(shard) = shard.upgrade() {
         shard.report_use();
         shard.sampler.tick();
+        let blocked_checks_max =
+            shard.settings.blocked_time_max.div_duration_f64(USE_REPORT_INTERVAL);
+        shard.counters.heartbeat(shard.exchange.check_blocked() > blocked_checks_max as u64);
         let pause = shard.reactor.sleep(USE_REPORT_INTERVAL);
         drop(shard);
         pause.await;
@@ -406,6 +409,8 @@ async fn report(shard: Weak<Shard>) {
 const USE_REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 fn settings(config: &Config) -> NodeSettings {
+    let listings_max = u16::try_from(config.origin.in_flight_requests_max / 2).unwrap_or(u16::MAX);
+    let origin_timeouts = config.origin.first_byte_timeout + config.origin.body_idle_timeout;
     NodeSettings {
         addressing: Addressing::new(config.server.domains.iter().cloned()),
         routes: Routes::new(&config.bucket_groups),
@@ -423,6 +428,9 @@ fn settings(config: &Config) -> NodeSettings {
         authorisation_ttl: config.cache.authorisation_ttl,
         ambiguous_write_hold: config.cache.ambiguous_write_hold,
         write_allocate: config.cache.write_allocate,
+        listing_shards: config.server.shard_count.min(listings_max),
+        // Twice what a read takes that waits for memory and then for three attempts at a silent origin.
+        blocked_time_max: 2 * (MEMORY_WAIT_MAX + 3 * origin_timeouts),
         data_sector_bytes: DATA_SECTOR_BYTES,
         metadata_sector_bytes: METADATA_SECTOR_BYTES,
     }

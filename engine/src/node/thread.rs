@@ -130,9 +130,9 @@ fn prepare(start: Start) -> Result<(Rc<Shard>, SocketAddr), StartError> {
         shard.spawn(connection::accept(Rc::clone(&shard), listener));
     }
     if let Some(Orders { purges, reads, authority }) = orders {
-        shard.spawn(purge::serve(Rc::clone(&shard), purges));
-        shard.spawn(inner::serve(Rc::clone(&shard), reads));
-        shard.spawn(authority::serve(Rc::clone(&shard), authority));
+        shard.spawn_caller(purge::serve(Rc::clone(&shard), purges));
+        shard.spawn_caller(inner::serve(Rc::clone(&shard), reads));
+        shard.spawn_caller(authority::serve(Rc::clone(&shard), authority));
     }
     shard.spawn(super::live::follow_limits(Rc::clone(&shard), limits));
     shard.spawn(drain::follow(Rc::clone(&shard), signals.stage.subscribe()));

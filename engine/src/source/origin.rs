@@ -95,7 +95,7 @@ impl OriginSource {
     }
 
     /// The same, for a client or for the node itself: see [`Question::is_own`].
-    async fn ask_for(&self, request: OriginRequest, is_own: bool) -> OriginResult {
+    pub async fn ask_for(&self, request: OriginRequest, is_own: bool) -> OriginResult {
         if !is_read(&request) {
             return self.once(request, is_own).await;
         }

@@ -7,7 +7,7 @@ use nilas_engine::origin::{OriginOperation, OriginSnapshot};
 use nilas_shards::RingBody;
 
 use crate::node::{BUCKET, TestNode};
-use crate::time::pause;
+use crate::time::{eventually, pause};
 use crate::{noise, on_both_bodies};
 
 on_both_bodies! {
@@ -146,6 +146,10 @@ fn a_data_file_beside_metadata_is_settled_by_one_listing(ring: RingBody) {
             }
             assert!(client.get(&format!("/{BUCKET}/{file}"), &[]).body == bytes, "{round} {file}");
         }
+        // Reads do not wait for the listing.
+        eventually("the listing has ended", || {
+            lists(&node) > 0 && node.origin_counts().in_flight == 0
+        });
         pause(Duration::from_millis(30));
     }
     assert_eq!(lists(&node), 1);

@@ -13,6 +13,9 @@ use crate::key::KeyId;
 impl SimulatedOrigin {
     pub(super) async fn list(self: &Rc<Self>, request: &OriginRequest, replier: Replier) {
         self.delay().await;
+        if !self.listing_delay.get().is_zero() {
+            self.reactor.sleep(self.listing_delay.get()).await;
+        }
         if let Some(failure) = self.failure() {
             return replier.reply(failure);
         }

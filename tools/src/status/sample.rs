@@ -38,6 +38,7 @@ impl Sample {
     /// The node's phase, or what is wrong with it.
     pub(crate) fn state(&self) -> &str {
         match self.0["node"]["phase"].as_str() {
+            Some("stalled") => "stalled",
             _ if self.0["origin_breaker_open"] == true => "origin failing",
             _ if self.0["disk_failing"] == true => "disk failing",
             phase => phase.unwrap_or("unknown"),
