@@ -11,6 +11,7 @@ mod roster;
 mod scope;
 mod session;
 mod source;
+mod terms;
 
 pub use door::{AccessDoor, AccessView};
 pub use limits::{Account, LimitNumbers, Limits};

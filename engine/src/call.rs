@@ -325,6 +325,8 @@ pub enum ReadAnswer {
     Bytes(Leases),
     /// The origin no longer has this version.
     VersionGone,
+    /// The origin responded with this error status.
+    Refused(u16),
     /// The origin gave no bytes that could be kept; it may have an answer for the client.
     Failed,
     /// The origin gave no answer.

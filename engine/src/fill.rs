@@ -36,8 +36,8 @@ pub enum FillError {
     Origin(OriginError),
     /// The body broke off or stood still.
     BrokeOff(OriginError),
-    /// It answered with an error.
-    Refused,
+    /// It answered with this error status.
+    Refused(u16),
     /// Its answer does not prove that it holds the bytes that were asked for.
     Unproven,
 }
@@ -231,7 +231,10 @@ pub fn begin_ahead(shard: &Rc<Shard>, want: &BlockWant) {
     if missing(shard, want).is_some()
         && !shard.lines.borrow().has(want.class, Lack::Fill)
         && has_room_ahead(&usage(), want.range.len())
-        && shard.origin.of(&want.mapping.name.bucket).is_at_ease()
+        && shard
+            .origin
+            .of(&want.mapping.name.bucket)
+            .is_at_ease(want.mapping.name.as_ref().as_ref())
     {
         begin_missing(shard, want);
     }
@@ -350,7 +353,8 @@ fn fail(shard: &Rc<Shard>, want: &BlockWant, error: &FillError) {
             FillError::Origin(error) | FillError::BrokeOff(error) => {
                 ReadAnswer::Unavailable(error.clone())
             }
-            FillError::Refused | FillError::Unproven => ReadAnswer::Failed,
+            FillError::Refused(status) => ReadAnswer::Refused(*status),
+            FillError::Unproven => ReadAnswer::Failed,
         };
         delivered.reply();
     }

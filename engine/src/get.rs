@@ -74,10 +74,12 @@ pub async fn serve(
     };
     let part = part.as_deref();
     let want = want_of(request, (body, range), part);
+    let with_terms = request.classified.has_terms.then(|| request.signer(shard));
+    let signer = with_terms.as_ref().unwrap_or(&request.sender.grant.signer);
     for _ in 0..RESTARTS_MAX {
-        let served = match open(shard, name, want, &request.sender.grant.signer).await {
+        let served = match open(shard, name, want, signer).await {
             OpenAnswer::Found(found) => {
-                answer_found(shard, client, request, (want, part), found).await
+                answer_found(shard, client, request, (want, part, signer), found).await
             }
             // That was about a range, and the client asked for a part.
             OpenAnswer::PassOn(_) if part.is_some() => Served::Relay,
@@ -126,7 +128,7 @@ fn want_of(
 
 /// Whether an answer to the node's own question may be another than one to the client's conditions.
 fn leaves_conditions(answer: &OriginAnswer, request: &Request<'_>) -> bool {
-    answer.status < 500 && !Conditions::of(request.head).is_empty()
+    answer.status < 500 && !answer.is_throttled() && !Conditions::of(request.head).is_empty()
 }
 
 /// Asks the object's home, which may be this shard.
@@ -184,7 +186,7 @@ async fn answer_found(
     shard: &Rc<Shard>,
     client: &mut Client,
     request: &Request<'_>,
-    (want, part): (OpenWant, Option<&Part>),
+    (want, part, signer): (OpenWant, Option<&Part>, &Signer),
     found: Found,
 ) -> Served {
     let mapping = &found.mapping;
@@ -210,11 +212,9 @@ async fn answer_found(
     if want.body {
         let bytes = shape.bytes(mapping.length);
         shard.tracer.note(mapping, bytes);
-        Stream::new(shard, found, &request.sender.grant.signer, bytes)
-            .send(client, request, shape)
-            .await
+        Stream::new(shard, found, signer, bytes).send(client, request, shape).await
     } else {
-        head::alone(shard, client, request, mapping, shape).await
+        head::alone(shard, client, request, (mapping, signer), shape).await
     }
 }
 

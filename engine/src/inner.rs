@@ -269,6 +269,7 @@ async fn read_found(shard: &Rc<Shard>, what: &InnerRead, uses: u8, found: Found)
                 return Some(Err(InnerReadError::Unavailable(error.to_string())));
             }
             ReadAnswer::Busy => return Some(Err(InnerReadError::Busy)),
+            ReadAnswer::Refused(status) => return Some(Err(InnerReadError::Status(status))),
             ReadAnswer::Failed | ReadAnswer::Pending => return Some(Err(InnerReadError::Unproven)),
         }
     }

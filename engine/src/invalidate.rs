@@ -270,6 +270,10 @@ pub fn serve_refuse(shard: &Rc<Shard>, delivered: Delivered<Call>) {
     let Call::Refuse(name, identity) = &*delivered else { return };
     let name = NameRef { bucket: &name.bucket, key: &name.key };
     let is_forgotten = refuse_here(shard, name, *identity);
+    if is_forgotten && shard.access.has_one_identity() && !identity.is_isolated() {
+        // A response that was requested before the refusal must not bring the mapping back.
+        key_here(shard, name.bucket, name.key);
+    }
     let gone = is_forgotten.then(|| shard.geometry.home_hash(name));
     reply_when_gone(shard, gone, delivered);
 }
@@ -295,7 +299,8 @@ pub async fn gone_here(shard: &Shard, hash: HomeHash) {
 /// The home's part when the origin refuses an object to an identity: others may still be shown it.
 /// Says whether nobody is any more.
 pub fn refuse_here(shard: &Shard, name: NameRef<'_>, identity: IdentityId) -> bool {
-    let has_others = !shard.access.has_one_identity() || identity.is_vended();
+    let is_unshared = || shard.mappings.borrow_mut().peek(name).is_some_and(|it| it.is_vended_only);
+    let has_others = !shard.access.has_one_identity() || identity.is_isolated() || is_unshared();
     let is_left = has_others && shard.mappings.borrow_mut().refuse(name, identity);
     if !is_left {
         forget(shard, name);

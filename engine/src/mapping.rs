@@ -19,7 +19,11 @@ use nilas_base::ByteRange;
 use nilas_shards::store::BlockId;
 
 use crate::identity::{Digest16, Geometry, HomeHash, ObjectName, block_id};
+use crate::origin::Signer;
 use crate::purge::Era;
+
+/// The header by which a requester-pays bucket confirms the charge. It is stored as a mapping's last line.
+const CHARGED_LINE: &[u8] = b"x-amz-request-charged: requester\r\n";
 
 /// Which of a shard's stores holds an object's blocks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,6 +67,14 @@ impl Mapping {
     /// A block of this version.
     pub fn block(&self, index: u32) -> BlockId {
         block_id(self.version, index)
+    }
+
+    /// The header lines for a client. One that did not offer to pay is not told of another's charge.
+    pub fn headers_for(&self, signer: &Signer) -> &[u8] {
+        match self.headers.strip_suffix(CHARGED_LINE) {
+            Some(others) if !signer.pays() => others,
+            _ => &self.headers,
+        }
     }
 
     /// The beginning of a slice that lies in one store, and in which.

@@ -31,9 +31,9 @@ use crate::invalidate;
 use crate::mapping::{Entry, Freshness, Mapping, Subject};
 use crate::metrics::Tier;
 use crate::mutation::{self, Mutation};
-use crate::origin::{AnswerBody, OriginAnswer, OriginError, Signer};
+use crate::origin::{AnswerBody, OriginAnswer, OriginError, Signer, is_token_error};
 use crate::persist;
-use crate::relay::is_refusal;
+use crate::relay::is_missing;
 use crate::shard::Shard;
 use crate::source::{Proven, Reply, is_failure};
 use crate::written::{self, Written};
@@ -202,6 +202,8 @@ enum Outcome {
     /// The version at hand, for want of a word of the origin's; as it is, without what it lacks.
     AtHand(Arc<Mapping>),
     PassOn(OriginAnswer),
+    /// An error with this status, which each client has to get from the origin for its own request.
+    Refused(u16),
     Relay,
     Failed(OriginError),
 }
@@ -236,19 +238,27 @@ fn land(shard: &Rc<Shard>, waiters: Vec<Delivered<Call>>, outcome: Outcome) {
                 let (mapping, waited) = (Arc::clone(mapping), *waited);
                 call.answer = OpenAnswer::Found(Found { mapping, leases, waited });
             }
-            None => call.answer = first_or_relay(&mut outcome),
+            None => call.answer = first_or_relay(&mut outcome, call.want.is_own),
         }
         delivered.reply();
     }
 }
 
-/// An answer is passed on to the first who waited; that there was none holds for all.
-fn first_or_relay(outcome: &mut Option<Outcome>) -> OpenAnswer {
-    if let Some(Outcome::Failed(error)) = outcome {
-        return OpenAnswer::Failed(error.clone());
-    }
-    match outcome.take() {
-        Some(Outcome::PassOn(answer)) => OpenAnswer::PassOn(answer),
+/// An answer is passed on to the first who waited; that there was none holds for all. The node's own reads cannot
+/// be relayed, so they all get the status, which says whether to try again later.
+fn first_or_relay(outcome: &mut Option<Outcome>, is_own: bool) -> OpenAnswer {
+    match outcome {
+        Some(Outcome::Failed(error)) => OpenAnswer::Failed(error.clone()),
+        Some(Outcome::PassOn(OriginAnswer { status, .. }) | Outcome::Refused(status)) if is_own => {
+            OpenAnswer::PassOn(OriginAnswer::empty(*status, http::HeaderMap::new()))
+        }
+        Some(Outcome::PassOn(answer)) => {
+            let refused = Outcome::Refused(answer.status);
+            match outcome.replace(refused) {
+                Some(Outcome::PassOn(answer)) => OpenAnswer::PassOn(answer),
+                _ => OpenAnswer::Relay,
+            }
+        }
         _ => OpenAnswer::Relay,
     }
 }
@@ -315,9 +325,11 @@ async fn put_question(
         }
         (Ok(Reply::Unchanged), None) => Outcome::Relay,
         (Ok(Reply::Other(answer)), known) => {
-            note_refusal(shard, asking, answer.status).await;
+            note_refusal(shard, asking, &answer).await;
             // An error that does not depend on how the question was put is the client's answer too.
-            if plan.is_as_asked && matches!(answer.status, 403 | 404 | 500..) {
+            let is_general = matches!(answer.status, 403 | 404 | 429 | 500..)
+                || answer.error_code().is_some_and(is_token_error);
+            if plan.is_as_asked && is_general {
                 return Outcome::PassOn(answer);
             }
             match plan.without_range(answer.status) {
@@ -326,6 +338,7 @@ async fn put_question(
                     drop(answer);
                     Box::pin(put_question(shard, asking, plan, known)).await
                 }
+                None if answer.status >= 400 => Outcome::Refused(answer.status),
                 None => Outcome::Relay,
             }
         }
@@ -350,7 +363,7 @@ async fn take_in(shard: &Rc<Shard>, asking: Asking<'_>, proven: Proven) -> Outco
 fn learn(shard: &Rc<Shard>, mapping: &Arc<Mapping>, asking: Asking<'_>) {
     let Asking { hash, moment, signer, .. } = asking;
     let Some(freshness) = install(shard, mapping, hash, moment, signer) else { return };
-    if shard.access.has_one_identity() && !signer.is_vended() {
+    if shard.access.has_one_identity() && !signer.is_isolated() {
         return;
     }
     let until = match freshness {
@@ -364,11 +377,11 @@ fn learn(shard: &Rc<Shard>, mapping: &Arc<Mapping>, asking: Asking<'_>) {
 }
 
 /// What the origin refuses to one is not served to it from here; what it has no more, to nobody.
-async fn note_refusal(shard: &Shard, asking: Asking<'_>, status: u16) {
+async fn note_refusal(shard: &Shard, asking: Asking<'_>, answer: &OriginAnswer) {
     let name = asking.name.as_ref().as_ref();
-    let is_gone = match (status, asking.signer.identity()) {
-        (401 | 403, Some(identity)) => invalidate::refuse_here(shard, name, identity),
-        _ if is_refusal(status) => {
+    let is_gone = match asking.signer.identity() {
+        Some(identity) if answer.is_denied() => invalidate::refuse_here(shard, name, identity),
+        _ if answer.is_denied() || is_missing(answer.status) => {
             invalidate::forget(shard, name);
             true
         }
@@ -402,7 +415,7 @@ pub(crate) fn install(
     let mut mappings = shard.mappings.borrow_mut();
     let evicted = mappings.evicted();
     let mut entry = Entry::new(installed, freshness, generation);
-    entry.is_vended_only = signer.is_vended();
+    entry.is_vended_only = signer.is_vended() || signer.pays();
     mappings.install(entry);
     shard.counters.mapping_installed();
     if let Some(entry) = mappings.peek(name) {

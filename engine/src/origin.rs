@@ -24,9 +24,11 @@ mod s3_api;
 mod s3_relay;
 mod settings;
 mod signer;
+mod terms;
 
 pub use answer::{
     AnswerBody, AnswerSender, BODY_PART_BYTES_MAX, BODY_PARTS_MAX, OriginAnswer, ReceiverGone,
+    is_token_error,
 };
 pub use build::{OriginSetupError, build, build_one};
 pub use counters::{
@@ -54,6 +56,7 @@ pub use settings::{
     OriginSettings, S3Settings,
 };
 pub use signer::{IdentityId, Signer, SigningKey};
+pub use terms::SignerWithTerms;
 
 use std::future::Future;
 use std::pin::Pin;

@@ -21,7 +21,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use nilas_net::head::{BodyLength, Method};
-use nilas_net::operation::{Operation, overrides};
+use nilas_net::operation::{Kind, Operation, overrides};
 use tokio::sync::Notify;
 
 use crate::answer;
@@ -69,7 +69,7 @@ pub async fn relay(shard: &Rc<Shard>, client: &mut Client, request: &Request<'_>
     if Mutation::TombstoneAfterRelay.is_planted() {
         let _ = invalidate::begin(shard, &write).await;
     }
-    let kept = (aside.zip(began), &request.sender.grant.signer);
+    let kept = (aside.zip(began), &request.signer(shard));
     settle::settle(shard, &write, &outcome, kept).await;
     forget_refused(shard, request, &outcome).await;
     learn_part(shard, request, &outcome);
@@ -155,16 +155,15 @@ async fn forget_refused(shard: &Rc<Shard>, request: &Request<'_>, outcome: &Outc
     else {
         return;
     };
-    if !is_refusal(answer.status) || names_a_part(request.head.query_raw()) {
+    // A 400 without a code may be the client's own mistake if the request is an unusual one.
+    let is_unclear = answer.status == 400 && answer.error_code().is_none();
+    let is_denied = answer.is_denied() && !(is_unclear && request.classified.kind == Kind::Relayed);
+    if !(is_denied || is_missing(answer.status)) || names_a_part(request.head.query_raw()) {
         return;
     }
-    let signer = &request.sender.grant.signer;
-    match (answer.status, signer.identity()) {
-        (401 | 403, identity) if !shard.access.has_one_identity() || signer.is_vended() => {
-            if let Some(identity) = identity {
-                invalidate::refuse(shard, name, identity).await;
-            }
-        }
+    match request.signer(shard).identity() {
+        Some(identity) if is_denied => invalidate::refuse(shard, name, identity).await,
+        None if is_denied && !shard.access.has_one_identity() => {}
         _ => {
             let read = Write { id: WriteId(request.id.0), touched: Touched::Key(name) };
             invalidate::announce(shard, &read, Stage::Settled).await;
@@ -200,9 +199,9 @@ fn learn_part(shard: &Shard, request: &Request<'_>, outcome: &Outcome) {
     }
 }
 
-/// Whether a status says that the object is not to be had, for this identity at least.
-pub fn is_refusal(status: u16) -> bool {
-    matches!(status, 401 | 403 | 404 | 410)
+/// Whether a status says that the object does not exist.
+pub fn is_missing(status: u16) -> bool {
+    matches!(status, 404 | 410)
 }
 
 /// Whether a query asks for something other than the current version as a whole.

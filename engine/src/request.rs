@@ -5,12 +5,14 @@ use nilas_base::Monotonic;
 use nilas_net::head::{RequestHead, Version};
 use nilas_net::operation::{Classified, Kind, Operation as S3Operation};
 use nilas_net::target::Target;
+use nilas_net::terms::Terms;
 
 use crate::access::Sender;
 use crate::audit::Notes;
 use crate::identity::NameRef;
 use crate::mapping::PartAsked;
 use crate::metrics::{Operation, Tier};
+use crate::origin::Signer;
 use crate::shard::Shard;
 
 /// A request that was admitted.
@@ -74,6 +76,16 @@ impl<'a> Request<'a> {
     /// The object it names; `None` for requests on buckets and the service.
     pub fn name(&self) -> Option<NameRef<'a>> {
         Some(NameRef { bucket: self.target.bucket?, key: self.target.key? })
+    }
+
+    /// The signer for origin requests that the node makes on this request's behalf, with the request's terms.
+    /// An unauthenticated reader of a public bucket cannot set terms, which would let it spend the node's money.
+    pub fn signer(&self, shard: &Shard) -> Signer {
+        let signer = &self.sender.grant.signer;
+        Terms::of(self.head)
+            .filter(|terms| *terms != Terms::default() && !self.sender.is_public())
+            .and_then(|terms| shard.access.signer_with_terms(signer, terms))
+            .unwrap_or_else(|| signer.clone())
     }
 
     /// What follows a complete answer to a request whose body was read.

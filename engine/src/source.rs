@@ -5,11 +5,13 @@
 
 mod backoff;
 mod breaker;
+mod bucket;
 mod budget;
 mod health;
 mod origin;
 mod origins;
 mod percentile;
+mod prefix;
 
 pub use backoff::doubled;
 pub use health::OriginHealth;

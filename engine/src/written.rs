@@ -82,7 +82,7 @@ pub fn serve(shard: &Rc<Shard>, mut delivered: Delivered<Call>) {
         persist.end(call.write, End::Settled);
     }
     if let Some(brought) = call.brought.take() {
-        match why_not(shard, name.bucket, is_alone) {
+        match why_not(shard, name, is_alone) {
             Some(reason) => shard.counters.write_allocation(reason),
             None => keep(shard, name, brought, call.signer.clone()),
         }
@@ -90,12 +90,13 @@ pub fn serve(shard: &Rc<Shard>, mut delivered: Delivered<Call>) {
     delivered.reply();
 }
 
-fn why_not(shard: &Shard, bucket: &str, is_alone: bool) -> Option<WriteAllocation> {
+fn why_not(shard: &Shard, name: NameRef<'_>, is_alone: bool) -> Option<WriteAllocation> {
     if !is_alone {
         return Some(WriteAllocation::Overtaken);
     }
     let is_crowded = shard.written.borrow().asking >= WRITTEN_MAX;
-    (is_crowded || !shard.origin.of(bucket).is_at_ease()).then_some(WriteAllocation::NoRoom)
+    (is_crowded || !shard.origin.of(name.bucket).is_at_ease(name))
+        .then_some(WriteAllocation::NoRoom)
 }
 
 fn keep(shard: &Rc<Shard>, name: NameRef<'_>, brought: Brought, signer: Signer) {

@@ -40,6 +40,7 @@ pub mod response;
 pub mod sigv4;
 /// Bucket and key out of host and path.
 pub mod target;
+pub mod terms;
 /// TLS sessions, certificates and trust.
 pub mod tls;
 

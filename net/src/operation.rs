@@ -4,6 +4,7 @@
 use crate::conditional::Conditions;
 use crate::head::{BodyLength, Method, RequestHead};
 use crate::query::{self, Pair};
+use crate::terms::{EXPECTED_BUCKET_OWNER, REQUEST_PAYER, Terms};
 
 /// A request as metrics, scopes and routing see it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -16,6 +17,15 @@ pub struct Classified {
     pub checksum_mode: bool,
     /// The part that is wanted of an object that was uploaded in parts.
     pub part: Option<u16>,
+    /// Whether a read that is served has [`Terms`].
+    pub has_terms: bool,
+}
+
+/// What the query or the headers of a plain read ask for.
+#[derive(Clone, Copy, Default)]
+struct ReadOptions {
+    checksum_mode: bool,
+    has_terms: bool,
 }
 
 /// Who answers a request.
@@ -144,7 +154,13 @@ pub fn classify(head: &RequestHead<'_>, has_bucket: bool, has_key: bool) -> Clas
         (true, false) => of_bucket(head.method(), query),
         (true, true) => of_object(head, query),
     };
-    let relayed = Classified { operation, kind: Kind::Relayed, checksum_mode: false, part: None };
+    let relayed = Classified {
+        operation,
+        kind: Kind::Relayed,
+        checksum_mode: false,
+        part: None,
+        has_terms: false,
+    };
     let kind = match operation {
         Operation::GetObject => Kind::ServedGet,
         Operation::HeadObject => Kind::ServedHead,
@@ -162,7 +178,12 @@ pub fn classify(head: &RequestHead<'_>, has_bucket: bool, has_key: bool) -> Clas
     let from_headers = plain_read_headers(head);
     match (from_query, from_headers) {
         (Some((in_query, part)), Some(in_headers)) => {
-            Classified { operation, kind, checksum_mode: in_query || in_headers, part }
+            let checksum_mode = in_query.checksum_mode || in_headers.checksum_mode;
+            let has_terms = in_query.has_terms || in_headers.has_terms;
+            if has_terms && Terms::of(head).is_none() {
+                return relayed;
+            }
+            Classified { operation, kind, checksum_mode, part, has_terms }
         }
         _ => relayed,
     }
@@ -195,15 +216,15 @@ fn part_number(pair: Pair<'_>) -> Option<u16> {
 }
 
 /// `None` when a parameter asks for more than a plain read of the object or of a part of it; else
-/// whether checksum mode is on, and which part is wanted.
-fn plain_read_query(query_raw: &str) -> Option<(bool, Option<u16>)> {
-    let mut checksum_mode = false;
+/// its options, and which part is wanted.
+fn plain_read_query(query_raw: &str) -> Option<(ReadOptions, Option<u16>)> {
+    let mut options = ReadOptions::default();
     let mut part = None;
     for pair in query::pairs(query_raw) {
         // A presigned URL carries headers as parameters.
         if pair.is("x-amz-checksum-mode") {
-            checksum_mode = pair.value == Some("ENABLED");
-            checksum_mode.then_some(())?;
+            options.checksum_mode = pair.value == Some("ENABLED");
+            options.checksum_mode.then_some(())?;
         } else if pair.is("partNumber") {
             let is_first = part.replace(part_number(pair)?).is_none();
             is_first.then_some(())?;
@@ -211,10 +232,11 @@ fn plain_read_query(query_raw: &str) -> Option<(bool, Option<u16>)> {
             || pair.is_presign()
             || OVERRIDES.iter().any(|(parameter, _)| pair.is(parameter)))
         {
-            return None;
+            options.has_terms = pair.is(REQUEST_PAYER) || pair.is(EXPECTED_BUCKET_OWNER);
+            options.has_terms.then_some(())?;
         }
     }
-    Some((checksum_mode, part))
+    Some((options, part))
 }
 
 /// Headers of S3 that leave a read plain. The SDK for C++, hence PyArrow, names the API's version. The one for Java,
@@ -228,9 +250,9 @@ const PLAIN_READ_HEADERS: [&str; 6] = [
     "x-amz-user-agent",
 ];
 
-/// `None` when a header asks for more than a plain read; else whether checksum mode is on.
-fn plain_read_headers(head: &RequestHead<'_>) -> Option<bool> {
-    let mut checksum_mode = false;
+/// `None` when a header asks for more than a plain read; else its options.
+fn plain_read_headers(head: &RequestHead<'_>) -> Option<ReadOptions> {
+    let mut options = ReadOptions::default();
     if head.expects_otherwise() {
         return None;
     }
@@ -243,8 +265,8 @@ fn plain_read_headers(head: &RequestHead<'_>) -> Option<bool> {
             continue;
         }
         if name.eq_ignore_ascii_case(b"x-amz-checksum-mode") {
-            checksum_mode = value.eq_ignore_ascii_case(b"ENABLED");
-            checksum_mode.then_some(())?;
+            options.checksum_mode = value.eq_ignore_ascii_case(b"ENABLED");
+            options.checksum_mode.then_some(())?;
         } else if name.eq_ignore_ascii_case(b"x-amz-checksum-crc32") {
             // The SDK for Java sends that of the request's empty body.
             (value == b"AAAAAA==").then_some(())?;
@@ -252,10 +274,13 @@ fn plain_read_headers(head: &RequestHead<'_>) -> Option<bool> {
             .iter()
             .any(|plain| name.eq_ignore_ascii_case(plain.as_bytes()))
         {
-            return None;
+            options.has_terms = [REQUEST_PAYER, EXPECTED_BUCKET_OWNER]
+                .iter()
+                .any(|term| name.eq_ignore_ascii_case(term.as_bytes()));
+            options.has_terms.then_some(())?;
         }
     }
-    Some(checksum_mode)
+    Some(options)
 }
 
 fn of_service(method: Method<'_>) -> Operation {
@@ -483,8 +508,8 @@ mod tests {
         for header in [
             "x-amz-server-side-encryption-customer-algorithm: AES256",
             "x-amz-server-side-encryption-customer-key: a",
-            "X-Amz-Expected-Bucket-Owner: 1",
-            "x-amz-request-payer: requester",
+            "X-Amz-Expected-Bucket-Owner: 1, 2",
+            "x-amz-request-payer: somebody",
             "x-amz-object-attributes: ETag",
             "x-amz-checksum-mode: later",
             "x-amz-of-the-future: 1",
@@ -495,6 +520,20 @@ mod tests {
         ] {
             assert_eq!(of("GET /b/k", &format!("{header}\r\n")).kind, Kind::Relayed, "{header}");
         }
+    }
+
+    #[test]
+    fn reads_with_a_payer_or_an_expected_owner_are_served() {
+        for (query, headers) in [
+            ("", "x-amz-request-payer: requester\r\n"),
+            ("", "X-Amz-Expected-Bucket-Owner: 1\r\n"),
+            ("x-amz-request-payer=requester", ""),
+            ("x-amz-expected-bucket-owner=1", ""),
+        ] {
+            let found = of(&format!("GET /b/k?{query}"), headers);
+            assert_eq!((found.kind, found.has_terms), (Kind::ServedGet, true), "{query}{headers}");
+        }
+        assert!(!of("GET /b/k", "").has_terms);
     }
 
     #[test]

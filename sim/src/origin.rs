@@ -161,8 +161,10 @@ impl SimulatedOrigin {
             return Some(Err(self.silence()));
         }
         self.happens(weather.error_one_in).then(|| {
-            let status = [500, 502, 503, 504][self.below(4) as usize];
-            Ok(OriginAnswer::empty(status, HeaderMap::new()))
+            Ok(match [500, 502, 503, 504].get(self.below(5) as usize) {
+                Some(&status) => OriginAnswer::empty(status, HeaderMap::new()),
+                None => slow_down(),
+            })
         })
     }
 
@@ -182,6 +184,13 @@ impl SimulatedOrigin {
             _ => OriginError::broken("by chance"),
         }
     }
+}
+
+/// Throttling: the one 5xx response here that proves that a write never takes effect.
+fn slow_down() -> OriginAnswer {
+    const XML: &[u8] = b"<Error><Code>SlowDown</Code></Error>";
+    let body = nilas_engine::origin::AnswerBody::whole(XML.into());
+    OriginAnswer { status: 503, headers: HeaderMap::new(), body, length: Some(XML.len() as u64) }
 }
 
 /// Who asks: a relayed request carries its client's mark.

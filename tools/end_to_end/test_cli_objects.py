@@ -148,6 +148,11 @@ def test_a_failed_part_is_retried_and_a_failed_upload_is_aborted(faulty, proxy, 
         assert proxy.met()[0] >= 2 and not uploads(s3, key)
 
 
+def test_an_expired_token_exits_like_any_denied_request(faulty, proxy, key):
+    proxy.play({"fault": "status", "status": 400, "code": "ExpiredToken"})
+    assert "AWS_SESSION_TOKEN" in nilas("get", url(key), "-", env=faulty, status=4).stderr
+
+
 def test_an_interrupted_upload_is_aborted(env, s3, key):
     with subprocess.Popen([NILAS, "put", "-", url(key), "--part-size=5MiB"], stdin=subprocess.PIPE, env=env) as put:
         put.stdin.write(BODY[: 7 * MIB])

@@ -119,8 +119,9 @@ def test_what_was_refused_or_failed_at_the_start_is_warm_once_the_origin_gives_i
     table.commit([table.data(f"{n}.parquet", ROWS) for n in range(40)])
     catalog.put_table("n", "late", table.metadata_location, table.metadata)
     for status, prefix in [(403, "/objects/table-lives/late/"), (403, "/objects/table-lives/late/data/"),
-                           (503, "/objects/table-lives/late/data/")]:
-        proxy.play({"fault": "status", "status": status, "prefix": prefix})
+                           (503, "/objects/table-lives/late/data/"), (400, "/objects/table-lives/late/")]:
+        code = {"code": "ExpiredToken"} if status == 400 else {}
+        proxy.play({"fault": "status", "status": status, "prefix": prefix, **code})
         try:
             node = watch()
             trouble = wait_for(node, lambda tables: is_in_trouble(tables.get("late")))["late"]

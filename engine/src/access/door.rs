@@ -9,9 +9,12 @@ use std::sync::{Arc, OnceLock, RwLock};
 use nilas_base::UnixMillis;
 use nilas_net::S3Error;
 use nilas_net::head::RequestHead;
+use nilas_net::terms::Terms;
 
 use super::session::{self, SessionCache, SessionIssuer};
+use super::terms::TermsCache;
 use super::{Grant, Roster};
+use crate::origin::Signer;
 
 /// Where a roster is hung up.
 #[derive(Clone, Debug)]
@@ -32,6 +35,7 @@ pub struct AccessView {
     edition: Cell<u64>,
     seen: RefCell<Arc<Roster>>,
     sessions: RefCell<SessionCache>,
+    terms: RefCell<TermsCache>,
 }
 
 impl AccessDoor {
@@ -61,7 +65,8 @@ impl AccessDoor {
     pub fn view(&self) -> Rc<AccessView> {
         let edition = Cell::new(self.0.edition.load(Ordering::Acquire));
         let seen = RefCell::new(self.roster());
-        Rc::new(AccessView { door: self.clone(), edition, seen, sessions: RefCell::default() })
+        let (sessions, terms) = Default::default();
+        Rc::new(AccessView { door: self.clone(), edition, seen, sessions, terms })
     }
 }
 
@@ -84,6 +89,11 @@ impl AccessView {
     ) -> Option<Result<Arc<Grant>, S3Error>> {
         let (issuer, token) = (self.door.0.issuer.get()?, session::token(head)?);
         Some(self.sessions.borrow_mut().grant(issuer, &token, now))
+    }
+
+    /// The signer with these terms; `None` if only the origin knows its identity.
+    pub fn signer_with_terms(&self, signer: &Signer, terms: Terms<'_>) -> Option<Signer> {
+        self.terms.borrow_mut().signer(signer, terms)
     }
 
     /// See [`Roster::has_one_identity`].

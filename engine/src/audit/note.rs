@@ -15,7 +15,7 @@ use super::{Outcome, Record};
 use crate::access::is_administrative;
 use crate::client::Client;
 use crate::metrics::Tier;
-use crate::origin::OriginAnswer;
+use crate::origin::{OriginAnswer, is_token_error};
 use crate::request::{Request, RequestId};
 use crate::shard::Shard;
 
@@ -32,6 +32,8 @@ pub struct Notes {
     code: Cell<&'static str>,
     /// The access key in a request's body.
     access_key: RefCell<String>,
+    /// Whether the origin rejected the session token, which it does with 400.
+    is_token_rejected: Cell<bool>,
     /// The id that the origin gave.
     origin_id: RefCell<Option<HeaderValue>>,
 }
@@ -66,6 +68,7 @@ impl Notes {
 
     /// The origin's answer is passed on, with its id.
     pub fn origin_answer(&self, answer: &OriginAnswer) {
+        self.is_token_rejected.set(answer.error_code().is_some_and(is_token_error));
         if let Some(id) = answer.headers.get("x-amz-request-id") {
             self.origin_id.replace(Some(id.clone()));
         }
@@ -100,7 +103,8 @@ pub fn note_answered(shard: &Shard, client: &Client, request: &Request<'_>) {
     }
     let Request { head, classified, target, notes, .. } = request;
     let (status, operation) = (notes.status.get(), classified.operation);
-    let outcome = Outcome::of(status);
+    let outcome =
+        if notes.is_token_rejected.get() { Outcome::Refused } else { Outcome::of(status) };
     if outcome != Outcome::Refused && !is_administrative(head, operation) {
         return;
     }

@@ -38,7 +38,8 @@ pub(super) async fn fetch(
         let has_progressed = permit.remaining().start - before >= PROGRESS_BYTES_MIN;
         barren_tries = if has_progressed { 0 } else { barren_tries + 1 };
         tracing::debug!(%error, "an origin's body broke off; the rest is asked for");
-        if !shard.origin.of(&want.mapping.name.bucket).pause_before_resuming(barren_tries).await {
+        let name = want.mapping.name.as_ref().as_ref();
+        if !shard.origin.of(name.bucket).pause_before_resuming(name, barren_tries).await {
             return Err(FillError::BrokeOff(error));
         }
         shard.counters.origin_event(OriginEvent::Resume);
@@ -85,7 +86,7 @@ fn proven_body(
             return Err(match answer.status {
                 200 | 206 => FillError::Unproven,
                 404 | 412 => FillError::VersionGone,
-                _ => FillError::Refused,
+                status => FillError::Refused(status),
             });
         }
     };

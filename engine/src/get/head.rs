@@ -11,6 +11,7 @@ use crate::answer::{self, HeadSink};
 use crate::client::Client;
 use crate::mapping::{Mapping, Part};
 use crate::metrics::Tier;
+use crate::origin::Signer;
 use crate::request::{Next, Request};
 use crate::shard::Shard;
 
@@ -47,13 +48,13 @@ impl Shape<'_> {
 pub(super) fn write(
     shard: &Shard,
     request: &Request<'_>,
-    mapping: &Mapping,
+    (mapping, signer): (&Mapping, &Signer),
     shape: Shape<'_>,
 ) -> HeadSink {
     let mut sink = HeadSink::new(shard);
     let next = request.next(shard);
     let head = answer::begin(&mut sink, shard, request.id, shape.status(), next);
-    let mut head = put_lines(head, &mapping.headers, request);
+    let mut head = put_lines(head, mapping.headers_for(signer), request);
     let bytes = shape.bytes(mapping.length);
     head = match (shape, &mapping.checksums) {
         (Shape::Whole, Some(checksums)) if request.classified.checksum_mode => {
@@ -97,10 +98,10 @@ pub(super) async fn alone(
     shard: &Rc<Shard>,
     client: &Client,
     request: &Request<'_>,
-    mapping: &Mapping,
+    read: (&Mapping, &Signer),
     shape: Shape<'_>,
 ) -> Served {
-    send(shard, client, request, write(shard, request, mapping, shape), shape.status()).await
+    send(shard, client, request, write(shard, request, read, shape), shape.status()).await
 }
 
 /// What a 304 tells of an object (RFC 9110 §15.4.5), and which version it is of.

@@ -84,7 +84,7 @@ impl<'a> Stream<'a> {
             Ok(leases) => leases,
             Err(served) => return served,
         };
-        let mut head = Some(head::write(self.shard, request, &self.mapping, shape));
+        let mut head = Some(head::write(self.shard, request, (&self.mapping, self.signer), shape));
         loop {
             let mut parts = client.parts();
             if let Some(head) = head.take() {
@@ -165,7 +165,7 @@ impl<'a> Stream<'a> {
             }
             ReadAnswer::Unavailable(error) => Piece::Unavailable(error),
             ReadAnswer::Busy => Piece::Busy,
-            ReadAnswer::Failed | ReadAnswer::Pending => Piece::Failed,
+            ReadAnswer::Refused(_) | ReadAnswer::Failed | ReadAnswer::Pending => Piece::Failed,
         }
     }
 

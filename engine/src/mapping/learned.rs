@@ -121,7 +121,10 @@ fn mapping(
 
 pub(super) fn header_lines(lines: &[(&http::HeaderName, &http::HeaderValue)]) -> Box<[u8]> {
     let mut bytes = Vec::new();
-    for (name, value) in lines {
+    // See `Mapping::headers_for`.
+    let (charged, others): (Vec<_>, Vec<_>) =
+        lines.iter().copied().partition(|(name, _)| *name == "x-amz-request-charged");
+    for (name, value) in others.into_iter().chain(charged) {
         for part in [name.as_str().as_bytes(), b": ", value.as_bytes(), b"\r\n"] {
             bytes.extend_from_slice(part);
         }

@@ -37,7 +37,8 @@ pub struct Entry {
     pub journaled: Option<CheckpointNumber>,
     /// Whether it came back from the journal on the word of a catalog, which may have taken that back since.
     pub is_hearsay: bool,
-    /// Whether the origin has shown this version to vended keys only, so that it says nothing of the node's other clients.
+    /// Whether the origin has shown this version only to vended keys or paying requesters, so that it says nothing of
+    /// the node's other clients.
     pub is_vended_only: bool,
 }
 
@@ -231,11 +232,12 @@ impl MappingTable {
     }
 
     /// Notes that the origin has refused an object to an identity; says whether somebody else is
-    /// still allowed it. The refusal of a vended key, which may just have been revoked, says nothing of others.
+    /// still allowed it. The refusal of an isolated identity, such as a revoked vended key or a wrong expected
+    /// owner, says nothing of others.
     pub fn refuse(&mut self, name: NameRef<'_>, identity: IdentityId) -> bool {
         let Some(entry) = self.entries.get_mut(&name) else { return false };
         entry.readers.refuse(identity);
-        !entry.readers.is_empty() || identity.is_vended()
+        !entry.readers.is_empty() || identity.is_isolated()
     }
 
     /// Forgets a name; says whether it was known.

@@ -69,7 +69,7 @@ fn is_allowed(shard: &Shard, entry: &Entry, signer: &Signer, now: Monotonic) -> 
 
 /// Whether an entry needs no authorisation: it was learnt with the one identity that all configured clients have.
 fn is_shared(shard: &Shard, entry: &Entry, signer: &Signer) -> bool {
-    shard.access.has_one_identity() && !signer.is_vended() && !entry.is_vended_only
+    shard.access.has_one_identity() && !signer.is_isolated() && !entry.is_vended_only
 }
 
 /// Whether something has happened to an entry's bucket, or to all that it is part of, since it was

@@ -117,8 +117,9 @@ pub fn object_request(
     method: Method,
     name: &ObjectName,
     signer: Signer,
-    headers: HeaderMap,
+    mut headers: HeaderMap,
 ) -> OriginRequest {
+    let signer = signer.apply_terms(&mut headers).clone();
     OriginRequest {
         method,
         bucket: name.bucket.to_string(),

@@ -1,6 +1,13 @@
 //! What an origin answers: a head, then a body that arrives in bounded pieces. A body that breaks
 //! off is told apart from one that ends, whatever its length; dropping it cancels its source.
 
+mod error_code;
+
+pub(super) use error_code::is_throttling_code;
+pub use error_code::is_token_error;
+
+use std::collections::VecDeque;
+
 use bytes::Bytes;
 use http::HeaderMap;
 use tokio::sync::mpsc;
@@ -38,6 +45,9 @@ impl OriginAnswer {
 #[derive(Debug)]
 pub struct AnswerBody {
     source: Source,
+    /// Parts that were received to find `error_code`; they come before the rest of the source.
+    peeked: VecDeque<AnswerPart>,
+    error_code: Option<Box<str>>,
     place: Option<Place>,
     meter: Option<Box<dyn BodyMeter>>,
 }
@@ -74,12 +84,15 @@ impl AnswerBody {
     }
 
     fn of(source: Source) -> AnswerBody {
-        AnswerBody { source, place: None, meter: None }
+        AnswerBody { source, peeked: VecDeque::new(), error_code: None, place: None, meter: None }
     }
 
     /// The next bytes, never none of them; `None` at the end, which is not reached after an error.
     /// Works on any executor; a dropped call loses nothing.
     pub async fn next(&mut self) -> Option<Result<Bytes, OriginError>> {
+        if let Some(part) = self.peeked.pop_front() {
+            return self.step(part);
+        }
         let part = match &mut self.source {
             Source::Ended => return None,
             Source::Whole(bytes) => {

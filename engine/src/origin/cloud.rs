@@ -101,6 +101,9 @@ impl CloudOrigin {
                 Ok(format!("{origin} lets these credentials list bucket {bucket:?}"))
             }
             (Err(Failure::Broken(error)), _) => Err(error.to_string()),
+            (Err(Failure::Refused(error)), _) if error.code == nilas_net::Code::SlowDown => {
+                Ok(format!("{origin} responds but is throttling, so permissions were not checked"))
+            }
             (Err(Failure::Refused(error)), _) if bucket.is_some() || error.status() >= 500 => {
                 Err(format!("{origin}: {error}"))
             }

@@ -87,6 +87,7 @@ impl S3Relay {
             Signer::Node => self.own_key().await?,
             Signer::Key(key) | Signer::Vended(key, _) => Some(Arc::clone(key)),
             Signer::Nobody | Signer::AsSent => None,
+            Signer::WithTerms(_) => unreachable!("terms become headers when a request is built"),
         };
         let head = self.head(&request, key.as_deref())?;
         self.exchange().run(head, request.body).await
@@ -113,16 +114,18 @@ impl S3Relay {
         lent: &Arc<SigningKey>,
     ) -> Result<OriginAnswer, OriginError> {
         let head = self.head(&request, Some(lent))?;
-        let answer = self.exchange().run(head, RequestBody::Empty).await?;
-        if !is_refusal(&answer) {
+        let mut answer = self.exchange().run(head, RequestBody::Empty).await?;
+        answer.read_error_code().await;
+        if !answer.is_denied() {
             return Ok(answer);
         }
         // Nothing but what is lent may be known here.
         let Ok(own) = self.own_key().await else { return Ok(answer) };
         drop(answer);
         let head = self.head(&request, own.as_deref())?;
-        let answer = self.exchange().run(head, RequestBody::Empty).await?;
-        if !is_refusal(&answer) {
+        let mut answer = self.exchange().run(head, RequestBody::Empty).await?;
+        answer.read_error_code().await;
+        if !answer.is_denied() {
             self.lent.refused(lent);
         }
         Ok(answer)
@@ -136,10 +139,6 @@ impl S3Relay {
     fn exchange(&self) -> Exchange<'_> {
         Exchange { pool: &self.pool, patience: self.patience }
     }
-}
-
-fn is_refusal(answer: &OriginAnswer) -> bool {
-    matches!(answer.status, 401 | 403)
 }
 
 impl Origin for S3Relay {

@@ -6,6 +6,8 @@ use std::sync::Arc;
 
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::SignerWithTerms;
+
 /// A key to sign with.
 #[derive(Clone, PartialEq, Eq)]
 pub struct SigningKey {
@@ -37,6 +39,9 @@ pub enum Signer {
     Nobody,
     /// As whoever signed the request: the client's proof goes along as it came.
     AsSent,
+    /// As another signer, with a client's terms. The node turns it into that signer and headers when it builds a
+    /// request.
+    WithTerms(Arc<SignerWithTerms>),
 }
 
 /// One identity at the origin, as far as two must be told apart.
@@ -46,6 +51,8 @@ pub struct IdentityId(u64);
 impl IdentityId {
     /// Set in the identities of vended keys, and in no others.
     const VENDED_BIT: u64 = 1 << 63;
+    /// Set in the identities of signers with terms. Those of vended keys may have it too.
+    const TERMS_BIT: u64 = 1 << 62;
 
     /// The identity of a vended key with this unpredictable digest.
     pub fn vended(digest: u64) -> IdentityId {
@@ -56,12 +63,34 @@ impl IdentityId {
     pub fn is_vended(self) -> bool {
         self.0 & IdentityId::VENDED_BIT != 0
     }
+
+    /// The identity of a signer with terms that have this digest.
+    pub(super) fn with_terms(digest: u64) -> IdentityId {
+        IdentityId(digest >> 2 | IdentityId::TERMS_BIT)
+    }
+
+    /// See [`Signer::is_isolated`].
+    pub(crate) fn is_isolated(self) -> bool {
+        self.0 >= IdentityId::TERMS_BIT
+    }
+
+    pub(super) fn to_bytes(self) -> [u8; 8] {
+        self.0.to_le_bytes()
+    }
 }
 
 impl Signer {
     /// Whether it is a vended key, which shares authorisation with no other.
     pub fn is_vended(&self) -> bool {
-        matches!(self, Signer::Vended(..))
+        match self {
+            Signer::WithTerms(terms) => terms.signer.is_vended(),
+            _ => matches!(self, Signer::Vended(..)),
+        }
+    }
+
+    /// Whether it needs the origin's authorisation for itself even if all configured clients share one identity.
+    pub(crate) fn is_isolated(&self) -> bool {
+        matches!(self, Signer::Vended(..) | Signer::WithTerms(_))
     }
 
     /// Whose it is; `None` where only the origin can tell.
@@ -70,8 +99,9 @@ impl Signer {
             Signer::Node => Some(IdentityId(0)),
             Signer::Nobody => Some(IdentityId(1)),
             // The lowest two are taken. A secret is not part of it: a rotated one is the same person's.
-            Signer::Key(key) => Some(IdentityId((xxh3_64(key.access_key.as_bytes()) >> 1).max(2))),
+            Signer::Key(key) => Some(IdentityId((xxh3_64(key.access_key.as_bytes()) >> 2).max(2))),
             Signer::Vended(_, identity) => Some(*identity),
+            Signer::WithTerms(terms) => Some(terms.identity),
             Signer::AsSent => None,
         }
     }

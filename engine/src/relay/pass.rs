@@ -36,12 +36,12 @@ pub(super) async fn pass_on_then(
     (mut answer, write): (OriginAnswer, &Write<'_>),
     next: Next,
 ) -> Next {
-    let mut passing = Passing::new(shard, &mut answer, write);
-    let next = passed_on(shard, client, request, (&answer, &mut passing), next).await;
-    passing.settle().await;
     if shard.audit.is_on() {
         request.notes.origin_answer(&answer);
     }
+    let mut passing = Passing::new(shard, &mut answer, write);
+    let next = passed_on(shard, client, request, (&answer, &mut passing), next).await;
+    passing.settle().await;
     request.count(shard, answer.status, Tier::Origin);
     next
 }

@@ -36,6 +36,13 @@ impl Outcome {
             {
                 Stage::GoesOn
             }
+            // The origin's own final word that it rejected the request. A 503 without such a code may come from a
+            // proxy that gave up waiting, while the write goes on behind it.
+            Outcome::Answered(Ok(answer)) | Outcome::AnsweredEarly(Ok(answer), _)
+                if answer.is_throttled() =>
+            {
+                Stage::Settled
+            }
             Outcome::Answered(Ok(answer)) | Outcome::AnsweredEarly(Ok(answer), _) => {
                 stage_of_status(answer.status)
             }

@@ -136,6 +136,11 @@ impl Breaker {
         matches!(self.state, State::Closed(_))
     }
 
+    /// Whether a pass was given since the breaker last opened or closed.
+    pub(super) fn is_current(&self, pass: Pass) -> bool {
+        pass.turn == self.turn
+    }
+
     /// A request that was let through has ended; every pass comes back here.
     pub(super) fn settle(
         &mut self,
@@ -144,7 +149,7 @@ impl Breaker {
         now: Monotonic,
         rng: &mut Rng,
     ) -> Option<Change> {
-        if pass.turn != self.turn {
+        if !self.is_current(pass) {
             return None;
         }
         match &mut self.state {

@@ -12,18 +12,24 @@ const SAVED_REPETITIONS_MAX: u64 = 32;
 pub(super) struct RepetitionBudget {
     /// In parts of a repetition, [`REQUESTS_PER_REPETITION`] to one.
     saved_parts: u64,
+    saved_parts_max: u64,
 }
 
 impl RepetitionBudget {
     /// A full one.
     pub(super) fn new() -> RepetitionBudget {
-        RepetitionBudget { saved_parts: SAVED_REPETITIONS_MAX * REQUESTS_PER_REPETITION }
+        RepetitionBudget::with_reserve(SAVED_REPETITIONS_MAX)
+    }
+
+    /// A full one that saves up to this many repetitions.
+    pub(super) fn with_reserve(repetitions: u64) -> RepetitionBudget {
+        let saved_parts_max = repetitions * REQUESTS_PER_REPETITION;
+        RepetitionBudget { saved_parts: saved_parts_max, saved_parts_max }
     }
 
     /// A request was asked for the first time.
     pub(super) fn deposit(&mut self) {
-        let full = SAVED_REPETITIONS_MAX * REQUESTS_PER_REPETITION;
-        self.saved_parts = (self.saved_parts + 1).min(full);
+        self.saved_parts = (self.saved_parts + 1).min(self.saved_parts_max);
     }
 
     /// Takes one repetition, if there is one.

@@ -1,37 +1,85 @@
-//! What all shards know of the origin together: whether it does its work, how often it may be asked
-//! again, how slow its slowest answers are. Looked at once for a request to the origin, never for one
-//! that the cache answers, which is why a lock will do.
+//! What all shards know about one origin: which buckets fail, which folders are throttled, how many retries are left
+//! and how slow its slowest responses are. Only requests to the origin take the lock; cache hits never do.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use nilas_base::{Monotonic, Rng};
 
-use super::breaker::{Breaker, Change, Pass, Verdict};
+use super::breaker::{Change, Pass};
+use super::bucket::{BucketHealth, Ending};
 use super::budget::RepetitionBudget;
 use super::percentile::SlowestPercentile;
+use super::prefix::Prefix;
+
+/// Buckets that are tracked; one more replaces the least recently used.
+const BUCKETS_MAX: usize = 256;
+/// Throttled folders that are tracked; one more replaces the one whose throttling ended first.
+const THROTTLED_FOLDERS_MAX: usize = 1024;
 
 /// The origin's health as one node sees it; clones see the same.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct OriginHealth(Arc<Mutex<State>>);
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct State {
-    breaker: Breaker,
-    budget: RepetitionBudget,
+    /// By the hash of the name, with the value of `uses` at the last use.
+    buckets: BTreeMap<u64, (u64, BucketHealth)>,
+    uses: u64,
+    /// By the hash of bucket and folder.
+    throttled: BTreeMap<u64, Throttled>,
+    /// Requests that have succeeded.
+    successes: u64,
+    /// Whether a breaker is open and nothing else succeeds.
+    is_down: bool,
     first_byte: SlowestPercentile,
-    /// The origin has asked for fewer requests until then.
-    slowed_until: Monotonic,
 }
 
-impl Default for OriginHealth {
-    fn default() -> OriginHealth {
-        OriginHealth(Arc::new(Mutex::new(State {
-            breaker: Breaker::new(),
-            budget: RepetitionBudget::new(),
-            first_byte: SlowestPercentile::default(),
-            slowed_until: Monotonic(0),
-        })))
+#[derive(Debug)]
+struct Throttled {
+    /// No hedged requests and no read-ahead until then.
+    until: Monotonic,
+    retries: RepetitionBudget,
+}
+
+/// A change of health that is worth logging.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Transition {
+    /// The origin as a whole went down or came back.
+    Origin(Change),
+    /// The breaker of this folder, or of the bucket if it is empty, changed while other requests succeed.
+    Folder(Change, String),
+}
+
+impl State {
+    fn bucket(&mut self, prefix: &Prefix) -> &mut BucketHealth {
+        let (hash, successes) = (prefix.bucket_hash(), self.successes);
+        make_room(&mut self.buckets, hash, BUCKETS_MAX, |(used, _)| *used);
+        self.uses += 1;
+        let (used, bucket) =
+            self.buckets.entry(hash).or_insert_with(|| (0, BucketHealth::new(successes)));
+        *used = self.uses;
+        bucket
+    }
+
+    fn is_closed(&mut self, prefix: &Prefix) -> bool {
+        self.bucket(prefix).breaker(&prefix.folder).is_closed()
+    }
+
+    fn is_at_ease(&mut self, prefix: &Prefix, now: Monotonic) -> bool {
+        self.is_closed(prefix)
+            && self.throttled.get(&prefix.folder_hash()).is_none_or(|folder| now >= folder.until)
+    }
+}
+
+/// Removes the entry of the lowest rank if `key` would not fit.
+fn make_room<T>(map: &mut BTreeMap<u64, T>, key: u64, len_max: usize, rank: impl Fn(&T) -> u64) {
+    if map.len() >= len_max
+        && !map.contains_key(&key)
+        && let Some((&lowest, _)) = map.iter().min_by_key(|(_, value)| rank(value))
+    {
+        map.remove(&lowest);
     }
 }
 
@@ -41,31 +89,57 @@ impl OriginHealth {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Lets a request through, or says how long the origin is left alone.
-    pub(super) fn admit(&self, now: Monotonic) -> Result<Pass, Duration> {
-        self.state().breaker.admit(now)
+    /// Lets a request through, or says how long its breaker stays open.
+    pub(super) fn admit(&self, prefix: &Prefix, now: Monotonic) -> Result<Pass, Duration> {
+        self.state().bucket(prefix).breaker(&prefix.folder).admit(now)
     }
 
     /// A request that was let through has ended.
     pub(super) fn settle(
         &self,
-        pass: Pass,
-        verdict: Verdict,
+        prefix: &Prefix,
+        ending: Ending,
         now: Monotonic,
         rng: &mut Rng,
-    ) -> Option<Change> {
-        self.state().breaker.settle(pass, verdict, now, rng)
-    }
-
-    /// A read is asked for the first time.
-    pub(super) fn deposit(&self) {
-        self.state().budget.deposit();
-    }
-
-    /// Whether a read may be asked again.
-    pub(super) fn may_repeat(&self) -> bool {
+    ) -> Option<Transition> {
         let mut state = self.state();
-        state.breaker.is_closed() && state.budget.withdraw()
+        let mut successes = state.successes;
+        let effect =
+            state.bucket(prefix).settle((&prefix.folder, ending), &mut successes, now, rng);
+        state.successes = successes;
+        let was_down = state.is_down;
+        state.is_down = effect.suggests_outage || (was_down && !effect.is_success);
+        match (was_down, state.is_down) {
+            (false, true) => Some(Transition::Origin(Change::Opened)),
+            (true, false) => Some(Transition::Origin(Change::Closed)),
+            (true, true) => None,
+            (false, false) => effect.change.map(|(change, path)| Transition::Folder(change, path)),
+        }
+    }
+
+    /// A read is sent for the first time.
+    pub(super) fn deposit(&self, prefix: &Prefix) {
+        let mut state = self.state();
+        let bucket = state.bucket(prefix);
+        bucket.retries.deposit();
+        bucket.throttled_retries.deposit();
+        if let Some(folder) = state.throttled.get_mut(&prefix.folder_hash()) {
+            folder.retries.deposit();
+        }
+    }
+
+    /// Whether a failed or slow read may be sent again.
+    pub(super) fn may_repeat(&self, prefix: &Prefix) -> bool {
+        let mut state = self.state();
+        state.is_closed(prefix) && state.bucket(prefix).retries.withdraw()
+    }
+
+    /// Whether a throttled read may be sent again. This leaves the budget for failures untouched.
+    pub(super) fn may_repeat_throttled(&self, prefix: &Prefix) -> bool {
+        let mut state = self.state();
+        state.is_closed(prefix)
+            && state.throttled.get_mut(&prefix.folder_hash()).is_none_or(|it| it.retries.withdraw())
+            && state.bucket(prefix).throttled_retries.withdraw()
     }
 
     /// The time to a first byte.
@@ -83,25 +157,25 @@ impl OriginHealth {
         }
     }
 
-    /// How long the slowest percentile of first bytes takes; `None` while that is not known, or a
-    /// second question would not help.
-    pub(super) fn slow_first_byte(&self, now: Monotonic) -> Option<Duration> {
-        let state = self.state();
-        if !state.breaker.is_closed() || now < state.slowed_until {
-            return None;
-        }
-        state.first_byte.estimate_ns().map(Duration::from_nanos)
+    /// How long the slowest percentile of first bytes takes; `None` while that is not known.
+    pub(super) fn slow_first_byte(&self) -> Option<Duration> {
+        self.state().first_byte.estimate_ns().map(Duration::from_nanos)
     }
 
-    /// The origin asks for fewer requests until then.
-    pub(super) fn slow_down(&self, until: Monotonic) {
-        let mut state = self.state();
-        state.slowed_until = state.slowed_until.max(until);
+    /// The origin wants fewer requests for this folder until then.
+    pub(super) fn slow_down(&self, prefix: &Prefix, until: Monotonic) {
+        let (mut state, hash) = (self.state(), prefix.folder_hash());
+        make_room(&mut state.throttled, hash, THROTTLED_FOLDERS_MAX, |folder| folder.until.0);
+        let new = || Throttled { until, retries: RepetitionBudget::new() };
+        let folder = state.throttled.entry(hash).or_insert_with(new);
+        folder.until = folder.until.max(until);
     }
 
-    /// Whether the origin takes requests that nobody waits for yet.
-    pub fn is_at_ease(&self, now: Monotonic) -> bool {
-        let state = self.state();
-        state.breaker.is_closed() && now >= state.slowed_until
+    /// Whether optional requests, such as read-ahead and hedges, may be sent for this folder.
+    pub(super) fn is_at_ease(&self, prefix: &Prefix, now: Monotonic) -> bool {
+        self.state().is_at_ease(prefix, now)
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -16,9 +16,11 @@ use nilas_shards::Reactor;
 
 use super::backoff::{RETRY_AFTER_WAIT_MAX, backoff, retry_after};
 use super::breaker::{Change, Pass, Verdict};
-use super::health::OriginHealth;
+use super::bucket::Ending;
+use super::health::{OriginHealth, Transition};
+use super::prefix::Prefix;
 use super::{Asking, Condition, Proven, Question, Reply, Source};
-use crate::identity::Geometry;
+use crate::identity::{Geometry, NameRef};
 use crate::mapping::{Asked, Learned, learn};
 use crate::metrics::{OriginEvent, ShardCounters};
 use crate::mutation::Mutation;
@@ -34,8 +36,10 @@ const LISTING_FIRST_BYTE_TIME_MAX: Duration = Duration::from_secs(60);
 /// A second question beside the first waits at least for this: below it, an origin is near, and its
 /// slowest answers are slow because it has much to do.
 const HEDGE_DELAY_MIN: Duration = Duration::from_millis(25);
-/// How long an origin that says `SlowDown` and no time gets no second questions and no read-ahead.
+/// How long a throttled folder gets no hedged requests and no read-ahead, unless `Retry-After` says otherwise.
 const SLOW_DOWN_TIME: Duration = Duration::from_secs(1);
+/// How long the code of an error response may follow its headers. Without it, the status alone counts.
+const ERROR_CODE_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// How long the origin may be silent, and whether it is asked twice.
 #[derive(Clone, Copy, Debug)]
@@ -64,6 +68,7 @@ pub struct OriginSource {
 /// A request that was let through; its end is told, also where it is given up.
 struct UnderWay<'a> {
     source: &'a OriginSource,
+    prefix: &'a Prefix,
     pass: Option<Pass>,
     asked_at: Monotonic,
     is_timed: bool,
@@ -96,15 +101,17 @@ impl OriginSource {
 
     /// The same, for a client or for the node itself: see [`Question::is_own`].
     pub async fn ask_for(&self, request: OriginRequest, is_own: bool) -> OriginResult {
+        let prefix = &Prefix::of_request(&request);
         if !is_read(&request) {
-            return self.once(request, is_own).await;
+            return self.once(request, prefix, is_own).await;
         }
-        self.health.deposit();
+        self.health.deposit(prefix);
         let mut tries = 0;
         loop {
-            let outcome = self.hedged(&request, is_own).await;
+            let outcome = self.hedged(&request, prefix, is_own).await;
             tries += 1;
-            let Some(pause) = self.pause_before_repeating(&outcome, tries) else { return outcome };
+            let pause = self.pause_before_repeating(&request.method, prefix, &outcome, tries);
+            let Some(pause) = pause else { return outcome };
             drop(outcome);
             self.counters.origin_event(OriginEvent::Retry);
             self.reactor.sleep(pause).await;
@@ -122,11 +129,11 @@ impl OriginSource {
 
     /// Waits before what a body still owes is asked for after `tries` tries that brought nothing;
     /// false where it is not to be asked for any more.
-    pub async fn pause_before_resuming(&self, tries: u32) -> bool {
+    pub async fn pause_before_resuming(&self, name: NameRef<'_>, tries: u32) -> bool {
         if tries == 0 {
             return true;
         }
-        if tries >= READ_TRIES_MAX || !self.health.may_repeat() {
+        if tries >= READ_TRIES_MAX || !self.health.may_repeat(&Prefix::of_object(name)) {
             return false;
         }
         let pause = backoff(&mut self.rng.borrow_mut(), tries, false);
@@ -134,26 +141,27 @@ impl OriginSource {
         true
     }
 
-    /// Whether it takes requests that nobody waits for yet.
-    pub fn is_at_ease(&self) -> bool {
-        self.health.is_at_ease(self.reactor.clock().now())
+    /// Whether it takes requests for this object that nobody waits for yet.
+    pub fn is_at_ease(&self, name: NameRef<'_>) -> bool {
+        self.health.is_at_ease(&Prefix::of_object(name), self.reactor.clock().now())
     }
 
     /// Asks, and a second time where the first byte is among the slowest; the first good answer
     /// wins, the other request is given up.
-    async fn hedged(&self, request: &OriginRequest, is_own: bool) -> OriginResult {
-        let mut first = pin!(self.once(copy(request), is_own));
+    async fn hedged(&self, request: &OriginRequest, prefix: &Prefix, is_own: bool) -> OriginResult {
+        let mut first = pin!(self.once(copy(request), prefix, is_own));
         // Nobody waits for the node's own reads, and their bytes have a budget.
         let Some(delay) = self.hedge_delay(request).filter(|_| !is_own) else { return first.await };
         let waited = self.reactor.timeout(delay, first.as_mut()).await;
         if let Ok(answer) = waited {
             return answer;
         }
-        if !self.health.may_repeat() {
+        let now = self.reactor.clock().now();
+        if !self.health.is_at_ease(prefix, now) || !self.health.may_repeat(prefix) {
             return first.await;
         }
         self.counters.origin_event(OriginEvent::Hedge);
-        let mut second = pin!(self.once(copy(request), is_own));
+        let mut second = pin!(self.once(copy(request), prefix, is_own));
         // In a fixed order, so that a simulated run can be repeated.
         tokio::select! {
             biased;
@@ -172,29 +180,37 @@ impl OriginSource {
         if !self.patience.hedges || request.key.is_none() {
             return None;
         }
-        let slow = self.health.slow_first_byte(self.reactor.clock().now())?;
+        let slow = self.health.slow_first_byte()?;
         let delay = slow.max(HEDGE_DELAY_MIN);
         (delay < self.patience.first_byte).then_some(delay)
     }
 
     /// Asks once, if the breaker lets it through.
-    async fn once(&self, request: OriginRequest, is_own: bool) -> OriginResult {
+    async fn once(&self, request: OriginRequest, prefix: &Prefix, is_own: bool) -> OriginResult {
         let is_read = is_read(&request);
         let now = self.reactor.clock().now();
-        let pass = self.health.admit(now).map_err(|retry_after| OriginError::Resting {
+        let pass = self.health.admit(prefix, now).map_err(|retry_after| OriginError::Resting {
             retry_after_s: retry_after.as_secs() + 1,
         })?;
         let is_timed = is_read && request.key.is_some();
         let under_way =
-            UnderWay { source: self, pass: Some(pass), asked_at: now, is_timed, is_own };
-        let answer = if is_read {
+            UnderWay { source: self, prefix, pass: Some(pass), asked_at: now, is_timed, is_own };
+        let method = request.method.clone();
+        let mut answer = if is_read {
             let limit = self.first_byte_limit(&request);
             let asked = self.reactor.timeout(limit, self.port.ask(request)).await;
             asked.unwrap_or_else(|_| Err(silence("its answer was waited for", limit)))
         } else {
             self.port.ask(request).await
         };
-        under_way.end(&answer, is_read);
+        if let Ok(answer @ OriginAnswer { status: 400.., .. }) = &mut answer {
+            let _ = self.reactor.timeout(ERROR_CODE_TIME_MAX, answer.read_error_code()).await;
+            if matches!(answer.status, 429 | 503) {
+                let wait = retry_after(&answer.headers).unwrap_or(SLOW_DOWN_TIME);
+                self.health.slow_down(prefix, self.reactor.clock().now().after(wait));
+            }
+        }
+        under_way.end(&answer, &method, is_read);
         answer
     }
 
@@ -206,25 +222,32 @@ impl OriginSource {
     }
 
     /// How long to wait before a read is asked again; `None` where its outcome stands.
-    fn pause_before_repeating(&self, outcome: &OriginResult, tries: u32) -> Option<Duration> {
-        let now = self.reactor.clock().now();
+    fn pause_before_repeating(
+        &self,
+        method: &Method,
+        prefix: &Prefix,
+        outcome: &OriginResult,
+        tries: u32,
+    ) -> Option<Duration> {
         let (asked_wait, is_slow_down) = match outcome {
             Err(OriginError::Unreachable { .. } | OriginError::Broken { .. }) => (None, false),
             Err(_) => return None,
             Ok(answer) => match answer.status {
                 500 | 502 | 504 => (None, false),
-                429 | 503 => {
-                    let asked_wait = retry_after(&answer.headers);
-                    self.health.slow_down(now.after(asked_wait.unwrap_or(SLOW_DOWN_TIME)));
-                    (asked_wait, true)
-                }
+                429 | 503 => (retry_after(&answer.headers), true),
                 _ => return None,
             },
         };
         if tries >= READ_TRIES_MAX || asked_wait.is_some_and(|wait| wait > RETRY_AFTER_WAIT_MAX) {
             return None;
         }
-        if !self.health.may_repeat() {
+        let may_repeat = match outcome {
+            Ok(answer) if may_be_throttled(method, answer) => {
+                self.health.may_repeat_throttled(prefix)
+            }
+            _ => self.health.may_repeat(prefix),
+        };
+        if !may_repeat {
             self.counters.origin_event(OriginEvent::RetryRefused);
             return None;
         }
@@ -232,11 +255,12 @@ impl OriginSource {
         Some(pause.max(asked_wait.unwrap_or_default()))
     }
 
-    fn settle(&self, pass: Pass, verdict: Verdict, cause: &dyn std::fmt::Display) {
+    fn settle(&self, prefix: &Prefix, ending: Ending, cause: &dyn std::fmt::Display) {
         let now = self.reactor.clock().now();
-        let change = self.health.settle(pass, verdict, now, &mut self.rng.borrow_mut());
-        match change {
-            Some(Change::Opened) => {
+        let transition = self.health.settle(prefix, ending, now, &mut self.rng.borrow_mut());
+        let bucket = &*prefix.bucket;
+        match transition {
+            Some(Transition::Origin(Change::Opened)) => {
                 self.counters.origin_event(OriginEvent::BreakerOpened);
                 tracing::warn!(
                     bucket_group = self.bucket_group,
@@ -244,9 +268,22 @@ impl OriginSource {
                      served, everything else is answered 503 until it recovers"
                 );
             }
-            Some(Change::Closed) => {
+            Some(Transition::Origin(Change::Closed)) => {
                 self.counters.origin_event(OriginEvent::BreakerClosed);
                 tracing::warn!(bucket_group = self.bucket_group, "the origin answers again");
+            }
+            Some(Transition::Folder(Change::Opened, folder)) => tracing::warn!(
+                bucket,
+                prefix = folder,
+                "origin requests under this prefix keep failing: {cause}; they get 503 until it \
+                 recovers, and other requests are not affected"
+            ),
+            Some(Transition::Folder(Change::Closed, folder)) => {
+                tracing::warn!(
+                    bucket,
+                    prefix = folder,
+                    "origin requests under this prefix succeed again"
+                );
             }
             None => {}
         }
@@ -254,25 +291,33 @@ impl OriginSource {
 }
 
 impl UnderWay<'_> {
-    fn end(mut self, answer: &OriginResult, is_read: bool) {
+    fn end(mut self, answer: &OriginResult, method: &Method, is_read: bool) {
         let Some(pass) = self.pass.take() else { return };
         let source = self.source;
-        match answer {
+        let verdict = match answer {
+            // An origin that throttles is working.
+            Ok(answer) if answer.is_throttled() => Verdict::Well,
+            Ok(answer) if may_be_throttled(method, answer) => Verdict::Neutral,
             Ok(answer) if is_failure(answer.status) => {
                 // A write that fails may be the write's own fault.
-                let speaks = is_read && !self.is_own;
-                let verdict = if speaks { Verdict::Ill } else { Verdict::Neutral };
-                source.settle(pass, verdict, &format_args!("it answers {}", answer.status));
+                if is_read && !self.is_own { Verdict::Ill } else { Verdict::Neutral }
             }
             Ok(_) => {
                 if self.is_timed {
                     let waited = source.reactor.clock().now().since(self.asked_at);
                     source.health.note_first_byte(waited);
                 }
-                source.settle(pass, Verdict::Well, &"");
+                Verdict::Well
             }
-            Err(error) if self.is_own => source.settle(pass, Verdict::Neutral, error),
-            Err(error) => source.settle(pass, verdict_on(error), error),
+            Err(_) if self.is_own => Verdict::Neutral,
+            Err(error) => verdict_on(error),
+        };
+        let ending = Ending { pass, verdict, has_response: answer.is_ok() };
+        match answer {
+            Ok(answer) => {
+                source.settle(self.prefix, ending, &format_args!("it answers {}", answer.status))
+            }
+            Err(error) => source.settle(self.prefix, ending, error),
         }
     }
 }
@@ -284,7 +329,8 @@ impl Drop for UnderWay<'_> {
                 let waited = self.source.reactor.clock().now().since(self.asked_at);
                 self.source.health.note_first_byte_given_up(waited);
             }
-            self.source.settle(pass, Verdict::Neutral, &"");
+            let ending = Ending { pass, verdict: Verdict::Neutral, has_response: false };
+            self.source.settle(self.prefix, ending, &"");
         }
     }
 }
@@ -379,9 +425,14 @@ fn is_good(answer: &OriginResult) -> bool {
     answer.as_ref().is_ok_and(|answer| !is_failure(answer.status))
 }
 
-/// Whether a status says that the origin does not do its work now.
+/// Whether a status says that the origin does not do its work now, because it fails or throttles.
 pub fn is_failure(status: u16) -> bool {
-    matches!(status, 500 | 502..=504)
+    matches!(status, 429 | 500 | 502..=504)
+}
+
+/// The response to a HEAD has no body, so its 503 may be `SlowDown` as well as an outage.
+fn may_be_throttled(method: &Method, answer: &OriginAnswer) -> bool {
+    answer.is_throttled() || (answer.status == 503 && method == Method::HEAD)
 }
 
 fn verdict_on(error: &OriginError) -> Verdict {

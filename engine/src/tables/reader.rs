@@ -238,7 +238,8 @@ fn inner_read(bucket: &str, key: &str, piece: Piece) -> InnerRead {
 fn is_passing(error: &InnerReadError) -> bool {
     match error {
         InnerReadError::Busy | InnerReadError::Unavailable(_) | InnerReadError::Stopping => true,
-        InnerReadError::Status(status) => *status >= 500 || [401, 403, 429].contains(status),
+        // S3 rejects an expired session token with 400, and the response to a HEAD has no code to say so.
+        InnerReadError::Status(status) => matches!(status, 400 | 401 | 403 | 408 | 429 | 500..),
         InnerReadError::Unproven | InnerReadError::TooLarge(_) => false,
     }
 }
@@ -304,7 +305,7 @@ mod tests {
     #[test]
     fn what_may_pass_is_told_from_what_lasts() {
         assert!(is_passing(&InnerReadError::Busy));
-        for status in [401, 403, 429, 500, 503] {
+        for status in [400, 401, 403, 429, 500, 503] {
             assert!(is_passing(&InnerReadError::Status(status)), "{status}");
         }
         assert!(!is_passing(&InnerReadError::Status(404)));

@@ -9,11 +9,13 @@ use nilas_shards::RingBody;
 use crate::behaviour::Behaviour;
 use crate::node::TestNode;
 use crate::origin::FaultyOrigin;
+use crate::time::eventually;
 use crate::{node_before, noise, on_both_bodies, target, timed};
 
 on_both_bodies! {
     the_slowest_reads_are_asked_twice_within_the_budget
     nothing_is_asked_twice_where_that_is_off
+    a_throttled_hedge_does_not_replace_the_first_request
 }
 
 /// How late the slow answers are.
@@ -61,4 +63,24 @@ fn nothing_is_asked_twice_where_that_is_off(ring: RingBody) {
     assert!(slowest >= SLOW);
     assert_eq!(events(&node, OriginEvent::Hedge), 0);
     assert_eq!(origin.asked().len(), 100);
+}
+
+fn a_throttled_hedge_does_not_replace_the_first_request(ring: RingBody) {
+    let origin = FaultyOrigin::start();
+    let node = node_before(&origin, ring, &["--origin.hedge", "true"]);
+    let mut client = node.client();
+    origin.script(|asked| match (asked.path.contains("hot"), asked.number) {
+        (false, _) => Behaviour::well(),
+        (true, 0) => Behaviour::late(Duration::from_millis(500)),
+        (true, _) => Behaviour::error(429),
+    });
+    let mut keys = (0..).map(|number| format!("hot/{number}"));
+    eventually("a hedge is throttled", || {
+        // The delay of a hedge is estimated from earlier responses.
+        (0..60).for_each(|_| assert_eq!(client.get(&target("missing"), &[]).status, 404));
+        let key = keys.next().expect("there is no last");
+        origin.place(&key, b"bytes".to_vec());
+        assert_eq!(client.get(&target(&key), &[]).text(), "bytes");
+        origin.asked().iter().any(|asked| asked.path == target(&key) && asked.number > 0)
+    });
 }

@@ -33,6 +33,8 @@ mod refusal;
 mod report;
 mod restart;
 mod settle;
+mod terms;
+mod throttle;
 mod written;
 
 use nilas_shards::RingBody;

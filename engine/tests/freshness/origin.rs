@@ -73,8 +73,12 @@ impl Asked {
     }
 }
 
+/// Gives the status and S3 code with which a request is rejected.
+type Rejection = dyn Fn(&Asked) -> Option<(u16, &'static str)> + Send;
+
 #[derive(Default)]
 struct State {
+    rejection: Option<Box<Rejection>>,
     objects: BTreeMap<String, (String, Arc<Vec<u8>>)>,
     writes: u64,
     next_fates: Vec<Fate>,
@@ -152,6 +156,14 @@ impl WritableOrigin {
         }
     }
 
+    /// From now on, rejects the requests for which `rejection` gives a status and an S3 code.
+    pub fn reject_if(
+        &self,
+        rejection: impl Fn(&Asked) -> Option<(u16, &'static str)> + Send + 'static,
+    ) {
+        self.state().rejection = Some(Box::new(rejection));
+    }
+
     /// Answers every write with this body, and this `Location`.
     pub fn answer_writes_with(&self, body: &str, location: Option<&str>) {
         self.state().written = (body.to_owned(), location.map(str::to_owned));
@@ -187,8 +199,13 @@ impl WritableOrigin {
         stream.set_nodelay(true).expect("a TCP socket");
         while let Some(asked) = receive(&mut stream) {
             self.state().asked.push(asked.clone());
-            let goes_on = match asked.method.as_str() {
-                "GET" | "HEAD" => self.answer_read(&mut stream, &asked),
+            let rejection = self.state().rejection.as_ref().and_then(|rejection| rejection(&asked));
+            let goes_on = match (rejection, asked.method.as_str()) {
+                (Some((status, code)), _) => {
+                    let error = format!("<Error><Code>{code}</Code></Error>");
+                    answer(&mut stream, status, &[], error.as_bytes(), &asked)
+                }
+                (None, "GET" | "HEAD") => self.answer_read(&mut stream, &asked),
                 _ => self.answer_write(&mut stream, asked),
             };
             if !goes_on {
@@ -219,6 +236,9 @@ impl WritableOrigin {
             return answer(stream, 404, &[], error, asked);
         };
         let mut headers = vec![("ETag", etag.clone())];
+        if asked.header("x-amz-request-payer").is_some() {
+            headers.insert(0, ("x-amz-request-charged", "requester".to_owned()));
+        }
         headers.retain(|(name, _)| !leaves_out.contains(name));
         if asked.header("if-match").is_some_and(|wanted| wanted != etag) {
             return answer(stream, 412, &[], b"", asked);

@@ -3,10 +3,13 @@
 
 use std::time::Duration;
 
+use nilas_engine::inner::{InnerRead, InnerReadError};
+use nilas_net::range::RangeForm;
 use nilas_shards::RingBody;
 
+use crate::node::BUCKET;
 use crate::origin::WritableOrigin;
-use crate::time::pause;
+use crate::time::{eventually, pause};
 use crate::{node_before, noise, on_both_bodies, target};
 
 on_both_bodies! {
@@ -14,6 +17,8 @@ on_both_bodies! {
     a_refused_revalidation_ends_what_was_known
     a_refused_fetch_of_bytes_ends_what_was_known
     a_refused_relayed_read_ends_what_was_known
+    a_rejected_token_is_a_refusal_and_another_400_is_not
+    the_nodes_own_reads_learn_the_status_of_a_refusal
 }
 
 const KEY: &str = "t/metadata/a.avro";
@@ -79,5 +84,56 @@ fn a_refused_relayed_read_ends_what_was_known(ring: RingBody) {
         assert_eq!(client.get(&target(KEY), &[]).status, status);
         assert_eq!(client.request("HEAD", &target(KEY), &[], b"").status, status);
         origin.refuse_reads(None);
+    }
+}
+
+fn a_rejected_token_is_a_refusal_and_another_400_is_not(ring: RingBody) {
+    let origin = WritableOrigin::start();
+    let audit = tempfile::NamedTempFile::new().expect("a file");
+    let flags = ["--log.audit_file", audit.path().to_str().expect("a temporary path is text")];
+    let node = node_before(&origin, ring, &flags);
+    origin.place(&target(KEY), b"bytes");
+    let mut client = node.client();
+    for (method, code, status_after) in [
+        ("GET", "InvalidArgument", 200),
+        ("GET", "ExpiredToken", 400),
+        ("GET", "InvalidToken", 400),
+        ("GET", "TokenRefreshRequired", 400),
+        ("HEAD", "ExpiredToken", 400),
+    ] {
+        origin.reject_if(|_| None);
+        assert_eq!(client.get(&target(KEY), &[]).text(), "bytes");
+        origin.reject_if(move |_| Some((400, code)));
+        let relayed = client.request(method, &target(KEY), &[("Range", "bytes=odd")], b"");
+        assert_eq!(relayed.status, 400);
+        assert_eq!(client.get(&target(KEY), &[]).status, status_after, "{method} {code}");
+    }
+    eventually("the refusals are audited", || {
+        std::fs::read_to_string(audit.path()).expect("the file").contains("\"refused\"")
+    });
+}
+
+/// The status decides whether warming tries again.
+fn the_nodes_own_reads_learn_the_status_of_a_refusal(ring: RingBody) {
+    let origin = WritableOrigin::start();
+    let node = node_before(&origin, ring, &[]);
+    let partly_cached = "t/metadata/b.avro";
+    origin.place(&target(partly_cached), &noise(1, 100_000));
+    assert_eq!(node.client().get(&target(partly_cached), &[("Range", "bytes=0-9")]).status, 206);
+    for (status, code) in [(400, "ExpiredToken"), (403, "AccessDenied"), (429, "SlowDown")] {
+        origin.reject_if(move |_| Some((status, code)));
+        let read = |key: &str| {
+            node.node().inner_reads().read(InnerRead {
+                bucket: BUCKET.to_owned(),
+                key: key.to_owned(),
+                range: RangeForm::Absent,
+                tail_start: None,
+                gives_bytes: true,
+            })
+        };
+        let reads = async { tokio::join!(read(KEY), read(KEY), read(partly_cached)) };
+        for result in <[_; 3]>::from(node.node().control().block_on(reads)) {
+            assert_eq!(result, Err(InnerReadError::Status(status)));
+        }
     }
 }

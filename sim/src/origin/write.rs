@@ -97,8 +97,12 @@ impl SimulatedOrigin {
         }
         self.delay().await;
         self.note(write, |write, _| write.is_unknown = !write.is_orphan);
-        let silence = self.silence_after_asking();
-        self.reply(key, write, Err(silence), replier);
+        let answer = match self.below(3) {
+            // From a proxy that has given up waiting. Unlike SlowDown, it proves nothing.
+            0 => Ok(OriginAnswer::empty(503, HeaderMap::new())),
+            _ => Err(self.silence_after_asking()),
+        };
+        self.reply(key, write, answer, replier);
         if let Loss::Late = loss {
             let late_ms = self.below(LATE_MS_MAX);
             self.reactor.sleep(Duration::from_millis(late_ms)).await;
@@ -112,7 +116,8 @@ impl SimulatedOrigin {
         }
         self.note(write, |write, now| write.replied = Some(now));
         self.disturb(key);
-        if answer.as_ref().map_or(true, |answer| answer.status >= 500) {
+        // Of the 5xx responses, only SlowDown has a body. It does not hold the key.
+        if answer.as_ref().map_or(true, |it| it.status >= 500 && it.length == Some(0)) {
             self.history.borrow_mut().keep_readers_apart(key);
         }
         replier.reply(answer);

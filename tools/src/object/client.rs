@@ -55,7 +55,8 @@ impl Client {
     pub(super) async fn send(&self, request: OriginRequest) -> Result<OriginAnswer, Failure> {
         let action = format!("{} {}", request.method, request.path_raw);
         let has_body = request.method != Method::HEAD;
-        let response = self.exchange(request).await?;
+        let mut response = self.exchange(request).await?;
+        response.read_error_code().await;
         let is_xml = header(&response.headers, "content-type").is_some_and(|it| it.contains("xml"));
         let (exit, hint) = match response.status {
             200..300 => return Ok(response),
@@ -63,6 +64,9 @@ impl Client {
                 Exit::Denied,
                 "; check AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and the key's permissions",
             ),
+            400 if response.is_denied() => {
+                (Exit::Denied, "; renew AWS_SESSION_TOKEN if it has expired")
+            }
             404 if has_body && !is_xml => {
                 (Exit::Failed, "; this is not an S3 error, check --endpoint")
             }

@@ -7,7 +7,7 @@ use http::{HeaderMap, Method};
 use quick_xml::events::Event;
 
 use crate::naming::{metadata_prefix, table_root_of_metadata};
-use crate::origin::{OriginRequest, RequestBody, Signer};
+use crate::origin::{OriginRequest, RequestBody, Signer, is_token_error};
 use crate::shard::Shard;
 
 /// Keys that one listing may bring: a page of S3's.
@@ -28,6 +28,7 @@ pub(super) async fn holds_table_metadata(shard: &Shard, bucket: &str, root: &str
         match answer.status {
             200 => {}
             429 | 500.. => return None,
+            _ if answer.error_code().is_some_and(is_token_error) => return None,
             _ => return Some(false),
         }
         let page = answer.body.collect(LISTING_BYTES_MAX);

@@ -3,8 +3,9 @@
 
 use nilas_net::{Code, S3Error};
 
-use crate::origin::OriginAnswer;
+use crate::origin::answer::is_throttling_code;
 use crate::origin::s3_api::failure::{Failure, Outcome, error_code};
+use crate::origin::{OriginAnswer, is_token_error};
 
 /// Bytes of an error body that are read.
 const ERROR_BYTES_MAX: usize = 64 << 10;
@@ -33,11 +34,15 @@ fn s3_code(status: u16, code: &str) -> Code {
         (401 | 403, _) | (_, "PublicAccessNotPermitted" | "InvalidAuthenticationInfo") => {
             Code::AccessDenied
         }
+        (400, code) if is_token_error(code) => Code::AccessDenied,
         (404, _) => Code::NoSuchKey,
         (408, _) => Code::RequestTimeout,
         (413, _) => Code::EntityTooLarge,
         (416, _) => Code::InvalidRange,
-        (429 | 503, _) => Code::SlowDown,
+        (429, _) => Code::SlowDown,
+        // SlowDown promises that a write did not happen, which another 503 does not.
+        (503, code) if is_throttling_code(code) => Code::SlowDown,
+        (503, _) => Code::ServiceUnavailable,
         (501, _) => Code::NotImplemented,
         (500.., _) => Code::InternalError,
         _ => Code::InvalidRequest,
@@ -49,5 +54,26 @@ pub(super) fn refusal_code<T>(outcome: &Outcome<T>) -> Option<Code> {
     match outcome {
         Err(Failure::Refused(error)) => Some(error.code),
         _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn throttling_outages_and_expired_tokens_get_different_codes() {
+        for (status, theirs, ours) in [
+            (503, "ServerBusy", Code::SlowDown),
+            (503, "SlowDown", Code::SlowDown),
+            (429, "rateLimitExceeded", Code::SlowDown),
+            (503, "ServiceUnavailable", Code::ServiceUnavailable),
+            (503, "without an error code", Code::ServiceUnavailable),
+            (500, "OperationTimedOut", Code::InternalError),
+            (400, "ExpiredToken", Code::AccessDenied),
+            (400, "InvalidArgument", Code::InvalidRequest),
+        ] {
+            assert_eq!(s3_code(status, theirs), ours, "{status} {theirs}");
+        }
     }
 }

@@ -4,7 +4,7 @@ use http::{HeaderMap, Method};
 
 use super::S3Relay;
 use crate::origin::s3_api::failure::error_code;
-use crate::origin::{Origin, OriginRequest, RequestBody, Signer};
+use crate::origin::{Origin, OriginRequest, RequestBody, Signer, is_token_error};
 
 /// Bytes of an error's XML that are looked at.
 const ERROR_BYTES_MAX: usize = 16 * 1024;
@@ -23,10 +23,14 @@ pub(super) async fn probe(relay: &S3Relay, bucket: Option<&str>) -> Result<Strin
     };
     let origin = relay.describe();
     let what = bucket.map_or("the list of buckets".to_owned(), |name| format!("bucket {name:?}"));
-    let answer = relay.relay(request).await.map_err(|error| error.to_string())?;
+    let mut answer = relay.relay(request).await.map_err(|error| error.to_string())?;
     let status = answer.status;
     if status == 200 {
         return Ok(format!("{origin} answers and lets these credentials read {what}"));
+    }
+    answer.read_error_code().await;
+    if answer.is_throttled() {
+        return Ok(format!("{origin} responds but is throttling, so permissions were not checked"));
     }
     let text = answer.body.collect(ERROR_BYTES_MAX).await.unwrap_or_default();
     let code = error_code(&text).unwrap_or("without an S3 error code");
@@ -44,7 +48,7 @@ pub fn s3_error_cure(code: &str, status: u16) -> &'static str {
             "check the region and the endpoint"
         }
         ("NoSuchBucket", _) | (_, 404) => "check the bucket's name, or create it",
-        ("ExpiredToken" | "InvalidToken", _) => "renew the session token",
+        (code, _) if is_token_error(code) => "renew the session token",
         (_, 401 | 403) => "let these credentials list it (s3:ListBucket)",
         (_, 500..) => "the origin itself is in trouble; try again",
         _ => "check that the endpoint speaks S3",

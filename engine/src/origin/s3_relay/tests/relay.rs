@@ -7,7 +7,7 @@ use nilas_base::Clock;
 use nilas_net::checksum::{Algorithm, checksum};
 use sha2::{Digest, Sha256};
 
-use super::stand_in::StandIn;
+use super::stand_in::{Fault, StandIn};
 use super::{connected, keys, relay_with, settings};
 use crate::origin::question::{ask, get, put};
 use crate::origin::{
@@ -338,5 +338,35 @@ async fn what_is_lent_and_good_for_nothing_costs_one_request() {
     for requests in [5, 7] {
         get("/lake/db/t/x").expect(&neither, 403).await;
         assert_eq!(stand_in.heads().len(), requests, "it may be good for another object");
+    }
+}
+
+#[tokio::test]
+async fn an_expired_vended_key_falls_back_to_the_nodes_own() {
+    let stand_in = StandIn::start().await;
+    put("/lake/db/t/x", b"own".to_vec()).expect(stand_in.directory(), 200).await;
+    for (method, code, status) in [
+        ("GET", "ExpiredToken", 200),
+        ("GET", "InvalidToken", 200),
+        ("GET", "TokenRefreshRequired", 200),
+        ("HEAD", "ExpiredToken", 200),
+        ("GET", "InvalidArgument", 400),
+    ] {
+        let relay = lending(&stand_in, "origin-secret", lent("db/t", "origin-secret"));
+        stand_in.fail(&[Fault::Reject(400, code)]);
+        let first = ask(method, "/lake/db/t/x").expect(&relay, status).await;
+        assert_eq!(first.text().contains(code), status == 400);
+        get("/lake/db/t/x").expect(&relay, 200).await;
+        assert_eq!(stand_in.last_head().contains("lent-token"), status == 400, "{method} {code}");
+    }
+}
+
+#[tokio::test]
+async fn an_origin_that_throttles_the_probe_is_reachable() {
+    let stand_in = StandIn::start().await;
+    let relay = lending(&stand_in, "origin-secret", LentKeys::default());
+    for (code, is_reachable) in [("SlowDown", true), ("ServiceUnavailable", false)] {
+        stand_in.fail(&[Fault::Reject(503, code)]);
+        assert_eq!(Arc::clone(&relay).probe(None).await.is_ok(), is_reachable, "{code}");
     }
 }

@@ -36,6 +36,8 @@ pub(super) enum Fault {
     CloseAfter,
     /// The answer is sent before the body is read.
     EarlyAnswer,
+    /// The response is an error with this status and S3 code.
+    Reject(u16, &'static str),
 }
 
 #[derive(Debug)]
@@ -159,6 +161,13 @@ async fn serve_one(stream: &mut TcpStream, received: &mut Vec<u8>, shared: &Shar
     match fault {
         Fault::Close => return false,
         Fault::Stall => return wait_for_close(stream).await,
+        Fault::Reject(status, code) => {
+            let xml = format!("<Error><Code>{code}</Code></Error>");
+            let body = if head.method().name() == "HEAD" { "" } else { &xml };
+            let error =
+                format!("HTTP/1.1 {status} X\r\ncontent-length: {}\r\n\r\n{body}", xml.len());
+            return stream.write_all(error.as_bytes()).await.is_ok();
+        }
         _ => {}
     }
     let told = match prove(&head, &body) {
