@@ -119,7 +119,7 @@ impl Client {
         let proved = self.proof.prove(&mut call, &self.transport, &self.status).await?;
         self.status.count(CatalogCount::Requests);
         let answer = self.transport.send(&call).await?;
-        let is_refused = matches!(answer.status, 401 | 419) && self.proof.refused(&proved).await;
+        let is_refused = proved.is_rejected_by(&answer) && self.proof.refused(&proved).await;
         Ok((answer, is_refused))
     }
 

@@ -2,14 +2,14 @@
 //! that is renewed before it ends; or a signature. A refused proof is replaced once, if there is another.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use http::header::{AUTHORIZATION, CONTENT_TYPE};
 use http::{HeaderMap, HeaderValue, Method};
 use nilas_base::{Clock, Monotonic};
-use nilas_iceberg::catalog::{token_answer, token_form};
+use nilas_iceberg::catalog::{Answer, token_answer, token_form};
 
 use super::client::Root;
 use super::settings::{OAuth2Settings, ProofSource, SigV4Settings};
@@ -18,7 +18,7 @@ use super::status::{CatalogCount, CatalogStatus};
 use super::transport::{Call, Transport};
 use super::trouble::Trouble;
 use crate::config::Secret;
-use crate::origin::{Connector, Credentials};
+use crate::origin::{Connector, Credentials, SigningKey};
 
 /// Bytes of a file that holds a token.
 const TOKEN_FILE_BYTES_MAX: u64 = 64 << 10;
@@ -36,9 +36,25 @@ pub(super) enum Proof {
     SigV4 { settings: SigV4Settings, credentials: Credentials, clock: Clock },
 }
 
-/// The token that a call was sent with.
+/// The token or key that a call was sent with.
 #[derive(Clone, PartialEq, Eq)]
-pub(super) struct Proved(Option<Secret>);
+pub(super) enum Proved {
+    Nothing,
+    Token(Secret),
+    Key(Arc<SigningKey>),
+}
+
+impl Proved {
+    fn is_token(&self, token: &Secret) -> bool {
+        matches!(self, Proved::Token(sent) if sent == token)
+    }
+
+    /// Whether the response rejects it as expired or invalid.
+    pub(super) fn is_rejected_by(&self, response: &Answer) -> bool {
+        matches!(response.status, 401 | 419)
+            || (matches!(self, Proved::Key(_)) && sigv4::is_token_error(response))
+    }
+}
 
 impl Proof {
     pub(super) fn new(
@@ -55,7 +71,12 @@ impl Proof {
                 Proof::OAuth2(Box::new(Tokens::new(settings.clone(), root, clock.clone())?))
             }
             ProofSource::SigV4(settings) => {
-                let credentials = Credentials::new(&settings.credentials, connector, clock.clone());
+                let credentials = Credentials::new(
+                    &settings.credentials,
+                    &settings.region,
+                    connector,
+                    clock.clone(),
+                );
                 Proof::SigV4 { settings: settings.clone(), credentials, clock: clock.clone() }
             }
         })
@@ -69,30 +90,30 @@ impl Proof {
         status: &CatalogStatus,
     ) -> Result<Proved, Trouble> {
         let token = match self {
-            Proof::None => return Ok(Proved(None)),
+            Proof::None => return Ok(Proved::Nothing),
             Proof::Fixed(token) => token.clone(),
             Proof::File(file) => file.token(false)?,
             Proof::OAuth2(tokens) => tokens.token(transport, status).await?,
             Proof::SigV4 { settings, credentials, clock } => {
                 let key = credentials.key().await.map_err(|cause| Trouble::Proof { cause })?;
-                if let Some(key) = key {
-                    let scope = (settings.region.as_str(), settings.service.as_str());
-                    sigv4::sign(call, &key, scope, clock.wall())?;
-                }
-                return Ok(Proved(None));
+                let Some(key) = key else { return Ok(Proved::Nothing) };
+                let scope = (settings.region.as_str(), settings.service.as_str());
+                sigv4::sign(call, &key, scope, clock.wall())?;
+                return Ok(Proved::Key(key));
             }
         };
         call.set(AUTHORIZATION, &format!("Bearer {}", token.expose()))?;
-        Ok(Proved(Some(token)))
+        Ok(Proved::Token(token))
     }
 
     /// Says that the catalog refused a proof. True where there may be another.
     pub(super) async fn refused(&self, proved: &Proved) -> bool {
         match self {
-            Proof::None | Proof::Fixed(_) | Proof::SigV4 { .. } => false,
-            Proof::File(file) => {
-                file.token(true).is_ok_and(|token| Some(&token) != proved.0.as_ref())
+            Proof::None | Proof::Fixed(_) => false,
+            Proof::SigV4 { credentials, .. } => {
+                matches!(proved, Proved::Key(key) if credentials.replace(key).await.is_some())
             }
+            Proof::File(file) => file.token(true).is_ok_and(|token| !proved.is_token(&token)),
             Proof::OAuth2(tokens) => {
                 tokens.forget(proved).await;
                 true
@@ -225,7 +246,7 @@ impl Tokens {
     /// Forgets a token that was refused, unless another has taken its place already.
     async fn forget(&self, proved: &Proved) {
         let mut kept = self.kept.lock().await;
-        if kept.as_ref().is_some_and(|known| Some(&known.token) == proved.0.as_ref()) {
+        if kept.as_ref().is_some_and(|known| proved.is_token(&known.token)) {
             *kept = None;
         }
     }

@@ -8,6 +8,7 @@ use hmac::{Hmac, Mac};
 use http::HeaderName;
 use http::header::AUTHORIZATION;
 use nilas_base::UnixMillis;
+use nilas_iceberg::catalog::Answer;
 use nilas_net::date::{UnixSeconds, amz_date};
 use nilas_net::percent;
 use sha2::{Digest, Sha256};
@@ -47,6 +48,14 @@ pub(super) fn sign(
         hex::encode(signature)
     );
     call.set(AUTHORIZATION, &proof)
+}
+
+/// Whether an AWS service says that the session token is expired or invalid. Glue and S3 Tables may
+/// leave the error code out of the body, so the message counts too.
+pub(super) fn is_token_error(response: &Answer) -> bool {
+    let signs = ["ExpiredToken", "InvalidToken", "TokenRefreshRequired", "security token included"];
+    let contains = |sign: &str| memchr::memmem::find(&response.body, sign.as_bytes()).is_some();
+    matches!(response.status, 400 | 403) && signs.into_iter().any(contains)
 }
 
 /// The canonical request, and the names of the headers in it.

@@ -55,7 +55,12 @@ impl S3Relay {
     pub fn new(settings: &S3Settings, clock: Clock) -> Result<S3Relay, String> {
         let endpoint = Endpoint::parse(&settings.endpoint)?;
         let connector = Connector::new(settings.ca_bundle.as_deref())?;
-        let credentials = Credentials::new(&settings.credentials, connector.clone(), clock.clone());
+        let credentials = Credentials::new(
+            &settings.credentials,
+            &settings.region,
+            connector.clone(),
+            clock.clone(),
+        );
         Ok(S3Relay {
             endpoint,
             addressing: settings.addressing,

@@ -1,131 +1,167 @@
-//! Where credentials are found, when they are renewed, and that they are never shown.
+//! Credentials against mocks of STS, the container endpoint and instance metadata. No socket is opened.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+mod renewing;
+mod selecting;
+
+use std::sync::Mutex;
+use std::time::Duration;
 
 use bytes::Bytes;
 use nilas_base::UnixMillis;
-use reqsign_core::{HttpSend, StaticEnv};
+use reqsign_core::HttpSend;
 
 use super::*;
 
 const NOW: UnixMillis = UnixMillis(1_767_225_600_000); // 2026-01-01T00:00:00Z
+const HOUR: Duration = Duration::from_secs(3600);
+const CONTAINER: (&str, &str) = ("AWS_CONTAINER_CREDENTIALS_FULL_URI", "http://container.test/key");
+const KEYS: [(&str, &str); 2] = [("AWS_ACCESS_KEY_ID", "mine"), ("AWS_SECRET_ACCESS_KEY", "hush")];
+const WEB_IDENTITY: [(&str, &str); 2] =
+    [("AWS_ROLE_ARN", "arn:pod"), ("AWS_WEB_IDENTITY_TOKEN_FILE", "~/.aws/token")];
 
-/// Instance metadata whose keys live for an hour, or which is out of order.
+/// All three services. They issue `key-1`, `key-2` and so on.
 #[derive(Clone, Debug)]
-struct Metadata {
+struct Services {
     clock: Clock,
-    given: Arc<AtomicU64>,
-    is_down: Arc<std::sync::atomic::AtomicBool>,
+    state: Arc<Mutex<ServiceState>>,
+    /// Responses wait while a test holds this.
+    gate: Arc<tokio::sync::Mutex<()>>,
 }
 
-impl HttpSend for Metadata {
+#[derive(Debug, Default)]
+struct ServiceState {
+    life: Duration,
+    is_down: bool,
+    issued: u64,
+    /// The URL, authorization and body of each request.
+    requests: Vec<String>,
+}
+
+impl HttpSend for Services {
     async fn http_send(
         &self,
         request: http::Request<Bytes>,
     ) -> reqsign_core::Result<http::Response<Bytes>> {
-        if self.is_down.load(Ordering::SeqCst) {
-            return Err(reqsign_core::Error::unexpected("out of order"));
+        let body = String::from_utf8_lossy(request.body()).into_owned();
+        let line = format!("{} {:?} {body}", request.uri(), {
+            request.headers().get("authorization").map(|value| value.to_str().expect("ASCII"))
+        });
+        self.state.lock().unwrap().requests.push(line);
+        drop(self.gate.lock().await);
+        let (status, text) = self.respond(request.uri().path(), &body);
+        Ok(http::Response::builder().status(status).body(text.into()).unwrap())
+    }
+}
+
+impl Services {
+    fn respond(&self, path: &str, form: &str) -> (u16, String) {
+        let mut state = self.state.lock().unwrap();
+        if state.is_down {
+            let error =
+                format!("<Code>OutOfOrder</Code><Message>{}</Message>", form.replace('&', " "));
+            return (500, format!("<ErrorResponse><Error>{error}</Error></ErrorResponse>"));
         }
-        let text = match request.uri().path() {
-            "/latest/api/token" => "token".to_owned(),
-            "/latest/meta-data/iam/security-credentials/" => "role".to_owned(),
-            _ => {
-                let number = self.given.fetch_add(1, Ordering::SeqCst) + 1;
-                let expiry = UnixMillis(self.clock.wall().0 + 3_600_000);
-                let expiry =
-                    String::from_utf8_lossy(&nilas_net::date::iso_date(expiry)).into_owned();
-                format!(
-                    r#"{{"Code":"Success","AccessKeyId":"key-{number}","SecretAccessKey":"hush",
-                        "Token":"session","Expiration":"{expiry}"}}"#
-                )
-            }
+        if matches!(path, "/latest/api/token" | "/latest/meta-data/iam/security-credentials/") {
+            return (200, "name".to_owned());
+        }
+        state.issued += 1;
+        let key = format!("key-{}", state.issued);
+        let end = UnixMillis(self.clock.wall().0 + state.life.as_millis() as u64);
+        let end = String::from_utf8_lossy(&nilas_net::date::iso_date(end)).into_owned();
+        let text = match form.strip_prefix("Action=").and_then(|rest| rest.split_once('&')) {
+            Some((action, _)) => format!(
+                "<{action}Response><{action}Result><Credentials><AccessKeyId>{key}</AccessKeyId>\
+                 <SecretAccessKey>hush</SecretAccessKey><SessionToken>session</SessionToken>\
+                 <Expiration>{end}</Expiration></Credentials></{action}Result></{action}Response>"
+            ),
+            None => format!(
+                r#"{{"Code":"Success","AccessKeyId":"{key}","SecretAccessKey":"hush",
+                    "Token":"session","Expiration":"{end}"}}"#
+            ),
         };
-        Ok(http::Response::new(Bytes::from(text)))
+        (200, text)
     }
 }
 
 struct Scene {
     clock: Clock,
-    metadata: Metadata,
-    search: Search,
+    services: Services,
+    home: tempfile::TempDir,
+    credentials: Credentials,
 }
 
-/// A search with these environment variables; metadata stand in for a cloud's.
-fn scene(variables: &[(&str, &str)]) -> Scene {
+/// Credentials with this `profile` setting, these variables and an empty home directory.
+fn scene(profile: Option<&str>, variables: &[(&str, &str)]) -> Scene {
     let clock = Clock::simulated(NOW);
-    let metadata =
-        Metadata { clock: clock.clone(), given: Arc::default(), is_down: Arc::default() };
-    let owned = |(name, value): &(&str, &str)| ((*name).to_owned(), (*value).to_owned());
-    let envs = variables.iter().map(owned).collect();
-    let context = Context::new()
-        .with_file_read(SmallFile)
-        .with_http_send(metadata.clone())
-        .with_env(StaticEnv { home_dir: None, envs });
-    let search = Search::new(context, None, clock.clone());
-    Scene { clock, metadata, search }
+    let state = Arc::new(Mutex::new(ServiceState { life: HOUR, ..ServiceState::default() }));
+    let services = Services { clock: clock.clone(), state, gate: Arc::default() };
+    let home = tempfile::tempdir().unwrap();
+    std::fs::create_dir(home.path().join(".aws")).unwrap();
+    let variables = [("AWS_EC2_METADATA_SERVICE_ENDPOINT", "http://instance.test/")]
+        .iter()
+        .chain(variables)
+        .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
+    let environment = Environment::new(variables, Some(home.path().to_owned()));
+    let chain = Chain::new(environment, profile.map(str::to_owned), "eu-north-1");
+    let context = Context::new().with_http_send(services.clone());
+    let fetcher = Fetcher { metadata: context.clone(), sts: context, clock: clock.clone() };
+    let credentials = Credentials::Renewed(Renewal::new(chain, fetcher, clock.clone()));
+    Scene { clock, services, home, credentials }
+}
+
+/// The settings of a profile with static keys.
+fn static_keys(access_key: &str) -> String {
+    format!("aws_access_key_id = {access_key}\naws_secret_access_key = hush\n")
 }
 
 impl Scene {
+    /// Replaces a file in `~/.aws` atomically.
+    fn write(&self, name: &str, text: &str) {
+        let draft = self.home.path().join("draft");
+        std::fs::write(&draft, text).unwrap();
+        std::fs::rename(draft, self.home.path().join(".aws").join(name)).unwrap();
+    }
+
+    fn state(&self) -> std::sync::MutexGuard<'_, ServiceState> {
+        self.services.state.lock().unwrap()
+    }
+
+    fn requests(&self) -> Vec<String> {
+        self.state().requests.clone()
+    }
+
     fn pass(&self, time: Duration) {
         self.clock.advance_to(self.clock.now().after(time));
+        let Credentials::Renewed(renewal) = &self.credentials else { unreachable!() };
+        renewal.wake();
     }
 
-    async fn access_key(&self) -> Result<String, String> {
-        self.search.key().await.map(|key| key.access_key.clone())
+    async fn key(&self) -> Arc<SigningKey> {
+        self.credentials.key().await.unwrap().unwrap()
+    }
+
+    async fn access_key(&self) -> String {
+        self.key().await.access_key.clone()
+    }
+
+    async fn error(&self) -> String {
+        self.credentials.key().await.expect_err("there is no key")
     }
 }
 
-#[tokio::test]
-async fn the_environment_comes_first() {
-    let scene = scene(&[("AWS_ACCESS_KEY_ID", "mine"), ("AWS_SECRET_ACCESS_KEY", "hush")]);
-    assert_eq!(scene.access_key().await.as_deref(), Ok("mine"));
-    assert_eq!(scene.metadata.given.load(Ordering::SeqCst), 0);
-}
-
-#[tokio::test]
-async fn a_profile_file_is_read() {
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let path = folder.path().join("credentials");
-    let text = "[default]\naws_access_key_id = filed\naws_secret_access_key = hush\n";
-    std::fs::write(&path, text).expect("written");
-    let path = path.to_str().expect("UTF-8");
-    let scene = scene(&[("AWS_SHARED_CREDENTIALS_FILE", path)]);
-    assert_eq!(scene.access_key().await.as_deref(), Ok("filed"));
-}
-
-#[tokio::test]
-async fn instance_metadata_are_asked_once_and_again_before_the_expiry() {
-    let scene = scene(&[]);
-    for _ in 0..3 {
-        assert_eq!(scene.access_key().await.as_deref(), Ok("key-1"));
-    }
-    scene.pass(Duration::from_secs(3600) - RENEWAL_BEFORE_EXPIRY - Duration::from_secs(1));
-    assert_eq!(scene.access_key().await.as_deref(), Ok("key-1"));
-    scene.pass(Duration::from_secs(2));
-    assert_eq!(scene.access_key().await.as_deref(), Ok("key-2"));
-}
-
-#[tokio::test]
-async fn a_failed_renewal_leaves_the_old_keys_while_they_last() {
-    let scene = scene(&[]);
-    assert_eq!(scene.access_key().await.as_deref(), Ok("key-1"));
-    scene.metadata.is_down.store(true, Ordering::SeqCst);
-    scene.pass(Duration::from_secs(3500));
-    assert_eq!(scene.access_key().await.as_deref(), Ok("key-1"));
-    scene.pass(Duration::from_secs(101));
-    let error = scene.access_key().await.expect_err("they have expired");
-    assert!(error.contains("AWS_ACCESS_KEY_ID"), "{error}");
-    scene.metadata.is_down.store(false, Ordering::SeqCst);
-    assert!(scene.access_key().await.is_err(), "a failure is kept for a moment");
-    scene.pass(FAILURE_KEPT);
-    assert_eq!(scene.access_key().await.as_deref(), Ok("key-2"));
+async fn until(holds: impl AsyncFn() -> bool) {
+    let poll = async {
+        while !holds().await {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(30), poll).await.expect("the condition holds in time");
 }
 
 #[tokio::test]
 async fn no_secret_is_shown() {
-    let scene = scene(&[]);
-    let key = scene.search.key().await.expect("keys are given");
-    let shown = format!("{key:?}{:?}", scene.search);
+    let scene = scene(None, &[]);
+    let shown = format!("{:?}{:?}", scene.key().await, scene.credentials);
     assert!(!shown.contains("hush") && !shown.contains("session"), "{shown}");
     let source = CredentialSource::Keys {
         access_key: "mine".to_owned(),
@@ -133,7 +169,7 @@ async fn no_secret_is_shown() {
         session_token: Some("session".to_owned()),
     };
     let connector = Connector::new(None).expect("the usual certificates");
-    let credentials = Credentials::new(&source, connector, scene.clock.clone());
+    let credentials = Credentials::new(&source, "us-east-1", connector, scene.clock.clone());
     let shown = format!("{source:?}{credentials:?}");
     assert!(!shown.contains("hush") && !shown.contains("session"), "{shown}");
 }

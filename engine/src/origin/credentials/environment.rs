@@ -1,0 +1,70 @@
+//! The environment variables and small files that configure AWS credentials.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
+
+/// The largest profile or token file. Generated config files with thousands of accounts fit.
+const FILE_BYTES_MAX: u64 = 4 << 20;
+
+/// A copy of the `AWS_` variables. An empty variable counts as unset.
+pub(super) struct Environment {
+    variables: BTreeMap<String, String>,
+    home: Option<PathBuf>,
+}
+
+impl Environment {
+    pub(super) fn of_process() -> Environment {
+        let text = |text: std::ffi::OsString| text.to_string_lossy().into_owned();
+        let variables = std::env::vars_os().map(|(name, value)| (text(name), text(value)));
+        Environment::new(variables, std::env::home_dir())
+    }
+
+    pub(super) fn new(
+        variables: impl Iterator<Item = (String, String)>,
+        home: Option<PathBuf>,
+    ) -> Environment {
+        let variables = variables.filter(|(name, _)| name.starts_with("AWS_")).collect();
+        Environment { variables, home }
+    }
+
+    /// Trimmed, because a value from a Kubernetes secret often ends with a newline.
+    pub(super) fn get(&self, name: &str) -> Option<&str> {
+        self.variables.get(name).map(|value| value.trim()).filter(|value| !value.is_empty())
+    }
+
+    pub(super) fn is_true(&self, name: &str) -> bool {
+        self.get(name).is_some_and(|value| value.eq_ignore_ascii_case("true"))
+    }
+
+    /// Expands a leading `~/`.
+    pub(super) fn path(&self, text: &str) -> PathBuf {
+        match (text.strip_prefix("~/"), &self.home) {
+            (Some(rest), Some(home)) => home.join(rest),
+            _ => PathBuf::from(text),
+        }
+    }
+}
+
+/// Reads a text file without its byte order mark. A device or pipe reads as empty, so that
+/// `/dev/null` disables a file and nothing blocks.
+pub(super) async fn read_text(path: &Path) -> io::Result<String> {
+    let metadata = tokio::fs::metadata(path).await?;
+    if metadata.len() > FILE_BYTES_MAX {
+        return Err(io::Error::other(format!("it is larger than {FILE_BYTES_MAX} bytes")));
+    }
+    if !metadata.is_file() && !metadata.is_dir() {
+        return Ok(String::new());
+    }
+    let bytes = tokio::fs::read(path).await?;
+    Ok(String::from_utf8_lossy(&bytes).trim_start_matches('\u{feff}').to_owned())
+}
+
+/// Reads a token file. Called for every fetch, because the platform rotates these files.
+pub(super) async fn read_token(path: &Path) -> Result<String, String> {
+    match read_text(path).await.as_deref().map(str::trim) {
+        Ok("") => Err(format!("the token file {} is empty", path.display())),
+        Ok(token) => Ok(token.to_owned()),
+        Err(error) => Err(format!("cannot read the token file {}: {error}", path.display())),
+    }
+}
