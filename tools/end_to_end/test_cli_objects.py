@@ -124,7 +124,8 @@ def test_a_profile_supplies_credentials(origin, tmp_path):
     file.write_text(f"[lake]\naws_access_key_id={origin.access_key}\naws_secret_access_key={origin.secret_key}\n")
     ls, env = ["ls", url("none"), "--profile=lake", "--endpoint", origin.url], environment(AWS_SHARED_CREDENTIALS_FILE=file)
     nilas(*ls, env=env)
-    nilas(*ls, env=env | {"AWS_ACCESS_KEY_ID": "wins", "AWS_SECRET_ACCESS_KEY": "wrong"}, status=4)
+    nilas(*ls, env=env | {"AWS_ACCESS_KEY_ID": "ignored", "AWS_SECRET_ACCESS_KEY": "wrong"})
+    assert "no [profile laek]" in nilas("ls", "--profile=laek", env=environment(origin), status=4).stderr
 
 
 def test_a_broken_or_interrupted_download_keeps_the_old_file(faulty, proxy, s3, key, tmp_path):

@@ -37,7 +37,7 @@ struct EndpointArguments {
     /// PEM file of the CAs to trust [env: AWS_CA_BUNDLE]
     #[arg(long, value_name = "FILE")]
     ca_bundle: Option<PathBuf>,
-    /// The AWS profile to use unless AWS_ACCESS_KEY_ID is set [env: AWS_PROFILE]
+    /// The AWS profile to use, even if AWS_ACCESS_KEY_ID is set [env: AWS_PROFILE]
     #[arg(long)]
     profile: Option<String>,
     /// Send unsigned requests

@@ -76,7 +76,7 @@ impl Target {
             client.exchange(request(Method::GET, &location, query)).await.map_err(|error| {
                 match error {
                     OriginError::Credentials { .. } => {
-                        finding(&error.to_string(), &format!("Set {keys}."))
+                        finding(&error.to_string(), &format!("Correct that source, or set {keys}."))
                     }
                     OriginError::Unreachable { cause, .. } => {
                         self.unreachable(&format!("Cannot connect to {endpoint}: {cause}"))

@@ -155,15 +155,19 @@ impl From<OriginError> for Failure {
     fn from(error: OriginError) -> Failure {
         match error {
             OriginError::Unreachable { origin, cause } => {
-let cause = cause.replace("ca_bundle", "--ca-bundle");
-                Exit::Unreachable.because(format!("cannot connect to {origin}: {cause}; check --endpoint"))
+                let cause = cause.replace("ca_bundle", "--ca-bundle");
+                Exit::Unreachable
+                    .because(format!("cannot connect to {origin}: {cause}; check --endpoint"))
             }
-            OriginError::TimedOut { origin, step, waited } => {
-                Exit::Unreachable.because(format!("{origin} timed out after {waited:?} while {step}"))
+            OriginError::TimedOut { origin, step, waited } => Exit::Unreachable
+                .because(format!("{origin} timed out after {waited:?} while {step}")),
+            OriginError::Credentials { cause, .. } => {
+                let hint = "use --profile or --no-sign-request";
+                Exit::Denied.because(format!(
+                    "no credentials: {}",
+                    cause.replace("give the keys in the configuration", hint)
+                ))
             }
-            OriginError::Credentials { .. } => Exit::Denied.because(
-                "no credentials found; set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or use --profile or --no-sign-request",
-            ),
             OriginError::Broken { cause } => format!("the connection failed: {cause}").into(),
             other => other.to_string().into(),
         }
