@@ -47,6 +47,17 @@ impl Answer {
         serde_json::from_slice(self.good()?).map_err(|error| self.malformed(&error))
     }
 
+    /// The same for a response whose members are all optional, where 204, an empty body and `null` mean `{}`.
+    pub(super) fn json_or_default<'a, T>(&'a self) -> Result<T, CatalogError>
+    where
+        T: Deserialize<'a> + Default,
+    {
+        if self.status == 204 || self.good()?.trim_ascii().is_empty() {
+            return Ok(T::default());
+        }
+        self.json().map(Option::unwrap_or_default)
+    }
+
     fn malformed(&self, error: &serde_json::Error) -> CatalogError {
         let kind = self.content_type.as_deref().unwrap_or("no form that it names");
         // Only where and why: what stands there may be a secret.

@@ -6,7 +6,7 @@ use std::fmt;
 use nilas_base::UnixMillis;
 use serde::{Deserialize, Serialize};
 
-use super::{Answer, CatalogError, Properties};
+use super::{Answer, CatalogError, Properties, lenient};
 
 /// Credentials of one answer.
 const CREDENTIALS_MAX: usize = 256;
@@ -23,8 +23,10 @@ const SECRET_KEYS: [&str; 3] = ["s3.access-key-id", "gcs.oauth2.token", "adls.sa
 #[derive(Clone, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub struct StorageCredential {
     /// As the catalog wrote it.
+    #[serde(default, deserialize_with = "lenient::or_default")]
     pub prefix: String,
     /// The properties that make them.
+    #[serde(default, deserialize_with = "lenient::properties")]
     pub config: Properties,
 }
 
@@ -95,15 +97,15 @@ impl StorageCredentials {
     }
 }
 
-#[derive(Deserialize)]
+#[derive(Default, Deserialize)]
 struct CredentialsBody {
-    #[serde(rename = "storage-credentials")]
+    #[serde(default, rename = "storage-credentials", deserialize_with = "lenient::or_default")]
     storage_credentials: Vec<StorageCredential>,
 }
 
 /// The credentials in the answer of the endpoint that gives them alone.
 pub fn credentials_answer(answer: &Answer) -> Result<StorageCredentials, CatalogError> {
-    let body: CredentialsBody = answer.json()?;
+    let body: CredentialsBody = answer.json_or_default()?;
     StorageCredentials::new(body.storage_credentials, &Properties::new())
 }
 
@@ -162,5 +164,13 @@ mod tests {
         let credentials = credentials_answer(&answer).expect("well formed");
         assert_eq!(credentials.iter().count(), 1);
         assert!(credentials.has_unknown_end() && credentials.expires_at().is_none());
+    }
+
+    #[test]
+    fn the_credentials_endpoint_may_omit_its_list() {
+        for (status, body) in [(200, "{}"), (200, r#"{"storage-credentials":null}"#), (204, "")] {
+            let answer = Answer { status, body: body.into(), ..Answer::default() };
+            assert!(credentials_answer(&answer).expect(body).is_empty());
+        }
     }
 }

@@ -8,7 +8,8 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::value::{RawValue, to_raw_value};
 
-use super::{CatalogError, StorageCredentials};
+use super::lenient::{self, LenientProperties};
+use super::{CatalogError, Properties, StorageCredentials, TableFolders};
 
 /// The top-level fields of a JSON response.
 pub struct Envelope<'a>(BTreeMap<String, Cow<'a, RawValue>>);
@@ -16,7 +17,7 @@ pub struct Envelope<'a>(BTreeMap<String, Cow<'a, RawValue>>);
 #[derive(Deserialize)]
 struct Located {
     location: String,
-    #[serde(default, rename = "table-uuid")]
+    #[serde(default, rename = "table-uuid", deserialize_with = "lenient::or_default")]
     uuid: String,
 }
 
@@ -36,6 +37,11 @@ impl<'a> Envelope<'a> {
             .map_err(|_| CatalogError::unusable(format!("the field {name:?} is malformed")))
     }
 
+    /// A field that holds properties. Values that are not strings become their JSON text, and `null` is dropped.
+    pub fn properties(&self, name: &str) -> Result<Properties, CatalogError> {
+        self.get(name).map(|LenientProperties(properties)| properties)
+    }
+
     /// Adds or replaces a field.
     pub fn set(&mut self, name: &str, value: &impl Serialize) {
         let raw = to_raw_value(value).expect("every key is a string");
@@ -47,6 +53,12 @@ impl<'a> Envelope<'a> {
         Some(self.get::<Option<Located>>("metadata").ok()??.location)
     }
 
+    /// The folders of the table, if the response has its metadata.
+    pub fn table_folders(&self) -> Option<TableFolders> {
+        let metadata_location = self.get::<Option<String>>("metadata-location").ok()?;
+        TableFolders::read(self.0.get("metadata")?.get().as_bytes(), metadata_location.as_deref())
+    }
+
     /// What identifies this version of a table. Some catalogs reuse metadata locations when a table is created again.
     pub fn table_version(&self) -> Option<String> {
         let metadata_location = self.get::<Option<String>>("metadata-location").ok()??;
@@ -55,7 +67,7 @@ impl<'a> Envelope<'a> {
 
     /// The vended credentials, those in `config` included.
     pub fn credentials(&self) -> Result<StorageCredentials, CatalogError> {
-        StorageCredentials::new(self.get("storage-credentials")?, &self.get("config")?)
+        StorageCredentials::new(self.get("storage-credentials")?, &self.properties("config")?)
     }
 
     /// The response as JSON.

@@ -5,9 +5,10 @@ use std::collections::BTreeSet;
 
 use nilas_base::HashSet;
 use serde::Deserialize;
+use serde::de::IgnoredAny;
 
 use super::page::Pages;
-use super::{Answer, CatalogError, Namespace, Question, Routes, TableName};
+use super::{Answer, CatalogError, Namespace, Question, Routes, TableName, lenient};
 
 /// How deep namespaces lie within one another.
 const LEVELS_MAX: usize = 64;
@@ -69,24 +70,40 @@ pub struct Listing {
     steps: Vec<Step>,
     known: HashSet<Namespace>,
     listed: Listed,
+    /// The namespaces that can hold wanted tables.
+    scopes: BTreeSet<Namespace>,
+    /// Scopes that are listed directly, because listing a namespace above them failed.
+    direct: HashSet<Namespace>,
 }
 
-#[derive(Deserialize)]
-struct NamespacesBody {
+/// One page of namespaces, tables or views. The specification requires none of its members.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Page {
+    #[serde(deserialize_with = "lenient::or_default")]
     namespaces: Vec<Vec<String>>,
-    #[serde(default, rename = "next-page-token")]
+    #[serde(deserialize_with = "lenient::or_default")]
+    identifiers: Vec<Identifier>,
+    #[serde(rename = "next-page-token")]
     next_page_token: Option<String>,
+    error: Option<IgnoredAny>,
 }
 
-#[derive(Deserialize)]
-struct IdentifiersBody {
-    identifiers: Vec<Identifier>,
-    #[serde(default, rename = "next-page-token")]
-    next_page_token: Option<String>,
+impl Page {
+    fn read(answer: &Answer) -> Result<Page, CatalogError> {
+        let page: Page = answer.json_or_default()?;
+        match page.error {
+            // Taken for an empty list, it would drop every table.
+            Some(_) => Err(CatalogError::of(answer)),
+            None => Ok(page),
+        }
+    }
 }
 
 #[derive(Deserialize)]
 struct Identifier {
+    /// If empty, the namespace that is being listed.
+    #[serde(default, deserialize_with = "lenient::or_default")]
     namespace: Vec<String>,
     name: String,
 }
@@ -98,10 +115,24 @@ impl Listing {
         limits: ListingLimits,
         wants: Box<dyn Fn(&TableName) -> bool + Send>,
     ) -> Listing {
-        let (known, listed) = (HashSet::default(), Listed::default());
-        let mut listing = Listing { routes, limits, wants, steps: Vec::new(), known, listed };
+        let mut listing = Listing {
+            routes,
+            limits,
+            wants,
+            steps: Vec::new(),
+            known: HashSet::default(),
+            listed: Listed::default(),
+            scopes: BTreeSet::from([Namespace::default()]),
+            direct: HashSet::default(),
+        };
         listing.begin(What::Namespaces, Namespace::default());
         listing
+    }
+
+    /// Declares that wanted tables are only in or below these namespaces. They are listed directly if the namespace
+    /// above them cannot be listed, and failures outside them are not reported.
+    pub fn with_scopes(self, scopes: BTreeSet<Namespace>) -> Listing {
+        Listing { scopes, ..self }
     }
 
     /// What to ask next; `None` at the end.
@@ -125,7 +156,7 @@ impl Listing {
             Ok(Ok(true)) => self.steps.push(step),
             Ok(Ok(false)) => {}
             Ok(Err(cause)) => self.doubt(&step, &format!("the server gives {cause}")),
-            Err(error) if is_quiet(&step, &error) => {}
+            Err(error) if is_quiet(&step, &error) && !self.must_exist(&step) => {}
             Err(error) => self.doubt(&step, &error.to_string()),
         }
     }
@@ -155,7 +186,7 @@ impl Listing {
         step: &Step,
         answer: &Answer,
     ) -> Result<Option<String>, CatalogError> {
-        let body: NamespacesBody = answer.json()?;
+        let body = Page::read(answer)?;
         for namespace in body.namespaces.into_iter().map(Namespace) {
             // A server that does not know `parent` gives the outermost ones again.
             let is_within =
@@ -163,7 +194,7 @@ impl Listing {
             if !is_within || self.known.contains(&namespace) {
                 continue;
             }
-            if self.known.len() == self.limits.namespaces_max || namespace.0.len() > LEVELS_MAX {
+            if self.known.len() >= self.limits.namespaces_max || namespace.0.len() > LEVELS_MAX {
                 let (count, cause) = (self.limits.namespaces_max, "namespaces are looked into");
                 self.doubt(step, &format!("no more than {count}, {LEVELS_MAX} deep, {cause}"));
                 continue;
@@ -184,9 +215,11 @@ impl Listing {
         step: &Step,
         answer: &Answer,
     ) -> Result<Option<String>, CatalogError> {
-        let body: IdentifiersBody = answer.json()?;
+        let body = Page::read(answer)?;
         for Identifier { namespace, name } in body.identifiers {
-            let name = TableName { namespace: Namespace(namespace), name };
+            let namespace =
+                if namespace.is_empty() { step.within.clone() } else { Namespace(namespace) };
+            let name = TableName { namespace, name };
             if step.what == What::Views {
                 self.listed.views += 1;
                 continue;
@@ -209,8 +242,33 @@ impl Listing {
             return;
         }
         let what = if step.what == What::Tables { "tables" } else { "namespaces" };
-        self.tell(format!("the {what} in {:?} cannot be listed: {cause}", step.within.to_string()));
+        // Compared as text, like patterns: a level may contain dots.
+        let within = step.within.to_string();
+        let dotted = format!("{within}.");
+        let holds = |it: &Namespace| it.0.is_empty() || dotted.starts_with(&format!("{it}."));
+        if self.scopes.iter().any(holds) {
+            self.tell(format!("the {what} in {within:?} cannot be listed: {cause}"));
+        }
         self.listed.unsure.push(step.within.clone());
+        if step.what == What::Namespaces {
+            self.list_scopes_below(&step.within);
+        }
+    }
+
+    fn list_scopes_below(&mut self, parent: &Namespace) {
+        let is_new = |it: &&Namespace| *it != parent && !self.known.contains(*it);
+        let below = self.scopes.iter().filter(|scope| parent.holds(scope)).filter(is_new);
+        for scope in below.cloned().collect::<Vec<_>>() {
+            self.known.insert(scope.clone());
+            self.direct.insert(scope.clone());
+            self.begin(What::Namespaces, scope.clone());
+            self.begin(What::Tables, scope);
+        }
+    }
+
+    /// A scope that no listing has confirmed may be misspelt, so its 404 is reported.
+    fn must_exist(&self, step: &Step) -> bool {
+        step.what == What::Tables && self.direct.contains(&step.within)
     }
 
     /// Nothing more is asked.

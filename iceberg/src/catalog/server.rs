@@ -2,15 +2,15 @@
 
 use serde::Deserialize;
 
-use super::{Answer, CatalogError, Properties};
+use super::{Answer, CatalogError, Properties, lenient};
 
 /// The answer to `GET /v1/config`.
 #[derive(Clone, Debug, Default, Deserialize)]
 pub struct ServerConfig {
-    #[serde(default)]
-    defaults: Option<Properties>,
-    #[serde(default)]
-    overrides: Option<Properties>,
+    #[serde(default, deserialize_with = "lenient::properties")]
+    defaults: Properties,
+    #[serde(default, deserialize_with = "lenient::properties")]
+    overrides: Properties,
     #[serde(default)]
     endpoints: Option<Vec<String>>,
 }
@@ -18,15 +18,23 @@ pub struct ServerConfig {
 impl ServerConfig {
     /// Reads the answer.
     pub fn read(answer: &Answer) -> Result<ServerConfig, CatalogError> {
-        answer.json()
+        answer.json_or_default()
     }
 
     /// A property: an override wins over the client's own value, which wins over a default.
     pub fn property<'a>(&'a self, name: &str, own: Option<&'a str>) -> Option<&'a str> {
-        let of = |properties: &'a Option<Properties>| {
-            properties.as_ref().and_then(|properties| properties.get(name)).map(String::as_str)
-        };
+        let of = |properties: &'a Properties| properties.get(name).map(String::as_str);
         of(&self.overrides).or(own).or_else(|| of(&self.defaults))
+    }
+
+    /// Names and values of the `header.*` defaults.
+    pub fn default_headers(&self) -> impl Iterator<Item = (&str, &str)> {
+        headers(&self.defaults)
+    }
+
+    /// Names and values of the `header.*` overrides.
+    pub fn override_headers(&self) -> impl Iterator<Item = (&str, &str)> {
+        headers(&self.overrides)
     }
 
     /// Whether it says that it has this endpoint, such as `GET /v1/{prefix}/namespaces`. One that names none has what
@@ -37,6 +45,10 @@ impl ServerConfig {
             .filter(|endpoints| !endpoints.is_empty())
             .map_or(is_of_old, |endpoints| endpoints.iter().any(|known| known == endpoint))
     }
+}
+
+fn headers(properties: &Properties) -> impl Iterator<Item = (&str, &str)> {
+    properties.iter().filter_map(|(name, value)| Some((name.strip_prefix("header.")?, &**value)))
 }
 
 #[cfg(test)]
@@ -63,5 +75,15 @@ mod tests {
         assert!(named.has("GET /v1/x", false) && !named.has("GET /v1/y", true));
         let silent = config(r#"{"defaults":null,"overrides":{}}"#);
         assert!(silent.has("GET /v1/y", true) && !silent.has("GET /v1/x", false));
+    }
+
+    #[test]
+    fn an_empty_body_and_properties_that_are_not_strings_are_accepted() {
+        for body in ["", " \n", "null", "{}"] {
+            assert_eq!(config(body).property("prefix", None), None);
+        }
+        let config = config(r#"{"defaults":{"a":"d","b":true},"overrides":{"a":null,"c":12}}"#);
+        let found = ["a", "b", "c"].map(|name| config.property(name, None));
+        assert_eq!(found, [Some("d"), Some("true"), Some("12")]);
     }
 }

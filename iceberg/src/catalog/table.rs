@@ -6,7 +6,7 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 
 use super::credential::StorageCredential;
-use super::{Answer, CatalogError, Properties, StorageCredentials};
+use super::{Answer, CatalogError, Properties, StorageCredentials, lenient};
 
 /// What a catalog says of a table.
 #[derive(Clone, Debug)]
@@ -38,8 +38,8 @@ struct TableBody<'a> {
     metadata_location: Option<String>,
     #[serde(borrow)]
     metadata: &'a RawValue,
-    #[serde(default)]
-    config: Option<Properties>,
+    #[serde(default, deserialize_with = "lenient::properties")]
+    config: Properties,
     #[serde(default, rename = "storage-credentials")]
     storage_credentials: Option<Vec<StorageCredential>>,
 }
@@ -55,7 +55,7 @@ impl TableAnswer {
         if !metadata.starts_with('{') {
             return Err(CatalogError::unusable("the table's metadata is no object"));
         }
-        let config = body.config.unwrap_or_default();
+        let config = body.config;
         let lent = body.storage_credentials.unwrap_or_default();
         Ok(TableAnswer::Loaded(Box::new(LoadedTable {
             etag: answer.etag.clone(),
@@ -124,5 +124,17 @@ mod tests {
         let answer = Answer { status: 304, ..Answer::default() };
         assert!(matches!(TableAnswer::read(&answer, true), Ok(TableAnswer::Unchanged)));
         assert!(TableAnswer::read(&answer, false).is_err());
+    }
+
+    #[test]
+    fn configuration_may_hold_nulls_numbers_and_booleans() {
+        let table = read(
+            r#"{"metadata":{}, "config":{"s3.path-style-access":true,"s3.endpoint":null},
+                "storage-credentials":[{"prefix":"gs","config":null},
+                    {"prefix":"s3","config":{"s3.session-token-expires-at-ms":1700000000123}}]}"#,
+        );
+        let table = table.expect("PyIceberg accepts such values");
+        assert_eq!(table.config.into_values().collect::<Vec<_>>(), ["true"]);
+        assert_eq!(table.credentials.expires_at().map(|end| end.0), Some(1_700_000_000_123));
     }
 }

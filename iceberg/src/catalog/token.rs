@@ -42,7 +42,7 @@ struct TokenBody {
     #[serde(default)]
     token_type: Option<String>,
     #[serde(default)]
-    expires_in: Option<f64>,
+    expires_in: serde_json::Value,
 }
 
 /// The token in an answer.
@@ -53,10 +53,15 @@ pub fn token_answer(answer: &Answer) -> Result<Token, CatalogError> {
     {
         return Err(CatalogError::unusable("its token is none that a header can hold"));
     }
-    if let Some(kind) = body.token_type.filter(|kind| !kind.eq_ignore_ascii_case("bearer")) {
+    // RFC 8693 defines N_A, and Iceberg's clients send such a token as a bearer token.
+    let is_bearer =
+        |kind: &str| ["bearer", "N_A", ""].iter().any(|it| it.eq_ignore_ascii_case(kind));
+    if let Some(kind) = body.token_type.filter(|kind| !is_bearer(kind)) {
         return Err(CatalogError::unusable(format!("its token is of type {kind:?}, not bearer")));
     }
-    let expires_in = body.expires_in.and_then(|it| Duration::try_from_secs_f64(it).ok());
+    // Some identity providers send the number as a string.
+    let seconds = body.expires_in.as_f64().or_else(|| body.expires_in.as_str()?.parse().ok());
+    let expires_in = seconds.and_then(|it| Duration::try_from_secs_f64(it).ok());
     Ok(Token { text: body.access_token, expires_in })
 }
 
@@ -102,5 +107,11 @@ mod tests {
         assert_eq!(form, format!("grant_type=client_credentials{fields}"));
         let token = Token { text: "geheim".to_owned(), expires_in: None };
         assert!(!format!("{token:?}").contains("geheim"));
+    }
+
+    #[test]
+    fn the_lifetime_may_be_a_string_and_the_type_not_applicable() {
+        let found = token(r#"{"access_token":"t","token_type":"N_A","expires_in":"60"}"#);
+        assert_eq!(found.expect("accepted").expires_in, Some(Duration::from_secs(60)));
     }
 }

@@ -171,3 +171,33 @@ fn views_are_listed_and_skipped_quietly() {
     assert_eq!((found(&listed), listed.views), (vec!["a.t".to_owned()], 1));
     assert_eq!(listed.troubles, Vec::<String>::new());
 }
+
+#[test]
+fn an_omitted_or_null_list_and_an_empty_body_are_empty_lists() {
+    for (status, body) in [
+        (200, "{}"),
+        (200, r#"{"namespaces":null,"identifiers":null,"next-page-token":null}"#),
+        (200, r#"{"next-page-token":""}"#),
+        (200, "null"),
+        (200, ""),
+        (204, ""),
+    ] {
+        let (listed, asked) = list(LIMITS, |question| match question {
+            "/v1/namespaces?pageToken=" => answer(200, json!({"next-page-token": "2"})),
+            "/v1/namespaces?pageToken=2" => namespaces(&["a", "empty"]),
+            "/v1/namespaces/a/tables?pageToken=" => {
+                answer(200, json!({"identifiers": [{"name": "t"}]}))
+            }
+            _ => Answer { status, body: body.into(), ..Answer::default() },
+        });
+        assert_eq!(found(&listed), ["a.t"], "{body}");
+        assert_eq!((listed.troubles, listed.unsure, asked.len()), (vec![], vec![], 6), "{body}");
+    }
+}
+
+#[test]
+fn an_error_with_status_200_is_not_an_empty_list() {
+    let (listed, _) = list(LIMITS, |_| answer(200, json!({"error": {"message": "overloaded"}})));
+    assert!(listed.troubles[0].contains("overloaded"), "{:?}", listed.troubles);
+    assert!(!listed.is_gone(&TableName::from_dotted("a.t").expect("a full name")));
+}
