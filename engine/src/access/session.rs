@@ -39,6 +39,15 @@ pub struct Session {
     pub expires_at_ms: u64,
 }
 
+/// What a token encrypts.
+#[derive(Serialize, Deserialize)]
+struct Content<S> {
+    #[serde(flatten)]
+    session: S,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    further_prefixes: Vec<(Box<str>, Box<str>)>,
+}
+
 /// Issues and opens session tokens. `Debug` shows the algorithm only.
 #[derive(Clone, Debug)]
 pub struct SessionIssuer(hmac::Key);
@@ -56,7 +65,17 @@ impl SessionIssuer {
 
     /// The credentials that a client signs with.
     pub fn issue(&self, session: &Session) -> SigningKey {
-        let mut content = serde_json::to_vec(session).expect("strings and a number");
+        self.issue_with_prefixes(session, &[])
+    }
+
+    /// The same for a session that reaches `further` buckets and key prefixes beside its own.
+    pub(crate) fn issue_with_prefixes(
+        &self,
+        session: &Session,
+        further: &[(Box<str>, Box<str>)],
+    ) -> SigningKey {
+        let content = Content { session, further_prefixes: further.to_vec() };
+        let mut content = serde_json::to_vec(&content).expect("strings and a number");
         let id = self.derive("id", &content);
         let (cipher, nonce) = self.cipher(&id);
         cipher.seal_in_place_append_tag(nonce, Aad::empty(), &mut content).expect("it is short");
@@ -71,16 +90,21 @@ impl SessionIssuer {
         let (id, sealed) = bytes.split_first_chunk_mut()?;
         let (cipher, nonce) = self.cipher(id);
         let content = cipher.open_in_place(nonce, Aad::empty(), sealed).ok()?;
-        let Session { vended, prefix, expires_at_ms } = serde_json::from_slice(content).ok()?;
+        let Content { session, further_prefixes } = serde_json::from_slice(content).ok()?;
+        let Session { vended, prefix, expires_at_ms } = session;
         // Of the whole key: where a catalog echoes table properties, a caller can have any access key vended.
         let digest = self.derive("identity", &serde_json::to_vec(&vended).ok()?);
         let identity = IdentityId::vended(u64::from_le_bytes(*digest.first_chunk()?));
         let key =
             SigningKey { access_key: vended.0, secret_key: vended.1, session_token: vended.2 };
+        // A scope admits each prefix in each bucket; the origin checks the exact pairs.
+        let places = prefix.iter().chain(&further_prefixes);
         let (buckets, prefixes) =
-            prefix.iter().map(|(bucket, key)| (Glob::new(bucket), key.to_string())).unzip();
+            places.map(|(bucket, key)| (Glob::new(bucket), key.to_string())).unzip();
         let mut scope = Scope { mode: Mode::ReadWrite, buckets, prefixes };
-        scope.prefixes.retain(|prefix| !prefix.is_empty());
+        if scope.prefixes.iter().any(String::is_empty) {
+            scope.prefixes.clear();
+        }
         let (access_key, secret_key) = self.key_pair(id);
         let signer = Signer::Vended(Arc::new(key), identity);
         let limits = Arc::default();

@@ -21,7 +21,7 @@ use http::header::{ETAG, IF_NONE_MATCH, SET_COOKIE};
 use http::{Method, Request, StatusCode};
 use hyper::body::Incoming;
 use nilas_base::{Clock, UnixMillis};
-use nilas_iceberg::catalog::{Envelope, Resource, TableName};
+use nilas_iceberg::catalog::{Envelope, Resource, TableFolders, TableName};
 
 use super::client::Root;
 use super::status::CatalogStatus;
@@ -237,14 +237,14 @@ impl Proxy {
                 if !envelope.credentials()?.is_empty() =>
             {
                 // A credential's prefix may be a bare scheme: only the table tells whether it is served here.
-                let location = self.locate(call, table_path).await?;
-                rewriter.table(&mut envelope, &location, false)?;
+                let folders = self.locate(call, table_path).await?;
+                rewriter.table(&mut envelope, &folders, false)?;
             }
             (Resource::Table(_) | Resource::Tables(_), Some(rewriter)) => {
-                let Some(location) = envelope.table_location() else { return Ok(reply) };
+                let Some(folders) = envelope.table_folders() else { return Ok(reply) };
                 let is_commit =
                     matches!(resource, Resource::Table(_)) && call.method == Method::POST;
-                rewriter.table(&mut envelope, &location, !is_commit)?;
+                rewriter.table(&mut envelope, &folders, !is_commit)?;
             }
             _ => return Ok(reply),
         }
@@ -252,14 +252,12 @@ impl Proxy {
         Ok(reply)
     }
 
-    /// The base location of a table, as the caller of `call` is shown it.
-    async fn locate(&self, call: &Call, table_path: &str) -> Result<String, ProxyError> {
+    /// The folders of a table, as the caller of `call` is shown them.
+    async fn locate(&self, call: &Call, table_path: &str) -> Result<TableFolders, ProxyError> {
         let target = self.root.target(table_path, "snapshots=refs");
         let load = Call { method: Method::GET, target, body: Bytes::new(), ..call.clone() };
         let reply = self.send(&load).await?;
-        Envelope::parse(reply.body())?
-            .table_location()
-            .ok_or(ProxyError::NoLocation(reply.status()))
+        Envelope::parse(reply.body())?.table_folders().ok_or(ProxyError::NoLocation(reply.status()))
     }
 
     async fn receive(&self, body: Incoming) -> Result<Bytes, ProxyError> {

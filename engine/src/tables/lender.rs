@@ -4,8 +4,7 @@
 use std::sync::Arc;
 
 use nilas_base::HashMap;
-use nilas_iceberg::catalog::{StorageCredential, StorageCredentials};
-use serde::Deserialize;
+use nilas_iceberg::catalog::{StorageCredential, StorageCredentials, TableFolders};
 
 use super::places::Places;
 use super::shelf::TableId;
@@ -16,20 +15,14 @@ use crate::origin::{LentKey, LentKeys, SigningKey};
 pub struct Lender {
     places: Places,
     keys: LentKeys,
-    /// Where each table lies, whose catalog says for all of its files at once what to read them with.
-    roots: HashMap<TableId, String>,
-}
-
-/// Of a table's metadata, what is needed here.
-#[derive(Deserialize)]
-struct Root {
-    location: String,
+    /// The folders of each table. Credentials often name only some of them, or none.
+    folders: HashMap<TableId, TableFolders>,
 }
 
 impl Lender {
     /// Hands on to `keys`.
     pub fn new(places: Places, keys: LentKeys) -> Lender {
-        Lender { places, keys, roots: HashMap::default() }
+        Lender { places, keys, folders: HashMap::default() }
     }
 
     /// Takes note of what a catalog says.
@@ -37,12 +30,10 @@ impl Lender {
         match event {
             CatalogEvent::TableSeen(seen) => {
                 let id = TableId::of(&seen.catalog, &seen.table);
-                // The metadata of a table that nothing is lent for may be long.
-                if !seen.credentials.is_empty()
-                    && let Ok(root) = serde_json::from_slice::<Root>(&seen.metadata)
-                {
-                    self.roots.insert(id.clone(), root.location);
-                }
+                match TableFolders::read(&seen.metadata, seen.metadata_location.as_deref()) {
+                    Some(folders) => self.folders.insert(id.clone(), folders),
+                    None => self.folders.remove(&id),
+                };
                 self.lend(&id, &seen.credentials);
             }
             CatalogEvent::CredentialsRenewed { catalog, table, credentials } => {
@@ -50,7 +41,7 @@ impl Lender {
             }
             CatalogEvent::TableGone { catalog, table } => {
                 let id = TableId::of(catalog, table);
-                self.roots.remove(&id);
+                self.folders.remove(&id);
                 self.lend(&id, &StorageCredentials::default());
             }
             CatalogEvent::CatalogTrouble { .. } => {}
@@ -58,25 +49,27 @@ impl Lender {
     }
 
     fn lend(&self, id: &TableId, credentials: &StorageCredentials) {
-        let root = self.roots.get(id).map(String::as_str);
-        let keys = credentials.iter().filter_map(|credential| self.key(credential, root));
+        let vended: Vec<StorageCredential> =
+            credentials.iter().filter(|it| signing_key(it).is_some()).cloned().collect();
+        let declared = vended.iter().map(|it| (self.places.prefix(&it.prefix), it));
+        let undeclared = self.folders.get(id).into_iter().flat_map(|it| it.undeclared(&vended));
+        let undeclared = undeclared.map(|(folder, it)| (self.places.folder(folder), it));
+        let keys = declared.chain(undeclared).filter_map(|(place, credential)| {
+            // One allocation for each prefix: a refusal in one folder does not disable the key in the others.
+            let ((bucket, prefix), key) = (place?, Arc::new(signing_key(credential)?));
+            Some(LentKey { bucket, prefix, key, expires_at: credential.expires_at() })
+        });
         self.keys.lend(&id.to_string(), keys.collect());
     }
+}
 
-    fn key(&self, credential: &StorageCredential, root: Option<&str>) -> Option<LentKey> {
-        let of = |name: &str| credential.config.get(name).cloned();
-        let key = SigningKey {
-            access_key: of("s3.access-key-id")?,
-            secret_key: of("s3.secret-access-key")?,
-            session_token: of("s3.session-token").filter(|token| !token.is_empty()),
-        };
-        // One for everything, or for a whole scheme, is lent for the files of this table alone.
-        let (bucket, prefix) = self.places.prefix(&credential.prefix).or_else(|| {
-            let root = root.filter(|root| root.starts_with(&credential.prefix))?;
-            self.places.folder(root)
-        })?;
-        Some(LentKey { bucket, prefix, key: Arc::new(key), expires_at: credential.expires_at() })
-    }
+fn signing_key(credential: &StorageCredential) -> Option<SigningKey> {
+    let of = |name: &str| credential.config.get(name).cloned();
+    Some(SigningKey {
+        access_key: of("s3.access-key-id")?,
+        secret_key: of("s3.secret-access-key")?,
+        session_token: of("s3.session-token").filter(|token| !token.is_empty()),
+    })
 }
 
 #[cfg(test)]
@@ -98,7 +91,8 @@ mod tests {
 
     fn answer(config: &serde_json::Value, lent: &serde_json::Value) -> LoadedTable {
         let body = json!({"metadata-location": "s3://lake/db/t/metadata/1.json",
-                          "metadata": {"location": "s3a://lake/db/t"},
+                          "metadata": {"location": "s3a://lake/db/t",
+                                       "properties": {"write.data.path": "s3a://lake/moved"}},
                           "config": config, "storage-credentials": lent});
         let answer = Answer { status: 200, body: body.to_string().into(), ..Answer::default() };
         match TableAnswer::read(&answer, false).expect("well formed") {
@@ -196,5 +190,27 @@ mod tests {
         assert_eq!(name_of(&keys, "db/t/x").as_deref(), Some("second"));
         lender.take(&CatalogEvent::TableGone { catalog, table });
         assert_eq!(name_of(&keys, "db/t/x"), None);
+    }
+
+    #[test]
+    fn a_key_covers_the_data_path_however_it_is_vended() {
+        let prefixed = |prefix: &str| json!([{"prefix": prefix, "config": config("a")}]);
+        for (own, vended) in [
+            (config("a"), json!([])),
+            (json!({}), prefixed("s3")),
+            (json!({}), prefixed("s3://lake/db/t")),
+        ] {
+            let (mut lender, keys) = lender();
+            lender.take(&seen(&json!({}), &json!([])));
+            lender.take(&CatalogEvent::CredentialsRenewed {
+                catalog: Arc::from("c"),
+                table: TableName::from_dotted("db.t").expect("in a namespace"),
+                credentials: answer(&own, &vended).credentials,
+            });
+            for key in ["db/t/metadata/1.json", "moved/1.parquet"] {
+                assert_eq!(name_of(&keys, key).as_deref(), Some("a"), "{key} with {vended}");
+            }
+            assert_eq!(name_of(&keys, "moved2/1.parquet"), None);
+        }
     }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use http::HeaderValue;
 use nilas_base::{HashMap, Monotonic, UnixMillis};
-use nilas_iceberg::catalog::{CatalogError, Envelope, Properties};
+use nilas_iceberg::catalog::{CatalogError, Envelope};
 use sha2::{Digest, Sha256};
 
 use super::message::Reply;
@@ -60,7 +60,7 @@ pub(super) fn usable_until(body: &[u8], now: UnixMillis) -> Option<UnixMillis> {
     let never = Some(UnixMillis(0));
     let read = || -> Result<_, CatalogError> {
         let envelope = Envelope::parse(body)?;
-        Ok((envelope.credentials()?, envelope.get::<Properties>("config")?))
+        Ok((envelope.credentials()?, envelope.properties("config")?))
     };
     let Ok((credentials, config)) = read() else { return never };
     // `token` is a table-scoped bearer token, whose expiry is not stated.

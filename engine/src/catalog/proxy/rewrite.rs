@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use http::{HeaderMap, HeaderValue};
 use nilas_base::Clock;
-use nilas_iceberg::catalog::{CatalogError, Envelope, Properties, StorageCredential};
+use nilas_iceberg::catalog::{CatalogError, Envelope, Properties, StorageCredential, TableFolders};
 use nilas_iceberg::location::{Location, Scheme};
 
 use super::ProxyContext;
@@ -46,7 +46,7 @@ pub(super) fn catalog_config(
 ) -> Result<Option<String>, CatalogError> {
     let mut separator = None;
     for field in ["defaults", "overrides"] {
-        let mut properties: Properties = envelope.get(field)?;
+        let mut properties = envelope.properties(field)?;
         // Clients would follow it past the proxy.
         properties.remove("uri");
         if redirects_storage {
@@ -81,12 +81,12 @@ impl Rewriter {
         }
     }
 
-    /// Rewrites a response about the table at `location`; `is_load` if its schema has a `config`. Engines use one
+    /// Rewrites a response about the table in `folders`; `is_load` if its schema has a `config`. Engines use one
     /// endpoint for a table, so one that is even partly in a bucket that sessions do not reach is left as it is.
     pub(super) fn table(
         &self,
         envelope: &mut Envelope<'_>,
-        location: &str,
+        folders: &TableFolders,
         is_load: bool,
     ) -> Result<(), CatalogError> {
         let mut credentials: Vec<StorageCredential> = envelope.get("storage-credentials")?;
@@ -97,28 +97,52 @@ impl Rewriter {
                     .prefix(text)
                     .is_none_or(|(bucket, _)| self.routes.origin_of(&bucket) != 0)
         };
-        if !is_in_s3_bucket(location)
-            || is_elsewhere(location)
+        if !is_in_s3_bucket(folders.location())
+            || folders.iter().any(is_elsewhere)
             || credentials.iter().any(|it| is_elsewhere(&it.prefix))
         {
             return Ok(());
         }
         let mut table =
-            StorageCredential { prefix: String::new(), config: envelope.get("config")? };
+            StorageCredential { prefix: String::new(), config: envelope.properties("config")? };
         if is_load || !table.config.is_empty() {
-            self.redirect(&mut table);
+            self.redirect(&mut table, &[]);
             envelope.set("config", &table.config);
         }
         if !credentials.is_empty() {
             let is_s3 =
                 |it: &&mut StorageCredential| it.config.keys().any(|name| name.starts_with("s3."));
-            credentials.iter_mut().filter(is_s3).for_each(|it| self.redirect(it));
+            let vended = credentials.clone();
+            for credential in credentials.iter_mut().filter(is_s3) {
+                let further = self.further_prefixes(credential, &vended, folders);
+                self.redirect(credential, &further);
+            }
             envelope.set("storage-credentials", &credentials);
         }
         Ok(())
     }
 
-    fn redirect(&self, credential: &mut StorageCredential) {
+    /// Where engines use `credential` beside its own prefix. Some pick one credential for a whole table, so the main
+    /// one reaches all its folders, and every other prefix for which the same key was vended.
+    fn further_prefixes(
+        &self,
+        credential: &StorageCredential,
+        vended: &[StorageCredential],
+        folders: &TableFolders,
+    ) -> Vec<(Box<str>, Box<str>)> {
+        if folders.main_credential(vended) != Some(credential) {
+            return Vec::new();
+        }
+        let same_key = vended.iter().filter(|it| it.config == credential.config);
+        let locations = folders.iter().chain(same_key.map(|it| it.prefix.as_str()));
+        let own = self.places.prefix(&credential.prefix);
+        let is_outside = |(bucket, key): &(Box<str>, Box<str>)| {
+            own.as_ref().is_some_and(|own| own.0 != *bucket || !key.starts_with(&*own.1))
+        };
+        locations.filter_map(|it| self.places.prefix(it)).filter(is_outside).collect()
+    }
+
+    fn redirect(&self, credential: &mut StorageCredential, further: &[(Box<str>, Box<str>)]) {
         let session = self.session(credential);
         let config = &mut credential.config;
         remove_all(config, &SIGNER_PROPERTIES);
@@ -136,7 +160,7 @@ impl Rewriter {
             set(REFRESH_ENDPOINT, path);
         }
         if let Some(session) = session {
-            let key = self.issuer.issue(&session);
+            let key = self.issuer.issue_with_prefixes(&session, further);
             set("s3.access-key-id", &key.access_key);
             set("s3.secret-access-key", &key.secret_key);
             set("s3.session-token", &key.session_token.unwrap_or_default());
