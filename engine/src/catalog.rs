@@ -5,6 +5,7 @@
 
 mod client;
 mod commit;
+mod discovery;
 mod event;
 mod hint;
 mod latest;

@@ -149,7 +149,8 @@ fn memlock(config: &Config) -> Check {
 
 async fn check_catalog(mut settings: CatalogSettings, timeout: Duration) -> Check {
     settings.request_timeout = settings.request_timeout.min(timeout);
-    let summary = format!("{:?} at {} lists its namespaces", settings.name, settings.url);
+    let summary =
+        format!("{:?} at {} is reachable and accepts the credentials", settings.name, settings.url);
     Check::new("catalog", catalog::probe(&settings).await.err(), summary)
 }
 

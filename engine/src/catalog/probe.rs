@@ -3,15 +3,19 @@
 use std::sync::Arc;
 
 use nilas_base::Clock;
-use nilas_iceberg::catalog::{CatalogError, Namespace};
+use nilas_iceberg::catalog::{CatalogError, Namespace, Question, Routes};
 use nilas_shards::{Finding, Severity};
 
 use super::client::Client;
+use super::discovery;
 use super::settings::{CatalogSettings, ProofSource};
 use super::status::CatalogStatus;
 use super::trouble::Trouble;
 
-/// Reads the catalog's configuration and its first page of namespaces.
+/// Requests with which a catalog that refuses to list namespaces is probed instead.
+const DIRECT_REQUESTS_MAX: usize = 16;
+
+/// Reads the catalog's configuration and its first page of namespaces or, if that fails, what `include` names.
 pub async fn probe(settings: &CatalogSettings) -> Result<(), Finding> {
     let finding = |cause: String, cure: &str| Finding {
         cause: format!("Catalog {:?} at {}: {cause}.", settings.name, settings.url),
@@ -26,9 +30,22 @@ pub async fn probe(settings: &CatalogSettings) -> Result<(), Finding> {
         let routes = client.routes(settings).await?;
         // Some catalogs serve /v1/config without authentication.
         let answer = client.ask(&routes.namespaces(&Namespace::default(), "")).await?;
-        answer.error().map_or(Ok(()), |error| Err(Trouble::from(error)))
+        let Some(error) = answer.error() else { return Ok(()) };
+        for request in direct_requests(settings, &routes).ok_or(error)? {
+            client.ask(&request).await?.error().map_or(Ok(()), Err)?;
+        }
+        Ok::<(), Trouble>(())
     };
     listed.await.map_err(|trouble| finding(trouble.to_string(), cure(&trouble, &settings.proof)))
+}
+
+/// What the watcher requests if it cannot list namespaces; `None` if it depends on that list.
+fn direct_requests(settings: &CatalogSettings, routes: &Routes) -> Option<Vec<Question>> {
+    let (scopes, tables) = (discovery::scopes(settings), discovery::named_tables(settings));
+    let listings = scopes.iter().map(|scope| routes.tables(scope, ""));
+    let loads = tables.iter().map(|table| routes.table(table, None));
+    let requests: Vec<Question> = listings.chain(loads).take(DIRECT_REQUESTS_MAX).collect();
+    (!requests.is_empty() && !scopes.contains(&Namespace::default())).then_some(requests)
 }
 
 fn cure(trouble: &Trouble, proof: &ProofSource) -> &'static str {
@@ -37,7 +54,9 @@ fn cure(trouble: &Trouble, proof: &ProofSource) -> &'static str {
         Trouble::Proof { .. }
         | Trouble::Answered(Unauthorised { .. } | Refused { status: 403, .. }) => match proof {
             ProofSource::None => "Configure credentials; see `nilas config explain catalog.auth`.",
-            ProofSource::Token(_) => "Set catalog.token to a valid token that may list namespaces.",
+            ProofSource::Token(_) => {
+                "Set catalog.token to a valid token that may list namespaces, or name the tables in catalog.include."
+            }
             ProofSource::TokenFile(_) => "Write a valid token to catalog.token_file.",
             ProofSource::OAuth2(_) => {
                 "Check catalog.oauth2_client_id, oauth2_client_secret, oauth2_scope and oauth2_server_url."
@@ -47,7 +66,9 @@ fn cure(trouble: &Trouble, proof: &ProofSource) -> &'static str {
             }
         },
         Trouble::Answered(Busy { .. } | Failed { .. }) => "Check the catalog server's log.",
-        Trouble::Answered(_) => "Check catalog.url (without /v1), warehouse and prefix.",
+        Trouble::Answered(_) => {
+            "Check catalog.url (without /v1), warehouse, prefix, headers and include."
+        }
         Trouble::TooLong { .. } => "Raise catalog.answer_bytes_max.",
         Trouble::Unreachable { .. } | Trouble::Slow { .. } | Trouble::Broken { .. } => {
             "Check catalog.url and the network; for a private CA, set catalog.ca_bundle."

@@ -201,7 +201,11 @@ impl Schedule {
             Ended::ForAll(_) => self.paused_until.unwrap_or(now),
             Ended::Well if matches!(task, Task::Renew(_)) => return,
             Ended::Well | Ended::Badly | Ended::Refused => {
-                let wait = self.wait(task, entry.failures);
+                let mut wait = self.wait(task, entry.failures);
+                // One forbidden namespace must not delay new tables in the others.
+                if *task == Task::List && ended == Ended::Refused {
+                    wait = wait.min(self.intervals.listing);
+                }
                 now.after(self.jittered(wait))
             }
         };
@@ -426,5 +430,17 @@ mod tests {
         schedule.done(&Task::List, Ended::Well, at(SECOND));
         let far = at(Duration::from_secs(9999));
         assert_eq!(drain(&mut schedule, far), [Task::List]);
+    }
+
+    #[test]
+    fn a_listing_that_is_partly_refused_is_repeated_within_its_interval() {
+        let (mut schedule, mut now) = (schedule(), at(Duration::ZERO));
+        for _ in 0..10 {
+            assert_eq!(drain(&mut schedule, now), [Task::List]);
+            schedule.done(&Task::List, Ended::Refused, now);
+            let next = schedule.wake_at().expect("it is repeated");
+            assert!(next.since(now) <= schedule.intervals.listing * 11 / 10);
+            now = next;
+        }
     }
 }

@@ -1,19 +1,21 @@
 //! The story of one catalog: list its tables, ask for each again and again, tell what is new. Questions run
 //! beside each other, up to a bound; everything is decided here, one end of a question at a time.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use nilas_base::{Clock, HashMap, Monotonic, Rng};
 use nilas_iceberg::catalog::{
-    CatalogError, Listed, Listing, ListingLimits, LoadedTable, Routes, StorageCredentials,
-    TableAnswer, TableName, credentials_answer,
+    CatalogError, Listed, LoadedTable, Routes, StorageCredentials, TableAnswer, TableName,
+    credentials_answer,
 };
 use tokio::sync::mpsc;
 use tokio::task::{Id, JoinError, JoinSet};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::client::Client;
+use super::discovery;
 use super::event::{CatalogEvent, TableSeen};
 use super::hint::HintQueue;
 use super::schedule::{Ended, Intervals, Schedule, Task};
@@ -21,24 +23,24 @@ use super::settings::CatalogSettings;
 use super::status::{CatalogCount, CatalogStatus, TableStatus};
 use super::trouble::Trouble;
 
-/// Namespaces that are looked into.
-const NAMESPACES_MAX: usize = 10_000;
 /// How long lent credentials are taken for good that do not say when they end: the shortest that AWS lends any for.
 const CREDENTIALS_LIFE_ASSUMED: Duration = Duration::from_secs(15 * 60);
 /// How long before their end credentials are renewed; of a short life, a third.
 const RENEWAL_BEFORE_END: Duration = Duration::from_secs(5 * 60);
 /// The shortest time between two renewals where polls are no closer, whatever a catalog says of their end.
 const RENEWAL_INTERVAL_MIN: Duration = Duration::from_secs(10);
-/// How often a listing waits for a catalog that is busy, and for how long if it does not say.
-const BUSY_WAITS_MAX: u32 = 8;
-const BUSY_WAIT: Duration = Duration::from_secs(1);
 /// How long a watcher sleeps that has nothing planned, and at least before it looks again.
 const SLEEP_MAX: Duration = Duration::from_secs(60);
 const SLEEP_MIN: Duration = Duration::from_millis(1);
 
 /// What came of a task.
 enum Found {
-    Listed { routes: Routes, listed: Listed },
+    /// The first `/v1/config` alone, so that named tables need not wait for a listing.
+    Routes(Routes),
+    Listed {
+        routes: Routes,
+        listed: Listed,
+    },
     Table(TableAnswer),
     Credentials(StorageCredentials),
 }
@@ -47,7 +49,7 @@ impl Found {
     /// A listing in part is to be done again sooner.
     fn ended(&self) -> Ended {
         match self {
-            Found::Listed { listed, .. } if !listed.unsure.is_empty() => Ended::Refused,
+            Found::Listed { listed, .. } if !listed.troubles.is_empty() => Ended::Refused,
             _ => Ended::Well,
         }
     }
@@ -94,6 +96,10 @@ pub(super) struct Watcher {
     schedule: Schedule,
     routes: Option<Arc<Routes>>,
     known: HashMap<TableName, Known>,
+    /// The tables that `include` names. They are polled whatever listings say, even while they do not exist.
+    named: BTreeSet<TableName>,
+    /// The named tables whose last poll was a 404.
+    absent: BTreeSet<TableName>,
     running: JoinSet<Outcome>,
     tasks: HashMap<Id, Task>,
 }
@@ -112,6 +118,8 @@ impl Watcher {
         Watcher {
             name: settings.name.as_str().into(),
             schedule: Schedule::new(intervals, rng, clock.now()),
+            named: discovery::named_tables(&settings),
+            absent: BTreeSet::new(),
             settings,
             client: Arc::new(client),
             status,
@@ -150,6 +158,10 @@ impl Watcher {
     fn begin(&mut self, task: Task) {
         let client = Arc::clone(&self.client);
         let handle = match (&task, &self.routes) {
+            (_, None) if !self.named.is_empty() => {
+                let settings = Arc::clone(&self.settings);
+                self.running.spawn(async move { client.routes(&settings).await.map(Found::Routes) })
+            }
             (Task::List, _) | (_, None) => {
                 let settings = Arc::clone(&self.settings);
                 self.running.spawn(async move { list(&client, &settings).await })
@@ -190,8 +202,12 @@ impl Watcher {
 
     async fn found(&mut self, task: Task, found: Found) -> Result<(), NobodyListens> {
         match (task, found) {
+            (_, Found::Routes(routes)) => self.start_named(routes).await,
             (_, Found::Listed { routes, listed }) => self.listed(routes, listed).await,
             (Task::Load(table) | Task::Renew(table), found) => {
+                if matches!(found, Found::Table(_)) && self.absent.remove(&table) {
+                    self.track(table.clone());
+                }
                 self.status.succeeded(Some(&table), self.clock.wall());
                 match found {
                     Found::Table(TableAnswer::Loaded(loaded)) => self.loaded(table, *loaded).await,
@@ -200,18 +216,52 @@ impl Watcher {
                         self.status.count(CatalogCount::PollsUnchanged);
                         Ok(())
                     }
-                    Found::Listed { .. } => unreachable!("matched before"),
+                    Found::Routes(_) | Found::Listed { .. } => unreachable!("matched before"),
                 }
             }
             (Task::List, _) => unreachable!("a listing finds a list"),
         }
     }
 
+    /// Starts to poll the named tables, ahead of the first listing.
+    async fn start_named(&mut self, routes: Routes) -> Result<(), NobodyListens> {
+        self.routes = Some(Arc::new(routes));
+        let now = self.clock.now();
+        self.schedule.set(Task::List, now.after(SLEEP_MIN));
+        if self.named.clone().into_iter().all(|table| self.adopt(table, now)) {
+            return Ok(());
+        }
+        let cause = "catalog.include names more tables than catalog.tables_max; raise that limit";
+        self.tell_trouble(None, cause.to_owned()).await
+    }
+
+    /// Polls the named tables whose existence may have changed: a listing can hide a table that loads.
+    fn recheck_named(&mut self, listed: &Listed) {
+        // A level or a name with a dot of its own: the listing knows better where the namespace ends.
+        let unlisted = self.named.iter().filter(|name| !listed.tables.contains(name));
+        let unlisted: BTreeSet<String> = unlisted.map(ToString::to_string).collect();
+        let misread =
+            listed.tables.iter().map(ToString::to_string).filter(|it| unlisted.contains(it));
+        for guess in misread.filter_map(|text| TableName::from_dotted(&text)) {
+            self.named.remove(&guess);
+            if self.absent.remove(&guess) {
+                self.schedule.forget(&Task::Load(guess));
+            }
+        }
+        for table in &self.named {
+            let is_seen = self.known.get(table).is_some_and(|known| known.state.is_some());
+            if self.absent.contains(table) || (is_seen && listed.is_gone(table)) {
+                self.schedule.hasten(Task::Load(table.clone()), self.clock.now());
+            }
+        }
+    }
+
     async fn listed(&mut self, routes: Routes, listed: Listed) -> Result<(), NobodyListens> {
         self.status.count(CatalogCount::Listings);
         self.status.succeeded(None, self.clock.wall());
-        let gone: Vec<TableName> =
-            self.known.keys().filter(|name| listed.is_gone(name)).cloned().collect();
+        self.recheck_named(&listed);
+        let is_gone = |name: &&TableName| listed.is_gone(name) && !self.named.contains(name);
+        let gone: Vec<TableName> = self.known.keys().filter(is_gone).cloned().collect();
         for table in gone {
             self.drop_table(table).await?;
         }
@@ -239,10 +289,14 @@ impl Watcher {
         if self.known.len() >= self.settings.tables_max && !self.known.contains_key(&table) {
             return false;
         }
-        self.status.shown().tables.insert(table.clone(), TableStatus::default());
-        self.known.insert(table, Known::default());
+        self.track(table);
         self.schedule.set(task, now);
         true
+    }
+
+    fn track(&mut self, table: TableName) {
+        self.status.shown().tables.insert(table.clone(), TableStatus::default());
+        self.known.insert(table, Known::default());
     }
 
     fn hint(&mut self, table: TableName) {
@@ -341,7 +395,15 @@ impl Watcher {
     }
 
     async fn drop_table(&mut self, table: TableName) -> Result<(), NobodyListens> {
-        self.schedule.forget(&Task::Load(table.clone()));
+        if !self.named.contains(&table) {
+            self.schedule.forget(&Task::Load(table.clone()));
+        } else if self.absent.insert(table.clone()) {
+            tracing::warn!(
+                catalog = &*self.name,
+                table = table.to_string(),
+                "catalog.include names a table that does not exist; polling until it is created"
+            );
+        }
         self.schedule.forget(&Task::Renew(table.clone()));
         self.status.shown().tables.remove(&table);
         let was_seen = self.known.remove(&table).is_some_and(|known| known.state.is_some());
@@ -375,33 +437,10 @@ impl Watcher {
     }
 }
 
-/// Lists everything. A catalog that is busy in the middle is waited for, so that a long listing does not begin anew
-/// for ever.
 async fn list(client: &Client, settings: &Arc<CatalogSettings>) -> Outcome {
     let routes = client.routes(settings).await?;
-    let limits = ListingLimits { tables_max: settings.tables_max, namespaces_max: NAMESPACES_MAX };
-    let wants = Arc::clone(settings);
-    let mut listing = Listing::new(routes.clone(), limits, Box::new(move |name| wants.wants(name)));
-    let mut waits = 0;
-    while let Some(question) = listing.question() {
-        let asked = client.ask(&question).await;
-        let asked = asked.and_then(|answer| match answer.error().map(Trouble::from) {
-            Some(trouble) if trouble.is_of_catalog() => Err(trouble),
-            _ => Ok(answer),
-        });
-        match asked {
-            Ok(answer) => listing.take(&answer),
-            Err(Trouble::Answered(CatalogError::Busy { retry_after, .. }))
-                if waits < BUSY_WAITS_MAX =>
-            {
-                waits += 1;
-                tokio::time::sleep(retry_after.unwrap_or(BUSY_WAIT)).await;
-            }
-            Err(trouble) if trouble.is_of_catalog() => return Err(trouble),
-            Err(trouble) => listing.fail(&trouble.to_string()),
-        }
-    }
-    Ok(Found::Listed { routes, listed: listing.finish() })
+    let listed = discovery::list(client, settings, &routes).await?;
+    Ok(Found::Listed { routes, listed })
 }
 
 async fn load(
@@ -422,7 +461,12 @@ async fn renew(client: &Client, routes: &Routes, table: &TableName) -> Outcome {
                 return Ok(Found::Credentials(credentials));
             }
             // It says that it has this, and has it not.
-            Ok(_) | Err(CatalogError::Missing { .. } | CatalogError::Refused { .. }) => {}
+            Ok(_)
+            | Err(
+                CatalogError::Missing { .. }
+                | CatalogError::Refused { .. }
+                | CatalogError::Failed { status: 501, .. },
+            ) => {}
             Err(error) => return Err(error.into()),
         }
     }
