@@ -7,6 +7,7 @@ mod client;
 mod commit;
 mod discovery;
 mod event;
+mod headers;
 mod hint;
 mod latest;
 mod probe;
@@ -26,6 +27,7 @@ mod trouble;
 mod watcher;
 
 pub use event::{CatalogEvent, TableSeen};
+pub use headers::RequestHeaders;
 pub use hint::HintEnd;
 pub use latest::TableFacts;
 pub use probe::probe;

@@ -13,6 +13,7 @@ mod error;
 mod file;
 mod flag;
 mod glob;
+mod headers;
 mod help;
 mod item;
 mod key;

@@ -2,7 +2,7 @@
 //! once. What an answer means is the asker's.
 
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use http::header::IF_NONE_MATCH;
@@ -61,6 +61,8 @@ impl fmt::Display for Root {
 pub(super) struct Client {
     root: Root,
     wants_credentials: bool,
+    /// The configured headers, merged with those of the latest `/v1/config`.
+    headers: Mutex<HeaderMap>,
     transport: Transport,
     proof: Proof,
     status: Arc<CatalogStatus>,
@@ -75,23 +77,31 @@ impl Client {
     ) -> Result<Client, String> {
         let root = Root::parse(&settings.url)?;
         let connector = Connector::new(settings.ca_bundle.as_deref())?;
-        let proof = Proof::new(&settings.proof, &root, connector.clone(), &clock)?;
+        let proof = Proof::new(settings, &root, connector.clone(), &clock)?;
         let (time_max, bytes_max) = (settings.request_timeout, settings.answer_bytes_max);
         let transport = Transport::new(connector, Bounds { time_max, bytes_max }, clock);
         let wants_credentials = settings.vended_credentials;
-        Ok(Client { root, wants_credentials, transport, proof, status })
+        let headers = Mutex::new(settings.headers.to_map());
+        Ok(Client { root, wants_credentials, headers, transport, proof, status })
     }
 
     /// Asks the server where it has things.
     pub(super) async fn routes(&self, settings: &CatalogSettings) -> Result<Routes, Trouble> {
-        let config = self.ask(&Routes::config(settings.warehouse.as_deref())).await?;
+        let call = self.call(&Routes::config(settings.warehouse.as_deref()))?;
+        // Without the headers of an earlier response, which may be outdated.
+        let config = self.send(Call { headers: settings.headers.to_map(), ..call }).await?;
         let config = ServerConfig::read(&config).map_err(|error| match error {
             CatalogError::Missing { said } => CatalogError::Unusable {
                 cause: format!("there is no /v1/config ({said}); is its url without /v1 right?"),
             },
             error => error,
         })?;
+        *self.headers() = settings.headers.with_server_config(&config);
         Ok(Routes::of(&config, settings.prefix.as_deref()))
+    }
+
+    fn headers(&self) -> MutexGuard<'_, HeaderMap> {
+        self.headers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Asks.
@@ -130,7 +140,7 @@ impl Client {
             let cause = format!("a path of {} bytes that no request can hold", target.len());
             return Err(CatalogError::Unusable { cause }.into());
         }
-        let mut headers = HeaderMap::new();
+        let mut headers = self.headers().clone();
         if let Some(etag) = &question.known_etag
             && let Ok(etag) = HeaderValue::from_str(etag)
         {

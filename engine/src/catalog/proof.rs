@@ -12,7 +12,7 @@ use nilas_base::{Clock, Monotonic};
 use nilas_iceberg::catalog::{Answer, token_answer, token_form};
 
 use super::client::Root;
-use super::settings::{OAuth2Settings, ProofSource, SigV4Settings};
+use super::settings::{CatalogSettings, OAuth2Settings, ProofSource, SigV4Settings};
 use super::sigv4;
 use super::status::{CatalogCount, CatalogStatus};
 use super::transport::{Call, Transport};
@@ -58,17 +58,23 @@ impl Proved {
 
 impl Proof {
     pub(super) fn new(
-        source: &ProofSource,
+        catalog: &CatalogSettings,
         root: &Root,
         connector: Connector,
         clock: &Clock,
     ) -> Result<Proof, String> {
-        Ok(match source {
+        Ok(match &catalog.proof {
             ProofSource::None => Proof::None,
             ProofSource::Token(token) => Proof::Fixed(token.clone()),
             ProofSource::TokenFile(path) => Proof::File(TokenFile::new(path.clone())),
             ProofSource::OAuth2(settings) => {
-                Proof::OAuth2(Box::new(Tokens::new(settings.clone(), root, clock.clone())?))
+                let headers = catalog.headers.to_map();
+                Proof::OAuth2(Box::new(Tokens::new(
+                    settings.clone(),
+                    headers,
+                    root,
+                    clock.clone(),
+                )?))
             }
             ProofSource::SigV4(settings) => {
                 let credentials = Credentials::new(
@@ -180,6 +186,7 @@ fn read_token(path: &Path) -> Result<Secret, String> {
 pub(super) struct Tokens {
     settings: OAuth2Settings,
     server: Root,
+    headers: HeaderMap,
     clock: Clock,
     /// Held while a token is asked for, so that many requests ask for one.
     kept: tokio::sync::Mutex<Option<Kept>>,
@@ -193,12 +200,18 @@ struct Kept {
 }
 
 impl Tokens {
-    fn new(settings: OAuth2Settings, root: &Root, clock: Clock) -> Result<Tokens, String> {
+    fn new(
+        settings: OAuth2Settings,
+        mut headers: HeaderMap,
+        root: &Root,
+        clock: Clock,
+    ) -> Result<Tokens, String> {
+        headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/x-www-form-urlencoded"));
         let server = match &settings.server_url {
             Some(url) => Root::parse(url)?,
             None => root.below("/v1/oauth/tokens"),
         };
-        Ok(Tokens { settings, server, clock, kept: tokio::sync::Mutex::default() })
+        Ok(Tokens { settings, server, headers, clock, kept: tokio::sync::Mutex::default() })
     }
 
     async fn token(
@@ -222,13 +235,13 @@ impl Tokens {
 
     async fn ask(&self, transport: &Transport, status: &CatalogStatus) -> Result<Kept, Trouble> {
         let OAuth2Settings { client_id, client_secret, scope, .. } = &self.settings;
-        let form = token_form(Some(client_id), client_secret.expose(), scope);
-        let kind = HeaderValue::from_static("application/x-www-form-urlencoded");
+        let client_id = Some(client_id.as_str()).filter(|id| !id.is_empty());
+        let form = token_form(client_id, client_secret.expose(), scope);
         let call = Call {
             method: Method::POST,
             endpoint: self.server.endpoint.clone(),
             target: self.server.target("", ""),
-            headers: HeaderMap::from_iter([(CONTENT_TYPE, kind)]),
+            headers: self.headers.clone(),
             body: Bytes::from(form),
         };
         status.count(CatalogCount::TokenRequests);

@@ -110,6 +110,7 @@ impl Proxy {
         let resource = Resource::parse(head.uri.path(), lock(&self.separator).as_deref());
         let resource = resource.ok_or(ProxyError::UnknownPath)?;
         let mut headers = message::upstream_headers(&head.headers)?;
+        self.settings.headers.add_tenant_defaults(&mut headers);
         if self.rewriter.is_some() {
             rewrite::prefer_vending(&mut headers);
         }

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use nilas_iceberg::catalog::TableName;
 
+use super::headers::RequestHeaders;
 use crate::config::{Glob, Secret};
 use crate::origin::CredentialSource;
 
@@ -21,6 +22,8 @@ pub struct CatalogSettings {
     pub warehouse: Option<String>,
     /// What its paths begin with after `/v1`, where it does not say that itself.
     pub prefix: Option<String>,
+    /// Additional headers for every request, token requests included.
+    pub headers: RequestHeaders,
     /// Tables that are watched; all where there is none.
     pub include: Vec<Glob>,
     /// Tables that are not, all the same.
@@ -80,7 +83,7 @@ pub enum ProofSource {
 /// OAuth2's client credentials.
 #[derive(Clone, Debug)]
 pub struct OAuth2Settings {
-    /// The client.
+    /// The client; empty if the secret alone identifies it.
     pub client_id: String,
     /// Its secret.
     pub client_secret: Secret,

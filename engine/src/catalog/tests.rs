@@ -1,6 +1,7 @@
 //! Watchers before a scripted catalog: what they tell, what they ask, and what they make of bad answers.
 
 mod discovery;
+mod headers;
 mod lending;
 mod proofs;
 
@@ -29,6 +30,7 @@ fn settings(stub: &Stub) -> CatalogSettings {
         url: stub.url(),
         warehouse: None,
         prefix: None,
+        headers: RequestHeaders::default(),
         include: Vec::new(),
         exclude: Vec::new(),
         poll_interval: POLL,

@@ -61,6 +61,7 @@ impl Item<'_> {
             url,
             warehouse: self.text("warehouse"),
             prefix: self.text("prefix"),
+            headers: self.headers("headers"),
             include: self.globs("include"),
             exclude: self.globs("exclude"),
             poll_interval: self.duration("poll_interval"),
@@ -99,7 +100,7 @@ impl Item<'_> {
         let is_any_set = |names: &[&str]| names.iter().any(|name| self.is_set(name));
         let kind = match chosen.as_str() {
             "auto" if is_any_set(&["token", "token_file"]) => "token",
-            "auto" if self.is_set("oauth2_client_id") => "oauth2",
+            "auto" if is_any_set(&["oauth2_client_id", "oauth2_client_secret"]) => "oauth2",
             "auto" => "none",
             chosen => chosen,
         };
@@ -139,13 +140,12 @@ impl Item<'_> {
     }
 
     fn oauth2(&self) -> Result<ProofSource, ConfigError> {
-        let secret = self.secret("oauth2_client_secret");
-        let (Some(client_id), Some(client_secret)) = (self.text("oauth2_client_id"), secret) else {
-            let problem = "one of oauth2_client_id and its secret without the other";
-            return Err(self.wrong(problem, "set both"));
+        let Some(client_secret) = self.secret("oauth2_client_secret") else {
+            let cure = "set both oauth2_client_id and oauth2_client_secret, or the secret alone";
+            return Err(self.wrong("OAuth2 without a client secret", cure));
         };
         Ok(ProofSource::OAuth2(OAuth2Settings {
-            client_id,
+            client_id: self.text("oauth2_client_id").unwrap_or_default(),
             client_secret,
             scope: self.text("oauth2_scope").expect("it has a default"),
             server_url: self.text("oauth2_server_url"),

@@ -70,6 +70,7 @@ pub(super) fn json_value(value: &Value) -> serde_json::Value {
         Value::Duration(duration) => json!(duration_text(*duration)),
         Value::Secret(_) => json!(HIDDEN),
         Value::Path(path) => json!(path.display().to_string()),
+        Value::Headers(headers) => json!(headers.to_string()),
         Value::Names(names) => json!(names),
         Value::Networks(networks) => {
             json!(networks.iter().map(ToString::to_string).collect::<Vec<_>>())

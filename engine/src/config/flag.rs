@@ -6,6 +6,7 @@ use std::path::PathBuf;
 
 use super::error::ConfigError;
 use super::key::{Key, KeyIndex};
+use super::kind::Value;
 use super::setting::{SettingId, Settings, Source};
 use super::suggest::nearest;
 use super::table::KEYS;
@@ -106,7 +107,16 @@ impl CommandLine {
             return;
         };
         let source = Source::Flag(flag.to_owned());
-        match id.key.key().kind.parse_text(value) {
+        let kind = id.key.key().kind;
+        let earlier = self.settings.get(id).map(|setting| &setting.value);
+        let parsed = kind.parse_text(value).and_then(|value| match (value, earlier) {
+            // Repeated header flags add up, as in curl.
+            (Value::Headers(mut headers), Some(Value::Headers(earlier))) => {
+                kind.headers(headers.merge(earlier).map(|()| headers))
+            }
+            (value, _) => Ok(value),
+        });
+        match parsed {
             Ok(value) => self.settings.set(id, value, source),
             Err(mismatch) => errors.push(source.refusal(id, mismatch)),
         }

@@ -80,6 +80,7 @@ fn placeholder(kind: &Kind) -> String {
         Kind::Prefixes => "PREFIX,...".to_owned(),
         Kind::Columns => "COLUMN,...".to_owned(),
         Kind::Networks => "NETWORK,...".to_owned(),
+        Kind::Headers => "NAME=VALUE,...".to_owned(),
     }
 }
 

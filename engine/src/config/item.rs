@@ -10,6 +10,7 @@ use super::key::KeyIndex;
 use super::kind::Value;
 use super::secret::Secret;
 use super::setting::{Setting, SettingId, Settings, Source};
+use crate::catalog::RequestHeaders;
 
 /// One item.
 pub(super) struct Item<'a> {
@@ -56,6 +57,14 @@ impl<'a> Item<'a> {
     pub(super) fn globs(&self, name: &str) -> Vec<Glob> {
         match self.value(name) {
             Some(Value::Globs(globs)) => globs.clone(),
+            other => mistaken(name, &other),
+        }
+    }
+
+    pub(super) fn headers(&self, name: &str) -> RequestHeaders {
+        match self.value(name) {
+            Some(Value::Headers(headers)) => headers.clone(),
+            None => RequestHeaders::default(),
             other => mistaken(name, &other),
         }
     }

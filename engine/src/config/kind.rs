@@ -9,9 +9,11 @@ use nilas_shards::UNIX_PATH_BYTES_MAX;
 use toml::de::DeValue;
 
 use super::glob::Glob;
+use super::headers;
 use super::network::Network;
 use super::secret::Secret;
 use super::unit::{duration_text, parse_duration, parse_size, size_text};
+use crate::catalog::RequestHeaders;
 
 /// Characters of a wrong value that an error repeats.
 const FOUND_CHARACTERS_MAX: usize = 80;
@@ -88,6 +90,8 @@ pub enum Kind {
     Columns,
     /// Networks.
     Networks,
+    /// HTTP request headers, whose values are never shown.
+    Headers,
 }
 
 /// A key's value.
@@ -119,6 +123,8 @@ pub enum Value {
     Globs(Vec<Glob>),
     /// Of [`Kind::Networks`].
     Networks(Vec<Network>),
+    /// Of [`Kind::Headers`].
+    Headers(RequestHeaders),
 }
 
 /// Why a value was not taken.
@@ -136,6 +142,7 @@ impl Kind {
                 let items = text.split(',').map(str::trim).filter(|item| !item.is_empty());
                 return self.parse_items(items);
             }
+            Kind::Headers => return self.headers(headers::parse_text(text)),
             Kind::Boolean => text.parse().ok().map(Value::Boolean),
             Kind::Count { .. } => text.parse().ok().map(Value::Count),
             Kind::CountOrAuto { .. } if text == "auto" => Some(Value::Auto),
@@ -148,6 +155,7 @@ impl Kind {
     /// The value that stands in a TOML file.
     pub(super) fn parse_toml(&self, value: &DeValue<'_>) -> Result<Value, Mismatch> {
         let parsed = match (self, value) {
+            (Kind::Headers, _) => return self.headers(headers::parse_toml(value)),
             (Kind::Boolean, DeValue::Boolean(boolean)) => Some(Value::Boolean(*boolean)),
             (Kind::Count { .. } | Kind::CountOrAuto { .. }, DeValue::Integer(number)) => {
                 u64::from_str_radix(number.as_str(), number.radix()).ok().map(Value::Count)
@@ -221,6 +229,13 @@ impl Kind {
         })
     }
 
+    pub(super) fn headers(
+        &self,
+        parsed: Result<RequestHeaders, String>,
+    ) -> Result<Value, Mismatch> {
+        parsed.map(Value::Headers).map_err(|found| self.mismatch(found))
+    }
+
     fn checked(
         &self,
         value: Option<Value>,
@@ -286,6 +301,9 @@ impl Kind {
             Kind::Columns => "names of columns, such as customer.address".to_owned(),
             Kind::Prefixes => "beginnings of keys, such as tables/orders/".to_owned(),
             Kind::Networks => "networks, such as 10.0.0.0/8, or addresses".to_owned(),
+            Kind::Headers => {
+                "a table of headers, or name=value pairs separated by commas".to_owned()
+            }
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Secrets by file: `key_file` is resolved into `key` before anything else reads the settings.
 
 use super::credential::read_file;
-use super::{ConfigError, KeyIndex, SettingId, Settings, Source, Value};
+use super::{ConfigError, KeyIndex, Kind, SettingId, Settings, Source, Value};
 
 /// Reads every such file. Errors never contain a file's content.
 pub(super) fn resolve(settings: &mut Settings, errors: &mut Vec<ConfigError>) {
@@ -18,8 +18,16 @@ pub(super) fn resolve(settings: &mut Settings, errors: &mut Vec<ConfigError>) {
             continue;
         }
         let source = Source::File { path: path.clone(), line: 1 };
-        match read_file(path).map(|text| target.key.key().kind.parse_text(&text)) {
+        let kind = target.key.key().kind;
+        let parse = |text: String| match kind {
+            Kind::Headers => kind.parse_text(&super::headers::join_lines(&text)),
+            _ => kind.parse_text(&text),
+        };
+        match read_file(path).map(parse) {
             Ok(Ok(value)) => resolved.set(target, value, source),
+            Ok(Err(mismatch)) if matches!(kind, Kind::Headers) => {
+                errors.push(source.refusal(target, mismatch));
+            }
             Ok(Err(_)) => {
                 let problem = format!("names {}, which is empty or malformed", path.display());
                 errors.push(conflict(problem, "put only the value there, on one line"));
@@ -46,7 +54,6 @@ fn target(id: SettingId) -> Option<SettingId> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::Kind;
 
     #[test]
     fn every_secret_has_a_file_key_and_every_file_key_a_target() {

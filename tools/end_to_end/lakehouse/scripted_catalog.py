@@ -52,12 +52,14 @@ class _Rule:
 class ScriptedCatalog:
     """One catalog. Any of these may be set at any time: `delay`, seconds before each answer; `fail_with`,
     a status for every request; `page_size`; `tokens`, the bearer tokens that are taken, or None for any;
-    `lend`, a function of namespace and name that says which storage credentials go with a table."""
+    `lend`, a function of namespace and name that says which storage credentials go with a table;
+    `required_headers`, by lower-case name, without which a request gets 404; `omits_empty_lists`."""
 
     def __init__(self, separator=None, prefix="", page_size=None, client=None, has_credentials_endpoint=False):
         self.separator, self.prefix, self.page_size = separator, prefix, page_size
         self.delay, self.fail_with = 0, None
         self.tokens, self.lend = None, None
+        self.required_headers, self.omits_empty_lists = {}, False
         # OAuth2: (client id, secret), and how long a token is good for, in seconds.
         self.client, self.token_seconds = client, 3600
         self.has_credentials_endpoint = has_credentials_endpoint
@@ -144,6 +146,8 @@ class ScriptedCatalog:
                 return rule.status or 200, told, rule.headers
             if self.fail_with:
                 return _error(self.fail_with)
+            if not self.required_headers.items() <= headers.items():
+                return _error(404, "MissingHeaderException")
             if path == "/v1/oauth/tokens":
                 return self._token(body)
             if not self._knows(headers.get("authorization", "").removeprefix("Bearer ")):
@@ -212,6 +216,8 @@ class ScriptedCatalog:
         return self._page("identifiers", [{"namespace": levels, "name": name} for name in names], query)
 
     def _page(self, what, items, query):
+        if self.omits_empty_lists and not items:
+            return _json({})
         token = query.get("pageToken", [""])[0]
         # A client that names no page understands none, and is given everything.
         if self.page_size is None or "pageToken" not in query:

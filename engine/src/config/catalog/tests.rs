@@ -137,3 +137,57 @@ fn a_proxy_is_off_by_default_and_refused_where_it_would_grant_too_much() {
         assert!(error.contains(expected), "{error}");
     }
 }
+
+#[test]
+fn an_oauth2_secret_needs_no_client_id() {
+    for lines in ["oauth2_client_secret = 's'", "auth = 'oauth2'\noauth2_client_secret = 's'"] {
+        let proof = one(lines).expect(lines).proof;
+        assert!(matches!(proof, ProofSource::OAuth2(it) if it.client_id.is_empty()));
+    }
+}
+
+#[test]
+fn headers_are_the_same_in_every_syntax_and_their_values_are_never_shown() {
+    let expected = one("headers = { Realm = 'hush, 1%', X-Project = 12 }").unwrap().headers;
+    assert_eq!(expected.to_string(), "realm=(hidden),x-project=(hidden)");
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let path = folder.path().join("headers");
+    std::fs::write(&path, "\u{feff}Realm: hush%2C 1%25\r\nX-Project: 12\r\n").unwrap();
+    for lines in [
+        "[catalog.headers]\nrealm = 'hush, 1%'\nX-Project = '12'",
+        "headers.Realm = 'hush, 1%'\nheaders.X-Project = '12'",
+        "headers = ['Realm: hush%2C 1%25', 'X-Project=12']",
+        "headers = 'Realm=hush%2C 1%25, X-Project=12'",
+        &format!("headers_file = {path:?}"),
+    ] {
+        assert_eq!(one(lines).expect(lines).headers, expected, "{lines}");
+    }
+    let variables = [("NILAS_CATALOG_HEADERS", "Realm=hush%2C 1%25,X-Project=12")];
+    let config = config("[[catalog]]\nname = 'a'\nurl = 'http://a'", &variables).unwrap();
+    assert_eq!(config.catalogs[0].headers, expected);
+    let shown = format!("{config:?}{}{}", config.effective_text(), config.effective_json());
+    assert!(shown.contains("realm=(hidden)") && !shown.contains("hush"), "{shown}");
+}
+
+#[test]
+fn invalid_and_reserved_headers_are_refused_without_their_values() {
+    for (headers, expected) in [
+        (r#"{ A = "hush\r\nB: 1" }"#, "line break"),
+        ("'A=hush%0AB: 1'", "line break"),
+        ("{ A = 'hush é' }", "non-ASCII"),
+        ("{ 'Bearer hush' = '1' }", "invalid header name"),
+        ("'hush'", "without a value"),
+        ("'A=hush%'", "%25"),
+        ("{ A = 'hush', a = 'hush' }", "the header a twice"),
+        ("{ A = ['hush'] }", "not a string"),
+        ("{ Host = 'hush' }", "reserved header host"),
+        ("{ Transfer-Encoding = 'hush' }", "reserved header transfer-encoding"),
+        ("{ If-None-Match = 'hush' }", "reserved header if-none-match"),
+        ("{ Authorization = 'hush' }", "catalog.token"),
+        ("{ X-Amz-Date = 'hush' }", "catalog.auth"),
+        ("{ X-Iceberg-Access-Delegation = 'hush' }", "catalog.vended_credentials"),
+    ] {
+        let error = one(&format!("headers = {headers}")).expect_err(headers);
+        assert!(error.contains(expected) && !error.contains("hush"), "{headers}: {error}");
+    }
+}

@@ -1,0 +1,44 @@
+//! The ways to write request headers. An error describes what was found, and never contains a value.
+
+use toml::de::DeValue;
+
+use crate::catalog::RequestHeaders;
+
+/// Reads `name=value` pairs separated by commas.
+pub(super) fn parse_text(text: &str) -> Result<RequestHeaders, String> {
+    let mut headers = RequestHeaders::default();
+    for pair in text.split(',').filter(|pair| !pair.trim().is_empty()) {
+        headers.add_encoded(pair)?;
+    }
+    Ok(headers)
+}
+
+/// Reads a table of verbatim values, a list of pairs, or pairs in one string.
+pub(super) fn parse_toml(value: &DeValue<'_>) -> Result<RequestHeaders, String> {
+    let mut headers = RequestHeaders::default();
+    match value {
+        DeValue::Table(table) => {
+            for (name, value) in table {
+                headers.add(name.get_ref(), text(value.get_ref())?)?;
+            }
+        }
+        DeValue::Array(pairs) => {
+            pairs.iter().try_for_each(|pair| headers.add_encoded(text(pair.get_ref())?))?;
+        }
+        other => return parse_text(text(other)?),
+    }
+    Ok(headers)
+}
+
+fn text<'a>(value: &'a DeValue<'_>) -> Result<&'a str, String> {
+    match value {
+        DeValue::String(text) => Ok(text),
+        DeValue::Integer(number) if number.radix() == 10 => Ok(number.as_str()),
+        _ => Err("a header that is not a string".to_owned()),
+    }
+}
+
+/// Turns a file with one header on each line into pairs separated by commas.
+pub(super) fn join_lines(file: &str) -> String {
+    file.trim_start_matches('\u{feff}').lines().collect::<Vec<_>>().join(",")
+}

@@ -1,0 +1,160 @@
+"""What hosted catalogs demand of a client: headers, OAuth2 without a client ID, no listing, and keys for tables whose
+files lie in several folders. The catalog is scripted; the origin checks every key."""
+
+import contextlib
+import json
+import uuid
+
+import boto3
+import botocore.exceptions
+import pytest
+
+from lakehouse import watch
+from lakehouse.catalog_proxy import TABLES, CallerCatalog, ProxyNode
+from lakehouse.cli import nilas_json
+from lakehouse.client import until
+from lakehouse.handmade import Table, place
+from lakehouse.node import Node, run
+from lakehouse.scripted_catalog import ScriptedCatalog
+from lakehouse.seaweed import OBJECT_BUCKET, TABLE_BUCKET
+
+pytestmark = pytest.mark.usefixtures("needs_node")
+
+ROWS = [(1, "one")]
+SECRET = "gateway-key-41f0"
+WAIT_SECONDS_MAX = 30
+OTHER_BUCKET = "dialects"
+
+
+@pytest.fixture()
+def lake():
+    with ScriptedCatalog() as catalog:
+        yield catalog
+
+
+@pytest.fixture()
+def start(origin, lake, tmp_path):
+    def start(keys=None, **settings):
+        item = {"name": "lake", "url": lake.url, "poll_interval": "100ms", **settings}
+        node = Node(origin, tmp_path, keys, shards=1, catalogs=[item])
+        stack.callback(node.stop)
+        return node
+
+    with contextlib.ExitStack() as stack:
+        yield start
+
+
+@pytest.fixture(scope="module")
+def other_bucket(origin):
+    origin.boto3().create_bucket(Bucket=OTHER_BUCKET)
+    return OTHER_BUCKET
+
+
+def folder(bucket=OBJECT_BUCKET):
+    return f"s3://{bucket}/dialects/{uuid.uuid4().hex}"
+
+
+def put_table(lake, origin, namespace="db"):
+    table = Table(origin, folder())
+    table.commit([table.data("0.parquet", ROWS)])
+    lake.put_table(namespace, "t", table.metadata_location, table.metadata)
+    return table
+
+
+def status(node):
+    return json.loads(node.admin("/admin/catalogs"))["catalogs"][0]
+
+
+def key_of(origin):
+    return {"s3.access-key-id": origin.access_key, "s3.secret-access-key": origin.secret_key}
+
+
+def test_headers_and_a_secret_without_client_id_reach_the_catalog_and_are_never_shown(origin, lake, start, tmp_path):
+    lake.required_headers = {"polaris-realm": "eu", "x-api-key": SECRET}
+    lake.client, lake.tokens = ("", "personal-token"), set()
+    table = put_table(lake, origin)
+    headers = {"headers.Polaris-Realm": "eu", "headers.X-Api-Key": SECRET}
+    node = start({"log.level": "debug"}, oauth2_client_secret="personal-token", **headers)
+    watch.wait_until_warm(node, {"t": table.metadata_location})
+    report = nilas_json("doctor", "-c", tmp_path / "nilas.toml", status=None)
+    assert [check["status"] for check in report["checks"] if check["check"] == "catalog"] == ["ok"]
+    assert {request.status for request in lake.asked("/v1/*")} <= {200, 304}
+    assert "client_id" not in lake.asked("/v1/oauth/tokens")[0].body
+    assert SECRET not in node.text() + node.admin("/admin/config") + node.admin("/admin/catalogs") + str(report)
+
+
+def test_header_flags_add_up_and_cannot_inject_a_header(tmp_path):
+    flags = ["--check", "--origin.path", tmp_path, "--catalog.name=lake", "--catalog.url=http://127.0.0.1:1"]
+    _, output = run([*flags, "--catalog.headers", f"X-Api-Key: {SECRET}", "--catalog.headers", "Polaris-Realm=eu"])
+    assert "x-api-key=(hidden)" in output and "polaris-realm=(hidden)" in output and SECRET not in output
+    code, output = run(flags, environment={"NILAS_CATALOG_HEADERS": f"X-Api-Key={SECRET}\r\nHost: elsewhere"})
+    assert code != 0 and "line break" in output and SECRET not in output
+
+
+def test_the_proxy_adds_the_realm_but_no_header_that_may_be_a_credential(origin, tmp_path):
+    with CallerCatalog() as upstream:
+        settings = upstream.settings(headers=f"Polaris-Realm=eu,X-Api-Key={SECRET}")
+        with ProxyNode(origin, tmp_path, settings, rewrites=False) as node:
+            node.ask(f"{TABLES}/t", "alice")
+            node.ask(f"{TABLES}/t", "bob", headers={"Polaris-Realm": "us"})
+        sent = {each.bearer: (each.headers.get("polaris-realm"), each.headers.get("x-api-key")) for each in upstream.requests}
+    assert (sent["alice"], sent["bob"]) == (("eu", None), ("us", None))
+
+
+def test_omitted_empty_lists_are_no_failure(origin, lake, start):
+    lake.omits_empty_lists = True
+    lake.put_namespace("empty")
+    table = put_table(lake, origin)
+    node = start()
+    watch.wait_until_warm(node, {"t": table.metadata_location})
+    assert (status(node)["listing"]["troubles"], status(node)["counts"]["failures"]) == ([], 0)
+
+
+def test_a_named_table_is_warmed_once_it_exists_although_listing_is_forbidden(origin, lake, start):
+    for path in ("/v1/namespaces", "*/tables"):
+        lake.play(path, status=403)
+    node = start(include=["sales.eu.t"])
+    until("the table is requested", lambda: lake.asked("*/tables/t"), WAIT_SECONDS_MAX)
+    table = put_table(lake, origin, "sales.eu")
+    watch.wait_until_warm(node, {"t": table.metadata_location})
+    assert status(node)["counts"]["failures"] == 0
+    assert node.text().count("names a table that does not exist") == 1
+
+
+def test_a_vended_key_warms_a_table_whose_files_are_outside_its_location(origin, lake, start, other_bucket):
+    root, data, metadata = folder(), folder(other_bucket), folder()
+    table = Table(origin, data, properties={"write.data.path": data, "write.metadata.path": metadata})
+    file = table.data("0.parquet", ROWS)
+    table.location = metadata
+    table.commit([file])
+    table.location = root
+    lake.lend = lambda *_: [{"prefix": root, "config": key_of(origin)}]
+    lake.put_table("db", "t", table.write_metadata(), table.metadata)
+    node = start({"origin.secret_key": "useless"}, vended_credentials=True)
+    until("the table is read", lambda: watch.known(node).get("t", {}).get("state") == "warm", 10)
+    bucket, key = place(file.path)
+    assert len(node.endpoint.boto3().get_object(Bucket=bucket, Key=key)["Body"].read()) == file.size_bytes
+    with pytest.raises(botocore.exceptions.ClientError, match="SignatureDoesNotMatch"):
+        node.endpoint.boto3().get_object(Bucket=bucket, Key="dialects/another-table")
+
+
+def test_a_session_reaches_all_folders_of_its_table_and_no_other(origin, tmp_path, other_bucket):
+    root, keys = folder(), {"buckets.allow": [OBJECT_BUCKET, TABLE_BUCKET, other_bucket]}
+    names = ("data", "metadata", "object-storage", "folder-storage")
+    paths = {f"write.{name}.path": folder(other_bucket if name == "data" else OBJECT_BUCKET) for name in names}
+    with CallerCatalog() as upstream, ProxyNode(origin, tmp_path, upstream.settings(), keys=keys) as node:
+        upstream.lend = lambda *_: [{"prefix": root, "config": key_of(origin)}]
+        upstream.commit("t", root, properties=paths)
+        for endpoint in (f"{TABLES}/t", f"{TABLES}/t/credentials"):
+            config = node.ask(endpoint).json()["storage-credentials"][0]["config"]
+            session = [config[f"s3.{name}"] for name in ("access-key-id", "secret-access-key", "session-token")]
+            s3 = boto3.Session(*session, "us-east-1").client("s3", endpoint_url=config["s3.endpoint"])
+            for bucket, key in (place(f"{path}/file") for path in (root, *paths.values())):
+                s3.put_object(Bucket=bucket, Key=key, Body=b"content")
+                assert s3.get_object(Bucket=bucket, Key=key)["Body"].read() == b"content"
+            with pytest.raises(botocore.exceptions.ClientError, match="AccessDenied"):
+                s3.get_object(Bucket=other_bucket, Key=place(paths["write.data.path"])[1] + "2/file")
+
+        # The engine has one endpoint for the table, and this node could not serve its data.
+        upstream.commit("far", root, properties={"write.data.path": "s3://not-served/far"})
+        assert node.ask(f"{TABLES}/far").json()["storage-credentials"][0]["config"] == key_of(origin)
