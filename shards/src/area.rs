@@ -33,6 +33,7 @@ use segments::Segments;
 use writer::Writer;
 
 pub use reader::{DiskBytes, NotOnDisk};
+pub use reclaim::LogPosition;
 pub use recovery::Recovered;
 pub use turn::{IoClass, IoQueue, IoTurn};
 pub use writer::{Offered, RECORD_DATA_BYTES_MAX};
@@ -282,9 +283,13 @@ impl Area {
 
     /// Whether the index is nearly full, so that records must go though there may be room for them on the device.
     fn index_is_short(&self) -> bool {
-        let bytes = self.index_bytes_with(self.writer.borrow().unindexed() + 1);
-        let spare = self.index_bytes_max / INDEX_SPARE_DIVISOR;
-        bytes + spare > self.index_bytes_max && !self.index.borrow().is_empty()
+        !self.index_fits(1) && !self.index.borrow().is_empty()
+    }
+
+    /// Whether so many more records fit into the index without using the part that is left to reclaim.
+    fn index_fits(&self, records: u64) -> bool {
+        let bytes = self.index_bytes_with(self.writer.borrow().unindexed() + records);
+        bytes + self.index_bytes_max / INDEX_SPARE_DIVISOR <= self.index_bytes_max
     }
 
     fn index_bytes_with(&self, records: u64) -> u64 {

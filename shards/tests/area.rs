@@ -194,6 +194,33 @@ fn where_the_index_is_full_the_oldest_blocks_make_room(body: Body) {
     }
 }
 
+#[test]
+fn a_restart_keeps_the_newest_records_where_the_index_cannot_hold_all() {
+    // Before and after the log wraps around; segments hold 127 of these records, and the index about 350.
+    for (blocks, is_clean) in [(1000, true), (1000, false), (2600, true)] {
+        let medium = simulated(16);
+        medium.set_ceilings(Ceilings { index_bytes: 30 << 10, ..Ceilings::WIDE });
+        for end in [blocks, blocks + 300] {
+            let mut life = Life::begin(&medium);
+            life.keep_first_bytes(if end == blocks { 0..end } else { blocks..end }, 1024);
+            let before = life.hits(end - 400..end);
+            if is_clean {
+                life.close();
+            }
+            life.end();
+            let mut life = Life::begin(&medium);
+            assert!(before >= 200, "{before} hits before the restart");
+            assert_eq!(life.hits(end - before as u32..end), before, "of {end} blocks");
+            let usage = life.usage();
+            assert!(
+                usage.used_bytes <= usage.area_bytes / 3,
+                "evicted segments are free: {usage:?}"
+            );
+            life.end();
+        }
+    }
+}
+
 fn a_block_that_is_asked_for_as_anothers_stays(body: Body) {
     let medium = body(16);
     // Whether headers are kept in memory or not.

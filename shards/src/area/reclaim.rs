@@ -8,8 +8,8 @@ use nilas_base::{ByteRange, HashSet};
 
 use super::reader::{DiskBytes, Reading};
 use super::writer::{Offer, Offered, RECORD_DATA_BYTES_MAX};
-use super::{Area, IoClass};
-use crate::disk::{PAGE_BYTES, Run};
+use super::{Area, AreaStore, IoClass};
+use crate::disk::{PAGE_BYTES, RECORDS_PER_BLOCK_MAX, Run};
 use crate::store::BlockId;
 
 /// Segments are emptied until so many are free: one to open next, and one that is kept for carry-over.
@@ -17,6 +17,25 @@ const FREE_MIN: usize = 2;
 /// What is written to carry over, at most, for each segment that is emptied: one part of it in so many. With half of it
 /// the origin is asked more often, in replays: what comes anew then has to leave before it is read again.
 const CARRIED_DIVISOR: u64 = 5;
+
+/// A point in time in an area's log, to the precision of a segment.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct LogPosition(u64);
+
+impl AreaStore {
+    /// The current end of the log.
+    pub fn position(&self) -> LogPosition {
+        LogPosition(self.0.segments.borrow().seals())
+    }
+
+    /// Whether writing one more block could evict records that were written at or after `position`.
+    pub fn would_evict_since(&self, position: LogPosition) -> bool {
+        let segments = self.0.segments.borrow();
+        let has_room =
+            segments.free() > FREE_MIN && self.0.index_fits(RECORDS_PER_BLOCK_MAX as u64);
+        !has_room && !segments.oldest_precedes(position.0)
+    }
+}
 
 impl Area {
     /// Has segments emptied, if too few are free or the index is nearly full.

@@ -7,7 +7,10 @@ use std::rc::Rc;
 use super::join::join_all;
 use super::{Area, IoClass};
 use crate::buffer::Buffer;
-use crate::disk::{PAGE_BYTES, ScanStep, ScannedSegment, SegmentScan, Summary, pages_of};
+use crate::disk::{
+    AreaPlace, PAGE_BYTES, ScanFault, ScanStep, ScannedSegment, SegmentHeader, SegmentScan,
+    Summary, pages_of,
+};
 
 /// Bytes of a read at most; who asks for as many reads a segment through.
 const PIECE_PAGES: u32 = 128;
@@ -46,11 +49,39 @@ impl Drop for ReadThrough<'_> {
 impl Area {
     /// Finds the records of a segment.
     pub(super) async fn scan(self: &Rc<Self>, segment: u32, class: IoClass) -> ScannedSegment {
+        self.scan_with(segment, class, Window { first: 0, bytes: Vec::new() }).await
+    }
+
+    /// Reads the first page of a segment.
+    pub(super) async fn read_segment_header(
+        &self,
+        segment: u32,
+    ) -> Result<SegmentHeader, ScanFault> {
+        let AreaPlace { device, number: area, .. } = self.place;
+        let page = self.read_pages(segment, (0, 1), IoClass::Fill).await;
+        let page = page.map_err(|_| ScanFault::Unread)?;
+        Ok(SegmentHeader::decode(page.filled(), device, area, segment)?)
+    }
+
+    /// Finds the records of a segment without reading its first page again.
+    pub(super) async fn scan_after_header(
+        self: &Rc<Self>,
+        header: SegmentHeader,
+    ) -> ScannedSegment {
+        self.scan_with(header.number, IoClass::Fill, Window { first: 0, bytes: header.encode() })
+            .await
+    }
+
+    async fn scan_with(
+        self: &Rc<Self>,
+        segment: u32,
+        class: IoClass,
+        mut window: Window,
+    ) -> ScannedSegment {
         let _pin = self.pin(segment);
         let mut scan = SegmentScan::new(self.place, segment).expecting(self.summary_bytes.get());
         let mut step = scan.step(None);
         let mut right = None;
-        let mut window = Window { first: 0, bytes: Vec::new() };
         loop {
             let (offset, bytes) = match step {
                 ScanStep::Done(found) => {

@@ -38,6 +38,8 @@ pub(super) struct Segments {
     free: VecDeque<u32>,
     /// The oldest first.
     sealed: VecDeque<u32>,
+    /// Segments sealed since the start.
+    seals: u64,
     pub(super) open: Option<OpenSegment>,
     next_generation: Generation,
 }
@@ -60,6 +62,7 @@ impl Segments {
             pins: vec![0; count],
             free: VecDeque::new(),
             sealed: VecDeque::new(),
+            seals: 0,
             open: None,
             next_generation: Generation(1),
         }
@@ -143,7 +146,18 @@ impl Segments {
     pub(super) fn seal(&mut self) -> Option<OpenSegment> {
         let open = self.open.take()?;
         self.sealed.push_back(open.life.number);
+        self.seals += 1;
         Some(open)
+    }
+
+    /// Segments sealed since the start.
+    pub(super) fn seals(&self) -> u64 {
+        self.seals
+    }
+
+    /// Whether the segment that is emptied next was already sealed when [`Segments::seals`] had this value.
+    pub(super) fn oldest_precedes(&self, seals: u64) -> bool {
+        self.sealed.len() as u64 > self.seals - seals
     }
 
     /// Takes the oldest sealed segment out of the line, to be emptied.

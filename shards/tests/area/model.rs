@@ -359,11 +359,16 @@ impl Life {
 
     /// Keeps these blocks whole, and waits until they are written; how many were taken.
     pub(crate) fn keep_all(&mut self, blocks: std::ops::Range<u32>) -> usize {
+        self.keep_first_bytes(blocks, 200_000)
+    }
+
+    /// The same for the first `bytes` of each block.
+    pub(crate) fn keep_first_bytes(&mut self, blocks: std::ops::Range<u32>, bytes: u64) -> usize {
         let kept = self.kept.clone();
         self.stage.block_on(async {
             let mut taken = 0;
             for number in blocks {
-                let range = ByteRange::new(0, 200_000);
+                let range = ByteRange::new(0, bytes);
                 while kept.offer(number, range) == Offered::Busy {
                     kept.area.room().await;
                 }
