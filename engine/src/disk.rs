@@ -4,6 +4,7 @@
 
 mod budget;
 mod place;
+mod unwritten;
 mod watch;
 
 use std::cell::RefCell;
@@ -11,14 +12,14 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 use std::time::Duration;
 
-use nilas_base::ByteRange;
+use nilas_base::{ByteRange, Monotonic};
 use nilas_shards::admission::AdmissionKind;
 use nilas_shards::area::{
     AreaConfig, AreaPolicies, AreaStore, IoQueue, NotOnDisk, Offered, RECORD_DATA_BYTES_MAX,
     Recovered,
 };
 use nilas_shards::disk::{AreaPlace, PAGE_BYTES};
-use nilas_shards::store::FillPermit;
+use nilas_shards::store::{BlockId, FillPermit};
 use nilas_shards::{Delivered, File, Reactor};
 use tokio::sync::Semaphore;
 
@@ -32,6 +33,7 @@ use crate::mapping::StoreClass;
 use crate::metrics::{DiskCount, Resource, ShardCounters};
 use crate::persist::Persist;
 use crate::shard::Shard;
+use unwritten::{Unwritten, UnwrittenRun};
 
 /// Bytes that are read from the device at once for one fill.
 const READ_BYTES_MAX: u64 = 512 << 10;
@@ -41,6 +43,10 @@ const READ_SECTORS_MAX: u64 = 16;
 const BACKLOG_MAX: usize = 1024;
 /// Fills of a shard that read from the device at a time.
 const READERS_MAX: usize = 64;
+
+/// How long a shutdown spends on runs that are only in memory. The rest of a shard's time to stop is for sealing the
+/// areas and flushing the journal.
+const UNWRITTEN_TIME_MAX: Duration = Duration::from_secs(3);
 
 /// How often a shard looks whether an area is recovered, or all that waited has been written.
 const LOOK_INTERVAL: Duration = Duration::from_millis(5);
@@ -62,6 +68,8 @@ pub struct DiskTier {
     readers: Semaphore,
     /// Runs that wait for room, in order.
     backlog: RefCell<VecDeque<(BlockWant, ByteRange)>>,
+    unwritten_data: RefCell<Unwritten>,
+    unwritten_metadata: RefCell<Unwritten>,
     table_bytes_max: u64,
 }
 
@@ -83,7 +91,7 @@ impl DiskTier {
                 place,
                 queue: queue.clone(),
                 index_bytes_max: budget.index_bytes,
-                header_bytes_max: budget.header_bytes,
+                header_bytes_max: budget.header_bytes - budget.unwritten_bytes(),
                 buffer_bytes_max: budget.buffer_bytes,
                 policies,
             })
@@ -94,6 +102,8 @@ impl DiskTier {
             place: place.clone(),
             readers: Semaphore::new(READERS_MAX),
             backlog: RefCell::default(),
+            unwritten_data: RefCell::new(Unwritten::new(data.unwritten_bytes())),
+            unwritten_metadata: RefCell::new(Unwritten::new(metadata.unwritten_bytes())),
             table_bytes_max: data.total_bytes() + metadata.total_bytes(),
         }
     }
@@ -113,6 +123,13 @@ impl DiskTier {
         match class {
             StoreClass::Metadata => &self.metadata,
             StoreClass::Data => &self.data,
+        }
+    }
+
+    fn unwritten(&self, class: StoreClass) -> &RefCell<Unwritten> {
+        match class {
+            StoreClass::Metadata => &self.unwritten_metadata,
+            StoreClass::Data => &self.unwritten_data,
         }
     }
 }
@@ -160,16 +177,53 @@ pub fn serve_recovered(shard: &Rc<Shard>, delivered: Delivered<Call>) {
     });
 }
 
-/// Writes what is on its way, so that the next start finds it fast.
+/// Writes what is on its way and the newest runs that are only in memory, then seals the areas for a fast start.
 pub async fn close(shard: &Shard) {
     let Some(disk) = &shard.disk else { return };
     let is_known = || disk.metadata.is_recovered() && disk.data.is_recovered();
+    let deadline = shard.reactor.clock().now().after(UNWRITTEN_TIME_MAX);
     // What waits for a device that is not known yet is not waited for.
     while !disk.backlog.borrow().is_empty() && is_known() {
         shard.reactor.sleep(LOOK_INTERVAL).await;
     }
+    for class in [StoreClass::Metadata, StoreClass::Data] {
+        write_unwritten(shard, disk, class, deadline).await;
+    }
     disk.metadata.close().await;
     disk.data.close().await;
+}
+
+/// Writes runs that are only in memory, the newest first, until they would evict newer records.
+async fn write_unwritten(shard: &Shard, disk: &DiskTier, class: StoreClass, deadline: Monotonic) {
+    let area = disk.of(class);
+    let has_time = || shard.reactor.clock().now() < deadline;
+    while area.is_recovered() && has_time() {
+        let Some(run) = disk.unwritten(class).borrow_mut().pop_newest() else { return };
+        let mut rest = run.range;
+        while !rest.is_empty() && is_in_memory(shard, class, &run) && has_time() {
+            if area.would_evict_since(run.position) {
+                return;
+            }
+            rest = offer(shard, area, (class, run.block, &run.identity), rest);
+            if !rest.is_empty() {
+                area.room().await;
+            }
+        }
+    }
+}
+
+fn note_unwritten(shard: &Shard, disk: &DiskTier, want: &BlockWant, range: ByteRange) {
+    let class = want.class;
+    let identity = want.mapping.full_identity(&shard.geometry).into();
+    let run =
+        UnwrittenRun { block: want.id(), identity, range, position: disk.of(class).position() };
+    disk.unwritten(class).borrow_mut().push(run, |old| is_in_memory(shard, class, old));
+}
+
+/// A block is evicted whole, so the first byte stands for the run.
+fn is_in_memory(shard: &Shard, class: StoreClass, run: &UnwrittenRun) -> bool {
+    let first = ByteRange::new(run.range.start, run.range.start + 1);
+    shard.stores.borrow_mut().of(class).missing(run.block, first, first.end).is_none()
 }
 
 /// How many of the first wanted bytes of a block one record of the device holds.
@@ -243,7 +297,7 @@ pub fn keep(shard: &Rc<Shard>, want: &BlockWant, run: ByteRange) {
     if want.uses > 0 {
         disk.of(want.class).admit(run);
     } else if !disk.of(want.class).admits(want.id(), run) {
-        return;
+        return note_unwritten(shard, disk, want, run);
     }
     let mut backlog = disk.backlog.borrow_mut();
     let rest = match backlog.is_empty() {
@@ -255,7 +309,7 @@ pub fn keep(shard: &Rc<Shard>, want: &BlockWant, run: ByteRange) {
     }
     if backlog.len() == BACKLOG_MAX {
         disk.of(want.class).note_lost();
-        return;
+        return note_unwritten(shard, disk, want, rest);
     }
     backlog.push_back((want.clone(), rest));
     if backlog.len() == 1 {
@@ -281,10 +335,19 @@ async fn keep_backlog(shard: Rc<Shard>) {
 
 /// Keeps what there is room for now; gives the rest. What the store holds no more is lost.
 fn keep_now(shard: &Shard, disk: &DiskTier, want: &BlockWant, run: ByteRange) -> ByteRange {
-    let area = disk.of(want.class);
     let identity = want.mapping.full_identity(&shard.geometry);
+    offer(shard, disk.of(want.class), (want.class, want.id(), &identity), run)
+}
+
+/// Offers a run of a block from its store to its area; returns the part that has to wait for room.
+fn offer(
+    shard: &Shard,
+    area: &AreaStore,
+    (class, block, identity): (StoreClass, BlockId, &[u8]),
+    run: ByteRange,
+) -> ByteRange {
     let mut stores = shard.stores.borrow_mut();
-    let store = stores.of(want.class);
+    let store = stores.of(class);
     let longest = u64::from(RECORD_DATA_BYTES_MAX);
     let nothing = ByteRange::new(run.end, run.end);
     // A record begins at a page, wherever the device's own bytes have ended.
@@ -292,14 +355,14 @@ fn keep_now(shard: &Shard, disk: &DiskTier, want: &BlockWant, run: ByteRange) ->
     while at < run.end {
         // Cut at the same places always, so that a record is made needless by the next one of its piece.
         let end = (at + 1).next_multiple_of(longest).min(run.end);
-        let leases = store.lease_for_write(want.id(), ByteRange::new(at, end));
+        let leases = store.lease_for_write(block, ByteRange::new(at, end));
         let leased_end = at + leases.iter().map(|lease| lease.len() as u64).sum::<u64>();
-        let pieces = store.pieces(want.id(), ByteRange::new(leased_end, end));
+        let pieces = store.pieces(block, ByteRange::new(leased_end, end));
         if leases.is_empty() && pieces.is_empty() {
             area.note_lost();
             return nothing;
         }
-        match area.offer_leased(want.id(), &identity, at as u32, (leases, &pieces)) {
+        match area.offer_leased(block, identity, at as u32, (leases, &pieces)) {
             Offered::Taken | Offered::Held => at = end,
             Offered::Busy => return ByteRange::new(at, run.end),
             Offered::Refused => return nothing,
@@ -316,7 +379,9 @@ pub fn report(shard: &Shard) {
     let counters = &shard.counters;
     counters.in_use(Resource::DiskDataBytes, data.used_bytes);
     counters.in_use(Resource::DiskMetadataBytes, metadata.used_bytes);
-    counters.in_use(Resource::DiskTableBytes, tables.iter().sum());
+    let lists =
+        [&disk.unwritten_data, &disk.unwritten_metadata].map(|it| it.borrow().memory_bytes());
+    counters.in_use(Resource::DiskTableBytes, tables.iter().chain(&lists).sum());
     counters.in_use(Resource::DiskBlocks, data.blocks + metadata.blocks);
     let journal = shard.persist.as_ref().map(Persist::usage).unwrap_or_default();
     let last_error = data.last_error.or(metadata.last_error).or(journal.error);

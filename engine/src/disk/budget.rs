@@ -44,6 +44,12 @@ impl DiskBudget {
     pub fn total_bytes(&self) -> u64 {
         self.index_bytes + self.header_bytes + self.buffer_bytes
     }
+
+    /// The part of `header_bytes` that lists unwritten runs instead of caching headers. With keys of the usual length,
+    /// it has room for two runs per data sector in memory.
+    pub(super) fn unwritten_bytes(&self) -> u64 {
+        self.header_bytes.saturating_sub(TABLE_BYTES_MIN) / 3
+    }
 }
 
 impl StoreBudget {

@@ -35,6 +35,7 @@ mod restart;
 mod settle;
 mod terms;
 mod throttle;
+mod small_objects;
 mod written;
 
 use nilas_shards::RingBody;
