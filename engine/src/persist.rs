@@ -21,6 +21,8 @@ pub use report::report;
 pub use writes::Written;
 
 use std::cell::{Cell, OnceCell, RefCell};
+use std::collections::VecDeque;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use nilas_base::{HashSet, Monotonic};
@@ -31,7 +33,7 @@ use tokio::sync::Notify;
 
 use crate::freshness::Voucher;
 use crate::identity::{Digest16, Geometry, HomeHash};
-use crate::mapping::{CheckpointNumber, Entry as Known, Freshness};
+use crate::mapping::{CheckpointNumber, Entry as Known, Freshness, Mapping};
 use crate::purge::{Era, PurgeLog, Purged};
 use crate::shard::Shard;
 use entry::{ENTRY_VERSION, Entry, Learnt};
@@ -44,6 +46,8 @@ const DURABLE_WAIT_MAX: Duration = Duration::from_secs(10);
 /// Keys of which something is learnt before the journal is read, at most: more, and none of its mappings
 /// is believed.
 const OVERTAKEN_MAX: usize = 1 << 16;
+/// Mappings that wait for room in the journal's queue, at most. Beyond that the oldest wait for the next checkpoint.
+const DEFERRED_MAX: usize = 4096;
 /// Purges that an era has room for before the next node's may begin: in one millisecond of wall time.
 const PURGES_A_MILLISECOND: u64 = 1 << 20;
 
@@ -71,7 +75,9 @@ pub struct Persist {
     overtaken: RefCell<HashSet<u64>>,
     kept: RefCell<KeptKeys>,
     writes: RefCell<OpenWrites>,
-    /// Bytes of mappings that were appended since the last checkpoint came to them.
+    /// Mappings that found the journal's queue full, the oldest first.
+    deferred: RefCell<VecDeque<Weak<Mapping>>>,
+    /// Bytes of all mappings that were appended.
     kept_bytes: Cell<u64>,
     /// Counts the checkpoints, from one.
     checkpoint: Cell<CheckpointNumber>,
@@ -111,8 +117,15 @@ pub fn purges(persist: Option<&Persist>) -> PurgeLog {
 
 /// Keeps what is known of an immutable object, where that is not done already.
 pub fn keep(shard: &Shard, known: &mut Known) {
-    if let Some(persist) = &shard.persist {
-        persist.keep(shard, known);
+    if let Some(persist) = &shard.persist
+        && !persist.keep(shard, known)
+        && !persist.journal().has_failed()
+    {
+        let mut deferred = persist.deferred.borrow_mut();
+        if deferred.len() == DEFERRED_MAX {
+            deferred.pop_front();
+        }
+        deferred.push_back(Arc::downgrade(&known.mapping));
     }
 }
 
@@ -120,6 +133,7 @@ pub fn keep(shard: &Shard, known: &mut Known) {
 pub async fn flush(shard: &Shard) {
     if let Some(persist) = &shard.persist {
         persist.known().await;
+        checkpoint::deferred(shard, persist).await;
         persist.journal().flush().await;
     }
 }
@@ -141,6 +155,7 @@ impl Persist {
             overtaken: RefCell::default(),
             kept: RefCell::new(KeptKeys::new(mapping_bytes)),
             writes: RefCell::default(),
+            deferred: RefCell::default(),
             kept_bytes: Cell::new(0),
             checkpoint: Cell::new(CheckpointNumber(1)),
             wants_checkpoint: Cell::new(false),

@@ -8,9 +8,10 @@ use std::time::Duration;
 use nilas_base::Monotonic;
 use nilas_shards::journal::{ENTRY_BYTES_MAX, Journal, JournalFailed};
 
-use super::entry::{Entry, Reach};
+use super::entry::{Entry, Learnt, Reach};
 use super::{Persist, writes};
-use crate::mapping::{CheckpointNumber, Walk};
+use crate::freshness::Voucher;
+use crate::mapping::{CheckpointNumber, Entry as Known, Freshness, Walk};
 use crate::open;
 use crate::shard::Shard;
 
@@ -37,6 +38,7 @@ pub async fn keep_short(shard: Weak<Shard>) {
             // One that fails is told by the journal's failure.
             let _ = checkpoint(&shard, persist, &journal).await;
         }
+        deferred(&shard, persist).await;
         let pause = shard.reactor.sleep(LOOK_INTERVAL);
         drop(shard);
         pause.await;
@@ -117,32 +119,89 @@ async fn holds(shard: &Shard, journal: &Journal) -> Result<(), JournalFailed> {
     Ok(())
 }
 
-/// All mappings, or as many as leave room for what comes until the next checkpoint has ended: without
-/// one, the rest is asked for again after a start.
+/// All mappings, or as many of the newest as leave room for what comes until the next checkpoint has ended. The
+/// others are fetched from the origin again after a restart.
 pub(super) async fn mappings(
     shard: &Rc<Shard>,
     persist: &Persist,
     journal: &Journal,
 ) -> Result<(), JournalFailed> {
     let bytes_max = journal.usage().area_bytes / LIVE_DIVISOR;
-    persist.kept_bytes.set(0);
+    // The walk begins at the oldest mapping.
+    let mut skip_bytes = excess_bytes(shard, bytes_max).await;
+    let mut appended_bytes = 0;
     shard.mappings.borrow_mut().begin_walk(Walk::Checkpoint);
     loop {
         journal.room(ENTRY_BYTES_MAX).await?;
-        if step(shard, persist) || persist.kept_bytes.get() > bytes_max {
+        let before = persist.kept_bytes.get();
+        let is_done = step(shard, persist, &mut skip_bytes);
+        appended_bytes += persist.kept_bytes.get() - before;
+        if is_done || appended_bytes > bytes_max {
             return Ok(());
         }
         shard.reactor.sleep(PAUSE).await;
     }
 }
 
+/// By how many bytes the entries of all mappings exceed `bytes_max`.
+async fn excess_bytes(shard: &Shard, bytes_max: u64) -> u64 {
+    // A mapping is larger in memory than in the journal.
+    if shard.mappings.borrow().held_bytes() <= bytes_max {
+        return 0;
+    }
+    let mut bytes = 0;
+    let mut add = |known: &mut Known| {
+        bytes += entry_bytes(shard, known);
+        true
+    };
+    shard.mappings.borrow_mut().begin_walk(Walk::Checkpoint);
+    while !shard.mappings.borrow_mut().walk(Walk::Checkpoint, MAPPINGS_A_STEP, &mut add) {
+        shard.reactor.sleep(PAUSE).await;
+    }
+    bytes.saturating_sub(bytes_max)
+}
+
+/// The length of a mapping's entry; 0 for one that is not journaled.
+fn entry_bytes(shard: &Shard, known: &Known) -> u64 {
+    if known.freshness != Freshness::Immutable
+        || known.is_vended_only
+        || open::is_void(shard, known)
+    {
+        return 0;
+    }
+    // All vouchers have the same length.
+    let entry = Entry::Learnt(Learnt::of(&known.mapping, Voucher::Catalog));
+    entry.encode().map_or(0, |bytes| bytes.len() as u64)
+}
+
 /// Whether all were visited. Each is appended as it is now, at once: between a look at it and its place
 /// in the journal nothing can take it back.
-fn step(shard: &Shard, persist: &Persist) -> bool {
+fn step(shard: &Shard, persist: &Persist, skip_bytes: &mut u64) -> bool {
     let mut mappings = shard.mappings.borrow_mut();
     mappings.walk(Walk::Checkpoint, MAPPINGS_A_STEP, |known| {
+        if *skip_bytes > 0 {
+            *skip_bytes = skip_bytes.saturating_sub(entry_bytes(shard, known));
+            return true;
+        }
         open::is_void(shard, known) || persist.keep(shard, known)
     })
+}
+
+/// Appends the mappings that found the journal's queue full, as they are now.
+pub(super) async fn deferred(shard: &Shard, persist: &Persist) {
+    let count = persist.deferred.borrow().len();
+    for _ in 0..count {
+        if persist.journal().room(ENTRY_BYTES_MAX).await.is_err() {
+            return;
+        }
+        let Some(mapping) = persist.deferred.borrow_mut().pop_front() else { return };
+        if let Some(mapping) = mapping.upgrade()
+            && let Some(known) = shard.mappings.borrow_mut().peek(mapping.name.as_ref().as_ref())
+            && !open::is_void(shard, known)
+        {
+            persist.keep(shard, known);
+        }
+    }
 }
 
 /// Appends an entry, as it is when there is room for it; nothing where there is none any more.
