@@ -9,6 +9,7 @@ use std::ops::Range;
 use crate::doorbell::Doorbell;
 use crate::store::ReadKind;
 use crate::sys::memory::{Lease, Returned, SlotMemory, SlotNumber, SlotRoom};
+use crate::sys::page::memory_page_bytes;
 use crate::sys::splice;
 
 /// One part in so many of each ceiling on leases is kept for small reads.
@@ -160,7 +161,7 @@ impl Arena {
     }
 
     pub(crate) fn enable_zero_copy(&mut self) -> io::Result<()> {
-        splice::probe().and_then(|()| self.memory.probe_replacing())?;
+        splice::probe().and_then(|()| self.memory.probe_replacing(memory_page_bytes()))?;
         self.is_zero_copy = true;
         Ok(())
     }

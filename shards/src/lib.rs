@@ -47,7 +47,10 @@ pub use file::File;
 pub use gather::GatherList;
 pub use listener::Listener;
 pub use parts::{HEAD_BUFFER_BYTES, HeadBuffer, HeadFull, PARTS_MAX, POOLED_RESPONSES_MAX, Parts};
-pub use pin::{give_way, go_first, pin_to_core, processor_time, runnable_time, usable_cores};
+pub use pin::{
+    available_cores, cpu_quota_cores, give_way, go_first, pin_to_core, processor_time,
+    runnable_time, usable_cores,
+};
 pub use probe::{Finding, ProbeError, ProbeReport, RingChoice, Severity, UnknownRing, probe};
 pub use reactor::Reactor;
 pub use reactor::sleep::{Elapsed, Sleep, Timeout};
@@ -58,4 +61,5 @@ pub use ring::simulated::{
 };
 pub use ring::{Ring, RingBody, RingOptions, open_ring};
 pub use socket::Socket;
+pub use sys::page::memory_page_bytes;
 pub use sys::unix::{UNIX_PATH_BYTES_MAX, bind_unix, unix_path_is_served};

@@ -18,6 +18,18 @@ pub fn usable_cores() -> io::Result<Vec<usize>> {
     affinity::usable()
 }
 
+/// The whole cores that the CPU quota of this process's control group pays for: rounded down, and at least one.
+/// `None` unless that is fewer than the calling thread's [`usable_cores`]. Covers cgroup v1 and v2 and parent groups.
+pub fn cpu_quota_cores() -> Option<usize> {
+    let cores = std::thread::available_parallelism().ok()?.get();
+    (cores < usable_cores().ok()?.len()).then_some(cores)
+}
+
+/// How many threads can run at once without being throttled: the usable cores, or fewer under a CPU quota.
+pub fn available_cores() -> usize {
+    cpu_quota_cores().unwrap_or_else(|| usable_cores().map_or(1, |cores| cores.len().max(1)))
+}
+
 /// Has the calling thread go before others that become ready on its core, for short turns each time; its share of the
 /// core stays what it was.
 pub fn go_first() -> io::Result<()> {

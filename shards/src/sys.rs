@@ -10,6 +10,7 @@ pub(crate) mod file;
 pub(crate) mod limit;
 pub(crate) mod memory;
 pub(crate) mod message;
+pub(crate) mod page;
 pub(crate) mod prefetch;
 pub(crate) mod provided;
 pub(crate) mod scheduling;

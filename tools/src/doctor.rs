@@ -24,7 +24,7 @@ use crate::exit::{Exit, Failure, Report};
 use crate::output::{Style, escape, json_text, size_text, wrap};
 use crate::progress::Progress;
 
-/// Locked memory for one ring's queues, rounded up. A test starts a node with just this much.
+/// Locked memory for one ring's queues with 4 KiB pages, rounded up. A test starts a node with just this much.
 const RING_LOCKED_BYTES: u64 = 160 * KIB;
 /// The column at which a check's text begins.
 const TEXT_COLUMN: usize = 22;
@@ -122,13 +122,19 @@ fn kernel() -> Check {
     Check::new("kernel", None, format!("Linux {release} on {machine}"))
 }
 
+/// The kernel rounds each of a ring's three allocations up to whole pages: queues, submissions and provided buffers.
+fn ring_locked_bytes(page_bytes: u64) -> u64 {
+    RING_LOCKED_BYTES + 3 * page_bytes.saturating_sub(4 * KIB)
+}
+
 /// By calculation: a trial would pass under sudo, and one ring may fit where all do not.
 fn memlock(config: &Config) -> Check {
     if config.server.ring == RingChoice::Epoll {
         return Check::skipped("memlock", "epoll locks no memory");
     }
     // One more for the start-up probe's ring, which the kernel frees late.
-    let needed = (u64::from(config.server.shard_count) + 1) * RING_LOCKED_BYTES;
+    let needed = (u64::from(config.server.shard_count) + 1)
+        * ring_locked_bytes(nilas_shards::memory_page_bytes() as u64);
     let limit = getrlimit(Resource::Memlock).current;
     let summary = format!(
         "RLIMIT_MEMLOCK is {}; io_uring needs {}",
@@ -191,4 +197,21 @@ fn check_text(check: &Check) -> String {
         }
     };
     format!("{}{:13}{text}\n", style.paint(&format!("{label:9}")), check.name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_advised_locked_memory_covers_a_ring_with_pages_of_any_size() {
+        let options = nilas_shards::RingOptions::default();
+        let (entries, buffers) = (u64::from(options.entries), u64::from(options.head_buffers));
+        // Four completions of 16 bytes and an index for each entry, behind a header.
+        let allocations = [KIB + entries * (4 * 16 + 4), entries * 64, buffers * 16];
+        for page_bytes in [4 * KIB, 16 * KIB, 64 * KIB] {
+            let locked: u64 = allocations.iter().map(|it| it.next_multiple_of(page_bytes)).sum();
+            assert!(ring_locked_bytes(page_bytes) >= locked, "pages of {page_bytes}");
+        }
+    }
 }

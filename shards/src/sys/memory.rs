@@ -173,8 +173,14 @@ impl SlotMemory {
     }
 
     /// Whether slots can be given new pages: not if they share pages, or if the memory is locked.
-    pub(crate) fn probe_replacing(&mut self) -> io::Result<()> {
-        // Not the first one, which begins a page whatever its size.
+    pub(crate) fn probe_replacing(&mut self, page_bytes: usize) -> io::Result<()> {
+        if !self.slot_bytes.is_multiple_of(page_bytes) {
+            let slot_bytes = self.slot_bytes;
+            let cause = format!(
+                "sectors of {slot_bytes} bytes share the kernel's pages of {page_bytes} bytes"
+            );
+            return Err(io::Error::new(io::ErrorKind::Unsupported, cause));
+        }
         self.replace_pages(SlotNumber(1))
     }
 
@@ -209,7 +215,7 @@ impl SlotMemory {
     fn advise(&mut self, slots: Range<usize>, advice: libc::c_int) -> io::Result<()> {
         assert!(slots.start < slots.end && slots.end <= self.slots.len(), "the slots exist");
         // SAFETY: the range is within the mapping, and only `replace_pages` changes bytes, to which nothing refers.
-        // The kernel refuses a start within a page, so the probe has shown that slots are whole pages.
+        // The probe has shown that slots are whole pages.
         super::socket::check(unsafe {
             let start = self.shared.mapping.base.add(slots.start * self.slot_bytes);
             libc::madvise(start.as_ptr().cast(), slots.len() * self.slot_bytes, advice)

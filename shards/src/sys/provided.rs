@@ -9,7 +9,7 @@ use std::ptr::NonNull;
 use std::rc::Rc;
 use std::sync::atomic::{AtomicU16, Ordering};
 
-const PAGE_BYTES: usize = 4096;
+use super::page::memory_page_bytes;
 
 /// Equal buffers in one piece of memory.
 pub(crate) struct BufferPool {
@@ -31,22 +31,27 @@ impl BufferPool {
     /// `count` buffers that this process hands out itself.
     pub(crate) fn listed(count: u16, buffer_bytes: usize) -> Rc<BufferPool> {
         let free = Free::List(RefCell::new((0..count).rev().collect()));
-        Rc::new(BufferPool::new(count, buffer_bytes, free))
+        Rc::new(BufferPool::new(count, buffer_bytes, free, memory_page_bytes()))
     }
 
     /// `count` buffers, a power of two, that a kernel's ring will take from `ring_address`.
     pub(crate) fn for_kernel(count: u16, buffer_bytes: usize) -> Rc<BufferPool> {
+        BufferPool::for_kernel_with_pages(count, buffer_bytes, memory_page_bytes())
+    }
+
+    /// The kernel refuses a ring that does not begin at one of its pages (`EINVAL`).
+    fn for_kernel_with_pages(count: u16, buffer_bytes: usize, page_bytes: usize) -> Rc<BufferPool> {
         assert!(count.is_power_of_two(), "the kernel's ring of buffers is a power of two");
-        let ring = Pages::new(usize::from(count) * size_of::<BufRingEntry>());
+        let ring = Pages::new(usize::from(count) * size_of::<BufRingEntry>(), page_bytes);
         let free = Free::Kernel { ring, tail: Cell::new(0) };
-        let pool = BufferPool::new(count, buffer_bytes, free);
+        let pool = BufferPool::new(count, buffer_bytes, free, page_bytes);
         (0..count).for_each(|number| pool.give_back(number));
         Rc::new(pool)
     }
 
-    fn new(count: u16, buffer_bytes: usize, free: Free) -> BufferPool {
+    fn new(count: u16, buffer_bytes: usize, free: Free, page_bytes: usize) -> BufferPool {
         BufferPool {
-            memory: Pages::new(usize::from(count) * buffer_bytes),
+            memory: Pages::new(usize::from(count) * buffer_bytes, page_bytes),
             buffer_bytes,
             held: vec![Cell::new(false); usize::from(count)],
             held_count: Cell::new(0),
@@ -168,16 +173,17 @@ impl fmt::Debug for HeldBuffer {
     }
 }
 
-/// Zeroed memory that begins at a page.
+/// Zeroed memory in whole pages. The kernel pins whole pages, so no other allocation shares one.
 struct Pages {
     start: NonNull<u8>,
     layout: Layout,
 }
 
 impl Pages {
-    fn new(size_bytes: usize) -> Pages {
-        let layout = Layout::from_size_align(size_bytes.max(1), PAGE_BYTES)
-            .expect("far below the address space");
+    fn new(size_bytes: usize, page_bytes: usize) -> Pages {
+        let layout = Layout::from_size_align(size_bytes.max(1), page_bytes)
+            .expect("far below the address space")
+            .pad_to_align();
         // SAFETY: the layout's size is not zero.
         let start = unsafe { alloc_zeroed(layout) };
         let start = NonNull::new(start).unwrap_or_else(|| handle_alloc_error(layout));
@@ -208,6 +214,22 @@ mod tests {
         drop(second);
         assert_eq!(pool.free_count(), 1);
         assert!(pool.take().is_some());
+    }
+
+    #[test]
+    fn the_kernels_ring_fills_whole_pages_of_any_size() {
+        for page_bytes in [4 << 10, 16 << 10, 64 << 10] {
+            // Many at once, since one may be aligned by chance.
+            let pools: Vec<_> =
+                (0..16).map(|_| BufferPool::for_kernel_with_pages(256, 64, page_bytes)).collect();
+            for pool in &pools {
+                let Free::Kernel { ring, .. } = &pool.free else {
+                    unreachable!("made for the kernel")
+                };
+                assert_eq!(pool.ring_address().map(|it| it % page_bytes as u64), Some(0));
+                assert_eq!(ring.layout.size(), page_bytes);
+            }
+        }
     }
 
     #[test]

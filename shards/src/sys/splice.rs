@@ -81,3 +81,19 @@ impl Pipe {
 fn count(result: isize) -> io::Result<usize> {
     usize::try_from(result).map_err(|_| io::Error::last_os_error())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::parts::HEAD_BUFFER_BYTES;
+
+    /// A pipe has one slot for each page of its size, and a partly used page takes a whole slot.
+    #[test]
+    fn a_whole_send_fits_the_pipe_with_pages_of_any_size() {
+        for page_bytes in [4 << 10, 16 << 10, 64 << 10] {
+            let body_pages = READ_BYTES_MAX as usize / page_bytes + 1;
+            let pages = HEAD_BUFFER_BYTES.div_ceil(page_bytes) + body_pages;
+            assert!(pages <= PIPE_BYTES as usize / page_bytes, "pages of {page_bytes}");
+        }
+    }
+}
