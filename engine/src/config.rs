@@ -73,7 +73,7 @@ pub struct Inputs {
     pub arguments: Vec<String>,
     /// The environment.
     pub variables: Vec<(String, String)>,
-    /// Cores that this process may run on.
+    /// Cores that this process may use, within its CPU quota.
     pub cores: usize,
 }
 
@@ -165,6 +165,8 @@ pub struct ServerConfig {
     pub ring: RingChoice,
     /// Whether shards are pinned to cores.
     pub pin: bool,
+    /// Whether `pin` was not configured, so that a CPU quota may turn it off.
+    pub pin_is_default: bool,
     /// The NUMA nodes of those cores: `all`, or a list such as `0-1,3`.
     pub numa_nodes: Option<String>,
     /// Whether large, hot ranges are spliced to sockets.

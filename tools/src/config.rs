@@ -29,7 +29,7 @@ impl ConfigSource {
         let inputs = Inputs {
             arguments: file.chain(self.server_flags.iter().cloned()).collect(),
             variables: variables.collect(),
-            cores: nilas_shards::usable_cores().map_or(1, |cores| cores.len().max(1)),
+            cores: nilas_shards::available_cores(),
         };
         match config::load(&inputs) {
             Ok(Order::Run { config, .. }) => Ok(config),

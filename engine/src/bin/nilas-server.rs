@@ -14,7 +14,7 @@ use nilas_engine::config::{self, Config, Inputs, Order};
 use nilas_engine::node::Node;
 use nilas_engine::reload::{ReloadTargets, Reloader};
 use nilas_engine::startup::{self, LogLevel, connect};
-use nilas_shards::{ProbeReport, usable_cores};
+use nilas_shards::{ProbeReport, available_cores};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// Signals closer together are one: supervisors send it to the process and to its group.
@@ -56,7 +56,7 @@ fn inputs() -> Inputs {
     Inputs {
         arguments: std::env::args_os().skip(1).map(text).collect(),
         variables: std::env::vars_os().map(|(name, value)| (text(name), text(value))).collect(),
-        cores: usable_cores().map_or(1, |cores| cores.len().max(1)),
+        cores: available_cores(),
     }
 }
 

@@ -101,6 +101,7 @@ fn server(reader: &Reader<'_>, stores: Stores<'_>, cores: usize) -> ServerConfig
             _ => RingChoice::Auto,
         },
         pin: matches!(reader.value("server", "pin"), Value::Boolean(true)),
+        pin_is_default: reader.is_default("server", "pin"),
         numa_nodes: reader.optional_text("server", "numa_nodes"),
         zero_copy: matches!(reader.value("server", "zero_copy"), Value::Boolean(true)),
         domains: match reader.value("server", "domains") {

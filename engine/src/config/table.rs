@@ -70,12 +70,13 @@ pub static KEYS: &[Key] = &[
         "The user that a node started as root switches to once it has read its configuration. Ports below 1024 \
          can still be bound."),
     key("server", "shards", Kind::CountOrAuto { max: 1024 }, Some("auto"),
-        "Serving threads. auto: one a core, leaving one core in four or more to the control \
-         threads, and no more than the budgets can feed.").short("shards"),
+        "Serving threads. auto: one for each usable core, or for each whole core of a smaller CPU quota, \
+         leaving one core in four or more to the control threads, and no more than the budgets can feed.").short("shards"),
     key("server", "ring", Kind::Choice(&["auto", "io_uring", "epoll"]), Some("auto"),
         "How the kernel is asked. auto: io_uring where it is allowed, else epoll.").short("ring"),
     key("server", "pin", Kind::Boolean, Some("true"),
-        "Whether each shard stays on one core."),
+        "Whether each shard stays on one core. Under a CPU quota below the usable cores, shards are pinned only \
+         if this or server.numa_nodes is set."),
     key("server", "numa_nodes", Kind::Text, None,
         "NUMA nodes over which shards, and so their memory, are spread evenly: all, or a list such as 0 or \
          0-1,3. Without it, shards take the usable cores in order."),

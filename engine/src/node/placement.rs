@@ -10,9 +10,20 @@ const NODES: &str = "/sys/devices/system/node";
 
 /// A core for each shard, or none where shards are not pinned. An error says what to change.
 pub(super) fn shard_cores(server: &ServerConfig) -> Result<Vec<usize>, String> {
+    let quota_cores = nilas_shards::cpu_quota_cores();
+    let is_pinned = is_pinned(server, quota_cores.is_some());
+    if let Some(cores) = quota_cores {
+        let shards = server.shard_count;
+        tracing::info!(
+            cores,
+            shards,
+            pinned = is_pinned,
+            "a CPU quota limits the cores that this node can use"
+        );
+    }
     let shards = usize::from(server.shard_count);
     let usable = || nilas_shards::usable_cores().map_err(|error| error.to_string());
-    match (server.pin, &server.numa_nodes) {
+    match (is_pinned, &server.numa_nodes) {
         (false, None) => Ok(Vec::new()),
         (false, Some(_)) => Err("server.numa_nodes needs server.pin = true".to_owned()),
         // More shards than cores share them in turn.
@@ -20,6 +31,12 @@ pub(super) fn shard_cores(server: &ServerConfig) -> Result<Vec<usize>, String> {
         (true, Some(nodes)) => spread(Path::new(NODES), nodes, &usable()?, shards)
             .map_err(|cause| format!("server.numa_nodes = {nodes:?}: {cause}")),
     }
+}
+
+/// Under a quota the cores are shared with other containers, and every node on the machine would choose the same first
+/// ones. There, shards are pinned only if the configuration asks for it.
+fn is_pinned(server: &ServerConfig, has_quota: bool) -> bool {
+    server.pin && !(has_quota && server.pin_is_default && server.numa_nodes.is_none())
 }
 
 /// Deals shards out over `nodes` in turn. `folder` is laid out as the kernel's is.
@@ -64,6 +81,22 @@ fn list(text: &str) -> Option<Vec<usize>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::config::{Inputs, Order, load};
+
+    #[test]
+    fn under_a_cpu_quota_shards_are_pinned_only_on_request() {
+        for (flag, without_quota, with_quota) in [
+            ("--shards=1", true, false),
+            ("--server.pin=true", true, true),
+            ("--server.pin=false", false, false),
+            ("--server.numa_nodes=all", true, true),
+        ] {
+            let inputs = Inputs { arguments: vec![flag.to_owned()], ..Inputs::default() };
+            let Ok(Order::Run { config, .. }) = load(&inputs) else { panic!("{flag} is valid") };
+            let pinned = [false, true].map(|has_quota| is_pinned(&config.server, has_quota));
+            assert_eq!(pinned, [without_quota, with_quota], "{flag}");
+        }
+    }
 
     #[test]
     fn shards_are_dealt_over_the_chosen_nodes() {

@@ -33,9 +33,9 @@ mod refusal;
 mod report;
 mod restart;
 mod settle;
+mod small_objects;
 mod terms;
 mod throttle;
-mod small_objects;
 mod written;
 
 use nilas_shards::RingBody;

@@ -2,7 +2,7 @@
 
 use super::RingChoice;
 use crate::endpoint::EndpointKey;
-use crate::pin::usable_cores;
+use crate::pin::{cpu_quota_cores, usable_cores};
 use crate::ring::kernel::KernelRing;
 use crate::ring::{Operation, Outcome, Ring, RingOptions, RingWait, Token};
 use crate::sys::limit::{self, Limit};
@@ -27,6 +27,8 @@ pub(super) struct Facts {
     /// After it was raised.
     pub(super) open_files: Option<Limit>,
     pub(super) cores: Option<usize>,
+    /// Where a CPU quota allows fewer than that.
+    pub(super) quota_cores: Option<usize>,
 }
 
 /// At which step io_uring was refused, and the kernel's answer.
@@ -55,6 +57,7 @@ pub(super) fn gather(choice: RingChoice) -> Facts {
         locked_memory: limit::locked_memory().ok(),
         open_files,
         cores: usable_cores().ok().map(|cores| cores.len()),
+        quota_cores: cpu_quota_cores(),
     }
 }
 

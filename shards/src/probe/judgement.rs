@@ -33,7 +33,10 @@ pub(super) fn judge(
         }
     }
     findings.extend(facts.open_files.and_then(few_files));
-    findings.extend(facts.cores.and_then(|cores| few_cores(cores, wanted_shards)));
+    findings.extend(match facts.quota_cores {
+        Some(cores) => small_quota(cores, wanted_shards),
+        None => facts.cores.and_then(|cores| few_cores(cores, wanted_shards)),
+    });
     Ok(ProbeReport { ring, findings })
 }
 
@@ -156,6 +159,15 @@ fn few_cores(cores: usize, wanted_shards: usize) -> Option<Finding> {
     })
 }
 
+fn small_quota(cores: usize, wanted_shards: usize) -> Option<Finding> {
+    (cores < wanted_shards).then(|| Finding {
+        cause: format!("{wanted_shards} shards are configured, and the control group's CPU quota is enough for {cores}."),
+        consequence: "Under load the kernel pauses all shards until the quota's next period.".to_owned(),
+        cure: "Set server.shards to auto, or raise the CPU limit (`--cpus` in Docker, CPUQuota= in systemd).".to_owned(),
+        severity: Severity::Warning,
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -168,6 +180,7 @@ mod tests {
             locked_memory: Some(Limit { soft: 65_536, hard: 65_536 }),
             open_files: Some(Limit { soft: 524_288, hard: 524_288 }),
             cores: Some(4),
+            quota_cores: None,
         }
     }
 
@@ -217,6 +230,20 @@ mod tests {
             let error = judge(RingChoice::IoUring, 4, &facts).expect_err("io_uring was demanded");
             assert_eq!(error.0.cause, finding.cause);
             assert_eq!(error.0.severity, Severity::Fatal);
+        }
+    }
+
+    #[test]
+    fn more_shards_than_the_cpu_quota_allows_are_a_warning() {
+        let facts = Facts { quota_cores: Some(2), ..healthy() };
+        let findings =
+            |shards| judge(RingChoice::Auto, shards, &facts).expect("it starts").findings;
+        assert_eq!(findings(2), []);
+        for shards in [3, 5] {
+            let [finding] = &findings(shards)[..] else {
+                panic!("one finding for {shards} shards")
+            };
+            assert!(finding.cause.contains("CPU quota is enough for 2"), "{finding}");
         }
     }
 
