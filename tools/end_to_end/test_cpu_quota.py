@@ -67,6 +67,7 @@ def run(folder, cores, *flags):
 def test_auto_runs_one_unpinned_shard_for_each_whole_core_of_the_quota(tmp_path, cores):
     shards, log = run(tmp_path, cores)
     assert shards == [CORES]
+    assert "cores within the CPU quota: 1" in log
     assert "a CPU quota limits the cores" in log and "pauses all shards" not in log
 
 

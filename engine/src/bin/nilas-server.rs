@@ -153,6 +153,9 @@ fn welcome(config: &Config, node: &Node, admin_address: std::net::SocketAddr) ->
     );
     let dashboard = nilas_engine::admin::dashboard_url(admin_address, config.server.admin_uses_tls);
     text.push_str(&format!("  dashboard: {dashboard}\n"));
+    if let Some(cores) = nilas_shards::cpu_quota_cores() {
+        text.push_str(&format!("  cores within the CPU quota: {cores}\n"));
+    }
     for proxy in node.proxies() {
         text.push_str(&format!(
             "  catalog proxy for {}: http://{}\n",

@@ -1,13 +1,17 @@
 //! After a clean restart the newest objects are still hits, however many came before them.
 
 use std::ops::Range;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use nilas_shards::RingBody;
 
+use crate::client::TestClient;
 use crate::node::TestNode;
 use crate::origin::WritableOrigin;
 use crate::time::eventually;
 use crate::{node_before, noise, target};
+
+const READERS: usize = 8;
 
 /// Reads `count` objects through two shards, and the `newest` of them again after each of two restarts.
 fn newest_survive(ring: RingBody, (count, bytes): (u64, usize), newest: u64) {
@@ -27,20 +31,33 @@ fn newest_survive(ring: RingBody, (count, bytes): (u64, usize), newest: u64) {
         eventually("it has recovered", || !node.node().metrics().is_recovering());
         node
     };
-    let misses = |node: &TestNode, numbers: Range<u64>| {
-        let (before, mut client) = (node.origin_requests(), node.client());
-        for number in numbers {
-            assert!(client.get(&path(number), &[]).body == noise(number, bytes), "{number}");
-        }
-        node.origin_requests() - before
+    let read = |node: &TestNode, numbers: Range<u64>| {
+        let next = AtomicU64::new(numbers.start);
+        let reader = |mut client: TestClient| {
+            let next = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
+            for number in next.take_while(|number| *number < numbers.end) {
+                assert!(client.get(&path(number), &[]).body == noise(number, bytes), "{number}");
+            }
+        };
+        std::thread::scope(|scope| {
+            for client in (0..READERS).map(|_| node.client()) {
+                scope.spawn(|| reader(client));
+            }
+        });
     };
+    let newest = count - newest..count;
+    let fetches = || newest.clone().map(|number| origin.reads(&path(number))).sum::<usize>();
     let mut node = start();
-    misses(&node, 0..count);
-    assert_eq!(misses(&node, count - newest..count), 0, "before a restart");
+    read(&node, 0..count);
+    // Whatever had left memory without being admitted is fetched a second time, and admitted now.
+    read(&node, newest.clone());
+    let before = fetches();
+    assert!(before < newest.clone().count() * 11 / 10, "{before} fetches before a restart");
     for restart in 1..=2 {
         drop(node);
         node = start();
-        assert_eq!(misses(&node, count - newest..count), 0, "after restart {restart}");
+        read(&node, newest.clone());
+        assert_eq!(fetches(), before, "after restart {restart}");
     }
 }
 

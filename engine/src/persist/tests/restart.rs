@@ -526,7 +526,8 @@ fn more_mappings_than_the_journal_has_room_for_leave_it_room_to_work() {
 fn a_checkpoint_that_cannot_hold_all_mappings_keeps_the_newest() {
     const KEYS: usize = 6000;
     let disk = Disk::simulated(1, 1);
-    let mut bench = started(&disk);
+    let mut bench = disk.start();
+    bench.recover();
     for number in 0..KEYS {
         bench.learn(&key(number), 5);
         if number % 200 == 199 {
@@ -538,7 +539,7 @@ fn a_checkpoint_that_cannot_hold_all_mappings_keeps_the_newest() {
         bench.stop();
         bench = started(&disk);
         assert_eq!((KEYS - 2000..KEYS).filter(|it| bench.find(&key(*it)).is_none()).count(), 0);
-        assert!(bench.find(&key(0)).is_none(), "the journal has room for all");
+        assert!(bench.find(&key(0)).is_none(), "the oldest have no room");
     }
 }
 
@@ -546,7 +547,8 @@ fn a_checkpoint_that_cannot_hold_all_mappings_keeps_the_newest() {
 fn mappings_that_found_the_journals_queue_full_survive_a_clean_stop() {
     const KEYS: usize = 3000;
     let disk = Disk::simulated(2, 1);
-    let bench = started(&disk);
+    let bench = disk.start();
+    bench.recover();
     (0..KEYS).for_each(|number| drop(bench.learn(&key(number), 5)));
     assert!(bench.usage(0).dropped_entries > 0, "the queue was never full");
     bench.stop();
