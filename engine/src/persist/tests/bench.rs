@@ -189,7 +189,7 @@ impl Bench {
     pub fn run<T: 'static>(&self, future: impl Future<Output = T> + 'static) -> T {
         let output = Rc::new(RefCell::new(None));
         let told = Rc::clone(&output);
-        self.shards[0].spawn(async move { *told.borrow_mut() = Some(future.await) });
+        self.shards[0].spawn_caller(async move { *told.borrow_mut() = Some(future.await) });
         self.turn_until(|| output.borrow_mut().take())
     }
 
