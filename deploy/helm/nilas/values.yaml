@@ -17,7 +17,7 @@ existingSecret: ""
 # times and the paths of its volumes.
 config:
   server:
-    # Match resources.requests.cpu: `auto` would count the host's cores.
+    # Match resources.requests.cpu: without a CPU limit, `auto` would count the host's cores.
     shards: 2
     # Turn it on with the kubelet's static CPU policy.
     pin: false
