@@ -4,6 +4,7 @@
 
 mod decode;
 mod error;
+mod layout;
 mod name_mapping;
 mod schema;
 #[cfg(test)]
@@ -73,8 +74,8 @@ pub struct RowGroup {
 /// A leaf column.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Column {
-    /// Its field id, which stays through renames and moves; `None` where the file has none and no name
-    /// mapping gives one: then the path is all that is known.
+    /// Its field id, which stays through renames and moves, or else that of the nearest group around it, as for the
+    /// parts of a variant. `None` where neither the file nor a name mapping gives one.
     pub field_id: Option<i32>,
     /// The names from the root, joined by dots.
     pub path: Box<str>,

@@ -6,9 +6,9 @@ use crate::fault::Fault;
 /// The store that a location speaks of. Several schemes may mean one of the configured buckets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Scheme {
-    /// `s3`, and `s3a` and `s3n` of Hadoop.
+    /// `s3`, Hadoop's `s3a` and `s3n`, and `oss` and `r2`, which engines read through the S3 API.
     S3,
-    /// `gs`.
+    /// `gs` and `gcs`.
     Gs,
     /// `abfs`, `abfss`, `wasb` and `wasbs`: `container@account`.
     Azure,
@@ -21,7 +21,10 @@ const SCHEMES: &[(&str, Scheme)] = &[
     ("s3", Scheme::S3),
     ("s3a", Scheme::S3),
     ("s3n", Scheme::S3),
+    ("oss", Scheme::S3),
+    ("r2", Scheme::S3),
     ("gs", Scheme::Gs),
+    ("gcs", Scheme::Gs),
     ("abfs", Scheme::Azure),
     ("abfss", Scheme::Azure),
     ("wasb", Scheme::Azure),
@@ -118,10 +121,11 @@ mod tests {
 
     #[test]
     fn every_scheme_gives_bucket_and_key() {
-        for scheme in ["s3", "s3a", "s3n", "S3"] {
+        for scheme in ["s3", "s3a", "s3n", "oss", "r2", "S3"] {
             check(&format!("{scheme}://b/k/x.parquet"), Scheme::S3, "b", "k/x.parquet");
         }
         check("gs://b/k", Scheme::Gs, "b", "k");
+        check("gcs://b/k", Scheme::Gs, "b", "k");
         for scheme in ["abfs", "abfss", "wasb", "wasbs"] {
             let text = format!("{scheme}://c@a.dfs.core.windows.net/k/x");
             check(&text, Scheme::Azure, "c", "k/x");
@@ -153,7 +157,7 @@ mod tests {
 
     #[test]
     fn what_names_no_bucket_is_a_fault() {
-        for text in ["", "s3:///k", "s3:/b/k", "abfs://@a/k", "hdfs://n/k", "oss://b/k"] {
+        for text in ["", "s3:///k", "s3:/b/k", "abfs://@a/k", "hdfs://n/k", "ftp://b/k"] {
             let fault = Location::parse(text).expect_err(text);
             assert_eq!(fault.path(), text);
         }

@@ -5,6 +5,7 @@
 mod document;
 mod field;
 mod inflate;
+mod json;
 mod snapshot;
 #[cfg(test)]
 mod tests;
@@ -140,9 +141,13 @@ impl TableMetadata {
         self.uuid.as_deref().unwrap_or(&self.location)
     }
 
-    /// Field ids for files that were written without them, where the table has a sound mapping.
+    /// Field ids for files that were written without them: by the table's name mapping or, if it has none, by the
+    /// names of its current schema. `None` if the mapping is invalid, which is among [`TableMetadata::faults`].
     pub fn name_mapping(&self) -> Option<Arc<NameMapping>> {
-        NameMapping::parse(self.property("schema.name-mapping.default")?).ok().map(Arc::new)
+        match self.property("schema.name-mapping.default") {
+            Some(text) => NameMapping::parse(text).ok().map(Arc::new),
+            None => Some(Arc::new(NameMapping::of_schema(&self.fields))),
+        }
     }
 
     /// The age from which its snapshots may be expired.

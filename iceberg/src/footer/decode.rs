@@ -1,13 +1,13 @@
 //! A footer's Thrift into a [`Footer`]. Only what tells whose bytes a range holds is read; statistics,
-//! encodings and key-values are stepped over.
-
-use nilas_base::ByteRange;
+//! encodings and key-values are stepped over. So is a field of an unexpected type, as in Thrift's generated
+//! readers: some writers have used field numbers that the format assigned later.
 
 use super::error::{FooterError, Result};
+use super::layout::{Chunk, Layout};
 use super::name_mapping::NameMapping;
 use super::schema::{leaves, read_nodes};
-use super::thrift::{Field, Thrift};
-use super::{Column, Footer, Part, RowGroup, Span};
+use super::thrift::{Field, Kind, Thrift};
+use super::{Footer, RowGroup, TRAILER_BYTES};
 
 /// Column chunks of a file: a thousand columns by a thousand row groups. Bounds what a footer of many
 /// small lies can make of its 64 MiB.
@@ -19,69 +19,38 @@ pub(super) fn decode(
     footer_start: u64,
     names: Option<&NameMapping>,
 ) -> Result<Footer> {
-    let mut decoder = Decoder { footer_start, ..Decoder::default() };
-    let mut rows = 0;
+    let layout = Layout::new(footer_start, footer_start + bytes.len() as u64 + TRAILER_BYTES);
+    let mut decoder = Decoder { layout, row_groups: Vec::new(), chunks: 0, width: None };
+    let (mut rows, mut columns) = (0, None);
     Thrift::new(bytes).fields(|thrift, field| {
-        match field.id {
-            2 if decoder.columns.is_some() => {
+        match (field.id, field.kind) {
+            (2, Kind::List) if columns.is_some() => {
                 return Err(FooterError::Damaged("it has two schemas"));
             }
-            2 => decoder.columns = Some(leaves(&read_nodes(thrift, field)?, names)?),
-            3 => rows = unsigned(thrift.integer(field)?)?,
-            4 => thrift.structures(field, |thrift| decoder.read_row_group(thrift))?,
+            (2, Kind::List) => columns = Some(leaves(&read_nodes(thrift, field)?, names)?),
+            (3, Kind::Integer) => rows = count(thrift.integer(field)?),
+            (4, Kind::List) => thrift.structures(field, |thrift| decoder.read_row_group(thrift))?,
             _ => thrift.skip(field)?,
         }
         Ok(())
     })?;
-    let Decoder { columns, row_groups, mut spans, .. } = decoder;
+    let Decoder { layout, row_groups, width, .. } = decoder;
     let columns = columns.ok_or(FooterError::Damaged("it has no schema"))?;
-    spans.sort_unstable_by_key(|span| (span.range.start, span.range.end));
-    close_open_spans(&mut spans, footer_start);
-    spans.retain(|span| !span.range.is_empty());
-    if spans.windows(2).any(|pair| pair[0].range.end > pair[1].range.start) {
-        return Err(FooterError::Damaged("two of its ranges overlap"));
+    if width.is_some_and(|width| width as usize != columns.len()) {
+        return Err(WRONG_WIDTH);
     }
-    Ok(Footer { rows, row_groups, columns, spans, start: footer_start })
+    Ok(Footer { rows, row_groups, columns, spans: layout.into_spans()?, start: footer_start })
 }
 
-/// The end of a range whose length is not told: all up to what follows.
-const OPEN: u64 = u64::MAX;
+const WRONG_WIDTH: FooterError =
+    FooterError::Damaged("a row group does not have the columns of the schema");
 
-/// Writers before format 2.10 do not tell the length of a Bloom filter.
-fn close_open_spans(spans: &mut [Span], footer_start: u64) {
-    let mut next = footer_start;
-    for span in spans.iter_mut().rev() {
-        if span.range.end == OPEN {
-            span.range.end = next.max(span.range.start);
-        }
-        next = span.range.start;
-    }
-}
-
-#[derive(Default)]
 struct Decoder {
-    footer_start: u64,
-    columns: Option<Vec<Column>>,
+    layout: Layout,
     row_groups: Vec<RowGroup>,
-    spans: Vec<Span>,
     chunks: usize,
-}
-
-/// What a column chunk says of its places; offsets and lengths as they are written.
-#[derive(Default)]
-struct Chunk {
-    elsewhere: bool,
-    data: Option<Place>,
-    dictionary: Option<i64>,
-    offset_index: Place,
-    column_index: Place,
-    bloom_filter: Place,
-}
-
-#[derive(Clone, Copy, Default)]
-struct Place {
-    offset: Option<i64>,
-    length: Option<i64>,
+    /// Columns in each row group so far. The schema may come after the row groups.
+    width: Option<u32>,
 }
 
 impl Decoder {
@@ -89,118 +58,71 @@ impl Decoder {
         if self.row_groups.len() == CHUNKS_MAX {
             return Err(too_many_chunks());
         }
-        let mut rows = 0;
-        let mut column = 0;
+        let row_group = self.row_groups.len() as u32;
+        let (mut rows, mut column) = (0, 0);
         thrift.fields(|thrift, field| {
-            match field.id {
-                1 => thrift.structures(field, |thrift| {
-                    self.read_chunk(thrift, column)?;
+            match (field.id, field.kind) {
+                (1, Kind::List) => thrift.structures(field, |thrift| {
+                    self.chunks += 1;
+                    if self.chunks > CHUNKS_MAX {
+                        return Err(too_many_chunks());
+                    }
+                    self.layout.add(row_group, column, &read_chunk(thrift)?)?;
                     column += 1;
                     Ok(())
                 })?,
-                3 => rows = unsigned(thrift.integer(field)?)?,
+                (3, Kind::Integer) => rows = count(thrift.integer(field)?),
                 _ => thrift.skip(field)?,
             }
             Ok(())
         })?;
-        let columns = self.columns.as_ref().map_or(0, Vec::len);
-        if column as usize != columns {
-            return Err(FooterError::Damaged("a row group has not the schema's columns"));
+        if *self.width.get_or_insert(column) != column {
+            return Err(WRONG_WIDTH);
         }
         self.row_groups.push(RowGroup { rows });
         Ok(())
     }
-
-    fn read_chunk(&mut self, thrift: &mut Thrift<'_>, column: u32) -> Result<()> {
-        self.chunks += 1;
-        if self.chunks > CHUNKS_MAX {
-            return Err(too_many_chunks());
-        }
-        let chunk = Chunk::read(thrift)?;
-        if chunk.elsewhere {
-            return Ok(());
-        }
-        if let Some(data) = chunk.data {
-            let place = with_dictionary(data, chunk.dictionary);
-            self.push(column, Part::Data, place)?;
-        }
-        self.push(column, Part::OffsetIndex, chunk.offset_index)?;
-        self.push(column, Part::ColumnIndex, chunk.column_index)?;
-        self.push(column, Part::BloomFilter, chunk.bloom_filter)
-    }
-
-    fn push(&mut self, column: u32, part: Part, place: Place) -> Result<()> {
-        let Some(offset) = place.offset else { return Ok(()) };
-        let start = unsigned(offset)?;
-        let end = match place.length {
-            Some(length) => start.checked_add(unsigned(length)?),
-            None if part == Part::BloomFilter => Some(OPEN),
-            None => return Err(FooterError::Damaged("a range has no length")),
-        };
-        let end = end.ok_or(FooterError::Damaged("a range has no end"))?;
-        if start > self.footer_start || (end > self.footer_start && end != OPEN) {
-            return Err(FooterError::Damaged("a range ends behind the data"));
-        }
-        let row_group = self.row_groups.len() as u32;
-        self.spans.push(Span { row_group, column, part, range: ByteRange { start, end } });
-        Ok(())
-    }
 }
 
-impl Chunk {
-    fn read(thrift: &mut Thrift<'_>) -> Result<Chunk> {
-        let mut chunk = Chunk::default();
-        thrift.fields(|thrift, field| {
-            match field.id {
-                // The chunk is in another file.
-                1 => chunk.elsewhere = !thrift.binary(field)?.is_empty(),
-                3 => chunk.read_metadata(thrift, field)?,
-                4 => chunk.offset_index.offset = Some(thrift.integer(field)?),
-                5 => chunk.offset_index.length = Some(thrift.integer(field)?),
-                6 => chunk.column_index.offset = Some(thrift.integer(field)?),
-                7 => chunk.column_index.length = Some(thrift.integer(field)?),
-                _ => thrift.skip(field)?,
+fn read_chunk(thrift: &mut Thrift<'_>) -> Result<Chunk> {
+    let mut chunk = Chunk::default();
+    thrift.fields(|thrift, field| {
+        match (field.id, field.kind) {
+            (1, Kind::Binary) => chunk.names_file = !thrift.binary(field)?.is_empty(),
+            (3, Kind::Structure) => read_metadata(thrift, field, &mut chunk)?,
+            (4, Kind::Integer) => chunk.offset_index.offset = Some(thrift.integer(field)?),
+            (5, Kind::Integer) => chunk.offset_index.length = Some(thrift.integer(field)?),
+            (6, Kind::Integer) => chunk.column_index.offset = Some(thrift.integer(field)?),
+            (7, Kind::Integer) => chunk.column_index.length = Some(thrift.integer(field)?),
+            (8, Kind::Structure) | (9, Kind::Binary) => {
+                chunk.is_encrypted = true;
+                thrift.skip(field)?;
             }
-            Ok(())
-        })?;
-        Ok(chunk)
-    }
-
-    /// Absent where the column is encrypted and the footer is not: such a chunk's place is unknown.
-    fn read_metadata(&mut self, thrift: &mut Thrift<'_>, field: Field) -> Result<()> {
-        let mut data = Place::default();
-        thrift.structure(field, |thrift, field| {
-            match field.id {
-                7 => data.length = Some(thrift.integer(field)?),
-                9 => data.offset = Some(thrift.integer(field)?),
-                11 => self.dictionary = Some(thrift.integer(field)?),
-                14 => self.bloom_filter.offset = Some(thrift.integer(field)?),
-                15 => self.bloom_filter.length = Some(thrift.integer(field)?),
-                _ => thrift.skip(field)?,
-            }
-            Ok(())
-        })?;
-        if data.offset.is_none() || data.length.is_none() {
-            return Err(FooterError::Damaged("a column chunk has no place"));
+            _ => thrift.skip(field)?,
         }
-        self.data = Some(data);
         Ok(())
-    }
+    })?;
+    Ok(chunk)
 }
 
-/// A chunk begins with its dictionary, if it has one. Some writers tell 0, or another chunk's, for none:
-/// a dictionary that would lie outside the chunk is not believed.
-fn with_dictionary(data: Place, dictionary: Option<i64>) -> Place {
-    let (Some(offset), Some(length)) = (data.offset, data.length) else { return data };
-    let inside = |at: &i64| *at > 0 && *at < offset && offset.saturating_sub(*at) < length;
-    match dictionary.filter(inside) {
-        Some(dictionary) => Place { offset: Some(dictionary), ..data },
-        None => data,
-    }
+fn read_metadata(thrift: &mut Thrift<'_>, field: Field, chunk: &mut Chunk) -> Result<()> {
+    thrift.structure(field, |thrift, field| {
+        match (field.id, field.kind) {
+            (5, Kind::Integer) => chunk.values = Some(thrift.integer(field)?),
+            (7, Kind::Integer) => chunk.data.length = Some(thrift.integer(field)?),
+            (9, Kind::Integer) => chunk.data.offset = Some(thrift.integer(field)?),
+            (11, Kind::Integer) => chunk.dictionary = Some(thrift.integer(field)?),
+            (14, Kind::Integer) => chunk.bloom_filter.offset = Some(thrift.integer(field)?),
+            (15, Kind::Integer) => chunk.bloom_filter.length = Some(thrift.integer(field)?),
+            _ => thrift.skip(field)?,
+        }
+        Ok(())
+    })
 }
 
-fn unsigned(value: i64) -> Result<u64> {
-    u64::try_from(value).map_err(|_| FooterError::Damaged("a count or place is negative"))
+/// A negative row count means that the writer did not know it.
+fn count(value: i64) -> u64 {
+    u64::try_from(value).unwrap_or(0)
 }
 
 fn too_many_chunks() -> FooterError {

@@ -5,6 +5,7 @@ use nilas_base::HashMap;
 use serde::Deserialize;
 
 use super::error::{FooterError, Result};
+use crate::metadata::Field;
 
 /// Field ids by name, level by level.
 #[derive(Clone, Debug, Default)]
@@ -25,10 +26,8 @@ pub(super) struct MappedField {
 struct Written {
     #[serde(rename = "field-id")]
     field_id: Option<i32>,
-    #[serde(default)]
-    names: Vec<String>,
-    #[serde(default)]
-    fields: Vec<Written>,
+    names: Option<Vec<String>>,
+    fields: Option<Vec<Written>>,
 }
 
 impl NameMapping {
@@ -37,16 +36,48 @@ impl NameMapping {
     /// # Errors
     /// [`FooterError::NameMapping`] where it is not what the specification says.
     pub fn parse(text: &str) -> Result<NameMapping> {
-        serde_json::from_str(text)
-            .map(NameMapping::of)
-            .map_err(|error| FooterError::NameMapping(error.to_string()))
+        // Some tables wrap the list in an object, as in a schema.
+        let written = match text.trim_start().starts_with('{') {
+            true => serde_json::from_str::<Written>(text).map(|it| it.fields.unwrap_or_default()),
+            false => serde_json::from_str::<Vec<Written>>(text),
+        };
+        written.map(NameMapping::of).map_err(|error| FooterError::NameMapping(error.to_string()))
+    }
+
+    /// The mapping that a table's current schema implies.
+    pub(crate) fn of_schema(fields: &[Field]) -> NameMapping {
+        let current = || fields.iter().filter(|field| field.current && !field.path.is_empty());
+        let mut children: HashMap<&str, Vec<&Field>> = HashMap::default();
+        let groups = current().filter(|it| matches!(&*it.type_text, "struct" | "list" | "map"));
+        children.extend(groups.map(|group| (&*group.path, Vec::new())));
+        for field in current() {
+            // A name may itself contain dots.
+            let mut prefixes = field.path.rmatch_indices('.').map(|(at, _)| &field.path[..at]);
+            let parent = prefixes.find(|prefix| children.contains_key(prefix));
+            children.entry(parent.unwrap_or("")).or_default().push(field);
+        }
+        NameMapping::of_children("", &mut children)
+    }
+
+    fn of_children(parent: &str, children: &mut HashMap<&str, Vec<&Field>>) -> NameMapping {
+        let mut mapping = NameMapping::default();
+        for (at, field) in children.remove(parent).into_iter().flatten().enumerate() {
+            let name = &field.path[parent.len() + usize::from(!parent.is_empty())..];
+            let inner = NameMapping::of_children(&field.path, children);
+            mapping.fields.push(MappedField { id: Some(field.id), inner });
+            mapping.by_name.insert(name.to_owned(), at);
+        }
+        mapping
     }
 
     fn of(written: Vec<Written>) -> NameMapping {
         let mut mapping = NameMapping::default();
         for (at, Written { field_id, names, fields }) in written.into_iter().enumerate() {
-            mapping.fields.push(MappedField { id: field_id, inner: NameMapping::of(fields) });
-            mapping.by_name.extend(names.into_iter().map(|name| (name, at)));
+            mapping.fields.push(MappedField {
+                id: field_id,
+                inner: NameMapping::of(fields.unwrap_or_default()),
+            });
+            mapping.by_name.extend(names.into_iter().flatten().map(|name| (name, at)));
         }
         mapping
     }

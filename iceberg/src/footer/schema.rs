@@ -4,12 +4,12 @@
 use super::Column;
 use super::error::{FooterError, Result};
 use super::name_mapping::NameMapping;
-use super::thrift::{Field, Thrift};
+use super::thrift::{Field, Kind, Thrift};
 
 /// Nodes of a schema. The widest tables known have tens of thousands of columns.
 const NODES_MAX: usize = 1 << 17;
 /// Groups within groups.
-const DEPTH_MAX: usize = 64;
+const DEPTH_MAX: usize = 1024;
 /// Text of all paths together: a long name over many leaves would stand in each of them.
 const PATHS_BYTES_MAX: usize = 16 << 20;
 
@@ -18,6 +18,8 @@ const PATHS_BYTES_MAX: usize = 16 << 20;
 pub(super) struct Node<'a> {
     name: &'a [u8],
     children: i64,
+    /// A group without children, which has no column chunk.
+    is_empty_group: bool,
     field_id: Option<i32>,
     shape: Shape,
 }
@@ -35,6 +37,8 @@ struct Open<'m> {
     children_left: i64,
     children_read: u32,
     path_bytes: usize,
+    /// For the leaves below that have none of their own.
+    field_id: Option<i32>,
     mapping: Option<&'m NameMapping>,
     naming: Naming,
 }
@@ -66,18 +70,22 @@ pub(super) fn read_nodes<'a>(thrift: &mut Thrift<'a>, field: Field) -> Result<Ve
 
 fn read_node<'a>(thrift: &mut Thrift<'a>) -> Result<Node<'a>> {
     let mut node = Node::default();
+    let (mut has_type, mut children) = (false, None);
     thrift.fields(|thrift, field| {
-        match field.id {
-            4 => node.name = thrift.binary(field)?,
-            5 => node.children = thrift.integer(field)?,
-            6 => match thrift.integer(field)? {
+        has_type |= field.id == 1;
+        match (field.id, field.kind) {
+            (4, Kind::Binary) => node.name = thrift.binary(field)?,
+            (5, Kind::Integer) => children = Some(thrift.integer(field)?),
+            (6, Kind::Integer) => match thrift.integer(field)? {
                 1 | 2 => node.shape = Shape::Map,
                 3 => node.shape = Shape::List,
                 _ => {}
             },
             // Arrow writes -1 for a field that has none.
-            9 => node.field_id = i32::try_from(thrift.integer(field)?).ok().filter(|id| *id >= 0),
-            10 => thrift.structure(field, |thrift, variant| {
+            (9, Kind::Integer) => {
+                node.field_id = i32::try_from(thrift.integer(field)?).ok().filter(|id| *id >= 0)
+            }
+            (10, Kind::Structure) => thrift.structure(field, |thrift, variant| {
                 match variant.id {
                     2 => node.shape = Shape::Map,
                     3 => node.shape = Shape::List,
@@ -89,6 +97,8 @@ fn read_node<'a>(thrift: &mut Thrift<'a>) -> Result<Node<'a>> {
         }
         Ok(())
     })?;
+    node.children = children.unwrap_or(0);
+    node.is_empty_group = children == Some(0) && !has_type;
     Ok(node)
 }
 
@@ -102,6 +112,7 @@ pub(super) fn leaves(nodes: &[Node<'_>], names: Option<&NameMapping>) -> Result<
         children_left: root.children,
         children_read: 0,
         path_bytes: 0,
+        field_id: None,
         mapping: names,
         naming: Naming::Own,
     }];
@@ -109,7 +120,8 @@ pub(super) fn leaves(nodes: &[Node<'_>], names: Option<&NameMapping>) -> Result<
         while open.last().is_some_and(|group| group.children_left <= 0) {
             open.pop();
         }
-        let group = open.last_mut().ok_or(FooterError::Damaged("a schema node has no parent"))?;
+        // DuckDB ignores nodes after the end of the tree.
+        let Some(group) = open.last_mut() else { break };
         if let Some(inner) = walk.visit(node, group)? {
             open.push(inner);
         }
@@ -132,8 +144,7 @@ struct Walk {
 impl Walk {
     /// Takes one node under `group`; what is returned is the group that it opens.
     fn visit<'m>(&mut self, node: &Node<'_>, group: &mut Open<'m>) -> Result<Option<Open<'m>>> {
-        let name = std::str::from_utf8(node.name);
-        let name = name.map_err(|_| FooterError::Damaged("a column's name is not UTF-8"))?;
+        let name = &*String::from_utf8_lossy(node.name);
         self.path.truncate(group.path_bytes);
         if !self.path.is_empty() {
             self.path.push('.');
@@ -145,19 +156,21 @@ impl Walk {
         let step = step(node, name, group);
         group.children_left -= 1;
         group.children_read += 1;
-        if node.children <= 0 {
-            let mapped = step.known_as.and_then(|known_as| group.mapping?.field(known_as));
-            self.push(node.field_id.or_else(|| mapped?.id))?;
+        let mapped = step.known_as.and_then(|known_as| group.mapping?.field(known_as));
+        let field_id = node.field_id.or_else(|| mapped?.id).or(group.field_id);
+        if node.children <= 0 && !node.is_empty_group {
+            self.push(field_id)?;
             return Ok(None);
         }
         let mapping = match step.known_as {
-            Some(known_as) => group.mapping.and_then(|it| Some(&it.field(known_as)?.inner)),
+            Some(_) => mapped.map(|field| &field.inner),
             None => group.mapping,
         };
         Ok(Some(Open {
             children_left: node.children,
             children_read: 0,
             path_bytes: self.path.len(),
+            field_id,
             mapping,
             naming: step.naming,
         }))

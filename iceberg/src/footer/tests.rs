@@ -1,5 +1,7 @@
 //! Files written by the `parquet` crate and read back by it are the oracle; then come the hostile ones.
 
+mod writers;
+
 use std::sync::{Arc, LazyLock};
 
 use parquet::data_type::Int64Type;

@@ -24,6 +24,7 @@ pub(super) enum Kind {
     List,
     Map,
     Structure,
+    Uuid,
 }
 
 impl Kind {
@@ -38,6 +39,7 @@ impl Kind {
             9 | 10 => Kind::List,
             11 => Kind::Map,
             12 => Kind::Structure,
+            13 => Kind::Uuid,
             _ => return Err(FooterError::Damaged("a value of no known kind")),
         })
     }
@@ -122,6 +124,7 @@ impl<'a> Thrift<'a> {
             Kind::Byte => self.byte().map(drop),
             Kind::Integer => self.varint().map(drop),
             Kind::Double => self.take(8).map(drop),
+            Kind::Uuid => self.take(16).map(drop),
             Kind::Binary => {
                 let length = self.varint()?;
                 self.take(length).map(drop)

@@ -1,6 +1,8 @@
 //! Compressed blocks, inflated up to a limit into one buffer that all blocks of a file share.
 //! Nothing is allocated on the word of a compressed block alone.
 
+use std::io::Read;
+
 use flate2::{Crc, Decompress, FlushDecompress, Status};
 use zstd::stream::raw::Operation;
 
@@ -9,6 +11,7 @@ use super::cursor::Flaw;
 
 pub(super) enum Codec {
     Null,
+    Bzip2,
     Deflate(Decompress),
     Snappy(snap::raw::Decoder),
     Zstandard(zstd::stream::raw::Decoder<'static>),
@@ -19,6 +22,7 @@ impl Codec {
     pub(super) fn named(name: &[u8]) -> Result<Codec, Flaw> {
         match name {
             b"" | b"null" => Ok(Codec::Null),
+            b"bzip2" => Ok(Codec::Bzip2),
             b"deflate" => Ok(Codec::Deflate(Decompress::new(false))),
             b"snappy" => Ok(Codec::Snappy(snap::raw::Decoder::new())),
             b"zstandard" => {
@@ -40,6 +44,7 @@ impl Codec {
         buffer.clear();
         match self {
             Codec::Null => return Ok(block),
+            Codec::Bzip2 => bzip2(block, buffer)?,
             Codec::Deflate(inflater) => deflate(inflater, block, buffer)?,
             Codec::Snappy(decoder) => snappy(decoder, block, buffer)?,
             Codec::Zstandard(decoder) => zstandard(decoder, block, buffer)?,
@@ -50,6 +55,12 @@ impl Codec {
 
 fn too_large() -> Flaw {
     Flaw::TooLarge("bytes of one block", BLOCK_BYTES_MAX)
+}
+
+fn bzip2(block: &[u8], buffer: &mut Vec<u8>) -> Result<(), Flaw> {
+    let mut decoder = bzip2::bufread::MultiBzDecoder::new(block).take(BLOCK_BYTES_MAX as u64 + 1);
+    decoder.read_to_end(buffer).map_err(|error| Flaw::damaged(format!("bzip2: {error}")))?;
+    if buffer.len() > BLOCK_BYTES_MAX { Err(too_large()) } else { Ok(()) }
 }
 
 fn deflate(inflater: &mut Decompress, block: &[u8], buffer: &mut Vec<u8>) -> Result<(), Flaw> {

@@ -57,9 +57,11 @@ impl<'a> Container<'a> {
         let mut blocks = Cursor::new(self.blocks.rest());
         let mut buffer = Vec::new();
         let mut inflated_bytes = 0;
-        while !blocks.is_empty() {
-            let count = blocks.long()?;
-            let block = codec.inflate(blocks.bytes()?, &mut buffer)?;
+        // Engines ignore zeros after the last block.
+        while blocks.rest().iter().any(|byte| *byte != 0) {
+            let (count, block) = (blocks.long()?, blocks.bytes()?);
+            let is_empty = count == 0 && block.is_empty();
+            let block = if is_empty { block } else { codec.inflate(block, &mut buffer)? };
             if blocks.take(MARKER_BYTES)? != self.marker {
                 return Err(Flaw::damaged("a block is not followed by the file's marker"));
             }

@@ -124,7 +124,7 @@ struct Entry<'a> {
     file_sequence_number: Option<i64>,
     content: i64,
     path: Option<&'a str>,
-    format: &'a str,
+    format: Option<Format>,
     partition: Option<u32>,
     records: i64,
     size: i64,
@@ -196,16 +196,11 @@ impl Packing {
             match role {
                 Role::Content => entry.content = walker.integer(node)?.unwrap_or(0),
                 Role::Path => entry.path = walker.text(node)?,
-                Role::Format => entry.format = walker.text(node)?.unwrap_or(""),
+                Role::Format => entry.format = Some(walker.word(node, format)?),
                 Role::Partition => entry.partition = Some(self.partitions.take(walker, node)?),
                 Role::Records => entry.records = walker.integer(node)?.unwrap_or(0),
                 Role::Size => entry.size = walker.integer(node)?.unwrap_or(0),
-                Role::KeyMetadata => {
-                    if let Some(node) = walker.present(node)? {
-                        entry.encrypted = true;
-                        walker.skip(node)?;
-                    }
-                }
+                Role::KeyMetadata => entry.encrypted = walker.has_content(node)?,
                 Role::Referenced => entry.referenced = walker.text(node)?,
                 Role::Offset => entry.offset = walker.integer(node)?,
                 Role::VectorSize => entry.vector_size = walker.integer(node)?,
@@ -227,7 +222,7 @@ impl Packing {
         };
         let path = entry.path.ok_or_else(|| Flaw::damaged("an entry without a path"))?;
         let PackedPath { folder, name_start, name_length } = self.pack_path(path)?;
-        let format = format(entry.format);
+        let format = entry.format.unwrap_or(Format::Other);
         let content = content_of(entry.content, format);
         let packed = Packed {
             size: entry.size.max(0).unsigned_abs(),

@@ -163,12 +163,7 @@ fn read_entry(walker: &mut Walker<'_, '_>, plan: &[(Role, NodeId)]) -> Result<Ma
             Role::AddedFiles => file.added_files = count(walker.integer(node)?),
             Role::ExistingFiles => file.existing_files = count(walker.integer(node)?),
             Role::DeletedFiles => file.deleted_files = count(walker.integer(node)?),
-            Role::KeyMetadata => {
-                if let Some(node) = walker.present(node)? {
-                    file.encrypted = true;
-                    walker.skip(node)?;
-                }
-            }
+            Role::KeyMetadata => file.encrypted = walker.has_content(node)?,
             Role::Skipped => walker.skip(node)?,
         }
     }

@@ -75,6 +75,7 @@ impl Partitions {
         spec: Option<&[u8]>,
     ) -> Result<Partitions, Flaw> {
         let fields = spec.map_or(Vec::new(), spec_fields);
+        let tuple = tuple.filter(|tuple| *schema.node(*tuple) != Node::Null);
         let members = tuple.map_or(Ok(&[][..]), |tuple| schema.members(tuple))?;
         let columns = members.iter().map(|member| {
             let of_id = |field: &&PartitionField| {
@@ -125,10 +126,10 @@ impl Partitions {
 
     fn learn(&mut self, schema: &Schema, tuple: NodeId, raw: &[u8]) -> Result<u32, Flaw> {
         let mut walker = Walker::new(schema, raw);
-        walker.present(tuple)?;
+        let columns = if walker.present(tuple)?.is_some() { &self.columns[..] } else { &[] };
         let mut values = Vec::with_capacity(self.columns.len());
         let mut text = String::new();
-        for column in &self.columns {
+        for column in columns {
             let value = read_value(&mut walker, column.node)?;
             if !text.is_empty() {
                 text.push('/');

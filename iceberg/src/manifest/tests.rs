@@ -4,6 +4,7 @@ mod hostile;
 mod oracle;
 mod public;
 mod speed;
+mod writers;
 
 use std::sync::Arc;
 

@@ -72,6 +72,30 @@ impl<'s, 'a> Walker<'s, 'a> {
         }
     }
 
+    /// A `string` or the symbol of an `enum`, passed through `read`; a null is the empty string.
+    pub(super) fn word<T>(&mut self, node: NodeId, read: fn(&str) -> T) -> Result<T, Flaw> {
+        let Some(node) = self.present(node)? else { return Ok(read("")) };
+        match self.schema.node(node) {
+            Node::Enum(symbols) => self.symbol(symbols).map(read),
+            _ => Ok(read(self.text(node)?.unwrap_or(""))),
+        }
+    }
+
+    fn symbol(&mut self, symbols: &'s [Box<str>]) -> Result<&'s str, Flaw> {
+        let index = usize::try_from(self.cursor.long()?).ok();
+        let symbol = index.and_then(|index| symbols.get(index));
+        symbol.map(|it| &**it).ok_or_else(|| Flaw::damaged("an enum has no such symbol"))
+    }
+
+    /// Skips a value, and returns whether it is neither null nor empty.
+    pub(super) fn has_content(&mut self, node: NodeId) -> Result<bool, Flaw> {
+        let Some(node) = self.present(node)? else { return Ok(false) };
+        match self.schema.node(node) {
+            Node::Bytes | Node::Text => Ok(!self.cursor.bytes()?.is_empty()),
+            _ => Ok(!self.raw(node)?.is_empty()),
+        }
+    }
+
     /// The raw bytes of a value of no more than primitive kind, which is not null.
     pub(super) fn primitive(&mut self, node: NodeId) -> Result<Primitive<'a>, Flaw> {
         Ok(match self.schema.node(node) {
@@ -126,11 +150,7 @@ impl<'s, 'a> Walker<'s, 'a> {
             Node::Bytes => self.cursor.bytes().map(drop),
             Node::Text => utf8(self.cursor.bytes()?).map(drop),
             Node::Fixed(size) => self.cursor.take(*size).map(drop),
-            Node::Enum(symbols) => {
-                let index = self.cursor.long()?;
-                let known = usize::try_from(index).is_ok_and(|index| index < symbols.len());
-                known.then_some(()).ok_or_else(|| Flaw::damaged("an enum has no such symbol"))
-            }
+            Node::Enum(symbols) => self.symbol(symbols).map(drop),
             Node::Union(branches) => {
                 let branch = self.branch(branches)?;
                 self.skip_at(branch, depth + 1)

@@ -11,50 +11,65 @@ use serde_json::Value;
 use serde_json::value::RawValue;
 
 use super::field::Fields;
+use super::json::{self, Integer, Members};
 use super::snapshot::{self, ReferenceText};
 use super::{
     ELEMENT_BYTES_MAX, ELEMENTS_MAX, FIELD_TEXT_BYTES_MAX, FORMAT_VERSION_MAX, PROPERTIES_USED,
     PartitionSpec, Reference, ReferenceKind, Snapshot, TableMetadata,
 };
 use crate::fault::{Fault, Faults};
+use crate::footer::NameMapping;
 
-#[derive(Deserialize)]
-#[serde(rename_all = "kebab-case")]
+/// The members of the document that are read.
+const MEMBERS: &[&str] = &[
+    "format-version",
+    "location",
+    "table-uuid",
+    "last-sequence-number",
+    "last-updated-ms",
+    "current-schema-id",
+    "schema",
+    "schemas",
+    "default-spec-id",
+    "partition-spec",
+    "partition-specs",
+    "current-snapshot-id",
+    "snapshots",
+    "refs",
+    "statistics",
+    "partition-statistics",
+    "metadata-log",
+    "properties",
+];
+
+const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
+
 struct Document<'a> {
-    format_version: u32,
-    location: Box<str>,
-    #[serde(borrow, default)]
-    table_uuid: Option<&'a RawValue>,
-    #[serde(borrow, default)]
-    last_sequence_number: Option<&'a RawValue>,
-    #[serde(borrow, default)]
-    last_updated_ms: Option<&'a RawValue>,
-    #[serde(borrow, default)]
-    current_schema_id: Option<&'a RawValue>,
-    #[serde(borrow, default)]
-    schema: Option<&'a RawValue>,
-    #[serde(borrow, default)]
-    schemas: Option<Elements<'a>>,
-    #[serde(borrow, default)]
-    default_spec_id: Option<&'a RawValue>,
-    #[serde(borrow, default)]
-    partition_spec: Option<&'a RawValue>,
-    #[serde(borrow, default)]
-    partition_specs: Option<Elements<'a>>,
-    #[serde(borrow, default)]
-    current_snapshot_id: Option<&'a RawValue>,
-    #[serde(borrow, default)]
-    snapshots: Option<Elements<'a>>,
-    #[serde(borrow, default)]
-    refs: Option<&'a RawValue>,
-    #[serde(borrow, default)]
-    statistics: Option<Elements<'a>>,
-    #[serde(borrow, default)]
-    partition_statistics: Option<Elements<'a>>,
-    #[serde(borrow, default)]
-    metadata_log: Option<Elements<'a>>,
-    #[serde(borrow, default)]
-    properties: Option<&'a RawValue>,
+    path: &'a str,
+    members: Members<'a>,
+}
+
+impl<'a> Document<'a> {
+    fn get(&self, name: &str) -> Option<&'a RawValue> {
+        debug_assert!(MEMBERS.contains(&name), "{name} is not kept");
+        self.members.get(name).copied()
+    }
+
+    /// A member without which the document is unusable.
+    fn required<T: Deserialize<'a>>(&self, name: &str) -> Result<T, Fault> {
+        let missing = || not_metadata(self.path, format_args!("missing field `{name}`"));
+        serde_json::from_str(self.get(name).ok_or_else(missing)?.get())
+            .map_err(|error| not_metadata(self.path, format_args!("`{name}`: {error}")))
+    }
+
+    /// A list, which is empty if it is absent.
+    fn list(&self, name: &str) -> Result<Elements<'a>, Fault> {
+        self.get(name).map_or(Ok(Elements::default()), |_| self.required(name))
+    }
+}
+
+fn not_metadata(path: &str, why: impl fmt::Display) -> Fault {
+    Fault::damaged(path, format!("not table metadata: {why}"))
 }
 
 /// The elements of a list, unread.
@@ -90,36 +105,42 @@ impl<'de> Visitor<'de> for ElementsVisitor {
 
 /// Reads the inflated document.
 pub(super) fn read(path: &str, bytes: &[u8]) -> Result<TableMetadata, Fault> {
-    let document: Document<'_> = serde_json::from_slice(bytes)
-        .map_err(|error| Fault::damaged(path, format!("not table metadata: {error}")))?;
-    if !(1..=FORMAT_VERSION_MAX).contains(&document.format_version) {
-        let what = format!("format version {}", document.format_version);
-        return Err(Fault::unsupported(path, what));
+    let bytes = bytes.strip_prefix(BYTE_ORDER_MARK).unwrap_or(bytes);
+    let members = json::members(bytes, MEMBERS).map_err(|error| not_metadata(path, error))?;
+    let document = Document { path, members };
+    let format_version = document.required("format-version")?;
+    if !(1..=FORMAT_VERSION_MAX).contains(&format_version) {
+        return Err(Fault::unsupported(path, format!("format version {format_version}")));
     }
     let mut reading = Reading { path, faults: Faults::default() };
-    let current_schema_id = reading.number(document.current_schema_id).unwrap_or(0);
-    let claimed = reading.number(document.current_snapshot_id).filter(|id| *id != -1);
-    let references = reading.references(document.refs, claimed);
+    let current_schema_id = reading.number(document.get("current-schema-id")).unwrap_or(0);
+    let snapshots = reading.snapshots(document.list("snapshots")?);
+    // Writers use -1 and 0 for "no snapshot".
+    let is_meant = |id: &i64| !matches!(id, -1 | 0) || snapshots.iter().any(|it| it.id == *id);
+    let claimed = reading.number(document.get("current-snapshot-id")).filter(is_meant);
+    let mut references = reading.references(document.get("refs"), claimed);
+    references.retain(|reference| is_meant(&reference.snapshot_id));
     let main = references.iter().find(|reference| &*reference.name == "main");
     let current_snapshot_id = claimed.or(main.map(|main| main.snapshot_id));
+    let default_spec_id = reading.number(document.get("default-spec-id"));
     let mut metadata = TableMetadata {
         path: path.into(),
-        format_version: document.format_version,
-        uuid: reading.one(document.table_uuid),
-        location: document.location.clone(),
-        last_sequence_number: reading.number(document.last_sequence_number).unwrap_or(0),
-        last_updated_ms: reading.number(document.last_updated_ms).unwrap_or(0),
+        format_version,
+        uuid: reading.one(document.get("table-uuid")),
+        location: document.required("location")?,
+        last_sequence_number: reading.number(document.get("last-sequence-number")).unwrap_or(0),
+        last_updated_ms: reading.number(document.get("last-updated-ms")).unwrap_or(0),
         current_schema_id,
-        fields: reading.fields(&document, current_schema_id),
-        default_spec_id: reading.one(document.default_spec_id).unwrap_or(0),
-        specs: reading.specs(&document),
-        snapshots: reading.snapshots(document.snapshots),
+        fields: reading.fields(&document, current_schema_id)?,
+        default_spec_id: default_spec_id.and_then(|id| id.try_into().ok()).unwrap_or(0),
+        specs: reading.specs(&document)?,
+        snapshots,
         references,
         current_snapshot_id,
-        statistics: reading.many("statistics", document.statistics),
-        partition_statistics: reading.many("partition-statistics", document.partition_statistics),
-        metadata_log: reading.many("metadata-log", document.metadata_log),
-        properties: reading.properties(document.properties),
+        statistics: reading.listed(&document, "statistics")?,
+        partition_statistics: reading.listed(&document, "partition-statistics")?,
+        metadata_log: reading.listed(&document, "metadata-log")?,
+        properties: reading.properties(document.get("properties")),
         faults: Faults::default(),
     };
     reading.check(&metadata);
@@ -138,6 +159,11 @@ impl Reading<'_> {
         self.faults.push(Fault::damaged(self.path, what));
     }
 
+    /// An inconsistency that leaves nothing unread.
+    fn contradicted(&mut self, what: String) {
+        self.faults.push(Fault::contradicted(self.path, what));
+    }
+
     /// A member by itself. `null` is as good as none.
     fn one<T: DeserializeOwned>(&mut self, raw: Option<&RawValue>) -> Option<T> {
         let raw = raw.filter(|raw| raw.get() != "null")?;
@@ -145,7 +171,7 @@ impl Reading<'_> {
     }
 
     fn number(&mut self, raw: Option<&RawValue>) -> Option<i64> {
-        self.one(raw)
+        self.one(raw).map(|Integer(number)| number)
     }
 
     fn element<T: DeserializeOwned>(&self, raw: &RawValue) -> Result<T, Fault> {
@@ -158,9 +184,9 @@ impl Reading<'_> {
     }
 
     /// The elements of a list that can be read.
-    fn many<T: DeserializeOwned>(&mut self, list: &str, elements: Option<Elements<'_>>) -> Vec<T> {
+    fn many<T: DeserializeOwned>(&mut self, list: &str, elements: Elements<'_>) -> Vec<T> {
         let mut read = Vec::new();
-        for (index, raw) in elements.unwrap_or_default().0.into_iter().enumerate() {
+        for (index, raw) in elements.0.into_iter().enumerate() {
             match self.element(raw) {
                 Ok(element) => read.push(element),
                 Err(fault) => {
@@ -172,10 +198,22 @@ impl Reading<'_> {
         read
     }
 
-    fn fields(&mut self, document: &Document<'_>, current_id: i64) -> Vec<super::Field> {
-        let listed = document.schemas.as_ref().map_or(&[][..], |schemas| &schemas.0);
+    fn listed<T: DeserializeOwned>(
+        &mut self,
+        document: &Document<'_>,
+        list: &str,
+    ) -> Result<Vec<T>, Fault> {
+        Ok(self.many(list, document.list(list)?))
+    }
+
+    fn fields(
+        &mut self,
+        document: &Document<'_>,
+        current_id: i64,
+    ) -> Result<Vec<super::Field>, Fault> {
+        let Elements(listed) = document.list("schemas")?;
         // Format 1 repeats the current schema beside the list, and early writers have it alone.
-        let single = document.schema.filter(|_| listed.is_empty());
+        let single = document.get("schema").filter(|_| listed.is_empty());
         let mut order: Vec<(i64, &RawValue)> = listed
             .iter()
             .copied()
@@ -192,7 +230,7 @@ impl Reading<'_> {
                 break;
             }
         }
-        fields.into_sorted()
+        Ok(fields.into_sorted())
     }
 
     /// The id alone, so that only one schema's tree is in memory at a time.
@@ -200,27 +238,27 @@ impl Reading<'_> {
         #[derive(Deserialize)]
         #[serde(rename_all = "kebab-case")]
         struct Schema {
-            schema_id: Option<i64>,
+            schema_id: Option<Integer>,
         }
-        self.element::<Schema>(raw).ok()?.schema_id
+        self.element::<Schema>(raw).ok()?.schema_id.map(|Integer(id)| id)
     }
 
-    fn specs(&mut self, document: &Document<'_>) -> Vec<PartitionSpec> {
-        let listed = document.partition_specs.as_ref().map_or(&[][..], |specs| &specs.0);
-        if listed.is_empty() {
-            let fields = self.one(document.partition_spec);
-            return fields.map(|fields| PartitionSpec { id: 0, fields }).into_iter().collect();
+    fn specs(&mut self, document: &Document<'_>) -> Result<Vec<PartitionSpec>, Fault> {
+        let listed = document.list("partition-specs")?;
+        if listed.0.is_empty() {
+            let fields = self.one(document.get("partition-spec"));
+            return Ok(Vec::from_iter(fields.map(|fields| PartitionSpec { id: 0, fields })));
         }
-        self.many("partition-specs", Some(Elements(listed.to_vec())))
+        Ok(self.many("partition-specs", listed))
     }
 
-    fn snapshots(&mut self, elements: Option<Elements<'_>>) -> Vec<Snapshot> {
+    fn snapshots(&mut self, elements: Elements<'_>) -> Vec<Snapshot> {
         let mut snapshots: Vec<Snapshot> = self.many("snapshots", elements);
         let mut ids = HashSet::default();
         snapshots.retain(|snapshot| {
             let new = ids.insert(snapshot.id);
             if !new {
-                self.damaged(format!("snapshot {} is listed twice", snapshot.id));
+                self.contradicted(format!("snapshot {} is listed twice", snapshot.id));
             }
             new
         });
@@ -245,16 +283,27 @@ impl Reading<'_> {
     }
 
     fn properties(&mut self, raw: Option<&RawValue>) -> Vec<(Box<str>, Box<str>)> {
-        let properties: Value = self.one(raw).unwrap_or_default();
+        let Some(raw) = raw else { return Vec::new() };
+        let properties = json::members(raw.get().as_bytes(), PROPERTIES_USED);
+        let properties = properties
+            .map_err(|error| self.damaged(format!("`properties`: {error}")))
+            .unwrap_or_default();
         let used = PROPERTIES_USED.iter().filter_map(|name| {
-            let value = properties.get(name)?.as_str()?;
-            Some(((*name).into(), value.into()))
+            let value: Value = self.one(properties.get(name).copied())?;
+            let text =
+                value.as_str().map(Box::from).or_else(|| Some(value.as_i64()?.to_string().into()));
+            Some(((*name).into(), text?))
         });
         used.collect()
     }
 
     /// What the document says twice, or of snapshots that it does not have.
     fn check(&mut self, metadata: &TableMetadata) {
+        if let Some(Err(error)) =
+            metadata.property("schema.name-mapping.default").map(NameMapping::parse)
+        {
+            self.damaged(error.to_string());
+        }
         let ids: HashSet<i64> = metadata.snapshots.iter().map(|snapshot| snapshot.id).collect();
         let lacks = |id: &i64| !ids.contains(id);
         if let Some(id) = metadata.current_snapshot_id.filter(lacks) {
@@ -262,10 +311,9 @@ impl Reading<'_> {
         }
         for Reference { name, snapshot_id, .. } in &metadata.references {
             if &**name == "main" && metadata.current_snapshot_id != Some(*snapshot_id) {
-                let what = format!("`main` is {snapshot_id}, the current snapshot another");
-                self.faults.push(Fault::contradicted(self.path, what));
+                self.contradicted(format!("`main` is {snapshot_id}, the current snapshot another"));
             } else if &**name != "main" && lacks(snapshot_id) {
-                self.damaged(format!(
+                self.contradicted(format!(
                     "`{name}` names the snapshot {snapshot_id}, which is not there"
                 ));
             }

@@ -6,6 +6,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::FIELD_TEXT_BYTES_MAX;
+use super::json::integer;
 
 /// A column, or a field inside one.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -90,7 +91,7 @@ impl Fields {
             self.path.push('.');
         }
         self.path.push_str(name);
-        if let Some(id) = id.as_i64().and_then(|id| i32::try_from(id).ok()) {
+        if let Some(id) = integer(id).and_then(|id| i32::try_from(id).ok()) {
             self.know(id, of)?;
         }
         self.take_inner(of)?;
@@ -129,7 +130,9 @@ impl Fields {
 #[derive(Deserialize)]
 #[serde(rename_all = "kebab-case")]
 struct SpecText {
+    #[serde(default)]
     spec_id: i32,
+    #[serde(default)]
     fields: Vec<PartitionField>,
 }
 

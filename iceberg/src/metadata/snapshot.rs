@@ -7,6 +7,8 @@ use std::sync::Arc;
 use serde::Deserialize;
 use serde_json::Value;
 
+use super::json::{Integer, integer};
+
 /// A state of the table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Snapshot {
@@ -124,7 +126,7 @@ pub struct MetadataLogEntry {
 #[derive(Deserialize)]
 #[serde(rename_all = "kebab-case")]
 struct SnapshotText {
-    snapshot_id: i64,
+    snapshot_id: Integer,
     #[serde(default)]
     parent_snapshot_id: Value,
     #[serde(default)]
@@ -143,19 +145,20 @@ struct SnapshotText {
 
 impl<'de> Deserialize<'de> for Snapshot {
     fn deserialize<D: serde::Deserializer<'de>>(from: D) -> Result<Snapshot, D::Error> {
-        let text = SnapshotText::deserialize(from)?;
+        let mut text = SnapshotText::deserialize(from)?;
+        text.manifest_list.take_if(|path| path.is_empty());
         if text.manifest_list.is_none() && text.manifests.is_none() {
             return Err(serde::de::Error::missing_field("manifest-list"));
         }
         Ok(Snapshot {
-            id: text.snapshot_id,
-            parent_id: text.parent_snapshot_id.as_i64().filter(|id| *id != -1),
-            sequence_number: text.sequence_number.as_i64().unwrap_or(0),
-            timestamp_ms: text.timestamp_ms.as_i64().unwrap_or(0),
+            id: text.snapshot_id.0,
+            parent_id: integer(&text.parent_snapshot_id).filter(|id| *id != -1),
+            sequence_number: integer(&text.sequence_number).unwrap_or(0),
+            timestamp_ms: integer(&text.timestamp_ms).unwrap_or(0),
             manifest_list: text.manifest_list.map(Arc::from),
             manifests: text.manifests.into_iter().flatten().map(Arc::from).collect(),
             summary: Summary::read(&text.summary),
-            encrypted: text.key_id.is_string(),
+            encrypted: text.key_id.as_str().is_some_and(|id| !id.is_empty()),
         })
     }
 }
@@ -178,7 +181,7 @@ impl Summary {
 #[derive(Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(super) struct ReferenceText {
-    snapshot_id: i64,
+    snapshot_id: Integer,
     #[serde(default)]
     r#type: Value,
 }
@@ -189,7 +192,7 @@ pub(super) fn references(texts: BTreeMap<String, ReferenceText>) -> Vec<Referenc
         .into_iter()
         .map(|(name, text)| Reference {
             name: name.into(),
-            snapshot_id: text.snapshot_id,
+            snapshot_id: text.snapshot_id.0,
             kind: match text.r#type.as_str() {
                 Some("branch") => ReferenceKind::Branch,
                 Some("tag") => ReferenceKind::Tag,
@@ -202,7 +205,7 @@ pub(super) fn references(texts: BTreeMap<String, ReferenceText>) -> Vec<Referenc
 #[derive(Deserialize)]
 #[serde(rename_all = "kebab-case")]
 struct StatisticsText {
-    snapshot_id: i64,
+    snapshot_id: Integer,
     statistics_path: Box<str>,
     #[serde(default)]
     file_size_in_bytes: Value,
@@ -214,7 +217,7 @@ impl<'de> Deserialize<'de> for StatisticsFile {
     fn deserialize<D: serde::Deserializer<'de>>(from: D) -> Result<StatisticsFile, D::Error> {
         let text = StatisticsText::deserialize(from)?;
         Ok(StatisticsFile {
-            snapshot_id: text.snapshot_id,
+            snapshot_id: text.snapshot_id.0,
             path: text.statistics_path.into(),
             size: text.file_size_in_bytes.as_u64().unwrap_or(0),
             footer_size: text.file_footer_size_in_bytes.as_u64().unwrap_or(0),
@@ -233,7 +236,7 @@ struct MetadataLogText {
 impl<'de> Deserialize<'de> for MetadataLogEntry {
     fn deserialize<D: serde::Deserializer<'de>>(from: D) -> Result<MetadataLogEntry, D::Error> {
         let text = MetadataLogText::deserialize(from)?;
-        let timestamp_ms = text.timestamp_ms.as_i64().unwrap_or(0);
+        let timestamp_ms = integer(&text.timestamp_ms).unwrap_or(0);
         Ok(MetadataLogEntry { timestamp_ms, path: text.metadata_file.into() })
     }
 }

@@ -193,7 +193,7 @@ fn a_bad_element_costs_itself_and_is_named() {
     let mut document = version_2();
     document["snapshots"][0] = json!({"snapshot-id": "ten"});
     document["refs"]["audit"] = json!(7);
-    document["partition-specs"][0] = json!({"spec-id": 0});
+    document["partition-specs"][0] = json!({"spec-id": 0, "fields": 7});
     document["statistics"][0] = json!([]);
     document["last-updated-ms"] = json!("yesterday");
     let metadata = parse(&document);
@@ -221,6 +221,57 @@ fn a_document_at_odds_with_itself_is_named() {
     check(|document| document["refs"]["main"]["snapshot-id"] = json!(10), "`main` is 10");
     check(|document| document["refs"]["audit"]["snapshot-id"] = json!(11), "`audit` names");
     check(|document| document["snapshots"][0]["snapshot-id"] = json!(20), "20 is listed twice");
+}
+
+#[test]
+fn snapshot_ids_may_be_unsigned_strings_or_floats() {
+    for (written, id) in [(json!(u64::MAX - 1), -2), (json!("20"), 20), (json!(20.0), 20)] {
+        let mut document = version_2();
+        document["current-snapshot-id"] = written.clone();
+        document["snapshots"][1]["snapshot-id"] = written.clone();
+        document["refs"]["main"]["snapshot-id"] = written;
+        let metadata = parse(&document);
+        assert_eq!(metadata.faults.count(), 0, "{:?}", metadata.faults);
+        assert_eq!(metadata.current().map(|it| it.id), Some(id));
+    }
+}
+
+#[test]
+fn zero_and_minus_one_mean_no_snapshot_also_in_a_reference() {
+    for none in [0, -1] {
+        let metadata =
+            parse(&json!({"format-version": 2, "location": "/t", "current-snapshot-id": none,
+            "refs": {"main": {"snapshot-id": none, "type": "branch"}}}));
+        assert_eq!((metadata.current_snapshot_id, metadata.faults.count()), (None, 0));
+    }
+}
+
+#[test]
+fn what_engines_overlook_is_no_fault() {
+    let mut document = version_2();
+    document["properties"]["spark.schema"] = json!("x".repeat(ELEMENT_BYTES_MAX));
+    document["properties"]["schema.name-mapping.default"] =
+        json!(r#"[{"names": null, "fields": null}]"#);
+    document["partition-specs"] = json!([{}]);
+    document["snapshots"][1]["key-id"] = json!("");
+    let text = format!("\u{feff}{{\"location\": \"repeated\", {}", &document.to_string()[1..]);
+    let metadata = TableMetadata::parse(PATH, text.as_bytes()).expect("engines read it");
+    assert_eq!(metadata.faults.count(), 0, "{:?}", metadata.faults);
+    assert_eq!((&*metadata.location, metadata.snapshot_age_max().as_secs()), ("s3://b/t", 1));
+    assert!(metadata.name_mapping().is_some() && !metadata.snapshots[1].encrypted);
+}
+
+#[test]
+fn an_invalid_name_mapping_is_a_fault_and_a_dangling_tag_only_a_contradiction() {
+    let mut document = version_2();
+    document["properties"]["schema.name-mapping.default"] = json!("{");
+    document["refs"]["audit"]["snapshot-id"] = json!(11);
+    let faults: Vec<Fault> = parse(&document).faults.iter().cloned().collect();
+    assert!(
+        matches!(faults[..], [Fault::Damaged { .. }, Fault::Contradicted { .. }]),
+        "{faults:?}"
+    );
+    assert!(faults[0].to_string().contains("name mapping"));
 }
 
 #[test]

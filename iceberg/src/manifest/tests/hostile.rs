@@ -3,7 +3,7 @@
 use super::*;
 
 /// An Avro file of that schema and one block.
-fn file(schema: &str, codec: &str, count: i64, block: &[u8]) -> Vec<u8> {
+pub(super) fn file(schema: &str, codec: &str, count: i64, block: &[u8]) -> Vec<u8> {
     let mut bytes = b"Obj\x01".to_vec();
     put_long(&mut bytes, 2);
     for (name, value) in [("avro.schema", schema), ("avro.codec", codec)] {
@@ -32,7 +32,7 @@ fn put_bytes(bytes: &mut Vec<u8>, value: &[u8]) {
     bytes.extend(value);
 }
 
-fn entry_schema(extra: &str) -> String {
+pub(super) fn entry_schema(extra: &str) -> String {
     format!(
         r#"{{"type": "record", "name": "manifest_entry", "fields": [
             {{"name": "status", "type": "int", "field-id": 0}},
@@ -115,7 +115,7 @@ fn bombs_end_at_the_limit() {
 
 #[test]
 fn torn_compressed_blocks_are_damage() {
-    for codec in ["deflate", "snappy", "zstandard"] {
+    for codec in ["bzip2", "deflate", "snappy", "zstandard"] {
         for block in [&b""[..], b"\x00", b"\xff\xff\xff", &[0x55; 40]] {
             fault(&file(&entry_schema(""), codec, 1, block));
         }
@@ -124,7 +124,7 @@ fn torn_compressed_blocks_are_damage() {
 
 #[test]
 fn what_is_encrypted_or_compressed_otherwise_is_not_read() {
-    for bytes in [b"AGS1\x00\x00".to_vec(), file(&entry_schema(""), "bzip2", 1, b"x")] {
+    for bytes in [b"AGS1\x00\x00".to_vec(), file(&entry_schema(""), "xz", 1, b"x")] {
         let fault = fault(&bytes);
         assert!(matches!(fault, Fault::Unsupported { .. }), "{fault}");
     }
