@@ -97,6 +97,7 @@ enum Order {
     Read(InnerRead, u8, oneshot::Sender<Answer>),
     Resident(Arc<ObjectName>, ByteRange, oneshot::Sender<Vec<ByteRange>>),
     Demote(Arc<ObjectName>, oneshot::Sender<()>),
+    Forget(Arc<ObjectName>, oneshot::Sender<()>),
 }
 
 /// Has things read; clones reach the same node.
@@ -141,6 +142,11 @@ impl InnerReadPort {
     /// Has an object's bytes evicted before others, unless they are read again.
     pub async fn demote(&self, (bucket, key): (&str, &str)) -> Result<(), InnerReadError> {
         self.ask(|reply| Order::Demote(NameRef { bucket, key }.to_name(), reply)).await
+    }
+
+    /// Drops an object's mapping. Its blocks are found again if the origin still has that version.
+    pub(crate) async fn forget(&self, (bucket, key): (&str, &str)) -> Result<(), InnerReadError> {
+        self.ask(|reply| Order::Forget(NameRef { bucket, key }.to_name(), reply)).await
     }
 
     async fn ask<T>(
@@ -194,6 +200,10 @@ async fn carry_out(shard: &Rc<Shard>, order: Order) {
         Order::Read(what, uses, reply) => drop(reply.send(read(shard, &what, uses).await)),
         Order::Resident(name, range, reply) => {
             drop(reply.send(residency::resident(shard, name, range).await));
+        }
+        Order::Forget(name, reply) => {
+            residency::forget(shard, name).await;
+            let _ = reply.send(());
         }
         Order::Demote(name, reply) => {
             residency::demote(shard, name).await;

@@ -43,6 +43,13 @@ pub async fn demote_version(shard: &Shard, mapping: &Arc<Mapping>) {
     call_owners(shard, mapping, whole(mapping), Call::Demote(Arc::clone(mapping))).await;
 }
 
+/// Drops an object's mapping.
+pub(crate) async fn forget(shard: &Shard, name: Arc<ObjectName>) {
+    if let Some(mapping) = peek(shard, name).await {
+        shard.call(shard.geometry.home(mapping.home_hash), Box::new(Call::Forget(mapping))).await;
+    }
+}
+
 async fn peek(shard: &Shard, name: Arc<ObjectName>) -> Option<Arc<Mapping>> {
     let home = shard.geometry.home(shard.geometry.home_hash(name.as_ref().as_ref()));
     match *shard.call(home, Box::new(Call::Peek(name, None))).await {

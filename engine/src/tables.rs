@@ -4,6 +4,7 @@
 //! `lender` hands on what catalogs lend to read with. All of it runs beside the serving
 //! path and reads through it, by `reader`. `shelf` is where these meet; `nilas-iceberg` says what the bytes mean.
 
+mod faults;
 mod footers;
 mod heat;
 mod index;
@@ -14,6 +15,7 @@ mod plan;
 mod prefetch;
 mod read;
 mod reader;
+mod repairs;
 mod settings;
 mod shelf;
 mod warm;

@@ -35,7 +35,7 @@ fn tables_json(tables: &Tables) -> Value {
     let (footers, footer_bytes) = tables.footers();
     let shelf = tables.shelf().tables();
     let mut shown: Vec<(&TableId, &Shelved)> = shelf.iter().collect();
-    shown.sort_by_key(|(_, table)| table.trouble.is_none() && table.faults().is_empty());
+    shown.sort_by_key(|(_, table)| table.trouble.is_none() && table.fault_count() == 0);
     let warmed: u64 = shelf.values().map(|table| table.warmth.done_bytes).sum();
     json!({
         "tables_watched": shelf.len(),
@@ -73,7 +73,7 @@ fn table_json(id: &TableId, table: &Shelved) -> Value {
         "memory_bytes": table.memory_bytes,
         "trouble": table.trouble,
         "faults": table.faults().iter().map(ToString::to_string).collect::<Vec<_>>(),
-        "fault_count": table.state.as_ref().map_or(0, |state| state.faults().count()),
+        "fault_count": table.fault_count(),
         "warmth": {
             "warm": warmth.is_warm,
             "history_warm": warmth.is_over,

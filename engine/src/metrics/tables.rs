@@ -26,7 +26,7 @@ impl Counts {
         let is_current = table.warmth.generation == table.generation;
         self.warm += u64::from(is_current && table.is_wholly_warm());
         self.unreadable += u64::from(table.trouble.is_some());
-        self.faults += table.state.as_ref().map_or(0, |state| state.faults().count());
+        self.faults += table.fault_count();
         self.warmed_bytes += table.warmth.done_bytes;
         self.left_out += table.warmth.left_out;
         self.failed += table.warmth.failed;

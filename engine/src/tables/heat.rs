@@ -215,7 +215,7 @@ impl HeatKeeper {
         let Ok(place) = Arc::clone(&self.footer_reads).try_acquire_owned() else { return };
         let (footers, shelf) = (self.parts.footers.clone(), self.parts.shelf.clone());
         tokio::spawn(async move {
-            if let Ok((Some(_), _)) = footers.read(&file, Keep::AsItIs).await {
+            if footers.read(&file, Keep::AsItIs).await.is_ok_and(|tail| tail.footer.is_ok()) {
                 shelf.tell_changed();
             }
             drop(place);

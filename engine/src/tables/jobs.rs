@@ -8,10 +8,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use nilas_base::{Clock, HashSet, UnixMillis};
+use nilas_iceberg::fault::Faults;
 use nilas_iceberg::state::TableState;
 use tokio::runtime::Handle;
 use tokio::task::AbortHandle;
 
+use super::faults::JobFault;
 use super::footers::Footers;
 use super::plan;
 use super::settings::WarmRule;
@@ -114,7 +116,7 @@ pub struct Job {
     pub origin_bytes: u64,
     /// Files that there is no room for.
     pub left_out: u64,
-    /// Files that could not be read.
+    /// Files and manifests that could not be read, and files whose columns could not be found.
     pub failed: u64,
     /// Why, of the first.
     pub failures: Vec<String>,
@@ -298,7 +300,11 @@ impl Jobs {
             OrderError::NoColumn { table: text.clone(), column, known }
         })?;
         let work = self.listed(&state, order, (ids, room_bytes));
-        if work.files.is_empty() && work.left_out == 0 && !order.rule.partitions.is_empty() {
+        if work.files.is_empty()
+            && work.left_out == 0
+            && work.failed == 0
+            && !order.rule.partitions.is_empty()
+        {
             return Err(OrderError::NoPartition(text));
         }
         Ok(work)
@@ -313,7 +319,15 @@ impl Jobs {
     ) -> Work {
         let share = plan::share_of_columns(state.metadata(), &ids);
         let (ids, names) = (Arc::new(ids), state.metadata().name_mapping());
-        let mut work = Work { room_bytes, ..Work::default() };
+        let unread = plan::unread_manifests(state, order.snapshot_id);
+        let failures = unread.iter().take(FAILURES_SHOWN_MAX).map(|path| {
+            match state.faults().iter().find(|fault| fault.path() == *path) {
+                Some(fault) => format!("{fault}; the files that it lists are not warmed"),
+                None => format!("{path}: it has not been read, so its files are not warmed"),
+            }
+        });
+        let (failed, failures) = (unread.len() as u64, failures.collect());
+        let mut work = Work { room_bytes, failed, failures, ..Work::default() };
         for file in plan::files(state, order.snapshot_id, &order.rule) {
             let has_columns = !ids.is_empty() && plan::has_columns(&file);
             let share = if has_columns { share } else { 1.0 };
@@ -349,16 +363,36 @@ impl Jobs {
             bytes_done: 0,
             origin_bytes: 0,
             left_out: work.left_out,
-            failed: 0,
-            failures: Vec::new(),
+            failed: work.failed,
+            failures: work.failures.clone(),
         };
         known.jobs.insert(job.number, job.clone());
         Ok(job)
     }
 
     async fn run(&self, number: u64, work: Work) {
-        let jobs = self.clone();
-        work.run(self.0.footers.clone(), move |progress| jobs.known().note(number, progress)).await;
+        // A prefetch is a guess at what will be read; its failures stay with the job.
+        let table =
+            self.get(number).filter(|job| job.cause != Cause::Prefetch).map(|job| job.table);
+        let known = table.as_ref().and_then(|id| self.0.shelf.with(id, |it| it.job_faults.clone()));
+        let mut retried = known.unwrap_or_default();
+        retried.retain(|fault| work.files.iter().any(|file| file.repeats(fault)));
+        let found: Arc<Mutex<Vec<JobFault>>> = Arc::default();
+        let (jobs, faults) = (self.clone(), Arc::clone(&found));
+        work.run(self.0.footers.clone(), move |progress| {
+            if let Progress::Failed(_, Some(fault)) = &progress {
+                let mut faults = faults.lock().unwrap_or_else(PoisonError::into_inner);
+                if faults.len() < Faults::FAULTS_MAX {
+                    faults.push(fault.clone());
+                }
+            }
+            jobs.known().note(number, progress);
+        })
+        .await;
+        if let Some(id) = table {
+            let found = std::mem::take(&mut *found.lock().unwrap_or_else(PoisonError::into_inner));
+            self.0.shelf.with(&id, |table| table.replace_job_faults(&retried, found));
+        }
         let now = self.0.clock.wall();
         if let Some(job) = self.known().jobs.get_mut(&number) {
             job.ended_at = Some(now);
@@ -379,7 +413,7 @@ impl Known {
             }
             Progress::Done => job.files_done += 1,
             Progress::LeftOut => job.left_out += 1,
-            Progress::Failed(why) => {
+            Progress::Failed(why, _) => {
                 job.failed += 1;
                 counts.failed_files += 1;
                 if job.failures.len() < FAILURES_SHOWN_MAX {

@@ -7,9 +7,9 @@ use std::ops::ControlFlow;
 use nilas_base::{ByteRange, HashMap, HashSet};
 use nilas_iceberg::change::Change;
 use nilas_iceberg::footer::{Footer, Part as ColumnPart};
-use nilas_iceberg::manifest::{Content, File, Format};
-use nilas_iceberg::metadata::TableMetadata;
-use nilas_iceberg::residents::{self, Part, Resident, ResidentKind};
+use nilas_iceberg::manifest::{Content, File, FilePath, Format};
+use nilas_iceberg::metadata::{Snapshot, TableMetadata};
+use nilas_iceberg::residents::{self, Part, Resident, ResidentKind, ResidentPath};
 use nilas_iceberg::state::{TableState, Tier};
 
 use super::reader::{Extent, Piece};
@@ -26,8 +26,10 @@ pub(super) struct Item {
     pub(super) location: Box<str>,
     /// Which bytes, and how.
     pub(super) piece: Piece,
-    /// Whether it is a Parquet footer, of a file of so many bytes.
+    /// Whether it is a Parquet footer, of a file of so many bytes; 0 if its size is unknown.
     pub(super) footer_of: Option<u64>,
+    /// Whether the table's state already has a fault for it.
+    pub(super) is_refused: bool,
     /// Who wants it.
     pub(super) tier: Tier,
     /// What tells it from other items.
@@ -58,14 +60,21 @@ pub(super) fn metadata(
     let mut plan = Plan::default();
     let mut taken = 0;
     let hasher = nilas_base::HashMap::<u64, u64>::default().hasher().clone();
+    let (puffin_files, is_read) = (puffin_files(state), state.missing(1).is_empty());
+    let mut footers: HashSet<u64> = HashSet::default();
     let end = residents::visit(state, change, hottest, |resident| {
+        let is_footer = resident.kind == ResidentKind::Footer;
+        // History may list a file with the size that it had before it was replaced.
+        if is_footer && !footers.insert(hasher.hash_one(resident.path)) {
+            return ControlFlow::Continue(());
+        }
         if room_bytes - taken < METADATA_SECTOR_BYTES {
             plan.left_out += 1;
             return ControlFlow::Continue(());
         }
         let location: Box<str> = resident.path.to_string().into();
         let piece = metadata_piece(&resident);
-        let hash = hasher.hash_one((&location, piece.extent.range().map(|range| range.start)));
+        let hash = hasher.hash_one((&location, piece.extent.range().map(|it| (it.start, it.end))));
         let bytes = at_hand.get(&hash).copied().unwrap_or_else(|| sectors(resident.part.bytes()));
         if taken + bytes > room_bytes {
             plan.left_out += 1;
@@ -75,15 +84,31 @@ pub(super) fn metadata(
         taken += bytes;
         plan.kept.insert(hash, bytes);
         if !at_hand.contains_key(&hash) {
-            let footer_of = (resident.kind == ResidentKind::Footer)
-                .then(|| piece.extent.range().map(|range| range.end))
-                .flatten();
-            plan.items.push(Item { location, piece, footer_of, tier: resident.tier, hash, bytes });
+            let is_parquet = is_footer
+                && matches!(resident.path, ResidentPath::File(it) if !puffin_files.contains(&it));
+            let footer_of = is_parquet.then(|| piece.extent.range().map_or(0, |range| range.end));
+            let is_refused = is_read && is_unread(state, &resident, &location);
+            let tier = resident.tier;
+            plan.items.push(Item { location, piece, footer_of, is_refused, tier, hash, bytes });
         }
         ControlFlow::Continue(())
     });
     debug_assert!(end.is_continue(), "all are visited");
     plan
+}
+
+fn puffin_files(state: &TableState) -> HashSet<FilePath<'_>> {
+    let files = state.manifests().flat_map(|(_, manifest)| manifest.live_files());
+    files.filter(|(_, file)| file.format == Format::Puffin).map(|(_, file)| file.path).collect()
+}
+
+/// Whether it is a manifest list or a manifest that the state does not hold.
+fn is_unread(state: &TableState, resident: &Resident<'_>, location: &str) -> bool {
+    match resident.kind {
+        ResidentKind::ManifestList => resident.part.bytes() == 0,
+        ResidentKind::Manifest => state.manifest(location).is_none(),
+        _ => false,
+    }
 }
 
 /// Objects of the metadata are kept as such whatever their names; of other files so much of the end.
@@ -99,7 +124,7 @@ fn metadata_piece(resident: &Resident<'_>) -> Piece {
     };
     let start = extent.range().map_or(0, |range| range.start);
     match resident.kind {
-        ResidentKind::Footer => Piece { extent, tail_start: Some(start), gives_bytes: true },
+        ResidentKind::Footer => Piece { extent, tail_start: Some(start), gives_bytes: false },
         _ => Piece { extent, tail_start: Some(0), gives_bytes: false },
     }
 }
@@ -119,11 +144,7 @@ pub(super) fn files<'a>(
     snapshot_id: Option<i64>,
     rule: &WarmRule,
 ) -> Vec<File<'a>> {
-    let metadata = state.metadata();
-    let snapshot = match snapshot_id {
-        Some(id) => metadata.snapshot(id),
-        None => metadata.current(),
-    };
+    let snapshot = snapshot(state, snapshot_id);
     let mut seen: HashSet<&str> = HashSet::default();
     let mut files = Vec::new();
     for file in snapshot.into_iter().flat_map(|snapshot| state.files_of(snapshot)) {
@@ -135,6 +156,19 @@ pub(super) fn files<'a>(
         }
     }
     files
+}
+
+fn snapshot(state: &TableState, id: Option<i64>) -> Option<&Snapshot> {
+    state.metadata().snapshot(id.or(state.metadata().current_snapshot_id)?)
+}
+
+/// The manifest list or the manifests of a snapshot that were not read, so that [`files`] is incomplete.
+pub(super) fn unread_manifests(state: &TableState, snapshot_id: Option<i64>) -> Vec<&str> {
+    let Some(snapshot) = snapshot(state, snapshot_id) else { return Vec::new() };
+    let Some(list) = state.list(snapshot) else {
+        return Vec::from_iter(snapshot.manifest_list.as_deref());
+    };
+    list.manifests.iter().map(|it| &*it.path).filter(|it| state.manifest(it).is_none()).collect()
 }
 
 /// The ids of columns, and of all that lies in them. The error names the one that the table has not.
@@ -165,11 +199,9 @@ pub(super) fn share_of_columns(metadata: &TableMetadata, ids: &HashSet<i32>) -> 
     if ids.is_empty() || current == 0 { 1.0 } else { ids.len() as f64 / current as f64 }
 }
 
-/// Whether columns of a file can be told apart.
+/// Whether a file can be read by column. Only its footer shows whether it is really encrypted.
 pub(super) fn has_columns(file: &File<'_>) -> bool {
     (file.content, file.format) == (Content::Data, Format::Parquet)
-        && !file.encrypted
-        && file.size > 0
 }
 
 /// The ranges of a file that some columns take.

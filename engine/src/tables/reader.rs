@@ -201,6 +201,12 @@ impl Reader {
         patiently(|| self.port.resident(name, range)).await
     }
 
+    /// Makes the next read of an object ask the origin.
+    pub async fn revalidate(&self, location: &str) -> Result<(), ReadTrouble> {
+        let name = self.object(location)?;
+        patiently(|| self.port.forget(name)).await
+    }
+
     /// Has an object evicted before others.
     pub async fn demote(&self, location: &str) {
         if let Ok(name) = self.object(location) {

@@ -8,9 +8,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 use nilas_base::UnixMillis;
 use nilas_iceberg::catalog::TableName;
-use nilas_iceberg::fault::Fault;
+use nilas_iceberg::fault::Faults;
 use nilas_iceberg::state::TableState;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+
+use super::faults::JobFault;
 
 /// Memory for metadata that waits on the shelf, in KiB; what comes above that is read from where it lies.
 const WAITING_KIB_MAX: usize = 64 << 10;
@@ -98,6 +100,8 @@ pub struct Warmth {
     pub is_over: bool,
     /// What could not be had, and why.
     pub failures: Vec<String>,
+    /// The failures for which the table's state has no fault.
+    pub(super) faults: Faults,
 }
 
 /// A table on the shelf.
@@ -121,22 +125,8 @@ pub struct Shelved {
     pub read_at: Option<UnixMillis>,
     /// How far it has been warmed.
     pub warmth: Warmth,
-}
-
-impl Shelved {
-    /// Whether nothing that engines plan with was left out or could not be had.
-    pub fn is_wholly_warm(&self) -> bool {
-        let has_all = self.state.as_ref().is_some_and(|state| {
-            !state.faults().iter().any(|fault| !matches!(fault, Fault::Contradicted { .. }))
-        });
-        let Warmth { is_warm, left_out, failed, .. } = self.warmth;
-        has_all && is_warm && left_out == 0 && failed == 0
-    }
-
-    /// What is wrong with its pieces.
-    pub fn faults(&self) -> Vec<Fault> {
-        self.state.as_ref().map_or_else(Vec::new, |it| it.faults().iter().cloned().collect())
-    }
+    /// The first files that warming jobs could not use.
+    pub(super) job_faults: Vec<JobFault>,
 }
 
 type Tables = BTreeMap<TableId, Shelved>;
@@ -264,6 +254,7 @@ impl Shelved {
             memory_bytes: 0,
             read_at: None,
             warmth: Warmth::default(),
+            job_faults: Vec::new(),
         }
     }
 }

@@ -2,29 +2,34 @@
 //! it at hand. Current snapshots of all tables come first, history after; it stops at the store's budget.
 //! What it reads it reads as a client would, within the bounds of `reader`.
 
+mod item;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
-use nilas_base::{ByteRange, Clock, HashMap, Monotonic};
-use nilas_iceberg::change::Change;
-use nilas_iceberg::footer::{self, NameMapping};
+use nilas_base::{Clock, HashMap, Monotonic};
+use nilas_iceberg::change::{Change, is_another_table};
 use nilas_iceberg::state::{TableState, Tier};
 use tokio::task::JoinSet;
 
-use super::footers::{Footers, Keep, ParquetFile};
+use super::footers::Footers;
 use super::jobs::Jobs;
 use super::plan::{self, Item, Plan};
 use super::prefetch::{Followed, Prefetcher};
 use super::read::{blocking, ended_in};
-use super::reader::{Extent, Piece, ReadTrouble};
-use super::shelf::{FAILURES_SHOWN_MAX, Generation, Shelf, Shelved, TableId, Warmth};
+use super::reader::ReadTrouble;
+use super::repairs::RepairWatcher;
+use super::shelf::{Generation, Shelf, Shelved, TableId, Warmth};
 use crate::source::doubled;
+use item::{Failed, Failure, note, warm_one};
 
 /// How long the warmer rests before it tries again what could not be had; doubled each time, up to the longest.
 const RETRY_WAIT: Duration = Duration::from_secs(5);
 const RETRY_WAIT_MAX: Duration = Duration::from_secs(300);
+/// The least wait for each missing or damaged file, so that many of them cost the origin ten requests a second.
+const RETRY_WAIT_PER_FAULT: Duration = Duration::from_millis(100);
 /// Reads that are begun and not ended, for one table; how many run is the reader's to say.
 const READS_BEGUN_MAX: usize = 64;
 
@@ -42,7 +47,7 @@ struct Kept {
     state: Option<Arc<TableState>>,
     /// What is at hand, by hash, with what it takes.
     at_hand: HashMap<u64, u64>,
-    /// All of it together, as the last fetch left it.
+    /// All of it together with the unusable footers, as the last fetch left it.
     at_hand_bytes: u64,
     /// Room for page indexes beside what is planned.
     spare_bytes: Arc<AtomicU64>,
@@ -51,8 +56,26 @@ struct Kept {
     /// When it is tried again, and how often it was.
     retry_at: Option<Monotonic>,
     retries: u32,
+    /// What has failed in the current pass over the table.
+    failed: Failed,
+    /// The progress of a retry. It is shown when it is complete, so that faults do not disappear meanwhile.
+    draft: Option<Warmth>,
     /// What its commits have set going.
     followed: Followed,
+}
+
+impl Kept {
+    /// Schedules another pass if that may succeed; each waits longer than the one before.
+    fn plan_retry(&mut self, now: Monotonic) {
+        let wait = doubled(RETRY_WAIT, self.retries, RETRY_WAIT_MAX);
+        self.retry_at = match self.failed {
+            Failed { has_temporary: true, .. } => Some(now.after(wait)),
+            Failed { repairable: 0, .. } => None,
+            Failed { repairable, .. } => {
+                Some(now.after(wait.max(RETRY_WAIT_PER_FAULT * repairable)))
+            }
+        };
+    }
 }
 
 /// Warms tables.
@@ -73,14 +96,15 @@ pub(super) struct Warmer {
 impl Warmer {
     /// Warms whatever there is to warm, again and again.
     pub(super) async fn run(self) {
+        let (shelf, footers, clock) =
+            (self.shelf.clone(), self.footers.clone(), self.clock.clone());
+        tokio::spawn(RepairWatcher { shelf, footers, checks_manifests: self.is_on, clock }.run());
         let mut kept: BTreeMap<TableId, Kept> = BTreeMap::new();
         loop {
             while self.warm_batch(&mut kept).await {}
             let history = kept.iter_mut().find(|(_, it)| !it.rest.is_empty());
             if let Some((id, one)) = history {
-                let id = id.clone();
-                let is_done = self.warm_history(&id, one).await;
-                self.plan_retry(&mut kept, &id, is_done);
+                self.warm_history(id, one).await;
                 continue;
             }
             let retry_at = kept.values().filter_map(|it| it.retry_at).min();
@@ -97,18 +121,6 @@ impl Warmer {
         }
     }
 
-    /// Has a table tried again of which something may be had later; each time it waits longer.
-    fn plan_retry(&self, kept: &mut BTreeMap<TableId, Kept>, id: &TableId, is_done: bool) {
-        let Some(own) = kept.get_mut(id) else { return };
-        if is_done {
-            (own.retry_at, own.retries) = (None, 0);
-            return;
-        }
-        let wait = doubled(RETRY_WAIT, own.retries, RETRY_WAIT_MAX);
-        own.retries += 1;
-        own.retry_at = Some(self.clock.now().after(wait));
-    }
-
     /// Warms some of the tables that are due; false if none is.
     async fn warm_batch(&self, kept: &mut BTreeMap<TableId, Kept>) -> bool {
         let due = self.due(kept);
@@ -120,10 +132,8 @@ impl Warmer {
             };
             let own = kept.entry(id.clone()).or_default();
             used_bytes -= own.at_hand_bytes;
-            let is_done =
-                self.warm_current(own, id, state, self.room_bytes.saturating_sub(used_bytes)).await;
+            self.warm_current(own, id, state, self.room_bytes.saturating_sub(used_bytes)).await;
             used_bytes += own.at_hand_bytes;
-            self.plan_retry(kept, id, is_done);
         }
         !due.is_empty()
     }
@@ -146,17 +156,18 @@ impl Warmer {
         new.take(BATCH_TABLES_MAX).map(|(id, _)| id.clone()).collect()
     }
 
-    /// Reads what a state's current snapshot, branches and tags need; false where some may be had later.
+    /// Reads what a state's current snapshot, branches and tags need.
     async fn warm_current(
         &self,
         own: &mut Kept,
         id: &TableId,
         (generation, state): (Generation, Arc<TableState>),
         room_bytes: u64,
-    ) -> bool {
+    ) {
         let is_purged = self.shelf.with(id, |it| it.warmth.generation == 0).unwrap_or(false);
-        let at_hand = if is_purged { HashMap::default() } else { std::mem::take(&mut own.at_hand) };
         let old = own.state.replace(Arc::clone(&state));
+        let is_void = is_purged || old.as_ref().is_some_and(|old| has_other_footers(old, &state));
+        let at_hand = if is_void { HashMap::default() } else { std::mem::take(&mut own.at_hand) };
         let (plan, mut at_hand) = self.plan((old, Arc::clone(&state)), room_bytes, at_hand).await;
         let Plan { items, kept: planned, left_out } = plan;
         let planned_bytes: u64 = planned.values().sum();
@@ -165,40 +176,63 @@ impl Warmer {
             false => 0,
         }));
         at_hand.retain(|hash, _| planned.contains_key(hash));
-        self.shelf.with(id, |table| {
-            table.warmth = Warmth {
-                generation,
-                planned: planned.len() as u64,
-                planned_bytes,
-                done: at_hand.len() as u64,
-                done_bytes: at_hand.values().sum(),
-                left_out,
-                ..Warmth::default()
-            };
-        });
-        let is_new = own.generation != generation;
-        if is_new {
-            own.retries = 0;
+        let warmth = Warmth {
+            generation,
+            planned: planned.len() as u64,
+            planned_bytes,
+            done: at_hand.len() as u64,
+            done_bytes: at_hand.values().sum(),
+            left_out,
+            ..Warmth::default()
+        };
+        let is_retry = own.generation == generation && !is_purged;
+        (own.generation, own.at_hand, own.failed) = (generation, at_hand, Failed::default());
+        if is_retry {
+            (own.retries, own.draft) = (own.retries.saturating_add(1), Some(warmth));
+        } else {
+            (own.retries, own.draft) = (0, None);
+            self.shelf.with(id, |table| table.warmth = warmth);
         }
-        own.generation = generation;
-        own.at_hand = at_hand;
         let (current, rest) = items.into_iter().partition(|item| item.tier != Tier::History);
         own.rest = rest;
-        let is_done = self.fetch(id, own, current).await;
+        self.fetch(id, own, current).await;
         self.prefetcher.follow(id, &mut own.followed, state).await;
-        let is_over = own.rest.is_empty();
-        self.shelf.with(id, |table| {
-            // A purge in between has said that nothing is at hand.
-            if table.warmth.generation == generation {
-                table.warmth.is_warm = is_done;
-                table.warmth.is_over = is_done && is_over;
-            }
-        });
+        let is_warm = !own.failed.has_temporary;
+        self.update(id, own, |warmth| warmth.is_warm = is_warm);
+        self.end_phase(id, own);
         self.shelf.tell_changed();
-        if is_new || is_purged {
+        if !is_retry {
             self.jobs.begin_rules(id);
         }
-        is_done
+    }
+
+    /// Changes the progress of the current pass.
+    fn update(&self, id: &TableId, own: &mut Kept, change: impl FnOnce(&mut Warmth)) {
+        if let Some(draft) = &mut own.draft {
+            return change(draft);
+        }
+        self.shelf.with(id, |table| {
+            // A purge in between has said that nothing is at hand.
+            if table.warmth.generation == own.generation {
+                change(&mut table.warmth);
+            }
+        });
+    }
+
+    /// Follows the current snapshots, and again history.
+    fn end_phase(&self, id: &TableId, own: &mut Kept) {
+        let is_last = own.rest.is_empty();
+        let is_over = is_last && !own.failed.has_temporary;
+        self.update(id, own, |warmth| warmth.is_over = is_over);
+        // A table that is still shown as warming need not wait for its history.
+        let is_warming = self.shelf.with(id, |table| !table.warmth.is_warm).unwrap_or(false);
+        if let Some(draft) = own.draft.take_if(|_| is_last || is_warming) {
+            self.update(id, own, |warmth| {
+                *warmth =
+                    Warmth { origin_bytes: warmth.origin_bytes + draft.origin_bytes, ..draft };
+            });
+        }
+        own.plan_retry(self.clock.now());
     }
 
     /// Plans a state's metadata, and gives `at_hand` back.
@@ -221,19 +255,18 @@ impl Warmer {
         .await
     }
 
-    async fn warm_history(&self, id: &TableId, own: &mut Kept) -> bool {
+    async fn warm_history(&self, id: &TableId, own: &mut Kept) {
         let rest = std::mem::take(&mut own.rest);
-        let is_done = self.fetch(id, own, rest).await;
-        self.shelf.with(id, |table| table.warmth.is_over = is_done);
-        is_done
+        self.fetch(id, own, rest).await;
+        self.end_phase(id, own);
     }
 
-    /// Reads some items, and notes what came of each; false where some may be had later.
-    async fn fetch(&self, id: &TableId, own: &mut Kept, items: Vec<Item>) -> bool {
+    /// Reads some items, and notes what came of each.
+    async fn fetch(&self, id: &TableId, own: &mut Kept, items: Vec<Item>) {
         let names = own.state.as_ref().and_then(|state| state.metadata().name_mapping());
         let mut reads = JoinSet::new();
         let mut items = items.into_iter();
-        let (mut is_done, mut later_in_a_row) = (true, 0);
+        let mut later_in_a_row = 0;
         loop {
             while reads.len() < READS_BEGUN_MAX
                 && later_in_a_row < LATER_IN_A_ROW_MAX
@@ -247,77 +280,25 @@ impl Warmer {
                 Ok(ended) => ended,
                 Err(error) => ended_in(error).await,
             };
-            let is_later = matches!(ended, Err(ReadTrouble::Later(_)));
-            is_done &= !is_later;
+            let is_later = matches!(ended, Err(Failure::Read(ReadTrouble::Later(_))));
             later_in_a_row = if is_later { later_in_a_row + 1 } else { 0 };
-            if ended.is_ok() {
-                own.at_hand.insert(item.hash, item.bytes);
+            match &ended {
+                Ok(_) => drop(own.at_hand.insert(item.hash, item.bytes)),
+                Err(failure) => own.failed.add(&item, failure),
             }
-            self.shelf.with(id, |table| note(&mut table.warmth, &item, ended));
+            self.update(id, own, |warmth| note(warmth, &item, ended));
         }
-        own.at_hand_bytes = own.at_hand.values().sum();
-        is_done
+        own.at_hand_bytes = own.at_hand.values().sum::<u64>() + own.failed.cached_bytes;
     }
+}
+
+/// Whether the footers that were parsed for one state may mean something else in the next.
+fn has_other_footers(old: &TableState, new: &TableState) -> bool {
+    let (old, new, mapping) = (old.metadata(), new.metadata(), "schema.name-mapping.default");
+    is_another_table(old, new) || old.property(mapping) != new.property(mapping)
 }
 
 /// A table's latest state, if the shards know it.
 fn indexed_state(table: &Shelved) -> Option<(Generation, Arc<TableState>)> {
     (table.indexed == table.generation).then_some((table.generation, table.state.clone()?))
-}
-
-fn note(warmth: &mut Warmth, item: &Item, ended: Result<u64, ReadTrouble>) {
-    match ended {
-        Ok(origin_bytes) => {
-            warmth.done += 1;
-            warmth.done_bytes += item.bytes;
-            warmth.origin_bytes += origin_bytes;
-        }
-        Err(trouble) => {
-            warmth.failed += 1;
-            if warmth.failures.len() < FAILURES_SHOWN_MAX {
-                warmth.failures.push(format!("{}: {}", item.location, trouble.cause()));
-            }
-        }
-    }
-}
-
-/// Reads one item; gives the bytes that the origin was asked for.
-async fn warm_one(
-    footers: Footers,
-    names: Option<Arc<NameMapping>>,
-    mut item: Item,
-    spare_bytes: Arc<AtomicU64>,
-) -> (Item, Result<u64, ReadTrouble>) {
-    let read = match item.footer_of {
-        Some(bytes) => {
-            let file = ParquetFile { location: item.location.clone(), bytes, names };
-            warm_footer(&footers, &file, &mut item, &spare_bytes).await
-        }
-        None => footers.reader.read(&item.location, item.piece).await.map(|it| it.origin_bytes()),
-    };
-    (item, read)
-}
-
-/// Reads a footer, and the page indexes before it as far as there is room for them.
-async fn warm_footer(
-    footers: &Footers,
-    file: &ParquetFile,
-    item: &mut Item,
-    spare_bytes: &AtomicU64,
-) -> Result<u64, ReadTrouble> {
-    let (footer, mut origin_bytes) = footers.read(file, Keep::AsMetadata).await?;
-    let Some(footer) = footer else { return Ok(origin_bytes) };
-    let read_from = footer.start.min(file.bytes.saturating_sub(footer::WINDOW_BYTES));
-    let indexes = footer.indexes_start().map(|start| ByteRange { start, end: read_from });
-    if let Some(indexes) = indexes.filter(|it| it.start < it.end) {
-        let bytes = plan::sectors(indexes.len());
-        let take = |spare: u64| spare.checked_sub(bytes);
-        if spare_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok() {
-            let (extent, tail_start) = (Extent::Range(indexes), Some(indexes.start));
-            let piece = Piece { extent, tail_start, gives_bytes: false };
-            origin_bytes += footers.reader.read(&item.location, piece).await?.origin_bytes();
-            item.bytes += bytes;
-        }
-    }
-    Ok(origin_bytes)
 }

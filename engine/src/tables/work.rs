@@ -6,12 +6,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use nilas_base::{ByteRange, HashSet};
+use nilas_iceberg::fault::Fault;
 use nilas_iceberg::footer::{Footer, NameMapping};
 use nilas_iceberg::heat::DELETES;
 use nilas_iceberg::heat::transition::Demand;
 use nilas_iceberg::manifest::{Content, File};
 use tokio::task::JoinSet;
 
+use super::faults::JobFault;
 use super::footers::{Footers, Keep, ParquetFile};
 use super::plan;
 use super::read::ended_in;
@@ -53,9 +55,27 @@ impl WorkFile {
         WorkFile { file, has_columns, is_data, want }
     }
 
+    fn needs_footer(&self) -> bool {
+        self.has_columns && matches!(&self.want, Want::Columns(ids) if !ids.is_empty())
+    }
+
+    /// Whether reading this file shows if an earlier fault persists.
+    pub(super) fn repeats(&self, fault: &JobFault) -> bool {
+        self.file.location == fault.file.location && (self.needs_footer() || !fault.needs_footer)
+    }
+
+    fn failure(&self, trouble: &ReadTrouble) -> Progress {
+        let (file, cause) = (self.file.clone(), trouble.cause());
+        let (text, fault) =
+            (format!("{}: {cause}", file.location), Fault::unreadable(&file.location, cause));
+        // An outage of the origin is no fault of the table.
+        let is_lasting = !matches!(trouble, ReadTrouble::Later(_));
+        Progress::Failed(text, is_lasting.then_some(JobFault { fault, file, needs_footer: false }))
+    }
+
     /// The ranges to read, each with its uses, the hottest first.
-    fn ranges(&self, footer: Option<&Footer>) -> Vec<(ByteRange, u8)> {
-        let whole = ByteRange::new(0, self.file.bytes);
+    fn ranges(&self, footer: Option<&Footer>, file_bytes: u64) -> Vec<(ByteRange, u8)> {
+        let whole = ByteRange::new(0, file_bytes);
         let uses = |passes: f64| (passes.ceil() as u8).saturating_add(1).clamp(USES_MIN, USES_MAX);
         let mut ranges: Vec<(ByteRange, u8)> = match (&self.want, footer) {
             (Want::Columns(ids), Some(footer)) if !ids.is_empty() => {
@@ -89,6 +109,9 @@ pub(super) struct Work {
     pub(super) files: Vec<WorkFile>,
     /// Files for which there is no room, as far as is known beforehand.
     pub(super) left_out: u64,
+    /// Manifests whose files are unknown, and the causes for the first of them.
+    pub(super) failed: u64,
+    pub(super) failures: Vec<String>,
     /// Zero where only the footers will tell.
     pub(super) estimated_bytes: u64,
     /// What all ranges together may come to.
@@ -103,8 +126,8 @@ pub(super) enum Progress {
     Done,
     /// A file has no room, or not all of it.
     LeftOut,
-    /// A file cannot be read: which, and why.
-    Failed(String),
+    /// A file cannot be read: which, and why. With a fault if the cause lies in the file.
+    Failed(String, Option<JobFault>),
 }
 
 struct Running<T> {
@@ -125,9 +148,8 @@ impl Work {
         for file in self.files {
             let running = Arc::clone(&running);
             let read = async move {
-                let failed = |it: ReadTrouble| format!("{}: {}", file.file.location, it.cause());
-                let ended = running.read_file(&file).await.map_err(failed);
-                (running.tell)(ended.unwrap_or_else(Progress::Failed));
+                let ended = running.read_file(&file).await;
+                (running.tell)(ended.unwrap_or_else(|trouble| file.failure(&trouble)));
             };
             reads.begin(read).await;
         }
@@ -138,26 +160,38 @@ impl Work {
 impl<T: Fn(Progress) + Send + Sync + 'static> Running<T> {
     async fn read_file(self: &Arc<Self>, work: &WorkFile) -> Result<Progress, ReadTrouble> {
         let retries = if matches!(work.want, Want::Hot(..)) { RETRIES_MAX } else { 0 };
-        let (footer, origin_bytes) = match work.has_columns {
-            true => retried(retries, || self.footers.read(&work.file, Keep::AsItIs)).await?,
-            false => (None, 0),
-        };
-        (self.tell)(Progress::Read { bytes: 0, origin_bytes });
-        let ranges = work.ranges(footer.as_ref());
+        let (mut footer, mut file_bytes, mut end) = (None, work.file.bytes, Progress::Done);
+        if work.has_columns {
+            let tail = retried(retries, || self.footers.read(&work.file, Keep::AsItIs)).await?;
+            (self.tell)(Progress::Read { bytes: 0, origin_bytes: tail.origin_bytes });
+            file_bytes = tail.file_bytes;
+            match tail.footer {
+                Ok(found) => footer = Some(found),
+                Err(fault) if work.needs_footer() => {
+                    let text = format!("{fault}; the whole file is warmed instead of its columns");
+                    let fault = JobFault { fault, file: work.file.clone(), needs_footer: true };
+                    end = Progress::Failed(text, Some(fault));
+                }
+                Err(_) => {}
+            }
+        }
+        let ranges = work.ranges(footer.as_ref(), file_bytes);
         drop(footer);
-        let (mut reads, mut end) = (Bounded::new(PIECES_BEGUN_MAX), Progress::Done);
+        let mut reads = Bounded::new(PIECES_BEGUN_MAX);
         'ranges: for (range, uses) in ranges {
             for piece in self.footers.reader.pieces(range) {
                 let take = |room: u64| room.checked_sub(piece.len());
                 if self.room_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_err()
                 {
-                    end = Progress::LeftOut;
+                    if matches!(end, Progress::Done) {
+                        end = Progress::LeftOut;
+                    }
                     break 'ranges;
                 }
                 let (running, file) = (Arc::clone(self), work.file.clone());
                 let read = async move {
                     let preload =
-                        || running.footers.reader.preload(&file.location, file.bytes, piece, uses);
+                        || running.footers.reader.preload(&file.location, file_bytes, piece, uses);
                     let origin_bytes = retried(retries, preload).await?;
                     (running.tell)(Progress::Read { bytes: piece.len(), origin_bytes });
                     Ok::<(), ReadTrouble>(())

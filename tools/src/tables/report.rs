@@ -6,6 +6,9 @@ use serde_json::Value;
 use crate::admin::{number, text};
 use crate::output::{self, Style, escape, size_text};
 
+/// Tables whose first fault is printed below the list.
+const FAULTY_TABLES_SHOWN_MAX: usize = 10;
+
 fn name(table: &Value) -> String {
     let levels = table["namespace"].as_array().into_iter().flatten().filter_map(Value::as_str);
     let all = levels.chain(table["name"].as_str());
@@ -35,9 +38,7 @@ pub(super) fn tables(page: &Value) -> String {
     }
     let row = |table: &Value| {
         let (warmth, state) = (&table["warmth"], text(&table["state"]));
-        let faults = number(&table["fault_count"])
-            + number(&warmth["failed"])
-            + u64::from(table["trouble"].is_string());
+        let faults = number(&table["fault_count"]) + u64::from(table["trouble"].is_string());
         [
             full_name(table),
             if state == "warm" { Style::Green } else { Style::Yellow }.paint(&state),
@@ -64,7 +65,14 @@ pub(super) fn tables(page: &Value) -> String {
                 + number(&index["footer_bytes"])
         ),
     ));
+    lines.extend(tables.iter().filter_map(first_fault).take(FAULTY_TABLES_SHOWN_MAX));
     lines.join("\n")
+}
+
+/// A line with the first thing that is wrong with a table.
+fn first_fault(table: &Value) -> Option<String> {
+    let fault = table["trouble"].as_str().or_else(|| table["faults"][0].as_str())?;
+    Some(format!("{}: {}", full_name(table), escape(fault)))
 }
 
 /// One table, with all that is wrong with it.
@@ -90,10 +98,20 @@ pub(super) fn table(table: &Value) -> String {
     if let Some(trouble) = table["trouble"].as_str().map(escape) {
         lines.push(format!("trouble    {trouble}"));
     }
-    for (what, list) in [("fault", &table["faults"]), ("failed", &warmth["failures"])] {
-        let all = list.as_array().into_iter().flatten().filter_map(Value::as_str);
-        lines.extend(all.map(escape).map(|one| format!("{what:<9}  {one}")));
+    let faults: Vec<&str> =
+        table["faults"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();
+    lines.extend(faults.iter().map(|fault| format!("fault      {}", escape(fault))));
+    let omitted = number(&table["fault_count"]).saturating_sub(faults.len() as u64);
+    if omitted > 0 {
+        lines.push(format!("fault      and {omitted} more"));
     }
+    // A failure that is also a fault starts with the same file.
+    let is_new = |failure: &&str| {
+        let file = failure.split_inclusive(": ").next().unwrap_or(failure);
+        !faults.iter().any(|fault| fault.starts_with(file))
+    };
+    let failures = warmth["failures"].as_array().into_iter().flatten().filter_map(Value::as_str);
+    lines.extend(failures.filter(is_new).map(|one| format!("failed     {}", escape(one))));
     lines.join("\n")
 }
 
@@ -167,7 +185,8 @@ mod tests {
             "index": {"files": 9, "footers": 4, "memory_bytes": 1024, "footer_bytes": 2048}});
         let told = tables(&page);
         let lines: Vec<&str> = told.lines().collect();
-        assert_eq!(lines.len(), 4, "{told}");
+        assert_eq!(lines.len(), 6, "{told}");
+        assert_eq!(lines[4], "lake.a.b.t: s3://x: damaged: y");
         assert!(lines[1].starts_with("lake.a.b.t          partly warm"), "{told}");
         assert_eq!(
             lines[3],
@@ -182,6 +201,15 @@ mod tests {
         for part in ["fault      s3://x: damaged: y", "failed     s3://z: gone", "3 of 4 parts"] {
             assert!(told.contains(part), "{told}");
         }
+    }
+
+    #[test]
+    fn a_file_is_named_once_and_omitted_faults_are_counted() {
+        let mut faulty = table_of("t");
+        faulty["fault_count"] = json!(40);
+        faulty["warmth"]["failures"] = json!(["s3://x: gone"]);
+        let text = table(&faulty);
+        assert!(text.ends_with("fault      s3://x: damaged: y\nfault      and 39 more"), "{text}");
     }
 
     #[test]
