@@ -1,12 +1,15 @@
 //! What became of a table between two states: files and metadata that came and went, every commit in
 //! between, and what moved. Manifests are compared by path first; unchanged ones are only asked
 //! whether they, too, have a file that came or went elsewhere.
-//! → `commit` for one snapshot against its parent, `lineage` for where `main` went.
+//! → `commit` for one snapshot against its parent, `gap` for commits that were never seen, `lineage` for where
+//! `main` went, `reuse` for paths that were written again.
 
 mod commit;
+mod gap;
 mod lineage;
 #[cfg(test)]
 mod model;
+mod reuse;
 #[cfg(test)]
 mod speed;
 #[cfg(test)]
@@ -21,9 +24,14 @@ use crate::metadata::{Reference, TableMetadata};
 use crate::state::TableState;
 
 pub use commit::{Commit, Shown, commits};
+pub use gap::commits_across_gaps;
 pub use lineage::Lineage;
 #[cfg(test)]
 pub(crate) use model::supplied;
+pub use reuse::{
+    contradicts, has_resized_manifest, is_numbered_metadata, rewritten_files, rewritten_objects,
+    table_version,
+};
 
 /// A file of a manifest, held on to.
 #[derive(Clone, Debug)]

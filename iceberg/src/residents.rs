@@ -175,9 +175,10 @@ impl<'a, 'c, T: FnMut(Resident<'a>) -> ControlFlow<()>> Listing<'a, 'c, T> {
         part: Part,
         partition: &'a str,
     ) -> ControlFlow<()> {
-        let start = match part {
-            Part::Range(range) => Some(range.start),
-            Part::Whole { .. } | Part::Suffix { .. } => None,
+        // A file has one footer. Older snapshots may still give the size that it had before it was rewritten.
+        let start = match (kind, part) {
+            (ResidentKind::Vector, Part::Range(range)) => Some(range.start),
+            _ => None,
         };
         let hash = self.seen.hasher().hash_one((path, start));
         if !self.seen.insert(hash) {

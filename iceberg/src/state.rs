@@ -332,10 +332,15 @@ impl TableState {
         listed.filter_map(|listed| Some((&listed.file, listed.piece.held()?)))
     }
 
-    /// Every file that any snapshot has, once. The first manifest that is met speaks for it.
+    /// Every file that any snapshot has, once, and as the current snapshot lists it if that has it.
     pub fn live_files(&self) -> impl Iterator<Item = File<'_>> {
         let mut seen: HashSet<FileKey<'_>> = HashSet::default();
-        let files = self.manifests().flat_map(|(_, manifest)| manifest.live_files());
+        let list = self.metadata.current().and_then(|snapshot| self.list(snapshot));
+        let current: HashSet<&str> =
+            list.into_iter().flat_map(|list| &list.manifests).map(|file| &*file.path).collect();
+        let mut manifests: Vec<_> = self.manifests().collect();
+        manifests.sort_by_cached_key(|(file, _)| !current.contains(&*file.path));
+        let files = manifests.into_iter().flat_map(|(_, manifest)| manifest.live_files());
         files.map(|(_, file)| file).filter(move |file| seen.insert(file.key()))
     }
 

@@ -73,7 +73,7 @@ impl Prefetcher {
         };
         let (prefetcher, id) = (self.clone(), id.clone());
         *table = blocking(move || {
-            let commits = change::commits(&old, &new);
+            let commits = change::commits_across_gaps(&old, &new);
             prefetcher.prefetch(&id, &mut followed, &new, &commits);
             prefetcher.age(&id, &mut followed, &new, commits);
             followed

@@ -61,7 +61,7 @@ pub struct Shown {
 }
 
 impl Shown {
-    fn of(added: &[FileRef], removed: &[FileRef]) -> Shown {
+    pub(super) fn of(added: &[FileRef], removed: &[FileRef]) -> Shown {
         let count = |files: &[FileRef]| {
             files.iter().map(FileRef::file).fold((0, 0, 0_u64), |(data, deletes, rows), file| {
                 match file.content {

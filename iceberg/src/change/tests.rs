@@ -62,6 +62,10 @@ fn check(old: &Poll, new: &Poll) {
     check_commits(&change, old, new);
     check_lineage(change.lineage, old, new);
     check_sharing(old, new);
+    // The model never uses a path twice, so nothing may be revalidated.
+    assert!(!contradicts(old.state.metadata(), new.state.metadata()));
+    assert!(!has_resized_manifest(&old.state, &new.state));
+    assert!(keys(&rewritten_files(&old.state, &new.state)).is_empty());
 }
 
 fn check_commits(change: &Change, old: &Poll, new: &Poll) {
@@ -181,6 +185,94 @@ impl Hand {
         let path = format!("/t/metadata/{}.json", self.snapshots.len());
         supplied(&path, document.to_string().as_bytes(), None, &self.objects)
     }
+}
+
+impl Hand {
+    /// The state as Nessie shows it: only the current snapshot, without its parent.
+    fn nessie_state(&self) -> TableState {
+        let mut snapshot = self.snapshots[self.snapshots.len() - 1].clone();
+        snapshot["parent-snapshot-id"] = serde_json::Value::Null;
+        let document = serde_json::json!({"format-version": 3, "location": "/t", "table-uuid": "u",
+            "current-snapshot-id": self.snapshots.len(), "snapshots": [snapshot]});
+        let path = format!("/t/metadata/{}.json", self.snapshots.len());
+        supplied(&path, document.to_string().as_bytes(), None, &self.objects)
+    }
+}
+
+#[test]
+fn commits_are_inferred_when_only_the_last_snapshot_is_shown() {
+    use Operation::{Append, Overwrite, Replace};
+    // A commit is its operation, the name and rows of the file that it adds, and whether it removes all others.
+    let check = |steps: &[(Operation, &str, i64, bool)]| {
+        let mut hand = Hand::new();
+        hand.commit("append", &[SampleFile { records: 10, ..SampleFile::data("/t/data/old") }]);
+        let old = hand.nessie_state();
+        for (operation, name, records, removes) in steps {
+            if *removes {
+                hand.manifests.clear();
+            }
+            let file = SampleFile { records: *records, ..SampleFile::data(name) };
+            hand.commit(operation.text(), &[file]);
+        }
+        let commits = commits_across_gaps(&old, &hand.nessie_state());
+        assert!(commits.iter().all(Commit::is_on_main));
+        let added =
+            |commit: &Commit| commit.added.iter().map(|it| it.file().path.name).collect::<String>();
+        commits
+            .iter()
+            .map(|it| format!("{} {}", it.operation.text(), added(it)))
+            .collect::<Vec<_>>()
+    };
+    assert_eq!(check(&[(Replace, "a", 10, true)]), ["replace a"]);
+    assert_eq!(check(&[(Append, "a", 3, false)]), ["append a"]);
+    assert_eq!(check(&[(Overwrite, "a", 10, true)]), ["overwrite a"]);
+    assert_eq!(
+        check(&[(Append, "a", 3, false), (Append, "b", 3, false)]),
+        ["append a", "append b"]
+    );
+    assert_eq!(check(&[(Append, "a", 3, false), (Replace, "b", 13, true)]), ["replace b"]);
+    let steps = [(Replace, "a", 10, true), (Append, "b", 3, false), (Append, "c", 3, false)];
+    assert_eq!(check(&steps), ["replace a", "append b", "append c"]);
+    let steps = [(Append, "a", 3, false), (Replace, "b", 13, true), (Append, "c", 3, false)];
+    assert_eq!(check(&steps), ["replace b", "append c"]);
+}
+
+#[test]
+fn a_file_that_is_registered_again_is_found_in_either_direction() {
+    for size in [100, 200] {
+        let mut hand = Hand::new();
+        hand.commit("append", &[SampleFile::data("/t/data/kept")]);
+        hand.commit("append", &[SampleFile { size: 100, ..SampleFile::data("/t/data/a") }]);
+        let old = hand.state("u");
+        hand.manifests.pop();
+        hand.commit("overwrite", &[SampleFile { size, ..SampleFile::data("/t/data/a") }]);
+        let new = hand.state("u");
+        for (from, to, size) in [(&old, &new, size as u64), (&new, &old, 100)] {
+            let found = rewritten_files(from, to);
+            let found: Vec<_> =
+                found.iter().map(|it| (it.file().path.name, it.file().size)).collect();
+            assert_eq!(found, [("a", size)]);
+            assert!(to.live_files().any(|file| (file.path.name, file.size) == ("a", size)));
+        }
+    }
+}
+
+#[test]
+fn a_version_is_its_location_uuid_and_snapshot() {
+    let version = |location: &str, uuid: &str, snapshot: Option<i64>, updated: i64| {
+        let metadata = serde_json::json!({"table-uuid": uuid, "current-snapshot-id": snapshot, "last-updated-ms": updated});
+        table_version(location, metadata.to_string().as_bytes())
+    };
+    let (numbered, unique) = ("/t/metadata/v2.metadata.json", "/t/metadata/00002-a.metadata.json");
+    let versions = BTreeSet::from([
+        version(numbered, "u", Some(1), 5),
+        version(numbered, "w", Some(1), 5),
+        version(numbered, "u", Some(2), 5),
+        version(numbered, "u", Some(1), 6),
+        version(unique, "u", Some(1), 5),
+    ]);
+    assert_eq!(versions.len(), 5);
+    assert_eq!(version(unique, "u", None, 5), version(unique, "u", Some(-1), 6));
 }
 
 #[test]

@@ -73,6 +73,11 @@ impl FooterCache {
         self.kept.contains_key(&id)
     }
 
+    /// Drops the footer of a file whose content may have changed.
+    pub fn forget(&mut self, bucket: &[u8], key: &[u8]) {
+        self.remove(self.hash.file_id(bucket, key));
+    }
+
     /// Whether the footer of a file is kept.
     pub fn contains(&self, bucket: &[u8], key: &[u8]) -> bool {
         self.kept.contains_key(&self.hash.file_id(bucket, key))
