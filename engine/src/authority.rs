@@ -18,7 +18,8 @@ use tokio::sync::{mpsc, oneshot};
 use crate::call::{Call, RetireCall};
 use crate::freshness::Vouchers;
 use crate::identity::NameRef;
-use crate::mapping::{Freshness, Walk};
+use crate::mapping::{EMPTY_ETAG, Freshness, Walk};
+use crate::purge::Purged;
 use crate::shard::Shard;
 use crate::{invalidate, residency};
 
@@ -41,7 +42,7 @@ pub struct Announcement {
     pub vouchers: Vouchers,
     /// Files that were, and are not.
     pub gone: Retired,
-    /// Files of a table whose name another has taken: they are forgotten even where that one lists them.
+    /// Files that may have other content now: they are revalidated although a table lists them.
     pub replaced: Retired,
     /// Whether all mappings are to be looked at: said once everything was read anew.
     pub must_sweep: bool,
@@ -72,7 +73,12 @@ impl TableRoots {
     }
 }
 
-type Order = (Announcement, oneshot::Sender<()>);
+#[derive(Debug)]
+enum Order {
+    Announce(Announcement, oneshot::Sender<()>),
+    Revalidate(Retired, oneshot::Sender<()>),
+    HasDevice(oneshot::Sender<bool>),
+}
 
 /// Tells the shards; clones reach the same node.
 #[derive(Clone, Debug)]
@@ -90,7 +96,10 @@ pub struct AuthorityQueue {
 impl AuthorityQueue {
     /// The next announcement, and whom to tell that all have heard.
     pub async fn next(&mut self) -> Option<(Announcement, oneshot::Sender<()>)> {
-        self.orders.recv().await
+        match self.orders.recv().await? {
+            Order::Announce(announcement, heard) => Some((announcement, heard)),
+            other => panic!("expected an announcement, got {other:?}"),
+        }
     }
 }
 
@@ -103,14 +112,43 @@ impl AuthorityPort {
 
     /// Tells every shard, and waits until each has heard; false where the node is stopping.
     pub async fn announce(&self, announcement: Announcement) -> bool {
-        let (heard, all_have) = oneshot::channel();
-        self.orders.send((announcement, heard)).await.is_ok() && all_have.await.is_ok()
+        self.send(|heard| Order::Announce(announcement, heard)).await.is_some()
+    }
+
+    /// Makes the next read of each object ask the origin, and waits until that is in force.
+    pub(crate) async fn revalidate(&self, names: Retired) {
+        if !names.is_empty() {
+            self.send(|done| Order::Revalidate(names, done)).await;
+        }
+    }
+
+    /// Whether mappings outlive the process, so that some may be older than any table state that it has read.
+    pub(crate) async fn has_device(&self) -> bool {
+        self.send(Order::HasDevice).await.unwrap_or(false)
+    }
+
+    async fn send<T>(&self, order: impl FnOnce(oneshot::Sender<T>) -> Order) -> Option<T> {
+        let (reply, response) = oneshot::channel();
+        self.orders.send(order(reply)).await.ok()?;
+        response.await.ok()
     }
 }
 
 /// Passes announcements on, one after another, until nobody can make any more.
 pub async fn serve(shard: Rc<Shard>, mut queue: AuthorityQueue) {
-    while let Some((announcement, heard)) = queue.orders.recv().await {
+    while let Some(order) = queue.orders.recv().await {
+        let (announcement, heard) = match order {
+            Order::Announce(announcement, heard) => (announcement, heard),
+            Order::Revalidate(names, done) => {
+                retire(&shard, names, true).await;
+                let _ = done.send(());
+                continue;
+            }
+            Order::HasDevice(reply) => {
+                let _ = reply.send(shard.persist.is_some());
+                continue;
+            }
+        };
         let Announcement { vouchers, gone, replaced, must_sweep } = announcement;
         shard.call_all(|| Call::Vouch(vouchers.clone())).await;
         retire(&shard, gone, false).await;
@@ -149,11 +187,45 @@ pub fn serve_retire(shard: &Rc<Shard>, mut delivered: Delivered<Call>) {
     shard.spawn(async move {
         let names = keys.iter().map(|key| NameRef { bucket: &bucket, key });
         match even_listed {
-            true => forget(&retiring, names).await,
+            true => revalidate(&retiring, names).await,
             false => forget_unvouched(&retiring, names).await,
         }
         delivered.reply();
     });
+}
+
+/// Makes the next read of each object ask the origin, also after a restart. The ETag is kept, so an unchanged object
+/// costs a 304 and none of its cached bytes.
+async fn revalidate<'a>(shard: &Shard, names: impl Iterator<Item = NameRef<'a>>) {
+    let (mut persisted, mut purged) = (Vec::new(), Vec::new());
+    let has_purge_log = shard.persist.as_ref().is_none_or(|persist| persist.is_taken_back());
+    for name in names {
+        let hash = shard.geometry.home_hash(name);
+        let mut is_known = shard.flights.borrow_mut().remove(&name).is_some();
+        if let Some(entry) = shard.mappings.borrow_mut().peek(name) {
+            (entry.freshness, entry.journaled) = (Freshness::Never, None);
+            is_known = true;
+            // Without an ETag, two versions that were written in the same second look alike.
+            if &*entry.mapping.etag == EMPTY_ETAG && has_purge_log {
+                purged.push((shard.purges.borrow_mut().note_at_home(hash), hash));
+            }
+        }
+        if is_known {
+            // A response that is in flight may be of the old version.
+            shard.epochs.borrow_mut().bump_key(hash);
+        }
+        if shard.persist.as_ref().is_some_and(|persist| persist.must_know_gone(&[hash])) {
+            persisted.push(hash);
+        }
+    }
+    let Some(persist) = &shard.persist else { return };
+    if !persisted.is_empty() {
+        persist.gone(&persisted).await;
+    }
+    for (era, hash) in purged {
+        // If this is lost, mappings of that era are discarded at the next start.
+        let _ = persist.purge(era, Purged::Key(hash)).await;
+    }
 }
 
 /// Forgets what is believed for good of objects that nobody vouches for.

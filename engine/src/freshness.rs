@@ -7,12 +7,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use nilas_base::{HashMap, Monotonic};
+use nilas_iceberg::change::is_numbered_metadata;
 use nilas_iceberg::mapper::Mapper;
 
 use crate::authority::TableRoots;
 use crate::config::Glob;
 use crate::identity::NameRef;
-use crate::mapping::Freshness;
+use crate::mapping::{Basis, Entry, Freshness};
 use crate::naming::{NameClass, name_class, table_root_of_metadata, table_roots};
 use crate::purge::PurgeScope;
 
@@ -53,6 +54,18 @@ pub enum Voucher {
     Table,
     /// A watched catalog, one of whose tables lists it: it says so as long as a snapshot has it.
     Catalog,
+}
+
+/// How a cached mapping compares with the watched catalogs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    /// Nothing speaks against it.
+    Stands,
+    /// It was cached before a table listed the file, which may have been rewritten in between. It is revalidated once,
+    /// but served if the origin is down.
+    Unconfirmed,
+    /// The catalog gives another size, or does not list a file that was assumed to be immutable. It is not served.
+    Contradicted,
 }
 
 /// What the watched catalogs say.
@@ -113,10 +126,52 @@ impl FreshnessJudge {
             return Mutability::Mutable;
         }
         match name_class(name.key) {
+            // A table that is created again in the same place uses the same numbers.
+            NameClass::Metadata if is_numbered_metadata(name.key) => Mutability::Mutable,
             NameClass::Metadata => Mutability::Immutable,
             NameClass::Plain => Mutability::Mutable,
             NameClass::DataFile => self.data_file_mutability(name),
         }
+    }
+
+    /// Checks a mapping against the index. Doing this at lookup covers tables that are discovered late and mappings that
+    /// are recovered late, without a pass over all mappings for each table.
+    #[inline]
+    pub fn verdict(&self, entry: &mut Entry) -> Verdict {
+        match &self.vouchers.files {
+            Some(files) if entry.basis != Basis::Confirmed => self.compare(files, entry),
+            _ => Verdict::Stands,
+        }
+    }
+
+    fn compare(&self, files: &Mapper, entry: &mut Entry) -> Verdict {
+        let name = entry.mapping.name.as_ref().as_ref();
+        let is_immutable = entry.freshness == Freshness::Immutable;
+        let Some(fact) = files.file(name.bucket.as_bytes(), name.key.as_bytes()) else {
+            let is_unlisted = is_immutable && self.vouchers.roots.contains(name);
+            return match is_unlisted && !self.matches_a_glob(name) {
+                true => Verdict::Contradicted,
+                false => Verdict::Stands,
+            };
+        };
+        // Zero means that the table does not state a size.
+        if ![0, entry.mapping.length].contains(&fact.file.bytes) {
+            return Verdict::Contradicted;
+        }
+        match entry.basis {
+            Basis::Assumed if is_immutable => Verdict::Unconfirmed,
+            Basis::Recovered => {
+                entry.basis = Basis::Confirmed;
+                Verdict::Stands
+            }
+            Basis::Assumed | Basis::Confirmed => Verdict::Stands,
+        }
+    }
+
+    /// Whether the node's own reads, which are for files that a catalog names, can use a mapping as it is.
+    pub fn is_settled(&self, entry: &Entry) -> bool {
+        entry.freshness == Freshness::Immutable
+            && !(self.rules.watches_catalogs && entry.basis == Basis::Assumed)
     }
 
     /// Whether rules alone show that an object never changes, whatever catalogs say.
@@ -145,10 +200,10 @@ impl FreshnessJudge {
     pub fn voucher(&self, name: NameRef<'_>) -> Voucher {
         match name_class(name.key) {
             _ if self.matches_a_glob(name) => Voucher::Rule,
-            NameClass::Metadata => Voucher::Rule,
+            NameClass::Metadata if !is_numbered_metadata(name.key) => Voucher::Rule,
             _ if self.is_vouched(name) => Voucher::Catalog,
             NameClass::DataFile => Voucher::Table,
-            NameClass::Plain => Voucher::Rule,
+            NameClass::Metadata | NameClass::Plain => Voucher::Rule,
         }
     }
 
@@ -392,6 +447,25 @@ mod tests {
         judge.take_vouchers(whole);
         assert_eq!(immutable(&judge), [false, true, true]);
         assert_eq!(judge.mutability(name("db/t/data/always")), Mutability::Immutable);
+    }
+
+    #[test]
+    fn numbered_metadata_is_immutable_only_while_a_catalog_lists_it() {
+        let mut judge = judge(&[]);
+        for file in ["v1.metadata.json", "v20.gz.metadata.json", "v3.metadata.json.gz"] {
+            let key = format!("db/t/metadata/{file}");
+            judge.take_vouchers(vouchers(&[], true));
+            assert_eq!(judge.mutability(name(&key)), Mutability::Mutable, "{file}");
+            // Version 0.1.0 journaled such files as immutable by rule.
+            assert!(!judge.still_believes(name(&key), Voucher::Rule), "{file}");
+            judge.take_vouchers(vouchers(&[&key], true));
+            assert_eq!(judge.mutability(name(&key)), Mutability::Immutable, "{file}");
+            assert_eq!(judge.voucher(name(&key)), Voucher::Catalog, "{file}");
+        }
+        for file in ["v1-6f1c2e0a.metadata.json", "00001-a.metadata.json", "v1.avro"] {
+            let key = format!("db/t/metadata/{file}");
+            assert_eq!(judge.mutability(name(&key)), Mutability::Immutable, "{file}");
+        }
     }
 
     #[test]

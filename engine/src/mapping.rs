@@ -11,8 +11,9 @@ mod table;
 pub use learned::{Asked, Learned, Subject, learn, strong_etag};
 pub use part::{Part, PartAsked, PartTable};
 pub use readers::Readers;
-pub use table::{CheckpointNumber, Entry, Freshness, MappingTable, Walk};
+pub use table::{Basis, CheckpointNumber, Entry, Freshness, MappingTable, Walk};
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use nilas_base::ByteRange;
@@ -24,6 +25,17 @@ use crate::purge::Era;
 
 /// The header by which a requester-pays bucket confirms the charge. It is stored as a mapping's last line.
 const CHARGED_LINE: &[u8] = b"x-amz-request-charged: requester\r\n";
+
+/// The ETag that SeaweedFS gives every metadata document that its catalog writes. It matches all versions of an object.
+pub const EMPTY_ETAG: &str = "\"\"";
+
+/// The text that tells the versions of an object apart: its ETag, or its modification time if that is empty.
+pub fn version_tag<'a>(etag: &'a str, last_modified: Option<&str>) -> Cow<'a, str> {
+    match last_modified {
+        Some(time) if etag == EMPTY_ETAG => format!("{etag}{time}").into(),
+        _ => etag.into(),
+    }
+}
 
 /// Which of a shard's stores holds an object's blocks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -105,7 +117,8 @@ impl Mapping {
 
     /// What its version is a digest of.
     pub fn full_identity(&self, geometry: &Geometry) -> Vec<u8> {
-        geometry.full_identity(self.name.as_ref().as_ref(), &self.etag, self.length, self.era)
+        let tag = version_tag(&self.etag, self.last_modified.as_deref());
+        geometry.full_identity(self.name.as_ref().as_ref(), &tag, self.length, self.era)
     }
 
     /// Whether it can answer a reader who asks for the whole object's checksums.

@@ -4,7 +4,7 @@
 /// What a key's name shows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NameClass {
-    /// Iceberg metadata: never rewritten, kept in the metadata store.
+    /// Iceberg metadata: kept in the metadata store, and never rewritten unless it is a `vN.metadata.json`.
     Metadata,
     /// Under a `data/` folder: never rewritten if its sibling `metadata/` shows it to be a table's.
     DataFile,

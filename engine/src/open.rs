@@ -28,7 +28,7 @@ use crate::epoch::Moment;
 use crate::fill;
 use crate::identity::{HomeHash, NameRef, ObjectName};
 use crate::invalidate;
-use crate::mapping::{Entry, Freshness, Mapping, Subject};
+use crate::mapping::{Basis, Entry, Freshness, Mapping, Subject};
 use crate::metrics::Tier;
 use crate::mutation::{self, Mutation};
 use crate::origin::{AnswerBody, OriginAnswer, OriginError, Signer, is_token_error};
@@ -37,7 +37,7 @@ use crate::relay::is_missing;
 use crate::shard::Shard;
 use crate::source::{Proven, Reply, is_failure};
 use crate::written::{self, Written};
-use lookup::{at_hand, authoritative, believe, known};
+use lookup::{at_hand, authoritative, believe, is_settled, known};
 use plan::Plan;
 use tail::Tails;
 
@@ -84,7 +84,7 @@ pub fn find(
     signer: &Signer,
 ) -> Option<Found> {
     let mapping = authoritative(shard, name, signer)?;
-    let is_passing = want.is_own && !shard.mappings.borrow().is_immutable(name);
+    let is_passing = want.is_own && !is_settled(shard, name);
     if is_passing || lacks_checksums(&mapping, want) {
         return None;
     }
@@ -280,7 +280,8 @@ async fn ask(
     };
     let tails = Tails::of(shard, want.tail_start, known.as_deref());
     let (written, is_own) = (written.as_deref(), want.is_own);
-    let asking = Asking { name, hash, moment, signer, tails, is_own, written };
+    let was_listed = shard.judge.borrow().is_vouched(name.as_ref().as_ref());
+    let asking = Asking { name, hash, moment, signer, tails, is_own, was_listed, written };
     put_question(shard, asking, plan, known).await
 }
 
@@ -294,6 +295,8 @@ struct Asking<'a> {
     tails: Tails,
     /// Whether it is the node's own read.
     is_own: bool,
+    /// Whether a watched table listed the file before the request was sent.
+    was_listed: bool,
     /// What a write has just brought, of which only the facts are asked for.
     written: Option<&'a Written>,
 }
@@ -362,7 +365,20 @@ async fn take_in(shard: &Rc<Shard>, asking: Asking<'_>, proven: Proven) -> Outco
 /// Installs what an answer proved, and notes to whom it was shown.
 fn learn(shard: &Rc<Shard>, mapping: &Arc<Mapping>, asking: Asking<'_>) {
     let Asking { hash, moment, signer, .. } = asking;
+    let name = mapping.name.as_ref().as_ref();
+    let was_journaled =
+        shard.mappings.borrow_mut().peek(name).is_some_and(|it| it.journaled.is_some());
     let Some(freshness) = install(shard, mapping, hash, moment, signer) else { return };
+    if (asking.is_own || (asking.was_listed && shard.judge.borrow().is_vouched(name)))
+        && let Some(entry) = shard.mappings.borrow_mut().peek(name)
+    {
+        entry.basis = Basis::Confirmed;
+    }
+    if was_journaled && freshness != Freshness::Immutable {
+        // The journal still has the object as immutable, and a restart would bring that version back.
+        let home = Rc::clone(shard);
+        shard.spawn(async move { invalidate::gone_here(&home, hash).await });
+    }
     if shard.access.has_one_identity() && !signer.is_isolated() {
         return;
     }

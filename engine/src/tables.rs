@@ -15,6 +15,7 @@ mod plan;
 mod prefetch;
 mod read;
 mod reader;
+mod recheck;
 mod repairs;
 mod settings;
 mod shelf;
@@ -48,6 +49,7 @@ use index::{Indexer, Latest};
 use prefetch::Prefetcher;
 use read::Reading;
 use reader::Reader;
+use recheck::Recheck;
 use warm::Warmer;
 
 /// Tables that are read at a time.
@@ -113,6 +115,11 @@ impl Tables {
         let shelf = Shelf::default();
         let reading = Reading {
             reader: Arc::clone(&reader),
+            recheck: Arc::new(Recheck::new(
+                Arc::clone(&reader),
+                ports.authority.clone(),
+                latest.clone(),
+            )),
             shelf: shelf.clone(),
             clock: clock.clone(),
             turns: Semaphore::new(TABLES_READ_AT_ONCE),

@@ -173,7 +173,11 @@ impl Proxy {
             reply = self.send(&call).await?;
         }
         lock(&self.cache).remove(&key);
-        let upstream_etag = reply.headers().get(ETAG).cloned();
+        let upstream_etag = reply
+            .headers()
+            .get(ETAG)
+            .filter(|_| !cache::has_reusable_location(reply.body()))
+            .cloned();
         let usable_until = match reply.status() {
             StatusCode::OK => cache::usable_until(reply.body(), self.clock.wall()),
             _ => Some(UnixMillis(0)),

@@ -10,6 +10,7 @@ use nilas_iceberg::catalog::{
     CatalogError, Listed, LoadedTable, Routes, StorageCredentials, TableAnswer, TableName,
     credentials_answer,
 };
+use nilas_iceberg::change::{is_numbered_metadata, table_version};
 use tokio::sync::mpsc;
 use tokio::task::{Id, JoinError, JoinSet};
 use xxhash_rust::xxh3::xxh3_64;
@@ -317,10 +318,13 @@ impl Watcher {
             false => StorageCredentials::default(),
         };
         let state = match &metadata_location {
-            Some(location) => State::At(location.clone()),
+            Some(location) => State::At(table_version(location, &metadata)),
             None => State::Hash(xxh3_64(&metadata)),
         };
-        known.etag.clone_from(&etag);
+        // Many catalogs derive the ETag from the location, and would return 304 for a table that was created again.
+        known.etag = etag
+            .clone()
+            .filter(|_| !metadata_location.as_deref().is_some_and(is_numbered_metadata));
         if known.state.as_ref() == Some(&state) {
             return self.lent(table, credentials).await;
         }

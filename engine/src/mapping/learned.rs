@@ -6,7 +6,7 @@ use std::sync::Arc;
 use http::HeaderMap;
 use nilas_base::ByteRange;
 
-use super::{Mapping, StoreClass};
+use super::{Mapping, StoreClass, version_tag};
 use crate::identity::{Geometry, HomeHash, ObjectName};
 use crate::purge::Era;
 use crate::wire::is_told_anew;
@@ -104,13 +104,14 @@ fn mapping(
         .iter()
         .filter(|(name, _)| !is_told_anew(name.as_str()))
         .partition(|(name, _)| name.as_str().starts_with("x-amz-checksum-"));
+    let last_modified = text(headers, http::header::LAST_MODIFIED);
     Mapping {
         name: Arc::clone(subject.name),
         home_hash: subject.home_hash,
-        version: geometry.version(name, etag, length, subject.era),
+        version: geometry.version(name, &version_tag(etag, last_modified), length, subject.era),
         etag: etag.into(),
         length,
-        last_modified: text(headers, http::header::LAST_MODIFIED).map(Into::into),
+        last_modified: last_modified.map(Into::into),
         headers: header_lines(&lines),
         checksums: whole.map(|()| header_lines(&checksums)),
         era: subject.era,
@@ -312,5 +313,17 @@ mod tests {
         let part = learn_from(RANGE, 206, &part).expect("proven").mapping;
         assert!(!part.is_complete() && part.headers == whole.headers);
         assert_ne!(part.version, whole.version, "another length is another version");
+    }
+
+    #[test]
+    fn the_modification_time_tells_versions_apart_only_if_the_etag_is_empty() {
+        for (etag, is_same) in [("\"\"", false), ("\"a\"", true)] {
+            let [one, other] = ["Thu, 01 Jan 2026 00:00:00 GMT", "Thu, 01 Jan 2026 00:00:01 GMT"]
+                .map(|time| {
+                    let lines = [("etag", etag), ("content-length", "5"), ("last-modified", time)];
+                    learn_from(WHOLE, 200, &lines).expect("it is complete").mapping.version
+                });
+            assert_eq!(one == other, is_same, "{etag}");
+        }
     }
 }

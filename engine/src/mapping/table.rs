@@ -21,6 +21,17 @@ pub enum Freshness {
     Never,
 }
 
+/// Why a mapping is taken to be the version that a watched table lists, if one does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Basis {
+    /// It was requested from the origin while no table listed the file.
+    Assumed,
+    /// It comes from the journal and has not been compared with the index yet.
+    Recovered,
+    /// It was requested after a table listed the file, or was recovered and agrees with the index.
+    Confirmed,
+}
+
 /// A mapping, and what its home knows about it.
 #[derive(Debug)]
 pub struct Entry {
@@ -28,6 +39,8 @@ pub struct Entry {
     pub mapping: Arc<Mapping>,
     /// How long to believe it.
     pub freshness: Freshness,
+    /// Whether it must still be compared with the catalog.
+    pub basis: Basis,
     /// The bucket's generation when it was learnt; another one now, and it is void.
     pub bucket_generation: u64,
     /// To whom the origin has shown it; told only where not everybody is the same to the origin.
@@ -64,6 +77,7 @@ impl Entry {
         Entry {
             mapping,
             freshness,
+            basis: Basis::Assumed,
             bucket_generation,
             readers,
             read_since: false,
@@ -128,12 +142,6 @@ impl MappingTable {
     /// The same, by one that is no reader.
     pub fn peek(&mut self, name: NameRef<'_>) -> Option<&mut Entry> {
         self.entries.get_mut(&name)
-    }
-
-    /// Whether a version is believed until something is heard of it. The node's own reads see to it: what a
-    /// catalog vouches for is to be asked about no more once it is warm.
-    pub fn is_immutable(&self, name: NameRef<'_>) -> bool {
-        self.entries.get(&name).is_some_and(|entry| entry.freshness == Freshness::Immutable)
     }
 
     /// Lends so much of the budget to one who needs memory for a while; with nothing, all is back.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use nilas_base::Monotonic;
 
+use crate::freshness::Verdict;
 use crate::identity::{NameRef, ObjectName};
 use crate::mapping::{Entry, Freshness, Mapping};
 use crate::origin::Signer;
@@ -15,6 +16,21 @@ pub(super) fn authoritative(
     shard: &Shard,
     name: NameRef<'_>,
     signer: &Signer,
+) -> Option<Arc<Mapping>> {
+    fresh(shard, name, signer, |verdict| verdict == Verdict::Stands)
+}
+
+/// Whether the node's own reads need not revalidate a mapping. They do so for all others, which spares clients the
+/// request once a table is warm.
+pub(super) fn is_settled(shard: &Shard, name: NameRef<'_>) -> bool {
+    shard.mappings.borrow_mut().peek(name).is_some_and(|it| shard.judge.borrow().is_settled(it))
+}
+
+fn fresh(
+    shard: &Shard,
+    name: NameRef<'_>,
+    signer: &Signer,
+    accepts: impl Fn(Verdict) -> bool,
 ) -> Option<Arc<Mapping>> {
     let mut mappings = shard.mappings.borrow_mut();
     let entry = mappings.get(name)?;
@@ -30,7 +46,8 @@ pub(super) fn authoritative(
         Freshness::Until(until) => until > now || is_seen_immutable(shard, entry),
         Freshness::Never => false,
     };
-    is_believed.then(|| Arc::clone(&entry.mapping))
+    (is_believed && accepts(shard.judge.borrow().verdict(entry)))
+        .then(|| Arc::clone(&entry.mapping))
 }
 
 /// Believes from now on what was learnt of an object before its table was seen, whether or not it is ever read
@@ -84,12 +101,15 @@ pub fn is_void(shard: &Shard, entry: &Entry) -> bool {
 /// The version to serve while the origin gives no answer: what is authoritative, and what was not
 /// long ago, as far as the operator allows.
 pub(super) fn at_hand(shard: &Shard, name: NameRef<'_>, signer: &Signer) -> Option<Arc<Mapping>> {
-    if let Some(mapping) = authoritative(shard, name, signer) {
+    if let Some(mapping) = fresh(shard, name, signer, |verdict| verdict != Verdict::Contradicted) {
         return Some(mapping);
     }
     let mut mappings = shard.mappings.borrow_mut();
     let entry = mappings.get(name)?;
-    if is_void(shard, entry) || shard.is_held(name, entry.mapping.home_hash) {
+    if is_void(shard, entry)
+        || shard.is_held(name, entry.mapping.home_hash)
+        || shard.judge.borrow().verdict(entry) == Verdict::Contradicted
+    {
         return None;
     }
     let until = match (entry.freshness, signer.identity()) {

@@ -9,7 +9,7 @@ use nilas_net::range::{RangeForm, SingleRange};
 
 use crate::call::OpenWant;
 use crate::identity::ObjectName;
-use crate::mapping::{Mapping, StoreClass, Subject};
+use crate::mapping::{EMPTY_ETAG, Mapping, StoreClass, Subject};
 use crate::naming::{NameClass, name_class};
 use crate::origin::{OriginRequest, RequestBody, Signer};
 use crate::shard::Shard;
@@ -51,6 +51,7 @@ impl Plan {
         // A partial mapping is completed by a full answer, which a 304 would not be.
         let if_none_match = known
             .filter(|known| !want.checksums || known.is_complete())
+            .filter(|known| &*known.etag != EMPTY_ETAG)
             .map(|known| known.etag.clone());
         let head = facts_only || range.is_none();
         Plan {

@@ -16,7 +16,7 @@ use super::outline::{Holds, Outline, Place};
 use super::{OVERTAKEN_MAX, Persist, checkpoint};
 use crate::freshness::Voucher;
 use crate::identity::HomeHash;
-use crate::mapping::{Entry as Known, Freshness, Mapping};
+use crate::mapping::{Basis, Entry as Known, Freshness, Mapping, version_tag};
 use crate::shard::Shard;
 
 /// Mappings that are made before others have a turn: those of a batch or two.
@@ -265,16 +265,17 @@ fn install_one(shard: &Shard, persist: &Persist, place: Place, learnt: &Learnt<'
     let generation = shard.epochs.borrow().bucket_generation(name.bucket);
     let mut known = Known::new(Arc::new(mapping), Freshness::Immutable, generation);
     known.journaled = Some(persist.checkpoint.get());
+    known.basis = Basis::Recovered;
     known.is_hearsay = learnt.voucher == Voucher::Catalog;
     mappings.install(known);
 }
 
 fn mapping(shard: &Shard, learnt: &Learnt<'_>, home_hash: HomeHash) -> Mapping {
-    let name = learnt.name();
+    let (name, tag) = (learnt.name(), version_tag(learnt.etag, learnt.last_modified));
     Mapping {
         name: name.to_name(),
         home_hash,
-        version: shard.geometry.version(name, learnt.etag, learnt.length, learnt.era),
+        version: shard.geometry.version(name, &tag, learnt.length, learnt.era),
         etag: learnt.etag.into(),
         length: learnt.length,
         last_modified: learnt.last_modified.map(Into::into),

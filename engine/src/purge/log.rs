@@ -102,6 +102,13 @@ impl PurgeLog {
         era
     }
 
+    /// Purges a key that is at home here, without the other shards, and returns the purge's number.
+    pub fn note_at_home(&mut self, hash: HomeHash) -> Era {
+        let era = Era(self.last.0 + 1);
+        self.keep(era, Purged::Key(hash));
+        era
+    }
+
     /// Whatever was learnt so far is not to be believed any more.
     pub fn begin_anew(&mut self) {
         self.last.0 += 1;

@@ -2,25 +2,24 @@
 //! is in use, and the files that no snapshot lists any more. A file that some state lists stays vouched
 //! for until a state that says everything does not.
 
+mod build;
+
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use nilas_base::{HashMap, HashSet};
-use nilas_iceberg::change::{Change, is_another_table};
-use nilas_iceberg::manifest::{Content, File, FilePath, Format};
-use nilas_iceberg::mapper::{
-    FileFormat, FileKind, FooterCache, ListedFile, Mapper, MapperBuilder, PathHash, TableNumber,
-};
+use nilas_base::HashMap;
+use nilas_iceberg::mapper::{FooterCache, Mapper, MapperBuilder, PathHash};
 use nilas_iceberg::state::TableState;
 use nilas_shards::processor_time;
 
 use super::places::Places;
 use super::read::blocking;
-use super::shelf::{Generation, Shelf, TableId};
-use crate::authority::{Announcement, AuthorityPort, Retired, TableRoots};
+use super::shelf::{Generation, Shelf, TableId, Warmth};
+use crate::authority::{Announcement, AuthorityPort, TableRoots};
 use crate::catalog::Catalogs;
 use crate::freshness::Vouchers;
+use build::{Left, build, is_replaced};
 
 /// How long news are gathered before an index is built of them, and how many times as long as the last one kept a
 /// processor: a large index that changes again and again takes a fifth of one. What the building waited for a processor
@@ -116,13 +115,16 @@ impl Indexer {
             self.latest.set(Arc::clone(&mapper));
             let vouchers = Vouchers { files: Some(mapper), roots, is_whole };
             let before = std::mem::replace(&mut told, vouchers.clone());
-            let Left { gone, replaced } = left;
+            let Left { gone, replaced, cooled } = left;
             let announcement = Announcement { vouchers, gone, replaced, must_sweep };
             if !self.authority.announce(announcement).await {
                 return;
             }
             // No shard holds it any more, so that none spends its time on freeing it.
             drop(before);
+            for id in cooled {
+                self.shelf.with(&id, |table| table.warmth = Warmth::default());
+            }
             for News { id, generation, .. } in news {
                 self.shelf.with(&id, |table| table.indexed = generation);
             }
@@ -181,8 +183,8 @@ impl Indexer {
             (indexed == table.generation).then_some((id, state))
         });
         let whole: HashMap<&TableId, &Arc<TableState>> = whole.collect();
-        let folder = |state: &&Arc<TableState>| self.places.folder(&state.metadata().location);
-        let roots = TableRoots::new(whole.values().filter_map(folder));
+        let folders = whole.values().flat_map(|state| state.metadata().folders());
+        let roots = TableRoots::new(folders.filter_map(|folder| self.places.folder(folder)));
         let is_whole = catalogs.iter().all(|catalog| {
             let names = catalog.tables.keys().cloned();
             let mut ids = names.map(|name| TableId { catalog: Arc::clone(&catalog.name), name });
@@ -210,174 +212,6 @@ fn note(shown: &mut BTreeMap<TableId, Shown>, news: &[News]) {
             shown.states.remove(1);
         }
         shown.states.push(Arc::clone(state));
-    }
-}
-
-/// Builds an index; `footers` keeps those whose files it has.
-fn build(
-    old: &Mapper,
-    news: &[News],
-    places: &Places,
-    footers: &mut FooterCache,
-) -> (Mapper, Left) {
-    let mut builder = MapperBuilder::from_old(old);
-    let (mut gone, mut replaced) = (Vec::new(), Vec::new());
-    for News { id, generation, state, shown } in news {
-        let table = builder.table(&id.to_string());
-        match (state, &shown[..]) {
-            (None, states) if *generation == Generation::MAX => {
-                builder.drop_table(table);
-                states.iter().for_each(|state| all_paths(state, &mut gone));
-            }
-            // What is not known any more may be true still.
-            (None, _) => {}
-            (Some(state), states) if is_replaced(states, state) => {
-                builder.drop_table(table);
-                states.iter().for_each(|state| all_paths(state, &mut replaced));
-                list_all(&mut builder, table, places, state);
-            }
-            (Some(state), [before]) if state.is_complete() && before.is_complete() => {
-                change(&mut builder, table, places, (before, state), &mut gone);
-            }
-            (Some(state), states) => {
-                if state.is_complete() {
-                    builder.drop_table(table);
-                    states.iter().for_each(|state| all_paths(state, &mut gone));
-                }
-                list_all(&mut builder, table, places, state);
-            }
-        }
-    }
-    let mapper = builder.build(footers);
-    let object = |path: &str| {
-        let (bucket, key) = places.object(path)?;
-        Some((Box::from(bucket), Box::from(key)))
-    };
-    let is_listed = |(bucket, key): &(Box<str>, Box<str>)| {
-        mapper.file(bucket.as_bytes(), key.as_bytes()).is_some()
-    };
-    let gone =
-        gone.iter().filter_map(|path| object(path)).filter(|name| !is_listed(name)).collect();
-    let replaced = replaced.iter().filter_map(|path| object(path)).collect();
-    (mapper, Left { gone, replaced })
-}
-
-/// What an index has not, and the one before had.
-#[derive(Default)]
-struct Left {
-    /// What no table lists any more.
-    gone: Retired,
-    /// What another table had, whose name a new one has taken: it may list other bytes under the same path.
-    replaced: Retired,
-}
-
-/// Whether a state is of another table than those that the index has under its name.
-fn is_replaced(shown: &[Arc<TableState>], state: &TableState) -> bool {
-    shown.iter().any(|shown| is_another_table(shown.metadata(), state.metadata()))
-}
-
-/// Lists everything of a table.
-fn list_all(builder: &mut MapperBuilder, table: TableNumber, places: &Places, state: &TableState) {
-    let mut listing = Listing { builder, table, places };
-    state.live_files().for_each(|file| listing.file(file));
-    state.objects().into_iter().for_each(|path| listing.object(state, path));
-}
-
-/// Brings an index from one whole state of a table to the next.
-fn change(
-    builder: &mut MapperBuilder,
-    table: TableNumber,
-    places: &Places,
-    (before, after): (&TableState, &TableState),
-    gone: &mut Vec<Box<str>>,
-) {
-    let change = Change::between(before, after);
-    // A Puffin file that has lost one of its vectors is listed for the others.
-    let vectors = |file: &File<'_>| file.content == Content::DeletionVector;
-    let has_lost_vectors = change.removed.iter().any(|it| vectors(&it.file()));
-    let still_listed: HashSet<FilePath<'_>> = match has_lost_vectors {
-        true => after.live_files().filter(vectors).map(|file| file.path).collect(),
-        false => HashSet::default(),
-    };
-    let removed = change.removed.iter().map(|it| it.file().path);
-    let files = removed.filter(|path| !still_listed.contains(path)).map(|it| it.to_string());
-    for path in files.chain(change.objects_removed.iter().map(|path| path.to_string())) {
-        if let Some((bucket, key)) = places.object(&path) {
-            builder.remove(bucket.as_bytes(), key.as_bytes(), table);
-        }
-        gone.push(path.into());
-    }
-    let mut listing = Listing { builder, table, places };
-    change.added.iter().for_each(|added| listing.file(added.file()));
-    change.objects_added.iter().for_each(|path| listing.object(after, path));
-}
-
-fn all_paths(state: &TableState, paths: &mut Vec<Box<str>>) {
-    paths.extend(state.live_files().map(|file| file.path.to_string().into()));
-    paths.extend(state.objects().into_iter().map(|path| Box::from(&**path)));
-}
-
-struct Listing<'a> {
-    builder: &'a mut MapperBuilder,
-    table: TableNumber,
-    places: &'a Places,
-}
-
-impl Listing<'_> {
-    fn file(&mut self, file: File<'_>) {
-        let path = file.path.to_string();
-        let Some((bucket, key)) = self.places.object(&path) else { return };
-        let partition = self.builder.partition(self.table, &file.partition.text);
-        let (kind, format) = (kind(file.content), format(file.format));
-        let listed = ListedFile { partition, kind, format, bytes: file.size, rows: file.records };
-        self.builder.add(bucket.as_bytes(), key.as_bytes(), listed);
-    }
-
-    fn object(&mut self, state: &TableState, path: &str) {
-        let Some((bucket, key)) = self.places.object(path) else { return };
-        let partition = self.builder.partition(self.table, "");
-        let (kind, format, bytes) = object_kind(state, path);
-        let listed = ListedFile { partition, kind, format, bytes, rows: 0 };
-        self.builder.add(bucket.as_bytes(), key.as_bytes(), listed);
-    }
-}
-
-/// What an object of a table's metadata is.
-fn object_kind(state: &TableState, path: &str) -> (FileKind, FileFormat, u64) {
-    let metadata = state.metadata();
-    if let Some(manifest) = state.manifest_file(path) {
-        return (FileKind::Manifest, FileFormat::Avro, manifest.length);
-    }
-    if let Some(file) = metadata.statistics.iter().find(|file| *file.path == *path) {
-        return (FileKind::Statistics, FileFormat::Puffin, file.size);
-    }
-    if let Some(file) = metadata.partition_statistics.iter().find(|file| *file.path == *path) {
-        return (FileKind::Statistics, FileFormat::Other, file.size);
-    }
-    let is_list = metadata.snapshots.iter().any(|it| it.manifest_list.as_deref() == Some(path));
-    match is_list {
-        true => (FileKind::ManifestList, FileFormat::Avro, 0),
-        false => (FileKind::Metadata, FileFormat::Json, 0),
-    }
-}
-
-fn kind(content: Content) -> FileKind {
-    match content {
-        Content::Data => FileKind::Data,
-        Content::PositionDeletes => FileKind::PositionDeletes,
-        Content::EqualityDeletes => FileKind::EqualityDeletes,
-        Content::DeletionVector => FileKind::DeletionVector,
-        Content::Other => FileKind::Other,
-    }
-}
-
-fn format(format: Format) -> FileFormat {
-    match format {
-        Format::Parquet => FileFormat::Parquet,
-        Format::Avro => FileFormat::Avro,
-        Format::Orc => FileFormat::Orc,
-        Format::Puffin => FileFormat::Puffin,
-        Format::Other => FileFormat::Other,
     }
 }
 

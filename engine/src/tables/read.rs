@@ -5,9 +5,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use nilas_base::Clock;
-use nilas_iceberg::change::is_another_table;
+use nilas_iceberg::change::has_resized_manifest;
 use nilas_iceberg::fault::Fault;
 use nilas_iceberg::metadata::TableMetadata;
 use nilas_iceberg::state::{Missing, TableState};
@@ -15,7 +14,8 @@ use tokio::sync::{Semaphore, watch};
 use tokio::task::{JoinError, JoinSet};
 
 use super::index::Latest;
-use super::reader::{Piece, ReadTrouble, Reader};
+use super::reader::{ReadTrouble, Reader};
+use super::recheck::{Cached, Fetched, Recheck};
 use super::shelf::{News, Shelf, TableId, Waiting};
 use crate::source::doubled;
 
@@ -28,6 +28,7 @@ const RETRY_WAIT_MAX: Duration = Duration::from_secs(300);
 /// What reading tables takes.
 pub(super) struct Reading {
     pub(super) reader: Arc<Reader>,
+    pub(super) recheck: Arc<Recheck>,
     pub(super) shelf: Shelf,
     pub(super) clock: Clock,
     /// How many tables are read at a time.
@@ -76,7 +77,7 @@ async fn read_once(reading: &Reading, id: &TableId, news: News, channel: &Channe
     let old = reading.shelf.with_own(id, channel, |table| {
         // The bytes are here now.
         table.news.send_if_modified(|waiting| {
-            let is_this = waiting.as_ref().is_some_and(|it| it.location == location);
+            let is_this = waiting.as_ref().is_some_and(|it| Arc::ptr_eq(&it.location, &location));
             if let Some(waiting) = waiting.as_mut().filter(|_| is_this) {
                 waiting.metadata = None;
             }
@@ -100,18 +101,36 @@ async fn read_once(reading: &Reading, id: &TableId, news: News, channel: &Channe
             return is_lasting;
         }
     };
-    // Nothing of another table is of use, whatever its paths are called.
-    let state = match old.filter(|old| !is_another_table(old.metadata(), &metadata)) {
-        Some(old) => TableState::after(&old, metadata),
-        None => TableState::new(metadata),
-    };
     let others = reading.shelf.memory_bytes();
     let own = reading.shelf.with_own(id, channel, |table| table.memory_bytes).unwrap_or(0);
     // There are two indexes while one is built.
     let index = 2 * reading.latest.get().memory_bytes() as u64;
     let room = reading.memory_bytes.saturating_sub(others.saturating_sub(own) + index);
-    let end = complete(reading, state, room).await;
+    let end = read_state(reading, old, metadata, room).await;
     put(reading, id, channel, end)
+}
+
+/// Reads the state that `metadata` describes, and reuses the parts of `old` unless the catalog contradicts them.
+async fn read_state(
+    reading: &Reading,
+    old: Option<Arc<TableState>>,
+    metadata: Arc<TableMetadata>,
+    room_bytes: u64,
+) -> End {
+    let mut cached = reading.recheck.classify(old.as_deref(), &metadata).await;
+    if let Some(old) = old.filter(|_| cached != Cached::Outdated) {
+        let state = TableState::after(&old, Arc::clone(&metadata));
+        match complete(reading, state, cached, room_bytes).await {
+            End::Whole(state) | End::Part(state, _) if has_resized_manifest(&old, &state) => {}
+            end => return end,
+        }
+        cached = Cached::Outdated;
+    }
+    let state = TableState::new(metadata);
+    if cached == Cached::Outdated {
+        reading.recheck.revalidate(state.objects()).await;
+    }
+    complete(reading, state, cached, room_bytes).await
 }
 
 fn put(reading: &Reading, id: &TableId, channel: &Channel, end: End) -> bool {
@@ -146,7 +165,7 @@ async fn metadata_of(
 ) -> Result<Arc<TableMetadata>, ReadTrouble> {
     let bytes = match told {
         Some(waiting) => waiting.bytes,
-        None => reading.reader.read(location, Piece::METADATA).await?.bytes,
+        None => reading.recheck.document(location).await?,
     };
     let path = Arc::clone(location);
     let parsed = blocking(move || TableMetadata::parse(&path, &bytes)).await;
@@ -154,7 +173,12 @@ async fn metadata_of(
 }
 
 /// Fetches what a state lacks until it lacks nothing that can be had.
-async fn complete(reading: &Reading, mut state: TableState, room_bytes: u64) -> End {
+async fn complete(
+    reading: &Reading,
+    mut state: TableState,
+    cached: Cached,
+    room_bytes: u64,
+) -> End {
     loop {
         if state.memory_bytes() as u64 > room_bytes {
             return End::TooLarge;
@@ -164,9 +188,11 @@ async fn complete(reading: &Reading, mut state: TableState, room_bytes: u64) -> 
             return End::Whole(state);
         }
         let count = missing.len();
-        let read = fetch(&reading.reader, missing).await;
+        let read = fetch(&reading.recheck, missing, cached).await;
         let later: Vec<String> = read.iter().filter_map(cause_of_later).collect();
-        state = blocking(move || supply(state, read)).await;
+        let unchecked;
+        (state, unchecked) = blocking(move || supply(state, read)).await;
+        reading.recheck.revalidate(unchecked).await;
         // Others may be had now, unless these were all.
         let is_over = later.len() == count || count < MISSING_A_STEP;
         if let Some(cause) = later.into_iter().next().filter(|_| is_over) {
@@ -175,23 +201,18 @@ async fn complete(reading: &Reading, mut state: TableState, room_bytes: u64) -> 
     }
 }
 
-type Read = (Arc<str>, Result<Bytes, ReadTrouble>);
-
-fn cause_of_later((path, read): &Read) -> Option<String> {
-    match read {
+fn cause_of_later(Fetched { path, bytes, .. }: &Fetched) -> Option<String> {
+    match bytes {
         Err(ReadTrouble::Later(cause)) => Some(format!("{path}: {cause}")),
         _ => None,
     }
 }
 
-async fn fetch(reader: &Arc<Reader>, missing: Vec<Missing>) -> Vec<Read> {
+async fn fetch(recheck: &Arc<Recheck>, missing: Vec<Missing>, cached: Cached) -> Vec<Fetched> {
     let mut reads = JoinSet::new();
-    for Missing { path, .. } in missing {
-        let reader = Arc::clone(reader);
-        reads.spawn(async move {
-            let read = reader.read(&path, Piece::METADATA).await;
-            (path, read.map(|read| read.bytes))
-        });
+    for missing in missing {
+        let recheck = Arc::clone(recheck);
+        reads.spawn(async move { recheck.fetch(missing, cached).await });
     }
     let mut read = Vec::with_capacity(reads.len());
     while let Some(ended) = reads.join_next().await {
@@ -203,16 +224,21 @@ async fn fetch(reader: &Arc<Reader>, missing: Vec<Missing>) -> Vec<Read> {
     read
 }
 
-fn supply(mut state: TableState, read: Vec<Read>) -> TableState {
-    for (path, bytes) in read {
+/// Parses what was fetched into the state. Also returns the files that must be revalidated.
+fn supply(mut state: TableState, read: Vec<Fetched>) -> (TableState, Vec<String>) {
+    let mut unchecked = Vec::new();
+    for Fetched { path, bytes, lists_unchecked_files } in read {
         match bytes {
             // A fault is the state's own from here on.
             Ok(bytes) => drop(state.supply(&path, &bytes)),
             Err(ReadTrouble::Later(_)) => {}
             Err(trouble) => state.refuse(Fault::unreadable(&path, trouble.cause())),
         }
+        if let Some(manifest) = state.manifest(&path).filter(|_| lists_unchecked_files) {
+            unchecked.extend(manifest.live_files().map(|(_, file)| file.path.to_string()));
+        }
     }
-    state
+    (state, unchecked)
 }
 
 /// Runs what takes a processor for a while beside the other tasks.

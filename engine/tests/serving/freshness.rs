@@ -97,7 +97,7 @@ fn icebergs_own_names_are_never_asked_for_again(ring: RingBody) {
         let node = TestNode::start(ring, &["--cache.mutable_ttl", ttl]);
         let keys = [
             "00001-a.metadata.json",
-            "v2.gz.metadata.json",
+            "00002-a.gz.metadata.json",
             "snap-1-a.avro",
             "a-m0.avro",
             "a.stats",

@@ -8,7 +8,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::value::{RawValue, to_raw_value};
 
-use super::lenient::{self, LenientProperties};
+use super::lenient::LenientProperties;
 use super::{CatalogError, Properties, StorageCredentials, TableFolders};
 
 /// The top-level fields of a JSON response.
@@ -17,8 +17,6 @@ pub struct Envelope<'a>(BTreeMap<String, Cow<'a, RawValue>>);
 #[derive(Deserialize)]
 struct Located {
     location: String,
-    #[serde(default, rename = "table-uuid", deserialize_with = "lenient::or_default")]
-    uuid: String,
 }
 
 impl<'a> Envelope<'a> {
@@ -62,7 +60,10 @@ impl<'a> Envelope<'a> {
     /// What identifies this version of a table. Some catalogs reuse metadata locations when a table is created again.
     pub fn table_version(&self) -> Option<String> {
         let metadata_location = self.get::<Option<String>>("metadata-location").ok()??;
-        Some(self.get::<Option<Located>>("metadata").ok()??.uuid + &metadata_location)
+        Some(crate::change::table_version(
+            &metadata_location,
+            self.0.get("metadata")?.get().as_bytes(),
+        ))
     }
 
     /// The vended credentials, those in `config` included.

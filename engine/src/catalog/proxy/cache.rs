@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use http::HeaderValue;
 use nilas_base::{HashMap, Monotonic, UnixMillis};
 use nilas_iceberg::catalog::{CatalogError, Envelope};
+use nilas_iceberg::change::is_numbered_metadata;
 use sha2::{Digest, Sha256};
 
 use super::message::Reply;
@@ -72,6 +73,13 @@ pub(super) fn usable_until(body: &[u8], now: UnixMillis) -> Option<UnixMillis> {
         Some(end) => Some(UnixMillis(now.0.midpoint(end.0).min(end.0))),
         None => never.filter(|_| config.keys().any(is_secret)),
     }
+}
+
+/// Whether a response is for a table at a `vN.metadata.json`. Many catalogs derive the ETag from the location, and would
+/// return 304 for a table that was created again.
+pub(super) fn has_reusable_location(body: &[u8]) -> bool {
+    let location = Envelope::parse(body).and_then(|it| it.get::<String>("metadata-location"));
+    location.is_ok_and(|location| is_numbered_metadata(&location))
 }
 
 #[derive(Default)]
