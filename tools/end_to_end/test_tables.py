@@ -185,6 +185,7 @@ def test_a_file_of_any_name_is_believed_while_a_table_lists_it(catalog, seaweed,
     keys = {"cache.mutable_ttl": "0s"}
     with made_table(catalog, name) as table:
         node = start_node(catalogs=[catalog_settings(seaweed, include=[full_name(name)])], keys=keys)
+        wait_until_warm(node, {name: table.metadata_location})
         s3 = node.endpoint.boto3()
 
         def origin_reads():
