@@ -2,6 +2,7 @@
 //! [`load`] reads every layer and gives typed values, or everything that is wrong at once.
 //! Nothing here opens a port or a directory; see `startup` for what the machine must have.
 
+mod aws;
 mod bucket_group;
 mod build;
 mod catalog;
@@ -380,6 +381,7 @@ fn layers(
     settings.overlay(flags);
     settings.fill_items();
     value_file::resolve(&mut settings, errors);
+    aws::fill(&mut settings, &inputs.variables, errors);
     settings
 }
 

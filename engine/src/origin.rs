@@ -49,7 +49,8 @@ pub use request::{
     REQUEST_PARTS_MAX, RequestBody,
 };
 pub use routes::Routes;
-pub use s3_relay::{Connector, Endpoint};
+pub(crate) use s3_relay::{AwsHost, DEFAULT_REGION, S3Variant, SendError, Sender};
+pub use s3_relay::{Connector, Endpoint, use_environment};
 pub use s3_relay::{S3Relay, s3_error_cure};
 pub use settings::{
     Addressing, BucketGroup, CloudService, CloudSettings, CredentialSource, LocalDirectorySettings,

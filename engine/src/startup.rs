@@ -73,6 +73,8 @@ pub fn probe(config: &Config) -> Result<ProbeReport, Refusal> {
     let tables = &config.tables;
     findings.extend(tables.heat.checkpoint_file.as_deref().and_then(heat_checkpoint));
     findings.extend(memory_finding(config));
+    let problems = crate::origin::Connector::environment().into_iter().filter_map(Result::err);
+    findings.extend(problems.map(|problem| diagnosis::unusable_variable(&problem)));
     let shards = nilas_shards::probe(config.server.ring, usize::from(config.server.shard_count));
     match shards {
         Ok(report) if !findings.iter().any(|finding| finding.severity == Severity::Fatal) => {

@@ -127,6 +127,7 @@ pub(crate) fn examples(lines: &[&str]) -> String {
 
 /// Runs the command that the process's arguments name.
 pub fn main() -> ExitCode {
+    nilas_engine::origin::use_environment();
     let Arguments { json, color, command } = Arguments::parse();
     color.apply();
     let exit = execute(command, json).and_then(print).unwrap_or_else(|failure| {

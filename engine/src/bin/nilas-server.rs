@@ -36,6 +36,7 @@ fn main() -> ExitCode {
 
 /// Does what the command line asks; false where a check found something.
 fn run() -> Result<bool, Failure> {
+    nilas_engine::origin::use_environment();
     let inputs = inputs();
     match config::load(&inputs)? {
         Order::Validated => print("ok: the configuration is valid\n"),

@@ -9,12 +9,11 @@ use http::header::{ACCEPT, CONTENT_TYPE, ETAG, HOST, RETRY_AFTER, USER_AGENT};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response};
 use http_body_util::{BodyExt, Full};
 use hyper::body::{Body, Incoming};
-use hyper::client::conn::http1::SendRequest;
 use nilas_base::{Clock, Monotonic};
 use nilas_iceberg::catalog::Answer;
 
 use super::trouble::Trouble;
-use crate::origin::{Connector, Endpoint};
+use crate::origin::{Connector, Endpoint, SendError};
 
 /// Idle connections that are kept.
 const IDLE_CONNECTIONS_MAX: usize = 16;
@@ -53,7 +52,7 @@ pub(super) struct Bounds {
     pub(super) bytes_max: usize,
 }
 
-type Sender = SendRequest<Full<Bytes>>;
+type Sender = crate::origin::Sender<Full<Bytes>>;
 
 /// Sends calls.
 pub(super) struct Transport {
@@ -92,11 +91,14 @@ impl Transport {
             return Ok((response, sender));
         }
         // A connection that was idle may have been closed just now: a new one decides.
-        let connecting = self.connector.connect::<Full<Bytes>>(&call.endpoint).await;
+        let connecting = self.connector.open::<Full<Bytes>>(&call.endpoint).await;
         let mut sender =
             connecting.map_err(|error| Trouble::Unreachable { cause: error.to_string() })?;
-        let response = sender.send_request(request(call)).await.map_err(|error| broken(&error))?;
-        Ok((response, sender))
+        match sender.send_request(request(call)).await {
+            Ok(response) => Ok((response, sender)),
+            Err(SendError::Http(error)) => Err(broken(&error)),
+            Err(SendError::Proxy(cause)) => Err(Trouble::Unreachable { cause }),
+        }
     }
 
     async fn receive(

@@ -199,7 +199,7 @@ fn cloud(reader: &Reader<'_>, service: CloudService) -> OriginSettings {
 
 fn s3(reader: &Reader<'_>) -> S3Settings {
     S3Settings {
-        endpoint: reader.optional_text("origin", "endpoint").expect("checked by `validate`"),
+        endpoint: reader.optional_text("origin", "endpoint").expect("`aws` fills it in"),
         region: reader.text("origin", "region"),
         addressing: match reader.text("origin", "addressing").as_str() {
             "virtual_host" => Addressing::VirtualHost,

@@ -121,9 +121,11 @@ pub static KEYS: &[Key] = &[
     key("origin", "first_byte_latency", LATENCY, Some("0s"),
         "local: a simulated wait before each answer."),
     key("origin", "endpoint", Kind::Endpoint, None,
-        "s3: http:// or https://, host, and port. azure, gcs: the same, instead of the public endpoint."),
+        "http:// or https://, host, and port, instead of the service's public endpoint. s3: without it, \
+         AWS_ENDPOINT_URL_S3, AWS_ENDPOINT_URL, or the endpoint of the region on AWS."),
     key("origin", "region", Kind::Text, Some("us-east-1"),
-        "s3: the region that signatures name."),
+        "s3: the region that signatures name. The region in an AWS endpoint, AWS_REGION and AWS_DEFAULT_REGION \
+         precede the default, in this order. Redirects to a bucket's region are followed."),
     key("origin", "addressing", Kind::Choice(&["path", "virtual_host"]), Some("path"),
         "s3: endpoint/bucket/key, or bucket.endpoint/key."),
     key("origin", "credentials", Kind::Choice(&["auto", "config", "anonymous"]), Some("auto"),
@@ -153,7 +155,7 @@ pub static KEYS: &[Key] = &[
     key("origin", "service_account_file", Kind::Path, None,
         "gcs: the JSON key file of a service account."),
     key("origin", "ca_bundle", Kind::Path, None,
-        "s3, azure, gcs: a PEM file of certificates to trust instead of the usual public ones."),
+        "s3, azure, gcs: a PEM file of certificates to trust instead of the public CAs, the system's and AWS_CA_BUNDLE."),
     key("origin", "in_flight_requests_max", Kind::Count { min: 1, max: 65_536 }, Some("512"),
         "Requests in flight at the origin; more of them queue."),
     key("origin", "first_byte_timeout", TIMEOUT, Some("10s"),
@@ -277,7 +279,8 @@ pub static KEYS: &[Key] = &[
     key("catalog", "oauth2_server_url", Kind::Url, None,
         "Where tokens are asked for, where that is not /v1/oauth/tokens below catalog.url."),
     key("catalog", "region", Kind::Text, Some("us-east-1"),
-        "sigv4: the region that signatures name."),
+        "sigv4: the region that signatures name. The region in an AWS URL, AWS_REGION and AWS_DEFAULT_REGION \
+         precede the default, in this order."),
     key("catalog", "signing_name", Kind::Text, None,
         "sigv4: the service that signatures name; where nothing is said, glue or s3tables as the host begins, else \
          execute-api."),
@@ -293,7 +296,7 @@ pub static KEYS: &[Key] = &[
     key("catalog", "profile", Kind::Text, None,
         "sigv4: the profile to take from the AWS files."),
     key("catalog", "ca_bundle", Kind::Path, None,
-        "A PEM file of certificates to trust instead of the usual public ones."),
+        "A PEM file of certificates to trust instead of the public CAs, the system's and AWS_CA_BUNDLE."),
     key("catalog", "hint_secret", Kind::Secret, None,
         "What commit hints at /admin/catalog/events are signed with; without one none are taken for this catalog."),
     file_key("catalog", "hint_secret_file"),
@@ -464,7 +467,7 @@ pub static KEYS: &[Key] = &[
         "Headers for the collector, as name=value pairs separated by commas; values may be percent-encoded."),
     file_key("tracing", "headers_file"),
     key("tracing", "ca_bundle", Kind::Path, None,
-        "A PEM file of certificates that verify the collector, instead of the public roots."),
+        "A PEM file of certificates that verify the collector, instead of the public CAs, the system's and AWS_CA_BUNDLE."),
 
     key("log", "level", Kind::Choice(&["error", "warn", "info", "debug", "trace"]), Some("warn"),
         "The least severe lines that are written, to standard error."),

@@ -3,16 +3,24 @@
 //! both ways, bounded; one that breaks off takes its connection with it, so that neither side can
 //! mistake it for a whole one.
 
+mod aws_host;
 mod client;
 mod connector;
 mod download;
 mod endpoint;
+mod environment;
 mod exchange;
 mod head;
 mod pool;
 mod probe;
+mod proxy;
+mod redirect;
+mod region;
+mod replay;
+mod sender;
 #[cfg(test)]
 mod tests;
+mod trust;
 mod upload;
 
 use std::sync::Arc;
@@ -20,16 +28,20 @@ use std::sync::Arc;
 use http::Method;
 use nilas_base::Clock;
 use sha2::{Digest, Sha256};
+use tokio::sync::Semaphore;
 
+pub(crate) use aws_host::{AwsHost, DEFAULT_REGION, S3Variant};
 pub(super) use client::PooledClient;
 pub use connector::Connector;
 pub use endpoint::Endpoint;
+pub use environment::use_environment;
 pub(super) use exchange::Patience;
 pub use probe::s3_error_cure;
+pub(crate) use sender::{SendError, Sender};
 
 use self::exchange::Exchange;
-use self::head::{Head, Signing};
 use self::pool::Pool;
+use self::region::Regions;
 use super::credentials::Credentials;
 use super::{
     Addressing, BoxFuture, LentKeys, Origin, OriginAnswer, OriginError, OriginRequest,
@@ -39,9 +51,10 @@ use super::{
 /// An S3 origin.
 #[derive(Debug)]
 pub struct S3Relay {
-    endpoint: Endpoint,
+    regions: Regions,
     addressing: Addressing,
-    region: String,
+    /// Counts bytes.
+    replay_memory: Arc<Semaphore>,
     credentials: Credentials,
     lent: LentKeys,
     pool: Arc<Pool>,
@@ -62,9 +75,9 @@ impl S3Relay {
             clock.clone(),
         );
         Ok(S3Relay {
-            endpoint,
+            regions: Regions::new(endpoint, settings.region.clone()),
             addressing: settings.addressing,
-            region: settings.region.clone(),
+            replay_memory: Arc::new(Semaphore::new(redirect::REPLAY_BYTES_MAX)),
             credentials,
             lent: LentKeys::default(),
             pool: Arc::new(Pool::new(connector, clock.clone())),
@@ -84,7 +97,7 @@ impl S3Relay {
         S3Relay { patience, ..self }
     }
 
-    async fn relay(&self, request: OriginRequest) -> Result<OriginAnswer, OriginError> {
+    async fn relay(&self, mut request: OriginRequest) -> Result<OriginAnswer, OriginError> {
         if let Some(lent) = self.lent_for(&request) {
             return self.relay_lent(request, &lent).await;
         }
@@ -94,8 +107,7 @@ impl S3Relay {
             Signer::Nobody | Signer::AsSent => None,
             Signer::WithTerms(_) => unreachable!("terms become headers when a request is built"),
         };
-        let head = self.head(&request, key.as_deref())?;
-        self.exchange().run(head, request.body).await
+        self.send(&mut request, key.as_deref()).await
     }
 
     async fn own_key(&self) -> Result<Option<Arc<SigningKey>>, OriginError> {
@@ -115,11 +127,10 @@ impl S3Relay {
     /// lends what is good for nothing costs a request, not the answer.
     async fn relay_lent(
         &self,
-        request: OriginRequest,
+        mut request: OriginRequest,
         lent: &Arc<SigningKey>,
     ) -> Result<OriginAnswer, OriginError> {
-        let head = self.head(&request, Some(lent))?;
-        let mut answer = self.exchange().run(head, RequestBody::Empty).await?;
+        let mut answer = self.send(&mut request, Some(lent)).await?;
         answer.read_error_code().await;
         if !answer.is_denied() {
             return Ok(answer);
@@ -127,18 +138,12 @@ impl S3Relay {
         // Nothing but what is lent may be known here.
         let Ok(own) = self.own_key().await else { return Ok(answer) };
         drop(answer);
-        let head = self.head(&request, own.as_deref())?;
-        let mut answer = self.exchange().run(head, RequestBody::Empty).await?;
+        let mut answer = self.send(&mut request, own.as_deref()).await?;
         answer.read_error_code().await;
         if !answer.is_denied() {
             self.lent.refused(lent);
         }
         Ok(answer)
-    }
-
-    fn head(&self, request: &OriginRequest, key: Option<&SigningKey>) -> Result<Head, OriginError> {
-        let signing = Signing { key, region: &self.region, now: self.clock.wall() };
-        Head::new(&self.endpoint, self.addressing, request, &signing)
     }
 
     fn exchange(&self) -> Exchange<'_> {
@@ -156,12 +161,13 @@ impl Origin for S3Relay {
     }
 
     fn id(&self) -> [u8; 16] {
-        let digest = Sha256::digest(format!("s3\n{}\n{:?}", self.endpoint, self.addressing));
+        let endpoint = &self.regions.configured.endpoint;
+        let digest = Sha256::digest(format!("s3\n{endpoint}\n{:?}", self.addressing));
         digest[..16].try_into().expect("a SHA-256 has 32 bytes")
     }
 
     fn describe(&self) -> String {
-        format!("S3 at {}", self.endpoint)
+        format!("S3 at {}", self.regions.configured.endpoint)
     }
 
     fn rotate_keys(&self, settings: &[&OriginSettings]) {

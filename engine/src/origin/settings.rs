@@ -55,7 +55,7 @@ pub struct BucketGroup {
 pub struct S3Settings {
     /// `http://host:port` or `https://host`; no path, query or user.
     pub endpoint: String,
-    /// The region that signatures name.
+    /// The region that signatures name, unless the origin redirects a bucket to another.
     pub region: String,
     /// Where the bucket's name goes.
     pub addressing: Addressing,

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use memchr::memmem;
 use nilas_net::operation::Operation;
 
+use crate::origin::AwsHost;
 use crate::request::Request;
 use crate::shard::Shard;
 
@@ -47,7 +48,7 @@ impl<'a> Addresses<'a> {
     pub(super) fn retold(&self, address: &str) -> Option<String> {
         let (_, rest) = address.split_once("://")?;
         let (authority, path) = rest.split_once('/')?;
-        let key = match authority.strip_suffix(self.origin)? {
+        let key = match self.before_origin(authority)? {
             "" => path.strip_prefix(self.bucket)?.strip_prefix('/')?,
             bucket if bucket.strip_suffix('.') == Some(self.bucket) => path,
             _ => return None,
@@ -56,6 +57,14 @@ impl<'a> Addresses<'a> {
         Some(match self.is_virtual_host {
             true => format!("{scheme}://{host}/{key}"),
             false => format!("{scheme}://{host}/{}/{key}", self.bucket),
+        })
+    }
+
+    /// What precedes the origin's host in `authority`. On AWS that is the host in the bucket's region.
+    fn before_origin<'b>(&self, authority: &'b str) -> Option<&'b str> {
+        authority.strip_suffix(self.origin).or_else(|| {
+            let region = AwsHost::parse(authority)?.region()?;
+            authority.strip_suffix(&AwsHost::parse(self.origin)?.in_region(region)?)
         })
     }
 }

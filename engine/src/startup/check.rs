@@ -33,6 +33,9 @@ pub fn check<W: Write>(config: &Config, page: &mut W) -> io::Result<bool> {
         }
     };
     writeln!(page, "\n# Origin\n")?;
+    for proxy in origin::Connector::environment().into_iter().flatten() {
+        writeln!(page, "ok: it would connect through {proxy}")?;
+    }
     let origin_answers = match probe_origin(config) {
         Ok(found) => writeln!(page, "ok: {found}").map(|()| true)?,
         Err(problem) => writeln!(page, "error: {problem}").map(|()| false)?,

@@ -9,6 +9,7 @@ use serde_json::Value;
 
 use super::{audit, device, directory, port, unix_socket, warning};
 use crate::config::{Config, size_text};
+use crate::origin::Connector;
 
 /// The result of one check.
 #[derive(Debug)]
@@ -59,7 +60,17 @@ pub fn machine(config: &Config, running: Option<&Value>) -> Vec<Check> {
     checks.extend(listeners(config, &is_held));
     checks.extend(disk(config, is_held("disk.path")));
     checks.extend(files(config));
+    checks.extend(Connector::environment().into_iter().map(|found| match found {
+        Ok(proxy) => Check::new("network", None, format!("connecting through {proxy}")),
+        Err(problem) => Check::found("network", unusable_variable(&problem)),
+    }));
     checks
+}
+
+/// A warning about a proxy or CA variable, from a problem that says what to change.
+pub(super) fn unusable_variable(problem: &str) -> Finding {
+    let cure = "Correct the variable in the node's environment.".to_owned();
+    warning(format!("{problem}."), "Outbound connections that need it will fail.", cure)
 }
 
 /// Checks the directory of a local origin; `create` says that a start would create it.

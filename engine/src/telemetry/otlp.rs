@@ -110,8 +110,7 @@ impl Collector {
     }
 
     async fn post(&self, body: Bytes) -> Result<Response<Incoming>, String> {
-        let mut sender =
-            self.connector.connect(&self.endpoint).await.map_err(|it| it.to_string())?;
+        let mut sender = self.connector.open(&self.endpoint).await.map_err(|it| it.to_string())?;
         let request = Request::from_parts(self.head.clone(), Full::new(body));
         sender.send_request(request).await.map_err(|error| error.to_string())
     }

@@ -125,7 +125,7 @@ impl Target {
         finding(
             cause,
             &format!(
-                "Check {section}.endpoint and the network; for a private CA, set {section}.ca_bundle."
+                "Check {section}.endpoint, the network and HTTPS_PROXY; for a private CA, set {section}.ca_bundle or AWS_CA_BUNDLE."
             ),
         )
     }

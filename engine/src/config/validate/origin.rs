@@ -18,10 +18,7 @@ pub(in crate::config) fn check(settings: &Settings, section: &str) -> Vec<Config
     let kind = rules.text("kind").expect("it has a default");
     let mut errors = rules.foreign_keys(kind);
     let of_kind = match kind {
-        "s3" => [
-            rules.required("endpoint", "https://s3.eu-central-1.amazonaws.com"),
-            rules.s3_credentials(),
-        ],
+        "s3" => [None, rules.s3_credentials()],
         "azure" => [
             rules.required("account", "mystorageaccount"),
             rules.cloud_credentials(&["account_key", "sas_token"]),

@@ -33,7 +33,7 @@ impl CredentialSend {
     ) -> std::result::Result<http::Response<Bytes>, String> {
         let (mut parts, body) = request.into_parts();
         let endpoint = Endpoint::take_from(&mut parts)?;
-        let mut sender = self.connector.connect::<Full<Bytes>>(&endpoint).await.map_err(text)?;
+        let mut sender = self.connector.open::<Full<Bytes>>(&endpoint).await.map_err(text)?;
         let request = http::Request::from_parts(parts, Full::new(body));
         let answer = sender.send_request(request).await.map_err(text)?;
         let (parts, body) = answer.into_parts();

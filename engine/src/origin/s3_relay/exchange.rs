@@ -13,6 +13,7 @@ use hyper::body::Incoming;
 use super::download::answer;
 use super::head::{Framing, Head};
 use super::pool::{Connection, Pool};
+use super::sender::SendError;
 use super::upload::{Progress, Upload};
 use crate::origin::{OriginAnswer, OriginError, RequestBody};
 
@@ -105,9 +106,13 @@ impl Exchange<'_> {
             Method::GET | Method::HEAD => self.patience.read_first_byte,
             _ => self.patience.write_first_byte,
         };
-        let answer = connection.sender.send_request(request);
-        match patiently(answer, progress, limit).await {
+        let answer = patiently(connection.sender.send_request(request), progress, limit).await;
+        match answer {
             Some(Ok(response)) => Ok(response),
+            Some(Err(SendError::Proxy(cause))) => Err(Failure::of(OriginError::Unreachable {
+                origin: connection.endpoint.to_string(),
+                cause,
+            })),
             Some(Err(_)) if progress.is_aborted() => Err(Failure::of(OriginError::BodyAborted)),
             Some(Err(error)) => Err(Failure::of(OriginError::broken(format!(
                 "{} broke off before its answer: {error}",

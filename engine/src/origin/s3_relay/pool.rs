@@ -6,11 +6,11 @@ use std::collections::VecDeque;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use hyper::client::conn::http1::SendRequest;
 use nilas_base::{Clock, Monotonic};
 
 use super::connector::Connector;
 use super::endpoint::Endpoint;
+use super::sender::Sender;
 use super::upload::Upload;
 use crate::origin::OriginError;
 
@@ -24,7 +24,7 @@ const IDLE_TIME_UNREPEATABLE_MAX: Duration = Duration::from_millis(500);
 /// A connection in use.
 #[derive(Debug)]
 pub(super) struct Connection {
-    pub(super) sender: SendRequest<Upload>,
+    pub(super) sender: Sender<Upload>,
     pub(super) endpoint: Endpoint,
     /// Whether it has carried a request before.
     pub(super) is_reused: bool,
@@ -57,7 +57,7 @@ impl Pool {
 
     /// A new connection.
     pub(super) async fn open(&self, endpoint: &Endpoint) -> Result<Connection, OriginError> {
-        let sender = self.connector.connect(endpoint).await?;
+        let sender = self.connector.open(endpoint).await?;
         Ok(Connection { sender, endpoint: endpoint.clone(), is_reused: false })
     }
 

@@ -45,7 +45,7 @@ pub fn s3_error_cure(code: &str, status: u16) -> &'static str {
         }
         ("RequestTimeTooSkewed", _) => "set this machine's clock",
         ("AuthorizationHeaderMalformed" | "PermanentRedirect", _) | (_, 301 | 307) => {
-            "check the region and the endpoint"
+            "set the region, and the endpoint if it is not AWS's, to those of the bucket"
         }
         ("NoSuchBucket", _) | (_, 404) => "check the bucket's name, or create it",
         (code, _) if is_token_error(code) => "renew the session token",

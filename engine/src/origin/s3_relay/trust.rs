@@ -1,0 +1,79 @@
+//! The CAs that outbound TLS trusts. A `ca_bundle` setting is exclusive. Without one, the built-in
+//! public roots, the system's store and `AWS_CA_BUNDLE` are all trusted.
+
+use std::path::Path;
+use std::sync::{Arc, LazyLock};
+
+use nilas_net::tls::{ClientConfig, Trust};
+use tokio_rustls::rustls::RootCertStore;
+use tokio_rustls::rustls::pki_types::CertificateDer;
+use tokio_rustls::rustls::pki_types::pem::PemObject;
+
+/// Loaded once, on first use.
+pub(super) static DEFAULT_TRUST: LazyLock<DefaultTrust> = LazyLock::new(DefaultTrust::load);
+
+/// What is trusted without a `ca_bundle` setting.
+pub(super) struct DefaultTrust {
+    pub(super) config: Arc<ClientConfig>,
+    /// Variables that name unusable files. They are not fatal: trusting fewer CAs is safe.
+    pub(super) problems: Vec<String>,
+}
+
+impl DefaultTrust {
+    fn load() -> DefaultTrust {
+        let variable = |name| std::env::var_os(name).filter(|value| !value.is_empty());
+        let mut roots = RootCertStore { roots: webpki_roots::TLS_SERVER_ROOTS.to_vec() };
+        let mut problems = Vec::new();
+        // Follows SSL_CERT_FILE and SSL_CERT_DIR. Its errors may quote a file, so they are dropped.
+        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+        // SSL_CERT_FILE is read again to report on it, and to accept a byte order mark.
+        for name in ["SSL_CERT_FILE", "AWS_CA_BUNDLE"] {
+            let Some(path) = variable(name) else { continue };
+            let added = add_file(&mut roots, Path::new(&path));
+            problems.extend(added.err().map(|cause| {
+                format!(
+                    "{name} names {}, which cannot be used: {cause}; give a file of PEM certificates",
+                    path.display()
+                )
+            }));
+        }
+        if let Some(folders) = variable("SSL_CERT_DIR")
+            && !std::env::split_paths(&folders).any(|folder| folder.read_dir().is_ok())
+        {
+            problems.push(format!(
+                "SSL_CERT_DIR names {}, which cannot be listed; give a directory of PEM certificates",
+                folders.display()
+            ));
+        }
+        let config = Trust::from_anchors(&roots.roots).client_config();
+        DefaultTrust { config: config.expect("there are roots, and no CRLs"), problems }
+    }
+}
+
+/// Trusts only the CAs of this file.
+pub(super) fn read_bundle(path: &Path) -> Result<Arc<ClientConfig>, String> {
+    read_pem(path).and_then(|pem| Trust::from_pem(pem.as_bytes())?.client_config()).map_err(
+        |cause| {
+            format!(
+                "the CA bundle {} cannot be used: {cause}; give a file of PEM certificates",
+                path.display()
+            )
+        },
+    )
+}
+
+/// Skips single certificates that rustls cannot parse, which large bundles often have.
+fn add_file(roots: &mut RootCertStore, path: &Path) -> Result<(), String> {
+    let pem = read_pem(path)?;
+    let certificates = CertificateDer::pem_slice_iter(pem.as_bytes()).map_while(Result::ok);
+    match roots.add_parsable_certificates(certificates) {
+        (0, _) => Err("it holds no certificate in PEM format".to_owned()),
+        _ => Ok(()),
+    }
+}
+
+/// Drops byte order marks, which would hide the certificate that follows.
+fn read_pem(path: &Path) -> Result<String, String> {
+    let bytes = std::fs::read(path).map_err(|error| error.to_string())?;
+    Ok(String::from_utf8_lossy(&bytes).replace('\u{feff}', ""))
+}
