@@ -11,8 +11,9 @@ services:
       NILAS_SERVER_ADMIN_TOKEN_FILE: /run/secrets/admin-token
       NILAS_AUTH_CREDENTIALS_FILE: /run/secrets/credentials.toml
       NILAS_ORIGIN_KIND: s3
-      NILAS_ORIGIN_ENDPOINT: ${ORIGIN_ENDPOINT:?set it to the URL of the S3 origin}
-      NILAS_ORIGIN_REGION: ${ORIGIN_REGION:-us-east-1}
+      # On AWS, set ORIGIN_REGION. For another store, set ORIGIN_ENDPOINT.
+      AWS_ENDPOINT_URL_S3: ${ORIGIN_ENDPOINT:-}
+      AWS_REGION: ${ORIGIN_REGION:-}
       NILAS_ORIGIN_ACCESS_KEY_FILE: /run/secrets/origin-access-key
       NILAS_ORIGIN_SECRET_KEY_FILE: /run/secrets/origin-secret-key
       NILAS_CACHE_DATA_BYTES: ${MEMORY_CACHE:-1GiB}

@@ -19,6 +19,11 @@ SCALE = os.environ.get("NILAS_SCALE", "0.1")
 HAS_NODE = os.environ.get("NILAS_THROUGH", "node") == "node"
 RINGS = ["io_uring", "epoll"]
 
+# Installers may need the machine's proxy, but neither nodes nor clients may use it for loopback.
+_exceptions = os.environ.get("no_proxy") or os.environ.get("NO_PROXY")
+if _exceptions != "*":
+    os.environ["no_proxy"] = os.environ["NO_PROXY"] = ",".join(filter(None, [_exceptions, "127.0.0.1,localhost"]))
+
 
 @pytest.fixture(scope="session")
 def workspace():

@@ -167,6 +167,11 @@ def test_the_chart_passes_lint_and_its_selectors_match():
     assert selects("ServiceMonitor", objects["Headless"]) and not selects("ServiceMonitor", objects["Service"])
 
 
+def test_the_chart_needs_no_endpoint_on_aws():
+    objects = render_chart({**VALUES, "config": {"origin": {"region": "eu-central-1"}}})
+    assert 'region = "eu-central-1"' in objects["ConfigMap"]["data"]["nilas.toml"]
+
+
 @pytest.mark.parametrize(
     ("value", "message"),
     [

@@ -22,7 +22,7 @@ config:
     # Turn it on with the kubelet's static CPU policy.
     pin: false
   origin:
-    # s3 requires `endpoint`.
+    # Set `region` on AWS, and `endpoint` for another store.
     kind: s3
   cache:
     data_bytes: 4GiB

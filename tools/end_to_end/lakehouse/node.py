@@ -21,7 +21,7 @@ class Node:
     further items of its credentials, each a table of keys, beside its own, unless it has none;
     `catalogs` and `warm` are items too. Without an origin its keys name one."""
 
-    def __init__(self, origin, folder, keys=None, shards=2, ring="auto", clients=(), has_own=True, catalogs=(), warm=(), ports=None, ca_bundle=None):
+    def __init__(self, origin, folder, keys=None, shards=2, ring="auto", clients=(), has_own=True, catalogs=(), warm=(), ports=None, ca_bundle=None, environment=None):
         port, self.admin_port = ports or free_ports(2)
         self.endpoint = Endpoint(port, NODE_ACCESS_KEY, NODE_SECRET_KEY, ca_bundle)
         settings = {
@@ -42,7 +42,7 @@ class Node:
         configuration.write_text(configuration_text(settings, [*own, *clients], catalogs, warm))
         command = [SERVER, "--config", configuration]
         log = folder / "node.log"
-        self._child = Child("the node", command, log, quiet_environment(), ready=self.is_ready)
+        self._child = Child("the node", command, log, {**quiet_environment(), **(environment or {})}, ready=self.is_ready)
 
     @property
     def pid(self):

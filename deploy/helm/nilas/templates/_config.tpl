@@ -21,8 +21,8 @@ tls:
 {{/* nilas.toml. Values are written as JSON, which keeps whole numbers whole. */}}
 {{- define "nilas.config" -}}
 {{- $config := deepCopy .Values.config -}}
-{{- if and (eq $config.origin.kind "s3") (not $config.origin.endpoint) -}}
-  {{- fail "set config.origin.endpoint, such as https://s3.eu-central-1.amazonaws.com" -}}
+{{- if and (eq $config.origin.kind "s3") (hasKey $config.origin "endpoint") (not $config.origin.endpoint) -}}
+  {{- fail "set config.origin.endpoint to a URL, or remove it to use AWS" -}}
 {{- end -}}
 {{- $managed := include "nilas.managedConfig" . | fromYaml -}}
 {{- range $section, $table := $managed -}}
