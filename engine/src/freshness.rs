@@ -17,9 +17,11 @@ use crate::mapping::{Basis, Entry, Freshness};
 use crate::naming::{NameClass, name_class, table_root_of_metadata, table_roots};
 use crate::purge::PurgeScope;
 
-/// Table roots remembered, tables and others together. Above it nothing more is remembered: a root
-/// then costs its readers a revalidation, as any mutable object does.
-pub const TABLE_ROOTS_MAX: usize = 100_000;
+/// Memory for the roots that one shard remembers, tables and others together: about 100,000 short ones. Files under any
+/// further root are revalidated as mutable objects.
+const ROOT_BYTES_MAX: usize = 8 << 20;
+/// What a remembered root takes beside its name.
+const ROOT_OVERHEAD_BYTES: usize = 64;
 
 /// The operator's rules.
 #[derive(Clone, Debug)]
@@ -95,14 +97,15 @@ pub struct FreshnessJudge {
     rules: FreshnessRules,
     vouchers: Vouchers,
     roots: HashMap<Box<str>, HashMap<Box<str>, bool>>,
-    known: usize,
+    /// Memory of the roots that are not tables, and of those that are.
+    root_bytes: [usize; 2],
 }
 
 impl FreshnessJudge {
     /// A judge that has seen no table yet.
     pub fn new(rules: FreshnessRules) -> FreshnessJudge {
         let vouchers = Vouchers::default();
-        FreshnessJudge { rules, vouchers, roots: HashMap::default(), known: 0 }
+        FreshnessJudge { rules, vouchers, roots: HashMap::default(), root_bytes: [0; 2] }
     }
 
     /// Takes what the catalogs say now in the place of what they said.
@@ -189,7 +192,7 @@ impl FreshnessJudge {
                 None => undecided = true,
             }
         }
-        if undecided && self.known < TABLE_ROOTS_MAX {
+        if undecided && self.has_room_for_a_root() {
             Mutability::Undecided
         } else {
             Mutability::Mutable
@@ -256,27 +259,33 @@ impl FreshnessJudge {
 
     /// Remembers whether a root is a table's; says whether that is news.
     pub fn note_root(&mut self, bucket: &str, root: &str, is_table: bool) -> bool {
-        let roots = self.roots.entry_ref(bucket).or_default();
-        if let Some(known) = roots.get_mut(root) {
+        match self.roots.get(bucket).and_then(|roots| roots.get(root)) {
             // A table may appear where there was none; what was one keeps its files unchanged.
-            let news = is_table && !*known;
-            *known |= is_table;
-            return news;
+            Some(false) if is_table => self.root_bytes[0] -= root_bytes(root),
+            Some(_) => return false,
+            None if self.has_room_for_a_root() => {}
+            // The other folders only cost another listing each.
+            None if is_table && self.root_bytes[0] > 0 => {
+                self.roots.values_mut().for_each(|roots| roots.retain(|_, is_table| *is_table));
+                self.root_bytes[0] = 0;
+            }
+            None => return false,
         }
-        if self.known >= TABLE_ROOTS_MAX {
-            return false;
-        }
-        self.known += 1;
-        roots.insert(root.into(), is_table);
+        self.root_bytes[usize::from(is_table)] += root_bytes(root);
+        self.roots.entry_ref(bucket).or_default().insert(root.into(), is_table);
         true
+    }
+
+    fn has_room_for_a_root(&self) -> bool {
+        self.root_bytes[0] + self.root_bytes[1] < ROOT_BYTES_MAX
     }
 
     /// Forgets what was learnt of roots that a purge concerns.
     pub fn forget_roots(&mut self, bucket: &str, purged: &PurgeScope) {
         let Some(roots) = self.roots.get_mut(bucket) else { return };
-        let before = roots.len();
-        roots.retain(|root, _| !concerns_root(purged, root));
-        self.known -= before - roots.len();
+        for (root, is_table) in roots.extract_if(|root, _| concerns_root(purged, root)) {
+            self.root_bytes[usize::from(is_table)] -= root_bytes(&root);
+        }
         if roots.is_empty() {
             self.roots.remove(bucket);
         }
@@ -287,6 +296,10 @@ impl FreshnessJudge {
     pub fn may_share(&self, name: NameRef<'_>) -> bool {
         !self.rules.mutable_ttl.is_zero() || self.mutability(name) == Mutability::Immutable
     }
+}
+
+fn root_bytes(root: &str) -> usize {
+    root.len() + ROOT_OVERHEAD_BYTES
 }
 
 /// Whether a root lies under what was purged, or was learnt from what lies there.
@@ -356,6 +369,18 @@ mod tests {
     }
 
     #[test]
+    fn remembered_roots_are_bounded_in_bytes_and_other_folders_make_room_for_a_table() {
+        let mut judge = judge(&[]);
+        let noted =
+            (0..20_000).filter(|it| judge.note_root("lake", &format!("{it:01000}/"), false));
+        assert_eq!(noted.count(), ROOT_BYTES_MAX.div_ceil(1001 + ROOT_OVERHEAD_BYTES));
+        assert_eq!(judge.mutability(name("db/t/data/x")), Mutability::Mutable);
+        assert!(judge.note_root("lake", "db/t/", true));
+        assert_eq!(judge.mutability(name("db/t/data/x")), Mutability::Immutable);
+        assert_eq!(judge.root_bytes, [0, root_bytes("db/t/")]);
+    }
+
+    #[test]
     fn a_purge_forgets_the_roots_that_it_concerns() {
         let prefix = |text: &str| PurgeScope::Prefix(text.to_owned());
         let key = |text: &str| PurgeScope::Key(text.to_owned());
@@ -378,7 +403,7 @@ mod tests {
             assert!(judge.knows_table("lake", "db/t/"));
             judge.forget_roots("lake", &purged);
             assert_eq!(!judge.knows_root("lake", "db/t/"), is_forgotten, "{purged:?}");
-            assert_eq!(judge.known, usize::from(!is_forgotten));
+            assert_eq!(judge.root_bytes, [0, if is_forgotten { 0 } else { root_bytes("db/t/") }]);
         }
     }
 
