@@ -143,12 +143,35 @@ def test_a_failure_is_logged_and_ends_while_traffic_continues(aws):
     assert len(re.findall("WARN.*the container endpoint.*agent restarts", aws.node.text())) == 1
 
 
+def test_the_container_endpoint_is_reached_without_a_proxy_under_any_name(aws):
+    # `127.1` is loopback to the resolver, but an ordinary host name to the proxy rules.
+    aws.start(AWS_CONTAINER_CREDENTIALS_FULL_URI=f"http://127.1:{aws.container.server_port}", HTTP_PROXY=aws.machine.url)
+    assert aws.ask().body == b"key-1"
+
+
 def test_a_key_is_renewed_without_traffic(aws):
     aws.life_seconds = 3
     aws.start(AWS_CONTAINER_CREDENTIALS_FULL_URI=aws.container.url)
     assert aws.ask().status == 200
     fetches = aws.fetches
     until("the key is renewed", lambda: aws.fetches > fetches, SECONDS_MAX)
+
+
+@pytest.mark.parametrize(
+    ("method", "code"), [("GET", "ExpiredToken"), ("DELETE", "InvalidToken"), ("HEAD", "TokenRefreshRequired")]
+)
+def test_a_token_that_the_origin_rejects_is_replaced(aws, method, code):
+    aws.rejected["key-1"] = code
+    aws.start(AWS_CONTAINER_CREDENTIALS_FULL_URI=aws.container.url)
+    assert aws.ask(method).status == 200 and aws.fetches == 2
+
+
+def test_an_upload_with_a_rejected_token_can_be_repeated_and_other_errors_pass(aws):
+    aws.rejected["key-1"] = "InvalidArgument"
+    aws.start(AWS_CONTAINER_CREDENTIALS_FULL_URI=aws.container.url)
+    assert aws.ask().code == "InvalidArgument" and aws.fetches == 1
+    aws.rejected["key-1"] = "ExpiredToken"
+    assert [aws.ask("PUT", body=b"data").status for _ in range(2)] == [503, 200]
 
 
 def test_origin_group_and_catalog_each_sign_as_their_own_profile(aws):

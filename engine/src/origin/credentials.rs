@@ -51,9 +51,12 @@ impl Credentials {
             }
             CredentialSource::Default { profile } => {
                 let chain = Chain::new(Environment::of_process(), profile, region);
-                let context = Context::new().with_http_send(CredentialSend::new(connector));
-                let fetcher =
-                    Fetcher { metadata: context.clone(), sts: context, clock: clock.clone() };
+                let send = CredentialSend::new(connector);
+                let fetcher = Fetcher {
+                    metadata: Context::new().with_http_send(send.clone().direct()),
+                    sts: Context::new().with_http_send(send),
+                    clock: clock.clone(),
+                };
                 Credentials::Renewed(Renewal::new(chain, fetcher, clock))
             }
         }

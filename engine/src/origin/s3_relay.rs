@@ -11,6 +11,7 @@ mod endpoint;
 mod environment;
 mod exchange;
 mod head;
+mod own_key;
 mod pool;
 mod probe;
 mod proxy;
@@ -102,7 +103,7 @@ impl S3Relay {
             return self.relay_lent(request, &lent).await;
         }
         let key = match &request.signer {
-            Signer::Node => self.own_key().await?,
+            Signer::Node => return self.send_as_node(&mut request, self.own_key().await?).await,
             Signer::Key(key) | Signer::Vended(key, _) => Some(Arc::clone(key)),
             Signer::Nobody | Signer::AsSent => None,
             Signer::WithTerms(_) => unreachable!("terms become headers when a request is built"),
@@ -138,7 +139,7 @@ impl S3Relay {
         // Nothing but what is lent may be known here.
         let Ok(own) = self.own_key().await else { return Ok(answer) };
         drop(answer);
-        let mut answer = self.send(&mut request, own.as_deref()).await?;
+        let mut answer = self.send_as_node(&mut request, own).await?;
         answer.read_error_code().await;
         if !answer.is_denied() {
             self.lent.refused(lent);

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use http_body_util::{BodyExt, Full, Limited};
 use reqsign_core::{Error, HttpSend, Result};
 
+use crate::origin::OriginError;
 use crate::origin::s3_relay::{Connector, Endpoint};
 
 /// Bytes of an answer.
@@ -20,11 +21,17 @@ const CONNECT_TIME_MAX: Duration = Duration::from_secs(2);
 #[derive(Clone, Debug)]
 pub(in crate::origin) struct CredentialSend {
     connector: Connector,
+    may_use_proxy: bool,
 }
 
 impl CredentialSend {
     pub(in crate::origin) fn new(connector: Connector) -> CredentialSend {
-        CredentialSend { connector: connector.with_time_max(CONNECT_TIME_MAX) }
+        CredentialSend { connector: connector.with_time_max(CONNECT_TIME_MAX), may_use_proxy: true }
+    }
+
+    /// The same, never through a proxy: for services of this machine, whatever their address.
+    pub(super) fn direct(self) -> CredentialSend {
+        CredentialSend { may_use_proxy: false, ..self }
     }
 
     async fn send(
@@ -33,13 +40,23 @@ impl CredentialSend {
     ) -> std::result::Result<http::Response<Bytes>, String> {
         let (mut parts, body) = request.into_parts();
         let endpoint = Endpoint::take_from(&mut parts)?;
-        let mut sender = self.connector.open::<Full<Bytes>>(&endpoint).await.map_err(text)?;
         let request = http::Request::from_parts(parts, Full::new(body));
-        let answer = sender.send_request(request).await.map_err(text)?;
+        let answer = if self.may_use_proxy {
+            let mut sender = self.connector.open(&endpoint).await.map_err(not_connected)?;
+            sender.send_request(request).await.map_err(text)?
+        } else {
+            let mut sender = self.connector.connect(&endpoint).await.map_err(not_connected)?;
+            sender.send_request(request).await.map_err(text)?
+        };
         let (parts, body) = answer.into_parts();
         let body = Limited::new(body, ANSWER_BYTES_MAX).collect().await.map_err(text)?;
         Ok(http::Response::from_parts(parts, body.to_bytes()))
     }
+}
+
+/// The connector's errors call every server an origin.
+fn not_connected(error: OriginError) -> String {
+    error.to_string().trim_start_matches("origin ").to_owned()
 }
 
 fn text(error: impl ToString) -> String {
