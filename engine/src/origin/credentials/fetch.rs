@@ -1,4 +1,5 @@
-//! Gets one key by a plan. Nothing is cached here, so no failure outlives its request.
+//! Gets one key by a plan: from its source first, then through each of its roles.
+//! Nothing is cached here, so no failure outlives its request; `renewal` keeps the key.
 
 use std::error::Error;
 
