@@ -545,7 +545,8 @@ fn a_checkpoint_that_cannot_hold_all_mappings_keeps_the_newest() {
 
 #[test]
 fn mappings_that_found_the_journals_queue_full_survive_a_clean_stop() {
-    const KEYS: usize = 3000;
+    // The queue of each shard has room for about 3,500.
+    const KEYS: usize = 9000;
     let disk = Disk::simulated(2, 1);
     let bench = disk.start();
     bench.recover();
