@@ -31,7 +31,7 @@ use nilas_base::Clock;
 use sha2::{Digest, Sha256};
 use tokio::sync::Semaphore;
 
-pub(crate) use aws_host::{AwsHost, DEFAULT_REGION, S3Variant};
+pub(crate) use aws_host::{AwsHost, DEFAULT_REGION, S3Variant, partition_domain};
 pub(super) use client::PooledClient;
 pub use connector::Connector;
 pub use endpoint::Endpoint;

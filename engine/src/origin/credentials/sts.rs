@@ -13,16 +13,7 @@ use super::environment::Environment;
 use super::fetch::{Issued, KeyDocument, describe, excerpt};
 use super::profiles::Profile;
 use crate::origin::SigningKey;
-
-/// The domains of the partitions that are not under `amazonaws.com`, by region prefix.
-const DOMAINS: [(&str, &str); 6] = [
-    ("cn-", "amazonaws.com.cn"),
-    ("eusc-", "amazonaws.eu"),
-    ("eu-isoe-", "cloud.adc-e.uk"),
-    ("us-iso-", "c2s.ic.gov"),
-    ("us-isob-", "sc2s.sgov.gov"),
-    ("us-isof-", "csp.hci.ic.gov"),
-];
+use crate::origin::s3_relay::partition_domain;
 
 /// A role to assume.
 #[derive(PartialEq)]
@@ -90,8 +81,7 @@ impl Sts {
         let configured = first(["AWS_ENDPOINT_URL_STS", "AWS_ENDPOINT_URL"])
             .or(profile_endpoint)
             .filter(|_| !environment.is_true("AWS_IGNORE_CONFIGURED_ENDPOINT_URLS"));
-        let domain = DOMAINS.iter().find(|(prefix, _)| region.starts_with(prefix));
-        let domain = domain.map_or("amazonaws.com", |(_, domain)| domain);
+        let domain = partition_domain(region);
         let is_legacy = environment.get("AWS_STS_REGIONAL_ENDPOINTS") == Some("legacy")
             && domain == "amazonaws.com"
             && !region.starts_with("us-gov-");

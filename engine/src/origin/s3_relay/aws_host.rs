@@ -17,6 +17,12 @@ const DUAL_STACK_DOMAINS: [&str; 2] = ["api.aws", "api.amazonwebservices.com.cn"
 /// The region of the global endpoint, and of an origin that names none.
 pub(crate) const DEFAULT_REGION: &str = "us-east-1";
 
+/// The domain of the partition that a region belongs to.
+pub(crate) fn partition_domain(region: &str) -> &'static str {
+    let partition = DOMAINS.iter().find(|(prefix, _)| region.starts_with(prefix));
+    partition.expect("the last prefix is empty").1
+}
+
 /// A host in one of AWS's domains, in lower case.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct AwsHost<'a> {
@@ -75,7 +81,7 @@ impl<'a> AwsHost<'a> {
 impl S3Variant {
     /// Its host in `region`; `None` if that cannot be the name of an AWS region.
     pub(crate) fn host(self, region: &str) -> Option<String> {
-        let (_, domain) = DOMAINS.into_iter().find(|(prefix, _)| region.starts_with(prefix))?;
+        let domain = partition_domain(region);
         let fips = if self.is_fips { "-fips" } else { "" };
         let dual_stack = if self.is_dual_stack { ".dualstack" } else { "" };
         is_region(region).then(|| format!("s3{fips}{dual_stack}.{region}.{domain}"))
