@@ -94,6 +94,8 @@ pub fn rewritten_files(old: &TableState, new: &TableState) -> Vec<FileRef> {
     for manifest in manifests {
         arrived.extend(manifest.live_files().map(|(index, file)| (file.path, (manifest, index))));
     }
+    let numbers = old.metadata().snapshots.iter().map(|snapshot| snapshot.sequence_number);
+    let last_sequence_number = numbers.fold(old.metadata().last_sequence_number, i64::max);
     let mut rewritten = Vec::new();
     for (_, known) in old.manifests() {
         if arrived.is_empty() {
@@ -104,12 +106,12 @@ pub fn rewritten_files(old: &TableState, new: &TableState) -> Vec<FileRef> {
             let after = manifest.file(index);
             let is_added = after.status == FileStatus::Added;
             let is_registered_again = match old.manifest(&manifest.path) {
-                None => {
-                    is_added
-                        || after.file_sequence_number > Some(old.metadata().last_sequence_number)
-                }
+                None => is_added || after.file_sequence_number > Some(last_sequence_number),
                 Some(_) => {
-                    is_added && before.status == FileStatus::Added && manifest.path != known.path
+                    is_added
+                        && before.status == FileStatus::Added
+                        && manifest.path != known.path
+                        && before.key() == after.key()
                 }
             };
             if is_registered_again || after.size != before.size {
