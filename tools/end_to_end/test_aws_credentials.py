@@ -145,7 +145,8 @@ def test_a_failure_is_logged_and_ends_while_traffic_continues(aws):
 
 def test_the_container_endpoint_is_reached_without_a_proxy_under_any_name(aws):
     # `127.1` is loopback to the resolver, but an ordinary host name to the proxy rules.
-    aws.start(AWS_CONTAINER_CREDENTIALS_FULL_URI=f"http://127.1:{aws.container.server_port}", HTTP_PROXY=aws.machine.url)
+    container = f"http://127.1:{aws.container.server_port}"
+    aws.start(AWS_CONTAINER_CREDENTIALS_FULL_URI=container, HTTP_PROXY=aws.machine.url, NO_PROXY=aws.s3.host)
     assert aws.ask().body == b"key-1"
 
 
