@@ -41,6 +41,7 @@ pub use latency::Latency;
 pub use lent::{LentKey, LentKeys};
 pub use local_directory::LocalDirectory;
 pub use observed::Observed;
+pub(crate) use port::Dequeued;
 pub use port::{
     ORIGIN_IN_FLIGHT_MAX, ORIGIN_QUEUE_MAX, OriginPort, OriginQueue, PortLimits, Replier,
 };

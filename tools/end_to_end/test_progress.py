@@ -30,10 +30,11 @@ WAIT_FOR_THREADS = 0x40000000
 
 
 @contextlib.contextmanager
-def node_before(list_folder, folder, keys=None, ring="auto"):
+def node_before(list_folder, folder, keys=None, ring="auto", read_seconds=0):
     """A node whose origin has every key, with its path as content, and answers listings with `list_folder()`."""
 
     def respond(request):
+        time.sleep(read_seconds)
         return list_folder() if "list-type" in request.query else (200, {"etag": '"1"'}, request.path.encode())
 
     with HttpService(respond) as origin:
@@ -118,6 +119,19 @@ def test_failing_listings_do_not_open_the_circuit_breaker(tmp_path):
         until("every folder is listed", lambda: len(listings) >= 60 or node.stats()["origin_breaker_open"], 60)
         assert not node.stats()["origin_breaker_open"]
         read_all(node, ["/lake/other"], 1)
+
+
+def test_reads_that_time_out_in_the_nodes_own_queue_do_not_open_the_circuit_breaker(tmp_path):
+    def status(number):
+        with contextlib.closing(Wire(node.endpoint)) as wire:
+            return wire.ask(Question("GET", f"/lake/{number}")).status
+
+    keys = {"origin.in_flight_requests_max": 1, "origin.first_byte_timeout": "2s", "origin.hedge": False}
+    with node_before(lambda: EMPTY_LISTING, tmp_path, keys, read_seconds=0.7) as node:
+        with concurrent.futures.ThreadPoolExecutor(12) as pool:
+            assert set(pool.map(status, range(12))) == {200, 503}
+        assert status(12) == 200
+        assert not node.stats()["origin_breaker_open"]
 
 
 @contextlib.contextmanager

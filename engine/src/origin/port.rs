@@ -3,6 +3,7 @@
 //! ([`OriginPort::start`]), or whoever holds the [`OriginQueue`] (the simulator).
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tokio::runtime::Handle;
@@ -75,12 +76,37 @@ impl OriginPort {
     /// Asks, and waits for the answer's head. Dropping the call cancels the request, as a closed
     /// connection would: a write may or may not have happened.
     pub async fn ask(&self, request: OriginRequest) -> OriginResult {
+        self.ask_tracked(request, Dequeued::default()).await
+    }
+
+    /// The same, and sets `dequeued` when the request's wait in this node ends.
+    pub(crate) async fn ask_tracked(
+        &self,
+        request: OriginRequest,
+        dequeued: Dequeued,
+    ) -> OriginResult {
         let (reply, answer) = oneshot::channel();
-        self.queue.try_send((request, Replier { reply })).map_err(|error| match error {
-            mpsc::error::TrySendError::Full(_) => OriginError::Busy,
-            mpsc::error::TrySendError::Closed(_) => OriginError::Closed,
-        })?;
+        self.queue.try_send((request, Replier { reply, dequeued })).map_err(
+            |error| match error {
+                mpsc::error::TrySendError::Full(_) => OriginError::Busy,
+                mpsc::error::TrySendError::Closed(_) => OriginError::Closed,
+            },
+        )?;
         answer.await.unwrap_or(Err(OriginError::Closed))
+    }
+}
+
+/// Whether a request has left the queue for the origin. Clones share the flag.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Dequeued(Arc<AtomicBool>);
+
+impl Dequeued {
+    pub(crate) fn get(&self) -> bool {
+        self.0.load(Ordering::Relaxed)
+    }
+
+    fn set(&self) {
+        self.0.store(true, Ordering::Relaxed);
     }
 }
 
@@ -93,7 +119,7 @@ pub struct OriginQueue {
 impl OriginQueue {
     /// The next question; `None` when nobody can ask any more. Works on any executor.
     pub async fn next(&mut self) -> Option<(OriginRequest, Replier)> {
-        self.questions.recv().await
+        self.questions.recv().await.inspect(|(_, replier)| replier.dequeued.set())
     }
 }
 
@@ -101,6 +127,7 @@ impl OriginQueue {
 #[derive(Debug)]
 pub struct Replier {
     reply: oneshot::Sender<OriginResult>,
+    dequeued: Dequeued,
 }
 
 impl Replier {
@@ -121,11 +148,12 @@ impl Replier {
 }
 
 async fn serve(mut queue: OriginQueue, origin: Arc<dyn Origin>, places: Places) {
-    while let Some((request, replier)) = queue.next().await {
+    while let Some((request, replier)) = queue.questions.recv().await {
         let mut replier = replier;
         tokio::select! {
             place = places.take(body_bytes(&request)) => {
                 if !replier.is_gone() {
+                    replier.dequeued.set();
                     tokio::spawn(answer_one(Arc::clone(&origin), request, replier, place));
                 }
             }

@@ -26,7 +26,8 @@ use crate::metrics::{OriginEvent, ShardCounters};
 use crate::mutation::Mutation;
 use crate::open::{CHECKSUM_MODE, object_request};
 use crate::origin::{
-    AnswerBody, OriginAnswer, OriginError, OriginPort, OriginRequest, OriginResult, RequestBody,
+    AnswerBody, Dequeued, OriginAnswer, OriginError, OriginPort, OriginRequest, OriginResult,
+    RequestBody,
 };
 
 /// How often a read is asked before its failure is passed on.
@@ -73,6 +74,8 @@ struct UnderWay<'a> {
     asked_at: Monotonic,
     is_timed: bool,
     is_own: bool,
+    /// Whether it waited so long in this node that a timeout says nothing about the origin.
+    was_queued: bool,
 }
 
 impl OriginSource {
@@ -193,13 +196,18 @@ impl OriginSource {
             retry_after_s: retry_after.as_secs() + 1,
         })?;
         let is_timed = is_read && request.key.is_some();
-        let under_way =
-            UnderWay { source: self, prefix, pass: Some(pass), asked_at: now, is_timed, is_own };
+        let mut under_way = UnderWay {
+            source: self,
+            prefix,
+            pass: Some(pass),
+            asked_at: now,
+            is_timed,
+            is_own,
+            was_queued: false,
+        };
         let method = request.method.clone();
         let mut answer = if is_read {
-            let limit = self.first_byte_limit(&request);
-            let asked = self.reactor.timeout(limit, self.port.ask(request)).await;
-            asked.unwrap_or_else(|_| Err(silence("its answer was waited for", limit)))
+            self.first_byte(request, &mut under_way.was_queued).await
         } else {
             self.port.ask(request).await
         };
@@ -212,6 +220,21 @@ impl OriginSource {
         }
         under_way.end(&answer, &method, is_read);
         answer
+    }
+
+    /// Waits for the head of a read's response. Sets `was_queued` if the read spent a quarter of its time limit in this
+    /// node's queue.
+    async fn first_byte(&self, request: OriginRequest, was_queued: &mut bool) -> OriginResult {
+        let (limit, dequeued) = (self.first_byte_limit(&request), Dequeued::default());
+        let deadline = self.reactor.clock().now().after(limit);
+        let mut response = pin!(self.port.ask_tracked(request, dequeued.clone()));
+        if let Ok(response) = self.reactor.timeout(limit / 4, response.as_mut()).await {
+            return response;
+        }
+        *was_queued = !dequeued.get();
+        let rest = deadline.since(self.reactor.clock().now());
+        let response = self.reactor.timeout(rest, response).await;
+        response.unwrap_or_else(|_| Err(silence("its answer was waited for", limit)))
     }
 
     fn first_byte_limit(&self, request: &OriginRequest) -> Duration {
@@ -310,6 +333,7 @@ impl UnderWay<'_> {
                 Verdict::Well
             }
             Err(_) if self.is_own => Verdict::Neutral,
+            Err(OriginError::TimedOut { .. }) if self.was_queued => Verdict::Neutral,
             Err(error) => verdict_on(error),
         };
         let ending = Ending { pass, verdict, has_response: answer.is_ok() };
