@@ -38,7 +38,27 @@ fn text<'a>(value: &'a DeValue<'_>) -> Result<&'a str, String> {
     }
 }
 
-/// Turns a file with one header on each line into pairs separated by commas.
-pub(super) fn join_lines(file: &str) -> String {
-    file.trim_start_matches('\u{feff}').lines().collect::<Vec<_>>().join(",")
+/// Reads a file with one header on each line. Blank lines and comments are skipped; an error names its line.
+pub(super) fn parse_lines(file: &str) -> Result<RequestHeaders, String> {
+    let mut headers = RequestHeaders::default();
+    for (number, line) in (1..).zip(file.trim_start_matches('\u{feff}').lines().map(str::trim)) {
+        if !line.is_empty() && !line.starts_with('#') {
+            headers.add_encoded(line).map_err(|found| format!("{found} on line {number}"))?;
+        }
+    }
+    Ok(headers)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_line_of_a_file_is_one_header_and_errors_name_their_line() {
+        assert_eq!(parse_lines("# tenant\r\n\r\nX-A: a, b=c\r\n"), parse_text("X-A=a%2C b=c"));
+        assert_eq!(
+            parse_lines("A: 1\nB: 2\nC 3\n"),
+            Err("a header without a value on line 3".to_owned())
+        );
+    }
 }

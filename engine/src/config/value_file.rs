@@ -20,18 +20,20 @@ pub(super) fn resolve(settings: &mut Settings, errors: &mut Vec<ConfigError>) {
         let source = Source::File { path: path.clone(), line: 1 };
         let kind = target.key.key().kind;
         let parse = |text: String| match kind {
-            Kind::Headers => kind.parse_text(&super::headers::join_lines(&text)),
-            _ => kind.parse_text(&text),
+            Kind::Headers => {
+                super::headers::parse_lines(&text).map(Value::Headers).map_err(|found| {
+                    let problem = format!("names {}, which has {found}", path.display());
+                    conflict(problem, "write one `Name: value` on each line")
+                })
+            }
+            _ => kind.parse_text(&text).map_err(|_| {
+                let problem = format!("names {}, which is empty or malformed", path.display());
+                conflict(problem, "put only the value there, on one line")
+            }),
         };
         match read_file(path).map(parse) {
             Ok(Ok(value)) => resolved.set(target, value, source),
-            Ok(Err(mismatch)) if matches!(kind, Kind::Headers) => {
-                errors.push(source.refusal(target, mismatch));
-            }
-            Ok(Err(_)) => {
-                let problem = format!("names {}, which is empty or malformed", path.display());
-                errors.push(conflict(problem, "put only the value there, on one line"));
-            }
+            Ok(Err(error)) => errors.push(error),
             Err(cause) => {
                 let problem = format!("cannot be read: {cause}");
                 errors.push(conflict(problem, "name a file that the node's user can read"));

@@ -57,6 +57,9 @@ pub(super) async fn read_text(path: &Path) -> io::Result<String> {
         return Ok(String::new());
     }
     let bytes = tokio::fs::read(path).await?;
+    if matches!(bytes[..], [0xff, 0xfe, ..] | [0xfe, 0xff, ..]) {
+        return Err(io::Error::other("it is encoded as UTF-16; save it as UTF-8"));
+    }
     Ok(String::from_utf8_lossy(&bytes).trim_start_matches('\u{feff}').to_owned())
 }
 
