@@ -48,7 +48,7 @@ impl Key {
 const MUTABLE_NAMES: [&str; 4] = ["plain/a", "plain/b+c d", "logs/data/x=%2F", "plain/é"];
 /// Names that never change by Iceberg's convention.
 const METADATA_NAMES: [&str; 3] =
-    ["db/t/metadata/v1.metadata.json", "db/t/metadata/snap-1-1.avro", "db/t/metadata/m0.avro"];
+    ["db/t/metadata/00001-a.metadata.json", "db/t/metadata/snap-1-1.avro", "db/t/metadata/m0.avro"];
 /// Data files of that table.
 const DATA_NAMES: [&str; 2] = ["db/t/data/a.parquet", "db/t/data/p=1/b.parquet"];
 

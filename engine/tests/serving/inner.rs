@@ -32,8 +32,8 @@ fn read(
 fn what_is_read_inside_is_warm_for_clients(ring: RingBody) {
     let node = TestNode::start(ring, &[]);
     let bytes = noise(1, 5 << 20);
-    node.place("db/t/metadata/v1.metadata.json", &bytes);
-    let key = "db/t/metadata/v1.metadata.json";
+    node.place("db/t/metadata/00001-a.metadata.json", &bytes);
+    let key = "db/t/metadata/00001-a.metadata.json";
     let last = RangeForm::Single(SingleRange::Last { length: 100 });
     let tail = read(&node, key, last, true).expect("it is there");
     assert_eq!(tail.bytes, bytes[(5 << 20) - 100..]);
