@@ -30,7 +30,7 @@ const KNOWN_WITH_A_DEVICE: [(Mistake, u64, &str); 4] = [
     (Mistake::Disk(DiskMutation::ChecksumUnread), 8, "is not of version"),
     (
         Mistake::Disk(DiskMutation::SegmentReusedEarly),
-        100,
+        37,
         "a segment is not reused under an operation",
     ),
     (Mistake::Node(Mutation::TombstoneAfterRelay), 84, "arrived at"),
