@@ -99,6 +99,8 @@ def test_a_run_of_queries_is_served_by_the_next_node_without_an_origin_and_asks_
 ):
     memory = f"{shards * SHARD_BYTES}B"
     keys = {**DISK, "server.shards": shards, "cache.data_bytes": memory, "cache.metadata_bytes": memory}
+    # This catalog numbers its metadata files, and the node does not watch it.
+    keys["cache.immutable_globs"] = ["**/metadata/v*.metadata.json"]
     device = Device(proxy, tmp_path, ring, keys)
     with device.node() as node:
         until("it can be written", lambda: is_recovered(node), WAIT_SECONDS_MAX)
