@@ -83,6 +83,15 @@ def test_headers_and_a_secret_without_client_id_reach_the_catalog_and_are_never_
     assert SECRET not in node.text() + node.admin("/admin/config") + node.admin("/admin/catalogs") + str(report)
 
 
+def test_a_headers_file_saved_on_windows_reaches_the_catalog(origin, lake, start, tmp_path):
+    lake.required_headers = {"polaris-realm": "eu", "x-scopes": "a, b=c"}
+    table = put_table(lake, origin)
+    file = tmp_path / "headers"
+    file.write_text("# tenant\nPolaris-Realm: eu\nX-Scopes: a, b=c\n", encoding="utf-8-sig", newline="\r\n")
+    watch.wait_until_warm(start(headers_file=str(file)), {"t": table.metadata_location})
+    assert {request.status for request in lake.asked("/v1/*")} <= {200, 304}
+
+
 def test_header_flags_add_up_and_cannot_inject_a_header(tmp_path):
     flags = ["--check", "--origin.path", tmp_path, "--catalog.name=lake", "--catalog.url=http://127.0.0.1:1"]
     _, output = run([*flags, "--catalog.headers", f"X-Api-Key: {SECRET}", "--catalog.headers", "Polaris-Realm=eu"])
