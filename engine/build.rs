@@ -6,9 +6,13 @@ use std::path::Path;
 use std::process::Command;
 
 /// What the server is built from; a change in these marks the commit as dirty.
-const SOURCES: [&str; 8] = [
+const SOURCES: [&str; 12] = [
     "src",
     "Cargo.toml",
+    "cache",
+    "config",
+    "origin",
+    "tables",
     "../base/src",
     "../iceberg/src",
     "../net/src",

@@ -1,13 +1,21 @@
-//! The ground: identifiers, ranges, sizes, the one clock and the one source of randomness.
-//! Nothing here does I/O or knows a cache; every other floor stands on it.
+//! Types that every other crate shares: identifiers, ranges, sizes, patterns, secrets, the clock and
+//! the sources of randomness.
 
 mod clock;
+mod entropy;
+mod glob;
+mod network;
 mod range;
 mod rng;
+mod secret;
 
 pub use clock::{Clock, Monotonic, UnixMillis};
+pub use entropy::random_bytes;
+pub use glob::Glob;
+pub use network::Network;
 pub use range::ByteRange;
 pub use rng::Rng;
+pub use secret::{HIDDEN, Secret};
 
 /// A hash map with a fast, fixed hasher: the same order of iteration for the same insertions.
 pub type HashMap<K, V> = hashbrown::HashMap<K, V, foldhash::fast::FixedState>;

@@ -2,6 +2,7 @@
 //! `assembly` makes a shard from its parts, on whatever ring; `thread` is the real one's life.
 
 pub mod assembly;
+mod credentials;
 mod error;
 mod live;
 mod placement;
@@ -9,6 +10,7 @@ mod thread;
 
 pub use error::StartError;
 pub use live::LiveSettings;
+pub use nilas_cache::telemetry::give_way_to_shards;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -17,28 +19,28 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use nilas_base::{Clock, Rng, ShardId};
+use nilas_cache::call::Call;
+use nilas_cache::metrics::Metrics;
+use nilas_cache::owner::disk::{self, DevicePlace, ShardDisk};
+use nilas_cache::port::purge::PurgePort;
+use nilas_cache::port::read::ReadPort;
+use nilas_cache::port::table_index::TableIndexPort;
+use nilas_cache::s3::access::SessionIssuer;
+use nilas_cache::s3::drain::Stage;
+use nilas_cache::telemetry::audit::{AuditLog, AuditThread};
+use nilas_cache::telemetry::trace::Tracer;
+use nilas_cache::telemetry::{Telemetry, TelemetryService};
+use nilas_config::Config;
+use nilas_origin::{Origin, OriginPort, OriginSettings, PortLimits, VendedKeys};
 use nilas_shards::device::OpenDevice;
-use nilas_shards::{Doorbell, Exchange, RingBody, give_way};
+use nilas_shards::{Doorbell, Exchange, RingBody};
+use nilas_tables::catalog::{CatalogEvent, Catalogs, ProxyContext, ProxyServer};
+use nilas_tables::{Locations, Tables, TablesPorts, VendedKeyUpdater};
 use tokio::runtime::Runtime;
 use tokio::sync::watch;
 
-use crate::access::SessionIssuer;
-use crate::audit::{AuditLog, AuditThread};
-use crate::authority::AuthorityPort;
-use crate::call::Call;
-use crate::catalog::{CatalogEvent, Catalogs, ProxyContext, ProxyServer};
-use crate::config::Config;
-use crate::disk::{self, DevicePlace, ShardDisk};
-use crate::drain::Stage;
-use crate::inner::InnerReadPort;
-use crate::metrics::Metrics;
-use crate::origin::{self, LentKeys, Origin, OriginPort, OriginSettings, PortLimits};
-use crate::purge::PurgePort;
-use crate::socket_file::SocketFile;
 use crate::startup;
-use crate::tables::{Lender, Places, Tables, TablesPorts};
-use crate::telemetry::{Telemetry, TelemetryService};
-use crate::trace::Tracer;
+use crate::startup::socket_file::SocketFile;
 use assembly::{Plan, clients_share};
 use thread::Orders;
 
@@ -56,7 +58,7 @@ pub struct Node {
     catalogs: Catalogs,
     proxies: Vec<ProxyServer>,
     purges: PurgePort,
-    inner_reads: InnerReadPort,
+    inner_reads: ReadPort,
     tables: Tables,
     /// Ends after the shards, whose last records it writes.
     audit: Option<AuditThread>,
@@ -84,26 +86,19 @@ struct ShardThread {
     doorbell: Doorbell,
 }
 
-/// For control threads and the admin port's, which share the shards' cores where there are no others.
-pub fn give_way_to_shards() {
-    if let Err(error) = give_way() {
-        tracing::debug!(%error, "the scheduler does not let control threads give way");
-    }
-}
-
 /// Starts to watch the catalogs, and to work on their tables, where any are configured.
 fn watch_tables(
     config: &Config,
     runtime: &tokio::runtime::Handle,
     (clock, seed): (&Clock, u64),
-    (ports, lent): (TablesPorts, LentKeys),
+    (ports, lent): (TablesPorts, VendedKeys),
 ) -> Result<(Tables, Catalogs), StartError> {
     // Of the index of files: nobody is to choose its collisions.
     let secret = startup::random_bytes().map_err(StartError::Randomness)?;
     let chance = (clock, &secret);
     let tables = Tables::new(&config.tables, places(config), &ports, chance, runtime);
     let (settings, rng, telling) = (&config.catalogs, Rng::from_seed(seed), tables.clone());
-    let mut lender = Lender::new(places(config), lent);
+    let mut lender = VendedKeyUpdater::new(places(config), lent);
     let tell = move |event: &CatalogEvent| {
         // First, so that what is read because of this is asked for with it.
         lender.take(event);
@@ -132,7 +127,7 @@ fn start_proxies(
         plan.access().trust(issuer.clone());
     }
     let (places, clock) = (places(config), plan.clock().clone());
-    let routes = origin::Routes::new(&config.bucket_groups);
+    let routes = nilas_origin::Routes::new(&config.bucket_groups);
     let context = ProxyContext { routes, catalogs: catalogs.clone(), issuer, places, clock };
     let _inside = control.enter();
     catalogs.start_proxies(&context).map_err(StartError::Catalog)
@@ -156,12 +151,12 @@ fn start_ports(
 }
 
 /// Where tables' locations lead to.
-fn places(config: &Config) -> Places {
+fn places(config: &Config) -> Locations {
     let directory = match &config.origin.settings {
         OriginSettings::LocalDirectory(local) => std::path::absolute(&local.path).ok(),
         OriginSettings::S3(_) | OriginSettings::Cloud(_) => None,
     };
-    Places { buckets: config.buckets_allow.clone(), directory }
+    Locations { buckets: config.buckets_allow.clone(), directory }
 }
 
 impl Node {
@@ -175,18 +170,18 @@ impl Node {
             .enable_all()
             .build()
             .map_err(StartError::Control)?;
-        let lent = LentKeys::default();
+        let lent = VendedKeys::default();
         let origin = {
             let _inside = control.enter();
-            origin::build(config, &clock, &lent)?
+            crate::origin::build(config, &clock, &lent)?
         };
         let (port, group_ports) = start_ports(config, control.handle(), &origin);
         let (metrics, counters) = Metrics::new(usize::from(config.server.shard_count));
         // Two nodes that start together are not to do everything together.
         let seed = clock.wall().0 ^ u64::from(std::process::id()).rotate_left(40);
         let (purges, purge_queue) = PurgePort::pair();
-        let (inner_reads, read_queue) = InnerReadPort::pair();
-        let (authority, authority_queue) = AuthorityPort::pair();
+        let (inner_reads, read_queue) = ReadPort::pair();
+        let (authority, authority_queue) = TableIndexPort::pair();
         let ports = TablesPorts { reads: inner_reads.clone(), authority };
         let (tables, catalogs) =
             watch_tables(config, control.handle(), (&clock, seed), (ports, lent))?;
@@ -234,7 +229,7 @@ impl Node {
         &mut self,
         config: &Config,
         plan: &Plan,
-        counters: Vec<crate::metrics::ShardCounters>,
+        counters: Vec<nilas_cache::metrics::ShardCounters>,
         orders: Orders,
     ) -> Result<(), StartError> {
         let cores = placement::shard_cores(&config.server).map_err(StartError::Placement)?;
@@ -325,7 +320,7 @@ impl Node {
     }
 
     /// Has objects read into the cache.
-    pub fn inner_reads(&self) -> &InnerReadPort {
+    pub fn inner_reads(&self) -> &ReadPort {
         &self.inner_reads
     }
 
@@ -372,7 +367,7 @@ impl Node {
     }
 
     fn connections(&self) -> u64 {
-        use crate::metrics::Resource;
+        use nilas_cache::metrics::Resource;
         let cells = self.metrics.shards().iter();
         let of_shards = cells.map(|cells| cells.used[Resource::Connections.index()].get());
         of_shards.chain(self.proxies.iter().map(ProxyServer::connections)).sum()

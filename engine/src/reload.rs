@@ -2,35 +2,21 @@
 //! everything that can fail happens before anything is applied. Which keys can change is decided
 //! in `config/reload`; the parts of the node that take them are `node/live`.
 
-use std::collections::BTreeMap;
-use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use serde_json::Value;
+use nilas_config::{ClientCredential, Config, FileStamp, Inputs, Order};
 use tokio::signal::unix::Signal;
 
 use crate::admin::AdminState;
-use crate::config::{self, ClientCredential, Config, Inputs, Order};
 use crate::node::LiveSettings;
 use crate::startup::{self, LogLevel};
 
+pub use crate::admin::ReloadStatus;
+
 /// A change is applied when two polls agree, so that a file being written is not taken for whole.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-
-/// The outcome of the reloads so far.
-#[derive(Clone, Debug, Default, serde::Serialize)]
-pub struct ReloadStatus {
-    /// Reloads that were applied.
-    pub succeeded: u64,
-    /// Reloads that were rejected.
-    pub failed: u64,
-    /// Why the last one was rejected, if it was.
-    pub error: Option<String>,
-    /// Changed keys that are not in force, each with the value that a restart would give it.
-    pub restart_required: BTreeMap<String, Value>,
-}
 
 /// What a reload changes.
 pub struct ReloadTargets {
@@ -148,25 +134,9 @@ impl Reloader {
         if let Some(path) = self.files.iter().find(|path| path.exists() && !path.is_file()) {
             return Err(format!("{} cannot be read again; use a regular file", path.display()));
         }
-        match config::load(&self.inputs).map_err(|errors| errors.to_string())? {
+        match nilas_config::load(&self.inputs).map_err(|errors| errors.to_string())? {
             Order::Run { config, .. } => Ok(config),
             _ => unreachable!("the same arguments started this node"),
         }
-    }
-}
-
-/// Changes when a file is written or replaced, or a symbolic link on its path is swapped.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) struct FileStamp {
-    inode: (u64, u64),
-    bytes: u64,
-    changed: (i64, i64),
-}
-
-impl FileStamp {
-    pub(crate) fn of(path: &Path) -> Option<FileStamp> {
-        let file = std::fs::metadata(path).ok()?;
-        let (inode, changed) = ((file.dev(), file.ino()), (file.ctime(), file.ctime_nsec()));
-        Some(FileStamp { inode, bytes: file.len(), changed })
     }
 }

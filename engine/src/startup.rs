@@ -13,6 +13,7 @@ mod log;
 mod memory;
 mod port;
 mod privileges;
+pub(crate) mod socket_file;
 mod systemd;
 mod unix_socket;
 
@@ -23,15 +24,16 @@ use nilas_shards::{Finding, ProbeReport, Severity};
 
 pub use check::check;
 pub use device::open_cache_device;
-pub use generate::{generate_credential, random_bytes};
+pub use generate::generate_credential;
 pub use log::{LogLevel, start_log};
+pub use nilas_base::random_bytes;
 pub use privileges::drop_privileges;
 pub use systemd::notify_systemd;
 
-use crate::config::Config;
-use crate::connection::TURNED_AWAY_MAX;
-use crate::origin::OriginSettings;
-use crate::tls::{Certificates, TlsSettings};
+use nilas_cache::s3::connection::TURNED_AWAY_MAX;
+use nilas_cache::s3::tls::{Certificates, TlsSettings};
+use nilas_config::Config;
+use nilas_origin::OriginSettings;
 
 /// The node cannot start: at least one finding is fatal.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -73,7 +75,7 @@ pub fn probe(config: &Config) -> Result<ProbeReport, Refusal> {
     let tables = &config.tables;
     findings.extend(tables.heat.checkpoint_file.as_deref().and_then(heat_checkpoint));
     findings.extend(memory_finding(config));
-    let problems = crate::origin::Connector::environment().into_iter().filter_map(Result::err);
+    let problems = nilas_origin::Connector::environment().into_iter().filter_map(Result::err);
     findings.extend(problems.map(|problem| diagnosis::unusable_variable(&problem)));
     let shards = nilas_shards::probe(config.server.ring, usize::from(config.server.shard_count));
     match shards {
@@ -136,7 +138,7 @@ fn tls_bytes(config: &Config) -> u64 {
 }
 
 fn exposed(path: &Path) -> Option<Finding> {
-    let cause = crate::config::exposure(path)?;
+    let cause = nilas_config::exposure(path)?;
     let consequence = "Whoever has an account on this machine has these credentials, too.";
     Some(warning(format!("{cause}."), consequence, "Change its mode so.".to_owned()))
 }

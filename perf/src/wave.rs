@@ -1,11 +1,9 @@
 //! Starts the engine wave, which is Python: `lakehouse.wave` in tools/end_to_end.
 
-// By path: `perf` does not depend on `tools`, and both must find the same environment.
-#[path = "../../tools/src/python.rs"]
-mod python;
-
 use std::path::Path;
 use std::process::{Command, Stdio};
+
+use nilas_checks::python;
 
 use crate::cleanup::tracked;
 use crate::error::{Doing, Error, Result};

@@ -14,9 +14,9 @@ use nilas_sim::client::{Connection, Pace};
 use nilas_sim::judge::Leniency;
 use nilas_sim::key::{BUCKET, Key, Nature};
 use nilas_sim::node::{NodeShape, ORIGIN_ID};
+use nilas_sim::scenario::{SmallBudget, SmallGeometry};
 use nilas_sim::stage::{Stage, small_shape, steady};
 use nilas_sim::watch::When;
-use nilas_sim::weather::{SmallBudget, SmallGeometry};
 
 /// Longer than a reader is followed who finds everything.
 const APART: Duration = Duration::from_secs(1);

@@ -1,65 +1,46 @@
 //! Shards: one thread a core with its ring, executor, timers, sockets and mailboxes, and the store
 //! whose bytes it alone changes. It knows no protocol; `net` and `engine` do.
-//! Begin at `reactor` for what runs, at `ring` for what talks to the kernel, at `store` for what is kept.
+//! Begin at `runtime` for what runs, at `ring` for what talks to the kernel, at `store` for what is kept.
 
-pub mod admission;
-pub mod area;
-mod arena;
-mod buffer;
-pub mod carry_over;
-pub mod confinement;
-pub mod device;
 pub mod disk;
-mod doorbell;
-mod endpoint;
-pub mod eviction;
-mod exchange;
-mod executor;
-mod file;
-mod gather;
-mod inbox;
-pub mod journal;
-mod kind;
-mod listener;
-#[cfg(feature = "mutations")]
+mod io;
 pub mod mutation;
-mod operation;
-mod parts;
-mod pin;
-mod probe;
-mod reactor;
-mod received;
+mod policy;
 pub mod ring;
-mod signal;
-mod sketch;
-mod socket;
+mod runtime;
 pub mod store;
 mod sys;
-mod timer;
 
-pub use buffer::Buffer;
-pub use doorbell::Doorbell;
-pub use endpoint::{Peer, Transport};
-pub use exchange::{
-    CALLS_IN_FLIGHT_MAX, Delivered, Exchange, ExchangeSeat, HandlerTask, Lane, LocalSemaphore,
+pub use disk::{area, device, journal};
+pub use io::buffer::Buffer;
+pub use io::doorbell::Doorbell;
+pub use io::endpoint::{Peer, Transport};
+pub use io::file::File;
+pub use io::gather::GatherList;
+pub use io::parts::{
+    HEAD_BUFFER_BYTES, HeadBuffer, HeadFull, PARTS_MAX, POOLED_RESPONSES_MAX, Parts,
 };
-pub use file::File;
-pub use gather::GatherList;
-pub use listener::Listener;
-pub use parts::{HEAD_BUFFER_BYTES, HeadBuffer, HeadFull, PARTS_MAX, POOLED_RESPONSES_MAX, Parts};
-pub use pin::{
-    available_cores, cpu_quota_cores, give_way, go_first, pin_to_core, processor_time,
-    runnable_time, usable_cores,
-};
-pub use probe::{Finding, ProbeError, ProbeReport, RingChoice, Severity, UnknownRing, probe};
-pub use reactor::Reactor;
-pub use reactor::sleep::{Elapsed, Sleep, Timeout};
-pub use reactor::turn::{Turn, Wait};
-pub use received::Received;
+pub use io::received::Received;
+pub use policy::{admission, carry_over, eviction};
 pub use ring::simulated::{
     DiskCondition, DiskEvents, NetworkCondition, SimulatedWorld, TraceEvent,
 };
 pub use ring::{Ring, RingBody, RingOptions, open_ring};
-pub use socket::Socket;
+pub use runtime::confinement;
+pub use runtime::exchange::{
+    CALLS_IN_FLIGHT_MAX, Delivered, Exchange, ExchangeSeat, HandlerTask, Lane, LocalSemaphore,
+};
+pub use runtime::listener::Listener;
+pub use runtime::pin::{
+    available_cores, cpu_quota_cores, give_way, go_first, pin_to_core, processor_time,
+    runnable_time, usable_cores,
+};
+pub use runtime::probe::{
+    Finding, ProbeError, ProbeReport, RingChoice, Severity, UnknownRing, probe,
+};
+pub use runtime::reactor::Reactor;
+pub use runtime::reactor::sleep::{Elapsed, Sleep, Timeout};
+pub use runtime::reactor::turn::{Turn, Wait};
+pub use runtime::socket::Socket;
 pub use sys::page::memory_page_bytes;
 pub use sys::unix::{UNIX_PATH_BYTES_MAX, bind_unix, unix_path_is_served};

@@ -4,6 +4,10 @@
 
 use std::cell::Cell;
 
+/// Whether faults can be planted: in debug builds, and with the `mutations` feature. Otherwise every check is a constant
+/// `false`. Tests and the simulator thus share one build.
+pub const ENABLED: bool = cfg!(any(debug_assertions, feature = "mutations"));
+
 thread_local! {
     // A simulated world lives on one thread, so runs on several threads do not disturb each other.
     static FREES_AT_SUBMIT: Cell<bool> = const { Cell::new(false) };
@@ -40,7 +44,7 @@ impl DiskMutation {
     }
 
     pub(crate) fn is_planted(self) -> bool {
-        OF_DISK.get() == Some(self)
+        ENABLED && OF_DISK.get() == Some(self)
     }
 }
 
@@ -51,7 +55,7 @@ pub fn collide(planted: bool) {
 }
 
 pub(crate) fn collides(block: crate::store::BlockId) -> bool {
-    COLLIDES.get() && !block.version[0].is_multiple_of(2)
+    ENABLED && COLLIDES.get() && !block.version[0].is_multiple_of(2)
 }
 
 /// Has simulated sends give their leases back when they are submitted, and read them afterwards.
@@ -60,7 +64,7 @@ pub fn free_leases_at_submit(planted: bool) {
 }
 
 pub(crate) fn frees_leases_at_submit() -> bool {
-    FREES_AT_SUBMIT.get()
+    ENABLED && FREES_AT_SUBMIT.get()
 }
 
 /// A mistake of the journal's.
@@ -92,5 +96,5 @@ pub fn plant_in_journal(mutation: Option<JournalMutation>) {
 }
 
 pub(crate) fn journal_has(mutation: JournalMutation) -> bool {
-    JOURNAL.get() == Some(mutation)
+    ENABLED && JOURNAL.get() == Some(mutation)
 }

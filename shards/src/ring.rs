@@ -7,18 +7,19 @@ pub(crate) mod kernel;
 pub mod scripted;
 pub mod simulated;
 
-use crate::buffer::Buffer;
-use crate::doorbell::Doorbell;
-use crate::endpoint::{Endpoint, EndpointKey, Transport};
-use crate::file::File;
-use crate::gather::GatherList;
-use crate::parts::Parts;
-use crate::received::Received;
 use std::fmt;
 use std::io;
 use std::net::SocketAddr;
 use std::os::unix::net::UnixListener;
 use std::time::Duration;
+
+use crate::io::buffer::Buffer;
+use crate::io::doorbell::Doorbell;
+use crate::io::endpoint::{Endpoint, EndpointKey, Transport};
+use crate::io::file::File;
+use crate::io::gather::GatherList;
+use crate::io::parts::Parts;
+use crate::io::received::Received;
 
 /// Which body a ring has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

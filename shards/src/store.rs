@@ -12,13 +12,14 @@ use std::rc::Rc;
 use arrayvec::ArrayVec;
 use nilas_base::ByteRange;
 
-use crate::arena::Arena;
-use crate::disk::PAGE_BYTES;
-use crate::eviction::Eviction;
+use crate::disk::format::PAGE_BYTES;
+use crate::policy::eviction::Eviction;
+use crate::store::arena::Arena;
 use config::Geometry;
 use fill::Fill;
 use index::{BlockNumber, Index};
 
+mod arena;
 mod awaited;
 mod config;
 mod fill;

@@ -385,7 +385,7 @@ fn a_device_that_only_loses_power_loses_only_what_was_not_written() {
     assert!(hits > 1000, "{hits}");
 }
 
-#[cfg(feature = "mutations")]
+#[cfg(any(debug_assertions, feature = "mutations"))]
 mod mutations {
     use std::panic::catch_unwind;
 

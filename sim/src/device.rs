@@ -8,7 +8,7 @@ use nilas_engine::node::assembly::ShardDisk;
 use nilas_shards::disk::{AreaKind, AreaPlace, DeviceId, SEGMENT_BYTES_MIN, Superblock};
 use nilas_shards::{File, SimulatedWorld};
 
-use crate::weather::SmallDevice;
+use crate::scenario::SmallDevice;
 
 /// What the device is called.
 const DEVICE_ID: DeviceId = DeviceId([9; 16]);

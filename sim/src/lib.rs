@@ -1,8 +1,9 @@
 //! The simulator: whole nodes, their clients, their network and their origin on one thread, from one
 //! seed. The node's code is the one that ships; everything around it is played, faults included, and
 //! every answer is held against a model of which bytes each version has and who may see it when.
-//! Begin at `run` for one seed; at `judge` for what is right; at `weather` for what can go wrong.
+//! Begin at `run` for one seed; at `judge` for what is right; at `scenario` for what can go wrong.
 
+pub mod batch;
 pub mod client;
 pub mod content;
 pub mod device;
@@ -17,9 +18,18 @@ pub mod origin;
 mod reader;
 mod restart;
 pub mod run;
-pub mod season;
+pub mod scenario;
 pub mod stage;
 pub mod watch;
-pub mod weather;
 mod workload;
 mod writer;
+
+/// [`batch`] under its name in release 0.1.0.
+pub mod season {
+    pub use crate::batch::{Batch as Season, *};
+}
+
+/// [`scenario`] under its name in release 0.1.0.
+pub mod weather {
+    pub use crate::scenario::{Scenario as Weather, *};
+}

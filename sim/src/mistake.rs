@@ -1,7 +1,6 @@
 //! The mistakes that can be planted in a simulated node: those of its stories, and those of its store on a device.
 
 use nilas_engine::mutation::Mutation;
-#[cfg(feature = "mutations")]
 use nilas_shards::mutation::{DiskMutation, JournalMutation};
 
 /// A mistake.
@@ -10,23 +9,17 @@ pub enum Mistake {
     /// Of the node's stories.
     Node(Mutation),
     /// Of what it keeps on its cache device.
-    #[cfg(feature = "mutations")]
     Disk(DiskMutation),
     /// Of the journal of its mappings.
-    #[cfg(feature = "mutations")]
     Journal(JournalMutation),
 }
 
 impl Mistake {
     /// All of them.
     pub fn all() -> Vec<Mistake> {
-        #[cfg_attr(not(feature = "mutations"), expect(unused_mut, reason = "more are compiled in"))]
         let mut all: Vec<Mistake> = Mutation::ALL.map(Mistake::Node).to_vec();
-        #[cfg(feature = "mutations")]
-        {
-            all.extend(DiskMutation::ALL.map(Mistake::Disk));
-            all.extend(JournalMutation::ALL.map(Mistake::Journal));
-        }
+        all.extend(DiskMutation::ALL.map(Mistake::Disk));
+        all.extend(JournalMutation::ALL.map(Mistake::Journal));
         all
     }
 
@@ -34,9 +27,7 @@ impl Mistake {
     pub fn name(self) -> &'static str {
         match self {
             Mistake::Node(mutation) => mutation.name(),
-            #[cfg(feature = "mutations")]
             Mistake::Disk(mutation) => name_of_disk(mutation),
-            #[cfg(feature = "mutations")]
             Mistake::Journal(mutation) => name_of_journal(mutation),
         }
     }
@@ -47,7 +38,6 @@ impl Mistake {
     }
 }
 
-#[cfg(feature = "mutations")]
 fn name_of_disk(mutation: DiskMutation) -> &'static str {
     match mutation {
         DiskMutation::ChecksumUnread => "checksum-unread",
@@ -57,7 +47,6 @@ fn name_of_disk(mutation: DiskMutation) -> &'static str {
     }
 }
 
-#[cfg(feature = "mutations")]
 fn name_of_journal(mutation: JournalMutation) -> &'static str {
     match mutation {
         JournalMutation::LedgerBeforeSync => "ledger-before-sync",
@@ -68,8 +57,9 @@ fn name_of_journal(mutation: JournalMutation) -> &'static str {
 }
 
 /// Plants a mistake on this thread, or none.
-#[cfg(feature = "mutations")]
 pub fn plant(mistake: Option<Mistake>) {
+    let cure = "planting a fault needs a debug build or the feature `mutations`";
+    assert!(nilas_shards::mutation::ENABLED || mistake.is_none(), "{cure}");
     let (mut node, mut disk, mut journal) = Default::default();
     match mistake {
         None => {}
@@ -80,10 +70,4 @@ pub fn plant(mistake: Option<Mistake>) {
     nilas_engine::mutation::plant(node);
     DiskMutation::plant(disk);
     nilas_shards::mutation::plant_in_journal(journal);
-}
-
-/// Plants none.
-#[cfg(not(feature = "mutations"))]
-pub fn plant(mistake: Option<Mistake>) {
-    assert!(mistake.is_none(), "mistakes are compiled in with the feature `mutations` only");
 }

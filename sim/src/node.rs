@@ -15,8 +15,8 @@ use nilas_shards::store::{INDEX_BYTES_FIXED, INDEX_BYTES_PER_SECTOR_MAX};
 use nilas_shards::{Exchange, Reactor, SimulatedWorld};
 
 use crate::device::Device;
+use crate::scenario::{Scenario, SmallBudget, SmallDevice, SmallGeometry};
 use crate::watch::{Sight, Watch, When};
-use crate::weather::{SmallBudget, SmallDevice, SmallGeometry, Weather};
 
 /// The key that clients sign with, and its secret.
 pub const KEYS: (&str, &str) = ("AKSIMULATED", "simulated-secret");
@@ -64,7 +64,7 @@ pub struct NodeShape {
 
 impl NodeShape {
     /// Of a run.
-    pub fn of(weather: &Weather, seed: u64) -> NodeShape {
+    pub fn of(weather: &Scenario, seed: u64) -> NodeShape {
         NodeShape {
             shards: weather.shards,
             geometry: weather.geometry,

@@ -21,7 +21,7 @@ use nilas_shards::Reactor;
 
 use crate::history::{Asker, History};
 use crate::judge::range::single;
-use crate::weather::{OriginWeather, happens};
+use crate::scenario::{OriginWeather, happens};
 use overlap::Overlap;
 
 /// A first byte that is slow takes up to this long.

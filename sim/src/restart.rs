@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use nilas_base::{Monotonic, Rng};
 
-use crate::weather::{RestartWeather, happens};
+use crate::scenario::{RestartWeather, happens};
 
 /// What is due.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -18,8 +18,8 @@ use crate::key::{KeyId, draw_keys};
 use crate::node::{NodeShape, SimulatedNode, assemble_with_calls_max, draw_calls_max};
 use crate::origin::SimulatedOrigin;
 use crate::restart::{Change, Restarts};
+use crate::scenario::{DeviceShare, Scenario};
 use crate::watch::When;
-use crate::weather::{DeviceShare, Weather};
 use crate::workload::{Actor, stranger};
 
 /// Simulated time after which a run hangs.
@@ -53,7 +53,7 @@ pub struct Scene {
     /// What has happened.
     pub history: Rc<RefCell<History>>,
     /// What it is like.
-    pub weather: Weather,
+    pub weather: Scenario,
     /// Where what is to be forgotten is told.
     pub purges: RefCell<PurgePort>,
     /// The origin.
@@ -93,7 +93,7 @@ impl Scene {
 /// Runs a seed, with a cache device if it is among those that have one, and keeps a journal of it or not.
 pub fn run(seed: u64, share: DeviceShare, keeps_journal: bool) -> Outcome {
     let mut rng = Rng::from_seed(seed);
-    let weather = Weather::draw(&mut rng).with_device(seed, share);
+    let weather = Scenario::draw(&mut rng).with_device(seed, share);
     let world = SimulatedWorld::new(rng.next_u64());
     let (device, restarts) = match weather.device {
         None => (None, None),
@@ -291,7 +291,7 @@ impl Run {
             if let Some(change) = self.restarts.as_mut().and_then(|restarts| restarts.due(now)) {
                 self.change(change);
             }
-            if crate::weather::happens(&mut self.rng, self.leap_one_in) {
+            if crate::scenario::happens(&mut self.rng, self.leap_one_in) {
                 let leap_us = self.rng.below(self.scene.weather.leap_max.as_micros() as u64);
                 self.scene.leaps.set(self.scene.leaps.get() + 1);
                 self.scene.history.borrow_mut().note(|| format!("the clock leaps {leap_us} us"));

@@ -19,7 +19,7 @@ use crate::judge::{Leniency, Read, judge};
 use crate::key::{Key, KeyId};
 use crate::node::{NodeShape, SimulatedNode, assemble_with_calls_max};
 use crate::origin::SimulatedOrigin;
-use crate::weather::{OriginWeather, SmallBudget, SmallGeometry, Steady};
+use crate::scenario::{OriginWeather, SmallBudget, SmallGeometry, Steady};
 
 /// An origin near by, without faults.
 pub const FAIR: OriginWeather = OriginWeather {

@@ -4,7 +4,7 @@
 use nilas_shards::store::Usage;
 
 use crate::node::with_tables;
-use crate::weather::{SmallBudget, SmallGeometry};
+use crate::scenario::{SmallBudget, SmallGeometry};
 
 /// Looks at one shard.
 pub type Watch = Box<dyn Fn(When) -> Sight>;

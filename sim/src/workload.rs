@@ -11,7 +11,7 @@ use crate::client::Connection;
 use crate::history::{Author, Purged, VersionId};
 use crate::key::{BUCKET, KeyId, Nature};
 use crate::run::Scene;
-use crate::weather::{Weather, happens, pick};
+use crate::scenario::{Scenario, happens, pick};
 
 /// A node has a mapping on its device after that time at the latest, in microseconds.
 const KEPT_AFTER_US_MAX: u64 = 300_000;
@@ -177,7 +177,7 @@ pub async fn stranger(scene: Rc<Scene>, mut rng: Rng) {
 }
 
 /// An object's length: often at a border.
-pub fn draw_length(rng: &mut Rng, weather: &Weather) -> u64 {
+pub fn draw_length(rng: &mut Rng, weather: &Scenario) -> u64 {
     let most = weather.crowd.object_bytes_max;
     let unit = pick(rng, &[weather.geometry.block_bytes, weather.geometry.data_sector_bytes]);
     match rng.below(6) {

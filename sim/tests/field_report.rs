@@ -9,9 +9,9 @@ use nilas_sim::history::{Asker, Author};
 use nilas_sim::judge::Leniency;
 use nilas_sim::key::{Key, KeyId, Nature};
 use nilas_sim::node::NodeShape;
+use nilas_sim::scenario::{OriginWeather, SmallBudget};
 use nilas_sim::stage::{FAIR, Stage, small_shape};
 use nilas_sim::watch::When;
-use nilas_sim::weather::{OriginWeather, SmallBudget};
 
 const BLOCK: u64 = 16 << 10;
 const SECTOR: u64 = 2 << 10;

@@ -1,13 +1,13 @@
 //! The judge judged: each planted mistake is found by the rule that is there for it, and within a
 //! thousand seeds that nobody chose.
-#![cfg(feature = "mutations")]
+#![cfg(any(debug_assertions, feature = "mutations"))]
 
 use nilas_engine::mutation::Mutation;
 use nilas_shards::mutation::{DiskMutation, JournalMutation};
+use nilas_sim::batch::{Batch, one, play};
 use nilas_sim::flood::Flood;
 use nilas_sim::mistake::{Mistake, plant};
-use nilas_sim::season::{Season, one, play};
-use nilas_sim::weather::DeviceShare;
+use nilas_sim::scenario::DeviceShare;
 
 /// A mistake, the first seed that showed it, and words of what is seen.
 const KNOWN: [(Mutation, u64, &str); 10] = [
@@ -100,7 +100,7 @@ fn each_planted_mistake_is_found_within_a_thousand_seeds_that_nobody_chose() {
     let node_alone = KNOWN.map(|(mutation, ..)| (Mistake::Node(mutation), DeviceShare::Half));
     let of_a_device = KNOWN_WITH_A_DEVICE.map(|(mistake, ..)| (mistake, DeviceShare::All));
     for (mistake, devices) in node_alone.into_iter().chain(of_a_device) {
-        let season = Season {
+        let season = Batch {
             first_seed: 1_000_000,
             seeds: 1000,
             time: std::time::Duration::ZERO,

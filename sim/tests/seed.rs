@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use nilas_sim::batch::one;
 use nilas_sim::flood::Flood;
-use nilas_sim::season::one;
-use nilas_sim::weather::DeviceShare;
+use nilas_sim::scenario::DeviceShare;
 
 fn assert_right(seed: u64, devices: DeviceShare) {
     let outcome = one(seed, devices, None, false);

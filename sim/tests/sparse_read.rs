@@ -4,8 +4,8 @@
 use nilas_base::{KIB, MIB, Rng};
 use nilas_sim::key::{Key, Nature};
 use nilas_sim::node::NodeShape;
+use nilas_sim::scenario::{SmallBudget, SmallGeometry};
 use nilas_sim::stage::{FAIR, Stage, small_shape};
-use nilas_sim::weather::{SmallBudget, SmallGeometry};
 
 const BLOCKS: u64 = 1000;
 const BLOCK_BYTES: u64 = 2 * MIB;

@@ -6,6 +6,8 @@ use std::process::Command;
 
 use clap::Args;
 
+pub use nilas_checks::cargo;
+
 use crate::exit::Failure;
 use crate::root;
 
@@ -49,19 +51,6 @@ fn parse_scale(text: &str) -> Result<f64, &'static str> {
         .ok()
         .filter(|it: &f64| it.is_finite() && *it > 0.0)
         .ok_or("expected a positive number")
-}
-
-/// A cargo command in the source tree, without the package variables that `cargo run` has set:
-/// `ring`'s build script watches them, so everything above it would be rebuilt each time.
-pub fn cargo() -> Command {
-    let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-    for name in std::env::vars_os().filter_map(|(name, _)| name.into_string().ok()) {
-        if name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_") {
-            command.env_remove(name);
-        }
-    }
-    command.current_dir(root());
-    command
 }
 
 /// Runs the program beside this one, or else builds it. Returns only if neither works.

@@ -1,119 +1,109 @@
-//! A bar that grows with the bytes that are done: on a terminal only, and gone at the end.
+//! A progress bar on standard error. It is drawn only on a terminal, and erased when dropped.
 
-use std::io::{self, Stderr, Write};
-use std::time::Duration;
+use std::io;
 
-use nilas_base::{Clock, Monotonic};
+use indicatif::{ProgressBar, ProgressDrawTarget, ProgressFinish, ProgressStyle};
 
-use crate::output::{is_ansi_terminal, size_text};
+use crate::output::is_ansi_terminal;
 
-/// Columns of the bar.
-const BAR_COLUMNS: u64 = 30;
-/// How often it is drawn.
-const DRAW_INTERVAL: Duration = Duration::from_millis(200);
+const DRAWS_PER_SECOND: u8 = 5;
+const WITH_TOTAL: &str =
+    "[{bar:30}] {percent:>3} %  {bytes} of {total_bytes}, {bytes_per_sec}, {eta} left";
+const WITHOUT_TOTAL: &str = "{bytes}";
 
-/// What is drawn where.
-pub(crate) struct Progress<W: Write> {
-    /// Nowhere, if there is no terminal.
-    out: Option<W>,
-    clock: Clock,
-    start: Monotonic,
-    drawn: Option<Monotonic>,
-    bytes_total: u64,
-}
+/// A bar that counts bytes, or a line of text.
+pub(crate) struct Progress(ProgressBar);
 
-impl Progress<Stderr> {
-    /// On standard error, if that is a terminal. A total of zero is unknown.
-    pub(crate) fn on_terminal(bytes_total: u64) -> Progress<Stderr> {
-        let out = io::stderr();
-        Progress::new(is_ansi_terminal(&out).then_some(out), Clock::system(), bytes_total)
-    }
-}
-
-impl<W: Write> Progress<W> {
-    pub(crate) fn new(out: Option<W>, clock: Clock, bytes_total: u64) -> Progress<W> {
-        let start = clock.now();
-        Progress { out, clock, start, drawn: None, bytes_total }
-    }
-
-    /// So many bytes are done.
-    pub(crate) fn tell(&mut self, bytes_done: u64) {
-        let now = self.clock.now();
-        if self.drawn.is_some_and(|drawn| now.since(drawn) < DRAW_INTERVAL) {
-            return;
-        }
-        self.drawn = Some(now);
-        let line = match self.bytes_total {
-            0 => size_text(bytes_done),
-            total => line(bytes_done, total, now.since(self.start)),
+impl Progress {
+    /// A total of zero means that it is unknown.
+    pub(crate) fn on_terminal(bytes_total: u64) -> Progress {
+        let target = match is_ansi_terminal(&io::stderr()) {
+            true => ProgressDrawTarget::stderr_with_hz(DRAWS_PER_SECOND),
+            false => ProgressDrawTarget::hidden(),
         };
-        self.draw(&line);
+        Progress::new(target, bytes_total)
     }
 
-    /// Replaces the line. A failed write is no reason to stop.
+    fn new(target: ProgressDrawTarget, bytes_total: u64) -> Progress {
+        let template = if bytes_total == 0 { WITHOUT_TOTAL } else { WITH_TOTAL };
+        let bar = ProgressBar::with_draw_target(Some(bytes_total), target);
+        Progress(bar.with_style(style(template)).with_finish(ProgressFinish::AndClear))
+    }
+
+    /// Sets the number of bytes that are done.
+    pub(crate) fn tell(&mut self, bytes_done: u64) {
+        self.0.set_position(bytes_done);
+    }
+
+    /// Shows `line` instead of the bar.
     pub(crate) fn draw(&mut self, line: &str) {
-        if let Some(out) = &mut self.out {
-            // A line that wraps could not be erased.
-            let columns = rustix::termios::tcgetwinsize(io::stderr()).map_or(0, |it| it.ws_col);
-            let line = line.get(..usize::from(columns).wrapping_sub(1)).unwrap_or(line);
-            let _ = write!(out, "\r\x1b[K{line}").and_then(|()| out.flush());
-        }
+        self.0.set_style(style("{wide_msg}"));
+        self.0.set_message(line.to_owned());
     }
 }
 
-impl<W: Write> Drop for Progress<W> {
-    fn drop(&mut self) {
-        self.draw("");
-    }
-}
-
-fn line(bytes_done: u64, bytes_total: u64, time: Duration) -> String {
-    // A total may be an estimate.
-    let share = |whole: u64| whole * bytes_done.min(bytes_total) / bytes_total.max(1);
-    let full = "#".repeat(share(BAR_COLUMNS) as usize);
-    let bytes_per_second = (bytes_done as f64 / time.as_secs_f64().max(0.001)) as u64;
-    let left = match bytes_total.saturating_sub(bytes_done).checked_div(bytes_per_second) {
-        Some(seconds) if time >= Duration::from_secs(1) => format!(", {seconds} s left"),
-        _ => String::new(),
-    };
-    format!(
-        "[{full:<width$}] {:>3} %  {} of {}, {}/s{left}",
-        share(100),
-        size_text(bytes_done),
-        size_text(bytes_total),
-        size_text(bytes_per_second),
-        width = BAR_COLUMNS as usize,
-    )
+fn style(template: &str) -> ProgressStyle {
+    ProgressStyle::with_template(template).expect("the template is valid").progress_chars("# ")
 }
 
 #[cfg(test)]
 mod tests {
-    use nilas_base::{GIB, MIB, UnixMillis};
+    use std::sync::{Arc, Mutex};
+
+    use indicatif::TermLike;
+    use nilas_base::GIB;
 
     use super::*;
 
-    #[test]
-    fn a_bar_tells_what_is_done_how_fast_and_what_is_left() {
-        let text = line(3 * GIB, 12 * GIB, Duration::from_secs(3));
-        assert_eq!(
-            text,
-            "[#######                       ]  25 %  3 GiB of 12 GiB, 1 GiB/s, 9 s left"
-        );
-        assert!(line(0, 0, Duration::ZERO).starts_with("[  "));
+    /// A terminal of one line.
+    #[derive(Clone, Debug, Default)]
+    struct Line(Arc<Mutex<String>>);
+
+    impl Line {
+        fn progress(&self, bytes_total: u64) -> Progress {
+            Progress::new(ProgressDrawTarget::term_like(Box::new(self.clone())), bytes_total)
+        }
+
+        fn text(&self) -> String {
+            self.0.lock().unwrap().trim_end().to_owned()
+        }
+    }
+
+    #[rustfmt::skip]
+    impl TermLike for Line {
+        fn width(&self) -> u16 { 120 }
+        fn move_cursor_up(&self, _: usize) -> io::Result<()> { Ok(()) }
+        fn move_cursor_down(&self, _: usize) -> io::Result<()> { Ok(()) }
+        fn move_cursor_right(&self, _: usize) -> io::Result<()> { Ok(()) }
+        fn move_cursor_left(&self, _: usize) -> io::Result<()> { Ok(()) }
+        fn write_line(&self, text: &str) -> io::Result<()> { self.write_str(text) }
+        fn write_str(&self, text: &str) -> io::Result<()> { self.0.lock().unwrap().push_str(text); Ok(()) }
+        fn clear_line(&self) -> io::Result<()> { self.0.lock().unwrap().clear(); Ok(()) }
+        fn flush(&self) -> io::Result<()> { Ok(()) }
     }
 
     #[test]
-    fn it_is_drawn_five_times_a_second_at_most_and_wiped_at_the_end() {
-        let clock = Clock::simulated(UnixMillis(0));
-        let mut out = Vec::new();
-        let mut progress = Progress::new(Some(&mut out), clock.clone(), 100 * MIB);
-        for step in 0..10 {
-            clock.advance_to(Monotonic(step * 50_000_000));
-            progress.tell(step * MIB);
-        }
+    fn the_bar_shows_bytes_done_rate_and_time_left_and_is_erased_at_the_end() {
+        let line = Line::default();
+        let mut progress = line.progress(12 * GIB);
+        progress.tell(3 * GIB);
+        let text = line.text();
+        let start = "[#######                       ]  25 %  3.00 GiB of 12.00 GiB, ";
+        assert!(
+            text.starts_with(start) && text.contains("/s, ") && text.ends_with("left"),
+            "{text}"
+        );
         drop(progress);
-        let text = String::from_utf8(out).expect("it is text");
-        assert_eq!(text.matches('[').count(), 2 * 3 + 1, "{text}");
-        assert!(text.ends_with("\r\x1b[K"));
+        assert_eq!(line.text(), "");
+    }
+
+    #[test]
+    fn without_a_total_it_shows_bytes_or_a_text() {
+        let line = Line::default();
+        let mut progress = line.progress(0);
+        progress.tell(GIB);
+        assert_eq!(line.text(), "1.00 GiB");
+        progress.draw("checking");
+        assert_eq!(line.text(), "checking");
     }
 }

@@ -7,10 +7,10 @@ use axum::extract::State;
 use axum::response::{IntoResponse, Json, Response};
 use nilas_base::UnixMillis;
 use nilas_iceberg::catalog::{StorageCredentials, TableName};
+use nilas_tables::catalog::{CatalogCount, CatalogSnapshot, Catalogs, TableStatus};
 use serde_json::{Map, Value, json};
 
 use super::AdminState;
-use crate::catalog::{CatalogCount, CatalogSnapshot, Catalogs, TableStatus};
 
 /// Tables of a catalog that are shown one by one; those in trouble first.
 const TABLES_SHOWN_MAX: usize = 1000;

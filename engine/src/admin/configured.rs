@@ -1,12 +1,13 @@
 //! What the admin port takes from the configuration; replaced at each reload.
 
+use std::collections::BTreeMap;
 use std::sync::RwLockReadGuard;
 
+use nilas_base::Secret;
+use nilas_config::Config;
 use serde_json::{Value, json};
 
 use super::AdminState;
-use crate::config::{Config, Secret};
-use crate::reload::ReloadStatus;
 
 pub(super) struct Configured {
     /// `/admin/config`: the values in force, with `pending` where a restart would change one.
@@ -37,4 +38,17 @@ impl AdminState {
     pub(super) fn configured(&self) -> RwLockReadGuard<'_, Configured> {
         self.configured.read().expect("no holder panics")
     }
+}
+
+/// The outcome of the reloads so far.
+#[derive(Clone, Debug, Default, serde::Serialize)]
+pub struct ReloadStatus {
+    /// Reloads that were applied.
+    pub succeeded: u64,
+    /// Reloads that were rejected.
+    pub failed: u64,
+    /// Why the last one was rejected, if it was.
+    pub error: Option<String>,
+    /// Changed keys that are not in force, each with the value that a restart would give it.
+    pub restart_required: BTreeMap<String, Value>,
 }

@@ -8,13 +8,13 @@ use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, Request, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Json, Response};
+use nilas_tables::{HeatRow, PublishError, TableHeat};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::order::{self, Refusal};
 use super::tables::find;
 use super::{AdminState, NodeView, record};
-use crate::tables::{HeatRow, PublishError, TableHeat};
 
 /// Tables of a page, and partitions and columns of each.
 const ROWS_DEFAULT: usize = 10;

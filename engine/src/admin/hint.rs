@@ -10,12 +10,12 @@ use axum::extract::{Request, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Json, Response};
 use nilas_iceberg::catalog::{Namespace, TableName};
+use nilas_tables::catalog::{Catalogs, HintEnd};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::AdminState;
 use super::signature::{HEADER, Signature};
-use crate::catalog::{Catalogs, HintEnd};
 
 /// The longest hint.
 const BODY_BYTES_MAX: usize = 64 << 10;

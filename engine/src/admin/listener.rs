@@ -16,6 +16,7 @@ use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
 use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
+use nilas_cache::s3::tls::CurrentAcceptor;
 use tokio::io::{AsyncRead, ReadBuf};
 use tokio::net::tcp::OwnedReadHalf;
 use tokio::net::{TcpListener, TcpStream};
@@ -24,7 +25,6 @@ use tokio::time::timeout;
 
 use super::pacer::Lane;
 use super::{AdminState, route, transport};
-use crate::tls::CurrentAcceptor;
 
 /// Connections at a time.
 pub const CONNECTIONS_MAX: usize = 256;

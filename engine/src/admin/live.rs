@@ -10,7 +10,7 @@ use serde_json::json;
 
 use super::AdminState;
 use super::route::{node_json, origin_snapshot, starting};
-use crate::metrics::summary_json;
+use crate::admin::metrics::summary_json;
 
 const TOP_ROWS_MAX: usize = 50;
 /// Rows of each list in the dashboard's poll.

@@ -7,17 +7,17 @@ use std::sync::Arc;
 use axum::extract::{Query, State};
 use axum::response::{IntoResponse, Json, Response};
 use nilas_base::UnixMillis;
+use nilas_tables::catalog::{CatalogCount, CatalogSnapshot};
+use nilas_tables::{RegisteredTable, TableId};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::tables::state_text;
 use super::{AdminState, NodeView};
-use crate::catalog::{CatalogCount, CatalogSnapshot};
-use crate::tables::{Shelved, TableId};
 
 const PAGE_TABLES_MAX: usize = 10;
 
-type Shelf = BTreeMap<TableId, Shelved>;
+type Registry = BTreeMap<TableId, RegisteredTable>;
 
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -72,7 +72,7 @@ fn page(
 }
 
 /// The first thing that is wrong with a table.
-fn fault(id: &TableId, table: &Shelved, catalogs: &[CatalogSnapshot]) -> Option<String> {
+fn fault(id: &TableId, table: &RegisteredTable, catalogs: &[CatalogSnapshot]) -> Option<String> {
     let polling = || {
         let catalog = catalogs.iter().find(|it| it.name == id.catalog)?;
         Some(catalog.tables.get(&id.name)?.last_error.as_ref()?.1.clone())
@@ -86,7 +86,7 @@ fn catalog_json(
     state: &AdminState,
     node: &NodeView,
     catalog: &CatalogSnapshot,
-    shelf: &Shelf,
+    shelf: &Registry,
 ) -> Value {
     let now = state.clock.wall();
     let seconds = |from: UnixMillis, to: UnixMillis| to.0.saturating_sub(from.0) as f64 / 1000.0;

@@ -7,8 +7,8 @@ use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use nilas_base::{Clock, Monotonic};
-
-use crate::metrics::Metrics;
+use nilas_cache::metrics::Metrics;
+use nilas_config::CpuShares;
 
 /// From this rate of S3 requests the node is busy.
 const BUSY_REQUESTS_PER_SECOND: f64 = 1000.0;
@@ -18,15 +18,6 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const BURST_SECONDS: f64 = 10.0;
 /// Shorter sleeps would spend the budget on waking up.
 const PAUSE_MIN: Duration = Duration::from_millis(20);
-
-/// Shares of one core, from 0 to 1, that the admin thread may use.
-#[derive(Clone, Copy, Debug)]
-pub struct CpuShares {
-    /// While the node is busy with S3 requests.
-    pub busy: f64,
-    /// At other times.
-    pub idle: f64,
-}
 
 /// A class of work that queues separately.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

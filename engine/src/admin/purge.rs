@@ -10,12 +10,13 @@ use std::time::Duration;
 use axum::extract::{Request, State};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Json, Response};
+use nilas_cache::object::purge_log::{Purge, PurgeScope};
+use nilas_cache::port::purge::PurgeError;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::order::{self, Refusal};
 use super::{AdminState, NodeView, record, tables};
-use crate::purge::{Purge, PurgeError, PurgeScope};
 
 /// How long the shards may take for one purge.
 const PURGE_TIME_MAX: Duration = Duration::from_secs(10);

@@ -6,9 +6,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use nilas_base::{Clock, Monotonic};
+use nilas_origin::Origin;
 use serde_json::{Value, json};
-
-use crate::origin::Origin;
 
 /// An answer older than this is asked for again.
 const ANSWER_AGE_MAX: Duration = Duration::from_secs(15);

@@ -3,11 +3,11 @@
 
 use axum::extract::{ConnectInfo, Request};
 use axum::http::{Extensions, StatusCode};
+use nilas_cache::object::purge_log::{Purge, PurgeScope};
+use nilas_cache::telemetry::audit::{Outcome, Record};
 
 use super::listener::Peer;
 use super::{AdminState, NodeView};
-use crate::audit::{Outcome, Record};
-use crate::purge::{Purge, PurgeScope};
 
 /// Records a request without the token.
 pub(super) fn note_refused(state: &AdminState, request: &Request) {

@@ -11,6 +11,8 @@ use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Json, Response};
 use axum::routing::{get, post};
 use axum::{Router, http};
+use nilas_base::Secret;
+use nilas_origin::OriginSnapshot;
 use serde_json::json;
 use sha2::{Digest, Sha256};
 use subtle::ConstantTimeEq;
@@ -21,11 +23,9 @@ use super::{
     AdminState, NodeView, Phase, catalog, dashboard, heat, hint, live, overview, purge, record,
     tables, trace,
 };
-use crate::config::Secret;
-use crate::metrics::{
+use crate::admin::metrics::{
     CONTENT_TYPE, NodeFacts, monitoring_text, prometheus_text, stats_json, tables_text,
 };
-use crate::origin::OriginSnapshot;
 
 /// The age up to which scrapes that queue behind each other share a page.
 const SHARED_SCRAPE_AGE_MAX: Duration = Duration::from_secs(2);

@@ -3,10 +3,8 @@
 //! again much later. Several `v1` may stand there, of which one must be right, so that a secret can be changed.
 
 use hmac::{Hmac, Mac};
-use nilas_base::UnixMillis;
+use nilas_base::{Secret, UnixMillis};
 use sha2::Sha256;
-
-use crate::config::Secret;
 
 /// The header's name.
 pub(super) const HEADER: &str = "x-nilas-signature";

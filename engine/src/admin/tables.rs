@@ -8,16 +8,17 @@ use axum::extract::rejection::QueryRejection;
 use axum::extract::{Path, Query, Request, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Json, Response};
-use nilas_base::ByteRange;
+use nilas_base::{ByteRange, Glob};
 use nilas_iceberg::mapper::{FileFact, Mapper};
+use nilas_tables::{
+    Job, NoTable, OrderError, RegisteredTable, TableId, Tables, WarmOrder, WarmRule,
+};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::catalog::date;
 use super::order::{self, Refusal};
 use super::{AdminState, NodeView};
-use crate::config::Glob;
-use crate::tables::{Job, NoTable, OrderError, Shelved, TableId, Tables, WarmOrder, WarmRule};
 
 /// Tables that are shown one by one; those with faults first.
 const TABLES_SHOWN_MAX: usize = 10_000;
@@ -34,7 +35,7 @@ fn tables_json(tables: &Tables) -> Value {
     let index = tables.index();
     let (footers, footer_bytes) = tables.footers();
     let shelf = tables.shelf().tables();
-    let mut shown: Vec<(&TableId, &Shelved)> = shelf.iter().collect();
+    let mut shown: Vec<(&TableId, &RegisteredTable)> = shelf.iter().collect();
     shown.sort_by_key(|(_, table)| table.trouble.is_none() && table.fault_count() == 0);
     let warmed: u64 = shelf.values().map(|table| table.warmth.done_bytes).sum();
     json!({
@@ -53,7 +54,7 @@ fn tables_json(tables: &Tables) -> Value {
     })
 }
 
-fn table_json(id: &TableId, table: &Shelved) -> Value {
+fn table_json(id: &TableId, table: &RegisteredTable) -> Value {
     let metadata = table.state.as_ref().map(|state| state.metadata());
     let manifests = table.state.as_ref().map(|state| state.manifests().count());
     let warmth = &table.warmth;
@@ -90,7 +91,7 @@ fn table_json(id: &TableId, table: &Shelved) -> Value {
 }
 
 /// One word for people and scripts.
-pub(super) fn state_text(table: &Shelved) -> &'static str {
+pub(super) fn state_text(table: &RegisteredTable) -> &'static str {
     let is_current = table.warmth.generation == table.generation;
     match () {
         () if table.state.is_none() && table.trouble.is_some() => "unreadable",

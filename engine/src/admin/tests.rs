@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
+use nilas_cache::metrics::{Resource, Tier};
+use nilas_cache::telemetry::audit::AuditThread;
+use nilas_cache::telemetry::trace::Tracer;
+use nilas_config::{Inputs, Order, load};
+use nilas_origin::{BoxFuture, OriginError, OriginRequest, OriginResult};
+use nilas_tables::Tables;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use super::*;
-use crate::audit::AuditThread;
-use crate::config::{Inputs, Order, load};
-use crate::metrics::{Resource, Tier};
-use crate::origin::{BoxFuture, OriginError, OriginRequest, OriginResult};
-use crate::tables::Tables;
-use crate::trace::Tracer;
 
 /// An origin that is or is not there.
 struct Somewhere(Result<String, String>);

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use axum::extract::State;
 use axum::http::{StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
+use nilas_cache::telemetry::trace::{COLUMNS, UNFETCHED_TIME_MAX};
 
 use super::AdminState;
-use crate::trace::{COLUMNS, UNFETCHED_TIME_MAX};
 
 /// How many reads were lost since the last answer.
 const LOST_HEADER: &str = "x-nilas-lost";

@@ -2,10 +2,9 @@
 
 use std::time::Duration;
 
+use nilas_cache::s3::tls::CurrentAcceptor;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsAcceptor;
-
-use crate::tls::CurrentAcceptor;
 
 const HANDSHAKE_TIME_MAX: Duration = Duration::from_secs(10);
 

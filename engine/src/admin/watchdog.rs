@@ -4,8 +4,9 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use nilas_cache::metrics::ShardCells;
+
 use super::{AdminState, Phase};
-use crate::metrics::ShardCells;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Checks without a heartbeat after which a shard is stalled. Checks are counted instead of time, so that a pause of
@@ -74,8 +75,9 @@ impl ShardWatch {
 
 #[cfg(test)]
 mod tests {
+    use nilas_cache::metrics::Metrics;
+
     use super::*;
-    use crate::metrics::Metrics;
 
     #[test]
     fn silence_and_blocked_calls_are_stalls_until_they_end() {

@@ -8,47 +8,47 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use nilas_base::{Clock, Rng, ShardId};
+use nilas_cache::call::{Call, CallPool};
+use nilas_cache::dispatch;
+use nilas_cache::home::open::{self, SequentialReads};
+use nilas_cache::home::persist::{self, Persist};
+use nilas_cache::home::written::WRITTEN_MAX;
+use nilas_cache::metrics::{Resource, ShardCounters};
+use nilas_cache::object::freshness::{FreshnessJudge, FreshnessRules};
+use nilas_cache::object::identity::{Digest16, Geometry};
+use nilas_cache::object::mapping::MappingTable;
+use nilas_cache::owner::disk::{self, DiskBudget, DiskTier};
+use nilas_cache::owner::fill;
+use nilas_cache::owner::stall::MEMORY_WAIT_MAX;
+use nilas_cache::port::pressure::Pressure;
+use nilas_cache::s3::access::AccessDoor;
+use nilas_cache::s3::buffers::Buffers;
+use nilas_cache::s3::connection;
+use nilas_cache::s3::drain::Drain;
+use nilas_cache::s3::sampler::Sampler;
+use nilas_cache::s3::tls::{Certificates, CurrentAcceptor, ShardTls, TlsSettings};
+use nilas_cache::settings::{ClientLimits, NodeSettings};
+use nilas_cache::shard::{LARGE_READS_MAX, Shard, Stores};
+use nilas_cache::source::{OriginHealth, OriginPatience, OriginSource, Origins, Sources};
+use nilas_cache::telemetry::Telemetry;
+use nilas_cache::telemetry::audit::AuditLog;
+use nilas_cache::telemetry::heat_sample::HeatSamples;
+use nilas_cache::telemetry::trace::Tracer;
+use nilas_config::Config;
 use nilas_net::target::Addressing;
+use nilas_origin::{OriginPort, OriginSettings, Routes};
 use nilas_shards::area::AreaPolicies;
 use nilas_shards::eviction::EvictionKind;
 use nilas_shards::journal::JournalConfig;
 use nilas_shards::store::{INDEX_BYTES_FIXED, INDEX_BYTES_PER_SECTOR_MAX, Store, StoreConfig};
 use nilas_shards::{ExchangeSeat, Lane, Listener, LocalSemaphore, Reactor, RingBody};
+use nilas_tables::Tables;
 
-use crate::access::{AccessDoor, CredentialSource};
-use crate::audit::AuditLog;
-use crate::buffers::Buffers;
-use crate::call::{self, Call, CallPool};
-use crate::config::Config;
-use crate::connection;
-use crate::disk::{self, DiskBudget, DiskTier};
-use crate::drain::Drain;
-use crate::fill;
-use crate::freshness::{FreshnessJudge, FreshnessRules};
-use crate::identity::{Digest16, Geometry};
-use crate::mapping::MappingTable;
-use crate::metrics::{Resource, ShardCounters};
-use crate::open::{self, SequentialReads};
-use crate::origin::{OriginPort, OriginSettings, Routes};
-use crate::persist::{self, Persist};
-use crate::pressure::Pressure;
-use crate::relief::MEMORY_WAIT_MAX;
-use crate::sample::Samples;
-use crate::settings::{ClientLimits, NodeSettings};
-use crate::shard::{LARGE_READS_MAX, Shard, Stores};
-use crate::source::{OriginHealth, OriginPatience, OriginSource, Origins, Sources};
-use crate::tables::Tables;
-use crate::telemetry::{Sampler, Telemetry};
-use crate::tls::{Certificates, CurrentAcceptor, ShardTls, TlsSettings};
-use crate::trace::Tracer;
-use crate::written::WRITTEN_MAX;
+use crate::node::credentials::CredentialSource;
 
-pub use crate::disk::{ShardDisk, StoreBudget};
+pub use nilas_cache::owner::disk::{ShardDisk, StoreBudget};
 
-/// A sector of the data store: what a miss fetches at least.
-pub const DATA_SECTOR_BYTES: u64 = 64 << 10;
-/// A sector of the metadata store, whose files are small.
-pub const METADATA_SECTOR_BYTES: u64 = 4 << 10;
+pub use nilas_cache::settings::{DATA_SECTOR_BYTES, METADATA_SECTOR_BYTES};
 
 /// What all shards of a node are made from.
 #[derive(Clone)]
@@ -59,7 +59,7 @@ pub struct Plan {
     tls: Option<(TlsSettings, CurrentAcceptor)>,
     audit: AuditLog,
     tracer: Tracer,
-    samples: Samples,
+    samples: HeatSamples,
     telemetry: Telemetry,
     pressure: Option<Pressure>,
     geometry: Geometry,
@@ -117,7 +117,7 @@ impl Plan {
             tls: None,
             audit: AuditLog::default(),
             tracer: Tracer::default(),
-            samples: Samples::default(),
+            samples: HeatSamples::default(),
             telemetry: Telemetry::default(),
             pressure: None,
             geometry: Geometry { origin_id, block_bytes: config.cache.block_bytes, shards },
@@ -369,13 +369,13 @@ fn begin_work(shard: &Rc<Shard>, listener: Listener, pressure: Option<Pressure>)
     let answering = Rc::downgrade(shard);
     shard.exchange.serve(move |delivered| {
         if let Some(shard) = answering.upgrade() {
-            call::serve(&shard, delivered);
+            dispatch::serve(&shard, delivered);
         }
     });
     let serving = Rc::downgrade(shard);
-    shard
-        .reactor
-        .add_hook(move || serving.upgrade().is_some_and(|shard| fill::line::serve_lines(&shard)));
+    shard.reactor.add_hook(move || {
+        serving.upgrade().is_some_and(|shard| fill::wait_queue::serve_lines(&shard))
+    });
     if let Some(disk) = &shard.disk {
         let (reactor, owner) = (shard.reactor.clone(), persist::owner(&shard.geometry));
         let (file, place) = disk.journal();

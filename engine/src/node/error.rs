@@ -6,15 +6,14 @@ use std::path::PathBuf;
 
 use nilas_shards::device::DeviceError;
 
-use crate::origin;
-use crate::socket_file::SocketFileError;
+use crate::startup::socket_file::SocketFileError;
 
 /// Why a node did not start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// The origin cannot be set up.
     #[error("{0}")]
-    Origin(#[from] origin::OriginSetupError),
+    Origin(#[from] nilas_origin::OriginSetupError),
     /// The system gives no random bytes.
     #[error("{0}")]
     Randomness(std::io::Error),

@@ -3,19 +3,19 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use nilas_cache::metrics::Resource;
+use nilas_cache::s3::tls::{Certificates, CurrentAcceptor, LiveCertificates};
+use nilas_cache::settings::ClientLimits;
+use nilas_cache::shard::Shard;
+use nilas_config::{Config, DrainConfig};
+use nilas_origin::Origin;
+use nilas_tables::Tables;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use super::StartError;
 use super::assembly::Plan;
-use crate::access::{CredentialSource, LiveCredentials};
-use crate::config::{Config, DrainConfig};
-use crate::metrics::Resource;
-use crate::origin::Origin;
-use crate::settings::ClientLimits;
-use crate::shard::Shard;
-use crate::tables::Tables;
-use crate::tls::{Certificates, CurrentAcceptor, LiveCertificates};
+use crate::node::credentials::{CredentialSource, LiveCredentials};
 
 /// Handles on them; clones reach the same node.
 #[derive(Clone)]

@@ -4,7 +4,7 @@
 use std::fs;
 use std::path::Path;
 
-use crate::config::ServerConfig;
+use nilas_config::ServerConfig;
 
 const NODES: &str = "/sys/devices/system/node";
 
@@ -80,8 +80,9 @@ fn list(text: &str) -> Option<Vec<usize>> {
 
 #[cfg(test)]
 mod tests {
+    use nilas_config::{Inputs, Order, load};
+
     use super::*;
-    use crate::config::{Inputs, Order, load};
 
     #[test]
     fn under_a_cpu_quota_shards_are_pinned_only_on_request() {

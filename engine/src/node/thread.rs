@@ -9,32 +9,31 @@ use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use nilas_base::ShardId;
+use nilas_cache::call::Call;
+use nilas_cache::home::persist;
+use nilas_cache::metrics::ShardCounters;
+use nilas_cache::owner::disk::{self, ShardDisk};
+use nilas_cache::port::purge::{self, PurgeQueue};
+use nilas_cache::port::read::{self, ReadQueue};
+use nilas_cache::port::table_index::{self, TableIndexQueue};
+use nilas_cache::s3::{connection, drain};
+use nilas_cache::settings::ClientLimits;
+use nilas_cache::shard::Shard;
 use nilas_shards::{
     Doorbell, ExchangeSeat, Reactor, RingBody, RingOptions, go_first, open_ring, pin_to_core,
 };
 
 use super::assembly::{Plan, ShardParts};
 use super::{ShardThread, Signals, StartError};
-use crate::authority::{self, AuthorityQueue};
-use crate::call::Call;
-use crate::connection;
-use crate::disk::{self, ShardDisk};
-use crate::drain;
-use crate::inner::{self, InnerReadQueue};
-use crate::metrics::ShardCounters;
-use crate::persist;
-use crate::purge::{self, PurgeQueue};
-use crate::settings::ClientLimits;
-use crate::shard::Shard;
 
 /// What the control side has shards do.
 pub(super) struct Orders {
     /// To be purged, on all shards.
     pub(super) purges: PurgeQueue,
     /// To be read, on whichever shards hold it.
-    pub(super) reads: InnerReadQueue,
+    pub(super) reads: ReadQueue,
     /// What the catalogs say, for all shards.
-    pub(super) authority: AuthorityQueue,
+    pub(super) authority: TableIndexQueue,
 }
 
 /// What a shard's thread is started with.
@@ -131,8 +130,8 @@ fn prepare(start: Start) -> Result<(Rc<Shard>, SocketAddr), StartError> {
     }
     if let Some(Orders { purges, reads, authority }) = orders {
         shard.spawn_caller(purge::serve(Rc::clone(&shard), purges));
-        shard.spawn_caller(inner::serve(Rc::clone(&shard), reads));
-        shard.spawn_caller(authority::serve(Rc::clone(&shard), authority));
+        shard.spawn_caller(read::serve(Rc::clone(&shard), reads));
+        shard.spawn_caller(table_index::serve(Rc::clone(&shard), authority));
     }
     shard.spawn(super::live::follow_limits(Rc::clone(&shard), limits));
     shard.spawn(drain::follow(Rc::clone(&shard), signals.stage.subscribe()));

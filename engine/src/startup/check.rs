@@ -4,10 +4,9 @@
 use std::io::{self, Write};
 use std::time::Duration;
 
+use nilas_base::Glob;
+use nilas_config::Config;
 use nilas_shards::{Finding, Severity};
-
-use crate::config::{Config, Glob};
-use crate::origin;
 
 /// How long the origin may take to answer.
 const ORIGIN_TIME_MAX: Duration = Duration::from_secs(15);
@@ -33,7 +32,7 @@ pub fn check<W: Write>(config: &Config, page: &mut W) -> io::Result<bool> {
         }
     };
     writeln!(page, "\n# Origin\n")?;
-    for proxy in origin::Connector::environment().into_iter().flatten() {
+    for proxy in nilas_origin::Connector::environment().into_iter().flatten() {
         writeln!(page, "ok: it would connect through {proxy}")?;
     }
     let origin_answers = match probe_origin(config) {
@@ -61,9 +60,12 @@ fn probe_origin(config: &Config) -> Result<String, String> {
         .map_err(|error| format!("no runtime to ask it with: {error}"))?;
     let bucket = config.buckets_allow.iter().find_map(Glob::literal);
     let answer = runtime.block_on(async {
-        let origin =
-            origin::build(config, &nilas_base::Clock::system(), &origin::LentKeys::default())
-                .map_err(|error| error.to_string())?;
+        let origin = crate::origin::build(
+            config,
+            &nilas_base::Clock::system(),
+            &nilas_origin::VendedKeys::default(),
+        )
+        .map_err(|error| error.to_string())?;
         let name = origin.describe();
         let told =
             |text: String| if text.contains(&name) { text } else { format!("{name}: {text}") };

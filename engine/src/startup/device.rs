@@ -3,6 +3,8 @@
 
 use std::path::Path;
 
+use nilas_config::{Config, size_text};
+use nilas_origin::OriginSettings;
 use nilas_shards::Finding;
 use nilas_shards::device::{
     Access, Content, DeviceError, DeviceProblem, DeviceProspect, Fresh, OpenDevice, check_device,
@@ -11,8 +13,6 @@ use nilas_shards::device::{
 use nilas_shards::disk::{AreaKind, Superblock};
 
 use super::fatal;
-use crate::config::{Config, size_text};
-use crate::origin::OriginSettings;
 
 /// Looks at the device, where one is configured; makes and changes nothing.
 pub(super) fn probe(config: &Config) -> Option<Finding> {
@@ -142,8 +142,9 @@ fn access_text(access: &Access) -> String {
 
 #[cfg(test)]
 mod tests {
+    use nilas_config::{Inputs, Order, load};
+
     use super::*;
-    use crate::config::{Inputs, Order, load};
 
     fn config(arguments: &[String]) -> Config {
         let arguments = ["--shards=1", "--cache.block_bytes=1MiB", "--disk.data_bytes=20MiB"]

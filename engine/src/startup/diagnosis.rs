@@ -3,13 +3,13 @@
 
 use std::path::Path;
 
+use nilas_config::{Config, size_text};
+use nilas_origin::Connector;
 use nilas_shards::device::{Access, Content, Fresh, check_device, check_device_in_use};
 use nilas_shards::{Finding, RingChoice, Severity};
 use serde_json::Value;
 
 use super::{audit, device, directory, port, unix_socket, warning};
-use crate::config::{Config, size_text};
-use crate::origin::Connector;
 
 /// The result of one check.
 #[derive(Debug)]

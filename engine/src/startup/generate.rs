@@ -1,27 +1,16 @@
 //! Credentials for a node that nobody configured, from the system's randomness.
 
-use std::io::{self, Read};
+use std::io::{self};
 
-use crate::config::ClientCredential;
+use nilas_base::random_bytes;
+use nilas_config::ClientCredential;
 
-/// Where the system's randomness is read.
-const RANDOM_DEVICE: &str = "/dev/urandom";
 /// Characters of a generated access key, as S3's have.
 const ACCESS_KEY_CHARACTERS: usize = 20;
 /// Characters of a generated secret key, as S3's have: 200 bits.
 const SECRET_KEY_CHARACTERS: usize = 40;
 /// Five bits a character; none that is mistaken for another, or that needs quoting anywhere.
 const ALPHABET: &[u8; 32] = b"ABCDEFGHJKLMNPQRSTUVWXYZ23456789";
-
-/// Bytes that nobody can foretell.
-pub fn random_bytes<const N: usize>() -> io::Result<[u8; N]> {
-    let mut bytes = [0; N];
-    let read = std::fs::File::open(RANDOM_DEVICE).and_then(|mut it| it.read_exact(&mut bytes));
-    read.map(|()| bytes).map_err(|error| {
-        let cure = "give the process a /dev";
-        io::Error::new(error.kind(), format!("{RANDOM_DEVICE} cannot be read: {error}; {cure}"))
-    })
-}
 
 /// A new credential.
 pub fn generate_credential() -> io::Result<ClientCredential> {

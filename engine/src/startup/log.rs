@@ -1,6 +1,7 @@
 //! The log: to standard error, quiet by default, for people or as JSON lines. Other crates' lines
 //! never go below warnings, whatever the level: at debug they tell of headers and signatures.
 
+use nilas_config::{LogConfig, LogFormat};
 use tracing::Subscriber;
 use tracing::level_filters::LevelFilter;
 use tracing_subscriber::filter::Targets;
@@ -8,10 +9,17 @@ use tracing_subscriber::fmt::MakeWriter;
 use tracing_subscriber::layer::{Layer, SubscriberExt};
 use tracing_subscriber::{Registry, reload};
 
-use crate::config::{LogConfig, LogFormat};
-
 /// Our own crates' lines begin with this.
-const OWN_TARGETS: [&str; 4] = ["nilas_engine", "nilas_shards", "nilas_net", "nilas_server"];
+const OWN_TARGETS: [&str; 8] = [
+    "nilas_engine",
+    "nilas_config",
+    "nilas_tables",
+    "nilas_cache",
+    "nilas_origin",
+    "nilas_shards",
+    "nilas_net",
+    "nilas_server",
+];
 
 /// Changes the level of a log that has started.
 pub struct LogLevel(reload::Handle<Targets, Registry>);

@@ -5,10 +5,10 @@
 use std::path::{Path, PathBuf};
 
 use nilas_base::MIB;
+use nilas_config::{CacheConfig, LimitsConfig, size_text};
 use nilas_shards::Finding;
 
 use super::{fatal, warning};
-use crate::config::{CacheConfig, LimitsConfig, size_text};
 
 /// What the process needs beside the budgets: code, stacks, control runtime, origin connections,
 /// and what the allocator keeps. Measured as `docs/OPERATIONS.md` tells.
@@ -130,9 +130,10 @@ fn least_limit(mount: &Path, group: &str, file: &str) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use nilas_base::GIB;
     use nilas_shards::Severity;
+
+    use super::*;
 
     fn machine(files: &[(&str, &str)]) -> Memory {
         let root = tempfile::tempdir().expect("a temporary directory can be made");

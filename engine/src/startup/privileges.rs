@@ -2,9 +2,8 @@
 
 use std::io::ErrorKind;
 
+use nilas_config::Config;
 use nilas_shards::confinement::{is_root, switch_user};
-
-use crate::config::Config;
 
 /// Switches to `server.user`, if it is set. Call it while the process has one thread.
 pub fn drop_privileges(config: &Config) -> Result<(), String> {

@@ -1,10 +1,10 @@
 //! The Unix socket: its path is free, or was left behind by a dead node. Nothing is made yet.
 
+use nilas_config::UnixSocketConfig;
 use nilas_shards::Finding;
 
 use super::fatal;
-use crate::config::UnixSocketConfig;
-use crate::socket_file;
+use crate::startup::socket_file;
 
 /// Looks at the path.
 pub(super) fn probe(config: &UnixSocketConfig) -> Option<Finding> {

@@ -1,7 +1,9 @@
 //! Percent-encoding of path segments and query values: everything but RFC 3986's unreserved characters.
 //! A space is `%20`, never `+`.
 
-use std::fmt::Write;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
+
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
 /// `text` as a segment of a path.
 pub(super) fn segment(text: &str) -> String {
@@ -14,15 +16,7 @@ pub(super) fn segment(text: &str) -> String {
 
 /// `text` as a value of a query or a form.
 pub(super) fn encode(text: &str) -> String {
-    let mut encoded = String::with_capacity(text.len());
-    for byte in text.bytes() {
-        if byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_' | b'~') {
-            encoded.push(char::from(byte));
-        } else {
-            let _ = write!(encoded, "%{byte:02X}");
-        }
-    }
-    encoded
+    utf8_percent_encode(text, ESCAPED).to_string()
 }
 
 /// A part of a path that its server wrote: what is legal there stays, escapes too; the rest is escaped.
@@ -43,19 +37,7 @@ pub(super) fn keep_legal(text: &str) -> String {
 
 /// The text that `text` encodes; itself where it encodes none.
 pub(super) fn decode(text: &str) -> String {
-    let mut decoded = Vec::with_capacity(text.len());
-    let mut rest = text.as_bytes();
-    while let Some((&byte, after)) = rest.split_first() {
-        if byte == b'%' && is_hex_pair(after) {
-            let digit = |at: usize| char::from(after[at]).to_digit(16).unwrap_or_default() as u8;
-            decoded.push(digit(0) << 4 | digit(1));
-            rest = &after[2..];
-        } else {
-            decoded.push(byte);
-            rest = after;
-        }
-    }
-    String::from_utf8(decoded).unwrap_or_else(|_| text.to_owned())
+    percent_decode_str(text).decode_utf8().map_or_else(|_| text.to_owned(), String::from)
 }
 
 fn is_hex_pair(bytes: &[u8]) -> bool {

@@ -13,9 +13,9 @@ use nilas_sim::client::{Connection, Pace};
 use nilas_sim::judge::Leniency;
 use nilas_sim::key::{Key, Nature};
 use nilas_sim::node::NodeShape;
+use nilas_sim::scenario::{SmallBudget, SmallDevice, SmallGeometry};
 use nilas_sim::stage::{Stage, small_shape, steady};
 use nilas_sim::watch::When;
-use nilas_sim::weather::{SmallBudget, SmallDevice, SmallGeometry};
 
 use super::trace::{Request, Trace};
 use crate::error::{Error, Result};

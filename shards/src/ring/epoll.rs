@@ -5,17 +5,6 @@
 mod attempt;
 mod disk;
 
-use super::{Completion, Operation, Outcome, Ring, RingBody, RingOptions, RingWait, Token};
-use crate::doorbell::Doorbell;
-use crate::endpoint::{Endpoint, EndpointKey};
-use crate::sys::epoll::{Poller, Readiness};
-use crate::sys::eventfd::EventFd;
-use crate::sys::provided::BufferPool;
-use crate::sys::socket;
-use crate::sys::splice::Splicer;
-use attempt::{Attempt, Attempted};
-use disk::DiskPool;
-use nilas_base::HashMap;
 use std::collections::VecDeque;
 use std::io;
 use std::net::SocketAddr;
@@ -23,6 +12,19 @@ use std::os::fd::AsRawFd;
 use std::os::unix::net::UnixListener;
 use std::rc::Rc;
 use std::time::Duration;
+
+use nilas_base::HashMap;
+
+use super::{Completion, Operation, Outcome, Ring, RingBody, RingOptions, RingWait, Token};
+use crate::io::doorbell::Doorbell;
+use crate::io::endpoint::{Endpoint, EndpointKey};
+use crate::sys::epoll::{Poller, Readiness};
+use crate::sys::eventfd::EventFd;
+use crate::sys::provided::BufferPool;
+use crate::sys::socket;
+use crate::sys::splice::Splicer;
+use attempt::{Attempt, Attempted};
+use disk::DiskPool;
 
 pub(crate) struct EpollRing {
     poller: Poller,

@@ -1,14 +1,15 @@
 //! The kernel's io_uring as a ring body: one `io_uring_enter` a turn submits, runs the kernel's own
 //! deferred work and collects. What the kernel holds in between is in `sys::uring`.
 
-use super::{Completion, Operation, Ring, RingBody, RingOptions, RingWait, Token};
-use crate::doorbell::Doorbell;
-use crate::endpoint::Endpoint;
-use crate::sys::socket;
-use crate::sys::uring::{Stage, Uring};
 use std::io;
 use std::net::SocketAddr;
 use std::os::unix::net::UnixListener;
+
+use super::{Completion, Operation, Ring, RingBody, RingOptions, RingWait, Token};
+use crate::io::doorbell::Doorbell;
+use crate::io::endpoint::Endpoint;
+use crate::sys::socket;
+use crate::sys::uring::{Stage, Uring};
 
 pub(crate) struct KernelRing(Uring);
 

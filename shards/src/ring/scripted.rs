@@ -2,17 +2,18 @@
 //! responses are counted and dropped. Unlike the simulator it copies and allocates nothing, so what is counted
 //! above it is the server's own work.
 
-use super::{Completion, Operation, Outcome, Ring, RingBody, RingOptions, RingWait, Token};
-use crate::doorbell::Doorbell;
-use crate::endpoint::{Endpoint, Transport};
-use crate::parts::Parts;
-use crate::received::Received;
-use crate::sys::provided::BufferPool;
 use std::cell::{Cell, RefCell};
 use std::io;
 use std::net::SocketAddr;
 use std::os::unix::net::{UnixDatagram, UnixListener};
 use std::rc::Rc;
+
+use super::{Completion, Operation, Outcome, Ring, RingBody, RingOptions, RingWait, Token};
+use crate::io::doorbell::Doorbell;
+use crate::io::endpoint::{Endpoint, Transport};
+use crate::io::parts::Parts;
+use crate::io::received::Received;
+use crate::sys::provided::BufferPool;
 
 /// The ring, and the client of its one connection; clones are the same one.
 #[derive(Clone)]

@@ -15,13 +15,6 @@ pub(crate) use disk::DiskId;
 pub use disk::{DiskCondition, DiskEvents};
 pub use trace::TraceEvent;
 
-use crate::doorbell::Doorbell;
-use crate::reactor::Reactor;
-use crate::reactor::turn::Wait;
-use body::SimulatedRing;
-use disk::Disks;
-use network::Network;
-use nilas_base::{Clock, Monotonic, Rng, UnixMillis};
 use std::cell::RefCell;
 use std::pin::pin;
 use std::rc::Rc;
@@ -29,6 +22,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
+
+use nilas_base::{Clock, Monotonic, Rng, UnixMillis};
+
+use crate::io::doorbell::Doorbell;
+use crate::runtime::reactor::Reactor;
+use crate::runtime::reactor::turn::Wait;
+use body::SimulatedRing;
+use disk::Disks;
+use network::Network;
 
 /// Rounds of all reactors at one moment of the simulated time. A world that needs more has tasks
 /// that wake each other for ever.

@@ -6,8 +6,8 @@ use std::ops::Range;
 use nilas_base::ByteRange;
 
 use super::READ_BYTES_MAX;
-use crate::arena::ArenaShape;
-use crate::doorbell::Doorbell;
+use crate::io::doorbell::Doorbell;
+use crate::store::arena::ArenaShape;
 
 /// Leases out at one time, however small: a bound on the return queue (16 bytes each), far above
 /// what a shard's connections send at once.

@@ -11,8 +11,8 @@ use nilas_base::ByteRange;
 
 use super::index::BlockNumber;
 use super::{BlockId, NoSpace, Store};
-use crate::buffer::Buffer;
-use crate::disk::PAGE_BYTES;
+use crate::disk::format::PAGE_BYTES;
+use crate::io::buffer::Buffer;
 
 /// Fills have at most one part in so many of the arena.
 const IN_FLIGHT_DIVISOR: u32 = 2;

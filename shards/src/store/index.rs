@@ -8,7 +8,7 @@ use nilas_base::HashMap;
 
 use super::BlockId;
 use super::sector::{Sector, SectorTable};
-use crate::eviction::Place;
+use crate::policy::eviction::Place;
 
 /// A block's place in the index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

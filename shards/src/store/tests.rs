@@ -7,8 +7,8 @@ mod random;
 use nilas_base::ByteRange;
 
 use super::*;
-use crate::doorbell::Doorbell;
-use crate::eviction::{EvictionKind, S3Fifo};
+use crate::io::doorbell::Doorbell;
+use crate::policy::eviction::{EvictionKind, S3Fifo};
 use policy::Witness;
 
 const SECTOR: u64 = 4096;

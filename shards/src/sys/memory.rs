@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering, fence};
 
 use crossbeam_queue::ArrayQueue;
 
-use crate::doorbell::Doorbell;
+use crate::io::doorbell::Doorbell;
 
 #[cfg(test)]
 mod tests;
@@ -167,7 +167,6 @@ impl SlotMemory {
             slot,
             shared: self.shared.clone(),
             is_zero_copy: false,
-            #[cfg(feature = "mutations")]
             is_freed: false,
         })
     }
@@ -306,7 +305,6 @@ pub struct Lease {
     slot: SlotNumber,
     shared: Arc<Shared>,
     is_zero_copy: bool,
-    #[cfg(feature = "mutations")]
     is_freed: bool,
 }
 
@@ -335,7 +333,6 @@ impl Lease {
 
     /// The planted fault of a simulated world: the slot goes home while this lease reads on. All is
     /// on one thread there, so a read sees old bytes or new ones, and never a write half-way.
-    #[cfg(feature = "mutations")]
     pub(crate) fn free_early(&mut self) {
         if !std::mem::replace(&mut self.is_freed, true) {
             self.give_back();
@@ -360,8 +357,7 @@ impl Shared {
 
 impl Drop for Lease {
     fn drop(&mut self) {
-        #[cfg(feature = "mutations")]
-        if self.is_freed {
+        if crate::mutation::ENABLED && self.is_freed {
             return;
         }
         self.give_back();

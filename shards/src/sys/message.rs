@@ -3,8 +3,8 @@
 
 use std::ptr;
 
-use crate::buffer::Buffer;
-use crate::gather::GatherList;
+use crate::io::buffer::Buffer;
+use crate::io::gather::GatherList;
 
 /// The memory that one read fills, or one write takes.
 #[derive(Default)]

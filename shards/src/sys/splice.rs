@@ -8,7 +8,7 @@ use std::os::fd::{AsRawFd, RawFd};
 use std::ptr;
 
 use super::socket::check;
-use crate::parts::Parts;
+use crate::io::parts::Parts;
 use crate::store::READ_BYTES_MAX;
 
 /// A whole send fits, its head and partial pages included.
@@ -85,7 +85,7 @@ fn count(result: isize) -> io::Result<usize> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::parts::HEAD_BUFFER_BYTES;
+    use crate::io::parts::HEAD_BUFFER_BYTES;
 
     /// A pipe has one slot for each page of its size, and a partly used page takes a whole slot.
     #[test]

@@ -5,26 +5,28 @@
 mod submission;
 mod work_hint;
 
-use super::eventfd::EventFd;
-use super::message::IoVector;
-use super::provided::BufferPool;
-use super::socket::{self, SocketAddress};
-use super::splice::Splicer;
-use crate::buffer::{Buffer, advance_all};
-use crate::doorbell::Doorbell;
-use crate::endpoint::{Endpoint, EndpointKey, Transport};
-use crate::file::File;
-use crate::gather::GatherList;
-use crate::parts::Parts;
-use crate::received::Received;
-use crate::ring::{Completion, Operation, Outcome, RingOptions, RingWait, Token};
-use io_uring::types::{CancelBuilder, SubmitArgs, Timespec};
-use io_uring::{EnterFlags, IoUring, cqueue, opcode, squeue};
 use std::collections::VecDeque;
 use std::io;
 use std::net::TcpStream;
 use std::rc::Rc;
 use std::time::Duration;
+
+use io_uring::types::{CancelBuilder, SubmitArgs, Timespec};
+use io_uring::{EnterFlags, IoUring, cqueue, opcode, squeue};
+
+use super::eventfd::EventFd;
+use super::message::IoVector;
+use super::provided::BufferPool;
+use super::socket::{self, SocketAddress};
+use super::splice::Splicer;
+use crate::io::buffer::{Buffer, advance_all};
+use crate::io::doorbell::Doorbell;
+use crate::io::endpoint::{Endpoint, EndpointKey, Transport};
+use crate::io::file::File;
+use crate::io::gather::GatherList;
+use crate::io::parts::Parts;
+use crate::io::received::Received;
+use crate::ring::{Completion, Operation, Outcome, RingOptions, RingWait, Token};
 use work_hint::WorkHint;
 
 /// The group of buffers that heads are received into.

@@ -6,10 +6,10 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Parser, ValueEnum};
+use nilas_sim::batch::{Batch, Tally, one, play};
 use nilas_sim::device::DeviceCounts;
 use nilas_sim::mistake::Mistake;
-use nilas_sim::season::{Season, Tally, one, play};
-use nilas_sim::weather::DeviceShare;
+use nilas_sim::scenario::DeviceShare;
 
 /// Plays whole nodes from seeds.
 #[derive(Parser)]
@@ -76,7 +76,7 @@ fn main() -> ExitCode {
         return ExitCode::SUCCESS;
     }
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    let tally = play(&Season {
+    let tally = play(&Batch {
         first_seed: arguments.first_seed,
         seeds: arguments.seeds,
         time: Duration::from_secs(arguments.seconds),

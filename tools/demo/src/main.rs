@@ -3,8 +3,8 @@
 //! nothing is fetched. Then the node stays up, for other engines to be tried.
 #![allow(clippy::print_stderr, reason = "a program that speaks to a terminal")]
 
-mod house;
 mod http;
+mod node;
 mod reading;
 mod report;
 mod sample;
@@ -20,7 +20,7 @@ use iceberg::Catalog;
 use indicatif::{ProgressBar, ProgressStyle};
 use nilas_base::Clock;
 
-use house::House;
+use node::DemoNode;
 use reading::Answer;
 use report::{Measured, Report, grouped};
 
@@ -59,14 +59,14 @@ fn main() -> ExitCode {
 }
 
 fn run(arguments: &Arguments) -> Result<(), Box<dyn Error>> {
-    let house = House::open()?;
+    let node = DemoNode::open()?;
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
-    let (report, metadata_location) = runtime.block_on(show(&house, arguments))?;
+    let (report, metadata_location) = runtime.block_on(show(&node, arguments))?;
     arguments.say(format_args!("\n{}", report.table().trim_end()));
     if !arguments.once {
         arguments.say(format_args!("\nThe node stays up. The table: {metadata_location}\n"));
-        arguments.say(format_args!("{}", house.connect_text(&metadata_location)));
-        arguments.say(format_args!("The dashboard: {}\nCtrl-C ends it.", house.dashboard_url));
+        arguments.say(format_args!("{}", node.connect_text(&metadata_location)));
+        arguments.say(format_args!("The dashboard: {}\nCtrl-C ends it.", node.dashboard_url));
     }
     if arguments.json {
         let _ = writeln!(io::stdout(), "{}", serde_json::to_string(&report)?);
@@ -74,18 +74,18 @@ fn run(arguments: &Arguments) -> Result<(), Box<dyn Error>> {
     if !arguments.once {
         runtime.block_on(tokio::signal::ctrl_c())?;
     }
-    house.close();
+    node.close();
     Ok(())
 }
 
 /// Writes the table, reads it twice, and measures. The text is where the table's metadata is.
-async fn show(house: &House, arguments: &Arguments) -> Result<(Report, String), Box<dyn Error>> {
+async fn show(node: &DemoNode, arguments: &Arguments) -> Result<(Report, String), Box<dyn Error>> {
     arguments.say(format_args!(
         "A node on {}, before a local directory that waits {} ms before each first byte.",
-        house.endpoint_url(),
-        house::FIRST_BYTE_LATENCY_MS
+        node.endpoint_url(),
+        node::FIRST_BYTE_LATENCY_MS
     ));
-    let catalog = house.catalog().await?;
+    let catalog = node.catalog().await?;
     let progress = bar("writing", sample::FILES as u64, "data files");
     let expected = sample::write(&catalog, &progress).await?;
     progress.finish();
@@ -94,8 +94,8 @@ async fn show(house: &House, arguments: &Arguments) -> Result<(Report, String), 
         sample::FILES
     ));
     arguments.say(format_args!("what was earned in 1994 on small orders with a small discount?"));
-    let cold = measure(house, &catalog, "cold", expected).await?;
-    let warm = measure(house, &catalog, "warm", expected).await?;
+    let cold = measure(node, &catalog, "cold", expected).await?;
+    let warm = measure(node, &catalog, "warm", expected).await?;
     arguments.say(format_args!(
         "Both readings found {} rows and earned {}.",
         grouped(expected.rows),
@@ -108,18 +108,18 @@ async fn show(house: &House, arguments: &Arguments) -> Result<(Report, String), 
 
 /// One reading, timed, with what the node asked of its origin meanwhile.
 async fn measure(
-    house: &House,
+    node: &DemoNode,
     catalog: &dyn Catalog,
     name: &'static str,
     expected: Answer,
 ) -> Result<Measured, Box<dyn Error>> {
     let progress = bar(name, expected.rows, "rows");
     let clock = Clock::system();
-    let before = house.origin_counts();
+    let before = node.origin_counts();
     let start = clock.now();
     let answer = reading::read(catalog, &progress).await?;
     let seconds = clock.now().since(start).as_secs_f64();
-    let after = house.origin_counts();
+    let after = node.origin_counts();
     progress.finish();
     if answer != expected {
         return Err(format!(

@@ -2,11 +2,11 @@
 
 use hmac::{Hmac, Mac};
 use nilas_base::{Clock, Rng, UnixMillis};
+use nilas_config::{Inputs, Order, load};
 use sha2::Sha256;
 use tokio::runtime::Handle;
 
 use super::*;
-use crate::config::{Inputs, Order, load};
 
 const NOW: UnixMillis = UnixMillis(1_700_000_000_000);
 const JSON: &[(&str, &str)] = &[("content-type", "application/json; charset=utf-8")];
@@ -37,7 +37,7 @@ fn catalogs() -> Catalogs {
         &config.catalogs,
         &Handle::current(),
         (&clock, rng),
-        crate::pressure::Pressure::new(clock.clone()),
+        nilas_cache::port::pressure::Pressure::new(clock.clone()),
         |_| (),
     );
     started.expect("these can be used")

@@ -1,17 +1,18 @@
 //! One attempt at an operation on a nonblocking socket: it ends, is blocked, or has more to do.
 //! It never waits: the ring beside it asks epoll when to try again.
 
-use crate::buffer::Buffer;
-use crate::endpoint::{Endpoint, EndpointKey, Transport};
-use crate::parts::Parts;
-use crate::received::Received;
-use crate::ring::Outcome;
-use crate::sys::provided::BufferPool;
-use crate::sys::socket;
 use std::io;
 use std::net::TcpStream;
 use std::os::fd::AsRawFd;
 use std::rc::Rc;
+
+use crate::io::buffer::Buffer;
+use crate::io::endpoint::{Endpoint, EndpointKey, Transport};
+use crate::io::parts::Parts;
+use crate::io::received::Received;
+use crate::ring::Outcome;
+use crate::sys::provided::BufferPool;
+use crate::sys::socket;
 
 /// Rounds of a repeating operation in one attempt; the others get their turn in between.
 const ROUNDS_MAX: usize = 16;

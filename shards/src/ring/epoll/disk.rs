@@ -1,17 +1,19 @@
 //! Reads, writes and syncs for the epoll body: a few threads do them, since a file is never "not
 //! ready". Buffers travel to the thread and back, so a dropped waiter leaves nothing behind.
 
-use crate::buffer::{Buffer, advance_all};
-use crate::doorbell::Doorbell;
-use crate::file::File;
-use crate::gather::GatherList;
-use crate::ring::{Operation, Outcome, Token};
-use crate::sys::file::{read_vectored_at, write_vectored_at};
-use crossbeam_queue::SegQueue;
 use std::collections::VecDeque;
 use std::io::{self, IoSlice, IoSliceMut};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::thread::JoinHandle;
+
+use crossbeam_queue::SegQueue;
+
+use crate::io::buffer::{Buffer, advance_all};
+use crate::io::doorbell::Doorbell;
+use crate::io::file::File;
+use crate::io::gather::GatherList;
+use crate::ring::{Operation, Outcome, Token};
+use crate::sys::file::{read_vectored_at, write_vectored_at};
 
 /// Disk operations of one shard at a time. More gain little on the machines this body is for.
 const DISK_THREADS_MAX: usize = 4;

@@ -1,20 +1,21 @@
 //! A ring of a simulated world, and the endpoints it opens: thin handles on the network and the disks.
 //! It decides nothing by itself; what happens, and when, is in `network` and `disk`.
 
-use super::disk::Disks;
-use super::network::{Network, Ready, Socket};
-use super::silent_doorbell;
-use super::stream::{Reader, Writer};
-use crate::doorbell::Doorbell;
-use crate::endpoint::{Endpoint, EndpointKey};
-use crate::ring::{Completion, Operation, Outcome, Ring, RingBody, RingOptions, RingWait, Token};
-use crate::sys::provided::BufferPool;
 use std::cell::RefCell;
 use std::fmt;
 use std::io;
 use std::net::{Shutdown, SocketAddr};
 use std::os::unix::net::UnixListener;
 use std::rc::{Rc, Weak};
+
+use super::disk::Disks;
+use super::network::{Network, Ready, Socket};
+use super::silent_doorbell;
+use super::stream::{Reader, Writer};
+use crate::io::doorbell::Doorbell;
+use crate::io::endpoint::{Endpoint, EndpointKey};
+use crate::ring::{Completion, Operation, Outcome, Ring, RingBody, RingOptions, RingWait, Token};
+use crate::sys::provided::BufferPool;
 
 pub(super) struct SimulatedRing {
     network: Rc<RefCell<Network>>,
@@ -85,7 +86,6 @@ impl Ring for SimulatedRing {
                 network.read(socket, Reader::Once(token, buffer));
             }
             Operation::Send { socket, parts } => {
-                #[cfg(feature = "mutations")]
                 let parts = parts.freed_early_if_planted();
                 network.write(socket, Writer { token, parts, sent_bytes: 0 });
             }

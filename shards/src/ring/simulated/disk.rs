@@ -12,16 +12,18 @@ mod world;
 pub use condition::DiskCondition;
 pub use event::DiskEvents;
 
-use super::network::Network;
-use super::trace::hash_bytes;
-use crate::buffer::Buffer;
-use crate::file::File;
-use crate::gather::GatherList;
-use crate::ring::{Operation, Outcome, Token};
-use drive::Drive;
-use nilas_base::{Clock, Monotonic, Rng};
 use std::collections::BTreeMap;
 use std::io;
+
+use nilas_base::{Clock, Monotonic, Rng};
+
+use super::network::Network;
+use super::trace::hash_bytes;
+use crate::io::buffer::Buffer;
+use crate::io::file::File;
+use crate::io::gather::GatherList;
+use crate::ring::{Operation, Outcome, Token};
+use drive::Drive;
 
 /// Names a disk, and the world it is of.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

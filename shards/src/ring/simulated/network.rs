@@ -1,19 +1,21 @@
 //! The simulated network: listeners, streams, and what is under way between them. Delays and the
 //! pieces that bytes arrive in come from the seed; the order of one direction is kept, as TCP does.
 
-use super::condition::NetworkCondition;
-use super::stream::{Reader, Stream, Writer};
-use super::trace::{Trace, hash_bytes};
-use crate::endpoint::EndpointKey;
-use crate::ring::{Completion, Outcome, Token};
-use crate::sys::provided::BufferPool;
-use nilas_base::{Clock, Monotonic, Rng};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap, VecDeque};
 use std::io;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
+
+use nilas_base::{Clock, Monotonic, Rng};
+
+use super::condition::NetworkCondition;
+use super::stream::{Reader, Stream, Writer};
+use super::trace::{Trace, hash_bytes};
+use crate::io::endpoint::EndpointKey;
+use crate::ring::{Completion, Outcome, Token};
+use crate::sys::provided::BufferPool;
 
 /// The shortest way between two sockets.
 const DELAY_US_MIN: u64 = 20;

@@ -1,17 +1,19 @@
 //! One end of a simulated connection: bytes that have arrived, and the operations that wait for them
 //! or for the other end's window. Pure state; `network` moves the bytes.
 
-use crate::buffer::Buffer;
-use crate::endpoint::EndpointKey;
-use crate::parts::Parts;
-use crate::received::Received;
-use crate::ring::{Outcome, Token};
-use crate::sys::provided::BufferPool;
-use nilas_base::Monotonic;
 use std::collections::VecDeque;
 use std::io;
 use std::net::SocketAddr;
 use std::rc::Rc;
+
+use nilas_base::Monotonic;
+
+use crate::io::buffer::Buffer;
+use crate::io::endpoint::EndpointKey;
+use crate::io::parts::Parts;
+use crate::io::received::Received;
+use crate::ring::{Outcome, Token};
+use crate::sys::provided::BufferPool;
 
 pub(super) struct Stream {
     pub(super) ring: usize,

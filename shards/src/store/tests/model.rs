@@ -8,8 +8,8 @@ use std::rc::Rc;
 use nilas_base::ByteRange;
 
 use super::policy::{Log, Witness};
-use crate::doorbell::Doorbell;
-use crate::eviction::EvictionKind;
+use crate::io::doorbell::Doorbell;
+use crate::policy::eviction::EvictionKind;
 use crate::store::*;
 
 pub(super) const SECTOR: u64 = 64;

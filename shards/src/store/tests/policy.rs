@@ -3,7 +3,7 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 
-use crate::eviction::{Eviction, Place};
+use crate::policy::eviction::{Eviction, Place};
 use crate::store::BlockId;
 
 #[derive(Default)]

@@ -4,7 +4,7 @@ use nilas_base::ByteRange;
 use proptest::prelude::*;
 
 use super::model::{Harness, block_len};
-use crate::eviction::EvictionKind;
+use crate::policy::eviction::EvictionKind;
 use crate::store::ReadKind;
 
 const BLOCKS: u32 = 12;

@@ -1,18 +1,20 @@
 //! Operations as submission entries: what the kernel is pointed at, and what is held for it meanwhile.
 
+use std::os::fd::AsRawFd;
+
+use io_uring::types::{Fd, FsyncFlags};
+use io_uring::{opcode, squeue};
+
 use super::Held;
-use crate::buffer::Buffer;
-use crate::endpoint::{Endpoint, EndpointKey, Transport};
-use crate::file::File;
-use crate::parts::Parts;
+use crate::io::buffer::Buffer;
+use crate::io::endpoint::{Endpoint, EndpointKey, Transport};
+use crate::io::file::File;
+use crate::io::parts::Parts;
 use crate::ring::{Operation, Outcome};
 use crate::sys::message::IoVector;
 use crate::sys::socket::{self, SocketAddress};
 use crate::sys::splice::Splicer;
 use crate::sys::uring::HEADS_GROUP;
-use io_uring::types::{Fd, FsyncFlags};
-use io_uring::{opcode, squeue};
-use std::os::fd::AsRawFd;
 
 /// Bytes of one read or receive: the kernel's own ceiling, rounded down to a page.
 const BYTES_MAX: usize = 0x7FFF_F000;

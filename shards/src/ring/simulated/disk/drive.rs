@@ -1,15 +1,17 @@
 //! One simulated disk: carries out operations as well as its condition lets it. How long they take is
 //! drawn here too; when they end, and who waits for them, is in `disk`.
 
+use std::io;
+use std::time::Duration;
+
+use nilas_base::Rng;
+
 use super::condition::DiskCondition;
 use super::event::DiskEvents;
 use super::fault::{Detour, Interruption, draw_fewer, draw_within};
 use super::medium::{Medium, Write};
-use crate::buffer::Buffer;
-use crate::gather::GatherList;
-use nilas_base::Rng;
-use std::io;
-use std::time::Duration;
+use crate::io::buffer::Buffer;
+use crate::io::gather::GatherList;
 
 /// The shortest operation.
 const DELAY_US_MIN: u64 = 5;

@@ -3,7 +3,7 @@
 
 use super::condition::DiskCondition;
 use super::event::DiskEvents;
-use crate::file::File;
+use crate::io::file::File;
 use crate::ring::simulated::SimulatedWorld;
 
 impl SimulatedWorld {

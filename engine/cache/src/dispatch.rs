@@ -1,0 +1,60 @@
+//! Routes each call that reaches a shard to its handler.
+
+use std::rc::Rc;
+
+use nilas_shards::Delivered;
+
+use crate::call::Call;
+use crate::home::{invalidate, open, purge, residency, written};
+use crate::object::identity::ObjectName;
+use crate::owner::{disk, fill, stall};
+use crate::port::table_index;
+use crate::shard::Shard;
+
+/// Answers a call, at once or later.
+pub fn serve(shard: &Rc<Shard>, mut delivered: Delivered<Call>) {
+    match &mut *delivered {
+        Call::Empty => delivered.reply(),
+        Call::Open(_) => open::serve(shard, delivered),
+        Call::Read(_) => fill::serve_read(shard, delivered),
+        Call::Prepare(want) => {
+            fill::begin_ahead(shard, want);
+            *delivered = Call::Empty;
+            delivered.reply();
+        }
+        Call::Adopt(_) => fill::serve_adopt(shard, delivered),
+        Call::InvalidateKeys(..) => invalidate::serve_keys(shard, delivered),
+        Call::Written(_) => written::serve(shard, delivered),
+        Call::InvalidateBucket(..) => invalidate::serve_bucket(shard, delivered),
+        Call::Purge(_) => purge::serve_here(shard, delivered),
+        Call::Relieve(_) => stall::serve(shard, delivered),
+        Call::Forget(_) => invalidate::serve_forget(shard, delivered),
+        Call::Refuse(..) => invalidate::serve_refuse(shard, delivered),
+        Call::Vouch(vouchers) => {
+            shard.judge.borrow_mut().take_vouchers(std::mem::take(vouchers));
+            delivered.reply();
+        }
+        Call::Unlisted(_) => table_index::serve_unlisted(shard, delivered),
+        Call::Recovered(_) => disk::serve_recovered(shard, delivered),
+        Call::Retire(_) => table_index::serve_retire(shard, delivered),
+        Call::Peek(name, mapping) => {
+            *mapping = residency::peek_here(shard, ObjectName::as_ref(name));
+            delivered.reply();
+        }
+        Call::Resident(call) => {
+            residency::resident_here(shard, call);
+            delivered.reply();
+        }
+        Call::Demote(mapping) => {
+            residency::demote_here(shard, mapping);
+            delivered.reply();
+        }
+        Call::DecideRoot(_) => open::table::serve_decide(shard, delivered),
+        Call::NoteRoot(name, is_table, since) => {
+            if shard.purges.borrow().heard() <= *since {
+                shard.judge.borrow_mut().note_root(&name.bucket, &name.key, *is_table);
+            }
+            delivered.reply();
+        }
+    }
+}

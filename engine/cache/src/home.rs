@@ -1,0 +1,8 @@
+//! What an object's home shard does: resolves its current version, invalidates it, and journals both.
+
+pub mod invalidate;
+pub mod open;
+pub mod persist;
+pub mod purge;
+pub(crate) mod residency;
+pub mod written;

@@ -1,0 +1,130 @@
+//! Which cached mapping may be used, and for what: to answer at once, to answer while the origin is down, or only
+//! to ask the origin conditionally. Nothing here waits.
+
+use std::sync::Arc;
+
+use nilas_base::Monotonic;
+use nilas_origin::Signer;
+
+use crate::home::persist;
+use crate::object::freshness::Verdict;
+use crate::object::identity::{NameRef, ObjectName};
+use crate::object::mapping::{Entry, Freshness, Mapping};
+use crate::shard::Shard;
+
+pub(super) fn authoritative(
+    shard: &Shard,
+    name: NameRef<'_>,
+    signer: &Signer,
+) -> Option<Arc<Mapping>> {
+    fresh(shard, name, signer, |verdict| verdict == Verdict::Stands)
+}
+
+/// Whether the node's own reads need not revalidate a mapping. They do so for all others, which spares clients the
+/// request once a table is warm.
+pub(super) fn is_settled(shard: &Shard, name: NameRef<'_>) -> bool {
+    shard.mappings.borrow_mut().peek(name).is_some_and(|it| shard.judge.borrow().is_settled(it))
+}
+
+fn fresh(
+    shard: &Shard,
+    name: NameRef<'_>,
+    signer: &Signer,
+    accepts: impl Fn(Verdict) -> bool,
+) -> Option<Arc<Mapping>> {
+    let mut mappings = shard.mappings.borrow_mut();
+    let entry = mappings.get(name)?;
+    let now = shard.reactor.clock().now();
+    if is_void(shard, entry)
+        || shard.is_held(name, entry.mapping.home_hash)
+        || !is_allowed(shard, entry, signer, now)
+    {
+        return None;
+    }
+    let is_believed = match entry.freshness {
+        Freshness::Immutable => true,
+        Freshness::Until(until) => until > now || is_seen_immutable(shard, entry),
+        Freshness::Never => false,
+    };
+    (is_believed && accepts(shard.judge.borrow().verdict(entry)))
+        .then(|| Arc::clone(&entry.mapping))
+}
+
+/// Believes from now on what was learnt of an object before its table was seen, whether or not it is ever read
+/// again: it may be asked for after a restart only.
+pub(super) fn believe(shard: &Shard, name: NameRef<'_>) {
+    let mut mappings = shard.mappings.borrow_mut();
+    if let Some(entry) = mappings.peek(name)
+        && matches!(entry.freshness, Freshness::Until(_))
+        && !is_void(shard, entry)
+        && !shard.is_held(name, entry.mapping.home_hash)
+    {
+        is_seen_immutable(shard, entry);
+    }
+}
+
+/// Whether an object that might have changed is known by now never to: then it is kept as such. Not on a
+/// catalog's word, which may be of another version than was learnt before it: there the origin is asked once.
+fn is_seen_immutable(shard: &Shard, entry: &mut Entry) -> bool {
+    let name = entry.mapping.name.as_ref().as_ref();
+    let is_immutable = shard.judge.borrow().is_immutable_by_rule(name);
+    if is_immutable {
+        entry.freshness = Freshness::Immutable;
+        persist::keep(shard, entry);
+    }
+    is_immutable
+}
+
+/// Whether the origin has shown an object to an identity, and would still do so at `now`.
+fn is_allowed(shard: &Shard, entry: &Entry, signer: &Signer, now: Monotonic) -> bool {
+    is_shared(shard, entry, signer)
+        || signer
+            .identity()
+            .and_then(|identity| entry.allows_until(identity))
+            .is_some_and(|until| until > now)
+}
+
+/// Whether an entry needs no authorisation: it was learnt with the one identity that all configured clients have.
+fn is_shared(shard: &Shard, entry: &Entry, signer: &Signer) -> bool {
+    shard.access.has_one_identity() && !signer.is_isolated() && !entry.is_vended_only
+}
+
+/// Whether something has happened to an entry's bucket, or to all that it is part of, since it was
+/// learnt. Nothing of it is to be used then, not even its ETag.
+pub fn is_void(shard: &Shard, entry: &Entry) -> bool {
+    let name = entry.mapping.name.as_ref().as_ref();
+    let generation = shard.epochs.borrow().bucket_generation(name.bucket);
+    entry.bucket_generation != generation
+        || shard.purges.borrow().is_purged(name, entry.mapping.era)
+}
+
+/// The version to serve while the origin gives no answer: what is authoritative, and what was not
+/// long ago, as far as the operator allows.
+pub(super) fn at_hand(shard: &Shard, name: NameRef<'_>, signer: &Signer) -> Option<Arc<Mapping>> {
+    if let Some(mapping) = fresh(shard, name, signer, |verdict| verdict != Verdict::Contradicted) {
+        return Some(mapping);
+    }
+    let mut mappings = shard.mappings.borrow_mut();
+    let entry = mappings.get(name)?;
+    if is_void(shard, entry)
+        || shard.is_held(name, entry.mapping.home_hash)
+        || shard.judge.borrow().verdict(entry) == Verdict::Contradicted
+    {
+        return None;
+    }
+    let until = match (entry.freshness, signer.identity()) {
+        (Freshness::Until(until), _) if is_shared(shard, entry, signer) => until,
+        (Freshness::Until(until), Some(identity)) => until.min(entry.allows_until(identity)?),
+        (Freshness::Immutable, Some(identity)) => entry.allows_until(identity)?,
+        _ => return None,
+    };
+    let stale_until = until.after(shard.settings.freshness.stale_if_error);
+    let is_kept = shard.reactor.clock().now() < stale_until;
+    is_kept.then(|| Arc::clone(&entry.mapping))
+}
+
+pub(super) fn known(shard: &Shard, name: &ObjectName) -> Option<Arc<Mapping>> {
+    let mut mappings = shard.mappings.borrow_mut();
+    let entry = mappings.get(name.as_ref())?;
+    (!is_void(shard, entry)).then(|| Arc::clone(&entry.mapping))
+}

@@ -1,0 +1,62 @@
+//! The caller's side of an open: looks up an object at its home shard.
+
+use std::rc::Rc;
+
+use nilas_net::range::RangeForm;
+use nilas_origin::Signer;
+
+use crate::call::{Call, NameCall, OpenAnswer, OpenCall, OpenWant};
+use crate::metrics::Tier;
+use crate::object::identity::NameRef;
+use crate::shard::Shard;
+
+/// Asks the object's home, which may be this shard.
+pub(crate) async fn open(
+    shard: &Rc<Shard>,
+    name: NameRef<'_>,
+    want: OpenWant,
+    signer: &Signer,
+) -> OpenAnswer {
+    let home = shard.geometry.home(shard.geometry.home_hash(name));
+    if home == shard.id
+        && let Some(found) = super::find(shard, name, &want, signer)
+    {
+        shard.counters.hit(Tier::Mapping, 0);
+        return OpenAnswer::Found(found);
+    }
+    let mut call = shard.open_calls.take(|| Call::Open(OpenCall::empty()));
+    if let Call::Open(call) = &mut *call {
+        call.begin(name, want, signer);
+    }
+    let mut call = shard.call(home, call).await;
+    let Call::Open(open) = &mut *call else { return OpenAnswer::Relay };
+    let answer = std::mem::replace(&mut open.answer, OpenAnswer::Pending);
+    shard.open_calls.keep(call);
+    answer
+}
+
+impl OpenCall {
+    fn empty() -> OpenCall {
+        OpenCall {
+            name: NameCall::default(),
+            want: OpenWant {
+                body: false,
+                range: RangeForm::Absent,
+                checksums: false,
+                tail_start: None,
+                is_own: false,
+            },
+            signer: Signer::Node,
+            answer: OpenAnswer::Pending,
+        }
+    }
+
+    fn begin(&mut self, name: NameRef<'_>, want: OpenWant, signer: &Signer) {
+        self.name.bucket.clear();
+        self.name.bucket.push_str(name.bucket);
+        self.name.key.clear();
+        self.name.key.push_str(name.key);
+        self.want = want;
+        self.signer.clone_from(signer);
+    }
+}

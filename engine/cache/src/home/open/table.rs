@@ -1,0 +1,117 @@
+//! Finds out in the background whether a `data/` folder belongs to a table, by listing the sibling `metadata/`. Every
+//! shard learns the result. No read waits for it: until then, objects under the folder are revalidated as mutable ones.
+//! Each shard has one bounded `queue` of folders and one task that works through it.
+
+mod listing;
+mod queue;
+
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use nilas_base::ShardId;
+use nilas_shards::Delivered;
+use tokio::sync::{Mutex, Notify};
+
+use crate::call::{Call, NameCall};
+use crate::mutation::Mutation;
+use crate::object::freshness::Mutability;
+use crate::object::identity::{NameRef, ObjectName};
+use crate::object::purge_log::Heard;
+use crate::shard::Shard;
+use listing::holds_table_metadata;
+use queue::RootQueue;
+
+/// One shard's pending checks.
+#[derive(Default)]
+pub struct RootChecks {
+    queue: RefCell<RootQueue>,
+    queued: Notify,
+    /// Held during a listing. Shards that ask about the same root meanwhile find the result when their turn comes.
+    listing_turn: Mutex<()>,
+}
+
+/// Queues a check of the innermost unchecked root above an object. If the queue is full, the object's next
+/// revalidation tries again.
+pub fn check_soon(shard: &Rc<Shard>, name: &Arc<ObjectName>) {
+    let judge = shard.judge.borrow();
+    let object = name.as_ref().as_ref();
+    if shard.settings.listing_shards == 0 || judge.mutability(object) != Mutability::Undecided {
+        return;
+    }
+    let Some(root) = judge.undecided_roots(object).into_iter().next() else { return };
+    let root = NameRef { bucket: object.bucket, key: &root };
+    if Mutation::ListingHoldsCalls.is_planted() {
+        let (checking, root) = (Rc::clone(shard), root.to_name());
+        return shard.spawn(async move { check(&checking, root.as_ref().as_ref()).await });
+    }
+    shard.root_checks.queue.borrow_mut().push(root, name);
+    shard.root_checks.queued.notify_one();
+}
+
+/// Checks the queued roots one after another, for as long as the shard runs.
+pub async fn check_roots(shard: Rc<Shard>) {
+    let RootChecks { queue, queued, .. } = &shard.root_checks;
+    loop {
+        let Some(root) = queue.borrow().first() else {
+            queued.notified().await;
+            continue;
+        };
+        let root = root.as_ref().as_ref();
+        check(&shard, root).await;
+        let objects = queue.borrow_mut().pop();
+        // A root whose listing failed is not queued again until one of its objects is read again.
+        if shard.judge.borrow().knows_root(root.bucket, root.key) {
+            for object in objects {
+                super::believe(&shard, object.as_ref().as_ref());
+                check_soon(&shard, &object);
+            }
+        }
+    }
+}
+
+async fn check(shard: &Shard, root: NameRef<'_>) {
+    if shard.judge.borrow().knows_root(root.bucket, root.key) {
+        return;
+    }
+    let home = shard.geometry.home(shard.geometry.home_hash(root));
+    let name = NameCall { bucket: root.bucket.to_owned(), key: root.key.to_owned() };
+    let lister = ShardId(home.0 % shard.settings.listing_shards);
+    shard.call(lister, Box::new(Call::DecideRoot(name))).await;
+}
+
+/// Answers [`Call::DecideRoot`]: at once where it is known, else when the origin has been asked.
+pub fn serve_decide(shard: &Rc<Shard>, delivered: Delivered<Call>) {
+    let deciding = Rc::clone(shard);
+    shard.spawn(async move {
+        if let Call::DecideRoot(name) = &*delivered {
+            let _turn = deciding.root_checks.listing_turn.lock().await;
+            let is_known = deciding.judge.borrow().knows_root(&name.bucket, &name.key);
+            let since = deciding.purges.borrow().heard();
+            if !is_known
+                && let Some(is_table) =
+                    holds_table_metadata(&deciding, &name.bucket, &name.key).await
+            {
+                let root = NameRef { bucket: &name.bucket, key: &name.key };
+                tell(&deciding, root, is_table, since).await;
+            }
+        }
+        delivered.reply();
+    });
+}
+
+/// Tells every shard about a root, where that is news, unless it was purged since that was learnt.
+pub async fn tell(shard: &Rc<Shard>, root: NameRef<'_>, is_table: bool, since: Heard) {
+    let NameRef { bucket, key: root } = root;
+    if shard.purges.borrow().heard() > since {
+        return;
+    }
+    if shard.judge.borrow_mut().note_root(bucket, root, is_table) {
+        shard
+            .call_all(|| {
+                let name = NameCall { bucket: bucket.to_owned(), key: root.to_owned() };
+                Call::NoteRoot(name, is_table, since)
+            })
+            .await;
+    }
+}

@@ -1,0 +1,119 @@
+//! What of an object the node holds, and advice that it is of little use from now on. The home names the version,
+//! then each shard that owns blocks of it is asked once. Neither counts as a read, and the origin is never asked.
+
+use std::sync::Arc;
+
+use nilas_base::ByteRange;
+use nilas_origin::Signer;
+
+use crate::call::{BlockWant, Call, ResidentCall};
+use crate::home::open;
+use crate::object::identity::{NameRef, ObjectName};
+use crate::object::mapping::Mapping;
+use crate::owner::{disk, fill};
+use crate::shard::Shard;
+
+/// The parts of a range of an object that are in memory or on the device: disjoint, in no order.
+pub async fn resident(shard: &Shard, name: Arc<ObjectName>, range: ByteRange) -> Vec<ByteRange> {
+    let Some(mapping) = peek(shard, name).await else { return Vec::new() };
+    let Some(range) = range.intersection(whole(&mapping)) else { return Vec::new() };
+    let call = ResidentCall { mapping: Arc::clone(&mapping), range, found: Vec::new() };
+    match call_owners(shard, &mapping, range, Call::Resident(call)).await {
+        Call::Resident(call) => call.found,
+        _ => Vec::new(),
+    }
+}
+
+/// Has an object's blocks leave memory before any others, unless they are read again.
+pub async fn demote(shard: &Shard, name: Arc<ObjectName>) {
+    if let Some(mapping) = peek(shard, name).await {
+        demote_version(shard, &mapping).await;
+    }
+}
+
+/// The same of a version that is known.
+pub async fn demote_version(shard: &Shard, mapping: &Arc<Mapping>) {
+    call_owners(shard, mapping, whole(mapping), Call::Demote(Arc::clone(mapping))).await;
+}
+
+/// Drops an object's mapping.
+pub(crate) async fn forget(shard: &Shard, name: Arc<ObjectName>) {
+    if let Some(mapping) = peek(shard, name).await {
+        shard.call(shard.geometry.home(mapping.home_hash), Box::new(Call::Forget(mapping))).await;
+    }
+}
+
+async fn peek(shard: &Shard, name: Arc<ObjectName>) -> Option<Arc<Mapping>> {
+    let home = shard.geometry.home(shard.geometry.home_hash(name.as_ref().as_ref()));
+    match *shard.call(home, Box::new(Call::Peek(name, None))).await {
+        Call::Peek(_, mapping) => mapping,
+        _ => None,
+    }
+}
+
+/// Sends one call round the owners of a range's blocks, which follow each other in turn.
+async fn call_owners(shard: &Shard, mapping: &Mapping, range: ByteRange, call: Call) -> Call {
+    let geometry = &shard.geometry;
+    let last = geometry.block_index(range.end.saturating_sub(1));
+    let mut call = Box::new(call);
+    for index in (geometry.block_index(range.start)..=last).take(geometry.shards.into()) {
+        call = shard.call(geometry.owner(mapping.home_hash, index), call).await;
+    }
+    *call
+}
+
+/// Answers [`Call::Peek`].
+pub fn peek_here(shard: &Shard, name: NameRef<'_>) -> Option<Arc<Mapping>> {
+    let mut mappings = shard.mappings.borrow_mut();
+    let entry = mappings.peek(name)?;
+    (!open::is_void(shard, entry)).then(|| Arc::clone(&entry.mapping))
+}
+
+/// Answers [`Call::Resident`].
+pub fn resident_here(shard: &Shard, call: &mut ResidentCall) {
+    for mut want in owned(shard, &call.mapping, call.range) {
+        let block = shard.geometry.block_range(want.index, call.mapping.length);
+        let sector_bytes = shard.settings.sector_bytes(want.class);
+        while !want.range.is_empty() {
+            let (at, held) = (want.range.start, held_bytes(shard, &want));
+            let end = if held > 0 { at + held } else { (at + 1).next_multiple_of(sector_bytes) };
+            if held > 0 {
+                call.found.push(ByteRange::new(block.start + at, block.start + end));
+            }
+            want.range.start = end.min(want.range.end);
+        }
+    }
+}
+
+/// How many of the first wanted bytes one tier holds.
+fn held_bytes(shard: &Shard, want: &BlockWant) -> u64 {
+    let mut stores = shard.stores.borrow_mut();
+    let pieces = stores.of(want.class).pieces(want.id(), want.range);
+    let in_memory: u64 = pieces.iter().map(|piece| piece.len() as u64).sum();
+    in_memory.max(disk::held_bytes(shard, want))
+}
+
+/// Answers [`Call::Demote`].
+pub fn demote_here(shard: &Shard, mapping: &Arc<Mapping>) {
+    for want in owned(shard, mapping, whole(mapping)) {
+        shard.stores.borrow_mut().of(want.class).demote(want.id());
+    }
+}
+
+/// The parts of a range that this shard owns.
+fn owned(
+    shard: &Shard,
+    mapping: &Arc<Mapping>,
+    mut rest: ByteRange,
+) -> impl Iterator<Item = BlockWant> {
+    let wants = std::iter::from_fn(move || {
+        let want = fill::block_want(shard, mapping, &Signer::Node, rest)?;
+        rest.start += want.range.len();
+        Some(want)
+    });
+    wants.filter(|want| shard.geometry.owner(mapping.home_hash, want.index) == shard.id)
+}
+
+fn whole(mapping: &Mapping) -> ByteRange {
+    ByteRange::new(0, mapping.length)
+}

@@ -1,0 +1,20 @@
+//! Everything that runs on a shard. Modules import downward: `s3` and `port` (entry points), `home`
+//! (mappings), `owner` (blocks), `source` (origins), `object` and `metrics`. Only `shard`, which
+//! holds the state of all of them, imports upward.
+
+pub mod call;
+pub mod dispatch;
+pub mod home;
+pub mod join;
+pub mod metrics;
+pub mod mutation;
+pub mod object;
+pub mod owner;
+pub mod port;
+pub mod reading;
+mod report;
+pub mod s3;
+pub mod settings;
+pub mod shard;
+pub mod source;
+pub mod telemetry;

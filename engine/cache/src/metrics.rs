@@ -1,0 +1,115 @@
+//! Metrics: what the node counts, and how it is told. Each shard counts in cells of its own with
+//! plain loads and stores; sums are made when somebody asks, on the asker's thread.
+//! Nothing here allocates, locks or logs on a shard. See `metrics/shard` for what is counted,
+//! `metrics/histogram` for the buckets. The admin port renders the Prometheus page.
+
+mod cell;
+mod device;
+mod histogram;
+mod label;
+mod savings;
+mod shard;
+
+use std::sync::Arc;
+
+pub use cell::Cell;
+pub use device::DeviceCells;
+pub use histogram::{Histogram, HistogramSnapshot};
+pub use label::{
+    DiskCount, Failure, FillEnd, JournalCount, Operation, OriginEvent, PurgeKind, Resource,
+    StatusClass, Tier, WriteAllocation,
+};
+pub use savings::Prices;
+pub use shard::{ShardCells, ShardCounters};
+
+/// The reading side of every shard's counters. Clones read the same cells.
+#[derive(Clone)]
+pub struct Metrics {
+    shards: Arc<[Arc<ShardCells>]>,
+    device: Arc<DeviceCells>,
+}
+
+impl Metrics {
+    /// Counters for `shard_count` shards: the reading side, and one writing side a shard in order.
+    pub fn new(shard_count: usize) -> (Metrics, Vec<ShardCounters>) {
+        let cells: Vec<Arc<ShardCells>> = (0..shard_count).map(|_| Arc::default()).collect();
+        let writers = cells.iter().cloned().map(ShardCounters::writing).collect();
+        (Metrics { shards: cells.into(), device: Arc::default() }, writers)
+    }
+
+    /// What is known of the cache device as a whole.
+    pub fn cache_device(&self) -> &DeviceCells {
+        &self.device
+    }
+
+    /// Each shard's cells, by shard number.
+    pub fn shards(&self) -> &[Arc<ShardCells>] {
+        &self.shards
+    }
+}
+
+impl Metrics {
+    /// A number summed over all shards.
+    pub fn total(&self, number: impl Fn(&ShardCells) -> u64) -> u64 {
+        self.shards().iter().map(|shard| number(shard)).sum()
+    }
+
+    /// How often something happened at the origin, over all shards.
+    pub fn origin_events(&self, event: OriginEvent) -> u64 {
+        self.total(|shard| shard.origin_events[event.index()].get())
+    }
+
+    /// Whether the origin is left alone now: the shards share one breaker, and whichever sees it
+    /// open or close counts that.
+    pub fn is_breaker_open(&self) -> bool {
+        let closed = self.origin_events(OriginEvent::BreakerClosed);
+        self.origin_events(OriginEvent::BreakerOpened) > closed
+    }
+
+    /// Whether there is a cache device.
+    pub fn has_disk(&self) -> bool {
+        self.shards().iter().any(|shard| ceiling(shard, Resource::DiskDataBytes).is_some())
+    }
+
+    /// Whether the start still looks through it; what was not found yet is asked of the origin.
+    pub fn is_recovering(&self) -> bool {
+        self.has_disk() && self.shards().iter().any(|shard| shard.disk_recovered.get() == 0)
+    }
+
+    /// Requests answered, over all shards.
+    pub fn requests(&self, operation: Operation, status: StatusClass) -> u64 {
+        self.total(|shard| shard.requests[operation.index()][status.index()].get())
+    }
+
+    /// Requests of every operation and status.
+    pub fn all_requests(&self) -> u64 {
+        self.total(|shard| shard.requests.iter().flatten().map(Cell::get).sum())
+    }
+
+    /// Body bytes sent to clients from these tiers.
+    pub fn sent_bytes(&self, tiers: &[Tier]) -> u64 {
+        self.total(|shard| tiers.iter().map(|tier| shard.sent_bytes[tier.index()].get()).sum())
+    }
+
+    /// The latencies of every operation and tier that has any, over all shards.
+    pub fn latencies(&self) -> Vec<(Operation, Tier, HistogramSnapshot)> {
+        let mut latencies = Vec::new();
+        for operation in Operation::ALL {
+            for tier in Tier::ALL {
+                let mut snapshot = HistogramSnapshot::default();
+                for shard in self.shards() {
+                    shard.latencies[operation.index()][tier.index()].add_to(&mut snapshot);
+                }
+                if snapshot.count() > 0 {
+                    latencies.push((*operation, *tier, snapshot));
+                }
+            }
+        }
+        latencies
+    }
+}
+
+/// A ceiling of zero is one that nobody set.
+pub fn ceiling(shard: &ShardCells, resource: Resource) -> Option<u64> {
+    Some(shard.ceilings[resource.index()].get()).filter(|ceiling| *ceiling > 0)
+}

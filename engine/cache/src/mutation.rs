@@ -1,0 +1,90 @@
+//! Faults planted on purpose, each a mistake that the simulator must find: they keep the judge honest.
+//! One is chosen at a time, for the calling thread, and none by default. Unless [`ENABLED`], every
+//! check is a constant `false`.
+
+use std::cell::Cell;
+
+use nilas_shards::mutation::ENABLED;
+
+/// A mistake.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Mutation {
+    /// A mapping's ETag is replaced before its length.
+    MappingFieldByField,
+    /// A key's epoch is not bumped before its write is relayed.
+    NoBumpBeforeRelay,
+    /// A key's epoch is not bumped before its write is answered.
+    NoBumpAfterRelay,
+    /// What the origin answered is installed although a write has passed since it was asked.
+    EpochUnchecked,
+    /// Each reader puts its own question to the origin.
+    SingleflightDropped,
+    /// Leased memory goes home when a send is submitted, not when it has completed.
+    LeaseFreedAtSubmit,
+    /// What fills bring that were begun before a purge is found after it.
+    PurgeMissesFills,
+    /// What is missing of a version is asked for without `If-Match`, and believed.
+    ResumeUnmatched,
+    /// What a write brought is believed to be of whatever version the origin names next.
+    WrittenUnmatched,
+    /// It is made durable that a write has begun when the origin has answered it, not before it is relayed.
+    TombstoneAfterRelay,
+    /// Each object under an unchecked `data/` folder waits for the listing in a call, and all calls share one lane.
+    ListingHoldsCalls,
+}
+
+impl Mutation {
+    /// All of them.
+    pub const ALL: [Mutation; 11] = [
+        Mutation::MappingFieldByField,
+        Mutation::NoBumpBeforeRelay,
+        Mutation::NoBumpAfterRelay,
+        Mutation::EpochUnchecked,
+        Mutation::SingleflightDropped,
+        Mutation::LeaseFreedAtSubmit,
+        Mutation::PurgeMissesFills,
+        Mutation::ResumeUnmatched,
+        Mutation::WrittenUnmatched,
+        Mutation::TombstoneAfterRelay,
+        Mutation::ListingHoldsCalls,
+    ];
+
+    /// Its name on a command line.
+    pub fn name(self) -> &'static str {
+        match self {
+            Mutation::MappingFieldByField => "mapping-field-by-field",
+            Mutation::NoBumpBeforeRelay => "no-bump-before-relay",
+            Mutation::NoBumpAfterRelay => "no-bump-after-relay",
+            Mutation::EpochUnchecked => "epoch-unchecked",
+            Mutation::SingleflightDropped => "singleflight-dropped",
+            Mutation::LeaseFreedAtSubmit => "lease-freed-at-submit",
+            Mutation::PurgeMissesFills => "purge-misses-fills",
+            Mutation::ResumeUnmatched => "resume-unmatched",
+            Mutation::WrittenUnmatched => "written-unmatched",
+            Mutation::TombstoneAfterRelay => "tombstone-after-relay",
+            Mutation::ListingHoldsCalls => "listing-holds-calls",
+        }
+    }
+
+    /// The one of this name.
+    pub fn named(name: &str) -> Option<Mutation> {
+        Mutation::ALL.into_iter().find(|mutation| mutation.name() == name)
+    }
+
+    /// Whether it was chosen on this thread.
+    pub(crate) fn is_planted(self) -> bool {
+        ENABLED && CHOSEN.get() == Some(self)
+    }
+}
+
+thread_local! {
+    // A simulated node lives on one thread, so runs on several threads do not disturb each other.
+    static CHOSEN: Cell<Option<Mutation>> = const { Cell::new(None) };
+}
+
+/// Chooses for the calling thread.
+pub fn plant(mutation: Option<Mutation>) {
+    CHOSEN.set(mutation);
+    let frees_early = mutation == Some(Mutation::LeaseFreedAtSubmit);
+    nilas_shards::mutation::free_leases_at_submit(frees_early);
+}

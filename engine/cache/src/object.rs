@@ -1,0 +1,10 @@
+//! Object names, versions and mappings, and the rules for their freshness. No I/O.
+
+pub mod epoch;
+pub mod freshness;
+pub(crate) mod header;
+pub mod hold;
+pub mod identity;
+pub mod mapping;
+pub(crate) mod naming;
+pub mod purge_log;

@@ -1,0 +1,543 @@
+//! How long a mapping may be believed (docs/SEMANTICS.md): watched catalogs vouch for the files of their
+//! tables; Iceberg's names and the operator's globs show what else never changes; the rest has a time to
+//! live. Whether a `data/` folder belongs to a table is learnt once, from a request for its metadata or
+//! by a listing, and kept.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use nilas_base::{Glob, HashMap, Monotonic};
+use nilas_iceberg::change::is_numbered_metadata;
+use nilas_iceberg::mapper::Mapper;
+
+use crate::object::identity::NameRef;
+use crate::object::mapping::{Basis, Entry, Freshness};
+use crate::object::naming::{NameClass, name_class, table_root_of_metadata, table_roots};
+use crate::object::purge_log::PurgeScope;
+
+/// Memory for the roots that one shard remembers, tables and others together: about 100,000 short ones. Files under any
+/// further root are revalidated as mutable objects.
+const ROOT_BYTES_MAX: usize = 8 << 20;
+/// What a remembered root takes beside its name.
+const ROOT_OVERHEAD_BYTES: usize = 64;
+
+/// The operator's rules.
+#[derive(Clone, Debug)]
+pub struct FreshnessRules {
+    /// How long a mutable object's mapping is believed; zero for not at all.
+    pub mutable_ttl: Duration,
+    /// How long after that it is still served while the origin gives no answer.
+    pub stale_if_error: Duration,
+    /// Patterns on `bucket/key` of what never changes.
+    pub immutable_globs: Vec<Glob>,
+    /// Whether catalogs are watched, which may vouch for more.
+    pub watches_catalogs: bool,
+}
+
+/// What is known of an object's mutability.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Mutability {
+    /// It never changes, but by a write that passes through the node.
+    Immutable,
+    /// It may change at any time.
+    Mutable,
+    /// A data file, if the root above it is a table's; nobody has asked yet.
+    Undecided,
+}
+
+/// What says of an object that it never changes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Voucher {
+    /// Its name, or a pattern of the operator's: it says so as long as the rules do.
+    Rule,
+    /// The table whose data file it is: seen once, it has said so for good.
+    Table,
+    /// A watched catalog, one of whose tables lists it: it says so as long as a snapshot has it.
+    Catalog,
+}
+
+/// How a cached mapping compares with the watched catalogs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    /// Nothing speaks against it.
+    Stands,
+    /// It was cached before a table listed the file, which may have been rewritten in between. It is revalidated once,
+    /// but served if the origin is down.
+    Unconfirmed,
+    /// The catalog gives another size, or does not list a file that was assumed to be immutable. It is not served.
+    Contradicted,
+}
+
+/// What the watched catalogs say.
+#[derive(Clone, Default)]
+pub struct Vouchers {
+    /// Every file of every table that was read, by its path.
+    pub files: Option<Arc<Mapper>>,
+    /// The folders of the tables of which everything is known: what lies there and is not listed is nobody's.
+    pub roots: Arc<TableRoots>,
+    /// Whether that is all of them: what is missing is then no table's.
+    pub is_whole: bool,
+}
+
+impl std::fmt::Debug for Vouchers {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let files = self.files.as_ref().map(|files| files.file_count());
+        out.debug_struct("Vouchers")
+            .field("files", &files)
+            .field("is_whole", &self.is_whole)
+            .finish()
+    }
+}
+
+/// The rules, and the roots of tables that were seen.
+#[derive(Debug)]
+pub struct FreshnessJudge {
+    rules: FreshnessRules,
+    vouchers: Vouchers,
+    roots: HashMap<Box<str>, HashMap<Box<str>, bool>>,
+    /// Memory of the roots that are not tables, and of those that are.
+    root_bytes: [usize; 2],
+}
+
+impl FreshnessJudge {
+    /// A judge that has seen no table yet.
+    pub fn new(rules: FreshnessRules) -> FreshnessJudge {
+        let vouchers = Vouchers::default();
+        FreshnessJudge { rules, vouchers, roots: HashMap::default(), root_bytes: [0; 2] }
+    }
+
+    /// Takes what the catalogs say now in the place of what they said.
+    pub fn take_vouchers(&mut self, vouchers: Vouchers) {
+        self.vouchers = vouchers;
+    }
+
+    /// Whether a watched catalog vouches for an object.
+    pub fn is_vouched(&self, name: NameRef<'_>) -> bool {
+        let files = self.vouchers.files.as_ref();
+        files.is_some_and(|it| it.file(name.bucket.as_bytes(), name.key.as_bytes()).is_some())
+    }
+
+    /// What is known of an object's mutability now.
+    pub fn mutability(&self, name: NameRef<'_>) -> Mutability {
+        if self.matches_a_glob(name) || self.is_vouched(name) {
+            return Mutability::Immutable;
+        }
+        // There the catalog has the last word, not the name.
+        if self.vouchers.roots.contains(name) {
+            return Mutability::Mutable;
+        }
+        match name_class(name.key) {
+            // A table that is created again in the same place uses the same numbers.
+            NameClass::Metadata if is_numbered_metadata(name.key) => Mutability::Mutable,
+            NameClass::Metadata => Mutability::Immutable,
+            NameClass::Plain => Mutability::Mutable,
+            NameClass::DataFile => self.data_file_mutability(name),
+        }
+    }
+
+    /// Checks a mapping against the index. Doing this at lookup covers tables that are discovered late and mappings that
+    /// are recovered late, without a pass over all mappings for each table.
+    #[inline]
+    pub fn verdict(&self, entry: &mut Entry) -> Verdict {
+        match &self.vouchers.files {
+            Some(files) if entry.basis != Basis::Confirmed => self.compare(files, entry),
+            _ => Verdict::Stands,
+        }
+    }
+
+    fn compare(&self, files: &Mapper, entry: &mut Entry) -> Verdict {
+        let name = entry.mapping.name.as_ref().as_ref();
+        let is_immutable = entry.freshness == Freshness::Immutable;
+        let Some(fact) = files.file(name.bucket.as_bytes(), name.key.as_bytes()) else {
+            let is_unlisted = is_immutable && self.vouchers.roots.contains(name);
+            return match is_unlisted && !self.matches_a_glob(name) {
+                true => Verdict::Contradicted,
+                false => Verdict::Stands,
+            };
+        };
+        // Zero means that the table does not state a size.
+        if ![0, entry.mapping.length].contains(&fact.file.bytes) {
+            return Verdict::Contradicted;
+        }
+        match entry.basis {
+            Basis::Assumed if is_immutable => Verdict::Unconfirmed,
+            Basis::Recovered => {
+                entry.basis = Basis::Confirmed;
+                Verdict::Stands
+            }
+            Basis::Assumed | Basis::Confirmed => Verdict::Stands,
+        }
+    }
+
+    /// Whether the node's own reads, which are for files that a catalog names, can use a mapping as it is.
+    pub fn is_settled(&self, entry: &Entry) -> bool {
+        entry.freshness == Freshness::Immutable
+            && !(self.rules.watches_catalogs && entry.basis == Basis::Assumed)
+    }
+
+    /// Whether rules alone show that an object never changes, whatever catalogs say.
+    pub fn is_immutable_by_rule(&self, name: NameRef<'_>) -> bool {
+        self.mutability(name) == Mutability::Immutable && !self.is_vouched(name)
+    }
+
+    fn data_file_mutability(&self, name: NameRef<'_>) -> Mutability {
+        let known = self.roots.get(name.bucket);
+        let mut undecided = false;
+        for root in table_roots(name.key) {
+            match known.and_then(|roots| roots.get(root)) {
+                Some(true) => return Mutability::Immutable,
+                Some(false) => {}
+                None => undecided = true,
+            }
+        }
+        if undecided && self.has_room_for_a_root() {
+            Mutability::Undecided
+        } else {
+            Mutability::Mutable
+        }
+    }
+
+    /// What vouches for an object that is immutable.
+    pub fn voucher(&self, name: NameRef<'_>) -> Voucher {
+        match name_class(name.key) {
+            _ if self.matches_a_glob(name) => Voucher::Rule,
+            NameClass::Metadata if !is_numbered_metadata(name.key) => Voucher::Rule,
+            _ if self.is_vouched(name) => Voucher::Catalog,
+            NameClass::DataFile => Voucher::Table,
+            NameClass::Metadata | NameClass::Plain => Voucher::Rule,
+        }
+    }
+
+    /// Whether an object is still immutable that something vouched for before the node was started.
+    /// A table that was seen then need not be seen anew, nor a catalog's word be heard again that is still
+    /// watched and has not said everything yet.
+    pub fn still_believes(&self, name: NameRef<'_>, voucher: Voucher) -> bool {
+        let may_vouch = self.rules.watches_catalogs && !self.vouchers.is_whole;
+        match (self.mutability(name), voucher) {
+            (Mutability::Immutable, _) | (Mutability::Undecided, Voucher::Table) => true,
+            (_, Voucher::Catalog) => may_vouch,
+            (Mutability::Undecided | Mutability::Mutable, _) => false,
+        }
+    }
+
+    fn matches_a_glob(&self, name: NameRef<'_>) -> bool {
+        let globs = &self.rules.immutable_globs;
+        !globs.is_empty() && {
+            let path = format!("{}/{}", name.bucket, name.key);
+            globs.iter().any(|glob| glob.matches(&path))
+        }
+    }
+
+    /// The freshness of a mapping learnt or confirmed at `now`.
+    pub fn freshness(&self, name: NameRef<'_>, now: Monotonic) -> Freshness {
+        match self.mutability(name) {
+            Mutability::Immutable => Freshness::Immutable,
+            _ => Freshness::Until(now.after(self.rules.mutable_ttl)),
+        }
+    }
+
+    /// The roots above a key that nobody has asked about yet.
+    pub fn undecided_roots(&self, name: NameRef<'_>) -> Vec<String> {
+        let known = self.roots.get(name.bucket);
+        table_roots(name.key)
+            .filter(|root| known.is_none_or(|roots| !roots.contains_key(*root)))
+            .map(str::to_owned)
+            .collect()
+    }
+
+    /// Whether a root is known to be a table's.
+    pub fn knows_table(&self, bucket: &str, root: &str) -> bool {
+        self.roots.get(bucket).and_then(|roots| roots.get(root)) == Some(&true)
+    }
+
+    /// Whether it has been settled if a root is a table's.
+    pub fn knows_root(&self, bucket: &str, root: &str) -> bool {
+        self.roots.get(bucket).is_some_and(|roots| roots.contains_key(root))
+    }
+
+    /// Remembers whether a root is a table's; says whether that is news.
+    pub fn note_root(&mut self, bucket: &str, root: &str, is_table: bool) -> bool {
+        match self.roots.get(bucket).and_then(|roots| roots.get(root)) {
+            // A table may appear where there was none; what was one keeps its files unchanged.
+            Some(false) if is_table => self.root_bytes[0] -= root_bytes(root),
+            Some(_) => return false,
+            None if self.has_room_for_a_root() => {}
+            // The other folders only cost another listing each.
+            None if is_table && self.root_bytes[0] > 0 => {
+                self.roots.values_mut().for_each(|roots| roots.retain(|_, is_table| *is_table));
+                self.root_bytes[0] = 0;
+            }
+            None => return false,
+        }
+        self.root_bytes[usize::from(is_table)] += root_bytes(root);
+        self.roots.entry_ref(bucket).or_default().insert(root.into(), is_table);
+        true
+    }
+
+    fn has_room_for_a_root(&self) -> bool {
+        self.root_bytes[0] + self.root_bytes[1] < ROOT_BYTES_MAX
+    }
+
+    /// Forgets what was learnt of roots that a purge concerns.
+    pub fn forget_roots(&mut self, bucket: &str, purged: &PurgeScope) {
+        let Some(roots) = self.roots.get_mut(bucket) else { return };
+        for (root, is_table) in roots.extract_if(|root, _| concerns_root(purged, root)) {
+            self.root_bytes[usize::from(is_table)] -= root_bytes(&root);
+        }
+        if roots.is_empty() {
+            self.roots.remove(bucket);
+        }
+    }
+
+    /// Whether readers may share one answer of the origin. Where a mutable object is not believed
+    /// for any time, each of its readers is to be told what is so after it asked.
+    pub fn may_share(&self, name: NameRef<'_>) -> bool {
+        !self.rules.mutable_ttl.is_zero() || self.mutability(name) == Mutability::Immutable
+    }
+}
+
+fn root_bytes(root: &str) -> usize {
+    root.len() + ROOT_OVERHEAD_BYTES
+}
+
+/// Whether a root lies under what was purged, or was learnt from what lies there.
+fn concerns_root(purged: &PurgeScope, root: &str) -> bool {
+    match purged {
+        PurgeScope::Bucket => true,
+        PurgeScope::Key(key) => {
+            table_root_of_metadata(key) == Some(root) || table_roots(key).any(|known| known == root)
+        }
+        PurgeScope::Prefix(prefix) => {
+            root.starts_with(prefix)
+                || prefix.strip_prefix(root).is_some_and(|rest| {
+                    ["metadata/", "data/"]
+                        .iter()
+                        .any(|folder| rest.starts_with(folder) || folder.starts_with(rest))
+                })
+        }
+    }
+}
+
+/// The folders of tables: a bucket, and what the keys in it begin with.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct TableRoots(BTreeMap<Box<str>, Vec<Box<str>>>);
+
+impl TableRoots {
+    /// Of buckets and prefixes, which end with a slash.
+    pub fn new(roots: impl IntoIterator<Item = (Box<str>, Box<str>)>) -> TableRoots {
+        let mut of: BTreeMap<Box<str>, Vec<Box<str>>> = BTreeMap::new();
+        roots.into_iter().for_each(|(bucket, root)| of.entry(bucket).or_default().push(root));
+        for roots in of.values_mut() {
+            roots.sort_unstable();
+            // What lies in another lies in that one.
+            roots.dedup_by(|inner, outer| inner.starts_with(&**outer));
+        }
+        TableRoots(of)
+    }
+
+    /// Whether an object lies under one of them.
+    pub fn contains(&self, name: NameRef<'_>) -> bool {
+        let Some(roots) = self.0.get(name.bucket) else { return false };
+        let after = roots.partition_point(|root| &**root <= name.key);
+        after > 0 && name.key.starts_with(&*roots[after - 1])
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use nilas_iceberg::mapper::{
+        FileFormat, FileKind, FooterCache, ListedFile, MapperBuilder, PathHash, SECRET_BYTES,
+    };
+
+    use super::*;
+
+    fn judge(globs: &[&str]) -> FreshnessJudge {
+        FreshnessJudge::new(FreshnessRules {
+            mutable_ttl: Duration::from_secs(5),
+            stale_if_error: Duration::ZERO,
+            immutable_globs: globs.iter().map(|glob| Glob::new(glob)).collect(),
+            watches_catalogs: true,
+        })
+    }
+
+    fn name(key: &str) -> NameRef<'_> {
+        NameRef { bucket: "lake", key }
+    }
+
+    #[test]
+    fn a_data_file_is_immutable_once_its_table_was_seen() {
+        let mut judge = judge(&[]);
+        let file = name("db/t/data/x.parquet");
+        assert_eq!(judge.mutability(file), Mutability::Undecided);
+        assert_eq!(judge.undecided_roots(file), ["db/t/"]);
+        assert!(judge.note_root("lake", "db/t/", true));
+        assert!(!judge.note_root("lake", "db/t/", true), "twice is no news");
+        assert_eq!(judge.mutability(file), Mutability::Immutable);
+        assert_eq!(
+            judge.mutability(NameRef { bucket: "other", key: file.key }),
+            Mutability::Undecided
+        );
+    }
+
+    #[test]
+    fn a_folder_that_is_no_tables_leaves_its_files_mutable_until_one_appears() {
+        let mut judge = judge(&[]);
+        let file = name("logs/data/x");
+        judge.note_root("lake", "logs/", false);
+        assert_eq!(judge.mutability(file), Mutability::Mutable);
+        assert!(judge.note_root("lake", "logs/", true), "a table that appears is news");
+        assert_eq!(judge.mutability(file), Mutability::Immutable);
+        judge.note_root("lake", "logs/", false);
+        assert_eq!(judge.mutability(file), Mutability::Immutable, "a table stays one");
+    }
+
+    #[test]
+    fn remembered_roots_are_bounded_in_bytes_and_other_folders_make_room_for_a_table() {
+        let mut judge = judge(&[]);
+        let noted =
+            (0..20_000).filter(|it| judge.note_root("lake", &format!("{it:01000}/"), false));
+        assert_eq!(noted.count(), ROOT_BYTES_MAX.div_ceil(1001 + ROOT_OVERHEAD_BYTES));
+        assert_eq!(judge.mutability(name("db/t/data/x")), Mutability::Mutable);
+        assert!(judge.note_root("lake", "db/t/", true));
+        assert_eq!(judge.mutability(name("db/t/data/x")), Mutability::Immutable);
+        assert_eq!(judge.root_bytes, [0, root_bytes("db/t/")]);
+    }
+
+    #[test]
+    fn a_purge_forgets_the_roots_that_it_concerns() {
+        let prefix = |text: &str| PurgeScope::Prefix(text.to_owned());
+        let key = |text: &str| PurgeScope::Key(text.to_owned());
+        for (purged, is_forgotten) in [
+            (PurgeScope::Bucket, true),
+            (prefix("db/"), true),
+            (prefix("db/t/"), true),
+            (prefix("db/t/meta"), true),
+            (prefix("db/t/metadata/v1"), true),
+            (prefix("db/t/data/p=1/"), true),
+            (key("db/t/metadata/v1.metadata.json"), true),
+            (key("db/t/data/x.parquet"), true),
+            (prefix("db/t2/"), false),
+            (prefix("db/t/other/"), false),
+            (key("db/t/metadata/snap-1.avro"), false),
+        ] {
+            let mut judge = judge(&[]);
+            judge.note_root("lake", "db/t/", true);
+            judge.forget_roots("pond", &purged);
+            assert!(judge.knows_table("lake", "db/t/"));
+            judge.forget_roots("lake", &purged);
+            assert_eq!(!judge.knows_root("lake", "db/t/"), is_forgotten, "{purged:?}");
+            assert_eq!(judge.root_bytes, [0, if is_forgotten { 0 } else { root_bytes("db/t/") }]);
+        }
+    }
+
+    #[test]
+    fn a_glob_makes_what_it_matches_immutable() {
+        let judge = judge(&["lake/archive/**"]);
+        assert_eq!(judge.mutability(name("archive/a/b")), Mutability::Immutable);
+        assert_eq!(judge.mutability(name("current/a")), Mutability::Mutable);
+    }
+
+    #[test]
+    fn what_was_vouched_for_is_believed_again_unless_the_rules_or_the_table_say_otherwise() {
+        let mut before = judge(&["lake/archive/**"]);
+        before.note_root("lake", "db/t/", true);
+        let [metadata, file, archived] =
+            ["db/t/metadata/a.avro", "db/t/data/a.parquet", "archive/data/a"].map(name);
+        let vouchers = [metadata, file, archived].map(|name| before.voucher(name));
+        assert_eq!(vouchers, [Voucher::Rule, Voucher::Table, Voucher::Rule]);
+        let mut after = judge(&[]);
+        assert!(after.still_believes(metadata, Voucher::Rule));
+        assert!(after.still_believes(file, Voucher::Table));
+        assert!(!after.still_believes(archived, Voucher::Rule), "the pattern has gone");
+        after.note_root("lake", "db/t/", false);
+        assert!(!after.still_believes(file, Voucher::Table), "it is no table any more");
+    }
+
+    fn vouchers(keys: &[&str], is_whole: bool) -> Vouchers {
+        let hash = Arc::new(PathHash::new(&[7; SECRET_BYTES]));
+        let mut builder = MapperBuilder::new(Arc::clone(&hash));
+        let table = builder.table("t");
+        let partition = builder.partition(table, "");
+        for key in keys {
+            let (kind, format) = (FileKind::Data, FileFormat::Parquet);
+            let file = ListedFile { partition, kind, format, bytes: 1, rows: 1 };
+            builder.add(b"lake", key.as_bytes(), file);
+        }
+        let files = Some(Arc::new(builder.build(&mut FooterCache::new(hash, 1 << 20))));
+        Vouchers { files, roots: Arc::default(), is_whole }
+    }
+
+    #[test]
+    fn a_catalog_vouches_for_files_of_any_name_as_long_as_it_lists_them() {
+        let mut judge = judge(&[]);
+        let file = name("odd/x.parquet");
+        assert_eq!(judge.mutability(file), Mutability::Mutable);
+        judge.take_vouchers(vouchers(&["odd/x.parquet"], true));
+        assert_eq!(judge.mutability(file), Mutability::Immutable);
+        assert_eq!(judge.voucher(file), Voucher::Catalog);
+        let elsewhere = NameRef { bucket: "pond", key: file.key };
+        assert_eq!(judge.mutability(elsewhere), Mutability::Mutable);
+        judge.take_vouchers(vouchers(&[], true));
+        assert_eq!(judge.mutability(file), Mutability::Mutable);
+    }
+
+    #[test]
+    fn what_a_whole_table_does_not_list_in_its_folder_may_change_whatever_its_name() {
+        let mut judge = judge(&["lake/db/t/data/always"]);
+        judge.note_root("lake", "db/t/", true);
+        let files = ["db/t/data/x.parquet", "db/t/metadata/a.avro", "db/t2/metadata/a.avro"];
+        let immutable = |judge: &FreshnessJudge| {
+            files.map(|file| judge.mutability(name(file)) == Mutability::Immutable)
+        };
+        assert_eq!(immutable(&judge), [true; 3]);
+        let mut whole = vouchers(&["db/t/metadata/a.avro"], true);
+        whole.roots = Arc::new(TableRoots::new([("lake".into(), "db/t/".into())]));
+        judge.take_vouchers(whole);
+        assert_eq!(immutable(&judge), [false, true, true]);
+        assert_eq!(judge.mutability(name("db/t/data/always")), Mutability::Immutable);
+    }
+
+    #[test]
+    fn numbered_metadata_is_immutable_only_while_a_catalog_lists_it() {
+        let mut judge = judge(&[]);
+        for file in ["v1.metadata.json", "v20.gz.metadata.json", "v3.metadata.json.gz"] {
+            let key = format!("db/t/metadata/{file}");
+            judge.take_vouchers(vouchers(&[], true));
+            assert_eq!(judge.mutability(name(&key)), Mutability::Mutable, "{file}");
+            // Version 0.1.0 journaled such files as immutable by rule.
+            assert!(!judge.still_believes(name(&key), Voucher::Rule), "{file}");
+            judge.take_vouchers(vouchers(&[&key], true));
+            assert_eq!(judge.mutability(name(&key)), Mutability::Immutable, "{file}");
+            assert_eq!(judge.voucher(name(&key)), Voucher::Catalog, "{file}");
+        }
+        for file in ["v1-6f1c2e0a.metadata.json", "00001-a.metadata.json", "v1.avro"] {
+            let key = format!("db/t/metadata/{file}");
+            assert_eq!(judge.mutability(name(&key)), Mutability::Immutable, "{file}");
+        }
+    }
+
+    #[test]
+    fn a_catalogs_word_outlives_the_node_until_it_has_said_everything_anew() {
+        let mut judge = judge(&[]);
+        let files = ["odd/x.parquet", "db/t/data/x.parquet"].map(name);
+        let believed =
+            |judge: &FreshnessJudge| files.map(|file| judge.still_believes(file, Voucher::Catalog));
+        assert_eq!(believed(&judge), [true, true], "nothing is heard yet");
+        judge.take_vouchers(vouchers(&[], false));
+        assert_eq!(believed(&judge), [true, true], "not everything is heard");
+        judge.take_vouchers(vouchers(&["odd/x.parquet"], true));
+        assert_eq!(believed(&judge), [true, false]);
+        judge.take_vouchers(Vouchers::default());
+        judge.rules.watches_catalogs = false;
+        assert_eq!(believed(&judge), [false, false], "nobody would ever say it again");
+    }
+
+    #[test]
+    fn what_is_mutable_is_believed_for_its_time_to_live() {
+        let judge = judge(&[]);
+        let until = judge.freshness(name("a"), Monotonic(7));
+        assert_eq!(until, Freshness::Until(Monotonic(5_000_000_007)));
+        assert_eq!(judge.freshness(name("metadata/a.avro"), Monotonic(7)), Freshness::Immutable);
+    }
+}

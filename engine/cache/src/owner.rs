@@ -1,0 +1,5 @@
+//! What a block's owner does: fills it from the origin or the cache device, and leases out its bytes.
+
+pub mod disk;
+pub mod fill;
+pub mod stall;

@@ -1,0 +1,293 @@
+//! Reads that the node asks of itself: the control side names an object and a range, and a shard reads it as it would
+//! for a client, by the same mapping, blocks and fills. What is read so is warm for those who come later.
+//! Nothing here decides what is worth reading; a read that finds no place is refused, and nobody's GET waits for it.
+
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use nilas_base::ByteRange;
+use nilas_net::range::{RangeForm, Resolved};
+use nilas_origin::Signer;
+use tokio::sync::{OnceCell, Semaphore, mpsc, oneshot};
+
+use crate::call::{Call, Found, OpenAnswer, OpenWant, ReadAnswer, ReadCall};
+use crate::home::open;
+use crate::home::residency;
+use crate::object::identity::{NameRef, ObjectName};
+use crate::object::mapping::StoreClass;
+use crate::owner::fill;
+use crate::shard::Shard;
+
+/// Reads that wait; one more is refused.
+pub const INNER_READS_WAITING_MAX: usize = 256;
+/// Reads under way at a time.
+const INNER_READS_MAX: usize = 16;
+/// The most bytes of one read that are given back.
+pub const INNER_READ_BYTES_MAX: u64 = 64 << 20;
+/// How often a read begins anew because its version has gone from the origin.
+const RESTARTS_MAX: usize = 3;
+/// How long the first reads wait for the cache device, before they ask the origin instead.
+const RECOVERY_WAIT_MAX: Duration = Duration::from_secs(30);
+
+/// What is to be read.
+#[derive(Clone, Debug)]
+pub struct ReadRequest {
+    /// The bucket.
+    pub bucket: String,
+    /// The key, as it is: nothing of it is encoded.
+    pub key: String,
+    /// Which bytes.
+    pub range: RangeForm,
+    /// From where on the object is planning metadata; `None` where that is as its name says.
+    pub tail_start: Option<u64>,
+    /// Whether they are wanted, or only to be at hand from now on.
+    pub gives_bytes: bool,
+}
+
+/// What was read.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ReadResponse {
+    /// The bytes; none where they were not asked for.
+    pub bytes: Bytes,
+    /// How many were read.
+    pub read_bytes: u64,
+    /// The whole object's length.
+    pub object_bytes: u64,
+    /// Whether the origin was asked.
+    pub waited: bool,
+}
+
+impl ReadResponse {
+    /// Bytes that the origin was asked for.
+    pub fn origin_bytes(&self) -> u64 {
+        if self.waited { self.read_bytes } else { 0 }
+    }
+}
+
+/// Why nothing was read.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ReadError {
+    /// The origin has an answer of its own.
+    #[error("the origin answers with status {0}")]
+    Status(u16),
+    /// The origin does not answer in a way that can be kept.
+    #[error("the origin's answer proves no version, so it cannot be kept")]
+    Unproven,
+    /// The origin gave no answer.
+    #[error("{0}")]
+    Unavailable(String),
+    /// There is too much to do.
+    #[error("there is no memory or no place for it now")]
+    Busy,
+    /// More than [`INNER_READ_BYTES_MAX`].
+    #[error("{0} bytes are more than the {INNER_READ_BYTES_MAX} that are read at once")]
+    TooLarge(u64),
+    /// The shards have ended.
+    #[error("the node is stopping")]
+    Stopping,
+}
+
+type Answer = Result<ReadResponse, ReadError>;
+
+#[derive(Debug)]
+enum Order {
+    /// With the uses that the tiers are to count for what it brings.
+    Read(ReadRequest, u8, oneshot::Sender<Answer>),
+    Resident(Arc<ObjectName>, ByteRange, oneshot::Sender<Vec<ByteRange>>),
+    Demote(Arc<ObjectName>, oneshot::Sender<()>),
+    Forget(Arc<ObjectName>, oneshot::Sender<()>),
+}
+
+/// Has things read; clones reach the same node.
+#[derive(Clone, Debug)]
+pub struct ReadPort {
+    orders: mpsc::Sender<Order>,
+}
+
+/// The shards' side of an [`ReadPort`].
+#[derive(Debug)]
+pub struct ReadQueue {
+    orders: mpsc::Receiver<Order>,
+}
+
+impl ReadPort {
+    /// A port and the queue behind it.
+    pub fn pair() -> (ReadPort, ReadQueue) {
+        let (sender, orders) = mpsc::channel(INNER_READS_WAITING_MAX);
+        (ReadPort { orders: sender }, ReadQueue { orders })
+    }
+
+    /// Reads. Dropped, the read goes on to its end, and what it brings is kept.
+    pub async fn read(&self, what: ReadRequest) -> Answer {
+        self.preload(what, 0).await
+    }
+
+    /// The same for bytes that are known to be wanted: nothing beyond their sectors is fetched, the device admits them,
+    /// and memory counts them as read `uses` times.
+    pub async fn preload(&self, what: ReadRequest, uses: u8) -> Answer {
+        self.ask(|reply| Order::Read(what, uses, reply)).await?
+    }
+
+    /// The parts of a range of an object that the node holds.
+    pub async fn resident(
+        &self,
+        (bucket, key): (&str, &str),
+        range: ByteRange,
+    ) -> Result<Vec<ByteRange>, ReadError> {
+        self.ask(|reply| Order::Resident(NameRef { bucket, key }.to_name(), range, reply)).await
+    }
+
+    /// Has an object's bytes evicted before others, unless they are read again.
+    pub async fn demote(&self, (bucket, key): (&str, &str)) -> Result<(), ReadError> {
+        self.ask(|reply| Order::Demote(NameRef { bucket, key }.to_name(), reply)).await
+    }
+
+    /// Drops an object's mapping. Its blocks are found again if the origin still has that version.
+    pub async fn forget(&self, (bucket, key): (&str, &str)) -> Result<(), ReadError> {
+        self.ask(|reply| Order::Forget(NameRef { bucket, key }.to_name(), reply)).await
+    }
+
+    async fn ask<T>(
+        &self,
+        order: impl FnOnce(oneshot::Sender<T>) -> Order,
+    ) -> Result<T, ReadError> {
+        let (reply, answer) = oneshot::channel();
+        self.orders.try_send(order(reply)).map_err(|error| match error {
+            mpsc::error::TrySendError::Full(_) => ReadError::Busy,
+            mpsc::error::TrySendError::Closed(_) => ReadError::Stopping,
+        })?;
+        answer.await.map_err(|_| ReadError::Stopping)
+    }
+}
+
+/// Reads what is asked for, some at a time, until nobody can ask any more.
+pub async fn serve(shard: Rc<Shard>, mut queue: ReadQueue) {
+    // An object that is opened before the journal is read gets a new version, which orphans all its blocks on the
+    // device. Warming opens every file of every table.
+    wait_for_device(&shard, StoreClass::Metadata).await;
+    let data_recovered = Rc::new(OnceCell::new());
+    let places = Rc::new(Semaphore::new(INNER_READS_MAX));
+    while let Some(order) = queue.orders.recv().await {
+        let acquired = places.acquire().await.map(tokio::sync::SemaphorePermit::forget);
+        acquired.expect("the semaphore is never closed");
+        let (reading, places) = (Rc::clone(&shard), Rc::clone(&places));
+        let data_recovered = Rc::clone(&data_recovered);
+        shard.spawn_caller(async move {
+            if let Order::Read(_, 1.., _) = order {
+                data_recovered.get_or_init(|| wait_for_device(&reading, StoreClass::Data)).await;
+            }
+            carry_out(&reading, order).await;
+            places.add_permits(1);
+        });
+    }
+}
+
+async fn wait_for_device(shard: &Shard, class: StoreClass) {
+    let recovered = shard.call_all(|| Call::Recovered(class));
+    if shard.disk.is_some() && shard.reactor.timeout(RECOVERY_WAIT_MAX, recovered).await.is_err() {
+        tracing::warn!(
+            ?class,
+            "the cache device is still being recovered; warming may fetch what it holds"
+        );
+    }
+}
+
+/// What was done stays done, whether anybody still wants the answer or not.
+async fn carry_out(shard: &Rc<Shard>, order: Order) {
+    match order {
+        Order::Read(what, uses, reply) => drop(reply.send(read(shard, &what, uses).await)),
+        Order::Resident(name, range, reply) => {
+            drop(reply.send(residency::resident(shard, name, range).await));
+        }
+        Order::Forget(name, reply) => {
+            residency::forget(shard, name).await;
+            let _ = reply.send(());
+        }
+        Order::Demote(name, reply) => {
+            residency::demote(shard, name).await;
+            let _ = reply.send(());
+        }
+    }
+}
+
+async fn read(shard: &Rc<Shard>, what: &ReadRequest, uses: u8) -> Answer {
+    let name = NameRef { bucket: &what.bucket, key: &what.key };
+    // The home is not told which bytes are preloaded, or it would fetch them, and more, as a client's.
+    let body = uses == 0;
+    let want = OpenWant {
+        body,
+        range: if body { what.range } else { RangeForm::Absent },
+        checksums: false,
+        tail_start: what.tail_start,
+        is_own: true,
+    };
+    for _ in 0..RESTARTS_MAX {
+        match open::open(shard, name, want, &Signer::Node).await {
+            OpenAnswer::Found(found) => {
+                if let Some(answer) = read_found(shard, what, uses, found).await {
+                    return answer;
+                }
+            }
+            OpenAnswer::PassOn(answer) => return Err(ReadError::Status(answer.status)),
+            OpenAnswer::Failed(error) => {
+                return Err(ReadError::Unavailable(error.to_string()));
+            }
+            OpenAnswer::Relay | OpenAnswer::Pending => return Err(ReadError::Unproven),
+        }
+    }
+    Err(ReadError::Unproven)
+}
+
+/// Reads a version; `None` where it has gone meanwhile.
+async fn read_found(
+    shard: &Rc<Shard>,
+    what: &ReadRequest,
+    uses: u8,
+    found: Found,
+) -> Option<Answer> {
+    let Found { mapping, leases, mut waited } = found;
+    drop(leases);
+    let mut rest = match what.range.resolve(mapping.length) {
+        Resolved::Whole => ByteRange::new(0, mapping.length),
+        Resolved::Slice(slice) => slice,
+        Resolved::Unsatisfiable | Resolved::Relay => return Some(Err(ReadError::Status(416))),
+    };
+    let read_bytes = rest.len();
+    if what.gives_bytes && read_bytes > INNER_READ_BYTES_MAX {
+        return Some(Err(ReadError::TooLarge(read_bytes)));
+    }
+    let mut bytes = BytesMut::new();
+    while !rest.is_empty() {
+        let mut want = fill::block_want(shard, &mapping, &Signer::Node, rest)?;
+        (want.is_own, want.uses) = (true, uses);
+        let owner = shard.geometry.owner(mapping.home_hash, want.index);
+        let kind = fill::read_kind(rest);
+        let ReadCall { answer, waited: has_waited, .. } = shard.read(owner, want, kind).await;
+        waited |= has_waited;
+        match answer {
+            ReadAnswer::Bytes(leases) => {
+                for lease in &leases {
+                    rest.start += lease.len() as u64;
+                    if what.gives_bytes {
+                        bytes.extend_from_slice(lease);
+                    }
+                }
+            }
+            ReadAnswer::VersionGone => {
+                let home = shard.geometry.home(mapping.home_hash);
+                shard.call(home, Box::new(Call::Forget(Arc::clone(&mapping)))).await;
+                return None;
+            }
+            ReadAnswer::Unavailable(error) => {
+                return Some(Err(ReadError::Unavailable(error.to_string())));
+            }
+            ReadAnswer::Busy => return Some(Err(ReadError::Busy)),
+            ReadAnswer::Refused(status) => return Some(Err(ReadError::Status(status))),
+            ReadAnswer::Failed | ReadAnswer::Pending => return Some(Err(ReadError::Unproven)),
+        }
+    }
+    let object_bytes = mapping.length;
+    Some(Ok(ReadResponse { bytes: bytes.freeze(), read_bytes, object_bytes, waited }))
+}

@@ -1,0 +1,271 @@
+//! What the watched catalogs vouch for, brought to the shards: an index that each takes in the place of
+//! the one before, and the files that no snapshot lists any more. Those are forgotten where they are at
+//! home: the next reader has the origin asked. Their bytes are the first to go when others need the room; until then a
+//! reader of a file that is still there loses nothing.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use nilas_base::ShardId;
+use nilas_shards::Delivered;
+use tokio::sync::{mpsc, oneshot};
+
+use crate::call::{Call, RetireCall};
+use crate::home::{invalidate, residency};
+use crate::object::freshness::{TableRoots, Vouchers};
+use crate::object::identity::NameRef;
+use crate::object::mapping::{EMPTY_ETAG, Freshness, Walk};
+use crate::object::purge_log::Purged;
+use crate::shard::Shard;
+
+/// Announcements that wait.
+const ANNOUNCEMENTS_WAITING_MAX: usize = 4;
+/// Mappings that are looked at in one turn.
+const MAPPINGS_A_STEP: usize = 1024;
+/// How long a look rests between two turns.
+const LOOK_PAUSE: Duration = Duration::from_millis(1);
+/// Retired keys that are looked at in one turn: about as long as one read takes.
+const KEYS_A_STEP: usize = 256;
+
+/// Buckets and keys.
+pub type Retired = Vec<(Box<str>, Box<str>)>;
+
+/// What is new of the catalogs.
+#[derive(Debug, Default)]
+pub struct Announcement {
+    /// What is vouched for from now on.
+    pub vouchers: Vouchers,
+    /// Files that were, and are not.
+    pub gone: Retired,
+    /// Files that may have other content now: they are revalidated although a table lists them.
+    pub replaced: Retired,
+    /// Whether all mappings are to be looked at: said once everything was read anew.
+    pub must_sweep: bool,
+}
+
+#[derive(Debug)]
+enum Order {
+    Announce(Announcement, oneshot::Sender<()>),
+    Revalidate(Retired, oneshot::Sender<()>),
+    HasDevice(oneshot::Sender<bool>),
+}
+
+/// Tells the shards; clones reach the same node.
+#[derive(Clone, Debug)]
+pub struct TableIndexPort {
+    orders: mpsc::Sender<Order>,
+}
+
+/// The shards' side of an [`TableIndexPort`].
+#[derive(Debug)]
+pub struct TableIndexQueue {
+    orders: mpsc::Receiver<Order>,
+}
+
+impl TableIndexQueue {
+    /// For tests that stand in for the shards: the next announcement and its acknowledgement.
+    #[doc(hidden)]
+    pub async fn next(&mut self) -> Option<(Announcement, oneshot::Sender<()>)> {
+        match self.orders.recv().await? {
+            Order::Announce(announcement, heard) => Some((announcement, heard)),
+            other => panic!("expected an announcement, got {other:?}"),
+        }
+    }
+}
+
+impl TableIndexPort {
+    /// A port and the queue behind it.
+    pub fn pair() -> (TableIndexPort, TableIndexQueue) {
+        let (orders, queue) = mpsc::channel(ANNOUNCEMENTS_WAITING_MAX);
+        (TableIndexPort { orders }, TableIndexQueue { orders: queue })
+    }
+
+    /// Tells every shard, and waits until each has heard; false where the node is stopping.
+    pub async fn announce(&self, announcement: Announcement) -> bool {
+        self.send(|heard| Order::Announce(announcement, heard)).await.is_some()
+    }
+
+    /// Makes the next read of each object ask the origin, and waits until that is in force.
+    pub async fn revalidate(&self, names: Retired) {
+        if !names.is_empty() {
+            self.send(|done| Order::Revalidate(names, done)).await;
+        }
+    }
+
+    /// Whether mappings outlive the process, so that some may be older than any table state that it has read.
+    pub async fn has_device(&self) -> bool {
+        self.send(Order::HasDevice).await.unwrap_or(false)
+    }
+
+    async fn send<T>(&self, order: impl FnOnce(oneshot::Sender<T>) -> Order) -> Option<T> {
+        let (reply, response) = oneshot::channel();
+        self.orders.send(order(reply)).await.ok()?;
+        response.await.ok()
+    }
+}
+
+/// Passes announcements on, one after another, until nobody can make any more.
+pub async fn serve(shard: Rc<Shard>, mut queue: TableIndexQueue) {
+    while let Some(order) = queue.orders.recv().await {
+        let (announcement, heard) = match order {
+            Order::Announce(announcement, heard) => (announcement, heard),
+            Order::Revalidate(names, done) => {
+                retire(&shard, names, true).await;
+                let _ = done.send(());
+                continue;
+            }
+            Order::HasDevice(reply) => {
+                let _ = reply.send(shard.persist.is_some());
+                continue;
+            }
+        };
+        let Announcement { vouchers, gone, replaced, must_sweep } = announcement;
+        shard.call_all(|| Call::Vouch(vouchers.clone())).await;
+        retire(&shard, gone, false).await;
+        retire(&shard, replaced, true).await;
+        if must_sweep {
+            shard.call_all(|| Call::Unlisted(Arc::clone(&vouchers.roots))).await;
+        }
+        // Who has stopped waiting has been served all the same.
+        let _ = heard.send(());
+    }
+}
+
+/// Sends the keys to their homes, some at a time, those of one bucket and home together.
+async fn retire(shard: &Rc<Shard>, mut retired: Retired, even_listed: bool) {
+    while !retired.is_empty() {
+        let some = retired.split_off(retired.len().saturating_sub(KEYS_A_STEP));
+        let mut homes: BTreeMap<(u16, Box<str>), Vec<Box<str>>> = BTreeMap::new();
+        for (bucket, key) in some {
+            let hash = shard.geometry.home_hash(NameRef { bucket: &bucket, key: &key });
+            let home = (shard.geometry.home(hash).0, bucket);
+            homes.entry(home).or_default().push(key);
+        }
+        for ((home, bucket), keys) in homes {
+            let call = RetireCall { bucket, keys, even_listed };
+            shard.call(ShardId(home), Box::new(Call::Retire(call))).await;
+        }
+    }
+}
+
+/// Answers [`Call::Retire`], at the home.
+pub fn serve_retire(shard: &Rc<Shard>, mut delivered: Delivered<Call>) {
+    let Call::Retire(call) = &mut *delivered else { return };
+    let (bucket, keys) = (std::mem::take(&mut call.bucket), std::mem::take(&mut call.keys));
+    let even_listed = call.even_listed;
+    let retiring = Rc::clone(shard);
+    shard.spawn(async move {
+        let names = keys.iter().map(|key| NameRef { bucket: &bucket, key });
+        match even_listed {
+            true => revalidate(&retiring, names).await,
+            false => forget_unvouched(&retiring, names).await,
+        }
+        delivered.reply();
+    });
+}
+
+/// Makes the next read of each object ask the origin, also after a restart. The ETag is kept, so an unchanged object
+/// costs a 304 and none of its cached bytes.
+async fn revalidate<'a>(shard: &Shard, names: impl Iterator<Item = NameRef<'a>>) {
+    let (mut persisted, mut purged) = (Vec::new(), Vec::new());
+    let has_purge_log = shard.persist.as_ref().is_none_or(|persist| persist.is_taken_back());
+    for name in names {
+        let hash = shard.geometry.home_hash(name);
+        let mut is_known = shard.flights.borrow_mut().remove(&name).is_some();
+        if let Some(entry) = shard.mappings.borrow_mut().peek(name) {
+            (entry.freshness, entry.journaled) = (Freshness::Never, None);
+            is_known = true;
+            // Without an ETag, two versions that were written in the same second look alike.
+            if &*entry.mapping.etag == EMPTY_ETAG && has_purge_log {
+                purged.push((shard.purges.borrow_mut().note_at_home(hash), hash));
+            }
+        }
+        if is_known {
+            // A response that is in flight may be of the old version.
+            shard.epochs.borrow_mut().bump_key(hash);
+        }
+        if shard.persist.as_ref().is_some_and(|persist| persist.must_know_gone(&[hash])) {
+            persisted.push(hash);
+        }
+    }
+    let Some(persist) = &shard.persist else { return };
+    if !persisted.is_empty() {
+        persist.gone(&persisted).await;
+    }
+    for (era, hash) in purged {
+        // If this is lost, mappings of that era are discarded at the next start.
+        let _ = persist.purge(era, Purged::Key(hash)).await;
+    }
+}
+
+/// Forgets what is believed for good of objects that nobody vouches for.
+async fn forget_unvouched<'a>(shard: &Shard, names: impl Iterator<Item = NameRef<'a>>) {
+    let unvouched = names.filter(|name| !shard.judge.borrow().is_vouched(*name));
+    forget(shard, unvouched).await;
+}
+
+/// Forgets what is believed for good of objects, here and on the disk.
+async fn forget<'a>(shard: &Shard, names: impl Iterator<Item = NameRef<'a>>) {
+    let (mut gone, mut versions) = (Vec::new(), Vec::new());
+    for name in names {
+        let mut mappings = shard.mappings.borrow_mut();
+        let known = mappings.peek(name).map(|entry| entry.freshness);
+        drop(mappings);
+        if known == Some(Freshness::Immutable) {
+            versions.extend(residency::peek_here(shard, name));
+            invalidate::forget(shard, name);
+        }
+        // One that was evicted may still be on the disk.
+        gone.push(shard.geometry.home_hash(name));
+    }
+    if let Some(persist) = shard.persist.as_ref().filter(|it| it.must_know_gone(&gone)) {
+        persist.gone(&gone).await;
+    }
+    for mapping in &versions {
+        residency::demote_version(shard, mapping).await;
+    }
+}
+
+/// Answers [`Call::Unlisted`] without waiting for the device, which may hang: mappings that it has yet
+/// to give back get a second sweep.
+pub fn serve_unlisted(shard: &Rc<Shard>, delivered: Delivered<Call>) {
+    let Call::Unlisted(roots) = &*delivered else { return };
+    let (looking, roots) = (Rc::clone(shard), Arc::clone(roots));
+    shard.spawn(async move {
+        let recovering = looking.persist.as_ref().filter(|it| !it.is_taken_back());
+        sweep(&looking, &roots).await;
+        delivered.reply();
+        if let Some(persist) = recovering {
+            persist.taken_back().await;
+            sweep(&looking, &roots).await;
+        }
+    });
+}
+
+/// Looks at all mappings, some at a time.
+async fn sweep(shard: &Shard, roots: &TableRoots) {
+    shard.mappings.borrow_mut().begin_walk(Walk::Unlisted);
+    while !look_on(shard, roots).await {
+        shard.reactor.sleep(LOOK_PAUSE).await;
+    }
+}
+
+/// Looks at some more; whether that were all.
+async fn look_on(shard: &Shard, roots: &TableRoots) -> bool {
+    let mut names = Vec::new();
+    let is_over = shard.mappings.borrow_mut().walk(Walk::Unlisted, MAPPINGS_A_STEP, |entry| {
+        let name = &entry.mapping.name;
+        let is_theirs = entry.is_hearsay || roots.contains(name.as_ref().as_ref());
+        if entry.freshness == Freshness::Immutable && is_theirs {
+            names.push(Arc::clone(name));
+        }
+        true
+    });
+    forget_unvouched(shard, names.iter().map(|name| name.as_ref().as_ref())).await;
+    is_over
+}

@@ -1,0 +1,15 @@
+//! The S3 listener: connections, authentication, and the handlers for reads and relayed requests.
+
+pub mod access;
+mod answer;
+mod audit;
+pub mod buffers;
+pub(crate) mod client;
+pub mod connection;
+pub mod drain;
+pub(crate) mod get;
+mod put;
+mod relay;
+mod request;
+pub mod sampler;
+pub mod tls;

@@ -1,0 +1,219 @@
+//! Session credentials: what the catalog proxy returns in place of a vended key. The session token is the vended key,
+//! its scope and its expiry under authenticated encryption, so the node stores nothing. The origin is asked with the
+//! vended key and never with the node's own: a session cannot do more than the key it wraps.
+
+use std::borrow::Cow;
+use std::io;
+use std::sync::Arc;
+
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use nilas_base::{Glob, HashMap, Secret, UnixMillis, random_bytes};
+use nilas_net::head::RequestHead;
+use nilas_net::sigv4::{Credential, Credentials};
+use nilas_net::{Code, S3Error, query};
+use nilas_origin::{IdentityId, Signer, SigningKey};
+use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
+use ring::hmac;
+use serde::{Deserialize, Serialize};
+
+use super::{Grant, Mode, Scope};
+
+/// Marks a session token as ours, and versions its format.
+const TOKEN_PREFIX: &str = "nilas1.";
+/// Bytes of tokens whose decrypted form one shard keeps.
+const CACHED_TOKEN_BYTES_MAX: usize = 512 << 10;
+const UNKNOWN_TOKEN: &str = "This session token was not issued by this node since it started. Load the table again, \
+    or let the operator set the same auth.session_secret on all nodes.";
+
+/// The content of a session token.
+#[derive(Serialize, Deserialize)]
+pub struct Session {
+    /// The vended access key, secret key and session token.
+    pub vended: (String, String, Option<String>),
+    /// The bucket and key prefix that the catalog declared, if any.
+    pub prefix: Option<(Box<str>, Box<str>)>,
+    /// Milliseconds since 1970.
+    pub expires_at_ms: u64,
+}
+
+/// What a token encrypts.
+#[derive(Serialize, Deserialize)]
+struct Content<S> {
+    #[serde(flatten)]
+    session: S,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    further_prefixes: Vec<(Box<str>, Box<str>)>,
+}
+
+/// Issues and opens session tokens. `Debug` shows the algorithm only.
+#[derive(Clone, Debug)]
+pub struct SessionIssuer(hmac::Key);
+
+/// Names a session: a MAC of its content, so equal sessions get equal credentials.
+type SessionId = [u8; 32];
+
+impl SessionIssuer {
+    /// An issuer keyed with `secret`, or at random.
+    pub fn new(secret: Option<&Secret>) -> io::Result<SessionIssuer> {
+        let random: [u8; 32] = random_bytes()?;
+        let key = secret.map_or(&random[..], |secret| secret.expose().as_bytes());
+        Ok(SessionIssuer(hmac::Key::new(hmac::HMAC_SHA256, key)))
+    }
+
+    /// The credentials that a client signs with.
+    pub fn issue(&self, session: &Session) -> SigningKey {
+        self.issue_with_prefixes(session, &[])
+    }
+
+    /// The same for a session that reaches `further` buckets and key prefixes beside its own.
+    pub fn issue_with_prefixes(
+        &self,
+        session: &Session,
+        further: &[(Box<str>, Box<str>)],
+    ) -> SigningKey {
+        let content = Content { session, further_prefixes: further.to_vec() };
+        let mut content = serde_json::to_vec(&content).expect("strings and a number");
+        let id = self.derive("id", &content);
+        let (cipher, nonce) = self.cipher(&id);
+        cipher.seal_in_place_append_tag(nonce, Aad::empty(), &mut content).expect("it is short");
+        let token =
+            format!("{TOKEN_PREFIX}{}", URL_SAFE_NO_PAD.encode([&id[..], &content].concat()));
+        let (access_key, secret_key) = self.key_pair(&id);
+        SigningKey { access_key, secret_key, session_token: Some(token) }
+    }
+
+    fn open(&self, token: &str) -> Option<(Arc<Grant>, UnixMillis)> {
+        let mut bytes = URL_SAFE_NO_PAD.decode(token.strip_prefix(TOKEN_PREFIX)?).ok()?;
+        let (id, sealed) = bytes.split_first_chunk_mut()?;
+        let (cipher, nonce) = self.cipher(id);
+        let content = cipher.open_in_place(nonce, Aad::empty(), sealed).ok()?;
+        let Content { session, further_prefixes } = serde_json::from_slice(content).ok()?;
+        let Session { vended, prefix, expires_at_ms } = session;
+        // Of the whole key: where a catalog echoes table properties, a caller can have any access key vended.
+        let digest = self.derive("identity", &serde_json::to_vec(&vended).ok()?);
+        let identity = IdentityId::vended(u64::from_le_bytes(*digest.first_chunk()?));
+        let key =
+            SigningKey { access_key: vended.0, secret_key: vended.1, session_token: vended.2 };
+        // A scope admits each prefix in each bucket; the origin checks the exact pairs.
+        let places = prefix.iter().chain(&further_prefixes);
+        let (buckets, prefixes) =
+            places.map(|(bucket, key)| (Glob::new(bucket), key.to_string())).unzip();
+        let mut scope = Scope { mode: Mode::ReadWrite, buckets, prefixes };
+        if scope.prefixes.iter().any(String::is_empty) {
+            scope.prefixes.clear();
+        }
+        let (access_key, secret_key) = self.key_pair(id);
+        let signer = Signer::Vended(Arc::new(key), identity);
+        let limits = Arc::default();
+        let grant =
+            Grant { access_key, secret_key, signer, is_known_to_origin: false, scope, limits };
+        Some((Arc::new(grant), UnixMillis(expires_at_ms)))
+    }
+
+    fn key_pair(&self, id: &SessionId) -> (String, String) {
+        (format!("NILAS{}", hex::encode_upper(&id[..8])), hex::encode(self.derive("secret", id)))
+    }
+
+    /// The key encrypts one plaintext only, so the nonce can be constant.
+    fn cipher(&self, id: &SessionId) -> (LessSafeKey, Nonce) {
+        let key =
+            UnboundKey::new(&CHACHA20_POLY1305, &self.derive("cipher", id)).expect("32 bytes");
+        (LessSafeKey::new(key), Nonce::assume_unique_for_key([0; NONCE_LEN]))
+    }
+
+    fn derive(&self, purpose: &str, input: &[u8]) -> [u8; 32] {
+        let tag = hmac::sign(&self.0, &[purpose.as_bytes(), b":", input].concat());
+        tag.as_ref().try_into().expect("SHA-256 has 32 bytes")
+    }
+}
+
+/// One shard's opened tokens.
+#[derive(Default)]
+pub(super) struct SessionCache {
+    opened: HashMap<Box<str>, (Arc<Grant>, UnixMillis)>,
+    token_bytes: usize,
+}
+
+impl SessionCache {
+    /// What the holder of an authentic, unexpired token may do. The request's signature is still to be verified.
+    pub(super) fn grant(
+        &mut self,
+        issuer: &SessionIssuer,
+        token: &str,
+        now: UnixMillis,
+    ) -> Result<Arc<Grant>, S3Error> {
+        let (grant, expires_at) = match self.opened.get(token) {
+            Some(opened) => opened.clone(),
+            None => {
+                let opened = issuer
+                    .open(token)
+                    .ok_or(S3Error::because(Code::InvalidToken, UNKNOWN_TOKEN))?;
+                if self.token_bytes + token.len() > CACHED_TOKEN_BYTES_MAX {
+                    *self = SessionCache::default();
+                }
+                self.token_bytes += token.len();
+                self.opened.insert(token.into(), opened.clone());
+                opened
+            }
+        };
+        if now < expires_at { Ok(grant) } else { Err(S3Error::new(Code::ExpiredToken)) }
+    }
+}
+
+impl std::fmt::Debug for SessionCache {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(formatter, "SessionCache({} tokens hidden)", self.opened.len())
+    }
+}
+
+/// A request's session token, if it claims to be ours.
+pub(super) fn token<'a>(head: &RequestHead<'a>) -> Option<Cow<'a, str>> {
+    let token = match head.header("x-amz-security-token") {
+        Some(value) => std::str::from_utf8(value).ok()?.into(),
+        None => query::find(head.query_raw(), "X-Amz-Security-Token")?.decoded().ok()?,
+    };
+    token.starts_with(TOKEN_PREFIX).then_some(token)
+}
+
+impl Credentials for Grant {
+    fn find(&self, access_key: &str) -> Option<Credential<'_>> {
+        (access_key == self.access_key).then_some(Credential { index: 0, secret: &self.secret_key })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn token(issuer: &SessionIssuer, expires_at_ms: u64) -> String {
+        let session =
+            Session { vended: ("a".into(), "s".into(), None), prefix: None, expires_at_ms };
+        issuer.issue(&session).session_token.unwrap()
+    }
+
+    #[test]
+    fn a_changed_truncated_or_foreign_token_does_not_open() {
+        let issuer = SessionIssuer::new(None).unwrap();
+        let token = token(&issuer, 1);
+        assert!(issuer.open(&token).is_some());
+        assert!(SessionIssuer::new(None).unwrap().open(&token).is_none());
+        for at in 0..token.len() {
+            let mut changed = token.clone();
+            changed.replace_range(at..=at, if &token[at..=at] == "A" { "B" } else { "A" });
+            assert!(issuer.open(&changed).is_none() && issuer.open(&token[..at]).is_none());
+        }
+    }
+
+    #[test]
+    fn cached_tokens_expire_and_are_bounded() {
+        let (issuer, mut cache) = (SessionIssuer::new(None).unwrap(), SessionCache::default());
+        for end in 1..5000 {
+            let token = token(&issuer, end);
+            assert!(cache.grant(&issuer, &token, UnixMillis(end - 1)).is_ok());
+            let refused = cache.grant(&issuer, &token, UnixMillis(end)).unwrap_err();
+            assert_eq!(refused.code, Code::ExpiredToken);
+        }
+        assert!(cache.opened.keys().map(|it| it.len()).sum::<usize>() <= CACHED_TOKEN_BYTES_MAX);
+    }
+}

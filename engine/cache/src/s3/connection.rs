@@ -1,0 +1,227 @@
+//! The story of one connection: request after request, each parsed in place, proved, routed to its
+//! story, and answered before the next is looked at.
+
+use std::rc::Rc;
+
+use nilas_net::head::{Method, Parsed, RequestHead, parse_head};
+use nilas_net::operation::{Kind, classify};
+use nilas_net::{Code, S3Error};
+use nilas_shards::{Listener, Socket};
+
+use crate::metrics::{Failure, Resource};
+use crate::s3::access::admit;
+use crate::s3::audit::{self, Notes};
+use crate::s3::client::{Client, HandshakeError, NoHead, is_trusted};
+use crate::s3::drain::DrainingListener;
+use crate::s3::request::{Next, Request};
+use crate::s3::{answer, get, relay};
+use crate::shard::Shard;
+use crate::telemetry::RequestId;
+
+/// A pause after an accept that failed (out of descriptors, say), so as not to spin.
+const ACCEPT_RETRY: std::time::Duration = std::time::Duration::from_millis(10);
+
+/// Connections over the limit that are being told so at one time; more are closed without a word.
+pub const TURNED_AWAY_MAX: usize = 256;
+
+/// Accepts connections until the node drains, and serves each in a task of its own.
+pub async fn accept(shard: Rc<Shard>, listener: Listener) {
+    shard.counters.ceiling(Resource::Connections, shard.limits.get().connections_max as u64);
+    let turned_away = Rc::new(());
+    let mut listener = DrainingListener::new(&shard, listener);
+    while let Some(accepted) = listener.accept(&shard).await {
+        match accepted {
+            Ok(stranger) if !is_trusted(shard.settings.proxy.as_ref(), &stranger) => {
+                shard.counters.failure(Failure::ProxyHeader);
+            }
+            Ok(socket) if shard.connections.get() < shard.limits.get().connections_max => {
+                // Counted here: a burst is accepted before the first of its tasks runs.
+                shard.spawn_caller(serve(Counted::new(&shard), socket));
+            }
+            Ok(one_too_many) => {
+                shard.counters.failure(Failure::Overloaded);
+                if Rc::strong_count(&turned_away) <= TURNED_AWAY_MAX {
+                    let turning = turn_away(Rc::clone(&shard), one_too_many);
+                    let place = Rc::clone(&turned_away);
+                    shard.spawn(async move {
+                        turning.await;
+                        drop(place);
+                    });
+                }
+            }
+            Err(_) => {
+                shard.counters.failure(Failure::Internal);
+                shard.reactor.sleep(ACCEPT_RETRY).await;
+            }
+        }
+    }
+}
+
+/// Says SlowDown without waiting for the request, and gives the client a while to read it.
+async fn turn_away(shard: Rc<Shard>, socket: Socket) {
+    let mut client = Client::new(Rc::clone(&shard), socket);
+    if client.is_tls()
+        && let Err(next) = establish(&shard, &mut client).await
+    {
+        return close(client, next).await;
+    }
+    let error = S3Error::because(Code::SlowDown, TURNED_AWAY);
+    let next = answer::refuse_unread(&shard, &client, &error).await;
+    close(client, next).await;
+}
+
+const TURNED_AWAY: &str = "Please reduce your request rate: this node has as many connections as \
+    limits.connections_per_shard_max allows.";
+
+async fn serve(counted: Counted, socket: Socket) {
+    let shard = &counted.0;
+    let mut client = Client::new(Rc::clone(shard), socket);
+    if let Err(next) = establish(shard, &mut client).await {
+        return close(client, next).await;
+    }
+    let mut decoded_path = Vec::new();
+    let next = loop {
+        match one_request(shard, &mut client, &mut decoded_path).await {
+            Next::KeepAlive => {}
+            next => break next,
+        }
+    };
+    close(client, next).await;
+}
+
+/// What may precede the first request: a PROXY header, then a TLS handshake.
+async fn establish(shard: &Rc<Shard>, client: &mut Client) -> Result<(), Next> {
+    if !client.receive_proxy_header().await {
+        return Err(Next::Close);
+    }
+    match client.accept_tls().await {
+        Ok(()) => Ok(()),
+        Err(HandshakeError::Gone) => Err(Next::Close),
+        Err(HandshakeError::Refused) => Err(Next::Linger),
+        Err(HandshakeError::PlainHttp) => {
+            let error = S3Error::because(Code::InvalidRequest, PLAIN_HTTP);
+            Err(answer::refuse_unread(shard, client, &error).await)
+        }
+    }
+}
+
+const PLAIN_HTTP: &str = "This port requires TLS: change the endpoint from http:// to https://.";
+
+async fn close(client: Client, next: Next) {
+    match next {
+        Next::Linger => client.linger().await,
+        Next::Close | Next::KeepAlive => client.close_tls().await,
+    }
+}
+
+/// A connection among those of its shard.
+struct Counted(Rc<Shard>);
+
+impl Counted {
+    fn new(shard: &Rc<Shard>) -> Counted {
+        shard.counters.connection_opened();
+        let counted = Counted(Rc::clone(shard));
+        counted.set(shard.connections.get() + 1);
+        counted
+    }
+
+    fn set(&self, count: usize) {
+        self.0.connections.set(count);
+        self.0.counters.in_use(Resource::Connections, count as u64);
+    }
+}
+
+impl Drop for Counted {
+    fn drop(&mut self) {
+        self.set(self.0.connections.get() - 1);
+        self.0.counters.connection_closed();
+    }
+}
+
+async fn one_request(shard: &Rc<Shard>, client: &mut Client, decoded_path: &mut Vec<u8>) -> Next {
+    let mut bytes = client.take_ahead();
+    let next = loop {
+        // Between requests there is nothing to parse.
+        match if bytes.is_empty() { Ok(Parsed::Partial) } else { parse_head(&bytes) } {
+            Ok(Parsed::Whole(ref head, consumed)) => {
+                client.put_back(&bytes, consumed);
+                break answer_head(shard, client, head, decoded_path).await;
+            }
+            Ok(Parsed::Partial) => {}
+            Err(error) => {
+                shard.counters.failure(Failure::Malformed);
+                break answer::refuse_unread(shard, client, &error.into()).await;
+            }
+        }
+        match client.receive_more(&mut bytes).await {
+            Ok(()) => {}
+            Err(NoHead::Slow) => {
+                shard.counters.failure(Failure::ClientTimeout);
+                let error = S3Error::new(Code::RequestTimeout);
+                break answer::refuse_unread(shard, client, &error).await;
+            }
+            Err(NoHead::Gone | NoHead::Idle) => break Next::Close,
+        }
+    };
+    client.recycle(bytes);
+    next
+}
+
+/// Routes a request whose head is whole.
+async fn answer_head(
+    shard: &Rc<Shard>,
+    client: &mut Client,
+    head: &RequestHead<'_>,
+    decoded_path: &mut Vec<u8>,
+) -> Next {
+    let started = shard.reactor.clock().now();
+    let id = RequestId(shard.next_request_id());
+    let target = shard.settings.addressing.resolve(head.host(), head.path_raw(), decoded_path);
+    let found = target.as_ref().ok().copied();
+    let admitted = target
+        .map_err(S3Error::from)
+        .and_then(|target| admit(shard, head, &target).map(|sender| (target, sender)));
+    let (target, sender) = match admitted {
+        Ok(admitted) => admitted,
+        Err(error) => {
+            shard.counters.failure(Failure::Refused);
+            audit::note_refused(shard, client, (head, found.as_ref()), &error, id);
+            let about = (head.path_raw(), head.method() == Method::Head, id);
+            let next = answer::refuse(shard, client, &error, about, started).await;
+            shard.sampler.rejected(client, (head, found.as_ref()), &error, (id, started));
+            return next;
+        }
+    };
+    let classified = classify(head, target.bucket.is_some(), target.key.is_some());
+    let notes = Notes::default();
+    let request = Request { head, target, classified, sender, id, started, notes };
+    if let Err(error) = authorise(&request, client) {
+        shard.counters.failure(Failure::Refused);
+        audit::note_refused(shard, client, (head, found.as_ref()), &error, id);
+        let next = answer::fail(shard, client, &request, &error, Next::Linger).await;
+        shard.sampler.answered(client, &request);
+        return next;
+    }
+    let next = route(shard, client, &request).await;
+    client.set_account(None);
+    audit::note_answered(shard, client, &request);
+    shard.sampler.answered(client, &request);
+    next
+}
+
+/// Whether its credential may do it, now.
+fn authorise(request: &Request<'_>, client: &mut Client) -> Result<(), S3Error> {
+    let grant = &request.sender.grant;
+    grant.scope.admits(request.head, &request.target, request.classified.operation)?;
+    client.set_account(grant.enter(request.started)?);
+    Ok(())
+}
+
+async fn route(shard: &Rc<Shard>, client: &mut Client, request: &Request<'_>) -> Next {
+    match (request.classified.kind, request.name()) {
+        (Kind::ServedGet | Kind::ServedHead, Some(name)) => {
+            get::serve(shard, client, request, name).await
+        }
+        _ => relay::relay(shard, client, request).await,
+    }
+}

@@ -1,0 +1,225 @@
+//! The bytes of a served answer: slice by slice from the blocks' owners, the next slice looked up
+//! while this one is on the wire, the blocks beyond it fetched ahead. A version that goes in
+//! mid-stream cuts the connection: the client sees a short body, never a mixed one.
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use nilas_base::{ByteRange, ShardId};
+use nilas_origin::{OriginError, Signer};
+use nilas_shards::store::{Leases, ReadKind};
+
+use super::head::{self, Shape};
+use super::{Served, note_table};
+use crate::call::{Call, Found, ReadAnswer, ReadCall, Scarce};
+use crate::join::both_unless_failed;
+use crate::metrics::{Failure, Tier};
+use crate::object::mapping::Mapping;
+use crate::owner::fill;
+use crate::s3::client::Client;
+use crate::s3::request::{Next, Request};
+use crate::shard::Shard;
+
+/// Blocks beyond the one being read whose fills are begun ahead. At 30 ms and 100 MB/s a connection,
+/// sixteen of 2 MiB bring some 600 MB/s.
+pub const BLOCKS_AHEAD_MAX: u32 = 16;
+
+/// One answer's bytes on their way.
+pub(super) struct Stream<'a> {
+    shard: &'a Rc<Shard>,
+    mapping: Arc<Mapping>,
+    /// As whom the origin is asked.
+    signer: &'a Signer,
+    /// What is still to be looked up.
+    rest: ByteRange,
+    /// The first bytes, where the home gave them along.
+    first: Leases,
+    /// Whether the answer is a small one, for whom a share of the leases is kept.
+    kind: ReadKind,
+    /// The first block whose fill was not begun ahead yet.
+    ahead: u32,
+    /// The slowest source that it has waited for. What follows was read ahead from there, and counts as its.
+    tier: Tier,
+}
+
+#[expect(
+    clippy::large_enum_variant,
+    reason = "the usual answer is the large one, and allocates nothing"
+)]
+enum Piece {
+    Bytes(Leases),
+    VersionGone,
+    Failed,
+    Unavailable(OriginError),
+    Busy,
+}
+
+impl<'a> Stream<'a> {
+    pub(super) fn new(
+        shard: &'a Rc<Shard>,
+        found: Found,
+        signer: &'a Signer,
+        bytes: ByteRange,
+    ) -> Stream<'a> {
+        let tier = if found.waited {
+            Tier::Origin
+        } else {
+            found.mapping.first_of_a_class(bytes).0.tier()
+        };
+        let ahead = shard.geometry.block_index(bytes.start) + 1;
+        let Found { mapping, leases: first, .. } = found;
+        let kind = fill::read_kind(bytes);
+        Stream { shard, mapping, signer, rest: bytes, first, kind, ahead, tier }
+    }
+
+    /// Sends the head and all bytes.
+    pub(super) async fn send(
+        mut self,
+        client: &mut Client,
+        request: &Request<'_>,
+        shape: Shape<'_>,
+    ) -> Served {
+        let (start, first) = (self.rest.start, std::mem::take(&mut self.first));
+        let mut piece = match self.first_piece(client, first).await {
+            Ok(leases) => leases,
+            Err(served) => return served,
+        };
+        let mut head = Some(head::write(self.shard, request, (&self.mapping, self.signer), shape));
+        loop {
+            let mut parts = client.parts();
+            if let Some(head) = head.take() {
+                head.push_to(&mut parts);
+            }
+            piece.drain(..).for_each(|lease| parts.push_lease(lease));
+            if self.rest.is_empty() {
+                self.sample(start);
+                let sent = client.send(parts).await;
+                return self.end(request, shape, sent.map_err(|error| error.failure()));
+            }
+            let sent = both_unless_failed(client.send(parts), self.next_piece(client)).await;
+            let cut_by = match sent {
+                Ok(((), Piece::Bytes(leases))) => {
+                    piece = leases;
+                    continue;
+                }
+                Ok(((), Piece::VersionGone | Piece::Failed | Piece::Unavailable(_))) => {
+                    Some(Failure::OriginBroken)
+                }
+                Ok(((), Piece::Busy)) => Some(Failure::Overloaded),
+                Err(error) => error.failure(),
+            };
+            self.sample(start);
+            return self.end(request, shape, Err(cut_by));
+        }
+    }
+
+    /// Notes for the heat ledger how far the answer came: some readers ask for all the rest of a file, and hang up.
+    fn sample(&self, start: u64) {
+        let sent = ByteRange::new(start, self.rest.start);
+        self.shard.samples.note(self.shard.id, &self.mapping.name, sent);
+    }
+
+    /// The first bytes; before them nothing was sent, so everything can still be answered.
+    async fn first_piece(&mut self, client: &Client, given: Leases) -> Result<Leases, Served> {
+        if self.rest.is_empty() {
+            return Ok(given);
+        }
+        if !given.is_empty() {
+            let home = self.shard.geometry.home(self.mapping.home_hash);
+            self.take(client, home, &given);
+            return Ok(given);
+        }
+        match self.next_piece(client).await {
+            Piece::Bytes(leases) => Ok(leases),
+            Piece::VersionGone => Err(Served::VersionGone),
+            Piece::Failed => Err(Served::Relay),
+            Piece::Unavailable(error) => Err(Served::Unavailable(error)),
+            Piece::Busy => Err(Served::Busy),
+        }
+    }
+
+    async fn next_piece(&mut self, client: &Client) -> Piece {
+        let want = fill::block_want(self.shard, &self.mapping, self.signer, self.rest)
+            .expect("the rest is not empty");
+        self.begin_ahead(want.index);
+        let owner = self.shard.geometry.owner(self.mapping.home_hash, want.index);
+        if owner == self.shard.id
+            && let Some(leases) = fill::read_now(self.shard, &want, self.kind)
+        {
+            self.take(client, owner, &leases);
+            return Piece::Bytes(leases);
+        }
+        let ReadCall { answer, waited, is_from_disk, .. } =
+            self.shard.read(owner, want, self.kind).await;
+        match answer {
+            ReadAnswer::Bytes(leases) => {
+                if waited && self.tier != Tier::Origin {
+                    self.tier = if is_from_disk { Tier::Disk } else { Tier::Origin };
+                }
+                self.take(client, owner, &leases);
+                Piece::Bytes(leases)
+            }
+            ReadAnswer::VersionGone => {
+                self.forget().await;
+                Piece::VersionGone
+            }
+            ReadAnswer::Unavailable(error) => Piece::Unavailable(error),
+            ReadAnswer::Busy => Piece::Busy,
+            ReadAnswer::Refused(_) | ReadAnswer::Failed | ReadAnswer::Pending => Piece::Failed,
+        }
+    }
+
+    /// Has the home forget the version, also when it goes in mid-stream: else every later reader
+    /// would find its first bytes here and be cut where they end.
+    async fn forget(&self) {
+        let home = self.shard.geometry.home(self.mapping.home_hash);
+        self.shard.call(home, Box::new(Call::Forget(Arc::clone(&self.mapping)))).await;
+    }
+
+    /// Counts bytes that were looked up, which the next send keeps from others.
+    fn take(&mut self, client: &Client, owner: ShardId, leases: &Leases) {
+        let (class, _) = self.mapping.first_of_a_class(self.rest);
+        client.keep_ahead(Scarce::Leases { owner, class });
+        let bytes: u64 = leases.iter().map(|lease| lease.len() as u64).sum();
+        self.rest.start += bytes;
+        let tier = class.tier();
+        if matches!(self.tier, Tier::Disk | Tier::Origin) {
+            self.shard.counters.miss(tier);
+            self.shard.counters.sent(self.tier, bytes);
+        } else {
+            self.shard.counters.hit(tier, bytes);
+        }
+    }
+
+    /// Has the owners of the next blocks begin their fills.
+    fn begin_ahead(&mut self, reading: u32) {
+        let last = self.shard.geometry.block_index(self.rest.end - 1);
+        let until = last.min(reading.saturating_add(BLOCKS_AHEAD_MAX));
+        while self.ahead <= until {
+            let block = self.shard.geometry.block_range(self.ahead, self.mapping.length);
+            if let Some(wanted) = block.intersection(self.rest) {
+                fill::prepare_all(self.shard, &self.mapping, self.signer, wanted);
+            }
+            self.ahead += 1;
+        }
+    }
+
+    fn end(
+        &self,
+        request: &Request<'_>,
+        shape: Shape<'_>,
+        sent: Result<(), Option<Failure>>,
+    ) -> Served {
+        let status = match shape {
+            Shape::Whole => 200,
+            Shape::Slice(_) | Shape::Part(_) => 206,
+        };
+        request.count(self.shard, status, self.tier);
+        if let Err(cut_by) = sent {
+            cut_by.into_iter().for_each(|failure| self.shard.counters.failure(failure));
+            return Served::Done(Next::Close);
+        }
+        note_table(self.shard, self.mapping.name.as_ref().as_ref());
+        Served::Done(request.next(self.shard))
+    }
+}

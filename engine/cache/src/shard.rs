@@ -1,0 +1,256 @@
+//! One shard of the node: its reactor, its stores, its mappings, and the doors to the other shards
+//! and the origin. Everything here is changed by this shard's thread alone; the stories
+//! (`connection`, `get`, `open`, `fill`, …) are written as functions over it.
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::sync::Arc;
+
+use nilas_base::{HashMap, ShardId};
+use nilas_net::sigv4::Verifier;
+use nilas_shards::store::{BlockId, ReadKind, Store};
+use nilas_shards::{CALLS_IN_FLIGHT_MAX, Delivered, Exchange, Lane, LocalSemaphore, Reactor};
+
+use crate::call::{BlockWant, Call, CallPool, ReadAnswer, ReadCall};
+use crate::home::open::table::RootChecks;
+use crate::home::open::{Flight, SequentialReads};
+use crate::home::persist::Persist;
+use crate::home::written::WrittenTable;
+use crate::metrics::{ShardCounters, Tier};
+use crate::mutation::Mutation;
+use crate::object::epoch::{Moment, WriteEpochs};
+use crate::object::freshness::FreshnessJudge;
+use crate::object::hold::WriteHolds;
+use crate::object::identity::{Geometry, HomeHash, NameRef, ObjectName};
+use crate::object::mapping::{MappingTable, PartTable, StoreClass};
+use crate::object::purge_log::PurgeLog;
+use crate::owner::disk::DiskTier;
+use crate::owner::fill::wait_queue::WaitQueues;
+use crate::s3::access::AccessView;
+use crate::s3::buffers::Buffers;
+use crate::s3::client::Links;
+use crate::s3::drain::Drain;
+use crate::s3::sampler::Sampler;
+use crate::s3::tls::ShardTls;
+use crate::settings::{ClientLimits, NodeSettings};
+use crate::source::{Origins, Sources};
+use crate::telemetry::audit::AuditLog;
+use crate::telemetry::heat_sample::HeatSamples;
+use crate::telemetry::trace::Tracer;
+
+/// A shard.
+pub struct Shard {
+    /// Which one.
+    pub id: ShardId,
+    /// Runs its tasks.
+    pub reactor: Reactor,
+    /// The other shards.
+    pub exchange: Exchange<Call>,
+    /// Where a miss is answered from.
+    pub sources: Sources,
+    /// The last of them, which also answers what is no miss.
+    pub origin: Rc<Origins>,
+    /// How the node is set up; the same on every shard.
+    pub settings: Arc<NodeSettings>,
+    /// How objects are cut and spread; the same on every shard.
+    pub geometry: Geometry,
+    /// What is counted.
+    pub counters: Rc<ShardCounters>,
+    /// The mappings of the objects at home here.
+    pub mappings: RefCell<MappingTable>,
+    /// Questions to the origin about them, and who waits for the answers.
+    pub flights: RefCell<HashMap<Arc<ObjectName>, Rc<Flight>>>,
+    /// What writes to them have brought, while the origin is asked about it.
+    pub written: RefCell<WrittenTable>,
+    /// Who reads the objects at home here from front to back.
+    pub sequential_reads: RefCell<SequentialReads>,
+    /// What the origin has told this shard of parts of objects.
+    pub parts: RefCell<PartTable>,
+    /// The write epochs of the keys at home here.
+    pub epochs: RefCell<WriteEpochs>,
+    /// The writes of unknown outcome to them.
+    pub holds: RefCell<WriteHolds>,
+    /// What of all this outlives the shard, where it has a disk.
+    pub persist: Option<Persist>,
+    /// What was purged.
+    pub purges: RefCell<PurgeLog>,
+    /// What is immutable.
+    pub judge: RefCell<FreshnessJudge>,
+    /// `data/` folders that may belong to a table and have yet to be checked.
+    pub root_checks: RootChecks,
+    /// The blocks owned here.
+    pub stores: RefCell<Stores>,
+    /// Its part of the cache device, if there is one.
+    pub disk: Option<DiskTier>,
+    /// Reads that wait for bytes of a block.
+    pub waiting: RefCell<HashMap<BlockId, Vec<Delivered<Call>>>>,
+    /// Who may ask.
+    pub access: Rc<AccessView>,
+    /// Where refused and administrative requests are recorded.
+    pub audit: AuditLog,
+    /// Where what is read is noted, for whoever records it.
+    pub tracer: Tracer,
+    /// The same, for the heat ledger.
+    pub samples: HeatSamples,
+    /// Picks requests for the access log, traces and the dashboard.
+    pub sampler: Sampler,
+    /// Checks signatures.
+    pub verifier: RefCell<Verifier>,
+    /// Used boxes of [`Call::Open`], with their strings.
+    pub open_calls: CallPool,
+    /// Used boxes of [`Call::Read`], emptied.
+    pub read_calls: CallPool,
+    /// Calls that have not come back.
+    pub calls_in_flight: Cell<usize>,
+    /// Reads that wait for memory.
+    pub lines: RefCell<WaitQueues>,
+    /// Memory for bytes that are in no store.
+    pub buffers: Buffers,
+    /// Places of large reads, by the shard they are asked of.
+    pub large_reads: Vec<LocalSemaphore>,
+    /// Whether a task looks for stalled sends that others wait for.
+    pub seeks_relief: Cell<bool>,
+    /// Requests begun, for request ids.
+    pub requests_begun: Cell<u64>,
+    /// Connections open.
+    pub connections: Cell<usize>,
+    /// The connections themselves.
+    pub links: RefCell<Links>,
+    /// What they share, where the listener uses TLS.
+    pub tls: Option<Rc<ShardTls>>,
+    /// The limits on connections; a reload replaces them.
+    pub limits: Cell<ClientLimits>,
+    /// How far its shutdown has come.
+    pub drain: Drain,
+}
+
+/// The stores of one shard.
+pub struct Stores {
+    /// What engines plan with.
+    pub metadata: Store,
+    /// Everything else.
+    pub data: Store,
+}
+
+impl Stores {
+    /// The store of a class.
+    pub fn of(&mut self, class: StoreClass) -> &mut Store {
+        match class {
+            StoreClass::Metadata => &mut self.metadata,
+            StoreClass::Data => &mut self.data,
+        }
+    }
+}
+
+impl StoreClass {
+    /// The tier that a store's hits are counted under.
+    pub fn tier(self) -> Tier {
+        match self {
+            StoreClass::Metadata => Tier::Metadata,
+            StoreClass::Data => Tier::Data,
+        }
+    }
+}
+
+/// A call that has not come back.
+struct CallInFlight<'a>(&'a Shard);
+
+impl CallInFlight<'_> {
+    fn new(shard: &Shard) -> CallInFlight<'_> {
+        shard.calls_in_flight.set(shard.calls_in_flight.get() + 1);
+        CallInFlight(shard)
+    }
+}
+
+impl Drop for CallInFlight<'_> {
+    fn drop(&mut self) {
+        self.0.calls_in_flight.set(self.0.calls_in_flight.get() - 1);
+    }
+}
+
+/// Reads of large answers that one shard asks of another at a time: half of the calls, so that
+/// readers who wait in line for memory leave places to everybody else.
+pub const LARGE_READS_MAX: usize = CALLS_IN_FLIGHT_MAX / 2;
+
+impl Shard {
+    /// Asks a block's owner for bytes. Clients' large reads first wait, in turn, for a place among those asked of it.
+    pub async fn read(&self, owner: ShardId, want: BlockWant, kind: ReadKind) -> ReadCall {
+        let _place = match kind {
+            ReadKind::Large if !want.is_own => {
+                Some(self.large_reads[owner.index()].acquire().await)
+            }
+            ReadKind::Small | ReadKind::Large => None,
+        };
+        let mut call = self.read_calls.take(|| Call::Empty);
+        let answer = ReadAnswer::Pending;
+        *call = Call::Read(ReadCall {
+            want,
+            kind,
+            joined: true,
+            waited: false,
+            is_from_disk: false,
+            answer,
+        });
+        let mut call = self.call(owner, call).await;
+        let Call::Read(read) = std::mem::replace(&mut *call, Call::Empty) else {
+            unreachable!("a call comes back as the kind it was");
+        };
+        self.read_calls.keep(call);
+        read
+    }
+
+    /// The present moment of a key: an answer to a question that was asked in another one is late.
+    pub fn moment(&self, name: NameRef<'_>, hash: HomeHash) -> Moment {
+        let era = self.purges.borrow().era(name, hash);
+        self.epochs.borrow().moment(hash, name.bucket, era, self.is_held(name, hash))
+    }
+
+    /// Whether the outcome of a write to a key is unknown, so that nobody may be told of the object
+    /// but what the origin says after they asked.
+    pub fn is_held(&self, name: NameRef<'_>, hash: HomeHash) -> bool {
+        let holds = self.holds.borrow();
+        !holds.is_empty() && holds.is_held(hash, name.bucket, self.reactor.clock().now())
+    }
+
+    /// Runs a task that a call's handler may wait for. It may only make calls on [`Lane::Immediate`].
+    pub fn spawn(&self, task: impl Future<Output = ()> + 'static) {
+        if Mutation::ListingHoldsCalls.is_planted() {
+            return self.spawn_caller(task);
+        }
+        self.reactor.spawn(self.exchange.handler_task(task));
+    }
+
+    /// Runs a task that may call on any lane: a connection, or the consumer of a bounded queue. No handler may wait for
+    /// it, and whoever starts such tasks must bound their number.
+    pub fn spawn_caller(&self, task: impl Future<Output = ()> + 'static) {
+        self.reactor.spawn(task);
+    }
+
+    /// Sends a call to a shard and waits until it comes back, answered.
+    pub async fn call(&self, to: ShardId, call: Box<Call>) -> Box<Call> {
+        self.counters.exchange_call();
+        let _counted = CallInFlight::new(self);
+        let lane =
+            if Mutation::ListingHoldsCalls.is_planted() { Lane::Client } else { call.lane() };
+        self.exchange.call_on(lane, to, call).await
+    }
+
+    /// Sends a call to every shard, this one included, and waits until all have answered.
+    pub async fn call_all(&self, make: impl Fn() -> Call) {
+        self.call_all_then(make, |_| ()).await;
+    }
+
+    /// The same, with a look at each answer.
+    pub async fn call_all_then(&self, make: impl Fn() -> Call, mut look: impl FnMut(&Call)) {
+        for shard in 0..self.geometry.shards {
+            look(&*self.call(ShardId(shard), Box::new(make())).await);
+        }
+    }
+
+    /// A request id that no other request of this node has: its shard and its number, in hex.
+    pub fn next_request_id(&self) -> u64 {
+        let number = self.requests_begun.get() + 1;
+        self.requests_begun.set(number);
+        (u64::from(self.id.0) << 48) ^ number
+    }
+}

@@ -1,0 +1,476 @@
+//! The origin as a source: asked through a circuit breaker, with a time-out on each phase; reads are
+//! asked again after a failure, within a budget, and a second time beside the first where its first
+//! byte is among the slowest. What is not a read is asked once.
+
+use std::cell::RefCell;
+use std::pin::pin;
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::header::{HeaderName, HeaderValue, IF_MATCH, IF_NONE_MATCH, RANGE};
+use http::{HeaderMap, Method};
+use nilas_base::{Monotonic, Rng};
+use nilas_net::range::{RangeForm, Resolved, SingleRange};
+use nilas_origin::{
+    AnswerBody, Dequeued, OriginAnswer, OriginError, OriginPort, OriginRequest, OriginResult,
+    RequestBody,
+};
+use nilas_shards::Reactor;
+
+use super::backoff::{RETRY_AFTER_WAIT_MAX, backoff, retry_after};
+use super::breaker::{Change, Pass, Verdict};
+use super::bucket::Ending;
+use super::health::{OriginHealth, Transition};
+use super::prefix::Prefix;
+use super::{Asking, Condition, Proven, Question, Reply, Source};
+use crate::metrics::{OriginEvent, ShardCounters};
+use crate::mutation::Mutation;
+use crate::object::identity::{Geometry, NameRef};
+use crate::object::mapping::{Asked, Learned, learn};
+use crate::source::{CHECKSUM_MODE, object_request};
+
+/// How often a read is asked before its failure is passed on.
+const READ_TRIES_MAX: u32 = 3;
+/// The first byte of a listing, which is real work for an origin.
+const LISTING_FIRST_BYTE_TIME_MAX: Duration = Duration::from_secs(60);
+/// A second question beside the first waits at least for this: below it, an origin is near, and its
+/// slowest answers are slow because it has much to do.
+const HEDGE_DELAY_MIN: Duration = Duration::from_millis(25);
+/// How long a throttled folder gets no hedged requests and no read-ahead, unless `Retry-After` says otherwise.
+const SLOW_DOWN_TIME: Duration = Duration::from_secs(1);
+/// How long the code of an error response may follow its headers. Without it, the status alone counts.
+const ERROR_CODE_TIME_MAX: Duration = Duration::from_secs(2);
+
+/// How long the origin may be silent, and whether it is asked twice.
+#[derive(Clone, Copy, Debug)]
+pub struct OriginPatience {
+    /// Before the head of the answer to a read, the wait for a place in the queue included.
+    pub first_byte: Duration,
+    /// Between two pieces of an answer's body.
+    pub body_idle: Duration,
+    /// Whether reads whose first byte is among the slowest are asked a second time.
+    pub hedges: bool,
+}
+
+/// The origin, as one shard asks it.
+pub struct OriginSource {
+    /// Which group's it is, for the log; `None` for the default origin.
+    bucket_group: Option<usize>,
+    port: OriginPort,
+    reactor: Reactor,
+    geometry: Geometry,
+    counters: Rc<ShardCounters>,
+    health: OriginHealth,
+    patience: OriginPatience,
+    rng: RefCell<Rng>,
+}
+
+/// A request that was let through; its end is told, also where it is given up.
+struct UnderWay<'a> {
+    source: &'a OriginSource,
+    prefix: &'a Prefix,
+    pass: Option<Pass>,
+    asked_at: Monotonic,
+    is_timed: bool,
+    is_own: bool,
+    /// Whether it waited so long in this node that a timeout says nothing about the origin.
+    was_queued: bool,
+}
+
+impl OriginSource {
+    /// The origin behind a port.
+    pub fn new(
+        (number, port): (usize, OriginPort),
+        (reactor, geometry): (Reactor, Geometry),
+        counters: Rc<ShardCounters>,
+        (health, patience): (OriginHealth, OriginPatience),
+        rng: Rng,
+    ) -> OriginSource {
+        let rng = RefCell::new(rng);
+        let bucket_group = number.checked_sub(1);
+        OriginSource { bucket_group, port, reactor, geometry, counters, health, patience, rng }
+    }
+
+    /// Memory reserved for answers' bodies on their way, over all shards.
+    pub fn reserved_bytes(&self) -> u64 {
+        self.port.reserved_bytes().0
+    }
+
+    /// Asks as the client did, and waits for the answer's head.
+    pub async fn ask(&self, request: OriginRequest) -> OriginResult {
+        self.ask_for(request, false).await
+    }
+
+    /// The same, for a client or for the node itself: see [`Question::is_own`].
+    pub async fn ask_for(&self, request: OriginRequest, is_own: bool) -> OriginResult {
+        let prefix = &Prefix::of_request(&request);
+        if !is_read(&request) {
+            return self.once(request, prefix, is_own).await;
+        }
+        self.health.deposit(prefix);
+        let mut tries = 0;
+        loop {
+            let outcome = self.hedged(&request, prefix, is_own).await;
+            tries += 1;
+            let pause = self.pause_before_repeating(&request.method, prefix, &outcome, tries);
+            let Some(pause) = pause else { return outcome };
+            drop(outcome);
+            self.counters.origin_event(OriginEvent::Retry);
+            self.reactor.sleep(pause).await;
+        }
+    }
+
+    /// The next piece of a body, which an origin may not owe for longer than its patience.
+    pub async fn next(&self, body: &mut AnswerBody) -> Option<Result<Bytes, OriginError>> {
+        let limit = self.patience.body_idle;
+        match self.reactor.timeout(limit, body.next()).await {
+            Ok(piece) => piece,
+            Err(_) => Some(Err(silence("sending its answer's body", limit))),
+        }
+    }
+
+    /// Waits before what a body still owes is asked for after `tries` tries that brought nothing;
+    /// false where it is not to be asked for any more.
+    pub async fn pause_before_resuming(&self, name: NameRef<'_>, tries: u32) -> bool {
+        if tries == 0 {
+            return true;
+        }
+        if tries >= READ_TRIES_MAX || !self.health.may_repeat(&Prefix::of_object(name)) {
+            return false;
+        }
+        let pause = backoff(&mut self.rng.borrow_mut(), tries, false);
+        self.reactor.sleep(pause).await;
+        true
+    }
+
+    /// Whether it takes requests for this object that nobody waits for yet.
+    pub fn is_at_ease(&self, name: NameRef<'_>) -> bool {
+        self.health.is_at_ease(&Prefix::of_object(name), self.reactor.clock().now())
+    }
+
+    /// Asks, and a second time where the first byte is among the slowest; the first good answer
+    /// wins, the other request is given up.
+    async fn hedged(&self, request: &OriginRequest, prefix: &Prefix, is_own: bool) -> OriginResult {
+        let mut first = pin!(self.once(copy(request), prefix, is_own));
+        // Nobody waits for the node's own reads, and their bytes have a budget.
+        let Some(delay) = self.hedge_delay(request).filter(|_| !is_own) else { return first.await };
+        let waited = self.reactor.timeout(delay, first.as_mut()).await;
+        if let Ok(answer) = waited {
+            return answer;
+        }
+        let now = self.reactor.clock().now();
+        if !self.health.is_at_ease(prefix, now) || !self.health.may_repeat(prefix) {
+            return first.await;
+        }
+        self.counters.origin_event(OriginEvent::Hedge);
+        let mut second = pin!(self.once(copy(request), prefix, is_own));
+        // In a fixed order, so that a simulated run can be repeated.
+        tokio::select! {
+            biased;
+            answer = first.as_mut() => if is_good(&answer) { answer } else { second.await },
+            answer = second.as_mut() => {
+                if !is_good(&answer) {
+                    return first.await;
+                }
+                self.counters.origin_event(OriginEvent::HedgeWon);
+                answer
+            }
+        }
+    }
+
+    fn hedge_delay(&self, request: &OriginRequest) -> Option<Duration> {
+        if !self.patience.hedges || request.key.is_none() {
+            return None;
+        }
+        let slow = self.health.slow_first_byte()?;
+        let delay = slow.max(HEDGE_DELAY_MIN);
+        (delay < self.patience.first_byte).then_some(delay)
+    }
+
+    /// Asks once, if the breaker lets it through.
+    async fn once(&self, request: OriginRequest, prefix: &Prefix, is_own: bool) -> OriginResult {
+        let is_read = is_read(&request);
+        let now = self.reactor.clock().now();
+        let pass = self.health.admit(prefix, now).map_err(|retry_after| OriginError::Resting {
+            retry_after_s: retry_after.as_secs() + 1,
+        })?;
+        let is_timed = is_read && request.key.is_some();
+        let mut under_way = UnderWay {
+            source: self,
+            prefix,
+            pass: Some(pass),
+            asked_at: now,
+            is_timed,
+            is_own,
+            was_queued: false,
+        };
+        let method = request.method.clone();
+        let mut answer = if is_read {
+            self.first_byte(request, &mut under_way.was_queued).await
+        } else {
+            self.port.ask(request).await
+        };
+        if let Ok(answer @ OriginAnswer { status: 400.., .. }) = &mut answer {
+            let _ = self.reactor.timeout(ERROR_CODE_TIME_MAX, answer.read_error_code()).await;
+            if matches!(answer.status, 429 | 503) {
+                let wait = retry_after(&answer.headers).unwrap_or(SLOW_DOWN_TIME);
+                self.health.slow_down(prefix, self.reactor.clock().now().after(wait));
+            }
+        }
+        under_way.end(&answer, &method, is_read);
+        answer
+    }
+
+    /// Waits for the head of a read's response. Sets `was_queued` if the read spent a quarter of its time limit in this
+    /// node's queue.
+    async fn first_byte(&self, request: OriginRequest, was_queued: &mut bool) -> OriginResult {
+        let (limit, dequeued) = (self.first_byte_limit(&request), Dequeued::default());
+        let deadline = self.reactor.clock().now().after(limit);
+        let mut response = pin!(self.port.ask_tracked(request, dequeued.clone()));
+        if let Ok(response) = self.reactor.timeout(limit / 4, response.as_mut()).await {
+            return response;
+        }
+        *was_queued = !dequeued.get();
+        let rest = deadline.since(self.reactor.clock().now());
+        let response = self.reactor.timeout(rest, response).await;
+        response.unwrap_or_else(|_| Err(silence("its answer was waited for", limit)))
+    }
+
+    fn first_byte_limit(&self, request: &OriginRequest) -> Duration {
+        match request.key {
+            Some(_) => self.patience.first_byte,
+            None => self.patience.first_byte.max(LISTING_FIRST_BYTE_TIME_MAX),
+        }
+    }
+
+    /// How long to wait before a read is asked again; `None` where its outcome stands.
+    fn pause_before_repeating(
+        &self,
+        method: &Method,
+        prefix: &Prefix,
+        outcome: &OriginResult,
+        tries: u32,
+    ) -> Option<Duration> {
+        let (asked_wait, is_slow_down) = match outcome {
+            Err(OriginError::Unreachable { .. } | OriginError::Broken { .. }) => (None, false),
+            Err(_) => return None,
+            Ok(answer) => match answer.status {
+                500 | 502 | 504 => (None, false),
+                429 | 503 => (retry_after(&answer.headers), true),
+                _ => return None,
+            },
+        };
+        if tries >= READ_TRIES_MAX || asked_wait.is_some_and(|wait| wait > RETRY_AFTER_WAIT_MAX) {
+            return None;
+        }
+        let may_repeat = match outcome {
+            Ok(answer) if may_be_throttled(method, answer) => {
+                self.health.may_repeat_throttled(prefix)
+            }
+            _ => self.health.may_repeat(prefix),
+        };
+        if !may_repeat {
+            self.counters.origin_event(OriginEvent::RetryRefused);
+            return None;
+        }
+        let pause = backoff(&mut self.rng.borrow_mut(), tries, is_slow_down);
+        Some(pause.max(asked_wait.unwrap_or_default()))
+    }
+
+    fn settle(&self, prefix: &Prefix, ending: Ending, cause: &dyn std::fmt::Display) {
+        let now = self.reactor.clock().now();
+        let transition = self.health.settle(prefix, ending, now, &mut self.rng.borrow_mut());
+        let bucket = &*prefix.bucket;
+        match transition {
+            Some(Transition::Origin(Change::Opened)) => {
+                self.counters.origin_event(OriginEvent::BreakerOpened);
+                tracing::warn!(
+                    bucket_group = self.bucket_group,
+                    "the origin fails and is left alone for a while: {cause}; what is cached is \
+                     served, everything else is answered 503 until it recovers"
+                );
+            }
+            Some(Transition::Origin(Change::Closed)) => {
+                self.counters.origin_event(OriginEvent::BreakerClosed);
+                tracing::warn!(bucket_group = self.bucket_group, "the origin answers again");
+            }
+            Some(Transition::Folder(Change::Opened, folder)) => tracing::warn!(
+                bucket,
+                prefix = folder,
+                "origin requests under this prefix keep failing: {cause}; they get 503 until it \
+                 recovers, and other requests are not affected"
+            ),
+            Some(Transition::Folder(Change::Closed, folder)) => {
+                tracing::warn!(
+                    bucket,
+                    prefix = folder,
+                    "origin requests under this prefix succeed again"
+                );
+            }
+            None => {}
+        }
+    }
+}
+
+impl UnderWay<'_> {
+    fn end(mut self, answer: &OriginResult, method: &Method, is_read: bool) {
+        let Some(pass) = self.pass.take() else { return };
+        let source = self.source;
+        let verdict = match answer {
+            // An origin that throttles is working.
+            Ok(answer) if answer.is_throttled() => Verdict::Well,
+            Ok(answer) if may_be_throttled(method, answer) => Verdict::Neutral,
+            Ok(answer) if is_failure(answer.status) => {
+                // A write that fails may be the write's own fault.
+                if is_read && !self.is_own { Verdict::Ill } else { Verdict::Neutral }
+            }
+            Ok(_) => {
+                if self.is_timed {
+                    let waited = source.reactor.clock().now().since(self.asked_at);
+                    source.health.note_first_byte(waited);
+                }
+                Verdict::Well
+            }
+            Err(_) if self.is_own => Verdict::Neutral,
+            Err(OriginError::TimedOut { .. }) if self.was_queued => Verdict::Neutral,
+            Err(error) => verdict_on(error),
+        };
+        let ending = Ending { pass, verdict, has_response: answer.is_ok() };
+        match answer {
+            Ok(answer) => {
+                source.settle(self.prefix, ending, &format_args!("it answers {}", answer.status))
+            }
+            Err(error) => source.settle(self.prefix, ending, error),
+        }
+    }
+}
+
+impl Drop for UnderWay<'_> {
+    fn drop(&mut self) {
+        if let Some(pass) = self.pass.take() {
+            if self.is_timed {
+                let waited = self.source.reactor.clock().now().since(self.asked_at);
+                self.source.health.note_first_byte_given_up(waited);
+            }
+            let ending = Ending { pass, verdict: Verdict::Neutral, has_response: false };
+            self.source.settle(self.prefix, ending, &"");
+        }
+    }
+}
+
+impl Source for OriginSource {
+    fn ask<'a>(&'a self, question: &'a Question<'a>) -> Asking<'a> {
+        Box::pin(async move {
+            let answer = self.ask_for(request_for(question), question.is_own).await?;
+            if answer.status == 304 && matches!(question.condition, Condition::IfChanged(_)) {
+                return Ok(Reply::Unchanged);
+            }
+            Ok(self.read(question, answer))
+        })
+    }
+}
+
+impl OriginSource {
+    fn read(&self, question: &Question<'_>, answer: OriginAnswer) -> Reply {
+        let asked = Asked { range: question.range.is_some(), head: question.facts_only };
+        let subject = &question.subject;
+        match learn(&self.geometry, subject, asked, answer.status, &answer.headers) {
+            Ok(learned) if is_as_asked(question, &answer, &learned) => Reply::Proven(Proven {
+                mapping: learned.mapping,
+                range: learned.body,
+                body: answer.body,
+            }),
+            Ok(_) | Err(_) => Reply::Other(answer),
+        }
+    }
+}
+
+/// Whether a part is the one that was asked for. One that is another says so without a mistake, or
+/// names its own place wrongly; nobody can tell.
+fn is_as_asked(question: &Question<'_>, answer: &OriginAnswer, learned: &Learned) -> bool {
+    let Some(range) = question.range else { return true };
+    answer.status != 206
+        || RangeForm::Single(range).resolve(learned.mapping.length) == Resolved::Slice(learned.body)
+}
+
+/// The request that puts a question. The checksum mode is always asked for, so that the answer's
+/// mapping can serve every later reader.
+fn request_for(question: &Question<'_>) -> OriginRequest {
+    let mut headers = HeaderMap::new();
+    headers.insert(CHECKSUM_MODE, HeaderValue::from_static("ENABLED"));
+    let range = question.range.map(range_value);
+    let (condition, etag) = match question.condition {
+        Condition::None => (IF_MATCH, None),
+        Condition::IfChanged(etag) => (IF_NONE_MATCH, Some(etag)),
+        Condition::IfSame(etag) => (IF_MATCH, Some(etag)),
+    };
+    let etag = etag.filter(|_| condition != IF_MATCH || !Mutation::ResumeUnmatched.is_planted());
+    put(&mut headers, RANGE, range.as_deref());
+    put(&mut headers, condition, etag);
+    let method = if question.facts_only { Method::HEAD } else { Method::GET };
+    object_request(method, question.subject.name, question.signer.clone(), headers)
+}
+
+fn put(headers: &mut HeaderMap, name: HeaderName, value: Option<&str>) {
+    if let Some(value) = value.and_then(|value| HeaderValue::from_str(value).ok()) {
+        headers.insert(name, value);
+    }
+}
+
+fn range_value(range: SingleRange) -> String {
+    match range {
+        SingleRange::FromTo { first, last } => format!("bytes={first}-{last}"),
+        SingleRange::From { first } => format!("bytes={first}-"),
+        SingleRange::Last { length } => format!("bytes=-{length}"),
+    }
+}
+
+fn is_read(request: &OriginRequest) -> bool {
+    matches!(request.method, Method::GET | Method::HEAD)
+        && matches!(request.body, RequestBody::Empty)
+}
+
+/// The same read again.
+fn copy(request: &OriginRequest) -> OriginRequest {
+    OriginRequest {
+        method: request.method.clone(),
+        bucket: request.bucket.clone(),
+        key: request.key.clone(),
+        path_raw: request.path_raw.clone(),
+        query_raw: request.query_raw.clone(),
+        signer: request.signer.clone(),
+        headers: request.headers.clone(),
+        body: RequestBody::Empty,
+    }
+}
+
+fn is_good(answer: &OriginResult) -> bool {
+    answer.as_ref().is_ok_and(|answer| !is_failure(answer.status))
+}
+
+/// Whether a status says that the origin does not do its work now, because it fails or throttles.
+pub fn is_failure(status: u16) -> bool {
+    matches!(status, 429 | 500 | 502..=504)
+}
+
+/// The response to a HEAD has no body, so its 503 may be `SlowDown` as well as an outage.
+fn may_be_throttled(method: &Method, answer: &OriginAnswer) -> bool {
+    answer.is_throttled() || (answer.status == 503 && method == Method::HEAD)
+}
+
+fn verdict_on(error: &OriginError) -> Verdict {
+    match error {
+        OriginError::Unreachable { .. } | OriginError::Broken { .. } => Verdict::Ill,
+        OriginError::TimedOut { .. } => Verdict::Silent,
+        OriginError::BodyAborted
+        | OriginError::Busy
+        | OriginError::Credentials { .. }
+        | OriginError::Resting { .. }
+        | OriginError::Closed => Verdict::Neutral,
+    }
+}
+
+fn silence(step: &'static str, waited: Duration) -> OriginError {
+    OriginError::TimedOut { origin: "of this node".to_owned(), step, waited }
+}

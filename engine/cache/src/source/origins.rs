@@ -1,0 +1,46 @@
+//! A node's origins, as one shard asks them. Each has its own port, circuit breaker, retry budget and
+//! latency estimate: one that fails does not affect the buckets of the others.
+
+use bytes::Bytes;
+use nilas_origin::{AnswerBody, OriginError, OriginRequest, OriginResult, Routes};
+
+use super::{Asking, OriginSource, Question, Source};
+
+/// One source for each origin.
+pub struct Origins {
+    routes: Routes,
+    sources: Vec<OriginSource>,
+}
+
+impl Origins {
+    /// `sources` are in the order in which `routes` numbers them.
+    pub fn new(routes: Routes, sources: Vec<OriginSource>) -> Origins {
+        Origins { routes, sources }
+    }
+
+    /// The origin of a bucket.
+    pub fn of(&self, bucket: &str) -> &OriginSource {
+        &self.sources[self.routes.origin_of(bucket)]
+    }
+
+    /// See [`OriginSource::ask`].
+    pub fn ask(&self, request: OriginRequest) -> impl Future<Output = OriginResult> {
+        self.of(&request.bucket).ask(request)
+    }
+
+    /// See [`OriginSource::next`]; the time-out is the same for every origin.
+    pub async fn next(&self, body: &mut AnswerBody) -> Option<Result<Bytes, OriginError>> {
+        self.sources[0].next(body).await
+    }
+
+    /// Memory reserved for response bodies in flight, over all shards and origins.
+    pub fn reserved_bytes(&self) -> u64 {
+        self.sources.iter().map(OriginSource::reserved_bytes).sum()
+    }
+}
+
+impl Source for Origins {
+    fn ask<'a>(&'a self, question: &'a Question<'a>) -> Asking<'a> {
+        Source::ask(self.of(&question.subject.name.bucket), question)
+    }
+}

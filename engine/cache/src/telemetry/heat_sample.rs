@@ -1,0 +1,57 @@
+//! Clients' reads on their way to the heat ledger. All that a GET does for heat is one push into its shard's bounded
+//! queue: no allocation, no lock, no lookup. A sample that finds the queue full is dropped and counted.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use crossbeam_queue::ArrayQueue;
+use nilas_base::{ByteRange, ShardId};
+
+use crate::object::identity::ObjectName;
+
+/// One read.
+pub type HeatSample = (Arc<ObjectName>, ByteRange);
+
+/// What a place in a queue takes.
+pub const SAMPLE_BYTES: u64 = size_of::<(usize, HeatSample)>() as u64;
+
+/// A queue for each shard, or none where no heat is kept; clones are the same.
+#[derive(Clone, Default)]
+pub struct HeatSamples(Arc<[Queue]>);
+
+struct Queue {
+    samples: ArrayQueue<HeatSample>,
+    dropped: AtomicU64,
+}
+
+impl HeatSamples {
+    /// Queues of `samples_max` each.
+    pub fn new(shards: u16, samples_max: usize) -> HeatSamples {
+        let queue = |_| Queue { samples: ArrayQueue::new(samples_max), dropped: 0.into() };
+        HeatSamples((0..shards).map(queue).collect())
+    }
+
+    /// Notes a read; never waits.
+    pub(crate) fn note(&self, shard: ShardId, name: &Arc<ObjectName>, range: ByteRange) {
+        if let Some(queue) = self.0.get(usize::from(shard.0))
+            && queue.samples.push((Arc::clone(name), range)).is_err()
+        {
+            queue.dropped.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    /// Takes what waits now; what comes meanwhile stays, so that this ends.
+    pub fn drain(&self) -> impl Iterator<Item = HeatSample> {
+        self.0.iter().flat_map(|it| (0..it.samples.len()).map_while(|_| it.samples.pop()))
+    }
+
+    /// Whether none waits.
+    pub fn is_empty(&self) -> bool {
+        self.0.iter().all(|queue| queue.samples.is_empty())
+    }
+
+    /// How many were dropped so far.
+    pub fn dropped(&self) -> u64 {
+        self.0.iter().map(|queue| queue.dropped.load(Ordering::Relaxed)).sum()
+    }
+}

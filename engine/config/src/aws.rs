@@ -1,0 +1,158 @@
+//! Regions and S3 endpoints that are not configured, taken from where the AWS SDKs take them. They
+//! become settings like any other, so that the effective configuration shows them with their source.
+
+use std::net::{IpAddr, SocketAddr};
+
+use nilas_origin::{AwsHost, DEFAULT_REGION, Endpoint, S3Variant};
+
+use super::key::{BUCKET_GROUPS, CATALOGS};
+use super::{ConfigError, KeyIndex, SettingId, Settings, Source, Value};
+
+/// Fills in every S3 origin and every catalog that signs with SigV4.
+pub(super) fn fill(
+    settings: &mut Settings,
+    variables: &[(String, String)],
+    errors: &mut Vec<ConfigError>,
+) {
+    let groups = (0..settings.items(BUCKET_GROUPS)).map(|item| (BUCKET_GROUPS, item));
+    let catalogs = (0..settings.items(CATALOGS)).map(|item| (CATALOGS, item));
+    for (section, item) in std::iter::once(("origin", 0)).chain(groups).chain(catalogs) {
+        let mut service = Service { settings, variables, section, item };
+        let filled = match section {
+            CATALOGS if service.text("auth") == Some("sigv4") => service.fill_region("url"),
+            "origin" | BUCKET_GROUPS if service.text("kind") == Some("s3") => service.fill_s3(),
+            _ => Ok(()),
+        };
+        errors.extend(filled.err().filter(|error| !errors.contains(error)));
+    }
+}
+
+/// One origin or catalog.
+struct Service<'a> {
+    settings: &'a mut Settings,
+    variables: &'a [(String, String)],
+    section: &'static str,
+    item: usize,
+}
+
+impl Service<'_> {
+    fn fill_s3(&mut self) -> Result<(), ConfigError> {
+        if !self.is_set("endpoint") && !self.is_true("AWS_IGNORE_CONFIGURED_ENDPOINT_URLS") {
+            self.take_variable("endpoint", ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"])?;
+            self.refuse_own_address()?;
+        }
+        self.fill_region("endpoint")?;
+        if self.is_set("endpoint") {
+            return Ok(());
+        }
+        let variant = S3Variant {
+            is_fips: self.is_true("AWS_USE_FIPS_ENDPOINT"),
+            is_dual_stack: self.is_true("AWS_USE_DUALSTACK_ENDPOINT"),
+        };
+        let region = self.text("region").expect("it was filled in");
+        let host = variant.host(region).ok_or_else(|| ConfigError::Conflict {
+            problem: format!("{} is not a region of AWS", self.describe("region")),
+            cure: format!(
+                "name one, such as \"eu-central-1\", or set {} for another store",
+                self.id("endpoint").dotted()
+            ),
+        })?;
+        self.set("endpoint", format!("https://{host}"));
+        Ok(())
+    }
+
+    /// The setting, else the region in the host of the key `address`, else the environment's.
+    fn fill_region(&mut self, address: &str) -> Result<(), ConfigError> {
+        if self.is_set("region") {
+            return Ok(());
+        }
+        let endpoint = self.endpoint(address);
+        match endpoint.as_ref().and_then(|it| AwsHost::parse(it.host())?.region()) {
+            Some(region) => self.set("region", region.to_owned()),
+            None => self.take_variable("region", ["AWS_REGION", "AWS_DEFAULT_REGION"])?,
+        }
+        // `aws-global` is the SDKs' name for the global endpoint.
+        if matches!(self.text("region"), None | Some("aws-global")) {
+            self.set("region", DEFAULT_REGION.to_owned());
+        }
+        Ok(())
+    }
+
+    /// A shell that is set up for the node's clients names the node in `AWS_ENDPOINT_URL`.
+    fn refuse_own_address(&self) -> Result<(), ConfigError> {
+        let listen = self.settings.named("server", "listen").map(|it| &it.value);
+        match (listen, self.endpoint("endpoint")) {
+            (Some(Value::Address(listen)), Some(endpoint)) if reaches(&endpoint, *listen) => {
+                Err(ConfigError::Conflict {
+                    problem: format!("{} is this node's own address", self.describe("endpoint")),
+                    cure: format!("unset the variable, or set {}", self.id("endpoint").dotted()),
+                })
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn take_variable(&mut self, key: &str, names: [&str; 2]) -> Result<(), ConfigError> {
+        let found = names.into_iter().find_map(|name| Some((name, self.variable(name)?)));
+        let Some((name, text)) = found else { return Ok(()) };
+        let (id, source) = (self.id(key), Source::Variable(name.to_owned()));
+        let value = id.key.key().kind.parse_text(text).map_err(|it| source.refusal(id, it))?;
+        self.settings.set(id, value, source);
+        Ok(())
+    }
+
+    /// An empty variable counts as unset.
+    fn variable(&self, name: &str) -> Option<&str> {
+        let (_, value) = self.variables.iter().find(|(other, _)| other == name)?;
+        Some(value.trim()).filter(|value| !value.is_empty())
+    }
+
+    fn is_true(&self, name: &str) -> bool {
+        self.variable(name).is_some_and(|value| value.eq_ignore_ascii_case("true"))
+    }
+
+    fn id(&self, key: &str) -> SettingId {
+        let key = KeyIndex::find(self.section, key).expect("the table has this key");
+        SettingId { item: self.item, key }
+    }
+
+    fn is_set(&self, key: &str) -> bool {
+        self.settings.get(self.id(key)).is_some_and(|it| it.source != Source::Default)
+    }
+
+    fn text(&self, key: &str) -> Option<&str> {
+        match &self.settings.get(self.id(key))?.value {
+            Value::Text(text) => Some(text),
+            _ => None,
+        }
+    }
+
+    fn endpoint(&self, key: &str) -> Option<Endpoint> {
+        let without_path: Vec<&str> = self.text(key)?.split('/').take(3).collect();
+        Endpoint::parse(&without_path.join("/")).ok()
+    }
+
+    fn set(&mut self, key: &str, text: String) {
+        self.settings.set(self.id(key), Value::Text(text), Source::Default);
+    }
+
+    fn describe(&self, key: &str) -> String {
+        let setting = self.settings.get(self.id(key)).expect("only what is set is described");
+        let value = super::effective::toml_value(&setting.value);
+        format!("{} = {value} ({})", self.id(key).dotted(), setting.source)
+    }
+}
+
+fn reaches(endpoint: &Endpoint, listen: SocketAddr) -> bool {
+    let is_own_host = match endpoint.host().parse::<IpAddr>() {
+        Ok(ip) => ip == listen.ip() || (ip.is_loopback() && listen.ip().is_unspecified()),
+        Err(_) => {
+            endpoint.host() == "localhost"
+                && (listen.ip().is_loopback() || listen.ip().is_unspecified())
+        }
+    };
+    is_own_host && endpoint.port() == listen.port()
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,67 @@
+//! The `proxy_` keys of a catalog, and the combinations in which a proxy would grant more than the catalog and the
+//! origin do.
+
+use nilas_tables::catalog::{ProofSource, ProxySettings};
+
+use crate::error::ConfigError;
+use crate::item::Item;
+use crate::kind::Value;
+use crate::setting::Settings;
+
+/// Every holder of a session can test guesses of the secret offline.
+const SESSION_SECRET_BYTES_MIN: usize = 32;
+
+impl Item<'_> {
+    pub(super) fn proxy(&self, proof: &ProofSource) -> Result<Option<ProxySettings>, ConfigError> {
+        let Some(&Value::Address(listen)) = self.value("proxy_listen") else {
+            let keys = ["proxy_s3_endpoint", "proxy_ttl", "proxy_memory_bytes"];
+            let Some(idle) = keys.iter().find(|name| self.is_set(name)) else { return Ok(None) };
+            return Err(self
+                .wrong(&format!("{idle}, but no proxy"), "set proxy_listen, or remove that key"));
+        };
+        if !listen.ip().is_loopback() && matches!(proof, ProofSource::None) {
+            let problem = "a proxy_listen beyond loopback for a catalog without authentication";
+            return Err(
+                self.wrong(problem, "listen on 127.0.0.1, or enable authentication at the catalog")
+            );
+        }
+        let s3_endpoint = self.text("proxy_s3_endpoint");
+        let kind = self.settings.named("origin", "kind").map(|setting| &setting.value);
+        if s3_endpoint.is_some() && !matches!(kind, Some(Value::Text(kind)) if kind == "s3") {
+            let problem = "proxy_s3_endpoint, but only an S3 origin can check vended credentials";
+            return Err(self.wrong(
+                problem,
+                "set origin.kind = \"s3\", or remove it, and give engines a key of this node",
+            ));
+        }
+        if s3_endpoint.as_ref().is_some_and(|url| is_http_to_tls_port(self.settings, url)) {
+            let problem = "an http:// proxy_s3_endpoint, but with [tls] that port accepts only TLS";
+            return Err(self.wrong(problem, "change it to https://"));
+        }
+        let (ttl, memory_bytes) = (self.duration("proxy_ttl"), self.number("proxy_memory_bytes"));
+        Ok(Some(ProxySettings { listen, ttl, memory_bytes, s3_endpoint }))
+    }
+}
+
+/// Another port may be that of a sidecar that adds TLS.
+fn is_http_to_tls_port(settings: &Settings, url: &str) -> bool {
+    let listen = settings.named("server", "listen").map(|setting| &setting.value);
+    let (Some(Value::Address(listen)), Ok(url)) = (listen, url.parse::<http::Uri>()) else {
+        return false;
+    };
+    settings.named("tls", "certificate").is_some()
+        && url.scheme_str() == Some("http")
+        && url.port_u16().unwrap_or(80) == listen.port()
+}
+
+pub(super) fn check_session_secret(settings: &Settings) -> Option<ConfigError> {
+    let Value::Secret(secret) = &settings.named("auth", "session_secret")?.value else {
+        return None;
+    };
+    (secret.expose().len() < SESSION_SECRET_BYTES_MIN).then(|| ConfigError::Conflict {
+        problem: format!(
+            "auth.session_secret has fewer than {SESSION_SECRET_BYTES_MIN} characters"
+        ),
+        cure: "generate one with `openssl rand -hex 32`".to_owned(),
+    })
+}

@@ -1,0 +1,103 @@
+//! Which keys a running node can change, and the configuration that results from a reload: new
+//! values for those keys, the old ones for the rest. Applying it is `nilas_engine::reload`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+
+use super::key::{BUCKET_GROUPS, CREDENTIALS};
+use super::{
+    Config, ConfigErrors, Inputs, Key, KeyIndex, SettingId, Settings, Value, build, effective,
+};
+
+impl Key {
+    /// Whether a reload applies a change of it.
+    pub fn is_reloadable(&self) -> bool {
+        let name = self.name.trim_end_matches("_file");
+        match self.section {
+            CREDENTIALS => true,
+            "server" => name == "admin_token" || name.starts_with("drain_"),
+            "tls" => matches!(name, "certificate" | "private_key"),
+            "origin" | BUCKET_GROUPS => {
+                matches!(name, "access_key" | "secret_key" | "session_token")
+            }
+            "tables" => name == "bytes_per_second",
+            "limits" => CLIENT_LIMITS.contains(&name),
+            "log" => name == "level",
+            _ => false,
+        }
+    }
+}
+
+const CLIENT_LIMITS: [&str; 6] = [
+    "connections_per_shard_max",
+    "header_timeout",
+    "body_idle_timeout",
+    "send_idle_timeout",
+    "send_stall_max",
+    "keep_alive_idle",
+];
+
+impl Config {
+    /// This configuration with every value of `wanted` that can change at run time, validated again.
+    pub fn reloaded(&self, wanted: &Config, inputs: &Inputs) -> Result<Config, ConfigErrors> {
+        let (old, new) = (&self.settings, &wanted.settings);
+        let mut merged = Settings::default();
+        for id in ids(old, new) {
+            let takes_new = value(old, id) == value(new, id) || can_change(id, old, new);
+            if let Some(setting) = if takes_new { new.get(id) } else { old.get(id) } {
+                merged.set(id, setting.value.clone(), setting.source.clone());
+            }
+        }
+        build::config(merged, inputs)
+    }
+
+    /// The keys whose values differ in `other`, each with its value there, secrets hidden.
+    pub fn differences(&self, other: &Config) -> BTreeMap<String, serde_json::Value> {
+        let (old, new) = (&self.settings, &other.settings);
+        let changed = ids(old, new).into_iter().filter(|id| value(old, *id) != value(new, *id));
+        changed.map(|id| (id.dotted(), value(new, id).map(effective::json_value).into())).collect()
+    }
+
+    /// The configuration file and the secret files that it was read from.
+    pub fn files(&self, inputs: &Inputs) -> Vec<PathBuf> {
+        let secrets = self.settings.iter().filter_map(|(id, setting)| match &setting.value {
+            Value::Path(path)
+                if id.key.key().is_value_file || id.key.key().section == CREDENTIALS =>
+            {
+                Some(path.clone())
+            }
+            _ => None,
+        });
+        let flag = super::flag::parse(&inputs.arguments, &mut Vec::new()).file;
+        secrets.chain(super::file_path(inputs, flag)).collect()
+    }
+}
+
+fn can_change(id: SettingId, old: &Settings, new: &Settings) -> bool {
+    let key = id.key.key();
+    let siblings = |name: &str| {
+        let sibling = KeyIndex::find(key.section, name).map(|key| SettingId { key, ..id });
+        [old, new].map(|settings| value(settings, sibling?))
+    };
+    let stays_set = |name| siblings(name).iter().all(Option::is_some);
+    let is_same = |name| matches!(siblings(name), [old, new] if old == new);
+    key.is_reloadable()
+        && match key.section {
+            // A truncated file must not open the admin port.
+            "server" if key.name.starts_with("admin_token") => siblings("admin_token")[1].is_some(),
+            "tls" => stays_set("certificate"),
+            // Keys that were written for another origin must not be sent to the running one.
+            "origin" | BUCKET_GROUPS => {
+                stays_set("access_key") && is_same("endpoint") && is_same("buckets")
+            }
+            _ => true,
+        }
+}
+
+fn ids(old: &Settings, new: &Settings) -> BTreeSet<SettingId> {
+    old.iter().chain(new.iter()).map(|(id, _)| *id).collect()
+}
+
+fn value(settings: &Settings, id: SettingId) -> Option<&Value> {
+    settings.get(id).map(|setting| &setting.value)
+}

@@ -1,0 +1,68 @@
+//! From settings to an origin, wrapped as it is used: counted, and slowed where that is asked for.
+
+use std::sync::Arc;
+
+use nilas_base::Clock;
+
+use super::cloud::CloudOrigin;
+use super::router::{Member, Router};
+use super::{
+    Latency, LocalDirectory, Observed, Origin, OriginSettings, Routes, S3Relay, VendedKeys,
+};
+use crate::BucketGroup;
+
+/// Why there is no origin: the cause and the cure, in one sentence.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct OriginSetupError(String);
+
+/// Makes the configured origins, as one. A directory must be there and writable; an S3 endpoint
+/// is not asked yet, see [`Origin::probe`]. What it is read with in the node's own name may be lent.
+pub fn build(
+    default: &OriginSettings,
+    groups: &[BucketGroup],
+    clock: &Clock,
+    lent: &VendedKeys,
+) -> Result<Arc<dyn Origin>, OriginSetupError> {
+    let member = |settings: &OriginSettings| {
+        let is_s3 = matches!(settings, OriginSettings::S3(_));
+        build_one(settings, clock, lent).map(|origin| Member { origin, is_s3 })
+    };
+    let mut members = vec![member(default)?];
+    for (number, group) in groups.iter().enumerate() {
+        let placed = |error| OriginSetupError(format!("bucket_group.{number}: {error}"));
+        members.push(member(&group.origin).map_err(placed)?);
+    }
+    let origin: Arc<dyn Origin> = match &members[..] {
+        [only] => Arc::clone(&only.origin),
+        _ => Arc::new(Router { routes: Routes::new(groups), members, clock: clock.clone() }),
+    };
+    Ok(Arc::new(Observed::new(origin, clock.clone())))
+}
+
+/// Makes one origin, without counters.
+pub fn build_one(
+    settings: &OriginSettings,
+    clock: &Clock,
+    lent: &VendedKeys,
+) -> Result<Arc<dyn Origin>, OriginSetupError> {
+    let origin: Arc<dyn Origin> = match settings {
+        OriginSettings::S3(settings) => {
+            let relay = S3Relay::new(settings, clock.clone()).map_err(OriginSetupError)?;
+            Arc::new(relay.with_lent(lent.clone()))
+        }
+        OriginSettings::Cloud(settings) => {
+            Arc::new(CloudOrigin::new(settings, clock.clone()).map_err(OriginSetupError)?)
+        }
+        OriginSettings::LocalDirectory(settings) => {
+            let directory = LocalDirectory::open(&settings.path, clock.clone());
+            let directory = Arc::new(directory.map_err(OriginSetupError)?);
+            if settings.first_byte_latency.is_zero() {
+                directory
+            } else {
+                Arc::new(Latency::new(directory, settings.first_byte_latency))
+            }
+        }
+    };
+    Ok(origin)
+}

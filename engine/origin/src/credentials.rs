@@ -1,0 +1,97 @@
+//! The node's own AWS credentials: given in the configuration, loaded from one source of AWS's
+//! default chain, or none. `chain` selects the source, `fetch` gets a key from it, and `renewal`
+//! keeps that key current. `Debug` never shows a secret.
+
+mod chain;
+mod environment;
+mod fetch;
+mod ini;
+mod process;
+mod profiles;
+mod renewal;
+mod send;
+mod sts;
+
+use std::sync::{Arc, RwLock};
+
+use nilas_base::Clock;
+use reqsign_core::Context;
+
+use self::chain::Chain;
+use self::environment::Environment;
+use self::fetch::Fetcher;
+use self::renewal::Renewal;
+pub(super) use self::send::CredentialSend;
+use super::CredentialSource;
+use super::s3_relay::Connector;
+use super::signer::SigningKey;
+
+/// Provides the current signing key.
+#[derive(Debug)]
+pub enum Credentials {
+    /// A key from the configuration; a reload can replace it.
+    Fixed(RwLock<Arc<SigningKey>>),
+    /// Temporary keys that are renewed before they expire.
+    Renewed(Renewal),
+    /// Requests are not signed.
+    Anonymous,
+}
+
+impl Credentials {
+    /// Credentials from this source; nothing is read before the first use. STS is called in `region`
+    /// unless the environment or the profile names one.
+    pub fn new(
+        source: &CredentialSource,
+        region: &str,
+        connector: Connector,
+        clock: Clock,
+    ) -> Credentials {
+        match source.clone() {
+            CredentialSource::Anonymous => Credentials::Anonymous,
+            CredentialSource::Keys { access_key, secret_key, session_token } => {
+                let key = SigningKey { access_key, secret_key, session_token };
+                Credentials::Fixed(RwLock::new(Arc::new(key)))
+            }
+            CredentialSource::Default { profile } => {
+                let chain = Chain::new(Environment::of_process(), profile, region);
+                let send = CredentialSend::new(connector);
+                let fetcher = Fetcher {
+                    metadata: Context::new().with_http_send(send.clone().direct()),
+                    sts: Context::new().with_http_send(send),
+                    clock: clock.clone(),
+                };
+                Credentials::Renewed(Renewal::new(chain, fetcher, clock))
+            }
+        }
+    }
+
+    /// Replaces static keys by other static keys.
+    pub(crate) fn rotate(&self, source: &CredentialSource) {
+        if let Credentials::Fixed(current) = self
+            && let CredentialSource::Keys { access_key, secret_key, session_token } = source.clone()
+        {
+            let key = SigningKey { access_key, secret_key, session_token };
+            *current.write().expect("no holder panics") = Arc::new(key);
+        }
+    }
+
+    /// The key to sign with now; none where requests go unsigned. The error names the source that failed.
+    pub async fn key(&self) -> Result<Option<Arc<SigningKey>>, String> {
+        match self {
+            Credentials::Fixed(key) => Ok(Some(key.read().expect("no holder panics").clone())),
+            Credentials::Anonymous => Ok(None),
+            Credentials::Renewed(renewal) => renewal.key().await.map(Some),
+        }
+    }
+
+    /// Renews a key that the service has rejected as expired. Returns another key, if there is one.
+    pub async fn replace(&self, rejected: &SigningKey) -> Option<Arc<SigningKey>> {
+        if let Credentials::Renewed(renewal) = self {
+            renewal.force(rejected).await;
+        }
+        self.key().await.ok().flatten().filter(|key| **key != *rejected)
+    }
+}
+
+#[cfg(test)]
+mod tests;

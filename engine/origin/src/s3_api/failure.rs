@@ -1,0 +1,95 @@
+//! Why a request was not done: an S3 error, which is an answer, or an exchange that broke.
+
+use bytes::Bytes;
+use http::header::{CONTENT_LENGTH, CONTENT_TYPE};
+use http::{HeaderMap, HeaderValue};
+use nilas_net::{Code, S3Error};
+
+use crate::{AnswerBody, OriginAnswer, OriginError, OriginResult, Signer};
+
+/// Why not.
+#[derive(Debug)]
+pub enum Failure {
+    /// The answer is this error.
+    Refused(S3Error),
+    /// There is no answer.
+    Broken(OriginError),
+}
+
+/// What an operation comes to.
+pub type Outcome<T> = Result<T, Failure>;
+
+impl From<S3Error> for Failure {
+    fn from(error: S3Error) -> Failure {
+        Failure::Refused(error)
+    }
+}
+
+impl From<OriginError> for Failure {
+    fn from(error: OriginError) -> Failure {
+        Failure::Broken(error)
+    }
+}
+
+/// What this origin does not do; said, never passed over.
+pub fn not_implemented(what: &str) -> Failure {
+    let message = format!("this bucket's origin does not implement {what}");
+    Failure::Refused(S3Error::because(Code::NotImplemented, message))
+}
+
+/// An error with its default message.
+pub fn refused(code: Code) -> Failure {
+    Failure::Refused(S3Error::new(code))
+}
+
+/// An error that says what to change.
+pub fn refused_because(code: Code, message: impl Into<String>) -> Failure {
+    Failure::Refused(S3Error::because(code, message.into()))
+}
+
+/// Turns a refusal into the answer that carries it.
+pub fn settle(outcome: Outcome<OriginAnswer>, resource: &str, is_head: bool) -> OriginResult {
+    match outcome {
+        Ok(answer) => Ok(answer),
+        Err(Failure::Broken(error)) => Err(error),
+        Err(Failure::Refused(error)) => Ok(error_answer(&error, resource, is_head)),
+    }
+}
+
+fn error_answer(error: &S3Error, resource: &str, is_head: bool) -> OriginAnswer {
+    if error.status() == 304 {
+        return OriginAnswer::empty(304, HeaderMap::new());
+    }
+    let mut xml = Vec::new();
+    error.write_xml(resource, "local", &mut xml);
+    let mut answer = xml_answer(error.status(), xml.into());
+    if is_head {
+        answer.body = AnswerBody::empty();
+    }
+    answer
+}
+
+/// An answer with an XML body.
+pub fn xml_answer(status: u16, xml: Bytes) -> OriginAnswer {
+    let mut headers = HeaderMap::new();
+    headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/xml"));
+    headers.insert(CONTENT_LENGTH, HeaderValue::from(xml.len()));
+    let length = Some(xml.len() as u64);
+    OriginAnswer { status, headers, body: AnswerBody::whole(xml), length }
+}
+
+/// The code in an XML error body of S3, Azure or GCS.
+pub fn error_code(xml: &[u8]) -> Option<&str> {
+    let (_, rest) = xml.utf8_chunks().next()?.valid().split_once("<Code>")?;
+    let (code, _) = rest.split_once("</Code>")?;
+    code.bytes().all(|byte| byte.is_ascii_alphanumeric()).then_some(code)
+}
+
+/// Refuses a request that the origin is meant to authorise, at an origin that knows no S3 identities.
+pub fn require_node_identity(signer: &Signer) -> Outcome<()> {
+    let message = "This bucket's origin is not S3 and cannot authorise this request. Sign it with an access key \
+        of this node that has no origin_access_key.";
+    (*signer == Signer::Node)
+        .then_some(())
+        .ok_or_else(|| refused_because(Code::AccessDenied, message))
+}

@@ -1,0 +1,186 @@
+//! An origin that speaks S3. A request is re-signed under the origin's credentials and sent on as it
+//! came; the answer is passed back as it comes. Nothing is parsed that need not be. Bodies stream
+//! both ways, bounded; one that breaks off takes its connection with it, so that neither side can
+//! mistake it for a whole one.
+
+mod aws_host;
+mod client;
+mod connector;
+mod download;
+mod endpoint;
+mod environment;
+mod exchange;
+mod head;
+mod own_key;
+mod pool;
+mod probe;
+mod proxy;
+mod redirect;
+mod region;
+mod replay;
+mod sender;
+#[cfg(test)]
+mod tests;
+mod trust;
+mod upload;
+
+use std::sync::Arc;
+
+use http::Method;
+use nilas_base::Clock;
+use sha2::{Digest, Sha256};
+use tokio::sync::Semaphore;
+
+pub use aws_host::{AwsHost, DEFAULT_REGION, S3Variant, partition_domain};
+pub(super) use client::PooledClient;
+pub use connector::Connector;
+pub use endpoint::Endpoint;
+pub use environment::use_environment;
+pub(super) use exchange::Patience;
+pub use probe::s3_error_cure;
+pub use sender::{SendError, Sender};
+
+use self::exchange::Exchange;
+use self::pool::Pool;
+use self::region::Regions;
+use super::credentials::Credentials;
+use super::{
+    Addressing, BoxFuture, Origin, OriginAnswer, OriginError, OriginRequest, OriginResult,
+    OriginSettings, RequestBody, S3Settings, Signer, SigningKey, VendedKeys,
+};
+
+/// An S3 origin.
+#[derive(Debug)]
+pub struct S3Relay {
+    regions: Regions,
+    addressing: Addressing,
+    /// Counts bytes.
+    replay_memory: Arc<Semaphore>,
+    credentials: Credentials,
+    lent: VendedKeys,
+    pool: Arc<Pool>,
+    patience: Patience,
+    clock: Clock,
+}
+
+impl S3Relay {
+    /// The origin that `settings` describe. Nothing is connected yet; the error says what is wrong
+    /// with them.
+    pub fn new(settings: &S3Settings, clock: Clock) -> Result<S3Relay, String> {
+        let endpoint = Endpoint::parse(&settings.endpoint)?;
+        let connector = Connector::new(settings.ca_bundle.as_deref())?;
+        let credentials = Credentials::new(
+            &settings.credentials,
+            &settings.region,
+            connector.clone(),
+            clock.clone(),
+        );
+        Ok(S3Relay {
+            regions: Regions::new(endpoint, settings.region.clone()),
+            addressing: settings.addressing,
+            replay_memory: Arc::new(Semaphore::new(redirect::REPLAY_BYTES_MAX)),
+            credentials,
+            lent: VendedKeys::default(),
+            pool: Arc::new(Pool::new(connector, clock.clone())),
+            patience: Patience { write_first_byte: settings.write_timeout, ..Patience::default() },
+            clock,
+        })
+    }
+
+    /// The same, reading in the node's own name with what is lent, where something is.
+    pub fn with_lent(self, lent: VendedKeys) -> S3Relay {
+        S3Relay { lent, ..self }
+    }
+
+    /// The same, with other time-outs.
+    #[cfg(test)]
+    pub(super) fn with_patience(self, patience: Patience) -> S3Relay {
+        S3Relay { patience, ..self }
+    }
+
+    async fn relay(&self, mut request: OriginRequest) -> Result<OriginAnswer, OriginError> {
+        if let Some(lent) = self.lent_for(&request) {
+            return self.relay_lent(request, &lent).await;
+        }
+        let key = match &request.signer {
+            Signer::Node => return self.send_as_node(&mut request, self.own_key().await?).await,
+            Signer::Key(key) | Signer::Vended(key, _) => Some(Arc::clone(key)),
+            Signer::Nobody | Signer::AsSent => None,
+            Signer::WithTerms(_) => unreachable!("terms become headers when a request is built"),
+        };
+        self.send(&mut request, key.as_deref()).await
+    }
+
+    async fn own_key(&self) -> Result<Option<Arc<SigningKey>>, OriginError> {
+        let failed = |cause| OriginError::Credentials { origin: self.describe(), cause };
+        self.credentials.key().await.map_err(failed)
+    }
+
+    /// The key that is lent for a read of an object in the node's own name.
+    fn lent_for(&self, request: &OriginRequest) -> Option<Arc<SigningKey>> {
+        let is_read = matches!(request.method, Method::GET | Method::HEAD)
+            && matches!(request.body, RequestBody::Empty);
+        let key = request.key.as_deref().filter(|_| is_read && request.signer == Signer::Node)?;
+        self.lent.of(&request.bucket, key, self.clock.wall())
+    }
+
+    /// Reads with a key that is lent, and once more with the node's own where that one is refused: a catalog that
+    /// lends what is good for nothing costs a request, not the answer.
+    async fn relay_lent(
+        &self,
+        mut request: OriginRequest,
+        lent: &Arc<SigningKey>,
+    ) -> Result<OriginAnswer, OriginError> {
+        let mut answer = self.send(&mut request, Some(lent)).await?;
+        answer.read_error_code().await;
+        if !answer.is_denied() {
+            return Ok(answer);
+        }
+        // Nothing but what is lent may be known here.
+        let Ok(own) = self.own_key().await else { return Ok(answer) };
+        drop(answer);
+        let mut answer = self.send_as_node(&mut request, own).await?;
+        answer.read_error_code().await;
+        if !answer.is_denied() {
+            self.lent.refused(lent);
+        }
+        Ok(answer)
+    }
+
+    fn exchange(&self) -> Exchange<'_> {
+        Exchange { pool: &self.pool, patience: self.patience }
+    }
+}
+
+impl Origin for S3Relay {
+    fn handle(self: Arc<Self>, request: OriginRequest) -> BoxFuture<'static, OriginResult> {
+        Box::pin(async move { self.relay(request).await })
+    }
+
+    fn checks_keys(&self, _: &str) -> bool {
+        true
+    }
+
+    fn id(&self) -> [u8; 16] {
+        let endpoint = &self.regions.configured.endpoint;
+        let digest = Sha256::digest(format!("s3\n{endpoint}\n{:?}", self.addressing));
+        digest[..16].try_into().expect("a SHA-256 has 32 bytes")
+    }
+
+    fn describe(&self) -> String {
+        format!("S3 at {}", self.regions.configured.endpoint)
+    }
+
+    fn rotate_keys(&self, settings: &[&OriginSettings]) {
+        if let [OriginSettings::S3(settings)] = settings {
+            self.credentials.rotate(&settings.credentials);
+        }
+    }
+
+    fn probe(
+        self: Arc<Self>,
+        bucket: Option<String>,
+    ) -> BoxFuture<'static, Result<String, String>> {
+        Box::pin(async move { probe::probe(&self, bucket.as_deref()).await })
+    }
+}

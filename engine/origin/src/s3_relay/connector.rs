@@ -1,0 +1,194 @@
+//! Every outbound connection: TCP, a proxy where the environment names one, TLS by rustls, and
+//! HTTP/1.1 by hyper. Nothing here retries or follows a redirect.
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::Request;
+use http::header::{HOST, PROXY_AUTHORIZATION};
+use http_body::Body;
+use http_body_util::Empty;
+use hyper::client::conn::http1::{self, SendRequest};
+use hyper_util::rt::TokioIo;
+use nilas_net::tls::{self, ClientConfig};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+use tokio_rustls::rustls::pki_types::ServerName;
+
+use super::endpoint::Endpoint;
+use super::environment;
+use super::proxy::{Proxies, Proxy};
+use super::sender::Sender;
+use super::trust::{DEFAULT_TRUST, read_bundle};
+use crate::OriginError;
+
+/// How long name lookup, TCP, a proxy's tunnel and TLS may take together.
+pub(super) const CONNECT_TIME_MAX: Duration = Duration::from_secs(10);
+
+trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
+
+impl<S: AsyncRead + AsyncWrite + Unpin + Send> Stream for S {}
+
+/// Makes connections.
+#[derive(Clone)]
+pub struct Connector {
+    /// Replaces the default trust.
+    bundle: Option<Arc<ClientConfig>>,
+    connect_time_max: Duration,
+}
+
+impl std::fmt::Debug for Connector {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.write_str("Connector")
+    }
+}
+
+impl Connector {
+    /// A connector that trusts the certificates in `ca_bundle`, or else the public roots, the
+    /// system's store and `AWS_CA_BUNDLE`.
+    pub fn new(ca_bundle: Option<&Path>) -> Result<Connector, String> {
+        let bundle = ca_bundle.map(read_bundle).transpose()?;
+        Ok(Connector { bundle, connect_time_max: CONNECT_TIME_MAX })
+    }
+
+    /// Each proxy that the environment names, and each of its proxy and CA variables that is unusable.
+    pub fn environment() -> Vec<Result<String, String>> {
+        let proxies = environment::proxies().into_iter().flat_map(Proxies::configured);
+        let proxies = proxies.map(|it| it.as_ref().map(Proxy::to_string).map_err(String::clone));
+        proxies.chain(DEFAULT_TRUST.problems.iter().cloned().map(Err)).collect()
+    }
+
+    /// The same, giving up sooner.
+    #[must_use]
+    pub(crate) fn with_time_max(self, connect_time_max: Duration) -> Connector {
+        Connector { connect_time_max, ..self }
+    }
+
+    /// A new connection that never uses a proxy: for a node's admin port. The engine uses `open`.
+    pub async fn connect<B>(&self, endpoint: &Endpoint) -> Result<SendRequest<B>, OriginError>
+    where
+        B: Body + Send + 'static,
+        B::Data: Send,
+        B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
+    {
+        self.connect_through(None, endpoint).await
+    }
+
+    /// A new connection, through the endpoint's proxy if it has one.
+    pub async fn open<B>(&self, endpoint: &Endpoint) -> Result<Sender<B>, OriginError>
+    where
+        B: Body + Send + 'static,
+        B::Data: Send,
+        B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
+    {
+        let proxy = environment::proxies().map_or(Ok(None), |proxies| proxies.select(endpoint));
+        let proxy = proxy.map_err(|cause| unreachable(endpoint, cause))?;
+        let forwarding = proxy.filter(|_| !endpoint.is_tls).map(|it| (it, endpoint.clone()));
+        Ok(Sender::new(self.connect_through(proxy, endpoint).await?, forwarding))
+    }
+
+    async fn connect_through<B>(
+        &self,
+        proxy: Option<&Proxy>,
+        endpoint: &Endpoint,
+    ) -> Result<SendRequest<B>, OriginError>
+    where
+        B: Body + Send + 'static,
+        B::Data: Send,
+        B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
+    {
+        let connecting = async {
+            let stream = match proxy {
+                Some(proxy) => through_proxy(proxy, endpoint).await?,
+                None => dial(endpoint).await.map_err(|error| error.to_string())?,
+            };
+            let stream = secure(stream, endpoint, self.bundle.as_ref(), "ca_bundle").await?;
+            handshake(stream).await.map_err(|error| error.to_string())
+        };
+        match tokio::time::timeout(self.connect_time_max, connecting).await {
+            Ok(result) => result.map_err(|cause| unreachable(endpoint, cause)),
+            Err(_) => Err(OriginError::TimedOut {
+                origin: endpoint.to_string(),
+                step: proxy.map_or("connecting", |_| "connecting through the proxy"),
+                waited: self.connect_time_max,
+            }),
+        }
+    }
+}
+
+fn unreachable(endpoint: &Endpoint, cause: String) -> OriginError {
+    OriginError::Unreachable { origin: endpoint.to_string(), cause }
+}
+
+async fn dial(endpoint: &Endpoint) -> io::Result<Box<dyn Stream>> {
+    let tcp = TcpStream::connect((endpoint.host.as_str(), endpoint.port)).await?;
+    tcp.set_nodelay(true)?;
+    Ok(Box::new(tcp))
+}
+
+/// A tunnel to a TLS endpoint; for a plain one, the connection to the proxy itself.
+async fn through_proxy(proxy: &Proxy, endpoint: &Endpoint) -> Result<Box<dyn Stream>, String> {
+    let failed = |cause: &dyn std::fmt::Display| format!("{proxy} failed: {cause}");
+    let stream = dial(&proxy.endpoint).await.map_err(|error| failed(&error))?;
+    let stream = secure(stream, &proxy.endpoint, None, "the system's store").await;
+    let stream = stream.map_err(|cause| failed(&cause))?;
+    if !endpoint.is_tls {
+        return Ok(stream);
+    }
+    let authority = endpoint.host_and_port();
+    let mut request = Request::connect(&authority).header(HOST, &authority);
+    if let Some(authorization) = &proxy.authorization {
+        request = request.header(PROXY_AUTHORIZATION, authorization);
+    }
+    let request = request.body(Empty::<Bytes>::new()).map_err(|error| failed(&error))?;
+    let mut sender = handshake(stream).await.map_err(|error| failed(&error))?;
+    let response = sender.send_request(request).await.map_err(|error| failed(&error))?;
+    if !response.status().is_success() {
+        return Err(proxy.refusal(response.status()));
+    }
+    let tunnel = hyper::upgrade::on(response).await.map_err(|error| failed(&error))?;
+    Ok(Box::new(TokioIo::new(tunnel)))
+}
+
+/// Adds TLS if the endpoint has it. An error advises adding an unknown CA to `bundle_name`.
+async fn secure(
+    stream: Box<dyn Stream>,
+    endpoint: &Endpoint,
+    bundle: Option<&Arc<ClientConfig>>,
+    bundle_name: &str,
+) -> Result<Box<dyn Stream>, String> {
+    if !endpoint.is_tls {
+        return Ok(stream);
+    }
+    let (config, problems) = match bundle {
+        Some(config) => (config, &[][..]),
+        None => (&DEFAULT_TRUST.config, &DEFAULT_TRUST.problems[..]),
+    };
+    let name = ServerName::try_from(endpoint.host.clone()).map_err(|error| error.to_string())?;
+    match TlsConnector::from(Arc::clone(config)).connect(name, stream).await {
+        Ok(stream) => Ok(Box::new(stream)),
+        Err(error) => Err(match error.get_ref().and_then(|inner| inner.downcast_ref()) {
+            Some(error) => {
+                let cause = format!("TLS failed: {}", tls::explain(error, bundle_name));
+                [&[cause], problems].concat().join("; ")
+            }
+            None => error.to_string(),
+        }),
+    }
+}
+
+async fn handshake<B>(stream: Box<dyn Stream>) -> hyper::Result<SendRequest<B>>
+where
+    B: Body + Send + 'static,
+    B::Data: Send,
+    B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
+{
+    let (sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
+    // Its end is seen by whoever holds the sender.
+    tokio::spawn(async move { drop(connection.with_upgrades().await) });
+    Ok(sender)
+}

@@ -1,0 +1,39 @@
+//! Requests that are signed with the node's own key, which the origin may reject as expired earlier
+//! than its source announced.
+
+use std::sync::Arc;
+
+use http::Method;
+
+use super::S3Relay;
+use crate::answer::is_token_error;
+use crate::{Origin, OriginError, OriginRequest, OriginResult, RequestBody, SigningKey};
+
+impl S3Relay {
+    /// Sends the request with `key`. If its token is rejected, renews the key and sends once more.
+    pub(super) async fn send_as_node(
+        &self,
+        request: &mut OriginRequest,
+        key: Option<Arc<SigningKey>>,
+    ) -> OriginResult {
+        let has_body = matches!(request.body, RequestBody::Stream(_));
+        let mut response = self.send(request, key.as_deref()).await?;
+        let Some(key) = key.filter(|key| response.status == 400 && key.session_token.is_some())
+        else {
+            return Ok(response);
+        };
+        response.read_error_code().await;
+        // The response to a HEAD has no error code.
+        if request.method != Method::HEAD && !response.error_code().is_some_and(is_token_error) {
+            return Ok(response);
+        }
+        let Some(renewed) = self.credentials.replace(&key).await else { return Ok(response) };
+        drop(response);
+        if has_body {
+            // The body is gone and nothing was written. Clients retry the 503 that this becomes.
+            let cause = "the session token had expired and has been renewed; repeat the request";
+            return Err(OriginError::Credentials { origin: self.describe(), cause: cause.into() });
+        }
+        self.send(request, Some(&renewed)).await
+    }
+}

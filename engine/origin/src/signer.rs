@@ -1,0 +1,113 @@
+//! As whom an origin is asked. Each client's credential names one; what an origin shows to one
+//! identity says nothing of what it shows to another. Never printed: `Debug` hides every secret.
+
+use std::fmt;
+use std::sync::Arc;
+
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::SignerWithTerms;
+
+/// A key to sign with.
+#[derive(Clone, PartialEq, Eq)]
+pub struct SigningKey {
+    /// The access key.
+    pub access_key: String,
+    /// The secret key.
+    pub secret_key: String,
+    /// The token of temporary credentials.
+    pub session_token: Option<String>,
+}
+
+impl fmt::Debug for SigningKey {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "SigningKey {{ access_key: {:?}, secret_key: hidden }}", self.access_key)
+    }
+}
+
+/// As whom the origin is asked.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum Signer {
+    /// As the node itself, with the credentials of its configuration.
+    #[default]
+    Node,
+    /// With a key of its own.
+    Key(Arc<SigningKey>),
+    /// With a key that a catalog vended to the client. Only an origin that checks this key may answer.
+    Vended(Arc<SigningKey>, IdentityId),
+    /// As nobody: the request goes unsigned.
+    Nobody,
+    /// As whoever signed the request: the client's proof goes along as it came.
+    AsSent,
+    /// As another signer, with a client's terms. The node turns it into that signer and headers when it builds a
+    /// request.
+    WithTerms(Arc<SignerWithTerms>),
+}
+
+/// One identity at the origin, as far as two must be told apart.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct IdentityId(u64);
+
+impl IdentityId {
+    /// Set in the identities of vended keys, and in no others.
+    const VENDED_BIT: u64 = 1 << 63;
+    /// Set in the identities of signers with terms. Those of vended keys may have it too.
+    const TERMS_BIT: u64 = 1 << 62;
+
+    /// The identity of a vended key with this unpredictable digest.
+    pub fn vended(digest: u64) -> IdentityId {
+        IdentityId(digest | IdentityId::VENDED_BIT)
+    }
+
+    /// Whether it is a vended key's.
+    pub fn is_vended(self) -> bool {
+        self.0 & IdentityId::VENDED_BIT != 0
+    }
+
+    /// The identity of a signer with terms that have this digest.
+    pub(super) fn with_terms(digest: u64) -> IdentityId {
+        IdentityId(digest >> 2 | IdentityId::TERMS_BIT)
+    }
+
+    /// See [`Signer::is_isolated`].
+    pub fn is_isolated(self) -> bool {
+        self.0 >= IdentityId::TERMS_BIT
+    }
+
+    pub(super) fn to_bytes(self) -> [u8; 8] {
+        self.0.to_le_bytes()
+    }
+}
+
+impl Signer {
+    /// Whether it is a vended key, which shares authorisation with no other.
+    pub fn is_vended(&self) -> bool {
+        match self {
+            Signer::WithTerms(terms) => terms.signer.is_vended(),
+            _ => matches!(self, Signer::Vended(..)),
+        }
+    }
+
+    /// Whether it needs the origin's authorisation for itself even if all configured clients share one identity.
+    pub fn is_isolated(&self) -> bool {
+        matches!(self, Signer::Vended(..) | Signer::WithTerms(_))
+    }
+
+    /// Whose it is; `None` where only the origin can tell.
+    pub fn identity(&self) -> Option<IdentityId> {
+        match self {
+            Signer::Node => Some(IdentityId(0)),
+            Signer::Nobody => Some(IdentityId(1)),
+            // The lowest two are taken. A secret is not part of it: a rotated one is the same person's.
+            Signer::Key(key) => Some(IdentityId((xxh3_64(key.access_key.as_bytes()) >> 2).max(2))),
+            Signer::Vended(_, identity) => Some(*identity),
+            Signer::WithTerms(terms) => Some(terms.identity),
+            Signer::AsSent => None,
+        }
+    }
+
+    /// Whether the client's own proof is kept in what is sent.
+    pub fn keeps_proof(&self) -> bool {
+        matches!(self, Signer::AsSent)
+    }
+}

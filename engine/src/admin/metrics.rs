@@ -1,0 +1,18 @@
+//! Renders the node's counters as the Prometheus page and as JSON.
+
+mod catalog;
+mod disk;
+mod exposition;
+mod family;
+mod monitoring;
+mod stats;
+mod tables;
+
+#[cfg(test)]
+mod tests;
+
+pub use exposition::CONTENT_TYPE;
+pub use family::{NodeFacts, prometheus_text};
+pub(crate) use monitoring::monitoring_text;
+pub use stats::{stats_json, summary_json};
+pub use tables::tables_text;

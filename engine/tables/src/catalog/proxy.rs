@@ -1,0 +1,291 @@
+//! The catalog proxy: one request of an engine, from its head to its response. The catalog is asked with the caller's
+//! credentials, never with the watcher's. Reads may come from `cache`; mutations are written through, once.
+//! `server` is the listener, `message` the HTTP rules, `rewrite` what is changed in responses.
+
+mod budget;
+mod cache;
+mod message;
+mod rewrite;
+mod server;
+mod status;
+
+pub use server::ProxyServer;
+pub(super) use status::ProxyStatus;
+pub use status::{ProxyOutcome, ProxyStats};
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::header::{ETAG, IF_NONE_MATCH, SET_COOKIE};
+use http::{Method, Request, StatusCode};
+use hyper::body::Incoming;
+use nilas_base::{Clock, UnixMillis};
+use nilas_cache::s3::access::SessionIssuer;
+use nilas_iceberg::catalog::{Envelope, Resource, TableFolders, TableName};
+use nilas_origin::Connector;
+
+use super::client::Root;
+use super::status::CatalogStatus;
+use super::transport::{Bounds, Call, Transport};
+use super::{CatalogSettings, Catalogs, ProxySettings};
+use crate::Locations;
+use budget::{BodyError, Budget};
+use cache::{Cache, Entry};
+use message::{ProxyError, Reply};
+use rewrite::Rewriter;
+
+/// A commit lists updates, not files.
+const REQUEST_BYTES_MAX: usize = 16 << 20;
+
+/// What proxies need from their node.
+pub struct ProxyContext {
+    /// Which buckets are the default origin's, the only one that sessions are good for.
+    pub routes: nilas_origin::Routes,
+    /// The watchers, which are told of commits.
+    pub catalogs: Catalogs,
+    /// Issues credentials for the S3 port.
+    pub issuer: SessionIssuer,
+    /// Which locations the S3 port serves.
+    pub places: Locations,
+    /// The node's clock.
+    pub clock: Clock,
+}
+
+struct Proxy {
+    settings: Arc<CatalogSettings>,
+    status: Arc<CatalogStatus>,
+    catalogs: Catalogs,
+    root: Root,
+    transport: Transport,
+    rewriter: Option<Rewriter>,
+    budget: Budget,
+    cache: Mutex<Cache>,
+    ttl: Duration,
+    /// The `namespace-separator` that clients were last told. Only hints depend on it.
+    separator: Mutex<Option<String>>,
+    clock: Clock,
+}
+
+type Served = Result<(Reply, ProxyOutcome), ProxyError>;
+
+impl Proxy {
+    fn new(
+        settings: Arc<CatalogSettings>,
+        own: &ProxySettings,
+        status: Arc<CatalogStatus>,
+        context: &ProxyContext,
+    ) -> Result<Proxy, String> {
+        let connector = Connector::new(settings.ca_bundle.as_deref())?;
+        let bounds =
+            Bounds { time_max: settings.request_timeout, bytes_max: settings.answer_bytes_max };
+        Ok(Proxy {
+            root: Root::parse(&settings.url)?,
+            transport: Transport::new(connector, bounds, context.clock.clone()),
+            rewriter: own.s3_endpoint.as_ref().map(|endpoint| Rewriter::new(endpoint, context)),
+            budget: Budget::new(own.memory_bytes),
+            cache: Mutex::new(Cache::new(own.memory_bytes / 2)),
+            // So that a commit beside the proxy is seen within one poll even if the table is not watched.
+            ttl: own.ttl.min(settings.poll_interval),
+            separator: Mutex::default(),
+            catalogs: context.catalogs.clone(),
+            clock: context.clock.clone(),
+            settings,
+            status,
+        })
+    }
+
+    async fn respond(&self, request: Request<Incoming>) -> Reply {
+        let served = self.serve(request).await;
+        let (reply, outcome) = served.unwrap_or_else(|error| {
+            tracing::debug!(catalog = self.settings.name, "catalog proxy: {error}");
+            error.reply()
+        });
+        self.status.proxy.count(outcome, lock(&self.cache).used_bytes());
+        reply
+    }
+
+    async fn serve(&self, request: Request<Incoming>) -> Served {
+        let (head, body) = request.into_parts();
+        let resource = Resource::parse(head.uri.path(), lock(&self.separator).as_deref());
+        let resource = resource.ok_or(ProxyError::UnknownPath)?;
+        let mut headers = message::upstream_headers(&head.headers)?;
+        self.settings.headers.add_tenant_defaults(&mut headers);
+        if self.rewriter.is_some() {
+            rewrite::prefer_vending(&mut headers);
+        }
+        let target = self.root.target(head.uri.path(), head.uri.query().unwrap_or_default());
+        let body = self.receive(body).await?;
+        let call = Call {
+            method: head.method,
+            endpoint: self.root.endpoint.clone(),
+            target,
+            headers,
+            body,
+        };
+        if !call.method.is_safe() {
+            return self.write_through(&call, &resource).await;
+        }
+        let is_metadata =
+            matches!(resource, Resource::Table(_) | Resource::Tables(_) | Resource::Metadata);
+        if !is_metadata || call.method != Method::GET || !call.body.is_empty() {
+            let reply = self.send(&call).await?;
+            return Ok((self.adapt(&call, &resource, reply).await?, ProxyOutcome::Forwarded));
+        }
+        let (mut entry, outcome) = self.read(call, &resource).await?;
+        // A 304 would leave the client with older credentials, which may have expired.
+        if entry.usable_until.is_none() {
+            message::apply_condition(&head.headers, &mut entry.reply);
+        }
+        Ok((entry.reply, outcome))
+    }
+
+    /// A GET from this caller's part of the cache, revalidated or fetched as needed.
+    async fn read(
+        &self,
+        mut call: Call,
+        resource: &Resource,
+    ) -> Result<(Entry, ProxyOutcome), ProxyError> {
+        let key = cache::key(&call);
+        // Taken before the catalog is asked: a response that a commit overtakes is stale when it is stored.
+        let (epoch, now) = (self.status.proxy.epoch(resource), self.clock.now());
+        let fresh_until = now.after(self.ttl);
+        let is_usable =
+            |entry: &Entry| entry.usable_until.is_none_or(|end| self.clock.wall() < end);
+        let cached = lock(&self.cache).get(&key).filter(is_usable);
+        if let Some(entry) = &cached {
+            let is_fresh = entry.epoch == epoch && now < entry.fresh_until;
+            if is_fresh && !message::has_directive(&call.headers, "no-cache") {
+                return Ok((entry.clone(), ProxyOutcome::Hit));
+            }
+            call.headers.extend(entry.upstream_etag.clone().map(|etag| (IF_NONE_MATCH, etag)));
+        }
+        let mut reply = self.send(&call).await?;
+        if call.headers.remove(IF_NONE_MATCH).is_some()
+            && reply.status() == StatusCode::NOT_MODIFIED
+        {
+            // Checked again: credentials age while the catalog answers.
+            if let Some(entry) = cached.filter(is_usable) {
+                let entry = Entry { epoch, fresh_until, ..entry };
+                lock(&self.cache).insert(key, entry.clone());
+                return Ok((entry, ProxyOutcome::Revalidated));
+            }
+            reply = self.send(&call).await?;
+        }
+        lock(&self.cache).remove(&key);
+        let upstream_etag = reply
+            .headers()
+            .get(ETAG)
+            .filter(|_| !cache::has_reusable_location(reply.body()))
+            .cloned();
+        let usable_until = match reply.status() {
+            StatusCode::OK => cache::usable_until(reply.body(), self.clock.wall()),
+            _ => Some(UnixMillis(0)),
+        };
+        let is_storable = !message::has_directive(reply.headers(), "no-store")
+            && !reply.headers().contains_key(SET_COOKIE);
+        let reply = self.adapt(&call, resource, reply).await?;
+        let entry = Entry { reply, upstream_etag, epoch, fresh_until, usable_until };
+        if is_storable && is_usable(&entry) {
+            lock(&self.cache).insert(key, entry.clone());
+        }
+        Ok((entry, ProxyOutcome::Miss))
+    }
+
+    /// Invalidates before the client hears of the outcome, and after failures too: a conflict shows that the cached
+    /// table is stale, and after a time-out the commit may have happened.
+    async fn write_through(&self, call: &Call, resource: &Resource) -> Served {
+        let sent = self.send(call).await;
+        let status = sent.as_ref().ok().map(Reply::status);
+        if !matches!(status, Some(StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN)) {
+            let is_committed = status.is_some_and(|status| status.is_success());
+            self.announce(resource.changed_tables(&call.body), is_committed);
+        }
+        Ok((self.adapt(call, resource, sent?).await?, ProxyOutcome::Forwarded))
+    }
+
+    fn announce(&self, changed: Option<Vec<TableName>>, is_committed: bool) {
+        let Some(tables) = changed else { return self.status.proxy.invalidate_all() };
+        for table in tables {
+            self.status.proxy.invalidate(&table);
+            if is_committed {
+                self.catalogs.hint(&self.settings.name, table);
+            }
+        }
+    }
+
+    /// The catalog's response as the client gets it.
+    async fn adapt(
+        &self,
+        call: &Call,
+        resource: &Resource,
+        mut reply: Reply,
+    ) -> Result<Reply, ProxyError> {
+        let is_opaque = matches!(
+            resource,
+            Resource::Stateless | Resource::Metadata | Resource::SeveralTables | Resource::Other
+        );
+        if is_opaque || !reply.status().is_success() || reply.body().is_empty() {
+            return Ok(reply);
+        }
+        let body = reply.body().clone();
+        let mut envelope = Envelope::parse(&body)?;
+        if let Some(version) = envelope.table_version() {
+            reply.headers_mut().insert(ETAG, message::table_etag(&version, &call.target));
+        }
+        match (resource, &self.rewriter) {
+            (Resource::Config, rewriter) => {
+                *lock(&self.separator) =
+                    rewrite::catalog_config(&mut envelope, rewriter.is_some())?;
+            }
+            (Resource::TableAccess { table_path }, Some(rewriter))
+                if !envelope.credentials()?.is_empty() =>
+            {
+                // A credential's prefix may be a bare scheme: only the table tells whether it is served here.
+                let folders = self.locate(call, table_path).await?;
+                rewriter.table(&mut envelope, &folders, false)?;
+            }
+            (Resource::Table(_) | Resource::Tables(_), Some(rewriter)) => {
+                let Some(folders) = envelope.table_folders() else { return Ok(reply) };
+                let is_commit =
+                    matches!(resource, Resource::Table(_)) && call.method == Method::POST;
+                rewriter.table(&mut envelope, &folders, !is_commit)?;
+            }
+            _ => return Ok(reply),
+        }
+        *reply.body_mut() = self.budget.adopt(envelope.encode()).map_err(ProxyError::Response)?;
+        Ok(reply)
+    }
+
+    /// The folders of a table, as the caller of `call` is shown them.
+    async fn locate(&self, call: &Call, table_path: &str) -> Result<TableFolders, ProxyError> {
+        let target = self.root.target(table_path, "snapshots=refs");
+        let load = Call { method: Method::GET, target, body: Bytes::new(), ..call.clone() };
+        let reply = self.send(&load).await?;
+        Envelope::parse(reply.body())?.table_folders().ok_or(ProxyError::NoLocation(reply.status()))
+    }
+
+    async fn receive(&self, body: Incoming) -> Result<Bytes, ProxyError> {
+        let reading = self.budget.read(body, REQUEST_BYTES_MAX);
+        let read = tokio::time::timeout(self.settings.request_timeout, reading).await;
+        read.unwrap_or(Err(BodyError::Incomplete)).map_err(ProxyError::Request)
+    }
+
+    async fn send(&self, call: &Call) -> Result<Reply, ProxyError> {
+        call.target.parse::<http::Uri>().map_err(|_| ProxyError::UnknownPath)?;
+        let exchange = async {
+            let (response, connection) = self.transport.begin(call).await?;
+            let (head, body) = response.into_parts();
+            let body = self.budget.read(body, self.settings.answer_bytes_max).await;
+            let body = body.map_err(ProxyError::Response)?;
+            self.transport.keep(call, connection);
+            Ok(message::reply(head.status, &head.headers, body))
+        };
+        let sent = tokio::time::timeout(self.settings.request_timeout, exchange).await;
+        sent.unwrap_or(Err(ProxyError::Timeout))
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,201 @@
+//! Rewrites returned configuration so that engines come to this node. A session is only ever issued in exchange for a
+//! key that the catalog vended to the same caller. A table's location, which callers can choose, grants nothing.
+
+use std::time::Duration;
+
+use http::{HeaderMap, HeaderValue};
+use nilas_base::Clock;
+use nilas_cache::s3::access::{Session, SessionIssuer};
+use nilas_iceberg::catalog::{CatalogError, Envelope, Properties, StorageCredential, TableFolders};
+use nilas_iceberg::location::{Location, Scheme};
+use nilas_origin::Routes;
+
+use super::ProxyContext;
+use crate::Locations;
+
+/// Lifetime of a session whose vended key states none: the longest of an AWS role session.
+const SESSION_LIFETIME_DEFAULT: Duration = Duration::from_secs(12 * 3600);
+const DELEGATION_HEADER: &str = "X-Iceberg-Access-Delegation";
+const VENDED: &str = "vended-credentials";
+const REFRESH_ENDPOINT: &str = "client.refresh-credentials-endpoint";
+/// Beginnings of the properties of remote signing.
+const SIGNER_PROPERTIES: [&str; 3] = ["s3.remote-signing", "s3.signer", "signer."];
+/// Beginnings of the properties that address the object store in ways that the node does not offer.
+const ADDRESSING_PROPERTIES: [&str; 4] = [
+    "s3.access-points.",
+    "s3.acceleration-enabled",
+    "s3.dualstack-enabled",
+    "s3.cross-region-access-enabled",
+];
+/// The S3 port accepts any region, but SDKs do not start without one.
+const REGION_DEFAULT: &str = "us-east-1";
+
+/// A remote signer signs for the object store, not for this node.
+pub(super) fn prefer_vending(headers: &mut HeaderMap) {
+    if let Some(value) = headers.get_mut(DELEGATION_HEADER)
+        && value.to_str().is_ok_and(|modes| modes.contains("remote-signing"))
+    {
+        *value = HeaderValue::from_static(VENDED);
+    }
+}
+
+/// Rewrites the response of `/v1/config`, and returns its namespace separator.
+pub(super) fn catalog_config(
+    envelope: &mut Envelope<'_>,
+    redirects_storage: bool,
+) -> Result<Option<String>, CatalogError> {
+    let mut separator = None;
+    for field in ["defaults", "overrides"] {
+        let mut properties = envelope.properties(field)?;
+        // Clients would follow it past the proxy.
+        properties.remove("uri");
+        if redirects_storage {
+            remove_all(&mut properties, &SIGNER_PROPERTIES);
+        }
+        if redirects_storage && field == "defaults" {
+            // Iceberg's Java client asks for credentials only when told to.
+            properties.entry(format!("header.{DELEGATION_HEADER}")).or_insert(VENDED.to_owned());
+        }
+        envelope.set(field, &properties);
+        separator = properties.remove("namespace-separator").or(separator);
+    }
+    Ok(separator.filter(|separator| !separator.is_empty()))
+}
+
+pub(super) struct Rewriter {
+    endpoint: String,
+    issuer: SessionIssuer,
+    places: Locations,
+    routes: Routes,
+    clock: Clock,
+}
+
+impl Rewriter {
+    pub(super) fn new(endpoint: &str, context: &ProxyContext) -> Rewriter {
+        Rewriter {
+            endpoint: endpoint.to_owned(),
+            issuer: context.issuer.clone(),
+            places: context.places.clone(),
+            routes: context.routes.clone(),
+            clock: context.clock.clone(),
+        }
+    }
+
+    /// Rewrites a response about the table in `folders`; `is_load` if its schema has a `config`. Engines use one
+    /// endpoint for a table, so one that is even partly in a bucket that sessions do not reach is left as it is.
+    pub(super) fn table(
+        &self,
+        envelope: &mut Envelope<'_>,
+        folders: &TableFolders,
+        is_load: bool,
+    ) -> Result<(), CatalogError> {
+        let mut credentials: Vec<StorageCredential> = envelope.get("storage-credentials")?;
+        let is_elsewhere = |text: &str| {
+            is_in_s3_bucket(text)
+                && self
+                    .places
+                    .prefix(text)
+                    .is_none_or(|(bucket, _)| self.routes.origin_of(&bucket) != 0)
+        };
+        if !is_in_s3_bucket(folders.location())
+            || folders.iter().any(is_elsewhere)
+            || credentials.iter().any(|it| is_elsewhere(&it.prefix))
+        {
+            return Ok(());
+        }
+        let mut table =
+            StorageCredential { prefix: String::new(), config: envelope.properties("config")? };
+        if is_load || !table.config.is_empty() {
+            self.redirect(&mut table, &[]);
+            envelope.set("config", &table.config);
+        }
+        if !credentials.is_empty() {
+            let is_s3 =
+                |it: &&mut StorageCredential| it.config.keys().any(|name| name.starts_with("s3."));
+            let vended = credentials.clone();
+            for credential in credentials.iter_mut().filter(is_s3) {
+                let further = self.further_prefixes(credential, &vended, folders);
+                self.redirect(credential, &further);
+            }
+            envelope.set("storage-credentials", &credentials);
+        }
+        Ok(())
+    }
+
+    /// Where engines use `credential` beside its own prefix. Some pick one credential for a whole table, so the main
+    /// one reaches all its folders, and every other prefix for which the same key was vended.
+    fn further_prefixes(
+        &self,
+        credential: &StorageCredential,
+        vended: &[StorageCredential],
+        folders: &TableFolders,
+    ) -> Vec<(Box<str>, Box<str>)> {
+        if folders.main_credential(vended) != Some(credential) {
+            return Vec::new();
+        }
+        let same_key = vended.iter().filter(|it| it.config == credential.config);
+        let locations = folders.iter().chain(same_key.map(|it| it.prefix.as_str()));
+        let own = self.places.prefix(&credential.prefix);
+        let is_outside = |(bucket, key): &(Box<str>, Box<str>)| {
+            own.as_ref().is_some_and(|own| own.0 != *bucket || !key.starts_with(&*own.1))
+        };
+        locations.filter_map(|it| self.places.prefix(it)).filter(is_outside).collect()
+    }
+
+    fn redirect(&self, credential: &mut StorageCredential, further: &[(Box<str>, Box<str>)]) {
+        let session = self.session(credential);
+        let config = &mut credential.config;
+        remove_all(config, &SIGNER_PROPERTIES);
+        remove_all(config, &ADDRESSING_PROPERTIES);
+        let refresh = config.remove(REFRESH_ENDPOINT);
+        let region = config.get("client.region").or(config.get("s3.region")).cloned();
+        let region = region.as_deref().unwrap_or(REGION_DEFAULT);
+        let mut set = |name: &str, value: &str| config.insert(name.to_owned(), value.to_owned());
+        set("s3.endpoint", &self.endpoint);
+        set("s3.path-style-access", "true");
+        set("s3.force-virtual-addressing", "false");
+        set("s3.region", region);
+        set("client.region", region);
+        if let Some(path) = refresh.as_deref().and_then(relative_refresh_path) {
+            set(REFRESH_ENDPOINT, path);
+        }
+        if let Some(session) = session {
+            let key = self.issuer.issue_with_prefixes(&session, further);
+            set("s3.access-key-id", &key.access_key);
+            set("s3.secret-access-key", &key.secret_key);
+            set("s3.session-token", &key.session_token.unwrap_or_default());
+            set("s3.session-token-expires-at-ms", &session.expires_at_ms.to_string());
+        }
+    }
+
+    fn session(&self, credential: &StorageCredential) -> Option<Session> {
+        let property =
+            |name: &str| credential.config.get(name).filter(|it| !it.is_empty()).cloned();
+        let default_ms = self.clock.wall().0 + SESSION_LIFETIME_DEFAULT.as_millis() as u64;
+        Some(Session {
+            vended: (
+                property("s3.access-key-id")?,
+                property("s3.secret-access-key")?,
+                property("s3.session-token"),
+            ),
+            prefix: self.places.prefix(&credential.prefix),
+            expires_at_ms: credential.expires_at().map_or(default_ms, |end| end.0),
+        })
+    }
+}
+
+fn is_in_s3_bucket(text: &str) -> bool {
+    Location::parse(text).is_ok_and(|location| location.scheme == Scheme::S3)
+}
+
+/// Clients resolve a relative endpoint against their catalog URI, which is the proxy. Any endpoint but the standard one
+/// is dropped: it would return keys that the node does not accept.
+fn relative_refresh_path(endpoint: &str) -> Option<&str> {
+    let (root, _) = endpoint.split_once("namespaces/")?;
+    let start = root.rfind("/v1/").map(|at| at + 1).or(root.starts_with("v1/").then_some(0))?;
+    endpoint.contains("/credentials").then(|| &endpoint[start..])
+}
+
+fn remove_all(properties: &mut Properties, beginnings: &[&str]) {
+    properties.retain(|name, _| !beginnings.iter().any(|beginning| name.starts_with(beginning)));
+}

@@ -1,0 +1,174 @@
+//! A table's heat as a Puffin blob on its current snapshot, written on an operator's order, and taken up by nodes
+//! that have no heat of the table. A snapshot has one statistics file and engines read the latest, so the new file
+//! carries along every other blob of the one that it hides.
+
+use std::io::Cursor;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use http::{HeaderMap, Method};
+use nilas_cache::object::identity::NameRef;
+use nilas_cache::source::object_request;
+use nilas_iceberg::heat::checkpoint::{self, FORMAT};
+use nilas_iceberg::metadata::{Snapshot, TableMetadata};
+use nilas_iceberg::puffin::{self, Blob};
+use nilas_origin::{BodyFraming, BodyPart, BodyStream, Origin, PayloadHash, RequestBody, Signer};
+use serde_json::{Value, json};
+use sha2::{Digest, Sha256};
+
+use super::{HeatKeeper, TableId, blocking};
+use crate::catalog::Catalogs;
+use crate::reader::Piece;
+
+/// What the names of these files end with: no other statistics file is read for heat.
+const ENDING: &str = "-nilas-heat.stats";
+
+/// Why heat was not published.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum PublishError {
+    /// The operator has not allowed it.
+    #[error(
+        "publishing writes to the bucket and commits to the catalog: allow it with heat.publish"
+    )]
+    NotAllowed,
+    /// There is nothing to publish.
+    #[error("the table has no snapshot or no heat yet; query it through this node first")]
+    Nothing,
+    /// The catalog or the origin failed or refused.
+    #[error("{0}")]
+    Failed(String),
+}
+
+impl HeatKeeper {
+    /// Writes a table's heat to its bucket and commits that to its catalog; gives the file's location.
+    pub async fn publish(
+        self: &Arc<Self>,
+        id: &TableId,
+        catalogs: &Catalogs,
+        origin: Arc<dyn Origin>,
+    ) -> Result<String, PublishError> {
+        use PublishError::{Failed, NotAllowed, Nothing};
+        if !self.settings().publishes {
+            return Err(NotAllowed);
+        }
+        let _turn = self.order_turn.lock().await;
+        // Loaded anew: statistics that came since the last poll must not be lost.
+        let table =
+            catalogs.open(&id.catalog, &id.name, &self.parts.clock).await.map_err(Failed)?;
+        let (metadata, document) = table.load().await.map_err(Failed)?;
+        let snapshot = metadata.current().ok_or(Nothing)?;
+        let (keeper, identity) = (Arc::clone(self), metadata.identity().to_owned());
+        let (heat, fields) = blocking(move || keeper.export(&identity)).await.ok_or(Nothing)?;
+        let hidden = metadata.latest_statistics();
+        let before = match hidden {
+            Some(file) => Some(self.read_whole(&file.path).await.map_err(Failed)?),
+            None => None,
+        };
+        let blobs = before.as_deref().map_or(Ok(Vec::new()), puffin::read);
+        let mut blobs = blobs.map_err(|it| Failed(format!("the table's statistics file: {it}")))?;
+        blobs.retain(|blob| blob.kind != FORMAT);
+        blobs.push(Blob::new(FORMAT, fields, snapshot, &heat));
+        let (file, footer_bytes) = puffin::write(blobs);
+        let name = hex::encode(&Sha256::digest(&file)[..16]);
+        let location = format!("{}/{}-{name}{ENDING}", metadata.metadata_folder(), snapshot.id);
+        let listed = hidden.and_then(|file| listed_blobs(&document, &file.path));
+        let update = set_statistics(snapshot, &location, (file.len(), footer_bytes), listed);
+        self.upload(origin, &location, file.into()).await.map_err(Failed)?;
+        if table.load().await.map_err(Failed)?.0.latest_statistics() != hidden {
+            return Err(Failed("the table's statistics changed meanwhile; publish again".into()));
+        }
+        table.commit(&metadata, update).await.map_err(Failed)?;
+        catalogs.hint(&id.catalog, id.name.clone());
+        Ok(location)
+    }
+
+    /// A table's heat as a checkpoint, and the field ids in it.
+    fn export(&self, table: &str) -> Option<(Vec<u8>, Vec<i32>)> {
+        self.look(|ledger, now| {
+            let heat = ledger.table(table, now)?;
+            let mut bytes = Vec::new();
+            checkpoint::write(ledger, Some(table), &mut bytes).expect("memory takes it");
+            Some((bytes, heat.fields().iter().map(|(id, _)| *id).filter(|id| *id >= 0).collect()))
+        })
+    }
+
+    /// Takes up what was published of a table, unless this node has heat of it. Only with the operator's leave: whoever
+    /// writes the table can write that.
+    pub(crate) async fn adopt(self: &Arc<Self>, metadata: &TableMetadata) {
+        let published = metadata.latest_statistics().filter(|it| it.path.ends_with(ENDING));
+        let Some(path) = published.filter(|_| self.settings().publishes).map(|file| &*file.path)
+        else {
+            return;
+        };
+        let file = self.read_whole(path).await;
+        let (keeper, table) = (Arc::clone(self), metadata.identity().to_owned());
+        let adopted = blocking(move || {
+            let file = file?;
+            let blobs = puffin::read(&file).map_err(|error| error.to_string())?;
+            let blob = blobs.iter().find(|it| it.kind == FORMAT).ok_or("it has no heat")?;
+            let read = keeper.change(|ledger, now| match ledger.table(&table, now) {
+                Some(_) => Ok(()),
+                None => checkpoint::read(ledger, Some(&table), Cursor::new(blob.bytes), now),
+            });
+            read.map_err(|error| error.to_string())
+        });
+        if let Err(cause) = adopted.await {
+            tracing::warn!(path, cause, "published heat cannot be read");
+        }
+    }
+
+    async fn read_whole(&self, location: &str) -> Result<Bytes, String> {
+        let piece = Piece { tail_start: None, ..Piece::METADATA };
+        let read = self.parts.reader.read(location, piece).await;
+        read.map(|it| it.bytes).map_err(|trouble| format!("{location}: {}", trouble.cause()))
+    }
+
+    /// Past the shards: the name follows from the content, so nothing cached can be stale by it.
+    async fn upload(&self, origin: Arc<dyn Origin>, to: &str, file: Bytes) -> Result<(), String> {
+        let place = self.parts.reader.places().object(to);
+        let (bucket, key) = place.ok_or_else(|| format!("{to} is in no bucket of this node"))?;
+        if self.settings().read_only_buckets.iter().any(|glob| glob.matches(bucket)) {
+            return Err(format!("the bucket {bucket} is in buckets.read_only"));
+        }
+        let payload_sha256 = PayloadHash::Sha256(Sha256::digest(&file).into());
+        let framing = BodyFraming::Plain { payload_sha256 };
+        let (sender, body) = BodyStream::channel(Some(file.len() as u64), framing);
+        for part in [BodyPart::Data(file), BodyPart::End] {
+            sender.try_send(part).expect("a new body has room for two parts");
+        }
+        let name = NameRef { bucket, key }.to_name();
+        let mut request = object_request(Method::PUT, &name, Signer::Node, HeaderMap::new());
+        request.body = RequestBody::Stream(body);
+        match origin.handle(request).await.map_err(|error| format!("{to}: {error}"))?.status {
+            200 => Ok(()),
+            status => Err(format!("the origin answers {status} to the node's PUT of {to}")),
+        }
+    }
+}
+
+/// What a table's metadata says of the blobs of one of its statistics files.
+fn listed_blobs(document: &[u8], path: &str) -> Option<Value> {
+    #[derive(serde::Deserialize)]
+    struct Document {
+        statistics: Vec<Value>,
+    }
+    let files = serde_json::from_slice::<Document>(document).ok()?.statistics;
+    files.iter().find(|file| file["statistics-path"] == path)?.get("blob-metadata").cloned()
+}
+
+/// The REST catalog's `SetStatisticsUpdate`. It lists the blobs that were listed, and not ours, which the file's footer
+/// alone names: PyIceberg 0.12 cannot load a table whose metadata names a type of blob that it does not know.
+fn set_statistics(
+    snapshot: &Snapshot,
+    location: &str,
+    (file_bytes, footer_bytes): (usize, usize),
+    listed: Option<Value>,
+) -> Value {
+    json!({"action": "set-statistics", "snapshot-id": snapshot.id, "statistics": {
+        "snapshot-id": snapshot.id,
+        "statistics-path": location,
+        "file-size-in-bytes": file_bytes,
+        "file-footer-size-in-bytes": footer_bytes,
+        "blob-metadata": listed.unwrap_or(json!([])),
+    }})
+}

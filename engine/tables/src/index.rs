@@ -1,0 +1,258 @@
+//! From the states on the shelf to what the shards know: an index of all files, built beside the one that
+//! is in use, and the files that no snapshot lists any more. A file that some state lists stays vouched
+//! for until a state that says everything does not.
+
+mod build;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use nilas_base::HashMap;
+use nilas_cache::object::freshness::{TableRoots, Vouchers};
+use nilas_cache::port::table_index::{Announcement, TableIndexPort};
+use nilas_iceberg::mapper::{FooterCache, Mapper, MapperBuilder, PathHash};
+use nilas_iceberg::state::TableState;
+use nilas_shards::processor_time;
+
+use super::location::Locations;
+use super::read::blocking;
+use super::registry::{Generation, Registry, TableId, Warmth};
+use crate::catalog::Catalogs;
+use build::{Left, build, is_replaced};
+
+/// How long news are gathered before an index is built of them, and how many times as long as the last one kept a
+/// processor: a large index that changes again and again takes a fifth of one. What the building waited for a processor
+/// does not count: a busy node would then hear of commits the later the busier it is.
+const GATHER: Duration = Duration::from_millis(20);
+const REST_FACTOR: u32 = 4;
+/// What it is taken for where the kernel does not tell.
+const SPENT_UNKNOWN: Duration = Duration::from_millis(100);
+/// States of a table that the index has beside each other: one that says everything, and later ones that
+/// do not. Of more, the oldest of those is no longer compared with.
+const STATES_MAX: usize = 8;
+
+/// What the index has of one table.
+#[derive(Default)]
+struct Shown {
+    generation: Generation,
+    /// The last that said everything first, if there was one; all others are in part.
+    states: Vec<Arc<TableState>>,
+}
+
+/// A table whose state is not what the index has.
+struct News {
+    id: TableId,
+    generation: Generation,
+    state: Option<Arc<TableState>>,
+    shown: Vec<Arc<TableState>>,
+}
+
+/// An index with the news in it, what the one before had and this one has not, and how long it kept a processor.
+struct Built {
+    mapper: Mapper,
+    news: Vec<News>,
+    left: Left,
+    spent: Duration,
+}
+
+/// Builds indexes, and tells the shards.
+pub(super) struct Indexer {
+    pub(super) shelf: Registry,
+    pub(super) places: Locations,
+    pub(super) catalogs: Catalogs,
+    pub(super) authority: TableIndexPort,
+    pub(super) footers: Arc<Mutex<FooterCache>>,
+    pub(super) latest: Latest,
+}
+
+/// The index that the shards have; clones are the same.
+#[derive(Clone)]
+pub struct Latest(Arc<Mutex<Arc<Mapper>>>);
+
+impl Latest {
+    /// An empty one.
+    pub fn new(hash: &Arc<PathHash>, footers: &mut FooterCache) -> Latest {
+        let mapper = MapperBuilder::new(Arc::clone(hash)).build(footers);
+        Latest(Arc::new(Mutex::new(Arc::new(mapper))))
+    }
+
+    /// The index of the moment.
+    pub fn get(&self) -> Arc<Mapper> {
+        Arc::clone(&self.0.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    fn set(&self, mapper: Arc<Mapper>) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = mapper;
+    }
+}
+
+/// The result of `work`, and the CPU time that it took.
+fn timed<T>(work: impl FnOnce() -> T) -> (T, Duration) {
+    let (before, result) = (processor_time(), work());
+    (result, before.and_then(|before| Ok(processor_time()? - before)).unwrap_or(SPENT_UNKNOWN))
+}
+
+impl Indexer {
+    /// Builds an index whenever there are news, until the node stops.
+    pub(super) async fn run(self) {
+        let mut shown: BTreeMap<TableId, Shown> = BTreeMap::new();
+        let mut was_whole = false;
+        let mut rest = Duration::ZERO;
+        let mut told = Vouchers::default();
+        loop {
+            self.shelf.changed().await;
+            tokio::time::sleep(rest.max(GATHER)).await;
+            let (news, scanning) = timed(|| self.news(&shown));
+            let Built { mapper, news, left, spent } = self.build(news).await;
+            note(&mut shown, &news);
+            let ((roots, is_whole), reaching) = timed(|| self.reach(&news));
+            rest = (scanning + spent + reaching) * REST_FACTOR;
+            let roots = Arc::new(roots);
+            let must_sweep = is_whole && !was_whole;
+            was_whole |= is_whole;
+            let mapper = Arc::new(mapper);
+            self.latest.set(Arc::clone(&mapper));
+            let vouchers = Vouchers { files: Some(mapper), roots, is_whole };
+            let before = std::mem::replace(&mut told, vouchers.clone());
+            let Left { gone, replaced, cooled } = left;
+            let announcement = Announcement { vouchers, gone, replaced, must_sweep };
+            if !self.authority.announce(announcement).await {
+                return;
+            }
+            // No shard holds it any more, so that none spends its time on freeing it.
+            drop(before);
+            for id in cooled {
+                self.shelf.with(&id, |table| table.warmth = Warmth::default());
+            }
+            for News { id, generation, .. } in news {
+                self.shelf.with(&id, |table| table.indexed = generation);
+            }
+            self.shelf.tell_indexed();
+        }
+    }
+
+    /// Tables whose states are others than the index has, and tables that are no more.
+    fn news(&self, shown: &BTreeMap<TableId, Shown>) -> Vec<News> {
+        let tables = self.shelf.tables();
+        let of = |id: &TableId| shown.get(id).map_or_else(Vec::new, |shown| shown.states.clone());
+        let came = tables.iter().filter(|(id, table)| {
+            table.generation != shown.get(id).map_or(0, |shown| shown.generation)
+        });
+        let mut news: Vec<News> = came
+            .map(|(id, table)| {
+                let (generation, state) = (table.generation, table.state.clone());
+                News { id: id.clone(), generation, state, shown: of(id) }
+            })
+            .collect();
+        let went = shown.keys().filter(|id| !tables.contains_key(id));
+        news.extend(went.map(|id| {
+            let (generation, state) = (Generation::MAX, None);
+            News { id: id.clone(), generation, state, shown: of(id) }
+        }));
+        news
+    }
+
+    async fn build(&self, news: Vec<News>) -> Built {
+        let (old, places) = (self.latest.get(), self.places.clone());
+        let footers = Arc::clone(&self.footers);
+        blocking(move || {
+            let ((mapper, left), spent) = timed(|| {
+                let mut footers = footers.lock().unwrap_or_else(PoisonError::into_inner);
+                footers.note_uses(&old);
+                match news.is_empty() {
+                    true => (old.with_footers(&mut footers), Left::default()),
+                    false => build(&old, &news, &places, &mut footers),
+                }
+            });
+            Built { mapper, news, left, spent }
+        })
+        .await
+    }
+
+    /// What the index speaks for, once these news are told: the folders of the tables of which everything is known, and
+    /// whether these are all tables of all catalogs.
+    fn reach(&self, news: &[News]) -> (TableRoots, bool) {
+        let told: HashMap<&TableId, Generation> =
+            news.iter().map(|news| (&news.id, news.generation)).collect();
+        let catalogs = self.catalogs.snapshots();
+        let tables = self.shelf.tables();
+        let whole = tables.iter().filter_map(|(id, table)| {
+            let indexed = told.get(id).copied().unwrap_or(table.indexed);
+            let state = table.state.as_ref().filter(|state| state.is_complete())?;
+            (indexed == table.generation).then_some((id, state))
+        });
+        let whole: HashMap<&TableId, &Arc<TableState>> = whole.collect();
+        let folders = whole.values().flat_map(|state| state.metadata().folders());
+        let roots = TableRoots::new(folders.filter_map(|folder| self.places.folder(folder)));
+        let is_whole = catalogs.iter().all(|catalog| {
+            let names = catalog.tables.keys().cloned();
+            let mut ids = names.map(|name| TableId { catalog: Arc::clone(&catalog.name), name });
+            catalog.listed_at.is_some()
+                && catalog.listing_troubles.is_empty()
+                && ids.all(|id| whole.contains_key(&id))
+        });
+        (roots, is_whole)
+    }
+}
+
+/// Remembers what the index has from now on.
+fn note(shown: &mut BTreeMap<TableId, Shown>, news: &[News]) {
+    for News { id, generation, state, .. } in news {
+        if *generation == Generation::MAX {
+            shown.remove(id);
+            continue;
+        }
+        let shown = shown.entry(id.clone()).or_default();
+        shown.generation = *generation;
+        let Some(state) = state else { continue };
+        if state.is_complete() || is_replaced(&shown.states, state) {
+            shown.states.clear();
+        } else if shown.states.len() >= STATES_MAX {
+            shown.states.remove(1);
+        }
+        shown.states.push(Arc::clone(state));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Weak;
+
+    use nilas_iceberg::mapper::SECRET_BYTES;
+
+    use super::*;
+    use crate::Tables;
+
+    #[tokio::test]
+    async fn the_index_before_is_freed_here_once_every_shard_has_let_go_of_it() {
+        let (authority, mut shards) = TableIndexPort::pair();
+        let tables = Tables::none();
+        let hash = Arc::new(PathHash::new(&[0; SECRET_BYTES]));
+        let mut footers = FooterCache::new(Arc::clone(&hash), 0);
+        let latest = Latest::new(&hash, &mut footers);
+        let indexer = Indexer {
+            shelf: tables.shelf().clone(),
+            places: Locations { buckets: Vec::new(), directory: None },
+            catalogs: Catalogs::default(),
+            authority,
+            footers: Arc::new(Mutex::new(footers)),
+            latest,
+        };
+        let shelf = indexer.shelf.clone();
+        let indexing = tokio::spawn(indexer.run());
+        let mut held: Option<Vouchers> = None;
+        let mut before: Weak<Mapper> = Weak::new();
+        for number in 0..3 {
+            shelf.tell_changed();
+            let (announcement, heard) = shards.next().await.expect("it runs");
+            // As a shard takes it in the place of the one before.
+            let let_go = held.replace(announcement.vouchers).is_some();
+            assert_eq!(before.upgrade().is_some(), let_go, "{number}: freed by a shard");
+            let files = held.as_ref().and_then(|it| it.files.as_ref()).expect("an index");
+            before = Arc::downgrade(files);
+            heard.send(()).expect("it waits");
+        }
+        indexing.abort();
+    }
+}

@@ -1,0 +1,425 @@
+//! Data that is to be at hand before it is asked for: by an order of the moment, by a rule of the
+//! configuration, which holds for every state of its tables, or by `prefetch`. A job is one such reading, with an estimate
+//! before and its progress while it runs.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use nilas_base::{Clock, HashSet, UnixMillis};
+use nilas_iceberg::fault::Faults;
+use nilas_iceberg::state::TableState;
+use tokio::runtime::Handle;
+use tokio::task::AbortHandle;
+
+use super::faults::JobFault;
+use super::footers::Footers;
+use super::plan;
+use super::registry::{FAILURES_SHOWN_MAX, Registry, TableId};
+use super::settings::WarmRule;
+use super::work::{Progress, Want, Work, WorkFile};
+
+/// Jobs that are remembered; the oldest that has ended leaves first.
+const JOBS_MAX: usize = 256;
+/// How often what is pinned is looked after.
+const PIN_INTERVAL: Duration = Duration::from_secs(60);
+
+/// What to have at hand of a table.
+#[derive(Clone, Debug)]
+pub struct WarmOrder {
+    /// The table.
+    pub table: TableId,
+    /// Of which snapshot; `None` for the current one.
+    pub snapshot_id: Option<i64>,
+    /// Which partitions and columns.
+    pub rule: WarmRule,
+}
+
+/// Why an order is not carried out: what to change.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum OrderError {
+    /// Nothing is known of the table.
+    #[error("nothing of {0} has been read: {1}")]
+    Unread(String, String),
+    /// No such column.
+    #[error("{table} has no column {column:?}; it has {known}")]
+    NoColumn {
+        /// The table.
+        table: String,
+        /// What was asked for.
+        column: String,
+        /// The columns there are, with commas.
+        known: String,
+    },
+    /// No such snapshot.
+    #[error("{0} has no snapshot {1}; leave it out for the current one")]
+    NoSnapshot(String, i64),
+    /// No file lies in such a partition.
+    #[error(
+        "no file of {0} lies in a partition that one of the patterns fits; they are of the form name=value/name=value"
+    )]
+    NoPartition(String),
+    /// Too much at once.
+    #[error("{JOBS_MAX} jobs are under way; wait until one has ended")]
+    Busy,
+}
+
+/// Why a job runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Cause {
+    /// `nilas warm`.
+    Order,
+    /// A `[[warm]]` rule.
+    Rule,
+    /// A commit brought files that inherit heat.
+    Prefetch,
+}
+
+/// What all prefetches have come to.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct PrefetchCounts {
+    /// Those that began.
+    pub begun: u64,
+    /// Those that a later commit cancelled.
+    pub cancelled: u64,
+    /// Bytes that the origin was asked for.
+    pub origin_bytes: u64,
+    /// Files that could not be read.
+    pub failed_files: u64,
+}
+
+/// How far a job is.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Job {
+    /// Its number, for whoever asks.
+    pub number: u64,
+    /// The table.
+    pub table: TableId,
+    /// Why it runs.
+    pub cause: Cause,
+    /// Whether it ended because its snapshot was superseded.
+    pub is_cancelled: bool,
+    /// When it began.
+    pub began_at: UnixMillis,
+    /// When it ended.
+    pub ended_at: Option<UnixMillis>,
+    /// Files in all.
+    pub files: u64,
+    /// Bytes in all: exact for whole files, else by the share of the columns; zero of a prefetch.
+    pub estimated_bytes: u64,
+    /// Files that were read.
+    pub files_done: u64,
+    /// Bytes that are at hand.
+    pub bytes_done: u64,
+    /// Of these, bytes that the origin was asked for.
+    pub origin_bytes: u64,
+    /// Files that there is no room for.
+    pub left_out: u64,
+    /// Files and manifests that could not be read, and files whose columns could not be found.
+    pub failed: u64,
+    /// Why, of the first.
+    pub failures: Vec<String>,
+}
+
+/// All jobs; clones are the same.
+#[derive(Clone)]
+pub struct Jobs(Arc<Inner>);
+
+struct Inner {
+    shelf: Registry,
+    footers: Footers,
+    clock: Clock,
+    runtime: Handle,
+    rules: Vec<WarmRule>,
+    /// Data that the cache can keep.
+    data_bytes: u64,
+    known: Mutex<Known>,
+}
+
+#[derive(Default)]
+struct Known {
+    last: u64,
+    prefetches: PrefetchCounts,
+    jobs: BTreeMap<u64, Job>,
+    /// By table and rule: what looks after it.
+    rules: BTreeMap<(TableId, usize), Follower>,
+}
+
+/// A task that follows a rule, and the job that it is at.
+struct Follower {
+    task: AbortHandle,
+    job: Arc<AtomicU64>,
+}
+
+/// A job that is cancelled when this is dropped.
+pub(super) struct JobHandle {
+    jobs: Jobs,
+    number: u64,
+    task: AbortHandle,
+}
+
+impl JobHandle {
+    pub(super) fn is_running(&self) -> bool {
+        !self.task.is_finished()
+    }
+}
+
+impl Drop for JobHandle {
+    fn drop(&mut self) {
+        self.task.abort();
+        let known = &mut *self.jobs.known();
+        if let Some(job) = known.jobs.get_mut(&self.number).filter(|job| job.ended_at.is_none()) {
+            (job.ended_at, job.is_cancelled) = (Some(self.jobs.0.clock.wall()), true);
+            known.prefetches.cancelled += 1;
+        }
+    }
+}
+
+impl Jobs {
+    pub(super) fn new(
+        shelf: Registry,
+        footers: Footers,
+        (clock, runtime): (Clock, Handle),
+        (rules, data_bytes): (Vec<WarmRule>, u64),
+    ) -> Jobs {
+        let known = Mutex::default();
+        Jobs(Arc::new(Inner { shelf, footers, clock, runtime, rules, data_bytes, known }))
+    }
+
+    fn known(&self) -> MutexGuard<'_, Known> {
+        self.0.known.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// A job, as it is now.
+    pub fn get(&self, number: u64) -> Option<Job> {
+        self.known().jobs.get(&number).cloned()
+    }
+
+    /// All that are remembered, the oldest first.
+    pub fn all(&self) -> Vec<Job> {
+        self.known().jobs.values().cloned().collect()
+    }
+
+    /// Begins what an order says; gives the job, whose estimate stands.
+    pub fn begin(&self, order: &WarmOrder) -> Result<Job, OrderError> {
+        let work = self.work(order, self.0.data_bytes)?;
+        let job = self.enter(&order.table, Cause::Order, &work)?;
+        let (jobs, number) = (self.clone(), job.number);
+        self.0.runtime.spawn(async move { jobs.run(number, work).await });
+        Ok(job)
+    }
+
+    /// Begins a prefetch.
+    pub(super) fn prefetch(&self, table: &TableId, work: Work) -> Result<JobHandle, OrderError> {
+        let (jobs, number) = (self.clone(), self.enter(table, Cause::Prefetch, &work)?.number);
+        self.known().prefetches.begun += 1;
+        let task = self.0.runtime.spawn(async move { jobs.run(number, work).await });
+        Ok(JobHandle { jobs: self.clone(), number, task: task.abort_handle() })
+    }
+
+    /// What all prefetches have come to.
+    pub fn prefetches(&self) -> PrefetchCounts {
+        self.known().prefetches
+    }
+
+    /// Begins anew what rules say of a table that has changed.
+    pub(super) fn begin_rules(&self, table: &TableId) {
+        let text = table.to_string();
+        for (index, rule) in self.0.rules.iter().enumerate() {
+            if !rule.tables.iter().any(|glob| glob.matches(&text)) {
+                continue;
+            }
+            let order = WarmOrder { table: table.clone(), snapshot_id: None, rule: rule.clone() };
+            let (jobs, job) = (self.clone(), Arc::<AtomicU64>::default());
+            let of_task = Arc::clone(&job);
+            let task = self.0.runtime.spawn(async move { jobs.follow_rule(order, &of_task).await });
+            let follower = Follower { task: task.abort_handle(), job };
+            let mut known = self.known();
+            if let Some(before) = known.rules.insert((table.clone(), index), follower) {
+                before.task.abort();
+                known.jobs.remove(&before.job.load(Ordering::Relaxed));
+            }
+        }
+    }
+
+    /// Reads what a rule says, once or again and again; `job` is the number of the latest reading.
+    async fn follow_rule(self, order: WarmOrder, job: &AtomicU64) {
+        loop {
+            let taken = self.taken_bytes(job.load(Ordering::Relaxed));
+            let room_bytes = self.0.data_bytes.saturating_sub(taken);
+            let work = match self.work(&order, room_bytes) {
+                Ok(work) => work,
+                // There may be some later.
+                Err(OrderError::Unread(..) | OrderError::NoPartition(_)) => return,
+                Err(error) => {
+                    let table = &order.table;
+                    tracing::warn!(%table, %error, "a [[warm]] rule cannot be followed");
+                    return;
+                }
+            };
+            self.known().jobs.remove(&job.load(Ordering::Relaxed));
+            let Ok(entered) = self.enter(&order.table, Cause::Rule, &work) else {
+                tokio::time::sleep(PIN_INTERVAL).await;
+                continue;
+            };
+            job.store(entered.number, Ordering::Relaxed);
+            self.run(entered.number, work).await;
+            if !order.rule.pins {
+                return;
+            }
+            tokio::time::sleep(PIN_INTERVAL).await;
+        }
+    }
+
+    /// What the rules' jobs take of the cache, but for one.
+    fn taken_bytes(&self, but_for: u64) -> u64 {
+        let known = self.known();
+        let numbers = known.rules.values().map(|follower| follower.job.load(Ordering::Relaxed));
+        let jobs = numbers.filter(|number| *number != but_for).filter_map(|it| known.jobs.get(&it));
+        jobs.map(|job| job.estimated_bytes).sum()
+    }
+
+    fn work(&self, order: &WarmOrder, room_bytes: u64) -> Result<Work, OrderError> {
+        let text = order.table.to_string();
+        let unread = |cause: &str| OrderError::Unread(text.clone(), cause.to_owned());
+        let state = self.0.shelf.with(&order.table, |table| {
+            let cause = table.trouble.clone();
+            table.state.clone().ok_or_else(|| cause.unwrap_or_else(|| "try again soon".to_owned()))
+        });
+        let state = state.ok_or_else(|| unread("no catalog has it"))?.map_err(|it| unread(&it))?;
+        let metadata = state.metadata();
+        if let Some(id) = order.snapshot_id
+            && metadata.snapshot(id).is_none()
+        {
+            return Err(OrderError::NoSnapshot(text.clone(), id));
+        }
+        let ids = plan::field_ids(metadata, &order.rule.columns).map_err(|column| {
+            let names = metadata.fields.iter().filter(|field| field.current);
+            let known = names.map(|field| &*field.path).collect::<Vec<_>>().join(", ");
+            OrderError::NoColumn { table: text.clone(), column, known }
+        })?;
+        let work = self.listed(&state, order, (ids, room_bytes));
+        if work.files.is_empty()
+            && work.left_out == 0
+            && work.failed == 0
+            && !order.rule.partitions.is_empty()
+        {
+            return Err(OrderError::NoPartition(text));
+        }
+        Ok(work)
+    }
+
+    /// The files of an order, as many as there is room for.
+    fn listed(
+        &self,
+        state: &TableState,
+        order: &WarmOrder,
+        (ids, room_bytes): (HashSet<i32>, u64),
+    ) -> Work {
+        let share = plan::share_of_columns(state.metadata(), &ids);
+        let (ids, names) = (Arc::new(ids), state.metadata().name_mapping());
+        let unread = plan::unread_manifests(state, order.snapshot_id);
+        let failures = unread.iter().take(FAILURES_SHOWN_MAX).map(|path| {
+            match state.faults().iter().find(|fault| fault.path() == *path) {
+                Some(fault) => format!("{fault}; the files that it lists are not warmed"),
+                None => format!("{path}: it has not been read, so its files are not warmed"),
+            }
+        });
+        let (failed, failures) = (unread.len() as u64, failures.collect());
+        let mut work = Work { room_bytes, failed, failures, ..Work::default() };
+        for file in plan::files(state, order.snapshot_id, &order.rule) {
+            let has_columns = !ids.is_empty() && plan::has_columns(&file);
+            let share = if has_columns { share } else { 1.0 };
+            let bytes = (file.size as f64 * share) as u64;
+            if work.estimated_bytes.saturating_add(bytes) > room_bytes {
+                work.left_out += 1;
+                continue;
+            }
+            work.estimated_bytes += bytes;
+            work.files.push(WorkFile::new(&file, names.clone(), Want::Columns(Arc::clone(&ids))));
+        }
+        work
+    }
+
+    fn enter(&self, table: &TableId, cause: Cause, work: &Work) -> Result<Job, OrderError> {
+        let mut known = self.known();
+        if known.jobs.len() >= JOBS_MAX {
+            let ended = known.jobs.values().find(|job| job.ended_at.is_some());
+            let ended = ended.map(|job| job.number).ok_or(OrderError::Busy)?;
+            known.jobs.remove(&ended);
+        }
+        known.last += 1;
+        let job = Job {
+            number: known.last,
+            table: table.clone(),
+            cause,
+            is_cancelled: false,
+            began_at: self.0.clock.wall(),
+            ended_at: None,
+            files: work.files.len() as u64,
+            estimated_bytes: work.estimated_bytes,
+            files_done: 0,
+            bytes_done: 0,
+            origin_bytes: 0,
+            left_out: work.left_out,
+            failed: work.failed,
+            failures: work.failures.clone(),
+        };
+        known.jobs.insert(job.number, job.clone());
+        Ok(job)
+    }
+
+    async fn run(&self, number: u64, work: Work) {
+        // A prefetch is a guess at what will be read; its failures stay with the job.
+        let table =
+            self.get(number).filter(|job| job.cause != Cause::Prefetch).map(|job| job.table);
+        let known = table.as_ref().and_then(|id| self.0.shelf.with(id, |it| it.job_faults.clone()));
+        let mut retried = known.unwrap_or_default();
+        retried.retain(|fault| work.files.iter().any(|file| file.repeats(fault)));
+        let found: Arc<Mutex<Vec<JobFault>>> = Arc::default();
+        let (jobs, faults) = (self.clone(), Arc::clone(&found));
+        work.run(self.0.footers.clone(), move |progress| {
+            if let Progress::Failed(_, Some(fault)) = &progress {
+                let mut faults = faults.lock().unwrap_or_else(PoisonError::into_inner);
+                if faults.len() < Faults::FAULTS_MAX {
+                    faults.push(fault.clone());
+                }
+            }
+            jobs.known().note(number, progress);
+        })
+        .await;
+        if let Some(id) = table {
+            let found = std::mem::take(&mut *found.lock().unwrap_or_else(PoisonError::into_inner));
+            self.0.shelf.with(&id, |table| table.replace_job_faults(&retried, found));
+        }
+        let now = self.0.clock.wall();
+        if let Some(job) = self.known().jobs.get_mut(&number) {
+            job.ended_at = Some(now);
+        }
+    }
+}
+
+impl Known {
+    fn note(&mut self, number: u64, progress: Progress) {
+        let Some(job) = self.jobs.get_mut(&number) else { return };
+        let mut others = PrefetchCounts::default();
+        let counts = if job.cause == Cause::Prefetch { &mut self.prefetches } else { &mut others };
+        match progress {
+            Progress::Read { bytes, origin_bytes } => {
+                job.bytes_done += bytes;
+                job.origin_bytes += origin_bytes;
+                counts.origin_bytes += origin_bytes;
+            }
+            Progress::Done => job.files_done += 1,
+            Progress::LeftOut => job.left_out += 1,
+            Progress::Failed(why, _) => {
+                job.failed += 1;
+                counts.failed_files += 1;
+                if job.failures.len() < FAILURES_SHOWN_MAX {
+                    job.failures.push(why);
+                }
+            }
+        }
+    }
+}

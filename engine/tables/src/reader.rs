@@ -1,0 +1,320 @@
+//! Reads of objects for the tables' sake, through the cache as a client's: bounded in number and in the
+//! bytes that the origin is asked for a second. What may be better in a moment is tried again.
+
+use std::sync::Mutex;
+use std::sync::PoisonError;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use nilas_base::{ByteRange, Clock, Monotonic};
+use nilas_cache::port::pressure::Pressure;
+use nilas_cache::port::read::{ReadError, ReadPort, ReadRequest, ReadResponse};
+use nilas_cache::settings::DATA_SECTOR_BYTES;
+use nilas_net::range::{RangeForm, SingleRange};
+use tokio::sync::Semaphore;
+
+use super::location::Locations;
+
+/// How often a read is tried that finds no place.
+const TRIES_MAX: u32 = 5;
+/// How long the first wait is; each doubles.
+const WAIT: Duration = Duration::from_millis(100);
+
+/// Bytes of one read of data: a block as it is by default.
+const PIECE_BYTES_MAX: u64 = 2 << 20;
+/// Pieces that a second's budget is cut into at least, so that the rate is even.
+const PIECES_A_SECOND_MIN: u64 = 16;
+
+/// Why an object was not read.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ReadTrouble {
+    /// It does not lie where this node reads.
+    Elsewhere,
+    /// It is not to be had: what the origin says.
+    Refused(String),
+    /// It may be, later.
+    Later(String),
+}
+
+impl ReadTrouble {
+    /// For people.
+    pub fn cause(&self) -> &str {
+        match self {
+            ReadTrouble::Elsewhere => "it does not lie in a bucket that this node serves",
+            ReadTrouble::Refused(cause) | ReadTrouble::Later(cause) => cause,
+        }
+    }
+}
+
+impl From<ReadError> for ReadTrouble {
+    fn from(error: ReadError) -> ReadTrouble {
+        match is_passing(&error) {
+            true => ReadTrouble::Later(error.to_string()),
+            false => ReadTrouble::Refused(error.to_string()),
+        }
+    }
+}
+
+/// Which bytes of an object.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Extent {
+    /// All.
+    Whole,
+    /// These.
+    Range(ByteRange),
+    /// As many from its end; its size is not known.
+    Last(u64),
+}
+
+impl Extent {
+    /// The range, where it is known.
+    pub fn range(self) -> Option<ByteRange> {
+        match self {
+            Extent::Range(range) => Some(range),
+            Extent::Whole | Extent::Last(_) => None,
+        }
+    }
+
+    fn form(self) -> RangeForm {
+        RangeForm::Single(match self {
+            Extent::Whole => return RangeForm::Absent,
+            Extent::Range(range) => {
+                SingleRange::FromTo { first: range.start, last: range.end.saturating_sub(1) }
+            }
+            Extent::Last(length) => SingleRange::Last { length },
+        })
+    }
+}
+
+/// What is to be read of an object.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Piece {
+    /// Which bytes.
+    pub extent: Extent,
+    /// From where on the object is planning metadata, whatever its name.
+    pub tail_start: Option<u64>,
+    /// Whether they are wanted, or only to be at hand.
+    pub gives_bytes: bool,
+}
+
+impl Piece {
+    /// All of an object, which is planning metadata.
+    pub const METADATA: Piece =
+        Piece { extent: Extent::Whole, tail_start: Some(0), gives_bytes: true };
+}
+
+/// Reads objects.
+pub struct Reader {
+    port: ReadPort,
+    places: Locations,
+    turns: Semaphore,
+    /// Data has fewer, so that planning metadata waits behind a few pieces at most.
+    data_turns: Semaphore,
+    pressure: Pressure,
+    /// Under pressure data passes here one piece at a time.
+    gate: tokio::sync::Mutex<()>,
+    pace: Pace,
+}
+
+impl Reader {
+    /// One that reads so many at a time, and so many bytes of the origin a second.
+    pub fn new(
+        port: ReadPort,
+        places: Locations,
+        (requests_max, bytes_per_second): (usize, u64),
+        clock: Clock,
+        pressure: Pressure,
+    ) -> Reader {
+        Reader {
+            port,
+            places,
+            turns: Semaphore::new(requests_max),
+            data_turns: Semaphore::new((requests_max * 3 / 4).max(1)),
+            pressure,
+            gate: tokio::sync::Mutex::default(),
+            pace: Pace::new(bytes_per_second, clock),
+        }
+    }
+
+    /// Changes the rate for reads that have not been paid for yet.
+    pub fn set_bytes_per_second(&self, rate: u64) {
+        self.pace.bytes_per_second.store(rate, Ordering::Relaxed);
+    }
+
+    /// Where objects lie.
+    pub fn places(&self) -> &Locations {
+        &self.places
+    }
+
+    /// Reads a piece of an object, by its location. It is paid for afterwards: its size may not be known.
+    pub async fn read(&self, location: &str, piece: Piece) -> Result<ReadResponse, ReadTrouble> {
+        let (bucket, key) = self.object(location)?;
+        let _turn = self.turns.acquire().await.expect("it is never closed");
+        self.pace.wait().await;
+        let read = patiently(|| self.port.read(inner_read(bucket, key, piece))).await?;
+        self.pace.spend(read.origin_bytes());
+        Ok(read)
+    }
+
+    /// A range of data in the pieces that [`Reader::preload`] takes.
+    pub fn pieces(&self, range: ByteRange) -> impl Iterator<Item = ByteRange> + use<> {
+        let even = self.pace.rate() / PIECES_A_SECOND_MIN;
+        let unit: u64 = 1 << even.clamp(DATA_SECTOR_BYTES, PIECE_BYTES_MAX).ilog2();
+        let starts = (range.start / unit..range.end.div_ceil(unit)).map(move |index| index * unit);
+        starts.filter_map(move |start| ByteRange::new(start, start + unit).intersection(range))
+    }
+
+    /// Brings a piece of a file's data into the cache, as if read `uses` times; gives the bytes that were missing.
+    /// These are paid for before they are asked for, and give way to clients.
+    pub async fn preload(
+        &self,
+        location: &str,
+        file_bytes: u64,
+        piece: ByteRange,
+        uses: u8,
+    ) -> Result<u64, ReadTrouble> {
+        let (bucket, key) = self.object(location)?;
+        let _data_turn = self.data_turns.acquire().await.expect("it is never closed");
+        let mut sectors = piece.rounded_out(DATA_SECTOR_BYTES);
+        sectors.end = sectors.end.min(file_bytes);
+        let held = self.resident(location, sectors).await?;
+        let missing_bytes = sectors.len() - held.into_iter().map(ByteRange::len).sum::<u64>();
+        if missing_bytes > 0 {
+            let gate = self.gate.lock().await;
+            self.pressure.give_way().await;
+            drop(gate);
+            self.pace.pay(missing_bytes).await;
+        }
+        let _turn = self.turns.acquire().await.expect("it is never closed");
+        let piece = Piece { extent: Extent::Range(piece), tail_start: None, gives_bytes: false };
+        patiently(|| self.port.preload(inner_read(bucket, key, piece), uses)).await?;
+        Ok(missing_bytes)
+    }
+
+    /// The parts of a range of an object that the node holds.
+    pub async fn resident(
+        &self,
+        location: &str,
+        range: ByteRange,
+    ) -> Result<Vec<ByteRange>, ReadTrouble> {
+        let name = self.object(location)?;
+        patiently(|| self.port.resident(name, range)).await
+    }
+
+    /// Makes the next read of an object ask the origin.
+    pub async fn revalidate(&self, location: &str) -> Result<(), ReadTrouble> {
+        let name = self.object(location)?;
+        patiently(|| self.port.forget(name)).await
+    }
+
+    /// Has an object evicted before others.
+    pub async fn demote(&self, location: &str) {
+        if let Ok(name) = self.object(location) {
+            // Advice that is lost leaves the choice to the eviction policy.
+            let _ = patiently(|| self.port.demote(name)).await;
+        }
+    }
+
+    fn object<'a>(&self, location: &'a str) -> Result<(&'a str, &'a str), ReadTrouble> {
+        self.places.object(location).ok_or(ReadTrouble::Elsewhere)
+    }
+}
+
+/// Asks again while there is no place for it; the origin has its own retries.
+async fn patiently<T, F>(ask: impl Fn() -> F) -> Result<T, ReadTrouble>
+where
+    F: Future<Output = Result<T, ReadError>>,
+{
+    for tried in 1..TRIES_MAX {
+        match ask().await {
+            Err(ReadError::Busy) => tokio::time::sleep(WAIT * (1 << tried)).await,
+            ended => return Ok(ended?),
+        }
+    }
+    Ok(ask().await?)
+}
+
+fn inner_read(bucket: &str, key: &str, piece: Piece) -> ReadRequest {
+    let range = piece.extent.form();
+    let Piece { tail_start, gives_bytes, .. } = piece;
+    ReadRequest { bucket: bucket.to_owned(), key: key.to_owned(), range, tail_start, gives_bytes }
+}
+
+/// Whether the same read may succeed later: when the origin is well again, or the node is allowed to.
+fn is_passing(error: &ReadError) -> bool {
+    match error {
+        ReadError::Busy | ReadError::Unavailable(_) | ReadError::Stopping => true,
+        // S3 rejects an expired session token with 400, and the response to a HEAD has no code to say so.
+        ReadError::Status(status) => matches!(status, 400 | 401 | 403 | 408 | 429 | 500..),
+        ReadError::Unproven | ReadError::TooLarge(_) => false,
+    }
+}
+
+/// Bytes a second: who has spent more than was due makes the next wait.
+struct Pace {
+    bytes_per_second: AtomicU64,
+    clock: Clock,
+    free_at: Mutex<Monotonic>,
+}
+
+impl Pace {
+    fn new(bytes_per_second: u64, clock: Clock) -> Pace {
+        let free_at = Mutex::new(clock.now());
+        Pace { bytes_per_second: bytes_per_second.into(), clock, free_at }
+    }
+
+    fn rate(&self) -> u64 {
+        self.bytes_per_second.load(Ordering::Relaxed).max(1)
+    }
+
+    async fn wait(&self) {
+        let free_at = *self.free_at.lock().unwrap_or_else(PoisonError::into_inner);
+        let wait = free_at.since(self.clock.now());
+        if !wait.is_zero() {
+            tokio::time::sleep(wait).await;
+        }
+    }
+
+    /// Waits until the budget has grown by so many bytes that nobody else has taken.
+    async fn pay(&self, bytes: u64) {
+        tokio::time::sleep(self.spend(bytes).since(self.clock.now())).await;
+    }
+
+    /// Gives when they will have been paid for.
+    fn spend(&self, bytes: u64) -> Monotonic {
+        let time = Duration::from_secs_f64(bytes as f64 / self.rate() as f64);
+        let mut free_at = self.free_at.lock().unwrap_or_else(PoisonError::into_inner);
+        *free_at = (*free_at).max(self.clock.now()).after(time);
+        *free_at
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use nilas_base::UnixMillis;
+
+    use super::*;
+
+    #[test]
+    fn bytes_that_were_spent_are_waited_for() {
+        let clock = Clock::simulated(UnixMillis(0));
+        let pace = Pace::new(1000, clock.clone());
+        let free_at = || *pace.free_at.lock().expect("nobody panicked");
+        pace.spend(5000);
+        pace.spend(2000);
+        assert_eq!(free_at(), Monotonic(7_000_000_000));
+        clock.advance_to(Monotonic(60_000_000_000));
+        pace.spend(1000);
+        assert_eq!(free_at(), Monotonic(61_000_000_000), "time that has passed is not saved up");
+    }
+
+    #[test]
+    fn what_may_pass_is_told_from_what_lasts() {
+        assert!(is_passing(&ReadError::Busy));
+        for status in [400, 401, 403, 429, 500, 503] {
+            assert!(is_passing(&ReadError::Status(status)), "{status}");
+        }
+        assert!(!is_passing(&ReadError::Status(404)));
+        assert!(!is_passing(&ReadError::Unproven));
+    }
+}

@@ -1,0 +1,215 @@
+//! From what catalogs lend for tables to the keys that the origin is asked with: each prefix of locations becomes a
+//! bucket and a prefix of keys, as far as it is served from here. What is no key of S3's is left alone.
+
+use std::sync::Arc;
+
+use nilas_base::HashMap;
+use nilas_iceberg::catalog::{StorageCredential, StorageCredentials, TableFolders};
+use nilas_origin::{SigningKey, VendedKey, VendedKeys};
+
+use super::location::Locations;
+use super::registry::TableId;
+use crate::catalog::CatalogEvent;
+
+/// Hands on what catalogs lend.
+pub struct VendedKeyUpdater {
+    places: Locations,
+    keys: VendedKeys,
+    /// The folders of each table. Credentials often name only some of them, or none.
+    folders: HashMap<TableId, TableFolders>,
+}
+
+impl VendedKeyUpdater {
+    /// Hands on to `keys`.
+    pub fn new(places: Locations, keys: VendedKeys) -> VendedKeyUpdater {
+        VendedKeyUpdater { places, keys, folders: HashMap::default() }
+    }
+
+    /// Takes note of what a catalog says.
+    pub fn take(&mut self, event: &CatalogEvent) {
+        match event {
+            CatalogEvent::TableSeen(seen) => {
+                let id = TableId::of(&seen.catalog, &seen.table);
+                match TableFolders::read(&seen.metadata, seen.metadata_location.as_deref()) {
+                    Some(folders) => self.folders.insert(id.clone(), folders),
+                    None => self.folders.remove(&id),
+                };
+                self.lend(&id, &seen.credentials);
+            }
+            CatalogEvent::CredentialsRenewed { catalog, table, credentials } => {
+                self.lend(&TableId::of(catalog, table), credentials);
+            }
+            CatalogEvent::TableGone { catalog, table } => {
+                let id = TableId::of(catalog, table);
+                self.folders.remove(&id);
+                self.lend(&id, &StorageCredentials::default());
+            }
+            CatalogEvent::CatalogTrouble { .. } => {}
+        }
+    }
+
+    fn lend(&self, id: &TableId, credentials: &StorageCredentials) {
+        let vended: Vec<StorageCredential> =
+            credentials.iter().filter(|it| signing_key(it).is_some()).cloned().collect();
+        let declared = vended.iter().map(|it| (self.places.prefix(&it.prefix), it));
+        let undeclared = self.folders.get(id).into_iter().flat_map(|it| it.undeclared(&vended));
+        let undeclared = undeclared.map(|(folder, it)| (self.places.folder(folder), it));
+        let keys = declared.chain(undeclared).filter_map(|(place, credential)| {
+            // One allocation for each prefix: a refusal in one folder does not disable the key in the others.
+            let ((bucket, prefix), key) = (place?, Arc::new(signing_key(credential)?));
+            Some(VendedKey { bucket, prefix, key, expires_at: credential.expires_at() })
+        });
+        self.keys.lend(&id.to_string(), keys.collect());
+    }
+}
+
+fn signing_key(credential: &StorageCredential) -> Option<SigningKey> {
+    let of = |name: &str| credential.config.get(name).cloned();
+    Some(SigningKey {
+        access_key: of("s3.access-key-id")?,
+        secret_key: of("s3.secret-access-key")?,
+        session_token: of("s3.session-token").filter(|token| !token.is_empty()),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use nilas_base::{Glob, UnixMillis};
+    use nilas_iceberg::catalog::{Answer, LoadedTable, TableAnswer, TableName};
+    use serde_json::json;
+
+    use super::*;
+    use crate::catalog::TableSeen;
+
+    const NOW: UnixMillis = UnixMillis(1000);
+
+    fn config(access_key: &str) -> serde_json::Value {
+        json!({"s3.access-key-id": access_key, "s3.secret-access-key": "s",
+               "s3.session-token": "t", "s3.session-token-expires-at-ms": "99999999999999"})
+    }
+
+    fn answer(config: &serde_json::Value, lent: &serde_json::Value) -> LoadedTable {
+        let body = json!({"metadata-location": "s3://lake/db/t/metadata/1.json",
+                          "metadata": {"location": "s3a://lake/db/t",
+                                       "properties": {"write.data.path": "s3a://lake/moved"}},
+                          "config": config, "storage-credentials": lent});
+        let answer = Answer { status: 200, body: body.to_string().into(), ..Answer::default() };
+        match TableAnswer::read(&answer, false).expect("well formed") {
+            TableAnswer::Loaded(table) => *table,
+            TableAnswer::Unchanged => panic!("nothing was known"),
+        }
+    }
+
+    fn seen(config: &serde_json::Value, lent: &serde_json::Value) -> CatalogEvent {
+        let LoadedTable { etag, metadata_location, metadata, credentials, .. } =
+            answer(config, lent);
+        let table = TableName::from_dotted("db.t").expect("in a namespace");
+        let catalog = Arc::from("c");
+        let seen = TableSeen { catalog, table, etag, metadata_location, metadata, credentials };
+        CatalogEvent::TableSeen(Box::new(seen))
+    }
+
+    fn lender() -> (VendedKeyUpdater, VendedKeys) {
+        let keys = VendedKeys::default();
+        let places = Locations { buckets: vec![Glob::new("lake")], directory: None };
+        (VendedKeyUpdater::new(places, keys.clone()), keys)
+    }
+
+    fn name_of(keys: &VendedKeys, key: &str) -> Option<String> {
+        keys.of("lake", key, NOW).map(|key| key.access_key.clone())
+    }
+
+    #[test]
+    fn each_credential_is_for_its_prefix_and_one_without_for_the_tables_folder() {
+        let (mut lender, keys) = lender();
+        let lent = json!([{"prefix": "s3://lake/db/t/data", "config": config("data")},
+                          {"prefix": "s3://elsewhere/x", "config": config("elsewhere")},
+                          {"prefix": "s3://lake/none", "config": {"region": "x"}}]);
+        lender.take(&seen(&config("all"), &lent));
+        for (key, expected) in [
+            ("db/t/data/1.parquet", Some("data")),
+            ("db/t/metadata/1.json", Some("all")),
+            ("db/t2/metadata/1.json", None),
+            ("none", None),
+            ("x", None),
+        ] {
+            assert_eq!(name_of(&keys, key).as_deref(), expected, "{key}");
+        }
+        let key = keys.of("lake", "db/t/data/1", NOW).expect("lent");
+        assert_eq!(key.session_token.as_deref(), Some("t"));
+        assert_eq!(keys.of("elsewhere", "x", NOW), None);
+    }
+
+    #[test]
+    fn a_prefix_that_is_a_bucket_or_a_scheme_reaches_no_further() {
+        for (prefix, inside, outside) in [
+            ("s3://lake", "anything", None),
+            ("s3://lake/", "anything", None),
+            ("s3a", "db/t/x", Some("db/u/x")),
+            ("s3a://", "db/t/x", Some("db/u/x")),
+        ] {
+            let (mut lender, keys) = lender();
+            let lent = json!([{"prefix": prefix, "config": config("a")}]);
+            lender.take(&seen(&json!({}), &lent));
+            assert_eq!(name_of(&keys, inside).as_deref(), Some("a"), "{prefix}");
+            assert_eq!(outside.and_then(|key| name_of(&keys, key)), None, "{prefix}");
+        }
+    }
+
+    #[test]
+    fn what_is_lent_late_ends_with_its_table_too() {
+        let (mut lender, keys) = lender();
+        lender.take(&seen(&json!({}), &json!([])));
+        let catalog: Arc<str> = Arc::from("c");
+        let table = TableName::from_dotted("db.t").expect("in a namespace");
+        let lent = json!([{"prefix": "s3://lake/db/t", "config": config("late")}]);
+        let credentials = answer(&json!({}), &lent).credentials;
+        lender.take(&CatalogEvent::CredentialsRenewed {
+            catalog: Arc::clone(&catalog),
+            table: table.clone(),
+            credentials,
+        });
+        assert_eq!(name_of(&keys, "db/t/x").as_deref(), Some("late"));
+        lender.take(&CatalogEvent::TableGone { catalog, table });
+        assert_eq!(name_of(&keys, "db/t/x"), None);
+    }
+
+    #[test]
+    fn what_is_lent_anew_is_used_and_what_a_dropped_table_had_is_not() {
+        let (mut lender, keys) = lender();
+        lender.take(&seen(&config("first"), &json!([])));
+        let catalog: Arc<str> = Arc::from("c");
+        let table = TableName::from_dotted("db.t").expect("in a namespace");
+        let credentials = answer(&config("second"), &json!([])).credentials;
+        lender.take(&CatalogEvent::CredentialsRenewed {
+            catalog: Arc::clone(&catalog),
+            table: table.clone(),
+            credentials,
+        });
+        assert_eq!(name_of(&keys, "db/t/x").as_deref(), Some("second"));
+        lender.take(&CatalogEvent::TableGone { catalog, table });
+        assert_eq!(name_of(&keys, "db/t/x"), None);
+    }
+
+    #[test]
+    fn a_key_covers_the_data_path_however_it_is_vended() {
+        let prefixed = |prefix: &str| json!([{"prefix": prefix, "config": config("a")}]);
+        for (own, vended) in [
+            (config("a"), json!([])),
+            (json!({}), prefixed("s3")),
+            (json!({}), prefixed("s3://lake/db/t")),
+        ] {
+            let (mut lender, keys) = lender();
+            lender.take(&seen(&json!({}), &json!([])));
+            lender.take(&CatalogEvent::CredentialsRenewed {
+                catalog: Arc::from("c"),
+                table: TableName::from_dotted("db.t").expect("in a namespace"),
+                credentials: answer(&own, &vended).credentials,
+            });
+            for key in ["db/t/metadata/1.json", "moved/1.parquet"] {
+                assert_eq!(name_of(&keys, key).as_deref(), Some("a"), "{key} with {vended}");
+            }
+            assert_eq!(name_of(&keys, "moved2/1.parquet"), None);
+        }
+    }
+}

@@ -1,0 +1,183 @@
+//! Rebuilds the index from the segments' summaries at startup, while the shard serves. The index is only a hint: a
+//! record is verified when it is read.
+//!
+//! Reclaim does not erase a segment, so the device can hold more records than the index has room for. Segments are
+//! therefore indexed newest first, and those that no longer fit are free again.
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+
+use super::join::join_all;
+use super::{Area, AreaStore};
+use crate::disk::format::{PAGE_BYTES, Place, Run, ScannedSegment, SegmentHeader};
+
+/// Segments that are looked at at once: as many as one device answers at a time.
+const SCANS_MAX: usize = 16;
+
+/// What was found, so far or at all.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Recovered {
+    /// Segments that were looked at.
+    pub looked_at: u32,
+    /// Segments with records.
+    pub segments: u32,
+    /// Of those, such as had to be read through, for they were not sealed.
+    pub unsealed: u32,
+    /// Such as could not be read, or whose head or summary was damaged.
+    pub damaged: u32,
+    /// Records that can be found.
+    pub records: u64,
+}
+
+/// The progress of indexing.
+struct Recovery {
+    /// Segments that are still to be scanned, the newest last.
+    waiting: RefCell<Vec<SegmentHeader>>,
+    /// Numbers of the segments that are being scanned, the newest first.
+    scanning: RefCell<Vec<u32>>,
+    /// Whether the index was sized, by the first segment that was at least half full.
+    is_sized: Cell<bool>,
+    /// Whether a record found no room in the index.
+    is_full: Cell<bool>,
+}
+
+impl AreaStore {
+    /// Looks at all segments; blocks can be found as it goes on, and are kept when it has ended. Once.
+    pub async fn recover(&self) -> Recovered {
+        let recovery = Recovery {
+            waiting: RefCell::new(self.0.read_segment_headers().await),
+            scanning: RefCell::default(),
+            is_sized: Cell::new(false),
+            is_full: Cell::new(false),
+        };
+        let (recovery, workers) = (Rc::new(recovery), Rc::new(Cell::new(SCANS_MAX)));
+        for _ in 0..SCANS_MAX {
+            let (area, recovery, workers) = (self.0.clone(), recovery.clone(), workers.clone());
+            self.0.reactor.spawn(async move {
+                area.index_segments(&recovery).await;
+                workers.set(workers.get() - 1);
+                area.changed.raise();
+            });
+        }
+        while workers.get() > 0 {
+            self.0.changed.next().await;
+        }
+        self.0.segments.borrow_mut().all_found();
+        self.0.is_recovered.set(true);
+        self.0.changed.raise();
+        self.0.reclaim_soon();
+        self.recovered()
+    }
+
+    /// Whether the start has found all that there is.
+    pub fn is_recovered(&self) -> bool {
+        self.0.is_recovered.get()
+    }
+
+    /// What the start has found so far.
+    pub fn recovered(&self) -> Recovered {
+        self.0.recovered.get()
+    }
+}
+
+impl Area {
+    /// The headers of all segments that have one, the newest last. The other segments are free.
+    async fn read_segment_headers(&self) -> Vec<SegmentHeader> {
+        let segments = RefCell::new(0..self.segments.borrow().count());
+        let next = || segments.borrow_mut().next();
+        let workers = (0..SCANS_MAX).map(|_| async {
+            let mut headers = Vec::new();
+            while let Some(segment) = next() {
+                match self.read_segment_header(segment).await {
+                    Ok(header) => headers.push(header),
+                    Err(fault) => self.note_free(segment, !fault.is_nothing()),
+                }
+            }
+            headers
+        });
+        let mut headers = join_all(workers).await.concat();
+        headers.sort_unstable_by_key(|header| (header.generation, header.number));
+        headers
+    }
+
+    async fn index_segments(self: &Rc<Self>, recovery: &Recovery) {
+        loop {
+            let Some(header) = recovery.waiting.borrow_mut().pop() else { return };
+            let segment = header.number;
+            if recovery.is_full.get() {
+                self.note_free(segment, false);
+                continue;
+            }
+            recovery.scanning.borrow_mut().push(segment);
+            let scanned = self.scan_after_header(header).await;
+            while !self.may_index(segment, &scanned, recovery) {
+                self.changed.next().await;
+            }
+            match recovery.is_full.get() {
+                true => self.note_free(segment, false),
+                false => self.index_segment(header, &scanned, recovery),
+            }
+            recovery.scanning.borrow_mut().retain(|other| *other != segment);
+            self.changed.raise();
+        }
+    }
+
+    /// Whether a segment can be indexed without taking room from a newer one that is still being scanned.
+    fn may_index(&self, segment: u32, scanned: &ScannedSegment, recovery: &Recovery) -> bool {
+        let newer = recovery.scanning.borrow().iter().take_while(|it| **it != segment).count();
+        // A record has at least a page of header and a page of data.
+        let records_max = self.place.segment_bytes as usize / (2 * PAGE_BYTES);
+        newer == 0 || self.index_fits((newer * records_max + scanned.entries.len()) as u64 + 1)
+    }
+
+    fn index_segment(&self, header: SegmentHeader, scanned: &ScannedSegment, recovery: &Recovery) {
+        let segment = header.number;
+        self.segments.borrow_mut().found(segment, Some(header.generation));
+        let segments = self.segments.borrow();
+        let age = |place: Place| segments.life(place.segment).map(|it| (it.generation, place.page));
+        let used_bytes = scanned.pages_end as usize * PAGE_BYTES;
+        if 2 * used_bytes > self.place.segment_bytes as usize && !recovery.is_sized.replace(true) {
+            let blocks = scanned.entries.len() as u64 * u64::from(segments.count());
+            self.index.borrow_mut().expect(blocks, self.index_bytes_max);
+        }
+        let mut records = 0;
+        for entry in scanned.entries.iter().rev() {
+            // One more than this record, or reclaim would empty a whole segment straight after recovery.
+            if !self.index_fits(2) {
+                recovery.is_full.set(true);
+                break;
+            }
+            let run = Run {
+                place: Place { segment, page: entry.page },
+                first_byte: entry.first_byte,
+                data_bytes: entry.data_bytes,
+                header_pages: entry.header_pages as u16,
+                uses: 0,
+            };
+            records += u64::from(self.index.borrow_mut().insert_found(entry.block, run, age));
+        }
+        self.note_progress(|found| {
+            found.segments += 1;
+            found.unsealed += u32::from(!scanned.is_sealed());
+            found.damaged += u32::from(scanned.summary_is_broken());
+            found.records += records;
+        });
+    }
+
+    fn note_free(&self, segment: u32, is_damaged: bool) {
+        self.segments.borrow_mut().found(segment, None);
+        self.note_progress(|found| found.damaged += u32::from(is_damaged));
+    }
+
+    /// Counts one more segment.
+    fn note_progress(&self, add: impl FnOnce(&mut Recovered)) {
+        let mut found = self.recovered.get();
+        found.looked_at += 1;
+        add(&mut found);
+        self.recovered.set(found);
+        self.count(|counts| {
+            counts.records = found.records;
+            counts.damaged_segments = u64::from(found.damaged);
+        });
+    }
+}

@@ -1,0 +1,289 @@
+//! What one vectored send carries: a response head and slices of leased memory, owned until the
+//! kernel has done with them. Both kinds of memory come from pools: a warm answer allocates nothing.
+
+use crate::sys::memory::Lease;
+use crate::sys::message::Message;
+use arrayvec::ArrayVec;
+use bytes::Bytes;
+use std::cell::{Cell, RefCell};
+use std::fmt;
+use std::io;
+use std::rc::Rc;
+
+/// Parts in one send: a head, the sixteen leases of one slice, and some framing around them.
+pub const PARTS_MAX: usize = 20;
+/// Bytes of one head buffer at most. An S3 response head with 2 KiB of user metadata, twice escaped, fits.
+pub const HEAD_BUFFER_BYTES: usize = 16 << 10;
+/// What a head buffer begins with: enough for a head without user metadata.
+const HEAD_BUFFER_BYTES_MIN: usize = 1 << 10;
+/// Responses in flight for which a shard keeps memory: one for each connection of the default limit.
+/// Pools only grow to what was in use at one time.
+pub const POOLED_RESPONSES_MAX: usize = 4096;
+const POOLED_HEAD_BYTES_MAX: usize = POOLED_RESPONSES_MAX * HEAD_BUFFER_BYTES_MIN;
+
+/// Owned pieces of one send, in order.
+pub struct Parts {
+    body: Option<Box<PartsBody>>,
+    pools: Rc<Pools>,
+}
+
+pub(crate) struct PartsBody {
+    parts: ArrayVec<Part, PARTS_MAX>,
+    message: Message<PARTS_MAX>,
+}
+
+enum Part {
+    Head(HeadBuffer),
+    Lease(Lease),
+    Bytes(Bytes),
+    Static(&'static [u8]),
+}
+
+impl Part {
+    fn bytes(&self) -> &[u8] {
+        match self {
+            Part::Head(head) => head.filled(),
+            Part::Lease(lease) => lease,
+            Part::Bytes(bytes) => bytes,
+            Part::Static(bytes) => bytes,
+        }
+    }
+}
+
+impl Parts {
+    /// Appends a head.
+    pub fn push_head(&mut self, head: HeadBuffer) {
+        self.push(Part::Head(head));
+    }
+
+    /// Appends leased memory; it is returned to its owner when the send has ended.
+    pub fn push_lease(&mut self, lease: Lease) {
+        self.push(Part::Lease(lease));
+    }
+
+    /// Appends shared bytes.
+    pub fn push_bytes(&mut self, bytes: Bytes) {
+        self.push(Part::Bytes(bytes));
+    }
+
+    /// Appends bytes of the program itself.
+    pub fn push_static(&mut self, bytes: &'static [u8]) {
+        self.push(Part::Static(bytes));
+    }
+
+    /// How many more parts fit.
+    pub fn room(&self) -> usize {
+        PARTS_MAX - self.body().parts.len()
+    }
+
+    /// Bytes in all parts.
+    pub fn len(&self) -> usize {
+        self.slices().map(<[u8]>::len).sum()
+    }
+
+    /// Whether there is nothing to send.
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// The bytes, part by part.
+    pub fn slices(&self) -> impl Iterator<Item = &[u8]> {
+        self.body().parts.iter().map(Part::bytes)
+    }
+
+    /// Where the body begins, if all that follows the head may be sent without a copy.
+    pub(crate) fn zero_copy_start(&self) -> Option<usize> {
+        let (start, body) = match &self.body().parts[..] {
+            [Part::Head(head), body @ ..] => (head.len(), body),
+            body => (0, body),
+        };
+        let is_zero_copy = |part: &Part| matches!(part, Part::Lease(lease) if lease.is_zero_copy());
+        (!body.is_empty() && body.iter().all(is_zero_copy)).then_some(start)
+    }
+
+    /// The message the kernel is given: all bytes but the first `skipped_bytes`. Its memory lies in
+    /// this value's box and in the parts, none of which move while the value is kept.
+    pub(crate) fn message(&mut self, skipped_bytes: usize) -> &mut Message<PARTS_MAX> {
+        let PartsBody { parts, message } = &mut **self.body_mut();
+        message.fill(parts.iter().map(Part::bytes), skipped_bytes);
+        message
+    }
+
+    /// The planted fault: the leases' memory may be used again while this is still being sent.
+    pub(crate) fn freed_early_if_planted(mut self) -> Parts {
+        for part in &mut self.body_mut().parts {
+            if let Part::Lease(lease) = part
+                && crate::mutation::frees_leases_at_submit()
+            {
+                lease.free_early();
+            }
+        }
+        self
+    }
+
+    fn push(&mut self, part: Part) {
+        let parts = &mut self.body_mut().parts;
+        assert!(!parts.is_full(), "a send has at most {PARTS_MAX} parts");
+        parts.push(part);
+    }
+
+    fn body(&self) -> &PartsBody {
+        self.body.as_ref().expect("present until dropped")
+    }
+
+    fn body_mut(&mut self) -> &mut Box<PartsBody> {
+        self.body.as_mut().expect("present until dropped")
+    }
+}
+
+impl Drop for Parts {
+    fn drop(&mut self) {
+        let mut body = self.body.take().expect("present until dropped");
+        body.parts.clear();
+        let mut pool = self.pools.parts.borrow_mut();
+        if pool.len() < POOLED_RESPONSES_MAX {
+            pool.push(body);
+        }
+    }
+}
+
+impl fmt::Debug for Parts {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Parts({} bytes in {})", self.len(), PARTS_MAX - self.room())
+    }
+}
+
+/// A pooled buffer for one head, of up to [`HEAD_BUFFER_BYTES`].
+pub struct HeadBuffer {
+    bytes: Vec<u8>,
+    pools: Rc<Pools>,
+}
+
+/// A head does not fit into its buffer; nothing of the last piece was written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the head does not fit into {HEAD_BUFFER_BYTES} bytes")]
+pub struct HeadFull;
+
+impl HeadBuffer {
+    /// Appends `bytes`, or nothing when they do not all fit.
+    pub fn write(&mut self, bytes: &[u8]) -> Result<(), HeadFull> {
+        if self.bytes.len() + bytes.len() > HEAD_BUFFER_BYTES {
+            return Err(HeadFull);
+        }
+        self.bytes.extend_from_slice(bytes);
+        Ok(())
+    }
+
+    /// What is written.
+    pub fn filled(&self) -> &[u8] {
+        &self.bytes
+    }
+
+    /// Bytes written.
+    pub fn len(&self) -> usize {
+        self.bytes.len()
+    }
+
+    /// Whether nothing is written.
+    pub fn is_empty(&self) -> bool {
+        self.bytes.is_empty()
+    }
+
+    /// Forgets what is written.
+    pub fn clear(&mut self) {
+        self.bytes.clear();
+    }
+}
+
+impl io::Write for HeadBuffer {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        HeadBuffer::write(self, bytes).map_err(|_| io::ErrorKind::WriteZero)?;
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+impl Drop for HeadBuffer {
+    fn drop(&mut self) {
+        let pooled_bytes = self.pools.head_bytes.get() + self.bytes.capacity();
+        if pooled_bytes <= POOLED_HEAD_BYTES_MAX {
+            self.bytes.clear();
+            self.pools.head_bytes.set(pooled_bytes);
+            self.pools.heads.borrow_mut().push(std::mem::take(&mut self.bytes));
+        }
+    }
+}
+
+impl fmt::Debug for HeadBuffer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "HeadBuffer({} bytes)", self.len())
+    }
+}
+
+/// Boxes that wait for their next use on one shard.
+#[derive(Default)]
+pub(crate) struct Pools {
+    #[expect(clippy::vec_box, reason = "the boxes move in and out of operations without a copy")]
+    parts: RefCell<Vec<Box<PartsBody>>>,
+    heads: RefCell<Vec<Vec<u8>>>,
+    /// The capacity of all `heads`.
+    head_bytes: Cell<usize>,
+}
+
+impl Pools {
+    pub(crate) fn parts(self: &Rc<Self>) -> Parts {
+        let body = self.parts.borrow_mut().pop().unwrap_or_else(|| {
+            Box::new(PartsBody { parts: ArrayVec::new(), message: Message::empty() })
+        });
+        Parts { body: Some(body), pools: Rc::clone(self) }
+    }
+
+    pub(crate) fn head_buffer(self: &Rc<Self>) -> HeadBuffer {
+        let pooled = self.heads.borrow_mut().pop();
+        self.head_bytes.update(|all| all - pooled.as_ref().map_or(0, Vec::capacity));
+        let bytes = pooled.unwrap_or_else(|| Vec::with_capacity(HEAD_BUFFER_BYTES_MIN));
+        HeadBuffer { bytes, pools: Rc::clone(self) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_head_that_does_not_fit_is_refused_whole() {
+        let mut head = Rc::new(Pools::default()).head_buffer();
+        head.write(&[7; HEAD_BUFFER_BYTES - 1]).expect("one byte less than the room");
+        assert_eq!(head.write(b"ab"), Err(HeadFull));
+        assert_eq!(head.len(), HEAD_BUFFER_BYTES - 1);
+        assert_eq!(head.write(b"a"), Ok(()));
+    }
+
+    #[test]
+    fn the_pool_of_heads_is_bounded_in_bytes() {
+        let pools = Rc::new(Pools::default());
+        for _ in 0..2 {
+            let mut heads: Vec<_> = (0..300).map(|_| pools.head_buffer()).collect();
+            heads.iter_mut().for_each(|head| head.write(&[7; HEAD_BUFFER_BYTES]).unwrap());
+            drop(heads);
+            assert_eq!(pools.heads.borrow().len(), POOLED_HEAD_BYTES_MAX / HEAD_BUFFER_BYTES);
+        }
+    }
+
+    #[test]
+    fn dropped_boxes_are_used_again() {
+        let pools = Rc::new(Pools::default());
+        let mut parts = pools.parts();
+        let head = pools.head_buffer();
+        let address = head.filled().as_ptr();
+        parts.push_head(head);
+        parts.push_static(b"body");
+        assert_eq!(parts.len(), 4);
+        drop(parts);
+        assert_eq!(pools.parts.borrow().len(), 1);
+        assert_eq!(pools.head_buffer().filled().as_ptr(), address);
+    }
+}

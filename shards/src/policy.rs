@@ -1,0 +1,7 @@
+//! What the stores admit, keep and evict. No I/O.
+
+pub mod admission;
+pub mod carry_over;
+pub mod eviction;
+pub(crate) mod kind;
+pub(crate) mod sketch;

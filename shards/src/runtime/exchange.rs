@@ -1,0 +1,270 @@
+//! Mailboxes between shards: a question travels in a box and comes back in it with its answer.
+//! A call reserves the place of its reply before it is sent, so a reply never waits and never fails,
+//! and full mailboxes cannot lock each other up. How many calls may be in flight is in `slots`;
+//! `lane` explains why handlers cannot deadlock on those limits.
+
+mod lane;
+mod mesh;
+mod slots;
+
+pub use lane::{HandlerTask, Lane};
+pub use mesh::ExchangeSeat;
+pub use slots::LocalSemaphore;
+
+use std::cell::{Cell, RefCell};
+use std::fmt;
+use std::ops::{Deref, DerefMut};
+use std::rc::Rc;
+use std::sync::Arc;
+
+use nilas_base::ShardId;
+
+use crate::runtime::reactor::Reactor;
+use mesh::{Mesh, Parcel};
+use slots::Slots;
+
+/// Calls in flight on [`Lane::Client`] from one shard to another; more wait in the order of their arrival.
+pub const CALLS_IN_FLIGHT_MAX: usize = 512;
+
+/// One shard's end of the mailboxes; clones are the same one.
+pub struct Exchange<C: Send + 'static>(Rc<Desk<C>>);
+
+struct Desk<C: Send + 'static> {
+    me: ShardId,
+    mesh: Arc<Mesh<C>>,
+    /// Not the reactor itself, which keeps this desk by its hook.
+    closing: Rc<Cell<bool>>,
+    /// Calls of this shard, by the shard called and the lane.
+    calls: Vec<[RefCell<Slots<C>>; Lane::ALL.len()]>,
+    /// Whether a [`HandlerTask`] is being polled.
+    in_handler_task: Rc<Cell<bool>>,
+    /// Immediate calls that were delivered here and have no reply yet.
+    immediate_calls_open: Cell<usize>,
+    handler: RefCell<Option<Handler<C>>>,
+}
+
+type Handler<C> = Rc<dyn Fn(Delivered<C>)>;
+
+/// The reactor's hold on a desk: it answers until the reactor is closed, whoever else has let go.
+struct Seated<C: Send + 'static>(Rc<Desk<C>>);
+
+impl<C: Send + 'static> Drop for Seated<C> {
+    fn drop(&mut self) {
+        // A handler may keep what keeps this desk. Dropped after the borrow has ended.
+        let handler = self.0.handler.take();
+        drop(handler);
+    }
+}
+
+impl<C: Send + 'static> Exchange<C> {
+    /// The seats of `shards` shards, to be sent to their threads.
+    pub fn mesh(shards: usize) -> Vec<ExchangeSeat<C>> {
+        mesh::seats(shards)
+    }
+
+    fn sit(mesh: Arc<Mesh<C>>, me: ShardId, calls_max: usize, reactor: &Reactor) -> Exchange<C> {
+        let slots = |lane: Lane| RefCell::new(Slots::new(lane.calls_max().min(calls_max)));
+        let calls = (0..mesh.shards()).map(|_| Lane::ALL.map(slots)).collect();
+        let (handler, in_handler_task, immediate_calls_open) = Default::default();
+        mesh.seated(me, reactor.doorbell());
+        let closing = reactor.closing_flag();
+        let desk = Rc::new(Desk {
+            me,
+            mesh,
+            closing,
+            calls,
+            in_handler_task,
+            immediate_calls_open,
+            handler,
+        });
+        let seated = Seated(Rc::clone(&desk));
+        reactor.add_hook(move || seated.0.collect());
+        Exchange(desk)
+    }
+
+    /// This shard.
+    pub fn me(&self) -> ShardId {
+        self.0.me
+    }
+
+    /// How many shards there are.
+    pub fn shards(&self) -> usize {
+        self.0.mesh.shards()
+    }
+
+    /// Answers the calls of all shards from now on, this one's included. It is called on this
+    /// shard's thread, at a turn's start or from within `call`, and may answer later.
+    pub fn serve(&self, handler: impl Fn(Delivered<C>) + 'static) {
+        *self.0.handler.borrow_mut() = Some(Rc::new(handler));
+        // What has come before there was a handler waits in the queues.
+        self.0.mesh.mark_all(self.0.me);
+    }
+
+    /// [`Exchange::call_on`] on [`Lane::Client`].
+    pub fn call(&self, to: ShardId, question: Box<C>) -> impl Future<Output = Box<C>> {
+        self.call_on(Lane::Client, to, question)
+    }
+
+    /// Sends `request` to a shard and returns it with the response. Waits for a slot of the lane first, in
+    /// arrival order. If the future is dropped, the box is dropped when it returns.
+    ///
+    /// # Panics
+    /// If a [`HandlerTask`] calls on a lane other than [`Lane::Immediate`].
+    pub async fn call_on(&self, lane: Lane, to: ShardId, request: Box<C>) -> Box<C> {
+        assert!(
+            lane == Lane::Immediate || !self.0.in_handler_task.get(),
+            "a handler's task may only make immediate calls, or it could wait for its own slot"
+        );
+        let slot = slots::reserve(self.0.slots(to, lane)).await;
+        self.0.send(to, Parcel { lane, slot: slot.call(), content: request });
+        slot.answer().await
+    }
+
+    /// [`Exchange::notify_on`] on [`Lane::Client`].
+    pub fn notify(&self, to: ShardId, notice: C) {
+        self.notify_on(Lane::Client, to, notice);
+    }
+
+    /// Sends a hint whose answer nobody waits for; it is dropped if no place is free. Its box is kept for the next
+    /// one as it comes back, so the handler should leave nothing in it.
+    pub fn notify_on(&self, lane: Lane, to: ShardId, notice: C) {
+        let taken = self.0.slots(to, lane).borrow_mut().take_for_notice();
+        let Some((slot, used)) = taken else { return };
+        let content = match used {
+            Some(mut used) => {
+                *used = notice;
+                used
+            }
+            None => Box::new(notice),
+        };
+        self.0.send(to, Parcel { lane, slot, content });
+    }
+
+    /// Marks a task as one that a handler may wait for.
+    pub fn handler_task<F: Future>(&self, task: F) -> HandlerTask<F> {
+        HandlerTask { task, is_running: Rc::clone(&self.0.in_handler_task) }
+    }
+
+    /// Checks for lanes on which calls wait for a slot while no reply arrives. Call it at a fixed interval: it returns
+    /// for how many consecutive checks the worst lane has been in that state.
+    pub fn check_blocked(&self) -> u64 {
+        let lanes = self.0.calls.iter().flatten();
+        lanes.map(|slots| slots.borrow_mut().check_blocked()).max().unwrap_or(0)
+    }
+}
+
+impl<C: Send + 'static> Desk<C> {
+    fn slots(&self, to: ShardId, lane: Lane) -> &RefCell<Slots<C>> {
+        &self.calls[to.index()][lane as usize]
+    }
+
+    fn send(self: &Rc<Self>, to: ShardId, parcel: Parcel<C>) {
+        if to == self.me {
+            self.deliver(self.me, parcel);
+        } else {
+            self.mesh.send_question(self.me, to, parcel);
+        }
+    }
+
+    fn deliver(self: &Rc<Self>, from: ShardId, parcel: Parcel<C>) {
+        // Cloned, since the handler may call, and so come back here, or be replaced.
+        let handler = self.handler.borrow().clone();
+        let handler = handler.expect("a shard serves before it calls itself");
+        let Parcel { lane, slot, content } = parcel;
+        let open = &self.immediate_calls_open;
+        let open_before = open.replace(open.get() + usize::from(lane == Lane::Immediate));
+        handler(Delivered { desk: Rc::clone(self), from, lane, slot, content: Some(content) });
+        assert!(
+            open.get() <= open_before,
+            "the handler of an immediate call must not defer its reply"
+        );
+    }
+
+    /// Takes what other shards have sent: answers to its callers, questions to its handler.
+    fn collect(self: &Rc<Self>) -> bool {
+        let mut found = false;
+        self.mesh.for_each_marked(self.me, |from| {
+            while let Some(Parcel { lane, slot, content }) = self.mesh.take_answer(from, self.me) {
+                slots::fill(self.slots(from, lane), slot, content);
+                found = true;
+            }
+            while self.handler.borrow().is_some()
+                && let Some(question) = self.mesh.take_question(from, self.me)
+            {
+                self.deliver(from, question);
+                found = true;
+            }
+        });
+        found
+    }
+}
+
+impl<C: Send + 'static> Clone for Exchange<C> {
+    fn clone(&self) -> Exchange<C> {
+        Exchange(Rc::clone(&self.0))
+    }
+}
+
+impl<C: Send + 'static> fmt::Debug for Exchange<C> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Exchange({} of {})", self.me().0, self.shards())
+    }
+}
+
+/// A question on the shard that answers it: read it, write the answer into it, and reply.
+pub struct Delivered<C: Send + 'static> {
+    desk: Rc<Desk<C>>,
+    from: ShardId,
+    lane: Lane,
+    slot: u32,
+    content: Option<Box<C>>,
+}
+
+impl<C: Send + 'static> Delivered<C> {
+    /// Who asks.
+    pub fn from(&self) -> ShardId {
+        self.from
+    }
+
+    /// Sends the box back. Never waits and never fails: its place was reserved.
+    pub fn reply(mut self) {
+        self.send_back();
+    }
+
+    fn send_back(&mut self) {
+        let Some(content) = self.content.take() else { return };
+        let Delivered { ref desk, from, lane, slot, .. } = *self;
+        if lane == Lane::Immediate {
+            desk.immediate_calls_open.set(desk.immediate_calls_open.get() - 1);
+        }
+        if from == desk.me {
+            slots::fill(desk.slots(from, lane), slot, content);
+        } else {
+            desk.mesh.send_answer(desk.me, from, Parcel { lane, slot, content });
+        }
+    }
+}
+
+impl<C: Send + 'static> Deref for Delivered<C> {
+    type Target = C;
+
+    fn deref(&self) -> &C {
+        self.content.as_ref().expect("present until replied")
+    }
+}
+
+impl<C: Send + 'static> DerefMut for Delivered<C> {
+    fn deref_mut(&mut self) -> &mut C {
+        self.content.as_mut().expect("present until replied")
+    }
+}
+
+impl<C: Send + 'static> Drop for Delivered<C> {
+    fn drop(&mut self) {
+        // A closing shard drops its handlers' tasks; its callers are closing too.
+        if self.content.is_some() && !self.desk.closing.get() {
+            debug_assert!(std::thread::panicking(), "every question is answered");
+            self.send_back();
+        }
+    }
+}

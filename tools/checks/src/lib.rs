@@ -1,0 +1,28 @@
+//! The checks of the source tree: `tidy` enforces its rules, `verify` runs all tests, and `python`
+//! prepares their environment. This crate does not depend on the engine, so it builds in seconds.
+
+pub mod python;
+pub mod tidy;
+pub mod verify;
+
+use std::path::Path;
+use std::process::Command;
+
+/// The root of the source tree that this crate was built from.
+pub fn root() -> &'static Path {
+    let manifest = Path::new(env!("CARGO_MANIFEST_DIR"));
+    manifest.ancestors().nth(2).expect("the crate is in tools/checks")
+}
+
+/// A cargo command in the source tree, without the package variables that `cargo run` has set:
+/// `ring`'s build script watches them, so everything above it would be rebuilt each time.
+pub fn cargo() -> Command {
+    let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+    for name in std::env::vars_os().filter_map(|(name, _)| name.into_string().ok()) {
+        if name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_") {
+            command.env_remove(name);
+        }
+    }
+    command.current_dir(root());
+    command
+}
