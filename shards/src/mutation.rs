@@ -1,5 +1,5 @@
 //! Faults planted on purpose for tests and the simulator to find: leased memory that goes home too early, and what
-//! a store or a journal on a device must not do. For the calling thread alone; see `engine::mutation` for
+//! a store or a journal on a device must not do. For the calling thread alone; see `nilas_cache::mutation` for
 //! the others and for who chooses.
 
 use std::cell::Cell;

@@ -3,7 +3,7 @@
 //! holds the state of all of them, imports upward.
 
 pub mod call;
-pub mod dispatch;
+mod dispatch;
 pub mod home;
 pub mod join;
 pub mod metrics;
@@ -17,4 +17,5 @@ pub mod s3;
 pub mod settings;
 pub mod shard;
 pub mod source;
+pub mod tasks;
 pub mod telemetry;

@@ -1,11 +1,17 @@
 //! Copies a shard's current resource use into its counters.
 
+use std::rc::Weak;
+use std::time::Duration;
+
 use nilas_shards::area::Recovered;
 use nilas_shards::store::Usage;
 
 use crate::home::persist::{self, Persist};
 use crate::metrics::{DiskCount, Resource};
 use crate::shard::Shard;
+
+/// How old a gauge may be.
+const USE_REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Shard {
     /// Tells the counters what is in use now.
@@ -87,4 +93,18 @@ impl Shard {
 /// Of a store's budget.
 fn used_bytes(usage: &Usage) -> u64 {
     usage.held_bytes + usage.in_flight_bytes + usage.detached_bytes + usage.index_bytes
+}
+
+/// Publishes resource use and the heartbeat that `admin/watchdog` reads; a shard without work wakes for nothing else.
+pub(crate) async fn repeat(shard: Weak<Shard>) {
+    while let Some(shard) = shard.upgrade() {
+        shard.report_use();
+        shard.sampler.tick();
+        let blocked_checks_max =
+            shard.settings.blocked_time_max.div_duration_f64(USE_REPORT_INTERVAL);
+        shard.counters.heartbeat(shard.exchange.check_blocked() > blocked_checks_max as u64);
+        let pause = shard.reactor.sleep(USE_REPORT_INTERVAL);
+        drop(shard);
+        pause.await;
+    }
 }

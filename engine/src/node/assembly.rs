@@ -3,13 +3,11 @@
 
 use std::cell::{Cell, RefCell};
 use std::io;
-use std::rc::{Rc, Weak};
+use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
 
 use nilas_base::{Clock, Rng, ShardId};
 use nilas_cache::call::{Call, CallPool};
-use nilas_cache::dispatch;
 use nilas_cache::home::open::{self, SequentialReads};
 use nilas_cache::home::persist::{self, Persist};
 use nilas_cache::home::written::WRITTEN_MAX;
@@ -17,19 +15,18 @@ use nilas_cache::metrics::{Resource, ShardCounters};
 use nilas_cache::object::freshness::{FreshnessJudge, FreshnessRules};
 use nilas_cache::object::identity::{Digest16, Geometry};
 use nilas_cache::object::mapping::MappingTable;
-use nilas_cache::owner::disk::{self, DiskBudget, DiskTier};
-use nilas_cache::owner::fill;
+use nilas_cache::owner::disk::{DiskBudget, DiskTier};
 use nilas_cache::owner::stall::MEMORY_WAIT_MAX;
 use nilas_cache::port::pressure::Pressure;
 use nilas_cache::s3::access::AccessDoor;
 use nilas_cache::s3::buffers::Buffers;
-use nilas_cache::s3::connection;
 use nilas_cache::s3::drain::Drain;
 use nilas_cache::s3::sampler::Sampler;
 use nilas_cache::s3::tls::{Certificates, CurrentAcceptor, ShardTls, TlsSettings};
 use nilas_cache::settings::{ClientLimits, NodeSettings};
 use nilas_cache::shard::{LARGE_READS_MAX, Shard, Stores};
 use nilas_cache::source::{OriginHealth, OriginPatience, OriginSource, Origins, Sources};
+use nilas_cache::tasks;
 use nilas_cache::telemetry::Telemetry;
 use nilas_cache::telemetry::audit::AuditLog;
 use nilas_cache::telemetry::heat_sample::HeatSamples;
@@ -39,7 +36,6 @@ use nilas_net::target::Addressing;
 use nilas_origin::{OriginPort, OriginSettings, Routes};
 use nilas_shards::area::AreaPolicies;
 use nilas_shards::eviction::EvictionKind;
-use nilas_shards::journal::JournalConfig;
 use nilas_shards::store::{INDEX_BYTES_FIXED, INDEX_BYTES_PER_SECTOR_MAX, Store, StoreConfig};
 use nilas_shards::{ExchangeSeat, Lane, Listener, LocalSemaphore, Reactor, RingBody};
 use nilas_tables::Tables;
@@ -268,7 +264,7 @@ impl Plan {
             drain: Drain::default(),
             reactor,
         });
-        begin_work(&shard, listener, self.pressure.clone());
+        tasks::start(&shard, listener, self.pressure.clone());
         Ok(shard)
     }
 
@@ -363,50 +359,6 @@ impl Plan {
         Store::new(config, self.eviction.build())
     }
 }
-
-/// What a shard does from its beginning on.
-fn begin_work(shard: &Rc<Shard>, listener: Listener, pressure: Option<Pressure>) {
-    let answering = Rc::downgrade(shard);
-    shard.exchange.serve(move |delivered| {
-        if let Some(shard) = answering.upgrade() {
-            dispatch::serve(&shard, delivered);
-        }
-    });
-    let serving = Rc::downgrade(shard);
-    shard.reactor.add_hook(move || {
-        serving.upgrade().is_some_and(|shard| fill::wait_queue::serve_lines(&shard))
-    });
-    if let Some(disk) = &shard.disk {
-        let (reactor, owner) = (shard.reactor.clone(), persist::owner(&shard.geometry));
-        let (file, place) = disk.journal();
-        let config = JournalConfig { reactor, file, place, owner };
-        shard.spawn(persist::recover(Rc::clone(shard), config));
-    }
-    shard.spawn(connection::accept(Rc::clone(shard), listener));
-    shard.spawn(disk::recover(Rc::clone(shard)));
-    shard.spawn_caller(open::table::check_roots(Rc::clone(shard)));
-    shard.spawn(report(Rc::downgrade(shard)));
-    if let Some(pressure) = pressure {
-        shard.spawn(pressure.watch(Rc::downgrade(shard)));
-    }
-}
-
-/// Publishes resource use and the heartbeat that `admin/watchdog` reads; a shard without work wakes for nothing else.
-async fn report(shard: Weak<Shard>) {
-    while let Some(shard) = shard.upgrade() {
-        shard.report_use();
-        shard.sampler.tick();
-        let blocked_checks_max =
-            shard.settings.blocked_time_max.div_duration_f64(USE_REPORT_INTERVAL);
-        shard.counters.heartbeat(shard.exchange.check_blocked() > blocked_checks_max as u64);
-        let pause = shard.reactor.sleep(USE_REPORT_INTERVAL);
-        drop(shard);
-        pause.await;
-    }
-}
-
-/// How old a gauge may be.
-const USE_REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 fn settings(config: &Config) -> NodeSettings {
     let listings_max = u16::try_from(config.origin.in_flight_requests_max / 2).unwrap_or(u16::MAX);

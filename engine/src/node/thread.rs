@@ -16,9 +16,10 @@ use nilas_cache::owner::disk::{self, ShardDisk};
 use nilas_cache::port::purge::{self, PurgeQueue};
 use nilas_cache::port::read::{self, ReadQueue};
 use nilas_cache::port::table_index::{self, TableIndexQueue};
-use nilas_cache::s3::{connection, drain};
+use nilas_cache::s3::drain;
 use nilas_cache::settings::ClientLimits;
 use nilas_cache::shard::Shard;
+use nilas_cache::tasks;
 use nilas_shards::{
     Doorbell, ExchangeSeat, Reactor, RingBody, RingOptions, go_first, open_ring, pin_to_core,
 };
@@ -126,7 +127,7 @@ fn prepare(start: Start) -> Result<(Rc<Shard>, SocketAddr), StartError> {
     let parts = ShardParts { id, seat, counters, disk, reactor };
     let shard = plan.assemble(parts, listener).map_err(failed)?;
     if let Some(listener) = unix {
-        shard.spawn(connection::accept(Rc::clone(&shard), listener));
+        tasks::accept(&shard, listener);
     }
     if let Some(Orders { purges, reads, authority }) = orders {
         shard.spawn_caller(purge::serve(Rc::clone(&shard), purges));

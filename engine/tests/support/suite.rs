@@ -16,8 +16,10 @@ pub(crate) use on_both_bodies;
 /// Bytes that no other seed gives.
 pub fn noise(seed: u64, length: usize) -> Vec<u8> {
     let mut rng = nilas_base::Rng::from_seed(seed);
-    let words = std::iter::repeat_with(|| rng.next_u64().to_le_bytes());
-    let mut bytes: Vec<u8> = words.take(length.div_ceil(8)).flatten().collect();
+    let mut bytes = Vec::with_capacity(length + 8);
+    while bytes.len() < length {
+        bytes.extend_from_slice(&rng.next_u64().to_le_bytes());
+    }
     bytes.truncate(length);
     bytes
 }

@@ -26,6 +26,8 @@ pub fn prepare(root: &Path) -> io::Result<PathBuf> {
         "pip",
         "install",
         "--quiet",
+        // Tests import a small part of the packages; compiling all of it takes longer than installing.
+        "--no-compile",
         "--disable-pip-version-check",
         "--requirement",
     ]);

@@ -15,6 +15,15 @@ impl Count {
     /// A step without tests that did not.
     pub(super) const FAILED: Count = Count { passed: 0, failed: 1 };
 
+    /// A command that succeeded counts as at least one test, and one that failed as at least one failure.
+    pub(super) fn with_outcome(self, succeeded: bool) -> Count {
+        match (succeeded, self) {
+            (true, Count { passed: 0, failed: 0 }) => Count::PASSED,
+            (false, Count { failed: 0, passed }) => Count { passed, failed: 1 },
+            _ => self,
+        }
+    }
+
     /// What a line of a runner's output counts: cargo's `test result: ok. 3 passed; 0 failed; …`,
     /// pytest's `1 failed, 2 passed, 1 error in 3.40s`, with `(0:01:03)` behind it from a minute on.
     pub(super) fn of_line(line: &str) -> Count {

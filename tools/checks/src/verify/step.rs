@@ -3,7 +3,7 @@
 
 use std::io::{self, BufRead, BufReader};
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::{Command, ExitStatus, Stdio};
 use std::time::Duration;
 
 use nilas_base::Clock;
@@ -45,11 +45,14 @@ impl Verifier {
         println!("\n── summary ──");
         for Done { name, count, time } in &self.done {
             let verdict = if count.failed == 0 { "ok" } else { "FAILED" };
-            println!("{name:<10} {verdict:<8} {:>7.1} s", time.as_secs_f64());
+            println!("{name:<12} {verdict:<8} {:>7.1} s", time.as_secs_f64());
         }
         let total: Count = self.done.iter().map(|done| done.count).sum();
         println!("{} passed, {} failed", total.passed, total.failed);
-        total.failed == 0
+        if total == Count::default() {
+            println!("nothing was selected: pass --only a step or a word from a test's name");
+        }
+        total.failed == 0 && total.passed > 0
     }
 }
 
@@ -73,6 +76,12 @@ pub(super) fn cargo_command(root: &Path) -> Command {
 /// Runs a command, shows what it says, and counts the tests in it. A command without tests counts
 /// as one; one that failed without saying how many has one failure.
 pub(super) fn run(command: &mut Command) -> io::Result<Count> {
+    let (count, status) = run_counting(command)?;
+    Ok(count.with_outcome(status.success()))
+}
+
+/// Runs a command and shows its output. Returns the tests that the output reports, and the exit status.
+pub(super) fn run_counting(command: &mut Command) -> io::Result<(Count, ExitStatus)> {
     let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn()?;
     let output = child.stdout.take().expect("it is piped");
     let mut counts = Vec::new();
@@ -81,11 +90,5 @@ pub(super) fn run(command: &mut Command) -> io::Result<Count> {
         println!("{line}");
         counts.push(Count::of_line(&line));
     }
-    let succeeded = child.wait()?.success();
-    let count: Count = counts.into_iter().sum();
-    Ok(match (succeeded, count) {
-        (true, Count { passed: 0, failed: 0 }) => Count::PASSED,
-        (false, Count { failed: 0, passed }) => Count { passed, failed: 1 },
-        (_, count) => count,
-    })
+    Ok((counts.into_iter().sum(), child.wait()?))
 }

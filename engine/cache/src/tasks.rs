@@ -1,0 +1,46 @@
+//! Starts a shard's tasks. A future is compiled in the crate that spawns it, so spawning them here
+//! keeps the data path out of the builds of the crates above.
+
+use std::rc::Rc;
+
+use nilas_shards::Listener;
+use nilas_shards::journal::JournalConfig;
+
+use crate::home::{open, persist};
+use crate::owner::{disk, fill};
+use crate::port::pressure::Pressure;
+use crate::s3::connection;
+use crate::shard::Shard;
+use crate::{dispatch, report};
+
+/// What a shard does from its beginning on.
+pub fn start(shard: &Rc<Shard>, listener: Listener, pressure: Option<Pressure>) {
+    let answering = Rc::downgrade(shard);
+    shard.exchange.serve(move |delivered| {
+        if let Some(shard) = answering.upgrade() {
+            dispatch::serve(&shard, delivered);
+        }
+    });
+    let serving = Rc::downgrade(shard);
+    shard.reactor.add_hook(move || {
+        serving.upgrade().is_some_and(|shard| fill::wait_queue::serve_lines(&shard))
+    });
+    if let Some(disk) = &shard.disk {
+        let (reactor, owner) = (shard.reactor.clone(), persist::owner(&shard.geometry));
+        let (file, place) = disk.journal();
+        let config = JournalConfig { reactor, file, place, owner };
+        shard.spawn(persist::recover(Rc::clone(shard), config));
+    }
+    accept(shard, listener);
+    shard.spawn(disk::recover(Rc::clone(shard)));
+    shard.spawn_caller(open::table::check_roots(Rc::clone(shard)));
+    shard.spawn(report::repeat(Rc::downgrade(shard)));
+    if let Some(pressure) = pressure {
+        shard.spawn(pressure.watch(Rc::downgrade(shard)));
+    }
+}
+
+/// Serves the S3 connections of `listener`.
+pub fn accept(shard: &Rc<Shard>, listener: Listener) {
+    shard.spawn(connection::accept(Rc::clone(shard), listener));
+}

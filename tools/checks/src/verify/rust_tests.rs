@@ -1,0 +1,98 @@
+//! Builds the Rust test executables and runs several at a time, since many tests mostly wait.
+//! A failure in one executable does not keep the others from running.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::sync::Mutex;
+use std::thread;
+
+use nilas_base::Clock;
+use serde_json::Value;
+
+use super::count::Count;
+use super::plan::Plan;
+use super::step;
+
+const EXECUTABLES_AT_ONCE: usize = 2;
+const THREADS_PER_EXECUTABLE: usize = 4;
+/// Ignored because other tests run it as a child process. Every other ignored test is a long one.
+const CHILD_PROCESS_TEST: &str = "a_confined_child";
+
+/// One test executable.
+pub(super) struct Executable {
+    /// The package's folder and the target, such as `engine/serving`.
+    name: String,
+    path: PathBuf,
+    package: PathBuf,
+}
+
+/// Builds every program and test of the workspace in one pass, and lists the tests.
+pub(super) fn build(root: &Path) -> io::Result<Vec<Executable>> {
+    let mut cargo = step::cargo_command(root);
+    cargo.args(["build", "--quiet", "--workspace", "--all-targets"]);
+    let output =
+        cargo.arg("--message-format=json-render-diagnostics").stderr(Stdio::inherit()).output()?;
+    if !output.status.success() {
+        return Err(io::Error::other("the workspace does not compile"));
+    }
+    let messages = String::from_utf8_lossy(&output.stdout);
+    let messages = messages.lines().filter_map(|line| serde_json::from_str(line).ok());
+    let mut found: Vec<_> = messages.filter_map(|message| executable(root, &message)).collect();
+    found.sort_by(|one, other| one.name.cmp(&other.name));
+    Ok(found)
+}
+
+fn executable(root: &Path, message: &Value) -> Option<Executable> {
+    message["profile"]["test"].as_bool()?.then_some(())?;
+    let package = Path::new(message["manifest_path"].as_str()?).parent()?;
+    let folder = package.strip_prefix(root).unwrap_or(package).display();
+    Some(Executable {
+        name: format!("{folder}/{}", message["target"]["name"].as_str()?),
+        path: message["executable"].as_str()?.into(),
+        package: package.into(),
+    })
+}
+
+pub(super) fn run(executables: &[Executable], plan: &Plan) -> io::Result<Count> {
+    let queue = Mutex::new(executables.iter());
+    let next = || queue.lock().expect("no holder panics").next();
+    let work = || std::iter::from_fn(next).map(|it| it.run(plan)).sum::<io::Result<Count>>();
+    thread::scope(|scope| {
+        let workers: Vec<_> = (0..EXECUTABLES_AT_ONCE).map(|_| scope.spawn(work)).collect();
+        workers.into_iter().map(|worker| worker.join().expect("a worker does not panic")).sum()
+    })
+}
+
+impl Executable {
+    /// Prints one line, or all of the output if a test fails.
+    fn run(&self, plan: &Plan) -> io::Result<Count> {
+        let mut command = Command::new(&self.path);
+        command.current_dir(&self.package).stdin(Stdio::null()).arg("--quiet");
+        command.arg(format!("--test-threads={THREADS_PER_EXECUTABLE}"));
+        command.args(plan.filter().filter(|word| !self.name.contains(word)));
+        if plan.long {
+            command.args(["--ignored", "--skip", CHILD_PROCESS_TEST]);
+        }
+        let clock = Clock::system();
+        let start = clock.now();
+        let output = command.output()?;
+        let seconds = clock.now().since(start).as_secs_f64();
+        let text = String::from_utf8_lossy(&output.stdout);
+        let mut count = Count::of_line(text.trim_end().lines().last().unwrap_or_default());
+        if !output.status.success() {
+            step::say(&format!(
+                "{text}{}{}",
+                String::from_utf8_lossy(&output.stderr),
+                output.status
+            ));
+            count.failed = count.failed.max(1);
+        }
+        if count != Count::default() {
+            let verdict = if count.failed == 0 { "ok" } else { "FAILED" };
+            let tests = count.passed + count.failed;
+            step::say(&format!("{:<32} {tests:>4} tests {seconds:>6.1} s  {verdict}", self.name));
+        }
+        Ok(count)
+    }
+}
