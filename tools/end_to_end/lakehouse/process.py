@@ -104,7 +104,7 @@ class Child:
                 raise RuntimeError(f"{self.name} ended with {status}:\n{self.text()[-4000:]}")
             if time.monotonic() > deadline:
                 raise RuntimeError(f"{self.name} was not ready in time:\n{self.text()[-4000:]}")
-            time.sleep(0.05)
+            time.sleep(0.01)
 
     def __enter__(self):
         return self

@@ -19,6 +19,7 @@ class Recorder:
     def __init__(self, origin, folder, latency_ms=0):
         port, self._control = free_ports(2)
         self.endpoint = Endpoint(port, origin.access_key, origin.secret_key)
+        self._marked = 0
         command = [
             BINARIES / "nilas-recorder",
             f"--origin={origin.host}",
@@ -31,7 +32,9 @@ class Recorder:
 
     def mark(self):
         """A place in the record: what comes later is `since` it."""
-        return len(self.since(0))
+        known = self._marked
+        self._marked = mark = known + len(self.since(known))
+        return mark
 
     def since(self, mark):
         """What reached the origin since `mark`: dictionaries with method, path, range, status …"""

@@ -59,7 +59,9 @@ class Seaweed:
         return self._child.log
 
     def stop(self):
-        self._child.stop()
+        # Its data is never used again, and an orderly shutdown takes seconds.
+        self._child.process.kill()
+        self._child.process.wait()
 
     def _is_ready(self, log, catalog_port):
         started = CATALOG_READY_LINE in log.read_text(errors="replace")

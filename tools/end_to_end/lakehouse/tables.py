@@ -10,7 +10,6 @@ import subprocess
 import sys
 
 import pyarrow.parquet
-import pyiceberg.catalog
 
 from .endpoint import REGION
 from .seaweed import TABLE_BUCKET
@@ -23,6 +22,9 @@ ROWS_A_FILE = 150_000
 
 def open_catalog(seaweed, endpoint, **properties):
     """A PyIceberg catalog whose data goes through `endpoint`, with these further properties."""
+    # Half a second that a process which runs only DuckDB need not spend.
+    import pyiceberg.catalog
+
     origin = seaweed.endpoint
     return pyiceberg.catalog.load_catalog(
         "lakehouse",
