@@ -22,6 +22,7 @@ pytestmark = pytest.mark.skipif(not HAS_NODE, reason="compares a node with its o
 SEED = int(os.environ.get("NILAS_DIFFERENTIAL_SEED", "20240601"))
 SECONDS = float(os.environ.get("NILAS_DIFFERENTIAL_SECONDS", "12"))
 FAILURES_MAX = 200
+ASKED_MIN = 100
 # What the node may call a body that does not prove what it claims: it refuses all of them, before the origin
 # can commit them; origins check less, later, or call it otherwise.
 BODY_REFUSALS = {
@@ -73,7 +74,7 @@ class Fuzz:
         deadline = time.monotonic() + seconds
         number = 0
         acts = [self.read, self.bucket_read, self.write, self.upload, self.change]
-        while time.monotonic() < deadline and len(self.found) < FAILURES_MAX:
+        while (time.monotonic() < deadline or self.asked <= ASKED_MIN) and len(self.found) < FAILURES_MAX:
             oddity = Oddity(random.Random(f"{seed}/{number}"), self.etags, self.dates)
             self.number = number
             oddity.source.choices(acts, [50, 20, 20, 4, 6])[0](oddity)
@@ -257,4 +258,4 @@ def test_random_requests_get_through_the_node_what_they_get_directly(origin, nod
     fuzz.run(SEED, SECONDS)
     shown = "\n\n".join(fuzz.found[:5])
     assert not fuzz.found, f"{len(fuzz.found)} of {fuzz.asked} differ (seed {SEED}); the first:\n{shown}"
-    assert fuzz.asked > 100
+    assert fuzz.asked > ASKED_MIN

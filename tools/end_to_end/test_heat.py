@@ -165,6 +165,7 @@ def test_a_prefetch_outlasts_an_outage_and_brings_what_it_has_room_for(lake, pro
     lake.read(old)
     proxy.play({"fault": "reset", "prefix": target(place(new.path)[1])})
     lake.commit(new, removed=[old])
+    until("the prefetch meets the outage", lambda: proxy.met()[0], SECONDS_MAX)
     time.sleep(2)
     proxy.lift()
     (job,) = wait_for_jobs(node)

@@ -25,6 +25,8 @@ KEYS = ["races/a", "races/b", "races/c"]
 SOURCES = {"races/source-1": 901, "races/source-2": 902}
 SEED = 20241130
 PURGE_SECONDS = 0.05
+# A busy machine gets this much longer to make enough reads.
+OVERTIME_SECONDS_MAX = 60
 WRONG_SHOWN = 5
 PART = 5 * MIB
 
@@ -46,10 +48,10 @@ class Writer:
         self._number = 0
         self.done = collections.Counter()
 
-    def run(self, ends_at):
+    def run(self, is_over):
         rare = [self.copy, self.delete, self.delete_list, self.put_in_parts]
         first = [self.put, *self._source.sample(rare, len(rare))]
-        while first or time.monotonic() < ends_at:
+        while first or not is_over():
             way = first.pop(0) if first else self._source.choice([self.put] * 6 + rare)
             way()
             self.done[way.__name__] += 1
@@ -198,16 +200,25 @@ class Race:
     def run(self):
         has_ended = threading.Event()
         ends_at = time.monotonic() + RACE_SECONDS
+
+        def is_over():
+            overtime = time.monotonic() - ends_at
+            return overtime > OVERTIME_SECONDS_MAX or overtime > 0 and self._has_seen_enough()
+
         watching = [lambda each=each: each.run(has_ended) for each in self.readers]
         if HAS_NODE:
             purging = (self._node, has_ended, random.Random(SEED), self.purges)
             watching.append(lambda: purge_now_and_then(*purging))
-        writing = Crew([lambda each=each: each.run(ends_at) for each in self.writers.values()])
+        writing = Crew([lambda each=each: each.run(is_over) for each in self.writers.values()])
         watching = Crew(watching)
         writing.join()
         has_ended.set()
         watching.join()
         assert not writing.failures + watching.failures, writing.failures + watching.failures
+
+    def _has_seen_enough(self):
+        seen = {status: sum(reader.seen[status] for reader in self.readers) for status in (200, 206, 404)}
+        return seen[206] > 20 and seen[200] > 5 and seen[404] > 0 and (not HAS_NODE or self.purges)
 
     def judge(self):
         """Nothing was wrong; and there was something to be wrong."""
@@ -216,8 +227,8 @@ class Race:
         seen = sum((reader.seen for reader in self.readers), collections.Counter())
         done = sum((writer.done for writer in self.writers.values()), collections.Counter())
         print(f"{dict(seen)} {dict(done)} {dict(self.purges)}")
-        assert seen[206] > 20 and seen[200] > 5 and seen[404] > 0, seen
-        assert len(done) == 5 and (not HAS_NODE or self.purges), done
+        assert self._has_seen_enough(), (seen, self.purges)
+        assert len(done) == 5, done
         for key, writer in self.writers.items():
             last = writer.history.now()
             answer = Client(self._node.endpoint).get(target(key))

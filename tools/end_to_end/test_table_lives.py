@@ -15,7 +15,7 @@ from lakehouse.handmade import File, Table, parquet, place
 from lakehouse.recorder import reads_of_objects
 from lakehouse.scripted_catalog import ScriptedCatalog
 from lakehouse.seaweed import OBJECT_BUCKET
-from lakehouse.watch import HINT_SECRET, hint_at, known, order, wait_for, wait_until_warm
+from lakehouse.watch import HINT_SECRET, hint_at, order, wait_for, wait_until_warm
 
 pytestmark = pytest.mark.skipif(not HAS_NODE, reason="claims about the node and the catalog that it watches")
 
@@ -129,11 +129,11 @@ def test_what_was_refused_or_failed_at_the_start_is_warm_once_the_origin_gives_i
         finally:
             proxy.lift()
         wait_until_warm(node, {"late": table.metadata_location})
-        start = proxy.mark()
+        start, s3 = proxy.mark(), node.endpoint.boto3()
         for file in range(40):
             path = f"{table.location}/data/{file}.parquet"
             bucket, key = place(path)
-            node.endpoint.boto3().get_object(Bucket=bucket, Key=key, Range="bytes=-64")["Body"].read()
+            s3.get_object(Bucket=bucket, Key=key, Range="bytes=-64")["Body"].read()
         assert reads_of_objects(proxy.since(start)) == []
 
 
@@ -154,7 +154,7 @@ def test_a_table_whose_files_fail_takes_no_others_reads_with_it(origin, catalog,
             time.sleep(0.5)
             assert client.ask("GET", target(f"beside/{number}")).body == b"bytes"
         client.close()
-        assert known(node)["failing"]["warmth"]["failed"] > 0
+        wait_for(node, lambda tables: "failing" in tables and tables["failing"]["warmth"]["failed"] > 0)
         assert "left alone" not in node.text()
     finally:
         proxy.lift()
