@@ -10,7 +10,7 @@ import tempfile
 
 import pytest
 
-from lakehouse import tables
+from lakehouse import selection, tables
 from lakehouse.node import Node
 from lakehouse.recorder import REPOSITORY, Recorder
 from lakehouse.seaweed import Seaweed
@@ -23,6 +23,23 @@ RINGS = ["io_uring", "epoll"]
 _exceptions = os.environ.get("no_proxy") or os.environ.get("NO_PROXY")
 if _exceptions != "*":
     os.environ["no_proxy"] = os.environ["NO_PROXY"] = ",".join(filter(None, [_exceptions, "127.0.0.1,localhost"]))
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_pycollect_makeitem():
+    made = yield
+    if isinstance(made, list) and made:
+        selection.mark_long_cases(made)
+        # Without a node, some tests have no case on epoll.
+        if HAS_NODE and (unused := selection.unused_patterns(made)):
+            raise pytest.Collector.CollectError(f"the sample of {made[0].originalname} has no case like {unused}")
+    return made
+
+
+@pytest.hookimpl(trylast=True)
+def pytest_collection_modifyitems(config, items):
+    if hasattr(config, "workerinput"):
+        items.sort(key=selection.start_order)
 
 
 @pytest.fixture(scope="session")
@@ -80,10 +97,10 @@ class NoNode:
         self.endpoint = recorder.endpoint
 
 
-@pytest.fixture(scope="session")
-def start_node(recorder, workspace):
-    """Starts nodes before the recorder; each is stopped when the run ends, and must end well."""
-    yield from started_nodes(recorder, workspace)
+@pytest.fixture(scope="module")
+def start_node(recorder, workspace, request):
+    """Starts nodes before the recorder; each is stopped when the module ends, and must end well."""
+    yield from started_nodes(recorder, workspace / "recorded" / request.module.__name__)
 
 
 def started_nodes(recorder, folder):
@@ -102,11 +119,12 @@ def started_nodes(recorder, folder):
 
 
 @pytest.fixture(scope="session", params=RINGS)
-def node(request, start_node):
+def node(request, recorder, workspace):
     """A node of two shards, once for each ring."""
     if not HAS_NODE and request.param != RINGS[0]:
         pytest.skip("no node, no ring")
-    return start_node(ring=request.param)
+    for start in started_nodes(recorder, workspace / request.param):
+        yield start(ring=request.param)
 
 
 @pytest.fixture()

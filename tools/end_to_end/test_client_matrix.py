@@ -231,6 +231,19 @@ def driver_of(nodes, tmp_path_factory):
     stop()
 
 
+# Every operation once, and every client that needs no installation of its own.
+@pytest.mark.sample(
+    "boto3-https-*",
+    "obstore-http-*",
+    "DuckDB-https-ranged read",
+    "Polars-http-upload",
+    "PyIceberg-https-upload",
+    "AWS CLI-http-upload",
+    "PyArrow-http-multipart",
+    "MinIO Python SDK-http-upload",
+    "rclone-https-list",
+    "s5cmd-http-copy",
+)
 @pytest.mark.parametrize(("name", "scheme", "operation"), CELLS)
 def test_client(name, scheme, operation, driver_of, nodes, direct, proxy, tmp_path):
     case = Case(driver_of(name, scheme), nodes[scheme], direct, proxy, tmp_path)

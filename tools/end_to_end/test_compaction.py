@@ -40,6 +40,7 @@ def table(seaweed, origin):
     catalog.drop_table(f"{tables.NAMESPACE}.{name}")
 
 
+@pytest.mark.sample("*-compactions-io_uring")
 @pytest.mark.parametrize("prefetch, ring", [("compactions", "io_uring"), ("compactions", "epoll"), ("off", "io_uring")])
 @pytest.mark.parametrize("rewrite", [by_iceberg_compaction, pytest.param(by_spark, marks=spark.opt_in)])
 def test_the_first_wave_after_a_compaction_hits_with_prefetch_and_misses_without(
@@ -102,6 +103,7 @@ def spark_reads(seaweed, endpoint, name):
     return spark.run(seaweed.catalog_url, spark.seaweed_properties(seaweed, endpoint), [query])
 
 
+@pytest.mark.sample("polars_reads", "spark_reads")
 @pytest.mark.parametrize("read", [polars_reads, pyiceberg_reads, pytest.param(spark_reads, marks=spark.opt_in)])
 def test_other_engines_ask_the_origin_for_nothing_after_a_compaction(read, table, seaweed, start_behind, proxy):
     full_name, name = ".".join(table.name()), table.name()[-1]

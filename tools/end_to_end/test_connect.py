@@ -78,6 +78,7 @@ def shell(script, folder, *arguments, stdin="", **variables):
     return done.stdout + done.stderr
 
 
+@pytest.mark.sample("duckdb-https", "polars-http", "pyiceberg-https")
 @pytest.mark.parametrize("scheme", ["http", "https"])
 @pytest.mark.parametrize("engine", ENGINES)
 def test_engine(engine, scheme, nodes, placeholders, tmp_path):

@@ -1,4 +1,4 @@
-"""The dashboard in Chromium, on a node that watches 10,000 tables. The steps are in lakehouse/dashboard.cjs;
+"""The dashboard in Chromium, on a node that watches up to 10,000 tables. The steps are in lakehouse/dashboard.cjs;
 with NILAS_SCREENSHOTS=FOLDER they leave screenshots there."""
 
 import copy
@@ -22,14 +22,14 @@ from lakehouse.handmade import File, Table, parquet
 from lakehouse.monitoring import SECONDS_MAX, TOKEN, MonitoredNode, repeating
 from lakehouse.scripted_catalog import ScriptedCatalog
 from lakehouse.seaweed import OBJECT_BUCKET
+from lakehouse.selection import sizes
 
-pytestmark = pytest.mark.usefixtures("needs_node")
+pytestmark = [pytest.mark.usefixtures("needs_node"), sizes("tables", small=200, full=10_000, scope="module")]
 
-TABLES = 10_000
 HOSTILE = "\"'><img src=x onerror=alert(1)><script>alert(2)</script>&#" + "W" * 100
 
 
-def fill(catalog, origin):
+def fill(catalog, origin, tables):
     """Adds db.orders, a hostile name, a broken table and empty ones. Returns reads that take column `n` of the
     partition `hot` and all of a small, hostile one."""
     orders, empty = (Table(origin, f"s3://{OBJECT_BUCKET}/{uuid.uuid4()}", is_partitioned=True) for _ in range(2))
@@ -41,7 +41,7 @@ def fill(catalog, origin):
     metadata["schemas"][0]["fields"][1]["name"] = HOSTILE
     catalog.put_table("db", "orders", orders.metadata_location, metadata)
     empty.write_metadata()
-    for name in [HOSTILE, *(f"t{number:04}" for number in range(TABLES - 3))]:
+    for name in [HOSTILE, *(f"t{number:04}" for number in range(tables - 3))]:
         catalog.put_table("db", name, empty.metadata_location, empty.metadata)
     catalog.put_table("db", "broken", f"{empty.location}/metadata/none.metadata.json", {"format-version": HOSTILE})
     column = pyarrow.parquet.read_metadata(io.BytesIO(body)).row_group(0).column(0)
@@ -51,17 +51,17 @@ def fill(catalog, origin):
 
 
 @pytest.fixture(scope="module")
-def busy(origin, tmp_path_factory):
+def busy(tables, origin, tmp_path_factory):
     def summary():
         time.sleep(1)
         return node.page("overview")["catalogs"][0]
 
     keys = {"monitoring.slow_request_threshold": "1us", "log.level": "warn"}
     with ScriptedCatalog() as catalog:
-        reads, empty = fill(catalog, origin)
+        reads, empty = fill(catalog, origin, tables)
         lake = {"name": "lake", "url": catalog.url, "poll_interval": "1h", "hint_secret": watch.HINT_SECRET}
         with MonitoredNode(tmp_path_factory.mktemp("dashboard"), keys, origin, catalogs=[lake]) as node:
-            until("all tables are warm", lambda: summary()["tables_warm"] == TABLES - 1, 2 * SECONDS_MAX)
+            until("all tables are warm", lambda: summary()["tables_warm"] == tables - 1, 2 * SECONDS_MAX)
             catalog.put_table("db", "t0007", empty.write_metadata(), empty.metadata)
             watch.hint_at(node, "t0007", namespace=["db"])
             with repeating(lambda: [node.get(path, range=extent) for path, extent in reads], 0.1):
@@ -70,11 +70,11 @@ def busy(origin, tmp_path_factory):
                 yield node
 
 
-def test_answers_and_metrics_do_not_grow_with_tables(busy):
+def test_answers_and_metrics_do_not_grow_with_tables(busy, tables):
     assert len(busy.admin("/admin/overview")) < 4000
     assert len(busy.admin(f"/admin/live?since={busy.page('live')['time_ms']}")) < 12_000
     assert sum("catalog=" in name for name in busy.series()) <= 30
-    assert busy.page("overview?offset=99999")["offset"] == TABLES - 10
+    assert busy.page("overview?offset=99999")["offset"] == tables - 10
     assert [it["table"] for it in busy.page("top")["tables"]] == ["lake.db.orders"]
 
 
@@ -90,15 +90,15 @@ def test_only_the_files_are_served_without_the_token(busy):
     assert {busy.response(f"/admin/{page}", "wrong").status_code for page in ("live", "overview", "top", "slow")} == {401}
 
 
-def test_the_dashboard_in_a_browser(busy, tmp_path):
+def test_the_dashboard_in_a_browser(busy, tables, tmp_path):
     try:
         chromium = programs.debian("chromium")
-        packages = npm.install("dashboard", "playwright-core@1.64.1", "axe-core@4.14.1")
+        packages = npm.install(*npm.DASHBOARD)
     except programs.Missing as missing:
         pytest.skip(str(missing))
     with MonitoredNode(tmp_path) as bare:
         until("the URL is printed", lambda: "dashboard: " in bare.text(), SECONDS_MAX)
         url, bare_url = (re.search(r"dashboard: (\S+)", node.text())[1] for node in (busy, bare))
-        inputs = {"chromium": chromium, "url": url, "bareUrl": bare_url, "token": TOKEN, "hostile": HOSTILE}
+        inputs = {"chromium": chromium, "url": url, "bareUrl": bare_url, "token": TOKEN, "hostile": HOSTILE, "tables": tables}
         script = pathlib.Path(__file__).with_name("lakehouse") / "dashboard.cjs"
         subprocess.run(["node", script, json.dumps(inputs)], env={**os.environ, "NODE_PATH": str(packages / "node_modules")}, check=True)

@@ -109,6 +109,7 @@ def confined(profile):
     return [sys.executable, "-I", seccomp.__file__, profile]
 
 
+@pytest.mark.sample("*")
 @pytest.mark.parametrize("ring", ["io_uring", "epoll"])
 def test_the_compose_service_runs_under_its_seccomp_profile(tmp_path, origin, ring):
     folder, variables = DEPLOY / "compose", {**os.environ, "ORIGIN_ENDPOINT": f"http://localhost:{origin.port}"}

@@ -28,6 +28,7 @@ from lakehouse.device import (
     until_written,
 )
 from lakehouse.mount import filesystem
+from lakehouse.selection import sizes
 from lakehouse.version import MIB, content
 
 pytestmark = pytest.mark.skipif(not HAS_NODE, reason="claims about the node")
@@ -45,6 +46,7 @@ def device(request, proxy, tmp_path):
     return Device(proxy, tmp_path, request.param, SMALL)
 
 
+@pytest.mark.sample("*")
 def test_what_does_not_fit_into_memory_is_read_from_the_device_before_and_after_a_restart(device, proxy, origin):
     fill(origin, "device/kept")
     with device.node() as node:
@@ -90,6 +92,7 @@ SMALLEST = {
 SMALLEST_BYTES = (65 + 66 + 33) * MIB + 4321 + 1234 + 99
 
 
+@pytest.mark.sample("io_uring-0")
 @pytest.mark.parametrize("seed", range(SEEDS))
 @pytest.mark.parametrize("ring", RINGS)
 def test_whatever_is_done_the_device_and_its_filesystem_take_no_more_than_was_given(
@@ -182,6 +185,7 @@ def read_all_ways(node, folder):
     return answers
 
 
+@pytest.mark.sample("io_uring-kill", "epoll-stop")
 @pytest.mark.parametrize("ending", ["stop", "kill"])
 def test_what_cannot_have_changed_is_served_after_a_restart_without_an_origin(device, proxy, origin, ending):
     folder = f"device/{ending}/table"
@@ -328,8 +332,9 @@ def test_after_a_hard_reboot_a_large_cache_is_looked_through_while_requests_are_
             assert read_all_ways(node, folder) == before
 
 
+@sizes("rounds", small=3, full=ROUNDS)
 @pytest.mark.parametrize("ring", RINGS)
-def test_a_node_that_is_killed_at_any_moment_serves_what_is_right(ring, proxy, origin, tmp_path):
+def test_a_node_that_is_killed_at_any_moment_serves_what_is_right(rounds, ring, proxy, origin, tmp_path):
     chance = random.Random(f"kill-{ring}")
     objects = [Overwritten(f"device/killed-{ring}/{number}", number) for number in range(12)]
     for each in objects:
@@ -337,7 +342,7 @@ def test_a_node_that_is_killed_at_any_moment_serves_what_is_right(ring, proxy, o
     # An ext4 of its own, so that the crash is of a filesystem that nobody else uses.
     with filesystem(tmp_path) as disk:
         device = Device(proxy, disk.path, ring)
-        for _ in range(ROUNDS):
+        for _ in range(rounds):
             with device.node() as node:
                 work(node, objects, chance)
                 kill(node)

@@ -109,6 +109,7 @@ def thinly_provisioned(folder):
             yield path, lambda: None, lambda: run("mount", "-o", f"remount,size={400 * MIB}", pool)
 
 
+@pytest.mark.sample("io_uring-thinly_provisioned")
 @pytest.mark.parametrize("place", [without_fallocate, thinly_provisioned])
 @pytest.mark.parametrize("ring", RINGS)
 def test_a_disk_that_runs_full_costs_what_is_not_kept_and_is_used_again(ring, place, proxy, origin, tmp_path):
@@ -248,6 +249,7 @@ LIVES_MAX = 3
 AFTERWARDS = [(RINGS[0], "as before"), (RINGS[1], "as before"), (RINGS[0], "blank"), (RINGS[0], "as written")]
 
 
+@pytest.mark.sample("io_uring-as before")
 @pytest.mark.parametrize(("ring", "afterwards"), AFTERWARDS)
 def test_checksums_hold_again_once_the_disks_io_errors_have_passed(ring, afterwards, proxy, origin, tmp_path):
     folder = f"faults/passing-{ring}-{afterwards.replace(' ', '-')}"
@@ -342,6 +344,7 @@ def overwritten(file):
             stream.write(os.urandom(MIB))
 
 
+@pytest.mark.sample("epoll-cut_off")
 @pytest.mark.parametrize("spoil", [cut_off, zeroed, overwritten])
 @pytest.mark.parametrize("ring", RINGS)
 def test_an_entry_whose_bytes_were_taken_by_hand_is_dropped_and_fetched_anew(ring, spoil, proxy, origin, tmp_path):

@@ -219,6 +219,7 @@ CHANGES = {
 }
 
 
+@pytest.mark.sample("directory-a smaller budget", "block device-other shards")
 @pytest.mark.parametrize(("kind", "what"), [*[("directory", each) for each in CHANGES], ("block device", "other shards")])
 def test_a_device_of_another_layout_is_empty_and_one_line_says_why(kind, what, proxy, origin, tmp_path):
     changed, shards, line = CHANGES[what]
@@ -311,6 +312,7 @@ FILESYSTEMS = [
 ]
 
 
+@pytest.mark.sample("io_uring-tmpfs", "io_uring-ext4")
 @pytest.mark.parametrize(("ring", "kind"), FILESYSTEMS)
 def test_where_o_direct_fails_or_is_pretended_the_page_cache_is_used_and_the_reason_told(
     ring, kind, proxy, origin, tmp_path

@@ -14,6 +14,7 @@ import pytest
 
 from conftest import HAS_NODE, started_nodes
 from lakehouse.oddity import CHECKSUMS, OBJECTS, Oddity
+from lakehouse.selection import sizes
 from lakehouse.twins import Side, Twins
 from lakehouse.wire import Question, Wire
 
@@ -253,9 +254,10 @@ KNOWN = [is_told_in_other_words, is_unmodified, is_no_uri, is_no_http]
 NODE_ID_LENGTH = 16
 
 
-def test_random_requests_get_through_the_node_what_they_get_directly(origin, node):
+@sizes("seconds", small=3, full=SECONDS)
+def test_random_requests_get_through_the_node_what_they_get_directly(seconds, origin, node):
     fuzz = Fuzz(origin, node.endpoint, "differential")
-    fuzz.run(SEED, SECONDS)
+    fuzz.run(SEED, seconds)
     shown = "\n\n".join(fuzz.found[:5])
     assert not fuzz.found, f"{len(fuzz.found)} of {fuzz.asked} differ (seed {SEED}); the first:\n{shown}"
     assert fuzz.asked > ASKED_MIN

@@ -30,7 +30,7 @@ class Html(html.parser.HTMLParser):
 
 def test_the_site_has_every_page_and_no_broken_link(tmp_path):
     try:
-        mdbook = programs.conda("mdbook", "mdbook=0.5.2")
+        mdbook = programs.conda(*programs.MDBOOK)
     except programs.Missing as missing:
         pytest.skip(str(missing))
     built = subprocess.run([mdbook, "build", "--dest-dir", tmp_path, REPOSITORY], capture_output=True, text=True)

@@ -36,7 +36,12 @@ def variables_for(need, folder):
     return {"PATH": SEARCH_PATH, "SPARK_CONF_DIR": str(folder), "SPARK_LOCAL_IP": "127.0.0.1"}
 
 
-@pytest.mark.parametrize("name", [name for name in page.PAGES if name not in (QUICKSTART, CLIENTS)])
+def case(name):
+    """A page that needs a client installed is left to the long run."""
+    return pytest.param(name, marks=[pytest.mark.long] if "\n<!-- needs: " in page.read(name) else [])
+
+
+@pytest.mark.parametrize("name", [case(name) for name in page.PAGES if name not in (QUICKSTART, CLIENTS)])
 def test_the_examples_work_as_pasted(name, request, tmp_path):
     text = page.read(name)
     if not (blocks := page.examples(text)):

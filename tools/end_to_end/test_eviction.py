@@ -64,6 +64,7 @@ def kept_after_a_scan(node, proxy, reads):
     return HOT - len({entry["path"] for entry in bodies(proxy, mark)})
 
 
+@pytest.mark.sample("None", "lru")
 @pytest.mark.parametrize("policy", [None, *READS])
 def test_a_scan_of_ten_times_memory_leaves_what_is_read_again_but_under_the_two_that_it_flushes(
     policy, objects, proxy, tmp_path
@@ -84,6 +85,7 @@ def counted(node, name):
     return int(re.search(rf"^{name} (\d+)$", node.admin("/metrics"), re.MULTILINE).group(1))
 
 
+@pytest.mark.sample("io_uring-touched")
 @pytest.mark.parametrize("carry_over", ["never", "touched", "frequent"])
 @pytest.mark.parametrize("ring", RINGS)
 def test_what_a_scan_brings_once_is_not_written_when_a_second_touch_is_asked_for(

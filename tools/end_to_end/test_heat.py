@@ -348,6 +348,7 @@ def scan(lake, origin, mebibytes):
     client.close()
 
 
+@pytest.mark.sample("memory")
 @pytest.mark.parametrize("tier", ["memory", "device"])
 def test_a_full_cache_takes_what_is_prefetched_for_hot_and_not_for_a_scan(tier, lake, origin, tmp_path):
     device = {"disk__path": tmp_path, "disk__data_bytes": "128MiB", "disk__metadata_bytes": "64MiB"}
@@ -368,6 +369,7 @@ def test_a_full_cache_takes_what_is_prefetched_for_hot_and_not_for_a_scan(tier, 
     assert lake.read(new) == 0
 
 
+@pytest.mark.sample("kept", "expired")
 @pytest.mark.parametrize("fate", ["kept", "rolled back", "aged", "expired"])
 def test_a_replaced_file_stays_warm_until_its_snapshot_is_old_or_expired_and_is_always_served(fate, lake, origin):
     if fate == "aged":

@@ -7,6 +7,7 @@ from conftest import HAS_NODE
 from lakehouse import many_manifests
 from lakehouse.recorder import reads_of_objects
 from lakehouse.scripted_catalog import ScriptedCatalog
+from lakehouse.selection import sizes
 from lakehouse.table_reader import storage
 from lakehouse.watch import wait_until_warm
 
@@ -30,13 +31,14 @@ def test_a_thousand_manifests_are_planned_alike_and_warm_from_the_node_alone(ori
         assert reads_of_objects(proxy.since(start)) == []
 
 
-def test_a_thousand_manifests_are_warm_after_the_start_and_after_each_commit(origin, start_behind, proxy, needs_node):
+@sizes("commits", small=2, full=COMMITS)
+def test_a_thousand_manifests_are_warm_after_the_start_and_after_each_commit(commits, origin, start_behind, proxy, needs_node):
     table = many_manifests.make(origin, name="warmed_manifests")
     with ScriptedCatalog() as catalog:
         catalog.put_table("many", "manifests", table.metadata_location, table.metadata)
         settings = {"name": "many", "url": catalog.url, "poll_interval": "200ms"}
         node = start_behind(catalogs=[settings], keys={"cache.metadata_bytes": "512MiB"})
-        for number in range(COMMITS):
+        for number in range(commits):
             if number:
                 table.commit([table.data(f"more-{number}.parquet", [(number, "more")])])
                 catalog.put_table("many", "manifests", table.metadata_location, table.metadata)

@@ -216,6 +216,7 @@ document.title = JSON.stringify({
 </script>"""
 
 
+@pytest.mark.sample("True-500")
 @pytest.mark.parametrize("is_dark, width", [(False, 1300), (True, 500)])
 def test_the_report_renders_in_a_browser(baseline, tmp_path, is_dark, width):
     chromium = needs("chromium")
@@ -261,6 +262,7 @@ def programs_in_session(session):
     return found
 
 
+@pytest.mark.sample("killpg-*")
 @pytest.mark.parametrize("send, number", [(os.killpg, signal.SIGINT), (os.kill, signal.SIGTERM), (os.kill, signal.SIGHUP)])
 def test_a_signal_leaves_no_process_mount_or_folder(peers, send, number):
     # Not under tmp_path, which the servers' unprivileged workers cannot enter.

@@ -16,7 +16,7 @@ from lakehouse.endpoint import REGION
 from lakehouse.seaweed import OBJECT_BUCKET
 from lakehouse.wire import EMPTY_SHA256, sign_text
 
-pytestmark = pytest.mark.skipif(not HAS_NODE, reason="the node's own errors")
+pytestmark = [pytest.mark.skipif(not HAS_NODE, reason="the node's own errors"), pytest.mark.sample("*")]
 
 ANSWER_SECONDS_MAX = 20
 SIGNED_HEADERS = "host;x-amz-content-sha256;x-amz-date"

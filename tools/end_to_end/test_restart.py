@@ -92,6 +92,7 @@ def end(node, ending):
         kill(node)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("ending, shards", [("stop", 1), ("kill", 2)])
 @pytest.mark.parametrize("ring", RINGS)
 def test_a_run_of_queries_is_served_by_the_next_node_without_an_origin_and_asks_nothing_of_one(
@@ -131,6 +132,7 @@ def test_a_run_of_queries_is_served_by_the_next_node_without_an_origin_and_asks_
             proxy.lift()
 
 
+@pytest.mark.sample("io_uring-stop", "epoll-kill")
 @pytest.mark.parametrize("ending", ["stop", "kill"])
 @pytest.mark.parametrize("ring", RINGS)
 def test_data_files_that_were_read_once_alone_are_served_by_the_next_node_without_an_origin(

@@ -69,6 +69,7 @@ def shown(node):
     return json.loads(node.admin("/admin/catalogs"))["catalogs"][0]
 
 
+@pytest.mark.sample("*-duckdb-io_uring", "orc-pyiceberg-io_uring", "version_2-pyiceberg-epoll")
 @pytest.mark.parametrize("ring", RINGS if HAS_NODE else RINGS[:1])
 @pytest.mark.parametrize("engine", ENGINES)
 @pytest.mark.parametrize("name", seams.SEAMS)
@@ -91,6 +92,7 @@ def test_a_table_has_the_same_rows_direct_cold_and_warm(name, engine, ring, made
         assert node.ring() == ring
 
 
+@pytest.mark.sample("version_2-whole first", "partition_question_mark-ranges first", "missing_data_file-whole first")
 @pytest.mark.parametrize("order", ["whole first", "ranges first"])
 @pytest.mark.parametrize("name", [*seams.SEAMS, *seams.DAMAGED])
 def test_each_file_has_the_same_bytes_whole_and_in_ranges(name, order, made, origin, watching):
@@ -120,6 +122,7 @@ def client(endpoint):
     return endpoint.boto3()
 
 
+@pytest.mark.sample("missing_data_file-pyiceberg", "cut_manifest-duckdb")
 @pytest.mark.parametrize("engine", ENGINES)
 @pytest.mark.parametrize("name", seams.DAMAGED)
 def test_a_damaged_table_fails_as_it_does_directly_and_its_neighbours_do_not(name, engine, made, origin, watching):
@@ -172,6 +175,7 @@ def is_settled(table):
     return table["state"] in ("warm", "partly warm")
 
 
+@pytest.mark.sample("duckdb")
 @pytest.mark.parametrize("engine", ENGINES)
 def test_what_was_warmed_is_what_is_read(engine, made, origin, watching, proxy, needs_node):
     node = watching("shown")

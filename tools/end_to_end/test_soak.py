@@ -12,6 +12,7 @@ SOAK_SECONDS = 15
 ACTORS = {"write", "own read", "read", "slow read", "leave", "list"}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("ring", RINGS)
 def test_mixed_load_with_faults_ends_with_everything_given_back(ring, workspace):
     run = soak(workspace / f"soak-{ring}", SOAK_SECONDS, ring, seed=7)

@@ -42,13 +42,16 @@ def scripts():
 
 
 @pytest.fixture()
-def watch(start_behind):
+def watch(start_behind, request):
     """Starts a node that watches these catalogs, each by the name that it is given."""
 
     def start(keys=None, settings=None, **catalogs):
         plain = {"poll_interval": "200ms", "listing_interval": "500ms", **(settings or {})}
         items = [{"name": name, "url": catalog.url, **plain} for name, catalog in catalogs.items()]
-        return start_behind(keys=keys, catalogs=items)
+        node = start_behind(keys=keys, catalogs=items)
+        # Or it would poll through all later tests.
+        request.addfinalizer(node.stop)
+        return node
 
     return start
 

@@ -18,6 +18,7 @@ from lakehouse.device import Device, mappings
 from lakehouse.process import free_ports
 from lakehouse.recorder import BINARIES, reads_of_objects
 from lakehouse.seaweed import OBJECT_BUCKET, TABLE_BUCKET
+from lakehouse.selection import sizes
 from lakehouse.watch import (
     Footers,
     catalog_settings,
@@ -102,9 +103,10 @@ def test_planning_asks_the_origin_for_nothing_once_the_tables_are_reported_warm(
     assert f'nilas_tables_warm{{catalog="lake"}} {told["tables_watched"]}\n' in text, text[-3000:]
 
 
+@sizes("commits", small=3, full=COMMITS)
 @pytest.mark.parametrize("by", ["hint", "poll"])
 def test_the_first_query_after_each_commit_is_planned_from_what_was_warmed(
-    by, catalog, seaweed, origin, start_node, recorder
+    commits, by, catalog, seaweed, origin, start_node, recorder
 ):
     name = f"commits_by_{by}"
     interval = {"hint": "1h", "poll": "200ms"}[by]
@@ -114,7 +116,7 @@ def test_the_first_query_after_each_commit_is_planned_from_what_was_warmed(
         table.append(rows(0))
         node = start_node(catalogs=[settings])
         read, footers = engines(seaweed, node), Footers(origin.boto3())
-        for number in range(COMMITS):
+        for number in range(commits):
             if number:
                 table.append(rows(ROWS * number))
             if by == "hint":

@@ -129,6 +129,7 @@ def served(request, tmp_path):
         assert node.stop() == 0 and "panicked" not in node.text()
 
 
+@pytest.mark.sample("*")
 @pytest.mark.parametrize("version", VERSIONS)
 def test_bodies_around_record_and_slab_boundaries_arrive_intact(served, version):
     assert f"serves S3 on https://{served.endpoint.host}" in served.text()
@@ -254,6 +255,7 @@ def test_a_connection_over_the_limit_gets_slow_down_over_tls(tmp_path):
         assert node.ask(first) == (200, BODY)
 
 
+@pytest.mark.sample("*")
 @pytest.mark.parametrize("ring", RINGS)
 def test_stalled_readers_fill_the_slabs_but_block_nobody(ring, tmp_path):
     keys = {"server.shards": 1, "tls.buffer_bytes_per_shard": "1MiB", "cache.data_bytes": "128MiB"}

@@ -71,6 +71,7 @@ def test_a_stalled_reader_gets_the_old_bytes_after_their_memory_was_refilled(sta
     assert rest(whole) == body and rest(odd) == body[1001:700001]
 
 
+@pytest.mark.sample("*")
 @pytest.mark.parametrize("ring", RINGS)
 def test_full_and_closed_sockets_hold_up_nobody_and_leave_nothing_for_the_next(start, tmp_path, ring):
     node = start(ring)
@@ -82,6 +83,7 @@ def test_full_and_closed_sockets_hold_up_nobody_and_leave_nothing_for_the_next(s
     assert rest(full) == body
 
 
+@pytest.mark.sample("*")
 @pytest.mark.parametrize(("ring", "zero_copy"), [("io_uring", True), ("epoll", True), ("io_uring", False)])
 def test_only_large_hot_ranges_are_spliced(start, tmp_path, ring, zero_copy):
     node, log = start(ring, zero_copy=zero_copy), tmp_path / "strace.log"

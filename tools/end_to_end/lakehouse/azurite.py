@@ -26,7 +26,7 @@ class Azurite:
     """With `tls`, the PEM files of a certificate and its key, it also accepts OAuth tokens."""
 
     def __init__(self, folder, tls=None):
-        main = npm.install("azurite", "azurite@3.37.0") / "node_modules/azurite/dist/src/blob/main.js"
+        main = npm.install(*npm.AZURITE) / "node_modules/azurite/dist/src/blob/main.js"
         (port,) = free_ports(1)
         command = ["node", main, "--blobHost", "127.0.0.1", "--blobPort", port, "--inMemoryPersistence"]
         command += ["--disableTelemetry", "--silent"]

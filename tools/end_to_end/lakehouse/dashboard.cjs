@@ -4,10 +4,11 @@ const assert = require("node:assert/strict");
 const axe = require("axe-core");
 const playwright = require("playwright-core");
 
-const { chromium, url, bareUrl, token, hostile } = JSON.parse(process.argv[2]);
+const { chromium, url, bareUrl, token, hostile, tables } = JSON.parse(process.argv[2]);
 const [requests, errors] = [[], []];
 let page;
 
+const shown = (count) => count.toLocaleString("en-US");
 const sees = (selector, hasText) => page.locator(selector, { hasText }).first().waitFor();
 const background = () => page.evaluate(() => getComputedStyle(document.body).backgroundColor);
 
@@ -41,7 +42,7 @@ const steps = {
     await sees("#requests path.area[d*='L']");
     await sees("#tiers", /Memory: data.* of 1 GiB/);
     await sees("#counts", /Fills completed[1-9]/);
-    await sees("#catalogs", /9,999 of 10,000.*lake\.db\.t0007\d/);
+    await sees("#catalogs", new RegExp(String.raw`${shown(tables - 1)} of ${shown(tables)}.*lake\.db\.t0007\d`));
     await sees("#heat tbody tr", /kind=hot.*iB read, 100% of .* resident0 B read/);
     await sees("#config", /server\.admin_token.*hidden/);
     assert(!(await page.content()).includes(token));
@@ -68,9 +69,9 @@ const steps = {
     assert.deepEqual(requests.slice(sent).filter((each) => each.includes("/admin/")), []);
   },
 
-  async "pages and searches 10,000 tables by keyboard, in a small document"() {
+  async "pages and searches the tables by keyboard, in a small document"() {
     await page.press("#next", "Enter");
-    await sees("#matches", "11–20 of 10,000");
+    await sees("#matches", `11–20 of ${shown(tables)}`);
     assert((await page.locator("*").count()) < 1500);
     await page.fill("#search", hostile.toLowerCase());
     await sees("#matches", /of 1$/);

@@ -7,6 +7,9 @@ from . import programs
 from .recorder import REPOSITORY
 
 ROOT = REPOSITORY / "target" / "npm"
+# Arguments of `install`.
+AZURITE = ("azurite", "azurite@3.37.0")
+DASHBOARD = ("dashboard", "playwright-core@1.64.1", "axe-core@4.14.1")
 
 
 def install(name, *pinned_packages):

@@ -9,6 +9,8 @@ import subprocess
 from .recorder import REPOSITORY
 
 ROOT = REPOSITORY / "target" / "programs"
+# Arguments of `conda`.
+MDBOOK = ("mdbook", "mdbook=0.5.2")
 
 
 class Missing(RuntimeError):
@@ -19,14 +21,14 @@ def debian(program, *packages):
     """The path of `program`. As root, apt installs `packages` (default: its name) if it is missing."""
     packages = packages or (program,)
     with _lock():
-        if not _which(program):
+        if not which(program):
             if os.geteuid() != 0 or not shutil.which("apt-get"):
                 raise Missing(f"{program} is not on the PATH: sudo apt-get install {' '.join(packages)}")
             apt = ["apt-get", "--quiet=2", "--option=DPkg::Lock::Timeout=300"]
             quiet = {**os.environ, "DEBIAN_FRONTEND": "noninteractive"}
             subprocess.run([*apt, "update"], check=True)
             subprocess.run([*apt, "install", "--yes", "--no-install-recommends", *packages], check=True, env=quiet)
-    return _which(program)
+    return which(program)
 
 
 def conda(program, pinned_package):
@@ -35,7 +37,7 @@ def conda(program, pinned_package):
     Without micromamba, the program on the PATH is used, whatever its version.
     """
     if not shutil.which("micromamba"):
-        if found := _which(program):
+        if found := which(program):
             return found
         raise Missing(f"{program} is not on the PATH: install it, or micromamba to have it installed")
     folder = ROOT / pinned_package.replace("=", "-")
@@ -47,7 +49,7 @@ def conda(program, pinned_package):
     return str(folder / "bin" / program)
 
 
-def _which(program):
+def which(program):
     return shutil.which(program) or shutil.which(program, path="/usr/sbin:/sbin")
 
 

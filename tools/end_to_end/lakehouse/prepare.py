@@ -1,0 +1,59 @@
+"""Installs and generates what the tests of `cargo verify` would otherwise fetch on first use.
+
+`python -m lakehouse.prepare` needs no Nilas binary, so it can run during the build.
+"""
+
+import contextlib
+import sys
+from collections.abc import Iterator
+
+from . import deployment, npm, programs, tables
+from .wave import lake
+
+# Debian's packages, by the program that shows them to be installed.
+DEBIAN = {
+    "chromium": ["chromium"],
+    "curl": ["curl"],
+    "faketime": ["faketime"],
+    "ip": ["iproute2"],
+    "jq": ["jq"],
+    "nginx": ["nginx-light"],
+    "npm": ["nodejs", "npm"],
+    "openssl": ["openssl"],
+    "perf": ["linux-perf"],
+    "promtool": ["prometheus"],
+    "s3fs": ["s3fs"],
+    "scmp_sys_resolver": ["seccomp"],
+    "strace": ["strace"],
+    "systemd-analyze": ["systemd"],
+    "valgrind": ["valgrind"],
+    "varnishd": ["varnish"],
+}
+CONDA = ["cargo-deny", "docker-compose", "helm", "tofu"]
+
+
+@contextlib.contextmanager
+def _unless_missing() -> Iterator[None]:
+    """A program that cannot be installed is left to the tests that need it."""
+    try:
+        yield
+    except programs.Missing as missing:
+        print(missing, file=sys.stderr)
+
+
+def main() -> None:
+    if absent := [program for program in DEBIAN if not programs.which(program)]:
+        with _unless_missing():
+            programs.debian(absent[0], *(package for program in absent for package in DEBIAN[program]))
+    for packages in (npm.AZURITE, npm.DASHBOARD):
+        with _unless_missing():
+            npm.install(*packages)
+    for program, package in [programs.MDBOOK, *((name, deployment.CONDA[name]) for name in CONDA)]:
+        with _unless_missing():
+            programs.conda(program, package)
+    for scale in ("0.1", "0.01"):
+        tables.generate(scale, lake.GENERATED)
+
+
+if __name__ == "__main__":
+    main()
