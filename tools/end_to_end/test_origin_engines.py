@@ -41,7 +41,7 @@ def store(request, lake, tmp_path_factory):
         yield store
 
 
-@pytest.mark.sample("azure-pyiceberg", "gcs-polars")
+@pytest.mark.sample("azure-pyiceberg")
 @pytest.mark.parametrize("name", ENGINES)
 def test_rows_are_equal_direct_cold_and_warm_and_warm_fetches_nothing(name, store, lake, direct, tmp_path):
     assert len(direct(name)) == RESULTS[name]
@@ -53,7 +53,7 @@ def test_rows_are_equal_direct_cold_and_warm_and_warm_fetches_nothing(name, stor
         assert node.served_requests() > served
 
 
-@pytest.mark.sample("azure", "gcs")
+@pytest.mark.sample("azure")
 def test_pyiceberg_writes_a_table_through_the_node(store, lake, tmp_path):
     rows = pyarrow.table({"id": [1, 2, 3]})
     with node_before(store.keys, tmp_path) as node:

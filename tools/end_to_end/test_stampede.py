@@ -13,6 +13,7 @@ from conftest import HAS_NODE, RINGS
 from lakehouse.client import presigned
 from lakehouse.recorder import reads_of_objects
 from lakehouse.seaweed import OBJECT_BUCKET
+from lakehouse.selection import sizes
 from lakehouse.version import MIB, POOL
 
 pytestmark = pytest.mark.skipif(not HAS_NODE, reason="claims about the cache")
@@ -94,23 +95,23 @@ def start(asker):
     return thread
 
 
-def ask_together(endpoint, key):
+def ask_together(endpoint, key, clients):
     """All ask at once, and have read to the end when this returns."""
-    together = threading.Barrier(CLIENTS)
-    askers = [Asker(endpoint, key, together) for _ in range(CLIENTS)]
+    together = threading.Barrier(clients)
+    askers = [Asker(endpoint, key, together) for _ in range(clients)]
     for thread in [start(asker) for asker in askers]:
         thread.join(SECONDS_MAX)
     return askers
 
 
-def ask_together_behind_one_that_stalls(endpoint, key, checksum):
+def ask_together_behind_one_that_stalls(endpoint, key, clients, checksum):
     """One asks first and stops; the others ask, and read to the end; then it goes on, to the end too."""
     first = Asker(endpoint, key, threading.Barrier(1), stalls=True)
     thread = start(first)
     deadline = time.monotonic() + SECONDS_MAX
     while first.received <= STALLS_AT and time.monotonic() < deadline:
         time.sleep(0.001)
-    others = ask_together(endpoint, key)
+    others = ask_together(endpoint, key, clients)
     assert thread.is_alive() and STALLS_AT < first.received < LENGTH
     first.may_go_on.set()
     thread.join(SECONDS_MAX)
@@ -118,16 +119,17 @@ def ask_together_behind_one_that_stalls(endpoint, key, checksum):
     return others
 
 
+@sizes("clients", small=16, full=CLIENTS)
 @pytest.mark.parametrize("ring", RINGS)
 def test_the_origin_sends_each_byte_once_and_one_that_stalls_holds_nobody_up(
-    ring, start_behind, proxy, checksum
+    clients, ring, start_behind, proxy, checksum
 ):
     keys = {"origin.hedge": False, "cache.mutable_ttl": "1h"}
     node = start_behind(ring=ring, keys=keys)
     mark = proxy.mark()
-    alone = ask_together(node.endpoint, KEYS[0])
+    alone = ask_together(node.endpoint, KEYS[0], clients)
     assert_each_byte_once(proxy.since(mark), KEYS[0])
-    beside = ask_together_behind_one_that_stalls(node.endpoint, KEYS[1], checksum)
+    beside = ask_together_behind_one_that_stalls(node.endpoint, KEYS[1], clients, checksum)
     assert_each_byte_once(proxy.since(mark), KEYS[1])
     ends = {(each.received, each.checksum) for each in alone + beside}
     assert ends == {(LENGTH, checksum)}

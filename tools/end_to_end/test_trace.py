@@ -77,6 +77,7 @@ def test_a_file_that_is_there_is_not_written_over(node, tmp_path):
     assert file.read_text() == "mine"
 
 
+@pytest.mark.long
 def test_a_recorded_run_of_queries_can_be_replayed(node, seaweed, catalog, tmp_path):
     """With NILAS_TRACE the trace is kept there."""
     file = pathlib.Path(os.environ.get("NILAS_TRACE", tmp_path / "queries.csv"))
