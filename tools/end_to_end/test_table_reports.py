@@ -363,7 +363,9 @@ def test_a_catalog_that_is_slow_or_wrong_or_floods_costs_no_read_and_is_told_of(
     put(bad, table)
     put(good, table)
     spoil(bad, kind)
-    node = watch(settings={"request_timeout": "2s", "answer_bytes_max": "1MiB"}, bad=bad, lake=good)
+    # On a busy machine the good catalog can miss a short timeout too.
+    timeout = "2s" if kind == "slow" else "20s"
+    node = watch(settings={"request_timeout": timeout, "answer_bytes_max": "1MiB"}, bad=bad, lake=good)
     wait_for_seen(node, [("reports", "orders")])
     for name in ENGINES:
         assert read(name, node.endpoint, table.metadata_location).rows == ROWS

@@ -361,9 +361,10 @@ def test_the_command_line_shows_warms_and_purges_tables(many, seaweed, start_nod
     start = recorder.mark()
     assert through.load_table(full_name(name)).scan().to_arrow().num_rows == 2 * ROWS
     assert reads_of_objects(recorder.since(start)) == []
+    # The node warms the table again by itself, and may be done before the command has returned.
+    start = recorder.mark()
     status, text = nilas(node, "purge", "--table", f"lake.{full_name(name)}")
     assert status == 0 and text.startswith(f"purged lake.{full_name(name)}"), text
-    start = recorder.mark()
     assert through.load_table(full_name(name)).scan().to_arrow().num_rows == 2 * ROWS
     assert reads_of_objects(recorder.since(start)), "what was purged is fetched again"
     for arguments, word in [
