@@ -256,7 +256,7 @@ NODE_ID_LENGTH = 16
 
 @sizes("seconds", small=3, full=SECONDS)
 def test_random_requests_get_through_the_node_what_they_get_directly(seconds, origin, node):
-    fuzz = Fuzz(origin, node.endpoint, "differential")
+    fuzz = Fuzz(origin, node.endpoint, f"differential-{time.monotonic_ns()}")
     fuzz.run(SEED, seconds)
     shown = "\n\n".join(fuzz.found[:5])
     assert not fuzz.found, f"{len(fuzz.found)} of {fuzz.asked} differ (seed {SEED}); the first:\n{shown}"

@@ -64,7 +64,7 @@ def kept_after_a_scan(node, proxy, reads):
     return HOT - len({entry["path"] for entry in bodies(proxy, mark)})
 
 
-@pytest.mark.sample("None", "lru")
+@pytest.mark.sample("None")
 @pytest.mark.parametrize("policy", [None, *READS])
 def test_a_scan_of_ten_times_memory_leaves_what_is_read_again_but_under_the_two_that_it_flushes(
     policy, objects, proxy, tmp_path

@@ -20,6 +20,7 @@ def planned(endpoint, table):
     return sorted(task.file.file_path for task in static.scan().plan_files())
 
 
+@pytest.mark.long
 def test_a_thousand_manifests_are_planned_alike_and_warm_from_the_node_alone(origin, start_behind, proxy):
     table, node = many_manifests.make(origin), start_behind()
     direct = planned(origin, table)
@@ -31,9 +32,10 @@ def test_a_thousand_manifests_are_planned_alike_and_warm_from_the_node_alone(ori
         assert reads_of_objects(proxy.since(start)) == []
 
 
-@sizes("commits", small=2, full=COMMITS)
-def test_a_thousand_manifests_are_warm_after_the_start_and_after_each_commit(commits, origin, start_behind, proxy, needs_node):
-    table = many_manifests.make(origin, name="warmed_manifests")
+@sizes("size", small=(100, 3), full=(many_manifests.MANIFESTS, COMMITS))
+def test_a_thousand_manifests_are_warm_after_the_start_and_after_each_commit(size, origin, start_behind, proxy, needs_node):
+    manifests, commits = size
+    table = many_manifests.make(origin, name=f"warmed_manifests_{manifests}", manifests=manifests)
     with ScriptedCatalog() as catalog:
         catalog.put_table("many", "manifests", table.metadata_location, table.metadata)
         settings = {"name": "many", "url": catalog.url, "poll_interval": "200ms"}
@@ -44,5 +46,5 @@ def test_a_thousand_manifests_are_warm_after_the_start_and_after_each_commit(com
                 catalog.put_table("many", "manifests", table.metadata_location, table.metadata)
             wait_until_warm(node, {"manifests": table.metadata_location})
             start = proxy.mark()
-            assert len(planned(node.endpoint, table)) == many_manifests.MANIFESTS + number
+            assert len(planned(node.endpoint, table)) == manifests + number
             assert reads_of_objects(proxy.since(start)) == [], f"after commit {number}"

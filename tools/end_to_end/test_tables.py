@@ -108,7 +108,7 @@ def test_planning_asks_the_origin_for_nothing_once_the_tables_are_reported_warm(
 def test_the_first_query_after_each_commit_is_planned_from_what_was_warmed(
     commits, by, catalog, seaweed, origin, start_node, recorder
 ):
-    name = f"commits_by_{by}"
+    name = f"commits_{commits}_by_{by}"
     interval = {"hint": "1h", "poll": "200ms"}[by]
     include = [full_name(name)]
     settings = catalog_settings(seaweed, poll_interval=interval, include=include)
