@@ -1,6 +1,7 @@
 """The table of a thousand manifests is what it is said to be, and is planned through a node as directly."""
 
 import pyiceberg.manifest
+import pytest
 from pyiceberg.table import StaticTable
 
 from conftest import HAS_NODE

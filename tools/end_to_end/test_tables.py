@@ -84,15 +84,16 @@ def engines(seaweed, node):
     return read
 
 
+@sizes("queried", small=5, full=MANY)
 @pytest.mark.parametrize("ring", RINGS)
 def test_planning_asks_the_origin_for_nothing_once_the_tables_are_reported_warm(
-    ring, many, seaweed, origin, start_node, recorder
+    queried, ring, many, seaweed, origin, start_node, recorder
 ):
     node = start_node(ring=ring, catalogs=[catalog_settings(seaweed)])
     wait_until_warm(node, many)
     footers, read = Footers(origin.boto3()), engines(seaweed, node)
     start = recorder.mark()
-    for name in many:
+    for name in list(many)[:queried]:
         assert read(name) == 2 * ROWS
     records = recorder.since(start)
     assert planning_requests(records, footers) == []
@@ -127,8 +128,9 @@ def test_the_first_query_after_each_commit_is_planned_from_what_was_warmed(
             assert planning_requests(recorder.since(start), footers) == [], f"after commit {number}"
 
 
+@sizes("queried", small=5, full=MANY)
 def test_a_scan_of_ten_times_the_data_budget_evicts_no_planning_metadata(
-    many, seaweed, origin, start_node, recorder
+    queried, many, seaweed, origin, start_node, recorder
 ):
     budget = 32 << 20
     keys = {"cache.data_bytes": f"{budget >> 20}MiB", "cache.metadata_bytes": "64MiB"}
@@ -143,7 +145,7 @@ def test_a_scan_of_ten_times_the_data_budget_evicts_no_planning_metadata(
     client.close()
     footers, read = Footers(origin.boto3()), engines(seaweed, node)
     start = recorder.mark()
-    for name in many:
+    for name in list(many)[:queried]:
         assert read(name) == 2 * ROWS
     assert planning_requests(recorder.since(start), footers) == []
     evicted = node.stats()["cache"]["evictions"]
