@@ -45,9 +45,10 @@ def scripts():
 def watch(start_behind, request):
     """Starts a node that watches these catalogs, each by the name that it is given."""
 
-    def start(keys=None, settings=None, **catalogs):
+    def start(keys=None, settings=None, settings_of=None, **catalogs):
         plain = {"poll_interval": "200ms", "listing_interval": "500ms", **(settings or {})}
-        items = [{"name": name, "url": catalog.url, **plain} for name, catalog in catalogs.items()]
+        own = settings_of or {}
+        items = [{"name": name, "url": catalog.url, **plain, **own.get(name, {})} for name, catalog in catalogs.items()]
         node = start_behind(keys=keys, catalogs=items)
         # Or it would poll through all later tests.
         request.addfinalizer(node.stop)
@@ -363,9 +364,9 @@ def test_a_catalog_that_is_slow_or_wrong_or_floods_costs_no_read_and_is_told_of(
     put(bad, table)
     put(good, table)
     spoil(bad, kind)
-    # On a busy machine the good catalog can miss a short timeout too.
-    timeout = "2s" if kind == "slow" else "20s"
-    node = watch(settings={"request_timeout": timeout, "answer_bytes_max": "1MiB"}, bad=bad, lake=good)
+    # Not for the good catalog, which would miss it too on a busy machine.
+    impatient = {"bad": {"request_timeout": "2s"}}
+    node = watch(settings={"answer_bytes_max": "1MiB"}, settings_of=impatient, bad=bad, lake=good)
     wait_for_seen(node, [("reports", "orders")])
     for name in ENGINES:
         assert read(name, node.endpoint, table.metadata_location).rows == ROWS
