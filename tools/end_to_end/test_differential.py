@@ -14,6 +14,7 @@ import pytest
 
 from conftest import HAS_NODE, started_nodes
 from lakehouse.oddity import CHECKSUMS, OBJECTS, Oddity
+from lakehouse.selection import sizes
 from lakehouse.twins import Side, Twins
 from lakehouse.wire import Question, Wire
 
@@ -22,6 +23,7 @@ pytestmark = pytest.mark.skipif(not HAS_NODE, reason="compares a node with its o
 SEED = int(os.environ.get("NILAS_DIFFERENTIAL_SEED", "20240601"))
 SECONDS = float(os.environ.get("NILAS_DIFFERENTIAL_SECONDS", "12"))
 FAILURES_MAX = 200
+ASKED_MIN = 100
 # What the node may call a body that does not prove what it claims: it refuses all of them, before the origin
 # can commit them; origins check less, later, or call it otherwise.
 BODY_REFUSALS = {
@@ -73,7 +75,7 @@ class Fuzz:
         deadline = time.monotonic() + seconds
         number = 0
         acts = [self.read, self.bucket_read, self.write, self.upload, self.change]
-        while time.monotonic() < deadline and len(self.found) < FAILURES_MAX:
+        while (time.monotonic() < deadline or self.asked <= ASKED_MIN) and len(self.found) < FAILURES_MAX:
             oddity = Oddity(random.Random(f"{seed}/{number}"), self.etags, self.dates)
             self.number = number
             oddity.source.choices(acts, [50, 20, 20, 4, 6])[0](oddity)
@@ -252,9 +254,10 @@ KNOWN = [is_told_in_other_words, is_unmodified, is_no_uri, is_no_http]
 NODE_ID_LENGTH = 16
 
 
-def test_random_requests_get_through_the_node_what_they_get_directly(origin, node):
-    fuzz = Fuzz(origin, node.endpoint, "differential")
-    fuzz.run(SEED, SECONDS)
+@sizes("seconds", small=3, full=SECONDS)
+def test_random_requests_get_through_the_node_what_they_get_directly(seconds, origin, node):
+    fuzz = Fuzz(origin, node.endpoint, f"differential-{time.monotonic_ns()}")
+    fuzz.run(SEED, seconds)
     shown = "\n\n".join(fuzz.found[:5])
     assert not fuzz.found, f"{len(fuzz.found)} of {fuzz.asked} differ (seed {SEED}); the first:\n{shown}"
-    assert fuzz.asked > 100
+    assert fuzz.asked > ASKED_MIN

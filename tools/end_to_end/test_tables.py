@@ -18,6 +18,7 @@ from lakehouse.device import Device, mappings
 from lakehouse.process import free_ports
 from lakehouse.recorder import BINARIES, reads_of_objects
 from lakehouse.seaweed import OBJECT_BUCKET, TABLE_BUCKET
+from lakehouse.selection import sizes
 from lakehouse.watch import (
     Footers,
     catalog_settings,
@@ -83,15 +84,16 @@ def engines(seaweed, node):
     return read
 
 
+@sizes("queried", small=5, full=MANY)
 @pytest.mark.parametrize("ring", RINGS)
 def test_planning_asks_the_origin_for_nothing_once_the_tables_are_reported_warm(
-    ring, many, seaweed, origin, start_node, recorder
+    queried, ring, many, seaweed, origin, start_node, recorder
 ):
     node = start_node(ring=ring, catalogs=[catalog_settings(seaweed)])
     wait_until_warm(node, many)
     footers, read = Footers(origin.boto3()), engines(seaweed, node)
     start = recorder.mark()
-    for name in many:
+    for name in list(many)[:queried]:
         assert read(name) == 2 * ROWS
     records = recorder.since(start)
     assert planning_requests(records, footers) == []
@@ -102,11 +104,12 @@ def test_planning_asks_the_origin_for_nothing_once_the_tables_are_reported_warm(
     assert f'nilas_tables_warm{{catalog="lake"}} {told["tables_watched"]}\n' in text, text[-3000:]
 
 
+@sizes("commits", small=3, full=COMMITS)
 @pytest.mark.parametrize("by", ["hint", "poll"])
 def test_the_first_query_after_each_commit_is_planned_from_what_was_warmed(
-    by, catalog, seaweed, origin, start_node, recorder
+    commits, by, catalog, seaweed, origin, start_node, recorder
 ):
-    name = f"commits_by_{by}"
+    name = f"commits_{commits}_by_{by}"
     interval = {"hint": "1h", "poll": "200ms"}[by]
     include = [full_name(name)]
     settings = catalog_settings(seaweed, poll_interval=interval, include=include)
@@ -114,7 +117,7 @@ def test_the_first_query_after_each_commit_is_planned_from_what_was_warmed(
         table.append(rows(0))
         node = start_node(catalogs=[settings])
         read, footers = engines(seaweed, node), Footers(origin.boto3())
-        for number in range(COMMITS):
+        for number in range(commits):
             if number:
                 table.append(rows(ROWS * number))
             if by == "hint":
@@ -125,8 +128,9 @@ def test_the_first_query_after_each_commit_is_planned_from_what_was_warmed(
             assert planning_requests(recorder.since(start), footers) == [], f"after commit {number}"
 
 
+@sizes("queried", small=5, full=MANY)
 def test_a_scan_of_ten_times_the_data_budget_evicts_no_planning_metadata(
-    many, seaweed, origin, start_node, recorder
+    queried, many, seaweed, origin, start_node, recorder
 ):
     budget = 32 << 20
     keys = {"cache.data_bytes": f"{budget >> 20}MiB", "cache.metadata_bytes": "64MiB"}
@@ -141,7 +145,7 @@ def test_a_scan_of_ten_times_the_data_budget_evicts_no_planning_metadata(
     client.close()
     footers, read = Footers(origin.boto3()), engines(seaweed, node)
     start = recorder.mark()
-    for name in many:
+    for name in list(many)[:queried]:
         assert read(name) == 2 * ROWS
     assert planning_requests(recorder.since(start), footers) == []
     evicted = node.stats()["cache"]["evictions"]
@@ -359,9 +363,10 @@ def test_the_command_line_shows_warms_and_purges_tables(many, seaweed, start_nod
     start = recorder.mark()
     assert through.load_table(full_name(name)).scan().to_arrow().num_rows == 2 * ROWS
     assert reads_of_objects(recorder.since(start)) == []
+    # The node warms the table again by itself, and may be done before the command has returned.
+    start = recorder.mark()
     status, text = nilas(node, "purge", "--table", f"lake.{full_name(name)}")
     assert status == 0 and text.startswith(f"purged lake.{full_name(name)}"), text
-    start = recorder.mark()
     assert through.load_table(full_name(name)).scan().to_arrow().num_rows == 2 * ROWS
     assert reads_of_objects(recorder.since(start)), "what was purged is fetched again"
     for arguments, word in [
