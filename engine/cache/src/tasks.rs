@@ -1,11 +1,12 @@
-//! Starts a shard's tasks. A future is compiled in the crate that spawns it, so spawning them here
-//! keeps the data path out of the builds of the crates above.
+//! Starts a shard's tasks. Futures and generic code are compiled in the crate that uses them, so
+//! starting them here keeps the data path out of the builds of the crates above.
 
 use std::rc::Rc;
 
-use nilas_shards::Listener;
 use nilas_shards::journal::JournalConfig;
+use nilas_shards::{Exchange, ExchangeSeat, Listener, Reactor};
 
+use crate::call::Call;
 use crate::home::{open, persist};
 use crate::owner::{disk, fill};
 use crate::port::pressure::Pressure;
@@ -43,4 +44,9 @@ pub fn start(shard: &Rc<Shard>, listener: Listener, pressure: Option<Pressure>) 
 /// Serves the S3 connections of `listener`.
 pub fn accept(shard: &Rc<Shard>, listener: Listener) {
     shard.spawn(connection::accept(Rc::clone(shard), listener));
+}
+
+/// Connects a shard to the others.
+pub fn join_exchange(seat: ExchangeSeat<Call>, reactor: &Reactor) -> Exchange<Call> {
+    seat.sit(reactor)
 }

@@ -218,7 +218,7 @@ impl Plan {
         let persist = disk.as_ref().map(|_| Persist::new(&reactor, mapping_bytes));
         let shard = Rc::new(Shard {
             id,
-            exchange: seat.sit(&reactor),
+            exchange: tasks::join_exchange(seat, &reactor),
             sources: Sources::of_origin(Rc::clone(&origin)),
             origin,
             sequential_reads: RefCell::new(SequentialReads::default()),

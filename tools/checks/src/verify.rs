@@ -18,7 +18,6 @@ use nilas_base::Clock;
 
 pub use plan::{Plan, STEPS};
 
-use crate::python;
 use crate::tidy::{self, Weight};
 use count::Count;
 use step::Verifier;
@@ -46,7 +45,7 @@ pub fn run_plan(root: &Path, plan: &Plan) -> bool {
     }
     thread::scope(|scope| {
         // Packages come over the network while the compiler has the cores.
-        let python = plan.needs_python().then(|| scope.spawn(|| python::prepare(root)));
+        let python = plan.needs_python().then(|| scope.spawn(|| end_to_end::prepare(root, plan)));
         let python = || python.map(|it| it.join().expect("preparing Python does not panic"));
         build_and_test(&mut verifier, root, plan, python);
     });

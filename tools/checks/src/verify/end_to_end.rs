@@ -1,8 +1,8 @@
 //! Runs the pytest suite in `tools/end_to_end`: most tests in parallel, then those marked `alone`.
 
 use std::io;
-use std::path::Path;
-use std::process::Command;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
 
 use super::count::Count;
 use super::plan::Plan;
@@ -10,20 +10,37 @@ use super::step;
 use crate::python;
 
 /// A file stays with one worker, which has an origin of its own.
-const IN_PARALLEL: [&str; 2] = ["--numprocesses=2", "--dist=loadfile"];
+const IN_PARALLEL: [&str; 2] = ["--numprocesses=3", "--dist=loadfile"];
 /// The exit status of pytest when no test is selected.
 const NO_TESTS: i32 = 5;
+
+/// Makes the Python environment and returns its interpreter. Before a full run, it also installs the programs that
+/// tests would otherwise install on first use.
+pub(super) fn prepare(root: &Path, plan: &Plan) -> io::Result<PathBuf> {
+    let interpreter = python::prepare(root)?;
+    if plan.only.is_none() {
+        // A failure here is reported by the tests that need the missing program.
+        module(root, &interpreter, "lakehouse.prepare").stdout(Stdio::null()).status()?;
+    }
+    Ok(interpreter)
+}
+
+fn module(root: &Path, interpreter: &Path, name: &str) -> Command {
+    let mut command = Command::new(interpreter);
+    // The packages are installed without bytecode, and each process would compile them again.
+    command.env_remove("PYTHONDONTWRITEBYTECODE");
+    command.args(["-m", name]).current_dir(python::folder(root)).stdin(Stdio::null());
+    command
+}
 
 pub(super) fn run(root: &Path, interpreter: &Path, plan: &Plan) -> io::Result<Count> {
     let length = if plan.long { "long" } else { "not long" };
     let pytest = |(company, arguments): (&str, &[&str])| {
-        let mut command = Command::new(interpreter);
-        command.args(["-m", "pytest", "--color=no", "--durations=5"]).args(arguments);
-        // The packages are installed without bytecode, and each process would compile them again.
-        command.env_remove("PYTHONDONTWRITEBYTECODE");
+        let mut command = module(root, interpreter, "pytest");
+        command.args(["--color=no", "--durations=5"]).args(arguments);
         command.arg("-m").arg(format!("{length} and {company}"));
         command.args(plan.filter().map(|word| format!("-k={word}")));
-        let (count, status) = step::run_counting(command.current_dir(python::folder(root)))?;
+        let (count, status) = step::run_counting(&mut command)?;
         let is_empty = plan.filter().is_some() && status.code() == Some(NO_TESTS);
         Ok(if is_empty { count } else { count.with_outcome(status.success()) })
     };
