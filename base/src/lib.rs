@@ -8,6 +8,7 @@ mod network;
 mod range;
 mod rng;
 mod secret;
+mod text;
 
 pub use clock::{Clock, Monotonic, UnixMillis};
 pub use entropy::random_bytes;
@@ -16,6 +17,7 @@ pub use network::Network;
 pub use range::ByteRange;
 pub use rng::Rng;
 pub use secret::{HIDDEN, Secret};
+pub use text::{counted, human_duration};
 
 /// A hash map with a fast, fixed hasher: the same order of iteration for the same insertions.
 pub type HashMap<K, V> = hashbrown::HashMap<K, V, foldhash::fast::FixedState>;

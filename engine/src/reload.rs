@@ -104,7 +104,7 @@ impl Reloader {
         let mut next =
             self.in_force.reloaded(&wanted, &self.inputs).map_err(|it| it.to_string())?;
         if next.lacks_credentials() {
-            let refusal = "it has no [[credentials]], which would lock out every client; add one";
+            let refusal = "the new configuration has no [[credentials]], which would lock out every client; add one";
             next.credentials.push(self.generated.clone().ok_or(refusal)?);
         }
         if next.limits.connections_per_shard_max > self.in_force.limits.connections_per_shard_max {

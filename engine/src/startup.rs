@@ -118,16 +118,16 @@ fn memory_finding(config: &Config) -> Option<Finding> {
 }
 
 fn heat_checkpoint(path: &Path) -> Option<Finding> {
-    let is_folder = || path.is_dir().then(|| format!("{} is a folder.", path.display()));
-    let cure = "Set heat.checkpoint_file to a file in a folder that this user may write to.";
+    let is_folder = || path.is_dir().then(|| format!("{} is a directory.", path.display()));
+    let cure = "Set heat.checkpoint_file to a file in a directory that this user can write to.";
     let cause = audit::folder_problem(path).or_else(is_folder)?;
-    Some(warning(cause, "Heat will not outlive the node.", cure.to_owned()))
+    Some(warning(cause, "Heat will be lost when the node restarts.", cure.to_owned()))
 }
 
 fn unusable_tls(settings: &TlsSettings) -> Option<Finding> {
     let cause = Certificates::load(settings, nilas_base::Clock::system()).err()?;
-    let cure = "Correct the file, or name another.".to_owned();
-    Some(fatal(format!("{cause}."), "Clients could not connect.", cure))
+    let cure = "Correct the file, or configure another one.".to_owned();
+    Some(fatal(format!("{cause}."), "Clients would be unable to connect.", cure))
 }
 
 /// The memory that TLS takes at most, over all shards.
@@ -139,8 +139,8 @@ fn tls_bytes(config: &Config) -> u64 {
 
 fn exposed(path: &Path) -> Option<Finding> {
     let cause = nilas_config::exposure(path)?;
-    let consequence = "Whoever has an account on this machine has these credentials, too.";
-    Some(warning(format!("{cause}."), consequence, "Change its mode so.".to_owned()))
+    let consequence = "Other users of this machine can read these credentials.";
+    Some(warning(format!("{cause}."), consequence, "Restrict the file's permissions.".to_owned()))
 }
 
 fn fatal(cause: String, consequence: &str, cure: String) -> Finding {

@@ -317,7 +317,7 @@ fn what_cannot_work_is_refused_with_its_cure_before_anything_starts() {
         (&["--listen", &held], &[held.as_str(), "in use", "--listen"]),
         (&["--origin.path", "missing"], &["missing does not exist", "origin.path"]),
         (&["--listen", "0.0.0.0:0"], &["beyond loopback", "NILAS_CREDENTIALS_ACCESS_KEY"]),
-        (&["--cache.data_bytes", "900TiB"], &["come to", "Lower cache.data_bytes"]),
+        (&["--cache.data_bytes", "900TiB"], &["add up to", "Lower cache.data_bytes"]),
         (
             &["--disk.path=missing", "--cache.data_bytes=32MiB", "--cache.metadata_bytes=32MiB"],
             &["cache device missing does not exist", "mkdir -p missing"],
@@ -352,7 +352,10 @@ fn a_cache_device_is_laid_out_kept_and_used_by_one_node_alone() {
     let check = || run(directory.path(), &[&free[..], &DEVICE, &["--check"]].concat());
     let (code, told, _) = check();
     assert_eq!(code, 0, "{told}");
-    assert!(told.contains("ok: it would lay out ./nilas.cache (82MiB: 32MiB for data"), "{told}");
+    assert!(
+        told.contains("ok: it would format the cache device ./nilas.cache (82MiB: 32MiB for data"),
+        "{told}"
+    );
     let file = directory.path().join("nilas.cache");
     assert!(!file.exists(), "a check makes nothing");
 
@@ -373,17 +376,17 @@ fn a_cache_device_is_laid_out_kept_and_used_by_one_node_alone() {
     }
     let (code, _, errors) = run(directory.path(), &[&free[..], &DEVICE].concat());
     assert_eq!(code, 1);
-    assert!(errors.contains("./nilas.cache is used by another process"), "{errors}");
+    assert!(errors.contains("./nilas.cache is in use by another process"), "{errors}");
     let log = stop(running);
-    assert!(log.contains("the cache device ./nilas.cache is laid out (82MiB"), "{log}");
+    assert!(log.contains(" formatted the cache device ./nilas.cache (82MiB"), "{log}");
 
     let log = stop(Running::start(directory.path(), &DEVICE));
-    assert!(log.contains("the cache device ./nilas.cache is kept"), "{log}");
+    assert!(log.contains("reusing the cache device ./nilas.cache"), "{log}");
     let more =
         Running::start(directory.path(), &[&DEVICE[..], &["--disk.data_bytes=38MiB"]].concat());
     let log = stop(more);
-    assert!(log.contains("is laid out anew and empty (86MiB"), "{log}");
-    assert!(log.contains("it was laid out for other budgets"), "{log}");
+    assert!(log.contains("reformatted the cache device ./nilas.cache (86MiB"), "{log}");
+    assert!(log.contains("it was formatted for different disk budgets"), "{log}");
 }
 
 #[test]

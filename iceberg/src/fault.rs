@@ -14,7 +14,7 @@ pub enum Fault {
         what: Box<str>,
     },
     /// More than this build holds. Leave the object out; its bytes are cached as any other's.
-    #[error("{path}: too large: {what} exceed {limit}")]
+    #[error("{path}: too large: {what} exceed the limit of {limit}")]
     TooLarge {
         /// The object, verbatim as the table names it.
         path: Box<str>,
@@ -25,7 +25,7 @@ pub enum Fault {
     },
     /// Sound, as far as can be told, but of a kind that this build does not read: encrypted, or of
     /// a later format. Leave the object out; its bytes are cached as any other's.
-    #[error("{path}: not read here: {what}")]
+    #[error("{path}: unsupported: {what}")]
     Unsupported {
         /// The object, verbatim as the table names it.
         path: Box<str>,
@@ -43,7 +43,7 @@ pub enum Fault {
     },
     /// Two pieces of the table say different things, and the object at `path` is the one that is
     /// not believed. Tell the operator: the program that wrote it errs.
-    #[error("{path}: contradicted: {what}")]
+    #[error("{path}: inconsistent: {what}")]
     Contradicted {
         /// The object that is not believed.
         path: Box<str>,

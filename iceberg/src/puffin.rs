@@ -49,7 +49,7 @@ struct Footer<'a> {
 
 /// Why a file is not read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("it is no Puffin file with an uncompressed footer of at most {FOOTER_BYTES_MAX} bytes")]
+#[error("not a Puffin file with an uncompressed footer of at most {FOOTER_BYTES_MAX} bytes")]
 pub struct NotPuffin;
 
 /// The blobs of a file; together they are no longer than it.

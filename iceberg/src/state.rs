@@ -8,7 +8,7 @@ mod tier;
 
 use std::sync::Arc;
 
-use nilas_base::{HashMap, HashSet};
+use nilas_base::{HashMap, HashSet, counted};
 
 use crate::fault::{Fault, Faults};
 use crate::manifest::{File, FileKey, FileStatus, Manifest, ManifestFile, ManifestList};
@@ -384,7 +384,10 @@ impl TableState {
 /// What the list says of a manifest that the manifest itself does not bear out.
 fn odds(file: &ManifestFile, manifest: &Manifest) -> Option<String> {
     if file.length != 0 && file.length != manifest.length {
-        return Some(format!("{} bytes, {} by its list", manifest.length, file.length));
+        return Some(format!(
+            "it has {} bytes, but the manifest list says {}",
+            manifest.length, file.length
+        ));
     }
     let claims = [
         (FileStatus::Existing, file.existing_files),
@@ -394,6 +397,9 @@ fn odds(file: &ManifestFile, manifest: &Manifest) -> Option<String> {
     let counts = manifest.status_counts();
     claims.iter().zip(counts).find_map(|((status, claimed), found)| {
         let claimed = claimed.filter(|claimed| *claimed != found)?;
-        Some(format!("{found} files {status:?}, {claimed} by its list"))
+        Some(format!(
+            "it has {} with status {status:?}, but the manifest list says {claimed}",
+            counted(found, "file")
+        ))
     })
 }

@@ -98,7 +98,8 @@ def test_catalogs_that_refuse_or_are_not_there_are_told_of_and_cost_no_read(seaw
     until("each has its error", all_told, SEEN_SECONDS_MAX)
     page = node.admin("/admin/catalogs")
     causes = [each["last_error"]["cause"] for each in json.loads(page)["catalogs"]]
-    assert "cannot be reached" in causes[0] and "gives no token" in causes[1], causes
+    assert "cannot be reached" in causes[0] and "cannot obtain catalog credentials: " in causes[1], causes
+    until("the refused login is logged", lambda: "cannot obtain catalog credentials: " in node.text(), SEEN_SECONDS_MAX)
     assert "(401)" in causes[2] or "(403)" in causes[2], causes
     assert "geheim" not in page + node.text() + node.admin("/admin/config")
     put(origin, "beside-a-catalog", b"bytes")

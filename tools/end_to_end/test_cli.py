@@ -200,7 +200,7 @@ def test_top_outlives_a_restart_of_the_node(start):
     with Terminal("top", admin(node), "-d100ms") as terminal:
         terminal.expect(b"q quit")
         node.stop()
-        terminal.expect(b"does not answer")
+        terminal.expect(b"does not respond")
         start({"cache.data_bytes": "768MiB"}, ports=(node.endpoint.port, node.admin_port))
         terminal.expect(b"768 MiB")
 

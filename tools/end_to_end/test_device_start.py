@@ -80,7 +80,7 @@ def a_file(folder):
 UNSUITABLE = {
     "missing": (lambda folder: folder / "missing", "does not exist", "mkdir -p"),
     "its parent is missing": (lambda folder: folder / "missing" / "deep", "does not exist", "mkdir -p"),
-    "a file": (a_file, "neither a directory nor a block device", "Name a directory"),
+    "a file": (a_file, "neither a directory nor a block device", "Choose a directory"),
     "below a file": (below_a_file, "Not a directory", "is a file"),
 }
 
@@ -102,7 +102,7 @@ def test_a_directory_that_cannot_be_written_refuses_the_start_instead_of_failing
             # Nobody may be kept from the folder that the tree lies in.
             server = shutil.copy(SERVER, tmp_path)
             is_refused(
-                arguments, path, "Permission denied", "Give this user the right", prepare=as_nobody, server=server
+                arguments, path, "Permission denied", "Give this user permission", prepare=as_nobody, server=server
             )
         else:
             stack.enter_context(mounted(path, "-o", "bind,ro", path))
@@ -114,7 +114,7 @@ def test_a_disk_that_is_too_small_refuses_the_start_and_says_what_is_free_and_wh
     with filesystem(tmp_path, length=64 * MIB) as disk:
         free = disk.free_bytes()
         asked = LEAST_DEVICE_BYTES // MIB
-        is_refused(arguments, disk.path, f"needs {asked} MiB more", f"has {free // MIB} MiB free", "lower the budgets")
+        is_refused(arguments, disk.path, f"needs {asked} MiB more", f"has {free // MIB} MiB free", "lower the disk budgets")
         assert disk.free_bytes() == free, "nothing was taken of it"
 
 
@@ -135,7 +135,7 @@ def test_a_read_only_filesystem_refuses_the_start_and_is_used_when_it_is_writabl
 
 def test_a_block_device_that_is_too_small_is_refused_with_both_figures(arguments, tmp_path):
     with block_device(sparse_file(tmp_path / "image", 64 * MIB)) as path:
-        is_refused(arguments, path, f"has {64 * MIB} bytes, but {LEAST_DEVICE_BYTES} are wanted", "Lower the budgets")
+        is_refused(arguments, path, f"has {64 * MIB} bytes, but the disk budgets need {LEAST_DEVICE_BYTES}", "Lower the disk budgets")
 
 
 def test_a_second_node_on_a_device_is_refused_and_the_first_goes_on(arguments, proxy, origin, tmp_path):
@@ -144,7 +144,7 @@ def test_a_second_node_on_a_device_is_refused_and_the_first_goes_on(arguments, p
         for path in (None, block):
             device = Device(proxy, tmp_path, RINGS[0], LEAST, path=path)
             with device.node() as node:
-                is_refused(arguments, device.path, "used by another process", "Stop the other process")
+                is_refused(arguments, device.path, "in use by another process", "Stop the other process")
                 read_all(node, "start/second", objects=OBJECTS)
                 assert node.stats()["disk_files_lost"] == 0
 
@@ -174,8 +174,8 @@ def of_somebody_else(copy):
 
 NOT_OURS = {
     "an area of an unknown kind": (of_an_unknown_area, "area of kind 900", "newer version"),
-    "a newer version": (of_a_newer_version, "of version 77", "newer version"),
-    "somebody else's file": (of_somebody_else, "holds something else", "remove it"),
+    "a newer version": (of_a_newer_version, "format version 77", "newer version"),
+    "somebody else's file": (of_somebody_else, "contains other data", "remove it"),
 }
 
 
@@ -201,15 +201,15 @@ def test_a_block_device_with_a_filesystem_is_refused_and_left_as_it_is(arguments
         disk.unmount()
         before = disk.image.read_bytes()
         with block_device(disk.image) as path:
-            is_refused(arguments, path, "neither blank nor Nilas's", "wipefs")
+            is_refused(arguments, path, "neither blank nor a Nilas header", "wipefs")
         assert disk.image.read_bytes() == before
 
 
 # What is changed between two lives, and the one line that says so.
 CHANGES = {
-    "a larger budget": ({"disk.data_bytes": "96MiB"}, 2, "laid out for other budgets"),
-    "a smaller budget": ({"disk.data_bytes": "48MiB"}, 2, "laid out for other budgets"),
-    "other shards": ({}, 1, "laid out for 2 shards"),
+    "a larger budget": ({"disk.data_bytes": "96MiB"}, 2, "formatted for different disk budgets"),
+    "a smaller budget": ({"disk.data_bytes": "48MiB"}, 2, "formatted for different disk budgets"),
+    "other shards": ({}, 1, "shard count changed from 2 to 1"),
     "other blocks": (
         {"cache.block_bytes": "2MiB", "disk.data_bytes": "96MiB", "disk.metadata_bytes": "64MiB",
          "disk.mapping_bytes": "32MiB", "cache.data_bytes": "48MiB", "cache.metadata_bytes": "48MiB"},
@@ -236,7 +236,7 @@ def test_a_device_of_another_layout_is_empty_and_one_line_says_why(kind, what, p
         with device.node(shards=shards) as node:
             read_all(node, folder, salt=100, objects=OBJECTS)
             said = told(node)
-            assert len(said) == 1 and "laid out anew and empty" in said[0] and line in said[0], said
+            assert len(said) == 1 and "reformatted the cache device" in said[0] and line in said[0], said
         with device.node(shards=shards) as node:
             read_all(node, folder, salt=100, objects=OBJECTS)
             assert not told(node), "it is kept from now on"
@@ -269,7 +269,7 @@ def test_another_origins_content_is_not_served_and_one_line_says_so(proxy, origi
         with device.node(origin=other.endpoint) as node:
             read(node, 50)
             said = told(node)
-            assert len(said) == 1 and "of another origin" in said[0], said
+            assert len(said) == 1 and "for a different origin" in said[0], said
             assert node.stats()["disk"]["hits"] == 0
         with device.node(origin=other.endpoint) as node:
             read(node, 50)
@@ -331,7 +331,7 @@ def test_where_o_direct_fails_or_is_pretended_the_page_cache_is_used_and_the_rea
                 # Whether this kernel takes the flag there or refuses it, the bytes are in memory.
                 assert is_direct(node, device.file) == on_disk
                 assert len(buffered) == (not on_disk) and all(kind in line for line in buffered), told(node)
-                no_place = [line for line in told(node) if "no fallocate" in line]
+                no_place = [line for line in told(node) if "does not support fallocate" in line]
                 assert len(no_place) == (kind in ("ramfs", "ext2")), told(node)
                 disk = node.stats()["disk"]
                 assert disk["hits"] > 0 or life == 0, disk

@@ -140,7 +140,7 @@ def test_reads_are_counted_by_partition_and_column_and_shown_with_what_is_reside
     shown = nilas(node, "heat").stdout
     assert "partition kind=hot" in shown and shown.splitlines()[3].endswith("50 %"), shown
     assert "no watched catalog has a table" in nilas(node, "heat", "n.other &").stderr
-    assert "from 1 to" in nilas(node, "heat", "--limit", "0").stderr
+    assert "limit (1 to" in nilas(node, "heat", "--limit", "0").stderr
 
     def top_shows_the_table():
         lake.read(hot, first, last)

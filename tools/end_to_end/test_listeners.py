@@ -165,7 +165,7 @@ def test_the_socket_file_of_a_killed_node_is_replaced(ring, tmp_path):
         with pytest.raises(RuntimeError) as refused:
             LocalNode(tmp_path, ring, keys)
         said = str(refused.value)
-        assert str(path) in said and "another process serves on it" in said, said
+        assert str(path) in said and "another process is listening on it" in said, said
         assert read(node, dial_unix(path)).body == BODY, "the living one goes on"
         node.process.kill()
         node.process.wait()
@@ -182,7 +182,7 @@ def test_a_path_that_cannot_be_a_socket_is_refused_with_its_cure(tmp_path):
     for path, expected in [
         (tmp_path / ("a" * 108), "at most 107 bytes"),
         (tmp_path / "none" / "s3.sock", "does not exist"),
-        (taken, "no socket"),
+        (taken, "not a socket"),
     ]:
         with pytest.raises(RuntimeError) as refused:
             LocalNode(tmp_path, "auto", {"server.unix_socket": path})

@@ -196,7 +196,7 @@ def test_an_unusable_footer_is_reported_with_file_and_cause(kind, lake):
 @pytest.mark.parametrize("listed", [100, 1 << 20])
 def test_a_file_of_another_size_is_reported_and_still_warmed_by_column(listed, lake):
     table, path = lake.table(BODY, size_bytes=listed)
-    assert lake.publish(table)["faults"] == [f"{path}: contradicted: it has {len(BODY)} bytes, but its manifest says {listed}"]
+    assert lake.publish(table)["faults"] == [f"{path}: inconsistent: it has {len(BODY)} bytes, but its manifest says {listed}"]
     assert 8 * len(ROWS) <= lake.warm(table, columns=["n"])["bytes_done"] < len(BODY) / 2
 
 

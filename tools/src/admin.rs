@@ -8,6 +8,7 @@ use bytes::Bytes;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HOST, HeaderValue};
 use hyper::{Method, Request, Response};
+use nilas_base::human_duration;
 use nilas_engine::origin::{Connector, Endpoint, OriginError};
 use serde_json::{Value, json};
 
@@ -209,11 +210,11 @@ impl AdminPort {
     async fn send(&self, path: &str, body: Option<&Value>) -> Result<Response<String>, Failure> {
         let host = self.host();
         let response = tokio::time::timeout(self.timeout, self.exchange(path, body)).await;
-        let response =
-            response.unwrap_or_else(|_| Err(format!("timed out after {:?}", self.timeout)));
+        let response = response
+            .unwrap_or_else(|_| Err(format!("timed out after {}", human_duration(self.timeout))));
         let response = response.map_err(|cause| {
             Exit::Unreachable.because(format!(
-                "{host} does not answer: {cause}; check --admin and that the node is running"
+                "{host} does not respond: {cause}; check --admin and that the node is running"
             ))
         })?;
         match response.status().as_u16() {
@@ -227,7 +228,9 @@ impl AdminPort {
             }
             // The XML of the S3 port, or a web page.
             400..500 if response.body().starts_with('<') => Err(self.wrong_port()),
-            status => Err(format!("{host} says {status}: {}", complaint(response.body())).into()),
+            status => {
+                Err(format!("{host} returned {status}: {}", complaint(response.body())).into())
+            }
         }
     }
 

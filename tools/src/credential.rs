@@ -58,7 +58,7 @@ impl CredentialsFile {
         };
         if document.has(&new.access_key)? {
             return Err(format!(
-                "{} has the access key {} already: rotate or revoke it, or choose another",
+                "{} already has the access key {}; rotate or revoke it, or choose another",
                 self.path.display(),
                 new.access_key
             ));
@@ -76,7 +76,7 @@ impl CredentialsFile {
         let mut warnings = self.replace(&place, &document)?;
         warnings.extend(elsewhere.map(|before| {
             format!(
-                "the secret of {access_key} stood in {before}, and stands in {} now",
+                "the secret of {access_key} was in {before} and is now stored in {}",
                 self.path.display()
             )
         }));
@@ -96,7 +96,7 @@ impl CredentialsFile {
         let text = place::read(&self.path)?.ok_or_else(|| self.missing())?;
         let mut warnings: Vec<String> = exposure(&self.path).into_iter().collect();
         if let Err(errors) = read_credentials_file(&self.path) {
-            warnings.push(format!("a node could not use this file as it stands:\n{errors}"));
+            warnings.push(format!("a node would reject this file:\n{errors}"));
         }
         Ok(Changed { value: self.parse_any(&text)?.list()?, warnings })
     }
@@ -110,8 +110,8 @@ impl CredentialsFile {
 
     fn missing(&self) -> String {
         format!(
-            "there is no file {}: name the node's auth.credentials_file, or make one with `nilas \
-             credential create`",
+            "{} does not exist; give the node's auth.credentials_file, or create one with \
+             `nilas credential create`",
             self.path.display()
         )
     }
@@ -120,8 +120,8 @@ impl CredentialsFile {
     fn parse(&self, text: &str) -> Result<Document, String> {
         read_credentials_file(&self.path).map_err(|errors| {
             format!(
-                "{} cannot be used as it stands, and was not changed; a file or variable that it names \
-                 must be there for this command, too:\n{errors}",
+                "{} is invalid and was not changed; any file or variable that it refers to \
+                 must also be available to this command:\n{errors}",
                 self.path.display()
             )
         })?;
@@ -130,7 +130,7 @@ impl CredentialsFile {
 
     fn parse_any(&self, text: &str) -> Result<Document, String> {
         Document::parse(text)
-            .map_err(|line| format!("{}:{line}: this is not TOML", self.path.display()))
+            .map_err(|line| format!("{}:{line}: invalid TOML", self.path.display()))
     }
 
     /// Puts the new text in the file's place, if a node could use it.
@@ -140,7 +140,9 @@ impl CredentialsFile {
             let errors = errors.to_string();
             let named = self.path.display().to_string();
             let errors = errors.replace(&draft.path().display().to_string(), &named);
-            format!("nothing was changed, as a node could not use the file then:\n{errors}")
+            format!(
+                "nothing was changed, because a node would reject the resulting file:\n{errors}"
+            )
         })?;
         let mut warnings: Vec<String> = draft.take_place()?.into_iter().collect();
         warnings.extend(exposure(&self.path));

@@ -6,7 +6,7 @@ pub(crate) mod sample;
 use std::collections::BTreeMap;
 
 use clap::Args;
-use nilas_base::{Clock, GIB};
+use nilas_base::{Clock, GIB, counted};
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -163,8 +163,9 @@ fn report(nodes: &[Node], total: &Summary) -> String {
 }
 
 fn totals_text(Summary { traffic, hit_ratio, savings, .. }: &Summary) -> String {
-    let amount =
-        |requests: f64, bytes: f64| format!("{requests} requests, {}", size_text(bytes as u64));
+    let amount = |requests: f64, bytes: f64| {
+        format!("{}, {}", counted(requests as u64, "request"), size_text(bytes as u64))
+    };
     let money = savings
         .money
         .iter()
@@ -173,9 +174,9 @@ fn totals_text(Summary { traffic, hit_ratio, savings, .. }: &Summary) -> String 
         (
             "Served",
             format!(
-                "{}; {} server errors",
+                "{}; {}",
                 amount(traffic.requests, traffic.sent_bytes),
-                traffic.server_errors
+                counted(traffic.server_errors as u64, "server error")
             ),
         ),
         ("Origin", amount(traffic.origin_requests, traffic.origin_bytes)),

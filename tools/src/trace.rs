@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
+use nilas_base::counted;
 use serde_json::json;
 
 use crate::admin::NodeArguments;
@@ -53,7 +54,7 @@ impl RecordArguments {
         loop {
             let (lines, lost) = port.fetch_trace(recorder).await?;
             recording.take(&lines, lost).map_err(|error| format!("{name}: {error}"))?;
-            progress.draw(&format!("recording, Ctrl-C stops: {}", recording.told()));
+            progress.draw(&format!("recording (Ctrl-C to stop): {}", recording.told()));
             if is_over {
                 break;
             }
@@ -124,8 +125,14 @@ impl<W: Write> Recording<W> {
     fn told(&self) -> String {
         let lost = match self.lost {
             0 => String::new(),
-            lost => format!("; {lost} more were lost, for they came faster than they were fetched"),
+            lost => format!(
+                "; {lost} more lost because reads arrived faster than they could be recorded"
+            ),
         };
-        format!("{} reads of {} objects{lost}", self.reads, self.numbers.len())
+        format!(
+            "{} of {}{lost}",
+            counted(self.reads, "read"),
+            counted(self.numbers.len() as u64, "object")
+        )
     }
 }

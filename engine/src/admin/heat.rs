@@ -42,7 +42,9 @@ pub(super) async fn answer(
             page(node, query).await
         }
         _ => {
-            let cure = format!("give a table, a limit from 1 to {ROWS_MAX}, both or neither");
+            let cure = format!(
+                "invalid query; the parameters are table, limit (1 to {ROWS_MAX}) and matrix"
+            );
             Err((StatusCode::BAD_REQUEST, cure))
         }
     };
@@ -51,7 +53,7 @@ pub(super) async fn answer(
 
 async fn page(node: &NodeView, query: HeatQuery) -> Result<Value, Refusal> {
     if query.matrix && (query.table.is_none() || query.limit > Some(MATRIX_ROWS_MAX)) {
-        let cure = format!("a matrix needs a table, and a limit of at most {MATRIX_ROWS_MAX}");
+        let cure = format!("matrix=true needs a table, and a limit of at most {MATRIX_ROWS_MAX}");
         return Err((StatusCode::BAD_REQUEST, cure));
     }
     let only = query.table.map(|name| find(&node.tables, &name)).transpose()?;

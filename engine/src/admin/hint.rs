@@ -32,7 +32,8 @@ pub(super) async fn answer(State(state): State<Arc<AdminState>>, request: Reques
     let taken = match to_bytes(body, BODY_BYTES_MAX).await {
         Ok(body) => take(&node.catalogs, &head.headers, &body, state.clock.wall()),
         Err(_) => {
-            let message = format!("the hint is longer than {BODY_BYTES_MAX} bytes, or broke off");
+            let message =
+                format!("the request body is incomplete or longer than {BODY_BYTES_MAX} bytes");
             Err((StatusCode::PAYLOAD_TOO_LARGE, message))
         }
     };
@@ -64,14 +65,15 @@ fn take(
         Understood::OfAnotherType(kind) => return Ok(json!({"ignored": kind})),
     };
     let table = hint.table().ok_or_else(|| {
-        let message = "it names no table; send namespace (a list, or levels with dots) and table";
+        let message = "the notification names no table; send \"namespace\" (a list, or a dotted name) and \"table\"";
         (StatusCode::UNPROCESSABLE_ENTITY, message.to_owned())
     })?;
     let named = hint.catalog.as_deref();
     let catalog = match (named, signers.as_slice()) {
         (Some(named), signers) if signers.contains(&named) => named,
         (Some(named), _) => {
-            let message = format!("the signature is not of the catalog {named:?}");
+            let message =
+                format!("the signature does not match the hint_secret of catalog {named:?}");
             return Err((StatusCode::FORBIDDEN, message));
         }
         (None, [only]) => only,
@@ -92,7 +94,9 @@ fn tell(catalog: &str, table: &str, end: HintEnd) -> Result<Value, Refusal> {
         HintEnd::Repeated => taken("repeated"),
         HintEnd::Unwatched => taken("unwatched"),
         HintEnd::Dropped => {
-            let message = "too many hints wait; the table is asked for in its turn".to_owned();
+            let message =
+                "too many notifications are queued; the table will be refreshed at its next poll"
+                    .to_owned();
             Err((StatusCode::TOO_MANY_REQUESTS, message))
         }
     }
@@ -107,11 +111,11 @@ fn signers<'a>(
 ) -> Result<Vec<&'a str>, Refusal> {
     let refuse = |message: String| Err((StatusCode::UNAUTHORIZED, message));
     if catalogs.hint_secrets().next().is_none() {
-        let message = "no catalog takes hints; set catalog.hint_secret".to_owned();
+        let message = "commit notifications are disabled; set catalog.hint_secret".to_owned();
         return Err((StatusCode::FORBIDDEN, message));
     }
     let Some(value) = headers.get(HEADER).and_then(|value| value.to_str().ok()) else {
-        return refuse(format!("it is not signed; send {HEADER}: t=SECONDS,v1=HEX"));
+        return refuse(format!("the request is not signed; send {HEADER}: t=SECONDS,v1=HEX"));
     };
     let signature = match Signature::read(value, now) {
         Ok(signature) => signature,
@@ -121,7 +125,7 @@ fn signers<'a>(
     let signers: Vec<&str> = fitting.map(|(name, _)| name).collect();
     if signers.is_empty() {
         return refuse(
-            "the signature is not of this body under any catalog.hint_secret".to_owned(),
+            "the signature does not match the request body with any catalog.hint_secret".to_owned(),
         );
     }
     Ok(signers)
@@ -183,7 +187,8 @@ fn understand(headers: &HeaderMap, body: &[u8]) -> Result<Understood, Refusal> {
     let content = content.split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
     let malformed = |error: serde_json::Error| {
         let place = (error.line(), error.column());
-        let message = format!("it is not understood (line {}, column {})", place.0, place.1);
+        let message =
+            format!("cannot parse the request body (line {}, column {})", place.0, place.1);
         (StatusCode::BAD_REQUEST, message)
     };
     match (content.as_str(), text("ce-specversion"), text("ce-type")) {
@@ -225,7 +230,7 @@ fn version_1(version: &str) -> Result<(), Refusal> {
     if version.starts_with("1.") {
         return Ok(());
     }
-    let message = "only CloudEvents of version 1 are understood".to_owned();
+    let message = "only CloudEvents version 1 is supported".to_owned();
     Err((StatusCode::BAD_REQUEST, message))
 }
 

@@ -132,7 +132,7 @@ impl AsyncRead for LimitedReads<'_> {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<Result<()>> {
         if self.activity.reads.load(Relaxed) >= READS_MAX {
-            return Poll::Ready(Err(Error::other("a request arrives in too many pieces")));
+            return Poll::Ready(Err(Error::other("the request arrived in too many fragments")));
         }
         let read = ready!(Pin::new(&mut self.reader).poll_read(context, buffer));
         self.activity.reads.fetch_add(1, Relaxed);

@@ -21,7 +21,10 @@ pub(super) async fn read<T: DeserializeOwned>(
     let (head, body) = request.into_parts();
     // A web page of another site cannot send this without asking first.
     if !is_json(&head.headers) {
-        return Err((StatusCode::UNSUPPORTED_MEDIA_TYPE, format!("send {example}")));
+        return Err((
+            StatusCode::UNSUPPORTED_MEDIA_TYPE,
+            format!("unsupported content type; send {example}"),
+        ));
     }
     parse(&collect(body, example).await?, example)
 }
@@ -29,7 +32,7 @@ pub(super) async fn read<T: DeserializeOwned>(
 /// Reads the bytes of an order.
 pub(super) fn parse<T: DeserializeOwned>(body: &[u8], example: &str) -> Result<T, Refusal> {
     serde_json::from_slice(body).map_err(|error| {
-        let message = format!("the order is not understood ({error}); send {example}");
+        let message = format!("invalid request body ({error}); send {example}");
         (StatusCode::BAD_REQUEST, message)
     })
 }
@@ -49,7 +52,7 @@ fn is_json(headers: &HeaderMap) -> bool {
 async fn collect(body: Body, example: &str) -> Result<Vec<u8>, Refusal> {
     let bytes = to_bytes(body, ORDER_BYTES_MAX).await.map_err(|_| {
         let message = format!(
-            "the order is longer than {ORDER_BYTES_MAX} bytes, or broke off; send {example}"
+            "the request body is incomplete or longer than {ORDER_BYTES_MAX} bytes; send {example}"
         );
         (StatusCode::PAYLOAD_TOO_LARGE, message)
     })?;

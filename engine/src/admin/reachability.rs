@@ -5,7 +5,7 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use nilas_base::{Clock, Monotonic};
+use nilas_base::{Clock, Monotonic, human_duration};
 use nilas_origin::Origin;
 use serde_json::{Value, json};
 
@@ -33,7 +33,7 @@ impl Reachability {
     }
 
     /// What is known now; starts a probe where that is old.
-    pub(super) fn tell(&self, origin: &Arc<dyn Origin>) -> Value {
+    pub(super) fn tell(&self, origin: &Arc<dyn Origin>, is_breaker_open: bool) -> Value {
         let now = self.clock.now();
         let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
         let age = last.answer.as_ref().map(|(when, _)| now.since(*when));
@@ -41,23 +41,44 @@ impl Reachability {
             last.is_asking = true;
             tokio::spawn(self.clone().ask(Arc::clone(origin)));
         }
-        let name = origin.describe();
-        match (&last.answer, age) {
-            (Some((_, answer)), Some(age)) => json!({
-                "name": name,
-                "reachable": answer.is_ok(),
-                "detail": answer.as_ref().unwrap_or_else(|problem| problem),
-                "age_seconds": age.as_secs(),
-            }),
-            _ => json!({"name": name, "reachable": null, "detail": "not asked yet"}),
+        let probe = last.answer.as_ref().map(|(_, result)| result);
+        let (reachable, detail) = verdict(probe, is_breaker_open);
+        let mut page = json!({
+            "name": origin.describe(),
+            "reachable": reachable,
+            "failing": is_breaker_open,
+            "detail": detail,
+        });
+        if let Some(age) = age {
+            page["age_seconds"] = json!(age.as_secs());
         }
+        page
     }
 
     async fn ask(self, origin: Arc<dyn Origin>) {
-        let answer = tokio::time::timeout(PROBE_TIME_MAX, origin.probe(None))
-            .await
-            .unwrap_or_else(|_| Err(format!("no answer within {} s", PROBE_TIME_MAX.as_secs())));
+        let answer =
+            tokio::time::timeout(PROBE_TIME_MAX, origin.probe(None)).await.unwrap_or_else(|_| {
+                Err(format!("no response within {}", human_duration(PROBE_TIME_MAX)))
+            });
         let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
         *last = Last { answer: Some((self.clock.now(), answer)), is_asking: false };
+    }
+}
+
+/// `reachable` and `detail`. An open circuit breaker overrides a successful probe, which may be
+/// older than the outage, or may pass while object requests fail.
+fn verdict(
+    probe: Option<&Result<String, String>>,
+    is_breaker_open: bool,
+) -> (Option<bool>, String) {
+    let open = "origin requests are failing and the circuit breaker is open";
+    match (probe, is_breaker_open) {
+        (None, false) => (None, "not probed yet".to_owned()),
+        (Some(Ok(detail)), false) => (Some(true), detail.clone()),
+        (Some(Err(cause)), false) => (Some(false), format!("the last probe failed: {cause}")),
+        (Some(Err(cause)), true) => {
+            (Some(false), format!("{open}; the last probe failed: {cause}"))
+        }
+        (None | Some(Ok(_)), true) => (Some(false), format!("{open}; see the log for the cause")),
     }
 }

@@ -136,11 +136,8 @@ async fn liveness(State(state): State<Arc<AdminState>>) -> (StatusCode, &'static
 
 async fn readiness(State(state): State<Arc<AdminState>>) -> Response {
     let status = if state.is_ready() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
-    let origin = state.node.get().map(|node| {
-        let mut told = state.reachability.tell(&node.origin);
-        told["failing"] = json!(node.metrics.is_breaker_open());
-        told
-    });
+    let node = state.node.get();
+    let origin = node.map(|it| state.reachability.tell(&it.origin, it.metrics.is_breaker_open()));
     (status, Json(json!({"phase": phase_label(&state), "origin": origin}))).into_response()
 }
 

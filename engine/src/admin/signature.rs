@@ -2,8 +2,10 @@
 //! `SECONDS.BODY` under a catalog's `hint_secret`. SECONDS, since 1970-01-01 UTC, keep an old hint from being sent
 //! again much later. Several `v1` may stand there, of which one must be right, so that a secret can be changed.
 
+use std::time::Duration;
+
 use hmac::{Hmac, Mac};
-use nilas_base::{Secret, UnixMillis};
+use nilas_base::{Secret, UnixMillis, human_duration};
 use sha2::Sha256;
 
 /// The header's name.
@@ -40,17 +42,19 @@ impl<'a> Signature<'a> {
         }
         let (Some(seconds), false) = (seconds, macs.is_empty()) else {
             return Err(format!(
-                "the signature is not understood; send {HEADER}: t=SECONDS,v1=HEX"
+                "the signature header is malformed; send {HEADER}: t=SECONDS,v1=HEX"
             ));
         };
-        let time: u64 = seconds.parse().map_err(|_| {
-            "t of the signature is no whole number of seconds since 1970-01-01 UTC".to_owned()
-        })?;
+        let time: u64 = seconds
+            .parse()
+            .map_err(|_| "the signature's t must be a Unix time in whole seconds".to_owned())?;
         let apart = time.abs_diff(now.0 / 1000);
         if apart > SKEW_SECONDS_MAX {
+            let [apart, limit] =
+                [apart, SKEW_SECONDS_MAX].map(Duration::from_secs).map(human_duration);
             return Err(format!(
-                "the signature's time is {apart} s from the node's, {SKEW_SECONDS_MAX} at most; \
-                 sign anew, and set both clocks"
+                "the signature's time differs from the node's clock by {apart} (the limit is \
+                 {limit}); synchronise both clocks and sign the request again"
             ));
         }
         Ok(Signature { seconds, macs })
@@ -98,9 +102,9 @@ mod tests {
             ("t=1700000000".to_owned(), "t=SECONDS,v1=HEX"),
             ("t=1700000000,v1=zz".to_owned(), "t=SECONDS,v1=HEX"),
             (format!("v1={MAC}"), "t=SECONDS,v1=HEX"),
-            (format!("t=now,v1={MAC}"), "no whole number"),
-            (format!("t=1699999699,v1={MAC}"), "301 s from the node's"),
-            (format!("t=1700000301,v1={MAC}"), "301 s from the node's"),
+            (format!("t=now,v1={MAC}"), "Unix time in whole seconds"),
+            (format!("t=1699999699,v1={MAC}"), "clock by 5m1s (the limit is 5m)"),
+            (format!("t=1700000301,v1={MAC}"), "clock by 5m1s (the limit is 5m)"),
         ] {
             let error = Signature::read(&value, NOW).expect_err(&value);
             assert!(error.contains(told), "{value}: {error}");

@@ -104,7 +104,7 @@ pub(super) fn state_text(table: &RegisteredTable) -> &'static str {
 }
 
 const FILE_EXAMPLE: &str =
-    "ask with ?bucket=B&key=K, encoded, and perhaps first and last, the numbers of bytes";
+    "use ?bucket=B&key=K (URL-encoded), optionally with the byte offsets first and last";
 
 /// Which file is asked about.
 #[derive(Deserialize)]
@@ -190,8 +190,8 @@ struct Order {
     snapshot_id: Option<i64>,
 }
 
-const EXAMPLE: &str = "Content-Type: application/json and {\"table\": \"catalog.namespace.table\"}, with \
-    \"columns\", \"partitions\" or \"snapshot_id\" for less than all of the current snapshot";
+const EXAMPLE: &str = "Content-Type: application/json and {\"table\": \"catalog.namespace.table\"}, optionally with \
+     \"columns\", \"partitions\" or \"snapshot_id\"";
 
 /// Answers an order to warm.
 pub(super) async fn warm(State(state): State<Arc<AdminState>>, request: Request) -> Response {
@@ -251,7 +251,9 @@ pub(super) async fn job(
     match number.parse().ok().and_then(|number| node.tables.jobs().get(number)) {
         Some(job) => Json(job_json(&job)).into_response(),
         None => {
-            let message = format!("there is no job {number}; it may have ended long ago");
+            let message = format!(
+                "there is no job {number}; only running and recently finished jobs are listed"
+            );
             order::refuse((StatusCode::NOT_FOUND, message))
         }
     }

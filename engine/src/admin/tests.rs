@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use nilas_cache::metrics::{Resource, Tier};
+use nilas_cache::metrics::{OriginEvent, Resource, Tier};
 use nilas_cache::telemetry::audit::AuditThread;
 use nilas_cache::telemetry::trace::Tracer;
 use nilas_config::{Inputs, Order, load};
@@ -163,6 +163,37 @@ async fn an_origin_that_is_away_is_told_but_does_not_stop_readiness() {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     panic!("the probe's answer is never told");
+}
+
+#[tokio::test]
+async fn a_failing_origin_is_never_reported_as_reachable() {
+    let server = serve(&[]).await;
+    let (metrics, writers) = Metrics::new(1);
+    server.show_metrics(metrics, Ok("it is there".to_owned()), PurgePort::pair().0);
+    server.lifecycle.advance(Phase::Ready);
+    let origin = async || {
+        let (status, body) = server.get("/readyz", "").await;
+        assert_eq!(status, 200);
+        serde_json::from_str::<serde_json::Value>(&body).expect("it is JSON")["origin"].take()
+    };
+    for _ in 0..100 {
+        if origin().await["reachable"] == true {
+            break;
+        }
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    for (event, is_open) in
+        [(OriginEvent::BreakerOpened, true), (OriginEvent::BreakerClosed, false)]
+    {
+        writers[0].origin_event(event);
+        let page = origin().await;
+        assert!(page["failing"] == is_open && page["reachable"] == !is_open, "{page}");
+        assert_eq!(
+            page["detail"].to_string().contains("circuit breaker is open"),
+            is_open,
+            "{page}"
+        );
+    }
 }
 
 #[tokio::test]

@@ -344,7 +344,8 @@ impl Plan {
             && reactor.ring_body() != RingBody::Simulated
             && let Err(error) = stores.data.enable_zero_copy()
         {
-            tracing::warn!(%error, "large responses are copied; allow vmsplice and splice, or set server.zero_copy = false");
+            tracing::warn!(%error, "zero-copy sends are unavailable, so large responses are copied; allow vmsplice \
+                 and splice, or set server.zero_copy = false");
         }
         Ok((stores, (data.disk, metadata.disk)))
     }

@@ -135,8 +135,8 @@ impl LiveCredentials {
                 source.of_file = credentials;
             }
             Err(errors) => tracing::warn!(
-                "the credentials file cannot be used, and what was read before stays in force: \
-                 {errors}"
+                "the credentials file cannot be used; the previous credentials stay in effect \
+                 until it is corrected: {errors}"
             ),
         }
         self.publish(source);

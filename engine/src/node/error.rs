@@ -28,7 +28,8 @@ pub enum StartError {
     Tls(String),
     /// The address cannot be listened on.
     #[error(
-        "cannot listen on {address}: {cause}; choose another address with --listen, or stop what uses it"
+        "cannot listen on {address}: {cause}; choose another address with --listen, or stop \
+         the process that uses it"
     )]
     Listen {
         /// Which.
@@ -57,8 +58,8 @@ pub enum StartError {
     },
     /// The audit file cannot be opened.
     #[error(
-        "log.audit_file {} cannot be opened: {cause}; give this user the right to append to it, or \
-         name another", .path.display()
+        "log.audit_file {} cannot be opened: {cause}; give this user write permission, or \
+         choose another path", .path.display()
     )]
     Audit {
         /// Which.

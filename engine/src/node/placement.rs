@@ -4,6 +4,7 @@
 use std::fs;
 use std::path::Path;
 
+use nilas_base::counted;
 use nilas_config::ServerConfig;
 
 const NODES: &str = "/sys/devices/system/node";
@@ -47,7 +48,7 @@ fn spread(
     shards: usize,
 ) -> Result<Vec<usize>, String> {
     let read = |name: &str| fs::read_to_string(folder.join(name)).ok().and_then(|it| list(&it));
-    let present = read("has_cpu").ok_or("this kernel shows no NUMA nodes; remove the key")?;
+    let present = read("has_cpu").ok_or("the kernel reports no NUMA nodes; remove this setting")?;
     let chosen = if nodes == "all" { Some(present.clone()) } else { list(nodes) };
     let chosen = chosen.filter(|chosen| chosen.iter().all(|node| present.contains(node)));
     let chosen = chosen.ok_or(format!(
@@ -59,9 +60,10 @@ fn spread(
         ranked.extend(cores.into_iter().filter(|core| usable.contains(core)).enumerate());
     }
     if ranked.len() < shards {
-        let cores = ranked.len();
+        let (shards, cores) =
+            (counted(shards as u64, "shard"), counted(ranked.len() as u64, "usable core"));
         return Err(format!(
-            "{cores} usable cores are too few for {shards} shards; lower server.shards or name more nodes"
+            "cannot pin {shards} to {cores}; lower server.shards or list more NUMA nodes"
         ));
     }
     ranked.sort_unstable();

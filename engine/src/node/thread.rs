@@ -97,7 +97,8 @@ fn live(start: Start, ready: &mpsc::Sender<Ready>) {
         // What is not flushed is asked for again.
         tracing::warn!(
             shard = shard.id.0,
-            "the cache device took too long to take the last records"
+            "timed out flushing the cache device at shutdown; unflushed data will be fetched \
+             from the origin again"
         );
     }
     shard.reactor.close();
@@ -114,7 +115,7 @@ fn prepare(start: Start) -> Result<(Rc<Shard>, SocketAddr), StartError> {
     }
     // Where the control threads share its core, what clients wait for goes before what is fetched.
     if let Err(error) = go_first() {
-        tracing::debug!(shard, %error, "the scheduler does not let this shard go first");
+        tracing::debug!(shard, %error, "cannot raise the shard's scheduling priority");
     }
     let ring = open_ring(start.ring, RingOptions::default()).map_err(failed)?;
     let reactor = Reactor::new(ring, start.plan.clock().clone());

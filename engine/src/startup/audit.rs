@@ -10,12 +10,12 @@ use super::fatal;
 
 /// Looks at the file, or at the folder that it is to be made in.
 pub(super) fn probe(path: &Path) -> Option<Finding> {
-    probe_log(path, "log.audit_file", "Refused and administrative requests could not be recorded.")
+    probe_log(path, "log.audit_file", "Refused and administrative requests would not be recorded.")
 }
 
 /// The same for the access log.
 pub(super) fn probe_access_log(path: &Path) -> Option<Finding> {
-    probe_log(path, "access_log.file", "Requests could not be logged.")
+    probe_log(path, "access_log.file", "Requests would not be logged.")
 }
 
 fn probe_log(path: &Path, setting: &str, consequence: &'static str) -> Option<Finding> {
@@ -24,8 +24,7 @@ fn probe_log(path: &Path, setting: &str, consequence: &'static str) -> Option<Fi
         Err(error) if error.kind() == ErrorKind::NotFound => folder_problem(path)?,
         Err(error) => format!("{} cannot be appended to: {error}.", path.display()),
     };
-    let cure =
-        format!("Give this user the right to write there, or set {setting} to another path.");
+    let cure = format!("Give this user write permission there, or set {setting} to another path.");
     Some(fatal(problem, consequence, cure))
 }
 
@@ -37,8 +36,8 @@ pub(super) fn folder_problem(path: &Path) -> Option<String> {
     };
     match std::fs::metadata(folder) {
         Ok(facts) if facts.is_dir() => None,
-        Ok(_) => Some(format!("{} is no folder.", folder.display())),
-        Err(error) => Some(format!("The folder {} cannot be used: {error}.", folder.display())),
+        Ok(_) => Some(format!("{} is not a directory.", folder.display())),
+        Err(error) => Some(format!("The directory {} cannot be used: {error}.", folder.display())),
     }
 }
 

@@ -33,9 +33,9 @@ pub(super) fn prospect(config: &Config) -> Option<String> {
     let found = check_device(&config.device_plan()?).ok()?;
     let DeviceProspect { path, superblock, content, access } = &found;
     let done = match content {
-        Content::Kept => "keep what is on".to_owned(),
-        Content::Fresh(Fresh::New) => "lay out".to_owned(),
-        Content::Fresh(why) => format!("lay out anew, since {why},"),
+        Content::Kept => "reuse the cache device".to_owned(),
+        Content::Fresh(Fresh::New) => "format the cache device".to_owned(),
+        Content::Fresh(why) => format!("erase and reformat (because {why}) the cache device"),
     };
     let layout = layout_text(superblock);
     Some(format!("{done} {} ({layout}), {}", path.display(), access_text(access)))
@@ -52,21 +52,23 @@ pub fn open_cache_device(config: &Config) -> Result<Option<OpenDevice>, DeviceEr
     let path = path.display();
     let (layout, access) = (layout_text(superblock), access_text(access));
     match content {
-        Content::Kept => tracing::info!("the cache device {path} is kept ({layout}), {access}"),
+        Content::Kept => tracing::info!("reusing the cache device {path} ({layout}), {access}"),
         Content::Fresh(Fresh::New) => {
-            tracing::info!("the cache device {path} is laid out ({layout}), {access}");
+            tracing::info!("formatted the cache device {path} ({layout}), {access}");
         }
         Content::Fresh(why) => tracing::warn!(
-            "the cache device {path} is laid out anew and empty ({layout}), {access}: {why}"
+            "reformatted the cache device {path} ({layout}), {access}: {why}; starting with \
+             an empty disk cache"
         ),
     }
     if device.is_mended {
         tracing::warn!(
-            "one copy of the superblock of the cache device {path} was damaged, and is written anew from the other"
+            "one copy of the superblock of the cache device {path} was damaged; restored it \
+             from the other copy"
         );
     }
     if device.is_discarded {
-        tracing::info!("what was on the cache device {path} before was discarded");
+        tracing::info!("discarded (TRIM) the previous contents of the cache device {path}");
     }
     warn_of_weakness(&device);
     Ok(Some(device))
@@ -76,14 +78,16 @@ fn warn_of_weakness(device: &OpenDevice) {
     let path = device.path.display();
     if let Access::Buffered(why) = &device.access {
         tracing::warn!(
-            "The cache device {path} is used through the page cache: {why}. What it holds takes the machine's memory, \
-             too, beside the budgets. Name a directory on ext4 or xfs, or a block device."
+            "The cache device {path} is used through the page cache: {why}. The kernel will \
+             cache its contents in memory, in addition to the configured budgets. Set \
+             disk.path to a directory on ext4 or xfs, or to a block device."
         );
     }
     if !device.is_preallocated {
         tracing::warn!(
-            "The cache device {path} has no place of its own on its disk, since the filesystem has no fallocate. The \
-             disk may be found full while the node serves. Name a directory on ext4 or xfs, or a block device."
+            "The cache device {path} is not preallocated, because the filesystem does not \
+             support fallocate. Cache writes will fail if the disk fills up. Set disk.path to \
+             a directory on ext4 or xfs, or to a block device."
         );
     }
 }
@@ -100,7 +104,7 @@ pub(super) fn refused(error: &DeviceError) -> Finding {
     };
     fatal(
         format!("The cache device {} {problem}.", path.display()),
-        "The node does not start without the device that it was given.",
+        "The node does not start without its configured cache device.",
         cure,
     )
 }
@@ -111,7 +115,7 @@ fn served_as_object(device: &Path, origin: &Path) -> Option<Finding> {
     let is_in_bucket = device.starts_with(&origin) && device != origin;
     is_in_bucket.then(|| {
         fatal(
-            format!("disk.path {} is a bucket of origin.path, or in one.", device.display()),
+            format!("disk.path {} is inside a bucket directory of origin.path.", device.display()),
             "The cache device would be served as an object.",
             "Set disk.path to a directory outside of origin.path.".to_owned(),
         )
@@ -136,7 +140,7 @@ fn layout_text(superblock: &Superblock) -> String {
 fn access_text(access: &Access) -> String {
     match access {
         Access::Direct => "with O_DIRECT".to_owned(),
-        Access::Buffered(why) => format!("through the page cache, since {why}"),
+        Access::Buffered(why) => format!("through the page cache, because {why}"),
     }
 }
 
@@ -171,15 +175,15 @@ mod tests {
         let told = prospect(&config).expect("it could be used");
         let layout =
             "(44MiB: 18MiB for data, 16MiB for metadata, 8MiB for mappings, in segments of 2MiB)";
-        assert!(told.starts_with("lay out ") && told.contains(layout), "{told}");
+        assert!(told.starts_with("format the cache device ") && told.contains(layout), "{told}");
         assert_eq!(std::fs::read_dir(folder.path()).expect("it is there").count(), 0);
         let device = open_cache_device(&config).expect("it can be used").expect("it is configured");
         assert!(told.contains(&device.path.display().to_string()), "{told}");
         let refusal = probe(&config).expect("it is in use").to_string();
-        assert!(refusal.contains("is used by another process"), "{refusal}");
+        assert!(refusal.contains("is in use by another process"), "{refusal}");
         drop(device);
         let told = prospect(&config).expect("it could be used");
-        assert!(told.starts_with("keep what is on "), "{told}");
+        assert!(told.starts_with("reuse the cache device "), "{told}");
     }
 
     #[test]

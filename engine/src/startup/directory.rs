@@ -37,18 +37,18 @@ fn expect_directory(path: &Path) -> Result<(), Finding> {
         Ok(facts) if facts.is_dir() => Ok(()),
         Ok(_) => Err(fatal(
             format!("{} is not a directory.", path.display()),
-            "The local origin has no place for its objects.",
+            "The local origin cannot store objects.",
             "Set origin.path to a directory.".to_owned(),
         )),
         Err(error) if error.kind() == ErrorKind::NotFound => Err(fatal(
             format!("The directory {} does not exist.", path.display()),
-            "The local origin has no place for its objects.",
+            "The local origin cannot store objects.",
             format!("Mount or create it (mkdir -p {}), or set origin.path.", path.display()),
         )),
         Err(error) => Err(fatal(
-            format!("The directory {} cannot be looked at: {error}.", path.display()),
-            "The local origin cannot reach its objects.",
-            "Give this user the right to read it, or set origin.path.".to_owned(),
+            format!("The directory {} cannot be accessed: {error}.", path.display()),
+            "The local origin cannot read its objects.",
+            "Give this user read permission, or set origin.path.".to_owned(),
         )),
     }
 }
@@ -57,7 +57,7 @@ fn create_directory(path: &Path) -> Result<(), Finding> {
     std::fs::create_dir_all(path).map_err(|error| {
         fatal(
             format!("The directory {} cannot be created: {error}.", path.display()),
-            "The local origin has no place for its objects.",
+            "The local origin cannot store objects.",
             "Start in a directory where this user can write, or set origin.path.".to_owned(),
         )
     })
@@ -69,8 +69,8 @@ fn expect_writable(path: &Path, trial: std::io::Result<()>) -> Result<(), Findin
             format!("The directory {} cannot be written: {error}.", path.display()),
             "Every write through the node would fail.",
             format!(
-                "Give this user the right to write there, make room or remount {} read-write, or \
-                 set origin.path.",
+                "Give this user write permission, free some space or remount {} read-write, \
+                 or set origin.path.",
                 path.display()
             ),
         )

@@ -64,28 +64,29 @@ impl Memory {
 fn judge(needed_bytes: u64, memory: &Memory) -> Option<Finding> {
     let needed = rounded(needed_bytes);
     let sum = "cache.data_bytes, cache.metadata_bytes, cache.mapping_bytes, limits.buffer_bytes, \
-               with [tls] tls.buffer_bytes_per_shard, \
-               with [[catalog]] tables.memory_bytes, tables.footer_bytes and heat.memory_bytes, and the node's own overhead (limits.connections_per_shard_max counts)";
+         tls.buffer_bytes_per_shard (with [tls]), tables.memory_bytes, tables.footer_bytes and \
+         heat.memory_bytes (with [[catalog]]), and the node's overhead (which grows with \
+         limits.connections_per_shard_max)";
     let lower = "Lower cache.data_bytes or cache.metadata_bytes";
     if let Some(limit) = memory.group_limit_bytes.filter(|limit| needed_bytes > *limit) {
         return Some(fatal(
-            format!("{sum} come to {needed}, but the control group allows {}.", rounded(limit)),
+            format!("{sum} add up to {needed}, but the control group allows {}.", rounded(limit)),
             "The kernel would kill the node once its cache fills.",
             format!("{lower}, or raise the container's memory limit."),
         ));
     }
     if let Some(total) = memory.total_bytes.filter(|total| needed_bytes > *total) {
         return Some(fatal(
-            format!("{sum} come to {needed}, but the machine has {}.", rounded(total)),
+            format!("{sum} add up to {needed}, but the machine has {}.", rounded(total)),
             "The kernel would kill the node once its cache fills.",
             format!("{lower}."),
         ));
     }
     let available = memory.available_bytes.filter(|available| needed_bytes > *available)?;
     Some(warning(
-        format!("{sum} come to {needed}, but {} are free now.", rounded(available)),
+        format!("{sum} add up to {needed}, but {} are free now.", rounded(available)),
         "The machine may swap or kill a process once the cache fills.",
-        format!("{lower}, or stop what else runs here."),
+        format!("{lower}, or stop other processes on this machine."),
     ))
 }
 

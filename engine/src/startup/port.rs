@@ -61,11 +61,11 @@ fn finding(key: &str, flag: &str, address: SocketAddr, error: &Error) -> Finding
         ErrorKind::PermissionDenied => fatal(
             format!("This user may not listen on port {} ({key}).", address.port()),
             "The node cannot listen there.",
-            format!("Use a port from 1024 on, or grant CAP_NET_BIND_SERVICE: {change}."),
+            format!("Use port 1024 or higher, or grant CAP_NET_BIND_SERVICE: {change}."),
         ),
         _ => fatal(
-            format!("The address {address} ({key}) cannot be listened on: {error}."),
-            "Nobody could reach the node there.",
+            format!("Cannot listen on {address} ({key}): {error}."),
+            "Clients would be unable to connect.",
             format!("Change the address: {change}."),
         ),
     }

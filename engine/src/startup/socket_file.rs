@@ -32,13 +32,13 @@ type Identity = (u64, u64, i64, i64);
 #[derive(Debug, thiserror::Error)]
 pub enum SocketFileError {
     /// Somebody listens there.
-    #[error("another process serves on it")]
+    #[error("another process is listening on it")]
     InUse,
     /// There is something else.
-    #[error("what is there is no socket")]
+    #[error("the path exists and is not a socket")]
     NoSocket,
     /// There is no folder for it.
-    #[error("its folder {} {problem}", .folder.display())]
+    #[error("its directory {} {problem}", .folder.display())]
     Folder {
         /// Which.
         folder: PathBuf,
@@ -54,13 +54,18 @@ impl SocketFileError {
     /// What to do about it.
     pub fn cure(&self) -> &'static str {
         match self {
-            SocketFileError::InUse => "Stop that one, or set server.unix_socket to another path.",
-            SocketFileError::NoSocket => "Move it away, or set server.unix_socket to another path.",
+            SocketFileError::InUse => {
+                "Stop that process, or set server.unix_socket to another path."
+            }
+            SocketFileError::NoSocket => {
+                "Move or delete the file, or set server.unix_socket to another path."
+            }
             SocketFileError::Folder { .. } => {
-                "Create the folder, or set server.unix_socket to a path in one that is there."
+                "Create the directory, or set server.unix_socket to a path in an existing one."
             }
             SocketFileError::System(_) => {
-                "Give this user the right to write in its folder, or set server.unix_socket to another path."
+                "Give this user write permission on its directory, or set server.unix_socket \
+                 to another path."
             }
         }
     }
@@ -115,7 +120,7 @@ fn open_folder(path: &Path) -> Result<File, SocketFileError> {
     };
     let problem = match File::open(folder).and_then(|file| Ok((file.metadata()?.is_dir(), file))) {
         Ok((true, file)) => return Ok(file),
-        Ok((false, _)) => "is no folder".to_owned(),
+        Ok((false, _)) => "is not a directory".to_owned(),
         Err(error) if error.kind() == ErrorKind::NotFound => "does not exist".to_owned(),
         Err(error) => format!("cannot be used: {error}"),
     };
@@ -145,7 +150,7 @@ fn lock(folder: &File) -> io::Result<()> {
             Err(TryLockError::Error(error)) => return Err(error),
         }
     }
-    Err(io::Error::new(ErrorKind::ResourceBusy, "another process keeps its folder locked"))
+    Err(io::Error::new(ErrorKind::ResourceBusy, "another process holds a lock on its directory"))
 }
 
 #[cfg(test)]
@@ -182,7 +187,7 @@ mod tests {
         let living = SocketFile::claim(&config(&path)).expect("nothing is there");
         assert!(matches!(look(&path), Err(SocketFileError::InUse)));
         let told = SocketFile::claim(&config(&path)).expect_err("it is served").to_string();
-        assert!(told.contains("another process serves on it"), "{told}");
+        assert!(told.contains("another process is listening on it"), "{told}");
         UnixStream::connect(&path).expect("it still listens");
         drop(living);
     }
@@ -192,7 +197,7 @@ mod tests {
         let (folder, path) = place();
         std::fs::write(&path, b"precious").expect("a file");
         let told = SocketFile::claim(&config(&path)).expect_err("it is a file").to_string();
-        assert!(told.contains("no socket") && path.exists(), "{told}");
+        assert!(told.contains("not a socket") && path.exists(), "{told}");
         let below =
             look(&folder.path().join("none/s3.sock")).expect_err("no such folder").to_string();
         assert!(below.contains("none does not exist"), "{below}");

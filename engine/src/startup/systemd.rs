@@ -11,7 +11,7 @@ const SEND_TIME_MAX: Duration = Duration::from_secs(5);
 /// Reports a state such as `READY=1` to the service manager, if there is one.
 pub fn notify_systemd(state: &str) {
     if let Some(Err(error)) = std::env::var_os("NOTIFY_SOCKET").map(|name| send(&name, state)) {
-        tracing::warn!(%error, "cannot send {state} to NOTIFY_SOCKET");
+        tracing::warn!(%error, "cannot send {state} to NOTIFY_SOCKET; systemd will not see this change of state");
     }
 }
 

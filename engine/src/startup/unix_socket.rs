@@ -10,7 +10,7 @@ use crate::startup::socket_file;
 pub(super) fn probe(config: &UnixSocketConfig) -> Option<Finding> {
     let error = socket_file::look(&config.path).err()?;
     let cause = format!("server.unix_socket {}: {error}.", config.path.display());
-    Some(fatal(cause, "Nobody could reach the node there.", error.cure().to_owned()))
+    Some(fatal(cause, "Clients would be unable to connect to the socket.", error.cure().to_owned()))
 }
 
 #[cfg(test)]
@@ -24,14 +24,14 @@ mod tests {
         assert_eq!(probe(&at("s3.sock")), None);
         assert!(!at("s3.sock").path.exists(), "nothing is made");
         let told = probe(&at("none/s3.sock")).expect("no such folder").to_string();
-        for part in ["server.unix_socket", "none does not exist", "Create the folder"] {
+        for part in ["server.unix_socket", "none does not exist", "Create the directory"] {
             assert!(told.contains(part), "{part} is not in: {told}");
         }
         let _living =
             std::os::unix::net::UnixListener::bind(at("s3.sock").path).expect("it is free");
         let told = probe(&at("s3.sock")).expect("it is served").to_string();
         assert!(
-            told.contains("another process serves on it. ") && told.contains("Stop that"),
+            told.contains("another process is listening on it. ") && told.contains("Stop that"),
             "{told}"
         );
     }

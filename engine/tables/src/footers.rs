@@ -100,7 +100,7 @@ impl Footers {
                 Err(error) => return tail(Err(error), file_bytes, origin_bytes),
             }
         }
-        Err(ReadTrouble::Later("it changed while its footer was read".to_owned()))
+        Err(ReadTrouble::Later("the file changed while its footer was being read".to_owned()))
     }
 
     /// The same, but damage in cached bytes is confirmed with the origin, where the file may have been repaired.

@@ -40,7 +40,7 @@ pub struct WarmOrder {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OrderError {
     /// Nothing is known of the table.
-    #[error("nothing of {0} has been read: {1}")]
+    #[error("the metadata of {0} is not loaded: {1}")]
     Unread(String, String),
     /// No such column.
     #[error("{table} has no column {column:?}; it has {known}")]
@@ -53,15 +53,13 @@ pub enum OrderError {
         known: String,
     },
     /// No such snapshot.
-    #[error("{0} has no snapshot {1}; leave it out for the current one")]
+    #[error("{0} has no snapshot {1}; omit the snapshot ID to use the current one")]
     NoSnapshot(String, i64),
     /// No file lies in such a partition.
-    #[error(
-        "no file of {0} lies in a partition that one of the patterns fits; they are of the form name=value/name=value"
-    )]
+    #[error("no partition of {0} matches the patterns; write them as name=value/name=value")]
     NoPartition(String),
     /// Too much at once.
-    #[error("{JOBS_MAX} jobs are under way; wait until one has ended")]
+    #[error("{JOBS_MAX} warm jobs are already running; retry when one has finished")]
     Busy,
 }
 
@@ -254,7 +252,7 @@ impl Jobs {
                 Err(OrderError::Unread(..) | OrderError::NoPartition(_)) => return,
                 Err(error) => {
                     let table = &order.table;
-                    tracing::warn!(%table, %error, "a [[warm]] rule cannot be followed");
+                    tracing::warn!(%table, %error, "cannot apply a [[warm]] rule; correct it");
                     return;
                 }
             };
@@ -287,7 +285,9 @@ impl Jobs {
             let cause = table.trouble.clone();
             table.state.clone().ok_or_else(|| cause.unwrap_or_else(|| "try again soon".to_owned()))
         });
-        let state = state.ok_or_else(|| unread("no catalog has it"))?.map_err(|it| unread(&it))?;
+        let state = state
+            .ok_or_else(|| unread("no watched catalog lists the table"))?
+            .map_err(|it| unread(&it))?;
         let metadata = state.metadata();
         if let Some(id) = order.snapshot_id
             && metadata.snapshot(id).is_none()
@@ -323,7 +323,7 @@ impl Jobs {
         let failures = unread.iter().take(FAILURES_SHOWN_MAX).map(|path| {
             match state.faults().iter().find(|fault| fault.path() == *path) {
                 Some(fault) => format!("{fault}; the files that it lists are not warmed"),
-                None => format!("{path}: it has not been read, so its files are not warmed"),
+                None => format!("{path}: not loaded, so the files that it lists are not warmed"),
             }
         });
         let (failed, failures) = (unread.len() as u64, failures.collect());

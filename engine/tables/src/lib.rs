@@ -90,10 +90,10 @@ pub struct TablesPorts {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NoTable {
     /// None.
-    #[error("no watched catalog has a table {0:?}; /admin/tables lists those there are")]
+    #[error("no watched catalog has a table {0:?}; /admin/tables lists the watched tables")]
     Unknown(String),
     /// Several are called so.
-    #[error("{0:?} may be several tables; write one of {1}")]
+    #[error("the table name {0:?} is ambiguous; use one of {1}")]
     Several(String, String),
 }
 

@@ -108,7 +108,9 @@ impl Prefetcher {
         }
         match self.jobs.prefetch(id, self.work(state, &heirs)) {
             Ok(job) => table.running.push((job, heirs.into_iter().map(|it| it.file).collect())),
-            Err(error) => tracing::warn!(table = %id, %error, "a commit is not prefetched"),
+            Err(error) => {
+                tracing::warn!(table = %id, %error, "cannot prefetch a commit; its files will be cached when clients read them")
+            }
         }
     }
 

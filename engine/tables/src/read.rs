@@ -138,8 +138,7 @@ fn put(reading: &Reading, id: &TableId, channel: &Channel, end: End) -> bool {
         End::Whole(state) => (Some(state), None, true),
         End::Part(state, cause) => (Some(state), Some(cause), false),
         End::TooLarge => {
-            let cause = "its manifests need more memory than tables.memory_bytes leaves: raise that, or \
-                         watch fewer tables";
+            let cause = "the table's manifests do not fit in tables.memory_bytes; raise it, or watch fewer tables";
             (None, Some(cause.to_owned()), true)
         }
     };

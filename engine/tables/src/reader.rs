@@ -40,7 +40,7 @@ impl ReadTrouble {
     /// For people.
     pub fn cause(&self) -> &str {
         match self {
-            ReadTrouble::Elsewhere => "it does not lie in a bucket that this node serves",
+            ReadTrouble::Elsewhere => "the file is not in a bucket that this node serves",
             ReadTrouble::Refused(cause) | ReadTrouble::Later(cause) => cause,
         }
     }

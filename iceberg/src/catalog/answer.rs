@@ -35,9 +35,10 @@ impl Answer {
         }
         match self.status {
             status @ 300..400 => Err(CatalogError::unusable(format!(
-                "it answers {status}, which is not followed; name the place that it leads to"
+                "status {status} is a redirect, which is not followed; configure the URL that \
+                 it points to"
             ))),
-            status @ 0..300 => Err(CatalogError::unusable(format!("it answers {status}"))),
+            status @ 0..300 => Err(CatalogError::unusable(format!("unexpected status {status}"))),
             _ => Err(CatalogError::of(self)),
         }
     }
@@ -59,17 +60,17 @@ impl Answer {
     }
 
     fn malformed(&self, error: &serde_json::Error) -> CatalogError {
-        let kind = self.content_type.as_deref().unwrap_or("no form that it names");
+        let kind = self.content_type.as_deref().unwrap_or("unknown content type");
         // Only where and why: what stands there may be a secret.
         let text = error.to_string();
         let cause = match error.classify() {
             serde_json::error::Category::Data if text.starts_with("missing field") => text,
-            serde_json::error::Category::Data => "JSON of another shape".to_owned(),
-            _ => "it is not JSON, or ends too soon".to_owned(),
+            serde_json::error::Category::Data => "unexpected JSON structure".to_owned(),
+            _ => "invalid or truncated JSON".to_owned(),
         };
         CatalogError::unusable(format!(
-            "{} bytes in {kind}, wrong in line {} column {}: {cause}",
-            self.body.len(),
+            "cannot parse the body ({}, {kind}) at line {} column {}: {cause}",
+            nilas_base::counted(self.body.len() as u64, "byte"),
             error.line(),
             error.column()
         ))

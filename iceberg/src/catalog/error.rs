@@ -16,7 +16,7 @@ const BODY_BYTES_MAX: usize = 64 << 10;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CatalogError {
     /// Ask again with a new proof.
-    #[error("it does not accept the proof of who asks ({status}): {said}")]
+    #[error("authentication failed ({status}): {said}")]
     Unauthorised {
         /// The answer's status.
         status: u16,
@@ -24,13 +24,13 @@ pub enum CatalogError {
         said: String,
     },
     /// Forget what was asked for.
-    #[error("it has no such thing: {said}")]
+    #[error("not found (404): {said}")]
     Missing {
         /// What it says.
         said: String,
     },
     /// Leave the catalog alone for a while.
-    #[error("it asks to be left alone ({status}): {said}")]
+    #[error("the server is throttling requests or unavailable ({status}): {said}")]
     Busy {
         /// The answer's status.
         status: u16,
@@ -40,7 +40,7 @@ pub enum CatalogError {
         said: String,
     },
     /// Ask a person: it will be refused again.
-    #[error("it refuses ({status}): {said}")]
+    #[error("the request was rejected ({status}): {said}")]
     Refused {
         /// The answer's status.
         status: u16,
@@ -48,7 +48,7 @@ pub enum CatalogError {
         said: String,
     },
     /// Ask again later.
-    #[error("it failed ({status}): {said}")]
+    #[error("server error ({status}): {said}")]
     Failed {
         /// The answer's status.
         status: u16,
@@ -56,7 +56,7 @@ pub enum CatalogError {
         said: String,
     },
     /// Ask again later; likely something else than a catalog answers there.
-    #[error("its answer is not what the REST catalog's spec says: {cause}")]
+    #[error("the response does not follow the Iceberg REST specification: {cause}")]
     Unusable {
         /// What is wrong with it.
         cause: String,
@@ -116,9 +116,9 @@ fn said(answer: &Answer) -> String {
         return one_line(&parts.join(": "));
     }
     match &answer.content_type {
-        _ if body.is_empty() => "nothing".to_owned(),
-        Some(kind) => one_line(&format!("something in {kind}")),
-        None => "something in no form".to_owned(),
+        _ if body.is_empty() => "empty response body".to_owned(),
+        Some(kind) => one_line(&format!("unrecognised response body of type {kind}")),
+        None => "unrecognised response body without a content type".to_owned(),
     }
 }
 

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use nilas_base::HashSet;
+use nilas_base::{HashSet, counted};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
@@ -155,7 +155,7 @@ impl Listing {
         match next.map(|token| step.pages.turn(token)) {
             Ok(Ok(true)) => self.steps.push(step),
             Ok(Ok(false)) => {}
-            Ok(Err(cause)) => self.doubt(&step, &format!("the server gives {cause}")),
+            Ok(Err(cause)) => self.doubt(&step, &format!("the server returned {cause}")),
             Err(error) if is_quiet(&step, &error) && !self.must_exist(&step) => {}
             Err(error) => self.doubt(&step, &error.to_string()),
         }
@@ -195,8 +195,8 @@ impl Listing {
                 continue;
             }
             if self.known.len() >= self.limits.namespaces_max || namespace.0.len() > LEVELS_MAX {
-                let (count, cause) = (self.limits.namespaces_max, "namespaces are looked into");
-                self.doubt(step, &format!("no more than {count}, {LEVELS_MAX} deep, {cause}"));
+                let count = counted(self.limits.namespaces_max as u64, "namespace");
+                self.doubt(step, &format!("the limit is {count}, nested {LEVELS_MAX} deep"));
                 continue;
             }
             self.known.insert(namespace.clone());
@@ -228,7 +228,8 @@ impl Listing {
                 continue;
             }
             if self.listed.tables.len() == self.limits.tables_max {
-                let cause = format!("there are more than {} tables", self.limits.tables_max);
+                let limit = counted(self.limits.tables_max as u64, "table");
+                let cause = format!("the catalog has more than {limit}; raise catalog.tables_max");
                 self.doubt_all(&cause);
                 break;
             }

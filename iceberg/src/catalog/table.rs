@@ -53,7 +53,7 @@ impl TableAnswer {
         let body: TableBody<'_> = answer.json()?;
         let metadata = body.metadata.get();
         if !metadata.starts_with('{') {
-            return Err(CatalogError::unusable("the table's metadata is no object"));
+            return Err(CatalogError::unusable("the table's metadata is not a JSON object"));
         }
         let config = body.config;
         let lent = body.storage_credentials.unwrap_or_default();

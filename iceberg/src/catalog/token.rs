@@ -51,13 +51,15 @@ pub fn token_answer(answer: &Answer) -> Result<Token, CatalogError> {
     if body.access_token.is_empty()
         || !body.access_token.bytes().all(|byte| byte.is_ascii_graphic())
     {
-        return Err(CatalogError::unusable("its token is none that a header can hold"));
+        return Err(CatalogError::unusable(
+            "the access token is empty or contains invalid characters",
+        ));
     }
     // RFC 8693 defines N_A, and Iceberg's clients send such a token as a bearer token.
     let is_bearer =
         |kind: &str| ["bearer", "N_A", ""].iter().any(|it| it.eq_ignore_ascii_case(kind));
     if let Some(kind) = body.token_type.filter(|kind| !is_bearer(kind)) {
-        return Err(CatalogError::unusable(format!("its token is of type {kind:?}, not bearer")));
+        return Err(CatalogError::unusable(format!("the token type is {kind:?}, not bearer")));
     }
     // Some identity providers send the number as a string.
     let seconds = body.expires_in.as_f64().or_else(|| body.expires_in.as_str()?.parse().ok());

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use nilas_base::{HashMap, HashSet};
+use nilas_base::{HashMap, HashSet, counted};
 
 use super::{FileRef, in_order, live_keys};
 use crate::fault::Fault;
@@ -251,7 +251,7 @@ fn lies(snapshot: &Snapshot, shown: &Shown) -> Vec<Fault> {
     if let Some(operation) = operation
         && let Some(why) = shown.contradicts(operation)
     {
-        let what = format!("snapshot {id} calls itself `{}`, but {why}", operation.text());
+        let what = format!("snapshot {id} has the operation `{}`, but {why}", operation.text());
         lies.push(Fault::contradicted(path, what));
     }
     let counts = [
@@ -260,8 +260,10 @@ fn lies(snapshot: &Snapshot, shown: &Shown) -> Vec<Fault> {
     ];
     for (word, claimed, found) in counts {
         if let Some(claimed) = claimed.filter(|claimed| *claimed != found) {
-            let what =
-                format!("snapshot {id} claims {claimed} data files {word}, there are {found}");
+            let what = format!(
+                "snapshot {id} reports {} {word}, but its manifests list {found}",
+                counted(claimed, "data file")
+            );
             lies.push(Fault::contradicted(path, what));
         }
     }

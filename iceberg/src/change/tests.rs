@@ -298,7 +298,7 @@ fn a_lying_summary_is_named_and_not_acted_on() {
     check("tomorrow's", data(), Operation::Other("tomorrow's".into()), &[]);
     check("replace", data(), Operation::Append, &["`replace`, but rows were added"]);
     check("delete", data(), Operation::Append, &["`delete`, but data files were added"]);
-    let none_added = "claims 1 data files added, there are 0";
+    let none_added = "reports 1 data file added, but its manifests list 0";
     check("append", vector(), Operation::Delete, &["deletes were added", none_added]);
     check("delete", vector(), Operation::Delete, &[none_added]);
 }

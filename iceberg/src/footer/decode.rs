@@ -43,7 +43,7 @@ pub(super) fn decode(
 }
 
 const WRONG_WIDTH: FooterError =
-    FooterError::Damaged("a row group does not have the columns of the schema");
+    FooterError::Damaged("a row group's columns do not match the schema");
 
 struct Decoder {
     layout: Layout,

@@ -13,7 +13,7 @@ pub enum FooterError {
     #[error("the footer is encrypted; the file is cached, but not by column")]
     Encrypted,
     /// It passes a bound; both are in the unit that is named.
-    #[error("the footer has {found} {what}, and {most} is the most that is read")]
+    #[error("the footer has {found} {what}; the limit is {most}")]
     TooLarge {
         /// What there is too much of.
         what: &'static str,

@@ -131,7 +131,7 @@ pub(super) fn leaves(nodes: &[Node<'_>], names: Option<&NameMapping>) -> Result<
     }
     match open.iter().all(|group| group.children_left <= 0) {
         true => Ok(walk.columns),
-        false => Err(FooterError::Damaged("its schema lacks nodes")),
+        false => Err(FooterError::Damaged("its schema is incomplete")),
     }
 }
 

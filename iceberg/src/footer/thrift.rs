@@ -40,7 +40,7 @@ impl Kind {
             11 => Kind::Map,
             12 => Kind::Structure,
             13 => Kind::Uuid,
-            _ => return Err(FooterError::Damaged("a value of no known kind")),
+            _ => return Err(FooterError::Damaged("unknown Thrift type")),
         })
     }
 }
@@ -180,7 +180,7 @@ impl<'a> Thrift<'a> {
             }
             delta => last.checked_add(i16::from(delta)),
         };
-        let id = id.ok_or(FooterError::Damaged("a field's number is out of range"))?;
+        let id = id.ok_or(FooterError::Damaged("a field ID is out of range"))?;
         Ok(Some(Field { id, kind }))
     }
 
@@ -214,7 +214,7 @@ impl<'a> Thrift<'a> {
                 return Ok(value);
             }
         }
-        Err(FooterError::Damaged("a number has no end"))
+        Err(FooterError::Damaged("a varint is too long"))
     }
 
     fn byte(&mut self) -> Result<u8> {
@@ -224,7 +224,7 @@ impl<'a> Thrift<'a> {
     fn take(&mut self, length: u64) -> Result<&'a [u8]> {
         let taken =
             usize::try_from(length).ok().and_then(|length| self.rest.split_at_checked(length));
-        let (taken, rest) = taken.ok_or(FooterError::Damaged("it ends too early"))?;
+        let (taken, rest) = taken.ok_or(FooterError::Damaged("it is truncated"))?;
         self.rest = rest;
         Ok(taken)
     }
@@ -233,6 +233,6 @@ impl<'a> Thrift<'a> {
 fn expect(found: Kind, wanted: Kind) -> Result<()> {
     match found == wanted {
         true => Ok(()),
-        false => Err(FooterError::Damaged("a field is not of its kind")),
+        false => Err(FooterError::Damaged("a field has the wrong Thrift type")),
     }
 }

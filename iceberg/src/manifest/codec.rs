@@ -80,7 +80,7 @@ fn deflate(inflater: &mut Decompress, block: &[u8], buffer: &mut Vec<u8>) -> Res
         if buffer.len() == buffer.capacity() {
             buffer.reserve(buffer.len());
         } else if inflater.total_in() == taken && buffer.len() == held {
-            return Err(Flaw::damaged("deflate: a block ends early"));
+            return Err(Flaw::damaged("deflate: a block is truncated"));
         }
     }
 }
@@ -106,7 +106,7 @@ fn snappy(
     let mut crc = Crc::new();
     crc.update(buffer);
     if crc.sum() != u32::from_be_bytes(*checksum) {
-        return Err(Flaw::damaged("snappy: a block's checksum is another"));
+        return Err(Flaw::damaged("snappy: block checksum mismatch"));
     }
     Ok(())
 }
@@ -135,7 +135,7 @@ fn zstandard(
         if held == buffer.len() {
             buffer.resize((2 * held).min(BLOCK_BYTES_MAX + 1), 0);
         } else if step.bytes_read == 0 && step.bytes_written == 0 {
-            return Err(Flaw::damaged("zstandard: a block ends early"));
+            return Err(Flaw::damaged("zstandard: a block is truncated"));
         }
     }
 }

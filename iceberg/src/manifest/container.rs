@@ -63,11 +63,11 @@ impl<'a> Container<'a> {
             let is_empty = count == 0 && block.is_empty();
             let block = if is_empty { block } else { codec.inflate(block, &mut buffer)? };
             if blocks.take(MARKER_BYTES)? != self.marker {
-                return Err(Flaw::damaged("a block is not followed by the file's marker"));
+                return Err(Flaw::damaged("a block is not followed by the file's sync marker"));
             }
             inflated_bytes += block.len();
             if inflated_bytes > INFLATED_BYTES_MAX {
-                return Err(Flaw::TooLarge("inflated bytes", INFLATED_BYTES_MAX));
+                return Err(Flaw::TooLarge("decompressed bytes", INFLATED_BYTES_MAX));
             }
             read_block(&self.schema, block, count, &mut read)?;
         }
@@ -81,13 +81,16 @@ where
 {
     // A value takes a byte at least, so that the count bounds nothing but honest work.
     if count < 0 || count as u64 > block.len() as u64 {
-        return Err(Flaw::damaged(format!("{count} values in {} bytes", block.len())));
+        return Err(Flaw::damaged(format!(
+            "invalid record count {count} for a block of length {}",
+            block.len()
+        )));
     }
     let mut walker = Walker::new(schema, block);
     for _ in 0..count {
         read(&mut walker)?;
     }
-    if walker.is_at_end() { Ok(()) } else { Err(Flaw::damaged("a block has bytes left over")) }
+    if walker.is_at_end() { Ok(()) } else { Err(Flaw::damaged("a block has trailing bytes")) }
 }
 
 fn read_members<'a>(header: &mut Cursor<'a>) -> Result<Vec<HeaderMember<'a>>, Flaw> {
@@ -103,7 +106,7 @@ fn read_members<'a>(header: &mut Cursor<'a>) -> Result<Vec<HeaderMember<'a>>, Fl
         }
         for _ in 0..count {
             if members.len() == MEMBERS_MAX {
-                return Err(Flaw::TooLarge("members of the header", MEMBERS_MAX));
+                return Err(Flaw::TooLarge("entries of the Avro header", MEMBERS_MAX));
             }
             members.push((header.bytes()?, header.bytes()?));
         }

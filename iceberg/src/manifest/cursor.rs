@@ -70,17 +70,13 @@ impl<'a> Cursor<'a> {
                 return Ok((value >> 1) as i64 ^ -((value & 1) as i64));
             }
         }
-        Err(if self.bytes.len() < 10 {
-            torn()
-        } else {
-            Flaw::damaged("a number of too many bytes")
-        })
+        Err(if self.bytes.len() < 10 { torn() } else { Flaw::damaged("a varint is too long") })
     }
 
     /// The length of something that follows.
     pub(super) fn length(&mut self) -> Result<usize, Flaw> {
         let length =
-            usize::try_from(self.long()?).map_err(|_| Flaw::damaged("a length below 0"))?;
+            usize::try_from(self.long()?).map_err(|_| Flaw::damaged("a length is negative"))?;
         if length > self.left() { Err(torn()) } else { Ok(length) }
     }
 
@@ -92,5 +88,5 @@ impl<'a> Cursor<'a> {
 }
 
 fn torn() -> Flaw {
-    Flaw::damaged("it ends within a value")
+    Flaw::damaged("truncated in the middle of a value")
 }

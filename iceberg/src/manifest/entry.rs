@@ -168,7 +168,7 @@ impl Packing {
         file_plan: &Plan,
     ) -> Result<(), Flaw> {
         let mut entry = Entry::default();
-        let no_file = || Flaw::damaged("an entry without its file");
+        let no_file = || Flaw::damaged("an entry has no data file");
         for (role, node) in entry_plan {
             match role {
                 Role::Status => entry.status = walker.integer(*node)?,
@@ -218,7 +218,10 @@ impl Packing {
             Some(0) => FileStatus::Existing,
             Some(1) => FileStatus::Added,
             Some(2) => FileStatus::Deleted,
-            other => return Err(Flaw::damaged(format!("an entry's status is {other:?}"))),
+            Some(other) => {
+                return Err(Flaw::damaged(format!("an entry has the invalid status {other}")));
+            }
+            None => return Err(Flaw::damaged("an entry has no status")),
         };
         let path = entry.path.ok_or_else(|| Flaw::damaged("an entry without a path"))?;
         let PackedPath { folder, name_start, name_length } = self.pack_path(path)?;

@@ -58,7 +58,7 @@ pub(super) struct Schema {
 impl Schema {
     pub(super) fn parse(text: &[u8]) -> Result<Schema, Flaw> {
         let json: Value = serde_json::from_slice(text)
-            .map_err(|error| Flaw::damaged(format!("its Avro schema: {error}")))?;
+            .map_err(|error| Flaw::damaged(format!("invalid Avro schema: {error}")))?;
         let mut building = Building { nodes: Vec::new(), named: HashMap::default() };
         let root = building.node(&json, "")?;
         Ok(Schema { nodes: building.nodes, root })
@@ -89,7 +89,7 @@ impl Schema {
 }
 
 fn no_record() -> Flaw {
-    Flaw::damaged("its Avro schema: a record was due")
+    Flaw::damaged("invalid Avro schema: expected a record")
 }
 
 struct Building {
@@ -227,5 +227,5 @@ fn logical(json: &Value) -> Logical {
 
 fn unknown(json: &Value) -> Flaw {
     let text: String = json.to_string().chars().take(60).collect();
-    Flaw::damaged(format!("its Avro schema: what is {text}?"))
+    Flaw::damaged(format!("invalid Avro schema: unknown type {text}"))
 }

@@ -45,7 +45,7 @@ impl<'s, 'a> Walker<'s, 'a> {
     fn branch(&mut self, branches: &[NodeId]) -> Result<NodeId, Flaw> {
         let index = usize::try_from(self.cursor.long()?).ok();
         let branch = index.and_then(|index| branches.get(index));
-        branch.copied().ok_or_else(|| Flaw::damaged("a union has no such branch"))
+        branch.copied().ok_or_else(|| Flaw::damaged("a union index is out of range"))
     }
 
     /// An `int` or a `long`, if it is not null.
@@ -54,13 +54,15 @@ impl<'s, 'a> Walker<'s, 'a> {
         match self.schema.node(node) {
             Node::Int => self.int().map(Some),
             Node::Long => self.cursor.long().map(Some),
-            _ => Err(Flaw::damaged("a number was due")),
+            _ => Err(Flaw::damaged("expected an int or a long")),
         }
     }
 
     fn int(&mut self) -> Result<i64, Flaw> {
         let value = self.cursor.long()?;
-        i32::try_from(value).map(i64::from).map_err(|_| Flaw::damaged("an int of too many bits"))
+        i32::try_from(value)
+            .map(i64::from)
+            .map_err(|_| Flaw::damaged("an int does not fit in 32 bits"))
     }
 
     /// A `string`, if it is not null.
@@ -68,7 +70,7 @@ impl<'s, 'a> Walker<'s, 'a> {
         let Some(node) = self.present(node)? else { return Ok(None) };
         match self.schema.node(node) {
             Node::Text | Node::Bytes => utf8(self.cursor.bytes()?).map(Some),
-            _ => Err(Flaw::damaged("a text was due")),
+            _ => Err(Flaw::damaged("expected a string")),
         }
     }
 
@@ -84,7 +86,7 @@ impl<'s, 'a> Walker<'s, 'a> {
     fn symbol(&mut self, symbols: &'s [Box<str>]) -> Result<&'s str, Flaw> {
         let index = usize::try_from(self.cursor.long()?).ok();
         let symbol = index.and_then(|index| symbols.get(index));
-        symbol.map(|it| &**it).ok_or_else(|| Flaw::damaged("an enum has no such symbol"))
+        symbol.map(|it| &**it).ok_or_else(|| Flaw::damaged("an enum index is out of range"))
     }
 
     /// Skips a value, and returns whether it is neither null nor empty.
@@ -107,7 +109,7 @@ impl<'s, 'a> Walker<'s, 'a> {
             Node::Bytes => Primitive::Bytes(self.cursor.bytes()?),
             Node::Text => Primitive::Text(utf8(self.cursor.bytes()?)?),
             Node::Fixed(size) => Primitive::Bytes(self.cursor.take(*size)?),
-            _ => return Err(Flaw::damaged("a simple value was due")),
+            _ => return Err(Flaw::damaged("expected a primitive value")),
         })
     }
 
@@ -137,7 +139,7 @@ impl<'s, 'a> Walker<'s, 'a> {
 
     fn skip_at(&mut self, node: NodeId, depth: usize) -> Result<(), Flaw> {
         if self.visits_left == 0 || depth == DEPTH_MAX {
-            return Err(Flaw::damaged("values within values without end"));
+            return Err(Flaw::damaged("values are nested too deeply or are too many"));
         }
         self.visits_left -= 1;
         match self.schema.node(node) {
@@ -174,8 +176,9 @@ impl<'s, 'a> Walker<'s, 'a> {
                 return Ok(());
             }
             if count < 0 {
-                count =
-                    count.checked_neg().ok_or_else(|| Flaw::damaged("a count of too many bits"))?;
+                count = count
+                    .checked_neg()
+                    .ok_or_else(|| Flaw::damaged("a block count is out of range"))?;
                 // The block is walked all the same: a size that lies would lead astray.
                 self.cursor.long()?;
             }
@@ -200,5 +203,5 @@ pub(super) enum Primitive<'a> {
 }
 
 fn utf8(bytes: &[u8]) -> Result<&str, Flaw> {
-    std::str::from_utf8(bytes).map_err(|_| Flaw::damaged("a text is not UTF-8"))
+    std::str::from_utf8(bytes).map_err(|_| Flaw::damaged("a string is not valid UTF-8"))
 }

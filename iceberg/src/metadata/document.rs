@@ -191,7 +191,7 @@ impl Reading<'_> {
                 Ok(element) => read.push(element),
                 Err(fault) => {
                     self.faults.push(fault);
-                    self.damaged(format!("`{list}` is read without its element {index}"));
+                    self.damaged(format!("element {index} of `{list}` is invalid and was skipped"));
                 }
             }
         }
@@ -311,10 +311,12 @@ impl Reading<'_> {
         }
         for Reference { name, snapshot_id, .. } in &metadata.references {
             if &**name == "main" && metadata.current_snapshot_id != Some(*snapshot_id) {
-                self.contradicted(format!("`main` is {snapshot_id}, the current snapshot another"));
+                self.contradicted(format!(
+                    "`main` points to snapshot {snapshot_id}, which is not the current snapshot"
+                ));
             } else if &**name != "main" && lacks(snapshot_id) {
                 self.contradicted(format!(
-                    "`{name}` names the snapshot {snapshot_id}, which is not there"
+                    "`{name}` points to snapshot {snapshot_id}, which does not exist"
                 ));
             }
         }

@@ -202,8 +202,7 @@ fn a_bad_element_costs_itself_and_is_named() {
     assert_eq!(metadata.references.len(), 1);
     assert!(metadata.faults.iter().all(|fault| fault.path() == PATH));
     let texts: Vec<String> = metadata.faults.iter().map(ToString::to_string).collect();
-    for named in ["`snapshots` is read without its element 0", "`statistics`", "`partition-specs`"]
-    {
+    for named in ["element 0 of `snapshots` is invalid", "`statistics`", "`partition-specs`"] {
         assert!(texts.iter().any(|text| text.contains(named)), "{named} is not in {texts:#?}");
     }
 }
@@ -218,8 +217,14 @@ fn a_document_at_odds_with_itself_is_named() {
         assert!(texts.iter().any(|text| text.contains(expected)), "{expected} is not in {texts:?}");
     };
     check(|document| document["current-snapshot-id"] = json!(99), "current snapshot 99");
-    check(|document| document["refs"]["main"]["snapshot-id"] = json!(10), "`main` is 10");
-    check(|document| document["refs"]["audit"]["snapshot-id"] = json!(11), "`audit` names");
+    check(
+        |document| document["refs"]["main"]["snapshot-id"] = json!(10),
+        "`main` points to snapshot 10",
+    );
+    check(
+        |document| document["refs"]["audit"]["snapshot-id"] = json!(11),
+        "`audit` points to snapshot 11",
+    );
     check(|document| document["snapshots"][0]["snapshot-id"] = json!(20), "20 is listed twice");
 }
 

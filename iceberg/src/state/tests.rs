@@ -163,7 +163,10 @@ fn a_manifest_at_odds_with_its_list_is_taken_and_named() {
     state.supply(LIST, &list).expect("sound bytes");
     state.supply("/t/metadata/both.avro", &bytes).expect("sound by itself");
     let faults: Vec<String> = state.faults().iter().map(ToString::to_string).collect();
-    assert!(faults[0].contains("2 files Added, 3 by its list"), "{faults:?}");
+    assert!(
+        faults[0].contains("2 files with status Added, but the manifest list says 3"),
+        "{faults:?}"
+    );
 }
 
 #[test]

@@ -24,10 +24,10 @@ use node::DemoNode;
 use reading::Answer;
 use report::{Measured, Report, grouped};
 
-/// A sample lakehouse read through the node, cold and warm.
+/// Query a sample Iceberg table through a node, cold and warm.
 #[derive(Parser)]
 struct Arguments {
-    /// End after the two readings.
+    /// Exit after the two queries instead of leaving the node running.
     #[arg(long)]
     once: bool,
     /// Print the measurements as one line of JSON at the end.
@@ -64,9 +64,11 @@ fn run(arguments: &Arguments) -> Result<(), Box<dyn Error>> {
     let (report, metadata_location) = runtime.block_on(show(&node, arguments))?;
     arguments.say(format_args!("\n{}", report.table().trim_end()));
     if !arguments.once {
-        arguments.say(format_args!("\nThe node stays up. The table: {metadata_location}\n"));
+        arguments.say(format_args!(
+            "\nThe node is still running. Table metadata: {metadata_location}\n"
+        ));
         arguments.say(format_args!("{}", node.connect_text(&metadata_location)));
-        arguments.say(format_args!("The dashboard: {}\nCtrl-C ends it.", node.dashboard_url));
+        arguments.say(format_args!("Dashboard: {}\nPress Ctrl-C to stop.", node.dashboard_url));
     }
     if arguments.json {
         let _ = writeln!(io::stdout(), "{}", serde_json::to_string(&report)?);
@@ -81,7 +83,7 @@ fn run(arguments: &Arguments) -> Result<(), Box<dyn Error>> {
 /// Writes the table, reads it twice, and measures. The text is where the table's metadata is.
 async fn show(node: &DemoNode, arguments: &Arguments) -> Result<(Report, String), Box<dyn Error>> {
     arguments.say(format_args!(
-        "A node on {}, before a local directory that waits {} ms before each first byte.",
+        "Started a node on {}. Its origin is a local directory with {} ms of added first-byte latency.",
         node.endpoint_url(),
         node::FIRST_BYTE_LATENCY_MS
     ));
@@ -90,14 +92,14 @@ async fn show(node: &DemoNode, arguments: &Arguments) -> Result<(Report, String)
     let expected = sample::write(&catalog, &progress).await?;
     progress.finish();
     arguments.say(format_args!(
-        "An Iceberg table of TPC-H's lineitem, {} data files. The question is TPC-H's sixth:",
+        "Wrote TPC-H's lineitem as an Iceberg table of {} data files. Running TPC-H query 6:",
         sample::FILES
     ));
-    arguments.say(format_args!("what was earned in 1994 on small orders with a small discount?"));
+    arguments.say(format_args!("the revenue from discounts on small orders in 1994."));
     let cold = measure(node, &catalog, "cold", expected).await?;
     let warm = measure(node, &catalog, "warm", expected).await?;
     arguments.say(format_args!(
-        "Both readings found {} rows and earned {}.",
+        "Both queries matched {} rows, with a revenue of {}.",
         grouped(expected.rows),
         expected.revenue / 10_000
     ));
@@ -122,10 +124,9 @@ async fn measure(
     let after = node.origin_counts();
     progress.finish();
     if answer != expected {
-        return Err(format!(
-            "the {name} reading found {answer:?}, and the rows themselves say {expected:?}"
-        )
-        .into());
+        return Err(
+            format!("the {name} query returned {answer:?}, but {expected:?} was expected").into()
+        );
     }
     Ok(Measured {
         seconds,

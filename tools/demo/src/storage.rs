@@ -60,7 +60,7 @@ impl S3Storage {
 }
 
 fn unexpected(error: impl error::Error + Send + Sync + 'static) -> Error {
-    Error::new(ErrorKind::Unexpected, "the S3 endpoint did not do as asked").with_source(error)
+    Error::new(ErrorKind::Unexpected, "the S3 request failed").with_source(error)
 }
 
 #[async_trait]

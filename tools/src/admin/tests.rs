@@ -56,7 +56,7 @@ async fn what_the_node_complains_of_is_repeated() {
         ("HTTP/1.1 400 X\r\nContent-Length: 18\r\n\r\n{\"error\":\"a cure\"}", "says 400: a cure"),
         ("HTTP/1.1 401 X\r\nContent-Length: 0\r\n\r\n", "--token"),
         ("HTTP/1.1 503 X\r\nContent-Length: 9\r\n\r\nstarting\n", "says 503: starting"),
-        ("nothing of HTTP\r\n\r\n", "does not answer"),
+        ("nothing of HTTP\r\n\r\n", "does not respond"),
     ] {
         let (url, _served) = stand_in(answer);
         let port = AdminPort::new(&url, None, None).expect("a URL");
@@ -72,7 +72,7 @@ async fn a_node_that_is_not_there_is_said_to_be_so() {
     drop(listener);
     let port = AdminPort::new(&url, None, None).expect("a URL");
     let error = port.purge(&purge(None, None)).await.expect_err("nobody listens");
-    assert!(error.message.contains("does not answer"), "{error:?}");
+    assert!(error.message.contains("does not respond"), "{error:?}");
 }
 
 #[test]

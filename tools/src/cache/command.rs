@@ -117,7 +117,9 @@ fn parse_block(text: &str) -> Result<WantedBlock, String> {
     };
     let mut bytes = [0; 16];
     hex::decode_to_slice(version, &mut bytes)
-        .map_err(|_| "a block's version is 32 hexadecimal digits".to_owned())?;
-    let index = index.map(|index| index.parse().map_err(|_| format!("{index:?} is no number")));
+        .map_err(|_| "the block version must be 32 hexadecimal digits".to_owned())?;
+    let index = index.map(|index| {
+        index.parse().map_err(|_| format!("the block index {index:?} is not a number"))
+    });
     Ok(WantedBlock { version: bytes, index: index.transpose()? })
 }

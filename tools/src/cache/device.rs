@@ -74,7 +74,7 @@ impl CacheDevice {
         }
         let bytes = (&file).seek(SeekFrom::End(0)).map_err(failed)?;
         let (superblock, copies) = read_superblock(&file)
-            .map_err(|why| format!("{} has no superblock: {why}", path.display()))?;
+            .map_err(|why| format!("{} has no valid superblock: {why}", path.display()))?;
         Ok(CacheDevice { path, bytes, superblock, copies, file })
     }
 
@@ -94,7 +94,7 @@ impl CacheDevice {
     pub(super) fn area(&self, number: u16) -> Result<(Area, AreaPlace), String> {
         let place = self.superblock.place_of(number).ok_or_else(|| {
             let count = self.superblock.areas.len();
-            format!("{} has no area {number}: it has {count}, from 0", self.path.display())
+            format!("{} has no area {number}: it has {count}, numbered from 0", self.path.display())
         })?;
         Ok((self.superblock.areas[usize::from(number)], place))
     }
@@ -116,7 +116,7 @@ fn find(path: &Path) -> Result<(PathBuf, bool), String> {
         return Ok((path.to_owned(), kind.is_block_device()));
     }
     Err(format!(
-        "{} is no cache device: name the node's directory, the file {FILE_NAME} in it, or its block device",
+        "{} is not a cache device; give the cache directory, its {FILE_NAME} file, or the block device",
         path.display()
     ))
 }
@@ -124,10 +124,10 @@ fn find(path: &Path) -> Result<(PathBuf, bool), String> {
 fn failure(path: &Path, error: &io::Error) -> String {
     let path = path.display();
     match error.kind() {
-        ErrorKind::NotFound => format!("there is no {path}"),
+        ErrorKind::NotFound => format!("{path} does not exist"),
         ErrorKind::ResourceBusy => format!(
-            "{path} is in use, by a node that runs or another command: stop the node first; `nilas inspect` can \
-             look at it meanwhile"
+            "{path} is in use by a running node or another command; stop the node first, or \
+             use `nilas inspect`, which works while it runs"
         ),
         _ => format!("{path} cannot be read: {error}"),
     }

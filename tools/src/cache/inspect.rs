@@ -132,7 +132,7 @@ fn areas(device: &CacheDevice, named: Option<u16>) -> Result<Vec<u16>, String> {
 fn reader(device: &CacheDevice, number: u16) -> Result<SegmentReader<'_>, String> {
     let (area, place) = device.area(number)?;
     if !has_records(area.kind) {
-        return Err(format!("area {number} is a log of mappings: it has no segments of records"));
+        return Err(format!("area {number} is a mapping journal and has no segments"));
     }
     Ok(SegmentReader::new(device, place))
 }
@@ -210,7 +210,9 @@ fn records_of(device: &CacheDevice, area: u16, segment: u32) -> Result<Vec<Recor
     let mut reader = reader(device, area)?;
     let count = reader.count();
     if segment >= count {
-        return Err(format!("area {area} has no segment {segment}: it has {count}, from 0"));
+        return Err(format!(
+            "area {area} has no segment {segment}: it has {count}, numbered from 0"
+        ));
     }
     let found = reader.scan(segment);
     let header = match found.header {

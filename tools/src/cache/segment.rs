@@ -53,11 +53,11 @@ impl CheckedRecord {
         if let Err(fault) = self.header {
             return Some(format!("header: {fault}"));
         }
-        let parts = [(&self.wrong, "do not hold"), (&self.unread, "cannot be read")];
+        let parts = [(&self.wrong, "are damaged"), (&self.unread, "cannot be read")];
         let told: Vec<String> = parts
             .into_iter()
             .filter(|(pages, _)| !pages.is_empty())
-            .map(|(pages, what)| format!("pages of data that {what}: {}", pages_text(pages)))
+            .map(|(pages, what)| format!("data pages that {what}: {}", pages_text(pages)))
             .collect();
         (!told.is_empty()).then(|| told.join("; "))
     }
@@ -239,7 +239,7 @@ impl SegmentState {
             SegmentState::SummaryDamaged(fault) => Some(format!("summary: {fault}")),
             SegmentState::Damaged(fault) => Some(format!("first page: {fault}")),
             SegmentState::Swapped(SegmentHeader { area, number, .. }) => {
-                Some(format!("segment {number} of area {area} lies here"))
+                Some(format!("segment {number} of area {area} was found here instead"))
             }
             SegmentState::Unread => Some(format!("first page: {}", ScanFault::Unread)),
         }

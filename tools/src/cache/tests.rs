@@ -111,10 +111,10 @@ fn a_flipped_page_is_found_and_named() {
     assert_eq!(named, [DATA.into(), 2.into(), Value::from(entry.page), 4.into()]);
     assert_eq!(finding(&verified, "block"), hex::encode(VERSION));
     let text = run(&device, &["cache", "verify"], &[]).expect("it is verified").text;
-    assert!(text.contains("pages of data that do not hold: 1"), "{text}");
-    assert!(text.contains("the node never serves what does not hold"), "{text}");
+    assert!(text.contains("data pages that are damaged: 1"), "{text}");
+    assert!(text.contains("the node never serves damaged records"), "{text}");
     let shown = inspect_json(&device, &["--area", "2", "--segment", "2"]);
-    assert_eq!(shown["records"][4]["wrong"], "pages of data that do not hold: 1");
+    assert_eq!(shown["records"][4]["wrong"], "data pages that are damaged: 1");
     assert_eq!(shown["records"][5]["wrong"], Value::Null);
 }
 
@@ -126,7 +126,7 @@ fn a_record_without_its_header_is_damaged_whole() {
     let (code, verified) = verify(&device);
     assert_eq!((code, data(&verified, "damaged_records")), (1, 1));
     assert_eq!(data(&verified, "damaged_pages"), 4);
-    assert_eq!(finding(&verified, "wrong"), "header: its checksum does not hold");
+    assert_eq!(finding(&verified, "wrong"), "header: its checksum does not match");
 }
 
 #[test]
@@ -186,7 +186,7 @@ fn segments_and_records_that_lie_in_each_others_places_are_damage() {
     device.swap(segment.at(one.page), segment.at(other.page), 4 * PAGE_BYTES);
     let (code, verified) = verify(&device);
     assert_eq!((code, data(&verified, "damaged_records")), (1, 2));
-    assert_eq!(finding(&verified, "wrong"), "header: its checksum does not hold");
+    assert_eq!(finding(&verified, "wrong"), "header: its checksum does not match");
     device.swap(segment.at(one.page), segment.at(other.page), 4 * PAGE_BYTES);
 
     let second = segment.entries[5].page + 2;
@@ -200,7 +200,7 @@ fn segments_and_records_that_lie_in_each_others_places_are_damage() {
     device.swap(device.at(DATA, 0, 0), device.at(DATA, 5, 0), 1 << 20);
     let (code, verified) = verify(&device);
     assert_eq!((code, data(&verified, "damaged_segments")), (1, 2));
-    assert_eq!(finding(&verified, "wrong"), "segment 5 of area 2 lies here");
+    assert_eq!(finding(&verified, "wrong"), "segment 5 of area 2 was found here instead");
 }
 
 #[test]
@@ -236,10 +236,7 @@ fn pages_that_cannot_be_read_cost_only_their_record() {
     assert!(checked[0].is_whole() && checked[1].is_whole());
     assert!(checked[2].header.is_ok());
     assert_eq!(checked[2].unread, (19..25).collect::<Vec<u32>>());
-    assert_eq!(
-        checked[2].wrong_text().as_deref(),
-        Some("pages of data that cannot be read: 19–24")
-    );
+    assert_eq!(checked[2].wrong_text().as_deref(), Some("data pages that cannot be read: 19–24"));
 }
 
 #[test]
@@ -262,11 +259,11 @@ fn a_copy_of_the_superblock_may_be_damaged_both_may_not() {
     assert_eq!((code, finding(&verified, "area")), (1, Value::Null));
     let text = inspect(&device, &[]);
     assert!(text.contains("copy at   0: good"), "{text}");
-    assert!(text.contains("copy at   524288: its checksum does not hold"), "{text}");
+    assert!(text.contains("copy at   524288: its checksum does not match"), "{text}");
     device.flip(40, 2);
     for command in [&["inspect"][..], &["cache", "verify"]] {
         let error = run(&device, command, &[]).expect_err("there is none");
-        assert!(error.contains("has no superblock: its checksum does not hold"), "{error}");
+        assert!(error.contains("has no valid superblock: its checksum does not match"), "{error}");
     }
 }
 
@@ -352,14 +349,14 @@ fn what_is_not_there_is_refused_with_what_there_is() {
         let error = run(&device, &["inspect"], flags).expect_err("it is not there");
         assert!(error.contains(told), "{error}");
     };
-    refused(&["--area", "3"], "no area 3: it has 3, from 0");
-    refused(&["--area", &MAPPINGS.to_string()], "is a log of mappings");
-    refused(&["--area", "2", "--segment", "12"], "it has 12, from 0");
+    refused(&["--area", "3"], "no area 3: it has 3, numbered from 0");
+    refused(&["--area", &MAPPINGS.to_string()], "is a mapping journal");
+    refused(&["--area", "2", "--segment", "12"], "it has 12, numbered from 0");
     refused(&["--area", "2", "--segment", "1"], "is blank: no records");
     refused(&["--segment", "1"], "--area");
     refused(&["--block", "12"], "32 hexadecimal digits");
     std::fs::remove_file(device.path()).expect("it was there");
-    refused(&[], "there is no ");
+    refused(&[], " does not exist");
 }
 
 proptest! {

@@ -155,12 +155,14 @@ fn verdict_text(verdict: Verdict) -> &'static str {
     match verdict {
         Verdict::Whole => "whole: every page is as it was written",
         Verdict::Damaged => {
-            "damaged. Nothing need be done: the node never serves what does not hold, it drops such records itself and \
-             asks the origin again. If there is more of it the next time, the device fails."
+            "damaged. No action is needed: the node never serves damaged records; it drops \
+             them and fetches the data from the origin again. If the next check finds more \
+             damage, replace the device."
         }
         Verdict::Unread => {
-            "the device does not read all of it. The node drops such records itself and asks the origin again; look at \
-             the kernel's log (dmesg) and the device's own (smartctl, nvme smart-log), and replace the device."
+            "parts of the device cannot be read. The node drops the affected records and \
+             fetches the data from the origin again. Check the kernel log (dmesg) and the \
+             device's health (smartctl, nvme smart-log), and replace the device."
         }
     }
 }

@@ -1,6 +1,7 @@
 //! Reads all that an area of records holds, and counts what is not as it was written. What a node need not believe is
 //! no damage: what a former life of a segment left, and what was cut off in the writing.
 
+use nilas_base::counted;
 use nilas_shards::disk::{
     Area, PageFault, ScanFault, ScannedSegment, SegmentHeader, SummaryEntry, Unreadable,
 };
@@ -216,7 +217,7 @@ impl Verifier {
     fn note_unread(&mut self, place: Place, found: &ScannedSegment, count: &mut AreaCount) {
         for fault in found.faults.iter().filter(|fault| fault.fault == ScanFault::Unread) {
             count.unread_pages += u64::from(fault.pages);
-            let wrong = format!("{} pages: {}", fault.pages, fault.fault);
+            let wrong = format!("{}: {}", counted(fault.pages.into(), "page"), fault.fault);
             self.find(Finding { page: Some(fault.page), ..place.finding(wrong) });
         }
     }

@@ -157,7 +157,7 @@ impl CreateArguments {
 
 fn secret_in(path: &Path) -> Result<String, String> {
     let text = place::read(path)?;
-    let text = text.ok_or_else(|| format!("there is no file {}", path.display()))?;
+    let text = text.ok_or_else(|| format!("{} does not exist", path.display()))?;
     match text.trim_end_matches(['\n', '\r']) {
         "" => Err(format!("{} is empty: write the secret key into it", path.display())),
         secret => Ok(secret.to_owned()),

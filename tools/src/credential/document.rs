@@ -139,8 +139,8 @@ impl Document {
             None => Ok(None),
             Some(Item::ArrayOfTables(items)) => Ok(Some(items)),
             Some(_) => Err(format!(
-                "the credentials are written in one line, which this command cannot change: begin each \
-                 with a line [[{ITEMS}]]"
+                "the credentials are an inline array, which this command cannot edit; write \
+                 each one as a [[{ITEMS}]] table"
             )),
         }
     }
@@ -150,7 +150,7 @@ impl Document {
         let items = self.0.get_mut(ITEMS).and_then(Item::as_array_of_tables_mut);
         let found = items.and_then(|items| find(items, access_key).map(|index| (items, index)));
         found.ok_or_else(|| {
-            format!("there is no access key {access_key}: `nilas credential list` shows all")
+            format!("there is no access key {access_key}; `nilas credential list` shows all keys")
         })
     }
 }

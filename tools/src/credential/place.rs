@@ -52,7 +52,7 @@ impl Place {
             }
         }
         Err(format!(
-            "{} is locked by another command; try again when it has ended",
+            "{} is locked by another command; try again when it has finished",
             folder.display()
         ))
     }
@@ -65,7 +65,10 @@ impl Place {
     /// Writes a new text beside the file, with the file's mode and owner.
     pub(super) fn draft(&self, text: &str) -> Result<Draft<'_>, String> {
         let name = self.path.file_name().ok_or_else(|| {
-            format!("{} names no file: name the credentials file", self.path.display())
+            format!(
+                "{} is not a file path; give the path of the credentials file",
+                self.path.display()
+            )
         })?;
         let path = self.folder.join(format!(".{}.new", name.to_string_lossy()));
         let failed = |error: io::Error| format!("{} cannot be written: {error}", path.display());
@@ -95,8 +98,9 @@ impl Place {
         Ok((!is_kept).then(|| {
             let (path, uid, gid) = (self.path.display(), old.uid(), old.gid());
             format!(
-                "{path} belonged to user {uid} and group {gid}, and now to you: see that the node can \
-                 read it, or it keeps what it read before"
+                "{path} belonged to user {uid} and group {gid} and is now owned by you; make \
+                 sure that the node can read it, or the node will keep its previous \
+                 credentials"
             )
         }))
     }

@@ -149,7 +149,7 @@ fn a_secret_that_stood_elsewhere_moves_into_the_file() {
     std::fs::write(file.path(), item).expect("a file");
     set_mode(file.path(), 0o600);
     let rotated = file.rotate("a").expect("it is there");
-    assert!(rotated.warnings[0].contains("stood in the file"), "{:?}", rotated.warnings);
+    assert!(rotated.warnings[0].contains("was in the file"), "{:?}", rotated.warnings);
     let found = read_credentials_file(file.path()).expect("a node can use it");
     assert_eq!(found[0].secret_key, rotated.value.secret_key);
     assert_eq!(found[0].scope.mode, Mode::ReadOnly);
@@ -165,7 +165,10 @@ fn what_cannot_be_done_is_told_with_its_cure_and_changes_nothing() {
         (&["create", "--access-key", "bob"], "rotate or revoke it"),
         (&["create", "--access-key", "a/b"], "without / and comma"),
         (&["create", "--bytes-per-second", "5"], "bytes_per_second_max"),
-        (&["create", "--origin-access-key", "a", "--origin-secret-key-file", "/none"], "no file"),
+        (
+            &["create", "--origin-access-key", "a", "--origin-secret-key-file", "/none"],
+            "/none does not exist",
+        ),
     ] {
         let error = run(&file, line).expect_err("it cannot be done");
         assert!(error.contains(cure), "{line:?}: {error}");

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hyper::{HeaderMap, Method};
-use nilas_base::Clock;
+use nilas_base::{Clock, human_duration};
 use nilas_engine::origin::{
     Addressing, BODY_PART_BYTES_MAX, BodyFraming, BodyPart, BodyStream, CredentialSource, Origin,
     OriginAnswer, OriginError, OriginRequest, OriginResult, PayloadHash, RequestBody, S3Relay,
@@ -159,8 +159,10 @@ impl From<OriginError> for Failure {
                 Exit::Unreachable
                     .because(format!("cannot connect to {origin}: {cause}; check --endpoint"))
             }
-            OriginError::TimedOut { origin, step, waited } => Exit::Unreachable
-                .because(format!("{origin} timed out after {waited:?} while {step}")),
+            OriginError::TimedOut { origin, step, waited } => Exit::Unreachable.because(format!(
+                "{origin} timed out after {} while {step}",
+                human_duration(waited)
+            )),
             OriginError::Credentials { cause, .. } => {
                 let hint = "use --profile or --no-sign-request";
                 Exit::Denied.because(format!(

@@ -19,7 +19,7 @@ pub(crate) struct ListArguments {
     /// List all keys under the prefix instead of grouping them at "/"
     #[arg(long, short, requires = "location")]
     recursive: bool,
-    /// Keys to ask for in each request
+    /// Keys per listing request
     #[arg(long, default_value_t = 1000, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..=1000))]
     page_size: u16,
     #[command(flatten)]

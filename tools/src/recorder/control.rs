@@ -20,8 +20,8 @@ use super::{Rule, Shared};
 /// The longest list of rules that is read.
 const RULES_BYTES_MAX: usize = 64 << 10;
 
-const DOORS: &str =
-    "ask GET /records?from=N, PUT /latency?ms=N, PUT /faults, DELETE /faults or GET /faults";
+const DOORS: &str = "unknown request; use GET /records?from=N, PUT /latency?ms=N, PUT /faults, DELETE /faults \
+     or GET /faults";
 
 /// Answers questions until the listener fails.
 pub(super) async fn serve(questions: TcpListener, shared: Shared) -> io::Result<()> {
@@ -45,14 +45,14 @@ async fn answer(request: Request<Incoming>, shared: &Shared) -> Response<Full<By
     match (&head.method, head.uri.path(), query.split_once('=')) {
         (&Method::GET, "/records", Some(("from", from))) => match from.parse() {
             Ok(from) => told(&shared.ledger.since(from).await),
-            Err(_) => refuse("`from` is a count of records"),
+            Err(_) => refuse("`from` must be a number of records"),
         },
         (&Method::PUT, "/latency", Some(("ms", latency_ms))) => match latency_ms.parse() {
             Ok(latency_ms) => {
                 shared.ledger.set_latency_ms(latency_ms);
                 Response::default()
             }
-            Err(_) => refuse("`ms` is a count of milliseconds"),
+            Err(_) => refuse("`ms` must be a number of milliseconds"),
         },
         (&Method::PUT, "/faults", None) => put_faults(body, shared).await,
         (&Method::DELETE, "/faults", None) => {
@@ -66,7 +66,9 @@ async fn answer(request: Request<Incoming>, shared: &Shared) -> Response<Full<By
 
 async fn put_faults(body: Incoming, shared: &Shared) -> Response<Full<Bytes>> {
     let Ok(bytes) = Limited::new(body, RULES_BYTES_MAX).collect().await else {
-        return refuse(&format!("the rules broke off, or are longer than {RULES_BYTES_MAX} bytes"));
+        return refuse(&format!(
+            "the request body is incomplete or longer than {RULES_BYTES_MAX} bytes"
+        ));
     };
     match Rule::list(&bytes.to_bytes()) {
         Ok(rules) => {

@@ -45,7 +45,7 @@ pub(super) struct Ended;
 
 impl std::fmt::Display for Ended {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        formatter.write_str("the connection was to end here")
+        formatter.write_str("the recorder closed the connection on purpose")
     }
 }
 
@@ -226,8 +226,8 @@ fn unreachable_answer(error: &io::Error) -> Answer {
 /// An error as an S3 tells it.
 fn error_answer(status: u16, code: &str, retry_after_s: Option<u64>) -> Answer {
     let xml = format!(
-        "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<Error><Code>{code}</Code>\
-         <Message>The recorder was told to say so.</Message></Error>"
+        "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<Error><Code>{code}</Code><Message>Fault \
+         injected by the recorder.</Message></Error>"
     );
     let mut answer = Response::new(whole(xml.into()));
     *answer.status_mut() = StatusCode::from_u16(status).expect("rules hold statuses alone");

@@ -1,6 +1,9 @@
 //! `nilas heat`: the hottest tables, partitions and columns of a node, and how much of each it holds.
 
+use std::time::Duration;
+
 use clap::Args;
+use nilas_base::{counted, human_duration};
 use serde_json::{Value, json};
 
 use crate::admin::{NodeArguments, list, number, text};
@@ -55,7 +58,8 @@ fn report(page: &Value) -> String {
         }
     }
     if rows.is_empty() {
-        return "no heat: no data of a watched table was read through this node yet".to_owned();
+        return "no heat yet: no data of a watched table has been read through this node"
+            .to_owned();
     }
     let width = rows.iter().map(|(name, _)| name.chars().count()).max().unwrap_or(0);
     let line = |[name, read, requests, size, resident]: [&str; 5]| {
@@ -70,16 +74,18 @@ fn report(page: &Value) -> String {
         let requests = format!("{:.1}", row["requests"].as_f64().unwrap_or(0.0));
         lines.push(line([name, &size_text(read), &requests, &size_text(size), &resident]));
     }
+    let half_life = Duration::try_from_secs_f64(page["half_life_seconds"].as_f64().unwrap_or(0.0));
     lines.push(format!(
-        "reads count half after {} s; {} sampled, {} dropped",
-        page["half_life_seconds"].as_f64().unwrap_or(0.0),
+        "heat halves every {}; {} sampled, {} dropped",
+        human_duration(half_life.unwrap_or_default()),
         number(&page["samples"]),
         number(&page["samples_dropped"]),
     ));
     let left_out: u64 = list(&page["tables"]).map(|it| number(&it["files_left_out"])).sum();
     if left_out > 0 {
         lines.push(format!(
-            "size and resident leave out {left_out} files of the coldest partitions"
+            "SIZE and RESIDENT exclude {} in the coldest partitions",
+            counted(left_out, "file")
         ));
     }
     lines.join("\n")

@@ -1,6 +1,7 @@
 //! Tables and jobs in words, one table a line. What a page does not say is left out or shown as `-`; nothing is
 //! asked from here.
 
+use nilas_base::counted;
 use serde_json::Value;
 
 use crate::admin::{number, text};
@@ -32,8 +33,7 @@ pub(super) fn is_called(table: &Value, called: &str) -> bool {
 pub(super) fn tables(page: &Value) -> String {
     let tables = page["tables"].as_array().map_or(&[][..], Vec::as_slice);
     if tables.is_empty() {
-        return "no tables: the node watches no catalog, or has not heard from one yet (see \
-                /admin/catalogs)"
+        return "no tables: the node watches no catalog, or has not found any table yet (see /admin/catalogs)"
             .to_owned();
     }
     let row = |table: &Value| {
@@ -53,12 +53,12 @@ pub(super) fn tables(page: &Value) -> String {
     )];
     let index = &page["index"];
     lines.push(format!(
-        "{} tables; {} of {} of planning metadata; {} files and {} footers known in {}",
-        number(&page["tables_watched"]),
+        "{}; {} of {} of planning metadata; {} and {} indexed in {}",
+        counted(number(&page["tables_watched"]), "table"),
         size_text(number(&page["metadata_bytes_warmed"])),
         size_text(number(&page["metadata_bytes_room"])),
-        number(&index["files"]),
-        number(&index["footers"]),
+        counted(number(&index["files"]), "file"),
+        counted(number(&index["footers"]), "footer"),
         size_text(
             number(&page["memory_bytes"])
                 + number(&index["memory_bytes"])
@@ -86,9 +86,9 @@ pub(super) fn table(table: &Value) -> String {
         format!("snapshots  {}", number(&table["snapshots"])),
         format!("manifests  {}", number(&table["manifests"])),
         format!(
-            "warm       {} of {} parts, {} of {}; {} left out, {} failed",
+            "warm       {} of {}, {} of {}; {} left out, {} failed",
             number(&warmth["done"]),
-            number(&warmth["planned"]),
+            counted(number(&warmth["planned"]), "part"),
             size_text(number(&warmth["done_bytes"])),
             size_text(number(&warmth["planned_bytes"])),
             number(&warmth["left_out"]),
@@ -96,7 +96,7 @@ pub(super) fn table(table: &Value) -> String {
         ),
     ];
     if let Some(trouble) = table["trouble"].as_str().map(escape) {
-        lines.push(format!("trouble    {trouble}"));
+        lines.push(format!("error      {trouble}"));
     }
     let faults: Vec<&str> =
         table["faults"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();
@@ -121,23 +121,23 @@ pub(super) fn job(job: &Value) -> String {
     let table = text(&job["table"]);
     if job["ended_at"].is_null() {
         lines.push(format!(
-            "job {}: {table}, {} files, about {}",
+            "job {}: {table}, {}, about {}",
             job["job"],
-            number(&job["files"]),
+            counted(number(&job["files"]), "file"),
             size_text(number(&job["estimated_bytes"])),
         ));
     } else {
         lines.push(format!(
-            "{table}: {} of {} files, {} cached, {} of them fetched now",
+            "{table}: {} of {}, {} cached, {} of them fetched now",
             number(&job["files_done"]),
-            number(&job["files"]),
+            counted(number(&job["files"]), "file"),
             size_text(number(&job["bytes_done"])),
             size_text(number(&job["origin_bytes"])),
         ));
     }
     let left_out = number(&job["left_out"]);
     if left_out > 0 {
-        lines.push(format!("{left_out} files were left out: the cache has no room for them"));
+        lines.push(format!("{} left out: the cache has no room", counted(left_out, "file")));
     }
     let failures = job["failures"].as_array().into_iter().flatten().filter_map(Value::as_str);
     lines.extend(failures.map(escape).map(|one| format!("failed: {one}")));
@@ -190,9 +190,16 @@ mod tests {
         assert!(lines[1].starts_with("lake.a.b.t          partly warm"), "{told}");
         assert_eq!(
             lines[3],
-            "2 tables; 8 KiB of 1 MiB of planning metadata; 9 files and 4 footers known in 4 KiB"
+            "2 tables; 8 KiB of 1 MiB of planning metadata; 9 files and 4 footers indexed in 4 KiB"
         );
         assert!(tables(&json!({"tables": []})).contains("no tables"));
+    }
+
+    #[test]
+    fn counts_of_one_are_singular() {
+        let page = json!({"tables": [table_of("t")], "tables_watched": 1, "index": {"files": 1, "footers": 1}});
+        let text = tables(&page);
+        assert!(text.contains("\n1 table; ") && text.contains("; 1 file and 1 footer "), "{text}");
     }
 
     #[test]
@@ -217,9 +224,7 @@ mod tests {
         let mut told = json!({"job": 7, "table": "lake.a.t", "files": 3, "files_done": 2,
             "estimated_bytes": 2048, "bytes_done": 1024, "origin_bytes": 0, "left_out": 1, "failed": 1,
             "failures": ["s3://x: gone"], "ended_at": null});
-        assert!(
-            job(&told).starts_with("job 7: lake.a.t, 3 files, about 2 KiB\n1 files were left out")
-        );
+        assert!(job(&told).starts_with("job 7: lake.a.t, 3 files, about 2 KiB\n1 file left out"));
         told["ended_at"] = json!("2026-01-01T00:00:00Z");
         assert!(
             job(&told).starts_with("lake.a.t: 2 of 3 files, 1 KiB cached, 0 B of them fetched now")

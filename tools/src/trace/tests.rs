@@ -14,5 +14,5 @@ fn objects_are_numbered_by_their_first_reads() {
         format!("{COLUMNS}\n0,10,0,10\n1,5,1,2\n0,10,3,4\n")
     );
     let told = recording.told();
-    assert!(told.starts_with("3 reads of 2 objects; 2 more were lost"), "{told}");
+    assert!(told.starts_with("3 reads of 2 objects; 2 more lost"), "{told}");
 }

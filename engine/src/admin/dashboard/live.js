@@ -1,7 +1,7 @@
 // The panels that /admin/live feeds.
 
 import { Chart } from "./chart.js";
-import { NONE, bar, bytes, clock, compact, count, duration, element, empty, microseconds, pair, percent, show, table, wrapped } from "./view.js";
+import { NONE, bar, bytes, clock, compact, count, counted, duration, element, empty, microseconds, pair, percent, show, table, wrapped } from "./view.js";
 
 const HISTORY_MS = 600_000;
 const RESOURCES = {
@@ -30,7 +30,7 @@ export function showLive(live) {
   history = [...history, ...live.history].filter((point) => point.time_ms > now - HISTORY_MS && point.time_ms < now + 1000);
   charts.forEach((chart) => chart.draw(history));
   const uptime = duration(Math.ceil(now / 1000 - node.start_time_seconds));
-  show("node", `${node.endpoint} · v${node.version} · ${live.shards} shards on ${node.ring} · up ${uptime} · origin: ${node.origin}`);
+  show("node", `${node.endpoint} · v${node.version} · ${counted(live.shards, "shard")} on ${node.ring} · up ${uptime} · origin: ${node.origin}`);
   show("figures", figures(live));
   show("tiers", tiers(live.resources));
   show("counts", counts(live));

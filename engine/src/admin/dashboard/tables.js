@@ -1,6 +1,6 @@
 // Catalogs, one page of tables, and the heat map of the selected table.
 
-import { NONE, bar, byId, bytes, clipped, count, duration, element, empty, pair, percent, show, small, table, wrapped } from "./view.js";
+import { NONE, bar, byId, bytes, clipped, count, counted, duration, element, empty, pair, percent, show, small, table, wrapped } from "./view.js";
 
 export function showOverview({ catalogs, tables, matches, offset, heat_bytes_max }, selected) {
   const headings = ["Catalog", "Tables warm", "Last commit seen", "Commit lag", "Oldest poll", "Polling faults"];
@@ -50,7 +50,7 @@ export function showHeat(name, report) {
   const head = element("thead", {}, element("tr", {}, names.map((text) => heading("col", text))));
   const rows = heat.partitions.map((partition) => row(partition.name || "(unpartitioned)", partition, hottest));
   show("heat", element("table", {}, head, element("tbody", {}, rows, row("All partitions", heat))));
-  const omitted = heat.files_left_out ? `, not counting ${count(heat.files_left_out)} more files` : "";
+  const omitted = heat.files_left_out ? `, not counting ${counted(heat.files_left_out, "more file")}` : "";
   show("heat-note", `${residency(heat)}${omitted}. The hottest partitions and columns are shown; heat halves every ${duration(report.half_life_seconds)}.`);
 }
 

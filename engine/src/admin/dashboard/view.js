@@ -38,6 +38,7 @@ export function table(headings, rows, whenEmpty) {
 
 export const NONE = "–";
 export const count = new Intl.NumberFormat("en").format;
+export const counted = (number, noun) => `${count(number)} ${noun}${number === 1 ? "" : "s"}`;
 export const compact = new Intl.NumberFormat("en", { notation: "compact", maximumSignificantDigits: 3 }).format;
 export const clock = new Intl.DateTimeFormat("en-GB", { timeStyle: "medium" }).format;
 export const percent = (share) => (Number.isFinite(share) ? `${Math.floor(share * 1000) / 10}%` : NONE);

@@ -97,10 +97,10 @@ async fn what_is_wrong_with_a_hint_is_told() {
     let text: &[(&str, &str)] = &[("content-type", "text/plain")];
     let old: &[(&str, &str)] = &[("content-type", "application/json"), ("ce-specversion", "0.3")];
     for (secret, headers, body, status, told) in [
-        ("wrong", JSON, plain, 401, "under any catalog.hint_secret"),
-        ("first", JSON, other, 403, "not of the catalog \"two\""),
+        ("wrong", JSON, plain, 401, "with any catalog.hint_secret"),
+        ("first", JSON, other, 403, "not match the hint_secret of catalog \"two\""),
         ("second", JSON, unnamed, 422, "several catalogs"),
-        ("first", JSON, "{", 400, "not understood"),
+        ("first", JSON, "{", 400, "cannot parse the request body"),
         ("first", JSON, "{}", 422, "names no table"),
         ("first", JSON, r#"{"table":"alone"}"#, 422, "names no table"),
         ("first", JSON, r#"{"namespace":[],"table":"t"}"#, 422, "names no table"),

@@ -53,7 +53,7 @@ fn write_proxies(page: &mut Exposition, catalogs: &[CatalogSnapshot]) {
     if proxies.is_empty() {
         return;
     }
-    let help = "Requests to the catalog proxy, by how they were answered.";
+    let help = "Requests to the catalog proxy, by outcome.";
     let mut requests = page.counter("nilas_catalog_proxy_requests_total", help);
     for (name, stats) in &proxies {
         for (outcome, count) in ProxyOutcome::LABELS.into_iter().zip(stats.requests) {

@@ -21,8 +21,7 @@ pub(super) fn write(metrics: &Metrics, page: &mut Exposition) {
     }
     let device = metrics.cache_device();
     faults.sample(&[("kind", "file_lost")], device.files_lost());
-    let help =
-        "One from the cache device's first fault until it has worked for a minute without another.";
+    let help = "1 from the cache device's first fault until it has worked for a minute without another, else 0.";
     page.gauge("nilas_disk_failing", help).sample(&[], u8::from(device.is_failing()));
     write_recovery(metrics, page);
     write_journal(metrics, page);
@@ -54,7 +53,7 @@ fn write_recovery(metrics: &Metrics, page: &mut Exposition) {
 
 fn write_journal(metrics: &Metrics, page: &mut Exposition) {
     let count = |what: JournalCount| metrics.total(|shard| shard.journal[what.index()].get());
-    let help = "Bytes that the journals of mappings take of their areas.";
+    let help = "Bytes of the cache device used by the mapping journals.";
     let bytes = metrics.total(|shard| shard.used[Resource::DiskMappingBytes.index()].get());
     page.gauge("nilas_journal_used_bytes", help).sample(&[], bytes);
     for (what, name, help) in JOURNAL_FAMILIES {
@@ -69,7 +68,7 @@ fn write_journal(metrics: &Metrics, page: &mut Exposition) {
 }
 
 const FAMILIES: [(DiskCount, &str, &str); 9] = [
-    (DiskCount::Hits, "nilas_disk_hits_total", "Reads that the cache device answered."),
+    (DiskCount::Hits, "nilas_disk_hits_total", "Reads served from the cache device."),
     (DiskCount::ReadBytes, "nilas_disk_read_bytes_total", "Bytes read from the cache device."),
     (
         DiskCount::WrittenBytes,
@@ -90,13 +89,13 @@ const FAMILIES: [(DiskCount, &str, &str); 9] = [
     (
         DiskCount::Evictions,
         "nilas_disk_evictions_total",
-        "Records that left the cache device to make room.",
+        "Records evicted from the cache device to make room.",
     ),
-    (DiskCount::Reclaimed, "nilas_disk_segments_reclaimed_total", "Segments that were emptied."),
+    (DiskCount::Reclaimed, "nilas_disk_segments_reclaimed_total", "Segments reclaimed for reuse."),
     (
         DiskCount::CarriedBytes,
         "nilas_disk_carried_bytes_total",
-        "Bytes that were carried over from segments that were emptied.",
+        "Bytes rewritten from reclaimed segments to keep them cached.",
     ),
 ];
 
@@ -116,7 +115,7 @@ const JOURNAL_FAMILIES: [(JournalCount, &str, &str); 5] = [
     (
         JournalCount::Dropped,
         "nilas_journal_dropped_entries_total",
-        "Entries that found no room in a journal's queue.",
+        "Entries dropped because a journal's queue was full.",
     ),
     (JournalCount::Batches, "nilas_journal_batches_total", "Batches of entries written."),
     (JournalCount::Syncs, "nilas_journal_syncs_total", "Syncs of the journals."),

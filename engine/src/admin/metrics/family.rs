@@ -52,9 +52,9 @@ pub fn prometheus_text(
 }
 
 fn write_node(page: &mut Exposition, node: NodeFacts) {
-    page.gauge("nilas_build_info", "The node's version; always one.")
+    page.gauge("nilas_build_info", "The node's version; always 1.")
         .sample(&[("version", env!("CARGO_PKG_VERSION"))], 1);
-    page.gauge("nilas_ready", "One while requests are served, else zero.")
+    page.gauge("nilas_ready", "1 while the node is ready to serve requests, else 0.")
         .sample(&[], u8::from(node.is_ready));
     page.gauge(
         "nilas_start_time_seconds",
@@ -100,9 +100,9 @@ impl Shards<'_> {
     }
 
     fn write_cache(&self, page: &mut Exposition) {
-        let hits = ("nilas_cache_hits_total", "Lookups that a tier answered.");
+        let hits = ("nilas_cache_hits_total", "Cache hits, by tier.");
         self.by_tier(page, hits, &LOOKUP_TIERS, |shard| &shard.hits);
-        let misses = ("nilas_cache_misses_total", "Lookups that a tier could not answer.");
+        let misses = ("nilas_cache_misses_total", "Cache misses, by tier.");
         self.by_tier(page, misses, &LOOKUP_TIERS, |shard| &shard.misses);
         let sent = ("nilas_sent_bytes_total", "Body bytes sent to clients, by their source.");
         self.by_tier(page, sent, Tier::ALL, |shard| &shard.sent_bytes);
@@ -136,9 +136,9 @@ impl Shards<'_> {
             let total = self.0.total(|shard| shard.purges[kind.index()].get());
             purges.sample(&[("scope", kind.label())], total);
         }
-        let help = "Leases on cache memory that sends have taken.";
+        let help = "Leases on cache memory taken to send responses.";
         self.total(page, "nilas_leases_total", help, |it| &it.leases);
-        let help = "Calls between shards, those to oneself included.";
+        let help = "Calls between shards, including a shard's calls to itself.";
         self.total(page, "nilas_exchange_calls_total", help, |it| &it.exchange_calls);
         let help = "Client connections accepted.";
         self.by_shard(page, "nilas_connections_opened_total", help, |it| &it.connections_opened);
@@ -165,7 +165,7 @@ impl Shards<'_> {
     fn write_requests(&self, page: &mut Exposition) {
         let mut requests = page.counter(
             "nilas_requests_total",
-            "S3 requests answered, by operation and status class.",
+            "S3 requests completed, by operation and status class.",
         );
         for operation in Operation::ALL {
             for status in StatusClass::ALL {

@@ -99,10 +99,10 @@ fn heat_families(page: &mut Exposition, tables: &Tables) {
         ("nilas_heat_samples_dropped_total", "Reads lost to the heat ledger because a queue was full.", heat.dropped),
         ("nilas_heat_keys_evicted_total", "Keys evicted from the heat ledger by its memory limit.", heat.usage.evicted_keys),
         ("nilas_heat_checkpoints_total", "Checkpoints written.", heat.checkpoints),
-        ("nilas_heat_checkpoint_failures_total", "Checkpoints not written or not read.", heat.checkpoint_failures),
-        ("nilas_prefetches_total", "Prefetches begun after commits.", prefetches.begun),
+        ("nilas_heat_checkpoint_failures_total", "Checkpoints that could not be written or read.", heat.checkpoint_failures),
+        ("nilas_prefetches_total", "Prefetches started after commits.", prefetches.begun),
         ("nilas_prefetches_cancelled_total", "Prefetches whose snapshot was superseded.", prefetches.cancelled),
-        ("nilas_prefetch_origin_bytes_total", "Bytes that prefetches asked of the origin.", prefetches.origin_bytes),
+        ("nilas_prefetch_origin_bytes_total", "Bytes that prefetches requested from the origin.", prefetches.origin_bytes),
         ("nilas_prefetch_failed_files_total", "Files that prefetches could not read.", prefetches.failed_files),
         ("nilas_background_yields_total", "Times that background work paused for client traffic.", tables.pressure().yields()),
     ] {

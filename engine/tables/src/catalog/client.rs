@@ -33,7 +33,7 @@ impl Root {
         let endpoint = Endpoint::parse(&url[..path_at])?;
         let path = url[path_at..].trim_end_matches('/').to_owned();
         if path.parse::<Uri>().is_err() && !path.is_empty() {
-            return Err(format!("the path of {url:?} is none that a request can hold"));
+            return Err(format!("the path of {url:?} is not a valid URL path"));
         }
         Ok(Root { endpoint, path })
     }
@@ -92,7 +92,9 @@ impl Client {
         let config = self.send(Call { headers: settings.headers.to_map(), ..call }).await?;
         let config = ServerConfig::read(&config).map_err(|error| match error {
             CatalogError::Missing { said } => CatalogError::Unusable {
-                cause: format!("there is no /v1/config ({said}); is its url without /v1 right?"),
+                cause: format!(
+                    "/v1/config was not found ({said}); check catalog.url, which must not end in /v1"
+                ),
             },
             error => error,
         })?;
@@ -137,7 +139,10 @@ impl Client {
         let target = self.root.target(&question.path, &question.query);
         if target.parse::<Uri>().is_err() {
             // Of a name or a prefix beyond what an HTTP request may hold.
-            let cause = format!("a path of {} bytes that no request can hold", target.len());
+            let cause = format!(
+                "the request path ({} bytes) is too long or not a valid URL path",
+                target.len()
+            );
             return Err(CatalogError::Unusable { cause }.into());
         }
         let mut headers = self.headers().clone();

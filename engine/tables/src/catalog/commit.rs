@@ -31,7 +31,7 @@ impl OpenTable {
         let answer = self.client.ask(&self.question).await.map_err(of_catalog)?;
         let TableAnswer::Loaded(table) = TableAnswer::read(&answer, false).map_err(of_catalog)?
         else {
-            return Err(of_catalog("it sends no metadata"));
+            return Err(of_catalog("the response has no table metadata"));
         };
         let location = table.metadata_location.unwrap_or_default();
         Ok((TableMetadata::parse(&location, &table.metadata).map_err(of_catalog)?, table.metadata))
@@ -48,5 +48,5 @@ impl OpenTable {
 }
 
 fn of_catalog(error: impl std::fmt::Display) -> String {
-    format!("the catalog: {error}")
+    format!("catalog error: {error}")
 }

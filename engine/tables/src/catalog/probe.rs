@@ -52,19 +52,7 @@ fn cure(trouble: &Trouble, proof: &ProofSource) -> &'static str {
     use CatalogError::{Busy, Failed, Refused, Unauthorised};
     match trouble {
         Trouble::Proof { .. }
-        | Trouble::Answered(Unauthorised { .. } | Refused { status: 403, .. }) => match proof {
-            ProofSource::None => "Configure credentials; see `nilas config explain catalog.auth`.",
-            ProofSource::Token(_) => {
-                "Set catalog.token to a valid token that may list namespaces, or name the tables in catalog.include."
-            }
-            ProofSource::TokenFile(_) => "Write a valid token to catalog.token_file.",
-            ProofSource::OAuth2(_) => {
-                "Check catalog.oauth2_client_id, oauth2_client_secret, oauth2_scope and oauth2_server_url."
-            }
-            ProofSource::SigV4(_) => {
-                "Check catalog.access_key, secret_key, region and signing_name."
-            }
-        },
+        | Trouble::Answered(Unauthorised { .. } | Refused { status: 403, .. }) => login_cure(proof),
         Trouble::Answered(Busy { .. } | Failed { .. }) => "Check the catalog server's log.",
         Trouble::Answered(_) => {
             "Check catalog.url (without /v1), warehouse, prefix, headers and include."
@@ -73,5 +61,20 @@ fn cure(trouble: &Trouble, proof: &ProofSource) -> &'static str {
         Trouble::Unreachable { .. } | Trouble::Slow { .. } | Trouble::Broken { .. } => {
             "Check catalog.url and the network; for a private CA, set catalog.ca_bundle."
         }
+    }
+}
+
+/// What to do about missing or rejected credentials.
+pub(super) fn login_cure(proof: &ProofSource) -> &'static str {
+    match proof {
+        ProofSource::None => "Configure credentials; see `nilas config explain catalog.auth`.",
+        ProofSource::Token(_) => {
+            "Set catalog.token to a valid token that may list namespaces, or name the tables in catalog.include."
+        }
+        ProofSource::TokenFile(_) => "Write a valid token to catalog.token_file.",
+        ProofSource::OAuth2(_) => {
+            "Check catalog.oauth2_client_id, oauth2_client_secret, oauth2_scope and oauth2_server_url."
+        }
+        ProofSource::SigV4(_) => "Check catalog.access_key, secret_key, region and signing_name.",
     }
 }

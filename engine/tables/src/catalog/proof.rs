@@ -17,7 +17,7 @@ use super::settings::{CatalogSettings, OAuth2Settings, ProofSource, SigV4Setting
 use super::sigv4;
 use super::status::{CatalogCount, CatalogStatus};
 use super::transport::{Call, Transport};
-use super::trouble::Trouble;
+use super::trouble::{NO_CREDENTIALS, Trouble};
 
 /// Bytes of a file that holds a token.
 const TOKEN_FILE_BYTES_MAX: u64 = 64 << 10;
@@ -169,7 +169,7 @@ fn facts(path: &Path) -> Option<Facts> {
 }
 
 fn read_token(path: &Path) -> Result<Secret, String> {
-    let told = |cause: String| format!("the token file {}: {cause}", path.display());
+    let told = |cause: String| format!("cannot use the token file {}: {cause}", path.display());
     let facts = std::fs::metadata(path).map_err(|error| told(error.to_string()))?;
     if facts.len() > TOKEN_FILE_BYTES_MAX {
         return Err(told(format!("it is longer than {TOKEN_FILE_BYTES_MAX} bytes")));
@@ -196,6 +196,8 @@ struct Kept {
     renewed_at: Monotonic,
     /// Until when it is good, if that is known.
     ends_at: Option<Monotonic>,
+    /// Whether a failure to renew it was logged. Every request retries, so only the first one is.
+    has_warned: bool,
 }
 
 impl Tokens {
@@ -225,11 +227,29 @@ impl Tokens {
         }
         match self.ask(transport, status).await {
             Ok(new) => Ok(kept.insert(new).token.clone()),
-            Err(trouble) => match &*kept {
-                Some(known) if known.ends_at.is_none_or(|end| now < end) => Ok(known.token.clone()),
+            Err(trouble) => match &mut *kept {
+                Some(known) if known.ends_at.is_none_or(|end| now < end) => {
+                    if !std::mem::replace(&mut known.has_warned, true) {
+                        self.warn_of_renewal(&trouble, status);
+                    }
+                    Ok(known.token.clone())
+                }
                 _ => Err(trouble),
             },
         }
+    }
+
+    fn warn_of_renewal(&self, trouble: &Trouble, status: &CatalogStatus) {
+        let cause = match trouble {
+            Trouble::Proof { cause } => cause.clone(),
+            other => format!("the OAuth2 token request to {} failed: {other}", self.server),
+        };
+        let catalog = Arc::clone(&status.shown().name);
+        tracing::warn!(
+            catalog = &*catalog,
+            "{NO_CREDENTIALS}: {cause}; the node retries, and uses the current token until it \
+             expires. Check the token server and the catalog.oauth2_* settings."
+        );
     }
 
     async fn ask(&self, transport: &Transport, status: &CatalogStatus) -> Result<Kept, Trouble> {
@@ -247,12 +267,12 @@ impl Tokens {
         let asked_at = self.clock.now();
         let answer = transport.send(&call).await?;
         let token = token_answer(&answer).map_err(|error| Trouble::Proof {
-            cause: format!("{} gives no token: {error}", self.server),
+            cause: format!("the OAuth2 token request to {} failed: {error}", self.server),
         })?;
         let life = token.expires_in.unwrap_or(TOKEN_LIFE_ASSUMED);
         let renewed_at = asked_at.after(life - RENEWAL_BEFORE_END.min(life / 4));
         let ends_at = token.expires_in.map(|life| asked_at.after(life));
-        Ok(Kept { token: Secret::new(token.text), renewed_at, ends_at })
+        Ok(Kept { token: Secret::new(token.text), renewed_at, ends_at, has_warned: false })
     }
 
     /// Forgets a token that was refused, unless another has taken its place already.

@@ -63,7 +63,7 @@ impl Catalogs {
             let settings = Arc::new(settings.clone());
             let status = Arc::new(CatalogStatus::new(&settings.name, &settings.url));
             let client = Client::new(&settings, Arc::clone(&status), clock.clone())
-                .map_err(|cause| format!("the catalog {:?}: {cause}", settings.name))?;
+                .map_err(|cause| format!("cannot use catalog {:?}: {cause}", settings.name))?;
             let (hints, queue) = HintPort::pair();
             let watcher = Watcher::new(WatcherParts {
                 settings: Arc::clone(&settings),
@@ -116,7 +116,7 @@ impl Catalogs {
         clock: &Clock,
     ) -> Result<OpenTable, String> {
         let watched = self.watched.iter().find(|one| one.settings.name == catalog);
-        let Watched { settings, status, .. } = watched.ok_or("there is no such catalog")?;
+        let Watched { settings, status, .. } = watched.ok_or("the catalog is not configured")?;
         let client = Client::new(settings, Arc::clone(status), clock.clone())?;
         OpenTable::new(client, settings, table).await
     }

@@ -9,6 +9,7 @@ use nilas_base::UnixMillis;
 use nilas_iceberg::catalog::TableName;
 
 use super::proxy::{ProxyStats, ProxyStatus};
+use super::trouble::is_login_failure;
 
 /// What is counted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -159,14 +160,18 @@ impl CatalogStatus {
         }
     }
 
-    /// It was asked in vain. True where the question before, of the same kind, was not.
+    /// Records a failed request. True if it is worth a warning: it is the first since a success, or
+    /// the first login failure after errors of another kind.
     pub(super) fn failed(&self, table: Option<&TableName>, cause: &str, now: UnixMillis) -> bool {
         self.count(CatalogCount::Failures);
         let mut shown = self.shown();
-        let mut is_first = shown.last_error.is_none();
+        let is_news = |last: &LastError| {
+            last.as_ref().is_none_or(|(_, last)| is_login_failure(cause) && !is_login_failure(last))
+        };
+        let mut is_first = is_news(&shown.last_error);
         shown.last_error = Some((now, cause.to_owned()));
         if let Some(status) = table.and_then(|table| shown.tables.get_mut(table)) {
-            is_first &= status.failures == 0;
+            is_first &= is_news(&status.last_error);
             status.last_error = Some((now, cause.to_owned()));
             status.failures += 1;
         }

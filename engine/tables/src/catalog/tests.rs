@@ -235,11 +235,15 @@ type BadAnswer = (&'static str, fn() -> Reply, &'static str);
 #[tokio::test]
 async fn one_tables_bad_answers_are_told_and_stop_no_other() {
     let cases: &[BadAnswer] = &[
-        ("html", || Reply { body: b"<html>".to_vec(), ..Reply::json(json!({})) }, "not JSON"),
+        (
+            "html",
+            || Reply { body: b"<html>".to_vec(), ..Reply::json(json!({})) },
+            "invalid or truncated JSON",
+        ),
         (
             "cut",
             || Reply { cut_after: Some(2), ..Reply::json(json!({"metadata": {}})) },
-            "broke off",
+            "was interrupted",
         ),
         (
             "huge",
@@ -247,10 +251,10 @@ async fn one_tables_bad_answers_are_told_and_stop_no_other() {
             "is longer than",
         ),
         ("500", || Reply::error(500, "oh"), "StubException: oh"),
-        ("403", || Reply::error(403, "no"), "it refuses (403)"),
+        ("403", || Reply::error(403, "no"), "was rejected (403)"),
         ("302", || Reply { status: 302, ..Reply::json(json!({})) }, "is not followed"),
-        ("shape", || Reply::json(json!({"metadata": 5})), "no object"),
-        ("slow", || Reply::json(json!({})).later(NEVER), "no whole answer within"),
+        ("shape", || Reply::json(json!({"metadata": 5})), "not a JSON object"),
+        ("slow", || Reply::json(json!({})).later(NEVER), "timed out after 300ms"),
     ];
     for (name, reply, told) in cases {
         let stub = lake_but(TWO, move |asked| asked.path.ends_with("/one").then(reply)).await;
@@ -281,8 +285,8 @@ async fn one_tables_bad_answers_are_told_and_stop_no_other() {
 async fn a_catalog_that_is_no_catalog_or_not_there_is_named() {
     let html = Reply { body: b"<html>".to_vec(), ..Reply::json(json!({})) };
     for (reply, told) in [
-        (Reply::error(404, "nothing"), "without /v1"),
-        (html.with("content-type", "text/html"), "not JSON"),
+        (Reply::error(404, "nothing"), "must not end in /v1"),
+        (html.with("content-type", "text/html"), "invalid or truncated JSON"),
         (Reply::error(401, "who?"), "(401)"),
     ] {
         let stub = Stub::start(move |_| reply.clone()).await;

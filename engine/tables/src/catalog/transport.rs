@@ -9,9 +9,9 @@ use http::header::{ACCEPT, CONTENT_TYPE, ETAG, HOST, RETRY_AFTER, USER_AGENT};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response};
 use http_body_util::{BodyExt, Full};
 use hyper::body::{Body, Incoming};
-use nilas_base::{Clock, Monotonic};
+use nilas_base::{Clock, Monotonic, human_duration};
 use nilas_iceberg::catalog::Answer;
-use nilas_origin::{Connector, Endpoint, SendError};
+use nilas_origin::{Connector, Endpoint, OriginError, SendError};
 
 use super::trouble::Trouble;
 
@@ -37,7 +37,7 @@ impl Call {
     /// A header of this call.
     pub(super) fn set(&mut self, name: HeaderName, value: &str) -> Result<(), Trouble> {
         let mut value = HeaderValue::from_str(value).map_err(|_| Trouble::Proof {
-            cause: format!("what is to be sent as {name} holds characters that no header may"),
+            cause: format!("the value for the {name} header contains invalid characters"),
         })?;
         value.set_sensitive(true);
         self.headers.insert(name, value);
@@ -92,8 +92,7 @@ impl Transport {
         }
         // A connection that was idle may have been closed just now: a new one decides.
         let connecting = self.connector.open::<Full<Bytes>>(&call.endpoint).await;
-        let mut sender =
-            connecting.map_err(|error| Trouble::Unreachable { cause: error.to_string() })?;
+        let mut sender = connecting.map_err(|error| not_connected(&call.endpoint, error))?;
         match sender.send_request(request(call)).await {
             Ok(response) => Ok((response, sender)),
             Err(SendError::Http(error)) => Err(broken(&error)),
@@ -166,6 +165,18 @@ impl Transport {
             idle.push((call.endpoint.clone(), sender, self.clock.now()));
         }
     }
+}
+
+/// The connector's own text would call the server an origin.
+fn not_connected(endpoint: &Endpoint, error: OriginError) -> Trouble {
+    let cause = match error {
+        OriginError::Unreachable { cause, .. } => cause,
+        OriginError::TimedOut { step, waited, .. } => {
+            format!("timed out after {} while {step}", human_duration(waited))
+        }
+        other => other.to_string(),
+    };
+    Trouble::Unreachable { cause: format!("{endpoint}: {cause}") }
 }
 
 fn broken(error: &hyper::Error) -> Trouble {

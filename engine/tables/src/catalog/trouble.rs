@@ -3,37 +3,46 @@
 
 use std::time::Duration;
 
+use nilas_base::human_duration;
 use nilas_iceberg::catalog::CatalogError;
+
+/// How the text of [`Trouble::Proof`] begins. Operators search the log for it.
+pub(super) const NO_CREDENTIALS: &str = "cannot obtain catalog credentials";
+
+/// Whether `cause` is the text of a [`Trouble`] that means missing or rejected credentials.
+pub(super) fn is_login_failure(cause: &str) -> bool {
+    cause.starts_with(NO_CREDENTIALS) || cause.starts_with("authentication failed")
+}
 
 /// Why there is no answer, or none of use.
 #[derive(Clone, Debug, thiserror::Error)]
 pub(super) enum Trouble {
     /// No connection.
-    #[error("it cannot be reached: {cause}")]
+    #[error("the server cannot be reached: {cause}")]
     Unreachable {
         /// Why.
         cause: String,
     },
     /// No answer in time.
-    #[error("no whole answer within {waited:?}")]
+    #[error("timed out after {} without a complete response", human_duration(*.waited))]
     Slow {
         /// How long was waited.
         waited: Duration,
     },
     /// An answer that broke off.
-    #[error("its answer broke off: {cause}")]
+    #[error("the request was interrupted: {cause}")]
     Broken {
         /// How.
         cause: String,
     },
     /// More of an answer than is taken.
-    #[error("its answer is longer than {bytes_max} bytes (catalog.answer_bytes_max)")]
+    #[error("the response is longer than {bytes_max} bytes; raise catalog.answer_bytes_max")]
     TooLong {
         /// How much is taken.
         bytes_max: usize,
     },
     /// Nothing to prove with who asks.
-    #[error("there is nothing to prove with who asks: {cause}")]
+    #[error("{NO_CREDENTIALS}: {cause}")]
     Proof {
         /// Why.
         cause: String,

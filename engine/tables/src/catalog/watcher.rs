@@ -19,10 +19,11 @@ use super::client::Client;
 use super::discovery;
 use super::event::{CatalogEvent, TableSeen};
 use super::hint::HintQueue;
+use super::probe::login_cure;
 use super::schedule::{Ended, Intervals, Schedule, Task};
 use super::settings::CatalogSettings;
 use super::status::{CatalogCount, CatalogStatus, TableStatus};
-use super::trouble::Trouble;
+use super::trouble::{Trouble, is_login_failure};
 
 /// How long lent credentials are taken for good that do not say when they end: the shortest that AWS lends any for.
 const CREDENTIALS_LIFE_ASSUMED: Duration = Duration::from_secs(15 * 60);
@@ -186,7 +187,7 @@ impl Watcher {
             Ok((id, outcome)) => (id, outcome),
             // A panic is a bug, and has been told; the next time may be better.
             Err(error) => {
-                let cause = "the question ended in a panic".to_owned();
+                let cause = "its task panicked; please report this bug".to_owned();
                 (error.id(), Err(Trouble::Broken { cause }))
             }
         };
@@ -427,9 +428,14 @@ impl Watcher {
         let is_first = self.status.failed(table.as_ref(), &cause, self.clock.wall());
         let (catalog, of) = (&*self.name, table.as_ref().map(ToString::to_string));
         if is_first {
-            tracing::warn!(catalog, table = of, "{cause}; what was known of it stays in use");
+            let effect = "the node keeps the last known state of its tables and retries";
+            let cure = match is_login_failure(&cause) {
+                true => format!(". {}", login_cure(&self.settings.proof)),
+                false => String::new(),
+            };
+            tracing::warn!(catalog, table = of, "catalog error: {cause}; {effect}{cure}");
         } else {
-            tracing::debug!(catalog, table = of, "{cause}");
+            tracing::debug!(catalog, table = of, "catalog error: {cause}");
         }
         let catalog = Arc::clone(&self.name);
         self.tell(CatalogEvent::CatalogTrouble { catalog, table, cause }).await

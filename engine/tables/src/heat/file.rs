@@ -37,7 +37,8 @@ impl HeatKeeper {
             Ok(()) => lock(&self.counts).checkpoints += 1,
             Err(error) => {
                 lock(&self.books).is_dirty = true;
-                self.failed(path, &error, "written; check heat.checkpoint_file");
+                let what = "written, so a restart would lose heat; check heat.checkpoint_file";
+                self.failed(path, &error, what);
             }
         }
     }

@@ -28,7 +28,8 @@ const ENDING: &str = "-nilas-heat.stats";
 pub enum PublishError {
     /// The operator has not allowed it.
     #[error(
-        "publishing writes to the bucket and commits to the catalog: allow it with heat.publish"
+        "publishing is disabled because it writes to the bucket and commits to the catalog; \
+         set heat.publish = true to allow it"
     )]
     NotAllowed,
     /// There is nothing to publish.
@@ -65,7 +66,8 @@ impl HeatKeeper {
             None => None,
         };
         let blobs = before.as_deref().map_or(Ok(Vec::new()), puffin::read);
-        let mut blobs = blobs.map_err(|it| Failed(format!("the table's statistics file: {it}")))?;
+        let mut blobs =
+            blobs.map_err(|it| Failed(format!("cannot read the table's statistics file: {it}")))?;
         blobs.retain(|blob| blob.kind != FORMAT);
         blobs.push(Blob::new(FORMAT, fields, snapshot, &heat));
         let (file, footer_bytes) = puffin::write(blobs);
@@ -75,7 +77,9 @@ impl HeatKeeper {
         let update = set_statistics(snapshot, &location, (file.len(), footer_bytes), listed);
         self.upload(origin, &location, file.into()).await.map_err(Failed)?;
         if table.load().await.map_err(Failed)?.0.latest_statistics() != hidden {
-            return Err(Failed("the table's statistics changed meanwhile; publish again".into()));
+            return Err(Failed(
+                "another writer changed the table's statistics; publish again".into(),
+            ));
         }
         table.commit(&metadata, update).await.map_err(Failed)?;
         catalogs.hint(&id.catalog, id.name.clone());
@@ -105,7 +109,10 @@ impl HeatKeeper {
         let adopted = blocking(move || {
             let file = file?;
             let blobs = puffin::read(&file).map_err(|error| error.to_string())?;
-            let blob = blobs.iter().find(|it| it.kind == FORMAT).ok_or("it has no heat")?;
+            let blob = blobs
+                .iter()
+                .find(|it| it.kind == FORMAT)
+                .ok_or("the statistics file has no heat blob")?;
             let read = keeper.change(|ledger, now| match ledger.table(&table, now) {
                 Some(_) => Ok(()),
                 None => checkpoint::read(ledger, Some(&table), Cursor::new(blob.bytes), now),
@@ -113,7 +120,11 @@ impl HeatKeeper {
             read.map_err(|error| error.to_string())
         });
         if let Err(cause) = adopted.await {
-            tracing::warn!(path, cause, "published heat cannot be read");
+            tracing::warn!(
+                path,
+                cause,
+                "cannot read the table's published heat; only reads through this node are counted"
+            );
         }
     }
 
@@ -126,7 +137,8 @@ impl HeatKeeper {
     /// Past the shards: the name follows from the content, so nothing cached can be stale by it.
     async fn upload(&self, origin: Arc<dyn Origin>, to: &str, file: Bytes) -> Result<(), String> {
         let place = self.parts.reader.places().object(to);
-        let (bucket, key) = place.ok_or_else(|| format!("{to} is in no bucket of this node"))?;
+        let (bucket, key) =
+            place.ok_or_else(|| format!("{to} is not in a bucket that this node serves"))?;
         if self.settings().read_only_buckets.iter().any(|glob| glob.matches(bucket)) {
             return Err(format!("the bucket {bucket} is in buckets.read_only"));
         }
@@ -141,7 +153,7 @@ impl HeatKeeper {
         request.body = RequestBody::Stream(body);
         match origin.handle(request).await.map_err(|error| format!("{to}: {error}"))?.status {
             200 => Ok(()),
-            status => Err(format!("the origin answers {status} to the node's PUT of {to}")),
+            status => Err(format!("cannot upload {to}: the origin returned status {status}")),
         }
     }
 }

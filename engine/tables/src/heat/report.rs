@@ -227,6 +227,6 @@ fn column_name(metadata: &TableMetadata, id: i32) -> &str {
     match id {
         WHOLE_FILE => "(whole files)",
         DELETES => "(delete files)",
-        id => metadata.field(id).map_or("(in no schema)", |field| &field.path),
+        id => metadata.field(id).map_or("(unknown column)", |field| &field.path),
     }
 }

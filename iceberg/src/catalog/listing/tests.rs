@@ -153,7 +153,7 @@ fn bounds_hold_and_are_told() {
     let limits = ListingLimits { tables_max: 10, namespaces_max: 20 };
     let (listed, _) = list(limits, endless);
     assert_eq!(listed.namespaces, 20);
-    assert!(listed.troubles.iter().any(|it| it.contains("no more than 20")));
+    assert!(listed.troubles.iter().any(|it| it.contains("the limit is 20 namespaces")));
 }
 
 #[test]

@@ -11,7 +11,7 @@ use clap::Parser;
 use nilas_tools::launch::{LabArguments, cargo};
 use nilas_tools::{python, root};
 
-/// A real lakehouse on this machine, and the node before it.
+/// Start a local lakehouse: S3 origin, catalog, TPC-H tables and a node.
 #[derive(Parser)]
 struct Arguments {
     #[command(flatten)]

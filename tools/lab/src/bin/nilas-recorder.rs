@@ -11,24 +11,24 @@ use std::time::Duration;
 use clap::Parser;
 use nilas_tools::recorder::{Recorder, Rule, Settings};
 
-/// A transparent proxy that records each request, and plays faults on order.
+/// A transparent proxy that records each request and can inject faults.
 #[derive(Parser)]
 struct Arguments {
     /// The origin's address.
     #[arg(long)]
     origin: SocketAddr,
-    /// Where clients connect.
+    /// The address that clients connect to.
     #[arg(long, default_value = "127.0.0.1:0")]
     listen: SocketAddr,
-    /// Where the record is read.
+    /// The address of the control port, which serves the recorded requests.
     #[arg(long, default_value = "127.0.0.1:0")]
     control: SocketAddr,
     /// Milliseconds added before each request.
     #[arg(long, default_value_t = 0)]
     latency_ms: u64,
-    /// A file of rules that say which requests are met by which faults: a JSON list of objects, such
+    /// A file of rules that inject faults into matching requests: a JSON list of objects, such
     /// as [{"fault": "cut", "after_bytes": 1000, "method": "GET", "prefix": "/bucket/", "times": 1}].
-    /// The control port takes the same by PUT /faults, and lifts them by DELETE /faults.
+    /// The control port accepts the same list with PUT /faults and clears it with DELETE /faults.
     #[arg(long)]
     faults: Option<PathBuf>,
 }

@@ -18,7 +18,7 @@ impl Fields {
     pub(super) fn new(place: usize, value: Value) -> Result<Fields, BadRule> {
         match value {
             Value::Object(left) => Ok(Fields { place, left, known: Vec::new() }),
-            other => Err(BadRule(format!("rule {place} is an object, not {other}"))),
+            other => Err(BadRule(format!("rule {place} must be an object, not {other}"))),
         }
     }
 
@@ -43,7 +43,7 @@ impl Fields {
 
     /// A text.
     pub(super) fn text(&mut self, name: &'static str) -> Result<Option<String>, BadRule> {
-        self.take(name, "a text", |value| value.as_str().map(str::to_owned))
+        self.take(name, "a string", |value| value.as_str().map(str::to_owned))
     }
 
     /// One of a few words; the place of the one that is there.
@@ -92,7 +92,7 @@ impl Fields {
     pub(super) fn end(self) -> Result<(), BadRule> {
         let Some(name) = self.left.keys().next() else { return Ok(()) };
         let known = self.known.join(", ");
-        Err(self.bad(&format!("`{name}` is no field of such a rule; its fields are {known}")))
+        Err(self.bad(&format!("unknown field `{name}`; the fields of this rule are {known}")))
     }
 }
 

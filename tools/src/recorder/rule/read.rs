@@ -38,9 +38,9 @@ const FAULTS: [&str; 10] = [
 /// A list of rules.
 pub(super) fn list(json: &[u8]) -> Result<Vec<Rule>, BadRule> {
     let list: Vec<Value> = serde_json::from_slice(json)
-        .map_err(|error| BadRule(format!("the rules are a JSON list of objects: {error}")))?;
+        .map_err(|error| BadRule(format!("the rules must be a JSON list of objects: {error}")))?;
     if list.len() > RULES_MAX {
-        return Err(BadRule(format!("{} rules are more than {RULES_MAX}", list.len())));
+        return Err(BadRule(format!("too many rules: {}; the limit is {RULES_MAX}", list.len())));
     }
     list.into_iter().enumerate().map(|(index, value)| rule(index + 1, value)).collect()
 }
@@ -100,7 +100,7 @@ fn needed_difference(fields: &mut Fields) -> Result<i64, BadRule> {
 fn wrong_range(fields: &mut Fields) -> Result<Fault, BadRule> {
     let (by, total_by) = (fields.difference("by")?, fields.difference("total_by")?);
     if by.is_none() && total_by.is_none() {
-        return Err(fields.bad("`by`, `total_by` or both say how wrong the range is"));
+        return Err(fields.bad("`by`, `total_by` or both are required"));
     }
     Ok(Fault::WrongRange { by: by.unwrap_or(0), total_by: total_by.unwrap_or(0) })
 }
@@ -111,8 +111,9 @@ fn spot(fields: &mut Fields) -> Result<Spot, BadRule> {
     match after_bytes {
         None => Ok(Spot::Head(asks)),
         Some(bytes) if asks == Asks::First => Ok(Spot::Body(bytes)),
-        Some(_) => Err(fields
-            .bad("`after_bytes` is of the origin's answer: leave out `asks_origin` and `late_ms`")),
+        Some(_) => Err(fields.bad(
+            "`after_bytes` applies to the origin's response; remove `asks_origin` and `late_ms`",
+        )),
     }
 }
 
@@ -120,7 +121,7 @@ fn asks(fields: &mut Fields, otherwise: Asks) -> Result<Asks, BadRule> {
     let (asks, late_ms) = (fields.truth("asks_origin")?, fields.count("late_ms", TIME_MS)?);
     match (asks, late_ms) {
         (Some(false), Some(_)) => {
-            Err(fields.bad("`late_ms` says when the origin is asked, `asks_origin` that it is not"))
+            Err(fields.bad("`late_ms` delays the origin request, so `asks_origin` cannot be false"))
         }
         (_, Some(late_ms)) => Ok(Asks::Later(time(late_ms))),
         (Some(true), None) => Ok(Asks::First),

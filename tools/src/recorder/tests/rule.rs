@@ -9,9 +9,9 @@ fn check(json: &str, expected: &str) {
 
 #[test]
 fn a_bad_rule_is_refused_by_its_place_and_field_and_what_that_takes() {
-    check("", "the rules are a JSON list of objects");
-    check("{}", "the rules are a JSON list of objects");
-    check("[1]", "rule 1 is an object, not 1");
+    check("", "the rules must be a JSON list of objects");
+    check("{}", "the rules must be a JSON list of objects");
+    check("[1]", "rule 1 must be an object, not 1");
     check("[{}]", "rule 1: `fault` is missing: one of delay, stall, cut,");
     check(r#"[{"fault": "cuts"}]"#, "`fault` takes one of delay, stall, cut,");
     check(r#"[{"fault": "cut"}, {"fault": 7}]"#, "rule 2: `fault` takes one of");
@@ -28,11 +28,14 @@ fn a_bad_rule_is_refused_by_its_place_and_field_and_what_that_takes() {
         r#"[{"fault": "cut", "after_bytes": "ten"}]"#,
         "`after_bytes` takes a whole number from 0",
     );
-    check(r#"[{"fault": "cut", "after_byte": 1}]"#, "`after_byte` is no field of such a rule");
-    check(r#"[{"fault": "cut", "after_byte": 1}]"#, "its fields are fault, after_bytes,");
-    check(r#"[{"fault": "cut", "after_bytes": 1, "late_ms": 1}]"#, "leave out `asks_origin`");
+    check(r#"[{"fault": "cut", "after_byte": 1}]"#, "unknown field `after_byte`");
+    check(
+        r#"[{"fault": "cut", "after_byte": 1}]"#,
+        "the fields of this rule are fault, after_bytes,",
+    );
+    check(r#"[{"fault": "cut", "after_bytes": 1, "late_ms": 1}]"#, "remove `asks_origin`");
     check(r#"[{"fault": "cut", "asks_origin": 1}]"#, "`asks_origin` takes true or false, not 1");
-    check(r#"[{"fault": "cut", "asks_origin": false, "late_ms": 1}]"#, "`late_ms` says when");
+    check(r#"[{"fault": "cut", "asks_origin": false, "late_ms": 1}]"#, "`late_ms` delays");
     check(r#"[{"fault": "rate", "bytes_per_second": 0}]"#, "takes a whole number from 1");
     check(r#"[{"fault": "rate"}]"#, "`bytes_per_second` is missing");
     check(r#"[{"fault": "wrong_length"}]"#, "`by` is missing: a whole number other than 0");
@@ -47,12 +50,12 @@ fn a_bad_rule_is_refused_by_its_place_and_field_and_what_that_takes() {
         "`status` takes a whole number from 400 to 599",
     );
     check(r#"[{"fault": "status", "retry_after_s": "1"}]"#, "`retry_after_s` takes a whole number");
-    check(r#"[{"fault": "refuse", "path": "/a"}]"#, "`path` is no field of such a rule");
-    check(r#"[{"fault": "reset", "method": 1}]"#, "`method` takes a text, not 1");
+    check(r#"[{"fault": "refuse", "path": "/a"}]"#, "unknown field `path`");
+    check(r#"[{"fault": "reset", "method": 1}]"#, "`method` takes a string, not 1");
     check(r#"[{"fault": "reset", "has_range": "no"}]"#, "`has_range` takes true or false");
     check(r#"[{"fault": "reset", "chance_percent": 101}]"#, "takes a whole number from 0 to 100");
     let many = vec![r#"{"fault": "refuse"}"#; 65].join(",");
-    check(&format!("[{many}]"), "65 rules are more than 64");
+    check(&format!("[{many}]"), "too many rules: 65; the limit is 64");
 }
 
 #[test]

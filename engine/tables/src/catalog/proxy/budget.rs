@@ -13,7 +13,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 pub(super) enum BodyError {
     #[error("is longer than {0} bytes")]
     TooLong(usize),
-    #[error("does not fit into memory now; retry, or raise catalog.proxy_memory_bytes")]
+    #[error("does not fit in the proxy's free memory; retry, or raise catalog.proxy_memory_bytes")]
     NoMemory,
     #[error("did not arrive completely")]
     Incomplete,

@@ -46,11 +46,13 @@ pub(super) enum ProxyError {
     Response(BodyError),
     #[error("the catalog did not respond within catalog.request_timeout")]
     Timeout,
-    #[error("the catalog: {0}")]
+    #[error("catalog error: {0}")]
     Transport(#[from] Trouble),
-    #[error("the catalog: {0}")]
+    #[error("catalog error: {0}")]
     Malformed(#[from] CatalogError),
-    #[error("loading the table, to rewrite its credentials, gave {0} and no location")]
+    #[error(
+        "cannot rewrite the table's credentials: loading the table returned {0} and no location"
+    )]
     NoLocation(StatusCode),
 }
 

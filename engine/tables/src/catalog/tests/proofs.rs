@@ -1,11 +1,15 @@
 //! How requests prove who asks, as a scripted catalog sees it.
 
-use nilas_base::Secret;
+use nilas_base::{Secret, UnixMillis};
+use nilas_iceberg::catalog::CatalogError;
 use nilas_origin::{CredentialSource, Endpoint, SigningKey};
 
 use super::*;
+use crate::catalog::client::Client;
 use crate::catalog::sigv4;
+use crate::catalog::status::CatalogStatus;
 use crate::catalog::transport::Call;
+use crate::catalog::trouble::Trouble;
 
 fn oauth2(stub: &Stub) -> CatalogSettings {
     CatalogSettings {
@@ -94,9 +98,55 @@ async fn a_server_that_gives_no_token_is_named_without_the_secret() {
     });
     let stub = stub.await;
     let (of, cause) = watch(oauth2(&stub)).trouble().await;
-    assert!(of.is_none() && cause.contains("/v1/oauth/tokens gives no token"), "{cause}");
+    assert!(of.is_none() && cause.starts_with("cannot obtain catalog credentials: "), "{cause}");
+    assert!(cause.contains("/v1/oauth/tokens failed: authentication failed (401)"), "{cause}");
     assert!(cause.contains("invalid_client: who?") && !cause.contains("cret"), "{cause}");
     assert_eq!(stub.count("/v1/config"), 0, "nothing is asked without a proof");
+}
+
+#[test]
+fn a_login_failure_is_logged_once_even_after_another_error() {
+    let unreachable = Trouble::Unreachable { cause: "connection refused".to_owned() };
+    let rejected = CatalogError::Unauthorised { status: 401, said: "no".to_owned() };
+    for login in [Trouble::Proof { cause: "no".to_owned() }, rejected.into()] {
+        for of in [None, Some(table("a.t"))] {
+            let status = CatalogStatus::new("lake", "http://127.0.0.1");
+            status.shown().tables.insert(table("a.t"), Default::default());
+            let is_logged = [&unreachable, &unreachable, &login, &login]
+                .map(|trouble| status.failed(of.as_ref(), &trouble.to_string(), UnixMillis(0)));
+            assert_eq!(is_logged, [true, false, true, false], "{login}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_failed_renewal_is_logged_once_while_the_old_token_is_valid() {
+    let log = tempfile::NamedTempFile::new().expect("a file");
+    let subscriber = tracing_subscriber::fmt().with_writer(log.reopen().expect("it is ours"));
+    let _guard = tracing::subscriber::set_default(subscriber.finish());
+    // With a single subscriber, `tracing` lets whichever thread logs first disable a call site.
+    let _second = tracing::Dispatch::new(tracing::subscriber::NoSubscriber::new());
+    let is_issued = AtomicBool::new(false);
+    let stub = lake_but(TWO, move |asked| {
+        (asked.path == "/v1/oauth/tokens").then(|| match is_issued.swap(true, Ordering::Relaxed) {
+            false => Reply::json(json!({"access_token": "t0ken", "expires_in": 3600})),
+            true => Reply { status: 401, ..Reply::json(json!({"error": "invalid_client"})) },
+        })
+    });
+    let stub = stub.await;
+    let (settings, clock) = (oauth2(&stub), Clock::simulated(UnixMillis(0)));
+    let status = Arc::new(CatalogStatus::new(&settings.name, &settings.url));
+    let client = Client::new(&settings, status, clock.clone()).expect("valid settings");
+    client.routes(&settings).await.expect("the first token is issued");
+    clock.advance_to(clock.now().after(Duration::from_secs(3590)));
+    for _ in 0..2 {
+        client.routes(&settings).await.expect("the old token is still valid");
+    }
+    assert_eq!(stub.count("/v1/oauth/tokens"), 3);
+    let text = std::fs::read_to_string(log.path()).expect("it is ours");
+    assert_eq!(text.matches("cannot obtain catalog credentials: ").count(), 1, "{text}");
+    assert!(text.contains("invalid_client") && text.contains("until it expires"), "{text}");
+    assert!(!text.contains("t0ken") && !text.contains("cret"), "{text}");
 }
 
 /// A catalog that takes one token, which a test changes.
@@ -199,7 +249,7 @@ fn is_signed(asked: &Asked, address: &str, scope: (&str, &str)) -> bool {
             call.headers.insert(name, value.parse().expect("a value"));
         }
     }
-    sigv4::sign(&mut call, &key(), scope, nilas_base::UnixMillis(time.0 * 1000)).expect("legal");
+    sigv4::sign(&mut call, &key(), scope, UnixMillis(time.0 * 1000)).expect("legal");
     call.headers["authorization"] == *proof
 }
 
