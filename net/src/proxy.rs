@@ -42,25 +42,25 @@ pub enum ProxyParsed {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProxyError {
     /// They begin otherwise.
-    #[error("the connection begins with something else")]
+    #[error("the connection does not start with a PROXY protocol v2 signature")]
     Signature,
     /// Neither LOCAL nor PROXY of version 2.
-    #[error("version and command are {0:#04x}")]
+    #[error("unsupported version and command {0:#04x}")]
     Command(u8),
     /// No family that the protocol has.
-    #[error("family and transport are {0:#04x}")]
+    #[error("unsupported address family and transport {0:#04x}")]
     Family(u8),
     /// Over [`PROXY_BLOCK_BYTES_MAX`].
     #[error("{0} bytes follow the header's fixed part, more than {PROXY_BLOCK_BYTES_MAX}")]
     TooLong(usize),
     /// The header ends before its addresses do.
-    #[error("the addresses are cut off")]
+    #[error("the addresses are truncated")]
     Addresses,
     /// An added field goes on past the header's end, or a checksum is not what it can be.
-    #[error("an added field is malformed")]
+    #[error("a TLV field is malformed")]
     Field,
     /// The checksum does not hold.
-    #[error("the checksum does not hold")]
+    #[error("the checksum does not match")]
     Checksum,
 }
 

@@ -42,7 +42,7 @@ pub enum TargetError {
     #[error("Couldn't parse the specified URI: the path does not decode to UTF-8.")]
     NotUtf8,
     /// A path such as `//key`.
-    #[error("The specified bucket is not valid: the path names none. Send /bucket/key.")]
+    #[error("The specified bucket is not valid: the path has no bucket name. Send /bucket/key.")]
     EmptyBucket,
 }
 

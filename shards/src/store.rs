@@ -94,7 +94,7 @@ pub enum Read {
 
 /// No memory for a fill now: begin again when [`Store::reclaim`] says so.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("no memory for a fill until others end or leases return")]
+#[error("no cache memory is available until other reads finish")]
 pub struct NoSpace;
 
 /// How the memory is used. Held, in flight, detached and free together are the budget, always:

@@ -75,7 +75,7 @@ fn a_small_limit_of_locked_memory_panics_nothing() {
     // Whether it binds is the kernel's: newer ones charge a ring's memory elsewhere.
     let runs = printed.contains("auto: runs io_uring");
     let falls_back =
-        printed.contains("auto: runs epoll") && printed.contains("0 bytes may be locked");
+        printed.contains("auto: runs epoll") && printed.contains("locked memory limit: 0 bytes");
     assert!(runs || falls_back, "{printed}");
 }
 

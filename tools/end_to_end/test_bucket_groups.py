@@ -71,9 +71,9 @@ def test_a_failing_origin_opens_only_its_own_breaker(tmp_path):
     default = directory(tmp_path / "default", "lake")
     with HttpService(lambda _: (500, {}, b"")) as failing, node_before(default.keys, tmp_path, group_at(failing)) as node:
         s3 = node.endpoint.boto3()
-        until("it opens", lambda: error_code(read, s3, "remote", "key") and "left alone" in node.text(), WAIT_SECONDS_MAX)
+        until("it opens", lambda: error_code(read, s3, "remote", "key") and "breaker opened" in node.text(), WAIT_SECONDS_MAX)
         assert read(s3, "lake", "key") == b"default"
-        assert "bucket_group=0" in node.text() and "answers again" not in node.text()
+        assert "bucket_group=0" in node.text() and "breaker closed" not in node.text()
 
 
 def test_a_hanging_origin_takes_only_its_own_places(tmp_path):

@@ -74,7 +74,7 @@ def test_auto_runs_one_unpinned_shard_for_each_whole_core_of_the_quota(tmp_path,
 def test_explicit_settings_win_over_the_quota_with_a_warning(tmp_path):
     shards, log = run(tmp_path, 1, "--shards=2", "--server.pin=true")
     assert sorted(map(sorted, shards)) == [[core] for core in sorted(CORES)[:2]]
-    assert "2 shards are configured, and the control group's CPU quota is enough for 1" in log
+    assert "2 shards are configured, but the cgroup CPU quota is enough for 1" in log
 
 
 def test_a_quota_that_covers_all_cores_leaves_shards_pinned(tmp_path):

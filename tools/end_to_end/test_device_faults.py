@@ -121,7 +121,7 @@ def test_a_disk_that_runs_full_costs_what_is_not_kept_and_is_used_again(ring, pl
             served(node, folder)
             until("it is counted", lambda: faults(node)["write_failures"] > 0, WAIT_SECONDS_MAX)
             served(node, folder)
-            until_told(node, FAILS, "fails", "No space left on device")
+            until_told(node, FAILS, "is failing", "No space left on device")
             at_most(node, 3)
             give_back()
             until_it_is_used(node, folder, "written_bytes")
@@ -164,7 +164,7 @@ def test_a_filesystem_that_becomes_read_only_is_read_on_and_written_again_later(
             disk.fail_to_read_only()
             served(node, later, salt=20)
             until("it is counted", lambda: faults(node)["write_failures"] > 0, WAIT_SECONDS_MAX)
-            until_told(node, FAILS, "fails", "Read-only file system")
+            until_told(node, FAILS, "is failing", "Read-only file system")
             until_it_is_used(node, folder)
             client = Client(node.endpoint)
             # Its old mapping would be believed by a later start, and can be taken back by nobody.
@@ -174,7 +174,7 @@ def test_a_filesystem_that_becomes_read_only_is_read_on_and_written_again_later(
             client.close()
             read_table(node, folder, 40)
             until("it is counted", lambda: faults(node)["journal_failures"] > 0, WAIT_SECONDS_MAX)
-            until_told(node, "does not take mappings any more", "Read-only file system")
+            until_told(node, "cannot write the journal", "Read-only file system")
             at_most(node, 2)
         disk.repair()
         disk.mount()
@@ -208,7 +208,7 @@ def test_a_disk_that_stalls_refuses_in_time_what_must_be_durable_and_says_so(rin
                 assert (refused.status, refused.code) == (503, "ServiceUnavailable"), refused
                 read_table(node, folder, 40)
                 until("it is counted", lambda: faults(node)["journal_timeouts"] == 1, WAIT_SECONDS_MAX)
-                until_told(node, FAILS, "fails", "not done in time: 1")
+                until_told(node, FAILS, "is failing", "journal write timeouts: 1")
             assert client.ask("PUT", target(first), body=b"new").status == 200
             assert client.get(target(first)).body == b"new"
             client.close()
@@ -229,7 +229,7 @@ def test_a_disk_that_fails_every_read_and_write_costs_questions_to_the_origin_al
             served(node, folder)
             until("it is counted", lambda: faults(node)["read_failures"] > 0, WAIT_SECONDS_MAX)
             until("it is counted", lambda: faults(node)["write_failures"] > 0, WAIT_SECONDS_MAX)
-            until_told(node, FAILS, "fails", "Input/output error")
+            until_told(node, FAILS, "is failing", "Input/output error")
             at_most(node, 2)
         disk.unmount()
         disk.mount()
@@ -262,12 +262,12 @@ def test_checksums_hold_again_once_the_disks_io_errors_have_passed(ring, afterwa
             os.truncate(image, 4 * MIB)
             served(node, folder)
             until("it is counted", lambda: faults(node)["read_failures"] > 0, WAIT_SECONDS_MAX)
-            until_told(node, FAILS, "fails", "Input/output error")
+            until_told(node, FAILS, "is failing", "Input/output error")
             until_nothing_is_written(node)
             pass_over(image, saved, afterwards)
             until_damage_ends(node, folder)
             until_it_is_used(node, folder)
-            until_told(node, FAILS, "fails")
+            until_told(node, FAILS, "is failing")
             at_most(node, 2)
         for _ in range(LIVES_MAX):
             with device.node() as node:
@@ -356,9 +356,9 @@ def test_an_entry_whose_bytes_were_taken_by_hand_is_dropped_and_fetched_anew(rin
         assert bodies(proxy, mark), "it is fetched anew"
         kind = "read_failures" if spoil is cut_off else "damaged"
         until("it is counted", lambda: faults(node)[kind] > 0, WAIT_SECONDS_MAX)
-        until_told(node, FAILS, "fails")
+        until_told(node, FAILS, "is failing")
         if spoil is not overwritten:
-            until_told(node, FAILS, "was cut off or has holes")
+            until_told(node, FAILS, "was truncated or has holes")
             assert faults(node)["file_lost"] == 1
         at_most(node, 2)
         until_damage_ends(node, folder)

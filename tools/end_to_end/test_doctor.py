@@ -154,10 +154,10 @@ def test_missing_directories(site):
 @as_root
 def test_directories_that_the_servers_user_cannot_write(site):
     site.keys["server.user"] = "nobody"
-    site.finds("disk", "Permission denied.*Fix: Give this user the right")
+    site.finds("disk", "Permission denied.*Fix: Give this user permission")
     site.disk.chmod(0o777)
     site.origin = {"origin.path": "/usr"}
-    site.finds("origin", "Permission denied.*Fix: Give this user the right")
+    site.finds("origin", "Permission denied.*Fix: Give this user write permission")
 
 
 def test_read_only_filesystem(site):
@@ -166,9 +166,9 @@ def test_read_only_filesystem(site):
 
 
 def test_devices_smaller_than_the_budget(site):
-    site.finds("disk", "MiB free.*Fix: Make room.*disk.data_bytes", {"disk.data_bytes": "900TiB"})
+    site.finds("disk", "MiB free.*Fix: Free some space.*disk.data_bytes", {"disk.data_bytes": "900TiB"})
     with mount.block_device(mount.sparse_file(site.folder / "image", 32 * MIB)) as device:
-        site.finds("disk", f"has {32 * MIB} bytes.*Fix: Lower the budgets.*disk.data_bytes", {"disk.path": device})
+        site.finds("disk", f"has {32 * MIB} bytes.*Fix: Lower the disk budgets.*disk.data_bytes", {"disk.path": device})
 
 
 @pytest.mark.parametrize("flags", [[], ["--bucket", OBJECT_BUCKET]])

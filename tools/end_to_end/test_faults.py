@@ -248,5 +248,5 @@ def test_the_breaker_opens_when_the_origin_fails_and_closes_when_it_is_well(
         until_right(node, folder, ask)
     assert "nilas_origin_breaker_open 0" in node.admin("/metrics")
     assert (events(node)["breaker_opened"], events(node)["breaker_closed"]) == (1, 1)
-    assert node.text().count("is left alone for a while") == 1
-    assert node.text().count("the origin answers again") == 1
+    assert node.text().count("origin circuit breaker opened") == 1
+    assert node.text().count("origin circuit breaker closed") == 1

@@ -98,8 +98,8 @@ def test_what_cannot_have_changed_is_served_without_an_origin_and_the_rest_comes
         assert client.get(target(folder, key)).body == OLD
     assert client.ask("HEAD", target(folder, "plain/new.bin")).status == 404, "so was the write"
     assert readiness(node)["origin"]["failing"] is False
-    assert node.text().count("is left alone for a while") == 1
-    assert node.text().count("the origin answers again") == 1
+    assert node.text().count("origin circuit breaker opened") == 1
+    assert node.text().count("origin circuit breaker closed") == 1
 
 
 def fails_until_open(client, node, folder):

@@ -155,7 +155,7 @@ def test_a_table_whose_files_fail_takes_no_others_reads_with_it(origin, catalog,
             assert client.ask("GET", target(f"beside/{number}")).body == b"bytes"
         client.close()
         assert known(node)["failing"]["warmth"]["failed"] > 0
-        assert "left alone" not in node.text()
+        assert "circuit breaker" not in node.text()
     finally:
         proxy.lift()
 

@@ -60,7 +60,7 @@ def test_what_is_read_is_recorded_in_order_and_names_nothing(node, origin, tmp_p
         assert client.ask("HEAD", target(keys[number])).status == 200
     other_file = tmp_path / "other.csv"
     status, told = finished(recording(node, other_file, "--seconds=1"))
-    assert status == 1 and "another recording is under way" in told, told
+    assert status == 1 and "another trace recording is in progress" in told, told
     status, told = finished(process)
     assert status == 0 and "4 reads of 2 objects" in told, told
     lines = file.read_text().splitlines()

@@ -99,7 +99,9 @@ impl AnswerBody {
                 AnswerPart::Data(bytes.split_to(bytes.len().min(BODY_PART_BYTES_MAX)))
             }
             Source::Parts(parts) => parts.recv().await.unwrap_or_else(|| {
-                AnswerPart::Failed(OriginError::broken("the origin's body was given up half-way"))
+                AnswerPart::Failed(OriginError::broken(
+                    "the response body was abandoned before its end",
+                ))
             }),
         };
         self.step(part)
@@ -134,7 +136,7 @@ impl AnswerBody {
             let part = part?;
             if all.len() + part.len() > bytes_max {
                 return Err(OriginError::broken(format!(
-                    "an answer is longer than {bytes_max} bytes"
+                    "the response is longer than {bytes_max} bytes"
                 )));
             }
             all.extend_from_slice(&part);

@@ -16,7 +16,7 @@ pub enum OriginError {
         cause: String,
     },
     /// The origin was silent for too long.
-    #[error("origin {origin} was silent for {waited:?} while {step}")]
+    #[error("origin {origin} timed out after {} while {step}", timeout_text(*waited))]
     TimedOut {
         /// Who.
         origin: String,
@@ -26,19 +26,21 @@ pub enum OriginError {
         waited: Duration,
     },
     /// The exchange broke half-way: a reset, a short body, an answer that makes no sense.
-    #[error("the exchange with the origin broke: {cause}")]
+    #[error("the origin request failed: {cause}")]
     Broken {
         /// Why.
         cause: Cow<'static, str>,
     },
     /// The client's body broke off or failed a check: the upload was aborted.
-    #[error("the request's body did not arrive whole; nothing was written")]
+    #[error("the request body was incomplete or invalid; nothing was written")]
     BodyAborted,
     /// Too many requests wait already. Later is better.
-    #[error("too many requests wait for the origin; slow down")]
+    #[error("too many requests are waiting for the origin; reduce the request rate")]
     Busy,
     /// It has failed for a while and is left alone; nothing was asked.
-    #[error("the origin fails and is left alone; try again in {retry_after_s} s")]
+    #[error(
+        "the origin circuit breaker is open after repeated failures; retry in {retry_after_s}s"
+    )]
     Resting {
         /// When to come back.
         retry_after_s: u64,
@@ -52,7 +54,7 @@ pub enum OriginError {
         cause: String,
     },
     /// The port was shut.
-    #[error("the origin port is closed: the node is stopping")]
+    #[error("the node is stopping and sends no more origin requests")]
     Closed,
 }
 
@@ -72,5 +74,28 @@ impl OriginError {
     /// A [`OriginError::Broken`] for this cause.
     pub fn broken(cause: impl Into<Cow<'static, str>>) -> OriginError {
         OriginError::Broken { cause: cause.into() }
+    }
+}
+
+/// A time limit as it would be written in the configuration: `5m`, not `300s`.
+fn timeout_text(limit: Duration) -> String {
+    match limit.as_millis() {
+        0 => format!("{limit:?}"),
+        millis if millis.is_multiple_of(3_600_000) => format!("{}h", millis / 3_600_000),
+        millis if millis.is_multiple_of(60_000) => format!("{}m", millis / 60_000),
+        _ => format!("{limit:?}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_timeout_is_shown_in_its_largest_whole_unit() {
+        for (millis, text) in [(250, "250ms"), (90_000, "90s"), (300_000, "5m"), (21_600_000, "6h")]
+        {
+            assert_eq!(timeout_text(Duration::from_millis(millis)), text);
+        }
     }
 }

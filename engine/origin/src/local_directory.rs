@@ -27,7 +27,10 @@ impl From<io::Error> for Failure {
             io::ErrorKind::PermissionDenied => Code::AccessDenied,
             _ => Code::InternalError,
         };
-        Failure::Refused(S3Error::because(code, format!("the origin's directory: {error}")))
+        Failure::Refused(S3Error::because(
+            code,
+            format!("I/O error in the origin directory: {error}"),
+        ))
     }
 }
 

@@ -25,6 +25,7 @@ mod trust;
 mod upload;
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 use http::Method;
 use nilas_base::Clock;
@@ -57,6 +58,8 @@ pub struct S3Relay {
     /// Counts bytes.
     replay_memory: Arc<Semaphore>,
     credentials: Credentials,
+    /// The monotonic time before which a rejected session token is not logged again.
+    next_token_warning: AtomicU64,
     lent: VendedKeys,
     pool: Arc<Pool>,
     patience: Patience,
@@ -80,6 +83,7 @@ impl S3Relay {
             addressing: settings.addressing,
             replay_memory: Arc::new(Semaphore::new(redirect::REPLAY_BYTES_MAX)),
             credentials,
+            next_token_warning: AtomicU64::new(0),
             lent: VendedKeys::default(),
             pool: Arc::new(Pool::new(connector, clock.clone())),
             patience: Patience { write_first_byte: settings.write_timeout, ..Patience::default() },

@@ -209,10 +209,10 @@ fn listed(arguments: &[Argument]) -> Result<Condition, PolicyError> {
         };
     }
     let (Argument::Text(name), Argument::Text(value)) = (first, second) else {
-        return refused("a condition compares texts");
+        return refused("the arguments of a condition must be strings");
     };
     let Some(field) = name.strip_prefix('$').map(str::to_ascii_lowercase) else {
-        return refused("a condition names its field with a dollar sign before it");
+        return refused("the field name in a condition must start with a dollar sign");
     };
     match operator.to_ascii_lowercase().as_str() {
         "eq" => Ok(Condition::Equals { field, value: value.clone() }),

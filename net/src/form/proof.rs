@@ -113,5 +113,6 @@ impl<'a> FormProof<'a> {
     }
 }
 
-const BAD_CREDENTIAL: &str = "x-amz-credential must be <access key>/<date>/<region>/s3/aws4_request, \
-    and its date that of x-amz-date, which is written as 20300131T120000Z.";
+const BAD_CREDENTIAL: &str = "x-amz-credential must be \
+    <access key>/<date>/<region>/s3/aws4_request, and its date must match x-amz-date, which has \
+    the form 20300131T120000Z.";

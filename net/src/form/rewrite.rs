@@ -194,7 +194,7 @@ fn written_key(form: &FormHead) -> Result<String, S3Error> {
         return Err(invalid("User key must have a length greater than 0."));
     }
     match key.contains(FILE_NAME) {
-        true => Err(invalid("The name of the file must not hold ${filename} itself.")),
+        true => Err(invalid("The file name must not contain ${filename}.")),
         false => Ok(key),
     }
 }

@@ -48,14 +48,15 @@ pub enum HeadError {
     #[error("A header has white space before its colon. Remove it.")]
     SpaceBeforeColon,
     /// A header name that is no token.
-    #[error("A header's name is empty or holds a character that no header name may have.")]
+    #[error("A header name is empty or contains an invalid character.")]
     BadHeaderName,
     /// A NUL or another control character in a value.
-    #[error("A header's value holds a control character. Remove or encode it.")]
+    #[error("A header value contains a control character. Remove or encode it.")]
     BadHeaderValue,
     /// A first line that is no request line.
     #[error(
-        "The first line is no HTTP request line (method, target and version, one space between)."
+        "The first line is not an HTTP request line (method, target and version, separated by \
+         single spaces)."
     )]
     BadRequestLine,
     /// Over [`METHOD_BYTES_MAX`].
@@ -69,17 +70,17 @@ pub enum HeadError {
     BadTarget,
     /// An absolute target whose authority is not the Host header's.
     #[error(
-        "The request target names another host than the Host header does. Send the same in both."
+        "The request target and the Host header name different hosts. Send the same host in both."
     )]
     HostMismatch,
     /// No Host on HTTP/1.1.
     #[error("The Host header is missing or empty. HTTP/1.1 requires it.")]
     MissingHost,
     /// More than one Host.
-    #[error("The Host header is there more than once. Send it once.")]
+    #[error("The Host header appears more than once. Send it once.")]
     RepeatedHost,
     /// A Host that is no host.
-    #[error("The Host header is no host name with an optional port.")]
+    #[error("The Host header must be a host name with an optional port.")]
     BadHost,
     /// A Content-Length that is not digits alone.
     #[error(
@@ -90,7 +91,7 @@ pub enum HeadError {
     #[error("There are two Content-Length headers and they differ. Send one.")]
     DifferingContentLengths,
     /// Both Content-Length and Transfer-Encoding.
-    #[error("Content-Length and Transfer-Encoding are both there. Send one of them.")]
+    #[error("The request has both Content-Length and Transfer-Encoding. Send only one of them.")]
     TwoLengths,
     /// Any transfer coding but `chunked`, or it twice.
     #[error("The only Transfer-Encoding supported is 'chunked', once.")]

@@ -111,7 +111,7 @@ fn from_header<'a>(head: &RequestHead<'a>, text: &'a str) -> Result<SignedClaim<
             _ => return Err(refusal::malformed("it has an unknown part")),
         };
         if slot.replace(value).is_some() {
-            return Err(refusal::malformed("a part is there twice"));
+            return Err(refusal::malformed("a part appears twice"));
         }
     }
     let credential = credential.ok_or_else(|| refusal::malformed("it has no Credential"))?;
@@ -211,7 +211,7 @@ impl<'a> Presign<'a> {
         [credential, signed_headers]: &'a mut Decoded,
     ) -> Result<SignedClaim<'a>, S3Error> {
         if self.is_repeated {
-            return Err(refusal::bad_presign("A parameter is there twice. Send each once."));
+            return Err(refusal::bad_presign("A query parameter appears twice. Send each once."));
         }
         let algorithm = text(self.algorithm)?;
         if algorithm != ALGORITHM {

@@ -56,23 +56,23 @@ pub struct AreaPlace {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Unreadable {
     /// They do not begin as such a structure does: nothing was written there, or something else.
-    #[error("something else is there")]
+    #[error("it is blank or not in the Nilas format")]
     Foreign,
     /// Another version of the format.
-    #[error("it is of version {0} of the format, this program knows version {known}", known = FORMAT_VERSION)]
+    #[error("it has format version {0}, but this program supports version {known}", known = FORMAT_VERSION)]
     Version(u16),
     /// The checksum does not hold: torn, flipped, or another place's.
-    #[error("its checksum does not hold")]
+    #[error("its checksum does not match")]
     Checksum,
     /// It is whole, and of another place or time: of another device, area, segment or generation.
-    #[error("it belongs elsewhere")]
+    #[error("it belongs to another device, position or generation")]
     Misplaced,
     /// It is whole, and its numbers cannot be: written by a faulty program.
-    #[error("its numbers cannot be")]
+    #[error("its fields have invalid values")]
     Impossible,
     /// An area of a kind that this program does not know, which may hold what exists nowhere else. Not to be
     /// overwritten: the node must not start on it.
-    #[error("it has an area of kind {0}, which this program does not know")]
+    #[error("it has an area of kind {0}, which this program does not support")]
     UnknownArea(u16),
 }
 

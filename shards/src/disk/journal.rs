@@ -72,7 +72,7 @@ pub enum Damage {
     #[error("its ledger is older than its batches")]
     Outdated,
     /// It could not be written, or was damaged, and nothing was made durable since.
-    #[error("it failed, or was damaged, the last time")]
+    #[error("it failed or was damaged in the previous run")]
     Void,
     /// It cannot be written now; so what came after it may have been lost the same way.
     #[error("it cannot be written")]

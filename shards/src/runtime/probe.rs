@@ -45,7 +45,7 @@ impl fmt::Display for RingChoice {
 
 /// Not a ring body's name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is no ring: choose auto, io_uring or epoll")]
+#[error("unknown ring {0:?}: choose auto, io_uring or epoll")]
 pub struct UnknownRing(pub String);
 
 /// How bad a finding is.

@@ -63,11 +63,11 @@ impl StoreConfig {
         if self.budget_bytes < 2 * self.block_bytes {
             let (budget, block) = (self.budget_bytes, self.block_bytes);
             return Err(refuse(format!(
-                "a store of {budget} bytes holds no two blocks of {block} bytes"
+                "a store of {budget} bytes is too small for two blocks of {block} bytes"
             )));
         }
         let slots = u32::try_from(self.budget_bytes / self.sector_bytes)
-            .map_err(|_| refuse("a store has no more than 2^32 sectors".to_owned()))?;
+            .map_err(|_| refuse("a store cannot have more than 2^32 sectors".to_owned()))?;
         let leased = self.leases_bytes_max.unwrap_or_else(|| {
             let reads = (2 * READ_BYTES_MAX).min(self.budget_bytes / 2);
             (self.budget_bytes / 4).max(reads)

@@ -80,7 +80,10 @@ impl SlotMemory {
     ) -> io::Result<SlotMemory> {
         let slot_bytes = slot_bytes as usize;
         let mapping_bytes = (slots as usize).checked_mul(slot_bytes).ok_or_else(|| {
-            io::Error::new(io::ErrorKind::InvalidInput, "an arena beyond the address space")
+            io::Error::new(
+                io::ErrorKind::InvalidInput,
+                "the memory budget exceeds the address space",
+            )
         })?;
         let shared = Shared {
             mapping: Mapping::new(mapping_bytes)?,
@@ -176,7 +179,8 @@ impl SlotMemory {
         if !self.slot_bytes.is_multiple_of(page_bytes) {
             let slot_bytes = self.slot_bytes;
             let cause = format!(
-                "sectors of {slot_bytes} bytes share the kernel's pages of {page_bytes} bytes"
+                "sectors of {slot_bytes} bytes are not a multiple of the kernel's page size of \
+                 {page_bytes} bytes"
             );
             return Err(io::Error::new(io::ErrorKind::Unsupported, cause));
         }

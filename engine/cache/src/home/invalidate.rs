@@ -222,8 +222,8 @@ fn hold_key(shard: &Shard, name: NameRef<'_>) {
     if shard.holds.borrow_mut().hold_key(hash, name.bucket, now, until) == Held::Wider {
         tracing::warn!(
             bucket = name.bucket,
-            "more writes of unknown outcome than are held one by one: every read of the bucket \
-             asks the origin until cache.ambiguous_write_hold has passed"
+            "too many writes with an unknown outcome to track by key; every read of this bucket \
+             goes to the origin until cache.ambiguous_write_hold has passed"
         );
     }
 }

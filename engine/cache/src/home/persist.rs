@@ -52,8 +52,9 @@ const PURGES_A_MILLISECOND: u64 = 1 << 20;
 /// It cannot be made durable, and what is on the disk cannot be taken back either.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "The node's disk cannot be written, and holds what this request would make untrue. Try again; if that \
-     does not help, the node must be started without that disk, or with an empty one."
+    "The node cannot write to its cache device, so it cannot invalidate the cached state that \
+     this request would change. Try again; if the error persists, restart the node without that \
+     device or with an empty one."
 )]
 pub struct NotDurable;
 

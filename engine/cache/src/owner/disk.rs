@@ -146,7 +146,7 @@ pub async fn recover(shard: Rc<Shard>) {
             unsealed = found.unsealed,
             damaged = found.damaged,
             records = found.records,
-            "what the cache device held has been found"
+            "recovered an area of the cache device"
         );
     }
     if let Some(persist) = &shard.persist {
@@ -266,7 +266,7 @@ pub async fn read_into(shard: &Rc<Shard>, want: &BlockWant, permit: &mut FillPer
             // Its memory came back with the answer.
             Err(NotOnDisk::Anothers) => return FillSource::Origin,
             Err(error) => {
-                tracing::debug!(%error, "the cache device did not give what it held");
+                tracing::debug!(%error, "cannot read from the cache device; falling back to the origin");
                 break;
             }
         }

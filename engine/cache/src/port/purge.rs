@@ -32,16 +32,18 @@ pub struct PurgeQueue {
 pub enum PurgeError {
     /// Too many wait.
     #[error(
-        "{PURGES_WAITING_MAX} purges wait already; try again, and purge by prefix or bucket instead of key by key"
+        "{PURGES_WAITING_MAX} purges are already queued; try again, and purge by prefix or bucket \
+         instead of key by key"
     )]
     Busy,
     /// The shards have ended.
-    #[error("the node is stopping; purge again when it has started if it keeps mappings on a disk")]
+    #[error("the node is stopping; if it has a cache device, repeat the purge after it restarts")]
     Stopping,
     /// The shards have forgotten, and one cannot have that on its disk.
     #[error(
-        "purged, but a disk cannot be written that would tell of it: what was purged may be known again \
-         when the node is started anew. Start it without that disk, or with an empty one"
+        "purged from memory, but the purge cannot be written to the cache device, so the purged \
+         objects may be served again after a restart. Restart the node without that device or \
+         with an empty one"
     )]
     Passing,
 }

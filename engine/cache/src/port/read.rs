@@ -70,19 +70,19 @@ impl ReadResponse {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
     /// The origin has an answer of its own.
-    #[error("the origin answers with status {0}")]
+    #[error("the origin responded with status {0}")]
     Status(u16),
     /// The origin does not answer in a way that can be kept.
-    #[error("the origin's answer proves no version, so it cannot be kept")]
+    #[error("the origin's response does not identify the object's version, so it cannot be cached")]
     Unproven,
     /// The origin gave no answer.
     #[error("{0}")]
     Unavailable(String),
     /// There is too much to do.
-    #[error("there is no memory or no place for it now")]
+    #[error("the node is overloaded: its memory or its read queue is full")]
     Busy,
     /// More than [`INNER_READ_BYTES_MAX`].
-    #[error("{0} bytes are more than the {INNER_READ_BYTES_MAX} that are read at once")]
+    #[error("a read of {0} bytes exceeds the limit of {INNER_READ_BYTES_MAX} bytes")]
     TooLarge(u64),
     /// The shards have ended.
     #[error("the node is stopping")]
@@ -189,7 +189,8 @@ async fn wait_for_device(shard: &Shard, class: StoreClass) {
     if shard.disk.is_some() && shard.reactor.timeout(RECOVERY_WAIT_MAX, recovered).await.is_err() {
         tracing::warn!(
             ?class,
-            "the cache device is still being recovered; warming may fetch what it holds"
+            "the cache device is still being recovered; warming may refetch data that is already \
+             on it"
         );
     }
 }

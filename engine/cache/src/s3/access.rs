@@ -180,6 +180,6 @@ fn is_form(head: &RequestHead<'_>, target: &Target<'_>) -> bool {
 
 const READ_ONLY: &str =
     "This bucket is read-only here: see buckets.read_only in the node's configuration.";
-const ANONYMOUS_REFUSED: &str = "Anonymous requests are not served. Sign the request with an access \
-    key of this node, or let the operator set auth.anonymous.";
-const SIGV2_REFUSED: &str = "Signature version 2 is not served. Please use AWS4-HMAC-SHA256.";
+const ANONYMOUS_REFUSED: &str = "Anonymous requests are not allowed. Sign the request with an \
+    access key of this node, or have the operator set auth.anonymous.";
+const SIGV2_REFUSED: &str = "Signature version 2 is not enabled. Please use AWS4-HMAC-SHA256.";

@@ -160,7 +160,7 @@ pub fn origin_failure(error: &OriginError) -> (S3Error, metrics::Failure) {
         OriginError::Unreachable { .. }
         | OriginError::Credentials { .. }
         | OriginError::Resting { .. } => (
-            because(Code::ServiceUnavailable, format!("The origin cannot be used now: {error}")),
+            because(Code::ServiceUnavailable, format!("The origin is unavailable: {error}")),
             metrics::Failure::OriginUnreachable,
         ),
         OriginError::TimedOut { .. } => (
@@ -168,7 +168,10 @@ pub fn origin_failure(error: &OriginError) -> (S3Error, metrics::Failure) {
             metrics::Failure::OriginTimeout,
         ),
         OriginError::Broken { .. } => (
-            because(Code::ServiceUnavailable, format!("The origin's answer broke off: {error}")),
+            because(
+                Code::ServiceUnavailable,
+                format!("The origin's response was incomplete or invalid: {error}"),
+            ),
             metrics::Failure::OriginBroken,
         ),
         OriginError::BodyAborted => {

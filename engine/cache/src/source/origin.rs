@@ -126,7 +126,7 @@ impl OriginSource {
         let limit = self.patience.body_idle;
         match self.reactor.timeout(limit, body.next()).await {
             Ok(piece) => piece,
-            Err(_) => Some(Err(silence("sending its answer's body", limit))),
+            Err(_) => Some(Err(silence("reading the response body", limit))),
         }
     }
 
@@ -234,7 +234,7 @@ impl OriginSource {
         *was_queued = !dequeued.get();
         let rest = deadline.since(self.reactor.clock().now());
         let response = self.reactor.timeout(rest, response).await;
-        response.unwrap_or_else(|_| Err(silence("its answer was waited for", limit)))
+        response.unwrap_or_else(|_| Err(silence("waiting for the response", limit)))
     }
 
     fn first_byte_limit(&self, request: &OriginRequest) -> Duration {
@@ -287,13 +287,16 @@ impl OriginSource {
                 self.counters.origin_event(OriginEvent::BreakerOpened);
                 tracing::warn!(
                     bucket_group = self.bucket_group,
-                    "the origin fails and is left alone for a while: {cause}; what is cached is \
-                     served, everything else is answered 503 until it recovers"
+                    "origin circuit breaker opened: {cause}; cached objects are still served, and \
+                     other requests get 503 until the origin recovers"
                 );
             }
             Some(Transition::Origin(Change::Closed)) => {
                 self.counters.origin_event(OriginEvent::BreakerClosed);
-                tracing::warn!(bucket_group = self.bucket_group, "the origin answers again");
+                tracing::warn!(
+                    bucket_group = self.bucket_group,
+                    "origin circuit breaker closed: the origin has recovered"
+                );
             }
             Some(Transition::Folder(Change::Opened, folder)) => tracing::warn!(
                 bucket,
@@ -338,9 +341,11 @@ impl UnderWay<'_> {
         };
         let ending = Ending { pass, verdict, has_response: answer.is_ok() };
         match answer {
-            Ok(answer) => {
-                source.settle(self.prefix, ending, &format_args!("it answers {}", answer.status))
-            }
+            Ok(answer) => source.settle(
+                self.prefix,
+                ending,
+                &format_args!("the origin responded with status {}", answer.status),
+            ),
             Err(error) => source.settle(self.prefix, ending, error),
         }
     }

@@ -33,7 +33,7 @@ impl LogFile {
         let written = self.file.write_all(first).and_then(|()| self.file.write_all(lines));
         let name = &self.name;
         match (&written, std::mem::replace(&mut self.is_failing, written.is_err())) {
-            (Ok(()), true) => tracing::warn!("{name} is written again"),
+            (Ok(()), true) => tracing::warn!("{name} is writable again"),
             (Err(error), false) => {
                 tracing::warn!("{name} cannot be written: {error}; records are lost until it can");
             }

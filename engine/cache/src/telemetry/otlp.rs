@@ -95,7 +95,7 @@ impl Collector {
             let attempt = tokio::time::timeout(ATTEMPT_TIME_MAX, self.post(body.clone())).await;
             let (cause, pause) = match attempt {
                 Ok(Ok(response)) => {
-                    let cause = format!("{} answered {}", self.endpoint, response.status());
+                    let cause = format!("{} responded {}", self.endpoint, response.status());
                     match response.status().as_u16() {
                         200..300 => return Ok(()),
                         429 | 502..=504 => (cause, retry_after(response.headers())),

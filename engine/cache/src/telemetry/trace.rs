@@ -58,7 +58,10 @@ pub struct Fetched {
 
 /// Another one records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("another recording is under way; it ends ten seconds after it was last fetched of")]
+#[error(
+    "another trace recording is in progress; stop it and try again: it ends ten seconds after its \
+     last poll"
+)]
 pub struct Recorded;
 
 impl Tracer {

@@ -46,6 +46,6 @@ impl Drop for Worker {
 /// For control threads and the admin port's, which share the shards' cores where there are no others.
 pub fn give_way_to_shards() {
     if let Err(error) = give_way() {
-        tracing::debug!(%error, "the scheduler does not let control threads give way");
+        tracing::debug!(%error, "cannot lower the scheduling priority of a control thread");
     }
 }

@@ -161,7 +161,7 @@ impl HttpService for Transport {
         let amendment = std::mem::take(&mut self.state().amendment);
         self.exchange(request, amendment).await.map_err(|failure| {
             self.state().failure = Some(failure);
-            HttpError::new(HttpErrorKind::Unknown, std::io::Error::other("the exchange failed"))
+            HttpError::new(HttpErrorKind::Unknown, std::io::Error::other("the HTTP request failed"))
         })
     }
 }

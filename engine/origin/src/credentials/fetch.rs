@@ -103,10 +103,10 @@ impl Fetcher {
                 "the access key or the session token has a line break or is not ASCII".into()
             );
         }
-        match issued.expires.and_then(|expires| self.clock.wall().0.checked_sub(expires.0)) {
-            Some(late_ms) => Err(format!(
-                "the new key expired {} s ago; check the source and this machine's clock",
-                late_ms / 1000
+        match issued.expires.filter(|expires| *expires <= self.clock.wall()) {
+            Some(expires) => Err(format!(
+                "the new key already expired at {}; check the source and this machine's clock",
+                String::from_utf8_lossy(&nilas_net::date::iso_date(expires))
             )),
             None => Ok(issued),
         }

@@ -96,7 +96,9 @@ impl Renewal {
         match (state.valid_key(clock.wall()), &state.failure) {
             (Some(key), _) => Ok(Arc::clone(key)),
             (None, Some((_, cause))) => Err(cause.clone()),
-            (None, None) => Err("the new key expired at once; check this machine's clock".into()),
+            (None, None) => {
+                Err("the new key has already expired; check this machine's clock".into())
+            }
         }
     }
 

@@ -68,7 +68,7 @@ impl HttpSend for CredentialSend {
         let cause = match tokio::time::timeout(REQUEST_TIME_MAX, self.send(request)).await {
             Ok(Ok(answer)) => return Ok(answer),
             Ok(Err(cause)) => cause,
-            Err(_) => format!("no answer within {REQUEST_TIME_MAX:?}"),
+            Err(_) => format!("no response within {REQUEST_TIME_MAX:?}"),
         };
         Err(Error::unexpected(format!("a request for credentials failed: {cause}")))
     }

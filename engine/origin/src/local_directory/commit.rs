@@ -83,7 +83,8 @@ fn free_path(bucket: &Bucket, key: &str) -> Outcome<PathBuf> {
     stand_aside(bucket, parent)?;
     make_folders(bucket.folder(), parent)?;
     if !is_without_links(parent)? {
-        let message = "a symbolic link is in the key's path; none is followed below the root";
+        let message = "the key's path contains a symbolic link; links below the origin directory \
+            are not followed";
         return Err(Failure::Refused(S3Error::because(Code::AccessDenied, message)));
     }
     let is_taken = fs::symlink_metadata(&plain).is_ok_and(|found| found.is_dir());

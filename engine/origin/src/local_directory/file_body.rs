@@ -21,7 +21,7 @@ pub(super) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Outcome<T> + Send + 'static,
 ) -> Outcome<T> {
     tokio::task::spawn_blocking(work).await.unwrap_or_else(|error| {
-        Err(Failure::Broken(OriginError::broken(format!("file work was given up: {error}"))))
+        Err(Failure::Broken(OriginError::broken(format!("a file operation was aborted: {error}"))))
     })
 }
 

@@ -46,7 +46,7 @@ fn headers(form: &FormRewrite) -> Outcome<HeaderMap> {
     for (field, value) in form.fields() {
         let name = match field.to_ascii_lowercase() {
             name if name == "acl" => "x-amz-acl".to_owned(),
-            name if name == "tagging" => return Err(not_implemented("the field tagging")),
+            name if name == "tagging" => return Err(not_implemented("the form field tagging")),
             name => name,
         };
         let is_header = name.starts_with("x-amz-")
@@ -55,8 +55,12 @@ fn headers(form: &FormRewrite) -> Outcome<HeaderMap> {
         if !is_header {
             continue;
         }
-        let bad =
-            |_| refused_because(Code::InvalidArgument, format!("the field {field} is no header"));
+        let bad = |_| {
+            refused_because(
+                Code::InvalidArgument,
+                format!("the form field {field} is not a valid HTTP header"),
+            )
+        };
         let header = HeaderName::from_bytes(name.as_bytes()).map_err(|_| bad(()))?;
         headers.append(header, HeaderValue::from_bytes(value.as_bytes()).map_err(|_| bad(()))?);
     }

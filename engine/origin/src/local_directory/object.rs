@@ -43,7 +43,7 @@ impl StoredObject {
                 return Ok(Some(object.settled()));
             }
         }
-        Err(io::Error::other("the object changes faster than it can be opened"))
+        Err(io::Error::other("the object kept changing while it was being opened; try again"))
     }
 }
 

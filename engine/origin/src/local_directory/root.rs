@@ -21,18 +21,19 @@ pub(super) fn check(path: &Path) -> Result<PathBuf, String> {
             format!("the origin directory {shown} does not exist; create it: mkdir -p '{shown}'")
         }
         _ => format!(
-            "the origin directory {shown} cannot be opened: {error}; check its path and rights"
+            "the origin directory {shown} cannot be opened: {error}; check its path and \
+             permissions"
         ),
     })?;
     if !root.is_dir() {
-        return Err(format!("the origin directory {shown} is no directory; name one"));
+        return Err(format!("the origin path {shown} is not a directory; choose a directory"));
     }
     let trial = root.join(format!(".nilas-trial-{}", unique_name()));
     let written = fs::write(&trial, b"").and_then(|()| fs::remove_file(&trial));
     written.map_err(|error| {
         format!(
             "the origin directory {shown} cannot be written to: {error}; give this process's user \
-             the right to, or choose another directory"
+             write permission, or choose another directory"
         )
     })?;
     Ok(root)
@@ -43,10 +44,10 @@ pub(super) fn probe(root: &Path, bucket: Option<&str>) -> Result<String, String>
     check(root)?;
     let shown = root.display();
     let Some(name) = bucket else {
-        return Ok(format!("the directory {shown} is there and can be written to"));
+        return Ok(format!("the directory {shown} exists and is writable"));
     };
     match Bucket::open(root, name) {
-        Ok(Some(_)) => Ok(format!("the directory {shown} is there and holds the bucket {name:?}")),
+        Ok(Some(_)) => Ok(format!("the directory {shown} exists and contains the bucket {name:?}")),
         Ok(None) => Err(format!(
             "the directory {shown} has no bucket {name:?}; create it: mkdir '{shown}/{name}'"
         )),

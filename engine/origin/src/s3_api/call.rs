@@ -42,7 +42,7 @@ pub struct Call {
 
 /// Decodes a query.
 fn parse_query(query_raw: &str) -> Outcome<Vec<(String, String)>> {
-    let bad = |_| refused_because(Code::InvalidURI, "the query is not well percent-encoded");
+    let bad = |_| refused_because(Code::InvalidURI, "the query has invalid percent-encoding");
     query::pairs(query_raw)
         .filter(|pair| !query::is_presign(pair.name))
         .map(|pair| {

@@ -89,7 +89,7 @@ impl Conditions {
             return Err(not_implemented("If-None-Match on a write with anything but *"));
         }
         if self.modified_since.is_some() || self.unmodified_since.is_some() {
-            return Err(not_implemented("a date as the condition of a write"));
+            return Err(not_implemented("date conditions on writes"));
         }
         Ok(())
     }

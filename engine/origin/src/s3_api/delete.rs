@@ -21,7 +21,7 @@ pub async fn read_delete_list(call: &Call, body: RequestBody) -> Outcome<DeleteL
 pub fn key_to_delete(object: &ListedObject) -> Outcome<&str> {
     match &object.version_id {
         Some(_) => Err(not_implemented("deletes of an object's earlier version")),
-        None if object.is_conditional => Err(not_implemented("conditions in a list of deletes")),
+        None if object.is_conditional => Err(not_implemented("conditions in DeleteObjects")),
         None => check_key(&object.key).map(|()| object.key.as_str()),
     }
 }

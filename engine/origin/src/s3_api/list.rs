@@ -82,7 +82,7 @@ pub fn encodes_names(call: &Call) -> Outcome<bool> {
         None | Some("") => Ok(false),
         Some("url") => Ok(true),
         Some(other) => {
-            let message = format!("encoding-type is not url: {other:?}");
+            let message = format!("encoding-type must be url, not {other:?}");
             Err(refused_because(Code::InvalidArgument, message))
         }
     }

@@ -58,7 +58,8 @@ pub fn check_part_sizes(mut parts: impl DoubleEndedIterator<Item = (u32, u64)>) 
 pub fn check_size(call: &Call, bytes: u64) -> Outcome<()> {
     match call.header("x-amz-mp-object-size")? {
         Some(said) if said.parse() != Ok(bytes) => {
-            let message = format!("x-amz-mp-object-size is {said}, the parts have {bytes} bytes");
+            let message =
+                format!("x-amz-mp-object-size is {said}, but the parts total {bytes} bytes");
             Err(refused_because(Code::InvalidRequest, message))
         }
         _ => Ok(()),

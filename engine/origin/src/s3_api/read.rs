@@ -154,6 +154,6 @@ pub fn name_of(text: &str) -> Outcome<HeaderName> {
 }
 
 fn damaged(text: &str) -> Failure {
-    let message = format!("no header can hold {text:?}");
+    let message = format!("{text:?} is not valid in an HTTP header");
     refused_because(Code::InvalidArgument, message)
 }

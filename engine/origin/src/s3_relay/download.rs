@@ -72,13 +72,13 @@ impl Download {
 
     fn broken(&self, error: &hyper::Error) -> OriginError {
         let origin = &self.connection.endpoint;
-        OriginError::broken(format!("{origin} broke off its answer: {error}"))
+        OriginError::broken(format!("the response from {origin} was interrupted: {error}"))
     }
 
     fn silent(&self) -> OriginError {
         OriginError::TimedOut {
             origin: self.connection.endpoint.to_string(),
-            step: "sending its answer's body",
+            step: "reading the response body",
             waited: self.idle_time_max,
         }
     }

@@ -31,7 +31,8 @@ impl Endpoint {
         }
         if authority.contains('@') {
             return Err(
-                "the endpoint holds a user or a password; give credentials apart".to_owned()
+                "the endpoint contains a user name or a password; configure credentials separately"
+                    .to_owned(),
             );
         }
         let (host, port) =
@@ -43,13 +44,16 @@ impl Endpoint {
     /// Where a request with an absolute URI goes. Leaves it with a `Host` header and a relative URI.
     pub fn take_from(parts: &mut http::request::Parts) -> Result<Endpoint, String> {
         let uri = parts.uri.clone();
-        let authority = uri.authority().ok_or("the address has no host")?;
+        let authority = uri.authority().ok_or("the URL has no host")?;
         let scheme = uri.scheme_str().unwrap_or("https");
         let endpoint = Endpoint::parse(&format!("{scheme}://{authority}"))?;
-        let host = endpoint.host_header().parse().map_err(|_| "the host cannot be a header")?;
+        let host = endpoint
+            .host_header()
+            .parse()
+            .map_err(|_| "the URL's host is not a valid Host header")?;
         parts.headers.insert(http::header::HOST, host);
         let target = uri.path_and_query().map_or("/", |target| target.as_str());
-        parts.uri = target.parse().map_err(|_| "the path is none")?;
+        parts.uri = target.parse().map_err(|_| "the URL's path is invalid")?;
         Ok(endpoint)
     }
 

@@ -75,14 +75,14 @@ impl Exchange<'_> {
         }
         let error = match self.send(&mut connection, request, &progress, &method).await {
             Ok(response) if is_repeatable && was_reused && is_about_connection(&response) => {
-                OriginError::broken("it was closed after having been idle")
+                OriginError::broken("the origin closed an idle connection")
             }
             Ok(response) => return Ok(self.pass_back(response, connection)),
             Err(Failure { error, .. }) if !is_repeatable || !was_reused => return Err(error),
             Err(Failure { is_silence: true, error }) => return Err(error),
             Err(Failure { error, .. }) => error,
         };
-        tracing::debug!(%error, "an idle connection was dead; the request is sent again");
+        tracing::debug!(%error, "a reused origin connection failed; retrying on a new connection");
         let mut connection = self.pool.open(&endpoint).await?;
         let request = build(&method, &target, &headers, Upload::none());
         match self.send(&mut connection, request, &progress, &method).await {
@@ -115,13 +115,13 @@ impl Exchange<'_> {
             })),
             Some(Err(_)) if progress.is_aborted() => Err(Failure::of(OriginError::BodyAborted)),
             Some(Err(error)) => Err(Failure::of(OriginError::broken(format!(
-                "{} broke off before its answer: {error}",
+                "the connection to {} failed before a response arrived: {error}",
                 connection.endpoint
             )))),
             None => Err(Failure {
                 error: OriginError::TimedOut {
                     origin: connection.endpoint.to_string(),
-                    step: "its answer was waited for",
+                    step: "waiting for the response",
                     waited: limit,
                 },
                 is_silence: true,

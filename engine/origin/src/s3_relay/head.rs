@@ -282,11 +282,12 @@ fn legal(raw: &[u8]) -> String {
 
 fn target(path: &str, query: &str) -> Result<Uri, OriginError> {
     let text = if query.is_empty() { path.to_owned() } else { format!("{path}?{query}") };
-    text.parse()
-        .map_err(|error| OriginError::broken(format!("{path:?} is no request target: {error}")))
+    text.parse().map_err(|error| {
+        OriginError::broken(format!("{path:?} is not a valid request target: {error}"))
+    })
 }
 
 fn header(text: &str) -> Result<HeaderValue, OriginError> {
     HeaderValue::from_str(text)
-        .map_err(|_| OriginError::broken("a header to the origin would hold a control character"))
+        .map_err(|_| OriginError::broken("a header for the origin contains a control character"))
 }

@@ -2,12 +2,17 @@
 //! than its source announced.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use http::Method;
 
 use super::S3Relay;
 use crate::answer::is_token_error;
 use crate::{Origin, OriginError, OriginRequest, OriginResult, RequestBody, SigningKey};
+
+/// How often a session token that stays rejected is logged.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 impl S3Relay {
     /// Sends the request with `key`. If its token is rejected, renews the key and sends once more.
@@ -27,7 +32,13 @@ impl S3Relay {
         if request.method != Method::HEAD && !response.error_code().is_some_and(is_token_error) {
             return Ok(response);
         }
-        let Some(renewed) = self.credentials.replace(&key).await else { return Ok(response) };
+        let Some(renewed) = self.credentials.replace(&key).await else {
+            // Without an error code, the 400 may have another cause.
+            if let Some(code) = response.error_code().filter(|code| is_token_error(code)) {
+                self.warn_of_rejected_token(code);
+            }
+            return Ok(response);
+        };
         drop(response);
         if has_body {
             // The body is gone and nothing was written. Clients retry the 503 that this becomes.
@@ -35,5 +46,17 @@ impl S3Relay {
             return Err(OriginError::Credentials { origin: self.describe(), cause: cause.into() });
         }
         self.send(request, Some(&renewed)).await
+    }
+
+    fn warn_of_rejected_token(&self, code: &str) {
+        let now = self.clock.now();
+        let postpone = |next| (now.0 >= next).then(|| now.after(WARNING_INTERVAL).0);
+        if self.next_token_warning.fetch_update(Relaxed, Relaxed, postpone).is_ok() {
+            tracing::warn!(
+                "origin credentials are expired or invalid: {} responded {code}, and no newer key is \
+                 available; requests that need the origin fail until the session token is renewed",
+                self.describe()
+            );
+        }
     }
 }

@@ -26,7 +26,7 @@ pub(super) async fn probe(relay: &S3Relay, bucket: Option<&str>) -> Result<Strin
     let mut answer = relay.relay(request).await.map_err(|error| error.to_string())?;
     let status = answer.status;
     if status == 200 {
-        return Ok(format!("{origin} answers and lets these credentials read {what}"));
+        return Ok(format!("{origin} responds and lets these credentials read {what}"));
     }
     answer.read_error_code().await;
     if answer.is_throttled() {
@@ -34,7 +34,7 @@ pub(super) async fn probe(relay: &S3Relay, bucket: Option<&str>) -> Result<Strin
     }
     let text = answer.body.collect(ERROR_BYTES_MAX).await.unwrap_or_default();
     let code = error_code(&text).unwrap_or("without an S3 error code");
-    Err(format!("{origin} answers {status} {code} for {what}: {}", s3_error_cure(code, status)))
+    Err(format!("{origin} responded {status} {code} for {what}: {}", s3_error_cure(code, status)))
 }
 
 /// What to do about an S3 error in response to a listing.
@@ -43,14 +43,14 @@ pub fn s3_error_cure(code: &str, status: u16) -> &'static str {
         ("InvalidAccessKeyId" | "SignatureDoesNotMatch", _) => {
             "check the access key and the secret key"
         }
-        ("RequestTimeTooSkewed", _) => "set this machine's clock",
+        ("RequestTimeTooSkewed", _) => "correct this machine's clock",
         ("AuthorizationHeaderMalformed" | "PermanentRedirect", _) | (_, 301 | 307) => {
             "set the region, and the endpoint if it is not AWS's, to those of the bucket"
         }
         ("NoSuchBucket", _) | (_, 404) => "check the bucket's name, or create it",
         (code, _) if is_token_error(code) => "renew the session token",
         (_, 401 | 403) => "let these credentials list it (s3:ListBucket)",
-        (_, 500..) => "the origin itself is in trouble; try again",
+        (_, 500..) => "the origin has a server error; try again",
         _ => "check that the endpoint speaks S3",
     }
 }

@@ -76,7 +76,7 @@ pub(super) struct UploadAborted;
 
 impl fmt::Display for UploadAborted {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str("the request's body did not arrive whole")
+        formatter.write_str("the request body was incomplete or invalid")
     }
 }
 

@@ -34,19 +34,19 @@ pub struct DiskBytes {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NotOnDisk {
     /// No record holds the first of them.
-    #[error("no record holds it")]
+    #[error("no record contains the requested bytes")]
     Miss,
     /// A record holds it of another object, whose hash is the same; it stays.
-    #[error("its record is another object's")]
+    #[error("the record belongs to another object")]
     Anothers,
     /// The record was not what it should be, and has been dropped.
-    #[error("its record was damaged: {0}")]
+    #[error("the record is damaged: {0}")]
     Damaged(Unreadable),
     /// The device refused, and the record has been dropped.
-    #[error("the device could not read it")]
+    #[error("the device read failed")]
     Failed,
     /// The device did not answer in time.
-    #[error("the device did not answer in time")]
+    #[error("the device read timed out")]
     TimedOut,
 }
 

@@ -14,9 +14,9 @@ use crate::sys;
 
 /// Filesystems that take `O_DIRECT` and keep the bytes in memory or may do so, by the magic of their kind.
 const PRETENDERS: [(u64, &str); 3] = [
-    (0x0102_1994, "tmpfs, which is memory itself"),
-    (0x8584_58f6, "ramfs, which is memory itself"),
-    (0x794c_7630, "overlayfs, which may copy it; give a volume or a bind mount instead"),
+    (0x0102_1994, "tmpfs, which stores it in memory"),
+    (0x8584_58f6, "ramfs, which stores it in memory"),
+    (0x794c_7630, "overlayfs, which may copy it; use a volume or a bind mount instead"),
 ];
 
 /// How a file on the filesystem of `file` is read and written, as far as the filesystem's kind tells. A block device
@@ -27,7 +27,7 @@ pub(super) fn of_filesystem(file: &File, kind: Kind) -> Access {
     }
     let magic = sys::file::filesystem(file).map_or(0, |it| it.magic);
     match PRETENDERS.iter().find(|(pretender, _)| *pretender == magic) {
-        Some((_, name)) => Access::Buffered(format!("it lies on {name}")),
+        Some((_, name)) => Access::Buffered(format!("it is on {name}")),
         None => Access::Direct,
     }
 }
@@ -40,7 +40,9 @@ pub(super) fn turn_on(file: &File, kind: Kind) -> Access {
     }
     match sys::file::set_direct(file, true) {
         Ok(()) => Access::Direct,
-        Err(cause) => Access::Buffered(format!("its filesystem refuses O_DIRECT ({cause})")),
+        Err(cause) => {
+            Access::Buffered(format!("its filesystem does not support O_DIRECT ({cause})"))
+        }
     }
 }
 
@@ -61,7 +63,7 @@ pub(super) fn write_head(
     }
     sys::file::set_direct(file, false).map_err(failed("opened without O_DIRECT"))?;
     write_copies(file, superblock).map_err(failed("written"))?;
-    Ok(Access::Buffered(format!("its filesystem fails O_DIRECT ({cause})")))
+    Ok(Access::Buffered(format!("O_DIRECT I/O fails on its filesystem ({cause})")))
 }
 
 /// One copy after the other, each durable before the next is begun: of a superblock that is written again, one is whole
@@ -77,7 +79,7 @@ fn write_copies(file: &File, superblock: &Superblock) -> io::Result<()> {
         file.read_exact_at(back.unfilled_mut(), at)?;
         back.advance(Superblock::COPY_BYTES);
         if back.filled() != copy.filled() {
-            return Err(io::Error::other("other bytes were read back than were written"));
+            return Err(io::Error::other("the data read back differs from the data written"));
         }
     }
     Ok(())

@@ -8,7 +8,7 @@ use nilas_base::MIB;
 
 use crate::disk::format::{AreaKind, FORMAT_VERSION, Unreadable};
 
-const CURE_OF_NO_ROOM: &str = "Make room there, lower the budgets, or name another place.";
+const CURE_OF_NO_ROOM: &str = "Free some space, lower the disk budgets, or choose another path.";
 
 /// A device that cannot be used: a sentence without its end. See [`DeviceError::cure`].
 #[derive(Debug, thiserror::Error)]
@@ -25,7 +25,8 @@ pub struct DeviceError {
 pub enum DeviceProblem {
     /// A budget is too small for the shards.
     #[error(
-        "has too little for {shards} shards: a {} budget of {bytes} bytes, where {bytes_min} ({} MiB) are the least",
+        "has too small a {} budget: {bytes} bytes, but a shard count of {shards} needs at least \
+         {bytes_min} ({} MiB)",
         budget_name(*kind), bytes_min.div_ceil(MIB)
     )]
     BudgetTooSmall {
@@ -39,7 +40,7 @@ pub enum DeviceProblem {
         bytes_min: u64,
     },
     /// Its table has no room for the areas of all shards.
-    #[error("has no room in its table for {shards} shards, only for {shards_max}")]
+    #[error("supports at most {shards_max} shards, but {shards} are configured")]
     TooManyShards {
         /// Those wanted.
         shards: u16,
@@ -61,7 +62,7 @@ pub enum DeviceProblem {
         cause: io::Error,
     },
     /// Another process has it.
-    #[error("is used by another process, or mounted")]
+    #[error("is in use by another process, or is mounted")]
     InUse,
     /// The filesystem has too little room left for the file.
     #[error("needs {} MiB more, but its filesystem has {} MiB free", missing_bytes.div_ceil(MIB), free_bytes / MIB)]
@@ -72,7 +73,7 @@ pub enum DeviceProblem {
         free_bytes: u64,
     },
     /// The block device is smaller than its areas.
-    #[error("has {has_bytes} bytes, but {wanted_bytes} are wanted")]
+    #[error("has {has_bytes} bytes, but the disk budgets need {wanted_bytes}")]
     TooSmall {
         /// Its size.
         has_bytes: u64,
@@ -80,19 +81,19 @@ pub enum DeviceProblem {
         wanted_bytes: u64,
     },
     /// The block device holds something that this program has not written.
-    #[error("holds something else: its first MiB is neither blank nor Nilas's")]
+    #[error("contains other data: its first MiB is neither blank nor a Nilas header")]
     Foreign,
     /// The file in the directory is not one that this program has made.
-    #[error("holds something else: it does not begin as a cache of Nilas does")]
+    #[error("contains other data: it does not start with a Nilas header")]
     ForeignFile,
     /// A newer program laid it out, perhaps for what exists nowhere else.
-    #[error("is of version {0} of the format, this program knows version {known}", known = FORMAT_VERSION)]
+    #[error("has format version {0}, but this program supports version {known}", known = FORMAT_VERSION)]
     Newer(u16),
     /// It was laid out by a program that knows more, perhaps for what exists nowhere else.
-    #[error("has an area of kind {0}, which this program does not know")]
+    #[error("has an area of kind {0}, which this program does not support")]
     UnknownArea(u16),
     /// It has no superblock that could be shown.
-    #[error("has no superblock: {0}")]
+    #[error("has no valid superblock: {0}")]
     NoSuperblock(Unreadable),
 }
 
@@ -106,10 +107,10 @@ impl DeviceError {
             }
             DeviceProblem::TooManyShards { .. } => "Run fewer shards.".to_owned(),
             DeviceProblem::Missing => {
-                format!("Mount or create it (mkdir -p {path}), or name another.")
+                format!("Mount or create it (mkdir -p {path}), or choose another path.")
             }
             DeviceProblem::Unsuitable => {
-                "Name a directory that the cache's file is made in, or a block device.".to_owned()
+                "Choose a directory for the cache file, or a block device.".to_owned()
             }
             DeviceProblem::Failed { cause, .. } => self.cure_of_failure(cause),
             DeviceProblem::InUse => {
@@ -118,20 +119,22 @@ impl DeviceError {
             }
             DeviceProblem::NoRoom { .. } => CURE_OF_NO_ROOM.to_owned(),
             DeviceProblem::TooSmall { .. } => {
-                "Lower the budgets, or name a larger device.".to_owned()
+                "Lower the disk budgets, or use a larger device.".to_owned()
             }
             DeviceProblem::Foreign => format!(
-                "Name another device; or if nothing on it is needed any more, wipe it by hand: \
-                 wipefs --all {path}; dd if=/dev/zero of={path} bs=1M count=1 conv=fsync."
+                "Choose another device or, if its data is no longer needed, wipe it: wipefs --all \
+                 {path}; dd if=/dev/zero of={path} bs=1M count=1 conv=fsync."
             ),
             DeviceProblem::ForeignFile => format!(
-                "Name another directory, or move the file away; or if nothing in it is needed any more, remove it \
-                 by hand: rm {path}."
+                "Choose another directory, move the file away or, if it is no longer needed, \
+                 remove it: rm {path}."
             ),
             DeviceProblem::UnknownArea(_) | DeviceProblem::Newer(_) => {
-                "Run the newer version that laid it out, or name another device.".to_owned()
+                "Run the newer version that formatted it, or choose another device.".to_owned()
             }
-            DeviceProblem::NoSuperblock(_) => "Name the device of a node.".to_owned(),
+            DeviceProblem::NoSuperblock(_) => {
+                "Check that the path is the disk.path of a node.".to_owned()
+            }
         }
     }
 
@@ -139,17 +142,18 @@ impl DeviceError {
         let path = self.path.display();
         match cause.kind() {
             io::ErrorKind::ReadOnlyFilesystem => {
-                format!("Remount what {path} lies on read-write, or name another place.")
+                format!("Remount the filesystem of {path} read-write, or choose another path.")
             }
             io::ErrorKind::PermissionDenied => {
-                format!("Give this user the right to read and write {path}, or name another place.")
+                format!(
+                    "Give this user permission to read and write {path}, or choose another path."
+                )
             }
             io::ErrorKind::NotADirectory => {
-                format!("Name a directory: a part of {path} is a file.")
+                format!("Choose a directory: a component of {path} is a file.")
             }
             io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => CURE_OF_NO_ROOM.to_owned(),
-            _ => "See the kernel's log (dmesg) for the disk's state, or name another place."
-                .to_owned(),
+            _ => "Check the kernel log (dmesg) for disk errors, or choose another path.".to_owned(),
         }
     }
 }

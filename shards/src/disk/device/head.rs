@@ -56,19 +56,19 @@ pub enum Fresh {
 impl fmt::Display for Fresh {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Fresh::New => f.write_str("nothing was there"),
+            Fresh::New => f.write_str("it was empty"),
             Fresh::Unreadable(why) => write!(f, "its superblock cannot be used: {why}"),
             Fresh::Short => f.write_str("it is shorter than its superblock says"),
             Fresh::Shards { had, wanted } => {
-                write!(f, "it was laid out for {had} shards, and now there are {wanted}")
+                write!(f, "the shard count changed from {had} to {wanted}")
             }
             Fresh::Segments { had, wanted } => {
-                write!(f, "its segments have {had} bytes, and the budgets now ask for {wanted}")
+                write!(f, "its segments have {had} bytes, and the budgets now require {wanted}")
             }
             Fresh::Blocks { had, wanted } => {
                 write!(f, "its blocks have {had} bytes, and cache.block_bytes is now {wanted}")
             }
-            Fresh::Budgets => f.write_str("it was laid out for other budgets"),
+            Fresh::Budgets => f.write_str("it was formatted for different disk budgets"),
         }
     }
 }

@@ -159,7 +159,7 @@ mod tests {
         let many = |shards| plan(shards, 100 * GIB, 10 * GIB, 10 * GIB).lay_out(ID);
         assert_eq!(many(SHARDS_MAX).expect("it has room").areas.len(), AREAS_MAX);
         let refusal = many(SHARDS_MAX + 1).expect_err("one too many").to_string();
-        assert_eq!(refusal, "has no room in its table for 114 shards, only for 113");
+        assert_eq!(refusal, "supports at most 113 shards, but 114 are configured");
     }
 
     #[test]
@@ -167,7 +167,8 @@ mod tests {
         let refusal = plan(3, GIB, 95 * MIB, GIB).lay_out(ID).expect_err("96 MiB are the least");
         assert_eq!(
             refusal.to_string(),
-            "has too little for 3 shards: a metadata budget of 99614720 bytes, where 100663296 (96 MiB) are the least"
+            "has too small a metadata budget: 99614720 bytes, but a shard count of 3 needs at least \
+             100663296 (96 MiB)"
         );
     }
 

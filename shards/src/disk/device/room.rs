@@ -19,18 +19,18 @@ pub(super) fn take(file: &File, kind: Kind, bytes: u64) -> Result<bool, DevicePr
     if kind == Kind::BlockDevice {
         return Ok(true);
     }
-    let length = file.metadata().map_err(failed("looked at"))?.len();
+    let length = file.metadata().map_err(failed("inspected"))?.len();
     let is_preallocated = match sys::file::preallocate(file, bytes) {
         Ok(()) => true,
         Err(cause) if cause.kind() == io::ErrorKind::Unsupported => false,
         Err(cause) => {
             // What was taken of the disk before it was full is given back; the old content stays.
             let _ = file.set_len(length);
-            return Err(failed("given its place on the disk")(cause));
+            return Err(failed("preallocated")(cause));
         }
     };
     if length > bytes || !is_preallocated {
-        file.set_len(bytes).map_err(failed("given its length"))?;
+        file.set_len(bytes).map_err(failed("resized"))?;
     }
     Ok(is_preallocated)
 }
@@ -46,11 +46,11 @@ pub(super) fn check(file: &File, kind: Kind, bytes: u64) -> Result<(), DevicePro
         let problem = DeviceProblem::TooSmall { has_bytes, wanted_bytes: bytes };
         return if is_enough { Ok(()) } else { Err(problem) };
     }
-    let facts = file.metadata().map_err(failed("looked at"))?;
+    let facts = file.metadata().map_err(failed("inspected"))?;
     let has_bytes = if facts.is_file() { facts.blocks() * BLOCK_BYTES } else { 0 };
     let missing_bytes = bytes.saturating_sub(has_bytes);
     let free_bytes =
-        sys::file::filesystem(file).map_err(failed("asked for its filesystem"))?.free_bytes;
+        sys::file::filesystem(file).map_err(failed("checked for free space"))?.free_bytes;
     match free_bytes {
         Some(free_bytes) if missing_bytes > free_bytes => {
             Err(DeviceProblem::NoRoom { missing_bytes, free_bytes })

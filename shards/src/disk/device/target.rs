@@ -84,7 +84,7 @@ impl Target {
     /// The directory that the file lies in.
     pub(super) fn folder(&self) -> Result<File, DeviceProblem> {
         File::open(self.path.parent().expect("it is a file in a directory"))
-            .map_err(failed("looked for"))
+            .map_err(failed("accessed"))
     }
 
     pub(super) fn open_to_read(&self) -> Result<File, DeviceProblem> {
@@ -110,7 +110,7 @@ impl Target {
 
     fn open_once(&self, options: &OpenOptions) -> Result<File, DeviceProblem> {
         let file = options.open(&self.path).map_err(problem_of_opening)?;
-        let found = file.metadata().map_err(failed("looked at"))?.file_type();
+        let found = file.metadata().map_err(failed("inspected"))?.file_type();
         if self.kind == Kind::File && !found.is_file() {
             return Err(DeviceProblem::Unsuitable);
         }

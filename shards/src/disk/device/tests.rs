@@ -164,7 +164,7 @@ fn a_superblock_damaged_twice_is_an_empty_cache() {
     let device = reopened(&plan, |file| flip_both(file, 20), &plan);
     let why = Fresh::Unreadable(Unreadable::Checksum);
     assert_eq!(device.content, Content::Fresh(why));
-    assert_eq!(why.to_string(), "its superblock cannot be used: its checksum does not hold");
+    assert_eq!(why.to_string(), "its superblock cannot be used: its checksum does not match");
 }
 
 #[test]
@@ -263,7 +263,9 @@ fn an_unknown_area_is_refused_and_left_as_it_is() {
     }
     assert!(fs::read(&path).expect("it is there") == before);
     let error = read_superblock(&path).expect_err("it has an area that cannot be shown");
-    assert!(error.to_string().ends_with("has an area of kind 9, which this program does not know"));
+    assert!(
+        error.to_string().ends_with("has an area of kind 9, which this program does not support")
+    );
 }
 
 #[test]
@@ -401,7 +403,11 @@ fn only_a_device_is_shown_as_one() {
     fs::write(&path, "text").expect("it can be written");
     for path in [folder.path(), &path] {
         let error = read_superblock(path).expect_err("it is no device");
-        assert!(error.to_string().ends_with("has no superblock: something else is there"));
+        assert!(
+            error
+                .to_string()
+                .ends_with("has no valid superblock: it is blank or not in the Nilas format")
+        );
     }
 }
 
@@ -476,7 +482,7 @@ fn a_block_device_that_is_too_small_is_refused_with_both_figures() {
         open_target(&raw.target, &raw.plan).map(drop),
     ] {
         let problem = problem.expect_err("it is too small").to_string();
-        assert_eq!(problem, "has 20971520 bytes, but 22020096 are wanted");
+        assert_eq!(problem, "has 20971520 bytes, but the disk budgets need 22020096");
     }
     assert!(raw.content().iter().all(|byte| *byte == 0));
 }

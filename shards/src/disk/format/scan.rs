@@ -25,7 +25,7 @@ const _: () = assert!(HEADER_PAGES_MAX * PAGE_BYTES <= HOP_BYTES);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ScanFault {
     /// The device does not give it.
-    #[error("the device cannot read it")]
+    #[error("the device read failed")]
     Unread,
     /// It is not what should be there.
     #[error(transparent)]

@@ -43,14 +43,12 @@ pub(super) fn judge(
 fn denied(denial: Denial, facts: &Facts, severity: Severity) -> Finding {
     let (cause, cure) = cause_and_cure(denial, facts);
     let consequence = match severity {
-        Severity::Warning => {
-            "The shards serve through epoll instead, which costs more processor time a request."
-        }
-        Severity::Fatal => "The node does not start, since the ring io_uring was demanded.",
+        Severity::Warning => "The node uses epoll instead, which costs more CPU time per request.",
+        Severity::Fatal => "The node does not start, because server.ring is set to io_uring.",
     };
     let otherwise = match severity {
-        Severity::Warning => "or set the ring to epoll to accept this without a warning.",
-        Severity::Fatal => "or set the ring to auto to serve through epoll meanwhile.",
+        Severity::Warning => "or set server.ring to epoll to silence this warning.",
+        Severity::Fatal => "or set server.ring to auto to fall back to epoll.",
     };
     let (consequence, cure) = (consequence.to_owned(), format!("{cure}, {otherwise}"));
     Finding { cause, consequence, cure, severity }
@@ -65,11 +63,11 @@ fn cause_and_cure(Denial { step, errno }: Denial, facts: &Facts) -> (String, Str
             format!("Run on Linux {KERNEL_MIN} or newer, outside of a sandbox such as gVisor"),
         ),
         (libc::EPERM, Some(2)) => (
-            "io_uring is switched off for everyone: kernel.io_uring_disabled is 2.".to_owned(),
+            "io_uring is disabled for all users: kernel.io_uring_disabled is 2.".to_owned(),
             "Run `sysctl kernel.io_uring_disabled=0`".to_owned(),
         ),
         (libc::EPERM, Some(1)) => (
-            "io_uring is switched off for this user: kernel.io_uring_disabled is 1.".to_owned(),
+            "io_uring is disabled for this user: kernel.io_uring_disabled is 1.".to_owned(),
             "Run `sysctl kernel.io_uring_disabled=0`, or put the user into the group of \
              kernel.io_uring_group"
                 .to_owned(),
@@ -83,13 +81,16 @@ fn cause_and_cure(Denial { step, errno }: Denial, facts: &Facts) -> (String, Str
                 .to_owned(),
         ),
         (libc::ENOMEM, _) => (
-            format!("The kernel gives io_uring no memory: {} may be locked.", locked(facts)),
+            format!(
+                "The kernel cannot allocate memory for io_uring (locked memory limit: {}).",
+                locked(facts)
+            ),
             "Raise the limit of locked memory (`ulimit -l`, LimitMEMLOCK= in systemd, \
              `--ulimit memlock=-1` in Docker)"
                 .to_owned(),
         ),
         (libc::EMFILE | libc::ENFILE, _) => (
-            format!("There are too many open files to make a ring ({error})."),
+            format!("There are too many open files to create an io_uring ({error})."),
             "Raise the limit of open files (`ulimit -n`, LimitNOFILE= in systemd)".to_owned(),
         ),
         (libc::EINVAL | libc::EOPNOTSUPP, _) => (
@@ -98,16 +99,16 @@ fn cause_and_cure(Denial { step, errno }: Denial, facts: &Facts) -> (String, Str
         ),
         _ => (
             format!("io_uring does not work here: {error} while {}.", doing(step)),
-            format!("Look into the kernel's log, run on Linux {KERNEL_MIN} or newer"),
+            format!("Check the kernel log, run on Linux {KERNEL_MIN} or newer"),
         ),
     }
 }
 
 fn what_lacks(step: Step) -> &'static str {
     match step {
-        Step::Make(Stage::Setup | Stage::Doorbell) => "what a ring is set up with",
-        Step::Make(Stage::Buffers) => "rings of provided buffers",
-        Step::Receive => "repeating receives",
+        Step::Make(Stage::Setup | Stage::Doorbell) => "the required setup features",
+        Step::Make(Stage::Buffers) => "provided buffer rings",
+        Step::Receive => "multishot receive",
     }
 }
 
@@ -115,14 +116,14 @@ fn doing(step: Step) -> &'static str {
     match step {
         Step::Make(Stage::Setup) => "setting up a ring",
         Step::Make(Stage::Buffers) => "registering its buffers",
-        Step::Make(Stage::Doorbell) => "making its doorbell",
+        Step::Make(Stage::Doorbell) => "creating its eventfd",
         Step::Receive => "receiving a byte",
     }
 }
 
 fn locked(facts: &Facts) -> String {
     match facts.locked_memory {
-        Some(Limit { soft: u64::MAX, .. }) | None => "any amount".to_owned(),
+        Some(Limit { soft: u64::MAX, .. }) | None => "unlimited".to_owned(),
         Some(Limit { soft, .. }) => format!("{soft} bytes"),
     }
 }
@@ -130,11 +131,11 @@ fn locked(facts: &Facts) -> String {
 fn few_files(limit: Limit) -> Option<Finding> {
     (limit.soft < OPEN_FILES_MIN).then(|| Finding {
         cause: format!(
-            "This process may open {} files, and may not raise that beyond {}.",
+            "The open file limit of this process is {}, and its hard limit is {}.",
             limit.soft, limit.hard
         ),
         consequence: format!(
-            "Clients beyond about {} at a time wait, or are refused.",
+            "Connections beyond about {} at a time wait or are refused.",
             limit.soft / 2
         ),
         cure: format!(
@@ -148,11 +149,11 @@ fn few_files(limit: Limit) -> Option<Finding> {
 fn few_cores(cores: usize, wanted_shards: usize) -> Option<Finding> {
     (cores < wanted_shards).then(|| Finding {
         cause: format!(
-            "{wanted_shards} shards are configured, and this process may use {cores} cores."
+            "{wanted_shards} shards are configured, but the number of usable cores is {cores}."
         ),
         consequence: "Shards share cores, and each waits while another runs.".to_owned(),
         cure: format!(
-            "Configure {cores} shards or fewer, or give the process more cores (taskset, \
+            "Set server.shards to {cores} or less, or give the process more cores (taskset, \
              `--cpuset-cpus` in Docker)."
         ),
         severity: Severity::Warning,
@@ -161,7 +162,8 @@ fn few_cores(cores: usize, wanted_shards: usize) -> Option<Finding> {
 
 fn small_quota(cores: usize, wanted_shards: usize) -> Option<Finding> {
     (cores < wanted_shards).then(|| Finding {
-        cause: format!("{wanted_shards} shards are configured, and the control group's CPU quota is enough for {cores}."),
+        cause: format!("{wanted_shards} shards are configured, but the cgroup CPU quota is enough \
+            for {cores}."),
         consequence: "Under load the kernel pauses all shards until the quota's next period.".to_owned(),
         cure: "Set server.shards to auto, or raise the CPU limit (`--cpus` in Docker, CPUQuota= in systemd).".to_owned(),
         severity: Severity::Warning,
@@ -212,12 +214,12 @@ mod tests {
             (setup, libc::EPERM, Some(2), "io_uring_disabled is 2", "sysctl"),
             (setup, libc::EPERM, Some(0), "seccomp", "profile of the container"),
             (setup, libc::EPERM, None, "seccomp", "profile of the container"),
-            (setup, libc::ENOMEM, Some(0), "65536 bytes may be locked", "ulimit -l"),
-            (Step::Make(Stage::Buffers), libc::ENOMEM, Some(0), "may be locked", "memlock"),
-            (Step::Make(Stage::Buffers), libc::EINVAL, None, "provided buffers", "Linux 6.0"),
-            (Step::Receive, libc::EINVAL, None, "repeating receives", "Linux 6.0"),
+            (setup, libc::ENOMEM, Some(0), "locked memory limit: 65536 bytes", "ulimit -l"),
+            (Step::Make(Stage::Buffers), libc::ENOMEM, Some(0), "locked memory limit", "memlock"),
+            (Step::Make(Stage::Buffers), libc::EINVAL, None, "provided buffer rings", "Linux 6.0"),
+            (Step::Receive, libc::EINVAL, None, "multishot receive", "Linux 6.0"),
             (Step::Make(Stage::Doorbell), libc::EMFILE, Some(0), "open files", "ulimit -n"),
-            (Step::Receive, libc::EIO, Some(0), "receiving a byte", "kernel's log"),
+            (Step::Receive, libc::EIO, Some(0), "receiving a byte", "kernel log"),
         ];
         for (step, errno, disabled, cause, cure) in table {
             let facts = refused(step, errno, disabled);
@@ -257,7 +259,7 @@ mod tests {
         let report = judge(RingChoice::Auto, 3, &facts).expect("warnings stop nothing");
         assert_eq!(report.ring, RingBody::IoUring);
         let causes: Vec<_> = report.findings.iter().map(|finding| &finding.cause[..]).collect();
-        assert!(causes[0].contains("1024 files"), "{causes:?}");
+        assert!(causes[0].contains("open file limit of this process is 1024"), "{causes:?}");
         assert!(causes[1].contains("3 shards are configured"), "{causes:?}");
         assert!(report.findings.iter().all(|finding| finding.severity == Severity::Warning));
     }

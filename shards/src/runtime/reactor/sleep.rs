@@ -10,7 +10,7 @@ use crate::runtime::timer::TimerKey;
 
 /// The time is up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the time is up")]
+#[error("timed out")]
 pub struct Elapsed;
 
 /// A pause by the reactor's clock.

@@ -50,8 +50,9 @@ fn tell_if_full(shard: &Shard, journal: &Journal) {
     if journal.usage().is_full {
         tracing::error!(
             shard = shard.id.0,
-            "the journal of mappings is full: it needs more room on the disk, or less memory for mappings. None is \
-             kept beyond the node's end any more; reads go on"
+            "the mapping journal is full; reads continue, but new mappings will not survive a \
+             restart; raise disk.mapping_bytes or lower cache.mapping_bytes, then restart the \
+             node"
         );
     }
 }

@@ -87,7 +87,7 @@ pub struct Learnt<'a> {
 
 /// The bytes are no entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("an entry of the journal says what no entry can say")]
+#[error("a journal entry is malformed")]
 pub struct NoEntry;
 
 const STARTED: u8 = 1;

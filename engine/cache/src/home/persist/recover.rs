@@ -59,8 +59,8 @@ pub async fn recover(shard: Rc<Shard>, config: JournalConfig) {
             // What is true of one shard's journal is true of all.
             if shard.id == ShardId(0) {
                 tracing::warn!(
-                    "what is on the cache device is of another origin, or of other rules for its mappings: none of it \
-                     is used, and its place is taken as it is needed"
+                    "the cache device was written for a different origin or different mapping \
+                     rules; its contents are ignored and will be overwritten as space is needed"
                 );
             }
             Found::Nothing
@@ -68,7 +68,8 @@ pub async fn recover(shard: Rc<Shard>, config: JournalConfig) {
         Replay::Damaged(damage) => {
             tracing::warn!(
                 shard = shard.id.0,
-                "nothing is believed of the mappings on the disk: {damage}"
+                "the journal on the cache device is damaged ({damage}); this shard discards its \
+                 mappings and revalidates objects with the origin; check the disk if this recurs"
             );
             persist.kept.borrow_mut().clear();
             persist.is_damaged.set(true);
@@ -82,7 +83,7 @@ pub async fn recover(shard: Rc<Shard>, config: JournalConfig) {
     let span = begin(&shard, persist, journal, found);
     persist.replayed.set(span.map_or(0, |span| span.entries()));
     let (read, worth) = (persist.replayed.get(), persist.recovered.get());
-    tracing::info!(shard = shard.id.0, read, ?worth, "the journal of mappings was read");
+    tracing::info!(shard = shard.id.0, read, ?worth, "read the mapping journal");
     // What was learnt meanwhile, and is of this era still, had nowhere to be kept.
     let _ = checkpoint::mappings(&shard, persist, persist.journal()).await;
     if let Some(span) = span {
@@ -120,7 +121,8 @@ impl Reading<'_> {
         if !self.is_understood {
             tracing::error!(
                 shard = self.shard.id.0,
-                "the journal holds what this node never writes"
+                "the journal on the cache device has a malformed entry; this shard discards its \
+                 mappings and revalidates objects with the origin"
             );
             persist.kept.borrow_mut().set_unknown();
             persist.wants_checkpoint.set(true);

@@ -96,13 +96,17 @@ impl Counts {
         self.write_failures + self.journal_timeouts
     }
 
+    /// Only the faults that occurred, so that a search of the log for one kind finds no other.
     fn text(self) -> String {
-        let Counts { damaged, read_failures, read_timeouts, write_failures, .. } = self;
-        let late = self.journal_timeouts;
-        format!(
-            "reads refused: {read_failures}, not answered in time: {read_timeouts}, not what was \
-             written: {damaged}; writes refused: {write_failures}, of mappings not done in time: {late}"
-        )
+        let faults = [
+            ("read errors", self.read_failures),
+            ("read timeouts", self.read_timeouts),
+            ("damaged records", self.damaged),
+            ("write errors", self.write_failures),
+            ("journal write timeouts", self.journal_timeouts),
+        ];
+        let occurred = faults.iter().filter(|(_, count)| *count > 0);
+        occurred.map(|(kind, count)| format!("{kind}: {count}")).collect::<Vec<_>>().join(", ")
     }
 }
 
@@ -170,21 +174,26 @@ fn tell(place: &DevicePlace, turn: Turn, cause: &str) {
     let path = place.path.display();
     match turn {
         Turn::Fails(counts) => tracing::warn!(
-            "the cache device {path} fails{cause}: {}. What it does not give is asked of the origin, what it does not \
-             take is not kept, and it is tried again by itself; nilas_disk_faults_total counts on",
+            "the cache device {path} is failing{cause}: {}. Failed reads go to the origin, data \
+             that cannot be written is not cached on disk, and the device is retried \
+             automatically; check its free space, the kernel log and nilas_disk_faults_total",
             counts.text()
         ),
         Turn::Works(counts) => {
-            tracing::warn!("the cache device {path} works again. Meanwhile: {}", counts.text())
+            tracing::warn!(
+                "the cache device {path} has recovered. Faults while it was failing: {}",
+                counts.text()
+            )
         }
     }
 }
 
 fn tell_of_mappings(place: &DevicePlace, cause: &str) {
     tracing::error!(
-        "the cache device {} does not take mappings any more{cause}. None is kept beyond the node's end; reads go on. \
-         As long as those on it cannot be marked as void, writes to what they are of are refused (503), and purges \
-         hold until the node ends. When the device can be written again, start the node anew",
+        "cannot write the journal on the cache device {}{cause}; reads continue, but new mappings \
+         will not survive a restart. Unless the stored mappings can be invalidated, writes to \
+         their objects get 503 and purges last only until the node stops. Fix the device, then \
+         restart the node",
         place.path.display()
     );
 }
@@ -193,12 +202,14 @@ fn tell_of_loss(place: &DevicePlace, loss: FileLoss) {
     let path = place.path.display();
     match loss {
         FileLoss::Removed => tracing::warn!(
-            "the file of the cache device, {path}, was removed or replaced. It is used on, and takes its place on the \
-             disk, until the node ends; the next start finds nothing of it"
+            "the cache device file {path} was removed or replaced. The node keeps using the old \
+             file, which occupies disk space until the node stops and is then lost; restart the \
+             node to release it"
         ),
         FileLoss::Cut(bytes) => tracing::warn!(
-            "the file of the cache device, {path}, was cut off or has holes: {bytes} bytes of it are there. What is \
-             gone is asked of the origin again; it has no place on the disk kept for it before the node is started anew"
+            "the cache device file {path} was truncated or has holes: {bytes} bytes remain. \
+             Missing data is fetched from the origin again; restart the node to preallocate the \
+             file's disk space again"
         ),
     }
 }
@@ -304,6 +315,12 @@ mod tests {
         fn looks(&mut self, count: u32, new: Counts) -> Vec<Turn> {
             (0..count).filter_map(|_| self.look(new)).collect()
         }
+    }
+
+    #[test]
+    fn the_log_names_only_the_faults_that_occurred() {
+        assert_eq!(READ.text(), "read errors: 1");
+        assert_eq!(Counts { damaged: 2, ..READ }.text(), "read errors: 1, damaged records: 2");
     }
 
     #[test]

@@ -37,7 +37,7 @@ pub(super) async fn fetch(
         };
         let has_progressed = permit.remaining().start - before >= PROGRESS_BYTES_MIN;
         barren_tries = if has_progressed { 0 } else { barren_tries + 1 };
-        tracing::debug!(%error, "an origin's body broke off; the rest is asked for");
+        tracing::debug!(%error, "an origin response was interrupted before the end of its body");
         let name = want.mapping.name.as_ref().as_ref();
         if !shard.origin.of(name.bucket).pause_before_resuming(name, barren_tries).await {
             return Err(FillError::BrokeOff(error));
@@ -111,7 +111,7 @@ async fn pump(
             Some(chunk) => chunk.map_err(FillError::BrokeOff)?,
             None => {
                 return Err(FillError::BrokeOff(OriginError::broken(
-                    "the origin's body ended before the length it had announced",
+                    "the response body is shorter than its declared length",
                 )));
             }
         };
@@ -125,7 +125,7 @@ async fn pump(
     }
     // The end is read too, so that the connection can be used again.
     if let Some(Ok(_)) = shard.origin.next(&mut body).await {
-        tracing::debug!("the origin sent more than was asked for");
+        tracing::debug!("the origin sent more bytes than requested");
     }
     Ok(())
 }

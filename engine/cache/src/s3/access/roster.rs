@@ -73,7 +73,8 @@ impl std::fmt::Debug for Grant {
     }
 }
 
-const LIMITED: &str = "Please reduce your request rate: a limit of this access key is reached.";
+const LIMITED: &str =
+    "Please reduce your request rate: this access key has reached one of its limits.";
 
 /// All credentials.
 #[derive(Debug, Default)]

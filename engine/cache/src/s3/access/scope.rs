@@ -145,12 +145,12 @@ impl Scope {
     }
 }
 
-const BAD_SOURCE: &str = "The source of the copy cannot be read, so that nobody can tell whether the \
-    scope of this access key covers it.";
-const UNREADABLE_LIST: &str = "What this request names cannot be read, so that nobody can tell \
-    whether the scope of this access key covers it.";
+const BAD_SOURCE: &str =
+    "The source of the copy or rename cannot be checked against the scope of this access key.";
+const UNREADABLE_LIST: &str = "The keys in this request cannot be parsed, so they cannot be \
+    checked against the scope of this access key.";
 const WIDE_LISTING: &str =
-    "The scope of this access key covers prefixes: a listing must ask for one of them.";
+    "The scope of this access key covers prefixes: a listing must set its prefix to one of them.";
 
 fn refusal(because: &'static str) -> S3Error {
     S3Error::because(Code::AccessDenied, because)
@@ -159,7 +159,7 @@ fn refusal(because: &'static str) -> S3Error {
 fn mode_sentence(needed: Mode) -> &'static str {
     match needed {
         Mode::ReadOnly | Mode::ReadWrite => "This access key may only read.",
-        Mode::Admin => "This access key may not look at or change buckets and their settings.",
+        Mode::Admin => "This access key may not view or change buckets and their settings.",
     }
 }
 

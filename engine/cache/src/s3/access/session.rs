@@ -23,8 +23,8 @@ use super::{Grant, Mode, Scope};
 const TOKEN_PREFIX: &str = "nilas1.";
 /// Bytes of tokens whose decrypted form one shard keeps.
 const CACHED_TOKEN_BYTES_MAX: usize = 512 << 10;
-const UNKNOWN_TOKEN: &str = "This session token was not issued by this node since it started. Load the table again, \
-    or let the operator set the same auth.session_secret on all nodes.";
+const UNKNOWN_TOKEN: &str = "This session token was not issued by this node since it started. \
+    Load the table again, or have the operator set the same auth.session_secret on all nodes.";
 
 /// The content of a session token.
 #[derive(Serialize, Deserialize)]

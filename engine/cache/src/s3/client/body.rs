@@ -34,13 +34,13 @@ enum Framing {
 #[derive(Debug, thiserror::Error)]
 pub enum BodyError {
     /// The connection broke.
-    #[error("the client went away in the middle of the body")]
+    #[error("the client disconnected while sending the request body")]
     Gone,
     /// The client said that nothing more will come; it may still read an answer.
-    #[error("the client ended the body before its end")]
+    #[error("the client closed the connection before the end of the request body")]
     Ended,
     /// The client sent nothing for too long.
-    #[error("no byte of the body arrived for too long")]
+    #[error("timed out waiting for the request body")]
     Slow,
     /// The chunks are not HTTP's.
     #[error(transparent)]

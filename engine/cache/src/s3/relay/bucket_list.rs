@@ -41,7 +41,7 @@ pub(super) async fn shorten(
     let is_shown =
         |bucket: &str| scope.covers_bucket(bucket) && shard.settings.allows_bucket(bucket);
     let shown = without(&list, is_shown)
-        .ok_or_else(|| OriginError::broken("its list of buckets cannot be read"))?;
+        .ok_or_else(|| OriginError::broken("its list of buckets cannot be parsed"))?;
     headers.insert(http::header::CONTENT_LENGTH, shown.len().into());
     let length = Some(shown.len() as u64);
     Ok(OriginAnswer { status, headers, body: AnswerBody::whole(Bytes::from(shown)), length })

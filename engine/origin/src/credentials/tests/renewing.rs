@@ -101,7 +101,7 @@ async fn only_instance_metadata_may_serve_an_expired_key() {
     let (container, instance) = (scene(None, &[CONTAINER]), scene(None, &[]));
     container.state().life = Duration::ZERO;
     instance.state().life = Duration::ZERO;
-    assert!(container.error().await.contains("expired 0 s ago"));
+    assert!(container.error().await.contains("the new key already expired at 20"));
     assert_eq!([instance.access_key().await, instance.access_key().await], ["key-1"; 2]);
 }
 

@@ -52,7 +52,8 @@ fn complete(call: &Call, named: &[CompletedPart]) -> Outcome<OriginAnswer> {
     let _lock = bucket.lock()?;
     // The object is there; what is left of the upload is litter.
     if let Err(error) = upload.remove() {
-        tracing::warn!(%error, upload = upload.id, "a completed upload could not be removed");
+        tracing::warn!(%error, upload = upload.id, "cannot remove the parts of a completed \
+            multipart upload; the object is stored, but the parts still use disk space");
     }
     Ok(answer)
 }

@@ -163,7 +163,7 @@ fn checksum_headers(said: &Said) -> HeaderMap {
 fn asked_algorithm(call: &Call) -> Outcome<Option<Algorithm>> {
     let Some(name) = call.header("x-amz-checksum-algorithm")? else { return Ok(None) };
     algorithm_named(name).map(Some).ok_or_else(|| {
-        let message = format!("x-amz-checksum-algorithm is none that is known: {name:?}");
+        let message = format!("unknown x-amz-checksum-algorithm {name:?}");
         refused_because(Code::InvalidRequest, message)
     })
 }

@@ -53,7 +53,7 @@ fn a_directory_that_cannot_be_used_is_refused_with_the_cure() {
     assert!(error.contains("does not exist") && error.contains("mkdir -p"), "{error}");
     fs::write(folder.path().join("file"), "x").expect("written");
     let error = open(&folder.path().join("file"));
-    assert!(error.contains("is no directory"), "{error}");
+    assert!(error.contains("is not a directory"), "{error}");
     let error = open(std::path::Path::new("/proc/self"));
     assert!(error.contains("cannot be written to"), "{error}");
 }
@@ -62,7 +62,7 @@ fn a_directory_that_cannot_be_used_is_refused_with_the_cure() {
 async fn a_probe_says_what_is_there() {
     let place = Place::with_bucket().await;
     let probe = |bucket: &str| std::sync::Arc::clone(&place.origin).probe(Some(bucket.to_owned()));
-    assert!(probe("lake").await.expect("it is there").contains("holds the bucket"));
+    assert!(probe("lake").await.expect("it is there").contains("contains the bucket"));
     assert!(probe("none").await.expect_err("it is not there").contains("mkdir"));
 }
 

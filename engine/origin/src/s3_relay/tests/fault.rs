@@ -103,7 +103,7 @@ async fn silence_ends_in_a_time_out() {
     assert!(matches!(error, OriginError::TimedOut { .. }), "{error}");
     stand_in.fail(&[Fault::StallBody(50_000)]);
     let error = get("/lake/k").tell(&relay).await.expect_err("half a body came");
-    assert!(error.to_string().contains("sending its answer's body"), "{error}");
+    assert!(error.to_string().contains("reading the response body"), "{error}");
 }
 
 #[tokio::test]

@@ -64,6 +64,6 @@ pub(super) fn prove(
     }
 }
 
-const UNSIGNED: &str = "Forms without a signed policy are not served.";
-const UNKNOWN_TO_ORIGIN: &str = "This access key is the node's own or is bound to prefixes, and \
-    the policy of the form is signed with it by signature version 2. Please use AWS4-HMAC-SHA256.";
+const UNSIGNED: &str = "Forms without a signed policy are not allowed.";
+const UNKNOWN_TO_ORIGIN: &str = "Signature version 2 is not supported for the form policy of an \
+    access key that is unknown to the origin or limited to prefixes. Please use AWS4-HMAC-SHA256.";
