@@ -133,7 +133,7 @@ mod tests {
     #[test]
     fn a_fault_names_its_object_what_was_found_and_the_limit() {
         let fault = Fault::too_large("s3://b/a#1.avro", "entries", 7);
-        assert_eq!(fault.to_string(), "s3://b/a#1.avro: too large: entries exceed 7");
+        assert_eq!(fault.to_string(), "s3://b/a#1.avro: too large: entries exceed the limit of 7");
         assert_eq!(fault.path(), "s3://b/a#1.avro");
     }
 

@@ -155,7 +155,7 @@ fn a_manifest_at_odds_with_its_list_is_taken_and_named() {
     state.supply(LIST, &objects[LIST]).expect("sound bytes");
     state.supply("/t/metadata/new.avro", &other).expect("sound by itself");
     let faults: Vec<String> = state.faults().iter().map(ToString::to_string).collect();
-    assert!(faults[0].starts_with("/t/metadata/new.avro: contradicted"), "{faults:?}");
+    assert!(faults[0].starts_with("/t/metadata/new.avro: inconsistent"), "{faults:?}");
     // The same length, but another count.
     let bytes = objects.remove("/t/metadata/both.avro").expect("it was written");
     let list = write_list(2, &[listed("both", &bytes, 3)]);

@@ -119,7 +119,7 @@ async fn what_is_wrong_with_a_hint_is_told() {
     let later = UnixMillis(NOW.0 + 301_000);
     let headers = signed("first", plain, JSON);
     let refused = take(&catalogs, &headers, plain.as_bytes(), later).expect_err("too old");
-    assert!(refused.0 == 401 && refused.1.contains("301 s"), "{refused:?}");
+    assert!(refused.0 == 401 && refused.1.contains("5m1s"), "{refused:?}");
     let headers = signed("first", plain, JSON);
     let refused = take(&Catalogs::default(), &headers, plain.as_bytes(), NOW).expect_err("none");
     assert!(refused.0 == 403 && refused.1.contains("set catalog.hint_secret"), "{refused:?}");

@@ -315,7 +315,7 @@ async fn a_catalog_that_asks_to_be_left_alone_is() {
     let began = clock.now();
     let mut watch = watch(settings(&stub));
     let (of, cause) = watch.trouble().await;
-    assert!(of.is_none() && cause.contains("left alone (429)"), "{cause}");
+    assert!(of.is_none() && cause.contains("throttling requests or unavailable (429)"), "{cause}");
     watch.names(2).await;
     assert!(clock.now().since(began) >= Duration::from_secs(1));
     // Tables in flight are not asked for in the pause either.
