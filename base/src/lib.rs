@@ -1,5 +1,5 @@
-//! Types that every other crate shares: identifiers, ranges, sizes, patterns, secrets, the clock and
-//! the sources of randomness.
+//! Types that every other crate shares: identifiers, ranges, sizes, patterns, secrets, text files, the clock
+//! and the sources of randomness.
 
 mod clock;
 mod entropy;
@@ -8,6 +8,7 @@ mod network;
 mod range;
 mod rng;
 mod secret;
+mod text_file;
 
 pub use clock::{Clock, Monotonic, UnixMillis};
 pub use entropy::random_bytes;
@@ -16,6 +17,7 @@ pub use network::Network;
 pub use range::ByteRange;
 pub use rng::Rng;
 pub use secret::{HIDDEN, Secret};
+pub use text_file::{decode_text, decode_text_lossy, read_secret_text, read_text};
 
 /// A hash map with a fast, fixed hasher: the same order of iteration for the same insertions.
 pub type HashMap<K, V> = hashbrown::HashMap<K, V, foldhash::fast::FixedState>;

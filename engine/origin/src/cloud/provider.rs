@@ -176,7 +176,13 @@ fn credential_source(service: &CloudService, connector: Connector) -> Result<Sou
             let builder = GoogleCloudStorageBuilder::new();
             let (builder, problem) = match service_account_file {
                 Some(path) => {
-                    (builder.with_service_account_path(path.to_string_lossy()), BAD_KEY_FILE)
+                    let key = nilas_base::read_secret_text(path).map_err(|error| match error.kind() {
+                        std::io::ErrorKind::InvalidData => {
+                            "service_account_file is not a JSON key file in UTF-8; save it as UTF-8"
+                        }
+                        _ => BAD_KEY_FILE,
+                    })?;
+                    (builder.with_service_account_key(key), BAD_KEY_FILE)
                 }
                 None => (GoogleCloudStorageBuilder::from_env(), BAD_DEFAULT_CREDENTIALS),
             };

@@ -56,11 +56,7 @@ pub(super) async fn read_text(path: &Path) -> io::Result<String> {
     if !metadata.is_file() && !metadata.is_dir() {
         return Ok(String::new());
     }
-    let bytes = tokio::fs::read(path).await?;
-    if matches!(bytes[..], [0xff, 0xfe, ..] | [0xfe, 0xff, ..]) {
-        return Err(io::Error::other("it is encoded as UTF-16; save it as UTF-8"));
-    }
-    Ok(String::from_utf8_lossy(&bytes).trim_start_matches('\u{feff}').to_owned())
+    nilas_base::decode_text_lossy(&tokio::fs::read(path).await?)
 }
 
 /// Reads a token file. Called for every fetch, because the platform rotates these files.

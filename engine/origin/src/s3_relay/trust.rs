@@ -74,6 +74,6 @@ fn add_file(roots: &mut RootCertStore, path: &Path) -> Result<(), String> {
 
 /// Drops byte order marks, which would hide the certificate that follows.
 fn read_pem(path: &Path) -> Result<String, String> {
-    let bytes = std::fs::read(path).map_err(|error| error.to_string())?;
-    Ok(String::from_utf8_lossy(&bytes).replace('\u{feff}', ""))
+    let text = std::fs::read(path).and_then(|bytes| nilas_base::decode_text_lossy(&bytes));
+    text.map_err(|error| error.to_string())
 }

@@ -19,8 +19,6 @@ use super::status::{CatalogCount, CatalogStatus};
 use super::transport::{Call, Transport};
 use super::trouble::Trouble;
 
-/// Bytes of a file that holds a token.
-const TOKEN_FILE_BYTES_MAX: u64 = 64 << 10;
 /// How long a token is taken for good whose server does not say it.
 const TOKEN_LIFE_ASSUMED: Duration = Duration::from_secs(3600);
 /// How long before its end a token is renewed; of a short one, a quarter of its life.
@@ -170,11 +168,7 @@ fn facts(path: &Path) -> Option<Facts> {
 
 fn read_token(path: &Path) -> Result<Secret, String> {
     let told = |cause: String| format!("the token file {}: {cause}", path.display());
-    let facts = std::fs::metadata(path).map_err(|error| told(error.to_string()))?;
-    if facts.len() > TOKEN_FILE_BYTES_MAX {
-        return Err(told(format!("it is longer than {TOKEN_FILE_BYTES_MAX} bytes")));
-    }
-    let text = std::fs::read_to_string(path).map_err(|error| told(error.to_string()))?;
+    let text = nilas_base::read_secret_text(path).map_err(|error| told(error.to_string()))?;
     match text.trim() {
         "" => Err(told("it is empty".to_owned())),
         token => Ok(Secret::new(token)),

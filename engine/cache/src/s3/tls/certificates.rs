@@ -165,7 +165,12 @@ impl PemFile {
         let mut pem = PemFile { name: format!("tls.{key} {}", path.display()), bytes: Vec::new() };
         let opened = File::open(path);
         match opened.and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut pem.bytes)) {
-            Ok(count) if count as u64 <= FILE_BYTES_MAX => Ok(pem),
+            Ok(count) if count as u64 <= FILE_BYTES_MAX => {
+                match nilas_base::decode_text_lossy(&pem.bytes) {
+                    Ok(text) => Ok(PemFile { bytes: text.into_bytes(), ..pem }),
+                    Err(error) => Err(pem.unusable(error)),
+                }
+            }
             Ok(_) => Err(pem.unusable(format!("it is larger than {} MiB", FILE_BYTES_MAX / MIB))),
             Err(error) => Err(pem.unusable(error)),
         }

@@ -192,3 +192,10 @@ async fn the_sts_endpoint_follows_the_region_and_the_overrides() {
         assert!(scene.requests()[0].starts_with(url), "{:?}", scene.requests());
     }
 }
+
+#[tokio::test]
+async fn setting_names_may_be_in_upper_case() {
+    let scene = scene(None, &[]);
+    scene.write("credentials", "[default]\nAWS_ACCESS_KEY_ID=Mine\nAWS_SECRET_ACCESS_KEY=hush\n");
+    assert_eq!(scene.access_key().await, "Mine");
+}
