@@ -123,6 +123,9 @@ impl Reloader {
         if changed.is_empty() && next.own_credentials() != self.in_force.own_credentials() {
             changed.push("credentials".to_owned());
         }
+        for warning in next.warnings.iter().filter(|it| !self.in_force.warnings.contains(it)) {
+            tracing::warn!("{warning}");
+        }
         self.status.restart_required = pending;
         self.files = wanted.files(&self.inputs);
         self.in_force = next;

@@ -316,13 +316,13 @@ fn what_cannot_work_is_refused_with_its_cure_before_anything_starts() {
     let cases: [(&[&str], &[&str]); 6] = [
         (&["--listen", &held], &[held.as_str(), "in use", "--listen"]),
         (&["--origin.path", "missing"], &["missing does not exist", "origin.path"]),
-        (&["--listen", "0.0.0.0:0"], &["beyond loopback", "NILAS_CREDENTIALS_ACCESS_KEY"]),
+        (&["--listen", "0.0.0.0:0"], &["not a loopback address", "NILAS_CREDENTIALS_ACCESS_KEY"]),
         (&["--cache.data_bytes", "900TiB"], &["come to", "Lower cache.data_bytes"]),
         (
             &["--disk.path=missing", "--cache.data_bytes=32MiB", "--cache.metadata_bytes=32MiB"],
             &["cache device missing does not exist", "mkdir -p missing"],
         ),
-        (&["--rong", "epoll"], &["no flag --rong", "did you mean --ring?"]),
+        (&["--rong", "epoll"], &["unknown flag --rong", "did you mean --ring?"]),
     ];
     for (arguments, parts) in cases {
         let (code, told, errors) = run(directory.path(), &[&free, arguments].concat());

@@ -59,7 +59,7 @@ def test_only_release_builds_depend_on_git(tmp_path):
 @pytest.mark.parametrize(("key", "remedy"), [("listen", "[[credentials]]"), ("admin", "server.admin_token")])
 def test_no_port_opens_beyond_loopback_without_authentication(tmp_path, address, key, remedy):
     status, text = run([f"--server.{key}", address], cwd=tmp_path)
-    assert status == 1 and "beyond loopback" in text and remedy in text
+    assert status == 1 and "not a loopback address" in text and remedy in text
 
 
 def test_the_catalog_proxy_may_not_send_plain_http_to_the_tls_port():

@@ -2,12 +2,12 @@
 //! of keys. It opens no connection; `doctor` does. Secrets are never printed.
 
 use clap::{Args, Subcommand, ValueHint};
-use nilas_engine::config::{self, Config, Inputs, KEYS, Key, Order, SettingId};
+use nilas_engine::config::{self, Config, Inputs, Key, Order, SettingId};
 use serde_json::{Value, json};
 
 use crate::cli::examples;
 use crate::exit::{Exit, Failure, Report};
-use crate::output::{Style, escape, json_text, wrap};
+use crate::output::{self, Style, escape, json_text, wrap};
 
 /// The layers of a configuration, as `nilas-server` takes them.
 #[derive(Args)]
@@ -86,9 +86,17 @@ impl ConfigCommand {
 
 fn check(source: &ConfigSource, show: bool, json: bool) -> Report {
     let loaded = source.load();
+    let warnings: Vec<String> =
+        loaded.iter().flat_map(|it| &it.warnings).map(ToString::to_string).collect();
+    if !json {
+        warnings.iter().for_each(|warning| output::warn(&format!("warning: {}", escape(warning))));
+    }
     let text = match &loaded {
         Ok(config) if json => {
-            json_text(&json!({"valid": true, "errors": [], "settings": config.effective_json()}))
+            let settings = config.effective_json();
+            json_text(
+                &json!({"valid": true, "errors": [], "warnings": warnings, "settings": settings}),
+            )
         }
         Ok(config) if show => config.effective_text().trim_end().to_owned(),
         Ok(_) => format!("{}: {}", Style::Green.paint("ok"), source.valid_text()),
@@ -136,8 +144,7 @@ fn find(name: Option<&str>) -> Result<Vec<SettingId>, Failure> {
     if !found.is_empty() {
         return Ok(found);
     }
-    let known: Vec<String> = KEYS.iter().map(Key::dotted).collect();
-    let hint = match config::nearest(name, known.iter().map(String::as_str)) {
+    let hint = match config::nearest_setting(name) {
         Some(nearest) => format!("did you mean {nearest}?"),
         None => format!("the sections are {}", config::sections().join(", ")),
     };

@@ -12,7 +12,9 @@ mod tests;
 
 use std::path::{Path, PathBuf};
 
-use nilas_engine::config::{ClientCredential, exposure, read_credentials_file};
+use nilas_engine::config::{
+    ClientCredential, credentials_file_warnings, exposure, read_credentials_file,
+};
 use nilas_engine::startup::generate_credential;
 
 use document::Document;
@@ -95,6 +97,7 @@ impl CredentialsFile {
     pub fn list(&self) -> Result<Changed<Vec<Listed>>, String> {
         let text = place::read(&self.path)?.ok_or_else(|| self.missing())?;
         let mut warnings: Vec<String> = exposure(&self.path).into_iter().collect();
+        warnings.extend(credentials_file_warnings(&self.path).iter().map(ToString::to_string));
         if let Err(errors) = read_credentials_file(&self.path) {
             warnings.push(format!("a node could not use this file as it stands:\n{errors}"));
         }
@@ -144,6 +147,7 @@ impl CredentialsFile {
         })?;
         let mut warnings: Vec<String> = draft.take_place()?.into_iter().collect();
         warnings.extend(exposure(&self.path));
+        warnings.extend(credentials_file_warnings(&self.path).iter().map(ToString::to_string));
         Ok(warnings)
     }
 }

@@ -51,7 +51,7 @@ impl Service<'_> {
         };
         let region = self.text("region").expect("it was filled in");
         let host = variant.host(region).ok_or_else(|| ConfigError::Conflict {
-            problem: format!("{} is not a region of AWS", self.describe("region")),
+            problem: format!("{} is not an AWS region", self.describe("region")),
             cure: format!(
                 "name one, such as \"eu-central-1\", or set {} for another store",
                 self.id("endpoint").dotted()

@@ -28,7 +28,7 @@ pub(super) fn read_all(
     let least = origins * BUFFER_BYTES_PER_ORIGIN_MIN;
     if buffer_bytes < least {
         errors.push(ConfigError::Conflict {
-            problem: format!("limits.buffer_bytes is too little for {origins} origins"),
+            problem: format!("limits.buffer_bytes is too small for {origins} origins"),
             cure: format!("raise it to {} or more", size_text(least)),
         });
     }

@@ -40,7 +40,10 @@ pub(super) fn config(settings: Settings, inputs: &Inputs) -> Result<Config, Conf
     let reader = Reader::new(&settings);
     let auth = auth(&reader);
     let mut credentials = credential::read_all(&settings, inputs, &mut errors);
-    let of_file = credential::of_file(auth.credentials_file.as_deref(), &credentials, &mut errors);
+    let mut warnings = validate::values(&settings, &mut errors);
+    let path = auth.credentials_file.as_deref();
+    let of_file = credential::of_file(path, &credentials, &mut errors, &mut warnings);
+    warnings.extend(warm::disabled(&settings));
     let credentials_of_file = of_file.len();
     credentials.extend(of_file);
     let catalogs = catalog::read_all(&settings, &mut errors);
@@ -77,6 +80,7 @@ pub(super) fn config(settings: Settings, inputs: &Inputs) -> Result<Config, Conf
         telemetry: telemetry(&reader),
         log: log(&reader),
         settings,
+        warnings,
     })
 }
 

@@ -37,8 +37,9 @@ pub(super) fn read_all(settings: &Settings, errors: &mut Vec<ConfigError>) -> Ve
         let item = Item { settings, section: CATALOGS, number };
         match item.catalog() {
             Ok(next) if catalogs.iter().any(|one| one.name == next.name) => {
-                let problem = format!("the name {:?}, which an earlier item has too", next.name);
-                errors.push(item.wrong(&problem, "give each catalog a name of its own"));
+                let problem =
+                    format!("the name {:?}, which an earlier entry already uses", next.name);
+                errors.push(item.wrong(&problem, "give each catalog a different name"));
             }
             Ok(catalog) => catalogs.push(catalog),
             Err(error) => errors.push(error),
@@ -88,11 +89,13 @@ impl Item<'_> {
         match self.text("name") {
             Some(name) if is_plain(&name) => Ok(name),
             Some(_) => {
-                let problem = "a name that is more than letters, digits, - and _";
-                let cure = format!("keep to these, and to {NAME_CHARACTERS_MAX} of them");
+                let problem = "an invalid name";
+                let cure = format!("use at most {NAME_CHARACTERS_MAX} letters, digits, - and _");
                 Err(self.wrong(problem, &cure))
             }
-            None => Err(self.wrong("no name", "set one: pages, metrics and hints use it")),
+            None => {
+                Err(self.wrong("no name", "set one; table names, metrics and commit hints use it"))
+            }
         }
     }
 
@@ -135,7 +138,7 @@ impl Item<'_> {
             (None, Some(path)) => Ok(ProofSource::TokenFile(path)),
             (None, None) => Err(self.wrong(
                 "auth = \"token\", but no token",
-                "set token or token_file, or take auth out",
+                "set token or token_file, or remove auth",
             )),
         }
     }
@@ -167,7 +170,7 @@ impl Item<'_> {
             },
             (None, None) if session_token.is_none() => CredentialSource::Default { profile },
             _ => {
-                let problem = "some of access_key, secret_key and session_token";
+                let problem = "an incomplete set of AWS keys";
                 return Err(self.wrong(problem, "set access_key and secret_key, or none of them"));
             }
         };

@@ -7,16 +7,14 @@ use std::sync::Arc;
 use nilas_base::Secret;
 use nilas_origin::SigningKey;
 
-use super::error::ConfigError;
+use super::error::{ConfigError, ConfigWarning};
 use super::key::{CREDENTIALS, KeyIndex};
 use super::kind::Value;
 use super::setting::{Setting, SettingId, Settings};
-use super::{ClientCredential, Inputs, LimitNumbers, Mode, Scope};
+use super::{ClientCredential, Inputs, LimitNumbers, Mode, Scope, placeholder};
 
 /// Characters of an access key.
 const ACCESS_KEY_CHARACTERS_MAX: usize = 128;
-/// Bytes of a file that holds a secret key.
-const SECRET_FILE_BYTES_MAX: u64 = 64 * 1024;
 /// The keys that give a secret key, of which an item has one.
 const SECRET_KEYS: [&str; 3] = ["secret_key", "secret_key_file", "secret_key_env"];
 
@@ -57,9 +55,10 @@ pub(super) fn of_file(
     path: Option<&Path>,
     configured: &[ClientCredential],
     errors: &mut Vec<ConfigError>,
+    warnings: &mut Vec<ConfigWarning>,
 ) -> Vec<ClientCredential> {
     let Some(path) = path else { return Vec::new() };
-    let found = match super::read_credentials_file(path) {
+    let found = match super::credential_file::read(path, warnings) {
         Ok(found) => found,
         Err(wrong) => {
             errors.extend(wrong.0);
@@ -68,9 +67,11 @@ pub(super) fn of_file(
     };
     for (item, one) in found.iter().enumerate() {
         if configured.iter().any(|other| other.access_key == one.access_key) {
-            let problem =
-                format!("the access_key {:?}, which the configuration has too", one.access_key);
-            let cure = format!("take it out of one of them; the file is {}", path.display());
+            let problem = format!(
+                "the access_key {:?}, which the main configuration also uses",
+                one.access_key
+            );
+            let cure = format!("remove it from the configuration or from {}", path.display());
             errors.push(incomplete(item, &problem, &cure));
         }
     }
@@ -86,7 +87,7 @@ fn read_one(
     let access_key = match setting("access_key").map(|setting| (setting, &setting.value)) {
         Some((_, Value::Text(text))) if is_access_key(text) => text.clone(),
         Some((found, _)) => return Err(malformed_access_key(item, found)),
-        None => return Err(incomplete(item, "no access_key", "set one, or remove the item")),
+        None => return Err(incomplete(item, "no access_key", "set one, or remove the entry")),
     };
     let given: Vec<(&str, &Setting)> =
         SECRET_KEYS.iter().filter_map(|name| Some((*name, setting(name)?))).collect();
@@ -185,9 +186,12 @@ fn resolve(id: SettingId, setting: &Setting, inputs: &Inputs) -> Result<Secret, 
         other => unreachable!("a secret key is a secret, a path or a name, not {other:?}"),
     };
     match text {
+        Ok(text) if placeholder::is_placeholder(&text) => {
+            return Err(placeholder::refusal(id, &setting.source));
+        }
         Ok(text) if !text.is_empty() => Ok(Secret::new(text)),
         Ok(_) => Err((format!("an empty {}", holder(&setting.value)), "a secret key in it")),
-        Err(found) => Err((found, "one that holds the secret key and can be read")),
+        Err(found) => Err((found, "a readable file or a variable that contains the secret key")),
     }
     .map_err(|(found, expected)| ConfigError::Value {
         place,
@@ -201,13 +205,8 @@ fn holder(value: &Value) -> &'static str {
 }
 
 pub(super) fn read_file(path: &Path) -> Result<String, String> {
-    let unreadable = |cause: String| format!("the file {}: {cause}", path.display());
-    let facts = std::fs::metadata(path).map_err(|error| unreadable(error.to_string()))?;
-    if facts.len() > SECRET_FILE_BYTES_MAX {
-        return Err(unreadable(format!("it is longer than {SECRET_FILE_BYTES_MAX} bytes")));
-    }
-    let text = std::fs::read_to_string(path).map_err(|error| unreadable(error.to_string()))?;
-    Ok(text.trim_ascii_end().to_owned())
+    nilas_base::read_secret_text(path)
+        .map_err(|error| format!("the file {}: {error}", path.display()))
 }
 
 fn read_variable(name: &str, inputs: &Inputs) -> Result<String, String> {
@@ -218,9 +217,9 @@ fn read_variable(name: &str, inputs: &Inputs) -> Result<String, String> {
 fn malformed_access_key(item: usize, found: &Setting) -> ConfigError {
     ConfigError::Value {
         place: found.source.place(id(item, "access_key")),
-        found: "something else".to_owned(),
+        found: "an invalid access key".to_owned(),
         expected: format!(
-            "at most {ACCESS_KEY_CHARACTERS_MAX} visible ASCII characters without / and comma"
+            "at most {ACCESS_KEY_CHARACTERS_MAX} printable ASCII characters without spaces, slashes or commas"
         ),
     }
 }
@@ -233,6 +232,6 @@ fn incomplete(item: usize, problem: &str, cure: &str) -> ConfigError {
 }
 
 fn twice(item: usize, access_key: &str) -> ConfigError {
-    let problem = format!("the access_key {access_key:?}, which an earlier item has too");
-    incomplete(item, &problem, "give each item a key of its own")
+    let problem = format!("the access_key {access_key:?}, which an earlier entry already uses");
+    incomplete(item, &problem, "give each entry a different access key")
 }

@@ -4,21 +4,41 @@
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-use super::error::{ConfigError, ConfigErrors};
+use super::error::{ConfigError, ConfigErrors, ConfigWarning};
 use super::key::CREDENTIALS;
 use super::{ClientCredential, Inputs, credential, file};
 
 /// Every credential of the file, in order. What is wrong in it is told all at once, without a word
 /// of what stands in it.
 pub fn read_credentials_file(path: &Path) -> Result<Vec<ClientCredential>, ConfigErrors> {
+    read(path, &mut Vec::new())
+}
+
+/// The settings of a credentials file that do not do what they appear to.
+pub fn credentials_file_warnings(path: &Path) -> Vec<ConfigWarning> {
+    let mut warnings = Vec::new();
+    // `read_credentials_file` reports the errors.
+    let _ = read(path, &mut warnings);
+    warnings
+}
+
+pub(super) fn read(
+    path: &Path,
+    warnings: &mut Vec<ConfigWarning>,
+) -> Result<Vec<ClientCredential>, ConfigErrors> {
     let mut errors = Vec::new();
     let mut settings = file::read(path, &mut errors);
     super::value_file::resolve(&mut settings, &mut errors);
+    super::pattern::normalise(&mut settings);
+    warnings.extend(super::validate::values(&settings, &mut errors));
     for (id, setting) in settings.iter() {
         if id.key.key().section != CREDENTIALS {
             errors.push(ConfigError::Conflict {
-                problem: format!("{} stands in a file of credentials", setting.source.place(*id)),
-                cure: format!("keep nothing but [[{CREDENTIALS}]] there"),
+                problem: format!(
+                    "{} is not allowed in a credentials file",
+                    setting.source.place(*id)
+                ),
+                cure: format!("keep only [[{CREDENTIALS}]] there"),
             });
         }
     }
@@ -67,7 +87,7 @@ mod tests {
     fn anything_else_in_it_is_refused_without_its_text() {
         let error = read("[origin]\nsecret_key = \"geheim\"\n").expect_err("not a credential");
         assert!(error.contains("credentials.toml:2"), "{error}");
-        assert!(error.contains("nothing but [[credentials]]"), "{error}");
+        assert!(error.contains("only [[credentials]]"), "{error}");
         assert!(!error.contains("geheim"), "{error}");
         let error = read("[[credentials]]\naccess_key = \"a\"\n").expect_err("half a credential");
         assert!(error.contains("no secret key"), "{error}");

@@ -3,9 +3,9 @@
 //! Kubernetes sets by itself in the pods beside a service named `nilas`.
 
 use super::error::ConfigError;
-use super::key::{Key, KeyIndex, LISTED_SECTIONS};
+use super::key::{Key, KeyIndex, LISTED_SECTIONS, sections};
 use super::setting::{SettingId, Settings, Source, parse_item};
-use super::suggest::nearest;
+use super::suggest::{nearest, nearest_setting};
 use super::table::KEYS;
 
 /// Variables of the node begin with this.
@@ -68,10 +68,23 @@ fn is_service_link(name: &str, value: &str) -> bool {
         || is_port_of("_UDP")
 }
 
+/// The variable that `name` probably means, if it starts with a known section.
+fn nearest_in_section(name: &str) -> Option<String> {
+    let name = name.strip_prefix(PREFIX)?.to_ascii_lowercase();
+    let dotted = sections().into_iter().find_map(|section| {
+        let rest = name.strip_prefix(section)?.strip_prefix('_')?;
+        Some(match rest.split_once('_').filter(|(item, _)| parse_item(item).is_some()) {
+            Some((item, key)) => format!("{section}.{item}.{key}"),
+            None => format!("{section}.{rest}"),
+        })
+    })?;
+    Some(format!("{PREFIX}{}", nearest_setting(&dotted)?.replace('.', "_").to_ascii_uppercase()))
+}
+
 fn unknown(name: &str) -> ConfigError {
     let known: Vec<String> = KEYS.iter().map(Key::variable).collect();
     let candidates = known.iter().map(String::as_str).chain([FILE_VARIABLE]);
-    let hint = match nearest(name, candidates) {
+    let hint = match nearest_in_section(name).as_deref().or_else(|| nearest(name, candidates)) {
         Some(variable) => format!("did you mean {variable}?"),
         None => "nilas-server --help lists them".to_owned(),
     };

@@ -18,7 +18,7 @@ pub enum ConfigError {
         expected: String,
     },
     /// A name that no key has.
-    #[error("{place}: there is no {what} {name}; {hint}")]
+    #[error("{place}: unknown {what} {name}; {hint}")]
     Unknown {
         /// Where it stands.
         place: String,
@@ -30,7 +30,7 @@ pub enum ConfigError {
         hint: String,
     },
     /// The file cannot be read.
-    #[error("{}: {cause}; give another file with --config or NILAS_CONFIG", .path.display())]
+    #[error("{}: {cause}; correct the file, or name another with --config or NILAS_CONFIG", .path.display())]
     Unreadable {
         /// The file.
         path: PathBuf,
@@ -38,7 +38,7 @@ pub enum ConfigError {
         cause: String,
     },
     /// The file is not TOML.
-    #[error("{place}: this is not TOML: {cause}")]
+    #[error("{place}: invalid TOML: {cause}")]
     Syntax {
         /// File, line and column.
         place: String,
@@ -53,6 +53,21 @@ pub enum ConfigError {
         /// What to change.
         cure: String,
     },
+}
+
+/// A setting that is accepted, but does not do what it appears to.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ConfigWarning {
+    /// Where it was set, and what is wrong with it.
+    pub problem: String,
+    /// What to change.
+    pub cure: String,
+}
+
+impl fmt::Display for ConfigWarning {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "{}; {}", self.problem, self.cure)
+    }
 }
 
 /// Everything that was found to be wrong; at least one thing.

@@ -9,7 +9,7 @@ use toml::de::{DeTable, DeValue};
 use super::error::ConfigError;
 use super::key::{ITEMS_MAX, KeyIndex, is_listed, sections};
 use super::setting::{SettingId, Settings, Source};
-use super::suggest::nearest;
+use super::suggest::{nearest, nearest_setting};
 use super::table::KEYS;
 
 /// Bytes of a configuration file.
@@ -20,18 +20,11 @@ type Entry<'t, 's> = (&'t str, usize, &'t Spanned<DeValue<'s>>);
 
 /// Reads the file at `path`.
 pub(super) fn read(path: &Path, errors: &mut Vec<ConfigError>) -> Settings {
-    let unreadable = |cause: String| ConfigError::Unreadable { path: path.to_owned(), cause };
-    let text = match std::fs::metadata(path) {
-        Ok(facts) if facts.len() > FILE_BYTES_MAX => {
-            Err(unreadable(format!("it is longer than {FILE_BYTES_MAX} bytes")))
-        }
-        Ok(_) => std::fs::read_to_string(path).map_err(|error| unreadable(error.to_string())),
-        Err(error) => Err(unreadable(error.to_string())),
-    };
-    match text {
+    match nilas_base::read_text(path, FILE_BYTES_MAX) {
         Ok(text) => parse(path, &text, errors),
         Err(error) => {
-            errors.push(error);
+            errors
+                .push(ConfigError::Unreadable { path: path.to_owned(), cause: error.to_string() });
             Settings::default()
         }
     }
@@ -39,12 +32,26 @@ pub(super) fn read(path: &Path, errors: &mut Vec<ConfigError>) -> Settings {
 
 /// Reads `text` as the content of the file at `path`.
 pub(super) fn parse(path: &Path, text: &str, errors: &mut Vec<ConfigError>) -> Settings {
+    let text = &with_lower_case_booleans(text);
     let mut reader = Reader { path, text, errors, settings: Settings::default() };
     match DeTable::parse(text) {
         Ok(table) => reader.sections(table.get_ref()),
         Err(error) => reader.syntax(&error),
     }
     reader.settings
+}
+
+/// TOML refuses `True` and `FALSE`. Only words that the parser stumbles over are changed, so strings stay as they are.
+fn with_lower_case_booleans(text: &str) -> String {
+    let mut repaired = text.to_owned();
+    for span in DeTable::parse_recoverable(text).1.iter().filter_map(toml::de::Error::span) {
+        if let Some(word) = repaired.get_mut(span)
+            && ["true", "false"].iter().any(|boolean| word.eq_ignore_ascii_case(boolean))
+        {
+            word.make_ascii_lowercase();
+        }
+    }
+    repaired
 }
 
 struct Reader<'a> {
@@ -111,20 +118,25 @@ impl Reader<'_> {
         // What is missing at the end of a line is told of that line, not of the next.
         let start = self.text.as_bytes()[..start].trim_ascii_end().len();
         // Only the parser's first sentence: the rest may quote the text.
-        let cause = error.message().lines().next().unwrap_or("malformed").to_owned();
+        let mut cause = error.message().lines().next().unwrap_or("malformed").to_owned();
+        let line = self.text.lines().nth(self.line(start) - 1).unwrap_or_default();
+        if line.contains(['“', '”', '„', '‘', '’', '\u{a0}', '\u{200b}']) {
+            cause +=
+                "; the line has typographic quotes or special spaces, so retype it in plain text";
+        }
         self.errors.push(ConfigError::Syntax { place: self.place(start), cause });
     }
 
     fn wrong_section(&mut self, name: &str, start: usize) {
         let expected = if is_listed(name) {
-            format!("items, each begun by a line [[{name}]], {ITEMS_MAX} at most")
+            format!("up to {ITEMS_MAX} entries, each with the header [[{name}]]")
         } else {
-            format!("a section, begun by a line [{name}]")
+            format!("a section with the header [{name}]")
         };
         let place = format!("{}: {name}", self.place(start));
         self.errors.push(ConfigError::Value {
             place,
-            found: "something else".to_owned(),
+            found: "another kind of value".to_owned(),
             expected,
         });
     }
@@ -135,7 +147,7 @@ impl Reader<'_> {
             Some(key) => format!("did you mean {name} under [{}]?", key.section),
             None => match nearest(name, sections()) {
                 Some(section) => format!("did you mean [{section}]?"),
-                None => format!("there are {}", sections().join(", ")),
+                None => format!("the sections are {}", sections().join(", ")),
             },
         };
         self.unknown("section", name, start, hint);
@@ -143,12 +155,9 @@ impl Reader<'_> {
 
     fn unknown_key(&mut self, section: &str, name: &str, start: usize) {
         let full = format!("{section}.{name}");
-        let dotted: Vec<String> = KEYS.iter().map(super::key::Key::dotted).collect();
-        let elsewhere = KEYS.iter().find(|key| key.name == name);
-        let hint = match (elsewhere, nearest(&full, dotted.iter().map(String::as_str))) {
-            (Some(key), _) => format!("did you mean {}?", key.dotted()),
-            (None, Some(known)) => format!("did you mean {known}?"),
-            (None, None) => {
+        let hint = match nearest_setting(&full) {
+            Some(known) => format!("did you mean {known}?"),
+            None => {
                 let names = KEYS.iter().filter(|key| key.section == section).map(|key| key.name);
                 format!("[{section}] has {}", names.collect::<Vec<_>>().join(", "))
             }

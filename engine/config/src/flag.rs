@@ -2,13 +2,13 @@
 //! the flags that say what to do. An argument that is no flag is not repeated in an error: it may
 //! be the value of a secret that slipped from its flag.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use super::error::ConfigError;
 use super::key::{Key, KeyIndex};
 use super::kind::Value;
 use super::setting::{SettingId, Settings, Source};
-use super::suggest::nearest;
+use super::suggest::{nearest, nearest_setting};
 use super::table::KEYS;
 
 /// What is to be done.
@@ -53,6 +53,7 @@ pub(super) struct CommandLine {
 /// Reads `arguments`, the program's name not among them.
 pub(super) fn parse(arguments: &[String], errors: &mut Vec<ConfigError>) -> CommandLine {
     let mut line = CommandLine::default();
+    let mut positional = Vec::new();
     let mut rest = arguments.iter().enumerate().peekable();
     while let Some((index, argument)) = rest.next() {
         if let Some((_, task)) = TASKS.iter().find(|(flag, _)| flag == argument) {
@@ -60,7 +61,10 @@ pub(super) fn parse(arguments: &[String], errors: &mut Vec<ConfigError>) -> Comm
             continue;
         }
         if !argument.starts_with("--") {
-            errors.push(not_a_flag(index + 1));
+            match is_file_name(argument) {
+                true => positional.push(PathBuf::from(argument)),
+                false => errors.push(not_a_flag(index + 1)),
+            }
             continue;
         }
         let (flag, value) = match argument.split_once('=') {
@@ -80,7 +84,26 @@ pub(super) fn parse(arguments: &[String], errors: &mut Vec<ConfigError>) -> Comm
             None => errors.push(without_value(flag)),
         }
     }
+    for path in positional {
+        if let Some(other) = line.file.replace(path.clone()) {
+            errors.push(ConfigError::Conflict {
+                problem: format!(
+                    "two configuration files are given: {} and {}",
+                    other.display(),
+                    path.display()
+                ),
+                cure: "give only one".to_owned(),
+            });
+        }
+    }
     line
+}
+
+/// Any other argument may be a secret that lost its flag, and must not appear in an error as a missing file.
+fn is_file_name(argument: &str) -> bool {
+    let path = Path::new(argument);
+    path.extension().is_some_and(|it| it.eq_ignore_ascii_case("toml"))
+        || (path.exists() && !path.is_dir())
 }
 
 /// What a flag with a value sets.
@@ -126,8 +149,8 @@ impl CommandLine {
 fn not_a_flag(position: usize) -> ConfigError {
     ConfigError::Value {
         place: format!("argument {position}"),
-        found: "something that is no flag (not repeated here)".to_owned(),
-        expected: "a flag such as --listen, followed by its value".to_owned(),
+        found: "an unexpected argument (hidden in case it is a secret)".to_owned(),
+        expected: "a configuration file, or a flag such as --listen with its value".to_owned(),
     }
 }
 
@@ -145,7 +168,11 @@ fn unknown(flag: &str) -> ConfigError {
     let mut known: Vec<String> = dotted.chain(short).map(|name| format!("--{name}")).collect();
     known.extend(TASKS.iter().map(|(flag, _)| (*flag).to_owned()));
     known.push(FILE_FLAG.to_owned());
-    let hint = match nearest(flag, known.iter().map(String::as_str)) {
+    let setting =
+        flag.strip_prefix("--").filter(|name| name.contains('.')).and_then(nearest_setting);
+    let setting = setting.map(|name| format!("--{name}"));
+    let hint = match setting.as_deref().or_else(|| nearest(flag, known.iter().map(String::as_str)))
+    {
         Some(known) => format!("did you mean {known}?"),
         None => "nilas-server --help lists them".to_owned(),
     };

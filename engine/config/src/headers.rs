@@ -40,7 +40,7 @@ fn text<'a>(value: &'a DeValue<'_>) -> Result<&'a str, String> {
 /// Reads a file with one header on each line. Blank lines and comments are skipped; an error names its line.
 pub(super) fn parse_lines(file: &str) -> Result<RequestHeaders, String> {
     let mut headers = RequestHeaders::default();
-    for (number, line) in (1..).zip(file.trim_start_matches('\u{feff}').lines().map(str::trim)) {
+    for (number, line) in (1..).zip(file.lines().map(str::trim)) {
         if !line.is_empty() && !line.starts_with('#') {
             headers.add_encoded(line).map_err(|found| format!("{found} on line {number}"))?;
         }

@@ -13,27 +13,30 @@ const MEANING_COLUMN: usize = 6;
 const LINE_CHARACTERS_MAX: usize = 96;
 
 const USAGE: &str = "\
-nilas-server: an S3 cache node that stands before an object store.
+nilas-server: an S3 cache in front of an object store.
 
-Usage: nilas-server [--config FILE] [--section.key VALUE]...
+Usage: nilas-server [FILE] [--section.key VALUE]...
 
 Without arguments it serves a local directory, nilas-data, on loopback with generated credentials.
-A flag wins over the environment, which wins over the file, which wins over the default.
-Sizes and durations have units: 64KiB, 2GiB, 1GB; 30ms, 5s, 15m. Lists are separated by commas.
+Flags override environment variables, which override the file, which overrides the defaults.
+Sizes and durations have units: 64KiB, 1.5Gi, 10GB; 30ms, 1.5s, 1h30m. Separate lists with commas.
 
-      --config FILE      the TOML file [NILAS_CONFIG]
-      --check            check configuration, machine and origin, print what was found, and end
-      --validate         check only the configuration; works beside a running node
-      --help             this text
-      --reference        every key, as a page in Markdown
-      --version          the version
+      --config FILE      the TOML configuration file; the same as FILE [NILAS_CONFIG]
+      --check            check the configuration, machine, origins and catalogs, then exit
+      --validate         check only the configuration; works while a node is running
+      --help             print this help
+      --reference        print all settings as Markdown
+      --version          print the version
 ";
 
 const NOTES: &str = "
-Keys of [[credentials]] and [[catalog]] mean the first item; --credentials.1.access_key and
-NILAS_CREDENTIALS_1_ACCESS_KEY mean the second. Flags are visible to every user of the machine:
-give secrets by file or environment.
+For a repeated section such as [[credentials]], these names set the first entry;
+--credentials.1.access_key and NILAS_CREDENTIALS_1_ACCESS_KEY set the second. Every user of the
+machine can see flags, so pass secrets in files or environment variables.
 ";
+
+/// The start of the reference page.
+const INTRODUCTION: &str = include_str!("reference.md.in");
 
 /// The text of `--help`.
 pub fn help_text() -> String {
@@ -103,16 +106,7 @@ pub fn wrapped(text: &str, characters_max: usize) -> Vec<String> {
 
 /// The reference page: a table of keys for each section.
 pub fn reference_markdown() -> String {
-    let mut page = String::from(
-        "# Configuration\n\nWritten by `nilas-server --reference`; a test holds it against the \
-         table of keys.\n\nOne TOML file, named by `--config` or `NILAS_CONFIG`. `section.key` is \
-         set by the flag `--section.key` and by the variable `NILAS_SECTION_KEY`; a flag wins over \
-         the environment, which wins over the file, which wins over the default. Keys of \
-         `[[credentials]]` and `[[catalog]]` mean the first item there; \
-         `--credentials.1.access_key` and `NILAS_CREDENTIALS_1_ACCESS_KEY` mean the second. In flags and variables, lists are \
-         separated by commas. An unknown key is refused. Keys marked **Reloadable** \
-         [change without a restart](DEPLOYMENT.md#reload).\n",
-    );
+    let mut page = INTRODUCTION.to_owned();
     for section in sections() {
         let brackets = brackets(section);
         let _ = writeln!(page, "\n## `{}{section}{}`\n", brackets.0, brackets.1);

@@ -10,8 +10,10 @@ use nilas_shards::UNIX_PATH_BYTES_MAX;
 use nilas_tables::catalog::RequestHeaders;
 use toml::de::DeValue;
 
-use super::headers;
-use super::unit::{duration_text, parse_duration, parse_size, size_text};
+use super::unit::{
+    duration_readings, duration_text, parse_duration, parse_size, size_readings, size_text,
+};
+use super::{headers, list};
 
 /// Characters of a wrong value that an error repeats.
 const FOUND_CHARACTERS_MAX: usize = 80;
@@ -133,66 +135,94 @@ pub(super) struct Mismatch {
 }
 
 impl Kind {
-    /// The value that `text` writes in a variable or a flag. Lists are separated by commas.
+    /// Parses the value of a variable or a flag.
     pub(super) fn parse_text(&self, text: &str) -> Result<Value, Mismatch> {
-        let value = match self {
-            Kind::Domains | Kind::Globs | Kind::Prefixes | Kind::Columns | Kind::Networks => {
-                let items = text.split(',').map(str::trim).filter(|item| !item.is_empty());
-                return self.parse_items(items);
+        match self {
+            Kind::Headers => self.headers(headers::parse_text(text)),
+            _ if self.is_list() => self.parse_items(&self.split(text)),
+            _ => {
+                let parsed = self.checked(self.parse_word(text), || quoted(text));
+                parsed.map_err(|mismatch| self.ambiguity(text).unwrap_or(mismatch))
             }
-            Kind::Headers => return self.headers(headers::parse_text(text)),
-            Kind::Boolean => text.parse().ok().map(Value::Boolean),
-            Kind::Count { .. } => text.parse().ok().map(Value::Count),
-            Kind::CountOrAuto { .. } if text == "auto" => Some(Value::Auto),
-            Kind::CountOrAuto { .. } => text.parse().ok().map(Value::Count),
-            _ => self.parse_word(text),
-        };
-        self.checked(value, || quoted(text))
+        }
     }
 
-    /// The value that stands in a TOML file.
+    /// Parses a value of a TOML file. A string is read like a variable.
     pub(super) fn parse_toml(&self, value: &DeValue<'_>) -> Result<Value, Mismatch> {
-        let parsed = match (self, value) {
-            (Kind::Headers, _) => return self.headers(headers::parse_toml(value)),
-            (Kind::Boolean, DeValue::Boolean(boolean)) => Some(Value::Boolean(*boolean)),
-            (Kind::Count { .. } | Kind::CountOrAuto { .. }, DeValue::Integer(number)) => {
-                u64::from_str_radix(number.as_str(), number.radix()).ok().map(Value::Count)
+        let number = match value {
+            DeValue::Integer(number) => {
+                u64::from_str_radix(number.as_str(), number.radix()).ok().map(|it| it.to_string())
             }
-            (Kind::Decimal { .. }, DeValue::Float(number)) => self.parse_word(number.as_str()),
-            (Kind::Decimal { .. }, DeValue::Integer(number)) if number.radix() == 10 => {
-                self.parse_word(number.as_str())
-            }
-            (Kind::CountOrAuto { .. }, DeValue::String(text)) if text == "auto" => {
-                Some(Value::Auto)
-            }
-            (
-                Kind::Domains | Kind::Globs | Kind::Prefixes | Kind::Columns | Kind::Networks,
-                DeValue::Array(items),
-            ) => {
-                let texts: Option<Vec<&str>> =
-                    items.iter().map(|item| item.get_ref().as_str()).collect();
-                match texts {
-                    Some(texts) => return self.parse_items(texts.into_iter()),
-                    None => None,
-                }
-            }
-            (_, DeValue::String(text)) => self.parse_word(text),
+            DeValue::Float(number) => Some(number.as_str().to_owned()),
             _ => None,
         };
+        let parsed = match (self, value) {
+            (Kind::Headers, _) => return self.headers(headers::parse_toml(value)),
+            // An empty list can mean all, so it must be written as one.
+            (_, DeValue::String(text)) if self.is_list() && self.split(text).is_empty() => None,
+            (Kind::Prefixes, DeValue::String(text)) if text.contains(',') => {
+                let found = format!("{}, which could be one prefix or several", quoted(text));
+                return Err(Mismatch { found, expected: "a list in brackets".to_owned() });
+            }
+            (_, DeValue::String(text)) => return self.parse_text(text),
+            (_, DeValue::Array(_)) if self.is_list() => match list::strings(value) {
+                Some(items) => return self.parse_items(&items),
+                None => None,
+            },
+            (Kind::Boolean, DeValue::Boolean(boolean)) => Some(Value::Boolean(*boolean)),
+            (Kind::Text | Kind::Secret | Kind::Path | Kind::UnixPath, _) => None,
+            _ => number.as_deref().and_then(|number| self.parse_word(number)),
+        };
         self.checked(parsed, || toml_found(value))
+            .map_err(|mismatch| number.and_then(|it| self.ambiguity(&it)).unwrap_or(mismatch))
     }
 
-    /// Kinds that are written the same in TOML strings, variables and flags.
+    fn is_list(&self) -> bool {
+        matches!(
+            self,
+            Kind::Domains | Kind::Globs | Kind::Prefixes | Kind::Columns | Kind::Networks
+        )
+    }
+
+    /// The items of a list that is written as one string.
+    fn split(&self, text: &str) -> Vec<String> {
+        match (self, list::bracketed(text)) {
+            // `pattern` decides for each setting whether to unpack it.
+            (Kind::Globs, Some(_)) => vec![text.trim().to_owned()],
+            // No prefixes would grant every key; `pattern` warns about this one.
+            (Kind::Prefixes, Some(items)) if items.is_empty() => vec!["[]".to_owned()],
+            (_, items) => items.unwrap_or_else(|| list::split(text)),
+        }
+    }
+
+    fn ambiguity(&self, text: &str) -> Option<Mismatch> {
+        let readings = match self {
+            Kind::Size { .. } | Kind::PowerOfTwoSize { .. } => size_readings(text)?,
+            Kind::Duration { .. } => duration_readings(text)?,
+            _ => return None,
+        };
+        let found = format!("{}, which could mean {readings}", quoted(text));
+        Some(self.mismatch(found))
+    }
+
+    /// Parses a value that is not a list. Only free text keeps its letter case and surrounding white space.
     fn parse_word(&self, text: &str) -> Option<Value> {
+        let word = text.trim().to_ascii_lowercase();
         match self {
-            Kind::Address => parse_address(text).map(Value::Address),
-            Kind::Choice(words) => words.contains(&text).then(|| Value::Text(text.to_owned())),
-            Kind::Size { .. } | Kind::PowerOfTwoSize { .. } => parse_size(text).map(Value::Size),
+            Kind::Address => parse_address(&word).map(Value::Address),
+            Kind::Boolean => word.parse().ok().map(Value::Boolean),
+            Kind::Choice(words) => words.contains(&word.as_str()).then_some(Value::Text(word)),
+            Kind::CountOrAuto { .. } if word == "auto" => Some(Value::Auto),
+            Kind::Count { .. } | Kind::CountOrAuto { .. } => word.parse().ok().map(Value::Count),
+            // The minimum of every size refuses a bare number that was meant as megabytes.
+            Kind::Size { .. } | Kind::PowerOfTwoSize { .. } => {
+                parse_size(&word).or_else(|| word.parse().ok()).map(Value::Size)
+            }
             Kind::Decimal { max } => {
-                let number = text.parse().ok().filter(|it| (0.0..=*max as f64).contains(it))?;
+                let number = word.parse().ok().filter(|it| (0.0..=*max as f64).contains(it))?;
                 Some(Value::Decimal(f64::round(number * DECIMAL_SCALE) as u64))
             }
-            Kind::Duration { .. } => parse_duration(text).map(Value::Duration),
+            Kind::Duration { .. } => parse_duration(&word).map(Value::Duration),
             Kind::Text if !text.trim().is_empty() => Some(Value::Text(text.to_owned())),
             Kind::Secret if !text.is_empty() => Some(Value::Secret(Secret::new(text))),
             Kind::Path if !text.is_empty() => Some(Value::Path(PathBuf::from(text))),
@@ -205,8 +235,8 @@ impl Kind {
         }
     }
 
-    fn parse_items<'a, I: Iterator<Item = &'a str>>(&self, items: I) -> Result<Value, Mismatch> {
-        let items: Vec<&str> = items.collect();
+    fn parse_items(&self, items: &[String]) -> Result<Value, Mismatch> {
+        let items: Vec<&str> = items.iter().map(String::as_str).collect();
         let is_right = |item: &&str| match self {
             Kind::Domains => is_domain(item),
             Kind::Networks => Network::parse(item).is_some(),
@@ -284,20 +314,20 @@ impl Kind {
                 duration_text(Duration::from_nanos(*min_ns)),
                 duration_text(Duration::from_nanos(*max_ns))
             ),
-            Kind::Text => "a text that is not empty".to_owned(),
-            Kind::Secret => "a secret text that is not empty".to_owned(),
+            Kind::Text => "a non-empty string".to_owned(),
+            Kind::Secret => "a non-empty secret string".to_owned(),
             Kind::Path => "a path".to_owned(),
             Kind::UnixPath => format!("a path of at most {UNIX_PATH_BYTES_MAX} bytes"),
-            Kind::Endpoint => "http:// or https://, a host and perhaps a port, nothing more, such \
+            Kind::Endpoint => "an http:// or https:// URL without a path, such \
                                as https://s3.eu-central-1.amazonaws.com"
                 .to_owned(),
-            Kind::Url => "http:// or https://, a host, perhaps a port and a path, such as \
+            Kind::Url => "an http:// or https:// URL without a query, such as \
                           https://catalog.example.com/iceberg"
                 .to_owned(),
             Kind::Domains => "domain names, such as s3.example.com".to_owned(),
             Kind::Globs => "patterns, such as lake-*".to_owned(),
-            Kind::Columns => "names of columns, such as customer.address".to_owned(),
-            Kind::Prefixes => "beginnings of keys, such as tables/orders/".to_owned(),
+            Kind::Columns => "column names, such as customer.address".to_owned(),
+            Kind::Prefixes => "key prefixes, such as tables/orders/".to_owned(),
             Kind::Networks => "networks, such as 10.0.0.0/8, or addresses".to_owned(),
             Kind::Headers => {
                 "a table of headers, or name=value pairs separated by commas".to_owned()
@@ -307,15 +337,14 @@ impl Kind {
 }
 
 fn secret_found() -> String {
-    "something else (hidden)".to_owned()
+    "an invalid value (hidden)".to_owned()
 }
 
 /// `text` in quotes, cut where it is long.
-fn quoted(text: &str) -> String {
+pub(super) fn quoted(text: &str) -> String {
     // A user and a password may stand before an `@`: such a text is not repeated.
     if text.contains('@') {
-        return "a text with an @, which is not repeated here as a password may be in it"
-            .to_owned();
+        return "a value with an @ (hidden in case it contains a password)".to_owned();
     }
     match text.char_indices().nth(FOUND_CHARACTERS_MAX) {
         Some((end, _)) => format!("{:?}…", &text[..end]),

@@ -1,6 +1,6 @@
 //! Configuration: one TOML file, each key overridable by environment and flag, all from one table.
 //! [`load`] reads every layer and gives typed values, or everything that is wrong at once.
-//! Nothing here opens a port or a directory; see `startup` for what the machine must have.
+//! Nothing here opens a port or writes a file; see `startup` for what the machine must have.
 
 mod aws;
 mod bucket_group;
@@ -19,6 +19,9 @@ mod help;
 mod item;
 mod key;
 mod kind;
+mod list;
+mod pattern;
+mod placeholder;
 mod reload;
 mod setting;
 mod suggest;
@@ -38,15 +41,15 @@ use std::time::Duration;
 
 use nilas_cache::settings::ClientLimits;
 
-pub use credential_file::{exposure, read_credentials_file};
-pub use error::{ConfigError, ConfigErrors};
+pub use credential_file::{credentials_file_warnings, exposure, read_credentials_file};
+pub use error::{ConfigError, ConfigErrors, ConfigWarning};
 pub use file_stamp::FileStamp;
 pub use flag::Task;
 pub use help::{help_text, reference_markdown, wrapped};
 pub use key::{Key, KeyIndex, sections};
 pub use kind::{Kind, Value};
 pub use setting::{Setting, SettingId, Settings, Source};
-pub use suggest::nearest;
+pub use suggest::{nearest, nearest_setting};
 pub use table::KEYS;
 pub use unit::{duration_text, parse_duration, parse_size, size_text};
 
@@ -138,6 +141,8 @@ pub struct Config {
     pub log: LogConfig,
     /// Every value and its source, for people.
     pub settings: Settings,
+    /// Settings that do not do what they appear to.
+    pub warnings: Vec<ConfigWarning>,
 }
 
 /// `[server]`.
@@ -338,12 +343,17 @@ pub enum LogFormat {
 
 /// Reads flags, file and environment, and makes a configuration of them.
 pub fn load(inputs: &Inputs) -> Result<Order, ConfigErrors> {
+    load_with_warnings(inputs).map(|(order, _)| order)
+}
+
+/// Like [`load`], and also returns the warnings, which [`Order::Validated`] does not carry.
+pub fn load_with_warnings(inputs: &Inputs) -> Result<(Order, Vec<ConfigWarning>), ConfigErrors> {
     let mut errors = Vec::new();
     let line = flag::parse(&inputs.arguments, &mut errors);
     match line.task {
-        Task::Help => return Ok(Order::Help),
-        Task::Reference => return Ok(Order::Reference),
-        Task::Version => return Ok(Order::Version),
+        Task::Help => return Ok((Order::Help, Vec::new())),
+        Task::Reference => return Ok((Order::Reference, Vec::new())),
+        Task::Version => return Ok((Order::Version, Vec::new())),
         Task::Serve | Task::Check | Task::Validate => {}
     }
     let settings = layers(inputs, line.settings, line.file, &mut errors);
@@ -352,9 +362,10 @@ pub fn load(inputs: &Inputs) -> Result<Order, ConfigErrors> {
     }
     let config = build::config(settings, inputs)?;
     if line.task == Task::Validate {
-        return Ok(Order::Validated);
+        return Ok((Order::Validated, config.warnings));
     }
-    Ok(Order::Run { config: Box::new(config), check_only: line.task == Task::Check })
+    let warnings = config.warnings.clone();
+    Ok((Order::Run { config: Box::new(config), check_only: line.task == Task::Check }, warnings))
 }
 
 fn layers(
@@ -373,6 +384,7 @@ fn layers(
     settings.overlay(flags);
     settings.fill_items();
     value_file::resolve(&mut settings, errors);
+    pattern::normalise(&mut settings);
     aws::fill(&mut settings, &inputs.variables, errors);
     settings
 }

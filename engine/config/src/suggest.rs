@@ -1,6 +1,9 @@
 //! The nearest known name to an unknown one, by edit distance (Levenshtein 1966, with adjacent
 //! transpositions). A name that is too far from all gets no suggestion rather than a silly one.
 
+use super::key::{Key, is_listed};
+use super::table::KEYS;
+
 /// Edits that may lie between a name and what was meant: one in three letters, two at least.
 fn edits_max(name: &str) -> usize {
     (name.chars().count() / 3).max(2)
@@ -17,6 +20,27 @@ where
         .filter(|(edits, _)| *edits <= edits_max(name))
         .min_by_key(|(edits, _)| *edits)
         .map(|(_, candidate)| candidate)
+}
+
+/// The setting that an unknown `section.name` or `section.item.name` probably means: a similar name in its own section,
+/// else the same name in another section, else the nearest of all.
+pub fn nearest_setting(dotted: &str) -> Option<String> {
+    let dotted = dotted.to_ascii_lowercase().replace('-', "_");
+    let (place, name) = dotted.rsplit_once('.').unwrap_or(("", &dotted));
+    let numbered = place.split_once('.').filter(|(section, _)| is_listed(section));
+    let section = numbered.map_or(place, |(section, _)| section);
+    let own = KEYS.iter().filter(|key| key.section == section).map(|key| key.name);
+    if let Some(known) = nearest(name, own).filter(|known| *known != name || numbered.is_none()) {
+        return Some(format!("{place}.{known}"));
+    }
+    let all: Vec<String> = KEYS.iter().map(Key::dotted).collect();
+    let overall = nearest(&dotted, all.iter().map(String::as_str)).map(str::to_owned);
+    let elsewhere = KEYS.iter().find(|key| key.name == name).map(Key::dotted);
+    // If the section itself is misspelt, the whole name is the better guide.
+    match KEYS.iter().any(|key| key.section == section) {
+        true => elsewhere.or(overall),
+        false => overall.or(elsewhere),
+    }
 }
 
 /// Insertions, deletions, substitutions and swaps of neighbours that turn `from` into `to`.

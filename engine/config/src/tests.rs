@@ -1,6 +1,8 @@
 //! Configurations and what comes of them: precedence, the exact error that each bad one gets, and
 //! secrets that stay hidden wherever they stand.
 
+mod spelling;
+
 use std::io::Write;
 
 use nilas_shards::admission::AdmissionKind;
@@ -15,13 +17,13 @@ const FILE: &str = "nilas.toml";
 
 /// Inputs with `file` as the content of a configuration file, which is called `nilas.toml` in
 /// what comes back.
-struct Attempt {
+pub(crate) struct Attempt {
     file: Option<String>,
     variables: Vec<(String, String)>,
     arguments: Vec<String>,
 }
 
-fn attempt(file: &str, variables: &[(&str, &str)], arguments: &[&str]) -> Attempt {
+pub(crate) fn attempt(file: &str, variables: &[(&str, &str)], arguments: &[&str]) -> Attempt {
     Attempt {
         file: (!file.is_empty()).then(|| file.to_owned()),
         variables: variables
@@ -33,7 +35,7 @@ fn attempt(file: &str, variables: &[(&str, &str)], arguments: &[&str]) -> Attemp
 }
 
 impl Attempt {
-    fn load(&self) -> Result<Config, String> {
+    pub(crate) fn load(&self) -> Result<Config, String> {
         let directory = tempfile::tempdir().expect("a temporary directory can be made");
         let path = directory.path().join(FILE);
         let mut arguments = self.arguments.clone();
@@ -53,7 +55,7 @@ impl Attempt {
         }
     }
 
-    fn config(&self) -> Config {
+    pub(crate) fn config(&self) -> Config {
         self.load().expect("this configuration is right")
     }
 }
@@ -160,7 +162,7 @@ const BAD: &[BadCase] = &[
     ("", &[], &["--cache.data_bytes", "1KiB"],
      "--cache.data_bytes: found \"1KiB\", expected a size with a unit from 1MiB to 1024TiB, such as 64KiB, 2GiB or 1GB"),
     ("", &[], &["--cache.mutable_ttl=5"],
-     "--cache.mutable_ttl: found \"5\", expected a duration with a unit from 0s to 1d, such as 30ms, 5s or 15m"),
+     "--cache.mutable_ttl: found \"5\", which could mean 5s or 5ms, expected a duration with a unit from 0s to 1d, such as 30ms, 5s or 15m"),
     ("", &[], &["--cache.block_bytes", "3MiB"],
      "--cache.block_bytes: found \"3MiB\", expected a power of two with a unit from 1MiB to 8MiB, such as 2MiB"),
     ("", &[], &["--ring", "kqueue"],
@@ -175,14 +177,14 @@ const BAD: &[BadCase] = &[
      "nilas.toml:2: server.pin: found \"yes\", expected true or false"),
     ("[server]\ndomains = [\"a b\"]\n", &[], &[],
      "nilas.toml:2: server.domains: found \"a b\", expected domain names, such as s3.example.com"),
-    ("[buckets]\nallow = \"*\"\n", &[], &[],
-     "nilas.toml:2: buckets.allow: found \"*\", expected patterns, such as lake-*"),
+    ("[buckets]\nallow = 1\n", &[], &[],
+     "nilas.toml:2: buckets.allow: found the number 1, expected patterns, such as lake-*"),
     ("[origin]\nendpoint = \"s3.example.com\"\n", &[], &[],
-     "nilas.toml:2: origin.endpoint: found \"s3.example.com\", expected http:// or https://, a host and perhaps a port, nothing more, such as https://s3.eu-central-1.amazonaws.com"),
+     "nilas.toml:2: origin.endpoint: found \"s3.example.com\", expected an http:// or https:// URL without a path, such as https://s3.eu-central-1.amazonaws.com"),
     ("[origin]\nendpoint = \"https://me:hunter2@s3.example.com\"\n", &[], &[],
-     "nilas.toml:2: origin.endpoint: found a text with an @, which is not repeated here as a password may be in it, expected http:// or https://, a host and perhaps a port, nothing more, such as https://s3.eu-central-1.amazonaws.com"),
+     "nilas.toml:2: origin.endpoint: found a value with an @ (hidden in case it contains a password), expected an http:// or https:// URL without a path, such as https://s3.eu-central-1.amazonaws.com"),
     ("[origin]\nsecret_key = 12345678\n", &[], &[],
-     "nilas.toml:2: origin.secret_key: found something else (hidden), expected a secret text that is not empty"),
+     "nilas.toml:2: origin.secret_key: found an invalid value (hidden), expected a non-empty secret string"),
     ("", &[], &["--server.proxy_protocol", "v1"],
      "--server.proxy_protocol: found \"v1\", expected one of off, v2"),
     ("[server]\nproxy_protocol_from = [\"10.0.0.1/8\"]\n", &[], &[],
@@ -192,71 +194,71 @@ const BAD: &[BadCase] = &[
      "--server.unix_socket: found \"/run/nilas/1234567890123456789012345678901234567890/1234567890123456789012345678\"…, expected a path of at most 107 bytes"),
     // Names.
     ("[cache]\ndata_byte = \"1GiB\"\n", &[], &[],
-     "nilas.toml:2: there is no key cache.data_byte; did you mean cache.data_bytes?"),
+     "nilas.toml:2: unknown key cache.data_byte; did you mean cache.data_bytes?"),
     ("[cache]\nlisten = \"127.0.0.1:1\"\n", &[], &[],
-     "nilas.toml:2: there is no key cache.listen; did you mean server.listen?"),
+     "nilas.toml:2: unknown key cache.listen; did you mean server.listen?"),
     ("\n[cahce]\n", &[], &[],
-     "nilas.toml:2: there is no section cahce; did you mean [cache]?"),
+     "nilas.toml:2: unknown section cahce; did you mean [cache]?"),
     ("listen = \"127.0.0.1:1\"\n", &[], &[],
-     "nilas.toml:1: there is no section listen; did you mean listen under [server]?"),
+     "nilas.toml:1: unknown section listen; did you mean listen under [server]?"),
     ("[log]\nzzzzzzzz = 1\n", &[], &[],
-     "nilas.toml:2: there is no key log.zzzzzzzz; [log] has level, format, audit_file"),
+     "nilas.toml:2: unknown key log.zzzzzzzz; [log] has level, format, audit_file"),
     ("", &[("NILAS_CACHE_DATA_BYTE", "1GiB")], &[],
-     "environment: there is no variable NILAS_CACHE_DATA_BYTE; did you mean NILAS_CACHE_DATA_BYTES?"),
+     "environment: unknown variable NILAS_CACHE_DATA_BYTE; did you mean NILAS_CACHE_DATA_BYTES?"),
     ("", &[("NILAS_XYZZY_AND_MORE", "1")], &[],
-     "environment: there is no variable NILAS_XYZZY_AND_MORE; nilas-server --help lists them"),
+     "environment: unknown variable NILAS_XYZZY_AND_MORE; nilas-server --help lists them"),
     ("", &[], &["--cahce.data_bytes", "1GiB"],
-     "command line: there is no flag --cahce.data_bytes; did you mean --cache.data_bytes?"),
+     "command line: unknown flag --cahce.data_bytes; did you mean --cache.data_bytes?"),
     ("", &[], &["--lisen=127.0.0.1:1"],
-     "command line: there is no flag --lisen; did you mean --listen?"),
+     "command line: unknown flag --lisen; did you mean --listen?"),
     ("", &[], &["--chekc"],
-     "command line: there is no flag --chekc; did you mean --check?"),
+     "command line: unknown flag --chekc; did you mean --check?"),
     ("", &[], &["serve"],
-     "argument 1: found something that is no flag (not repeated here), expected a flag such as --listen, followed by its value"),
+     "argument 1: found an unexpected argument (hidden in case it is a secret), expected a configuration file, or a flag such as --listen with its value"),
     ("", &[], &["--listen"],
      "--listen: found nothing, expected a value after it"),
     // Shapes.
     ("cache = 3\n", &[], &[],
-     "nilas.toml:1: cache: found something else, expected a section, begun by a line [cache]"),
+     "nilas.toml:1: cache: found another kind of value, expected a section with the header [cache]"),
     ("[credentials]\naccess_key = \"a\"\n", &[], &[],
-     "nilas.toml:1: credentials: found something else, expected items, each begun by a line [[credentials]], 1024 at most"),
+     "nilas.toml:1: credentials: found another kind of value, expected up to 1024 entries, each with the header [[credentials]]"),
     ("", &[], &["--config", "/nonexistent/nilas.toml"],
-     "/nonexistent/nilas.toml: No such file or directory (os error 2); give another file with --config or NILAS_CONFIG"),
+     "/nonexistent/nilas.toml: No such file or directory (os error 2); correct the file, or name another with --config or NILAS_CONFIG"),
     // Conflicts.
     ("", &[], &["--listen", "127.0.0.1:9001"],
-     "server.listen = \"127.0.0.1:9001\" (--listen) and server.admin = \"127.0.0.1:9001\" (default) share a port; give one of them another"),
+     "server.listen = \"127.0.0.1:9001\" (--listen) and server.admin = \"127.0.0.1:9001\" (default) share a port; change one of the ports"),
     ("[server]\nunix_socket_mode = \"0600\"\n", &[], &[],
      "server.unix_socket_mode = \"0600\" (nilas.toml:2) is set, but there is no server.unix_socket; set server.unix_socket, or remove server.unix_socket_mode"),
     ("", &[], &["--server.proxy_protocol", "v2", "--server.proxy_protocol_from", ""],
-     "server.proxy_protocol_from = [] (--server.proxy_protocol_from) names nobody; name the balancers' networks, or remove it to believe everybody who connects"),
+     "server.proxy_protocol_from = [] (--server.proxy_protocol_from) is an empty list; list the load balancers' networks, or remove it to trust every address"),
     ("", &[], &["--server.proxy_protocol_from", "10.0.0.0/8"],
      "server.proxy_protocol_from = [\"10.0.0.0/8\"] (--server.proxy_protocol_from) is set, but server.proxy_protocol is off; set server.proxy_protocol, or remove server.proxy_protocol_from"),
     ("", &[], &["--listen", "0.0.0.0:9000"],
-     "server.listen = \"0.0.0.0:9000\" (--listen) is beyond loopback, and no credentials are configured; add [[credentials]] with access_key and secret_key to the file, or set NILAS_CREDENTIALS_ACCESS_KEY and NILAS_CREDENTIALS_SECRET_KEY, or listen on 127.0.0.1"),
+     "server.listen = \"0.0.0.0:9000\" (--listen) is not a loopback address, and no credentials are configured; add [[credentials]] with access_key and secret_key to the file, or set NILAS_CREDENTIALS_ACCESS_KEY and NILAS_CREDENTIALS_SECRET_KEY, or listen on 127.0.0.1"),
     ("", &[("NILAS_SERVER_ADMIN", "[::]:9001")], &[],
-     "server.admin = \"[::]:9001\" (NILAS_SERVER_ADMIN) is beyond loopback, and no token is configured; set server.admin_token (NILAS_SERVER_ADMIN_TOKEN), or use 127.0.0.1"),
+     "server.admin = \"[::]:9001\" (NILAS_SERVER_ADMIN) is not a loopback address, and no token is configured; set server.admin_token (NILAS_SERVER_ADMIN_TOKEN), or use 127.0.0.1"),
     ("[origin]\nkind = \"s3\"\nregion = \"garage\"\n", &[], &[],
-     "origin.region = \"garage\" (nilas.toml:3) is not a region of AWS; name one, such as \"eu-central-1\", or set origin.endpoint for another store"),
+     "origin.region = \"garage\" (nilas.toml:3) is not an AWS region; name one, such as \"eu-central-1\", or set origin.endpoint for another store"),
     ("[origin]\nendpoint = \"http://127.0.0.1:1\"\n", &[], &[],
      "origin.endpoint = \"http://127.0.0.1:1\" (nilas.toml:2) is set, but origin.kind = \"local\" (default); set origin.kind = \"s3\", or remove origin.endpoint"),
     ("[origin]\nkind = \"s3\"\nendpoint = \"http://127.0.0.1:1\"\npath = \"d\"\n", &[], &[],
      "origin.path = \"d\" (nilas.toml:4) is set, but origin.kind = \"s3\" (nilas.toml:2); set origin.kind = \"local\", or remove origin.path"),
     ("[origin]\nkind = \"s3\"\nendpoint = \"http://127.0.0.1:1\"\naccess_key = \"a\"\n", &[], &[],
-     "origin.access_key = \"a\" (nilas.toml:4) stands without origin.secret_key; set origin.secret_key, or remove origin.access_key"),
+     "origin.access_key = \"a\" (nilas.toml:4) is set without origin.secret_key; set origin.secret_key, or remove origin.access_key"),
     ("[origin]\nkind = \"s3\"\nendpoint = \"http://127.0.0.1:1\"\nsecret_key = \"hunter2\"\n", &[], &[],
-     "origin.secret_key = \"(hidden)\" (nilas.toml:4) stands without origin.access_key; set origin.access_key, or remove origin.secret_key"),
+     "origin.secret_key = \"(hidden)\" (nilas.toml:4) is set without origin.access_key; set origin.access_key, or remove origin.secret_key"),
     ("[origin]\nkind = \"s3\"\nendpoint = \"http://127.0.0.1:1\"\ncredentials = \"config\"\n", &[], &[],
-     "origin.credentials = \"config\" (nilas.toml:4) stands without origin.access_key and origin.secret_key; set origin.access_key and origin.secret_key, or remove origin.credentials"),
+     "origin.credentials = \"config\" (nilas.toml:4) is set without origin.access_key and origin.secret_key; set origin.access_key and origin.secret_key, or remove origin.credentials"),
     ("[origin]\nkind = \"s3\"\nendpoint = \"http://127.0.0.1:1\"\ncredentials = \"anonymous\"\nprofile = \"p\"\n", &[], &[],
      "origin.profile = \"p\" (nilas.toml:5) contradicts origin.credentials = \"anonymous\" (nilas.toml:4); remove one of them"),
     ("[origin]\nkind = \"s3\"\nendpoint = \"http://127.0.0.1:1\"\nsession_token = \"hunter2\"\n", &[], &[],
-     "origin.session_token = \"(hidden)\" (nilas.toml:4) stands without origin.access_key and origin.secret_key; set origin.access_key and origin.secret_key, or remove origin.session_token"),
+     "origin.session_token = \"(hidden)\" (nilas.toml:4) is set without origin.access_key and origin.secret_key; set origin.access_key and origin.secret_key, or remove origin.session_token"),
     ("[origin]\nkind = \"s3\"\nendpoint = \"http://127.0.0.1:1\"\naccess_key = \"a\"\nsecret_key = \"hunter2\"\nprofile = \"p\"\n", &[], &[],
      "origin.access_key = \"a\" (nilas.toml:4) contradicts origin.profile = \"p\" (nilas.toml:6); remove one of them"),
     ("", &[], &["--shards", "64"],
-     "cache.metadata_bytes = \"256MiB\" (default) is too little for 64 shards of 4 blocks of 2MiB each; raise it to 512MiB or more, or lower cache.block_bytes or server.shards"),
+     "cache.metadata_bytes = \"256MiB\" (default) is too small for 64 shards of 4 blocks of 2MiB each; raise it to 512MiB or more, or lower cache.block_bytes or server.shards"),
     ("", &[], &["--shards", "1", "--cache.data_bytes", "1MiB"],
-     "cache.data_bytes = \"1MiB\" (--cache.data_bytes) is too little for 1 shard of 4 blocks of 2MiB each; raise it to 8MiB or more, or lower cache.block_bytes or server.shards"),
+     "cache.data_bytes = \"1MiB\" (--cache.data_bytes) is too small for 1 shard of 4 blocks of 2MiB each; raise it to 8MiB or more, or lower cache.block_bytes or server.shards"),
     ("[cache]\neviction = \"lfu\"\n", &[], &[],
      "nilas.toml:2: cache.eviction: found \"lfu\", expected one of fifo, lru, sieve, s3-fifo, w-tinylfu"),
     ("", &[("NILAS_DISK_ADMISSION", "second_touch")], &["--disk.path", "/nvme"],
@@ -268,28 +270,28 @@ const BAD: &[BadCase] = &[
     ("[disk]\ndata_bytes = \"20GiB\"\n", &[], &[],
      "disk.data_bytes = \"20GiB\" (nilas.toml:2) is set, but there is no disk.path; set disk.path, or remove disk.data_bytes"),
     ("", &[("NILAS_DISK_PATH", "/nvme"), ("NILAS_DISK_METADATA_BYTES", "1MiB")], &["--shards", "2"],
-     "disk.metadata_bytes = \"1MiB\" (NILAS_DISK_METADATA_BYTES) is too little for 2 shards with blocks of 2MiB; raise it to 64MiB or more, or lower cache.block_bytes or server.shards"),
+     "disk.metadata_bytes = \"1MiB\" (NILAS_DISK_METADATA_BYTES) is too small for 2 shards with blocks of 2MiB; raise it to 64MiB or more, or lower cache.block_bytes or server.shards"),
     ("[disk]\npath = \"/nvme\"\n", &[], &["--disk.mapping_bytes", "1MiB"],
-     "disk.mapping_bytes = \"1MiB\" (--disk.mapping_bytes) is too little for 1 shard with blocks of 2MiB; raise it to 16MiB or more, or lower cache.block_bytes or server.shards"),
+     "disk.mapping_bytes = \"1MiB\" (--disk.mapping_bytes) is too small for 1 shard with blocks of 2MiB; raise it to 16MiB or more, or lower cache.block_bytes or server.shards"),
     ("", &[], &["--disk.path", "/nvme", "--shards", "200", "--cache.metadata_bytes", "4GiB", "--cache.data_bytes", "4GiB"],
-     "server.shards = 200 (--shards) is more than the 113 shards that a cache device has room for; lower it, or remove disk.path"),
+     "server.shards = 200 (--shards) is more than the 113 shards that a cache device supports; lower it, or remove disk.path"),
     ("[disk]\npath = \"/nvme\"\n", &[], &["--shards", "2", "--cache.metadata_bytes", "20MiB"],
-     "cache.metadata_bytes = \"20MiB\" (--cache.metadata_bytes) is too little for 2 shards of 4 blocks of 2MiB each and a cache device's tables; raise it to 32MiB or more, or lower cache.block_bytes or server.shards"),
+     "cache.metadata_bytes = \"20MiB\" (--cache.metadata_bytes) is too small for 2 shards of 4 blocks of 2MiB each plus the disk cache's index and buffers; raise it to 32MiB or more, or lower cache.block_bytes or server.shards"),
     // Credentials.
     ("[[credentials]]\naccess_key = \"a\"\n", &[], &[],
      "credentials.0 has an access_key but no secret key; set secret_key, secret_key_file or secret_key_env"),
     ("[[credentials]]\nsecret_key = \"hunter2\"\n", &[], &[],
-     "credentials.0 has no access_key; set one, or remove the item"),
+     "credentials.0 has no access_key; set one, or remove the entry"),
     ("[[credentials]]\naccess_key = \"a/b\"\nsecret_key = \"hunter2\"\n", &[], &[],
-     "nilas.toml:2: credentials.0.access_key: found something else, expected at most 128 visible ASCII characters without / and comma"),
+     "nilas.toml:2: credentials.0.access_key: found an invalid access key, expected at most 128 printable ASCII characters without spaces, slashes or commas"),
     ("[[credentials]]\naccess_key = \"a\"\nsecret_key = \"hunter2\"\nsecret_key_env = \"V\"\n", &[], &[],
      "credentials.0 has two secret keys: secret_key (nilas.toml:3) and secret_key_env (nilas.toml:4); keep one of them"),
     ("[[credentials]]\naccess_key = \"a\"\nsecret_key_env = \"V\"\n", &[], &[],
-     "nilas.toml:3: credentials.0.secret_key_env: found the unset variable V, expected one that holds the secret key and can be read"),
+     "nilas.toml:3: credentials.0.secret_key_env: found the unset variable V, expected a readable file or a variable that contains the secret key"),
     ("[[credentials]]\naccess_key = \"a\"\nsecret_key_file = \"/nonexistent\"\n", &[], &[],
-     "nilas.toml:3: credentials.0.secret_key_file: found the file /nonexistent: No such file or directory (os error 2), expected one that holds the secret key and can be read"),
+     "nilas.toml:3: credentials.0.secret_key_file: found the file /nonexistent: No such file or directory (os error 2), expected a readable file or a variable that contains the secret key"),
     ("[[credentials]]\naccess_key = \"a\"\nsecret_key = \"b\"\n[[credentials]]\naccess_key = \"a\"\nsecret_key = \"c\"\n", &[], &[],
-     "credentials.1 has the access_key \"a\", which an earlier item has too; give each item a key of its own"),
+     "credentials.1 has the access_key \"a\", which an earlier entry already uses; give each entry a different access key"),
 ];
 
 #[test]
@@ -313,7 +315,7 @@ fn a_syntax_error_names_its_line_and_repeats_none_of_it() {
     for broken in ["secret_key = \"hunter2", "secret_key = hunter2", "hunter2"] {
         let told = attempt(&format!("[origin]\n{broken}\n"), &[], &[]).load();
         let told = told.expect_err("it is not TOML");
-        assert!(told.starts_with("nilas.toml:2: this is not TOML: "), "{told}");
+        assert!(told.starts_with("nilas.toml:2: invalid TOML: "), "{told}");
         assert!(!told.contains("hunter2"), "{told}");
     }
 }

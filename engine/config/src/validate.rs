@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use nilas_shards::device::{SHARDS_MAX, area_budget_min};
 use nilas_shards::disk::AreaKind;
 
-use super::error::ConfigError;
+use super::error::{ConfigError, ConfigWarning};
 use super::key::{CREDENTIALS, KeyIndex};
 use super::kind::Value;
 use super::setting::Settings;
@@ -45,11 +45,18 @@ pub(super) fn all(
     errors.extend(stores.disk.into_iter().flat_map(|disk| rules.disk(disk, stores.cache)));
 }
 
+/// Finds single values that parse but cannot work. Applies to the credentials file too.
+pub(super) fn values(settings: &Settings, errors: &mut Vec<ConfigError>) -> Vec<ConfigWarning> {
+    let mut warnings = super::pattern::check(settings, errors);
+    warnings.extend(super::placeholder::check(settings, errors));
+    warnings
+}
+
 fn tracing_headers(settings: &Settings) -> Option<ConfigError> {
     let Value::Secret(headers) = &settings.named("tracing", "headers")?.value else { return None };
     nilas_cache::telemetry::parse_headers(headers.expose()).is_none().then(|| ConfigError::Value {
         place: "tracing.headers".to_owned(),
-        found: "something else (hidden)".to_owned(),
+        found: "an invalid value (hidden)".to_owned(),
         expected: "name=value pairs separated by commas".to_owned(),
     })
 }
@@ -116,7 +123,7 @@ impl Rules<'_> {
                     self.said("server", "listen"),
                     self.said("server", "admin")
                 ),
-                cure: "give one of them another".to_owned(),
+                cure: "change one of the ports".to_owned(),
             }
         })
     }
@@ -128,8 +135,8 @@ impl Rules<'_> {
         let setting = self.settings.named(section, name)?;
         let is_empty = setting.value == Value::Networks(Vec::new());
         (is_empty && self.is_set(section, name)).then(|| ConfigError::Conflict {
-            problem: format!("{} names nobody", self.said(section, name)),
-            cure: "name the balancers' networks, or remove it to believe everybody who connects"
+            problem: format!("{} is an empty list", self.said(section, name)),
+            cure: "list the load balancers' networks, or remove it to trust every address"
                 .to_owned(),
         })
     }
@@ -178,7 +185,7 @@ impl Rules<'_> {
         if exposed("listen") && without_credentials {
             errors.push(ConfigError::Conflict {
                 problem: format!(
-                    "{} is beyond loopback, and no credentials are configured",
+                    "{} is not a loopback address, and no credentials are configured",
                     self.said("server", "listen")
                 ),
                 cure: "add [[credentials]] with access_key and secret_key to the file, or set \
@@ -190,7 +197,7 @@ impl Rules<'_> {
         if exposed("admin") && self.settings.named("server", "admin_token").is_none() {
             errors.push(ConfigError::Conflict {
                 problem: format!(
-                    "{} is beyond loopback, and no token is configured",
+                    "{} is not a loopback address, and no token is configured",
                     self.said("server", "admin")
                 ),
                 cure: "set server.admin_token (NILAS_SERVER_ADMIN_TOKEN), or use 127.0.0.1"
@@ -210,12 +217,12 @@ impl Rules<'_> {
             setting.is_some_and(|it| it.value == Value::Text("relay".to_owned()))
         };
         let reason = match self.text("kind") {
-            Some("local") => "a local directory refuses nobody",
+            Some("local") => "a local directory cannot authorise requests",
             _ => "only an S3 origin can authorise S3 requests",
         };
         let conflict = |problem: String| ConfigError::Conflict {
             problem: format!("{problem}, but {reason}"),
-            cure: "take it out, or set origin.kind = \"s3\"".to_owned(),
+            cure: "remove it, or set origin.kind = \"s3\"".to_owned(),
         };
         let mut errors: Vec<ConfigError> = ["anonymous", "sigv2"]
             .iter()
@@ -243,7 +250,7 @@ impl Rules<'_> {
         if shards > SHARDS_MAX {
             return vec![ConfigError::Conflict {
                 problem: format!(
-                    "{} is more than the {SHARDS_MAX} shards that a cache device has room for",
+                    "{} is more than the {SHARDS_MAX} shards that a cache device supports",
                     self.said("server", "shards")
                 ),
                 cure: "lower it, or remove disk.path".to_owned(),
@@ -257,7 +264,7 @@ impl Rules<'_> {
             .filter(|(_, bytes, least)| bytes < least)
             .map(|(name, _, least)| ConfigError::Conflict {
                 problem: format!(
-                    "{} is too little for {} with blocks of {}",
+                    "{} is too small for {} with blocks of {}",
                     self.said("disk", name),
                     counted(u64::from(shards)),
                     size_text(cache.block_bytes)
@@ -279,11 +286,15 @@ impl Rules<'_> {
             .filter(|(_, bytes)| *bytes < least)
             .map(|(name, _)| ConfigError::Conflict {
                 problem: format!(
-                    "{} is too little for {} of {BLOCKS_PER_SHARD_MIN} blocks of {} each{}",
+                    "{} is too small for {} of {BLOCKS_PER_SHARD_MIN} blocks of {} each{}",
                     self.said("cache", name),
                     counted(shards),
                     size_text(cache.block_bytes),
-                    if stores.disk.is_some() { " and a cache device's tables" } else { "" }
+                    if stores.disk.is_some() {
+                        " plus the disk cache's index and buffers"
+                    } else {
+                        ""
+                    }
                 ),
                 cure: format!(
                     "raise it to {} or more, or lower cache.block_bytes or server.shards",

@@ -36,7 +36,10 @@ pub(super) fn resolve(settings: &mut Settings, errors: &mut Vec<ConfigError>) {
             Ok(Err(error)) => errors.push(error),
             Err(cause) => {
                 let problem = format!("cannot be read: {cause}");
-                errors.push(conflict(problem, "name a file that the node's user can read"));
+                errors.push(conflict(
+                    problem,
+                    "name a UTF-8 text file that the node's user can read",
+                ));
             }
         }
     }

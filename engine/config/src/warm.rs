@@ -2,9 +2,10 @@
 
 use nilas_tables::WarmRule;
 
-use super::error::ConfigError;
+use super::error::{ConfigError, ConfigWarning};
 use super::item::Item;
 use super::key::WARM_RULES;
+use super::kind::Value;
 use super::setting::Settings;
 
 /// Every rule, in order. Without a catalog none of them could mean a table.
@@ -21,7 +22,7 @@ pub(super) fn read_all(
                 "set them to patterns of catalog.namespace.table, such as [\"lake.sales.*\"]";
             errors.push(item.wrong("no tables", cure));
         } else if !has_catalogs {
-            let cure = "configure the catalog that has them as [[catalog]], or take the item out";
+            let cure = "add a [[catalog]] section, or remove the rule";
             errors.push(item.wrong("tables, but no catalog is watched", cure));
         } else {
             rules.push(WarmRule {
@@ -33,4 +34,18 @@ pub(super) fn read_all(
         }
     }
     rules
+}
+
+/// Warns about rules that `tables.warm = false` turns off.
+pub(super) fn disabled(settings: &Settings) -> Option<ConfigWarning> {
+    let switch = settings.named("tables", "warm")?;
+    (settings.items(WARM_RULES) > 0 && switch.value == Value::Boolean(false)).then(|| {
+        ConfigWarning {
+            problem: format!(
+                "[[warm]] has no effect, because tables.warm is false ({})",
+                switch.source
+            ),
+            cure: "set tables.warm = true, or remove the rules".to_owned(),
+        }
+    })
 }

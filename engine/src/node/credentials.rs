@@ -128,6 +128,9 @@ impl LiveCredentials {
         match read_credentials_file(path) {
             Ok(credentials) if credentials == source.of_file => {}
             Ok(credentials) => {
+                for warning in nilas_config::credentials_file_warnings(path) {
+                    tracing::warn!("{warning}");
+                }
                 if let Some(warning) = exposure(path) {
                     tracing::warn!("auth.credentials_file: {warning}");
                 }

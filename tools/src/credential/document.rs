@@ -186,7 +186,10 @@ fn array_of(texts: &[String]) -> Option<Value> {
 
 fn listed(table: &Table) -> Listed {
     let text = |name: &str| text_of(table, name).map(str::to_owned);
-    let texts = |name: &str| {
+    let texts = |name: &str| -> Vec<String> {
+        if let Some(list) = text_of(table, name) {
+            return list.split(',').map(|item| item.trim().to_owned()).collect();
+        }
         let items = table.get(name).and_then(Item::as_array).into_iter().flatten();
         items.filter_map(Value::as_str).map(str::to_owned).collect()
     };
@@ -196,7 +199,7 @@ fn listed(table: &Table) -> Listed {
     };
     Listed {
         access_key: text("access_key").unwrap_or_default(),
-        mode: text("mode").unwrap_or_else(|| "admin".to_owned()),
+        mode: text_of(table, "mode").unwrap_or("admin").trim().to_ascii_lowercase(),
         buckets: texts("buckets"),
         prefixes: texts("prefixes"),
         requests_per_second_max: written("requests_per_second_max"),

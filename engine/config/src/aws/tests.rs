@@ -55,7 +55,7 @@ fn an_s3_origin_takes_the_setting_then_the_endpoint_then_the_environment() {
 #[test]
 fn what_gives_no_endpoint_is_refused_with_its_source() {
     for (variables, expected) in [
-        ("AWS_REGION=europe", "\"europe\" (AWS_REGION) is not a region of AWS"),
+        ("AWS_REGION=europe", "\"europe\" (AWS_REGION) is not an AWS region"),
         ("AWS_ENDPOINT_URL=minio:9000", "AWS_ENDPOINT_URL: found \"minio:9000\""),
         ("AWS_ENDPOINT_URL=http://localhost:9000", "(AWS_ENDPOINT_URL) is this node's own address"),
     ] {

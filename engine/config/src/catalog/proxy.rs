@@ -20,7 +20,7 @@ impl Item<'_> {
                 .wrong(&format!("{idle}, but no proxy"), "set proxy_listen, or remove that key"));
         };
         if !listen.ip().is_loopback() && matches!(proof, ProofSource::None) {
-            let problem = "a proxy_listen beyond loopback for a catalog without authentication";
+            let problem = "a non-loopback proxy_listen for a catalog without authentication";
             return Err(
                 self.wrong(problem, "listen on 127.0.0.1, or enable authentication at the catalog")
             );

@@ -112,7 +112,7 @@ fn contradictions_are_told_with_their_cure_and_without_secrets() {
         ("[[catalog]]\nurl = \"http://a\"\n", "catalog.0 has no name"),
         ("[[catalog]]\nname = \"a\"\n", "catalog.0 has no url"),
         ("[[catalog]]\nname = \"a b\"\nurl = \"http://a\"\n", "letters, digits"),
-        ("[[catalog]]\nname = \"a\"\nurl = \"http://a?x=1\"\n", "perhaps a port and a path"),
+        ("[[catalog]]\nname = \"a\"\nurl = \"http://a?x=1\"\n", "URL without a query"),
         ("[catalog]\nname = \"a\"\n", "[[catalog]]"),
         ("[[catalogs]]\nname = \"a\"\n", "did you mean"),
     ] {

@@ -106,7 +106,7 @@ impl OriginRules<'_> {
     fn lonely(&self, name: &str, missing: &[&str]) -> Option<ConfigError> {
         let (section, missing) = (self.section, self.dotted(missing).join(" and "));
         Some(ConfigError::Conflict {
-            problem: format!("{} stands without {missing}", self.said(name)),
+            problem: format!("{} is set without {missing}", self.said(name)),
             cure: format!("set {missing}, or remove {section}.{name}"),
         })
     }

@@ -1,0 +1,117 @@
+//! Every setting that takes patterns. [`normalise`] rewrites the forms whose meaning is plain, such as `s3://lake`.
+//! [`check`] reports the patterns that still cannot match. Those stay in their list, because an empty list can mean all.
+
+mod form;
+#[cfg(test)]
+mod tests;
+
+use std::path::Path;
+
+use nilas_base::Glob;
+
+use super::error::{ConfigError, ConfigWarning};
+use super::key::{BUCKET_GROUPS, CATALOGS, CREDENTIALS, WARM_RULES};
+use super::kind::quoted;
+use super::{Key, SettingId, Settings, Value, list};
+use form::{Flaw, Names, Subject};
+
+/// What the patterns of a key are matched against.
+fn subject(key: &Key) -> Subject {
+    match (key.section, key.name) {
+        ("buckets", _) | (BUCKET_GROUPS | CREDENTIALS, "buckets") => Subject::Bucket,
+        ("cache", "immutable_globs") => Subject::Object,
+        (CATALOGS, "include" | "exclude") => Subject::Table,
+        (WARM_RULES, "tables") => Subject::CatalogTable,
+        (WARM_RULES, "partitions") => Subject::Partition,
+        _ => unreachable!("{} takes patterns, but has no subject", key.dotted()),
+    }
+}
+
+/// Replaces each pattern that cannot match by its plain meaning, if it has one.
+pub(super) fn normalise(settings: &mut Settings) {
+    let names = names(settings);
+    let mut rewritten = Settings::default();
+    for (id, setting) in settings.iter() {
+        let Value::Globs(globs) = &setting.value else { continue };
+        // Only the exact form makes a bucket public: a line that had no effect must not expose data after an upgrade.
+        if id.dotted() == "buckets.public" {
+            continue;
+        }
+        let key = id.key.key();
+        let meanings = globs.iter().map(Glob::to_string).flat_map(|text| {
+            // For the same reason `[]` does not become the empty list, which grants a credential every bucket.
+            let meaning = subject(key).meaning(&text, &names);
+            meaning.filter(|it| !it.is_empty() || key.section != CREDENTIALS).unwrap_or(vec![text])
+        });
+        let value = Value::Globs(meanings.map(|text| Glob::new(&text)).collect());
+        rewritten.set(*id, value, setting.source.clone());
+    }
+    settings.overlay(rewritten);
+}
+
+/// A flawed pattern is an error if it leaves a bucket unprotected or the node with nothing to serve, else a warning.
+pub(super) fn check(settings: &Settings, errors: &mut Vec<ConfigError>) -> Vec<ConfigWarning> {
+    let names = names(settings);
+    let mut warnings = Vec::new();
+    for (id, setting) in settings.iter() {
+        let (flaws, is_fatal) = match &setting.value {
+            Value::Globs(globs) => {
+                let flaws = flaws(*id, globs, &names);
+                let serves_nothing = id.dotted() == "buckets.allow" && flaws.len() == globs.len();
+                (flaws, serves_nothing || id.dotted() == "buckets.read_only")
+            }
+            Value::Names(prefixes) if id.key.key().name == "prefixes" => {
+                let flaw = |text: &String| Some((text.clone(), form::prefix_flaw(text)?));
+                (prefixes.iter().filter_map(flaw).collect(), false)
+            }
+            _ => continue,
+        };
+        for (text, Flaw { problem, cure }) in flaws {
+            let problem = format!("{}: {} {problem}", setting.source.place(*id), quoted(&text));
+            match is_fatal {
+                true => errors.push(ConfigError::Conflict { problem, cure }),
+                false => warnings.push(ConfigWarning { problem, cure }),
+            }
+        }
+    }
+    warnings
+}
+
+fn flaws(id: SettingId, globs: &[Glob], names: &Names) -> Vec<(String, Flaw)> {
+    let subject = subject(id.key.key());
+    let flawed = |text: String| {
+        let mut flaw = subject.flaw(&text, names)?;
+        if let Some(meaning) = subject.meaning(&text, names) {
+            flaw.cure = match &meaning[..] {
+                [] => "remove the setting".to_owned(),
+                patterns => format!("write {:?}", patterns.join(",")),
+            };
+        }
+        Some((text, flaw))
+    };
+    globs.iter().map(Glob::to_string).filter_map(flawed).collect()
+}
+
+fn names(settings: &Settings) -> Names {
+    let mut names = Names::default();
+    for (id, setting) in settings.iter() {
+        match (id.key.key().section, id.key.key().name, &setting.value) {
+            (CATALOGS, "name", Value::Text(name)) => names.catalogs.push(name.clone()),
+            ("origin" | BUCKET_GROUPS, "path", Value::Path(path)) => {
+                names.directories.push(path.clone());
+            }
+            _ => {}
+        }
+    }
+    names
+}
+
+/// Whether a local origin has a bucket that matches. Its buckets are directories, which may have any name.
+fn matches_a_directory(root: &Path, pattern: &str) -> bool {
+    let glob = Glob::new(pattern);
+    let mut entries = root.read_dir().into_iter().flatten().flatten();
+    entries.any(|entry| {
+        let name = entry.file_name();
+        name.to_str().is_some_and(|name| !name.starts_with('.') && glob.matches(name))
+    })
+}
