@@ -219,7 +219,7 @@ def test_a_memlock_limit_that_binds_is_explained_and_objects_are_served(local, t
         refuse_io_uring(errno.ENOMEM)
 
     log = log_after_serving_an_object(local, tmp_path, confine)
-    assert "shards on epoll" in log and "16384 bytes may be locked" in log and "LimitMEMLOCK" in log, log
+    assert " on epoll, origin" in log and "16384 bytes may be locked" in log and "LimitMEMLOCK" in log, log
 
 
 @pytest.mark.parametrize("disabled, fix", [(0, "seccomp="), (1, "kernel.io_uring_group"), (2, "sysctl kernel.io_uring_disabled=0")])
@@ -237,7 +237,7 @@ def test_denied_io_uring_is_explained_and_objects_are_served(disabled, fix, loca
         refuse_io_uring()
 
     log = log_after_serving_an_object(local, tmp_path, confine)
-    assert "shards on epoll" in log and fix in log, log
+    assert " on epoll, origin" in log and fix in log, log
 
 
 def test_a_small_file_limit_is_raised_or_explained(local):

@@ -10,7 +10,7 @@ use std::time::Duration;
 use clap::Args;
 use nilas_base::KIB;
 use nilas_engine::catalog::{self, CatalogSettings};
-use nilas_engine::config::{Config, RingChoice, Secret};
+use nilas_engine::config::{Config, ConfigWarning, RingChoice, Secret};
 use nilas_engine::startup::diagnosis::{self, Check, Outcome};
 use nilas_engine::startup::{connect, drop_privileges};
 use nilas_shards::{Finding, Severity};
@@ -49,12 +49,9 @@ impl DoctorArguments {
         };
         let checks = match self.source.load() {
             Ok(config) => {
-                let mut checks = vec![
-                    Check::new("config", None, self.source.valid_text()),
-                    user(&config),
-                    kernel(),
-                    memlock(&config),
-                ];
+                let mut checks = vec![Check::new("config", None, self.source.valid_text())];
+                checks.extend(config.warnings.iter().map(config_warning));
+                checks.extend([user(&config), kernel(), memlock(&config)]);
                 checks.extend(block_on(async { Ok(self.probes(&config).await) })?);
                 checks
             }
@@ -84,13 +81,28 @@ impl DoctorArguments {
         remote.extend(
             config.catalogs.iter().map(|it| tokio::spawn(check_catalog(it.clone(), self.timeout))),
         );
+        let (catalogs, rules, timeout) =
+            (config.catalogs.clone(), config.tables.rules.clone(), self.timeout);
+        let unmatched =
+            tokio::spawn(async move { catalog::find_unmatched(&catalogs, &rules, timeout).await });
         let mut checks =
             diagnosis::machine(config, running_node(config, self.timeout).await.as_ref());
         for task in remote {
             checks.push(task.await.expect("a check does not panic"));
         }
+        let unmatched = unmatched.await.expect("a check does not panic");
+        checks.extend(unmatched.into_iter().map(|finding| Check::found("tables", finding)));
         checks
     }
+}
+
+fn config_warning(ConfigWarning { problem, cure }: &ConfigWarning) -> Check {
+    let mut cure = format!("{cure}.");
+    if let Some(first) = cure.get_mut(..1) {
+        first.make_ascii_uppercase();
+    }
+    let finding = error(format!("{problem}."), "The node starts regardless.", &cure);
+    Check::found("config", Finding { severity: Severity::Warning, ..finding })
 }
 
 /// The configuration of the node that listens at `server.admin`.

@@ -38,8 +38,12 @@ fn main() -> ExitCode {
 fn run() -> Result<bool, Failure> {
     nilas_engine::origin::use_environment();
     let inputs = inputs();
-    match config::load(&inputs)? {
-        Order::Validated => print("ok: the configuration is valid\n"),
+    let (order, warnings) = config::load_with_warnings(&inputs)?;
+    match order {
+        Order::Validated => {
+            warnings.iter().for_each(|warning| print(&format!("warning: {warning}\n")));
+            print("ok: the configuration is valid\n");
+        }
         Order::Help => print(&config::help_text()),
         Order::Reference => print(&config::reference_markdown()),
         Order::Version => print(&format!("nilas-server {}\n", nilas_engine::VERSION)),
@@ -63,6 +67,9 @@ fn inputs() -> Inputs {
 
 fn serve(mut config: Config, inputs: Inputs) -> Result<(), Failure> {
     let log = startup::start_log(&config.log);
+    for warning in &config.warnings {
+        tracing::warn!("{warning}");
+    }
     startup::drop_privileges(&config)?;
     let report = startup::probe(&config)?;
     for finding in &report.findings {
@@ -99,6 +106,8 @@ async fn live(
     state.show(NodeView::of(&node));
     lifecycle.advance(Phase::Ready);
     print(&welcome(&config, &node, admin_address));
+    let (catalogs, rules) = (config.catalogs.clone(), config.tables.rules.clone());
+    tokio::spawn(nilas_engine::catalog::log_unmatched(node.catalogs().clone(), catalogs, rules));
     let targets = ReloadTargets { node: node.live_settings().clone(), admin: state, log };
     tokio::spawn(Reloader::new(inputs, config, targets).follow(hangup));
     startup::notify_systemd("READY=1");
@@ -110,7 +119,7 @@ async fn live(
         ended = stopped => Ok(ended?),
         second = second_signal() => {
             second?;
-            Err("ended at once by a second signal".into())
+            Err("stopped by a second signal, without waiting for requests in flight".into())
         }
     }
 }
@@ -143,12 +152,16 @@ async fn start(config: Config, report: ProbeReport) -> Result<(Node, Config), Fa
 fn welcome(config: &Config, node: &Node, admin_address: std::net::SocketAddr) -> String {
     let url = connect::url(node.endpoint(), config.server.tls.is_some());
     let scheme = if config.server.admin_uses_tls { "https" } else { "http" };
+    let shards = match config.server.shard_count {
+        1 => "1 shard".to_owned(),
+        count => format!("{count} shards"),
+    };
     let mut text = format!(
-        "Nilas {} serves S3 on {}\n  {} shards on {}, origin: {}\n  admin: {scheme}://{admin_address} \
+        "Nilas {} serves S3 on {}\n  {} on {}, origin: {}\n  admin: {scheme}://{admin_address} \
          (/readyz, /metrics, /admin/stats)\n",
         env!("CARGO_PKG_VERSION"),
         url,
-        config.server.shard_count,
+        shards,
         node.ring(),
         node.origin().describe(),
     );

@@ -1,5 +1,5 @@
 //! `--check`: what a start would find, without serving. It prints the effective configuration,
-//! the findings of the probes, and what the origin answers.
+//! the findings of the probes, and what the origin and the catalogs answer.
 
 use std::io::{self, Write};
 use std::time::Duration;
@@ -7,20 +7,29 @@ use std::time::Duration;
 use nilas_base::Glob;
 use nilas_config::Config;
 use nilas_shards::{Finding, Severity};
+use nilas_tables::catalog;
 
-/// How long the origin may take to answer.
-const ORIGIN_TIME_MAX: Duration = Duration::from_secs(15);
+/// How long the origin or a catalog may take to answer.
+const RESPONSE_TIME_MAX: Duration = Duration::from_secs(15);
 
 /// Checks everything and prints it to `page`; true where the node would start and its origin
-/// answers.
+/// and catalogs answer.
 pub fn check<W: Write>(config: &Config, page: &mut W) -> io::Result<bool> {
     writeln!(page, "# Configuration, each value with its source\n\n{}", config.effective_text())?;
+    for warning in &config.warnings {
+        writeln!(page, "warning: {warning}\n")?;
+    }
     writeln!(page, "# Machine\n")?;
     let would_start = match super::probe(config) {
         Ok(report) => {
             write_findings(page, &report.findings)?;
-            writeln!(page, "ok: it would run {} shards", config.server.shard_count)?;
-            writeln!(page, "ok: the ring would be {}", report.ring.name())?;
+            let shards = config.server.shard_count;
+            writeln!(
+                page,
+                "ok: it would run {shards} shard{}",
+                if shards == 1 { "" } else { "s" }
+            )?;
+            writeln!(page, "ok: the I/O backend would be {}", report.ring.name())?;
             if let Some(prospect) = super::device::prospect(config) {
                 writeln!(page, "ok: it would {prospect}")?;
             }
@@ -39,7 +48,34 @@ pub fn check<W: Write>(config: &Config, page: &mut W) -> io::Result<bool> {
         Ok(found) => writeln!(page, "ok: {found}").map(|()| true)?,
         Err(problem) => writeln!(page, "error: {problem}").map(|()| false)?,
     };
-    Ok(would_start && origin_answers)
+    let catalogs_answer = config.catalogs.is_empty() || check_catalogs(config, page)?;
+    Ok(would_start && origin_answers && catalogs_answer)
+}
+
+fn check_catalogs<W: Write>(config: &Config, page: &mut W) -> io::Result<bool> {
+    writeln!(page, "\n# Catalogs\n")?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let mut all_answer = true;
+    for mut settings in config.catalogs.iter().cloned() {
+        settings.request_timeout = settings.request_timeout.min(RESPONSE_TIME_MAX);
+        let (name, url) = (&settings.name, &settings.url);
+        match runtime.block_on(catalog::probe(&settings)) {
+            Ok(()) => {
+                writeln!(page, "ok: {name:?} at {url} is reachable and accepts the credentials")?
+            }
+            Err(finding) => {
+                write_findings(page, &[finding])?;
+                all_answer = false;
+            }
+        }
+    }
+    if all_answer {
+        let unmatched =
+            catalog::find_unmatched(&config.catalogs, &config.tables.rules, RESPONSE_TIME_MAX);
+        write_findings(page, &runtime.block_on(unmatched))?;
+    }
+    runtime.shutdown_background();
+    Ok(all_answer)
 }
 
 fn write_findings<W: Write>(page: &mut W, findings: &[Finding]) -> io::Result<()> {
@@ -57,7 +93,7 @@ fn probe_origin(config: &Config) -> Result<String, String> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
-        .map_err(|error| format!("no runtime to ask it with: {error}"))?;
+        .map_err(|error| format!("cannot start a runtime to probe the origin: {error}"))?;
     let bucket = config.buckets_allow.iter().find_map(Glob::literal);
     let answer = runtime.block_on(async {
         let origin = crate::origin::build(
@@ -69,9 +105,11 @@ fn probe_origin(config: &Config) -> Result<String, String> {
         let name = origin.describe();
         let told =
             |text: String| if text.contains(&name) { text } else { format!("{name}: {text}") };
-        match tokio::time::timeout(ORIGIN_TIME_MAX, origin.probe(bucket)).await {
+        match tokio::time::timeout(RESPONSE_TIME_MAX, origin.probe(bucket)).await {
             Ok(answer) => answer.map(told).map_err(told),
-            Err(_) => Err(told(format!("no answer within {} s", ORIGIN_TIME_MAX.as_secs()))),
+            Err(_) => Err(told(format!(
+                "no response within {RESPONSE_TIME_MAX:?}; check the endpoint and the network"
+            ))),
         }
     });
     // What is still open at the origin is not waited for.

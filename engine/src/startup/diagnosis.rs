@@ -56,7 +56,7 @@ pub fn machine(config: &Config, running: Option<&Value>) -> Vec<Check> {
     // The warning is about free memory, of which a running node has already taken its share.
     let shortage = super::memory_finding(config)
         .filter(|it| running.is_none() || it.severity == Severity::Fatal);
-    checks.push(Check::new("memory", shortage, "the budgets fit"));
+    checks.push(Check::new("memory", shortage, "the memory budgets fit"));
     checks.extend(listeners(config, &is_held));
     checks.extend(disk(config, is_held("disk.path")));
     checks.extend(files(config));
@@ -101,7 +101,9 @@ fn ring(config: &Config) -> Vec<Check> {
 
 fn listeners(config: &Config, is_held: &dyn Fn(&str) -> bool) -> Vec<Check> {
     let check = |key: &str, place: String, probe: &dyn Fn() -> Option<Finding>| match is_held(key) {
-        true => Check::new("listen", None, format!("{place} ({key}) is the running node's")),
+        true => {
+            Check::new("listen", None, format!("{place} ({key}) is in use by the running node"))
+        }
         false => Check::new("listen", probe(), format!("{place} ({key}) is free")),
     };
     let tcp = |key: &str, address: std::net::SocketAddr| {

@@ -24,6 +24,7 @@ mod stub;
 mod tests;
 mod transport;
 mod trouble;
+mod unmatched;
 mod watcher;
 
 pub use event::{CatalogEvent, TableSeen};
@@ -35,3 +36,4 @@ pub use proxy::{ProxyContext, ProxyOutcome, ProxyServer, ProxyStats};
 pub use registry::{Catalogs, EVENTS_WAITING_MAX};
 pub use settings::{CatalogSettings, OAuth2Settings, ProofSource, ProxySettings, SigV4Settings};
 pub use status::{CatalogCount, CatalogSnapshot, TableStatus};
+pub use unmatched::{find_unmatched, log_unmatched};

@@ -233,7 +233,9 @@ impl Jobs {
             let order = WarmOrder { table: table.clone(), snapshot_id: None, rule: rule.clone() };
             let (jobs, job) = (self.clone(), Arc::<AtomicU64>::default());
             let of_task = Arc::clone(&job);
-            let task = self.0.runtime.spawn(async move { jobs.follow_rule(order, &of_task).await });
+            let is_first = !self.known().rules.contains_key(&(table.clone(), index));
+            let follow = async move { jobs.follow_rule(order, &of_task, is_first).await };
+            let task = self.0.runtime.spawn(follow);
             let follower = Follower { task: task.abort_handle(), job };
             let mut known = self.known();
             if let Some(before) = known.rules.insert((table.clone(), index), follower) {
@@ -244,12 +246,21 @@ impl Jobs {
     }
 
     /// Reads what a rule says, once or again and again; `job` is the number of the latest reading.
-    async fn follow_rule(self, order: WarmOrder, job: &AtomicU64) {
+    async fn follow_rule(self, order: WarmOrder, job: &AtomicU64, is_first: bool) {
         loop {
             let taken = self.taken_bytes(job.load(Ordering::Relaxed));
             let room_bytes = self.0.data_bytes.saturating_sub(taken);
             let work = match self.work(&order, room_bytes) {
                 Ok(work) => work,
+                Err(OrderError::NoPartition(table)) if is_first => {
+                    tracing::warn!(
+                        table,
+                        "warm.partitions {:?} matches no partition, so the rule warms nothing yet; write \
+                         field=value/field=value, and use ** to cover further fields",
+                        order.rule.partitions
+                    );
+                    return;
+                }
                 // There may be some later.
                 Err(OrderError::Unread(..) | OrderError::NoPartition(_)) => return,
                 Err(error) => {

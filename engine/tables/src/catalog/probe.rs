@@ -36,7 +36,13 @@ pub async fn probe(settings: &CatalogSettings) -> Result<(), Finding> {
         }
         Ok::<(), Trouble>(())
     };
-    listed.await.map_err(|trouble| finding(trouble.to_string(), cure(&trouble, &settings.proof)))
+    listed.await.map_err(|trouble| match trouble {
+        // A token request fails first, and would put the blame on the credentials.
+        Trouble::Proof { .. } | Trouble::Answered(_) if settings.url.ends_with("/v1") => {
+            finding(trouble.to_string(), "Remove /v1 from the end of catalog.url; Nilas adds it.")
+        }
+        _ => finding(trouble.to_string(), cure(&trouble, &settings.proof)),
+    })
 }
 
 /// What the watcher requests if it cannot list namespaces; `None` if it depends on that list.
