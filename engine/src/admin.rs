@@ -2,6 +2,7 @@
 //! thread of its own, within a CPU budget, and reads what others count; purges go to the shards through a bounded
 //! queue. `admin/lifecycle` holds the phase, `admin/listener` and `admin/pacer` the limits, `admin/route` the pages.
 
+mod bucket;
 mod catalog;
 mod configured;
 mod dashboard;
@@ -31,7 +32,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, OnceLock, RwLock};
 
-use nilas_base::{Clock, Monotonic};
+use nilas_base::{Clock, Glob, Monotonic};
 use tokio::net::TcpListener;
 
 pub use lifecycle::{Lifecycle, Phase};
@@ -107,6 +108,7 @@ pub struct AdminState {
     configured: RwLock<Configured>,
     start_time_s: u64,
     prices: Prices,
+    buckets_allow: Vec<Glob>,
     pacer: Pacer,
     /// The last `/metrics` page, and when it was rendered.
     scraped: Mutex<Option<(Monotonic, bytes::Bytes)>>,
@@ -122,6 +124,7 @@ impl AdminState {
             configured: RwLock::new(Configured::new(config, Default::default())),
             start_time_s: clock.wall().0 / 1000,
             prices: config.prices.clone(),
+            buckets_allow: config.buckets_allow.clone(),
             pacer: Pacer::new(config.admin_cpu, clock.clone()),
             scraped: Mutex::default(),
             reachability: Reachability::new(clock.clone()),

@@ -100,8 +100,8 @@ impl AccessArguments {
         let Some(path) = self.token_file.clone().or(fallback.map(PathBuf::from)) else {
             return Ok(token);
         };
-        match std::fs::read_to_string(&path) {
-            Ok(text) => Ok(Some(text.trim_end().to_owned())),
+        match nilas_base::read_secret_text(&path) {
+            Ok(text) => Ok(Some(text)),
             Err(error) => {
                 Err(Exit::InvalidInput.because(format!("cannot read {}: {error}", path.display())))
             }
@@ -163,8 +163,8 @@ impl AdminPort {
         self.endpoint.host_header()
     }
 
-    /// Returns when the purge is done.
-    pub(crate) async fn purge(&self, what: &Purge) -> Result<(), Failure> {
+    /// Returns when the purge is done, with the reason if the node does not know the bucket.
+    pub(crate) async fn purge(&self, what: &Purge) -> Result<Option<String>, Failure> {
         let order = match what {
             Purge::Table(table) => json!({"table": table}),
             Purge::Objects { bucket, key: Some(key), .. } => json!({"bucket": bucket, "key": key}),
@@ -173,7 +173,8 @@ impl AdminPort {
             }
             Purge::Objects { bucket, .. } => json!({"bucket": bucket}),
         };
-        self.order("/admin/purge", &order).await.map(drop)
+        let response = self.order("/admin/purge?check_bucket=true", &order).await?;
+        Ok(response["unknown_bucket"].as_str().map(escape))
     }
 
     /// The reads since this recorder last asked, as CSV with a header, and how many were lost.

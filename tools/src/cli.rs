@@ -87,7 +87,7 @@ enum Command {
     #[command(after_help = examples(&["warm lake.sales.orders --columns id,total --partitions 'day=2026-*'"]))]
     Warm(WarmArguments),
     /// Remove objects from the cache; the origin is not changed
-    #[command(after_help = examples(&["purge --bucket lake --prefix events/", "purge --table lake.sales.orders"]))]
+    #[command(after_help = examples(&["purge s3://lake/events/", "purge --table lake.sales.orders"]))]
     Purge(PurgeArguments),
     /// Create, list, rotate and revoke client credentials
     Credential(CredentialArguments),

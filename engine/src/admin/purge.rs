@@ -1,7 +1,7 @@
 //! `POST /admin/purge`: an order in JSON, `{"bucket": …}` with `"key"`, `"prefix"` or neither, or
 //! `{"table": …}` for all that lies in a watched table's folders; answered when every shard has forgotten.
 //! Whatever is wrong with an order is said in JSON, with what to send instead. Nothing of the store is
-//! touched from here.
+//! touched from here. With `?check_bucket=true` the response also says if the bucket is unknown.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::order::{self, Refusal};
-use super::{AdminState, NodeView, record, tables};
+use super::{AdminState, NodeView, bucket, record, tables};
 
 /// How long the shards may take for one purge.
 const PURGE_TIME_MAX: Duration = Duration::from_secs(10);
@@ -41,6 +41,7 @@ enum Wanted {
 /// Answers an order.
 pub(super) async fn answer(State(state): State<Arc<AdminState>>, request: Request) -> Response {
     let peer = record::peer_text(request.extensions());
+    let checks_bucket = request.uri().query() == Some("check_bucket=true");
     let understood = match order::read(request, EXAMPLE).await {
         Ok(order) => understand(order),
         Err(refusal) => Err(refusal),
@@ -52,7 +53,18 @@ pub(super) async fn answer(State(state): State<Arc<AdminState>>, request: Reques
     let status = done.as_ref().err().map_or(StatusCode::OK, |(status, _)| *status);
     record::note_purge(&state, peer, purges.first(), status);
     match done {
-        Ok(purged) => Json(json!({"purged": purged})).into_response(),
+        Ok(purged) => {
+            let mut page = json!({"purged": purged});
+            // After the purge: a bucket that was deleted at the origin may still have been cached.
+            if let (true, Some(name), Some(node)) =
+                (checks_bucket, purged["bucket"].as_str(), state.node.get())
+                && let Some(cause) =
+                    bucket::why_unknown(name, &state.buckets_allow, &node.origin).await
+            {
+                page["unknown_bucket"] = json!(cause);
+            }
+            Json(page).into_response()
+        }
         Err(refusal) => order::refuse(refusal),
     }
 }
@@ -65,7 +77,7 @@ pub(super) async fn only_post() -> Response {
 }
 
 const EXAMPLE: &str = "Content-Type: application/json and {\"bucket\": \"B\"}, with \"key\" or \
-    \"prefix\" for less than the whole bucket, or {\"table\": \"catalog.namespace.table\"}";
+    \"prefix\" for part of the bucket, or {\"table\": \"catalog.namespace.table\"}";
 
 /// What was to be purged, and what came of it.
 async fn carry_out(state: &AdminState, wanted: Wanted) -> (Vec<Purge>, Result<Value, Refusal>) {
@@ -104,7 +116,7 @@ fn purges_of(node: &NodeView, table: &str) -> Result<Vec<Purge>, Refusal> {
     let id = tables::find(&node.tables, table)?;
     node.tables.purges(&id).ok_or_else(|| {
         let message = format!(
-            "nothing of {id} has been read, or too many of its files lie outside of its folders; purge by \
+            "cannot purge {id}: it is not loaded yet, or too many of its files are outside its directories; purge by \
              \"bucket\" and \"prefix\""
         );
         (StatusCode::CONFLICT, message)
@@ -125,9 +137,8 @@ async fn purge_one(node: &NodeView, what: &Purge) -> Result<(), Refusal> {
         }
         Err(_) => {
             let message = format!(
-                "the shards have not answered within {} s; the purge is still under way: purge again \
-                 to know when it is done",
-                PURGE_TIME_MAX.as_secs()
+                "the purge did not finish within {PURGE_TIME_MAX:?} and is still running; repeat it to \
+                 confirm that it has finished"
             );
             Err((StatusCode::GATEWAY_TIMEOUT, message))
         }
@@ -142,22 +153,23 @@ fn understand(order: Order) -> Result<Wanted, Refusal> {
             return Ok(Wanted::Table(table));
         }
         (None, None) => {
-            return Err(refuse(format!("neither a bucket nor a table; send {EXAMPLE}")));
+            return Err(refuse(format!(
+                "the request names neither a bucket nor a table; send {EXAMPLE}"
+            )));
         }
         (_, Some(_)) => {
-            let message =
-                "\"table\" stands alone: send it without \"bucket\", \"key\" and \"prefix\"";
+            let message = "\"table\" cannot be combined with \"bucket\", \"key\" or \"prefix\"; send it alone";
             return Err(refuse(message.to_owned()));
         }
     };
     if bucket.is_empty() || bucket.contains('/') {
         return Err(refuse(format!(
-            "{bucket:?} is no bucket's name; send the bucket alone, and what is below it as \"prefix\""
+            "{bucket:?} is not a bucket name; send the bucket alone, and the path as \"prefix\""
         )));
     }
     let scope = match (order.key, order.prefix) {
         (Some(_), Some(_)) => {
-            return Err(refuse("\"key\" and \"prefix\" exclude each other; send one".to_owned()));
+            return Err(refuse("\"key\" and \"prefix\" cannot be combined; send one".to_owned()));
         }
         (Some(key), None) if key.is_empty() => {
             return Err(refuse(
@@ -209,8 +221,8 @@ mod tests {
             (r#"{"bucket":1}"#, "expected a string"),
             (r#"{"bucket":""}"#, "the bucket alone"),
             (r#"{"bucket":"b/a"}"#, "as \"prefix\""),
-            (r#"{"bucket":"b","table":"t"}"#, "stands alone"),
-            (r#"{"table":"t","key":"k"}"#, "stands alone"),
+            (r#"{"bucket":"b","table":"t"}"#, "send it alone"),
+            (r#"{"table":"t","key":"k"}"#, "send it alone"),
             (r#"{"bucket":"b","tables":"t"}"#, "unknown field `tables`"),
             (r#"{"bucket":"b","key":""}"#, "leave it out"),
             (r#"{"bucket":"b","key":"k","prefix":"p"}"#, "send one"),

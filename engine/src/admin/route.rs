@@ -99,7 +99,7 @@ async fn ask_for_token(
                 .into_response()
         }
         None if is_for_a_domain(request.headers()) => {
-            (StatusCode::FORBIDDEN, "use localhost or an IP address, or set server.admin_token\n")
+            (StatusCode::FORBIDDEN, "a domain name in Host is refused without a token; use localhost or an IP address, or set server.admin_token\n")
                 .into_response()
         }
         _ => next.run(request).await,
@@ -221,6 +221,6 @@ async fn unknown(uri: http::Uri) -> Response {
     let pages = "/ /healthz /readyz /metrics /admin/stats /admin/config /admin/catalogs /admin/tables \
                  /admin/tables/file /admin/tables/warm /admin/heat /admin/heat/publish \
                  /admin/top /admin/slow /admin/trace /admin/purge /admin/catalog/events";
-    (StatusCode::NOT_FOUND, format!("there is no {}; there are {pages}\n", uri.path()))
+    (StatusCode::NOT_FOUND, format!("{} was not found; the paths are {pages}\n", uri.path()))
         .into_response()
 }

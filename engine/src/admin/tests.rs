@@ -315,3 +315,23 @@ async fn catalogs_are_shown_behind_the_token_and_hints_pass_by_it() {
     assert_eq!(server.ask("POST", "/admin/catalog/events", &headers, &long).await.0, 413);
     assert_eq!(server.get("/admin/catalog/events", "").await.0, 405);
 }
+
+#[tokio::test]
+async fn a_web_page_cannot_use_a_route_that_changes_state() {
+    let server = serve(&[]).await;
+    server.show(Ok(String::new()));
+    let page =
+        ["sec-fetch-site: cross-site", "origin: http://example.com", "user-agent: Mozilla/5.0"];
+    for header in page {
+        let (status, body) = server.get("/admin/trace?recorder=1", &format!("{header}\r\n")).await;
+        assert!(status == 403 && body.contains("nilas trace record"), "{header}: {status} {body}");
+    }
+    // Another recorder would get 409 if one of those had started a trace.
+    for headers in ["", &format!("{}\r\n{JSON}", page[2])] {
+        assert_eq!(server.get("/admin/trace?recorder=2", headers).await.0, 200);
+    }
+    for path in ["/admin/purge", "/admin/tables/warm", "/admin/heat/publish"] {
+        let form = "content-type: text/plain\r\ncontent-length: 2\r\n";
+        assert_eq!(server.ask("POST", path, form, "{}").await.0, 415, "{path}");
+    }
+}

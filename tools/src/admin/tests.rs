@@ -42,7 +42,10 @@ async fn a_purge_is_sent_as_json_with_its_token() {
         let port = AdminPort::new(&url, Some("t0ken"), None).expect("a URL");
         port.purge(&what).await.expect("it is answered with 200");
         let request = served.join().expect("one request").to_lowercase();
-        assert!(request.starts_with("post /admin/purge http/1.1\r\n"), "{request}");
+        assert!(
+            request.starts_with("post /admin/purge?check_bucket=true http/1.1\r\n"),
+            "{request}"
+        );
         for part in ["authorization: bearer t0ken\r\n", "content-type: application/json\r\n", order]
         {
             assert!(request.contains(part), "{part} is not in {request}");
