@@ -29,10 +29,14 @@ def lake():
         yield catalog
 
 
+def origin_keys(store):
+    return {f"origin.{name}": value for name, value in store.keys.items()}
+
+
 def configure(store, folder, keys=None, catalogs=(), warm=()):
     own = {"server.listen": "127.0.0.1:0", "server.admin": "127.0.0.1:0", "server.shards": 1, "server.ring": "epoll"}
     path = folder / "checked.toml"
-    path.write_text(configuration_text(store.keys | own | (keys or {}), [], catalogs, warm))
+    path.write_text(configuration_text(origin_keys(store) | own | (keys or {}), [], catalogs, warm))
     return path
 
 
@@ -54,7 +58,7 @@ def test_patterns_that_match_nothing_are_reported_everywhere(store, lake, tmp_pa
     status, checked = run([path, "--check"])
     assert status == 0 and all(part in checked for part in expected), checked
     assert expected[0] in run([path, "--validate"])[1] and expected[0] in nilas("config", "check", path).stderr
-    node = Node(None, tmp_path / "node", store.keys | keys, catalogs=catalogs, warm=warm)
+    node = Node(None, tmp_path / "node", origin_keys(store) | keys, catalogs=catalogs, warm=warm)
     try:
         until("the warnings are logged", lambda: all(part in node.text() for part in expected), WAIT_SECONDS_MAX)
     finally:
