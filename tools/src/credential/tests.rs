@@ -163,7 +163,7 @@ fn what_cannot_be_done_is_told_with_its_cure_and_changes_nothing() {
         (&["rotate", "nobody"][..], "credential list"),
         (&["revoke", "nobody"], "credential list"),
         (&["create", "--access-key", "bob"], "rotate or revoke it"),
-        (&["create", "--access-key", "a/b"], "without / and comma"),
+        (&["create", "--access-key", "a/b"], "slashes or commas"),
         (&["create", "--bytes-per-second", "5"], "bytes_per_second_max"),
         (&["create", "--origin-access-key", "a", "--origin-secret-key-file", "/none"], "no file"),
     ] {
