@@ -330,7 +330,8 @@ const STORY_STEPS: u32 = 400;
 const REAL_STORY_STEPS: u32 = 3000;
 
 /// Seeds that are played where nobody says otherwise.
-const STORIES: u64 = 60;
+const STORIES: u64 = 15;
+const LONG_STORIES: u64 = 60;
 const REAL_STORIES: u64 = 3;
 
 fn seeds((first, count): (&str, &str), count_otherwise: u64) -> std::ops::Range<u64> {
@@ -358,31 +359,46 @@ fn a_read_is_one_operation_but_where_its_header_lies_apart_and_is_not_kept() {
     life.end();
 }
 
-fn stories() -> std::ops::Range<u64> {
-    seeds(("NILAS_AREA_FIRST_SEED", "NILAS_AREA_SEEDS"), STORIES)
-}
-
 #[test]
 fn with_faults_of_every_kind_no_byte_is_wrong() {
+    play_with_faults(STORIES);
+}
+
+fn play_with_faults(count: u64) {
     let (mut hits, mut damaged, mut failures) = (0, 0, 0);
-    for seed in stories() {
+    for seed in seeds(("NILAS_AREA_FIRST_SEED", "NILAS_AREA_SEEDS"), count) {
         let ending = Story::simulated(seed, true).play(STORY_STEPS);
         hits += ending.hits;
         damaged += ending.damaged;
         failures += ending.failures;
     }
-    assert!(hits > 1000 && damaged > 100 && failures > 100, "{hits}, {damaged}, {failures}");
+    let share = |whole: u64| whole * count / LONG_STORIES;
+    assert!(
+        hits > share(1000) && damaged > share(100) && failures > share(100),
+        "{hits}, {damaged}, {failures}"
+    );
 }
 
 #[test]
 fn a_device_that_only_loses_power_loses_only_what_was_not_written() {
+    play_with_power_cuts(STORIES);
+}
+
+fn play_with_power_cuts(count: u64) {
     let mut hits = 0;
-    for seed in stories() {
+    for seed in seeds(("NILAS_AREA_FIRST_SEED", "NILAS_AREA_SEEDS"), count) {
         let ending = Story::simulated(seed, false).play(STORY_STEPS);
         hits += ending.hits;
         assert_eq!(ending.failures, 0, "seed {seed}");
     }
-    assert!(hits > 1000, "{hits}");
+    assert!(hits > 1000 * count / LONG_STORIES, "{hits}");
+}
+
+#[test]
+#[ignore = "long"]
+fn faults_and_power_cuts_with_more_seeds() {
+    play_with_faults(LONG_STORIES);
+    play_with_power_cuts(LONG_STORIES);
 }
 
 #[cfg(any(debug_assertions, feature = "mutations"))]

@@ -29,6 +29,13 @@ def test_licences_bans_and_sources_of_dependencies():
     output(tool("cargo-deny"), "--locked", "check", "licenses", "bans", "sources", cwd=REPOSITORY)
 
 
+def test_the_readme_installs_only_the_server_and_the_command():
+    named = re.search(r"cargo install --locked --git \S+ (.*)", (REPOSITORY / "README.md").read_text())[1].split()
+    packages = json.loads(output("cargo", "metadata", "--no-deps", "--format-version=1", cwd=REPOSITORY))["packages"]
+    targets = [target for package in packages if package["name"] in named for target in package["targets"]]
+    assert {target["name"] for target in targets if "bin" in target["kind"]} == {"nilas", "nilas-server"}
+
+
 def test_every_artifact_names_the_version_of_the_binary():
     version = re.fullmatch(r"nilas-server (\d+\.\d+\.\d+) \(commit \S+; debug; features \S+\)\n", run(["--version"])[1])[1]
     assert f"\n## {version}" in (REPOSITORY / "CHANGELOG.md").read_text()
@@ -59,7 +66,7 @@ def test_only_release_builds_depend_on_git(tmp_path):
 @pytest.mark.parametrize(("key", "remedy"), [("listen", "[[credentials]]"), ("admin", "server.admin_token")])
 def test_no_port_opens_beyond_loopback_without_authentication(tmp_path, address, key, remedy):
     status, text = run([f"--server.{key}", address], cwd=tmp_path)
-    assert status == 1 and "beyond loopback" in text and remedy in text
+    assert status == 1 and "not a loopback address" in text and remedy in text
 
 
 def test_the_catalog_proxy_may_not_send_plain_http_to_the_tls_port():

@@ -3,6 +3,7 @@
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -78,6 +79,7 @@ struct Load<'a> {
     node: &'a ChildNode,
     wanted_bytes: u64,
     read_bytes: AtomicU64,
+    slowest_read_ms: AtomicU64,
     uploads: AtomicU64,
     refused: AtomicU64,
     is_over: AtomicBool,
@@ -89,6 +91,9 @@ fn stays_within_its_budget(ring: &str, wanted_bytes: u64) {
 
 /// Gives the node as it is when all has come to rest.
 fn within_its_budget((ring, flags): (&str, &[&str]), wanted_bytes: u64) -> ChildNode {
+    // Two such loads at once saturate a slow disk, and the node then rightly answers 503.
+    static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
+    let _turn = ONE_AT_A_TIME.lock();
     let ring_flag = format!("--ring={ring}");
     let own = [&*ring_flag, "--cache.mutable_ttl=1h", "--cache.write_allocate=all"];
     let own = [&own[..], flags].concat();
@@ -103,6 +108,7 @@ fn within_its_budget((ring, flags): (&str, &[&str]), wanted_bytes: u64) -> Child
         node: &node,
         wanted_bytes,
         read_bytes: AtomicU64::new(0),
+        slowest_read_ms: AtomicU64::new(0),
         uploads: AtomicU64::new(0),
         refused: AtomicU64::new(0),
         is_over: AtomicBool::new(false),
@@ -132,12 +138,13 @@ fn within_its_budget((ring, flags): (&str, &[&str]), wanted_bytes: u64) -> Child
         peak_bytes
     });
     println!(
-        "{ring}: {} MiB at the start, {} MiB at most, of {} + {}; {} MiB read, {} uploads, {} refused",
+        "{ring}: {} MiB at the start, {} MiB at most, of {} + {}; {} MiB read, the slowest in {} ms, {} uploads, {} refused",
         at_start_bytes / MIB,
         peak_bytes / MIB,
         BUDGET_BYTES / MIB,
         OVERHEAD_BYTES_MAX / MIB,
         load.read_bytes.load(Ordering::Relaxed) / MIB,
+        load.slowest_read_ms.load(Ordering::Relaxed),
         load.uploads.load(Ordering::Relaxed),
         load.refused.load(Ordering::Relaxed),
     );
@@ -199,7 +206,11 @@ impl Load<'_> {
             let length = if rng.chance(1, 2) { 8 * MIB } else { 64 << 10 };
             let end = (start + 1 + rng.below(length)).min(bytes);
             let range = [("Range", &*format!("bytes={start}-{}", end - 1))];
+            let clock = Clock::system();
+            let sent = clock.now();
             let read = client.get(&format!("/{BUCKET}/{key}"), &range);
+            self.slowest_read_ms
+                .fetch_max(clock.now().since(sent).as_millis() as u64, Ordering::Relaxed);
             assert_eq!(read.status, 206, "{}", read.text());
             assert!(read.body == body[start as usize..end as usize], "{key} {range:?}");
             self.read_bytes.fetch_add(read.body.len() as u64, Ordering::Relaxed);

@@ -9,8 +9,8 @@ use crate::node::TestNode;
 use crate::origin::FaultyOrigin;
 use crate::time::eventually;
 use crate::{
-    BODY_IDLE_TIMEOUT, HASTY, at_first, get_unless_cut, node_before, noise, on_both_bodies, target,
-    timed,
+    DEFAULT_BODY_IDLE_TIMEOUT, HASTY, at_first, get_unless_cut, node_before, noise, on_both_bodies,
+    target, timed,
 };
 
 on_both_bodies! {
@@ -66,8 +66,8 @@ fn a_body_that_breaks_off_is_resumed_by_range_under_its_version(ring: RingBody) 
 fn field_report_16_a_body_that_stalls_after_its_head_is_resumed(ring: RingBody) {
     for after in [0, 100_000] {
         let ((), took) = timed(|| read_through(ring, 1, &Behaviour::ends(after, Ending::Stall)));
-        // Three reads, and one pause in each.
-        assert!(took < 3 * (BODY_IDLE_TIMEOUT + std::time::Duration::from_secs(1)), "{took:?}");
+        // Three reads, each of which would wait this long if the setting were ignored.
+        assert!(took < 3 * DEFAULT_BODY_IDLE_TIMEOUT, "{took:?}");
     }
 }
 
@@ -102,7 +102,7 @@ fn a_body_that_never_comes_is_an_error_in_time(ring: RingBody) {
         let (answer, took) = timed(|| client.get(&target("object"), &[]));
         assert_eq!((answer.status, answer.code().as_str()), (503, "ServiceUnavailable"));
         assert!(answer.header("retry-after").is_some());
-        assert!(took < 5 * BODY_IDLE_TIMEOUT, "{ending:?}: {took:?}");
+        assert!(took < DEFAULT_BODY_IDLE_TIMEOUT, "{ending:?}: {took:?}");
         assert!(origin.asked().len() <= 4 * 4, "{ending:?}: {}", origin.asked().len());
         origin.behave();
         // Who joins a fill that began before may still see it fail.

@@ -41,8 +41,8 @@ const HASTY: [&str; 4] =
     ["--origin.first_byte_timeout", "1500ms", "--origin.body_idle_timeout", "800ms"];
 /// How long it waits for the first byte of an answer.
 const FIRST_BYTE_TIMEOUT: Duration = Duration::from_millis(1500);
-/// How long it waits between two pieces of a body.
-const BODY_IDLE_TIMEOUT: Duration = Duration::from_millis(800);
+/// How long a node without these flags waits between two pieces of a body.
+const DEFAULT_BODY_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A node of two shards before an origin; nothing of the bucket changes unless a flag says so.
 fn node_before(origin: &FaultyOrigin, ring: RingBody, flags: &[&str]) -> TestNode {

@@ -97,7 +97,7 @@ fn held(bench: &Bench) -> (usize, u64) {
 }
 
 #[test]
-#[ignore = "takes gigabytes of memory and of the disk, and minutes: by hand"]
+#[ignore = "takes gigabytes of memory and of the disk, and minutes"]
 fn millions_of_mappings_take_what_their_budget_says_also_while_they_are_found_again() {
     let count = count();
     // Of the live log no checkpoint is due before half of the area counts.

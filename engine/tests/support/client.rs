@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use super::wording::Wording;
 
-/// How long any answer may take.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
+/// Detects a hang. It must exceed the node's own waits, such as 30 s for buffer memory on a busy disk.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// One connection.
 pub struct TestClient {

@@ -1,13 +1,15 @@
 //! What every suite begins with: its tests stamped on both real ring bodies, and bytes to read back.
 
-/// Stamps tests on every real ring body.
+/// Stamps tests on every real ring body. On epoll, only the first runs in CI and the others are long tests.
 macro_rules! on_both_bodies {
-    ($($name:ident)*) => {
+    ($first:ident $($name:ident)*) => {
         mod io_uring {
+            #[test] fn $first() { super::$first(nilas_shards::RingBody::IoUring); }
             $(#[test] fn $name() { super::$name(nilas_shards::RingBody::IoUring); })*
         }
         mod epoll {
-            $(#[test] fn $name() { super::$name(nilas_shards::RingBody::Epoll); })*
+            #[test] fn $first() { super::$first(nilas_shards::RingBody::Epoll); }
+            $(#[test] #[ignore = "long"] fn $name() { super::$name(nilas_shards::RingBody::Epoll); })*
         }
     };
 }

@@ -22,7 +22,7 @@ pub(crate) fn content(number: u32, range: ByteRange) -> Vec<u8> {
     let page_bytes = PAGE_BYTES as u64;
     let pages = range.start / page_bytes..range.end.div_ceil(page_bytes);
     let skipped = (range.start % page_bytes) as usize;
-    let whole: Vec<u8> = pages.flat_map(|page| page_content(number, page)).collect();
+    let whole = pages.map(|page| page_content(number, page)).collect::<Vec<_>>().concat();
     whole[skipped..skipped + range.len() as usize].to_vec()
 }
 
@@ -38,7 +38,7 @@ fn page_content(number: u32, page: u64) -> Vec<u8> {
 
 fn noise(number: u32, page: u64) -> Vec<u8> {
     let mut rng = Rng::from_seed(u64::from(number) << 32 | page);
-    (0..PAGE_BYTES / 8).flat_map(|_| rng.next_u64().to_le_bytes()).collect()
+    (0..PAGE_BYTES / 8).map(|_| rng.next_u64().to_le_bytes()).collect::<Vec<_>>().into_flattened()
 }
 
 /// A record of another block in some life of some segment, with bytes that are not that block's, by somebody who does

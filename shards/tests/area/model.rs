@@ -249,8 +249,10 @@ impl Medium {
             let generation = Generation(generation);
             let life =
                 SegmentHeader { device: place.device, area: place.number, number, generation };
-            let noise: Vec<u8> =
-                (0..SEGMENT_BYTES / 8).flat_map(|_| rng.next_u64().to_le_bytes()).collect();
+            let noise: Vec<u8> = (0..SEGMENT_BYTES / 8)
+                .map(|_| rng.next_u64().to_le_bytes())
+                .collect::<Vec<_>>()
+                .into_flattened();
             self.write(begins, &noise);
             if rng.chance(3, 4) {
                 self.write(begins, &life.encode());

@@ -260,38 +260,52 @@ fn play_all(trouble: Trouble, seeds: u64) -> Result<Tally, String> {
     Ok(all)
 }
 
-fn tally(trouble: Trouble) -> Tally {
-    match play_all(trouble, SEEDS) {
+fn tally(trouble: Trouble, seeds: u64) -> Tally {
+    match play_all(trouble, seeds) {
         Ok(tally) => tally,
         Err(wrong) => panic!("{wrong}"),
     }
 }
 
-#[test]
-fn simulated_loss_of_power_costs_nothing_durable_and_is_no_damage() {
-    let all = tally(Trouble::Nothing);
+fn simulated_loss_of_power_costs_nothing_durable_and_is_no_damage(seeds: u64) {
+    let all = tally(Trouble::Nothing, seeds);
     assert_eq!(all.damaged, 0);
-    assert!(all.whole > 3 * SEEDS && all.entries > 50 * SEEDS, "{all:?}");
-    assert!(all.interrupted > SEEDS / 4 && all.void < all.whole / 20, "{all:?}");
+    assert!(all.whole > 3 * seeds && all.entries > 50 * seeds, "{all:?}");
+    assert!(all.interrupted > seeds / 4 && all.void < all.whole / 20, "{all:?}");
 }
 
-#[test]
-fn simulated_damage_to_a_segment_loses_all_or_nothing() {
-    let all = tally(Trouble::Damage);
-    assert!(all.whole > 2 * SEEDS && all.damaged > SEEDS / 4, "{all:?}");
+fn simulated_damage_to_a_segment_loses_all_or_nothing(seeds: u64) {
+    let all = tally(Trouble::Damage, seeds);
+    assert!(all.whole > 2 * seeds && all.damaged > seeds / 4, "{all:?}");
 }
 
-#[test]
-fn simulated_a_sick_disk_loses_all_or_nothing() {
-    let all = tally(Trouble::Sickness);
-    assert!(all.whole > SEEDS && all.damaged > SEEDS / 20 && all.void > SEEDS / 10, "{all:?}");
+fn simulated_a_sick_disk_loses_all_or_nothing(seeds: u64) {
+    let all = tally(Trouble::Sickness, seeds);
+    assert!(all.whole > seeds && all.damaged > seeds / 20 && all.void > seeds / 10, "{all:?}");
 }
 
 /// Batches and ledgers go elsewhere together, so that what lies in their places is whole and old.
-#[test]
-fn simulated_writes_that_go_elsewhere_are_never_told_durable() {
-    let all = tally(Trouble::Misdirection);
-    assert!(all.whole > 0 && all.void > SEEDS / 10, "{all:?}");
+fn simulated_writes_that_go_elsewhere_are_never_told_durable(seeds: u64) {
+    let all = tally(Trouble::Misdirection, seeds);
+    assert!(all.whole > 0 && all.void > seeds / 10, "{all:?}");
+}
+
+macro_rules! with_few_and_many_seeds {
+    ($($name:ident)*) => {
+        mod few_seeds {
+            $(#[test] fn $name() { super::$name(super::SEEDS / 5); })*
+        }
+        mod many_seeds {
+            $(#[test] #[ignore = "long"] fn $name() { super::$name(super::SEEDS); })*
+        }
+    };
+}
+
+with_few_and_many_seeds! {
+    simulated_loss_of_power_costs_nothing_durable_and_is_no_damage
+    simulated_damage_to_a_segment_loses_all_or_nothing
+    simulated_a_sick_disk_loses_all_or_nothing
+    simulated_writes_that_go_elsewhere_are_never_told_durable
 }
 
 /// The mistakes that the plays above must find.

@@ -59,7 +59,7 @@ fn room(page: u64) -> usize {
 }
 
 fn noise(rng: &mut Rng, bytes: u64) -> Vec<u8> {
-    (0..bytes / 8).flat_map(|_| rng.next_u64().to_le_bytes()).collect()
+    (0..bytes / 8).map(|_| rng.next_u64().to_le_bytes()).collect::<Vec<_>>().into_flattened()
 }
 
 /// Small, as they are, or any.
