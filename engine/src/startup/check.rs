@@ -23,7 +23,7 @@ pub fn check<W: Write>(config: &Config, page: &mut W) -> io::Result<bool> {
     let would_start = match super::probe(config) {
         Ok(report) => {
             write_findings(page, &report.findings)?;
-            let shards = nilas_base::counted(config.server.shard_count, "shard");
+            let shards = nilas_base::counted(config.server.shard_count.into(), "shard");
             writeln!(page, "ok: it would run {shards}")?;
             writeln!(page, "ok: the I/O backend would be {}", report.ring.name())?;
             if let Some(prospect) = super::device::prospect(config) {
