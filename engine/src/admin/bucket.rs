@@ -19,16 +19,13 @@ pub(super) async fn why_unknown(
     if !allowed.iter().any(|glob| glob.matches(bucket)) {
         return Some(format!("buckets.allow does not include the bucket {bucket:?}"));
     }
-    let encoded =
-        bucket.bytes().map(|byte| match byte.is_ascii_alphanumeric() || b"-._".contains(&byte) {
-            true => char::from(byte).to_string(),
-            false => format!("%{byte:02X}"),
-        });
+    let mut path = b"/".to_vec();
+    nilas_net::percent::encode_path(bucket.as_bytes(), &mut path);
     let request = OriginRequest {
         method: Method::HEAD,
         bucket: bucket.to_owned(),
         key: None,
-        path_raw: format!("/{}", encoded.collect::<String>()),
+        path_raw: String::from_utf8(path).ok()?,
         query_raw: String::new(),
         signer: Signer::Node,
         headers: HeaderMap::new(),

@@ -152,10 +152,7 @@ async fn start(config: Config, report: ProbeReport) -> Result<(Node, Config), Fa
 fn welcome(config: &Config, node: &Node, admin_address: std::net::SocketAddr) -> String {
     let url = connect::url(node.endpoint(), config.server.tls.is_some());
     let scheme = if config.server.admin_uses_tls { "https" } else { "http" };
-    let shards = match config.server.shard_count {
-        1 => "1 shard".to_owned(),
-        count => format!("{count} shards"),
-    };
+    let shards = nilas_base::counted(config.server.shard_count.into(), "shard");
     let mut text = format!(
         "Nilas {} serves S3 on {}\n  {} on {}, origin: {}\n  admin: {scheme}://{admin_address} \
          (/readyz, /metrics, /admin/stats)\n",
