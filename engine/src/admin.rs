@@ -2,7 +2,6 @@
 //! thread of its own, within a CPU budget, and reads what others count; purges go to the shards through a bounded
 //! queue. `admin/lifecycle` holds the phase, `admin/listener` and `admin/pacer` the limits, `admin/route` the pages.
 
-mod bucket;
 mod catalog;
 mod configured;
 mod dashboard;

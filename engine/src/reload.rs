@@ -123,7 +123,7 @@ impl Reloader {
         if changed.is_empty() && next.own_credentials() != self.in_force.own_credentials() {
             changed.push("credentials".to_owned());
         }
-        for warning in next.warnings.iter().filter(|it| !self.in_force.warnings.contains(it)) {
+        for warning in wanted.warnings.iter().filter(|it| !self.in_force.warnings.contains(it)) {
             tracing::warn!("{warning}");
         }
         self.status.restart_required = pending;

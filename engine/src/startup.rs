@@ -3,6 +3,7 @@
 //! Nothing here serves; `nilas-server` calls these in order, and then starts the node.
 
 mod audit;
+pub(crate) mod bucket;
 mod check;
 pub mod connect;
 mod device;
@@ -22,6 +23,7 @@ use std::path::Path;
 
 use nilas_shards::{Finding, ProbeReport, Severity};
 
+pub use bucket::unknown_read_only;
 pub use check::check;
 pub use device::open_cache_device;
 pub use generate::generate_credential;

@@ -135,7 +135,7 @@ def test_a_broken_or_interrupted_download_keeps_the_old_file(faulty, proxy, s3, 
     nilas("get", url(key), tmp_path, env=faulty, status=1)
     proxy.play({"fault": "stall", "after_bytes": 300_000})
     with Terminal("get", url(key), tmp_path, env=faulty) as terminal:
-        terminal.expect(b"of 1 MiB")
+        terminal.expect(b"of 1.00 MiB")
         terminal.type(b"\x03")
         assert terminal.wait() == 130
     assert [path.read_text() for path in tmp_path.iterdir()] == ["old"]

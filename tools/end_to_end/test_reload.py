@@ -150,7 +150,7 @@ def test_keys_that_need_a_restart_are_named_and_stay_as_they_were(host):
 @pytest.mark.parametrize(
     ("change", "message"),
     [
-        ({"files": {"nilas.toml": "[server"}}, "not TOML"),
+        ({"files": {"nilas.toml": "[server"}}, "invalid TOML"),
         ({"files": {"nilas.toml": ""}}, "lock out"),
         ({"keys": {"log.level": "info", "log.levle": "info"}}, "did you mean log.level"),
         ({"keys": {"log.level": "info", "server.admin_token_file": "/etc/nilas/none"}}, "cannot be read"),

@@ -46,11 +46,12 @@ def test_a_bucket_given_as_a_url_is_read_only(store, tmp_path):
 
 
 def test_patterns_that_match_nothing_are_reported_everywhere(store, lake, tmp_path):
-    keys = {"cache.immutable_globs": ["lake/raw/*"]}
+    keys = {"cache.immutable_globs": ["lake/raw/*"], "buckets.read_only": ["lake", "Lake"]}
     patterns = {"include": ["lake.sales.*", "sales.*"], "exclude": ["lake.sales.ord*", "*.tmp"]}
     catalogs = [{"name": "lake", "url": lake.url, "token": TOKEN, **patterns}]
     warm = [{"tables": ["lake.sales.*", "lake.sails.*"]}]
     expected = ["does not match nested keys", 'Write "sales.*"', 'Write "sales.ord*"', '"lake.sails.*" matches no watched table']
+    expected.append('buckets.read_only names "Lake"')
     path = configure(store, tmp_path, keys, catalogs, warm)
     checks = nilas_json("doctor", "-c", path, status=1)["checks"]
     found = [f"{it['message']} {it['fix']}" for it in checks if it["check"] in ("config", "tables") and it["fix"]]
@@ -90,6 +91,8 @@ def test_purge_takes_urls_and_reports_an_unknown_bucket(store, tmp_path):
             assert read(s3, "lake", "events/a") == target.encode()
         assert "the origin has no bucket" in nilas("purge", "--bucket=laek", admin(node), status=5).stderr
         assert "buckets.allow" in nilas("purge", "s3://other", admin(node), status=5).stderr
+        assert "only that one key" in nilas("purge", "s3://lake/events", admin(node)).stderr
+        assert "taken literally" in nilas("purge", "--bucket=lake", "--prefix=/events/", admin(node)).stderr
         assert "only at the end" in nilas("purge", "s3://lake/*.parquet", admin(node), status=2).stderr
 
 

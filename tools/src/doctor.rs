@@ -12,7 +12,7 @@ use nilas_base::KIB;
 use nilas_engine::catalog::{self, CatalogSettings};
 use nilas_engine::config::{Config, ConfigWarning, RingChoice, Secret};
 use nilas_engine::startup::diagnosis::{self, Check, Outcome};
-use nilas_engine::startup::{connect, drop_privileges};
+use nilas_engine::startup::{connect, drop_privileges, unknown_read_only};
 use nilas_shards::{Finding, Severity};
 use rustix::process::{Resource, geteuid, getrlimit};
 use serde_json::{Value, json};
@@ -92,6 +92,16 @@ impl DoctorArguments {
         }
         let unmatched = unmatched.await.expect("a check does not panic");
         checks.extend(unmatched.into_iter().map(|finding| Check::found("tables", finding)));
+        if !config.buckets_read_only.is_empty()
+            && let Ok(origin) = nilas_engine::origin::build(
+                config,
+                &nilas_base::Clock::system(),
+                &Default::default(),
+            )
+        {
+            let unknown = unknown_read_only(config, &origin).await;
+            checks.extend(unknown.into_iter().map(|finding| Check::found("config", finding)));
+        }
         checks
     }
 }

@@ -1,4 +1,5 @@
 //! `nilas purge`: removes a bucket, a prefix, an object or a table from a node's cache.
+//! A target that would purge nothing is refused, and a doubtful one gets a warning.
 
 use clap::Args;
 use serde_json::json;
@@ -7,6 +8,8 @@ use crate::admin::{NodeArguments, Purge};
 use crate::exit::{Exit, Failure, Report};
 use crate::object::Location;
 use crate::output::{self, escape, json_text};
+
+const BUCKET_HAS_PATH: &str = "--bucket has a path; give that path to --key or --prefix";
 
 #[derive(Args)]
 pub(crate) struct PurgeArguments {
@@ -37,6 +40,7 @@ struct Target {
 
 impl PurgeArguments {
     pub(crate) async fn run(self, json: bool) -> Result<Report, Failure> {
+        let has_url = self.target.url.is_some();
         let purge = self.target.purge().map_err(|message| Exit::InvalidInput.because(message))?;
         if let Some(cause) = self.node.port()?.purge(&purge).await? {
             let message = format!("{cause}; check the name. Anything cached under it was purged");
@@ -47,10 +51,8 @@ impl PurgeArguments {
                 (json!({"bucket": null, "key": null, "prefix": null, "table": table}), table)
             }
             Purge::Objects { bucket, key, prefix } => {
-                if key.as_ref().is_some_and(|key| key.contains('*')) {
-                    output::warn(
-                        "nilas: the * in --key was taken literally; use --prefix for many objects",
-                    );
+                if let Some(doubt) = doubt(&bucket, key.as_deref(), prefix.as_deref(), has_url) {
+                    output::warn(&format!("nilas: {doubt}"));
                 }
                 let text = match (&key, &prefix) {
                     (Some(key), _) => format!("{bucket}/{key}"),
@@ -67,12 +69,35 @@ impl PurgeArguments {
     }
 }
 
+/// Why a valid target may not be what was meant.
+fn doubt(
+    bucket: &str,
+    key: Option<&str>,
+    prefix: Option<&str>,
+    has_url: bool,
+) -> Option<&'static str> {
+    let path = key.or(prefix)?;
+    let name = path.rsplit('/').next().unwrap_or_default();
+    if path.starts_with('/') || path.strip_prefix(bucket).is_some_and(|it| it.starts_with('/')) {
+        Some("the leading slash or bucket name was taken literally, as part of the key")
+    } else if key?.contains('*') {
+        Some("the * in --key was taken literally; use --prefix for many objects")
+    } else if name.is_empty() || has_url && !name.contains('.') {
+        Some(
+            "only that one key was purged; for all keys below it, use --prefix or end the URL with /",
+        )
+    } else {
+        None
+    }
+}
+
 impl Target {
     fn purge(self) -> Result<Purge, String> {
         let Target { url, bucket, key, prefix, table } = self;
         if let Some(table) = table {
             return Ok(Purge::Table(table));
         }
+        let has_url = url.is_some();
         let named = url.or(bucket).map(|text| location(&text)).transpose()?;
         let is_key = key.is_some();
         let Some(path) = key.or(prefix) else {
@@ -80,12 +105,13 @@ impl Target {
             return match key.as_str() {
                 "" => Ok(Purge::Objects { bucket, key: None, prefix: None }),
                 path if path.ends_with('/') || path.contains('*') => by_prefix(bucket, path),
-                _ => Ok(Purge::Objects { bucket, key: Some(key), prefix: None }),
+                _ if has_url => Ok(Purge::Objects { bucket, key: Some(key), prefix: None }),
+                _ => Err(BUCKET_HAS_PATH.to_owned()),
             };
         };
         let Location { bucket, key: path } = match (named, path.starts_with("s3://")) {
             (Some(named), _) if !named.key.is_empty() => {
-                return Err("--bucket has a path; give that path to --key or --prefix".to_owned());
+                return Err(BUCKET_HAS_PATH.to_owned());
             }
             (Some(named), true) => Some(location(&path)?)
                 .filter(|url| url.bucket == named.bucket)
@@ -103,7 +129,8 @@ impl Target {
 
 /// Unlike `Location::from_str`, leaves the bucket name for the node to judge: a local origin allows any.
 fn location(text: &str) -> Result<Location, String> {
-    let path = text.strip_prefix("s3://").unwrap_or(text);
+    let path =
+        ["s3://", "S3://", "s3a://"].iter().find_map(|it| text.strip_prefix(it)).unwrap_or(text);
     let (bucket, key) = path.split_once('/').unwrap_or((path, ""));
     if bucket.is_empty() || bucket.ends_with(':') || bucket.contains('*') {
         return Err(format!("{text:?} does not name one bucket; write s3://BUCKET/KEY"));
@@ -150,6 +177,7 @@ mod tests {
             ("s3://lake", "lake"),
             ("bucket=s3://lake/", "lake"),
             ("s3://lake/a", "lake key a"),
+            ("s3a://lake/a", "lake key a"),
             ("key=s3://lake/a", "lake key a"),
             ("bucket=lake key=s3://lake/a", "lake key a"),
             ("bucket=lake key=a/", "lake key a/"),
@@ -171,6 +199,7 @@ mod tests {
             ("s3://lake/*/a", "only at the end"),
             ("bucket=raw key=s3://lake/a", "different buckets"),
             ("bucket=lake/events key=a", "--bucket has a path"),
+            ("bucket=lake/events", "--bucket has a path"),
             ("key=a", "give --bucket"),
             ("https://lake/a", "write s3://BUCKET/KEY"),
             ("bucket=lake-*", "one bucket"),

@@ -181,7 +181,7 @@ fn resolve(id: SettingId, setting: &Setting, inputs: &Inputs) -> Result<Secret, 
     let place = setting.source.place(id);
     let text = match &setting.value {
         Value::Secret(secret) => return Ok(secret.clone()),
-        Value::Path(path) => read_file(path),
+        Value::Path(path) => read_file(path).map_err(|cause| format!("an unusable file ({cause})")),
         Value::Text(name) => read_variable(name, inputs),
         other => unreachable!("a secret key is a secret, a path or a name, not {other:?}"),
     };
@@ -205,13 +205,15 @@ fn holder(value: &Value) -> &'static str {
 }
 
 pub(super) fn read_file(path: &Path) -> Result<String, String> {
-    nilas_base::read_secret_text(path)
-        .map_err(|error| format!("the file {}: {error}", path.display()))
+    nilas_base::read_secret_text(path).map_err(|error| format!("{}: {error}", path.display()))
 }
 
 fn read_variable(name: &str, inputs: &Inputs) -> Result<String, String> {
     let found = inputs.variables.iter().find(|(variable, _)| variable == name);
-    found.map(|(_, value)| value.clone()).ok_or_else(|| format!("the unset variable {name}"))
+    found.map(|(_, value)| value.clone()).ok_or_else(|| match name.starts_with('$') {
+        true => format!("the unset variable {name} (write its name without $ or braces)"),
+        false => format!("the unset variable {name}"),
+    })
 }
 
 fn malformed_access_key(item: usize, found: &Setting) -> ConfigError {

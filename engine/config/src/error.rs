@@ -30,7 +30,7 @@ pub enum ConfigError {
         hint: String,
     },
     /// The file cannot be read.
-    #[error("{}: {cause}; correct the file, or name another with --config or NILAS_CONFIG", .path.display())]
+    #[error("{}: {cause}; correct the file, or name another one", .path.display())]
     Unreadable {
         /// The file.
         path: PathBuf,

@@ -123,13 +123,17 @@ impl Reader<'_> {
         if line.contains(['“', '”', '„', '‘', '’', '\u{a0}', '\u{200b}']) {
             cause +=
                 "; the line has typographic quotes or special spaces, so retype it in plain text";
+        } else if let Some(hint) = quoting_hint(line) {
+            cause += hint;
         }
         self.errors.push(ConfigError::Syntax { place: self.place(start), cause });
     }
 
     fn wrong_section(&mut self, name: &str, start: usize) {
         let expected = if is_listed(name) {
-            format!("up to {ITEMS_MAX} entries, each with the header [[{name}]]")
+            format!(
+                "the header [[{name}]], with double brackets, for each of up to {ITEMS_MAX} entries"
+            )
         } else {
             format!("a section with the header [{name}]")
         };
@@ -156,6 +160,7 @@ impl Reader<'_> {
     fn unknown_key(&mut self, section: &str, name: &str, start: usize) {
         let full = format!("{section}.{name}");
         let hint = match nearest_setting(&full) {
+            _ if full == "credentials.read_only" => "did you mean mode = \"read_only\"?".to_owned(),
             Some(known) => format!("did you mean {known}?"),
             None => {
                 let names = KEYS.iter().filter(|key| key.section == section).map(|key| key.name);
@@ -169,6 +174,17 @@ impl Reader<'_> {
         let place = self.place(start);
         self.errors.push(ConfigError::Unknown { place, what, name: name.to_owned(), hint });
     }
+}
+
+/// Advice for a line that does not parse, where its value suggests a cause.
+fn quoting_hint(line: &str) -> Option<&'static str> {
+    let value = line.split_once('=')?.1.trim_start();
+    if value.starts_with('"') && value.contains('\\') {
+        return Some("; put a value with backslashes in single quotes");
+    }
+    let is_bare = value.starts_with(|first: char| first.is_alphanumeric() || first == '/');
+    (is_bare && DeValue::parse(value).is_err())
+        .then_some("; put text, sizes and durations in quotes")
 }
 
 /// A table's entries in the order in which they are written.

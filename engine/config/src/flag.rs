@@ -60,6 +60,7 @@ pub(super) fn parse(arguments: &[String], errors: &mut Vec<ConfigError>) -> Comm
             line.task = *task;
             continue;
         }
+        let argument = if argument == "-c" { FILE_FLAG } else { argument };
         if !argument.starts_with("--") {
             match is_file_name(argument) {
                 true => positional.push(PathBuf::from(argument)),
@@ -69,7 +70,7 @@ pub(super) fn parse(arguments: &[String], errors: &mut Vec<ConfigError>) -> Comm
         }
         let (flag, value) = match argument.split_once('=') {
             Some((flag, value)) => (flag, Some(value)),
-            None => (argument.as_str(), None),
+            None => (argument, None),
         };
         let Some(target) = Target::of(flag) else {
             errors.push(unknown(flag));
@@ -136,6 +137,12 @@ impl CommandLine {
             // Repeated header flags add up, as in curl.
             (Value::Headers(mut headers), Some(Value::Headers(earlier))) => {
                 kind.headers(headers.merge(earlier).map(|()| headers))
+            }
+            // Other lists are replaced, but a protection must not be lost.
+            (Value::Globs(globs), Some(Value::Globs(earlier)))
+                if id.dotted() == "buckets.read_only" =>
+            {
+                Ok(Value::Globs([earlier.clone(), globs].concat()))
             }
             (value, _) => Ok(value),
         });

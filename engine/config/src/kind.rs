@@ -211,7 +211,12 @@ impl Kind {
         match self {
             Kind::Address => parse_address(&word).map(Value::Address),
             Kind::Boolean => word.parse().ok().map(Value::Boolean),
-            Kind::Choice(words) => words.contains(&word.as_str()).then_some(Value::Text(word)),
+            Kind::Choice(words) => {
+                let word = if word == "warning" { "warn" } else { &word };
+                let found =
+                    words.iter().find(|known| known.replace('-', "_") == word.replace('-', "_"));
+                found.map(|known| Value::Text((*known).to_owned()))
+            }
             Kind::CountOrAuto { .. } if word == "auto" => Some(Value::Auto),
             Kind::Count { .. } | Kind::CountOrAuto { .. } => word.parse().ok().map(Value::Count),
             // The minimum of every size refuses a bare number that was meant as megabytes.

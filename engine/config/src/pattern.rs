@@ -12,7 +12,7 @@ use nilas_base::Glob;
 use super::error::{ConfigError, ConfigWarning};
 use super::key::{BUCKET_GROUPS, CATALOGS, CREDENTIALS, WARM_RULES};
 use super::kind::quoted;
-use super::{Key, SettingId, Settings, Value, list};
+use super::{Key, SettingId, Settings, Source, Value, list};
 use form::{Flaw, Names, Subject};
 
 /// What the patterns of a key are matched against.
@@ -55,6 +55,17 @@ pub(super) fn check(settings: &Settings, errors: &mut Vec<ConfigError>) -> Vec<C
     let mut warnings = Vec::new();
     for (id, setting) in settings.iter() {
         let (flaws, is_fatal) = match &setting.value {
+            // Compose and Helm set a variable to nothing where its value is missing.
+            Value::Globs(globs)
+                if globs.is_empty()
+                    && id.dotted() == "buckets.read_only"
+                    && matches!(setting.source, Source::Variable(_)) =>
+            {
+                let problem =
+                    "is empty and overrides the file, so no bucket is read-only".to_owned();
+                let cure = "list the buckets or unset the variable".to_owned();
+                (vec![(String::new(), Flaw { problem, cure })], false)
+            }
             Value::Globs(globs) => {
                 let flaws = flaws(*id, globs, &names);
                 let serves_nothing = id.dotted() == "buckets.allow" && flaws.len() == globs.len();

@@ -38,8 +38,17 @@ fn describe(id: SettingId, source: &Source) -> ConfigWarning {
     let variable = format!("NILAS_{}", id.dotted().replace('.', "_").to_ascii_uppercase());
     let siblings = ["env", "file"].map(|suffix| format!("{}_{suffix}", key.name));
     let siblings = siblings.iter().filter(|name| KeyIndex::find(key.section, name).is_some());
-    let mut cure = "write the value itself".to_owned();
-    cure.extend(siblings.map(|name| format!(", or use {name}")));
+    let mut cure = match key.name.rsplit_once('_') {
+        Some((_, "file")) => "write the file's path and its contents in full".to_owned(),
+        Some((_, "env")) => {
+            "name the variable without $ or braces, and set it to the value itself".to_owned()
+        }
+        _ => "write the value itself".to_owned(),
+    };
+    let siblings: Vec<&str> = siblings.map(String::as_str).collect();
+    if !siblings.is_empty() {
+        cure += &format!(", or use {}", siblings.join(" or "));
+    }
     if matches!(source, Source::File { .. }) && key.section != CREDENTIALS {
         cure += &format!(", or set {variable}");
     }
@@ -63,7 +72,7 @@ pub(super) fn is_placeholder(text: &str) -> bool {
     })
 }
 
-/// Also true for `$NAME` and for `${NAME}` within a longer text, which a real password could be.
+/// Also true for `$NAME`, `%NAME%` and for `${NAME}` within a longer text, which a real password could be.
 fn has_placeholder(text: &str) -> bool {
     let is_name = |name: &str| {
         name.starts_with(|first: char| first.is_ascii_uppercase())
@@ -71,6 +80,7 @@ fn has_placeholder(text: &str) -> bool {
     };
     let mut enclosed = text.split("${").skip(1).filter_map(|rest| rest.split_once('}'));
     is_placeholder(text)
+        || text.strip_prefix('%').and_then(|rest| rest.strip_suffix('%')).is_some_and(is_name)
         || text.strip_prefix('$').is_some_and(is_name)
         || enclosed.any(|(name, _)| is_name(name))
 }

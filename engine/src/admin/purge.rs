@@ -16,7 +16,8 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::order::{self, Refusal};
-use super::{AdminState, NodeView, bucket, record, tables};
+use super::{AdminState, NodeView, record, tables};
+use crate::startup::bucket;
 
 /// How long the shards may take for one purge.
 const PURGE_TIME_MAX: Duration = Duration::from_secs(10);

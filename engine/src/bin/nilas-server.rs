@@ -108,6 +108,12 @@ async fn live(
     print(&welcome(&config, &node, admin_address));
     let (catalogs, rules) = (config.catalogs.clone(), config.tables.rules.clone());
     tokio::spawn(nilas_engine::catalog::log_unmatched(node.catalogs().clone(), catalogs, rules));
+    let (started_with, origin) = (config.clone(), Arc::clone(node.origin()));
+    node.control().spawn(async move {
+        for finding in startup::unknown_read_only(&started_with, &origin).await {
+            tracing::warn!("{finding}");
+        }
+    });
     let targets = ReloadTargets { node: node.live_settings().clone(), admin: state, log };
     tokio::spawn(Reloader::new(inputs, config, targets).follow(hangup));
     startup::notify_systemd("READY=1");

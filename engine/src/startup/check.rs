@@ -2,6 +2,7 @@
 //! the findings of the probes, and what the origin and the catalogs answer.
 
 use std::io::{self, Write};
+use std::sync::Arc;
 use std::time::Duration;
 
 use nilas_base::Glob;
@@ -41,7 +42,10 @@ pub fn check<W: Write>(config: &Config, page: &mut W) -> io::Result<bool> {
         writeln!(page, "ok: it would connect through {proxy}")?;
     }
     let origin_answers = match probe_origin(config) {
-        Ok(found) => writeln!(page, "ok: {found}").map(|()| true)?,
+        Ok((found, warnings)) => {
+            writeln!(page, "ok: {found}")?;
+            write_findings(page, &warnings).map(|()| true)?
+        }
         Err(problem) => writeln!(page, "error: {problem}").map(|()| false)?,
     };
     let catalogs_answer = config.catalogs.is_empty() || check_catalogs(config, page)?;
@@ -85,7 +89,7 @@ fn write_findings<W: Write>(page: &mut W, findings: &[Finding]) -> io::Result<()
     Ok(())
 }
 
-fn probe_origin(config: &Config) -> Result<String, String> {
+fn probe_origin(config: &Config) -> Result<(String, Vec<Finding>), String> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
@@ -101,8 +105,11 @@ fn probe_origin(config: &Config) -> Result<String, String> {
         let name = origin.describe();
         let told =
             |text: String| if text.contains(&name) { text } else { format!("{name}: {text}") };
-        match tokio::time::timeout(RESPONSE_TIME_MAX, origin.probe(bucket)).await {
-            Ok(answer) => answer.map(told).map_err(told),
+        match tokio::time::timeout(RESPONSE_TIME_MAX, Arc::clone(&origin).probe(bucket)).await {
+            Ok(answer) => {
+                let found = answer.map(told).map_err(told)?;
+                Ok((found, super::unknown_read_only(config, &origin).await))
+            }
             Err(_) => Err(told(format!(
                 "no response within {RESPONSE_TIME_MAX:?}; check the endpoint and the network"
             ))),

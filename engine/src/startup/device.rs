@@ -104,7 +104,7 @@ pub(super) fn refused(error: &DeviceError) -> Finding {
     };
     fatal(
         format!("The cache device {} {problem}.", path.display()),
-        "The node does not start without its configured cache device.",
+        "The node does not start without it.",
         cure,
     )
 }

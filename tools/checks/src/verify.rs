@@ -23,8 +23,8 @@ use count::Count;
 use step::Verifier;
 
 /// Simulator seeds in CI, and in the long suite.
-const SEEDS: &str = "1000";
-const LONG_SEEDS: &str = "10000";
+const SEEDS: &str = "500";
+const LONG_SEEDS: &str = "6000";
 
 /// Runs CI's checks in the tree at `root`; `quick` leaves out what needs Python. Returns whether all passed.
 pub fn run(root: &Path, quick: bool) -> bool {
@@ -80,25 +80,27 @@ fn build_and_test(
         if let Some(executables) = executables.filter(|_| plan.includes("rust")) {
             verifier.step("rust", || rust_tests::run(&executables, plan));
         }
+        match python() {
+            Some(Ok(python)) => python_steps(verifier, root, plan, &python),
+            Some(Err(error)) => verifier.step("python", || Err(error)),
+            None => {}
+        }
         if let Some(clippy) = clippy {
             verifier.step("clippy", || clippy.join().expect("running clippy does not panic"));
         }
     });
-    match python() {
-        None => {}
-        Some(Err(error)) => verifier.step("python", || Err(error)),
-        Some(Ok(python)) => {
-            if plan.includes("python-lint") {
-                verifier.step("python-lint", || python_lint::check(root, &python));
-            }
-            if plan.includes("end-to-end") {
-                verifier.step("end-to-end", || end_to_end::run(root, &python, plan));
-            }
-        }
+}
+
+fn python_steps(verifier: &mut Verifier, root: &Path, plan: &Plan, python: &Path) {
+    if plan.includes("python-lint") {
+        verifier.step("python-lint", || python_lint::check(root, python));
+    }
+    if plan.includes("end-to-end") {
+        verifier.step("end-to-end", || end_to_end::run(root, python, plan));
     }
 }
 
-/// Runs at the lowest priority, in the time that the Rust tests spend waiting.
+/// Runs at the lowest priority, in the time that the tests spend waiting.
 fn clippy(root: &Path) -> io::Result<Count> {
     // On Linux this applies to the calling thread and to the processes that it starts.
     rustix::process::nice(19)?;

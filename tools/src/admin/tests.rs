@@ -56,9 +56,12 @@ async fn a_purge_is_sent_as_json_with_its_token() {
 #[tokio::test]
 async fn what_the_node_complains_of_is_repeated() {
     for (answer, expected) in [
-        ("HTTP/1.1 400 X\r\nContent-Length: 18\r\n\r\n{\"error\":\"a cure\"}", "says 400: a cure"),
+        (
+            "HTTP/1.1 400 X\r\nContent-Length: 18\r\n\r\n{\"error\":\"a cure\"}",
+            "returned 400: a cure",
+        ),
         ("HTTP/1.1 401 X\r\nContent-Length: 0\r\n\r\n", "--token"),
-        ("HTTP/1.1 503 X\r\nContent-Length: 9\r\n\r\nstarting\n", "says 503: starting"),
+        ("HTTP/1.1 503 X\r\nContent-Length: 9\r\n\r\nstarting\n", "returned 503: starting"),
         ("nothing of HTTP\r\n\r\n", "does not respond"),
     ] {
         let (url, _served) = stand_in(answer);

@@ -35,7 +35,9 @@ impl LogFile {
         match (&written, std::mem::replace(&mut self.is_failing, written.is_err())) {
             (Ok(()), true) => tracing::warn!("{name} is writable again"),
             (Err(error), false) => {
-                tracing::warn!("{name} cannot be written: {error}; records are lost until it can");
+                tracing::warn!(
+                    "{name} cannot be written: {error}; records are lost until a write succeeds"
+                );
             }
             _ => {}
         }

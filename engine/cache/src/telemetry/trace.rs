@@ -58,10 +58,7 @@ pub struct Fetched {
 
 /// Another one records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "another trace recording is in progress; stop it and try again: it ends ten seconds after its \
-     last poll"
-)]
+#[error("another trace recording is in progress; stop it, wait ten seconds and try again")]
 pub struct Recorded;
 
 impl Tracer {

@@ -1,4 +1,5 @@
 //! The form of one pattern: whether it can match anything, and what a form that cannot match plainly means.
+//! Which flaws are errors is decided in `pattern`.
 
 use std::path::PathBuf;
 
@@ -142,6 +143,9 @@ fn object_flaw(text: &str, names: &Names) -> Option<Flaw> {
         let cure = "write bucket/key, such as lake/** for a bucket or **.parquet for a file type";
         return flaw("cannot match any object", cure);
     }
+    if text.split_once('{').is_some_and(|(_, rest)| rest.contains(',') && rest.contains('}')) {
+        return flaw("matches its braces literally", "write one pattern for each alternative");
+    }
     if text.ends_with('/') {
         return flaw("matches no key below that prefix", "add ** at the end");
     }
@@ -165,7 +169,10 @@ fn catalog_table_flaw(text: &str, catalogs: &[String]) -> Option<Flaw> {
 
 /// Key prefixes are compared literally, so these forms grant nothing that their author meant.
 pub(super) fn prefix_flaw(text: &str) -> Option<Flaw> {
-    let is_flawed = text.ends_with('*') || text == "[]" || without_scheme(text) != text;
-    let cure = "write the start of the key without a bucket or wildcard, such as tables/orders/";
+    let is_flawed = text.starts_with('/')
+        || text.ends_with('*')
+        || text == "[]"
+        || without_scheme(text) != text;
+    let cure = "write the start of the key without a bucket, leading slash or wildcard, such as tables/orders/";
     flaw("is compared literally with the start of each key", cure).filter(|_| is_flawed)
 }

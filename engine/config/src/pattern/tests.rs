@@ -63,6 +63,16 @@ fn a_dead_protection_is_refused_and_so_is_serving_nothing() {
 }
 
 #[test]
+fn a_protection_is_not_overridden_in_silence() {
+    let config =
+        attempt("", &[], &["--buckets.read_only=lake", "--buckets.read_only=raw"]).config();
+    assert_eq!(config.buckets_read_only, ["lake", "raw"].map(Glob::new));
+    let config =
+        attempt("buckets.read_only = 'lake'", &[("NILAS_BUCKETS_READ_ONLY", "")], &[]).config();
+    assert!(config.warnings[0].problem.contains("no bucket is read-only"));
+}
+
+#[test]
 fn other_flawed_patterns_keep_their_meaning_and_get_a_warning() {
     for (key, written, expected) in [
         ("buckets.allow", "lake,raw/events", "cannot match any bucket"),
@@ -84,7 +94,12 @@ fn other_flawed_patterns_keep_their_meaning_and_get_a_warning() {
         let [warning] = &config.warnings[..] else { panic!("{key}: {:?}", config.warnings) };
         assert!(warning.to_string().contains(expected), "{warning}");
     }
-    for (key, written) in [("credentials.prefixes", "events/*"), ("tables.warm", "false")] {
+    for (key, written) in [
+        ("credentials.prefixes", "events/*"),
+        ("credentials.prefixes", "/events"),
+        ("cache.immutable_globs", "['lake/**.{a,b}']"),
+        ("tables.warm", "false"),
+    ] {
         assert_eq!(with(key, written).unwrap().warnings.len(), 1, "{key}");
     }
 }

@@ -22,6 +22,7 @@ fn ordinary_spellings_are_accepted() {
         ("cache.mutable_ttl", "0", "\"0s\""),
         ("origin.kind", "'S3'", "\"s3\""),
         ("log.level", "'INFO'", "\"info\""),
+        ("log.level", "'WARNING'", "\"warn\""),
         ("server.shards", "'Auto'", "\"auto\""),
         ("server.shards", "'2'", "2"),
         ("heat.publish", "True", "true"),
@@ -139,4 +140,20 @@ proptest! {
         nearest_setting(&text);
         file::parse(FILE.as_ref(), &format!("server.pin = {text}"), &mut Vec::new());
     }
+}
+
+#[test]
+fn common_slips_get_specific_advice() {
+    for (file, expected) in [
+        ("log.level = INFO", "in quotes"),
+        ("cache.data_bytes = 10GiB", "in quotes"),
+        ("origin.path = \"C:\\Users\\x\"", "in single quotes"),
+        ("[credentials]\naccess_key = 'a'", "double brackets"),
+        ("[[credentials]]\nread_only = true", "mode = \"read_only\""),
+        ("[[credentials]]\naccess_key = 'a'\nsecret_key_env = '${S}'", "without $ or braces"),
+    ] {
+        assert!(error(file).contains(expected), "{}", error(file));
+    }
+    let missing = attempt("", &[], &["-c", "/nonexistent"]).load().unwrap_err();
+    assert!(missing.starts_with("/nonexistent: "), "{missing}");
 }

@@ -115,7 +115,7 @@ impl Survey {
         for glob in settings.include.iter().filter(|glob| !matches(glob)) {
             let cause =
                 format!("catalog.include {glob:?} matches no table of catalog {catalog:?}.");
-            self.warn(cause, "It adds no table to those that are watched.", cure(glob));
+            self.warn(cause, "No tables are watched because of this pattern.", cure(glob));
         }
         // An exclusion that matches nothing is normal, unless it was plainly meant for a watched table.
         let is_misspelt =

@@ -1,17 +1,21 @@
-//! Whether a bucket exists for this node, so that `nilas purge` can report a mistyped name.
+//! Whether a bucket exists for this node, so that a mistyped name in a purge or in `buckets.read_only` is reported.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::http::{HeaderMap, Method};
 use nilas_base::Glob;
+use nilas_config::Config;
 use nilas_origin::{Origin, OriginRequest, RequestBody, Signer};
+use nilas_shards::{Finding, Severity};
 
-/// A purge must not wait long for an origin that is down.
+/// A purge or a check must not wait long for an origin that is down.
 const ORIGIN_TIME_MAX: Duration = Duration::from_secs(2);
+/// Each name costs one request to the origin.
+const NAMES_CHECKED_MAX: usize = 32;
 
 /// Why the bucket is certainly unknown. `None` if it exists or the origin does not say.
-pub(super) async fn why_unknown(
+pub(crate) async fn why_unknown(
     bucket: &str,
     allowed: &[Glob],
     origin: &Arc<dyn Origin>,
@@ -34,4 +38,19 @@ pub(super) async fn why_unknown(
     let response = tokio::time::timeout(ORIGIN_TIME_MAX, Arc::clone(origin).handle(request));
     (response.await.ok()?.ok()?.status == 404)
         .then(|| format!("the origin has no bucket {bucket:?}"))
+}
+
+/// A warning for each name in `buckets.read_only` that is not a bucket. Patterns with wildcards are not checked.
+pub async fn unknown_read_only(config: &Config, origin: &Arc<dyn Origin>) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    for name in config.buckets_read_only.iter().filter_map(Glob::literal).take(NAMES_CHECKED_MAX) {
+        let cause = why_unknown(&name, &config.buckets_allow, origin).await;
+        findings.extend(cause.map(|cause| Finding {
+            cause: format!("buckets.read_only names {name:?}, but {cause}."),
+            consequence: "That entry protects nothing.".to_owned(),
+            cure: "Check its spelling and letter case.".to_owned(),
+            severity: Severity::Warning,
+        }));
+    }
+    findings
 }
