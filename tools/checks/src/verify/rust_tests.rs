@@ -1,11 +1,9 @@
-//! Builds the Rust test executables and runs several at a time, since many tests mostly wait.
+//! Builds the Rust test executables and runs them one after another, since some saturate the machine.
 //! A failure in one executable does not keep the others from running.
 
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::sync::Mutex;
-use std::thread;
 
 use nilas_base::Clock;
 use serde_json::Value;
@@ -14,8 +12,6 @@ use super::count::Count;
 use super::plan::Plan;
 use super::step;
 
-const EXECUTABLES_AT_ONCE: usize = 2;
-const THREADS_PER_EXECUTABLE: usize = 4;
 /// Ignored because other tests run it as a child process. Every other ignored test is a long one.
 const CHILD_PROCESS_TEST: &str = "a_confined_child";
 
@@ -36,6 +32,8 @@ pub(super) fn build(root: &Path) -> io::Result<Vec<Executable>> {
     if !output.status.success() {
         return Err(io::Error::other("the workspace does not compile"));
     }
+    // A clean build leaves gigabytes to write back, which would slow the tests that sync files.
+    rustix::fs::syncfs(std::fs::File::open(root)?)?;
     let messages = String::from_utf8_lossy(&output.stdout);
     let messages = messages.lines().filter_map(|line| serde_json::from_str(line).ok());
     let mut found: Vec<_> = messages.filter_map(|message| executable(root, &message)).collect();
@@ -55,13 +53,7 @@ fn executable(root: &Path, message: &Value) -> Option<Executable> {
 }
 
 pub(super) fn run(executables: &[Executable], plan: &Plan) -> io::Result<Count> {
-    let queue = Mutex::new(executables.iter());
-    let next = || queue.lock().expect("no holder panics").next();
-    let work = || std::iter::from_fn(next).map(|it| it.run(plan)).sum::<io::Result<Count>>();
-    thread::scope(|scope| {
-        let workers: Vec<_> = (0..EXECUTABLES_AT_ONCE).map(|_| scope.spawn(work)).collect();
-        workers.into_iter().map(|worker| worker.join().expect("a worker does not panic")).sum()
-    })
+    executables.iter().map(|executable| executable.run(plan)).sum()
 }
 
 impl Executable {
@@ -69,7 +61,6 @@ impl Executable {
     fn run(&self, plan: &Plan) -> io::Result<Count> {
         let mut command = Command::new(&self.path);
         command.current_dir(&self.package).stdin(Stdio::null()).arg("--quiet");
-        command.arg(format!("--test-threads={THREADS_PER_EXECUTABLE}"));
         command.args(plan.filter().filter(|word| !self.name.contains(word)));
         if plan.long {
             command.args(["--ignored", "--skip", CHILD_PROCESS_TEST]);
