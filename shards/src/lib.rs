@@ -42,5 +42,6 @@ pub use runtime::reactor::Reactor;
 pub use runtime::reactor::sleep::{Elapsed, Sleep, Timeout};
 pub use runtime::reactor::turn::{Turn, Wait};
 pub use runtime::socket::Socket;
+pub use sys::heap::limit_allocator_arenas;
 pub use sys::page::memory_page_bytes;
 pub use sys::unix::{UNIX_PATH_BYTES_MAX, bind_unix, unix_path_is_served};
