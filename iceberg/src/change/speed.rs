@@ -16,14 +16,18 @@ use crate::residents;
 const MANIFESTS: i64 = 1000;
 const FILES: i64 = 1000;
 
-#[derive(Default)]
-struct Large {
-    objects: BTreeMap<String, Vec<u8>>,
-    snapshots: Vec<Value>,
+/// Stands for a manifest's number in the paths of a [`Template`].
+const PLACEHOLDER: &str = "####";
+
+/// An uncompressed manifest that is copied with other paths. Unoptimised, apache-avro takes
+/// minutes to write a million entries.
+struct Template {
+    bytes: Vec<u8>,
+    placeholder_offsets: Vec<usize>,
 }
 
-impl Large {
-    fn manifest(&mut self, number: i64, status: i32) -> SampleListed {
+impl Template {
+    fn new(status: i32) -> Template {
         let moved = (status == 0).then_some(1);
         let files: Vec<SampleFile> = (0..FILES)
             .map(|file| SampleFile {
@@ -31,13 +35,38 @@ impl Large {
                 snapshot_id: moved,
                 sequence_number: moved,
                 ..SampleFile::data(&format!(
-                    "s3://warehouse/database/table/data/day={number}/\
-                     {file:05}-7-45268d71-54eb-476c-b42c-{:012x}-00001.parquet",
-                    number * FILES + file
+                    "s3://warehouse/database/table/data/day={PLACEHOLDER}/\
+                     {file:05}-7-45268d71-54eb-476c-b42c-{PLACEHOLDER}{file:08x}-00001.parquet"
                 ))
             })
             .collect();
         let bytes = SampleManifest::of_version(2).write(&files);
+        let is_placeholder = |offset: &usize| bytes[*offset..].starts_with(PLACEHOLDER.as_bytes());
+        let placeholder_offsets = (0..bytes.len()).filter(is_placeholder).collect();
+        Template { bytes, placeholder_offsets }
+    }
+
+    fn numbered(&self, number: i64) -> Vec<u8> {
+        let (mut bytes, digits) = (self.bytes.clone(), format!("{number:04}"));
+        for &offset in &self.placeholder_offsets {
+            bytes[offset..][..PLACEHOLDER.len()].copy_from_slice(digits.as_bytes());
+        }
+        bytes
+    }
+}
+
+#[derive(Default)]
+struct Large {
+    objects: BTreeMap<String, Vec<u8>>,
+    snapshots: Vec<Value>,
+    /// By the status of their entries.
+    templates: BTreeMap<i32, Template>,
+}
+
+impl Large {
+    fn manifest(&mut self, number: i64, status: i32) -> SampleListed {
+        let template = self.templates.entry(status).or_insert_with(|| Template::new(status));
+        let bytes = template.numbered(number);
         let path = format!("/t/metadata/{}-m{number}.avro", self.objects.len());
         let length = bytes.len() as i64;
         self.objects.insert(path.clone(), bytes);

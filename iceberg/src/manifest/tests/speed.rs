@@ -5,10 +5,13 @@ use nilas_base::Clock;
 
 use super::*;
 
+/// Entries per manifest. Unoptimised, apache-avro takes minutes to write and read the full number.
+const ENTRIES: usize = if cfg!(debug_assertions) { 1000 } else { 20_000 };
+
 /// Entries as engines write them, with statistics of twenty columns.
 fn typical(codec: Codec) -> Vec<u8> {
     let sample = SampleManifest { codec, columns: 20, ..SampleManifest::of_version(2) };
-    let files: Vec<SampleFile> = (0..20_000_u64)
+    let files: Vec<SampleFile> = (0..ENTRIES)
         .map(|number| {
             let day = number / 500;
             SampleFile::data(&format!(
@@ -40,7 +43,7 @@ fn speed_of_reading_entries() {
         });
         println!(
             "{codec:?}: {here} entries/s here, {generic} by apache-avro; {} bytes an entry",
-            bytes.len() / 20_000
+            bytes.len() / ENTRIES
         );
     }
 }
