@@ -68,7 +68,7 @@ def data_files(objects, folders):
     [
         (4000, 4000, "auto"),
         *(
-            pytest.param(200_000, 20_000, ring, marks=[pytest.mark.long, pytest.mark.timeout(1800)])
+            pytest.param(200_000, 20_000, ring, marks=[pytest.mark.long, pytest.mark.alone, pytest.mark.timeout(1800)])
             for ring in ("io_uring", "epoll")
         ),
     ],
