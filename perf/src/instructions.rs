@@ -13,6 +13,7 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use clap::builder::PossibleValuesParser;
 use serde::{Deserialize, Serialize};
 
 use crate::cleanup;
@@ -32,6 +33,10 @@ pub struct InstructionOptions {
     /// Make the counts the new budgets for this compiler, architecture and profile.
     #[arg(long, conflicts_with = "plant")]
     update: bool,
+    /// Count only these operations.
+    #[arg(long, value_delimiter = ',', conflicts_with = "update")]
+    #[arg(value_parser = PossibleValuesParser::new(subject::names()))]
+    only: Vec<String>,
     /// Keep callgrind's profiles in this folder, one for each row.
     #[arg(long)]
     profiles: Option<PathBuf>,
@@ -41,6 +46,12 @@ pub struct InstructionOptions {
     /// Be the process that callgrind counts.
     #[arg(long, hide = true)]
     subject: bool,
+}
+
+impl InstructionOptions {
+    fn selects(&self, operation: &str) -> bool {
+        self.only.is_empty() || self.only.iter().any(|name| name == operation)
+    }
 }
 
 /// What one operation executes.
@@ -57,13 +68,14 @@ type Budgets = BTreeMap<String, BTreeMap<String, Cost>>;
 /// Counts and prints a table. Fails on a count off its budget, an allocation or a lock.
 pub fn run(options: &InstructionOptions, out: &mut dyn Write) -> Result<()> {
     if options.subject {
-        return subject::run(&options.plant).doing("running the hot path");
+        return subject::run(&options.plant, |name| options.selects(name))
+            .doing("running the hot path");
     }
     let reading = format!("reading {}", options.budgets.display());
     let text = fs::read_to_string(&options.budgets).doing(&reading)?;
     let mut budgets: Budgets = serde_json::from_str(&text).doing(&reading)?;
     let scratch = cleanup::tracked(tempfile::tempdir).doing("making a temporary folder")?;
-    let profiles = count(options.profiles.as_deref().unwrap_or(scratch.path()))?;
+    let profiles = count(options, options.profiles.as_deref().unwrap_or(scratch.path()))?;
     let build = build()?;
     if options.update {
         let costs = profiles.iter().map(|(name, profile)| (name.to_string(), Cost::of(profile)));
@@ -126,7 +138,7 @@ fn judge(profile: &Profile, budget: Option<&Cost>) -> Vec<String> {
 }
 
 /// Runs this same command again as callgrind's subject.
-fn count(folder: &Path) -> Result<Vec<(&'static str, Profile)>> {
+fn count(options: &InstructionOptions, folder: &Path) -> Result<Vec<(&'static str, Profile)>> {
     fs::create_dir_all(folder).doing(format!("making {}", folder.display()))?;
     let ran = Command::new("valgrind")
         .args([
@@ -155,7 +167,7 @@ fn count(folder: &Path) -> Result<Vec<(&'static str, Profile)>> {
         let text = moved.and_then(|()| fs::read_to_string(&path)).doing("reading a profile")?;
         Ok((name, Profile::read(&text)))
     };
-    subject::names().zip(1..).map(read).collect()
+    subject::names().filter(|name| options.selects(name)).zip(1..).map(read).collect()
 }
 
 /// What the counts depend on, besides the source.

@@ -27,9 +27,9 @@ def test_a_copy_a_lock_and_a_parser_three_percent_slower_are_each_caught(tmp_pat
     budgets = tmp_path / "budgets.json"
     budgets.write_text("{}")
     assert gate("--budgets", budgets, "--update").returncode == 0
-    locked = gate("--budgets", budgets, "--plant", "lock,parser")
+    locked = gate("--budgets", budgets, "--plant", "lock,parser", "--only", "parse,verify,get-4k")
     assert locked.returncode == 1
     assert "get-4k: a lock in" in locked.stderr and "  parse: " in locked.stderr and "verify: " not in locked.stderr
-    copied = gate("--budgets", budgets, "--plant", "copy")
+    copied = gate("--budgets", budgets, "--plant", "copy", "--only", "parse,get-64k")
     assert copied.returncode == 1
     assert "get-64k: " in copied.stderr and "a lock" not in copied.stderr and "parse: " not in copied.stderr

@@ -37,21 +37,25 @@ pub(super) fn names() -> impl Iterator<Item = &'static str> {
     ["parse", "verify"].into_iter().chain(CASES.iter().map(|case| case.name))
 }
 
-/// Runs all operations. Panics if one is not answered from memory.
-pub(super) fn run(planted: &[Slowdown]) -> io::Result<()> {
+/// Runs the selected operations. Panics if one is not answered from memory.
+pub(super) fn run(planted: &[Slowdown], selects: impl Fn(&str) -> bool) -> io::Result<()> {
     let key = OneKey(rig::key());
     let request = GET.request(&key.0, NOW);
     let parsed_twice = if planted.contains(&Slowdown::Parser) { REPETITIONS * 3 / 100 } else { 0 };
     let Ok(Parsed::Whole(head, _)) = parse_head(&request) else { unreachable!("a valid request") };
-    counted_section(REPETITIONS + parsed_twice, &mut || {
-        black_box(&parse_head(black_box(&request)));
-    });
+    if selects("parse") {
+        counted_section(REPETITIONS + parsed_twice, &mut || {
+            black_box(&parse_head(black_box(&request)));
+        });
+    }
     let mut verifier = Verifier::new();
     let mut verify =
         || assert!(matches!(verifier.authenticate(&head, &key, NOW), Ok(Presented::V4(_))));
     verify();
-    counted_section(REPETITIONS, &mut verify);
-    CASES.iter().try_for_each(|case| serve(case, planted))
+    if selects("verify") {
+        counted_section(REPETITIONS, &mut verify);
+    }
+    CASES.iter().filter(|case| selects(case.name)).try_for_each(|case| serve(case, planted))
 }
 
 fn serve(case: &Case, planted: &[Slowdown]) -> io::Result<()> {
