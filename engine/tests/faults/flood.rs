@@ -1,13 +1,13 @@
 //! Many clients at once on what is cold: the origin sends each byte once, and one who stalls holds up
 //! nobody. Small reads far apart cost the origin little more than a sector each.
 
-use std::sync::Barrier;
+use std::sync::{Arc, Barrier};
 use std::time::Duration;
 
 use nilas_shards::RingBody;
 
 use crate::behaviour::Behaviour;
-use crate::node::{BUCKET, TestNode};
+use crate::node::TestNode;
 use crate::origin::FaultyOrigin;
 use crate::{node_before, noise, on_both_bodies, target};
 
@@ -35,8 +35,14 @@ fn read_at_once(node: &TestNode, bytes: &[u8], clients: usize) {
     let read = || {
         let mut client = node.client();
         barrier.wait();
-        let answer = client.get(&format!("/{BUCKET}/object"), &[]);
-        assert!(answer.status == 200 && answer.body == bytes);
+        client.write(&client.signed_head("GET", &target("object"), &[], 0));
+        let head = client.answer_head();
+        assert_eq!(head.status, 200);
+        assert_eq!(head.header("content-length"), Some(&*bytes.len().to_string()));
+        // Whole bodies would take gigabytes of memory.
+        for piece in bytes.chunks(64 << 10) {
+            assert!(client.read_some(piece.len()) == piece);
+        }
     };
     std::thread::scope(|scope| {
         (0..clients).for_each(|_| drop(scope.spawn(read)));
@@ -72,10 +78,10 @@ fn a_thousand_small_reads_cost_little_more_than_a_sector_each(ring: RingBody) {
     let (block, sector) = (1 << 20, 64 << 10);
     let origin = FaultyOrigin::start();
     let blocks = 200;
-    let bytes = noise(2, blocks * block);
+    let bytes = Arc::new(noise(2, blocks * block));
     // Five objects, so that the origin need not hold a thousand blocks of noise.
     for number in 0..5 {
-        origin.place(&format!("object-{number}"), bytes.clone());
+        origin.place(&format!("object-{number}"), Arc::clone(&bytes));
     }
     let flags = ["--cache.block_bytes", "1MiB", "--cache.data_bytes", "160MiB"];
     let node = node_before(&origin, ring, &flags);

@@ -93,7 +93,7 @@ impl FaultyOrigin {
     }
 
     /// Places an object; its ETag is new.
-    pub fn place(&self, key: &str, bytes: Vec<u8>) {
+    pub fn place(&self, key: &str, bytes: impl Into<Arc<Vec<u8>>>) {
         self.shared.place(&super::target(key), bytes);
     }
 
@@ -153,9 +153,9 @@ fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
 }
 
 impl Shared {
-    fn place(&self, path: &str, bytes: Vec<u8>) {
+    fn place(&self, path: &str, bytes: impl Into<Arc<Vec<u8>>>) {
         let number = self.writes.fetch_add(1, Ordering::SeqCst);
-        let object = Object { bytes: Arc::new(bytes), etag: format!("\"version-{number}\"") };
+        let object = Object { bytes: bytes.into(), etag: format!("\"version-{number}\"") };
         lock(&self.objects).insert(path.to_owned(), object);
     }
 

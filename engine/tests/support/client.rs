@@ -206,7 +206,8 @@ impl TestClient {
         self.ahead.is_empty() && !self.receive()
     }
 
-    fn answer_head(&mut self) -> Answer {
+    /// Reads a response up to its body.
+    pub fn answer_head(&mut self) -> Answer {
         let end = loop {
             if let Some(at) = self.ahead.windows(4).position(|bytes| bytes == b"\r\n\r\n") {
                 break at + 4;
@@ -251,7 +252,9 @@ impl TestClient {
         while self.ahead.len() < count {
             assert!(self.receive(), "the connection ended within an answer");
         }
-        self.ahead.drain(..count).collect()
+        // Unoptimised, `drain` would move the bytes one at a time.
+        let rest = self.ahead.split_off(count);
+        std::mem::replace(&mut self.ahead, rest)
     }
 
     fn receive(&mut self) -> bool {
