@@ -11,13 +11,13 @@ use nilas_sim::scenario::DeviceShare;
 
 /// A mistake, the first seed that showed it, and words of what is seen.
 const KNOWN: [(Mutation, u64, &str); 10] = [
-    (Mutation::MappingFieldByField, 13, "is not"),
+    (Mutation::MappingFieldByField, 39, "is not"),
     (Mutation::NoBumpBeforeRelay, 2, "arrived at"),
     (Mutation::NoBumpAfterRelay, 25, "was acknowledged before"),
-    (Mutation::EpochUnchecked, 116, "was acknowledged before"),
+    (Mutation::EpochUnchecked, 166, "was acknowledged before"),
     (Mutation::SingleflightDropped, 1, "asked twice at once: Open"),
-    (Mutation::LeaseFreedAtSubmit, 7, "is not of version"),
-    (Mutation::PurgeMissesFills, 15, "purged"),
+    (Mutation::LeaseFreedAtSubmit, 33, "is not of version"),
+    (Mutation::PurgeMissesFills, 25, "purged"),
     (Mutation::ResumeUnmatched, 8, "is not of version"),
     (Mutation::WrittenUnmatched, 153, "is not of version"),
     (Mutation::ListingHoldsCalls, 255, "hangs"),
@@ -27,18 +27,18 @@ const KNOWN: [(Mutation, u64, &str); 10] = [
 /// the record's head, which is, tells of other bytes already. A summary is beyond it too: nothing that it says is
 /// believed before the record itself has been looked at.
 const KNOWN_WITH_A_DEVICE: [(Mistake, u64, &str); 4] = [
-    (Mistake::Disk(DiskMutation::ChecksumUnread), 8, "is not of version"),
+    (Mistake::Disk(DiskMutation::ChecksumUnread), 18, "is not of version"),
     (
         Mistake::Disk(DiskMutation::SegmentReusedEarly),
         37,
         "a segment is not reused under an operation",
     ),
-    (Mistake::Node(Mutation::TombstoneAfterRelay), 84, "arrived at"),
+    (Mistake::Node(Mutation::TombstoneAfterRelay), 272, "arrived at"),
     (Mistake::Journal(JournalMutation::SequenceIgnored), 60, "was acknowledged before"),
 ];
 
 /// A change to the node moves its seeds a little: from the one that showed a mistake, as many more
-/// are played.
+/// are played. If these tests become slow, copy the seeds that `--nocapture` prints into the tables.
 const SEEDS_MORE_MAX: u64 = 400;
 
 #[test]
@@ -48,6 +48,10 @@ fn each_planted_mistake_is_found_by_the_rule_that_is_there_for_it() {
     for (mutation, first_seed, words) in KNOWN {
         is_found(Mistake::Node(mutation), DeviceShare::None, (first_seed, words));
     }
+}
+
+#[test]
+fn each_planted_device_bug_is_found_by_the_rule_that_is_there_for_it() {
     for (mistake, first_seed, words) in KNOWN_WITH_A_DEVICE {
         is_found(mistake, DeviceShare::All, (first_seed, words));
     }
@@ -58,6 +62,7 @@ fn all_known() -> impl Iterator<Item = Mistake> {
     KNOWN.map(|(mutation, ..)| Mistake::Node(mutation)).into_iter().chain(with_a_device)
 }
 
+#[expect(clippy::print_stdout, reason = "the seeds in the tables above are taken from it")]
 fn is_found(mistake: Mistake, devices: DeviceShare, (first_seed, words): (u64, &str)) {
     let says_so = |seed| {
         let found = one(seed, devices, Some(mistake), false).violations;
@@ -65,6 +70,7 @@ fn is_found(mistake: Mistake, devices: DeviceShare, (first_seed, words): (u64, &
     };
     let seed = (first_seed..=first_seed + SEEDS_MORE_MAX).find(|seed| says_so(*seed));
     let seed = seed.unwrap_or_else(|| panic!("{mistake:?} is not seen from {first_seed} on"));
+    println!("{mistake:?}: seed {seed}");
     let right = one(seed, devices, None, false);
     assert_eq!(right.violations, Vec::<String>::new(), "seed {seed}");
 }
@@ -95,6 +101,7 @@ fn a_block_whose_hash_another_has_on_the_device_is_brought_by_the_origin() {
 }
 
 #[test]
+#[ignore = "long"]
 fn each_planted_mistake_is_found_within_a_thousand_seeds_that_nobody_chose() {
     // Some need a device.
     let node_alone = KNOWN.map(|(mutation, ..)| (Mistake::Node(mutation), DeviceShare::Half));

@@ -46,7 +46,6 @@ def device(request, proxy, tmp_path):
     return Device(proxy, tmp_path, request.param, SMALL)
 
 
-@pytest.mark.sample("*")
 def test_what_does_not_fit_into_memory_is_read_from_the_device_before_and_after_a_restart(device, proxy, origin):
     fill(origin, "device/kept")
     with device.node() as node:

@@ -15,6 +15,10 @@ use super::step;
 /// Ignored because other tests run it as a child process. Every other ignored test is a long one.
 const CHILD_PROCESS_TEST: &str = "a_confined_child";
 
+/// Executables whose tests wait for timers and hardly compute, and how many of them run at once.
+const MOSTLY_WAITING: [&str; 2] = ["engine/origin/nilas_origin", "engine/tables/nilas_tables"];
+const WAITING_THREADS: &str = "--test-threads=6";
+
 /// One test executable.
 pub(super) struct Executable {
     /// The package's folder and the target, such as `engine/serving`.
@@ -62,6 +66,7 @@ impl Executable {
         let mut command = Command::new(&self.path);
         command.current_dir(&self.package).stdin(Stdio::null()).arg("--quiet");
         command.args(plan.filter().filter(|word| !self.name.contains(word)));
+        command.args(MOSTLY_WAITING.contains(&&*self.name).then_some(WAITING_THREADS));
         if plan.long {
             command.args(["--ignored", "--skip", CHILD_PROCESS_TEST]);
         }
