@@ -26,6 +26,7 @@ pub mod head;
 pub mod hop;
 /// Which S3 operation a request is, and whether it is served or relayed.
 pub mod operation;
+pub mod peer;
 /// Percent-encoding.
 pub mod percent;
 /// The PROXY protocol of balancers.

@@ -17,7 +17,8 @@ pub enum RangeForm {
 }
 
 /// One well-formed range, not yet held against a length.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, rkyv::Archive, rkyv::Serialize, rkyv::Deserialize)]
+#[rkyv(attr(allow(missing_docs)))]
 pub enum SingleRange {
     /// `bytes=first-last`, both included; `first <= last`.
     FromTo {

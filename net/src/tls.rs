@@ -3,6 +3,7 @@
 
 mod server;
 mod session;
+mod shared_secret;
 mod trust;
 
 use std::sync::Arc;
@@ -13,6 +14,7 @@ use rustls::{CertificateError, CipherSuite};
 pub use rustls::{ClientConfig, Error};
 pub use server::{Acceptor, ClientAuth, IdentityError};
 pub use session::{RECORD_BYTES_MAX, RECORD_PLAINTEXT_BYTES_MAX, Session};
+pub use shared_secret::{PeerKeys, SECRET_BYTES_MIN};
 pub use trust::Trust;
 
 /// The only application protocol that is negotiated.

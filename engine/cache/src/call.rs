@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use nilas_base::{ByteRange, ShardId};
+use nilas_net::peer::{Lifetime, Scope};
 use nilas_net::range::RangeForm;
 use nilas_origin::{IdentityId, OriginAnswer, OriginError, Signer};
 use nilas_shards::store::{Leases, ReadKind};
@@ -66,18 +67,75 @@ pub enum Call {
     /// To every shard: `key` is the root of a table, or (where not `is_table`) of none, as far as was
     /// known after so many purges.
     NoteRoot(NameCall, bool, Heard),
+    /// What another node has announced.
+    Cluster(ClusterCall),
+}
+
+/// See [`Call::Cluster`].
+#[derive(Debug)]
+pub enum ClusterCall {
+    /// To the homes of the scope's keys: another node may change them.
+    Invalidate {
+        /// The objects.
+        scope: Arc<Scope>,
+        /// Whether they are held until the write ends.
+        change: WriteChange,
+        /// For how long they are held in any case.
+        hold: Option<Duration>,
+    },
+    /// To every shard: invalidations were missed, so each mapping must be revalidated before it is used.
+    Unconfirm,
+    /// To every shard: take nothing in this scope from peers.
+    Fence(Purge),
+    /// To every shard: undoes one `Fence`.
+    LiftFence(Purge),
+}
+
+/// What an invalidation does to the open writes of its keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WriteChange {
+    /// There is one more.
+    Begins,
+    /// There is one less.
+    Ends,
+    /// Nothing.
+    None,
+}
+
+/// For which node an object is opened or read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Requester {
+    /// This one.
+    Local,
+    /// A peer that asks this node as the owner.
+    Peer,
+    /// The same, and it has a reason to doubt the cached mapping.
+    DoubtingPeer,
+    /// A peer that gets only what is cached.
+    Donee,
+}
+
+/// Where a run of missing bytes comes from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FillSource {
+    /// The cache device, as far as it has them when they are read.
+    Disk,
+    /// The origin. In a cluster, a fill that starts out this way asks peers first.
+    Origin,
+    /// Another node.
+    Peer,
 }
 
 impl Call {
     /// The lane on which this call travels, by what its handler may wait for.
     pub fn lane(&self) -> Lane {
         match self {
-            Call::Open(OpenCall { want: OpenWant { is_own, .. }, .. })
-            | Call::Read(ReadCall { want: BlockWant { is_own, .. }, .. }) => {
-                if *is_own {
-                    Lane::Background
-                } else {
-                    Lane::Client
+            Call::Open(OpenCall { want: OpenWant { is_own, requester, .. }, .. })
+            | Call::Read(ReadCall { want: BlockWant { is_own, requester, .. }, .. }) => {
+                match (requester, is_own) {
+                    (Requester::Local, false) => Lane::Client,
+                    (Requester::Local, true) => Lane::Background,
+                    _ => Lane::Peer,
                 }
             }
             Call::InvalidateKeys(..)
@@ -97,7 +155,8 @@ impl Call {
             | Call::Peek(..)
             | Call::Resident(_)
             | Call::Demote(_)
-            | Call::NoteRoot(..) => Lane::Immediate,
+            | Call::NoteRoot(..)
+            | Call::Cluster(_) => Lane::Immediate,
         }
     }
 }
@@ -234,6 +293,8 @@ pub struct OpenWant {
     pub tail_start: Option<u64>,
     /// Whether it is the node's own read, whose failures say nothing of how the origin serves clients.
     pub is_own: bool,
+    /// For which node.
+    pub requester: Requester,
 }
 
 /// What the home found.
@@ -262,8 +323,12 @@ pub struct Found {
     pub mapping: Arc<Mapping>,
     /// The first wanted bytes; none where the home does not hold them.
     pub leases: Leases,
-    /// Whether they came from the origin just now.
+    /// Whether they came from the origin or a peer just now.
     pub waited: bool,
+    /// Whether that was a peer.
+    pub is_from_peer: bool,
+    /// How long a peer that asked may use the mapping.
+    pub lifetime: Lifetime,
 }
 
 /// Bytes of one block of one version.
@@ -279,6 +344,8 @@ pub struct BlockWant {
     pub class: StoreClass,
     /// Whether a read of the node's own wants them.
     pub is_own: bool,
+    /// For which node.
+    pub requester: Requester,
     /// How many reads the tiers are to count for them when they come; none but for what is preloaded.
     pub uses: u8,
     /// As whom the origin is asked for what of them is missing.
@@ -299,6 +366,8 @@ pub struct ReadCall {
     pub waited: bool,
     /// Whether they then came from the cache device.
     pub is_from_disk: bool,
+    /// Whether they then came from a peer.
+    pub is_from_peer: bool,
     /// What the owner found.
     pub answer: ReadAnswer,
 }
@@ -344,6 +413,8 @@ pub struct AdoptCall {
     pub want: BlockWant,
     /// Where they come from; taken when they are wanted.
     pub bytes: Option<mpsc::Receiver<Bytes>>,
+    /// Who sends them.
+    pub source: FillSource,
 }
 
 /// Something that connections keep from one another while they send.

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use nilas_shards::Delivered;
 
 use crate::call::Call;
-use crate::home::{invalidate, open, purge, residency, written};
+use crate::home::{invalidate, open, purge, remote, residency, written};
 use crate::object::identity::ObjectName;
 use crate::owner::{disk, fill, stall};
 use crate::port::table_index;
@@ -47,6 +47,10 @@ pub fn serve(shard: &Rc<Shard>, mut delivered: Delivered<Call>) {
         }
         Call::Demote(mapping) => {
             residency::demote_here(shard, mapping);
+            delivered.reply();
+        }
+        Call::Cluster(call) => {
+            remote::serve(shard, call);
             delivered.reply();
         }
         Call::DecideRoot(_) => open::table::serve_decide(shard, delivered),

@@ -1,8 +1,10 @@
 //! What an object's home shard does: resolves its current version, invalidates it, and journals both.
 
+pub(crate) mod broadcast;
 pub mod invalidate;
 pub mod open;
 pub mod persist;
 pub mod purge;
+pub(crate) mod remote;
 pub(crate) mod residency;
 pub mod written;

@@ -1,8 +1,9 @@
-//! Everything that runs on a shard. Modules import downward: `s3` and `port` (entry points), `home`
-//! (mappings), `owner` (blocks), `source` (origins), `object` and `metrics`. Only `shard`, which
-//! holds the state of all of them, imports upward.
+//! Everything that runs on a shard. Modules import downward: `s3`, `peer` and `port` (entry points), `home`
+//! (mappings), `owner` (blocks), `cluster` (other nodes), `source` (origins), `object` and `metrics`. Only `shard`,
+//! which holds the state of all of them, imports upward.
 
 pub mod call;
+pub mod cluster;
 mod dispatch;
 pub mod home;
 pub mod join;
@@ -10,6 +11,7 @@ pub mod metrics;
 pub mod mutation;
 pub mod object;
 pub mod owner;
+mod peer;
 pub mod port;
 pub mod reading;
 mod report;

@@ -7,6 +7,7 @@ mod cell;
 mod device;
 mod histogram;
 mod label;
+mod peer;
 mod savings;
 mod shard;
 
@@ -16,9 +17,10 @@ pub use cell::Cell;
 pub use device::DeviceCells;
 pub use histogram::{Histogram, HistogramSnapshot};
 pub use label::{
-    DiskCount, Failure, FillEnd, JournalCount, Operation, OriginEvent, PurgeKind, Resource,
-    StatusClass, Tier, WriteAllocation,
+    DiskCount, Failure, FillEnd, JournalCount, Operation, OriginEvent, PeerCount, PeerOutcome,
+    PeerRefusal, PurgeKind, Resource, StatusClass, Tier, WriteAllocation,
 };
+pub use peer::PeerCells;
 pub use savings::Prices;
 pub use shard::{ShardCells, ShardCounters};
 

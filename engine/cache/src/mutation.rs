@@ -31,10 +31,20 @@ pub enum Mutation {
     TombstoneAfterRelay,
     /// Each object under an unchecked `data/` folder waits for the listing in a call, and all calls share one lane.
     ListingHoldsCalls,
+    /// A write is relayed before the other members have acknowledged its start.
+    RelayBeforeAck,
+    /// A mapping is installed and used while another node's write to its key is open.
+    OpenWriteNotHeld,
+    /// Invalidations that cannot be replayed are ignored.
+    GapIgnored,
+    /// A peer's mapping of an immutable object is never revalidated.
+    PeerMappingNeverExpires,
+    /// Objects are taken from peers while they are being purged.
+    RefillDuringPurge,
 }
 
 impl Mutation {
-    /// All of them.
+    /// Those that a single node can make.
     pub const ALL: [Mutation; 11] = [
         Mutation::MappingFieldByField,
         Mutation::NoBumpBeforeRelay,
@@ -47,6 +57,15 @@ impl Mutation {
         Mutation::WrittenUnmatched,
         Mutation::TombstoneAfterRelay,
         Mutation::ListingHoldsCalls,
+    ];
+
+    /// Those that only a cluster can make.
+    pub const OF_CLUSTER: [Mutation; 5] = [
+        Mutation::RelayBeforeAck,
+        Mutation::OpenWriteNotHeld,
+        Mutation::GapIgnored,
+        Mutation::PeerMappingNeverExpires,
+        Mutation::RefillDuringPurge,
     ];
 
     /// Its name on a command line.
@@ -63,12 +82,20 @@ impl Mutation {
             Mutation::WrittenUnmatched => "written-unmatched",
             Mutation::TombstoneAfterRelay => "tombstone-after-relay",
             Mutation::ListingHoldsCalls => "listing-holds-calls",
+            Mutation::RelayBeforeAck => "relay-before-ack",
+            Mutation::OpenWriteNotHeld => "open-write-not-held",
+            Mutation::GapIgnored => "gap-ignored",
+            Mutation::PeerMappingNeverExpires => "peer-mapping-never-expires",
+            Mutation::RefillDuringPurge => "refill-during-purge",
         }
     }
 
     /// The one of this name.
     pub fn named(name: &str) -> Option<Mutation> {
-        Mutation::ALL.into_iter().find(|mutation| mutation.name() == name)
+        Mutation::ALL
+            .into_iter()
+            .chain(Mutation::OF_CLUSTER)
+            .find(|mutation| mutation.name() == name)
     }
 
     /// Whether it was chosen on this thread.

@@ -11,7 +11,8 @@ use nilas_net::sigv4::Verifier;
 use nilas_shards::store::{BlockId, ReadKind, Store};
 use nilas_shards::{CALLS_IN_FLIGHT_MAX, Delivered, Exchange, Lane, LocalSemaphore, Reactor};
 
-use crate::call::{BlockWant, Call, CallPool, ReadAnswer, ReadCall};
+use crate::call::{BlockWant, Call, CallPool, ReadAnswer, ReadCall, Requester};
+use crate::cluster::ShardCluster;
 use crate::home::open::table::RootChecks;
 use crate::home::open::{Flight, SequentialReads};
 use crate::home::persist::Persist;
@@ -50,6 +51,8 @@ pub struct Shard {
     pub sources: Sources,
     /// The last of them, which also answers what is no miss.
     pub origin: Rc<Origins>,
+    /// Its part of the cluster, if the node is a member of one.
+    pub cluster: Option<Box<ShardCluster>>,
     /// How the node is set up; the same on every shard.
     pub settings: Arc<NodeSettings>,
     /// How objects are cut and spread; the same on every shard.
@@ -176,7 +179,7 @@ impl Shard {
     /// Asks a block's owner for bytes. Clients' large reads first wait, in turn, for a place among those asked of it.
     pub async fn read(&self, owner: ShardId, want: BlockWant, kind: ReadKind) -> ReadCall {
         let _place = match kind {
-            ReadKind::Large if !want.is_own => {
+            ReadKind::Large if !want.is_own && want.requester == Requester::Local => {
                 Some(self.large_reads[owner.index()].acquire().await)
             }
             ReadKind::Small | ReadKind::Large => None,
@@ -189,6 +192,7 @@ impl Shard {
             joined: true,
             waited: false,
             is_from_disk: false,
+            is_from_peer: false,
             answer,
         });
         let mut call = self.call(owner, call).await;
@@ -205,7 +209,7 @@ impl Shard {
         self.epochs.borrow().moment(hash, name.bucket, era, self.is_held(name, hash))
     }
 
-    /// Whether the outcome of a write to a key is unknown, so that nobody may be told of the object
+    /// Whether another node is writing a key or the outcome of a write to it is unknown, so that nobody may be told of the object
     /// but what the origin says after they asked.
     pub fn is_held(&self, name: NameRef<'_>, hash: HomeHash) -> bool {
         let holds = self.holds.borrow();

@@ -1,4 +1,4 @@
-//! Where a miss is answered from: an ordered list of sources, now the origin alone. A source is asked
+//! Where a miss is answered from: the origin, after any peer (`cluster`). A source is asked
 //! for an object's bytes or facts and answers with a version, a range and the bytes, all proven by
 //! what it said, or with the words of the last one asked. How the origin is asked patiently, but not
 //! too often, is `origin`; what it is judged by, `health`.
@@ -15,6 +15,7 @@ mod prefix;
 mod request;
 
 pub use backoff::doubled;
+pub(crate) use breaker::{Breaker, Verdict};
 pub use health::OriginHealth;
 pub use origin::{OriginPatience, OriginSource, is_failure};
 pub use origins::Origins;
@@ -90,27 +91,18 @@ pub trait Source {
     fn ask<'a>(&'a self, question: &'a Question<'a>) -> Asking<'a>;
 }
 
-/// The sources, in the order in which they are asked.
-pub struct Sources {
-    first: Vec<Rc<dyn Source>>,
-    /// The system of record: its word is final.
-    last: Rc<dyn Source>,
-}
+/// The system of record, whose response is final.
+pub struct Sources(Rc<dyn Source>);
 
 impl Sources {
     /// The origin alone.
     pub fn of_origin(origin: Rc<Origins>) -> Sources {
-        Sources { first: Vec::new(), last: origin }
+        Sources(origin)
     }
 
-    /// Asks one after the other until one has proof.
+    /// Asks it.
     pub async fn ask(&self, question: &Question<'_>) -> Result<Reply, OriginError> {
-        for source in &self.first {
-            if let Ok(proven @ Reply::Proven(_)) = source.ask(question).await {
-                return Ok(proven);
-            }
-        }
-        self.last.ask(question).await
+        self.0.ask(question).await
     }
 }
 

@@ -12,7 +12,7 @@ use crate::owner::{disk, fill};
 use crate::port::pressure::Pressure;
 use crate::s3::connection;
 use crate::shard::Shard;
-use crate::{dispatch, report};
+use crate::{dispatch, peer, report};
 
 /// What a shard does from its beginning on.
 pub fn start(shard: &Rc<Shard>, listener: Listener, pressure: Option<Pressure>) {
@@ -44,6 +44,15 @@ pub fn start(shard: &Rc<Shard>, listener: Listener, pressure: Option<Pressure>) 
 /// Serves the S3 connections of `listener`.
 pub fn accept(shard: &Rc<Shard>, listener: Listener) {
     shard.spawn(connection::accept(Rc::clone(shard), listener));
+}
+
+/// Serves the peer connections of `listener` on a shard of a cluster member. The first shard also keeps the node in
+/// the cluster from then on.
+pub fn accept_peers(shard: &Rc<Shard>, listener: Listener) {
+    shard.spawn(peer::accept(Rc::clone(shard), listener));
+    if shard.id.0 == 0 {
+        shard.spawn_caller(peer::upkeep(Rc::clone(shard)));
+    }
 }
 
 /// Connects a shard to the others.

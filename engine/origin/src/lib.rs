@@ -12,6 +12,7 @@ mod latency;
 mod local_directory;
 mod meter;
 mod observed;
+mod peer_signer;
 mod place;
 mod port;
 #[cfg(test)]

@@ -33,6 +33,12 @@ impl SignerWithTerms {
         })
     }
 
+    /// The terms that it was made of.
+    pub(super) fn terms(&self) -> Terms<'_> {
+        let expected_owner = self.expected_owner.as_ref().and_then(|owner| owner.to_str().ok());
+        Terms { requester_pays: self.requester_pays, expected_owner }
+    }
+
     /// Whether it was made of this signer and these terms.
     pub fn is(&self, signer: &Signer, terms: Terms<'_>) -> bool {
         self.requester_pays == terms.requester_pays
@@ -46,6 +52,14 @@ impl Signer {
     /// Whether its requests accept the charges of a requester-pays bucket.
     pub fn pays(&self) -> bool {
         matches!(self, Signer::WithTerms(terms) if terms.requester_pays)
+    }
+
+    /// The same signer without terms.
+    pub fn without_terms(&self) -> &Signer {
+        match self {
+            Signer::WithTerms(terms) => &terms.signer,
+            _ => self,
+        }
     }
 
     /// Adds its terms to a request's headers, and returns the signer for that request.

@@ -133,7 +133,7 @@ async fn purge_one(node: &NodeView, what: &Purge) -> Result<(), Refusal> {
         Ok(Err(error @ PurgeError::Stopping)) => {
             Err((StatusCode::SERVICE_UNAVAILABLE, error.to_string()))
         }
-        Ok(Err(error @ PurgeError::Passing)) => {
+        Ok(Err(error @ (PurgeError::Passing | PurgeError::Unconfirmed))) => {
             Err((StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))
         }
         Err(_) => {

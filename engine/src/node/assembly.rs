@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use nilas_base::{Clock, Rng, ShardId};
 use nilas_cache::call::{Call, CallPool};
+use nilas_cache::cluster::{Cluster, ShardCluster};
 use nilas_cache::home::open::{self, SequentialReads};
 use nilas_cache::home::persist::{self, Persist};
 use nilas_cache::home::written::WRITTEN_MAX;
@@ -68,6 +69,7 @@ pub struct Plan {
     /// As `Routes` numbers them.
     origins: Vec<(OriginPort, OriginHealth)>,
     patience: OriginPatience,
+    cluster: Option<Cluster>,
     seed: u64,
 }
 
@@ -133,6 +135,7 @@ impl Plan {
                 body_idle: config.origin.body_idle_timeout,
                 hedges: config.origin.hedge,
             },
+            cluster: None,
             seed: 0,
         }
     }
@@ -142,6 +145,12 @@ impl Plan {
     pub fn with_group_ports(mut self, ports: Vec<OriginPort>) -> Plan {
         self.origins.extend(ports.into_iter().map(|port| (port, OriginHealth::default())));
         self
+    }
+
+    /// The same plan for a member of a cluster. Each shard then needs a listener for `tasks::accept_peers`.
+    #[must_use]
+    pub fn with_cluster(self, cluster: Cluster) -> Plan {
+        Plan { cluster: Some(cluster), ..self }
     }
 
     /// The same plan with another seed for what is drawn at random.
@@ -221,6 +230,7 @@ impl Plan {
             exchange: tasks::join_exchange(seat, &reactor),
             sources: Sources::of_origin(Rc::clone(&origin)),
             origin,
+            cluster: self.cluster_of_shard(id),
             sequential_reads: RefCell::new(SequentialReads::default()),
             parts: RefCell::default(),
             settings: Arc::clone(&self.settings),
@@ -264,8 +274,17 @@ impl Plan {
             drain: Drain::default(),
             reactor,
         });
+        if shard.cluster.is_some() {
+            // Other nodes may have written while this one was stopped.
+            shard.epochs.borrow_mut().unconfirm_all();
+        }
         tasks::start(&shard, listener, self.pressure.clone());
         Ok(shard)
+    }
+
+    fn cluster_of_shard(&self, id: ShardId) -> Option<Box<ShardCluster>> {
+        let rng = Rng::from_seed(!self.seed ^ u64::from(id.0));
+        Some(Box::new(ShardCluster::new(self.cluster.clone()?, rng)))
     }
 
     fn origins_of_shard(

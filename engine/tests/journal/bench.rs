@@ -276,6 +276,7 @@ impl Bench {
             checksums: true,
             tail_start,
             is_own: tail_start.is_some(),
+            requester: nilas_engine::call::Requester::Local,
         };
         open::find(self.home(key), name(key), &want, &Signer::Node).map(|found| found.mapping)
     }

@@ -2,6 +2,7 @@
 //! before the write is relayed and again before it is answered. Blocks need nothing: they are found
 //! under their version only. A write of unknown outcome is held as well; see `hold`. Where mappings
 //! outlive the node, the home has it on the disk that a write begins before it is; see `persist`.
+//! In a cluster, `broadcast` tells the other nodes.
 
 use std::rc::Rc;
 
@@ -9,6 +10,7 @@ use nilas_origin::IdentityId;
 use nilas_shards::Delivered;
 
 use crate::call::{BucketCall, Call, KeysCall, NameCall, Stage, WriteId};
+use crate::home::broadcast;
 use crate::home::persist::{End, NotDurable, Persist, Written};
 use crate::join::all;
 use crate::object::epoch::Moment;
@@ -56,6 +58,7 @@ impl Write<'_> {
 pub async fn begin(shard: &Rc<Shard>, write: &Write<'_>) -> Result<Option<Moment>, NotDurable> {
     let (moment, is_refused) = tell(shard, write, Stage::Begins).await;
     if !is_refused {
+        broadcast::begin(shard, write).await;
         return Ok(moment);
     }
     // Those who know of it are not to wait for its end.
@@ -66,6 +69,7 @@ pub async fn begin(shard: &Rc<Shard>, write: &Write<'_>) -> Result<Option<Moment
 /// Tells whoever must know what is known of a write now, and waits until they do.
 pub async fn announce(shard: &Rc<Shard>, write: &Write<'_>, stage: Stage) {
     tell(shard, write, stage).await;
+    broadcast::end(shard, write.id, stage);
 }
 
 async fn tell(shard: &Rc<Shard>, write: &Write<'_>, stage: Stage) -> (Option<Moment>, bool) {
@@ -230,13 +234,18 @@ fn hold_key(shard: &Shard, name: NameRef<'_>) {
 
 /// Every shard's part for a bucket.
 fn bucket_here(shard: &Shard, bucket: &str, stage: Stage) {
-    shard.epochs.borrow_mut().bump_bucket(bucket);
-    shard.flights.borrow_mut().retain(|name, _| &*name.bucket != bucket);
+    all_of_bucket_here(shard, bucket);
     if stage == Stage::Unknown {
         let now = shard.reactor.clock().now();
         let until = now.after(shard.settings.ambiguous_write_hold);
         shard.holds.borrow_mut().hold_bucket(bucket, now, until);
     }
+}
+
+/// Voids this shard's mappings of a bucket, and the requests in flight for them.
+pub(super) fn all_of_bucket_here(shard: &Shard, bucket: &str) {
+    shard.epochs.borrow_mut().bump_bucket(bucket);
+    shard.flights.borrow_mut().retain(|name, _| &*name.bucket != bucket);
 }
 
 /// Answers [`Call::Forget`], at the home: a version has gone, and its mapping is void, unless a newer
@@ -248,6 +257,7 @@ pub fn serve_forget(shard: &Rc<Shard>, delivered: Delivered<Call>) {
     let is_newer_known = current.is_some_and(|version| version != gone.version);
     if !is_newer_known {
         forget(shard, name);
+        shard.cluster.iter().for_each(|local| local.doubt(gone.home_hash));
     }
     reply_when_gone(shard, (!is_newer_known).then_some(gone.home_hash), delivered);
 }

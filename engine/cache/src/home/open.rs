@@ -1,10 +1,13 @@
 //! The home's story: which version of an object is current, and what of it is at hand?
 //! From the mapping while it is authoritative, else from the origin, one question however many ask.
 //! How the question is put is `plan`; whether a folder is a table's, `table`; where the bytes of the
-//! answer go, `spread`; which of an object's end is planning metadata, `tail`.
+//! answer go, `spread`; which of an object's end is planning metadata, `tail`. In a cluster, `peer` comes before the
+//! origin. `install` records the result.
 
 mod ahead;
+mod install;
 mod lookup;
+mod peer;
 mod plan;
 mod request;
 mod spread;
@@ -13,6 +16,7 @@ mod tail;
 mod torn;
 
 pub use ahead::{Arrival, SequentialReads};
+pub use install::install;
 pub use lookup::is_void;
 pub use plan::{FIRST_BODY_BYTES_MAX, class_of, first_question};
 pub(crate) use request::open;
@@ -22,23 +26,26 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use nilas_base::ByteRange;
+use nilas_net::peer::Lifetime;
 use nilas_net::range::{RangeForm, Resolved};
 use nilas_origin::{AnswerBody, OriginAnswer, OriginError, Signer, is_token_error};
 use nilas_shards::Delivered;
 use nilas_shards::store::Leases;
 
-use crate::call::{Call, Found, OpenAnswer, OpenWant};
+use crate::call::{Call, FillSource, Found, OpenAnswer, OpenWant, Requester};
 use crate::home::written::{self, Written};
-use crate::home::{invalidate, persist};
 use crate::metrics::Tier;
 use crate::mutation::Mutation;
 use crate::object::epoch::Moment;
 use crate::object::identity::{HomeHash, NameRef, ObjectName};
-use crate::object::mapping::{Basis, Entry, Freshness, Mapping, Subject};
+use crate::object::mapping::{EMPTY_ETAG, Mapping, Subject};
+use crate::object::purge_log::Era;
 use crate::owner::fill;
 use crate::shard::Shard;
-use crate::source::{Proven, Reply, is_failure, is_missing};
+use crate::source::{Proven, Reply, is_failure};
+use install::{learn, note_refusal};
 use lookup::{at_hand, authoritative, believe, is_settled, known};
+use peer::{Asked, PeerLease};
 use plan::Plan;
 use tail::Tails;
 
@@ -86,14 +93,22 @@ pub fn find(
 ) -> Option<Found> {
     let mapping = authoritative(shard, name, signer)?;
     let is_passing = want.is_own && !is_settled(shard, name);
-    if is_passing || lacks_checksums(&mapping, want) {
+    if is_passing || lacks_checksums(&mapping, want) || want.requester == Requester::DoubtingPeer {
         return None;
     }
     let mapping = tail::note(shard, mapping, want.tail_start);
     let leases = first_bytes(shard, &mapping, want, signer);
     let is_missing = ahead::is_missing_here(shard, &mapping, want, signer, &leases);
     ahead::note(shard, &mapping, want, signer, is_missing);
-    Some(Found { mapping, leases, waited: false })
+    let lifetime = lifetime(shard, &mapping, want, signer);
+    Some(Found { mapping, leases, waited: false, is_from_peer: false, lifetime })
+}
+
+fn lifetime(shard: &Shard, mapping: &Mapping, want: &OpenWant, signer: &Signer) -> Lifetime {
+    match want.requester {
+        Requester::Local => Lifetime::default(),
+        _ => lookup::lifetime(shard, mapping, signer),
+    }
 }
 
 fn lacks_checksums(mapping: &Mapping, want: &OpenWant) -> bool {
@@ -156,6 +171,7 @@ pub fn ask_beforehand(
         checksums: true,
         tail_start: None,
         is_own: false,
+        requester: Requester::Local,
     };
     let asked = Beforehand(Rc::clone(&flight));
     (asked, fly(Rc::clone(shard), flight, Arc::clone(name), want))
@@ -198,8 +214,8 @@ async fn fly(shard: Rc<Shard>, flight: Rc<Flight>, name: Arc<ObjectName>, want: 
 }
 
 enum Outcome {
-    /// The version, and whether bytes of it came along.
-    Current(Arc<Mapping>, bool),
+    /// The version, and from where bytes of it came along, if any did.
+    Current(Arc<Mapping>, Option<FillSource>),
     /// The version at hand, for want of a word of the origin's; as it is, without what it lacks.
     AtHand(Arc<Mapping>),
     PassOn(OriginAnswer),
@@ -218,10 +234,10 @@ fn land(shard: &Rc<Shard>, waiters: Vec<Delivered<Call>>, outcome: Outcome) {
     for mut delivered in waiters {
         let Call::Open(call) = &mut *delivered else { continue };
         match &outcome {
-            Some(Outcome::Current(current, with_bytes)) => {
-                mapping = Some((Arc::clone(current), *with_bytes));
+            Some(Outcome::Current(current, source)) => {
+                mapping = Some((Arc::clone(current), *source));
             }
-            Some(Outcome::AtHand(current)) => mapping = Some((Arc::clone(current), false)),
+            Some(Outcome::AtHand(current)) => mapping = Some((Arc::clone(current), None)),
             _ => {}
         }
         match &mapping {
@@ -229,15 +245,22 @@ fn land(shard: &Rc<Shard>, waiters: Vec<Delivered<Call>>, outcome: Outcome) {
                 board(shard, delivered);
                 continue;
             }
-            Some((mapping, waited)) => {
+            // The peer would take it for confirmed.
+            Some(_) if is_at_hand && call.want.requester == Requester::DoubtingPeer => {
+                call.answer = OpenAnswer::Relay;
+            }
+            Some((mapping, source)) => {
+                let (waited, is_from_peer) = (source.is_some(), *source == Some(FillSource::Peer));
                 let mapping = &tail::note(shard, Arc::clone(mapping), call.want.tail_start);
                 let leases = first_bytes(shard, mapping, &call.want, &call.signer);
                 let (want, signer) = (&call.want, &call.signer);
                 let is_missing =
-                    *waited || ahead::is_missing_here(shard, mapping, want, signer, &leases);
+                    waited || ahead::is_missing_here(shard, mapping, want, signer, &leases);
                 ahead::note(shard, mapping, want, signer, is_missing);
-                let (mapping, waited) = (Arc::clone(mapping), *waited);
-                call.answer = OpenAnswer::Found(Found { mapping, leases, waited });
+                let (lifetime, mapping) =
+                    (lifetime(shard, mapping, want, signer), Arc::clone(mapping));
+                call.answer =
+                    OpenAnswer::Found(Found { mapping, leases, waited, is_from_peer, lifetime });
             }
             None => call.answer = first_or_relay(&mut outcome, call.want.is_own),
         }
@@ -280,10 +303,52 @@ async fn ask(
         false => Plan::new(shard, name, want, known.as_deref()),
     };
     let tails = Tails::of(shard, want.tail_start, known.as_deref());
-    let (written, is_own) = (written.as_deref(), want.is_own);
-    let was_listed = shard.judge.borrow().is_vouched(name.as_ref().as_ref());
-    let asking = Asking { name, hash, moment, signer, tails, is_own, was_listed, written };
+    let asking = Asking {
+        name,
+        hash,
+        moment,
+        era: moment.era(),
+        signer,
+        tails,
+        want,
+        was_listed: shard.judge.borrow().is_vouched(name.as_ref().as_ref()),
+        is_doubted: shard.cluster.as_deref().is_some_and(|local| local.is_doubted(hash)),
+        lease: None,
+        written: written.as_deref(),
+    };
+    if shard.cluster.is_some() && written.is_none() {
+        return Box::pin(ask_in_cluster(shard, asking, plan, known)).await;
+    }
     put_question(shard, asking, plan, known).await
+}
+
+/// Asks other nodes first.
+async fn ask_in_cluster(
+    shard: &Rc<Shard>,
+    mut asking: Asking<'_>,
+    mut plan: Plan,
+    known: Option<Arc<Mapping>>,
+) -> Outcome {
+    let Asking { name, want, .. } = asking;
+    if let Some(known) = &known {
+        // A mapping that is rebuilt must find the blocks of the known one. That was learnt after any purge of the
+        // key, except for the one by which an object without an ETag is revalidated.
+        if &*known.etag != EMPTY_ETAG {
+            asking.era = known.era;
+        }
+        if lookup::needs_new_headers(shard, name.as_ref().as_ref()) {
+            plan = Plan::of_headers(name, want);
+        }
+    }
+    match peer::ask(shard, asking, &plan, known.is_some()).await {
+        Asked::Replied(reply, lease) => {
+            conclude(shard, Asking { lease, ..asking }, plan, known, Ok(reply)).await
+        }
+        Asked::DonorHasBytes => {
+            put_question(shard, asking, Plan::of_headers(name, want), known).await
+        }
+        Asked::Nothing => put_question(shard, asking, plan, known).await,
+    }
 }
 
 /// Whom a question is about, when it was sent, and as whom the origin is asked.
@@ -292,12 +357,18 @@ struct Asking<'a> {
     name: &'a Arc<ObjectName>,
     hash: HomeHash,
     moment: Moment,
+    /// The era of the version that it learns.
+    era: Era,
     signer: &'a Signer,
     tails: Tails,
-    /// Whether it is the node's own read.
-    is_own: bool,
+    /// What the first reader wants.
+    want: OpenWant,
     /// Whether a watched table listed the file before the request was sent.
     was_listed: bool,
+    /// Whether the owner node's mapping was in doubt too.
+    is_doubted: bool,
+    /// Set once the owner node has provided the mapping.
+    lease: Option<PeerLease>,
     /// What a write has just brought, of which only the facts are asked for.
     written: Option<&'a Written>,
 }
@@ -308,9 +379,21 @@ async fn put_question(
     plan: Plan,
     known: Option<Arc<Mapping>>,
 ) -> Outcome {
-    let Asking { name, hash, moment, signer, .. } = asking;
-    let subject = Subject { name, home_hash: hash, class: plan.class, era: moment.era() };
-    let reply = shard.sources.ask(&plan.question(subject, signer, asking.is_own)).await;
+    let Asking { name, hash, era, signer, .. } = asking;
+    let subject = Subject { name, home_hash: hash, class: plan.class, era };
+    let reply = shard.sources.ask(&plan.question(subject, signer, asking.want.is_own)).await;
+    conclude(shard, asking, plan, known, reply).await
+}
+
+/// Acts on the reply to `plan`.
+async fn conclude(
+    shard: &Rc<Shard>,
+    asking: Asking<'_>,
+    plan: Plan,
+    known: Option<Arc<Mapping>>,
+    reply: Result<Reply, OriginError>,
+) -> Outcome {
+    let Asking { name, signer, .. } = asking;
     let is_silent = match &reply {
         Ok(Reply::Other(answer)) => is_failure(answer.status),
         Ok(_) => false,
@@ -325,7 +408,7 @@ async fn put_question(
         (Ok(Reply::Unchanged), Some(mapping)) => {
             let mapping = asking.tails.tailed(mapping);
             learn(shard, &mapping, asking);
-            Outcome::Current(mapping, false)
+            Outcome::Current(mapping, None)
         }
         (Ok(Reply::Unchanged), None) => Outcome::Relay,
         (Ok(Reply::Other(answer)), known) => {
@@ -357,93 +440,9 @@ async fn take_in(shard: &Rc<Shard>, asking: Asking<'_>, proven: Proven) -> Outco
         Some(bytes) => (ByteRange::new(0, bytes.len() as u64), AnswerBody::whole(bytes)),
         None => (range, body),
     };
+    let source = if asking.lease.is_some() { FillSource::Peer } else { FillSource::Origin };
     // Offered before anybody finds the version: who did would fetch what is on its way.
-    spread::spread(shard, &mapping, asking.signer, bytes).await;
+    spread::spread(shard, &mapping, asking.signer, bytes, source).await;
     learn(shard, &mapping, asking);
-    Outcome::Current(mapping, !range.is_empty())
-}
-
-/// Installs what an answer proved, and notes to whom it was shown.
-fn learn(shard: &Rc<Shard>, mapping: &Arc<Mapping>, asking: Asking<'_>) {
-    let Asking { hash, moment, signer, .. } = asking;
-    let name = mapping.name.as_ref().as_ref();
-    let was_journaled =
-        shard.mappings.borrow_mut().peek(name).is_some_and(|it| it.journaled.is_some());
-    let Some(freshness) = install(shard, mapping, hash, moment, signer) else { return };
-    if (asking.is_own || (asking.was_listed && shard.judge.borrow().is_vouched(name)))
-        && let Some(entry) = shard.mappings.borrow_mut().peek(name)
-    {
-        entry.basis = Basis::Confirmed;
-    }
-    if was_journaled && freshness != Freshness::Immutable {
-        // The journal still has the object as immutable, and a restart would bring that version back.
-        let home = Rc::clone(shard);
-        shard.spawn(async move { invalidate::gone_here(&home, hash).await });
-    }
-    if shard.access.has_one_identity() && !signer.is_isolated() {
-        return;
-    }
-    let until = match freshness {
-        Freshness::Immutable => shard.reactor.clock().now().after(shard.settings.authorisation_ttl),
-        Freshness::Until(until) => until,
-        Freshness::Never => return,
-    };
-    if let Some(identity) = signer.identity() {
-        shard.mappings.borrow_mut().allow(mapping, identity, until);
-    }
-}
-
-/// What the origin refuses to one is not served to it from here; what it has no more, to nobody.
-async fn note_refusal(shard: &Shard, asking: Asking<'_>, answer: &OriginAnswer) {
-    let name = asking.name.as_ref().as_ref();
-    let is_gone = match asking.signer.identity() {
-        Some(identity) if answer.is_denied() => invalidate::refuse_here(shard, name, identity),
-        _ if answer.is_denied() || is_missing(answer.status) => {
-            invalidate::forget(shard, name);
-            true
-        }
-        _ => false,
-    };
-    if is_gone {
-        invalidate::gone_here(shard, asking.hash).await;
-    }
-}
-
-/// Installs a mapping, unless a write began or ended since its question was sent.
-/// Says how long it is believed; `None` where it was not installed.
-pub fn install(
-    shard: &Rc<Shard>,
-    mapping: &Arc<Mapping>,
-    hash: HomeHash,
-    moment: Moment,
-    signer: &Signer,
-) -> Option<Freshness> {
-    let name = mapping.name.as_ref().as_ref();
-    if shard.moment(name, hash) != moment && !Mutation::EpochUnchecked.is_planted() {
-        return None;
-    }
-    let now = shard.reactor.clock().now();
-    let freshness = match shard.is_held(name, hash) {
-        true => Freshness::Never,
-        false => shard.judge.borrow().freshness(name, now),
-    };
-    let generation = shard.epochs.borrow().bucket_generation(name.bucket);
-    let installed = match Mutation::MappingFieldByField.is_planted() {
-        true => torn::whole_or_torn(shard, mapping, hash, moment),
-        false => Arc::clone(mapping),
-    };
-    let mut mappings = shard.mappings.borrow_mut();
-    let evicted = mappings.evicted();
-    let mut entry = Entry::new(installed, freshness, generation);
-    entry.is_vended_only = signer.is_vended() || signer.pays();
-    mappings.install(entry);
-    shard.counters.mapping_installed();
-    if let Some(entry) = mappings.peek(name) {
-        persist::keep(shard, entry);
-    }
-    if freshness != Freshness::Immutable {
-        table::check_soon(shard, &mapping.name);
-    }
-    shard.counters.evicted(Tier::Mapping, mappings.evicted() - evicted);
-    Some(freshness)
+    Outcome::Current(mapping, (!range.is_empty()).then_some(source))
 }

@@ -209,6 +209,7 @@ impl Persist {
         let Some(journal) = self.journal.get() else { return true };
         if known.journaled == Some(now)
             || known.is_vended_only
+            || known.is_leased()
             || known.freshness != Freshness::Immutable
             || self.writes.borrow().concern(hash, name.bucket)
             || shard.is_held(name, hash)

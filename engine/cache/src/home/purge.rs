@@ -6,9 +6,9 @@ use std::rc::Rc;
 
 use nilas_shards::Delivered;
 
-use crate::call::{Call, PurgeCall};
-use crate::home::invalidate;
+use crate::call::{Call, ClusterCall, PurgeCall};
 use crate::home::persist::NotDurable;
+use crate::home::{broadcast, invalidate};
 use crate::object::identity::{HomeHash, NameRef};
 use crate::object::purge_log::{Era, Purge, PurgeScope, Purged};
 use crate::shard::Shard;
@@ -24,6 +24,31 @@ pub async fn purge(shard: &Rc<Shard>, what: &Purge) -> Result<(), NotDurable> {
     let note = |told: &Call| is_passing |= matches!(told, Call::Purge(it) if it.is_passing);
     shard.call_all_then(call, note).await;
     if is_passing { Err(NotDurable) } else { Ok(()) }
+}
+
+/// Purges on this node and on all other members. Returns the names of the members that did not confirm it, too.
+pub(crate) async fn purge_everywhere(
+    shard: &Rc<Shard>,
+    what: &Purge,
+) -> (Result<(), NotDurable>, Vec<String>) {
+    if shard.cluster.is_none() {
+        return (purge(shard, what).await, Vec::new());
+    }
+    let purged = fence_and_purge(shard, what).await;
+    let unconfirmed = broadcast::purge(shard, what).await;
+    lift_fence(shard, what).await;
+    (purged, unconfirmed)
+}
+
+/// Purges on a member. Until [`lift_fence`] it takes nothing in that scope from peers, which may not have purged yet.
+pub(crate) async fn fence_and_purge(shard: &Rc<Shard>, what: &Purge) -> Result<(), NotDurable> {
+    shard.call_all(|| Call::Cluster(ClusterCall::Fence(what.clone()))).await;
+    let _turn = shard.member().shared.purge_turn.lock().await;
+    purge(shard, what).await
+}
+
+pub(crate) async fn lift_fence(shard: &Shard, what: &Purge) {
+    shard.call_all(|| Call::Cluster(ClusterCall::LiftFence(what.clone()))).await;
 }
 
 /// Answers [`Call::Purge`]: at once, or when it is on the disk.

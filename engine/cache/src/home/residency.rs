@@ -43,7 +43,8 @@ pub(crate) async fn forget(shard: &Shard, name: Arc<ObjectName>) {
     }
 }
 
-async fn peek(shard: &Shard, name: Arc<ObjectName>) -> Option<Arc<Mapping>> {
+/// The version that an object's home knows, however old.
+pub(crate) async fn peek(shard: &Shard, name: Arc<ObjectName>) -> Option<Arc<Mapping>> {
     let home = shard.geometry.home(shard.geometry.home_hash(name.as_ref().as_ref()));
     match *shard.call(home, Box::new(Call::Peek(name, None))).await {
         Call::Peek(_, mapping) => mapping,

@@ -17,7 +17,7 @@ use nilas_shards::Delivered;
 
 use crate::call::{Brought, Call, NameCall, Stage, WriteId, WrittenCall};
 use crate::home::persist::End;
-use crate::home::{invalidate, open};
+use crate::home::{broadcast, invalidate, open};
 use crate::metrics::WriteAllocation;
 use crate::mutation::Mutation;
 use crate::object::epoch::Moment;
@@ -67,6 +67,7 @@ pub async fn settle(
         signer: signer.clone(),
     };
     shard.call(home, Box::new(Call::Written(call))).await;
+    broadcast::end(shard, write, stage);
 }
 
 /// Answers [`Call::Written`].

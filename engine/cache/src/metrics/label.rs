@@ -42,6 +42,8 @@ labels! {
         Origin = "origin",
         /// The node itself: refusals and errors.
         Node = "node",
+        /// Another node of the cluster.
+        Peer = "peer",
     }
 }
 
@@ -312,5 +314,65 @@ impl Resource {
     /// Whether its numbers are bytes.
     pub fn is_bytes(self) -> bool {
         self.label().ends_with("_bytes")
+    }
+}
+
+labels! {
+    /// How a request to a peer ended. After all but the first two, the origin is asked.
+    PeerOutcome {
+        /// The peer served it.
+        Served = "served",
+        /// The peer passed on the origin's 403 or 404.
+        Refused = "refused",
+        /// The peer is not the owner and has not cached it, or has another version.
+        Miss = "miss",
+        /// The peer was at a limit.
+        Busy = "busy",
+        /// The peer could not get it from the origin.
+        Failed = "failed",
+        /// The connection failed.
+        Unreachable = "unreachable",
+        /// The peer was silent or took too long.
+        Timeout = "timeout",
+        /// It was not sent, because the peer's circuit breaker is open.
+        Skipped = "skipped",
+    }
+}
+
+labels! {
+    /// Why a peer connection was refused.
+    PeerRefusal {
+        /// The nodes have different secrets.
+        Secret = "secret",
+        /// They speak different versions of the protocol.
+        Version = "version",
+        /// They have different origins.
+        Origin = "origin",
+        /// Another node was expected at the address.
+        Name = "name",
+        /// Two running nodes have the same name.
+        Duplicate = "duplicate",
+        /// The cluster has the most members that it can have.
+        Full = "full",
+        /// The other side sent plaintext or a malformed frame.
+        Malformed = "malformed",
+    }
+}
+
+labels! {
+    /// What is counted of the traffic between nodes.
+    PeerCount {
+        /// Object bytes received from peers.
+        ReceivedBytes = "received_bytes",
+        /// Object bytes sent to peers.
+        SentBytes = "sent_bytes",
+        /// Gossip messages sent.
+        GossipSent = "gossip_sent",
+        /// Starts and ends of writes and purges sent, once for each member.
+        InvalidationsSent = "invalidations_sent",
+        /// Writes that were relayed without a live member's acknowledgement, once for each such member.
+        Unacknowledged = "unacknowledged",
+        /// Times that missed invalidations could not be replayed.
+        Gaps = "gaps",
     }
 }

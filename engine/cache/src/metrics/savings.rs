@@ -43,7 +43,7 @@ impl Prices {
         let fetches = fetches(OriginOperation::GetObject) + fetches(OriginOperation::HeadObject);
         let requests = reads as f64 - (rejected.count() + fetches) as f64;
         let served_bytes =
-            metrics.sent_bytes(&[Tier::Data, Tier::Metadata, Tier::Disk, Tier::Origin]);
+            metrics.sent_bytes(&[Tier::Data, Tier::Metadata, Tier::Disk, Tier::Peer, Tier::Origin]);
         let bytes = served_bytes as f64 - origin.map_or(0, OriginSnapshot::bytes_received) as f64;
         let money = requests / 1000.0 * self.get_per_1000
             + bytes / f64::from(1 << 30) * self.transfer_per_gb;

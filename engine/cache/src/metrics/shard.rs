@@ -10,6 +10,7 @@ use super::label::{
     DiskCount, Failure, FillEnd, JournalCount, Operation, OriginEvent, PurgeKind, Resource,
     StatusClass, Tier, WriteAllocation,
 };
+use super::peer::PeerCells;
 
 /// One shard's numbers, for reading. Aligned so that no two shards share a cache line.
 #[derive(Default)]
@@ -67,6 +68,8 @@ pub struct ShardCells {
     pub heartbeats: Cell,
     /// Whether a full lane of its calls has had no reply for longer than any timeout explains.
     pub calls_blocked: Cell,
+    /// Exchanges with other nodes.
+    pub peer: PeerCells,
     /// In use, by resource.
     pub used: [Cell; Resource::COUNT],
     /// The ceiling, by resource; zero where the shard does not set one.

@@ -21,6 +21,7 @@ pub struct WriteEpochs {
     keys: Box<[u64]>,
     buckets: HashMap<Box<str>, u64>,
     other_buckets: u64,
+    confirmation: u32,
 }
 
 impl Default for WriteEpochs {
@@ -29,6 +30,7 @@ impl Default for WriteEpochs {
             keys: vec![0; EPOCHS].into_boxed_slice(),
             buckets: HashMap::default(),
             other_buckets: 0,
+            confirmation: 0,
         }
     }
 }
@@ -41,6 +43,7 @@ pub struct Moment {
     bucket: u64,
     era: Era,
     is_held: bool,
+    confirmation: u32,
 }
 
 impl Moment {
@@ -53,7 +56,18 @@ impl Moment {
 impl WriteEpochs {
     /// The present moment of a key.
     pub fn moment(&self, hash: HomeHash, bucket: &str, era: Era, is_held: bool) -> Moment {
-        Moment { key: self.keys[slot(hash)], bucket: self.bucket_generation(bucket), era, is_held }
+        let (key, bucket) = (self.keys[slot(hash)], self.bucket_generation(bucket));
+        Moment { key, bucket, era, is_held, confirmation: self.confirmation }
+    }
+
+    /// A mapping is confirmed only if it was learnt since this number last changed.
+    pub fn confirmation(&self) -> u32 {
+        self.confirmation
+    }
+
+    /// Any key may have been written through another node without this one hearing of it.
+    pub fn unconfirm_all(&mut self) {
+        self.confirmation += 1;
     }
 
     /// The generation of a bucket.

@@ -118,6 +118,13 @@ impl FreshnessJudge {
         files.is_some_and(|it| it.file(name.bucket.as_bytes(), name.key.as_bytes()).is_some())
     }
 
+    /// Whether an object can have this length, given the size that a watched table states for it.
+    pub fn agrees_on_length(&self, name: NameRef<'_>, length: u64) -> bool {
+        let files = self.vouchers.files.as_ref();
+        let fact = files.and_then(|it| it.file(name.bucket.as_bytes(), name.key.as_bytes()));
+        fact.is_none_or(|fact| [0, length].contains(&fact.file.bytes))
+    }
+
     /// What is known of an object's mutability now.
     pub fn mutability(&self, name: NameRef<'_>) -> Mutability {
         if self.matches_a_glob(name) || self.is_vouched(name) {

@@ -2,6 +2,7 @@
 //! or broke off before its answer. Until the hold ends they are not believed for any time, whatever
 //! their name; each read asks, for itself. Nothing ends a hold early: the write may come last.
 //! Memory is bounded: keys are kept by hash, and too many widen to their bucket, then to all.
+//! A key that another node is writing is held too, until that write ends; `cluster/received` bounds those.
 
 use nilas_base::{HashMap, Monotonic};
 
@@ -19,6 +20,10 @@ pub struct WriteHolds {
     keys: HashMap<u64, Monotonic>,
     buckets: HashMap<Box<str>, Monotonic>,
     all: Option<Monotonic>,
+    /// How many writes of other nodes are open, by the key's hash and by bucket.
+    open_keys: HashMap<u64, u32>,
+    open_buckets: HashMap<Box<str>, u32>,
+    has_been_used: bool,
 }
 
 /// What is held after a write of unknown outcome to one key.
@@ -33,7 +38,7 @@ pub enum Held {
 impl WriteHolds {
     /// Whether nothing has ever been held: the usual case, which costs not even a look at the clock.
     pub fn is_empty(&self) -> bool {
-        self.keys.is_empty() && self.buckets.is_empty() && self.all.is_none()
+        !self.has_been_used
     }
 
     /// Whether a key is held at `now`.
@@ -42,6 +47,30 @@ impl WriteHolds {
         self.keys.get(&hash.0).is_some_and(holds)
             || self.buckets.get(bucket).is_some_and(holds)
             || self.all.as_ref().is_some_and(holds)
+            || self.open_keys.contains_key(&hash.0)
+            || self.open_buckets.contains_key(bucket)
+    }
+
+    /// Holds a key until [`WriteHolds::close_key`].
+    pub fn open_key(&mut self, hash: HomeHash) {
+        self.has_been_used = true;
+        *self.open_keys.entry(hash.0).or_default() += 1;
+    }
+
+    /// Undoes one [`WriteHolds::open_key`].
+    pub fn close_key(&mut self, hash: HomeHash) {
+        self.open_keys.entry(hash.0).and_replace_entry_with(one_less);
+    }
+
+    /// Holds a bucket until [`WriteHolds::close_bucket`].
+    pub fn open_bucket(&mut self, bucket: &str) {
+        self.has_been_used = true;
+        *self.open_buckets.entry_ref(bucket).or_default() += 1;
+    }
+
+    /// Undoes one [`WriteHolds::open_bucket`].
+    pub fn close_bucket(&mut self, bucket: &str) {
+        self.open_buckets.entry(bucket.into()).and_replace_entry_with(one_less);
     }
 
     /// Holds a key from `now` until `until`.
@@ -52,6 +81,7 @@ impl WriteHolds {
         now: Monotonic,
         until: Monotonic,
     ) -> Held {
+        self.has_been_used = true;
         if !self.keys.contains_key(&hash.0) && self.keys.len() >= KEYS_HELD_MAX {
             self.keys.retain(|_, until| now < *until);
             if self.keys.len() >= KEYS_HELD_MAX {
@@ -65,6 +95,7 @@ impl WriteHolds {
 
     /// Holds every key of a bucket from `now` until `until`.
     pub fn hold_bucket(&mut self, bucket: &str, now: Monotonic, until: Monotonic) {
+        self.has_been_used = true;
         if !self.buckets.contains_key(bucket) && self.buckets.len() >= BUCKETS_HELD_MAX {
             self.buckets.retain(|_, until| now < *until);
             if self.buckets.len() >= BUCKETS_HELD_MAX {
@@ -77,6 +108,7 @@ impl WriteHolds {
 
     /// Holds a key of which the bucket is not known: where there is no room, everything.
     pub fn hold_hash(&mut self, hash: HomeHash, until: Monotonic) {
+        self.has_been_used = true;
         if !self.keys.contains_key(&hash.0) && self.keys.len() >= KEYS_HELD_MAX {
             return self.hold_all(until);
         }
@@ -85,6 +117,7 @@ impl WriteHolds {
 
     /// Holds everything.
     pub fn hold_all(&mut self, until: Monotonic) {
+        self.has_been_used = true;
         extend(self.all.get_or_insert(until), until);
     }
 
@@ -104,6 +137,10 @@ impl WriteHolds {
     pub fn holds_all_at(&self, now: Monotonic) -> bool {
         self.all.is_some_and(|until| now < until)
     }
+}
+
+fn one_less<K>(_: &K, count: u32) -> Option<u32> {
+    (count > 1).then(|| count - 1)
 }
 
 fn extend(hold: &mut Monotonic, until: Monotonic) {

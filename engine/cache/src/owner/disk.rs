@@ -4,6 +4,7 @@
 
 mod budget;
 mod place;
+mod replica;
 mod unwritten;
 mod watch;
 
@@ -26,11 +27,14 @@ pub use budget::{DiskBudget, StoreBudget};
 pub use place::ShardDisk;
 pub use watch::{DevicePlace, watch};
 
+pub use crate::call::FillSource;
+
 use crate::call::{BlockWant, Call};
 use crate::metrics::{DiskCount, Resource, ShardCounters};
 use crate::object::mapping::StoreClass;
 use crate::owner::fill;
 use crate::shard::Shard;
+use replica::Replicas;
 use unwritten::{Unwritten, UnwrittenRun};
 
 /// Bytes that are read from the device at once for one fill.
@@ -49,15 +53,6 @@ const UNWRITTEN_TIME_MAX: Duration = Duration::from_secs(3);
 /// How often a shard looks whether an area is recovered, or all that waited has been written.
 const LOOK_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Where a run of missing bytes is to come from.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum FillSource {
-    /// The device, as far as it has them when they are read; then the origin.
-    Disk,
-    /// The origin.
-    Origin,
-}
-
 /// One shard's part of the cache device.
 pub struct DiskTier {
     place: ShardDisk,
@@ -68,6 +63,7 @@ pub struct DiskTier {
     backlog: RefCell<VecDeque<(BlockWant, ByteRange)>>,
     pub(crate) unwritten_data: RefCell<Unwritten>,
     pub(crate) unwritten_metadata: RefCell<Unwritten>,
+    replicas: RefCell<Replicas>,
     table_bytes_max: u64,
 }
 
@@ -102,6 +98,7 @@ impl DiskTier {
             backlog: RefCell::default(),
             unwritten_data: RefCell::new(Unwritten::new(data.unwritten_bytes())),
             unwritten_metadata: RefCell::new(Unwritten::new(metadata.unwritten_bytes())),
+            replicas: RefCell::new(Replicas::new(place.data.length)),
             table_bytes_max: data.total_bytes() + metadata.total_bytes(),
         }
     }
@@ -292,7 +289,12 @@ pub fn keep(shard: &Rc<Shard>, want: &BlockWant, run: ByteRange) {
     if run.is_empty() {
         return;
     }
-    if want.uses > 0 {
+    if is_replica(shard, want) {
+        if !admits_replica(shard, disk, want, run) {
+            return;
+        }
+        disk.data.admit(run);
+    } else if want.uses > 0 {
         disk.of(want.class).admit(run);
     } else if !disk.of(want.class).admits(want.id(), run) {
         return note_unwritten(shard, disk, want, run);
@@ -313,6 +315,24 @@ pub fn keep(shard: &Rc<Shard>, want: &BlockWant, run: ByteRange) {
     if backlog.len() == 1 {
         shard.spawn(keep_backlog(Rc::clone(shard)));
     }
+}
+
+/// Whether it is data of a key that another node owns. Metadata is written on every node that reads it.
+fn is_replica(shard: &Shard, want: &BlockWant) -> bool {
+    let name = want.mapping.name.as_ref().as_ref();
+    want.class == StoreClass::Data
+        && shard.cluster.as_deref().is_some_and(|local| local.remote_owner(name).is_some())
+}
+
+fn admits_replica(shard: &Shard, disk: &DiskTier, want: &BlockWant, run: ByteRange) -> bool {
+    // What waits in the backlog is not found yet.
+    let is_settled = disk.backlog.borrow().is_empty();
+    let is_evicted =
+        |block: BlockId, run: ByteRange| is_settled && disk.data.gap(block, run) == run.len();
+    let mut replicas = disk.replicas.borrow_mut();
+    let admits = replicas.admit(want.id(), run, is_evicted);
+    shard.counters.replica_bytes(replicas.bytes());
+    admits
 }
 
 /// Keeps what has waited, in order, as there is room.

@@ -1,6 +1,6 @@
 //! The block owner's story: bytes that are held are leased at once; bytes that are missing are
 //! fetched by one fill however many wait, and leased as they arrive. Memory is reserved before the
-//! origin is asked. `fetch` talks to the origin; `adopt` takes bytes that are already on their way.
+//! origin is asked. `fetch` talks to peers and the origin; `adopt` takes bytes that are already on their way.
 
 mod adopt;
 mod fetch;
@@ -17,7 +17,7 @@ pub use adopt::serve_adopt;
 
 use nilas_origin::{OriginError, Signer};
 
-use crate::call::{BlockWant, Call, ReadAnswer};
+use crate::call::{BlockWant, Call, ReadAnswer, Requester};
 use crate::metrics::FillEnd;
 use crate::object::mapping::Mapping;
 use crate::owner::disk::{self, FillSource};
@@ -71,7 +71,16 @@ pub fn block_want(
     let (class, slice) = mapping.first_of_a_class(slice);
     let (index, range) = shard.geometry.first_block(slice, mapping.length)?;
     let (mapping, signer) = (Arc::clone(mapping), signer.clone());
-    Some(BlockWant { mapping, index, range, class, is_own: false, uses: 0, signer })
+    Some(BlockWant {
+        mapping,
+        index,
+        range,
+        class,
+        is_own: false,
+        requester: Requester::Local,
+        uses: 0,
+        signer,
+    })
 }
 
 /// How an answer of these bytes reads.
@@ -134,6 +143,12 @@ fn attempt(
             return None;
         }
         Read::Full => return Some((delivered, Lack::Leases(kind))),
+        // The fill in flight may be waiting for the very node that asks.
+        Read::Filling | Read::Miss
+            if want.requester == Requester::Donee && disk::held_bytes(shard, want) == 0 =>
+        {
+            return refuse(delivered, ReadAnswer::Failed);
+        }
         Read::Filling => {
             begin_rest(shard, want);
             false
@@ -148,10 +163,21 @@ fn attempt(
     };
     call.waited = true;
     if is_short {
-        return Some((delivered, Lack::Fill));
+        return match call.want.requester {
+            Requester::Local => Some((delivered, Lack::Fill)),
+            _ => refuse(delivered, ReadAnswer::Busy),
+        };
     }
     let id = call.want.id();
     shard.waiting.borrow_mut().entry(id).or_default().push(delivered);
+    None
+}
+
+fn refuse<T>(mut delivered: Delivered<Call>, answer: ReadAnswer) -> Option<T> {
+    if let Call::Read(call) = &mut *delivered {
+        call.answer = answer;
+    }
+    delivered.reply();
     None
 }
 
@@ -183,6 +209,9 @@ fn begin_missing(shard: &Rc<Shard>, want: &BlockWant) -> Begun {
     loop {
         let Some(run) = missing(shard, want) else { return Begun::First };
         let (run, source) = disk::first_part(shard, want, run);
+        if want.requester == Requester::Donee && source != FillSource::Disk {
+            return begun;
+        }
         let Some(permit) = permit(shard, want, run) else { return begun };
         begun = Begun::First;
         shard.counters.fill_begun();
@@ -214,7 +243,7 @@ pub fn prepare_all(
 }
 
 /// Has a block's owner begin its fill, ahead of its reader.
-fn prepare(shard: &Rc<Shard>, want: BlockWant) {
+pub(crate) fn prepare(shard: &Rc<Shard>, want: BlockWant) {
     let owner = shard.geometry.owner(want.mapping.home_hash, want.index);
     if owner == shard.id {
         begin_ahead(shard, &want);
@@ -250,11 +279,11 @@ pub fn has_room_ahead(usage: &Usage, bytes: u64) -> bool {
 async fn fill(shard: Rc<Shard>, want: BlockWant, mut permit: FillPermit, source: FillSource) {
     let source = match source {
         FillSource::Disk => disk::read_into(&shard, &want, &mut permit).await,
-        FillSource::Origin => source,
+        FillSource::Origin | FillSource::Peer => source,
     };
     match source {
         FillSource::Disk => end_disk_fill(&shard, &want, permit),
-        FillSource::Origin => {
+        FillSource::Origin | FillSource::Peer => {
             let result = fetch::fetch(&shard, &want, &mut permit, 0).await;
             end(&shard, &want, permit, result);
         }
@@ -327,6 +356,7 @@ fn wake(shard: &Rc<Shard>, id: BlockId, source: FillSource) {
     for mut delivered in waiting.into_iter().flatten() {
         if let Call::Read(call) = &mut *delivered {
             call.is_from_disk = matches!(source, FillSource::Disk);
+            call.is_from_peer = matches!(source, FillSource::Peer);
         }
         serve_read(shard, delivered);
     }

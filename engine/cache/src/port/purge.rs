@@ -15,16 +15,19 @@ pub const PURGES_WAITING_MAX: usize = 64;
 /// What to purge, and where to say that it is done.
 pub type Order = (Purge, oneshot::Sender<Result<(), PurgeError>>);
 
+/// An order, and where to name the members that did not confirm it.
+type Queued = (Order, oneshot::Sender<Vec<String>>);
+
 /// Has things purged; clones reach the same node.
 #[derive(Clone, Debug)]
 pub struct PurgePort {
-    orders: mpsc::Sender<Order>,
+    orders: mpsc::Sender<Queued>,
 }
 
 /// The shards' side of a [`PurgePort`].
 #[derive(Debug)]
 pub struct PurgeQueue {
-    orders: mpsc::Receiver<Order>,
+    orders: mpsc::Receiver<Queued>,
 }
 
 /// Why nothing is known to be purged.
@@ -46,6 +49,12 @@ pub enum PurgeError {
          with an empty one"
     )]
     Passing,
+    /// This node has purged, and some other members may not have.
+    #[error(
+        "not every member confirmed the purge, so the purged objects may be served again; repeat \
+         it once they respond or are declared dead"
+    )]
+    Unconfirmed,
 }
 
 impl PurgePort {
@@ -57,28 +66,40 @@ impl PurgePort {
 
     /// Purges, and waits until every shard has. Works on any executor.
     pub async fn purge(&self, what: Purge) -> Result<(), PurgeError> {
+        self.purge_naming_members(what).await.0
+    }
+
+    /// The same, with the names of the members that did not confirm it.
+    pub async fn purge_naming_members(&self, what: Purge) -> (Result<(), PurgeError>, Vec<String>) {
         let (acknowledge, acknowledged) = oneshot::channel();
-        self.orders.try_send((what, acknowledge)).map_err(|error| match error {
-            mpsc::error::TrySendError::Full(_) => PurgeError::Busy,
-            mpsc::error::TrySendError::Closed(_) => PurgeError::Stopping,
-        })?;
-        acknowledged.await.unwrap_or(Err(PurgeError::Stopping))
+        let (name, named) = oneshot::channel();
+        let result = match self.orders.try_send(((what, acknowledge), name)) {
+            Ok(()) => acknowledged.await.unwrap_or(Err(PurgeError::Stopping)),
+            Err(mpsc::error::TrySendError::Full(_)) => Err(PurgeError::Busy),
+            Err(mpsc::error::TrySendError::Closed(_)) => Err(PurgeError::Stopping),
+        };
+        (result, named.await.unwrap_or_default())
     }
 }
 
 impl PurgeQueue {
     /// The next order, and where it is acknowledged; `None` when nobody can give any more.
     pub async fn next(&mut self) -> Option<Order> {
-        self.orders.recv().await
+        self.orders.recv().await.map(|(order, _)| order)
     }
 }
 
 /// Carries the orders out until nobody can give any more.
 pub async fn serve(shard: Rc<Shard>, mut queue: PurgeQueue) {
-    while let Some((what, acknowledge)) = queue.next().await {
-        let purged = crate::home::purge::purge(&shard, &what).await;
+    while let Some(((what, acknowledge), name)) = queue.orders.recv().await {
+        let (purged, unconfirmed) = crate::home::purge::purge_everywhere(&shard, &what).await;
+        let result = match purged {
+            Err(_) => Err(PurgeError::Passing),
+            Ok(()) if unconfirmed.is_empty() => Ok(()),
+            Ok(()) => Err(PurgeError::Unconfirmed),
+        };
         // Who has stopped waiting has been served all the same.
-        let _ = acknowledge.send(purged.map_err(|_| PurgeError::Passing));
+        let _ = (name.send(unconfirmed), acknowledge.send(result));
     }
 }
 

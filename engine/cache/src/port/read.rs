@@ -2,6 +2,8 @@
 //! for a client, by the same mapping, blocks and fills. What is read so is warm for those who come later.
 //! Nothing here decides what is worth reading; a read that finds no place is refused, and nobody's GET waits for it.
 
+mod owner_node;
+
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +14,7 @@ use nilas_net::range::{RangeForm, Resolved};
 use nilas_origin::Signer;
 use tokio::sync::{OnceCell, Semaphore, mpsc, oneshot};
 
-use crate::call::{Call, Found, OpenAnswer, OpenWant, ReadAnswer, ReadCall};
+use crate::call::{Call, Found, OpenAnswer, OpenWant, ReadAnswer, ReadCall, Requester};
 use crate::home::open;
 use crate::home::residency;
 use crate::object::identity::{NameRef, ObjectName};
@@ -198,9 +200,19 @@ async fn wait_for_device(shard: &Shard, class: StoreClass) {
 /// What was done stays done, whether anybody still wants the answer or not.
 async fn carry_out(shard: &Rc<Shard>, order: Order) {
     match order {
-        Order::Read(what, uses, reply) => drop(reply.send(read(shard, &what, uses).await)),
+        Order::Read(what, uses, reply) => {
+            let answer = match owner_node::load(shard, &what, uses).await {
+                Some(answer) => answer,
+                None => read(shard, &what, uses, Requester::Local).await,
+            };
+            drop(reply.send(answer));
+        }
         Order::Resident(name, range, reply) => {
-            drop(reply.send(residency::resident(shard, name, range).await));
+            let ranges = match owner_node::resident(shard, &name, range).await {
+                Some(ranges) => ranges,
+                None => residency::resident(shard, name, range).await,
+            };
+            drop(reply.send(ranges));
         }
         Order::Forget(name, reply) => {
             residency::forget(shard, name).await;
@@ -213,7 +225,13 @@ async fn carry_out(shard: &Rc<Shard>, order: Order) {
     }
 }
 
-async fn read(shard: &Rc<Shard>, what: &ReadRequest, uses: u8) -> Answer {
+/// Reads through this node's cache.
+pub(crate) async fn read(
+    shard: &Rc<Shard>,
+    what: &ReadRequest,
+    uses: u8,
+    requester: Requester,
+) -> Answer {
     let name = NameRef { bucket: &what.bucket, key: &what.key };
     // The home is not told which bytes are preloaded, or it would fetch them, and more, as a client's.
     let body = uses == 0;
@@ -223,11 +241,12 @@ async fn read(shard: &Rc<Shard>, what: &ReadRequest, uses: u8) -> Answer {
         checksums: false,
         tail_start: what.tail_start,
         is_own: true,
+        requester,
     };
     for _ in 0..RESTARTS_MAX {
         match open::open(shard, name, want, &Signer::Node).await {
             OpenAnswer::Found(found) => {
-                if let Some(answer) = read_found(shard, what, uses, found).await {
+                if let Some(answer) = read_found(shard, what, uses, requester, found).await {
                     return answer;
                 }
             }
@@ -246,9 +265,10 @@ async fn read_found(
     shard: &Rc<Shard>,
     what: &ReadRequest,
     uses: u8,
+    requester: Requester,
     found: Found,
 ) -> Option<Answer> {
-    let Found { mapping, leases, mut waited } = found;
+    let Found { mapping, leases, mut waited, .. } = found;
     drop(leases);
     let mut rest = match what.range.resolve(mapping.length) {
         Resolved::Whole => ByteRange::new(0, mapping.length),
@@ -262,7 +282,7 @@ async fn read_found(
     let mut bytes = BytesMut::new();
     while !rest.is_empty() {
         let mut want = fill::block_want(shard, &mapping, &Signer::Node, rest)?;
-        (want.is_own, want.uses) = (true, uses);
+        (want.is_own, want.uses, want.requester) = (true, uses, requester);
         let owner = shard.geometry.owner(mapping.home_hash, want.index);
         let kind = fill::read_kind(rest);
         let ReadCall { answer, waited: has_waited, .. } = shard.read(owner, want, kind).await;

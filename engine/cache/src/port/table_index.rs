@@ -176,6 +176,7 @@ async fn revalidate<'a>(shard: &Shard, names: impl Iterator<Item = NameRef<'a>>)
     let has_purge_log = shard.persist.as_ref().is_none_or(|persist| persist.is_taken_back());
     for name in names {
         let hash = shard.geometry.home_hash(name);
+        shard.cluster.iter().for_each(|local| local.doubt(hash));
         let mut is_known = shard.flights.borrow_mut().remove(&name).is_some();
         if let Some(entry) = shard.mappings.borrow_mut().peek(name) {
             (entry.freshness, entry.journaled) = (Freshness::Never, None);

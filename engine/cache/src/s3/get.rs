@@ -14,7 +14,7 @@ use nilas_net::range::{RangeForm, Resolved};
 use nilas_net::{Code, S3Error};
 use nilas_origin::{OriginAnswer, OriginError, Signer};
 
-use crate::call::{Found, OpenAnswer, OpenWant};
+use crate::call::{Found, OpenAnswer, OpenWant, Requester};
 use crate::home::open;
 use crate::metrics::Failure;
 use crate::object::identity::NameRef;
@@ -122,7 +122,14 @@ fn want_of(
         Some(part) if body => (part.range_form(), false),
         Some(_) => (range, false),
     };
-    OpenWant { body, range, checksums, tail_start: None, is_own: false }
+    OpenWant {
+        body,
+        range,
+        checksums,
+        tail_start: None,
+        is_own: false,
+        requester: Requester::Local,
+    }
 }
 
 /// Whether an answer to the node's own question may be another than one to the client's conditions.

@@ -25,7 +25,7 @@ const OPEN_TIME_MAX: Duration = Duration::from_secs(8);
 
 /// What a request came to, as far as the breaker cares.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Verdict {
+pub(crate) enum Verdict {
     /// The origin does its work, errors of the asker's making included.
     Well,
     /// It does not.
@@ -38,14 +38,14 @@ pub(super) enum Verdict {
 
 /// What an outcome changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Change {
+pub(crate) enum Change {
     Opened,
     Closed,
 }
 
 /// A request that was let through.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Pass {
+pub(crate) struct Pass {
     /// The breaker's openings and closings when it was given: older passes change nothing.
     turn: u64,
 }
@@ -69,7 +69,7 @@ struct Record {
 
 /// A circuit breaker.
 #[derive(Debug)]
-pub(super) struct Breaker {
+pub(crate) struct Breaker {
     state: State,
     turn: u64,
 }
@@ -114,12 +114,12 @@ impl Record {
 
 impl Breaker {
     /// A closed one.
-    pub(super) fn new() -> Breaker {
+    pub(crate) fn new() -> Breaker {
         Breaker { state: State::Closed(Record::EMPTY), turn: 0 }
     }
 
     /// Lets a request through, or says when to come back.
-    pub(super) fn admit(&mut self, now: Monotonic) -> Result<Pass, Duration> {
+    pub(crate) fn admit(&mut self, now: Monotonic) -> Result<Pass, Duration> {
         let turn = self.turn;
         match &mut self.state {
             State::Closed(_) => Ok(Pass { turn }),
@@ -132,17 +132,17 @@ impl Breaker {
     }
 
     /// Whether requests pass freely.
-    pub(super) fn is_closed(&self) -> bool {
+    pub(crate) fn is_closed(&self) -> bool {
         matches!(self.state, State::Closed(_))
     }
 
     /// Whether a pass was given since the breaker last opened or closed.
-    pub(super) fn is_current(&self, pass: Pass) -> bool {
+    pub(crate) fn is_current(&self, pass: Pass) -> bool {
         pass.turn == self.turn
     }
 
     /// A request that was let through has ended; every pass comes back here.
-    pub(super) fn settle(
+    pub(crate) fn settle(
         &mut self,
         pass: Pass,
         verdict: Verdict,

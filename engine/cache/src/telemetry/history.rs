@@ -38,7 +38,7 @@ impl Reading {
             metrics.all_requests(),
             answered(StatusClass::ClientError),
             answered(StatusClass::ServerError),
-            metrics.sent_bytes(&[Tier::Data, Tier::Metadata, Tier::Disk]),
+            metrics.sent_bytes(&[Tier::Data, Tier::Metadata, Tier::Disk, Tier::Peer]),
             metrics.sent_bytes(&[Tier::Origin]),
             metrics.total(|shard| shard.fills_begun.get()),
         ];

@@ -21,17 +21,21 @@ pub enum Lane {
     Background,
     /// The handler never waits.
     Immediate,
+    /// A read for another node. Clients' reads wait for other nodes, so two nodes would deadlock if both kinds shared
+    /// their slots.
+    Peer,
 }
 
 impl Lane {
     /// Every lane, in the order of its discriminant.
-    pub const ALL: [Lane; 4] = [Lane::Client, Lane::Journal, Lane::Background, Lane::Immediate];
+    pub const ALL: [Lane; 5] =
+        [Lane::Client, Lane::Journal, Lane::Background, Lane::Immediate, Lane::Peer];
 
     /// Calls in flight on this lane from one shard to another; more wait in arrival order.
     pub const fn calls_max(self) -> usize {
         match self {
             Lane::Client => CALLS_IN_FLIGHT_MAX,
-            Lane::Journal | Lane::Immediate => 128,
+            Lane::Journal | Lane::Immediate | Lane::Peer => 128,
             Lane::Background => 32,
         }
     }

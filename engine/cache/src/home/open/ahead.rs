@@ -11,7 +11,7 @@ use nilas_net::range::Resolved;
 use nilas_origin::Signer;
 use nilas_shards::store::Leases;
 
-use crate::call::OpenWant;
+use crate::call::{OpenWant, Requester};
 use crate::object::mapping::Mapping;
 use crate::owner::{disk, fill};
 use crate::shard::Shard;
@@ -117,7 +117,8 @@ pub fn note(
     signer: &Signer,
     is_missing: bool,
 ) {
-    if !want.body {
+    // A peer reads ahead for its own clients.
+    if !want.body || want.requester != Requester::Local {
         return;
     }
     let Resolved::Slice(slice) = want.range.resolve(mapping.length) else { return };

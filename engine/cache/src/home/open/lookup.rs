@@ -4,8 +4,10 @@
 use std::sync::Arc;
 
 use nilas_base::Monotonic;
+use nilas_net::peer::Lifetime;
 use nilas_origin::Signer;
 
+use crate::cluster::millis;
 use crate::home::persist;
 use crate::object::freshness::Verdict;
 use crate::object::identity::{NameRef, ObjectName};
@@ -17,7 +19,7 @@ pub(super) fn authoritative(
     name: NameRef<'_>,
     signer: &Signer,
 ) -> Option<Arc<Mapping>> {
-    fresh(shard, name, signer, |verdict| verdict == Verdict::Stands)
+    fresh(shard, name, signer, Use::AtOnce)
 }
 
 /// Whether the node's own reads need not revalidate a mapping. They do so for all others, which spares clients the
@@ -26,18 +28,24 @@ pub(super) fn is_settled(shard: &Shard, name: NameRef<'_>) -> bool {
     shard.mappings.borrow_mut().peek(name).is_some_and(|it| shard.judge.borrow().is_settled(it))
 }
 
-fn fresh(
-    shard: &Shard,
-    name: NameRef<'_>,
-    signer: &Signer,
-    accepts: impl Fn(Verdict) -> bool,
-) -> Option<Arc<Mapping>> {
+/// When a mapping is to be used.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Use {
+    AtOnce,
+    /// Neither the owner node nor the origin has responded.
+    InOutage,
+}
+
+#[inline]
+fn fresh(shard: &Shard, name: NameRef<'_>, signer: &Signer, when: Use) -> Option<Arc<Mapping>> {
     let mut mappings = shard.mappings.borrow_mut();
     let entry = mappings.get(name)?;
     let now = shard.reactor.clock().now();
     if is_void(shard, entry)
         || shard.is_held(name, entry.mapping.home_hash)
         || !is_allowed(shard, entry, signer, now)
+        || (shard.cluster.is_some()
+            && (!is_confirmed(shard, entry) || (when == Use::AtOnce && entry.lease_until <= now)))
     {
         return None;
     }
@@ -46,8 +54,46 @@ fn fresh(
         Freshness::Until(until) => until > now || is_seen_immutable(shard, entry),
         Freshness::Never => false,
     };
-    (is_believed && accepts(shard.judge.borrow().verdict(entry)))
-        .then(|| Arc::clone(&entry.mapping))
+    let is_accepted = is_believed
+        && match shard.judge.borrow().verdict(entry) {
+            Verdict::Stands => true,
+            Verdict::Unconfirmed => when == Use::InOutage,
+            Verdict::Contradicted => false,
+        };
+    is_accepted.then(|| Arc::clone(&entry.mapping))
+}
+
+/// Whether this node has heard of every write through other nodes since it learnt the mapping.
+fn is_confirmed(shard: &Shard, entry: &Entry) -> bool {
+    entry.confirmation == shard.epochs.borrow().confirmation()
+}
+
+/// Whether a known mapping is replaced and not only revalidated. A write that went unnoticed may have changed the
+/// headers and left the ETag, which a 304 would not show.
+pub(super) fn needs_new_headers(shard: &Shard, name: NameRef<'_>) -> bool {
+    let mut mappings = shard.mappings.borrow_mut();
+    mappings.peek(name).is_some_and(|entry| entry.is_leased() || !is_confirmed(shard, entry))
+}
+
+/// How much longer this node would use a mapping for a signer.
+pub(super) fn lifetime(shard: &Shard, mapping: &Mapping, signer: &Signer) -> Lifetime {
+    let (name, now) = (mapping.name.as_ref().as_ref(), shard.reactor.clock().now());
+    let is_current = authoritative(shard, name, signer).is_some_and(|current| *current == *mapping);
+    let mut mappings = shard.mappings.borrow_mut();
+    let Some(entry) = mappings.peek(name).filter(|_| is_current) else {
+        return Lifetime::default();
+    };
+    let fresh_until = match entry.freshness {
+        Freshness::Immutable => entry.lease_until,
+        Freshness::Until(until) => until.min(entry.lease_until),
+        Freshness::Never => now,
+    };
+    let allowed_until = signer.identity().and_then(|identity| entry.allows_until(identity));
+    let allowed = match allowed_until.filter(|_| !is_shared(shard, entry, signer)) {
+        Some(until) => until.since(now),
+        None => shard.settings.authorisation_ttl,
+    };
+    Lifetime { fresh_ms: millis(fresh_until.since(now)), allowed_ms: millis(allowed) }
 }
 
 /// Believes from now on what was learnt of an object before its table was seen, whether or not it is ever read
@@ -86,7 +132,18 @@ fn is_allowed(shard: &Shard, entry: &Entry, signer: &Signer, now: Monotonic) -> 
 
 /// Whether an entry needs no authorisation: it was learnt with the one identity that all configured clients have.
 fn is_shared(shard: &Shard, entry: &Entry, signer: &Signer) -> bool {
-    shard.access.has_one_identity() && !signer.is_isolated() && !entry.is_vended_only
+    shard.access.has_one_identity()
+        && !signer.is_isolated()
+        && !entry.is_vended_only
+        && !is_foreign(shard, signer)
+}
+
+/// Whether a peer asks with another identity than the one that all of this node's clients have.
+pub(super) fn is_foreign(shard: &Shard, signer: &Signer) -> bool {
+    shard.cluster.is_some() && {
+        let roster = shard.access.current();
+        roster.has_one_identity() && !roster.is_first_identity(signer)
+    }
 }
 
 /// Whether something has happened to an entry's bucket, or to all that it is part of, since it was
@@ -101,13 +158,14 @@ pub fn is_void(shard: &Shard, entry: &Entry) -> bool {
 /// The version to serve while the origin gives no answer: what is authoritative, and what was not
 /// long ago, as far as the operator allows.
 pub(super) fn at_hand(shard: &Shard, name: NameRef<'_>, signer: &Signer) -> Option<Arc<Mapping>> {
-    if let Some(mapping) = fresh(shard, name, signer, |verdict| verdict != Verdict::Contradicted) {
+    if let Some(mapping) = fresh(shard, name, signer, Use::InOutage) {
         return Some(mapping);
     }
     let mut mappings = shard.mappings.borrow_mut();
     let entry = mappings.get(name)?;
     if is_void(shard, entry)
         || shard.is_held(name, entry.mapping.home_hash)
+        || !is_confirmed(shard, entry)
         || shard.judge.borrow().verdict(entry) == Verdict::Contradicted
     {
         return None;

@@ -74,6 +74,19 @@ impl Plan {
         }
     }
 
+    /// A request for the headers alone, whatever the client wants. Its bytes are then read through fills.
+    pub(super) fn of_headers(name: &ObjectName, want: OpenWant) -> Plan {
+        Plan { is_as_asked: !want.body, ..Plan::of_facts(name) }
+    }
+
+    pub(super) fn is_head(&self) -> bool {
+        self.head
+    }
+
+    pub(super) fn range(&self) -> Option<SingleRange> {
+        self.range
+    }
+
     /// The question that it asks.
     pub fn question<'a>(
         &'a self,

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use nilas_net::range::RangeForm;
 use nilas_origin::Signer;
 
-use crate::call::{Call, NameCall, OpenAnswer, OpenCall, OpenWant};
+use crate::call::{Call, NameCall, OpenAnswer, OpenCall, OpenWant, Requester};
 use crate::metrics::Tier;
 use crate::object::identity::NameRef;
 use crate::shard::Shard;
@@ -45,6 +45,7 @@ impl OpenCall {
                 checksums: false,
                 tail_start: None,
                 is_own: false,
+                requester: Requester::Local,
             },
             signer: Signer::Node,
             answer: OpenAnswer::Pending,

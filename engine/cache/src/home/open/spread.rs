@@ -11,7 +11,7 @@ use nilas_origin::{AnswerBody, Signer};
 use tokio::sync::mpsc;
 
 use super::plan::FIRST_BODY_BYTES_MAX;
-use crate::call::{AdoptCall, BlockWant, Call};
+use crate::call::{AdoptCall, BlockWant, Call, FillSource, Requester};
 use crate::object::mapping::{Mapping, StoreClass};
 use crate::shard::Shard;
 
@@ -31,10 +31,11 @@ pub async fn spread(
     mapping: &Arc<Mapping>,
     signer: &Signer,
     (range, body): (ByteRange, AnswerBody),
+    source: FillSource,
 ) {
     let mut taken = Vec::new();
     for piece in pieces(shard, mapping, range) {
-        taken.extend(offer(shard, mapping, signer, piece).await);
+        taken.extend(offer(shard, mapping, signer, piece, source).await);
     }
     if !taken.is_empty() {
         shard.spawn(pour(Rc::clone(shard), body, range.start, taken));
@@ -78,6 +79,7 @@ async fn offer(
     mapping: &Arc<Mapping>,
     signer: &Signer,
     (class, piece): (StoreClass, ByteRange),
+    source: FillSource,
 ) -> Option<Taken> {
     let (owner, bytes) = mpsc::channel(CHUNKS_WAITING_MAX);
     let index = shard.geometry.block_index(piece.start);
@@ -89,10 +91,11 @@ async fn offer(
         range: ByteRange::new(piece.start - block_start, piece.end - block_start),
         class,
         is_own: false,
+        requester: Requester::Local,
         signer: signer.clone(),
     };
     let to = shard.geometry.owner(mapping.home_hash, index);
-    let call = Box::new(Call::Adopt(AdoptCall { want, bytes: Some(bytes) }));
+    let call = Box::new(Call::Adopt(AdoptCall { want, bytes: Some(bytes), source }));
     match *shard.call(to, call).await {
         Call::Adopt(AdoptCall { bytes: None, .. }) => Some(Taken { range: piece, owner }),
         _ => None,

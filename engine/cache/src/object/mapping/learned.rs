@@ -30,7 +30,7 @@ pub struct Learned {
 }
 
 /// Bytes of an object at most: no store has longer ones, and the blocks of these can be counted.
-const OBJECT_BYTES_MAX: u64 = 1 << 51;
+pub const OBJECT_BYTES_MAX: u64 = 1 << 51;
 
 /// The answer does not prove what it holds; it may be passed on but not kept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -50,10 +50,18 @@ pub struct Entry {
     pub journaled: Option<CheckpointNumber>,
     /// Whether it came back from the journal on the word of a catalog, which may have taken that back since.
     pub is_hearsay: bool,
-    /// Whether the origin has shown this version only to vended keys or paying requesters, so that it says nothing of
+    /// Whether the origin has shown this version only to vended keys, paying requesters or other nodes' identities, so that it says nothing of
     /// the node's other clients.
     pub is_vended_only: bool,
+    /// The shard's confirmation number when it was learnt. Zero if it comes from the journal, which a member of a
+    /// cluster never has as its number.
+    pub confirmation: u32,
+    /// If it comes from a peer, when it must be revalidated whatever its freshness.
+    pub lease_until: Monotonic,
 }
+
+/// The lease of a mapping that comes from the origin.
+const NO_LEASE: Monotonic = Monotonic(u64::MAX);
 
 /// Counts the checkpoints of a journal, from the node's start.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -84,7 +92,14 @@ impl Entry {
             journaled: None,
             is_hearsay: false,
             is_vended_only: false,
+            confirmation: 0,
+            lease_until: NO_LEASE,
         }
+    }
+
+    /// Whether it comes from a peer.
+    pub fn is_leased(&self) -> bool {
+        self.lease_until != NO_LEASE
     }
 
     /// Until when an identity is believed to be allowed it; `None` of one that it was not shown to.

@@ -22,7 +22,7 @@ pub fn serve_adopt(shard: &Rc<Shard>, mut delivered: Delivered<Call>) {
         && let Some(bytes) = call.bytes.take()
     {
         shard.counters.fill_begun();
-        shard.spawn(drink(Rc::clone(shard), call.want.clone(), permit, bytes));
+        shard.spawn(drink(Rc::clone(shard), call.want.clone(), permit, bytes, call.source));
     }
     delivered.reply();
 }
@@ -42,12 +42,15 @@ async fn drink(
     want: BlockWant,
     mut permit: FillPermit,
     mut bytes: mpsc::Receiver<Bytes>,
+    source: FillSource,
 ) {
     while let Some(chunk) = bytes.recv().await {
-        append(&shard, &want, &mut permit, &chunk, FillSource::Origin);
+        append(&shard, &want, &mut permit, &chunk, source);
     }
     let result = if permit.remaining().is_empty() {
         Ok(())
+    } else if source == FillSource::Peer {
+        fetch::fetch(&shard, &want, &mut permit, 0).await
     } else {
         shard.counters.origin_event(OriginEvent::Resume);
         let is_barren = permit.remaining() == permit.run();

@@ -4,15 +4,18 @@
 use std::rc::Rc;
 
 use nilas_base::{ByteRange, KIB};
+use nilas_net::peer::{Fill, Operation, Response};
 use nilas_net::range::SingleRange;
 use nilas_origin::{AnswerBody, OriginError};
 use nilas_shards::store::FillPermit;
 
 use super::{FillError, append};
-use crate::call::BlockWant;
+use crate::call::{BlockWant, Requester};
+use crate::cluster::client::{self, span_of};
+use crate::cluster::{Route, route};
 use crate::metrics::OriginEvent;
 use crate::mutation::Mutation;
-use crate::object::mapping::Subject;
+use crate::object::mapping::{Subject, version_tag};
 use crate::owner::disk::FillSource;
 use crate::shard::Shard;
 use crate::source::{Condition, Proven, Question, Reply};
@@ -29,6 +32,15 @@ pub(super) async fn fetch(
     permit: &mut FillPermit,
     mut barren_tries: u32,
 ) -> Result<(), FillError> {
+    if shard.cluster.is_some() {
+        Box::pin(fetch_from_peers(shard, want, permit)).await;
+        if permit.remaining().is_empty() {
+            return Ok(());
+        }
+        if want.requester == Requester::Donee {
+            return Err(FillError::Unproven);
+        }
+    }
     loop {
         let before = permit.remaining().start;
         let error = match fetch_once(shard, want, permit).await {
@@ -46,14 +58,43 @@ pub(super) async fn fetch(
     }
 }
 
+/// Takes what the owner node or the previous owners send. Whatever goes wrong, the origin is asked for the rest.
+async fn fetch_from_peers(shard: &Rc<Shard>, want: &BlockWant, permit: &mut FillPermit) {
+    let mapping = &want.mapping;
+    let name = mapping.name.as_ref().as_ref();
+    let route = route(shard, name, want.requester);
+    let (peers, is_cache_only) = match &route {
+        Route::Owner(owner) => (std::slice::from_ref(owner), false),
+        Route::Donors(donors) => (&donors[..], true),
+    };
+    for peer in peers {
+        let range = remaining_range(shard, want, permit);
+        if range.is_empty() {
+            return;
+        }
+        let tag = version_tag(&mapping.etag, mapping.last_modified.as_deref()).into_owned();
+        let fill = Fill { tag, length: mapping.length, span: span_of(range), is_cache_only };
+        let subject = client::Subject { name, signer: &want.signer, is_own: want.is_own };
+        let reply = client::request(shard, peer, subject, Operation::Fill(fill)).await;
+        if let Some(reply) = reply.filter(|reply| reply.response == Response::Bytes(range.len())) {
+            let _ = pump(shard, want, permit, (reply.body, FillSource::Peer), 0).await;
+        }
+    }
+}
+
+/// What the permit still lacks, as bytes of the object.
+fn remaining_range(shard: &Shard, want: &BlockWant, permit: &FillPermit) -> ByteRange {
+    let block_start = u64::from(want.index) * shard.geometry.block_bytes;
+    let rest = permit.remaining();
+    ByteRange::new(block_start + rest.start, block_start + rest.end)
+}
+
 async fn fetch_once(
     shard: &Rc<Shard>,
     want: &BlockWant,
     permit: &mut FillPermit,
 ) -> Result<(), FillError> {
-    let block_start = u64::from(want.index) * shard.geometry.block_bytes;
-    let rest = permit.remaining();
-    let range = ByteRange::new(block_start + rest.start, block_start + rest.end);
+    let range = remaining_range(shard, want, permit);
     let mapping = &want.mapping;
     let question = Question {
         subject: Subject {
@@ -70,7 +111,7 @@ async fn fetch_once(
     };
     let reply = shard.sources.ask(&question).await.map_err(FillError::Origin)?;
     let (body, skipped_bytes) = proven_body(want, range, reply)?;
-    pump(shard, want, permit, body, skipped_bytes).await
+    pump(shard, want, permit, (body, FillSource::Origin), skipped_bytes).await
 }
 
 /// The body, and how many of its bytes come before the range, if the reply proves both.
@@ -103,7 +144,7 @@ async fn pump(
     shard: &Rc<Shard>,
     want: &BlockWant,
     permit: &mut FillPermit,
-    mut body: AnswerBody,
+    (mut body, source): (AnswerBody, FillSource),
     mut skipped_bytes: u64,
 ) -> Result<(), FillError> {
     while !permit.remaining().is_empty() {
@@ -120,7 +161,7 @@ async fn pump(
         let bytes = &chunk[skip as usize..];
         let wanted = (bytes.len() as u64).min(permit.remaining().len());
         if wanted > 0 {
-            append(shard, want, permit, &bytes[..wanted as usize], FillSource::Origin);
+            append(shard, want, permit, &bytes[..wanted as usize], source);
         }
     }
     // The end is read too, so that the connection can be used again.

@@ -120,6 +120,13 @@ impl Roster {
     pub fn has_one_identity(&self) -> bool {
         self.has_one_identity
     }
+
+    /// Whether a signer, its terms aside, is the identity of the first credential, or the node's own without one.
+    pub fn is_first_identity(&self, signer: &Signer) -> bool {
+        let first = self.grants.first().map_or(&Signer::Node, |grant| &grant.signer);
+        let signer = signer.without_terms();
+        signer == first || signer.identity() == first.identity()
+    }
 }
 
 impl Credentials for Roster {

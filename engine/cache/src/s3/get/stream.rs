@@ -62,7 +62,7 @@ impl<'a> Stream<'a> {
         bytes: ByteRange,
     ) -> Stream<'a> {
         let tier = if found.waited {
-            Tier::Origin
+            if found.is_from_peer { Tier::Peer } else { Tier::Origin }
         } else {
             found.mapping.first_of_a_class(bytes).0.tier()
         };
@@ -149,12 +149,16 @@ impl<'a> Stream<'a> {
             self.take(client, owner, &leases);
             return Piece::Bytes(leases);
         }
-        let ReadCall { answer, waited, is_from_disk, .. } =
+        let ReadCall { answer, waited, is_from_disk, is_from_peer, .. } =
             self.shard.read(owner, want, self.kind).await;
         match answer {
             ReadAnswer::Bytes(leases) => {
                 if waited && self.tier != Tier::Origin {
-                    self.tier = if is_from_disk { Tier::Disk } else { Tier::Origin };
+                    self.tier = match (is_from_disk, is_from_peer) {
+                        (true, _) => Tier::Disk,
+                        (false, true) => Tier::Peer,
+                        (false, false) => Tier::Origin,
+                    };
                 }
                 self.take(client, owner, &leases);
                 Piece::Bytes(leases)
@@ -183,7 +187,7 @@ impl<'a> Stream<'a> {
         let bytes: u64 = leases.iter().map(|lease| lease.len() as u64).sum();
         self.rest.start += bytes;
         let tier = class.tier();
-        if matches!(self.tier, Tier::Disk | Tier::Origin) {
+        if matches!(self.tier, Tier::Disk | Tier::Peer | Tier::Origin) {
             self.shard.counters.miss(tier);
             self.shard.counters.sent(self.tier, bytes);
         } else {

@@ -1,0 +1,236 @@
+//! Requests to peers. A shard opens one data connection to a peer on first use, and multiplexes its requests on it.
+//! Every failure ends as `None`, upon which the caller asks the origin.
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use nilas_base::{ByteRange, HashMap};
+use nilas_net::peer::{Frame, Message, Operation, Purpose, Request, Response, Span};
+use nilas_origin::{AnswerBody, AnswerSender, Signer};
+use tokio::sync::{Notify, oneshot};
+
+use super::handshake::dial;
+use super::link::Link;
+use super::refusal::{self, LinkError};
+use super::send_queue::SendQueue;
+use super::view::Peer;
+use crate::metrics::{PeerCount, PeerOutcome};
+use crate::object::identity::NameRef;
+use crate::shard::Shard;
+use crate::source::Verdict;
+
+/// How long an unused connection stays open.
+pub const IDLE_TIME_MAX: Duration = Duration::from_secs(60);
+/// The peer timeout is measured in so many steps, so that a pause of this node's own counts as one of them.
+pub const TIMEOUT_STEPS: u32 = 4;
+
+/// The object that a request is about, and on whose behalf.
+#[derive(Clone, Copy)]
+pub struct Subject<'a> {
+    pub name: NameRef<'a>,
+    pub signer: &'a Signer,
+    /// Whether it is this node's own read.
+    pub is_own: bool,
+}
+
+/// A peer's response, and the object bytes that follow it.
+pub struct Reply {
+    pub response: Response,
+    pub body: AnswerBody,
+}
+
+/// The requests of one shard to one peer.
+#[derive(Default)]
+pub struct Connection {
+    queue: Rc<SendQueue>,
+    streams: RefCell<HashMap<u32, Stream>>,
+    last_stream: Cell<u32>,
+    started: Notify,
+    was_silent: Cell<bool>,
+}
+
+enum Stream {
+    Waiting(oneshot::Sender<Reply>),
+    Receiving { body: AnswerSender, remaining: u64 },
+}
+
+/// A range as it is sent.
+pub fn span_of(range: ByteRange) -> Span {
+    Span { start: range.start, length: range.len() }
+}
+
+/// A received range; `None` if it ends beyond `length`.
+pub fn range_of(span: Span, length: u64) -> Option<ByteRange> {
+    let end = span.start.checked_add(span.length).filter(|end| *end <= length)?;
+    Some(ByteRange::new(span.start, end))
+}
+
+/// Sends a request, unless the peer's circuit breaker is open, and waits for the response.
+pub async fn request(
+    shard: &Rc<Shard>,
+    peer: &Arc<Peer>,
+    subject: Subject<'_>,
+    operation: Operation,
+) -> Option<Reply> {
+    let (local, clock) = (shard.member(), shard.reactor.clock());
+    let Subject { name, signer, is_own } = subject;
+    let (bucket, key, identity) = (name.bucket.to_owned(), name.key.to_owned(), signer.to_peer()?);
+    let message = Message::Request(Request { bucket, key, identity, is_own, operation });
+    let started = clock.now();
+    let Ok(pass) = peer.breaker().admit(started) else {
+        shard.counters.peer_request(PeerOutcome::Skipped, None);
+        return None;
+    };
+    let connection = connection(shard, peer);
+    let (stream, response) = connection.start(&message);
+    let reply = shard.reactor.timeout(local.shared.settings.request_timeout, response).await;
+    let (outcome, verdict) = match &reply {
+        Ok(Ok(reply)) => (outcome_of(&reply.response), Verdict::Well),
+        Ok(Err(_)) if connection.was_silent.get() => (PeerOutcome::Timeout, Verdict::Silent),
+        Ok(Err(_)) => (PeerOutcome::Unreachable, Verdict::Ill),
+        // The peer is alive, and probably waits for the origin.
+        Err(_) => {
+            connection.cancel(stream);
+            (PeerOutcome::Timeout, Verdict::Neutral)
+        }
+    };
+    let now = clock.now();
+    peer.breaker().settle(pass, verdict, now, &mut local.rng.borrow_mut());
+    shard.counters.peer_request(outcome, (verdict == Verdict::Well).then(|| now.since(started)));
+    reply.ok()?.ok()
+}
+
+fn outcome_of(response: &Response) -> PeerOutcome {
+    match response {
+        Response::Miss => PeerOutcome::Miss,
+        Response::Busy => PeerOutcome::Busy,
+        Response::Failed => PeerOutcome::Failed,
+        Response::Refused { .. } => PeerOutcome::Refused,
+        _ => PeerOutcome::Served,
+    }
+}
+
+fn connection(shard: &Rc<Shard>, peer: &Arc<Peer>) -> Rc<Connection> {
+    let mut connections = shard.member().connections.borrow_mut();
+    let connection = connections.entry(peer.incarnation).or_insert_with(|| {
+        let connection = Rc::default();
+        shard.spawn(run(Rc::clone(shard), Arc::clone(peer), Rc::clone(&connection)));
+        connection
+    });
+    Rc::clone(connection)
+}
+
+/// Runs a connection until it fails, falls silent or is no longer used. Its open requests then fail.
+async fn run(shard: Rc<Shard>, peer: Arc<Peer>, connection: Rc<Connection>) {
+    let exchange = async {
+        let queue = Rc::clone(&connection.queue);
+        match dial(&shard, peer.address, Some(&peer.name), Purpose::Data, queue).await {
+            Ok((link, _)) => tokio::select! {
+                biased;
+                Err(error) = connection.receive(&shard, &link) => error,
+                error = link.write() => error,
+            },
+            Err(error) => error,
+        }
+    };
+    tokio::select! {
+        biased;
+        error = exchange => refusal::report(&shard, &peer.address, &error),
+        () = connection.watch(&shard) => {}
+    }
+    shard.member().connections.borrow_mut().remove(&peer.incarnation);
+    connection.streams.take();
+}
+
+impl Connection {
+    fn start(&self, request: &Message) -> (u32, oneshot::Receiver<Reply>) {
+        let stream = self.last_stream.get().wrapping_add(1);
+        self.last_stream.set(stream);
+        let (reply, response) = oneshot::channel();
+        if self.queue.send(stream, request) {
+            self.streams.borrow_mut().insert(stream, Stream::Waiting(reply));
+            self.started.notify_one();
+        }
+        (stream, response)
+    }
+
+    fn cancel(&self, stream: u32) {
+        self.streams.borrow_mut().remove(&stream);
+        self.queue.send(stream, &Message::Cancel);
+    }
+
+    /// Completes when the peer has been silent for the peer timeout while requests were open, or all is idle.
+    async fn watch(&self, shard: &Shard) {
+        let step = shard.member().shared.settings.peer_timeout / TIMEOUT_STEPS;
+        let mut silent_steps = 0;
+        while silent_steps < TIMEOUT_STEPS {
+            if self.streams.borrow().is_empty() {
+                silent_steps = 0;
+                if shard.reactor.timeout(IDLE_TIME_MAX, self.started.notified()).await.is_err() {
+                    return;
+                }
+                continue;
+            }
+            let before = self.queue.receives.get();
+            shard.reactor.sleep(step).await;
+            silent_steps = if self.queue.receives.get() == before { silent_steps + 1 } else { 0 };
+        }
+        self.was_silent.set(true);
+    }
+
+    async fn receive(&self, shard: &Shard, link: &Link) -> Result<(), LinkError> {
+        loop {
+            match link.receive().await? {
+                Frame::Message(stream, Message::Response(response)) => {
+                    self.respond(stream, response)
+                }
+                Frame::Message(_, Message::KeepAlive) => {}
+                Frame::Data(stream, bytes) => self.deliver(shard, stream, bytes).await?,
+                Frame::Message(..) => return Err(LinkError::unexpected()),
+            }
+        }
+    }
+
+    /// A second response on a stream drops the sender of its body, which breaks that off.
+    fn respond(&self, stream: u32, response: Response) {
+        let Some(Stream::Waiting(reply)) = self.streams.borrow_mut().remove(&stream) else {
+            return;
+        };
+        let body = match response.body_bytes() {
+            0 => AnswerBody::empty(),
+            remaining => {
+                let (sender, body) = AnswerBody::channel();
+                let receiving = Stream::Receiving { body: sender, remaining };
+                self.streams.borrow_mut().insert(stream, receiving);
+                body
+            }
+        };
+        // If the request is gone, its first bytes cancel the stream.
+        let _ = reply.send(Reply { response, body });
+    }
+
+    /// Waits for the body's reader, which copies into memory that it has already reserved and so never takes long.
+    async fn deliver(&self, shard: &Shard, stream: u32, bytes: Bytes) -> Result<(), LinkError> {
+        shard.counters.peer_count(PeerCount::ReceivedBytes, bytes.len() as u64);
+        let receiving = self.streams.borrow_mut().remove(&stream);
+        let (body, remaining) = match receiving {
+            Some(Stream::Receiving { body, remaining }) => (body, remaining),
+            Some(Stream::Waiting(_)) => return Err(LinkError::unexpected()),
+            None => return Ok(()),
+        };
+        let remaining =
+            remaining.checked_sub(bytes.len() as u64).ok_or_else(LinkError::unexpected)?;
+        if body.send(bytes).await.is_err() {
+            self.cancel(stream);
+        } else if remaining == 0 {
+            body.end().await;
+        } else {
+            self.streams.borrow_mut().insert(stream, Stream::Receiving { body, remaining });
+            self.started.notify_one();
+        }
+        Ok(())
+    }
+}

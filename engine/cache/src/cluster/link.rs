@@ -1,0 +1,246 @@
+//! One connection between two nodes: frames over TLS. It needs a few KiB when idle. For bulk transfers it takes large
+//! buffers from the shard's buffer budget, and works with small ones while that is exhausted.
+
+use std::cell::{Cell, RefCell};
+use std::net::IpAddr;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use nilas_net::peer::{
+    FRAME_BYTES_MAX, Frame, FrameDecoder, Message, PAYLOAD_BYTES_MAX, PREAMBLE, data_header,
+};
+use nilas_net::tls::{PeerKeys, RECORD_BYTES_MAX, RECORD_PLAINTEXT_BYTES_MAX, Session};
+use nilas_shards::{Buffer, Socket};
+
+use super::refusal::LinkError;
+use super::send_queue::{Piece, SendQueue};
+use crate::shard::Shard;
+
+/// The receive buffer of an idle connection.
+const SMALL_RECEIVE_BYTES: usize = 4 << 10;
+/// Large receive buffers that a shard keeps for reuse.
+const SPARE_BUFFERS_MAX: usize = 2;
+/// The least time that a peer has to take one send, before the leases that wait behind it are released.
+const SEND_TIME_MIN: Duration = Duration::from_secs(2);
+
+/// A connection. One task at a time may receive, and one at a time may write.
+pub struct Link {
+    shard: Rc<Shard>,
+    pub socket: Socket,
+    pub queue: Rc<SendQueue>,
+    /// The session, and the keys against which its peer was last checked. `None` in the simulator.
+    tls: Option<RefCell<(Session, Arc<PeerKeys>)>>,
+    decoder: RefCell<FrameDecoder>,
+    small_buffer: Cell<Option<Buffer>>,
+    /// Whether the last receive filled its buffer, so that more is likely to be waiting.
+    was_full: Cell<bool>,
+}
+
+impl Link {
+    /// Runs the TLS handshake and sends the preamble. `dialled` is the peer's address if this node connected to it.
+    pub async fn establish(
+        shard: &Rc<Shard>,
+        socket: Socket,
+        dialled: Option<IpAddr>,
+        queue: Rc<SendQueue>,
+    ) -> Result<Link, LinkError> {
+        let tls = shard.member().shared.keys().map(|keys| {
+            let session = dialled.map_or_else(|| keys.accept(), |address| keys.connect(address));
+            RefCell::new((session, keys))
+        });
+        let (decoder, small_buffer, was_full) = Default::default();
+        let link =
+            Link { shard: Rc::clone(shard), socket, queue, tls, decoder, small_buffer, was_full };
+        while link.tls.as_ref().is_some_and(|tls| tls.borrow().0.is_handshaking()) {
+            link.send_now(&[]).await?;
+            if let Err(error) = link.receive_bytes().await {
+                // The alert tells the other side why; the connection ends either way.
+                let _ = link.send_now(&[]).await;
+                return Err(error);
+            }
+        }
+        link.send_now(&PREAMBLE).await?;
+        Ok(link)
+    }
+
+    /// The next frame. If the future is dropped, the connection can only be closed.
+    pub async fn receive(&self) -> Result<Frame, LinkError> {
+        loop {
+            if let Some(frame) = self.buffered()? {
+                return Ok(frame);
+            }
+            self.receive_bytes().await?;
+        }
+    }
+
+    /// The next frame, if it has already arrived.
+    pub fn buffered(&self) -> Result<Option<Frame>, LinkError> {
+        Ok(self.decoder.borrow_mut().decode()?)
+    }
+
+    /// Sends a message ahead of the queue, while the writer is not running.
+    pub async fn send_message(&self, message: &Message) -> Result<(), LinkError> {
+        self.send_now(&message.to_frame(0).ok_or(LinkError::Lost)?).await
+    }
+
+    /// Sends what is queued, until the connection fails.
+    pub async fn write(&self) -> LinkError {
+        loop {
+            if let Err(error) = self.flush().await {
+                return error;
+            }
+            self.queue.pushed.notified().await;
+        }
+    }
+
+    /// Sends until the queue is empty.
+    pub async fn flush(&self) -> Result<(), LinkError> {
+        if self.queue.bytes() == 0 {
+            return Ok(());
+        }
+        self.check_keys()?;
+        let wanted = self.queue.bytes().min(FRAME_BYTES_MAX);
+        let reserved = (wanted > RECORD_BYTES_MAX)
+            .then(|| self.shard.buffers.try_reserve(wanted as u64))
+            .flatten();
+        let mut slab = Slab::new(RECORD_BYTES_MAX + reserved.as_ref().map_or(0, |_| wanted));
+        while let Some(piece) = self.queue.pop() {
+            match piece {
+                Piece::Frame(frame) => self.encrypt(&frame, &mut slab).await?,
+                Piece::Data(stream, lease) => {
+                    for bytes in lease.chunks(PAYLOAD_BYTES_MAX) {
+                        self.encrypt(&data_header(stream, bytes.len()), &mut slab).await?;
+                        self.encrypt(bytes, &mut slab).await?;
+                    }
+                }
+            }
+        }
+        self.send_slab(&mut slab).await
+    }
+
+    async fn send_now(&self, plaintext: &[u8]) -> Result<(), LinkError> {
+        let mut slab = Slab::new(RECORD_BYTES_MAX);
+        self.encrypt(plaintext, &mut slab).await?;
+        self.send_slab(&mut slab).await
+    }
+
+    /// Appends to the slab, and sends it whenever it is full.
+    async fn encrypt(&self, mut plaintext: &[u8], slab: &mut Slab) -> Result<(), LinkError> {
+        loop {
+            let records = slab.bytes();
+            let has_more = match &self.tls {
+                Some(tls) => {
+                    let session = &mut tls.borrow_mut().0;
+                    session.encrypt(&mut plaintext, records)?;
+                    session.has_output()
+                }
+                None => {
+                    let room = records.capacity() - records.len();
+                    let (fitting, rest) = plaintext.split_at(room.min(plaintext.len()));
+                    records.extend_from_slice(fitting);
+                    plaintext = rest;
+                    false
+                }
+            };
+            if plaintext.is_empty() && !has_more {
+                return Ok(());
+            }
+            self.send_slab(slab).await?;
+        }
+    }
+
+    async fn send_slab(&self, slab: &mut Slab) -> Result<(), LinkError> {
+        if slab.bytes.is_empty() {
+            return Ok(());
+        }
+        let reactor = &self.shard.reactor;
+        let mut parts = reactor.parts();
+        parts.push_bytes(slab.bytes.split().freeze());
+        let limit = SEND_TIME_MIN.max(4 * self.shard.member().shared.settings.peer_timeout);
+        reactor.timeout(limit, self.socket.send(parts)).await??;
+        Ok(())
+    }
+
+    async fn receive_bytes(&self) -> Result<(), LinkError> {
+        let expects_bulk = self.was_full.get() || self.decoder.borrow().is_within_frame();
+        // The ciphertext and its plaintext.
+        let reserved = expects_bulk
+            .then(|| self.shard.buffers.try_reserve(2 * FRAME_BYTES_MAX as u64))
+            .flatten();
+        let spares = &self.shard.member().spare_buffers;
+        let (buffer, capacity) = match reserved {
+            Some(_) => (spares.borrow_mut().pop(), FRAME_BYTES_MAX),
+            None => (self.small_buffer.take(), SMALL_RECEIVE_BYTES),
+        };
+        let buffer = buffer.unwrap_or_else(|| Buffer::with_capacity(capacity));
+        let (count, mut buffer) = self.socket.receive_into(buffer).await;
+        if count? == 0 {
+            return Err(LinkError::Lost);
+        }
+        self.queue.receives.set(self.queue.receives.get() + 1);
+        self.was_full.set(buffer.room() == 0);
+        let plaintext = self.decrypt(buffer.filled())?;
+        self.decoder.borrow_mut().push(plaintext);
+        buffer.clear();
+        match reserved {
+            Some(_) if spares.borrow().len() < SPARE_BUFFERS_MAX => {
+                spares.borrow_mut().push(buffer)
+            }
+            Some(_) => {}
+            None => self.small_buffer.set(Some(buffer)),
+        }
+        self.check_keys()
+    }
+
+    fn decrypt(&self, received: &[u8]) -> Result<Bytes, LinkError> {
+        let Some(tls) = &self.tls else { return Ok(Bytes::copy_from_slice(received)) };
+        // A large receive usually completes a record that an earlier one started.
+        let carried =
+            if received.len() > SMALL_RECEIVE_BYTES { RECORD_PLAINTEXT_BYTES_MAX } else { 0 };
+        let mut plaintext = Vec::with_capacity(received.len() + carried);
+        tls.borrow_mut().0.decrypt(received, &mut plaintext)?;
+        Ok(plaintext.into())
+    }
+
+    /// A node whose secret was withdrawn must not stay a peer by keeping its connection open. Its key may have been
+    /// rotated since, so this is not a refusal: the next connection shows that.
+    fn check_keys(&self) -> Result<(), LinkError> {
+        let (Some(tls), Some(current)) = (&self.tls, self.shard.member().shared.keys()) else {
+            return Ok(());
+        };
+        let (session, checked) = &mut *tls.borrow_mut();
+        if !Arc::ptr_eq(checked, &current) && !session.is_handshaking() {
+            current.verify(session).map_err(|_| LinkError::Lost)?;
+            *checked = current;
+        }
+        Ok(())
+    }
+}
+
+impl Drop for Link {
+    fn drop(&mut self) {
+        self.queue.close();
+    }
+}
+
+/// The buffer that one flush encrypts into.
+struct Slab {
+    bytes: BytesMut,
+    capacity: usize,
+}
+
+impl Slab {
+    fn new(capacity: usize) -> Slab {
+        Slab { bytes: BytesMut::new(), capacity }
+    }
+
+    /// The buffer; after a send, the same memory again.
+    fn bytes(&mut self) -> &mut BytesMut {
+        if self.bytes.is_empty() && !self.bytes.try_reclaim(self.capacity) {
+            self.bytes = BytesMut::with_capacity(self.capacity);
+        }
+        &mut self.bytes
+    }
+}

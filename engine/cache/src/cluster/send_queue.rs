@@ -1,0 +1,93 @@
+//! What waits to be sent on a peer connection. Messages keep their order. Object bytes stay in their leases until they
+//! are encrypted, and streams take turns, so that a small response does not wait for a large one.
+
+use std::cell::{Cell, RefCell};
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use nilas_net::peer::{HEADER_BYTES, Message};
+use nilas_shards::store::{Lease, Leases};
+use tokio::sync::{Notify, oneshot};
+
+/// See the module.
+#[derive(Default)]
+pub struct SendQueue {
+    items: RefCell<VecDeque<Item>>,
+    bytes: Cell<usize>,
+    is_closed: Cell<bool>,
+    /// Wakes the connection's writer.
+    pub pushed: Notify,
+    /// Counts the times that the connection has received something.
+    pub receives: Cell<u64>,
+}
+
+enum Item {
+    Frame(Bytes),
+    Data { stream: u32, leases: Box<Leases>, taken: oneshot::Sender<()> },
+}
+
+/// The next thing to send.
+pub enum Piece {
+    /// An encoded frame.
+    Frame(Bytes),
+    /// Object bytes of a stream.
+    Data(u32, Lease),
+}
+
+impl SendQueue {
+    /// Queues a message; false if it is too long for a frame.
+    pub fn send(&self, stream: u32, message: &Message) -> bool {
+        message.to_frame(stream).map(|frame| self.send_frame(frame)).is_some()
+    }
+
+    pub fn send_frame(&self, frame: Bytes) {
+        self.push(frame.len(), Item::Frame(frame));
+    }
+
+    /// Queues object bytes and waits until the writer has taken them; false if the connection has ended.
+    pub async fn send_data(&self, stream: u32, leases: Leases) -> bool {
+        let bytes = leases.iter().map(|lease| HEADER_BYTES + lease.len()).sum();
+        let (taken, was_taken) = oneshot::channel();
+        self.push(bytes, Item::Data { stream, leases: Box::new(leases), taken });
+        was_taken.await.is_ok()
+    }
+
+    fn push(&self, bytes: usize, item: Item) {
+        if !self.is_closed.get() {
+            self.items.borrow_mut().push_back(item);
+            self.bytes.set(self.bytes.get() + bytes);
+            self.pushed.notify_one();
+        }
+    }
+
+    /// The queued bytes, with their headers.
+    pub fn bytes(&self) -> usize {
+        self.bytes.get()
+    }
+
+    pub fn pop(&self) -> Option<Piece> {
+        let mut items = self.items.borrow_mut();
+        let (bytes, piece) = match items.pop_front()? {
+            Item::Frame(frame) => (frame.len(), Piece::Frame(frame)),
+            Item::Data { stream, mut leases, taken } => {
+                let lease = leases.remove(0);
+                if leases.is_empty() {
+                    // The request may have been dropped with its shard.
+                    let _ = taken.send(());
+                } else {
+                    items.push_back(Item::Data { stream, leases, taken });
+                }
+                (HEADER_BYTES + lease.len(), Piece::Data(stream, lease))
+            }
+        };
+        self.bytes.set(self.bytes.get() - bytes);
+        Some(piece)
+    }
+
+    /// Drops what is queued, and all that follows.
+    pub fn close(&self) {
+        self.is_closed.set(true);
+        self.items.take();
+        self.bytes.set(0);
+    }
+}

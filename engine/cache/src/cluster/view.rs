@@ -1,0 +1,172 @@
+//! The live members at one moment, and which of them owns a key or owned it before.
+
+use std::cmp::Reverse;
+use std::collections::VecDeque;
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use arrayvec::ArrayVec;
+use nilas_base::UnixMillis;
+use nilas_net::peer::{Control, Member, MemberState};
+use tokio::sync::Notify;
+
+use super::lock;
+use super::placement::KeyHash;
+use crate::source::Breaker;
+
+/// Previous owners that are asked for a key. Several nodes may have joined at once.
+const DONORS_MAX: usize = 3;
+/// Gossip and hints that wait for a peer's connection; one more replaces the oldest.
+const OUTBOX_MAX: usize = 256;
+
+/// The previous owners of a key, the most recent first.
+pub type Donors = ArrayVec<Arc<Peer>, DONORS_MAX>;
+
+/// The live members, this node among them, ordered by name.
+#[derive(Debug)]
+pub struct View {
+    pub entries: Vec<Entry>,
+}
+
+/// One live member.
+#[derive(Debug)]
+pub struct Entry {
+    pub member: Member,
+    /// `None` for this node.
+    pub peer: Option<Arc<Peer>>,
+}
+
+/// Another node, from when it becomes a live member until it stops being one.
+#[derive(Debug)]
+pub struct Peer {
+    pub name: String,
+    pub incarnation: u64,
+    pub address: SocketAddr,
+    /// Wakes the task that sends to it on the control connection.
+    pub wake: Notify,
+    /// Whether it is to be sent this node's holds and progress again.
+    pub needs_summary: AtomicBool,
+    outbox: Mutex<VecDeque<Control>>,
+    breaker: Mutex<Breaker>,
+    is_finished: AtomicBool,
+    finished: Notify,
+}
+
+impl Peer {
+    pub fn new(member: &Member) -> Peer {
+        Peer {
+            name: member.name.clone(),
+            incarnation: member.incarnation,
+            address: member.address,
+            wake: Notify::new(),
+            needs_summary: AtomicBool::new(false),
+            outbox: Mutex::default(),
+            breaker: Mutex::new(Breaker::new()),
+            is_finished: AtomicBool::new(false),
+            finished: Notify::new(),
+        }
+    }
+
+    /// Queues a message that may be lost.
+    pub fn post(&self, message: Control) {
+        let mut outbox = lock(&self.outbox);
+        if outbox.len() == OUTBOX_MAX {
+            outbox.pop_front();
+        }
+        outbox.push_back(message);
+        self.wake.notify_one();
+    }
+
+    pub fn take_posted(&self) -> VecDeque<Control> {
+        std::mem::take(&mut lock(&self.outbox))
+    }
+
+    /// The circuit breaker of reads from it.
+    pub fn breaker(&self) -> MutexGuard<'_, Breaker> {
+        lock(&self.breaker)
+    }
+
+    /// Ends the control connection to it for good.
+    pub fn finish(&self) {
+        self.is_finished.store(true, Ordering::Release);
+        self.finished.notify_one();
+    }
+
+    pub fn is_finished(&self) -> bool {
+        self.is_finished.load(Ordering::Acquire)
+    }
+
+    /// Completes after [`Peer::finish`], for one waiter.
+    pub async fn finished(&self) {
+        self.finished.notified().await;
+    }
+}
+
+impl Entry {
+    /// The weight with which it takes part in placement.
+    pub fn weight(&self) -> u64 {
+        if self.member.state == MemberState::Active { self.member.weight } else { 0 }
+    }
+}
+
+impl View {
+    pub fn own(&self) -> &Entry {
+        self.entries.iter().find(|entry| entry.peer.is_none()).expect("a node is its own member")
+    }
+
+    pub fn peers(&self) -> impl Iterator<Item = &Arc<Peer>> {
+        self.entries.iter().filter_map(|entry| entry.peer.as_ref())
+    }
+
+    pub fn named(&self, name: &str) -> Option<&Entry> {
+        let found = self.entries.binary_search_by(|entry| entry.member.name.as_str().cmp(name));
+        found.ok().map(|index| &self.entries[index])
+    }
+
+    pub fn has_incarnation(&self, incarnation: u64) -> bool {
+        self.entries.iter().any(|entry| entry.member.incarnation == incarnation)
+    }
+
+    /// `None` while no member has a weight.
+    pub fn owner(&self, key: KeyHash) -> Option<&Entry> {
+        let weights = self.entries.iter().map(|entry| (entry.member.name.as_str(), entry.weight()));
+        self.named(super::placement::owner(key, weights)?)
+    }
+
+    /// The members that may have cached a key which this node owns now: those that outrank it and are draining, and
+    /// those that owned the key before a member joined within `warm_window`.
+    pub fn donors(&self, key: KeyHash, now: UnixMillis, warm_window: Duration) -> Donors {
+        let is_recent =
+            |since_ms: u64| u128::from(now.0.saturating_sub(since_ms)) < warm_window.as_millis();
+        let own = &self.own().member;
+        let is_draining = |entry: &Entry| entry.member.state > MemberState::Active;
+        let mut donors = Donors::new();
+        if !is_recent(own.active_since_ms) && !self.entries.iter().any(is_draining) {
+            return donors;
+        }
+        let has_owned =
+            |entry: &&Entry| entry.member.active_since_ms > 0 && entry.member.weight > 0;
+        let mut ranking: Vec<&Entry> = self.entries.iter().filter(has_owned).collect();
+        ranking.sort_by_cached_key(|it| Reverse(key.claim(&it.member.name, it.member.weight)));
+        // Below this node in the ranking, a member has owned the key only if it was active before all above it.
+        let mut oldest_above = None;
+        for Entry { member, peer } in ranking {
+            let Some(peer) = peer else {
+                oldest_above = Some(member.active_since_ms);
+                continue;
+            };
+            match oldest_above {
+                Some(since_ms) if !is_recent(since_ms) => break,
+                Some(since_ms) if member.active_since_ms >= since_ms => continue,
+                Some(_) => oldest_above = Some(member.active_since_ms),
+                None => {}
+            }
+            if donors.try_push(Arc::clone(peer)).is_err() {
+                break;
+            }
+        }
+        donors
+    }
+}

@@ -1,0 +1,126 @@
+//! Records what a response has shown: the mapping, how long it is fresh, and which identity may read it.
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use nilas_origin::{OriginAnswer, Signer};
+
+use super::lookup::is_foreign;
+use super::peer::PeerLease;
+use super::{Asking, table, torn};
+use crate::home::{invalidate, persist};
+use crate::metrics::Tier;
+use crate::mutation::Mutation;
+use crate::object::epoch::Moment;
+use crate::object::identity::HomeHash;
+use crate::object::mapping::{Basis, Entry, Freshness, Mapping};
+use crate::shard::Shard;
+use crate::source::is_missing;
+
+/// Installs what an answer proved, and notes to whom it was shown.
+pub(super) fn learn(shard: &Rc<Shard>, mapping: &Arc<Mapping>, asking: Asking<'_>) {
+    let Asking { hash, moment, signer, lease, .. } = asking;
+    let name = mapping.name.as_ref().as_ref();
+    let was_journaled =
+        shard.mappings.borrow_mut().peek(name).is_some_and(|it| it.journaled.is_some());
+    let Some(freshness) = install_leased(shard, mapping, moment, signer, lease) else { return };
+    if let Some(local) = shard.cluster.as_deref().filter(|_| asking.is_doubted) {
+        local.clear_doubt(hash);
+    }
+    if (asking.want.is_own || (asking.was_listed && shard.judge.borrow().is_vouched(name)))
+        && let Some(entry) = shard.mappings.borrow_mut().peek(name)
+    {
+        entry.basis = Basis::Confirmed;
+    }
+    if was_journaled && freshness != Freshness::Immutable {
+        // The journal still has the object as immutable, and a restart would bring that version back.
+        let home = Rc::clone(shard);
+        shard.spawn(async move { invalidate::gone_here(&home, hash).await });
+    }
+    if shard.access.has_one_identity() && !signer.is_isolated() && !is_foreign(shard, signer) {
+        return;
+    }
+    let until = match freshness {
+        Freshness::Immutable => shard.reactor.clock().now().after(shard.settings.authorisation_ttl),
+        Freshness::Until(until) => until,
+        Freshness::Never => return,
+    };
+    if let Some(identity) = signer.identity() {
+        let until = lease.map_or(until, |lease| until.min(lease.allowed_until));
+        shard.mappings.borrow_mut().allow(mapping, identity, until);
+    }
+}
+
+/// What the origin refuses to one is not served to it from here; what it has no more, to nobody.
+pub(super) async fn note_refusal(shard: &Shard, asking: Asking<'_>, answer: &OriginAnswer) {
+    let name = asking.name.as_ref().as_ref();
+    let is_gone = match asking.signer.identity() {
+        Some(identity) if answer.is_denied() => invalidate::refuse_here(shard, name, identity),
+        _ if answer.is_denied() || is_missing(answer.status) => {
+            invalidate::forget(shard, name);
+            true
+        }
+        _ => false,
+    };
+    if is_gone {
+        invalidate::gone_here(shard, asking.hash).await;
+    }
+}
+
+/// Installs a mapping, unless a write began or ended since its question was sent.
+/// Says how long it is believed; `None` where it was not installed.
+pub fn install(
+    shard: &Rc<Shard>,
+    mapping: &Arc<Mapping>,
+    hash: HomeHash,
+    moment: Moment,
+    signer: &Signer,
+) -> Option<Freshness> {
+    debug_assert_eq!(hash, mapping.home_hash);
+    install_leased(shard, mapping, moment, signer, None)
+}
+
+/// The same for a mapping that may come from a peer.
+fn install_leased(
+    shard: &Rc<Shard>,
+    mapping: &Arc<Mapping>,
+    moment: Moment,
+    signer: &Signer,
+    lease: Option<PeerLease>,
+) -> Option<Freshness> {
+    let (name, hash) = (mapping.name.as_ref().as_ref(), mapping.home_hash);
+    if shard.moment(name, hash) != moment && !Mutation::EpochUnchecked.is_planted() {
+        return None;
+    }
+    let now = shard.reactor.clock().now();
+    let freshness = match shard.is_held(name, hash) {
+        true => Freshness::Never,
+        false => shard.judge.borrow().freshness(name, now),
+    };
+    let freshness = match (freshness, lease.map(|lease| lease.fresh_until)) {
+        (_, Some(None)) => Freshness::Never,
+        (Freshness::Until(own), Some(Some(peers))) => Freshness::Until(own.min(peers)),
+        _ => freshness,
+    };
+    let generation = shard.epochs.borrow().bucket_generation(name.bucket);
+    let installed = match Mutation::MappingFieldByField.is_planted() {
+        true => torn::whole_or_torn(shard, mapping, hash, moment),
+        false => Arc::clone(mapping),
+    };
+    let mut mappings = shard.mappings.borrow_mut();
+    let evicted = mappings.evicted();
+    let mut entry = Entry::new(installed, freshness, generation);
+    entry.is_vended_only = signer.is_vended() || signer.pays() || is_foreign(shard, signer);
+    entry.confirmation = shard.epochs.borrow().confirmation();
+    entry.lease_until = lease.map_or(entry.lease_until, |lease| lease.until);
+    mappings.install(entry);
+    shard.counters.mapping_installed();
+    if let Some(entry) = mappings.peek(name) {
+        persist::keep(shard, entry);
+    }
+    if freshness != Freshness::Immutable {
+        table::check_soon(shard, &mapping.name);
+    }
+    shard.counters.evicted(Tier::Mapping, mappings.evicted() - evicted);
+    Some(freshness)
+}

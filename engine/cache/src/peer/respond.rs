@@ -1,0 +1,305 @@
+//! One request of a peer. The owner node serves it through the same open and fill paths as a client's, so misses from
+//! all nodes share one origin request. Any other node answers from its cache only.
+
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use nilas_base::ByteRange;
+use nilas_net::peer::{Description, Fill, Open, Operation, Request, Response, Span};
+use nilas_net::range::{RangeForm, Resolved, SingleRange};
+use nilas_origin::{OriginAnswer, Signer};
+use nilas_shards::store::Leases;
+
+use super::serve::Responder;
+use crate::call::{BlockWant, Call, Found, OpenAnswer, OpenWant, ReadAnswer, Requester};
+use crate::cluster::client::{range_of, span_of};
+use crate::home::open::{self, FIRST_BODY_BYTES_MAX};
+use crate::home::residency;
+use crate::metrics::PeerCount;
+use crate::object::identity::NameRef;
+use crate::object::mapping::{Mapping, version_tag};
+use crate::owner::fill;
+use crate::port::read::{self, ReadError, ReadRequest};
+use crate::shard::Shard;
+
+/// The longest error document that is passed on.
+const ERROR_BYTES_MAX: usize = 16 << 10;
+/// The ranges of an object that are reported as cached; they fit into one frame.
+const RESIDENT_RANGES_MAX: usize = 8192;
+/// How often a read looks for fill memory again. It cannot queue for it: this node's own fills may hold that memory
+/// while they wait for the requester.
+const MEMORY_RETRY_INTERVAL: Duration = Duration::from_millis(10);
+
+/// Why a request is not served, or not to its end.
+pub(super) enum Failure {
+    Miss,
+    Busy,
+    Failed,
+}
+
+impl From<Failure> for Response {
+    fn from(failure: Failure) -> Response {
+        match failure {
+            Failure::Miss => Response::Miss,
+            Failure::Busy => Response::Busy,
+            Failure::Failed => Response::Failed,
+        }
+    }
+}
+
+struct Serving<'a> {
+    shard: &'a Rc<Shard>,
+    responder: &'a Responder,
+    name: NameRef<'a>,
+    signer: Signer,
+    is_own: bool,
+}
+
+pub(super) async fn respond(
+    shard: &Rc<Shard>,
+    request: &Request,
+    responder: &Responder,
+) -> Result<(), Failure> {
+    let name = NameRef { bucket: &request.bucket, key: &request.key };
+    let signer = Signer::from_peer(&request.identity).ok_or(Failure::Failed)?;
+    if !shard.settings.allows_bucket(name.bucket) {
+        return Err(Failure::Miss);
+    }
+    let serving = Serving { shard, responder, name, signer, is_own: request.is_own };
+    let is_owner = shard.member().remote_owner(name).is_none();
+    match &request.operation {
+        Operation::Open(open) if is_owner => serving.open(open).await,
+        Operation::Fill(fill) if is_owner && !fill.is_cache_only => serving.fill(fill).await,
+        Operation::Fill(fill) => serving.donate(fill).await,
+        Operation::Load(span, uses) if is_owner => serving.load(*span, *uses).await,
+        Operation::Open(_) | Operation::Load(..) => Err(Failure::Miss),
+        Operation::Knows => {
+            residency::peek(shard, name.to_name()).await.ok_or(Failure::Miss)?;
+            serving.send(Response::Done)
+        }
+        Operation::Resident(span) => {
+            let range = range_of(*span, u64::MAX).ok_or(Failure::Failed)?;
+            let ranges = residency::resident(shard, name.to_name(), range).await;
+            let spans = ranges.into_iter().take(RESIDENT_RANGES_MAX).map(span_of);
+            serving.send(Response::Resident(spans.collect()))
+        }
+    }
+}
+
+impl Serving<'_> {
+    fn send(&self, response: Response) -> Result<(), Failure> {
+        self.responder.send(response).then_some(()).ok_or(Failure::Failed)
+    }
+
+    fn want(&self, requester: Requester) -> OpenWant {
+        OpenWant {
+            body: false,
+            range: RangeForm::Absent,
+            checksums: false,
+            tail_start: None,
+            is_own: self.is_own,
+            requester,
+        }
+    }
+
+    async fn open(&self, request: &Open) -> Result<(), Failure> {
+        if matches!(request.range, Some(SingleRange::FromTo { first, last }) if first > last) {
+            return Err(Failure::Failed);
+        }
+        let sent = request.range.map_or(RangeForm::Absent, RangeForm::Single);
+        let want = OpenWant {
+            body: request.has_body,
+            range: if request.is_whole { RangeForm::Absent } else { sent },
+            checksums: request.checksums,
+            tail_start: request.tail_start,
+            ..self.want(if request.revalidate { Requester::DoubtingPeer } else { Requester::Peer })
+        };
+        let found = match open::open(self.shard, self.name, want, &self.signer).await {
+            OpenAnswer::Found(found) => found,
+            OpenAnswer::PassOn(answer) => return self.pass_on(answer).await,
+            _ => return Err(Failure::Failed),
+        };
+        let Found { mapping, mut leases, lifetime, .. } = found;
+        let mut range = match sent.resolve(mapping.length) {
+            Resolved::Whole if request.has_body => ByteRange::new(0, mapping.length),
+            Resolved::Slice(slice) if request.has_body => slice,
+            _ => ByteRange::new(0, 0),
+        };
+        range.end = range.end.min(range.start + FIRST_BODY_BYTES_MAX);
+        if leased_bytes(&leases) > range.len() || (request.is_whole && range.start > 0) {
+            leases.clear();
+        }
+        self.send(Response::Opened(describe(&mapping), lifetime, span_of(range)))?;
+        self.stream(&mapping, range, leases, Requester::Peer).await
+    }
+
+    /// The node's own reads get only the status of a refusal, which a client could not be given.
+    async fn pass_on(&self, answer: OriginAnswer) -> Result<(), Failure> {
+        let OriginAnswer { status, headers, body, .. } = answer;
+        if !matches!(status, 403 | 404) || self.is_own {
+            return Err(Failure::Failed);
+        }
+        let limit = self.shard.member().shared.settings.request_timeout;
+        let Ok(Ok(body)) = self.shard.reactor.timeout(limit, body.collect(ERROR_BYTES_MAX)).await
+        else {
+            return Err(Failure::Failed);
+        };
+        let headers = headers.iter().map(|(name, it)| (name.to_string(), it.as_bytes().to_vec()));
+        self.send(Response::Refused { status, headers: headers.collect(), body })
+    }
+
+    /// Opening the object checks that the identity may read it. If the versions differ, this node's may be the older.
+    async fn fill(&self, request: &Fill) -> Result<(), Failure> {
+        for requester in [Requester::Peer, Requester::DoubtingPeer] {
+            let want = self.want(requester);
+            let OpenAnswer::Found(found) =
+                open::open(self.shard, self.name, want, &self.signer).await
+            else {
+                return Err(Failure::Failed);
+            };
+            if is_version(&found.mapping, request) {
+                return self.send_bytes(&found.mapping, request.span, Requester::Peer).await;
+            }
+        }
+        Err(Failure::Miss)
+    }
+
+    /// The requester has the origin's word on the version and the identity, so even an expired mapping will do.
+    async fn donate(&self, request: &Fill) -> Result<(), Failure> {
+        let mapping = residency::peek(self.shard, self.name.to_name()).await;
+        let mapping = mapping.filter(|it| is_version(it, request)).ok_or(Failure::Miss)?;
+        self.send_bytes(&mapping, request.span, Requester::Donee).await
+    }
+
+    async fn load(&self, span: Span, uses: u8) -> Result<(), Failure> {
+        let range = range_of(span, u64::MAX).filter(|it| !it.is_empty()).ok_or(Failure::Failed)?;
+        let request = ReadRequest {
+            bucket: self.name.bucket.to_owned(),
+            key: self.name.key.to_owned(),
+            range: RangeForm::Single(SingleRange::FromTo {
+                first: range.start,
+                last: range.end - 1,
+            }),
+            tail_start: None,
+            gives_bytes: false,
+        };
+        match read::read(self.shard, &request, uses, Requester::Peer).await {
+            Ok(read) => {
+                let read::ReadResponse { read_bytes, object_bytes, waited, .. } = read;
+                self.send(Response::Loaded { read_bytes, object_bytes, waited })
+            }
+            Err(ReadError::Busy) => Err(Failure::Busy),
+            Err(_) => Err(Failure::Failed),
+        }
+    }
+
+    /// Responds with the first bytes, so that a request that gets none is counted as what it is.
+    async fn send_bytes(
+        &self,
+        mapping: &Arc<Mapping>,
+        span: Span,
+        requester: Requester,
+    ) -> Result<(), Failure> {
+        let range = range_of(span, mapping.length).ok_or(Failure::Failed)?;
+        self.prepare(mapping, range, requester);
+        let first = self.read(mapping, range, requester).await?;
+        self.send(Response::Bytes(range.len()))?;
+        self.stream(mapping, range, first, requester).await
+    }
+
+    /// Sends `rest`, which starts with the bytes of `leases`.
+    async fn stream(
+        &self,
+        mapping: &Arc<Mapping>,
+        mut rest: ByteRange,
+        mut leases: Leases,
+        requester: Requester,
+    ) -> Result<(), Failure> {
+        let unread = ByteRange::new(rest.start + leased_bytes(&leases), rest.end);
+        self.prepare(mapping, unread, requester);
+        while !rest.is_empty() {
+            if leases.is_empty() {
+                leases = self.read(mapping, rest, requester).await?;
+            }
+            let bytes = leased_bytes(&leases);
+            if !self.responder.send_data(std::mem::take(&mut leases)).await {
+                break;
+            }
+            rest.start += bytes;
+            self.shard.counters.peer_count(PeerCount::SentBytes, bytes);
+        }
+        Ok(())
+    }
+
+    fn block_want(
+        &self,
+        mapping: &Arc<Mapping>,
+        range: ByteRange,
+        requester: Requester,
+    ) -> Option<BlockWant> {
+        let want = fill::block_want(self.shard, mapping, &self.signer, range)?;
+        Some(BlockWant { is_own: self.is_own, requester, ..want })
+    }
+
+    /// Starts the fills of all blocks after the first, which the next read starts.
+    fn prepare(&self, mapping: &Arc<Mapping>, range: ByteRange, requester: Requester) {
+        let mut rest = range;
+        while let Some(want) = self.block_want(mapping, rest, requester) {
+            let is_first = rest.start == range.start;
+            rest.start += want.range.len();
+            if !is_first {
+                fill::prepare(self.shard, want);
+            }
+        }
+    }
+
+    /// At least the first byte of `range`.
+    async fn read(
+        &self,
+        mapping: &Arc<Mapping>,
+        range: ByteRange,
+        requester: Requester,
+    ) -> Result<Leases, Failure> {
+        let (shard, kind) = (self.shard, fill::read_kind(range));
+        let want = self.block_want(mapping, range, requester).ok_or(Failure::Failed)?;
+        let owner = shard.geometry.owner(mapping.home_hash, want.index);
+        let deadline =
+            shard.reactor.clock().now().after(shard.member().shared.settings.peer_timeout);
+        loop {
+            match shard.read(owner, want.clone(), kind).await.answer {
+                ReadAnswer::Bytes(leases) => return Ok(leases),
+                ReadAnswer::Busy if shard.reactor.clock().now() < deadline => {
+                    shard.reactor.sleep(MEMORY_RETRY_INTERVAL).await;
+                }
+                ReadAnswer::Busy => return Err(Failure::Busy),
+                ReadAnswer::VersionGone => {
+                    let home = shard.geometry.home(mapping.home_hash);
+                    shard.call(home, Box::new(Call::Forget(Arc::clone(mapping)))).await;
+                    return Err(Failure::Miss);
+                }
+                _ if requester == Requester::Donee => return Err(Failure::Miss),
+                _ => return Err(Failure::Failed),
+            }
+        }
+    }
+}
+
+fn leased_bytes(leases: &Leases) -> u64 {
+    leases.iter().map(|lease| lease.len() as u64).sum()
+}
+
+fn is_version(mapping: &Mapping, request: &Fill) -> bool {
+    mapping.length == request.length
+        && version_tag(&mapping.etag, mapping.last_modified.as_deref()) == request.tag
+}
+
+fn describe(mapping: &Mapping) -> Description {
+    Description {
+        etag: mapping.etag.to_string(),
+        length: mapping.length,
+        last_modified: mapping.last_modified.as_deref().map(str::to_owned),
+        headers: mapping.headers.to_vec(),
+        checksums: mapping.checksums.as_deref().map(<[u8]>::to_vec),
+    }
+}

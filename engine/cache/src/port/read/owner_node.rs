@@ -1,0 +1,55 @@
+//! Data that jobs bring into the cache belongs on its owner node, which is therefore asked to load it, and asked what
+//! it holds. Metadata is read on every node. Each function returns `None` if this node is to do the work itself.
+
+use std::rc::Rc;
+
+use bytes::Bytes;
+use nilas_base::ByteRange;
+use nilas_net::peer::{Operation, Response};
+use nilas_net::range::{RangeForm, SingleRange};
+use nilas_origin::Signer;
+
+use super::{Answer, ReadError, ReadRequest, ReadResponse};
+use crate::call::Requester;
+use crate::cluster::client::{self, Subject, range_of, span_of};
+use crate::cluster::{Route, route};
+use crate::home::open::class_of;
+use crate::object::identity::{NameRef, ObjectName};
+use crate::object::mapping::StoreClass;
+use crate::shard::Shard;
+
+pub(super) async fn load(shard: &Rc<Shard>, what: &ReadRequest, uses: u8) -> Option<Answer> {
+    let RangeForm::Single(SingleRange::FromTo { first, last }) = what.range else { return None };
+    if uses == 0 || what.gives_bytes || what.tail_start.is_some() {
+        return None;
+    }
+    let span = span_of(ByteRange::new(first, last.checked_add(1)?));
+    let name = NameRef { bucket: &what.bucket, key: &what.key };
+    match ask(shard, name, Operation::Load(span, uses)).await? {
+        Response::Loaded { read_bytes, object_bytes, waited } => {
+            Some(Ok(ReadResponse { bytes: Bytes::new(), read_bytes, object_bytes, waited }))
+        }
+        Response::Busy => Some(Err(ReadError::Busy)),
+        _ => None,
+    }
+}
+
+pub(super) async fn resident(
+    shard: &Rc<Shard>,
+    name: &ObjectName,
+    range: ByteRange,
+) -> Option<Vec<ByteRange>> {
+    let Response::Resident(spans) =
+        ask(shard, name.as_ref(), Operation::Resident(span_of(range))).await?
+    else {
+        return None;
+    };
+    spans.into_iter().map(|span| range_of(span, range.end)).collect()
+}
+
+async fn ask(shard: &Rc<Shard>, name: NameRef<'_>, operation: Operation) -> Option<Response> {
+    let Route::Owner(owner) = route(shard, name, Requester::Local) else { return None };
+    (class_of(name.key) == StoreClass::Data).then_some(())?;
+    let subject = Subject { name, signer: &Signer::Node, is_own: true };
+    Some(client::request(shard, &owner, subject, operation).await?.response)
+}

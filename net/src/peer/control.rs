@@ -1,0 +1,97 @@
+//! The messages of a control connection. All go from the dialer to the acceptor, except `Ack`. A connection first
+//! carries the dialer's holds, progress and open events, then `Start`, then its events in order.
+
+use rkyv::{Archive, Deserialize, Serialize};
+
+/// A message of a control connection.
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub enum Control {
+    /// A packet of the membership protocol.
+    Gossip(Vec<u8>),
+    /// An event with its number. Each incarnation numbers its events from one.
+    Event(u64, Event),
+    /// Events follow in order from here.
+    Start {
+        /// The first one. The receiver has a gap if it has not seen the one before.
+        next: u64,
+        /// The sender's latest event: the receiver has caught up once it has applied it.
+        head: u64,
+    },
+    /// A write with an unknown outcome may still take effect for so many milliseconds.
+    Hold(Scope, u32),
+    /// How far the sender has heard from other nodes.
+    Progress(Vec<Progress>),
+    /// A table has a new commit.
+    Hint(Hint),
+    /// The sender has stopped serving.
+    Leave,
+    /// The receiver has applied everything up to an event.
+    Ack {
+        /// That event.
+        seen: u64,
+        /// The latest purge that it could not make durable, or zero.
+        failed_purge: u64,
+    },
+}
+
+/// A change that all members must apply.
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub enum Event {
+    /// A write is about to be relayed.
+    BeginWrite(Scope),
+    /// A write has ended. It repeats the scope for receivers that missed the start.
+    EndWrite {
+        /// The number of its `BeginWrite`.
+        begin: u64,
+        /// What it may have changed.
+        scope: Scope,
+        /// Whether it may still take effect.
+        is_ambiguous: bool,
+    },
+    /// Purge part of this bucket, and take none of it from peers until the end.
+    BeginPurge(String, PurgeTarget),
+    /// The purge that started with this event has ended.
+    EndPurge(u64),
+}
+
+/// The objects that a write may change.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Archive, Serialize, Deserialize)]
+pub struct Scope {
+    /// The bucket.
+    pub bucket: String,
+    /// The keys; `None` for all of the bucket.
+    pub keys: Option<Vec<String>>,
+}
+
+/// The part of a bucket that is purged.
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub enum PurgeTarget {
+    /// One object.
+    Key(String),
+    /// All objects under a prefix.
+    Prefix(String),
+    /// All of it.
+    Bucket,
+}
+
+/// The latest event of an incarnation that a node knows of.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct Progress {
+    /// Whose event.
+    pub incarnation: u64,
+    /// Its number.
+    pub number: u64,
+    /// How long ago it was heard.
+    pub age_ms: u64,
+}
+
+/// Names a table that the catalog should be asked about now.
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct Hint {
+    /// The catalog's name in the configuration.
+    pub catalog: String,
+    /// The levels of the namespace.
+    pub namespace: Vec<String>,
+    /// The table.
+    pub table: String,
+}
