@@ -6,6 +6,8 @@ mod control;
 mod frame;
 mod handshake;
 mod read;
+#[cfg(test)]
+mod tests;
 
 pub use control::{Control, Event, Hint, Progress, PurgeTarget, Scope};
 pub use frame::{

@@ -13,6 +13,8 @@ mod document;
 mod form;
 #[path = "../fuzz/targets/head.rs"]
 mod head;
+#[path = "../fuzz/targets/peer.rs"]
+mod peer;
 #[path = "../fuzz/targets/policy.rs"]
 mod policy;
 #[path = "../fuzz/targets/proxy.rs"]
@@ -124,6 +126,11 @@ fn no_bytes_break_documents_and_escapes() {
 #[test]
 fn no_bytes_break_proxy_headers() {
     replay("proxy", proxy::run);
+}
+
+#[test]
+fn no_bytes_break_peer_frames() {
+    replay("peer", peer::run);
 }
 
 #[test]

@@ -204,7 +204,8 @@ impl Cluster {
         let effects = membership.settle(now);
         if let Some(view) = effects.view {
             self.log().set_members(view.peers().map(|peer| peer.incarnation), now);
-            *lock(&self.view) = view;
+            *lock(&self.view) = Arc::clone(&view);
+            view.peers().for_each(|peer| peer.wake.notify_one());
         }
         if effects.needs_upkeep {
             self.upkeep.notify_one();

@@ -21,6 +21,8 @@ pub enum Control {
     Hold(Scope, u32),
     /// How far the sender has heard from other nodes.
     Progress(Vec<Progress>),
+    /// A digest of the members and weights by which the sender now places keys.
+    Placement(u64),
     /// A table has a new commit.
     Hint(Hint),
     /// The sender has stopped serving.

@@ -182,3 +182,6 @@ impl EventLog {
         self.open.len()
     }
 }
+
+#[cfg(test)]
+mod tests;

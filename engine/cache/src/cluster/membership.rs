@@ -142,7 +142,7 @@ impl Membership {
             effects: AccumulatingRuntime::new(),
             timers: BTreeMap::new(),
             timers_created: 0,
-            view: Arc::new(View { entries: vec![Entry { member, peer: None }] }),
+            view: Arc::new(View::new(vec![Entry { member, peer: None }])),
             new_peers: Vec::new(),
             seeds: BTreeMap::new(),
             has_left: false,
@@ -326,8 +326,7 @@ impl Membership {
             });
             entries.push(Entry { member: member.clone(), peer: Some(peer) });
         }
-        entries.sort_unstable_by(|one, other| one.member.name.cmp(&other.member.name));
-        let before = std::mem::replace(&mut self.view, Arc::new(View { entries }));
+        let before = std::mem::replace(&mut self.view, Arc::new(View::new(entries)));
         for peer in before.peers().filter(|peer| !self.view.has_incarnation(peer.incarnation)) {
             peer.finish();
             if self.others().any(|(member, _)| member.incarnation == peer.incarnation) {

@@ -65,3 +65,6 @@ pub fn owner<'a>(
     let weighted = members.into_iter().filter(|(_, weight)| *weight > 0);
     weighted.map(|(name, weight)| key.claim(name, weight)).max().map(|claim| claim.name)
 }
+
+#[cfg(test)]
+mod tests;

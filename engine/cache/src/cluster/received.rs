@@ -51,6 +51,8 @@ pub struct Sender {
     pub stop: Option<Arc<Notify>>,
     /// Whether it has connected since its open writes were last turned into holds.
     pub is_active: bool,
+    /// The digest of its placement, as it last reported it.
+    pub placement: Option<u64>,
     open: BTreeMap<u64, Open>,
     /// The highest number that other nodes have reported.
     reported: u64,
@@ -108,6 +110,10 @@ impl Received {
     pub fn has_caught_up(&self, incarnation: u64) -> bool {
         let sender = self.senders.get(&incarnation);
         sender.is_some_and(|it| it.catches_up_at.is_some() && it.seen >= it.catches_up_at)
+    }
+
+    pub fn placement(&self, incarnation: u64) -> Option<u64> {
+        self.senders.get(&incarnation)?.placement
     }
 
     /// Records the start of a write or purge. Returns what to hold, or `None` if it is already open.
@@ -214,3 +220,6 @@ impl Received {
 fn key_count(scope: &Scope) -> usize {
     scope.keys.as_ref().map_or(0, Vec::len)
 }
+
+#[cfg(test)]
+mod tests;

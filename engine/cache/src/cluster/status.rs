@@ -6,7 +6,6 @@ use std::net::SocketAddr;
 use foca::State;
 use nilas_net::peer::{Member, MemberState};
 use serde::Serialize;
-use xxhash_rust::xxh3::Xxh3;
 
 use super::placement::KeyHash;
 use super::view::{Entry, View};
@@ -47,6 +46,8 @@ pub struct MemberStatus {
     pub is_self: bool,
     /// Whether it acknowledges this node's invalidations on an open connection.
     pub is_connected: bool,
+    /// Whether it last reported the same placement as this node has.
+    pub agrees: bool,
     /// This node's invalidations that it has not acknowledged.
     pub lag_events: u64,
     /// The age of the oldest of them.
@@ -82,15 +83,11 @@ impl Cluster {
             (view, members)
         });
         members.sort_unstable_by(|one, other| one.name.cmp(&other.name));
-        let mut placement = Xxh3::new();
-        for entry in view.entries.iter().filter(|entry| entry.weight() > 0) {
-            placement.update(format!("{}\0{}\0", entry.member.name, entry.weight()).as_bytes());
-        }
         let own_writes = self.log().open_count();
         let open_writes = own_writes + self.received().open_count();
         ClusterStatus {
             name: self.settings.name.clone(),
-            placement: format!("{:016x}", placement.digest()),
+            placement: format!("{:016x}", view.placement),
             is_caught_up: self.is_caught_up(),
             open_writes,
             members,
@@ -127,6 +124,8 @@ impl Cluster {
         let total: f64 = view.entries.iter().map(|entry| entry.weight() as f64).sum();
         let peer = entry.and_then(|entry| entry.peer.as_ref());
         let is_self = member.incarnation == self.incarnation;
+        let agrees =
+            is_self || self.received().placement(member.incarnation) == Some(view.placement);
         let log = self.log();
         let cursor = log.cursor(member.incarnation);
         MemberStatus {
@@ -145,6 +144,7 @@ impl Cluster {
             share: weight as f64 / total.max(1.0),
             is_self,
             is_connected: is_self || cursor.is_some_and(|cursor| cursor.is_connected),
+            agrees,
             lag_events: cursor.map_or(0, |cursor| log.head() - cursor.acknowledged),
             lag_ms: cursor.map_or(0, |cursor| millis(log.lag(&cursor, self.clock.now()))),
             is_breaker_open: peer.is_some_and(|peer| !peer.breaker().is_closed()),

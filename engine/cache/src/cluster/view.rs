@@ -11,6 +11,7 @@ use arrayvec::ArrayVec;
 use nilas_base::UnixMillis;
 use nilas_net::peer::{Control, Member, MemberState};
 use tokio::sync::Notify;
+use xxhash_rust::xxh3::Xxh3;
 
 use super::lock;
 use super::placement::KeyHash;
@@ -28,6 +29,8 @@ pub type Donors = ArrayVec<Arc<Peer>, DONORS_MAX>;
 #[derive(Debug)]
 pub struct View {
     pub entries: Vec<Entry>,
+    /// A digest of the names and weights that decide ownership.
+    pub placement: u64,
 }
 
 /// One live member.
@@ -112,6 +115,15 @@ impl Entry {
 }
 
 impl View {
+    pub fn new(mut entries: Vec<Entry>) -> View {
+        entries.sort_unstable_by(|one, other| one.member.name.cmp(&other.member.name));
+        let mut placement = Xxh3::new();
+        for entry in entries.iter().filter(|entry| entry.weight() > 0) {
+            placement.update(format!("{}\0{}\0", entry.member.name, entry.weight()).as_bytes());
+        }
+        View { entries, placement: placement.digest() }
+    }
+
     pub fn own(&self) -> &Entry {
         self.entries.iter().find(|entry| entry.peer.is_none()).expect("a node is its own member")
     }

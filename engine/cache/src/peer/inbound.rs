@@ -61,7 +61,10 @@ impl Connection<'_> {
                 let Frame::Message(_, Message::Control(message)) = frame else {
                     return Err(LinkError::unexpected());
                 };
-                needs_ack |= !matches!(message, Control::Gossip(_) | Control::Hint(_));
+                needs_ack |= !matches!(
+                    message,
+                    Control::Gossip(_) | Control::Placement(_) | Control::Hint(_)
+                );
                 self.handle(message).await?;
                 next = link.buffered()?;
             }
@@ -95,6 +98,9 @@ impl Connection<'_> {
                 {
                     received.note_progress(report, now, cluster.uptime());
                 }
+            }
+            Control::Placement(digest) => {
+                cluster.received().sender(self.incarnation).placement = Some(digest);
             }
             // If the queue is full, the next poll of the catalog finds the commit.
             Control::Hint(hint) => drop(cluster.hints.try_send(hint)),

@@ -79,7 +79,12 @@ impl Connection<'_> {
     async fn send(&self, resume: &Resume) -> Result<(), LinkError> {
         let cluster = &self.shard.member().shared;
         let mut next = self.start(resume);
+        let mut reported = None;
         loop {
+            let placement = cluster.view().placement;
+            if reported.replace(placement) != Some(placement) {
+                self.send_message(Control::Placement(placement));
+            }
             let has_left = cluster.update(|membership| membership.has_left());
             if self.peer.needs_summary.swap(false, Ordering::AcqRel) {
                 self.send_summary();
