@@ -23,7 +23,8 @@ pub use io::parts::{
 pub use io::received::Received;
 pub use policy::{admission, carry_over, eviction};
 pub use ring::simulated::{
-    DiskCondition, DiskEvents, NetworkCondition, SimulatedWorld, TraceEvent,
+    ClockSkew, DiskCondition, DiskEvents, LinkCondition, NetworkCondition, SimulatedHost,
+    SimulatedWorld, TraceEvent,
 };
 pub use ring::{Ring, RingBody, RingOptions, open_ring};
 pub use runtime::confinement;

@@ -53,6 +53,11 @@ impl Doorbell {
         fence(Ordering::SeqCst);
     }
 
+    /// Whether nobody has rung since `fall_asleep`.
+    pub(crate) fn is_asleep(&self) -> bool {
+        self.0.sleeping.load(Ordering::Relaxed)
+    }
+
     /// From here on `ring` is cheap again.
     pub(crate) fn wake_up(&self) {
         self.0.sleeping.store(false, Ordering::Relaxed);

@@ -5,17 +5,19 @@
 mod body;
 mod condition;
 mod disk;
+mod host;
 mod network;
 mod stream;
 mod trace;
 
 pub(crate) use body::SimulatedEndpoint;
-pub use condition::NetworkCondition;
+pub use condition::{LinkCondition, NetworkCondition};
 pub(crate) use disk::DiskId;
 pub use disk::{DiskCondition, DiskEvents};
+pub use host::{ClockSkew, SimulatedHost};
 pub use trace::TraceEvent;
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -43,16 +45,47 @@ pub struct SimulatedWorld {
     network: Rc<RefCell<Network>>,
     disks: Rc<RefCell<Disks>>,
     clock: Clock,
-    reactors: RefCell<Vec<Member>>,
+    reactors: RefCell<Vec<Rc<Member>>>,
+    hosts: RefCell<Vec<SimulatedHost>>,
     /// Of the order in which reactors turn.
     rng: RefCell<Rng>,
 }
 
 /// A reactor, and the number of its ring.
-#[derive(Clone)]
 struct Member {
     ring: usize,
     reactor: Reactor,
+    host: Option<SimulatedHost>,
+    /// On a host: its earliest timer after its last turn, in the world's time.
+    deadline: Cell<Option<Monotonic>>,
+}
+
+impl Member {
+    fn needs_turn(&self, network: &Network, now: Monotonic) -> bool {
+        let Some(host) = &self.host else { return true };
+        !host.is_paused()
+            && (!self.reactor.is_asleep()
+                || network.has_ready(self.ring)
+                || self.deadline.get().is_some_and(|deadline| deadline <= now))
+    }
+
+    /// Whether it had something to do.
+    fn turn(&self) -> bool {
+        let is_idle = self.reactor.turn(Wait::No).is_idle();
+        let Some(host) = &self.host else { return !is_idle };
+        if is_idle {
+            self.deadline.set(self.reactor.next_deadline().map(|at| host.to_world_time(at)));
+            self.reactor.mark_asleep();
+        }
+        !is_idle || !self.reactor.is_asleep()
+    }
+
+    fn next_deadline(&self) -> Option<Monotonic> {
+        match &self.host {
+            None => self.reactor.next_deadline(),
+            Some(host) => self.deadline.get().filter(|_| !host.is_paused()),
+        }
+    }
 }
 
 impl SimulatedWorld {
@@ -66,6 +99,7 @@ impl SimulatedWorld {
             disks: Rc::new(RefCell::new(Disks::new(seed, clock.clone()))),
             clock,
             reactors: RefCell::default(),
+            hosts: RefCell::default(),
             rng: RefCell::new(rng),
         }
     }
@@ -77,10 +111,17 @@ impl SimulatedWorld {
 
     /// A new shard in this world.
     pub fn reactor(&self) -> Reactor {
-        let ring = SimulatedRing::new(&self.network, &self.disks);
+        self.add_reactor(None)
+    }
+
+    fn add_reactor(&self, host: Option<&SimulatedHost>) -> Reactor {
+        let ring = SimulatedRing::new(&self.network, &self.disks, host.map(SimulatedHost::ip));
         let number = ring.number();
-        let reactor = Reactor::new(Box::new(ring), self.clock());
-        self.reactors.borrow_mut().push(Member { ring: number, reactor: reactor.clone() });
+        let clock = host.map_or_else(|| self.clock(), SimulatedHost::clock);
+        let reactor = Reactor::new(Box::new(ring), clock);
+        let (host, deadline) = (host.cloned(), Cell::new(Some(self.clock.now())));
+        let member = Member { ring: number, reactor: reactor.clone(), host, deadline };
+        self.reactors.borrow_mut().push(Rc::new(member));
         reactor
     }
 
@@ -181,25 +222,31 @@ impl SimulatedWorld {
 
     /// Turns each reactor once, in an order of the seed's; whether any had something to do.
     fn turn_all(&self) -> bool {
-        let mut reactors = self.reactors.borrow().clone();
+        let mut reactors: Vec<Rc<Member>> = {
+            let (network, now) = (self.network.borrow(), self.clock.now());
+            let all = self.reactors.borrow();
+            all.iter().filter(|member| member.needs_turn(&network, now)).cloned().collect()
+        };
         let mut busy = false;
         while !reactors.is_empty() {
             let next = self.rng.borrow_mut().below(reactors.len() as u64) as usize;
-            busy |= !reactors.swap_remove(next).reactor.turn(Wait::No).is_idle();
+            busy |= reactors.swap_remove(next).turn();
         }
         busy
     }
 
     fn next_event(&self) -> Option<Monotonic> {
         let reactors = self.reactors.borrow();
-        let timers = reactors.iter().filter_map(|member| member.reactor.next_deadline()).min();
+        let timers = reactors.iter().filter_map(|member| member.next_deadline()).min();
         let network = self.network.borrow().next_event();
         let disks = self.disks.borrow().next_event();
         timers.into_iter().chain(network).chain(disks).min()
     }
 
     fn advance_to(&self, time: Monotonic) {
-        self.clock.advance_to(time.max(self.clock.now()));
+        let time = time.max(self.clock.now());
+        self.clock.advance_to(time);
+        self.hosts.borrow().iter().for_each(|host| host.follow(time));
         let mut network = self.network.borrow_mut();
         network.carry_out_due();
         self.disks.borrow_mut().carry_out_due(&mut network);

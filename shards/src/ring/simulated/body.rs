@@ -4,7 +4,7 @@
 use std::cell::RefCell;
 use std::fmt;
 use std::io;
-use std::net::{Shutdown, SocketAddr};
+use std::net::{IpAddr, Shutdown, SocketAddr};
 use std::os::unix::net::UnixListener;
 use std::rc::{Rc, Weak};
 
@@ -25,10 +25,14 @@ pub(super) struct SimulatedRing {
 }
 
 impl SimulatedRing {
-    pub(super) fn new(network: &Rc<RefCell<Network>>, disks: &Rc<RefCell<Disks>>) -> SimulatedRing {
+    pub(super) fn new(
+        network: &Rc<RefCell<Network>>,
+        disks: &Rc<RefCell<Disks>>,
+        ip: Option<IpAddr>,
+    ) -> SimulatedRing {
         let options = RingOptions::default();
         let heads = BufferPool::listed(options.head_buffers, options.head_buffer_bytes);
-        let number = network.borrow_mut().add_ring(Rc::clone(&heads));
+        let number = network.borrow_mut().add_ring(Rc::clone(&heads), ip);
         let (network, disks) = (Rc::clone(network), Rc::clone(disks));
         SimulatedRing { network, disks, heads, number }
     }

@@ -1,5 +1,16 @@
 //! How well a simulated network carries: delays, pieces, windows, and connections that are reset.
 
+use std::time::Duration;
+
+/// How packets travel from one host's address to another's.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct LinkCondition {
+    /// Added to every delay.
+    pub latency: Duration,
+    /// Whether packets, also those of connects, are silently held until the link heals.
+    pub is_cut: bool,
+}
+
 /// The network's condition, until it is set anew.
 #[derive(Clone, Copy, Debug)]
 pub struct NetworkCondition {

@@ -1,10 +1,13 @@
 //! The simulated network: listeners, streams, and what is under way between them. Delays and the
 //! pieces that bytes arrive in come from the seed; the order of one direction is kept, as TCP does.
 
+mod link;
+mod packet;
+
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BinaryHeap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque};
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -16,6 +19,8 @@ use super::trace::{Trace, hash_bytes};
 use crate::io::endpoint::EndpointKey;
 use crate::ring::{Completion, Outcome, Token};
 use crate::sys::provided::BufferPool;
+use link::Links;
+use packet::{UnderWay, What};
 
 /// The shortest way between two sockets.
 const DELAY_US_MIN: u64 = 20;
@@ -32,6 +37,8 @@ pub(super) struct Network {
     clock: Clock,
     rng: Rng,
     sockets: BTreeMap<EndpointKey, Socket>,
+    listeners: BTreeSet<EndpointKey>,
+    links: Links,
     next_key: i32,
     next_port: u16,
     under_way: BinaryHeap<Reverse<UnderWay>>,
@@ -52,6 +59,9 @@ pub(super) struct Listener {
 }
 
 struct RingState {
+    /// The address of its host, if it has one.
+    ip: Option<IpAddr>,
+    sockets: BTreeSet<EndpointKey>,
     heads: Rc<BufferPool>,
     ready: Vec<Ready>,
     /// Sockets that may give more in the next turn.
@@ -65,19 +75,6 @@ pub(super) enum Ready {
     Connected { token: Token, socket: EndpointKey },
 }
 
-struct UnderWay {
-    at: Monotonic,
-    sequence: u64,
-    what: What,
-}
-
-enum What {
-    Connect { ring: usize, token: Token, address: SocketAddr },
-    Bytes { to: EndpointKey, bytes: Vec<u8> },
-    End { to: EndpointKey },
-    Reset { to: EndpointKey },
-}
-
 impl Network {
     pub(super) fn new(rng: Rng, clock: Clock) -> Network {
         Network {
@@ -86,6 +83,8 @@ impl Network {
             clock,
             rng,
             sockets: BTreeMap::new(),
+            listeners: BTreeSet::new(),
+            links: Links::default(),
             next_key: 0,
             next_port: PORT_FIRST,
             under_way: BinaryHeap::new(),
@@ -94,14 +93,15 @@ impl Network {
         }
     }
 
-    pub(super) fn add_ring(&mut self, heads: Rc<BufferPool>) -> usize {
-        self.rings.push(RingState { heads, ready: Vec::new(), again: VecDeque::new() });
+    pub(super) fn add_ring(&mut self, heads: Rc<BufferPool>, ip: Option<IpAddr>) -> usize {
+        let (sockets, ready, again) = Default::default();
+        self.rings.push(RingState { ip, sockets, heads, ready, again });
         self.rings.len() - 1
     }
 
     /// Ends what no socket has yet and a closing ring waits for: its connects.
     pub(super) fn end_connects(&mut self, ring: usize) {
-        let mut ended = Vec::new();
+        let mut ended = self.links.take_connects(ring, |_| true);
         self.under_way.retain(|Reverse(under_way)| match under_way.what {
             What::Connect { ring: of, token, .. } if of == ring => {
                 ended.push(token);
@@ -120,13 +120,7 @@ impl Network {
         let state = &mut self.rings[ring];
         state.ready.clear();
         state.again.clear();
-        let of_ring = |socket: &Socket| match socket {
-            Socket::Listener(listener) => listener.ring == ring,
-            Socket::Stream(stream) => stream.ring == ring,
-        };
-        let sockets = self.sockets.iter().filter(|(_, socket)| of_ring(socket));
-        let keys: Vec<EndpointKey> = sockets.map(|(key, _)| *key).collect();
-        keys.into_iter().for_each(|key| self.close(key));
+        std::mem::take(&mut state.sockets).into_iter().for_each(|key| self.close(key));
     }
 
     pub(super) fn socket(&self, key: EndpointKey) -> Option<&Socket> {
@@ -142,7 +136,9 @@ impl Network {
             address.set_port(self.take_port());
         }
         let listener = Listener { ring, address, backlog: VecDeque::new(), acceptor: None };
-        (self.add_socket(Socket::Listener(listener)), address)
+        let key = self.add_socket(ring, Socket::Listener(listener));
+        self.listeners.insert(key);
+        (key, address)
     }
 
     pub(super) fn accept(&mut self, token: Token, listener: EndpointKey) {
@@ -151,7 +147,8 @@ impl Network {
     }
 
     pub(super) fn connect(&mut self, ring: usize, token: Token, address: SocketAddr) {
-        let at = self.arrival();
+        let latency = self.rings[ring].ip.map(|ip| self.links.latency((ip, address.ip())));
+        let at = self.arrival().after(2 * latency.unwrap_or_default());
         self.send_off(at, What::Connect { ring, token, address });
     }
 
@@ -174,13 +171,17 @@ impl Network {
     /// Takes an operation back; false when there is none of this token.
     pub(super) fn cancel(&mut self, ring: usize, token: Token) {
         let cancelled = || io::Error::from_raw_os_error(libc::ECANCELED);
-        let outcome = self.sockets.values_mut().find_map(|socket| match socket {
-            Socket::Stream(stream) if stream.ring == ring => stream.cancel(token),
-            Socket::Listener(listener) if listener.ring == ring => {
+        let mut keys = self.rings[ring].sockets.iter();
+        let outcome = keys.find_map(|key| match self.sockets.get_mut(key)? {
+            Socket::Stream(stream) => stream.cancel(token),
+            Socket::Listener(listener) => {
                 let acceptor = listener.acceptor.take_if(|acceptor| *acceptor == token);
                 acceptor.map(|_| Outcome::Accepted(Err(cancelled())))
             }
-            Socket::Stream(_) | Socket::Listener(_) => None,
+        });
+        let outcome = outcome.or_else(|| {
+            let held = self.links.take_connects(ring, |held| held == token);
+            held.first().map(|_| Outcome::Connected(Err(cancelled())))
         });
         if let Some(outcome) = outcome {
             self.complete(ring, token, outcome);
@@ -208,6 +209,7 @@ impl Network {
         self.trace.note("close", key.0 as u64, 0);
         match self.sockets.remove(&key) {
             Some(Socket::Stream(stream)) => {
+                self.rings[stream.ring].sockets.remove(&key);
                 let to = stream.other;
                 // As TCP does: bytes that nobody will read reset the connection.
                 let what =
@@ -215,6 +217,8 @@ impl Network {
                 self.send_to(to, what);
             }
             Some(Socket::Listener(listener)) => {
+                self.rings[listener.ring].sockets.remove(&key);
+                self.listeners.remove(&key);
                 for waiting in listener.backlog {
                     self.close(waiting);
                 }
@@ -244,7 +248,7 @@ impl Network {
         let now = self.clock.now();
         while self.next_event().is_some_and(|at| at <= now) {
             let Reverse(first) = self.under_way.pop().expect("just seen");
-            self.arrive(first.what);
+            self.pass(first.what);
         }
     }
 
@@ -282,15 +286,11 @@ impl Network {
     }
 
     fn arrive_connect(&mut self, ring: usize, token: Token, address: SocketAddr) {
-        let listeners: Vec<EndpointKey> = self
-            .sockets
-            .iter()
-            .filter_map(|(key, socket)| {
-                let Socket::Listener(listener) = socket else { return None };
-                (listener.address == address && listener.backlog.len() < BACKLOG_MAX)
-                    .then_some(*key)
-            })
-            .collect();
+        let accepts = |key: &EndpointKey| {
+            matches!(self.sockets.get(key), Some(Socket::Listener(listener))
+                if listener.address == address && listener.backlog.len() < BACKLOG_MAX)
+        };
+        let listeners: Vec<EndpointKey> = self.listeners.iter().copied().filter(accepts).collect();
         self.trace.note("connect", ring as u64, listeners.len() as u64);
         if listeners.is_empty() {
             let refused = io::Error::from_raw_os_error(libc::ECONNREFUSED);
@@ -298,14 +298,13 @@ impl Network {
         }
         // Listeners that share an address share its connections.
         let listener = listeners[self.rng.below(listeners.len() as u64) as usize];
-        let mut local = address;
-        local.set_port(self.take_port());
+        let local = SocketAddr::new(self.rings[ring].ip.unwrap_or(address.ip()), self.take_port());
         let server = EndpointKey(self.next_key + 1);
         let client = Stream::new(ring, [local, address], server);
-        let client = self.add_socket(Socket::Stream(Box::new(client)));
+        let client = self.add_socket(ring, Socket::Stream(Box::new(client)));
         let owner = self.listener(listener).ring;
-        let other = Stream::new(owner, [address, local], client);
-        assert_eq!(self.add_socket(Socket::Stream(Box::new(other))), server, "numbered in turn");
+        let other = Socket::Stream(Box::new(Stream::new(owner, [address, local], client)));
+        assert_eq!(self.add_socket(owner, other), server, "numbered in turn");
         self.rings[ring].ready.push(Ready::Connected { token, socket: client });
         self.listener(listener).backlog.push_back(server);
         self.give_connections(listener);
@@ -324,7 +323,7 @@ impl Network {
     fn give_bytes(&mut self, key: EndpointKey) {
         for round in 0.. {
             let Some(Socket::Stream(stream)) = self.sockets.get_mut(&key) else { return };
-            let RingState { heads, ready, again } = &mut self.rings[stream.ring];
+            let RingState { heads, ready, again, .. } = &mut self.rings[stream.ring];
             if round == HEADS_A_ROUND_MAX {
                 again.push_back(key);
                 break;
@@ -406,8 +405,9 @@ impl Network {
     /// Sends something to a stream, after all that was sent to it before.
     fn send_to(&mut self, to: EndpointKey, what: What) {
         let mut at = self.arrival();
-        if let Some(stream) = self.stream(to) {
-            at = at.max(stream.last_arrival);
+        if let Some(Socket::Stream(stream)) = self.sockets.get_mut(&to) {
+            let latency = self.links.latency((stream.peer.ip(), stream.local.ip()));
+            at = at.after(latency).max(stream.last_arrival);
             stream.last_arrival = at;
         }
         self.send_off(at, what);
@@ -426,10 +426,11 @@ impl Network {
         self.clock.now().after(Duration::from_micros(delay_us))
     }
 
-    fn add_socket(&mut self, socket: Socket) -> EndpointKey {
+    fn add_socket(&mut self, ring: usize, socket: Socket) -> EndpointKey {
         let key = EndpointKey(self.next_key);
         self.next_key += 1;
         self.sockets.insert(key, socket);
+        self.rings[ring].sockets.insert(key);
         key
     }
 
@@ -451,25 +452,5 @@ impl Network {
             Some(Socket::Listener(listener)) => listener,
             _ => unreachable!("a listener is open while it has operations"),
         }
-    }
-}
-
-impl PartialEq for UnderWay {
-    fn eq(&self, other: &UnderWay) -> bool {
-        self.sequence == other.sequence
-    }
-}
-
-impl Eq for UnderWay {}
-
-impl PartialOrd for UnderWay {
-    fn partial_cmp(&self, other: &UnderWay) -> Option<std::cmp::Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-impl Ord for UnderWay {
-    fn cmp(&self, other: &UnderWay) -> std::cmp::Ordering {
-        (self.at, self.sequence).cmp(&(other.at, other.sequence))
     }
 }

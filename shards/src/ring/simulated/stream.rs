@@ -30,6 +30,8 @@ pub(super) struct Stream {
     /// This end sends no more.
     pub(super) shut: bool,
     pub(super) reset: bool,
+    /// The other end's host lost its power: nothing that it sent arrives any more.
+    pub(super) is_orphaned: bool,
     /// Bytes sent from this end that the other's window let in.
     pub(super) taken_bytes: u64,
     pub(super) reader: Option<Reader>,
@@ -64,6 +66,7 @@ impl Stream {
             ended: false,
             shut: false,
             reset: false,
+            is_orphaned: false,
             taken_bytes: 0,
             reader: None,
             writer: None,

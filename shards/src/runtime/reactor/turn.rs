@@ -278,6 +278,16 @@ impl Reactor {
         }
     }
 
+    /// Marks a simulated shard as asleep, until its doorbell rings or one of its tasks is woken.
+    pub(crate) fn mark_asleep(&self) {
+        self.0.doorbell.fall_asleep();
+    }
+
+    /// Whether nothing has woken it since [`Reactor::mark_asleep`].
+    pub(crate) fn is_asleep(&self) -> bool {
+        self.0.doorbell.is_asleep() && !self.0.executor.has_ready()
+    }
+
     /// When the earliest timer fires.
     pub(crate) fn next_deadline(&self) -> Option<Monotonic> {
         self.0.timers.borrow().next_deadline()

@@ -1,0 +1,121 @@
+//! What lies between the addresses of hosts: latency, partitions and hosts without power.
+//! A cut link holds what TCP would retransmit, and delivers it in order when it heals.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::time::Duration;
+
+use super::{Network, Socket, What};
+use crate::io::endpoint::EndpointKey;
+use crate::ring::Token;
+use crate::ring::simulated::condition::LinkCondition;
+
+/// From one address to another.
+type Route = (IpAddr, IpAddr);
+
+#[derive(Default)]
+pub(super) struct Links {
+    conditions: BTreeMap<Route, LinkCondition>,
+    /// Addresses whose host has no power.
+    silent: BTreeSet<IpAddr>,
+    /// What could not pass, oldest first.
+    held: Vec<What>,
+}
+
+impl Links {
+    pub(super) fn latency(&self, route: Route) -> Duration {
+        self.conditions.get(&route).map_or(Duration::ZERO, |link| link.latency)
+    }
+
+    fn is_blocked(&self, route: Route) -> bool {
+        self.conditions.get(&route).is_some_and(|link| link.is_cut)
+            || self.silent.contains(&route.0)
+            || self.silent.contains(&route.1)
+    }
+
+    /// Removes a ring's held connects that `which` selects, and returns their tokens.
+    pub(super) fn take_connects(
+        &mut self,
+        ring: usize,
+        which: impl Fn(Token) -> bool,
+    ) -> Vec<Token> {
+        let mut taken = Vec::new();
+        self.held.retain(|what| match *what {
+            What::Connect { ring: of, token, .. } if of == ring && which(token) => {
+                taken.push(token);
+                false
+            }
+            _ => true,
+        });
+        taken
+    }
+}
+
+impl Network {
+    pub(in crate::ring::simulated) fn set_link(&mut self, route: Route, condition: LinkCondition) {
+        let before = self.links.conditions.insert(route, condition);
+        if before.is_some_and(|before| before.is_cut) && !condition.is_cut {
+            self.release_held();
+        }
+    }
+
+    pub(in crate::ring::simulated) fn power_off(&mut self, ip: IpAddr) {
+        self.links.silent.insert(ip);
+        for socket in self.sockets.values_mut() {
+            if let Socket::Stream(stream) = socket {
+                stream.is_orphaned |= stream.peer.ip() == ip;
+            }
+        }
+    }
+
+    pub(in crate::ring::simulated) fn power_on(&mut self, ip: IpAddr) {
+        if self.links.silent.remove(&ip) {
+            self.release_held();
+        }
+    }
+
+    pub(in crate::ring::simulated) fn reset_connections(&mut self, one: IpAddr, other: IpAddr) {
+        let is_between = |socket: &Socket| match socket {
+            Socket::Stream(stream) => {
+                [(one, other), (other, one)].contains(&(stream.local.ip(), stream.peer.ip()))
+            }
+            Socket::Listener(_) => false,
+        };
+        let streams = self.sockets.iter().filter(|(_, socket)| is_between(socket));
+        let keys: Vec<EndpointKey> = streams.map(|(key, _)| *key).collect();
+        keys.into_iter().for_each(|to| self.arrive(What::Reset { to }));
+    }
+
+    /// Delivers what has reached the end of its link, unless the link holds it or its sender lost power.
+    pub(super) fn pass(&mut self, what: What) {
+        let is_blocked = match what {
+            What::Connect { ring, address, .. } => self.rings[ring].ip.is_some_and(|ip| {
+                self.links.is_blocked((ip, address.ip()))
+                    || self.links.is_blocked((address.ip(), ip))
+            }),
+            What::Bytes { to, .. } | What::End { to } | What::Reset { to } => {
+                match self.sockets.get(&to) {
+                    Some(Socket::Stream(stream)) => {
+                        if stream.is_orphaned && !matches!(what, What::Reset { .. }) {
+                            return;
+                        }
+                        self.links.is_blocked((stream.peer.ip(), stream.local.ip()))
+                    }
+                    Some(Socket::Listener(_)) | None => false,
+                }
+            }
+        };
+        if is_blocked {
+            self.links.held.push(what);
+        } else {
+            self.arrive(what);
+        }
+    }
+
+    /// Held packets arrive at once, so that none of those still under way overtakes them.
+    fn release_held(&mut self) {
+        for what in std::mem::take(&mut self.links.held) {
+            self.pass(what);
+        }
+    }
+}
