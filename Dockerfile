@@ -20,11 +20,13 @@ RUN apt-get update \
     && useradd --uid 10001 --gid 10001 --home-dir /data --shell /usr/sbin/nologin nilas \
     && install --directory --owner=nilas --group=nilas /data /var/cache/nilas
 COPY --from=build /build/target/release/nilas-server /build/target/release/nilas /usr/local/bin/
+COPY --from=build /build/NOTICE /usr/share/doc/nilas/
 # Numeric, so that Kubernetes can verify runAsNonRoot.
 USER 10001:10001
 WORKDIR /data
 # To be reachable, the node needs NILAS_SERVER_LISTEN=0.0.0.0:9000, and for that, credentials.
-EXPOSE 9000 9001
+# 9002 is for the other members of a cluster, with NILAS_CLUSTER_LISTEN=0.0.0.0:9002.
+EXPOSE 9000 9001 9002
 # Change it together with server.admin or tls.admin.
 ENV HEALTHCHECK_URL=http://127.0.0.1:9001/readyz
 HEALTHCHECK --interval=10s --timeout=3s --start-period=60s \

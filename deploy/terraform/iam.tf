@@ -2,6 +2,9 @@ locals {
   s3_arn = "arn:${data.aws_partition.current.partition}:s3:::"
   reads  = ["s3:GetBucketLocation", "s3:GetObject", "s3:GetObjectAttributes", "s3:GetObjectVersion", "s3:ListBucket"]
   writes = ["s3:AbortMultipartUpload", "s3:DeleteObject", "s3:ListBucketMultipartUploads", "s3:ListMultipartUploadParts", "s3:PutObject"]
+
+  # A new instance looks up its peers. This action cannot be limited to resources.
+  discovery = local.is_cluster ? [{ Effect = "Allow", Action = "ec2:DescribeInstances", Resource = "*" }] : []
 }
 
 resource "aws_iam_role" "node" {
@@ -16,7 +19,7 @@ resource "aws_iam_role_policy" "node" {
   role = aws_iam_role.node.id
   policy = jsonencode({
     Version = "2012-10-17"
-    Statement = [
+    Statement = concat([
       {
         Effect   = "Allow"
         Action   = concat(local.reads, var.read_only ? [] : local.writes)
@@ -24,7 +27,7 @@ resource "aws_iam_role_policy" "node" {
       },
       { Effect = "Allow", Action = "s3:GetObject", Resource = "${local.s3_arn}${var.package.bucket}/${var.package.key}" },
       { Effect = "Allow", Action = "secretsmanager:GetSecretValue", Resource = values(var.secret_arns) },
-    ]
+    ], local.discovery)
   })
 }
 

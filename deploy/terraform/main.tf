@@ -10,6 +10,10 @@ terraform {
   }
 }
 
+locals {
+  is_cluster = contains(keys(var.secret_arns), "cluster-secret")
+}
+
 data "aws_region" "current" {}
 
 data "aws_partition" "current" {}
@@ -41,6 +45,8 @@ resource "aws_launch_template" "node" {
     package      = var.package
     secret_arns  = var.secret_arns
     extra_config = var.extra_config
+    is_cluster   = local.is_cluster
+    node_group   = aws_security_group.node.id
   }))
 
   iam_instance_profile {
@@ -92,4 +98,11 @@ resource "aws_autoscaling_group" "node" {
   }
 
   depends_on = [aws_iam_role_policy.node]
+
+  lifecycle {
+    precondition {
+      condition     = !local.is_cluster || var.instance_count <= 58
+      error_message = "Set instance_count to 58 or less: a cluster has at most 64 members, and a refresh adds 10%."
+    }
+  }
 }

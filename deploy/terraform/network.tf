@@ -87,6 +87,17 @@ resource "aws_security_group" "node" {
     cidr_blocks     = var.admin_cidrs
   }
 
+  dynamic "ingress" {
+    for_each = local.is_cluster ? [9002] : []
+    content {
+      description = "Other members of the cluster"
+      protocol    = "tcp"
+      from_port   = ingress.value
+      to_port     = ingress.value
+      self        = true
+    }
+  }
+
   egress {
     description = "Origin, catalogs and package mirrors"
     protocol    = "-1"

@@ -10,7 +10,7 @@ variable "vpc_id" {
 }
 
 variable "subnet_ids" {
-  description = "Private subnets that reach S3, Secrets Manager and the Debian mirrors."
+  description = "Private subnets that reach S3, Secrets Manager, the Debian mirrors and, for a cluster, the EC2 API."
   type        = list(string)
 }
 
@@ -37,7 +37,7 @@ variable "instance_type" {
 }
 
 variable "instance_count" {
-  description = "Number of nodes. Each is an independent cache."
+  description = "Number of nodes. They are independent caches unless secret_arns has cluster-secret."
   type        = number
   default     = 2
 }
@@ -69,7 +69,7 @@ variable "package" {
 }
 
 variable "secret_arns" {
-  description = "Secrets Manager secrets by file name, written to /etc/nilas at the first boot."
+  description = "Secrets Manager secrets by file name, written to /etc/nilas at the first boot. With cluster-secret, the nodes form a cluster."
   type        = map(string)
 
   validation {

@@ -1,5 +1,6 @@
 """The files in deploy/, checked by their own tools and by starting the node from them; privileges; releases."""
 
+import contextlib
 import errno
 import hashlib
 import json
@@ -15,9 +16,24 @@ import tomllib
 import pytest
 
 from lakehouse import pki, seccomp
-from lakehouse.deployment import CHART, DEPLOY, SECRETS, SMALL, Host, Pod, chart_inputs, output, render_chart, tool, wait
+from lakehouse.deployment import (
+    CHART,
+    CLUSTER_SECRETS,
+    DEPLOY,
+    SECRETS,
+    SMALL,
+    Host,
+    Pod,
+    chart_inputs,
+    local_seeds,
+    output,
+    render_chart,
+    tool,
+    wait,
+    wait_for_cluster,
+)
 from lakehouse.node import SERVER, Node, quiet_environment, run
-from lakehouse.process import Child
+from lakehouse.process import Child, accepts
 from lakehouse.recorder import REPOSITORY
 from lakehouse.seaweed import OBJECT_BUCKET
 
@@ -150,6 +166,33 @@ def test_the_compose_service_runs_under_its_seccomp_profile(tmp_path, origin, ri
         assert host.exit_status() == 0
 
 
+def test_the_compose_cluster_forms_under_its_seccomp_profile_and_serves_through_haproxy(tmp_path, origin):
+    folder, variables = DEPLOY / "compose", {**os.environ, "ORIGIN_ENDPOINT": origin.url}
+    command = [tool("docker-compose"), "--file=cluster.yaml", "config", "--format=json"]
+    services = json.loads(output(*command, cwd=folder, env=variables))["services"]
+    published = {name: [port["target"] for port in service["ports"]] for name, service in services.items()}
+    assert published == {"balancer": [9000], "nilas-1": [9001], "nilas-2": [9001], "nilas-3": [9001]}
+    del services["balancer"]
+    assert len({it["source"] for service in services.values() for it in service["volumes"] if it["type"] == "volume"}) == 3
+    secrets = {**CLUSTER_SECRETS, "origin-access-key": origin.access_key, "origin-secret-key": origin.secret_key}
+    balancer = Host(tmp_path)
+    config = balancer.relocate((folder / "haproxy.cfg").read_text())
+    with contextlib.ExitStack() as stack:
+        hosts = [stack.enter_context(Host(tmp_path / name)) for name in services]
+        for host, (name, service) in zip(hosts, services.items()):
+            assert service["environment"]["NILAS_CLUSTER_SEEDS"].split(",") == list(services)
+            for volume in service["volumes"]:
+                host.mount(volume["target"], secrets if volume["type"] == "bind" else None)
+            profile = folder / service["security_opt"][-1].removeprefix("seccomp=")
+            host.start([*confined(profile), SERVER], service["environment"] | SMALL | local_seeds(hosts), ready=lambda: True)
+            config = config.replace(f"{name}:9000 port 9001", f"{host.endpoint.host} port {host.admin_port}")
+        wait_for_cluster(hosts)
+        (tmp_path / "haproxy.cfg").write_text(config)
+        command = [tool("haproxy"), "-db", "-f", tmp_path / "haproxy.cfg"]
+        stack.enter_context(Child("HAProxy", command, tmp_path / "haproxy.log", ready=lambda: accepts(balancer.endpoint.port)))
+        balancer.assert_serves()
+
+
 def test_the_seccomp_profile_denies_what_it_does_not_list():
     with pytest.raises(AssertionError, match="not implemented"):
         output(*confined(DEPLOY / "seccomp.json"), "env", "LC_ALL=C", "unshare", "--user", "true")
@@ -187,11 +230,44 @@ def test_the_chart_needs_no_endpoint_on_aws():
         ("config.origin.endpoint=", "set config.origin.endpoint"),
         ("config.origin.secret_key=x", "set secret_key_file"),
         ("config.server.listen=x", "the chart sets it"),
+        ("config.cluster.warm_window=1m", "set cluster.existingSecret"),
+        ("cluster.existingSecret=keys,config.cluster.name=x", "the chart sets it"),
     ],
 )
 def test_the_chart_refuses_bad_values(value, message):
     with pytest.raises(AssertionError, match=message):
         render_chart(VALUES, "--set", value)
+
+
+def test_the_chart_opens_the_peer_port_to_members_only_and_only_in_a_cluster():
+    assert not re.search("9002|cluster[]/]|NetworkPolicy", json.dumps(render_chart(VALUES)))
+    assert render_chart(VALUES, "--set=cluster=null") == render_chart(VALUES)
+    objects = render_chart(VALUES, "--set=cluster.existingSecret=keys,config.catalog[0].proxy_listen=0.0.0.0:8181")
+    members = {"podSelector": objects["StatefulSet"]["spec"]["selector"]}
+    sources = {port["port"]: rule["from"] for rule in objects["NetworkPolicy"]["spec"]["ingress"] for port in rule["ports"]}
+    assert sources == {9000: [], 9001: [], 8181: [], 9002: [members]}
+    assert "9002" not in json.dumps(objects["Service"])
+
+
+def test_the_pods_form_a_cluster_and_reload_its_secret(tmp_path, origin):
+    values, secrets = chart_inputs(origin)
+    secrets["keys"] |= CLUSTER_SECRETS
+    values["config"]["cluster"] = {"warm_window": "1h"}
+    objects = render_chart(values, "--namespace=lake", "--set=cluster.existingSecret=keys")
+    seed = objects["Headless"]
+    assert tomllib.loads(objects["ConfigMap"]["data"]["nilas.toml"])["cluster"]["seeds"] == [f"{seed['metadata']['name']}.lake.svc"]
+    assert seed["spec"]["publishNotReadyAddresses"]
+    with Pod(tmp_path / "nilas-0") as first, Pod(tmp_path / "nilas-1") as second:
+        pods = [first, second]
+        for pod in pods:
+            pod.apply(objects, secrets)
+            pod.run(SMALL | local_seeds(pods), ready=lambda: True)
+        wait_for_cluster(pods)
+        secrets["keys"]["cluster-secret"] += "fedcba9876543210" * 4
+        first.apply(objects, secrets)
+        wait("the Secret is reloaded", lambda: first.stats()["reload"]["succeeded"])
+        assert first.stats()["reload"]["restart_required"] == {}
+        first.assert_serves()
 
 
 def test_a_pod_with_tls_reloads_what_does_not_roll_it(tmp_path, origin):
@@ -217,25 +293,33 @@ def test_a_pod_with_tls_reloads_what_does_not_roll_it(tmp_path, origin):
 INSTANCE = """
 for name in apt-get mdadm mkfs.xfs mount systemctl; do eval "$name() { echo $name \\$*; }"; done
 lsblk() { echo '/dev/ebs Amazon Elastic Block Store'; printf '%s Amazon EC2 NVMe Instance Storage\\n' $DISKS; }
-aws() { if [ $1 = s3 ]; then printf $PACKAGE >$4; else cat store/$4; fi; }
+cloud-init() { echo i-1; }
+aws() {
+  case $1 in
+    s3) printf $PACKAGE >$4 ;;
+    ec2) printf 'i-2\\t127.0.0.2\\ni-1\\t127.0.0.1\\ni-3\\tNone\\n' ;;
+    *) cat store/$4 ;;
+  esac
+}
 """
 
 
-@pytest.mark.parametrize(("disks", "formatted"), [("/dev/a", "/dev/a"), ("/dev/a /dev/b", "/dev/md0")])
-def test_terraform_user_data_configures_a_working_node(tmp_path, origin, disks, formatted):
+@pytest.mark.parametrize(("disks", "formatted", "is_cluster"), [("/dev/a", "/dev/a", False), ("/dev/a /dev/b", "/dev/md0", True)])
+def test_terraform_user_data_configures_a_working_node(tmp_path, origin, disks, formatted, is_cluster):
+    secrets = CLUSTER_SECRETS if is_cluster else SECRETS
     output(tool("tofu"), "fmt", "-check", "-recursive", DEPLOY / "terraform")
     variables = {
         **{"region": "us-east-1", "endpoint": origin.url, "memory_mib": 32768, "storage_gb": 937},
         **{"buckets": [OBJECT_BUCKET], "read_only": False, "extra_config": '[limits]\nheader_timeout = "9s"'},
         "package": {"bucket": "b", "key": "k", "sha256": hashlib.sha256(b"genuine").hexdigest()},
-        "secret_arns": {name: name for name in SECRETS},
+        **{"secret_arns": {name: name for name in secrets}, "is_cluster": is_cluster, "node_group": "sg-1"},
     }
     shutil.copy(DEPLOY / "terraform" / "user-data.sh.tftpl", tmp_path / "template")
     expression = f'jsonencode(templatefile("template", {json.dumps(variables)}))'
     rendered = output(tool("tofu"), "console", "-no-color", input=expression, cwd=tmp_path).splitlines()[-1]
     script = json.loads(json.loads(rendered)).replace("$${", "${")
     with Host(tmp_path) as host:
-        host.mount("store", SECRETS)
+        host.mount("store", secrets)
         config = host.mount("/etc/nilas") / "nilas.toml"
 
         def boot(package):
@@ -247,10 +331,14 @@ def test_terraform_user_data_configures_a_working_node(tmp_path, origin, disks, 
         commands = boot("genuine")
         assert f"-L nilas {formatted}\n" in commands and "/dev/ebs" not in commands
         assert run(["--config", config, "--validate"])[0] == 0
-        assert tomllib.loads(config.read_text())["disk"]["data_bytes"] == "796GB"
+        settings = tomllib.loads(config.read_text())
+        assert settings["disk"]["data_bytes"] == "796GB"
+        assert settings.get("cluster", {}).get("seeds") == (["127.0.0.2", "127.0.0.1"] if is_cluster else None)
         role = {"AWS_ACCESS_KEY_ID": origin.access_key, "AWS_SECRET_ACCESS_KEY": origin.secret_key}
-        host.start([SERVER, "--config=/etc/nilas/nilas.toml"], SMALL | role)
+        host.start([SERVER, "--config=/etc/nilas/nilas.toml"], SMALL | role | (local_seeds([host]) if is_cluster else {}))
         host.assert_serves()
+        if is_cluster:
+            wait("it is a member", lambda: host.members() == {"i-1": f"127.0.0.1:{host.peer_port}"})
         assert host.setting("limits.header_timeout")["value"] == "9s"
 
 

@@ -52,8 +52,10 @@ def replay_last_stage(root):
             chroot(root, arguments)
         elif name == "COPY":
             _, *sources, destination = arguments.split()
+            os.makedirs(f"{root}{destination}", exist_ok=True)
             for source in sources:
-                shutil.copy(BINARIES / source.removeprefix("/build/target/release/"), f"{root}{destination}")
+                built = source.replace("/build/target/release", str(BINARIES)).removeprefix("/build/")
+                shutil.copy(REPOSITORY / built, f"{root}{destination}")
     return dict(instructions)
 
 
@@ -170,6 +172,7 @@ def test_an_api_server_accepts_the_chart_under_the_restricted_pod_security_stand
         helm = [tool("helm"), f"--kube-apiserver={url}", f"--kube-token={TOKEN}", f"--kube-ca-file={bundle}", "--kubeconfig=/dev/null"]
         helm += ["upgrade", "--install", "nilas", CHART, "--namespace=lake", "--set=existingSecret=keys,config.origin.endpoint=https://o"]
         output(*helm)
+        helm.append("--set=cluster.existingSecret=keys")
         output(*helm, "--set=tls.existingSecret=tls,seccompProfile.type=Localhost,seccompProfile.localhostProfile=nilas.json")
         spec = json.loads(api("/apis/apps/v1/namespaces/lake/statefulsets/nilas"))["spec"]["template"]["spec"]
         spec["volumes"].append({"name": "cache", "persistentVolumeClaim": {"claimName": "cache-nilas-0"}})

@@ -1,4 +1,4 @@
-# Replicas are independent caches of the same origin.
+# Independent caches of the same origin, or one cluster of up to 64 with cluster.existingSecret.
 replicas: 2
 
 image:
@@ -38,6 +38,17 @@ drain:
   delaySeconds: 10
   timeoutSeconds: 30
 
+cluster:
+  # A Secret with the key cluster-secret; it may be existingSecret. With it, the pods form a cluster
+  # (docs/CLUSTER.md). Optional settings such as warm_window go into config.cluster.
+  existingSecret: ""
+  networkPolicy:
+    # Opens the peer port to the members only, and the other ports to `clients`.
+    enabled: true
+    # A NetworkPolicy `from` list; empty means anywhere. Policies add up, so set it if another one
+    # restricts who may reach these pods.
+    clients: []
+
 tls:
   # A kubernetes.io/tls Secret. With it, the S3 port and the admin port accept only TLS.
   existingSecret: ""
@@ -67,6 +78,7 @@ service:
   type: ClusterIP
   port: 9000
   # ClientIP keeps a client on one replica, so that it reads its own overwrites at once.
+  # A cluster does not need that: None spreads a client's connections over the pods.
   sessionAffinity: ClientIP
   annotations: {}
 

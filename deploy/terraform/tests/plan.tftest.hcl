@@ -51,6 +51,27 @@ run "a_read_only_role_cannot_write" {
   }
 }
 
+run "without_a_cluster_secret_the_nodes_are_independent" {
+  assert {
+    condition     = length(aws_security_group.node.ingress) == 2 && !strcontains(aws_iam_role_policy.node.policy, "ec2:")
+    error_message = "The peer port is open, or the role can list instances."
+  }
+}
+
+run "a_cluster_opens_the_peer_port_to_its_members_only" {
+  variables {
+    secret_arns = { "credentials.toml" = "arn:a", "admin-token" = "arn:b", "cluster-secret" = "arn:c" }
+  }
+  assert {
+    condition     = one([for rule in aws_security_group.node.ingress : rule.self && rule.cidr_blocks == null if rule.to_port == 9002])
+    error_message = "The peer port is not limited to the nodes' own security group."
+  }
+  assert {
+    condition     = strcontains(aws_iam_role_policy.node.policy, "ec2:DescribeInstances") && strcontains(base64decode(aws_launch_template.node.user_data), aws_security_group.node.id)
+    error_message = "An instance cannot look up its peers."
+  }
+}
+
 run "the_admin_token_is_required" {
   command = plan
   variables {

@@ -31,6 +31,7 @@ CHART = DEPLOY / "helm" / "nilas"
 TOKEN = "admin-token-77e1"
 CREDENTIAL = {"access_key": NODE_ACCESS_KEY, "secret_key": NODE_SECRET_KEY}
 SECRETS = {"admin-token": TOKEN + "\n", "credentials.toml": configuration_text({}, [CREDENTIAL])}
+CLUSTER_SECRETS = {**SECRETS, "cluster-secret": "0123456789abcdef" * 4 + "\n"}
 WAIT_SECONDS_MAX = 60
 SMALL = {f"NILAS_{key.replace('.', '_').upper()}": value for key, value in {**LEAST, "server.shards": "2"}.items()}
 CONDA = {
@@ -90,13 +91,14 @@ class Host(Node):
 
     def __init__(self, root, ca_bundle=None):
         self.root, self.token, self._child = root, TOKEN, None
-        port, self.admin_port = free_ports(2)
+        port, self.admin_port, self.peer_port = free_ports(3)
         self.endpoint = Endpoint(port, NODE_ACCESS_KEY, NODE_SECRET_KEY, ca_bundle)
 
     def relocate(self, text):
         text = re.sub(r"/(etc/nilas|etc/fstab|var/\w+/nilas|run/secrets)", rf"{self.root}\g<0>", text)
         for fixed, free in [(9000, self.endpoint.port), (9001, self.admin_port)]:
             text = re.sub(rf"(0\.0\.0\.0|127\.0\.0\.1):{fixed}\b", f"127.0.0.1:{free}", text)
+        text = re.sub(r":9002\b", f":{self.peer_port}", text.replace("0.0.0.0:9002", "127.0.0.1:9002"))
         return text.replace("/usr/bin/nilas-server", str(SERVER))
 
     def mount(self, path, files=None):
@@ -124,6 +126,11 @@ class Host(Node):
 
     def setting(self, key):
         return json.loads(self.admin("/admin/config"))[key]
+
+    def members(self):
+        """The addresses of the active members that it is connected to, by name."""
+        members = json.loads(self.admin("/admin/cluster"))["members"]
+        return {it["name"]: it["address"] for it in members if it["state"] == "active" and it["is_connected"]}
 
     def terminate(self):
         os.kill(self.pid, signal.SIGTERM)
@@ -159,15 +166,29 @@ class Pod(Host):
         for mount in self.container["volumeMounts"]:
             self.mount(mount["mountPath"], contents[mount["name"]])
 
-    def run(self, environment):
-        environment = {it["name"]: it["value"] for it in self.container["env"]} | environment
-        self.start([SERVER, *self.container["args"]], environment, ready=lambda: self.passes("startupProbe"))
+    def run(self, environment, ready=None):
+        fields, variables = {"metadata.name": self.root.name, "status.podIP": "127.0.0.1"}, {}
+        for entry in self.container["env"]:
+            value = entry["value"] if "value" in entry else fields[entry["valueFrom"]["fieldRef"]["fieldPath"]]
+            variables[entry["name"]] = re.sub(r"\$\((\w+)\)", lambda reference: variables[reference[1]], value)
+        self.start([SERVER, *self.container["args"]], variables | environment, ready or (lambda: self.passes("startupProbe")))
 
     def passes(self, probe):
         request = self.container[probe]["httpGet"]
         assert {"name": request["port"], "containerPort": 9001} in self.container["ports"]
         assert self.endpoint.url.startswith(request["scheme"].lower() + ":")
         return self.answers(request["path"])
+
+
+def local_seeds(hosts):
+    """Stands in for the DNS names or the addresses that a deployment has as its seeds."""
+    return {"NILAS_CLUSTER_SEEDS": ",".join(f"127.0.0.1:{host.peer_port}" for host in hosts)}
+
+
+def wait_for_cluster(hosts):
+    """Each host's member is named after its directory."""
+    expected = {host.root.name: f"127.0.0.1:{host.peer_port}" for host in hosts}
+    wait("the cluster has formed", lambda: all(host.answers("/readyz") and host.members() == expected for host in hosts))
 
 
 def chart_inputs(origin):

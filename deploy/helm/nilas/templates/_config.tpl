@@ -16,6 +16,19 @@ tls:
   private_key: /etc/nilas/tls/tls.key
   admin: true
 {{- end }}
+{{- if include "nilas.clusterSecret" . }}
+cluster:
+  listen: 0.0.0.0:9002
+  seeds: [{{ include "nilas.name" . }}-headless.{{ .Release.Namespace }}.svc]
+  secret_file: /etc/nilas/cluster/cluster-secret
+{{- end }}
+{{- end -}}
+
+{{/* The cluster settings that differ between pods. A pod keeps its name, and so its keys, when it is replaced. */}}
+{{- define "nilas.clusterEnv" -}}
+- {name: NILAS_CLUSTER_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+- {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
+- {name: NILAS_CLUSTER_ADVERTISE, value: "$(POD_IP):9002"}
 {{- end -}}
 
 {{/* nilas.toml. Values are written as JSON, which keeps whole numbers whole. */}}
@@ -23,6 +36,14 @@ tls:
 {{- $config := deepCopy .Values.config -}}
 {{- if and (eq $config.origin.kind "s3") (hasKey $config.origin "endpoint") (not $config.origin.endpoint) -}}
   {{- fail "set config.origin.endpoint to a URL, or remove it to use AWS" -}}
+{{- end -}}
+{{- if and $config.cluster (not (include "nilas.clusterSecret" .)) -}}
+  {{- fail "config.cluster needs a secret: set cluster.existingSecret" -}}
+{{- end -}}
+{{- range $key := list "name" "advertise" -}}
+  {{- if hasKey ($config.cluster | default dict) $key -}}
+    {{- fail (printf "remove config.cluster.%s: the chart sets it" $key) -}}
+  {{- end -}}
 {{- end -}}
 {{- $managed := include "nilas.managedConfig" . | fromYaml -}}
 {{- range $section, $table := $managed -}}

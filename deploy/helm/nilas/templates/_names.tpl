@@ -2,6 +2,11 @@
 {{- contains "nilas" .Release.Name | ternary .Release.Name (printf "%s-nilas" .Release.Name) | trunc 52 | trimSuffix "-" -}}
 {{- end -}}
 
+{{/* Empty without a cluster, also after `helm upgrade --reuse-values` from a chart that had none. */}}
+{{- define "nilas.clusterSecret" -}}
+{{- (.Values.cluster).existingSecret | default "" -}}
+{{- end -}}
+
 {{- define "nilas.selector" -}}
 app.kubernetes.io/name: nilas
 app.kubernetes.io/instance: {{ .Release.Name | quote }}

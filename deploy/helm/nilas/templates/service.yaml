@@ -28,3 +28,7 @@ spec:
   selector: {{- include "nilas.selector" . | nindent 4 }}
   ports:
     - {name: admin, port: 9001, targetPort: admin}
+    {{- if include "nilas.clusterSecret" . }}
+    # This Service is the cluster's seed. It lists pods before they are ready, because readiness waits for the members.
+    - {name: peer, port: 9002, targetPort: peer}
+    {{- end }}

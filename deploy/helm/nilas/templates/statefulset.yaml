@@ -1,4 +1,5 @@
 {{- $scheme := empty .Values.tls.existingSecret | ternary "HTTP" "HTTPS" -}}
+{{- $clusterSecret := include "nilas.clusterSecret" . -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata: {{- include "nilas.metadata" . | nindent 2 }}
@@ -46,12 +47,16 @@ spec:
           args: [--config, /etc/nilas/config/nilas.toml]
           # For `kubectl exec POD -- nilas doctor` and `nilas status`.
           {{- $env := dict "name" "NILAS_CONFIG" "value" "/etc/nilas/config/nilas.toml" | prepend .Values.env }}
+          {{- if $clusterSecret }}{{ $env = include "nilas.clusterEnv" . | fromYamlArray | concat $env }}{{ end }}
           env: {{ dict "name" "NILAS_SERVER_ADMIN_TOKEN_FILE" "value" "/etc/nilas/secrets/admin-token" | prepend $env | toJson }}
           resources: {{ toJson .Values.resources }}
           terminationMessagePolicy: FallbackToLogsOnError
           ports:
             - {name: s3, containerPort: 9000}
             - {name: admin, containerPort: 9001}
+            {{- if $clusterSecret }}
+            - {name: peer, containerPort: 9002}
+            {{- end }}
           startupProbe:
             httpGet: {path: /readyz, port: admin, scheme: {{ $scheme }}}
             periodSeconds: 2
@@ -76,6 +81,9 @@ spec:
             {{- if .Values.tls.existingSecret }}
             - {name: tls, mountPath: /etc/nilas/tls, readOnly: true}
             {{- end }}
+            {{- if $clusterSecret }}
+            - {name: cluster, mountPath: /etc/nilas/cluster, readOnly: true}
+            {{- end }}
             {{- if .Values.persistence.enabled }}
             - {name: cache, mountPath: /var/cache/nilas}
             {{- end }}
@@ -89,6 +97,13 @@ spec:
         {{- with .Values.tls.existingSecret }}
         - name: tls
           secret: {secretName: {{ quote . }}, defaultMode: 0440}
+        {{- end }}
+        {{- with $clusterSecret }}
+        - name: cluster
+          secret:
+            secretName: {{ quote . }}
+            items: [{key: cluster-secret, path: cluster-secret}]
+            defaultMode: 0440
         {{- end }}
   {{- if .Values.persistence.enabled }}
   volumeClaimTemplates:

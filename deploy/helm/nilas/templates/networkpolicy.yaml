@@ -1,0 +1,25 @@
+{{- if and (include "nilas.clusterSecret" .) ((.Values.cluster).networkPolicy).enabled }}
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata: {{- include "nilas.metadata" . | nindent 2 }}
+spec:
+  podSelector:
+    matchLabels: {{- include "nilas.selector" . | nindent 6 }}
+  policyTypes: [Ingress]
+  ingress:
+    - from:
+        - podSelector:
+            matchLabels: {{- include "nilas.selector" . | nindent 14 }}
+      ports:
+        - {port: 9002}
+    # A policy closes every port that it does not list.
+    - from: {{ .Values.cluster.networkPolicy.clients | default list | toJson }}
+      ports:
+        - {port: 9000}
+        - {port: 9001}
+        {{- range .Values.config.catalog }}
+        {{- with .proxy_listen }}
+        - {port: {{ splitList ":" . | last }}}
+        {{- end }}
+        {{- end }}
+{{- end }}
