@@ -2,6 +2,7 @@
 //! The crates below it are `nilas-config`, `nilas-tables`, `nilas-cache` and `nilas-origin`.
 
 pub mod admin;
+pub mod cluster;
 mod exports;
 pub mod node;
 pub mod reload;

@@ -14,7 +14,7 @@ pub use nilas_cache::telemetry::give_way_to_shards;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -39,6 +39,7 @@ use nilas_tables::{Locations, Tables, TablesPorts, VendedKeyUpdater};
 use tokio::runtime::Runtime;
 use tokio::sync::watch;
 
+use crate::cluster::{Cluster, ClusterService};
 use crate::startup;
 use crate::startup::socket_file::SocketFile;
 use assembly::{Plan, clients_share};
@@ -77,6 +78,8 @@ pub struct Node {
 pub struct Signals {
     /// A shard holds a receiver until its listeners are closed.
     stage: watch::Sender<Stage>,
+    /// Peers are served from then on.
+    all_shards_run: watch::Sender<bool>,
     /// The threads end.
     stopping: AtomicBool,
 }
@@ -84,6 +87,16 @@ pub struct Signals {
 struct ShardThread {
     thread: JoinHandle<()>,
     doorbell: Doorbell,
+}
+
+fn control_runtime() -> Result<Runtime, StartError> {
+    tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(CONTROL_THREADS)
+        .thread_name("nilas-control")
+        .on_thread_start(give_way_to_shards)
+        .enable_all()
+        .build()
+        .map_err(StartError::Control)
 }
 
 /// Starts to watch the catalogs, and to work on their tables, where any are configured.
@@ -119,10 +132,13 @@ fn start_proxies(
     config: &Config,
     catalogs: &Catalogs,
     plan: &Plan,
+    cluster: Option<&ClusterService>,
     control: &Runtime,
 ) -> Result<Vec<ProxyServer>, StartError> {
-    let issuer =
-        SessionIssuer::new(config.auth.session_secret.as_ref()).map_err(StartError::Randomness)?;
+    let issuer = match (config.auth.session_secret.as_ref(), cluster) {
+        (None, Some(service)) => service.issuer.clone(),
+        (secret, _) => SessionIssuer::new(secret).map_err(StartError::Randomness)?,
+    };
     if config.catalogs.iter().any(|catalog| catalog.issues_sessions()) {
         plan.access().trust(issuer.clone());
     }
@@ -163,18 +179,14 @@ impl Node {
     /// Starts a node on the ring that the probe chose.
     pub fn start(config: &Config, ring: RingBody) -> Result<Node, StartError> {
         let clock = Clock::system();
-        let control = tokio::runtime::Builder::new_multi_thread()
-            .worker_threads(CONTROL_THREADS)
-            .thread_name("nilas-control")
-            .on_thread_start(give_way_to_shards)
-            .enable_all()
-            .build()
-            .map_err(StartError::Control)?;
+        let control = control_runtime()?;
         let lent = VendedKeys::default();
         let origin = {
             let _inside = control.enter();
             crate::origin::build(config, &clock, &lent)?
         };
+        let (cluster, _peer_port) =
+            ClusterService::start(config, origin.id(), &clock, control.handle())?.unzip();
         let (port, group_ports) = start_ports(config, control.handle(), &origin);
         let (metrics, counters) = Metrics::new(usize::from(config.server.shard_count));
         // Two nodes that start together are not to do everything together.
@@ -188,8 +200,14 @@ impl Node {
         let audit = audit(config, &clock)?;
         let log = audit.as_ref().map(|thread| thread.log().clone()).unwrap_or_default();
         let plan = Plan::new(config, origin.id(), clock, port).with_group_ports(group_ports);
-        let plan = plan.with_seed(seed).with_audit(log).with_tables(&tables);
-        let (live, plan) = LiveSettings::start(config, plan, &origin, &tables, control.handle())?;
+        let mut plan = plan.with_seed(seed).with_audit(log).with_tables(&tables);
+        if let Some(ClusterService { cluster, .. }) = &cluster {
+            plan = plan.with_cluster(cluster.clone());
+            catalogs.share_hints(cluster, control.handle());
+        }
+        let (mut live, plan) =
+            LiveSettings::start(config, plan, &origin, &tables, control.handle())?;
+        live.cluster = cluster;
         let (plan, telemetry) = with_telemetry(plan, config, &metrics, &control)?;
         let mut node = Node {
             endpoint: config.server.listen,
@@ -197,7 +215,7 @@ impl Node {
             ring,
             metrics,
             origin,
-            proxies: start_proxies(config, &catalogs, &plan, &control)?,
+            proxies: start_proxies(config, &catalogs, &plan, live.cluster.as_ref(), &control)?,
             catalogs,
             purges,
             inner_reads,
@@ -248,6 +266,7 @@ impl Node {
                 ring: self.ring,
                 core: cores.get(number).copied(),
                 listen: self.endpoint,
+                peer_listen: self.peer_endpoint(),
                 unix: unix.map_err(failed)?,
                 limits: self.live.limits.subscribe(),
                 signals: Arc::clone(&self.signals),
@@ -256,12 +275,29 @@ impl Node {
             self.endpoint = endpoint;
             self.shards.push(shard);
         }
+        self.signals.all_shards_run.send_replace(true);
         Ok(())
     }
 
     /// The address of its S3 endpoint.
     pub fn endpoint(&self) -> SocketAddr {
         self.endpoint
+    }
+
+    /// Its cluster, if it has `[cluster]`.
+    pub fn cluster(&self) -> Option<&Cluster> {
+        self.live.cluster.as_ref().map(|service| &service.cluster)
+    }
+
+    /// The address of its peer listener, if it has `[cluster]`.
+    pub fn peer_endpoint(&self) -> Option<SocketAddr> {
+        self.live.cluster.as_ref().map(|service| service.endpoint)
+    }
+
+    /// Counts the failed DNS lookups of `cluster.seeds`.
+    pub fn unresolved_seeds(&self) -> Arc<AtomicU64> {
+        let service = self.live.cluster.as_ref();
+        service.map(|service| Arc::clone(&service.failed_lookups)).unwrap_or_default()
     }
 
     /// The ring body that its shards run on.
@@ -335,8 +371,11 @@ impl Node {
     }
 
     /// Stops gracefully: serves on for the drain delay, then refuses new connections and waits for those
-    /// that are open, up to the drain timeout.
+    /// that are open, up to the drain timeout. A cluster member gives up its keys first and leaves last.
     pub fn stop(mut self) {
+        if let Some(cluster) = self.cluster() {
+            cluster.begin_leaving();
+        }
         let drain = *self.live.drain.borrow();
         self.signals.stage.send_replace(Stage::Announced);
         self.control.sleep(drain.delay);
@@ -353,8 +392,19 @@ impl Node {
             }
             self.control.sleep(DRAIN_LOOK_INTERVAL);
         }
+        self.leave_cluster(&clock);
         self.end_shards();
         self.tables.heat().checkpoint();
+    }
+
+    /// Members that do not hear of it in time declare this node dead instead.
+    fn leave_cluster(&self, clock: &Clock) {
+        let Some(cluster) = self.cluster() else { return };
+        cluster.leave();
+        let deadline = clock.now().after(cluster.settings.peer_timeout);
+        while !cluster.has_left() && clock.now() < deadline {
+            self.control.sleep(DRAIN_LOOK_INTERVAL);
+        }
     }
 
     fn end_shards(&mut self) {

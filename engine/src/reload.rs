@@ -123,6 +123,12 @@ impl Reloader {
         if changed.is_empty() && next.own_credentials() != self.in_force.own_credentials() {
             changed.push("credentials".to_owned());
         }
+        let [old, new] = [&self.in_force, &next].map(|it| it.cluster.as_ref());
+        if old.zip(new).is_some_and(|(old, new)| {
+            old.secrets != new.secrets && old.secret_file == new.secret_file
+        }) {
+            changed.push("cluster.secret_file".to_owned());
+        }
         for warning in wanted.warnings.iter().filter(|it| !self.in_force.warnings.contains(it)) {
             tracing::warn!("{warning}");
         }

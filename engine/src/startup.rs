@@ -5,6 +5,7 @@
 mod audit;
 pub(crate) mod bucket;
 mod check;
+mod cluster;
 pub mod connect;
 mod device;
 pub mod diagnosis;
@@ -12,7 +13,7 @@ mod directory;
 mod generate;
 mod log;
 mod memory;
-mod port;
+pub(crate) mod port;
 mod privileges;
 pub(crate) mod socket_file;
 mod systemd;
@@ -70,6 +71,7 @@ pub fn probe(config: &Config) -> Result<ProbeReport, Refusal> {
     findings.extend(port::probe("server.listen", "--listen", config.server.listen).err());
     findings.extend(config.server.unix_socket.as_ref().and_then(unix_socket::probe));
     findings.extend(port::probe("server.admin", "--server.admin", config.server.admin).err());
+    findings.extend(config.cluster.iter().flat_map(cluster::probe));
     findings.extend(config.server.tls.as_ref().and_then(unusable_tls));
     findings.extend(config.log.audit_file.as_deref().and_then(audit::probe));
     findings.extend(config.telemetry.access_log_file.as_deref().and_then(audit::probe_access_log));
@@ -116,6 +118,7 @@ fn memory_finding(config: &Config) -> Option<Finding> {
         proxies.map(|it| it.memory_bytes as u64).fold(tables_bytes, u64::saturating_add);
     let queue_bytes = config.telemetry.queue_bytes_per_shard() * u64::from(shards);
     let other_bytes = catalog_bytes.saturating_add(tls_bytes(config)).saturating_add(queue_bytes);
+    let other_bytes = other_bytes.saturating_add(cluster::memory_bytes(config));
     memory::probe(&config.cache, &config.limits, other_bytes, shards)
 }
 

@@ -32,7 +32,7 @@ use super::{
     AuthConfig, CacheConfig, Config, DiskConfig, Inputs, LimitsConfig, LogConfig, LogFormat,
     OriginConfig, RingChoice, ServerConfig, UnixSocketConfig, catalog, credential, validate, warm,
 };
-use crate::CpuShares;
+use crate::{ClusterConfig, ClusterSecrets, CpuShares, PeerAddress};
 
 /// Makes a configuration of `settings`, and checks it as a whole.
 pub(super) fn config(settings: Settings, inputs: &Inputs) -> Result<Config, ConfigErrors> {
@@ -44,6 +44,7 @@ pub(super) fn config(settings: Settings, inputs: &Inputs) -> Result<Config, Conf
     let path = auth.credentials_file.as_deref();
     let of_file = credential::of_file(path, &credentials, &mut errors, &mut warnings);
     warnings.extend(warm::disabled(&settings));
+    warnings.extend(validate::cluster::warning(&settings));
     let credentials_of_file = of_file.len();
     credentials.extend(of_file);
     let catalogs = catalog::read_all(&settings, &mut errors);
@@ -55,6 +56,7 @@ pub(super) fn config(settings: Settings, inputs: &Inputs) -> Result<Config, Conf
     let is_open_to_nobody = credentials.is_empty() && auth.credentials_file.is_none();
     let stores = Stores { cache: &cache, disk: disk.as_ref() };
     validate::all(&settings, stores, is_open_to_nobody, &mut errors);
+    let secrets = super::cluster::secret::read(&settings, &mut errors);
     if !errors.is_empty() {
         return Err(ConfigErrors(errors));
     }
@@ -71,6 +73,7 @@ pub(super) fn config(settings: Settings, inputs: &Inputs) -> Result<Config, Conf
         credentials_of_file,
         catalogs,
         tables: tables(&reader, stores, rules, sampled_shards),
+        cluster: cluster(&reader, stores, secrets),
         auth,
         cache,
         disk,
@@ -323,6 +326,34 @@ fn disk(reader: &Reader<'_>) -> Option<DiskConfig> {
     Some(DiskConfig { path, data_bytes, metadata_bytes, mapping_bytes, policies })
 }
 
+/// Its keys are read whether there is a cluster or not.
+fn cluster(
+    reader: &Reader<'_>,
+    stores: Stores<'_>,
+    secrets: Option<ClusterSecrets>,
+) -> Option<ClusterConfig> {
+    let parse = |text: &String| PeerAddress::parse(text).expect("checked by `kind`");
+    let is_member = reader.optional("cluster", "listen").is_some();
+    let secret_file = reader.path("cluster", "secret_file");
+    Some(ClusterConfig {
+        seeds: match reader.value("cluster", "seeds") {
+            Value::Names(seeds) => seeds.iter().map(parse).collect(),
+            other => reader.mistaken(other),
+        },
+        name: reader.optional_text("cluster", "name"),
+        advertise: reader.optional_text("cluster", "advertise").as_ref().map(parse),
+        weight: match reader.optional("cluster", "weight") {
+            Some(_) => reader.size("cluster", "weight"),
+            None => stores.disk.map_or(stores.cache.data_bytes, |disk| disk.data_bytes),
+        },
+        peer_timeout: reader.duration("cluster", "peer_timeout"),
+        warm_window: reader.duration("cluster", "warm_window"),
+        listen: is_member.then(|| reader.address("cluster", "listen"))?,
+        secret_file: secret_file?,
+        secrets: secrets?,
+    })
+}
+
 fn limits(reader: &Reader<'_>) -> LimitsConfig {
     LimitsConfig {
         connections_per_shard_max: reader.count("limits", "connections_per_shard_max"),
@@ -500,6 +531,7 @@ mod tests {
         let disk = disk(&reader);
         server(&reader, Stores { cache: &cache, disk: disk.as_ref() }, 2);
         tables(&reader, Stores { cache: &cache, disk: disk.as_ref() }, Vec::new(), 2);
+        cluster(&reader, Stores { cache: &cache, disk: disk.as_ref() }, None);
         origin(&reader);
         s3(&reader);
         azure(&reader);

@@ -79,6 +79,8 @@ fn placeholder(kind: &Kind) -> String {
         Kind::Path | Kind::UnixPath => "PATH".to_owned(),
         Kind::Endpoint | Kind::Url => "URL".to_owned(),
         Kind::Domains => "DOMAIN,...".to_owned(),
+        Kind::Host => "HOST[:PORT]".to_owned(),
+        Kind::Hosts => "HOST[:PORT],...".to_owned(),
         Kind::Globs => "PATTERN,...".to_owned(),
         Kind::Prefixes => "PREFIX,...".to_owned(),
         Kind::Columns => "COLUMN,...".to_owned(),

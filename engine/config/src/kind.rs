@@ -13,7 +13,7 @@ use toml::de::DeValue;
 use super::unit::{
     duration_readings, duration_text, parse_duration, parse_size, size_readings, size_text,
 };
-use super::{headers, list};
+use super::{PeerAddress, headers, list};
 
 /// Characters of a wrong value that an error repeats.
 const FOUND_CHARACTERS_MAX: usize = 80;
@@ -92,6 +92,10 @@ pub enum Kind {
     Networks,
     /// HTTP request headers, whose values are never shown.
     Headers,
+    /// An IP address or a DNS name, and perhaps a port.
+    Host,
+    /// A list of those.
+    Hosts,
 }
 
 /// A key's value.
@@ -101,7 +105,7 @@ pub enum Value {
     Address(SocketAddr),
     /// Of [`Kind::Boolean`].
     Boolean(bool),
-    /// Of [`Kind::Choice`], [`Kind::Text`], [`Kind::Endpoint`] and [`Kind::Url`].
+    /// Of [`Kind::Choice`], [`Kind::Text`], [`Kind::Endpoint`], [`Kind::Url`] and [`Kind::Host`].
     Text(String),
     /// Of [`Kind::Count`].
     Count(u64),
@@ -117,7 +121,7 @@ pub enum Value {
     Secret(Secret),
     /// Of [`Kind::Path`] and [`Kind::UnixPath`].
     Path(PathBuf),
-    /// Of [`Kind::Domains`], [`Kind::Prefixes`] and [`Kind::Columns`].
+    /// Of [`Kind::Domains`], [`Kind::Prefixes`], [`Kind::Columns`] and [`Kind::Hosts`].
     Names(Vec<String>),
     /// Of [`Kind::Globs`].
     Globs(Vec<Glob>),
@@ -180,7 +184,12 @@ impl Kind {
     fn is_list(&self) -> bool {
         matches!(
             self,
-            Kind::Domains | Kind::Globs | Kind::Prefixes | Kind::Columns | Kind::Networks
+            Kind::Domains
+                | Kind::Globs
+                | Kind::Prefixes
+                | Kind::Columns
+                | Kind::Networks
+                | Kind::Hosts
         )
     }
 
@@ -236,6 +245,7 @@ impl Kind {
             }
             Kind::Endpoint => parse_endpoint(text, false).map(Value::Text),
             Kind::Url => parse_endpoint(text, true).map(Value::Text),
+            Kind::Host => PeerAddress::parse(text).map(|host| Value::Text(host.to_string())),
             _ => None,
         }
     }
@@ -245,6 +255,7 @@ impl Kind {
         let is_right = |item: &&str| match self {
             Kind::Domains => is_domain(item),
             Kind::Networks => Network::parse(item).is_some(),
+            Kind::Hosts => PeerAddress::parse(item).is_some(),
             _ => !item.is_empty(),
         };
         if let Some(wrong) = items.iter().find(|item| !is_right(item)) {
@@ -252,7 +263,7 @@ impl Kind {
         }
         Ok(match self {
             Kind::Domains => Value::Names(items.iter().map(|item| item.to_lowercase()).collect()),
-            Kind::Prefixes | Kind::Columns => {
+            Kind::Prefixes | Kind::Columns | Kind::Hosts => {
                 Value::Names(items.into_iter().map(str::to_owned).collect())
             }
             Kind::Networks => {
@@ -330,6 +341,12 @@ impl Kind {
                           https://catalog.example.com/iceberg"
                 .to_owned(),
             Kind::Domains => "domain names, such as s3.example.com".to_owned(),
+            Kind::Host => "a host name or an IP address that peers can reach (not 0.0.0.0), with \
+                           an optional port, such as 10.0.0.5 or nilas-0.example.com:9002"
+                .to_owned(),
+            Kind::Hosts => "host names or IP addresses, each with an optional port, such as \
+                            nilas.example.com, 10.0.0.5:9002 or [fd00::5]:9002"
+                .to_owned(),
             Kind::Globs => "patterns, such as lake-*".to_owned(),
             Kind::Columns => "column names, such as customer.address".to_owned(),
             Kind::Prefixes => "key prefixes, such as tables/orders/".to_owned(),

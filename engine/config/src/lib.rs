@@ -6,6 +6,7 @@ mod aws;
 mod bucket_group;
 mod build;
 mod catalog;
+mod cluster;
 mod credential;
 mod credential_file;
 mod effective;
@@ -41,6 +42,7 @@ use std::time::Duration;
 
 use nilas_cache::settings::ClientLimits;
 
+pub use cluster::{ClusterConfig, ClusterSecrets, PeerAddress};
 pub use credential_file::{credentials_file_warnings, exposure, read_credentials_file};
 pub use error::{ConfigError, ConfigErrors, ConfigWarning};
 pub use file_stamp::FileStamp;
@@ -129,6 +131,8 @@ pub struct Config {
     pub cache: CacheConfig,
     /// The cache device, if there is one.
     pub disk: Option<DiskConfig>,
+    /// The cluster, if the node is a member of one.
+    pub cluster: Option<ClusterConfig>,
     /// What one client may take.
     pub limits: LimitsConfig,
     /// The admin port's CPU budget.

@@ -21,6 +21,7 @@ impl Key {
                 matches!(name, "access_key" | "secret_key" | "session_token")
             }
             "tables" => name == "bytes_per_second",
+            "cluster" => matches!(name, "seeds" | "secret"),
             "limits" => CLIENT_LIMITS.contains(&name),
             "log" => name == "level",
             _ => false,
@@ -69,7 +70,8 @@ impl Config {
             _ => None,
         });
         let flag = super::flag::parse(&inputs.arguments, &mut Vec::new()).file;
-        secrets.chain(super::file_path(inputs, flag)).collect()
+        let cluster = self.cluster.as_ref().map(|cluster| cluster.secret_file.clone());
+        secrets.chain(cluster).chain(super::file_path(inputs, flag)).collect()
     }
 }
 
@@ -86,6 +88,7 @@ fn can_change(id: SettingId, old: &Settings, new: &Settings) -> bool {
             // A truncated file must not open the admin port.
             "server" if key.name.starts_with("admin_token") => siblings("admin_token")[1].is_some(),
             "tls" => stays_set("certificate"),
+            "cluster" => stays_set("listen"),
             // Keys that were written for another origin must not be sent to the running one.
             "origin" | BUCKET_GROUPS => {
                 stays_set("access_key") && is_same("endpoint") && is_same("buckets")

@@ -316,7 +316,8 @@ pub static KEYS: &[Key] = &[
         "A file with more [[credentials]], read again when it changes; see `nilas credential`."),
     key("auth", "session_secret", Kind::Secret, None,
         "The secret that protects the catalog proxy's session credentials: 32 or more random characters, the same on \
-         all nodes behind one endpoint. If unset, a restart ends all sessions."),
+         all nodes behind one endpoint. If unset, it is derived from the cluster secret; without a cluster, a \
+         restart ends all sessions."),
     file_key("auth", "session_secret_file"),
     key("auth", "anonymous", Kind::Choice(&["deny", "relay"]), Some("deny"),
         "s3: how to handle unsigned requests. deny: refuse them. relay: forward them unsigned, so that the origin \
@@ -416,6 +417,31 @@ pub static KEYS: &[Key] = &[
     key("disk", "carry_over", Kind::Choice(CarryOverKind::NAMES), Some(AreaPolicies::DEFAULT.carry_over.name()),
         "Which data is retained when the oldest segment is reclaimed. never: none. touched: data read since it was \
          written. frequent: data read more than once recently."),
+
+    key("cluster", "listen", Kind::Address, None,
+        "Address on which the node accepts connections from other members. Setting it and cluster.secret_file makes \
+         the node a member of a cluster."),
+    key("cluster", "seeds", Kind::Hosts, Some(""),
+        "Nodes through which to join, at most 256; the list may include this node. The port defaults to that of \
+         cluster.listen. All addresses of a DNS name are used, and names are resolved again every 30s."),
+    key("cluster", "secret_file", Kind::Path, None,
+        "A file whose first line is the secret that all members share: 32 or more random characters. An optional \
+         second line is another secret to accept during a rotation."),
+    key("cluster", "name", Kind::Text, None,
+        "The node's unique name, in printable ASCII without spaces. It decides which keys the node owns, so keep it \
+         across restarts. Defaults to the host name and the port of cluster.listen, as host:port."),
+    key("cluster", "advertise", Kind::Host, None,
+        "Where other members reach this node; a DNS name is resolved once, at startup. Defaults to cluster.listen, \
+         with 0.0.0.0 or :: replaced by the local address of the first connection with a member."),
+    key("cluster", "weight", Kind::Size { min: 0, max: 1 << 50 }, None,
+        "The node's share of the keys, relative to the other members' weights. Defaults to disk.data_bytes, or to \
+         cache.data_bytes without a cache device. 0: the node uses the cluster but owns no keys."),
+    key("cluster", "peer_timeout", Kind::Duration { min_ns: SECOND / 100, max_ns: 60 * SECOND }, Some("500ms"),
+        "How long a member may be silent before a read goes to the origin instead, or a write proceeds without its \
+         acknowledgement."),
+    key("cluster", "warm_window", Kind::Duration { min_ns: 0, max_ns: DAY }, Some("10m"),
+        "How long a node that has gained keys asks their previous owner before the origin, and how long a drained \
+         node keeps running to serve such requests."),
 
     key("limits", "connections_per_shard_max", Kind::Count { min: 1, max: 1_000_000 }, Some("4096"),
         "Maximum number of client connections per shard; further connections get SlowDown."),

@@ -1,6 +1,7 @@
 //! What must hold between keys: budgets against blocks and shards, addresses against each other,
 //! an origin's keys against its kind, and who may ask from beyond loopback.
 
+pub(super) mod cluster;
 pub(super) mod origin;
 
 use std::net::SocketAddr;
@@ -36,6 +37,7 @@ pub(super) fn all(
     let rules = Rules { settings };
     errors.extend(rules.addresses());
     errors.extend(rules.idle_keys());
+    errors.extend(rules.cluster());
     errors.extend(rules.nobody_to_trust());
     errors.extend(rules.exposure(without_credentials));
     errors.extend(origin::check(settings, "origin"));
@@ -102,6 +104,12 @@ fn disk_budgets(disk: &DiskConfig) -> [(&'static str, AreaKind, u64); 3] {
     ]
 }
 
+fn share_a_port(one: SocketAddr, other: SocketAddr) -> bool {
+    let overlap =
+        one.ip() == other.ip() || one.ip().is_unspecified() || other.ip().is_unspecified();
+    overlap && one.port() == other.port() && one.port() != 0
+}
+
 fn counted(shards: u64) -> String {
     format!("{shards} shard{}", if shards == 1 { "" } else { "s" })
 }
@@ -113,18 +121,13 @@ struct Rules<'a> {
 impl Rules<'_> {
     fn addresses(&self) -> Option<ConfigError> {
         let (listen, admin) = (self.address("listen")?, self.address("admin")?);
-        let overlap = listen.ip() == admin.ip()
-            || listen.ip().is_unspecified()
-            || admin.ip().is_unspecified();
-        (overlap && listen.port() == admin.port() && listen.port() != 0).then(|| {
-            ConfigError::Conflict {
-                problem: format!(
-                    "{} and {} share a port",
-                    self.said("server", "listen"),
-                    self.said("server", "admin")
-                ),
-                cure: "change one of the ports".to_owned(),
-            }
+        share_a_port(listen, admin).then(|| ConfigError::Conflict {
+            problem: format!(
+                "{} and {} share a port",
+                self.said("server", "listen"),
+                self.said("server", "admin")
+            ),
+            cure: "change one of the ports".to_owned(),
         })
     }
 

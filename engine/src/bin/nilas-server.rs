@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use nilas_base::Clock;
 use nilas_engine::admin::{AdminPort, AdminState, Lifecycle, NodeView, Phase};
+use nilas_engine::cluster::{self, Cluster};
 use nilas_engine::config::{self, Config, Inputs, Order};
 use nilas_engine::node::Node;
 use nilas_engine::reload::{ReloadTargets, Reloader};
@@ -116,17 +117,38 @@ async fn live(
     });
     let targets = ReloadTargets { node: node.live_settings().clone(), admin: state, log };
     tokio::spawn(Reloader::new(inputs, config, targets).follow(hangup));
-    startup::notify_systemd("READY=1");
-    signals.next().await;
+    let is_signalled = tokio::select! {
+        biased;
+        () = run_until_drained(node.cluster()) => false,
+        () = signals.next() => true,
+    };
     lifecycle.advance(Phase::Draining);
     startup::notify_systemd("STOPPING=1");
     let stopped = tokio::task::spawn_blocking(move || node.stop());
+    let second = async {
+        if !is_signalled {
+            signals.next().await;
+        }
+        second_signal().await
+    };
     tokio::select! {
         ended = stopped => Ok(ended?),
-        second = second_signal() => {
+        second = second => {
             second?;
             Err("stopped by a second signal, without waiting for requests in flight".into())
         }
+    }
+}
+
+/// Reports readiness to systemd. Returns only on a cluster member, once it has been drained.
+async fn run_until_drained(member: Option<&Cluster>) {
+    if let Some(member) = member {
+        cluster::ready(member).await;
+    }
+    startup::notify_systemd("READY=1");
+    match member {
+        Some(member) => cluster::drained(member).await,
+        None => std::future::pending().await,
     }
 }
 
@@ -170,6 +192,9 @@ fn welcome(config: &Config, node: &Node, admin_address: std::net::SocketAddr) ->
     );
     let dashboard = nilas_engine::admin::dashboard_url(admin_address, config.server.admin_uses_tls);
     text.push_str(&format!("  dashboard: {dashboard}\n"));
+    if let Some((cluster, address)) = node.cluster().zip(node.peer_endpoint()) {
+        text.push_str(&format!("  cluster: {} on {address}\n", cluster.settings.name));
+    }
     if let Some(cores) = nilas_shards::cpu_quota_cores() {
         text.push_str(&format!("  cores within the CPU quota: {cores}\n"));
     }

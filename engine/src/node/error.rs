@@ -26,6 +26,9 @@ pub enum StartError {
     /// A file of `[tls]` cannot be used.
     #[error("{0}")]
     Tls(String),
+    /// A setting of `[cluster]` cannot be used.
+    #[error("{0}")]
+    Cluster(String),
     /// The address cannot be listened on.
     #[error(
         "cannot listen on {address}: {cause}; choose another address with --listen, or stop \

@@ -15,6 +15,7 @@ use tokio::sync::watch;
 
 use super::StartError;
 use super::assembly::Plan;
+use crate::cluster::ClusterService;
 use crate::node::credentials::{CredentialSource, LiveCredentials};
 
 /// Handles on them; clones reach the same node.
@@ -24,6 +25,7 @@ pub struct LiveSettings {
     certificates: Option<LiveCertificates>,
     origin: Arc<dyn Origin>,
     tables: Tables,
+    pub(super) cluster: Option<ClusterService>,
     pub(super) limits: watch::Sender<ClientLimits>,
     pub(super) drain: watch::Sender<DrainConfig>,
 }
@@ -54,6 +56,7 @@ impl LiveSettings {
             certificates,
             origin: Arc::clone(origin),
             tables: tables.clone(),
+            cluster: None,
             limits: watch::Sender::new(ClientLimits::from(&config.limits)),
             drain: watch::Sender::new(config.server.drain),
         };
@@ -73,6 +76,9 @@ impl LiveSettings {
         self.origin.rotate_keys(&config.origins().collect::<Vec<_>>());
         self.credentials.reconfigure(config);
         self.tables.set_bytes_per_second(config.tables.bytes_per_second);
+        if let (Some(service), Some(cluster)) = (&self.cluster, &config.cluster) {
+            service.reconfigure(cluster);
+        }
         self.limits.send_replace(ClientLimits::from(&config.limits));
         self.drain.send_replace(config.server.drain);
         Ok(())

@@ -21,7 +21,8 @@ use nilas_cache::settings::ClientLimits;
 use nilas_cache::shard::Shard;
 use nilas_cache::tasks;
 use nilas_shards::{
-    Doorbell, ExchangeSeat, Reactor, RingBody, RingOptions, go_first, open_ring, pin_to_core,
+    Doorbell, ExchangeSeat, Listener, Reactor, RingBody, RingOptions, go_first, open_ring,
+    pin_to_core,
 };
 
 use super::assembly::{Plan, ShardParts};
@@ -50,6 +51,8 @@ pub(super) struct Start {
     /// Its core; `None` for wherever the kernel likes.
     pub(super) core: Option<usize>,
     pub(super) listen: SocketAddr,
+    /// The peer address of a cluster member.
+    pub(super) peer_listen: Option<SocketAddr>,
     /// The Unix socket that all shards accept from.
     pub(super) unix: Option<UnixListener>,
     pub(super) limits: tokio::sync::watch::Receiver<ClientLimits>,
@@ -123,12 +126,16 @@ fn prepare(start: Start) -> Result<(Rc<Shard>, SocketAddr), StartError> {
     let listen = |cause| StartError::Listen { address: start.listen, cause };
     let listener = reactor.listen(start.listen).map_err(listen)?;
     let endpoint = listener.local_address().map_err(listen)?;
+    let peers = start.peer_listen.map(|address| listen_for_peers(&reactor, address)).transpose()?;
     let Start { id, seat, counters, disk, orders, plan, signals, unix, limits, .. } = start;
     let unix = unix.map(|unix| reactor.listen_unix(unix)).transpose().map_err(failed)?;
     let parts = ShardParts { id, seat, counters, disk, reactor };
     let shard = plan.assemble(parts, listener).map_err(failed)?;
     if let Some(listener) = unix {
         tasks::accept(&shard, listener);
+    }
+    if let Some(listener) = peers {
+        shard.spawn(serve_peers(Rc::clone(&shard), listener, Arc::clone(&signals)));
     }
     if let Some(Orders { purges, reads, authority }) = orders {
         shard.spawn_caller(purge::serve(Rc::clone(&shard), purges));
@@ -138,4 +145,21 @@ fn prepare(start: Start) -> Result<(Rc<Shard>, SocketAddr), StartError> {
     shard.spawn(super::live::follow_limits(Rc::clone(&shard), limits));
     shard.spawn(drain::follow(Rc::clone(&shard), signals.stage.subscribe()));
     Ok((shard, endpoint))
+}
+
+fn listen_for_peers(reactor: &Reactor, address: SocketAddr) -> Result<Listener, StartError> {
+    reactor.listen(address).map_err(|cause| {
+        StartError::Cluster(format!(
+            "cannot listen on {address} (cluster.listen): {cause}; choose another address, or \
+             stop the process that uses it"
+        ))
+    })
+}
+
+/// Waits for all shards first, because a peer's request may need any of them.
+async fn serve_peers(shard: Rc<Shard>, listener: Listener, signals: Arc<Signals>) {
+    let mut all_shards_run = signals.all_shards_run.subscribe();
+    if all_shards_run.wait_for(|run| *run).await.is_ok() {
+        tasks::accept_peers(&shard, listener);
+    }
 }

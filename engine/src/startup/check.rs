@@ -49,7 +49,9 @@ pub fn check<W: Write>(config: &Config, page: &mut W) -> io::Result<bool> {
         Err(problem) => writeln!(page, "error: {problem}").map(|()| false)?,
     };
     let catalogs_answer = config.catalogs.is_empty() || check_catalogs(config, page)?;
-    Ok(would_start && origin_answers && catalogs_answer)
+    let would_join =
+        config.cluster.as_ref().map_or(Ok(true), |it| super::cluster::check(it, page))?;
+    Ok(would_start && origin_answers && catalogs_answer && would_join)
 }
 
 fn check_catalogs<W: Write>(config: &Config, page: &mut W) -> io::Result<bool> {

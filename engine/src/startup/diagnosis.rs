@@ -111,6 +111,7 @@ fn listeners(config: &Config, is_held: &dyn Fn(&str) -> bool) -> Vec<Check> {
     };
     let server = &config.server;
     let mut checks = vec![tcp("server.listen", server.listen), tcp("server.admin", server.admin)];
+    checks.extend(config.cluster.as_ref().map(|cluster| tcp("cluster.listen", cluster.listen)));
     for (number, catalog) in config.catalogs.iter().enumerate() {
         let key = format!("catalog.{number}.proxy_listen");
         checks.extend(catalog.proxy.as_ref().map(|proxy| tcp(&key, proxy.listen)));
@@ -162,6 +163,10 @@ fn files(config: &Config) -> Vec<Check> {
         (count, _) => format!("{count} configured for clients"),
     };
     let mut checks = vec![Check::new("credentials", file.and_then(super::exposed), credentials)];
+    if let Some(cluster) = &config.cluster {
+        let summary = format!("other users cannot read {}", cluster.secret_file.display());
+        checks.push(Check::new("secret", super::cluster::exposed_secret(cluster), summary));
+    }
     if let Some(tls) = &config.server.tls {
         checks.push(Check::new("tls", super::unusable_tls(tls), "the certificate and key load"));
     }

@@ -3,6 +3,8 @@
 
 use std::io::{Error, ErrorKind};
 use std::net::SocketAddr;
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::{self, UnixDatagram};
 use std::sync::mpsc;
 use std::time::Duration;
 
@@ -18,15 +20,47 @@ const TRY_INTERVAL: Duration = Duration::from_millis(25);
 
 /// Tries to bind `address`, which `key` sets, and `flag` changes.
 pub(super) fn probe(key: &str, flag: &str, address: SocketAddr) -> Result<(), Finding> {
+    retry(|| bind(address)).map(drop).map_err(|error| finding(key, flag, address, &error))
+}
+
+/// An address that is kept for the shards until they listen on it.
+pub(crate) struct Reservation {
+    /// With the port that the kernel chose for port 0.
+    pub(crate) address: SocketAddr,
+    _socket: TcpSocket,
+    _lock: Option<UnixDatagram>,
+}
+
+/// Binds `address`, which `key` sets, without listening on it.
+pub(crate) fn reserve(key: &str, address: SocketAddr) -> Result<Reservation, Finding> {
+    let reserved = retry(|| {
+        let lock = if address.port() == 0 { None } else { lock(address)? };
+        let socket = bind(address)?;
+        Ok(Reservation { address: socket.local_addr()?, _socket: socket, _lock: lock })
+    });
+    reserved.map_err(|error| finding(key, &format!("--{key}"), address, &error))
+}
+
+/// Two nodes that start together could both bind an address before either listens, and would then share it. An
+/// abstract socket name excludes that: it is unique in the network namespace, and is released with its process.
+fn lock(address: SocketAddr) -> Result<Option<UnixDatagram>, Error> {
+    let name = net::SocketAddr::from_abstract_name(format!("nilas-listen-{address}"))?;
+    match UnixDatagram::bind_addr(&name) {
+        Err(error) if error.kind() == ErrorKind::AddrInUse => Err(error),
+        // A sandbox may forbid Unix sockets.
+        other => Ok(other.ok()),
+    }
+}
+
+fn retry<T>(attempt: impl Fn() -> Result<T, Error>) -> Result<T, Error> {
     let mut tries = 1;
     loop {
-        match bind(address) {
-            Ok(_) => return Ok(()),
+        match attempt() {
             Err(error) if error.kind() == ErrorKind::AddrInUse && tries < TRIES_MAX => {
                 tries += 1;
                 pause(TRY_INTERVAL);
             }
-            Err(error) => return Err(finding(key, flag, address, &error)),
+            ended => return ended,
         }
     }
 }
@@ -100,6 +134,16 @@ mod tests {
         });
         probe("server.listen", "--listen", address).expect("it is free by then");
         holding.join().expect("it only sleeps");
+    }
+
+    #[test]
+    fn a_reserved_address_is_refused_to_a_second_node_before_the_first_listens() {
+        let any = reserve("cluster.listen", SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
+        let first = reserve("cluster.listen", any.address).expect("nothing listens");
+        let refused = reserve("cluster.listen", any.address).err().expect("it is reserved");
+        assert!(refused.to_string().contains("(cluster.listen) is in use"), "{refused}");
+        drop(first);
+        reserve("cluster.listen", any.address).expect("it is free again");
     }
 
     #[test]

@@ -10,6 +10,7 @@ mod event;
 mod headers;
 mod hint;
 mod latest;
+mod peers;
 mod probe;
 mod proof;
 mod proxy;

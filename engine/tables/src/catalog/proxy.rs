@@ -59,6 +59,7 @@ struct Proxy {
     root: Root,
     transport: Transport,
     rewriter: Option<Rewriter>,
+    issuer: SessionIssuer,
     budget: Budget,
     cache: Mutex<Cache>,
     ttl: Duration,
@@ -83,6 +84,7 @@ impl Proxy {
             root: Root::parse(&settings.url)?,
             transport: Transport::new(connector, bounds, context.clock.clone()),
             rewriter: own.s3_endpoint.as_ref().map(|endpoint| Rewriter::new(endpoint, context)),
+            issuer: context.issuer.clone(),
             budget: Budget::new(own.memory_bytes),
             cache: Mutex::new(Cache::new(own.memory_bytes / 2)),
             // So that a commit beside the proxy is seen within one poll even if the table is not watched.
@@ -146,7 +148,7 @@ impl Proxy {
         mut call: Call,
         resource: &Resource,
     ) -> Result<(Entry, ProxyOutcome), ProxyError> {
-        let key = cache::key(&call);
+        let key = cache::key(&call, self.issuer.rotations());
         // Taken before the catalog is asked: a response that a commit overtakes is stale when it is stored.
         let (epoch, now) = (self.status.proxy.epoch(resource), self.clock.now());
         let fresh_until = now.after(self.ttl);

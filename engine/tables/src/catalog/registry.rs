@@ -1,9 +1,10 @@
 //! The catalogs of a node: their watchers are started here, and this is what pages, metrics and hints hold of
 //! them.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use nilas_base::{Clock, Rng, Secret};
+use nilas_cache::cluster::Cluster;
 use nilas_cache::port::pressure::Pressure;
 use nilas_iceberg::catalog::TableName;
 use tokio::runtime::Handle;
@@ -14,6 +15,7 @@ use super::commit::OpenTable;
 use super::event::CatalogEvent;
 use super::hint::{HintEnd, HintPort};
 use super::latest::{Latest, TableFacts};
+use super::peers;
 use super::proxy::{ProxyContext, ProxyServer};
 use super::settings::CatalogSettings;
 use super::status::{CatalogSnapshot, CatalogStatus};
@@ -27,6 +29,8 @@ pub const EVENTS_WAITING_MAX: usize = 4;
 pub struct Catalogs {
     watched: Arc<[Watched]>,
     latest: Latest,
+    /// Whose members hints are passed on to.
+    cluster: Arc<OnceLock<Cluster>>,
 }
 
 struct Watched {
@@ -77,7 +81,7 @@ impl Catalogs {
             runtime.spawn(watcher.run());
             watched.push(Watched { settings, status, hints });
         }
-        Ok(Catalogs { watched: watched.into(), latest: Latest::default() })
+        Ok(Catalogs { watched: watched.into(), ..Catalogs::default() })
     }
 
     /// Starts the proxies that are configured; inside a tokio runtime.
@@ -98,8 +102,24 @@ impl Catalogs {
         self.latest.of(catalog, table)
     }
 
-    /// Has a table asked for at once. `None` where there is no such catalog.
+    /// Exchanges hints with the members of `cluster` from now on. Only the first call has an effect.
+    pub fn share_hints(&self, cluster: &Cluster, runtime: &Handle) {
+        if self.cluster.set(cluster.clone()).is_ok()
+            && let Some(hints) = cluster.take_hints()
+        {
+            runtime.spawn(peers::receive(self.clone(), hints));
+        }
+    }
+
+    /// Has a table asked for at once, by all members of a cluster. `None` where there is no such catalog.
     pub fn hint(&self, catalog: &str, table: TableName) -> Option<HintEnd> {
+        if let Some(cluster) = self.cluster.get() {
+            peers::send(cluster, catalog, &table);
+        }
+        self.hint_locally(catalog, table)
+    }
+
+    pub(super) fn hint_locally(&self, catalog: &str, table: TableName) -> Option<HintEnd> {
         let watched = self.watched.iter().find(|one| one.settings.name == catalog)?;
         watched.status.proxy.invalidate(&table);
         if !watched.settings.wants(&table) {

@@ -4,7 +4,8 @@
 
 use std::borrow::Cow;
 use std::io;
-use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -46,9 +47,20 @@ struct Content<S> {
     further_prefixes: Vec<(Box<str>, Box<str>)>,
 }
 
-/// Issues and opens session tokens. `Debug` shows the algorithm only.
+/// Issues and opens session tokens; clones share their keys. `Debug` shows the algorithm only.
 #[derive(Clone, Debug)]
-pub struct SessionIssuer(hmac::Key);
+pub struct SessionIssuer(Arc<Keys>);
+
+#[derive(Debug)]
+struct Keys {
+    /// The first issues tokens, and all of them open tokens.
+    accepted: RwLock<Vec<SessionKey>>,
+    /// How often they were replaced; written after them.
+    rotations: AtomicU64,
+}
+
+#[derive(Debug)]
+struct SessionKey(hmac::Key);
 
 /// Names a session: a MAC of its content, so equal sessions get equal credentials.
 type SessionId = [u8; 32];
@@ -58,7 +70,24 @@ impl SessionIssuer {
     pub fn new(secret: Option<&Secret>) -> io::Result<SessionIssuer> {
         let random: [u8; 32] = random_bytes()?;
         let key = secret.map_or(&random[..], |secret| secret.expose().as_bytes());
-        Ok(SessionIssuer(hmac::Key::new(hmac::HMAC_SHA256, key)))
+        Ok(SessionIssuer::with_keys(vec![SessionKey::new(key)]))
+    }
+
+    /// An issuer whose key is derived from a cluster secret. It also opens the tokens of `also_accepted`.
+    pub fn of_cluster(secret: &Secret, also_accepted: Option<&Secret>) -> SessionIssuer {
+        SessionIssuer::with_keys(SessionKey::of_cluster(secret, also_accepted))
+    }
+
+    /// Replaces the keys with those of other cluster secrets. Tokens of any other secret stop working.
+    pub fn rotate(&self, secret: &Secret, also_accepted: Option<&Secret>) {
+        let keys = SessionKey::of_cluster(secret, also_accepted);
+        *self.0.accepted.write().unwrap_or_else(PoisonError::into_inner) = keys;
+        self.0.rotations.fetch_add(1, Ordering::Release);
+    }
+
+    /// How often the keys were replaced. Cached tokens must not outlive a change of it.
+    pub fn rotations(&self) -> u64 {
+        self.0.rotations.load(Ordering::Acquire)
     }
 
     /// The credentials that a client signs with.
@@ -72,6 +101,37 @@ impl SessionIssuer {
         session: &Session,
         further: &[(Box<str>, Box<str>)],
     ) -> SigningKey {
+        self.keys()[0].issue(session, further)
+    }
+
+    fn with_keys(keys: Vec<SessionKey>) -> SessionIssuer {
+        SessionIssuer(Arc::new(Keys { accepted: RwLock::new(keys), rotations: AtomicU64::new(0) }))
+    }
+
+    fn open(&self, token: &str) -> Option<(Arc<Grant>, UnixMillis)> {
+        self.keys().iter().find_map(|key| key.open(token))
+    }
+
+    fn keys(&self) -> RwLockReadGuard<'_, Vec<SessionKey>> {
+        self.0.accepted.read().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl SessionKey {
+    fn new(secret: &[u8]) -> SessionKey {
+        SessionKey(hmac::Key::new(hmac::HMAC_SHA256, secret))
+    }
+
+    /// The label keeps these keys independent of the peers' TLS key, which has the same source.
+    fn of_cluster(secret: &Secret, also_accepted: Option<&Secret>) -> Vec<SessionKey> {
+        let derive = |secret: &Secret| {
+            let source = SessionKey::new(secret.expose().as_bytes());
+            SessionKey::new(&source.derive("nilas session secret", b"1"))
+        };
+        std::iter::once(secret).chain(also_accepted).map(derive).collect()
+    }
+
+    fn issue(&self, session: &Session, further: &[(Box<str>, Box<str>)]) -> SigningKey {
         let content = Content { session, further_prefixes: further.to_vec() };
         let mut content = serde_json::to_vec(&content).expect("strings and a number");
         let id = self.derive("id", &content);
@@ -133,6 +193,8 @@ impl SessionIssuer {
 pub(super) struct SessionCache {
     opened: HashMap<Box<str>, (Arc<Grant>, UnixMillis)>,
     token_bytes: usize,
+    /// [`SessionIssuer::rotations`] when they were opened.
+    rotations: u64,
 }
 
 impl SessionCache {
@@ -143,6 +205,10 @@ impl SessionCache {
         token: &str,
         now: UnixMillis,
     ) -> Result<Arc<Grant>, S3Error> {
+        let rotations = issuer.rotations();
+        if rotations != self.rotations {
+            *self = SessionCache { rotations, ..SessionCache::default() };
+        }
         let (grant, expires_at) = match self.opened.get(token) {
             Some(opened) => opened.clone(),
             None => {
@@ -150,7 +216,7 @@ impl SessionCache {
                     .open(token)
                     .ok_or(S3Error::because(Code::InvalidToken, UNKNOWN_TOKEN))?;
                 if self.token_bytes + token.len() > CACHED_TOKEN_BYTES_MAX {
-                    *self = SessionCache::default();
+                    *self = SessionCache { rotations, ..SessionCache::default() };
                 }
                 self.token_bytes += token.len();
                 self.opened.insert(token.into(), opened.clone());
@@ -203,6 +269,24 @@ mod tests {
             changed.replace_range(at..=at, if &token[at..=at] == "A" { "B" } else { "A" });
             assert!(issuer.open(&changed).is_none() && issuer.open(&token[..at]).is_none());
         }
+    }
+
+    #[test]
+    fn tokens_of_both_cluster_secrets_work_until_one_is_removed() {
+        let (old, new) = (Secret::new("old"), Secret::new("new"));
+        let (issuer, mut cache) = (SessionIssuer::of_cluster(&old, None), SessionCache::default());
+        let mut accepts = |token: &str| cache.grant(&issuer, token, UnixMillis(0)).is_ok();
+        let (of_old, of_new) =
+            (token(&issuer, 1), token(&SessionIssuer::of_cluster(&new, None), 1));
+        let of_raw = token(&SessionIssuer::new(Some(&old)).unwrap(), 1);
+        assert!(accepts(&of_old) && !accepts(&of_new) && !accepts(&of_raw));
+        for (first, second, issued) in [(&old, &new, &of_old), (&new, &old, &of_new)] {
+            issuer.clone().rotate(first, Some(second));
+            assert_eq!(&token(&issuer, 1), issued);
+            assert!(accepts(&of_old) && accepts(&of_new));
+        }
+        issuer.rotate(&new, None);
+        assert!(!accepts(&of_old) && accepts(&of_new));
     }
 
     #[test]

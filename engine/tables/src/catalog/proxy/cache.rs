@@ -43,7 +43,8 @@ impl Entry {
     }
 }
 
-pub(super) fn key(call: &Call) -> Key {
+/// Responses hold session tokens, so each rotation of the session keys starts with new entries.
+pub(super) fn key(call: &Call, rotations: u64) -> Key {
     let headers = call.headers.iter().map(|(name, value)| (name.as_str(), value.as_bytes()));
     let mut headers: Vec<_> = headers.filter(|(name, _)| !UNKEYED_HEADERS.contains(name)).collect();
     headers.sort_by_key(|(name, _)| *name);
@@ -52,7 +53,7 @@ pub(super) fn key(call: &Call) -> Key {
         headers.iter().fold(Sha256::new_with_prefix(&call.target), |digest, (name, value)| {
             digest.chain_update("\n").chain_update(name).chain_update("\n").chain_update(value)
         });
-    digest.finalize().into()
+    digest.chain_update(rotations.to_le_bytes()).finalize().into()
 }
 
 /// Until when a response received `now` may be repeated: for half the remaining lifetime of its credentials, not at

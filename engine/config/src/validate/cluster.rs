@@ -1,0 +1,111 @@
+//! What must hold between the keys of `[cluster]`, and between its port and the node's other ports.
+//! The secret file is checked where it is read, in `cluster/secret`.
+
+use std::net::SocketAddr;
+
+use nilas_base::MIB;
+use nilas_net::peer::NAME_BYTES_MAX;
+
+use super::{Rules, share_a_port};
+use crate::kind::quoted;
+use crate::{ConfigError, ConfigWarning, KEYS, PeerAddress, Settings, Value};
+
+/// Each seed that is a DNS name has a task, and a thread during its lookup.
+const SEEDS_MAX: usize = 256;
+/// No cache is smaller, so a lower weight was meant as a ratio.
+const WEIGHT_PLAUSIBLE_MIN: u64 = MIB;
+
+/// Warns about a weight such as `2`, which is nothing beside the default weights of other nodes.
+pub(crate) fn warning(settings: &Settings) -> Option<ConfigWarning> {
+    let Value::Size(1..WEIGHT_PLAUSIBLE_MIN) = settings.named("cluster", "weight")?.value else {
+        return None;
+    };
+    Some(ConfigWarning {
+        problem: format!(
+            "{} is a size in bytes, so this node would own almost no keys beside nodes with the \
+             default weight, which is their cache capacity",
+            Rules { settings }.said("cluster", "weight")
+        ),
+        cure: "write a size such as 500GiB, or remove it".to_owned(),
+    })
+}
+
+impl Rules<'_> {
+    pub(super) fn cluster(&self) -> Vec<ConfigError> {
+        let mut errors = Vec::from_iter(self.incomplete_cluster());
+        errors.extend(self.node_name());
+        if let Some(Value::Address(listen)) = self.cluster_value("listen") {
+            errors.extend(self.peer_port(*listen));
+            errors.extend(self.seeds(*listen));
+        }
+        errors
+    }
+
+    fn incomplete_cluster(&self) -> Option<ConfigError> {
+        let mut keys = KEYS.iter().filter(|key| key.section == "cluster");
+        let set = keys.find(|key| self.is_set("cluster", key.name))?;
+        let missing = match ["listen", "secret_file"].map(|name| self.is_set("cluster", name)) {
+            [true, true] => return None,
+            [true, false] => "cluster.secret_file",
+            [false, true] => "cluster.listen",
+            [false, false] => "cluster.listen and cluster.secret_file",
+        };
+        Some(ConfigError::Conflict {
+            problem: format!(
+                "{} is set, but a cluster also needs {missing}",
+                self.said("cluster", set.name)
+            ),
+            cure: format!("set {missing}, or remove all [cluster] settings to run a single node"),
+        })
+    }
+
+    fn node_name(&self) -> Option<ConfigError> {
+        let setting = self.settings.named("cluster", "name")?;
+        let Value::Text(name) = &setting.value else { return None };
+        let is_valid = name.len() <= NAME_BYTES_MAX && name.bytes().all(|it| it.is_ascii_graphic());
+        (!is_valid).then(|| ConfigError::Value {
+            place: format!("cluster.name ({})", setting.source),
+            found: quoted(name),
+            expected: format!("1 to {NAME_BYTES_MAX} printable ASCII characters without spaces"),
+        })
+    }
+
+    fn peer_port(&self, listen: SocketAddr) -> Option<ConfigError> {
+        let (id, other) = self.settings.iter().find(|(id, setting)| {
+            id.key.key().section != "cluster"
+                && matches!(setting.value, Value::Address(other) if share_a_port(listen, other))
+        })?;
+        Some(ConfigError::Conflict {
+            problem: format!(
+                "{} and {} ({}) share a port",
+                self.said("cluster", "listen"),
+                id.dotted(),
+                other.source
+            ),
+            cure: "give cluster.listen a port of its own".to_owned(),
+        })
+    }
+
+    fn seeds(&self, listen: SocketAddr) -> Option<ConfigError> {
+        let Some(Value::Names(seeds)) = self.cluster_value("seeds") else { return None };
+        if seeds.len() > SEEDS_MAX {
+            return Some(ConfigError::Conflict {
+                problem: format!("cluster.seeds has {} entries", seeds.len()),
+                cure: format!("list at most {SEEDS_MAX}; one running member is enough to join"),
+            });
+        }
+        let mut seeds = seeds.iter().filter_map(|seed| PeerAddress::parse(seed));
+        let portless = seeds.find(|seed| seed.port.is_none() && listen.port() == 0)?;
+        Some(ConfigError::Conflict {
+            problem: format!(
+                "{portless} in cluster.seeds has no port, and {} gives no default",
+                self.said("cluster", "listen")
+            ),
+            cure: "write the seed as host:port".to_owned(),
+        })
+    }
+
+    fn cluster_value(&self, name: &str) -> Option<&Value> {
+        self.settings.named("cluster", name).map(|setting| &setting.value)
+    }
+}
