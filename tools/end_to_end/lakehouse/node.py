@@ -19,9 +19,10 @@ RUN_SECONDS_MAX = 30
 class Node:
     """One node. `keys` are further keys of its configuration, named `section.key`, and `clients`
     further items of its credentials, each a table of keys, beside its own, unless it has none;
-    `catalogs` and `warm` are items too. Without an origin its keys name one."""
+    `catalogs` and `warm` are items too. Without an origin its keys name one. Unless it `waits`, the node may not be
+    ready yet."""
 
-    def __init__(self, origin, folder, keys=None, shards=2, ring="auto", clients=(), has_own=True, catalogs=(), warm=(), ports=None, ca_bundle=None, environment=None):
+    def __init__(self, origin, folder, keys=None, shards=2, ring="auto", clients=(), has_own=True, catalogs=(), warm=(), ports=None, ca_bundle=None, environment=None, waits=True):
         port, self.admin_port = ports or free_ports(2)
         self.endpoint = Endpoint(port, NODE_ACCESS_KEY, NODE_SECRET_KEY, ca_bundle)
         settings = {
@@ -42,7 +43,8 @@ class Node:
         configuration.write_text(configuration_text(settings, [*own, *clients], catalogs, warm))
         command = [SERVER, "--config", configuration]
         log = folder / "node.log"
-        self._child = Child("the node", command, log, {**quiet_environment(), **(environment or {})}, ready=self.is_ready)
+        ready = self.is_ready if waits else lambda: True
+        self._child = Child("the node", command, log, {**quiet_environment(), **(environment or {})}, ready=ready)
 
     @property
     def pid(self):

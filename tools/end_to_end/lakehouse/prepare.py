@@ -17,6 +17,7 @@ DEBIAN = {
     "faketime": ["faketime"],
     "ip": ["iproute2"],
     "jq": ["jq"],
+    "nft": ["nftables"],
     "nginx": ["nginx-light"],
     "npm": ["nodejs", "npm"],
     "openssl": ["openssl"],

@@ -37,7 +37,7 @@ def _judge(kind, suite, folder, arguments):
             outcomes = _run(kind, suite, folder / f"{side}-{number}", side, arguments, verdict.remarks)
             verdict.runs[side].append(outcomes)
     if set(arguments.sides) == set(SIDES) and arguments.reruns and verdict.in_doubt():
-        _run_again(kind, suite, folder / "again", verdict, arguments.reruns)
+        _run_again(kind, suite, folder / "again", verdict, arguments)
     return verdict
 
 
@@ -48,7 +48,7 @@ def _run(kind, suite, folder, side, arguments, remarks):
         remarks += done.read_text().splitlines()
         return read_outcomes(folder / "outcomes.jsonl")
     began = time.monotonic()
-    with Stand(kind, folder, [side]) as stand:
+    with Stand(kind, folder, [side], arguments.nodes, arguments.ring) as stand:
         configuration = stand.configuration(side)
         outcomes = suite.run(configuration, folder, only=arguments.only, workers=arguments.workers)
         remarked = [f"{folder.name}: {remark}" for remark in stand.remarks()]
@@ -60,9 +60,10 @@ def _run(kind, suite, folder, side, arguments, remarks):
     return outcomes
 
 
-def _run_again(kind, suite, folder, verdict, reruns):
+def _run_again(kind, suite, folder, verdict, arguments):
     """Each test in doubt alone, alternately on both sides."""
-    with Stand(kind, folder, SIDES) as stand:
+    reruns = arguments.reruns
+    with Stand(kind, folder, SIDES, arguments.nodes, arguments.ring) as stand:
         for test in verdict.in_doubt():
             verdict.again[test] = {DIRECT: [], THROUGH: []}
             for side in SIDES * reruns:
@@ -85,6 +86,8 @@ def _arguments():
     parser.add_argument("--reruns", type=int, default=10, help="runs of each test in doubt, alone, on each side")
     parser.add_argument("--only", metavar="PATTERN", help="the tests that pytest's -k selects")
     parser.add_argument("--workers", type=int, default=2, help="tests that run at once")
+    parser.add_argument("--nodes", type=int, default=1, help="more than one form a cluster behind HAProxy")
+    parser.add_argument("--ring", choices=["auto", "io_uring", "epoll"], default="auto", help="the nodes' I/O backend")
     parser.add_argument("--sides", nargs="+", choices=SIDES, default=SIDES)
     parser.add_argument("--folder", default=TARGET / "conformance", help="where records and logs are kept")
     parser.add_argument("--report", metavar="FILE", help="write the report there as well")

@@ -3,6 +3,7 @@
 import pathlib
 import shutil
 
+from ..load_balancer import BalancedCluster
 from ..node import Node
 from .origin import ORIGINS
 from .user import node_credentials, suite_configuration
@@ -17,7 +18,7 @@ NODE_KEYS = {"auth.anonymous": "relay", "auth.sigv2": "relay"}
 class Stand:
     """The servers of a run under `folder`; each suite's user is the same one on both `sides`."""
 
-    def __init__(self, kind, folder, sides):
+    def __init__(self, kind, folder, sides, nodes=1, ring="auto"):
         self.folder = pathlib.Path(folder)
         shutil.rmtree(self.folder, ignore_errors=True)
         self.folder.mkdir(parents=True)
@@ -25,7 +26,7 @@ class Stand:
         self._origin = ORIGINS[kind](self.folder / "origin")
         try:
             if THROUGH in sides:
-                self._node = self._start_node()
+                self._node = self._start_node(nodes, ring)
         except BaseException:
             self.stop()
             raise
@@ -52,9 +53,12 @@ class Stand:
         for name in ("data", "osd", "mon"):
             shutil.rmtree(self.folder / "origin" / name, ignore_errors=True)
 
-    def _start_node(self):
+    def _start_node(self, nodes, ring):
         keys = {**NODE_KEYS, "cache.data_bytes": "256MiB"}
-        return Node(self._origin.endpoint, self.folder / "node", keys, clients=node_credentials())
+        options = {"clients": node_credentials(), "ring": ring}
+        if nodes > 1:
+            return BalancedCluster(self._origin.endpoint, self.folder / "cluster", keys, nodes, **options)
+        return Node(self._origin.endpoint, self.folder / "node", keys, **options)
 
     def __enter__(self):
         return self
