@@ -16,8 +16,8 @@ pub use frame::{
 };
 pub use handshake::{Handshake, Hello, Member, MemberState, NAME_BYTES_MAX, Purpose, Rejection};
 pub use read::{
-    Credential, Description, Fill, Identity, Lifetime, Open, Operation, OriginKey, Request,
-    Response, Span,
+    Credential, Description, Fill, Identity, Lifetime, Open, OpenRange, Operation, OriginKey,
+    Request, Response, Span,
 };
 
 /// The protocol's version. Any change to a message needs a new one, because rkyv layouts are not extensible.

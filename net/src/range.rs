@@ -17,8 +17,7 @@ pub enum RangeForm {
 }
 
 /// One well-formed range, not yet held against a length.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, rkyv::Archive, rkyv::Serialize, rkyv::Deserialize)]
-#[rkyv(attr(allow(missing_docs)))]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SingleRange {
     /// `bytes=first-last`, both included; `first <= last`.
     FromTo {

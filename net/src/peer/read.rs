@@ -6,7 +6,7 @@ use std::fmt;
 
 use rkyv::{Archive, Deserialize, Serialize};
 
-use crate::range::SingleRange;
+use crate::range::{RangeForm, SingleRange};
 
 /// A request about one object.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
@@ -44,7 +44,7 @@ pub struct Open {
     /// Whether any bytes are wanted.
     pub has_body: bool,
     /// The bytes to send; `None` for the start of the object.
-    pub range: Option<SingleRange>,
+    pub range: Option<OpenRange>,
     /// Whether the client reads the whole object.
     pub is_whole: bool,
     /// Whether the object's checksums are needed.
@@ -53,6 +53,35 @@ pub struct Open {
     pub tail_start: Option<u64>,
     /// Whether the responder must confirm its mapping with the origin first.
     pub revalidate: bool,
+}
+
+/// A [`SingleRange`] as it is sent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub enum OpenRange {
+    /// The first and the last byte. Nothing is selected if the last comes before the first.
+    Bytes(u64, u64),
+    /// So many last bytes.
+    Last(u64),
+}
+
+impl From<SingleRange> for OpenRange {
+    fn from(range: SingleRange) -> OpenRange {
+        match range {
+            SingleRange::FromTo { first, last } => OpenRange::Bytes(first, last),
+            SingleRange::From { first } => OpenRange::Bytes(first, u64::MAX),
+            SingleRange::Last { length } => OpenRange::Last(length),
+        }
+    }
+}
+
+impl From<OpenRange> for RangeForm {
+    fn from(range: OpenRange) -> RangeForm {
+        match range {
+            OpenRange::Bytes(first, last) if first > last => RangeForm::Other,
+            OpenRange::Bytes(first, last) => RangeForm::Single(SingleRange::FromTo { first, last }),
+            OpenRange::Last(length) => RangeForm::Single(SingleRange::Last { length }),
+        }
+    }
 }
 
 /// See [`Operation::Fill`].

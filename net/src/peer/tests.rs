@@ -6,7 +6,6 @@ use std::path::Path;
 use bytes::{Bytes, BytesMut};
 
 use super::*;
-use crate::range::SingleRange;
 use crate::tls::{self, PeerKeys, Session};
 
 fn handshake() -> Vec<Message> {
@@ -73,7 +72,7 @@ fn requests() -> Vec<Message> {
     let span = Span { start: 1, length: 2 };
     let open = Open {
         has_body: true,
-        range: Some(SingleRange::Last { length: 8 }),
+        range: Some(OpenRange::Last(8)),
         is_whole: false,
         checksums: true,
         tail_start: Some(3),

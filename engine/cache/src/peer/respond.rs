@@ -104,10 +104,7 @@ impl Serving<'_> {
     }
 
     async fn open(&self, request: &Open) -> Result<(), Failure> {
-        if matches!(request.range, Some(SingleRange::FromTo { first, last }) if first > last) {
-            return Err(Failure::Failed);
-        }
-        let sent = request.range.map_or(RangeForm::Absent, RangeForm::Single);
+        let sent = request.range.map_or(RangeForm::Absent, RangeForm::from);
         let want = OpenWant {
             body: request.has_body,
             range: if request.is_whole { RangeForm::Absent } else { sent },

@@ -92,7 +92,7 @@ async fn ask_owner(
     let (name, revalidate) = (asking.name.as_ref().as_ref(), asking.is_doubted);
     let open = Open {
         has_body,
-        range: plan.range(),
+        range: plan.range().map(Into::into),
         is_whole: want.range == RangeForm::Absent,
         checksums: want.checksums,
         tail_start: want.tail_start,
