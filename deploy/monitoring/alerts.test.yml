@@ -173,3 +173,94 @@ tests:
       - expr: count(ALERTS{alertname="NilasReloadRejected", alertstate="firing", instance="a"})
         eval_time: 95m
         exp_samples: [{labels: "{}", value: 1}]
+  - interval: 1m
+    input_series:
+      - series: nilas_cluster_members{job="nilas",instance="a",state="dead"}
+        values: 0+0x40 1+0x60
+      - series: nilas_cluster_members{job="nilas",instance="a",state="active"}
+        values: 2+0x101
+    alert_rule_test:
+      - {alertname: NilasMemberDead, eval_time: 40m, exp_alerts: []}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="NilasMemberDead", alertstate="firing", job="nilas"})
+        eval_time: 95m
+        exp_samples: [{labels: "{}", value: 1}]
+  - interval: 1m
+    input_series:
+      - series: nilas_cluster_lagging_members{job="nilas",instance="a"}
+        values: 0+0x40 1+0x60
+    alert_rule_test:
+      - {alertname: NilasMemberLagging, eval_time: 40m, exp_alerts: []}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="NilasMemberLagging", alertstate="firing", instance="a"})
+        eval_time: 95m
+        exp_samples: [{labels: "{}", value: 1}]
+  - interval: 1m
+    input_series:
+      - series: nilas_cluster_caught_up{job="nilas",instance="a"}
+        values: 1+0x40 0+0x60
+    alert_rule_test:
+      - {alertname: NilasMemberLagging, eval_time: 40m, exp_alerts: []}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="NilasMemberLagging", alertstate="firing", instance="a"})
+        eval_time: 95m
+        exp_samples: [{labels: "{}", value: 1}]
+  - interval: 1m
+    input_series:
+      - series: nilas_cluster_unacknowledged_invalidations_total{job="nilas",instance="a"}
+        values: 0+0x37 5+0x2 60+60x60
+    alert_rule_test:
+      - {alertname: NilasMemberLagging, eval_time: 40m, exp_alerts: []}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="NilasMemberLagging", alertstate="firing", instance="a"})
+        eval_time: 95m
+        exp_samples: [{labels: "{}", value: 1}]
+  - interval: 1m
+    input_series:
+      - series: nilas_cluster_gaps_total{job="nilas",instance="a"}
+        values: 0+0x90 1+0x10
+    alert_rule_test:
+      - {alertname: NilasInvalidationGaps, eval_time: 40m, exp_alerts: []}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="NilasInvalidationGaps", alertstate="firing", instance="a"})
+        eval_time: 95m
+        exp_samples: [{labels: "{}", value: 1}]
+  - interval: 1m
+    input_series:
+      - series: nilas_peer_refusals_total{job="nilas",instance="a",reason="secret"}
+        values: 0+0x35 5+0x4 60+60x60
+    alert_rule_test:
+      - {alertname: NilasPeerRefused, eval_time: 40m, exp_alerts: []}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="NilasPeerRefused", alertstate="firing", instance="a"})
+        eval_time: 95m
+        exp_samples: [{labels: "{}", value: 1}]
+  - interval: 1m
+    input_series:
+      - series: nilas_peer_requests_total{job="nilas",instance="a",outcome="timeout"}
+        values: 0+1x40 140+100x60
+      - series: nilas_peer_requests_total{job="nilas",instance="a",outcome="miss"}
+        values: 0+1000x101
+    alert_rule_test:
+      - {alertname: NilasPeerRequestsFailing, eval_time: 40m, exp_alerts: []}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="NilasPeerRequestsFailing", alertstate="firing", instance="a"})
+        eval_time: 95m
+        exp_samples: [{labels: "{}", value: 1}]
+  # A drained member, and one that serves from its peers, are healthy throughout.
+  - interval: 1m
+    input_series:
+      - series: nilas_ready{job="nilas",instance="a"}
+        values: 0+0x100
+      - series: nilas_cluster_members{job="nilas",instance="a",state="draining"}
+        values: 1+0x100
+    alert_rule_test:
+      - {alertname: NilasNotReady, eval_time: 95m, exp_alerts: []}
+  - interval: 1m
+    input_series:
+      - series: nilas_sent_bytes_total{job="nilas",instance="a",tier="data"}
+        values: 0+1e8x100
+      - series: nilas_sent_bytes_total{job="nilas",instance="a",tier="peer"}
+        values: 0+9e8x100
+    alert_rule_test:
+      - {alertname: NilasLowHitRatio, eval_time: 95m, exp_alerts: []}

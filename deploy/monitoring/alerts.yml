@@ -37,7 +37,7 @@ groups:
           description: Check for CPU throttling, a saturated network or a slow cache device.
       - alert: NilasLowHitRatio
         expr: |
-          sum by (job, instance) (rate(nilas_sent_bytes_total{tier=~"data|metadata|disk"}[15m]))
+          sum by (job, instance) (rate(nilas_sent_bytes_total{tier=~"data|metadata|disk|peer"}[15m]))
           / (sum by (job, instance) (rate(nilas_sent_bytes_total[15m])) > 1e6) < 0.5
         for: 30m
         labels: {severity: info}
@@ -45,7 +45,8 @@ groups:
           summary: Less than half of the bytes served come from the cache.
           description: The working set may exceed cache.data_bytes and disk.data_bytes.
       - alert: NilasNotReady
-        expr: nilas_ready == 0
+        # A drained member is not ready for cluster.warm_window.
+        expr: nilas_ready == 0 unless on (job, instance) nilas_cluster_members{state="draining"} > 0
         for: 5m
         labels: {severity: critical}
         annotations:
@@ -125,3 +126,42 @@ groups:
         annotations:
           summary: The node has rejected its configuration files, so a key rotation may not have happened.
           description: Read reload.error in /admin/stats, and fix it before the next restart.
+      - alert: NilasMemberDead
+        expr: max by (job) (nilas_cluster_members{state="dead"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: A member of the cluster is dead or unreachable.
+          description: The others own its keys meanwhile. nilas cluster status names it; restart it or restore the network.
+      - alert: NilasMemberLagging
+        expr: |
+          nilas_cluster_lagging_members > 0 or nilas_cluster_caught_up == 0
+          or increase(nilas_cluster_unacknowledged_invalidations_total[2m]) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Invalidations do not reach every member in time, so overwritten objects may be served.
+          description: nilas cluster status names the member. Check its load, and the peer port in both directions.
+      - alert: NilasInvalidationGaps
+        expr: increase(nilas_cluster_gaps_total[15m]) > 0
+        for: 1m
+        labels: {severity: info}
+        annotations:
+          summary: The node missed invalidations and revalidates all its objects.
+          description: Expect more HEAD requests at the origin. If it recurs, look for partitions, pauses and crashes.
+      - alert: NilasPeerRefused
+        expr: sum by (job, instance, reason) (rate(nilas_peer_refusals_total[5m])) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: Peer connections are being refused.
+          description: The log has the address of the other side, and nilas doctor says which setting to change.
+      - alert: NilasPeerRequestsFailing
+        expr: |
+          sum by (job, instance) (rate(nilas_peer_requests_total{outcome=~"busy|failed|unreachable|timeout|skipped"}[5m]))
+          / sum by (job, instance) (rate(nilas_peer_requests_total[5m])) > 0.05
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: More than 5% of reads from peers fail and go to the origin.
+          description: nilas_peer_requests_total gives the outcome, and nilas cluster status the member.

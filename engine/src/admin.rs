@@ -3,6 +3,7 @@
 //! queue. `admin/lifecycle` holds the phase, `admin/listener` and `admin/pacer` the limits, `admin/route` the pages.
 
 mod catalog;
+mod cluster;
 mod configured;
 mod dashboard;
 mod heat;
@@ -36,6 +37,7 @@ use tokio::net::TcpListener;
 
 pub use lifecycle::{Lifecycle, Phase};
 pub use listener::{CONNECTION_LIFETIME, CONNECTIONS_MAX};
+use nilas_cache::cluster::MemberState;
 use nilas_cache::metrics::{Metrics, Prices};
 use nilas_cache::port::purge::PurgePort;
 use nilas_cache::s3::tls::CurrentAcceptor;
@@ -48,6 +50,7 @@ use nilas_tables::Tables;
 use nilas_tables::catalog::Catalogs;
 
 use crate::node::Node;
+pub use cluster::ClusterView;
 use configured::Configured;
 pub use configured::ReloadStatus;
 pub use nilas_config::CpuShares;
@@ -78,6 +81,8 @@ pub struct NodeView {
     pub endpoint: SocketAddr,
     /// The name of the ring body.
     pub ring: &'static str,
+    /// Its cluster, if it is a member of one.
+    pub cluster: Option<ClusterView>,
 }
 
 impl NodeView {
@@ -94,6 +99,7 @@ impl NodeView {
             telemetry: node.telemetry().clone(),
             endpoint: node.endpoint(),
             ring: node.ring().name(),
+            cluster: node.cluster().map(|it| ClusterView::new(it.clone(), node.unresolved_seeds())),
         }
     }
 }
@@ -132,9 +138,19 @@ impl AdminState {
         })
     }
 
+    /// The process's phase. A member is also starting until it has caught up, and draining from a drain on.
+    fn phase(&self) -> Phase {
+        let view = self.node.get().and_then(|node| node.cluster.as_ref());
+        match (self.lifecycle.phase(), view.map(|view| &view.cluster)) {
+            (Phase::Ready, Some(it)) if it.state() >= MemberState::Draining => Phase::Draining,
+            (Phase::Ready, Some(it)) if !it.is_ready() => Phase::Starting,
+            (phase, _) => phase,
+        }
+    }
+
     /// Whether the node should receive requests.
     fn is_ready(&self) -> bool {
-        self.lifecycle.phase() == Phase::Ready && !self.watchdog.is_stalled()
+        self.phase() == Phase::Ready && !self.watchdog.is_stalled()
     }
 
     /// The node has started. Called once.

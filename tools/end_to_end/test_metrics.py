@@ -31,6 +31,7 @@ SECTIONS = {
     "Cache": "cache|evictions|fill|write|mappings|purges|leases|exchange|used|ceiling",
     "Origin": "origin",
     "Cache device": "disk|journal",
+    "Cluster": "cluster|peer",
     "Catalogs": "catalog",
     "Tables and heat": "table|heat|prefetch|background",
     "Node": "",
@@ -56,6 +57,9 @@ def full(origin, tmp_path_factory):
     table.commit([table.data("f.parquet", [(1, "a")])])
     keys = {"log.audit_file": folder / "audit", "disk.path": folder}
     keys |= {f"disk.{kind}_bytes": "128MiB" for kind in ("data", "metadata", "mapping")}
+    (folder / "secret").touch(0o600)
+    (folder / "secret").write_text(uuid.uuid4().hex * 2)
+    keys |= {"cluster.listen": "127.0.0.1:0", "cluster.secret_file": folder / "secret"}
     with ScriptedCatalog() as catalog:
         catalog.put_table("db", "t", table.metadata_location, table.metadata)
         with MonitoredNode(folder, keys, origin, catalogs=[{"name": "lake", "url": catalog.url, "proxy_listen": "127.0.0.1:0"}]) as node:

@@ -8,6 +8,7 @@ use clap::{CommandFactory, Parser, Subcommand};
 use serde_json::json;
 
 use crate::cache::command::{CacheArguments, InspectArguments};
+use crate::cluster::ClusterCommand;
 use crate::config::ConfigCommand;
 use crate::connect::ConnectArguments;
 use crate::credential::command::CredentialArguments;
@@ -53,7 +54,7 @@ enum Command {
     /// Watch request rates, latencies and the hottest tables and keys
     #[command(after_help = examples(&["top", "top --interval 5s --count 1 --json"]))]
     Top(TopArguments),
-    /// Check the machine, origins and catalogs, and suggest fixes
+    /// Check the machine, origins, catalogs and cluster, and suggest fixes
     ///
     /// Changes nothing and is safe beside a running node. Run it where the node runs,
     /// with the same limits. Exits with 1 if there is a warning or an error.
@@ -89,6 +90,9 @@ enum Command {
     /// Remove objects from the cache; the origin is not changed
     #[command(after_help = examples(&["purge s3://lake/events/", "purge --table lake.sales.orders"]))]
     Purge(PurgeArguments),
+    /// Show a cluster's members, find a key's owner, or drain a node
+    #[command(subcommand)]
+    Cluster(ClusterCommand),
     /// Create, list, rotate and revoke client credentials
     Credential(CredentialArguments),
     /// Record which byte ranges clients read
@@ -178,6 +182,7 @@ fn execute(command: Command, json: bool) -> Result<Report, Failure> {
         Command::Heat(it) => block_on(it.run(json)),
         Command::Warm(it) => block_on(it.run(json)),
         Command::Purge(it) => block_on(it.run(json)),
+        Command::Cluster(it) => block_on(it.run(json)),
         Command::Credential(it) => it.run(json),
         Command::Trace(Trace::Record(it)) => block_on(it.run(json)),
         Command::Inspect(it) => it.run(json),

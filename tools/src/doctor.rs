@@ -1,8 +1,9 @@
 //! `nilas doctor`: runs every check for a configuration and prints each finding with its fix.
 //! The machine's checks are the server's start-up probes (`nilas_engine::startup::diagnosis`);
-//! `origin` and `clock` use the network. Nothing is written anywhere.
+//! `origin`, `clock` and `cluster` use the network. Nothing is written anywhere.
 
 mod clock;
+mod cluster;
 mod origin;
 
 use std::time::Duration;
@@ -85,8 +86,8 @@ impl DoctorArguments {
             (config.catalogs.clone(), config.tables.rules.clone(), self.timeout);
         let unmatched =
             tokio::spawn(async move { catalog::find_unmatched(&catalogs, &rules, timeout).await });
-        let mut checks =
-            diagnosis::machine(config, running_node(config, self.timeout).await.as_ref());
+        let running = running_node(config, self.timeout).await;
+        let mut checks = diagnosis::machine(config, running.as_ref());
         for task in remote {
             checks.push(task.await.expect("a check does not panic"));
         }
@@ -101,6 +102,15 @@ impl DoctorArguments {
         {
             let unknown = unknown_read_only(config, &origin).await;
             checks.extend(unknown.into_iter().map(|finding| Check::found("config", finding)));
+        }
+        if let Some(cluster) = &config.cluster {
+            let node = match running.and_then(|_| admin_port(config, timeout)) {
+                Some(_) if config.server.admin_uses_tls => {
+                    Err("the admin port uses TLS; see `nilas cluster status`")
+                }
+                port => port.ok_or("no node responds at server.admin"),
+            };
+            checks.extend(cluster::check(cluster, node, timeout).await);
         }
         checks
     }
@@ -122,9 +132,13 @@ async fn running_node(config: &Config, timeout: Duration) -> Option<Value> {
         let listener = std::net::TcpStream::connect_timeout(&config.server.admin, timeout);
         return listener.ok().map(|_| config.effective_json());
     }
+    admin_port(config, timeout)?.page("/admin/config").await.ok()
+}
+
+fn admin_port(config: &Config, timeout: Duration) -> Option<AdminPort> {
     let token = config.server.admin_token.as_ref().map(Secret::expose);
     let port = AdminPort::new(&connect::url(config.server.admin, false), token, None).ok()?;
-    port.with_timeout(timeout).page("/admin/config").await.ok()
+    Some(port.with_timeout(timeout))
 }
 
 /// Switches to `server.user` as the server does, before any thread exists, to check its permissions.

@@ -5,6 +5,7 @@
 mod admin;
 mod cache;
 pub mod cli;
+mod cluster;
 mod config;
 mod connect;
 pub mod credential;

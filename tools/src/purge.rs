@@ -128,7 +128,7 @@ impl Target {
 }
 
 /// Unlike `Location::from_str`, leaves the bucket name for the node to judge: a local origin allows any.
-fn location(text: &str) -> Result<Location, String> {
+pub(crate) fn location(text: &str) -> Result<Location, String> {
     let path =
         ["s3://", "S3://", "s3a://"].iter().find_map(|it| text.strip_prefix(it)).unwrap_or(text);
     let (bucket, key) = path.split_once('/').unwrap_or((path, ""));

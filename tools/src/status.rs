@@ -10,7 +10,7 @@ use nilas_base::{Clock, GIB, counted};
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use crate::admin::{AdminPort, NodesArguments, ask_all, list, number, text};
+use crate::admin::{AdminPort, NodesArguments, ask_all, list, text};
 use crate::exit::{Exit, Failure, Report};
 use crate::output::{Style, escape, json_text, percent_text, size_text, table};
 use sample::{Sample, Tier, Traffic, tiers, tiers_text};
@@ -36,7 +36,7 @@ struct Summary {
     savings: Savings,
 }
 
-#[derive(Default, Serialize)]
+#[derive(Serialize)]
 struct Savings {
     requests: u64,
     bytes: u64,
@@ -84,7 +84,7 @@ async fn priced_sample(
     transfer: Option<f64>,
 ) -> Result<Sample, Failure> {
     let mut sample = Sample::take(port.clone()).await?;
-    if get.is_some() || transfer.is_some() {
+    if get.is_some() || transfer.is_some() || sample.is_member() {
         let config = port.page("/admin/config").await?;
         let price =
             |given: Option<f64>, key: &str| given.or(config[key]["value"].as_f64()).unwrap_or(0.0);
@@ -92,8 +92,9 @@ async fn priced_sample(
             [0, 1].map(|at: usize| sample.0["savings"]["balance"][at].as_f64().unwrap_or(0.0));
         let money = requests / 1000.0 * price(get, "prices.get_per_1000")
             + bytes / GIB as f64 * price(transfer, "prices.transfer_per_gb");
+        let money = if sample.is_member() { money } else { money.max(0.0) };
         if let Some(field) = sample.0.pointer_mut("/savings/money") {
-            *field = json!(money.max(0.0));
+            *field = json!(money);
         }
     }
     Ok(sample)
@@ -102,14 +103,30 @@ async fn priced_sample(
 impl Summary {
     fn of(samples: &[&Sample]) -> Summary {
         let traffic = samples.iter().map(|it| it.traffic()).fold(Traffic::default(), Traffic::plus);
-        let mut savings = Savings::default();
-        for saved in samples.iter().filter_map(|sample| sample.0.get("savings")) {
-            savings.requests += number(&saved["requests"]);
-            savings.bytes += number(&saved["bytes"]);
-            *savings.money.entry(text(&saved["currency"])).or_default() +=
+        let savings = Savings::of(samples);
+        Summary { traffic, hit_ratio: traffic.hit_ratio(), tiers: tiers(samples), savings }
+    }
+}
+
+impl Savings {
+    /// A member also fetches what its peers serve, so its negative balance counts against their savings.
+    fn of(samples: &[&Sample]) -> Savings {
+        let (mut balance, mut money) = ([0_i64; 2], BTreeMap::<String, f64>::new());
+        for sample in samples {
+            let Some(saved) = sample.0.get("savings") else { continue };
+            let amounts = match sample.is_member() {
+                true => [&saved["balance"][0], &saved["balance"][1]],
+                false => [&saved["requests"], &saved["bytes"]],
+            };
+            for (sum, amount) in balance.iter_mut().zip(amounts) {
+                *sum += amount.as_i64().unwrap_or(0);
+            }
+            *money.entry(text(&saved["currency"])).or_default() +=
                 saved["money"].as_f64().unwrap_or(0.0);
         }
-        Summary { traffic, hit_ratio: traffic.hit_ratio(), tiers: tiers(samples), savings }
+        money.values_mut().for_each(|sum| *sum = sum.max(0.0));
+        let [requests, bytes] = balance.map(|sum| u64::try_from(sum).unwrap_or(0));
+        Savings { requests, bytes, money }
     }
 }
 
@@ -170,6 +187,8 @@ fn totals_text(Summary { traffic, hit_ratio, savings, .. }: &Summary) -> String 
         .money
         .iter()
         .map(|(currency, sum)| format!(", {sum:.0$} {currency}", if *sum < 1.0 { 4 } else { 2 }));
+    let peers = (traffic.peer_bytes > 0.0)
+        .then(|| format!("; {} from peers", size_text(traffic.peer_bytes as u64)));
     let lines = [
         (
             "Served",
@@ -180,7 +199,10 @@ fn totals_text(Summary { traffic, hit_ratio, savings, .. }: &Summary) -> String 
             ),
         ),
         ("Origin", amount(traffic.origin_requests, traffic.origin_bytes)),
-        ("Hit ratio", format!("{} (by bytes)", percent_text(*hit_ratio))),
+        (
+            "Hit ratio",
+            format!("{} (by bytes{})", percent_text(*hit_ratio), peers.unwrap_or_default()),
+        ),
         (
             "Saved",
             amount(savings.requests as f64, savings.bytes as f64) + &money.collect::<String>(),
@@ -195,5 +217,28 @@ fn uptime_text(seconds: u64) -> String {
         60..3600 => format!("{}m{}s", seconds / 60, seconds % 60),
         3600..86_400 => format!("{}h{}m", seconds / 3600, seconds / 60 % 60),
         _ => format!("{}d{}h", seconds / 86_400, seconds / 3600 % 24),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bytes_from_a_peer_are_hits_and_what_it_fetched_for_them_is_not_saved() {
+        let member = |sent: Value, balance: [i64; 2], money: f64| {
+            let savings = json!({"balance": balance, "money": money, "currency": "USD"});
+            Sample(json!({"cluster": {}, "clients": {"sent_bytes": sent}, "savings": savings}))
+        };
+        let reader = member(json!({"peer": 100, "data": 200, "origin": 100}), [3, 300], 3.0);
+        let owner = member(json!({}), [-1, -100], -1.0);
+        let total = Summary::of(&[&reader, &owner]);
+        assert_eq!(total.hit_ratio, Some(0.75));
+        assert!(totals_text(&total).contains("100 B from peers"));
+        let Savings { requests, bytes, money } = total.savings;
+        assert_eq!((requests, bytes, money["USD"]), (2, 200, 2.0));
+        let alone = Summary::of(&[&owner]);
+        assert!(!totals_text(&alone).contains("peers"));
+        assert_eq!((alone.savings.bytes, alone.savings.money["USD"]), (0, 0.0));
     }
 }

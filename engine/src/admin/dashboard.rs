@@ -8,7 +8,7 @@ use axum::routing::get;
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 
 /// Path, content type, content.
-const FILES: [(&str, &str, &str); 8] = [
+const FILES: [(&str, &str, &str); 9] = [
     ("/", "text/html; charset=utf-8", include_str!("dashboard/index.html")),
     ("/dashboard/style.css", "text/css; charset=utf-8", include_str!("dashboard/style.css")),
     ("/dashboard/icon.svg", "image/svg+xml", include_str!("dashboard/icon.svg")),
@@ -16,6 +16,7 @@ const FILES: [(&str, &str, &str); 8] = [
     ("/dashboard/view.js", SCRIPT, include_str!("dashboard/view.js")),
     ("/dashboard/chart.js", SCRIPT, include_str!("dashboard/chart.js")),
     ("/dashboard/live.js", SCRIPT, include_str!("dashboard/live.js")),
+    ("/dashboard/cluster.js", SCRIPT, include_str!("dashboard/cluster.js")),
     ("/dashboard/tables.js", SCRIPT, include_str!("dashboard/tables.js")),
 ];
 

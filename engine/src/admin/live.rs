@@ -51,5 +51,8 @@ pub(super) async fn poll(
     page["history"] = json!(live.history(query.since));
     page["slow"] = json!(live.slow_requests(LIVE_ROWS_MAX));
     page["top"] = live.top(&node.tables.index(), LIVE_ROWS_MAX, now);
+    if let Some(view) = &node.cluster {
+        page["cluster"] = view.json(&node.metrics);
+    }
     Json(page).into_response()
 }

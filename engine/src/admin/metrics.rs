@@ -1,6 +1,7 @@
 //! Renders the node's counters as the Prometheus page and as JSON.
 
 mod catalog;
+mod cluster;
 mod disk;
 mod exposition;
 mod family;
@@ -11,6 +12,7 @@ mod tables;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use cluster::{cluster_text, peer_traffic_json};
 pub use exposition::CONTENT_TYPE;
 pub use family::{NodeFacts, prometheus_text};
 pub(crate) use monitoring::monitoring_text;

@@ -18,6 +18,11 @@ pub(super) async fn read<T: DeserializeOwned>(
     request: Request,
     example: &str,
 ) -> Result<T, Refusal> {
+    parse(&read_bytes(request, example).await?, example)
+}
+
+/// The body of a request whose content type is JSON.
+pub(super) async fn read_bytes(request: Request, example: &str) -> Result<Vec<u8>, Refusal> {
     let (head, body) = request.into_parts();
     // A web page of another site cannot send this without asking first.
     if !is_json(&head.headers) {
@@ -26,7 +31,7 @@ pub(super) async fn read<T: DeserializeOwned>(
             format!("unsupported content type; send {example}"),
         ));
     }
-    parse(&collect(body, example).await?, example)
+    collect(body, example).await
 }
 
 /// Reads the bytes of an order.

@@ -39,6 +39,31 @@ enum Wanted {
     Table(String),
 }
 
+/// A purge that failed.
+struct Failure {
+    refusal: Refusal,
+    /// The members that did not confirm it.
+    unconfirmed: Vec<String>,
+}
+
+impl From<Refusal> for Failure {
+    fn from(refusal: Refusal) -> Failure {
+        Failure { refusal, unconfirmed: Vec::new() }
+    }
+}
+
+impl IntoResponse for Failure {
+    fn into_response(self) -> Response {
+        let Failure { refusal: (status, cause), unconfirmed } = self;
+        if unconfirmed.is_empty() {
+            return order::refuse((status, cause));
+        }
+        let names: Vec<String> = unconfirmed.iter().map(|name| format!("{name:?}")).collect();
+        let error = format!("{cause}. Not confirmed by: {}", names.join(", "));
+        (status, Json(json!({"error": error, "unconfirmed": unconfirmed}))).into_response()
+    }
+}
+
 /// Answers an order.
 pub(super) async fn answer(State(state): State<Arc<AdminState>>, request: Request) -> Response {
     let peer = record::peer_text(request.extensions());
@@ -49,9 +74,9 @@ pub(super) async fn answer(State(state): State<Arc<AdminState>>, request: Reques
     };
     let (purges, done) = match understood {
         Ok(wanted) => carry_out(&state, wanted).await,
-        Err(refusal) => (Vec::new(), Err(refusal)),
+        Err(refusal) => (Vec::new(), Err(refusal.into())),
     };
-    let status = done.as_ref().err().map_or(StatusCode::OK, |(status, _)| *status);
+    let status = done.as_ref().err().map_or(StatusCode::OK, |failure| failure.refusal.0);
     record::note_purge(&state, peer, purges.first(), status);
     match done {
         Ok(purged) => {
@@ -66,7 +91,7 @@ pub(super) async fn answer(State(state): State<Arc<AdminState>>, request: Reques
             }
             Json(page).into_response()
         }
-        Err(refusal) => order::refuse(refusal),
+        Err(failure) => failure.into_response(),
     }
 }
 
@@ -81,10 +106,10 @@ const EXAMPLE: &str = "Content-Type: application/json and {\"bucket\": \"B\"}, w
     \"prefix\" for part of the bucket, or {\"table\": \"catalog.namespace.table\"}";
 
 /// What was to be purged, and what came of it.
-async fn carry_out(state: &AdminState, wanted: Wanted) -> (Vec<Purge>, Result<Value, Refusal>) {
+async fn carry_out(state: &AdminState, wanted: Wanted) -> (Vec<Purge>, Result<Value, Failure>) {
     let Some(node) = state.node.get() else {
         let message = "the node is starting; try again when it is ready";
-        return (Vec::new(), Err((StatusCode::SERVICE_UNAVAILABLE, message.to_owned())));
+        return (Vec::new(), Err((StatusCode::SERVICE_UNAVAILABLE, message.to_owned()).into()));
     };
     let (purges, told) = match wanted {
         Wanted::Objects(purge) => {
@@ -97,13 +122,13 @@ async fn carry_out(state: &AdminState, wanted: Wanted) -> (Vec<Purge>, Result<Va
                 let told = json!({"table": table, "purges": each});
                 (purges, told)
             }
-            Err(refusal) => return (Vec::new(), Err(refusal)),
+            Err(refusal) => return (Vec::new(), Err(refusal.into())),
         },
     };
     let mut done = Ok(told);
     for purge in &purges {
-        if let Err(refusal) = purge_one(node, purge).await {
-            done = Err(refusal);
+        if let Err(failure) = purge_one(node, purge).await {
+            done = Err(failure);
             break;
         }
     }
@@ -124,26 +149,28 @@ fn purges_of(node: &NodeView, table: &str) -> Result<Vec<Purge>, Refusal> {
     })
 }
 
-async fn purge_one(node: &NodeView, what: &Purge) -> Result<(), Refusal> {
-    match tokio::time::timeout(PURGE_TIME_MAX, node.purges.purge(what.clone())).await {
-        Ok(Ok(())) => Ok(()),
-        Ok(Err(error @ PurgeError::Busy)) => {
-            Err((StatusCode::TOO_MANY_REQUESTS, error.to_string()))
-        }
-        Ok(Err(error @ PurgeError::Stopping)) => {
-            Err((StatusCode::SERVICE_UNAVAILABLE, error.to_string()))
-        }
-        Ok(Err(error @ (PurgeError::Passing | PurgeError::Unconfirmed))) => {
-            Err((StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))
-        }
-        Err(_) => {
-            let message = format!(
-                "the purge did not finish within {PURGE_TIME_MAX:?} and is still running; repeat it to \
-                 confirm that it has finished"
-            );
-            Err((StatusCode::GATEWAY_TIMEOUT, message))
-        }
-    }
+async fn purge_one(node: &NodeView, what: &Purge) -> Result<(), Failure> {
+    // After its own shards, a member waits for the others: 5 s, or the peer timeout if that is longer.
+    let members =
+        node.cluster.as_ref().map(|it| it.cluster.settings.peer_timeout.max(PURGE_TIME_MAX));
+    let time_max = PURGE_TIME_MAX + members.unwrap_or_default();
+    let purging = node.purges.purge_naming_members(what.clone());
+    let Ok((result, unconfirmed)) = tokio::time::timeout(time_max, purging).await else {
+        let message = format!(
+            "the purge did not finish within {time_max:?} and is still running; repeat it to \
+             confirm that it has finished"
+        );
+        return Err((StatusCode::GATEWAY_TIMEOUT, message).into());
+    };
+    result.map_err(|error| {
+        let status = match error {
+            PurgeError::Busy => StatusCode::TOO_MANY_REQUESTS,
+            PurgeError::Stopping => StatusCode::SERVICE_UNAVAILABLE,
+            PurgeError::Passing => StatusCode::INTERNAL_SERVER_ERROR,
+            PurgeError::Unconfirmed => StatusCode::BAD_GATEWAY,
+        };
+        Failure { refusal: (status, error.to_string()), unconfirmed }
+    })
 }
 
 fn understand(order: Order) -> Result<Wanted, Refusal> {

@@ -1,5 +1,5 @@
-//! What the audit file is told of the admin port: who was refused, and who had what purged or published. Reading
-//! leaves no record.
+//! What the audit file is told of the admin port: who was refused, and who had what purged, published or drained.
+//! Reading leaves no record.
 
 use axum::extract::{ConnectInfo, Request};
 use axum::http::{Extensions, StatusCode};
@@ -51,6 +51,14 @@ pub(super) fn note_publish(node: &NodeView, peer: String, table: &str, status: S
         .from(peer, "")
         .about(None, Some(table))
         .answered(status.as_u16(), "");
+    node.audit.write(record);
+}
+
+/// Records a request to drain this node.
+pub(super) fn note_drain(state: &AdminState, peer: String, status: StatusCode) {
+    let Some(node) = state.node.get() else { return };
+    let outcome = if status.is_success() { Outcome::Done } else { Outcome::Failed };
+    let record = Record::new("Drain", "POST", outcome).from(peer, "").answered(status.as_u16(), "");
     node.audit.write(record);
 }
 

@@ -20,11 +20,12 @@ use subtle::ConstantTimeEq;
 use super::listener::Backlogged;
 use super::pacer::{Lane, cpu_time};
 use super::{
-    AdminState, NodeView, Phase, catalog, dashboard, heat, hint, live, overview, purge, record,
-    tables, trace,
+    AdminState, NodeView, Phase, catalog, cluster, dashboard, heat, hint, live, overview, purge,
+    record, tables, trace,
 };
 use crate::admin::metrics::{
-    CONTENT_TYPE, NodeFacts, monitoring_text, prometheus_text, stats_json, tables_text,
+    CONTENT_TYPE, NodeFacts, cluster_text, monitoring_text, prometheus_text, stats_json,
+    tables_text,
 };
 
 /// The age up to which scrapes that queue behind each other share a page.
@@ -49,6 +50,9 @@ pub(super) fn routes(state: Arc<AdminState>) -> Router {
         .route("/admin/heat/publish", post(heat::publish))
         .route("/admin/trace", get(trace::answer))
         .route("/admin/purge", post(purge::answer).fallback(purge::only_post))
+        .route("/admin/cluster", get(cluster::status))
+        .route("/admin/cluster/locate", get(cluster::locate))
+        .route("/admin/cluster/drain", post(cluster::drain).fallback(cluster::only_post))
         .route_layer(middleware::from_fn_with_state(Arc::clone(&state), ask_for_token));
     Router::new()
         .route("/healthz", get(liveness))
@@ -145,7 +149,7 @@ async fn readiness(State(state): State<Arc<AdminState>>) -> Response {
 /// for what it has not found yet.
 fn phase_label(state: &AdminState) -> &'static str {
     let is_recovering = state.node.get().is_some_and(|node| node.metrics.is_recovering());
-    match state.lifecycle.phase() {
+    match state.phase() {
         Phase::Ready if state.watchdog.is_stalled() => "stalled",
         Phase::Ready if is_recovering => "recovering",
         phase => phase.label(),
@@ -174,6 +178,7 @@ fn metrics_text(state: &AdminState, node: &NodeView) -> String {
     let mut text =
         prometheus_text(&node.metrics, origin.as_ref(), &node.catalogs.snapshots(), facts);
     text.push_str(&tables_text(&node.tables));
+    text.extend(node.cluster.as_ref().map(|view| cluster_text(view, &node.metrics)));
     let reload = state.configured().reload.clone();
     text + &monitoring_text(&node.telemetry, &reload, cpu_time(), state.pacer.delayed())
 }
@@ -188,6 +193,9 @@ async fn stats(State(state): State<Arc<AdminState>>) -> Response {
     });
     page["reload"] = json!(state.configured().reload);
     page["node"] = node_json(&state, node);
+    if let Some(view) = &node.cluster {
+        page["cluster"] = view.json(&node.metrics);
+    }
     Json(page).into_response()
 }
 
@@ -217,7 +225,8 @@ pub(super) fn starting() -> Response {
 async fn unknown(uri: http::Uri) -> Response {
     let pages = "/ /healthz /readyz /metrics /admin/stats /admin/config /admin/catalogs /admin/tables \
                  /admin/tables/file /admin/tables/warm /admin/heat /admin/heat/publish \
-                 /admin/top /admin/slow /admin/trace /admin/purge /admin/catalog/events";
+                 /admin/top /admin/slow /admin/trace /admin/purge /admin/catalog/events \
+                 /admin/cluster /admin/cluster/locate /admin/cluster/drain";
     (StatusCode::NOT_FOUND, format!("{} was not found; the paths are {pages}\n", uri.path()))
         .into_response()
 }

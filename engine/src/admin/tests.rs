@@ -13,6 +13,8 @@ use tokio::net::TcpStream;
 
 use super::*;
 
+mod cluster;
+
 /// An origin that is or is not there.
 struct Somewhere(Result<String, String>);
 
@@ -72,7 +74,16 @@ impl Server {
     }
 
     fn show_metrics(&self, metrics: Metrics, origin: Result<String, String>, purges: PurgePort) {
-        self.state.show(NodeView {
+        self.state.show(self.view(metrics, origin, purges));
+    }
+
+    fn view(
+        &self,
+        metrics: Metrics,
+        origin: Result<String, String>,
+        purges: PurgePort,
+    ) -> NodeView {
+        NodeView {
             metrics,
             origin: Arc::new(Somewhere(origin)),
             catalogs: Catalogs::default(),
@@ -83,7 +94,8 @@ impl Server {
             telemetry: Telemetry::default(),
             endpoint: self.address,
             ring: "epoll",
-        });
+            cluster: None,
+        }
     }
 
     /// The status and the body of a GET.

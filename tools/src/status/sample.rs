@@ -49,6 +49,10 @@ impl Sample {
         matches!(self.state(), "ready" | "recovering")
     }
 
+    pub(crate) fn is_member(&self) -> bool {
+        self.0["cluster"].is_object()
+    }
+
     pub(crate) fn start_time_s(&self) -> u64 {
         number(&self.0["node"]["start_time_seconds"])
     }
@@ -60,9 +64,14 @@ impl Sample {
         Traffic {
             requests: requests().flat_map(values).map(number).sum::<u64>() as f64,
             server_errors: requests().map(|it| number(&it["5xx"])).sum::<u64>() as f64,
-            sent_bytes: sent("data") + sent("metadata") + sent("disk") + sent("origin"),
+            sent_bytes: sent("data")
+                + sent("metadata")
+                + sent("disk")
+                + sent("peer")
+                + sent("origin"),
             memory_bytes: sent("data") + sent("metadata"),
             disk_bytes: sent("disk"),
+            peer_bytes: sent("peer"),
             origin_requests: number(&origin["requests"]) as f64,
             origin_bytes: number(&origin["received_bytes"]) as f64,
         }
@@ -75,6 +84,7 @@ impl Sample {
             let operation = row["operation"].as_str().unwrap_or("other");
             let source = match row["tier"].as_str() {
                 Some("disk") => "disk",
+                Some("peer") => "peer",
                 Some("origin") => "origin",
                 Some("node") => "rejected",
                 _ => "memory",
@@ -101,6 +111,8 @@ pub(crate) struct Traffic {
     /// The part of `sent_bytes` that was already in memory.
     pub(crate) memory_bytes: f64,
     pub(crate) disk_bytes: f64,
+    /// The part that came from other members of the cluster.
+    pub(crate) peer_bytes: f64,
     pub(crate) origin_requests: f64,
     pub(crate) origin_bytes: f64,
 }
@@ -113,6 +125,7 @@ impl Traffic {
             sent_bytes: with(self.sent_bytes, other.sent_bytes),
             memory_bytes: with(self.memory_bytes, other.memory_bytes),
             disk_bytes: with(self.disk_bytes, other.disk_bytes),
+            peer_bytes: with(self.peer_bytes, other.peer_bytes),
             origin_requests: with(self.origin_requests, other.origin_requests),
             origin_bytes: with(self.origin_bytes, other.origin_bytes),
         }
@@ -124,7 +137,8 @@ impl Traffic {
 
     /// The byte hit ratio.
     pub(crate) fn hit_ratio(&self) -> Option<f64> {
-        (self.sent_bytes > 0.0).then(|| (self.memory_bytes + self.disk_bytes) / self.sent_bytes)
+        let hit_bytes = self.memory_bytes + self.disk_bytes + self.peer_bytes;
+        (self.sent_bytes > 0.0).then(|| hit_bytes / self.sent_bytes)
     }
 }
 

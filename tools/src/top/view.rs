@@ -68,6 +68,8 @@ impl View {
         let errors = if rate.server_errors > 0.0 { Style::Red.paint(&errors) } else { errors };
         let title =
             if let [only] = &nodes[..] { only.clone() } else { format!("{} nodes", nodes.len()) };
+        let peers = (rate.peer_bytes > 0.0)
+            .then(|| format!("   peers {}", bytes(rate.peer_bytes).trim_start()));
         let mut lines = vec![
             Style::Bold.paint(&format!("nilas top: {title}")),
             format!(
@@ -77,10 +79,11 @@ impl View {
                 percent_text(*hit_ratio)
             ),
             format!(
-                "Origin  {:9.1} req/s {}   disk reads {}",
+                "Origin  {:9.1} req/s {}   disk reads {}{}",
                 rate.origin_requests,
                 bytes(rate.origin_bytes),
-                bytes(rate.disk_bytes).trim_start()
+                bytes(rate.disk_bytes).trim_start(),
+                peers.unwrap_or_default()
             ),
         ];
         lines.extend(

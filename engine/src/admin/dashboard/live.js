@@ -1,7 +1,8 @@
 // The panels that /admin/live feeds.
 
 import { Chart } from "./chart.js";
-import { NONE, bar, bytes, clock, compact, count, counted, duration, element, empty, microseconds, pair, percent, show, table, wrapped } from "./view.js";
+import { showCluster } from "./cluster.js";
+import { NONE, bar, bytes, clock, compact, count, counted, duration, element, empty, microseconds, pair, percent, show, table, totals, wrapped } from "./view.js";
 
 const HISTORY_MS = 600_000;
 const RESOURCES = {
@@ -32,6 +33,7 @@ export function showLive(live) {
   const uptime = duration(Math.ceil(now / 1000 - node.start_time_seconds));
   show("node", `${node.endpoint} · v${node.version} · ${counted(live.shards, "shard")} on ${node.ring} · up ${uptime} · origin: ${node.origin}`);
   show("figures", figures(live));
+  showCluster(live.cluster);
   show("tiers", tiers(live.resources));
   show("counts", counts(live));
   show("top", hottest(live.top.keys));
@@ -41,7 +43,7 @@ export function showLive(live) {
 
 function figures({ savings, sent_bytes: sent, origin_requests }) {
   const last = history.at(-1) ?? { requests: 0, cache_bytes: 0, origin_bytes: 0 };
-  const cached = sent.data + sent.metadata + sent.disk;
+  const cached = sent.data + sent.metadata + sent.disk + sent.peer;
   const [hit, missed] = ["cache_bytes", "origin_bytes"].map((field) => history.slice(-60).reduce((sum, point) => sum + point[field], 0));
   const money = savings.money.toLocaleString("en", { minimumFractionDigits: 2, maximumFractionDigits: savings.money < 1 ? 4 : 2 });
   return [
@@ -65,14 +67,14 @@ function tiers(resources) {
 
 function counts({ fills_ended: fills, filled_bytes, origin_retries, failures }) {
   const errors = Object.entries(failures).filter(([, total]) => total);
-  return [
+  return totals([
     ["Fills completed", `${count(fills.complete)} (${bytes(filled_bytes)})`],
     ["Fills failed", count(fills.failed)],
     ["Fills abandoned", count(fills.abandoned)],
     ["Origin retries", count(origin_retries)],
     ...errors.map(([kind, total]) => [`Errors: ${kind.replaceAll("_", " ")}`, count(total), "red"]),
     ...(errors.length ? [] : [["Errors", "0"]]),
-  ].map(([name, value, colour = ""]) => element("div", { class: "pair" }, element("dt", {}, name), element("dd", { class: colour }, value)));
+  ]);
 }
 
 // The files of one write share a UUID, which would fill the whole row.

@@ -28,6 +28,9 @@ export const wrapped = (text, colour = "") => element("bdi", { class: `wrap ${co
 export const clipped = (text, title = text) => element("span", { class: "clip", title }, element("bdi", {}, text));
 export const pair = (name, value, title) => element("span", { class: "pair" }, clipped(name, title), small(value));
 export const bar = (share, colour = "") => element("span", { class: `bar ${colour}`, "--share": `${(100 * share || 0).toFixed(1)}%` });
+// The rows of a <dl>, each a name, a value and an optional colour.
+export const totals = (rows) =>
+  rows.map(([name, value, colour = ""]) => element("div", { class: "pair" }, element("dt", {}, name), element("dd", { class: colour }, value)));
 
 export function table(headings, rows, whenEmpty) {
   if (!rows.length) return empty(whenEmpty);

@@ -93,7 +93,7 @@ fn failures(metrics: &Metrics) -> Value {
     )
 }
 
-fn by_label(entries: impl Iterator<Item = (&'static str, u64)>) -> Value {
+pub(super) fn by_label(entries: impl Iterator<Item = (&'static str, u64)>) -> Value {
     Value::Object(entries.map(|(label, number)| (label.to_owned(), json!(number))).collect())
 }
 
