@@ -1,0 +1,148 @@
+//! Cluster members in this process: joining through a seed, commit hints between members, and leaving.
+//! Reads and writes through a cluster are tested in the simulator and end to end.
+
+#[path = "support/time.rs"]
+mod time;
+
+use std::io::{Read, Write};
+use std::net::{SocketAddr, TcpStream};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use axum::Json;
+use axum::routing::get;
+use nilas_engine::catalog::CatalogCount;
+use nilas_engine::cluster::Cluster;
+use nilas_engine::config::{Inputs, Order, load};
+use nilas_engine::node::{Node, StartError};
+use nilas_iceberg::catalog::TableName;
+use nilas_shards::RingBody;
+use serde_json::json;
+use tempfile::TempDir;
+use tokio::runtime::Runtime;
+
+use time::eventually;
+
+const TABLE_PATH: &str = "/v1/namespaces/db/tables/t";
+const FLAGS: [&str; 7] = [
+    "--listen=127.0.0.1:0",
+    "--cluster.listen=127.0.0.1:0",
+    "--cluster.peer_timeout=10s",
+    "--shards=2",
+    "--server.pin=false",
+    "--cache.data_bytes=16MiB",
+    "--cache.metadata_bytes=16MiB",
+];
+
+/// An origin directory with a secret file in it.
+fn directory() -> TempDir {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    std::fs::write(directory.path().join("secret"), "s".repeat(32)).expect("it is writable");
+    directory
+}
+
+fn start(directory: &TempDir, flags: &[String]) -> Result<Node, StartError> {
+    let path = directory.path().display();
+    let paths = [format!("--origin.path={path}"), format!("--cluster.secret_file={path}/secret")];
+    let arguments = [&FLAGS.map(str::to_owned)[..], &paths, flags].concat();
+    match load(&Inputs { arguments, variables: Vec::new(), cores: 2 }) {
+        Ok(Order::Run { config, .. }) => Node::start(&config, RingBody::Epoll),
+        other => panic!("not a configuration: {other:?}"),
+    }
+}
+
+/// Two members; the second finds the first by a DNS name.
+fn pair(directory: &TempDir, flags: &[String]) -> [Node; 2] {
+    let first = start(directory, flags).expect("it starts");
+    let seed = format!("--cluster.seeds=localhost:{}", peer_endpoint(&first).port());
+    let nodes = [first, start(directory, &[flags, &[seed]].concat()).expect("it starts")];
+    for node in &nodes {
+        eventually("the cluster forms", || owners(node) == 2 && cluster(node).is_caught_up());
+    }
+    nodes
+}
+
+fn cluster(node: &Node) -> &Cluster {
+    node.cluster().expect("it has [cluster]")
+}
+
+fn peer_endpoint(node: &Node) -> SocketAddr {
+    node.peer_endpoint().expect("it has [cluster]")
+}
+
+fn owners(node: &Node) -> usize {
+    cluster(node).locate("lake", "key").len()
+}
+
+/// A catalog whose one table counts its commits. Returns the flags that watch and proxy it.
+fn start_catalog(runtime: &Runtime) -> Vec<String> {
+    let commits = Arc::new(AtomicU64::new(0));
+    let respond = |added: u64| {
+        let commits = Arc::clone(&commits);
+        move || async move {
+            Json(json!({"commits": commits.fetch_add(added, Ordering::SeqCst) + added}))
+        }
+    };
+    let routes = axum::Router::new().route(TABLE_PATH, get(respond(0)).post(respond(1)));
+    let listener = runtime.block_on(tokio::net::TcpListener::bind("127.0.0.1:0")).expect("a port");
+    let url = format!("url=http://{}", listener.local_addr().expect("it is bound"));
+    runtime.spawn(axum::serve(listener, routes).into_future());
+    let keys = ["name=lake", &url, "proxy_listen=127.0.0.1:0", "proxy_ttl=1h", "poll_interval=1h"];
+    keys.map(|key| format!("--catalog.{key}")).into()
+}
+
+fn through_proxy(node: &Node, method: &str) -> String {
+    let mut stream = TcpStream::connect(node.proxies()[0].address).expect("the proxy listens");
+    let request = format!("{method} {TABLE_PATH} HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n");
+    stream.write_all(request.as_bytes()).expect("the proxy reads");
+    let mut response = String::new();
+    stream.read_to_string(&mut response).expect("the proxy responds");
+    response
+}
+
+#[test]
+fn a_member_that_stops_gives_up_its_keys() {
+    let directory = directory();
+    let [first, second] = pair(&directory, &[]);
+    let name = cluster(&second).settings.name.clone();
+    assert!(name.ends_with(&format!(":{}", peer_endpoint(&second).port())), "{name}");
+    let stopped = cluster(&second).clone();
+    second.stop();
+    assert!(stopped.has_left(), "it ended before the other member knew");
+    eventually("one owner remains", || owners(&first) == 1);
+}
+
+#[test]
+fn a_peer_port_is_not_shared_with_a_second_node() {
+    let directory = directory();
+    let first = start(&directory, &[]).expect("it starts");
+    let same_port = format!("--cluster.listen={}", peer_endpoint(&first));
+    let error = start(&directory, &[same_port]).err().expect("the port is taken").to_string();
+    assert!(error.contains("(cluster.listen) is in use"), "{error}");
+}
+
+#[test]
+fn a_commit_through_one_proxy_invalidates_the_response_that_another_has_cached() {
+    let (directory, runtime) = (directory(), Runtime::new().expect("a runtime"));
+    let [first, second] = pair(&directory, &start_catalog(&runtime));
+    assert!(through_proxy(&second, "GET").ends_with(r#"{"commits":0}"#));
+    assert!(through_proxy(&first, "POST").ends_with(r#"{"commits":1}"#));
+    eventually("the commit shows", || through_proxy(&second, "GET").ends_with(r#"{"commits":1}"#));
+}
+
+#[test]
+fn a_hint_reaches_each_member_once() {
+    let (directory, runtime) = (directory(), Runtime::new().expect("a runtime"));
+    let nodes = pair(&directory, &start_catalog(&runtime));
+    let hints = |node: &Node| {
+        let snapshot = &node.catalogs().snapshots()[0];
+        snapshot.count(CatalogCount::HintsTaken) + snapshot.count(CatalogCount::HintsRepeated)
+    };
+    // An echo would travel ahead of the next hint in the opposite direction.
+    for (sent, node) in (1..=6).zip(nodes.iter().cycle()) {
+        let table = TableName::from_dotted(&format!("db.t{sent}")).expect("a full name");
+        node.catalogs().hint("lake", table).expect("the catalog is configured");
+        eventually("the hint arrives", || nodes.iter().all(|node| hints(node) >= sent));
+        assert_eq!(nodes.each_ref().map(hints), [sent; 2]);
+    }
+}
