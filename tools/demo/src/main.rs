@@ -1,8 +1,11 @@
 //! `cargo demo`: a node before a local directory that is made to answer like a distant object
 //! store, a sample Iceberg table of TPC-H rows, and one question asked of it twice. The second time
 //! nothing is fetched. Then the node stays up, for other engines to be tried.
+//! With `--nodes`, a cluster takes the node's place: see `cluster`.
 #![allow(clippy::print_stderr, reason = "a program that speaks to a terminal")]
 
+mod access;
+mod cluster;
 mod http;
 mod node;
 mod reading;
@@ -12,6 +15,7 @@ mod storage;
 
 use std::error::Error;
 use std::io::{self, Write};
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -19,8 +23,10 @@ use clap::Parser;
 use iceberg::Catalog;
 use indicatif::{ProgressBar, ProgressStyle};
 use nilas_base::Clock;
+use tokio::runtime::Runtime;
 
-use node::DemoNode;
+use access::Access;
+use node::{DemoNode, OriginCounts};
 use reading::Answer;
 use report::{Measured, Report, grouped};
 
@@ -33,6 +39,12 @@ struct Arguments {
     /// Print the measurements as one line of JSON at the end.
     #[arg(long)]
     json: bool,
+    /// Use a cluster of 2 to 8 nodes, then kill one of them and query a third time.
+    #[arg(long, value_name = "COUNT", value_parser = cluster::parse_node_count, allow_negative_numbers = true)]
+    nodes: Option<usize>,
+    /// Run as one node of that cluster, with this configuration file.
+    #[arg(long, hide = true, exclusive = true)]
+    member: Option<PathBuf>,
 }
 
 impl Arguments {
@@ -59,45 +71,77 @@ fn main() -> ExitCode {
 }
 
 fn run(arguments: &Arguments) -> Result<(), Box<dyn Error>> {
-    let node = DemoNode::open()?;
+    if let Some(config) = &arguments.member {
+        return cluster::serve_member(config);
+    }
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
-    let (report, metadata_location) = runtime.block_on(show(&node, arguments))?;
-    arguments.say(format_args!("\n{}", report.table().trim_end()));
-    if !arguments.once {
-        arguments.say(format_args!(
-            "\nThe node is still running. Table metadata: {metadata_location}\n"
-        ));
-        arguments.say(format_args!("{}", node.connect_text(&metadata_location)));
-        arguments.say(format_args!("Dashboard: {}\nPress Ctrl-C to stop.", node.dashboard_url));
+    if let Some(count) = arguments.nodes {
+        return cluster::run(count, &runtime, arguments);
     }
-    if arguments.json {
-        let _ = writeln!(io::stdout(), "{}", serde_json::to_string(&report)?);
-    }
-    if !arguments.once {
-        runtime.block_on(tokio::signal::ctrl_c())?;
-    }
+    let node = DemoNode::open()?;
+    arguments.say(format_args!(
+        "Started a node on {}. Its origin is a local directory with {} ms of added first-byte latency.",
+        node.access.url,
+        node::FIRST_BYTE_LATENCY_MS
+    ));
+    let shown = runtime.block_on(async {
+        show(&node.access.catalog().await?, &|| node.origin_counts(), arguments).await
+    })?;
+    finish(&shown, &node.access, &node.dashboard_url, &runtime, arguments)?;
     node.close();
     Ok(())
 }
 
-/// Writes the table, reads it twice, and measures. The text is where the table's metadata is.
-async fn show(node: &DemoNode, arguments: &Arguments) -> Result<(Report, String), Box<dyn Error>> {
-    arguments.say(format_args!(
-        "Started a node on {}. Its origin is a local directory with {} ms of added first-byte latency.",
-        node.endpoint_url(),
-        node::FIRST_BYTE_LATENCY_MS
-    ));
-    let catalog = node.catalog().await?;
+/// The table and the queries of it so far.
+struct Shown {
+    report: Report,
+    expected: Answer,
+    metadata_location: String,
+}
+
+/// Prints the results, then waits for Ctrl-C unless `--once` is given.
+fn finish(
+    shown: &Shown,
+    access: &Access,
+    dashboard_url: &str,
+    runtime: &Runtime,
+    arguments: &Arguments,
+) -> Result<(), Box<dyn Error>> {
+    let Shown { report, metadata_location, .. } = shown;
+    arguments.say(format_args!("\n{}", report.table().trim_end()));
+    if !arguments.once {
+        let what = if report.cluster.is_some() { "rest of the cluster" } else { "node" };
+        arguments.say(format_args!(
+            "\nThe {what} is still running. Table metadata: {metadata_location}\n"
+        ));
+        arguments.say(format_args!("{}", access.connect_text(metadata_location)));
+        arguments.say(format_args!("Dashboard: {dashboard_url}\nPress Ctrl-C to stop."));
+    }
+    if arguments.json {
+        let _ = writeln!(io::stdout(), "{}", serde_json::to_string(report)?);
+    }
+    if !arguments.once {
+        runtime.block_on(tokio::signal::ctrl_c())?;
+    }
+    Ok(())
+}
+
+/// Writes the table, reads it twice, and measures.
+async fn show(
+    catalog: &dyn Catalog,
+    origin_counts: &dyn Fn() -> OriginCounts,
+    arguments: &Arguments,
+) -> Result<Shown, Box<dyn Error>> {
     let progress = bar("writing", sample::FILES as u64, "data files");
-    let expected = sample::write(&catalog, &progress).await?;
+    let expected = sample::write(catalog, &progress).await?;
     progress.finish();
     arguments.say(format_args!(
         "Wrote TPC-H's lineitem as an Iceberg table of {} data files. Running TPC-H query 6:",
         sample::FILES
     ));
     arguments.say(format_args!("the revenue from discounts on small orders in 1994."));
-    let cold = measure(node, &catalog, "cold", expected).await?;
-    let warm = measure(node, &catalog, "warm", expected).await?;
+    let cold = measure(origin_counts, catalog, "cold", expected).await?;
+    let warm = measure(origin_counts, catalog, "warm", expected).await?;
     arguments.say(format_args!(
         "Both queries matched {} rows, with a revenue of {}.",
         grouped(expected.rows),
@@ -105,23 +149,23 @@ async fn show(node: &DemoNode, arguments: &Arguments) -> Result<(Report, String)
     ));
     let table = catalog.load_table(&sample::table_name()).await?;
     let metadata_location = table.metadata_location_result()?.to_owned();
-    Ok((Report { cold, warm }, metadata_location))
+    Ok(Shown { report: Report { cold, warm, cluster: None }, expected, metadata_location })
 }
 
 /// One reading, timed, with what the node asked of its origin meanwhile.
 async fn measure(
-    node: &DemoNode,
+    origin_counts: &dyn Fn() -> OriginCounts,
     catalog: &dyn Catalog,
     name: &'static str,
     expected: Answer,
 ) -> Result<Measured, Box<dyn Error>> {
     let progress = bar(name, expected.rows, "rows");
     let clock = Clock::system();
-    let before = node.origin_counts();
+    let before = origin_counts();
     let start = clock.now();
     let answer = reading::read(catalog, &progress).await?;
     let seconds = clock.now().since(start).as_secs_f64();
-    let after = node.origin_counts();
+    let after = origin_counts();
     progress.finish();
     if answer != expected {
         return Err(

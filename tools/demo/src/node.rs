@@ -1,10 +1,7 @@
 //! The demo's node, in this process, and the folder that is its origin. Both end with the demo.
 
 use std::error::Error;
-use std::sync::Arc;
 
-use iceberg::CatalogBuilder;
-use iceberg::memory::{MEMORY_CATALOG_WAREHOUSE, MemoryCatalog, MemoryCatalogBuilder};
 use nilas_base::Clock;
 use nilas_engine::admin::{self, AdminPort, AdminState, Lifecycle, NodeView, Phase};
 use nilas_engine::config::{self, Config, Inputs, Order};
@@ -12,25 +9,24 @@ use nilas_engine::node::Node;
 use nilas_engine::startup::{self, connect};
 use tempfile::TempDir;
 
-use crate::storage::S3Storage;
+use crate::access::Access;
 
 /// What the origin waits before each first byte: an object store's usual latency.
 pub(crate) const FIRST_BYTE_LATENCY_MS: u64 = 30;
 /// The bucket of the sample table; the local directory's default one.
-const BUCKET: &str = "lake";
+pub(crate) const BUCKET: &str = "lake";
 
 /// A node before a folder.
 pub(crate) struct DemoNode {
     node: Node,
     pub(crate) dashboard_url: String,
-    access_key: String,
-    secret_key: String,
+    pub(crate) access: Access,
     /// Removed when the node is closed.
     _folder: TempDir,
 }
 
 /// What the node has asked of its origin so far.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Default)]
 pub(crate) struct OriginCounts {
     pub(crate) requests: u64,
     pub(crate) bytes: u64,
@@ -49,50 +45,14 @@ impl DemoNode {
         config.credentials.push(credential);
         let node = Node::start(&config, report.ring)?;
         let dashboard_url = serve_admin(&config, &node)?;
-        Ok(DemoNode { node, dashboard_url, access_key, secret_key, _folder: folder })
+        let url = connect::url(node.endpoint(), false);
+        let access = Access { url, access_key, secret_key, balancer: Default::default() };
+        Ok(DemoNode { node, dashboard_url, access, _folder: folder })
     }
 
     /// Stops the node, then removes the folder.
     pub(crate) fn close(self) {
         self.node.stop();
-    }
-
-    /// Where the node serves S3.
-    pub(crate) fn endpoint_url(&self) -> String {
-        connect::url(self.node.endpoint(), false)
-    }
-
-    /// How other engines reach the node, and last a complete query of the sample table.
-    pub(crate) fn connect_text(&self, metadata_location: &str) -> String {
-        let url = self.endpoint_url();
-        let endpoint = connect::Endpoint {
-            url: &url,
-            access_key: &self.access_key,
-            secret_key: &self.secret_key,
-            ca_bundle: None,
-        };
-        let duckdb = connect::clients(endpoint).into_iter().find(|client| client.name == "DuckDB");
-        format!(
-            "{}To query the sample table, paste this into DuckDB:\n\
-             INSTALL httpfs; INSTALL iceberg; LOAD httpfs; LOAD iceberg;\n\
-             {}SELECT count(*), sum(l_quantity) FROM iceberg_scan('{metadata_location}');\n",
-            connect::text(endpoint),
-            duckdb.expect("DuckDB is among the clients").code,
-        )
-    }
-
-    /// A catalog in memory whose tables are read and written through the node.
-    pub(crate) async fn catalog(&self) -> iceberg::Result<MemoryCatalog> {
-        let storage = S3Storage {
-            endpoint: self.endpoint_url(),
-            bucket: BUCKET.into(),
-            access_key: self.access_key.clone(),
-            secret_key: self.secret_key.clone(),
-            client: Default::default(),
-        };
-        let warehouse = (MEMORY_CATALOG_WAREHOUSE.to_owned(), format!("s3://{BUCKET}"));
-        let builder = MemoryCatalogBuilder::default().with_storage_factory(Arc::new(storage));
-        builder.load("demo", [warehouse].into()).await
     }
 
     /// What the node has asked of its origin so far, by its own count.
@@ -104,7 +64,7 @@ impl DemoNode {
 }
 
 /// Serves the admin port on a thread of its own until the process ends; gives the dashboard's URL.
-fn serve_admin(config: &Config, node: &Node) -> std::io::Result<String> {
+pub(crate) fn serve_admin(config: &Config, node: &Node) -> std::io::Result<String> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let port = runtime.block_on(AdminPort::bind(config.server.admin))?;
     let url = admin::dashboard_url(port.address()?, false);
@@ -128,6 +88,11 @@ fn configuration(folder: &TempDir) -> Result<Config, Box<dyn Error>> {
         ("cache.write_allocate", "off".to_owned()),
     ];
     let arguments = keys.into_iter().flat_map(|(key, value)| [format!("--{key}"), value]).collect();
+    load_config(arguments)
+}
+
+/// A node's configuration from flags alone, whatever the environment says.
+pub(crate) fn load_config(arguments: Vec<String>) -> Result<Config, Box<dyn Error>> {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     match config::load(&Inputs { arguments, variables: Vec::new(), cores })? {
         Order::Run { config, .. } => Ok(*config),

@@ -22,19 +22,35 @@ pub(crate) struct Measured {
 pub(crate) struct Report {
     pub(crate) cold: Measured,
     pub(crate) warm: Measured,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) cluster: Option<ClusterReport>,
+}
+
+/// What a cluster adds. The byte counts cover the cold and the warm query.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize)]
+pub(crate) struct ClusterReport {
+    pub(crate) nodes: usize,
+    /// Bytes that the origin sent at least once.
+    pub(crate) distinct_origin_bytes: u64,
+    /// Bytes that the nodes sent to each other.
+    pub(crate) peer_bytes: u64,
+    /// The query right after one node was killed.
+    pub(crate) after_kill: Measured,
 }
 
 impl Report {
-    /// A table of two lines and a heading.
+    /// A heading and a line for each query.
     pub(crate) fn table(&self) -> String {
         let mut table =
             String::from("          seconds      rows   origin requests   origin bytes\n");
-        for (name, measured) in [("cold", self.cold), ("warm", self.warm)] {
+        let after_kill = self.cluster.map(|cluster| ("killed", cluster.after_kill));
+        let queries = [("cold", self.cold), ("warm", self.warm)].into_iter().chain(after_kill);
+        for (name, measured) in queries {
             let Measured { seconds, rows, origin_requests, origin_bytes } = measured;
             let bytes = grouped(origin_bytes);
             writeln!(
                 table,
-                "  {name}  {seconds:>9.3} {:>9} {origin_requests:>17} {bytes:>14}",
+                "  {name:<6}{seconds:>9.3} {:>9} {origin_requests:>17} {bytes:>14}",
                 grouped(rows)
             )
             .expect("a string takes everything");
@@ -71,7 +87,7 @@ mod tests {
     #[test]
     fn the_json_has_the_promised_fields() {
         let measured = Measured { seconds: 0.5, rows: 2, origin_requests: 3, origin_bytes: 4 };
-        let json = serde_json::to_string(&Report { cold: measured, warm: measured });
+        let json = serde_json::to_string(&Report { cold: measured, warm: measured, cluster: None });
         let one = r#"{"seconds":0.5,"rows":2,"origin_requests":3,"origin_bytes":4}"#;
         assert_eq!(json.expect("plain numbers"), format!(r#"{{"cold":{one},"warm":{one}}}"#));
     }

@@ -19,7 +19,7 @@ use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt};
 use serde::{Deserialize, Serialize};
 
-use crate::http::PlainConnector;
+use crate::http::{Balancer, PlainConnector};
 
 /// An S3 endpoint and one bucket of it; the `iceberg` crate asks that it can be written down.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -28,6 +28,8 @@ pub(crate) struct S3Storage {
     pub(crate) bucket: String,
     pub(crate) access_key: String,
     pub(crate) secret_key: String,
+    #[serde(skip)]
+    pub(crate) balancer: Balancer,
     #[serde(skip)]
     pub(crate) client: OnceLock<Arc<AmazonS3>>,
 }
@@ -44,7 +46,7 @@ impl S3Storage {
             .with_secret_access_key(&self.secret_key)
             .with_region("us-east-1")
             .with_allow_http(true)
-            .with_http_connector(PlainConnector);
+            .with_http_connector(PlainConnector(self.balancer.clone()));
         let client = Arc::new(builder.build().map_err(unexpected)?);
         Ok(Arc::clone(self.client.get_or_init(|| client)))
     }
