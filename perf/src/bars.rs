@@ -103,15 +103,12 @@ impl Bars<'_> {
 
     /// The aim is met where `holds(value, aim)`.
     fn aim(&mut self, name: &str, value: Option<f64>, holds: fn(&f64, &f64) -> bool, aim: f64) {
-        let value = value.filter(|value| value.is_finite());
-        let met = value.is_some_and(|value| holds(&value, &aim));
-        self.run.ratios.push(Ratio { name: name.to_owned(), value, aim: Some(aim), met });
+        self.run.add_ratio(name, value, holds, aim);
     }
 
     /// A figure without an aim.
     fn state(&mut self, name: &str, value: Option<f64>) {
-        let value = value.filter(|value| value.is_finite());
-        self.run.figures.extend(value.map(|value| (name.to_owned(), value)));
+        self.run.add_figure(name, value);
     }
 
     fn cold(&mut self) -> Result<()> {

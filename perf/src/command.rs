@@ -5,6 +5,7 @@ use std::io::Write;
 
 use crate::bars::{self, BarsOptions};
 use crate::baseline::{self, BaselineOptions};
+use crate::cluster::{self, ClusterOptions};
 use crate::compare::{CalibrateOptions, CompareOptions, Compared, calibrate, compare};
 use crate::error::{Error, Result};
 use crate::keep::Keep;
@@ -48,6 +49,18 @@ pub enum Harness {
         #[command(flatten)]
         recorded: Recorded<BarsOptions>,
     },
+    /// Measures three nodes in a cluster against a single node, each target as a ratio.
+    Cluster {
+        /// Print one line of JSON instead of a table.
+        #[arg(long)]
+        json: bool,
+        /// Fail when a target is missed.
+        #[arg(long)]
+        gate: bool,
+        /// What is measured.
+        #[command(flatten)]
+        recorded: Recorded<ClusterOptions>,
+    },
     /// Writes an HTML report and SVG plots from JSON records.
     Report(ReportOptions),
     /// TPC-H and TPC-DS queries by real engines: direct, cold and warm.
@@ -70,6 +83,9 @@ impl Harness {
             Harness::Calibrate(it) => finish_comparison(calibrate(&it.options)?, &it.keep),
             Harness::Bars { json, gate, recorded: Recorded { options, keep } } => {
                 finish_bars(&bars::measure(&options, &keep)?, &keep, json, gate)
+            }
+            Harness::Cluster { json, gate, recorded: Recorded { options, keep } } => {
+                finish_bars(&cluster::measure(&options)?, &keep, json, gate)
             }
             Harness::Report(options) => report::write(&options),
             Harness::Wave { arguments } => crate::wave::run(&arguments),

@@ -6,6 +6,7 @@ pub mod bake_off;
 pub mod bars;
 pub mod baseline;
 pub mod cleanup;
+pub mod cluster;
 pub mod cold_read;
 pub mod command;
 pub mod compare;

@@ -112,9 +112,9 @@ pub struct Run {
     pub settings: serde_json::Value,
     /// One for each case and server.
     pub series: Vec<Series>,
-    /// What `bars` holds against its aims.
+    /// What `bars` and `cluster` hold against their aims.
     pub ratios: Vec<Ratio>,
-    /// What `bars` states without an aim.
+    /// What they state without an aim.
     pub figures: BTreeMap<String, f64>,
 }
 
@@ -203,6 +203,25 @@ impl Run {
         for (operation, latencies) in &tally.by_operation {
             series.latency.entry(*operation).or_default().add(latencies);
         }
+    }
+
+    /// Adds a ratio, whose aim is met where `holds(value, aim)`.
+    pub(crate) fn add_ratio(
+        &mut self,
+        name: &str,
+        value: Option<f64>,
+        holds: fn(&f64, &f64) -> bool,
+        aim: f64,
+    ) {
+        let value = value.filter(|value| value.is_finite());
+        let met = value.is_some_and(|value| holds(&value, &aim));
+        self.ratios.push(Ratio { name: name.to_owned(), value, aim: Some(aim), met });
+    }
+
+    /// Adds a figure that has no aim.
+    pub(crate) fn add_figure(&mut self, name: &str, value: Option<f64>) {
+        let value = value.filter(|value| value.is_finite());
+        self.figures.extend(value.map(|value| (name.to_owned(), value)));
     }
 
     /// The series of a case and server.

@@ -27,7 +27,7 @@ use crate::request::{Access, Requester};
 use crate::round::Observer;
 use crate::tls::TlsPeer;
 
-pub(crate) use metric::{MetricsPage, ORIGIN_REQUESTS};
+pub(crate) use metric::{MetricsPage, ORIGIN_REQUESTS, admin_page};
 pub use nginx::{start_nginx, start_slice_cache, start_warm_slice_cache};
 pub use node::{NodeOrigin, NodePlan, start_node, start_tls_node};
 pub(crate) use node::{build_node, launch_node};
@@ -298,7 +298,7 @@ pub(crate) fn free_address() -> Result<SocketAddr> {
 }
 
 /// A folder that a server's worker can enter even when it gives up being root.
-fn server_folder() -> Result<TempDir> {
+pub(crate) fn server_folder() -> Result<TempDir> {
     use std::os::unix::fs::PermissionsExt;
     tracked(|| {
         tempfile::Builder::new()

@@ -11,16 +11,17 @@ use crate::keep::Keep;
 use crate::run::Ratio;
 use crate::server::build_node;
 
+const WAVE: &str = "lakehouse.wave";
 const BINARY_FLAG: &str = "--server-binary";
 
-fn command() -> Result<Command> {
+fn command(module: &str) -> Result<Command> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("perf is in the tree");
     let interpreter = match std::env::var_os("NILAS_PYTHON") {
         Some(interpreter) => interpreter.into(),
         None => python::prepare(root).doing("preparing Python (or set NILAS_PYTHON)")?,
     };
     let mut command = Command::new(interpreter);
-    command.args(["-m", "lakehouse.wave"]).current_dir(python::folder(root));
+    command.args(["-m", module]).current_dir(python::folder(root));
     command.stderr(Stdio::inherit());
     Ok(command)
 }
@@ -37,7 +38,7 @@ fn finish(command: &mut Command) -> Result<Vec<u8>> {
 
 /// Runs it with `arguments`, on a release build unless they name a binary.
 pub fn run(arguments: &[String]) -> Result<()> {
-    let (mut command, mut binary, mut rest) = (command()?, None, arguments.iter());
+    let (mut command, mut binary, mut rest) = (command(WAVE)?, None, arguments.iter());
     while let Some(argument) = rest.next() {
         match argument.split_once('=') {
             Some((BINARY_FLAG, path)) => binary = Some(path),
@@ -58,10 +59,15 @@ pub(crate) fn ratios(binary: &Path, keep: &Keep) -> Result<Vec<Ratio>> {
     struct Line {
         ratios: Vec<Ratio>,
     }
-    let mut command = command()?;
+    let mut command = command(WAVE)?;
     command.arg("--record").arg(std::path::absolute(&keep.record).doing("--record")?);
     command.args(keep.no_record.then_some("--no-record"));
     let line = finish(command.args(["--json", BINARY_FLAG]).arg(binary))?;
     let unreadable = |error| Error::Failed(format!("the wave printed no ratios: {error}"));
     Ok(serde_json::from_slice::<Line>(&line).map_err(unreadable)?.ratios)
+}
+
+/// Runs warm TPC-H on a cluster and on a single node, and returns the line of JSON that it prints.
+pub(crate) fn on_cluster(binary: &Path, flags: &[String]) -> Result<Vec<u8>> {
+    finish(command("lakehouse.wave.cluster")?.args(flags).arg(BINARY_FLAG).arg(binary))
 }

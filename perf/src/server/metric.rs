@@ -27,27 +27,31 @@ pub(crate) struct MetricsPage(String);
 
 impl MetricsPage {
     pub(crate) fn fetch(admin: SocketAddr, token: Option<&str>) -> Result<MetricsPage> {
-        let mut request =
-            format!("GET /metrics HTTP/1.1\r\nhost: {admin}\r\nconnection: close\r\n");
-        request.extend(token.map(|token| format!("authorization: Bearer {token}\r\n")));
-        let mut page = String::new();
-        let mut stream = TcpStream::connect(admin).doing("connecting to the admin port")?;
-        stream.set_read_timeout(Some(ANSWER_MAX)).doing("limiting a wait")?;
-        stream
-            .write_all((request + "\r\n").as_bytes())
-            .and_then(|()| stream.take(PAGE_BYTES_MAX).read_to_string(&mut page))
-            .doing("reading the admin port's page")?;
-        match page.split(' ').nth(1).unwrap_or("none") {
-            "200" => Ok(MetricsPage(page)),
-            status => Err(Error::Answer(format!(
-                "/metrics gave status {status}: check --admin and NILAS_ADMIN_TOKEN"
-            ))),
-        }
+        admin_page(admin, "/metrics", token).map(MetricsPage)
     }
 
     /// The sum of a family's samples.
     pub(crate) fn sum(&self, family: &str) -> Result<f64> {
         sum_on(&self.0, family)
+    }
+}
+
+/// The body of a page of the admin port.
+pub(crate) fn admin_page(admin: SocketAddr, path: &str, token: Option<&str>) -> Result<String> {
+    let mut request = format!("GET {path} HTTP/1.1\r\nhost: {admin}\r\nconnection: close\r\n");
+    request.extend(token.map(|token| format!("authorization: Bearer {token}\r\n")));
+    let mut page = String::new();
+    let mut stream = TcpStream::connect(admin).doing("connecting to the admin port")?;
+    stream.set_read_timeout(Some(ANSWER_MAX)).doing("limiting a wait")?;
+    stream
+        .write_all((request + "\r\n").as_bytes())
+        .and_then(|()| stream.take(PAGE_BYTES_MAX).read_to_string(&mut page))
+        .doing("reading the admin port's page")?;
+    match page.split(' ').nth(1).unwrap_or("none") {
+        "200" => Ok(page.split_once("\r\n\r\n").unwrap_or_default().1.to_owned()),
+        status => Err(Error::Answer(format!(
+            "{path} gave status {status}: check --admin and NILAS_ADMIN_TOKEN"
+        ))),
     }
 }
 

@@ -71,7 +71,7 @@ def _url(endpoint, location):
     return location.replace("s3:/", endpoint.url, 1)
 
 
-def _digest(table):
+def digest(table):
     """Of rows in any order. Sums of floats depend on the order of their terms, so they are rounded."""
     rows = [[f"{it:.7g}" if isinstance(it, float) else str(it) for it in row.values()] for row in table.to_pylist()]
     return hashlib.sha256(repr(sorted(rows)).encode()).hexdigest()
@@ -91,7 +91,7 @@ def main():
         for table in first_used:
             open_table(table)
         rows = query(sql)
-        print(json.dumps([time.monotonic() - began, _digest(rows)]), flush=True)
+        print(json.dumps([time.monotonic() - began, digest(rows)]), flush=True)
 
 
 if __name__ == "__main__":
