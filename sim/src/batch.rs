@@ -53,6 +53,11 @@ pub struct Tally {
 
 /// Plays a season.
 pub fn play(season: &Batch) -> Tally {
+    play_each(season, |seed| one(seed, season.devices, season.mistake, false))
+}
+
+/// Runs the seeds of a batch with `run_seed`.
+pub fn play_each(season: &Batch, run_seed: impl Fn(u64) -> Outcome + Sync) -> Tally {
     let clock = Clock::system();
     let start = clock.now();
     let (next, found) = (AtomicU64::new(0), AtomicBool::new(false));
@@ -65,8 +70,7 @@ pub fn play(season: &Batch) -> Tally {
                     if number >= season.seeds && clock.now().since(start) >= season.time {
                         return;
                     }
-                    let seed = season.first_seed + number;
-                    let outcome = one(seed, season.devices, season.mistake, false);
+                    let outcome = run_seed(season.first_seed + number);
                     let is_found = season.mistake.is_some() && !outcome.violations.is_empty();
                     found.fetch_or(is_found, Ordering::Relaxed);
                     tally.lock().expect("nobody panics with it").add(outcome);
@@ -86,11 +90,20 @@ pub fn one(
     mistake: Option<Mistake>,
     keeps_journal: bool,
 ) -> Outcome {
+    let play =
+        || if flood::is_flood(seed) { flood::run(seed) } else { run(seed, devices, keeps_journal) };
+    catch_panic(seed, mistake, play)
+}
+
+/// Runs `play` with a planted fault or none, and turns a panic into a violation.
+pub(crate) fn catch_panic(
+    seed: u64,
+    mistake: Option<Mistake>,
+    play: impl FnOnce() -> Outcome,
+) -> Outcome {
     plant(mistake);
     listen_to_panics();
     PANIC.take();
-    let play =
-        || if flood::is_flood(seed) { flood::run(seed) } else { run(seed, devices, keeps_journal) };
     let outcome = catch_unwind(AssertUnwindSafe(play)).unwrap_or_else(|_| {
         let said = PANIC.take().unwrap_or_default();
         Outcome {

@@ -4,6 +4,7 @@
 pub mod answer;
 
 use std::io;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -82,7 +83,12 @@ pub struct Connection {
 impl Connection {
     /// Connects to the node.
     pub async fn open(reactor: &Reactor) -> io::Result<Connection> {
-        let socket = reactor.connect(crate::node::address()).await?;
+        Connection::open_to(reactor, crate::node::address()).await
+    }
+
+    /// Connects to one of several nodes.
+    pub async fn open_to(reactor: &Reactor, address: SocketAddr) -> io::Result<Connection> {
+        let socket = reactor.connect(address).await?;
         Ok(Connection { reactor: reactor.clone(), socket, ahead: Vec::new() })
     }
 

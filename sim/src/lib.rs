@@ -2,9 +2,11 @@
 //! seed. The node's code is the one that ships; everything around it is played, faults included, and
 //! every answer is held against a model of which bytes each version has and who may see it when.
 //! Begin at `run` for one seed; at `judge` for what is right; at `scenario` for what can go wrong.
+//! `cluster` runs several nodes together.
 
 pub mod batch;
 pub mod client;
+pub mod cluster;
 pub mod content;
 pub mod device;
 mod final_pass;

@@ -18,6 +18,7 @@ impl Mistake {
     /// All of them.
     pub fn all() -> Vec<Mistake> {
         let mut all: Vec<Mistake> = Mutation::ALL.map(Mistake::Node).to_vec();
+        all.extend(Mutation::OF_CLUSTER.map(Mistake::Node));
         all.extend(DiskMutation::ALL.map(Mistake::Disk));
         all.extend(JournalMutation::ALL.map(Mistake::Journal));
         all

@@ -4,6 +4,8 @@
 use std::net::SocketAddr;
 
 use nilas_base::{Rng, ShardId};
+use nilas_cache::cluster::Cluster;
+use nilas_cache::tasks;
 use nilas_engine::config::{ClientCredential, Config, Inputs, Order, WriteAllocate, load};
 use nilas_engine::metrics::Metrics;
 use nilas_engine::node::assembly::{Plan, ShardParts, StoreBudget};
@@ -12,7 +14,7 @@ use nilas_engine::purge::{self, PurgePort};
 use nilas_shards::area::AreaPolicies;
 use nilas_shards::eviction::EvictionKind;
 use nilas_shards::store::{INDEX_BYTES_FIXED, INDEX_BYTES_PER_SECTOR_MAX};
-use nilas_shards::{Exchange, Reactor, SimulatedWorld};
+use nilas_shards::{Exchange, Reactor, SimulatedHost, SimulatedWorld};
 
 use crate::device::Device;
 use crate::scenario::{Scenario, SmallBudget, SmallDevice, SmallGeometry};
@@ -104,25 +106,55 @@ pub fn assemble_with_calls_max(
     device: Option<&Device>,
     calls_max: usize,
 ) -> (SimulatedNode, OriginQueue) {
+    let placement =
+        Placement { config: config(shape), address: address(), member: None, calls_max };
+    assemble_at(world, shape, device, &placement)
+}
+
+/// Where and how a node runs.
+pub(crate) struct Placement<'a> {
+    pub config: Config,
+    /// Of its S3 listener.
+    pub address: SocketAddr,
+    /// Its host and its cluster, if it is a member of one.
+    pub member: Option<(&'a SimulatedHost, &'a Cluster)>,
+    /// The most calls in flight on each lane between two shards.
+    pub calls_max: usize,
+}
+
+pub(crate) fn assemble_at(
+    world: &SimulatedWorld,
+    shape: &NodeShape,
+    device: Option<&Device>,
+    placement: &Placement<'_>,
+) -> (SimulatedNode, OriginQueue) {
     let (port, queue) = OriginPort::pair(ORIGIN_QUEUE_MAX);
-    let sectors = shape.geometry;
-    let plan = Plan::new(&config(shape), ORIGIN_ID, world.clock(), port)
+    let (sectors, (host, cluster)) = (shape.geometry, placement.member.unzip());
+    let clock = host.map_or_else(|| world.clock(), SimulatedHost::clock);
+    let mut plan = Plan::new(&placement.config, ORIGIN_ID, clock, port)
         .with_sectors(sectors.data_sector_bytes, sectors.metadata_sector_bytes)
         .with_policies(shape.policies)
         .with_seed(shape.seed);
+    if let Some(cluster) = cluster {
+        plan = plan.with_cluster(cluster.clone());
+    }
     let (metrics, counters) = Metrics::new(usize::from(shape.shards));
     let seats = Exchange::mesh(usize::from(shape.shards));
     let (purges, orders) = PurgePort::pair();
     let mut orders = Some(orders);
     let mut node = SimulatedNode { reactors: Vec::new(), watches: Vec::new(), metrics, purges };
     for (number, (seat, counters)) in seats.into_iter().zip(counters).enumerate() {
-        let reactor = world.reactor();
-        let listener = reactor.listen(address()).expect("a simulated address is free");
+        let reactor = host.map_or_else(|| world.reactor(), |host| world.reactor_on(host));
+        let listen = |address| reactor.listen(address).expect("a simulated address is free");
+        let listener = listen(placement.address);
         let id = ShardId(number as u16);
         let disk = device.map(|device| device.of_shard(id));
-        let seat = seat.with_calls_max(calls_max);
+        let seat = seat.with_calls_max(placement.calls_max);
         let parts = ShardParts { id, seat, counters, disk, reactor: reactor.clone() };
         let shard = plan.assemble(parts, listener).expect("the geometry is one");
+        if let Some(cluster) = cluster {
+            tasks::accept_peers(&shard, listen(cluster.settings.advertise));
+        }
         if let Some(orders) = orders.take() {
             reactor.spawn(purge::serve(std::rc::Rc::clone(&shard), orders));
         }
@@ -185,7 +217,7 @@ fn with_area(store_bytes: u64, area_bytes: Option<u64>, sector_bytes: u64) -> u6
     }
 }
 
-fn config(shape: &NodeShape) -> Config {
+pub(crate) fn config(shape: &NodeShape) -> Config {
     let inputs = Inputs { arguments: Vec::new(), variables: Vec::new(), cores: 1 };
     let order = load(&inputs).unwrap_or_else(|errors| panic!("the defaults are valid: {errors}"));
     let Order::Run { mut config, .. } = order else { unreachable!("no flag asks for less") };

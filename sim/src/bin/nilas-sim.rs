@@ -6,7 +6,8 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Parser, ValueEnum};
-use nilas_sim::batch::{Batch, Tally, one, play};
+use nilas_sim::batch::{Batch, Tally, one, play_each};
+use nilas_sim::cluster::{self, MEMBERS_MAX, Size, traffic};
 use nilas_sim::device::DeviceCounts;
 use nilas_sim::mistake::Mistake;
 use nilas_sim::scenario::DeviceShare;
@@ -35,6 +36,40 @@ struct Arguments {
     /// Plants this mistake; the run succeeds if it is found.
     #[arg(long)]
     mutation: Option<String>,
+    /// Runs clusters of two to five nodes instead of single nodes.
+    #[arg(long, conflicts_with = "devices")]
+    cluster: bool,
+    /// Gives every cluster this many nodes.
+    #[arg(long, requires = "cluster", value_parser = clap::value_parser!(u64).range(1..=MEMBERS_MAX as u64))]
+    nodes: Option<u64>,
+    /// Gives one cluster in a few hundred up to 64 nodes.
+    #[arg(long, requires = "cluster", conflicts_with = "nodes")]
+    large: bool,
+    /// Prints the gossip and invalidations that a node sends, at 4, 16 and 64 nodes or at `--nodes`.
+    #[arg(long, requires = "cluster")]
+    traffic: bool,
+}
+
+impl Arguments {
+    fn size(&self) -> Size {
+        match self.nodes {
+            Some(nodes) => Size::Exactly(nodes as usize),
+            None if self.large => Size::Mixed,
+            None => Size::Small,
+        }
+    }
+
+    /// The flags that decide what a seed runs.
+    fn flags(&self) -> String {
+        match (self.cluster, self.size(), self.devices) {
+            (true, Size::Small, _) => " --cluster".to_owned(),
+            (true, Size::Mixed, _) => " --cluster --large".to_owned(),
+            (true, Size::Exactly(nodes), _) => format!(" --cluster --nodes {nodes}"),
+            (false, _, Devices::None) => " --devices none".to_owned(),
+            (false, _, Devices::Half) => String::new(),
+            (false, _, Devices::All) => " --devices all".to_owned(),
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -69,36 +104,56 @@ fn main() -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
+    if arguments.traffic {
+        return print_traffic(arguments.nodes.map_or(vec![4, 16, 64], |it| vec![it as usize]));
+    }
     let devices = arguments.devices.share();
+    let run_seed = |seed| match arguments.cluster {
+        true => cluster::run(seed, arguments.size(), mistake, arguments.journal),
+        false => one(seed, devices, mistake, arguments.journal),
+    };
     if arguments.journal {
-        let outcome = one(arguments.first_seed, devices, mistake, true);
+        let outcome = run_seed(arguments.first_seed);
         outcome.journal.iter().chain(&outcome.violations).for_each(|line| println!("{line}"));
         return ExitCode::SUCCESS;
     }
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    let tally = play(&Batch {
+    let batch = Batch {
         first_seed: arguments.first_seed,
         seeds: arguments.seeds,
         time: Duration::from_secs(arguments.seconds),
         threads: arguments.threads.unwrap_or(cores).max(1),
         devices,
         mistake,
-    });
-    report(&tally, arguments.devices, mistake)
+    };
+    report(&play_each(&batch, run_seed), &arguments, mistake)
 }
 
-fn report(tally: &Tally, devices: Devices, mistake: Option<Mistake>) -> ExitCode {
+fn print_traffic(sizes: Vec<usize>) -> ExitCode {
+    println!("nodes  gossip/node/s  invalidations/write  invalidations/node/s at 1 write/s");
+    for nodes in sizes {
+        match traffic::measure(nodes) {
+            Ok(sent) => println!(
+                "{nodes:>5}  {:>13.1}  {:>19.1}  {:>33.2}",
+                sent.gossip_per_second, sent.invalidations_per_write, sent.invalidations_per_second
+            ),
+            Err(violation) => {
+                println!("{nodes} nodes: {violation}");
+                return ExitCode::FAILURE;
+            }
+        }
+    }
+    ExitCode::SUCCESS
+}
+
+fn report(tally: &Tally, arguments: &Arguments, mistake: Option<Mistake>) -> ExitCode {
     if let Some(first) = &tally.first_wrong {
         for violation in &first.violations {
             println!("seed {}: {violation}", first.seed);
         }
         let planted = mistake.map_or(String::new(), |it| format!(" --mutation {}", it.name()));
-        let devices = match devices {
-            Devices::None => " --devices none",
-            Devices::Half => "",
-            Devices::All => " --devices all",
-        };
-        println!("repeat: cargo sim -- --seeds 1 --first-seed {}{devices}{planted}", first.seed);
+        let flags = arguments.flags();
+        println!("repeat: cargo sim -- --seeds 1 --first-seed {}{flags}{planted}", first.seed);
     }
     let Tally { seeds, answers, wrong_seeds, seconds, .. } = tally;
     let wrong = wrong_seeds.len();
@@ -106,7 +161,9 @@ fn report(tally: &Tally, devices: Devices, mistake: Option<Mistake>) -> ExitCode
     if wrong > 1 {
         println!("wrong in seeds {wrong_seeds:?}");
     }
-    tell(&tally.device);
+    if !arguments.cluster {
+        tell(&tally.device);
+    }
     if (wrong > 0) == mistake.is_some() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 

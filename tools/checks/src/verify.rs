@@ -25,6 +25,9 @@ use step::Verifier;
 /// Simulator seeds in CI, and in the long suite.
 const SEEDS: &str = "500";
 const LONG_SEEDS: &str = "6000";
+/// The same for clusters. Only the long suite has some of more than five nodes.
+const CLUSTER_SEEDS: &[&str] = &["sim", "--cluster", "--seeds", "1500"];
+const LONG_CLUSTER_SEEDS: &[&str] = &["sim", "--cluster", "--large", "--seeds", "20000"];
 
 /// Runs CI's checks in the tree at `root`; `quick` leaves out what needs Python. Returns whether all passed.
 pub fn run(root: &Path, quick: bool) -> bool {
@@ -71,6 +74,8 @@ fn build_and_test(
     if plan.includes("simulation") {
         let seeds = if plan.long { LONG_SEEDS } else { SEEDS };
         verifier.step("simulation", || step::cargo(root, &["sim", "--seeds", seeds]));
+        let arguments = if plan.long { LONG_CLUSTER_SEEDS } else { CLUSTER_SEEDS };
+        verifier.step("cluster-sim", || step::cargo(root, arguments));
     }
     if plan.includes("demo") {
         verifier.step("demo", || demo::check(root));

@@ -1,0 +1,223 @@
+//! A whole cluster from one seed: nodes on hosts of their own, one origin, and clients that read and write through
+//! any node while `fault` crashes, pauses and partitions them. The faults then end, the members must agree, and every
+//! key is read through every node. `judge` checks each response against `history`; `scenario` draws the rest.
+
+mod fault;
+mod history;
+mod judge;
+mod node;
+mod origin;
+mod scenario;
+mod timeline;
+pub mod traffic;
+mod workload;
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
+use std::net::{IpAddr, Ipv4Addr};
+use std::rc::Rc;
+use std::time::Duration;
+
+use nilas_base::{Monotonic, Rng};
+use nilas_shards::{ClockSkew, Reactor, SimulatedWorld};
+
+use crate::batch::catch_panic;
+use crate::device::DeviceCounts;
+use crate::mistake::Mistake;
+use crate::run::Outcome;
+use fault::Faults;
+use history::History;
+use node::{Machine, Process};
+use origin::Origin;
+use scenario::Scenario;
+
+pub use nilas_cache::cluster::MEMBERS_MAX;
+
+/// The address of the clients and the origin, which no fault affects.
+const OUTSIDE_IP: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 168, 0, 1));
+/// How often memory limits and end conditions are checked.
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// How long after the last fault all nodes must agree on the membership.
+const AGREEMENT_TIME_MAX: Duration = Duration::from_secs(30);
+/// How long the clients may take to finish, and then the nodes.
+const FINISH_TIME_MAX: Duration = Duration::from_secs(300);
+
+/// How many nodes the seeds have.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Size {
+    /// Two to five.
+    Small,
+    /// The same, but up to [`MEMBERS_MAX`] in one seed of a few hundred.
+    Mixed,
+    /// This many.
+    Exactly(usize),
+}
+
+/// Runs one seed, with a planted fault or none. A panic is reported as a violation.
+pub fn run(seed: u64, size: Size, mistake: Option<Mistake>, keeps_journal: bool) -> Outcome {
+    catch_panic(seed, mistake, || {
+        let mut rng = Rng::from_seed(seed);
+        let scenario = Scenario::draw(&mut rng, size);
+        let mut run = Run::start(scenario, rng, keeps_journal);
+        if let Err(violation) = run.play() {
+            run.scene.history.borrow_mut().violation(&violation);
+        }
+        let history = run.scene.history.take();
+        Outcome {
+            seed,
+            violations: history.violations,
+            trace_hash: run.world.trace_hash(),
+            answers: history.responses,
+            device: DeviceCounts::default(),
+            journal: history.journal.unwrap_or_default(),
+        }
+    })
+}
+
+/// What the clients, the origin and the faults of a run share.
+struct Scene {
+    scenario: Scenario,
+    /// Runs the clients and the origin, on the world's time.
+    reactor: Reactor,
+    history: RefCell<History>,
+    /// In the order of their starts.
+    running: RefCell<Vec<Rc<Process>>>,
+    /// The machines that have run with a cache device.
+    used_devices: RefCell<BTreeSet<usize>>,
+    /// Clients and origin writes that have not finished.
+    busy: Cell<usize>,
+}
+
+impl Scene {
+    fn now(&self) -> Monotonic {
+        self.reactor.clock().now()
+    }
+
+    /// Starts a task that the run waits for.
+    fn spawn(self: &Rc<Self>, task: impl Future<Output = ()> + 'static) {
+        let scene = Rc::clone(self);
+        scene.busy.update(|busy| busy + 1);
+        self.reactor.spawn(async move {
+            task.await;
+            scene.busy.update(|busy| busy - 1);
+        });
+    }
+
+    fn note(&self, what: impl FnOnce() -> String) {
+        let at_us = self.now().0 / 1000;
+        if let Some(journal) = &mut self.history.borrow_mut().journal {
+            journal.push(format!("{at_us:>12} us  {}", what()));
+        }
+    }
+}
+
+/// One run.
+struct Run {
+    scene: Rc<Scene>,
+    origin: Rc<Origin>,
+    machines: Vec<Machine>,
+    rng: Rng,
+    world: SimulatedWorld,
+}
+
+impl Run {
+    /// Starts the nodes that are there from the beginning.
+    fn start(scenario: Scenario, mut rng: Rng, keeps_journal: bool) -> Run {
+        let world = SimulatedWorld::new(rng.next_u64());
+        world.set_network(scenario.network);
+        let reactor = world.reactor_on(&world.add_host(OUTSIDE_IP, ClockSkew::default()));
+        let mut history = History::new(&scenario, &mut rng);
+        history.journal = keeps_journal.then(|| vec![format!("{scenario:?}")]);
+        let (history, (running, used_devices, busy)) = (RefCell::new(history), Default::default());
+        let scene = Rc::new(Scene { scenario, reactor, history, running, used_devices, busy });
+        let origin = Rc::new(Origin::new(&scene, Rng::from_seed(rng.next_u64())));
+        let mut run = Run { scene, origin, machines: Vec::new(), rng, world };
+        run.set_up_machines();
+        (0..run.scene.scenario.first_nodes).for_each(|machine| run.start_process(machine));
+        run
+    }
+
+    fn play(&mut self) -> Result<(), String> {
+        let scene = Rc::clone(&self.scene);
+        self.pass(scene.scenario.warm_up)?;
+        let end = scene.now().after(scene.scenario.duration);
+        for _ in 0..scene.scenario.clients {
+            let rng = Rng::from_seed(self.rng.next_u64());
+            scene.spawn(workload::client(Rc::clone(&scene), rng, end));
+        }
+        Faults::inject(self, end)?;
+        self.wait_until(AGREEMENT_TIME_MAX, Run::check_agreement)?;
+        self.wait_until(FINISH_TIME_MAX, Run::check_clients_done)?;
+        // Long enough for the promise after restored contact, and for that of a mutable key.
+        self.pass(judge::CATCH_UP_TIME)?;
+        let rng = Rng::from_seed(self.rng.next_u64());
+        scene.spawn(workload::read_everything(Rc::clone(&scene), rng));
+        self.wait_until(FINISH_TIME_MAX, Run::check_clients_done)?;
+        self.wait_until(FINISH_TIME_MAX, |run| run.check_each(Process::check_idle))?;
+        self.check_agreement()
+    }
+
+    /// Lets time pass, and stops at the first violation.
+    fn pass(&self, duration: Duration) -> Result<(), String> {
+        let end = self.scene.now().after(duration);
+        loop {
+            self.world.run_for(CHECK_INTERVAL.min(end.since(self.scene.now())));
+            self.check_each(Process::check_memory)?;
+            if !self.scene.history.borrow().violations.is_empty() {
+                return Err(format!("the run stops at {} ms", self.scene.now().0 / 1_000_000));
+            }
+            if self.scene.now() >= end {
+                return Ok(());
+            }
+        }
+    }
+
+    fn wait_until(
+        &self,
+        limit: Duration,
+        check: impl Fn(&Run) -> Result<(), String>,
+    ) -> Result<(), String> {
+        let deadline = self.scene.now().after(limit);
+        while let Err(missing) = check(self) {
+            if self.scene.now() >= deadline {
+                return Err(format!("after {limit:?}, {missing}"));
+            }
+            self.pass(5 * CHECK_INTERVAL)?;
+        }
+        Ok(())
+    }
+
+    fn check_each(&self, check: impl Fn(&Process) -> Result<(), String>) -> Result<(), String> {
+        let running = self.scene.running.borrow();
+        running.iter().try_for_each(|it| check(it).map_err(|wrong| format!("{it}: {wrong}")))
+    }
+
+    fn check_clients_done(&self) -> Result<(), String> {
+        match self.scene.busy.get() {
+            0 => Ok(()),
+            busy => Err(format!("{busy} clients or origin writes hang")),
+        }
+    }
+
+    /// Every node lists exactly the running ones as live, all active and connected, and has caught up.
+    fn check_agreement(&self) -> Result<(), String> {
+        let running = self.scene.running.borrow();
+        let mut names: Vec<&str> = running.iter().map(|process| process.name()).collect();
+        names.sort_unstable();
+        self.check_each(|process| {
+            let status = process.cluster.status();
+            let live = || status.members.iter().filter(|member| member.state != "dead");
+            let agrees = status.is_caught_up
+                && live().map(|member| member.name.as_str()).eq(names.iter().copied())
+                && live().all(|it| it.state == "active" && it.is_connected && it.agrees);
+            agrees.then_some(()).ok_or_else(|| format!("the members do not agree: {status:?}"))
+        })
+    }
+}
+
+impl Drop for Run {
+    /// Tasks hold the scene, which holds their reactors.
+    fn drop(&mut self) {
+        self.scene.running.take();
+    }
+}

@@ -1,0 +1,236 @@
+//! The faults of a cluster run: partitions, pauses, resets, crashes, restarts, joins, drains, shutdowns and origin
+//! outages. Each is recorded in the timeline, and each has ended when [`Faults::inject`] returns.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::rc::Rc;
+use std::time::Duration;
+
+use nilas_base::Monotonic;
+use nilas_cache::cluster::MemberState;
+use nilas_shards::LinkCondition;
+
+use super::Run;
+use super::node::{End, PEER_TIMEOUT, Process};
+use super::timeline::Period;
+use crate::scenario::pick;
+
+/// How long a fault lasts at most: less than the peer timeout, less than it takes to be declared dead, or more.
+const LENGTHS_MS_MAX: [u64; 4] = [400, 4000, 9000, 14_000];
+/// How long a node that shuts down waits for its clients.
+const SHUTDOWN_TIME_MAX: Duration = Duration::from_secs(3);
+const SHUTDOWN_POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// One direction between two addresses, with its latency.
+type Route = (IpAddr, IpAddr, Duration);
+
+/// What is due at some time.
+enum Step {
+    Fault,
+    Heal {
+        routes: Vec<Route>,
+        resets: bool,
+    },
+    Continue(Rc<Process>),
+    Start(usize),
+    Shutdown(Rc<Process>),
+    /// Leaves once the clients are done, and is killed at the deadline otherwise.
+    Leave(Rc<Process>, Monotonic),
+    /// Exits once the members know, or at the deadline.
+    Exit(Rc<Process>, Monotonic),
+    EndOutage,
+}
+
+/// See the module.
+pub struct Faults<'a> {
+    run: &'a mut Run,
+    /// No fault begins after it.
+    end: Monotonic,
+    /// By time, then in the order of their creation.
+    agenda: BTreeMap<(Monotonic, usize), Step>,
+    steps: usize,
+    /// How many partitions cut each route.
+    cuts: BTreeMap<Route, usize>,
+    addresses: usize,
+}
+
+impl Faults<'_> {
+    /// Lets time pass until `end`, and then until the last fault is over.
+    pub(super) fn inject(run: &mut Run, end: Monotonic) -> Result<(), String> {
+        let scene = Rc::clone(&run.scene);
+        let (agenda, cuts, addresses) = (BTreeMap::new(), BTreeMap::new(), scene.scenario.nodes);
+        let mut faults = Faults { run, end, agenda, steps: 0, cuts, addresses };
+        for machine in scene.scenario.first_nodes..scene.scenario.nodes {
+            let delay = faults.draw_up_to(scene.scenario.duration);
+            faults.schedule(delay, Step::Start(machine));
+        }
+        faults.schedule_fault();
+        while let Some(((at, _), step)) = faults.agenda.pop_first() {
+            faults.run.pass(at.since(scene.now()))?;
+            faults.take(step);
+        }
+        faults.run.publish_seeds();
+        faults.run.pass(end.since(scene.now()))
+    }
+
+    fn draw_up_to(&mut self, most: Duration) -> Duration {
+        Duration::from_micros(self.run.rng.below(most.as_micros() as u64))
+    }
+
+    /// A period that starts now.
+    fn draw_period(&mut self) -> (Duration, Period) {
+        let most = Duration::from_millis(pick(&mut self.run.rng, &LENGTHS_MS_MAX));
+        let (length, start) = (self.draw_up_to(most), self.run.scene.now());
+        (length, Period { start, end: start.after(length) })
+    }
+
+    fn schedule(&mut self, delay: Duration, step: Step) {
+        self.steps += 1;
+        self.agenda.insert((self.run.scene.now().after(delay), self.steps), step);
+    }
+
+    /// Half of the faults fall into a burst of requests.
+    fn schedule_fault(&mut self) {
+        let scene = Rc::clone(&self.run.scene);
+        let Some(interval_max) = scene.scenario.fault_interval_max else { return };
+        let mut at = scene.now().after(self.draw_up_to(interval_max));
+        if self.run.rng.chance(1, 2) {
+            let into_burst = Duration::from_micros(4 * scene.scenario.origin_delay_us_max + 5000);
+            at = scene.scenario.next_burst(at).after(self.draw_up_to(into_burst));
+        }
+        if at < self.end {
+            self.schedule(at.since(scene.now()), Step::Fault);
+        }
+    }
+
+    fn take(&mut self, step: Step) {
+        let now = self.run.scene.now();
+        match step {
+            Step::Fault => {
+                self.begin_fault();
+                self.schedule_fault();
+            }
+            Step::Heal { routes, resets } => self.heal(&routes, resets),
+            Step::Continue(process) => {
+                self.run.scene.note(|| format!("{process} continues"));
+                process.host.set_paused(false);
+            }
+            Step::Start(machine) => self.start(machine),
+            Step::Shutdown(process) if !process.is_closed.replace(true) => {
+                self.run.scene.note(|| format!("{process} shuts down"));
+                process.cluster.begin_leaving();
+                self.take(Step::Leave(process, now.after(SHUTDOWN_TIME_MAX)));
+            }
+            Step::Shutdown(_) => {}
+            Step::Leave(process, _) if process.requests.get() == 0 => {
+                process.cluster.leave();
+                self.take(Step::Exit(process, now.after(PEER_TIMEOUT)));
+            }
+            Step::Leave(process, deadline) if now < deadline => {
+                self.schedule(SHUTDOWN_POLL_INTERVAL, Step::Leave(process, deadline));
+            }
+            Step::Exit(process, deadline) if now < deadline && !process.cluster.has_left() => {
+                self.schedule(SHUTDOWN_POLL_INTERVAL, Step::Exit(process, deadline));
+            }
+            Step::Leave(process, _) | Step::Exit(process, _) => self.stop(&process, End::Killed),
+            Step::EndOutage => self.run.origin.outages.update(|outages| outages - 1),
+        }
+    }
+
+    fn begin_fault(&mut self) {
+        let scene = Rc::clone(&self.run.scene);
+        let machine = self.run.rng.below(self.run.machines.len() as u64) as usize;
+        let process = self.run.process_on(machine);
+        let process = process.filter(|it| !it.is_closed.get() && !it.host.is_paused());
+        let kind = if scene.scenario.has_only_partitions { 0 } else { self.run.rng.below(12) };
+        match (kind, process) {
+            (3 | 4, Some(process)) => self.pause(process),
+            (5 | 6, Some(process)) => self.stop(&process, End::Killed),
+            (7, Some(process)) => self.stop(&process, End::PowerCut),
+            (8, Some(process)) => self.take(Step::Shutdown(process)),
+            (9, Some(process)) if process.cluster.state() == MemberState::Active => {
+                scene.note(|| format!("{process} drains"));
+                process.cluster.drain();
+                let (length, _) = self.draw_period();
+                self.schedule(length.min(scene.scenario.warm_window), Step::Shutdown(process));
+            }
+            (10 | 11, _) if scene.scenario.lost_one_in.is_some() => {
+                let (length, period) = self.draw_period();
+                scene.note(|| format!("the origin is down for {length:?}"));
+                scene.history.borrow_mut().timeline.origin_outages.push(period);
+                self.run.origin.outages.update(|outages| outages + 1);
+                self.schedule(length, Step::EndOutage);
+            }
+            _ => self.partition(machine),
+        }
+    }
+
+    fn pause(&mut self, process: Rc<Process>) {
+        let (length, period) = self.draw_period();
+        self.run.scene.note(|| format!("{process} is paused for {length:?}"));
+        process.host.set_paused(true);
+        let scene = Rc::clone(&self.run.scene);
+        let timeline = &mut scene.history.borrow_mut().timeline;
+        timeline.disruptions.push(period);
+        timeline.pauses.push((process.id, period));
+        self.schedule(length, Step::Continue(process));
+    }
+
+    /// Cuts a machine off from one other or from all, or splits the cluster; in one direction or both.
+    fn partition(&mut self, machine: usize) {
+        let Run { machines, rng, .. } = &mut *self.run;
+        let other =
+            (machine + 1 + rng.below(machines.len().max(2) as u64 - 1) as usize) % machines.len();
+        let (shape, directions) = (rng.below(3), rng.below(4));
+        let near: Vec<bool> = (0..machines.len())
+            .map(|it| it == machine || (shape == 2 && rng.chance(1, 2)))
+            .collect();
+        let mut routes = Vec::new();
+        for (one, _) in machines.iter().zip(&near).filter(|(_, is_near)| **is_near) {
+            let far = (0..machines.len()).filter(|it| !near[*it] && (shape > 0 || *it == other));
+            for far in far.map(|number| &machines[number]) {
+                routes.extend((directions != 0).then_some((one.ip, far.ip, far.latency)));
+                routes.extend((directions != 1).then_some((far.ip, one.ip, one.latency)));
+            }
+        }
+        let resets = rng.chance(1, 3);
+        let (length, period) = self.draw_period();
+        self.run.scene.note(|| format!("cut for {length:?}: {routes:?}"));
+        self.run.scene.history.borrow_mut().timeline.disruptions.push(period);
+        for route @ (from, to, latency) in routes.iter().copied() {
+            *self.cuts.entry(route).or_default() += 1;
+            self.run.world.set_link(from, to, LinkCondition { latency, is_cut: true });
+        }
+        self.schedule(length, Step::Heal { routes, resets });
+    }
+
+    /// With `resets`, what the partition held is lost together with its connections.
+    fn heal(&mut self, routes: &[Route], resets: bool) {
+        self.run.scene.note(|| format!("healed, with resets: {resets}: {routes:?}"));
+        for route @ (from, to, latency) in routes.iter().copied() {
+            if resets {
+                self.run.world.reset_connections(from, to);
+            }
+            let cuts = self.cuts.entry(route).or_default();
+            *cuts -= 1;
+            self.run.world.set_link(from, to, LinkCondition { latency, is_cut: *cuts > 0 });
+        }
+    }
+
+    /// Most nodes come back, and the last one always does.
+    fn stop(&mut self, process: &Process, end: End) {
+        self.run.end_process(process, end);
+        if self.run.rng.chance(7, 8) || self.run.scene.running.borrow().is_empty() {
+            let (length, _) = self.draw_period();
+            self.schedule(length, Step::Start(process.machine));
+        }
+    }
+
+    fn start(&mut self, machine: usize) {
+        if self.run.rng.chance(1, 3) {
+            self.run.move_machine(machine, self.addresses);
+            self.addresses += 1;
+        }
+        self.run.start_process(machine);
+    }
+}

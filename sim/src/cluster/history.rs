@@ -1,0 +1,156 @@
+//! The reference model of a cluster run: the versions at the origin, and each write and purge with its times.
+//! A purge is tested by changing an object's bytes behind an unchanged ETag first, which no other path would notice.
+
+use bytes::Bytes;
+use nilas_base::{ByteRange, Monotonic, Rng};
+use nilas_engine::purge::PurgeScope;
+
+use super::scenario::Scenario;
+use super::timeline::{NEVER, Period, ProcessId, Timeline};
+use crate::content::bytes_of;
+use crate::history::{VersionId, WriteId};
+use crate::key::{Key, KeyId, Nature};
+
+/// The keys that the nodes are configured to treat as immutable, beside a table's metadata.
+pub const IMMUTABLE_GLOB: &str = "lake/archive/**";
+/// The object metadata that names the write, so that two writes of the same bytes differ.
+pub const WRITE_HEADER: &str = "x-amz-meta-write";
+
+/// The bytes behind one ETag.
+#[derive(Clone, Copy, Debug)]
+pub struct Version {
+    pub length: u64,
+    /// How often the origin has changed its bytes. Each byte is XORed with this number.
+    pub generation: u8,
+    /// Whether it was uploaded more than once. Its bytes are then never changed.
+    pub is_rewritten: bool,
+}
+
+/// A PUT or DELETE.
+#[derive(Clone, Debug)]
+pub struct Write {
+    pub key: KeyId,
+    /// `None` for a delete.
+    pub version: Option<VersionId>,
+    /// The node that it went through; `None` if it bypassed the cluster.
+    pub writer: Option<ProcessId>,
+    /// From before the request until its response or its connection has ended.
+    pub period: Period,
+    /// When it took effect.
+    pub committed: Monotonic,
+    /// Whether the client got a response.
+    pub is_answered: bool,
+    /// Nodes known to have heard of its end. They matter only if the writing node dies.
+    pub witnesses: Vec<ProcessId>,
+}
+
+/// A successful purge that every node with a cache took part in.
+#[derive(Clone, Debug)]
+pub struct Purged {
+    pub scope: PurgeScope,
+    pub period: Period,
+    /// The generation of each version when it began.
+    pub generations: Vec<u8>,
+}
+
+/// What a run has seen so far.
+#[derive(Default)]
+pub struct History {
+    pub keys: Vec<Key>,
+    pub versions: Vec<Version>,
+    pub writes: Vec<Write>,
+    /// For each key, the writes that took effect, in that order. There is always a first.
+    pub commits: Vec<Vec<WriteId>>,
+    pub purges: Vec<Purged>,
+    pub timeline: Timeline,
+    /// Responses that were judged.
+    pub responses: u64,
+    pub violations: Vec<String>,
+    pub journal: Option<Vec<String>>,
+}
+
+impl History {
+    /// A few keys, most of which exist.
+    pub fn new(scenario: &Scenario, rng: &mut Rng) -> History {
+        let kinds = [
+            ("plain/", Nature::Mutable),
+            ("archive/", Nature::Immutable),
+            ("db/t/metadata/snap-", Nature::Immutable),
+        ];
+        let mut history = History::default();
+        let (count, first_kind) = (2 + rng.below(5) as usize, rng.below(3) as usize);
+        for number in 0..count {
+            let (prefix, nature) = kinds[(first_kind + number) % kinds.len()];
+            let name = format!("{prefix}{number}-{}.avro", rng.below(1000));
+            history.keys.push(Key { name, nature });
+            history.commits.push(Vec::new());
+            let version = rng.chance(7, 8).then(|| history.draw_version(scenario, rng));
+            history.bypass(KeyId(number), version, Monotonic(0));
+        }
+        history
+    }
+
+    pub fn violation(&mut self, what: &str) {
+        self.violations.push(what.to_owned());
+    }
+
+    pub fn draw_version(&mut self, scenario: &Scenario, rng: &mut Rng) -> VersionId {
+        let length = if rng.chance(1, 16) { 0 } else { rng.below(scenario.object_bytes_max) };
+        self.versions.push(Version { length, generation: 0, is_rewritten: false });
+        VersionId(self.versions.len() as u64 - 1)
+    }
+
+    pub fn version(&mut self, version: VersionId) -> &mut Version {
+        &mut self.versions[version.0 as usize]
+    }
+
+    /// The length of a version.
+    pub fn length(&self, version: VersionId) -> u64 {
+        self.versions[version.0 as usize].length
+    }
+
+    /// A part of a version as the origin has it now.
+    pub fn bytes(&self, version: VersionId, range: ByteRange) -> Bytes {
+        match self.versions[version.0 as usize].generation {
+            0 => bytes_of(version, range),
+            generation => bytes_of(version, range).iter().map(|byte| byte ^ generation).collect(),
+        }
+    }
+
+    pub fn begin_write(
+        &mut self,
+        key: KeyId,
+        version: Option<VersionId>,
+        writer: Option<ProcessId>,
+        now: Monotonic,
+    ) -> WriteId {
+        self.writes.push(Write {
+            key,
+            version,
+            writer,
+            period: Period { start: now, end: NEVER },
+            committed: NEVER,
+            is_answered: false,
+            witnesses: Vec::new(),
+        });
+        WriteId(self.writes.len() - 1)
+    }
+
+    pub fn commit(&mut self, id: WriteId, now: Monotonic) {
+        let write = &mut self.writes[id.0];
+        write.committed = now;
+        self.commits[write.key.0].push(id);
+    }
+
+    /// Writes straight to the origin.
+    pub fn bypass(&mut self, key: KeyId, version: Option<VersionId>, now: Monotonic) {
+        let write = self.begin_write(key, version, None, now);
+        self.commit(write, now);
+    }
+
+    /// The last write to a key that took effect, and the version that it left.
+    pub fn current(&self, key: KeyId) -> (WriteId, Option<VersionId>) {
+        let write = *self.commits[key.0].last().expect("every key has a first write");
+        (write, self.writes[write.0].version)
+    }
+}

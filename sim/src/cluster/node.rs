@@ -1,0 +1,215 @@
+//! The nodes of a cluster run. A machine keeps its name and cache device; each start is a new process on a new host,
+//! assembled from the code that ships.
+
+use std::cell::Cell;
+use std::fmt;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::rc::Rc;
+use std::time::Duration;
+
+use nilas_base::Glob;
+use nilas_cache::cluster::{Cluster, ClusterSettings, MemberStatus};
+use nilas_shards::{ClockSkew, LinkCondition, SimulatedHost};
+
+use super::history::IMMUTABLE_GLOB;
+use super::timeline::ProcessId;
+use super::{OUTSIDE_IP, Run};
+use crate::device::Device;
+use crate::node::{self, NodeShape, ORIGIN_ID, Placement, SimulatedNode, draw_calls_max};
+use crate::scenario::pick;
+use crate::watch::When;
+
+/// The default of `cluster.peer_timeout`.
+pub const PEER_TIMEOUT: Duration = Duration::from_millis(500);
+const S3_PORT: u16 = 9000;
+const PEER_PORT: u16 = 9100;
+/// The seeds are the longest running nodes, as a DNS name would list a few.
+const SEEDS_MAX: usize = 5;
+const WALL_OFFSET_MS_MAX: u64 = 60_000;
+/// In parts per million.
+const DRIFT_MAX: u64 = 200;
+
+/// What outlives a process.
+pub struct Machine {
+    pub ip: IpAddr,
+    skew: ClockSkew,
+    shape: NodeShape,
+    weight: u64,
+    device: Option<Device>,
+    /// The latency of all packets to it.
+    pub latency: Duration,
+}
+
+/// One run of a node.
+pub struct Process {
+    pub id: ProcessId,
+    pub machine: usize,
+    pub host: SimulatedHost,
+    pub node: SimulatedNode,
+    pub cluster: Cluster,
+    incarnation: String,
+    shape: NodeShape,
+    /// Whether it takes no more clients, because it is shutting down or has ended.
+    pub is_closed: Cell<bool>,
+    /// Requests and purges that clients wait for.
+    pub requests: Cell<usize>,
+}
+
+/// How a process ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum End {
+    /// Its kernel closes its connections.
+    Killed,
+    /// Its peers hear nothing, and its cache device loses what was not synced.
+    PowerCut,
+}
+
+impl Process {
+    pub fn name(&self) -> &str {
+        &self.cluster.settings.name
+    }
+
+    pub fn s3_address(&self) -> SocketAddr {
+        SocketAddr::new(self.host.ip(), S3_PORT)
+    }
+
+    /// Whether another node's record is of this process, and not of an earlier one with its name.
+    pub fn is_member(&self, member: &MemberStatus) -> bool {
+        member.incarnation == self.incarnation
+    }
+
+    pub fn has_device(&self) -> bool {
+        self.shape.device.is_some()
+    }
+
+    pub fn check_memory(&self) -> Result<(), String> {
+        let NodeShape { budget, geometry, .. } = &self.shape;
+        let mut shards = self.node.watches.iter();
+        shards
+            .find_map(|look| look(When::Running).over_budget(budget, geometry))
+            .map_or(Ok(()), Err)
+    }
+
+    /// No write, flight, lease or call is left. Tasks are not counted: idle peer connections have some.
+    pub fn check_idle(&self) -> Result<(), String> {
+        let open_writes = self.cluster.status().open_writes;
+        let mut shards = self.node.watches.iter();
+        let left = shards.find_map(|look| look(When::AtEnd).left_over(usize::MAX));
+        let left = left.or_else(|| (open_writes > 0).then(|| format!("{open_writes} open writes")));
+        left.map_or(Ok(()), |left| Err(format!("it is left with {left}")))
+    }
+}
+
+impl fmt::Display for Process {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} ({:?})", self.name(), self.id)
+    }
+}
+
+impl Run {
+    pub(super) fn set_up_machines(&mut self) {
+        for number in 0..self.scene.scenario.nodes {
+            let shape = self.scene.scenario.draw_shape(&mut self.rng);
+            let blocks = (shape.shards, shape.geometry.block_bytes);
+            let device = shape.device.map(|size| Device::lay_out(&self.world, blocks, size));
+            let weight = pick(&mut self.rng, &[0, 1, 1, 1, 2, 2, 4, 4]);
+            let latency = Duration::from_micros(self.rng.below(self.scene.scenario.latency_us_max));
+            let (ip, skew) = (OUTSIDE_IP, ClockSkew::default());
+            self.scene.note(|| format!("node-{number}: weight {weight}, {latency:?}, {shape:?}"));
+            self.machines.push(Machine { ip, skew, shape, weight, device, latency });
+            self.move_machine(number, number);
+        }
+    }
+
+    /// Gives a stopped machine an address that none has had, and another clock.
+    pub(super) fn move_machine(&mut self, machine: usize, address_number: usize) {
+        let mut around_zero = |most: u64| self.rng.below(2 * most + 1) as i64 - most as i64;
+        let (wall_offset_ms, drift) = (around_zero(WALL_OFFSET_MS_MAX), around_zero(DRIFT_MAX));
+        let moved = &mut self.machines[machine];
+        moved.skew = ClockSkew { wall_offset_ms, drift: drift as i16 };
+        moved.ip = Ipv4Addr::from_bits(0x0A00_0001 + address_number as u32).into();
+        let moved = &self.machines[machine];
+        for other in &self.machines {
+            for (from, to) in [(moved, other), (other, moved)] {
+                let link = LinkCondition { latency: to.latency, is_cut: false };
+                self.world.set_link(from.ip, to.ip, link);
+            }
+        }
+    }
+
+    /// The process that runs on a machine.
+    pub(super) fn process_on(&self, machine: usize) -> Option<Rc<Process>> {
+        self.scene.running.borrow().iter().find(|process| process.machine == machine).cloned()
+    }
+
+    pub(super) fn start_process(&mut self, number: usize) {
+        let (scene, machine) = (&self.scene, &mut self.machines[number]);
+        let host = self.world.add_host(machine.ip, machine.skew);
+        machine.shape.seed = self.rng.next_u64();
+        let shape = machine.shape;
+        let mut config = node::config(&shape);
+        config.cache.immutable_globs = vec![Glob::new(IMMUTABLE_GLOB)];
+        let settings = ClusterSettings {
+            name: format!("node-{number}"),
+            advertise: SocketAddr::new(machine.ip, PEER_PORT),
+            weight: machine.weight,
+            peer_timeout: PEER_TIMEOUT,
+            request_timeout: config.origin.first_byte_timeout,
+            warm_window: scene.scenario.warm_window,
+            events_kept_max: scene.scenario.events_kept_max,
+        };
+        let cluster = Cluster::new(settings, ORIGIN_ID, host.clock(), None, self.rng.next_u64());
+        let placement = Placement {
+            config,
+            address: SocketAddr::new(machine.ip, S3_PORT),
+            member: Some((&host, &cluster)),
+            calls_max: draw_calls_max(shape.seed),
+        };
+        let (node, queue) =
+            node::assemble_at(&self.world, &shape, machine.device.as_ref(), &placement);
+        let id = scene.history.borrow_mut().timeline.start_process(scene.now());
+        scene.reactor.spawn(Rc::clone(&self.origin).serve(id, queue));
+        scene.used_devices.borrow_mut().extend(machine.device.as_ref().map(|_| number));
+        let incarnation = cluster.status().members.remove(0).incarnation;
+        let (is_closed, requests) = Default::default();
+        let process = Process {
+            id,
+            machine: number,
+            host,
+            node,
+            cluster,
+            incarnation,
+            shape,
+            is_closed,
+            requests,
+        };
+        scene.note(|| format!("{process} starts on {}", process.host.ip()));
+        scene.running.borrow_mut().push(Rc::new(process));
+        self.publish_seeds();
+    }
+
+    pub(super) fn end_process(&self, process: &Process, end: End) {
+        let scene = &self.scene;
+        scene.note(|| format!("{process} ends: {end:?}"));
+        process.is_closed.set(true);
+        scene.running.borrow_mut().retain(|other| other.id != process.id);
+        scene.history.borrow_mut().timeline.lives[process.id.0].end = scene.now();
+        if end == End::Killed {
+            self.world.kill_host(&process.host);
+        } else {
+            self.world.power_off_host(&process.host);
+            // Its clients give up at once, so that they go on to test the other nodes.
+            self.world.reset_connections(OUTSIDE_IP, process.host.ip());
+            let device = self.machines[process.machine].device.as_ref();
+            device.inspect(|device| self.world.crash_disk(&device.file));
+        }
+    }
+
+    /// Gives every node the current seeds.
+    pub(super) fn publish_seeds(&self) {
+        let running = self.scene.running.borrow();
+        let seeds = running.iter().take(SEEDS_MAX).map(|it| it.cluster.settings.advertise);
+        let seeds: Vec<SocketAddr> = seeds.collect();
+        running.iter().for_each(|process| process.cluster.set_seeds(seeds.clone()));
+    }
+}

@@ -1,0 +1,196 @@
+//! The origin that all nodes of a run share. It looks at an object at one moment and responds at a later one, so
+//! responses overtake writes. The response to a write may be lost, and the write may then still take effect late.
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::{HeaderMap, HeaderName, HeaderValue, Method};
+use nilas_base::{ByteRange, Rng};
+use nilas_engine::origin::{
+    AnswerBody, AnswerSender, BodyPart, OriginAnswer, OriginError, OriginQueue, OriginRequest,
+    Replier, RequestBody,
+};
+
+use super::Scene;
+use super::history::WRITE_HEADER;
+use super::timeline::ProcessId;
+use crate::history::WriteId;
+use crate::judge::range::{Wanted, wanted};
+use crate::key::KeyId;
+use crate::scenario::happens;
+
+/// How long after its lost response a write may take effect. It is less than any hold.
+const LATE_US_MAX: u64 = 1_500_000;
+
+/// See the module.
+pub struct Origin {
+    scene: Rc<Scene>,
+    rng: RefCell<Rng>,
+    /// Outages in progress, during which it is unreachable.
+    pub outages: Cell<usize>,
+}
+
+impl Origin {
+    pub fn new(scene: &Rc<Scene>, rng: Rng) -> Origin {
+        Origin { scene: Rc::clone(scene), rng: RefCell::new(rng), outages: Cell::new(0) }
+    }
+
+    /// Serves the requests of one node.
+    pub async fn serve(self: Rc<Self>, node: ProcessId, mut queue: OriginQueue) {
+        while let Some((request, replier)) = queue.next().await {
+            let origin = Rc::clone(&self);
+            let name = request.key.as_deref();
+            let key =
+                self.scene.history.borrow().keys.iter().position(|it| Some(&*it.name) == name);
+            match (key.map(KeyId), &request.method) {
+                _ if self.outages.get() > 0 => replier.reply(Err(OriginError::Unreachable {
+                    origin: "simulated".to_owned(),
+                    cause: "an outage".to_owned(),
+                })),
+                (Some(key), &Method::GET | &Method::HEAD) => self
+                    .scene
+                    .reactor
+                    .spawn(async move { origin.read(node, key, &request, replier).await }),
+                (Some(_), &Method::PUT | &Method::DELETE) => {
+                    self.scene.spawn(async move { origin.write(request, replier).await });
+                }
+                _ => replier.reply(Ok(OriginAnswer::empty(501, HeaderMap::new()))),
+            }
+        }
+    }
+
+    fn below(&self, bound: u64) -> u64 {
+        self.rng.borrow_mut().below(bound)
+    }
+
+    async fn delay(&self) {
+        let delay_us = self.below(self.scene.scenario.origin_delay_us_max);
+        self.scene.reactor.sleep(Duration::from_micros(delay_us)).await;
+    }
+
+    async fn read(&self, node: ProcessId, key: KeyId, request: &OriginRequest, replier: Replier) {
+        self.delay().await;
+        let (mut answer, bytes) = self.evaluate(key, request);
+        self.scene.note(|| {
+            let asked = ["range", "if-match", "if-none-match"].map(|name| header(request, name));
+            let (status, write) = (answer.status, answer.headers.get(WRITE_HEADER));
+            let (method, path) = (&request.method, &request.path_raw);
+            format!("  origin: {method} {path} {asked:?} by {node:?}: {status} {write:?}")
+        });
+        self.delay().await;
+        if bytes.is_empty() || request.method == Method::HEAD {
+            return replier.reply(Ok(answer));
+        }
+        let (sender, body) = AnswerBody::channel();
+        answer.body = body;
+        replier.reply(Ok(answer));
+        self.send_body(sender, bytes).await;
+    }
+
+    async fn send_body(&self, sender: AnswerSender, mut bytes: Bytes) {
+        let first = bytes.split_to(self.below(bytes.len() as u64) as usize);
+        if !first.is_empty() && sender.send(first).await.is_err() {
+            return;
+        }
+        if self.below(2) == 0 {
+            self.delay().await;
+        }
+        if sender.send(bytes).await.is_ok() {
+            sender.end().await;
+        }
+    }
+
+    /// The response to a read at this moment, and its body.
+    fn evaluate(&self, key: KeyId, request: &OriginRequest) -> (OriginAnswer, Bytes) {
+        let history = self.scene.history.borrow();
+        let (write, Some(version)) = history.current(key) else {
+            return (response(404, &[("content-length", "0".to_owned())]), Bytes::new());
+        };
+        let (etag, length) = (version.etag(), history.length(version));
+        let (status, slice) = match wanted(header(request, "range"), length) {
+            _ if header(request, "if-match").is_some_and(|it| it != etag) => (412, None),
+            _ if header(request, "if-none-match") == Some(&etag) => (304, None),
+            Wanted::Whole => (200, Some(ByteRange::new(0, length))),
+            Wanted::Slice(slice) => (206, Some(slice)),
+            Wanted::Nothing => (416, None),
+        };
+        let slice = slice.unwrap_or(ByteRange::new(0, 0));
+        let mut headers = vec![
+            ("etag", etag),
+            ("content-length", slice.len().to_string()),
+            ("last-modified", "Wed, 01 Jan 2025 00:00:00 GMT".to_owned()),
+            (WRITE_HEADER, write.0.to_string()),
+        ];
+        headers.extend(match status {
+            206 => {
+                Some(("content-range", format!("bytes {}-{}/{length}", slice.start, slice.end - 1)))
+            }
+            416 => Some(("content-range", format!("bytes */{length}"))),
+            _ => None,
+        });
+        let answer = OriginAnswer { length: Some(slice.len()), ..response(status, &headers) };
+        (answer, history.bytes(version, slice))
+    }
+
+    async fn write(&self, request: OriginRequest, replier: Replier) {
+        let id = header(&request, WRITE_HEADER).and_then(|id| id.parse().ok());
+        let id = WriteId(id.expect("a relayed write keeps its metadata"));
+        if let Err(error) = self.receive_body(id, request.body).await {
+            return replier.reply(Err(error));
+        }
+        self.delay().await;
+        if happens(&mut self.rng.borrow_mut(), self.scene.scenario.lost_one_in) {
+            replier.reply(Err(OriginError::broken("the response is lost")));
+            if self.below(4) > 0 {
+                self.scene.reactor.sleep(Duration::from_micros(self.below(LATE_US_MAX))).await;
+                self.commit(id);
+            }
+            return;
+        }
+        let answer = self.commit(id);
+        self.delay().await;
+        replier.reply(Ok(answer));
+    }
+
+    fn commit(&self, id: WriteId) -> OriginAnswer {
+        self.scene.note(|| format!("  origin: write {} takes effect", id.0));
+        let mut history = self.scene.history.borrow_mut();
+        history.commit(id, self.scene.now());
+        match history.writes[id.0].version {
+            Some(version) => response(200, &[("etag", version.etag())]),
+            None => response(204, &[]),
+        }
+    }
+
+    async fn receive_body(&self, id: WriteId, body: RequestBody) -> Result<(), OriginError> {
+        let mut received = Vec::new();
+        if let RequestBody::Stream(mut stream) = body {
+            loop {
+                match stream.next().await.ok_or(OriginError::BodyAborted)? {
+                    BodyPart::Data(bytes) => received.extend_from_slice(&bytes),
+                    BodyPart::Trailer(_) => {}
+                    BodyPart::End => break,
+                }
+            }
+        }
+        let mut history = self.scene.history.borrow_mut();
+        let whole = |version| history.bytes(version, ByteRange::new(0, history.length(version)));
+        if history.writes[id.0].version.map(whole).unwrap_or_default() != received {
+            history.violation(&format!("write {} arrives with other bytes", id.0));
+        }
+        Ok(())
+    }
+}
+
+fn response(status: u16, headers: &[(&'static str, String)]) -> OriginAnswer {
+    let headers = headers.iter().map(|(name, value)| {
+        (HeaderName::from_static(name), HeaderValue::from_str(value).expect("plain text"))
+    });
+    OriginAnswer::empty(status, headers.collect())
+}
+
+fn header<'a>(request: &'a OriginRequest, name: &str) -> Option<&'a str> {
+    request.headers.get(name)?.to_str().ok()
+}

@@ -1,0 +1,53 @@
+//! Whole clusters: a seed repeats exactly, and the judge finds each planted fault.
+//! `cargo verify` runs many more seeds through `cargo sim --cluster`.
+
+use nilas_sim::cluster::{Size, run, traffic};
+
+#[test]
+fn one_seed_gives_one_run_and_another_seed_another() {
+    let trace = |seed| {
+        let outcome = run(seed, Size::Small, None, true);
+        assert_eq!(outcome.violations, Vec::<String>::new(), "seed {seed}");
+        assert!(outcome.answers > 0, "seed {seed} reads something");
+        (outcome.trace_hash, outcome.journal)
+    };
+    for seed in 1..=10 {
+        assert_eq!(trace(seed), trace(seed), "seed {seed}");
+    }
+    assert_ne!(trace(7).0, trace(8).0);
+}
+
+#[test]
+fn a_write_costs_two_messages_per_peer_and_gossip_does_not_grow_with_the_cluster() {
+    let [small, large] = [4, 16].map(|nodes| traffic::measure(nodes).expect("a healthy cluster"));
+    assert_eq!((small.invalidations_per_write, large.invalidations_per_write), (6.0, 30.0));
+    assert!(large.gossip_per_second < 2.0 * small.gossip_per_second, "{small:?} {large:?}");
+}
+
+#[cfg(any(debug_assertions, feature = "mutations"))]
+#[test]
+fn each_planted_fault_is_found_by_the_rule_that_is_there_for_it() {
+    use nilas_engine::mutation::Mutation;
+    use nilas_sim::mistake::Mistake;
+
+    /// A change to the node moves the seeds, so this many are tried from the recorded one on.
+    const SEEDS_MORE_MAX: u64 = 1000;
+    let known = [
+        (Mutation::RelayBeforeAck, 1, "all members could acknowledge"),
+        (Mutation::OpenWriteNotHeld, 1, "all members could acknowledge"),
+        (Mutation::GapIgnored, 1, "contact was restored"),
+        (Mutation::PeerMappingNeverExpires, 1, "contact was restored"),
+        (Mutation::RefillDuringPurge, 1, "purge"),
+    ];
+    assert_eq!(known.map(|(mutation, ..)| mutation), Mutation::OF_CLUSTER);
+    for (mutation, first_seed, words) in known {
+        let shows_it = |seed: &u64| {
+            let found = run(*seed, Size::Small, Some(Mistake::Node(mutation)), false).violations;
+            found.iter().any(|violation| violation.contains(words))
+        };
+        let seed = (first_seed..=first_seed + SEEDS_MORE_MAX).find(shows_it);
+        let seed = seed.unwrap_or_else(|| panic!("{mutation:?} is not found from {first_seed} on"));
+        let without = run(seed, Size::Small, None, false);
+        assert_eq!(without.violations, Vec::<String>::new(), "seed {seed}");
+    }
+}
