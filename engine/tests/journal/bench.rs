@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use nilas_base::{Clock, ShardId};
-use nilas_cache::call::{OpenWant, Stage, WriteId};
+use nilas_cache::call::{OpenWant, Requester, Stage, WriteId};
 use nilas_cache::home::invalidate::{self, Touched, Write};
 use nilas_cache::home::persist::{NotDurable, Persist, Recovered, checkpoint, flush};
 use nilas_cache::home::{open, purge};
@@ -276,7 +276,7 @@ impl Bench {
             checksums: true,
             tail_start,
             is_own: tail_start.is_some(),
-            requester: nilas_engine::call::Requester::Local,
+            requester: Requester::Local,
         };
         open::find(self.home(key), name(key), &want, &Signer::Node).map(|found| found.mapping)
     }
