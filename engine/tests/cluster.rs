@@ -1,4 +1,5 @@
-//! Cluster members in this process: joining through a seed, commit hints between members, and leaving.
+//! Cluster members in this process: joining through a seed, commit hints between members, leaving, and
+//! malformed input from a node that has the secret.
 //! Reads and writes through a cluster are tested in the simulator and end to end.
 
 #[path = "support/time.rs"]
@@ -11,11 +12,15 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use axum::Json;
 use axum::routing::get;
+use bytes::BytesMut;
 use nilas_engine::catalog::CatalogCount;
 use nilas_engine::cluster::Cluster;
 use nilas_engine::config::{Inputs, Order, load};
+use nilas_engine::metrics::PeerRefusal;
 use nilas_engine::node::{Node, StartError};
 use nilas_iceberg::catalog::TableName;
+use nilas_net::peer::{Message, PREAMBLE, data_header};
+use nilas_net::tls::{PeerKeys, RECORD_BYTES_MAX};
 use nilas_shards::RingBody;
 use serde_json::json;
 use tempfile::TempDir;
@@ -145,4 +150,46 @@ fn a_hint_reaches_each_member_once() {
         eventually("the hint arrives", || nodes.iter().all(|node| hints(node) >= sent));
         assert_eq!(nodes.each_ref().map(hints), [sent; 2]);
     }
+}
+
+/// Completes the peers' TLS handshake, sends `plaintext`, and returns once the node has closed the connection.
+fn send_as_peer(node: &Node, mut plaintext: &[u8]) {
+    let address = peer_endpoint(node);
+    let mut session = PeerKeys::new("s".repeat(32).as_bytes(), None).connect(address.ip());
+    let mut stream = TcpStream::connect(address).expect("the node listens");
+    let mut received = [0; 4096];
+    loop {
+        let mut records = BytesMut::with_capacity(2 * RECORD_BYTES_MAX);
+        session.take_output(&mut records);
+        if !session.is_handshaking() {
+            session.encrypt(&mut plaintext, &mut records).expect("it fits");
+        }
+        stream.write_all(&records).expect("the node reads");
+        let Ok(count @ 1..) = stream.read(&mut received) else { return };
+        session.decrypt(&received[..count], &mut Vec::new()).expect("the secret is the node's");
+    }
+}
+
+#[test]
+fn malformed_frames_and_other_versions_are_refused_and_counted() {
+    let directory = directory();
+    let [first, second] = pair(&directory, &[]);
+    let refusals = |reason: PeerRefusal| {
+        first.metrics().total(|shard| shard.peer.refusals[reason.index()].get())
+    };
+    let framed = |frame: &[u8]| [&PREAMBLE, frame].concat();
+    let malformed = [
+        b"GET / HTTP/1.1\r\n\r\n".to_vec(),
+        framed(&[0xff; 9]),
+        framed(&[1, 0, 0, 0, 0, 0, 0, 0, 0, 0xff]),
+        framed(&Message::KeepAlive.to_frame(0).expect("it is short")),
+        framed(&[&data_header(1, 1)[..], b"x"].concat()),
+    ];
+    for (count, bytes) in (1..).zip(malformed) {
+        send_as_peer(&first, &bytes);
+        eventually("the refusal is counted", || refusals(PeerRefusal::Malformed) == count);
+    }
+    send_as_peer(&first, b"NILASP\xff\xff");
+    eventually("the version is counted", || refusals(PeerRefusal::Version) == 1);
+    eventually("the cluster is intact", || owners(&second) == 2 && cluster(&first).is_caught_up());
 }

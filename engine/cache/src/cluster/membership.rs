@@ -8,7 +8,10 @@ use std::num::{NonZeroU8, NonZeroUsize};
 use std::sync::Arc;
 use std::time::Duration;
 
-use foca::{AccumulatingRuntime, Foca, NoCustomBroadcast, PeriodicParams, PostcardCodec, State};
+use foca::{
+    AccumulatingRuntime, Codec, Foca, NoCustomBroadcast, PeriodicParams, PostcardCodec, Runtime,
+    State,
+};
 use nilas_base::{Monotonic, Rng, UnixMillis};
 use nilas_net::peer::{Control, Member, MemberState};
 
@@ -21,6 +24,8 @@ const PROBE_PERIOD: Duration = Duration::from_millis(500);
 const SUSPECT_TIME: Duration = Duration::from_secs(5);
 /// How long a dead member is listed and dialled. After a longer partition, the seeds reconnect the cluster.
 const DEAD_KEPT_TIME: Duration = Duration::from_secs(3600);
+/// How long a seed is not dialled after a live member answered there. It may be a load balancer in front of several.
+const SEED_QUIET_TIME: Duration = Duration::from_secs(30);
 /// Room for all members with the longest names.
 const PACKET_BYTES_MAX: usize = 32 << 10;
 
@@ -34,8 +39,8 @@ pub struct Membership {
     view: Arc<View>,
     /// Peers that have no control connection task yet.
     new_peers: Vec<Arc<Peer>>,
-    /// With the incarnation that last answered at each.
-    seeds: BTreeMap<SocketAddr, Option<u64>>,
+    /// With the incarnation that last answered at each, and when.
+    seeds: BTreeMap<SocketAddr, Option<(u64, Monotonic)>>,
     has_left: bool,
 }
 
@@ -256,17 +261,19 @@ impl Membership {
     }
 
     /// Records who answers at a seed's address, which may differ from the one that it advertises.
-    pub fn note_seed(&mut self, address: SocketAddr, incarnation: u64) {
-        self.seeds.entry(address).and_modify(|known| *known = Some(incarnation));
+    pub fn note_seed(&mut self, address: SocketAddr, incarnation: u64, now: Monotonic) {
+        self.seeds.entry(address).and_modify(|known| *known = Some((incarnation, now)));
     }
 
     /// The dead members, and the seeds that are not known to be live members.
-    pub fn contacts(&self) -> Vec<Contact> {
+    pub fn contacts(&self, now: Monotonic) -> Vec<Contact> {
         let is_live = |address: SocketAddr| {
             self.view.entries.iter().any(|entry| entry.member.address == address)
         };
         let seeds = self.seeds.iter().filter(|(_, known)| {
-            !known.is_some_and(|incarnation| self.view.has_incarnation(incarnation))
+            !known.is_some_and(|(incarnation, answered_at)| {
+                self.view.has_incarnation(incarnation) && now.since(answered_at) < SEED_QUIET_TIME
+            })
         });
         let seeds = seeds.map(|(address, _)| Contact { address: *address, name: None });
         let dead = self.others().filter(|(member, state)| {
@@ -278,7 +285,32 @@ impl Membership {
 
     pub fn run_timers(&mut self, now: Monotonic) {
         while let Some(due) = self.timers.first_entry().filter(|timer| timer.key().0 <= now) {
-            tolerate(self.foca.handle_timer(due.remove(), &mut self.effects));
+            let timer = due.remove();
+            if matches!(timer, foca::Timer::ProbeRandomMember(_)) {
+                self.warn_suspects();
+            }
+            tolerate(self.foca.handle_timer(timer, &mut self.effects));
+        }
+    }
+
+    /// Tells each suspect member of the suspicion. Only it can refute that, and `foca` gossips it only a few times: a
+    /// member that missed those would stay suspect, and be declared dead after one more missed probe.
+    fn warn_suspects(&mut self) {
+        for suspect in self.foca.iter_members().filter(|it| it.state() == State::Suspect) {
+            let header = foca::Header {
+                src: self.foca.identity().clone(),
+                // The lowest, which claims nothing new about this node.
+                src_incarnation: 0,
+                dst: suspect.id().clone(),
+                message: foca::Message::Gossip,
+            };
+            // The layout that `foca::Header` documents: the header, the number of updates, the updates.
+            let mut packet = Vec::new();
+            let has_header = PostcardCodec.encode_header(&header, &mut packet).is_ok();
+            packet.extend(1_u16.to_be_bytes());
+            if has_header && PostcardCodec.encode_member(suspect, &mut packet).is_ok() {
+                self.effects.send_to(header.dst, &packet);
+            }
         }
     }
 

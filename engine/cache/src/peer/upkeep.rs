@@ -51,7 +51,7 @@ pub(crate) async fn upkeep(shard: Rc<Shard>) {
 async fn tick(shard: &Rc<Shard>, contacting: &Rc<RefCell<BTreeSet<Contact>>>) {
     let (cluster, now) = (&shard.member().shared, shard.reactor.clock().now());
     cluster.log().release_waiters(now);
-    for contact in cluster.update(|membership| membership.contacts()) {
+    for contact in cluster.update(|membership| membership.contacts(now)) {
         if contacting.borrow_mut().insert(contact.clone()) {
             shard.spawn(try_contact(Rc::clone(shard), contact, Rc::clone(contacting)));
         }
@@ -89,7 +89,8 @@ async fn join(shard: &Rc<Shard>, contact: &Contact) -> Result<(), LinkError> {
     if welcome.incarnation != cluster.incarnation {
         handshake::introduce(shard, &link, &welcome).await?;
     }
-    cluster.update(|membership| membership.note_seed(contact.address, welcome.incarnation));
+    let now = shard.reactor.clock().now();
+    cluster.update(|membership| membership.note_seed(contact.address, welcome.incarnation, now));
     Ok(())
 }
 
