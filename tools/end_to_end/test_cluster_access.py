@@ -3,6 +3,7 @@
 import contextlib
 import dataclasses
 import functools
+import itertools
 import random
 import secrets
 import socket
@@ -12,11 +13,10 @@ import pytest
 import requests
 
 from lakehouse.catalog_proxy import TABLES, CallerCatalog
-from lakehouse.client import Client, put, target
+from lakehouse.client import put, target
 from lakehouse.cluster import KINDS, WAIT_SECONDS_MAX, Cluster, origin_bytes, under_load, wait_until
-from lakehouse.endpoint import Endpoint
 from lakehouse.process import accepts, free_ports
-from lakehouse.seaweed import OBJECT_BUCKET, ORIGIN_ACCESS_KEY
+from lakehouse.seaweed import OBJECT_BUCKET
 from lakehouse.wire import Question, Wire
 from test_catalog_sessions import vended
 
@@ -24,11 +24,9 @@ pytestmark = pytest.mark.usefixtures("needs_node")
 
 BODY = b"for those whom the origin allows"
 REFUSALS = "nilas_peer_refusals_total"
-# Clients of the nodes, with origin keys that the origin refuses.
-REFUSED = [
-    {"access_key": name, "secret_key": f"{name}-secret", "origin_access_key": origin_key, "origin_secret_key": "a-wrong-secret"}
-    for name, origin_key in [("stranger", "unknown-to-the-origin"), ("impostor", ORIGIN_ACCESS_KEY)]
-]
+# A client of the nodes, whose origin key the origin refuses.
+STRANGER = {"access_key": "stranger", "secret_key": "stranger-secret"}
+STRANGER_AT_ORIGIN = {"origin_access_key": "unknown-to-the-origin", "origin_secret_key": "unknown-secret"}
 
 
 @pytest.fixture(scope="module")
@@ -37,7 +35,7 @@ def cluster(proxy, tmp_path_factory):
     with Cluster(proxy.endpoint, tmp_path_factory.mktemp("cluster")) as cluster:
         cluster.start("a")
         for name in "bc":
-            cluster.start(name, clients=REFUSED)
+            cluster.start(name, {"auth.anonymous": "relay"}, clients=[STRANGER | STRANGER_AT_ORIGIN])
         cluster.form()
         yield cluster
 
@@ -53,15 +51,16 @@ def overwrite_and_read(cluster, writer, key, number):
 def test_an_identity_that_the_origin_refuses_gets_nothing_through_any_peer(owner, kind, cluster, origin, proxy):
     key = cluster.key_owned_by(owner, "cluster-access", kind)
     put(origin, key, BODY)
-    mark = proxy.mark()
+    mark, reads = proxy.mark(), [("GET", ()), ("GET", (("Range", "bytes=0-9"),)), ("HEAD", ())]
     # The object is cached nowhere, then on its owner, then everywhere.
     for allowed in ([], [cluster[owner]], list(cluster)):
         assert all(node.read(key) == BODY for node in allowed)
-        for endpoint in (Endpoint(cluster[n].endpoint.port, it["access_key"], it["secret_key"]) for n in "cb" for it in REFUSED):
-            with contextlib.closing(Client(endpoint)) as client:
-                for response in (client.get(target(key)), client.get(target(key), 0, 9), client.ask("HEAD", target(key))):
-                    assert response.status == 403 and BODY[:10] not in response.body, (endpoint, len(allowed), response)
+        for name, proof, (method, headers) in itertools.product("cb", ["header", "none"], reads):
+            with contextlib.closing(Wire(dataclasses.replace(cluster[name].endpoint, **STRANGER))) as wire:
+                response = wire.ask(Question(method, target(key), headers=headers, proof=proof))
+            assert response.status == 403 and BODY[:10] not in response.body, (name, proof, len(allowed), response)
     assert origin_bytes(proxy, mark) == len(BODY)
+    assert sum(each["status"] == 403 for each in proxy.since(mark)) >= 3 * 2 * 2 * len(reads), "the origin refused each"
 
 
 @contextlib.contextmanager

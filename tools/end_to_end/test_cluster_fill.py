@@ -58,7 +58,10 @@ def test_clients_of_the_other_nodes_get_the_right_bytes_when_the_owner_is_killed
     proxy.play({"fault": "rate", "bytes_per_second": MIB, "method": "GET", "prefix": f"/{OBJECT_BUCKET}/{KEY}"})
     readers, threads = start_readers([node for node in cluster if node is not owner], 4)
     wait_until(lambda: all(reader.received > MIB // 4 for reader in readers), cluster.describe)
+    assert origin_bytes(proxy, mark) < LENGTH, ("the fill is still in progress", proxy.since(mark))
     owner.kill()
-    assert origin_bytes(proxy, mark) < LENGTH, "the fill was still in progress"
     proxy.lift()
     assert_complete(readers, threads, checksum)
+    # A shutdown would wait `cluster.peer_timeout` for the owner.
+    for node in cluster:
+        node.kill()

@@ -95,8 +95,8 @@ def test_duckdb_gets_the_same_rows_through_each_node_and_each_metadata_file_is_f
     expected = direct.execute(query).fetchone()
     assert expected[0] == (FILES + 1) * ROWS
     assert [connection.execute(query).fetchone() for connection in through] == [expected] * 3
-    metadata = [each["path"] for each in proxy.since(mark) if each["method"] == "GET" and "/metadata/" in each["path"]]
-    fetches = collections.Counter(metadata)
+    # A node that warms a file before its owner has seen the commit causes a 304, which has no body.
+    fetches = collections.Counter(it["path"] for it in proxy.since(mark) if it["bytes_sent"] and "/metadata/" in it["path"])
     assert len(fetches) > FILES + 1 and set(fetches.values()) == {1}, fetches
 
 
@@ -135,7 +135,7 @@ def test_the_doctor_passes_a_healthy_cluster_and_names_a_lost_member(proxy, tmp_
         report = nilas_json("doctor", "-c", node.folder / "nilas.toml", status=None)
         return [it for it in report["checks"] if "cluster" in it["check"]]
 
-    with Cluster(proxy.endpoint, tmp_path) as cluster:
+    with Cluster(proxy.endpoint, tmp_path, {"cluster.peer_timeout": "1s"}) as cluster:
         node, lost = cluster.form("kept-node", "lost-node")
         assert {it["status"] for it in findings()} == {"ok"}
         lost.kill()

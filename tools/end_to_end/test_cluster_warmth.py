@@ -72,6 +72,8 @@ def test_keys_stay_warm_after_a_join_and_after_a_drain(ring, objects, proxy, tmp
 
 @pytest.mark.parametrize("ring", RINGS)
 def test_a_node_that_restarts_on_a_new_address_keeps_its_keys_and_its_bytes(ring, objects, proxy, tmp_path):
+    # As on a single node, the device holds no mapping of a mutable object, so its first GET goes to the origin.
+    objects = {key: body for key, body in objects.items() if key.endswith(".immutable")}
     device = {"disk.path": tmp_path, **LEAST}
     with Cluster(proxy.endpoint, tmp_path, {"cluster.weight": 1}, ring=ring) as cluster:
         other, old = cluster.start("a"), cluster.start("b", device)
@@ -87,7 +89,7 @@ def test_a_node_that_restarts_on_a_new_address_keeps_its_keys_and_its_bytes(ring
         assert {it["name"]: it["address"] for it in other.status()["members"]}["b"] == new.address != old.address
         assert {key: other.owner(key) for key in objects} == owners
         assert all(other.read(key) == body for key, body in objects.items())
-        assert origin_bytes(proxy, mark) == 0, proxy.since(mark)
+        assert origin_bytes(proxy, mark, "/cluster-warmth/") == 0, proxy.since(mark)
 
 
 @pytest.mark.long

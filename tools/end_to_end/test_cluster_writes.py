@@ -135,9 +135,12 @@ def test_a_purge_names_a_stopped_member_and_reaches_it_when_it_continues(origin,
         assert [node.read(key) for node in cluster] == [b"old"] * 2
         put(origin, key, b"new")
         stopped.signal(signal.SIGSTOP)
-        status, response = order(running, "/admin/purge", {"bucket": OBJECT_BUCKET, "key": key})
+        # Both start before the member is declared dead.
+        (status, response), failed = concurrently(
+            lambda: order(running, "/admin/purge", {"bucket": OBJECT_BUCKET, "key": key}),
+            lambda: nilas("purge", "--bucket", OBJECT_BUCKET, "--key", key, admin(running), status=None),
+        )
         assert (status, response["unconfirmed"]) == (502, ["stopped"]) and "stopped" in response["error"]
-        failed = nilas("purge", "--bucket", OBJECT_BUCKET, "--key", key, admin(running), status=None)
         assert failed.returncode != 0 and "stopped" in failed.stderr, failed
         assert running.read(key) == b"new"
         stopped.signal(signal.SIGCONT)
