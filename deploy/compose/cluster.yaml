@@ -16,17 +16,17 @@ services:
   nilas-1:
     <<: *node
     environment: {<<: *cluster, NILAS_CLUSTER_NAME: nilas-1}
-    ports: !override ["127.0.0.1:9101:9001"]
+    ports: !override ["127.0.0.1:9011:9001"]
     volumes: ["cache-1:/var/cache/nilas"]
   nilas-2:
     <<: *node
     environment: {<<: *cluster, NILAS_CLUSTER_NAME: nilas-2}
-    ports: !override ["127.0.0.1:9201:9001"]
+    ports: !override ["127.0.0.1:9021:9001"]
     volumes: ["cache-2:/var/cache/nilas"]
   nilas-3:
     <<: *node
     environment: {<<: *cluster, NILAS_CLUSTER_NAME: nilas-3}
-    ports: !override ["127.0.0.1:9301:9001"]
+    ports: !override ["127.0.0.1:9031:9001"]
     volumes: ["cache-3:/var/cache/nilas"]
   balancer:
     image: haproxy:3.2

@@ -312,7 +312,9 @@ def test_terraform_user_data_configures_a_working_node(tmp_path, origin, disks, 
         **{"region": "us-east-1", "endpoint": origin.url, "memory_mib": 32768, "storage_gb": 937},
         **{"buckets": [OBJECT_BUCKET], "read_only": False, "extra_config": '[limits]\nheader_timeout = "9s"'},
         "package": {"bucket": "b", "key": "k", "sha256": hashlib.sha256(b"genuine").hexdigest()},
-        **{"secret_arns": {name: name for name in secrets}, "is_cluster": is_cluster, "node_group": "sg-1"},
+        "secret_arns": {name: name for name in secrets},
+        "is_cluster": is_cluster,
+        "node_group": "sg-1",
     }
     shutil.copy(DEPLOY / "terraform" / "user-data.sh.tftpl", tmp_path / "template")
     expression = f'jsonencode(templatefile("template", {json.dumps(variables)}))'
