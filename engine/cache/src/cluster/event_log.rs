@@ -26,6 +26,8 @@ pub struct EventLog {
     members: BTreeMap<u64, Cursor>,
     /// Writes that wait until an event is acknowledged.
     waiters: BTreeMap<u64, oneshot::Sender<()>>,
+    /// The latest event whose write no longer waits.
+    released: u64,
     peer_timeout: Duration,
 }
 
@@ -52,6 +54,7 @@ impl EventLog {
             open: BTreeMap::new(),
             members: BTreeMap::new(),
             waiters: BTreeMap::new(),
+            released: 0,
             peer_timeout,
         }
     }
@@ -149,7 +152,9 @@ impl EventLog {
 
     /// Whether a member has heard of every write that this node has relayed.
     pub fn is_current(&self, incarnation: u64, now: Monotonic) -> bool {
-        self.cursor(incarnation).is_some_and(|it| it.has_responded && !self.lags(&it, now))
+        self.cursor(incarnation).is_some_and(|it| {
+            it.has_responded && it.acknowledged >= self.released && !self.lags(&it, now)
+        })
     }
 
     /// Completes once every member that does not lag has acknowledged an event. Time alone does not complete it.
@@ -167,6 +172,7 @@ impl EventLog {
         let awaited = self.members.values().filter(|cursor| !self.lags(cursor, now));
         let reached = awaited.map(|cursor| cursor.acknowledged).min().unwrap_or(self.head);
         while let Some(waiter) = self.waiters.first_entry().filter(|it| *it.key() <= reached) {
+            self.released = self.released.max(*waiter.key());
             // The write may have stopped waiting.
             let _ = waiter.remove().send(());
         }

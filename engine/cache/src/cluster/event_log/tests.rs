@@ -39,6 +39,9 @@ fn a_member_that_missed_the_timeout_is_not_waited_for_until_it_has_caught_up() {
     assert!(!log.is_current(2, later));
     assert_eq!(log.missing_acknowledgements(second), 1);
 
+    log.acknowledge(2, second - 1, 0, later);
+    assert!(!log.is_current(2, later), "it no longer lags, but has not heard of the second write");
+
     log.acknowledge(2, second, 0, later);
     let third = log.append(Event::BeginWrite(scope()), later);
     log.acknowledge(1, third, 0, later);

@@ -69,10 +69,13 @@ fn is_confirmed(shard: &Shard, entry: &Entry) -> bool {
 }
 
 /// Whether a known mapping is replaced and not only revalidated. A write that went unnoticed may have changed the
-/// headers and left the ETag, which a 304 would not show.
+/// headers and left the ETag, which a 304 would not show. So may the write for which the key was held when the mapping
+/// was learnt.
 pub(super) fn needs_new_headers(shard: &Shard, name: NameRef<'_>) -> bool {
     let mut mappings = shard.mappings.borrow_mut();
-    mappings.peek(name).is_some_and(|entry| entry.is_leased() || !is_confirmed(shard, entry))
+    mappings.peek(name).is_some_and(|entry| {
+        entry.is_leased() || entry.freshness == Freshness::Never || !is_confirmed(shard, entry)
+    })
 }
 
 /// How much longer this node would use a mapping for a signer.
