@@ -2,6 +2,7 @@
 //! that outlives them (`device`) or without.
 
 use std::net::SocketAddr;
+use std::sync::LazyLock;
 
 use nilas_base::{Rng, ShardId};
 use nilas_cache::cluster::Cluster;
@@ -217,10 +218,16 @@ fn with_area(store_bytes: u64, area_bytes: Option<u64>, sector_bytes: u64) -> u6
     }
 }
 
-pub(crate) fn config(shape: &NodeShape) -> Config {
+/// The defaults, which take longer to load than a node takes to assemble.
+static DEFAULTS: LazyLock<Config> = LazyLock::new(|| {
     let inputs = Inputs { arguments: Vec::new(), variables: Vec::new(), cores: 1 };
     let order = load(&inputs).unwrap_or_else(|errors| panic!("the defaults are valid: {errors}"));
-    let Order::Run { mut config, .. } = order else { unreachable!("no flag asks for less") };
+    let Order::Run { config, .. } = order else { unreachable!("no flag asks for less") };
+    *config
+});
+
+pub(crate) fn config(shape: &NodeShape) -> Config {
+    let mut config = DEFAULTS.clone();
     config.credentials = vec![ClientCredential::new(KEYS.0, KEYS.1)];
     let shards = u64::from(shape.shards);
     config.server.shard_count = shape.shards;
@@ -245,5 +252,5 @@ pub(crate) fn config(shape: &NodeShape) -> Config {
     config.cache.eviction = shape.eviction;
     // A second question beside the first would look like a flight that nobody shares.
     config.origin.hedge = false;
-    *config
+    config
 }

@@ -17,6 +17,9 @@ use crate::io::endpoint::{Endpoint, EndpointKey};
 use crate::ring::{Completion, Operation, Outcome, Ring, RingBody, RingOptions, RingWait, Token};
 use crate::sys::provided::BufferPool;
 
+/// Head buffers of a ring on a host. A cluster has many rings, and clearing the default number would dominate its start.
+const HOST_HEAD_BUFFERS: u16 = 32;
+
 pub(super) struct SimulatedRing {
     network: Rc<RefCell<Network>>,
     disks: Rc<RefCell<Disks>>,
@@ -31,7 +34,8 @@ impl SimulatedRing {
         ip: Option<IpAddr>,
     ) -> SimulatedRing {
         let options = RingOptions::default();
-        let heads = BufferPool::listed(options.head_buffers, options.head_buffer_bytes);
+        let head_buffers = if ip.is_some() { HOST_HEAD_BUFFERS } else { options.head_buffers };
+        let heads = BufferPool::listed(head_buffers, options.head_buffer_bytes);
         let number = network.borrow_mut().add_ring(Rc::clone(&heads), ip);
         let (network, disks) = (Rc::clone(network), Rc::clone(disks));
         SimulatedRing { network, disks, heads, number }

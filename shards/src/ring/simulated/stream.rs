@@ -2,7 +2,7 @@
 //! or for the other end's window. Pure state; `network` moves the bytes.
 
 use std::collections::VecDeque;
-use std::io;
+use std::io::{self, Read};
 use std::net::SocketAddr;
 use std::rc::Rc;
 
@@ -164,9 +164,7 @@ impl Writer {
 
 fn copy_out(from: &mut VecDeque<u8>, into: &mut [u8]) -> usize {
     let count = from.len().min(into.len());
-    for (place, byte) in into.iter_mut().zip(from.drain(..count)) {
-        *place = byte;
-    }
+    from.read_exact(&mut into[..count]).expect("that many have arrived");
     count
 }
 
