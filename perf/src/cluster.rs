@@ -118,7 +118,8 @@ impl Suite {
         let ClusterOptions { scale, rounds, node, .. } = &self.options;
         let flags = [
             format!("--scale={scale}"),
-            format!("--rounds={}", rounds.rounds),
+            // A round is long, and already alternates the sides at each of its 22 queries.
+            format!("--rounds={}", rounds.rounds.div_ceil(2)),
             format!("--ring={}", node.ring),
         ];
         let line = crate::wave::on_cluster(&node.binary()?, &flags)?;

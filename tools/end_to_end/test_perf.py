@@ -311,6 +311,13 @@ def test_bars_prints_one_line_and_goes_on_after_a_group_fails(tmp_path):
     assert "wave/total" in perf(*bars, "--only=wave", "--gate", status=1, NILAS_PYTHON=python).stderr
 
 
+def test_a_cluster_is_compared_with_a_single_node(tmp_path):
+    record = recorded(tmp_path, "cluster", NODE, *BRIEF, "--only=cold,put")
+    assert [ratio["name"] for ratio in record["ratios"]] == ["cold/get-64k-c1/p50-vs-single", "put/put-4k-c1/p50-vs-single"]
+    assert len(record["series"]) == 4 and {series["server"] for series in record["series"]} == {"cluster", "single"}
+    assert all(series["rounds"][0]["p50_us"] >= 30_000 for series in record["series"]), "the origin's latency is included"
+
+
 @pytest.mark.alone
 def test_a_warm_get_takes_at_most_three_tenths_of_a_system_call(tmp_path):
     probe = [needs("perf", "linux-perf"), "stat", "-e", "raw_syscalls:sys_enter", "true"]

@@ -19,6 +19,8 @@ use crate::testbed::shuffled;
 pub(super) const PEERS: usize = 2;
 /// Members listen on loopback only, and serve generated data.
 const SECRET: &str = "the cluster secret of a measurement, not a real one";
+/// Longer than the default, so that a stall of the machine shows as latency and not as a lost peer.
+const PEER_TIMEOUT: &str = "5s";
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// How the nodes of a comparison are set up.
@@ -74,7 +76,7 @@ impl Suite {
         let section = |name: &str, listen: &str, seeds: &str| {
             format!(
                 "\n[cluster]\nname = \"{name}\"\nlisten = \"{listen}\"\nseeds = [{seeds}]\n\
-                 secret_file = \"{}\"\n",
+                 secret_file = \"{}\"\npeer_timeout = \"{PEER_TIMEOUT}\"\n",
                 secret_file.display()
             )
         };

@@ -26,7 +26,7 @@ pub(crate) struct Report {
     pub(crate) cluster: Option<ClusterReport>,
 }
 
-/// What a cluster adds. The byte counts cover the cold and the warm query.
+/// What a cluster adds. The byte counts cover everything before the kill, including the table's commit.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 pub(crate) struct ClusterReport {
     pub(crate) nodes: usize,

@@ -78,7 +78,7 @@ class _Bench:
     def round(self, members: list[Member]) -> dict[str, float]:
         """One pass on each side. They take turns at every query, so a drifting machine slows both alike."""
         self.origin.set_latency(ORIGIN_LATENCY_MS)
-        sides = [(name, [self.session(it) for it in nodes]) for name, nodes in [("cluster", members), ("single", self.single)]]
+        sides = [("cluster", [self.session(it) for it in members]), ("single", [self.session(it) for it in self.single])]
         mark, seconds = self.origin.mark(), {"cluster_seconds": 0.0, "single_seconds": 0.0}
         for number, (name, sql) in enumerate(self.queries.items()):
             digests = set()
