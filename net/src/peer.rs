@@ -16,7 +16,7 @@ pub use frame::{
 };
 pub use handshake::{Handshake, Hello, Member, MemberState, NAME_BYTES_MAX, Purpose, Rejection};
 pub use read::{
-    Credential, Description, Fill, Identity, Lifetime, Open, OpenRange, Operation, OriginKey,
+    Body, Credential, Description, Fill, Identity, Lifetime, Open, OpenRange, Operation, OriginKey,
     Request, Response, Span,
 };
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use nilas_base::{ByteRange, ShardId};
-use nilas_net::peer::{Lifetime, Scope};
+use nilas_net::peer::{Body, Lifetime, Scope};
 use nilas_net::range::RangeForm;
 use nilas_origin::{IdentityId, OriginAnswer, OriginError, Signer};
 use nilas_shards::store::{Leases, ReadKind};
@@ -122,8 +122,16 @@ pub enum FillSource {
     Disk,
     /// The origin. In a cluster, a fill that starts out this way asks peers first.
     Origin,
-    /// Another node.
+    /// Another node's cache.
     Peer,
+    /// Another node, which gets them from the origin.
+    OriginThroughPeer,
+}
+
+impl From<Body> for FillSource {
+    fn from(body: Body) -> FillSource {
+        if body.is_from_origin { FillSource::OriginThroughPeer } else { FillSource::Peer }
+    }
 }
 
 impl Call {
@@ -325,7 +333,7 @@ pub struct Found {
     pub leases: Leases,
     /// Whether they came from the origin or a peer just now.
     pub waited: bool,
-    /// Whether that was a peer.
+    /// Whether that was a peer's cache.
     pub is_from_peer: bool,
     /// How long a peer that asked may use the mapping.
     pub lifetime: Lifetime,
@@ -366,7 +374,7 @@ pub struct ReadCall {
     pub waited: bool,
     /// Whether they then came from the cache device.
     pub is_from_disk: bool,
-    /// Whether they then came from a peer.
+    /// Whether they then came from a peer's cache.
     pub is_from_peer: bool,
     /// What the owner found.
     pub answer: ReadAnswer,

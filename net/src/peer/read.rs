@@ -150,8 +150,8 @@ impl fmt::Debug for OriginKey {
 /// The response to a request.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum Response {
-    /// The current version. The bytes of the span follow.
-    Opened(Description, Lifetime, Span),
+    /// The current version. Its first bytes follow.
+    Opened(Description, Lifetime, Body),
     /// The origin responded with 403 or 404.
     Refused {
         /// Its status.
@@ -161,8 +161,8 @@ pub enum Response {
         /// Its body.
         body: Vec<u8>,
     },
-    /// So many bytes follow.
-    Bytes(u64),
+    /// The requested bytes follow.
+    Bytes(Body),
     /// The bytes are cached now.
     Loaded {
         /// How many of them the object has.
@@ -188,11 +188,19 @@ impl Response {
     /// How many object bytes follow.
     pub fn body_bytes(&self) -> u64 {
         match self {
-            Response::Opened(_, _, span) => span.length,
-            Response::Bytes(length) => *length,
+            Response::Opened(_, _, body) | Response::Bytes(body) => body.span.length,
             _ => 0,
         }
     }
+}
+
+/// The object bytes that follow a response.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct Body {
+    /// Which bytes.
+    pub span: Span,
+    /// Whether the responder had to get the first of them from the origin, so that they count as a miss.
+    pub is_from_origin: bool,
 }
 
 /// A version of an object, as the origin described it.

@@ -8,6 +8,8 @@ use bytes::{Bytes, BytesMut};
 use super::*;
 use crate::tls::{self, PeerKeys, Session};
 
+const BODY: Body = Body { span: Span { start: 1, length: 3 }, is_from_origin: true };
+
 fn handshake() -> Vec<Message> {
     let member = Member {
         name: "nilas-0".to_owned(),
@@ -105,7 +107,7 @@ fn responses() -> Vec<Message> {
     let span = Span { start: 1, length: 2 };
     let headers = vec![("content-length".to_owned(), b"2".to_vec())];
     let messages = [
-        Response::Opened(description, Lifetime { fresh_ms: 1, allowed_ms: 2 }, span),
+        Response::Opened(description, Lifetime { fresh_ms: 1, allowed_ms: 2 }, BODY),
         Response::Refused { status: 404, headers, body: b"no".to_vec() },
         Response::Loaded { read_bytes: 1, object_bytes: 2, waited: true },
         Response::Resident(vec![span]),
@@ -128,7 +130,7 @@ fn the_recorded_conversations_of_this_version_decode_to_their_messages() {
         ("gossip", gossip()),
         ("requests", requests()),
         ("responses", responses()),
-        ("bytes", vec![Message::Response(Response::Bytes(3))]),
+        ("bytes", vec![Message::Response(Response::Bytes(BODY))]),
     ];
     for (name, messages) in samples {
         let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz/corpus/peer").join(name);

@@ -440,7 +440,7 @@ async fn take_in(shard: &Rc<Shard>, asking: Asking<'_>, proven: Proven) -> Outco
         Some(bytes) => (ByteRange::new(0, bytes.len() as u64), AnswerBody::whole(bytes)),
         None => (range, body),
     };
-    let source = if asking.lease.is_some() { FillSource::Peer } else { FillSource::Origin };
+    let source = asking.lease.map_or(FillSource::Origin, |lease| lease.source);
     // Offered before anybody finds the version: who did would fetch what is on its way.
     spread::spread(shard, &mapping, asking.signer, bytes, source).await;
     learn(shard, &mapping, asking);

@@ -42,7 +42,7 @@ labels! {
         Origin = "origin",
         /// The node itself: refusals and errors.
         Node = "node",
-        /// Another node of the cluster.
+        /// Another node's cache. What that node had to fetch counts as the origin's.
         Peer = "peer",
     }
 }

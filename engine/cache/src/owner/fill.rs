@@ -279,11 +279,11 @@ pub fn has_room_ahead(usage: &Usage, bytes: u64) -> bool {
 async fn fill(shard: Rc<Shard>, want: BlockWant, mut permit: FillPermit, source: FillSource) {
     let source = match source {
         FillSource::Disk => disk::read_into(&shard, &want, &mut permit).await,
-        FillSource::Origin | FillSource::Peer => source,
+        _ => source,
     };
     match source {
         FillSource::Disk => end_disk_fill(&shard, &want, permit),
-        FillSource::Origin | FillSource::Peer => {
+        _ => {
             let result = fetch::fetch(&shard, &want, &mut permit, 0).await;
             end(&shard, &want, permit, result);
         }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use nilas_base::ByteRange;
-use nilas_net::peer::{Description, Fill, Open, Operation, Request, Response, Span};
+use nilas_net::peer::{Body, Description, Fill, Open, Operation, Request, Response, Span};
 use nilas_net::range::{RangeForm, Resolved, SingleRange};
 use nilas_origin::{OriginAnswer, Signer};
 use nilas_shards::store::Leases;
@@ -117,7 +117,7 @@ impl Serving<'_> {
             OpenAnswer::PassOn(answer) => return self.pass_on(answer).await,
             _ => return Err(Failure::Failed),
         };
-        let Found { mapping, mut leases, lifetime, .. } = found;
+        let Found { mapping, mut leases, lifetime, waited, .. } = found;
         let mut range = match sent.resolve(mapping.length) {
             Resolved::Whole if request.has_body => ByteRange::new(0, mapping.length),
             Resolved::Slice(slice) if request.has_body => slice,
@@ -127,7 +127,9 @@ impl Serving<'_> {
         if leased_bytes(&leases) > range.len() || (request.is_whole && range.start > 0) {
             leases.clear();
         }
-        self.send(Response::Opened(describe(&mapping), lifetime, span_of(range)))?;
+        let (leases, mut body) = self.start(&mapping, range, leases, Requester::Peer).await?;
+        body.is_from_origin |= waited;
+        self.send(Response::Opened(describe(&mapping), lifetime, body))?;
         self.stream(&mapping, range, leases, Requester::Peer).await
     }
 
@@ -191,7 +193,6 @@ impl Serving<'_> {
         }
     }
 
-    /// Responds with the first bytes, so that a request that gets none is counted as what it is.
     async fn send_bytes(
         &self,
         mapping: &Arc<Mapping>,
@@ -199,10 +200,30 @@ impl Serving<'_> {
         requester: Requester,
     ) -> Result<(), Failure> {
         let range = range_of(span, mapping.length).ok_or(Failure::Failed)?;
-        self.prepare(mapping, range, requester);
-        let first = self.read(mapping, range, requester).await?;
-        self.send(Response::Bytes(range.len()))?;
+        let (first, body) = self.start(mapping, range, Leases::new(), requester).await?;
+        self.send(Response::Bytes(body))?;
         self.stream(mapping, range, first, requester).await
+    }
+
+    /// Starts the fills of a range and waits for its first bytes, unless `leases` has them. The response waits with
+    /// them, so that it can say where they came from, and a request that gets none is counted as what it is.
+    async fn start(
+        &self,
+        mapping: &Arc<Mapping>,
+        range: ByteRange,
+        leases: Leases,
+        requester: Requester,
+    ) -> Result<(Leases, Body), Failure> {
+        self.prepare(
+            mapping,
+            ByteRange::new(range.start + leased_bytes(&leases), range.end),
+            requester,
+        );
+        let (leases, is_from_origin) = match leases.is_empty() && !range.is_empty() {
+            true => self.read(mapping, range, requester).await?,
+            false => (leases, false),
+        };
+        Ok((leases, Body { span: span_of(range), is_from_origin }))
     }
 
     /// Sends `rest`, which starts with the bytes of `leases`.
@@ -213,11 +234,9 @@ impl Serving<'_> {
         mut leases: Leases,
         requester: Requester,
     ) -> Result<(), Failure> {
-        let unread = ByteRange::new(rest.start + leased_bytes(&leases), rest.end);
-        self.prepare(mapping, unread, requester);
         while !rest.is_empty() {
             if leases.is_empty() {
-                leases = self.read(mapping, rest, requester).await?;
+                (leases, _) = self.read(mapping, rest, requester).await?;
             }
             let bytes = leased_bytes(&leases);
             if !self.responder.send_data(std::mem::take(&mut leases)).await {
@@ -251,21 +270,23 @@ impl Serving<'_> {
         }
     }
 
-    /// At least the first byte of `range`.
+    /// At least the first byte of `range`, and whether it had to come from the origin.
     async fn read(
         &self,
         mapping: &Arc<Mapping>,
         range: ByteRange,
         requester: Requester,
-    ) -> Result<Leases, Failure> {
+    ) -> Result<(Leases, bool), Failure> {
         let (shard, kind) = (self.shard, fill::read_kind(range));
         let want = self.block_want(mapping, range, requester).ok_or(Failure::Failed)?;
         let owner = shard.geometry.owner(mapping.home_hash, want.index);
         let deadline =
             shard.reactor.clock().now().after(shard.member().shared.settings.peer_timeout);
         loop {
-            match shard.read(owner, want.clone(), kind).await.answer {
-                ReadAnswer::Bytes(leases) => return Ok(leases),
+            let call = shard.read(owner, want.clone(), kind).await;
+            let is_from_origin = call.waited && !call.is_from_disk && !call.is_from_peer;
+            match call.answer {
+                ReadAnswer::Bytes(leases) => return Ok((leases, is_from_origin)),
                 ReadAnswer::Busy if shard.reactor.clock().now() < deadline => {
                     shard.reactor.sleep(MEMORY_RETRY_INTERVAL).await;
                 }

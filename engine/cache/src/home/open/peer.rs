@@ -14,6 +14,7 @@ use nilas_origin::{AnswerBody, OriginAnswer};
 
 use super::Asking;
 use super::plan::Plan;
+use crate::call::FillSource;
 use crate::cluster::client::{self, range_of};
 use crate::cluster::view::Peer;
 use crate::cluster::{Route, route};
@@ -35,6 +36,8 @@ pub(super) struct PeerLease {
     pub(super) until: Monotonic,
     /// When the owner would ask the origin about the identity again.
     pub(super) allowed_until: Monotonic,
+    /// Where the owner got the bytes that came with it.
+    pub(super) source: FillSource,
 }
 
 /// What asking other nodes came to.
@@ -100,8 +103,8 @@ async fn ask_owner(
     };
     let subject = client::Subject { name, signer: asking.signer, is_own: want.is_own };
     let reply = client::request(shard, owner, subject, Operation::Open(open)).await?;
-    let (description, lifetime, span) = match reply.response {
-        Response::Opened(description, lifetime, span) => (description, lifetime, span),
+    let (description, lifetime, sent) = match reply.response {
+        Response::Opened(description, lifetime, sent) => (description, lifetime, sent),
         Response::Refused { status, headers, body } if has_body != plan.is_head() => {
             return Some(Asked::Replied(Reply::Other(refusal(status, headers, body)?), None));
         }
@@ -112,7 +115,7 @@ async fn ask_owner(
         // Without an ETag, the owner cannot tell two versions of the same second apart.
         && !(revalidate && description.etag == EMPTY_ETAG)
         && shard.judge.borrow().agrees_on_length(name, description.length);
-    let range = range_of(span, description.length).filter(|_| is_usable)?;
+    let range = range_of(sent.span, description.length).filter(|_| is_usable)?;
     let after = |ms: u32| sent_at.after(Duration::from_millis(ms.into()));
     let lease = PeerLease {
         fresh_until: (lifetime.fresh_ms > 0).then(|| after(lifetime.fresh_ms)),
@@ -121,6 +124,7 @@ async fn ask_owner(
             false => after(lifetime.fresh_ms).min(sent_at.after(LEASE_TIME_MAX)),
         },
         allowed_until: after(lifetime.allowed_ms),
+        source: sent.into(),
     };
     let mapping = Arc::new(mapping(shard, asking, plan, description));
     Some(Asked::Replied(Reply::Proven(Proven { mapping, range, body: reply.body }), Some(lease)))

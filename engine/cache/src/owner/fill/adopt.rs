@@ -49,7 +49,7 @@ async fn drink(
     }
     let result = if permit.remaining().is_empty() {
         Ok(())
-    } else if source == FillSource::Peer {
+    } else if source != FillSource::Origin {
         fetch::fetch(&shard, &want, &mut permit, 0).await
     } else {
         shard.counters.origin_event(OriginEvent::Resume);

@@ -76,8 +76,10 @@ async fn fetch_from_peers(shard: &Rc<Shard>, want: &BlockWant, permit: &mut Fill
         let fill = Fill { tag, length: mapping.length, span: span_of(range), is_cache_only };
         let subject = client::Subject { name, signer: &want.signer, is_own: want.is_own };
         let reply = client::request(shard, peer, subject, Operation::Fill(fill)).await;
-        if let Some(reply) = reply.filter(|reply| reply.response == Response::Bytes(range.len())) {
-            let _ = pump(shard, want, permit, (reply.body, FillSource::Peer), 0).await;
+        if let Some(client::Reply { response: Response::Bytes(sent), body }) = reply
+            && sent.span == span_of(range)
+        {
+            let _ = pump(shard, want, permit, (body, sent.into()), 0).await;
         }
     }
 }
