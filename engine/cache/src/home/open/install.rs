@@ -55,6 +55,11 @@ pub(super) fn learn(shard: &Rc<Shard>, mapping: &Arc<Mapping>, asking: Asking<'_
 pub(super) async fn note_refusal(shard: &Shard, asking: Asking<'_>, answer: &OriginAnswer) {
     let name = asking.name.as_ref().as_ref();
     let is_gone = match asking.signer.identity() {
+        // That says nothing of the identity that this node's own clients share.
+        Some(identity) if answer.is_denied() && is_foreign(shard, asking.signer) => {
+            shard.mappings.borrow_mut().refuse(name, identity);
+            false
+        }
         Some(identity) if answer.is_denied() => invalidate::refuse_here(shard, name, identity),
         _ if answer.is_denied() || is_missing(answer.status) => {
             invalidate::forget(shard, name);
