@@ -16,11 +16,15 @@ pub(crate) struct DemoArguments {
     /// Exit after the two queries instead of leaving the node running
     #[arg(long)]
     once: bool,
+    /// Run it on a cluster of this many nodes, and kill one
+    #[arg(long, value_name = "N")]
+    nodes: Option<u16>,
 }
 
 impl DemoArguments {
     pub(crate) fn exec(self, json: bool) -> Failure {
-        exec("demo", self.once.then(|| "--once".to_owned()), json)
+        let nodes = self.nodes.map(|nodes| format!("--nodes={nodes}"));
+        exec("demo", self.once.then(|| "--once".to_owned()).into_iter().chain(nodes), json)
     }
 }
 

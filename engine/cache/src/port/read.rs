@@ -169,6 +169,7 @@ pub async fn serve(shard: Rc<Shard>, mut queue: ReadQueue) {
     // An object that is opened before the journal is read gets a new version, which orphans all its blocks on the
     // device. Warming opens every file of every table.
     wait_for_device(&shard, StoreClass::Metadata).await;
+    owner_node::wait_for_owners(&shard).await;
     let data_recovered = Rc::new(OnceCell::new());
     let places = Rc::new(Semaphore::new(INNER_READS_MAX));
     while let Some(order) = queue.orders.recv().await {

@@ -1,11 +1,12 @@
 //! Data that jobs bring into the cache belongs on its owner node, which is therefore asked to load it, and asked what
-//! it holds. Metadata is read on every node. Each function returns `None` if this node is to do the work itself.
+//! it holds. Metadata is read on every node. A result of `None` means that this node does the work itself.
 
 use std::rc::Rc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use nilas_base::ByteRange;
-use nilas_net::peer::{Operation, Response};
+use nilas_net::peer::{MemberState, Operation, Response};
 use nilas_net::range::{RangeForm, SingleRange};
 use nilas_origin::Signer;
 
@@ -17,6 +18,25 @@ use crate::home::open::class_of;
 use crate::object::identity::{NameRef, ObjectName};
 use crate::object::mapping::StoreClass;
 use crate::shard::Shard;
+
+/// How long the first reads wait for other members that are starting too.
+const OTHERS_START_TIME_MAX: Duration = Duration::from_secs(2);
+const START_POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Waits until keys have their owners. Nodes that start together would otherwise each warm all metadata from the origin.
+pub(super) async fn wait_for_owners(shard: &Shard) {
+    let Some(local) = shard.cluster.as_deref() else { return };
+    let (cluster, reactor) = (&local.shared, &shard.reactor);
+    while cluster.state() == MemberState::Starting {
+        reactor.sleep(START_POLL_INTERVAL).await;
+    }
+    let deadline = reactor.clock().now().after(OTHERS_START_TIME_MAX);
+    let is_starting =
+        || cluster.view().entries.iter().any(|it| it.member.state == MemberState::Starting);
+    while is_starting() && reactor.clock().now() < deadline {
+        reactor.sleep(START_POLL_INTERVAL).await;
+    }
+}
 
 pub(super) async fn load(shard: &Rc<Shard>, what: &ReadRequest, uses: u8) -> Option<Answer> {
     let RangeForm::Single(SingleRange::FromTo { first, last }) = what.range else { return None };
