@@ -1,6 +1,5 @@
 """Keys that move to another node, and nodes that move to another address, do not go back to the origin."""
 
-import collections
 import random
 
 import pytest
@@ -96,6 +95,8 @@ def test_a_node_that_restarts_on_a_new_address_keeps_its_keys_and_its_bytes(ring
 @pytest.mark.parametrize("tier", ["memory", "disk"])
 def test_three_nodes_hold_twice_the_capacity_of_one(tier, origin, proxy, tmp_path):
     capacity_mib, passes = 256, 3
+    # Partly filled and spare segments take a fifth of such a device; see `nilas inspect --segments`.
+    disk = {**LEAST, "cache.data_bytes": "48MiB", "disk.data_bytes": f"{capacity_mib * 5 // 4}MiB"}
     objects = fill(origin, f"cluster-capacity/{tier}", [MIB] * 2 * capacity_mib)
     choices = random.Random(1)
 
@@ -107,8 +108,8 @@ def test_three_nodes_hold_twice_the_capacity_of_one(tier, origin, proxy, tmp_pat
     with Cluster(proxy.endpoint, tmp_path) as cluster:
         for name in "abc":
             (tmp_path / name).mkdir()
-            disk = {"disk.path": tmp_path / name, **LEAST, "cache.data_bytes": "48MiB", "disk.data_bytes": f"{capacity_mib}MiB"}
-            cluster.start(name, disk if tier == "disk" else {"cache.data_bytes": f"{capacity_mib}MiB"})
+            tiers = {"memory": {"cache.data_bytes": f"{capacity_mib}MiB"}, "disk": {"disk.path": tmp_path / name, **disk}}
+            cluster.start(name, tiers[tier])
         cluster.form()
         for _ in range(passes):
             read_all()
@@ -120,4 +121,4 @@ def test_three_nodes_hold_twice_the_capacity_of_one(tier, origin, proxy, tmp_pat
             read_all()
         from_cluster = 1 - origin_bytes(proxy, mark) / (passes * len(objects) * MIB)
         print(f"{tier}: {from_cluster:.1%} of the bytes came from the cluster")
-        assert from_cluster >= 0.95, collections.Counter(map(cluster["a"].owner, objects))
+        assert from_cluster >= 0.95
