@@ -63,7 +63,7 @@ impl Attempt {
 #[test]
 fn every_default_is_of_its_kind_and_makes_a_configuration() {
     let config = attempt("", &[], &[]).config();
-    assert_eq!(config.server.listen, "127.0.0.1:9000".parse().expect("an address"));
+    assert_eq!(config.server.listen.to_string(), "127.0.0.1:9000");
     assert_eq!(config.server.shard_count, 2);
     assert!(config.credentials.is_empty());
     assert!(config.origin.create_directory);
