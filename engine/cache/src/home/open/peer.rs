@@ -41,6 +41,7 @@ pub(super) struct PeerLease {
 }
 
 /// What asking other nodes came to.
+#[expect(clippy::large_enum_variant, reason = "it is returned once and never stored")]
 pub(super) enum Asked {
     /// The owner's response, with its lease if it is a version.
     Replied(Reply, Option<PeerLease>),
