@@ -33,11 +33,11 @@ fn each_planted_fault_is_found_by_the_rule_that_is_there_for_it() {
     /// A change to the node moves the seeds, so this many are tried from the recorded one on.
     const SEEDS_MORE_MAX: u64 = 1000;
     let known = [
-        (Mutation::RelayBeforeAck, 1, "all members could acknowledge"),
-        (Mutation::OpenWriteNotHeld, 1, "all members could acknowledge"),
-        (Mutation::GapIgnored, 1, "contact was restored"),
-        (Mutation::PeerMappingNeverExpires, 1, "contact was restored"),
-        (Mutation::RefillDuringPurge, 1, "purge"),
+        (Mutation::RelayBeforeAck, 2, "all members could acknowledge"),
+        (Mutation::OpenWriteNotHeld, 2, "all members could acknowledge"),
+        (Mutation::GapIgnored, 4, "contact was restored"),
+        (Mutation::PeerMappingNeverExpires, 247, "contact was restored"),
+        (Mutation::RefillDuringPurge, 65, "purge"),
     ];
     assert_eq!(known.map(|(mutation, ..)| mutation), Mutation::OF_CLUSTER);
     for (mutation, first_seed, words) in known {

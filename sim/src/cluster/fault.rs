@@ -2,7 +2,6 @@
 //! outages. Each is recorded in the timeline, and each has ended when [`Faults::inject`] returns.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -11,7 +10,7 @@ use nilas_cache::cluster::MemberState;
 use nilas_shards::LinkCondition;
 
 use super::Run;
-use super::node::{End, PEER_TIMEOUT, Process};
+use super::node::{End, PEER_TIMEOUT, Process, Route};
 use super::timeline::Period;
 use crate::scenario::pick;
 
@@ -20,9 +19,6 @@ const LENGTHS_MS_MAX: [u64; 4] = [400, 4000, 9000, 14_000];
 /// How long a node that shuts down waits for its clients.
 const SHUTDOWN_TIME_MAX: Duration = Duration::from_secs(3);
 const SHUTDOWN_POLL_INTERVAL: Duration = Duration::from_millis(20);
-
-/// One direction between two addresses, with its latency.
-type Route = (IpAddr, IpAddr, Duration);
 
 /// What is due at some time.
 enum Step {
@@ -178,22 +174,19 @@ impl Faults<'_> {
 
     /// Cuts a machine off from one other or from all, or splits the cluster; in one direction or both.
     fn partition(&mut self, machine: usize) {
-        let Run { machines, rng, .. } = &mut *self.run;
-        let other =
-            (machine + 1 + rng.below(machines.len().max(2) as u64 - 1) as usize) % machines.len();
-        let (shape, directions) = (rng.below(3), rng.below(4));
-        let near: Vec<bool> = (0..machines.len())
-            .map(|it| it == machine || (shape == 2 && rng.chance(1, 2)))
-            .collect();
+        let (nodes, rng) = (self.run.machines.len(), &mut self.run.rng);
+        let other = (machine + 1 + rng.below(nodes.max(2) as u64 - 1) as usize) % nodes;
+        let (is_one_link, is_split) = (rng.chance(1, 2), rng.chance(1, 2));
+        let (directions, resets) = (rng.below(4), rng.chance(1, 3));
+        let (near, far): (Vec<usize>, Vec<usize>) = match is_one_link {
+            true => (vec![machine], vec![other]),
+            false => (0..nodes).partition(|it| *it == machine || (is_split && rng.chance(1, 2))),
+        };
         let mut routes = Vec::new();
-        for (one, _) in machines.iter().zip(&near).filter(|(_, is_near)| **is_near) {
-            let far = (0..machines.len()).filter(|it| !near[*it] && (shape > 0 || *it == other));
-            for far in far.map(|number| &machines[number]) {
-                routes.extend((directions != 0).then_some((one.ip, far.ip, far.latency)));
-                routes.extend((directions != 1).then_some((far.ip, one.ip, one.latency)));
-            }
+        for (near, far) in near.iter().flat_map(|near| far.iter().map(move |far| (*near, *far))) {
+            routes.extend((directions != 0).then(|| self.run.route(near, far)));
+            routes.extend((directions != 1).then(|| self.run.route(far, near)));
         }
-        let resets = rng.chance(1, 3);
         let (length, period) = self.draw_period();
         self.run.scene.note(|| format!("cut for {length:?}: {routes:?}"));
         self.run.scene.history.borrow_mut().timeline.disruptions.push(period);

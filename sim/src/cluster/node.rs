@@ -12,6 +12,7 @@ use nilas_cache::cluster::{Cluster, ClusterSettings, MemberStatus};
 use nilas_shards::{ClockSkew, LinkCondition, SimulatedHost};
 
 use super::history::IMMUTABLE_GLOB;
+use super::scenario::Scenario;
 use super::timeline::ProcessId;
 use super::{OUTSIDE_IP, Run};
 use crate::device::Device;
@@ -29,15 +30,18 @@ const WALL_OFFSET_MS_MAX: u64 = 60_000;
 /// In parts per million.
 const DRIFT_MAX: u64 = 200;
 
+/// One direction between two addresses, with its latency.
+pub type Route = (IpAddr, IpAddr, Duration);
+
 /// What outlives a process.
 pub struct Machine {
-    pub ip: IpAddr,
+    ip: IpAddr,
     skew: ClockSkew,
     shape: NodeShape,
     weight: u64,
     device: Option<Device>,
-    /// The latency of all packets to it.
-    pub latency: Duration,
+    /// To each machine. They are independent, so a detour through a third node may be the faster way.
+    latencies: Vec<Duration>,
 }
 
 /// One run of a node.
@@ -113,10 +117,12 @@ impl Run {
             let blocks = (shape.shards, shape.geometry.block_bytes);
             let device = shape.device.map(|size| Device::lay_out(&self.world, blocks, size));
             let weight = pick(&mut self.rng, &[0, 1, 1, 1, 2, 2, 4, 4]);
-            let latency = Duration::from_micros(self.rng.below(self.scene.scenario.latency_us_max));
+            let Scenario { nodes, latency_us_max, .. } = self.scene.scenario;
+            let latencies =
+                (0..nodes).map(|_| Duration::from_micros(self.rng.below(latency_us_max))).collect();
             let (ip, skew) = (OUTSIDE_IP, ClockSkew::default());
-            self.scene.note(|| format!("node-{number}: weight {weight}, {latency:?}, {shape:?}"));
-            self.machines.push(Machine { ip, skew, shape, weight, device, latency });
+            self.scene.note(|| format!("node-{number}: weight {weight}, {shape:?}"));
+            self.machines.push(Machine { ip, skew, shape, weight, device, latencies });
             self.move_machine(number, number);
         }
     }
@@ -128,13 +134,15 @@ impl Run {
         let moved = &mut self.machines[machine];
         moved.skew = ClockSkew { wall_offset_ms, drift: drift as i16 };
         moved.ip = Ipv4Addr::from_bits(0x0A00_0001 + address_number as u32).into();
-        let moved = &self.machines[machine];
-        for other in &self.machines {
-            for (from, to) in [(moved, other), (other, moved)] {
-                let link = LinkCondition { latency: to.latency, is_cut: false };
-                self.world.set_link(from.ip, to.ip, link);
+        for other in 0..self.machines.len() {
+            for (from, to, latency) in [self.route(machine, other), self.route(other, machine)] {
+                self.world.set_link(from, to, LinkCondition { latency, is_cut: false });
             }
         }
+    }
+
+    pub(super) fn route(&self, from: usize, to: usize) -> Route {
+        (self.machines[from].ip, self.machines[to].ip, self.machines[from].latencies[to])
     }
 
     /// The process that runs on a machine.

@@ -70,7 +70,7 @@ impl Scenario {
             warm_up: if rng.chance(1, 8) { Duration::ZERO } else { SETTLE_TIME },
             duration,
             clients,
-            burst_interval: duration / pick(rng, &[4, 8, 12]) as u32,
+            burst_interval: duration / pick(rng, &[3, 6, 9]) as u32,
             write_one_in: pick(rng, &[2, 4, 10]),
             purge_one_in: rng.chance(1, 3).then(|| pick(rng, &[6, 20])),
             bypass_one_in: rng.chance(1, 4).then_some(3),
@@ -92,7 +92,7 @@ impl Scenario {
                 window_bytes: pick(rng, &[6000, 256 << 10]) as usize,
                 reset_one_in: None,
             },
-            latency_us_max: pick(rng, &[1, 1000, 15_000]),
+            latency_us_max: pick(rng, &[1, 1000, 15_000, 15_000]),
         }
     }
 

@@ -27,6 +27,8 @@ const REQUEST_TIME_WITH_RETRIES_MAX: Duration = Duration::from_secs(30);
 const CONNECT_TIME_MAX: Duration = Duration::from_secs(1);
 /// How long after a write its node is asked which members have acknowledged its end.
 const WITNESS_DELAY: Duration = Duration::from_millis(100);
+/// Extra reads that race with a purge, or follow a write during a fault.
+const SIDE_READS: usize = 2;
 /// Nodes through which each key is read at the end.
 const FINAL_READERS_MAX: usize = 8;
 
@@ -214,12 +216,32 @@ impl Client {
         }
         if !history.timeline.is_settled(period) {
             scene.spawn(note_witnesses(Rc::clone(&scene), Rc::clone(node), id));
+            // A node that has heard of the write may now take the old mapping from one that has not.
+            self.spawn_reads(key, WITNESS_DELAY);
+        }
+    }
+
+    /// Reads a key through a few nodes, each at some time within `window`.
+    fn spawn_reads(&mut self, key: KeyId, window: Duration) {
+        for _ in 0..SIDE_READS {
+            let Some(node) = self.draw_node() else { return };
+            let delay = Duration::from_micros(self.rng.below(window.as_micros() as u64));
+            let client = Client { scene: Rc::clone(&self.scene), rng: self.rng.clone() };
+            self.scene.spawn(async move {
+                client.scene.reactor.sleep(delay).await;
+                client.read(&node, key, client.ask("GET", key)).await;
+            });
         }
     }
 
     /// Changes an object at the origin in a way that only a purge reveals, and purges it.
     async fn purge(&mut self, node: &Process, key: KeyId) {
         let scene = Rc::clone(&self.scene);
+        self.read(node, key, self.ask("GET", key)).await;
+        if node.is_closed.get() {
+            return;
+        }
+        self.spawn_reads(key, Duration::from_micros(scene.scenario.latency_us_max));
         let current = scene.history.borrow().current(key).1;
         match current.filter(|_| self.rng.chance(3, 4)) {
             Some(version) => {
@@ -247,7 +269,9 @@ impl Client {
             .note(|| format!("{node} purges {scope:?} {period:?}: {result:?}, all: {reached_all}"));
         let mut history = scene.history.borrow_mut();
         let timeline = &history.timeline;
+        // A member that leaves before it has confirmed makes the purge fail.
         let is_calm = timeline.is_settled(period)
+            && scene.running.borrow().iter().all(|process| !process.is_closed.get())
             && timeline.lives.iter().all(|life| life.end == NEVER && life.start < start);
         if reached_all && !timeline.has_start(period) {
             history.purges.push(Purged { scope, period, generations });

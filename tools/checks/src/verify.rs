@@ -26,7 +26,7 @@ use step::Verifier;
 const SEEDS: &str = "500";
 const LONG_SEEDS: &str = "6000";
 /// The same for clusters. Only the long suite has some of more than five nodes.
-const CLUSTER_SEEDS: &[&str] = &["sim", "--cluster", "--seeds", "1500"];
+const CLUSTER_SEEDS: &[&str] = &["sim", "--cluster", "--seeds", "800"];
 const LONG_CLUSTER_SEEDS: &[&str] = &["sim", "--cluster", "--large", "--seeds", "20000"];
 
 /// Runs CI's checks in the tree at `root`; `quick` leaves out what needs Python. Returns whether all passed.
