@@ -280,10 +280,13 @@ impl Serving<'_> {
         let (shard, kind) = (self.shard, fill::read_kind(range));
         let want = self.block_want(mapping, range, requester).ok_or(Failure::Failed)?;
         let owner = shard.geometry.owner(mapping.home_hash, want.index);
-        let deadline =
-            shard.reactor.clock().now().after(shard.member().shared.settings.peer_timeout);
+        let peer_timeout = shard.member().shared.settings.peer_timeout;
+        let deadline = shard.reactor.clock().now().after(peer_timeout);
+        // A donor's read joins any fill of bytes that its cache device also has, and that fill may wait for the donee.
+        let limit = if requester == Requester::Donee { peer_timeout } else { Duration::MAX };
         loop {
-            let call = shard.read(owner, want.clone(), kind).await;
+            let reading = shard.reactor.timeout(limit, shard.read(owner, want.clone(), kind));
+            let call = reading.await.map_err(|_| Failure::Busy)?;
             let is_from_origin = call.waited && !call.is_from_disk && !call.is_from_peer;
             match call.answer {
                 ReadAnswer::Bytes(leases) => return Ok((leases, is_from_origin)),

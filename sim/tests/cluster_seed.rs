@@ -17,6 +17,12 @@ fn one_seed_gives_one_run_and_another_seed_another() {
     assert_ne!(trace(7).0, trace(8).0);
 }
 
+/// In this seed a donor's read joins a fill that waits for the donee.
+#[test]
+fn a_donor_and_its_donee_do_not_wait_for_each_other() {
+    assert_eq!(run(786, Size::Small, None, false).violations, Vec::<String>::new());
+}
+
 #[test]
 fn a_write_costs_two_messages_per_peer_and_gossip_does_not_grow_with_the_cluster() {
     let [small, large] = [4, 16].map(|nodes| traffic::measure(nodes).expect("a healthy cluster"));
