@@ -26,7 +26,7 @@ pub const SECRET_BYTES_MIN: usize = 32;
 
 const HKDF_SALT: &[u8] = b"nilas cluster";
 const HKDF_INFO: &[u8] = b"peer key 1";
-/// A PKCS #8 document of an Ed25519 key, up to its seed of 32 bytes (RFC 8410, section 7).
+/// A PKCS8 document of an Ed25519 key, up to its seed of 32 bytes (RFC 8410, section 7).
 const PKCS8_PREFIX: [u8; 16] = [
     0x30, 0x2e, 0x02, 0x01, 0x00, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x04, 0x22, 0x04, 0x20,
 ];

@@ -1,4 +1,5 @@
-//! The cluster as this node sees it, for the admin port.
+//! The cluster as this node sees it, for the admin port. Each node has its own view, so two nodes can differ while
+//! a change spreads; `agrees` shows that.
 
 use std::cmp::Reverse;
 use std::net::SocketAddr;

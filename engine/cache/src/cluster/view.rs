@@ -1,4 +1,5 @@
-//! The live members at one moment, and which of them owns a key or owned it before.
+//! The live members at one moment, and which of them owns a key or owned it before. A view is replaced as a whole,
+//! while the state of each [`Peer`] in it carries over to the next.
 
 use std::cmp::Reverse;
 use std::collections::VecDeque;
