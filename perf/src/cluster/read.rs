@@ -37,13 +37,14 @@ impl Reads {
         Ok(Reads { case, workload, connections, setup, is_cold: false })
     }
 
-    /// The label of `nilas_sent_bytes_total` under which `server` is to count the bytes.
-    fn tier(&self, server: &Server) -> &'static str {
+    /// The series in which `server` is to count the bytes. What a peer had to fetch is sent under the tier `origin`.
+    fn series(&self, server: &Server) -> &'static str {
         let is_gateway = server.name == CLUSTER && self.setup.gateway_data_bytes.is_some();
         match (is_gateway, self.is_cold) {
-            (true, _) => "peer",
-            (false, true) => "origin",
-            (false, false) => "data",
+            (true, true) => "nilas_peer_received_bytes_total",
+            (true, false) => r#"nilas_sent_bytes_total{tier="peer"}"#,
+            (false, true) => r#"nilas_sent_bytes_total{tier="origin"}"#,
+            (false, false) => r#"nilas_sent_bytes_total{tier="data"}"#,
         }
     }
 }
@@ -56,13 +57,13 @@ struct Sent {
 }
 
 impl Sent {
-    fn now(node: &Server, tier: &str, origin: &Server) -> Result<Sent> {
+    fn now(node: &Server, source: &str, origin: &Server) -> Result<Sent> {
         let page = MetricsPage::fetch(node.admin().expect("a node has an admin port"), None)?;
         // A series may be absent before its first event.
         let sum = |series: &str| page.sum(series).unwrap_or(0.0);
         Ok(Sent {
             by_node: sum("nilas_sent_bytes_total"),
-            from_tier: sum(&format!("nilas_sent_bytes_total{{tier=\"{tier}\"}}")),
+            from_tier: sum(source),
             by_origin: sent_bytes(origin.address)?,
         })
     }
@@ -119,9 +120,9 @@ impl Suite {
                 }
                 let stream = reads.workload.stream(&to, &requester);
                 let stream = Stream { connections: reads.connections, ..stream };
-                let before = Sent::now(node, reads.tier(node), &origin)?;
+                let before = Sent::now(node, reads.series(node), &origin)?;
                 let round = node.observer().round(&[stream], phases)?;
-                check_source(reads, node, &before, &Sent::now(node, reads.tier(node), &origin)?)?;
+                check_source(reads, node, &before, &Sent::now(node, reads.series(node), &origin)?)?;
                 self.run.add(reads.case, (node.name, &node.version), round);
             }
         }
@@ -136,10 +137,10 @@ fn check_source(reads: &Reads, node: &Server, before: &Sent, after: &Sent) -> Re
     if is_origin_right && by_node > 0.0 && from_tier >= by_node * TIER_SHARE_MIN {
         return Ok(());
     }
-    let (case, side, tier) = (reads.case, node.name, reads.tier(node));
+    let (case, side, series) = (reads.case, node.name, reads.series(node));
     let wanted = if reads.is_cold { "all" } else { "none" };
     Err(Error::Failed(format!(
         "{case} on the {side} side did not measure what it names: of {by_node} bytes, {from_tier} \
-         came from the tier {tier}, and the origin sent {by_origin} where it should send {wanted}"
+         count in {series}, and the origin sent {by_origin} where it should send {wanted}"
     )))
 }
