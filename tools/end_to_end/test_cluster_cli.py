@@ -32,7 +32,7 @@ def until_doctor_says(node, pattern):
     wait_until(lambda: re.search(pattern, doctor(node)), lambda: doctor(node))
 
 
-def test_status_counts_a_read_from_a_peer_as_a_hit_and_saves_only_the_second(cluster):
+def test_status_counts_only_the_second_read_through_an_owner_as_a_hit(cluster):
     key = cluster.key_owned_by("b", "events")
     path = cluster.folder / "origin" / OBJECT_BUCKET / key
     path.parent.mkdir()
@@ -41,7 +41,7 @@ def test_status_counts_a_read_from_a_peer_as_a_hit_and_saves_only_the_second(clu
     assert cluster["a"].read(key) == cluster["c"].read(key) == bytes(MIB)
     wait_until(lambda: nilas_json("status", admin(*cluster))["total"]["traffic"]["sent_bytes"] == 2 * MIB, cluster.describe)
     total = nilas_json("status", admin(*cluster))["total"]
-    assert (total["traffic"]["peer_bytes"], total["traffic"]["origin_bytes"], total["savings"]["bytes"]) == (2 * MIB, MIB, MIB)
+    assert (total["traffic"]["peer_bytes"], total["traffic"]["origin_bytes"], total["savings"]["bytes"]) == (MIB, MIB, MIB)
     assert "1 MiB received, 0 B sent" in nilas("cluster", "status", admin(cluster["a"])).stdout
 
 

@@ -11,6 +11,7 @@ import pytest
 from conftest import HAS_NODE
 from lakehouse import device, mount
 from lakehouse.client import Client, target, until
+from lakehouse.cluster import Cluster
 from lakehouse.docs import page
 from lakehouse.endpoint import Endpoint
 from lakehouse.http_service import HttpService
@@ -144,3 +145,18 @@ def test_damaged_device(origin, tmp_path):
             stream.seek(4 * MIB)
             stream.write(b"\xa5" * (device.LEAST_DEVICE_BYTES - 4 * MIB))
         until_logged(node, "Damaged device", read_all)
+
+
+def test_a_node_cannot_join_its_cluster(origin, tmp_path):
+    with Cluster(origin, tmp_path, DEFAULT_LOG, shards=1) as cluster:
+        member = cluster.start("a")
+        cluster.secret = SECRET * 4
+        for node in (cluster.start("b"), member):
+            until_logged(node, "A node cannot join its cluster")
+
+
+def test_lost_member(origin, tmp_path):
+    with Cluster(origin, tmp_path, DEFAULT_LOG, shards=1) as cluster:
+        survivor, lost = cluster.form("a", "b")
+        lost.kill()
+        until_logged(survivor, "Lost member")
