@@ -1,4 +1,4 @@
-//! What the audit file is told of the admin port: who was refused, and who had what purged, published or drained.
+//! Audit records of the admin port: refused requests, and purges, publications and drains with their callers.
 //! Reading leaves no record.
 
 use axum::extract::{ConnectInfo, Request};
