@@ -1,0 +1,166 @@
+"""A cluster with write-back: a store file for each node, the operator's commands, and faults on the way to the origin."""
+
+import concurrent.futures
+import contextlib
+import functools
+import json
+import pathlib
+import secrets
+import subprocess
+import urllib.error
+from collections.abc import Callable, Iterator
+from typing import Any
+
+from .cli import admin, nilas
+from .client import Client, target
+from .cluster import Cluster, Member, body_of, concurrently, wait_until
+from .endpoint import Endpoint
+from .recorder import Recorder
+from .seaweed import OBJECT_BUCKET
+
+NAMES = ("a", "b", "c", "d")
+WRITE_BACK_KEYS = {"write_back.bytes": "256MiB", "cache.ambiguous_write_hold": "3s"}
+# Larger bodies are erasure-coded; smaller ones travel in the log.
+INLINE_BYTES_MAX = 32 << 10
+
+
+def refused_uploads(prefix: str, bucket: str = OBJECT_BUCKET) -> list[dict]:
+    """Rules for the proxy: no write under `prefix` reaches the origin, except the start of a multipart upload.
+
+    The error is throttling, which is not ambiguous, so no attempt stays unresolved.
+    """
+    rule = {"fault": "status", "status": 503, "code": "SlowDown", "prefix": f"/{bucket}/{prefix}"}
+    return [rule | {"method": "PUT"}, rule | {"method": "POST", "query": "uploadId"}, rule | {"method": "DELETE"}]
+
+
+def delayed_uploads(prefix: str, ms: int, bucket: str = OBJECT_BUCKET) -> list[dict]:
+    """Rules for the proxy: objects and parts under `prefix` arrive late. `ms` must be well below the hold."""
+    return [{"fault": "delay", "ms": ms, "method": "PUT", "prefix": f"/{bucket}/{prefix}"}]
+
+
+class WriteBackCluster(Cluster):
+    """Nodes with a layout object of their own. They reach `origin` through `proxy`; `direct` bypasses both.
+
+        with WriteBackCluster(origin, folder) as cluster:
+            cluster.form(*NAMES)
+            cluster.enable("objects/prefix/")
+            with cluster.faults(*refused_uploads("prefix/")):
+                cluster["a"].write("prefix/key", b"dirty")
+            cluster.flush()
+    """
+
+    def __init__(self, origin: Endpoint, folder: pathlib.Path, keys: dict | None = None, **options: Any) -> None:
+        self.direct, self.proxy = origin, Recorder(origin, folder)
+        self.layout_key = f"layouts/{secrets.token_hex(8)}"
+        own = WRITE_BACK_KEYS | {"write_back.layout": f"{OBJECT_BUCKET}/{self.layout_key}"}
+        super().__init__(self.proxy.endpoint, folder, own | (keys or {}), **options)
+
+    def store(self, name: str) -> pathlib.Path:
+        """The store file of a node, which outlives its processes."""
+        return self.folder / f"{name}.store"
+
+    def start(self, name: str, keys: dict | None = None, peer_port: int | None = None, **options: Any) -> Member:
+        return super().start(name, {"write_back.path": self.store(name)} | (keys or {}), peer_port, **options)
+
+    def restart(self, name: str, **options: Any) -> Member:
+        """Starts a node that has ended on its old ports, without waiting for it."""
+        old, seeds = self[name], {"cluster.seeds": [node.address for node in self]}
+        assert not old.is_running()
+        return self.start(name, seeds, old.peer_port, ports=(old.endpoint.port, old.admin_port), **options)
+
+    def wipe(self, name: str) -> None:
+        """Kills a node and deletes its store."""
+        self[name].kill()
+        self.store(name).unlink()
+
+    def running(self) -> list[Member]:
+        return [node for node in self if node.is_running()]
+
+    def command(self, *arguments: object, **options: Any) -> subprocess.CompletedProcess:
+        """Runs `nilas write-back` at the first running node. The options are those of `cli.nilas`."""
+        return nilas("write-back", *arguments, admin(self.running()[0]), **options)
+
+    def enable(self, *scopes: str, options: tuple = ()) -> str:
+        """Enables each BUCKET/PREFIX, all within one activation delay. Returns the commands' output."""
+        done = concurrently(*(functools.partial(self.command, "enable", scope, *options) for scope in scopes))
+        self.wait_until_healthy()
+        return "".join(each.stdout + each.stderr for each in done)
+
+    def flush(self, *scope: str) -> None:
+        self.command("flush", *scope)
+
+    def report(self, node: Member | None = None) -> dict:
+        """The write-back status of the whole cluster, as one node sees it."""
+        return json.loads((node or self.running()[0]).admin("/admin/write-back"))
+
+    def wait_for(self, holds: Callable[[dict], object]) -> None:
+        """Waits until `holds` is true of the report of every running node."""
+
+        def holds_everywhere() -> bool:
+            try:
+                return all(holds(self.report(node)) for node in self.running())
+            except urllib.error.HTTPError as error:
+                if error.code != 503:
+                    raise
+                return False
+
+        wait_until(holds_everywhere, self.describe)
+
+    def wait_until_healthy(self) -> None:
+        """Waits until all members are up and the cluster tolerates the next loss."""
+
+        def is_healthy(report: dict) -> bool:
+            damage = [report[name] for name in ("problem", "unavailable_partitions", "degraded_partitions")]
+            is_active = all(policy["state"] != "announced" for policy in report["policies"])
+            return is_active and not any(damage) and not report["backlog"]["degraded_blobs"]
+
+        self.form()
+        self.wait_for(is_healthy)
+
+    def wait_until_clean(self) -> None:
+        """Waits until the background uploads have left nothing dirty or unresolved."""
+        self.wait_for(lambda report: not report["backlog"]["dirty_keys"] and not report["backlog"]["unresolved"])
+
+    def total(self, metric: str, label: str = "") -> float:
+        """The metric `nilas_write_back_{metric}`, summed over the running nodes."""
+        return sum(node.metric(f"nilas_write_back_{metric}", label) for node in self.running())
+
+    def at_origin(self, key: str) -> bytes | None:
+        """What a reader without Nilas gets."""
+        with contextlib.closing(Client(self.direct)) as client:
+            return body_of(client.get(target(key)))
+
+    @contextlib.contextmanager
+    def faults(self, *rules: dict) -> Iterator[None]:
+        """The proxy plays these rules inside the block."""
+        self.proxy.play(*rules)
+        try:
+            yield
+        finally:
+            self.proxy.lift()
+
+    def while_refused(self, operation: Callable[[], Any]) -> Any:
+        """Starts an operation that needs a flush while uploads are refused, and lifts the faults once it has had to wait."""
+        with concurrent.futures.ThreadPoolExecutor(1) as pool:
+            refused, running = sum(self.proxy.met()), pool.submit(operation)
+            try:
+                wait_until(lambda: running.done() or sum(self.proxy.met()) > refused + 1, self.describe)
+            finally:
+                self.proxy.lift()
+            return running.result()
+
+    def describe(self) -> str:
+        """The status, and the end of each current member's log."""
+        logs = "".join(f"\n--- {node.folder}\n{node.text()[-3000:]}" for node in self)
+        try:
+            return f"{self.report()}{logs}"
+        except (OSError, IndexError) as error:
+            return f"no status: {error}{logs}"
+
+    def stop(self) -> None:
+        try:
+            super().stop()
+        finally:
+            self.proxy.stop()
+            for store in self.folder.glob("*.store"):
+                store.unlink()
