@@ -11,8 +11,8 @@ mod tests;
 
 pub use control::{Control, Event, Hint, Progress, PurgeTarget, Scope};
 pub use frame::{
-    DecodeError, FRAME_BYTES_MAX, Frame, FrameDecoder, HEADER_BYTES, PAYLOAD_BYTES_MAX, PREAMBLE,
-    data_header,
+    DecodeError, FRAME_BYTES_MAX, Frame, FrameDecoder, HEADER_BYTES, OPAQUE_BYTES_MAX,
+    PAYLOAD_BYTES_MAX, PREAMBLE, data_header, opaque_header,
 };
 pub use handshake::{Handshake, Hello, Member, MemberState, NAME_BYTES_MAX, Purpose, Rejection};
 pub use read::{

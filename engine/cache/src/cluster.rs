@@ -14,12 +14,14 @@ pub mod placement;
 pub(crate) mod received;
 pub(crate) mod refusal;
 pub(crate) mod send_queue;
+mod service;
 mod status;
 pub(crate) mod view;
 
 pub use local::ShardCluster;
 pub(crate) use local::{Route, route};
 pub use nilas_net::peer::{Hint, MemberState};
+pub use service::{CallError, LiveMember, PeerService};
 pub use status::{ClusterStatus, MemberStatus, Ranked};
 
 use std::net::SocketAddr;
@@ -87,6 +89,8 @@ pub struct Shared {
     log: Mutex<EventLog>,
     received: Mutex<Received>,
     refusals: Mutex<RefusalLog>,
+    /// When a peer last called a service that this node does not run.
+    unserved_at: Mutex<Option<Monotonic>>,
     /// Wakes the task that runs the membership's timers and starts its connections.
     pub(crate) upkeep: Notify,
     /// Held while a purge is applied, so that all shards number purges alike.
@@ -127,6 +131,7 @@ impl Cluster {
             log: Mutex::new(EventLog::new(settings.events_kept_max, settings.peer_timeout)),
             received: Mutex::default(),
             refusals: Mutex::default(),
+            unserved_at: Mutex::default(),
             upkeep: Notify::new(),
             purge_turn: tokio::sync::Mutex::default(),
             is_ready: AtomicBool::new(false),

@@ -216,6 +216,14 @@ impl Shard {
         !holds.is_empty() && holds.is_held(hash, name.bucket, self.reactor.clock().now())
     }
 
+    /// From now on, revalidates mutable objects under these buckets and prefixes for every read.
+    pub fn set_strict_prefixes(&self, prefixes: Vec<(String, String)>) {
+        if self.judge.borrow_mut().set_strict_prefixes(prefixes) && self.cluster.is_some() {
+            self.epochs.borrow_mut().unconfirm_all();
+            self.flights.borrow_mut().clear();
+        }
+    }
+
     /// Runs a task that a call's handler may wait for. It may only make calls on [`Lane::Immediate`].
     pub fn spawn(&self, task: impl Future<Output = ()> + 'static) {
         if Mutation::ListingHoldsCalls.is_planted() {

@@ -10,6 +10,7 @@ mod budget;
 mod health;
 mod origin;
 mod origins;
+mod overlay;
 mod percentile;
 mod prefix;
 mod request;
@@ -19,6 +20,7 @@ pub(crate) use breaker::{Breaker, Verdict};
 pub use health::OriginHealth;
 pub use origin::{OriginPatience, OriginSource, is_failure};
 pub use origins::Origins;
+pub use overlay::Overlay;
 pub use request::{CHECKSUM_MODE, object_request};
 
 use std::pin::Pin;

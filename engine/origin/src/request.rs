@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
-use http::{HeaderMap, Method};
+use http::{HeaderMap, HeaderValue, Method};
+use nilas_base::UnixMillis;
 use nilas_net::form::FormRewrite;
 use tokio::sync::{Notify, mpsc};
 
@@ -34,6 +35,22 @@ pub struct OriginRequest {
     pub headers: HeaderMap,
     /// The body.
     pub body: RequestBody,
+}
+
+impl OriginRequest {
+    /// Carries the date of [`OriginRequest::sign_at`] within the node. It is neither taken from clients nor sent.
+    pub const SIGNED_AT_HEADER: &str = "nilas-signed-at";
+
+    /// Fixes the date of the signature, which limits how late the origin accepts the request.
+    pub fn sign_at(&mut self, date: UnixMillis) {
+        self.headers.insert(OriginRequest::SIGNED_AT_HEADER, HeaderValue::from(date.0));
+    }
+
+    /// The date of the signature; `None` if it is the time of sending.
+    pub fn signed_at(&self) -> Option<UnixMillis> {
+        let date = self.headers.get(OriginRequest::SIGNED_AT_HEADER)?;
+        date.to_str().ok()?.parse().ok().map(UnixMillis)
+    }
 }
 
 /// A request's body.

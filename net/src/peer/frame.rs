@@ -1,18 +1,20 @@
 //! Framing. A frame is a header of nine bytes and a payload. The header holds the payload's length (u32), the stream
-//! (u32) and the kind (u8: 0 for a message, 1 for object bytes), in little-endian order.
+//! (u32) and the kind (u8: 0 for a message, 1 for object bytes, 2 for an opaque payload), in little-endian order.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use rkyv::rancor;
 
 use super::{Message, VERSION};
 
-/// The longest frame, with its header.
+/// The longest frame of a message or of object bytes, with its header.
 pub const FRAME_BYTES_MAX: usize = 256 << 10;
 /// The length of a frame's header.
 pub const HEADER_BYTES: usize = 9;
 /// The longest payload.
 pub const PAYLOAD_BYTES_MAX: usize = FRAME_BYTES_MAX - HEADER_BYTES;
 
+/// The longest opaque payload.
+pub const OPAQUE_BYTES_MAX: usize = 4 << 20;
 /// The first bytes in each direction: a magic string and the version (u16). This layout is the same in all versions.
 pub const PREAMBLE: [u8; 8] = {
     let [low, high] = VERSION.to_le_bytes();
@@ -22,6 +24,7 @@ const MAGIC_BYTES: usize = 6;
 
 const MESSAGE_KIND: u8 = 0;
 const DATA_KIND: u8 = 1;
+const OPAQUE_KIND: u8 = 2;
 
 /// A decoded frame, with its stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,6 +33,8 @@ pub enum Frame {
     Message(u32, Message),
     /// Object bytes, at least one. A frame is delivered in pieces as it arrives, so that it is never copied.
     Data(u32, Bytes),
+    /// A request or response of a service that has its own format and version, on a data connection.
+    Opaque(u32, Bytes),
 }
 
 /// Why the bytes are not this protocol. The connection cannot be used any further.
@@ -72,6 +77,11 @@ pub fn data_header(stream: u32, length: usize) -> [u8; HEADER_BYTES] {
     header(length, stream, DATA_KIND)
 }
 
+/// The header for an opaque payload of `stream`; `None` if the length is zero or above [`OPAQUE_BYTES_MAX`].
+pub fn opaque_header(stream: u32, length: usize) -> Option<[u8; HEADER_BYTES]> {
+    (1..=OPAQUE_BYTES_MAX).contains(&length).then(|| header(length, stream, OPAQUE_KIND))
+}
+
 fn header(length: usize, stream: u32, kind: u8) -> [u8; HEADER_BYTES] {
     let mut header = [kind; HEADER_BYTES];
     header[..4].copy_from_slice(&(length as u32).to_le_bytes());
@@ -101,6 +111,10 @@ enum Expects {
         stream: u32,
         remaining: usize,
     },
+    Opaque {
+        stream: u32,
+        length: usize,
+    },
 }
 
 impl FrameDecoder {
@@ -115,7 +129,7 @@ impl FrameDecoder {
 
     /// Whether a frame has started and not ended.
     pub fn is_within_frame(&self) -> bool {
-        matches!(self.expects, Expects::Message { .. } | Expects::Data { .. })
+        !matches!(self.expects, Expects::Preamble | Expects::Header)
     }
 
     /// The next frame; `None` if it needs more bytes.
@@ -137,6 +151,11 @@ impl FrameDecoder {
                     let message = rkyv::from_bytes::<Message, rancor::Failure>(&payload);
                     let message = message.map_err(|_| DecodeError::Message)?;
                     return Ok(Some(Frame::Message(stream, message)));
+                }
+                Expects::Opaque { stream, length } => {
+                    let Some(payload) = self.take(length) else { return Ok(None) };
+                    self.expects = Expects::Header;
+                    return Ok(Some(Frame::Opaque(stream, payload)));
                 }
                 Expects::Data { .. } if self.input.is_empty() => {
                     self.input = Bytes::new();
@@ -160,6 +179,7 @@ impl FrameDecoder {
             return Some(self.input.split_to(count));
         }
         let available = (count - self.partial.len()).min(self.input.len());
+        self.partial.reserve_exact(count - self.partial.len());
         self.partial.extend_from_slice(&self.input.split_to(available));
         if self.partial.len() < count {
             // Releases the allocation that the empty remainder refers to.
@@ -185,6 +205,7 @@ fn parse_header(mut header: Bytes) -> Result<Expects, DecodeError> {
     match (length, header.get_u8()) {
         (1..=PAYLOAD_BYTES_MAX, MESSAGE_KIND) => Ok(Expects::Message { stream, length }),
         (1..=PAYLOAD_BYTES_MAX, DATA_KIND) => Ok(Expects::Data { stream, remaining: length }),
+        (1..=OPAQUE_BYTES_MAX, OPAQUE_KIND) => Ok(Expects::Opaque { stream, length }),
         _ => Err(DecodeError::Header),
     }
 }

@@ -153,7 +153,9 @@ fn other_protocols_versions_and_oversized_frames_are_refused_at_their_first_byte
     assert_eq!(decode(b"NILASP\x02\x00"), Err(DecodeError::Version(2)));
     let framed = |frame: &[u8]| decode(&[&PREAMBLE, frame].concat());
     assert_eq!(framed(&[0, 0, 4, 0, 0, 0, 0, 0, 0]), Err(DecodeError::Header));
-    assert_eq!(framed(&[1, 0, 0, 0, 0, 0, 0, 0, 2]), Err(DecodeError::Header));
+    assert_eq!(framed(&[1, 0, 0, 0, 0, 0, 0, 0, 3]), Err(DecodeError::Header));
+    assert_eq!(framed(&[1, 0, 64, 0, 0, 0, 0, 0, 2]), Err(DecodeError::Header));
+    assert_eq!(framed(b"\x01\0\0\0\x07\0\0\0\x02x"), Ok(vec![Frame::Opaque(7, "x".into())]));
     assert_eq!(framed(&[1, 0, 0, 0, 0, 0, 0, 0, 0, 0xff]), Err(DecodeError::Message));
     assert_eq!(Message::Control(Control::Gossip(vec![0; PAYLOAD_BYTES_MAX])).to_frame(0), None);
 }

@@ -12,6 +12,7 @@ use nilas_net::peer::{Frame, Message, Operation, Purpose, Request, Response, Spa
 use nilas_origin::{AnswerBody, AnswerSender, Signer};
 use tokio::sync::{Notify, oneshot};
 
+use super::CallError;
 use super::handshake::dial;
 use super::link::Link;
 use super::refusal::{self, LinkError};
@@ -50,11 +51,13 @@ pub struct Connection {
     last_stream: Cell<u32>,
     started: Notify,
     was_silent: Cell<bool>,
+    was_established: Cell<bool>,
 }
 
 enum Stream {
     Waiting(oneshot::Sender<Reply>),
     Receiving { body: AnswerSender, remaining: u64 },
+    Calling(oneshot::Sender<Result<Bytes, CallError>>),
 }
 
 /// A range as it is sent.
@@ -103,6 +106,30 @@ pub async fn request(
     reply.ok()?.ok()
 }
 
+/// Sends an opaque request. The circuit breaker does not apply, since no origin could take the request instead.
+pub async fn call(
+    shard: &Rc<Shard>,
+    peer: &Arc<Peer>,
+    request: Bytes,
+    limit: Duration,
+) -> Result<Bytes, CallError> {
+    let connection = connection(shard, peer);
+    let (stream, (reply, response)) = (connection.next_stream(), oneshot::channel());
+    if !connection.queue.send_opaque(stream, request) {
+        return Err(CallError::NotSent);
+    }
+    connection.open(stream, Stream::Calling(reply));
+    match shard.reactor.timeout(limit, response).await {
+        Ok(Ok(response)) => response,
+        Ok(Err(_)) if !connection.was_established.get() => Err(CallError::NotSent),
+        Ok(Err(_)) => Err(CallError::Lost),
+        Err(_) => {
+            connection.cancel(stream);
+            Err(CallError::Lost)
+        }
+    }
+}
+
 fn outcome_of(response: &Response) -> PeerOutcome {
     match response {
         Response::Miss => PeerOutcome::Miss,
@@ -146,13 +173,21 @@ async fn run(shard: Rc<Shard>, peer: Arc<Peer>, connection: Rc<Connection>) {
 }
 
 impl Connection {
+    fn next_stream(&self) -> u32 {
+        self.last_stream.update(|stream| stream.wrapping_add(1));
+        self.last_stream.get()
+    }
+
+    fn open(&self, stream: u32, state: Stream) {
+        self.streams.borrow_mut().insert(stream, state);
+        self.started.notify_one();
+    }
+
     fn start(&self, request: &Message) -> (u32, oneshot::Receiver<Reply>) {
-        let stream = self.last_stream.get().wrapping_add(1);
-        self.last_stream.set(stream);
+        let stream = self.next_stream();
         let (reply, response) = oneshot::channel();
         if self.queue.send(stream, request) {
-            self.streams.borrow_mut().insert(stream, Stream::Waiting(reply));
-            self.started.notify_one();
+            self.open(stream, Stream::Waiting(reply));
         }
         (stream, response)
     }
@@ -182,6 +217,7 @@ impl Connection {
     }
 
     async fn receive(&self, shard: &Shard, link: &Link) -> Result<(), LinkError> {
+        self.was_established.set(true);
         loop {
             match link.receive().await? {
                 Frame::Message(stream, Message::Response(response)) => {
@@ -189,6 +225,12 @@ impl Connection {
                 }
                 Frame::Message(_, Message::KeepAlive) => {}
                 Frame::Data(stream, bytes) => self.deliver(shard, stream, bytes).await?,
+                Frame::Opaque(stream, response) => {
+                    if let Some(Stream::Calling(reply)) = self.streams.borrow_mut().remove(&stream)
+                    {
+                        let _ = reply.send(Ok(response));
+                    }
+                }
                 Frame::Message(..) => return Err(LinkError::unexpected()),
             }
         }
@@ -196,8 +238,14 @@ impl Connection {
 
     /// A second response on a stream drops the sender of its body, which breaks that off.
     fn respond(&self, stream: u32, response: Response) {
-        let Some(Stream::Waiting(reply)) = self.streams.borrow_mut().remove(&stream) else {
-            return;
+        let reply = match self.streams.borrow_mut().remove(&stream) {
+            Some(Stream::Waiting(reply)) => reply,
+            Some(Stream::Calling(reply)) => {
+                let is_missing = response == Response::Miss;
+                let error = if is_missing { CallError::NoService } else { CallError::Lost };
+                return drop(reply.send(Err(error)));
+            }
+            Some(Stream::Receiving { .. }) | None => return,
         };
         let body = match response.body_bytes() {
             0 => AnswerBody::empty(),
@@ -218,7 +266,7 @@ impl Connection {
         let receiving = self.streams.borrow_mut().remove(&stream);
         let (body, remaining) = match receiving {
             Some(Stream::Receiving { body, remaining }) => (body, remaining),
-            Some(Stream::Waiting(_)) => return Err(LinkError::unexpected()),
+            Some(Stream::Waiting(_) | Stream::Calling(_)) => return Err(LinkError::unexpected()),
             None => return Ok(()),
         };
         let remaining =
@@ -228,8 +276,7 @@ impl Connection {
         } else if remaining == 0 {
             body.end().await;
         } else {
-            self.streams.borrow_mut().insert(stream, Stream::Receiving { body, remaining });
-            self.started.notify_one();
+            self.open(stream, Stream::Receiving { body, remaining });
         }
         Ok(())
     }

@@ -1,7 +1,7 @@
 //! One shard's part of the cluster state, and the choice of where a miss goes.
 
-use std::cell::{Cell, RefCell};
-use std::rc::Rc;
+use std::cell::{Cell, OnceCell, RefCell};
+use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,10 +9,10 @@ use nilas_base::{HashMap, HashSet, Monotonic, Rng};
 use nilas_net::peer::Scope;
 use nilas_shards::Buffer;
 
-use super::Cluster;
 use super::client::Connection;
 use super::placement::KeyHash;
 use super::view::{Donors, Peer};
+use super::{Cluster, PeerService};
 use crate::call::{Requester, WriteId};
 use crate::mutation::Mutation;
 use crate::object::identity::{HomeHash, NameRef};
@@ -38,6 +38,7 @@ pub struct ShardCluster {
     pub(crate) serving: Cell<usize>,
     /// Large receive buffers that no connection is using.
     pub(crate) spare_buffers: RefCell<Vec<Buffer>>,
+    pub(crate) service: OnceCell<Weak<dyn PeerService>>,
     pub(crate) rng: RefCell<Rng>,
     doubts: RefCell<HashSet<u64>>,
     doubts_all_until: Cell<Monotonic>,
@@ -61,6 +62,7 @@ impl ShardCluster {
             fences: RefCell::default(),
             serving: Cell::new(0),
             spare_buffers: RefCell::default(),
+            service: OnceCell::new(),
             rng: RefCell::new(rng),
             doubts: RefCell::default(),
             doubts_all_until: Cell::new(Monotonic(0)),

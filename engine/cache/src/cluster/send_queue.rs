@@ -5,7 +5,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use nilas_net::peer::{HEADER_BYTES, Message};
+use nilas_net::peer::{HEADER_BYTES, Message, opaque_header};
 use nilas_shards::store::{Lease, Leases};
 use tokio::sync::{Notify, oneshot};
 
@@ -28,7 +28,7 @@ enum Item {
 
 /// The next thing to send.
 pub enum Piece {
-    /// An encoded frame.
+    /// An encoded frame, or a part of one whose rest comes next.
     Frame(Bytes),
     /// Object bytes of a stream.
     Data(u32, Lease),
@@ -38,6 +38,14 @@ impl SendQueue {
     /// Queues a message; false if it is too long for a frame.
     pub fn send(&self, stream: u32, message: &Message) -> bool {
         message.to_frame(stream).map(|frame| self.send_frame(frame)).is_some()
+    }
+
+    /// Queues an opaque payload; false if it is empty or too long for a frame.
+    pub fn send_opaque(&self, stream: u32, payload: Bytes) -> bool {
+        let Some(header) = opaque_header(stream, payload.len()) else { return false };
+        self.send_frame(Bytes::copy_from_slice(&header));
+        self.send_frame(payload);
+        true
     }
 
     pub fn send_frame(&self, frame: Bytes) {

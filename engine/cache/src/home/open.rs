@@ -33,10 +33,12 @@ use nilas_shards::Delivered;
 use nilas_shards::store::Leases;
 
 use crate::call::{Call, FillSource, Found, OpenAnswer, OpenWant, Requester};
+use crate::home::persist::Recovered;
 use crate::home::written::{self, Written};
 use crate::metrics::Tier;
 use crate::mutation::Mutation;
 use crate::object::epoch::Moment;
+use crate::object::freshness::Mutability;
 use crate::object::identity::{HomeHash, NameRef, ObjectName};
 use crate::object::mapping::{EMPTY_ETAG, Mapping, Subject};
 use crate::object::purge_log::Era;
@@ -316,13 +318,14 @@ async fn ask(
         lease: None,
         written: written.as_deref(),
     };
-    if shard.cluster.is_some() && written.is_none() {
+    let is_strict = || shard.judge.borrow().is_strict(name.as_ref().as_ref());
+    if written.is_none() && (shard.cluster.is_some() || is_strict()) {
         return Box::pin(ask_in_cluster(shard, asking, plan, known)).await;
     }
     put_question(shard, asking, plan, known).await
 }
 
-/// Asks other nodes first.
+/// Asks other nodes first, and for new headers if a write may have gone unnoticed.
 async fn ask_in_cluster(
     shard: &Rc<Shard>,
     mut asking: Asking<'_>,
@@ -347,8 +350,20 @@ async fn ask_in_cluster(
         Asked::DonorHasBytes => {
             put_question(shard, asking, Plan::of_headers(name, want), known).await
         }
+        Asked::Nothing if known.is_none() && !plan.is_head() && may_be_on_device(shard, name) => {
+            put_question(shard, asking, Plan::of_headers(name, want), known).await
+        }
         Asked::Nothing => put_question(shard, asking, plan, known).await,
     }
+}
+
+/// Whether a member that has just restarted may hold an object's bytes without its mapping. Only the mappings of
+/// immutable objects are journaled.
+fn may_be_on_device(shard: &Shard, name: &ObjectName) -> bool {
+    let (Some(local), Some(persist)) = (&shard.cluster, &shard.persist) else { return false };
+    persist.recovered.get() == Some(Recovered::Whole)
+        && local.shared.uptime() < local.shared.settings.warm_window
+        && shard.judge.borrow().mutability(name.as_ref()) != Mutability::Immutable
 }
 
 /// Whom a question is about, when it was sent, and as whom the origin is asked.

@@ -98,13 +98,21 @@ pub struct FreshnessJudge {
     roots: HashMap<Box<str>, HashMap<Box<str>, bool>>,
     /// Memory of the roots that are not tables, and of those that are.
     root_bytes: [usize; 2],
+    /// Buckets and prefixes whose mutable objects are revalidated for every read.
+    strict_prefixes: Vec<(String, String)>,
 }
 
 impl FreshnessJudge {
     /// A judge that has seen no table yet.
     pub fn new(rules: FreshnessRules) -> FreshnessJudge {
         let vouchers = Vouchers::default();
-        FreshnessJudge { rules, vouchers, roots: HashMap::default(), root_bytes: [0; 2] }
+        FreshnessJudge {
+            rules,
+            vouchers,
+            roots: HashMap::default(),
+            root_bytes: [0; 2],
+            strict_prefixes: Vec::new(),
+        }
     }
 
     /// Takes what the catalogs say now in the place of what they said.
@@ -240,6 +248,7 @@ impl FreshnessJudge {
     pub fn freshness(&self, name: NameRef<'_>, now: Monotonic) -> Freshness {
         match self.mutability(name) {
             Mutability::Immutable => Freshness::Immutable,
+            _ if self.is_strict(name) => Freshness::Never,
             _ => Freshness::Until(now.after(self.rules.mutable_ttl)),
         }
     }
@@ -300,7 +309,21 @@ impl FreshnessJudge {
     /// Whether readers may share one answer of the origin. Where a mutable object is not believed
     /// for any time, each of its readers is to be told what is so after it asked.
     pub fn may_share(&self, name: NameRef<'_>) -> bool {
-        !self.rules.mutable_ttl.is_zero() || self.mutability(name) == Mutability::Immutable
+        (!self.rules.mutable_ttl.is_zero() && !self.is_strict(name))
+            || self.mutability(name) == Mutability::Immutable
+    }
+
+    /// Whether the object is revalidated for every read unless it is immutable.
+    pub fn is_strict(&self, name: NameRef<'_>) -> bool {
+        let mut prefixes = self.strict_prefixes.iter();
+        prefixes.any(|(bucket, prefix)| bucket == name.bucket && name.key.starts_with(prefix))
+    }
+
+    /// Replaces the strict buckets and prefixes. Returns whether any is new.
+    pub(crate) fn set_strict_prefixes(&mut self, prefixes: Vec<(String, String)>) -> bool {
+        let has_new = prefixes.iter().any(|prefix| !self.strict_prefixes.contains(prefix));
+        self.strict_prefixes = prefixes;
+        has_new
     }
 }
 

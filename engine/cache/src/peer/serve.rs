@@ -1,9 +1,10 @@
 //! An accepted data connection: starts a task for each request, and shows the requester that the work goes on.
 
 use std::cell::RefCell;
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use std::time::Duration;
 
+use bytes::Bytes;
 use nilas_base::HashSet;
 use nilas_net::peer::{Frame, Message, Request, Response};
 use nilas_shards::store::Leases;
@@ -64,6 +65,9 @@ async fn receive(shard: &Rc<Shard>, link: &Link, streams: &Rc<Streams>) -> Resul
             Frame::Message(stream, Message::Request(request)) => {
                 start(shard, Responder { streams: Rc::clone(streams), stream }, request);
             }
+            Frame::Opaque(stream, request) => {
+                start_call(shard, Responder { streams: Rc::clone(streams), stream }, request);
+            }
             Frame::Message(stream, Message::Cancel) => {
                 streams.open.borrow_mut().remove(&stream);
             }
@@ -88,6 +92,23 @@ fn start(shard: &Rc<Shard>, responder: Responder, request: Request) {
         }
         responder.streams.open.borrow_mut().remove(&responder.stream);
         responding.member().serving.update(|serving| serving - 1);
+    });
+}
+
+fn start_call(shard: &Shard, responder: Responder, request: Bytes) {
+    let Some(service) = shard.member().service.get().and_then(Weak::upgrade) else {
+        shard.member().shared.note_unserved();
+        responder.send(Response::Miss);
+        return;
+    };
+    responder.streams.open.borrow_mut().insert(responder.stream);
+    responder.streams.started.notify_one();
+    shard.spawn(async move {
+        let response = service.respond(request).await;
+        if !responder.streams.queue.send_opaque(responder.stream, response) {
+            responder.send(Response::Failed);
+        }
+        responder.streams.open.borrow_mut().remove(&responder.stream);
     });
 }
 

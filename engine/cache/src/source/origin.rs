@@ -2,9 +2,9 @@
 //! asked again after a failure, within a budget, and a second time beside the first where its first
 //! byte is among the slowest. What is not a read is asked once.
 
-use std::cell::RefCell;
+use std::cell::{OnceCell, RefCell};
 use std::pin::pin;
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -23,7 +23,7 @@ use super::breaker::{Change, Pass, Verdict};
 use super::bucket::Ending;
 use super::health::{OriginHealth, Transition};
 use super::prefix::Prefix;
-use super::{Asking, Condition, Proven, Question, Reply, Source};
+use super::{Asking, Condition, Overlay, Proven, Question, Reply, Source};
 use crate::metrics::{OriginEvent, ShardCounters};
 use crate::mutation::Mutation;
 use crate::object::identity::{Geometry, NameRef};
@@ -64,6 +64,7 @@ pub struct OriginSource {
     health: OriginHealth,
     patience: OriginPatience,
     rng: RefCell<Rng>,
+    pub(super) overlay: OnceCell<Weak<dyn Overlay>>,
 }
 
 /// A request that was let through; its end is told, also where it is given up.
@@ -89,7 +90,18 @@ impl OriginSource {
     ) -> OriginSource {
         let rng = RefCell::new(rng);
         let bucket_group = number.checked_sub(1);
-        OriginSource { bucket_group, port, reactor, geometry, counters, health, patience, rng }
+        let overlay = OnceCell::new();
+        OriginSource {
+            bucket_group,
+            port,
+            reactor,
+            geometry,
+            counters,
+            health,
+            patience,
+            rng,
+            overlay,
+        }
     }
 
     /// Memory reserved for answers' bodies on their way, over all shards.
@@ -104,6 +116,14 @@ impl OriginSource {
 
     /// The same, for a client or for the node itself: see [`Question::is_own`].
     pub async fn ask_for(&self, request: OriginRequest, is_own: bool) -> OriginResult {
+        match self.overlay.get().and_then(Weak::upgrade) {
+            Some(overlay) if overlay.wants(&request) => overlay.ask(request, is_own).await,
+            _ => self.ask_directly(request, is_own).await,
+        }
+    }
+
+    /// The same, past any [`Overlay`].
+    pub async fn ask_directly(&self, request: OriginRequest, is_own: bool) -> OriginResult {
         let prefix = &Prefix::of_request(&request);
         if !is_read(&request) {
             return self.once(request, prefix, is_own).await;

@@ -1,10 +1,12 @@
 //! A node's origins, as one shard asks them. Each has its own port, circuit breaker, retry budget and
 //! latency estimate: one that fails does not affect the buckets of the others.
 
+use std::rc::Weak;
+
 use bytes::Bytes;
 use nilas_origin::{AnswerBody, OriginError, OriginRequest, OriginResult, Routes};
 
-use super::{Asking, OriginSource, Question, Source};
+use super::{Asking, OriginSource, Overlay, Question, Source};
 
 /// One source for each origin.
 pub struct Origins {
@@ -16,6 +18,13 @@ impl Origins {
     /// `sources` are in the order in which `routes` numbers them.
     pub fn new(routes: Routes, sources: Vec<OriginSource>) -> Origins {
         Origins { routes, sources }
+    }
+
+    /// Puts an overlay in front of all origins, for as long as it lives. There can be only one.
+    pub fn set_overlay(&self, overlay: &Weak<dyn Overlay>) {
+        for source in &self.sources {
+            assert!(source.overlay.set(Weak::clone(overlay)).is_ok(), "a second overlay");
+        }
     }
 
     /// The origin of a bucket.

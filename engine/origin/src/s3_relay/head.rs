@@ -159,6 +159,7 @@ fn passed_on(headers: &HeaderMap, keeps_proof: bool) -> HeaderMap {
             || (!keeps_proof && hop::is_client_auth(name))
             || hop::is_body_framing(name)
             || name == HOST.as_str()
+            || name == OriginRequest::SIGNED_AT_HEADER
             || name == CONTENT_LENGTH.as_str()
             || named_by_connection.iter().any(|token| token.eq_ignore_ascii_case(name.as_bytes()))
     };

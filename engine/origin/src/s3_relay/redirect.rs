@@ -152,7 +152,8 @@ impl S3Relay {
         request: &mut OriginRequest,
         key: Option<&SigningKey>,
     ) -> OriginResult {
-        let signing = Signing { key, region: &location.region, now: self.clock.wall() };
+        let now = request.signed_at().unwrap_or_else(|| self.clock.wall());
+        let signing = Signing { key, region: &location.region, now };
         let head = Head::new(&location.endpoint, self.addressing, request, &signing)?;
         self.exchange().run(head, take_body(request)).await
     }

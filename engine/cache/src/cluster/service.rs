@@ -1,0 +1,89 @@
+//! Lets a service above the cache, such as the durable log, exchange its own messages with the same service on other
+//! members. They travel as opaque frames on the data connections, so they share their authentication.
+
+use std::pin::Pin;
+use std::rc::{Rc, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::{Cluster, MemberState, client, lock};
+use crate::shard::Shard;
+
+/// How long after a request that it could not serve a node counts as lacking the service.
+const MISSING_TIME: Duration = Duration::from_secs(5);
+
+/// One shard's handler of other members' requests. It must bound the requests that it works on.
+pub trait PeerService {
+    /// The response to a request: at least one byte, and at most [`nilas_net::peer::OPAQUE_BYTES_MAX`].
+    fn respond(self: Rc<Self>, request: Bytes) -> Pin<Box<dyn Future<Output = Bytes>>>;
+}
+
+/// Why a request has no response.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CallError {
+    /// It did not leave this node.
+    NotSent,
+    /// The member does not run the service.
+    NoService,
+    /// The member may have received it.
+    Lost,
+}
+
+/// A member that gossip has not declared dead.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LiveMember {
+    /// Its name.
+    pub name: String,
+    /// Changes at each start.
+    pub incarnation: u64,
+    /// Whether it is this node.
+    pub is_self: bool,
+    /// Whether it was told to drain.
+    pub is_draining: bool,
+}
+
+impl Cluster {
+    /// The live members by name, this node among them.
+    pub fn live_members(&self) -> Vec<LiveMember> {
+        let view = self.view();
+        let members = view.entries.iter().map(|entry| LiveMember {
+            name: entry.member.name.clone(),
+            incarnation: entry.member.incarnation,
+            is_self: entry.peer.is_none(),
+            is_draining: entry.member.state == MemberState::Draining,
+        });
+        members.collect()
+    }
+
+    /// Whether other members use write-back while this node is not configured for it.
+    pub fn is_write_back_missing(&self) -> bool {
+        lock(&self.unserved_at).is_some_and(|at| self.clock.now().since(at) < MISSING_TIME)
+    }
+
+    /// Records that a member has sent a request that this node is not configured to serve.
+    pub fn note_unserved(&self) {
+        *lock(&self.unserved_at) = Some(self.clock.now());
+    }
+}
+
+impl Shard {
+    /// Passes other members' requests to `service`, for as long as it lives. Without a cluster there are none.
+    pub fn set_peer_service(&self, service: Weak<dyn PeerService>) {
+        if let Some(local) = &self.cluster {
+            assert!(local.service.set(service).is_ok(), "a second peer service");
+        }
+    }
+
+    /// Sends a request to the service of another live member, and waits at most `limit` for the response.
+    pub async fn call_member(
+        self: &Rc<Self>,
+        name: &str,
+        request: Bytes,
+        limit: Duration,
+    ) -> Result<Bytes, CallError> {
+        let local = self.cluster.as_deref().ok_or(CallError::NotSent)?;
+        let peer = local.shared.view().named(name).and_then(|entry| entry.peer.clone());
+        client::call(self, &peer.ok_or(CallError::NotSent)?, request, limit).await
+    }
+}
