@@ -1,0 +1,188 @@
+//! The layout object: the policies, and each log's term, owner and replicas. It is JSON at the origin, and changes only
+//! by conditional PUT with a rising revision. A term is the revision that claimed it, so terms never repeat.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+
+use crate::blob::TOLERATE_MAX;
+use crate::mutation::Mutation;
+use crate::{Geometry, Holder, StreamId};
+
+/// The version of the layout's format.
+pub const FORMAT_VERSION: u32 = 1;
+
+/// See the module. The default stands for an object that was never written.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Layout {
+    /// [`FORMAT_VERSION`].
+    pub format: u32,
+    /// Random; tells this layout from one that was created again after a deletion.
+    pub id: u64,
+    /// Rises with every change.
+    pub revision: u64,
+    /// Lost nodes that all policies tolerate.
+    pub tolerate: u8,
+    /// The geometry of all policies; `None` for what fits the available nodes.
+    pub geometry: Option<Geometry>,
+    /// The logs over which keys are spread, numbered from zero.
+    pub partitions: u64,
+    /// Where writes are written back.
+    pub policies: Vec<Policy>,
+    /// The logs.
+    pub logs: BTreeMap<StreamId, LogEntry>,
+}
+
+/// Keys that are written back.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Policy {
+    /// The bucket.
+    pub bucket: String,
+    /// The start of the keys.
+    pub prefix: String,
+    /// Its stage.
+    pub state: PolicyState,
+    /// The revision that began this stage.
+    pub revision: u64,
+    /// Whether the origin supports multipart write-back.
+    pub multipart: bool,
+}
+
+/// The stages of a policy. In all of them, the owners are asked about its keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum PolicyState {
+    /// The nodes are learning of it.
+    Announced,
+    /// Writes are written back.
+    Active,
+    /// It is removed once nothing under it is dirty or unresolved.
+    Draining,
+}
+
+/// One log.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LogEntry {
+    /// Lost nodes that it tolerates.
+    pub tolerate: u8,
+    /// The takeover in progress.
+    pub claim: Option<Claim>,
+    /// The last term that was activated.
+    pub active: Option<Term>,
+    /// Whether the next takeover goes on with the replicas that remain.
+    pub accepts_loss: bool,
+}
+
+/// A node's right to activate a term.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Claim {
+    /// The term.
+    pub term: u64,
+    /// Who claims it.
+    pub owner: Holder,
+    /// Random; lets the claimant recognise its claim after a lost response.
+    pub nonce: u64,
+}
+
+/// A period with one writer and fixed replicas.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Term {
+    /// Its number.
+    pub term: u64,
+    /// The writer.
+    pub owner: Holder,
+    /// The replicas, the owner among them.
+    pub replicas: Vec<Holder>,
+    /// Replicas that must sync a record.
+    pub quorum: usize,
+}
+
+impl Term {
+    /// Replicas that a takeover must fence, so that the others are no quorum.
+    pub fn fences_needed(&self) -> usize {
+        let needed = self.replicas.len() - self.quorum + 1;
+        if Mutation::FenceTooFew.is_planted() { (needed - 1).max(1) } else { needed }
+    }
+}
+
+impl LogEntry {
+    /// Activates a term if its claim still stands.
+    pub fn activate(&mut self, term: &Term) {
+        let is_claimed = self.claim.as_ref().is_some_and(|claim| claim.term == term.term);
+        if is_claimed || Mutation::ActivateWithoutClaim.is_planted() {
+            (self.claim, self.active, self.accepts_loss) = (None, Some(term.clone()), false);
+        }
+    }
+}
+
+impl Policy {
+    /// Whether a key is under it.
+    pub fn covers(&self, bucket: &str, key: &str) -> bool {
+        self.bucket == bucket && key.starts_with(&self.prefix)
+    }
+
+    /// Whether it shares any key with a prefix.
+    pub fn overlaps(&self, bucket: &str, prefix: &str) -> bool {
+        self.covers(bucket, prefix) || (self.bucket == bucket && self.prefix.starts_with(prefix))
+    }
+}
+
+impl Layout {
+    /// The object's content.
+    pub fn encode(&self) -> Vec<u8> {
+        serde_json::to_vec(self).expect("the keys of its maps are numbers")
+    }
+
+    /// Reads the object's content, or says what is wrong with it.
+    pub fn decode(bytes: &[u8]) -> Result<Layout, String> {
+        #[derive(Deserialize)]
+        struct Versioned {
+            format: u32,
+        }
+        let malformed = |error: serde_json::Error| format!("is not a layout ({error})");
+        let Versioned { format } = serde_json::from_slice(bytes).map_err(malformed)?;
+        if format != FORMAT_VERSION {
+            return Err(format!("has format {format}, and this release reads {FORMAT_VERSION}"));
+        }
+        let layout: Layout = serde_json::from_slice(bytes).map_err(malformed)?;
+        if layout.is_consistent() { Ok(layout) } else { Err("is inconsistent".to_owned()) }
+    }
+
+    fn is_consistent(&self) -> bool {
+        let has_logs = || (0..self.partitions).all(|it| self.logs.contains_key(&StreamId(it)));
+        let has_quorum = |term: &Term| (1..=term.replicas.len()).contains(&term.quorum);
+        (self.policies.is_empty() || (self.partitions > 0 && has_logs()))
+            && self.tolerate <= TOLERATE_MAX
+            && self.geometry.is_none_or(|geometry| geometry.check(self.tolerate).is_ok())
+            && self
+                .logs
+                .values()
+                .all(|log| log.tolerate <= TOLERATE_MAX && log.active.iter().all(has_quorum))
+    }
+
+    /// The policy that a key is under. Policies do not overlap.
+    pub fn policy(&self, bucket: &str, key: &str) -> Option<&Policy> {
+        self.policies.iter().find(|policy| policy.covers(bucket, key))
+    }
+
+    /// The partition of a key under a policy.
+    pub fn partition(&self, bucket: &str, key: &str) -> StreamId {
+        let hash = xxh3_64_with_seed(key.as_bytes(), xxh3_64(bucket.as_bytes()));
+        StreamId(hash % self.partitions.max(1))
+    }
+
+    /// A log's last active term.
+    pub fn active(&self, stream: StreamId) -> Option<&Term> {
+        self.logs.get(&stream)?.active.as_ref()
+    }
+
+    /// Whether no takeover can ever need the replicas of a term again.
+    pub fn is_obsolete(&self, stream: StreamId, term: u64) -> bool {
+        let is_current = |log: &LogEntry| {
+            log.claim.as_ref().is_some_and(|claim| claim.term == term)
+                || log.active.as_ref().is_some_and(|active| active.term == term)
+        };
+        term <= self.revision && !self.logs.get(&stream).is_some_and(is_current)
+    }
+}

@@ -1,0 +1,175 @@
+//! The writer of one term. It holds all records that are not released, and has one append in flight per replica, so
+//! whatever arrives during one round trip forms the next.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::layout::Term;
+use crate::message::Append;
+use crate::mutation::Mutation;
+use crate::wire::{self, Payload};
+use crate::{BlobId, StreamId};
+
+/// The records of one append, unless a single one is longer.
+const APPEND_BYTES_MAX: usize = 512 << 10;
+
+/// A record as it is stored.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Entry {
+    /// The blobs that it keeps, with their lengths.
+    pub blobs: Vec<(BlobId, u64)>,
+    /// The user's bytes.
+    pub record: Payload,
+}
+
+/// Something to wait for: that all records so far are durable, and that the writer was not fenced before now.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Ticket(Progress);
+
+/// What a replica has acknowledged.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Progress {
+    start: u64,
+    end: u64,
+    /// The number of tickets that had been issued when the append was sent.
+    round: u64,
+}
+
+/// See the module.
+#[derive(Debug)]
+pub struct Writer {
+    stream: StreamId,
+    term: u64,
+    quorum: usize,
+    own: Progress,
+    /// Each replica's progress, and the start and round of its append in flight.
+    replicas: Vec<(Progress, Progress)>,
+    entries: VecDeque<(Bytes, Vec<(BlobId, u64)>)>,
+    /// How many entries name each blob.
+    named: BTreeMap<BlobId, usize>,
+    record_bytes: u64,
+    blob_bytes: u64,
+}
+
+impl Writer {
+    /// A writer whose first record has position `start`, and whose replicas have nothing yet.
+    pub fn new(stream: StreamId, term: &Term, start: u64) -> Writer {
+        let empty = Progress { start, end: start, round: 0 };
+        Writer {
+            stream,
+            term: term.term,
+            quorum: term.quorum,
+            own: Progress { round: 1, ..empty },
+            replicas: vec![(empty, empty); term.replicas.len()],
+            entries: VecDeque::new(),
+            named: BTreeMap::new(),
+            record_bytes: 0,
+            blob_bytes: 0,
+        }
+    }
+
+    /// The position of the next record.
+    pub fn end(&self) -> u64 {
+        self.own.end
+    }
+
+    /// The length of the records that are not released.
+    pub fn record_bytes(&self) -> u64 {
+        self.record_bytes
+    }
+
+    /// The length of the blobs that they name.
+    pub fn blob_bytes(&self) -> u64 {
+        self.blob_bytes
+    }
+
+    /// Whether a record that is not released names a blob.
+    pub fn names(&self, blob: BlobId) -> bool {
+        self.named.contains_key(&blob)
+    }
+
+    /// Adds a record.
+    pub fn append(&mut self, entry: Entry) {
+        let bytes = wire::encode(&entry);
+        for (blob, length) in &entry.blobs {
+            let count = self.named.entry(*blob).or_default();
+            self.blob_bytes += if *count == 0 { *length } else { 0 };
+            *count += 1;
+        }
+        self.record_bytes += bytes.len() as u64;
+        self.entries.push_back((bytes, entry.blobs));
+        self.own.end += 1;
+    }
+
+    /// Frees the records below a position. Whatever replaces them must be durable.
+    pub fn release(&mut self, below: u64) {
+        while self.own.start < below
+            && let Some((bytes, blobs)) = self.entries.pop_front()
+        {
+            self.own.start += 1;
+            self.record_bytes -= bytes.len() as u64;
+            for (blob, length) in blobs {
+                let count = self.named.entry(blob).or_default();
+                *count -= 1;
+                if *count == 0 {
+                    self.named.remove(&blob);
+                    self.blob_bytes -= length;
+                }
+            }
+        }
+    }
+
+    /// Starts a round trip to the replicas, which it shares with all tickets that are issued before it is sent.
+    pub fn ticket(&mut self) -> Ticket {
+        self.own.round += 1;
+        Ticket(self.own)
+    }
+
+    fn count(&self, Ticket(wanted): Ticket) -> usize {
+        let has = |it: &Progress| it.end >= wanted.end && it.round >= wanted.round;
+        self.replicas.iter().filter(|(acknowledged, _)| has(acknowledged)).count()
+    }
+
+    /// Whether a quorum has acknowledged a ticket.
+    pub fn has_quorum(&self, ticket: Ticket) -> bool {
+        self.count(ticket) + usize::from(Mutation::AckEarly.is_planted()) >= self.quorum
+    }
+
+    /// Whether every replica has.
+    pub fn has_all(&self, ticket: Ticket) -> bool {
+        self.count(ticket) == self.replicas.len()
+    }
+
+    /// The next append for a replica; `None` if it is up to date.
+    pub fn next_append(&mut self, replica: usize) -> Option<Append> {
+        let (acknowledged, sent) = &mut self.replicas[replica];
+        if *acknowledged == self.own {
+            return None;
+        }
+        *sent = self.own;
+        let position = acknowledged.end.clamp(self.own.start, self.own.end);
+        let (mut records, mut length) = (Vec::new(), 0);
+        for (bytes, _) in self.entries.range((position - self.own.start) as usize..) {
+            length += bytes.len();
+            if length > APPEND_BYTES_MAX && !records.is_empty() {
+                break;
+            }
+            records.push(Payload(bytes.clone()));
+        }
+        Some(Append {
+            stream: self.stream,
+            term: self.term,
+            start: self.own.start,
+            position,
+            records,
+        })
+    }
+
+    /// Takes a replica's response to its last append.
+    pub fn acknowledge(&mut self, replica: usize, end: u64) {
+        let (acknowledged, sent) = &mut self.replicas[replica];
+        *acknowledged = Progress { end: end.min(self.own.end), ..*sent };
+    }
+}

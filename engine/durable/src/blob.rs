@@ -1,0 +1,58 @@
+//! Blobs: `stage` encodes them and spreads their fragments, `fetch` reads them, and `repair` rebuilds lost fragments.
+//! All three work stripe by stripe, so their memory does not depend on a blob's length.
+
+mod fetch;
+mod repair;
+mod stage;
+
+pub use fetch::Unreadable;
+pub use stage::{Lease, Staged, Stager};
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use nilas_ec::message::{Refusal, Request};
+use nilas_ec::placement::Directory;
+use nilas_ec::wire::Payload;
+use nilas_ec::{BlobId, ChunkId, Holder, StoreId};
+
+use crate::Local;
+use crate::transport::{REQUEST_TIME_MAX, SendError};
+
+/// How long a chunk is offered to a store that is busy or cannot be reached.
+const PUT_TIME_MAX: Duration = Duration::from_secs(2);
+const PUT_RETRY_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The stores that can take a fragment of this length, in the blob's rendezvous order.
+fn stores_with_room(directory: &Directory, blob: BlobId, fragment_bytes: u64) -> Vec<Holder> {
+    let seed = blob.stream.0 ^ blob.term.rotate_left(16) ^ blob.number.rotate_left(40);
+    let ranked = directory.ranked(seed).into_iter().filter(|node| {
+        node.is_responsive
+            && !node.is_draining
+            && node.report().is_some_and(|it| it.room_bytes >= fragment_bytes)
+    });
+    ranked.filter_map(|node| node.holder()).collect()
+}
+
+/// Writes a chunk, and says whether it was synced. It is tried again for as long as `is_needed`.
+async fn put_chunk(
+    local: &Rc<Local>,
+    store: StoreId,
+    id: ChunkId,
+    bytes: Bytes,
+    is_needed: impl Fn() -> bool,
+) -> bool {
+    let deadline = local.now().after(PUT_TIME_MAX);
+    loop {
+        match local
+            .send(store, Request::PutChunk(id, Payload(bytes.clone())), REQUEST_TIME_MAX)
+            .await
+        {
+            Ok(_) => return true,
+            Err(SendError::Refused(Refusal::Full)) => return false,
+            Err(_) if local.now() >= deadline || !is_needed() => return false,
+            Err(_) => local.shard.reactor.sleep(PUT_RETRY_INTERVAL).await,
+        }
+    }
+}

@@ -1,0 +1,162 @@
+//! One shard's part of the durable log: its lanes, the logs that it writes, and its copy of the node's view.
+
+use std::cell::{Cell, OnceCell, RefCell};
+use std::collections::BTreeMap;
+use std::pin::Pin;
+use std::rc::{Rc, Weak};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use nilas_base::{Monotonic, Rng};
+use nilas_cache::shard::Shard;
+use nilas_ec::layout::Layout;
+use nilas_ec::placement::Directory;
+use nilas_ec::{StoreId, StreamId};
+use tokio::sync::{Notify, Semaphore};
+
+use crate::lane::Lane;
+use crate::upkeep::LayoutKeeper;
+use crate::{Log, Node};
+
+/// Chunks that a shard has on their way to stores: 16 MiB of the usual ones.
+const CHUNKS_IN_FLIGHT_MAX: usize = 128;
+/// A layout that was read longer ago may lack a policy that has taken effect since.
+const LAYOUT_AGE_MAX: Duration = Duration::from_secs(8);
+
+/// What gives the records a meaning, on one shard.
+pub trait LogUser {
+    /// The view has changed; `is_new_layout` if more than the members did.
+    fn view_changed(&self, is_new_layout: bool);
+
+    /// This shard has become a log's writer. `records` are those that were not released, in order.
+    fn opened(self: Rc<Self>, log: Rc<Log>, records: Vec<Bytes>);
+
+    /// The reply to a call to an open log; `None` if nothing was done.
+    fn call(
+        self: Rc<Self>,
+        stream: StreamId,
+        call: Bytes,
+    ) -> Pin<Box<dyn Future<Output = Option<Bytes>>>>;
+}
+
+/// What a node knows at one moment.
+#[derive(Clone, Debug, Default)]
+pub struct View {
+    /// Whether `layout` can be relied on to list all policies.
+    pub is_known: bool,
+    /// The newest layout that was accepted.
+    pub layout: Arc<Layout>,
+    /// Why the layout is unknown or no longer accepted. Nothing is taken over or deleted meanwhile.
+    pub problem: Option<String>,
+    /// The live members.
+    pub directory: Directory,
+}
+
+/// See the module.
+pub struct Local {
+    /// What the shards share.
+    pub node: Arc<Node>,
+    /// The shard.
+    pub shard: Rc<Shard>,
+    pub(crate) lanes: RefCell<BTreeMap<u16, Rc<Lane>>>,
+    /// The logs that it writes.
+    pub(crate) logs: RefCell<BTreeMap<StreamId, Rc<Log>>>,
+    /// Logs that were recovered and wait for their activation, with their records.
+    pub(crate) recovered: RefCell<BTreeMap<StreamId, (Rc<Log>, Vec<Bytes>)>>,
+    /// Used on the first shard only.
+    pub(crate) keeper: LayoutKeeper,
+    pub(crate) chunks_in_flight: Arc<Semaphore>,
+    /// Since when stores that hold fragments have been offline.
+    pub(crate) offline_since: RefCell<BTreeMap<StoreId, Monotonic>>,
+    /// Requests of other nodes in progress.
+    pub(crate) serving: Cell<usize>,
+    user: OnceCell<Weak<dyn LogUser>>,
+    view: RefCell<Arc<View>>,
+    view_changed: Notify,
+    rng: RefCell<Rng>,
+}
+
+impl Local {
+    pub(crate) fn new(node: Arc<Node>, shard: Rc<Shard>) -> Local {
+        Local {
+            rng: RefCell::new(Rng::from_seed(node.seed ^ u64::from(shard.id.0).rotate_right(16))),
+            node,
+            shard,
+            lanes: RefCell::default(),
+            logs: RefCell::default(),
+            recovered: RefCell::default(),
+            keeper: LayoutKeeper::default(),
+            chunks_in_flight: Arc::new(Semaphore::new(CHUNKS_IN_FLIGHT_MAX)),
+            offline_since: RefCell::default(),
+            serving: Cell::new(0),
+            user: OnceCell::new(),
+            view: RefCell::default(),
+            view_changed: Notify::new(),
+        }
+    }
+
+    /// Sets who gets the logs, once.
+    pub fn set_user(&self, user: Weak<dyn LogUser>) {
+        assert!(self.user.set(user).is_ok(), "a second user");
+    }
+
+    pub(crate) fn user(&self) -> Option<Rc<dyn LogUser>> {
+        self.user.get()?.upgrade()
+    }
+
+    /// The shard's monotonic time.
+    pub fn now(&self) -> Monotonic {
+        self.shard.reactor.clock().now()
+    }
+
+    /// A random number, not for secrets.
+    pub fn random(&self) -> u64 {
+        self.rng.borrow_mut().next_u64()
+    }
+
+    /// A time between `least` and twice that.
+    pub fn jittered(&self, least: Duration) -> Duration {
+        least + least * (self.random() % 256) as u32 / 256
+    }
+
+    /// The current view.
+    pub fn view(&self) -> Arc<View> {
+        Arc::clone(&self.view.borrow())
+    }
+
+    /// Waits for the next view, at most for `limit`.
+    pub async fn next_view(&self, limit: Duration) {
+        let _ = self.shard.reactor.timeout(limit, self.view_changed.notified()).await;
+    }
+
+    /// Whether the layout should be read before it is relied on, as after a pause of the process.
+    pub fn is_layout_stale(&self) -> bool {
+        self.now().since(Monotonic(self.node.layout_read_at.get())) > LAYOUT_AGE_MAX
+    }
+
+    pub(crate) fn set_view(&self, view: Arc<View>) {
+        let old = self.view.replace(Arc::clone(&view));
+        let is_new_layout = !Arc::ptr_eq(&old.layout, &view.layout);
+        if is_new_layout {
+            self.logs.borrow_mut().retain(|stream, log| {
+                if view.layout.is_obsolete(*stream, log.term().term) {
+                    log.close();
+                }
+                !log.is_closed()
+            });
+        }
+        self.offline_since.borrow_mut().retain(|store, _| view.directory.find(*store).is_none());
+        self.user().inspect(|user| user.view_changed(is_new_layout));
+        self.view_changed.notify_waiters();
+    }
+
+    pub(crate) fn open_log(&self, stream: StreamId) -> Option<Rc<Log>> {
+        self.logs.borrow().get(&stream).filter(|log| !log.is_closed()).cloned()
+    }
+
+    /// The shard that writes a log on this node.
+    pub(crate) fn writer_shard(&self, stream: StreamId) -> usize {
+        (stream.0 % self.node.mailboxes.shards() as u64) as usize
+    }
+}

@@ -1,0 +1,219 @@
+//! A log as its writer has it during one term. A task per replica sends it the records. The log closes for good when a
+//! replica reports a later term, or the layout does.
+
+use std::cell::{Cell, Ref, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use nilas_base::Monotonic;
+use nilas_ec::layout::Term;
+use nilas_ec::log::{Entry, Writer};
+use nilas_ec::message::{Refusal, Request, Response};
+use nilas_ec::wire::Payload;
+use nilas_ec::{Blob, BlobId, StreamId};
+use nilas_shards::Reactor;
+use tokio::sync::Notify;
+
+use crate::Local;
+use crate::transport::{REQUEST_TIME_MAX, SendError};
+
+/// How long a write ID stays valid without being renewed.
+pub(crate) const LEASE_TIME: Duration = Duration::from_secs(60);
+/// How long a quorum may take.
+const CONFIRM_TIME_MAX: Duration = Duration::from_secs(10);
+/// The pauses before a replica that has failed is tried again.
+const RETRY_INTERVAL_MIN: Duration = Duration::from_millis(10);
+const RETRY_INTERVAL_MAX: Duration = Duration::from_millis(320);
+
+/// The writer was fenced, or its quorum does not respond. Records that it has appended may still become durable.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct NotConfirmed;
+
+/// See the module.
+pub struct Log {
+    stream: StreamId,
+    term: Term,
+    reactor: Reactor,
+    writer: RefCell<Writer>,
+    /// The write IDs that may still be committed, and until when.
+    staging: RefCell<BTreeMap<BlobId, Monotonic>>,
+    last_blob: Cell<u64>,
+    is_closed: Cell<bool>,
+    /// Wakes the replicas' tasks.
+    has_work: Notify,
+    /// Wakes those who wait for the replicas.
+    has_progress: Notify,
+}
+
+impl Log {
+    /// Starts to send the writer's records to the term's replicas.
+    pub(crate) fn start(
+        local: &Rc<Local>,
+        stream: StreamId,
+        term: Term,
+        writer: Writer,
+    ) -> Rc<Log> {
+        let log = Rc::new(Log {
+            stream,
+            term,
+            reactor: local.shard.reactor.clone(),
+            writer: RefCell::new(writer),
+            staging: RefCell::default(),
+            last_blob: Cell::new(0),
+            is_closed: Cell::new(false),
+            has_work: Notify::new(),
+            has_progress: Notify::new(),
+        });
+        for replica in 0..log.term.replicas.len() {
+            local.shard.spawn(Rc::clone(&log).replicate(Rc::clone(local), replica));
+        }
+        log
+    }
+
+    /// Which log it is.
+    pub fn stream(&self) -> StreamId {
+        self.stream
+    }
+
+    /// Its term.
+    pub fn term(&self) -> &Term {
+        &self.term
+    }
+
+    /// Its end and size.
+    pub fn writer(&self) -> Ref<'_, Writer> {
+        self.writer.borrow()
+    }
+
+    /// Whether this node has stopped being its writer.
+    pub fn is_closed(&self) -> bool {
+        self.is_closed.get()
+    }
+
+    /// Stops writing it.
+    pub fn close(&self) {
+        self.is_closed.set(true);
+        self.has_work.notify_waiters();
+        self.has_progress.notify_waiters();
+    }
+
+    /// Appends a record of at most [`Local::record_bytes_max`], which keeps its blobs until it is released. It is durable
+    /// once a later [`Log::confirm`] succeeds.
+    pub fn append(&self, record: Bytes, blobs: &[&Blob]) {
+        let blobs = blobs.iter().map(|blob| (blob.id, blob.length)).collect();
+        self.writer.borrow_mut().append(Entry { blobs, record: Payload(record) });
+        self.has_work.notify_waiters();
+    }
+
+    /// Succeeds once a quorum has synced all records so far, and had not fenced this writer when it was called.
+    pub async fn confirm(&self) -> Result<(), NotConfirmed> {
+        self.wait(Writer::has_quorum).await
+    }
+
+    /// The same for all replicas.
+    pub(crate) async fn confirm_all(&self) -> Result<(), NotConfirmed> {
+        self.wait(Writer::has_all).await
+    }
+
+    async fn wait(
+        &self,
+        is_done: fn(&Writer, nilas_ec::log::Ticket) -> bool,
+    ) -> Result<(), NotConfirmed> {
+        let ticket = self.writer.borrow_mut().ticket();
+        self.has_work.notify_waiters();
+        let waiting = async {
+            while !is_done(&self.writer.borrow(), ticket) {
+                if self.is_closed() {
+                    return Err(NotConfirmed);
+                }
+                self.has_progress.notified().await;
+            }
+            Ok(())
+        };
+        self.reactor.timeout(CONFIRM_TIME_MAX, waiting).await.unwrap_or(Err(NotConfirmed))
+    }
+
+    /// Frees the records below a position, and the blobs that no later record names. What replaces them must be durable.
+    pub fn release(&self, below: u64) {
+        self.writer.borrow_mut().release(below);
+        self.has_work.notify_waiters();
+    }
+
+    /// A write ID, under which any node can stage a blob while it holds a [`crate::Lease`].
+    pub fn begin_blob(&self) -> BlobId {
+        self.last_blob.update(|number| number + 1);
+        let id = BlobId { stream: self.stream, term: self.term.term, number: self.last_blob.get() };
+        let (mut staging, now) = (self.staging.borrow_mut(), self.reactor.clock().now());
+        if id.number.is_multiple_of(64) {
+            staging.retain(|_, until| *until > now);
+        }
+        staging.insert(id, now.after(LEASE_TIME));
+        id
+    }
+
+    /// Ends a write ID, and says whether it was valid. If so, the next record may name its blob.
+    pub fn take_blob(&self, id: BlobId) -> bool {
+        self.staging.borrow_mut().remove(&id).is_some()
+    }
+
+    /// Handles a request about its blobs.
+    pub(crate) async fn handle(&self, request: Request) -> Result<Response, Refusal> {
+        let now = self.reactor.clock().now();
+        match request {
+            Request::Renew(id) => {
+                *self.staging.borrow_mut().get_mut(&id).ok_or(Refusal::Missing)? =
+                    now.after(LEASE_TIME);
+                Ok(Response::Done)
+            }
+            Request::Abandon(id) => {
+                self.take_blob(id);
+                Ok(Response::Done)
+            }
+            Request::FindFree(_, mut blobs) => {
+                self.staging.borrow_mut().retain(|_, until| *until > now);
+                blobs.retain(|id| {
+                    id.term <= self.term.term
+                        && !self.staging.borrow().contains_key(id)
+                        && !self.writer().names(*id)
+                });
+                if !blobs.is_empty() {
+                    self.confirm().await.map_err(|_| Refusal::Unavailable)?;
+                }
+                Ok(Response::Blobs(blobs))
+            }
+            _ => Err(Refusal::Incompatible),
+        }
+    }
+
+    async fn replicate(self: Rc<Self>, local: Rc<Local>, replica: usize) {
+        let (store, mut pause) = (self.term.replicas[replica].store, RETRY_INTERVAL_MIN);
+        while !self.is_closed() {
+            let append = self.writer.borrow_mut().next_append(replica);
+            let Some(append) = append else {
+                self.has_work.notified().await;
+                continue;
+            };
+            match local.send(store, Request::Append(append), REQUEST_TIME_MAX).await {
+                Ok(Response::Appended(end)) => {
+                    self.writer.borrow_mut().acknowledge(replica, end);
+                    self.has_progress.notify_waiters();
+                    pause = RETRY_INTERVAL_MIN;
+                }
+                Err(SendError::Refused(Refusal::Fenced)) => self.close(),
+                _ => {
+                    self.reactor.sleep(pause).await;
+                    pause = RETRY_INTERVAL_MAX.min(2 * pause);
+                }
+            }
+        }
+    }
+}
+
+impl Local {
+    /// The longest record. With what its entry adds, it fits into a batch of any store.
+    pub fn record_bytes_max(&self) -> usize {
+        self.node.superblock.batch_bytes as usize / 2
+    }
+}

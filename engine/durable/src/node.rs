@@ -1,0 +1,154 @@
+//! What the shards of a node share: the store's file and state, and the ways to reach one another.
+
+use std::rc::{Rc, Weak};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use nilas_cache::cluster::PeerService;
+use nilas_cache::shard::Shard;
+use nilas_ec::message::Report;
+use nilas_ec::store::Superblock;
+use nilas_shards::File;
+use tokio::sync::Notify;
+
+use crate::{Counter, Counters, Local, Mailboxes, View, lane, upkeep};
+
+/// The share of a lane up to which new blobs are placed on it, in percent.
+const PLACED_PERCENT: u64 = 45;
+
+/// How a node runs its logs.
+#[derive(Clone, Debug)]
+pub struct Settings {
+    /// The bucket of the layout object.
+    pub layout_bucket: String,
+    /// Its key.
+    pub layout_key: String,
+    /// The length of a chunk of a new blob; even.
+    pub chunk_bytes: u32,
+    /// How long a dead node's replicas and fragments wait for it to come back.
+    pub repair_delay: Duration,
+}
+
+/// See the module.
+pub struct Node {
+    /// Its settings.
+    pub settings: Settings,
+    /// Its store.
+    pub superblock: Superblock,
+    /// What it counts.
+    pub counters: Counters,
+    pub(crate) file: File,
+    pub(crate) seed: u64,
+    pub(crate) mailboxes: Mailboxes<Local>,
+    pub(crate) recovered_lanes: Counter,
+    /// The live bytes of each lane.
+    pub(crate) lane_bytes: Vec<Counter>,
+    /// When the last read of the layout that has ended began, in monotonic nanoseconds.
+    pub(crate) layout_read_at: Counter,
+    /// The newest layout revision that a peer has reported.
+    pub(crate) peer_revision: Counter,
+    /// Makes the first shard read the layout now.
+    pub(crate) read_layout: Notify,
+    is_failed: AtomicBool,
+    view: Mutex<Arc<View>>,
+}
+
+impl Node {
+    /// A node with a formatted store. `seed` must differ at each start.
+    pub fn new(
+        settings: Settings,
+        file: File,
+        superblock: Superblock,
+        shards: u16,
+        seed: u64,
+    ) -> Arc<Node> {
+        Arc::new(Node {
+            settings,
+            superblock,
+            counters: Counters::default(),
+            file,
+            seed,
+            mailboxes: Mailboxes::new(shards),
+            recovered_lanes: Counter::default(),
+            lane_bytes: (0..superblock.lanes).map(|_| Counter::default()).collect(),
+            layout_read_at: Counter::default(),
+            peer_revision: Counter::default(),
+            read_layout: Notify::new(),
+            is_failed: AtomicBool::new(false),
+            view: Mutex::default(),
+        })
+    }
+
+    /// Starts a shard's part. Its user must be set before the shard's tasks run.
+    pub fn start(self: &Arc<Self>, shard: &Rc<Shard>) -> Rc<Local> {
+        let local = Rc::new(Local::new(Arc::clone(self), Rc::clone(shard)));
+        shard.set_peer_service(Rc::downgrade(&local) as Weak<dyn PeerService>);
+        self.mailboxes.serve(shard, Rc::clone(&local));
+        let lanes = (shard.id.0..self.superblock.lanes).step_by(self.mailboxes.shards());
+        lanes.for_each(|number| shard.spawn(lane::run(Rc::clone(&local), number)));
+        if shard.id.0 == 0 {
+            upkeep::start(&local);
+        }
+        local
+    }
+
+    /// What the node knows of the layout and the members.
+    pub fn view(&self) -> Arc<View> {
+        Arc::clone(&self.view.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Hands a view to every shard. Views arrive in the order of these calls.
+    pub(crate) fn publish(&self, view: View) {
+        let view = Arc::new(view);
+        *self.view.lock().unwrap_or_else(PoisonError::into_inner) = Arc::clone(&view);
+        for shard in 0..self.mailboxes.shards() {
+            let view = Arc::clone(&view);
+            drop(self.mailboxes.run(shard, move |local| {
+                local.set_view(view);
+                async {}
+            }));
+        }
+    }
+
+    /// Whether all lanes have been recovered.
+    pub fn is_recovered(&self) -> bool {
+        self.recovered_lanes.get() == u64::from(self.superblock.lanes)
+    }
+
+    /// The state of the store.
+    pub fn report(&self) -> Report {
+        let fullest = self.lane_bytes.iter().map(Counter::get).max().unwrap_or(0);
+        let limit = self.superblock.lane(0).ring_bytes / 100 * PLACED_PERCENT;
+        let lanes = if self.is_failed() { 0 } else { u64::from(self.superblock.lanes) };
+        Report {
+            store: self.superblock.store,
+            is_failed: self.is_failed(),
+            bytes: self.superblock.bytes,
+            used_bytes: self.lane_bytes.iter().map(Counter::get).sum(),
+            room_bytes: limit.saturating_sub(fullest) * lanes,
+            revision: self.view().layout.revision,
+        }
+    }
+
+    pub(crate) fn is_failed(&self) -> bool {
+        self.is_failed.load(Ordering::Acquire)
+    }
+
+    /// Stops all writes to the store, and its part in every log.
+    pub(crate) fn fail(&self, cause: &dyn std::fmt::Display) {
+        if !self.is_failed.swap(true, Ordering::AcqRel) {
+            tracing::error!(
+                "the write-back store has failed ({cause}), and takes no more writes; once nilas \
+                 write-back status shows nothing unavailable or degraded, stop this node, check \
+                 its disk, delete the store and start it again"
+            );
+        }
+    }
+
+    pub(crate) fn note_peer_revision(&self, revision: u64, known: u64) {
+        if revision > known && self.peer_revision.raise_to(revision) {
+            self.read_layout.notify_one();
+        }
+    }
+}

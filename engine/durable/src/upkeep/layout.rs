@@ -1,0 +1,269 @@
+//! Reads the layout object and changes it by conditional PUT. The store remembers the newest layout that the node has
+//! seen, so one that has disappeared or gone back is noticed after a restart too.
+
+use std::cell::Cell;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use http::header::{CONTENT_TYPE, ETAG, IF_MATCH, IF_NONE_MATCH};
+use http::{HeaderMap, HeaderValue, Method};
+use nilas_cache::object::identity::NameRef;
+use nilas_cache::source::object_request;
+use nilas_ec::layout::{FORMAT_VERSION, Layout};
+use nilas_ec::store::Key;
+use nilas_ec::wire;
+use nilas_origin::{
+    BodyFraming, BodyPart, BodyStream, OriginAnswer, PayloadHash, RequestBody, Signer,
+};
+use tokio::sync::Mutex;
+
+use crate::{Local, View};
+
+const READ_INTERVAL: Duration = Duration::from_secs(5);
+/// The interval after a read that has failed.
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+/// The least time between two reads, however many newer revisions peers report.
+const READ_INTERVAL_MIN: Duration = Duration::from_millis(20);
+const REQUEST_TIME_MAX: Duration = Duration::from_secs(10);
+const LAYOUT_BYTES_MAX: usize = 16 << 20;
+/// How often a change is tried while other nodes change the layout too.
+const UPDATE_TRIES_MAX: u32 = 12;
+
+/// Why the layout was not read or changed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct LayoutError(String);
+
+/// The first shard's state of the layout.
+#[derive(Default)]
+pub(crate) struct LayoutKeeper {
+    /// The ETag of the layout in the view; `None` if there is no object. Locked during reads and changes.
+    etag: Mutex<Option<HeaderValue>>,
+    /// The ID and revision of the newest layout ever seen, and whether it had logs. `None` until the store is recovered.
+    newest: Cell<Option<(u64, u64, bool)>>,
+}
+
+pub(super) async fn watch(local: Rc<Local>) {
+    let reactor = &local.shard.reactor;
+    while !local.node.is_recovered() {
+        reactor.sleep(READ_INTERVAL_MIN).await;
+    }
+    let stored = local.lanes.borrow().get(&0).and_then(|lane| lane.stored_layout.clone());
+    local.keeper.newest.set(Some(stored.and_then(|it| wire::decode(&it)).unwrap_or_default()));
+    loop {
+        let interval =
+            if local.read_layout().await.is_ok() { READ_INTERVAL } else { RETRY_INTERVAL };
+        reactor.sleep(READ_INTERVAL_MIN).await;
+        let _ = reactor.timeout(interval, local.node.read_layout.notified()).await;
+    }
+}
+
+impl Local {
+    /// Reads the layout now. Only for the first shard.
+    pub async fn read_layout(&self) -> Result<Arc<Layout>, LayoutError> {
+        self.read_locked(&mut *self.keeper.etag.lock().await).await
+    }
+
+    /// Changes the layout, and returns it as it is then. `change` gets it with the next revision, and is called again after
+    /// a conflict or a lost response, so it must recognise its own work. Only for the first shard.
+    pub async fn update_layout(
+        &self,
+        change: impl Fn(&mut Layout),
+    ) -> Result<Arc<Layout>, LayoutError> {
+        let mut etag = self.keeper.etag.lock().await;
+        let mut cause = String::new();
+        for tries in 1..=UPDATE_TRIES_MAX {
+            let view = self.node.view();
+            let current = match view.is_known && view.problem.is_none() && tries == 1 {
+                true => Arc::clone(&view.layout),
+                false => self.read_locked(&mut etag).await?,
+            };
+            let id = if current.revision == 0 { self.random() } else { current.id };
+            let next = Layout {
+                format: FORMAT_VERSION,
+                id,
+                revision: current.revision + 1,
+                ..(*current).clone()
+            };
+            let mut changed = next.clone();
+            change(&mut changed);
+            if changed == next {
+                return Ok(current);
+            }
+            match self.write(&changed, etag.clone()).await {
+                Ok(new) => {
+                    *etag = Some(new);
+                    return Ok(self.accept(changed));
+                }
+                Err(error) => cause = error,
+            }
+            self.shard.reactor.sleep(self.jittered(READ_INTERVAL_MIN * tries)).await;
+        }
+        Err(LayoutError(format!("cannot write {}: {cause}", self.describe_layout())))
+    }
+
+    fn describe_layout(&self) -> String {
+        let settings = &self.node.settings;
+        format!("the write-back layout {}/{}", settings.layout_bucket, settings.layout_key)
+    }
+
+    async fn read_locked(
+        &self,
+        etag: &mut Option<HeaderValue>,
+    ) -> Result<Arc<Layout>, LayoutError> {
+        let recovering = || LayoutError("the write-back store is still being recovered".to_owned());
+        let (id, revision, had_logs) = self.keeper.newest.get().ok_or_else(recovering)?;
+        // Peers report only revisions that the origin had before.
+        let (started, reported) = (self.now(), self.node.peer_revision.get());
+        let fetched = self.fetch_layout().await;
+        self.node.layout_read_at.set(started.0);
+        let view = self.node.view();
+        let (found, new_etag) = match fetched {
+            Ok(fetched) => fetched,
+            Err(cause) => {
+                let problem = format!("cannot read {}: {cause}", self.describe_layout());
+                if !view.is_known {
+                    self.note_problem(&problem, false);
+                }
+                return Err(LayoutError(problem));
+            }
+        };
+        let (flaw, is_harmless) = match found {
+            Ok(found)
+                if found.revision >= revision.max(reported)
+                    && (found.id == id || revision == 0) =>
+            {
+                *etag = new_etag;
+                return Ok(self.accept(found));
+            }
+            Ok(found) if found.revision == 0 => ("has disappeared".to_owned(), true),
+            Ok(found) => {
+                ("was replaced by an older or another one".to_owned(), found.logs.is_empty())
+            }
+            Err(flaw) => (flaw, false),
+        };
+        let problem = format!(
+            "{} {flaw}; write-back is halted and deletes nothing until revision {} or later of \
+             that object is restored",
+            self.describe_layout(),
+            revision.max(reported),
+        );
+        if view.problem.is_none() && !view.layout.logs.is_empty() {
+            // The bucket is unversioned, so this may be the only copy.
+            let (revision, copy) = (view.layout.revision, view.layout.encode());
+            let copy = String::from_utf8_lossy(&copy);
+            tracing::error!(revision, "this node's copy of the layout: {copy}");
+        }
+        let is_unused = is_harmless && !had_logs && reported <= revision;
+        self.note_problem(&problem, is_unused || !view.layout.logs.is_empty());
+        Err(LayoutError(problem))
+    }
+
+    fn note_problem(&self, problem: &str, is_known: bool) {
+        let view = self.node.view();
+        if view.problem.as_deref() != Some(problem) || view.is_known != is_known {
+            if view.problem.is_none() {
+                tracing::error!("{problem}");
+            }
+            self.node.publish(View {
+                is_known,
+                problem: Some(problem.to_owned()),
+                ..(*view).clone()
+            });
+        }
+    }
+
+    fn accept(&self, layout: Layout) -> Arc<Layout> {
+        let view = self.node.view();
+        if view.is_known && view.problem.is_none() && view.layout.revision == layout.revision {
+            return Arc::clone(&view.layout);
+        }
+        if view.problem.is_some() {
+            tracing::info!("{} is readable and current", self.describe_layout());
+        }
+        let newest = (layout.id, layout.revision, !layout.logs.is_empty());
+        if self.keeper.newest.replace(Some(newest)) != Some(newest) {
+            self.lanes.borrow().get(&0).map(|lane| lane.put(Key::Layout, wire::encode(&newest)));
+        }
+        let (layout, directory) = (Arc::new(layout), view.directory.clone());
+        self.node.publish(View {
+            is_known: true,
+            layout: Arc::clone(&layout),
+            problem: None,
+            directory,
+        });
+        layout
+    }
+
+    /// The object, or what is wrong with its content, and its ETag.
+    async fn fetch_layout(&self) -> Result<(Result<Layout, String>, Option<HeaderValue>), String> {
+        let answer = self.ask_for_layout(Method::GET, HeaderMap::new(), RequestBody::Empty).await?;
+        match (answer.status, answer.headers.get(ETAG).cloned()) {
+            (200, Some(etag)) => {
+                let body = self
+                    .shard
+                    .reactor
+                    .timeout(REQUEST_TIME_MAX, answer.body.collect(LAYOUT_BYTES_MAX));
+                let body = body
+                    .await
+                    .map_err(|_| "the origin is too slow")?
+                    .map_err(|it| it.to_string())?;
+                Ok((Layout::decode(&body), Some(etag)))
+            }
+            (404, _) => Ok((Ok(Layout::default()), None)),
+            _ => Err(describe(&answer)),
+        }
+    }
+
+    async fn write(
+        &self,
+        layout: &Layout,
+        etag: Option<HeaderValue>,
+    ) -> Result<HeaderValue, String> {
+        let mut headers = HeaderMap::new();
+        headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+        match etag {
+            Some(etag) => headers.insert(IF_MATCH, etag),
+            None => headers.insert(IF_NONE_MATCH, HeaderValue::from_static("*")),
+        };
+        let bytes = layout.encode();
+        let framing = BodyFraming::Plain { payload_sha256: PayloadHash::Unsigned };
+        let (sender, body) = BodyStream::channel(Some(bytes.len() as u64), framing);
+        for part in [BodyPart::Data(bytes.into()), BodyPart::End] {
+            sender.try_send(part).expect("a new channel has room for two parts");
+        }
+        let answer = self.ask_for_layout(Method::PUT, headers, RequestBody::Stream(body)).await?;
+        answer
+            .headers
+            .get(ETAG)
+            .filter(|_| answer.status == 200)
+            .cloned()
+            .ok_or_else(|| describe(&answer))
+    }
+
+    async fn ask_for_layout(
+        &self,
+        method: Method,
+        headers: HeaderMap,
+        body: RequestBody,
+    ) -> Result<OriginAnswer, String> {
+        let settings = &self.node.settings;
+        let name = NameRef { bucket: &settings.layout_bucket, key: &settings.layout_key };
+        let mut request = object_request(method, &name.to_name(), Signer::Node, headers);
+        request.body = body;
+        let asking = self.shard.origin.of(name.bucket).ask_directly(request, true);
+        let answer = self.shard.reactor.timeout(REQUEST_TIME_MAX, asking).await;
+        answer.map_err(|_| "the origin is too slow")?.map_err(|error| error.to_string())
+    }
+}
+
+fn describe(answer: &OriginAnswer) -> String {
+    let code = answer.error_code().unwrap_or("without an error code");
+    let advice = match answer.status {
+        403 => "; allow this node to list that bucket, and to read and write that key",
+        404 => "; create that bucket, or change write_back.layout",
+        _ => "",
+    };
+    format!("the origin responded with status {} ({code}){advice}", answer.status)
+}

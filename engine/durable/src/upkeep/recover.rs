@@ -1,0 +1,118 @@
+//! Recovers one log for a claimed term, on the shard that will write it: fences the replicas of the last active term,
+//! reads the longest of their copies, and has all new replicas sync it.
+
+use std::ops::Range;
+use std::rc::Rc;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use nilas_ec::layout::{LogEntry, Term};
+use nilas_ec::log::{Entry, Writer};
+use nilas_ec::message::{Request, Response};
+use nilas_ec::{StoreId, StreamId, wire};
+
+use crate::transport::REQUEST_TIME_MAX;
+use crate::{Local, Log};
+
+/// How long the new replicas have for the copy. The other logs of the takeover wait for it.
+const COPY_TIME_MAX: Duration = Duration::from_secs(4);
+/// What each MiB of the log adds to that.
+const COPY_TIME_PER_MIB: Duration = Duration::from_secs(1);
+
+impl Local {
+    /// Leaves the log in `recovered`, from where [`Local::end_recovery`] takes it.
+    pub(super) async fn recover(
+        self: &Rc<Self>,
+        stream: StreamId,
+        entry: &LogEntry,
+        term: Term,
+    ) -> Option<()> {
+        self.logs.borrow_mut().remove(&stream).inspect(|log| log.close());
+        let (start, entries) = match &entry.active {
+            Some(active) => {
+                let mut copies = self.fence(stream, term.term, active, entry.accepts_loss).await?;
+                copies.sort_by_key(|(store, copy)| {
+                    (copy.end, copy.start, *store == term.owner.store)
+                });
+                match copies.pop() {
+                    Some((store, copy)) => {
+                        (copy.start, self.read_copy(store, stream, active.term, copy).await?)
+                    }
+                    None => (0, Vec::new()),
+                }
+            }
+            None => (0, Vec::new()),
+        };
+        let records = entries.iter().map(|entry| entry.record.0.clone()).collect();
+        let mut writer = Writer::new(stream, &term, start);
+        entries.into_iter().for_each(|entry| writer.append(entry));
+        let limit = COPY_TIME_MAX + COPY_TIME_PER_MIB * (writer.record_bytes() >> 17) as u32 / 8;
+        let log = Log::start(self, stream, term, writer);
+        if self.shard.reactor.timeout(limit, log.confirm_all()).await.ok() != Some(Ok(())) {
+            log.close();
+            return None;
+        }
+        self.recovered.borrow_mut().insert(stream, (log, records));
+        Some(())
+    }
+
+    /// Hands a recovered log to the user if its term is active, and drops it otherwise.
+    pub(super) fn end_recovery(&self, stream: StreamId, is_active: bool) {
+        let Some((log, records)) = self.recovered.borrow_mut().remove(&stream) else { return };
+        match self.user() {
+            Some(user) if is_active && !self.view().layout.is_obsolete(stream, log.term().term) => {
+                self.logs.borrow_mut().insert(stream, Rc::clone(&log));
+                user.opened(log, records);
+            }
+            _ => log.close(),
+        }
+    }
+
+    /// The copies of enough fenced replicas, or of all that remain if the loss of the others is accepted.
+    async fn fence(
+        self: &Rc<Self>,
+        stream: StreamId,
+        term: u64,
+        active: &Term,
+        accepts_loss: bool,
+    ) -> Option<Vec<(StoreId, Range<u64>)>> {
+        let fence = |store: StoreId| async move {
+            let request = Request::Fence { stream, term, active: active.term };
+            (store, self.send(store, request, REQUEST_TIME_MAX).await)
+        };
+        let mut fences: FuturesUnordered<_> =
+            active.replicas.iter().map(|it| fence(it.store)).collect();
+        let mut copies = Vec::new();
+        while copies.len() < active.fences_needed() {
+            match fences.next().await {
+                Some((store, Ok(Response::Fenced(copy)))) => copies.push((store, copy)),
+                Some(_) => {}
+                None => return accepts_loss.then_some(copies),
+            }
+        }
+        Some(copies)
+    }
+
+    async fn read_copy(
+        self: &Rc<Self>,
+        store: StoreId,
+        stream: StreamId,
+        term: u64,
+        copy: Range<u64>,
+    ) -> Option<Vec<Entry>> {
+        let mut entries = Vec::new();
+        while copy.start + (entries.len() as u64) < copy.end {
+            let request =
+                Request::Read { stream, term, position: copy.start + entries.len() as u64 };
+            let Ok(Response::Records(records)) = self.send(store, request, REQUEST_TIME_MAX).await
+            else {
+                return None;
+            };
+            for record in records {
+                entries.push(wire::decode(&record.0)?);
+            }
+        }
+        Some(entries)
+    }
+}

@@ -1,0 +1,159 @@
+//! Decides which logs this node takes over, and does so for all of them together: one change of the layout claims their
+//! terms, their shards recover them, and a second change activates those whose claims still stand.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use nilas_base::Monotonic;
+use nilas_ec::layout::{Claim, LogEntry, Term};
+use nilas_ec::placement::{Heard, Presence, Urgency};
+use nilas_ec::{Holder, StreamId};
+
+use super::LayoutError;
+use crate::{Local, View};
+
+const TICK: Duration = Duration::from_millis(250);
+/// How long another live node's claim is left alone, at least.
+const CLAIM_TIME: Duration = Duration::from_secs(4);
+/// The least pause after a takeover.
+const PAUSE_MIN: Duration = Duration::from_millis(250);
+
+/// A log to take over: its entry when that was decided, and the new replicas.
+struct Plan {
+    stream: StreamId,
+    entry: LogEntry,
+    replicas: Vec<Holder>,
+}
+
+/// What a takeover waits for.
+#[derive(Default)]
+struct Waits {
+    /// Since when a change has been wanted that is not urgent.
+    wanted_since: BTreeMap<StreamId, Monotonic>,
+    /// The terms that other nodes have claimed, and until when they may work on them.
+    claims: BTreeMap<StreamId, (u64, Monotonic)>,
+}
+
+pub(super) async fn watch(local: Rc<Local>) {
+    let mut waits = Waits::default();
+    loop {
+        local.next_view(TICK).await;
+        let view = local.node.view();
+        // A member that is about to report may be the rightful owner.
+        let is_complete =
+            local.shard.cluster.as_ref().is_none_or(|cluster| cluster.shared.is_ready())
+                && !view
+                    .directory
+                    .nodes
+                    .iter()
+                    .any(|it| it.is_responsive && it.heard == Heard::Nothing);
+        if view.problem.is_some() || view.layout.logs.is_empty() || !is_complete {
+            continue;
+        }
+        let plans = waits.plan(&local, &view, &open_logs(&local).await);
+        if !plans.is_empty() {
+            if let Err(error) = take_over(&local, plans).await {
+                tracing::debug!(%error, "a takeover of logs has failed");
+            }
+            local.shard.reactor.sleep(local.jittered(PAUSE_MIN)).await;
+        }
+    }
+}
+
+async fn open_logs(local: &Local) -> Vec<StreamId> {
+    let shards = (0..local.node.mailboxes.shards()).map(|shard| {
+        local.node.mailboxes.run(shard, |local| async move {
+            let logs = local.logs.borrow();
+            logs.values().filter(|log| !log.is_closed()).map(|log| log.stream()).collect::<Vec<_>>()
+        })
+    });
+    join_all(shards).await.into_iter().flatten().flatten().collect()
+}
+
+impl Waits {
+    fn plan(&mut self, local: &Local, view: &View, open: &[StreamId]) -> Vec<Plan> {
+        let (now, mut plans) = (local.now(), Vec::new());
+        let wanted_since = std::mem::take(&mut self.wanted_since);
+        for (&stream, entry) in &view.layout.logs {
+            // A claim that was never activated may have fenced some replicas, so a new term replaces it.
+            let is_open = open.contains(&stream) && entry.claim.is_none();
+            let is_claimed = self.is_claimed(local, view, stream, entry);
+            let Some((urgency, replicas)) = view.directory.takeover(stream, entry, is_open) else {
+                continue;
+            };
+            let since = *self
+                .wanted_since
+                .entry(stream)
+                .or_insert(*wanted_since.get(&stream).unwrap_or(&now));
+            let is_due =
+                urgency == Urgency::Now || now.since(since) >= local.node.settings.repair_delay;
+            if is_due && !is_claimed {
+                plans.push(Plan { stream, entry: entry.clone(), replicas });
+            }
+        }
+        plans
+    }
+
+    /// Whether another node is probably at work on a log.
+    fn is_claimed(
+        &mut self,
+        local: &Local,
+        view: &View,
+        stream: StreamId,
+        entry: &LogEntry,
+    ) -> bool {
+        let Some(claim) = &entry.claim else { return false };
+        let seen = self.claims.entry(stream).or_insert((0, local.now()));
+        if seen.0 != claim.term {
+            *seen = (claim.term, local.now().after(local.jittered(CLAIM_TIME)));
+        }
+        claim.owner.store != local.node.superblock.store
+            && view.directory.presence(&claim.owner) == Presence::Present
+            && local.now() < seen.1
+    }
+}
+
+async fn take_over(local: &Rc<Local>, plans: Vec<Plan>) -> Result<(), LayoutError> {
+    let nonce = local.random();
+    let claimed = local.update_layout(|layout| {
+        for Plan { stream, entry, replicas } in &plans {
+            if let Some(log) = layout.logs.get_mut(stream).filter(|log| *log == entry) {
+                log.claim =
+                    Some(Claim { term: layout.revision, owner: replicas[0].clone(), nonce });
+            }
+        }
+    });
+    let claimed = claimed.await?;
+    let recoveries = plans.into_iter().filter_map(|Plan { stream, replicas, .. }| {
+        let entry = claimed.logs.get(&stream)?.clone();
+        let Claim { term, owner, .. } = entry.claim.clone().filter(|claim| claim.nonce == nonce)?;
+        let quorum = replicas.len().min(usize::from(entry.tolerate) + 1);
+        let term = Term { term, owner, replicas, quorum };
+        Some(local.node.mailboxes.run(local.writer_shard(stream), move |local| async move {
+            local.recover(stream, &entry, term.clone()).await.map(|()| (stream, term))
+        }))
+    });
+    let recovered: Vec<(StreamId, Term)> =
+        join_all(recoveries).await.into_iter().flatten().flatten().collect();
+    let activated = local.update_layout(|layout| {
+        for (stream, term) in &recovered {
+            layout.logs.get_mut(stream).into_iter().for_each(|log| log.activate(term));
+        }
+    });
+    let activated = activated.await;
+    let openings = recovered.into_iter().map(|(stream, term)| {
+        let is_active = activated.as_ref().is_ok_and(|layout| layout.active(stream) == Some(&term));
+        local.node.mailboxes.run(local.writer_shard(stream), move |local| async move {
+            local.end_recovery(stream, is_active);
+            is_active
+        })
+    });
+    let logs = join_all(openings).await.into_iter().filter(|it| *it == Some(true)).count();
+    if logs > 0 {
+        local.node.counters.takeovers.add(logs as u64);
+        tracing::info!(logs, "took over write-back logs");
+    }
+    activated.map(drop)
+}

@@ -1,0 +1,177 @@
+//! A node's write-back as the rest of the server sees it. Commands run on the first shard, which keeps the layout.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use nilas_cache::shard::Shard;
+use nilas_durable::{Counter, Mailboxes, Node};
+use nilas_ec::partition::{Backlog, Name, Selector};
+use nilas_ec::store::Superblock;
+use nilas_ec::{Geometry, StreamId};
+use nilas_shards::File;
+
+use crate::service::Service;
+use crate::{Error, Metrics, Settings, Status, policy, status};
+
+/// A node's write-back; clones share it. Its futures work on any executor.
+#[derive(Clone)]
+pub struct WriteBack(Arc<Shared>);
+
+/// What the shards share.
+pub(crate) struct Shared {
+    pub(crate) settings: Settings,
+    pub(crate) node: Arc<Node>,
+    pub(crate) counters: Counters,
+    /// The backlog of each partition that this node owns, as of its last tick.
+    backlogs: Mutex<BTreeMap<(StreamId, u64), Backlog>>,
+    mailboxes: Mailboxes<Service>,
+}
+
+/// See the fields of [`Metrics`].
+#[derive(Default)]
+pub(crate) struct Counters {
+    pub(crate) puts_inline: Counter,
+    pub(crate) puts_staged: Counter,
+    pub(crate) puts_relayed: Counter,
+    pub(crate) puts_failed: Counter,
+    pub(crate) parts_staged: Counter,
+    pub(crate) parts_relayed: Counter,
+    pub(crate) completions: Counter,
+    pub(crate) uploads: Counter,
+    pub(crate) upload_retries: Counter,
+}
+
+impl Shared {
+    /// By partition and term.
+    pub(crate) fn backlogs(&self) -> MutexGuard<'_, BTreeMap<(StreamId, u64), Backlog>> {
+        self.backlogs.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl std::fmt::Debug for WriteBack {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "WriteBack({})", self.0.node.superblock.store)
+    }
+}
+
+impl WriteBack {
+    /// For a formatted store. `seed` must differ at each start.
+    pub fn new(
+        settings: Settings,
+        file: File,
+        superblock: Superblock,
+        shards: u16,
+        seed: u64,
+    ) -> WriteBack {
+        let durable = nilas_durable::Settings {
+            layout_bucket: settings.layout_bucket.clone(),
+            layout_key: settings.layout_key.clone(),
+            chunk_bytes: settings.chunk_bytes,
+            repair_delay: settings.repair_delay,
+        };
+        WriteBack(Arc::new(Shared {
+            settings,
+            node: Node::new(durable, file, superblock, shards, seed),
+            counters: Counters::default(),
+            backlogs: Mutex::default(),
+            mailboxes: Mailboxes::new(shards),
+        }))
+    }
+
+    /// Starts a shard's part, before any of the shard's tasks has run.
+    pub fn start(&self, shard: &Rc<Shard>) {
+        let service = Service::start(Arc::clone(&self.0), shard);
+        if shard.id.0 == 0 {
+            shard.spawn(policy::advance(Rc::clone(&service)));
+        }
+        self.0.mailboxes.serve(shard, service);
+    }
+
+    /// Why the node cannot serve yet.
+    pub fn unready_reason(&self) -> Option<String> {
+        let view = self.0.node.view();
+        (!view.is_known).then(|| status::problem(&view).unwrap_or_default())
+    }
+
+    /// This node's figures.
+    pub fn metrics(&self) -> Metrics {
+        status::metrics(&self.0)
+    }
+
+    async fn run<R: Send + 'static, F: Future<Output = Result<R, Error>> + 'static>(
+        &self,
+        work: impl FnOnce(Rc<Service>) -> F + Send + 'static,
+    ) -> Result<R, Error> {
+        let stopping = || Error::Unavailable("the node is stopping".to_owned());
+        self.0.mailboxes.run(0, work).await.ok_or_else(stopping)?
+    }
+
+    /// The state of the whole cluster's write-back.
+    pub async fn status(&self) -> Result<Status, Error> {
+        self.run(|service| async move { Ok(status::gather(&service).await) }).await
+    }
+
+    /// Probes the origin and announces a policy, which the nodes then activate. Returns warnings.
+    pub async fn enable(
+        &self,
+        bucket: String,
+        prefix: String,
+        tolerate: u8,
+        geometry: Option<Geometry>,
+    ) -> Result<Vec<String>, Error> {
+        let scope = Name { bucket, key: prefix };
+        self.run(move |service| async move {
+            policy::enable(&service, &scope, tolerate, geometry).await
+        })
+        .await
+    }
+
+    /// Waits until the origin has the writes so far, under a bucket and prefix or everywhere.
+    pub async fn flush(&self, scope: Option<(String, String)>) -> Result<(), Error> {
+        self.flush_selected(name_of(scope).map_or(Selector::All, Selector::Prefix)).await
+    }
+
+    /// The same for what a commit to the table at a bucket and prefix may refer to, or to any table.
+    pub async fn barrier(&self, location: Option<(String, String)>) -> Result<(), Error> {
+        self.flush_selected(Selector::Commit(name_of(location))).await
+    }
+
+    async fn flush_selected(&self, selector: Selector) -> Result<(), Error> {
+        self.run(|service| async move {
+            service.wait_for_layout().await?;
+            service.flush(selector).await
+        })
+        .await
+    }
+
+    /// Stops new write-back under one policy or all. The nodes remove a policy once the origin has its writes.
+    pub async fn drain(&self, scope: Option<(String, String)>) -> Result<(), Error> {
+        self.run(|service| async move { policy::drain(&service, name_of(scope)).await }).await
+    }
+
+    /// Drops a stuck version. Caches may still hold it, so the caller purges the key.
+    pub async fn discard(&self, bucket: String, key: String) -> Result<(), Error> {
+        self.run(|service| async move { policy::discard(&service, Name { bucket, key }).await })
+            .await
+    }
+
+    /// Lets an unavailable partition go on with the replicas that remain. The caller purges the policies' prefixes.
+    pub async fn accept_loss(&self, partition: u64) -> Result<(), Error> {
+        self.run(
+            move |service| async move { policy::accept_loss(&service, StreamId(partition)).await },
+        )
+        .await
+    }
+
+    /// Whether anything may depend on the store of this node, which is draining.
+    pub async fn is_needed(&self) -> bool {
+        self.run(|service| async move { Ok(status::is_needed(&service).await) })
+            .await
+            .unwrap_or(true)
+    }
+}
+
+fn name_of(scope: Option<(String, String)>) -> Option<Name> {
+    scope.map(|(bucket, key)| Name { bucket, key })
+}

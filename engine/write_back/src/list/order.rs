@@ -1,0 +1,34 @@
+//! The orders in which origins list keys. S3 compares bytes; SeaweedFS walks directories, so it lists
+//! `a/b` before `a.b`. Pages must end in the origin's order, or the next page would skip or repeat keys.
+
+use std::cmp::Ordering;
+
+/// An order of keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Order {
+    /// By bytes.
+    Bytes,
+    /// By path segments, which is byte order with `/` as the lowest character.
+    Segments,
+}
+
+impl Order {
+    pub const ALL: [Order; 2] = [Order::Bytes, Order::Segments];
+
+    pub fn compare(self, left: &str, right: &str) -> Ordering {
+        match self {
+            Order::Bytes => left.cmp(right),
+            Order::Segments => left.split('/').cmp(right.split('/')),
+        }
+    }
+
+    pub fn is_after(self, name: &str, other: &str) -> bool {
+        self.compare(name, other).is_gt()
+    }
+}
+
+/// A string that is below, by bytes, every key under `prefix` that follows `after` in either order.
+pub(super) fn lower_bound<'a>(prefix: &str, after: &'a str) -> &'a str {
+    let Some(rest) = after.strip_prefix(prefix) else { return "" };
+    &after[..prefix.len() + rest.find('/').unwrap_or(rest.len())]
+}

@@ -1,0 +1,185 @@
+//! Decides what becomes of each request that the cache sends to the origin: it is answered from the log, or passed on once
+//! the origin has what it depends on.
+
+use std::pin::Pin;
+use std::rc::Rc;
+
+use http::Method;
+use nilas_cache::source::Overlay;
+use nilas_ec::partition::{Name, Selector};
+use nilas_net::copy_source::parse_copy_source;
+use nilas_net::operation::{Effect, Operation};
+use nilas_net::{Code, S3Error};
+use nilas_origin::{OriginError, OriginRequest, OriginResult};
+
+use crate::relay::relay;
+use crate::service::Service;
+use crate::{Error, delete_objects, list, multipart, put, read, request, response};
+
+/// Why a request has no response from the log or the origin.
+pub(crate) enum Failure {
+    /// Nothing was written, and the client gets 503.
+    WriteBack(Error),
+    /// The cache treats it as a failure of the origin.
+    Origin(OriginError),
+}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Failure {
+        Failure::WriteBack(error)
+    }
+}
+
+impl From<OriginError> for Failure {
+    fn from(error: OriginError) -> Failure {
+        Failure::Origin(error)
+    }
+}
+
+impl Failure {
+    /// A write that may or may not be in the log.
+    pub(crate) fn ambiguous() -> Failure {
+        Failure::Origin(OriginError::broken(
+            "the owner of the key's write-back partition failed during the write",
+        ))
+    }
+}
+
+pub(crate) type Handled = Result<nilas_origin::OriginAnswer, Failure>;
+
+impl Overlay for Service {
+    fn wants(&self, request: &OriginRequest) -> bool {
+        let view = self.local.view();
+        if !view.is_known || self.local.is_layout_stale() {
+            return true;
+        }
+        match (matches!(request.method, Method::GET | Method::HEAD), &request.key) {
+            (true, Some(key)) => self.is_managed(&request.bucket, key),
+            (true, None) => {
+                !view.layout.policies.is_empty() || list::has_own_token(&request.query_raw)
+            }
+            (false, _) => {
+                !view.layout.policies.is_empty()
+                    || request.bucket == self.shared.settings.layout_bucket
+            }
+        }
+    }
+
+    fn ask(
+        self: Rc<Self>,
+        request: OriginRequest,
+        is_own: bool,
+    ) -> Pin<Box<dyn Future<Output = OriginResult>>> {
+        Box::pin(async move {
+            let path = request.path_raw.clone();
+            let mut answer = match route(&self, request, is_own).await {
+                Ok(answer) => answer,
+                Err(Failure::WriteBack(error)) => response::slow_down(&error, &path),
+                Err(Failure::Origin(error)) => return Err(error),
+            };
+            if response::is_own_error(&answer) {
+                answer.read_error_code().await;
+            }
+            Ok(answer)
+        })
+    }
+}
+
+async fn route(service: &Rc<Service>, request: OriginRequest, is_own: bool) -> Handled {
+    service.wait_for_layout().await?;
+    let operation = request::operation(&request);
+    let Some(name) = request.key.as_deref().map(|key| Name::new(&request.bucket, key)) else {
+        return route_bucket(service, request, operation, is_own).await;
+    };
+    let is_write =
+        operation.effect() != Effect::Reads || operation == Operation::CreateMultipartUpload;
+    if is_write && service.is_layout(&name.bucket, &name.key) {
+        let message =
+            "This object is the write-back layout (write_back.layout), which only Nilas may write.";
+        return Ok(response::error(&S3Error::because(Code::AccessDenied, message), &request));
+    }
+    flush_dependencies(service, &request, &name, operation).await?;
+    if request.headers.contains_key("x-amz-rename-source")
+        && service.overlaps_policy(&name.bucket, "")
+    {
+        return relay(service, &name.whole_bucket(), request).await;
+    }
+    if !service.is_managed(&name.bucket, &name.key) {
+        return Ok(service.forward(request, is_own).await?);
+    }
+    match operation {
+        Operation::PutObject => put::put(service, &name, request).await,
+        Operation::DeleteObject => put::delete(service, &name, request).await,
+        Operation::CreateMultipartUpload => multipart::create(service, &name, request).await,
+        Operation::UploadPart => multipart::upload_part(service, &name, request).await,
+        Operation::CompleteMultipartUpload => multipart::complete(service, &name, request).await,
+        Operation::AbortMultipartUpload => multipart::abort(service, &name, request).await,
+        Operation::ListParts | Operation::UploadPartCopy => {
+            multipart::flush_upload(service, &name, &request).await?;
+            Ok(service.forward(request, is_own).await?)
+        }
+        Operation::Preflight => Ok(service.forward(request, is_own).await?),
+        _ if is_write => relay(service, &name, request).await,
+        _ => read::read(service, &name, request, is_own).await,
+    }
+}
+
+/// Flushes a copy's source, and what a table's commit may refer to.
+async fn flush_dependencies(
+    service: &Service,
+    request: &OriginRequest,
+    name: &Name,
+    operation: Operation,
+) -> Result<(), Error> {
+    for source in request.headers.get_all("x-amz-copy-source") {
+        if let Ok(source) = parse_copy_source(source.as_bytes())
+            && service.is_managed(&source.bucket, &source.key)
+        {
+            service.flush(Selector::Key(Name { bucket: source.bucket, key: source.key })).await?;
+        }
+    }
+    let creates = matches!(
+        operation,
+        Operation::PutObject | Operation::CopyObject | Operation::CompleteMultipartUpload
+    );
+    match request::committed_table(&name.key).filter(|_| creates) {
+        Some(location) => {
+            service.flush(Selector::Commit(Some(Name::new(&name.bucket, location)))).await
+        }
+        None => Ok(()),
+    }
+}
+
+async fn route_bucket(
+    service: &Rc<Service>,
+    request: OriginRequest,
+    operation: Operation,
+    is_own: bool,
+) -> Handled {
+    let (bucket, prefix) =
+        (request.bucket.clone(), request::parameter(&request, "prefix").unwrap_or_default());
+    let has_policy = service.overlaps_policy(&bucket, "");
+    match operation {
+        Operation::ListObjects | Operation::ListObjectsV2
+            if service.overlaps_policy(&bucket, &prefix)
+                || list::has_own_token(&request.query_raw) =>
+        {
+            return Ok(list::list(service, request, is_own).await?);
+        }
+        Operation::DeleteObjects
+            if has_policy || bucket == service.shared.settings.layout_bucket =>
+        {
+            return Ok(delete_objects::delete_objects(service, request).await?);
+        }
+        // It writes keys that are not known here.
+        Operation::PostObject | Operation::Unknown if has_policy => {
+            return relay(service, &Name::new(&bucket, ""), request).await;
+        }
+        Operation::ListObjectVersions | Operation::ListMultipartUploads => {
+            service.flush_prefix(&bucket, &prefix).await?
+        }
+        _ if operation.effect() != Effect::Reads => service.flush_prefix(&bucket, "").await?,
+        _ => {}
+    }
+    Ok(service.forward(request, is_own).await?)
+}

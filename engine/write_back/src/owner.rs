@@ -1,0 +1,195 @@
+//! A partition on the shard that owns it, for one term. A record changes the state when it is appended, so a reply that
+//! depends on the state waits until the log has confirmed it. `calls` handles the requests of all nodes, `propagate` brings
+//! versions to the origin, `parts` does so for parts, and `upkeep` runs the timers, the checkpoints and the repairs.
+
+mod calls;
+mod completion;
+mod flush;
+mod parts;
+mod propagate;
+mod send;
+mod upkeep;
+
+pub(crate) use flush::FLUSH_TIME_MAX;
+
+use std::cell::{Cell, Ref, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use nilas_durable::Log;
+use nilas_ec::partition::{Name, Object, Record, State, Timer, Version};
+use nilas_ec::wire;
+use tokio::sync::Notify;
+
+use crate::service::Service;
+use parts::SentParts;
+use propagate::Work;
+
+/// How long an upload may be idle before its staged parts are released.
+const UPLOAD_IDLE_TIME_MAX: Duration = Duration::from_secs(3600);
+/// The live records of all partitions take one part in so many of the smallest store. A log grows to three times its live
+/// records between checkpoints, and a takeover copies it.
+const STORE_SHARE_DIVISOR: u64 = 32;
+
+/// See the module.
+pub(crate) struct Partition {
+    service: Rc<Service>,
+    pub(crate) log: Rc<Log>,
+    state: RefCell<State>,
+    /// The tasks that bring dirty keys to the origin.
+    work: RefCell<BTreeMap<Name, Rc<Work>>>,
+    sent_parts: SentParts,
+    /// How many relayed writes wait for the flush of each key, or of an upload to it. New writes are relayed meanwhile.
+    flushing: RefCell<BTreeMap<(Name, Option<String>), usize>>,
+    /// Wakes the flushes.
+    progressed: Notify,
+    is_checkpointing: Cell<bool>,
+}
+
+impl Partition {
+    /// Replays a log and starts its tasks; `None` if a record is unreadable.
+    pub(crate) fn open(
+        service: &Rc<Service>,
+        log: Rc<Log>,
+        records: &[Bytes],
+    ) -> Option<Rc<Partition>> {
+        let mut state = State::default();
+        for record in records {
+            state.apply(wire::decode(record)?);
+        }
+        let partition = Rc::new(Partition {
+            service: Rc::clone(service),
+            log,
+            state: RefCell::new(state),
+            work: RefCell::default(),
+            sent_parts: SentParts::default(),
+            flushing: RefCell::default(),
+            progressed: Notify::new(),
+            is_checkpointing: Cell::new(false),
+        });
+        // An attempt without an outcome is unresolved from now on.
+        let timers = partition.state().timed();
+        timers.into_iter().for_each(|timer| partition.restart_timer(timer));
+        let state = partition.state();
+        state.keys().keys().for_each(|name| partition.propagate(name));
+        for ((name, id), upload) in state.uploads() {
+            upload.parts.keys().for_each(|number| partition.propagate_part(name, id, *number));
+        }
+        drop(state);
+        service.shard.spawn(Rc::clone(&partition).keep_up());
+        Some(partition)
+    }
+
+    fn state(&self) -> Ref<'_, State> {
+        self.state.borrow()
+    }
+
+    fn append(self: &Rc<Self>, record: Record) {
+        self.log.append(wire::encode(&record), &record.blobs());
+        self.apply(record);
+        if self.log.writer().record_bytes() > self.state().size().record_bytes + self.bytes_max() {
+            self.checkpoint();
+        }
+    }
+
+    fn apply(&self, record: Record) {
+        if let Record::Version(name, _) | Record::Clean(name, _) | Record::Resolve(name, _) =
+            &record
+        {
+            self.work.borrow().get(name).inspect(|work| work.changed.notify_waiters());
+            self.progressed.notify_waiters();
+        }
+        self.state.borrow_mut().apply(record);
+    }
+
+    /// The key's next version; `None` makes a tombstone.
+    fn next_version(&self, name: &Name, object: Option<Object>) -> Version {
+        let (sequence, modified_ms) =
+            (self.log.writer().end(), self.service.shard.reactor.clock().wall().0);
+        let state = self.state();
+        let (dirty_sequence, dirty_since_ms) = state
+            .version(name)
+            .map_or((sequence, modified_ms), |it| (it.dirty_sequence, it.dirty_since_ms));
+        Version { sequence, modified_ms, dirty_sequence, dirty_since_ms, object }
+    }
+
+    fn append_version(self: &Rc<Self>, name: &Name, version: Version) {
+        self.abandon_upload_of(name);
+        self.append(Record::Version(name.clone(), version));
+        self.propagate(name);
+    }
+
+    fn restart_timer(&self, timer: Timer) {
+        let time = match timer {
+            Timer::Attempt(..) => self.service.hold(),
+            Timer::Relay(..) => 2 * self.service.hold(),
+            Timer::Upload(..) => UPLOAD_IDLE_TIME_MAX,
+        };
+        self.set_timer(timer, time);
+    }
+
+    fn set_timer(&self, timer: Timer, time: Duration) {
+        self.state.borrow_mut().timers.insert(timer, self.service.local.now().after(time));
+    }
+
+    /// The limit on its live records.
+    fn bytes_max(&self) -> u64 {
+        let view = self.service.local.view();
+        let stores = self
+            .log
+            .term()
+            .replicas
+            .iter()
+            .filter_map(|it| view.directory.find(it.store)?.report());
+        let smallest = stores
+            .map(|report| report.bytes)
+            .fold(self.service.local.node.superblock.bytes, u64::min);
+        let share = smallest / STORE_SHARE_DIVISOR / view.layout.partitions.max(1);
+        share.min(self.service.shared.settings.partition_bytes_max)
+    }
+
+    /// Whether a key, or an upload to it, takes a write that adds so many bytes of records.
+    fn admits(&self, name: &Name, upload: Option<&str>, bytes: usize) -> bool {
+        let (state, flushing, limit) = (self.state(), self.flushing.borrow(), self.bytes_max());
+        let is_flushing =
+            |name: Name, id: Option<&str>| flushing.contains_key(&(name, id.map(str::to_owned)));
+        let is_free = match upload {
+            Some(id) => {
+                state.uploads().contains_key(&(name.clone(), id.to_owned()))
+                    && !is_flushing(name.clone(), upload)
+            }
+            None => {
+                !state.has_relay(name)
+                    && !is_flushing(name.clone(), None)
+                    && !is_flushing(name.whole_bucket(), None)
+            }
+        };
+        is_free
+            && self.service.is_writing_back(name, |_| true)
+            && self.log.term().replicas.len() > self.service.local.view().layout.tolerate.into()
+            && state.size().record_bytes + bytes as u64 <= limit
+            && self.log.writer().record_bytes() <= 4 * limit
+    }
+
+    /// Replaces the log with a snapshot of the state, which frees the blobs that the state no longer needs.
+    fn checkpoint(self: &Rc<Self>) {
+        if self.is_checkpointing.replace(true) {
+            return;
+        }
+        let (start, partition) = (self.log.writer().end(), Rc::clone(self));
+        for record in self.state().snapshot() {
+            self.log.append(wire::encode(&record), &record.blobs());
+        }
+        self.service.shard.spawn(async move {
+            while partition.log.confirm().await.is_err() {
+                if partition.log.is_closed() {
+                    return;
+                }
+            }
+            partition.log.release(start);
+            partition.is_checkpointing.set(false);
+        });
+    }
+}

@@ -1,0 +1,209 @@
+//! Handles the calls to a partition's owner.
+
+use std::rc::Rc;
+
+use nilas_ec::mutation::Mutation;
+use nilas_ec::partition::{
+    Call, Completion, Content, Found, Listed, Name, Object, Part, Record, Reply, Timer, Version,
+    Wanted,
+};
+use nilas_ec::wire;
+
+use super::{Partition, completion};
+
+impl Partition {
+    /// `None` if the call should be sent again later.
+    pub(crate) async fn handle(self: Rc<Self>, call: Call) -> Option<Reply> {
+        let is_read = matches!(call, Call::Lookup(..) | Call::List(..));
+        let reply = match call {
+            // These two change nothing that must last, and the commit or relay after them is confirmed.
+            Call::Begin(name, upload) if self.admits(&name, upload.as_deref(), 0) => {
+                return Some(Reply::Staging(self.log.begin_blob()));
+            }
+            Call::Begin(..) => return Some(Reply::Relay),
+            Call::Put(name, object) => self.put(&name, object),
+            Call::Delete(name, _)
+                if self.state().keys().contains_key(&name) && !self.state().has_relay(&name) =>
+            {
+                self.append_version(&name, self.next_version(&name, None));
+                Reply::Done
+            }
+            Call::Delete(name, id) | Call::OpenRelay(name, id) => self.open_relay(name, id).await,
+            Call::RenewRelay(name, id) => self.renew_relay(name, id),
+            Call::EndRelay(name, id, is_ambiguous) => {
+                return Some(self.end_relay(name, id, is_ambiguous));
+            }
+            Call::OpenUpload(name, id, headers) => {
+                if self.admits(&name, None, wire::size(&(&name, &id, &headers))) {
+                    self.append(Record::OpenUpload(name.clone(), id.clone(), headers));
+                    self.restart_timer(Timer::Upload(name, id));
+                }
+                Reply::Done
+            }
+            Call::PutPart(name, id, part) => self.put_part(name, id, part),
+            Call::Complete(name, id, completion) => self.complete(&name, id, completion),
+            Call::FlushUpload(name, id) => self.flush_upload(&name, &id).await,
+            Call::DropUpload(name, id) => self.drop_upload(name, id),
+            Call::Lookup(name, wanted) => {
+                self.state().version(&name).map_or(Reply::Clean, |it| found(it, wanted))
+            }
+            Call::List(prefix, after) => self.list(&prefix, after),
+            Call::Flush(selector) => self.flush(&selector).await,
+            Call::Status(_, revision) if self.service.local.view().layout.revision < revision => {
+                return None;
+            }
+            Call::Status(scope, _) => {
+                Reply::Status(self.backlog(scope.as_ref()), self.stuck_keys())
+            }
+            Call::Discard(name) => self.discard(name),
+        };
+        if reply == Reply::Timeout || (is_read && Mutation::SkipConfirm.is_planted()) {
+            return Some(reply);
+        }
+        Some(if self.log.confirm().await.is_ok() { reply } else { Reply::Unknown })
+    }
+
+    /// Whether content may be named by the next record. A write ID is used up by asking.
+    fn take_content(&self, content: &Content) -> bool {
+        content.blob().is_none_or(|blob| self.log.take_blob(blob.id))
+    }
+
+    fn put(self: &Rc<Self>, name: &Name, object: Object) -> Reply {
+        if !self.admits(name, None, wire::size(&(name, &object))) {
+            return Reply::Relay;
+        }
+        if !object.parts().iter().all(|part| self.take_content(&part.content)) {
+            return Reply::Refused;
+        }
+        self.append_version(name, self.next_version(name, Some(object)));
+        Reply::Done
+    }
+
+    fn put_part(self: &Rc<Self>, name: Name, id: String, part: Part) -> Reply {
+        if !self.admits(&name, Some(&id), wire::size(&(&name, &id, &part))) {
+            return Reply::Relay;
+        }
+        if !self.take_content(&part.content) {
+            return Reply::Refused;
+        }
+        let number = part.number;
+        self.append(Record::Part(name.clone(), id.clone(), part));
+        self.propagate_part(&name, &id, number);
+        self.restart_timer(Timer::Upload(name, id));
+        Reply::Done
+    }
+
+    fn complete(self: &Rc<Self>, name: &Name, id: String, request: Completion) -> Reply {
+        if !self.admits(name, Some(&id), 0) || !self.admits(name, None, 0) {
+            return Reply::Relay;
+        }
+        let part_bytes_min = self.service.shared.settings.part_bytes_min;
+        let object = completion::assemble(
+            &self.state().uploads()[&(name.clone(), id.clone())],
+            id,
+            request,
+            part_bytes_min,
+        );
+        // The record must still fit when repairs have given its fragments holders with longer names.
+        let Some(object) = object
+            .filter(|it| wire::size(&(name, it)) <= self.service.local.record_bytes_max() / 4 * 3)
+        else {
+            return Reply::Relay;
+        };
+        let reply = Reply::Completed(object.etag.clone(), object.checksums.clone());
+        self.append_version(name, self.next_version(name, Some(object)));
+        reply
+    }
+
+    fn drop_upload(self: &Rc<Self>, name: Name, id: String) -> Reply {
+        if self.state().version(&name).is_some_and(|version| version.upload_id() == Some(&id)) {
+            return Reply::Refused;
+        }
+        if self.state().uploads().contains_key(&(name.clone(), id.clone())) {
+            self.append(Record::CloseUpload(name, id));
+        }
+        Reply::Done
+    }
+
+    fn renew_relay(&self, name: Name, id: u64) -> Reply {
+        let timer = Timer::Relay(name, id);
+        if !self.state().timers.contains_key(&timer) {
+            return Reply::Refused;
+        }
+        self.restart_timer(timer);
+        Reply::Done
+    }
+
+    /// If this is lost, the write only stays open for longer.
+    fn end_relay(self: &Rc<Self>, name: Name, id: u64, is_ambiguous: bool) -> Reply {
+        let timer = Timer::Relay(name.clone(), id);
+        let is_open = self.state().timers.contains_key(&timer);
+        match (is_open, is_ambiguous) {
+            (true, true) => self.set_timer(timer, self.service.hold()),
+            (true, false) => self.append(Record::CloseRelay(name, id)),
+            (false, _) => {}
+        }
+        Reply::Done
+    }
+
+    fn list(&self, prefix: &Name, after: String) -> Reply {
+        let (state, first) =
+            (self.state(), Name::new(&prefix.bucket, prefix.key.as_str().max(&after)));
+        let keys = state.keys().range(first..);
+        let keys = keys.take_while(|(name, _)| {
+            name.bucket == prefix.bucket && name.key.starts_with(&prefix.key)
+        });
+        let dirty = keys
+            .filter(|(name, _)| name.key > after)
+            .filter_map(|(name, key)| Some((name.key.clone(), listed(key.version.as_ref()?))));
+        Reply::Listing(dirty.collect())
+    }
+
+    fn discard(self: &Rc<Self>, name: Name) -> Reply {
+        let Some(version) =
+            self.state().version(&name).cloned().filter(|_| self.stuck_reason(&name).is_some())
+        else {
+            return Reply::Refused;
+        };
+        tracing::warn!(
+            bucket = name.bucket,
+            key = name.key,
+            "discarded a stuck write-back version"
+        );
+        self.abandon_upload_of(&name);
+        self.append(Record::Clean(name, version.sequence));
+        Reply::Done
+    }
+}
+
+fn listed(version: &Version) -> Option<Listed> {
+    let object = version.object.as_ref()?;
+    Some(Listed {
+        etag: object.etag.clone(),
+        length: object.length(),
+        modified_ms: version.modified_ms,
+    })
+}
+
+fn found(version: &Version, wanted: Wanted) -> Reply {
+    let (Some(object), Some(listed)) = (&version.object, listed(version)) else {
+        return Reply::Deleted;
+    };
+    let (start, end) = match wanted {
+        Wanted::Range(start, end) => (start, end),
+        Wanted::Last(length) => (listed.length.saturating_sub(length), listed.length),
+    };
+    let (mut extents, mut offset) = (Vec::new(), 0);
+    for Part { content, .. } in object.parts() {
+        if offset < end && start < offset + content.length() {
+            extents.push((offset, content.clone()));
+        }
+        offset += content.length();
+    }
+    Reply::Found(Found {
+        listed,
+        headers: object.headers.clone(),
+        checksums: object.checksums.clone(),
+        extents,
+    })
+}

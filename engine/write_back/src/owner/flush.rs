@@ -1,0 +1,108 @@
+//! Waits until the origin has some of a partition's writes, and hurries them: for a flush, and before a relayed write.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use nilas_ec::mutation::Mutation;
+use nilas_ec::partition::{KeyState, Name, Record, Reply, Selector, Timer};
+
+use super::Partition;
+
+/// How long a flush may take.
+pub(crate) const FLUSH_TIME_MAX: Duration = Duration::from_secs(30);
+
+/// Has new writes to a key or an upload relayed, until it is dropped.
+pub(super) struct Flushing<'a>(&'a Partition, (Name, Option<String>));
+
+impl Flushing<'_> {
+    pub(super) fn new<'a>(
+        partition: &'a Partition,
+        name: &Name,
+        upload: Option<&str>,
+    ) -> Flushing<'a> {
+        let key = (name.clone(), upload.map(str::to_owned));
+        *partition.flushing.borrow_mut().entry(key.clone()).or_default() += 1;
+        Flushing(partition, key)
+    }
+}
+
+impl Drop for Flushing<'_> {
+    fn drop(&mut self) {
+        let mut flushing = self.0.flushing.borrow_mut();
+        if let Some(count @ 2..) = flushing.remove(&self.1) {
+            flushing.insert(self.1.clone(), count - 1);
+        }
+    }
+}
+
+impl Partition {
+    /// Waits for the selected writes so far.
+    pub(super) async fn flush(&self, selector: &Selector) -> Reply {
+        let end = self.log.writer().end();
+        // A commit waits for objects that were replaced by later ones, but not for tombstones.
+        let is_pending = |name: &Name, key: &KeyState| {
+            key.version.as_ref().is_some_and(|it| {
+                it.dirty_sequence < end && selector.selects(name, it.object.is_some())
+            })
+        };
+        let only = if let Selector::Key(name) = selector { Some(name) } else { None };
+        self.wait_for_keys(only, is_pending).await
+    }
+
+    /// Flushes a key, or with an empty key its bucket, and logs a relayed write to it.
+    pub(super) async fn open_relay(self: &Rc<Self>, name: Name, id: u64) -> Reply {
+        let _flushing = Flushing::new(self, &name, None);
+        let is_pending = |other: &Name, key: &KeyState| {
+            other.bucket == name.bucket
+                && !key.is_settled()
+                && !Mutation::RelayWithoutFlush.is_planted()
+        };
+        match self.wait_for_keys(Some(&name).filter(|it| !it.key.is_empty()), is_pending).await {
+            Reply::Done => {}
+            failure => return failure,
+        }
+        let record = Record::OpenRelay(name.clone(), id);
+        match Mutation::RelayNotLogged.is_planted() {
+            true => self.apply(record),
+            false => self.append(record),
+        }
+        self.restart_timer(Timer::Relay(name, id));
+        Reply::Relay
+    }
+
+    /// Waits until no key is pending. A key that is not pending at the start must never become so.
+    async fn wait_for_keys(
+        &self,
+        only: Option<&Name>,
+        is_pending: impl Fn(&Name, &KeyState) -> bool,
+    ) -> Reply {
+        let is_waiting =
+            |name: &Name| self.state().keys().get(name).is_some_and(|key| is_pending(name, key));
+        let names: Vec<Name> = match only {
+            Some(name) => [name].into_iter().filter(|name| is_waiting(name)).cloned().collect(),
+            None => self
+                .state()
+                .keys()
+                .iter()
+                .filter(|(name, key)| is_pending(name, key))
+                .map(|(name, _)| name.clone())
+                .collect(),
+        };
+        names.iter().for_each(|name| self.hurry(name));
+        let waiting = async {
+            // A delete may have given a key with an unresolved attempt a tombstone again, so all are checked at the end.
+            while names.iter().any(is_waiting) {
+                for name in &names {
+                    while is_waiting(name) {
+                        if self.log.is_closed() {
+                            return Reply::Unknown;
+                        }
+                        self.progressed.notified().await;
+                    }
+                }
+            }
+            Reply::Done
+        };
+        self.service.shard.reactor.timeout(FLUSH_TIME_MAX, waiting).await.unwrap_or(Reply::Timeout)
+    }
+}

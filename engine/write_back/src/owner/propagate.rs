@@ -1,0 +1,359 @@
+//! Brings dirty keys to the origin. Each has a task, which sends its newest version in one attempt at a time. An attempt is
+//! logged before it is sent, and signed with an earlier date, so a later owner knows of it and of how long it can take.
+
+use std::cell::{Cell, RefCell};
+use std::pin::pin;
+use std::rc::Rc;
+use std::time::Duration;
+
+use http::Method;
+use nilas_base::Monotonic;
+use nilas_ec::mutation::Mutation;
+use nilas_ec::partition::{Action, Attempt, Body, Content, Name, Record, Timer, Version};
+use nilas_origin::OriginRequest;
+use tokio::sync::Notify;
+
+use super::send::{SendFailure, Sent};
+use super::{FLUSH_TIME_MAX, Partition};
+use crate::gate::{Rank, STAGED_WEIGHT, Turn};
+use crate::request::{self, set_header};
+
+/// The pauses after failures double from the first to the last.
+const PAUSE_MIN: Duration = Duration::from_millis(100);
+const PAUSE_MAX: Duration = Duration::from_secs(60);
+/// The longest pause while the origin is down, when a try costs it nothing.
+const DOWN_PAUSE_MAX: Duration = Duration::from_secs(4);
+/// The longest pause while somebody waits.
+const URGENT_PAUSE_MAX: Duration = Duration::from_secs(1);
+/// Failures that a HEAD or sending parts again should fix. After so many in a row, a key is stuck.
+const QUICK_RETRIES_MAX: u32 = 8;
+
+/// What others know of a key's task.
+#[derive(Default)]
+pub(super) struct Work {
+    /// The key has a new version, none, or an attempt less.
+    pub(super) changed: Notify,
+    /// Somebody has begun to wait for it.
+    hurried: Notify,
+    urgent_until: Cell<Option<Monotonic>>,
+    /// The sequence number of a version that is stuck, and why.
+    stuck: RefCell<Option<(u64, String)>>,
+}
+
+impl Work {
+    /// For sending that somebody waits for from the start.
+    pub(super) fn urgent(partition: &Partition) -> Work {
+        let until = partition.service.local.now().after(FLUSH_TIME_MAX);
+        Work { urgent_until: Cell::new(Some(until)), ..Work::default() }
+    }
+}
+
+/// What a key's task knows of the origin.
+#[derive(Default)]
+struct Origin {
+    /// The ETag that it last had.
+    etag: Option<String>,
+    /// Whether that must be looked up first.
+    is_doubted: bool,
+    /// An upload that stands in for a lost one, with its version's sequence number.
+    upload: Option<(u64, String)>,
+    is_upload_lost: bool,
+}
+
+impl Partition {
+    /// Makes sure that a key has a task, if it is dirty.
+    pub(super) fn propagate(self: &Rc<Self>, name: &Name) {
+        if !self.work.borrow().contains_key(name) {
+            let work = Rc::new(Work::default());
+            self.work.borrow_mut().insert(name.clone(), Rc::clone(&work));
+            self.service.shard.spawn(Rc::clone(self).run(name.clone(), work));
+        }
+    }
+
+    /// Puts a key ahead of those that nobody waits for, and ends its pause.
+    pub(super) fn hurry(&self, name: &Name) {
+        if let Some(work) = self.work.borrow().get(name) {
+            work.urgent_until.set(Some(self.service.local.now().after(FLUSH_TIME_MAX)));
+            work.hurried.notify_waiters();
+        }
+    }
+
+    /// Wakes all tasks, so that they end.
+    pub(super) fn wake_tasks(&self) {
+        for work in self.work.borrow().values() {
+            work.changed.notify_waiters();
+            work.hurried.notify_waiters();
+        }
+    }
+
+    pub(super) fn stuck_reason(&self, name: &Name) -> Option<String> {
+        let (sequence, reason) = self.work.borrow().get(name)?.stuck.borrow().clone()?;
+        (self.state().version(name)?.sequence == sequence).then_some(reason)
+    }
+
+    fn is_urgent(&self, work: &Work) -> bool {
+        work.urgent_until.get().is_some_and(|until| self.service.local.now() < until)
+    }
+
+    /// Waits for a key's turn at the origin.
+    pub(super) async fn turn(
+        &self,
+        name: &Name,
+        since_ms: u64,
+        content: Option<&Content>,
+        work: &Work,
+    ) -> Turn {
+        let weight = if content.and_then(Content::blob).is_some() { STAGED_WEIGHT } else { 1 };
+        let gate = self.service.gate(&name.bucket);
+        loop {
+            let is_patient = !self.is_urgent(work) && !self.log.is_closed();
+            tokio::select! {
+                biased;
+                turn = gate.turn(Rank { is_patient, since_ms }, weight) => return turn,
+                () = work.hurried.notified(), if is_patient => {}
+            }
+        }
+    }
+
+    /// The pause after so many failures in a row.
+    pub(super) fn pause(&self, failures: u32, limit: Duration) -> Duration {
+        self.service.local.jittered((PAUSE_MIN * (1 << failures.min(12))).min(limit) / 2)
+    }
+
+    async fn run(self: Rc<Self>, name: Name, work: Rc<Work>) {
+        let (mut origin, mut failures) = (Origin::default(), 0);
+        let gate = self.service.gate(&name.bucket);
+        while !self.log.is_closed() {
+            let Some(version) = self.state().version(&name).cloned() else { break };
+            if self.state().keys()[&name].is_delayed() {
+                work.changed.notified().await;
+                continue;
+            }
+            let failure = match self.send_version(&name, &version, &work, &mut origin).await {
+                Ok(is_sent) => {
+                    if is_sent && std::mem::take(&mut failures) > 0 && work.stuck.take().is_none() {
+                        gate.recovered.notify_waiters();
+                    }
+                    continue;
+                }
+                Err(failure) => failure,
+            };
+            failures += 1;
+            let Some(limit) = self.note_failure(&name, &version, &work, (&failure, failures))
+            else {
+                continue;
+            };
+            if self.state().version(&name).is_none_or(|newest| newest.sequence != version.sequence)
+                && failures <= 2
+            {
+                continue;
+            }
+            let is_stuck = work.stuck.borrow().is_some();
+            let limit = if self.is_urgent(&work) { URGENT_PAUSE_MAX } else { limit };
+            tokio::select! {
+                biased;
+                () = work.hurried.notified() => {}
+                () = work.changed.notified(), if is_stuck => {}
+                () = gate.recovered.notified(), if !is_stuck => {}
+                () = self.service.shard.reactor.sleep(self.pause(failures, limit)) => {}
+            }
+        }
+        origin.upload.into_iter().for_each(|(_, id)| self.abort_upload(&name, id));
+        self.work.borrow_mut().remove(&name);
+    }
+
+    /// Returns the longest pause before the next try; `None` for none.
+    fn note_failure(
+        &self,
+        name: &Name,
+        version: &Version,
+        work: &Work,
+        (failure, failures): (&SendFailure, u32),
+    ) -> Option<Duration> {
+        if *failure != SendFailure::Condition || failures > 1 {
+            self.service.shared.counters.upload_retries.add(1);
+        }
+        let reason = match failure {
+            SendFailure::Down => return Some(DOWN_PAUSE_MAX),
+            SendFailure::Declined | SendFailure::Ambiguous => return Some(PAUSE_MAX),
+            SendFailure::Stuck(reason) => reason.clone(),
+            _ if failures <= 2 => return None,
+            _ if failures <= QUICK_RETRIES_MAX => return Some(PAUSE_MIN),
+            SendFailure::Condition => return Some(PAUSE_MAX),
+            SendFailure::UploadLost | SendFailure::PartLost => {
+                "the origin keeps losing its parts".to_owned()
+            }
+        };
+        let is_current =
+            self.state().version(name).is_some_and(|it| it.sequence == version.sequence);
+        if is_current && work.stuck.replace(Some((version.sequence, reason.clone()))).is_none() {
+            tracing::warn!(
+                bucket = name.bucket,
+                key = name.key,
+                "a written-back key is stuck: {reason}; it is tried again every minute, and nilas \
+                 write-back discard drops it"
+            );
+        }
+        Some(PAUSE_MAX)
+    }
+
+    /// One try. Returns false if the version was replaced while it waited.
+    async fn send_version(
+        self: &Rc<Self>,
+        name: &Name,
+        version: &Version,
+        work: &Work,
+        origin: &mut Origin,
+    ) -> Sent<bool> {
+        let body = version.object.as_ref().map(|object| &object.body);
+        let mut upload_id = None;
+        if let Some(Body::Parts { .. }) = body {
+            upload_id = Some(Box::pin(self.prepare_upload(name, version, work, origin)).await?);
+        }
+        let content = if let Some(Body::Whole(part)) = body { Some(&part.content) } else { None };
+        let _turn = self.turn(name, version.dirty_since_ms, content, work).await;
+        // Repair may have moved its fragments meanwhile.
+        let current =
+            self.state().version(name).cloned().filter(|it| it.sequence == version.sequence);
+        let Some(version) = current.filter(|_| !self.log.is_closed()) else { return Ok(false) };
+        let sent = Box::pin(self.attempt(name, &version, upload_id.as_deref(), origin)).await;
+        self.service.gate(&name.bucket).note_origin(sent != Err(SendFailure::Down));
+        match (&sent, upload_id) {
+            (Ok(()), _) => origin.upload = None,
+            (Err(SendFailure::UploadLost), _) => origin.is_upload_lost = true,
+            (Err(SendFailure::PartLost), Some(id)) => self.sent_parts.forget(&id),
+            _ => {}
+        }
+        sent.map(|()| true)
+    }
+
+    /// Has all parts of a version at the origin, and returns the ID of their upload.
+    async fn prepare_upload(
+        self: &Rc<Self>,
+        name: &Name,
+        version: &Version,
+        work: &Work,
+        origin: &mut Origin,
+    ) -> Sent<String> {
+        let object = version.object.as_ref().expect("a version with parts is an object");
+        if let Some((_, id)) = origin.upload.take_if(|(sequence, _)| *sequence != version.sequence)
+        {
+            self.abort_upload(name, id);
+        }
+        if origin.is_upload_lost {
+            origin.upload =
+                Some((version.sequence, self.create_upload(name, &object.headers).await?));
+            origin.is_upload_lost = false;
+        }
+        let id = origin
+            .upload
+            .as_ref()
+            .map(|(_, id)| id.as_str())
+            .or(version.upload_id())
+            .unwrap_or_default()
+            .to_owned();
+        let sent =
+            pin!(self.send_parts(name, &id, object.parts(), version.dirty_since_ms, work)).await;
+        origin.is_upload_lost = sent == Err(SendFailure::UploadLost);
+        sent.map(|()| id)
+    }
+
+    async fn attempt(
+        self: &Rc<Self>,
+        name: &Name,
+        version: &Version,
+        upload_id: Option<&str>,
+        origin: &mut Origin,
+    ) -> Sent<()> {
+        if origin.is_doubted && version.object.is_some() {
+            origin.etag = self.head(name).await?;
+        }
+        // Any failure may hide a failed condition: an origin that refuses early may just close the connection.
+        origin.is_doubted = true;
+        let is_current =
+            self.state().version(name).is_some_and(|it| it.sequence == version.sequence);
+        is_current.then_some(()).ok_or(SendFailure::Condition)?;
+        let action = if version.object.is_some() {
+            Action::Upload(origin.etag.clone())
+        } else {
+            Action::Delete
+        };
+        let mut request = attempt_request(name, version, &action, upload_id);
+        request.sign_at(self.service.shard.reactor.clock().wall());
+        let attempt = Attempt { id: self.log.writer().end(), version: version.sequence, action };
+        match Mutation::AttemptNotLogged.is_planted() {
+            true => self.apply(Record::Attempt(name.clone(), attempt.clone())),
+            false => self.append(Record::Attempt(name.clone(), attempt.clone())),
+        }
+        let sent = match (
+            self.log.confirm().await,
+            version.object.as_ref().map(|it| (&it.body, &it.etag)),
+        ) {
+            (Err(_), _) => Err(SendFailure::Declined),
+            (_, Some((Body::Whole(part), _))) => self.send_part(request, part, true).await,
+            (_, Some((Body::Parts { parts, lists_checksums, .. }, etag))) => {
+                self.send_completion(request, parts, *lists_checksums, etag).await
+            }
+            (_, None) => match self.send_empty(request).await {
+                Ok(_) | Err(SendFailure::Condition) => Ok(()),
+                Err(failure) => Err(failure),
+            },
+        };
+        self.conclude(name, attempt, &sent);
+        if sent.is_ok() {
+            (origin.etag, origin.is_doubted) =
+                (version.object.as_ref().map(|it| it.etag.clone()), false);
+        }
+        sent
+    }
+
+    fn conclude(self: &Rc<Self>, name: &Name, attempt: Attempt, sent: &Sent<()>) {
+        if *sent == Err(SendFailure::Ambiguous) {
+            // It stands for the earlier ones of its kind, whose holds end sooner.
+            let is_alike = |it: &&Attempt| {
+                it.id != attempt.id
+                    && (it.version, &it.action) == (attempt.version, &attempt.action)
+            };
+            let earlier = self
+                .state()
+                .keys()
+                .get(name)
+                .and_then(|key| key.attempts.iter().find(is_alike).map(|it| it.id));
+            earlier.into_iter().for_each(|id| self.append(Record::Resolve(name.clone(), id)));
+            return self.restart_timer(Timer::Attempt(name.clone(), attempt.id));
+        }
+        self.append(Record::Resolve(name.clone(), attempt.id));
+        if sent.is_ok() {
+            self.append(Record::Clean(name.clone(), attempt.version));
+            self.service.shared.counters.uploads.add(1);
+        }
+    }
+}
+
+/// An attempt's request, without its body.
+fn attempt_request(
+    name: &Name,
+    version: &Version,
+    action: &Action,
+    upload_id: Option<&str>,
+) -> OriginRequest {
+    let (method, headers) = match version.object.as_ref().map(|object| (object, &object.body)) {
+        None => (Method::DELETE, None),
+        Some((object, Body::Whole(_))) => (Method::PUT, Some(&object.headers)),
+        Some((_, Body::Parts { headers, .. })) => (Method::POST, Some(headers)),
+    };
+    let mut request = request::object(
+        method,
+        &name.bucket,
+        &name.key,
+        upload_id.map(request::upload_query).unwrap_or_default(),
+    );
+    request::set_headers(&mut request.headers, headers.into_iter().flatten());
+    match action {
+        _ if Mutation::UnconditionalUpload.is_planted() => {}
+        Action::Upload(Some(etag)) => set_header(&mut request.headers, "if-match", etag),
+        Action::Upload(None) => set_header(&mut request.headers, "if-none-match", "*"),
+        Action::Delete => {}
+    }
+    request
+}

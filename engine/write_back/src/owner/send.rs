@@ -1,0 +1,184 @@
+//! The owner's requests to the origin, and what their responses mean.
+
+use std::cell::Cell;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use http::Method;
+use nilas_ec::partition::{Content, Headers, Name, Part};
+use nilas_net::error::put_element;
+use nilas_origin::{OriginAnswer, OriginError, OriginRequest, OriginResult};
+
+use super::Partition;
+use crate::multipart::{RESULT_BYTES_MAX, ResultDocument, checksum_element};
+use crate::request::{self, header, set_header};
+use crate::{content, outcome};
+
+/// Why a request did not do what it should.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum SendFailure {
+    /// The key is not in the state on which it was conditional.
+    Condition,
+    /// The origin no longer has the upload.
+    UploadLost,
+    /// It no longer has one of its parts.
+    PartLost,
+    /// The origin cannot be reached.
+    Down,
+    /// It had no effect, and may work later.
+    Declined,
+    /// It may have taken effect, or may yet.
+    Ambiguous,
+    /// It will fail again for this reason until somebody acts.
+    Stuck(String),
+}
+
+pub(super) type Sent<T> = Result<T, SendFailure>;
+
+impl Partition {
+    /// The key's ETag at the origin; `None` if it does not exist.
+    pub(super) async fn head(&self, name: &Name) -> Sent<Option<String>> {
+        let request = request::object(Method::HEAD, &name.bucket, &name.key, String::new());
+        match self.service.forward(request, true).await {
+            Ok(answer) if answer.status == 404 => Ok(None),
+            result => Ok(Some(etag_of(&succeeded(result).map_err(without_effect)?))),
+        }
+    }
+
+    /// Sends a request without a body.
+    pub(super) async fn send_empty(&self, request: OriginRequest) -> Sent<OriginAnswer> {
+        succeeded(self.service.forward(request, true).await)
+    }
+
+    /// Sends a PUT or a part, and checks the ETag. With `confirms`, its last bytes wait until this owner is confirmed.
+    pub(super) async fn send_part(
+        &self,
+        mut request: OriginRequest,
+        part: &Part,
+        confirms: bool,
+    ) -> Sent<()> {
+        set_header(&mut request.headers, "content-md5", &BASE64.encode(part.md5));
+        request::set_headers(&mut request.headers, &part.checksum);
+        let result = match &part.content {
+            Content::Inline(payload) => {
+                request.body = request::whole_body(payload.0.clone());
+                succeeded(self.service.forward(request, true).await)
+            }
+            Content::Staged(blob) => {
+                let (sender, is_complete);
+                ((sender, request.body), is_complete) =
+                    (request::body_channel(blob.length), Cell::new(false));
+                let log = Some(&*self.log).filter(|_| confirms);
+                let result = tokio::select! {
+                    biased;
+                    Err(error) = content::feed(&self.service, &part.content, sender, log, &is_complete) => Err(match error.is_permanent {
+                        true => SendFailure::Stuck("too many of its fragments are lost".to_owned()),
+                        false => SendFailure::Declined,
+                    }),
+                    result = self.service.forward(request, true) => succeeded(result),
+                };
+                if is_complete.get() { result } else { result.map_err(without_effect) }
+            }
+        };
+        check_etag(&etag_of(&result?), &content::etag(&part.md5))
+    }
+
+    /// Creates an upload again, and returns its ID.
+    pub(super) async fn create_upload(&self, name: &Name, headers: &Headers) -> Sent<String> {
+        let mut request =
+            request::object(Method::POST, &name.bucket, &name.key, "uploads".to_owned());
+        request::set_headers(&mut request.headers, headers);
+        self.send_for_document(request)
+            .await
+            .map_err(without_effect)?
+            .upload_id
+            .ok_or(SendFailure::Declined)
+    }
+
+    /// Completes an upload, and checks the ETag.
+    pub(super) async fn send_completion(
+        &self,
+        mut request: OriginRequest,
+        parts: &[Part],
+        lists_checksums: bool,
+        etag: &str,
+    ) -> Sent<()> {
+        let mut xml =
+            br#"<CompleteMultipartUpload xmlns="http://s3.amazonaws.com/doc/2006-03-01/">"#
+                .to_vec();
+        for part in parts {
+            xml.extend_from_slice(b"<Part>");
+            put_element(&mut xml, "PartNumber", &part.number.to_string());
+            put_element(&mut xml, "ETag", &content::etag(&part.md5));
+            if let Some((name, value)) = part.checksum.as_ref().filter(|_| lists_checksums) {
+                put_element(&mut xml, &checksum_element(name), value);
+            }
+            xml.extend_from_slice(b"</Part>");
+        }
+        xml.extend_from_slice(b"</CompleteMultipartUpload>");
+        set_header(&mut request.headers, "content-type", "application/xml");
+        request.body = request::whole_body(xml.into());
+        check_etag(
+            &self.send_for_document(request).await?.etag.ok_or(SendFailure::Ambiguous)?,
+            etag,
+        )
+    }
+
+    /// The origin may report an error within a 200.
+    async fn send_for_document(&self, request: OriginRequest) -> Sent<ResultDocument> {
+        let mut answer = succeeded(self.service.forward(request, true).await)?;
+        let body = self
+            .service
+            .collect(&mut answer, RESULT_BYTES_MAX)
+            .await
+            .map_err(|_| SendFailure::Ambiguous)?;
+        match ResultDocument::parse(&body) {
+            _ if outcome::has_uncertain_code(&body) => Err(SendFailure::Ambiguous),
+            ResultDocument { code: Some(code), .. } => Err(refusal(400, &code)),
+            document => Ok(document),
+        }
+    }
+}
+
+fn succeeded(result: OriginResult) -> Sent<OriginAnswer> {
+    match result {
+        _ if outcome::is_ambiguous(&result) => Err(SendFailure::Ambiguous),
+        Ok(answer) if (200..300).contains(&answer.status) => Ok(answer),
+        Ok(answer) if answer.is_throttled() => Err(SendFailure::Declined),
+        Ok(answer) => Err(refusal(answer.status, answer.error_code().unwrap_or("no error code"))),
+        Err(OriginError::BodyAborted | OriginError::Busy) => Err(SendFailure::Declined),
+        Err(_) => Err(SendFailure::Down),
+    }
+}
+
+fn refusal(status: u16, code: &str) -> SendFailure {
+    match (status, code) {
+        (412, _) | (_, "PreconditionFailed" | "NoSuchKey") => SendFailure::Condition,
+        (_, "NoSuchUpload") => SendFailure::UploadLost,
+        (_, "InvalidPart") => SendFailure::PartLost,
+        (408 | 429, _)
+        | (_, "ConditionalRequestConflict" | "OperationAborted" | "RequestTimeout") => {
+            SendFailure::Declined
+        }
+        _ => SendFailure::Stuck(format!("the origin responds with status {status} ({code})")),
+    }
+}
+
+/// For a request that cannot have changed the key.
+fn without_effect(failure: SendFailure) -> SendFailure {
+    if failure == SendFailure::Ambiguous { SendFailure::Declined } else { failure }
+}
+
+/// In quotes, which some origins leave out.
+fn etag_of(answer: &OriginAnswer) -> String {
+    format!("\"{}\"", header(&answer.headers, "etag").unwrap_or_default().trim_matches('"'))
+}
+
+fn check_etag(returned: &str, expected: &str) -> Sent<()> {
+    match returned.trim_matches('"').eq_ignore_ascii_case(expected.trim_matches('"')) {
+        true => Ok(()),
+        false => Err(SendFailure::Stuck(format!(
+            "the origin stores it with the ETag {returned} instead of {expected}; check the bucket's encryption"
+        ))),
+    }
+}

@@ -1,0 +1,269 @@
+//! The probe's requests to the origin, the checks that its steps share, and the record of what it must clean up.
+
+use std::cell::{Cell, RefCell};
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use http::header::{ETAG, IF_MATCH, IF_NONE_MATCH};
+use http::{HeaderMap, HeaderValue, Method};
+use nilas_net::checksum::{Algorithm, checksum};
+use nilas_origin::{OriginError, OriginRequest};
+
+use crate::list::document::Element;
+use crate::service::Service;
+use crate::{Error, request};
+
+const REPLY_BYTES_MAX: usize = 64 << 10;
+/// Tries for each request that cleans up.
+const CLEANUP_TRIES_MAX: usize = 3;
+/// A namespace, a table and its data directory.
+const TABLE_DIRECTORIES: [&str; 3] = ["nilas_probe/", "nilas_probe/", "data/"];
+
+/// The condition of a write.
+#[derive(Clone, Copy)]
+pub(super) enum Condition<'a> {
+    None,
+    Absent,
+    /// The quoted ETag that the object must have.
+    Matches(&'a str),
+}
+
+/// A whole response.
+pub(super) struct Reply {
+    pub status: u16,
+    headers: HeaderMap,
+    body: Bytes,
+}
+
+impl Reply {
+    /// The text of an element directly below the root of the body.
+    pub fn field(&self, name: &str) -> Option<String> {
+        Some(Element::root(&self.body)?.child(name)?.text()?.into_owned())
+    }
+
+    /// The ETag in the body or the headers, in quotes.
+    pub fn etag(&self) -> Option<String> {
+        let header = || Some(self.headers.get(ETAG)?.to_str().ok()?.to_owned());
+        self.field("ETag").or_else(header).map(|etag| format!("\"{}\"", etag.trim_matches('"')))
+    }
+
+    /// CompleteMultipartUpload can report an error in the body of a 200 response.
+    fn is_success(&self) -> bool {
+        matches!(self.status, 200..=299) && self.field("Code").is_none()
+    }
+
+    fn is_refusal(&self) -> bool {
+        matches!(self.status, 409 | 412) || self.has_code(&["PreconditionFailed"])
+    }
+
+    fn is_transient(&self) -> bool {
+        (matches!(self.status, 408 | 429 | 500..) && self.status != 501)
+            || self.has_code(&["InternalError", "RequestTimeout", "ServiceUnavailable", "SlowDown"])
+    }
+
+    fn has_code(&self, codes: &[&str]) -> bool {
+        self.field("Code").is_some_and(|code| codes.contains(&code.as_str()))
+    }
+
+    fn summary(&self) -> String {
+        match self.field("Code") {
+            Some(code) => format!("{} {code}", self.status),
+            None => format!("status {}", self.status),
+        }
+    }
+}
+
+/// The quoted MD5 ETag of a body.
+pub(super) fn etag_of(body: &str) -> String {
+    format!("\"{}\"", checksum(Algorithm::Md5, body.as_bytes()).hex())
+}
+
+/// One run of the probe.
+pub(super) struct Client<'a> {
+    service: &'a Service,
+    bucket: &'a str,
+    prefix: &'a str,
+    /// Whether keys look like the data files of a table. A table bucket accepts no others.
+    pub uses_table_keys: Cell<bool>,
+    /// The key and query of each DELETE that cleans up.
+    created: RefCell<Vec<(String, String)>>,
+}
+
+impl<'a> Client<'a> {
+    pub fn new(service: &'a Service, bucket: &'a str, prefix: &'a str) -> Client<'a> {
+        Client {
+            service,
+            bucket,
+            prefix,
+            uses_table_keys: Cell::new(false),
+            created: RefCell::default(),
+        }
+    }
+
+    /// An unused key, which is deleted at the end.
+    pub fn new_key(&self) -> String {
+        let (prefix, random) = (self.prefix, self.service.random());
+        let key = if self.uses_table_keys.get() {
+            let missing = TABLE_DIRECTORIES.iter().skip(prefix.matches('/').count());
+            let directories: String = missing.copied().collect();
+            format!("{prefix}{directories}nilas-probe-{random:016x}.parquet")
+        } else {
+            format!("{prefix}.nilas-probe-{random:016x}")
+        };
+        self.delete_later(&key, String::new());
+        key
+    }
+
+    /// Content that no other write has.
+    pub fn new_body(&self) -> String {
+        format!("Nilas write-back probe {:016x}\n", self.service.random())
+    }
+
+    /// Forgets a key that the origin has refused to create.
+    pub fn forget(&self, key: &str) {
+        self.created.borrow_mut().retain(|(created, _)| created != key);
+    }
+
+    pub fn delete_later(&self, key: &str, query_raw: String) {
+        self.created.borrow_mut().push((key.to_owned(), query_raw));
+    }
+
+    pub fn request(&self, method: Method, key: &str, query_raw: String) -> OriginRequest {
+        request::object(method, self.bucket, key, query_raw)
+    }
+
+    pub fn bucket_request(&self, query_raw: &str) -> OriginRequest {
+        let request = self.request(Method::GET, "", query_raw.to_owned());
+        OriginRequest { key: None, path_raw: format!("/{}", self.bucket), ..request }
+    }
+
+    pub async fn put(&self, key: &str, body: &str, when: Condition<'_>) -> Result<Reply, Error> {
+        self.write(self.request(Method::PUT, key, String::new()), body, when).await
+    }
+
+    /// Sends a request with a body and a condition.
+    pub async fn write(
+        &self,
+        mut request: OriginRequest,
+        body: &str,
+        condition: Condition<'_>,
+    ) -> Result<Reply, Error> {
+        let value = |text: &str| HeaderValue::from_str(text).expect("digests are valid in headers");
+        match condition {
+            Condition::None => None,
+            Condition::Absent => request.headers.insert(IF_NONE_MATCH, value("*")),
+            Condition::Matches(etag) => request.headers.insert(IF_MATCH, value(etag)),
+        };
+        let md5 = checksum(Algorithm::Md5, body.as_bytes());
+        request.headers.insert("content-md5", value(&md5.base64()));
+        request.body = request::whole_body(Bytes::copy_from_slice(body.as_bytes()));
+        self.send(request).await
+    }
+
+    /// Fails with [`Error::Unavailable`] if the response says nothing about the origin's abilities.
+    pub async fn send(&self, request: OriginRequest) -> Result<Reply, Error> {
+        let failed = |error: OriginError| self.unavailable(&error.to_string());
+        let mut answer = self.service.forward(request, true).await.map_err(failed)?;
+        let body = self.service.collect(&mut answer, REPLY_BYTES_MAX).await.map_err(failed)?;
+        let reply = Reply { status: answer.status, headers: answer.headers, body };
+        if reply.is_transient() {
+            return Err(self.unavailable(&format!("the origin responded with {}", reply.summary())));
+        }
+        Ok(reply)
+    }
+
+    pub fn unsuitable(&self, reason: &str) -> Error {
+        Error::Invalid(format!("bucket {} is not suitable for write-back: {reason}", self.bucket))
+    }
+
+    fn unavailable(&self, cause: &str) -> Error {
+        Error::Unavailable(format!(
+            "bucket {} could not be probed ({cause}); try again",
+            self.bucket
+        ))
+    }
+
+    pub fn require_success(&self, reply: &Reply, what: &str) -> Result<(), Error> {
+        if reply.is_success() {
+            return Ok(());
+        }
+        let advice = match reply.status {
+            401 | 403 => "grant it to the node's origin credentials",
+            404 => "check that the bucket exists",
+            _ => "use an origin that supports it",
+        };
+        Err(self.unsuitable(&format!("{what} failed with {}; {advice}", reply.summary())))
+    }
+
+    pub fn require_refusal(&self, reply: &Reply, what: &str) -> Result<(), Error> {
+        if reply.is_refusal() {
+            return Ok(());
+        }
+        Err(self.unsuitable(&format!(
+            "the origin ignores {what} ({} instead of 412); use an origin with conditional writes",
+            reply.summary()
+        )))
+    }
+
+    /// Checks that the object has this ETag.
+    pub async fn require_stored(&self, key: &str, etag: &str) -> Result<(), Error> {
+        let reply = self.send(self.request(Method::HEAD, key, String::new())).await?;
+        self.require_success(&reply, "a HEAD of a new object")?;
+        if reply.etag().as_deref() == Some(etag) {
+            return Ok(());
+        }
+        Err(self.unsuitable(
+            "a HEAD did not return the ETag of the last successful write; use an origin with \
+             atomic conditional writes and consistent reads",
+        ))
+    }
+
+    /// The index of the one write that succeeded in a race.
+    pub fn only_winner(
+        &self,
+        replies: Vec<Result<Reply, Error>>,
+        what: &str,
+    ) -> Result<usize, Error> {
+        let replies = replies.into_iter().collect::<Result<Vec<_>, _>>()?;
+        let mut winners = Vec::new();
+        for (index, reply) in replies.iter().enumerate().filter(|(_, reply)| !reply.is_refusal()) {
+            self.require_success(reply, &format!("one of several concurrent {what}"))?;
+            winners.push(index);
+        }
+        match winners[..] {
+            [winner] => Ok(winner),
+            [] => Err(self.unavailable(&format!("the origin refused all concurrent {what}"))),
+            _ => Err(self.unsuitable(&format!(
+                "{} of {} concurrent {what} succeeded where only one may; use an origin with \
+                 atomic conditional writes",
+                winners.len(),
+                replies.len()
+            ))),
+        }
+    }
+
+    /// Aborts the uploads and deletes the objects. What remains is logged.
+    pub async fn clean_up(&self) -> Result<(), Error> {
+        let created = self.created.take();
+        let deletes = created.iter().map(|(key, query_raw)| self.delete(key, query_raw));
+        join_all(deletes).await.into_iter().collect()
+    }
+
+    async fn delete(&self, key: &str, query_raw: &str) -> Result<(), Error> {
+        let mut result = Ok(());
+        for _ in 0..CLEANUP_TRIES_MAX {
+            let reply = self.send(self.request(Method::DELETE, key, query_raw.to_owned())).await;
+            result = reply.and_then(|reply| match reply.status {
+                404 => Ok(()),
+                _ if query_raw.is_empty() => self.require_success(&reply, "a DELETE"),
+                _ => self.require_success(&reply, "AbortMultipartUpload"),
+            });
+            if !matches!(result, Err(Error::Unavailable(_))) {
+                break;
+            }
+        }
+        result.inspect_err(|error| {
+            tracing::warn!("the probe may have left {}/{key} behind: {error}", self.bucket);
+        })
+    }
+}

@@ -1,0 +1,85 @@
+//! Tests what write-back of multipart uploads needs from the origin: S3's multipart ETags, and an
+//! atomic conditional CompleteMultipartUpload that can be repeated after its condition has failed.
+
+use futures_util::future::join_all;
+use http::Method;
+use nilas_net::checksum::{Algorithm, checksum};
+use nilas_net::percent::encode_query;
+
+use super::client::{Client, Condition, Reply, etag_of};
+use crate::Error;
+
+/// Uploads that race to create one key.
+const RACERS: usize = 4;
+
+/// An upload of one part, ready to be completed.
+struct Upload {
+    /// `uploadId=...`
+    query_raw: String,
+    part_etag: String,
+    /// The ETag that the object must get.
+    etag: String,
+}
+
+/// Fails with [`Error::Invalid`] if multipart uploads must be relayed.
+pub(super) async fn check(client: &Client<'_>) -> Result<(), Error> {
+    let key = client.new_key();
+    let uploads = join_all((0..RACERS).map(|_| start(client, &key))).await;
+    let uploads = uploads.into_iter().collect::<Result<Vec<_>, _>>()?;
+    let racing = uploads.iter().map(|upload| complete(client, &key, upload, Condition::Absent));
+    let winner = &uploads[client.only_winner(join_all(racing).await, "conditional completions")?];
+    client.require_stored(&key, &winner.etag).await?;
+
+    // S3 may discard an upload that loses a race, so the remaining checks use a new one.
+    let upload = start(client, &key).await?;
+    let reply = complete(client, &key, &upload, Condition::Absent).await?;
+    client.require_refusal(&reply, "If-None-Match: * on CompleteMultipartUpload")?;
+    let reply = complete(client, &key, &upload, Condition::Matches(&upload.etag)).await?;
+    client.require_refusal(&reply, "If-Match on CompleteMultipartUpload")?;
+    client.require_stored(&key, &winner.etag).await?;
+
+    let reply = complete(client, &key, &upload, Condition::Matches(&winner.etag)).await?;
+    client.require_success(&reply, "CompleteMultipartUpload after a failed condition")?;
+    if reply.etag().as_ref() != Some(&upload.etag) {
+        return Err(client.unsuitable("its multipart ETags are not computed as S3 does"));
+    }
+    client.require_stored(&key, &upload.etag).await
+}
+
+async fn start(client: &Client<'_>, key: &str) -> Result<Upload, Error> {
+    let reply = client.send(client.request(Method::POST, key, "uploads".to_owned())).await?;
+    client.require_success(&reply, "CreateMultipartUpload")?;
+    let id = reply.field("UploadId").filter(|id| !id.is_empty());
+    let id = id.ok_or_else(|| client.unsuitable("CreateMultipartUpload returned no upload ID"))?;
+    let mut encoded = Vec::new();
+    encode_query(id.as_bytes(), &mut encoded);
+    let query_raw = format!("uploadId={}", String::from_utf8_lossy(&encoded));
+    client.delete_later(key, query_raw.clone());
+
+    let body = client.new_body();
+    let request = client.request(Method::PUT, key, format!("partNumber=1&{query_raw}"));
+    let reply = client.write(request, &body, Condition::None).await?;
+    client.require_success(&reply, "UploadPart")?;
+    let part_etag = etag_of(&body);
+    if reply.etag().as_ref() != Some(&part_etag) {
+        return Err(client.unsuitable("the ETag of a part is not the MD5 of its content"));
+    }
+    let digests = checksum(Algorithm::Md5, body.as_bytes());
+    let etag = format!("\"{}-1\"", checksum(Algorithm::Md5, digests.bytes()).hex());
+    Ok(Upload { query_raw, part_etag, etag })
+}
+
+async fn complete(
+    client: &Client<'_>,
+    key: &str,
+    upload: &Upload,
+    condition: Condition<'_>,
+) -> Result<Reply, Error> {
+    let body = format!(
+        "<CompleteMultipartUpload xmlns=\"http://s3.amazonaws.com/doc/2006-03-01/\"><Part>\
+         <PartNumber>1</PartNumber><ETag>{}</ETag></Part></CompleteMultipartUpload>",
+        upload.part_etag
+    );
+    let request = client.request(Method::POST, key, upload.query_raw.clone());
+    client.write(request, &body, condition).await
+}

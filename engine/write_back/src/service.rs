@@ -1,0 +1,271 @@
+//! One shard's write-back: the partitions that it owns, and its ways to the origin and to the owners of other keys.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::pin::Pin;
+use std::rc::{Rc, Weak};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::try_join_all;
+use nilas_cache::shard::Shard;
+use nilas_cache::source::Overlay;
+use nilas_durable::{CallFailure, Local, Log, LogUser, Patience};
+use nilas_ec::layout::{Policy, PolicyState};
+use nilas_ec::partition::{Call, Listed, Name, Reply, Selector};
+use nilas_ec::{StreamId, wire};
+use nilas_origin::{AnswerBody, OriginAnswer, OriginError, OriginRequest, OriginResult};
+
+use crate::gate::Gate;
+use crate::handle::Shared;
+use crate::owner::{FLUSH_TIME_MAX, Partition};
+use crate::{Error, request, status};
+
+/// How long a request waits for the layout, or for a working owner.
+const WAIT_MAX: Duration = Duration::from_secs(10);
+/// How long it waits for a layout that is only overdue to be read.
+const STALE_WAIT_MAX: Duration = Duration::from_secs(1);
+
+/// See the module.
+pub(crate) struct Service {
+    pub(crate) shard: Rc<Shard>,
+    pub(crate) local: Rc<Local>,
+    pub(crate) shared: Arc<Shared>,
+    pub(crate) partitions: RefCell<BTreeMap<StreamId, Rc<Partition>>>,
+    /// The turns of uploads, by bucket.
+    gates: RefCell<BTreeMap<String, Rc<Gate>>>,
+}
+
+impl Service {
+    pub(crate) fn start(shared: Arc<Shared>, shard: &Rc<Shard>) -> Rc<Service> {
+        let local = shared.node.start(shard);
+        let (partitions, gates) = Default::default();
+        let service =
+            Rc::new(Service { shard: Rc::clone(shard), local, shared, partitions, gates });
+        service.local.set_user(Rc::downgrade(&service) as Weak<dyn LogUser>);
+        shard.origin.set_overlay(&(Rc::downgrade(&service) as Weak<dyn Overlay>));
+        service
+    }
+
+    pub(crate) fn random(&self) -> u64 {
+        self.local.random()
+    }
+
+    /// Within this time, a request takes effect at the origin or never does.
+    pub(crate) fn hold(&self) -> Duration {
+        self.shard.settings.ambiguous_write_hold
+    }
+
+    pub(crate) fn gate(&self, bucket: &str) -> Rc<Gate> {
+        let mut gates = self.gates.borrow_mut();
+        Rc::clone(gates.entry(bucket.to_owned()).or_insert_with(|| Gate::start(&self.shard)))
+    }
+
+    /// Sends a request straight to the origin.
+    pub(crate) async fn forward(&self, request: OriginRequest, is_own: bool) -> OriginResult {
+        self.shard.origin.of(&request.bucket).ask_directly(request, is_own).await
+    }
+
+    /// Takes a response's whole body.
+    pub(crate) async fn collect(
+        &self,
+        answer: &mut OriginAnswer,
+        bytes_max: usize,
+    ) -> Result<Bytes, OriginError> {
+        let (mut body, mut all) =
+            (std::mem::replace(&mut answer.body, AnswerBody::empty()), Vec::new());
+        while let Some(piece) = self.shard.origin.next(&mut body).await {
+            all.extend_from_slice(&piece?);
+            if all.len() > bytes_max {
+                return Err(OriginError::broken(format!(
+                    "the response is longer than {bytes_max} bytes"
+                )));
+            }
+        }
+        Ok(all.into())
+    }
+
+    /// Waits until it is known which keys may be dirty.
+    pub(crate) async fn wait_for_layout(&self) -> Result<(), Error> {
+        let started = self.local.now();
+        loop {
+            let (view, waited) = (self.local.view(), self.local.now().since(started));
+            match view.is_known {
+                true if waited >= STALE_WAIT_MAX || !self.local.is_layout_stale() => return Ok(()),
+                false if waited >= WAIT_MAX => {
+                    return Err(Error::Unavailable(status::problem(&view).unwrap_or_default()));
+                }
+                _ => self.local.next_view(STALE_WAIT_MAX / 20).await,
+            }
+        }
+    }
+
+    pub(crate) fn is_layout(&self, bucket: &str, key: &str) -> bool {
+        let settings = &self.shared.settings;
+        key == settings.layout_key && bucket == settings.layout_bucket
+    }
+
+    /// Whether a key may be dirty, so that its owner must be asked.
+    pub(crate) fn is_managed(&self, bucket: &str, key: &str) -> bool {
+        self.local.view().layout.policy(bucket, key).is_some()
+            && request::can_be_dirty(key)
+            && !self.is_layout(bucket, key)
+    }
+
+    /// Whether keys under a prefix may be dirty.
+    pub(crate) fn overlaps_policy(&self, bucket: &str, prefix: &str) -> bool {
+        self.local.view().layout.policies.iter().any(|policy| policy.overlaps(bucket, prefix))
+            && !request::is_in_metadata_directory(prefix)
+    }
+
+    /// Whether a key's policy takes new writes, and allows `wanted`.
+    pub(crate) fn is_writing_back(&self, name: &Name, wanted: impl Fn(&Policy) -> bool) -> bool {
+        let view = self.local.view();
+        let policy = view.layout.policy(&name.bucket, &name.key);
+        view.problem.is_none()
+            && policy.is_some_and(|it| it.state == PolicyState::Active && wanted(it))
+    }
+
+    pub(crate) fn partition_of(&self, name: &Name) -> StreamId {
+        self.local.view().layout.partition(&name.bucket, &name.key)
+    }
+
+    /// How long a call usually waits.
+    pub(crate) fn patience(call: &Call) -> Patience {
+        let for_reply = match call {
+            Call::Flush(_) | Call::FlushUpload(..) | Call::OpenRelay(..) | Call::Delete(..) => {
+                FLUSH_TIME_MAX + WAIT_MAX
+            }
+            _ => WAIT_MAX,
+        };
+        Patience { for_writer: WAIT_MAX, for_reply, is_repeatable: call.is_repeatable() }
+    }
+
+    /// Calls a partition's owner. [`Reply::Unknown`] stands for any outcome that is.
+    pub(crate) async fn call_partition(
+        &self,
+        stream: StreamId,
+        call: &Call,
+        mut patience: Patience,
+    ) -> Result<Reply, Error> {
+        let (bytes, deadline) = (wire::encode(call), self.local.now().after(patience.for_writer));
+        loop {
+            let reply = match self.local.call(stream, bytes.clone(), patience).await {
+                Ok(reply) => wire::decode(&reply).unwrap_or(Reply::Unknown),
+                Err(CallFailure::NoLog) => return Ok(reply_after_drain(call)),
+                Err(CallFailure::Ambiguous) => Reply::Unknown,
+                Err(CallFailure::Unavailable) => break,
+            };
+            patience.for_writer = deadline.since(self.local.now());
+            match reply {
+                Reply::Unknown if patience.is_repeatable && patience.for_writer.is_zero() => break,
+                Reply::Unknown if patience.is_repeatable => {}
+                Reply::Timeout => return Err(Error::Timeout),
+                reply => return Ok(reply),
+            }
+        }
+        Err(Error::Unavailable(format!(
+            "write-back partition {} has no working owner; try again, and see nilas write-back status",
+            stream.0
+        )))
+    }
+
+    /// Calls a key's owner.
+    pub(crate) async fn call(&self, name: &Name, call: &Call) -> Result<Reply, Error> {
+        self.call_partition(self.partition_of(name), call, Service::patience(call)).await
+    }
+
+    async fn call_all(&self, call: &Call) -> Result<Vec<Reply>, Error> {
+        let partitions = status::partitions(&self.local.view());
+        try_join_all(
+            partitions.map(|stream| self.call_partition(stream, call, Service::patience(call))),
+        )
+        .await
+    }
+
+    /// Waits until the origin has the selected writes that were acknowledged so far.
+    pub(crate) async fn flush(&self, selector: Selector) -> Result<(), Error> {
+        let flushing = async {
+            match &selector {
+                Selector::Key(name) => {
+                    self.call(name, &Call::Flush(selector.clone())).await.map(drop)
+                }
+                _ => self.call_all(&Call::Flush(selector)).await.map(drop),
+            }
+        };
+        self.shard.reactor.timeout(FLUSH_TIME_MAX, flushing).await.unwrap_or(Err(Error::Timeout))
+    }
+
+    pub(crate) async fn flush_prefix(&self, bucket: &str, prefix: &str) -> Result<(), Error> {
+        match self.overlaps_policy(bucket, prefix) {
+            true => self.flush(Selector::Prefix(Name::new(bucket, prefix))).await,
+            false => Ok(()),
+        }
+    }
+
+    /// The dirty keys with a prefix that follow `after`, from all owners. `None` is a tombstone.
+    pub(crate) async fn dirty_under(
+        &self,
+        bucket: &str,
+        prefix: &str,
+        after: &str,
+    ) -> Result<BTreeMap<String, Option<Listed>>, Error> {
+        let replies =
+            self.call_all(&Call::List(Name::new(bucket, prefix), after.to_owned())).await?;
+        let keys = |reply: Reply| if let Reply::Listing(keys) = reply { keys } else { Vec::new() };
+        Ok(replies.into_iter().flat_map(keys).collect())
+    }
+}
+
+/// The logs are removed only when nothing is dirty.
+fn reply_after_drain(call: &Call) -> Reply {
+    match call {
+        Call::Begin(..) | Call::Put(..) | Call::PutPart(..) | Call::Complete(..) => Reply::Relay,
+        Call::Delete(..) | Call::OpenRelay(..) => Reply::Relay,
+        Call::Lookup(..) => Reply::Clean,
+        Call::List(..) => Reply::Listing(Vec::new()),
+        Call::Status(..) => Reply::Status(Default::default(), Vec::new()),
+        Call::Discard(_) => Reply::Refused,
+        Call::RenewRelay(..) | Call::EndRelay(..) | Call::Flush(_) => Reply::Done,
+        Call::OpenUpload(..) | Call::FlushUpload(..) | Call::DropUpload(..) => Reply::Done,
+    }
+}
+
+impl LogUser for Service {
+    fn view_changed(&self, is_new_layout: bool) {
+        if is_new_layout {
+            let view = self.local.view();
+            let policies = view.layout.policies.iter();
+            self.shard.set_strict_prefixes(
+                policies.map(|it| (it.bucket.clone(), it.prefix.clone())).collect(),
+            );
+        }
+    }
+
+    fn opened(self: Rc<Self>, log: Rc<Log>, records: Vec<Bytes>) {
+        let stream = log.stream();
+        match Partition::open(&self, Rc::clone(&log), &records) {
+            Some(partition) => drop(self.partitions.borrow_mut().insert(stream, partition)),
+            None => {
+                tracing::error!(
+                    partition = stream.0,
+                    "a write-back log has a record that this release cannot read, so the partition \
+                     is unavailable; run the newest release on all nodes"
+                );
+            }
+        }
+    }
+
+    fn call(
+        self: Rc<Self>,
+        stream: StreamId,
+        call: Bytes,
+    ) -> Pin<Box<dyn Future<Output = Option<Bytes>>>> {
+        Box::pin(async move {
+            let partition =
+                self.partitions.borrow().get(&stream).filter(|it| !it.log.is_closed()).cloned()?;
+            Some(wire::encode(&partition.handle(wire::decode(&call)?).await?))
+        })
+    }
+}
