@@ -32,7 +32,7 @@ use super::{
     AuthConfig, CacheConfig, Config, DiskConfig, Inputs, LimitsConfig, LogConfig, LogFormat,
     OriginConfig, RingChoice, ServerConfig, UnixSocketConfig, catalog, credential, validate, warm,
 };
-use crate::{ClusterConfig, ClusterSecrets, CpuShares, PeerAddress};
+use crate::{ClusterConfig, ClusterSecrets, CpuShares, PeerAddress, WriteBackConfig};
 
 /// Makes a configuration of `settings`, and checks it as a whole.
 pub(super) fn config(settings: Settings, inputs: &Inputs) -> Result<Config, ConfigErrors> {
@@ -45,6 +45,7 @@ pub(super) fn config(settings: Settings, inputs: &Inputs) -> Result<Config, Conf
     let of_file = credential::of_file(path, &credentials, &mut errors, &mut warnings);
     warnings.extend(warm::disabled(&settings));
     warnings.extend(validate::cluster::warning(&settings));
+    warnings.extend(validate::write_back::warning(&settings));
     let credentials_of_file = of_file.len();
     credentials.extend(of_file);
     let catalogs = catalog::read_all(&settings, &mut errors);
@@ -56,6 +57,7 @@ pub(super) fn config(settings: Settings, inputs: &Inputs) -> Result<Config, Conf
     let is_open_to_nobody = credentials.is_empty() && auth.credentials_file.is_none();
     let stores = Stores { cache: &cache, disk: disk.as_ref() };
     validate::all(&settings, stores, is_open_to_nobody, &mut errors);
+    errors.extend(validate::write_back::check(&settings, &bucket_groups));
     let secrets = super::cluster::secret::read(&settings, &mut errors);
     if !errors.is_empty() {
         return Err(ConfigErrors(errors));
@@ -74,6 +76,7 @@ pub(super) fn config(settings: Settings, inputs: &Inputs) -> Result<Config, Conf
         catalogs,
         tables: tables(&reader, stores, rules, sampled_shards),
         cluster: cluster(&reader, stores, secrets),
+        write_back: write_back(&reader),
         auth,
         cache,
         disk,
@@ -354,6 +357,20 @@ fn cluster(
     })
 }
 
+/// Its keys are read whether there is a store or not.
+fn write_back(reader: &Reader<'_>) -> Option<WriteBackConfig> {
+    let bytes = reader.optional("write_back", "bytes").map(|_| reader.size("write_back", "bytes"));
+    let path = reader.path("write_back", "path");
+    let layout = reader.optional_text("write_back", "layout")?;
+    let (bucket, key) = super::write_back::parse_layout(&layout).expect("checked by `validate`");
+    Some(WriteBackConfig {
+        path: path?,
+        bytes: bytes?,
+        layout_bucket: bucket.to_owned(),
+        layout_key: key.to_owned(),
+    })
+}
+
 fn limits(reader: &Reader<'_>) -> LimitsConfig {
     LimitsConfig {
         connections_per_shard_max: reader.count("limits", "connections_per_shard_max"),
@@ -532,6 +549,7 @@ mod tests {
         server(&reader, Stores { cache: &cache, disk: disk.as_ref() }, 2);
         tables(&reader, Stores { cache: &cache, disk: disk.as_ref() }, Vec::new(), 2);
         cluster(&reader, Stores { cache: &cache, disk: disk.as_ref() }, None);
+        write_back(&reader);
         origin(&reader);
         s3(&reader);
         azure(&reader);

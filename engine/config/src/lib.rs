@@ -31,6 +31,7 @@ mod unit;
 mod validate;
 mod value_file;
 mod warm;
+mod write_back;
 
 #[cfg(test)]
 mod tests;
@@ -54,6 +55,7 @@ pub use setting::{Setting, SettingId, Settings, Source};
 pub use suggest::{nearest, nearest_setting};
 pub use table::KEYS;
 pub use unit::{duration_text, parse_duration, parse_size, size_text};
+pub use write_back::WriteBackConfig;
 
 pub use nilas_base::{Glob, HIDDEN, Network, Secret};
 pub use nilas_shards::RingChoice;
@@ -133,6 +135,8 @@ pub struct Config {
     pub disk: Option<DiskConfig>,
     /// The cluster, if the node is a member of one.
     pub cluster: Option<ClusterConfig>,
+    /// The write-back store and layout, if the node has them.
+    pub write_back: Option<WriteBackConfig>,
     /// What one client may take.
     pub limits: LimitsConfig,
     /// The admin port's CPU budget.

@@ -443,6 +443,16 @@ pub static KEYS: &[Key] = &[
         "How long a node that has gained keys asks their previous owner before the origin, and how long a drained \
          node keeps running to serve such requests."),
 
+    key("write_back", "path", Kind::Path, None,
+        "The store for writes that have not reached the origin: a file, a block device, or an existing directory in \
+         which the file nilas.store is created. It is never reformatted. Write-back needs all three keys of this \
+         section, and starts with nilas write-back enable."),
+    key("write_back", "bytes", Kind::Size { min: 256 * MIB, max: 1 << 50 }, None,
+        "The size of a new store, which is allocated at once. An existing store keeps its size."),
+    key("write_back", "layout", Kind::Text, None,
+        "BUCKET/KEY or s3://BUCKET/KEY of the layout object, which records the policies and where their data is. It \
+         must be the same on all nodes and at an S3 origin, and only Nilas may write it."),
+
     key("limits", "connections_per_shard_max", Kind::Count { min: 1, max: 1_000_000 }, Some("4096"),
         "Maximum number of client connections per shard; further connections get SlowDown."),
     key("limits", "header_timeout", TIMEOUT, Some("10s"),

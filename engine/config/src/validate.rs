@@ -3,6 +3,7 @@
 
 pub(super) mod cluster;
 pub(super) mod origin;
+pub(super) mod write_back;
 
 use std::net::SocketAddr;
 

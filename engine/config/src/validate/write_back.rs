@@ -1,0 +1,105 @@
+//! What must hold between the keys of `[write_back]`, the origin and the cache device.
+//! The store itself is checked at startup.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use nilas_origin::{BucketGroup, OriginSettings, Routes};
+use nilas_shards::device::FILE_NAME;
+
+use super::Rules;
+use crate::kind::quoted;
+use crate::write_back::parse_layout;
+use crate::{ConfigError, ConfigWarning, Settings, Value};
+
+const NAMES: [&str; 3] = ["path", "bytes", "layout"];
+/// S3 accepts a signed request for this long.
+const HOLD_SAFE_MIN: Duration = Duration::from_secs(15 * 60);
+
+/// Checks the section, if any of its keys is set.
+pub(crate) fn check(settings: &Settings, groups: &[BucketGroup]) -> Vec<ConfigError> {
+    let rules = Rules { settings };
+    let found = [rules.incomplete_write_back(), rules.layout(groups), rules.store_path()];
+    found.into_iter().flatten().collect()
+}
+
+/// Warns if the hold ends while the origin would still accept a delayed upload.
+pub(crate) fn warning(settings: &Settings) -> Option<ConfigWarning> {
+    settings.named("write_back", "path")?;
+    let hold = &settings.named("cache", "ambiguous_write_hold")?.value;
+    matches!(hold, Value::Duration(hold) if *hold < HOLD_SAFE_MIN).then(|| ConfigWarning {
+        problem: format!(
+            "{} is under the 15 minutes for which the origin accepts a signed request, so a \
+             delayed write-back upload could overwrite a newer version or restore a deleted key",
+            Rules { settings }.said("cache", "ambiguous_write_hold")
+        ),
+        cure: "set it to 15m or more".to_owned(),
+    })
+}
+
+impl Rules<'_> {
+    fn incomplete_write_back(&self) -> Option<ConfigError> {
+        let (set, missing): (Vec<&str>, Vec<&str>) =
+            NAMES.into_iter().partition(|name| self.is_set("write_back", name));
+        let set = set.first().filter(|_| !missing.is_empty())?;
+        let missing = format!("write_back.{}", missing.join(" and write_back."));
+        Some(ConfigError::Conflict {
+            problem: format!(
+                "{} is set, but write-back also needs {missing}",
+                self.said("write_back", set)
+            ),
+            cure: format!("set {missing}, or remove all [write_back] settings"),
+        })
+    }
+
+    fn layout(&self, groups: &[BucketGroup]) -> Option<ConfigError> {
+        let setting = self.settings.named("write_back", "layout")?;
+        let Value::Text(text) = &setting.value else { return None };
+        let Some((bucket, _)) = parse_layout(text) else {
+            return Some(ConfigError::Value {
+                place: format!("write_back.layout ({})", setting.source),
+                found: quoted(text),
+                expected: "BUCKET/KEY, such as lake/nilas/layout.json, with a key of at most 1024 \
+                           bytes that has no control characters and no empty, . or .. segments"
+                    .to_owned(),
+            });
+        };
+        let (section, is_s3) = match Routes::new(groups).origin_of(bucket).checked_sub(1) {
+            None => ("origin".to_owned(), self.text("kind") == Some("s3")),
+            Some(group) => (
+                format!("bucket_group.{group}"),
+                matches!(groups[group].origin, OriginSettings::S3(_)),
+            ),
+        };
+        (!is_s3).then(|| ConfigError::Conflict {
+            problem: format!(
+                "{} needs an S3 origin, but {section}.kind is not s3",
+                self.said("write_back", "layout")
+            ),
+            cure: "name a bucket of an S3 origin, or remove all [write_back] settings".to_owned(),
+        })
+    }
+
+    fn store_path(&self) -> Option<ConfigError> {
+        let path = |section| match &self.settings.named(section, "path")?.value {
+            Value::Path(path) => Some(resolved(path)),
+            _ => None,
+        };
+        let (store, cache) = (path("write_back")?, path("disk")?);
+        (store == cache || store == cache.join(FILE_NAME)).then(|| ConfigError::Conflict {
+            problem: format!(
+                "{} is the cache device of {}, which may be erased at any start",
+                self.said("write_back", "path"),
+                self.said("disk", "path")
+            ),
+            cure: "give write_back.path a file or block device of its own".to_owned(),
+        })
+    }
+}
+
+/// Follows symbolic links, also to the directory of a file that does not exist yet.
+fn resolved(path: &Path) -> PathBuf {
+    let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
+    let in_directory = || Some(path.parent()?.canonicalize().ok()?.join(path.file_name()?));
+    path.canonicalize().ok().or_else(in_directory).unwrap_or(path)
+}
