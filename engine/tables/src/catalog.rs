@@ -33,7 +33,7 @@ pub use headers::RequestHeaders;
 pub use hint::HintEnd;
 pub use latest::TableFacts;
 pub use probe::probe;
-pub use proxy::{ProxyContext, ProxyOutcome, ProxyServer, ProxyStats};
+pub use proxy::{CommitBarrier, ProxyContext, ProxyOutcome, ProxyServer, ProxyStats};
 pub use registry::{Catalogs, EVENTS_WAITING_MAX};
 pub use settings::{CatalogSettings, OAuth2Settings, ProofSource, ProxySettings, SigV4Settings};
 pub use status::{CatalogCount, CatalogSnapshot, TableStatus};

@@ -2,6 +2,7 @@
 //! credentials, never with the watcher's. Reads may come from `cache`; mutations are written through, once.
 //! `server` is the listener, `message` the HTTP rules, `rewrite` what is changed in responses.
 
+mod barrier;
 mod budget;
 mod cache;
 mod message;
@@ -9,6 +10,7 @@ mod rewrite;
 mod server;
 mod status;
 
+pub use barrier::CommitBarrier;
 pub use server::ProxyServer;
 pub(super) use status::ProxyStatus;
 pub use status::{ProxyOutcome, ProxyStats};
@@ -50,6 +52,8 @@ pub struct ProxyContext {
     pub places: Locations,
     /// The node's clock.
     pub clock: Clock,
+    /// What commits wait for, if writes may be acknowledged before the origin has them.
+    pub barrier: Option<CommitBarrier>,
 }
 
 struct Proxy {
@@ -60,6 +64,8 @@ struct Proxy {
     transport: Transport,
     rewriter: Option<Rewriter>,
     issuer: SessionIssuer,
+    barrier: Option<CommitBarrier>,
+    places: Locations,
     budget: Budget,
     cache: Mutex<Cache>,
     ttl: Duration,
@@ -85,6 +91,8 @@ impl Proxy {
             transport: Transport::new(connector, bounds, context.clock.clone()),
             rewriter: own.s3_endpoint.as_ref().map(|endpoint| Rewriter::new(endpoint, context)),
             issuer: context.issuer.clone(),
+            barrier: context.barrier.clone(),
+            places: context.places.clone(),
             budget: Budget::new(own.memory_bytes),
             cache: Mutex::new(Cache::new(own.memory_bytes / 2)),
             // So that a commit beside the proxy is seen within one poll even if the table is not watched.
@@ -125,6 +133,9 @@ impl Proxy {
             headers,
             body,
         };
+        if barrier::is_commit(&call.method, &resource, head.uri.path()) {
+            self.pass_barrier(&call).await?;
+        }
         if !call.method.is_safe() {
             return self.write_through(&call, &resource).await;
         }
@@ -192,6 +203,15 @@ impl Proxy {
             lock(&self.cache).insert(key, entry.clone());
         }
         Ok((entry, ProxyOutcome::Miss))
+    }
+
+    /// The cause is only logged: it may name keys, and the catalog has not authenticated the caller yet.
+    async fn pass_barrier(&self, call: &Call) -> Result<(), ProxyError> {
+        let Some(wait) = &self.barrier else { return Ok(()) };
+        wait(barrier::location(&call.body, &self.places)).await.map_err(|cause| {
+            tracing::info!(catalog = self.settings.name, "the commit barrier failed: {cause}");
+            ProxyError::Barrier
+        })
     }
 
     /// Invalidates before the client hears of the outcome, and after failures too: a conflict shows that the cached

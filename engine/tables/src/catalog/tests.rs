@@ -1,5 +1,6 @@
 //! Watchers before a scripted catalog: what they tell, what they ask, and what they make of bad answers.
 
+mod barrier;
 mod discovery;
 mod headers;
 mod lending;

@@ -54,6 +54,10 @@ pub(super) enum ProxyError {
         "cannot rewrite the table's credentials: loading the table returned {0} and no location"
     )]
     NoLocation(StatusCode),
+    #[error(
+        "the commit was not forwarded, because earlier writes may not have reached the object store; retry it, and if it fails again run `nilas write-back status` on this node"
+    )]
+    Barrier,
 }
 
 impl ProxyError {
@@ -66,12 +70,16 @@ impl ProxyError {
             ProxyError::UnknownPath | ProxyError::SigV4 | ProxyError::Request(_) => {
                 (StatusCode::BAD_REQUEST, Rejected)
             }
+            ProxyError::Barrier => (StatusCode::CONFLICT, Rejected),
             ProxyError::Timeout => (StatusCode::GATEWAY_TIMEOUT, Failed),
             _ => (StatusCode::BAD_GATEWAY, Failed),
         };
         let message = format!("Nilas catalog proxy: {self}");
-        let error =
-            json!({"message": message, "type": "CatalogProxyException", "code": status.as_u16()});
+        let kind = match self {
+            ProxyError::Barrier => "CommitFailedException",
+            _ => "CatalogProxyException",
+        };
+        let error = json!({"message": message, "type": kind, "code": status.as_u16()});
         let headers =
             HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static("application/json"))]);
         (reply(status, &headers, json!({"error": error}).to_string().into()), outcome)

@@ -14,7 +14,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::{sleep, timeout};
 
-use super::{Proxy, ProxyContext};
+use super::{Proxy, ProxyContext, barrier};
 use crate::catalog::status::CatalogStatus;
 use crate::catalog::{CatalogSettings, ProxySettings};
 
@@ -122,7 +122,8 @@ async fn serve(
 ) {
     // Without it responses are only slower.
     let _ = stream.set_nodelay(true);
-    let grace = proxy.settings.request_timeout * STEPS_MAX;
+    let barrier_time = proxy.barrier.as_ref().map_or(Duration::ZERO, |_| barrier::TIME_MAX);
+    let grace = proxy.settings.request_timeout * STEPS_MAX + barrier_time;
     let service = service_fn(move |request| {
         let (proxy, slot) = (Arc::clone(&proxy), Arc::clone(&slot));
         // A task of its own: a commit must invalidate even if its client has disconnected.
