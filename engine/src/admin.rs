@@ -24,6 +24,7 @@ mod tables;
 mod trace;
 mod transport;
 mod watchdog;
+mod write_back;
 
 #[cfg(test)]
 mod tests;
@@ -48,6 +49,7 @@ use nilas_config::Config;
 use nilas_origin::Origin;
 use nilas_tables::Tables;
 use nilas_tables::catalog::Catalogs;
+use nilas_write_back::WriteBack;
 
 use crate::node::Node;
 pub use cluster::ClusterView;
@@ -83,6 +85,8 @@ pub struct NodeView {
     pub ring: &'static str,
     /// Its cluster, if it is a member of one.
     pub cluster: Option<ClusterView>,
+    /// Its write-back, if it has `[write_back]`.
+    pub write_back: Option<WriteBack>,
 }
 
 impl NodeView {
@@ -100,6 +104,7 @@ impl NodeView {
             endpoint: node.endpoint(),
             ring: node.ring().name(),
             cluster: node.cluster().map(|it| ClusterView::new(it.clone(), node.unresolved_seeds())),
+            write_back: node.write_back().cloned(),
         }
     }
 }
@@ -150,7 +155,14 @@ impl AdminState {
 
     /// Whether the node should receive requests.
     fn is_ready(&self) -> bool {
-        self.phase() == Phase::Ready && !self.watchdog.is_stalled()
+        self.phase() == Phase::Ready
+            && !self.watchdog.is_stalled()
+            && self.unready_reason().is_none()
+    }
+
+    /// Why a node that has started cannot serve keys under a write-back policy.
+    fn unready_reason(&self) -> Option<String> {
+        write_back::unready_reason(self.node.get()?)
     }
 
     /// The node has started. Called once.

@@ -111,5 +111,5 @@ pub async fn drained(cluster: &Cluster) {
         tokio::time::sleep(STATE_POLL_INTERVAL).await;
     }
     tokio::time::sleep(cluster.settings.warm_window).await;
-    tracing::info!("cluster.warm_window has passed since the drain began; stopping");
+    tracing::info!("cluster.warm_window has passed since the drain began");
 }

@@ -1,5 +1,5 @@
 //! The node: starts the shards and the control runtime, and serves the admin port.
-//! The crates below it are `nilas-config`, `nilas-tables`, `nilas-cache` and `nilas-origin`.
+//! The crates below it are `nilas-config`, `nilas-tables`, `nilas-write-back`, `nilas-cache` and `nilas-origin`.
 
 pub mod admin;
 pub mod cluster;
@@ -16,6 +16,7 @@ pub use nilas_cache::telemetry::{self, trace};
 pub use nilas_cache::{mutation, reading};
 pub use nilas_config as config;
 pub use nilas_tables::catalog;
+pub use nilas_write_back as write_back;
 
 /// The semantic version, then the commit, the build profile and the features, on one line.
 pub const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (", env!("BUILD_DETAILS"), ")");

@@ -7,10 +7,13 @@ mod error;
 mod live;
 mod placement;
 mod thread;
+mod write_back;
 
 pub use error::StartError;
 pub use live::LiveSettings;
 pub use nilas_cache::telemetry::give_way_to_shards;
+pub(crate) use write_back::WRITE_BACK_MISSING;
+pub use write_back::store_released;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -36,6 +39,7 @@ use nilas_shards::device::OpenDevice;
 use nilas_shards::{Doorbell, Exchange, RingBody};
 use nilas_tables::catalog::{CatalogEvent, Catalogs, ProxyContext, ProxyServer};
 use nilas_tables::{Locations, Tables, TablesPorts, VendedKeyUpdater};
+use nilas_write_back::WriteBack;
 use tokio::runtime::Runtime;
 use tokio::sync::watch;
 
@@ -68,6 +72,7 @@ pub struct Node {
     signals: Arc<Signals>,
     /// Locked until the node has gone.
     device: Option<OpenDevice>,
+    write_back: Option<WriteBack>,
     shards: Vec<ShardThread>,
     live: LiveSettings,
     control: Control,
@@ -144,7 +149,9 @@ fn start_proxies(
     }
     let (places, clock) = (places(config), plan.clock().clone());
     let routes = nilas_origin::Routes::new(&config.bucket_groups);
-    let context = ProxyContext { routes, catalogs: catalogs.clone(), issuer, places, clock };
+    let barrier = write_back::barrier(plan.write_back(), cluster.map(|service| &service.cluster));
+    let context =
+        ProxyContext { routes, catalogs: catalogs.clone(), issuer, places, clock, barrier };
     let _inside = control.enter();
     catalogs.start_proxies(&context).map_err(StartError::Catalog)
 }
@@ -205,6 +212,9 @@ impl Node {
             plan = plan.with_cluster(cluster.clone());
             catalogs.share_hints(cluster, control.handle());
         }
+        if let Some(write_back) = write_back::start(config)? {
+            plan = plan.with_write_back(write_back);
+        }
         let (mut live, plan) =
             LiveSettings::start(config, plan, &origin, &tables, control.handle())?;
         live.cluster = cluster;
@@ -225,16 +235,13 @@ impl Node {
             tracer: plan.tracer().clone(),
             signals: Arc::default(),
             device: startup::open_cache_device(config)?,
+            write_back: plan.write_back().cloned(),
             shards: Vec::new(),
             live,
             control: Control(Some(control)),
         };
-        node.start_shards(
-            config,
-            &plan,
-            counters,
-            Orders { purges: purge_queue, reads: read_queue, authority: authority_queue },
-        )?;
+        let orders = Orders { purges: purge_queue, reads: read_queue, authority: authority_queue };
+        node.start_shards(config, &plan, counters, orders)?;
         if let Some(device) = &node.device {
             node.control().spawn(disk::watch(node.metrics.clone(), DevicePlace::of(device)));
         }
@@ -287,6 +294,11 @@ impl Node {
     /// Its cluster, if it has `[cluster]`.
     pub fn cluster(&self) -> Option<&Cluster> {
         self.live.cluster.as_ref().map(|service| &service.cluster)
+    }
+
+    /// Its write-back, if it has `[write_back]`.
+    pub fn write_back(&self) -> Option<&WriteBack> {
+        self.write_back.as_ref()
     }
 
     /// The address of its peer listener, if it has `[cluster]`.

@@ -18,6 +18,7 @@ mod privileges;
 pub(crate) mod socket_file;
 mod systemd;
 mod unix_socket;
+pub(crate) mod write_back;
 
 use std::fmt;
 use std::path::Path;
@@ -32,6 +33,7 @@ pub use log::{LogLevel, start_log};
 pub use nilas_base::random_bytes;
 pub use privileges::drop_privileges;
 pub use systemd::notify_systemd;
+pub use write_back::STORE_FILE_NAME;
 
 use nilas_cache::s3::connection::TURNED_AWAY_MAX;
 use nilas_cache::s3::tls::{Certificates, TlsSettings};
@@ -68,6 +70,7 @@ pub fn probe(config: &Config) -> Result<ProbeReport, Refusal> {
         findings.extend(directory::probe(&local.path, config.origin.create_directory).err());
     }
     findings.extend(device::probe(config));
+    findings.extend(write_back::check(config, false).and_then(Result::err));
     findings.extend(port::probe("server.listen", "--listen", config.server.listen).err());
     findings.extend(config.server.unix_socket.as_ref().and_then(unix_socket::probe));
     findings.extend(port::probe("server.admin", "--server.admin", config.server.admin).err());
@@ -119,6 +122,7 @@ fn memory_finding(config: &Config) -> Option<Finding> {
     let queue_bytes = config.telemetry.queue_bytes_per_shard() * u64::from(shards);
     let other_bytes = catalog_bytes.saturating_add(tls_bytes(config)).saturating_add(queue_bytes);
     let other_bytes = other_bytes.saturating_add(cluster::memory_bytes(config));
+    let other_bytes = other_bytes.saturating_add(write_back::memory_bytes(config));
     memory::probe(&config.cache, &config.limits, other_bytes, shards)
 }
 

@@ -110,7 +110,7 @@ pub(super) async fn only_post() -> Response {
 }
 
 async fn start_drain(state: &AdminState, request: Request) -> Result<Value, Refusal> {
-    let (_, ClusterView { cluster, drained_at, .. }) = member(state)?;
+    let (node, ClusterView { cluster, drained_at, .. }) = member(state)?;
     let body = order::read_bytes(request, DRAIN_EXAMPLE).await?;
     if !body.is_empty() {
         order::parse::<DrainRequest>(&body, DRAIN_EXAMPLE)?;
@@ -122,12 +122,16 @@ async fn start_drain(state: &AdminState, request: Request) -> Result<Value, Refu
     cluster.drain();
     let now = state.clock.now();
     let elapsed = now.since(*drained_at.get_or_init(|| now));
-    Ok(json!({
+    let mut page = json!({
         "name": cluster.settings.name,
         "was_draining": before == MemberState::Draining,
         "stops_in_ms": cluster.settings.warm_window.saturating_sub(elapsed).as_millis() as u64,
         "remaining_owners": cluster.status().members.iter().filter(|it| it.weight > 0).count(),
-    }))
+    });
+    if node.write_back.is_some() {
+        page["waits_for_write_back"] = json!(true);
+    }
+    Ok(page)
 }
 
 fn member(state: &AdminState) -> Result<(&NodeView, &ClusterView), Refusal> {

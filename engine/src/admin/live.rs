@@ -51,6 +51,7 @@ pub(super) async fn poll(
     page["history"] = json!(live.history(query.since));
     page["slow"] = json!(live.slow_requests(LIVE_ROWS_MAX));
     page["top"] = live.top(&node.tables.index(), LIVE_ROWS_MAX, now);
+    page["write_back"] = super::write_back::summary_json(node);
     if let Some(view) = &node.cluster {
         page["cluster"] = view.json(&node.metrics);
     }

@@ -8,6 +8,7 @@ mod family;
 mod monitoring;
 mod stats;
 mod tables;
+mod write_back;
 
 #[cfg(test)]
 mod tests;
@@ -18,3 +19,4 @@ pub use family::{NodeFacts, prometheus_text};
 pub(crate) use monitoring::monitoring_text;
 pub use stats::{stats_json, summary_json};
 pub use tables::tables_text;
+pub(crate) use write_back::write_back_text;

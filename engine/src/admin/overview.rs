@@ -68,6 +68,7 @@ fn page(
         "matches": rows.len(),
         "offset": offset,
         "page_size": PAGE_TABLES_MAX,
+        "write_back": super::write_back::summary_json(node),
     })
 }
 

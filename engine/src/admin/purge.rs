@@ -138,6 +138,13 @@ async fn carry_out(state: &AdminState, wanted: Wanted) -> (Vec<Purge>, Result<Va
     (purges, done)
 }
 
+/// Purges on every member, for another admin command.
+pub(super) async fn purge_everywhere(node: &NodeView, what: &Purge) -> Result<(), Refusal> {
+    let result = purge_one(node, what).await;
+    node.tables.purged(&what.bucket);
+    result.map_err(|failure| failure.refusal)
+}
+
 fn purges_of(node: &NodeView, table: &str) -> Result<Vec<Purge>, Refusal> {
     let id = tables::find(&node.tables, table)?;
     node.tables.purges(&id).ok_or_else(|| {

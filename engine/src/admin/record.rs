@@ -1,5 +1,5 @@
-//! Audit records of the admin port: refused requests, and purges, publications and drains with their callers.
-//! Reading leaves no record.
+//! Audit records of the admin port: refused requests, and purges, publications, drains and write-back commands
+//! with their callers. Reading leaves no record.
 
 use axum::extract::{ConnectInfo, Request};
 use axum::http::{Extensions, StatusCode};
@@ -59,6 +59,31 @@ pub(super) fn note_drain(state: &AdminState, peer: String, status: StatusCode) {
     let Some(node) = state.node.get() else { return };
     let outcome = if status.is_success() { Outcome::Done } else { Outcome::Failed };
     let record = Record::new("Drain", "POST", outcome).from(peer, "").answered(status.as_u16(), "");
+    node.audit.write(record);
+}
+
+/// What a write-back command is about.
+#[derive(Default)]
+pub(super) struct Subject {
+    pub(super) bucket: Option<String>,
+    pub(super) key: Option<String>,
+    pub(super) prefix: Option<String>,
+}
+
+/// Records a write-back command.
+pub(super) fn note_write_back(
+    state: &AdminState,
+    peer: String,
+    operation: &'static str,
+    subject: &Subject,
+    status: StatusCode,
+) {
+    let Some(node) = state.node.get() else { return };
+    let record = Record::new(operation, "POST", Outcome::of(status.as_u16()))
+        .from(peer, "")
+        .about(subject.bucket.as_deref(), subject.key.as_deref())
+        .under(subject.prefix.as_deref())
+        .answered(status.as_u16(), "");
     node.audit.write(record);
 }
 

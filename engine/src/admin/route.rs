@@ -21,11 +21,11 @@ use super::listener::Backlogged;
 use super::pacer::{Lane, cpu_time};
 use super::{
     AdminState, NodeView, Phase, catalog, cluster, dashboard, heat, hint, live, overview, purge,
-    record, tables, trace,
+    record, tables, trace, write_back,
 };
 use crate::admin::metrics::{
     CONTENT_TYPE, NodeFacts, cluster_text, monitoring_text, prometheus_text, stats_json,
-    tables_text,
+    tables_text, write_back_text,
 };
 
 /// The age up to which scrapes that queue behind each other share a page.
@@ -53,6 +53,7 @@ pub(super) fn routes(state: Arc<AdminState>) -> Router {
         .route("/admin/cluster", get(cluster::status))
         .route("/admin/cluster/locate", get(cluster::locate))
         .route("/admin/cluster/drain", post(cluster::drain).fallback(cluster::only_post))
+        .merge(write_back::routes())
         .route_layer(middleware::from_fn_with_state(Arc::clone(&state), ask_for_token));
     Router::new()
         .route("/healthz", get(liveness))
@@ -142,7 +143,11 @@ async fn readiness(State(state): State<Arc<AdminState>>) -> Response {
     let status = if state.is_ready() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     let node = state.node.get();
     let origin = node.map(|it| state.reachability.tell(&it.origin, it.metrics.is_breaker_open()));
-    (status, Json(json!({"phase": phase_label(&state), "origin": origin}))).into_response()
+    let mut page = json!({"phase": phase_label(&state), "origin": origin});
+    if let Some(reason) = state.unready_reason() {
+        page["reason"] = json!(reason);
+    }
+    (status, Json(page)).into_response()
 }
 
 /// A node that still looks through its cache device is as good as ready: it serves, and asks the origin
@@ -151,6 +156,7 @@ fn phase_label(state: &AdminState) -> &'static str {
     let is_recovering = state.node.get().is_some_and(|node| node.metrics.is_recovering());
     match state.phase() {
         Phase::Ready if state.watchdog.is_stalled() => "stalled",
+        Phase::Ready if state.unready_reason().is_some() => "unready",
         Phase::Ready if is_recovering => "recovering",
         phase => phase.label(),
     }
@@ -179,6 +185,7 @@ fn metrics_text(state: &AdminState, node: &NodeView) -> String {
         prometheus_text(&node.metrics, origin.as_ref(), &node.catalogs.snapshots(), facts);
     text.push_str(&tables_text(&node.tables));
     text.extend(node.cluster.as_ref().map(|view| cluster_text(view, &node.metrics)));
+    text.extend(node.write_back.as_ref().map(|it| write_back_text(&it.metrics())));
     let reload = state.configured().reload.clone();
     text + &monitoring_text(&node.telemetry, &reload, cpu_time(), state.pacer.delayed())
 }
@@ -193,6 +200,7 @@ async fn stats(State(state): State<Arc<AdminState>>) -> Response {
     });
     page["reload"] = json!(state.configured().reload);
     page["node"] = node_json(&state, node);
+    page["write_back"] = write_back::summary_json(node);
     if let Some(view) = &node.cluster {
         page["cluster"] = view.json(&node.metrics);
     }
@@ -226,7 +234,9 @@ async fn unknown(uri: http::Uri) -> Response {
     let pages = "/ /healthz /readyz /metrics /admin/stats /admin/config /admin/catalogs /admin/tables \
                  /admin/tables/file /admin/tables/warm /admin/heat /admin/heat/publish \
                  /admin/top /admin/slow /admin/trace /admin/purge /admin/catalog/events \
-                 /admin/cluster /admin/cluster/locate /admin/cluster/drain";
+                 /admin/cluster /admin/cluster/locate /admin/cluster/drain /admin/write-back \
+                 /admin/write-back/enable /admin/write-back/flush /admin/write-back/drain \
+                 /admin/write-back/discard /admin/write-back/accept-loss";
     (StatusCode::NOT_FOUND, format!("{} was not found; the paths are {pages}\n", uri.path()))
         .into_response()
 }

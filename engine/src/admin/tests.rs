@@ -14,6 +14,7 @@ use tokio::net::TcpStream;
 use super::*;
 
 mod cluster;
+mod write_back;
 
 /// An origin that is or is not there.
 struct Somewhere(Result<String, String>);
@@ -95,6 +96,7 @@ impl Server {
             endpoint: self.address,
             ring: "epoll",
             cluster: None,
+            write_back: None,
         }
     }
 

@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use nilas_base::Clock;
 use nilas_engine::admin::{AdminPort, AdminState, Lifecycle, NodeView, Phase};
-use nilas_engine::cluster::{self, Cluster};
+use nilas_engine::cluster;
 use nilas_engine::config::{self, Config, Inputs, Order};
-use nilas_engine::node::Node;
+use nilas_engine::node::{Node, store_released};
 use nilas_engine::reload::{ReloadTargets, Reloader};
 use nilas_engine::startup::{self, LogLevel, connect};
 use nilas_shards::{ProbeReport, available_cores};
@@ -124,7 +124,7 @@ async fn live(
     tokio::spawn(Reloader::new(inputs, config, targets).follow(hangup));
     let is_signalled = tokio::select! {
         biased;
-        () = run_until_drained(node.cluster()) => false,
+        () = run_until_drained(&node) => false,
         () = signals.next() => true,
     };
     lifecycle.advance(Phase::Draining);
@@ -146,7 +146,8 @@ async fn live(
 }
 
 /// Reports readiness to systemd. Returns only on a cluster member, once it has been drained.
-async fn run_until_drained(member: Option<&Cluster>) {
+async fn run_until_drained(node: &Node) {
+    let member = node.cluster();
     if let Some(member) = member {
         cluster::ready(member).await;
     }
@@ -155,6 +156,10 @@ async fn run_until_drained(member: Option<&Cluster>) {
         Some(member) => cluster::drained(member).await,
         None => std::future::pending().await,
     }
+    if let Some(write_back) = node.write_back() {
+        store_released(write_back).await;
+    }
+    tracing::info!("the drain is complete; stopping");
 }
 
 /// A plain admin port answers during the start; with TLS it needs the node's certificate first.
@@ -211,6 +216,9 @@ fn welcome(config: &Config, node: &Node, admin_address: std::net::SocketAddr) ->
     }
     if let Some(device) = node.device() {
         text.push_str(&format!("  cache device: {}\n", device.path.display()));
+    }
+    if let Some(write_back) = &config.write_back {
+        text.push_str(&format!("  write-back store: {}\n", write_back.path.display()));
     }
     if let Some(socket) = &config.server.unix_socket {
         text.push_str(&format!("  Unix socket: {}\n", socket.path.display()));

@@ -40,6 +40,7 @@ use nilas_shards::eviction::EvictionKind;
 use nilas_shards::store::{INDEX_BYTES_FIXED, INDEX_BYTES_PER_SECTOR_MAX, Store, StoreConfig};
 use nilas_shards::{ExchangeSeat, Lane, Listener, LocalSemaphore, Reactor, RingBody};
 use nilas_tables::Tables;
+use nilas_write_back::WriteBack;
 
 use crate::node::credentials::CredentialSource;
 
@@ -70,6 +71,7 @@ pub struct Plan {
     origins: Vec<(OriginPort, OriginHealth)>,
     patience: OriginPatience,
     cluster: Option<Cluster>,
+    write_back: Option<WriteBack>,
     seed: u64,
 }
 
@@ -136,6 +138,7 @@ impl Plan {
                 hedges: config.origin.hedge,
             },
             cluster: None,
+            write_back: None,
             seed: 0,
         }
     }
@@ -151,6 +154,12 @@ impl Plan {
     #[must_use]
     pub fn with_cluster(self, cluster: Cluster) -> Plan {
         Plan { cluster: Some(cluster), ..self }
+    }
+
+    /// The same plan with write-back, which starts on each shard as it is assembled.
+    #[must_use]
+    pub fn with_write_back(self, write_back: WriteBack) -> Plan {
+        Plan { write_back: Some(write_back), ..self }
     }
 
     /// The same plan with another seed for what is drawn at random.
@@ -207,6 +216,10 @@ impl Plan {
     /// Where its credentials are replaced.
     pub fn access(&self) -> &AccessDoor {
         &self.access
+    }
+
+    pub(super) fn write_back(&self) -> Option<&WriteBack> {
+        self.write_back.as_ref()
     }
 
     /// The clock of every shard.
@@ -279,6 +292,9 @@ impl Plan {
             shard.epochs.borrow_mut().unconfirm_all();
         }
         tasks::start(&shard, listener, self.pressure.clone());
+        if let Some(write_back) = &self.write_back {
+            write_back.start(&shard);
+        }
         Ok(shard)
     }
 

@@ -29,6 +29,9 @@ pub enum StartError {
     /// A setting of `[cluster]` cannot be used.
     #[error("{0}")]
     Cluster(String),
+    /// The write-back store cannot be used.
+    #[error("{0}")]
+    WriteBack(String),
     /// The address cannot be listened on.
     #[error(
         "cannot listen on {address}: {cause}; choose another address with --listen, or stop \

@@ -30,6 +30,10 @@ pub fn check<W: Write>(config: &Config, page: &mut W) -> io::Result<bool> {
             if let Some(prospect) = super::device::prospect(config) {
                 writeln!(page, "ok: it would {prospect}")?;
             }
+            if let Some(Ok(store)) = super::write_back::check(config, false) {
+                writeln!(page, "ok: it would {}", store.action())?;
+                write_findings(page, &store.warnings)?;
+            }
             true
         }
         Err(refusal) => {

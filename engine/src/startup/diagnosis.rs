@@ -9,7 +9,7 @@ use nilas_shards::device::{Access, Content, Fresh, check_device, check_device_in
 use nilas_shards::{Finding, RingChoice, Severity};
 use serde_json::Value;
 
-use super::{audit, device, directory, port, unix_socket, warning};
+use super::{audit, device, directory, port, unix_socket, warning, write_back};
 
 /// The result of one check.
 #[derive(Debug)]
@@ -59,6 +59,7 @@ pub fn machine(config: &Config, running: Option<&Value>) -> Vec<Check> {
     checks.push(Check::new("memory", shortage, "the memory budgets fit"));
     checks.extend(listeners(config, &is_held));
     checks.extend(disk(config, is_held("disk.path")));
+    checks.extend(store(config, is_held("write_back.path")));
     checks.extend(files(config));
     checks.extend(Connector::environment().into_iter().map(|found| match found {
         Ok(proxy) => Check::new("network", None, format!("connecting through {proxy}")),
@@ -154,6 +155,18 @@ fn disk(config: &Config, is_held: bool) -> Vec<Check> {
         Check::new("disk", device::served_by_an_origin(config, &plan.path).or(reformat), room),
         Check::new("filesystem", buffered, "supports O_DIRECT"),
     ]
+}
+
+fn store(config: &Config, is_held: bool) -> Vec<Check> {
+    let found = |finding| Check::found("write_back", finding);
+    match write_back::check(config, is_held) {
+        None => Vec::new(),
+        Some(Err(finding)) => vec![found(finding)],
+        Some(Ok(store)) if store.warnings.is_empty() => {
+            vec![Check::new("write_back", None, format!("a start would {}", store.action()))]
+        }
+        Some(Ok(store)) => store.warnings.into_iter().map(found).collect(),
+    }
 }
 
 fn files(config: &Config) -> Vec<Check> {

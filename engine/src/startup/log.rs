@@ -10,11 +10,14 @@ use tracing_subscriber::layer::{Layer, SubscriberExt};
 use tracing_subscriber::{Registry, reload};
 
 /// Our own crates' lines begin with this.
-const OWN_TARGETS: [&str; 8] = [
+const OWN_TARGETS: [&str; 11] = [
     "nilas_engine",
     "nilas_config",
     "nilas_tables",
+    "nilas_write_back",
+    "nilas_durable",
     "nilas_cache",
+    "nilas_ec",
     "nilas_origin",
     "nilas_shards",
     "nilas_net",

@@ -1,0 +1,71 @@
+//! The node's side of write-back: starts it on the store, gives the catalog proxies their commit barrier, and
+//! keeps a drained node running while its store is needed. The protocol runs on the shards, in `nilas_write_back`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use nilas_base::{Clock, random_bytes};
+use nilas_config::Config;
+use nilas_tables::catalog::CommitBarrier;
+use nilas_write_back::{Settings, WriteBack};
+
+use super::StartError;
+use crate::cluster::Cluster;
+use crate::startup;
+
+/// Why a member without `[write_back]` is not ready and refuses commits.
+pub(crate) const WRITE_BACK_MISSING: &str = "other members use write-back, but this node has no \
+    [write_back] settings; set write_back.path, write_back.bytes and write_back.layout, and restart it";
+
+/// How often a drained node checks whether its store is still needed, and how often it logs that it is.
+const NEED_POLL_INTERVAL: Duration = Duration::from_millis(500);
+const NEED_LOG_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Opens the store. `None` without `[write_back]`.
+pub(super) fn start(config: &Config) -> Result<Option<WriteBack>, StartError> {
+    let Some(own) = &config.write_back else { return Ok(None) };
+    let (file, superblock) = startup::write_back::open(config, own)
+        .map_err(|finding| StartError::WriteBack(finding.to_string()))?;
+    let settings = Settings::new(own.layout_bucket.clone(), own.layout_key.clone());
+    let seed = u64::from_le_bytes(random_bytes().map_err(StartError::Randomness)?);
+    Ok(Some(WriteBack::new(settings, file, superblock, config.server.shard_count, seed)))
+}
+
+/// A member without `[write_back]` cannot flush, so its barrier fails while its peers use write-back.
+pub(super) fn barrier(
+    write_back: Option<&WriteBack>,
+    cluster: Option<&Cluster>,
+) -> Option<CommitBarrier> {
+    let (write_back, cluster) = (write_back.cloned(), cluster.cloned());
+    if write_back.is_none() && cluster.is_none() {
+        return None;
+    }
+    Some(Arc::new(move |location| {
+        let write_back = write_back.clone();
+        let is_missing = cluster.as_ref().is_some_and(|it| it.is_write_back_missing());
+        Box::pin(async move {
+            match write_back {
+                Some(it) => it.barrier(location).await.map_err(|error| error.to_string()),
+                None if is_missing => Err(WRITE_BACK_MISSING.to_owned()),
+                None => Ok(()),
+            }
+        })
+    }))
+}
+
+/// Waits until nothing depends on the store of a drained node.
+pub async fn store_released(write_back: &WriteBack) {
+    let clock = Clock::system();
+    let mut next_log = clock.now();
+    while write_back.is_needed().await {
+        if clock.now() >= next_log {
+            next_log = clock.now().after(NEED_LOG_INTERVAL);
+            tracing::warn!(
+                "the drained node keeps running, because logs or dirty data still depend on its \
+                 write-back store; if this lasts, see `nilas write-back status`, and add a node or \
+                 run `nilas write-back drain`"
+            );
+        }
+        tokio::time::sleep(NEED_POLL_INTERVAL).await;
+    }
+}
