@@ -4,6 +4,7 @@
 
 mod member;
 mod origin;
+pub(crate) mod write_back;
 
 pub(crate) use member::serve as serve_member;
 
@@ -42,8 +43,8 @@ pub(crate) fn run(
     arguments: &Arguments,
 ) -> Result<(), Box<dyn Error>> {
     let folder = tempfile::Builder::new().prefix("nilas-demo-").tempdir()?;
-    let origin = runtime.block_on(CountingOrigin::start())?;
-    let (mut members, mut access) = start(count, folder.path(), &origin)?;
+    let origin = runtime.block_on(CountingOrigin::start(None))?;
+    let (mut members, mut access) = start(count, folder.path(), &origin, &|_| Ok(String::new()))?;
     wait_until_formed(&mut members)?;
     let addresses: Vec<_> = members.iter().map(|it| it.addresses.s3.to_string()).collect();
     arguments.say(format_args!(
@@ -54,7 +55,7 @@ pub(crate) fn run(
     let shown = runtime.block_on(show(&mut members, &access, &origin, arguments))?;
     let survivor = &members[0].addresses;
     access.url = connect::url(survivor.s3, false);
-    crate::finish(&shown, &access, &survivor.dashboard_url, runtime, arguments)
+    crate::finish(&shown.results()?, &access, &survivor.dashboard_url, runtime, arguments)
 }
 
 /// Queries cold and warm, checks the origin's counts, kills a member and queries again.
@@ -97,10 +98,12 @@ async fn show(
 }
 
 /// Starts the members on free ports. The first is the seed of the others.
+/// `settings` gives a member's further top-level keys, from the path of its files without an extension.
 fn start(
     count: usize,
     folder: &Path,
     origin: &CountingOrigin,
+    settings: &dyn Fn(&Path) -> serde_json::Result<String>,
 ) -> Result<(Vec<Member>, Access), Box<dyn Error>> {
     let credential = startup::generate_credential()?;
     let (access_key, secret_key) = (&credential.access_key, credential.secret_key.expose());
@@ -112,13 +115,17 @@ fn start(
     for number in 1..=count {
         let seed = members.first().map(|it| format!("\"{}\"", it.addresses.peer));
         let seed = seed.unwrap_or_default();
+        let stem = folder.join(format!("node-{number}"));
+        let settings = settings(&stem)?;
         // The table is written through the nodes, and the first query is to find them empty. On a busy machine,
         // a hedged request or a bypassed owner would make the origin send bytes twice, hence `hedge` and `peer_timeout`.
         let config = format!(
             r#"server = {{ listen = "127.0.0.1:0", admin = "127.0.0.1:0", shards = 1, pin = false }}
 origin = {{ kind = "s3", endpoint = "http://{origin}", access_key = "demo", secret_key = "demo", hedge = false }}
-cache = {{ data_bytes = "256MiB", write_allocate = "off" }}
+cache.data_bytes = "256MiB"
+cache.write_allocate = "off"
 credentials = [{{ access_key = "{access_key}", secret_key = "{secret_key}" }}]
+{settings}
 
 [cluster]
 name = "node-{number}"
@@ -128,7 +135,7 @@ secret_file = {secret_file}
 peer_timeout = "5s"
 "#
         );
-        let path = folder.join(format!("node-{number}.toml"));
+        let path = stem.with_extension("toml");
         std::fs::write(&path, config)?;
         members.push(Member::start(&path)?);
     }
@@ -136,7 +143,7 @@ peer_timeout = "5s"
         url: connect::url(members[0].addresses.s3, false),
         access_key: access_key.clone(),
         secret_key: secret_key.to_owned(),
-        balancer: Default::default(),
+        ..Access::default()
     };
     Ok((members, access))
 }

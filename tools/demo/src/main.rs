@@ -1,7 +1,7 @@
 //! `cargo demo`: a node before a local directory that is made to answer like a distant object
 //! store, a sample Iceberg table of TPC-H rows, and one question asked of it twice. The second time
 //! nothing is fetched. Then the node stays up, for other engines to be tried.
-//! With `--nodes`, a cluster takes the node's place: see `cluster`.
+//! With `--nodes`, a cluster takes the node's place: see `cluster` and `cluster::write_back`.
 #![allow(clippy::print_stderr, reason = "a program that speaks to a terminal")]
 
 mod access;
@@ -19,7 +19,8 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use clap::Parser;
+use clap::error::ErrorKind;
+use clap::{CommandFactory, Parser};
 use iceberg::Catalog;
 use indicatif::{ProgressBar, ProgressStyle};
 use nilas_base::Clock;
@@ -33,7 +34,7 @@ use report::{Measured, Report, grouped};
 /// Query a sample Iceberg table through a node, cold and warm.
 #[derive(Parser)]
 struct Arguments {
-    /// Exit after the two queries instead of leaving the node running.
+    /// Exit after the results instead of leaving the node running.
     #[arg(long)]
     once: bool,
     /// Print the measurements as one line of JSON at the end.
@@ -42,6 +43,10 @@ struct Arguments {
     /// Use a cluster of 2 to 8 nodes, then kill one of them and query a third time.
     #[arg(long, value_name = "COUNT", value_parser = cluster::parse_node_count, allow_negative_numbers = true)]
     nodes: Option<usize>,
+    /// With --nodes 3 or more: time the table's writes with and without write-back, then kill a node
+    /// while data is dirty, drain, and read the table directly from the bucket.
+    #[arg(long)]
+    write_back: bool,
     /// Run as one node of that cluster, with this configuration file.
     #[arg(long, hide = true, exclusive = true)]
     member: Option<PathBuf>,
@@ -61,6 +66,14 @@ impl Arguments {
 fn main() -> ExitCode {
     // The alias takes arguments with and without a leading `--`.
     let arguments = Arguments::parse_from(std::env::args().filter(|argument| argument != "--"));
+    let nodes_min = cluster::write_back::NODES_MIN;
+    if arguments.write_back && arguments.nodes.is_none_or(|count| count < nodes_min) {
+        let message = format!(
+            "--write-back kills a node while data is dirty, so it needs at least {nodes_min} nodes; \
+             use --nodes 4 --write-back"
+        );
+        Arguments::command().error(ErrorKind::ArgumentConflict, message).exit();
+    }
     match run(&arguments) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
@@ -76,7 +89,8 @@ fn run(arguments: &Arguments) -> Result<(), Box<dyn Error>> {
     }
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     if let Some(count) = arguments.nodes {
-        return cluster::run(count, &runtime, arguments);
+        let run = if arguments.write_back { cluster::write_back::run } else { cluster::run };
+        return run(count, &runtime, arguments);
     }
     let node = DemoNode::open()?;
     arguments.say(format_args!(
@@ -87,7 +101,7 @@ fn run(arguments: &Arguments) -> Result<(), Box<dyn Error>> {
     let shown = runtime.block_on(async {
         show(&node.access.catalog().await?, &|| node.origin_counts(), arguments).await
     })?;
-    finish(&shown, &node.access, &node.dashboard_url, &runtime, arguments)?;
+    finish(&shown.results()?, &node.access, &node.dashboard_url, &runtime, arguments)?;
     node.close();
     Ok(())
 }
@@ -99,26 +113,45 @@ struct Shown {
     metadata_location: String,
 }
 
+impl Shown {
+    fn results(self) -> serde_json::Result<Results> {
+        Ok(Results {
+            table: self.report.table(),
+            json: serde_json::to_string(&self.report)?,
+            running: if self.report.cluster.is_some() { "rest of the cluster" } else { "node" },
+            metadata_location: self.metadata_location,
+        })
+    }
+}
+
+/// What a demo prints at its end.
+struct Results {
+    table: String,
+    json: String,
+    /// What stays up for other engines.
+    running: &'static str,
+    metadata_location: String,
+}
+
 /// Prints the results, then waits for Ctrl-C unless `--once` is given.
 fn finish(
-    shown: &Shown,
+    results: &Results,
     access: &Access,
     dashboard_url: &str,
     runtime: &Runtime,
     arguments: &Arguments,
 ) -> Result<(), Box<dyn Error>> {
-    let Shown { report, metadata_location, .. } = shown;
-    arguments.say(format_args!("\n{}", report.table().trim_end()));
+    let Results { table, json, running, metadata_location } = results;
+    arguments.say(format_args!("\n{}", table.trim_end()));
     if !arguments.once {
-        let what = if report.cluster.is_some() { "rest of the cluster" } else { "node" };
         arguments.say(format_args!(
-            "\nThe {what} is still running. Table metadata: {metadata_location}\n"
+            "\nThe {running} is still running. Table metadata: {metadata_location}\n"
         ));
         arguments.say(format_args!("{}", access.connect_text(metadata_location)));
         arguments.say(format_args!("Dashboard: {dashboard_url}\nPress Ctrl-C to stop."));
     }
     if arguments.json {
-        let _ = writeln!(io::stdout(), "{}", serde_json::to_string(report)?);
+        let _ = writeln!(io::stdout(), "{json}");
     }
     if !arguments.once {
         runtime.block_on(tokio::signal::ctrl_c())?;

@@ -46,7 +46,7 @@ impl DemoNode {
         let node = Node::start(&config, report.ring)?;
         let dashboard_url = serve_admin(&config, &node)?;
         let url = connect::url(node.endpoint(), false);
-        let access = Access { url, access_key, secret_key, balancer: Default::default() };
+        let access = Access { url, access_key, secret_key, ..Access::default() };
         Ok(DemoNode { node, dashboard_url, access, _folder: folder })
     }
 

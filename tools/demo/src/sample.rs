@@ -44,19 +44,42 @@ pub(crate) fn table_name() -> TableIdent {
 /// Creates and fills the table; `progress` moves by one for each data file. The answer is what a
 /// reading must find, worked out from the rows themselves.
 pub(crate) async fn write(catalog: &dyn Catalog, progress: &ProgressBar) -> Result<Answer> {
+    let table = create(catalog).await?;
+    let (files, expected) = write_files(&table, progress).await?;
+    commit(catalog, &table, files).await.map(|_| expected)
+}
+
+/// Creates the empty table.
+pub(crate) async fn create(catalog: &dyn Catalog) -> Result<Table> {
     let name = table_name();
     catalog.create_namespace(name.namespace(), Default::default()).await?;
     let creation = TableCreation::builder().name(name.name().into()).schema(schema()?).build();
-    let table = catalog.create_table(name.namespace(), creation).await?;
+    catalog.create_table(name.namespace(), creation).await
+}
+
+/// Writes the data files, and returns them with the result that a query must find.
+pub(crate) async fn write_files(
+    table: &Table,
+    progress: &ProgressBar,
+) -> Result<(Vec<DataFile>, Answer)> {
     let mut files = Vec::new();
     let mut expected = Answer::default();
     for part in 1..=FILES {
-        files.extend(write_file(&table, part, &mut expected).await?);
+        files.extend(write_file(table, part, &mut expected).await?);
         progress.inc(1);
     }
-    let transaction = Transaction::new(&table);
+    Ok((files, expected))
+}
+
+/// Adds the files to the table in one snapshot.
+pub(crate) async fn commit(
+    catalog: &dyn Catalog,
+    table: &Table,
+    files: Vec<DataFile>,
+) -> Result<Table> {
+    let transaction = Transaction::new(table);
     let append = transaction.fast_append().add_data_files(files);
-    append.apply(transaction)?.commit(catalog).await.map(|_| expected)
+    append.apply(transaction)?.commit(catalog).await
 }
 
 async fn write_file(table: &Table, part: i32, expected: &mut Answer) -> Result<Vec<DataFile>> {

@@ -3,7 +3,9 @@
 
 use std::error;
 use std::ops::Range;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -14,9 +16,10 @@ use iceberg::io::{
     StorageFactory,
 };
 use iceberg::{Error, ErrorKind, Result};
+use nilas_base::Clock;
 use object_store::aws::{AmazonS3, AmazonS3Builder};
 use object_store::path::Path;
-use object_store::{ObjectStore, ObjectStoreExt};
+use object_store::{ObjectStore, ObjectStoreExt, PutPayload};
 use serde::{Deserialize, Serialize};
 
 use crate::http::{Balancer, PlainConnector};
@@ -31,10 +34,31 @@ pub(crate) struct S3Storage {
     #[serde(skip)]
     pub(crate) balancer: Balancer,
     #[serde(skip)]
+    pub(crate) put_time: PutTime,
+    #[serde(skip)]
     pub(crate) client: OnceLock<Arc<AmazonS3>>,
 }
 
+/// The time that PUTs have taken, in microseconds. Clones share it.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct PutTime(Arc<AtomicU64>);
+
+impl PutTime {
+    /// Returns the time since the last call.
+    pub(crate) fn take(&self) -> Duration {
+        Duration::from_micros(self.0.swap(0, Ordering::Relaxed))
+    }
+}
+
 impl S3Storage {
+    async fn put(&self, path: &str, payload: PutPayload) -> Result<()> {
+        let (client, key, clock) = (self.client()?, self.key(path)?, Clock::system());
+        let start = clock.now();
+        client.put(&key, payload).await.map_err(unexpected)?;
+        self.put_time.0.fetch_add(clock.now().since(start).as_micros() as u64, Ordering::Relaxed);
+        Ok(())
+    }
+
     fn client(&self) -> Result<Arc<AmazonS3>> {
         if let Some(client) = self.client.get() {
             return Ok(Arc::clone(client));
@@ -91,13 +115,13 @@ impl Storage for S3Storage {
     }
 
     async fn write(&self, path: &str, bytes: Bytes) -> Result<()> {
-        let written = self.client()?.put(&self.key(path)?, bytes.into()).await;
-        written.map(|_| ()).map_err(unexpected)
+        self.put(path, bytes.into()).await
     }
 
     async fn writer(&self, path: &str) -> Result<Box<dyn FileWrite>> {
-        let writer = S3Writer { client: self.client()?, key: self.key(path)?, parts: Some(vec![]) };
-        Ok(Box::new(writer))
+        // Created before the clone, which then shares its connections.
+        self.client()?;
+        Ok(Box::new(S3Writer { storage: self.clone(), path: path.into(), parts: Some(vec![]) }))
     }
 
     async fn delete(&self, path: &str) -> Result<()> {
@@ -151,8 +175,8 @@ impl FileRead for S3Reader {
 
 /// Collects a file and sends it in one PUT when it is closed: the demo's are of a few megabytes.
 struct S3Writer {
-    client: Arc<AmazonS3>,
-    key: Path,
+    storage: S3Storage,
+    path: String,
     parts: Option<Vec<Bytes>>,
 }
 
@@ -165,8 +189,7 @@ impl FileWrite for S3Writer {
 
     async fn close(&mut self) -> Result<()> {
         let parts = self.parts.take().ok_or_else(closed)?;
-        let written = self.client.put(&self.key, parts.into_iter().collect()).await;
-        written.map(|_| ()).map_err(unexpected)
+        self.storage.put(&self.path, parts.into_iter().collect()).await
     }
 }
 

@@ -1,6 +1,8 @@
 //! The origin of the demo's cluster: an object store in memory that records every byte range it
-//! sends, so that the demo need not rely on the nodes' counters. It serves PUT, GET and HEAD of
-//! objects on loopback, and ignores signatures.
+//! sends, so that the demo need not rely on the nodes' counters. It serves PUT, GET, HEAD and
+//! DELETE of objects on loopback, and ignores signatures.
+
+mod write;
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -23,17 +25,22 @@ use hyper_util::rt::TokioIo;
 use nilas_base::ByteRange;
 use nilas_net::range::{RangeForm, Resolved, parse_range};
 use tokio::net::TcpListener;
+use tokio::sync::watch;
 
-use crate::node::{FIRST_BYTE_LATENCY_MS, OriginCounts};
+use crate::node::{BUCKET, FIRST_BYTE_LATENCY_MS, OriginCounts};
+use write::error;
 
 /// Clients require the header; the ETag is what tells versions apart.
 const MODIFIED_AT: &str = "Thu, 01 Jan 2026 00:00:00 GMT";
+const DATA_FILE_SUFFIX: &str = ".parquet";
 
 /// The origin. It serves until its runtime ends; clones share the objects.
 #[derive(Clone)]
 pub(super) struct CountingOrigin {
     pub(super) address: SocketAddr,
     store: Arc<Mutex<Store>>,
+    upload_bytes_per_second: Option<u64>,
+    are_data_files_paused: watch::Sender<bool>,
 }
 
 #[derive(Default)]
@@ -49,10 +56,10 @@ struct Object {
 }
 
 impl CountingOrigin {
-    /// Starts it on a free port.
-    pub(super) async fn start() -> io::Result<CountingOrigin> {
+    /// Starts it on a free port. Without a rate, an upload takes only the first-byte latency.
+    pub(super) async fn start(upload_bytes_per_second: Option<u64>) -> io::Result<CountingOrigin> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
-        let origin = CountingOrigin { address: listener.local_addr()?, store: Arc::default() };
+        let origin = CountingOrigin::new(listener.local_addr()?, upload_bytes_per_second);
         let shared = origin.clone();
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
@@ -63,6 +70,25 @@ impl CountingOrigin {
             }
         });
         Ok(origin)
+    }
+
+    fn new(address: SocketAddr, upload_bytes_per_second: Option<u64>) -> CountingOrigin {
+        let (store, are_data_files_paused) = Default::default();
+        CountingOrigin { address, store, upload_bytes_per_second, are_data_files_paused }
+    }
+
+    /// While this is set, PUTs of Parquet files wait. One whose connection closes is dropped.
+    pub(super) fn pause_data_files(&self, is_paused: bool) {
+        self.are_data_files_paused.send_replace(is_paused);
+    }
+
+    /// The Parquet files in a folder of the bucket, by their paths within it.
+    pub(super) fn data_files(&self, folder: &str) -> BTreeMap<String, Bytes> {
+        let (store, prefix) = (self.store(), format!("/{BUCKET}/{folder}/"));
+        let files = store.objects.iter().filter(|(path, _)| path.ends_with(DATA_FILE_SUFFIX));
+        files
+            .filter_map(|(path, it)| Some((path.strip_prefix(&prefix)?.into(), it.bytes.clone())))
+            .collect()
     }
 
     /// The requests that it has received and the body bytes that it has sent.
@@ -88,8 +114,15 @@ impl CountingOrigin {
         request: Request<Incoming>,
     ) -> Result<Response<Full<Bytes>>, Box<dyn Error + Send + Sync>> {
         let (request, body) = request.into_parts();
-        let body = body.collect().await?.to_bytes();
-        tokio::time::sleep(Duration::from_millis(FIRST_BYTE_LATENCY_MS)).await;
+        // Receiving and hashing the body count towards its transfer time.
+        let latency = tokio::time::sleep(Duration::from_millis(FIRST_BYTE_LATENCY_MS));
+        let body = Object::new(body.collect().await?.to_bytes());
+        let transfer =
+            self.upload_bytes_per_second.map_or(0.0, |rate| body.bytes.len() as f64 / rate as f64);
+        tokio::time::sleep_until(latency.deadline() + Duration::from_secs_f64(transfer)).await;
+        if request.method == Method::PUT && request.uri.path().ends_with(DATA_FILE_SUFFIX) {
+            self.are_data_files_paused.subscribe().wait_for(|is_paused| !is_paused).await?;
+        }
         let response = self.store().respond(&request, body)?;
         Ok(response.map(Full::new))
     }
@@ -100,26 +133,22 @@ impl CountingOrigin {
 }
 
 impl Store {
-    fn respond(&mut self, request: &Parts, body: Bytes) -> hyper::http::Result<Response<Bytes>> {
+    fn respond(&mut self, request: &Parts, body: Object) -> hyper::http::Result<Response<Bytes>> {
         self.counts.requests += 1;
         let path = request.uri.path();
         let is_plain_object = request.uri.query().is_none() && path.trim_matches('/').contains('/');
         match (&request.method, is_plain_object) {
-            (&Method::PUT, true) => {
-                let etag = format!("\"{:032x}\"", self.counts.requests);
-                let response = Response::builder().header(ETAG, &etag).body(Bytes::new());
-                self.objects.insert(path.into(), Object { bytes: body, etag, sent: Vec::new() });
-                response
-            }
+            (&Method::PUT, true) => self.put(request, body),
+            (&Method::DELETE, true) => self.delete(path),
             (&Method::GET | &Method::HEAD, true) => {
                 let Some(object) = self.objects.get_mut(path) else {
-                    return empty(StatusCode::NOT_FOUND);
+                    return error(StatusCode::NOT_FOUND, "NoSuchKey");
                 };
                 let response = object.read(request)?;
                 self.counts.bytes += response.body().len() as u64;
                 Ok(response)
             }
-            _ => empty(StatusCode::NOT_IMPLEMENTED),
+            _ => error(StatusCode::NOT_IMPLEMENTED, "NotImplemented"),
         }
     }
 }
@@ -171,11 +200,11 @@ mod tests {
     #[test]
     fn a_byte_that_is_sent_twice_fails_the_check() {
         let address = (Ipv4Addr::LOCALHOST, 0).into();
-        let origin = CountingOrigin { address, store: Arc::default() };
+        let origin = CountingOrigin::new(address, None);
         let send = |method: &str, range: &str| {
             let request = Request::builder().method(method).uri("/lake/a").header(RANGE, range);
             let (request, ()) = request.body(()).unwrap().into_parts();
-            origin.store().respond(&request, Bytes::from_static(b"0123456789")).unwrap().into_body()
+            origin.store().respond(&request, Object::new("0123456789".into())).unwrap().into_body()
         };
         send("PUT", "");
         assert_eq!(send("GET", "bytes=-4"), "6789");
