@@ -36,15 +36,16 @@ def wave(connection, table, columns=("b", "d")):
     return [connection.execute(f"SELECT {sums} FROM {table} WHERE day = {day}").fetchall() for day in HOT_DAYS]
 
 
-def rewrite(seaweed, name):
-    """Compacts a table with `iceberg-compaction`, past any node."""
+def rewrite(seaweed, name, endpoint=None):
+    """Compacts a table with `iceberg-compaction`, through `endpoint` or else past any node."""
     origin = seaweed.endpoint
+    endpoint = endpoint or origin
     properties = {
         "credential": f"{origin.access_key}:{origin.secret_key}",
         "prefix": TABLE_BUCKET,
-        "s3.endpoint": origin.url,
-        "s3.access-key-id": origin.access_key,
-        "s3.secret-access-key": origin.secret_key,
+        "s3.endpoint": endpoint.url,
+        "s3.access-key-id": endpoint.access_key,
+        "s3.secret-access-key": endpoint.secret_key,
         "s3.region": REGION,
         "s3.path-style-access": "true",
     }

@@ -15,6 +15,7 @@ from .cli import admin, nilas
 from .client import Client, target
 from .cluster import Cluster, Member, body_of, concurrently, wait_until
 from .endpoint import Endpoint
+from .load_balancer import BalancedCluster
 from .recorder import Recorder
 from .seaweed import OBJECT_BUCKET
 
@@ -41,12 +42,12 @@ def delayed_uploads(prefix: str, ms: int, bucket: str = OBJECT_BUCKET) -> list[d
 class WriteBackCluster(Cluster):
     """Nodes with a layout object of their own. They reach `origin` through `proxy`; `direct` bypasses both.
 
-        with WriteBackCluster(origin, folder) as cluster:
-            cluster.form(*NAMES)
-            cluster.enable("objects/prefix/")
-            with cluster.faults(*refused_uploads("prefix/")):
-                cluster["a"].write("prefix/key", b"dirty")
-            cluster.flush()
+    with WriteBackCluster(origin, folder) as cluster:
+        cluster.form(*NAMES)
+        cluster.enable("objects/prefix/")
+        with cluster.faults(*refused_uploads("prefix/")):
+            cluster["a"].write("prefix/key", b"dirty")
+        cluster.flush()
     """
 
     def __init__(self, origin: Endpoint, folder: pathlib.Path, keys: dict | None = None, **options: Any) -> None:
@@ -107,12 +108,15 @@ class WriteBackCluster(Cluster):
         wait_until(holds_everywhere, self.describe)
 
     def wait_until_healthy(self) -> None:
-        """Waits until all members are up and the cluster tolerates the next loss."""
+        """Waits until all members are up and the cluster tolerates the next loss.
+
+        A node that was dead gets its partitions back only 30 s later. Until then they are reported as degraded.
+        """
 
         def is_healthy(report: dict) -> bool:
-            damage = [report[name] for name in ("problem", "unavailable_partitions", "degraded_partitions")]
+            damage = [report["problem"], report["unavailable_partitions"], report["backlog"]["degraded_blobs"]]
             is_active = all(policy["state"] != "announced" for policy in report["policies"])
-            return is_active and not any(damage) and not report["backlog"]["degraded_blobs"]
+            return is_active and not any(damage) and (not report["degraded_partitions"] or self._has_all_replicas(report))
 
         self.form()
         self.wait_for(is_healthy)
@@ -124,6 +128,10 @@ class WriteBackCluster(Cluster):
     def total(self, metric: str, label: str = "") -> float:
         """The metric `nilas_write_back_{metric}`, summed over the running nodes."""
         return sum(node.metric(f"nilas_write_back_{metric}", label) for node in self.running())
+
+    def written_back(self) -> float:
+        """The PUTs and multipart uploads that were acknowledged without the origin."""
+        return self.total("puts_total", "inline") + self.total("puts_total", "staged") + self.total("completions_total")
 
     def at_origin(self, key: str) -> bytes | None:
         """What a reader without Nilas gets."""
@@ -157,6 +165,12 @@ class WriteBackCluster(Cluster):
         except (OSError, IndexError) as error:
             return f"no status: {error}{logs}"
 
+    def _has_all_replicas(self, report: dict) -> bool:
+        stores = {int(each["store"], 16) for each in report["stores"] if each["state"] == "ok"}
+        logs = json.loads(self.at_origin(self.layout_key) or "")["logs"].values()
+        counts = [sum(each["store"] in stores for each in log["active"]["replicas"]) for log in logs if not log["claim"]]
+        return len(stores) == len(self.members) and counts == [min(report["tolerate"] + 2, len(stores))] * len(logs)
+
     def stop(self) -> None:
         try:
             super().stop()
@@ -164,3 +178,7 @@ class WriteBackCluster(Cluster):
             self.proxy.stop()
             for store in self.folder.glob("*.store"):
                 store.unlink()
+
+
+class BalancedWriteBackCluster(WriteBackCluster, BalancedCluster):
+    """`nodes` of them, already formed, behind HAProxy."""

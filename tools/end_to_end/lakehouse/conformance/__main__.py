@@ -48,9 +48,9 @@ def _run(kind, suite, folder, side, arguments, remarks):
         remarks += done.read_text().splitlines()
         return read_outcomes(folder / "outcomes.jsonl")
     began = time.monotonic()
-    with Stand(kind, folder, [side], arguments.nodes, arguments.ring) as stand:
+    with Stand(kind, folder, [side], arguments.nodes, arguments.ring, arguments.write_back) as stand:
         configuration = stand.configuration(side)
-        outcomes = suite.run(configuration, folder, only=arguments.only, workers=arguments.workers)
+        outcomes = suite.run(configuration, folder, only=arguments.only, workers=arguments.workers, prefixes=stand.prefixes)
         remarked = [f"{folder.name}: {remark}" for remark in stand.remarks()]
     remarks += remarked
     passed = sum(outcome.passed for outcome in outcomes.values())
@@ -63,11 +63,11 @@ def _run(kind, suite, folder, side, arguments, remarks):
 def _run_again(kind, suite, folder, verdict, arguments):
     """Each test in doubt alone, alternately on both sides."""
     reruns = arguments.reruns
-    with Stand(kind, folder, SIDES, arguments.nodes, arguments.ring) as stand:
+    with Stand(kind, folder, SIDES, arguments.nodes, arguments.ring, arguments.write_back) as stand:
         for test in verdict.in_doubt():
             verdict.again[test] = {DIRECT: [], THROUGH: []}
             for side in SIDES * reruns:
-                outcomes = suite.run(stand.configuration(side), folder, tests=[test])
+                outcomes = suite.run(stand.configuration(side), folder, tests=[test], prefixes=stand.prefixes)
                 verdict.again[test][side] += outcomes.values()
             counts = [f"{verdict.passes_again(side, test)} of {reruns} {side}" for side in SIDES]
             _say(f"{kind}, {test} alone: passed {', '.join(counts)}")
@@ -87,6 +87,7 @@ def _arguments():
     parser.add_argument("--only", metavar="PATTERN", help="the tests that pytest's -k selects")
     parser.add_argument("--workers", type=int, default=2, help="tests that run at once")
     parser.add_argument("--nodes", type=int, default=1, help="more than one form a cluster behind HAProxy")
+    parser.add_argument("--write-back", action="store_true", help="enable write-back; use it with --nodes 4")
     parser.add_argument("--ring", choices=["auto", "io_uring", "epoll"], default="auto", help="the nodes' I/O backend")
     parser.add_argument("--sides", nargs="+", choices=SIDES, default=SIDES)
     parser.add_argument("--folder", default=TARGET / "conformance", help="where records and logs are kept")

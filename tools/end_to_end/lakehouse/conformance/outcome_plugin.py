@@ -1,14 +1,20 @@
 """A plugin of pytest: one line of JSON a test, written as soon as the test has ended.
 
 It is loaded into the suite's own environment, so it imports nothing of this folder. Each test gets a
-bucket prefix of its own: buckets that one test could not delete are not the next one's failure.
+bucket prefix of its own: buckets that one test could not delete are not the next one's failure. For write-back, that
+is a free one of the prefixes that have a policy, unless the test needs versioning, which no policy allows.
 """
 
+import inspect
+import itertools
 import json
 import os
+import re
 import sys
 
 RECORD = "NILAS_OUTCOMES"
+PREFIXES = os.environ.get("NILAS_PREFIXES", "").split()
+NEEDS_VERSIONING = re.compile(r"versioning|versioned|ObjectLockEnabled", re.IGNORECASE)
 TEXT_CHARACTERS_MAX = 20_000
 _phases = {}
 
@@ -17,6 +23,18 @@ def pytest_runtest_setup():
     suite = sys.modules["s3tests.functional"]
     if suite.prefix is not None:
         suite.prefix = suite.choose_bucket_prefix(template="suite-{random}-")
+
+
+def pytest_runtest_call(item):
+    if not PREFIXES or NEEDS_VERSIONING.search(inspect.getsource(item.function)):
+        return
+    suite = sys.modules["s3tests.functional"]
+    worker = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
+    own = PREFIXES[worker :: int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1"))]
+    existing = " ".join(suite.get_buckets_list(prefix="suite-"))
+    free = [prefix for prefix in own if prefix not in existing]
+    assert free, f"earlier tests left buckets under all prefixes with a write-back policy: {existing}"
+    suite.prefix, suite.bucket_counter = free[0], itertools.count(1)
 
 
 def pytest_runtest_logreport(report):

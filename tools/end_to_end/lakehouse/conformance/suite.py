@@ -45,13 +45,13 @@ class Suite:
         command = ["git", "-C", str(self.folder), "rev-parse", "--short=12", "HEAD"]
         return subprocess.run(command, check=True, capture_output=True, text=True).stdout.strip()
 
-    def run(self, configuration, folder, tests=None, only=None, workers=1):
-        """Runs it, or some of its `tests`. The outcomes, by test."""
+    def run(self, configuration, folder, tests=None, only=None, workers=1, prefixes=()):
+        """Runs it, or some of its `tests`. The outcomes, by test. `prefixes` are for the tests' buckets."""
         record = folder.resolve() / "outcomes.jsonl"
         record.unlink(missing_ok=True)
         file = folder.resolve() / "s3tests.conf"
         file.write_text(configuration)
-        environment = _environment_variables(S3TEST_CONF=file, NILAS_OUTCOMES=record)
+        environment = _environment_variables(S3TEST_CONF=file, NILAS_OUTCOMES=record, NILAS_PREFIXES=" ".join(prefixes))
         together = [*_named(tests)] if tests else [*FILES, *(f"--deselect={each}" for each in _named(APART))]
         parallel = ["-n", str(workers), "--dist=worksteal"] if workers > 1 else []
         common = [self._python, "-m", "pytest", "-p", "outcome_plugin", "-p", "no:cacheprovider", "-q"]

@@ -1,0 +1,171 @@
+"""A reader of the bucket never sees a snapshot with a missing file, although data files reach the origin late."""
+
+import concurrent.futures
+import contextlib
+import time
+import uuid
+
+import pyarrow
+import pytest
+import requests
+
+from lakehouse import compaction, engine, tables
+from lakehouse.catalog_proxy import TABLES, CallerCatalog
+from lakehouse.cluster import under_load
+from lakehouse.process import free_ports
+from lakehouse.seaweed import OBJECT_BUCKET, TABLE_BUCKET
+from lakehouse.write_back import NAMES, WriteBackCluster, delayed_uploads, refused_uploads
+
+pytestmark = pytest.mark.usefixtures("needs_node")
+
+# Far longer than a writer needs for its metadata files and its commit, which are not delayed.
+DELAY_MS = 1_500
+ROWS = 20_000
+SCHEMA = pyarrow.schema([("n", pyarrow.int64())])
+
+
+@pytest.fixture(scope="module")
+def upstream():
+    with CallerCatalog() as catalog:
+        yield catalog
+
+
+@pytest.fixture(scope="module")
+def catalog_proxy_port():
+    return free_ports(1)[0]
+
+
+@pytest.fixture(scope="module")
+def cluster(origin, upstream, catalog_proxy_port, tmp_path_factory):
+    """Node d has a proxy for the scripted catalog."""
+    with WriteBackCluster(origin, tmp_path_factory.mktemp("barrier"), {"cache.ambiguous_write_hold": "10s"}) as cluster:
+        for name in NAMES:
+            proxied = [upstream.settings(proxy_listen=f"127.0.0.1:{catalog_proxy_port}")] if name == "d" else []
+            cluster.start(name, catalogs=proxied)
+        cluster.form()
+        cluster.enable(f"{TABLE_BUCKET}/{tables.NAMESPACE}/", f"{OBJECT_BUCKET}/barrier/")
+        yield cluster
+
+
+@pytest.fixture()
+def table(seaweed):
+    """An empty table, as a reader without Nilas sees it."""
+    catalog, name = tables.open_catalog(seaweed, seaweed.endpoint), f"{tables.NAMESPACE}.barrier_{uuid.uuid4().hex[:8]}"
+    catalog.create_namespace_if_not_exists(tables.NAMESPACE)
+    yield catalog.create_table(name, SCHEMA)
+    catalog.drop_table(name)
+
+
+def rows(number):
+    return pyarrow.table({"n": range(number * ROWS, (number + 1) * ROWS)}, SCHEMA)
+
+
+def files_at_origin(table):
+    """The data files of the current snapshot. Fails unless the bucket has all of them, and its manifests."""
+    files = {
+        task.file.file_path: task.file.file_size_in_bytes for task in table.catalog.load_table(table.name()).scan().plan_files()
+    }
+    assert {path: len(table.io.new_input(path)) for path in files} == files
+    return set(files)
+
+
+def with_pyiceberg(seaweed, node, table):
+    through = tables.open_catalog(seaweed, node.endpoint).load_table(table.name())
+    return lambda number: through.append(rows(number))
+
+
+def with_duckdb(seaweed, node, table):
+    connection = engine.attach_duckdb(seaweed, node.endpoint)
+    return lambda number: connection.execute(f"INSERT INTO {table.name()[-1]} FROM range({number * ROWS}, {(number + 1) * ROWS})")
+
+
+@contextlib.contextmanager
+def watched(cluster, table):
+    """Delays the table's data files while a direct reader polls it. Each new one must be written back."""
+    folder = table.location().removeprefix(f"s3://{TABLE_BUCKET}/") + "/data/"
+    before, count, seen = files_at_origin(table), cluster.written_back(), set()
+
+    def read_directly(_):
+        seen.update(files_at_origin(table))
+        time.sleep(0.1)
+
+    with cluster.faults(*delayed_uploads(folder, DELAY_MS, TABLE_BUCKET)), under_load(read_directly) as wait_for_progress:
+        yield
+        new = files_at_origin(table) - before
+        wait_for_progress()
+        assert sum(cluster.proxy.met()) >= len(new) > 0 and new <= seen
+    assert cluster.written_back() - count == len(new)
+
+
+def assert_rows(table, batches):
+    assert sorted(table.refresh().scan().to_arrow()["n"].to_pylist()) == list(range(batches * ROWS))
+
+
+@pytest.mark.parametrize("writer", [with_pyiceberg, with_duckdb])
+def test_a_snapshot_is_committed_only_after_its_data_files_are_at_the_origin(writer, cluster, seaweed, table):
+    append = writer(seaweed, cluster["a"], table)
+    with watched(cluster, table):
+        for number in range(2):
+            append(number)
+            assert len(files_at_origin(table)) == number + 1
+    assert_rows(table, 2)
+
+
+def test_a_compaction_is_committed_only_after_its_output_is_at_the_origin(cluster, seaweed, table):
+    append = with_pyiceberg(seaweed, cluster["a"], table)
+    for number in range(3):
+        append(number)
+    with watched(cluster, table):
+        compaction.rewrite(seaweed, table.name()[-1], cluster["b"].endpoint)
+    assert table.refresh().current_snapshot().summary.operation.value == "replace" and len(files_at_origin(table)) == 1
+    assert_rows(table, 3)
+
+
+def write_dirty(cluster, keys):
+    for node, key in zip(list(cluster) * len(keys), keys):
+        node.write(key, key.encode() * 1_000)
+
+
+def are_at_origin(cluster, keys):
+    return [cluster.at_origin(key) == key.encode() * 1_000 for key in keys]
+
+
+@pytest.mark.parametrize("commit", ["metadata/snap-1-0-a.avro", "metadata/00001-a.metadata.json"])
+def test_a_commit_file_waits_for_its_table_and_for_data_files_elsewhere_but_not_for_other_objects(commit, cluster):
+    root = f"barrier/{uuid.uuid4().hex}"
+    awaited = [f"{root}/t/data/no-suffix", *(f"{root}/elsewhere/a.{kind}" for kind in ("parquet", "orc", "avro", "puffin"))]
+    unrelated = refused_uploads(f"{root}/logs/")
+    with cluster.faults(*unrelated, *(rule for key in awaited for rule in delayed_uploads(key, DELAY_MS))):
+        write_dirty(cluster, [f"{root}/logs/a.txt", *awaited])
+        cluster["c"].write(f"{root}/t/{commit}", b"commit")
+        assert are_at_origin(cluster, awaited) == [True] * 5 and cluster.at_origin(f"{root}/t/{commit}") == b"commit"
+    cluster.flush()
+
+
+def commit_through_proxy(port):
+    return requests.post(f"http://127.0.0.1:{port}{TABLES}/t", json={}, headers={"Authorization": "Bearer alice"}, timeout=60)
+
+
+def test_the_catalog_proxy_forwards_a_commit_only_after_the_data_is_at_the_origin(cluster, upstream, catalog_proxy_port):
+    root, seen = f"barrier/{uuid.uuid4().hex}", []
+    upstream.commit(location=f"s3://{OBJECT_BUCKET}/{root}")
+    keys = [f"{root}/data/{name}" for name in ("a.parquet", "b.parquet", "c.parquet", "no-suffix")]
+    upstream.before_reply = lambda method, _: method == "POST" and seen.append(are_at_origin(cluster, keys))
+    with cluster.faults(*refused_uploads(root)):
+        write_dirty(cluster, keys)
+        assert cluster.while_refused(lambda: commit_through_proxy(catalog_proxy_port)).status_code == 200
+    assert seen == [[True] * 4]
+
+
+@pytest.mark.long
+def test_a_commit_fails_and_changes_nothing_while_the_origin_refuses_its_data(cluster, upstream, catalog_proxy_port):
+    root = f"barrier/{uuid.uuid4().hex}"
+    upstream.commit(location=f"s3://{OBJECT_BUCKET}/{root}")
+    version, snapshot = upstream.version, f"{root}/metadata/snap-1-0-a.avro"
+    with cluster.faults(*refused_uploads(f"{root}/data/")), concurrent.futures.ThreadPoolExecutor() as pool:
+        write_dirty(cluster, [f"{root}/data/a.parquet"])
+        proxied = pool.submit(commit_through_proxy, catalog_proxy_port)
+        response = cluster["a"].ask("PUT", snapshot, body=b"commit")
+        assert (response.status, response.code, proxied.result().status_code) == (503, "SlowDown", 409)
+    cluster.flush()
+    assert upstream.version == version and cluster.at_origin(snapshot) is None
