@@ -78,6 +78,8 @@ pub struct Connection {
     reactor: Reactor,
     socket: Socket,
     ahead: Vec<u8>,
+    /// The header that marks its requests.
+    pub(crate) mark: &'static str,
 }
 
 impl Connection {
@@ -89,7 +91,7 @@ impl Connection {
     /// Connects to one of several nodes.
     pub async fn open_to(reactor: &Reactor, address: SocketAddr) -> io::Result<Connection> {
         let socket = reactor.connect(address).await?;
-        Ok(Connection { reactor: reactor.clone(), socket, ahead: Vec::new() })
+        Ok(Connection { reactor: reactor.clone(), socket, ahead: Vec::new(), mark: CLIENT_MARK })
     }
 
     /// Sends a request's head.
@@ -130,7 +132,7 @@ impl Connection {
         let mut head = format!("{} {target} HTTP/1.1\r\nHost: {ADDRESS}\r\n", ask.method);
         let own = ask.headers.iter().map(|(name, value)| (*name, value.as_str()));
         let proof = signed.headers.iter().map(|(name, value)| (&**name, &**value));
-        for (name, value) in own.chain(proof).chain([(CLIENT_MARK, "1")]) {
+        for (name, value) in own.chain(proof).chain([(self.mark, "1")]) {
             head.push_str(&format!("{name}: {value}\r\n"));
         }
         if ask.body_bytes > 0 || ask.method == "PUT" {

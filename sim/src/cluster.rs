@@ -2,13 +2,13 @@
 //! any node while `fault` crashes, pauses and partitions them. The faults then end, the members must agree, and every
 //! key is read through every node. `judge` checks each response against `history`; `scenario` draws the rest.
 
-mod fault;
-mod history;
+pub(crate) mod fault;
+pub(crate) mod history;
 mod judge;
-mod node;
+pub(crate) mod node;
 mod origin;
-mod scenario;
-mod timeline;
+pub(crate) mod scenario;
+pub(crate) mod timeline;
 pub mod traffic;
 mod workload;
 
@@ -19,17 +19,21 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use nilas_base::{Monotonic, Rng};
+use nilas_engine::origin::OriginQueue;
 use nilas_shards::{ClockSkew, Reactor, SimulatedWorld};
+use nilas_write_back::WriteBack;
 
 use crate::batch::catch_panic;
 use crate::device::DeviceCounts;
 use crate::mistake::Mistake;
+use crate::node::NodeShape;
 use crate::run::Outcome;
 use fault::Faults;
 use history::History;
-use node::{Machine, Process};
+use node::{End, Machine, Process};
 use origin::Origin;
 use scenario::Scenario;
+use timeline::ProcessId;
 
 pub use nilas_cache::cluster::MEMBERS_MAX;
 
@@ -38,9 +42,9 @@ const OUTSIDE_IP: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 168, 0, 1));
 /// How often memory limits and end conditions are checked.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// How long after the last fault all nodes must agree on the membership.
-const AGREEMENT_TIME_MAX: Duration = Duration::from_secs(30);
+pub(crate) const AGREEMENT_TIME_MAX: Duration = Duration::from_secs(30);
 /// How long the clients may take to finish, and then the nodes.
-const FINISH_TIME_MAX: Duration = Duration::from_secs(300);
+pub(crate) const FINISH_TIME_MAX: Duration = Duration::from_secs(300);
 
 /// How many nodes the seeds have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,42 +63,58 @@ pub fn run(seed: u64, size: Size, mistake: Option<Mistake>, keeps_journal: bool)
         let mut rng = Rng::from_seed(seed);
         let scenario = Scenario::draw(&mut rng, size);
         let mut run = Run::start(scenario, rng, keeps_journal);
-        if let Err(violation) = run.play() {
-            run.scene.history.borrow_mut().violation(&violation);
-        }
-        let history = run.scene.history.take();
-        Outcome {
-            seed,
-            violations: history.violations,
-            trace_hash: run.world.trace_hash(),
-            answers: history.responses,
-            device: DeviceCounts::default(),
-            journal: history.journal.unwrap_or_default(),
-        }
+        let result = run.play();
+        run.outcome(seed, result)
     })
 }
 
+/// The origin of a run's nodes, and their write-back stores if they have any.
+pub(crate) trait Backend {
+    /// Starts to serve the origin requests of a process.
+    fn serve(self: Rc<Self>, process: ProcessId, queue: OriginQueue);
+
+    /// Opens the store of a machine for a new process, whose shape it may change.
+    fn open_store(&self, _machine: usize, _shape: &mut NodeShape) -> Option<WriteBack> {
+        None
+    }
+
+    /// Called after the process on a machine has ended.
+    fn close_store(&self, _world: &SimulatedWorld, _machine: usize, _end: End) {}
+}
+
 /// What the clients, the origin and the faults of a run share.
-struct Scene {
-    scenario: Scenario,
+pub(crate) struct Scene {
+    pub scenario: Scenario,
     /// Runs the clients and the origin, on the world's time.
-    reactor: Reactor,
-    history: RefCell<History>,
+    pub reactor: Reactor,
+    pub history: RefCell<History>,
     /// In the order of their starts.
-    running: RefCell<Vec<Rc<Process>>>,
+    pub running: RefCell<Vec<Rc<Process>>>,
     /// The machines that have run with a cache device.
     used_devices: RefCell<BTreeSet<usize>>,
     /// Clients and origin writes that have not finished.
     busy: Cell<usize>,
+    /// Outages in progress, during which the origin is unreachable.
+    pub origin_outages: Cell<usize>,
 }
 
 impl Scene {
-    fn now(&self) -> Monotonic {
+    /// A scene with an empty history.
+    pub fn new(world: &SimulatedWorld, scenario: Scenario, keeps_journal: bool) -> Rc<Scene> {
+        world.set_network(scenario.network);
+        let reactor = world.reactor_on(&world.add_host(OUTSIDE_IP, ClockSkew::default()));
+        let journal = keeps_journal.then(|| vec![format!("{scenario:?}")]);
+        let history = RefCell::new(History { journal, ..History::default() });
+        let (running, used_devices, busy, origin_outages) = Default::default();
+        Rc::new(Scene { scenario, reactor, history, running, used_devices, busy, origin_outages })
+    }
+
+    pub fn now(&self) -> Monotonic {
         self.reactor.clock().now()
     }
 
     /// Starts a task that the run waits for.
-    fn spawn(self: &Rc<Self>, task: impl Future<Output = ()> + 'static) {
+    pub fn spawn(self: &Rc<Self>, task: impl Future<Output = ()> + 'static) {
         let scene = Rc::clone(self);
         scene.busy.update(|busy| busy + 1);
         self.reactor.spawn(async move {
@@ -103,7 +123,7 @@ impl Scene {
         });
     }
 
-    fn note(&self, what: impl FnOnce() -> String) {
+    pub fn note(&self, what: impl FnOnce() -> String) {
         let at_us = self.now().0 / 1000;
         if let Some(journal) = &mut self.history.borrow_mut().journal {
             journal.push(format!("{at_us:>12} us  {}", what()));
@@ -112,29 +132,47 @@ impl Scene {
 }
 
 /// One run.
-struct Run {
-    scene: Rc<Scene>,
-    origin: Rc<Origin>,
+pub(crate) struct Run {
+    pub scene: Rc<Scene>,
+    backend: Rc<dyn Backend>,
     machines: Vec<Machine>,
-    rng: Rng,
-    world: SimulatedWorld,
+    pub rng: Rng,
+    pub world: SimulatedWorld,
 }
 
 impl Run {
-    /// Starts the nodes that are there from the beginning.
     fn start(scenario: Scenario, mut rng: Rng, keeps_journal: bool) -> Run {
         let world = SimulatedWorld::new(rng.next_u64());
-        world.set_network(scenario.network);
-        let reactor = world.reactor_on(&world.add_host(OUTSIDE_IP, ClockSkew::default()));
-        let mut history = History::new(&scenario, &mut rng);
-        history.journal = keeps_journal.then(|| vec![format!("{scenario:?}")]);
-        let (history, (running, used_devices, busy)) = (RefCell::new(history), Default::default());
-        let scene = Rc::new(Scene { scenario, reactor, history, running, used_devices, busy });
+        let scene = Scene::new(&world, scenario, keeps_journal);
+        scene.history.borrow_mut().draw_keys(&scene.scenario, &mut rng);
         let origin = Rc::new(Origin::new(&scene, Rng::from_seed(rng.next_u64())));
-        let mut run = Run { scene, origin, machines: Vec::new(), rng, world };
+        Run::start_with(world, scene, origin, rng)
+    }
+
+    /// Starts the nodes that are there from the beginning.
+    pub fn start_with(
+        world: SimulatedWorld,
+        scene: Rc<Scene>,
+        backend: Rc<dyn Backend>,
+        rng: Rng,
+    ) -> Run {
+        let mut run = Run { scene, backend, machines: Vec::new(), rng, world };
         run.set_up_machines();
         (0..run.scene.scenario.first_nodes).for_each(|machine| run.start_process(machine));
         run
+    }
+
+    pub fn outcome(&self, seed: u64, result: Result<(), String>) -> Outcome {
+        let mut history = self.scene.history.take();
+        history.violations.extend(result.err());
+        Outcome {
+            seed,
+            violations: history.violations,
+            trace_hash: self.world.trace_hash(),
+            answers: history.responses,
+            device: DeviceCounts::default(),
+            journal: history.journal.unwrap_or_default(),
+        }
     }
 
     fn play(&mut self) -> Result<(), String> {
@@ -145,7 +183,7 @@ impl Run {
             let rng = Rng::from_seed(self.rng.next_u64());
             scene.spawn(workload::client(Rc::clone(&scene), rng, end));
         }
-        Faults::inject(self, end)?;
+        Faults::inject(self, end, &|faults| faults.begin_fault())?;
         self.wait_until(AGREEMENT_TIME_MAX, Run::check_agreement)?;
         self.wait_until(FINISH_TIME_MAX, Run::check_clients_done)?;
         // Long enough for the promise after restored contact, and for that of a mutable key.
@@ -158,7 +196,7 @@ impl Run {
     }
 
     /// Lets time pass, and stops at the first violation.
-    fn pass(&self, duration: Duration) -> Result<(), String> {
+    pub fn pass(&self, duration: Duration) -> Result<(), String> {
         let end = self.scene.now().after(duration);
         loop {
             self.world.run_for(CHECK_INTERVAL.min(end.since(self.scene.now())));
@@ -172,7 +210,7 @@ impl Run {
         }
     }
 
-    fn wait_until(
+    pub fn wait_until(
         &self,
         limit: Duration,
         check: impl Fn(&Run) -> Result<(), String>,
@@ -187,12 +225,12 @@ impl Run {
         Ok(())
     }
 
-    fn check_each(&self, check: impl Fn(&Process) -> Result<(), String>) -> Result<(), String> {
+    pub fn check_each(&self, check: impl Fn(&Process) -> Result<(), String>) -> Result<(), String> {
         let running = self.scene.running.borrow();
         running.iter().try_for_each(|it| check(it).map_err(|wrong| format!("{it}: {wrong}")))
     }
 
-    fn check_clients_done(&self) -> Result<(), String> {
+    pub fn check_clients_done(&self) -> Result<(), String> {
         match self.scene.busy.get() {
             0 => Ok(()),
             busy => Err(format!("{busy} clients or origin writes hang")),
@@ -200,7 +238,10 @@ impl Run {
     }
 
     /// Every node lists exactly the running ones as live, all active and connected, and has caught up.
-    fn check_agreement(&self) -> Result<(), String> {
+    pub fn check_agreement(&self) -> Result<(), String> {
+        if self.scene.scenario.is_standalone {
+            return Ok(());
+        }
         let running = self.scene.running.borrow();
         let mut names: Vec<&str> = running.iter().map(|process| process.name()).collect();
         names.sort_unstable();

@@ -2,7 +2,7 @@
 //! seed. The node's code is the one that ships; everything around it is played, faults included, and
 //! every answer is held against a model of which bytes each version has and who may see it when.
 //! Begin at `run` for one seed; at `judge` for what is right; at `scenario` for what can go wrong.
-//! `cluster` runs several nodes together.
+//! `cluster` runs several nodes together, and `write_back` gives them stores.
 
 pub mod batch;
 pub mod client;
@@ -24,6 +24,7 @@ pub mod scenario;
 pub mod stage;
 pub mod watch;
 mod workload;
+pub mod write_back;
 mod writer;
 
 /// [`batch`] under its name in release 0.1.0.

@@ -12,6 +12,8 @@ pub enum Mistake {
     Disk(DiskMutation),
     /// Of the journal of its mappings.
     Journal(JournalMutation),
+    /// In the durable log or in write-back.
+    WriteBack(nilas_ec::mutation::Mutation),
 }
 
 impl Mistake {
@@ -21,6 +23,7 @@ impl Mistake {
         all.extend(Mutation::OF_CLUSTER.map(Mistake::Node));
         all.extend(DiskMutation::ALL.map(Mistake::Disk));
         all.extend(JournalMutation::ALL.map(Mistake::Journal));
+        all.extend(nilas_ec::mutation::Mutation::ALL.map(Mistake::WriteBack));
         all
     }
 
@@ -30,6 +33,7 @@ impl Mistake {
             Mistake::Node(mutation) => mutation.name(),
             Mistake::Disk(mutation) => name_of_disk(mutation),
             Mistake::Journal(mutation) => name_of_journal(mutation),
+            Mistake::WriteBack(mutation) => mutation.name(),
         }
     }
 
@@ -61,14 +65,16 @@ fn name_of_journal(mutation: JournalMutation) -> &'static str {
 pub fn plant(mistake: Option<Mistake>) {
     let cure = "planting a fault needs a debug build or the feature `mutations`";
     assert!(nilas_shards::mutation::ENABLED || mistake.is_none(), "{cure}");
-    let (mut node, mut disk, mut journal) = Default::default();
+    let (mut node, mut disk, mut journal, mut write_back) = Default::default();
     match mistake {
         None => {}
         Some(Mistake::Node(mutation)) => node = Some(mutation),
         Some(Mistake::Disk(mutation)) => disk = Some(mutation),
         Some(Mistake::Journal(mutation)) => journal = Some(mutation),
+        Some(Mistake::WriteBack(mutation)) => write_back = Some(mutation),
     }
     nilas_engine::mutation::plant(node);
     DiskMutation::plant(disk);
     nilas_shards::mutation::plant_in_journal(journal);
+    nilas_ec::mutation::plant(write_back);
 }

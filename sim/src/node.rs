@@ -16,6 +16,7 @@ use nilas_shards::area::AreaPolicies;
 use nilas_shards::eviction::EvictionKind;
 use nilas_shards::store::{INDEX_BYTES_FIXED, INDEX_BYTES_PER_SECTOR_MAX};
 use nilas_shards::{Exchange, Reactor, SimulatedHost, SimulatedWorld};
+use nilas_write_back::WriteBack;
 
 use crate::device::Device;
 use crate::scenario::{Scenario, SmallBudget, SmallDevice, SmallGeometry};
@@ -107,8 +108,9 @@ pub fn assemble_with_calls_max(
     device: Option<&Device>,
     calls_max: usize,
 ) -> (SimulatedNode, OriginQueue) {
+    let (config, address) = (config(shape), address());
     let placement =
-        Placement { config: config(shape), address: address(), member: None, calls_max };
+        Placement { config, address, host: None, cluster: None, write_back: None, calls_max };
     assemble_at(world, shape, device, &placement)
 }
 
@@ -117,8 +119,10 @@ pub(crate) struct Placement<'a> {
     pub config: Config,
     /// Of its S3 listener.
     pub address: SocketAddr,
-    /// Its host and its cluster, if it is a member of one.
-    pub member: Option<(&'a SimulatedHost, &'a Cluster)>,
+    /// Its host, if it has one of its own.
+    pub host: Option<&'a SimulatedHost>,
+    pub cluster: Option<&'a Cluster>,
+    pub write_back: Option<&'a WriteBack>,
     /// The most calls in flight on each lane between two shards.
     pub calls_max: usize,
 }
@@ -130,7 +134,7 @@ pub(crate) fn assemble_at(
     placement: &Placement<'_>,
 ) -> (SimulatedNode, OriginQueue) {
     let (port, queue) = OriginPort::pair(ORIGIN_QUEUE_MAX);
-    let (sectors, (host, cluster)) = (shape.geometry, placement.member.unzip());
+    let (sectors, host, cluster) = (shape.geometry, placement.host, placement.cluster);
     let clock = host.map_or_else(|| world.clock(), SimulatedHost::clock);
     let mut plan = Plan::new(&placement.config, ORIGIN_ID, clock, port)
         .with_sectors(sectors.data_sector_bytes, sectors.metadata_sector_bytes)
@@ -138,6 +142,9 @@ pub(crate) fn assemble_at(
         .with_seed(shape.seed);
     if let Some(cluster) = cluster {
         plan = plan.with_cluster(cluster.clone());
+    }
+    if let Some(write_back) = placement.write_back {
+        plan = plan.with_write_back(write_back.clone());
     }
     let (metrics, counters) = Metrics::new(usize::from(shape.shards));
     let seats = Exchange::mesh(usize::from(shape.shards));

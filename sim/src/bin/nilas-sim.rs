@@ -3,6 +3,7 @@
 #![allow(clippy::print_stdout, reason = "a tool that speaks to a terminal")]
 
 use std::process::ExitCode;
+use std::sync::Mutex;
 use std::time::Duration;
 
 use clap::{Parser, ValueEnum};
@@ -11,6 +12,7 @@ use nilas_sim::cluster::{self, MEMBERS_MAX, Size, traffic};
 use nilas_sim::device::DeviceCounts;
 use nilas_sim::mistake::Mistake;
 use nilas_sim::scenario::DeviceShare;
+use nilas_sim::write_back::{self, Coverage};
 
 /// Plays whole nodes from seeds.
 #[derive(Parser)]
@@ -48,6 +50,9 @@ struct Arguments {
     /// Prints the gossip and invalidations that a node sends, at 4, 16 and 64 nodes or at `--nodes`.
     #[arg(long, requires = "cluster")]
     traffic: bool,
+    /// Runs one to seven nodes under a write-back policy.
+    #[arg(long, conflicts_with_all = ["devices", "cluster"])]
+    write_back: bool,
 }
 
 impl Arguments {
@@ -62,6 +67,7 @@ impl Arguments {
     /// The flags that decide what a seed runs.
     fn flags(&self) -> String {
         match (self.cluster, self.size(), self.devices) {
+            _ if self.write_back => " --write-back".to_owned(),
             (true, Size::Small, _) => " --cluster".to_owned(),
             (true, Size::Mixed, _) => " --cluster --large".to_owned(),
             (true, Size::Exactly(nodes), _) => format!(" --cluster --nodes {nodes}"),
@@ -108,7 +114,13 @@ fn main() -> ExitCode {
         return print_traffic(arguments.nodes.map_or(vec![4, 16, 64], |it| vec![it as usize]));
     }
     let devices = arguments.devices.share();
+    let coverage = Mutex::new(Coverage::default());
     let run_seed = |seed| match arguments.cluster {
+        _ if arguments.write_back => {
+            let (outcome, covered) = write_back::run(seed, mistake, arguments.journal);
+            coverage.lock().expect("adding does not panic").add(&covered);
+            outcome
+        }
         true => cluster::run(seed, arguments.size(), mistake, arguments.journal),
         false => one(seed, devices, mistake, arguments.journal),
     };
@@ -126,7 +138,11 @@ fn main() -> ExitCode {
         devices,
         mistake,
     };
-    report(&play_each(&batch, run_seed), &arguments, mistake)
+    let code = report(&play_each(&batch, run_seed), &arguments, mistake);
+    if arguments.write_back {
+        println!("{}", coverage.lock().expect("adding does not panic"));
+    }
+    code
 }
 
 fn print_traffic(sizes: Vec<usize>) -> ExitCode {
@@ -161,7 +177,7 @@ fn report(tally: &Tally, arguments: &Arguments, mistake: Option<Mistake>) -> Exi
     if wrong > 1 {
         println!("wrong in seeds {wrong_seeds:?}");
     }
-    if !arguments.cluster {
+    if !arguments.cluster && !arguments.write_back {
         tell(&tally.device);
     }
     if (wrong > 0) == mistake.is_some() { ExitCode::SUCCESS } else { ExitCode::FAILURE }

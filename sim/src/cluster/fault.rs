@@ -21,7 +21,7 @@ const SHUTDOWN_TIME_MAX: Duration = Duration::from_secs(3);
 const SHUTDOWN_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// What is due at some time.
-enum Step {
+pub enum Step {
     Fault,
     Heal {
         routes: Vec<Route>,
@@ -35,11 +35,15 @@ enum Step {
     /// Exits once the members know, or at the deadline.
     Exit(Rc<Process>, Monotonic),
     EndOutage,
+    /// The next stage of a fault that is not defined here.
+    Other(Box<dyn FnOnce(&mut Faults<'_>)>),
 }
 
 /// See the module.
 pub struct Faults<'a> {
-    run: &'a mut Run,
+    pub run: &'a mut Run,
+    /// Draws a fault and begins it.
+    begin: &'a dyn Fn(&mut Faults<'_>),
     /// No fault begins after it.
     end: Monotonic,
     /// By time, then in the order of their creation.
@@ -52,10 +56,14 @@ pub struct Faults<'a> {
 
 impl Faults<'_> {
     /// Lets time pass until `end`, and then until the last fault is over.
-    pub(super) fn inject(run: &mut Run, end: Monotonic) -> Result<(), String> {
+    pub fn inject(
+        run: &mut Run,
+        end: Monotonic,
+        begin: &dyn Fn(&mut Faults<'_>),
+    ) -> Result<(), String> {
         let scene = Rc::clone(&run.scene);
         let (agenda, cuts, addresses) = (BTreeMap::new(), BTreeMap::new(), scene.scenario.nodes);
-        let mut faults = Faults { run, end, agenda, steps: 0, cuts, addresses };
+        let mut faults = Faults { run, begin, end, agenda, steps: 0, cuts, addresses };
         for machine in scene.scenario.first_nodes..scene.scenario.nodes {
             let delay = faults.draw_up_to(scene.scenario.duration);
             faults.schedule(delay, Step::Start(machine));
@@ -69,18 +77,23 @@ impl Faults<'_> {
         faults.run.pass(end.since(scene.now()))
     }
 
-    fn draw_up_to(&mut self, most: Duration) -> Duration {
+    pub fn draw_up_to(&mut self, most: Duration) -> Duration {
         Duration::from_micros(self.run.rng.below(most.as_micros() as u64))
     }
 
     /// A period that starts now.
-    fn draw_period(&mut self) -> (Duration, Period) {
+    pub fn draw_period(&mut self) -> (Duration, Period) {
         let most = Duration::from_millis(pick(&mut self.run.rng, &LENGTHS_MS_MAX));
-        let (length, start) = (self.draw_up_to(most), self.run.scene.now());
-        (length, Period { start, end: start.after(length) })
+        let length = self.draw_up_to(most);
+        (length, self.period_of(length))
     }
 
-    fn schedule(&mut self, delay: Duration, step: Step) {
+    fn period_of(&self, length: Duration) -> Period {
+        let start = self.run.scene.now();
+        Period { start, end: start.after(length) }
+    }
+
+    pub fn schedule(&mut self, delay: Duration, step: Step) {
         self.steps += 1;
         self.agenda.insert((self.run.scene.now().after(delay), self.steps), step);
     }
@@ -103,7 +116,7 @@ impl Faults<'_> {
         let now = self.run.scene.now();
         match step {
             Step::Fault => {
-                self.begin_fault();
+                (self.begin)(self);
                 self.schedule_fault();
             }
             Step::Heal { routes, resets } => self.heal(&routes, resets),
@@ -129,18 +142,22 @@ impl Faults<'_> {
                 self.schedule(SHUTDOWN_POLL_INTERVAL, Step::Exit(process, deadline));
             }
             Step::Leave(process, _) | Step::Exit(process, _) => self.stop(&process, End::Killed),
-            Step::EndOutage => self.run.origin.outages.update(|outages| outages - 1),
+            Step::EndOutage => self.run.scene.origin_outages.update(|outages| outages - 1),
+            Step::Other(step) => step(self),
         }
     }
 
-    fn begin_fault(&mut self) {
+    pub fn begin_fault(&mut self) {
         let scene = Rc::clone(&self.run.scene);
         let machine = self.run.rng.below(self.run.machines.len() as u64) as usize;
         let process = self.run.process_on(machine);
         let process = process.filter(|it| !it.is_closed.get() && !it.host.is_paused());
         let kind = if scene.scenario.has_only_partitions { 0 } else { self.run.rng.below(12) };
         match (kind, process) {
-            (3 | 4, Some(process)) => self.pause(process),
+            (3 | 4, Some(process)) => {
+                let (length, _) = self.draw_period();
+                self.pause(process, length);
+            }
             (5 | 6, Some(process)) => self.stop(&process, End::Killed),
             (7, Some(process)) => self.stop(&process, End::PowerCut),
             (8, Some(process)) => self.take(Step::Shutdown(process)),
@@ -154,15 +171,15 @@ impl Faults<'_> {
                 let (length, period) = self.draw_period();
                 scene.note(|| format!("the origin is down for {length:?}"));
                 scene.history.borrow_mut().timeline.origin_outages.push(period);
-                self.run.origin.outages.update(|outages| outages + 1);
+                scene.origin_outages.update(|outages| outages + 1);
                 self.schedule(length, Step::EndOutage);
             }
             _ => self.partition(machine),
         }
     }
 
-    fn pause(&mut self, process: Rc<Process>) {
-        let (length, period) = self.draw_period();
+    pub fn pause(&mut self, process: Rc<Process>, length: Duration) {
+        let period = self.period_of(length);
         self.run.scene.note(|| format!("{process} is paused for {length:?}"));
         process.host.set_paused(true);
         let scene = Rc::clone(&self.run.scene);
@@ -173,7 +190,7 @@ impl Faults<'_> {
     }
 
     /// Cuts a machine off from one other or from all, or splits the cluster; in one direction or both.
-    fn partition(&mut self, machine: usize) {
+    pub fn partition(&mut self, machine: usize) {
         let (nodes, rng) = (self.run.machines.len(), &mut self.run.rng);
         let other = (machine + 1 + rng.below(nodes.max(2) as u64 - 1) as usize) % nodes;
         let (is_one_link, is_split) = (rng.chance(1, 2), rng.chance(1, 2));
@@ -187,7 +204,12 @@ impl Faults<'_> {
             routes.extend((directions != 0).then(|| self.run.route(near, far)));
             routes.extend((directions != 1).then(|| self.run.route(far, near)));
         }
-        let (length, period) = self.draw_period();
+        let (length, _) = self.draw_period();
+        self.cut(routes, length, resets);
+    }
+
+    pub fn cut(&mut self, routes: Vec<Route>, length: Duration, resets: bool) {
+        let period = self.period_of(length);
         self.run.scene.note(|| format!("cut for {length:?}: {routes:?}"));
         self.run.scene.history.borrow_mut().timeline.disruptions.push(period);
         for route @ (from, to, latency) in routes.iter().copied() {
@@ -195,6 +217,11 @@ impl Faults<'_> {
             self.run.world.set_link(from, to, LinkCondition { latency, is_cut: true });
         }
         self.schedule(length, Step::Heal { routes, resets });
+    }
+
+    /// Whether no link is cut.
+    pub fn is_connected(&self) -> bool {
+        self.cuts.values().all(|cuts| *cuts == 0)
     }
 
     /// With `resets`, what the partition held is lost together with its connections.
@@ -211,9 +238,11 @@ impl Faults<'_> {
     }
 
     /// Most nodes come back, and the last one always does.
-    fn stop(&mut self, process: &Process, end: End) {
+    pub fn stop(&mut self, process: &Process, end: End) {
         self.run.end_process(process, end);
-        if self.run.rng.chance(7, 8) || self.run.scene.running.borrow().is_empty() {
+        let scene = Rc::clone(&self.run.scene);
+        let must_return = scene.scenario.nodes_always_return || scene.running.borrow().is_empty();
+        if self.run.rng.chance(7, 8) || must_return {
             let (length, _) = self.draw_period();
             self.schedule(length, Step::Start(process.machine));
         }

@@ -70,24 +70,22 @@ pub struct History {
 }
 
 impl History {
-    /// A few keys, most of which exist.
-    pub fn new(scenario: &Scenario, rng: &mut Rng) -> History {
+    /// Adds a few keys, most of which exist.
+    pub fn draw_keys(&mut self, scenario: &Scenario, rng: &mut Rng) {
         let kinds = [
             ("plain/", Nature::Mutable),
             ("archive/", Nature::Immutable),
             ("db/t/metadata/snap-", Nature::Immutable),
         ];
-        let mut history = History::default();
         let (count, first_kind) = (2 + rng.below(5) as usize, rng.below(3) as usize);
         for number in 0..count {
             let (prefix, nature) = kinds[(first_kind + number) % kinds.len()];
             let name = format!("{prefix}{number}-{}.avro", rng.below(1000));
-            history.keys.push(Key { name, nature });
-            history.commits.push(Vec::new());
-            let version = rng.chance(7, 8).then(|| history.draw_version(scenario, rng));
-            history.bypass(KeyId(number), version, Monotonic(0));
+            self.keys.push(Key { name, nature });
+            self.commits.push(Vec::new());
+            let version = rng.chance(7, 8).then(|| self.draw_version(scenario, rng));
+            self.bypass(KeyId(number), version, Monotonic(0));
         }
-        history
     }
 
     pub fn violation(&mut self, what: &str) {

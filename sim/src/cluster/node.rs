@@ -7,14 +7,17 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::rc::Rc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use nilas_base::Glob;
 use nilas_cache::cluster::{Cluster, ClusterSettings, MemberStatus};
 use nilas_shards::{ClockSkew, LinkCondition, SimulatedHost};
+use nilas_write_back::WriteBack;
 
-use super::history::IMMUTABLE_GLOB;
 use super::scenario::Scenario;
-use super::timeline::ProcessId;
-use super::{OUTSIDE_IP, Run};
+use super::timeline::{NEVER, ProcessId};
+use super::{OUTSIDE_IP, Run, Scene};
+use crate::client::answer::Answer;
+use crate::client::{Ask, Connection, Pace};
 use crate::device::Device;
 use crate::node::{self, NodeShape, ORIGIN_ID, Placement, SimulatedNode, draw_calls_max};
 use crate::scenario::pick;
@@ -26,7 +29,8 @@ const S3_PORT: u16 = 9000;
 const PEER_PORT: u16 = 9100;
 /// The seeds are the longest running nodes, as a DNS name would list a few.
 const SEEDS_MAX: usize = 5;
-const WALL_OFFSET_MS_MAX: u64 = 60_000;
+/// How long a client waits for a node that has lost its power since it was chosen.
+const CONNECT_TIME_MAX: Duration = Duration::from_secs(1);
 /// In parts per million.
 const DRIFT_MAX: u64 = 200;
 
@@ -50,7 +54,9 @@ pub struct Process {
     pub machine: usize,
     pub host: SimulatedHost,
     pub node: SimulatedNode,
+    /// Unused by a standalone node.
     pub cluster: Cluster,
+    pub write_back: Option<WriteBack>,
     incarnation: String,
     shape: NodeShape,
     /// Whether it takes no more clients, because it is shutting down or has ended.
@@ -80,6 +86,33 @@ impl Process {
     /// Whether another node's record is of this process, and not of an earlier one with its name.
     pub fn is_member(&self, member: &MemberStatus) -> bool {
         member.incarnation == self.incarnation
+    }
+
+    pub fn has_ended(&self, scene: &Scene) -> bool {
+        scene.history.borrow().timeline.ended_at(self.id) != NEVER
+    }
+
+    /// Sends one request on a connection of its own. A body that is shorter than announced is cut off.
+    pub async fn request(&self, scene: &Scene, ask: &Ask, body: Option<Bytes>) -> Option<Answer> {
+        let exchange = async {
+            let connecting = Connection::open_to(&scene.reactor, self.s3_address());
+            let connection = scene.reactor.timeout(CONNECT_TIME_MAX, connecting).await;
+            // Its successor may have accepted the connection.
+            let mut connection = connection.ok()?.ok().filter(|_| !self.has_ended(scene))?;
+            connection.mark = scene.scenario.client_mark;
+            connection.send_head(ask).await.ok()?;
+            if let Some(body) = body {
+                let is_whole = body.len() as u64 == ask.body_bytes;
+                // A node that refuses the write may close early, and its response says why.
+                let _ = connection.send(body).await;
+                is_whole.then_some(())?;
+            }
+            connection.answer(ask.method, Pace::FAST).await
+        };
+        self.requests.update(|requests| requests + 1);
+        let answer = exchange.await;
+        self.requests.update(|requests| requests - 1);
+        answer
     }
 
     pub fn has_device(&self) -> bool {
@@ -129,8 +162,9 @@ impl Run {
 
     /// Gives a stopped machine an address that none has had, and another clock.
     pub(super) fn move_machine(&mut self, machine: usize, address_number: usize) {
+        let offset_ms_max = self.scene.scenario.wall_offset_ms_max;
         let mut around_zero = |most: u64| self.rng.below(2 * most + 1) as i64 - most as i64;
-        let (wall_offset_ms, drift) = (around_zero(WALL_OFFSET_MS_MAX), around_zero(DRIFT_MAX));
+        let (wall_offset_ms, drift) = (around_zero(offset_ms_max), around_zero(DRIFT_MAX));
         let moved = &mut self.machines[machine];
         moved.skew = ClockSkew { wall_offset_ms, drift: drift as i16 };
         moved.ip = Ipv4Addr::from_bits(0x0A00_0001 + address_number as u32).into();
@@ -141,22 +175,23 @@ impl Run {
         }
     }
 
-    pub(super) fn route(&self, from: usize, to: usize) -> Route {
+    pub fn route(&self, from: usize, to: usize) -> Route {
         (self.machines[from].ip, self.machines[to].ip, self.machines[from].latencies[to])
     }
 
     /// The process that runs on a machine.
-    pub(super) fn process_on(&self, machine: usize) -> Option<Rc<Process>> {
+    pub fn process_on(&self, machine: usize) -> Option<Rc<Process>> {
         self.scene.running.borrow().iter().find(|process| process.machine == machine).cloned()
     }
 
-    pub(super) fn start_process(&mut self, number: usize) {
+    pub fn start_process(&mut self, number: usize) {
         let (scene, machine) = (&self.scene, &mut self.machines[number]);
         let host = self.world.add_host(machine.ip, machine.skew);
         machine.shape.seed = self.rng.next_u64();
+        let write_back = self.backend.open_store(number, &mut machine.shape);
         let shape = machine.shape;
         let mut config = node::config(&shape);
-        config.cache.immutable_globs = vec![Glob::new(IMMUTABLE_GLOB)];
+        config.cache.immutable_globs = vec![Glob::new(scene.scenario.immutable_glob)];
         let settings = ClusterSettings {
             name: format!("node-{number}"),
             advertise: SocketAddr::new(machine.ip, PEER_PORT),
@@ -170,13 +205,15 @@ impl Run {
         let placement = Placement {
             config,
             address: SocketAddr::new(machine.ip, S3_PORT),
-            member: Some((&host, &cluster)),
+            host: Some(&host),
+            cluster: Some(&cluster).filter(|_| !scene.scenario.is_standalone),
+            write_back: write_back.as_ref(),
             calls_max: draw_calls_max(shape.seed),
         };
         let (node, queue) =
             node::assemble_at(&self.world, &shape, machine.device.as_ref(), &placement);
         let id = scene.history.borrow_mut().timeline.start_process(scene.now());
-        scene.reactor.spawn(Rc::clone(&self.origin).serve(id, queue));
+        Rc::clone(&self.backend).serve(id, queue);
         scene.used_devices.borrow_mut().extend(machine.device.as_ref().map(|_| number));
         let incarnation = cluster.status().members.remove(0).incarnation;
         let (is_closed, requests) = Default::default();
@@ -186,6 +223,7 @@ impl Run {
             host,
             node,
             cluster,
+            write_back,
             incarnation,
             shape,
             is_closed,
@@ -196,7 +234,7 @@ impl Run {
         self.publish_seeds();
     }
 
-    pub(super) fn end_process(&self, process: &Process, end: End) {
+    pub fn end_process(&self, process: &Process, end: End) {
         let scene = &self.scene;
         scene.note(|| format!("{process} ends: {end:?}"));
         process.is_closed.set(true);
@@ -211,6 +249,7 @@ impl Run {
             let device = self.machines[process.machine].device.as_ref();
             device.inspect(|device| self.world.crash_disk(&device.file));
         }
+        self.backend.close_store(&self.world, process.machine, end);
     }
 
     /// Gives every node the current seeds.

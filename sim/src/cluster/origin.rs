@@ -1,7 +1,7 @@
 //! The origin that all nodes of a run share. It looks at an object at one moment and responds at a later one, so
 //! responses overtake writes. The response to a write may be lost, and the write may then still take effect late.
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -13,9 +13,9 @@ use nilas_engine::origin::{
     Replier, RequestBody,
 };
 
-use super::Scene;
 use super::history::WRITE_HEADER;
 use super::timeline::ProcessId;
+use super::{Backend, Scene};
 use crate::history::WriteId;
 use crate::judge::range::{Wanted, wanted};
 use crate::key::KeyId;
@@ -28,27 +28,33 @@ const LATE_US_MAX: u64 = 1_500_000;
 pub struct Origin {
     scene: Rc<Scene>,
     rng: RefCell<Rng>,
-    /// Outages in progress, during which it is unreachable.
-    pub outages: Cell<usize>,
+}
+
+impl Backend for Origin {
+    fn serve(self: Rc<Self>, process: ProcessId, queue: OriginQueue) {
+        self.scene.reactor.spawn(Rc::clone(&self).serve_queue(process, queue));
+    }
 }
 
 impl Origin {
     pub fn new(scene: &Rc<Scene>, rng: Rng) -> Origin {
-        Origin { scene: Rc::clone(scene), rng: RefCell::new(rng), outages: Cell::new(0) }
+        Origin { scene: Rc::clone(scene), rng: RefCell::new(rng) }
     }
 
     /// Serves the requests of one node.
-    pub async fn serve(self: Rc<Self>, node: ProcessId, mut queue: OriginQueue) {
+    async fn serve_queue(self: Rc<Self>, node: ProcessId, mut queue: OriginQueue) {
         while let Some((request, replier)) = queue.next().await {
             let origin = Rc::clone(&self);
             let name = request.key.as_deref();
             let key =
                 self.scene.history.borrow().keys.iter().position(|it| Some(&*it.name) == name);
             match (key.map(KeyId), &request.method) {
-                _ if self.outages.get() > 0 => replier.reply(Err(OriginError::Unreachable {
-                    origin: "simulated".to_owned(),
-                    cause: "an outage".to_owned(),
-                })),
+                _ if self.scene.origin_outages.get() > 0 => {
+                    replier.reply(Err(OriginError::Unreachable {
+                        origin: "simulated".to_owned(),
+                        cause: "an outage".to_owned(),
+                    }))
+                }
                 (Some(key), &Method::GET | &Method::HEAD) => self
                     .scene
                     .reactor

@@ -8,7 +8,9 @@ use nilas_cache::cluster::{EVENTS_KEPT_MAX, MEMBERS_MAX};
 use nilas_shards::NetworkCondition;
 
 use super::Size;
+use super::history::IMMUTABLE_GLOB;
 use super::timeline::SETTLE_TIME;
+use crate::client::CLIENT_MARK;
 use crate::node::NodeShape;
 use crate::scenario::{SmallDevice, pick};
 
@@ -22,6 +24,16 @@ pub struct Scenario {
     pub nodes: usize,
     /// Those that start at once.
     pub first_nodes: usize,
+    /// Whether the only node runs without a cluster.
+    pub is_standalone: bool,
+    /// Whether every node that stops is started again.
+    pub nodes_always_return: bool,
+    /// How far a node's wall clock is off at most.
+    pub wall_offset_ms_max: u64,
+    /// `cache.immutable_globs`.
+    pub immutable_glob: &'static str,
+    /// The header by which the origin knows a client's request.
+    pub client_mark: &'static str,
     /// The time before the first request.
     pub warm_up: Duration,
     /// How long clients and faults go on.
@@ -67,6 +79,11 @@ impl Scenario {
         Scenario {
             nodes,
             first_nodes: (nodes - usize::from(rng.chance(1, 4))).max(1),
+            is_standalone: false,
+            nodes_always_return: false,
+            wall_offset_ms_max: 60_000,
+            immutable_glob: IMMUTABLE_GLOB,
+            client_mark: CLIENT_MARK,
             warm_up: if rng.chance(1, 8) { Duration::ZERO } else { SETTLE_TIME },
             duration,
             clients,

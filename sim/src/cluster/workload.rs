@@ -12,8 +12,8 @@ use super::history::{Purged, WRITE_HEADER};
 use super::judge::{Judge, Read};
 use super::node::Process;
 use super::timeline::{NEVER, Period};
+use crate::client::Ask;
 use crate::client::answer::Answer;
-use crate::client::{Ask, Connection, Pace};
 use crate::history::{VersionId, WriteId};
 use crate::key::{BUCKET, KeyId, Nature};
 use crate::scenario::happens;
@@ -23,8 +23,6 @@ use crate::workload::draw_range;
 const REQUEST_TIME_MAX: Duration = Duration::from_secs(8);
 /// The same with an origin that fails, whose requests are repeated.
 const REQUEST_TIME_WITH_RETRIES_MAX: Duration = Duration::from_secs(30);
-/// How long a client waits for a node that has lost its power since it was chosen.
-const CONNECT_TIME_MAX: Duration = Duration::from_secs(1);
 /// How long after a write its node is asked which members have acknowledged its end.
 const WITNESS_DELAY: Duration = Duration::from_millis(100);
 /// Extra reads that race with a purge, or follow a write during a fault.
@@ -133,24 +131,9 @@ impl Client {
         body: Option<VersionId>,
     ) -> (Period, Option<Answer>) {
         let (scene, start) = (&self.scene, self.scene.now());
-        let has_ended = || scene.history.borrow().timeline.ended_at(node.id) != NEVER;
-        let exchange = async {
-            let connecting = Connection::open_to(&scene.reactor, node.s3_address());
-            let connection = scene.reactor.timeout(CONNECT_TIME_MAX, connecting).await;
-            // Its successor may have accepted the connection.
-            let mut connection = connection.ok()?.ok().filter(|_| !has_ended())?;
-            connection.send_head(ask).await.ok()?;
-            if let Some(version) = body {
-                let bytes =
-                    scene.history.borrow().bytes(version, ByteRange::new(0, ask.body_bytes));
-                // A node that refuses the write may close early, and its response says why.
-                let _ = connection.send(bytes).await;
-            }
-            connection.answer(ask.method, Pace::FAST).await
-        };
-        node.requests.update(|requests| requests + 1);
-        let answer = exchange.await;
-        node.requests.update(|requests| requests - 1);
+        let whole = ByteRange::new(0, ask.body_bytes);
+        let body = body.map(|version| scene.history.borrow().bytes(version, whole));
+        let answer = node.request(scene, ask, body).await;
         let period = Period { start, end: scene.now() };
         let described = || describe(node, ask, period, answer.as_ref());
         scene.note(described);
@@ -161,7 +144,7 @@ impl Client {
         };
         if period.end.since(start) > limit + paused {
             scene.history.borrow_mut().violation(&format!("{}: it took too long", described()));
-        } else if answer.is_none() && !has_ended() {
+        } else if answer.is_none() && !node.has_ended(scene) {
             scene.history.borrow_mut().violation(&format!("{}: it got no response", described()));
         }
         (period, answer)

@@ -28,6 +28,9 @@ const LONG_SEEDS: &str = "6000";
 /// The same for clusters. Only the long suite has some of more than five nodes.
 const CLUSTER_SEEDS: &[&str] = &["sim", "--cluster", "--seeds", "800"];
 const LONG_CLUSTER_SEEDS: &[&str] = &["sim", "--cluster", "--large", "--seeds", "20000"];
+/// The same for write-back.
+const WRITE_BACK_SEEDS: &str = "600";
+const LONG_WRITE_BACK_SEEDS: &str = "20000";
 
 /// Runs CI's checks in the tree at `root`; `quick` leaves out what needs Python. Returns whether all passed.
 pub fn run(root: &Path, quick: bool) -> bool {
@@ -76,6 +79,9 @@ fn build_and_test(
         verifier.step("simulation", || step::cargo(root, &["sim", "--seeds", seeds]));
         let arguments = if plan.long { LONG_CLUSTER_SEEDS } else { CLUSTER_SEEDS };
         verifier.step("cluster-sim", || step::cargo(root, arguments));
+        let seeds = if plan.long { LONG_WRITE_BACK_SEEDS } else { WRITE_BACK_SEEDS };
+        let arguments = ["sim", "--write-back", "--seeds", seeds];
+        verifier.step("write-back-sim", || step::cargo(root, &arguments));
     }
     if plan.includes("demo") {
         verifier.step("demo", || demo::check(root));

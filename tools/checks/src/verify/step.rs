@@ -45,7 +45,7 @@ impl Verifier {
         println!("\n── summary ──");
         for Done { name, count, time } in &self.done {
             let verdict = if count.failed == 0 { "ok" } else { "FAILED" };
-            println!("{name:<12} {verdict:<8} {:>7.1} s", time.as_secs_f64());
+            println!("{name:<14} {verdict:<8} {:>7.1} s", time.as_secs_f64());
         }
         let total: Count = self.done.iter().map(|done| done.count).sum();
         println!("{} passed, {} failed", total.passed, total.failed);

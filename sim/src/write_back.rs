@@ -1,0 +1,301 @@
+//! Write-back from one seed: the nodes and faults of `cluster`, with stores that fail too (`fault`), in front of an S3
+//! origin whose requests may take effect late (`origin`). `history` checks what clients saw and what reached the origin.
+//! The faults then end, the policy is drained, and the bucket must be complete and every store empty.
+
+mod bucket;
+mod client;
+pub mod corruption;
+mod coverage;
+mod fault;
+mod history;
+mod linearizability;
+mod origin;
+mod scenario;
+mod store;
+mod xml;
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::time::Duration;
+
+use http::{HeaderMap, HeaderValue};
+use nilas_base::{Monotonic, Rng};
+use nilas_shards::SimulatedWorld;
+use nilas_write_back::{Status, WriteBack};
+
+use crate::batch::catch_panic;
+use crate::cluster::fault::Faults;
+use crate::cluster::history::WRITE_HEADER;
+use crate::cluster::timeline::{NEVER, Period, ProcessId};
+use crate::cluster::{AGREEMENT_TIME_MAX, FINISH_TIME_MAX, Run, Scene};
+use crate::key::BUCKET;
+use crate::mistake::Mistake;
+use crate::run::Outcome;
+use bucket::{Bucket, Object};
+use client::Client;
+pub use coverage::{Count, Coverage};
+use history::{Arrival, Content, History, Role};
+use linearizability::Test;
+use scenario::Scenario;
+use store::Stores;
+
+const LAYOUT_KEY: &str = "nilas/layout";
+const POLICY_PREFIX: &str = "w/";
+/// Some need care in URLs and XML. Two share a folder, which their deletion empties.
+const MUTABLE_NAMES: [&str; 4] = ["w/d/a", "w/b", "w/d/c+ &é", "w/d-e"];
+const DATA_KEYS: usize = 4;
+const COMMIT_KEYS: usize = 2;
+/// How long a call of the administration interface may take.
+const CALL_TIME_MAX: Duration = Duration::from_secs(60);
+/// How long clients go on after the drain has begun, in the seeds where they do.
+const DRAIN_WORK_TIME: Duration = Duration::from_secs(3);
+
+/// Runs one seed, with a planted fault or none. A panic is reported as a violation.
+pub fn run(seed: u64, mistake: Option<Mistake>, keeps_journal: bool) -> (Outcome, Coverage) {
+    let mut coverage = Coverage::default();
+    let outcome = catch_panic(seed, mistake, || {
+        let mut rng = Rng::from_seed(seed);
+        let mut simulation = Simulation::start(Scenario::draw(&mut rng), rng, keeps_journal);
+        let result = simulation.play();
+        coverage = simulation.coverage();
+        simulation.outcome(seed, result)
+    });
+    (outcome, coverage)
+}
+
+/// A moment at which a fault does most harm.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Event {
+    /// A client has the response to a write.
+    Response,
+    /// The origin has received a written-back version, a relayed write, or a new layout.
+    Upload,
+    Relay,
+    LayoutWrite,
+}
+
+/// What the clients, the origin and the faults share.
+struct Model {
+    scene: Rc<Scene>,
+    scenario: Scenario,
+    history: RefCell<History>,
+    bucket: RefCell<Bucket>,
+    has_origin_faults: Cell<bool>,
+    /// Periods in progress during which the origin throttles written-back versions, which keeps them dirty.
+    throttles: Cell<usize>,
+    /// The event that a fault waits for, and the process that has caused it since.
+    awaited: Cell<Option<(Event, Option<ProcessId>)>>,
+    coverage: RefCell<Coverage>,
+}
+
+impl Model {
+    fn violation(&self, what: &str) {
+        self.scene.note(|| format!("VIOLATION: {what}"));
+        self.scene.history.borrow_mut().violation(what);
+    }
+
+    fn count(&self, what: Count, number: u64) {
+        self.coverage.borrow_mut().count(what, number);
+    }
+
+    fn happen(&self, event: Event, process: ProcessId) {
+        if self.awaited.get() == Some((event, None)) {
+            self.awaited.set(Some((event, Some(process))));
+        }
+    }
+}
+
+/// Calls a node that is not paused, and lets time pass until it responds.
+fn call<T: 'static>(
+    run: &Run,
+    call: impl AsyncFnOnce(WriteBack) -> Result<T, nilas_write_back::Error> + 'static,
+) -> Result<T, String> {
+    let node = run.scene.running.borrow().iter().find(|it| !it.host.is_paused()).cloned();
+    let write_back = node.and_then(|node| node.write_back.clone()).ok_or("no node runs")?;
+    let result = Rc::new(RefCell::new(None));
+    let (place, reactor) = (Rc::clone(&result), run.scene.reactor.clone());
+    run.scene.reactor.spawn(async move {
+        let result = reactor.timeout(CALL_TIME_MAX, call(write_back)).await;
+        place.replace(Some(result));
+        // Without an event right after it, the step would go on to a much later one.
+        reactor.sleep(Duration::from_micros(1)).await;
+    });
+    loop {
+        match result.take() {
+            Some(Ok(result)) => return result.map_err(|error| error.to_string()),
+            Some(Err(_)) => return Err(format!("a call takes more than {CALL_TIME_MAX:?}")),
+            None => _ = run.world.step(),
+        }
+    }
+}
+
+fn status(run: &Run) -> Result<Status, String> {
+    call(run, async |node| node.status().await)
+}
+
+/// One run.
+struct Simulation {
+    model: Rc<Model>,
+    stores: Rc<Stores>,
+    run: Run,
+}
+
+impl Simulation {
+    fn start(scenario: Scenario, mut rng: Rng, keeps_journal: bool) -> Simulation {
+        let world = SimulatedWorld::new(rng.next_u64());
+        let scene = Scene::new(&world, scenario.cluster.clone(), keeps_journal);
+        scene.note(|| format!("{scenario:?}"));
+        let mut history = History::default();
+        for name in &MUTABLE_NAMES[..scenario.mutable_keys] {
+            history.add_key((*name).to_owned(), Role::Mutable);
+        }
+        (0..DATA_KEYS).for_each(|it| history.add_key(format!("w/t/data/{it}.parquet"), Role::Data));
+        for number in 0..COMMIT_KEYS {
+            history.add_key(format!("w/t/metadata/snap-{number}.avro"), Role::Commit);
+        }
+        let model = Rc::new(Model {
+            scene: Rc::clone(&scene),
+            scenario,
+            history: RefCell::new(history),
+            bucket: RefCell::default(),
+            has_origin_faults: Cell::new(false),
+            throttles: Cell::new(0),
+            awaited: Cell::new(None),
+            coverage: RefCell::default(),
+        });
+        let stores = Rc::new(Stores::new(&world, &model, &mut rng));
+        let run = Run::start_with(world, scene, Rc::clone(&stores) as _, rng);
+        Simulation { model, stores, run }
+    }
+
+    fn client(&mut self) -> Client {
+        Client { model: Rc::clone(&self.model), rng: Rng::from_seed(self.run.rng.next_u64()) }
+    }
+
+    fn play(&mut self) -> Result<(), String> {
+        let (model, stores) = (Rc::clone(&self.model), Rc::clone(&self.stores));
+        if self.run.rng.chance(1, 2) {
+            self.add_old_object()?;
+        }
+        self.enable()?;
+        model.has_origin_faults.set(true);
+        let end = self.start_clients(model.scene.scenario.duration);
+        Faults::inject(&mut self.run, end, &|faults| fault::begin(faults, &stores))?;
+        model.has_origin_faults.set(false);
+        model.scene.note(|| "the faults have ended".to_owned());
+        self.run.wait_until(AGREEMENT_TIME_MAX, Run::check_agreement)?;
+        self.run.wait_until(FINISH_TIME_MAX, Run::check_clients_done)?;
+        self.read_everything()?;
+        self.drain()?;
+        self.read_everything()?;
+        // Whatever is still on its way to the origin arrives.
+        self.run.pass(model.scenario.effect_delay_max())?;
+        self.read_bucket()?;
+        self.run.wait_until(FINISH_TIME_MAX, |run| run.check_each(store::check_empty))?;
+        self.check_paths()
+    }
+
+    /// Gives the first key an object from before the policy.
+    fn add_old_object(&mut self) -> Result<(), String> {
+        let content = Content::new(self.client().draw_bytes(3000), Vec::new());
+        let (history, at) = (&mut self.model.history.borrow_mut(), Monotonic(0));
+        let id = history.add_write(0, Some(content.clone()));
+        history.writes[id].period = Period { start: at, end: at };
+        history.writes[id].outcome = history::Outcome::Acknowledged;
+        let mut headers = HeaderMap::new();
+        headers.insert(WRITE_HEADER, HeaderValue::from(id));
+        let object = Object { bytes: content.bytes, etag: content.etag, headers };
+        let arrival = Arrival { at, is_relayed: true, writes: vec![id] };
+        history.note_effect(MUTABLE_NAMES[0], Some(&object), &arrival, at)?;
+        self.model.bucket.borrow_mut().objects.insert(MUTABLE_NAMES[0].to_owned(), object);
+        Ok(())
+    }
+
+    fn enable(&mut self) -> Result<(), String> {
+        let Scenario { tolerate, geometry, .. } = self.model.scenario;
+        self.run.wait_until(AGREEMENT_TIME_MAX, Run::check_agreement)?;
+        self.run.wait_until(AGREEMENT_TIME_MAX, |run| run.check_each(store::check_ready))?;
+        call(&self.run, async move |node| {
+            node.enable(BUCKET.to_owned(), POLICY_PREFIX.to_owned(), tolerate, geometry).await
+        })?;
+        self.run.wait_until(FINISH_TIME_MAX, |run| {
+            let status = status(run)?;
+            let is_active = status.policies.iter().any(|it| it.state == "active" && it.multipart);
+            let is_ready = is_active && self.stores.is_healthy(&status);
+            is_ready.then_some(()).ok_or_else(|| format!("not active: {status:?}"))
+        })
+    }
+
+    /// Returns when they start their last sessions.
+    fn start_clients(&mut self, duration: Duration) -> Monotonic {
+        let (Client { model, rng }, scene) = (self.client(), &self.model.scene);
+        let end = scene.now().after(duration);
+        scene.spawn(client::work(model, rng, end));
+        end
+    }
+
+    fn read_everything(&mut self) -> Result<(), String> {
+        let client = self.client();
+        self.model.scene.spawn(client.read_everything());
+        let read = self.run.wait_until(FINISH_TIME_MAX, Run::check_clients_done);
+        read.map_err(|error| format!("not all keys can be read: {error}: {:?}", status(&self.run)))
+    }
+
+    fn drain(&mut self) -> Result<(), String> {
+        if self.model.scenario.works_during_drain {
+            self.start_clients(DRAIN_WORK_TIME);
+        }
+        self.model.scene.note(|| "the policy is drained".to_owned());
+        self.model.history.borrow_mut().drain_start = Some(self.model.scene.now());
+        self.run
+            .wait_until(FINISH_TIME_MAX, |run| call(run, async |node| node.drain(None).await))?;
+        self.run.wait_until(FINISH_TIME_MAX, |run| {
+            let status = status(run)?;
+            let is_done = status.policies.is_empty() && status.problem.is_none();
+            is_done.then_some(()).ok_or_else(|| format!("not drained: {status:?}"))
+        })?;
+        self.run.wait_until(FINISH_TIME_MAX, Run::check_clients_done)
+    }
+
+    /// What the bucket holds at the end is a last read of each key.
+    fn read_bucket(&self) -> Result<(), String> {
+        let (mut history, now) = (self.model.history.borrow_mut(), self.model.scene.now());
+        let mut objects = self.model.bucket.borrow().objects.clone();
+        for key in 0..history.keys.len() {
+            let object = objects.remove(&history.keys[key].name);
+            let write = object.and_then(|object| history::write_ids(&object.headers).pop());
+            let period = Period { start: now, end: now };
+            history.add_read(key, period, write.map_or(Test::Absent, Test::Write));
+        }
+        let stray = objects.into_keys().find(|name| name != LAYOUT_KEY);
+        stray.map_or(Ok(()), |name| Err(format!("{name} is left in the bucket")))
+    }
+
+    /// Without faults, nothing keeps a data file from being written back.
+    fn check_paths(&self) -> Result<(), String> {
+        let (history, scenario) = (self.model.history.borrow(), &self.model.scenario);
+        let relayed = history.writes.iter().position(|write| {
+            history.keys[write.key].role == Role::Data
+                && write.relayed != NEVER
+                && Some(write.period.end) < history.drain_start
+        });
+        let relayed = relayed.filter(|_| !scenario.has_faults() && scenario.has_room);
+        relayed.map_or(Ok(()), |id| Err(format!("write {id} is relayed without a fault")))
+    }
+
+    fn coverage(&self) -> Coverage {
+        let mut coverage = self.model.coverage.borrow().clone();
+        let running = self.run.scene.running.borrow();
+        running.iter().filter_map(|it| it.write_back.as_ref()).for_each(|it| coverage.add_node(it));
+        coverage
+    }
+
+    /// Checks the history, however the run has ended.
+    fn outcome(&self, seed: u64, result: Result<(), String>) -> Outcome {
+        let history = self.model.history.borrow();
+        for check in [history.check_late_relays(), history.check_linearizable()] {
+            check.unwrap_or_else(|wrong| self.model.violation(&wrong));
+        }
+        self.run.outcome(seed, result)
+    }
+}

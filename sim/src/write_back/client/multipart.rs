@@ -1,0 +1,106 @@
+//! Multipart uploads, each request through another node. Some replace a part or list their parts, and some are aborted
+//! or abandoned. The write is the Complete request.
+
+use bytes::Bytes;
+
+use super::{Client, body_text, error_code};
+use crate::client::Ask;
+use crate::client::answer::Answer;
+use crate::cluster::history::WRITE_HEADER;
+use crate::write_back::bucket::{PART_BYTES_MIN, etag_of};
+use crate::write_back::history::{Content, Outcome, Role};
+use crate::write_back::xml::{self, element};
+
+/// An upload that was created.
+struct Upload {
+    key: usize,
+    write: usize,
+    id: String,
+}
+
+impl Client {
+    pub(super) async fn upload_in_parts(&mut self, key: usize) {
+        let earlier = self.draw_earlier(key, 2).filter(|content| !content.parts.is_empty());
+        let content = earlier.unwrap_or_else(|| self.draw_parts());
+        let write = self.add_write(key, Some(content.clone()));
+        let mut ask = self.ask("POST", key).header(WRITE_HEADER, write.to_string());
+        ask.query = "uploads".to_owned();
+        let Some(created) = self.step(write, ask, None).await else { return };
+        let Some(id) = xml::text(&body_text(&created), "UploadId") else { return };
+        let upload = Upload { key, write, id };
+        if self.send_parts(&upload, &content).await.is_some() && self.rng.chance(7, 8) {
+            self.complete(&upload, &content).await;
+        } else if self.rng.chance(3, 4) {
+            self.step(write, self.ask_upload("DELETE", &upload), None).await;
+        }
+    }
+
+    fn draw_parts(&mut self) -> Content {
+        let mut parts = Vec::new();
+        for left in (0..=self.rng.below(3)).rev() {
+            let length = self.rng.below(3000) + if left > 0 { PART_BYTES_MIN } else { 0 };
+            parts.push(self.draw_bytes(length));
+        }
+        Content::new(parts.concat().into(), parts)
+    }
+
+    fn ask_upload(&self, method: &'static str, upload: &Upload) -> Ask {
+        Ask { query: format!("uploadId={}", upload.id), ..self.ask(method, upload.key) }
+    }
+
+    /// Any request but the Complete. Returns its response if it succeeded.
+    async fn step(&mut self, write: usize, ask: Ask, body: Option<Bytes>) -> Option<Answer> {
+        let answer = self.request(ask, body).await.answer?;
+        if answer.head.status >= 300 && !self.is_excused(&answer) {
+            self.unexpected(&format!("upload {write}"), &answer);
+        }
+        Some(answer).filter(|answer| answer.head.status < 300 && answer.is_whole)
+    }
+
+    fn is_excused(&self, answer: &Answer) -> bool {
+        let may_be_lost = self.model.scenario.lost_upload_one_in.is_some();
+        (may_be_lost && error_code(answer) == "NoSuchUpload") || self.is_too_late(answer)
+    }
+
+    async fn send_parts(&mut self, upload: &Upload, content: &Content) -> Option<()> {
+        let is_mutable = self.model.history.borrow().keys[upload.key].role == Role::Mutable;
+        let mut parts: Vec<(usize, Bytes)> = content.parts.iter().cloned().enumerate().collect();
+        self.rng.shuffle(&mut parts);
+        if is_mutable && self.rng.chance(1, 6) {
+            parts.insert(0, (0, self.draw_bytes(PART_BYTES_MIN)));
+        }
+        for (index, part) in parts {
+            let mut ask = self.ask_upload("PUT", upload);
+            ask.query = format!("partNumber={}&{}", index + 1, ask.query);
+            let answer = self.step(upload.write, ask, Some(part.clone())).await?;
+            if answer.head.header("etag") != Some(&etag_of(&part)) {
+                self.unexpected(&format!("a part of upload {}", upload.write), &answer);
+            }
+        }
+        if is_mutable && self.rng.chance(1, 6) {
+            let answer = self.step(upload.write, self.ask_upload("GET", upload), None).await?;
+            if xml::elements(&body_text(&answer), "Part").len() != content.parts.len() {
+                self.unexpected(&format!("the parts of upload {}", upload.write), &answer);
+            }
+        }
+        Some(())
+    }
+
+    async fn complete(&mut self, upload: &Upload, content: &Content) {
+        let listed = content.parts.iter().enumerate().map(|(index, part)| {
+            let number = element("PartNumber", &(index + 1).to_string());
+            format!("<Part>{number}{}</Part>", element("ETag", &etag_of(part)))
+        });
+        let listed: String = listed.collect();
+        let body = format!("<CompleteMultipartUpload>{listed}</CompleteMultipartUpload>");
+        let ask = self.ask_upload("POST", upload);
+        let answer = self.commit(&[upload.write], ask, Some(body.into())).await.answer;
+        let Some(answer) = answer.filter(|it| it.is_whole && !self.is_excused(it)) else { return };
+        match (answer.head.status, xml::text(&body_text(&answer), "ETag")) {
+            (200, Some(etag)) if etag == content.etag => {
+                self.set_outcome(upload.write, Outcome::Acknowledged);
+            }
+            _ => self.unexpected(&format!("completing upload {}", upload.write), &answer),
+        }
+    }
+}

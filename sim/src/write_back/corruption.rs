@@ -1,0 +1,109 @@
+//! A directed run for corrupt fragments. One object stays dirty, because the origin throttles its upload, while its
+//! fragments are corrupted on the disks. Every read bypasses the cache and is checked byte by byte.
+
+use std::cell::Cell;
+use std::rc::Rc;
+use std::time::Duration;
+
+use nilas_base::Rng;
+use nilas_ec::Geometry;
+use nilas_engine::purge::{Purge, PurgeScope};
+
+use super::client::Client;
+use super::history::Content;
+use super::scenario::{CHUNK_BYTES, Scenario};
+use super::{Count, Simulation, status};
+use crate::cluster::{FINISH_TIME_MAX, Run};
+use crate::key::BUCKET;
+
+/// Reads through random nodes for each check.
+const READS: usize = 4;
+
+/// A cluster with one node for each fragment of its only object. Each method reports any violation as an error.
+pub struct DirtyObject(Simulation);
+
+impl DirtyObject {
+    /// Starts the cluster and writes the object, of a few stripes.
+    pub fn write(seed: u64, geometry: Geometry) -> Result<DirtyObject, String> {
+        let mut rng = Rng::from_seed(seed);
+        let nodes = usize::from(geometry.data + geometry.parity);
+        let mut scenario = Scenario::draw_for(&mut rng, nodes);
+        (scenario.tolerate, scenario.geometry, scenario.has_room) = (1, Some(geometry), true);
+        (scenario.scrub_interval, scenario.cluster.first_nodes) = (Duration::from_secs(10), nodes);
+        // Allows failed reads. No fault is injected.
+        scenario.cluster.fault_interval_max = Some(Duration::MAX);
+        let stripe_bytes = u64::from(geometry.data) * CHUNK_BYTES;
+        let length = 2 * stripe_bytes + rng.below(stripe_bytes);
+        let mut object = DirtyObject(Simulation::start(scenario, rng, false));
+        object.0.enable()?;
+        object.0.model.throttles.set(1);
+        let is_written = object.act(async move |mut client| {
+            let content = Content::new(client.draw_bytes(length), Vec::new());
+            client.put(0, content).await
+        })?;
+        is_written.then_some(()).ok_or("the write fails")?;
+        object.await_repairs(0)?;
+        Ok(object)
+    }
+
+    /// Corrupts the fragments on some nodes.
+    pub fn corrupt(&self, nodes: impl IntoIterator<Item = usize>) -> Result<(), String> {
+        let Simulation { stores, run, .. } = &self.0;
+        nodes.into_iter().try_for_each(|node| match stores.corrupt_fragments(&run.world, node) {
+            0 => Err(format!("node {node} has no fragment")),
+            _ => Ok(()),
+        })
+    }
+
+    /// Reads the object a few times. Returns whether each read succeeded.
+    pub fn read(&mut self) -> Result<[bool; READS], String> {
+        let mut results = [false; READS];
+        for result in &mut results {
+            *result = self.act(async |mut client| {
+                let node = Rc::clone(&client.model.scene.running.borrow()[0]);
+                let purge = Purge { bucket: BUCKET.to_owned(), scope: PurgeScope::Bucket };
+                if let Err(error) = node.node.purges.purge(purge).await {
+                    client.model.violation(&format!("the purge fails: {error}"));
+                }
+                client.read_whole(0).await
+            })?;
+        }
+        self.0.model.history.borrow().check_linearizable()?;
+        Ok(results)
+    }
+
+    /// Repairs so far.
+    pub fn repairs(&self) -> u64 {
+        self.0.coverage().get(Count::Repairs)
+    }
+
+    /// Waits, without reading, for a whole scrub, for so many repairs in all, and until nothing is degraded.
+    pub fn await_repairs(&self, repairs: u64) -> Result<(), String> {
+        let Simulation { model, stores, run } = &self.0;
+        run.pass(2 * model.scenario.scrub_interval)?;
+        run.wait_until(FINISH_TIME_MAX, |run| {
+            let status = status(run)?;
+            let is_done = self.repairs() >= repairs
+                && stores.is_healthy(&status)
+                && status.backlog.dirty_keys == 1;
+            is_done.then_some(()).ok_or_else(|| format!("{} repairs: {status:?}", self.repairs()))
+        })
+    }
+
+    /// Lets uploads through for a while. Returns whether the object has reached the origin.
+    pub fn upload(&self) -> Result<bool, String> {
+        let Simulation { model, run, .. } = &self.0;
+        model.throttles.set(0);
+        run.pass(FINISH_TIME_MAX)?;
+        Ok(model.bucket.borrow().objects.contains_key(&model.history.borrow().keys[0].name))
+    }
+
+    fn act(&mut self, act: impl AsyncFnOnce(Client) -> bool + 'static) -> Result<bool, String> {
+        let (client, result) = (self.0.client(), Rc::new(Cell::new(false)));
+        let (place, scene) = (Rc::clone(&result), &self.0.model.scene);
+        scene.spawn(async move { place.set(act(client).await) });
+        let done = self.0.run.wait_until(FINISH_TIME_MAX, Run::check_clients_done);
+        done.map_err(|error| format!("{error}: {:?}", scene.history.borrow().violations))?;
+        Ok(result.get())
+    }
+}

@@ -1,0 +1,77 @@
+//! Counts what runs have exercised, so that a batch without violations also shows that it tested something.
+
+use std::fmt;
+
+use nilas_write_back::WriteBack;
+
+/// What is counted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Count {
+    /// PUTs that were written back.
+    Puts,
+    /// Multipart uploads that were written back.
+    Completions,
+    /// PUTs under the policy that were relayed.
+    RelayedPuts,
+    /// Takeovers of partitions.
+    Takeovers,
+    /// Repairs of fragments.
+    Repairs,
+    /// Requests that took effect at the origin after they had failed.
+    LateRequests,
+    /// Stores that were wiped, failed or never came back.
+    LostStores,
+    /// Stores whose fragments were corrupted.
+    CorruptedStores,
+    /// Stores that were wiped after their node had been drained.
+    RetiredStores,
+}
+
+/// In the order of [`Count`].
+const NAMES: [&str; 9] = [
+    "PUTs written back",
+    "multipart uploads written back",
+    "PUTs relayed",
+    "takeovers",
+    "repairs",
+    "late requests",
+    "stores lost",
+    "corrupted",
+    "retired",
+];
+
+/// The counts of one run or of many.
+#[derive(Clone, Debug, Default)]
+pub struct Coverage([u64; NAMES.len()]);
+
+impl Coverage {
+    /// One count.
+    pub fn get(&self, what: Count) -> u64 {
+        self.0[what as usize]
+    }
+
+    /// Adds the counts of another run.
+    pub fn add(&mut self, other: &Coverage) {
+        self.0.iter_mut().zip(other.0).for_each(|(own, other)| *own += other);
+    }
+
+    pub(super) fn count(&mut self, what: Count, number: u64) {
+        self.0[what as usize] += number;
+    }
+
+    pub(super) fn add_node(&mut self, node: &WriteBack) {
+        let metrics = node.metrics();
+        self.count(Count::Puts, metrics.puts_inline + metrics.puts_staged);
+        self.count(Count::Completions, metrics.completions);
+        self.count(Count::RelayedPuts, metrics.puts_relayed);
+        self.count(Count::Takeovers, metrics.takeovers);
+        self.count(Count::Repairs, metrics.repairs);
+    }
+}
+
+impl fmt::Display for Coverage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let counts = self.0.iter().zip(NAMES).map(|(count, name)| format!("{count} {name}"));
+        f.write_str(&counts.collect::<Vec<_>>().join(", "))
+    }
+}

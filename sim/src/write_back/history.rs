@@ -1,0 +1,273 @@
+//! What clients wrote and saw, and what reached the origin. Each change at the origin is checked when it happens; the
+//! clients' view is checked for linearizability at the end. Nothing here relies on what nodes report.
+
+use bytes::Bytes;
+use http::HeaderMap;
+use nilas_base::Monotonic;
+
+use super::bucket::{Object, etag_of, header, multipart_etag};
+use super::linearizability::{self, Effect, OPEN, Operation, Test, Version};
+use crate::cluster::history::WRITE_HEADER;
+use crate::cluster::timeline::{NEVER, Period};
+
+/// Headers that reach the origin only with a relayed request: one of every request, and one that names its writes.
+/// Nodes relay all requests with unknown `x-` headers, so these have no such prefix.
+pub const CLIENT_MARK: &str = "sim-client";
+pub const WRITES_MARK: &str = "sim-writes";
+
+/// What a key is used for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Role {
+    Mutable,
+    /// An immutable data file, written once.
+    Data,
+    /// A manifest list, written once behind the commit barrier.
+    Commit,
+}
+
+/// One key.
+pub struct Key {
+    pub name: String,
+    pub role: Role,
+    pub reads: Vec<Operation>,
+    /// The latest start of a write that has taken effect at the origin.
+    origin_floor: Monotonic,
+    /// The write that the origin holds.
+    origin_write: Option<usize>,
+}
+
+/// The bytes of an object, and how they are uploaded.
+#[derive(Clone)]
+pub struct Content {
+    pub bytes: Bytes,
+    /// Empty for a single PUT.
+    pub parts: Vec<Bytes>,
+    pub etag: String,
+}
+
+impl Content {
+    pub fn new(bytes: Bytes, parts: Vec<Bytes>) -> Content {
+        let etag = if parts.is_empty() { etag_of(&bytes) } else { multipart_etag(&parts) };
+        Content { bytes, parts, etag }
+    }
+}
+
+/// What a client knows of its write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Outcome {
+    /// It was refused, spoiled on purpose, or not completed, so it must never be seen.
+    Void,
+    Unknown,
+    Acknowledged,
+}
+
+/// A PUT, a multipart upload, or the deletion of one key.
+pub struct Write {
+    pub key: usize,
+    /// `None` for a delete.
+    pub content: Option<Content>,
+    pub condition: Test,
+    /// Of the request that commits it, until its response or failure.
+    pub period: Period,
+    pub outcome: Outcome,
+    /// When a node first sent it to the origin as a written-back version.
+    pub uploaded: Monotonic,
+    /// When it took effect at the origin as a relayed write.
+    pub relayed: Monotonic,
+    has_reached_origin: bool,
+}
+
+impl Write {
+    /// A time by which it had its place among the versions of its key.
+    fn ordered_by(&self) -> Monotonic {
+        let is_acknowledged = self.outcome == Outcome::Acknowledged;
+        self.uploaded.min(if is_acknowledged { self.period.end } else { NEVER })
+    }
+}
+
+/// A request at the origin.
+pub struct Arrival {
+    pub at: Monotonic,
+    /// Whether it is a client's request, and not one that a node made.
+    pub is_relayed: bool,
+    /// The writes that it names.
+    pub writes: Vec<usize>,
+}
+
+/// The writes that headers name. DeleteObjects has one for each key.
+pub fn write_ids(headers: &HeaderMap) -> Vec<usize> {
+    let ids = header(headers, WRITE_HEADER).or(header(headers, WRITES_MARK)).unwrap_or_default();
+    ids.split(',').filter_map(|id| id.parse().ok()).collect()
+}
+
+/// See the module.
+#[derive(Default)]
+pub struct History {
+    pub keys: Vec<Key>,
+    pub writes: Vec<Write>,
+    etags: Vec<String>,
+    /// Common prefixes that were listed, with the keys that they stand for.
+    pub listed_prefixes: Vec<(Period, Vec<usize>)>,
+    pub drain_start: Option<Monotonic>,
+}
+
+impl History {
+    pub fn add_key(&mut self, name: String, role: Role) {
+        let (reads, origin_floor, origin_write) = (Vec::new(), Monotonic(0), None);
+        self.keys.push(Key { name, role, reads, origin_floor, origin_write });
+    }
+
+    pub fn add_write(&mut self, key: usize, content: Option<Content>) -> usize {
+        content.iter().for_each(|content| _ = self.etag_number(&content.etag));
+        self.writes.push(Write {
+            key,
+            content,
+            condition: Test::Any,
+            period: Period { start: NEVER, end: NEVER },
+            outcome: Outcome::Void,
+            uploaded: NEVER,
+            relayed: NEVER,
+            has_reached_origin: false,
+        });
+        self.writes.len() - 1
+    }
+
+    pub fn writes_to(&self, key: usize) -> impl DoubleEndedIterator<Item = (usize, &Write)> {
+        self.writes.iter().enumerate().filter(move |(_, write)| write.key == key)
+    }
+
+    pub fn etag_number(&mut self, etag: &str) -> usize {
+        self.etags.iter().position(|known| known == etag).unwrap_or_else(|| {
+            self.etags.push(etag.to_owned());
+            self.etags.len() - 1
+        })
+    }
+
+    pub fn add_read(&mut self, key: usize, period: Period, test: Test) {
+        self.keys[key].reads.push(read(period, test));
+    }
+
+    /// The content of a write to a key.
+    pub fn content(&self, key: usize, write: usize) -> Option<&Content> {
+        self.writes.get(write).filter(|write| write.key == key)?.content.as_ref()
+    }
+
+    /// Called once a request has arrived with its whole body.
+    pub fn note_arrival(&mut self, arrival: &Arrival, now: Monotonic) {
+        if let (false, [write]) = (arrival.is_relayed, &arrival.writes[..]) {
+            self.writes[*write].uploaded = self.writes[*write].uploaded.min(now);
+        }
+    }
+
+    /// Checks that the origin may now hold `object` under this name.
+    pub fn note_effect(
+        &mut self,
+        name: &str,
+        object: Option<&Object>,
+        arrival: &Arrival,
+        now: Monotonic,
+    ) -> Result<(), String> {
+        let Some(key) = self.keys.iter().position(|key| key.name == name) else { return Ok(()) };
+        let id = arrival.writes.iter().copied().find(|id| self.writes[*id].key == key);
+        let id = match (id, object) {
+            (Some(id), _) => id,
+            (None, None) => return self.note_tombstone(key, arrival),
+            (None, Some(_)) => return Err("an object arrives without its metadata".to_owned()),
+        };
+        let (write, Key { origin_floor, origin_write, .. }) = (&self.writes[id], &self.keys[key]);
+        let expected = write.content.as_ref().map(|it| (&it.bytes, &it.etag));
+        if object.map(|it| (&it.bytes, &it.etag)) != expected || write.outcome == Outcome::Void {
+            return Err(format!("write {id} is stored, but not as a client completed it"));
+        }
+        let is_repeated = *origin_write == Some(id);
+        let is_old = write.has_reached_origin || write.ordered_by() < *origin_floor;
+        if !arrival.is_relayed && !is_repeated && is_old {
+            return Err(format!("it goes back from write {origin_write:?} to write {id}"));
+        }
+        if self.keys[key].role == Role::Commit {
+            self.check_barrier(write.period.start)?;
+        }
+        let (write, key) = (&mut self.writes[id], &mut self.keys[key]);
+        write.has_reached_origin = true;
+        write.relayed = if arrival.is_relayed { now } else { write.relayed };
+        key.origin_floor = key.origin_floor.max(write.period.start);
+        key.origin_write = object.map(|_| id);
+        Ok(())
+    }
+
+    /// A written-back delete names no write. Some client's delete must be able to come after what it removes.
+    fn note_tombstone(&mut self, key: usize, arrival: &Arrival) -> Result<(), String> {
+        let Some(removed) = self.keys[key].origin_write.take() else { return Ok(()) };
+        let floor = self.keys[key].origin_floor;
+        let deletes = self.writes_to(key).map(|(_, it)| it).filter(|it| it.content.is_none());
+        let fitting =
+            deletes.filter(|it| it.period.start <= arrival.at && floor <= it.ordered_by());
+        let start = fitting.map(|it| it.period.start).min().filter(|_| floor <= arrival.at);
+        let start = start.ok_or(format!("it goes back: an old delete removes write {removed}"))?;
+        self.keys[key].origin_floor = floor.max(start);
+        Ok(())
+    }
+
+    fn check_barrier(&self, commit_start: Monotonic) -> Result<(), String> {
+        let is_missing = |it: &&Write| {
+            self.keys[it.key].role == Role::Data
+                && it.outcome == Outcome::Acknowledged
+                && it.period.end < commit_start
+                && !it.has_reached_origin
+        };
+        let missing = self.writes.iter().find(is_missing).map(|it| &self.keys[it.key].name);
+        missing.map_or(Ok(()), |name| Err(format!("the commit passes the barrier before {name}")))
+    }
+
+    /// A relayed write must not take effect after a written-back version that started when it was over for its client.
+    pub fn check_late_relays(&self) -> Result<(), String> {
+        for (id, late) in self.writes.iter().enumerate().filter(|(_, it)| it.relayed != NEVER) {
+            let is_overtaken = |it: &Write| {
+                it.uploaded != NEVER
+                    && late.period.end < it.period.start
+                    && it.ordered_by() < late.relayed
+            };
+            if let Some((newer, _)) = self.writes_to(late.key).find(|(_, it)| is_overtaken(it)) {
+                return Err(format!("relayed write {id} lands after written-back write {newer}"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Each key is linearizable, and each listed prefix had a key.
+    pub fn check_linearizable(&self) -> Result<(), String> {
+        for (key, Key { name, .. }) in self.keys.iter().enumerate() {
+            linearizability::check(&self.operations(key))
+                .map_err(|why| format!("{name} is not linearizable (times in ns): {why:?}"))?;
+        }
+        for (period, keys) in &self.listed_prefixes {
+            let may_exist = |key: &usize| {
+                let mut operations = self.operations(*key);
+                operations.push(read(*period, Test::Present));
+                linearizability::check(&operations).is_ok()
+            };
+            if !keys.iter().any(may_exist) {
+                return Err(format!(
+                    "a listing in {period:?} has the empty prefix of keys {keys:?}"
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    fn operations(&self, key: usize) -> Vec<Operation> {
+        let writes = self.writes_to(key).filter(|(_, it)| it.outcome != Outcome::Void);
+        let writes = writes.map(|(write, it)| {
+            let number = |it: &Content| self.etags.iter().position(|etag| *etag == it.etag);
+            let version = it.content.as_ref().and_then(number).map(|etag| Version { write, etag });
+            let end = if it.outcome == Outcome::Acknowledged { it.period.end.0 } else { OPEN };
+            let (start, test) = (it.period.start.0, it.condition);
+            Operation { start, end, test, effect: Effect::Set(version) }
+        });
+        writes.chain(self.keys[key].reads.iter().copied()).collect()
+    }
+}
+
+fn read(period: Period, test: Test) -> Operation {
+    Operation { start: period.start.0, end: period.end.0, test, effect: Effect::Read }
+}

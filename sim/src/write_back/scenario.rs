@@ -1,0 +1,137 @@
+//! What one write-back run is like, drawn from its seed. Sizes and delays are small, so that a short run meets every
+//! limit.
+
+use std::time::Duration;
+
+use nilas_base::Rng;
+use nilas_ec::Geometry;
+use nilas_shards::DiskCondition;
+use nilas_write_back::Settings;
+
+use super::LAYOUT_KEY;
+use super::bucket::PART_BYTES_MIN;
+use super::history::CLIENT_MARK;
+use crate::cluster::{self, Size};
+use crate::key::BUCKET;
+use crate::scenario::pick;
+
+pub const CHUNK_BYTES: u64 = 1024;
+pub const INLINE_BYTES_MAX: u64 = 300;
+
+/// One run.
+#[derive(Clone, Debug)]
+pub struct Scenario {
+    pub cluster: cluster::scenario::Scenario,
+    pub tolerate: u8,
+    pub geometry: Option<Geometry>,
+    pub partitions: u64,
+    /// Whether stores and logs are large enough for all that is written.
+    pub has_room: bool,
+    pub disk: DiskCondition,
+    pub repair_delay: Duration,
+    pub scrub_interval: Duration,
+    pub mutable_keys: usize,
+    /// Of writes to mutable keys.
+    pub conditional_one_in: Option<u64>,
+    pub delete_one_in: Option<u64>,
+    /// Of the requests for a multipart upload, those before which the origin loses it.
+    pub lost_upload_one_in: Option<u64>,
+    /// Whether clients go on while the policy is drained.
+    pub works_during_drain: bool,
+}
+
+impl Scenario {
+    pub fn draw(rng: &mut Rng) -> Scenario {
+        let nodes = pick(rng, &[1, 1, 2, 2, 3, 3, 3, 3, 3, 3, 4, 4, 4, 5, 6, 7]) as usize;
+        Scenario::draw_for(rng, nodes)
+    }
+
+    pub fn draw_for(rng: &mut Rng, nodes: usize) -> Scenario {
+        let works_during_drain = rng.chance(1, 4);
+        let (mut cluster, has_room) =
+            (draw_cluster(rng, nodes, works_during_drain), rng.chance(5, 6));
+        cluster.object_bytes_max = if has_room { pick(rng, &[2000, 4000, 10_000]) } else { 50_000 };
+        let tolerate = pick(rng, &[0, 1, 1, 1, 1, 1, 2, 2]).min(cluster.first_nodes as u64 - 1);
+        let millis = |rng: &mut Rng, choices: &[u64]| Duration::from_millis(pick(rng, choices));
+        Scenario {
+            tolerate: tolerate as u8,
+            geometry: rng.chance(1, 3).then(|| draw_geometry(rng, cluster.first_nodes, tolerate)),
+            partitions: pick(rng, &[1, 2, 4]),
+            has_room,
+            disk: DiskCondition {
+                sync_delay_us_max: pick(rng, &[200, 2000, 30_000]),
+                alignment_bytes: 512,
+                ..DiskCondition::default()
+            },
+            repair_delay: millis(rng, &[1000, 5000]),
+            scrub_interval: millis(rng, &[2000, 60_000]),
+            mutable_keys: 1 + rng.below(4) as usize,
+            conditional_one_in: rng.chance(1, 2).then(|| pick(rng, &[4, 12])),
+            delete_one_in: rng.chance(3, 4).then(|| pick(rng, &[3, 8])),
+            lost_upload_one_in: cluster.lost_one_in.and(rng.chance(1, 2).then_some(8)),
+            works_during_drain,
+            cluster,
+        }
+    }
+
+    pub fn has_faults(&self) -> bool {
+        self.cluster.fault_interval_max.is_some() || self.cluster.lost_one_in.is_some()
+    }
+
+    /// How far the date of a signature may be from the origin's clock.
+    pub fn signing_window(&self) -> Duration {
+        self.cluster.hold / 4
+    }
+
+    /// How long after its arrival a request may take effect.
+    pub fn effect_delay_max(&self) -> Duration {
+        self.cluster.hold * 5 / 8
+    }
+
+    pub fn settings(&self) -> Settings {
+        Settings {
+            partitions: self.partitions,
+            chunk_bytes: CHUNK_BYTES as u32,
+            inline_bytes_max: INLINE_BYTES_MAX,
+            part_bytes_min: PART_BYTES_MIN,
+            activation_delay: Duration::from_millis(500),
+            repair_delay: self.repair_delay,
+            scrub_interval: self.scrub_interval,
+            ..Settings::new(BUCKET, LAYOUT_KEY)
+        }
+    }
+}
+
+fn draw_cluster(
+    rng: &mut Rng,
+    nodes: usize,
+    works_during_drain: bool,
+) -> cluster::scenario::Scenario {
+    let mut drawn = cluster::scenario::Scenario::draw(rng, Size::Exactly(nodes));
+    let millis = |rng: &mut Rng, choices: &[u64]| Duration::from_millis(pick(rng, choices));
+    let (has_faults, duration) = (rng.chance(15, 16), millis(rng, &[4000, 10_000, 20_000]));
+    drawn.first_nodes = if has_faults { drawn.first_nodes } else { nodes };
+    drawn.is_standalone = nodes == 1 && rng.chance(2, 3);
+    drawn.nodes_always_return = true;
+    drawn.hold = millis(rng, &[4000, 8000, 24_000]);
+    drawn.wall_offset_ms_max = drawn.hold.as_millis() as u64 / 16;
+    drawn.immutable_glob = "lake/w/t/data/**";
+    drawn.client_mark = CLIENT_MARK;
+    drawn.duration = duration;
+    drawn.burst_interval = duration / pick(rng, &[6, 12]) as u32;
+    drawn.write_one_in = pick(rng, &[1, 2]);
+    drawn.fault_interval_max = has_faults.then(|| duration / pick(rng, &[1, 2, 5]) as u32);
+    drawn.has_only_partitions = false;
+    drawn.lost_one_in = (has_faults && rng.chance(1, 2)).then(|| pick(rng, &[3, 8, 30]));
+    // Once the policy is gone, mutable keys are linearizable only if they are never cached.
+    drawn.mutable_ttl = if works_during_drain { Duration::ZERO } else { drawn.mutable_ttl };
+    drawn
+}
+
+/// Any geometry that fits the nodes and keeps the tolerance.
+fn draw_geometry(rng: &mut Rng, nodes: usize, tolerate: u64) -> Geometry {
+    let data = 1 + rng.below(nodes as u64 - tolerate);
+    let parity = tolerate + rng.below(nodes as u64 - data - tolerate + 1);
+    let quorum = data + tolerate + rng.below(parity - tolerate + 1);
+    Geometry { data: data as u8, parity: parity as u8, quorum: quorum as u8 }
+}

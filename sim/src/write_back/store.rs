@@ -1,0 +1,182 @@
+//! The store files of a run's machines: formatting, power cuts, failing disks and corrupt fragments.
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+
+use bytes::Bytes;
+use nilas_base::{ByteRange, Rng};
+use nilas_ec::StoreId;
+use nilas_ec::store::{Key, Recovery, Superblock};
+use nilas_engine::origin::OriginQueue;
+use nilas_shards::{DiskCondition, File, SimulatedWorld};
+use nilas_write_back::{Status, WriteBack};
+
+use super::Model;
+use super::origin::Origin;
+use crate::cluster::Backend;
+use crate::cluster::node::{End, Process};
+use crate::cluster::timeline::ProcessId;
+use crate::node::NodeShape;
+
+const BATCH_BYTES: u64 = 32 << 10;
+/// The length of a lane's ring in batches, with room for a whole run and without.
+const ROOMY_RING_BATCHES: u64 = 48;
+const TIGHT_RING_BATCHES: u64 = 8;
+/// What an empty store still holds: the layout's revision and a header for each replica.
+const EMPTY_BYTES_MAX: u64 = 1024;
+
+struct Store {
+    file: File,
+    superblock: Superblock,
+    is_failing: bool,
+    /// Of the process that has it open.
+    node: Option<WriteBack>,
+}
+
+/// The stores by machine, and the origin.
+pub struct Stores {
+    pub model: Rc<Model>,
+    origin: Rc<Origin>,
+    stores: RefCell<Vec<Store>>,
+    has_corruption: Cell<bool>,
+    rng: RefCell<Rng>,
+}
+
+impl Backend for Stores {
+    fn serve(self: Rc<Self>, process: ProcessId, queue: OriginQueue) {
+        self.model.scene.reactor.spawn(Rc::clone(&self.origin).serve(process, queue));
+    }
+
+    fn open_store(&self, machine: usize, shape: &mut NodeShape) -> Option<WriteBack> {
+        let (store, mut rng) = (&mut self.stores.borrow_mut()[machine], self.rng.borrow_mut());
+        // A cache device is laid out for one number of shards.
+        if shape.device.is_none() {
+            shape.shards = 1 + rng.below(3) as u16;
+        }
+        let (settings, file) = (self.model.scenario.settings(), store.file.clone());
+        let node = WriteBack::new(settings, file, store.superblock, shape.shards, rng.next_u64());
+        let (id, shards) = (store.superblock.store, shape.shards);
+        self.model.scene.note(|| format!("node-{machine} has store {id} and {shards} shards"));
+        Some(store.node.insert(node).clone())
+    }
+
+    /// What a failed sync left in the disk's cache is lost at once, and not at some later time beyond the tolerance.
+    fn close_store(&self, world: &SimulatedWorld, machine: usize, end: End) {
+        let store = &mut self.stores.borrow_mut()[machine];
+        store.node.take().inspect(|node| self.model.coverage.borrow_mut().add_node(node));
+        if end == End::PowerCut || store.is_failing {
+            world.crash_disk(&store.file);
+        }
+    }
+}
+
+impl Stores {
+    pub fn new(world: &SimulatedWorld, model: &Rc<Model>, rng: &mut Rng) -> Stores {
+        let stores = (0..model.scene.scenario.nodes).map(|_| format(world, model, rng)).collect();
+        let mut fork = || RefCell::new(Rng::from_seed(rng.next_u64()));
+        Stores {
+            model: Rc::clone(model),
+            origin: Rc::new(Origin { model: Rc::clone(model), rng: fork() }),
+            stores: RefCell::new(stores),
+            has_corruption: Cell::new(false),
+            rng: fork(),
+        }
+    }
+
+    /// Gives a stopped machine a new store.
+    pub fn wipe(&self, world: &SimulatedWorld, machine: usize) {
+        self.model.scene.note(|| format!("node-{machine} is wiped"));
+        self.stores.borrow_mut()[machine] = format(world, &self.model, &mut self.rng.borrow_mut());
+    }
+
+    /// Fails all syncs from now on, or else all writes for lack of space.
+    pub fn fail(&self, world: &SimulatedWorld, machine: usize, fails_syncs: bool) {
+        self.model.scene.note(|| format!("the disk of node-{machine} fails"));
+        let store = &mut self.stores.borrow_mut()[machine];
+        let condition = DiskCondition {
+            sync_error_one_in: fails_syncs.then_some(1),
+            no_space_one_in: (!fails_syncs).then_some(1),
+            ..self.model.scenario.disk
+        };
+        world.set_disk(&store.file, condition);
+        store.is_failing = true;
+    }
+
+    pub fn repair(&self, world: &SimulatedWorld, machine: usize) {
+        let store = &mut self.stores.borrow_mut()[machine];
+        world.set_disk(&store.file, self.model.scenario.disk);
+        store.is_failing = false;
+    }
+
+    /// Changes one byte of every chunk in a machine's store. Returns how many there are.
+    pub fn corrupt_fragments(&self, world: &SimulatedWorld, machine: usize) -> usize {
+        let Store { file, superblock, .. } = &self.stores.borrow()[machine];
+        let (disk, mut rng) = (Bytes::from(world.disk_bytes(file)), self.rng.borrow_mut());
+        let read =
+            async |range: ByteRange| Ok(disk.slice(range.start as usize..range.end as usize));
+        let mut count = 0;
+        for lane in (0..superblock.lanes).map(|lane| superblock.lane(lane)) {
+            let ring = world.block_on(Recovery::run(lane, &read)).ring;
+            let chunks = ring.range(..).filter(|(key, _)| matches!(key, Key::Chunk(_)));
+            for (_, chunk) in chunks.filter(|(_, chunk)| chunk.length > 0) {
+                let offset = lane.file_offset(chunk.position) + rng.below(chunk.length.into());
+                let changed = disk[offset as usize] ^ (1 + rng.below(255) as u8);
+                world.overwrite_disk(file, offset, &[changed]);
+                count += 1;
+            }
+        }
+        self.model.scene.note(|| format!("{count} chunks on node-{machine} are corrupted"));
+        self.has_corruption.set(self.has_corruption.get() || count > 0);
+        count
+    }
+
+    /// Whether a store may have lost data that its node does not know of yet.
+    pub fn has_hidden_loss(&self) -> bool {
+        self.has_corruption.get() || self.stores.borrow().iter().any(|store| store.is_failing)
+    }
+
+    /// Whether a status knows every open store, and shows nothing to repair.
+    pub fn is_healthy(&self, status: &Status) -> bool {
+        let is_known = |store: &Store| {
+            let id = Some(store.superblock.store.to_string());
+            status.stores.iter().any(|it| it.store == id && it.state == "ok")
+        };
+        status.problem.is_none()
+            && status.unavailable_partitions.is_empty()
+            && status.degraded_partitions.is_empty()
+            && status.backlog.degraded_blobs == 0
+            && self.stores.borrow().iter().filter(|store| store.node.is_some()).all(is_known)
+    }
+}
+
+fn format(world: &SimulatedWorld, model: &Model, rng: &mut Rng) -> Store {
+    let (lanes, batches) = match model.scenario.has_room {
+        true => (1 + rng.below(3), ROOMY_RING_BATCHES),
+        false => (1, TIGHT_RING_BATCHES),
+    };
+    let superblock = Superblock {
+        store: StoreId(rng.next_u64()),
+        cluster: [3; 16],
+        // The rest is for the superblock and the tail pages.
+        bytes: lanes * batches * BATCH_BYTES + BATCH_BYTES,
+        lanes: lanes as u16,
+        batch_bytes: BATCH_BYTES as u32,
+    };
+    let file = world.create_file(superblock.bytes);
+    for (offset, page) in superblock.initial_pages() {
+        world.overwrite_disk(&file, offset, &page);
+    }
+    world.set_disk(&file, model.scenario.disk);
+    Store { file, superblock, is_failing: false, node: None }
+}
+
+pub fn check_ready(process: &Process) -> Result<(), String> {
+    process.write_back.as_ref().and_then(WriteBack::unready_reason).map_or(Ok(()), Err)
+}
+
+pub fn check_empty(process: &Process) -> Result<(), String> {
+    match process.write_back.as_ref().map_or(0, |node| node.metrics().store_used_bytes) {
+        0..=EMPTY_BYTES_MAX => Ok(()),
+        used => Err(format!("its store still holds {used} bytes")),
+    }
+}

@@ -1,0 +1,91 @@
+//! Write-back in the simulator: a seed repeats exactly, each planted fault is found, and corrupt fragments are never
+//! served. `cargo verify` runs many more seeds through `cargo sim --write-back`.
+
+use nilas_ec::Geometry;
+use nilas_sim::write_back::corruption::DirtyObject;
+use nilas_sim::write_back::{Count, Coverage, run};
+
+const GEOMETRIES: [(u8, u8); 4] = [(1, 1), (2, 1), (2, 2), (4, 2)];
+
+#[test]
+fn one_seed_gives_one_run_and_another_seed_another() {
+    let mut coverage = Coverage::default();
+    let mut trace = |seed| {
+        let (outcome, covered) = run(seed, None, true);
+        assert_eq!(outcome.violations, Vec::<String>::new(), "seed {seed}");
+        coverage.add(&covered);
+        (outcome.trace_hash, outcome.journal)
+    };
+    for seed in 1..=8 {
+        assert_eq!(trace(seed), trace(seed), "seed {seed}");
+    }
+    assert_ne!(trace(7).0, trace(8).0);
+    for count in [Count::Puts, Count::Completions, Count::RelayedPuts, Count::Takeovers] {
+        assert!(coverage.get(count) > 0, "{coverage}");
+    }
+}
+
+fn dirty_object(seed: u64, data: u8, parity: u8) -> DirtyObject {
+    DirtyObject::write(seed, Geometry { data, parity, quorum: data + parity }).unwrap()
+}
+
+#[test]
+fn with_m_corrupt_fragments_reads_are_right_and_the_scrubber_repairs_them() {
+    for (seed, (data, parity)) in (1..).zip(GEOMETRIES) {
+        let mut object = dirty_object(seed, data, parity);
+        let (nodes, parity) = (usize::from(data + parity), usize::from(parity));
+        // Each round corrupts other nodes, so the next one passes only if this one was repaired.
+        for round in 0..2 * nodes.div_ceil(parity) {
+            let repairs = object.repairs();
+            object.corrupt((0..parity).map(|at| (round * parity + at) % nodes)).unwrap();
+            if round % 2 == 1 {
+                assert_eq!(object.read(), Ok([true; 4]), "{data}+{parity}, round {round}");
+            }
+            object.await_repairs(repairs + 1).unwrap();
+        }
+        assert_eq!(object.upload(), Ok(true), "{data}+{parity}");
+    }
+}
+
+#[test]
+fn with_more_corrupt_fragments_reads_fail_and_nothing_is_uploaded() {
+    for (seed, (data, parity)) in (1..).zip(GEOMETRIES) {
+        let mut object = dirty_object(seed, data, parity);
+        assert_eq!(object.read(), Ok([true; 4]), "{data}+{parity}");
+        object.corrupt(0..=usize::from(parity)).unwrap();
+        assert_eq!(object.read(), Ok([false; 4]), "{data}+{parity}");
+        assert_eq!(object.upload(), Ok(false), "{data}+{parity}");
+    }
+}
+
+#[cfg(any(debug_assertions, feature = "mutations"))]
+#[test]
+fn each_planted_fault_is_found_by_the_rule_that_is_there_for_it() {
+    use nilas_ec::mutation::Mutation;
+    use nilas_sim::mistake::Mistake;
+
+    /// A change to the node moves the seeds, so this many are tried from the recorded one on.
+    const SEEDS_MORE_MAX: u64 = 3000;
+    let known = [
+        (Mutation::AckEarly, 1, "not linearizable"),
+        (Mutation::FenceTooFew, 1, "not linearizable"),
+        (Mutation::SkipConfirm, 1, "not linearizable"),
+        (Mutation::ActivateWithoutClaim, 1, "not linearizable"),
+        (Mutation::AttemptNotLogged, 1, "goes back"),
+        (Mutation::UnconditionalUpload, 1, "goes back"),
+        (Mutation::UnresolvedIgnored, 1, "goes back"),
+        (Mutation::RelayWithoutFlush, 1, "not linearizable"),
+        (Mutation::RelayNotLogged, 1, "lands after written-back"),
+        (Mutation::ListOriginFirst, 1, "not linearizable"),
+    ];
+    assert_eq!(known.map(|(mutation, ..)| mutation), Mutation::ALL);
+    for (mutation, first_seed, words) in known {
+        let shows_it = |seed: &u64| {
+            let (outcome, _) = run(*seed, Some(Mistake::WriteBack(mutation)), false);
+            outcome.violations.iter().any(|violation| violation.contains(words))
+        };
+        let seed = (first_seed..=first_seed + SEEDS_MORE_MAX).find(shows_it);
+        let seed = seed.unwrap_or_else(|| panic!("{mutation:?} is not found from {first_seed} on"));
+        assert_eq!(run(seed, None, false).0.violations, Vec::<String>::new(), "seed {seed}");
+    }
+}
