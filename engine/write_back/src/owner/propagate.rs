@@ -266,13 +266,13 @@ impl Partition {
         origin: &mut Origin,
     ) -> Sent<()> {
         if origin.is_doubted && version.object.is_some() {
-            origin.etag = self.head(name).await?;
+            (origin.etag, origin.is_doubted) = (self.head(name).await?, false);
         }
-        // Any failure may hide a failed condition: an origin that refuses early may just close the connection.
-        origin.is_doubted = true;
         let is_current =
             self.state().version(name).is_some_and(|it| it.sequence == version.sequence);
         is_current.then_some(()).ok_or(SendFailure::Condition)?;
+        // Any failure may hide a failed condition: an origin that refuses early may just close the connection.
+        origin.is_doubted = true;
         let action = if version.object.is_some() {
             Action::Upload(origin.etag.clone())
         } else {
