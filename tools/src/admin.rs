@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HOST, HeaderValue};
-use hyper::{Method, Request, Response};
+use hyper::{Method, Request, Response, StatusCode};
 use nilas_base::human_duration;
 use nilas_engine::origin::{Connector, Endpoint, OriginError};
 use serde_json::{Value, json};
@@ -196,6 +196,19 @@ impl AdminPort {
         self.parse(&self.send(path, Some(order)).await?)
     }
 
+    /// GETs JSON, or POSTs `body`. The inner error is the node's reason for a 503, which may pass.
+    pub(crate) async fn attempt(
+        &self,
+        path: &str,
+        body: Option<&Value>,
+    ) -> Result<Result<Value, String>, Failure> {
+        let response = self.respond(path, body).await?;
+        if response.status() == StatusCode::SERVICE_UNAVAILABLE {
+            return Ok(Err(complaint(response.body())));
+        }
+        self.parse(&self.check_status(response)?).map(Ok)
+    }
+
     fn parse(&self, response: &Response<String>) -> Result<Value, Failure> {
         serde_json::from_str(response.body())
             .ok()
@@ -209,15 +222,23 @@ impl AdminPort {
     }
 
     async fn send(&self, path: &str, body: Option<&Value>) -> Result<Response<String>, Failure> {
+        self.check_status(self.respond(path, body).await?)
+    }
+
+    async fn respond(&self, path: &str, body: Option<&Value>) -> Result<Response<String>, Failure> {
         let host = self.host();
         let response = tokio::time::timeout(self.timeout, self.exchange(path, body)).await;
         let response = response
             .unwrap_or_else(|_| Err(format!("timed out after {}", human_duration(self.timeout))));
-        let response = response.map_err(|cause| {
+        response.map_err(|cause| {
             Exit::Unreachable.because(format!(
                 "{host} does not respond: {cause}; check --admin and that the node is running"
             ))
-        })?;
+        })
+    }
+
+    fn check_status(&self, response: Response<String>) -> Result<Response<String>, Failure> {
+        let host = self.host();
         match response.status().as_u16() {
             200 | 202 => Ok(response),
             401 => {

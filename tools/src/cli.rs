@@ -23,6 +23,7 @@ use crate::status::StatusArguments;
 use crate::tables::{HeatArguments, TablesArguments, WarmArguments};
 use crate::top::TopArguments;
 use crate::trace::RecordArguments;
+use crate::write_back::WriteBackCommand;
 
 /// Operate Nilas, an Iceberg-aware S3 cache
 #[derive(Parser)]
@@ -93,13 +94,16 @@ enum Command {
     /// Show a cluster's members, find a key's owner, or drain a node
     #[command(subcommand)]
     Cluster(ClusterCommand),
+    /// Switch write-back on or off, and show or flush its backlog
+    #[command(subcommand)]
+    WriteBack(WriteBackCommand),
     /// Create, list, rotate and revoke client credentials
     Credential(CredentialArguments),
     /// Record which byte ranges clients read
     #[command(subcommand)]
     Trace(Trace),
-    /// Show the contents of a cache device, even while it is in use
-    #[command(after_help = examples(&["inspect /var/cache/nilas", "inspect /var/cache/nilas --area 0 --segment 3"]))]
+    /// Show the contents of a cache device or write-back store, even while it is in use
+    #[command(after_help = examples(&["inspect /var/cache/nilas", "inspect /var/cache/nilas --area 0 --segment 3", "inspect /var/lib/nilas/nilas.store"]))]
     Inspect(InspectArguments),
     /// Verify the cache device of a stopped node
     Cache(CacheArguments),
@@ -183,6 +187,7 @@ fn execute(command: Command, json: bool) -> Result<Report, Failure> {
         Command::Warm(it) => block_on(it.run(json)),
         Command::Purge(it) => block_on(it.run(json)),
         Command::Cluster(it) => block_on(it.run(json)),
+        Command::WriteBack(it) => block_on(it.run(json)),
         Command::Credential(it) => it.run(json),
         Command::Trace(Trace::Record(it)) => block_on(it.run(json)),
         Command::Inspect(it) => it.run(json),

@@ -29,7 +29,8 @@ pub(crate) enum ClusterCommand {
     /// Hand a node's keys to the other members, then stop it
     ///
     /// Drains the node that --admin names. It fails /readyz, serves its cache to the new
-    /// owners for cluster.warm_window and then exits. Only a restart undoes a drain.
+    /// owners for cluster.warm_window and then exits. With write-back, it also waits until
+    /// nothing depends on its store. Only a restart undoes a drain.
     #[command(verbatim_doc_comment, after_help = examples(&["cluster drain --admin http://node-2:9001"]))]
     Drain(NodeArguments),
 }
@@ -161,9 +162,13 @@ fn drain_text(page: &Value) -> String {
         ),
     };
     let left = Duration::from_secs(number(&page["stops_in_ms"]).div_ceil(1000));
+    let condition = match page["waits_for_write_back"] == true {
+        true => ", or later if writes still depend on its store; keep its disk until then",
+        false => "",
+    };
     format!(
         "{} is {already}draining: /readyz fails, but it still serves clients.\n{keys}\n\
-         It exits in {}. If it is restarted, it joins the cluster again.",
+         It exits in {}{condition}. If it is restarted, it joins the cluster again.",
         text(&page["name"]),
         human_duration(left)
     )

@@ -1,10 +1,11 @@
 //! `nilas doctor`: runs every check for a configuration and prints each finding with its fix.
 //! The machine's checks are the server's start-up probes (`nilas_engine::startup::diagnosis`);
-//! `origin`, `clock` and `cluster` use the network. Nothing is written anywhere.
+//! `origin`, `clock`, `cluster` and `write_back` use the network. Nothing is written anywhere.
 
 mod clock;
 mod cluster;
 mod origin;
+mod write_back;
 
 use std::time::Duration;
 
@@ -103,14 +104,17 @@ impl DoctorArguments {
             let unknown = unknown_read_only(config, &origin).await;
             checks.extend(unknown.into_iter().map(|finding| Check::found("config", finding)));
         }
+        let node = |if_tls| match running.as_ref().and_then(|_| admin_port(config, timeout)) {
+            Some(_) if config.server.admin_uses_tls => Err(if_tls),
+            port => port.ok_or("no node responds at server.admin"),
+        };
         if let Some(cluster) = &config.cluster {
-            let node = match running.and_then(|_| admin_port(config, timeout)) {
-                Some(_) if config.server.admin_uses_tls => {
-                    Err("the admin port uses TLS; see `nilas cluster status`")
-                }
-                port => port.ok_or("no node responds at server.admin"),
-            };
+            let node = node("the admin port uses TLS; see `nilas cluster status`");
             checks.extend(cluster::check(cluster, node, timeout).await);
+        }
+        if config.write_back.is_some() {
+            let node = node("the admin port uses TLS; see `nilas write-back status`");
+            checks.extend(write_back::check(node).await);
         }
         checks
     }

@@ -22,5 +22,6 @@ mod status;
 mod tables;
 mod top;
 mod trace;
+mod write_back;
 
 pub use nilas_checks::{python, root, tidy, verify};

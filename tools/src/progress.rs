@@ -4,7 +4,7 @@ use std::io;
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressFinish, ProgressStyle};
 
-use crate::output::is_ansi_terminal;
+use crate::output::{is_ansi_terminal, warn};
 
 const DRAWS_PER_SECOND: u8 = 5;
 const WITH_TOTAL: &str =
@@ -33,6 +33,21 @@ impl Progress {
     /// Sets the number of bytes that are done.
     pub(crate) fn tell(&mut self, bytes_done: u64) {
         self.0.set_position(bytes_done);
+    }
+
+    /// Sets the number of bytes that are left. The total grows if they exceed it.
+    pub(crate) fn set_remaining(&mut self, bytes_left: u64) {
+        let bytes_total = self.0.length().unwrap_or(0).max(bytes_left);
+        if self.0.length() != Some(bytes_total) {
+            self.0.set_style(style(WITH_TOTAL));
+            self.0.set_length(bytes_total);
+        }
+        self.tell(bytes_total - bytes_left);
+    }
+
+    /// Writes a line to standard error, above the bar if one is drawn.
+    pub(crate) fn note(&self, line: &str) {
+        self.0.suspend(|| warn(line));
     }
 
     /// Shows `line` instead of the bar.
@@ -95,6 +110,15 @@ mod tests {
         );
         drop(progress);
         assert_eq!(line.text(), "");
+    }
+
+    #[test]
+    fn the_total_grows_with_what_is_left() {
+        let line = Line::default();
+        let mut progress = line.progress(0);
+        progress.set_remaining(4 * GIB);
+        progress.set_remaining(GIB);
+        assert!(line.text().contains("75 %  3.00 GiB of 4.00 GiB"), "{}", line.text());
     }
 
     #[test]

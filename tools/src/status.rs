@@ -10,9 +10,10 @@ use nilas_base::{Clock, GIB, counted};
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use crate::admin::{AdminPort, NodesArguments, ask_all, list, text};
+use crate::admin::{AdminPort, NodesArguments, ask_all, list, number, text};
 use crate::exit::{Exit, Failure, Report};
 use crate::output::{Style, escape, json_text, percent_text, size_text, table};
+use crate::write_back::status::backlog_text;
 use sample::{Sample, Tier, Traffic, tiers, tiers_text};
 
 #[derive(Args)]
@@ -140,6 +141,7 @@ fn node_json((port, result): &Node) -> Value {
     let mut node = json!(Summary::of(&[sample]));
     node["admin"] = json!(port.host());
     node["state"] = json!(sample.state());
+    node["write_back"] = sample.0["write_back"].clone();
     node["shards"] = json!(list(&sample.0["shards"]).count());
     for field in ["version", "endpoint", "ring", "origin", "start_time_seconds"] {
         node[field] = sample.0["node"][field].clone();
@@ -172,6 +174,7 @@ fn report(nodes: &[Node], total: &Summary) -> String {
     if nodes.iter().any(|(_, result)| result.is_ok()) {
         parts.extend([tiers_text(&total.tiers), totals_text(total)]);
     }
+    parts.extend(write_back_text(nodes.iter().filter_map(|(_, result)| result.as_ref().ok())));
     let failures = nodes.iter().filter_map(|(_, result)| result.as_ref().err());
     parts.extend(
         failures.map(|it| format!("{}: {}", Style::Red.paint("error"), escape(&it.message))),
@@ -211,6 +214,23 @@ fn totals_text(Summary { traffic, hit_ratio, savings, .. }: &Summary) -> String 
     lines.map(|(label, value)| Style::Bold.paint(&format!("{label:11}")) + &value).join("\n")
 }
 
+/// The backlog of the partitions that these nodes own, if any of them has a store.
+fn write_back_text<'a>(samples: impl Iterator<Item = &'a Sample>) -> Option<String> {
+    let nodes: Vec<&Value> =
+        samples.map(|it| &it.0["write_back"]).filter(|it| it.is_object()).collect();
+    let values = |field| nodes.iter().map(move |it| number(&it[field]));
+    let backlog = json!({
+        "dirty_keys": values("dirty_keys").sum::<u64>(),
+        "dirty_bytes": values("dirty_bytes").sum::<u64>(),
+        "oldest_age_ms": values("oldest_age_ms").max()?,
+    });
+    Some(format!(
+        "{}{} on these nodes; `nilas write-back status` shows the cluster and its problems",
+        Style::Bold.paint("Backlog    "),
+        backlog_text(&backlog)
+    ))
+}
+
 fn uptime_text(seconds: u64) -> String {
     match seconds {
         0..60 => format!("{seconds}s"),
@@ -223,6 +243,25 @@ fn uptime_text(seconds: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn write_back_problems_are_unhealthy_and_backlogs_add_up() {
+        let node = |it: Value| Sample(json!({"node": {"phase": "ready"}, "write_back": it}));
+        for (fields, state) in [
+            (json!({"is_store_failed": true}), "store failed"),
+            (json!({"is_halted": true}), "write-back halted"),
+            (json!({"unavailable_partitions": 2}), "partitions unavailable"),
+            (json!({"stuck_keys": 1}), "keys stuck"),
+        ] {
+            let node = node(fields);
+            assert_eq!((node.state(), node.is_healthy()), (state, false));
+        }
+        let busy = |age| node(json!({"dirty_keys": 1, "dirty_bytes": 512, "oldest_age_ms": age}));
+        let nodes = [busy(3000), busy(2000), node(Value::Null)];
+        assert!(nodes.iter().all(Sample::is_healthy));
+        assert!(write_back_text(nodes.iter()).unwrap().contains("2 keys, 1 KiB, oldest 3s"));
+        assert_eq!(write_back_text(nodes[2..].iter()), None);
+    }
 
     #[test]
     fn bytes_from_a_peer_are_hits_and_what_it_fetched_for_them_is_not_saved() {

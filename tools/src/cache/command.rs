@@ -6,9 +6,10 @@ use clap::{Args, Subcommand};
 
 use super::device::{CacheDevice, Sharing};
 use super::inspect::{Subject, inspect};
+use super::store::Store;
 use super::text::{inspection_text, verification_text};
 use super::verify::{Verdict, bytes_of, verify};
-use crate::cli::examples;
+use crate::cli::{block_on, examples};
 use crate::exit::{Exit, Failure, Report};
 use crate::output::json_text;
 use crate::progress::Progress;
@@ -16,7 +17,7 @@ use crate::progress::Progress;
 /// What is to be shown of which device.
 #[derive(Args, Debug)]
 pub struct InspectArguments {
-    /// The cache directory, its nilas.cache file, or the block device
+    /// The cache directory, its nilas.cache file, the block device, or write_back.path
     path: PathBuf,
     /// List the segments of the data and metadata areas
     #[arg(long, conflicts_with_all = ["segment", "block"])]
@@ -64,6 +65,15 @@ struct VerifyArguments {
 impl InspectArguments {
     /// Does it; gives the text to print.
     pub(crate) fn run(&self, json: bool) -> Result<Report, Failure> {
+        if let Some(store) = Store::open(&self.path).map_err(|it| Exit::InvalidInput.because(it))? {
+            if self.subject() != Subject::Superblock {
+                return Err(Exit::InvalidInput.because(
+                    "this is a write-back store; --segments, --area and --block apply only to a cache device",
+                ));
+            }
+            let report = block_on(async { Ok(store.inspect().await?) })?;
+            return Ok(if json { json_text(&report) } else { report.text() }.into());
+        }
         let device = CacheDevice::open(&self.path, Sharing::Shared)
             .map_err(|error| Exit::InvalidInput.because(error))?;
         let inspection = inspect(&device, self.subject())?;
@@ -92,6 +102,10 @@ impl CacheArguments {
     /// The device cannot be read at all.
     pub(crate) fn run(&self, json: bool) -> Result<Report, Failure> {
         let Task::Verify(VerifyArguments { path }) = &self.task;
+        if matches!(Store::open(path), Ok(Some(_))) {
+            return Err(Exit::InvalidInput
+                .because("this is a write-back store, not a cache device; use `nilas inspect`"));
+        }
         let device = CacheDevice::open(path, Sharing::Alone)
             .map_err(|error| Exit::InvalidInput.because(error))?;
         let mut progress = Progress::on_terminal(bytes_of(&device));

@@ -51,7 +51,7 @@ impl PageBuffer {
         &self.bytes[self.start..][..bytes]
     }
 
-    fn get_mut(&mut self, bytes: usize) -> &mut [u8] {
+    pub(super) fn get_mut(&mut self, bytes: usize) -> &mut [u8] {
         &mut self.bytes[self.start..][..bytes]
     }
 }
@@ -134,7 +134,7 @@ fn failure(path: &Path, error: &io::Error) -> String {
 }
 
 /// Opens for reading, past the page cache if the filesystem can.
-fn open_direct(path: &Path, flags: i32) -> io::Result<File> {
+pub(super) fn open_direct(path: &Path, flags: i32) -> io::Result<File> {
     let open = |flags| OpenOptions::new().read(true).custom_flags(flags).open(path);
     match open(flags | libc::O_DIRECT) {
         Err(error) if error.kind() == ErrorKind::InvalidInput => open(flags),

@@ -1,5 +1,7 @@
 //! Both commands on a small device that is whole, flipped, torn, swapped, cut off, in use.
 
+use std::path::Path;
+
 use clap::{Parser, Subcommand};
 use nilas_shards::disk::{PAGE_BYTES, Superblock};
 use proptest::collection::vec;
@@ -31,7 +33,11 @@ enum Command {
 }
 
 fn run(device: &TestDevice, before: &[&str], after: &[&str]) -> Result<Report, String> {
-    let path = device.folder.path().display().to_string();
+    run_on(device.folder.path(), before, after)
+}
+
+pub(super) fn run_on(path: &Path, before: &[&str], after: &[&str]) -> Result<Report, String> {
+    let path = path.display().to_string();
     let arguments = [&["nilas"], before, &[path.as_str()], after].concat();
     let parsed = Arguments::try_parse_from(arguments).map_err(|error| error.to_string())?;
     match parsed.command {

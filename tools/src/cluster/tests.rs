@@ -72,4 +72,6 @@ fn drain_says_where_the_keys_go_and_when_the_node_stops() {
     }
     let text = drain_text(&json!({"name": "a", "was_draining": true, "remaining_owners": 0}));
     assert!(text.contains("already draining") && text.contains("No other member"), "{text}");
+    let text = drain_text(&json!({"stops_in_ms": 1000, "waits_for_write_back": true}));
+    assert!(text.contains("exits in 1s, or later if writes still depend on its store"), "{text}");
 }

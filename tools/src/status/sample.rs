@@ -37,10 +37,15 @@ impl Sample {
 
     /// The node's phase, or what is wrong with it.
     pub(crate) fn state(&self) -> &str {
+        let write_back = &self.0["write_back"];
         match self.0["node"]["phase"].as_str() {
             Some("stalled") => "stalled",
+            _ if write_back["is_store_failed"] == true => "store failed",
+            _ if write_back["is_halted"] == true => "write-back halted",
             _ if self.0["origin_breaker_open"] == true => "origin failing",
             _ if self.0["disk_failing"] == true => "disk failing",
+            _ if number(&write_back["unavailable_partitions"]) > 0 => "partitions unavailable",
+            _ if number(&write_back["stuck_keys"]) > 0 => "keys stuck",
             phase => phase.unwrap_or("unknown"),
         }
     }

@@ -1,0 +1,119 @@
+//! The two commands that give up acknowledged writes: `discard` and `accept-loss`.
+//! Each says what will be lost and needs `yes` on a terminal, or `--yes`.
+
+use std::io::{self, IsTerminal, Write};
+
+use nilas_base::counted;
+use serde_json::{Value, json};
+
+use super::status::numbers_text;
+use super::{PATH, Scope};
+use crate::admin::{AdminPort, list, number, text};
+use crate::exit::{Exit, Failure};
+use crate::output::warn;
+
+/// How the operator agrees to a loss.
+pub(super) enum Consent {
+    Given,
+    Ask,
+}
+
+impl Consent {
+    /// Fails if there is neither `--yes` nor a terminal to ask on.
+    pub(super) fn new(has_flag: bool) -> Result<Consent, Failure> {
+        match has_flag {
+            true => Ok(Consent::Given),
+            false if io::stdin().is_terminal() && io::stderr().is_terminal() => Ok(Consent::Ask),
+            false => Err(Exit::InvalidInput.because(
+                "this command loses acknowledged writes, and there is no terminal to ask on; \
+                 add --yes to confirm it",
+            )),
+        }
+    }
+
+    fn obtain(&self, consequence: &str) -> Result<(), Failure> {
+        if matches!(self, Consent::Given) {
+            return Ok(());
+        }
+        warn(consequence);
+        let _ = write!(io::stderr(), "This cannot be undone. Type yes to continue: ");
+        let mut line = String::new();
+        match io::stdin().read_line(&mut line) {
+            Ok(_) if line.trim().eq_ignore_ascii_case("yes") => Ok(()),
+            _ => Err("not confirmed; nothing was changed".to_owned().into()),
+        }
+    }
+}
+
+/// Drops a stuck version. The node decides whether it is stuck, because the status may list only some keys.
+pub(super) async fn discard(
+    port: &AdminPort,
+    object: &Scope,
+    consent: Consent,
+) -> Result<(Value, String), Failure> {
+    let page = port.page(PATH).await?;
+    let reason = list(&page["stuck"])
+        .find(|it| it["bucket"] == object.bucket && it["key"] == object.path)
+        .map(|it| format!("It is stuck: {}\n", text(&it["reason"])));
+    consent.obtain(&format!(
+        "The acknowledged write to {object} will be lost.\n{}\
+         Reads will return the origin's version, if there is one. To keep a copy, run `nilas get` first.",
+        reason.unwrap_or_default()
+    ))?;
+    let body = json!({"bucket": object.bucket, "key": object.path});
+    port.order(&format!("{PATH}/discard"), &body).await?;
+    Ok((json!({"discarded": body}), format!("Discarded the stuck write to {object}.")))
+}
+
+/// Recovers one unavailable partition, or all of them.
+pub(super) async fn accept(
+    port: &AdminPort,
+    partition: Option<u64>,
+    consent: Consent,
+) -> Result<(Value, String), Failure> {
+    let page = port.page(PATH).await?;
+    if let Some(problem) = page["problem"].as_str() {
+        return Err(format!("no partition can be recovered now: {problem}").into());
+    }
+    let mut partitions: Vec<u64> = list(&page["unavailable_partitions"]).map(number).collect();
+    if let Some(partition) = partition {
+        if !partitions.contains(&partition) {
+            return Err(format!(
+                "partition {partition} is not unavailable; `nilas write-back status` lists those that are"
+            )
+            .into());
+        }
+        partitions = vec![partition];
+    }
+    if partitions.is_empty() {
+        let text = "No partition is unavailable; nothing was changed.";
+        return Ok((json!({"accepted": []}), text.to_owned()));
+    }
+    consent.obtain(&format!(
+        "{} will restart from the replicas that remain: {}.\n\
+         Acknowledged writes that only the missing stores held will be lost, and their keys will go \
+         back to older versions.\nIf those stores can come back, restart their nodes instead.",
+        counted(partitions.len() as u64, "partition"),
+        numbers_text(partitions.iter().copied())
+    ))?;
+    // The node refuses a partition that can recover without a loss, which must not stop the others.
+    let (mut accepted, mut refusals) = (Vec::new(), String::new());
+    for partition in partitions {
+        match port.order(&format!("{PATH}/accept-loss"), &json!({"partition": partition})).await {
+            Ok(_) => accepted.push(partition),
+            Err(Failure { exit: Exit::Failed, message }) => {
+                refusals += &format!("\npartition {partition}: {message}");
+            }
+            Err(failure) => return Err(failure),
+        }
+    }
+    let count = counted(accepted.len() as u64, "partition");
+    if !refusals.is_empty() {
+        return Err(format!("the loss was accepted for {count}, but not for all:{refusals}").into());
+    }
+    let text = format!(
+        "Accepted the loss for {count}. `nilas write-back status` shows when they are available \
+         again.\nThen check the keys that were written shortly before the failure."
+    );
+    Ok((json!({"accepted": accepted}), text))
+}

@@ -1,0 +1,184 @@
+//! The text of `nilas write-back status`, and the problems in a status, which `doctor`, `flush` and `drain` also print.
+//! Keys, prefixes, members' names and the origin's messages are escaped.
+
+use std::time::Duration;
+
+use nilas_base::{counted, human_duration};
+use nilas_shards::{Finding, Severity};
+use serde_json::Value;
+
+use crate::admin::{list, number, text};
+use crate::output::{Style, percent_text, size_text, table};
+
+/// The whole report.
+pub(super) fn status_text(page: &Value) -> String {
+    let mut parts = Vec::new();
+    // A node that does not know the layout lists no policies, although there may be some.
+    if page["problem"].is_null() || list(&page["policies"]).next().is_some() {
+        parts.extend([policies_text(page), summary_text(page)]);
+    }
+    if list(&page["stores"]).next().is_some() {
+        let heads = ["NODE", "STORE", "STATE", "USED", "SIZE", "FULL"];
+        parts.push(table(heads, list(&page["stores"]).map(store_row)));
+    }
+    if list(&page["stuck"]).next().is_some() {
+        let row = |it: &Value| {
+            [format!("{}/{}", text(&it["bucket"]), text(&it["key"])), text(&it["reason"])]
+        };
+        parts.push(table(["STUCK KEY", "REASON"], list(&page["stuck"]).map(row)));
+    }
+    parts.extend(problems(page).iter().map(|Finding { cause, consequence, cure, .. }| {
+        format!("{}: {cause} {consequence}\n    fix: {cure}", Style::Red.paint("problem"))
+    }));
+    parts.join("\n\n")
+}
+
+fn policies_text(page: &Value) -> String {
+    if list(&page["policies"]).next().is_none() {
+        return "No policy: all writes are relayed. Add one with `nilas write-back enable`."
+            .to_owned();
+    }
+    let row = |policy: &Value| {
+        let style = if policy["state"] == "active" { Style::Green } else { Style::Yellow };
+        [
+            format!("{}/{}", text(&policy["bucket"]), text(&policy["prefix"])),
+            style.paint(&text(&policy["state"])),
+            if policy["multipart"] == true { "written back" } else { "relayed" }.to_owned(),
+        ]
+    };
+    table(["POLICY", "STATE", "MULTIPART"], list(&page["policies"]).map(row))
+}
+
+fn summary_text(page: &Value) -> String {
+    let backlog = &page["backlog"];
+    let geometry = match &page["geometry"] {
+        Value::Null => "by cluster size".to_owned(),
+        Value::String(_) => text(&page["geometry"]),
+        it => format!("{},{},{}", it["data"], it["parity"], it["quorum"]),
+    };
+    let mut lines = vec![("Backlog", backlog_text(backlog))];
+    if list(&page["policies"]).next().is_some() {
+        let tolerance = counted(number(&page["tolerate"]), "lost node");
+        lines.extend([
+            ("Unresolved", counted(number(&backlog["unresolved"]), "attempt")),
+            ("Multipart", counted(number(&backlog["staged_parts"]), "staged part")),
+            ("Tolerates", format!("{tolerance}; geometry {geometry}")),
+            ("Redundancy", redundancy_text(page)),
+        ]);
+    }
+    lines.push(("Layout", format!("revision {}", number(&page["revision"]))));
+    let line = |(label, value): &(&str, String)| Style::Bold.paint(&format!("{label:12}")) + value;
+    lines.iter().map(line).collect::<Vec<_>>().join("\n")
+}
+
+/// The dirty keys, their size and the age of the oldest.
+pub(crate) fn backlog_text(backlog: &Value) -> String {
+    match number(&backlog["dirty_keys"]) {
+        0 => "empty".to_owned(),
+        keys => format!(
+            "{}, {}, oldest {}",
+            counted(keys, "key"),
+            size_text(number(&backlog["dirty_bytes"])),
+            human_duration(Duration::from_secs(number(&backlog["oldest_age_ms"]).div_ceil(1000)))
+        ),
+    }
+}
+
+/// Whether the next node may be stopped.
+fn redundancy_text(page: &Value) -> String {
+    let counts = [
+        (list(&page["unavailable_partitions"]).count() as u64, "unavailable partition"),
+        (list(&page["degraded_partitions"]).count() as u64, "degraded partition"),
+        (number(&page["backlog"]["degraded_blobs"]), "degraded object"),
+    ];
+    let found = counts.iter().filter(|(count, _)| *count > 0);
+    let mut found: Vec<String> = found.map(|(count, noun)| counted(*count, noun)).collect();
+    let stores = nodes_in_state(page, "ok").count() as u64;
+    if stores <= number(&page["tolerate"]) {
+        found.push(format!("only {}", counted(stores, "working store")));
+    }
+    match &found[..] {
+        [] => Style::Green.paint("complete"),
+        found => Style::Yellow.paint(&format!("reduced: {}", found.join(", "))),
+    }
+}
+
+fn store_row(store: &Value) -> [String; 6] {
+    let style = match store["state"].as_str() {
+        Some("ok") => Style::Green,
+        Some("failed") => Style::Red,
+        _ => Style::Yellow,
+    };
+    let (used, bytes) = (number(&store["used_bytes"]), number(&store["bytes"]));
+    let size = |amount| if bytes > 0 { size_text(amount) } else { "-".to_owned() };
+    [
+        text(&store["node"]),
+        text(&store["store"]),
+        style.paint(&text(&store["state"])),
+        size(used),
+        size(bytes),
+        percent_text((bytes > 0).then(|| used as f64 / bytes as f64)),
+    ]
+}
+
+/// The escaped names of the members whose store is in this state.
+pub(super) fn nodes_in_state(page: &Value, state: &str) -> impl Iterator<Item = String> {
+    list(&page["stores"]).filter(move |it| it["state"] == state).map(|it| text(&it["node"]))
+}
+
+pub(super) fn numbers_text(numbers: impl Iterator<Item = u64>) -> String {
+    numbers.map(|it| it.to_string()).collect::<Vec<_>>().join(", ")
+}
+
+/// What needs an operator. Degraded partitions and objects do not: the nodes repair them.
+pub(crate) fn problems(page: &Value) -> Vec<Finding> {
+    let mut problems = Vec::new();
+    let mut add = |cause: String, consequence: &str, cure: &str| {
+        let (consequence, cure) = (consequence.to_owned(), cure.to_owned());
+        problems.push(Finding { cause, consequence, cure, severity: Severity::Warning });
+    };
+    if !page["problem"].is_null() {
+        add(
+            format!("Write-back is halted: {}.", text(&page["problem"]).trim_end_matches('.')),
+            "Running owners keep uploading, but no partition can get a new owner.",
+            "Restart no node. Check the origin and the object that write_back.layout names; \
+             docs/WRITE_BACK.md has the steps if it is lost.",
+        );
+    }
+    let unavailable = numbers_text(list(&page["unavailable_partitions"]).map(number));
+    if !unavailable.is_empty() {
+        add(
+            format!("Unavailable partitions: {unavailable}."),
+            "Requests for their keys, and listings, fail with 503.",
+            "Restart the missing nodes, and check the origin. Only if their stores are gone for \
+             good, run `nilas write-back accept-loss`.",
+        );
+    }
+    let stuck = number(&page["backlog"]["stuck_keys"]);
+    if stuck > 0 {
+        add(
+            format!("Stuck keys: {stuck}."),
+            "Their writes are only in the stores, and they hold up flushes and drains.",
+            "Remove the reason that `nilas write-back status` shows, or give up a write with \
+             `nilas write-back discard`.",
+        );
+    }
+    for node in nodes_in_state(page, "failed") {
+        add(
+            format!("The store of {node} has failed."),
+            "It accepts no writes, and the other nodes replace its copies.",
+            "Once nothing is unavailable or degraded, stop that node, check its disk, delete the \
+             store and start it again.",
+        );
+    }
+    if list(&page["policies"]).next().is_some() {
+        for node in nodes_in_state(page, "missing") {
+            add(
+                format!("Member {node} has no store."),
+                "It cannot serve keys under a policy, and is not ready.",
+                "Give it the same write_back.layout as the others and a store, and restart it.",
+            );
+        }
+    }
+    problems
+}
