@@ -264,3 +264,65 @@ tests:
         values: 0+9e8x100
     alert_rule_test:
       - {alertname: NilasLowHitRatio, eval_time: 95m, exp_alerts: []}
+  - interval: 1m
+    input_series:
+      - series: nilas_write_back_dirty_age_seconds{job="nilas",instance="a"}
+        values: 5+0x40 60+60x60
+    alert_rule_test:
+      - {alertname: NilasWriteBackBacklogOld, eval_time: 40m, exp_alerts: []}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="NilasWriteBackBacklogOld", alertstate="firing", instance="a"})
+        eval_time: 95m
+        exp_samples: [{labels: "{}", value: 1}]
+  - interval: 1m
+    input_series:
+      - series: nilas_write_back_stuck_keys{job="nilas",instance="a"}
+        values: 0+0x40 1+0x60
+    alert_rule_test:
+      - {alertname: NilasWriteBackKeysStuck, eval_time: 40m, exp_alerts: []}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="NilasWriteBackKeysStuck", alertstate="firing", instance="a"})
+        eval_time: 95m
+        exp_samples: [{labels: "{}", value: 1}]
+  - interval: 1m
+    input_series:
+      - series: nilas_write_back_store_room_bytes{job="nilas",instance="a"}
+        values: 400+0x40 50+0x60
+      - series: nilas_write_back_store_bytes{job="nilas",instance="a"}
+        values: 1000+0x101
+    alert_rule_test:
+      - {alertname: NilasWriteBackStoreFull, eval_time: 40m, exp_alerts: []}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="NilasWriteBackStoreFull", alertstate="firing", instance="a"})
+        eval_time: 95m
+        exp_samples: [{labels: "{}", value: 1}]
+  - interval: 1m
+    input_series:
+      - series: nilas_write_back_unavailable_partitions{job="nilas",instance="a"}
+        values: 0+0x38 16 0 16+0x60
+    alert_rule_test:
+      - {alertname: NilasWriteBackPartitionsUnavailable, eval_time: 40m, exp_alerts: []}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="NilasWriteBackPartitionsUnavailable", alertstate="firing", instance="a"})
+        eval_time: 95m
+        exp_samples: [{labels: "{}", value: 1}]
+  - interval: 1m
+    input_series:
+      - series: nilas_write_back_store_failed{job="nilas",instance="a"}
+        values: 0+0x40 1+0x60
+    alert_rule_test:
+      - {alertname: NilasWriteBackStoreFailed, eval_time: 40m, exp_alerts: []}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="NilasWriteBackStoreFailed", alertstate="firing", instance="a"})
+        eval_time: 95m
+        exp_samples: [{labels: "{}", value: 1}]
+  - interval: 1m
+    input_series:
+      - series: nilas_write_back_halted{job="nilas",instance="a"}
+        values: 0+0x40 1+0x60
+    alert_rule_test:
+      - {alertname: NilasWriteBackHalted, eval_time: 40m, exp_alerts: []}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="NilasWriteBackHalted", alertstate="firing", instance="a"})
+        eval_time: 95m
+        exp_samples: [{labels: "{}", value: 1}]

@@ -165,3 +165,46 @@ groups:
         annotations:
           summary: More than 5% of reads from peers fail and go to the origin.
           description: nilas_peer_requests_total gives the outcome, and nilas cluster status the member.
+      - alert: NilasWriteBackBacklogOld
+        expr: nilas_write_back_dirty_age_seconds > 600
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: An acknowledged write has not reached the origin for more than 10 minutes.
+          description: Check the origin, and nilas write-back status for stuck keys and unresolved attempts. Keep the stores until the backlog is gone.
+      - alert: NilasWriteBackKeysStuck
+        expr: nilas_write_back_stuck_keys > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: Acknowledged writes cannot be uploaded to the origin.
+          description: nilas write-back status gives each key and the reason. Uploads are retried, so remove the cause; discard loses the write.
+      - alert: NilasWriteBackStoreFull
+        # New data may fill 45% of a store, so this fires when about four fifths of that are used.
+        expr: nilas_write_back_store_room_bytes / nilas_write_back_store_bytes < 0.1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: The write-back store has little room for new data, so writes will soon be relayed.
+          description: The origin takes data more slowly than clients write it. Check the origin, or add nodes or larger stores.
+      - alert: NilasWriteBackPartitionsUnavailable
+        expr: nilas_write_back_unavailable_partitions > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: Some write-back partitions have no working owner, so requests for their keys fail.
+          description: Restart the missing nodes with their stores, and check the origin. Use accept-loss only if the stores are gone for good.
+      - alert: NilasWriteBackStoreFailed
+        expr: nilas_write_back_store_failed == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: The write-back store of the node has failed and accepts no writes.
+          description: Check the disk and the kernel log. Keep the store until nilas write-back status shows complete redundancy.
+      - alert: NilasWriteBackHalted
+        expr: nilas_write_back_halted == 1
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: Write-back has stopped, because its layout object is unreadable, missing or older than before.
+          description: nilas write-back status gives the cause. Check the origin and the object that write_back.layout names. Restart no node, and keep all stores.

@@ -2,7 +2,7 @@
 
 import { Chart } from "./chart.js";
 import { showCluster } from "./cluster.js";
-import { NONE, bar, bytes, clock, compact, count, counted, duration, element, empty, microseconds, pair, percent, show, table, totals, wrapped } from "./view.js";
+import { NONE, bar, byId, bytes, clock, compact, count, counted, duration, element, empty, microseconds, pair, percent, show, table, totals, wrapped } from "./view.js";
 
 const HISTORY_MS = 600_000;
 const RESOURCES = {
@@ -34,6 +34,7 @@ export function showLive(live) {
   show("node", `${node.endpoint} · v${node.version} · ${counted(live.shards, "shard")} on ${node.ring} · up ${uptime} · origin: ${node.origin}`);
   show("figures", figures(live));
   showCluster(live.cluster);
+  showWriteBack(live.write_back);
   show("tiers", tiers(live.resources));
   show("counts", counts(live));
   show("top", hottest(live.top.keys));
@@ -56,6 +57,24 @@ function figures({ savings, sent_bytes: sent, origin_requests }) {
   ].map(([name, value, note]) =>
     element("div", { class: "card" }, element("dt", {}, name), element("dd", { class: "figure" }, value), element("dd", { class: "note" }, note)),
   );
+}
+
+function showWriteBack(node) {
+  byId("write-back-card").hidden = !node;
+  if (!node) return;
+  const problems = [
+    ["Stuck keys", node.stuck_keys && count(node.stuck_keys)],
+    ["Unavailable partitions", node.unavailable_partitions && count(node.unavailable_partitions)],
+    ["Store state", node.is_store_failed && "failed"],
+    ["Layout", node.is_halted && "halted"],
+  ];
+  show("write-back", totals([
+    ["Backlog", `${counted(node.dirty_keys, "key")}, ${bytes(node.dirty_bytes)}`],
+    ["Oldest write", node.dirty_keys ? duration(Math.max(1, Math.round(node.oldest_age_ms / 1000))) : NONE],
+    ["Unresolved attempts", count(node.unresolved)],
+    ["Store", `${bytes(node.store_used_bytes)} of ${bytes(node.store_bytes)}`],
+    ...problems.filter(([, value]) => value).map((row) => [...row, "red"]),
+  ]));
 }
 
 function tiers(resources) {
