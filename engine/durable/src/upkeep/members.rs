@@ -57,6 +57,11 @@ pub(super) async fn watch(local: Rc<Local>) {
                 contact.told_revision.set(view.layout.revision);
                 local.shard.spawn(greet(Rc::clone(&local), name.clone(), Rc::clone(contact)));
             }
+            if !is_self && view.layout.logs.is_empty() {
+                // Nobody is asked now, so the first takeover must wait for new reports.
+                contact.heard.replace(Heard::Nothing);
+                contact.heard_at.set(now);
+            }
             let is_responsive = now.since(contact.heard_at.get()) < RESPONSIVE_TIME;
             nodes.push(Node {
                 name,
