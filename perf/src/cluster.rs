@@ -6,6 +6,8 @@ mod read;
 mod sides;
 mod write;
 
+pub(crate) use sides::{cluster_section, wait_until_formed, write_secret};
+
 use clap::ValueEnum;
 
 use crate::error::{Error, Result};

@@ -14,6 +14,7 @@ use crate::peers::{self, PeersOptions};
 use crate::report::{self, ReportOptions};
 use crate::run::{Run, ratio_table, series_tables};
 use crate::testbed::progress;
+use crate::write_back::{self, WriteBackOptions};
 
 /// A command's own options, and those of its record.
 #[derive(Debug, clap::Args)]
@@ -61,6 +62,18 @@ pub enum Harness {
         #[command(flatten)]
         recorded: Recorded<ClusterOptions>,
     },
+    /// Measures write-back against relayed writes on the same nodes, each target as a ratio.
+    WriteBack {
+        /// Print one line of JSON instead of a table.
+        #[arg(long)]
+        json: bool,
+        /// Fail when a target is missed.
+        #[arg(long)]
+        gate: bool,
+        /// What is measured.
+        #[command(flatten)]
+        recorded: Recorded<WriteBackOptions>,
+    },
     /// Writes an HTML report and SVG plots from JSON records.
     Report(ReportOptions),
     /// TPC-H and TPC-DS queries by real engines: direct, cold and warm.
@@ -86,6 +99,9 @@ impl Harness {
             }
             Harness::Cluster { json, gate, recorded: Recorded { options, keep } } => {
                 finish_bars(&cluster::measure(&options)?, &keep, json, gate)
+            }
+            Harness::WriteBack { json, gate, recorded: Recorded { options, keep } } => {
+                finish_bars(&write_back::measure(&options)?, &keep, json, gate)
             }
             Harness::Report(options) => report::write(&options),
             Harness::Wave { arguments } => crate::wave::run(&arguments),

@@ -46,3 +46,4 @@ pub mod upload;
 pub mod warm_get;
 pub mod wave;
 pub mod workload;
+pub mod write_back;

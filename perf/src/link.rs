@@ -16,7 +16,7 @@ const LATENCY_MS: u64 = 30;
 const MEASURED: [Link; 3] = [
     Link { latency_ms: 0, connection_rate: None },
     Link { latency_ms: LATENCY_MS, connection_rate: None },
-    Link { latency_ms: LATENCY_MS, connection_rate: Some(STORE_CONNECTION_RATE) },
+    Link::OBJECT_STORE,
 ];
 
 /// The way to the origin.
@@ -33,6 +33,9 @@ pub struct Link {
 impl Link {
     /// Nothing between client and origin.
     pub const NONE: Link = Link { latency_ms: 0, connection_rate: None };
+    /// The latency and per-connection rate of a cloud object store.
+    pub const OBJECT_STORE: Link =
+        Link { latency_ms: LATENCY_MS, connection_rate: Some(STORE_CONNECTION_RATE) };
 
     /// Those that suites measure over, by their place in a command's `--links`.
     ///

@@ -110,12 +110,17 @@ impl Stream {
 
     /// Runs `count` jobs on the calling thread and compares every byte.
     pub fn run_each(self, count: u64) -> Result<()> {
+        self.run_count(count).map(drop)
+    }
+
+    /// The same, and returns what it measured.
+    pub(crate) fn run_count(self, count: u64) -> Result<Tally> {
         with_reactor(|reactor| {
             reactor.block_on(async {
                 let stream = Stream { verify_every: 1, ..self };
                 let client = Client::connect(reactor, stream, Share::WHOLE).await?;
                 client.start(Limit::Requests(count));
-                client.finish().await.map(drop)
+                Ok(client.finish().await?.remove(0))
             })
         })
     }
@@ -283,7 +288,7 @@ pub fn ring_body() -> RingBody {
     *BODY
 }
 
-fn with_reactor(work: impl FnOnce(&Reactor) -> Result<()>) -> Result<()> {
+fn with_reactor<T>(work: impl FnOnce(&Reactor) -> Result<T>) -> Result<T> {
     // Responses are received into each connection's own buffer.
     let options = RingOptions { head_buffers: 4, ..RingOptions::default() };
     let ring = open_ring(ring_body(), options).doing("opening the load's ring")?;

@@ -109,11 +109,20 @@ pub fn resident_bytes_max(process: u32) -> Result<u64> {
 
 /// Bytes that `process` has sent to disks: `write_bytes`, to the moment.
 pub fn written_bytes(process: u32) -> Result<u64> {
+    io_count(process, "write_bytes")
+}
+
+/// Bytes that `process` has read from disks.
+pub(crate) fn read_bytes(process: u32) -> Result<u64> {
+    io_count(process, "read_bytes")
+}
+
+fn io_count(process: u32, field: &str) -> Result<u64> {
     let path = format!("/proc/{process}/io");
-    let counts = fs::read_to_string(path).doing("reading what a server has written")?;
-    let line = counts.lines().find_map(|line| line.strip_prefix("write_bytes:"));
+    let counts = fs::read_to_string(path).doing("reading a server's I/O counts")?;
+    let line = counts.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':'));
     let bytes = line.and_then(|line| line.trim().parse().ok());
-    bytes.ok_or_else(|| Error::Failed("no write_bytes of a server".to_owned()))
+    bytes.ok_or_else(|| Error::Failed(format!("no {field} of a server")))
 }
 
 /// CPU time of `process` including its threads that have ended, in steps of 10 ms (`USER_HZ`).

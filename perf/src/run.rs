@@ -112,7 +112,7 @@ pub struct Run {
     pub settings: serde_json::Value,
     /// One for each case and server.
     pub series: Vec<Series>,
-    /// What `bars` and `cluster` hold against their aims.
+    /// What `bars`, `cluster` and `write-back` hold against their aims.
     pub ratios: Vec<Ratio>,
     /// What they state without an aim.
     pub figures: BTreeMap<String, f64>,

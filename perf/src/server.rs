@@ -22,12 +22,12 @@ use crate::cleanup::tracked;
 use crate::error::{Doing, Error, Result};
 use crate::load::Destination;
 use crate::object::Object;
-use crate::processor::{ProcessorTime, resident_bytes_max, spawn_on, written_bytes};
+use crate::processor::{ProcessorTime, read_bytes, resident_bytes_max, spawn_on, written_bytes};
 use crate::request::{Access, Requester};
 use crate::round::Observer;
 use crate::tls::TlsPeer;
 
-pub(crate) use metric::{MetricsPage, ORIGIN_REQUESTS, admin_page};
+pub(crate) use metric::{MetricsPage, ORIGIN_REQUESTS, admin_page, admin_post};
 pub use nginx::{start_nginx, start_slice_cache, start_warm_slice_cache};
 pub use node::{NodeOrigin, NodePlan, start_node, start_tls_node};
 pub(crate) use node::{build_node, launch_node};
@@ -133,6 +133,16 @@ impl Server {
     /// Bytes that it has sent to disks by now, as the kernel counts them: its own counters are a second old at worst.
     pub fn disk_bytes(&self) -> Result<u64> {
         written_bytes(self.process.id())
+    }
+
+    /// Bytes that it has read from disks by now, as the kernel counts them.
+    pub(crate) fn disk_read_bytes(&self) -> Result<u64> {
+        read_bytes(self.process.id())
+    }
+
+    /// Ends it with SIGKILL.
+    pub(crate) fn kill(mut self) {
+        let _ = self.process.kill();
     }
 
     /// How often it has asked its origin by now; a server that has none, never.

@@ -14,7 +14,8 @@ use crate::server::build_node;
 const WAVE: &str = "lakehouse.wave";
 const BINARY_FLAG: &str = "--server-binary";
 
-fn command(module: &str) -> Result<Command> {
+/// The command that runs a Python module of tools/end_to_end.
+pub(crate) fn command(module: &str) -> Result<Command> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("perf is in the tree");
     let interpreter = match std::env::var_os("NILAS_PYTHON") {
         Some(interpreter) => interpreter.into(),

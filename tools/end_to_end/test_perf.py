@@ -318,6 +318,23 @@ def test_a_cluster_is_compared_with_a_single_node(tmp_path):
     assert all(series["rounds"][0]["p50_us"] >= 30_000 for series in record["series"]), "the origin's latency is included"
 
 
+@pytest.mark.long
+@pytest.mark.timeout(600)
+def test_write_back_is_measured_against_every_target(tmp_path):
+    record = recorded(tmp_path, "write-back", NODE, "--quick", f"--folder={tmp_path}")
+    assert sorted(ratio["aim"] for ratio in record["ratios"]) == [0.1, 0.5, 0.5, 0.55, 0.8, 1.05, 4]
+    figures = record["figures"]
+    assert figures["small/put-4k/relayed-p50-us"] >= 30_000, "the origin's latency is included"
+    assert figures["large/put-64m/relayed-p50-us"] >= (64 << 20) / 90, "the origin's rate is included"
+    assert figures["dirty/put-64m/stored-MiB"] >= 96 and figures["encode/4+2/MBps-per-core"] > 0
+
+
+def test_write_back_is_not_measured_on_stores_in_memory():
+    with tempfile.TemporaryDirectory(dir="/dev/shm") as folder:
+        refused = perf("write-back", NODE, "--no-record", f"--folder={folder}", status=1)
+    assert "name a folder on a disk with --folder" in refused.stderr
+
+
 @pytest.mark.alone
 def test_a_warm_get_takes_at_most_three_tenths_of_a_system_call(tmp_path):
     probe = [needs("perf", "linux-perf"), "stat", "-e", "raw_syscalls:sys_enter", "true"]

@@ -2,6 +2,7 @@
 //! the load. Both of those run on the first core; the other members run on the following ones.
 
 use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use tempfile::TempDir;
@@ -60,8 +61,7 @@ impl Suite {
     /// Starts both sides before one origin, and waits until the cluster has formed.
     pub(super) fn start(&self, origin: &Server, setup: Setup) -> Result<Sides> {
         let folder = server_folder()?;
-        let secret_file = folder.path().join("secret");
-        std::fs::write(&secret_file, SECRET).doing("writing the cluster secret")?;
+        let secret_file = write_secret(folder.path())?;
         let plan = NodePlan {
             origin: NodeOrigin::S3(origin.address),
             data_bytes: "512MiB".to_owned(),
@@ -74,11 +74,7 @@ impl Suite {
         let single = start(&plan, SINGLE)?;
         let seed = free_address()?;
         let section = |name: &str, listen: &str, seeds: &str| {
-            format!(
-                "\n[cluster]\nname = \"{name}\"\nlisten = \"{listen}\"\nseeds = [{seeds}]\n\
-                 secret_file = \"{}\"\npeer_timeout = \"{PEER_TIMEOUT}\"\n",
-                secret_file.display()
-            )
+            cluster_section(name, listen, seeds, &secret_file)
         };
         let mut first =
             NodePlan { config: section("first", &seed.to_string(), ""), ..plan.clone() };
@@ -94,7 +90,8 @@ impl Suite {
         });
         let peers = peers.collect::<Result<_>>()?;
         let sides = Sides { single, member, peers, _secret_folder: folder };
-        sides.wait_until_formed()?;
+        let members = sides.peers.iter().chain([&sides.member]);
+        wait_until_formed(&members.filter_map(Server::admin).collect::<Vec<_>>())?;
         Ok(sides)
     }
 }
@@ -104,26 +101,42 @@ impl Sides {
     pub(super) fn in_turn(&self) -> Vec<&Server> {
         shuffled([&self.single, &self.member])
     }
+}
 
-    fn wait_until_formed(&self) -> Result<()> {
-        let waiting = Waiting::for_at_most(START_MAX);
-        loop {
-            let admins = self.peers.iter().chain([&self.member]).filter_map(Server::admin);
-            let all = admins.map(status).collect::<Result<Vec<_>>>()?;
-            let is_in_step = |status: &Status| {
-                let members = status.members.iter();
-                let active = members.filter(|it| it.state == "active" && it.is_connected).count();
-                active == all.len() && status.is_caught_up && status.placement == all[0].placement
-            };
-            if all.iter().all(is_in_step) {
-                return Ok(());
-            }
-            if !waiting.pause() {
-                let cause = format!("did not form within {START_MAX:?}: {all:?}");
-                return Err(Error::Server { server: CLUSTER.to_owned(), cause });
-            }
-            std::thread::park_timeout(POLL_INTERVAL);
+/// Writes the cluster's secret file into `folder`.
+pub(crate) fn write_secret(folder: &Path) -> Result<PathBuf> {
+    let secret_file = folder.join("secret");
+    std::fs::write(&secret_file, SECRET).doing("writing the cluster secret")?;
+    Ok(secret_file)
+}
+
+/// A member's `[cluster]` section. `seeds` holds the items of a TOML array.
+pub(crate) fn cluster_section(name: &str, listen: &str, seeds: &str, secret_file: &Path) -> String {
+    format!(
+        "\n[cluster]\nname = \"{name}\"\nlisten = \"{listen}\"\nseeds = [{seeds}]\n\
+         secret_file = \"{}\"\npeer_timeout = \"{PEER_TIMEOUT}\"\n",
+        secret_file.display()
+    )
+}
+
+/// Waits until the members with these admin ports all see each other and agree on placement.
+pub(crate) fn wait_until_formed(admins: &[SocketAddr]) -> Result<()> {
+    let waiting = Waiting::for_at_most(START_MAX);
+    loop {
+        let all = admins.iter().copied().map(status).collect::<Result<Vec<_>>>()?;
+        let is_in_step = |status: &Status| {
+            let members = status.members.iter();
+            let active = members.filter(|it| it.state == "active" && it.is_connected).count();
+            active == all.len() && status.is_caught_up && status.placement == all[0].placement
+        };
+        if all.iter().all(is_in_step) {
+            return Ok(());
         }
+        if !waiting.pause() {
+            let cause = format!("did not form within {START_MAX:?}: {all:?}");
+            return Err(Error::Server { server: CLUSTER.to_owned(), cause });
+        }
+        std::thread::park_timeout(POLL_INTERVAL);
     }
 }
 

@@ -11,6 +11,7 @@ pub(crate) const ORIGIN_REQUESTS: &str = "nilas_origin_requests_total";
 /// A page is shorter, and comes sooner.
 const PAGE_BYTES_MAX: u64 = 4 << 20;
 const ANSWER_MAX: Duration = Duration::from_secs(10);
+const COMMAND_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// Requests to the origin so far, by the node whose admin port is `admin`.
 pub(super) fn origin_requests(admin: SocketAddr) -> Result<u64> {
@@ -40,19 +41,39 @@ impl MetricsPage {
 pub(crate) fn admin_page(admin: SocketAddr, path: &str, token: Option<&str>) -> Result<String> {
     let mut request = format!("GET {path} HTTP/1.1\r\nhost: {admin}\r\nconnection: close\r\n");
     request.extend(token.map(|token| format!("authorization: Bearer {token}\r\n")));
-    let mut page = String::new();
-    let mut stream = TcpStream::connect(admin).doing("connecting to the admin port")?;
-    stream.set_read_timeout(Some(ANSWER_MAX)).doing("limiting a wait")?;
-    stream
-        .write_all((request + "\r\n").as_bytes())
-        .and_then(|()| stream.take(PAGE_BYTES_MAX).read_to_string(&mut page))
-        .doing("reading the admin port's page")?;
+    let page = exchange(admin, &(request + "\r\n"), ANSWER_MAX)?;
     match page.split(' ').nth(1).unwrap_or("none") {
         "200" => Ok(page.split_once("\r\n\r\n").unwrap_or_default().1.to_owned()),
         status => Err(Error::Answer(format!(
             "{path} gave status {status}: check --admin and NILAS_ADMIN_TOKEN"
         ))),
     }
+}
+
+/// Sends a command to the admin port, and fails with the response unless it succeeds.
+pub(crate) fn admin_post(admin: SocketAddr, path: &str, body: &serde_json::Value) -> Result<()> {
+    let body = body.to_string();
+    let request = format!(
+        "POST {path} HTTP/1.1\r\nhost: {admin}\r\nconnection: close\r\n\
+         content-type: application/json\r\ncontent-length: {}\r\n\r\n{body}",
+        body.len()
+    );
+    let response = exchange(admin, &request, COMMAND_TIME_MAX)?;
+    if response.starts_with("HTTP/1.1 2") {
+        return Ok(());
+    }
+    Err(Error::Answer(format!("POST {path} failed:\n{response}")))
+}
+
+fn exchange(admin: SocketAddr, request: &str, time_max: Duration) -> Result<String> {
+    let mut response = String::new();
+    let mut stream = TcpStream::connect(admin).doing("connecting to the admin port")?;
+    stream.set_read_timeout(Some(time_max)).doing("limiting a wait")?;
+    stream
+        .write_all(request.as_bytes())
+        .and_then(|()| stream.take(PAGE_BYTES_MAX).read_to_string(&mut response))
+        .doing("reading the admin port's page")?;
+    Ok(response)
 }
 
 fn sum_on(page: &str, family: &str) -> Result<f64> {

@@ -1,0 +1,73 @@
+//! A PyIceberg append and a compaction through the first node, each timed until its commit returns,
+//! and so with the commit barrier. The Python process runs them and verifies the table at the
+//! origin; this file checks which path the data files took.
+
+use serde_json::json;
+
+use super::{Bench, Side};
+use crate::error::{Error, Result};
+use crate::statistic::{median, paired_ratio};
+
+const CASE: &str = "iceberg/append-and-compaction";
+/// About 12 MB of Parquet.
+const FILE_ROWS: u64 = 250_000;
+
+/// What the writers did to one table.
+#[derive(serde::Deserialize)]
+struct Written {
+    append_seconds: f64,
+    compaction_seconds: f64,
+    /// Including those of the append that is not timed.
+    data_files: u64,
+}
+
+impl Bench<'_> {
+    pub(super) fn iceberg(&mut self) -> Result<()> {
+        let (mut written_back, mut relayed) = (Vec::new(), Vec::new());
+        for round in 0..self.options.long_rounds() {
+            for side in Side::in_turn() {
+                let tables = if side == Side::Relayed { &mut relayed } else { &mut written_back };
+                tables.push(self.write_table(side, round)?);
+            }
+        }
+        let totals = |tables: &[Written]| -> Vec<f64> {
+            tables.iter().map(|it| it.append_seconds + it.compaction_seconds).collect()
+        };
+        let ratio = paired_ratio(&totals(&written_back), &totals(&relayed));
+        self.run.add_ratio(&format!("{CASE}/time-vs-relayed"), ratio, f64::le, 0.8);
+        for (side, tables) in [(Side::WriteBack, written_back), (Side::Relayed, relayed)] {
+            let (appends, compactions): (Vec<f64>, Vec<f64>) =
+                tables.iter().map(|it| (it.append_seconds, it.compaction_seconds)).unzip();
+            let side = side.name();
+            self.run.add_figure(&format!("{CASE}/{side}-seconds"), median(&totals(&tables)));
+            self.run.add_figure(&format!("iceberg/append/{side}-seconds"), median(&appends));
+            self.run
+                .add_figure(&format!("iceberg/compaction/{side}-seconds"), median(&compactions));
+        }
+        Ok(())
+    }
+
+    fn write_table(&mut self, side: Side, round: usize) -> Result<Written> {
+        let before = self.members.paths()?;
+        let written: Written = self.origin.python.call(&json!({
+            "port": self.members.first().address.port(),
+            "name": format!("{}.round_{round}", side.folder()),
+            "file_rows": self.options.scaled(FILE_ROWS),
+        }))?;
+        self.members.wait_until_clean()?;
+        let paths = self.members.paths_since(before)?;
+        let files = paths.inline + paths.staged + paths.completions;
+        let is_as_intended = match side {
+            Side::WriteBack => files == written.data_files && paths.relayed_parts == 0,
+            Side::Relayed => files == 0,
+        };
+        if is_as_intended {
+            return Ok(written);
+        }
+        Err(Error::Failed(format!(
+            "the {} data files of the {} side did not all take that path: {paths:?}",
+            written.data_files,
+            side.name()
+        )))
+    }
+}
