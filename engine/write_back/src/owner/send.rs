@@ -45,9 +45,16 @@ impl Partition {
         }
     }
 
-    /// Sends a request without a body.
-    pub(super) async fn send_empty(&self, request: OriginRequest) -> Sent<OriginAnswer> {
-        succeeded(self.service.forward(request, true).await)
+    /// Sends a write. The origin's client reads the error code only of a 400 or 503.
+    pub(super) async fn send(&self, request: OriginRequest) -> Sent<OriginAnswer> {
+        match self.service.forward(request, true).await {
+            Ok(mut answer) if matches!(answer.status, 403 | 404 | 409) => {
+                let body = self.service.collect(&mut answer, RESULT_BYTES_MAX).await;
+                let code = ResultDocument::parse(&body.map_err(|_| SendFailure::Declined)?).code;
+                Err(refusal(answer.status, code.as_deref().unwrap_or("no error code")))
+            }
+            result => succeeded(result),
+        }
     }
 
     /// Sends a PUT or a part, and checks the ETag. With `confirms`, its last bytes wait until this owner is confirmed.
@@ -62,7 +69,7 @@ impl Partition {
         let result = match &part.content {
             Content::Inline(payload) => {
                 request.body = request::whole_body(payload.0.clone());
-                succeeded(self.service.forward(request, true).await)
+                self.send(request).await
             }
             Content::Staged(blob) => {
                 let (sender, is_complete);
@@ -75,7 +82,7 @@ impl Partition {
                         true => SendFailure::Stuck("too many of its fragments are lost".to_owned()),
                         false => SendFailure::Declined,
                     }),
-                    result = self.service.forward(request, true) => succeeded(result),
+                    result = self.send(request) => result,
                 };
                 if is_complete.get() { result } else { result.map_err(without_effect) }
             }
@@ -126,7 +133,7 @@ impl Partition {
 
     /// The origin may report an error within a 200.
     async fn send_for_document(&self, request: OriginRequest) -> Sent<ResultDocument> {
-        let mut answer = succeeded(self.service.forward(request, true).await)?;
+        let mut answer = self.send(request).await?;
         let body = self
             .service
             .collect(&mut answer, RESULT_BYTES_MAX)
