@@ -31,6 +31,8 @@ impl KeyState {
         let Some(version) = &self.version else { return false };
         let delays = |attempt: &Attempt| match (&attempt.action, &version.object) {
             (Action::Delete, object) => object.is_some(),
+            // SeaweedFS checks a completion's condition and writes the object in two steps.
+            (Action::Complete(_), _) => attempt.version != version.sequence,
             (Action::Upload(_), None) => true,
             (Action::Upload(condition), Some(object)) => {
                 attempt.version != version.sequence && condition.as_ref() == Some(&object.etag)

@@ -178,6 +178,8 @@ pub enum Action {
     Upload(Option<String>),
     /// Deletes the key.
     Delete,
+    /// The same as `Upload`, by completing a multipart upload.
+    Complete(Option<String>),
 }
 
 /// A record.

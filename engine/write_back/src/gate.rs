@@ -92,7 +92,7 @@ impl Gate {
             }
             match self.next_probe.get().filter(|_| !self.waiting.borrow().is_empty()) {
                 Some(_) => {
-                    drop(self.reactor.timeout(PROBE_INTERVAL, self.changed.notified()).await)
+                    let _ = self.reactor.timeout(PROBE_INTERVAL, self.changed.notified()).await;
                 }
                 None => self.changed.notified().await,
             }

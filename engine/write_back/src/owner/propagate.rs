@@ -273,10 +273,10 @@ impl Partition {
         is_current.then_some(()).ok_or(SendFailure::Condition)?;
         // Any failure may hide a failed condition: an origin that refuses early may just close the connection.
         origin.is_doubted = true;
-        let action = if version.object.is_some() {
-            Action::Upload(origin.etag.clone())
-        } else {
-            Action::Delete
+        let action = match (&version.object, upload_id) {
+            (None, _) => Action::Delete,
+            (Some(_), None) => Action::Upload(origin.etag.clone()),
+            (Some(_), Some(_)) => Action::Complete(origin.etag.clone()),
         };
         let mut request = attempt_request(name, version, &action, upload_id);
         request.sign_at(self.service.shard.reactor.clock().wall());
@@ -294,7 +294,7 @@ impl Partition {
             (_, Some((Body::Parts { parts, lists_checksums, .. }, etag))) => {
                 self.send_completion(request, parts, *lists_checksums, etag).await
             }
-            (_, None) => match self.send_empty(request).await {
+            (_, None) => match self.send(request).await {
                 Ok(_) | Err(SendFailure::Condition) => Ok(()),
                 Err(failure) => Err(failure),
             },
@@ -351,8 +351,12 @@ fn attempt_request(
     request::set_headers(&mut request.headers, headers.into_iter().flatten());
     match action {
         _ if Mutation::UnconditionalUpload.is_planted() => {}
-        Action::Upload(Some(etag)) => set_header(&mut request.headers, "if-match", etag),
-        Action::Upload(None) => set_header(&mut request.headers, "if-none-match", "*"),
+        Action::Upload(Some(etag)) | Action::Complete(Some(etag)) => {
+            set_header(&mut request.headers, "if-match", etag)
+        }
+        Action::Upload(None) | Action::Complete(None) => {
+            set_header(&mut request.headers, "if-none-match", "*")
+        }
         Action::Delete => {}
     }
     request
