@@ -70,6 +70,12 @@ fn check_nodes(
             scope.bucket
         ));
     }
+    if settings.read_only_globs.iter().any(|glob| glob.matches(&scope.bucket)) {
+        return Err(format!(
+            "bucket {} is read-only; remove it from buckets.read_only",
+            scope.bucket
+        ));
+    }
     if settings.routes.origin_of(&scope.bucket) != settings.routes.origin_of(layout_bucket) {
         return Err(format!(
             "bucket {} is at another origin than the layout in bucket {layout_bucket}; only buckets at that origin can be written back",

@@ -45,6 +45,7 @@ impl Fixture {
             "--origin.kind=s3",
             "--origin.credentials=anonymous",
             &endpoint,
+            "--buckets.read_only=archive",
             "--write_back.bytes=256MiB",
             "--write_back.layout=lake/layout",
             &format!("--write_back.path={}", directory.path().display()),
@@ -141,13 +142,13 @@ async fn commands_need_a_json_post_with_the_token_and_are_audited() {
     }
     assert_eq!(server.command("drain", token, "{}").await.0, 415);
     assert_eq!(server.command("flush", &headers, "{}").await, (200, json!({})));
-    for (name, body) in [
-        ("enable", r#"{"bucket":"lake","prefix":"p/","tolerate":3}"#),
-        ("discard", r#"{"bucket":"lake","key":"p/k"}"#),
-        ("accept-loss", r#"{"partition":7}"#),
+    for (name, body, cause) in [
+        ("enable", r#"{"bucket":"archive","prefix":"p/","tolerate":0}"#, "buckets.read_only"),
+        ("discard", r#"{"bucket":"lake","key":"p/k"}"#, "is not stuck"),
+        ("accept-loss", r#"{"partition":7}"#, "does not exist"),
     ] {
         let (status, page) = server.command(name, &headers, body).await;
-        assert!(status == 400 && page["error"].is_string(), "{name}: {status} {page}");
+        assert!(status == 400 && page["error"].to_string().contains(cause), "{status} {page}");
     }
     assert!(
         server.get("/metrics", token).await.1.contains("nilas_purges_total{scope=\"key\"} 0\n")
@@ -161,7 +162,7 @@ async fn commands_need_a_json_post_with_the_token_and_are_audited() {
     let expected = json!([
         ["DrainWriteBack", "failed", "", "", null],
         ["FlushWriteBack", "done", "", "", null],
-        ["EnableWriteBack", "failed", "lake", "", "p/"],
+        ["EnableWriteBack", "failed", "archive", "", "p/"],
         ["DiscardWrite", "failed", "lake", "p/k", null],
         ["AcceptLoss", "failed", "", "7", null],
     ]);
