@@ -287,7 +287,7 @@ def test_every_command_has_a_man_page_and_is_documented(tmp_path):
     pages = nilas_json("man", tmp_path)["files"]
     assert "nilas-config-explain.1" in pages and '.SH "EXIT CODES"' in (tmp_path / "nilas.1").read_text()
     assert ".SH EXAMPLES" in (tmp_path / "nilas-get.1").read_text()
-    assert [page for page in pages if page.removesuffix(".1").replace("-", " ") not in manual] == []
+    assert [page for page in pages if page.removesuffix(".1") not in manual.replace(" ", "-")] == []
     for code, meaning in re.findall(r"(?m)^  (\d+) +(.*)", nilas("--help").stdout):
         assert f"| {code} | {meaning} |" in manual
 

@@ -56,7 +56,8 @@ def busy(tables, origin, tmp_path_factory):
         time.sleep(1)
         return node.page("overview")["catalogs"][0]
 
-    keys = {"monitoring.slow_request_threshold": "1us", "log.level": "warn"}
+    keys = {"monitoring.slow_request_threshold": "1us", "log.level": "warn", "write_back.bytes": "256MiB"}
+    keys |= {"write_back.path": tmp_path_factory.mktemp("store"), "write_back.layout": f"{OBJECT_BUCKET}/{uuid.uuid4()}"}
     with ScriptedCatalog() as catalog:
         reads, empty = fill(catalog, origin, tables)
         lake = {"name": "lake", "url": catalog.url, "poll_interval": "1h", "hint_secret": watch.HINT_SECRET}

@@ -48,6 +48,17 @@ const steps = {
     assert(!(await page.content()).includes(token));
   },
 
+  async "shows the write-back backlog, its age and its problems"() {
+    await sees("#write-back", /Backlog0 keys, 0 B.*Store.* of 256 MiB$/);
+    await page.route("**/admin/live?*", async (route) => {
+      const json = await (await route.fetch()).json();
+      Object.assign(json.write_back, { dirty_keys: 3, dirty_bytes: 2048, oldest_age_ms: 90_000, stuck_keys: 1, is_halted: true });
+      await route.fulfill({ json });
+    }, { times: 2 });
+    await sees("#write-back", /3 keys, 2 KiBOldest write1\.5 min.*Stuck keys1Layouthalted/);
+    await sees("#write-back", "0 keys");
+  },
+
   async "shows hostile names as text"() {
     for (const panel of ["#tables", "#heat", "#top", "#slow"]) await sees(panel, hostile);
     assert.equal(await page.locator("main img, main script").count(), 0);
@@ -108,6 +119,7 @@ const steps = {
     await page.goto(bareUrl);
     await signIn(token);
     await sees("#catalogs", "No catalog is watched");
+    assert(await page.isHidden("#write-back-card"));
     assert.doesNotMatch(await page.innerHTML("body"), /NaN|undefined|null|Cannot update/);
     await page.click("#sign-out");
     await sees("#status", "signed out");
