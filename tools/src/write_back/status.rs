@@ -35,7 +35,8 @@ pub(super) fn status_text(page: &Value) -> String {
 
 fn policies_text(page: &Value) -> String {
     if list(&page["policies"]).next().is_none() {
-        return "No policy: all writes are relayed. Add one with `nilas write-back enable`."
+        return "No policy: all writes are relayed. Add one with `nilas write-back enable`.\n\
+                Until then, the other members do not report their stores."
             .to_owned();
     }
     let row = |policy: &Value| {
@@ -97,6 +98,7 @@ fn redundancy_text(page: &Value) -> String {
     if stores <= number(&page["tolerate"]) {
         found.push(format!("only {}", counted(stores, "working store")));
     }
+    found.extend((!page["problem"].is_null()).then(|| "halted".to_owned()));
     match &found[..] {
         [] => Style::Green.paint("complete"),
         found => Style::Yellow.paint(&format!("reduced: {}", found.join(", "))),
@@ -139,7 +141,7 @@ pub(crate) fn problems(page: &Value) -> Vec<Finding> {
     };
     if !page["problem"].is_null() {
         add(
-            format!("Write-back is halted: {}.", text(&page["problem"]).trim_end_matches('.')),
+            format!("The layout is unusable: {}.", text(&page["problem"]).trim_end_matches('.')),
             "Running owners keep uploading, but no partition can get a new owner.",
             "Restart no node. Check the origin and the object that write_back.layout names; \
              docs/WRITE_BACK.md has the steps if it is lost.",

@@ -207,5 +207,5 @@ fn status_shows_the_backlog_and_each_problem_and_escapes_keys() {
         assert!(text.contains(part), "{part}: {text}");
     }
     let halted = status::status_text(&page("", json!({"policies": [], "problem": "no layout"})));
-    assert!(halted.contains("halted: no layout.") && !halted.contains("No policy"), "{halted}");
+    assert!(halted.contains("unusable: no layout.") && !halted.contains("No policy"), "{halted}");
 }
