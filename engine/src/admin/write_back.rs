@@ -119,12 +119,11 @@ async fn execute(state: &AdminState, command: Result<Command, Refusal>) -> Resul
         }
         Command::AcceptLoss(partition) => {
             // Read first, because the recovery may let a draining policy end.
-            let policies = write_back.status().await?.policies;
-            let purges = policies.into_iter().map(|policy| Purge {
-                bucket: policy.bucket,
-                scope: match policy.prefix.is_empty() {
+            let purges = write_back.prefixes().into_iter().map(|(bucket, prefix)| Purge {
+                bucket,
+                scope: match prefix.is_empty() {
                     true => PurgeScope::Bucket,
-                    false => PurgeScope::Prefix(policy.prefix),
+                    false => PurgeScope::Prefix(prefix),
                 },
             });
             let purges = purges.collect();

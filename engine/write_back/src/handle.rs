@@ -1,4 +1,5 @@
 //! A node's write-back as the rest of the server sees it. Commands run on the first shard, which keeps the layout.
+//! Readiness and metrics are read directly, and never wait for a shard.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -97,6 +98,12 @@ impl WriteBack {
     /// This node's figures.
     pub fn metrics(&self) -> Metrics {
         status::metrics(&self.0)
+    }
+
+    /// The bucket and prefix of each policy that this node knows.
+    pub fn prefixes(&self) -> Vec<(String, String)> {
+        let view = self.0.node.view();
+        view.layout.policies.iter().map(|it| (it.bucket.clone(), it.prefix.clone())).collect()
     }
 
     async fn run<R: Send + 'static, F: Future<Output = Result<R, Error>> + 'static>(
