@@ -15,6 +15,7 @@ pub(super) struct Report {
 /// One write of the table, from its creation to the end of its commit.
 #[derive(Serialize)]
 pub(super) struct Timed {
+    /// Mostly the demo's own, unoptimised Parquet writer.
     pub(super) seconds: f64,
     /// The part of it spent waiting for PUTs.
     pub(super) put_seconds: f64,
@@ -37,13 +38,12 @@ impl Report {
     /// A heading, a line for each timed write, and what the columns cover.
     pub(super) fn table(&self) -> String {
         let line = |name: &str, timed: &Timed| {
-            let Timed { seconds, put_seconds, files_written_back } = timed;
-            format!("  {name:<10}{put_seconds:>18.3}{seconds:>17.3}{files_written_back:>21}\n")
+            format!("  {name:<10}{:>18.3}{:>21}\n", timed.put_seconds, timed.files_written_back)
         };
         format!(
-            "               seconds in PUTs   seconds in all   files written back\n{}{}\n\
-             Both times include the commit, which waits until the origin has every data file.\n\
-             Outside its PUTs, the writer generates rows and encodes Parquet.",
+            "               seconds in PUTs   files written back\n{}{}\n\
+             The times include the commit, which waits until the origin has every data file.\n\
+             They leave out generating rows and encoding Parquet, during which uploads go on.",
             line("relayed", &self.relayed),
             line("write-back", &self.write_back)
         )
