@@ -71,8 +71,6 @@ def test_keys_stay_warm_after_a_join_and_after_a_drain(ring, objects, proxy, tmp
 
 @pytest.mark.parametrize("ring", RINGS)
 def test_a_node_that_restarts_on_a_new_address_keeps_its_keys_and_its_bytes(ring, objects, proxy, tmp_path):
-    # As on a single node, the device holds no mapping of a mutable object, so its first GET goes to the origin.
-    objects = {key: body for key, body in objects.items() if key.endswith(".immutable")}
     device = {"disk.path": tmp_path, **LEAST}
     with Cluster(proxy.endpoint, tmp_path, {"cluster.weight": 1}, ring=ring) as cluster:
         other, old = cluster.start("a"), cluster.start("b", device)
