@@ -177,19 +177,24 @@ def test_a_deleted_layout_halts_write_back_and_loses_nothing(cluster, folder):
     assert differing(cluster.at_origin, objects) == []
 
 
-def test_a_member_without_the_setting_is_not_ready(cluster, folder):
+def test_a_member_without_the_setting_is_not_ready_and_hides_no_dirty_key(cluster, folder):
+    seeds, unset = [node.address for node in cluster], dict.fromkeys(["write_back.path", "write_back.bytes", "write_back.layout"])
+
+    def read_through_another_node(_):
+        assert differing(cluster["a"].read, objects) == []
+
     with cluster.faults(*refused_uploads(folder)):
         objects = write_objects(cluster, folder)
-        seeds = {"cluster.seeds": [node.address for node in cluster]}
-        node = cluster.start("plain", seeds | dict.fromkeys(["write_back.path", "write_back.bytes", "write_back.layout"]))
-        try:
-            wait_until(lambda: accepts(node.admin_port) and "write_back.layout" in readiness(node), cluster.describe)
-            assert not node.is_ready()
-            wait_until(lambda: "Member plain has no store" in cluster.command("status").stdout, cluster.describe)
-            readable(node, objects)
-            assert differing(cluster["a"].read, objects) == []
-        finally:
-            assert cluster.members.pop("plain").stop() == 0
+        with under_load(read_through_another_node) as wait_for_progress:
+            node = cluster.start("plain", {"cluster.seeds": seeds} | unset)
+            try:
+                wait_until(lambda: accepts(node.admin_port) and "write_back.layout" in readiness(node), cluster.describe)
+                assert not node.is_ready()
+                wait_until(lambda: "Member plain has no store" in cluster.command("status").stdout, cluster.describe)
+                readable(node, objects)
+                wait_for_progress()
+            finally:
+                assert cluster.members.pop("plain").stop() == 0
     cluster.wait_until_healthy()
     cluster.flush()
 
@@ -201,18 +206,17 @@ def readiness(node):
 def test_accept_loss_recovers_the_partitions_of_two_wiped_nodes(cluster, folder):
     with cluster.faults(*refused_uploads(folder)):
         objects = write_objects(cluster, folder, 32)
+        old = cluster.logs()
+        beyond_repair = [it for it, log in old.items() if {"a", "b"} <= {each["node"] for each in log["active"]["replicas"]}]
         for step in (cluster.wipe, cluster.restart):
             for name in "ab":
                 step(name)
         cluster.form()
-        cluster.wait_for(
-            lambda it: it["unavailable_partitions"] and set(it["degraded_partitions"]) <= set(it["unavailable_partitions"])
-        )
-        assert len(readable(cluster["c"], objects)) < len(objects)
-        assert "accept-loss" in cluster.command("status").stdout
+        # The other partitions have lost one replica, and recover by themselves.
+        wait_until(lambda: [it for it, log in cluster.logs().items() if log["active"] == old[it]["active"]] == beyond_repair, cluster.describe)
         cluster.command("accept-loss", status=2, stdin=subprocess.DEVNULL)
-        assert status(cluster)["unavailable_partitions"]
-        cluster.command("accept-loss", "--yes")
+        assert len(readable(cluster["c"], objects)) < len(objects)
+        assert json.loads(cluster.command("accept-loss", "--yes", "--json").stdout) == {"accepted": beyond_repair}
         cluster.wait_until_healthy()
         # The remaining replica of a partition may lack its last writes.
         lost = differing(cluster["a"].read, objects)

@@ -292,8 +292,9 @@ impl Plan {
             shard.epochs.borrow_mut().unconfirm_all();
         }
         tasks::start(&shard, listener, self.pressure.clone());
-        if let Some(write_back) = &self.write_back {
-            write_back.start(&shard);
+        match &self.write_back {
+            Some(write_back) => write_back.start(&shard),
+            None => nilas_write_back::start_unconfigured(&shard),
         }
         Ok(shard)
     }
