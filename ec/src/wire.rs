@@ -12,9 +12,9 @@ pub const VERSION: u8 = 1;
 
 /// Encodes a value.
 pub fn encode<T: Serialize>(value: &T) -> Bytes {
-    let mut bytes = Vec::with_capacity(1 + size(value));
-    bytes.push(VERSION);
-    postcard::to_extend(value, bytes).expect("all lengths are known").into()
+    let mut bytes = vec![0; 1 + size(value)];
+    postcard::to_slice(&(VERSION, value), &mut bytes).expect("its size was computed");
+    bytes.into()
 }
 
 /// Decodes a value; `None` if the bytes are of another version or malformed.

@@ -1,4 +1,5 @@
 //! What a node asks of a partition's owner, and the replies.
+//! Unlike the records, they are never stored.
 
 use serde::{Deserialize, Serialize};
 

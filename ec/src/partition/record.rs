@@ -1,4 +1,5 @@
 //! The records of a write-back partition's log. They are stored as [`crate::wire`] encodes them.
+//! A change to any type here is a change of the store's format.
 
 use serde::{Deserialize, Serialize};
 

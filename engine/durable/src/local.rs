@@ -1,4 +1,5 @@
 //! One shard's part of the durable log: its lanes, the logs that it writes, and its copy of the node's view.
+//! Requests use that copy, so they take no lock.
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeMap;

@@ -1,4 +1,5 @@
 //! What the shards of a node share: the store's file and state, and the ways to reach one another.
+//! The first shard publishes each new view here, and hands it to all shards.
 
 use std::rc::{Rc, Weak};
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -1,4 +1,5 @@
 //! The bytes of an object or part: taken from a client into a record or a blob, and read from there again.
+//! Both directions stream, so only a body that fits into a record is ever held whole.
 
 use std::cell::Cell;
 use std::pin::pin;

@@ -1,4 +1,5 @@
 //! One shard's write-back: the partitions that it owns, and its ways to the origin and to the owners of other keys.
+//! It is both the cache's overlay (`overlay`) and the user of the shard's logs.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;

@@ -1,4 +1,5 @@
 //! What write-back reports: the state of the cluster, which it asks all owners for, and the figures of this node.
+//! [`Status`] is also the JSON of the admin port.
 
 use std::time::Duration;
 

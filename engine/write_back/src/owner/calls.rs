@@ -1,4 +1,5 @@
 //! Handles the calls to a partition's owner.
+//! Each changes or reads the state at once, and replies when the log has confirmed that state.
 
 use std::rc::Rc;
 

@@ -1,4 +1,5 @@
 //! The owner's requests to the origin, and what their responses mean.
+//! A failure counts as ambiguous unless it shows that the origin has not acted and never will.
 
 use std::cell::Cell;
 

@@ -1,4 +1,5 @@
 //! A partition's periodic work: timers, checkpoints, its figures, and the repair and scrubbing of its blobs.
+//! It ends when the log is closed, and then ends the partition's other tasks.
 
 use std::pin::pin;
 use std::rc::Rc;

@@ -1,4 +1,5 @@
 //! The probe's requests to the origin, the checks that its steps share, and the record of what it must clean up.
+//! They go past the overlay, under the node's own identity.
 
 use std::cell::{Cell, RefCell};
 
