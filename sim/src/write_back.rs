@@ -45,6 +45,8 @@ const POLICY_PREFIX: &str = "w/";
 const MUTABLE_NAMES: [&str; 4] = ["w/d/a", "w/b", "w/d/c+ &é", "w/d-e"];
 const DATA_KEYS: usize = 4;
 const COMMIT_KEYS: usize = 2;
+/// The takeovers of a run that clients follow with a session.
+const CHASES_MAX: usize = 6;
 /// How long a call of the administration interface may take.
 const CALL_TIME_MAX: Duration = Duration::from_secs(60);
 /// How long clients go on after the drain has begun, in the seeds where they do.
@@ -68,10 +70,11 @@ pub fn run(seed: u64, mistake: Option<Mistake>, keeps_journal: bool) -> (Outcome
 enum Event {
     /// A client has the response to a write.
     Response,
-    /// The origin has received a written-back version, a relayed write, or a new layout.
+    /// The origin has received a written-back version, a relayed write, or a takeover's first or second layout.
     Upload,
     Relay,
-    LayoutWrite,
+    Claim,
+    Activation,
 }
 
 /// What the clients, the origin and the faults share.
@@ -85,6 +88,10 @@ struct Model {
     throttles: Cell<usize>,
     /// The event that a fault waits for, and the process that has caused it since.
     awaited: Cell<Option<(Event, Option<ProcessId>)>>,
+    /// The key of the last request that a fault has waited for.
+    struck_key: Cell<usize>,
+    /// How many more takeovers clients may follow with a session.
+    chases_left: Cell<usize>,
     coverage: RefCell<Coverage>,
 }
 
@@ -98,10 +105,14 @@ impl Model {
         self.coverage.borrow_mut().count(what, number);
     }
 
-    fn happen(&self, event: Event, process: ProcessId) {
-        if self.awaited.get() == Some((event, None)) {
+    /// Returns whether a fault has waited for this event.
+    fn happen(&self, event: Event, process: ProcessId, key: Option<usize>) -> bool {
+        let is_awaited = self.awaited.get() == Some((event, None));
+        if is_awaited {
             self.awaited.set(Some((event, Some(process))));
+            self.struck_key.update(|last| key.unwrap_or(last));
         }
+        is_awaited
     }
 }
 
@@ -161,6 +172,8 @@ impl Simulation {
             has_origin_faults: Cell::new(false),
             throttles: Cell::new(0),
             awaited: Cell::new(None),
+            struck_key: Cell::new(0),
+            chases_left: Cell::new(0),
             coverage: RefCell::default(),
         });
         let stores = Rc::new(Stores::new(&world, &model, &mut rng));
@@ -169,7 +182,7 @@ impl Simulation {
     }
 
     fn client(&mut self) -> Client {
-        Client { model: Rc::clone(&self.model), rng: Rng::from_seed(self.run.rng.next_u64()) }
+        Client::new(&self.model, Rng::from_seed(self.run.rng.next_u64()))
     }
 
     fn play(&mut self) -> Result<(), String> {
@@ -179,9 +192,11 @@ impl Simulation {
         }
         self.enable()?;
         model.has_origin_faults.set(true);
+        model.chases_left.set(CHASES_MAX);
         let end = self.start_clients(model.scene.scenario.duration);
         Faults::inject(&mut self.run, end, &|faults| fault::begin(faults, &stores))?;
         model.has_origin_faults.set(false);
+        model.chases_left.set(0);
         model.scene.note(|| "the faults have ended".to_owned());
         self.run.wait_until(AGREEMENT_TIME_MAX, Run::check_agreement)?;
         self.run.wait_until(FINISH_TIME_MAX, Run::check_clients_done)?;
@@ -228,7 +243,7 @@ impl Simulation {
 
     /// Returns when they start their last sessions.
     fn start_clients(&mut self, duration: Duration) -> Monotonic {
-        let (Client { model, rng }, scene) = (self.client(), &self.model.scene);
+        let (Client { model, rng, .. }, scene) = (self.client(), &self.model.scene);
         let end = scene.now().after(duration);
         scene.spawn(client::work(model, rng, end));
         end

@@ -20,17 +20,21 @@ use crate::client::Ask;
 use crate::client::answer::Answer;
 use crate::cluster::history::WRITE_HEADER;
 use crate::cluster::node::Process;
-use crate::cluster::timeline::Period;
+use crate::cluster::timeline::{Period, ProcessId};
 use crate::key::{Key, Nature};
 
 /// Sessions at once. More would only wait for the same unavailable partitions.
 const SESSIONS_MAX: usize = 10;
+/// The longest pause before each write that follows a takeover.
+const CHASE_PAUSE_US_MAX: u64 = 400_000;
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// One session.
 pub struct Client {
     pub model: Rc<Model>,
     pub rng: Rng,
+    /// The only node that it uses, if it has one.
+    node: Option<ProcessId>,
 }
 
 /// Starts sessions until `end`.
@@ -38,7 +42,7 @@ pub async fn work(model: Rc<Model>, mut rng: Rng, end: Monotonic) {
     let (scene, sessions) = (&model.scene, Rc::new(Cell::new(0)));
     while scene.now() < end {
         for _ in 0..scene.scenario.clients.min(SESSIONS_MAX - sessions.get()) {
-            let client = Client { model: Rc::clone(&model), rng: Rng::from_seed(rng.next_u64()) };
+            let client = Client::new(&model, Rng::from_seed(rng.next_u64()));
             let sessions = Rc::clone(&sessions);
             sessions.update(|count| count + 1);
             scene.spawn(async move {
@@ -51,6 +55,35 @@ pub async fn work(model: Rc<Model>, mut rng: Rng, end: Monotonic) {
 }
 
 impl Client {
+    pub fn new(model: &Rc<Model>, rng: Rng) -> Client {
+        Client { model: Rc::clone(model), rng, node: None }
+    }
+
+    /// Follows a takeover: writes through the new owner, while requests of the old one may still be on their way, and
+    /// then reads through every node, since one may not know of the takeover yet.
+    pub async fn chase(mut self, owner: ProcessId) {
+        let (model, struck) = (Rc::clone(&self.model), self.model.struck_key.get());
+        let mutable = model.scenario.mutable_keys;
+        let is_struck = struck < mutable && self.rng.chance(3, 4);
+        let key = if is_struck { struck } else { self.rng.below(mutable as u64) as usize };
+        self.node = Some(owner);
+        for _ in 0..=self.rng.below(2) {
+            let pause = Duration::from_micros(self.rng.below(CHASE_PAUSE_US_MAX));
+            model.scene.reactor.sleep(pause).await;
+            if self.rng.chance(1, 2) {
+                self.delete(key).await;
+            } else {
+                let content = self.draw_content(key);
+                self.put(key, content).await;
+            }
+        }
+        for node in model.scene.running.borrow().iter() {
+            let mut reader = Client::new(&model, Rng::from_seed(self.rng.next_u64()));
+            reader.node = Some(node.id);
+            model.scene.spawn(async move { _ = reader.read(key).await });
+        }
+    }
+
     async fn session(mut self) {
         let scene = Rc::clone(&self.model.scene);
         for _ in 0..=self.rng.below(3) {
@@ -94,7 +127,7 @@ impl Client {
             (scene.scenario.is_standalone || node.cluster.is_ready())
                 && node.write_back.as_ref().is_some_and(|it| it.unready_reason().is_none())
                 && !node.is_closed.get()
-                && (takes_paused || !node.host.is_paused())
+                && self.node.map_or(takes_paused || !node.host.is_paused(), |id| id == node.id)
         });
         ready.get(self.rng.below(ready.len().max(1) as u64) as usize).cloned()
     }
@@ -118,6 +151,8 @@ impl Client {
         model.scene.note(described);
         let is_wrong = match &answer {
             None => !node.has_ended(&model.scene) && sent_bytes == ask.body_bytes,
+            // Concurrent uploads can fill the stores that each of them was placed on.
+            Some(_) if ask.method == "PUT" && !model.scenario.has_room => false,
             Some(answer) => answer.head.status >= 500 && !model.scenario.has_faults(),
         };
         if is_wrong {

@@ -17,6 +17,8 @@ use crate::scenario::pick;
 const AIM_TIME_MAX: Duration = Duration::from_secs(3);
 /// Long enough for a node to be declared dead and replaced.
 const LONG_FAULT_TIME: Duration = Duration::from_secs(9);
+/// The longest that most restarts take.
+const RESTART_TIME: Duration = Duration::from_millis(100);
 const RETIRE_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a drained node is waited for. The other nodes may be too few to take its place.
 const RETIRE_TIME_MAX: Duration = Duration::from_secs(12);
@@ -28,7 +30,7 @@ pub fn begin(faults: &mut Faults<'_>, stores: &Rc<Stores>) {
         0..5 => faults.begin_fault(),
         5..7 => throttle(faults, stores),
         7 => retire(faults, stores),
-        _ => strike(faults, stores),
+        _ => strike(faults, stores, &[Event::Response, Event::Upload, Event::Relay]),
     }
 }
 
@@ -49,6 +51,9 @@ fn aim(faults: &mut Faults<'_>, stores: &Stores, event: Event) -> Vec<Rc<Process
     let model = &stores.model;
     let deadline = model.scene.now().after(AIM_TIME_MAX);
     model.awaited.set(Some((event, None)));
+    // Gives the world an event at the deadline, even if no node runs.
+    let reactor = model.scene.reactor.clone();
+    model.scene.reactor.spawn(async move { reactor.sleep_until(deadline).await });
     while model.awaited.get() == Some((event, None)) && model.scene.now() < deadline {
         faults.run.world.step();
     }
@@ -60,13 +65,15 @@ fn aim(faults: &mut Faults<'_>, stores: &Stores, event: Event) -> Vec<Rc<Process
     targets
 }
 
-fn strike(faults: &mut Faults<'_>, stores: &Stores) {
-    let events = [Event::Response, Event::Upload, Event::Upload, Event::Relay, Event::LayoutWrite];
+/// Strikes at an event. The takeover that follows is sometimes struck too.
+fn strike(faults: &mut Faults<'_>, stores: &Rc<Stores>, events: &[Event]) {
     let event = events[faults.run.rng.below(events.len() as u64) as usize];
     let targets = aim(faults, stores, event);
     let Some(first) = targets.first().cloned() else { return };
     let length = LONG_FAULT_TIME + faults.draw_up_to(LONG_FAULT_TIME);
+    let is_takeover = matches!(event, Event::Claim | Event::Activation);
     match faults.run.rng.below(8) {
+        _ if is_takeover && faults.run.rng.chance(1, 2) => faults.pause(first, length),
         0 => faults.pause(first, length),
         1 | 2 => isolate(faults, &targets, length),
         3 => faults.partition(first.machine),
@@ -74,11 +81,17 @@ fn strike(faults: &mut Faults<'_>, stores: &Stores) {
         5 => restart(faults, &first, End::PowerCut),
         _ => restart(faults, &first, End::Killed),
     }
+    if !is_takeover && faults.run.rng.chance(1, 3) {
+        let stores = Rc::clone(stores);
+        later(faults, RESTART_TIME, move |faults| {
+            strike(faults, &stores, &[Event::Claim, Event::Activation, Event::Activation]);
+        });
+    }
 }
 
 fn restart(faults: &mut Faults<'_>, process: &Process, end: End) {
     faults.run.end_process(process, end);
-    let most = Duration::from_millis(pick(&mut faults.run.rng, &[100, 100, 1000, 12_000]));
+    let most = RESTART_TIME * pick(&mut faults.run.rng, &[1, 1, 1, 10, 120]) as u32;
     let delay = faults.draw_up_to(most);
     faults.schedule(delay, Step::Start(process.machine));
 }

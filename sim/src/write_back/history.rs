@@ -117,6 +117,10 @@ impl History {
         self.keys.push(Key { name, role, reads, origin_floor, origin_write });
     }
 
+    pub fn key_named(&self, name: &str) -> Option<usize> {
+        self.keys.iter().position(|key| key.name == name)
+    }
+
     pub fn add_write(&mut self, key: usize, content: Option<Content>) -> usize {
         content.iter().for_each(|content| _ = self.etag_number(&content.etag));
         self.writes.push(Write {
@@ -167,7 +171,7 @@ impl History {
         arrival: &Arrival,
         now: Monotonic,
     ) -> Result<(), String> {
-        let Some(key) = self.keys.iter().position(|key| key.name == name) else { return Ok(()) };
+        let Some(key) = self.key_named(name) else { return Ok(()) };
         let id = arrival.writes.iter().copied().find(|id| self.writes[*id].key == key);
         let id = match (id, object) {
             (Some(id), _) => id,

@@ -9,12 +9,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::Method;
 use nilas_base::{Monotonic, Rng};
+use nilas_ec::layout::Layout;
 use nilas_engine::origin::{
     AnswerBody, BodyPart, OriginAnswer, OriginError, OriginQueue, OriginRequest, Replier,
     RequestBody,
 };
 
 use super::bucket::{Request, Response, header};
+use super::client::Client;
 use super::history::{Arrival, CLIENT_MARK, write_ids};
 use super::{Count, Event, LAYOUT_KEY, Model};
 use crate::cluster::timeline::ProcessId;
@@ -73,13 +75,13 @@ impl Origin {
             Ok(Err(error)) => return replier.reply(Err(error)),
             Err(_) => return reply(replier, &request, Response::error(400, "RequestTimeout")),
         }
-        let arrival = self.register(sender, &request, arrived);
+        let (arrival, is_struck) = self.register(sender, &request, arrived);
         let is_upload = !arrival.is_relayed && request.key.as_deref() != Some(LAYOUT_KEY);
         if model.throttles.get() > 0 && is_upload && !is_read(&request) {
             self.delay(false, deadline).await;
             return reply(replier, &request, Response::error(503, "SlowDown"));
         }
-        let fate = self.draw_fate(&request);
+        let fate = self.draw_fate(&request, is_struck);
         if fate != Fate::Normal {
             scene.note(|| format!("  origin: {} by {sender:?}: {fate:?}", describe(&request)));
         }
@@ -105,10 +107,12 @@ impl Origin {
         self.rng.borrow_mut().below(bound)
     }
 
-    fn draw_fate(&self, request: &Request) -> Fate {
+    /// A request whose sender a fault is about to strike is usually held up.
+    fn draw_fate(&self, request: &Request, is_struck: bool) -> Fate {
         let one_in = self.model.scene.scenario.lost_one_in;
         let one_in = one_in.filter(|_| self.model.has_origin_faults.get());
         let one_in = one_in.map(|one_in| if is_read(request) { 4 * one_in } else { one_in });
+        let one_in = if is_struck && self.below(4) > 0 { Some(1) } else { one_in };
         if !happens(&mut self.rng.borrow_mut(), one_in) {
             return Fate::Normal;
         }
@@ -135,8 +139,8 @@ impl Origin {
         }
     }
 
-    /// Tells the history and the faults of a request that may change an object.
-    fn register(&self, sender: ProcessId, request: &Request, at: Monotonic) -> Arrival {
+    /// Tells the history and the faults of a request that may change an object. Returns whether a fault waited for it.
+    fn register(&self, sender: ProcessId, request: &Request, at: Monotonic) -> (Arrival, bool) {
         let model = &self.model;
         let is_relayed = request.headers.contains_key(CLIENT_MARK);
         let bucket = model.bucket.borrow();
@@ -148,17 +152,17 @@ impl Origin {
                 upload.filter(|_| request.method == Method::POST).map(|it| write_ids(&it.headers))
             }
         };
-        if writes.is_some() {
-            let event = match request.key.as_deref() {
-                Some(LAYOUT_KEY) => Event::LayoutWrite,
-                _ if is_relayed => Event::Relay,
-                _ => Event::Upload,
-            };
-            model.happen(event, sender);
-        }
+        let event = match request.key.as_deref() {
+            Some(LAYOUT_KEY) if has_claim(request) => Event::Claim,
+            Some(LAYOUT_KEY) => Event::Activation,
+            _ if is_relayed => Event::Relay,
+            _ => Event::Upload,
+        };
+        let key = request.key.as_deref().and_then(|name| model.history.borrow().key_named(name));
+        let is_struck = writes.is_some() && model.happen(event, sender, key);
         let arrival = Arrival { at, is_relayed, writes: writes.unwrap_or_default() };
         model.history.borrow_mut().note_arrival(&arrival, model.scene.now());
-        arrival
+        (arrival, is_struck)
     }
 
     fn apply(&self, sender: ProcessId, request: &Request, arrival: Arrival) -> Response {
@@ -173,6 +177,11 @@ impl Origin {
         let response = bucket.apply(request);
         self.note(sender, request, &response);
         for key in std::mem::take(&mut bucket.changed) {
+            if key == LAYOUT_KEY && !has_claim(request) && model.chases_left.get() > 0 {
+                model.chases_left.update(|left| left - 1);
+                let rng = Rng::from_seed(self.below(u64::MAX));
+                model.scene.spawn(Client::new(model, rng).chase(sender));
+            }
             let (object, now) = (bucket.objects.get(&key), model.scene.now());
             if let Err(wrong) = model.history.borrow_mut().note_effect(&key, object, &arrival, now)
             {
@@ -198,6 +207,11 @@ impl Origin {
 
 fn is_read(request: &Request) -> bool {
     matches!(request.method, Method::GET | Method::HEAD)
+}
+
+/// Whether a new layout has a takeover in progress.
+fn has_claim(request: &Request) -> bool {
+    Layout::decode(&request.body).is_ok_and(|it| it.logs.values().any(|log| log.claim.is_some()))
 }
 
 fn describe(request: &Request) -> String {

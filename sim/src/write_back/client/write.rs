@@ -51,7 +51,7 @@ impl Client {
         earlier.nth(self.rng.below(3) as usize).filter(|_| self.rng.chance(1, one_in)).cloned()
     }
 
-    fn draw_content(&mut self, key: usize) -> Content {
+    pub(super) fn draw_content(&mut self, key: usize) -> Content {
         let length = match self.rng.below(16) {
             0 => 0,
             1..7 => self.rng.below(INLINE_BYTES_MAX + 2),
@@ -87,7 +87,8 @@ impl Client {
             }
         }
         if let (Some(node), Some(_)) = (&exchange.node, &exchange.answer) {
-            self.model.happen(Event::Response, node.id);
+            let key = self.model.history.borrow().writes[ids[0]].key;
+            self.model.happen(Event::Response, node.id, Some(key));
         }
         exchange
     }
@@ -155,7 +156,7 @@ impl Client {
         }
     }
 
-    async fn delete(&mut self, key: usize) {
+    pub(super) async fn delete(&mut self, key: usize) {
         let id = self.add_write(key, None);
         match self.commit(&[id], self.ask("DELETE", key), None).await.answer {
             Some(answer) if answer.head.status == 204 => {
