@@ -72,6 +72,14 @@ pub(crate) async fn receive(
     Ok(Some(Received { part, is_durable, lease }))
 }
 
+/// The listener reports a client's broken body itself, so one that breaks off here is a restored one, and worth a retry.
+pub(crate) fn blame_stores(failure: Failure) -> Failure {
+    match failure {
+        Failure::Origin(OriginError::BodyAborted) => too_few_stores().into(),
+        other => other,
+    }
+}
+
 fn too_few_stores() -> Error {
     Error::Unavailable(
         "too many stores failed or filled up during the upload; try again".to_owned(),

@@ -113,7 +113,7 @@ pub(crate) async fn upload_part(
     }
     counters.parts_relayed.add(1);
     flush_upload(service, name, &request).await?;
-    Ok(service.forward(request, false).await?)
+    service.forward(request, false).await.map_err(|error| content::blame_stores(error.into()))
 }
 
 pub(crate) async fn complete(

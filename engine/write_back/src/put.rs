@@ -17,7 +17,7 @@ pub(crate) async fn put(service: &Rc<Service>, name: &Name, mut request: OriginR
         Ok(Some(answer)) => Ok(answer),
         Ok(None) => {
             counters.puts_relayed.add(1);
-            relay(service, name, request).await
+            relay(service, name, request).await.map_err(content::blame_stores)
         }
         Err(failure) => {
             counters.puts_failed.add(1);
