@@ -8,6 +8,7 @@ pub mod corruption;
 mod coverage;
 mod fault;
 mod history;
+pub mod hot_key;
 mod linearizability;
 mod origin;
 mod scenario;

@@ -3,6 +3,7 @@
 
 use nilas_ec::Geometry;
 use nilas_sim::write_back::corruption::DirtyObject;
+use nilas_sim::write_back::hot_key::flush_during_overwrites;
 use nilas_sim::write_back::{Count, Coverage, run};
 
 const GEOMETRIES: [(u8, u8); 4] = [(1, 1), (2, 1), (2, 2), (4, 2)];
@@ -22,6 +23,14 @@ fn one_seed_gives_one_run_and_another_seed_another() {
     assert_ne!(trace(7).0, trace(8).0);
     for count in [Count::Puts, Count::Completions, Count::RelayedPuts, Count::Takeovers] {
         assert!(coverage.get(count) > 0, "{coverage}");
+    }
+}
+
+#[test]
+fn a_flush_finishes_while_its_key_is_overwritten_faster_than_the_origin_responds() {
+    for seed in 1..=3 {
+        let writes = flush_during_overwrites(seed).unwrap();
+        assert!(writes > 10, "seed {seed}: {writes} writes");
     }
 }
 

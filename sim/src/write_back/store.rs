@@ -1,4 +1,5 @@
 //! The store files of a run's machines: formatting, power cuts, failing disks and corrupt fragments.
+//! Stores are far smaller than a server's, so their rings wrap and some of them fill up.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;

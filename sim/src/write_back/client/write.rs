@@ -1,4 +1,5 @@
 //! PUT, conditional PUT, DELETE and DeleteObjects. Contents recur, so only the metadata tells some writes apart.
+//! A write counts as acknowledged only with the status and ETag that S3 would give.
 
 use bytes::Bytes;
 use nilas_base::ByteRange;
