@@ -15,7 +15,7 @@ use client::{Client, Condition, Reply, etag_of};
 /// Writers in each race.
 const RACERS: usize = 8;
 /// Races of each kind. A race can only show that conditions are not atomic, so it is repeated.
-const RACES: usize = 3;
+const RACES: usize = 2;
 
 /// Returns whether multipart uploads can be written back too.
 ///

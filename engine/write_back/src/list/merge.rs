@@ -11,10 +11,12 @@ use std::ops::Bound;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use nilas_origin::OriginResult;
 
-use super::order::Order;
+use super::order::{self, Order};
 
 /// Entries in one page: S3's limit.
 pub(super) const KEYS_MAX: usize = 1000;
+/// S3's limit.
+const KEY_BYTES_MAX: usize = 1024;
 /// Origin pages that are read to get past tombstones. Beyond that, the prefix is flushed.
 const PAGES_MAX: usize = 64;
 /// Common prefixes that are checked for remaining keys at a time.
@@ -38,16 +40,18 @@ impl Window {
         Some(&key[..self.prefix.len() + rest.find(&self.delimiter)? + self.delimiter.len()])
     }
 
-    /// Where the origin starts. Origins differ in how they treat a marker that names a directory,
-    /// so it lies before the whole prefix or behind a whole common prefix instead.
+    /// Where the origin starts. SeaweedFS skips the directory `a/` after the marker `a`, and some origins
+    /// repeat a common prefix. So the marker lies just before a key, or behind a whole common prefix.
     pub fn origin_marker(&self) -> String {
         if self.prefix.starts_with(&self.after) {
             return String::new();
         }
-        match self.roll_up(&self.after) {
-            Some(common) => format!("{common}{}", char::MAX),
-            None => self.after.clone(),
-        }
+        let marker = match self.roll_up(&self.after) {
+            Some(common) => Some(format!("{common}{}", char::MAX)),
+            None if self.after.starts_with(&self.prefix) => order::just_before(&self.after),
+            None => None,
+        };
+        marker.filter(|it| it.len() <= KEY_BYTES_MAX).unwrap_or_else(|| self.after.clone())
     }
 }
 
@@ -110,10 +114,12 @@ pub(super) async fn merge<T>(
     let tombstones = dirty.values().filter(|version| version.is_none()).count();
     // Tombstones may hide all that follows, so only a further entry proves that the page is truncated.
     let wanted = window.max_keys + usize::from(tombstones > 0);
-    let mut next = Window { max_keys: (wanted + tombstones).clamp(2, KEYS_MAX), ..window.clone() };
+    let mut next = window.clone();
     let mut orders = Order::ALL.to_vec();
     let mut visible = BTreeMap::new();
     for _ in 0..PAGES_MAX {
+        // The first entry may be `after` itself.
+        next.max_keys = (1 + wanted - visible.len() + tombstones).min(KEYS_MAX);
         let mut page = fetch(next.clone()).await?;
         page.drop_up_to(&next.after);
         orders.retain(|order| page.fits(*order, &next.after));

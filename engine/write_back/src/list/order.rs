@@ -32,3 +32,14 @@ pub(super) fn lower_bound<'a>(prefix: &str, after: &'a str) -> &'a str {
     let Some(rest) = after.strip_prefix(prefix) else { return "" };
     &after[..prefix.len() + rest.find('/').unwrap_or(rest.len())]
 }
+
+/// A string that precedes a key in both orders, as closely as possible. A key that ends in `/` has none.
+pub(super) fn just_before(key: &str) -> Option<String> {
+    let mut characters = key.chars();
+    let lower = match characters.next_back()? {
+        '/' => return None,
+        '0' => '.',
+        last => ('\u{1}'..last).next_back()?,
+    };
+    Some(format!("{}{lower}{}", characters.as_str(), char::MAX))
+}

@@ -99,7 +99,7 @@ impl Envelope {
             }
             put_element(&mut xml, "KeyCount", &page.entries.len().to_string());
         } else {
-            self.put_name(&mut xml, "Marker", &query.window.after);
+            self.put_name(&mut xml, "Marker", query.start.as_deref().unwrap_or_default());
             if let Some(last) = page.entries.last().filter(|_| page.is_truncated) {
                 self.put_name(&mut xml, "NextMarker", &last.name);
             }

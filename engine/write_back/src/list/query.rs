@@ -56,6 +56,10 @@ impl Query {
             Some(token) => last_name(token)?,
             None => parsed.start.clone().unwrap_or_default(),
         };
+        // Such a marker excludes nothing, also where the origin's order is not that of bytes.
+        if parsed.window.after < parsed.window.prefix {
+            parsed.window.after.clear();
+        }
         Some(parsed)
     }
 
@@ -132,7 +136,7 @@ mod tests {
         let query = Query::parse(&raw).unwrap();
         assert_eq!(
             query.for_origin(&query.window),
-            "list-type=2&prefix=a%20b%2F&start-after=a%20b%2F%C3%A9%2B&max-keys=1000"
+            "list-type=2&prefix=a%20b%2F&start-after=a%20b%2F%C3%A9%2A%F4%8F%BF%BF&max-keys=1000"
         );
     }
 

@@ -37,7 +37,13 @@ impl Bucket {
     }
 
     fn origin_page(&self, window: &Window) -> Page {
-        let mut entries = self.entries(window, &window.origin_marker());
+        let marker = window.origin_marker();
+        let mut entries = self.entries(window, &marker);
+        // As SeaweedFS does, skip the directory that the marker names.
+        if self.order == Order::Segments && !marker.is_empty() && !marker.ends_with('/') {
+            let is_inside = |name: &str| name.starts_with(&format!("{marker}/"));
+            entries.retain(|entry| !marker.starts_with(&window.prefix) || !is_inside(&entry.name));
+        }
         let count = window.max_keys.min(self.page_max);
         let is_truncated = entries.len() > count;
         entries.truncate(count);
@@ -79,7 +85,7 @@ fn buckets(key: &'static str) -> impl Strategy<Value = Bucket> {
 
 fn windows(text: &'static str) -> impl Strategy<Value = Window> {
     let short = || prop_oneof![Just(String::new()), text.prop_map(String::from)];
-    (short(), "(|/|/|b|a/)", short(), 1..12_usize).prop_map(
+    (short(), "(|/|/|a|a/)", short(), 1..12_usize).prop_map(
         |(prefix, delimiter, after, max_keys)| Window { prefix, delimiter, after, max_keys },
     )
 }
@@ -125,8 +131,8 @@ proptest! {
 
     #[test]
     fn pages_match_the_model_in_either_order(
-        bucket in buckets("[ab./]{1,4}"),
-        window in windows("[ab./]{1,2}"),
+        bucket in buckets("[a0./]{1,4}"),
+        window in windows("[a0./]{1,2}"),
         uploads in vec(0..4_usize, 0..10),
     ) {
         check_paging(bucket, window, uploads);
