@@ -28,8 +28,9 @@ pub fn run(data: &[u8]) {
         let blob = BlobId { stream, term: 1, number: sequence };
         let chunk = Key::Chunk(ChunkId { blob, stripe: 0, fragment: 0 });
         let keys = [Key::Layout, Key::Replica(stream), Key::Record(stream, 1, sequence), chunk];
-        let items = keys.map(|key| Item::new(key, Bytes::from_static(b"value")));
-        let bytes = batch::encode(&lane, sequence, items.into()).pieces.concat();
+        let mut items = keys.map(|key| Item::new(key, Bytes::from_static(b"value"))).to_vec();
+        items.push(Item::new(Key::Freed(BlobId { number: sequence ^ 2, ..blob }), Bytes::new()));
+        let bytes = batch::encode(&lane, sequence, items).pieces.concat();
         let offset = lane.file_offset(sequence * PAGE_BYTES) as usize;
         file[offset..][..bytes.len()].copy_from_slice(&bytes);
     }
