@@ -153,6 +153,29 @@ def test_metadata_and_content_headers_are_the_same_before_and_after_the_upload(k
         assert {field: response.get(field) for field in HEADERS} == HEADERS
 
 
+@by_length
+def test_a_key_that_is_the_directory_of_another_reaches_the_origin(length, name, cluster, s3, direct):
+    """SeaweedFS has no such object, but fails `If-None-Match: *` for it."""
+    body = random.randbytes(length)
+    cluster["a"].write(f"{name['Key']}/child", b"child")
+    upload(cluster)
+    s3[0].put_object(**name, Body=body)
+    cluster.flush()
+    assert body_of(direct, **name) == body and cluster.at_origin(f"{name['Key']}/child") == b"child"
+
+
+def test_a_multipart_upload_to_a_directory_is_stuck_until_a_put_replaces_it(name, cluster, s3, direct):
+    """SeaweedFS cannot complete it, with or without a condition."""
+    cluster["a"].write(f"{name['Key']}/child", b"child")
+    upload(cluster)
+    started, parts = start_upload(s3, name, b"in parts")
+    s3[2].complete_multipart_upload(**started, MultipartUpload={"Parts": parts})
+    cluster.wait_for(lambda report: ["directory" in each["reason"] for each in report["stuck"]] == [True])
+    s3[0].put_object(**name, Body=body_of(s3[1], **name))
+    cluster.flush()
+    assert body_of(direct, **name) == b"in parts"
+
+
 def test_an_overwrite_with_the_same_bytes_replaces_the_metadata(name, cluster, s3, direct):
     for color in ("red", "green"):
         with cluster.faults(*refused_uploads(PREFIX)):
@@ -321,6 +344,16 @@ def test_an_abort_frees_the_staged_parts_and_ends_the_upload(name, cluster, s3, 
     assert error_of(s3[3].complete_multipart_upload, **started, MultipartUpload={"Parts": parts}) == "NoSuchUpload"
     assert "Uploads" not in direct.list_multipart_uploads(Bucket=OBJECT_BUCKET, Prefix=name["Key"])
     assert cluster["b"].read(name["Key"]) is None
+
+
+def test_an_upload_that_the_origin_has_lost_is_sent_again(name, cluster, s3, direct):
+    body = random.randbytes(100_000)
+    started, parts = start_upload(s3, name, body, Metadata={"kept": "yes"})
+    etag = s3[2].complete_multipart_upload(**started, MultipartUpload={"Parts": parts})["ETag"]
+    direct.abort_multipart_upload(**started)
+    upload(cluster)
+    stored = direct.get_object(**name, IfMatch=etag)
+    assert stored["Metadata"] == {"kept": "yes"} and stored["Body"].read() == body
 
 
 def client_as(cluster, identity):

@@ -27,6 +27,12 @@ const DOWN_PAUSE_MAX: Duration = Duration::from_secs(4);
 const URGENT_PAUSE_MAX: Duration = Duration::from_secs(1);
 /// Failures that a HEAD or sending parts again should fix. After so many in a row, a key is stuck.
 const QUICK_RETRIES_MAX: u32 = 8;
+/// SeaweedFS fails `If-None-Match: *` for an absent key that is the directory of others. After so many such failures,
+/// a PUT goes without a condition. Like a completion, it then delays every other version while it is unresolved. A
+/// completion fails either way, so its key is stuck.
+const ABSENT_REFUSALS_MAX: u32 = 3;
+const DIRECTORY_REASON: &str = "the origin has no such key but refuses to create it; if it has a directory of that \
+    name, write the object again with a single PUT";
 
 /// What others know of a key's task.
 #[derive(Default)]
@@ -55,6 +61,8 @@ struct Origin {
     etag: Option<String>,
     /// Whether that must be looked up first.
     is_doubted: bool,
+    /// The failed conditions since it was last seen to have the key.
+    absent_refusals: u32,
     /// An upload that stands in for a lost one, with its version's sequence number.
     upload: Option<(u64, String)>,
     is_upload_lost: bool,
@@ -273,12 +281,19 @@ impl Partition {
         is_current.then_some(()).ok_or(SendFailure::Condition)?;
         // Any failure may hide a failed condition: an origin that refuses early may just close the connection.
         origin.is_doubted = true;
+        if origin.etag.is_some() {
+            origin.absent_refusals = 0;
+        }
+        let is_directory = origin.absent_refusals >= ABSENT_REFUSALS_MAX;
         let action = match (&version.object, upload_id) {
             (None, _) => Action::Delete,
-            (Some(_), None) => Action::Upload(origin.etag.clone()),
-            (Some(_), Some(_)) => Action::Complete(origin.etag.clone()),
+            (Some(_), None) if !is_directory => Action::Upload(origin.etag.clone()),
+            (Some(_), _) => Action::Complete(origin.etag.clone()),
         };
         let mut request = attempt_request(name, version, &action, upload_id);
+        if is_directory && upload_id.is_none() {
+            request.headers.remove("if-none-match");
+        }
         request.sign_at(self.service.shard.reactor.clock().wall());
         let attempt = Attempt { id: self.log.writer().end(), version: version.sequence, action };
         match Mutation::AttemptNotLogged.is_planted() {
@@ -300,6 +315,12 @@ impl Partition {
             },
         };
         self.conclude(name, attempt, &sent);
+        if sent == Err(SendFailure::Condition) {
+            origin.absent_refusals += 1;
+            if is_directory {
+                return Err(SendFailure::Stuck(DIRECTORY_REASON.to_owned()));
+            }
+        }
         if sent.is_ok() {
             (origin.etag, origin.is_doubted) =
                 (version.object.as_ref().map(|it| it.etag.clone()), false);
