@@ -36,8 +36,10 @@ def catalog_proxy_port():
 
 
 @pytest.fixture(scope="module")
-def cluster(origin, upstream, catalog_proxy_port, tmp_path_factory):
+def cluster(seaweed, origin, upstream, catalog_proxy_port, tmp_path_factory):
     """Node d has a proxy for the scripted catalog."""
+    # SeaweedFS cannot create a namespace in the directory that the probe leaves behind.
+    tables.open_catalog(seaweed, origin).create_namespace_if_not_exists(tables.NAMESPACE)
     with WriteBackCluster(origin, tmp_path_factory.mktemp("barrier"), {"cache.ambiguous_write_hold": "10s"}) as cluster:
         for name in NAMES:
             proxied = [upstream.settings(proxy_listen=f"127.0.0.1:{catalog_proxy_port}")] if name == "d" else []
@@ -51,7 +53,6 @@ def cluster(origin, upstream, catalog_proxy_port, tmp_path_factory):
 def table(seaweed):
     """An empty table, as a reader without Nilas sees it."""
     catalog, name = tables.open_catalog(seaweed, seaweed.endpoint), f"{tables.NAMESPACE}.barrier_{uuid.uuid4().hex[:8]}"
-    catalog.create_namespace_if_not_exists(tables.NAMESPACE)
     yield catalog.create_table(name, SCHEMA)
     catalog.drop_table(name)
 

@@ -192,6 +192,8 @@ def test_a_member_without_the_setting_is_not_ready_and_hides_no_dirty_key(cluste
                 assert not node.is_ready()
                 wait_until(lambda: "Member plain has no store" in cluster.command("status").stdout, cluster.describe)
                 readable(node, objects)
+                assert node.ask("PUT", f"{PREFIX}refused", body=b"").status == 503
+                assert cluster.at_origin(f"{PREFIX}refused") is None
                 wait_for_progress()
             finally:
                 assert cluster.members.pop("plain").stop() == 0
@@ -213,7 +215,10 @@ def test_accept_loss_recovers_the_partitions_of_two_wiped_nodes(cluster, folder)
                 step(name)
         cluster.form()
         # The other partitions have lost one replica, and recover by themselves.
-        wait_until(lambda: [it for it, log in cluster.logs().items() if log["active"] == old[it]["active"]] == beyond_repair, cluster.describe)
+        wait_until(
+            lambda: [it for it, log in cluster.logs().items() if log["active"] == old[it]["active"]] == beyond_repair,
+            cluster.describe,
+        )
         cluster.command("accept-loss", status=2, stdin=subprocess.DEVNULL)
         assert len(readable(cluster["c"], objects)) < len(objects)
         assert json.loads(cluster.command("accept-loss", "--yes", "--json").stdout) == {"accepted": beyond_repair}

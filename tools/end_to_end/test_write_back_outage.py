@@ -19,7 +19,7 @@ pytestmark = pytest.mark.usefixtures("needs_node")
 CACHE_BYTES = 24 * MIB
 KEYS = {"cache.block_bytes": "1MiB", "cache.data_bytes": f"{CACHE_BYTES // MIB}MiB"}
 PUTS_MAX = 400
-# Several times as many as the shards upload at once.
+# Several times as many as the nodes upload at once.
 QUEUE_KEYS = 240
 
 
@@ -71,8 +71,8 @@ def test_an_outage_loses_nothing_and_the_backlog_drains_oldest_first(filler_byte
         for node in cluster:
             node.kill()
         cluster.proxy.play(*refused_uploads(prefix))
-        for name, shards in zip(NAMES, (1, 1, 1, 3)):
-            cluster.restart(name, shards=shards)
+        for name in NAMES:
+            cluster.restart(name, shards=1)
         cluster.wait_until_healthy()
         assert_readable(cluster["b"], objects)
         assert cluster.at_origin(deleted[0]) == b"at the origin"
@@ -83,5 +83,7 @@ def test_an_outage_loses_nothing_and_the_backlog_drains_oldest_first(filler_byte
         assert [key for key, body in objects.items() if cluster.at_origin(key) != body] == []
         uploads = [it["path"] for it in cluster.proxy.since(mark) if it["method"] == "PUT" and it["status"] == 200]
         assert not set(uploads) & {target(key) for key in deleted}
-        # Each shard keeps its own order, so the whole is only roughly sorted. A random order gives 0.
-        assert statistics.correlation(range(QUEUE_KEYS), [uploads.index(target(key)) for key in queue]) > 0.6
+        # Each node keeps its own order, so the whole is only roughly sorted. A random order gives 0.
+        correlation = statistics.correlation(range(QUEUE_KEYS), [uploads.index(target(key)) for key in queue])
+        print(f"correlation of the orders of writes and uploads: {correlation:.2f}")
+        assert correlation > 0.6

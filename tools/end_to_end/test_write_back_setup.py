@@ -90,7 +90,7 @@ def test_a_single_node_without_tolerance_warns_and_keeps_its_writes_across_a_cra
     assert store["store"] in json.dumps(nilas_json("inspect", single.store))
     assert digest_of(single.store) == digest
 
-    single.start()
+    single.start(shards=3)
     assert all(read(single.node.endpoint, key) == body and read(origin, key) is None for key, body in objects.items())
     proxy.lift()
     single.command("drain")

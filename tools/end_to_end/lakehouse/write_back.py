@@ -138,6 +138,10 @@ class WriteBackCluster(Cluster):
         with contextlib.closing(Client(self.direct)) as client:
             return body_of(client.get(target(key)))
 
+    def logs(self) -> dict[int, dict]:
+        """Each partition's entry in the layout object."""
+        return {int(number): log for number, log in json.loads(self.at_origin(self.layout_key) or "")["logs"].items()}
+
     @contextlib.contextmanager
     def faults(self, *rules: dict) -> Iterator[None]:
         """The proxy plays these rules inside the block."""
@@ -167,7 +171,7 @@ class WriteBackCluster(Cluster):
 
     def _has_all_replicas(self, report: dict) -> bool:
         stores = {int(each["store"], 16) for each in report["stores"] if each["state"] == "ok"}
-        logs = json.loads(self.at_origin(self.layout_key) or "")["logs"].values()
+        logs = self.logs().values()
         counts = [sum(each["store"] in stores for each in log["active"]["replicas"]) for log in logs if not log["claim"]]
         return len(stores) == len(self.members) and counts == [min(report["tolerate"] + 2, len(stores))] * len(logs)
 
