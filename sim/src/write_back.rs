@@ -85,6 +85,8 @@ struct Model {
     history: RefCell<History>,
     bucket: RefCell<Bucket>,
     has_origin_faults: Cell<bool>,
+    /// When the last request that is held up at the origin goes on.
+    last_delay_end: Cell<Monotonic>,
     /// Periods in progress during which the origin throttles written-back versions, which keeps them dirty.
     throttles: Cell<usize>,
     /// The event that a fault waits for, and the process that has caused it since.
@@ -171,6 +173,7 @@ impl Simulation {
             history: RefCell::new(history),
             bucket: RefCell::default(),
             has_origin_faults: Cell::new(false),
+            last_delay_end: Cell::new(Monotonic(0)),
             throttles: Cell::new(0),
             awaited: Cell::new(None),
             struck_key: Cell::new(0),
@@ -204,8 +207,7 @@ impl Simulation {
         self.read_everything()?;
         self.drain()?;
         self.read_everything()?;
-        // Whatever is still on its way to the origin arrives.
-        self.run.pass(model.scenario.effect_delay_max())?;
+        self.run.pass(model.last_delay_end.get().since(model.scene.now()))?;
         self.read_bucket()?;
         self.run.wait_until(FINISH_TIME_MAX, |run| run.check_each(store::check_empty))?;
         self.check_paths()

@@ -17,7 +17,7 @@ use super::Model;
 use super::history::Role;
 use super::xml;
 use crate::client::Ask;
-use crate::client::answer::Answer;
+use crate::client::answer::{Answer, Head};
 use crate::cluster::history::WRITE_HEADER;
 use crate::cluster::node::Process;
 use crate::cluster::timeline::{Period, ProcessId};
@@ -164,7 +164,8 @@ impl Client {
 
     fn unexpected(&self, what: &str, answer: &Answer) {
         let body = String::from_utf8_lossy(&answer.body[..answer.body.len().min(400)]);
-        self.model.violation(&format!("{what}: unexpected {:?} {body}", answer.head));
+        let (body, Head { status, headers }) = (body.replace('\n', ""), &answer.head);
+        self.model.violation(&format!("{what}: unexpected {status} {body} {headers:?}"));
     }
 }
 

@@ -12,7 +12,7 @@ use nilas_engine::purge::{Purge, PurgeScope};
 use super::client::Client;
 use super::history::Content;
 use super::scenario::{CHUNK_BYTES, Scenario};
-use super::{Count, Simulation, status};
+use super::{Count, Simulation, call, status};
 use crate::cluster::{FINISH_TIME_MAX, Run};
 use crate::key::BUCKET;
 
@@ -29,7 +29,7 @@ impl DirtyObject {
         let nodes = usize::from(geometry.data + geometry.parity);
         let mut scenario = Scenario::draw_for(&mut rng, nodes);
         (scenario.tolerate, scenario.geometry, scenario.has_room) = (1, Some(geometry), true);
-        (scenario.scrub_interval, scenario.cluster.first_nodes) = (Duration::from_secs(10), nodes);
+        (scenario.scrub_interval, scenario.cluster.first_nodes) = (Duration::from_secs(5), nodes);
         // Allows failed reads. No fault is injected.
         scenario.cluster.fault_interval_max = Some(Duration::MAX);
         let stripe_bytes = u64::from(geometry.data) * CHUNK_BYTES;
@@ -90,12 +90,17 @@ impl DirtyObject {
         })
     }
 
-    /// Lets uploads through for a while. Returns whether the object has reached the origin.
+    /// Lets uploads through, and flushes. Returns whether the object has reached the origin.
     pub fn upload(&self) -> Result<bool, String> {
         let Simulation { model, run, .. } = &self.0;
         model.throttles.set(0);
-        run.pass(FINISH_TIME_MAX)?;
-        Ok(model.bucket.borrow().objects.contains_key(&model.history.borrow().keys[0].name))
+        let is_flushed = call(run, async |node| node.flush(None).await).is_ok();
+        run.pass(Duration::ZERO)?;
+        let name = &model.history.borrow().keys[0].name;
+        match model.bucket.borrow().objects.contains_key(name) {
+            is_stored if is_stored == is_flushed => Ok(is_stored),
+            is_stored => Err(format!("flushed: {is_flushed}, at the origin: {is_stored}")),
+        }
     }
 
     fn act(&mut self, act: impl AsyncFnOnce(Client) -> bool + 'static) -> Result<bool, String> {

@@ -129,7 +129,9 @@ impl Origin {
         let scene = &self.model.scene;
         let left_us = deadline.since(scene.now()).as_micros() as u64 + 1;
         let most_us = if is_long { left_us } else { scene.scenario.origin_delay_us_max };
-        scene.reactor.sleep(Duration::from_micros(self.below(most_us.min(left_us)))).await;
+        let end = scene.now().after(Duration::from_micros(self.below(most_us.min(left_us))));
+        self.model.last_delay_end.update(|last| last.max(end));
+        scene.reactor.sleep_until(end).await;
     }
 
     fn fail(&self, replier: Replier, request: &Request) {

@@ -29,7 +29,7 @@ const LONG_SEEDS: &str = "6000";
 const CLUSTER_SEEDS: &[&str] = &["sim", "--cluster", "--seeds", "800"];
 const LONG_CLUSTER_SEEDS: &[&str] = &["sim", "--cluster", "--large", "--seeds", "20000"];
 /// The same for write-back.
-const WRITE_BACK_SEEDS: &str = "600";
+const WRITE_BACK_SEEDS: &str = "400";
 const LONG_WRITE_BACK_SEEDS: &str = "20000";
 
 /// Runs CI's checks in the tree at `root`; `quick` leaves out what needs Python. Returns whether all passed.

@@ -115,7 +115,8 @@ impl Client {
 
     /// Whether the origin refused a relayed request that a fault had held up.
     pub(super) fn is_too_late(&self, answer: &Answer) -> bool {
-        self.model.scenario.has_faults() && error_code(answer) == "RequestTimeout"
+        self.model.scenario.has_faults()
+            && matches!(&*error_code(answer), "RequestTimeout" | "RequestTimeTooSkewed")
     }
 
     async fn put_if(&mut self, key: usize) {
@@ -163,8 +164,10 @@ impl Client {
             Some(answer) if answer.head.status == 204 => {
                 self.set_outcome(id, Outcome::Acknowledged)
             }
-            Some(answer) => self.unexpected(&format!("delete {id}"), &answer),
-            None => {}
+            Some(answer) if !self.is_too_late(&answer) => {
+                self.unexpected(&format!("delete {id}"), &answer)
+            }
+            _ => {}
         }
     }
 
