@@ -17,6 +17,8 @@ use crate::service::Service;
 use crate::{Error, probe, status};
 
 const TICK: Duration = Duration::from_millis(250);
+/// How long an owner has to show that it works, before a loss is accepted. One without a quorum never replies.
+const OWNER_TIME_MAX: Duration = Duration::from_millis(500);
 
 pub(crate) async fn enable(
     service: &Service,
@@ -180,8 +182,11 @@ pub(crate) async fn accept_loss(service: &Service, stream: StreamId) -> Result<(
         .ok_or_else(|| invalid("does not exist, or has never had an owner"))?;
     let directory = &service.local.view().directory;
     let reachable = active.replicas.iter().filter(|it| directory.is_reachable(it)).count();
+    // The owner may reach replicas that this node does not.
+    let asking = status::ask_owner(service, stream, None, 0);
     if reachable >= active.fences_needed()
-        || status::ask_owner(service, stream, None, 0).await.is_some()
+        || directory.is_reachable(&active.owner)
+            && matches!(service.shard.reactor.timeout(OWNER_TIME_MAX, asking).await, Ok(Some(_)))
     {
         return Err(invalid(
             "has enough replicas to recover without a loss; wait, and check that the origin responds",
