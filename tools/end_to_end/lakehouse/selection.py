@@ -14,6 +14,8 @@ import pytest
 SLOWEST_FILES = [
     "test_instructions.py",
     "test_device_faults.py",
+    "test_write_back_operation.py",
+    "test_write_back_outage.py",
     "test_wave.py",
     "test_device.py",
     "test_tables.py",
