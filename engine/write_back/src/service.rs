@@ -33,7 +33,8 @@ pub(crate) struct Service {
     pub(crate) shard: Rc<Shard>,
     pub(crate) local: Rc<Local>,
     pub(crate) shared: Arc<Shared>,
-    pub(crate) partitions: RefCell<BTreeMap<StreamId, Rc<Partition>>>,
+    /// Their tasks keep them alive.
+    pub(crate) partitions: RefCell<BTreeMap<StreamId, Weak<Partition>>>,
     /// The turns of uploads, by bucket.
     gates: RefCell<BTreeMap<String, Rc<Gate>>>,
 }
@@ -247,7 +248,9 @@ impl LogUser for Service {
     fn opened(self: Rc<Self>, log: Rc<Log>, records: Vec<Bytes>) {
         let stream = log.stream();
         match Partition::open(&self, Rc::clone(&log), &records) {
-            Some(partition) => drop(self.partitions.borrow_mut().insert(stream, partition)),
+            Some(partition) => {
+                drop(self.partitions.borrow_mut().insert(stream, Rc::downgrade(&partition)))
+            }
             None => {
                 tracing::error!(
                     partition = stream.0,
@@ -264,8 +267,12 @@ impl LogUser for Service {
         call: Bytes,
     ) -> Pin<Box<dyn Future<Output = Option<Bytes>>>> {
         Box::pin(async move {
-            let partition =
-                self.partitions.borrow().get(&stream).filter(|it| !it.log.is_closed()).cloned()?;
+            let partition = self
+                .partitions
+                .borrow()
+                .get(&stream)?
+                .upgrade()
+                .filter(|it| !it.log.is_closed())?;
             Some(wire::encode(&partition.handle(wire::decode(&call)?).await?))
         })
     }

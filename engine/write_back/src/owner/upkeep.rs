@@ -48,7 +48,10 @@ impl Partition {
             () = pin!(self.scrub()) => {}
         }
         service.shared.backlogs().remove(&key);
-        service.partitions.borrow_mut().retain(|_, partition| !Rc::ptr_eq(partition, &self));
+        service
+            .partitions
+            .borrow_mut()
+            .retain(|_, partition| partition.as_ptr() != Rc::as_ptr(&self));
         self.wake_tasks();
         self.progressed.notify_waiters();
     }
