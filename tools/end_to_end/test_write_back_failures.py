@@ -27,6 +27,7 @@ pytestmark = pytest.mark.usefixtures("needs_node")
 
 LONG_SECONDS = float(os.environ.get("NILAS_WRITE_BACK_SECONDS", "3600"))
 READABLE_SECONDS_MAX = 15
+PUT_TRIES_MAX = 3
 KEYS = {
     "cluster.peer_timeout": None,
     # A stopped node completes its requests when it continues, and a request must take effect within the hold.
@@ -69,6 +70,14 @@ def wiped(cluster, name):
     yield
 
 
+def write_with_retries(node, key, body):
+    """A PUT may get 503 when its partition moves back to a node that has returned."""
+    for _ in range(PUT_TRIES_MAX):
+        if (response := node.ask("PUT", key, body=body)).status != 503:
+            break
+    assert response.status == 200, response
+
+
 def write_held_keys(cluster, victim, prefix):
     """Dirty keys of both kinds, of which the victim owns several."""
     node, held = cluster[victim], {}
@@ -78,7 +87,7 @@ def write_held_keys(cluster, victim, prefix):
         for length in [1_000, 100_000] * 4:
             key = f"{prefix}/{len(held)}.mutable"
             held[key] = random.randbytes(length)
-            node.write(key, held[key])
+            write_with_retries(node, key, held[key])
     return held
 
 
