@@ -179,7 +179,8 @@ pub enum Action {
     Upload(Option<String>),
     /// Deletes the key.
     Delete,
-    /// The same as `Upload`, by completing a multipart upload.
+    /// The same, where the origin does not enforce the condition exactly: the completion of a multipart upload, or a
+    /// PUT that had to go without its condition.
     Complete(Option<String>),
 }
 

@@ -25,6 +25,9 @@ const CHUNKS_IN_FLIGHT_MAX: usize = 128;
 /// A layout that was read longer ago may lack a policy that has taken effect since.
 const LAYOUT_AGE_MAX: Duration = Duration::from_secs(8);
 
+/// A recovered log, with its records.
+type Recovered = (Rc<Log>, Vec<Bytes>);
+
 /// What gives the records a meaning, on one shard.
 pub trait LogUser {
     /// The view has changed; `is_new_layout` if more than the members did.
@@ -63,8 +66,8 @@ pub struct Local {
     pub(crate) lanes: RefCell<BTreeMap<u16, Rc<Lane>>>,
     /// The logs that it writes.
     pub(crate) logs: RefCell<BTreeMap<StreamId, Rc<Log>>>,
-    /// Logs that were recovered and wait for their activation, with their records.
-    pub(crate) recovered: RefCell<BTreeMap<StreamId, (Rc<Log>, Vec<Bytes>)>>,
+    /// Logs that wait for their activation.
+    pub(crate) recovered: RefCell<BTreeMap<StreamId, Recovered>>,
     /// Used on the first shard only.
     pub(crate) keeper: LayoutKeeper,
     pub(crate) chunks_in_flight: Arc<Semaphore>,

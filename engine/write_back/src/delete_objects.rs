@@ -118,7 +118,7 @@ async fn ask_owners<'a>(
             }
         }
     };
-    let calls = stream::iter(keys).map(|key| ask(key)).buffer_unordered(OWNER_CALLS_MAX);
+    let calls = stream::iter(keys).map(&ask).buffer_unordered(OWNER_CALLS_MAX);
     let outcomes: Vec<_> = calls.collect().await;
     match failure.take() {
         Some(error) if !is_plain => Err(error),

@@ -61,7 +61,12 @@ impl Partition {
         if reply == Reply::Timeout || (is_read && Mutation::SkipConfirm.is_planted()) {
             return Some(reply);
         }
-        Some(if self.log.confirm().await.is_ok() { reply } else { Reply::Unknown })
+        match self.log.confirm().await {
+            Ok(()) => Some(reply),
+            // The write itself has not happened, so the next owner can take it, or the origin after a drain.
+            Err(_) if reply == Reply::Relay => None,
+            Err(_) => Some(Reply::Unknown),
+        }
     }
 
     /// Whether content may be named by the next record. A write ID is used up by asking.
