@@ -50,6 +50,8 @@ const COMMIT_KEYS: usize = 2;
 const CHASES_MAX: usize = 6;
 /// How long a call of the administration interface may take.
 const CALL_TIME_MAX: Duration = Duration::from_secs(60);
+/// How long other nodes take to learn that the policy is active. They relay writes until then.
+const LAYOUT_SPREAD_TIME: Duration = Duration::from_secs(1);
 /// How long clients go on after the drain has begun, in the seeds where they do.
 const DRAIN_WORK_TIME: Duration = Duration::from_secs(3);
 
@@ -195,6 +197,9 @@ impl Simulation {
             self.add_old_object()?;
         }
         self.enable()?;
+        if !model.scenario.has_faults() {
+            self.run.pass(LAYOUT_SPREAD_TIME)?;
+        }
         model.has_origin_faults.set(true);
         model.chases_left.set(CHASES_MAX);
         let end = self.start_clients(model.scene.scenario.duration);
