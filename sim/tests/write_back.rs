@@ -35,7 +35,8 @@ fn a_flush_finishes_while_its_key_is_overwritten_faster_than_the_origin_responds
 }
 
 fn dirty_object(seed: u64, data: u8, parity: u8) -> DirtyObject {
-    DirtyObject::write(seed, Geometry { data, parity, quorum: data + parity }).unwrap()
+    let geometry = Geometry { data, parity, quorum: data + parity };
+    DirtyObject::write(seed, geometry).expect("the object is written")
 }
 
 #[test]

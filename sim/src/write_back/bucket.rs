@@ -1,5 +1,6 @@
 //! The origin's bucket, as S3 behaves: objects with MD5 ETags, conditional reads and writes, and deletes. It has no
 //! time and no faults; `origin` adds those. Listings and multipart uploads have their own modules.
+#![expect(clippy::result_large_err, reason = "an error is a response like any other")]
 
 mod listing;
 mod multipart;
