@@ -16,6 +16,8 @@ struct Upload {
     key: usize,
     write: usize,
     id: String,
+    /// Whether its first part is sent with other bytes first.
+    replaces_part: bool,
 }
 
 impl Client {
@@ -27,8 +29,8 @@ impl Client {
         ask.query = "uploads".to_owned();
         let Some(created) = self.step(write, ask, None).await else { return };
         let Some(id) = xml::text(&body_text(&created), "UploadId") else { return };
-        let upload = Upload { key, write, id };
-        if self.send_parts(&upload, &content).await.is_some() && self.rng.chance(7, 8) {
+        let mut upload = Upload { key, write, id, replaces_part: false };
+        if self.send_parts(&mut upload, &content).await.is_some() && self.rng.chance(7, 8) {
             self.complete(&upload, &content).await;
         } else if self.rng.chance(3, 4) {
             self.step(write, self.ask_upload("DELETE", &upload), None).await;
@@ -62,11 +64,12 @@ impl Client {
         (may_be_lost && error_code(answer) == "NoSuchUpload") || self.is_too_late(answer)
     }
 
-    async fn send_parts(&mut self, upload: &Upload, content: &Content) -> Option<()> {
+    async fn send_parts(&mut self, upload: &mut Upload, content: &Content) -> Option<()> {
         let is_mutable = self.model.history.borrow().keys[upload.key].role == Role::Mutable;
         let mut parts: Vec<(usize, Bytes)> = content.parts.iter().cloned().enumerate().collect();
         self.rng.shuffle(&mut parts);
         if is_mutable && self.rng.chance(1, 6) {
+            upload.replaces_part = true;
             parts.insert(0, (0, self.draw_bytes(PART_BYTES_MIN)));
         }
         for (index, part) in parts {
@@ -96,9 +99,14 @@ impl Client {
         let ask = self.ask_upload("POST", upload);
         let answer = self.commit(&[upload.write], ask, Some(body.into())).await.answer;
         let Some(answer) = answer.filter(|it| it.is_whole && !self.is_excused(it)) else { return };
+        let may_be_overwritten = upload.replaces_part && self.model.scenario.has_faults();
         match (answer.head.status, xml::text(&body_text(&answer), "ETag")) {
             (200, Some(etag)) if etag == content.etag => {
                 self.set_outcome(upload.write, Outcome::Acknowledged);
+            }
+            // A node's late copy of the replaced part can overwrite the new one, and the origin then refuses the list.
+            (400, _) if may_be_overwritten && error_code(&answer) == "InvalidPart" => {
+                self.set_outcome(upload.write, Outcome::Void);
             }
             _ => self.unexpected(&format!("completing upload {}", upload.write), &answer),
         }
