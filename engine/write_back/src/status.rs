@@ -212,7 +212,7 @@ pub(crate) async fn gather(service: &Service) -> Status {
         tolerate: view.layout.tolerate,
         geometry: view.layout.geometry,
         policies: policies.collect(),
-        stores: view.directory.nodes.iter().map(store_status).collect(),
+        stores: view.directory.nodes.iter().map(|node| store_status(service, node)).collect(),
         ..Status::default()
     };
     for (stream, reply) in partitions(&view).zip(replies.into_iter().chain(std::iter::repeat(None)))
@@ -233,7 +233,12 @@ pub(crate) async fn gather(service: &Service) -> Status {
     status
 }
 
-fn store_status(node: &Node) -> StoreStatus {
+fn store_status(service: &Service, node: &Node) -> StoreStatus {
+    let (own, mut node) = (&service.local.node, node.clone());
+    // The directory may lag behind this node's own recovery.
+    if node.is_self && own.is_recovered() {
+        (node.heard, node.is_responsive) = (Heard::Report(own.report()), true);
+    }
     let state = match node.heard {
         Heard::Report(report) if report.is_failed => "failed",
         Heard::Report(_) if node.is_responsive => "ok",
