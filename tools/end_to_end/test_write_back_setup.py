@@ -141,7 +141,7 @@ def test_an_unsuitable_geometry_or_bucket_is_refused_with_the_reason(single, ori
 
 
 def forward_without(ignored, origin, request):
-    """The origin's response to the request, signed anew without the `ignored` header."""
+    """The origin's response to the request, signed again without the `ignored` header."""
     dropped = (ignored, "host", "authorization", "x-amz-date", "x-amz-content-sha256", "content-length")
     headers = tuple(each for each in request.headers.items() if each[0] not in dropped)
     query = urllib.parse.urlencode(request.query, quote_via=urllib.parse.quote)

@@ -18,7 +18,7 @@ use crate::transport::REQUEST_TIME_MAX;
 /// Chunks of one fragment that are on their way. They share syncs, so more of them fill a batch.
 const WINDOW_CHUNKS: usize = 16;
 
-/// Keeps a write ID valid. When it is dropped, the writer is told to free the blob unless it was committed.
+/// Keeps a write ID valid. Dropping it asks the writer to free the blob, unless that was committed.
 pub struct Lease(oneshot::Sender<()>);
 
 impl Lease {
