@@ -34,7 +34,7 @@ class QuickstartNode:
         for directory in DIRECTORIES:
             shutil.rmtree(directory, ignore_errors=True)
             os.mkdir(directory)
-        [configuration] = [block.code for block in page.examples(page.read(QUICKSTART)) if "file" in block.markers]
+        [configuration] = [block.code for block in page.examples(page.read(QUICKSTART)) if block.language == "toml"]
         for folder in (home, "/etc/nilas"):
             pathlib.Path(folder, "nilas.toml").write_text(configuration)
         self._log, self._child = home / "node.log", None
