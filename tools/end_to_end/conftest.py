@@ -12,6 +12,7 @@ import pytest
 
 from lakehouse import selection, tables
 from lakehouse.node import Node
+from lakehouse.query import QueryProcess
 from lakehouse.recorder import REPOSITORY, Recorder
 from lakehouse.seaweed import Seaweed
 
@@ -74,6 +75,13 @@ def catalog(seaweed):
     catalog = tables.open_catalog(seaweed, seaweed.endpoint)
     tables.load(catalog, tables.generate(SCALE, REPOSITORY / "target" / "lakehouse"))
     return catalog
+
+
+@pytest.fixture(scope="session")
+def query(seaweed, workspace):
+    """`nilas-query` with a node of its own, on the catalog `lake`. `query.start` starts others."""
+    with QueryProcess(seaweed, workspace / "query") as process:
+        yield process
 
 
 @pytest.fixture(scope="module")
