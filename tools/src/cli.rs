@@ -19,6 +19,7 @@ use crate::manual::{CompletionsArguments, ManArguments};
 use crate::object::{GetArguments, HeadArguments, ListArguments, PutArguments};
 use crate::output::{self, ColorChoice};
 use crate::purge::PurgeArguments;
+use crate::sql::{IngestArguments, SqlArguments};
 use crate::status::StatusArguments;
 use crate::tables::{HeatArguments, TablesArguments, WarmArguments};
 use crate::top::TopArguments;
@@ -67,6 +68,12 @@ enum Command {
     /// Print the settings that point a query engine or client at a node
     #[command(after_help = examples(&["connect duckdb", "connect spark --endpoint https://nilas.example:9000"]))]
     Connect(ConnectArguments),
+    /// Run SQL on Iceberg tables, or open a prompt
+    #[command(after_help = examples(&["sql", "sql --schema sales --format csv < report.sql > report.csv"]))]
+    Sql(SqlArguments),
+    /// Append a CSV, JSON Lines or Parquet file to an Iceberg table
+    #[command(after_help = examples(&["ingest --create sales.orders orders.csv", "ingest sales.orders - --format jsonl --idempotency-key day-42 < orders.jsonl"]))]
+    Ingest(IngestArguments),
     /// List buckets or objects
     #[command(after_help = examples(&["ls", "ls --recursive s3://lake/events/"]))]
     Ls(ListArguments),
@@ -110,7 +117,7 @@ enum Command {
     /// Query a sample Iceberg table through a node, cold and warm
     #[command(after_help = examples(&["demo --once"]))]
     Demo(DemoArguments),
-    /// Start a local lakehouse: S3 origin, catalog, TPC-H tables and a node
+    /// Start a local lakehouse: S3 origin, catalog, TPC-H tables, a node and nilas-query
     #[command(after_help = examples(&["lab --scale 1 --latency-ms 30"]))]
     Lab(LabArguments),
     /// Print a shell completion script
@@ -162,13 +169,17 @@ fn print(report: Report) -> Result<Exit, Failure> {
 
 /// Runs a command that uses the network. Connections have their own threads, so it may block.
 pub(crate) fn block_on<T>(command: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
-    let runtime =
-        tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
-    let runtime = runtime.map_err(|error| format!("cannot start threads: {error}"))?;
+    let runtime = runtime()?;
     let result = runtime.block_on(command);
     // A read of standard input may never return.
     runtime.shutdown_background();
     result
+}
+
+pub(crate) fn runtime() -> Result<tokio::runtime::Runtime, Failure> {
+    let runtime =
+        tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
+    runtime.map_err(|error| format!("cannot start threads: {error}").into())
 }
 
 fn execute(command: Command, json: bool) -> Result<Report, Failure> {
@@ -178,6 +189,8 @@ fn execute(command: Command, json: bool) -> Result<Report, Failure> {
         Command::Doctor(it) => it.run(json),
         Command::Config(it) => it.run(json),
         Command::Connect(it) => it.run(json),
+        Command::Sql(it) => it.run(json),
+        Command::Ingest(it) => block_on(it.run(json)),
         Command::Ls(it) => block_on(it.run(json)),
         Command::Head(it) => block_on(it.run(json)),
         Command::Get(it) => block_on(it.run(json)),

@@ -18,6 +18,7 @@ mod output;
 mod progress;
 mod purge;
 pub mod recorder;
+mod sql;
 mod status;
 mod tables;
 mod top;
