@@ -16,6 +16,7 @@ mod order;
 mod overview;
 mod pacer;
 mod purge;
+mod query;
 mod reachability;
 mod record;
 mod route;
@@ -38,6 +39,7 @@ use tokio::net::TcpListener;
 
 pub use lifecycle::{Lifecycle, Phase};
 pub use listener::{CONNECTION_LIFETIME, CONNECTIONS_MAX};
+pub use route::refusal;
 use nilas_cache::cluster::MemberState;
 use nilas_cache::metrics::{Metrics, Prices};
 use nilas_cache::port::purge::PurgePort;
@@ -57,6 +59,7 @@ use configured::Configured;
 pub use configured::ReloadStatus;
 pub use nilas_config::CpuShares;
 use pacer::Pacer;
+pub use query::{CacheCounters, QueryCounters, QueryProcess};
 use reachability::Reachability;
 use watchdog::Watchdog;
 

@@ -7,12 +7,13 @@ use nilas_base::Secret;
 use nilas_config::Config;
 use serde_json::{Value, json};
 
-use super::AdminState;
+use super::{AdminState, QueryProcess};
 
 pub(super) struct Configured {
     /// `/admin/config`: the values in force, with `pending` where a restart would change one.
     pub(super) page: Value,
     pub(super) token: Option<Secret>,
+    pub(super) query: Option<QueryProcess>,
     pub(super) reload: ReloadStatus,
 }
 
@@ -25,7 +26,8 @@ impl Configured {
             }
             page[key]["pending"] = pending.clone();
         }
-        Configured { page, token: config.server.admin_token.clone(), reload }
+        let token = config.server.admin_token.clone();
+        Configured { page, token, query: QueryProcess::of(config), reload }
     }
 }
 

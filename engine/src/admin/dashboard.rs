@@ -8,7 +8,7 @@ use axum::routing::get;
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 
 /// Path, content type, content.
-const FILES: [(&str, &str, &str); 9] = [
+const FILES: [(&str, &str, &str); 10] = [
     ("/", "text/html; charset=utf-8", include_str!("dashboard/index.html")),
     ("/dashboard/style.css", "text/css; charset=utf-8", include_str!("dashboard/style.css")),
     ("/dashboard/icon.svg", "image/svg+xml", include_str!("dashboard/icon.svg")),
@@ -17,6 +17,7 @@ const FILES: [(&str, &str, &str); 9] = [
     ("/dashboard/chart.js", SCRIPT, include_str!("dashboard/chart.js")),
     ("/dashboard/live.js", SCRIPT, include_str!("dashboard/live.js")),
     ("/dashboard/cluster.js", SCRIPT, include_str!("dashboard/cluster.js")),
+    ("/dashboard/query.js", SCRIPT, include_str!("dashboard/query.js")),
     ("/dashboard/tables.js", SCRIPT, include_str!("dashboard/tables.js")),
 ];
 

@@ -21,7 +21,7 @@ use super::listener::Backlogged;
 use super::pacer::{Lane, cpu_time};
 use super::{
     AdminState, NodeView, Phase, catalog, cluster, dashboard, heat, hint, live, overview, purge,
-    record, tables, trace, write_back,
+    query, record, tables, trace, write_back,
 };
 use crate::admin::metrics::{
     CONTENT_TYPE, NodeFacts, cluster_text, monitoring_text, prometheus_text, stats_json,
@@ -53,6 +53,7 @@ pub(super) fn routes(state: Arc<AdminState>) -> Router {
         .route("/admin/cluster", get(cluster::status))
         .route("/admin/cluster/locate", get(cluster::locate))
         .route("/admin/cluster/drain", post(cluster::drain).fallback(cluster::only_post))
+        .route("/admin/query", get(query::status))
         .merge(write_back::routes())
         .route_layer(middleware::from_fn_with_state(Arc::clone(&state), ask_for_token));
     Router::new()
@@ -93,21 +94,31 @@ async fn ask_for_token(
     next: Next,
 ) -> Response {
     let token = state.configured().token.clone();
-    match &token {
-        Some(token) if !bears(request.headers(), token) => {
-            record::note_refused(&state, &request);
+    let Some(response) = refusal(request.headers(), token.as_ref()) else {
+        return next.run(request).await;
+    };
+    if token.is_some() {
+        record::note_refused(&state, &request);
+    }
+    response
+}
+
+/// The response to a request that may not see a page which `server.admin_token` protects.
+pub fn refusal(headers: &HeaderMap, token: Option<&Secret>) -> Option<Response> {
+    match token {
+        Some(token) if !bears(headers, token) => Some(
             (
                 StatusCode::UNAUTHORIZED,
                 [(header::WWW_AUTHENTICATE, "Bearer")],
                 "send Authorization: Bearer with the value of server.admin_token\n",
             )
-                .into_response()
+                .into_response(),
+        ),
+        None if is_for_a_domain(headers) => {
+            let message = "a domain name in Host is refused without a token; use localhost or an IP address, or set server.admin_token\n";
+            Some((StatusCode::FORBIDDEN, message).into_response())
         }
-        None if is_for_a_domain(request.headers()) => {
-            (StatusCode::FORBIDDEN, "a domain name in Host is refused without a token; use localhost or an IP address, or set server.admin_token\n")
-                .into_response()
-        }
-        _ => next.run(request).await,
+        _ => None,
     }
 }
 
@@ -236,7 +247,7 @@ async fn unknown(uri: http::Uri) -> Response {
                  /admin/top /admin/slow /admin/trace /admin/purge /admin/catalog/events \
                  /admin/cluster /admin/cluster/locate /admin/cluster/drain /admin/write-back \
                  /admin/write-back/enable /admin/write-back/flush /admin/write-back/drain \
-                 /admin/write-back/discard /admin/write-back/accept-loss";
+                 /admin/write-back/discard /admin/write-back/accept-loss /admin/query";
     (StatusCode::NOT_FOUND, format!("{} was not found; the paths are {pages}\n", uri.path()))
         .into_response()
 }

@@ -1,6 +1,7 @@
 // Polling, sign-in and controls. One request is in flight at a time, and none while the tab is hidden or paused.
 
 import { liveQuery, showLive } from "./live.js";
+import { showQuery } from "./query.js";
 import { showHeat, showOverview } from "./tables.js";
 import { byId, show, table, wrapped } from "./view.js";
 
@@ -17,6 +18,7 @@ const feeds = {
   overview: { intervalMs: 20_000, load: loadOverview },
   heat: { intervalMs: 30_000, load: loadHeat },
   config: { intervalMs: 60_000, load: loadConfig },
+  query: { intervalMs: 5000, load: loadQuery },
 };
 
 async function get(page, query = {}) {
@@ -65,6 +67,11 @@ async function loadConfig() {
   state.config = await get("config");
   show("threshold", `the latest that took ${state.config["monitoring.slow_request_threshold"].value} or more`);
   showConfig();
+}
+
+async function loadQuery() {
+  const { source = "default", value } = state.config["query.listen"] ?? {};
+  showQuery(source !== "default" && !value.endsWith(":0") && (await get("query")));
 }
 
 function showConfig() {

@@ -1,0 +1,69 @@
+//! The doctor's check of `[query]`: whether `nilas-query` can run with these settings, and whether it does.
+
+use nilas_base::counted;
+use nilas_engine::admin::QueryProcess;
+use nilas_engine::config::Config;
+use nilas_engine::startup::diagnosis::Check;
+use nilas_shards::{Finding, Severity};
+use rustix::fs::{Access, access};
+
+use super::error;
+
+const NAME: &str = "query";
+
+/// Finds nothing unless `query.listen` is set, since the process is optional.
+pub(super) async fn check(config: &Config, is_node_running: bool) -> Vec<Check> {
+    let Some(process) = QueryProcess::of(config) else { return Vec::new() };
+    let problems = problems(config);
+    if !problems.is_empty() {
+        return problems.into_iter().map(|finding| Check::found(NAME, finding)).collect();
+    }
+    vec![match process.counters().await {
+        Ok(counters) => {
+            let url = process.url();
+            Check::new(
+                NAME,
+                None,
+                format!("nilas-query at {url} has run {}", counted(counters.queries, "statement")),
+            )
+        }
+        Err(_) if !is_node_running => Check::skipped(NAME, "neither the node nor nilas-query runs"),
+        Err(cause) => {
+            let cure = "Start or restart nilas-query with this configuration.";
+            let finding = error(format!("{cause}."), "The node is not affected.", cure);
+            Check::found(NAME, Finding { severity: Severity::Warning, ..finding })
+        }
+    }]
+}
+
+fn problems(config: &Config) -> Vec<Finding> {
+    let (listen, consequence) = (config.query.listen, "nilas-query cannot work.");
+    let mut findings = Vec::new();
+    let others = [
+        ("server.listen", Some(config.server.listen)),
+        ("server.admin", Some(config.server.admin)),
+        ("cluster.listen", config.cluster.as_ref().map(|cluster| cluster.listen)),
+    ];
+    for (key, other) in others.into_iter().filter_map(|(key, other)| Some((key, other?))) {
+        let is_any = listen.ip().is_unspecified() || other.ip().is_unspecified();
+        if listen.port() == other.port() && (is_any || listen.ip() == other.ip()) {
+            let cause = format!("query.listen and {key} both use port {}.", listen.port());
+            findings.push(error(cause, consequence, "Give query.listen another port."));
+        }
+    }
+    if config.catalogs.is_empty() {
+        let cause = "No catalog is configured.".to_owned();
+        findings.push(error(cause, consequence, "Add a [[catalog]]."));
+    }
+    if config.credentials.is_empty() {
+        let cause = "No client credential is configured.".to_owned();
+        findings.push(error(cause, consequence, "Add one with `nilas credential create`."));
+    }
+    let spill = config.query.spill_path.clone().unwrap_or_else(std::env::temp_dir);
+    // The dot makes a file fail.
+    if let Err(cause) = access(spill.join("."), Access::WRITE_OK | Access::EXEC_OK) {
+        let cause = format!("Cannot write to the directory {}: {cause}.", spill.display());
+        findings.push(error(cause, consequence, "Create it, or change query.spill_path."));
+    }
+    findings
+}
