@@ -2,8 +2,8 @@
 //! Values are quoted as each language quotes, so that any secret can be pasted.
 
 use std::fmt;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
+pub use nilas_config::endpoint_url as url;
 use serde::{Deserialize, Serialize};
 
 /// Where clients connect, and as whom.
@@ -53,25 +53,22 @@ impl fmt::Display for ClientSettings {
     }
 }
 
-/// `http://host:port` or `https://host:port`, as this machine's clients reach an address.
-pub fn url(address: SocketAddr, is_tls: bool) -> String {
-    let host = match address.ip() {
-        IpAddr::V4(ip) if ip.is_unspecified() => IpAddr::V4(Ipv4Addr::LOCALHOST),
-        IpAddr::V6(ip) if ip.is_unspecified() => IpAddr::V6(Ipv6Addr::LOCALHOST),
-        ip => ip,
-    };
-    let scheme = if is_tls { "https" } else { "http" };
-    format!("{scheme}://{}", SocketAddr::new(host, address.port()))
-}
-
 /// The settings of every client.
 pub fn clients(endpoint: Endpoint<'_>) -> Vec<ClientSettings> {
+    filled(include_str!("connect/clients.toml"), endpoint)
+}
+
+/// The settings of every Flight SQL client, for the endpoint of `nilas-query`.
+pub fn sql_clients(endpoint: Endpoint<'_>) -> Vec<ClientSettings> {
+    filled(include_str!("connect/sql_clients.toml"), endpoint)
+}
+
+fn filled(table: &str, endpoint: Endpoint<'_>) -> Vec<ClientSettings> {
     #[derive(Deserialize)]
     struct Table {
         client: Vec<ClientSettings>,
     }
-    let mut table: Table =
-        toml::from_str(include_str!("connect/clients.toml")).expect("the tests parse the table");
+    let mut table: Table = toml::from_str(table).expect("the tests parse the table");
     for client in &mut table.client {
         client.environment = endpoint.fill(&client.environment, "sh");
         client.code = endpoint.fill(&client.code, &client.language);
@@ -102,12 +99,24 @@ impl Endpoint<'_> {
         text
     }
 
+    /// Flight clients do not take the default port from the scheme.
+    fn host_and_port(&self) -> Option<String> {
+        Some(nilas_origin::Endpoint::parse(self.url).ok()?.host_and_port())
+    }
+
     fn value(&self, placeholder: &str, language: &str) -> Option<String> {
         let (scheme, host) = self.url.split_once("://")?;
         Some(match placeholder {
             "url" => quoted(self.url, language),
             "url_slash" => quoted(&format!("{}/", self.url), language),
             "host" => quoted(host, language),
+            "grpc_url" => {
+                let scheme = if scheme == "https" { "grpc+tls" } else { "grpc" };
+                quoted(&format!("{scheme}://{}", self.host_and_port()?), language)
+            }
+            "jdbc_url" => {
+                quoted(&format!("jdbc:arrow-flight-sql://{}", self.host_and_port()?), language)
+            }
             "access_key" => quoted(self.access_key, language),
             "secret_key" => quoted(self.secret_key, language),
             "ca_bundle" => quoted(self.ca_bundle?, language),

@@ -75,7 +75,8 @@ impl Endpoint {
         }
     }
 
-    pub(super) fn host_and_port(&self) -> String {
+    /// `host:port`, even for the usual port.
+    pub fn host_and_port(&self) -> String {
         format!("{}:{}", self.bracketed_host(), self.port)
     }
 
