@@ -28,6 +28,8 @@ const HOUSE: &[(&str, u8)] = &[
     ("nilas-lab", YARD + 1),
     ("nilas-demo", YARD),
     ("nilas-perf", YARD),
+    // At the top, so that no other program is built with DataFusion.
+    ("nilas-query", YARD + 1),
     ("nilas-sim", SIMULATOR),
 ];
 
