@@ -1,0 +1,150 @@
+//! Changes to tables: appends, row-level changes, compaction, snapshot expiry, creation and new columns.
+//! A statement writes its files, then commits one snapshot that asserts the snapshot it was based on.
+//! The functions load the table themselves and bypass the table cache's TTL. They may be dropped at any point.
+
+mod arrow58;
+mod cast;
+mod columns;
+mod commit;
+mod data;
+mod definition;
+mod deletes;
+mod files;
+mod idempotency;
+mod manifests;
+mod memory;
+mod metrics;
+mod optimize;
+mod parquet_format;
+mod partitions;
+mod retention;
+mod retries;
+mod schema;
+mod snapshot;
+mod uncommitted;
+mod vacuum;
+
+use std::sync::Arc;
+
+use datafusion::arrow::datatypes::SchemaRef;
+use datafusion::execution::SendableRecordBatchStream;
+
+use futures::future::BoxFuture;
+use iceberg::spec::{FormatVersion, Transform};
+use nilas_base::HashMap;
+
+pub use self::columns::cast;
+use self::commit::Statement;
+pub use self::definition::{add_column, create_table, create_with_rows};
+pub use self::vacuum::vacuum;
+use crate::error::{ErrorKind, Result};
+use crate::lakehouse::{Access, Freshness, Table, TableName};
+use crate::service::Query;
+
+/// What a write did.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct WriteResult {
+    /// The rows that were written, changed or compacted. For `VACUUM`, the files that were deleted.
+    pub rows: u64,
+    /// The new snapshot. A write that changes nothing and has no idempotency key creates none.
+    pub snapshot_id: Option<i64>,
+    /// Whether this is the result of an earlier request with the same idempotency key.
+    pub replayed: bool,
+}
+
+/// The table that a request writes to.
+pub struct Target<'a> {
+    /// The request's caller, limits and idempotency key.
+    pub query: &'a Arc<Query>,
+    /// The table.
+    pub name: &'a TableName,
+    /// A digest of the request, which tells a repeat from another use of its idempotency key.
+    pub digest: [u8; 32],
+}
+
+/// Produces the rows to write, given the state of the table that the commit is based on.
+pub type Plan<'a> =
+    &'a (dyn Fn(Arc<Table>) -> BoxFuture<'a, Result<SendableRecordBatchStream>> + Send + Sync);
+
+/// A table to create.
+pub struct TableDefinition {
+    /// The columns. A field that is not nullable becomes a required column.
+    pub schema: SchemaRef,
+    /// The source column and transform of each partition field.
+    pub partitioning: Vec<(String, Transform)>,
+    /// Iceberg table properties, including `format-version`.
+    pub properties: HashMap<String, String>,
+}
+
+/// Appends rows in one commit. `rows` is called once, unless the request is a repeat.
+///
+/// Columns are matched by exact name, and absent ones get their write default or null.
+/// A value that its column cannot hold without loss is an error.
+pub async fn append(target: &Target<'_>, rows: Plan<'_>) -> Result<WriteResult> {
+    let mut statement = Statement::new(target);
+    let result = Box::pin(statement.append(rows)).await;
+    statement.finish(result).await
+}
+
+/// Deletes and inserts rows in one commit. `rows` is called again after each conflict.
+///
+/// Its columns are `_file` and `_pos` (the row to delete, or null), `_insert` (whether to insert
+/// the remaining columns as a row) and the table's columns. A position that occurs twice is an error.
+pub async fn change(target: &Target<'_>, rows: Plan<'_>) -> Result<WriteResult> {
+    let mut statement = Statement::new(target);
+    let result = Box::pin(statement.rerun(Some(rows))).await;
+    statement.finish(result).await
+}
+
+/// Compacts small files, applies delete files and merges manifests.
+pub async fn optimize(target: &Target<'_>) -> Result<WriteResult> {
+    let mut statement = Statement::new(target);
+    let result = Box::pin(statement.rerun(None)).await;
+    statement.finish(result).await
+}
+
+/// Loads the catalog's current state of a table. A cached one could make a `DELETE` miss rows.
+async fn load(query: &Query, name: &TableName) -> Result<Arc<Table>> {
+    query.permit(Access::Write)?;
+    let lakehouse = &query.service.lakehouse;
+    let table = lakehouse.load(&query.caller, name, Access::Write, Freshness::Revalidate).await?;
+    if table.metadata.table_properties().encryption_key_id()?.is_some() {
+        let message = format!("{name} uses table encryption, which is not supported");
+        return Err(ErrorKind::Unsupported.error(message));
+    }
+    Ok(table)
+}
+
+/// Loads a table again, and fails if its name now belongs to another table.
+async fn reload(query: &Query, earlier: &Table) -> Result<Arc<Table>> {
+    let table = load(query, &earlier.name).await?;
+    if table.metadata.uuid() != earlier.metadata.uuid() {
+        let name = &table.name;
+        let message = format!("{name} was dropped and created again during the statement");
+        return Err(ErrorKind::Conflict.error(message));
+    }
+    Ok(table)
+}
+
+/// Version 1 has no delete files. Version 3 requires deletion vectors and row lineage.
+fn require_version_2(table: &Table) -> Result<()> {
+    match table.metadata.format_version() {
+        FormatVersion::V2 => Ok(()),
+        version => Err(ErrorKind::Unsupported.error(format!(
+            "DELETE, UPDATE, MERGE and OPTIMIZE need format version 2, but {} has format version \
+             {}; use Spark or Trino for this statement",
+            table.name, version as u8
+        ))),
+    }
+}
+
+/// Bytes from the system's random source.
+fn random<const N: usize>() -> Result<[u8; N]> {
+    nilas_base::random_bytes()
+        .map_err(|error| ErrorKind::Internal.error(format!("cannot get random bytes: {error}")))
+}
+
+/// A random UUID, for the name of a file.
+fn random_uuid() -> Result<uuid::Uuid> {
+    Ok(uuid::Builder::from_random_bytes(random()?).into_uuid())
+}

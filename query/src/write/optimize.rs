@@ -1,0 +1,114 @@
+//! `OPTIMIZE TABLE`: rewrites small files and files with deletes, and merges manifests.
+//! Every data file that a delete file applies to is rewritten, so no delete file remains.
+
+use std::sync::Arc;
+
+use datafusion::catalog::TableProvider;
+use datafusion::physical_plan::execute_stream;
+use futures::TryStreamExt;
+use iceberg::spec::{ManifestContentType, Operation, Struct};
+use nilas_base::{HashMap, HashSet};
+
+use super::data::{Order, write_rows};
+use super::files::NewFiles;
+use super::manifests::{self, NewManifests};
+use super::snapshot::{Changes, carry_over};
+use super::uncommitted::Uncommitted;
+use crate::error::{ErrorKind, QueryError, Result};
+use crate::lakehouse::Table;
+use crate::scan::{FileTask, TableScan, Version, plan_files};
+use crate::service::Query;
+
+/// A file is small below this share of the target size. The writer ends files at 90% or more.
+const SMALL_PERCENT: u64 = 75;
+
+/// Writes the files of a compaction of the current snapshot.
+pub async fn compact(
+    query: &Arc<Query>,
+    table: &Arc<Table>,
+    uncommitted: &mut Uncommitted,
+) -> Result<Changes> {
+    let mut changes =
+        Changes { operation: Operation::Replace, rows: 0, added: Vec::new(), removed: None };
+    let Some(snapshot) = table.metadata.current_snapshot() else { return Ok(changes) };
+    let mut removed = HashSet::default();
+    for (tasks, order) in choose(table, plan_files(table, snapshot, &[]).await?)? {
+        removed.extend(tasks.iter().map(|task| task.data.entry.file_path().to_owned()));
+        let files = rewrite(query, table, tasks, order, uncommitted).await?;
+        changes.rows += files.rows();
+        changes.added.push(files);
+    }
+    if !removed.is_empty() || manifests_can_shrink(table).await? {
+        changes.removed = Some(removed);
+    }
+    Ok(changes)
+}
+
+/// The groups of files to rewrite: one for each partition, and one for all earlier partition specs.
+fn choose(table: &Table, tasks: Vec<FileTask>) -> Result<Vec<(Vec<FileTask>, Order)>> {
+    let target_bytes = table.metadata.table_properties().write_target_file_size_bytes()? as u64;
+    let mut seen = HashSet::default();
+    let mut groups: HashMap<Option<Struct>, Vec<FileTask>> = HashMap::default();
+    for task in &tasks {
+        let file = task.data.entry.data_file();
+        // Files are removed by path, which would remove both entries but rewrite perhaps one.
+        if !seen.insert(file.file_path()) {
+            let message = format!(
+                "{} lists {} twice, which OPTIMIZE does not support",
+                table.name,
+                file.file_path()
+            );
+            return Err(ErrorKind::Unsupported.error(message));
+        }
+        if !task.deletes.is_empty()
+            || file.file_size_in_bytes() < target_bytes / 100 * SMALL_PERCENT
+        {
+            let is_current = task.data.spec_id == table.metadata.default_partition_spec_id();
+            groups
+                .entry(is_current.then(|| file.partition().clone()))
+                .or_default()
+                .push(task.clone());
+        }
+    }
+    groups.retain(|_, tasks| tasks.len() > 1 || tasks.iter().any(|task| !task.deletes.is_empty()));
+    let order =
+        |partition: Option<Struct>| partition.map_or(Order::Arbitrary, |_| Order::Clustered);
+    Ok(groups.into_iter().map(|(partition, tasks)| (tasks, order(partition))).collect())
+}
+
+async fn rewrite(
+    query: &Arc<Query>,
+    table: &Arc<Table>,
+    tasks: Vec<FileTask>,
+    order: Order,
+    uncommitted: &mut Uncommitted,
+) -> Result<NewFiles> {
+    let records = |task: &FileTask| task.data.entry.record_count();
+    let rows_max: u64 = tasks.iter().map(records).sum();
+    let rows_min: u64 = tasks.iter().filter(|task| task.deletes.is_empty()).map(records).sum();
+    let session = query.session();
+    let scan = TableScan::new(query, table.clone(), &Version::Current)?.with_files(tasks);
+    let plan = scan.scan(&session, None, &[], None).await?;
+    let rows = execute_stream(plan, session.task_ctx())?.map_err(QueryError::from);
+    let files = write_rows(query, table, rows, order, uncommitted).await?;
+    if !(rows_min..=rows_max).contains(&files.rows()) {
+        return Err(ErrorKind::Internal.error(format!(
+            "OPTIMIZE read {} rows where the manifests of {} list {rows_max}; nothing was changed",
+            files.rows(),
+            table.name
+        )));
+    }
+    Ok(files)
+}
+
+/// Whether the same files fit in fewer manifests, or delete files remain that apply to nothing.
+async fn manifests_can_shrink(table: &Table) -> Result<bool> {
+    let list = manifests::current(table).await?;
+    if list.iter().any(|file| file.content == ManifestContentType::Deletes) {
+        return Ok(true);
+    }
+    let old: Vec<_> = manifests::load_all(table, list).try_collect().await?;
+    let mut new = NewManifests::new(table);
+    carry_over(&mut new, &old, &HashSet::default())?;
+    Ok(new.count() < old.len())
+}

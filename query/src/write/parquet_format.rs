@@ -1,0 +1,119 @@
+//! The Parquet schema and writer settings of data files and position delete files, from the
+//! table's properties.
+
+use std::fmt::Display;
+use std::sync::Arc;
+
+use iceberg::compression::CompressionCodec;
+use iceberg::metadata_columns::{delete_file_path_field, delete_file_pos_field};
+use iceberg::spec::{DataContentType, PrimitiveType, Schema, SchemaRef, TableMetadata};
+use parquet_58::arrow::arrow_writer::ArrowWriterOptions;
+use parquet_58::arrow::{ArrowSchemaConverter, ArrowWriter};
+use parquet_58::basic::{BrotliLevel, Compression, GzipLevel, LogicalType, ZstdLevel};
+use parquet_58::errors::ParquetError;
+use parquet_58::file::properties::WriterProperties;
+use parquet_58::schema::types::{SchemaDescriptor, Type, TypePtr};
+
+use crate::error::{ErrorKind, QueryError, Result};
+
+/// Longer strings get shortened bounds, in footers and in manifests.
+const BOUND_BYTES_MAX: usize = 64;
+
+/// How the files of one kind are encoded.
+pub struct ParquetFormat {
+    /// Rows or position deletes.
+    pub content: DataContentType,
+    /// The columns.
+    pub schema: SchemaRef,
+    /// The same in Arrow.
+    pub arrow: arrow_schema_58::SchemaRef,
+    options: ArrowWriterOptions,
+}
+
+impl ParquetFormat {
+    /// Data files under the current schema.
+    pub fn data(metadata: &TableMetadata) -> Result<Self> {
+        Self::new(metadata, DataContentType::Data, metadata.current_schema().clone())
+    }
+
+    /// Position delete files.
+    pub fn position_deletes(metadata: &TableMetadata) -> Result<Self> {
+        let fields = [delete_file_path_field().clone(), delete_file_pos_field().clone()];
+        let schema = Schema::builder().with_fields(fields).build()?;
+        Self::new(metadata, DataContentType::PositionDeletes, Arc::new(schema))
+    }
+
+    fn new(metadata: &TableMetadata, content: DataContentType, schema: SchemaRef) -> Result<Self> {
+        let table = metadata.table_properties();
+        // Readers match a delete file to its data file by the complete bounds of `file_path`.
+        let bound_bytes = (content == DataContentType::Data).then_some(BOUND_BYTES_MAX);
+        let properties = WriterProperties::builder()
+            .set_compression(compression(table.parquet_compression_codec()?)?)
+            .set_max_row_group_bytes(Some(table.parquet_row_group_size_bytes()?.max(1)))
+            .set_data_page_size_limit(table.parquet_page_size_bytes()?.max(1))
+            .set_data_page_row_count_limit(table.parquet_page_row_limit()?.max(1))
+            .set_dictionary_page_size_limit(table.parquet_dict_size_bytes()?)
+            .set_statistics_truncate_length(bound_bytes)
+            .build();
+        let arrow = Arc::new(iceberg::arrow::schema_to_arrow_schema(&schema)?);
+        let parquet = ArrowSchemaConverter::new().convert(&arrow).map_err(encoding_failed)?;
+        let root = annotate_uuids(&parquet.root_schema_ptr(), &schema).map_err(encoding_failed)?;
+        let options = ArrowWriterOptions::new()
+            .with_properties(properties)
+            .with_parquet_schema(SchemaDescriptor::new(root))
+            .with_skip_arrow_metadata(true);
+        Ok(Self { content, schema, arrow, options })
+    }
+
+    /// Starts a file in memory.
+    pub fn writer(&self) -> Result<ArrowWriter<Vec<u8>>> {
+        ArrowWriter::try_new_with_options(Vec::new(), self.arrow.clone(), self.options.clone())
+            .map_err(encoding_failed)
+    }
+}
+
+/// The Parquet form of a table's codec.
+pub fn compression(codec: CompressionCodec) -> Result<Compression> {
+    let compression = match codec {
+        CompressionCodec::None => Ok(Compression::UNCOMPRESSED),
+        CompressionCodec::Snappy => Ok(Compression::SNAPPY),
+        // Parquet has deprecated its framed LZ4, which several readers refuse.
+        CompressionCodec::Lz4 | CompressionCodec::Lz4Raw => Ok(Compression::LZ4_RAW),
+        CompressionCodec::Zstd(level) => ZstdLevel::try_new(level.into()).map(Compression::ZSTD),
+        CompressionCodec::Gzip(level) => GzipLevel::try_new(level.into()).map(Compression::GZIP),
+        CompressionCodec::Brotli(level) => {
+            BrotliLevel::try_new(level.into()).map(Compression::BROTLI)
+        }
+        CompressionCodec::Lzo => Err(ParquetError::NYI("LZO".into())),
+    };
+    compression.map_err(|error| {
+        ErrorKind::Unsupported.error(format!(
+            "the table's write.parquet.compression-codec or compression-level is not supported: {error}"
+        ))
+    })
+}
+
+/// Arrow has UUIDs as plain 16-byte values, but Iceberg requires Parquet's UUID annotation.
+fn annotate_uuids(node: &TypePtr, schema: &Schema) -> Result<TypePtr, ParquetError> {
+    let info = node.get_basic_info();
+    if node.is_group() {
+        let fields = node.get_fields().iter().map(|field| annotate_uuids(field, schema));
+        let fields = fields.collect::<Result<_, _>>()?;
+        return Ok(Arc::new(Type::GroupType { basic_info: info.clone(), fields }));
+    }
+    let field = info.has_id().then(|| schema.field_by_id(info.id())).flatten();
+    if field.and_then(|field| field.field_type.as_primitive_type()) != Some(&PrimitiveType::Uuid) {
+        return Ok(node.clone());
+    }
+    let annotated = Type::primitive_type_builder(info.name(), node.get_physical_type())
+        .with_repetition(info.repetition())
+        .with_id(Some(info.id()))
+        .with_length(16)
+        .with_logical_type(Some(LogicalType::Uuid));
+    Ok(Arc::new(annotated.build()?))
+}
+
+/// The error for a file that cannot be encoded.
+pub fn encoding_failed(error: impl Display) -> QueryError {
+    ErrorKind::Internal.error(format!("cannot encode a Parquet file: {error}"))
+}

@@ -1,0 +1,150 @@
+//! Removes what a statement created if it fails, conflicts or is cancelled.
+//! While a commit may have happened, its files are taken off the list, so nothing can delete them.
+
+use std::mem;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::{StreamExt, stream};
+use object_store::path::Path;
+use object_store::{ObjectStore, ObjectStoreExt};
+use tokio::task::JoinHandle;
+
+use crate::caller::Caller;
+use crate::error::Result;
+use crate::lakehouse::{Access, Freshness, Lakehouse, Table};
+
+/// How long a response waits for the removal, which then continues in the background.
+const WAIT_MAX: Duration = Duration::from_secs(5);
+const DELETES_IN_FLIGHT_MAX: usize = 16;
+
+/// What a statement has created and no snapshot refers to. Dropping it starts the removal.
+#[derive(Default)]
+pub struct Uncommitted(Created);
+
+/// Files, and perhaps their table. Dropping it removes nothing.
+#[derive(Default)]
+pub struct Created {
+    store: Option<Arc<dyn ObjectStore>>,
+    files: Vec<Path>,
+    /// A table that was created for the statement's rows.
+    table: Option<NewTable>,
+}
+
+/// A table, and what is needed to drop it.
+pub struct NewTable {
+    /// The catalog client.
+    pub lakehouse: Arc<Lakehouse>,
+    /// Its creator.
+    pub caller: Arc<Caller>,
+    /// Its state when it was created.
+    pub table: Arc<Table>,
+    /// Whether a repeat of the request, which has an idempotency key, can fill it.
+    pub is_resumable: bool,
+}
+
+impl Uncommitted {
+    /// Lists a file that is about to be written, and returns its path in the table's store.
+    pub fn add(&mut self, table: &Table, location: &str) -> Result<Path> {
+        let path = table.path(location)?;
+        self.0.store = Some(table.store());
+        self.0.files.push(path.clone());
+        Ok(path)
+    }
+
+    /// Lists a table that is to be dropped unless it gets a snapshot.
+    pub fn add_table(&mut self, table: NewTable) {
+        self.0.table = Some(table);
+    }
+
+    /// The number of listed files.
+    pub fn count(&self) -> usize {
+        self.0.files.len()
+    }
+
+    /// Empties the list, before a commit is sent.
+    pub fn protect(&mut self) -> Created {
+        mem::take(&mut self.0)
+    }
+
+    /// Undoes [`Self::protect`], once the commit has certainly not happened.
+    pub fn restore(&mut self, created: Created) {
+        self.0 = created;
+    }
+
+    /// Deletes the listed files after the first `count`, in the background.
+    pub fn discard_after(&mut self, count: usize) {
+        let files = self.0.files.split_off(count.min(self.count()));
+        Created { store: self.0.store.clone(), files, table: None }.remove();
+    }
+
+    /// Removes everything that is listed.
+    pub async fn discard(mut self) {
+        if let Some(removal) = self.protect().remove() {
+            _ = tokio::time::timeout(WAIT_MAX, removal).await;
+        }
+    }
+}
+
+impl Drop for Uncommitted {
+    fn drop(&mut self) {
+        // A client that disconnects may be repeating its request at this moment.
+        self.0.table.take_if(|table| table.is_resumable);
+        self.protect().remove();
+    }
+}
+
+impl Created {
+    fn remove(self) -> Option<JoinHandle<()>> {
+        if self.files.is_empty() && self.table.is_none() {
+            return None;
+        }
+        Some(tokio::runtime::Handle::try_current().ok()?.spawn(async move {
+            if let Some(store) = self.store
+                && let Err(error) = delete_files(store, self.files).await
+            {
+                tracing::warn!(
+                    "files of an abandoned write remain in the table's location: {error}"
+                );
+            }
+            if let Some(table) = self.table
+                && let Err(error) = table.drop_if_unused().await
+            {
+                tracing::warn!(
+                    "the empty table {} remains after a failed write: {error}",
+                    table.table.name
+                );
+            }
+        }))
+    }
+}
+
+impl NewTable {
+    async fn drop_if_unused(&self) -> Result<()> {
+        let Self { lakehouse, caller, table, .. } = self;
+        let current =
+            lakehouse.load(caller, &table.name, Access::Write, Freshness::Revalidate).await?;
+        if current.metadata.uuid() == table.metadata.uuid()
+            && current.metadata.snapshots().len() == 0
+        {
+            lakehouse.drop_table(caller, &table.name).await?;
+        }
+        Ok(())
+    }
+}
+
+/// Deletes files, and stops at the first failure. A missing file counts as deleted.
+pub async fn delete_files(store: Arc<dyn ObjectStore>, files: Vec<Path>) -> Result<()> {
+    let deletes = stream::iter(files).map(move |path| {
+        let store = store.clone();
+        async move { store.delete(&path).await }
+    });
+    let mut deletes = deletes.buffer_unordered(DELETES_IN_FLIGHT_MAX).boxed();
+    while let Some(result) = deletes.next().await {
+        match result {
+            Ok(()) | Err(object_store::Error::NotFound { .. }) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Ok(())
+}
