@@ -1,0 +1,220 @@
+//! Runs one SQL statement. DataFusion plans and executes queries; this module resolves their tables, refuses
+//! what DataFusion would ignore, and turns each write into one query whose rows go to `write`.
+//! A statement passes through `tokens`, `parse` and `rewrite` (text to syntax tree), `names`, `spelling` and
+//! `planner` (to a logical plan), then `floats`, `overflow` and `run` (to rows).
+
+mod catalog;
+mod change;
+mod create;
+mod expressions;
+mod floats;
+mod functions;
+mod insert;
+mod labels;
+mod names;
+mod overflow;
+mod parse;
+mod planner;
+mod refusals;
+mod relations;
+mod rewrite;
+mod run;
+mod spelling;
+mod tokens;
+mod type_names;
+mod writes;
+
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+use datafusion::arrow::array::RecordBatch;
+use datafusion::arrow::datatypes::{DataType, Field, Schema, SchemaRef};
+use datafusion::common::tree_node::TreeNode;
+use datafusion::common::{DFSchema, ScalarValue};
+use datafusion::execution::SendableRecordBatchStream;
+use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder, Volatility};
+use datafusion::optimizer::analyzer::type_coercion::TypeCoercionRewriter;
+use datafusion::sql::sqlparser::ast::{self, Spanned, visit_expressions};
+use datafusion::sql::sqlparser::tokenizer::Span;
+use futures::FutureExt;
+
+use self::parse::{Command, Select};
+use self::planner::{Changed, Parameters, Planner};
+use self::spelling::Spellings;
+pub use self::type_names::type_name;
+use crate::error::{ErrorKind, QueryError, Result};
+use crate::lakehouse::{Access, TableName};
+use crate::service::Query;
+
+/// The result of a statement.
+pub struct Output {
+    /// The rows, already guarded by the query's cancellation and time limit.
+    pub rows: SendableRecordBatchStream,
+    /// The snapshot that a query read of each table; `None` for an empty table.
+    pub snapshots: Vec<(TableName, Option<i64>)>,
+    /// The number of rows that a write inserted, updated or deleted.
+    pub rows_changed: Option<u64>,
+}
+
+/// The shape of a statement that has not run.
+pub struct Description {
+    /// The columns of the result.
+    pub columns: SchemaRef,
+    /// One field for each of `$1`, `$2`...; text where the statement implies no type.
+    pub parameters: SchemaRef,
+    /// Whether the statement only reads.
+    pub is_query: bool,
+}
+
+/// Runs one statement. A write has been committed when this returns.
+pub async fn execute(
+    query: &Arc<Query>,
+    sql: &str,
+    parameters: Vec<ScalarValue>,
+) -> Result<Output> {
+    let output = query.run(start(query, sql, parameters).boxed()).await?;
+    Ok(Output { rows: query.guard(output.rows), ..output })
+}
+
+async fn start(query: &Arc<Query>, sql: &str, values: Vec<ScalarValue>) -> Result<Output> {
+    let (command, count) = parse::statement(sql)?;
+    if values.len() != count {
+        let message = format!("the statement takes {count} parameters, but got {}", values.len());
+        return Err(ErrorKind::InvalidInput.error(message));
+    }
+    let values: Arc<[ScalarValue]> = values.into();
+    let parameters = Some(Arc::clone(&values));
+    let (batch, rows_changed) = match command {
+        Command::Select(select) => return start_select(query, select, &parameters, None).await,
+        Command::Explain { select, analyze, verbose } => {
+            return start_select(query, select, &parameters, Some((verbose, analyze))).await;
+        }
+        Command::Show(show) => {
+            query.permit(Access::Read)?;
+            (catalog::show(query, &show).boxed().await?, None)
+        }
+        Command::Define(define) => {
+            catalog::define(query, define).boxed().await?;
+            (RecordBatch::new_empty(Arc::new(Schema::empty())), None)
+        }
+        Command::Write(write) => {
+            let digest = writes::digest(query, sql, &values)?;
+            let result = writes::execute(query, &write, &parameters, digest).boxed().await?;
+            (writes::summary(&result)?, Some(result.rows))
+        }
+    };
+    Ok(Output { rows: run::single(batch), snapshots: Vec::new(), rows_changed })
+}
+
+async fn plan_select(
+    query: &Arc<Query>,
+    mut select: Box<ast::Query>,
+    parameters: &Parameters,
+) -> Result<(Planner, LogicalPlan)> {
+    let planner = Planner::with_tables(query, parameters, &mut select, Changed::Nothing).await?;
+    let plan = planner.query(select)?;
+    Ok((planner, plan))
+}
+
+/// `explain` holds the options `VERBOSE` and `ANALYZE`.
+async fn start_select(
+    query: &Arc<Query>,
+    select: Select,
+    parameters: &Parameters,
+    explain: Option<(bool, bool)>,
+) -> Result<Output> {
+    query.permit(Access::Read)?;
+    let (Planner { state, snapshots, .. }, plan) =
+        plan_select(query, select.query, parameters).await?;
+    let plan = run::analyze(&state, plan)?;
+    let rows = if let Some((verbose, analyze)) = explain {
+        run::start(state, LogicalPlanBuilder::from(plan).explain(verbose, analyze)?.build()?)
+            .await?
+    } else {
+        let rows = run::start(state, plan).await?;
+        let schema = select.labels.apply(&rows.schema());
+        run::rename(rows, schema)
+    };
+    Ok(Output { rows, snapshots, rows_changed: None })
+}
+
+/// The columns and parameters of a statement. It loads the statement's tables, but runs nothing.
+pub async fn describe(query: &Arc<Query>, sql: &str) -> Result<Description> {
+    query.run(describe_statement(query, sql).boxed()).await
+}
+
+async fn describe_statement(query: &Arc<Query>, sql: &str) -> Result<Description> {
+    let (command, count) = parse::statement(sql)?;
+    let is_query = !matches!(command, Command::Write(_) | Command::Define(_));
+    if is_query {
+        query.permit(Access::Read)?;
+    }
+    let (columns, plan) = match command {
+        Command::Select(select) => {
+            let (planner, plan) = plan_select(query, select.query, &None).await?;
+            let analyzed = match run::analyze(&planner.state, plan.clone()) {
+                // A parameter without a type can fail where its value will not.
+                Err(_) if count > 0 => plan.clone(),
+                analyzed => analyzed?,
+            };
+            (select.labels.apply(analyzed.schema().as_arrow()), Some(plan))
+        }
+        Command::Explain { select, .. } => {
+            (LogicalPlan::explain_schema(), Some(plan_select(query, select.query, &None).await?.1))
+        }
+        Command::Show(show) => (catalog::columns(&show), None),
+        Command::Define(_) => (Arc::new(Schema::empty()), None),
+        Command::Write(write) => (writes::columns(), writes::describe(query, write).await?),
+    };
+    // Inference fails if a parameter is used with two types, which its value may well allow.
+    let types = plan.and_then(|plan| plan.get_parameter_types().ok()).unwrap_or_default();
+    let parameters = (1..=count).map(|number| {
+        let name = format!("${number}");
+        let data_type = types.get(&name).cloned().flatten().filter(|found| !found.is_null());
+        Field::new(name, data_type.unwrap_or(DataType::Utf8), true)
+    });
+    let parameters = Arc::new(Schema::new(parameters.collect::<Vec<_>>()));
+    Ok(Description { columns, parameters, is_query })
+}
+
+/// One expression on the columns of `schema`, with its types coerced. It must give the same result whenever it
+/// is evaluated, so subqueries and functions such as `random` and `now` are refused.
+pub fn parse_filter(query: &Query, schema: &DFSchema, text: &str) -> Result<Expr> {
+    let (mut filter, _) = parse::whole(text, |parser| Ok(parser.parse_expr()?))?;
+    let subquery = visit_expressions(&filter, |expr| match expr {
+        ast::Expr::Subquery(_) | ast::Expr::InSubquery { .. } | ast::Expr::Exists { .. } => {
+            ControlFlow::Break(expr.span())
+        }
+        _ => ControlFlow::Continue(()),
+    });
+    if let ControlFlow::Break(span) = subquery {
+        return Err(located(
+            ErrorKind::InvalidSql.error("a filter cannot contain a subquery"),
+            span,
+        ));
+    }
+    let planner = Planner::new(query, &Some(Arc::from([])));
+    rewrite::apply(&mut filter)?;
+    refusals::aggregate_clauses(&filter, planner.functions)?;
+    Spellings::apply(&[schema.fields().clone()], &mut filter);
+    let filter = planner.expression(filter, schema)?;
+    let varies = |expr: &Expr| {
+        Ok(matches!(expr, Expr::ScalarFunction(call)
+            if call.func.signature().volatility != Volatility::Immutable))
+    };
+    if filter.exists(varies)? {
+        let message = "a filter cannot call a function whose result varies, such as random or now";
+        return Err(ErrorKind::InvalidSql.error(message));
+    }
+    let filter = filter.transform_up(|expr| floats::rewrite(expr, schema))?.data;
+    let filter = filter.rewrite(&mut TypeCoercionRewriter::new(schema))?.data;
+    Ok(overflow::check_expression(filter, schema)?)
+}
+
+/// `error` at the start of `span`, unless it has a position or the span is unknown.
+fn located(error: QueryError, span: Span) -> QueryError {
+    match error.position {
+        None if span.start.line > 0 => error.at(span.start.line, span.start.column),
+        _ => error,
+    }
+}

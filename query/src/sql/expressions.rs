@@ -1,0 +1,138 @@
+//! Changes to how DataFusion plans expressions and types. Parameters become literals. Quotients and averages
+//! of decimals are doubles, where DataFusion would cut them off after four more digits. Times have Iceberg's microseconds.
+
+use std::sync::Arc;
+
+use datafusion::arrow::datatypes::{DataType, Field, FieldRef, TimeUnit};
+use datafusion::common::{DFSchema, ScalarValue, plan_err};
+use datafusion::error::Result;
+use datafusion::logical_expr::expr::{Placeholder, ScalarFunction};
+use datafusion::logical_expr::planner::{
+    ExprPlanner, PlannerResult, RawAggregateExpr, RawBinaryExpr, RawScalarExpr, RawWindowExpr,
+    TypePlanner,
+};
+use datafusion::logical_expr::{Expr, ExprSchemable, cast};
+use datafusion::sql::sqlparser::ast::{self, BinaryOperator, ExactNumberInfo, TimezoneInfo};
+
+use super::floats::prefer_floats;
+use super::functions::Function;
+use super::planner::Parameters;
+use super::rewrite::{CASE, PARAMETER};
+
+/// Aggregates whose result lies between their arguments, and so needs more digits than they have.
+const INTERPOLATING: [&str; 3] = ["avg", "median", "percentile_cont"];
+/// Significant bits of a `REAL`.
+const REAL_BITS: u64 = 24;
+
+/// Runs before DataFusion's own expression planners.
+#[derive(Debug)]
+pub struct Expressions {
+    pub parameters: Parameters,
+}
+
+impl Expressions {
+    fn parameter(&self, number: i64) -> Result<Expr> {
+        let Some(values) = &self.parameters else {
+            return Ok(Expr::Placeholder(Placeholder::new_with_field(format!("${number}"), None)));
+        };
+        match usize::try_from(number.saturating_sub(1)).ok().and_then(|index| values.get(index)) {
+            Some(value) => Ok(Expr::Literal(value.clone(), None)),
+            None => plan_err!("no value was given for ${number}"),
+        }
+    }
+}
+
+fn is_decimal(expr: &Expr, schema: &DFSchema) -> bool {
+    expr.get_type(schema).is_ok_and(|data_type| data_type.is_decimal())
+}
+
+fn interpolate_in_doubles(function: &str, args: &mut [Expr]) {
+    if let (true, Some(first)) = (INTERPOLATING.contains(&function), args.first_mut()) {
+        *first = Function::Inexact.call(vec![std::mem::take(first)]);
+    }
+}
+
+impl ExprPlanner for Expressions {
+    fn plan_binary_op(
+        &self,
+        expr: RawBinaryExpr,
+        schema: &DFSchema,
+    ) -> Result<PlannerResult<RawBinaryExpr>> {
+        if expr.op == BinaryOperator::Divide
+            && (is_decimal(&expr.right, schema) || is_decimal(&expr.left, schema))
+        {
+            let args = vec![expr.left, expr.right];
+            return Ok(PlannerResult::Planned(Function::Quotient.call(args)));
+        }
+        Ok(PlannerResult::Original(expr))
+    }
+
+    fn plan_scalar(
+        &self,
+        mut call: RawScalarExpr,
+        schema: &DFSchema,
+    ) -> Result<PlannerResult<RawScalarExpr>> {
+        let planned = |call: RawScalarExpr| {
+            Expr::ScalarFunction(ScalarFunction::new_udf(call.func, call.args))
+        };
+        Ok(PlannerResult::Planned(match (call.func.name(), call.args.as_mut_slice()) {
+            (PARAMETER, [Expr::Literal(ScalarValue::Int64(Some(number)), _)]) => {
+                self.parameter(*number)?
+            }
+            (CASE, [case]) => prefer_floats(std::mem::take(case), schema)?.data,
+            ("coalesce" | "nvl" | "nvl2" | "nullif" | "greatest" | "least", _) => {
+                prefer_floats(planned(call), schema)?.data
+            }
+            ("now", []) => {
+                cast(planned(call), DataType::Timestamp(TimeUnit::Microsecond, Some("UTC".into())))
+            }
+            ("current_time", []) => cast(planned(call), DataType::Time64(TimeUnit::Microsecond)),
+            ("power" | "log", args) => {
+                for arg in args {
+                    *arg = Function::Inexact.call(vec![std::mem::take(arg)]);
+                }
+                planned(call)
+            }
+            _ => return Ok(PlannerResult::Original(call)),
+        }))
+    }
+
+    fn plan_aggregate(
+        &self,
+        mut call: RawAggregateExpr,
+    ) -> Result<PlannerResult<RawAggregateExpr>> {
+        interpolate_in_doubles(call.func.name(), &mut call.args);
+        Ok(PlannerResult::Original(call))
+    }
+
+    fn plan_window(&self, mut call: RawWindowExpr) -> Result<PlannerResult<RawWindowExpr>> {
+        interpolate_in_doubles(call.func_def.name(), &mut call.args);
+        Ok(PlannerResult::Original(call))
+    }
+}
+
+/// Nanoseconds, DataFusion's default, reach only from the year 1677 to 2262.
+#[derive(Debug)]
+pub struct Types;
+
+impl TypePlanner for Types {
+    fn plan_type_field(&self, sql_type: &ast::DataType) -> Result<Option<FieldRef>> {
+        let data_type = match sql_type {
+            ast::DataType::Timestamp(None, TimezoneInfo::Tz | TimezoneInfo::WithTimeZone) => {
+                DataType::Timestamp(TimeUnit::Microsecond, Some("UTC".into()))
+            }
+            ast::DataType::Timestamp(None, _)
+            | ast::DataType::TimestampNtz(None)
+            | ast::DataType::Datetime(None) => DataType::Timestamp(TimeUnit::Microsecond, None),
+            ast::DataType::Time(
+                None | Some(6),
+                TimezoneInfo::None | TimezoneInfo::WithoutTimeZone,
+            ) => DataType::Time64(TimeUnit::Microsecond),
+            ast::DataType::Float(ExactNumberInfo::Precision(bits)) if *bits > REAL_BITS => {
+                DataType::Float64
+            }
+            _ => return Ok(None),
+        };
+        Ok(Some(Arc::new(Field::new("", data_type, true))))
+    }
+}

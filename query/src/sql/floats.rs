@@ -1,0 +1,197 @@
+//! Where a float meets a decimal, DataFusion converts the float to 15 decimal places: `1e-20 > 0.0` is false, and
+//! NaN fails. This pass, which runs before type coercion, converts the decimal instead, as other engines do.
+//! It also makes a cast to an integer round, where DataFusion would cut off the fraction.
+
+use std::sync::Arc;
+
+use datafusion::arrow::datatypes::DataType;
+use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::{DFSchema, plan_err};
+use datafusion::error::Result;
+use datafusion::functions::math::expr_fn::round;
+use datafusion::logical_expr::expr::{InSubquery, SetComparison};
+use datafusion::logical_expr::expr_rewriter::NamePreserver;
+use datafusion::logical_expr::utils::merge_schema;
+use datafusion::logical_expr::{
+    Cast, Expr, ExprSchemable, LogicalPlan, LogicalPlanBuilder, Subquery, TryCast, Union, cast,
+};
+
+/// Functions whose arguments get one common type.
+const UNIFYING: [&str; 7] =
+    ["coalesce", "nvl", "nvl2", "nullif", "greatest", "least", "make_array"];
+
+/// Rewrites a plan and its subqueries.
+pub fn apply(plan: LogicalPlan) -> Result<LogicalPlan> {
+    let mut is_changed = false;
+    let rewritten = plan.transform_up_with_subqueries(|plan| {
+        let plan = rewrite_expressions(plan, rewrite)?.transform_data(unify_inputs)?;
+        is_changed |= plan.transformed;
+        if is_changed { plan.map_data(LogicalPlan::recompute_schema) } else { Ok(plan) }
+    })?;
+    Ok(rewritten.data)
+}
+
+/// Rewrites one expression, but not its operands.
+pub fn rewrite(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
+    prefer_floats(expr, schema)?.transform_data(|expr| round_casts(expr, schema))
+}
+
+/// Applies `rule` to the expressions of one node, from the leaves up, and keeps the node's column names.
+pub fn rewrite_expressions(
+    plan: LogicalPlan,
+    rule: impl Fn(Expr, &DFSchema) -> Result<Transformed<Expr>>,
+) -> Result<Transformed<LogicalPlan>> {
+    let schema = match plan.inputs().as_slice() {
+        [input] => Arc::clone(input.schema()),
+        inputs => Arc::new(merge_schema(inputs)),
+    };
+    let names = NamePreserver::new(&plan);
+    let rewrite = |expr: Expr| {
+        let original = expr.clone();
+        let rewritten = expr.transform_up(|expr| rule(expr, &schema))?;
+        Ok(match rewritten.transformed {
+            true => rewritten.update_data(|expr| names.save(&original).restore(expr)),
+            false => rewritten,
+        })
+    };
+    plan.map_expressions(|expr| match expr {
+        Expr::GroupingSet(_) => expr.map_children(rewrite),
+        _ => rewrite(expr),
+    })
+}
+
+/// The widest float among `types`, if there is a decimal among them too.
+fn common_float(types: &[DataType]) -> Option<DataType> {
+    let float =
+        [DataType::Float64, DataType::Float32].into_iter().find(|float| types.contains(float));
+    float.filter(|_| types.iter().any(DataType::is_decimal))
+}
+
+/// An expression without a type is left for DataFusion to report.
+fn type_of(expr: &Expr, schema: &DFSchema) -> DataType {
+    expr.get_type(schema).unwrap_or(DataType::Null)
+}
+
+fn unify<'a>(peers: impl IntoIterator<Item = &'a mut Expr>, schema: &DFSchema) -> bool {
+    let peers: Vec<&mut Expr> = peers.into_iter().collect();
+    let types: Vec<DataType> = peers.iter().map(|peer| type_of(peer, schema)).collect();
+    let Some(float) = common_float(&types) else { return false };
+    for (peer, _) in peers.into_iter().zip(types).filter(|(_, data_type)| data_type.is_decimal()) {
+        *peer = cast(std::mem::take(peer), float.clone());
+    }
+    true
+}
+
+/// Casts the decimals among the operands of `expr` that are compared with a float or share a result with one.
+pub fn prefer_floats(mut expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
+    let is_changed = match &mut expr {
+        // Arithmetic is coerced correctly.
+        Expr::BinaryExpr(binary)
+            if !binary.op.is_numerical_operators() && !binary.op.is_logic_operator() =>
+        {
+            unify([&mut *binary.left, &mut *binary.right], schema)
+        }
+        Expr::Between(between) => {
+            unify([&mut *between.expr, &mut *between.low, &mut *between.high], schema)
+        }
+        Expr::InList(list) => unify([&mut *list.expr].into_iter().chain(&mut list.list), schema),
+        Expr::Case(case) => {
+            let (whens, thens): (Vec<_>, Vec<_>) = case
+                .when_then_expr
+                .iter_mut()
+                .map(|(when, then)| (&mut **when, &mut **then))
+                .unzip();
+            let results = unify(thens.into_iter().chain(case.else_expr.as_deref_mut()), schema);
+            let operand = case.expr.as_deref_mut();
+            operand.is_some_and(|operand| unify(whens.into_iter().chain([operand]), schema))
+                | results
+        }
+        Expr::ScalarFunction(call) if UNIFYING.contains(&call.func.name()) => {
+            unify(&mut call.args, schema)
+        }
+        Expr::InSubquery(InSubquery { expr, subquery, .. })
+        | Expr::SetComparison(SetComparison { expr, subquery, .. }) => {
+            unify_with_subquery(expr, subquery, schema)?
+        }
+        _ => false,
+    };
+    Ok(Transformed::new_transformed(expr, is_changed))
+}
+
+fn unify_with_subquery(
+    expr: &mut Expr,
+    subquery: &mut Subquery,
+    schema: &DFSchema,
+) -> Result<bool> {
+    let [column] = &subquery.subquery.schema().fields()[..] else { return Ok(false) };
+    let types = [type_of(expr, schema), column.data_type().clone()];
+    let Some(float) = common_float(&types) else { return Ok(false) };
+    if types[0].is_decimal() {
+        *expr = cast(std::mem::take(expr), float);
+    } else {
+        subquery.subquery = cast_columns(&subquery.subquery, &[Some(float)])?;
+    }
+    Ok(true)
+}
+
+/// `plan` with the columns that have an entry in `types` cast to it, under their names.
+pub fn cast_columns(
+    plan: &Arc<LogicalPlan>,
+    types: &[Option<DataType>],
+) -> Result<Arc<LogicalPlan>> {
+    let columns = plan.schema().columns().into_iter().zip(types).map(|(column, data_type)| {
+        let Some(data_type) = data_type else { return Expr::Column(column) };
+        let (relation, name) = (column.relation.clone(), column.name.clone());
+        cast(Expr::Column(column), data_type.clone()).alias_qualified(relation, name)
+    });
+    Ok(Arc::new(LogicalPlanBuilder::new_from_arc(Arc::clone(plan)).project(columns)?.build()?))
+}
+
+/// Unifies the columns of a union, and the keys of `USING`, `INTERSECT` and `EXCEPT`.
+fn unify_inputs(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
+    match plan {
+        LogicalPlan::Join(mut join) if !join.on.is_empty() => {
+            let schema = merge_schema(&[&join.left, &join.right]);
+            let changes = join.on.iter_mut().map(|(left, right)| unify([left, right], &schema));
+            let is_changed = changes.filter(|is_changed| *is_changed).count() > 0;
+            Ok(Transformed::new_transformed(LogicalPlan::Join(join), is_changed))
+        }
+        LogicalPlan::Union(union) => {
+            let float_of = |column: usize| {
+                let schemas =
+                    union.inputs.iter().map(|input| input.schema()).chain([&union.schema]);
+                let types = schemas.filter_map(|schema| schema.fields().get(column));
+                common_float(&types.map(|field| field.data_type().clone()).collect::<Vec<_>>())
+            };
+            let floats: Vec<_> = (0..union.schema.fields().len()).map(float_of).collect();
+            if floats.iter().all(Option::is_none) {
+                return Ok(Transformed::no(LogicalPlan::Union(union)));
+            }
+            let inputs = union.inputs.iter().map(|input| cast_columns(input, &floats));
+            let union = Union::try_new_with_loose_types(inputs.collect::<Result<_>>()?)?;
+            Ok(Transformed::yes(LogicalPlan::Union(union)))
+        }
+        other => Ok(Transformed::no(other)),
+    }
+}
+
+fn round_casts(mut expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
+    let (Expr::Cast(Cast { expr: value, field }) | Expr::TryCast(TryCast { expr: value, field })) =
+        &mut expr
+    else {
+        return Ok(Transformed::no(expr));
+    };
+    let is_time = matches!(field.data_type(), DataType::Timestamp(..));
+    if !is_time && !field.data_type().is_integer() {
+        return Ok(Transformed::no(expr));
+    }
+    let source = type_of(value, schema);
+    if is_time && source.is_numeric() {
+        return plan_err!("a number cannot be cast to TIMESTAMP; use to_timestamp(seconds)");
+    }
+    let has_fraction = source.is_floating() || source.is_decimal();
+    if has_fraction {
+        **value = round(vec![std::mem::take(&mut **value)]);
+    }
+    Ok(Transformed::new_transformed(expr, has_fraction))
+}

@@ -1,0 +1,142 @@
+//! Plans the rows of `INSERT`, and the conversion of a value to the type of the column that it is assigned to.
+
+use std::sync::Arc;
+
+use datafusion::arrow::datatypes::{Field, FieldRef, Fields, Schema};
+use datafusion::common::{DFSchema, ScalarValue};
+use datafusion::logical_expr::expr::Placeholder;
+use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder, Values, lit};
+use datafusion::sql::sqlparser::ast::{self, ObjectName, SetExpr, Spanned};
+use datafusion::sql::sqlparser::tokenizer::Span;
+
+use super::functions::{Function, assign_value};
+use super::located;
+use super::planner::Planner;
+use super::spelling::column_index;
+use crate::error::{ErrorKind, Result};
+use crate::lakehouse::Table;
+use crate::scan::arrow_schema;
+
+/// The columns of the table that a statement writes to.
+pub struct Columns<'a> {
+    pub fields: Fields,
+    table: &'a Table,
+}
+
+impl<'a> Columns<'a> {
+    pub fn of(table: &'a Table) -> Result<Self> {
+        Ok(Self { fields: arrow_schema(table.metadata.current_schema())?.fields().clone(), table })
+    }
+
+    /// The positions of the columns in a list. An empty list means all.
+    pub fn positions(&self, names: &[ObjectName]) -> Result<Vec<usize>> {
+        if names.is_empty() {
+            return Ok((0..self.fields.len()).collect());
+        }
+        let mut positions = Vec::new();
+        for name in names {
+            let invalid = |message| Err(located(ErrorKind::InvalidSql.error(message), name.span()));
+            let Some(ident) =
+                name.0.first().and_then(|part| part.as_ident()).filter(|_| name.0.len() == 1)
+            else {
+                return invalid(format!(
+                    "{name} cannot be assigned; name a whole column, without its table"
+                ));
+            };
+            let position = column_index(&self.fields, ident)?;
+            if positions.contains(&position) {
+                return invalid(format!("the column {name} is assigned twice"));
+            }
+            positions.push(position);
+        }
+        Ok(positions)
+    }
+
+    /// A null of the column's type.
+    pub fn null(&self, position: usize) -> Result<Expr> {
+        Ok(lit(ScalarValue::try_new_null(self.fields[position].data_type())?))
+    }
+
+    /// Plans `value`, which may be `DEFAULT`, for a column.
+    pub fn value(
+        &self,
+        planner: &Planner,
+        position: usize,
+        value: ast::Expr,
+        schema: &DFSchema,
+    ) -> Result<Expr> {
+        let (column, span) = (&self.fields[position], value.span());
+        let planned = match value {
+            ast::Expr::Identifier(word)
+                if word.quote_style.is_none() && word.value.eq_ignore_ascii_case("default") =>
+            {
+                self.default(position)
+            }
+            value => planner.expression(value, schema),
+        };
+        planned.and_then(|value| assign(value, column)).map_err(|error| located(error, span))
+    }
+
+    fn default(&self, position: usize) -> Result<Expr> {
+        let column = &self.table.metadata.current_schema().as_struct().fields()[position];
+        Ok(lit(crate::scan::literal_value(column.write_default.as_ref(), &column.field_type)?))
+    }
+}
+
+/// `value` as the type of `column`. A constant is converted at once, so that its error has a position.
+pub fn assign(value: Expr, column: &FieldRef) -> Result<Expr> {
+    Ok(match value {
+        Expr::Literal(value, _) => lit(assign_value(&value, column)?),
+        Expr::Placeholder(Placeholder { id, field: None }) => {
+            Expr::Placeholder(Placeholder::new_with_field(id, Some(Arc::clone(column))))
+        }
+        value => Function::Assign(Arc::clone(column)).call(vec![value]),
+    })
+}
+
+/// Fails unless there is one value for each column.
+pub fn check_count(values: usize, columns: usize, span: Span) -> Result<()> {
+    if values == columns {
+        return Ok(());
+    }
+    let message = format!(
+        "INSERT has {values} values for {columns} columns; give one for each, or list the columns"
+    );
+    Err(located(ErrorKind::InvalidSql.error(message), span))
+}
+
+/// The rows of `source` under the names of the listed columns.
+pub fn plan(
+    planner: &Planner,
+    table: &Table,
+    names: &[ObjectName],
+    source: Box<ast::Query>,
+) -> Result<LogicalPlan> {
+    let columns = Columns::of(table)?;
+    let positions = columns.positions(names)?;
+    let fields = positions.iter().map(|&position| &columns.fields[position]);
+    let is_plain =
+        source.with.is_none() && source.order_by.is_none() && source.limit_clause.is_none();
+    if !is_plain || !matches!(*source.body, SetExpr::Values(_)) {
+        let span = source.span();
+        let rows = planner.query(source)?;
+        check_count(rows.schema().fields().len(), positions.len(), span)?;
+        let named = rows.schema().columns().into_iter().zip(fields);
+        let named = named.map(|(column, field)| Expr::Column(column).alias(field.name()));
+        return Ok(LogicalPlanBuilder::from(rows).project(named)?.build()?);
+    }
+    // Each value goes straight to its column's type. A type common to all rows could lose digits.
+    let (mut values, empty) = (Vec::new(), DFSchema::empty());
+    if let SetExpr::Values(list) = *source.body {
+        for row in list.rows {
+            check_count(row.content.len(), positions.len(), row.opening_token.0.span)?;
+            let cells = row.content.into_iter().zip(&positions);
+            let cells =
+                cells.map(|(cell, &position)| columns.value(planner, position, cell, &empty));
+            values.push(cells.collect::<Result<_>>()?);
+        }
+    }
+    let fields: Vec<Field> = fields.map(|field| Field::clone(field).with_nullable(true)).collect();
+    let schema = Arc::new(DFSchema::try_from(Schema::new(fields))?);
+    Ok(LogicalPlan::Values(Values { schema, values }))
+}

@@ -1,0 +1,358 @@
+//! Parses one statement. Queries and changes of rows use `sqlparser`'s grammar. The other statements have a
+//! small grammar here, so that an option which would have no effect is a syntax error.
+
+use datafusion::sql::sqlparser::ast::{
+    ColumnDef, Ident, Insert, ObjectName, Query, Statement, TableObject,
+};
+use datafusion::sql::sqlparser::keywords::Keyword;
+use datafusion::sql::sqlparser::parser::{Parser, ParserError};
+use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan};
+
+use super::create::{CreateTable, parse_create_table};
+use super::labels::Labels;
+use super::tokens::{Sql, tokenize};
+use super::{located, rewrite};
+use crate::error::{ErrorKind, QueryError, Result};
+
+/// What a statement asks for.
+pub enum Command {
+    Select(Select),
+    Explain { select: Select, analyze: bool, verbose: bool },
+    Show(Show),
+    Write(Write),
+    Define(Define),
+}
+
+/// A query, with the names that its columns get in the result.
+#[derive(Clone)]
+pub struct Select {
+    pub query: Box<Query>,
+    pub labels: Labels,
+}
+
+/// A listing.
+pub enum Show {
+    Catalogs,
+    Schemas(Option<Ident>),
+    Tables(Option<ObjectName>),
+    Columns(ObjectName),
+}
+
+/// A statement that returns a count and a snapshot.
+pub enum Write {
+    Insert {
+        table: ObjectName,
+        columns: Vec<ObjectName>,
+        source: Box<Query>,
+    },
+    /// `DELETE`, `UPDATE` or `MERGE`.
+    Change(Box<Statement>),
+    CreateAs(CreateTable, Select),
+    Optimize(ObjectName),
+    Vacuum(ObjectName),
+}
+
+/// A change of the catalog that returns nothing.
+pub enum Define {
+    CreateSchema { name: ObjectName, if_not_exists: bool },
+    DropSchema { name: ObjectName, if_exists: bool },
+    CreateTable(CreateTable),
+    DropTable { name: ObjectName, if_exists: bool },
+    AddColumn { table: ObjectName, column: ColumnDef, if_not_exists: bool },
+}
+
+/// The result of a step of the grammar.
+pub type Parsed<T> = Result<T, Failure>;
+
+/// A syntax error, or a refusal of valid SQL.
+pub enum Failure {
+    Syntax(ParserError),
+    Refused(QueryError),
+}
+
+impl From<ParserError> for Failure {
+    fn from(error: ParserError) -> Self {
+        Self::Syntax(error)
+    }
+}
+
+impl From<QueryError> for Failure {
+    fn from(error: QueryError) -> Self {
+        Self::Refused(error)
+    }
+}
+
+/// The statement in `text`, and how many parameters it takes.
+pub fn statement(text: &str) -> Result<(Command, usize)> {
+    whole(text, |parser| {
+        let command = command(parser)?;
+        let mut ended = false;
+        while parser.consume_token(&Token::SemiColon) {
+            ended = true;
+        }
+        if ended && parser.peek_token_ref().token != Token::EOF {
+            let error = ErrorKind::InvalidSql.error("send one statement per request");
+            return Err(located(error, parser.peek_token_ref().span).into());
+        }
+        Ok(command)
+    })
+}
+
+/// Applies `grammar` to all of `text`.
+pub fn whole<T>(text: &str, grammar: impl FnOnce(&mut Parser) -> Parsed<T>) -> Result<(T, usize)> {
+    let (tokens, parameters) = tokenize(text)?;
+    let mut parser = Parser::new(&Sql).with_tokens_with_locations(tokens);
+    let parsed = grammar(&mut parser).and_then(|value| match parser.peek_token() {
+        TokenWithSpan { token: Token::EOF, .. } => Ok(value),
+        found => Ok(parser.expected("the end of the statement", found)?),
+    });
+    match parsed {
+        Ok(value) => Ok((value, parameters)),
+        Err(Failure::Refused(error)) => Err(error),
+        Err(Failure::Syntax(error)) => Err(syntax_error(error, text)),
+    }
+}
+
+/// `sqlparser` gives the position only as the end of its message, and none for the end of the text.
+fn syntax_error(error: ParserError, text: &str) -> QueryError {
+    let (ParserError::ParserError(message) | ParserError::TokenizerError(message)) = error else {
+        let message = "the statement is nested too deeply; move subqueries into WITH";
+        return ErrorKind::InvalidSql.error(message).at(1, 1);
+    };
+    let placed = message.rsplit_once(" at Line: ").and_then(|(message, place)| {
+        let (line, column) = place.split_once(", Column: ")?;
+        Some((message, line.parse().ok()?, column.parse().ok()?))
+    });
+    let (message, line, column) = placed.unwrap_or_else(|| {
+        let lines = text.trim_end().split('\n');
+        let width = lines.clone().next_back().map_or(0, |line| line.chars().count());
+        (&message, lines.count() as u64, width as u64 + 1)
+    });
+    ErrorKind::InvalidSql.error(format!("syntax error: {message}")).at(line, column)
+}
+
+/// Refuses whatever starts at the next token.
+pub fn refuse<T>(parser: &Parser, message: impl Into<String>) -> Parsed<T> {
+    Err(located(ErrorKind::Unsupported.error(message), parser.peek_token_ref().span).into())
+}
+
+fn command(parser: &mut Parser) -> Parsed<Command> {
+    let first = parser.peek_token();
+    let keyword = match &first.token {
+        Token::Word(word) => word.keyword,
+        Token::LParen => Keyword::SELECT,
+        _ => Keyword::NoKeyword,
+    };
+    let rest: fn(&mut Parser) -> Parsed<Command> = match keyword {
+        Keyword::SELECT | Keyword::WITH | Keyword::VALUES => {
+            return Ok(Command::Select(select(parser)?));
+        }
+        Keyword::INSERT | Keyword::DELETE | Keyword::UPDATE | Keyword::MERGE => {
+            return Ok(Command::Write(change(parser)?));
+        }
+        Keyword::EXPLAIN => explain,
+        Keyword::SHOW => show,
+        Keyword::DESCRIBE | Keyword::DESC => {
+            |parser| Ok(Command::Show(Show::Columns(table_name(parser)?)))
+        }
+        Keyword::CREATE => create,
+        Keyword::DROP => drop,
+        Keyword::ALTER => alter,
+        Keyword::OPTIMIZE => |parser| Ok(Command::Write(Write::Optimize(table_name(parser)?))),
+        Keyword::VACUUM => |parser| Ok(Command::Write(Write::Vacuum(table_name(parser)?))),
+        Keyword::NoKeyword => return Ok(parser.expected("a statement, such as SELECT", first)?),
+        other => return refuse(parser, format!("{other:?} is not supported{}", advice(other))),
+    };
+    parser.next_token();
+    rest(parser)
+}
+
+fn advice(statement: Keyword) -> &'static str {
+    match statement {
+        Keyword::COPY => ": SQL cannot reach files; load them with `nilas ingest`",
+        Keyword::SET | Keyword::RESET => ": SQL cannot change settings",
+        Keyword::USE => "; give `catalog` and `schema` with the request",
+        Keyword::TRUNCATE => "; use DELETE FROM",
+        Keyword::PREPARE | Keyword::EXECUTE => "; send parameters with the request",
+        Keyword::BEGIN | Keyword::START | Keyword::COMMIT | Keyword::ROLLBACK => {
+            ": there are no transactions, and each statement commits by itself"
+        }
+        _ => "",
+    }
+}
+
+fn table_name(parser: &mut Parser) -> Parsed<ObjectName> {
+    let _optional = parser.parse_keyword(Keyword::TABLE);
+    Ok(parser.parse_object_name(false)?)
+}
+
+fn select(parser: &mut Parser) -> Parsed<Select> {
+    let mut query = parser.parse_query()?;
+    let labels = Labels::of(&query);
+    rewrite::apply(&mut query)?;
+    Ok(Select { query, labels })
+}
+
+fn change(parser: &mut Parser) -> Parsed<Write> {
+    let start = parser.peek_token_ref().span;
+    let mut statement = parser.parse_statement()?;
+    rewrite::apply(&mut statement).map_err(|error| located(error, start))?;
+    match statement {
+        Statement::Insert(Insert {
+            table: TableObject::TableName(table),
+            columns,
+            source: Some(source),
+            ..
+        }) => Ok(Write::Insert { table, columns, source }),
+        Statement::Insert(_) => {
+            let error = ErrorKind::Unsupported.error("INSERT needs a table, and VALUES or a query");
+            Err(located(error, start).into())
+        }
+        other => Ok(Write::Change(Box::new(other))),
+    }
+}
+
+fn explain(parser: &mut Parser) -> Parsed<Command> {
+    let analyze = parser.parse_keyword(Keyword::ANALYZE);
+    let verbose = parser.parse_keyword(Keyword::VERBOSE);
+    let writes =
+        [Keyword::INSERT, Keyword::DELETE, Keyword::UPDATE, Keyword::MERGE, Keyword::CREATE];
+    if writes.into_iter().any(|keyword| parser.peek_keyword(keyword)) {
+        return refuse(parser, "EXPLAIN is supported only for queries");
+    }
+    Ok(Command::Explain { select: select(parser)?, analyze, verbose })
+}
+
+fn show(parser: &mut Parser) -> Parsed<Command> {
+    let kinds = [
+        Keyword::CATALOGS,
+        Keyword::SCHEMAS,
+        Keyword::DATABASES,
+        Keyword::TABLES,
+        Keyword::COLUMNS,
+    ];
+    let Some(kind) = parser.parse_one_of_keywords(&kinds) else {
+        return refuse(parser, "SHOW supports only CATALOGS, SCHEMAS, TABLES and COLUMNS");
+    };
+    if kind == Keyword::CATALOGS {
+        return Ok(Command::Show(Show::Catalogs));
+    }
+    let within = parser.parse_one_of_keywords(&[Keyword::FROM, Keyword::IN]).is_some();
+    Ok(Command::Show(match kind {
+        Keyword::COLUMNS => Show::Columns(parser.parse_object_name(false)?),
+        Keyword::TABLES => {
+            Show::Tables(within.then(|| parser.parse_object_name(false)).transpose()?)
+        }
+        _ => Show::Schemas(within.then(|| parser.parse_identifier()).transpose()?),
+    }))
+}
+
+fn if_not_exists(parser: &mut Parser) -> bool {
+    parser.parse_keywords(&[Keyword::IF, Keyword::NOT, Keyword::EXISTS])
+}
+
+fn create(parser: &mut Parser) -> Parsed<Command> {
+    if parser.parse_keyword(Keyword::SCHEMA) {
+        let if_not_exists = if_not_exists(parser);
+        let name = parser.parse_object_name(false)?;
+        return Ok(Command::Define(Define::CreateSchema { name, if_not_exists }));
+    }
+    if !parser.parse_keyword(Keyword::TABLE) {
+        let what = match parser.peek_token_ref().token.to_string().to_uppercase() {
+            word if word == "OR" => "OR REPLACE".to_owned(),
+            word => word,
+        };
+        let message = format!("CREATE {what} is not supported; use CREATE TABLE or CREATE SCHEMA");
+        return refuse(parser, message);
+    }
+    let if_not_exists = if_not_exists(parser);
+    let table = parse_create_table(parser, if_not_exists)?;
+    if !table.columns.is_empty() {
+        return Ok(Command::Define(Define::CreateTable(table)));
+    }
+    if !parser.parse_keyword(Keyword::AS) {
+        return Ok(parser.expected("a list of columns, or AS and a query", parser.peek_token())?);
+    }
+    Ok(Command::Write(Write::CreateAs(table, select(parser)?)))
+}
+
+fn drop(parser: &mut Parser) -> Parsed<Command> {
+    let Some(kind) = parser.parse_one_of_keywords(&[Keyword::TABLE, Keyword::SCHEMA]) else {
+        return refuse(parser, "DROP supports only TABLE and SCHEMA");
+    };
+    let if_exists = parser.parse_keywords(&[Keyword::IF, Keyword::EXISTS]);
+    let name = parser.parse_object_name(false)?;
+    if parser.peek_keyword(Keyword::CASCADE) {
+        return refuse(parser, "CASCADE is not supported; drop each table by name");
+    }
+    let _default = parser.parse_keyword(Keyword::RESTRICT);
+    Ok(Command::Define(match kind {
+        Keyword::TABLE => Define::DropTable { name, if_exists },
+        _ => Define::DropSchema { name, if_exists },
+    }))
+}
+
+fn alter(parser: &mut Parser) -> Parsed<Command> {
+    const ONLY: &str = "ALTER supports only ALTER TABLE ... ADD COLUMN";
+    if !parser.parse_keyword(Keyword::TABLE) {
+        return refuse(parser, ONLY);
+    }
+    let table = parser.parse_object_name(false)?;
+    if !parser.parse_keyword(Keyword::ADD) || parser.peek_keyword(Keyword::PARTITION) {
+        return refuse(parser, ONLY);
+    }
+    let _optional = parser.parse_keyword(Keyword::COLUMN);
+    let if_not_exists = if_not_exists(parser);
+    let column = super::create::parse_column(parser)?;
+    Ok(Command::Define(Define::AddColumn { table, column, if_not_exists }))
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    const WORDS: &str = "SELECT FROM WHERE CREATE TABLE SCHEMA DROP ALTER ADD COLUMN IF NOT EXISTS AS OF \
+        FOR VERSION TIMESTAMP PARTITIONED BY WITH INSERT INTO VALUES DELETE UPDATE SET MERGE SHOW TABLES \
+        EXPLAIN CASE WHEN END UNION FETCH FIRST ROWS ONLY INT bucket day t \"é\" 'a' 1 1e3 $1 ? \
+        ( ) [ ] , . ; = * \n";
+
+    proptest! {
+        #[test]
+        fn any_text_parses_or_fails_at_a_position_within_it(
+            words in prop::collection::vec(prop::sample::select(WORDS.split(' ').collect::<Vec<_>>()), 0..12),
+            start in prop::sample::select(vec!["", "SELECT * FROM t", "CREATE TABLE t (a INT)", "CREATE TABLE t ("]),
+            noise in prop::option::weighted(0.2, "\\PC{0,8}"),
+        ) {
+            let text = format!("{start} {} {}", words.join(" "), noise.unwrap_or_default());
+            if let Err(error) = statement(&text) {
+                let position = error.position.unwrap_or_else(|| panic!("{text}: {error}"));
+                let line = text.split('\n').nth(position.line as usize - 1).unwrap();
+                prop_assert!((1..=line.chars().count() + 1).contains(&(position.column as usize)));
+            }
+        }
+    }
+
+    #[test]
+    fn long_lists_are_accepted_and_long_chains_are_not() {
+        let repeated = |start: &str, part: &str, end: &str| {
+            statement(&format!("{start}{}{end}", part.repeat(2000))).map(|_| ())
+        };
+        repeated("SELECT 1 IN (0", ", -1", ")").unwrap();
+        repeated("SELECT CASE", " WHEN a = 1 THEN -1", " END").unwrap();
+        for chain in [
+            " + 1",
+            " + (1)",
+            " IS NULL",
+            "::INT",
+            " UNION SELECT 1, 2",
+            " + CASE WHEN a THEN 1 END",
+        ] {
+            assert!(
+                repeated("SELECT 1", chain, "").unwrap_err().message.contains("chains"),
+                "{chain}"
+            );
+        }
+    }
+}

@@ -1,0 +1,319 @@
+//! Loads the tables of one statement, and lets DataFusion's SQL planner plan its parts against them.
+//! Functions come from one registry for the process, so none is registered or copied for a statement.
+
+use std::sync::{Arc, OnceLock};
+
+use datafusion::arrow::datatypes::{DataType, Schema, SchemaRef, TimeUnit};
+use datafusion::catalog::{TableFunctionArgs, TableProvider};
+use datafusion::common::{DFSchema, ScalarValue, SchemaError, TableReference, plan_datafusion_err};
+use datafusion::config::ConfigOptions;
+use datafusion::datasource::cte_worktable::CteWorkTable;
+use datafusion::datasource::provider_as_source;
+use datafusion::error::{DataFusionError, Result as PlanResult};
+use datafusion::execution::{SessionState, SessionStateBuilder};
+use datafusion::logical_expr::planner::{ExprPlanner, RelationPlanner, TypePlanner};
+use datafusion::logical_expr::simplify::SimplifyContext;
+use datafusion::logical_expr::utils::{find_aggregate_exprs, find_window_exprs};
+use datafusion::logical_expr::{
+    AggregateUDF, Expr, HigherOrderUDF, LogicalPlan, ScalarUDF, TableSource, WindowUDF, cast,
+};
+use datafusion::optimizer::simplify_expressions::ExprSimplifier;
+use datafusion::sql::planner::{
+    ContextProvider, NullOrdering, ParserOptions, PlannerContext, SqlToRel,
+};
+use datafusion::sql::sqlparser::ast::{self, Spanned, Visit, VisitMut};
+use futures::future::try_join_all;
+
+use super::expressions::{Expressions, Types};
+use super::functions::Function;
+use super::names::{Reference, View, take_references};
+use super::relations::Relations;
+use super::spelling::Spellings;
+use super::{located, overflow, refusals, rewrite};
+use crate::error::{ErrorKind, QueryError, Result};
+use crate::lakehouse::{Access, Table, TableName};
+use crate::scan::{TableScan, Version, metadata_table};
+use crate::service::Query;
+
+/// The values of `$1`, `$2`..., or `None` if the statement is only described.
+pub type Parameters = Option<Arc<[ScalarValue]>>;
+
+/// The table that a write changes. The statement reads this version of it wherever it names the table.
+pub enum Changed<'a> {
+    Nothing,
+    Appended(&'a Arc<Table>),
+    /// The first table in the text, whose scan also yields each row's file and position.
+    Rows(&'a Arc<Table>),
+}
+
+/// The planner of one statement.
+pub struct Planner {
+    pub state: SessionState,
+    /// A session that serves only as the registry of functions.
+    pub functions: &'static SessionState,
+    /// The snapshots that the plan reads.
+    pub snapshots: Vec<(TableName, Option<i64>)>,
+    expressions: Vec<Arc<dyn ExprPlanner>>,
+    relations: Vec<Arc<dyn RelationPlanner>>,
+}
+
+impl Planner {
+    /// A planner that knows no table.
+    pub fn new(query: &Query, parameters: &Parameters) -> Self {
+        static FUNCTIONS: OnceLock<SessionState> = OnceLock::new();
+        let state = query.session();
+        let functions = FUNCTIONS.get_or_init(|| {
+            SessionStateBuilder::new_with_default_features().with_config(state.config().clone()).build()
+        });
+        let own: Arc<dyn ExprPlanner> = Arc::new(Expressions { parameters: parameters.clone() });
+        let expressions = [own].into_iter().chain(functions.expr_planners().iter().cloned()).collect();
+        Self { state, functions, snapshots: Vec::new(), expressions, relations: Vec::new() }
+    }
+
+    /// A planner for `node`, whose names it resolves in place. Each table is loaded once.
+    pub async fn with_tables(
+        query: &Arc<Query>,
+        parameters: &Parameters,
+        node: &mut (impl Visit + VisitMut + Send),
+        changed: Changed<'_>,
+    ) -> Result<Self> {
+        let mut planner = Self::new(query, parameters);
+        refusals::aggregate_clauses(node, planner.functions)?;
+        let references = take_references(query, node)?;
+        let tables = load(query, &references, &changed).await?;
+        let mut providers: Vec<(TableName, Arc<dyn TableProvider>)> = Vec::new();
+        for Reference { name, view, span } in references {
+            let table = tables.iter().find(|table| table.name == name).cloned();
+            let table = table.ok_or_else(|| ErrorKind::Internal.error("a table was not loaded"))?;
+            if let View::Metadata(kind) = view {
+                providers.push((name, metadata_table(table, kind).await?));
+                continue;
+            }
+            let version = planner.version(view, parameters.is_some());
+            let scan = version.and_then(|version| TableScan::new(query, table, &version));
+            let mut scan = scan.map_err(|error| located(error, span))?;
+            if providers.is_empty() && matches!(changed, Changed::Rows(_)) {
+                scan = scan.with_row_ids();
+            }
+            let snapshot = (name.clone(), scan.snapshot_id());
+            if !planner.snapshots.contains(&snapshot) {
+                planner.snapshots.push(snapshot);
+            }
+            providers.push((name, Arc::new(scan)));
+        }
+        let columns: Vec<_> =
+            providers.iter().map(|(_, provider)| provider.schema().fields().clone()).collect();
+        let spellings = Spellings::apply(&columns, node);
+        planner.relations = vec![Arc::new(Relations { providers, spellings })];
+        Ok(planner)
+    }
+
+    fn version(&self, view: View, is_bound: bool) -> Result<Version> {
+        let (expr, is_time) = match view {
+            View::Current | View::Metadata(_) => return Ok(Version::Current),
+            View::Named(name) => return Ok(Version::Reference(name)),
+            View::Version(expr) => (self.expression(*expr, &DFSchema::empty())?, false),
+            View::Time(expr) => (self.expression(*expr, &DFSchema::empty())?, true),
+        };
+        let invalid = || {
+            ErrorKind::InvalidSql.error(match is_time {
+                true => "TIMESTAMP AS OF needs a time, such as '2026-01-31 12:00:00'",
+                false => "VERSION AS OF needs a snapshot ID, or the name of a branch or tag",
+            })
+        };
+        let Expr::Literal(value, _) = self.simplify(expr)? else {
+            return if is_bound { Err(invalid()) } else { Ok(Version::Current) };
+        };
+        if is_time && !value.data_type().is_numeric() {
+            let time = DataType::Timestamp(TimeUnit::Microsecond, Some("UTC".into()));
+            return match self.simplify(cast(Expr::Literal(value, None), time))?.as_literal() {
+                Some(ScalarValue::TimestampMicrosecond(Some(microseconds), _)) => {
+                    Ok(Version::Time { milliseconds: microseconds.div_euclid(1000) })
+                }
+                _ => Err(invalid()),
+            };
+        }
+        match (value.try_as_str().flatten(), value.to_string().parse()) {
+            (_, Ok(id)) if !is_time => Ok(Version::Snapshot(id)),
+            (Some(name), _) => Ok(Version::Reference(name.to_owned())),
+            _ => Err(invalid()),
+        }
+    }
+
+    /// Evaluates what is constant in an expression without columns.
+    fn simplify(&self, expr: Expr) -> PlanResult<Expr> {
+        let context = SimplifyContext::builder()
+            .with_config_options(Arc::clone(self.state.config_options()))
+            .with_query_execution_start_time(
+                self.state.execution_props().query_execution_start_time,
+            )
+            .build();
+        let (simplifier, schema) = (ExprSimplifier::new(context), DFSchema::empty());
+        simplifier.simplify(overflow::check_expression(simplifier.coerce(expr, &schema)?, &schema)?)
+    }
+
+    fn sql_to_rel(&self) -> SqlToRel<'_, Self> {
+        let options = ParserOptions::new()
+            .with_parse_float_as_decimal(true)
+            .with_collect_spans(true)
+            .with_default_null_ordering(NullOrdering::NullsLast)
+            // `spelling` has done this.
+            .with_enable_ident_normalization(false);
+        SqlToRel::new_with_options(self, options)
+    }
+
+    pub fn query(&self, query: Box<ast::Query>) -> Result<LogicalPlan> {
+        self.sql_to_rel().sql_statement_to_plan(ast::Statement::Query(query)).map_err(plan_error)
+    }
+
+    /// An expression on one row of `schema`.
+    pub fn expression(&self, expr: ast::Expr, schema: &DFSchema) -> Result<Expr> {
+        let span = expr.span();
+        let planned = self.sql_to_rel().sql_to_expr(expr, schema, &mut PlannerContext::new());
+        let planned = planned.map_err(|error| located(plan_error(error), span))?;
+        if !find_aggregate_exprs([&planned]).is_empty() || !find_window_exprs([&planned]).is_empty()
+        {
+            let message = "an aggregate or window function is not allowed here; use a subquery";
+            return Err(located(ErrorKind::InvalidSql.error(message), span));
+        }
+        Ok(planned)
+    }
+
+    /// The fields that column definitions declare.
+    pub fn schema(&self, columns: &[ast::ColumnDef]) -> Result<Schema> {
+        let mut fields = Vec::new();
+        for column in columns {
+            let schema = self.sql_to_rel().build_schema(vec![column.clone()]);
+            let schema = schema.map_err(|error| located(error.into(), column.name.span))?;
+            fields.extend(schema.fields().iter().cloned());
+        }
+        Ok(Schema::new(fields))
+    }
+}
+
+async fn load(
+    query: &Query,
+    references: &[Reference],
+    changed: &Changed<'_>,
+) -> Result<Vec<Arc<Table>>> {
+    let known = match changed {
+        Changed::Nothing => None,
+        Changed::Appended(table) | Changed::Rows(table) => Some(Arc::clone(table)),
+    };
+    let mut loads = Vec::new();
+    for (index, Reference { name, span, .. }) in references.iter().enumerate() {
+        let is_repeated = references[..index].iter().any(|earlier| earlier.name == *name);
+        if !is_repeated && known.as_ref().is_none_or(|table| table.name != *name) {
+            loads.push(async move {
+                query.load(name, Access::Read).await.map_err(|error| match error.kind {
+                    ErrorKind::NotFound => located(error, *span),
+                    _ => error,
+                })
+            });
+        }
+    }
+    Ok(try_join_all(loads).await?.into_iter().chain(known).collect())
+}
+
+/// An error of planning, with the position of the column that it names.
+pub fn plan_error(error: DataFusionError) -> QueryError {
+    let span = match error.find_root() {
+        DataFusionError::SchemaError(error, _) => match &**error {
+            SchemaError::FieldNotFound { field, .. }
+            | SchemaError::AmbiguousReference { field } => field.spans().first(),
+            _ => None,
+        },
+        _ => None,
+    };
+    match (QueryError::from(error), span) {
+        (error, Some(span)) if error.position.is_none() => {
+            error.at(span.start.line, span.start.column)
+        }
+        (error, _) => error,
+    }
+}
+
+impl ContextProvider for Planner {
+    /// [`Relations`] plans every table, so this is asked only about the names of `WITH` queries.
+    fn get_table_source(&self, name: TableReference) -> PlanResult<Arc<dyn TableSource>> {
+        Err(plan_datafusion_err!("{name} cannot be read here"))
+    }
+
+    fn get_table_function_source(
+        &self,
+        name: &str,
+        args: Vec<Expr>,
+    ) -> PlanResult<Arc<dyn TableSource>> {
+        let function = self.functions.table_functions().get(&name.to_lowercase());
+        let function =
+            function.ok_or_else(|| plan_datafusion_err!("there is no table function {name}"))?;
+        let args =
+            args.into_iter().map(|arg| self.simplify(arg)).collect::<PlanResult<Vec<_>>>()?;
+        let args = TableFunctionArgs::new(&args, &self.state);
+        Ok(provider_as_source(function.create_table_provider_with_args(args)?))
+    }
+
+    fn create_cte_work_table(
+        &self,
+        name: &str,
+        schema: SchemaRef,
+    ) -> PlanResult<Arc<dyn TableSource>> {
+        Ok(provider_as_source(Arc::new(CteWorkTable::new(name, schema))))
+    }
+
+    fn get_expr_planners(&self) -> &[Arc<dyn ExprPlanner>] {
+        &self.expressions
+    }
+
+    fn get_relation_planners(&self) -> &[Arc<dyn RelationPlanner>] {
+        &self.relations
+    }
+
+    fn get_type_planner(&self) -> Option<Arc<dyn TypePlanner>> {
+        Some(Arc::new(Types))
+    }
+
+    fn get_function_meta(&self, name: &str) -> Option<Arc<ScalarUDF>> {
+        match name {
+            rewrite::PARAMETER => Some(Function::Marker(rewrite::PARAMETER).udf()),
+            rewrite::CASE => Some(Function::Marker(rewrite::CASE).udf()),
+            _ => self.functions.scalar_functions().get(name).cloned(),
+        }
+    }
+
+    fn get_higher_order_meta(&self, name: &str) -> Option<Arc<HigherOrderUDF>> {
+        self.functions.higher_order_functions().get(name).cloned()
+    }
+
+    fn get_aggregate_meta(&self, name: &str) -> Option<Arc<AggregateUDF>> {
+        self.functions.aggregate_functions().get(name).cloned()
+    }
+
+    fn get_window_meta(&self, name: &str) -> Option<Arc<WindowUDF>> {
+        self.functions.window_functions().get(name).cloned()
+    }
+
+    fn get_variable_type(&self, _: &[String]) -> Option<DataType> {
+        None
+    }
+
+    fn options(&self) -> &ConfigOptions {
+        self.state.config_options()
+    }
+
+    fn udf_names(&self) -> Vec<String> {
+        self.functions.scalar_functions().keys().cloned().collect()
+    }
+
+    fn higher_order_function_names(&self) -> Vec<String> {
+        self.functions.higher_order_functions().keys().cloned().collect()
+    }
+
+    fn udaf_names(&self) -> Vec<String> {
+        self.functions.aggregate_functions().keys().cloned().collect()
+    }
+
+    fn udwf_names(&self) -> Vec<String> {
+        self.functions.window_functions().keys().cloned().collect()
+    }
+}

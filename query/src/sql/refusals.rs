@@ -1,0 +1,204 @@
+//! Clauses that parse, but that DataFusion or this module would ignore or compute wrongly.
+//! Each is refused by name, because a result that ignores a clause looks like a correct one.
+
+use datafusion::execution::SessionState;
+use datafusion::sql::sqlparser::ast::{
+    BinaryOperator, Expr, FunctionArguments, MergeAction, MergeInsertKind, Query, Select, SetExpr,
+    SetOperator, SetQuantifier, Spanned, Statement, TableAlias, TableFactor, TableVersion, Visit,
+    visit_expressions,
+};
+
+use super::located;
+use super::rewrite::flow;
+use crate::error::{ErrorKind, Result};
+
+/// Fails with the first clause that is present.
+fn refuse(node: &impl Spanned, clauses: &[(bool, &str)]) -> Result<()> {
+    let Some((_, clause)) = clauses.iter().find(|(is_present, _)| *is_present) else {
+        return Ok(());
+    };
+    let message = match clause.split_once(';') {
+        Some((clause, advice)) => format!("{clause} is not supported;{advice}"),
+        None => format!("{clause} is not supported"),
+    };
+    Err(located(ErrorKind::Unsupported.error(message), node.span()))
+}
+
+pub fn query(query: &Query) -> Result<()> {
+    let fetch = query.fetch.as_ref();
+    refuse(
+        query,
+        &[
+            (!query.locks.is_empty(), "locking with FOR UPDATE or FOR SHARE"),
+            (query.for_clause.is_some(), "FOR XML, FOR JSON or FOR BROWSE"),
+            (
+                fetch.is_some_and(|fetch| fetch.with_ties),
+                "WITH TIES; use QUALIFY rank() OVER (...)",
+            ),
+            (fetch.is_some_and(|fetch| fetch.percent), "FETCH with PERCENT"),
+        ],
+    )?;
+    let mut bodies = vec![&*query.body];
+    while let Some(body) = bodies.pop() {
+        match body {
+            SetExpr::SetOperation { left, op, set_quantifier, right } => {
+                // DataFusion plans these as semi and anti joins, which do not count duplicates.
+                let counts = *op != SetOperator::Union && *set_quantifier == SetQuantifier::All;
+                refuse(&**right, &[(counts, &format!("{op} ALL; leave out ALL"))])?;
+                bodies.extend([&**left, &**right]);
+            }
+            SetExpr::Select(_) | SetExpr::Query(_) | SetExpr::Values(_) => {}
+            SetExpr::Table(_) => refuse(query, &[(true, "TABLE as a query; use SELECT * FROM")])?,
+            _ => refuse(
+                query,
+                &[(true, "a write within a query; put WITH in the write's subquery")],
+            )?,
+        }
+    }
+    Ok(())
+}
+
+pub fn select(select: &Select) -> Result<()> {
+    refuse(
+        select,
+        &[
+            (select.into.is_some(), "SELECT INTO; use CREATE TABLE AS"),
+            (!select.distribute_by.is_empty(), "DISTRIBUTE BY"),
+            (!select.connect_by.is_empty(), "CONNECT BY; use WITH RECURSIVE"),
+            (select.prewhere.is_some(), "PREWHERE; use WHERE"),
+            (select.exclude.is_some(), "EXCLUDE apart from *"),
+            (select.value_table_mode.is_some(), "SELECT AS STRUCT or AS VALUE"),
+        ],
+    )
+}
+
+pub fn table(table: &TableFactor) -> Result<()> {
+    const SAMPLE: &str = "TABLESAMPLE; use WHERE random() < fraction";
+    const TYPED: &str = "a type in a table alias; use CAST";
+    let is_typed = |alias: &Option<TableAlias>| {
+        alias.iter().flat_map(|alias| &alias.columns).any(|column| column.data_type.is_some())
+    };
+    match table {
+        TableFactor::Table {
+            alias,
+            args,
+            with_hints,
+            version,
+            with_ordinality,
+            partitions,
+            sample,
+            ..
+        } => refuse(
+            table,
+            &[
+                (sample.is_some(), SAMPLE),
+                (is_typed(alias), TYPED),
+                (!with_hints.is_empty(), "a table hint"),
+                (*with_ordinality, "WITH ORDINALITY"),
+                (!partitions.is_empty(), "PARTITION after a table; use WHERE"),
+                (args.is_some() && version.is_some(), "time travel on a function"),
+                (
+                    matches!(
+                        version,
+                        Some(TableVersion::Function(_) | TableVersion::Changes { .. })
+                    ),
+                    "AT, BEFORE or CHANGES; use VERSION AS OF or TIMESTAMP AS OF",
+                ),
+            ],
+        ),
+        TableFactor::Derived { sample, alias, .. } => {
+            refuse(table, &[(sample.is_some(), SAMPLE), (is_typed(alias), TYPED)])
+        }
+        TableFactor::Function { with_ordinality, .. } => {
+            refuse(table, &[(*with_ordinality, "WITH ORDINALITY")])
+        }
+        TableFactor::UNNEST { .. } | TableFactor::NestedJoin { .. } => Ok(()),
+        TableFactor::Pivot { .. } | TableFactor::Unpivot { .. } => {
+            refuse(table, &[(true, "PIVOT or UNPIVOT")])
+        }
+        _ => refuse(table, &[(true, "this kind of table expression")]),
+    }
+}
+
+pub fn expression(expr: &Expr) -> Result<()> {
+    match expr {
+        // Engines disagree on whether it is a power or an exclusive or.
+        Expr::BinaryOp { op: BinaryOperator::BitwiseXor, .. } => {
+            refuse(expr, &[(true, "the operator ^; use power(x, y)")])
+        }
+        Expr::Function(call) => {
+            refuse(expr, &[(call.parameters != FunctionArguments::None, "a second argument list")])
+        }
+        _ => Ok(()),
+    }
+}
+
+/// DataFusion drops the clauses of aggregates from a call of a scalar function.
+pub fn aggregate_clauses(node: &impl Visit, state: &SessionState) -> Result<()> {
+    let search = visit_expressions(node, |expr| {
+        let Expr::Function(call) = expr else { return flow(Ok(())) };
+        let has_clause = call.filter.is_some()
+            || call.over.is_some()
+            || call.null_treatment.is_some()
+            || !call.within_group.is_empty()
+            || matches!(&call.args, FunctionArguments::List(list)
+                if list.duplicate_treatment.is_some() || !list.clauses.is_empty());
+        let is_ignored = has_clause
+            && state.scalar_functions().contains_key(&call.name.to_string().to_lowercase());
+        let clause = "DISTINCT, ORDER BY, FILTER or OVER with a scalar function";
+        flow(refuse(expr, &[(is_ignored, clause)]))
+    });
+    search.break_value().map_or(Ok(()), Err)
+}
+
+pub fn statement(statement: &Statement) -> Result<()> {
+    const RETURNING: &str = "RETURNING or OUTPUT";
+    const LIMIT: &str = "ORDER BY or LIMIT in a write; use a subquery in WHERE";
+    let clauses: &[(bool, &str)] = match statement {
+        Statement::Insert(insert) => &[
+            (insert.overwrite, "INSERT OVERWRITE; use MERGE, or DELETE and INSERT"),
+            (insert.on.is_some(), "ON CONFLICT or ON DUPLICATE KEY; use MERGE"),
+            (insert.or.is_some() || insert.replace_into, "INSERT OR ...; use MERGE"),
+            (insert.ignore, "INSERT IGNORE; use MERGE"),
+            (insert.partitioned.is_some(), "INSERT with PARTITION; give the values as columns"),
+            (!insert.after_columns.is_empty(), "a second list of columns"),
+            (insert.returning.is_some() || insert.output.is_some(), RETURNING),
+        ],
+        Statement::Delete(delete) => &[
+            (!delete.tables.is_empty(), "a list of tables before FROM; use DELETE FROM ... USING"),
+            (delete.limit.is_some() || !delete.order_by.is_empty(), LIMIT),
+            (delete.returning.is_some() || delete.output.is_some(), RETURNING),
+        ],
+        Statement::Update(update) => &[
+            (update.or.is_some(), "UPDATE OR ..."),
+            (update.limit.is_some() || !update.order_by.is_empty(), LIMIT),
+            (update.returning.is_some() || update.output.is_some(), RETURNING),
+        ],
+        Statement::Merge(merge) => {
+            for clause in &merge.clauses {
+                merge_action(&clause.action)?;
+            }
+            &[
+                (merge.output.is_some(), RETURNING),
+                (merge.clauses.is_empty(), "MERGE without a WHEN clause"),
+            ]
+        }
+        _ => &[],
+    };
+    refuse(statement, clauses)
+}
+
+fn merge_action(action: &MergeAction) -> Result<()> {
+    const WHERE: &str = "WHERE after an action of MERGE; use WHEN ... AND condition";
+    let clauses: &[(bool, &str)] = match action {
+        MergeAction::Insert(insert) => &[
+            (insert.insert_predicate.is_some(), WHERE),
+            (insert.kind == MergeInsertKind::Row, "INSERT ROW; use INSERT *"),
+        ],
+        MergeAction::Update(update) => {
+            &[(update.update_predicate.is_some() || update.delete_predicate.is_some(), WHERE)]
+        }
+        MergeAction::Delete { .. } | MergeAction::DoNothing { .. } => &[],
+    };
+    refuse(action, clauses)
+}

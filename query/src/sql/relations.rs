@@ -1,0 +1,55 @@
+//! Plans each numbered table reference as a scan of the provider that was loaded for it.
+
+use std::sync::Arc;
+
+use datafusion::catalog::TableProvider;
+use datafusion::common::{TableReference, internal_datafusion_err};
+use datafusion::datasource::provider_as_source;
+use datafusion::error::Result;
+use datafusion::logical_expr::planner::{
+    PlannedRelation, RelationPlanner, RelationPlannerContext, RelationPlanning,
+};
+use datafusion::logical_expr::{Expr, LogicalPlanBuilder};
+use datafusion::sql::sqlparser::ast::TableFactor;
+
+use super::names::reference_number;
+use super::spelling::Spellings;
+use crate::lakehouse::TableName;
+
+/// The tables of one statement.
+#[derive(Debug)]
+pub struct Relations {
+    /// By the number of the reference.
+    pub providers: Vec<(TableName, Arc<dyn TableProvider>)>,
+    pub spellings: Spellings,
+}
+
+impl RelationPlanner for Relations {
+    fn plan_relation(
+        &self,
+        relation: TableFactor,
+        context: &mut dyn RelationPlannerContext,
+    ) -> Result<RelationPlanning> {
+        let TableFactor::Table { name, alias, version: Some(version), .. } = relation else {
+            return Ok(RelationPlanning::Original(Box::new(relation)));
+        };
+        let (number, (table, provider)) = reference_number(&version)
+            .and_then(|number| Some((number, self.providers.get(number)?)))
+            .ok_or_else(|| internal_datafusion_err!("the table {name} was not resolved"))?;
+        // DataFusion takes scans with the same name for the same rows, even of different snapshots.
+        let scanned = TableReference::bare(format!("{table} #{}", number + 1));
+        let mut plan =
+            LogicalPlanBuilder::scan(scanned, provider_as_source(Arc::clone(provider)), None)?;
+        let fields = plan.schema().fields().clone();
+        let spelled: Vec<&str> =
+            fields.iter().map(|field| self.spellings.column(&fields, field.name())).collect();
+        if fields.iter().zip(&spelled).any(|(field, name)| field.name() != name) {
+            let columns = plan.schema().columns().into_iter().zip(spelled);
+            plan = plan.project(columns.map(|(column, name)| Expr::Column(column).alias(name)))?;
+        }
+        if alias.is_none() {
+            plan = plan.alias(context.object_name_to_table_reference(name)?)?;
+        }
+        Ok(RelationPlanning::Planned(Box::new(PlannedRelation::new(plan.build()?, alias))))
+    }
+}

@@ -1,0 +1,188 @@
+//! One pass over a parsed statement. It applies the `refusals`, and restates what DataFusion would reject
+//! or misread: `FETCH FIRST`, repeated select items, numbers with an exponent, and parameters.
+
+use std::ops::ControlFlow;
+
+use datafusion::sql::sqlparser::ast::{
+    CastKind, DataType, ExactNumberInfo, Expr, Function, FunctionArg, FunctionArgExpr,
+    FunctionArgumentList, FunctionArguments, Ident, LimitClause, ObjectName, Query, Select,
+    SelectItem, SetExpr, Spanned, Statement, TableFactor, Value, ValueWithSpan, Values, VisitMut,
+    VisitorMut, visit_expressions,
+};
+use datafusion::sql::sqlparser::tokenizer::Span;
+use nilas_base::HashSet;
+
+use super::tokens::STRING_MARK;
+use super::{located, refusals};
+use crate::error::{ErrorKind, QueryError, Result};
+
+/// The function that stands for a parameter, until planning replaces it with the value.
+pub const PARAMETER: &str = "$parameter";
+/// The function around each `CASE`, through which planning can settle the type of its result.
+pub const CASE: &str = "$case";
+
+/// Checks and rewrites a statement or a part of one.
+pub fn apply(node: &mut impl VisitMut) -> Result<()> {
+    node.visit(&mut Rewriter).break_value().map_or(Ok(()), Err)
+}
+
+/// Stops a visitor at an error.
+pub fn flow(result: Result<()>) -> ControlFlow<QueryError> {
+    result.map_or_else(ControlFlow::Break, ControlFlow::Continue)
+}
+
+struct Rewriter;
+
+impl VisitorMut for Rewriter {
+    type Break = QueryError;
+
+    fn pre_visit_statement(&mut self, statement: &mut Statement) -> ControlFlow<QueryError> {
+        flow(refusals::statement(statement))
+    }
+
+    fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<QueryError> {
+        flow(refusals::query(query).and_then(|()| fetch_to_limit(query)))
+    }
+
+    fn post_visit_query(&mut self, query: &mut Query) -> ControlFlow<QueryError> {
+        if let SetExpr::Values(values) = &mut *query.body {
+            widen_to_doubles(values);
+        }
+        ControlFlow::Continue(())
+    }
+
+    fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<QueryError> {
+        name_repeated_items(&mut select.projection);
+        flow(refusals::select(select))
+    }
+
+    fn pre_visit_table_factor(&mut self, table: &mut TableFactor) -> ControlFlow<QueryError> {
+        flow(refusals::table(table))
+    }
+
+    fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<QueryError> {
+        flow(refusals::expression(expr).and_then(|()| restate(expr)))
+    }
+}
+
+fn restate(expr: &mut Expr) -> Result<()> {
+    match expr {
+        Expr::Value(ValueWithSpan { value: Value::Number(digits, _), span })
+            if digits.contains(['e', 'E']) =>
+        {
+            if !digits.replace('_', "").parse().is_ok_and(f64::is_finite) {
+                let error = ErrorKind::InvalidSql.error(format!("{digits} is not a valid DOUBLE"));
+                return Err(located(error, *span));
+            }
+            *expr = double(digits, *span);
+        }
+        Expr::Value(ValueWithSpan { value: Value::Placeholder(name), span }) => {
+            if let Some(text) = name.strip_prefix(STRING_MARK) {
+                *expr = Expr::Value(Value::SingleQuotedString(text.to_owned()).with_span(*span));
+            } else if let Some(number) = name.strip_prefix('$') {
+                let number = Value::Number(number.to_owned(), false).with_span(*span);
+                *expr = call(PARAMETER, Expr::Value(number));
+            } else {
+                let message = format!("invalid parameter {name}: use $1, $2... or ?");
+                return Err(located(ErrorKind::InvalidSql.error(message), *span));
+            }
+        }
+        Expr::Case { .. } => *expr = call(CASE, std::mem::replace(expr, Expr::value(Value::Null))),
+        _ => {}
+    }
+    Ok(())
+}
+
+fn double(digits: &str, span: Span) -> Expr {
+    let text = Value::SingleQuotedString(digits.replace('_', "")).with_span(span);
+    Expr::Cast {
+        kind: CastKind::Cast,
+        expr: Box::new(Expr::Value(text)),
+        data_type: DataType::Double(ExactNumberInfo::None),
+        format: None,
+    }
+}
+
+fn call(name: &str, argument: Expr) -> Expr {
+    Expr::Function(Function {
+        name: ObjectName::from(Ident::new(name)),
+        uses_odbc_syntax: false,
+        parameters: FunctionArguments::None,
+        args: FunctionArguments::List(FunctionArgumentList {
+            duplicate_treatment: None,
+            args: vec![FunctionArg::Unnamed(FunctionArgExpr::Expr(argument))],
+            clauses: Vec::new(),
+        }),
+        within_group: Vec::new(),
+        filter: None,
+        null_treatment: None,
+        over: None,
+    })
+}
+
+fn fetch_to_limit(query: &mut Query) -> Result<()> {
+    let Some(fetch) = query.fetch.take() else { return Ok(()) };
+    let offset = match query.limit_clause.take() {
+        None => None,
+        Some(LimitClause::LimitOffset { limit: None, offset, .. }) => offset,
+        Some(_) => {
+            let error = ErrorKind::InvalidSql.error("use either LIMIT or FETCH");
+            return Err(located(error, query.span()));
+        }
+    };
+    let limit = fetch.quantity.or_else(|| Some(Expr::value(Value::Number("1".into(), false))));
+    query.limit_clause = Some(LimitClause::LimitOffset { limit, offset, limit_by: Vec::new() });
+    Ok(())
+}
+
+/// DataFusion needs distinct names, and derives an item's name from its expression without the casts.
+/// Items with parameters get a name too, because their values may be equal.
+fn name_repeated_items(items: &mut [SelectItem]) {
+    let mut seen = HashSet::default();
+    for (index, item) in items.iter_mut().enumerate() {
+        let SelectItem::UnnamedExpr(expr) = item else { continue };
+        let mut inner = &*expr;
+        while let Expr::Cast { expr, .. } | Expr::Nested(expr) = inner {
+            inner = expr;
+        }
+        let search = visit_expressions(inner, |expr| match expr {
+            Expr::Value(ValueWithSpan { value: Value::Placeholder(_), .. }) => {
+                ControlFlow::Break(())
+            }
+            _ => ControlFlow::Continue(()),
+        });
+        if !seen.insert(inner.to_string().to_lowercase()) || search.is_break() {
+            let alias = Ident::with_quote('"', format!("{expr}:{}", index + 1));
+            *item = SelectItem::ExprWithAlias { expr: expr.clone(), alias };
+        }
+    }
+}
+
+/// DataFusion would give a column with `1e-20` and `0.5` a decimal type, and lose the former.
+fn widen_to_doubles(values: &mut Values) {
+    fn unsigned(expr: &mut Expr) -> &mut Expr {
+        match expr {
+            Expr::UnaryOp { expr, .. } => expr,
+            other => other,
+        }
+    }
+    let mut doubles = HashSet::default();
+    for (column, cell) in values.rows.iter_mut().flat_map(|row| row.content.iter_mut().enumerate())
+    {
+        if let Expr::Cast { data_type: DataType::Double(_) | DataType::DoublePrecision, .. } =
+            unsigned(cell)
+        {
+            doubles.insert(column);
+        }
+    }
+    for (column, cell) in values.rows.iter_mut().flat_map(|row| row.content.iter_mut().enumerate())
+    {
+        let cell = unsigned(cell);
+        if let Expr::Value(ValueWithSpan { value: Value::Number(digits, _), span }) = cell
+            && doubles.contains(&column)
+            && digits.contains('.')
+        {
+            *cell = double(digits, *span);
+        }
+    }
+}

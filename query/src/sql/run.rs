@@ -1,0 +1,102 @@
+//! Turns a logical plan into a stream of rows. A hash join cannot spill, so a plan that has one and runs out
+//! of memory is run again with sort-merge joins.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use datafusion::arrow::array::{RecordBatch, RecordBatchOptions};
+use datafusion::arrow::datatypes::SchemaRef;
+use datafusion::common::tree_node::TreeNode;
+use datafusion::error::DataFusionError;
+use datafusion::execution::{SendableRecordBatchStream, SessionState};
+use datafusion::logical_expr::LogicalPlan;
+use datafusion::physical_plan::execute_stream;
+use datafusion::physical_plan::joins::HashJoinExec;
+use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
+use futures::{StreamExt, stream};
+
+use super::planner::plan_error;
+use super::{floats, overflow};
+use crate::error::Result;
+
+/// Output of a plan with a hash join that is held back. One partition can yield rows while another still builds
+/// its table, and a plan whose rows have been passed on cannot be run again.
+const HELD_BYTES_MAX: usize = 4 << 20;
+/// The tasks of a dropped plan release their memory when they are next scheduled.
+const RELEASE_PAUSE: Duration = Duration::from_millis(5);
+const RELEASE_PAUSES_MAX: usize = 400;
+
+/// The plan with its final types.
+pub fn analyze(state: &SessionState, plan: LogicalPlan) -> Result<LogicalPlan> {
+    let options = state.config_options();
+    floats::apply(plan)
+        .and_then(|plan| state.analyzer().execute_and_check(plan, options, |_, _| {}))
+        .and_then(overflow::apply)
+        .map_err(plan_error)
+}
+
+/// Optimises and starts a plan that [`analyze`] returned.
+pub async fn start(
+    mut state: SessionState,
+    plan: LogicalPlan,
+) -> Result<SendableRecordBatchStream> {
+    let plan = match plan {
+        LogicalPlan::Explain(_) => state.optimize(&plan),
+        plan => state.optimizer().optimize(plan, &state, |_, _| {}),
+    };
+    let plan = plan.map_err(plan_error)?;
+    let pool = Arc::clone(&state.runtime_env().memory_pool);
+    let reserved = pool.reserved();
+    let physical = state.query_planner().create_physical_plan(&plan, &state).await?;
+    let has_hash_join = physical.exists(|node| Ok(node.is::<HashJoinExec>()))?;
+    let rows = execute_stream(physical, state.task_ctx())?;
+    if !has_hash_join {
+        return Ok(rows);
+    }
+    match hold_back(rows).await {
+        Err(error) if matches!(error.find_root(), DataFusionError::ResourcesExhausted(_)) => {}
+        outcome => return Ok(outcome?),
+    }
+    for _ in 0..RELEASE_PAUSES_MAX {
+        if pool.reserved() <= reserved {
+            break;
+        }
+        tokio::time::sleep(RELEASE_PAUSE).await;
+    }
+    let options = state.config_mut().options_mut();
+    options.optimizer.prefer_hash_join = false;
+    // With one partition, DataFusion plans a hash join regardless.
+    options.execution.target_partitions = options.execution.target_partitions.max(2);
+    let physical = state.query_planner().create_physical_plan(&plan, &state).await?;
+    Ok(execute_stream(physical, state.task_ctx())?)
+}
+
+async fn hold_back(
+    rows: SendableRecordBatchStream,
+) -> Result<SendableRecordBatchStream, DataFusionError> {
+    let (schema, mut rows) = (rows.schema(), rows.fuse());
+    let (mut held, mut bytes) = (Vec::new(), 0);
+    while bytes < HELD_BYTES_MAX
+        && let Some(batch) = rows.next().await.transpose()?
+    {
+        bytes += size_of::<RecordBatch>() + batch.get_array_memory_size();
+        held.push(Ok(batch));
+    }
+    Ok(Box::pin(RecordBatchStreamAdapter::new(schema, stream::iter(held).chain(rows))))
+}
+
+/// The same rows under the names of `schema`.
+pub fn rename(rows: SendableRecordBatchStream, schema: SchemaRef) -> SendableRecordBatchStream {
+    let renamed = Arc::clone(&schema);
+    let rows = rows.map(move |batch| {
+        let (_, columns, count) = batch?.into_parts();
+        let options = RecordBatchOptions::new().with_row_count(Some(count));
+        Ok(RecordBatch::try_new_with_options(Arc::clone(&renamed), columns, &options)?)
+    });
+    Box::pin(RecordBatchStreamAdapter::new(schema, rows))
+}
+
+/// A stream of one batch.
+pub fn single(batch: RecordBatch) -> SendableRecordBatchStream {
+    Box::pin(RecordBatchStreamAdapter::new(batch.schema(), stream::iter([Ok(batch)])))
+}

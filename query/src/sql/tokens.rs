@@ -1,0 +1,177 @@
+//! The dialect, and the work on tokens before parsing: numbering parameters, accepting other engines' spellings
+//! of time travel, and bounding the depth of the syntax tree, which is later cloned and dropped recursively.
+
+use std::any::TypeId;
+
+use datafusion::sql::sqlparser::dialect::{Dialect, GenericDialect};
+use datafusion::sql::sqlparser::keywords::Keyword;
+use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan, Tokenizer, Whitespace};
+
+use super::located;
+use crate::error::{ErrorKind, Result};
+
+/// Operators and keywords on one path through the syntax tree. Lists, such as `IN` and `VALUES`, add no depth.
+const DEPTH_MAX: usize = 1000;
+/// The same limit as PostgreSQL's.
+const PARAMETERS_MAX: usize = 65_535;
+/// Starts a placeholder that stands for the string in `VERSION AS OF 'name'`, where the parser allows no string.
+pub const STRING_MARK: char = '\'';
+
+/// The generic dialect with time travel, and without the extensions that DataFusion parses but ignores.
+#[derive(Debug)]
+pub struct Sql;
+
+macro_rules! enable {
+    ($($feature:ident)*) => { $(fn $feature(&self) -> bool { true })* };
+}
+
+impl Dialect for Sql {
+    fn dialect(&self) -> TypeId {
+        TypeId::of::<GenericDialect>()
+    }
+
+    fn is_identifier_start(&self, character: char) -> bool {
+        character.is_alphabetic() || character == '_'
+    }
+
+    fn is_identifier_part(&self, character: char) -> bool {
+        character.is_alphanumeric() || character == '_' || character == '$'
+    }
+
+    enable! {
+        supports_table_versioning supports_group_by_expr supports_order_by_all
+        supports_filter_during_aggregation supports_window_function_null_treatment_arg
+        supports_window_clause_named_window_reference supports_lambda_functions
+        supports_select_wildcard_except supports_select_wildcard_exclude
+        supports_select_wildcard_replace supports_projection_trailing_commas
+        supports_dictionary_syntax support_map_literal_syntax supports_struct_literal
+        supports_array_typedef_with_brackets supports_map_literal_with_angle_brackets
+        supports_numeric_literal_underscores supports_unicode_string_literal
+        supports_string_escape_constant supports_nested_comments supports_comma_separated_trim
+        supports_left_associative_joins_without_parens supports_parens_around_table_factor
+        supports_values_as_table_factor supports_bitwise_shift_operators
+        allow_extract_custom allow_extract_single_quotes
+    }
+}
+
+/// The tokens of `text`, and how many parameters it takes.
+pub fn tokenize(text: &str) -> Result<(Vec<TokenWithSpan>, usize)> {
+    let mut tokens = Tokenizer::new(&Sql, text).tokenize_with_location().map_err(|error| {
+        ErrorKind::InvalidSql.error(error.message).at(error.location.line, error.location.column)
+    })?;
+    let mut visible: Vec<_> =
+        tokens.iter_mut().filter(|token| !matches!(token.token, Token::Whitespace(_))).collect();
+    check_depth(&visible)?;
+    let parameters = number_parameters(&mut visible)?;
+    accept_time_travel(&mut visible);
+    Ok((tokens, parameters))
+}
+
+fn keyword(token: &Token) -> Keyword {
+    match token {
+        Token::Word(word) => word.keyword,
+        _ => Keyword::NoKeyword,
+    }
+}
+
+/// Turns each `?` into `$1`, `$2`... and returns the highest number.
+fn number_parameters(tokens: &mut [&mut TokenWithSpan]) -> Result<usize> {
+    let (mut anonymous, mut numbered) = (0, 0);
+    for TokenWithSpan { token, span } in tokens.iter_mut().map(|token| &mut **token) {
+        let Token::Placeholder(name) = token else { continue };
+        let number = name.strip_prefix('$').and_then(|digits| digits.parse().ok());
+        match number {
+            Some(number @ 1..=PARAMETERS_MAX) if anonymous == 0 => numbered = number.max(numbered),
+            None if name == "?" && numbered == 0 && anonymous < PARAMETERS_MAX => {
+                anonymous += 1;
+                *name = format!("${anonymous}");
+            }
+            _ => {
+                let message = format!(
+                    "invalid parameter {name}: use either $1 to ${PARAMETERS_MAX}, or only ?"
+                );
+                return Err(located(ErrorKind::InvalidSql.error(message), *span));
+            }
+        }
+    }
+    Ok(anonymous + numbered)
+}
+
+/// Accepts Trino's `FOR` before `VERSION AS OF` and `TIMESTAMP AS OF`, and a string as the version.
+fn accept_time_travel(tokens: &mut [&mut TokenWithSpan]) {
+    for start in 1..tokens.len().saturating_sub(3) {
+        let words = [0, 1, 2].map(|offset| keyword(&tokens[start + offset].token));
+        let [kind @ (Keyword::VERSION | Keyword::TIMESTAMP), Keyword::AS, Keyword::OF] = words
+        else {
+            continue;
+        };
+        if keyword(&tokens[start - 1].token) == Keyword::FOR {
+            tokens[start - 1].token = Token::Whitespace(Whitespace::Space);
+        }
+        let value = &mut tokens[start + 3].token;
+        if let (Keyword::VERSION, Token::SingleQuotedString(name)) = (kind, &*value) {
+            *value = Token::Placeholder(format!("{STRING_MARK}{name}"));
+        }
+    }
+}
+
+/// The tokens between a pair of brackets, or between `CASE` and `END`.
+#[derive(Default)]
+struct Level {
+    is_case: bool,
+    set_operators: usize,
+    /// Operators in the current list item, and the depth of its deepest brackets.
+    operators: usize,
+    nested: usize,
+    /// The depth of the deepest earlier item.
+    earlier: usize,
+}
+
+impl Level {
+    fn item_depth(&self) -> usize {
+        self.earlier.max(self.operators + self.nested)
+    }
+
+    fn next_item(&mut self) {
+        (self.earlier, self.operators, self.nested) = (self.item_depth(), 0, 0);
+    }
+}
+
+/// The parser limits nesting, but builds `a + b + c...` and `... UNION ...` in a loop, to any depth.
+fn check_depth(tokens: &[&mut TokenWithSpan]) -> Result<()> {
+    let (mut outer, mut level) = (Vec::<Level>::new(), Level::default());
+    for token in tokens {
+        match (&token.token, keyword(&token.token)) {
+            (Token::LParen | Token::LBracket | Token::LBrace, word) | (_, word @ Keyword::CASE) => {
+                let inner = Level { is_case: word == Keyword::CASE, ..Level::default() };
+                outer.push(std::mem::replace(&mut level, inner));
+            }
+            (_, Keyword::END) if !level.is_case => level.operators += 1,
+            (Token::RParen | Token::RBracket | Token::RBrace, _) | (_, Keyword::END) => {
+                if let Some(parent) = outer.pop() {
+                    let depth = level.set_operators + level.item_depth();
+                    level = parent;
+                    level.nested = level.nested.max(depth + 1);
+                    // `INT[][]...` nests without any operator.
+                    level.operators += usize::from(token.token == Token::RBracket);
+                }
+            }
+            (Token::Comma, _) => level.next_item(),
+            (_, Keyword::WHEN) if level.is_case => level.next_item(),
+            (_, Keyword::UNION | Keyword::EXCEPT | Keyword::INTERSECT | Keyword::MINUS) => {
+                level.set_operators += 1;
+            }
+            (_, Keyword::SELECT) => level.next_item(),
+            (Token::Word(_), Keyword::NoKeyword)
+            | (Token::Number(..) | Token::SingleQuotedString(_) | Token::Placeholder(_), _) => {}
+            _ => level.operators += 1,
+        }
+        if outer.len() + level.set_operators + level.item_depth() > DEPTH_MAX {
+            let message = format!(
+                "the statement chains more than {DEPTH_MAX} operators; use IN (...), VALUES or a join"
+            );
+            return Err(located(ErrorKind::InvalidSql.error(message), token.span));
+        }
+    }
+    Ok(())
+}

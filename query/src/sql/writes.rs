@@ -1,0 +1,149 @@
+//! Runs the statements that write rows. `write` supplies the table, and asks for the rows again after a
+//! conflict, so each is planned from its syntax tree against the table that it is given.
+
+use std::sync::Arc;
+
+use datafusion::arrow::array::{ArrayRef, Int64Array, RecordBatch, StringArray};
+use datafusion::arrow::datatypes::{DataType, Field, Schema, SchemaRef};
+use datafusion::arrow::ipc::writer::StreamWriter;
+use datafusion::common::ScalarValue;
+use datafusion::execution::{SendableRecordBatchStream, SessionState};
+use datafusion::logical_expr::LogicalPlan;
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use sha2::{Digest, Sha256};
+
+use super::create::CreateTable;
+use super::parse::{Select, Write};
+use super::planner::{Changed, Parameters, Planner};
+use super::{change, insert, names, plan_select, run};
+use crate::error::{ErrorKind, Result};
+use crate::lakehouse::{Access, Table, TableName};
+use crate::service::Query;
+use crate::write::{self, Target, WriteResult};
+
+/// The columns that every write returns.
+pub fn columns() -> SchemaRef {
+    Arc::new(Schema::new(vec![
+        Field::new("rows", DataType::Int64, false),
+        Field::new("snapshot_id", DataType::Utf8, true),
+    ]))
+}
+
+/// The row that a write returns.
+pub fn summary(result: &WriteResult) -> Result<RecordBatch> {
+    let rows: ArrayRef = Arc::new(Int64Array::from(vec![result.rows.cast_signed()]));
+    let snapshot = StringArray::from(vec![result.snapshot_id.map(|id| id.to_string())]);
+    Ok(RecordBatch::try_new(columns(), vec![rows, Arc::new(snapshot)])?)
+}
+
+/// Identifies a request, so that an idempotency key cannot be reused for another.
+pub fn digest(query: &Query, sql: &str, parameters: &[ScalarValue]) -> Result<[u8; 32]> {
+    let defaults = &query.options.defaults;
+    let mut digest = Sha256::new();
+    digest.update(serde_json::json!([sql, defaults.catalog, defaults.schema]).to_string());
+    for value in parameters {
+        let batch = RecordBatch::try_from_iter([("value", value.to_array()?)])?;
+        let mut writer = StreamWriter::try_new(Vec::new(), &batch.schema())?;
+        writer.write(&batch)?;
+        digest.update(writer.into_inner()?);
+    }
+    Ok(digest.finalize().into())
+}
+
+fn target(query: &Query, statement: &Write) -> Result<TableName> {
+    let name = match statement {
+        Write::Insert { table, .. } | Write::Optimize(table) | Write::Vacuum(table) => table,
+        Write::Change(statement) => change::target(statement)?,
+        Write::CreateAs(table, _) => &table.name,
+    };
+    names::target(query, name)
+}
+
+/// The plan of the rows that `INSERT`, `DELETE`, `UPDATE` or `MERGE` passes to `write`.
+async fn plan_rows(
+    query: &Arc<Query>,
+    statement: &Write,
+    parameters: &Parameters,
+    table: &Arc<Table>,
+) -> Result<(SessionState, LogicalPlan)> {
+    match statement {
+        Write::Insert { columns, source, .. } => {
+            let (mut source, changed) = (source.clone(), Changed::Appended(table));
+            let planner = Planner::with_tables(query, parameters, &mut source, changed).await?;
+            insert::plan(&planner, table, columns, source).map(|plan| (planner.state, plan))
+        }
+        Write::Change(statement) => {
+            let (mut statement, changed) = (statement.clone(), Changed::Rows(table));
+            let planner = Planner::with_tables(query, parameters, &mut statement, changed).await?;
+            change::plan(&planner, table, *statement).map(|plan| (planner.state, plan))
+        }
+        _ => Err(ErrorKind::Internal.error("the statement supplies no rows")),
+    }
+}
+
+/// The plan in which the types of the statement's parameters can be found, if it has one.
+pub async fn describe(query: &Arc<Query>, statement: Write) -> Result<Option<LogicalPlan>> {
+    query.permit(Access::Write)?;
+    let name = target(query, &statement)?;
+    Ok(match statement {
+        Write::Optimize(_) | Write::Vacuum(_) => None,
+        Write::CreateAs(_, select) => Some(plan_select(query, select.query, &None).await?.1),
+        _ => {
+            let table = query.load(&name, Access::Write).await?;
+            Some(plan_rows(query, &statement, &None, &table).await?.1)
+        }
+    })
+}
+
+/// Runs the statement and commits it.
+pub async fn execute(
+    query: &Arc<Query>,
+    statement: &Write,
+    parameters: &Parameters,
+    digest: [u8; 32],
+) -> Result<WriteResult> {
+    query.permit(Access::Write)?;
+    let target = Target { query, name: &target(query, statement)?, digest };
+    let rows = |table: Arc<Table>| -> BoxFuture<'_, Result<SendableRecordBatchStream>> {
+        Box::pin(async move {
+            let (state, plan) = plan_rows(query, statement, parameters, &table).await?;
+            let plan = run::analyze(&state, plan)?;
+            run::start(state, plan).await
+        })
+    };
+    match statement {
+        Write::Insert { .. } => write::append(&target, &rows).boxed().await,
+        Write::Change(_) => write::change(&target, &rows).boxed().await,
+        Write::CreateAs(table, select) => {
+            create_as(&target, table, select, parameters).boxed().await
+        }
+        Write::Optimize(_) => write::optimize(&target).boxed().await,
+        Write::Vacuum(_) => write::vacuum(&target).boxed().await,
+    }
+}
+
+async fn create_as(
+    target: &Target<'_>,
+    table: &CreateTable,
+    select: &Select,
+    parameters: &Parameters,
+) -> Result<WriteResult> {
+    let (planner, plan) = plan_select(target.query, select.query.clone(), parameters).await?;
+    let plan = run::analyze(&planner.state, plan)?;
+    let schema = select.labels.apply(plan.schema().as_arrow());
+    let definition = table.definition(Schema::clone(&schema))?;
+    let rows = |_| -> BoxFuture<'_, Result<SendableRecordBatchStream>> {
+        Box::pin(async {
+            let rows = run::start(planner.state.clone(), plan.clone()).await?;
+            let schema = select.labels.apply(&rows.schema());
+            Ok(run::rename(rows, schema))
+        })
+    };
+    match write::create_with_rows(target, definition, &rows).await {
+        Err(error) if error.kind == ErrorKind::Conflict && table.if_not_exists => {
+            Ok(WriteResult { rows: 0, snapshot_id: None, replayed: false })
+        }
+        outcome => outcome,
+    }
+}
