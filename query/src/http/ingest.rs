@@ -1,0 +1,52 @@
+//! `POST /v1/ingest/{name}`: appends an uploaded file to a table, or creates the table from it.
+//! The response says how the file was read.
+
+use std::sync::Arc;
+
+use axum::body::Body;
+use axum::routing::post;
+use axum::{Json, Router};
+use futures::{StreamExt, TryStreamExt};
+use http::header::CONTENT_LENGTH;
+use http::{HeaderMap, Uri};
+use serde_json::{Value, json};
+
+use crate::sql::type_name;
+use super::tables::{Admitted, id_text, parameters};
+use crate::error::{ErrorKind, QueryError, Result};
+use crate::ingest::{self, Options};
+use crate::service::Service;
+
+pub(super) fn routes() -> Router<Arc<Service>> {
+    Router::new().route("/v1/ingest/{name}", post(upload))
+}
+
+async fn upload(
+    request: Admitted,
+    uri: Uri,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Json<Value>> {
+    let Admitted { query, name } = request;
+    let options = Options::new(&parameters(&uri)?)?;
+    let length = headers.get(CONTENT_LENGTH).and_then(|value| value.to_str().ok()?.parse().ok());
+    let chunks = body.into_data_stream().map_err(|error| {
+        QueryError::find(&error).unwrap_or_else(|| {
+            ErrorKind::InvalidInput.error(format!("the upload failed ({error}); send it again"))
+        })
+    });
+    let body = ingest::Body { chunks: chunks.boxed(), length };
+    let outcome = query.run(Box::pin(ingest::ingest(&query, &name, &options, body))).await?;
+    let columns = outcome.columns.fields().iter();
+    let columns =
+        columns.map(|field| json!({"name": field.name(), "type": type_name(field.data_type())}));
+    Ok(Json(json!({
+        "table": name.to_string(),
+        "rows": outcome.written.rows,
+        "snapshot_id": id_text(outcome.written.snapshot_id),
+        "replayed": outcome.written.replayed,
+        "created": outcome.created,
+        "detected": outcome.detected,
+        "columns": Value::from_iter(columns),
+    })))
+}

@@ -1,0 +1,122 @@
+//! Adds JSON values to columns: objects to rows, structs and maps, and arrays to lists.
+//! Numbers are taken from their text, so a decimal never passes through a float.
+
+use std::sync::Arc;
+
+use datafusion::arrow::datatypes::{DataType, Fields};
+use nilas_base::HashSet;
+use serde_json::value::RawValue;
+
+use super::{Column, Notation, width};
+use crate::ingest::date::DateFormat;
+use crate::ingest::json::value::{Entries, Value};
+use crate::ingest::names::Names;
+use crate::ingest::shown;
+
+/// The values, nulls included, that a batch may still take. Nulls need memory but no text, so the
+/// size of a block does not bound them.
+pub struct Budget(usize);
+
+impl Budget {
+    pub const VALUES_MAX: usize = 1 << 24;
+
+    pub fn full() -> Self {
+        Self(Self::VALUES_MAX)
+    }
+
+    pub fn spend(&mut self, values: usize) -> Result<(), String> {
+        self.0 = self.0.checked_sub(values).ok_or_else(|| {
+            let limit = Self::VALUES_MAX;
+            format!("this row and those near it have over {limit} values and nulls; send fewer at a time")
+        })?;
+        Ok(())
+    }
+}
+
+/// Columns that grow together.
+pub struct Record {
+    pub columns: Vec<Column>,
+    /// See [`width`].
+    pub width: usize,
+    names: Names,
+}
+
+impl Record {
+    pub fn new(fields: &Fields, format: &Option<Arc<DateFormat>>) -> Self {
+        let notation = Notation { format: format.clone(), ..Notation::default() };
+        let columns = fields.iter().map(|field| Column::new(field.clone(), notation.clone()));
+        Self { columns: columns.collect(), width: width(fields), names: Names::new(fields) }
+    }
+
+    /// Adds an object. The error has the key's number, from 1, and starts with the column's name.
+    pub fn push(&mut self, entries: &Entries, budget: &mut Budget) -> Result<(), (usize, String)> {
+        let rows = self.columns.first().map_or(0, |column| column.nulls.len());
+        for (position, (key, value)) in entries.iter().enumerate() {
+            let index = match self.columns.get(position) {
+                Some(column) if column.name() == key => position,
+                _ => self.names.find(key).map_err(|reason| (position + 1, reason))?,
+            };
+            let column = &mut self.columns[index];
+            let pushed = if column.nulls.len() > rows {
+                Err("the object has this key twice".to_owned())
+            } else {
+                column.push_json(value, budget)
+            };
+            pushed.map_err(|reason| (position + 1, format!("{}: {reason}", shown(key))))?;
+        }
+        for column in self.columns.iter_mut().filter(|column| column.nulls.len() == rows) {
+            column
+                .push_null()
+                .map_err(|reason| (1, format!("{}: {reason}", shown(column.name()))))?;
+        }
+        Ok(())
+    }
+}
+
+impl Column {
+    pub(super) fn push_json_text(&mut self, text: &str, budget: &mut Budget) -> Result<(), String> {
+        let value =
+            serde_json::from_str(text).map_err(|_| format!("{} is not JSON", shown(text)))?;
+        self.push_json(value, budget)
+    }
+
+    fn push_json(&mut self, raw: &RawValue, budget: &mut Budget) -> Result<(), String> {
+        let text = raw.get();
+        let Some(children) = &mut self.children else {
+            return match Value::scalar(raw)? {
+                Value::Null => self.push_null(),
+                Value::String(string) => self.push(&string, budget),
+                _ => self.push(text, budget),
+            };
+        };
+        match (self.field.data_type(), Value::parse(raw)?) {
+            (_, Value::Null) => return self.push_null(),
+            (DataType::Struct(_), Value::Object(entries)) => {
+                children.push(&entries, budget).map_err(|(_, reason)| format!("field {reason}"))?;
+            }
+            (DataType::List(_), Value::Array(elements)) => {
+                budget.spend(elements.len() * children.width)?;
+                for element in elements {
+                    children.columns[0].push_json(element, budget)?;
+                }
+                self.offsets.push(children.columns[0].nulls.len() as i32);
+            }
+            (DataType::Map(..), Value::Object(entries)) => {
+                budget.spend(entries.len() * children.width)?;
+                let mut keys = HashSet::default();
+                for (key, value) in &entries {
+                    if !keys.insert(key) {
+                        return Err(format!("the object has the key {} twice", shown(key)));
+                    }
+                    children.columns[0].push(key, budget)?;
+                    children.columns[1].push_json(value, budget)?;
+                }
+                self.offsets.push(children.columns[0].nulls.len() as i32);
+            }
+            (DataType::List(_), _) => return Err(format!("{} is not an array", shown(text))),
+            _ => return Err(format!("{} is not an object", shown(text))),
+        }
+        self.nulls.append_non_null();
+        Ok(())
+    }
+}

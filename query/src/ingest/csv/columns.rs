@@ -1,0 +1,180 @@
+//! Turns the header and the survey of a CSV file into columns: their names, types and notation.
+//! A file has one decimal mark. The order of day and month is decided for each column by its own dates.
+
+use std::sync::Arc;
+
+use datafusion::arrow::datatypes::{Field, FieldRef, SchemaRef};
+use nilas_base::HashSet;
+
+use super::layout::Layout;
+use crate::error::{QueryError, Result};
+use crate::ingest::column::{Notation, built_field};
+use crate::ingest::names::{Names, fold};
+use crate::ingest::number::Mark;
+use crate::ingest::options::{Format, Options};
+use crate::ingest::profile::{Example, Profile};
+use crate::ingest::{invalid, shown};
+
+/// A field of the file and the column that it fills.
+pub struct Mapping {
+    /// Counted from 0.
+    pub position: usize,
+    pub field: FieldRef,
+    pub notation: Notation,
+}
+
+struct Named<'a> {
+    position: usize,
+    name: String,
+    profile: &'a Profile,
+    /// The existing table's column.
+    target: Option<FieldRef>,
+}
+
+/// The columns to load, and the decimal mark.
+pub fn map(
+    layout: &Layout,
+    profiles: &[Profile],
+    options: &Options,
+    table: Option<&SchemaRef>,
+    notes: &mut Vec<String>,
+) -> Result<(Vec<Mapping>, Mark)> {
+    let mut columns = name(layout, profiles, notes);
+    if let Some(table) = table {
+        match_table(&mut columns, layout, table)?;
+    }
+    let mark =
+        options.decimal.map_or_else(|| decimal_mark(&columns, layout.dialect.delimiter), Ok)?;
+    let mut mappings = Vec::new();
+    for Named { position, name, profile, target } in columns {
+        let field = target.unwrap_or_else(|| {
+            Arc::new(Field::new(&name, profile.infer(&name, mark, Format::Csv, notes), true))
+        });
+        let order = if field.data_type().is_temporal() { profile.order() } else { Ok(None) };
+        let order = order.map_err(|reason| {
+            invalid(format!("column {}: {reason}; write all dates alike", shown(&name)))
+        })?;
+        let notation = Notation { mark: Some(mark), order, format: options.date_format.clone() };
+        mappings.push(Mapping { position, field, notation });
+    }
+    Ok((mappings, mark))
+}
+
+/// Gives each field a distinct name in lower case. Fields without a name and values are left out.
+fn name<'a>(layout: &Layout, profiles: &'a [Profile], notes: &mut Vec<String>) -> Vec<Named<'a>> {
+    let written: Vec<String> = layout.names.iter().map(|name| fold(name)).collect();
+    let reserved: HashSet<&String> = written.iter().collect();
+    let mut taken = HashSet::default();
+    let mut columns = Vec::new();
+    for (position, (written, profile)) in written.iter().zip(profiles).enumerate() {
+        let has_header = layout.header_line.is_some();
+        if written.is_empty() && profile.is_empty() && has_header {
+            continue;
+        }
+        let mut name = written.clone();
+        if written.is_empty() || taken.contains(written) {
+            let (stem, first) =
+                if written.is_empty() { ("column", position + 1) } else { (&**written, 2) };
+            // Ends, because each column rules out two names at most.
+            let mut numbered = (first..).map(|number| format!("{stem}_{number}"));
+            name =
+                numbered.find(|n| !reserved.contains(n) && !taken.contains(n)).unwrap_or_default();
+            if has_header {
+                let problem = if written.is_empty() { "no name" } else { "a repeated name" };
+                notes.push(format!(
+                    "field {} has {problem} and is read as {}",
+                    position + 1,
+                    shown(&name)
+                ));
+            }
+        }
+        taken.insert(name.clone());
+        columns.push(Named { position, name, profile, target: None });
+    }
+    columns
+}
+
+/// Finds each field's column by name, or by position if the file has no header.
+fn match_table(columns: &mut [Named], layout: &Layout, table: &SchemaRef) -> Result<()> {
+    if layout.header_line.is_none() && columns.len() != table.fields().len() {
+        return Err(invalid(format!(
+            "without a header, the file must have the table's {} columns, but it has {}",
+            table.fields().len(),
+            columns.len()
+        )));
+    }
+    let names = Names::new(table.fields());
+    let mut taken = HashSet::default();
+    for column in columns {
+        let mut index = column.position;
+        if let Some(line) = layout.header_line {
+            let fail = |reason| {
+                invalid(format!("line {line}, column {reason}")).at(line, index as u64 + 1)
+            };
+            let written = names.get(&layout.names[index]).filter(|found| !taken.contains(found));
+            let found = written.map_or_else(|| names.find(&column.name), Ok).map_err(fail)?;
+            if !taken.insert(found) {
+                return Err(fail(format!("{} is in the header twice", shown(&column.name))));
+            }
+            index = found;
+        }
+        column.target = Some(built_field(table.field(index)));
+    }
+    Ok(())
+}
+
+/// The mark that the file's numbers show. Fails if some number could then still be misread.
+fn decimal_mark(columns: &[Named], delimiter: u8) -> Result<Mark> {
+    let numeric = || {
+        columns.iter().filter(|column| match &column.target {
+            Some(field) => field.data_type().is_numeric(),
+            None => column.profile.is_numeric(),
+        })
+    };
+    let needing = |mark: Mark| {
+        numeric()
+            .find_map(|column| Some((column, column.profile.needs_mark[mark as usize].as_ref()?)))
+    };
+    let usual = match delimiter {
+        b',' => Some(Mark::Point),
+        b';' => Some(Mark::Comma),
+        _ => None,
+    };
+    let shown_by_file = match (needing(Mark::Point), needing(Mark::Comma)) {
+        (Some(_), None) => Some(Mark::Point),
+        (None, Some(_)) => Some(Mark::Comma),
+        (Some((_, point)), Some((column, comma))) if usual != Some(Mark::Point) => {
+            let reason =
+                format!("has a decimal comma, but {} in line {} a point", point.value, point.line);
+            return Err(doubtful(column, comma, &reason));
+        }
+        _ => None,
+    };
+    let mark = shown_by_file.unwrap_or(Mark::Point);
+
+    // Columns in which nothing but numbers like `1,234` shows the mark.
+    for column in numeric().filter(|column| column.profile.needs_mark.iter().all(Option::is_none)) {
+        for written in [Mark::Point, Mark::Comma] {
+            let Some(example) = &column.profile.either_mark[written as usize] else { continue };
+            let (is_shown, is_usual) = (shown_by_file.is_some(), usual == Some(mark));
+            // Reading it as thousands needs more evidence than reading it as a fraction.
+            if !(if written == mark { is_shown || is_usual } else { is_shown && is_usual }) {
+                let reason = format!(
+                    "is ambiguous, as \"{}\" may mark decimals or thousands",
+                    written.character()
+                );
+                return Err(doubtful(column, example, &reason));
+            }
+        }
+    }
+    Ok(mark)
+}
+
+fn doubtful(column: &Named, Example { line, value }: &Example, reason: &str) -> QueryError {
+    invalid(format!(
+        "line {line}, column {}: {value} {reason}; name the decimal mark with the option decimal, \
+         as \".\" or \",\"",
+        shown(&column.name)
+    ))
+    .at(*line, column.position as u64 + 1)
+}

@@ -1,0 +1,159 @@
+//! The keys and types that occur in a JSON Lines file, at every depth.
+//! Objects become structs and arrays lists. A key whose values have no common type keeps their JSON text.
+
+use std::sync::Arc;
+
+use datafusion::arrow::datatypes::{DataType, Field, Fields};
+use nilas_base::HashMap;
+use serde_json::value::RawValue;
+
+use super::value::{Entries, Value};
+use crate::ingest::date::DateFormat;
+use crate::ingest::names::fold;
+use crate::ingest::number::Mark;
+use crate::ingest::options::Format;
+use crate::ingest::profile::Profile;
+use crate::ingest::{COLUMNS_MAX, shown};
+
+/// Levels of objects and arrays in a new table.
+const DEPTH_MAX: usize = 16;
+
+/// The state of a walk through one block.
+pub struct Walk<'a> {
+    pub line: u64,
+    pub date_format: Option<&'a DateFormat>,
+    /// False if only the keys of each row are wanted.
+    pub infers_types: bool,
+    /// Keys found so far, at all depths.
+    pub keys: usize,
+}
+
+/// The keys of some objects, in the order of their first occurrence.
+#[derive(Default)]
+pub struct Keys {
+    pub keys: Vec<Key>,
+    indexes: HashMap<String, usize>,
+}
+
+pub struct Key {
+    pub name: String,
+    /// Where it first occurs.
+    pub line: u64,
+    shape: Shape,
+}
+
+/// Everything that one key has held.
+#[derive(Default)]
+struct Shape {
+    scalars: Profile,
+    object: Option<Keys>,
+    element: Option<Box<Shape>>,
+}
+
+impl Keys {
+    pub fn add(&mut self, entries: &Entries, walk: &mut Walk, depth: usize) -> Result<(), String> {
+        for (position, (name, value)) in entries.iter().enumerate() {
+            let index = match self.keys.get(position) {
+                Some(key) if key.name == *name => position,
+                _ => self.index(name, walk)?,
+            };
+            if walk.infers_types {
+                self.keys[index].shape.add(value, walk, depth)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// In a new table, keys that differ only in letter case share a column, since SQL could not
+    /// tell two such columns apart.
+    fn index(&mut self, name: &str, walk: &mut Walk) -> Result<usize, String> {
+        let next = self.keys.len();
+        let identity = if walk.infers_types { fold(name) } else { name.to_owned() };
+        if walk.infers_types && identity.is_empty() {
+            return Err("a key is empty, and a column needs a name".to_owned());
+        }
+        let index = *self.indexes.entry(identity).or_insert(next);
+        if index == next {
+            walk.keys += 1;
+            if walk.keys > COLUMNS_MAX {
+                return Err(format!(
+                    "the file has more than {COLUMNS_MAX} different keys; create the table first, \
+                     with a map or text column for objects whose keys vary"
+                ));
+            }
+            self.keys.push(Key { name: name.to_owned(), line: walk.line, shape: Shape::default() });
+        }
+        Ok(index)
+    }
+
+    /// Adds the keys of a later block.
+    pub fn merge(&mut self, later: Self, walk: &mut Walk) -> Result<(), String> {
+        for key in later.keys {
+            walk.line = key.line;
+            let index = self.index(&key.name, walk)?;
+            self.keys[index].shape.merge(key.shape, walk)?;
+        }
+        Ok(())
+    }
+
+    /// The columns of a new table, or the fields of the struct at `path`.
+    pub fn infer(&self, path: &str, notes: &mut Vec<String>) -> Fields {
+        let field = |key: &Key| {
+            let name = key.name.trim();
+            Field::new(name, key.shape.infer(&format!("{path}{name}"), notes), true)
+        };
+        self.keys.iter().map(field).collect()
+    }
+}
+
+impl Shape {
+    fn add(&mut self, raw: &RawValue, walk: &mut Walk, depth: usize) -> Result<(), String> {
+        if depth > DEPTH_MAX {
+            return Err(format!(
+                "values are nested more than {DEPTH_MAX} deep; create the table first, with a text \
+                 column for them"
+            ));
+        }
+        match Value::parse(raw)? {
+            Value::Null => {}
+            Value::Literal => self.scalars.add(raw.get(), walk.line, None),
+            Value::String(text) => self.scalars.add_string(&text, walk.line, walk.date_format),
+            Value::Object(entries) => {
+                self.object.get_or_insert_default().add(&entries, walk, depth + 1)?;
+            }
+            Value::Array(elements) => {
+                let shape = self.element.get_or_insert_default();
+                elements.iter().try_for_each(|element| shape.add(element, walk, depth + 1))?;
+            }
+        }
+        Ok(())
+    }
+
+    fn merge(&mut self, later: Self, walk: &mut Walk) -> Result<(), String> {
+        self.scalars.merge(later.scalars);
+        if let Some(keys) = later.object {
+            self.object.get_or_insert_default().merge(keys, walk)?;
+        }
+        match later.element {
+            Some(element) => self.element.get_or_insert_default().merge(*element, walk),
+            None => Ok(()),
+        }
+    }
+
+    fn infer(&self, path: &str, notes: &mut Vec<String>) -> DataType {
+        match (&self.object, &self.element) {
+            (None, None) => self.scalars.infer(path, Mark::Point, Format::Jsonl, notes),
+            (Some(object), None) if self.scalars.is_empty() && !object.keys.is_empty() => {
+                DataType::Struct(object.infer(&format!("{path}."), notes))
+            }
+            (None, Some(element)) if self.scalars.is_empty() => {
+                DataType::List(Arc::new(Field::new_list_field(element.infer(path, notes), true)))
+            }
+            _ => {
+                let reason = "its objects are empty, or it mixes objects, arrays and other values";
+                notes.push(format!("column {} holds JSON text: {reason}", shown(path)));
+                DataType::Utf8
+            }
+        }
+    }
+}

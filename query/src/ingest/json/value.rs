@@ -1,0 +1,82 @@
+//! One level of a JSON value. Its parts stay text until the column that takes them is known.
+//! Unlike `serde_json::Value`, this keeps every digit of a number and both values of a repeated key.
+
+use std::borrow::Cow;
+use std::fmt;
+
+use serde::Deserialize;
+use serde::de::{Deserializer, MapAccess, Visitor};
+use serde_json::value::RawValue;
+
+use crate::ingest::shown;
+
+/// An object's keys and values, in the order written.
+pub type Entries<'a> = Vec<(Cow<'a, str>, &'a RawValue)>;
+
+pub enum Value<'a> {
+    Null,
+    String(Cow<'a, str>),
+    Object(Entries<'a>),
+    Array(Vec<&'a RawValue>),
+    /// A number or a boolean, or anything that [`Value::scalar`] does not open.
+    Literal,
+}
+
+impl<'a> Value<'a> {
+    pub fn parse(raw: &'a RawValue) -> Result<Self, String> {
+        let text = raw.get();
+        let opened = match text.as_bytes().first() {
+            Some(b'{') => object(text).map(Self::Object),
+            Some(b'[') => serde_json::from_str(text).map(Self::Array),
+            _ => return Self::scalar(raw),
+        };
+        opened.map_err(|error| format!("{} is not valid JSON: {}", shown(text), reason(&error)))
+    }
+
+    #[inline]
+    pub fn scalar(raw: &'a RawValue) -> Result<Self, String> {
+        let text = raw.get();
+        match text.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')) {
+            Some(inner) if !inner.contains('\\') => Ok(Self::String(inner.into())),
+            Some(_) => serde_json::from_str(text).map(Self::String).map_err(|error| {
+                format!("{} is not valid Unicode: {}", shown(text), reason(&error))
+            }),
+            None if text == "null" => Ok(Self::Null),
+            None => Ok(Self::Literal),
+        }
+    }
+}
+
+/// Parses text that is exactly one object.
+pub fn object(text: &str) -> serde_json::Result<Entries<'_>> {
+    let mut deserializer = serde_json::Deserializer::from_str(text);
+    let entries = deserializer.deserialize_map(EntriesVisitor)?;
+    deserializer.end().map(|()| entries)
+}
+
+/// The error without its position, which counts from the start of the value and not of the file.
+pub fn reason(error: &serde_json::Error) -> String {
+    let message = error.to_string();
+    message.rsplit_once(" at line ").map_or(message.as_str(), |(reason, _)| reason).to_owned()
+}
+
+#[derive(Deserialize)]
+struct Key<'a>(#[serde(borrow)] Cow<'a, str>);
+
+struct EntriesVisitor;
+
+impl<'a> Visitor<'a> for EntriesVisitor {
+    type Value = Entries<'a>;
+
+    fn expecting(&self, formatter: &mut fmt::Formatter) -> fmt::Result {
+        formatter.write_str("an object")
+    }
+
+    fn visit_map<M: MapAccess<'a>>(self, mut map: M) -> Result<Entries<'a>, M::Error> {
+        let mut entries = Vec::new();
+        while let Some((Key(key), value)) = map.next_entry()? {
+            entries.push((key, value));
+        }
+        Ok(entries)
+    }
+}
