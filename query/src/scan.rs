@@ -1,0 +1,154 @@
+//! Reads one snapshot of an Iceberg table as a DataFusion table.
+//! `plan` selects the files and their deletes, `source` hands them to DataFusion's file scan, and
+//! `opener` reads each with the Parquet source, in the table's schema and without deleted rows.
+
+mod conversion;
+mod delete_index;
+mod deletes;
+mod equality_deletes;
+mod key_set;
+mod mapping;
+mod metadata_tables;
+mod opener;
+mod plan;
+mod position_deletes;
+mod predicate;
+mod pruning;
+mod schema;
+mod source;
+mod statistics;
+mod storage;
+mod version;
+
+use std::fmt;
+use std::sync::{Arc, Weak};
+
+use async_trait::async_trait;
+use datafusion::arrow::datatypes::{DataType, Field, Schema, SchemaRef};
+use datafusion::catalog::{Session, TableProvider};
+use datafusion::error::Result as DataFusionResult;
+use datafusion::logical_expr::{Expr, TableProviderFilterPushDown, TableType};
+use datafusion::physical_plan::ExecutionPlan;
+use iceberg::spec::SnapshotRef;
+
+pub use self::metadata_tables::metadata_table;
+pub use self::plan::{FileTask, LiveFile, plan_files, plan_files_in};
+pub use self::schema::{arrow_schema, literal_value};
+pub use self::version::Version;
+use crate::error::Result;
+use crate::lakehouse::Table;
+use crate::service::Query;
+
+/// The location of a row's data file.
+pub const FILE_COLUMN: &str = "_file";
+/// A row's position in its data file, from 0.
+pub const POSITION_COLUMN: &str = "_pos";
+
+/// A table at one snapshot.
+#[derive(Clone)]
+pub struct TableScan {
+    /// Weak, because a query may own the stream that owns this scan.
+    query: Weak<Query>,
+    table: Arc<Table>,
+    snapshot: Option<SnapshotRef>,
+    schema: iceberg::spec::SchemaRef,
+    /// The columns of `schema`, and then the row IDs if they were requested.
+    columns: SchemaRef,
+    files: Option<Arc<Vec<FileTask>>>,
+}
+
+impl TableScan {
+    /// Resolves `version`. Fails if there is no such snapshot or a column's type is unsupported.
+    pub fn new(query: &Arc<Query>, table: Arc<Table>, version: &Version) -> Result<TableScan> {
+        let (snapshot, schema) = version.resolve(&table)?;
+        let columns = arrow_schema(&schema)?;
+        Ok(TableScan {
+            query: Arc::downgrade(query),
+            table,
+            snapshot,
+            schema,
+            columns,
+            files: None,
+        })
+    }
+
+    /// The snapshot that is read, unless the table has none yet.
+    pub fn snapshot_id(&self) -> Option<i64> {
+        self.snapshot.as_ref().map(|snapshot| snapshot.snapshot_id())
+    }
+
+    /// Adds [`FILE_COLUMN`] and [`POSITION_COLUMN`] after the table's columns.
+    pub fn with_row_ids(self) -> Self {
+        let mut fields = self.columns.fields()[..self.column_count()].to_vec();
+        fields.push(Arc::new(Field::new(FILE_COLUMN, DataType::Utf8, false)));
+        fields.push(Arc::new(Field::new(POSITION_COLUMN, DataType::Int64, false)));
+        Self { columns: Arc::new(Schema::new(fields)), ..self }
+    }
+
+    /// Reads the rows in another schema of the same table.
+    pub fn with_schema(self, schema: iceberg::spec::SchemaRef) -> Result<Self> {
+        let has_row_ids = self.columns.fields().len() > self.column_count();
+        let scan = Self { columns: arrow_schema(&schema)?, schema, ..self };
+        Ok(if has_row_ids { scan.with_row_ids() } else { scan })
+    }
+
+    /// Reads exactly these files, each with exactly its deletes.
+    pub fn with_files(self, files: Vec<FileTask>) -> Self {
+        Self { files: Some(Arc::new(files)), ..self }
+    }
+
+    /// The number of the table's own columns.
+    fn column_count(&self) -> usize {
+        self.schema.as_struct().fields().len()
+    }
+
+    async fn plan(
+        &self,
+        state: &dyn Session,
+        projection: Option<&[usize]>,
+        filters: &[Expr],
+    ) -> DataFusionResult<Arc<dyn ExecutionPlan>> {
+        let tasks = match (&self.files, &self.snapshot) {
+            (Some(files), _) => files.to_vec(),
+            (None, Some(snapshot)) => {
+                plan_files_in(&self.table, snapshot, &self.schema, filters).await?
+            }
+            (None, None) => Vec::new(),
+        };
+        source::execution_plan(self, state, &tasks, projection, filters)
+    }
+}
+
+impl fmt::Debug for TableScan {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "TableScan({}, snapshot {:?})", self.table.name, self.snapshot_id())
+    }
+}
+
+#[async_trait]
+impl TableProvider for TableScan {
+    fn schema(&self) -> SchemaRef {
+        self.columns.clone()
+    }
+
+    fn table_type(&self) -> TableType {
+        TableType::Base
+    }
+
+    fn supports_filters_pushdown(
+        &self,
+        filters: &[&Expr],
+    ) -> DataFusionResult<Vec<TableProviderFilterPushDown>> {
+        Ok(vec![TableProviderFilterPushDown::Inexact; filters.len()])
+    }
+
+    async fn scan(
+        &self,
+        state: &dyn Session,
+        projection: Option<&[usize]>,
+        filters: &[Expr],
+        _limit: Option<usize>,
+    ) -> DataFusionResult<Arc<dyn ExecutionPlan>> {
+        self.plan(state, projection, filters).await
+    }
+}
