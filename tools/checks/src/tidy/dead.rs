@@ -47,7 +47,8 @@ fn is_crate_root(path: &Path) -> bool {
         _ => false,
     };
     match *parts {
-        [.., "src", "lib.rs" | "main.rs"] | [.., "build.rs"] => true,
+        [.., "src", "lib.rs" | "main.rs"] => true,
+        [.., "build.rs"] => !in_sources,
         [.., folder, _, "main.rs"] if is_target(folder) => true,
         [.., folder, _] => is_target(folder),
         _ => false,

@@ -60,6 +60,14 @@ fn rooms_within_rooms_are_reached() {
 }
 
 #[test]
+fn a_module_named_build_is_not_a_build_script() {
+    let (root, module) = (library("mod build;\n"), library("mod inner;\n"));
+    let files =
+        [("a/src/lib.rs", &*root), ("a/src/build.rs", &module), ("a/src/build/inner.rs", HEADER)];
+    finds(&files, &[]);
+}
+
+#[test]
 fn targets_are_found_where_cargo_finds_them() {
     let serving = library("mod read;\nmod support;\n");
     let files = [
