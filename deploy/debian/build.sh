@@ -1,17 +1,23 @@
 #!/bin/sh
 # Builds target/debian/nilas_*.deb with cargo-deb, which gets any further arguments.
 # With --prebuilt-debug first, packages the binaries in target/debug instead of compiling.
+# With --query next, builds the optional package nilas-query instead.
 set -eu
 cd "$(dirname "$0")/../.."
 
+profile=release nilas=target/release/nilas
 if [ "${1-}" = --prebuilt-debug ]; then
     shift
     profile=dev nilas=target/debug/nilas
-else
-    profile=release nilas=target/release/nilas
-    cargo build --locked --release --package nilas-engine --bin nilas-server --package nilas-tools --bin nilas
 fi
 
+if [ "${1-}" = --query ]; then
+    shift
+    [ "$profile" = dev ] || cargo build --locked --release --package nilas-query
+    exec cargo deb --package nilas-query --no-build --profile "$profile" "$@"
+fi
+
+[ "$profile" = dev ] || cargo build --locked --release --package nilas-engine --bin nilas-server --package nilas-tools --bin nilas
 assets=target/debian-assets
 rm -rf "$assets"
 mkdir -p "$assets/man"

@@ -4,6 +4,7 @@ Opt-in, as root: NILAS_PACKAGING=1. Downloads about 1 GB and needs cargo-deb. Th
 for the release build.
 """
 
+import glob
 import json
 import os
 import re
@@ -55,7 +56,8 @@ def replay_last_stage(root):
             os.makedirs(f"{root}{destination}", exist_ok=True)
             for source in sources:
                 built = source.replace("/build/target/release", str(BINARIES)).removeprefix("/build/")
-                shutil.copy(REPOSITORY / built, f"{root}{destination}")
+                for path in glob.glob(str(REPOSITORY / built)) if "[" in built else [REPOSITORY / built]:
+                    shutil.copy(path, f"{root}{destination}")
     return dict(instructions)
 
 

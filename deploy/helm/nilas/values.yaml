@@ -49,6 +49,27 @@ cluster:
     # restricts who may reach these pods.
     clients: []
 
+query:
+  # SQL (docs/QUERY.md), in pods of its own. Needs config.catalog, and an image built with --build-arg QUERY=1.
+  # Its settings go into config.query.
+  enabled: false
+  replicas: 1
+  resources:
+    requests:
+      cpu: 2
+      memory: 4Gi
+    limits:
+      # More than config.query.memory_bytes (2 GiB) and the caches (512 MiB).
+      memory: 4Gi
+  service:
+    type: ClusterIP
+    port: 9003
+    annotations: {}
+  # In addition to `env`. With TLS from a private CA, set AWS_CA_BUNDLE, e.g. to /etc/nilas/tls/ca.crt.
+  env: []
+  nodeSelector: {}
+  tolerations: []
+
 tls:
   # A kubernetes.io/tls Secret. With it, the S3 port and the admin port accept only TLS.
   existingSecret: ""

@@ -69,11 +69,11 @@ cluster:
 {{- end -}}
 {{- end -}}
 
-{{/* Rolls the pods when `config` changes, except for the limits, the rate and the log level, which reload. */}}
+{{/* Rolls the pods when `config` changes, except for the limits, the rate and the log level, which reload, and [query]. */}}
 {{- define "nilas.restartChecksum" -}}
 {{- $config := .Values.config -}}
 {{- $limits := pick ($config.limits | default dict) "buffer_bytes" -}}
 {{- $log := omit ($config.log | default dict) "level" -}}
 {{- $tables := omit ($config.tables | default dict) "bytes_per_second" -}}
-{{- list (omit $config "limits" "log" "tables") $limits $log $tables | toJson | sha256sum -}}
+{{- list (omit $config "limits" "log" "tables" "query") $limits $log $tables | toJson | sha256sum -}}
 {{- end -}}

@@ -12,6 +12,13 @@ spec:
             matchLabels: {{- include "nilas.selector" . | nindent 14 }}
       ports:
         - {port: 9002}
+    {{- if (.Values.query).enabled }}
+    - from:
+        - podSelector:
+            matchLabels: {{- include "nilas.querySelector" . | nindent 14 }}
+      ports:
+        - {port: 9000}
+    {{- end }}
     # A policy closes every port that it does not list.
     - from: {{ .Values.cluster.networkPolicy.clients | default list | toJson }}
       ports:
