@@ -20,6 +20,8 @@ from lakehouse import npm, programs, watch
 from lakehouse.client import until
 from lakehouse.handmade import File, Table, parquet
 from lakehouse.monitoring import SECONDS_MAX, TOKEN, MonitoredNode, repeating
+from lakehouse.process import free_ports
+from lakehouse.query import QueryProcess
 from lakehouse.scripted_catalog import ScriptedCatalog
 from lakehouse.seaweed import OBJECT_BUCKET
 from lakehouse.selection import sizes
@@ -58,6 +60,7 @@ def busy(tables, origin, tmp_path_factory):
 
     keys = {"monitoring.slow_request_threshold": "1us", "log.level": "warn", "write_back.bytes": "256MiB"}
     keys |= {"write_back.path": tmp_path_factory.mktemp("store"), "write_back.layout": f"{OBJECT_BUCKET}/{uuid.uuid4()}"}
+    keys["query.listen"] = f"127.0.0.1:{free_ports(1)[0]}"
     with ScriptedCatalog() as catalog:
         reads, empty = fill(catalog, origin, tables)
         lake = {"name": "lake", "url": catalog.url, "poll_interval": "1h", "hint_secret": watch.HINT_SECRET}
@@ -88,9 +91,21 @@ def test_the_matrix_separates_columns_within_a_partition(busy):
 
 def test_only_the_files_are_served_without_the_token(busy):
     assert busy.response("/", "wrong").ok
-    assert {busy.response(f"/admin/{page}", "wrong").status_code for page in ("live", "overview", "top", "slow")} == {401}
+    assert {busy.response(f"/admin/{page}", "wrong").status_code for page in ("live", "overview", "top", "slow", "query")} == {401}
 
 
+@pytest.fixture
+def busy_query(busy, seaweed, tmp_path):
+    keys = {"query.listen": busy.page("config")["query.listen"]["value"], "server.admin_token": TOKEN}
+    assert "error" in busy.page("query")
+    with QueryProcess(seaweed, tmp_path / "query", keys, node=busy) as query:
+        name = f"{query.namespace()}.empty"
+        query.sql(f"CREATE TABLE {name} (n BIGINT)")
+        with repeating(lambda: query.sql(f"SELECT * FROM {name}"), 0.5):
+            yield
+
+
+@pytest.mark.usefixtures("busy_query")
 def test_the_dashboard_in_a_browser(busy, tables, tmp_path):
     try:
         chromium = programs.debian("chromium")

@@ -59,6 +59,16 @@ const steps = {
     await sees("#write-back", "0 keys");
   },
 
+  async "shows the query rate, the hit ratios of its caches, and a query process that is gone"() {
+    await sees("#query", /last minute[\d.]*[1-9][\d.K]*\/sRunning\d+Since start[1-9]/);
+    await sees("#query-caches tr", /^table[1-9][\d.]*%/);
+    await page.route("**/admin/query?*", (route) => route.fulfill({ json: { url: "", error: "connection refused" } }), { times: 1 });
+    await page.clock.fastForward(5000);
+    await sees("#query-caches", "connection refused");
+    await page.clock.fastForward(5000);
+    await sees("#query", "Since start");
+  },
+
   async "shows hostile names as text"() {
     for (const panel of ["#tables", "#heat", "#top", "#slow"]) await sees(panel, hostile);
     assert.equal(await page.locator("main img, main script").count(), 0);
@@ -120,6 +130,7 @@ const steps = {
     await signIn(token);
     await sees("#catalogs", "No catalog is watched");
     assert(await page.isHidden("#write-back-card"));
+    assert(await page.isHidden("#query-card"));
     assert.doesNotMatch(await page.innerHTML("body"), /NaN|undefined|null|Cannot update/);
     await page.click("#sign-out");
     await sees("#status", "signed out");
