@@ -1,4 +1,5 @@
 //! Creates tables, with or without rows, and adds columns.
+//! A definition that no write could use is refused before the catalog sees it.
 
 use std::sync::Arc;
 

@@ -1,6 +1,7 @@
 //! Encodes and uploads Parquet files, one at a time, within the query's memory pool.
 //! When the pool refuses more, the row group ends early, and if that is not enough the file does.
 
+use std::collections::VecDeque;
 use std::mem;
 
 use arrow_array_58::RecordBatch;
@@ -13,7 +14,7 @@ use nilas_base::HashMap;
 use object_store::path::Path;
 use object_store::{MultipartUpload, ObjectStoreExt};
 use parquet_58::arrow::ArrowWriter;
-use tokio::task::JoinSet;
+use tokio::task::JoinHandle;
 
 use super::memory::{Allowance, query_bytes_max, reservation};
 use super::parquet_format::{ParquetFormat, encoding_failed};
@@ -70,7 +71,7 @@ pub struct FileSink<'a> {
     name: uuid::Uuid,
     target_bytes: usize,
     open: Option<OpenFile>,
-    uploads: JoinSet<Result<()>>,
+    uploads: VecDeque<JoinHandle<Result<()>>>,
     finished: NewFiles,
     buffers: MemoryReservation,
     guaranteed_bytes: usize,
@@ -106,7 +107,7 @@ impl<'a> FileSink<'a> {
             name: random_uuid()?,
             target_bytes: target_bytes.min(FILE_BYTES_MAX),
             open: None,
-            uploads: JoinSet::new(),
+            uploads: VecDeque::new(),
             finished: NewFiles { files: Vec::new(), memory: Allowance::new(query, "new files") },
             buffers,
             guaranteed_bytes,
@@ -204,19 +205,20 @@ impl<'a> FileSink<'a> {
         let (store, path, memory) =
             (self.table.store(), file.path.clone(), self.buffers.new_empty());
         let in_background = bytes.len() < PART_BYTES && memory.try_grow(bytes.capacity()).is_ok();
-        self.uploads.spawn(async move {
+        let upload = async move {
             store.put(&path, bytes.into()).await?;
             drop(memory);
             Ok(())
-        });
+        };
+        self.uploads.push_back(self.uncommitted.spawn_upload(upload).await);
         self.wait_for_uploads(if in_background { UPLOADS_IN_FLIGHT_MAX } else { 0 }).await
     }
 
     async fn wait_for_uploads(&mut self, remaining: usize) -> Result<()> {
         while self.uploads.len() > remaining
-            && let Some(joined) = self.uploads.join_next().await
+            && let Some(upload) = self.uploads.pop_front()
         {
-            joined.map_err(|error| {
+            upload.await.map_err(|error| {
                 ErrorKind::Internal.error(format!("an upload failed: {error}"))
             })??;
         }

@@ -1,4 +1,5 @@
 //! Builds a snapshot on top of the table's current one: its manifests, manifest list and summary.
+//! Only a compaction rewrites existing manifests. Every other snapshot adds to them.
 
 use std::sync::Arc;
 

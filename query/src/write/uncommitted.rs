@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures::{StreamExt, stream};
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt};
+use tokio::sync::RwLock;
 use tokio::task::JoinHandle;
 
 use crate::caller::Caller;
@@ -27,6 +28,8 @@ pub struct Uncommitted(Created);
 pub struct Created {
     store: Option<Arc<dyn ObjectStore>>,
     files: Vec<Path>,
+    /// Background uploads hold it for reading, so that no file arrives after its deletion.
+    uploads: Arc<RwLock<()>>,
     /// A table that was created for the statement's rows.
     table: Option<NewTable>,
 }
@@ -52,6 +55,18 @@ impl Uncommitted {
         Ok(path)
     }
 
+    /// Runs the upload of a listed file to its end, even if the statement is dropped.
+    pub async fn spawn_upload(
+        &self,
+        upload: impl Future<Output = Result<()>> + Send + 'static,
+    ) -> JoinHandle<Result<()>> {
+        let running = self.0.uploads.clone().read_owned().await;
+        tokio::spawn(async move {
+            let _running = running;
+            upload.await
+        })
+    }
+
     /// Lists a table that is to be dropped unless it gets a snapshot.
     pub fn add_table(&mut self, table: NewTable) {
         self.0.table = Some(table);
@@ -72,10 +87,10 @@ impl Uncommitted {
         self.0 = created;
     }
 
-    /// Deletes the listed files after the first `count`, in the background.
+    /// Deletes the listed files after the first `count`, which are all uploaded, in the background.
     pub fn discard_after(&mut self, count: usize) {
         let files = self.0.files.split_off(count.min(self.count()));
-        Created { store: self.0.store.clone(), files, table: None }.remove();
+        Created { store: self.0.store.clone(), files, ..Created::default() }.remove();
     }
 
     /// Removes everything that is listed.
@@ -100,6 +115,7 @@ impl Created {
             return None;
         }
         Some(tokio::runtime::Handle::try_current().ok()?.spawn(async move {
+            drop(self.uploads.write().await);
             if let Some(store) = self.store
                 && let Err(error) = delete_files(store, self.files).await
             {
