@@ -1,0 +1,104 @@
+//! A table's rows and changes, one page at a time.
+//! Rows are ordered by file and position, which never change within a snapshot. So a cursor only
+//! has to name a place in that order, and any process can continue from it.
+
+mod changes;
+mod cursor;
+mod delta;
+mod page;
+mod reader;
+mod unchanged;
+
+use std::sync::Arc;
+
+use iceberg::spec::TableMetadata;
+use serde::{Deserialize, Serialize};
+
+use self::cursor::{Cursor, Place};
+pub use self::delta::delta;
+pub use self::page::Page;
+use self::page::PageBuilder;
+use self::reader::{Part, Reader};
+use crate::error::Result;
+use crate::lakehouse::{Access, Freshness, Table, TableName};
+use crate::service::Query;
+
+const LIMIT_DEFAULT: usize = 1000;
+
+/// The parameters of a request for rows.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct RowsRequest {
+    /// Column names, separated by commas.
+    columns: Option<String>,
+    /// A SQL condition.
+    filter: Option<String>,
+    limit: Option<usize>,
+    cursor: Option<String>,
+    /// An option of the response's format.
+    #[serde(rename = "escape_formulas")]
+    _escape_formulas: Option<bool>,
+}
+
+/// What a cursor of `rows` holds besides its snapshot.
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Continuation {
+    columns: Option<String>,
+    filter: Option<String>,
+    place: Place,
+}
+
+/// A page of the current snapshot, or of the cursor's.
+pub async fn rows(query: &Arc<Query>, name: &TableName, request: RowsRequest) -> Result<Page> {
+    let cursor = request.cursor.as_deref().map(Cursor::<Continuation>::decode).transpose()?;
+    let (table, (snapshot, schema)) = load(query, name, |metadata| match &cursor {
+        Some(cursor) => cursor.resolve(metadata).map(|(snapshot, schema)| (Some(snapshot), schema)),
+        None => Ok((metadata.current_snapshot().cloned(), metadata.current_schema().clone())),
+    })
+    .await?;
+    let (columns, filter, start) = match cursor {
+        Some(Cursor { state, .. }) => {
+            cursor::check_repeated("columns", &request.columns, &state.columns)?;
+            cursor::check_repeated("filter", &request.filter, &state.filter)?;
+            (state.columns, state.filter, Some(state.place))
+        }
+        None => (request.columns, request.filter, None),
+    };
+
+    let mut reader = Reader::new(query, table.clone(), schema.clone())?;
+    if let Some(text) = &filter {
+        reader.restrict(text)?;
+    }
+    if let Some(names) = &columns {
+        reader.select(names)?;
+    }
+    let mut page = PageBuilder::new(&reader, &[], request.limit.unwrap_or(LIMIT_DEFAULT))?;
+    let Some(snapshot) = snapshot else { return Ok(page.finish(None, None)) };
+
+    let tasks = reader.plan(&snapshot).await?;
+    let parts = Part::in_order(tasks.into_iter().map(Part::inserted).collect());
+    let next = page.fill(&parts, start.as_ref(), None).await?.map(|place| {
+        let state = Continuation { columns, filter, place };
+        Cursor::new(&table.metadata, &snapshot, &schema, state).encode()
+    });
+    Ok(page.finish(Some(snapshot.snapshot_id()), next.transpose()?))
+}
+
+/// Loads a table and finds snapshots in it. A client may have learned of a snapshot from another
+/// process, so a cached table that lacks it is revalidated before the request is refused.
+async fn load<T>(
+    query: &Query,
+    name: &TableName,
+    find: impl Fn(&TableMetadata) -> Result<T>,
+) -> Result<(Arc<Table>, T)> {
+    query.permit(Access::Read)?;
+    let table = query.load(name, Access::Read).await?;
+    if let Ok(found) = find(&table.metadata) {
+        return Ok((table, found));
+    }
+    let lakehouse = &query.service.lakehouse;
+    let table = lakehouse.load(&query.caller, name, Access::Read, Freshness::Revalidate).await?;
+    let found = find(&table.metadata)?;
+    Ok((table, found))
+}

@@ -1,0 +1,174 @@
+//! The rows that each commit between two snapshots deleted and inserted, oldest commit first.
+//! Applying them in order to the table at `since` gives the table at `until`.
+
+use std::sync::Arc;
+
+use iceberg::spec::{Operation, SchemaRef, SnapshotRef, TableMetadata};
+use serde::{Deserialize, Serialize};
+
+use super::cursor::{Cursor, Place, check_repeated};
+use super::page::{CHANGE_COLUMNS, Page, PageBuilder};
+use super::reader::Reader;
+use super::{changes, unchanged};
+use crate::error::{ErrorKind, Result};
+use crate::lakehouse::TableName;
+use crate::service::Query;
+
+/// Larger than that of `rows`, because each page compares its commits' files again.
+const LIMIT_DEFAULT: usize = 10_000;
+/// A page ends after this many commits, even if they changed no row.
+const PAGE_COMMITS_MAX: usize = 256;
+
+/// The parameters of a request for changes.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct DeltaRequest {
+    /// The snapshot that the client has. Without it, the client has no rows.
+    since: Option<i64>,
+    /// The last commit to return. The default is the current snapshot.
+    until: Option<i64>,
+    limit: Option<usize>,
+    cursor: Option<String>,
+    /// An option of the response's format.
+    #[serde(rename = "escape_formulas")]
+    _escape_formulas: Option<bool>,
+}
+
+/// What a cursor of `delta` holds besides `until`.
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Continuation {
+    since: Option<i64>,
+    /// The snapshot that `commit` is compared with.
+    base: Option<i64>,
+    commit: i64,
+    place: Option<Place>,
+}
+
+/// The commits that remain to be returned.
+struct History {
+    base: Option<SnapshotRef>,
+    /// Oldest first. The first is compared with `base`, or with an empty table.
+    commits: Vec<SnapshotRef>,
+    schema: SchemaRef,
+}
+
+/// A page of changes.
+pub async fn delta(query: &Arc<Query>, name: &TableName, request: DeltaRequest) -> Result<Page> {
+    let cursor = request.cursor.as_deref().map(Cursor::<Continuation>::decode).transpose()?;
+    let (table, history) = super::load(query, name, |metadata| match &cursor {
+        Some(cursor) => resume(metadata, cursor),
+        None => begin(metadata, &request),
+    })
+    .await?;
+    let until = history.commits.last().or(history.base.as_ref());
+    let until_id = until.map(|snapshot| snapshot.snapshot_id());
+    let (since, start) = match cursor {
+        Some(Cursor { state, .. }) => (state.since, state.place),
+        None => (request.since, None),
+    };
+    check_repeated("since", &request.since, &since)?;
+    check_repeated("until", &request.until, &until_id)?;
+
+    let reader = Reader::new(query, table.clone(), history.schema.clone())?;
+    let limit = request.limit.unwrap_or(LIMIT_DEFAULT);
+    let mut page = PageBuilder::new(&reader, &CHANGE_COLUMNS, limit)?;
+    let stop = fill(&mut page, &reader, &history, start).await?;
+    let next = stop.zip(until).map(|((index, place), until)| {
+        let base = history.before(index).map(|snapshot| snapshot.snapshot_id());
+        let commit = history.commits[index].snapshot_id();
+        let state = Continuation { since, base, commit, place };
+        Cursor::new(&table.metadata, until, &history.schema, state).encode()
+    });
+    Ok(page.finish(until_id, next.transpose()?))
+}
+
+/// Returns the index of the commit at which the page ended, and the place within it.
+async fn fill(
+    page: &mut PageBuilder<'_>,
+    reader: &Reader,
+    history: &History,
+    mut start: Option<Place>,
+) -> Result<Option<(usize, Option<Place>)>> {
+    let mut previous_files = None;
+    for (index, commit) in history.commits.iter().enumerate() {
+        if page.is_full() || index == PAGE_COMMITS_MAX {
+            return Ok(Some((index, None)));
+        }
+        let (start, planned) = (start.take(), previous_files.take());
+        let before = match (history.before(index), planned) {
+            (None, _) => Vec::new(),
+            // The Iceberg specification defines `replace` as a commit that changes no row.
+            _ if commit.summary().operation == Operation::Replace => continue,
+            (_, Some(files)) => files,
+            (Some(parent), None) => reader.plan(parent).await?,
+        };
+        let after = reader.plan(commit).await?;
+        let mut parts = changes::between(&before, &after);
+        unchanged::exclude(reader, &mut parts).await?;
+        if let Some(place) = page.fill(&parts, start.as_ref(), Some(commit.snapshot_id())).await? {
+            return Ok(Some((index, Some(place))));
+        }
+        previous_files = Some(after);
+    }
+    Ok(None)
+}
+
+fn begin(metadata: &TableMetadata, request: &DeltaRequest) -> Result<History> {
+    let Some(id) = request.until else {
+        let schema = metadata.current_schema().clone();
+        return History::new(metadata, request.since, metadata.current_snapshot(), schema);
+    };
+    let until = metadata.snapshot_by_id(id).ok_or_else(|| {
+        ErrorKind::NotFound
+            .error(format!("the table has no snapshot {id}; omit `until` to read to the latest"))
+    })?;
+    History::new(metadata, request.since, Some(until), until.schema(metadata)?)
+}
+
+fn resume(metadata: &TableMetadata, cursor: &Cursor<Continuation>) -> Result<History> {
+    let (until, schema) = cursor.resolve(metadata)?;
+    let history = History::new(metadata, cursor.state.base, Some(&until), schema)?;
+    let commit = cursor.state.commit;
+    if history.commits.first().is_none_or(|first| first.snapshot_id() != commit) {
+        return Err(ErrorKind::Gone.error(format!(
+            "the cursor's snapshot {commit} has expired; start again without the cursor"
+        )));
+    }
+    Ok(history)
+}
+
+impl History {
+    /// Follows parents from `until` to `since`, or to the oldest one that the table retains.
+    fn new(
+        metadata: &TableMetadata,
+        since: Option<i64>,
+        until: Option<&SnapshotRef>,
+        schema: SchemaRef,
+    ) -> Result<Self> {
+        let ancestors = std::iter::successors(until, |snapshot| {
+            metadata.snapshot_by_id(snapshot.parent_snapshot_id()?)
+        });
+        let (mut base, mut commits) = (None, Vec::new());
+        // The bound ends the walk in damaged metadata whose parents form a cycle.
+        for snapshot in ancestors.take(metadata.snapshots().len()) {
+            if Some(snapshot.snapshot_id()) == since {
+                base = Some(snapshot.clone());
+                break;
+            }
+            commits.push(snapshot.clone());
+        }
+        if let (Some(since), None) = (since, &base) {
+            return Err(ErrorKind::Gone.error(format!(
+                "snapshot {since} has expired or is not an ancestor of the last snapshot requested; \
+                 read the table again with `rows`, and continue from its snapshot_id"
+            )));
+        }
+        commits.reverse();
+        Ok(Self { base, commits, schema })
+    }
+
+    fn before(&self, index: usize) -> Option<&SnapshotRef> {
+        self.commits[..index].last().or(self.base.as_ref())
+    }
+}

@@ -1,0 +1,207 @@
+//! Reads one data file at a time, without its deleted rows and in the order of positions.
+//! A page can then stop in the middle of a file, and the next one resume there without a sort.
+
+use std::sync::Arc;
+
+use datafusion::arrow::array::{AsArray, Int64Array, RecordBatch};
+use datafusion::arrow::datatypes::{DataType, Int64Type, SchemaRef};
+use datafusion::common::DFSchema;
+use datafusion::dataframe::DataFrame;
+use datafusion::datasource::provider_as_source;
+use datafusion::execution::memory_pool::{MemoryConsumer, MemoryReservation};
+use datafusion::execution::{SendableRecordBatchStream, SessionState};
+use datafusion::logical_expr::simplify::SimplifyContext;
+use datafusion::logical_expr::{Expr, ExprSchemable, LogicalPlanBuilder, ident, lit};
+use datafusion::optimizer::simplify_expressions::ExprSimplifier;
+use futures::TryStreamExt;
+use iceberg::spec::Snapshot;
+use roaring::RoaringTreemap;
+
+use super::cursor::{Change, Place};
+use crate::error::{ErrorKind, Result};
+use crate::lakehouse::Table;
+use crate::scan::{self, FileTask, POSITION_COLUMN, TableScan, Version};
+use crate::service::Query;
+use crate::sql;
+
+/// Some of the rows of one data file.
+pub struct Part {
+    pub task: FileTask,
+    pub change: Change,
+    /// See [`Place::copy`].
+    copy: u32,
+    pub selection: Selection,
+}
+
+/// Which of a task's rows belong to a part.
+pub enum Selection {
+    All,
+    Positions(RoaringTreemap),
+    /// Those that the same file lacks when it has these deletes instead.
+    MissingFrom(FileTask),
+}
+
+impl Part {
+    pub fn new(task: FileTask, change: Change, selection: Selection) -> Self {
+        Self { task, change, copy: 0, selection }
+    }
+
+    pub fn inserted(task: FileTask) -> Self {
+        Self::new(task, Change::Insert, Selection::All)
+    }
+
+    /// Sorts parts into the order of their places.
+    pub fn in_order(mut parts: Vec<Self>) -> Vec<Self> {
+        parts.sort_by(|left, right| left.key().cmp(&right.key()));
+        for index in 1..parts.len() {
+            if parts[index].key() == parts[index - 1].key() {
+                parts[index].copy = parts[index - 1].copy + 1;
+            }
+        }
+        parts
+    }
+
+    pub fn place(&self, position: u64) -> Place {
+        let (change, file) = self.key();
+        Place { change, file: file.to_owned(), copy: self.copy, position }
+    }
+
+    fn key(&self) -> (Change, &str) {
+        (self.change, self.task.data.entry.file_path())
+    }
+}
+
+/// Reads the files of one table under one schema.
+pub struct Reader {
+    pub query: Arc<Query>,
+    table: Arc<Table>,
+    schema: iceberg::spec::SchemaRef,
+    session: SessionState,
+    /// The columns to return.
+    pub columns: SchemaRef,
+    filter: Option<Expr>,
+}
+
+impl Reader {
+    /// A reader of all columns and rows.
+    pub fn new(
+        query: &Arc<Query>,
+        table: Arc<Table>,
+        schema: iceberg::spec::SchemaRef,
+    ) -> Result<Self> {
+        let mut session = query.session();
+        // Several partitions would return a file's rows in no fixed order.
+        *session.config_mut() = session.config().clone().with_target_partitions(1);
+        let columns = scan::arrow_schema(&schema)?;
+        Ok(Self { query: query.clone(), table, schema, session, columns, filter: None })
+    }
+
+    /// Keeps the rows for which a SQL condition on the present columns holds.
+    pub fn restrict(&mut self, condition: &str) -> Result<()> {
+        let columns = Arc::new(DFSchema::try_from(self.columns.clone())?);
+        let filter = sql::parse_filter(&self.query, &columns, condition)?;
+        let found = filter.get_type(&*columns)?;
+        if !matches!(found, DataType::Boolean | DataType::Null) {
+            return Err(ErrorKind::InvalidSql.error(format!(
+                "`filter` must be a condition such as id > 5, but its type is {}",
+                sql::type_name(&found)
+            )));
+        }
+        // Files are pruned by literals, so constants such as DATE '2024-01-01' are evaluated.
+        let context = SimplifyContext::builder()
+            .with_schema(columns)
+            .with_config_options(self.session.config().options().clone());
+        self.filter = Some(ExprSimplifier::new(context.build()).simplify(filter)?);
+        Ok(())
+    }
+
+    /// Keeps the columns in `names`, which commas separate.
+    pub fn select(&mut self, names: &str) -> Result<()> {
+        let mut indices = Vec::new();
+        for name in names.split(',') {
+            let found = self.columns.index_of(name).or_else(|_| self.columns.index_of(name.trim()));
+            let index = found.map_err(|_| {
+                let known: Vec<_> =
+                    self.columns.fields().iter().map(|field| field.name()).collect();
+                ErrorKind::InvalidInput.error(format!(
+                    "table {} has no column {name:?}; its columns are {known:?}",
+                    self.table.name
+                ))
+            })?;
+            if indices.contains(&index) {
+                let message = format!("`columns` names {name:?} twice; remove one");
+                return Err(ErrorKind::InvalidInput.error(message));
+            }
+            indices.push(index);
+        }
+        self.columns = Arc::new(self.columns.project(&indices)?);
+        Ok(())
+    }
+
+    /// The files of a snapshot that may hold rows which pass the filter.
+    pub async fn plan(&self, snapshot: &Snapshot) -> Result<Vec<FileTask>> {
+        scan::plan_files_in(&self.table, snapshot, &self.schema, self.filter.as_slice()).await
+    }
+
+    /// An empty share of the query's memory.
+    pub fn reservation(&self, purpose: &str) -> MemoryReservation {
+        MemoryConsumer::new(purpose).register(&self.session.runtime_env().memory_pool)
+    }
+
+    /// The task's rows from position `start` on.
+    pub async fn rows(&self, task: &FileTask, start: u64) -> Result<FileRows> {
+        let columns = self.columns.fields().iter().map(|field| ident(field.name())).collect();
+        self.open(task, columns, start).await
+    }
+
+    /// The positions of the task's rows.
+    pub async fn positions(&self, task: &FileTask) -> Result<RoaringTreemap> {
+        let mut rows = self.open(task, Vec::new(), 0).await?;
+        let mut all = RoaringTreemap::new();
+        while let Some((_, positions)) = rows.next().await? {
+            all.extend(positions.values().iter().map(|position| position.cast_unsigned()));
+        }
+        Ok(all)
+    }
+
+    async fn open(&self, task: &FileTask, mut columns: Vec<Expr>, start: u64) -> Result<FileRows> {
+        let scan = TableScan::new(&self.query, self.table.clone(), &Version::Current)?
+            .with_schema(self.schema.clone())?
+            .with_files(vec![task.clone()])
+            .with_row_ids();
+        let mut plan = LogicalPlanBuilder::scan("rows", provider_as_source(Arc::new(scan)), None)?;
+        if let Some(filter) = &self.filter {
+            plan = plan.filter(filter.clone())?;
+        }
+        if start > 0 {
+            let start = i64::try_from(start).unwrap_or(i64::MAX);
+            plan = plan.filter(ident(POSITION_COLUMN).gt_eq(lit(start)))?;
+        }
+        columns.push(ident(POSITION_COLUMN));
+        let frame = DataFrame::new(self.session.clone(), plan.project(columns)?.build()?);
+        Ok(FileRows { batches: Box::pin(frame.execute_stream()).await?, last_position: -1 })
+    }
+}
+
+/// The rows of one file.
+pub struct FileRows {
+    batches: SendableRecordBatchStream,
+    last_position: i64,
+}
+
+impl FileRows {
+    /// The next rows and their positions.
+    pub async fn next(&mut self) -> Result<Option<(RecordBatch, Int64Array)>> {
+        let Some(mut batch) = self.batches.try_next().await? else { return Ok(None) };
+        let positions = batch.remove_column(batch.num_columns() - 1);
+        let positions = positions.as_primitive::<Int64Type>().clone();
+        for &position in positions.values() {
+            // A cursor into unordered rows would skip some and repeat others.
+            if position <= self.last_position {
+                return Err(ErrorKind::Internal.error("a file's rows were read out of order"));
+            }
+            self.last_position = position;
+        }
+        Ok(Some((batch, positions)))
+    }
+}
