@@ -187,9 +187,11 @@ impl FileWrite for S3Writer {
         Ok(())
     }
 
-    async fn close(&mut self) -> Result<()> {
+    async fn close(&mut self) -> Result<FileMetadata> {
         let parts = self.parts.take().ok_or_else(closed)?;
-        self.storage.put(&self.path, parts.into_iter().collect()).await
+        let payload: PutPayload = parts.into_iter().collect();
+        let size = payload.content_length() as u64;
+        self.storage.put(&self.path, payload).await.map(|()| FileMetadata { size })
     }
 }
 
