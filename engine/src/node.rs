@@ -2,7 +2,7 @@
 //! `assembly` makes a shard from its parts, on whatever ring; `thread` is the real one's life.
 
 pub mod assembly;
-mod credentials;
+pub mod credentials;
 mod error;
 mod live;
 mod placement;
@@ -144,7 +144,9 @@ fn start_proxies(
         (None, Some(service)) => service.issuer.clone(),
         (secret, _) => SessionIssuer::new(secret).map_err(StartError::Randomness)?,
     };
-    if config.catalogs.iter().any(|catalog| catalog.issues_sessions()) {
+    // With a configured secret, the query process issues sessions too.
+    let is_shared = config.auth.session_secret.is_some();
+    if is_shared || config.catalogs.iter().any(|catalog| catalog.issues_sessions()) {
         plan.access().trust(issuer.clone());
     }
     let (places, clock) = (places(config), plan.clock().clone());

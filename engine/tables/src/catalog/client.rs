@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 use http::header::IF_NONE_MATCH;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Uri};
-use nilas_base::Clock;
+use nilas_base::{Clock, Secret};
 use nilas_iceberg::catalog::{Answer, CatalogError, Question, Routes, ServerConfig};
 use nilas_origin::{Connector, Endpoint};
 
@@ -63,7 +63,7 @@ pub(super) struct Client {
     wants_credentials: bool,
     /// The configured headers, merged with those of the latest `/v1/config`.
     headers: Mutex<HeaderMap>,
-    transport: Transport,
+    transport: Arc<Transport>,
     proof: Proof,
     status: Arc<CatalogStatus>,
 }
@@ -79,10 +79,22 @@ impl Client {
         let connector = Connector::new(settings.ca_bundle.as_deref())?;
         let proof = Proof::new(settings, &root, connector.clone(), &clock)?;
         let (time_max, bytes_max) = (settings.request_timeout, settings.answer_bytes_max);
-        let transport = Transport::new(connector, Bounds { time_max, bytes_max }, clock);
+        let transport = Arc::new(Transport::new(connector, Bounds { time_max, bytes_max }, clock));
         let wants_credentials = settings.vended_credentials;
         let headers = Mutex::new(settings.headers.to_map());
         Ok(Client { root, wants_credentials, headers, transport, proof, status })
+    }
+
+    /// A client for the owner of `token`, on the same connections. It asks for vended credentials.
+    pub(super) fn with_token(&self, token: Secret) -> Client {
+        Client {
+            root: self.root.clone(),
+            wants_credentials: true,
+            headers: Mutex::default(),
+            transport: Arc::clone(&self.transport),
+            proof: Proof::Fixed(token),
+            status: Arc::clone(&self.status),
+        }
     }
 
     /// Asks the server where it has things.
@@ -116,6 +128,11 @@ impl Client {
         let mut call = Call { method: Method::POST, body, ..self.call(to)? };
         call.set(http::header::CONTENT_TYPE, "application/json")?;
         self.send(call).await
+    }
+
+    /// Sends a DELETE to the path of `to`.
+    pub(super) async fn delete(&self, to: &Question) -> Result<Answer, Trouble> {
+        self.send(Call { method: Method::DELETE, ..self.call(to)? }).await
     }
 
     /// Sends a call, a second time where the catalog refuses the proof and there is another.

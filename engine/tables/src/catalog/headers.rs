@@ -81,6 +81,13 @@ impl RequestHeaders {
         headers
     }
 
+    /// Those that select a tenant and grant nothing.
+    pub(super) fn tenant_only(&self) -> RequestHeaders {
+        let mut headers = HeaderMap::new();
+        self.add_tenant_defaults(&mut headers);
+        RequestHeaders(headers)
+    }
+
     /// Adds the tenant headers that a caller of the proxy left out. Any other header may be a credential, and would
     /// give every caller the node's rights.
     pub(super) fn add_tenant_defaults(&self, request: &mut HeaderMap) {

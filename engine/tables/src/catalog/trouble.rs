@@ -16,7 +16,7 @@ pub(super) fn is_login_failure(cause: &str) -> bool {
 
 /// Why there is no answer, or none of use.
 #[derive(Clone, Debug, thiserror::Error)]
-pub(super) enum Trouble {
+pub enum Trouble {
     /// No connection.
     #[error("the server cannot be reached: {cause}")]
     Unreachable {
