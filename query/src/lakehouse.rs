@@ -1,0 +1,129 @@
+//! Tables as one caller may see them: the catalogs, authorisation, files through the node, and the caches.
+//! `load` yields a [`Table`], which holds that caller's storage credentials; `change` sends commits and DDL.
+
+mod cache;
+mod catalog;
+mod change;
+mod footer;
+mod grant;
+mod hint;
+mod listing;
+mod metadata;
+mod name;
+mod store;
+mod table;
+mod table_cache;
+mod transport;
+
+use std::sync::Arc;
+
+use nilas_base::Clock;
+use nilas_config::Config;
+
+pub use cache::CacheStatistics;
+pub use change::CommitOutcome;
+pub use name::{NameDefaults, TableName};
+pub use table::Table;
+
+use crate::caller::{Caller, Keys};
+use crate::error::Result;
+use cache::FileCaches;
+use catalog::Catalogs;
+use grant::Authoriser;
+use hint::Hints;
+use table_cache::{CatalogEntry, TableCache};
+use transport::Transport;
+
+/// What a request does with a table.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Access {
+    /// Reads rows or metadata.
+    Read,
+    /// Changes rows.
+    Write,
+    /// Creates or drops tables and namespaces.
+    Admin,
+}
+
+/// Whether a cached response of the catalog may be used.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Freshness {
+    /// For `query.table_ttl`.
+    #[default]
+    Cached,
+    /// Only after the catalog has confirmed it.
+    Revalidate,
+}
+
+/// The configured catalogs and the node that serves their files.
+pub struct Lakehouse {
+    catalogs: Catalogs,
+    authoriser: Authoriser,
+    tables: TableCache,
+    files: Arc<FileCaches>,
+    hints: Hints,
+}
+
+impl Lakehouse {
+    /// Connects to nothing yet. The error names a setting that cannot be used.
+    pub fn new(config: &Config, keys: Arc<Keys>) -> Result<Lakehouse> {
+        let clock = Clock::system();
+        let transport = Transport::new()?;
+        Ok(Lakehouse {
+            catalogs: Catalogs::new(config, &clock)?,
+            authoriser: Authoriser::new(config, keys, transport.clone(), clock.clone())?,
+            tables: TableCache::new(&config.query, clock.clone()),
+            files: Arc::new(FileCaches::new(&config.query)),
+            hints: Hints::new(config, transport, clock),
+        })
+    }
+
+    /// The names of the catalogs, in the order of the configuration.
+    pub fn catalogs(&self) -> Vec<String> {
+        self.catalogs.names()
+    }
+
+    /// Checks that a catalog has accepted a caller's bearer token within `query.table_ttl`. Without this, any text
+    /// would pass for a token in a request that loads no table. Node credentials always pass.
+    pub async fn verify(&self, caller: &Caller) -> Result<()> {
+        self.catalogs.verify(caller).await
+    }
+
+    /// Loads a table, if the caller has that access to it.
+    pub async fn load(
+        &self,
+        caller: &Caller,
+        name: &TableName,
+        access: Access,
+        freshness: Freshness,
+    ) -> Result<Arc<Table>> {
+        grant::check_mode(caller, access)?;
+        let entry = self.entry(caller, name, freshness).await?;
+        self.authoriser.check_location(caller, name, &entry.location)?;
+        let metadata = entry.metadata.clone()?;
+        let store = self.authoriser.store(caller, name, &entry)?;
+        let location = entry.metadata_location.clone();
+        Ok(Arc::new(Table::new(name.clone(), &metadata, location, store, Arc::clone(&self.files))))
+    }
+
+    /// The counters of the caches `table`, `manifest`, `footer` and `file`.
+    pub fn cache_statistics(&self) -> Vec<CacheStatistics> {
+        let FileCaches { manifests, footers, files } = &*self.files;
+        vec![
+            self.tables.statistics(),
+            manifests.statistics(),
+            footers.statistics(),
+            files.statistics(),
+        ]
+    }
+
+    async fn entry(
+        &self,
+        caller: &Caller,
+        name: &TableName,
+        freshness: Freshness,
+    ) -> Result<Arc<CatalogEntry>> {
+        let catalog = self.catalogs.open(caller, &name.catalog).await?;
+        self.tables.get(catalog, name, freshness, &self.files).await
+    }
+}

@@ -1,0 +1,184 @@
+//! Decides what a caller may do with a table, and with which keys its files are requested from the node.
+//! The decision is made for each load from the current credentials, so cached responses grant nothing.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use nilas_base::Clock;
+use nilas_cache::s3::access::{Session, SessionIssuer};
+use nilas_config::{Config, Mode, Scope};
+use nilas_iceberg::catalog::StorageCredential;
+use nilas_origin::{OriginSettings, SigningKey};
+use nilas_tables::Locations;
+
+use super::store::{Node, StorageKey, TableStore};
+use super::table_cache::CatalogEntry;
+use super::transport::Transport;
+use super::{Access, TableName};
+use crate::caller::{Caller, Credential, Keys, NodeKey};
+use crate::error::{ErrorKind, Result};
+
+/// The lifetime of a session whose vended key states none. It never leaves this process.
+const SESSION_LIFETIME_DEFAULT: Duration = Duration::from_secs(12 * 3600);
+/// How the session tokens of a node's catalog proxy begin.
+const NODE_TOKEN_PREFIX: &str = "nilas1.";
+
+pub(super) struct Authoriser {
+    node: Arc<Node>,
+    keys: Arc<Keys>,
+    storage_key: Option<String>,
+    /// Wraps vended keys into sessions, the only form in which the node accepts them.
+    issuer: Option<SessionIssuer>,
+    clock: Clock,
+}
+
+/// Checks the mode of a node credential. For a bearer token the catalog and the storage decide.
+pub(super) fn check_mode(caller: &Caller, access: Access) -> Result<()> {
+    let (needed, message) = match access {
+        Access::Read => return Ok(()),
+        Access::Write => (Mode::ReadWrite, "writing needs an access key with the mode read_write"),
+        Access::Admin => {
+            (Mode::Admin, "creating and dropping need an access key with the mode admin")
+        }
+    };
+    match &caller.credential {
+        Credential::Node(key) if key.scope.mode < needed => {
+            Err(ErrorKind::Forbidden.error(message))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Whether a scope covers an object, or every object in a folder whose key ends with a slash.
+pub(super) fn covers(scope: &Scope, bucket: &str, key: &str) -> bool {
+    scope.covers_bucket(bucket)
+        && (scope.covers_every_key() || scope.prefixes.iter().any(|prefix| key.starts_with(prefix)))
+}
+
+/// Whether the caller may load every table that the catalog's configured identity may.
+pub(super) fn is_unrestricted(caller: &Caller) -> bool {
+    matches!(&caller.credential, Credential::Node(key)
+        if key.scope.covers_every_bucket() && key.scope.covers_every_key())
+}
+
+impl Authoriser {
+    pub(super) fn new(
+        config: &Config,
+        keys: Arc<Keys>,
+        transport: Transport,
+        clock: Clock,
+    ) -> Result<Authoriser> {
+        let directory = match &config.origin.settings {
+            OriginSettings::LocalDirectory(local) => std::path::absolute(&local.path).ok(),
+            OriginSettings::S3(_) | OriginSettings::Cloud(_) => None,
+        };
+        let locations = Locations { buckets: config.buckets_allow.clone(), directory };
+        let node = Arc::new(Node { url: config.query.node.clone(), locations, transport });
+        let issuer = config.auth.session_secret.as_ref().map(|it| SessionIssuer::new(Some(it)));
+        let issuer = issuer.transpose().map_err(|error| {
+            ErrorKind::Internal.error(format!("the system provides no random numbers: {error}"))
+        })?;
+        Ok(Authoriser { node, keys, storage_key: config.query.storage_key.clone(), issuer, clock })
+    }
+
+    /// Checks that a node credential covers a table's location. The error does not reveal the location.
+    pub(super) fn check_location(
+        &self,
+        caller: &Caller,
+        name: &TableName,
+        location: &str,
+    ) -> Result<()> {
+        let Credential::Node(key) = &caller.credential else { return Ok(()) };
+        let folder = self.node.locations.folder(location);
+        if is_unrestricted(caller) || folder.is_some_and(|it| covers(&key.scope, &it.0, &it.1)) {
+            return Ok(());
+        }
+        Err(ErrorKind::Forbidden.error(format!(
+            "the buckets and prefixes of this access key do not cover the table {name}"
+        )))
+    }
+
+    /// The table's files as this caller reaches them.
+    pub(super) fn store(
+        &self,
+        caller: &Caller,
+        name: &TableName,
+        entry: &CatalogEntry,
+    ) -> Result<TableStore> {
+        let keys = match &caller.credential {
+            Credential::Node(key) => vec![node_key(key, String::new())],
+            Credential::Bearer(_) => match self.vended_keys(entry) {
+                vended if vended.is_empty() => vec![self.storage_key(name, entry)?],
+                vended => vended,
+            },
+        };
+        Ok(TableStore::new(Arc::clone(&self.node), keys))
+    }
+
+    /// The key named by `query.storage_key`, confined to the table's location: a table's writers choose the paths
+    /// in its metadata, and could otherwise read or delete whatever that key can.
+    fn storage_key(&self, name: &TableName, entry: &CatalogEntry) -> Result<StorageKey> {
+        let key = self.storage_key.as_deref().and_then(|access_key| self.keys.get(access_key));
+        let key = key.ok_or_else(|| {
+            ErrorKind::Forbidden.error(format!(
+                "the catalog vends no S3 credentials for the table {name}, and query.storage_key \
+                 names none of the node's access keys; set it, or use an access key instead of a token"
+            ))
+        })?;
+        let (bucket, folder) = self
+            .node
+            .locations
+            .folder(&entry.location)
+            .ok_or_else(|| super::store::not_served(&entry.location))?;
+        Ok(node_key(&key, format!("{bucket}/{folder}")))
+    }
+
+    /// The vended keys, longest prefix first. Some catalogs declare only the table's location but grant all of its
+    /// folders, so the key for that location comes again at the end, for every other path. The origin decides.
+    fn vended_keys(&self, entry: &CatalogEntry) -> Vec<StorageKey> {
+        let path = |text: &str| {
+            let place = self.node.locations.prefix(text);
+            place.map(|(bucket, key)| format!("{bucket}/{key}"))
+        };
+        let usable = entry.credentials.iter().filter_map(|credential| {
+            // Without a bucket, as in "s3" or "s3://", a prefix stands for every location.
+            let has_bucket = credential.prefix.split_once("://").is_some_and(|it| !it.1.is_empty());
+            let prefix = if has_bucket { path(&credential.prefix)? } else { String::new() };
+            Some(StorageKey { prefix, scope: None, key: self.accepted_by_node(credential)? })
+        });
+        let mut keys: Vec<StorageKey> = usable.collect();
+        keys.sort_by_key(|key| std::cmp::Reverse(key.prefix.len()));
+        let folder =
+            path(&format!("{}/", entry.location.trim_end_matches('/'))).unwrap_or_default();
+        let main = keys.iter().find(|key| folder.starts_with(&key.prefix)).cloned();
+        keys.extend(main.map(|key| StorageKey { prefix: String::new(), ..key }));
+        keys
+    }
+
+    fn accepted_by_node(&self, credential: &StorageCredential) -> Option<SigningKey> {
+        let property =
+            |name: &str| credential.config.get(name).filter(|it| !it.is_empty()).cloned();
+        let access_key = property("s3.access-key-id")?;
+        let secret_key = property("s3.secret-access-key")?;
+        let session_token = property("s3.session-token");
+        let is_known = match &session_token {
+            Some(token) => token.starts_with(NODE_TOKEN_PREFIX),
+            None => self.keys.get(&access_key).is_some(),
+        };
+        let Some(issuer) = self.issuer.as_ref().filter(|_| !is_known) else {
+            return Some(SigningKey { access_key, secret_key, session_token });
+        };
+        let default_ms = self.clock.wall().0 + SESSION_LIFETIME_DEFAULT.as_millis() as u64;
+        Some(issuer.issue(&Session {
+            vended: (access_key, secret_key, session_token),
+            prefix: None,
+            expires_at_ms: credential.expires_at().map_or(default_ms, |end| end.0),
+        }))
+    }
+}
+
+fn node_key(key: &NodeKey, prefix: String) -> StorageKey {
+    let (access_key, secret_key) = (key.access_key.clone(), key.secret_key.expose().to_owned());
+    let scope = Some(key.scope.clone());
+    StorageKey { prefix, scope, key: SigningKey { access_key, secret_key, session_token: None } }
+}

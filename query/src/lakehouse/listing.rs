@@ -1,0 +1,142 @@
+//! Lists a catalog's namespaces and tables for one caller, page by page.
+//! Listings are not cached, so a new table appears at once.
+
+use std::collections::BTreeSet;
+
+use futures::{StreamExt, TryStreamExt};
+use nilas_iceberg::catalog::{CatalogError, Namespace, PAGES_MAX, Question};
+use serde::Deserialize;
+
+use super::catalog::Catalog;
+use super::grant::is_unrestricted;
+use super::{Freshness, Lakehouse, TableName};
+use crate::caller::Caller;
+use crate::error::{ErrorKind, Result};
+
+/// Namespaces of one catalog, and tables of one namespace.
+const NAMES_MAX: usize = 100_000;
+const REQUESTS_IN_FLIGHT_MAX: usize = 8;
+
+/// One page. The specification requires none of its members.
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+struct Page {
+    namespaces: Option<Vec<Vec<String>>>,
+    identifiers: Option<Vec<Identifier>>,
+    next_page_token: Option<String>,
+}
+
+#[derive(Deserialize)]
+struct Identifier {
+    name: String,
+}
+
+#[derive(Default)]
+struct Names {
+    namespaces: BTreeSet<Vec<String>>,
+    tables: BTreeSet<String>,
+}
+
+impl Lakehouse {
+    /// The namespaces of a catalog at every depth, sorted.
+    pub async fn namespaces(&self, caller: &Caller, catalog: &str) -> Result<Vec<Vec<String>>> {
+        let catalog = self.catalogs.open(caller, catalog).await?;
+        let (mut found, mut parents) = (BTreeSet::new(), vec![Vec::new()]);
+        while !parents.is_empty() {
+            let mut listings = futures::stream::iter(std::mem::take(&mut parents))
+                .map(|parent| children(catalog.clone(), parent))
+                .buffer_unordered(REQUESTS_IN_FLIGHT_MAX);
+            while let Some(children) = listings.try_next().await? {
+                parents.extend(children.into_iter().filter(|child| found.insert(child.clone())));
+                check_count(found.len())?;
+            }
+        }
+        Ok(found.into_iter().collect())
+    }
+
+    /// The tables of a namespace that the caller may load, sorted.
+    pub async fn tables(
+        &self,
+        caller: &Caller,
+        catalog: &str,
+        namespace: &[String],
+    ) -> Result<Vec<TableName>> {
+        let session = self.catalogs.open(caller, catalog).await?;
+        let (routes, within) = (session.routes().await?, Namespace(namespace.to_vec()));
+        let action = format!("list the tables of {within}");
+        let listed = list(&session, &action, |token| routes.tables(&within, token)).await?;
+        let name =
+            |table| TableName { catalog: catalog.into(), namespace: namespace.into(), table };
+        let names: Vec<TableName> = listed.tables.into_iter().map(name).collect();
+        if is_unrestricted(caller) {
+            return Ok(names);
+        }
+        let checks: Vec<_> = names.into_iter().map(|name| self.if_visible(caller, name)).collect();
+        let checked = futures::stream::iter(checks).buffered(REQUESTS_IN_FLIGHT_MAX);
+        Ok(checked.try_collect::<Vec<_>>().await?.into_iter().flatten().collect())
+    }
+
+    async fn if_visible(&self, caller: &Caller, name: TableName) -> Result<Option<TableName>> {
+        let entry = self.entry(caller, &name, Freshness::Cached).await;
+        match entry.and_then(|entry| self.authoriser.check_location(caller, &name, &entry.location))
+        {
+            Ok(()) => Ok(Some(name)),
+            Err(error) if matches!(error.kind, ErrorKind::Forbidden | ErrorKind::NotFound) => {
+                Ok(None)
+            }
+            Err(error) => Err(error),
+        }
+    }
+}
+
+async fn children(catalog: Catalog, parent: Vec<String>) -> Result<Vec<Vec<String>>> {
+    let (routes, parent) = (catalog.routes().await?, Namespace(parent));
+    let listed = list(&catalog, "list namespaces", |token| routes.namespaces(&parent, token)).await;
+    let is_final = |kind| matches!(kind, ErrorKind::Unavailable | ErrorKind::LimitExceeded);
+    let namespaces = match listed {
+        Ok(listed) => listed.namespaces,
+        // The catalog has no nested namespaces, or none that this caller may list.
+        Err(error) if !parent.0.is_empty() && !is_final(error.kind) => BTreeSet::new(),
+        Err(error) => return Err(error),
+    };
+    // A catalog that ignores `parent` returns the outermost namespaces again.
+    let is_child = |it: &Vec<String>| it.len() > parent.0.len() && it.starts_with(&parent.0);
+    Ok(namespaces.into_iter().filter(is_child).collect())
+}
+
+async fn list(
+    catalog: &Catalog,
+    action: &str,
+    request: impl Fn(&str) -> Question,
+) -> Result<Names> {
+    let unusable = |cause: &str| {
+        catalog.error(action, CatalogError::Unusable { cause: cause.to_owned() }.into())
+    };
+    let (mut names, mut token) = (Names::default(), String::new());
+    for _ in 0..PAGES_MAX {
+        let response = catalog.get(&request(&token), action).await?;
+        let page = match (response.status, response.body.trim_ascii()) {
+            (204, _) | (200, b"" | b"null") => Some(Page::default()),
+            (200, body) => serde_json::from_slice(body).ok(),
+            _ => None,
+        };
+        let page = page.ok_or_else(|| unusable("it is not a listing"))?;
+        names.namespaces.extend(page.namespaces.into_iter().flatten());
+        names.tables.extend(page.identifiers.into_iter().flatten().map(|it| it.name));
+        check_count(names.namespaces.len() + names.tables.len())?;
+        match page.next_page_token.filter(|next| !next.is_empty()) {
+            None => return Ok(names),
+            Some(next) if next == token => break,
+            Some(next) => token = next,
+        }
+    }
+    Err(unusable("the listing does not end"))
+}
+
+fn check_count(names: usize) -> Result<()> {
+    if names > NAMES_MAX {
+        let message = format!("a listing may have at most {NAMES_MAX} names");
+        return Err(ErrorKind::LimitExceeded.error(message));
+    }
+    Ok(())
+}

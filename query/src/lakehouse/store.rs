@@ -1,0 +1,373 @@
+//! One table's files for one caller, as an `ObjectStore` whose paths are `bucket/key`.
+//! Every request goes to the node's S3 endpoint, whatever endpoint a catalog or a location names.
+
+use std::error::Error;
+use std::fmt;
+use std::ops::Range;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures::stream::BoxStream;
+use futures::{FutureExt, StreamExt, TryFutureExt, TryStreamExt};
+use nilas_base::HashMap;
+use nilas_config::Scope;
+use nilas_origin::SigningKey;
+use nilas_tables::Locations;
+use object_store::aws::{AmazonS3, AmazonS3Builder};
+use object_store::path::Path;
+use object_store::{
+    BackoffConfig, CopyOptions, GetOptions, GetResult, ListResult, MultipartUpload, ObjectMeta,
+    ObjectStore, ObjectStoreExt, PutMultipartOptions, PutOptions, PutPayload, PutResult,
+    RetryConfig, UploadPart,
+};
+
+use super::grant::covers;
+use super::transport::Transport;
+use crate::error::{ErrorKind, QueryError, Result};
+
+/// The node retries at the origin by itself. These retries bridge a closed connection or a 503 in about two seconds.
+const RETRIES: RetryConfig = RetryConfig {
+    backoff: BackoffConfig {
+        init_backoff: Duration::from_millis(25),
+        max_backoff: Duration::from_secs(1),
+        base: 4.0,
+    },
+    max_retries: 5,
+    retry_timeout: Duration::from_secs(60),
+};
+const DELETES_IN_FLIGHT_MAX: usize = 16;
+/// The node accepts any region.
+const REGION: &str = "us-east-1";
+
+/// The node that serves the files.
+pub(super) struct Node {
+    pub(super) url: String,
+    pub(super) locations: Locations,
+    pub(super) transport: Transport,
+}
+
+/// A key for the paths that begin with `prefix`.
+#[derive(Clone)]
+pub(super) struct StorageKey {
+    pub(super) prefix: String,
+    /// That of a node credential. It is checked here too, because a cache hit does not reach the node.
+    pub(super) scope: Option<Scope>,
+    pub(super) key: SigningKey,
+}
+
+/// Clones share their clients.
+#[derive(Clone)]
+pub(super) struct TableStore {
+    node: Arc<Node>,
+    /// The first that covers a path is used.
+    keys: Arc<[StorageKey]>,
+    clients: Arc<Mutex<Clients>>,
+}
+
+/// By the index of the key, and the bucket.
+type Clients = HashMap<(usize, String), AmazonS3>;
+
+impl TableStore {
+    pub(super) fn new(node: Arc<Node>, keys: Vec<StorageKey>) -> TableStore {
+        TableStore { node, keys: keys.into(), clients: Arc::default() }
+    }
+
+    /// The path of a location in table metadata.
+    pub(super) fn path(&self, location: &str) -> Result<Path> {
+        let (bucket, key) =
+            self.node.locations.object(location).ok_or_else(|| not_served(location))?;
+        let text = format!("{bucket}/{key}");
+        // `Path` drops a trailing slash, which would name another object.
+        let path = Path::parse(&text).ok().filter(|path| path.as_ref() == text);
+        path.ok_or_else(|| {
+            ErrorKind::Unsupported.error(format!(
+                "the location {location:?} has an empty segment, a dot segment or a control \
+                 character, which is not supported"
+            ))
+        })
+    }
+
+    /// The same, if the caller may access the file.
+    pub(super) fn permitted_path(&self, location: &str) -> Result<Path> {
+        let path = self.path(location)?;
+        self.select(&path)?;
+        Ok(path)
+    }
+
+    /// A whole file, or exactly the range.
+    pub(super) async fn read(&self, path: &Path, range: Option<Range<u64>>) -> Result<Bytes> {
+        let Some(range) = range else { return Ok(self.get(path).await?.bytes().await?) };
+        if range.is_empty() {
+            return Ok(Bytes::new());
+        }
+        let bytes = self.get_range(path, range.clone()).await?;
+        if bytes.len() as u64 != range.end - range.start {
+            return Err(too_short(path));
+        }
+        Ok(bytes)
+    }
+
+    /// The index of the key for a path, and the path's bucket and key.
+    fn select<'a>(&self, path: &'a Path) -> Result<(usize, &'a str, &'a str)> {
+        let text: &str = path.as_ref();
+        // The bucket becomes part of a URL without being encoded.
+        let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-._".contains(&byte);
+        let parts = text.split_once('/').filter(|(bucket, _)| bucket.bytes().all(is_plain));
+        let (bucket, key) = parts.ok_or_else(|| not_served(text))?;
+        let index = self.keys.iter().position(|it| {
+            text.starts_with(&it.prefix)
+                && it.scope.as_ref().is_none_or(|it| covers(it, bucket, key))
+        });
+        let index = index.ok_or_else(|| {
+            ErrorKind::Forbidden.error(format!(
+                "the table refers to the file {text}, which is outside what this caller's storage \
+                 credentials cover"
+            ))
+        })?;
+        Ok((index, bucket, key))
+    }
+
+    /// The client for a path's bucket, and the key within it.
+    fn route(&self, path: &Path) -> object_store::Result<(AmazonS3, Path)> {
+        let (index, bucket, key) = self.select(path).map_err(wrap)?;
+        let mut clients = self.clients.lock().unwrap_or_else(PoisonError::into_inner);
+        let slot = (index, bucket.to_owned());
+        if let Some(client) = clients.get(&slot) {
+            return Ok((client.clone(), Path::parse(key)?));
+        }
+        let SigningKey { access_key, secret_key, session_token } = &self.keys[index].key;
+        let mut builder = AmazonS3Builder::new()
+            .with_endpoint(&self.node.url)
+            .with_allow_http(true)
+            .with_bucket_name(bucket)
+            .with_region(REGION)
+            .with_access_key_id(access_key)
+            .with_secret_access_key(secret_key)
+            .with_retry(RETRIES)
+            .with_disable_bulk_delete(true)
+            .with_http_connector(self.node.transport.clone());
+        if let Some(token) = session_token {
+            builder = builder.with_token(token);
+        }
+        let client = builder.build()?;
+        clients.insert(slot, client.clone());
+        Ok((client, Path::parse(key)?))
+    }
+
+    /// Gives the failure of a request its kind. A missing object stays `NotFound`.
+    fn explain(&self, path: &Path, error: object_store::Error) -> object_store::Error {
+        if QueryError::find(&error).is_some() {
+            return error;
+        }
+        if let object_store::Error::NotFound { .. } = error {
+            let source = ErrorKind::Internal.error(format!(
+                "the file {path} does not exist; if its snapshot has just expired, run the \
+                 statement again"
+            ));
+            return object_store::Error::NotFound { path: path.to_string(), source: source.into() };
+        }
+        let causes = std::iter::successors(Some(&error as &dyn Error), |&error| error.source());
+        let cause = causes.last().map(ToString::to_string).unwrap_or_default();
+        let is_vended = self.keys.iter().any(|key| key.scope.is_none());
+        let has_code = |code: &str| cause.contains(&format!("<Code>{code}</Code>"));
+        let is_refused = matches!(
+            error,
+            object_store::Error::PermissionDenied { .. }
+                | object_store::Error::Unauthenticated { .. }
+        );
+        let url = &self.node.url;
+        wrap(if is_vended && (has_code("InvalidAccessKeyId") || has_code("InvalidToken")) {
+            ErrorKind::Forbidden.error(format!(
+                "the credentials that the catalog vended for {path} were not accepted; the node \
+                 and this process need the same auth.session_secret"
+            ))
+        } else if is_refused || has_code("ExpiredToken") {
+            ErrorKind::Forbidden.error(format!("access to {path} was refused: {}", summary(&cause)))
+        } else if has_code("InvalidRange") {
+            too_short(path)
+        } else {
+            ErrorKind::Unavailable.error(format!(
+                "the request for {path} to the node at {url} (query.node) failed: {}",
+                summary(&cause)
+            ))
+        })
+    }
+}
+
+/// The code and message of an S3 error, or else the whole text. The rest of an error can name keys.
+fn summary(cause: &str) -> String {
+    let element = |name: &str| {
+        let (_, rest) = cause.split_once(&format!("<{name}>"))?;
+        Some(rest.split_once('<')?.0)
+    };
+    match element("Code") {
+        Some(code) => format!("{code}: {}", element("Message").unwrap_or_default()),
+        None => cause.to_owned(),
+    }
+}
+
+pub(super) fn not_served(location: &str) -> QueryError {
+    ErrorKind::Unsupported.error(format!(
+        "the location {location} is not in a bucket that the node serves; check buckets.allow"
+    ))
+}
+
+fn too_short(path: &Path) -> QueryError {
+    ErrorKind::Internal.error(format!("the file {path} is shorter than the table's metadata says"))
+}
+
+fn wrap(error: QueryError) -> object_store::Error {
+    object_store::Error::Generic { store: "node", source: error.into() }
+}
+
+/// A table's files are all named by its metadata, so nothing is listed or copied.
+fn not_supported(operation: &str) -> object_store::Error {
+    object_store::Error::NotSupported { source: format!("{operation} of a table's files").into() }
+}
+
+impl fmt::Debug for TableStore {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "TableStore({})", self.node.url)
+    }
+}
+
+impl fmt::Display for TableStore {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Debug::fmt(self, formatter)
+    }
+}
+
+#[async_trait]
+impl ObjectStore for TableStore {
+    async fn put_opts(
+        &self,
+        path: &Path,
+        payload: PutPayload,
+        options: PutOptions,
+    ) -> object_store::Result<PutResult> {
+        let (client, key) = self.route(path)?;
+        client.put_opts(&key, payload, options).await.map_err(|error| self.explain(path, error))
+    }
+
+    async fn put_multipart_opts(
+        &self,
+        path: &Path,
+        options: PutMultipartOptions,
+    ) -> object_store::Result<Box<dyn MultipartUpload>> {
+        let (client, key) = self.route(path)?;
+        let parts = client.put_multipart_opts(&key, options).await;
+        let parts = parts.map_err(|error| self.explain(path, error))?;
+        Ok(Box::new(Upload { parts, store: self.clone(), path: path.clone() }))
+    }
+
+    async fn get_opts(&self, path: &Path, options: GetOptions) -> object_store::Result<GetResult> {
+        let (client, key) = self.route(path)?;
+        let result = client.get_opts(&key, options).await;
+        let mut result = result.map_err(|error| self.explain(path, error))?;
+        result.meta.location = path.clone();
+        Ok(result)
+    }
+
+    fn delete_stream(
+        &self,
+        paths: BoxStream<'static, object_store::Result<Path>>,
+    ) -> BoxStream<'static, object_store::Result<Path>> {
+        let store = self.clone();
+        let deletes = paths.map_ok(move |path| {
+            let store = store.clone();
+            async move {
+                let (client, key) = store.route(&path)?;
+                client.delete(&key).await.map_err(|error| store.explain(&path, error))?;
+                Ok(path)
+            }
+        });
+        deletes.try_buffered(DELETES_IN_FLIGHT_MAX).boxed()
+    }
+
+    fn list(&self, _: Option<&Path>) -> BoxStream<'static, object_store::Result<ObjectMeta>> {
+        futures::stream::iter([Err(not_supported("a listing"))]).boxed()
+    }
+
+    async fn list_with_delimiter(&self, _: Option<&Path>) -> object_store::Result<ListResult> {
+        Err(not_supported("a listing"))
+    }
+
+    async fn copy_opts(&self, _: &Path, _: &Path, _: CopyOptions) -> object_store::Result<()> {
+        Err(not_supported("a copy"))
+    }
+}
+
+/// A multipart upload whose errors have a kind.
+#[derive(Debug)]
+struct Upload {
+    parts: Box<dyn MultipartUpload>,
+    store: TableStore,
+    path: Path,
+}
+
+#[async_trait]
+impl MultipartUpload for Upload {
+    fn put_part(&mut self, data: PutPayload) -> UploadPart {
+        let (store, path) = (self.store.clone(), self.path.clone());
+        self.parts.put_part(data).map_err(move |error| store.explain(&path, error)).boxed()
+    }
+
+    async fn complete(&mut self) -> object_store::Result<PutResult> {
+        self.parts.complete().await.map_err(|error| self.store.explain(&self.path, error))
+    }
+
+    async fn abort(&mut self) -> object_store::Result<()> {
+        self.parts.abort().await.map_err(|error| self.store.explain(&self.path, error))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use nilas_base::Glob;
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn confined_to(prefix: &str) -> TableStore {
+        let locations = Locations { buckets: vec![Glob::new("*")], directory: None };
+        let node = Node { url: String::new(), locations, transport: Transport::new().unwrap() };
+        let key =
+            SigningKey { access_key: "a".into(), secret_key: "s".into(), session_token: None };
+        TableStore::new(
+            Arc::new(node),
+            vec![StorageKey { prefix: prefix.into(), scope: None, key }],
+        )
+    }
+
+    #[test]
+    fn a_location_keeps_its_key_and_stays_within_the_prefix() {
+        let store = confined_to("lake/t/");
+        assert_eq!(
+            store.permitted_path("s3a://lake/t/a=%2F b#c").unwrap().as_ref(),
+            "lake/t/a=%2F b#c"
+        );
+        for (location, kind) in [
+            ("s3://lake/t2/a", ErrorKind::Forbidden),
+            ("s3://sea/t/a", ErrorKind::Forbidden),
+            ("s3://lake/t/../u/a", ErrorKind::Unsupported),
+            ("s3://lake/t/a/", ErrorKind::Unsupported),
+            ("s3://lake?x/t/a", ErrorKind::Unsupported),
+            ("/lake/t/a", ErrorKind::Unsupported),
+            ("http://lake/t/a", ErrorKind::Unsupported),
+        ] {
+            assert_eq!(store.permitted_path(location).unwrap_err().kind, kind, "{location}");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn an_accepted_location_is_not_normalised(rest in "(lake/t/)?[t/.%?]{0,8}") {
+            if let Ok(path) = confined_to("lake/t/").permitted_path(&format!("s3://{rest}")) {
+                prop_assert_eq!(path.as_ref(), rest.as_str());
+                prop_assert!(rest.starts_with("lake/t/") && !rest.split('/').any(|it| it == ".."));
+            }
+        }
+    }
+}

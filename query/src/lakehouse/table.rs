@@ -1,0 +1,156 @@
+//! A table as one caller loaded it: its metadata, and its files through the caches.
+//! Each method checks the caller's access to a path before it looks into a cache.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use datafusion::parquet::file::metadata::ParquetMetaData;
+use iceberg::spec::{
+    Manifest, ManifestFile, ManifestList, Snapshot, SnapshotReference, TableMetadataRef,
+};
+use object_store::ObjectStore;
+use object_store::path::Path;
+
+use super::cache::{Content, FileCaches, FileKey};
+use super::metadata::ParsedMetadata;
+use super::store::TableStore;
+use super::{TableName, footer, metadata};
+use crate::error::Result;
+
+/// The largest entry of the `file` cache.
+const CACHED_FILE_BYTES_MAX: usize = 8 << 20;
+
+/// One version of a table, with one caller's storage credentials.
+pub struct Table {
+    /// The complete name.
+    pub name: TableName,
+    /// The metadata when it was loaded.
+    pub metadata: TableMetadataRef,
+    /// Its branches and tags, which `TableMetadata` does not list.
+    pub refs: Arc<BTreeMap<String, SnapshotReference>>,
+    /// Where the metadata is stored; empty if the catalog does not say.
+    pub metadata_location: String,
+    files: TableFiles,
+}
+
+/// What reading a table's files needs. Clones are cheap, and can move into the task of a shared load.
+#[derive(Clone)]
+struct TableFiles {
+    store: TableStore,
+    caches: Arc<FileCaches>,
+    name: Arc<TableName>,
+    uuid: uuid::Uuid,
+}
+
+impl Table {
+    pub(super) fn new(
+        name: TableName,
+        parsed: &ParsedMetadata,
+        metadata_location: String,
+        store: TableStore,
+        caches: Arc<FileCaches>,
+    ) -> Table {
+        let ParsedMetadata { metadata, refs } = parsed.clone();
+        let files =
+            TableFiles { store, caches, name: Arc::new(name.clone()), uuid: metadata.uuid() };
+        Table { name, metadata, refs, metadata_location, files }
+    }
+
+    /// The table's files, by [`Table::path`]. It checks the caller's access, and bypasses the caches. Its errors have
+    /// a `QueryError` as their source.
+    pub fn store(&self) -> Arc<dyn ObjectStore> {
+        Arc::new(self.files.store.clone())
+    }
+
+    /// The path `bucket/key` of a file's location, or of the table's own.
+    pub fn path(&self, location: &str) -> Result<Path> {
+        let is_own = location == self.metadata.location();
+        self.files.store.path(if is_own { location.trim_end_matches('/') } else { location })
+    }
+
+    /// A snapshot's manifest list.
+    pub async fn manifest_list(&self, snapshot: &Snapshot) -> Result<Arc<ManifestList>> {
+        if snapshot.encryption_key_id().is_some() {
+            return Err(metadata::unsupported(&self.name, "encryption"));
+        }
+        let path = self.files.store.permitted_path(snapshot.manifest_list())?;
+        let content = Content::ManifestList {
+            snapshot_id: snapshot.snapshot_id(),
+            timestamp_ms: snapshot.timestamp_ms(),
+        };
+        let version = self.metadata.format_version();
+        let load = || {
+            let (files, path, snapshot) = (self.files.clone(), path.clone(), snapshot.clone());
+            async move { metadata::manifest_list(&files.read(&path, None).await?, &snapshot, version) }
+        };
+        self.files.caches.manifests.get(self.files.key(&path, content), load).await
+    }
+
+    /// A manifest, with the snapshot IDs and sequence numbers that its entries inherit.
+    pub async fn manifest(&self, file: &ManifestFile) -> Result<Arc<Manifest>> {
+        if file.key_metadata.as_ref().is_some_and(|key| !key.is_empty()) {
+            return Err(metadata::unsupported(&self.name, "encryption"));
+        }
+        let path = self.files.store.permitted_path(&file.manifest_path)?;
+        let content = Content::Manifest {
+            length: file.manifest_length,
+            snapshot_id: file.added_snapshot_id,
+            sequence_number: file.sequence_number,
+        };
+        let load = || {
+            let (files, path, file) = (self.files.clone(), path.clone(), file.clone());
+            async move { metadata::manifest(&files.read(&path, None).await?, &file) }
+        };
+        self.files.caches.manifests.get(self.files.key(&path, content), load).await
+    }
+
+    /// A metadata or delete file, or a range of it, through the `file` cache.
+    pub async fn read(&self, location: &str, range: Option<Range<u64>>) -> Result<Bytes> {
+        self.files.read(&self.files.store.permitted_path(location)?, range).await
+    }
+
+    /// The footer and page indexes of a Parquet file of `size` bytes.
+    pub async fn footer(&self, location: &str, size: u64) -> Result<Arc<ParquetMetaData>> {
+        let path = self.files.store.permitted_path(location)?;
+        let key = self.files.key(&path, Content::Footer { length: size });
+        let load = || footer::load(self.files.store.clone(), path.clone(), size);
+        self.files.caches.footers.get(key, load).await
+    }
+}
+
+impl TableFiles {
+    fn key(&self, path: &Path, content: Content) -> FileKey {
+        FileKey {
+            table: Arc::clone(&self.name),
+            uuid: self.uuid,
+            location: path.to_string(),
+            content,
+        }
+    }
+
+    async fn read(&self, path: &Path, range: Option<Range<u64>>) -> Result<Bytes> {
+        let cache = &self.caches.files;
+        if !cache.is_enabled() {
+            return self.store.read(path, range).await;
+        }
+        let key = self.key(path, Content::Raw { range: range.clone() });
+        let load = || {
+            let (store, path, range) = (self.store.clone(), path.clone(), range.clone());
+            async move { store.read(&path, range).await.map(|bytes| (bytes.clone(), bytes.len())) }
+        };
+        let bytes = cache.get(key.clone(), load).await?;
+        if bytes.len() > CACHED_FILE_BYTES_MAX {
+            cache.remove(&key).await;
+        }
+        Ok(Bytes::clone(&bytes))
+    }
+}
+
+impl fmt::Debug for Table {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "Table({} at {})", self.name, self.metadata_location)
+    }
+}
