@@ -152,7 +152,7 @@ fn project(
             let to = end(to).map(|period| if period < 0 { period + 1 } else { period });
             on_partition(Test::Range(end(from).map(Value::Integer), to.map(Value::Integer)))
         }
-        _ => return None,
+        _ => on_partition(Test::NotNull),
     })
 }
 
