@@ -30,8 +30,9 @@ impl Geometry {
     pub fn fitting(tolerate: u8, nodes: usize) -> Option<Geometry> {
         let nodes = u8::try_from(nodes).unwrap_or(u8::MAX);
         let data = [4, 2].into_iter().find(|data| data + tolerate < nodes).unwrap_or(1);
-        let parity = (tolerate + 1).min(nodes.checked_sub(data)?);
-        (parity >= tolerate).then_some(Geometry { data, parity, quorum: data + tolerate })
+        // A spare copy would cost as much as the object, and without one a failure still leaves enough to relay it.
+        let parity = tolerate + u8::from(data > 1);
+        (data + parity <= nodes).then_some(Geometry { data, parity, quorum: data + tolerate })
     }
 
     /// Data and parity fragments together.

@@ -168,6 +168,16 @@ impl Directory {
         Some((urgency, replicas))
     }
 
+    /// Whether a log has no working owner, and a takeover is under way or will be once that owner is declared dead.
+    pub fn awaits_takeover(&self, log: &LogEntry) -> bool {
+        let is_claimed = log.claim.as_ref().is_some_and(|claim| self.is_reachable(&claim.owner));
+        is_claimed
+            || log.active.as_ref().is_some_and(|active| {
+                let reachable = active.replicas.iter().filter(|it| self.is_reachable(it));
+                !self.is_reachable(&active.owner) && reachable.count() >= active.fences_needed()
+            })
+    }
+
     fn has_quorum(&self, term: &Term) -> bool {
         let works =
             |it: &&Holder| matches!(self.presence(it), Presence::Present | Presence::Draining);

@@ -12,6 +12,7 @@ pub mod hot_key;
 mod linearizability;
 mod origin;
 mod scenario;
+pub mod slowness;
 mod store;
 mod xml;
 

@@ -1,9 +1,12 @@
 //! Write-back in the simulator: a seed repeats exactly, each planted fault is found, and corrupt fragments are never
 //! served. `cargo verify` runs many more seeds through `cargo sim --write-back`.
 
+use std::time::Duration;
+
 use nilas_ec::Geometry;
 use nilas_sim::write_back::corruption::DirtyObject;
 use nilas_sim::write_back::hot_key::flush_during_overwrites;
+use nilas_sim::write_back::slowness::{surplus_layout_changes, writes_across_pause};
 use nilas_sim::write_back::{Count, Coverage, run};
 
 const GEOMETRIES: [(u8, u8); 4] = [(1, 1), (2, 1), (2, 2), (4, 2)];
@@ -23,6 +26,21 @@ fn one_seed_gives_one_run_and_another_seed_another() {
     assert_ne!(trace(7).0, trace(8).0);
     for count in [Count::Puts, Count::Completions, Count::RelayedPuts, Count::Takeovers] {
         assert!(coverage.get(count) > 0, "{coverage}");
+    }
+}
+
+#[test]
+fn no_write_fails_while_a_node_pauses_for_three_peer_timeouts() {
+    for seed in 1..=8 {
+        let (done, failed) = writes_across_pause(seed, Duration::from_millis(1500)).unwrap();
+        assert!(done > 0 && failed == 0, "seed {seed}: {done} done, {failed} failed");
+    }
+}
+
+#[test]
+fn takeovers_on_slow_disks_succeed_at_the_first_try() {
+    for seed in 1..=4 {
+        assert_eq!(surplus_layout_changes(seed, Duration::from_secs(3)), Ok(0), "seed {seed}");
     }
 }
 

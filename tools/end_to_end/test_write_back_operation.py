@@ -89,6 +89,11 @@ def test_status_shows_the_backlog_and_flush_empties_it(cluster, folder):
     assert differing(cluster.at_origin, objects) == [] and status(cluster)["backlog"]["dirty_keys"] == 0
 
 
+def test_a_flush_outside_all_policies_is_refused(cluster):
+    refused = cluster.command("flush", f"mistyped/{PREFIX}", status=None)
+    assert refused.returncode != 0 and "there is no policy for mistyped/" in refused.stderr
+
+
 def test_after_a_drain_the_bucket_is_complete_and_puts_are_relayed(cluster):
     folder, acknowledged = f"{DRAINED_PREFIX}{uuid.uuid4().hex}/", {}
 
@@ -143,6 +148,9 @@ def test_clients_cannot_write_the_layout_object(cluster, folder):
             write()
     with contextlib.suppress(ClientError):
         assert "Deleted" not in s3.delete_objects(Bucket=OBJECT_BUCKET, Delete={"Objects": [{"Key": cluster.layout_key}]})
+    form = s3.generate_presigned_post(**name)
+    posted = requests.post(form["url"], data=form["fields"], files={"file": b"{}"}, timeout=30)
+    assert (posted.status_code, "write_back.layout" in posted.text) == (403, True), posted.text
     assert layout and cluster.at_origin(cluster.layout_key) == layout
 
 

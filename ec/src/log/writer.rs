@@ -44,6 +44,8 @@ pub struct Writer {
     term: u64,
     quorum: usize,
     own: Progress,
+    /// The end of the log at the last ticket.
+    awaited_end: u64,
     /// Each replica's progress, and the start and round of its append in flight.
     replicas: Vec<(Progress, Progress)>,
     entries: VecDeque<(Bytes, Vec<(BlobId, u64)>)>,
@@ -62,6 +64,7 @@ impl Writer {
             term: term.term,
             quorum: term.quorum,
             own: Progress { round: 1, ..empty },
+            awaited_end: start,
             replicas: vec![(empty, empty); term.replicas.len()],
             entries: VecDeque::new(),
             named: BTreeMap::new(),
@@ -124,6 +127,7 @@ impl Writer {
     /// Starts a round trip to the replicas, which it shares with all tickets that are issued before it is sent.
     pub fn ticket(&mut self) -> Ticket {
         self.own.round += 1;
+        self.awaited_end = self.own.end;
         Ticket(self.own)
     }
 
@@ -140,6 +144,12 @@ impl Writer {
     /// Whether every replica has.
     pub fn has_all(&self, ticket: Ticket) -> bool {
         self.count(ticket) == self.replicas.len()
+    }
+
+    /// Whether a replica has yet to acknowledge the last ticket.
+    pub fn is_awaited(&self, replica: usize) -> bool {
+        let (acknowledged, _) = &self.replicas[replica];
+        acknowledged.round < self.own.round || acknowledged.end < self.awaited_end
     }
 
     /// The next append for a replica; `None` if it is up to date.
@@ -165,6 +175,11 @@ impl Writer {
             position,
             records,
         })
+    }
+
+    /// Whether a replica has acknowledged everything.
+    pub fn is_up_to_date(&self, replica: usize) -> bool {
+        self.replicas[replica].0 == self.own
     }
 
     /// Takes a replica's response to its last append.

@@ -131,7 +131,7 @@ fn the_default_geometry_fits_the_nodes_and_keeps_the_tolerance() {
         }
     }
     let chosen = [2, 3, 4, 5, 6].map(|nodes| Geometry::fitting(1, nodes).unwrap().to_string());
-    assert_eq!(chosen, ["1,1,2", "1,2,2", "2,2,3", "2,2,3", "4,2,5"]);
+    assert_eq!(chosen, ["1,1,2", "1,1,2", "2,2,3", "2,2,3", "4,2,5"]);
 }
 
 #[test]

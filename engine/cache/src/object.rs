@@ -8,3 +8,5 @@ pub mod identity;
 pub mod mapping;
 pub(crate) mod naming;
 pub mod purge_log;
+
+pub use naming::is_table_metadata;

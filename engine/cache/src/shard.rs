@@ -219,9 +219,14 @@ impl Shard {
     /// From now on, revalidates mutable objects under these buckets and prefixes for every read.
     pub fn set_strict_prefixes(&self, prefixes: Vec<(String, String)>) {
         if self.judge.borrow_mut().set_strict_prefixes(prefixes) && self.cluster.is_some() {
-            self.epochs.borrow_mut().unconfirm_all();
-            self.flights.borrow_mut().clear();
+            self.unconfirm_all();
         }
+    }
+
+    /// Stops trusting all mappings, and the origin requests in flight, because writes may have gone unnoticed.
+    pub(crate) fn unconfirm_all(&self) {
+        self.epochs.borrow_mut().unconfirm_all();
+        self.flights.borrow_mut().clear();
     }
 
     /// Runs a task that a call's handler may wait for. It may only make calls on [`Lane::Immediate`].

@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use nilas_base::Monotonic;
 use nilas_ec::layout::Term;
-use nilas_ec::log::{Entry, Writer};
+use nilas_ec::log::{Entry, Ticket, Writer};
 use nilas_ec::message::{Refusal, Request, Response};
 use nilas_ec::wire::Payload;
 use nilas_ec::{Blob, BlobId, StreamId};
@@ -23,6 +23,8 @@ use crate::transport::{REQUEST_TIME_MAX, SendError};
 pub(crate) const LEASE_TIME: Duration = Duration::from_secs(60);
 /// How long a quorum may take.
 const CONFIRM_TIME_MAX: Duration = Duration::from_secs(10);
+/// The longest delay of a record that nobody waits for.
+const LINGER_TIME: Duration = Duration::from_millis(20);
 /// The pauses before a replica that has failed is tried again.
 const RETRY_INTERVAL_MIN: Duration = Duration::from_millis(10);
 const RETRY_INTERVAL_MAX: Duration = Duration::from_millis(320);
@@ -109,22 +111,9 @@ impl Log {
 
     /// Succeeds once a quorum has synced all records so far, and had not fenced this writer when it was called.
     pub async fn confirm(&self) -> Result<(), NotConfirmed> {
-        self.wait(Writer::has_quorum).await
-    }
-
-    /// The same for all replicas.
-    pub(crate) async fn confirm_all(&self) -> Result<(), NotConfirmed> {
-        self.wait(Writer::has_all).await
-    }
-
-    async fn wait(
-        &self,
-        is_done: fn(&Writer, nilas_ec::log::Ticket) -> bool,
-    ) -> Result<(), NotConfirmed> {
-        let ticket = self.writer.borrow_mut().ticket();
-        self.has_work.notify_waiters();
+        let ticket = self.ticket();
         let waiting = async {
-            while !is_done(&self.writer.borrow(), ticket) {
+            while !self.writer().has_quorum(ticket) {
                 if self.is_closed() {
                     return Err(NotConfirmed);
                 }
@@ -133,6 +122,31 @@ impl Log {
             Ok(())
         };
         self.reactor.timeout(CONFIRM_TIME_MAX, waiting).await.unwrap_or(Err(NotConfirmed))
+    }
+
+    /// The same for all replicas. It takes as long as they make progress, unless `can_succeed` turns false.
+    pub(crate) async fn confirm_all(
+        &self,
+        can_succeed: impl Fn() -> bool,
+    ) -> Result<(), NotConfirmed> {
+        let (ticket, mut progressed_at) = (self.ticket(), self.reactor.clock().now());
+        while !self.writer().has_all(ticket) {
+            let silence = self.reactor.clock().now().since(progressed_at);
+            if self.is_closed() || silence >= CONFIRM_TIME_MAX || !can_succeed() {
+                return Err(NotConfirmed);
+            }
+            if self.reactor.timeout(RETRY_INTERVAL_MAX, self.has_progress.notified()).await.is_ok()
+            {
+                progressed_at = self.reactor.clock().now();
+            }
+        }
+        Ok(())
+    }
+
+    fn ticket(&self) -> Ticket {
+        let ticket = self.writer.borrow_mut().ticket();
+        self.has_work.notify_waiters();
+        ticket
     }
 
     /// Frees the records below a position, and the blobs that no later record names. What replaces them must be durable.
@@ -187,14 +201,34 @@ impl Log {
         }
     }
 
+    /// Delays records that nobody waits for until the next multiple of [`LINGER_TIME`], so that those of all logs share
+    /// a sync instead of each holding up a client's.
+    async fn linger(&self, replica: usize) {
+        let is_due = || self.is_closed() || self.writer().is_awaited(replica);
+        if is_due() {
+            return;
+        }
+        let phase =
+            self.reactor.clock().now().since(Monotonic(0)).as_micros() % LINGER_TIME.as_micros();
+        let awaited = async {
+            while !is_due() {
+                self.has_work.notified().await;
+            }
+        };
+        let _ =
+            self.reactor.timeout(LINGER_TIME - Duration::from_micros(phase as u64), awaited).await;
+    }
+
     async fn replicate(self: Rc<Self>, local: Rc<Local>, replica: usize) {
         let (store, mut pause) = (self.term.replicas[replica].store, RETRY_INTERVAL_MIN);
         while !self.is_closed() {
-            let append = self.writer.borrow_mut().next_append(replica);
-            let Some(append) = append else {
+            if self.writer().is_up_to_date(replica) {
                 self.has_work.notified().await;
                 continue;
-            };
+            }
+            self.linger(replica).await;
+            let append = self.writer.borrow_mut().next_append(replica);
+            let Some(append) = append.filter(|_| !self.is_closed()) else { continue };
             match local.send(store, Request::Append(append), REQUEST_TIME_MAX).await {
                 Ok(Response::Appended(end)) => {
                     self.writer.borrow_mut().acknowledge(replica, end);

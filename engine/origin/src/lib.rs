@@ -2,6 +2,7 @@
 //! (`observed`, `latency`). Shards ask through [`OriginPort`]; the work runs on the control runtime.
 //! Nothing here caches, and no client credential gets this far: see `relay` and `get` for who asks.
 
+mod ambiguity;
 mod answer;
 mod build;
 mod cloud;
@@ -27,6 +28,7 @@ mod signer;
 mod terms;
 mod vended;
 
+pub use ambiguity::{AmbiguityScan, is_ambiguous};
 pub use answer::{
     AnswerBody, AnswerSender, BODY_PART_BYTES_MAX, BODY_PARTS_MAX, OriginAnswer, ReceiverGone,
     is_token_error,
@@ -50,6 +52,7 @@ pub use request::{
     REQUEST_PARTS_MAX, RequestBody,
 };
 pub use routes::Routes;
+pub use s3_api::described::{KEPT_HEADERS, METADATA_BYTES_MAX};
 pub use s3_relay::{AwsHost, DEFAULT_REGION, S3Variant, SendError, Sender};
 pub use s3_relay::{Connector, Endpoint, use_environment};
 pub use s3_relay::{S3Relay, s3_error_cure};

@@ -62,6 +62,27 @@ pub enum RequestBody {
     Stream(BodyStream),
 }
 
+impl RequestBody {
+    /// An unsigned body of this length, and what feeds it.
+    pub fn channel(length: u64) -> (BodySender, RequestBody) {
+        let framing = BodyFraming::Plain { payload_sha256: PayloadHash::Unsigned };
+        let (sender, stream) = BodyStream::channel(Some(length), framing);
+        (sender, RequestBody::Stream(stream))
+    }
+
+    /// An unsigned body that is in memory.
+    pub fn whole(bytes: Bytes) -> RequestBody {
+        if bytes.is_empty() {
+            return RequestBody::Empty;
+        }
+        let (sender, body) = RequestBody::channel(bytes.len() as u64);
+        for part in [BodyPart::Data(bytes), BodyPart::End] {
+            sender.try_send(part).expect("a new channel has room for two parts");
+        }
+        body
+    }
+}
+
 /// A body on its way from a client, decoded.
 #[derive(Debug)]
 pub struct BodyStream {

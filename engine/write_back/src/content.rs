@@ -137,12 +137,9 @@ impl Received {
                 self.lease.into_iter().for_each(Lease::committed);
                 Ok(None)
             }
-            Reply::Relay => Ok(Some(self)),
-            Reply::Refused => {
-                let message = "the key's partition changed its owner during the upload; try again";
-                Err(Error::Unavailable(message.to_owned()).into())
-            }
-            _ => Err(Failure::ambiguous()),
+            // After a change of owner the write ID is void, but the fragments usually last long enough.
+            Reply::Relay | Reply::Refused => Ok(Some(self)),
+            _ => Err(Failure::Ambiguous),
         }
     }
 
@@ -150,10 +147,10 @@ impl Received {
     pub(crate) fn restore(self, service: &Rc<Service>, request: &mut OriginRequest) {
         request::set_headers(&mut request.headers, &self.part.checksum);
         request.body = match &self.part.content {
-            Content::Inline(payload) => request::whole_body(payload.0.clone()),
+            Content::Inline(payload) => RequestBody::whole(payload.0.clone()),
             Content::Staged(blob) => {
                 let ((sender, body), feeding) =
-                    (request::body_channel(blob.length), Rc::clone(service));
+                    (RequestBody::channel(blob.length), Rc::clone(service));
                 service.shard.spawn(async move {
                     // The origin discards a body that breaks off.
                     let _ =

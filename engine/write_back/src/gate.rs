@@ -13,6 +13,8 @@ use tokio::sync::{Notify, oneshot};
 
 /// The weight of the uploads in flight. Urgent ones may add as much again.
 const WEIGHT_MAX: usize = 64;
+/// That of the others while a takeover is due. It changes the layout at the origin, which must not be saturated then.
+const YIELDING_WEIGHT_MAX: usize = STAGED_WEIGHT;
 /// What an upload from fragments weighs; it holds about 1.5 MiB. Any other weighs one.
 pub(crate) const STAGED_WEIGHT: usize = 4;
 /// The time between two tries while the origin is down.
@@ -35,6 +37,7 @@ pub(crate) struct Gate {
     waiting: RefCell<BTreeMap<(Rank, u64), Waiter>>,
     arrivals: Cell<u64>,
     weight: Cell<usize>,
+    is_yielding: Cell<bool>,
     /// While the origin is down, when it is tried next.
     next_probe: Cell<Option<Monotonic>>,
     changed: Notify,
@@ -59,6 +62,7 @@ impl Gate {
             waiting: RefCell::default(),
             arrivals: Cell::new(0),
             weight: Cell::new(0),
+            is_yielding: Cell::new(false),
             next_probe: Cell::new(None),
             changed: Notify::new(),
             recovered: Notify::new(),
@@ -73,6 +77,12 @@ impl Gate {
         self.waiting.borrow_mut().insert((rank, self.arrivals.get()), (weight, sender));
         self.changed.notify_one();
         turn.await.expect("the gate keeps every sender until its turn")
+    }
+
+    /// Holds back the uploads that nobody waits for, or stops doing so.
+    pub(crate) fn set_yielding(&self, is_yielding: bool) {
+        self.is_yielding.set(is_yielding);
+        self.changed.notify_one();
     }
 
     /// Records whether an upload has reached the origin.
@@ -106,7 +116,11 @@ impl Gate {
         }
         let first = waiting.first_entry()?;
         let is_patient = first.key().0.is_patient;
-        let limit = if is_patient { WEIGHT_MAX } else { 2 * WEIGHT_MAX };
+        let limit = match (is_patient, self.is_yielding.get()) {
+            (true, true) => YIELDING_WEIGHT_MAX,
+            (true, false) => WEIGHT_MAX,
+            (false, _) => 2 * WEIGHT_MAX,
+        };
         (self.weight.get() + first.get().0 <= limit).then_some(())?;
         if let Some(next_probe) = self.next_probe.get().filter(|_| is_patient) {
             (now >= next_probe).then_some(())?;

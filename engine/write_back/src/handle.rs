@@ -136,18 +136,14 @@ impl WriteBack {
 
     /// Waits until the origin has the writes so far, under a bucket and prefix or everywhere.
     pub async fn flush(&self, scope: Option<(String, String)>) -> Result<(), Error> {
-        self.flush_selected(name_of(scope).map_or(Selector::All, Selector::Prefix)).await
+        self.run(|service| async move { policy::flush(&service, name_of(scope)).await }).await
     }
 
     /// The same for what a commit to the table at a bucket and prefix may refer to, or to any table.
     pub async fn barrier(&self, location: Option<(String, String)>) -> Result<(), Error> {
-        self.flush_selected(Selector::Commit(name_of(location))).await
-    }
-
-    async fn flush_selected(&self, selector: Selector) -> Result<(), Error> {
         self.run(|service| async move {
             service.wait_for_layout().await?;
-            service.flush(selector).await
+            service.flush(Selector::Commit(name_of(location))).await
         })
         .await
     }

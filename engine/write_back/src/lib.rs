@@ -9,7 +9,6 @@ mod gate;
 mod handle;
 mod list;
 mod multipart;
-mod outcome;
 mod overlay;
 mod owner;
 mod policy;

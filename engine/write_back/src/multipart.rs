@@ -6,7 +6,7 @@ use std::rc::Rc;
 use nilas_ec::partition::{Call, Completion, Headers, Name, Reply};
 use nilas_net::error::put_element;
 use nilas_net::{Code, S3Error};
-use nilas_origin::{AnswerBody, OriginAnswer, OriginRequest};
+use nilas_origin::{AnswerBody, OriginAnswer, OriginRequest, RequestBody};
 use serde::Deserialize;
 
 use crate::overlay::{Failure, Handled};
@@ -137,10 +137,10 @@ pub(crate) async fn complete(
                     return Ok(completed(service, name, &request, &etag, &checksums));
                 }
                 Reply::Relay => {}
-                _ => return Err(Failure::ambiguous()),
+                _ => return Err(Failure::Ambiguous),
             }
         }
-        request.body = request::whole_body(body);
+        request.body = RequestBody::whole(body);
     }
     flush_upload(service, name, &request).await?;
     relay(service, name, request).await

@@ -22,6 +22,8 @@ pub(crate) enum Failure {
     WriteBack(Error),
     /// The cache treats it as a failure of the origin.
     Origin(OriginError),
+    /// A write may or may not be in the log.
+    Ambiguous,
 }
 
 impl From<Error> for Failure {
@@ -33,15 +35,6 @@ impl From<Error> for Failure {
 impl From<OriginError> for Failure {
     fn from(error: OriginError) -> Failure {
         Failure::Origin(error)
-    }
-}
-
-impl Failure {
-    /// A write that may or may not be in the log.
-    pub(crate) fn ambiguous() -> Failure {
-        Failure::Origin(OriginError::broken(
-            "the owner of the key's write-back partition failed during the write",
-        ))
     }
 }
 
@@ -65,6 +58,12 @@ impl Overlay for Service {
         }
     }
 
+    fn refusal(&self, bucket: &str, key: &str) -> Option<S3Error> {
+        let message =
+            "This object is the write-back layout (write_back.layout), which only Nilas may write.";
+        self.is_layout(bucket, key).then(|| S3Error::because(Code::AccessDenied, message))
+    }
+
     fn ask(
         self: Rc<Self>,
         request: OriginRequest,
@@ -75,6 +74,7 @@ impl Overlay for Service {
             let mut answer = match route(&self, request, is_own).await {
                 Ok(answer) => answer,
                 Err(Failure::WriteBack(error)) => response::slow_down(&error, &path),
+                Err(Failure::Ambiguous) => response::ambiguous(&path),
                 Err(Failure::Origin(error)) => return Err(error),
             };
             if response::is_own_error(&answer) {
@@ -93,10 +93,8 @@ async fn route(service: &Rc<Service>, request: OriginRequest, is_own: bool) -> H
     };
     let is_write =
         operation.effect() != Effect::Reads || operation == Operation::CreateMultipartUpload;
-    if is_write && service.is_layout(&name.bucket, &name.key) {
-        let message =
-            "This object is the write-back layout (write_back.layout), which only Nilas may write.";
-        return Ok(response::error(&S3Error::because(Code::AccessDenied, message), &request));
+    if let Some(refusal) = service.refusal(&name.bucket, &name.key).filter(|_| is_write) {
+        return Ok(response::error(&refusal, &request));
     }
     flush_dependencies(service, &request, &name, operation).await?;
     if request.headers.contains_key("x-amz-rename-source")

@@ -117,8 +117,9 @@ impl Partition {
 
     fn append_version(self: &Rc<Self>, name: &Name, version: Version) {
         self.abandon_upload_of(name);
-        self.append(Record::Version(name.clone(), version));
+        // In this order the key's task runs before the log is sent, so its attempt shares the version's sync.
         self.propagate(name);
+        self.append(Record::Version(name.clone(), version));
     }
 
     fn restart_timer(&self, timer: Timer) {

@@ -10,7 +10,7 @@ use nilas_base::Monotonic;
 use nilas_durable::View;
 use nilas_ec::blob::TOLERATE_MAX;
 use nilas_ec::layout::{Layout, LogEntry, Policy, PolicyState};
-use nilas_ec::partition::{Call, Name, Reply};
+use nilas_ec::partition::{Call, Name, Reply, Selector};
 use nilas_ec::{Geometry, StreamId};
 
 use crate::service::Service;
@@ -139,6 +139,26 @@ fn check_layout(
     }
 }
 
+/// A scope without any policy is refused, since it is probably mistyped and the caller would rely on the flush.
+pub(crate) async fn flush(service: &Service, scope: Option<Name>) -> Result<(), Error> {
+    service.wait_for_layout().await?;
+    let view = service.local.view();
+    match scope {
+        Some(Name { bucket, key })
+            if !view.layout.policies.iter().any(|it| it.overlaps(&bucket, &key)) =>
+        {
+            Err(no_policy(&bucket, &key))
+        }
+        scope => service.flush(scope.map_or(Selector::All, Selector::Prefix)).await,
+    }
+}
+
+fn no_policy(bucket: &str, prefix: &str) -> Error {
+    Error::Invalid(format!(
+        "there is no policy for {bucket}/{prefix}; nilas write-back status lists the policies"
+    ))
+}
+
 pub(crate) async fn drain(service: &Service, scope: Option<Name>) -> Result<(), Error> {
     let is_meant = |policy: &Policy| {
         scope.as_ref().is_none_or(|it| it.bucket == policy.bucket && it.key == policy.prefix)
@@ -147,9 +167,7 @@ pub(crate) async fn drain(service: &Service, scope: Option<Name>) -> Result<(), 
     if let Some(Name { bucket, key }) =
         scope.as_ref().filter(|_| !layout.policies.iter().any(is_meant))
     {
-        return Err(Error::Invalid(format!(
-            "there is no policy for {bucket}/{key}; nilas write-back status lists the policies"
-        )));
+        return Err(no_policy(bucket, key));
     }
     let draining = service.local.update_layout(|layout| {
         for policy in layout

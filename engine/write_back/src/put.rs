@@ -76,6 +76,6 @@ pub(crate) async fn delete(service: &Rc<Service>, name: &Name, request: OriginRe
     match relays.try_delete(name).await? {
         Some(true) => Ok(response::empty(204, HeaderMap::new())),
         Some(false) => Ok(relays.forward(request).await?),
-        None => Err(Failure::ambiguous()),
+        None => Err(Failure::Ambiguous),
     }
 }

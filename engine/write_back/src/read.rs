@@ -17,7 +17,7 @@ use nilas_net::{Code, S3Error};
 use nilas_origin::{AnswerBody, OriginAnswer, OriginError, OriginRequest, RequestBody};
 
 use crate::overlay::Handled;
-use crate::request::{self, STORED_HEADERS, header, set_header};
+use crate::request::{self, header, set_header};
 use crate::service::Service;
 use crate::{Error, content, response};
 
@@ -174,8 +174,7 @@ fn object_headers(found: &Found) -> HeaderMap {
     set_header(&mut headers, "last-modified", &String::from_utf8_lossy(&modified));
     set_header(&mut headers, "accept-ranges", "bytes");
     set_header(&mut headers, "content-type", "binary/octet-stream");
-    let is_returned =
-        |name: &str| STORED_HEADERS.contains(&name) || name.starts_with("x-amz-meta-");
+    let is_returned = |name: &str| request::is_stored(name);
     request::set_headers(&mut headers, found.headers.iter().filter(|(name, _)| is_returned(name)));
     headers
 }

@@ -11,10 +11,11 @@ use futures_util::{StreamExt, stream};
 use nilas_base::Monotonic;
 use nilas_ec::StreamId;
 use nilas_ec::partition::{Call, Name, Reply};
-use nilas_origin::{AnswerBody, AnswerSender, OriginError, OriginRequest, OriginResult};
+use nilas_origin::{
+    AmbiguityScan, AnswerBody, AnswerSender, OriginError, OriginRequest, OriginResult,
+};
 use tokio::sync::oneshot;
 
-use crate::outcome::{self, CODE_BYTES_MAX};
 use crate::overlay::Handled;
 use crate::service::Service;
 use crate::{Error, status};
@@ -112,23 +113,21 @@ impl Relays {
                     .shard
                     .spawn(self.pass_body(std::mem::replace(&mut answer.body, passed), sender));
             }
-            _ => self.end(outcome::is_ambiguous(&result)).await,
+            _ => self.end(nilas_origin::is_ambiguous(&result)).await,
         }
         result
     }
 
     async fn pass_body(self, mut body: AnswerBody, sender: AnswerSender) {
         let passing = async {
-            let (mut recent, mut is_ambiguous) = (Vec::new(), false);
+            let mut scan = AmbiguityScan::default();
             while let Some(piece) = body.next().await {
                 let piece = piece?;
-                recent.drain(..recent.len().saturating_sub(CODE_BYTES_MAX));
-                recent.extend_from_slice(&piece);
-                is_ambiguous |= outcome::has_uncertain_code(&recent);
+                scan.pass(&piece);
                 // The outcome matters even if the client has gone.
                 let _ = sender.send(piece).await;
             }
-            Ok(is_ambiguous)
+            Ok(scan.is_ambiguous())
         };
         let passed = self.while_renewed(passing).await.and_then(|it| it);
         self.end(passed != Ok(false)).await;

@@ -4,6 +4,7 @@
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Method};
 use nilas_cache::object::identity::NameRef;
+use nilas_cache::object::is_table_metadata;
 use nilas_cache::source::object_request;
 use nilas_ec::partition::Headers;
 use nilas_net::checksum::{Algorithm, Checksum};
@@ -11,27 +12,17 @@ use nilas_net::head::{Parsed, parse_head};
 use nilas_net::operation::{Operation, classify};
 use nilas_net::{hop, percent, query};
 use nilas_origin::{
-    BodyFraming, BodyPart, BodySender, BodyStream, OriginError, OriginRequest, PayloadHash,
-    RequestBody, Signer,
+    BodyFraming, BodyPart, BodyStream, KEPT_HEADERS, METADATA_BYTES_MAX, OriginError,
+    OriginRequest, RequestBody, Signer,
 };
 
-/// S3's limits.
+/// S3's limit.
 const KEY_BYTES_MAX: usize = 1024;
-const METADATA_BYTES_MAX: usize = 2048;
 /// Half of S3's limit on a request's headers, which leaves room for those of the upload.
 const HEADER_BYTES_MAX: usize = 4096;
 /// Origins that keep objects in files take no longer name.
 const SEGMENT_BYTES_MAX: usize = 255;
 
-/// Headers that the origin stores with an object, beside `x-amz-meta-*`.
-pub(crate) const STORED_HEADERS: [&str; 6] = [
-    "cache-control",
-    "content-disposition",
-    "content-encoding",
-    "content-language",
-    "content-type",
-    "expires",
-];
 /// S3's headers that change nothing about a request.
 const IDLE_HEADERS: [&str; 4] =
     ["x-amz-api-version", "x-amz-sdk-checksum-algorithm", "x-amz-te", "x-amz-user-agent"];
@@ -71,9 +62,8 @@ pub(crate) fn is_in_metadata_directory(key: &str) -> bool {
 /// The location of the table that a write of this key commits to, or may be about to.
 pub(crate) fn committed_table(key: &str) -> Option<&str> {
     let (directory, file) = key.split_at(key.rfind('/').map_or(0, |slash| slash + 1));
-    let is_commit = (file.starts_with("snap-") && file.ends_with(".avro"))
-        || file.ends_with(".metadata.json")
-        || file.ends_with(".metadata.json.gz");
+    let is_commit =
+        (file.starts_with("snap-") && file.ends_with(".avro")) || is_table_metadata(file);
     is_commit.then(|| directory.strip_suffix("metadata/").unwrap_or(directory))
 }
 
@@ -117,6 +107,11 @@ pub(crate) fn understood(
     Some(known)
 }
 
+/// Whether the origin stores a header with an object.
+pub(crate) fn is_stored(name: &str) -> bool {
+    KEPT_HEADERS.contains(&name) || name.starts_with("x-amz-meta-")
+}
+
 /// Whether a header is a checksum of the body, other than `Content-MD5`.
 pub(crate) fn is_checksum(name: &str) -> bool {
     Algorithm::of_header(name).is_some_and(|algorithm| algorithm != Algorithm::Md5)
@@ -155,7 +150,6 @@ pub(crate) fn object_headers(
     parameters: &[&str],
     is_also_known: impl Fn(&str) -> bool,
 ) -> Option<Headers> {
-    let is_stored = |name: &str| STORED_HEADERS.contains(&name) || name.starts_with("x-amz-meta-");
     let mut headers = understood(request, parameters, |it| {
         is_stored(it) || is_also_known(it) || it == "x-amz-storage-class"
     })?;
@@ -208,24 +202,6 @@ pub(crate) fn set_header(map: &mut HeaderMap, name: &str, value: &str) {
     if let (Ok(name), Ok(value)) = (HeaderName::try_from(name), HeaderValue::try_from(value)) {
         map.insert(name, value);
     }
-}
-
-/// A body of this length, and what feeds it.
-pub(crate) fn body_channel(length: u64) -> (BodySender, RequestBody) {
-    let framing = BodyFraming::Plain { payload_sha256: PayloadHash::Unsigned };
-    let (sender, stream) = BodyStream::channel(Some(length), framing);
-    (sender, RequestBody::Stream(stream))
-}
-
-pub(crate) fn whole_body(bytes: Bytes) -> RequestBody {
-    if bytes.is_empty() {
-        return RequestBody::Empty;
-    }
-    let (sender, body) = body_channel(bytes.len() as u64);
-    for part in [BodyPart::Data(bytes), BodyPart::End] {
-        sender.try_send(part).expect("a new channel has room for two parts");
-    }
-    body
 }
 
 /// A body whose checks have passed; `None` if it is longer than `bytes_max`.

@@ -51,6 +51,13 @@ pub(crate) fn unavailable(error: &Error, request: &OriginRequest) -> OriginAnswe
     slow_down(error, &request.path_raw)
 }
 
+/// A 503 without a throttling code, so that the cache holds the key as after any ambiguous write.
+pub(crate) fn ambiguous(path: &str) -> OriginAnswer {
+    let message = "The node that owns the key's write-back partition did not confirm the write, which may still \
+        take effect. Try again, and see nilas write-back status.";
+    error_at(&S3Error::because(Code::ServiceUnavailable, message), path)
+}
+
 pub(crate) fn slow_down(error: &Error, path: &str) -> OriginAnswer {
     let mut answer = error_at(
         &S3Error::because(Code::SlowDown, format!("Write-back is delayed: {error}.")),

@@ -236,8 +236,11 @@ fn reply_after_drain(call: &Call) -> Reply {
 
 impl LogUser for Service {
     fn view_changed(&self, is_new_layout: bool) {
+        let view = self.local.view();
+        let is_takeover_due =
+            view.layout.logs.values().any(|log| view.directory.awaits_takeover(log));
+        self.gates.borrow().values().for_each(|gate| gate.set_yielding(is_takeover_due));
         if is_new_layout {
-            let view = self.local.view();
             let policies = view.layout.policies.iter();
             self.shard.set_strict_prefixes(
                 policies.map(|it| (it.bucket.clone(), it.prefix.clone())).collect(),

@@ -224,8 +224,10 @@ pub(crate) async fn gather(service: &Service) -> Status {
         status.backlog.add(&backlog);
         status.stuck.extend(stuck);
         let log = &view.layout.logs[&stream];
-        let replicas = log.active.iter().flat_map(|term| &term.replicas);
-        let is_whole = replicas.into_iter().all(|it| view.directory.is_reachable(it));
+        let is_whole = log.active.as_ref().is_some_and(|term| {
+            term.replicas.len() > log.tolerate.into()
+                && term.replicas.iter().all(|it| view.directory.is_reachable(it))
+        });
         if !is_whole || !view.directory.is_settled(stream, log) {
             status.degraded_partitions.push(stream.0);
         }

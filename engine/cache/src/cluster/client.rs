@@ -27,6 +27,9 @@ use crate::source::Verdict;
 pub const IDLE_TIME_MAX: Duration = Duration::from_secs(60);
 /// The peer timeout is measured in so many steps, so that a pause of this node's own counts as one of them.
 pub const TIMEOUT_STEPS: u32 = 4;
+/// The peer timeouts for which a silent peer's connection is kept while it has calls. A read can ask the origin instead,
+/// but a lost call can fail a client's write.
+const CALL_TIMEOUTS_MAX: u32 = 6;
 
 /// The object that a request is about, and on whose behalf.
 #[derive(Clone, Copy)]
@@ -197,11 +200,11 @@ impl Connection {
         self.queue.send(stream, &Message::Cancel);
     }
 
-    /// Completes when the peer has been silent for the peer timeout while requests were open, or all is idle.
+    /// Completes when the peer has been silent for too long while requests were open, or all is idle.
     async fn watch(&self, shard: &Shard) {
         let step = shard.member().shared.settings.peer_timeout / TIMEOUT_STEPS;
         let mut silent_steps = 0;
-        while silent_steps < TIMEOUT_STEPS {
+        while silent_steps < CALL_TIMEOUTS_MAX * TIMEOUT_STEPS {
             if self.streams.borrow().is_empty() {
                 silent_steps = 0;
                 if shard.reactor.timeout(IDLE_TIME_MAX, self.started.notified()).await.is_err() {
@@ -212,8 +215,24 @@ impl Connection {
             let before = self.queue.receives.get();
             shard.reactor.sleep(step).await;
             silent_steps = if self.queue.receives.get() == before { silent_steps + 1 } else { 0 };
+            self.was_silent.set(silent_steps >= TIMEOUT_STEPS);
+            if self.was_silent.get() && !self.keep_only_calls() {
+                return;
+            }
         }
-        self.was_silent.set(true);
+    }
+
+    /// Fails the reads. Returns whether any call is open.
+    fn keep_only_calls(&self) -> bool {
+        let mut streams = self.streams.borrow_mut();
+        streams.retain(|stream, state| {
+            let is_call = matches!(state, Stream::Calling(_));
+            if !is_call {
+                self.queue.send(*stream, &Message::Cancel);
+            }
+            is_call
+        });
+        !streams.is_empty()
     }
 
     async fn receive(&self, shard: &Shard, link: &Link) -> Result<(), LinkError> {

@@ -45,10 +45,7 @@ pub fn serve(shard: &Shard, call: &ClusterCall) {
         ClusterCall::Invalidate { scope, change, hold } => {
             invalidate_here(shard, scope, *change, *hold);
         }
-        ClusterCall::Unconfirm => {
-            shard.epochs.borrow_mut().unconfirm_all();
-            shard.flights.borrow_mut().clear();
-        }
+        ClusterCall::Unconfirm => shard.unconfirm_all(),
         ClusterCall::Fence(purge) => shard.member().fences.borrow_mut().push(purge.clone()),
         ClusterCall::LiftFence(purge) => {
             let mut fences = shard.member().fences.borrow_mut();

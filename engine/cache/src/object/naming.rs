@@ -36,7 +36,7 @@ fn is_metadata_file(file: &str) -> bool {
 }
 
 /// `*.metadata.json`, gzipped or not, under either of the names that writers give the gzipped one.
-fn is_table_metadata(file: &str) -> bool {
+pub fn is_table_metadata(file: &str) -> bool {
     [".metadata.json", ".gz.metadata.json", ".metadata.json.gz"]
         .iter()
         .any(|suffix| file.ends_with(suffix))

@@ -35,6 +35,16 @@ pub(super) struct Responder {
 }
 
 impl Responder {
+    /// Starts the keep-alives for the request.
+    fn open(&self) {
+        self.streams.open.borrow_mut().insert(self.stream);
+        self.streams.started.notify_one();
+    }
+
+    fn close(self) {
+        self.streams.open.borrow_mut().remove(&self.stream);
+    }
+
     /// Sends a response; false if it is too long for a frame.
     pub(super) fn send(&self, response: Response) -> bool {
         self.streams.queue.send(self.stream, &Message::Response(response))
@@ -83,14 +93,13 @@ fn start(shard: &Rc<Shard>, responder: Responder, request: Request) {
         return;
     }
     serving.set(serving.get() + 1);
-    responder.streams.open.borrow_mut().insert(responder.stream);
-    responder.streams.started.notify_one();
+    responder.open();
     let responding = Rc::clone(shard);
     shard.spawn_caller(async move {
         if let Err(failure) = respond(&responding, &request, &responder).await {
             responder.send(failure.into());
         }
-        responder.streams.open.borrow_mut().remove(&responder.stream);
+        responder.close();
         responding.member().serving.update(|serving| serving - 1);
     });
 }
@@ -101,14 +110,13 @@ fn start_call(shard: &Shard, responder: Responder, request: Bytes) {
         responder.send(Response::Miss);
         return;
     };
-    responder.streams.open.borrow_mut().insert(responder.stream);
-    responder.streams.started.notify_one();
+    responder.open();
     shard.spawn(async move {
         let response = service.respond(request).await;
         if !responder.streams.queue.send_opaque(responder.stream, response) {
             responder.send(Response::Failed);
         }
-        responder.streams.open.borrow_mut().remove(&responder.stream);
+        responder.close();
     });
 }
 

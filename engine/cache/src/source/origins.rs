@@ -27,6 +27,11 @@ impl Origins {
         }
     }
 
+    /// See [`Overlay::refusal`].
+    pub(crate) fn refusal(&self, bucket: &str, key: &str) -> Option<nilas_net::S3Error> {
+        self.of(bucket).overlay.get()?.upgrade()?.refusal(bucket, key)
+    }
+
     /// The origin of a bucket.
     pub fn of(&self, bucket: &str) -> &OriginSource {
         &self.sources[self.routes.origin_of(bucket)]

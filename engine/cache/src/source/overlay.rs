@@ -4,12 +4,18 @@
 use std::pin::Pin;
 use std::rc::Rc;
 
+use nilas_net::S3Error;
 use nilas_origin::{OriginRequest, OriginResult};
 
 /// One shard's overlay. It runs within the tasks of call handlers, so it must not call other shards through `Exchange`.
 pub trait Overlay {
     /// Whether the request goes to [`Overlay::ask`] instead of the origin.
     fn wants(&self, request: &OriginRequest) -> bool;
+
+    /// Why clients may not write a key, if it is the overlay's own. It cannot see the key of a POST form itself.
+    fn refusal(&self, _bucket: &str, _key: &str) -> Option<S3Error> {
+        None
+    }
 
     /// Answers a request; `is_own` is as in [`super::Question`].
     fn ask(

@@ -13,9 +13,7 @@ use nilas_cache::source::object_request;
 use nilas_ec::layout::{FORMAT_VERSION, Layout};
 use nilas_ec::store::Key;
 use nilas_ec::wire;
-use nilas_origin::{
-    BodyFraming, BodyPart, BodyStream, OriginAnswer, PayloadHash, RequestBody, Signer,
-};
+use nilas_origin::{OriginAnswer, RequestBody, Signer};
 use tokio::sync::Mutex;
 
 use crate::{Local, View};
@@ -227,13 +225,8 @@ impl Local {
             Some(etag) => headers.insert(IF_MATCH, etag),
             None => headers.insert(IF_NONE_MATCH, HeaderValue::from_static("*")),
         };
-        let bytes = layout.encode();
-        let framing = BodyFraming::Plain { payload_sha256: PayloadHash::Unsigned };
-        let (sender, body) = BodyStream::channel(Some(bytes.len() as u64), framing);
-        for part in [BodyPart::Data(bytes.into()), BodyPart::End] {
-            sender.try_send(part).expect("a new channel has room for two parts");
-        }
-        let answer = self.ask_for_layout(Method::PUT, headers, RequestBody::Stream(body)).await?;
+        let body = RequestBody::whole(layout.encode().into());
+        let answer = self.ask_for_layout(Method::PUT, headers, body).await?;
         answer
             .headers
             .get(ETAG)

@@ -3,7 +3,6 @@
 
 use std::ops::Range;
 use std::rc::Rc;
-use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
@@ -14,11 +13,6 @@ use nilas_ec::{StoreId, StreamId, wire};
 
 use crate::transport::REQUEST_TIME_MAX;
 use crate::{Local, Log};
-
-/// How long the new replicas have for the copy. The other logs of the takeover wait for it.
-const COPY_TIME_MAX: Duration = Duration::from_secs(4);
-/// What each MiB of the log adds to that.
-const COPY_TIME_PER_MIB: Duration = Duration::from_secs(1);
 
 impl Local {
     /// Leaves the log in `recovered`, from where [`Local::end_recovery`] takes it.
@@ -47,9 +41,13 @@ impl Local {
         let records = entries.iter().map(|entry| entry.record.0.clone()).collect();
         let mut writer = Writer::new(stream, &term, start);
         entries.into_iter().for_each(|entry| writer.append(entry));
-        let limit = COPY_TIME_MAX + COPY_TIME_PER_MIB * (writer.record_bytes() >> 17) as u32 / 8;
         let log = Log::start(self, stream, term, writer);
-        if self.shard.reactor.timeout(limit, log.confirm_all()).await.ok() != Some(Ok(())) {
+        // The old owner is fenced by now, so giving up on a slow replica would only prolong the outage.
+        let are_reachable = || {
+            let view = self.view();
+            log.term().replicas.iter().all(|replica| view.directory.is_reachable(replica))
+        };
+        if log.confirm_all(are_reachable).await.is_err() {
             log.close();
             return None;
         }

@@ -17,6 +17,9 @@ use crate::{Local, View};
 const TICK: Duration = Duration::from_millis(250);
 /// How long another live node's claim is left alone, at least.
 const CLAIM_TIME: Duration = Duration::from_secs(4);
+/// That time doubles with each claim that was not activated, so often at most. Otherwise two slow nodes would void
+/// each other's claims for ever.
+const CLAIM_DOUBLINGS_MAX: u32 = 3;
 /// The least pause after a takeover.
 const PAUSE_MIN: Duration = Duration::from_millis(250);
 
@@ -27,13 +30,21 @@ struct Plan {
     replicas: Vec<Holder>,
 }
 
+/// The latest claim to a log.
+struct SeenClaim {
+    term: u64,
+    /// Until when its node may work on it.
+    until: Monotonic,
+    /// The claims before it since the log's last activation.
+    predecessors: u32,
+}
+
 /// What a takeover waits for.
 #[derive(Default)]
 struct Waits {
     /// Since when a change has been wanted that is not urgent.
     wanted_since: BTreeMap<StreamId, Monotonic>,
-    /// The terms that other nodes have claimed, and until when they may work on them.
-    claims: BTreeMap<StreamId, (u64, Monotonic)>,
+    claims: BTreeMap<StreamId, SeenClaim>,
 }
 
 pub(super) async fn watch(local: Rc<Local>) {
@@ -104,14 +115,27 @@ impl Waits {
         stream: StreamId,
         entry: &LogEntry,
     ) -> bool {
+        let earlier = self.claims.remove(&stream);
         let Some(claim) = &entry.claim else { return false };
-        let seen = self.claims.entry(stream).or_insert((0, local.now()));
-        if seen.0 != claim.term {
-            *seen = (claim.term, local.now().after(local.jittered(CLAIM_TIME)));
-        }
+        let seen = match earlier {
+            Some(seen) if seen.term == claim.term => seen,
+            earlier => {
+                let active = entry.active.as_ref().map_or(0, |active| active.term);
+                let predecessors =
+                    earlier.filter(|it| it.term > active).map_or(0, |it| it.predecessors + 1);
+                let time = CLAIM_TIME * (1 << predecessors.min(CLAIM_DOUBLINGS_MAX));
+                SeenClaim {
+                    term: claim.term,
+                    until: local.now().after(local.jittered(time)),
+                    predecessors,
+                }
+            }
+        };
+        let is_recent = local.now() < seen.until;
+        self.claims.insert(stream, seen);
         claim.owner.store != local.node.superblock.store
             && view.directory.presence(&claim.owner) == Presence::Present
-            && local.now() < seen.1
+            && is_recent
     }
 }
 

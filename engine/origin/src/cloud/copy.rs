@@ -6,7 +6,6 @@ use object_store::GetOptions;
 use super::put::write_object;
 use super::read::fetch;
 use super::store::Store;
-use super::transport::body_channel;
 use crate::s3_api::call::Call;
 use crate::s3_api::condition::Conditions;
 use crate::s3_api::copy::{CopyRequest, copied};
@@ -23,7 +22,7 @@ pub(super) async fn copy_object(
     let source = fetch(from, &request.source_key, GetOptions::default()).await?;
     Conditions::of(&call.headers, "x-amz-copy-source-").allow_source(source.head())?;
     let object = if request.replaces { describe(call)? } else { source.head().metadata.clone() };
-    let (sender, body) = body_channel(source.meta.size);
+    let (sender, body) = crate::RequestBody::channel(source.meta.size);
     let (_, etag) =
         tokio::try_join!(pump(source.body, sender), write_object(to, call, &object, body))?;
     Ok(copied(call, &ObjectMetadata { etag, ..object }))

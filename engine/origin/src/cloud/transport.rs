@@ -4,7 +4,6 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use bytes::Bytes;
 use http::HeaderMap;
 use http::header::AUTHORIZATION;
 use http_body_util::BodyExt;
@@ -17,10 +16,7 @@ use super::provider::AzureSigner;
 use crate::s3_api::failure::{Failure, Outcome, refused};
 use crate::s3_api::list::encoded_name;
 use crate::s3_relay::PooledClient;
-use crate::{
-    AnswerBody, BodyFraming, BodyPart, BodySender, BodyStream, OriginAnswer, PayloadHash,
-    RequestBody,
-};
+use crate::{AnswerBody, OriginAnswer, RequestBody};
 
 /// Bytes of a response that is not an object: a page of 1,000 long keys has under 2 MiB.
 const DOCUMENT_BYTES_MAX: usize = 8 << 20;
@@ -100,7 +96,9 @@ impl Transport {
         let (parts, payload) = request.into_parts();
         let body = match upload {
             Some(upload) => upload,
-            None => whole_body(payload.collect().await.expect("it is in memory").to_bytes()),
+            None => {
+                RequestBody::whole(payload.collect().await.expect("it is in memory").to_bytes())
+            }
         };
         let answer = self.client.send(parts, body).await?;
         if !(200..300).contains(&answer.status) {
@@ -164,22 +162,4 @@ impl HttpService for Transport {
             HttpError::new(HttpErrorKind::Unknown, std::io::Error::other("the HTTP request failed"))
         })
     }
-}
-
-/// A request body of `bytes` bytes, and what feeds it.
-pub(super) fn body_channel(bytes: u64) -> (BodySender, RequestBody) {
-    let framing = BodyFraming::Plain { payload_sha256: PayloadHash::Unsigned };
-    let (sender, stream) = BodyStream::channel(Some(bytes), framing);
-    (sender, RequestBody::Stream(stream))
-}
-
-fn whole_body(bytes: Bytes) -> RequestBody {
-    if bytes.is_empty() {
-        return RequestBody::Empty;
-    }
-    let (sender, body) = body_channel(bytes.len() as u64);
-    for part in [BodyPart::Data(bytes), BodyPart::End] {
-        sender.try_send(part).expect("a new channel has room for two parts");
-    }
-    body
 }

@@ -19,7 +19,7 @@ pub const KEPT_HEADERS: [&str; 6] = [
     "expires",
 ];
 /// S3's limit on user metadata, names and values together.
-const METADATA_BYTES_MAX: usize = 2048;
+pub const METADATA_BYTES_MAX: usize = 2048;
 
 /// `x-amz-` headers of every write.
 pub const WRITE_HEADERS: [&str; 4] =

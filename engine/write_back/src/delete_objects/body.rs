@@ -8,7 +8,6 @@ use nilas_net::delete_list::BODY_BYTES_MAX;
 use nilas_origin::{BodyFraming, BodyPart, BodyStream, OriginError, OriginRequest, RequestBody};
 
 use crate::list::document::Element;
-use crate::request;
 
 /// A verified body.
 #[derive(Default)]
@@ -81,6 +80,6 @@ impl Entries<'_> {
         }
         let md5 = HeaderValue::try_from(checksum(Algorithm::Md5, &body).base64());
         request.headers.insert("content-md5", md5.expect("base64 is a valid header value"));
-        request.body = request::whole_body(body.into());
+        request.body = RequestBody::whole(body.into());
     }
 }

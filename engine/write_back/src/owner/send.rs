@@ -8,12 +8,15 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use http::Method;
 use nilas_ec::partition::{Content, Headers, Name, Part};
 use nilas_net::error::put_element;
-use nilas_origin::{OriginAnswer, OriginError, OriginRequest, OriginResult};
+use nilas_origin::{
+    AmbiguityScan, OriginAnswer, OriginError, OriginRequest, OriginResult, RequestBody,
+    is_ambiguous,
+};
 
 use super::Partition;
+use crate::content;
 use crate::multipart::{RESULT_BYTES_MAX, ResultDocument, checksum_element};
 use crate::request::{self, header, set_header};
-use crate::{content, outcome};
 
 /// Why a request did not do what it should.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -69,13 +72,13 @@ impl Partition {
         request::set_headers(&mut request.headers, &part.checksum);
         let result = match &part.content {
             Content::Inline(payload) => {
-                request.body = request::whole_body(payload.0.clone());
+                request.body = RequestBody::whole(payload.0.clone());
                 self.send(request).await
             }
             Content::Staged(blob) => {
                 let (sender, is_complete);
                 ((sender, request.body), is_complete) =
-                    (request::body_channel(blob.length), Cell::new(false));
+                    (RequestBody::channel(blob.length), Cell::new(false));
                 let log = Some(&*self.log).filter(|_| confirms);
                 let result = tokio::select! {
                     biased;
@@ -125,7 +128,7 @@ impl Partition {
         }
         xml.extend_from_slice(b"</CompleteMultipartUpload>");
         set_header(&mut request.headers, "content-type", "application/xml");
-        request.body = request::whole_body(xml.into());
+        request.body = RequestBody::whole(xml.into());
         check_etag(
             &self.send_for_document(request).await?.etag.ok_or(SendFailure::Ambiguous)?,
             etag,
@@ -141,7 +144,7 @@ impl Partition {
             .await
             .map_err(|_| SendFailure::Ambiguous)?;
         match ResultDocument::parse(&body) {
-            _ if outcome::has_uncertain_code(&body) => Err(SendFailure::Ambiguous),
+            _ if AmbiguityScan::default().pass(&body) => Err(SendFailure::Ambiguous),
             ResultDocument { code: Some(code), .. } => Err(refusal(400, &code)),
             document => Ok(document),
         }
@@ -150,7 +153,7 @@ impl Partition {
 
 fn succeeded(result: OriginResult) -> Sent<OriginAnswer> {
     match result {
-        _ if outcome::is_ambiguous(&result) => Err(SendFailure::Ambiguous),
+        _ if is_ambiguous(&result) => Err(SendFailure::Ambiguous),
         Ok(answer) if (200..300).contains(&answer.status) => Ok(answer),
         Ok(answer) if answer.is_throttled() => Err(SendFailure::Declined),
         Ok(answer) => Err(refusal(answer.status, answer.error_code().unwrap_or("no error code"))),

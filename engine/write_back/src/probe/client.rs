@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 use http::header::{ETAG, IF_MATCH, IF_NONE_MATCH};
 use http::{HeaderMap, HeaderValue, Method};
 use nilas_net::checksum::{Algorithm, checksum};
-use nilas_origin::{OriginError, OriginRequest};
+use nilas_origin::{OriginError, OriginRequest, RequestBody};
 
 use crate::list::document::Element;
 use crate::service::Service;
@@ -157,7 +157,7 @@ impl<'a> Client<'a> {
         };
         let md5 = checksum(Algorithm::Md5, body.as_bytes());
         request.headers.insert("content-md5", value(&md5.base64()));
-        request.body = request::whole_body(Bytes::copy_from_slice(body.as_bytes()));
+        request.body = RequestBody::whole(Bytes::copy_from_slice(body.as_bytes()));
         self.send(request).await
     }
 

@@ -68,6 +68,9 @@ pub(super) async fn admit<'a>(
         client.set_account(grant.enter(request.started).map_err(refused)?);
         client.pay(read_bytes);
     }
+    if let Some(refusal) = key.as_deref().and_then(|key| shard.origin.refusal(bucket, key)) {
+        return Err(refused(refusal));
+    }
     match &proved {
         // Which key it writes is for the origin to say, which may read other fields than were seen here:
         // of those that are there twice another one, or what follows the file.

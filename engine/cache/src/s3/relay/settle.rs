@@ -5,7 +5,9 @@
 use std::rc::Rc;
 
 use bytes::Bytes;
-use nilas_origin::{AnswerBody, OriginAnswer, OriginError, OriginResult, Signer};
+use nilas_origin::{
+    AmbiguityScan, AnswerBody, OriginAnswer, OriginError, OriginResult, Signer, is_ambiguous,
+};
 
 use super::Outcome;
 use crate::call::Stage;
@@ -37,18 +39,8 @@ impl Outcome {
             {
                 Stage::GoesOn
             }
-            // The origin's own final word that it rejected the request. A 503 without such a code may come from a
-            // proxy that gave up waiting, while the write goes on behind it.
-            Outcome::Answered(Ok(answer)) | Outcome::AnsweredEarly(Ok(answer), _)
-                if answer.is_throttled() =>
-            {
-                Stage::Settled
-            }
-            Outcome::Answered(Ok(answer)) | Outcome::AnsweredEarly(Ok(answer), _) => {
-                stage_of_status(answer.status)
-            }
-            Outcome::Answered(Err(error)) | Outcome::AnsweredEarly(Err(error), _) => {
-                stage_of_error(error)
+            Outcome::Answered(result) | Outcome::AnsweredEarly(result, _) => {
+                stage_of(is_ambiguous(result))
             }
             // Its last bytes were never sent.
             Outcome::Refused(_) => Stage::Settled,
@@ -56,25 +48,8 @@ impl Outcome {
     }
 }
 
-/// Whoever answers 5xx may stand between, or may have failed after the deed.
-fn stage_of_status(status: u16) -> Stage {
-    match status {
-        501 => Stage::Settled,
-        500.. => Stage::Unknown,
-        _ => Stage::Settled,
-    }
-}
-
-/// Errors that say that nothing was asked, or that what was asked was taken back.
-fn stage_of_error(error: &OriginError) -> Stage {
-    match error {
-        OriginError::Unreachable { .. }
-        | OriginError::Credentials { .. }
-        | OriginError::Resting { .. }
-        | OriginError::BodyAborted
-        | OriginError::Busy => Stage::Settled,
-        _ => Stage::Unknown,
-    }
+fn stage_of(is_ambiguous: bool) -> Stage {
+    if is_ambiguous { Stage::Unknown } else { Stage::Settled }
 }
 
 /// Whether only the end of an answer tells what became of the write.
@@ -127,7 +102,7 @@ pub(super) struct Passing<'a> {
     /// The write that the body's end settles.
     unsettled: Option<&'a Write<'a>>,
     held: Option<Bytes>,
-    codes: CodeScan,
+    codes: AmbiguityScan,
 }
 
 impl<'a> Passing<'a> {
@@ -139,7 +114,7 @@ impl<'a> Passing<'a> {
     ) -> Passing<'a> {
         let body = std::mem::replace(&mut answer.body, AnswerBody::empty());
         let unsettled = is_settled_at_its_end(answer, write).then_some(write);
-        Passing { shard, body, unsettled, held: None, codes: CodeScan::default() }
+        Passing { shard, body, unsettled, held: None, codes: AmbiguityScan::default() }
     }
 
     /// The next piece; the last one when the write is settled.
@@ -159,7 +134,7 @@ impl<'a> Passing<'a> {
                 }
                 None => {
                     self.unsettled = None;
-                    announce(self.shard, write, self.codes.stage()).await;
+                    announce(self.shard, write, stage_of(self.codes.is_ambiguous())).await;
                     return self.held.take().map(Ok);
                 }
             }
@@ -171,90 +146,6 @@ impl<'a> Passing<'a> {
     pub(super) async fn settle(mut self) {
         while self.unsettled.is_some() {
             self.next().await;
-        }
-    }
-}
-
-/// Looks in an answer for codes that say that the origin does not know either.
-#[derive(Default)]
-struct CodeScan {
-    tail: Vec<u8>,
-    is_unknown: bool,
-}
-
-/// Within an answer that began with 200.
-const UNKNOWN_CODES: [&[u8]; 3] =
-    [b"<Code>InternalError<", b"<Code>ServiceUnavailable<", b"<Code>SlowDown<"];
-/// One byte less than the longest of them.
-const TAIL_BYTES: usize = 24;
-
-impl CodeScan {
-    fn pass(&mut self, piece: &[u8]) {
-        self.tail.extend_from_slice(&piece[..piece.len().min(TAIL_BYTES)]);
-        self.is_unknown |= holds_code(&self.tail) || holds_code(piece);
-        if piece.len() >= TAIL_BYTES {
-            self.tail.clear();
-            self.tail.extend_from_slice(&piece[piece.len() - TAIL_BYTES..]);
-        } else {
-            let surplus = self.tail.len().saturating_sub(TAIL_BYTES);
-            self.tail.drain(..surplus);
-        }
-    }
-
-    fn stage(&self) -> Stage {
-        if self.is_unknown { Stage::Unknown } else { Stage::Settled }
-    }
-}
-
-fn holds_code(bytes: &[u8]) -> bool {
-    UNKNOWN_CODES.iter().any(|code| bytes.windows(code.len()).any(|window| window == *code))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn stage_of(text: &str, piece_bytes: usize) -> Stage {
-        let mut scan = CodeScan::default();
-        text.as_bytes().chunks(piece_bytes).for_each(|piece| scan.pass(piece));
-        scan.stage()
-    }
-
-    #[test]
-    fn a_code_is_found_however_the_answer_is_cut() {
-        let padding = "x".repeat(100);
-        for code in ["InternalError", "ServiceUnavailable", "SlowDown"] {
-            let text = format!("{padding}<Error><Code>{code}</Code>{padding}</Error>");
-            for piece_bytes in 1..text.len() {
-                assert_eq!(stage_of(&text, piece_bytes), Stage::Unknown, "{code} {piece_bytes}");
-            }
-        }
-        for piece_bytes in 1..50 {
-            let refused = "<Error><Code>AccessDenied</Code><Message>InternalError</Message>";
-            assert_eq!(stage_of(refused, piece_bytes), Stage::Settled);
-        }
-    }
-
-    #[test]
-    fn only_an_answer_settles_what_was_asked() {
-        let broken = OriginError::broken("cut");
-        let silent = OriginError::TimedOut {
-            origin: String::new(),
-            step: "",
-            waited: std::time::Duration::ZERO,
-        };
-        for error in [broken, silent, OriginError::Closed] {
-            assert_eq!(stage_of_error(&error), Stage::Unknown, "{error}");
-        }
-        let unreachable = OriginError::Unreachable { origin: String::new(), cause: String::new() };
-        for error in [unreachable, OriginError::Busy, OriginError::BodyAborted] {
-            assert_eq!(stage_of_error(&error), Stage::Settled, "{error}");
-        }
-        for status in [200, 204, 304, 403, 404, 409, 412, 501] {
-            assert_eq!(stage_of_status(status), Stage::Settled, "{status}");
-        }
-        for status in [500, 502, 503, 504] {
-            assert_eq!(stage_of_status(status), Stage::Unknown, "{status}");
         }
     }
 }
