@@ -13,6 +13,7 @@ from .origin import ORIGINS
 from .stand import DIRECT, SIDES, THROUGH, Stand
 from .suite import TARGET, Suite, read_outcomes
 from .verdict import Verdict
+from .write_back import DOCUMENTED_DIFFERENCES
 
 
 def main():
@@ -27,7 +28,8 @@ def main():
     if arguments.report:
         pathlib.Path(arguments.report).write_text(text)
     print(text)
-    return 1 if any(verdict.differences() for verdict in verdicts.values()) else 0
+    allowed = DOCUMENTED_DIFFERENCES if arguments.write_back else set()
+    return 1 if any(set(verdict.differences()) - allowed for verdict in verdicts.values()) else 0
 
 
 def _judge(kind, suite, folder, arguments):

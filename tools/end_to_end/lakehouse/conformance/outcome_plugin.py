@@ -5,6 +5,8 @@ bucket prefix of its own: buckets that one test could not delete are not the nex
 is a free one of the prefixes that have a policy, unless the test needs versioning, which no policy allows.
 """
 
+import contextlib
+import fcntl
 import inspect
 import itertools
 import json
@@ -17,6 +19,7 @@ PREFIXES = os.environ.get("NILAS_PREFIXES", "").split()
 NEEDS_VERSIONING = re.compile(r"versioning|versioned|ObjectLockEnabled", re.IGNORECASE)
 TEXT_CHARACTERS_MAX = 20_000
 _phases = {}
+_claims = []
 
 
 def pytest_runtest_setup():
@@ -29,12 +32,22 @@ def pytest_runtest_call(item):
     if not PREFIXES or NEEDS_VERSIONING.search(inspect.getsource(item.function)):
         return
     suite = sys.modules["s3tests.functional"]
-    worker = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
-    own = PREFIXES[worker :: int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1"))]
-    existing = " ".join(suite.get_buckets_list(prefix="suite-"))
-    free = [prefix for prefix in own if prefix not in existing]
-    assert free, f"earlier tests left buckets under all prefixes with a write-back policy: {existing}"
-    suite.prefix, suite.bucket_counter = free[0], itertools.count(1)
+    suite.prefix, suite.bucket_counter = _claim_prefix(suite), itertools.count(1)
+
+
+def _claim_prefix(suite):
+    """A prefix without buckets. All workers share them, since some tests leave theirs unusable."""
+    while _claims:
+        os.close(_claims.pop())
+    for prefix in PREFIXES:
+        claim = os.open(f"{os.environ[RECORD]}.{prefix}lock", os.O_CREAT | os.O_WRONLY)
+        with contextlib.suppress(BlockingIOError):
+            fcntl.flock(claim, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            if not suite.get_buckets_list(prefix=prefix):
+                _claims.append(claim)
+                return prefix
+        os.close(claim)
+    raise AssertionError("earlier tests left buckets under all prefixes with a write-back policy")
 
 
 def pytest_runtest_logreport(report):

@@ -13,8 +13,14 @@ from ..write_back import BalancedWriteBackCluster
 from .user import USERS, node_credentials
 
 # A test that cannot delete its buckets uses up a prefix.
-PREFIXES = [f"suite-write-back-{letter}-" for letter in "abcdefghijkl"]
+PREFIXES = [f"suite-write-back-{letter}-" for letter in "abcdefghijklmnopqrst"]
 BUCKETS = [f"{prefix}{number}" for prefix in PREFIXES for number in (1, 2)]
+# They expect a bucket policy to deny a PUT at once. The origin checks it only at the upload, as WRITE_BACK.md says.
+DOCUMENTED_DIFFERENCES = {
+    "test_s3.py::test_bucket_policy_put_obj_kms_noenc",
+    "test_s3.py::test_bucket_policy_put_obj_s3_noenc",
+    "test_s3.py::test_encryption_sse_c_enforced_with_bucket_policy",
+}
 # Keeps an object dirty for the requests that follow its PUT.
 UPLOAD_DELAY = {"fault": "delay", "ms": 50, "method": "PUT", "prefix": "/suite-write-back-"}
 
