@@ -1,10 +1,11 @@
-"""The lab: a real lakehouse on this machine and a node before it, until Ctrl-C.
+"""The lab: a real lakehouse on this machine with a node and nilas-query, until Ctrl-C.
 
 Started by `cargo lab`, which builds the node and this environment first.
 """
 
 import argparse
 import json
+import pathlib
 import signal
 import sys
 import tempfile
@@ -12,7 +13,8 @@ import tempfile
 from . import tables
 from .endpoint import REGION
 from .node import Node
-from .recorder import REPOSITORY, Recorder
+from .query import QueryProcess
+from .recorder import BINARIES, REPOSITORY, Recorder
 from .seaweed import TABLE_BUCKET, Seaweed
 
 CONNECT = """
@@ -22,6 +24,12 @@ The lab is up. Scale {scale}: {rows:,} rows of lineitem.
   admin     http://127.0.0.1:{admin}/metrics
   origin    {origin}    access key {origin_access}    secret key {origin_secret}
   catalog   {catalog}    warehouse {bucket}
+  query     {query}    with the node's key
+
+SQL, in another terminal:
+  export PATH="{binaries}:$PATH" NILAS_SQL_ENDPOINT={query} \\
+      AWS_ACCESS_KEY_ID={access_key} AWS_SECRET_ACCESS_KEY={secret_key}
+  nilas sql "SELECT count(*) FROM {namespace}.lineitem"
 
 DuckDB:
   INSTALL httpfs; INSTALL iceberg; LOAD httpfs; LOAD iceberg;
@@ -60,8 +68,9 @@ def main():
             catalog = tables.open_catalog(seaweed, seaweed.endpoint)
             tables.load(catalog, tables.generate(arguments.scale, REPOSITORY / "target" / "lakehouse"))
             node = _keep(started, Node(recorder.endpoint, f"{folder}/node"))
+            query = _keep(started, QueryProcess(seaweed, pathlib.Path(folder, "query"), node=node))
             rows = catalog.load_table(f"{tables.NAMESPACE}.lineitem").scan().count()
-            facts = _facts(arguments.scale, rows, seaweed, node)
+            facts = _facts(arguments.scale, rows, seaweed, node) | {"query": query.url, "binaries": str(BINARIES)}
             print(json.dumps(facts) if arguments.json else CONNECT.format(**facts), flush=True)
             signal.pause()
         except KeyboardInterrupt:

@@ -1,6 +1,6 @@
 //! `cargo lab`: a real lakehouse on this machine: SeaweedFS as origin and catalog, TPC-H tables in
-//! Iceberg, and the node before them. It prints how to connect and runs until Ctrl-C. The work is
-//! done by `lakehouse.lab` in tools/end_to_end, which the tests share.
+//! Iceberg, the node before them, and `nilas-query`. It prints how to connect and runs until Ctrl-C.
+//! The work is done by `lakehouse.lab` in tools/end_to_end, which the tests share.
 #![allow(clippy::print_stderr, reason = "a tool that speaks to a terminal")]
 
 use std::io;
@@ -11,7 +11,7 @@ use clap::Parser;
 use nilas_tools::launch::{LabArguments, cargo};
 use nilas_tools::{python, root};
 
-/// Start a local lakehouse: S3 origin, catalog, TPC-H tables and a node.
+/// Start a local lakehouse: S3 origin, catalog, TPC-H tables, a node and nilas-query.
 #[derive(Parser)]
 struct Arguments {
     #[command(flatten)]
@@ -35,9 +35,12 @@ fn main() -> ExitCode {
 fn run(arguments: &Arguments) -> io::Result<std::convert::Infallible> {
     let mut build = cargo();
     build.arg("build");
-    build.args(["--quiet", "--bin", "nilas-server", "--bin", "nilas-recorder"]);
+    // Not quiet: the first build of `nilas-query` takes minutes.
+    build.args(
+        ["nilas", "nilas-server", "nilas-query", "nilas-recorder"].map(|it| format!("--bin={it}")),
+    );
     if !build.status()?.success() {
-        return Err(io::Error::other("the node did not build"));
+        return Err(io::Error::other("the programs did not build"));
     }
     let interpreter = python::prepare(root())?;
     let mut lab = Command::new(interpreter);
