@@ -95,6 +95,12 @@ pub(super) async fn survey(
              {text} in line {line}"
         ));
     }
+    if survey.empty_rows > 0 && survey.profiles.len() == 1 {
+        let lines = counted(survey.empty_rows, "empty line");
+        notes.push(format!(
+            "skipped {lines}; to load nulls in a single column, see the option null"
+        ));
+    }
     notes.extend(survey.check_totals()?);
     let (mappings, mark) =
         columns::map(&reader.layout, &survey.profiles, &reader.options, table, notes)?;

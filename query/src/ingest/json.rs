@@ -38,9 +38,11 @@ pub fn json_rows(rows: &[Box<RawValue>], schema: &SchemaRef) -> Result<RecordBat
     convert(objects(), Record::new(&fields, &None))
 }
 
-/// Whether a file of unknown format is meant as JSON.
+/// Whether a file of unknown format is meant as JSON, even if a comment or code fence spoils it.
 pub fn starts_like_json(start: &[u8]) -> bool {
-    let mut bytes = start.iter().filter(|byte| !byte.is_ascii_whitespace());
+    let lines = start.split(|byte| *byte == b'\n');
+    let content = lines.skip_while(|line| matches!(line, [b'`' | b'/' | b'#', ..])).flatten();
+    let mut bytes = content.filter(|byte| !byte.is_ascii_whitespace());
     matches!(
         (bytes.next(), bytes.next()),
         (Some(b'{'), Some(b'"' | b'}')) | (Some(b'['), Some(b'{'))
@@ -106,7 +108,11 @@ impl Place {
 
     fn object(self, text: &str) -> Result<Entries<'_>> {
         value::object(text).map_err(|error| {
-            let reason = if text.starts_with('{') { value::reason(&error) } else { "no {".into() };
+            let reason = if text.starts_with('{') {
+                value::reason(&error)
+            } else {
+                "it does not start with {".into()
+            };
             let (text, noun) = (shown(text), self.noun);
             self.error(&format!(
                 "{text} is not a JSON object ({reason}); each {noun} must be one whole object, not \

@@ -169,6 +169,12 @@ pub fn is_identifier(text: &str) -> bool {
     }
 }
 
+/// Whether the text is a number with signs around it, as in `$12`, `12 %` or `(12.50)`.
+pub fn is_amount(text: &str) -> bool {
+    let bare = text.trim_matches(['$', '€', '£', '¥', '%', '(', ')', '-', ' ', '\u{a0}']);
+    [Mark::Point, Mark::Comma].into_iter().any(|mark| Number::parse(bare, mark).is_some())
+}
+
 /// The nearest float. `None` if the number is out of range, or is an integer that would change.
 pub fn float<T>(text: &str, mark: Mark) -> Option<T>
 where

@@ -48,12 +48,14 @@ enum Kind {
     Identifier,
     ShortYear,
     FineTime,
+    /// A number with a currency, a percent sign or an accountant's minus.
+    Amount,
     Word,
 }
 
-const KINDS: [Kind; 9] = {
+const KINDS: [Kind; 10] = {
     use Kind::*;
-    [Number, Boolean, Date, ZonedDate, Time, Identifier, ShortYear, FineTime, Word]
+    [Number, Boolean, Date, ZonedDate, Time, Identifier, ShortYear, FineTime, Amount, Word]
 };
 
 /// The range of a column's numbers under one decimal mark.
@@ -172,6 +174,8 @@ impl Profile {
             if time % 1000 == 0 { Kind::Time } else { Kind::FineTime }
         } else if date::has_short_year(text) {
             Kind::ShortYear
+        } else if number::is_amount(text) {
+            Kind::Amount
         } else {
             Kind::Word
         }

@@ -151,12 +151,13 @@ impl<'a> Sample<'a> {
         if starts || ends || count * 2 > self.rows.len() { count } else { 0 }
     }
 
-    /// Whether a space follows every delimiter.
+    /// Whether a space follows every delimiter, except perhaps before a quote.
     fn is_spaced(&self) -> bool {
         let (width, count) = self.width();
         let rows = self.rows.iter().filter(|row| row.cells.len() == width);
+        let cells = rows.flat_map(|row| &row.cells[1..]);
         let mut cells =
-            rows.flat_map(|row| &row.cells[1..]).filter(|cell| !cell.is_blank()).peekable();
+            cells.filter(|cell| !cell.is_blank() && (cell.spaced || !cell.quoted)).peekable();
         count > 0 && cells.peek().is_some() && cells.all(|cell| cell.spaced)
     }
 
@@ -195,9 +196,11 @@ impl<'a> Sample<'a> {
             ))
             .at(header.line, 1));
         }
-        // A row of group names has gaps, and the names below it have none.
+        // Group names have gaps, and the details of an export have values or end in an empty row.
         if let Some(next) = rows.get(index + 1)
-            && next.filled().count() > header.filled().count()
+            && (next.filled().count() > header.filled().count()
+                || next.follows_empty_row
+                || header.has_values())
             && !next.has_values()
             && self.heads_values(index + 1)
         {
@@ -311,6 +314,7 @@ mod tests {
         for (text, option) in [
             ("a,b;c\nx,y;z\n", "delimiter"),
             ("Sales,,\n\n2023,2024,2025\n1,2,3\n", "header=3"),
+            ("By,Ann\n\nid,name\n1,Bob\n", "header=3"),
             ("1,Ann\n2,Bob\n", "header=false"),
             ("name\nLee, Ann\nRoe, Bob\n", "header=2"),
             ("Who,,What,\nid,name,item,price\n1,Ann,pen,2\n", "header=2"),

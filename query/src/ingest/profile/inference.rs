@@ -47,7 +47,11 @@ impl Profile {
             return Ok(DataType::Utf8);
         };
         let misfits = present().filter(|(kind, _)| {
-            *kind != main || matches!(kind, Kind::Identifier | Kind::ShortYear | Kind::FineTime)
+            *kind != main
+                || matches!(
+                    kind,
+                    Kind::Identifier | Kind::ShortYear | Kind::FineTime | Kind::Amount
+                )
         });
         // Kinds that have an explanation of their own come last, and words after them.
         if let Some((kind, example)) = misfits.last() {
@@ -110,6 +114,7 @@ fn misfit(kind: Kind, main: Kind, format: Format) -> &'static str {
         (Kind::ShortYear, _) => {
             "is ambiguous, as its year has two digits; give the option date_format, such as %d/%m/%y"
         }
+        (Kind::Amount, _) => "has a unit or a sign that is not part of a number",
         (Kind::FineTime, _) => "is more precise than a microsecond",
         (Kind::ZonedDate, Kind::Date) => "has a time zone, unlike other values",
         (Kind::Date, Kind::ZonedDate) => "has no time zone, unlike other values",
