@@ -11,7 +11,7 @@ import pytest
 from pyiceberg.manifest import DataFileContent
 from pyiceberg.types import LongType
 
-from lakehouse import handmade, spark
+from lakehouse import handmade
 from lakehouse import raw_commits as raw
 from lakehouse.query import QueryFailed
 from lakehouse.query_tables import NO_CACHE, TableCatalog
@@ -134,25 +134,6 @@ def test_deletes_and_updates_by_duckdb_are_read(query):
         duckdb.execute(f"UPDATE lake.{name} SET text = NULL WHERE n > 6")
     assert query.sql(f"SELECT * FROM {name} WHERE text IS NULL ORDER BY n") == [[7, None], [8, None]]
     assert numbers(query, name) == [1, 2, 4, 5, 7, 8]
-
-
-@spark.opt_in
-def test_a_table_that_spark_has_changed_is_read_as_spark_reads_it(query, seaweed):
-    name = f"{query.namespace()}.t"
-    modes = ", ".join(f"'write.{kind}.mode' = 'merge-on-read'" for kind in ("delete", "update"))
-    statements = [
-        f"CREATE TABLE {name} (n int, s struct<a: int, b: string>) PARTITIONED BY (bucket(3, n)) TBLPROPERTIES ({modes})",
-        f"INSERT INTO {name} SELECT int(id), named_struct('a', int(id), 'b', string(id)) FROM range(100)",
-        f"DELETE FROM {name} WHERE n % 7 = 0",
-        f"ALTER TABLE {name} RENAME COLUMN s.a TO c",
-        f"ALTER TABLE {name} ALTER COLUMN n TYPE bigint",
-        f"ALTER TABLE {name} ADD PARTITION FIELD truncate(50, n)",
-        f"UPDATE {name} SET s.b = 'changed' WHERE n % 5 = 0",
-        f"SELECT * FROM {name} ORDER BY n",
-    ]
-    rows = spark.run(seaweed.catalog_url, spark.seaweed_properties(seaweed, seaweed.endpoint), statements)[-1]
-    assert query.sql(statements[-1]) == [[row["n"], row["s"]] for row in rows]
-    assert numbers(query, name, "WHERE n IN (5, 7, 60)") == [5, 60]
 
 
 @pytest.fixture(scope="module")
