@@ -1,6 +1,8 @@
 //! From settings to typed values. Every key of the table is read here, by `credential` or by `catalog`.
 //! Nothing is judged: `validate` has done that, `kind` has bounded each value.
 
+mod query;
+
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -77,6 +79,7 @@ pub(super) fn config(settings: Settings, inputs: &Inputs) -> Result<Config, Conf
         tables: tables(&reader, stores, rules, sampled_shards),
         cluster: cluster(&reader, stores, secrets),
         write_back: write_back(&reader),
+        query: query::read(&reader),
         auth,
         cache,
         disk,
@@ -550,6 +553,7 @@ mod tests {
         tables(&reader, Stores { cache: &cache, disk: disk.as_ref() }, Vec::new(), 2);
         cluster(&reader, Stores { cache: &cache, disk: disk.as_ref() }, None);
         write_back(&reader);
+        query::read(&reader);
         origin(&reader);
         s3(&reader);
         azure(&reader);

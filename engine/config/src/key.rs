@@ -5,7 +5,7 @@ use super::kind::Kind;
 use super::table::KEYS;
 
 /// One key of the configuration.
-#[derive(Debug)]
+#[derive(Clone, Copy, Debug)]
 pub struct Key {
     /// The table that it stands in.
     pub section: &'static str,

@@ -23,6 +23,7 @@ mod kind;
 mod list;
 mod pattern;
 mod placeholder;
+mod query;
 mod reload;
 mod setting;
 mod suggest;
@@ -51,6 +52,7 @@ pub use flag::Task;
 pub use help::{help_text, reference_markdown, wrapped};
 pub use key::{Key, KeyIndex, sections};
 pub use kind::{Kind, Value};
+pub use query::{QueryConfig, QueryRole, endpoint_url};
 pub use setting::{Setting, SettingId, Settings, Source};
 pub use suggest::{nearest, nearest_setting};
 pub use table::KEYS;
@@ -137,6 +139,8 @@ pub struct Config {
     pub cluster: Option<ClusterConfig>,
     /// The write-back store and layout, if the node has them.
     pub write_back: Option<WriteBackConfig>,
+    /// The settings of `nilas-query`, which the node ignores.
+    pub query: QueryConfig,
     /// What one client may take.
     pub limits: LimitsConfig,
     /// The admin port's CPU budget.

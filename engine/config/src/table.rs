@@ -1,5 +1,7 @@
-//! The keys themselves, in the order in which they are shown. A key is here only if the node acts
+//! The keys themselves, in the order in which they are shown. A key is here only if a program acts
 //! on it; a test compares this table with what `build` reads.
+
+mod query;
 
 use super::key::Key;
 use super::kind::Kind;
@@ -47,8 +49,16 @@ const RATIO: Kind = Kind::Decimal { max: 1 };
 const LATENCY: Kind = Kind::Duration { min_ns: 0, max_ns: 60 * SECOND };
 
 /// Every key, in the order in which it is shown.
+pub static KEYS: &[Key] = &{
+    let mut keys = [NODE_KEYS[0]; NODE_KEYS.len() + query::KEYS.len()];
+    let (of_node, of_query) = keys.split_at_mut(NODE_KEYS.len());
+    of_node.copy_from_slice(NODE_KEYS);
+    of_query.copy_from_slice(query::KEYS);
+    keys
+};
+
 #[rustfmt::skip]
-pub static KEYS: &[Key] = &[
+const NODE_KEYS: &[Key] = &[
     key("server", "listen", Kind::Address, Some("127.0.0.1:9000"),
         "Address of the S3 endpoint. A non-loopback address requires [[credentials]].").short("listen"),
     key("server", "unix_socket", Kind::UnixPath, None,

@@ -1,0 +1,38 @@
+//! From the keys of `[query]` to typed values.
+
+use super::Reader;
+use crate::{QueryConfig, QueryRole, endpoint_url};
+
+pub(super) fn read(reader: &Reader<'_>) -> QueryConfig {
+    let size = |name| reader.size("query", name);
+    let count = |name| u32::try_from(reader.count("query", name)).expect("the table bounds it");
+    QueryConfig {
+        listen: reader.address("query", "listen"),
+        role: match reader.text("query", "role").as_str() {
+            "query" => QueryRole::Query,
+            "write" => QueryRole::Write,
+            _ => QueryRole::All,
+        },
+        node: match reader.optional_text("query", "node") {
+            Some(url) => url.trim_end_matches('/').to_owned(),
+            None => {
+                let is_tls = reader.path("tls", "certificate").is_some();
+                endpoint_url(reader.address("server", "listen"), is_tls)
+            }
+        },
+        storage_key: reader.optional_text("query", "storage_key"),
+        table_ttl: reader.duration("query", "table_ttl"),
+        table_cache_entries: count("table_cache_entries").into(),
+        manifest_cache_bytes: size("manifest_cache_bytes"),
+        footer_cache_bytes: size("footer_cache_bytes"),
+        file_cache_bytes: size("file_cache_bytes"),
+        memory_bytes: size("memory_bytes"),
+        query_memory_bytes: size("query_memory_bytes"),
+        spill_path: reader.path("query", "spill_path"),
+        spill_bytes: size("spill_bytes"),
+        timeout: reader.duration("query", "timeout"),
+        upload_bytes: size("upload_bytes"),
+        running_per_caller: count("running_per_caller"),
+        queued_per_caller: count("queued_per_caller"),
+    }
+}
