@@ -21,7 +21,7 @@ pub mod metrics {
     pub use nilas_cache::metrics::*;
 
     pub use crate::admin::metrics::{
-        CONTENT_TYPE, NodeFacts, prometheus_text, stats_json, summary_json, tables_text,
+        CONTENT_TYPE, Exposition, NodeFacts, prometheus_text, stats_json, summary_json, tables_text,
     };
 }
 

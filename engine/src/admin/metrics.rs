@@ -14,7 +14,7 @@ mod write_back;
 mod tests;
 
 pub(crate) use cluster::{cluster_text, peer_traffic_json};
-pub use exposition::CONTENT_TYPE;
+pub use exposition::{CONTENT_TYPE, Exposition};
 pub use family::{NodeFacts, prometheus_text};
 pub(crate) use monitoring::monitoring_text;
 pub use stats::{stats_json, summary_json};

@@ -10,7 +10,7 @@ use tracing_subscriber::layer::{Layer, SubscriberExt};
 use tracing_subscriber::{Registry, reload};
 
 /// Our own crates' lines begin with this.
-const OWN_TARGETS: [&str; 11] = [
+const OWN_TARGETS: [&str; 12] = [
     "nilas_engine",
     "nilas_config",
     "nilas_tables",
@@ -22,13 +22,15 @@ const OWN_TARGETS: [&str; 11] = [
     "nilas_shards",
     "nilas_net",
     "nilas_server",
+    "nilas_query",
 ];
 
 /// Changes the level of a log that has started.
 pub struct LogLevel(reload::Handle<Targets, Registry>);
 
 impl LogLevel {
-    pub(crate) fn set(&self, level: LevelFilter) {
+    /// Sets the least severe level that is written.
+    pub fn set(&self, level: LevelFilter) {
         // Fails only if another log was started first.
         let _ = self.0.reload(targets(level));
     }

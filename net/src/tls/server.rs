@@ -102,6 +102,13 @@ impl Acceptor {
         Arc::new(config)
     }
 
+    /// The same configuration, client authentication included, for a listener that also serves HTTP/2.
+    pub fn with_http2(&self) -> Arc<ServerConfig> {
+        let mut config = ServerConfig::clone(&self.config);
+        config.alpn_protocols.insert(0, b"h2".to_vec());
+        Arc::new(config)
+    }
+
     /// Whether the server's own certificate is within its validity period now.
     pub fn check_validity(&self) -> Result<(), IdentityError> {
         let leaf = ParsedCertificate::try_from(&self.leaf).map_err(unusable_pair)?;

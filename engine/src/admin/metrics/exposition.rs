@@ -8,23 +8,23 @@ use std::fmt::{Display, Write};
 pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// Labels of one sample.
-pub(super) type Labels<'a> = &'a [(&'a str, &'a str)];
+pub type Labels<'a> = &'a [(&'a str, &'a str)];
 
 /// Text that grows family by family.
 #[derive(Default)]
-pub(super) struct Exposition {
+pub struct Exposition {
     text: String,
 }
 
 impl Exposition {
     /// Begins a family whose numbers only grow; `name` ends in `_total`.
-    pub(super) fn counter(&mut self, name: &'static str, help: &str) -> Family<'_> {
+    pub fn counter(&mut self, name: &'static str, help: &str) -> Family<'_> {
         debug_assert!(name.ends_with("_total"), "{name} is a counter");
         self.family(name, "counter", help)
     }
 
     /// Begins a family whose numbers rise and fall.
-    pub(super) fn gauge(&mut self, name: &'static str, help: &str) -> Family<'_> {
+    pub fn gauge(&mut self, name: &'static str, help: &str) -> Family<'_> {
         debug_assert!(!name.ends_with("_total"), "{name} is no counter");
         self.family(name, "gauge", help)
     }
@@ -41,20 +41,20 @@ impl Exposition {
     }
 
     /// The whole text.
-    pub(super) fn into_text(self) -> String {
+    pub fn into_text(self) -> String {
         self.text
     }
 }
 
 /// A family that is being written.
-pub(super) struct Family<'a> {
+pub struct Family<'a> {
     name: &'static str,
     text: &'a mut String,
 }
 
 impl Family<'_> {
     /// One number.
-    pub(super) fn sample(&mut self, labels: Labels<'_>, value: impl Display) {
+    pub fn sample(&mut self, labels: Labels<'_>, value: impl Display) {
         self.line("", labels, value);
     }
 
