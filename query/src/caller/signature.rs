@@ -1,0 +1,46 @@
+//! Verifies Signature Version 4 with the node's verifier, so that any S3 signer works (service `s3`, any region).
+//! The body's digest is checked while the body is read, in `server/request_body`.
+
+use http::header::HOST;
+use http::request::Parts;
+use nilas_base::UnixMillis;
+use nilas_cache::s3::access::Roster;
+use nilas_net::head::{Parsed, parse_head};
+use nilas_net::sigv4::{Presented, Verifier};
+
+use super::NodeKey;
+use crate::error::{ErrorKind, Result};
+
+pub(super) fn verify(request: &Parts, roster: &Roster, now: UnixMillis) -> Result<NodeKey> {
+    let refused = |reason: &str| {
+        ErrorKind::Unauthenticated.error(format!("the signature was refused: {reason}"))
+    };
+    let bytes = as_http1(request);
+    let Ok(Parsed::Whole(head, _)) = parse_head(&bytes) else {
+        return Err(refused("the request's headers are malformed or too long for S3"));
+    };
+    match Verifier::new().authenticate(&head, roster, now) {
+        Ok(Presented::V4(verified)) if !verified.payload.is_streaming() => {
+            Ok(NodeKey::from(&**roster.grant(verified.credential)))
+        }
+        Ok(_) => Err(refused("set x-amz-content-sha256 to the body's SHA-256 or UNSIGNED-PAYLOAD")),
+        Err(error) => Err(refused(&error.message)),
+    }
+}
+
+/// The verifier reads a request head in HTTP/1.1's format. No part can contain a line break.
+fn as_http1(request: &Parts) -> Vec<u8> {
+    let target = request.uri.path_and_query().map_or("/", |target| target.as_str());
+    let mut head = format!("{} {target} HTTP/1.1\r\n", request.method).into_bytes();
+    let mut add = |name: &str, value: &[u8]| {
+        head.extend([name.as_bytes(), b": ", value, b"\r\n"].concat());
+    };
+    // HTTP/2 carries the host in the URI.
+    if let (false, Some(authority)) = (request.headers.contains_key(HOST), request.uri.authority())
+    {
+        add("host", authority.as_str().as_bytes());
+    }
+    request.headers.iter().for_each(|(name, value)| add(name.as_str(), value.as_bytes()));
+    head.extend(b"\r\n");
+    head
+}

@@ -1,0 +1,116 @@
+//! `POST /v1/query`: reads the statement and its parameters, and runs it.
+
+use std::sync::Arc;
+
+use axum::Extension;
+use axum::body::Body;
+use axum::extract::State;
+use axum::response::Response;
+use datafusion::arrow::datatypes::DECIMAL128_MAX_PRECISION;
+use datafusion::scalar::ScalarValue;
+use http::HeaderMap;
+use nilas_config::size_text;
+use serde::Deserialize;
+use serde_json::value::RawValue;
+
+use super::format::Format;
+use super::response::respond;
+use crate::caller::Caller;
+use crate::error::{ErrorKind, QueryError, Result};
+use crate::lakehouse::NameDefaults;
+use crate::service::{QueryOptions, Service};
+
+/// The same as gRPC's default limit, which bounds statements in Flight SQL.
+const BODY_BYTES_MAX: usize = 4 << 20;
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Statement {
+    sql: String,
+    params: Option<Vec<Box<RawValue>>>,
+    catalog: Option<String>,
+    schema: Option<String>,
+}
+
+pub(super) async fn run(
+    State(service): State<Arc<Service>>,
+    Extension(caller): Extension<Arc<Caller>>,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Response> {
+    // A write must not commit and then fail over its `Accept` header.
+    Format::negotiate(&headers)?;
+    let Statement { sql, params, catalog, schema } = read(body).await?;
+    let parameters = (1..).zip(params.iter().flatten()).map(|(number, value)| {
+        parameter(value.get()).ok_or_else(|| {
+            ErrorKind::InvalidInput.error(format!(
+                "parameter ${number} must be null, a boolean, a string or a number of at most 38 \
+                 digits; send other values as strings and cast them in the statement"
+            ))
+        })
+    });
+    let parameters = parameters.collect::<Result<Vec<_>>>()?;
+    let defaults = NameDefaults { catalog, schema };
+    let options = QueryOptions { defaults, ..QueryOptions::from_headers(&headers)? };
+    let query = service.begin(caller, sql.clone(), options).await?;
+    let output = crate::sql::execute(&query, &sql, parameters).await?;
+    respond(query, &headers, output, serde_json::Map::new()).await
+}
+
+async fn read(body: Body) -> Result<Statement> {
+    let bytes = axum::body::to_bytes(body, BODY_BYTES_MAX).await.map_err(|error| {
+        QueryError::find(&error).unwrap_or_else(|| {
+            let limit = size_text(BODY_BYTES_MAX as u64);
+            let message = format!("the request exceeds {limit}; load rows with /v1/ingest");
+            ErrorKind::LimitExceeded.error(message)
+        })
+    })?;
+    // Windows tools start UTF-8 files with a byte order mark.
+    let json = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes);
+    serde_json::from_slice(json).map_err(|error| {
+        ErrorKind::InvalidInput.error(format!(
+            "the body must be JSON such as {{\"sql\": \"SELECT $1\", \"params\": [1]}}: {error}"
+        ))
+    })
+}
+
+/// The value of a JSON scalar. A number without an exponent is exact, like a literal in SQL.
+fn parameter(json: &str) -> Option<ScalarValue> {
+    match json.as_bytes().first()? {
+        b'n' => Some(ScalarValue::Null),
+        b't' | b'f' => Some(ScalarValue::Boolean(Some(json == "true"))),
+        b'"' => serde_json::from_str(json).ok().map(|text| ScalarValue::Utf8(Some(text))),
+        b'[' | b'{' => None,
+        _ if json.contains(['e', 'E']) => {
+            json.parse::<f64>().ok().filter(|number| number.is_finite()).map(ScalarValue::from)
+        }
+        _ => json.parse::<i64>().ok().map(ScalarValue::from).or_else(|| decimal(json)),
+    }
+}
+
+fn decimal(number: &str) -> Option<ScalarValue> {
+    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
+    let unscaled: i128 = format!("{whole}{fraction}").parse().ok()?;
+    let digits = whole.trim_start_matches(['-', '0']).len() + fraction.len();
+    let precision = u8::try_from(digits).ok().filter(|it| *it <= DECIMAL128_MAX_PRECISION)?;
+    Some(ScalarValue::Decimal128(Some(unscaled), precision, i8::try_from(fraction.len()).ok()?))
+}
+
+#[cfg(test)]
+mod tests {
+    use datafusion::arrow::util::display::array_value_to_string;
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn a_number_keeps_every_digit_or_is_refused(
+            json in "(-?[1-9][0-9]{0,24}|0)(\\.[0-9]{1,24})?|-0\\.0{0,9}[1-9]",
+        ) {
+            let digits = json.trim_start_matches(['-', '0']).replace('.', "").len();
+            let Some(value) = parameter(&json) else { return Ok(prop_assert!(digits > 38)) };
+            prop_assert_eq!(array_value_to_string(&value.to_array().unwrap(), 0).unwrap(), json);
+        }
+    }
+}

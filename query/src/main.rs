@@ -1,0 +1,20 @@
+//! SQL on Iceberg tables, read and written through a Nilas node.
+//! Each module imports only from those listed after it: `server`; `http`, `flight`; `ingest`, `rows`;
+//! `sql`; `write`; `scan`; `service`; `lakehouse`; `caller`, `error`.
+
+mod caller;
+mod error;
+mod flight;
+mod http;
+mod ingest;
+mod lakehouse;
+mod rows;
+mod scan;
+mod server;
+mod service;
+mod sql;
+mod write;
+
+fn main() -> std::process::ExitCode {
+    server::run()
+}

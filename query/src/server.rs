@@ -1,0 +1,182 @@
+//! The program: configuration, startup and shutdown. The listener's runtime only moves bytes, keeps time and serves
+//! the routes that must always respond; queries run on a second runtime (see `dispatch`).
+
+mod dispatch;
+mod listener;
+mod reload;
+mod request_body;
+
+use std::io::{self, Write};
+use std::process::ExitCode;
+use std::sync::Arc;
+
+use nilas_base::Clock;
+use nilas_cache::s3::tls::{Certificates, LiveCertificates};
+use nilas_config::{Config, Inputs, Order};
+use nilas_engine::startup::{self, LogLevel};
+use tokio::net::TcpListener;
+use tokio::runtime::{Builder, Handle};
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::watch;
+
+use self::dispatch::Dispatcher;
+use self::listener::Listener;
+use self::reload::Reloader;
+use crate::service::Service;
+
+/// Threads that accept connections, encrypt and send. With two, one large result does not delay the rest.
+const LISTENER_THREADS: usize = 2;
+
+const USAGE: &str = "\
+nilas-query: SQL on Iceberg tables, read and written through a Nilas node.
+
+Usage: nilas-query [FILE] [--section.key VALUE]...
+
+It takes the same file, flags and environment variables as nilas-server; nilas-server --help lists
+them all. It uses [[catalog]], [[credentials]], [auth], [tls], [log] and the section below.
+
+      --config FILE      the TOML configuration file; the same as FILE [NILAS_CONFIG]
+      --check            check the configuration, TLS files and spill directory, then exit
+      --validate         check only the configuration
+      --help             print this help
+      --reference        print all settings as Markdown
+      --version          print the version
+
+[query]";
+
+type Failure = Box<dyn std::error::Error + Send + Sync>;
+
+/// Does what the command line asks.
+pub fn run() -> ExitCode {
+    let Err(failure) = obey() else { return ExitCode::SUCCESS };
+    // If standard error is closed, the exit status is all that can be reported.
+    let _ = writeln!(io::stderr(), "nilas-query: {failure}");
+    ExitCode::FAILURE
+}
+
+fn obey() -> Result<(), Failure> {
+    nilas_origin::use_environment();
+    let text = |text: std::ffi::OsString| text.to_string_lossy().into_owned();
+    let inputs = Inputs {
+        arguments: std::env::args_os().skip(1).map(text).collect(),
+        variables: std::env::vars_os().map(|(name, value)| (text(name), text(value))).collect(),
+        cores: std::thread::available_parallelism().map_or(1, usize::from),
+    };
+    let (order, warnings) = nilas_config::load_with_warnings(&inputs)?;
+    match order {
+        Order::Validated => {
+            warnings.iter().for_each(|warning| print(&format!("warning: {warning}\n")));
+            print("ok: the configuration is valid\n");
+        }
+        Order::Help => {
+            let all = nilas_config::help_text();
+            print(&format!("{USAGE}{}", all.split_once("\n[query]").unwrap_or_default().1));
+        }
+        Order::Reference => print(&nilas_config::reference_markdown()),
+        Order::Version => print(&format!("nilas-query {}\n", nilas_engine::VERSION)),
+        Order::Run { config, check_only } => start(*config, inputs, check_only)?,
+    }
+    Ok(())
+}
+
+/// What a process has before it accepts connections.
+struct Process {
+    config: Config,
+    inputs: Inputs,
+    log: LogLevel,
+    service: Arc<Service>,
+    certificates: Option<LiveCertificates>,
+    workers: Handle,
+}
+
+fn start(config: Config, inputs: Inputs, check_only: bool) -> Result<(), Failure> {
+    let log = startup::start_log(&config.log);
+    config.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+    if config.lacks_credentials() {
+        tracing::warn!(
+            "no [[credentials]] are configured, so only bearer tokens are accepted; the credential \
+             that a node generates at its start is not known here"
+        );
+    }
+    let address = config.query.listen;
+    // Bound before the user is switched, so that the port may be below 1024.
+    let socket = (!check_only).then(|| std::net::TcpListener::bind(address)).transpose();
+    let socket = socket.map_err(|it| format!("cannot listen on {address} (query.listen): {it}"))?;
+    startup::drop_privileges(&config)?;
+    let tls = config.server.tls.as_ref().map(|tls| Certificates::load(tls, Clock::system()));
+    let certificates = tls.transpose()?.map(LiveCertificates::new);
+    let mut listeners = Builder::new_multi_thread();
+    let listeners =
+        listeners.worker_threads(LISTENER_THREADS).thread_name("listener").enable_all().build()?;
+    let workers = dispatch::worker_runtime()?;
+    let service = {
+        let _entered = workers.enter();
+        Arc::new(Service::new(&config, listeners.handle().clone())?)
+    };
+    let Some(socket) = socket else {
+        print("ok: the configuration, the TLS files and the spill directory can be used\n");
+        return Ok(());
+    };
+    let process =
+        Process { config, inputs, log, service, certificates, workers: workers.handle().clone() };
+    let served = listeners.block_on(serve(process, socket));
+    listeners.shutdown_background();
+    // Long enough for abandoned queries to delete their spill files.
+    workers.shutdown_timeout(dispatch::GRACE);
+    served
+}
+
+async fn serve(process: Process, socket: std::net::TcpListener) -> Result<(), Failure> {
+    let Process { config, inputs, log, service, certificates, workers } = process;
+    socket.set_nonblocking(true)?;
+    let socket = TcpListener::from_std(socket)?;
+    let (mut terminate, mut interrupt) =
+        (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+    let hangup = signal(SignalKind::hangup())?;
+    let (admin_token, current_token) = watch::channel(config.server.admin_token.clone());
+    let dispatcher = Dispatcher::new(workers, &config);
+    let queries = crate::http::query_routes(&service)
+        .layer(axum::middleware::from_fn_with_state(Arc::new(dispatcher), dispatch::dispatch));
+    let routes = crate::http::control_routes(&service, current_token).merge(queries);
+    let listener = Listener::new(routes, &config, certificates.as_ref().map(|it| it.acceptor()));
+    if let Some(certificates) = &certificates {
+        tokio::spawn(certificates.clone().follow());
+    }
+    if let Some(path) = &config.auth.credentials_file {
+        tokio::spawn(service.keys.updates().clone().follow(path.clone()));
+    }
+    let (drain, scheme) =
+        (config.server.drain, if certificates.is_some() { "https" } else { "http" });
+    let targets =
+        reload::Targets { keys: Arc::clone(&service.keys), certificates, admin_token, log };
+    tokio::spawn(Reloader::new(inputs, config, targets).follow(hangup));
+    print(&format!("listening on {scheme}://{}\n", socket.local_addr()?));
+    startup::notify_systemd("READY=1");
+    let stop = async {
+        tokio::select! {
+            _ = terminate.recv() => {}
+            _ = interrupt.recv() => {}
+        }
+        startup::notify_systemd("STOPPING=1");
+        tokio::time::sleep(drain.delay).await;
+    };
+    let listener = Arc::new(listener);
+    tokio::select! {
+        () = listener.accept(socket) => {}
+        () = stop => {}
+    }
+    tokio::select! {
+        () = listener.drain() => {}
+        () = tokio::time::sleep(drain.timeout) => {
+            tracing::warn!("queries were still running after server.drain_timeout and are aborted");
+        }
+        // Supervisors repeat SIGTERM, but a second Ctrl-C comes from a person.
+        _ = interrupt.recv() => return Err("stopped without waiting for running queries".into()),
+    }
+    Ok(())
+}
+
+fn print(text: &str) {
+    // A closed standard output is no reason not to serve.
+    let _ = io::stdout().write_all(text.as_bytes()).and_then(|()| io::stdout().flush());
+}

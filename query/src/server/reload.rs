@@ -1,0 +1,99 @@
+//! Follows the configuration's files, as the node does, so that a revoked credential stops working in both.
+//! Credentials, the admin token, the TLS paths and the log level are applied; the rest needs a restart.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use nilas_base::Secret;
+use nilas_cache::s3::tls::LiveCertificates;
+use nilas_config::{Config, FileStamp, Inputs, Order};
+use nilas_engine::startup::LogLevel;
+use tokio::signal::unix::Signal;
+use tokio::sync::watch;
+
+use crate::caller::Keys;
+
+/// A change is applied when two polls agree, so that a half-written file is not loaded.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// What a reload changes.
+pub(super) struct Targets {
+    pub(super) keys: Arc<Keys>,
+    pub(super) certificates: Option<LiveCertificates>,
+    pub(super) admin_token: watch::Sender<Option<Secret>>,
+    pub(super) log: LogLevel,
+}
+
+pub(super) struct Reloader {
+    inputs: Inputs,
+    in_force: Config,
+    targets: Targets,
+    files: Vec<PathBuf>,
+    /// The files at the previous poll.
+    polled: Vec<Option<FileStamp>>,
+    /// The files before the last successful reload. Empty at first, so that a change during startup is found.
+    loaded: Vec<Option<FileStamp>>,
+    logged_error: Option<String>,
+}
+
+impl Reloader {
+    pub(super) fn new(inputs: Inputs, in_force: Config, targets: Targets) -> Self {
+        let (files, polled, loaded) = (in_force.files(&inputs), Vec::new(), Vec::new());
+        Self { inputs, in_force, targets, files, polled, loaded, logged_error: None }
+    }
+
+    /// Runs until the future is dropped.
+    pub(super) async fn follow(mut self, mut hangup: Signal) {
+        loop {
+            let is_signalled = tokio::time::timeout(POLL_INTERVAL, hangup.recv()).await.is_ok();
+            tokio::task::block_in_place(|| self.poll(is_signalled));
+        }
+    }
+
+    fn poll(&mut self, is_signalled: bool) {
+        let stamps = self.files.iter().map(|path| FileStamp::of(path)).collect();
+        let is_settled = std::mem::replace(&mut self.polled, stamps) == self.polled;
+        if !(is_signalled || is_settled && self.polled != self.loaded) {
+            return;
+        }
+        let error = self.reload().err();
+        match &error {
+            None => self.loaded.clone_from(&self.polled),
+            Some(_) if !is_signalled && error == self.logged_error => {}
+            Some(error) => {
+                tracing::error!("reload rejected; the previous configuration stays: {error}");
+            }
+        }
+        self.logged_error = error;
+    }
+
+    fn reload(&mut self) -> Result<(), String> {
+        // A pipe would block, or read as empty.
+        if let Some(path) = self.files.iter().find(|path| path.exists() && !path.is_file()) {
+            return Err(format!("{} cannot be read again; use a regular file", path.display()));
+        }
+        let order = nilas_config::load(&self.inputs).map_err(|errors| errors.to_string())?;
+        let Order::Run { config: wanted, .. } = order else {
+            unreachable!("the same arguments started this process")
+        };
+        let next = self.in_force.reloaded(&wanted, &self.inputs).map_err(|it| it.to_string())?;
+        if next.lacks_credentials() && !self.in_force.lacks_credentials() {
+            return Err("the new configuration has no [[credentials]]; add one".to_owned());
+        }
+        if let Some((certificates, tls)) =
+            self.targets.certificates.as_ref().zip(next.server.tls.as_ref())
+        {
+            certificates.reload(tls)?;
+        }
+        self.targets.keys.updates().reconfigure(&next);
+        self.targets.admin_token.send_replace(next.server.admin_token.clone());
+        self.targets.log.set(next.log.level);
+        if wanted.query != next.query {
+            tracing::warn!("the changes in [query] need a restart of nilas-query");
+        }
+        self.files = wanted.files(&self.inputs);
+        self.in_force = next;
+        Ok(())
+    }
+}

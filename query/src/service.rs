@@ -1,0 +1,84 @@
+//! What all requests share: the catalogs, the credentials, the memory and spill budgets, and the list of queries.
+//! [`Service::begin`] admits a [`Query`], which holds its share of them until it is dropped.
+
+mod admission;
+mod control;
+mod interrupt;
+mod memory;
+mod options;
+mod query;
+mod session;
+
+use std::sync::Arc;
+
+use http::request::Parts;
+use nilas_base::Clock;
+use nilas_config::{Config, QueryConfig};
+use tokio::runtime::Handle;
+
+use self::admission::Admission;
+pub use self::admission::Progress;
+pub use self::control::Control;
+pub use self::options::QueryOptions;
+pub use self::query::Query;
+use self::session::Sessions;
+use crate::caller::{Caller, Keys};
+use crate::error::Result;
+use crate::lakehouse::Lakehouse;
+
+/// The state of the process.
+pub struct Service {
+    /// The catalogs and their tables.
+    pub lakehouse: Arc<Lakehouse>,
+    /// `[query]`.
+    pub config: QueryConfig,
+    /// The node's credentials.
+    pub keys: Arc<Keys>,
+    /// The time.
+    pub clock: Clock,
+    /// The running and waiting queries.
+    pub admission: Admission,
+    /// DataFusion's settings, and the memory and spill space of all queries.
+    pub sessions: Sessions,
+    /// Runs the time limits. No query executes on it, so they fire on time.
+    timers: Handle,
+}
+
+impl Service {
+    /// Fails if a catalog's settings or `query.spill_path` cannot be used.
+    pub fn new(config: &Config, timers: Handle) -> Result<Self> {
+        let keys = Arc::new(Keys::new(config));
+        Ok(Self {
+            lakehouse: Arc::new(Lakehouse::new(config, Arc::clone(&keys))?),
+            config: config.query.clone(),
+            keys,
+            clock: Clock::system(),
+            admission: Admission::new(&config.query),
+            sessions: Sessions::new(&config.query)?,
+            timers,
+        })
+    }
+
+    /// Identifies the sender of a request by Signature Version 4, Basic or Bearer.
+    pub fn authenticate(&self, request: &Parts) -> Result<Arc<Caller>> {
+        self.keys.authenticate(request, self.clock.wall()).map(Arc::new)
+    }
+
+    /// Identifies the sender of an `Authorization` header with the scheme Basic or Bearer.
+    pub fn authenticate_header(&self, authorization: &str) -> Result<Arc<Caller>> {
+        self.keys.authenticate_header(authorization).map(Arc::new)
+    }
+
+    /// Waits until the caller may run another query. It is listed under `description` until it is dropped.
+    pub async fn begin(
+        self: &Arc<Self>,
+        caller: Arc<Caller>,
+        description: String,
+        options: QueryOptions,
+    ) -> Result<Arc<Query>> {
+        self.lakehouse.verify(&caller).await?;
+        let mut ticket = self.admission.enter(&caller.id, description, self.clock.now())?;
+        ticket.wait_for_turn(&self.timers, self.config.timeout).await?;
+        Ok(Arc::new(Query::new(Arc::clone(self), caller, options, ticket)))
+    }
+}

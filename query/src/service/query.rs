@@ -1,0 +1,146 @@
+//! An admitted query: its caller, its memory, and the wrappers that end its work when it is cancelled or times out.
+
+use std::fs::File;
+use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
+use std::time::Duration;
+
+use datafusion::execution::memory_pool::MemoryPool;
+use datafusion::execution::{SendableRecordBatchStream, SessionState};
+use datafusion::physical_plan::stream::{RecordBatchReceiverStream, RecordBatchStreamAdapter};
+use futures::{FutureExt, TryStreamExt};
+use nilas_config::{QueryRole, size_text};
+
+use super::admission::Ticket;
+use super::{Progress, QueryOptions, Service};
+use crate::caller::Caller;
+use crate::error::{ErrorKind, QueryError, Result};
+use crate::lakehouse::{Access, Table, TableName};
+
+/// Batches that execution may be ahead of the client.
+const BATCHES_AHEAD_MAX: usize = 1;
+/// How DataFusion's error for a full spill directory names its own setting.
+const SPILL_LIMIT_MARK: &str = "datafusion.runtime.max_temp_directory_size";
+
+/// A running query.
+pub struct Query {
+    /// The ID by which its caller can cancel it.
+    pub id: String,
+    /// Who runs it.
+    pub caller: Arc<Caller>,
+    /// What the request chose.
+    pub options: QueryOptions,
+    /// The process.
+    pub service: Arc<Service>,
+    pool: Arc<dyn MemoryPool>,
+    ticket: Ticket,
+}
+
+impl Query {
+    pub(super) fn new(
+        service: Arc<Service>,
+        caller: Arc<Caller>,
+        options: QueryOptions,
+        ticket: Ticket,
+    ) -> Self {
+        let (id, pool) = (ticket.entry.id.clone(), service.sessions.new_pool());
+        Self { id, caller, options, service, pool, ticket }
+    }
+
+    /// A new session on this query's memory. Execute a plan with the session that planned it.
+    pub fn session(&self) -> SessionState {
+        self.service.sessions.new_session(&self.pool, &self.ticket.entry.control)
+    }
+
+    /// Refuses what `query.role` excludes.
+    pub fn permit(&self, access: Access) -> Result<()> {
+        let message = match (self.service.config.role, access) {
+            (QueryRole::Query, Access::Write | Access::Admin) => {
+                "this process has query.role = \"query\" and refuses writes; send them to one with the role write or all"
+            }
+            (QueryRole::Write, Access::Read) => {
+                "this process has query.role = \"write\" and refuses queries; send them to one with the role query or all"
+            }
+            _ => return Ok(()),
+        };
+        Err(ErrorKind::Forbidden.error(message))
+    }
+
+    /// Loads a table as this query's caller.
+    pub async fn load(&self, name: &TableName, access: Access) -> Result<Arc<Table>> {
+        self.service.lakehouse.load(&self.caller, name, access, self.options.freshness).await
+    }
+
+    /// Runs `work` until it ends, the query is cancelled, or `query.timeout` has passed.
+    pub async fn run<T>(&self, work: impl Future<Output = Result<T>>) -> Result<T> {
+        // After a panic `work` is dropped, and nothing else has seen its state.
+        let outcome = tokio::select! {
+            biased;
+            reason = self.ticket.entry.control.stopped() => return Err(reason),
+            outcome = AssertUnwindSafe(work).catch_unwind() => outcome,
+        };
+        outcome.unwrap_or_else(|_| Err(QueryError::panicked())).map_err(|it| self.reworded(it))
+    }
+
+    /// [`Query::run`] for a stream. A task of its own polls `rows`, so that a stopped query frees its
+    /// memory and spill files even while the client does not read.
+    pub fn guard(
+        self: &Arc<Self>,
+        mut rows: SendableRecordBatchStream,
+    ) -> SendableRecordBatchStream {
+        let schema = rows.schema();
+        let mut channel =
+            RecordBatchReceiverStream::builder(Arc::clone(&schema), BATCHES_AHEAD_MAX);
+        let (sender, query) = (channel.tx(), Arc::clone(self));
+        let forward = async move {
+            while let Some(batch) = rows.try_next().await? {
+                if sender.send(Ok(batch)).await.is_err() {
+                    break;
+                }
+                // A source that is always ready must not keep the thread.
+                tokio::task::consume_budget().await;
+            }
+            Ok::<(), QueryError>(())
+        };
+        channel.spawn(async move { Ok(query.run(forward).await?) });
+        let state = (Arc::clone(self), channel.build());
+        let batches = futures::stream::try_unfold(state, |(query, mut received)| async move {
+            let batch = query.run(async { Ok(received.try_next().await?) }).await?;
+            Ok(batch.map(|batch| (batch, (query, received))))
+        });
+        Box::pin(RecordBatchStreamAdapter::new(schema, batches))
+    }
+
+    /// A file in `query.spill_path` that disappears when it is closed.
+    pub fn temporary_file(&self) -> Result<File> {
+        self.service.sessions.temporary_file()
+    }
+
+    /// The counters that the list of queries and the result's statistics show.
+    pub fn progress(&self) -> &Arc<Progress> {
+        &self.ticket.entry.progress
+    }
+
+    /// The time since the request arrived.
+    pub fn elapsed(&self) -> Duration {
+        self.service.clock.now().since(self.ticket.entry.arrival)
+    }
+
+    fn reworded(&self, error: QueryError) -> QueryError {
+        if !error.message.contains(SPILL_LIMIT_MARK) {
+            return error;
+        }
+        too_large(&format!(
+            "the query does not fit into query.query_memory_bytes, and the running queries need more \
+             disk space than query.spill_bytes ({})",
+            size_text(self.service.config.spill_bytes)
+        ))
+    }
+}
+
+/// The error for a query that exceeds what one machine is configured to do.
+pub(super) fn too_large(problem: &str) -> QueryError {
+    ErrorKind::LimitExceeded.error(format!(
+        "{problem}; raise the setting, or run the query on Trino or Spark (see `nilas connect`)"
+    ))
+}

@@ -1,0 +1,130 @@
+//! DataFusion's settings, and the memory and spill space that all queries share.
+//! A session has no catalogs, file formats or object stores, so SQL reaches only the tables that `sql` gives it.
+
+use std::fs::File;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use datafusion::catalog::MemoryCatalogProviderList;
+use datafusion::execution::disk_manager::{DiskManager, DiskManagerMode};
+use datafusion::execution::memory_pool::MemoryPool;
+use datafusion::execution::object_store::{
+    DefaultObjectStoreRegistry, ObjectStoreRegistry, ObjectStoreUrl,
+};
+use datafusion::execution::runtime_env::{RuntimeEnv, RuntimeEnvBuilder};
+use datafusion::execution::{SessionState, SessionStateBuilder};
+use datafusion::prelude::SessionConfig;
+use nilas_config::QueryConfig;
+
+use super::Control;
+use super::interrupt::InterruptJoins;
+use super::memory::{Budget, QueryPool};
+use crate::error::{ErrorKind, Result};
+
+/// Spill files in one merge. Without a limit, the first partition to merge takes all the memory.
+const MERGED_FILES_MAX: usize = 16;
+/// A partition needs dozens of batches at once to merge, so batches shrink if memory is scarce.
+const PARTITION_BYTES_PER_BATCH_ROW: usize = 16 << 10;
+/// Below this, the cost per batch would dominate.
+const BATCH_ROWS_MIN: usize = 512;
+
+/// Makes the sessions of queries.
+pub struct Sessions {
+    template: SessionState,
+    memory: Arc<Budget>,
+    query_bytes_max: usize,
+    spill_path: PathBuf,
+}
+
+impl Sessions {
+    pub(super) fn new(config: &QueryConfig) -> Result<Self> {
+        let size = |bytes: u64| usize::try_from(bytes).unwrap_or(usize::MAX);
+        let query_bytes_max = size(config.query_memory_bytes);
+        let spill_path = config.spill_path.clone().unwrap_or_else(std::env::temp_dir);
+        let disk = DiskManager::builder()
+            .with_mode(DiskManagerMode::Directories(vec![spill_path.clone()]))
+            .with_max_spill_merge_fan_in(MERGED_FILES_MAX)
+            .with_max_temp_directory_size(config.spill_bytes);
+        let template = SessionStateBuilder::new_with_default_features()
+            .with_config(settings(query_bytes_max.min(size(config.memory_bytes)))?)
+            .with_runtime_env(RuntimeEnvBuilder::new().with_disk_manager_builder(disk).build_arc()?)
+            // `sql` has its own registry, and every session would copy these. The optimiser needs the aggregates.
+            .with_scalar_functions(Vec::new())
+            .with_higher_order_functions(Vec::new())
+            .with_window_functions(Vec::new())
+            .with_table_functions(Default::default())
+            .with_file_formats(Vec::new())
+            .with_table_factories(Default::default())
+            .build();
+        let memory = Budget::new(size(config.memory_bytes));
+        let sessions = Self { template, memory: Arc::new(memory), query_bytes_max, spill_path };
+        sessions.temporary_file()?;
+        Ok(sessions)
+    }
+
+    /// The memory that the operators of all queries hold.
+    pub fn memory_bytes(&self) -> usize {
+        self.memory.used_bytes()
+    }
+
+    /// The size of all spill files.
+    pub fn spill_bytes(&self) -> u64 {
+        self.template.runtime_env().disk_manager.used_disk_space()
+    }
+
+    pub(super) fn new_pool(&self) -> Arc<dyn MemoryPool> {
+        Arc::new(QueryPool::new(Arc::clone(&self.memory), self.query_bytes_max))
+    }
+
+    /// Registered stores hold one caller's credentials, so no two sessions share a registry.
+    pub(super) fn new_session(
+        &self,
+        pool: &Arc<dyn MemoryPool>,
+        control: &Arc<Control>,
+    ) -> SessionState {
+        let stores = DefaultObjectStoreRegistry::new();
+        let local_files = ObjectStoreUrl::local_filesystem();
+        stores.deregister_store(local_files.as_ref()).expect("a new registry has local files");
+        let runtime = RuntimeEnv {
+            memory_pool: Arc::clone(pool),
+            object_store_registry: Arc::new(stores),
+            ..RuntimeEnv::clone(self.template.runtime_env())
+        };
+        let mut session = SessionStateBuilder::new_from_existing(self.template.clone())
+            .with_runtime_env(Arc::new(runtime))
+            .with_physical_optimizer_rule(Arc::new(InterruptJoins(Arc::clone(control))))
+            .with_catalog_list(Arc::new(MemoryCatalogProviderList::new()))
+            .build();
+        session.mark_start_execution();
+        session
+    }
+
+    /// A file without a name, which disappears when it is closed.
+    pub(super) fn temporary_file(&self) -> Result<File> {
+        tempfile::tempfile_in(&self.spill_path).map_err(|error| {
+            ErrorKind::Internal.error(format!(
+                "cannot create a file in {}: {error}; set query.spill_path to a writable directory",
+                self.spill_path.display()
+            ))
+        })
+    }
+}
+
+fn settings(query_bytes_max: usize) -> Result<SessionConfig> {
+    let mut config = SessionConfig::new().with_create_default_catalog_and_schema(false);
+    let options = config.options_mut();
+    options.sql_parser.parse_float_as_decimal = true;
+    options.sql_parser.collect_spans = true;
+    let execution = &mut options.execution;
+    // The same spelling as in the columns of `scan`, so that comparisons need no cast.
+    execution.time_zone = Some("UTC".parse()?);
+    // DataFusion plans a sort-merge join only for two or more partitions.
+    execution.target_partitions = execution.target_partitions.max(2);
+    let partition_bytes = query_bytes_max / execution.target_partitions;
+    // Each partition of a sort sets this aside for merging, and must have room left for rows.
+    execution.sort_spill_reservation_bytes =
+        execution.sort_spill_reservation_bytes.min(partition_bytes / 8);
+    let batch_rows = partition_bytes / PARTITION_BYTES_PER_BATCH_ROW;
+    let batch_rows = batch_rows.clamp(BATCH_ROWS_MIN, config.batch_size());
+    Ok(config.with_batch_size(batch_rows))
+}
