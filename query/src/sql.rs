@@ -1,13 +1,14 @@
 //! Runs one SQL statement. DataFusion plans and executes queries; this module resolves their tables, refuses
 //! what DataFusion would ignore, and turns each write into one query whose rows go to `write`.
 //! A statement passes through `tokens`, `parse` and `rewrite` (text to syntax tree), `names`, `spelling` and
-//! `planner` (to a logical plan), then `floats`, `overflow` and `run` (to rows).
+//! `planner` (to a logical plan), then `conversions`, `overflow` and `run` (to rows).
 
+mod ambiguity;
 mod catalog;
 mod change;
+mod conversions;
 mod create;
 mod expressions;
-mod floats;
 mod functions;
 mod insert;
 mod labels;
@@ -22,6 +23,7 @@ mod run;
 mod spelling;
 mod tokens;
 mod type_names;
+mod using;
 mod writes;
 
 use std::ops::ControlFlow;
@@ -113,6 +115,7 @@ async fn plan_select(
 ) -> Result<(Planner, LogicalPlan)> {
     let planner = Planner::with_tables(query, parameters, &mut select, Changed::Nothing).await?;
     let plan = planner.query(select)?;
+    planner.qualified.check(&plan)?;
     Ok((planner, plan))
 }
 
@@ -206,7 +209,7 @@ pub fn parse_filter(query: &Query, schema: &DFSchema, text: &str) -> Result<Expr
         let message = "a filter cannot call a function whose result varies, such as random or now";
         return Err(ErrorKind::InvalidSql.error(message));
     }
-    let filter = filter.transform_up(|expr| floats::rewrite(expr, schema))?.data;
+    let filter = filter.transform_up(|expr| conversions::rewrite(expr, schema))?.data;
     let filter = filter.rewrite(&mut TypeCoercionRewriter::new(schema))?.data;
     Ok(overflow::check_expression(filter, schema)?)
 }

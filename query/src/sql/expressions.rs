@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use datafusion::arrow::datatypes::{DataType, Field, FieldRef, TimeUnit};
+use datafusion::common::tree_node::TreeNode;
 use datafusion::common::{DFSchema, ScalarValue, plan_err};
 use datafusion::error::Result;
 use datafusion::logical_expr::expr::{Placeholder, ScalarFunction};
@@ -14,13 +15,11 @@ use datafusion::logical_expr::planner::{
 use datafusion::logical_expr::{Expr, ExprSchemable, cast};
 use datafusion::sql::sqlparser::ast::{self, BinaryOperator, ExactNumberInfo, TimezoneInfo};
 
-use super::floats::prefer_floats;
+use super::conversions::prefer_floats;
 use super::functions::Function;
 use super::planner::Parameters;
 use super::rewrite::{CASE, PARAMETER};
 
-/// Aggregates whose result lies between their arguments, and so needs more digits than they have.
-const INTERPOLATING: [&str; 3] = ["avg", "median", "percentile_cont"];
 /// Significant bits of a `REAL`.
 const REAL_BITS: u64 = 24;
 
@@ -46,16 +45,39 @@ fn is_decimal(expr: &Expr, schema: &DFSchema) -> bool {
     expr.get_type(schema).is_ok_and(|data_type| data_type.is_decimal())
 }
 
-fn interpolate_in_doubles(function: &str, args: &mut [Expr]) {
-    if let (true, Some(first)) = (INTERPOLATING.contains(&function), args.first_mut()) {
-        *first = Function::Inexact.call(vec![std::mem::take(first)]);
+fn average_in_doubles(function: &str, args: &mut [Expr]) {
+    if let ("avg", [value]) = (function, args) {
+        *value = Function::Inexact.call(vec![std::mem::take(value)]);
+    }
+}
+
+/// DataFusion merges calls by name, and a name leaves out casts: `max(x)` would collide with `max(CAST(x AS INT))`.
+fn name_casts(args: &mut [Expr]) -> Result<()> {
+    if let Some(value) = args.first_mut()
+        && value.exists(|expr| Ok(matches!(expr, Expr::Cast(_) | Expr::TryCast(_))))?
+    {
+        let name = value.to_string();
+        *value = std::mem::take(value).alias(name);
+    }
+    Ok(())
+}
+
+/// A date plus an interval is a date, so it becomes a timestamp unless the interval is known to be whole days.
+fn keep_time_of_day(date: &mut Expr, interval: &Expr, schema: &DFSchema) {
+    let is_days = matches!(interval.as_literal(),
+        Some(ScalarValue::IntervalMonthDayNano(Some(length))) if length.nanoseconds == 0);
+    if !is_days
+        && matches!(interval.get_type(schema), Ok(DataType::Interval(_) | DataType::Duration(_)))
+        && matches!(date.get_type(schema), Ok(DataType::Date32))
+    {
+        *date = cast(std::mem::take(date), DataType::Timestamp(TimeUnit::Microsecond, None));
     }
 }
 
 impl ExprPlanner for Expressions {
     fn plan_binary_op(
         &self,
-        expr: RawBinaryExpr,
+        mut expr: RawBinaryExpr,
         schema: &DFSchema,
     ) -> Result<PlannerResult<RawBinaryExpr>> {
         if expr.op == BinaryOperator::Divide
@@ -63,6 +85,10 @@ impl ExprPlanner for Expressions {
         {
             let args = vec![expr.left, expr.right];
             return Ok(PlannerResult::Planned(Function::Quotient.call(args)));
+        }
+        if matches!(expr.op, BinaryOperator::Plus | BinaryOperator::Minus) {
+            keep_time_of_day(&mut expr.left, &expr.right, schema);
+            keep_time_of_day(&mut expr.right, &expr.left, schema);
         }
         Ok(PlannerResult::Original(expr))
     }
@@ -101,12 +127,14 @@ impl ExprPlanner for Expressions {
         &self,
         mut call: RawAggregateExpr,
     ) -> Result<PlannerResult<RawAggregateExpr>> {
-        interpolate_in_doubles(call.func.name(), &mut call.args);
+        name_casts(&mut call.args)?;
+        average_in_doubles(call.func.name(), &mut call.args);
         Ok(PlannerResult::Original(call))
     }
 
     fn plan_window(&self, mut call: RawWindowExpr) -> Result<PlannerResult<RawWindowExpr>> {
-        interpolate_in_doubles(call.func_def.name(), &mut call.args);
+        name_casts(&mut call.args)?;
+        average_in_doubles(call.func_def.name(), &mut call.args);
         Ok(PlannerResult::Original(call))
     }
 }

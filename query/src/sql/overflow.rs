@@ -9,7 +9,7 @@ use datafusion::common::{DFSchema, ScalarValue};
 use datafusion::error::Result;
 use datafusion::logical_expr::{BinaryExpr, Expr, ExprSchemable, LogicalPlan, Operator, cast, lit};
 
-use super::floats::{cast_columns, rewrite_expressions};
+use super::conversions::{cast_columns, rewrite_expressions};
 use super::functions::Function;
 
 /// Holds any 64-bit integer. Its sum is accumulated in 128 bits.

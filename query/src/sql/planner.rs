@@ -24,6 +24,7 @@ use datafusion::sql::planner::{
 use datafusion::sql::sqlparser::ast::{self, Spanned, Visit, VisitMut};
 use futures::future::try_join_all;
 
+use super::ambiguity::QualifiedNames;
 use super::expressions::{Expressions, Types};
 use super::functions::Function;
 use super::names::{Reference, View, take_references};
@@ -32,7 +33,7 @@ use super::spelling::Spellings;
 use super::{located, overflow, refusals, rewrite};
 use crate::error::{ErrorKind, QueryError, Result};
 use crate::lakehouse::{Access, Table, TableName};
-use crate::scan::{TableScan, Version, metadata_table};
+use crate::scan::{TableScan, Version, arrow_schema, metadata_table};
 use crate::service::Query;
 
 /// The values of `$1`, `$2`..., or `None` if the statement is only described.
@@ -49,10 +50,11 @@ pub enum Changed<'a> {
 /// The planner of one statement.
 pub struct Planner {
     pub state: SessionState,
-    /// A session that serves only as the registry of functions.
+    /// A session that serves only for its functions and planning options.
     pub functions: &'static SessionState,
     /// The snapshots that the plan reads.
     pub snapshots: Vec<(TableName, Option<i64>)>,
+    pub qualified: QualifiedNames,
     expressions: Vec<Arc<dyn ExprPlanner>>,
     relations: Vec<Arc<dyn RelationPlanner>>,
 }
@@ -63,11 +65,16 @@ impl Planner {
         static FUNCTIONS: OnceLock<SessionState> = OnceLock::new();
         let state = query.session();
         let functions = FUNCTIONS.get_or_init(|| {
-            SessionStateBuilder::new_with_default_features().with_config(state.config().clone()).build()
+            let mut config = state.config().clone();
+            // Users expect `SELECT * FROM (... ORDER BY x) LIMIT 1` to respect the order.
+            config.options_mut().sql_parser.enable_subquery_sort_elimination = false;
+            SessionStateBuilder::new_with_default_features().with_config(config).build()
         });
         let own: Arc<dyn ExprPlanner> = Arc::new(Expressions { parameters: parameters.clone() });
-        let expressions = [own].into_iter().chain(functions.expr_planners().iter().cloned()).collect();
-        Self { state, functions, snapshots: Vec::new(), expressions, relations: Vec::new() }
+        let expressions =
+            [own].into_iter().chain(functions.expr_planners().iter().cloned()).collect();
+        let (snapshots, qualified) = Default::default();
+        Self { state, functions, snapshots, qualified, expressions, relations: Vec::new() }
     }
 
     /// A planner for `node`, whose names it resolves in place. Each table is loaded once.
@@ -101,9 +108,13 @@ impl Planner {
             }
             providers.push((name, Arc::new(scan)));
         }
-        let columns: Vec<_> =
+        let mut columns: Vec<_> =
             providers.iter().map(|(_, provider)| provider.schema().fields().clone()).collect();
+        if let Changed::Appended(table) = changed {
+            columns.push(arrow_schema(table.metadata.current_schema())?.fields().clone());
+        }
         let spellings = Spellings::apply(&columns, node);
+        planner.qualified = QualifiedNames::of(node);
         planner.relations = vec![Arc::new(Relations { providers, spellings })];
         Ok(planner)
     }
@@ -298,7 +309,7 @@ impl ContextProvider for Planner {
     }
 
     fn options(&self) -> &ConfigOptions {
-        self.state.config_options()
+        self.functions.config_options()
     }
 
     fn udf_names(&self) -> Vec<String> {

@@ -1,4 +1,5 @@
 //! Plans each numbered table reference as a scan of the provider that was loaded for it.
+//! It also completes the joins that `using` marked.
 
 use std::sync::Arc;
 
@@ -14,6 +15,7 @@ use datafusion::sql::sqlparser::ast::TableFactor;
 
 use super::names::reference_number;
 use super::spelling::Spellings;
+use super::using;
 use crate::lakehouse::TableName;
 
 /// The tables of one statement.
@@ -27,9 +29,13 @@ pub struct Relations {
 impl RelationPlanner for Relations {
     fn plan_relation(
         &self,
-        relation: TableFactor,
+        mut relation: TableFactor,
         context: &mut dyn RelationPlannerContext,
     ) -> Result<RelationPlanning> {
+        if using::take_mark(&mut relation) {
+            let plan = using::merge_keys(context.plan(relation)?)?;
+            return Ok(RelationPlanning::Planned(Box::new(PlannedRelation::new(plan, None))));
+        }
         let TableFactor::Table { name, alias, version: Some(version), .. } = relation else {
             return Ok(RelationPlanning::Original(Box::new(relation)));
         };

@@ -6,14 +6,14 @@ use std::ops::ControlFlow;
 use datafusion::sql::sqlparser::ast::{
     CastKind, DataType, ExactNumberInfo, Expr, Function, FunctionArg, FunctionArgExpr,
     FunctionArgumentList, FunctionArguments, Ident, LimitClause, ObjectName, Query, Select,
-    SelectItem, SetExpr, Spanned, Statement, TableFactor, Value, ValueWithSpan, Values, VisitMut,
-    VisitorMut, visit_expressions,
+    SelectItem, SetExpr, Spanned, Statement, TableFactor, Update, UpdateTableFromKind, Value,
+    ValueWithSpan, Values, VisitMut, VisitorMut, visit_expressions,
 };
 use datafusion::sql::sqlparser::tokenizer::Span;
 use nilas_base::HashSet;
 
 use super::tokens::STRING_MARK;
-use super::{located, refusals};
+use super::{located, refusals, using};
 use crate::error::{ErrorKind, QueryError, Result};
 
 /// The function that stands for a parameter, until planning replaces it with the value.
@@ -37,11 +37,32 @@ impl VisitorMut for Rewriter {
     type Break = QueryError;
 
     fn pre_visit_statement(&mut self, statement: &mut Statement) -> ControlFlow<QueryError> {
+        match statement {
+            Statement::Delete(delete) => delete.using.iter_mut().flatten().for_each(using::mark),
+            Statement::Update(Update {
+                from:
+                    Some(UpdateTableFromKind::BeforeSet(from) | UpdateTableFromKind::AfterSet(from)),
+                ..
+            }) => from.iter_mut().for_each(using::mark),
+            Statement::Merge(merge) => using::mark_nested(&mut merge.source),
+            _ => {}
+        }
         flow(refusals::statement(statement))
     }
 
     fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<QueryError> {
-        flow(refusals::query(query).and_then(|()| fetch_to_limit(query)))
+        flow(refusals::query(query))?;
+        let mut bodies = vec![(&mut *query.body, query.order_by.as_ref())];
+        while let Some((body, order_by)) = bodies.pop() {
+            match body {
+                SetExpr::Select(select) => flow(using::mark_select(select, order_by))?,
+                SetExpr::SetOperation { left, right, .. } => {
+                    bodies.extend([(&mut **left, None), (&mut **right, None)]);
+                }
+                _ => {}
+            }
+        }
+        flow(fetch_to_limit(query))
     }
 
     fn post_visit_query(&mut self, query: &mut Query) -> ControlFlow<QueryError> {
@@ -57,6 +78,9 @@ impl VisitorMut for Rewriter {
     }
 
     fn pre_visit_table_factor(&mut self, table: &mut TableFactor) -> ControlFlow<QueryError> {
+        if let TableFactor::NestedJoin { alias: Some(_), .. } = table {
+            using::mark_nested(table);
+        }
         flow(refusals::table(table))
     }
 
@@ -135,23 +159,24 @@ fn fetch_to_limit(query: &mut Query) -> Result<()> {
     Ok(())
 }
 
-/// DataFusion needs distinct names, and derives an item's name from its expression without the casts.
-/// Items with parameters get a name too, because their values may be equal.
+/// DataFusion needs distinct names. It derives an item's name from its expression, but leaves out casts and
+/// subqueries, and shows parameters by value.
 fn name_repeated_items(items: &mut [SelectItem]) {
     let mut seen = HashSet::default();
     for (index, item) in items.iter_mut().enumerate() {
         let SelectItem::UnnamedExpr(expr) = item else { continue };
-        let mut inner = &*expr;
-        while let Expr::Cast { expr, .. } | Expr::Nested(expr) = inner {
-            inner = expr;
-        }
-        let search = visit_expressions(inner, |expr| match expr {
-            Expr::Value(ValueWithSpan { value: Value::Placeholder(_), .. }) => {
+        let search = visit_expressions(&*expr, |expr| match expr {
+            Expr::Cast { .. }
+            | Expr::TypedString(_)
+            | Expr::Subquery(_)
+            | Expr::InSubquery { .. }
+            | Expr::Exists { .. }
+            | Expr::Value(ValueWithSpan { value: Value::Placeholder(_), .. }) => {
                 ControlFlow::Break(())
             }
             _ => ControlFlow::Continue(()),
         });
-        if !seen.insert(inner.to_string().to_lowercase()) || search.is_break() {
+        if !seen.insert(expr.to_string().to_lowercase()) || search.is_break() {
             let alias = Ident::with_quote('"', format!("{expr}:{}", index + 1));
             *item = SelectItem::ExprWithAlias { expr: expr.clone(), alias };
         }

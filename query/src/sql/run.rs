@@ -10,18 +10,20 @@ use datafusion::common::tree_node::TreeNode;
 use datafusion::error::DataFusionError;
 use datafusion::execution::{SendableRecordBatchStream, SessionState};
 use datafusion::logical_expr::LogicalPlan;
-use datafusion::physical_plan::execute_stream;
 use datafusion::physical_plan::joins::HashJoinExec;
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
+use datafusion::physical_plan::{ExecutionPlan, execute_stream};
 use futures::{StreamExt, stream};
 
 use super::planner::plan_error;
-use super::{floats, overflow};
-use crate::error::Result;
+use super::{conversions, overflow};
+use crate::error::{ErrorKind, QueryError, Result};
 
 /// Output of a plan with a hash join that is held back. One partition can yield rows while another still builds
 /// its table, and a plan whose rows have been passed on cannot be run again.
 const HELD_BYTES_MAX: usize = 4 << 20;
+/// A sort can spill only whole batches, and the retry divides the memory among many sorts.
+const RETRY_BATCH_ROWS_MAX: usize = 1024;
 /// The tasks of a dropped plan release their memory when they are next scheduled.
 const RELEASE_PAUSE: Duration = Duration::from_millis(5);
 const RELEASE_PAUSES_MAX: usize = 400;
@@ -29,7 +31,7 @@ const RELEASE_PAUSES_MAX: usize = 400;
 /// The plan with its final types.
 pub fn analyze(state: &SessionState, plan: LogicalPlan) -> Result<LogicalPlan> {
     let options = state.config_options();
-    floats::apply(plan)
+    conversions::apply(plan)
         .and_then(|plan| state.analyzer().execute_and_check(plan, options, |_, _| {}))
         .and_then(overflow::apply)
         .map_err(plan_error)
@@ -47,7 +49,7 @@ pub async fn start(
     let plan = plan.map_err(plan_error)?;
     let pool = Arc::clone(&state.runtime_env().memory_pool);
     let reserved = pool.reserved();
-    let physical = state.query_planner().create_physical_plan(&plan, &state).await?;
+    let physical = physical_plan(&state, &plan).await?;
     let has_hash_join = physical.exists(|node| Ok(node.is::<HashJoinExec>()))?;
     let rows = execute_stream(physical, state.task_ctx())?;
     if !has_hash_join {
@@ -63,12 +65,30 @@ pub async fn start(
         }
         tokio::time::sleep(RELEASE_PAUSE).await;
     }
+    let batch_rows = state.config().batch_size().min(RETRY_BATCH_ROWS_MAX);
+    *state.config_mut() = state.config().clone().with_batch_size(batch_rows);
     let options = state.config_mut().options_mut();
     options.optimizer.prefer_hash_join = false;
     // With one partition, DataFusion plans a hash join regardless.
     options.execution.target_partitions = options.execution.target_partitions.max(2);
-    let physical = state.query_planner().create_physical_plan(&plan, &state).await?;
+    let physical = physical_plan(&state, &plan).await?;
     Ok(execute_stream(physical, state.task_ctx())?)
+}
+
+async fn physical_plan(state: &SessionState, plan: &LogicalPlan) -> Result<Arc<dyn ExecutionPlan>> {
+    state.query_planner().create_physical_plan(plan, state).await.map_err(|error| {
+        match QueryError::from(error) {
+            // The optimiser has left a subquery that it could not turn into a join.
+            error
+                if error.kind == ErrorKind::Unsupported && error.message.contains("<subquery>") =>
+            {
+                let message = "a subquery of this form is not supported in this place; \
+                               rewrite it with a join or a window function";
+                ErrorKind::Unsupported.error(message)
+            }
+            error => error,
+        }
+    })
 }
 
 async fn hold_back(

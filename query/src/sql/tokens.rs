@@ -49,7 +49,7 @@ impl Dialect for Sql {
         supports_numeric_literal_underscores supports_unicode_string_literal
         supports_string_escape_constant supports_nested_comments supports_comma_separated_trim
         supports_left_associative_joins_without_parens supports_parens_around_table_factor
-        supports_values_as_table_factor supports_bitwise_shift_operators
+        supports_values_as_table_factor
         allow_extract_custom allow_extract_single_quotes
     }
 }

@@ -67,19 +67,21 @@ async fn plan_rows(
     parameters: &Parameters,
     table: &Arc<Table>,
 ) -> Result<(SessionState, LogicalPlan)> {
-    match statement {
+    let (plan, planner) = match statement {
         Write::Insert { columns, source, .. } => {
             let (mut source, changed) = (source.clone(), Changed::Appended(table));
             let planner = Planner::with_tables(query, parameters, &mut source, changed).await?;
-            insert::plan(&planner, table, columns, source).map(|plan| (planner.state, plan))
+            (insert::plan(&planner, table, columns, source)?, planner)
         }
         Write::Change(statement) => {
             let (mut statement, changed) = (statement.clone(), Changed::Rows(table));
             let planner = Planner::with_tables(query, parameters, &mut statement, changed).await?;
-            change::plan(&planner, table, *statement).map(|plan| (planner.state, plan))
+            (change::plan(&planner, table, *statement)?, planner)
         }
-        _ => Err(ErrorKind::Internal.error("the statement supplies no rows")),
-    }
+        _ => return Err(ErrorKind::Internal.error("the statement supplies no rows")),
+    };
+    planner.qualified.check(&plan)?;
+    Ok((planner.state, plan))
 }
 
 /// The plan in which the types of the statement's parameters can be found, if it has one.

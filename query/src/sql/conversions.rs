@@ -1,10 +1,11 @@
 //! Where a float meets a decimal, DataFusion converts the float to 15 decimal places: `1e-20 > 0.0` is false, and
 //! NaN fails. This pass, which runs before type coercion, converts the decimal instead, as other engines do.
-//! It also makes a cast to an integer round, where DataFusion would cut off the fraction.
+//! It also makes a cast to an integer round, where DataFusion would cut off the fraction, and reads text as a UUID
+//! where it is cast to one or compared with one.
 
 use std::sync::Arc;
 
-use datafusion::arrow::datatypes::DataType;
+use datafusion::arrow::datatypes::{DataType, Field};
 use datafusion::common::tree_node::{Transformed, TreeNode};
 use datafusion::common::{DFSchema, plan_err};
 use datafusion::error::Result;
@@ -16,6 +17,9 @@ use datafusion::logical_expr::{
     Cast, Expr, ExprSchemable, LogicalPlan, LogicalPlanBuilder, Subquery, TryCast, Union, cast,
 };
 
+use super::functions::Function;
+
+const UUID: DataType = DataType::FixedSizeBinary(16);
 /// Functions whose arguments get one common type.
 const UNIFYING: [&str; 7] =
     ["coalesce", "nvl", "nvl2", "nullif", "greatest", "least", "make_array"];
@@ -33,7 +37,7 @@ pub fn apply(plan: LogicalPlan) -> Result<LogicalPlan> {
 
 /// Rewrites one expression, but not its operands.
 pub fn rewrite(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
-    prefer_floats(expr, schema)?.transform_data(|expr| round_casts(expr, schema))
+    prefer_floats(expr, schema)?.transform_data(|expr| correct_cast(expr, schema))
 }
 
 /// Applies `rule` to the expressions of one node, from the leaves up, and keeps the node's column names.
@@ -75,11 +79,21 @@ fn type_of(expr: &Expr, schema: &DFSchema) -> DataType {
 fn unify<'a>(peers: impl IntoIterator<Item = &'a mut Expr>, schema: &DFSchema) -> bool {
     let peers: Vec<&mut Expr> = peers.into_iter().collect();
     let types: Vec<DataType> = peers.iter().map(|peer| type_of(peer, schema)).collect();
+    if types.contains(&UUID) && types.iter().any(DataType::is_string) {
+        let texts = peers.into_iter().zip(types).filter(|(_, data_type)| data_type.is_string());
+        texts.for_each(|(text, _)| parse_uuid(text));
+        return true;
+    }
     let Some(float) = common_float(&types) else { return false };
     for (peer, _) in peers.into_iter().zip(types).filter(|(_, data_type)| data_type.is_decimal()) {
         *peer = cast(std::mem::take(peer), float.clone());
     }
     true
+}
+
+fn parse_uuid(text: &mut Expr) {
+    let uuid = Arc::new(Field::new("UUID", UUID, true));
+    *text = Function::Assign(uuid).call(vec![std::mem::take(text)]);
 }
 
 /// Casts the decimals among the operands of `expr` that are compared with a float or share a result with one.
@@ -175,23 +189,23 @@ fn unify_inputs(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     }
 }
 
-fn round_casts(mut expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
+fn correct_cast(mut expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
+    let is_try = matches!(expr, Expr::TryCast(_));
     let (Expr::Cast(Cast { expr: value, field }) | Expr::TryCast(TryCast { expr: value, field })) =
         &mut expr
     else {
         return Ok(Transformed::no(expr));
     };
-    let is_time = matches!(field.data_type(), DataType::Timestamp(..));
-    if !is_time && !field.data_type().is_integer() {
-        return Ok(Transformed::no(expr));
+    let (source, target) = (type_of(value, schema), field.data_type());
+    match target {
+        DataType::Timestamp(..) if source.is_numeric() => {
+            return plan_err!("a number cannot be cast to TIMESTAMP; use to_timestamp(seconds)");
+        }
+        _ if target.is_integer() && (source.is_floating() || source.is_decimal()) => {
+            **value = round(vec![std::mem::take(&mut **value)]);
+        }
+        _ if *target == UUID && source.is_string() && !is_try => parse_uuid(value),
+        _ => return Ok(Transformed::no(expr)),
     }
-    let source = type_of(value, schema);
-    if is_time && source.is_numeric() {
-        return plan_err!("a number cannot be cast to TIMESTAMP; use to_timestamp(seconds)");
-    }
-    let has_fraction = source.is_floating() || source.is_decimal();
-    if has_fraction {
-        **value = round(vec![std::mem::take(&mut **value)]);
-    }
-    Ok(Transformed::new_transformed(expr, has_fraction))
+    Ok(Transformed::yes(expr))
 }
