@@ -108,16 +108,17 @@ def test_the_prompt_continues_lines_shows_progress_cancels_and_remembers(query, 
         enter("SELECT nothing;\r", "|        ^")
         for _ in range(2):
             terminal.type(f"{ENDLESS};\r".encode())
-            terminal.expect(b"read; Ctrl-C cancels")
+            shown = terminal.expect(b"read; Ctrl-C cancels")
+            assert float(re.findall(rb"([\d.]+) s, running", shown)[0]) >= 0.5
             enter("\x03", "cancelled")
             until("the query has ended", lambda: ENDLESS not in running(query), 30)
-        enter("SELECT 'a;\rb' AS text, 6 *\r7 AS product;\r", "a;\\nb       42")
+        enter("SELECT 'a;\rb' AS text, 6 *\r7 AS product;\r", "a;↵        42")
         terminal.type(b"\x04")
         assert terminal.wait() == 0 and terminal.mode() == terminal.original_mode
     assert (tmp_path / ".local/state/nilas/sql_history").stat().st_mode & 0o077 == 0
     with Terminal("sql", env=env) as terminal:
         terminal.expect(b"sql> ")
-        enter("\x1b[A\r", "a;\\nb       42")
+        enter("\x1b[A\r", "a;↵        42")
         terminal.type(b"quit\r")
         assert terminal.wait() == 0
 
@@ -131,7 +132,8 @@ def test_ingest_creates_appends_and_replays(query, tmp_path):
         assert terminal.wait() == 0
         assert f"created lake.{name} with 2 rows".encode() in terminal.output and b"writing the table" in terminal.output
     keyed = ["ingest", name, "-", "--format=jsonl", "--idempotency-key=one"]
-    assert nilas(*keyed, input='{"id": 3}\n', env=env).stdout.startswith("added 1 row ")
+    added = re.match(r"added 1 row to \S+ in (\S+) s\n", nilas(*keyed, input='{"id": 3}\n', env=env).stdout)
+    assert float(added[1]) > 0
     assert nilas_json(*keyed, input='{"id": 3}\n', env=env)["replayed"]
     (tmp_path / "title.csv").write_text("Sales in March\n\nid,price\n1,2\n")
     assert "\nnote: " in nilas("ingest", "--create", f"{name}_titled", tmp_path / "title.csv", env=env).stdout

@@ -83,7 +83,8 @@ impl IngestArguments {
         let (file, length) = open(&self.file).map_err(|error| self.unreadable(&error))?;
         // A refusal in the middle of an upload can be lost with the connection.
         client.queries().await?;
-        let start = Clock::system().now();
+        let clock = Clock::system();
+        let start = clock.now();
         let result = tokio::select! {
             biased;
             failure = interruption() => return Err(failure.exit.because(
@@ -91,7 +92,7 @@ impl IngestArguments {
             )),
             result = self.upload(&client, file, length) => result?,
         };
-        let time = Clock::system().now().since(start);
+        let time = clock.now().since(start);
         Ok(if json { json_text(&result) } else { report(&result, time) }.into())
     }
 
@@ -102,6 +103,8 @@ impl IngestArguments {
         length: Option<u64>,
     ) -> Result<Value, Failure> {
         let (sender, chunks) = mpsc::channel(CHUNKS_QUEUED_MAX);
+        // Keeps the body open, so that a read error is reported and not the broken request.
+        let _open = sender.clone();
         let (counter, bytes_sent) = watch::channel(0);
         let reading = tokio::task::spawn_blocking(move || read_chunks(file, length, &sender));
         let body = Upload { chunks, length, counter }.boxed();
@@ -219,9 +222,10 @@ async fn show_progress(
     while bytes_sent.changed().await.is_ok() {
         progress.tell(*bytes_sent.borrow());
     }
-    let start = Clock::system().now();
+    let clock = Clock::system();
+    let start = clock.now();
     loop {
-        let seconds = Clock::system().now().since(start).as_secs();
+        let seconds = clock.now().since(start).as_secs();
         progress.draw(&format!("uploaded; writing the table for {seconds} s"));
         tokio::time::sleep(Duration::from_secs(1)).await;
     }

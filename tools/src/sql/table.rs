@@ -15,7 +15,7 @@ use crate::admin::number;
 use crate::exit::Failure;
 use crate::output::{Style, escape, size_text};
 
-const PAGE_ROWS_MAX: usize = 1000;
+const PAGE_LINES_MAX: usize = 1000;
 const PAGE_BYTES_MAX: usize = 16 << 20;
 /// A longer cell is printed whole, but does not widen the other rows.
 const PADDED_WIDTH_MAX: usize = 200;
@@ -43,7 +43,7 @@ impl Column {
 struct Printer<'a> {
     output: Output<'a>,
     columns: Vec<Column>,
-    /// Escaped cells; `None` is null.
+    /// Lines of escaped cells; `None` is null. A row with line breaks has several.
     page: Vec<Vec<Option<String>>>,
     page_bytes: usize,
     rows_total: u64,
@@ -75,19 +75,21 @@ pub(super) fn print(result: impl Read, output: Output<'_>) -> Result<(), Failure
 
 impl Printer<'_> {
     fn add(&mut self, row: &[Box<RawValue>]) -> Result<(), Failure> {
-        let cell = |value: &RawValue| match serde_json::from_str::<Option<String>>(value.get()) {
-            Ok(text) => text.as_deref().map(escape),
-            Err(_) => Some(escape(value.get())),
-        };
         if row.len() != self.columns.len() {
             return Err("cannot read the result: a row does not match the columns"
                 .to_owned()
                 .into());
         }
-        self.page.push(row.iter().map(|value| cell(value)).collect());
+        let cells: Vec<_> = row.iter().map(|value| cell_lines(value)).collect();
+        let height = cells.iter().map(Vec::len).max().unwrap_or(0).max(1);
+        let mut cells: Vec<_> = cells.into_iter().map(Vec::into_iter).collect();
+        for _ in 0..height {
+            let line = cells.iter_mut().map(|cell| cell.next().unwrap_or(Some(String::new())));
+            self.page.push(line.collect());
+        }
         self.page_bytes += row.iter().map(|value| value.get().len()).sum::<usize>();
         self.rows_total += 1;
-        if self.page.len() >= PAGE_ROWS_MAX || self.page_bytes >= PAGE_BYTES_MAX {
+        if self.page.len() >= PAGE_LINES_MAX || self.page_bytes >= PAGE_BYTES_MAX {
             self.write_page()?;
         }
         Ok(())
@@ -129,6 +131,16 @@ impl Printer<'_> {
                 format!("{what} in {seconds:.3} s; {} and {bytes} read", counted(files, "file"))
             }
         }
+    }
+}
+
+/// A mark shows each line break, so that the rest of a cell is not taken for another row.
+fn cell_lines(value: &RawValue) -> Vec<Option<String>> {
+    let marked = |line: &str| line.strip_suffix('\n').map_or(escape(line), |it| escape(it) + "↵");
+    match serde_json::from_str::<Option<String>>(value.get()) {
+        Ok(Some(text)) => text.split_inclusive('\n').map(|line| Some(marked(line))).collect(),
+        Ok(None) => vec![None],
+        Err(_) => vec![Some(escape(value.get()))],
     }
 }
 
@@ -190,13 +202,14 @@ mod tests {
 
     #[test]
     fn cells_are_aligned_by_display_width_and_keep_their_digits() {
-        let rows = r#"[["東京",0.30000000000000004],["\u001b\n",null]]"#;
+        let rows = r#"[["東京",0.30000000000000004],["\u001b\nb",null]]"#;
         let result = format!(r#"{{{COLUMNS},"rows":{rows},"statistics":{{"elapsed_ms":12}}}}"#);
         let expected = "\
-city                        n
---------  -------------------
-東京      0.30000000000000004
-\\u{1b}\\n                 NULL
+city                       n
+-------  -------------------
+東京     0.30000000000000004
+\\u{1b}↵                 NULL
+b
 
 2 rows in 0.012 s
 ";
@@ -205,7 +218,7 @@ city                        n
 
     #[test]
     fn a_long_result_is_paged_and_a_truncated_one_has_no_summary() {
-        let rows = vec![r#"["a",1]"#; 2 * PAGE_ROWS_MAX].join(",");
+        let rows = vec![r#"["a",1]"#; 2 * PAGE_LINES_MAX].join(",");
         let (text, is_complete) = printed(&format!(r#"{{{COLUMNS},"rows":[{rows}]}}"#));
         assert!(is_complete && text.ends_with("\n2000 rows in 0.000 s\n"));
         assert_eq!((text.matches("city").count(), text.matches("a     1").count()), (2, 2000));

@@ -75,11 +75,12 @@ impl Drop for Transfer<'_> {
 }
 
 async fn show_progress(client: Arc<Client>, sql: String) {
-    let (mut progress, start) = (Progress::on_terminal(0), Clock::system().now());
+    let (mut progress, clock) = (Progress::on_terminal(0), Clock::system());
+    let start = clock.now();
     loop {
         tokio::time::sleep(PROGRESS_INTERVAL).await;
         let state = state(&client, &sql).await;
-        let seconds = Clock::system().now().since(start).as_secs_f64();
+        let seconds = clock.now().since(start).as_secs_f64();
         progress.draw(&format!("{seconds:.1} s, {state}; Ctrl-C cancels"));
     }
 }
