@@ -11,6 +11,9 @@ use datafusion::execution::memory_pool::{
 };
 use nilas_config::size_text;
 
+/// How DataFusion names the part of a sort that merges sorted runs.
+const SORT_MERGE: &str = "ExternalSorterMerge";
+
 /// The memory of one query, or of all.
 #[derive(Debug)]
 pub(super) struct Budget {
@@ -29,16 +32,23 @@ impl Budget {
         self.used_bytes.load(Relaxed)
     }
 
-    /// Spilling itself takes memory: a merge holds the rows and their encoded keys. So once a third of
-    /// the budget is in use, an operator must spill if it has more than an equal share of that third.
-    /// An operator that holds nothing has nothing to spill.
-    fn try_take(&self, reservation: &MemoryReservation, additional: usize) -> bool {
-        let third = self.bytes_max / 3;
+    /// The total up to which `reservation` may grow to `wanted` bytes.
+    fn limit_for(&self, reservation: &MemoryReservation, wanted: usize) -> usize {
+        let (consumer, third) = (reservation.consumer(), self.bytes_max / 3);
         let share = third / self.spillers.load(Relaxed).max(1);
-        let should_spill = reservation.consumer().can_spill()
-            && reservation.size() > 0
-            && reservation.size().saturating_add(additional) > share;
-        let bytes_max = if should_spill { third } else { self.bytes_max };
+        if consumer.can_spill() && reservation.size() > 0 && wanted > share {
+            // Spilling itself takes memory, since a merge holds the rows and their encoded keys.
+            third
+        } else if consumer.name().starts_with(SORT_MERGE) && wanted > self.bytes_max / 16 {
+            // A merge opens spill files until it is refused, and the operators above it need memory too.
+            self.bytes_max / 4 * 3
+        } else {
+            self.bytes_max
+        }
+    }
+
+    fn try_take(&self, reservation: &MemoryReservation, additional: usize) -> bool {
+        let bytes_max = self.limit_for(reservation, reservation.size().saturating_add(additional));
         let grown = |used: usize| used.checked_add(additional).filter(|total| *total <= bytes_max);
         self.used_bytes.try_update(Relaxed, Relaxed, grown).is_ok()
     }
