@@ -39,7 +39,6 @@ use tokio::net::TcpListener;
 
 pub use lifecycle::{Lifecycle, Phase};
 pub use listener::{CONNECTION_LIFETIME, CONNECTIONS_MAX};
-pub use route::refusal;
 use nilas_cache::cluster::MemberState;
 use nilas_cache::metrics::{Metrics, Prices};
 use nilas_cache::port::purge::PurgePort;
@@ -52,6 +51,7 @@ use nilas_origin::Origin;
 use nilas_tables::Tables;
 use nilas_tables::catalog::Catalogs;
 use nilas_write_back::WriteBack;
+pub use route::refusal;
 
 use crate::node::Node;
 pub use cluster::ClusterView;

@@ -76,6 +76,7 @@ REFUSED = {
     f"SELECT -(-{LARGEST} - id) FROM t WHERE id = 1": "overflow",
     f"SELECT sum({LARGEST} - id) FROM t": "out of range",
     f"SELECT sum({LARGEST} - id) OVER () FROM t": "out of range",
+    f"SELECT sum(CAST('{'9' * 38}' AS DECIMAL(38, 0)) - id) FROM t": "Decimal128(38, 0)",
     "SELECT d / (id - 1) FROM t": "zero",
     "SELECT (SELECT id FROM t)": "more than one row",
     "SELECT CAST(1700000000 AS TIMESTAMP)": "to_timestamp",

@@ -11,11 +11,11 @@ use http::header::CONTENT_LENGTH;
 use http::{HeaderMap, Uri};
 use serde_json::{Value, json};
 
-use crate::sql::type_name;
 use super::tables::{Admitted, id_text, parameters};
 use crate::error::{ErrorKind, QueryError, Result};
 use crate::ingest::{self, Options};
 use crate::service::Service;
+use crate::sql::type_name;
 
 pub(super) fn routes() -> Router<Arc<Service>> {
     Router::new().route("/v1/ingest/{name}", post(upload))

@@ -1,4 +1,4 @@
-//! DataFusion's integer arithmetic and sums wrap around. This pass, which runs after type coercion, makes
+//! DataFusion's integer arithmetic and its sums wrap around. This pass, which runs after type coercion, makes
 //! them fail instead. It changes no column's name or type.
 
 use std::sync::Arc;
@@ -14,6 +14,8 @@ use super::functions::Function;
 
 /// Holds any 64-bit integer. Its sum is accumulated in 128 bits.
 const WIDE: DataType = DataType::Decimal128(20, 0);
+/// Decimals of up to so many digits leave room in 128 bits for ten billion rows.
+const NARROW_DIGITS_MAX: u8 = 28;
 
 /// Rewrites a plan and its subqueries.
 pub fn apply(plan: LogicalPlan) -> Result<LogicalPlan> {
@@ -52,7 +54,7 @@ fn check_arithmetic(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> 
     })
 }
 
-/// Sums integers as decimals, and casts the results back in a projection above the node.
+/// Sums in a wider type, and casts the results back in a projection above the node.
 fn check_sums(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     if !matches!(plan, LogicalPlan::Aggregate(_) | LogicalPlan::Window(_)) {
         return Ok(Transformed::no(plan));
@@ -76,11 +78,14 @@ fn widen_sum(mut expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
         Expr::WindowFunction(call) if call.fun.name() == "sum" => &mut call.params.args[..],
         _ => &mut [],
     };
-    match args {
-        [value] if integer_type(value, schema).is_some() => {
-            *value = cast(std::mem::take(value), WIDE);
-            Ok(Transformed::yes(expr))
+    let [value] = args else { return Ok(Transformed::no(expr)) };
+    let wider = match value.get_type(schema) {
+        Ok(data_type) if data_type.is_integer() => WIDE,
+        Ok(DataType::Decimal128(digits, scale)) if digits > NARROW_DIGITS_MAX => {
+            DataType::Decimal256(digits, scale)
         }
-        _ => Ok(Transformed::no(expr)),
-    }
+        _ => return Ok(Transformed::no(expr)),
+    };
+    *value = cast(std::mem::take(value), wider);
+    Ok(Transformed::yes(expr))
 }
