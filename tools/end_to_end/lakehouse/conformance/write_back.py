@@ -15,11 +15,15 @@ from .user import USERS, node_credentials
 # A test that cannot delete its buckets uses up a prefix.
 PREFIXES = [f"suite-write-back-{letter}-" for letter in "abcdefghijklmnopqrst"]
 BUCKETS = [f"{prefix}{number}" for prefix in PREFIXES for number in (1, 2)]
-# They expect a bucket policy to deny a PUT at once. The origin checks it only at the upload, as WRITE_BACK.md says.
+# See "Differences from S3" in WRITE_BACK.md.
 DOCUMENTED_DIFFERENCES = {
+    # The origin checks a bucket policy only at the upload.
     "test_s3.py::test_bucket_policy_put_obj_kms_noenc",
     "test_s3.py::test_bucket_policy_put_obj_s3_noenc",
     "test_s3.py::test_encryption_sse_c_enforced_with_bucket_policy",
+    # Responses for a dirty object lack the bucket's default encryption.
+    *(f"test_s3.py::test_sse_{kind}_default_upload_{size}" for kind in ("s3", "kms") for size in ("1b", "1kb", "1mb", "8mb")),
+    "test_s3.py::test_sse_s3_default_multipart_upload",
 }
 # Keeps an object dirty for the requests that follow its PUT.
 UPLOAD_DELAY = {"fault": "delay", "ms": 50, "method": "PUT", "prefix": "/suite-write-back-"}
