@@ -109,7 +109,10 @@ mod tests {
             json in "(-?[1-9][0-9]{0,24}|0)(\\.[0-9]{1,24})?|-0\\.0{0,9}[1-9]",
         ) {
             let digits = json.trim_start_matches(['-', '0']).replace('.', "").len();
-            let Some(value) = parameter(&json) else { return Ok(prop_assert!(digits > 38)) };
+            let Some(value) = parameter(&json) else {
+                prop_assert!(digits > 38);
+                return Ok(());
+            };
             prop_assert_eq!(array_value_to_string(&value.to_array().unwrap(), 0).unwrap(), json);
         }
     }

@@ -92,12 +92,15 @@ struct Group {
     binding: usize,
 }
 
+/// A schema, and the partition type that a spec has under it.
+type Binding<'a> = (&'a SchemaRef, StructType);
+
 /// The entries of the manifests that a snapshot adds.
 pub struct NewManifests<'a> {
     table: &'a Table,
     /// For each spec, the schemas that it can be bound to and the resulting types, newest first.
     /// Old files have partition values of a type that was since promoted, or of a dropped column.
-    bindings: BTreeMap<i32, (&'a PartitionSpec, Vec<(&'a SchemaRef, StructType)>)>,
+    bindings: BTreeMap<i32, (&'a PartitionSpec, Vec<Binding<'a>>)>,
     groups: BTreeMap<Group, Vec<Entry<'a>>>,
 }
 

@@ -46,7 +46,7 @@ impl Profile {
         else {
             return Ok(DataType::Utf8);
         };
-        let misfits = present().filter(|(kind, _)| {
+        let mut misfits = present().filter(|(kind, _)| {
             *kind != main
                 || matches!(
                     kind,
@@ -54,7 +54,7 @@ impl Profile {
                 )
         });
         // Kinds that have an explanation of their own come last, and words after them.
-        if let Some((kind, example)) = misfits.last() {
+        if let Some((kind, example)) = misfits.next_back() {
             return explain(example, misfit(kind, main, format));
         }
         match main {
