@@ -148,7 +148,7 @@ def test_clients_cannot_write_the_layout_object(cluster, folder):
             write()
     with contextlib.suppress(ClientError):
         assert "Deleted" not in s3.delete_objects(Bucket=OBJECT_BUCKET, Delete={"Objects": [{"Key": cluster.layout_key}]})
-    form = s3.generate_presigned_post(**name)
+    form = cluster["b"].endpoint.boto3(signature_version="s3v4").generate_presigned_post(**name)
     posted = requests.post(form["url"], data=form["fields"], files={"file": b"{}"}, timeout=30)
     assert (posted.status_code, "write_back.layout" in posted.text) == (403, True), posted.text
     assert layout and cluster.at_origin(cluster.layout_key) == layout
