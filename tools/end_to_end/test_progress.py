@@ -53,7 +53,7 @@ def read_all(node, paths, connections):
         with contextlib.closing(Wire(node.endpoint)) as wire:
             for path in share:
                 response = wire.ask(Question("GET", path))
-                assert (response.status, response.body) == (200, path.encode())
+                assert (response.status, response.body) == (200, path.encode()), response.body.decode()
 
     with concurrent.futures.ThreadPoolExecutor(connections) as pool:
         list(pool.map(read, [paths[first::connections] for first in range(connections)]))

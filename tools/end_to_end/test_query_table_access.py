@@ -71,7 +71,8 @@ def test_a_table_cannot_lead_its_reader_to_the_files_of_another(process, scripte
     scripted.commit("mine_too", scripted.create("mine_too", 1), secret)
     assert values(process, "mine_too") == [1, 42]
     for credential in (key("narrow"), "alice"):
-        error = refusal(values, process, "mine_too", credential=credential)
+        # The sort reads both files before the response starts; a later failure would abort it instead.
+        error = refusal(process.sql, "SELECT n FROM db.mine_too ORDER BY n", credential=credential)
         assert error.status == 403 and "outside" in error.message
 
 

@@ -122,7 +122,8 @@ def test_a_key_that_the_origin_rejects_is_stuck_until_it_is_discarded(cluster, f
     with cluster.faults({"fault": "status", "status": 403, "method": "PUT", "path": target(key)}):
         cluster["a"].write(key, b"rejected" * 10_000)
         cluster.wait_for(lambda report: [each["key"] for each in report["stuck"]] == [key])
-        assert re.search(rf"{scope} .*AccessDenied", cluster.command("status").stdout) and cluster.total("stuck_keys") == 1
+        assert re.search(rf"{scope} .*AccessDenied", cluster.command("status").stdout)
+        wait_until(lambda: cluster.total("stuck_keys") == 1, cluster.describe)
         others = write_objects(cluster, folder)
         wait_until(lambda: not differing(cluster.at_origin, others), cluster.describe)
         assert "--yes" in cluster.command("discard", scope, status=2, stdin=subprocess.DEVNULL).stderr
