@@ -43,7 +43,7 @@ const COUNTERS: [Counter; 6] = [
 pub struct Changes {
     /// The kind of snapshot.
     pub operation: Operation,
-    /// The row count that the caller is told.
+    /// The row count in the response.
     pub rows: u64,
     /// New data files and delete files.
     pub added: Vec<NewFiles>,

@@ -1,5 +1,5 @@
 //! Chooses the type that holds all of a column's values without loss.
-//! Text holds anything. Where a column stays text although it looks like more, the user is told why.
+//! Text holds anything. Where a column stays text although it looks like more, the response explains why.
 
 use datafusion::arrow::datatypes::{DECIMAL128_MAX_PRECISION, DataType, TimeUnit};
 
