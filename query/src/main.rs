@@ -15,6 +15,10 @@ mod service;
 mod sql;
 mod write;
 
+/// Queries allocate and free large buffers on many threads, which glibc's allocator does slowly.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 fn main() -> std::process::ExitCode {
     server::run()
 }
