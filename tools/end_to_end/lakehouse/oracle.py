@@ -19,11 +19,16 @@ def rows_of(table: pyarrow.Table) -> list[Row]:
     return list(zip(*(column.to_pylist() for column in table.columns), strict=True))
 
 
-def typed_rows(query: QueryProcess, text: str, **fields: Any) -> list[Row]:
-    """The rows of a statement, received as Arrow so that they keep their types."""
+def arrow_result(query: QueryProcess, text: str, **fields: Any) -> pyarrow.Table:
+    """The result of a statement. `fields` are further fields of the request."""
     headers = {"Accept": "application/vnd.apache.arrow.stream"}
     response = query.request("POST", "/v1/query", {"sql": text, **fields}, headers).checked()
-    return rows_of(pyarrow.ipc.open_stream(response.body).read_all())
+    return pyarrow.ipc.open_stream(response.body).read_all()
+
+
+def typed_rows(query: QueryProcess, text: str, **fields: Any) -> list[Row]:
+    """The rows of a statement, received as Arrow so that they keep their types."""
+    return rows_of(arrow_result(query, text, **fields))
 
 
 def in_order(rows: Iterable[Row]) -> list[Row]:

@@ -8,6 +8,7 @@ import json
 import pathlib
 import re
 import secrets
+import subprocess
 import urllib.parse
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Self
@@ -16,10 +17,11 @@ from . import engine, tables, watch
 from .http_service import HttpService, Request
 from .node import Node, configuration_text, quiet_environment, s3_origin
 from .process import Child
-from .recorder import BINARIES
+from .recorder import BINARIES, REPOSITORY
 from .seaweed import Seaweed
 
 QUERY = BINARIES / "nilas-query"
+OPTIMIZED_QUERY = REPOSITORY / "target" / "release-query" / "nilas-query"
 ANNOUNCEMENT = re.compile(r"listening on (https?://127\.0\.0\.1:(\d+))\n")
 RESPONSE_SECONDS_MAX = 240
 # The default credential of a request: the node's own key.
@@ -78,8 +80,9 @@ class QueryProcess:
         catalogs: Sequence[Settings] | None = None,
         node: Node | None = None,
         node_keys: Settings | None = None,
+        program: pathlib.Path = QUERY,
     ) -> None:
-        self.seaweed, self.folder = seaweed, folder
+        self.seaweed, self.folder, self.program = seaweed, folder, program
         catalogs = catalogs or [catalog_item(seaweed)]
         self._owns_node = node is None
         self.node = node or Node(seaweed.endpoint, folder / "node", node_keys, shards=1, clients=clients, catalogs=catalogs)
@@ -104,7 +107,7 @@ class QueryProcess:
 
     def _launch(self) -> None:
         log = self.folder / f"query-{secrets.token_hex(4)}.log"
-        command = [QUERY, "--config", self.configuration]
+        command = [self.program, "--config", self.configuration]
         self._child = Child("nilas-query", command, log, quiet_environment(), lambda: ANNOUNCEMENT.search(log.read_text()))
         [(self.url, port)] = ANNOUNCEMENT.findall(self.text())
         self.port = int(port)
@@ -124,7 +127,9 @@ class QueryProcess:
             catalogs = [catalog_item(self.seaweed, url=catalog_url)]
         node = None if clients or node_keys is not None else self.node
         folder = self.folder / secrets.token_hex(4)
-        return QueryProcess(self.seaweed, folder, keys, clients=clients, catalogs=catalogs, node=node, node_keys=node_keys)
+        return QueryProcess(
+            self.seaweed, folder, keys, clients=clients, catalogs=catalogs, node=node, node_keys=node_keys, program=self.program
+        )
 
     def authorization(self, credential: Credential = OWN_KEY) -> dict[str, str]:
         """The header that presents a credential."""
@@ -219,6 +224,12 @@ class QueryProcess:
 
     def __exit__(self, *_: object) -> None:
         self.stop()
+
+
+def optimized_program() -> pathlib.Path:
+    """Builds the release binary. In the dev profile, DataFusion is too slow for large tables."""
+    subprocess.run(["cargo", "build", "--quiet", "--profile=release-query", "--package=nilas-query"], cwd=REPOSITORY, check=True)
+    return OPTIMIZED_QUERY
 
 
 def catalog_item(seaweed: Seaweed, **further: Any) -> dict[str, Any]:

@@ -1,0 +1,142 @@
+"""Trino from conda-forge: a coordinator and any number of workers, with an Iceberg REST catalog named `lake`."""
+
+import contextlib
+import json
+import pathlib
+import urllib.request
+from collections.abc import Mapping
+from typing import Any, Self
+
+from . import programs
+from .cli import environment
+from .client import until
+from .endpoint import REGION, Endpoint
+from .process import Child, free_ports
+from .seaweed import TABLE_BUCKET, Seaweed
+
+VERSION = "434"
+# Arguments of `programs.conda`.
+PACKAGE = ("java", f"trino-server={VERSION}")
+START_SECONDS_MAX = 1200
+RESPONSE_SECONDS_MAX = 300
+JVM_OPTIONS = ["-Dconfig=etc/config.properties", "-Dfile.encoding=UTF-8", "-Duser.timezone=UTC"]
+JVM_OPTIONS += ["-Djdk.attach.allowAttachSelf=true", "-XX:+UseG1GC", "-XX:+ExitOnOutOfMemoryError"]
+# The optimizing compiler costs more than it saves on tiny tables.
+QUICK_START = ["-Xmx1g", "-XX:TieredStopAtLevel=1"]
+FULL_SPEED = ["-Xmx4g", "-XX:ReservedCodeCacheSize=512M", "-XX:PerMethodRecompilationCutoff=10000"]
+# Without the second, Trino rounds times to milliseconds.
+HEADERS = {"X-Trino-User": "test", "X-Trino-Client-Capabilities": "PARAMETRIC_DATETIME", "X-Trino-Catalog": "lake"}
+
+
+class TrinoFailed(Exception):
+    """A statement failed. `name` is Trino's name for the error."""
+
+    def __init__(self, error: Mapping[str, Any]) -> None:
+        self.name: str = error["errorName"]
+        messages, cause = [], error.get("failureInfo")
+        while cause:
+            messages.append(cause.get("message", cause["type"]))
+            cause = cause.get("cause")
+        super().__init__(": ".join([self.name, *messages]))
+
+
+class Trino:
+    """Running servers, to be used in `with`. `catalog` is the text of `lake.properties`.
+
+    Without `workers`, the coordinator executes the queries itself. `full_speed` is for measurements: it gives the JVMs
+    their optimizing compiler and a larger heap.
+    """
+
+    def __init__(self, folder: pathlib.Path, catalog: str, *, workers: int = 0, full_speed: bool = False) -> None:
+        ports = free_ports(1 + workers)
+        self.url = f"http://127.0.0.1:{ports[0]}"
+        self.workers = [f"worker-{number}" for number in range(workers)]
+        roles: dict[str, Mapping[str, object]] = {
+            "coordinator": {"node-scheduler.include-coordinator": not workers},
+            **{name: {"coordinator": False} for name in self.workers},
+        }
+        with contextlib.ExitStack() as stack:
+            self.servers: list[Child] = []
+            for (name, role), port in zip(roles.items(), ports, strict=True):
+                settings = {"node.id": name, "http-server.http.port": port, "discovery.uri": self.url, **role}
+                server = _launch(folder / name, settings, catalog, FULL_SPEED if full_speed else QUICK_START)
+                self.servers.append(stack.enter_context(server))
+            until("Trino starts", self._is_ready, START_SECONDS_MAX)
+            self._stack = stack.pop_all()
+
+    def sql(self, text: str, schema: str | None = None) -> list[list[Any]]:
+        """The rows of a statement, as Trino's JSON has them: decimals and times are strings, and binary is Base64."""
+        headers = HEADERS | ({"X-Trino-Schema": schema} if schema else {})
+        rows: list[list[Any]] = []
+        page = _fetch(f"{self.url}/v1/statement", text.encode(), headers)
+        while "error" not in page:
+            rows.extend(page.get("data", []))
+            if "nextUri" not in page:
+                return rows
+            page = _fetch(page["nextUri"], None, headers)
+        raise TrinoFailed(page["error"])
+
+    def stop(self) -> None:
+        self._stack.close()
+
+    def _is_ready(self) -> bool:
+        for server in self.servers:
+            assert server.process.poll() is None, server.text()[-4000:]
+        if not all("SERVER STARTED" in server.text() for server in self.servers):
+            return False
+        try:
+            return self.sql("SELECT count(*) FROM system.runtime.nodes WHERE state = 'active'") == [[len(self.servers)]]
+        except TrinoFailed as failure:
+            # The coordinator discovers the nodes, itself included, some seconds after its start.
+            if failure.name != "NO_NODES_AVAILABLE":
+                raise
+            return False
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.stop()
+
+
+def seaweed_catalog(seaweed: Seaweed, endpoint: Endpoint) -> str:
+    """The properties for SeaweedFS's catalog, with all files going through `endpoint`."""
+    return _properties(
+        {
+            "connector.name": "iceberg",
+            "iceberg.catalog.type": "rest",
+            "iceberg.rest-catalog.uri": seaweed.catalog_url,
+            "iceberg.rest-catalog.warehouse": f"s3://{TABLE_BUCKET}",
+            "iceberg.rest-catalog.security": "OAUTH2",
+            "iceberg.rest-catalog.oauth2.credential": f"{seaweed.endpoint.access_key}:{seaweed.endpoint.secret_key}",
+            "fs.native-s3.enabled": True,
+            "s3.endpoint": endpoint.url,
+            "s3.region": REGION,
+            "s3.path-style-access": True,
+            "s3.aws-access-key": endpoint.access_key,
+            "s3.aws-secret-key": endpoint.secret_key,
+        }
+    )
+
+
+def _launch(folder: pathlib.Path, settings: Mapping[str, object], catalog: str, options: list[str]) -> Child:
+    java = pathlib.Path(programs.conda(*PACKAGE))
+    home = java.parents[1] / "opt" / "trino-server"
+    for name in ("etc/catalog", "plugin"):
+        (folder / name).mkdir(parents=True)
+    # Loading all plugins would take minutes.
+    (folder / "plugin/iceberg").symlink_to(home / "plugin/iceberg")
+    (folder / "etc/catalog/lake.properties").write_text(catalog)
+    local = {"node.environment": "test", "node.bind-ip": "127.0.0.1", "node.internal-address": "127.0.0.1"}
+    (folder / "etc/config.properties").write_text(_properties({**local, **settings}))
+    command = ["env", "-C", folder, java, *JVM_OPTIONS, *options, "-cp", home / "lib/*", "io.trino.server.TrinoServer"]
+    return Child("Trino", command, folder / "log", environment())
+
+
+def _properties(settings: Mapping[str, object]) -> str:
+    return "".join(f"{name}={json.dumps(value) if isinstance(value, bool) else value}\n" for name, value in settings.items())
+
+
+def _fetch(url: str, body: bytes | None, headers: dict[str, str]) -> Any:
+    with urllib.request.urlopen(urllib.request.Request(url, body, headers), timeout=RESPONSE_SECONDS_MAX) as response:
+        return json.load(response)
