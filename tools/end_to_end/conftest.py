@@ -107,18 +107,33 @@ class NoNode:
 
 @pytest.fixture(scope="module")
 def start_node(recorder, workspace, request):
-    """Starts nodes before the recorder; each is stopped when the module ends, and must end well."""
+    """Starts nodes before the recorder. Each ends with the test or fixture that started it, and must end well."""
     yield from started_nodes(recorder, workspace / "recorded" / request.module.__name__)
+
+
+_nodes_of_test = []
+
+
+@pytest.fixture(autouse=True)
+def stop_nodes_of_test():
+    """A node that outlives its test goes on retrying and prefetching, which would show in the next test's records."""
+    # Fixtures of a wider scope are set up before this one, and keep their nodes.
+    _nodes_of_test.clear()
+    yield
+    for node in _nodes_of_test:
+        node.stop()
 
 
 def started_nodes(recorder, folder):
     nodes = []
 
-    def start(**options):
+    def start(outlives_test=False, **options):
         if not HAS_NODE:
             return NoNode(recorder)
         node = Node(recorder.endpoint, folder / f"node-{len(nodes)}", **options)
         nodes.append(node)
+        if not outlives_test:
+            _nodes_of_test.append(node)
         return node
 
     yield start

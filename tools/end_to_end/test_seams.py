@@ -57,7 +57,7 @@ def watching(scripted, made, start_behind):
         if (name, ring) not in nodes:
             settings = {"name": "seams", "url": scripted.url, "poll_interval": "1s"}
             keys = {"tables.warm": name == "shown"}
-            node = nodes[name, ring] = start_behind(ring=ring, catalogs=[settings], keys=keys)
+            node = nodes[name, ring] = start_behind(ring=ring, catalogs=[settings], keys=keys, outlives_test=True)
             if HAS_NODE:
                 until("every table is read", lambda: has_read_all(node), SEEN_SECONDS_MAX)
         return nodes[name, ring]
