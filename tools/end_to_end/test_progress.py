@@ -78,7 +78,8 @@ def test_thousands_of_data_folders_are_read_without_a_stall_and_within_the_budge
         time.sleep(0.03)
         return EMPTY_LISTING
 
-    with node_before(list_slowly, tmp_path, ring=ring) as node:
+    # The origin shares this interpreter with 64 readers, so on a busy machine it is slow enough to count as down.
+    with node_before(list_slowly, tmp_path, {"origin.first_byte_timeout": "60s"}, ring) as node:
         read_all(node, data_files(objects, folders), 64)
         read_all(node, [f"/lake/other/{number}" for number in range(8)], 8)
         status = pathlib.Path(f"/proc/{node.pid}/status").read_text()

@@ -25,6 +25,7 @@ from . import lake
 FLOORS = ["nginx-parquet", "nginx-iceberg"]
 WAYS = ["direct", "cold", "cold-watched", "warm", "restarted"]
 RECOVERY_SECONDS_MAX = 120
+MISSES_SHOWN_MAX = 10
 
 
 @dataclasses.dataclass
@@ -121,6 +122,9 @@ class _Wave:
                     self.progress.advance(self.task)
         for way in endpoints:
             traffic = _traffic(proxy.since(mark)) if proxy and way not in FLOORS else ()
+            if traffic and way in ("warm", "restarted"):
+                for record in [each for each in proxy.since(mark) if each["bytes_sent"]][:MISSES_SHOWN_MAX]:
+                    print(f"{name} missed in the {way} pass: {record}", file=sys.stderr)
             self.passes.append(Pass(name, latency_ms, way, seconds[way], *traffic))
 
     @contextlib.contextmanager
