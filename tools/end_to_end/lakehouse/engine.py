@@ -126,8 +126,8 @@ def connect_duckdb(endpoint):
     return connection
 
 
-def attach_duckdb(place, endpoint):
-    """One whose catalog is the REST catalog beside that."""
+def attach_duckdb(place, endpoint, options=()):
+    """One whose catalog is the REST catalog beside that. `options` are further options of `ATTACH`."""
     connection, origin = connect_duckdb(endpoint), place.endpoint
     connection.execute(
         f"""CREATE SECRET catalog (TYPE iceberg, CLIENT_ID '{origin.access_key}',
@@ -136,7 +136,7 @@ def attach_duckdb(place, endpoint):
     )
     connection.execute(
         f"""ATTACH '{tables.TABLE_BUCKET}' AS lake (TYPE iceberg, SECRET catalog,
-            ENDPOINT '{place.catalog_url}', ACCESS_DELEGATION_MODE 'none')"""
+            ENDPOINT '{place.catalog_url}', {", ".join(["ACCESS_DELEGATION_MODE 'none'", *options])})"""
     )
     connection.execute(f"USE lake.{tables.NAMESPACE}")
     return connection

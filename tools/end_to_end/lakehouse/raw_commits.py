@@ -85,16 +85,18 @@ def equality_deletes(table: Any, keys: Sequence[str], rows: Rows, partition: Seq
     return parquet_file(table, arrow(table.schema().select(*keys), rows), partition, entry)
 
 
-def commit(table: Any, *files: Any, spec_id: int | None = None) -> int:
+def commit(table: Any, *files: Any, spec_id: int | None = None, files_per_manifest: int | None = None) -> int:
     """Adds the files in one snapshot, and returns its ID. They belong to the current partition spec, or to `spec_id`."""
     snapshot_id, parent = secrets.randbits(62), table.current_snapshot()
     spec = table.spec() if spec_id is None else table.specs()[spec_id]
     manifests: list[ManifestFile] = list(parent.manifests(table.io)) if parent else []
     for is_data, writer_type in [(True, ManifestWriterV2), (False, _DeleteManifestWriter)]:
-        if own := [file for file in files if (file.content == DataFileContent.DATA) == is_data]:
+        own = [file for file in files if (file.content == DataFileContent.DATA) == is_data]
+        step = files_per_manifest or max(len(own), 1)
+        for start in range(0, len(own), step):
             output = table.io.new_output(f"{table.location()}/metadata/{uuid.uuid4()}-m0.avro")
             with writer_type(spec, table.schema(), output, snapshot_id, "deflate") as writer:
-                for file in own:
+                for file in own[start : start + step]:
                     writer.add(ManifestEntry.from_args(data_file=file))
             manifests.append(writer.to_manifest_file())
     parent_id, sequence = parent.snapshot_id if parent else None, table.metadata.next_sequence_number()

@@ -1,0 +1,64 @@
+"""DuckDB in a process of its own, so that its memory can be told from the harness's.
+
+Reads pickled messages. The first is a job, and gets the interpreter's resident bytes from before DuckDB was loaded. Each
+further one is a statement, and gets its seconds and its result. The process ends with its input.
+"""
+
+import os
+import pathlib
+import pickle
+import re
+import sys
+import time
+from typing import Any
+
+from .. import engine
+
+# As long as `query.table_ttl` by default.
+ATTACH_OPTIONS = ["MAX_TABLE_STALENESS '30 seconds'"]
+
+
+def cores() -> int:
+    return len(os.sched_getaffinity(0))
+
+
+def memory_bytes(pid: int, field: str) -> int:
+    """`VmRSS` is a process's resident memory, and `VmHWM` its peak."""
+    [kibibytes] = re.findall(rf"{field}:\s+(\d+) kB", pathlib.Path(f"/proc/{pid}/status").read_text())
+    return int(kibibytes) << 10
+
+
+def _send(message: Any) -> None:
+    pickle.dump(message, sys.stdout.buffer)
+    sys.stdout.buffer.flush()
+
+
+def main() -> None:
+    job = pickle.load(sys.stdin.buffer)
+    interpreter_bytes = memory_bytes(os.getpid(), "VmRSS")
+    connection = engine.attach_duckdb(job["catalog"], job["node"], ATTACH_OPTIONS)
+    settings = {
+        "threads": cores(),
+        "enable_progress_bar": False,
+        "enable_external_file_cache": job["caches_files"],
+        # Iceberg's files never change.
+        "validate_external_file_cache": "NO_VALIDATION",
+        "enable_http_metadata_cache": True,
+        "parquet_metadata_cache": True,
+    }
+    for name, value in settings.items():
+        connection.execute(f"SET {name} = '{value}'")
+    _send(interpreter_bytes)
+    selected = None
+    while sys.stdin.buffer.peek(1):
+        text, namespace = pickle.load(sys.stdin.buffer)
+        if namespace != selected:
+            connection.execute(f"USE lake.{namespace}")
+            selected = namespace
+        began = time.perf_counter()
+        rows = connection.execute(text).to_arrow_table()
+        _send((time.perf_counter() - began, rows))
+
+
+if __name__ == "__main__":
+    main()
