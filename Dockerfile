@@ -12,7 +12,7 @@ ARG BUILD_COMMIT
 RUN CARGO_PROFILE_RELEASE_DEBUG=false cargo build --locked --release \
     --package nilas-engine --bin nilas-server --package nilas-tools --bin nilas
 ARG QUERY
-RUN [ "$QUERY" != 1 ] || CARGO_PROFILE_RELEASE_DEBUG=false cargo build --locked --release --package nilas-query
+RUN [ "$QUERY" != 1 ] || CARGO_PROFILE_RELEASE_DEBUG=false cargo build --locked --profile release-query --package nilas-query
 
 FROM debian:bookworm-slim
 LABEL org.opencontainers.image.title="Nilas" org.opencontainers.image.licenses="Apache-2.0"
@@ -23,7 +23,7 @@ RUN apt-get update \
     && useradd --uid 10001 --gid 10001 --home-dir /data --shell /usr/sbin/nologin nilas \
     && install --directory --owner=nilas --group=nilas /data /var/cache/nilas
 # A pattern may match nothing.
-COPY --from=build /build/target/release/nilas-server /build/target/release/nilas /build/target/release/nilas-quer[y] /usr/local/bin/
+COPY --from=build /build/target/release/nilas-server /build/target/release/nilas /build/target/release*/nilas-quer[y] /usr/local/bin/
 COPY --from=build /build/NOTICE /usr/share/doc/nilas/
 # Numeric, so that Kubernetes can verify runAsNonRoot.
 USER 10001:10001

@@ -13,7 +13,10 @@ fi
 
 if [ "${1-}" = --query ]; then
     shift
-    [ "$profile" = dev ] || cargo build --locked --release --package nilas-query
+    if [ "$profile" = release ]; then
+        profile=release-query
+        cargo build --locked --profile "$profile" --package nilas-query
+    fi
     exec cargo deb --package nilas-query --no-build --profile "$profile" "$@"
 fi
 

@@ -55,7 +55,7 @@ def replay_last_stage(root):
             _, *sources, destination = arguments.split()
             os.makedirs(f"{root}{destination}", exist_ok=True)
             for source in sources:
-                built = source.replace("/build/target/release", str(BINARIES)).removeprefix("/build/")
+                built = re.sub(r"^/build/target/[^/]+", str(BINARIES), source).removeprefix("/build/")
                 for path in glob.glob(str(REPOSITORY / built)) if "[" in built else [REPOSITORY / built]:
                     shutil.copy(path, f"{root}{destination}")
     return dict(instructions)
