@@ -13,6 +13,7 @@ mod number;
 mod options;
 mod parquet;
 mod profile;
+mod spool;
 mod upload;
 
 use std::sync::Arc;
@@ -29,10 +30,11 @@ use serde::Serialize;
 pub use self::json::json_rows;
 use self::options::Format;
 pub use self::options::Options;
+pub use self::spool::{Spool, SpoolWriter};
 pub use self::upload::Body;
 use self::upload::Upload;
 use crate::error::{ErrorKind, QueryError, Result};
-use crate::lakehouse::{Access, Freshness, Table, TableName};
+use crate::lakehouse::{Access, Freshness, NamespaceChange, Table, TableName};
 use crate::service::Query;
 use crate::write::{self, Plan, TableDefinition, Target, WriteResult};
 
@@ -119,7 +121,8 @@ async fn create(target: &Target<'_>, schema: &SchemaRef, rows: Plan<'_>) -> Resu
         result => return result,
     }
     let lakehouse = &query.service.lakehouse;
-    match lakehouse.create_namespace(&query.caller, &name.catalog, &name.namespace).await {
+    let change = NamespaceChange::Create;
+    match lakehouse.change_namespace(&query.caller, &name.catalog, &name.namespace, change).await {
         Err(error) if error.kind != ErrorKind::Conflict => Err(error),
         _ => write::create_with_rows(target, definition(), rows).await,
     }
@@ -156,7 +159,7 @@ async fn survey(
         options.check_format(detected.format)?;
         return parquet::survey(upload.file, table, query.service.config.upload_bytes).await;
     }
-    let file = encoding::to_utf8(query, upload.file, options.encoding, detected).await?;
+    let file = encoding::to_utf8(upload.file, options.encoding, detected).await?;
     let start = file.start()?;
     detected.format = match options.format {
         Some(format) => format,

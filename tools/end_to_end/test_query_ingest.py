@@ -16,6 +16,7 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 
+from lakehouse.client import until
 from lakehouse.query import QueryFailed
 
 CLEAN = 'id,name,amount,day,paid\n1,Åsa Öberg,1234.50,2024-01-02,true\n2,"Lee, ""Al""",-17.25,2024-03-25,false\n3,,,,\n'
@@ -160,6 +161,41 @@ def test_values_that_a_type_would_change_stay_text_and_the_response_says_why(tab
     assert second[2] == " y "
 
 
+def test_what_may_be_a_code_or_another_kind_of_date_is_not_guessed(table):
+    result = table.load(
+        "well,mass,org,mixed,german,price\n"
+        "12E3,12E3,556 123 456,25.03.2024,2. Januar 2024,12 EUR\n"
+        "7,1.5,912 345 678,01/02/2024,3. Mai 2024,13 EUR\n"
+    )
+    assert table.rows()[0] == ("12E3", 12000.0, 556123456, "25.03.2024", "2. Januar 2024", "12 EUR")
+    causes = [
+        '"12E3" in line 2 may be a code',
+        '"556 123 456" in line 2 was read as a number',
+        '"01/02/2024" in line 3 is ambiguous',
+        '"2. Januar 2024" in line 2 may be a date',
+        '"12 EUR" in line 2 has a unit',
+    ]
+    for cause, note in zip(causes, result["detected"]["notes"], strict=True):
+        assert cause in note
+
+
+@pytest.mark.parametrize(
+    ("body", "rows", "causes"),
+    [
+        ("Ann,Oslo\nBob,Rome\n", 1, ["pass header=false"]),
+        ("Ann,n/a\nBob,1\n", 1, ["pass header=false"]),
+        ("Sales, north\nid,name\n1,Ann\n2,Bob\n", 3, ["pass header=2", "stays text"]),
+        ("name,n\nAnn,1\nTotal sales,1\n,\nExported by Bob,\n", 3, ["line 3 starts with", "like a footer"]),
+    ],
+    ids=["only words", "missing value", "title of two fields", "totals and footer"],
+)
+def test_a_doubtful_header_or_row_gets_a_note(table, body, rows, causes):
+    result = table.load(body)
+    assert result["rows"] == rows
+    for cause, note in zip(causes, result["detected"]["notes"], strict=True):
+        assert cause in note
+
+
 def test_the_last_line_of_a_long_file_decides_a_type(query, table):
     # Over 2 MiB, with line breaks in quotes wherever a block could end.
     text = "x\n" * 500
@@ -196,10 +232,12 @@ def test_a_broken_or_ambiguous_file_creates_nothing(table):
         ('a,b\nx,"1,234"\n', {}, "option decimal"),
         ("a;b\n1,5;2.5\n", {}, "option decimal"),
         (CLEAN + "Total,,1217.25,,\n", {}, "row of totals"),
+        (CLEAN + "\ufeff" + CLEAN, {}, "line 5 repeats the header"),
         (b"PK\x03\x04sheet", {}, "Excel"),
         (CLEAN, {"delimeter": ";"}, "delimeter"),
         (CLEAN, {"date_format": "dd/MM/yyyy"}, "date_format"),
         ('{"a":1}\n{"a":', {}, "line 2"),
+        ('{"a": -Infinity}', {}, "no value Infinity"),
         ('[{"a":1}]', {}, "not an array"),
         ('// rows\n{"a":1}', {}, "not a JSON object"),
         ('{"a":1,"a":2}', {}, "twice"),
@@ -256,6 +294,24 @@ def test_the_upload_limit_also_holds_after_decompression(query, namespace):
         assert table.load(gzip.compress(large[: 16 << 10]))["rows"] == 4095
 
 
+def test_an_upload_counts_towards_the_limits_of_disk_and_memory(query, namespace):
+    keys = {"query.upload_bytes": "8MiB", "query.spill_bytes": "4MiB", "query.query_memory_bytes": "2MiB"}
+    with query.start(keys) as limited:
+        table = Table(limited, namespace)
+        for body, setting in [
+            # Refused before it has filled the spill space.
+            (gzip.compress(bytes(9 << 20)), "query.upload_bytes"),
+            (gzip.compress(bytes(5 << 20)), "query.spill_bytes"),
+            (b"a,b\n1,x\n2," + b"x" * (2 << 20), "query.query_memory_bytes"),
+            (parquet(pa.table({"a": ["x" * (2 << 20)]})), "query.query_memory_bytes"),
+        ]:
+            error = table.refusal(body)
+            assert (error.kind, setting in error.message) == ("limit_exceeded", True), error
+            gauges = ["nilas_query_spill_bytes", "nilas_query_memory_bytes"]
+            until("the upload is freed", lambda gauges=gauges: not any(map(limited.metrics().get, gauges)), 60)
+        assert table.load(b"a,b\n" + (b"1," + b"x" * 1021 + b"\n") * 3072)["rows"] == 3072
+
+
 def test_json_lines_keep_every_digit_and_their_nesting(table):
     lines = [
         '{"id": 9007199254740993, "exact": 1234567890123456.78, "ratio": 0.1, "code": "12", "mixed": 1}',
@@ -284,6 +340,13 @@ def test_parquet_creates_a_table_that_text_can_append_to(table):
     table.load(gzip.compress(parquet(pa.table(columns), use_deprecated_int96_timestamps=True)))
     table.load('id,word,at,time,bytes,pairs\n2,a,9999-12-31 00:00:00.000001,1:02,00ff,"{""k"": 1.5}"\n')
     assert table.rows() == [(number, "a", far, datetime.time(1, 2), b"\0\xff", [("k", 1.5)]) for number in (1, 2)]
+
+
+def test_int96_timestamps_are_not_cut_to_microseconds(table):
+    fine, far = pa.array([None, [1_000_000_001]], pa.list_(pa.timestamp("ns"))), [datetime.datetime.max] * 2
+    for columns, cause in [({"at": fine}, "00:00:01.000000001"), ({"at": fine, "far": far}, "INT96")]:
+        body = parquet(pa.table(columns), use_deprecated_int96_timestamps=True, store_schema=False)
+        assert cause in table.refusal(body).message
 
 
 @pytest.mark.long

@@ -1,19 +1,19 @@
 //! Cuts a UTF-8 file into blocks of whole rows, and works on several blocks at a time.
-//! Memory use depends on the size of a block and not on the size of the file.
+//! Blocks and their batches are charged to the query's memory until the writer takes them.
 
 use std::sync::Arc;
 
-use futures::StreamExt;
+use datafusion::arrow::array::RecordBatch;
 use futures::stream::{self, BoxStream};
+use futures::{StreamExt, TryStreamExt};
 use memchr::{memchr_iter, memchr2_iter};
 use nilas_base::MIB;
 
 use super::invalid;
-use super::upload::{Spool, Stop, blocking};
+use super::spool::Spool;
+use super::upload::{Stop, blocking};
 use crate::error::{ErrorKind, Result};
 
-/// The usual size of a block, which becomes one batch.
-const BLOCK_BYTES: u64 = MIB;
 /// A block grows to this size to hold one row.
 const ROW_BYTES_MAX: u64 = 16 * MIB;
 /// Blocks in work at a time. More would not keep the Parquet writer any busier.
@@ -42,7 +42,7 @@ impl Blocks {
         rows_end: impl Fn(&[u8]) -> Option<usize> + Send + 'static,
     ) -> Result<Self> {
         blocking(move |stop| {
-            let starts = find_starts(&file, first, BLOCK_BYTES, rows_end, stop)?;
+            let starts = find_starts(&file, first, file.block_bytes(), rows_end, stop)?;
             Ok(Self { file, starts: starts.into() })
         })
         .await
@@ -53,6 +53,22 @@ impl Blocks {
         &self,
         work: impl Fn(&str, u64) -> Result<T> + Send + Sync + 'static,
     ) -> BoxStream<'static, Result<T>> {
+        self.run(work, |_| 0)
+    }
+
+    /// [`Self::map`] for results that are too large to go uncounted.
+    pub fn batches(
+        &self,
+        work: impl Fn(&str, u64) -> Result<RecordBatch> + Send + Sync + 'static,
+    ) -> BoxStream<'static, Result<RecordBatch>> {
+        self.run(work, RecordBatch::get_array_memory_size)
+    }
+
+    fn run<T: Send + 'static>(
+        &self,
+        work: impl Fn(&str, u64) -> Result<T> + Send + Sync + 'static,
+        bytes_of: fn(&T) -> usize,
+    ) -> BoxStream<'static, Result<T>> {
         let (blocks, work) = (self.clone(), Arc::new(work));
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         let tasks = stream::iter(0..self.starts.len()).map(move |index| {
@@ -61,15 +77,19 @@ impl Blocks {
                 let Start { offset, line } = blocks.starts[index];
                 let end =
                     blocks.starts.get(index + 1).map_or(blocks.file.length, |next| next.offset);
+                let memory = blocks.file.reservation();
+                memory.try_grow((end - offset) as usize)?;
                 let bytes = blocks.file.read(offset, end - offset)?;
                 let text = str::from_utf8(&bytes).map_err(|error| {
                     ErrorKind::Internal
                         .error(format!("the upload's temporary file changed: {error}"))
                 })?;
-                work(text, line)
+                let result = work(text, line)?;
+                memory.try_resize(bytes_of(&result))?;
+                Ok((result, memory))
             })
         });
-        tasks.buffered((cores + 1).min(BLOCKS_IN_FLIGHT_MAX)).boxed()
+        tasks.buffered((cores + 1).min(BLOCKS_IN_FLIGHT_MAX)).map_ok(|(result, _)| result).boxed()
     }
 }
 
@@ -95,7 +115,9 @@ fn find_starts(
                 next.line += line_breaks(&bytes[..end]);
                 window_bytes = block_bytes;
             }
-            None if window_bytes < ROW_BYTES_MAX => window_bytes *= 2,
+            None if window_bytes < ROW_BYTES_MAX => {
+                window_bytes = ROW_BYTES_MAX.min(window_bytes * 2)
+            }
             None => {
                 let (line, limit) = (next.line, ROW_BYTES_MAX / MIB);
                 return Err(invalid(format!(
@@ -123,18 +145,17 @@ pub fn line_ends(bytes: &[u8]) -> impl Iterator<Item = usize> {
 
 #[cfg(test)]
 mod tests {
-    use std::io::Write;
-
     use proptest::prelude::*;
 
     use super::*;
+    use crate::ingest::spool::SpoolWriter;
 
     proptest! {
         #[test]
         fn blocks_start_at_lines_and_know_their_numbers(text in "[ab\r\n]{0,40}", block_bytes in 1..9u64) {
-            let mut file = tempfile::tempfile().unwrap();
-            file.write_all(text.as_bytes()).unwrap();
-            let (file, first) = (Spool::new(file).unwrap(), Start { offset: 0, line: 1 });
+            let mut file = SpoolWriter::new(&Arc::default()).unwrap();
+            file.write(text.as_bytes()).unwrap();
+            let (file, first) = (file.finish().unwrap(), Start { offset: 0, line: 1 });
             let rows_end = |bytes: &[u8]| line_ends(bytes).last();
             let starts = find_starts(&file, first, block_bytes, rows_end, &Stop::default()).unwrap();
             prop_assert_eq!(starts.first(), (!text.is_empty()).then_some(&first));

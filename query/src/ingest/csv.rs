@@ -4,6 +4,7 @@
 mod columns;
 mod layout;
 mod rows;
+mod strays;
 
 use std::sync::Arc;
 
@@ -17,19 +18,19 @@ use serde::Serialize;
 use self::columns::Mapping;
 use self::layout::Layout;
 use self::rows::{Cell, Rows};
+use self::strays::{Strays, refuse_header};
 use super::blocks::{Blocks, Start};
 use super::column::{self, Budget, Column};
-use super::names::{Names, fold};
-use super::options::Options;
+use super::names::Names;
+use super::options::{Header, Options};
 use super::profile::Profile;
-use super::upload::{Spool, blocking};
+use super::spool::Spool;
+use super::upload::blocking;
 use super::{Source, invalid, schema_of, shown};
 use crate::error::Result;
 
 /// Bytes in which the header must end.
 const SAMPLE_BYTES: u64 = MIB;
-/// How the sum below a table is labelled.
-const TOTALS: &[&str] = &["total", "totals", "grand total", "sum", "summe", "gesamt", "totaal"];
 
 /// How a CSV file was read.
 #[derive(Serialize)]
@@ -53,14 +54,7 @@ struct Survey {
     profiles: Vec<Profile>,
     rows: u64,
     empty_rows: u64,
-    /// The last row, if it looks like a sum of the others.
-    totals: Option<Totals>,
-}
-
-struct Totals {
-    line: u64,
-    label: String,
-    quoted: bool,
+    strays: Strays,
 }
 
 /// Finds the columns of a CSV file, and their types if there is no `table`.
@@ -89,19 +83,16 @@ pub(super) async fn survey(
     }
 
     let notes = &mut detected.notes;
-    if let (Some((line, text)), Some(header_line)) = (&reader.layout.title, header_line) {
-        notes.push(format!(
-            "the header is line {header_line}; the lines above it were skipped, starting with \
-             {text} in line {line}"
-        ));
-    }
+    notes.extend_from_slice(&reader.layout.notes);
     if survey.empty_rows > 0 && survey.profiles.len() == 1 {
         let lines = counted(survey.empty_rows, "empty line");
         notes.push(format!(
             "skipped {lines}; to load nulls in a single column, see the option null"
         ));
     }
-    notes.extend(survey.check_totals()?);
+    if survey.rows > 1 {
+        survey.strays.report(notes)?;
+    }
     let (mappings, mark) =
         columns::map(&reader.layout, &survey.profiles, &reader.options, table, notes)?;
     detected.csv = Some(Detected {
@@ -116,7 +107,7 @@ pub(super) async fn survey(
     let mappings = Arc::new(mappings);
     let batches = move || {
         let (reader, mappings) = (reader.clone(), mappings.clone());
-        blocks.map(move |text, line| reader.convert(text, line, &mappings))
+        blocks.batches(move |text, line| reader.convert(text, line, &mappings))
     };
     Ok(Source { schema, batches: Box::new(batches) })
 }
@@ -160,6 +151,10 @@ impl Reader {
         let format = self.options.date_format.as_deref();
         while let Some(line) = rows.read(&mut cells)? {
             self.check_width(&cells, line)?;
+            if self.options.header == Header::Detect {
+                refuse_header(&self.layout, &cells, line)?;
+            }
+            survey.strays.add(&cells, line);
             for (profile, cell) in survey.profiles.iter_mut().zip(&cells) {
                 if let Some(value) = self.value(cell, false) {
                     profile.add(value, line, format);
@@ -168,7 +163,8 @@ impl Reader {
             std::mem::swap(&mut cells, &mut last);
             (last_line, survey.rows) = (line, survey.rows + 1);
         }
-        Ok(Survey { empty_rows: rows.empty_rows, totals: Totals::of(&last, last_line), ..survey })
+        survey.strays.end(&last, last_line);
+        Ok(Survey { empty_rows: rows.empty_rows, ..survey })
     }
 
     /// Empty fields after the header's last one are harmless.
@@ -233,36 +229,11 @@ fn trim(text: &str) -> &str {
 impl Survey {
     fn merge(mut self, later: Self) -> Self {
         self.profiles.iter_mut().zip(later.profiles).for_each(|(known, more)| known.merge(more));
-        Self {
-            profiles: self.profiles,
-            rows: self.rows + later.rows,
-            empty_rows: self.empty_rows + later.empty_rows,
-            totals: if later.rows > 0 { later.totals } else { self.totals },
+        if later.rows > 0 {
+            self.strays.merge(later.strays);
         }
-    }
-
-    /// Loading a sum as a row would double every later sum. Quotes mark the row as data.
-    fn check_totals(&self) -> Result<Option<String>> {
-        let Some(Totals { line, label, quoted }) = self.totals.as_ref().filter(|_| self.rows > 1)
-        else {
-            return Ok(None);
-        };
-        let finding = format!("line {line} starts with {label} and looks like a row of totals");
-        if *quoted {
-            return Ok(Some(format!("{finding}; it was loaded as data")));
-        }
-        Err(invalid(format!("{finding}; remove it, or put that word in quotes if it is data"))
-            .at(*line, 1))
-    }
-}
-
-impl Totals {
-    fn of(cells: &[Cell], line: u64) -> Option<Self> {
-        let mut filled = cells.iter().filter(|cell| !cell.is_blank()).peekable();
-        let label = filled.next()?;
-        let is_totals = TOTALS.contains(&fold(&label.text).trim_end_matches(':'))
-            && filled.peek().is_some()
-            && filled.all(layout::is_value);
-        is_totals.then(|| Self { line, label: shown(&label.text), quoted: label.quoted })
+        self.rows += later.rows;
+        self.empty_rows += later.empty_rows;
+        self
     }
 }

@@ -8,6 +8,8 @@ const SECOND_NANOSECONDS: i64 = 1_000_000_000;
 const DAY_NANOSECONDS: i128 = 86_400 * SECOND_NANOSECONDS as i128;
 /// 1970-01-01 as chrono counts days.
 const EPOCH_DAY: i32 = 719_163;
+/// The longest spelling of a date with a weekday, a time and a zone.
+const DATE_BYTES_MAX: usize = 48;
 const MONTHS: [&str; 12] = [
     "january",
     "february",
@@ -112,6 +114,18 @@ pub fn has_short_year(text: &str) -> bool {
         cursor.number(2, 2).filter(|_| matches!(cursor.0, [] | [b' ', ..]))
     };
     matches().is_some()
+}
+
+/// Whether short text has a year and a day, as `2. Januar 2024` has. A code such as `INV-2024-01` does not count.
+pub fn resembles_date(text: &str) -> bool {
+    let has_number = |digits_max: usize, range: std::ops::Range<u32>| {
+        let runs = text.split(|character: char| !character.is_ascii_digit());
+        runs.filter(|run| run.len() <= digits_max).flat_map(str::parse).any(|n| range.contains(&n))
+    };
+    text.len() <= DATE_BYTES_MAX
+        && (text.contains(' ') || text.starts_with(|first: char| first.is_ascii_digit()))
+        && has_number(4, 1900..2100)
+        && has_number(2, 1..32)
 }
 
 /// Nanoseconds since midnight, for text that is only a time of day.

@@ -1,14 +1,12 @@
 //! Finds the encoding of a text file and converts it to UTF-8.
 //! No byte is ever replaced: a file that is not valid in its encoding is refused with the line.
 
-use std::io::Write;
-
 use encoding_rs::{DecoderResult, Encoding, UTF_8, UTF_16BE, UTF_16LE, WINDOWS_1252};
 
-use super::upload::{BUFFER_BYTES, Spool, Stop, blocking, disk_error};
+use super::spool::{BUFFER_BYTES, Spool, SpoolWriter};
+use super::upload::{Stop, blocking};
 use super::{Detected, invalid};
 use crate::error::{QueryError, Result};
-use crate::service::Query;
 
 /// Bytes that Windows-1252 leaves undefined, and two that are rare in it but common in DOS
 /// code pages and Shift JIS.
@@ -16,7 +14,6 @@ const NOT_WESTERN: &[u8] = b"\x81\x8d\x8f\x90\x9d\x82\x83";
 
 /// The file as valid UTF-8. A byte order mark takes precedence over `given`.
 pub async fn to_utf8(
-    query: &Query,
     mut file: Spool,
     given: Option<&'static Encoding>,
     detected: &mut Detected,
@@ -40,11 +37,10 @@ pub async fn to_utf8(
                     name its encoding with the option encoding";
         detected.notes.push(note.to_owned());
     }
-    let mut converted = query.temporary_file()?;
     blocking(move |stop| {
-        let write = |text: &[u8]| converted.write_all(text).map_err(disk_error);
-        match decode(&file, encoding, stop, write)? {
-            None => Spool::new(converted),
+        let mut converted = SpoolWriter::new(&file.runtime)?;
+        match decode(&file, encoding, stop, |text| converted.write(text))? {
+            None => converted.finish(),
             Some(line) => Err(malformed(line, encoding)),
         }
     })

@@ -17,12 +17,9 @@ use super::blocks::{Blocks, Start, line_ends};
 use super::column::{self, Budget, Record, built_field};
 use super::names::Names;
 use super::options::Options;
-use super::upload::Spool;
+use super::spool::Spool;
 use super::{Source, empty_file, invalid, schema_of, shown};
 use crate::error::{QueryError, Result};
-
-/// Values in a batch, if rows are so short that a block would hold more.
-const BATCH_VALUES: usize = Budget::VALUES_MAX / 16;
 
 /// Converts objects to a batch of those columns of `schema` that occur in them. Errors name the
 /// row, counted from 1, the column and the value.
@@ -74,13 +71,14 @@ pub(super) async fn survey(
         None => keys.infer("", notes),
     };
 
-    let lines_max = (BATCH_VALUES / column::width(&fields)).max(1);
+    // Missing keys take no text, so a batch is also limited to one value for each byte of a block.
+    let lines_max = (file.block_bytes() as usize / column::width(&fields)).max(1);
     let blocks =
         Blocks::cut(file, first, move |bytes| line_ends(bytes).take(lines_max).last()).await?;
     let (schema, format) = (schema_of(fields.iter().cloned()), options.date_format.clone());
     let batches = move || {
         let (fields, format) = (fields.clone(), format.clone());
-        blocks.map(move |text, line| convert(lines(text, line), Record::new(&fields, &format)))
+        blocks.batches(move |text, line| convert(lines(text, line), Record::new(&fields, &format)))
     };
     Ok(Source { schema, batches: Box::new(batches) })
 }
@@ -108,6 +106,10 @@ impl Place {
 
     fn object(self, text: &str) -> Result<Entries<'_>> {
         value::object(text).map_err(|error| {
+            let rest = text.get(error.column().saturating_sub(1)..).unwrap_or_default();
+            if let Some(word) = ["NaN", "Infinity"].iter().find(|word| rest.starts_with(**word)) {
+                return self.error(&format!("JSON has no value {word}; write null instead"));
+            }
             let reason = if text.starts_with('{') {
                 value::reason(&error)
             } else {

@@ -9,6 +9,8 @@ use std::str::FromStr;
 const SHORT_DIGITS_MAX: usize = 19;
 /// Longer text is not examined. No number that a column can hold needs it.
 const NUMBER_BYTES_MAX: usize = 400;
+/// Letters in a currency code or a unit such as `kg`.
+const UNIT_LETTERS_MAX: usize = 3;
 /// Separate thousands under either decimal mark: spaces of three widths, and Swiss apostrophes.
 const SEPARATORS: &[char] = &[' ', '\u{a0}', '\u{202f}', '\u{2009}', '\'', '\u{2019}'];
 
@@ -83,11 +85,15 @@ impl Number {
             None => (plain, None),
         };
         let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
-        let all = [whole, fraction].concat();
+        let all = || whole.trim_start_matches('-').bytes().chain(fraction.bytes());
+        let sign = if whole.starts_with('-') { -1 } else { 1 };
+        let append = |value: i128, digit: u8| {
+            value.checked_mul(10)?.checked_add(sign * i128::from(digit - b'0'))
+        };
         Some(Self {
-            unscaled: all.parse().ok(),
+            unscaled: all().try_fold(0, append),
             scale: fraction.len() as i32 - i32::from(exponent.unwrap_or(0)),
-            digits: all.trim_start_matches(['-', '0']).len() as i32,
+            digits: all().skip_while(|digit| *digit == b'0').count() as i32,
             has_exponent: exponent.is_some(),
         })
     }
@@ -169,8 +175,16 @@ pub fn is_identifier(text: &str) -> bool {
     }
 }
 
-/// Whether the text is a number with signs around it, as in `$12`, `12 %` or `(12.50)`.
+/// Whether a number is spelt like `12E3`, with neither a sign nor a decimal mark.
+pub fn has_bare_exponent(text: &str) -> bool {
+    text.bytes().all(|byte| byte.is_ascii_alphanumeric()) && text.contains(['e', 'E'])
+}
+
+/// Whether the text is a number with signs around it, as in `$12`, `12 %`, `12 EUR` or `(12.50)`.
 pub fn is_amount(text: &str) -> bool {
+    let unitless = text.trim_end_matches(|letter: char| letter.is_ascii_alphabetic());
+    let has_unit = text.len() - unitless.len() <= UNIT_LETTERS_MAX && unitless.ends_with(' ');
+    let text = if has_unit { unitless } else { text };
     let bare = text.trim_matches(['$', '€', '£', '¥', '%', '(', ')', '-', ' ', '\u{a0}']);
     [Mark::Point, Mark::Comma].into_iter().any(|mark| Number::parse(bare, mark).is_some())
 }

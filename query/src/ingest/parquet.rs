@@ -8,36 +8,37 @@ use std::sync::Arc;
 use datafusion::arrow::array::RecordBatch;
 use datafusion::arrow::datatypes::{Field, SchemaRef, TimeUnit};
 use datafusion::datasource::physical_plan::parquet::Int96Coercer;
+use datafusion::execution::memory_pool::MemoryReservation;
 use datafusion::parquet::arrow::arrow_reader::{
     ArrowReaderMetadata, ArrowReaderOptions, ParquetRecordBatchReader,
     ParquetRecordBatchReaderBuilder,
 };
+use datafusion::parquet::basic::Type;
+use datafusion::parquet::column::reader::ColumnReaderImpl;
+use datafusion::parquet::data_type::Int96Type;
 use datafusion::parquet::file::metadata::RowGroupMetaData;
+use datafusion::parquet::file::serialized_reader::SerializedPageReader;
+use futures::StreamExt;
 use futures::stream::{self, BoxStream};
-use futures::{StreamExt, TryStreamExt};
-use nilas_base::{HashSet, MIB};
+use nilas_base::HashSet;
 
 use super::names::Names;
-use super::upload::{Spool, blocking, disk_error, too_large};
+use super::spool::{Spool, disk_error};
+use super::upload::{Stop, blocking, too_large};
 use super::{Source, invalid, schema_of, shown};
 use crate::error::{QueryError, Result};
 
 const BATCH_ROWS_MAX: u64 = 8192;
-/// The size that a batch of wide rows aims at.
-const BATCH_BYTES: u64 = 8 * MIB;
+/// A batch of wide rows aims at the size of this many blocks of text, as only one is in work.
+const BATCH_BLOCKS: u64 = 8;
 
 /// Reads the footer. `bytes_max` limits the size of the pages after decompression.
 pub async fn survey(file: Spool, table: Option<&SchemaRef>, bytes_max: u64) -> Result<Source> {
     let source = file.clone();
-    let metadata = blocking(move |_| decoded(|| footer(&source))).await?;
-    let groups = metadata.metadata().row_groups();
-    let chunks = groups.iter().flat_map(RowGroupMetaData::columns);
-    let sizes = chunks.map(|chunk| chunk.uncompressed_size().unsigned_abs());
-    if sizes.fold(0, u64::saturating_add) > bytes_max {
-        return Err(too_large("the decompressed file", bytes_max));
-    }
-    let row_bytes = groups.iter().map(row_bytes).max().unwrap_or(0);
-    let batch_rows = (BATCH_BYTES / row_bytes.max(1)).clamp(1, BATCH_ROWS_MAX) as usize;
+    let metadata = blocking(move |stop| footer(&source, bytes_max, stop)).await?;
+    let row_bytes = metadata.metadata().row_groups().iter().map(row_bytes).max().unwrap_or(0);
+    let batch_bytes = file.block_bytes() * BATCH_BLOCKS;
+    let batch_rows = (batch_bytes / row_bytes.max(1)).clamp(1, BATCH_ROWS_MAX) as usize;
 
     let schema = renamed(metadata.schema(), table)?;
     let output = schema.clone();
@@ -48,25 +49,71 @@ pub async fn survey(file: Spool, table: Option<&SchemaRef>, bytes_max: u64) -> R
                 ParquetRecordBatchReaderBuilder::new_with_metadata(file, metadata.clone());
             decoded(|| builder.with_batch_size(batch_rows).build())
         };
-        let schema = output.clone();
-        stream::iter([open()])
-            .map_ok(move |reader| read(reader, schema.clone()))
-            .try_flatten()
-            .boxed()
+        match open() {
+            Ok(reader) => read(reader, output.clone(), file.reservation()),
+            Err(error) => stream::iter([Err(error)]).boxed(),
+        }
     };
     Ok(Source { schema, batches: Box::new(batches) })
 }
 
-fn footer(file: &Spool) -> datafusion::parquet::errors::Result<ArrowReaderMetadata> {
-    let metadata = ArrowReaderMetadata::load(&*file.file, ArrowReaderOptions::new())?;
-    // As nanoseconds, the INT96 timestamps of Spark and Hive would wrap around after the year 2262.
-    let unit = TimeUnit::Microsecond;
-    match Int96Coercer::new(metadata.parquet_schema(), metadata.schema(), &unit).coerce() {
-        Some(schema) => {
-            let options = ArrowReaderOptions::new().with_schema(Arc::new(schema));
-            ArrowReaderMetadata::try_new(metadata.metadata().clone(), options)
+fn footer(file: &Spool, bytes_max: u64, stop: &Stop) -> Result<ArrowReaderMetadata> {
+    let metadata = decoded(|| ArrowReaderMetadata::load(&*file.file, ArrowReaderOptions::new()))?;
+    let groups = metadata.metadata().row_groups();
+    let chunks = groups.iter().flat_map(RowGroupMetaData::columns);
+    let sizes = chunks.map(|chunk| chunk.uncompressed_size().unsigned_abs());
+    if sizes.fold(0, u64::saturating_add) > bytes_max {
+        return Err(too_large("the decompressed file", bytes_max));
+    }
+    let unit = int96_unit(file, groups, stop)?;
+    decoded(|| {
+        match Int96Coercer::new(metadata.parquet_schema(), metadata.schema(), &unit).coerce() {
+            Some(schema) => {
+                let options = ArrowReaderOptions::new().with_schema(Arc::new(schema));
+                ArrowReaderMetadata::try_new(metadata.metadata().clone(), options)
+            }
+            None => Ok(metadata.clone()),
         }
-        None => Ok(metadata),
+    })
+}
+
+/// The unit that holds all INT96 timestamps of the file. The decoder would silently cut them to
+/// microseconds, or wrap nanoseconds around after the year 2262.
+fn int96_unit(file: &Spool, groups: &[RowGroupMetaData], stop: &Stop) -> Result<TimeUnit> {
+    let (mut has_nanoseconds, mut is_far) = (false, false);
+    let chunks = groups.iter().flat_map(|group| group.columns().iter().map(move |it| (group, it)));
+    for (group, chunk) in chunks.filter(|(_, chunk)| chunk.column_type() == Type::INT96) {
+        let rows = group.num_rows() as usize;
+        let pages = decoded(|| SerializedPageReader::new(file.file.clone(), chunk, rows, None))?;
+        let mut reader =
+            ColumnReaderImpl::<Int96Type>::new(chunk.column_descr_ptr(), Box::new(pages));
+        loop {
+            stop.check()?;
+            let (mut values, count) = (Vec::new(), BATCH_ROWS_MAX as usize);
+            let (_, _, levels) = decoded(|| {
+                reader.read_records(
+                    count,
+                    Some(&mut Vec::new()),
+                    Some(&mut Vec::new()),
+                    &mut values,
+                )
+            })?;
+            if levels == 0 {
+                break;
+            }
+            for value in values {
+                has_nanoseconds |= value.to_nanos() != value.to_micros().wrapping_mul(1000);
+                is_far |= value.to_micros().unsigned_abs() >= i64::MAX.unsigned_abs() / 1000;
+            }
+        }
+    }
+    match (has_nanoseconds, is_far) {
+        (false, _) => Ok(TimeUnit::Microsecond),
+        (true, false) => Ok(TimeUnit::Nanosecond),
+        (true, true) => Err(invalid(
+            "the file's INT96 timestamps have both nanoseconds and years outside 1677 to 2262, which \
+             no column can hold; write the file with timestamps in microseconds",
+        )),
     }
 }
 
@@ -106,18 +153,21 @@ fn renamed(file: &SchemaRef, table: Option<&SchemaRef>) -> Result<SchemaRef> {
     Ok(schema_of(fields))
 }
 
+/// `memory` holds the size of the batch that the writer is working on.
 fn read(
     reader: ParquetRecordBatchReader,
     schema: SchemaRef,
+    memory: MemoryReservation,
 ) -> BoxStream<'static, Result<RecordBatch>> {
-    let step = move |mut reader: ParquetRecordBatchReader| {
+    let step = move |(mut reader, memory): (ParquetRecordBatchReader, MemoryReservation)| {
         let schema = schema.clone();
         blocking(move |_| {
             let Some(batch) = decoded(|| reader.next().transpose())? else { return Ok(None) };
-            Ok(Some((RecordBatch::try_new(schema, batch.columns().to_vec())?, reader)))
+            memory.try_resize(batch.get_array_memory_size())?;
+            Ok(Some((RecordBatch::try_new(schema, batch.columns().to_vec())?, (reader, memory))))
         })
     };
-    stream::try_unfold(reader, step).boxed()
+    stream::try_unfold((reader, memory), step).boxed()
 }
 
 /// Runs the decoder, which panics on some damaged files.

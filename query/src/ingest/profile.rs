@@ -117,6 +117,12 @@ pub struct Profile {
     needs_order: [First; 2],
     /// A date such as `01/02/2024`, which can be read in either order.
     either_order: First,
+    /// A bit for each separator in dates whose order matters.
+    date_separators: u8,
+    /// A number such as `12E3`, which may be a code.
+    bare_exponent: First,
+    /// A number such as `556 123 456`, which may be an identifier.
+    spaced_number: First,
 }
 
 impl Profile {
@@ -163,6 +169,11 @@ impl Profile {
     fn rare_kind(&mut self, text: &str, line: u64) -> Kind {
         let readings = [Mark::Point, Mark::Comma].map(|mark| Number::parse(text, mark));
         if readings != [None; 2] {
+            if text.contains(' ') {
+                remember(&mut self.spaced_number, text, line);
+            } else if number::has_bare_exponent(text) {
+                remember(&mut self.bare_exponent, text, line);
+            }
             self.number(readings, text, line)
         } else if text.eq_ignore_ascii_case("true") || text.eq_ignore_ascii_case("false") {
             Kind::Boolean
@@ -212,6 +223,10 @@ impl Profile {
             _ => {}
         }
         let Moment { nanoseconds, offset_seconds, .. } = readings[0].or(readings[1])?;
+        if readings[0] != readings[1] {
+            let separator = text.bytes().find_map(|byte| b"-./".iter().position(|it| *it == byte));
+            self.date_separators |= separator.map_or(0, |index| 1 << index);
+        }
         self.has_time |= nanoseconds.is_some();
         Some(match offset_seconds {
             _ if nanoseconds.is_some_and(|time| time % 1000 != 0) => Kind::FineTime,
@@ -228,6 +243,9 @@ impl Profile {
         self.numeric_dates += later.numeric_dates;
         self.has_time |= later.has_time;
         self.either_order = self.either_order.take().or(later.either_order);
+        self.date_separators |= later.date_separators;
+        self.bare_exponent = self.bare_exponent.take().or(later.bare_exponent);
+        self.spaced_number = self.spaced_number.take().or(later.spaced_number);
         merge_firsts(&mut self.firsts, later.firsts);
         merge_firsts(&mut self.needs_mark, later.needs_mark);
         merge_firsts(&mut self.either_mark, later.either_mark);
@@ -248,6 +266,8 @@ impl Profile {
     pub fn order(&self) -> Result<Option<Order>, String> {
         match &self.needs_order {
             [None, None] => Ok(None),
+            // `25.03.2024` says nothing about `01/02/2024`, which another program wrote.
+            [_, None] | [None, _] if self.date_separators.count_ones() > 1 => Ok(None),
             [Some(_), None] => Ok(Some(Order::DayFirst)),
             [None, Some(_)] => Ok(Some(Order::MonthFirst)),
             [Some(day), Some(month)] => Err(format!(

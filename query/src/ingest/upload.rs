@@ -1,29 +1,24 @@
 //! Receives an upload into a temporary file and decompresses it, both within `query.upload_bytes`.
 //! Nothing is parsed before the last byte has arrived, so an interrupted upload loads nothing.
 
-use std::fs::File;
-use std::io::{self, Read, Seek, Write};
-use std::os::unix::fs::FileExt;
-use std::sync::Arc;
+use std::io::Read;
 
 use bytes::Bytes;
 use flate2::read::MultiGzDecoder;
 use futures::TryStreamExt;
 use futures::stream::BoxStream;
-use nilas_base::{KIB, MIB};
 use sha2::{Digest, Sha256};
-use tokio::io::{AsyncWriteExt, BufWriter};
 use tokio_util::sync::CancellationToken;
 
 use super::options::{Format, Options};
+use super::spool::{BUFFER_BYTES, Spool, SpoolWriter};
 use super::{empty_file, invalid};
 use crate::error::{ErrorKind, QueryError, Result};
 use crate::service::Query;
 
-/// Bytes that are read or written at a time.
-pub const BUFFER_BYTES: u64 = MIB;
-/// Bytes from which a file's format and encoding are recognised.
-const START_BYTES: u64 = KIB;
+/// A gzip file that has grown by this factor is refused at once if its trailer states too large a
+/// size. Ordinary files never get there, and the last bytes of a truncated one state nothing.
+const SUSPICIOUS_EXPANSION: u64 = 64;
 
 /// The first bytes of files that are often uploaded by mistake, and what to do about them.
 const FOREIGN: &[(&[u8], &str)] = &[
@@ -45,34 +40,6 @@ pub struct Body {
     pub length: Option<u64>,
 }
 
-/// A complete temporary file, read by position from any thread.
-#[derive(Clone)]
-pub struct Spool {
-    pub file: Arc<File>,
-    pub length: u64,
-    /// Where the content starts: after the byte order mark, if there is one.
-    pub offset: u64,
-}
-
-impl Spool {
-    pub fn new(file: File) -> Result<Self> {
-        let length = file.metadata().map_err(disk_error)?.len();
-        Ok(Self { file: Arc::new(file), length, offset: 0 })
-    }
-
-    /// Up to `bytes_max` bytes from `offset`.
-    pub fn read(&self, offset: u64, bytes_max: u64) -> Result<Vec<u8>> {
-        let mut bytes = vec![0; bytes_max.min(self.length.saturating_sub(offset)) as usize];
-        self.file.read_exact_at(&mut bytes, offset).map_err(disk_error)?;
-        Ok(bytes)
-    }
-
-    /// The first bytes of the content.
-    pub fn start(&self) -> Result<Vec<u8>> {
-        self.read(self.offset, START_BYTES)
-    }
-}
-
 /// A received and decompressed file.
 pub struct Upload {
     pub file: Spool,
@@ -87,33 +54,29 @@ impl Upload {
         if body.length.is_some_and(|length| length > bytes_max) {
             return Err(too_large("the upload", bytes_max));
         }
-        let file = tokio::fs::File::from_std(query.temporary_file()?);
-        let mut writer = BufWriter::with_capacity(BUFFER_BYTES as usize, file);
+        let mut writer = SpoolWriter::new(query.session().runtime_env())?;
         let mut digest = Sha256::new_with_prefix(&options.given);
-        let mut length = 0;
         while let Some(bytes) = body.chunks.try_next().await? {
-            length += bytes.len() as u64;
-            if length > bytes_max {
+            if writer.length() + bytes.len() as u64 > bytes_max {
                 return Err(too_large("the upload", bytes_max));
             }
             if query.options.idempotency_key.is_some() {
                 digest.update(&bytes);
             }
-            writer.write_all(&bytes).await.map_err(disk_error)?;
+            writer.write(&bytes)?;
         }
+        let length = writer.length();
         // An HTTP/2 stream that is reset without an error code ends like a complete one.
         if body.length.is_some_and(|announced| announced != length) {
             return Err(invalid(format!(
                 "the upload is truncated after {length} bytes; send it again"
             )));
         }
-        writer.flush().await.map_err(disk_error)?;
-        let mut file = Spool::new(writer.into_inner().into_std().await)?;
+        let mut file = writer.finish()?;
 
         let gzipped = file.start()?.starts_with(b"\x1f\x8b");
         if gzipped {
-            let plain = query.temporary_file()?;
-            file = blocking(move |stop| gunzip(&file, plain, bytes_max, stop)).await?;
+            file = blocking(move |stop| gunzip(&file, bytes_max, stop)).await?;
         }
         if file.length == 0 {
             return Err(empty_file());
@@ -138,25 +101,28 @@ impl Upload {
     }
 }
 
-fn gunzip(source: &Spool, mut plain: File, bytes_max: u64, stop: &Stop) -> Result<Spool> {
-    let mut compressed = &*source.file;
-    compressed.rewind().map_err(disk_error)?;
-    let mut decoder = MultiGzDecoder::new(compressed);
+fn gunzip(source: &Spool, bytes_max: u64, stop: &Stop) -> Result<Spool> {
+    let trailer = source.read(source.length.saturating_sub(4), 4)?;
+    let stated_bytes = trailer.try_into().map_or(0, u32::from_le_bytes);
+    let refused_after = match u64::from(stated_bytes) > bytes_max {
+        true => bytes_max.min(source.length * SUSPICIOUS_EXPANSION),
+        false => bytes_max,
+    };
+    let mut decoder = MultiGzDecoder::new(&*source.file);
+    let mut plain = SpoolWriter::new(&source.runtime)?;
     let mut buffer = vec![0; BUFFER_BYTES as usize];
-    let mut length = 0;
     loop {
         stop.check()?;
         let count = decoder.read(&mut buffer).map_err(|error| {
             invalid(format!("the gzip data is truncated or damaged ({error}); send the file again"))
         })?;
         if count == 0 {
-            return Spool::new(plain);
+            return plain.finish();
         }
-        length += count as u64;
-        if length > bytes_max {
+        if plain.length() + count as u64 > refused_after {
             return Err(too_large("the decompressed file", bytes_max));
         }
-        plain.write_all(&buffer[..count]).map_err(disk_error)?;
+        plain.write(&buffer[..count])?;
     }
 }
 
@@ -196,9 +162,4 @@ pub fn too_large(what: &str, bytes_max: u64) -> QueryError {
         "{what} is larger than query.upload_bytes ({bytes_max} bytes); split the file, raise the \
          setting, or load it with Trino or Spark (see nilas connect)"
     ))
-}
-
-pub fn disk_error(error: io::Error) -> QueryError {
-    ErrorKind::Internal
-        .error(format!("the upload's temporary file failed ({error}); check query.spill_path"))
 }

@@ -14,6 +14,8 @@ use crate::ingest::{date, empty_file, invalid, shown};
 /// Rows that are examined.
 const SAMPLE_ROWS_MAX: usize = 100;
 const DELIMITERS: [u8; 4] = *b"\t,;|";
+/// Words that stand for a missing value, so that one above numbers does not show a header.
+const MISSING: &[&str] = &["n/a", "#n/a", "na", "nan", "null", "none", "\\n", "-", "?"];
 
 /// How a file is laid out.
 #[derive(Debug)]
@@ -22,8 +24,8 @@ pub struct Layout {
     /// The header's cells as written. Without a header, an empty name for each field.
     pub names: Vec<String>,
     pub header_line: Option<u64>,
-    /// The first line and text of what was skipped above the header.
-    pub title: Option<(u64, String)>,
+    /// What was skipped above the header, and why the header may be another row or none.
+    pub notes: Vec<String>,
     /// Where the rows of data start, counted from the start of the sample.
     pub data: Start,
     /// Whether even empty cells are quoted, so that `""` cannot mean an empty string.
@@ -70,6 +72,18 @@ impl Layout {
 
         let index = if options.header == Header::Detect { sample.header(table)? } else { 0 };
         let header = Some(&sample.rows[index]).filter(|_| options.header != Header::Absent);
+        let mut notes = Vec::from_iter((index > 0).then(|| {
+            format!(
+                "the header is line {}; the lines above it were skipped, starting with {} in line {}",
+                sample.rows[index].line,
+                first.shown(),
+                first.line
+            )
+        }));
+        // The names of an existing table confirm the header, or the file is refused.
+        if options.header == Header::Detect && table.is_none() {
+            notes.extend(sample.doubt(index));
+        }
         Ok(Self {
             dialect,
             names: match header {
@@ -77,7 +91,7 @@ impl Layout {
                 None => vec![String::new(); first.cells.len()],
             },
             header_line: header.map(|header| header.line),
-            title: (index > 0).then(|| (first.line, first.shown())),
+            notes,
             data: header.map_or(start, |header| header.end),
             quotes_all: sample.rows[index..]
                 .iter()
@@ -209,6 +223,20 @@ impl<'a> Sample<'a> {
         Ok(index)
     }
 
+    /// A note, unless the rows below show that this row is the header.
+    fn doubt(&self, index: usize) -> Option<String> {
+        let (header, next) = (&self.rows[index], self.rows.get(index + 1)?);
+        let doubt = if !next.has_values() && self.heads_values(index + 1) {
+            format!("line {0} looks like one too; pass header={0} if it is", next.line)
+        } else if header.has_values() || !self.heads_values(index) {
+            "it looks like the rows below; pass header=false if it is data".to_owned()
+        } else {
+            return None;
+        };
+        let (line, start) = (header.line, header.shown());
+        Some(format!("line {line} starts with {start} and was taken as the header, but {doubt}"))
+    }
+
     /// The index of the first row that does not look like a title or the details of an export.
     fn below_title(&self) -> usize {
         let width = self.width().0;
@@ -236,7 +264,8 @@ impl<'a> Sample<'a> {
             let cells = below.iter().filter_map(|row| row.cells.get(field));
             let (values, words): (Vec<_>, Vec<_>) =
                 cells.filter(|cell| !cell.is_blank()).partition(|cell| is_value(cell));
-            !name.is_blank() && !is_value(name) && values.len() > words.len()
+            let is_missing = MISSING.iter().any(|word| name.text.trim().eq_ignore_ascii_case(word));
+            !name.is_blank() && !is_missing && !is_value(name) && values.len() > words.len()
         })
     }
 }

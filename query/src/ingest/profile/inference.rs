@@ -6,7 +6,7 @@ use datafusion::arrow::datatypes::{DECIMAL128_MAX_PRECISION, DataType, TimeUnit}
 use super::{DECIMAL_SCALE_MAX, Example, KINDS, Kind, Profile};
 use crate::ingest::number::Mark;
 use crate::ingest::options::Format;
-use crate::ingest::shown;
+use crate::ingest::{date, shown};
 
 /// The widest decimal that Parquet stores in 64 bits.
 const SMALL_PRECISION: u8 = 18;
@@ -20,27 +20,42 @@ impl Profile {
         format: Format,
         notes: &mut Vec<String>,
     ) -> DataType {
-        self.data_type(mark, format).unwrap_or_else(|reason| {
+        let data_type = self.data_type(mark, format).unwrap_or_else(|reason| {
             notes.push(format!("column {} stays text: {reason}", shown(name)));
             DataType::Utf8
-        })
+        });
+        if let (DataType::Int64, Some(Example { line, value })) = (&data_type, &self.spaced_number)
+        {
+            notes.push(format!(
+                "column {}: {value} in line {line} was read as a number with thousands separators; \
+                 to keep it as text, create the table first",
+                shown(name)
+            ));
+        }
+        data_type
     }
 
     fn data_type(&self, mark: Mark, format: Format) -> Result<DataType, String> {
         let total: u64 = self.counts.iter().sum();
-        // A column of mostly words needs no explanation.
+        let explain = |Example { line, value }: &Example, reason: &str| {
+            Err(format!("{value} in line {line} {reason}"))
+        };
+        // A column of mostly words needs no explanation, unless they may be dates.
         let words = self.counts[Kind::Word as usize];
         if words * 3 > total * 2 || self.not_finite == total {
-            return Ok(DataType::Utf8);
+            return match &self.firsts[Kind::Word as usize] {
+                Some(word) if date::resembles_date(word.value.trim_matches('"')) => explain(
+                    word,
+                    "may be a date in an unknown spelling; describe it with the option date_format",
+                ),
+                _ => Ok(DataType::Utf8),
+            };
         }
         if self.numeric_dates == total {
             return Ok(DataType::Date32);
         }
         let present =
             || KINDS.into_iter().filter_map(|k| Some((k, self.firsts[k as usize].as_ref()?)));
-        let explain = |Example { line, value }: &Example, reason: &str| {
-            Err(format!("{value} in line {line} {reason}"))
-        };
         let typed = present().filter(|(kind, _)| *kind != Kind::Word);
         let Some((main, _)) = typed.rev().max_by_key(|(kind, _)| self.counts[*kind as usize])
         else {
@@ -60,11 +75,12 @@ impl Profile {
         match main {
             Kind::Boolean => Ok(DataType::Boolean),
             Kind::Time => Ok(DataType::Time64(TimeUnit::Microsecond)),
-            Kind::Number => match &self.needs_mark[mark.other() as usize] {
-                Some(example) => {
+            Kind::Number => match (&self.needs_mark[mark.other() as usize], self.code(format)) {
+                (Some(example), _) => {
                     explain(example, "has another decimal mark; see the option decimal")
                 }
-                None => self.number_type(mark, format),
+                (None, Some(code)) => explain(code, "may be a code or a number with an exponent"),
+                (None, None) => self.number_type(mark, format),
             },
             _ => {
                 // JSON values are read one by one, so an order that others show does not help.
@@ -83,6 +99,14 @@ impl Profile {
                 }
             }
         }
+    }
+
+    /// A value such as `12E3`, unless others show that the column holds floats.
+    fn code(&self, format: Format) -> Option<&Example> {
+        let has_floats = self.not_finite > 0
+            || self.needs_mark.iter().any(Option::is_some)
+            || self.extents.iter().any(|extent| extent.scale > 0);
+        self.bare_exponent.as_ref().filter(|_| format == Format::Csv && !has_floats)
     }
 
     fn number_type(&self, mark: Mark, format: Format) -> Result<DataType, String> {
