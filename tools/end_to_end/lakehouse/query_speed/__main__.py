@@ -1,11 +1,11 @@
 """Measures nilas-query beside DuckDB and Trino on the same tables and node, each target as a ratio."""
 
 import argparse
+import logging
 import os
 import pathlib
 import sys
 import tempfile
-import traceback
 
 from .. import node, query
 from ..recorder import REPOSITORY
@@ -53,7 +53,7 @@ def main() -> None:
                     try:
                         PARTS[name](stack, report)
                     except Exception:
-                        traceback.print_exc()
+                        logging.getLogger(__name__).exception("%s failed; the other parts still run", name)
                         report.add_failure(name)
         finally:
             seaweed.stop()

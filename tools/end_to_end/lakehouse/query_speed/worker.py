@@ -28,13 +28,20 @@ def memory_bytes(pid: int, field: str) -> int:
     return int(kibibytes) << 10
 
 
+def _receive() -> Any:
+    try:
+        return pickle.load(sys.stdin.buffer)
+    except EOFError:
+        return None
+
+
 def _send(message: Any) -> None:
     pickle.dump(message, sys.stdout.buffer)
     sys.stdout.buffer.flush()
 
 
 def main() -> None:
-    job = pickle.load(sys.stdin.buffer)
+    job = _receive()
     interpreter_bytes = memory_bytes(os.getpid(), "VmRSS")
     connection = engine.attach_duckdb(job["catalog"], job["node"], ATTACH_OPTIONS)
     settings = {
@@ -50,8 +57,7 @@ def main() -> None:
         connection.execute(f"SET {name} = '{value}'")
     _send(interpreter_bytes)
     selected = None
-    while sys.stdin.buffer.peek(1):
-        text, namespace = pickle.load(sys.stdin.buffer)
+    for text, namespace in iter(_receive, None):
         if namespace != selected:
             connection.execute(f"USE lake.{namespace}")
             selected = namespace
