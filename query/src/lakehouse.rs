@@ -4,6 +4,7 @@
 mod cache;
 mod catalog;
 mod change;
+mod creation;
 mod footer;
 mod grant;
 mod hint;
@@ -21,7 +22,9 @@ use nilas_base::Clock;
 use nilas_config::Config;
 
 pub use cache::CacheStatistics;
-pub use change::CommitOutcome;
+pub use change::{CommitOutcome, NamespaceChange};
+pub use creation::LAST_ADDED;
+pub use listing::unless_hidden;
 pub use name::{NameDefaults, TableName};
 pub use table::Table;
 
@@ -99,9 +102,13 @@ impl Lakehouse {
     ) -> Result<Arc<Table>> {
         grant::check_mode(caller, access)?;
         let entry = self.entry(caller, name, freshness).await?;
+        self.open(caller, name, &entry)
+    }
+
+    fn open(&self, caller: &Caller, name: &TableName, entry: &CatalogEntry) -> Result<Arc<Table>> {
         self.authoriser.check_location(caller, name, &entry.location)?;
         let metadata = entry.metadata.clone()?;
-        let store = self.authoriser.store(caller, name, &entry)?;
+        let store = self.authoriser.store(caller, name, entry)?;
         let location = entry.metadata_location.clone();
         Ok(Arc::new(Table::new(name.clone(), &metadata, location, store, Arc::clone(&self.files))))
     }

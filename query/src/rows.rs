@@ -19,20 +19,24 @@ pub use self::delta::delta;
 pub use self::page::Page;
 use self::page::PageBuilder;
 use self::reader::{Part, Reader};
-use crate::error::Result;
+use crate::error::{ErrorKind, Result};
 use crate::lakehouse::{Access, Freshness, Table, TableName};
 use crate::service::Query;
 
 const LIMIT_DEFAULT: usize = 1000;
 
-/// The parameters of a request for rows.
+/// The parameters of a request for rows or for changes.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct RowsRequest {
+pub struct PageRequest {
     /// Column names, separated by commas.
     columns: Option<String>,
     /// A SQL condition.
     filter: Option<String>,
+    /// The snapshot that the client has. Without it, the client has no rows.
+    since: Option<i64>,
+    /// The last commit to return. The default is the current snapshot.
+    until: Option<i64>,
     limit: Option<usize>,
     cursor: Option<String>,
     /// An option of the response's format.
@@ -50,7 +54,10 @@ struct Continuation {
 }
 
 /// A page of the current snapshot, or of the cursor's.
-pub async fn rows(query: &Arc<Query>, name: &TableName, request: RowsRequest) -> Result<Page> {
+pub async fn rows(query: &Arc<Query>, name: &TableName, request: PageRequest) -> Result<Page> {
+    if request.since.or(request.until).is_some() {
+        return Err(ErrorKind::InvalidInput.error("`since` and `until` belong to the route delta"));
+    }
     let cursor = request.cursor.as_deref().map(Cursor::<Continuation>::decode).transpose()?;
     let (table, (snapshot, schema)) = load(query, name, |metadata| match &cursor {
         Some(cursor) => cursor.resolve(metadata).map(|(snapshot, schema)| (Some(snapshot), schema)),

@@ -166,6 +166,63 @@ def test_a_column_is_added_once_despite_a_conflict_and_a_lost_response(query, wr
     assert [(field.field_id, field.name) for field in table.load().schema().fields] == [(1, "id"), (2, "a"), (3, "b")]
 
 
+def is_staging(request):
+    return request.method == "POST" and request.path.endswith("/tables") and json.loads(request.body)["stage-create"]
+
+
+@pytest.mark.parametrize(("value", "status"), [("n", 409), ("1 / (n - 2)", 400)])
+def test_create_table_as_spares_a_table_that_another_writer_creates_meanwhile(query, writer, relay, on_commits, value, status):
+    table = WrittenTable(query, None)
+
+    def overtake(request, forward):
+        reply = forward()
+        if request.method == "POST" and request.path.endswith("/tables"):
+            query.sql(f"CREATE TABLE {table} AS SELECT 7 AS id")
+        return reply
+
+    relay.intercept = overtake
+    with pytest.raises(QueryFailed, match=f"^{status}"):
+        writer.sql(f"CREATE TABLE {table} AS SELECT {value} AS id FROM range(3) AS numbers(n)")
+    assert table.ids() == [7]
+    until("abandoned files are deleted", lambda: table.stored() == table.used(), 30)
+
+
+def test_create_table_as_keeps_its_partitions_when_another_table_was_staged_under_its_name(query, writer, on_commits):
+    table = WrittenTable(query, None)
+    other = f"CREATE TABLE {table} PARTITIONED BY (bucket(2, x)) AS SELECT 1 / n AS x FROM range(3) AS numbers(n)"
+    on_commits(after(lambda: query.request("POST", "/v1/query", {"sql": other})))
+    writer.sql(f"CREATE TABLE {table} PARTITIONED BY (id) AS SELECT n AS id FROM range(5, 8) AS numbers(n)")
+    assert (table.ids(), table.ids(row_filter="id = 6")) == ([5, 6, 7], [6])
+    assert query.sql(f"SELECT id FROM {table} WHERE id = 6") == [[6]]
+    until("abandoned files are deleted", lambda: table.stored() == table.used(), 30)
+
+
+def test_create_table_as_happens_once_despite_a_lost_response_or_a_racing_repeat(query, writer, on_commits):
+    lost, raced = WrittenTable(query, None), WrittenTable(query, None)
+    on_commits(applied_but(503))
+    writer.sql(f"CREATE TABLE {lost} AS SELECT 1 AS id")
+    statement, first = f"CREATE TABLE {raced} AS SELECT 1 AS id", []
+    on_commits(after(lambda: first.extend(query.sql(statement, headers=keyed("k")))))
+    assert writer.sql(statement, headers=keyed("k")) == first
+    assert lost.ids() == raced.ids() == [1]
+
+
+def test_if_not_exists_does_not_hide_rows_that_could_not_be_committed(query, writer, on_commits):
+    table = WrittenTable(query, None)
+    on_commits(lambda forward: forward(), lambda _: failure(409))
+    with pytest.raises(QueryFailed, match="503.*was created, but"):
+        writer.sql(f"CREATE TABLE IF NOT EXISTS {table} WITH ('commit.retry.num-retries' = 0) AS SELECT 1 AS id")
+
+
+def test_a_catalog_that_cannot_stage_gets_the_table_first_and_keeps_it(query, writer, relay, on_commits):
+    filled, empty = WrittenTable(query, None), WrittenTable(query, None)
+    relay.intercept = lambda request, forward: failure(400) if is_staging(request) else forward()
+    writer.sql(f"CREATE TABLE {filled} AS SELECT 1 AS id")
+    with pytest.raises(QueryFailed, match="400.*was created, but"):
+        writer.sql(f"CREATE TABLE {empty} AS SELECT 1 / n AS id FROM range(3) AS numbers(n)")
+    assert (filled.ids(), empty.ids()) == ([1], [])
+
+
 @pytest.mark.parametrize("is_applied", [False, True])
 def test_a_write_that_is_repeated_after_a_kill_appears_once(query, writer, on_commits, is_applied):
     def kill(forward):
@@ -176,7 +233,8 @@ def test_a_write_that_is_repeated_after_a_kill_appears_once(query, writer, on_co
 
     table = WrittenTable(query, None)
     for key, statement in [("create", f"CREATE TABLE {table} AS SELECT 1 AS id"), ("update", f"UPDATE {table} SET id = id + 1")]:
-        on_commits(kill)
+        # The first commit of CREATE TABLE AS makes the empty table.
+        on_commits(*[lambda forward: forward()] * (key == "create"), kill)
         with pytest.raises(CUT_OFF):
             writer.sql(statement, headers=keyed(key))
         writer.restart()

@@ -179,7 +179,7 @@ def test_partition_values_that_a_manifest_cannot_hold_are_refused(query):
     query.catalog.create_table(table.name, Schema(NestedField(1, "id", UUIDType()))).update_spec().add_identity("id").commit()
     with pytest.raises(QueryFailed, match="400 unsupported.*uuid"):
         query.sql(f"INSERT INTO {table} VALUES ('{UUID}')")
-    assert not table.stored()
+    until("abandoned files are deleted", lambda: not table.stored(), 30)
 
 
 def test_a_failed_create_table_as_leaves_no_table(query):
@@ -197,6 +197,7 @@ def test_a_failed_create_table_as_leaves_no_table(query):
         ("(id INT) WITH ('format-version' = 9)", "format-version"),
         ("(id INT) WITH ('commit.retry.num-retries' = 'many')", "commit.retry.num-retries"),
         ("(id INT) WITH ('write.parquet.compression-codec' = 'lzo')", "compression-codec"),
+        ("(id INT) WITH ('encryption.key-id' = 'k')", "encryption"),
         ("(id INT) PARTITIONED BY (day(id))", "transform"),
         ("(id UUID) PARTITIONED BY (id)", "bucket"),
         ("(_pos INT)", "reserved"),
@@ -216,10 +217,21 @@ def test_more_rows_than_fit_in_memory_give_one_file_for_each_partition(query, ro
     assert table.ids(row_filter="part = 7") == list(range(7, rows, partitions))
 
 
-def test_a_file_larger_than_the_writers_memory_is_uploaded_in_parts(query, duckdb):
-    table = WrittenTable(query, "(id BIGINT, filler TEXT) WITH ('write.parquet.compression-codec' = 'uncompressed')")
-    with query.start({"query.query_memory_bytes": 48 << 20}) as small:
-        small.sql(f"INSERT INTO {table} SELECT n, n || repeat('x', 1000) {series(16_000)}")
+def test_columns_that_are_encoded_in_parallel_keep_their_rows(query):
+    ids = range(5000)
+    rows = {"tags": [[n] * (n % 3) for n in ids], "place": [{"x": n, "y": str(n)} if n % 7 else None for n in ids], "id": list(ids)}
+    table = WrittenTable(query, None)
+    query.catalog.create_table(table.name, pyarrow.table(rows).schema)
+    upload(query, table, pyarrow.table(rows))
+    assert table.load().scan().to_arrow().to_pydict() == rows
+
+
+@pytest.mark.parametrize(("memory", "row_group"), [(48 << 20, 128 << 20), (1 << 30, 6 << 20)], ids=["waiting", "in-background"])
+def test_a_file_of_several_row_groups_is_uploaded_in_parts(query, duckdb, memory, row_group):
+    properties = f"'write.parquet.compression-codec' = 'uncompressed', 'write.parquet.row-group-size-bytes' = {row_group}"
+    table = WrittenTable(query, f"(id BIGINT, filler TEXT) WITH ({properties})")
+    with query.start({"query.query_memory_bytes": memory}) as process:
+        process.sql(f"INSERT INTO {table} SELECT n, n || repeat('x', 1000) {series(16_000)}")
     [file] = table.files()
     assert file.file_size_in_bytes > 15 << 20 and len(file.split_offsets) > 1
     matching = duckdb.sql(f"SELECT count(DISTINCT id) FROM lake.{table} WHERE filler = id || repeat('x', 1000)")

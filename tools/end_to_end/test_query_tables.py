@@ -174,6 +174,8 @@ def test_bad_parameters_and_lost_snapshots_are_refused(scripted):
         ("rows", {"cursor": row_cursor[:-3]}, "cursor"),
         ("rows", {"cursor": delta_cursor}, "cursor"),
         ("rows", {"cursor": row_cursor, "filter": "n > 1"}, "filter"),
+        ("rows", {"since": snapshots[0]}, "since"),
+        ("delta", {"filter": "n > 1"}, "filter"),
         ("delta", {"cursor": row_cursor}, "cursor"),
         ("delta", {"cursor": delta_cursor, "until": snapshots[2]}, "until"),
         ("delta", {"since": "yesterday"}, "since"),
@@ -234,6 +236,16 @@ def test_delta_reports_only_the_new_positions_of_a_deletion_vector(scripted):
     history.commit(merged, removed=vectors[:1], operation="delete", deleted=[1, 4])
     history.commit([history.data(2, 9)], removed=[first, *merged], operation="overwrite", inserted=[9])
     history.check()
+
+
+def test_the_files_of_a_rewrite_are_compared_once_for_all_pages(scripted):
+    history = History(scripted)
+    old = [history.data(n) for n in range(4)]
+    since = history.commit(old)
+    history.commit([history.data(0, 1, 2, 3, 4, 5)], removed=old, operation="overwrite")
+    first = get(history.process, history.name, "delta", since=since, limit=1)
+    second = get(history.process, history.name, "delta", cursor=first["next_cursor"])
+    assert [(page["rows"][0][0], page["statistics"]["files_read"]) for page in (first, second)] == [(4, 6), (5, 1)]
 
 
 @pytest.mark.long

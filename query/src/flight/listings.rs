@@ -13,7 +13,7 @@ use datafusion::arrow::datatypes::{Schema, SchemaRef};
 
 use super::{messages, unsupported};
 use crate::error::{ErrorKind, QueryError, Result};
-use crate::lakehouse::{Access, TableName};
+use crate::lakehouse::{Access, TableName, unless_hidden};
 use crate::scan;
 use crate::service::Query;
 
@@ -77,12 +77,10 @@ async fn namespaces(
         if wanted_catalog.as_ref().is_some_and(|wanted| *wanted != catalog) {
             continue;
         }
-        let namespaces = visible(lakehouse.namespaces(&query.caller, &catalog).await)?;
-        for namespace in namespaces.unwrap_or_default() {
-            if matches(&namespace.join("."), pattern)? {
-                found.push((catalog.clone(), namespace));
-            }
-        }
+        let wanted = |namespace: &[String]| matches(&namespace.join("."), pattern);
+        let listed = lakehouse.namespaces_where(&query.caller, &catalog, wanted).await;
+        let namespaces = unless_hidden(listed)?.unwrap_or_default();
+        found.extend(namespaces.into_iter().map(|namespace| (catalog.clone(), namespace)));
     }
     Ok(found)
 }
@@ -92,12 +90,12 @@ async fn tables(query: &Query, command: CommandGetTables) -> Result<RecordBatch>
     let found = namespaces(query, &command.catalog, &command.db_schema_filter_pattern).await?;
     for (catalog, namespace) in found {
         let names = query.service.lakehouse.tables(&query.caller, &catalog, &namespace).await;
-        for name in visible(names)?.unwrap_or_default() {
+        for name in unless_hidden(names)?.unwrap_or_default() {
             if !matches(&name.table, &command.table_name_filter_pattern)? {
                 continue;
             }
             let columns = if command.include_schema {
-                let Some(columns) = visible(columns(query, &name).await)? else { continue };
+                let Some(columns) = unless_hidden(columns(query, &name).await)? else { continue };
                 columns
             } else {
                 Schema::empty().into()
@@ -117,14 +115,6 @@ async fn columns(query: &Query, name: &TableName) -> Result<SchemaRef> {
     let fields = plain.fields().iter().zip(columns.fields());
     let fields = fields.map(|(plain, own)| plain.as_ref().clone().with_nullable(own.is_nullable()));
     Ok(Schema::new(fields.collect::<Vec<_>>()).into())
-}
-
-/// A listing leaves out what the caller may not see, and what was dropped while it ran.
-fn visible<T>(result: Result<T>) -> Result<Option<T>> {
-    match result {
-        Err(error) if matches!(error.kind, ErrorKind::Forbidden | ErrorKind::NotFound) => Ok(None),
-        other => other.map(Some),
-    }
 }
 
 /// The builders apply the patterns too, but only after every table has been loaded.

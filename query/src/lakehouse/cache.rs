@@ -87,6 +87,7 @@ pub(super) enum Content {
     Manifest { length: i64, snapshot_id: i64, sequence_number: i64 },
     Footer { length: u64 },
     Raw { range: Option<Range<u64>> },
+    Comparison { digest: [u8; 32] },
 }
 
 /// A value with its heap size. One cache holds several types; `Content` determines which.
@@ -150,15 +151,32 @@ impl FileCache {
         self.entries.run_pending_tasks().await;
     }
 
+    pub(super) async fn find<T: Send + Sync + 'static>(&self, key: &FileKey) -> Option<Arc<T>> {
+        let found = self.entries.get(key).await?;
+        self.counters.hits.fetch_add(1, Ordering::Relaxed);
+        Some(downcast(found))
+    }
+
+    /// Stores a value that a query has computed after a miss.
+    pub(super) async fn insert(
+        &self,
+        key: FileKey,
+        value: Arc<dyn Any + Send + Sync>,
+        bytes: usize,
+    ) {
+        self.counters.misses.fetch_add(1, Ordering::Relaxed);
+        self.entries.insert(key, Weighed { value, bytes }).await;
+        self.entries.run_pending_tasks().await;
+    }
+
     /// The cached value, or that of `load`, which also returns its heap size.
     pub(super) async fn get<T, F>(&self, key: FileKey, load: impl Fn() -> F) -> Result<Arc<T>>
     where
         T: Send + Sync + 'static,
         F: Future<Output = Result<(T, usize)>> + Send + 'static,
     {
-        if let Some(found) = self.entries.get(&key).await {
-            self.counters.hits.fetch_add(1, Ordering::Relaxed);
-            return Ok(downcast(found));
+        if let Some(found) = self.find(&key).await {
+            return Ok(found);
         }
         let is_own = Arc::new(AtomicBool::new(false));
         let (started, loading) = (Arc::clone(&is_own), load());

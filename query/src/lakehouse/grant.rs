@@ -61,6 +61,11 @@ pub(super) fn is_unrestricted(caller: &Caller) -> bool {
         if key.scope.covers_every_bucket() && key.scope.covers_every_key())
 }
 
+/// Whether the caller has an access key for only some buckets or prefixes, of which the catalog knows nothing.
+pub(super) fn is_confined(caller: &Caller) -> bool {
+    matches!(caller.credential, Credential::Node(_)) && !is_unrestricted(caller)
+}
+
 impl Authoriser {
     pub(super) fn new(
         config: &Config,

@@ -8,7 +8,7 @@ use nilas_iceberg::catalog::{CatalogError, Namespace, PAGES_MAX, Question};
 use serde::Deserialize;
 
 use super::catalog::Catalog;
-use super::grant::is_unrestricted;
+use super::grant::{is_confined, is_unrestricted};
 use super::{Freshness, Lakehouse, TableName};
 use crate::caller::Caller;
 use crate::error::{ErrorKind, Result};
@@ -38,20 +38,33 @@ struct Names {
 }
 
 impl Lakehouse {
-    /// The namespaces of a catalog at every depth, sorted.
+    /// The namespaces of a catalog at every depth that the caller may see, sorted.
     pub async fn namespaces(&self, caller: &Caller, catalog: &str) -> Result<Vec<Vec<String>>> {
-        let catalog = self.catalogs.open(caller, catalog).await?;
-        let (mut found, mut parents) = (BTreeSet::new(), vec![Vec::new()]);
-        while !parents.is_empty() {
-            let mut listings = futures::stream::iter(std::mem::take(&mut parents))
-                .map(|parent| children(catalog.clone(), parent))
-                .buffer_unordered(REQUESTS_IN_FLIGHT_MAX);
-            while let Some(children) = listings.try_next().await? {
-                parents.extend(children.into_iter().filter(|child| found.insert(child.clone())));
-                check_count(found.len())?;
+        self.namespaces_where(caller, catalog, |_| Ok(true)).await
+    }
+
+    /// Those that are also `wanted`. A key for only some locations sees those in which it may load a table.
+    pub async fn namespaces_where(
+        &self,
+        caller: &Caller,
+        catalog: &str,
+        wanted: impl Fn(&[String]) -> Result<bool>,
+    ) -> Result<Vec<Vec<String>>> {
+        let mut visible = Vec::new();
+        for namespace in all_namespaces(self.catalogs.open(caller, catalog).await?).await? {
+            if wanted(&namespace)? && self.shows(caller, catalog, &namespace).await? {
+                visible.push(namespace);
             }
         }
-        Ok(found.into_iter().collect())
+        Ok(visible)
+    }
+
+    async fn shows(&self, caller: &Caller, catalog: &str, namespace: &[String]) -> Result<bool> {
+        if !is_confined(caller) {
+            return Ok(true);
+        }
+        let tables = unless_hidden(self.tables(caller, catalog, namespace).await)?;
+        Ok(tables.is_some_and(|tables| !tables.is_empty()))
     }
 
     /// The tables of a namespace that the caller may load, sorted.
@@ -78,15 +91,32 @@ impl Lakehouse {
 
     async fn if_visible(&self, caller: &Caller, name: TableName) -> Result<Option<TableName>> {
         let entry = self.entry(caller, &name, Freshness::Cached).await;
-        match entry.and_then(|entry| self.authoriser.check_location(caller, &name, &entry.location))
-        {
-            Ok(()) => Ok(Some(name)),
-            Err(error) if matches!(error.kind, ErrorKind::Forbidden | ErrorKind::NotFound) => {
-                Ok(None)
-            }
-            Err(error) => Err(error),
+        let checked =
+            entry.and_then(|entry| self.authoriser.check_location(caller, &name, &entry.location));
+        Ok(unless_hidden(checked)?.map(|()| name))
+    }
+}
+
+/// A listing leaves out what the caller may not see, and what was dropped while it ran.
+pub fn unless_hidden<T>(result: Result<T>) -> Result<Option<T>> {
+    match result {
+        Err(error) if matches!(error.kind, ErrorKind::Forbidden | ErrorKind::NotFound) => Ok(None),
+        other => other.map(Some),
+    }
+}
+
+async fn all_namespaces(catalog: Catalog) -> Result<BTreeSet<Vec<String>>> {
+    let (mut found, mut parents) = (BTreeSet::new(), vec![Vec::new()]);
+    while !parents.is_empty() {
+        let mut listings = futures::stream::iter(std::mem::take(&mut parents))
+            .map(|parent| children(catalog.clone(), parent))
+            .buffer_unordered(REQUESTS_IN_FLIGHT_MAX);
+        while let Some(children) = listings.try_next().await? {
+            parents.extend(children.into_iter().filter(|child| found.insert(child.clone())));
+            check_count(found.len())?;
         }
     }
+    Ok(found)
 }
 
 async fn children(catalog: Catalog, parent: Vec<String>) -> Result<Vec<Vec<String>>> {

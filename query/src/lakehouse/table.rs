@@ -13,6 +13,7 @@ use iceberg::spec::{
 };
 use object_store::ObjectStore;
 use object_store::path::Path;
+use roaring::RoaringTreemap;
 
 use super::cache::{Content, FileCaches, FileKey};
 use super::metadata::ParsedMetadata;
@@ -118,6 +119,24 @@ impl Table {
         let key = self.files.key(&path, Content::Footer { length: size });
         let load = || footer::load(self.files.store.clone(), path.clone(), size);
         self.files.caches.footers.get(key, load).await
+    }
+
+    /// The positions that `compare` finds in some files, which `digest` identifies. Unlike a load, it is not shared
+    /// while it runs, so it ends with its query.
+    pub async fn comparison(
+        &self,
+        digest: [u8; 32],
+        compare: impl Future<Output = Result<Vec<RoaringTreemap>>>,
+    ) -> Result<Arc<Vec<RoaringTreemap>>> {
+        let key = self.files.key(&Path::default(), Content::Comparison { digest });
+        if let Some(found) = self.files.caches.manifests.find(&key).await {
+            return Ok(found);
+        }
+        let positions = Arc::new(compare.await?);
+        // A bitmap that has grown takes up to twice its serialised size.
+        let bytes = positions.iter().map(|set| size_of_val(set) + 2 * set.serialized_size()).sum();
+        self.files.caches.manifests.insert(key, positions.clone(), bytes).await;
+        Ok(positions)
     }
 }
 

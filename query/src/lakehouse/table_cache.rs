@@ -127,6 +127,16 @@ impl TableCache {
         task.join_next().await.expect("the set has a task").map_err(task_failed)?
     }
 
+    /// The entry of a staged table, which no load returns.
+    pub(super) async fn uncached(
+        &self,
+        name: &TableName,
+        table: LoadedTable,
+        files: &FileCaches,
+    ) -> Result<CatalogEntry> {
+        self.entry(name, table, self.now(name), files).await
+    }
+
     async fn fetch(
         &self,
         catalog: &Catalog,

@@ -48,6 +48,6 @@ fn has_further_deletes(task: &FileTask, other: &FileTask) -> bool {
 }
 
 /// One Puffin file holds many deletion vectors.
-fn delete_identity(file: &LiveFile) -> (&str, Option<i64>) {
+pub fn delete_identity(file: &LiveFile) -> (&str, Option<i64>) {
     (file.entry.file_path(), file.entry.data_file().content_offset())
 }

@@ -9,30 +9,15 @@ use serde::{Deserialize, Serialize};
 use super::cursor::{Cursor, Place, check_repeated};
 use super::page::{CHANGE_COLUMNS, Page, PageBuilder};
 use super::reader::Reader;
-use super::{changes, unchanged};
+use super::{PageRequest, changes, unchanged};
 use crate::error::{ErrorKind, Result};
 use crate::lakehouse::TableName;
 use crate::service::Query;
 
-/// Larger than that of `rows`, because each page compares its commits' files again.
+/// Larger than that of `rows`, because each page compares its commits' lists of files again.
 const LIMIT_DEFAULT: usize = 10_000;
 /// A page ends after this many commits, even if they changed no row.
 const PAGE_COMMITS_MAX: usize = 256;
-
-/// The parameters of a request for changes.
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct DeltaRequest {
-    /// The snapshot that the client has. Without it, the client has no rows.
-    since: Option<i64>,
-    /// The last commit to return. The default is the current snapshot.
-    until: Option<i64>,
-    limit: Option<usize>,
-    cursor: Option<String>,
-    /// An option of the response's format.
-    #[serde(rename = "escape_formulas")]
-    _escape_formulas: Option<bool>,
-}
 
 /// What a cursor of `delta` holds besides `until`.
 #[derive(Serialize, Deserialize)]
@@ -54,7 +39,11 @@ struct History {
 }
 
 /// A page of changes.
-pub async fn delta(query: &Arc<Query>, name: &TableName, request: DeltaRequest) -> Result<Page> {
+pub async fn delta(query: &Arc<Query>, name: &TableName, request: PageRequest) -> Result<Page> {
+    if request.columns.is_some() || request.filter.is_some() {
+        let message = "delta returns all columns and rows; omit `columns` and `filter`";
+        return Err(ErrorKind::InvalidInput.error(message));
+    }
     let cursor = request.cursor.as_deref().map(Cursor::<Continuation>::decode).transpose()?;
     let (table, history) = super::load(query, name, |metadata| match &cursor {
         Some(cursor) => resume(metadata, cursor),
@@ -114,7 +103,7 @@ async fn fill(
     Ok(None)
 }
 
-fn begin(metadata: &TableMetadata, request: &DeltaRequest) -> Result<History> {
+fn begin(metadata: &TableMetadata, request: &PageRequest) -> Result<History> {
     let Some(id) = request.until else {
         let schema = metadata.current_schema().clone();
         return History::new(metadata, request.since, metadata.current_snapshot(), schema);

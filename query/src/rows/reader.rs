@@ -74,8 +74,8 @@ impl Part {
 /// Reads the files of one table under one schema.
 pub struct Reader {
     pub query: Arc<Query>,
-    table: Arc<Table>,
-    schema: iceberg::spec::SchemaRef,
+    pub table: Arc<Table>,
+    pub schema: iceberg::spec::SchemaRef,
     session: SessionState,
     /// The columns to return.
     pub columns: SchemaRef,

@@ -1,11 +1,14 @@
 //! Leaves out the rows that a copy-on-write commit only copied from a removed file to an added one.
 //! Rows are compared by a 128-bit digest, as multisets. If the digests exceed half of the query's
-//! memory, the files are read several times, each time for a share of the digests.
+//! memory, the files are read several times, each time for a share of the digests. The result is
+//! cached, because each page of the commit needs it.
 
 use datafusion::arrow::row::{RowConverter, SortField};
+use iceberg::spec::TableProperties;
 use roaring::RoaringTreemap;
 use sha2::{Digest, Sha256};
 
+use super::changes::delete_identity;
 use super::cursor::Change;
 use super::reader::{Part, Reader, Selection};
 use crate::error::Result;
@@ -30,6 +33,32 @@ pub async fn exclude(reader: &Reader, parts: &mut Vec<Part>) -> Result<()> {
     if !(has(Change::Delete) && has(Change::Insert)) {
         return Ok(());
     }
+    let compared: Vec<&Part> = files.iter().map(|part| &**part).collect();
+    let comparison = Box::pin(compare(reader, &compared));
+    let changed = reader.table.comparison(identity(reader, &compared), comparison).await?;
+    for (file, positions) in files.iter_mut().zip(changed.iter()) {
+        file.selection = Selection::Positions(positions.clone());
+    }
+    parts.retain(|part| !matches!(&part.selection, Selection::Positions(left) if left.is_empty()));
+    Ok(())
+}
+
+/// Covers all that the result depends on: the columns, and each file with its partition and deletes.
+fn identity(reader: &Reader, files: &[&Part]) -> [u8; 32] {
+    let names =
+        reader.table.metadata.properties().get(TableProperties::PROPERTY_DEFAULT_NAME_MAPPING);
+    let mut digest = Sha256::new_with_prefix(format!("{} {names:?}", reader.schema.schema_id()));
+    for Part { task, change, .. } in files {
+        let deletes: Vec<_> = task.deletes.iter().map(delete_identity).collect();
+        let file = task.data.entry.data_file();
+        let place = (file.file_path(), task.data.spec_id, file.partition());
+        digest.update(format!("{:?}", (change, place, deletes)));
+    }
+    digest.finalize().into()
+}
+
+/// The positions in each file whose rows have no equal on the other side.
+async fn compare(reader: &Reader, files: &[&Part]) -> Result<Vec<RoaringTreemap>> {
     let rows: u64 = files.iter().map(|part| part.task.data.entry.record_count()).sum();
     let bytes_max = (reader.query.service.config.query_memory_bytes / 2).max(1);
     let passes = rows.saturating_mul(size_of::<Entry>() as u64).div_ceil(bytes_max).max(1);
@@ -41,7 +70,7 @@ pub async fn exclude(reader: &Reader, parts: &mut Vec<Part>) -> Result<()> {
     let mut changed = vec![RoaringTreemap::new(); files.len()];
     let mut entries = Vec::new();
     for pass in 0..passes {
-        for (part, file) in (0..).zip(&files) {
+        for (part, file) in (0..).zip(files) {
             let mut rows = reader.rows(&file.task, 0).await?;
             while let Some((batch, positions)) = rows.next().await? {
                 let encoded = converter.convert_columns(batch.columns())?;
@@ -64,11 +93,7 @@ pub async fn exclude(reader: &Reader, parts: &mut Vec<Part>) -> Result<()> {
         }
         entries.clear();
     }
-    for (file, positions) in files.iter_mut().zip(changed) {
-        file.selection = Selection::Positions(positions);
-    }
-    parts.retain(|part| !matches!(&part.selection, Selection::Positions(left) if left.is_empty()));
-    Ok(())
+    Ok(changed)
 }
 
 fn digest(row: &[u8]) -> u128 {

@@ -11,7 +11,7 @@ use super::parse::{Define, Show};
 use super::planner::{Changed, Planner};
 use super::{names, type_name};
 use crate::error::{ErrorKind, Result};
-use crate::lakehouse::{Access, Freshness};
+use crate::lakehouse::{Access, Freshness, NamespaceChange};
 use crate::service::Query;
 use crate::write;
 
@@ -109,19 +109,23 @@ pub async fn define(query: &Arc<Query>, define: Define) -> Result<()> {
     let (outcome, tolerated) = match define {
         Define::CreateSchema { name, if_not_exists } => {
             let (catalog, namespace) = names::namespace(query, Some(&name))?;
-            let outcome = lakehouse.create_namespace(caller, &catalog, &namespace).await;
+            let outcome = lakehouse
+                .change_namespace(caller, &catalog, &namespace, NamespaceChange::Create)
+                .await;
             (outcome, if_not_exists.then_some(ErrorKind::Conflict))
         }
         Define::DropSchema { name, if_exists } => {
             let (catalog, namespace) = names::namespace(query, Some(&name))?;
-            let outcome = lakehouse.drop_namespace(caller, &catalog, &namespace).await;
+            let outcome = lakehouse
+                .change_namespace(caller, &catalog, &namespace, NamespaceChange::Drop)
+                .await;
             (outcome, if_exists.then_some(ErrorKind::NotFound))
         }
         Define::CreateTable(table) => {
             let name = names::target(query, &table.name)?;
             let definition =
                 table.definition(Planner::new(query, &None).schema(&table.columns)?)?;
-            let outcome = write::create_table(query, &name, definition).await.map(drop);
+            let outcome = write::create_table(query, &name, definition).await;
             (outcome, table.if_not_exists.then_some(ErrorKind::Conflict))
         }
         Define::DropTable { name, if_exists } => {

@@ -25,7 +25,8 @@ static TURNS: Mutex<BTreeMap<Uuid, Weak<tokio::sync::Mutex<()>>>> = Mutex::new(B
 
 /// A statement that commits at most one snapshot.
 pub struct Statement<'a> {
-    target: &'a Target<'a>,
+    /// The table and the request.
+    pub target: &'a Target<'a>,
     /// What is removed unless the statement commits.
     pub uncommitted: Uncommitted,
 }
@@ -44,29 +45,35 @@ impl<'a> Statement<'a> {
 
     /// Writes the rows once, and commits them on top of whichever snapshot is current.
     pub async fn append(&mut self, rows: Plan<'_>) -> Result<WriteResult> {
-        let Target { query, name, .. } = *self.target;
-        let first = load(query, name).await?;
-        if let Some(result) = self.target.replay(&first.metadata)? {
+        let table = load(self.target.query, self.target.name).await?;
+        if let Some(result) = self.target.replay(&table.metadata)? {
             return Ok(result);
         }
-        let rows = rows(first.clone()).await?.map_err(QueryError::from);
-        let files =
-            write_rows(query, &first, rows, Order::Arbitrary, &mut self.uncommitted).await?;
-        let changes = Changes {
-            operation: Operation::Append,
-            rows: files.rows(),
-            added: vec![files],
-            removed: None,
-        };
-        let mut retries = Retries::new(&first)?;
+        let changes = self.write(&table, rows).await?;
+        self.commit(&table, &changes).await
+    }
+
+    /// Writes the files of an append.
+    pub async fn write(&mut self, table: &Arc<Table>, rows: Plan<'_>) -> Result<Changes> {
+        let rows = rows(table.clone()).await?.map_err(QueryError::from);
+        let query = self.target.query;
+        let files = write_rows(query, table, rows, Order::Arbitrary, &mut self.uncommitted).await?;
+        let rows = files.rows();
+        Ok(Changes { operation: Operation::Append, rows, added: vec![files], removed: None })
+    }
+
+    /// Commits an append that was written for `first`.
+    pub async fn commit(&mut self, first: &Table, changes: &Changes) -> Result<WriteResult> {
+        let Target { query, name, .. } = *self.target;
+        let mut retries = Retries::new(first)?;
         loop {
             let turn = turn(first.metadata.uuid()).lock_owned().await;
-            let table = reload(query, &first).await?;
+            let table = reload(query, first).await?;
             if let Some(result) = self.target.replay(&table.metadata)? {
                 return Ok(result);
             }
-            check_required_columns(&first, &table)?;
-            if let Some(result) = self.attempt(&table, &changes, &mut retries).await? {
+            check_required_columns(first, &table)?;
+            if let Some(result) = self.attempt(&table, changes, &mut retries).await? {
                 return Ok(result);
             }
             drop(turn);
@@ -107,8 +114,6 @@ impl<'a> Statement<'a> {
         retries: &mut Retries,
     ) -> Result<Option<WriteResult>> {
         if changes.is_empty() && self.target.key().is_none() {
-            // A table that was created for no rows stays.
-            self.uncommitted.protect();
             return Ok(Some(WriteResult::default()));
         }
         let (query, data_files) = (self.target.query, self.uncommitted.count());
@@ -183,13 +188,10 @@ fn check_required_columns(written: &Table, current: &Table) -> Result<()> {
 }
 
 fn request(table: &Table, snapshot: &Snapshot) -> (Vec<TableRequirement>, Vec<TableUpdate>) {
-    let requirements = vec![
-        TableRequirement::UuidMatch { uuid: table.metadata.uuid() },
-        TableRequirement::RefSnapshotIdMatch {
-            r#ref: MAIN_BRANCH.into(),
-            snapshot_id: snapshot.parent_snapshot_id(),
-        },
-    ];
+    let requirements = vec![TableRequirement::RefSnapshotIdMatch {
+        r#ref: MAIN_BRANCH.into(),
+        snapshot_id: snapshot.parent_snapshot_id(),
+    }];
     // Setting a branch also sets its retention.
     let retention = table.refs.get(MAIN_BRANCH).map(|main| main.retention.clone());
     let retention = retention.unwrap_or(SnapshotRetention::branch(None, None, None));

@@ -1,4 +1,4 @@
-//! Creates tables, with or without rows, and adds columns.
+//! Checks the definitions of new tables, and adds columns.
 //! A definition that no write could use is refused before the catalog sees it.
 
 use std::sync::Arc;
@@ -9,24 +9,14 @@ use iceberg::spec::{
 };
 use iceberg::{TableCreation, TableRequirement, TableUpdate};
 
-use super::commit::Statement;
 use super::retries::Retries;
-use super::uncommitted::NewTable;
-use super::{Plan, TableDefinition, Target, WriteResult, load, parquet_format, reload, schema};
+use super::{TableDefinition, load, parquet_format, reload, schema};
 use crate::error::{ErrorKind, QueryError, Result};
-use crate::lakehouse::{Access, CommitOutcome, Table, TableName};
+use crate::lakehouse::{CommitOutcome, LAST_ADDED, TableName};
 use crate::service::Query;
 
-/// In a commit, the ID of the schema that the same commit adds.
-const LAST_ADDED: i32 = -1;
-
-/// Creates an empty table. An existing one is a [`ErrorKind::Conflict`].
-pub async fn create_table(
-    query: &Arc<Query>,
-    name: &TableName,
-    definition: TableDefinition,
-) -> Result<Arc<Table>> {
-    query.permit(Access::Admin)?;
+/// What to send to the catalog for a new table.
+pub fn creation(name: &TableName, definition: TableDefinition) -> Result<TableCreation> {
     let columns = schema::columns(definition.schema.fields(), &[], 0)?;
     let schema = Schema::builder().with_fields(columns).build().map_err(invalid)?;
     let mut properties = definition.properties;
@@ -48,42 +38,7 @@ pub async fn create_table(
         .format_version(format_version)
         .build();
     check_properties(&TableProperties::new(&creation.properties))?;
-    query.service.lakehouse.create_table(&query.caller, name, creation).await
-}
-
-/// Creates a table and appends rows. If that certainly fails, the table is dropped again.
-pub async fn create_with_rows(
-    target: &Target<'_>,
-    mut definition: TableDefinition,
-    rows: Plan<'_>,
-) -> Result<WriteResult> {
-    let Target { query, name, .. } = *target;
-    // A repeat recognises the table by these if the process died before the rows were committed.
-    let identity = target.identity();
-    definition.properties.extend(identity.clone());
-    let mut statement = Statement::new(target);
-    match create_table(query, name, definition).await {
-        Ok(table) => {
-            let (lakehouse, caller) = (query.service.lakehouse.clone(), query.caller.clone());
-            let is_resumable = target.key().is_some();
-            statement.uncommitted.add_table(NewTable { lakehouse, caller, table, is_resumable });
-        }
-        Err(exists) if exists.kind == ErrorKind::Conflict && target.key().is_some() => {
-            let metadata = load(query, name).await?.metadata.clone();
-            if let Some(result) = target.replay(&metadata)? {
-                return Ok(result);
-            }
-            let is_own =
-                identity.iter().all(|(key, value)| metadata.properties().get(key) == Some(value));
-            // With a snapshot, the rows may have been committed in one that has expired.
-            if !is_own || metadata.snapshots().len() > 0 {
-                return Err(exists);
-            }
-        }
-        Err(error) => return Err(error),
-    }
-    let result = Box::pin(statement.append(rows)).await;
-    statement.finish(result).await
+    Ok(creation)
 }
 
 /// Adds an optional column after the last one.
@@ -107,7 +62,6 @@ pub async fn add_column(query: &Arc<Query>, name: &TableName, field: Field) -> R
             .with_fields(added.clone())
             .with_schema_id(schema_id);
         let requirements = vec![
-            TableRequirement::UuidMatch { uuid: metadata.uuid() },
             TableRequirement::CurrentSchemaIdMatch {
                 current_schema_id: metadata.current_schema_id(),
             },
@@ -191,6 +145,9 @@ fn check_properties(properties: &TableProperties<'_>) -> Result<()> {
     ];
     if let Some(error) = checks.into_iter().flatten().next() {
         return Err(invalid(error));
+    }
+    if properties.encryption_key_id().map_err(invalid)?.is_some() {
+        return Err(ErrorKind::Unsupported.error("table encryption is not supported"));
     }
     parquet_format::compression(properties.parquet_compression_codec().map_err(invalid)?).map(drop)
 }

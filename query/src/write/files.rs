@@ -11,28 +11,30 @@ use iceberg::writer::file_writer::location_generator::{
     DefaultLocationGenerator, LocationGenerator,
 };
 use nilas_base::HashMap;
+use object_store::ObjectStoreExt;
 use object_store::path::Path;
-use object_store::{MultipartUpload, ObjectStoreExt};
-use parquet_58::arrow::ArrowWriter;
 use tokio::task::JoinHandle;
 
+use super::encoder::Encoder;
 use super::memory::{Allowance, query_bytes_max, reservation};
 use super::parquet_format::{ParquetFormat, encoding_failed};
 use super::partitions::partition_bytes;
 use super::uncommitted::Uncommitted;
+use super::upload::{PART_BYTES, Upload, upload_failed};
 use super::{metrics, random_uuid};
-use crate::error::{ErrorKind, Result};
+use crate::error::Result;
 use crate::lakehouse::Table;
 use crate::service::Query;
 
-/// The least that S3 accepts. Some stores also require all parts but the last to be equal.
-const PART_BYTES: usize = 5 << 20;
 /// An upload has at most 10,000 parts.
 const FILE_BYTES_MAX: usize = 9_000 * PART_BYTES;
 /// Reserved before the first row, because a sort upstream takes whatever the pool has left.
 const GUARANTEED_BYTES_MAX: usize = 16 << 20;
 /// Sizes are checked after this many rows.
 const STEP_ROWS: usize = 1024;
+/// The same if no limit on a file, a row group or the buffers is below [`LARGE_LIMIT_BYTES`].
+const LARGE_STEP_ROWS: usize = 16 * 1024;
+const LARGE_LIMIT_BYTES: usize = 64 << 20;
 /// Finished files that are uploaded while the next is encoded.
 const UPLOADS_IN_FLIGHT_MAX: usize = 8;
 /// An estimate of a manifest entry's memory, for each column and once more for the rest.
@@ -70,6 +72,7 @@ pub struct FileSink<'a> {
     uncommitted: &'a mut Uncommitted,
     name: uuid::Uuid,
     target_bytes: usize,
+    step_rows: usize,
     open: Option<OpenFile>,
     uploads: VecDeque<JoinHandle<Result<()>>>,
     finished: NewFiles,
@@ -82,9 +85,9 @@ struct OpenFile {
     placement: Placement,
     location: String,
     path: Path,
-    writer: ArrowWriter<Vec<u8>>,
+    encoder: Encoder,
     nans: HashMap<i32, u64>,
-    upload: Option<Box<dyn MultipartUpload>>,
+    upload: Option<Upload>,
 }
 
 impl<'a> FileSink<'a> {
@@ -99,33 +102,38 @@ impl<'a> FileSink<'a> {
         let guaranteed_bytes = (memory_bytes / 8).min(GUARANTEED_BYTES_MAX);
         let buffers = reservation(query, "Parquet writer");
         buffers.try_grow(guaranteed_bytes)?;
-        let target_bytes = table.metadata.table_properties().write_target_file_size_bytes()?;
+        // The rest is for the query that produces the rows.
+        let buffer_bytes_max = memory_bytes / 4;
+        let properties = table.metadata.table_properties();
+        let target_bytes = properties.write_target_file_size_bytes()?;
+        let least_limit =
+            properties.parquet_row_group_size_bytes()?.min(target_bytes).min(buffer_bytes_max);
         Ok(Self {
             table,
             format,
             uncommitted,
             name: random_uuid()?,
             target_bytes: target_bytes.min(FILE_BYTES_MAX),
+            step_rows: if least_limit < LARGE_LIMIT_BYTES { STEP_ROWS } else { LARGE_STEP_ROWS },
             open: None,
             uploads: VecDeque::new(),
             finished: NewFiles { files: Vec::new(), memory: Allowance::new(query, "new files") },
             buffers,
             guaranteed_bytes,
-            // The rest is for the query that produces the rows.
-            buffer_bytes_max: memory_bytes / 4,
+            buffer_bytes_max,
         })
     }
 
     /// Adds rows to the open file, or to a new one if the placement differs.
     pub async fn write(&mut self, placement: &Placement, batch: &RecordBatch) -> Result<()> {
-        for start in (0..batch.num_rows()).step_by(STEP_ROWS) {
+        for start in (0..batch.num_rows()).step_by(self.step_rows) {
             if let Some(file) = self.open.take_if(|file| file.placement != *placement) {
                 self.close(file).await?;
             }
             let mut file = self.open.take().map_or_else(|| self.create(placement), Ok)?;
-            let rows = batch.slice(start, STEP_ROWS.min(batch.num_rows() - start));
+            let rows = batch.slice(start, self.step_rows.min(batch.num_rows() - start));
             metrics::count_nans(self.format.schema.as_struct(), rows.columns(), &mut file.nans);
-            file.writer.write(&rows).map_err(encoding_failed)?;
+            file.encoder.write(&rows).await.map_err(encoding_failed)?;
             if self.has_room(&mut file).await? {
                 self.open = Some(file);
             } else {
@@ -157,7 +165,7 @@ impl<'a> FileSink<'a> {
             placement: placement.clone(),
             path: self.uncommitted.add(self.table, &location)?,
             location,
-            writer: self.format.writer()?,
+            encoder: self.format.encoder()?,
             nans: HashMap::default(),
             upload: None,
         })
@@ -165,23 +173,40 @@ impl<'a> FileSink<'a> {
 
     /// Charges the file's buffers to the pool, and tells whether the file can take more rows.
     async fn has_room(&mut self, file: &mut OpenFile) -> Result<bool> {
-        // The estimate is too high for rows that are not yet compressed, so only a flush can tell.
-        let estimate = file.writer.bytes_written() + file.writer.in_progress_size();
+        let estimate = file.encoder.written_bytes() + file.encoder.pending_bytes();
         if estimate >= self.target_bytes || !self.charge(file) {
-            file.writer.flush().map_err(encoding_failed)?;
+            file.encoder.end_row_group().map_err(encoding_failed)?;
         }
-        file.upload_parts(self.table).await?;
-        Ok(file.writer.bytes_written() < self.target_bytes / 10 * 9 && self.charge(file))
+        self.upload_parts(file).await?;
+        Ok(file.encoder.written_bytes() < self.target_bytes / 10 * 9 && self.charge(file))
     }
 
     fn charge(&self, file: &OpenFile) -> bool {
-        let bytes = file.writer.memory_size() + file.writer.inner().len();
+        let bytes = file.encoder.memory_bytes();
         bytes <= self.buffer_bytes_max
             && self.buffers.try_resize(bytes.max(self.guaranteed_bytes)).is_ok()
     }
 
+    /// Uploads the encoded bytes as far as they fill whole parts.
+    async fn upload_parts(&mut self, file: &mut OpenFile) -> Result<()> {
+        let output = file.encoder.output();
+        if output.len() < PART_BYTES {
+            return Ok(());
+        }
+        let upload = match &mut file.upload {
+            Some(upload) => upload,
+            none => none.insert(Upload::new(self.table.store().put_multipart(&file.path).await?)),
+        };
+        upload.wait().await?;
+        let memory = self.buffers.new_empty();
+        let in_background =
+            output.len() <= self.buffer_bytes_max / 4 && memory.try_grow(output.len()).is_ok();
+        upload.start_parts(output, memory);
+        if in_background { Ok(()) } else { upload.wait().await }
+    }
+
     async fn close(&mut self, mut file: OpenFile) -> Result<()> {
-        let footer = file.writer.finish().map_err(encoding_failed)?;
+        let footer = file.encoder.finish().map_err(encoding_failed)?;
         let Placement { spec_id, partition, data_file } = file.placement.clone();
         let columns = self.format.schema.field_id_to_fields().len();
         self.buffers.resize(self.guaranteed_bytes);
@@ -191,19 +216,18 @@ impl<'a> FileSink<'a> {
             .content(self.format.content)
             .file_path(mem::take(&mut file.location))
             .file_format(DataFileFormat::Parquet)
-            .file_size_in_bytes(file.writer.bytes_written() as u64)
+            .file_size_in_bytes(file.encoder.written_bytes() as u64)
             .nan_value_counts(file.nans.drain().collect())
             .partition_spec_id(spec_id)
             .partition(partition)
             .referenced_data_file(data_file)
             .build();
         self.finished.files.push((entry.map_err(encoding_failed)?, spec_id));
-        if file.upload.is_some() {
-            return file.complete_upload(self.table).await;
+        let (bytes, memory) = (mem::take(file.encoder.output()), self.buffers.new_empty());
+        if let Some(upload) = file.upload {
+            return upload.complete(bytes, memory).await;
         }
-        let bytes = mem::take(file.writer.inner_mut());
-        let (store, path, memory) =
-            (self.table.store(), file.path.clone(), self.buffers.new_empty());
+        let (store, path) = (self.table.store(), file.path);
         let in_background = bytes.len() < PART_BYTES && memory.try_grow(bytes.capacity()).is_ok();
         let upload = async move {
             store.put(&path, bytes.into()).await?;
@@ -218,57 +242,8 @@ impl<'a> FileSink<'a> {
         while self.uploads.len() > remaining
             && let Some(upload) = self.uploads.pop_front()
         {
-            upload.await.map_err(|error| {
-                ErrorKind::Internal.error(format!("an upload failed: {error}"))
-            })??;
+            upload.await.map_err(upload_failed)??;
         }
         Ok(())
-    }
-}
-
-impl OpenFile {
-    /// Uploads the encoded bytes as far as they fill whole parts.
-    async fn upload_parts(&mut self, table: &Table) -> Result<()> {
-        if self.writer.inner().len() < PART_BYTES {
-            return Ok(());
-        }
-        let upload = match &mut self.upload {
-            Some(upload) => upload,
-            none => none.insert(table.store().put_multipart(&self.path).await?),
-        };
-        let mut bytes = bytes::Bytes::from(mem::take(self.writer.inner_mut()));
-        while bytes.len() >= PART_BYTES {
-            upload.put_part(bytes.split_to(PART_BYTES).into()).await?;
-        }
-        self.writer.inner_mut().extend_from_slice(&bytes);
-        Ok(())
-    }
-
-    async fn complete_upload(&mut self, table: &Table) -> Result<()> {
-        self.upload_parts(table).await?;
-        let rest = mem::take(self.writer.inner_mut());
-        if let Some(upload) = &mut self.upload {
-            if !rest.is_empty() {
-                upload.put_part(rest.into()).await?;
-            }
-            upload.complete().await?;
-        }
-        self.upload = None;
-        Ok(())
-    }
-}
-
-impl Drop for OpenFile {
-    /// The store keeps the parts of an unfinished upload until it is aborted.
-    fn drop(&mut self) {
-        if let Some(mut upload) = self.upload.take()
-            && let Ok(runtime) = tokio::runtime::Handle::try_current()
-        {
-            runtime.spawn(async move {
-                if let Err(error) = upload.abort().await {
-                    tracing::warn!("cannot abort the upload of an unfinished file: {error}");
-                }
-            });
-        }
     }
 }

@@ -7,13 +7,14 @@ use std::sync::Arc;
 use iceberg::compression::CompressionCodec;
 use iceberg::metadata_columns::{delete_file_path_field, delete_file_pos_field};
 use iceberg::spec::{DataContentType, PrimitiveType, Schema, SchemaRef, TableMetadata};
-use parquet_58::arrow::arrow_writer::ArrowWriterOptions;
-use parquet_58::arrow::{ArrowSchemaConverter, ArrowWriter};
+use parquet_58::arrow::ArrowSchemaConverter;
 use parquet_58::basic::{BrotliLevel, Compression, GzipLevel, LogicalType, ZstdLevel};
 use parquet_58::errors::ParquetError;
 use parquet_58::file::properties::WriterProperties;
-use parquet_58::schema::types::{SchemaDescriptor, Type, TypePtr};
+use parquet_58::file::writer::SerializedFileWriter;
+use parquet_58::schema::types::{Type, TypePtr};
 
+use super::encoder::Encoder;
 use crate::error::{ErrorKind, QueryError, Result};
 
 /// Longer strings get shortened bounds, in footers and in manifests.
@@ -27,7 +28,8 @@ pub struct ParquetFormat {
     pub schema: SchemaRef,
     /// The same in Arrow.
     pub arrow: arrow_schema_58::SchemaRef,
-    options: ArrowWriterOptions,
+    root: TypePtr,
+    properties: Arc<WriterProperties>,
 }
 
 impl ParquetFormat {
@@ -58,17 +60,14 @@ impl ParquetFormat {
         let arrow = Arc::new(iceberg::arrow::schema_to_arrow_schema(&schema)?);
         let parquet = ArrowSchemaConverter::new().convert(&arrow).map_err(encoding_failed)?;
         let root = annotate_uuids(&parquet.root_schema_ptr(), &schema).map_err(encoding_failed)?;
-        let options = ArrowWriterOptions::new()
-            .with_properties(properties)
-            .with_parquet_schema(SchemaDescriptor::new(root))
-            .with_skip_arrow_metadata(true);
-        Ok(Self { content, schema, arrow, options })
+        Ok(Self { content, schema, arrow, root, properties: Arc::new(properties) })
     }
 
     /// Starts a file in memory.
-    pub fn writer(&self) -> Result<ArrowWriter<Vec<u8>>> {
-        ArrowWriter::try_new_with_options(Vec::new(), self.arrow.clone(), self.options.clone())
-            .map_err(encoding_failed)
+    pub fn encoder(&self) -> Result<Encoder> {
+        let file =
+            SerializedFileWriter::new(Vec::new(), self.root.clone(), self.properties.clone());
+        Ok(Encoder::new(file.map_err(encoding_failed)?, self.arrow.clone()))
     }
 }
 

@@ -1,4 +1,4 @@
-//! Removes what a statement created if it fails, conflicts or is cancelled.
+//! Removes the files of a statement if it fails, conflicts or is cancelled.
 //! While a commit may have happened, its files are taken off the list, so nothing can delete them.
 
 use std::mem;
@@ -11,9 +11,8 @@ use object_store::{ObjectStore, ObjectStoreExt};
 use tokio::sync::RwLock;
 use tokio::task::JoinHandle;
 
-use crate::caller::Caller;
 use crate::error::Result;
-use crate::lakehouse::{Access, Freshness, Lakehouse, Table};
+use crate::lakehouse::Table;
 
 /// How long a response waits for the removal, which then continues in the background.
 const WAIT_MAX: Duration = Duration::from_secs(5);
@@ -23,27 +22,13 @@ const DELETES_IN_FLIGHT_MAX: usize = 16;
 #[derive(Default)]
 pub struct Uncommitted(Created);
 
-/// Files, and perhaps their table. Dropping it removes nothing.
+/// A list of files. Dropping it removes nothing.
 #[derive(Default)]
 pub struct Created {
     store: Option<Arc<dyn ObjectStore>>,
     files: Vec<Path>,
     /// Background uploads hold it for reading, so that no file arrives after its deletion.
     uploads: Arc<RwLock<()>>,
-    /// A table that was created for the statement's rows.
-    table: Option<NewTable>,
-}
-
-/// A table, and what is needed to drop it.
-pub struct NewTable {
-    /// The catalog client.
-    pub lakehouse: Arc<Lakehouse>,
-    /// Its creator.
-    pub caller: Arc<Caller>,
-    /// Its state when it was created.
-    pub table: Arc<Table>,
-    /// Whether a repeat of the request, which has an idempotency key, can fill it.
-    pub is_resumable: bool,
 }
 
 impl Uncommitted {
@@ -65,11 +50,6 @@ impl Uncommitted {
             let _running = running;
             upload.await
         })
-    }
-
-    /// Lists a table that is to be dropped unless it gets a snapshot.
-    pub fn add_table(&mut self, table: NewTable) {
-        self.0.table = Some(table);
     }
 
     /// The number of listed files.
@@ -103,15 +83,13 @@ impl Uncommitted {
 
 impl Drop for Uncommitted {
     fn drop(&mut self) {
-        // A client that disconnects may be repeating its request at this moment.
-        self.0.table.take_if(|table| table.is_resumable);
         self.protect().remove();
     }
 }
 
 impl Created {
     fn remove(self) -> Option<JoinHandle<()>> {
-        if self.files.is_empty() && self.table.is_none() {
+        if self.files.is_empty() {
             return None;
         }
         Some(tokio::runtime::Handle::try_current().ok()?.spawn(async move {
@@ -123,29 +101,7 @@ impl Created {
                     "files of an abandoned write remain in the table's location: {error}"
                 );
             }
-            if let Some(table) = self.table
-                && let Err(error) = table.drop_if_unused().await
-            {
-                tracing::warn!(
-                    "the empty table {} remains after a failed write: {error}",
-                    table.table.name
-                );
-            }
         }))
-    }
-}
-
-impl NewTable {
-    async fn drop_if_unused(&self) -> Result<()> {
-        let Self { lakehouse, caller, table, .. } = self;
-        let current =
-            lakehouse.load(caller, &table.name, Access::Write, Freshness::Revalidate).await?;
-        if current.metadata.uuid() == table.metadata.uuid()
-            && current.metadata.snapshots().len() == 0
-        {
-            lakehouse.drop_table(caller, &table.name).await?;
-        }
-        Ok(())
     }
 }
 

@@ -68,13 +68,9 @@ fn request(table: &Table, expired: &Expired) -> (Vec<TableRequirement>, Vec<Tabl
     let metadata = &table.metadata;
     let others = table.refs.iter().filter(|(name, _)| *name != MAIN_BRANCH);
     let heads = others.map(|(name, reference)| (name.clone(), Some(reference.snapshot_id)));
-    let requirements = heads
-        .chain([(MAIN_BRANCH.to_owned(), metadata.current_snapshot_id())])
-        .map(|(name, snapshot_id)| TableRequirement::RefSnapshotIdMatch {
-            r#ref: name,
-            snapshot_id,
-        })
-        .chain([TableRequirement::UuidMatch { uuid: metadata.uuid() }]);
+    let requirements = heads.chain([(MAIN_BRANCH.to_owned(), metadata.current_snapshot_id())]).map(
+        |(name, snapshot_id)| TableRequirement::RefSnapshotIdMatch { r#ref: name, snapshot_id },
+    );
     let references = expired.references.iter().cloned();
     let mut updates: Vec<_> =
         references.map(|ref_name| TableUpdate::RemoveSnapshotRef { ref_name }).collect();
