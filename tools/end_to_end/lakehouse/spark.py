@@ -1,8 +1,9 @@
 """Spark with Iceberg's S3FileIO: runs SQL statements against a REST catalog, in a process of its own.
 
-Too slow for CI, so its tests are marked `spark.opt_in` and run with NILAS_SPARK=1; see requirements-spark.txt.
+It is too slow for CI, so its tests are either long, or marked `spark.opt_in` and run with NILAS_SPARK=1.
 """
 
+import fcntl
 import importlib.metadata
 import json
 import os
@@ -15,6 +16,7 @@ import zipfile
 
 import pytest
 
+from . import programs
 from .endpoint import REGION
 from .node import quiet_environment
 from .recorder import REPOSITORY
@@ -22,7 +24,8 @@ from .seaweed import TABLE_BUCKET
 
 # The session's default catalog: `CALL lake.system.rewrite_data_files('db.t')`.
 CATALOG = "lake"
-RUN_SECONDS_MAX = 900
+RUN_SECONDS_MAX = 3000
+REQUIREMENTS = pathlib.Path(__file__).resolve().parents[1] / "requirements-spark.txt"
 # The packaged Iceberg runtime refers to relocated copies of these libraries, and does not contain them.
 RELOCATION = b"org/apache/iceberg/shaded/"
 NOT_BUNDLED = (b"org/apache/hc/", b"com/fasterxml/")
@@ -49,15 +52,26 @@ def seaweed_properties(seaweed, endpoint):
     }
 
 
+def install():
+    """Adds Spark to this Python environment, and Java to the machine, unless they are there."""
+    programs.debian("java", "default-jre-headless")
+    with REQUIREMENTS.open() as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        options = ["--quiet", "--no-deps", "--no-compile", "--ignore-requires-python", "--disable-pip-version-check"]
+        subprocess.run([sys.executable, "-m", "pip", "install", *options, "--requirement", REQUIREMENTS], check=True)
+
+
 def run(catalog_url, properties, statements):
     """Runs the statements in one session. Returns each one's rows, as dictionaries."""
+    install()
     with tempfile.TemporaryDirectory(prefix="nilas-spark-") as folder:
-        job = json.dumps([{"uri": catalog_url, **properties}, statements])
+        job = pathlib.Path(folder, "job.json")
+        job.write_text(json.dumps([{"uri": catalog_url, **properties}, statements]))
         package = str(pathlib.Path(__file__).resolve().parents[1])
         done = subprocess.run(
             [sys.executable, "-m", "lakehouse.spark", job],
             cwd=folder,
-            env={**quiet_environment(), "PYTHONPATH": package, "SPARK_LOCAL_IP": "127.0.0.1"},
+            env={**quiet_environment(), "PYTHONPATH": package, "SPARK_LOCAL_IP": "127.0.0.1", "TZ": "UTC"},
             capture_output=True,
             text=True,
             timeout=RUN_SECONDS_MAX,
@@ -148,4 +162,4 @@ def _main(properties, statements):
 
 
 if __name__ == "__main__":
-    _main(*json.loads(sys.argv[1]))
+    _main(*json.loads(pathlib.Path(sys.argv[1]).read_text()))
