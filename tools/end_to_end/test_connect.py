@@ -9,20 +9,18 @@ import pathlib
 import re
 import subprocess
 import sys
-import urllib.request
 import uuid
 
 import pyarrow
 import pytest
 
 from conftest import HAS_NODE
-from lakehouse import pki, programs, spark, tables
+from lakehouse import pki, spark, tables
 from lakehouse.cli import environment, nilas
-from lakehouse.client import until
 from lakehouse.matrix.install import python_path
-from lakehouse.process import Child, free_ports
 from lakehouse.scripted_catalog import ScriptedCatalog
 from lakehouse.seaweed import TABLE_BUCKET
+from lakehouse.trino import Trino
 
 pytestmark = [pytest.mark.skipif(not HAS_NODE, reason="a node's clients"), pytest.mark.timeout(1200)]
 WORD = "through-nilas"
@@ -100,37 +98,7 @@ def test_spark(nodes, placeholders, tmp_path):
     assert WORD in output, output[-6000:]
 
 
-@pytest.mark.skipif(os.environ.get("NILAS_TRINO") != "1", reason="Trino is large and slow: set NILAS_TRINO=1")
+@pytest.mark.long
 def test_trino(nodes, placeholders, tmp_path):
-    java, [port] = pathlib.Path(programs.conda("java", "trino-server=434")), free_ports(1)
-    home, url = java.parents[1] / "opt" / "trino-server", f"http://127.0.0.1:{port}"
-    for folder in ("etc/catalog", "plugin"):
-        (tmp_path / folder).mkdir(parents=True)
-    (tmp_path / "plugin/iceberg").symlink_to(home / "plugin/iceberg")
-    (tmp_path / "etc/catalog/lake.properties").write_text(printed("trino", nodes["http"], placeholders))
-    (tmp_path / "etc/config.properties").write_text(
-        f"node.environment=test\nnode.bind-ip=127.0.0.1\nnode.internal-address=127.0.0.1\n"
-        f"http-server.http.port={port}\ndiscovery.uri={url}\n"
-    )
-    options = ["-Xmx1g", "-XX:+UseG1GC", "-XX:TieredStopAtLevel=1", "-Dconfig=etc/config.properties"]
-    options += ["-Dfile.encoding=UTF-8", "-Djdk.attach.allowAttachSelf=true"]
-    command = ["env", "-C", tmp_path, java, *options, "-cp", home / "lib/*", "io.trino.server.TrinoServer"]
-    with Child("Trino", command, tmp_path / "log", environment()) as trino:
-        until("Trino starts", lambda: "SERVER STARTED" in trino.text() or trino.process.poll() is not None, 600)
-        assert trino.process.poll() is None, trino.text()[-4000:]
-        rows = []
-
-        def is_scheduled():
-            request = urllib.request.Request(f"{url}/v1/statement", b"SELECT * FROM lake.db.words", {"X-Trino-User": "test"})
-            while request:
-                page = json.load(urllib.request.urlopen(request))
-                # Trino says that it has started before it has discovered its own worker.
-                if page.get("error", {}).get("errorName") == "NO_NODES_AVAILABLE":
-                    return False
-                assert "error" not in page, page["error"]
-                rows.extend(page.get("data", []))
-                request = page.get("nextUri")
-            return True
-
-        until("Trino has a worker", is_scheduled, 60)
-    assert rows == [[WORD]]
+    with Trino(tmp_path, printed("trino", nodes["http"], placeholders)) as trino:
+        assert trino.sql("SELECT * FROM lake.db.words") == [[WORD]]
