@@ -83,6 +83,13 @@ pub enum Harness {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         arguments: Vec<String>,
     },
+    /// Measures nilas-query beside DuckDB and Trino on the same tables, each target as a ratio.
+    #[command(disable_help_flag = true)]
+    Query {
+        /// Passed on to `python -m lakehouse.query_speed`.
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+        arguments: Vec<String>,
+    },
 }
 
 impl Harness {
@@ -105,6 +112,7 @@ impl Harness {
             }
             Harness::Report(options) => report::write(&options),
             Harness::Wave { arguments } => crate::wave::run(&arguments),
+            Harness::Query { arguments } => crate::query::run(&arguments),
         }
     }
 }

@@ -26,6 +26,7 @@ pub mod object;
 mod option;
 pub mod peers;
 pub mod processor;
+mod query;
 pub mod record;
 pub mod recovery;
 pub mod regression;

@@ -30,7 +30,7 @@ use crate::tls::TlsPeer;
 pub(crate) use metric::{MetricsPage, ORIGIN_REQUESTS, admin_page, admin_post};
 pub use nginx::{start_nginx, start_slice_cache, start_warm_slice_cache};
 pub use node::{NodeOrigin, NodePlan, start_node, start_tls_node};
-pub(crate) use node::{build_node, launch_node};
+pub(crate) use node::{build, build_node, launch_node};
 pub use origin::{start_origin, start_upload_origin};
 pub use runtime::{Runtime, start_runtime};
 pub use varnish::start_varnish;

@@ -1,6 +1,6 @@
 //! Starts the engine wave, which is Python: `lakehouse.wave` in tools/end_to_end.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use nilas_checks::python;
@@ -13,6 +13,14 @@ use crate::server::build_node;
 
 const WAVE: &str = "lakehouse.wave";
 const BINARY_FLAG: &str = "--server-binary";
+const RECORD_FLAG: &str = "--record";
+pub(crate) const NODE: Binary = Binary { flag: BINARY_FLAG, build: build_node };
+
+/// A program that a module starts: the option that names it, and how to build it otherwise.
+pub(crate) struct Binary {
+    pub(crate) flag: &'static str,
+    pub(crate) build: fn() -> Result<PathBuf>,
+}
 
 /// The command that runs a Python module of tools/end_to_end.
 pub(crate) fn command(module: &str) -> Result<Command> {
@@ -30,26 +38,37 @@ pub(crate) fn command(module: &str) -> Result<Command> {
 /// Runs it to its end; gives its standard output unless that is inherited.
 fn finish(command: &mut Command) -> Result<Vec<u8>> {
     // Its tables and devices take gigabytes, and a signal leaves it no time to remove them.
-    let folder = tracked(tempfile::tempdir).doing("making the wave's folder")?;
+    let folder = tracked(tempfile::tempdir).doing("making a temporary folder")?;
     command.env("TMPDIR", folder.path());
     let output = command.output().doing("starting Python (see NILAS_PYTHON)")?;
-    let failed = || Error::Failed(format!("the wave failed ({})", output.status));
+    let failed = || Error::Failed(format!("the measurement failed ({})", output.status));
     if output.status.success() { Ok(output.stdout) } else { Err(failed()) }
 }
 
 /// Runs it with `arguments`, on a release build unless they name a binary.
 pub fn run(arguments: &[String]) -> Result<()> {
-    let (mut command, mut binary, mut rest) = (command(WAVE)?, None, arguments.iter());
+    run_module(WAVE, arguments, &[NODE])
+}
+
+/// Runs a module with `arguments`, and builds each of `binaries` that they do not name.
+pub(crate) fn run_module(module: &str, arguments: &[String], binaries: &[Binary]) -> Result<()> {
+    let (mut command, mut named, mut rest) = (command(module)?, Vec::new(), arguments.iter());
     while let Some(argument) = rest.next() {
-        match argument.split_once('=') {
-            Some((BINARY_FLAG, path)) => binary = Some(path),
-            _ if argument == BINARY_FLAG => binary = Some(rest.next().map_or("", String::as_str)),
-            _ => _ = command.arg(argument),
+        let (flag, value) =
+            argument.split_once('=').map_or((argument.as_str(), None), |it| (it.0, Some(it.1)));
+        if flag == RECORD_FLAG || binaries.iter().any(|binary| binary.flag == flag) {
+            // The module runs in another directory.
+            let path = value.or_else(|| rest.next().map(String::as_str)).unwrap_or_default();
+            command.arg(flag).arg(std::path::absolute(path).doing(flag)?);
+            named.push(flag);
+        } else {
+            command.arg(argument);
         }
     }
     if !arguments.iter().any(|argument| argument == "--help" || argument == "-h") {
-        let absolute = |path| std::path::absolute(path).doing(BINARY_FLAG);
-        command.arg(BINARY_FLAG).arg(binary.map_or_else(build_node, absolute)?);
+        for binary in binaries.iter().filter(|binary| !named.contains(&binary.flag)) {
+            command.arg(binary.flag).arg((binary.build)()?);
+        }
     }
     finish(command.stdout(Stdio::inherit())).map(drop)
 }
@@ -61,7 +80,7 @@ pub(crate) fn ratios(binary: &Path, keep: &Keep) -> Result<Vec<Ratio>> {
         ratios: Vec<Ratio>,
     }
     let mut command = command(WAVE)?;
-    command.arg("--record").arg(std::path::absolute(&keep.record).doing("--record")?);
+    command.arg(RECORD_FLAG).arg(std::path::absolute(&keep.record).doing(RECORD_FLAG)?);
     command.args(keep.no_record.then_some("--no-record"));
     let line = finish(command.args(["--json", BINARY_FLAG]).arg(binary))?;
     let unreadable = |error| Error::Failed(format!("the wave printed no ratios: {error}"));

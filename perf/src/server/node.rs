@@ -127,6 +127,11 @@ secret_key = \"{secret_key}\"
 
 /// Builds the node for release beside this program and says where it is.
 pub(crate) fn build_node() -> Result<PathBuf> {
+    build("release", "nilas-engine", "nilas-server")
+}
+
+/// Builds a package's binary with `profile`, and returns its path.
+pub(crate) fn build(profile: &str, package: &str, binary: &str) -> Result<PathBuf> {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let manifest = concat!(env!("CARGO_MANIFEST_DIR"), "/../Cargo.toml");
     // `ring`'s build script watches what `cargo run` has set: with that, all above it is built again.
@@ -135,16 +140,16 @@ pub(crate) fn build_node() -> Result<PathBuf> {
     let status = Command::new(cargo)
         .env_clear()
         .envs(std::env::vars_os().filter(|(name, _)| !is_of_package(&name.to_string_lossy())))
-        .args(["build", "--release", "--quiet", "-p", "nilas-engine", "--bin", "nilas-server"])
+        .args(["build", "--profile", profile, "--quiet", "-p", package, "--bin", binary])
         .args(["--manifest-path", manifest])
         .status()
-        .doing("building nilas-server")?;
+        .doing(format!("building {binary}"))?;
     if !status.success() {
-        return Err(failed("its build for release failed"));
+        return Err(failed(&format!("the build of {binary} failed")));
     }
     let program = std::env::current_exe().doing("finding this program")?;
     let target = program.parent().and_then(Path::parent);
-    Ok(target.ok_or_else(|| failed("no build folder"))?.join("release/nilas-server"))
+    Ok(target.ok_or_else(|| failed("no build folder"))?.join(profile).join(binary))
 }
 
 fn node_version(binary: &Path) -> Result<String> {
