@@ -77,12 +77,14 @@ def test_imported_files_are_read_by_name_mapping_with_their_partition_values(que
     far = datetime.datetime(9999, 12, 31)
     columns = {"l": pyarrow.array([[{"a": 1, "b": "x"}]], pyarrow.list_(PAIR)), "at": [far], "n": pyarrow.array([1], "int16")}
     files = [raw.parquet_file(table, pyarrow.table(columns), [day], use_deprecated_int96_timestamps=True) for day in (1, None)]
+    # The partition value also takes precedence over a column that only has the same name.
+    files.append(raw.parquet_file(table, pyarrow.table({**columns, "part": [far.date()]}), [2]))
     raw.commit(table, *files)
     mapping = create_mapping_from_schema(table.schema()).model_dump_json()
     table.transaction().set_properties({"schema.name-mapping.default": mapping}).commit_transaction()
     table.update_schema().rename_column("n", "m").rename_column(("l", "element", "a"), "z").commit()
     rows = query.sql(f"SELECT m, \"at\"::date, l, part FROM {name} ORDER BY part", headers=NO_CACHE)
-    assert rows == [[1, "9999-12-31", [{"z": 1, "b": "x"}], day] for day in ("1970-01-02", None)]
+    assert rows == [[1, "9999-12-31", [{"z": 1, "b": "x"}], day] for day in ("1970-01-02", "1970-01-03", None)]
     assert query.sql(f"SELECT m FROM {name} WHERE part = DATE '1970-01-02' AND m = 1") == [[1]]
 
 

@@ -153,6 +153,14 @@ def test_a_join_reads_only_the_files_that_its_small_side_can_match(query):
     assert (result["rows"], result["statistics"]["files_read"]) == ([[150]], 2)
 
 
+def test_the_bounds_of_some_files_say_nothing_about_a_file_without_bounds(query):
+    name, table = create(query, n=pyarrow.int64(), m=pyarrow.int64())
+    append(table, {"n": 1, "m": 7}, {"n": 2, "m": 8})
+    raw.commit(table, raw.data(table, [{"n": 100, "m": 7}, {"n": 102, "m": 8}, {"n": 101, "m": 8}]))
+    assert numbers(query, name, "WHERE n >= 2") == [2, 100, 101, 102]
+    assert query.sql(f"SELECT count(DISTINCT n), count(DISTINCT m) FROM {name} WHERE n > m") == [[3, 2]]
+
+
 def test_rows_are_counted_from_manifests(query, large):
     result = query.result(f"SELECT count(*) FROM {large[0]}")
     assert (result["rows"], result["statistics"]["files_read"]) == ([[4000]], 0)

@@ -1,6 +1,6 @@
 //! Matches the fields of a table's schema with those of one Parquet file, by field ID at every depth.
-//! A stored field without an ID gets one from the table's name mapping. A field that the file lacks
-//! has its identity partition value, or else its initial default, or else is null.
+//! A field whose ID the file lacks has its identity partition value, or else is found by the table's
+//! name mapping, or else has its initial default, or else is null.
 
 use std::sync::Arc;
 
@@ -98,12 +98,15 @@ impl<'a> FileMapping<'a> {
         siblings: &Fields,
         names: &Names,
     ) -> Result<Member> {
+        let constant = self.constants.iter().find(|(id, _)| *id == field.id);
         let mut has_ids = false;
         for (index, stored) in siblings.iter().enumerate() {
             let own_id = stored.metadata().get(PARQUET_FIELD_ID_META_KEY);
             let own_id = own_id.and_then(|id| id.parse().ok());
             has_ids |= own_id.is_some();
-            if own_id.or_else(|| mapped(names, stored.name())?.field_id()) == Some(field.id) {
+            let mapped_id =
+                || mapped(names, stored.name()).filter(|_| constant.is_none())?.field_id();
+            if own_id.or_else(mapped_id) == Some(field.id) {
                 let names = inner_names(names, stored.name());
                 let conversion = self.convert(field, wanted, stored.data_type(), names)?;
                 return Ok(Member::Stored(index, conversion));
@@ -116,7 +119,6 @@ impl<'a> FileMapping<'a> {
                 self.file.entry.file_path()
             )));
         }
-        let constant = self.constants.iter().find(|(id, _)| *id == field.id);
         let literal = constant.map_or(field.initial_default.as_ref(), |(_, value)| *value);
         if literal.is_none() && field.required {
             let reason = format_args!("it lacks the required field {:?}", field.name);

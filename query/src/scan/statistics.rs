@@ -13,7 +13,8 @@ use super::schema::primitive_value;
 const VARIABLE_VALUE_BYTES: usize = 32;
 
 /// Estimates for the `projection` of `columns`, whose first ones are `fields`.
-/// Only a row count without deletes is exact, so DataFusion computes no other result from them.
+/// Only a row count without deletes is exact. A range must still cover every row, because a filter
+/// concludes even from an inexact one that a column is constant or that no row passes.
 pub(super) fn of_scan(
     tasks: &[FileTask],
     fields: &[NestedFieldRef],
@@ -38,8 +39,11 @@ pub(super) fn of_scan(
             nulls.map_or(Precision::Absent, |nulls| Precision::Inexact(nulls as usize));
         // DataFusion estimates selectivity and distinct values from numeric ranges only.
         if data_type.is_primitive() {
-            let ranges = files().filter_map(|file| range(file, field, data_type));
-            let widest = ranges.reduce(|(min, max), (lower, upper)| {
+            let with_values =
+                files().filter(|file| null_count(file, field) != Some(file.record_count()));
+            let ranges: Option<Vec<_>> =
+                with_values.map(|file| range(file, field, data_type)).collect();
+            let widest = ranges.into_iter().flatten().reduce(|(min, max), (lower, upper)| {
                 (if lower < min { lower } else { min }, if upper > max { upper } else { max })
             });
             if let Some((min, max)) = widest {
