@@ -102,13 +102,15 @@ pub fn statement(text: &str) -> Result<(Command, usize)> {
 pub fn whole<T>(text: &str, grammar: impl FnOnce(&mut Parser) -> Parsed<T>) -> Result<(T, usize)> {
     let (tokens, parameters) = tokenize(text)?;
     let mut parser = Parser::new(&Sql).with_tokens_with_locations(tokens);
+    let start = parser.peek_token_ref().span;
     let parsed = grammar(&mut parser).and_then(|value| match parser.peek_token() {
         TokenWithSpan { token: Token::EOF, .. } => Ok(value),
         found => Ok(parser.expected("the end of the statement", found)?),
     });
     match parsed {
         Ok(value) => Ok((value, parameters)),
-        Err(Failure::Refused(error)) => Err(error),
+        // Some nodes of the syntax tree have no position.
+        Err(Failure::Refused(error)) => Err(located(error, start)),
         Err(Failure::Syntax(error)) => Err(syntax_error(error, text)),
     }
 }
@@ -131,8 +133,11 @@ fn syntax_error(error: ParserError, text: &str) -> QueryError {
     ErrorKind::InvalidSql.error(format!("syntax error: {message}")).at(line, column)
 }
 
-/// Refuses whatever starts at the next token.
+/// Refuses whatever starts at the next token. If there is none, the statement is incomplete.
 pub fn refuse<T>(parser: &Parser, message: impl Into<String>) -> Parsed<T> {
+    if matches!(parser.peek_token_ref().token, Token::EOF | Token::SemiColon) {
+        return Ok(parser.expected("the rest of the statement", parser.peek_token())?);
+    }
     Err(located(ErrorKind::Unsupported.error(message), parser.peek_token_ref().span).into())
 }
 
@@ -194,9 +199,8 @@ fn select(parser: &mut Parser) -> Parsed<Select> {
 }
 
 fn change(parser: &mut Parser) -> Parsed<Write> {
-    let start = parser.peek_token_ref().span;
     let mut statement = parser.parse_statement()?;
-    rewrite::apply(&mut statement).map_err(|error| located(error, start))?;
+    rewrite::apply(&mut statement)?;
     match statement {
         Statement::Insert(Insert {
             table: TableObject::TableName(table),
@@ -206,7 +210,7 @@ fn change(parser: &mut Parser) -> Parsed<Write> {
         }) => Ok(Write::Insert { table, columns, source }),
         Statement::Insert(_) => {
             let error = ErrorKind::Unsupported.error("INSERT needs a table, and VALUES or a query");
-            Err(located(error, start).into())
+            Err(error.into())
         }
         other => Ok(Write::Change(Box::new(other))),
     }
@@ -331,6 +335,15 @@ mod tests {
                 let line = text.split('\n').nth(position.line as usize - 1).unwrap();
                 prop_assert!((1..=line.chars().count() + 1).contains(&(position.column as usize)));
             }
+        }
+    }
+
+    #[test]
+    fn an_incomplete_statement_is_a_syntax_error_at_its_end() {
+        for text in ["CREATE", "ALTER", "ALTER TABLE t", "DROP", "SHOW", "CREATE TABLE t USING"] {
+            let error = statement(text).map(|_| ()).unwrap_err();
+            assert!(error.message.contains("the rest of the statement"), "{text}: {error}");
+            assert_eq!(error.position.unwrap().column, text.len() as u64 + 1);
         }
     }
 
