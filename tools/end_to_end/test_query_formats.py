@@ -6,6 +6,7 @@ import decimal
 import http.client
 import io
 import json
+import os
 import socket
 
 import pyarrow
@@ -124,5 +125,7 @@ def test_a_write_with_an_unknown_format_commits_nothing(query):
 
 @pytest.mark.parametrize("accept", FORMATS)
 def test_a_failure_after_the_first_batch_aborts_the_response(query, accept):
+    # Each partition, of which there is one for each core, yields a batch before the one that fails.
+    last = 8192 * (os.cpu_count() + 2)
     with pytest.raises(http.client.IncompleteRead):
-        post(query, "SELECT 1 % (60000 - value) FROM range(60001)", accept)
+        post(query, f"SELECT 1 % ({last} - value) FROM range({last + 1})", accept)

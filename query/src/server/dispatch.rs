@@ -87,9 +87,10 @@ pub(super) async fn dispatch(
         drop((thread, activity));
     });
     let mut response = match ended.run_until_cancelled(head).await {
-        Some(Ok((parts, size))) => {
-            Response::from_parts(parts, Body::new(Relayed { frames, size, _end: end_on_drop }))
-        }
+        Some(Ok((parts, size))) => Response::from_parts(
+            parts,
+            Body::new(Relayed { frames, size, failure: None, _end: end_on_drop }),
+        ),
         _ if ended.is_cancelled() => control.stopped().await.into_response(),
         _ => QueryError::panicked().into_response(),
     };
@@ -149,6 +150,7 @@ async fn forward(
 struct Relayed {
     frames: mpsc::Receiver<NextFrame>,
     size: SizeHint,
+    failure: Option<axum::Error>,
     _end: DropGuard,
 }
 
@@ -157,9 +159,19 @@ impl HttpBody for Relayed {
     type Error = axum::Error;
 
     fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<NextFrame> {
-        let frame = ready!(self.frames.poll_recv(context));
         // An error makes hyper abort the response, so a partial result never looks complete.
-        Poll::Ready(frame.unwrap_or_else(|| Some(Err(axum::Error::new("the query was stopped")))))
+        if let Some(error) = self.failure.take() {
+            return Poll::Ready(Some(Err(error)));
+        }
+        self.failure = Some(match ready!(self.frames.poll_recv(context)) {
+            Some(Some(Err(error))) => error,
+            Some(frame) => return Poll::Ready(frame),
+            None => axum::Error::new("the query was stopped"),
+        });
+        // Hyper sends what it has buffered only when the body is pending. A client that got not even the
+        // status would take the abort for a stale connection, and might send the statement again.
+        context.waker().wake_by_ref();
+        Poll::Pending
     }
 
     fn is_end_stream(&self) -> bool {
