@@ -2,12 +2,14 @@
 //! [`Service::begin`] admits a [`Query`], which holds its share of them until it is dropped.
 
 mod admission;
+mod budget;
 mod control;
 mod interrupt;
 mod memory;
 mod options;
 mod query;
 mod session;
+mod spill;
 
 use std::sync::Arc;
 
@@ -22,6 +24,7 @@ pub use self::control::Control;
 pub use self::options::QueryOptions;
 pub use self::query::Query;
 use self::session::Sessions;
+pub use self::spill::limit_batches;
 use crate::caller::{Caller, Keys};
 use crate::error::Result;
 use crate::lakehouse::Lakehouse;

@@ -1,80 +1,129 @@
 //! The memory pool of one query, which enforces `query.query_memory_bytes` and draws on `query.memory_bytes`.
-//! An operator that is refused memory spills if it can; otherwise the error names the setting.
+//! DataFusion asks for memory in the same way whether a refusal makes the operator spill or fail. The pool tells
+//! the two apart, so that a sort or aggregation does not fail because another partition got there first.
 
+use std::cell::Cell;
 use std::fmt;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use datafusion::error::{DataFusionError, Result};
 use datafusion::execution::memory_pool::{
     MemoryConsumer, MemoryLimit, MemoryPool, MemoryReservation,
 };
+use nilas_base::HashMap;
 use nilas_config::size_text;
 
-/// How DataFusion names the part of a sort that merges sorted runs.
-const SORT_MERGE: &str = "ExternalSorterMerge";
+use super::budget::{Budget, Need};
 
-/// The memory of one query, or of all.
-#[derive(Debug)]
-pub(super) struct Budget {
-    bytes_max: usize,
-    used_bytes: AtomicUsize,
-    /// Operators that can spill.
-    spillers: AtomicUsize,
+/// The most by which a sort corrects its estimate for one sorted batch.
+const CORRECTION_BYTES_MAX: usize = 64 << 10;
+
+thread_local! {
+    /// A sort registers itself and then its merge, without yielding.
+    static LAST_SORT: Cell<usize> = const { Cell::new(0) };
 }
 
-impl Budget {
-    pub(super) fn new(bytes_max: usize) -> Self {
-        Self { bytes_max, used_bytes: AtomicUsize::new(0), spillers: AtomicUsize::new(0) }
-    }
+/// What a consumer does, going by the name that DataFusion gives it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Role {
+    Unspillable,
+    Sort,
+    /// Merges a sort's runs: those in memory while the sort exists, and then its spill files.
+    SortMerge {
+        sort_id: usize,
+    },
+    /// Merges sorted partitions, and holds a batch or two of each.
+    PartitionMerge,
+    Aggregation,
+    OtherSpilling,
+}
 
-    pub(super) fn used_bytes(&self) -> usize {
-        self.used_bytes.load(Relaxed)
-    }
-
-    /// The total up to which `reservation` may grow to `wanted` bytes.
-    fn limit_for(&self, reservation: &MemoryReservation, wanted: usize) -> usize {
-        let (consumer, third) = (reservation.consumer(), self.bytes_max / 3);
-        let share = third / self.spillers.load(Relaxed).max(1);
-        if consumer.can_spill() && reservation.size() > 0 && wanted > share {
-            // Spilling itself takes memory, since a merge holds the rows and their encoded keys.
-            third
-        } else if consumer.name().starts_with(SORT_MERGE) && wanted > self.bytes_max / 16 {
-            // A merge opens spill files until it is refused, and the operators above it need memory too.
-            self.bytes_max / 4 * 3
+impl Role {
+    fn of(consumer: &MemoryConsumer) -> Self {
+        let name = consumer.name();
+        if name.starts_with("ExternalSorter[") {
+            LAST_SORT.set(consumer.id());
+            Self::Sort
+        } else if name.starts_with("ExternalSorterMerge[") {
+            Self::SortMerge { sort_id: LAST_SORT.get() }
+        } else if name.starts_with("SortPreservingMergeExec[") || name.contains("[Merge ") {
+            Self::PartitionMerge
+        } else if !consumer.can_spill() {
+            Self::Unspillable
+        } else if name.contains("Aggregate") {
+            Self::Aggregation
         } else {
-            self.bytes_max
+            Self::OtherSpilling
         }
     }
 
-    fn try_take(&self, reservation: &MemoryReservation, additional: usize) -> bool {
-        let bytes_max = self.limit_for(reservation, reservation.size().saturating_add(additional));
-        let grown = |used: usize| used.checked_add(additional).filter(|total| *total <= bytes_max);
-        self.used_bytes.try_update(Relaxed, Relaxed, grown).is_ok()
+    fn spills(self) -> bool {
+        self != Self::Unspillable
     }
+}
 
-    /// The operator's name tells `sql` whether a retry with another kind of join can help.
-    fn exhausted(&self, problem: &str, reservation: &MemoryReservation) -> DataFusionError {
-        let (limit, operator) = (size_text(self.bytes_max as u64), reservation.consumer().name());
-        let problem = format!("{problem} ({limit}) for {operator}");
-        DataFusionError::ResourcesExhausted(super::query::too_large(&problem).message)
-    }
+#[derive(Clone, Copy, Debug)]
+struct Consumer {
+    role: Role,
+    /// In all of its reservations.
+    bytes: usize,
 }
 
 #[derive(Debug)]
 pub(super) struct QueryPool {
     own: Budget,
     shared: Arc<Budget>,
+    consumers: Mutex<HashMap<usize, Consumer>>,
 }
 
 impl QueryPool {
     pub(super) fn new(shared: Arc<Budget>, bytes_max: usize) -> Self {
-        Self { own: Budget::new(bytes_max), shared }
+        Self { own: Budget::new(bytes_max), shared, consumers: Mutex::default() }
     }
 
     fn budgets(&self) -> [&Budget; 2] {
         [&self.own, &self.shared]
     }
+
+    fn consumers(&self) -> MutexGuard<'_, HashMap<usize, Consumer>> {
+        self.consumers.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Changes the bytes of a reservation's consumer, and returns whether it spills.
+    fn count(&self, reservation: &MemoryReservation, change: impl Fn(usize) -> usize) -> bool {
+        self.consumers().get_mut(&reservation.consumer().id()).is_some_and(|consumer| {
+            consumer.bytes = change(consumer.bytes);
+            consumer.role.spills()
+        })
+    }
+
+    fn need(&self, reservation: &MemoryReservation, additional: usize) -> Need {
+        let consumers = self.consumers();
+        let Some(&Consumer { role, bytes }) = consumers.get(&reservation.consumer().id()) else {
+            return Need::Unspillable;
+        };
+        let held = reservation.size();
+        // An operator divides its memory among several reservations only once it has stopped reading input.
+        let is_divided = bytes > held;
+        let is_essential = match role {
+            Role::Unspillable => return Need::Unspillable,
+            Role::Sort => is_divided && additional <= CORRECTION_BYTES_MAX,
+            Role::SortMerge { sort_id } => consumers.contains_key(&sort_id),
+            Role::PartitionMerge => true,
+            Role::Aggregation => is_divided,
+            Role::OtherSpilling => false,
+        };
+        match is_essential || held == 0 {
+            true => Need::Essential,
+            false => Need::Optional { wanted_bytes: held.saturating_add(additional) },
+        }
+    }
+}
+
+fn exhausted(problem: &str, budget: &Budget, reservation: &MemoryReservation) -> DataFusionError {
+    let (limit, operator) = (size_text(budget.bytes_max as u64), reservation.consumer().name());
+    let problem = format!("{problem} ({limit}) for {operator}");
+    DataFusionError::ResourcesExhausted(super::query::too_large(&problem).message)
 }
 
 impl MemoryPool for QueryPool {
@@ -83,39 +132,45 @@ impl MemoryPool for QueryPool {
     }
 
     fn register(&self, consumer: &MemoryConsumer) {
-        for budget in self.budgets() {
-            budget.spillers.fetch_add(consumer.can_spill().into(), Relaxed);
+        let role = Role::of(consumer);
+        self.consumers().insert(consumer.id(), Consumer { role, bytes: 0 });
+        if role.spills() {
+            self.budgets().into_iter().for_each(Budget::add_spiller);
         }
     }
 
     fn unregister(&self, consumer: &MemoryConsumer) {
-        for budget in self.budgets() {
-            budget.spillers.fetch_sub(consumer.can_spill().into(), Relaxed);
+        let removed = self.consumers().remove(&consumer.id());
+        if removed.is_some_and(|consumer| consumer.role.spills()) {
+            self.budgets().into_iter().for_each(Budget::remove_spiller);
         }
     }
 
-    fn grow(&self, _: &MemoryReservation, additional: usize) {
-        for budget in self.budgets() {
-            budget.used_bytes.fetch_add(additional, Relaxed);
-        }
+    fn grow(&self, reservation: &MemoryReservation, additional: usize) {
+        let spills = self.count(reservation, |bytes| bytes + additional);
+        self.budgets().into_iter().for_each(|budget| budget.take(spills, additional));
     }
 
-    fn shrink(&self, _: &MemoryReservation, shrink: usize) {
-        for budget in self.budgets() {
-            budget.used_bytes.fetch_sub(shrink, Relaxed);
-        }
+    fn shrink(&self, reservation: &MemoryReservation, shrink: usize) {
+        let spills = self.count(reservation, |bytes| bytes - shrink);
+        self.budgets().into_iter().for_each(|budget| budget.release(spills, shrink));
     }
 
     fn try_grow(&self, reservation: &MemoryReservation, additional: usize) -> Result<()> {
-        if !self.own.try_take(reservation, additional) {
+        if additional == 0 {
+            return Ok(());
+        }
+        let need = self.need(reservation, additional);
+        if !self.own.try_take(need, additional) {
             let problem = "the query needs more memory than query.query_memory_bytes";
-            return Err(self.own.exhausted(problem, reservation));
+            return Err(exhausted(problem, &self.own, reservation));
         }
-        if !self.shared.try_take(reservation, additional) {
-            self.own.used_bytes.fetch_sub(additional, Relaxed);
+        if !self.shared.try_take(need, additional) {
+            self.own.release(need != Need::Unspillable, additional);
             let problem = "the running queries need more memory than query.memory_bytes";
-            return Err(self.shared.exhausted(problem, reservation));
+            return Err(exhausted(problem, &self.shared, reservation));
         }
+        self.count(reservation, |bytes| bytes + additional);
         Ok(())
     }
 
@@ -142,6 +197,14 @@ mod tests {
         Arc::new(QueryPool::new(Arc::clone(shared), 100))
     }
 
+    fn spilling(name: &str, pool: &Arc<dyn MemoryPool>) -> MemoryReservation {
+        MemoryConsumer::new(name).with_can_spill(true).register(pool)
+    }
+
+    fn fill(reservation: &MemoryReservation) -> usize {
+        (0..).take_while(|_| reservation.try_grow(1).is_ok()).count()
+    }
+
     #[test]
     fn each_limit_is_named_and_a_refusal_takes_nothing() {
         let shared = Arc::new(Budget::new(150));
@@ -159,11 +222,28 @@ mod tests {
     #[test]
     fn a_sort_spills_while_there_is_room_to_merge_and_leaves_others_their_share() {
         let pool = pool(&Arc::new(Budget::new(1000)));
-        let [large, small] =
-            [(); 2].map(|()| MemoryConsumer::new("sort").with_can_spill(true).register(&pool));
-        let filled =
-            |sort: &MemoryReservation| (0..).take_while(|_| sort.try_grow(1).is_ok()).count();
-        assert_eq!([filled(&large), filled(&small)], [33, 16]);
-        MemoryConsumer::new("merge").register(&pool).try_grow(51).unwrap();
+        let [large, small] = [(); 2].map(|()| spilling("ExternalSorter[0]", &pool));
+        assert_eq!([fill(&large), fill(&small)], [33, 16]);
+        MemoryConsumer::new("join").register(&pool).try_grow(67).unwrap();
+    }
+
+    #[test]
+    fn a_merge_gets_what_it_needs_to_spill_but_only_its_share_to_read_the_files() {
+        let pool = pool(&Arc::new(Budget::new(1000)));
+        let sort = spilling("ExternalSorter[0]", &pool);
+        let merge = MemoryConsumer::new("ExternalSorterMerge[0]").register(&pool);
+        let join = MemoryConsumer::new("join").register(&pool);
+        assert_eq!([fill(&join), fill(&merge)], [100, 100]);
+        merge.free();
+        drop(sort);
+        assert_eq!(fill(&merge), 33);
+    }
+
+    #[test]
+    fn an_aggregation_that_merges_its_files_has_room_for_its_groups() {
+        let pool = pool(&Arc::new(Budget::new(1000)));
+        let groups = spilling("FinalHashAggregateStream[0]", &pool);
+        let files = groups.new_empty();
+        assert_eq!([fill(&files), fill(&groups)], [33, 167]);
     }
 }

@@ -1,6 +1,5 @@
 //! An admitted query: its caller, its memory, and the wrappers that end its work when it is cancelled or times out.
 
-use std::fs::File;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
@@ -109,11 +108,6 @@ impl Query {
             Ok(batch.map(|batch| (batch, (query, received))))
         });
         Box::pin(RecordBatchStreamAdapter::new(schema, batches))
-    }
-
-    /// A file in `query.spill_path` that disappears when it is closed.
-    pub fn temporary_file(&self) -> Result<File> {
-        self.service.sessions.temporary_file()
     }
 
     /// The counters that the list of queries and the result's statistics show.

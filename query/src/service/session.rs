@@ -1,8 +1,6 @@
 //! DataFusion's settings, and the memory and spill space that all queries share.
 //! A session has no catalogs, file formats or object stores, so SQL reaches only the tables that `sql` gives it.
 
-use std::fs::File;
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use datafusion::catalog::MemoryCatalogProviderList;
@@ -17,32 +15,36 @@ use datafusion::prelude::SessionConfig;
 use nilas_config::QueryConfig;
 
 use super::Control;
+use super::budget::Budget;
 use super::interrupt::InterruptJoins;
-use super::memory::{Budget, QueryPool};
+use super::memory::QueryPool;
+use super::spill::{SpillDirectory, fit_to_memory};
 use crate::error::{ErrorKind, Result};
 
 /// Spill files in one merge. Without a limit, the first partition to merge takes all the memory.
 const MERGED_FILES_MAX: usize = 16;
-/// A partition needs dozens of batches at once to merge, so batches shrink if memory is scarce.
-const PARTITION_BYTES_PER_BATCH_ROW: usize = 16 << 10;
-/// Below this, the cost per batch would dominate.
-const BATCH_ROWS_MIN: usize = 512;
 
 /// Makes the sessions of queries.
 pub struct Sessions {
     template: SessionState,
     memory: Arc<Budget>,
     query_bytes_max: usize,
-    spill_path: PathBuf,
+    _spill_directory: SpillDirectory,
 }
 
 impl Sessions {
     pub(super) fn new(config: &QueryConfig) -> Result<Self> {
         let size = |bytes: u64| usize::try_from(bytes).unwrap_or(usize::MAX);
         let query_bytes_max = size(config.query_memory_bytes);
-        let spill_path = config.spill_path.clone().unwrap_or_else(std::env::temp_dir);
+        let parent = config.spill_path.clone().unwrap_or_else(std::env::temp_dir);
+        let spill_directory = SpillDirectory::create(&parent).map_err(|error| {
+            ErrorKind::Internal.error(format!(
+                "cannot create a directory in {}: {error}; set query.spill_path to a writable directory",
+                parent.display()
+            ))
+        })?;
         let disk = DiskManager::builder()
-            .with_mode(DiskManagerMode::Directories(vec![spill_path.clone()]))
+            .with_mode(DiskManagerMode::Directories(vec![spill_directory.path.clone()]))
             .with_max_spill_merge_fan_in(MERGED_FILES_MAX)
             .with_max_temp_directory_size(config.spill_bytes);
         let template = SessionStateBuilder::new_with_default_features()
@@ -56,10 +58,8 @@ impl Sessions {
             .with_file_formats(Vec::new())
             .with_table_factories(Default::default())
             .build();
-        let memory = Budget::new(size(config.memory_bytes));
-        let sessions = Self { template, memory: Arc::new(memory), query_bytes_max, spill_path };
-        sessions.temporary_file()?;
-        Ok(sessions)
+        let memory = Arc::new(Budget::new(size(config.memory_bytes)));
+        Ok(Self { template, memory, query_bytes_max, _spill_directory: spill_directory })
     }
 
     /// The memory that the operators of all queries hold.
@@ -98,16 +98,6 @@ impl Sessions {
         session.mark_start_execution();
         session
     }
-
-    /// A file without a name, which disappears when it is closed.
-    pub(super) fn temporary_file(&self) -> Result<File> {
-        tempfile::tempfile_in(&self.spill_path).map_err(|error| {
-            ErrorKind::Internal.error(format!(
-                "cannot create a file in {}: {error}; set query.spill_path to a writable directory",
-                self.spill_path.display()
-            ))
-        })
-    }
 }
 
 fn settings(query_bytes_max: usize) -> Result<SessionConfig> {
@@ -118,13 +108,10 @@ fn settings(query_bytes_max: usize) -> Result<SessionConfig> {
     let execution = &mut options.execution;
     // The same spelling as in the columns of `scan`, so that comparisons need no cast.
     execution.time_zone = Some("UTC".parse()?);
-    // DataFusion plans a sort-merge join only for two or more partitions.
-    execution.target_partitions = execution.target_partitions.max(2);
-    let partition_bytes = query_bytes_max / execution.target_partitions;
-    // Each partition of a sort sets this aside for merging, and must have room left for rows.
-    execution.sort_spill_reservation_bytes =
-        execution.sort_spill_reservation_bytes.min(partition_bytes / 8);
-    let batch_rows = partition_bytes / PARTITION_BYTES_PER_BATCH_ROW;
-    let batch_rows = batch_rows.clamp(BATCH_ROWS_MIN, config.batch_size());
-    Ok(config.with_batch_size(batch_rows))
+    let mut config = fit_to_memory(config, query_bytes_max); // TUNING
+    for pair in std::env::var("DF").unwrap_or_default().split_whitespace() {
+        let (key, value) = pair.split_once('=').expect("pair");
+        config.options_mut().set(&format!("datafusion.{key}"), value)?;
+    }
+    Ok(config)
 }
