@@ -26,6 +26,7 @@ use std::sync::{Arc, Weak};
 use async_trait::async_trait;
 use datafusion::arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use datafusion::catalog::{Session, TableProvider};
+use datafusion::common::Statistics;
 use datafusion::error::Result as DataFusionResult;
 use datafusion::logical_expr::{Expr, TableProviderFilterPushDown, TableType};
 use datafusion::physical_plan::ExecutionPlan;
@@ -108,14 +109,23 @@ impl TableScan {
         projection: Option<&[usize]>,
         filters: &[Expr],
     ) -> DataFusionResult<Arc<dyn ExecutionPlan>> {
-        let tasks = match (&self.files, &self.snapshot) {
-            (Some(files), _) => files.to_vec(),
+        source::execution_plan(self, state, &self.tasks(filters).await?, projection, filters)
+    }
+
+    /// The statistics of the files that may match `filters`, for the columns of `projection`.
+    pub async fn estimate(&self, projection: &[usize], filters: &[Expr]) -> Result<Statistics> {
+        let fields = self.schema.as_struct().fields();
+        Ok(statistics::of_scan(&self.tasks(filters).await?, fields, &self.columns, projection))
+    }
+
+    async fn tasks(&self, filters: &[Expr]) -> Result<Vec<FileTask>> {
+        match (&self.files, &self.snapshot) {
+            (Some(files), _) => Ok(files.to_vec()),
             (None, Some(snapshot)) => {
-                plan_files_in(&self.table, snapshot, &self.schema, filters).await?
+                plan_files_in(&self.table, snapshot, &self.schema, filters).await
             }
-            (None, None) => Vec::new(),
-        };
-        source::execution_plan(self, state, &tasks, projection, filters)
+            (None, None) => Ok(Vec::new()),
+        }
     }
 }
 

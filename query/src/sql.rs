@@ -1,17 +1,20 @@
 //! Runs one SQL statement. DataFusion plans and executes queries; this module resolves their tables, refuses
 //! what DataFusion would ignore, and turns each write into one query whose rows go to `write`.
 //! A statement passes through `tokens`, `parse` and `rewrite` (text to syntax tree), `names`, `spelling` and
-//! `planner` (to a logical plan), then `conversions`, `overflow` and `run` (to rows).
+//! `planner` (to a logical plan), then `conversions`, `duplicates`, `overflow` and `run` (to rows).
 
 mod ambiguity;
 mod catalog;
 mod change;
 mod conversions;
 mod create;
+mod duplicates;
 mod expressions;
 mod functions;
 mod insert;
+mod joins;
 mod labels;
+mod large_values;
 mod names;
 mod overflow;
 mod parse;
@@ -21,6 +24,7 @@ mod relations;
 mod rewrite;
 mod run;
 mod spelling;
+mod sum;
 mod tokens;
 mod type_names;
 mod using;
@@ -115,7 +119,7 @@ async fn plan_select(
 ) -> Result<(Planner, LogicalPlan)> {
     let planner = Planner::with_tables(query, parameters, &mut select, Changed::Nothing).await?;
     let plan = planner.query(select)?;
-    planner.qualified.check(&plan)?;
+    planner.bare_names.check(&plan)?;
     Ok((planner, plan))
 }
 

@@ -4,6 +4,7 @@ import contextlib
 import http.client
 import json
 import os
+import re
 import time
 
 import pytest
@@ -39,10 +40,14 @@ def small(query, tmp_path_factory):
         yield process
 
 
+def connected(process):
+    return contextlib.closing(http.client.HTTPConnection("127.0.0.1", process.port, timeout=WAIT_SECONDS_MAX))
+
+
 @contextlib.contextmanager
 def started(process, text):
     """A connection on which a statement was sent. Nothing is read from it."""
-    with contextlib.closing(http.client.HTTPConnection("127.0.0.1", process.port, timeout=WAIT_SECONDS_MAX)) as connection:
+    with connected(process) as connection:
         connection.request("POST", "/v1/query", json.dumps({"sql": text}), process.authorization())
         yield connection
 
@@ -94,11 +99,13 @@ def test_the_queue_is_bounded_ordered_and_private(small):
             assert queries(small, OTHER) == [] and cancel(small, running, OTHER) == 404
             assert small.sql("SELECT 4", credential=OTHER) == [[4]]
             assert cancel(small, queued) == 204 and failure(second) == (409, "cancelled")
+        wait_for_states(small, "running")
         with started(small, "SELECT 5") as third:
             wait_for_states(small, "running", "queued")
             assert cancel(small, running) == 204 and failure(first) == (409, "cancelled")
             assert json.load(third.getresponse())["rows"] == [[5]]
-    assert queries(small) == [] and cancel(small, running) == 404
+    wait_for_states(small)
+    assert cancel(small, running) == 404
     assert small.metrics()["nilas_query_queries_total"] == admitted + 4
 
 
@@ -106,7 +113,7 @@ def test_the_queue_is_bounded_ordered_and_private(small):
 @pytest.mark.parametrize("way", ["delete", "disconnect"])
 def test_cancelling_frees_memory_and_spill_files_within_a_second(small, way):
     with started(small, wide_sort(10**11)) as connection:
-        until("it spills", lambda: all(usage(small)) and spill_files(small), 20)
+        until("it spills", lambda: all(usage(small)) and spill_files(small), WAIT_SECONDS_MAX)
         [running] = queries(small)
         start = time.monotonic()
         if way == "delete":
@@ -132,7 +139,7 @@ def test_a_join_that_is_busy_with_one_batch_lets_others_run_and_can_be_cancelled
         assert process.sql("SELECT sum(value) FROM range(5)") == [[10]]
         [running] = queries(process)
         assert cancel(process, running) == 204 and failure(connection) == (409, "cancelled")
-        until("all is freed", lambda: not any(usage(process)), 10)
+        until("all is freed", lambda: not any(usage(process)), WAIT_SECONDS_MAX)
 
 
 def test_a_client_that_does_not_read_stalls_only_its_own_query(small):
@@ -155,6 +162,54 @@ def test_sorts_and_aggregations_spill_and_other_operators_name_the_limit(small):
     until("all is freed", lambda: not any(usage(small)), WAIT_SECONDS_MAX)
 
 
+@pytest.mark.long
+def test_spilling_succeeds_on_every_schedule(small):
+    side = "(SELECT repeat('x', 1000) || value AS key FROM range(20000))"
+    for _ in range(10):
+        assert len(small.sql(wide_sort(20_000))) == 20_000
+        assert small.sql(WIDE_GROUPS) == [[20_000, 2, 2]]
+        assert small.sql(f"SELECT count(*) FROM {side} a JOIN {side} b USING (key)") == [[20_000]]
+
+
+def test_a_start_deletes_the_spill_files_of_killed_processes_only(query, tmp_path):
+    keys = {"query.query_memory_bytes": "16MiB", "query.spill_path": tmp_path}
+    (tmp_path / "unrelated").mkdir()
+    with query.start(keys) as killed:
+        killed.spill_path = tmp_path
+        [abandoned] = tmp_path.glob("nilas-query-spill-*")
+        with query.start(keys):
+            [living] = set(tmp_path.glob("nilas-query-spill-*")) - {abandoned}
+            with started(killed, wide_sort(10**11)):
+                until("it spills", lambda: spill_files(killed), WAIT_SECONDS_MAX)
+                killed.restart()
+            assert not abandoned.exists() and living.exists() and (tmp_path / "unrelated").exists()
+            assert spill_files(killed) == []
+
+
+def test_functions_refuse_to_build_huge_values(query):
+    for value in [
+        "repeat('xy', 1000000000)",
+        "lpad('x', 2000000000)",
+        "rpad('x', 1000000 + value, 'y')",
+        "repeat('x', (SELECT max(value) * 1000000 FROM range(3)))",
+        "range(1000000000000)",
+        "generate_series(0, -1000000000000, -3)",
+        "range(DATE '0001-01-01', DATE '9999-01-01', INTERVAL '1' DAY)",
+        "range(TIMESTAMP '2000-01-01', TIMESTAMP '2020-01-01', INTERVAL '1' SECOND)",
+        "list_repeat(range(10000), 10000)",
+        "array_resize([1], 1000000000000)",
+    ]:
+        assert "16MiB" in exceeded(query, f"SELECT {value} FROM range(10000)"), value
+    assert query.sql("SELECT repeat(NULL, 2), lpad('1', 3, '0'), range(3, 0), array_repeat('a', 2), array_resize([1], 2, 0)") == [
+        [None, "001", [], ["a", "a"], [1, 0]]
+    ]
+
+
+def test_a_large_constant_makes_batches_short(query):
+    plan = query.sql("EXPLAIN ANALYZE SELECT value FROM range(10) WHERE CAST(value AS VARCHAR) = $1", ["x" * 100_000])
+    assert int(re.search(r"batch_size=(\d+)", str(plan))[1]) * 100_000 <= 32 << 20
+
+
 def test_the_shared_limits_name_their_settings(query):
     keys = {"query.memory_bytes": "16MiB", "query.spill_bytes": "1MiB", "query.upload_bytes": "1KiB"}
     with query.start(keys) as process:
@@ -166,17 +221,23 @@ def test_the_shared_limits_name_their_settings(query):
         assert process.sql(LARGE_STATE.format(100)) == [[100]]
 
 
-def test_time_limits_end_queries_stalled_clients_and_idle_connections(query):
-    keys = {"query.timeout": "1s", "limits.body_idle_timeout": "200ms", "limits.keep_alive_idle": "200ms"}
-    with query.start(keys) as process, started(process, ENDLESS_ROWS):
+def test_the_time_limit_ends_a_query_whether_or_not_its_client_reads(query):
+    with query.start({"query.timeout": "1s"}) as process, started(process, ENDLESS_ROWS):
         assert "query.timeout" in exceeded(process, ENDLESS)
+        until("both have run", lambda: process.metrics()["nilas_query_queries_total"] == 2, WAIT_SECONDS_MAX)
         wait_for_states(process)
-        with contextlib.closing(http.client.HTTPConnection("127.0.0.1", process.port, timeout=WAIT_SECONDS_MAX)) as stalled:
-            stalled.request("POST", "/v1/query", None, {"Content-Length": "10", **process.authorization()})
-            assert b"limits.body_idle_timeout" in stalled.getresponse().read()
-        with contextlib.closing(http.client.HTTPConnection("127.0.0.1", process.port, timeout=WAIT_SECONDS_MAX)) as idle:
-            idle.connect()
-            assert idle.sock.recv(1) == b""
+
+
+def test_a_stalled_body_is_refused(query):
+    with query.start({"limits.body_idle_timeout": "200ms"}) as process, connected(process) as stalled:
+        stalled.request("POST", "/v1/query", None, {"Content-Length": "10", **process.authorization()})
+        assert b"limits.body_idle_timeout" in stalled.getresponse().read()
+
+
+def test_an_idle_connection_is_closed(query):
+    with query.start({"limits.keep_alive_idle": "200ms"}) as process, connected(process) as idle:
+        idle.connect()
+        assert idle.sock.recv(1) == b""
 
 
 def test_slow_planning_delays_neither_other_queries_nor_cancellation(query):

@@ -32,6 +32,10 @@ SAME_AS_DUCKDB = [
     "SELECT CAST(d AS INT), CAST(2.7e0 AS INT), TRY_CAST(x AS INT), round(d, 1) FROM t ORDER BY id",
     # Sums and checked arithmetic in every kind of plan node.
     "SELECT s, sum(id), sum(DISTINCT n), sum(id * 2) + 1 FROM t GROUP BY ROLLUP (s) HAVING sum(id) > 2 ORDER BY 1, 2",
+    "SELECT s, sum(n), sum(id) FILTER (WHERE n < 2), sum(CAST(d AS DECIMAL(38, 4))), count(DISTINCT f) FROM t GROUP BY s ORDER BY s",
+    "SELECT sum(id), sum(CAST(d AS DECIMAL(30, 2))), count(DISTINCT s) FROM t",
+    "SELECT sum(id) FILTER (WHERE n < 2), sum(id) FILTER (WHERE id > 9) FROM t",
+    f"SELECT sum(CASE WHEN id < 3 THEN {LARGEST} ELSE -{LARGEST} END) FROM t",
     "SELECT id + 1, count(*) FROM t GROUP BY CUBE (id + 1) ORDER BY id + 1",
     "SELECT sum(id) OVER (ORDER BY -id ROWS 1 PRECEDING), avg(d) OVER (PARTITION BY id + 1) FROM t ORDER BY id",
     "SELECT (SELECT count(*) + coalesce(sum(u.id), 7) FROM t u WHERE u.id = t.id + 2) FROM t ORDER BY id",
@@ -55,7 +59,16 @@ SAME_AS_DUCKDB = [
     ),
     "SELECT id FROM t z LEFT JOIN (SELECT 1 AS id) b USING (id) WHERE b.id IS NULL ORDER BY 1",
     "SELECT * FROM (SELECT 1 AS k) z FULL JOIN (SELECT 2 AS k) y USING (k) FULL JOIN (SELECT 2 AS k, 3 AS v) x USING (k) ORDER BY 1",
+    # Set operations that count duplicates.
+    *(
+        f"SELECT {left} {operation} ALL SELECT {right} ORDER BY ALL"
+        for operation in ["EXCEPT", "INTERSECT"]
+        for left, right in [("a.s, a.n FROM t a, t b", "s, 1.0 * n FROM t"), ("n FROM t", "1"), ("DISTINCT s FROM t", "s FROM t")]
+    ),
+    "SELECT count(*) FROM (SELECT a.s FROM t a, t b EXCEPT ALL SELECT s FROM t EXCEPT ALL SELECT 'a') WHERE s = 'a'",
     # Other clauses and names.
+    "SELECT DISTINCT CAST(d AS INT), CAST(id AS VARCHAR) AS v FROM t ORDER BY CAST(d AS INT), CAST(id AS VARCHAR)",
+    "SELECT id FROM t WHERE EXISTS (SELECT 1 FROM t a, t b WHERE a.id = t.id AND b.id = a.id + 1) ORDER BY id",
     "SELECT id FROM (SELECT id FROM t ORDER BY id DESC) LIMIT 1",
     "SELECT max(d), max(CAST(d AS INT)), sum(CAST(d AS INT)), count(DISTINCT CAST(d AS INT)) FROM t HAVING max(CAST(d AS INT)) > 1",
     "SELECT sum(d) OVER (), sum(CAST(d AS INT)) OVER (), DATE '2024-01-31' + INTERVAL '36' HOUR FROM t",
@@ -77,6 +90,9 @@ REFUSED = {
     f"SELECT sum({LARGEST} - id) FROM t": "out of range",
     f"SELECT sum({LARGEST} - id) OVER () FROM t": "out of range",
     f"SELECT sum(CAST('{'9' * 38}' AS DECIMAL(38, 0)) - id) FROM t": "Decimal128(38, 0)",
+    f"SELECT sum({LARGEST} - id) FROM t GROUP BY s": "out of range",
+    f"SELECT sum(DISTINCT {LARGEST} - id) FROM t": "out of range",
+    f"SELECT sum(CAST('6{'0' * 37}' AS DECIMAL(38, 0)) - id) FROM t GROUP BY s": "out of range",
     "SELECT d / (id - 1) FROM t": "zero",
     "SELECT (SELECT id FROM t)": "more than one row",
     "SELECT CAST(1700000000 AS TIMESTAMP)": "to_timestamp",
@@ -84,6 +100,7 @@ REFUSED = {
     "SELECT * FROM t LEFT JOIN t u USING (id) WHERE u.id IS NULL": "join with ON",
     "SELECT id, t.* FROM t FULL JOIN t u USING (id)": "join with ON",
     "DELETE FROM t WHERE EXISTS (SELECT 1 FROM t a, t b WHERE id = 1)": "ambiguous",
+    "SELECT t.id FROM t WHERE EXISTS (SELECT 1 FROM t a JOIN t b ON a.n = b.n WHERE id = t.id)": "ambiguous",
     "SELECT id FROM t WHERE id IN (SELECT u.id FROM t u WHERE u.s = t.s LIMIT 1)": "rewrite it with a join",
     "SELECT 2 ^ 3": "power",
     "SELECT 1e999": "DOUBLE",
@@ -92,8 +109,7 @@ REFUSED = {
     "SELECT * FROM t AT (VERSION => 1)": "VERSION AS OF",
     "SELECT * FROM range(3) WITH ORDINALITY": "ORDINALITY",
     "SELECT id FROM t ORDER BY s FETCH FIRST 1 ROW WITH TIES": "WITH TIES",
-    "SELECT s FROM t EXCEPT ALL SELECT 'a'": "EXCEPT ALL",
-    "SELECT s FROM t INTERSECT ALL SELECT 'a'": "INTERSECT ALL",
+    "SELECT id FROM t WHERE EXISTS (SELECT s FROM t u WHERE u.id > t.id EXCEPT ALL SELECT 'a')": "EXCEPT ALL",
     "SELECT s FROM t GROUP BY s WITH ROLLUP": "WITH",
     "SELECT abs(id) FILTER (WHERE id > 1) FROM t": "FILTER",
     "SELECT * INTO u FROM t": "CREATE TABLE AS",
@@ -285,9 +301,9 @@ def test_schemas_and_tables_are_created_changed_listed_and_dropped(query):
 
 
 def test_a_hash_join_that_exceeds_memory_is_run_again_as_a_sort_merge_join(query):
-    side = "(SELECT repeat('x', 40) || value AS key FROM range(100000))"
+    side = "(SELECT repeat('x', 600) || value AS key FROM range(15000))"
     text = f"SELECT count(*) FROM {side} a JOIN {side} b USING (key)"
     with query.start({"query.query_memory_bytes": "8MiB"}) as small:
         assert "HashJoinExec" in str(small.sql(f"EXPLAIN {text}"))
         assert "SortMergeJoin" in str(small.sql(f"EXPLAIN ANALYZE {text}"))
-        assert small.sql(text) == [[100000]]
+        assert small.sql(text) == [[15000]]

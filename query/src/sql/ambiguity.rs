@@ -1,5 +1,5 @@
 //! In a subquery, DataFusion takes a name that two of its tables have for a column of the outer query.
-//! The plan does not show how a column was written, so the check compares it with the statement's qualified names.
+//! The plan does not show how a column was written, so the check compares it with the statement's bare names.
 
 use std::ops::ControlFlow;
 
@@ -7,50 +7,72 @@ use datafusion::common::plan_err;
 use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
 use datafusion::error::Result;
 use datafusion::logical_expr::{Expr, LogicalPlan};
-use datafusion::sql::sqlparser::ast::{self, Visit, visit_expressions};
+use datafusion::sql::sqlparser::ast::{self, TableFactor, Visit, Visitor};
 use nilas_base::HashSet;
 
-/// Each table and column that a statement writes as `table.column`.
+/// The names that stand without a table in a subquery that has several tables.
 #[derive(Default)]
-pub struct QualifiedNames(HashSet<(String, String)>);
+pub struct BareNames {
+    names: HashSet<String>,
+    /// For the statement and each query that is being visited, whether it has several tables.
+    is_joined: Vec<bool>,
+}
 
-impl QualifiedNames {
-    pub fn of(node: &impl Visit) -> Self {
-        let mut names = HashSet::default();
-        let _ = visit_expressions(node, |expr| {
-            let parts: Vec<&ast::Ident> = match expr {
-                ast::Expr::CompoundIdentifier(parts) => parts.iter().collect(),
-                // As in `table.column[1]`.
-                ast::Expr::CompoundFieldAccess { root, access_chain } => {
-                    let dotted = access_chain.iter().map_while(|access| match access {
-                        ast::AccessExpr::Dot(part) => Some(part),
-                        ast::AccessExpr::Subscript(_) => None,
-                    });
-                    let parts = [&**root].into_iter().chain(dotted).map_while(|part| match part {
-                        ast::Expr::Identifier(name) => Some(name),
-                        _ => None,
-                    });
-                    parts.collect()
-                }
-                _ => Vec::new(),
-            };
-            names.extend(
-                parts.windows(2).map(|pair| (pair[0].value.clone(), pair[1].value.clone())),
-            );
-            ControlFlow::<()>::Continue(())
-        });
-        Self(names)
+impl Visitor for BareNames {
+    type Break = ();
+
+    fn pre_visit_statement(&mut self, _: &ast::Statement) -> ControlFlow<()> {
+        self.is_joined.push(false);
+        ControlFlow::Continue(())
     }
 
-    /// Fails if an outer column that is never written with its table has the name of an inner one.
+    fn pre_visit_query(&mut self, _: &ast::Query) -> ControlFlow<()> {
+        self.is_joined.push(false);
+        ControlFlow::Continue(())
+    }
+
+    fn post_visit_query(&mut self, _: &ast::Query) -> ControlFlow<()> {
+        self.is_joined.pop();
+        ControlFlow::Continue(())
+    }
+
+    fn pre_visit_select(&mut self, select: &ast::Select) -> ControlFlow<()> {
+        if let [_, .., is_joined] = &mut self.is_joined[..] {
+            *is_joined = select.from.len() > 1
+                || select.from.iter().any(|table| {
+                    !table.joins.is_empty()
+                        || matches!(table.relation, TableFactor::NestedJoin { .. })
+                });
+        }
+        ControlFlow::Continue(())
+    }
+
+    fn pre_visit_expr(&mut self, expr: &ast::Expr) -> ControlFlow<()> {
+        if let (ast::Expr::Identifier(name), Some(true)) = (expr, self.is_joined.last()) {
+            self.names.insert(name.value.clone());
+        }
+        ControlFlow::Continue(())
+    }
+}
+
+impl BareNames {
+    pub fn of(node: &impl Visit) -> Self {
+        let mut names = Self::default();
+        let _ = node.visit(&mut names);
+        names
+    }
+
+    /// Fails if an outer column has one of the names, and two inner columns have it too.
     pub fn check(&self, plan: &LogicalPlan) -> Result<()> {
+        if self.names.is_empty() {
+            return Ok(());
+        }
         let check = |node: &LogicalPlan, expr: &Expr| {
             let Expr::OuterReferenceColumn(_, column) = expr else { return Ok(()) };
-            let table = column.relation.as_ref().map_or("", |relation| relation.table());
             let inputs = node.inputs();
             let inner = inputs.iter().flat_map(|input| input.schema().fields().iter());
-            if inner.filter(|field| *field.name() == column.name).count() > 1
-                && !self.0.contains(&(table.to_owned(), column.name.clone()))
+            if self.names.contains(&column.name)
+                && inner.filter(|field| *field.name() == column.name).count() > 1
             {
                 return plan_err!(
                     "the column {} is ambiguous in a subquery; name its table",

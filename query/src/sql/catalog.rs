@@ -1,4 +1,5 @@
 //! Statements that only list or change the catalog: `SHOW`, `DESCRIBE`, `CREATE`, `DROP` and `ALTER`.
+//! `lakehouse` checks what the caller may see or change, and makes the requests.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;

@@ -11,6 +11,7 @@ use datafusion::logical_expr::{BinaryExpr, Expr, ExprSchemable, LogicalPlan, Ope
 
 use super::conversions::{cast_columns, rewrite_expressions};
 use super::functions::Function;
+use super::sum::CheckedSum;
 
 /// Holds any 64-bit integer. Its sum is accumulated in 128 bits.
 const WIDE: DataType = DataType::Decimal128(20, 0);
@@ -54,13 +55,13 @@ fn check_arithmetic(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> 
     })
 }
 
-/// Sums in a wider type, and casts the results back in a projection above the node.
+/// Window sums and distinct sums use a wider type, and are cast back in a projection above the node.
 fn check_sums(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     if !matches!(plan, LogicalPlan::Aggregate(_) | LogicalPlan::Window(_)) {
         return Ok(Transformed::no(plan));
     }
     let before = Arc::clone(plan.schema());
-    let widened = rewrite_expressions(plan, widen_sum)?;
+    let widened = rewrite_expressions(plan, check_sum)?;
     if !widened.transformed {
         return Ok(widened);
     }
@@ -68,8 +69,30 @@ fn check_sums(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     let types = before.fields().iter().zip(plan.schema().fields());
     let types =
         types.map(|(old, new)| Some(old.data_type().clone()).filter(|old| old != new.data_type()));
-    let restored = cast_columns(&plan, &types.collect::<Vec<_>>())?;
+    let types: Vec<_> = types.collect();
+    let restored =
+        if types.iter().all(Option::is_none) { plan } else { cast_columns(&plan, &types)? };
     Ok(Transformed::yes(Arc::unwrap_or_clone(restored)))
+}
+
+fn check_sum(mut expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
+    if let Expr::AggregateFunction(call) = &mut expr
+        && call.func.name() == "sum"
+        && !call.params.distinct
+        && let [value] = &call.params.args[..]
+        && value.get_type(schema).is_ok_and(|data_type| can_overflow(&data_type))
+    {
+        call.func = Arc::new(CheckedSum(Arc::clone(&call.func)).into());
+        return Ok(Transformed::yes(expr));
+    }
+    widen_sum(expr, schema)
+}
+
+fn can_overflow(summed: &DataType) -> bool {
+    match summed {
+        DataType::Decimal128(digits, _) => *digits > NARROW_DIGITS_MAX,
+        other => matches!(other, DataType::Int64 | DataType::UInt64),
+    }
 }
 
 fn widen_sum(mut expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {

@@ -24,13 +24,13 @@ use datafusion::sql::planner::{
 use datafusion::sql::sqlparser::ast::{self, Spanned, Visit, VisitMut};
 use futures::future::try_join_all;
 
-use super::ambiguity::QualifiedNames;
+use super::ambiguity::BareNames;
 use super::expressions::{Expressions, Types};
 use super::functions::Function;
 use super::names::{Reference, View, take_references};
 use super::relations::Relations;
 use super::spelling::Spellings;
-use super::{located, overflow, refusals, rewrite};
+use super::{large_values, located, overflow, refusals, rewrite};
 use crate::error::{ErrorKind, QueryError, Result};
 use crate::lakehouse::{Access, Table, TableName};
 use crate::scan::{TableScan, Version, arrow_schema, metadata_table};
@@ -54,7 +54,7 @@ pub struct Planner {
     pub functions: &'static SessionState,
     /// The snapshots that the plan reads.
     pub snapshots: Vec<(TableName, Option<i64>)>,
-    pub qualified: QualifiedNames,
+    pub bare_names: BareNames,
     expressions: Vec<Arc<dyn ExprPlanner>>,
     relations: Vec<Arc<dyn RelationPlanner>>,
 }
@@ -73,8 +73,8 @@ impl Planner {
         let own: Arc<dyn ExprPlanner> = Arc::new(Expressions { parameters: parameters.clone() });
         let expressions =
             [own].into_iter().chain(functions.expr_planners().iter().cloned()).collect();
-        let (snapshots, qualified) = Default::default();
-        Self { state, functions, snapshots, qualified, expressions, relations: Vec::new() }
+        let (snapshots, bare_names) = Default::default();
+        Self { state, functions, snapshots, bare_names, expressions, relations: Vec::new() }
     }
 
     /// A planner for `node`, whose names it resolves in place. Each table is loaded once.
@@ -114,7 +114,7 @@ impl Planner {
             columns.push(arrow_schema(table.metadata.current_schema())?.fields().clone());
         }
         let spellings = Spellings::apply(&columns, node);
-        planner.qualified = QualifiedNames::of(node);
+        planner.bare_names = BareNames::of(node);
         planner.relations = vec![Arc::new(Relations { providers, spellings })];
         Ok(planner)
     }
@@ -288,7 +288,7 @@ impl ContextProvider for Planner {
         match name {
             rewrite::PARAMETER => Some(Function::Marker(rewrite::PARAMETER).udf()),
             rewrite::CASE => Some(Function::Marker(rewrite::CASE).udf()),
-            _ => self.functions.scalar_functions().get(name).cloned(),
+            _ => self.functions.scalar_functions().get(name).map(large_values::bounded),
         }
     }
 

@@ -4,8 +4,7 @@
 use datafusion::execution::SessionState;
 use datafusion::sql::sqlparser::ast::{
     BinaryOperator, Expr, FunctionArguments, MergeAction, MergeInsertKind, Query, Select, SetExpr,
-    SetOperator, SetQuantifier, Spanned, Statement, TableAlias, TableFactor, TableVersion, Visit,
-    visit_expressions,
+    Spanned, Statement, TableAlias, TableFactor, TableVersion, Visit, visit_expressions,
 };
 
 use super::located;
@@ -41,12 +40,7 @@ pub fn query(query: &Query) -> Result<()> {
     let mut bodies = vec![&*query.body];
     while let Some(body) = bodies.pop() {
         match body {
-            SetExpr::SetOperation { left, op, set_quantifier, right } => {
-                // DataFusion plans these as semi and anti joins, which do not count duplicates.
-                let counts = *op != SetOperator::Union && *set_quantifier == SetQuantifier::All;
-                refuse(&**right, &[(counts, &format!("{op} ALL; leave out ALL"))])?;
-                bodies.extend([&**left, &**right]);
-            }
+            SetExpr::SetOperation { left, right, .. } => bodies.extend([&**left, &**right]),
             SetExpr::Select(_) | SetExpr::Query(_) | SetExpr::Values(_) => {}
             SetExpr::Table(_) => refuse(query, &[(true, "TABLE as a query; use SELECT * FROM")])?,
             _ => refuse(

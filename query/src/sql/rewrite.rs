@@ -4,10 +4,10 @@
 use std::ops::ControlFlow;
 
 use datafusion::sql::sqlparser::ast::{
-    CastKind, DataType, ExactNumberInfo, Expr, Function, FunctionArg, FunctionArgExpr,
-    FunctionArgumentList, FunctionArguments, Ident, LimitClause, ObjectName, Query, Select,
-    SelectItem, SetExpr, Spanned, Statement, TableFactor, Update, UpdateTableFromKind, Value,
-    ValueWithSpan, Values, VisitMut, VisitorMut, visit_expressions,
+    CastKind, DataType, Distinct, ExactNumberInfo, Expr, Function, FunctionArg, FunctionArgExpr,
+    FunctionArgumentList, FunctionArguments, Ident, LimitClause, ObjectName, OrderBy, OrderByKind,
+    Query, Select, SelectItem, SetExpr, Spanned, Statement, TableFactor, Update,
+    UpdateTableFromKind, Value, ValueWithSpan, Values, VisitMut, VisitorMut, visit_expressions,
 };
 use datafusion::sql::sqlparser::tokenizer::Span;
 use nilas_base::HashSet;
@@ -62,6 +62,7 @@ impl VisitorMut for Rewriter {
                 _ => {}
             }
         }
+        sort_distinct_by_alias(query);
         flow(fetch_to_limit(query))
     }
 
@@ -179,6 +180,28 @@ fn name_repeated_items(items: &mut [SelectItem]) {
         if !seen.insert(expr.to_string().to_lowercase()) || search.is_break() {
             let alias = Ident::with_quote('"', format!("{expr}:{}", index + 1));
             *item = SelectItem::ExprWithAlias { expr: expr.clone(), alias };
+        }
+    }
+}
+
+/// With `DISTINCT`, DataFusion does not find a sort key that has a cast among the select items.
+fn sort_distinct_by_alias(query: &mut Query) {
+    if let SetExpr::Select(select) = &mut *query.body
+        && select.distinct == Some(Distinct::Distinct)
+        && let Some(OrderBy { kind: OrderByKind::Expressions(keys), .. }) = &mut query.order_by
+    {
+        name_repeated_items(&mut select.projection);
+        // A number or a name already stands for a select item.
+        for key in
+            keys.iter_mut().filter(|key| !matches!(key.expr, Expr::Value(_) | Expr::Identifier(_)))
+        {
+            let alias = select.projection.iter().find_map(|item| match item {
+                SelectItem::ExprWithAlias { expr, alias } if *expr == key.expr => Some(alias),
+                _ => None,
+            });
+            if let Some(alias) = alias {
+                key.expr = Expr::Identifier(alias.clone());
+            }
         }
     }
 }

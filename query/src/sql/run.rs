@@ -13,11 +13,12 @@ use datafusion::logical_expr::LogicalPlan;
 use datafusion::physical_plan::joins::HashJoinExec;
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::{ExecutionPlan, execute_stream};
-use futures::{StreamExt, stream};
+use futures::{FutureExt, StreamExt, stream};
 
 use super::planner::plan_error;
-use super::{conversions, overflow};
+use super::{conversions, duplicates, joins, large_values, overflow};
 use crate::error::{ErrorKind, QueryError, Result};
+use crate::service::limit_batches;
 
 /// Output of a plan with a hash join that is held back. One partition can yield rows while another still builds
 /// its table, and a plan whose rows have been passed on cannot be run again.
@@ -33,6 +34,7 @@ pub fn analyze(state: &SessionState, plan: LogicalPlan) -> Result<LogicalPlan> {
     let options = state.config_options();
     conversions::apply(plan)
         .and_then(|plan| state.analyzer().execute_and_check(plan, options, |_, _| {}))
+        .and_then(duplicates::apply)
         .and_then(overflow::apply)
         .map_err(plan_error)
 }
@@ -46,7 +48,8 @@ pub async fn start(
         LogicalPlan::Explain(_) => state.optimize(&plan),
         plan => state.optimizer().optimize(plan, &state, |_, _| {}),
     };
-    let plan = plan.map_err(plan_error)?;
+    let plan = joins::reorder(plan.map_err(plan_error)?).boxed().await?;
+    limit_batches(state.config_mut(), large_values::batch_rows_max(&plan)?);
     let pool = Arc::clone(&state.runtime_env().memory_pool);
     let reserved = pool.reserved();
     let physical = physical_plan(&state, &plan).await?;
@@ -65,8 +68,7 @@ pub async fn start(
         }
         tokio::time::sleep(RELEASE_PAUSE).await;
     }
-    let batch_rows = state.config().batch_size().min(RETRY_BATCH_ROWS_MAX);
-    *state.config_mut() = state.config().clone().with_batch_size(batch_rows);
+    limit_batches(state.config_mut(), RETRY_BATCH_ROWS_MAX);
     let options = state.config_mut().options_mut();
     options.optimizer.prefer_hash_join = false;
     // With one partition, DataFusion plans a hash join regardless.

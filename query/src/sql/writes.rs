@@ -80,7 +80,7 @@ async fn plan_rows(
         }
         _ => return Err(ErrorKind::Internal.error("the statement supplies no rows")),
     };
-    planner.qualified.check(&plan)?;
+    planner.bare_names.check(&plan)?;
     Ok((planner.state, plan))
 }
 

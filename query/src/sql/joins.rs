@@ -1,0 +1,99 @@
+//! Chooses the order of joins from the tables' statistics. DataFusion joins in the order of the text, and
+//! only decides which side of each join is hashed.
+
+mod estimate;
+mod order;
+mod selectivity;
+
+use std::sync::Arc;
+
+use datafusion::common::Column;
+use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
+use datafusion::error::Result;
+use datafusion::logical_expr::{Join, JoinType, LogicalPlan, Projection};
+
+use self::estimate::Estimator;
+
+/// An optimised plan with the same rows and, by the estimates, smaller intermediate results.
+pub async fn reorder(plan: LogicalPlan) -> Result<LogicalPlan> {
+    let (mut joins, mut scans) = (0, Vec::new());
+    plan.apply_with_subqueries(|node| {
+        match node {
+            LogicalPlan::Join(_) => joins += 1,
+            LogicalPlan::TableScan(scan) => scans.push(scan.clone()),
+            _ => {}
+        }
+        Ok(TreeNodeRecursion::Continue)
+    })?;
+    if joins < 2 {
+        return Ok(plan);
+    }
+    let estimator = Estimator::load(scans).await?;
+    let plan = replace(plan, |node| match node {
+        LogicalPlan::Join(join) => Ok(lower_semi_join(join, &estimator)),
+        _ => Ok(None),
+    })?;
+    if std::env::var("NOORDER").is_ok() {
+        return Ok(plan);
+    } // TUNING
+    replace(plan, |node| order::improve(node, &estimator))
+}
+
+fn replace(
+    plan: LogicalPlan,
+    better: impl Fn(&LogicalPlan) -> Result<Option<LogicalPlan>>,
+) -> Result<LogicalPlan> {
+    let replaced = plan.transform_down_with_subqueries(|node| {
+        Ok(better(&node)?.map_or(Transformed::no(node), Transformed::yes))
+    });
+    Ok(replaced?.data)
+}
+
+/// Applies `x IN (subquery)` to the table of `x` before it is joined, if the subquery is the smaller of the two.
+fn lower_semi_join(semi: &Join, estimator: &Estimator) -> Option<LogicalPlan> {
+    if semi.join_type != JoinType::LeftSemi || semi.filter.is_some() || !is_inner(&semi.left) {
+        return None;
+    }
+    let keys: Option<Vec<_>> = semi.on.iter().map(|(key, _)| key.try_as_col()).collect();
+    lower_into(&semi.left, semi, &keys?, estimator)
+}
+
+fn lower_into(
+    input: &Arc<LogicalPlan>,
+    semi: &Join,
+    keys: &[&Column],
+    estimator: &Estimator,
+) -> Option<LogicalPlan> {
+    let lowered = |side: &Arc<LogicalPlan>| {
+        let has_keys = keys.iter().all(|key| side.schema().has_column(key));
+        has_keys.then(|| lower_into(side, semi, keys, estimator))?.map(Arc::new)
+    };
+    match &**input {
+        LogicalPlan::Projection(projection) if is_inner(input) => {
+            let mut projection = projection.clone();
+            projection.input = lowered(&projection.input)?;
+            Some(LogicalPlan::Projection(projection))
+        }
+        LogicalPlan::Join(join) if is_inner(input) => {
+            let left = lowered(&join.left).map(|left| Join { left, ..join.clone() });
+            let right = || lowered(&join.right).map(|right| Join { right, ..join.clone() });
+            left.or_else(right).map(LogicalPlan::Join)
+        }
+        _ if estimator.of(&semi.right)?.rows < estimator.of(input)?.rows => {
+            let (left, schema) = (Arc::clone(input), Arc::clone(input.schema()));
+            Some(LogicalPlan::Join(Join { left, schema, ..semi.clone() }))
+        }
+        _ => None,
+    }
+}
+
+/// Whether `plan` is an inner join, or only selects columns of one.
+fn is_inner(plan: &LogicalPlan) -> bool {
+    match plan {
+        LogicalPlan::Join(join) => join.join_type == JoinType::Inner,
+        LogicalPlan::Projection(Projection { expr, input, .. }) => {
+            expr.iter().all(|expr| expr.try_as_col().is_some()) && is_inner(input)
+        }
+        _ => false,
+    }
+}
