@@ -10,7 +10,6 @@ import yaml
 
 from lakehouse.cli import environment, nilas
 from lakehouse.deployment import CHART, CLUSTER_SECRETS, DEPLOY, Host, chart_inputs, output, tool
-from lakehouse.process import free_ports
 from lakehouse.query import ANNOUNCEMENT, QUERY
 from lakehouse.recorder import REPOSITORY
 
@@ -61,14 +60,13 @@ def test_a_query_pod_runs_sql_through_the_nodes(query, seaweed, tmp_path):
     objects = render(values, "--set=query.enabled=true,cluster.existingSecret=keys")
     [container] = objects["Deployment/nilas-query"]["spec"]["template"]["spec"]["containers"]
     contents = {"config": objects["ConfigMap/nilas-query"]["data"], "secrets": secrets["keys"], "spill": None}
-    [port] = free_ports(1)
     with Host(tmp_path) as pod:
         for mount in container["volumeMounts"]:
             pod.mount(mount["mountPath"], contents[mount["name"]])
         assert container["command"] == [QUERY.name]
-        addresses = {"NILAS_QUERY_LISTEN": f"127.0.0.1:{port}", "NILAS_QUERY_NODE": query.node.endpoint.url}
+        addresses = {"NILAS_QUERY_LISTEN": "127.0.0.1:0", "NILAS_QUERY_NODE": query.node.endpoint.url}
         pod.start([QUERY, *container["args"]], addresses, lambda: ANNOUNCEMENT.search((tmp_path / "node.log").read_text()))
-        url, name = f"http://127.0.0.1:{port}", f"{query.namespace()}.t"
+        url, name = ANNOUNCEMENT.search((tmp_path / "node.log").read_text())[1], f"{query.namespace()}.t"
         assert urllib.request.urlopen(url + container["readinessProbe"]["httpGet"]["path"]).status == 200
         nilas("sql", f"CREATE TABLE {name} AS SELECT 5 AS n", "--endpoint", url, env=environment(query.node.endpoint))
         assert query.sql(f"SELECT n FROM {name}") == [[5]]

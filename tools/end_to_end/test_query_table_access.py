@@ -4,7 +4,7 @@ import pyarrow
 import pytest
 
 from lakehouse.client import until
-from lakehouse.query import QueryFailed
+from lakehouse.query import OWN_KEY, QueryFailed
 from lakehouse.query_tables import SERVICE_TOKEN, TableCatalog, values
 from lakehouse.seaweed import OBJECT_BUCKET
 
@@ -66,6 +66,16 @@ def test_a_key_reaches_only_the_tables_that_its_scope_covers(process, scripted):
     assert listed(process, "db", key("elsewhere")) == []
 
 
+def test_a_key_sees_only_the_namespaces_in_which_it_may_load_a_table(process, scripted):
+    scripted.create("mine", 1)
+    hidden = scripted.create("hidden", 1)
+    scripted.put_table("private", "t", hidden.metadata_location, hidden.metadata)
+    scripted.put_namespace("empty")
+    everything = ["db", "empty", "private"]
+    for credential, expected in [(OWN_KEY, everything), ("alice", everything), (key("narrow"), ["db"]), (key("elsewhere"), [])]:
+        assert [row[-1] for row in process.sql("SHOW SCHEMAS", credential=credential)] == expected
+
+
 def test_a_table_cannot_lead_its_reader_to_the_files_of_another(process, scripted):
     secret = scripted.append("secret", scripted.create("secret", 1), 42)
     scripted.commit("mine_too", scripted.create("mine_too", 1), secret)
@@ -106,6 +116,15 @@ def test_files_are_read_with_each_callers_own_vended_credentials(process, script
     assert values(process, "vended", credential="alice") == [1]
     shown = error.message + process.text() + str(process.sql("EXPLAIN ANALYZE SELECT n FROM db.vended", credential="alice"))
     assert origin.secret_key not in shown and "a-wrong-secret" not in shown
+
+
+def test_vended_credentials_that_have_expired_are_named_as_the_cause(process, scripted, origin, monkeypatch):
+    table = scripted.create("expired", 1)
+    config = {"s3.access-key-id": origin.access_key, "s3.secret-access-key": origin.secret_key}
+    config["s3.session-token-expires-at-ms"] = "1000"
+    monkeypatch.setattr(scripted, "lend", lambda *_: [{"prefix": table.location, "config": config}])
+    error = refusal(values, process, "expired", credential="alice")
+    assert error.status == 403 and "expired during the statement" in error.message
 
 
 def test_a_token_without_usable_storage_credentials_is_told_the_setting(query, scripted, origin, monkeypatch):

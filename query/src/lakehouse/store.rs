@@ -183,6 +183,11 @@ impl TableStore {
                 "the credentials that the catalog vended for {path} were not accepted; the node \
                  and this process need the same auth.session_secret"
             ))
+        } else if is_vended && has_code("ExpiredToken") {
+            ErrorKind::Forbidden.error(format!(
+                "the credentials that the catalog vended for {path} expired during the statement; \
+                 run it again, split it, or have the catalog vend credentials that last longer"
+            ))
         } else if is_refused || has_code("ExpiredToken") {
             ErrorKind::Forbidden.error(format!("access to {path} was refused: {}", summary(&cause)))
         } else if has_code("InvalidRange") {
