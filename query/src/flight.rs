@@ -61,6 +61,8 @@ struct Call {
     service: Arc<Service>,
     caller: Arc<Caller>,
     options: QueryOptions,
+    /// Whether the client uses gRPC for Java, as the JDBC driver does.
+    is_java: bool,
 }
 
 impl Call {
@@ -71,7 +73,8 @@ impl Call {
         let text = |name| headers.get(name).map(|value| String::from_utf8_lossy(value.as_bytes()));
         options.defaults.catalog = text("catalog").map(String::from);
         options.defaults.schema = text("schema").map(String::from);
-        Ok(Self { service, caller, options })
+        let is_java = text("user-agent").is_some_and(|agent| agent.contains("grpc-java"));
+        Ok(Self { service, caller, options, is_java })
     }
 
     async fn begin(&self, description: &str) -> Result<Arc<Query>> {

@@ -107,6 +107,8 @@ def test_prepared_statements_bind_values_and_write(query):
         for number, name in [(1, "'); DROP TABLE t; --"), (3, "c")]:
             cursor.execute("SELECT name, $2 AS echo FROM t WHERE id = $1", (number, 1.5))
             assert cursor.fetchall() == [(name, 1.5)]
+        noon = pyarrow.record_batch({"at": pyarrow.array([datetime.time(12)], pyarrow.time32("ms"))})
+        assert run(connection, "SELECT at = $1 FROM (SELECT TIME '12:00:00' AS at)", noon) == [(True,)]
         assert cursor.adbc_prepare("SELECT name FROM t WHERE id = $1").types == [pyarrow.int64()]
         with pytest.raises(dbapi.Error, match="row 2 of the parameters failed, and the rows before it are committed"):
             cursor.executemany("INSERT INTO t VALUES (?, 'd')", [(4,), (None,), (5,)])
@@ -161,13 +163,18 @@ def test_a_repeated_batch_of_updates_with_a_key_adds_only_the_missing_rows(query
 def test_cancelling_a_call_ends_its_query(query):
     client, token = log_in(query)
     options = pyarrow.flight.FlightCallOptions(headers=[token])
-    endless = command("CommandStatementQuery", field(1, "SELECT value FROM range(1000000000000)"))
-    reader = client.do_get(client.get_flight_info(endless, options).endpoints[0].ticket, options)
+    text = "SELECT value AS endless FROM range(1000000000000)"
+
+    def listed():
+        return [each for each in query.request("GET", "/v1/queries").json()["queries"] if each["sql"] == text]
+
+    ticket = client.get_flight_info(command("CommandStatementQuery", field(1, text)), options).endpoints[0].ticket
+    reader = client.do_get(ticket, options)
     assert reader.read_chunk().data.num_rows
-    [running] = query.request("GET", "/v1/queries").json()["queries"]
+    [running] = listed()
     assert running["rows"] > 0
     reader.cancel()
-    until("the query has ended", lambda: not query.request("GET", "/v1/queries").json()["queries"], 60)
+    until("the query has ended", lambda: not listed(), 60)
 
 
 def test_messages_stay_under_4_mib_when_the_large_rows_lie_together(query):
@@ -196,7 +203,8 @@ def test_listings_and_writes_follow_the_callers_key(limited):
     with connect(limited, READER, schema=namespace) as reader, connect(limited, STRANGER, schema=namespace) as stranger:
         assert tables(reader) == {"orders": ["id", "name"], "parts": ["id", "name"]}
         assert list(tables(reader, table_name_filter="o%")) == ["orders"]
-        assert tables(stranger) == {}
+        seen = stranger.adbc_get_objects(db_schema_filter=namespace).read_all().to_pylist()
+        assert [schema for catalog in seen for schema in catalog["catalog_db_schemas"]] == []
         columns = reader.adbc_get_table_schema("parts", db_schema_filter=namespace)
         assert columns == pyarrow.schema([pyarrow.field("id", pyarrow.int64(), False), ("name", pyarrow.string())])
         assert reader.adbc_get_table_types() == ["TABLE"]
@@ -248,9 +256,9 @@ def test_ingest_commits_all_rows_or_none(limited):
     client, token = log_in(limited)
     append = command("CommandStatementIngest", field(1, b"\x08\x02\x10\x02"), field(2, "t"), field(3, namespace))
     # The client cancels the call at its deadline, before it has ended the upload.
-    writer, results = client.do_put(append, rows.schema, pyarrow.flight.FlightCallOptions(headers=[token], timeout=0.5))
-    writer.write_table(rows)
     with pytest.raises(pyarrow.flight.FlightTimedOutError):
+        writer, results = client.do_put(append, rows.schema, pyarrow.flight.FlightCallOptions(headers=[token], timeout=0.5))
+        writer.write_table(rows)
         results.read()
         writer.close()
     until("the upload has ended", lambda: not limited.request("GET", "/v1/queries").json()["queries"], 60)

@@ -2,8 +2,6 @@
 //! The upload is stored in a temporary file first, because an idempotency key needs the digest of
 //! all rows before anything is written.
 
-use std::fs::File;
-use std::io::{self, SeekFrom};
 use std::sync::Arc;
 
 use arrow_flight::FlightData;
@@ -13,13 +11,13 @@ use arrow_flight::sql::{CommandStatementIngest, TableExistsOption, TableNotExist
 use datafusion::arrow::datatypes::{Schema, SchemaRef};
 use datafusion::execution::SendableRecordBatchStream;
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
-use futures::{FutureExt, TryStreamExt, stream};
+use futures::{FutureExt, TryStreamExt, future, stream};
 use sha2::{Digest, Sha256};
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncSeekExt, AsyncWriteExt, BufReader, BufWriter};
 
 use super::protocol::Messages;
 use super::{Call, refuse_transaction, unsupported, upload_error};
 use crate::error::{ErrorKind, QueryError, Result};
+use crate::ingest::{Spool, SpoolWriter};
 use crate::lakehouse::{Access, Freshness, NameDefaults, TableName};
 use crate::service::Query;
 use crate::write::{self, TableDefinition, Target};
@@ -86,7 +84,7 @@ async fn store(
 
     let stored = StoredUpload::receive(query, name, upload).await?;
     let target = Target { query, name, digest: stored.digest };
-    let rows = |_| stored.rows().boxed();
+    let rows = |_| future::ready(Ok(stored.rows())).boxed();
     if !(exists && may_append) {
         let fields = stored.schema.fields().iter();
         let fields: Vec<_> =
@@ -105,7 +103,7 @@ async fn store(
 
 /// The header and body of each message, each after its length.
 struct StoredUpload {
-    file: File,
+    file: Spool,
     schema: SchemaRef,
     digest: [u8; 32],
 }
@@ -116,54 +114,49 @@ impl StoredUpload {
         name: &TableName,
         mut upload: Messages<FlightData>,
     ) -> Result<Self> {
-        let mut writer = BufWriter::new(tokio::fs::File::from_std(query.temporary_file()?));
+        let mut writer = SpoolWriter::new(query.session().runtime_env())?;
         let mut digest = Sha256::new_with_prefix(format!("flight ingest\0{name}\0"));
-        let (mut schema, mut bytes) = (None, 0);
+        let mut schema = None;
         while let Some(message) = upload.try_next().await.map_err(upload_error)? {
             if schema.is_none() {
                 schema = Some(Arc::new(Schema::try_from(&message).map_err(upload_error)?));
             }
             for part in [&message.data_header, &message.data_body] {
                 let length = (part.len() as u64).to_be_bytes();
-                bytes += (length.len() + part.len()) as u64;
-                check_size(query, bytes)?;
+                check_size(query, writer.length() + (length.len() + part.len()) as u64)?;
                 for piece in [&length[..], part] {
                     digest.update(piece);
-                    writer.write_all(piece).await.map_err(file_error)?;
+                    writer.write(piece)?;
                 }
             }
         }
-        writer.flush().await.map_err(file_error)?;
         let schema = schema.ok_or_else(|| {
             ErrorKind::InvalidInput.error("the upload is empty; send at least a schema")
         })?;
-        let file = writer.into_inner().into_std().await;
-        Ok(Self { file, schema, digest: digest.finalize().into() })
+        Ok(Self { file: writer.finish()?, schema, digest: digest.finalize().into() })
     }
 
-    async fn rows(&self) -> Result<SendableRecordBatchStream> {
-        let mut file = tokio::fs::File::from_std(self.file.try_clone().map_err(file_error)?);
-        file.seek(SeekFrom::Start(0)).await.map_err(file_error)?;
-        let messages = stream::try_unfold(BufReader::new(file), |mut file| async move {
-            if file.fill_buf().await?.is_empty() {
-                return Ok(None);
-            }
-            let message = FlightData::new().with_data_header(read_part(&mut file).await?);
-            Ok(Some((message.with_data_body(read_part(&mut file).await?), file)))
-        });
+    fn rows(&self) -> SendableRecordBatchStream {
+        let (file, mut offset) = (self.file.clone(), 0);
         let messages =
-            messages.map_err(|error| FlightError::ExternalError(file_error(error).into()));
+            std::iter::from_fn(move || (offset < file.length).then(|| message(&file, &mut offset)));
+        let messages =
+            stream::iter(messages).map_err(|error| FlightError::ExternalError(error.into()));
         let batches = FlightRecordBatchStream::new_from_flight_data(messages).map_err(|error| {
             QueryError::find(&error).unwrap_or_else(|| upload_error(error)).into()
         });
-        Ok(Box::pin(RecordBatchStreamAdapter::new(self.schema.clone(), batches)))
+        Box::pin(RecordBatchStreamAdapter::new(self.schema.clone(), batches))
     }
 }
 
-async fn read_part(file: &mut BufReader<tokio::fs::File>) -> io::Result<Vec<u8>> {
-    let mut part = vec![0; file.read_u64().await? as usize];
-    file.read_exact(&mut part).await?;
-    Ok(part)
+/// Reads the message at `offset`, and moves that to the next.
+fn message(file: &Spool, offset: &mut u64) -> Result<FlightData> {
+    let mut part = || -> Result<Vec<u8>> {
+        let length = file.read(*offset, 8)?.try_into().map_or(0, u64::from_be_bytes);
+        *offset += 8 + length;
+        file.read(*offset - length, length)
+    };
+    Ok(FlightData::new().with_data_header(part()?).with_data_body(part()?))
 }
 
 fn check_size(query: &Query, bytes: u64) -> Result<()> {
@@ -174,8 +167,4 @@ fn check_size(query: &Query, bytes: u64) -> Result<()> {
     Err(ErrorKind::LimitExceeded.error(format!(
         "the upload exceeds query.upload_bytes ({limit} bytes); split it, or raise the setting"
     )))
-}
-
-fn file_error(error: io::Error) -> QueryError {
-    ErrorKind::Internal.error(format!("cannot store the upload in query.spill_path: {error}"))
 }

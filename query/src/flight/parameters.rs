@@ -3,8 +3,9 @@
 
 use arrow_flight::FlightData;
 use arrow_flight::decode::FlightRecordBatchStream;
-use datafusion::arrow::array::RecordBatch;
+use datafusion::arrow::array::{ArrayRef, RecordBatch};
 use datafusion::arrow::compute::concat_batches;
+use datafusion::arrow::datatypes::{DataType, Field, Schema, TimeUnit};
 use datafusion::common::ScalarValue;
 use futures::{TryStreamExt, stream};
 
@@ -16,6 +17,23 @@ use crate::error::{ErrorKind, QueryError, Result};
 const PARAMETER_BYTES_MAX: usize = 2 << 20;
 /// Each row is a commit.
 const PARAMETER_ROWS_MAX: usize = 1000;
+
+/// The types to announce to the JDBC driver. It stores Java's milliseconds unconverted in whatever unit
+/// is announced, and cuts a `long` to the announced width.
+pub fn for_java(parameters: &Schema) -> Schema {
+    let fields = parameters.fields().iter().map(|field| {
+        let data_type = match field.data_type() {
+            DataType::Timestamp(_, zone) => {
+                DataType::Timestamp(TimeUnit::Millisecond, zone.clone())
+            }
+            DataType::Time32(_) | DataType::Time64(_) => DataType::Time32(TimeUnit::Millisecond),
+            integer if integer.is_integer() => DataType::Int64,
+            other => other.clone(),
+        };
+        Field::new(field.name(), data_type, true)
+    });
+    Schema::new(fields.collect::<Vec<_>>())
+}
 
 /// The uploaded values, or `None` if there is no column.
 pub async fn receive(
@@ -33,8 +51,15 @@ pub fn row(values: &RecordBatch, index: usize) -> Result<Vec<ScalarValue>> {
     if index >= values.num_rows() {
         return Err(ErrorKind::InvalidInput.error("the handle has no parameters; bind them again"));
     }
-    let columns = values.columns().iter();
-    columns.map(|column| Ok(ScalarValue::try_from_array(column, index)?)).collect()
+    let value = |column: &ArrayRef| {
+        let value = ScalarValue::try_from_array(column, index)?;
+        Ok(match column.data_type() {
+            // DataFusion cannot compare it with a table's times.
+            DataType::Time32(_) => value.cast_to(&DataType::Time64(TimeUnit::Microsecond))?,
+            _ => value,
+        })
+    };
+    values.columns().iter().map(value).collect()
 }
 
 async fn collect(mut upload: Messages<FlightData>) -> Result<Option<RecordBatch>> {

@@ -62,10 +62,12 @@ pub async fn prepare(
     let description = sql::describe(&query, &statement.sql).await?;
     // JDBC runs a statement as an update if it has no columns.
     let columns = if description.is_query { &description.columns } else { &Schema::empty() };
+    let plain = messages::plain_schema(&description.parameters);
+    let placeholders = if call.is_java { &parameters::for_java(&plain) } else { &*plain };
     Ok(ActionCreatePreparedStatementResult {
         prepared_statement_handle: statement.encode_to_vec().into(),
         dataset_schema: messages::schema(&messages::plain_schema(columns))?,
-        parameter_schema: messages::schema(&messages::plain_schema(&description.parameters))?,
+        parameter_schema: messages::schema(placeholders)?,
     })
 }
 
