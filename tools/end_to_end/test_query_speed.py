@@ -92,6 +92,6 @@ def test_every_part_is_measured_and_recorded(tmp_path):
 @pytest.mark.long
 @pytest.mark.timeout(3600)
 def test_short_queries_are_timed_beside_trino(tmp_path):
-    aims, _, rows = measure(tmp_path, "--rounds=1", "--only=short", "--peers=trino", "--queries", "1", "3")
+    aims, _, rows = measure(tmp_path, "--rounds=1", "--only=short", "--peers=trino", "--queries", "1", "15")
     assert aims == {"short-trino/time-vs-trino": 0.5}
-    assert [f"{row['case']} {row['side']}" for row in rows] == ["q01 nilas", "q01 trino", "q03 nilas", "q03 trino"]
+    assert [f"{row['case']} {row['side']}" for row in rows] == ["q01 nilas", "q01 trino", "q15 nilas", "q15 trino"]

@@ -4,6 +4,7 @@ import contextlib
 import fcntl
 import functools
 import pathlib
+import re
 import struct
 import uuid
 from collections.abc import Iterator, Sequence
@@ -38,7 +39,9 @@ def tpch_queries() -> dict[int, str]:
         duckdb_extensions.import_extension("tpch", con=connection)
         connection.load_extension("tpch")
         rows = connection.execute("SELECT query_nr, query FROM tpch_queries()").fetchall()
-    return {number: text.strip().removesuffix(";") for number, text in rows}
+    queries = {number: text.strip().removesuffix(";") for number, text in rows}
+    # Trino does not group by an alias.
+    return queries | {15: re.sub(r"GROUP BY\s+supplier_no", "GROUP BY l_suppkey", queries[15])}
 
 
 @contextlib.contextmanager
