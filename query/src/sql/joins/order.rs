@@ -1,4 +1,5 @@
 //! Reorders one tree of inner joins greedily: the two inputs with the smallest result are joined first.
+//! The search takes cubic time in the number of inputs, and allows bushy trees.
 
 use std::sync::Arc;
 
