@@ -6,9 +6,16 @@ import pytest
 
 from conftest import REPOSITORY
 from lakehouse import oracle, tables
-from lakehouse.query import QueryFailed
+from lakehouse.query import QueryFailed, QueryProcess, optimized_program
 
 GENERATED = REPOSITORY / "target" / "lakehouse"
+
+
+@pytest.fixture(scope="module")
+def optimized(seaweed, tmp_path_factory):
+    """The release binary, with its default limits."""
+    with QueryProcess(seaweed, tmp_path_factory.mktemp("optimized"), program=optimized_program()) as process:
+        yield process
 
 
 def connect(extension):
@@ -23,6 +30,18 @@ def tpch(scale):
     connection, folder = connect("tpch"), tables.generate(scale, GENERATED)
     for name in tables.TABLES:
         connection.read_parquet(str(folder / f"{name}.parquet")).create_view(name)
+    return connection
+
+
+def tpcds(scale):
+    connection, folder = connect("tpcds"), GENERATED / f"tpcds-export-{scale}"
+    if not (folder / "load.sql").exists():
+        folder.mkdir(parents=True, exist_ok=True)
+        connection.execute(f"CALL dsdgen(sf = {scale})")
+        # The export writes load.sql last.
+        connection.execute(f"EXPORT DATABASE '{folder}' (FORMAT parquet)")
+    else:
+        connection.execute(f"IMPORT DATABASE '{folder}'")
     return connection
 
 
@@ -57,17 +76,16 @@ def test_tpch_equals_duckdb(query):
 
 
 @pytest.mark.long
-@pytest.mark.timeout(7200)
-def test_tpch_at_scale_1_equals_duckdb(query):
+@pytest.mark.timeout(14400)
+def test_tpch_at_scale_1_equals_duckdb(optimized):
     connection = tpch(1)
-    assert differences(query, copy_tables(connection, query), connection, "tpch") == dict.fromkeys(range(1, 23))
+    assert differences(optimized, copy_tables(connection, optimized), connection, "tpch") == dict.fromkeys(range(1, 23))
 
 
 @pytest.mark.long
 @pytest.mark.timeout(14400)
-def test_tpcds_at_scale_1_equals_duckdb(query):
-    connection = connect("tpcds")
-    connection.execute("CALL dsdgen(sf = 1)")
+def test_tpcds_at_scale_1_equals_duckdb(optimized):
+    connection = tpcds(1)
     # Several of these queries leave the order of some rows open.
-    found = differences(query, copy_tables(connection, query), connection, "tpcds", oracle.in_order)
+    found = differences(optimized, copy_tables(connection, optimized), connection, "tpcds", oracle.in_order)
     assert found == dict.fromkeys(range(1, 100))

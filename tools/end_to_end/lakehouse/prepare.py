@@ -1,13 +1,14 @@
 """Installs and generates what the tests of `cargo verify` would otherwise fetch on first use.
 
-`python -m lakehouse.prepare` needs no Nilas binary, so it can run during the build.
+`python -m lakehouse.prepare` needs no Nilas binary, so it can run during the build. With `--long`, it also installs
+Spark and Trino, and builds the release binary of `nilas-query`.
 """
 
 import contextlib
 import sys
 from collections.abc import Iterator
 
-from . import deployment, npm, programs, tables
+from . import deployment, npm, programs, query, spark, tables, trino
 from .wave import lake
 
 # Debian's packages, by the program that shows them to be installed.
@@ -54,6 +55,12 @@ def main() -> None:
             programs.conda(program, package)
     for scale in ("0.1", "0.01"):
         tables.generate(scale, lake.GENERATED)
+    if "--long" in sys.argv:
+        with _unless_missing():
+            spark.install()
+        with _unless_missing():
+            programs.conda(*trino.PACKAGE)
+        query.optimized_program()
 
 
 if __name__ == "__main__":

@@ -14,13 +14,14 @@ const IN_PARALLEL: [&str; 2] = ["--numprocesses=3", "--dist=loadfile"];
 /// The exit status of pytest when no test is selected.
 const NO_TESTS: i32 = 5;
 
-/// Makes the Python environment and returns its interpreter. Before a full run, it also installs the programs that
-/// tests would otherwise install on first use.
+/// Makes the Python environment and returns its interpreter. Before a full run, it also installs or builds the programs
+/// that tests would otherwise get on first use.
 pub(super) fn prepare(root: &Path, plan: &Plan) -> io::Result<PathBuf> {
     let interpreter = python::prepare(root)?;
-    if plan.only.is_none() {
+    if plan.only.is_none() || plan.long && plan.filter().is_none() {
+        let mut command = module(root, &interpreter, "lakehouse.prepare");
         // A failure here is reported by the tests that need the missing program.
-        module(root, &interpreter, "lakehouse.prepare").stdout(Stdio::null()).status()?;
+        command.args(plan.long.then_some("--long")).stdout(Stdio::null()).status()?;
     }
     Ok(interpreter)
 }
