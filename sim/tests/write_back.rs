@@ -99,13 +99,13 @@ fn each_planted_fault_is_found_by_the_rule_that_is_there_for_it() {
     let known: [(Mutation, u64, &[&str]); 10] = [
         (Mutation::AckEarly, 3, &[STALE, BACK]),
         (Mutation::FenceTooFew, 32, &[STALE, BACK]),
-        (Mutation::SkipConfirm, 97, &[STALE]),
+        (Mutation::SkipConfirm, 147, &[STALE]),
         (Mutation::ActivateWithoutClaim, 24, &[STALE, "not all keys can be read"]),
-        (Mutation::AttemptNotLogged, 39, &[BACK]),
+        (Mutation::AttemptNotLogged, 209, &[BACK]),
         (Mutation::UnconditionalUpload, 12, &[BACK]),
-        (Mutation::UnresolvedIgnored, 58, &[BACK]),
-        (Mutation::RelayWithoutFlush, 1, &[STALE, BACK]),
-        (Mutation::RelayNotLogged, 65, &["lands after written-back"]),
+        (Mutation::UnresolvedIgnored, 61, &[BACK]),
+        (Mutation::RelayWithoutFlush, 4, &[STALE, BACK]),
+        (Mutation::RelayNotLogged, 536, &["lands after written-back"]),
         (Mutation::ListOriginFirst, 6, &[STALE]),
     ];
     assert_eq!(known.map(|(mutation, ..)| mutation), Mutation::ALL);
