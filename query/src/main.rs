@@ -15,7 +15,7 @@ mod service;
 mod sql;
 mod write;
 
-/// Queries allocate and free large buffers on many threads, which glibc's allocator does slowly.
+/// The allocator that DataFusion's own benchmarks use.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

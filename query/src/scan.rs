@@ -14,6 +14,7 @@ mod plan;
 mod position_deletes;
 mod predicate;
 mod pruning;
+mod row_filter;
 mod schema;
 mod source;
 mod statistics;

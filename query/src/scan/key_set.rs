@@ -121,9 +121,19 @@ impl KeySet {
             }
             Self::Encoded { converter, rows, ranks } => {
                 let keys = converter.convert_columns(columns)?;
-                for (index, key) in keys.iter().enumerate() {
-                    let found = ranks.find(hash(&keys, index), |(own, _)| rows.row(*own) == key);
-                    if found.is_some_and(|(_, rank)| *rank > after) {
+                // A hit misses the processor's cache three times. In separate loops, the misses of many rows overlap.
+                let slots: Vec<_> = (0..keys.num_rows())
+                    .filter_map(|index| Some((index, ranks.find(hash(&keys, index), |_| true)?)))
+                    .collect();
+                let candidates: Vec<_> = slots
+                    .iter()
+                    .map(|&(index, &(own, rank))| (index, rows.row(own), rank))
+                    .collect();
+                for (index, candidate, rank) in candidates {
+                    let key = keys.row(index);
+                    let other = || ranks.find(hash(&keys, index), |(own, _)| rows.row(*own) == key);
+                    let rank = if candidate == key { rank } else { other().map_or(0, |it| it.1) };
+                    if rank > after {
                         keep.set_bit(index, false);
                     }
                 }

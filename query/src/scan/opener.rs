@@ -32,6 +32,7 @@ use futures::stream::{self, BoxStream};
 use super::deletes::{Deletes, PendingDeletes};
 use super::mapping::FileMapping;
 use super::plan::{LiveFile, damaged};
+use super::row_filter::RowFilter;
 use super::source::IcebergSource;
 use super::statistics;
 use super::storage::DataReader;
@@ -50,6 +51,7 @@ pub(super) struct Opener {
     /// The indexes of the scan's columns that the projection uses.
     needed: Arc<[usize]>,
     needed_schema: SchemaRef,
+    row_filter: RowFilter,
     projector: Projector,
 }
 
@@ -68,6 +70,7 @@ impl Opener {
             projection.try_map_exprs(|expr| reassign_expr_columns(expr, &needed_schema))?;
         let projector = projection.make_projector(&needed_schema)?;
         Ok(Self {
+            row_filter: RowFilter::new(source.predicate.as_ref(), &needed_schema)?,
             source: Arc::new(source),
             store_url,
             needed: needed.into(),
@@ -76,7 +79,10 @@ impl Opener {
         })
     }
 
-    async fn read(self, part: PartitionedFile) -> Result<BoxStream<'static, Result<RecordBatch>>> {
+    async fn read(
+        mut self,
+        part: PartitionedFile,
+    ) -> Result<BoxStream<'static, Result<RecordBatch>>> {
         let Some(file) = part.extension::<Arc<ScannedFile>>().cloned() else {
             return datafusion::common::internal_err!("{} is not a file of the scan", part.path());
         };
@@ -167,9 +173,7 @@ impl Opener {
             parquet = parquet
                 .with_predicate(self.rewrite(predicate, &mapping)?)
                 // A Bloom filter tells -0 from 0, which SQL does not.
-                .with_bloom_filter_on_read(!collect_columns(predicate).iter().any(is_float))
-                // A filter must not fail on a row that is deleted.
-                .with_pushdown_filters(source.filters_rows && file.deletes.is_empty());
+                .with_bloom_filter_on_read(!collect_columns(predicate).iter().any(is_float));
         }
         let columns = columns.into_iter().enumerate();
         let columns = columns.map(|(index, expr)| ProjectionExpr::new(expr, index.to_string()));
@@ -219,7 +223,7 @@ impl Opener {
             .build()
     }
 
-    fn finish(&self, batch: &RecordBatch, deletes: Option<&Deletes>) -> Result<RecordBatch> {
+    fn finish(&mut self, batch: &RecordBatch, deletes: Option<&Deletes>) -> Result<RecordBatch> {
         let (needed, for_deletes) = batch.columns().split_at(self.needed.len());
         let options = RecordBatchOptions::new().with_row_count(Some(batch.num_rows()));
         let mut rows = RecordBatch::try_new_with_options(
@@ -230,7 +234,7 @@ impl Opener {
         if let Some(deletes) = deletes {
             rows = filter_record_batch(&rows, &deletes.surviving(for_deletes, batch.num_rows())?)?;
         }
-        self.projector.project_batch(&rows)
+        self.projector.project_batch(&self.row_filter.apply(rows)?)
     }
 }
 

@@ -72,7 +72,6 @@ pub(super) fn execution_plan(
         columns: scan.columns.clone().into(),
         projection: ProjectionExprs::from_indices(&projection, &scan.columns),
         predicate: None,
-        filters_rows: state.config().options().execution.parquet.pushdown_filters,
         first_position: if has_row_ids { first_position(filters) } else { 0 },
         batch_size: state.config().batch_size(),
         metrics: ExecutionPlanMetricsSet::new(),
@@ -113,8 +112,6 @@ pub(super) struct IcebergSource {
     pub projection: ProjectionExprs,
     /// Rows that fail it may be skipped. The plan above the scan applies it again.
     pub predicate: Option<Arc<dyn PhysicalExpr>>,
-    /// Whether the predicate is also tested on single rows, before other columns are decoded.
-    pub filters_rows: bool,
     /// Rows before this position may be skipped.
     pub first_position: usize,
     pub batch_size: usize,

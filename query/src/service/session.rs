@@ -108,10 +108,5 @@ fn settings(query_bytes_max: usize) -> Result<SessionConfig> {
     let execution = &mut options.execution;
     // The same spelling as in the columns of `scan`, so that comparisons need no cast.
     execution.time_zone = Some("UTC".parse()?);
-    let mut config = fit_to_memory(config, query_bytes_max); // TUNING
-    for pair in std::env::var("DF").unwrap_or_default().split_whitespace() {
-        let (key, value) = pair.split_once('=').expect("pair");
-        config.options_mut().set(&format!("datafusion.{key}"), value)?;
-    }
-    Ok(config)
+    Ok(fit_to_memory(config, query_bytes_max))
 }

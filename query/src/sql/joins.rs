@@ -33,9 +33,6 @@ pub async fn reorder(plan: LogicalPlan) -> Result<LogicalPlan> {
         LogicalPlan::Join(join) => Ok(lower_semi_join(join, &estimator)),
         _ => Ok(None),
     })?;
-    if std::env::var("NOORDER").is_ok() {
-        return Ok(plan);
-    } // TUNING
     replace(plan, |node| order::improve(node, &estimator))
 }
 
@@ -49,7 +46,8 @@ fn replace(
     Ok(replaced?.data)
 }
 
-/// Applies `x IN (subquery)` to the table of `x` before it is joined, if the subquery is the smaller of the two.
+/// Applies `x IN (subquery)` to the table of `x` before it is joined, if the subquery is smaller than
+/// the table or the join is not.
 fn lower_semi_join(semi: &Join, estimator: &Estimator) -> Option<LogicalPlan> {
     if semi.join_type != JoinType::LeftSemi || semi.filter.is_some() || !is_inner(&semi.left) {
         return None;
@@ -79,11 +77,12 @@ fn lower_into(
             let right = || lowered(&join.right).map(|right| Join { right, ..join.clone() });
             left.or_else(right).map(LogicalPlan::Join)
         }
-        _ if estimator.of(&semi.right)?.rows < estimator.of(input)?.rows => {
+        _ => {
+            let rows = |plan| Some(estimator.of(plan)?.rows);
+            let is_useful = rows(&semi.right)? < rows(input)? || rows(input)? <= rows(&semi.left)?;
             let (left, schema) = (Arc::clone(input), Arc::clone(input.schema()));
-            Some(LogicalPlan::Join(Join { left, schema, ..semi.clone() }))
+            is_useful.then(|| LogicalPlan::Join(Join { left, schema, ..semi.clone() }))
         }
-        _ => None,
     }
 }
 

@@ -37,7 +37,7 @@ pub(super) const KEYS: &[Key] = &[
     key("query", "spill_path", Kind::Path, None,
         "An existing directory for spill files and uploads. Defaults to the system's temporary directory."),
     key("query", "spill_bytes", OPTIONAL_BUDGET, Some("10GiB"),
-        "Disk space for the spill files of all running queries; 0 turns spilling off."),
+        "Disk space for the spill files and uploads of all running queries; 0 turns spilling off and refuses uploads."),
     key("query", "timeout", TIMEOUT, Some("300s"),
         "How long a query may run, including the time that the client takes to read the result. A query may wait in \
          the queue for as long again."),
