@@ -1,7 +1,7 @@
 //! Runs one SQL statement. DataFusion plans and executes queries; this module resolves their tables, refuses
 //! what DataFusion would ignore, and turns each write into one query whose rows go to `write`.
 //! A statement passes through `tokens`, `parse` and `rewrite` (text to syntax tree), `names`, `spelling` and
-//! `planner` (to a logical plan), then `conversions`, `duplicates`, `overflow` and `run` (to rows).
+//! `planner` (to a logical plan), then `conversions`, `duplicates`, `overflow`, `frames` and `run` (to rows).
 
 mod ambiguity;
 mod catalog;
@@ -10,6 +10,7 @@ mod conversions;
 mod create;
 mod duplicates;
 mod expressions;
+mod frames;
 mod functions;
 mod insert;
 mod joins;

@@ -16,6 +16,8 @@ SETUP = [
         (3, 2147483647, 0.1, NULL, -2.25, NULL, NULL), (4, 1, 'NaN', 1, NULL, 'a', '2024-02-29 12:00:00')""",
 ]
 LARGEST = 2**63 - 1
+SERIES = """(VALUES (1, 'NaN'::DOUBLE, 1.1e0, 100000000000000000), (2, 1e17, 5.7e0, 1), (3, 1e0, 0.1e0, 1), (4, 1e0, 0.1e0, 3),
+    (5, 2e0, 0.1e0, NULL), (6, NULL, 0.1e0, NULL), (11, NULL, NULL, 2), (12, 3e0, 0.3e0, 2), (13, 4e0, 0.3e0, 7)) v (i, x, y, k)"""
 
 SAME_AS_DUCKDB = [
     # Floats and decimals.
@@ -41,6 +43,24 @@ SAME_AS_DUCKDB = [
     "SELECT (SELECT count(*) + coalesce(sum(u.id), 7) FROM t u WHERE u.id = t.id + 2) FROM t ORDER BY id",
     "SELECT (SELECT sum(u.id) FROM t u WHERE u.s = t.s HAVING sum(u.id) > 2) FROM t ORDER BY id",
     "WITH RECURSIVE r (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM r WHERE i < 4) SELECT sum(i) FROM r",
+    # A row that has left a window frame has no effect on it.
+    *(
+        f"SELECT {', '.join(f'{call} OVER w' for call in calls)} FROM {SERIES} WINDOW w AS (ORDER BY i {frame}) ORDER BY i"
+        for calls in [
+            ["sum(x)", "avg(x)", "avg(k)", "sum(x) FILTER (WHERE k < 3)", "sum(k)", "min(k)", "count(x)"],
+            ["stddev(y)", "var_pop(y)", "covar_pop(y, i)", "regr_sxy(y, i)", "regr_count(y, i)"],
+            ["bool_or(k > 2)", "bit_and(k)", "string_agg(CAST(k AS VARCHAR), '-')", "sum(DISTINCT k)", "median(y)"],
+        ]
+        for frame in [
+            "ROWS 1 PRECEDING",
+            "ROWS BETWEEN 2 PRECEDING AND 1 FOLLOWING",
+            "ROWS BETWEEN 1 FOLLOWING AND UNBOUNDED FOLLOWING",
+            "RANGE BETWEEN 3 PRECEDING AND 1 PRECEDING",
+        ]
+    ),
+    f"SELECT sum(x) OVER (ORDER BY i ROWS UNBOUNDED PRECEDING), sum(x) OVER (ORDER BY i DESC ROWS UNBOUNDED PRECEDING) FROM {SERIES} ORDER BY i",
+    f"SELECT count(*) OVER (ORDER BY DATE '2024-01-01' + CAST(i AS INT) RANGE INTERVAL 2 DAY PRECEDING) FROM {SERIES} ORDER BY i",
+    "SELECT lag(id, 1, 0.0) OVER (ORDER BY id), lead(d, 1, 0.5) OVER (ORDER BY id), lag(x, 1, 0.5) OVER (ORDER BY id) FROM t ORDER BY id",
     # Nulls.
     "SELECT id FROM t WHERE id NOT IN (SELECT n FROM t)",
     "SELECT id FROM t WHERE n NOT IN (SELECT id FROM t) OR id = 1 ORDER BY id",
@@ -79,6 +99,7 @@ SAME_AS_DUCKDB = [
     "WITH t AS (SELECT id + 10 AS id FROM t), u AS (SELECT * FROM t) SELECT max(id) FROM u",
     "SELECT (WITH t AS (SELECT 9 AS id) SELECT id FROM t), id FROM t ORDER BY id",
     "SELECT * EXCLUDE (x, f) FROM t QUALIFY row_number() OVER (PARTITION BY s ORDER BY id) = 1 ORDER BY ALL",
+    "SELECT YEAR(at_time), month(at_time), day(at_time), if(n > 1, 0.5, x), sign(d), sign(id - 2), mod(-id, 3) FROM t ORDER BY id",
     "SELECT list_transform([1, 2], v -> v + 1), {'Key': 1}['Key'], 0e0 = -0e0",
 ]
 
@@ -102,6 +123,12 @@ REFUSED = {
     "DELETE FROM t WHERE EXISTS (SELECT 1 FROM t a, t b WHERE id = 1)": "ambiguous",
     "SELECT t.id FROM t WHERE EXISTS (SELECT 1 FROM t a JOIN t b ON a.n = b.n WHERE id = t.id)": "ambiguous",
     "SELECT id FROM t WHERE id IN (SELECT u.id FROM t u WHERE u.s = t.s LIMIT 1)": "rewrite it with a join",
+    "SELECT lag(id, 1, 0.5) OVER (ORDER BY id) FROM t": "cast both",
+    "SELECT lead(d, 1, 1e-3) OVER (ORDER BY id) FROM t": "cast both",
+    "SELECT to_char(at_time, 'YYYY-MM') FROM t": "%Y-%m",
+    "SELECT s.id FROM (SELECT 1 AS id) s WHERE EXISTS (SELECT 1 FROM t WHERE t.n = s.id)": "another alias",
+    "SELECT mod(id) FROM t": "mod does not take 1",
+    "SELECT sign(id) FILTER (WHERE id > 1) FROM t": "FILTER",
     "SELECT 2 ^ 3": "power",
     "SELECT 1e999": "DOUBLE",
     "SELECT * FROM t TABLESAMPLE BERNOULLI (10)": "TABLESAMPLE",
@@ -189,6 +216,18 @@ def test_what_would_be_wrong_or_ignored_is_refused_by_name(query, shared):
     assert not wrong, "\n".join(wrong)
     assert query.sql('SELECT count(*) FROM "t$snapshots"', schema=shared) == [[1]]
     assert query.sql("SHOW TABLES", schema=shared) == [["lake", shared, "t"]]
+
+
+def test_the_documented_equivalents_of_missing_functions(query, shared):
+    for expression, expected in [
+        ("CAST(max(at_time) AS DATE) - DATE '9999-12-01'", 30),
+        ("CAST(TIMESTAMP '2024-02-29 12:00:00' + INTERVAL 7 DAY AS VARCHAR)", "2024-03-07T12:00:00"),
+        ("to_char(max(at_time), '%Y-%m')", "9999-12"),
+        ("last_value(id ORDER BY d NULLS FIRST)", 1),
+        ("regexp_match('ab12', '([0-9]+)')[1]", "12"),
+        ("count(*) FILTER (WHERE n = 1)", 2),
+    ]:
+        assert query.sql(f"SELECT {expression} FROM t LIMIT 1", schema=shared) == [[expected]], expression
 
 
 def test_errors_have_their_position(query, shared):

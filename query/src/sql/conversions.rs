@@ -37,7 +37,32 @@ pub fn apply(plan: LogicalPlan) -> Result<LogicalPlan> {
 
 /// Rewrites one expression, but not its operands.
 pub fn rewrite(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
+    check_default(&expr, schema)?;
     prefer_floats(expr, schema)?.transform_data(|expr| correct_cast(expr, schema))
+}
+
+/// DataFusion casts the default of `lag` and `lead` to the type of the value, which can cut off its fraction.
+fn check_default(expr: &Expr, schema: &DFSchema) -> Result<()> {
+    let Expr::WindowFunction(call) = expr else { return Ok(()) };
+    let (name @ ("lag" | "lead"), [value, _, default]) = (call.fun.name(), &call.params.args[..])
+    else {
+        return Ok(());
+    };
+    let (target, source) = (type_of(value, schema), type_of(default, schema));
+    let fits = default.as_literal().is_some_and(|default| {
+        let restored = default.cast_to(&target).and_then(|narrow| narrow.cast_to(&source));
+        restored.is_ok_and(|restored| restored == *default)
+    });
+    if (target.is_integer() || target.is_decimal())
+        && (source.is_floating() || source.is_decimal())
+        && source != target
+        && !fits
+    {
+        return plan_err!(
+            "the default of {name} does not fit the type of its first argument; cast both to one type"
+        );
+    }
+    Ok(())
 }
 
 /// Applies `rule` to the expressions of one node, from the leaves up, and keeps the node's column names.

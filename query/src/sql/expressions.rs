@@ -7,12 +7,13 @@ use datafusion::arrow::datatypes::{DataType, Field, FieldRef, TimeUnit};
 use datafusion::common::tree_node::TreeNode;
 use datafusion::common::{DFSchema, ScalarValue, plan_err};
 use datafusion::error::Result;
+use datafusion::functions::expr_fn::{date_part, signum};
 use datafusion::logical_expr::expr::{Placeholder, ScalarFunction};
 use datafusion::logical_expr::planner::{
     ExprPlanner, PlannerResult, RawAggregateExpr, RawBinaryExpr, RawScalarExpr, RawWindowExpr,
     TypePlanner,
 };
-use datafusion::logical_expr::{Expr, ExprSchemable, cast};
+use datafusion::logical_expr::{Expr, ExprSchemable, cast, lit, when};
 use datafusion::sql::sqlparser::ast::{self, BinaryOperator, ExactNumberInfo, TimezoneInfo};
 
 use super::conversions::prefer_floats;
@@ -22,6 +23,8 @@ use super::rewrite::{CASE, PARAMETER};
 
 /// Significant bits of a `REAL`.
 const REAL_BITS: u64 = 24;
+/// Functions of other engines that DataFusion lacks, and that are planned as other expressions.
+pub const SHORTHANDS: [&str; 6] = ["year", "month", "day", "if", "sign", "mod"];
 
 /// Runs before DataFusion's own expression planners.
 #[derive(Debug)]
@@ -74,6 +77,28 @@ fn keep_time_of_day(date: &mut Expr, interval: &Expr, schema: &DFSchema) {
     }
 }
 
+fn expand_shorthand(name: &str, args: &[Expr], schema: &DFSchema) -> Result<Expr> {
+    Ok(match (name, args) {
+        ("year" | "month" | "day", [time]) => date_part(lit(name), time.clone()),
+        ("if", [condition, then, otherwise]) => {
+            let case = when(condition.clone(), then.clone()).otherwise(otherwise.clone())?;
+            prefer_floats(case, schema)?.data
+        }
+        ("sign", [number]) => {
+            cast(signum(Function::Inexact.call(vec![number.clone()])), DataType::Int32)
+        }
+        ("mod", [dividend, divisor]) => dividend.clone() % divisor.clone(),
+        _ => return plan_err!("{name} does not take {} arguments", args.len()),
+    })
+}
+
+/// DataFusion would return a pattern such as `YYYY-MM` as it is. Durations have named formats.
+fn is_foreign_pattern(value: &Expr, pattern: &Expr, schema: &DFSchema) -> bool {
+    let text = pattern.as_literal().and_then(|pattern| pattern.try_as_str().flatten());
+    text.is_some_and(|text| !text.contains('%'))
+        && !matches!(value.get_type(schema), Ok(DataType::Duration(_)))
+}
+
 impl ExprPlanner for Expressions {
     fn plan_binary_op(
         &self,
@@ -108,6 +133,12 @@ impl ExprPlanner for Expressions {
             (CASE, [case]) => prefer_floats(std::mem::take(case), schema)?.data,
             ("coalesce" | "nvl" | "nvl2" | "nullif" | "greatest" | "least", _) => {
                 prefer_floats(planned(call), schema)?.data
+            }
+            (name, args) if SHORTHANDS.contains(&name) => expand_shorthand(name, args, schema)?,
+            ("to_char", [value, pattern]) if is_foreign_pattern(value, pattern, schema) => {
+                return plan_err!(
+                    "to_char and date_format take a pattern such as '%Y-%m-%d %H:%M:%S'"
+                );
             }
             ("now", []) => {
                 cast(planned(call), DataType::Timestamp(TimeUnit::Microsecond, Some("UTC".into())))

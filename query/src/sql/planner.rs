@@ -25,7 +25,7 @@ use datafusion::sql::sqlparser::ast::{self, Spanned, Visit, VisitMut};
 use futures::future::try_join_all;
 
 use super::ambiguity::BareNames;
-use super::expressions::{Expressions, Types};
+use super::expressions::{Expressions, SHORTHANDS, Types};
 use super::functions::Function;
 use super::names::{Reference, View, take_references};
 use super::relations::Relations;
@@ -236,7 +236,14 @@ pub fn plan_error(error: DataFusionError) -> QueryError {
         },
         _ => None,
     };
-    match (QueryError::from(error), span) {
+    let mut error = QueryError::from(error);
+    // In `a.b`, DataFusion prefers a column `a` of any type to a table `a` of an outer query.
+    if error.message.contains("Cannot access field at argument") {
+        error
+            .message
+            .push_str("; if a table has the name of a column, give the table another alias");
+    }
+    match (error, span) {
         (error, Some(span)) if error.position.is_none() => {
             error.at(span.start.line, span.start.column)
         }
@@ -285,10 +292,10 @@ impl ContextProvider for Planner {
     }
 
     fn get_function_meta(&self, name: &str) -> Option<Arc<ScalarUDF>> {
-        match name {
-            rewrite::PARAMETER => Some(Function::Marker(rewrite::PARAMETER).udf()),
-            rewrite::CASE => Some(Function::Marker(rewrite::CASE).udf()),
-            _ => self.functions.scalar_functions().get(name).map(large_values::bounded),
+        let mut markers = [rewrite::PARAMETER, rewrite::CASE].into_iter().chain(SHORTHANDS);
+        match markers.find(|marker| *marker == name) {
+            Some(marker) => Some(Function::Marker(marker).udf()),
+            None => self.functions.scalar_functions().get(name).map(large_values::bounded),
         }
     }
 

@@ -7,6 +7,7 @@ use datafusion::sql::sqlparser::ast::{
     Spanned, Statement, TableAlias, TableFactor, TableVersion, Visit, visit_expressions,
 };
 
+use super::expressions::SHORTHANDS;
 use super::located;
 use super::rewrite::flow;
 use crate::error::{ErrorKind, Result};
@@ -137,8 +138,9 @@ pub fn aggregate_clauses(node: &impl Visit, state: &SessionState) -> Result<()> 
             || !call.within_group.is_empty()
             || matches!(&call.args, FunctionArguments::List(list)
                 if list.duplicate_treatment.is_some() || !list.clauses.is_empty());
-        let is_ignored = has_clause
-            && state.scalar_functions().contains_key(&call.name.to_string().to_lowercase());
+        let is_scalar =
+            |name: &str| state.scalar_functions().contains_key(name) || SHORTHANDS.contains(&name);
+        let is_ignored = has_clause && is_scalar(&call.name.to_string().to_lowercase());
         let clause = "DISTINCT, ORDER BY, FILTER or OVER with a scalar function";
         flow(refuse(expr, &[(is_ignored, clause)]))
     });

@@ -112,6 +112,14 @@ fn restate(expr: &mut Expr) -> Result<()> {
                 return Err(located(ErrorKind::InvalidSql.error(message), *span));
             }
         }
+        // A window frame takes the length of an interval only as a string.
+        Expr::Interval(interval) if interval.leading_field.is_some() => {
+            if let Expr::Value(ValueWithSpan { value, .. }) = &mut *interval.value
+                && let Value::Number(digits, _) = value
+            {
+                *value = Value::SingleQuotedString(std::mem::take(digits));
+            }
+        }
         Expr::Case { .. } => *expr = call(CASE, std::mem::replace(expr, Expr::value(Value::Null))),
         _ => {}
     }

@@ -16,9 +16,9 @@ use datafusion::physical_plan::{ExecutionPlan, execute_stream};
 use futures::{FutureExt, StreamExt, stream};
 
 use super::planner::plan_error;
-use super::{conversions, duplicates, joins, large_values, overflow};
+use super::{conversions, duplicates, frames, joins, large_values, overflow};
 use crate::error::{ErrorKind, QueryError, Result};
-use crate::service::limit_batches;
+use crate::service::{add_null_safe_keys, limit_batches};
 
 /// Output of a plan with a hash join that is held back. One partition can yield rows while another still builds
 /// its table, and a plan whose rows have been passed on cannot be run again.
@@ -36,6 +36,7 @@ pub fn analyze(state: &SessionState, plan: LogicalPlan) -> Result<LogicalPlan> {
         .and_then(|plan| state.analyzer().execute_and_check(plan, options, |_, _| {}))
         .and_then(duplicates::apply)
         .and_then(overflow::apply)
+        .and_then(frames::apply)
         .map_err(plan_error)
 }
 
@@ -48,7 +49,8 @@ pub async fn start(
         LogicalPlan::Explain(_) => state.optimize(&plan),
         plan => state.optimizer().optimize(plan, &state, |_, _| {}),
     };
-    let plan = joins::reorder(plan.map_err(plan_error)?).boxed().await?;
+    let plan = add_null_safe_keys(plan.map_err(plan_error)?, &state)?;
+    let plan = joins::reorder(plan).boxed().await?;
     limit_batches(state.config_mut(), large_values::batch_rows_max(&plan)?);
     let pool = Arc::clone(&state.runtime_env().memory_pool);
     let reserved = pool.reserved();
