@@ -51,6 +51,20 @@ def test_a_small_subquery_filters_its_table_before_the_join(query, namespace, pe
     assert oracle.typed_rows(query, text, schema=namespace) == peer.execute(text).fetchall()
 
 
+@pytest.mark.parametrize(
+    "joins",
+    [
+        "JOIN medium y ON y.a IS NOT DISTINCT FROM x.a WHERE x.b = y.b",
+        "JOIN medium y ON y.b = x.b JOIN small z ON z.a IS NOT DISTINCT FROM y.a",
+        "JOIN medium y ON y.a IS NOT DISTINCT FROM x.a JOIN small z ON z.b = y.b",
+    ],
+)
+def test_null_keys_match_only_where_the_condition_says_so(query, namespace, peer, joins):
+    text = f"SELECT count(*) FROM medium x {joins}"
+    assert oracle.typed_rows(query, text, schema=namespace) == peer.execute(text).fetchall()
+    assert "NestedLoopJoin" not in dict(query.sql(f"EXPLAIN {text}", schema=namespace))["physical_plan"]
+
+
 def random_join(chance):
     """Three to five inputs, linked by every kind of join and condition."""
 
@@ -86,7 +100,9 @@ def random_join(chance):
 @sizes("count", small=12, full=1500)
 @pytest.mark.timeout(1800)
 def test_random_joins_equal_duckdb(query, namespace, peer, count):
-    for seed in range(count):
-        text = random_join(random.Random(seed))
+    wrong = {}
+    for text in (random_join(random.Random(seed)) for seed in range(count)):
         rows = oracle.in_order(oracle.typed_rows(query, text, schema=namespace))
-        assert oracle.difference(rows, oracle.in_order(peer.execute(text).fetchall())) is None, text
+        if difference := oracle.difference(rows, oracle.in_order(peer.execute(text).fetchall())):
+            wrong[text] = difference
+    assert not wrong, "\n".join(map(str, wrong.items()))

@@ -17,6 +17,7 @@ use nilas_config::QueryConfig;
 use super::Control;
 use super::budget::Budget;
 use super::interrupt::InterruptJoins;
+use super::join_keys::optimizer_rules;
 use super::memory::QueryPool;
 use super::spill::{SpillDirectory, fit_to_memory};
 use crate::error::{ErrorKind, Result};
@@ -49,6 +50,7 @@ impl Sessions {
             .with_max_temp_directory_size(config.spill_bytes);
         let template = SessionStateBuilder::new_with_default_features()
             .with_config(settings(query_bytes_max.min(size(config.memory_bytes)))?)
+            .with_optimizer_rules(optimizer_rules())
             .with_runtime_env(RuntimeEnvBuilder::new().with_disk_manager_builder(disk).build_arc()?)
             // `sql` has its own registry, and every session would copy these. The optimiser needs the aggregates.
             .with_scalar_functions(Vec::new())
