@@ -5,6 +5,7 @@
 mod conversion;
 mod delete_index;
 mod deletes;
+mod dense_keys;
 mod equality_deletes;
 mod key_set;
 mod mapping;

@@ -13,9 +13,8 @@ use foldhash::fast::FixedState;
 use hashbrown::HashTable;
 use nilas_base::HashMap;
 
-/// Integer keys index an array if that needs at most this many slots per key. It is then no larger
-/// than a hash table, and much faster for data that is sorted by the key.
-const SLOTS_PER_KEY_MAX: u64 = 8;
+use super::dense_keys::DenseKeys;
+
 /// A hash table's slot of 17 bytes, at its lowest load.
 const HASHED_BYTES_PER_KEY: usize = 40;
 
@@ -26,11 +25,7 @@ pub(super) type Rank = u32;
 pub(super) type Keys = (Rank, Vec<ArrayRef>);
 
 pub(super) enum KeySet {
-    Dense {
-        first: i64,
-        ranks: Vec<Rank>,
-        null: Rank,
-    },
+    Dense(DenseKeys),
     Sparse {
         ranks: HashMap<i64, Rank>,
         null: Rank,
@@ -50,32 +45,30 @@ impl KeySet {
         batches: &[Keys],
         reservation: &MemoryReservation,
     ) -> Result<Self> {
-        match types {
-            [DataType::Int32 | DataType::Int64] => Self::of_integers(batches, reservation),
-            _ => Self::of_rows(types, batches, reservation),
+        if !types.iter().all(|it| matches!(it, DataType::Int32 | DataType::Int64)) {
+            return Self::of_rows(types, batches, reservation);
+        }
+        let widened = batches.iter().map(|(rank, columns)| Ok((*rank, integers(columns)?)));
+        let widened = widened.collect::<Result<Vec<_>>>()?;
+        match DenseKeys::new(&widened, reservation)? {
+            Some(keys) => Ok(Self::Dense(keys)),
+            None if types.len() == 1 => Self::of_integers(&widened, reservation),
+            None => Self::of_rows(types, batches, reservation),
         }
     }
 
-    fn of_integers(batches: &[Keys], reservation: &MemoryReservation) -> Result<Self> {
-        let batches = batches.iter().map(|(rank, columns)| Ok((*rank, integers(&columns[0])?)));
-        let batches = batches.collect::<Result<Vec<_>>>()?;
-        let null = batches.iter().rfind(|(_, keys)| keys.null_count() > 0).map_or(0, |keys| keys.0);
-        let count: usize = batches.iter().map(|(_, keys)| keys.len()).sum();
-        let pairs = || {
-            batches.iter().flat_map(|(rank, keys)| keys.iter().flatten().map(|key| (key, *rank)))
-        };
-        let (first, last) = pairs()
-            .fold((i64::MAX, i64::MIN), |(first, last), (key, _)| (first.min(key), last.max(key)));
-        if last.abs_diff(first) < count as u64 * SLOTS_PER_KEY_MAX {
-            let slots = last.abs_diff(first) as usize + 1;
-            reservation.try_grow(slots * size_of::<Rank>())?;
-            let mut ranks = vec![0; slots];
-            pairs().for_each(|(key, rank)| ranks[key.abs_diff(first) as usize] = rank);
-            return Ok(Self::Dense { first, ranks, null });
-        }
+    fn of_integers(
+        batches: &[(Rank, Vec<Int64Array>)],
+        reservation: &MemoryReservation,
+    ) -> Result<Self> {
+        let batches = || batches.iter().map(|(rank, columns)| (*rank, &columns[0]));
+        let null = batches().rfind(|(_, keys)| keys.null_count() > 0).map_or(0, |keys| keys.0);
+        let count: usize = batches().map(|(_, keys)| keys.len()).sum();
         reservation.try_grow(count * HASHED_BYTES_PER_KEY)?;
         let mut ranks = HashMap::with_capacity_and_hasher(count, FixedState::default());
-        ranks.extend(pairs());
+        ranks.extend(
+            batches().flat_map(|(rank, keys)| keys.iter().flatten().map(move |key| (key, rank))),
+        );
         Ok(Self::Sparse { ranks, null })
     }
 
@@ -110,30 +103,22 @@ impl KeySet {
         keep: &mut BooleanBufferBuilder,
     ) -> Result<()> {
         match self {
-            Self::Dense { first, ranks, null } => {
-                let slot = |key: i64| ranks.get(key.wrapping_sub(*first) as usize);
-                let is_deleted = |key| slot(key).is_some_and(|rank| *rank > after);
-                clear_integers(&integers(&columns[0])?, is_deleted, *null > after, keep);
-            }
+            Self::Dense(keys) => keys.clear_deleted(&integers(columns)?, after, keep),
             Self::Sparse { ranks, null } => {
-                let is_deleted = |key| ranks.get(&key).is_some_and(|rank| *rank > after);
-                clear_integers(&integers(&columns[0])?, is_deleted, *null > after, keep);
+                for (index, key) in integers(columns)?[0].iter().enumerate() {
+                    if key
+                        .map_or(Some(null), |key| ranks.get(&key))
+                        .is_some_and(|rank| *rank > after)
+                    {
+                        keep.set_bit(index, false);
+                    }
+                }
             }
             Self::Encoded { converter, rows, ranks } => {
                 let keys = converter.convert_columns(columns)?;
-                // A hit misses the processor's cache three times. In separate loops, the misses of many rows overlap.
-                let slots: Vec<_> = (0..keys.num_rows())
-                    .filter_map(|index| Some((index, ranks.find(hash(&keys, index), |_| true)?)))
-                    .collect();
-                let candidates: Vec<_> = slots
-                    .iter()
-                    .map(|&(index, &(own, rank))| (index, rows.row(own), rank))
-                    .collect();
-                for (index, candidate, rank) in candidates {
-                    let key = keys.row(index);
-                    let other = || ranks.find(hash(&keys, index), |(own, _)| rows.row(*own) == key);
-                    let rank = if candidate == key { rank } else { other().map_or(0, |it| it.1) };
-                    if rank > after {
+                for (index, key) in keys.iter().enumerate() {
+                    let found = ranks.find(hash(&keys, index), |(own, _)| rows.row(*own) == key);
+                    if found.is_some_and(|(_, rank)| *rank > after) {
                         keep.set_bit(index, false);
                     }
                 }
@@ -143,21 +128,9 @@ impl KeySet {
     }
 }
 
-fn clear_integers(
-    keys: &Int64Array,
-    is_deleted: impl Fn(i64) -> bool,
-    is_null_deleted: bool,
-    keep: &mut BooleanBufferBuilder,
-) {
-    for (index, key) in keys.iter().enumerate() {
-        if key.map_or(is_null_deleted, &is_deleted) {
-            keep.set_bit(index, false);
-        }
-    }
-}
-
-fn integers(column: &ArrayRef) -> Result<Int64Array> {
-    Ok(cast(column, &DataType::Int64)?.as_primitive::<Int64Type>().clone())
+fn integers(columns: &[ArrayRef]) -> Result<Vec<Int64Array>> {
+    let widened = columns.iter().map(|column| cast(column, &DataType::Int64));
+    widened.map(|column| Ok(column?.as_primitive::<Int64Type>().clone())).collect()
 }
 
 fn hash(rows: &Rows, index: usize) -> u64 {
@@ -174,9 +147,14 @@ mod tests {
 
     use super::*;
 
-    fn keys() -> impl Strategy<Value = Vec<Option<i64>>> {
-        let key = prop_oneof![30 => -8..8_i64, 1 => Just(i64::MIN), 1 => Just(i64::MAX)];
-        vec(proptest::option::weighted(0.9, key), 0..8)
+    type Key = [Option<i64>; 2];
+
+    fn keys() -> impl Strategy<Value = Vec<Key>> {
+        let value = || {
+            let value = prop_oneof![60 => -3..3_i64, 5 => 0..40_i64, 1 => Just(i64::MIN), 1 => Just(i64::MAX)];
+            proptest::option::weighted(0.9, value)
+        };
+        vec([value(), value()], 0..8)
     }
 
     proptest! {
@@ -185,20 +163,23 @@ mod tests {
             files in vec(keys(), 0..4),
             rows in keys(),
             after in 0..4_u32,
+            width in 1..=2_usize,
             data_type in prop_oneof![Just(DataType::Int64), Just(DataType::Utf8View)],
         ) {
-            let column = |keys: &[Option<i64>]| {
-                vec![cast(&Int64Array::from(keys.to_vec()), &data_type).unwrap()]
+            let columns = |keys: &[Key]| -> Vec<ArrayRef> {
+                let column = |index: usize| keys.iter().map(|key| key[index]).collect::<Int64Array>();
+                (0..width).map(|index| cast(&column(index), &data_type).unwrap()).collect()
             };
-            let batches: Vec<Keys> = (1..).zip(files.iter().map(|keys| column(keys))).collect();
+            let batches: Vec<Keys> = (1..).zip(files.iter().map(|keys| columns(keys))).collect();
             let pool: Arc<dyn MemoryPool> = Arc::new(UnboundedMemoryPool::default());
             let reservation = MemoryConsumer::new("test").register(&pool);
-            let set = KeySet::new(std::slice::from_ref(&data_type), &batches, &reservation).unwrap();
+            let set = KeySet::new(&vec![data_type.clone(); width], &batches, &reservation).unwrap();
             let mut keep = BooleanBufferBuilder::new(rows.len());
             keep.append_n(rows.len(), true);
-            set.clear_deleted(&column(&rows), after, &mut keep).unwrap();
+            set.clear_deleted(&columns(&rows), after, &mut keep).unwrap();
             for (index, key) in rows.iter().enumerate() {
-                let is_deleted = files.iter().skip(after as usize).any(|file| file.contains(key));
+                let mut deleted = files.iter().skip(after as usize).flatten();
+                let is_deleted = deleted.any(|other| other[..width] == key[..width]);
                 prop_assert_eq!(keep.get_bit(index), !is_deleted);
             }
         }
