@@ -368,7 +368,8 @@ def test_memory_does_not_grow_with_the_file(query, namespace):
     mebibyte = (b"1," + b"x" * 4093 + b"\n") * 256
     with query.start() as fresh:
         table = Table(fresh, namespace)
-        table.load(b"id,text\n" + mebibyte)
+        # The first file fills every buffer, and the allocator's reserve for each thread.
+        table.load(iter([b"id,text\n", *[mebibyte] * 128]))
         before = peak_mib(fresh)
-        assert table.load(iter([b"id,text\n", *[mebibyte] * 256]))["rows"] == 256 * 256
+        assert table.load(iter([b"id,text\n", *[mebibyte] * 768]))["rows"] == 768 * 256
         assert peak_mib(fresh) - before < 100
