@@ -1,4 +1,4 @@
-//! HTTP's chunked request bodies (RFC 9112 §7.1), decoded as they come; how the bytes are cut never
+//! HTTP's chunked bodies (RFC 9112 §7.1), decoded as they come; how the bytes are cut never
 //! matters. Extensions and trailer fields are read past, within limits, and dropped.
 
 use crate::percent::hex_digit;
@@ -50,6 +50,7 @@ impl From<ChunkedError> for S3Error {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
     Size { digits: usize, line_bytes: usize },
+    Padding { line_bytes: usize },
     Extension { line_bytes: usize },
     SizeLineFeed,
     Data,
@@ -69,6 +70,7 @@ pub struct ChunkedDecoder {
     /// The size being read, then what of the chunk is yet to come.
     remaining: u64,
     trailer_bytes: usize,
+    allows_padding: bool,
 }
 
 impl Default for ChunkedDecoder {
@@ -81,7 +83,13 @@ impl ChunkedDecoder {
     /// Before the first byte.
     pub fn new() -> ChunkedDecoder {
         let state = State::Size { digits: 0, line_bytes: 0 };
-        ChunkedDecoder { state, remaining: 0, trailer_bytes: 0 }
+        ChunkedDecoder { state, remaining: 0, trailer_bytes: 0, allows_padding: false }
+    }
+
+    /// A decoder for responses. Some servers pad a chunk's size to a fixed width, with zeros before
+    /// it or blanks after it.
+    pub(crate) fn allowing_padding() -> ChunkedDecoder {
+        ChunkedDecoder { allows_padding: true, ..ChunkedDecoder::new() }
     }
 
     /// Whether the body is complete.
@@ -118,6 +126,7 @@ impl ChunkedDecoder {
             State::Size { digits, line_bytes } => {
                 return self.after_size(byte, digits, line_bytes + 1);
             }
+            State::Padding { line_bytes } => padding(byte, line_bytes + 1)?,
             State::Extension { line_bytes } => extension(byte, line_bytes + 1)?,
             State::SizeLineFeed if byte != b'\n' => return Err(ChunkedError::BadLineEnd),
             State::SizeLineFeed if self.remaining == 0 => State::TrailerStart,
@@ -143,7 +152,10 @@ impl ChunkedDecoder {
         line_bytes: usize,
     ) -> Result<State, ChunkedError> {
         if let Some(digit) = hex_digit(byte) {
-            if digits == SIZE_DIGITS_MAX {
+            let is_padded = self.allows_padding
+                && self.remaining >> (4 * (SIZE_DIGITS_MAX - 1)) == 0
+                && line_bytes <= CHUNK_LINE_BYTES_MAX;
+            if digits >= SIZE_DIGITS_MAX && !is_padded {
                 return Err(ChunkedError::BadSize);
             }
             self.remaining = self.remaining << 4 | u64::from(digit);
@@ -153,6 +165,7 @@ impl ChunkedDecoder {
             _ if digits == 0 => Err(ChunkedError::BadSize),
             b'\r' => Ok(State::SizeLineFeed),
             b';' => Ok(State::Extension { line_bytes }),
+            _ if self.allows_padding => padding(byte, line_bytes),
             _ => Err(ChunkedError::BadSize),
         }
     }
@@ -167,6 +180,16 @@ impl ChunkedDecoder {
             b'\n' => Err(ChunkedError::BadLineEnd),
             _ => Ok(State::Trailer),
         }
+    }
+}
+
+fn padding(byte: u8, line_bytes: usize) -> Result<State, ChunkedError> {
+    match byte {
+        b'\r' => Ok(State::SizeLineFeed),
+        _ if line_bytes > CHUNK_LINE_BYTES_MAX => Err(ChunkedError::LineTooLong),
+        b' ' | b'\t' => Ok(State::Padding { line_bytes }),
+        b';' => Ok(State::Extension { line_bytes }),
+        _ => Err(ChunkedError::BadSize),
     }
 }
 

@@ -8,7 +8,7 @@ mod ascii;
 pub mod aws_chunked;
 /// Checksums of bodies.
 pub mod checksum;
-/// The decoder of HTTP's chunked request bodies.
+/// The decoder of HTTP's chunked bodies.
 pub mod chunked;
 /// Conditional reads.
 pub mod conditional;
@@ -24,6 +24,8 @@ pub mod form;
 pub mod head;
 /// Headers that do not travel on.
 pub mod hop;
+/// The responses of an origin: head and body framing.
+pub mod incoming;
 /// Which S3 operation a request is, and whether it is served or relayed.
 pub mod operation;
 pub mod peer;

@@ -13,6 +13,8 @@ mod document;
 mod form;
 #[path = "../fuzz/targets/head.rs"]
 mod head;
+#[path = "../fuzz/targets/incoming.rs"]
+mod incoming;
 #[path = "../fuzz/targets/peer.rs"]
 mod peer;
 #[path = "../fuzz/targets/policy.rs"]
@@ -96,6 +98,11 @@ fn mutate(rng: &mut Rng, input: &mut Vec<u8>, corpus: &[Vec<u8>]) {
 #[test]
 fn no_bytes_break_the_head() {
     replay("head", head::run);
+}
+
+#[test]
+fn no_bytes_break_origin_responses() {
+    replay("incoming", incoming::run);
 }
 
 #[test]
