@@ -1,16 +1,19 @@
-//! `bars`: every performance aim as a ratio, in groups. Those of a node that serves from memory
-//! are in `memory` and `tail`; disk and cold reads come from their own suites, which also keep their records.
+//! `bars`: every performance aim as a ratio, in groups. Hits and misses of random ranges are in `paths`, and the
+//! other costs of a warm node in `memory` and `tail`. Cold reads and the disk's latency come from their own suites.
 
 mod memory;
+mod paths;
 mod tail;
 
 use std::io::stderr;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use clap::ValueEnum;
 use nilas_base::Clock;
 
 use crate::cold_read::{self, ColdReadOptions};
+use crate::data_path::{DataPath, PathCase, Tier};
 use crate::disk_read::{self, DiskReadOptions};
 use crate::error::Result;
 use crate::keep::Keep;
@@ -24,6 +27,9 @@ use crate::testbed::{NodeOptions, Rounds, progress};
 #[serde(rename_all = "lowercase")]
 enum Group {
     Warm,
+    Tls,
+    Miss,
+    Fills,
     Syscalls,
     Tail,
     Shards,
@@ -32,6 +38,18 @@ enum Group {
     Cold,
     Disk,
     Wave,
+}
+
+impl Group {
+    fn of(case: &PathCase) -> Group {
+        match case.tier {
+            Tier::Memory => Group::Warm,
+            Tier::MemoryOverTls => Group::Tls,
+            Tier::MemoryBesideFills => Group::Fills,
+            Tier::Disk => Group::Disk,
+            Tier::Origin => Group::Miss,
+        }
+    }
 }
 
 /// Options of `bars`.
@@ -44,7 +62,11 @@ pub struct BarsOptions {
     /// Leave these groups out.
     #[arg(long, value_delimiter = ',', value_name = "GROUP", conflicts_with = "only")]
     skip: Vec<Group>,
-    /// MiB that the groups cold and disk read.
+    /// Measure only these cases of the data path, such as memory-4k, tls-64k, disk-4k, miss-1m or fills-64k.
+    #[arg(long, value_delimiter = ',', value_name = "CASE", conflicts_with_all = ["only", "skip"])]
+    #[arg(value_parser = PathCase::named)]
+    cases: Vec<PathCase>,
+    /// MiB that the group cold reads. The eight objects of the data path hold half as much.
     #[arg(long, default_value_t = 1024, value_parser = within(64_u64, 1 << 20))]
     mebibytes: u64,
     /// A folder on the disk that the group disk measures.
@@ -62,14 +84,19 @@ struct Bars<'a> {
     /// With its binary built.
     node: NodeOptions,
     keep: &'a Keep,
+    /// Made by the first case that needs it.
+    data_path: Option<Arc<DataPath>>,
     run: Run,
 }
 
 /// Measures the chosen groups. One that fails leaves a ratio without a value, and the rest go on.
 pub fn measure(options: &BarsOptions, keep: &Keep) -> Result<Run> {
     let node = NodeOptions { server_binary: Some(options.node.binary()?), ..options.node.clone() };
-    let mut bars = Bars { options, node, keep, run: Run::begin("bars", options) };
+    let mut bars = Bars { options, node, keep, data_path: None, run: Run::begin("bars", options) };
     let is_chosen = |group: &&Group| {
+        if !options.cases.is_empty() {
+            return options.cases.iter().any(|case| Group::of(case) == **group);
+        }
         options.only.contains(group) || options.only.is_empty() && !options.skip.contains(group)
     };
     for group in Group::value_variants().iter().filter(is_chosen) {
@@ -87,7 +114,10 @@ pub fn measure(options: &BarsOptions, keep: &Keep) -> Result<Run> {
 
 impl Bars<'_> {
     fn measure(&mut self, group: Group) -> Result<()> {
+        self.paths(group)?;
         match group {
+            _ if !self.options.cases.is_empty() => Ok(()),
+            Group::Tls | Group::Miss | Group::Fills => Ok(()),
             Group::Warm => self.warm(),
             Group::Syscalls => self.system_calls(),
             Group::Tail => self.tail(),
@@ -160,7 +190,6 @@ impl Bars<'_> {
         };
         let outcome = disk_read::measure(&options, &mut stderr())?;
         let ratio = |row: usize| Some(outcome.rows[row].ratio);
-        self.aim("disk/get-64k-c64/throughput-vs-fio", ratio(0), f64::ge, 0.9);
         self.aim("disk/get-64k-half-load/p99-vs-fio", ratio(1), f64::le, 1.5);
         self.state("disk/get-64k-half-load/service-p99-vs-fio", ratio(2));
         let record = Record { facts: [machine, outcome.facts].concat(), rows: outcome.rows };

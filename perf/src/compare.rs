@@ -4,16 +4,18 @@
 mod rank;
 mod verdict;
 
+use std::iter::repeat;
 use std::path::{Path, PathBuf};
 
 use crate::baseline::CASES;
+use crate::data_path::{DataPath, OBJECT_BYTES, PathCase};
 use crate::error::{Doing, Error, Result};
 use crate::option::within;
 use crate::regression::{check_comparisons, compare_texts};
 use crate::run::{FORMAT, Metric, NGINX, NILAS, Run, Series, rounded};
 use crate::server::{NodePlan, start_node};
 use crate::table::comparisons_table;
-use crate::testbed::{NodeOptions, Rounds, Testbed, progress};
+use crate::testbed::{NodeOptions, Rounds, Testbed, progress, shuffled};
 
 use verdict::{Design, Finding, Samples, Verdict, findings_table};
 
@@ -42,7 +44,7 @@ pub struct CompareOptions {
     /// and 0.1 for CSV records.
     #[arg(long, value_parser = within(0.0, 100.0))]
     tolerance: Option<f64>,
-    /// The cases that binaries are measured on.
+    /// The cases that binaries are measured on: those of `baseline` and of `bars`.
     #[arg(long, value_delimiter = ',', default_value = CASES)]
     cases: Vec<String>,
     /// The binaries' ring: auto, io_uring or epoll.
@@ -88,13 +90,8 @@ pub fn compare(options: &CompareOptions) -> Result<Compared> {
         |path: &Path| ["json", "csv"].into_iter().find(|it| path.extension() == Some(it.as_ref()));
     let (findings, run) = match (kind(a), kind(b)) {
         (None, None) => {
-            let testbed = Testbed::new(&options.cases, options.rounds)?;
-            let plan = |binary: &PathBuf| {
-                let (server_binary, ring) = (Some(binary.clone()), options.ring.clone());
-                NodeOptions { server_binary, ring }.plan(testbed.root(), 1)
-            };
             let mut run = Run::begin("compare", options);
-            let samples = measure_pair(&testbed, [&plan(a)?, &plan(b)?], &mut run)?;
+            let samples = measure_binaries(options, &mut run)?;
             (Design::Paired.judge(samples, tolerance.unwrap_or(BINARY_TOLERANCE))?, Some(run))
         }
         (Some("json"), Some("json")) => {
@@ -140,15 +137,52 @@ fn named(findings: &[Finding], verdicts: &[Verdict]) -> Option<String> {
     names.reduce(|all, name| all + "; " + &name)
 }
 
+fn measure_binaries(options: &CompareOptions, run: &mut Run) -> Result<Vec<Samples>> {
+    let (mut paths, mut others) = (Vec::new(), Vec::new());
+    for name in &options.cases {
+        match PathCase::named(name) {
+            Ok(case) if paths.contains(&case) => {}
+            Ok(case) => paths.push(case),
+            Err(_) => others.push(name),
+        }
+    }
+    let testbed = Testbed::new(&others, options.rounds)?;
+    let tests = (testbed.cases.len() + paths.len()) * METRICS.len();
+    Design::Paired.check_rounds([testbed.rounds; 2], tests)?;
+    let node = |binary: &PathBuf| NodeOptions {
+        server_binary: Some(binary.clone()),
+        ring: options.ring.clone(),
+    };
+    let (a, b) = (node(&options.a), node(&options.b));
+    let plans = [&a.plan(testbed.root(), 1)?, &b.plan(testbed.root(), 1)?];
+    let mut samples =
+        if others.is_empty() { Vec::new() } else { measure_pair(&testbed, plans, run)? };
+    if !paths.is_empty() {
+        let data_path = DataPath::new(OBJECT_BYTES, None, options.rounds)?;
+        for (round, case) in testbed.each_round().flat_map(|it| repeat(it).zip(&paths)) {
+            for (node, name) in shuffled([(&a, "A"), (&b, "B")]) {
+                let server = data_path.start_node(case, node)?;
+                let measured = data_path.round(case, &server, round)?;
+                run.add(case.name, (name, &server.version), measured);
+            }
+        }
+        samples.extend(paths.iter().flat_map(|case| paired_samples(run, case.name)));
+    }
+    Ok(samples)
+}
+
 fn measure_pair(testbed: &Testbed, [a, b]: [&NodePlan; 2], run: &mut Run) -> Result<Vec<Samples>> {
     Design::Paired.check_rounds([testbed.rounds; 2], testbed.cases.len() * METRICS.len())?;
     let start = |plan, name| Ok(start_node(plan)?.named(name));
     testbed.interleave(run, &[&|| start(a, "A"), &|| start(b, "B")])?;
-    let samples = |case: &str, metric: Metric| {
+    Ok(testbed.cases.iter().flat_map(|case| paired_samples(run, case.name)).collect())
+}
+
+fn paired_samples(run: &Run, case: &str) -> [Samples; METRICS.len()] {
+    METRICS.map(|metric| {
         let [before, after] = ["A", "B"].map(|server| run.values(case, server, metric));
         Samples { name: format!("{case} {}", metric.label()), metric, before, after }
-    };
-    Ok(testbed.cases.iter().flat_map(|case| METRICS.map(|it| samples(case.name, it))).collect())
+    })
 }
 
 fn read_run(path: &Path) -> Result<Run> {

@@ -3,7 +3,7 @@
 //! meanwhile. The aims are ratios in the same run. What fio is told is in `fio`.
 
 mod fill;
-mod fio;
+pub(crate) mod fio;
 mod ground;
 mod row;
 
@@ -23,6 +23,7 @@ pub use row::{DiskReadRow, disk_read_table, missed_aims};
 
 use fio::{Direction, FioJob};
 use ground::{Ground, Held};
+pub(crate) use ground::{device_flags, disk_folder};
 
 /// The suite's name.
 pub const SUITE: &str = "disk-read";

@@ -11,6 +11,7 @@ pub mod cold_read;
 pub mod command;
 pub mod compare;
 mod counter;
+mod data_path;
 pub mod disk_read;
 pub mod error;
 pub mod instructions;

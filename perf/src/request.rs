@@ -5,13 +5,15 @@ use std::net::SocketAddr;
 
 use bytes::Bytes;
 use nilas_base::{ByteRange, UnixMillis};
-use nilas_net::sigv4::{PayloadHash, Signed, SigningIdentity, ToSign, sign};
+use nilas_net::sigv4::{PayloadHash, Signed, SigningIdentity, ToSign, presign, sign};
 
 use crate::error::{Error, Result};
 use crate::object::Object;
 
 /// The region that signatures name; the node takes any.
 pub(crate) const REGION: &str = "us-east-1";
+/// As long as a signature in headers is valid.
+const PRESIGNED_SECONDS: u64 = 900;
 
 /// How a server is asked.
 #[derive(Clone, Debug)]
@@ -20,6 +22,8 @@ pub enum Access {
     Open,
     /// Signed, Signature Version 4 in headers, as SDKs sign a GET.
     Signed(Credential),
+    /// Signed in the query, as in a presigned URL.
+    Presigned(Credential),
 }
 
 /// A key pair that a server was told to accept.
@@ -42,6 +46,15 @@ impl std::fmt::Debug for Credential {
 }
 
 impl Credential {
+    fn identity(&self) -> SigningIdentity<'_> {
+        SigningIdentity {
+            access_key: &self.access_key,
+            secret: &self.secret_key,
+            session_token: self.session_token.as_deref(),
+            region: &self.region,
+        }
+    }
+
     /// The pair of every run: it guards nothing but a run's own objects, on loopback.
     pub fn for_measurement() -> Credential {
         Credential {
@@ -86,6 +99,15 @@ impl Target {
         Target::new(path, request.into_bytes(), Expected::Any)
     }
 
+    /// The same GET of a whole object, for one range. No signature covers the `range` header.
+    pub(crate) fn with_range(&self, ByteRange { start, end }: ByteRange) -> Target {
+        let Expected::Body(bytes) = &self.expected else { unreachable!("only a GET has a range") };
+        let header = format!("range: bytes={start}-{}\r\n\r\n", end - 1);
+        let request = [&self.request[..self.request.len() - 2], header.as_bytes()].concat();
+        let expected = Expected::Body(bytes.slice(start as usize..end as usize));
+        Target { status: 206, ..Target::new(&self.path, request, expected) }
+    }
+
     fn new(path: &str, request: Vec<u8>, expected: Expected) -> Target {
         let (path, request) = (path.to_owned(), request.into());
         Target { path, request, upload: Bytes::new(), status: 200, expected }
@@ -107,6 +129,14 @@ impl Requester {
         Requester { host: address.to_string(), access: access.clone() }
     }
 
+    /// The same with presigned URLs, if it signs at all.
+    pub(crate) fn presigning(mut self) -> Requester {
+        if let Access::Signed(credential) = self.access {
+            self.access = Access::Presigned(credential);
+        }
+        self
+    }
+
     /// A GET of an object that holds `bytes`.
     pub fn get(
         &self,
@@ -115,15 +145,9 @@ impl Requester {
         range: Option<ByteRange>,
         wall: UnixMillis,
     ) -> Result<Target> {
-        let (status, header, body) = match range {
-            None => (200, String::new(), bytes),
-            Some(ByteRange { start, end }) => {
-                let header = format!("range: bytes={start}-{}\r\n", end - 1);
-                (206, header, bytes.slice(start as usize..end as usize))
-            }
-        };
-        let request = self.request("GET", (path, ""), &header, wall)?;
-        Ok(Target { status, ..Target::new(path, request, Expected::Body(body)) })
+        let request = self.request("GET", (path, ""), "", wall)?;
+        let whole = Target::new(path, request, Expected::Body(bytes));
+        Ok(range.map(|range| whole.with_range(range)).unwrap_or(whole))
     }
 
     /// A HEAD of an object of `length` bytes.
@@ -152,13 +176,20 @@ impl Requester {
         unsigned: &str,
         wall: UnixMillis,
     ) -> Result<Vec<u8>> {
-        let (host, mark) = (&self.host, if query_raw.is_empty() { "" } else { "?" });
+        let (host, is_read) = (&self.host, matches!(method, "GET" | "HEAD"));
+        let payload = if is_read { PayloadHash::empty() } else { PayloadHash::Unsigned };
+        let to_sign = ToSign { method, host, path_raw, query_raw, headers: &[], payload };
+        let query = match &self.access {
+            Access::Presigned(credential) => {
+                presign(&credential.identity(), &to_sign, PRESIGNED_SECONDS, wall)
+                    .map_err(|error| not_signed(path_raw, error))?
+            }
+            Access::Open | Access::Signed(_) => query_raw.to_owned(),
+        };
+        let mark = if query.is_empty() { "" } else { "?" };
         let mut request =
-            format!("{method} {path_raw}{mark}{query_raw} HTTP/1.1\r\nhost: {host}\r\n{unsigned}");
+            format!("{method} {path_raw}{mark}{query} HTTP/1.1\r\nhost: {host}\r\n{unsigned}");
         if let Access::Signed(credential) = &self.access {
-            let is_read = matches!(method, "GET" | "HEAD");
-            let payload = if is_read { PayloadHash::empty() } else { PayloadHash::Unsigned };
-            let to_sign = ToSign { method, host, path_raw, query_raw, headers: &[], payload };
             for (name, value) in sign_as(credential, &to_sign, wall)?.headers {
                 request.extend([name, ": ", &value, "\r\n"]);
             }
@@ -199,14 +230,11 @@ pub(crate) fn sign_as(
     request: &ToSign<'_>,
     wall: UnixMillis,
 ) -> Result<Signed> {
-    let identity = SigningIdentity {
-        access_key: &credential.access_key,
-        secret: &credential.secret_key,
-        session_token: credential.session_token.as_deref(),
-        region: &credential.region,
-    };
-    sign(&identity, request, wall)
-        .map_err(|error| Error::Failed(format!("{} cannot be signed: {error}", request.path_raw)))
+    sign(&credential.identity(), request, wall).map_err(|error| not_signed(request.path_raw, error))
+}
+
+fn not_signed(path: &str, error: impl std::fmt::Display) -> Error {
+    Error::Failed(format!("{path} cannot be signed: {error}"))
 }
 
 #[cfg(test)]
@@ -227,6 +255,18 @@ mod tests {
     fn an_open_request_is_bare() {
         let request = request_of(&Access::Open);
         assert_eq!(request, "GET /perf/7-000 HTTP/1.1\r\nhost: 127.0.0.1:9000\r\n\r\n");
+    }
+
+    #[test]
+    fn a_presigned_range_has_its_signature_in_the_query() {
+        let access = Access::Signed(Credential::for_measurement());
+        let requester = Requester { host: "node".to_owned(), access }.presigning();
+        let range = Some(ByteRange::new(1, 3));
+        let target = requester.get("/b/k", "abcd".into(), range, UnixMillis(0)).unwrap();
+        let request = String::from_utf8(target.request.to_vec()).unwrap();
+        assert!(request.starts_with("GET /b/k?X-Amz-Algorithm="), "{request}");
+        assert!(request.ends_with(" HTTP/1.1\r\nhost: node\r\nrange: bytes=1-2\r\n\r\n"));
+        assert!(matches!(target.expected, Expected::Body(body) if body == "bc"));
     }
 
     #[test]

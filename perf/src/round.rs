@@ -80,6 +80,12 @@ impl Observer {
             for (metric, family, per) in [
                 (Metric::OriginRequests, ORIGIN_REQUESTS, 1.0),
                 (Metric::ReadAmplification, "nilas_origin_received_bytes_total", read_bytes as f64),
+                (
+                    Metric::OriginShare,
+                    r#"nilas_sent_bytes_total{tier="origin"}"#,
+                    read_bytes as f64,
+                ),
+                (Metric::DiskShare, r#"nilas_sent_bytes_total{tier="disk"}"#, read_bytes as f64),
                 (Metric::Evictions, "nilas_evictions_total", 1.0),
                 (Metric::ShardCalls, "nilas_exchange_calls_total", requests),
             ] {

@@ -18,6 +18,18 @@ pub(crate) fn node_flags() -> Vec<String> {
     ]
 }
 
+/// The same for nginx. Like the node, it uses kernel TLS where there is any.
+pub(crate) fn nginx_directives() -> String {
+    format!(
+        "    ssl_certificate {FOLDER}/certificate.pem;
+    ssl_certificate_key {FOLDER}/key.pem;
+    ssl_protocols TLSv1.3;
+    ssl_conf_command Ciphersuites TLS_AES_128_GCM_SHA256;
+    ssl_conf_command Options KTLS;
+"
+    )
+}
+
 /// A TLS server's name and what its certificate is verified against.
 #[derive(Clone, Debug)]
 pub struct TlsPeer {

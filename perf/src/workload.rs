@@ -56,6 +56,18 @@ pub struct WorkloadOptions {
     /// GET aligned ranges of this size instead of whole objects.
     #[arg(long, value_parser = parse_size)]
     pub range: Option<u64>,
+    /// Start each range at a random byte.
+    #[arg(long, requires = "range")]
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub unaligned: bool,
+    /// Sign requests in the query, as presigned URLs do, instead of in headers.
+    #[arg(long)]
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub presign: bool,
+    /// Only so many objects have bytes of their own; the others repeat them, and are hard links as files.
+    #[arg(skip)]
+    #[serde(skip)]
+    pub(crate) distinct: Option<u64>,
     /// How objects are chosen.
     #[arg(long, default_value = "uniform")]
     pub distribution: Distribution,
@@ -153,6 +165,13 @@ impl Workload {
         Ok(Arc::new(Workload { options, lengths, content, cumulative, trace }))
     }
 
+    /// Uniform requests to the first `options.objects` of the same objects.
+    pub(crate) fn with_options(&self, options: WorkloadOptions) -> Arc<Workload> {
+        let (lengths, content) =
+            (self.lengths[..options.objects as usize].to_vec(), self.content.clone());
+        Arc::new(Workload { options, lengths, content, cumulative: Vec::new(), trace: Vec::new() })
+    }
+
     /// Request `number` of the sequence.
     pub fn draw(&self, number: u64) -> Draw {
         if !self.trace.is_empty() {
@@ -176,7 +195,11 @@ impl Workload {
             }
         };
         let range = range.filter(|_| operation == Operation::Get);
-        let range = range.map(|range| (index * range, size.min((index + 1) * range)));
+        let range = range.map(|range| {
+            let is_aligned = !self.options.unaligned || range > size;
+            let start = if is_aligned { index * range } else { rng.below(size - range + 1) };
+            (start, size.min(start + range))
+        });
         Draw { operation, object, range }
     }
 
@@ -187,7 +210,12 @@ impl Workload {
 
     /// An object's bytes.
     pub fn bytes(&self, object: u64) -> Bytes {
-        self.content.slice(object as usize..(object + self.lengths[object as usize]) as usize)
+        let start = self.original(object);
+        self.content.slice(start as usize..(start + self.lengths[object as usize]) as usize)
+    }
+
+    fn original(&self, object: u64) -> u64 {
+        self.options.distinct.map_or(object, |distinct| object % distinct)
     }
 
     /// Writes the data set as files under `root`.
@@ -195,8 +223,13 @@ impl Workload {
         let bucket = root.join(&self.options.bucket);
         std::fs::create_dir_all(&bucket).doing("making the bucket's folder")?;
         (0..self.lengths.len() as u64).try_for_each(|object| {
-            std::fs::write(bucket.join(self.key(object)), self.bytes(object))
-                .doing("writing an object")
+            let [path, original] =
+                [object, self.original(object)].map(|it| bucket.join(self.key(it)));
+            if path == original {
+                std::fs::write(path, self.bytes(object)).doing("writing an object")
+            } else {
+                std::fs::hard_link(original, path).doing("linking an object")
+            }
         })
     }
 
@@ -224,21 +257,32 @@ impl Workload {
         requester: &Requester,
         draw: impl Fn(&Workload, u64) -> Draw + Copy + Send + Sync + 'static,
     ) -> Stream {
-        let shared = (Arc::clone(self), requester.clone());
+        let requester = requester.clone();
+        let requester = if self.options.presign { requester.presigning() } else { requester };
+        let shared = (Arc::clone(self), requester);
         Stream::new(to.clone(), move || {
             let ((workload, requester), clock) = (shared.clone(), Clock::system());
             let mut signed = HashMap::with_capacity_and_hasher(SIGNED_MAX, Default::default());
             Box::new(move |number| {
-                let (draw, now) = (draw(&workload, number), clock.now());
+                let (mut draw, now) = (draw(&workload, number), clock.now());
+                // Unaligned ranges never repeat, so the signature of the whole object is reused.
+                let range = draw.range.take_if(|_| workload.options.unaligned);
+                let with_range = |job: &Job| match (job, range) {
+                    (Job::Request(operation, whole), Some((start, end))) => {
+                        let target = whole.with_range(ByteRange::new(start, end));
+                        Job::Request(*operation, Rc::new(target))
+                    }
+                    _ => job.clone(),
+                };
                 let known = signed.get(&draw);
                 if let Some((job, _)) = known.filter(|(_, at)| now.since(*at) < SIGNED_AGE_MAX) {
-                    return Ok(Job::clone(job));
+                    return Ok(with_range(job));
                 }
                 let job = workload.job(draw, &requester, clock.wall())?;
                 if known.is_some() || signed.len() < SIGNED_MAX {
                     signed.insert(draw, (job.clone(), now));
                 }
-                Ok(job)
+                Ok(with_range(&job))
             })
         })
     }
@@ -304,6 +348,13 @@ mod tests {
         let draws = draws("--distribution scan --objects 2 --size 10 --range 6", 5);
         let read: Vec<_> = draws.iter().map(|it| (it.object, it.range.unwrap())).collect();
         assert_eq!(read, [(0, (0, 6)), (0, (6, 10)), (1, (0, 6)), (1, (6, 10)), (0, (0, 6))]);
+    }
+
+    #[test]
+    fn unaligned_ranges_start_at_every_byte_where_they_fit() {
+        let draws = draws("--size 10 --range 8 --unaligned", 100);
+        let ranges: std::collections::BTreeSet<_> = draws.iter().flat_map(|it| it.range).collect();
+        assert_eq!(Vec::from_iter(ranges), [(0, 8), (1, 9), (2, 10)]);
     }
 
     #[test]

@@ -301,7 +301,7 @@ def test_bars_prints_one_line_and_goes_on_after_a_group_fails(tmp_path):
     (line,) = map(json.loads, done.stdout.splitlines())
     *measured, disk, last = line["ratios"]
     assert (disk, last) == ({"name": "disk", "value": None, "aim": None, "met": False}, wave)
-    assert [ratio["aim"] for ratio in measured] == [0.75, 0.65, 1, 1, 1, 5, 1.1, 1.1, 0.01], done.stderr
+    assert [ratio["aim"] for ratio in measured] == [0.65, 0.9, 1, 0.65, 1, 5, 1.1, 1.1, 0.01], done.stderr
     assert all(ratio["met"] == (ratio["value"] <= ratio["aim"]) for ratio in measured)
     assert 0.2 < line["figures"]["shards/spread-4k-c64/hop-share"] < 0.8
     floors = ["shards/spread-4k-c64/nginx-cpu-two-vs-one", "tail/get-64k-half-load/nginx-p99.9-vs-p50", "tail/machine-stalls/p99.9-us"]

@@ -16,13 +16,7 @@ use crate::statistic::median;
 use crate::testbed::{Testbed, shuffled};
 
 /// The node's CPU time a request divided by nginx's, at most.
-const WARM_AIMS: [(&str, f64); 5] = [
-    ("get-4k-c16", 0.75),
-    ("get-4k-c64", 0.65),
-    ("get-64k-c16", 1.0),
-    ("get-1m-c16", 1.0),
-    ("head-c16", 1.0),
-];
+const WARM_AIMS: [(&str, f64); 2] = [("get-4k-c64", 0.65), ("head-c16", 1.0)];
 
 /// An admin round is so many times `--duration-ms`.
 const ADMIN_DURATIONS: u32 = 2;

@@ -13,7 +13,7 @@ use crate::processor::spawn_on;
 
 /// What a job does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Direction {
+pub(crate) enum Direction {
     /// Reads here and there.
     RandomRead,
     /// Writes from front to back.
@@ -22,28 +22,28 @@ pub(super) enum Direction {
 
 /// A job.
 #[derive(Clone, Debug)]
-pub(super) struct FioJob {
-    pub(super) direction: Direction,
-    pub(super) file: PathBuf,
-    pub(super) block_bytes: u64,
-    pub(super) depth: usize,
+pub(crate) struct FioJob {
+    pub(crate) direction: Direction,
+    pub(crate) file: PathBuf,
+    pub(crate) block_bytes: u64,
+    pub(crate) depth: usize,
     /// The part of the file that is used, from its first byte.
-    pub(super) bytes: u64,
-    pub(super) core: usize,
-    pub(super) runtime: Duration,
+    pub(crate) bytes: u64,
+    pub(crate) core: usize,
+    pub(crate) runtime: Duration,
 }
 
 /// What fio says of a job.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) struct Said {
-    pub(super) operations_per_second: f64,
-    pub(super) bytes_per_second: f64,
+pub(crate) struct Said {
+    pub(crate) operations_per_second: f64,
+    pub(crate) bytes_per_second: f64,
     /// From submission to completion.
-    pub(super) p99_us: Option<f64>,
+    pub(crate) p99_us: Option<f64>,
 }
 
 /// Its version, which also says whether it is there.
-pub(super) fn version() -> Result<String> {
+pub(crate) fn version() -> Result<String> {
     let said = Command::new("fio").arg("--version").output();
     let said = said.map_err(|error| Error::Server {
         server: "fio".to_owned(),
@@ -54,7 +54,7 @@ pub(super) fn version() -> Result<String> {
 
 impl FioJob {
     /// Writes all of the file once, with bytes as random as those of the objects, whatever a disk makes of others.
-    pub(super) fn lay_out(&self) -> Result<()> {
+    pub(crate) fn lay_out(&self) -> Result<()> {
         use std::io::Write;
         let mut rng = Rng::from_seed(self.bytes);
         let mut file = std::fs::File::create(&self.file).doing("making fio's file")?;
@@ -66,12 +66,12 @@ impl FioJob {
     }
 
     /// Runs it.
-    pub(super) fn run(&self) -> Result<Said> {
+    pub(crate) fn run(&self) -> Result<Said> {
         self.run_with(&[])
     }
 
     /// Runs it at so many operations a second, and has it report percentiles.
-    pub(super) fn run_at(&self, rate: f64) -> Result<Said> {
+    pub(crate) fn run_at(&self, rate: f64) -> Result<Said> {
         self.run_with(&[&format!("--rate_iops={rate:.0}"), "--lat_percentiles=1"])
     }
 

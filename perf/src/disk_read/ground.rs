@@ -61,14 +61,19 @@ impl<'a> Ground<'a> {
 
     /// A folder on the disk that is measured.
     pub(super) fn folder(&self) -> Result<TempDir> {
-        let mut builder = tempfile::Builder::new();
-        let builder = builder.prefix("nilas-perf-");
-        let made = match &self.options.folder {
-            Some(folder) => tracked(|| builder.tempdir_in(folder)),
-            None => tracked(|| builder.tempdir()),
-        };
-        made.doing("making a folder on the disk")
+        disk_folder(self.options.folder.as_deref())
     }
+}
+
+/// A temporary folder in `parent`, or where the system keeps them.
+pub(crate) fn disk_folder(parent: Option<&Path>) -> Result<TempDir> {
+    let mut builder = tempfile::Builder::new();
+    let builder = builder.prefix("nilas-perf-");
+    let made = match parent {
+        Some(parent) => tracked(|| builder.tempdir_in(parent)),
+        None => tracked(|| builder.tempdir()),
+    };
+    made.doing("making a folder on the disk")
 }
 
 impl Held {
@@ -111,7 +116,7 @@ impl Held {
             shards: 1,
             ring: options.ring.clone(),
             data_bytes: text(options.memory_mebibytes * MIB),
-            flags: flags(options, device.path(), device_bytes),
+            flags: device_flags(device.path(), device_bytes, options.eviction.as_ref()),
             config: String::new(),
         })?;
         Ok(Held { node, objects, position: AtomicU64::new(0), _device: device, _origin: origin })
@@ -177,7 +182,12 @@ impl Held {
     }
 }
 
-fn flags(options: &DiskReadOptions, device: &Path, device_bytes: u64) -> Vec<String> {
+/// The flags of a node that writes everything it reads to a device in the folder `device`.
+pub(crate) fn device_flags(
+    device: &Path,
+    device_bytes: u64,
+    eviction: Option<&String>,
+) -> Vec<String> {
     let mut flags = vec![
         ("disk.path", device.display().to_string()),
         ("disk.data_bytes", text(device_bytes)),
@@ -190,6 +200,6 @@ fn flags(options: &DiskReadOptions, device: &Path, device_bytes: u64) -> Vec<Str
         ("cache.metadata_bytes", text(256 * MIB)),
         ("cache.immutable_globs", "**".to_owned()),
     ];
-    flags.extend(options.eviction.as_ref().map(|name| ("cache.eviction", name.clone())));
+    flags.extend(eviction.map(|name| ("cache.eviction", name.clone())));
     flags.into_iter().flat_map(|(key, value)| [format!("--{key}"), value]).collect()
 }

@@ -11,22 +11,43 @@ use super::{Launch, Server, free_address, server_folder, version_of};
 use crate::cleanup::tracked;
 use crate::error::{Doing, Result};
 use crate::request::Access;
+use crate::tls::TlsPeer;
 
 /// Starts nginx on the files under `root`, with one worker for each of `cores`.
 pub fn start_nginx(root: &Path, cores: &[usize]) -> Result<Server> {
+    launch("nginx", cores, &Config { workers: pinned_workers(cores), http: files(root, "") })
+}
+
+/// The same with TLS: the node's certificate, and the version and cipher that the node negotiates.
+pub(crate) fn start_tls_nginx(root: &Path, cores: &[usize]) -> Result<Server> {
+    let http = files(root, " ssl") + &crate::tls::nginx_directives();
+    let mut server = launch("nginx", cores, &Config { workers: pinned_workers(cores), http })?;
+    server.tls = Some(TlsPeer::of_node()?);
+    Ok(server)
+}
+
+/// Starts nginx as a proxy without a cache, which keeps its connections to `origin` open.
+pub(crate) fn start_relay(origin: SocketAddr, cores: &[usize]) -> Result<Server> {
+    let http = proxy(origin, "proxy_buffering off; proxy_buffer_size 256k; proxy_buffers 4 256k;");
+    launch("nginx", cores, &Config { workers: pinned_workers(cores), http })
+}
+
+fn pinned_workers(cores: &[usize]) -> String {
     let masks = cores.iter().map(|core| core_mask(*core)).collect::<Vec<_>>().join(" ");
-    let workers = format!("worker_processes {};\nworker_cpu_affinity {masks};", cores.len());
-    let files = format!(
+    format!("worker_processes {};\nworker_cpu_affinity {masks};", cores.len())
+}
+
+fn files(root: &Path, listen_options: &str) -> String {
+    format!(
         "    open_file_cache max=1000 inactive=1h;
     open_file_cache_valid 1h;
     server {{
-        listen {LISTEN} reuseport;
+        listen {LISTEN} reuseport{listen_options};
         root {};
     }}
 ",
         root.display()
-    );
-    launch("nginx", cores, &Config { workers, http: files })
+    )
 }
 
 /// Starts nginx as a cache before `origin`, in slices, each a file in `memory_folder`. Its settings
@@ -125,11 +146,25 @@ fn core_mask(core: usize) -> String {
 }
 
 fn slice_cache(origin: SocketAddr, folder: &Path) -> String {
-    let folder = folder.display();
+    let slices = "slice 1m;
+            proxy_set_header Range $slice_range;
+            proxy_cache slices;
+            proxy_cache_key $uri$slice_range;
+            proxy_cache_valid 200 206 1h;
+            proxy_buffers 32 16k;
+            proxy_busy_buffers_size 128k;";
     format!(
-        "    proxy_cache_path {folder} keys_zone=slices:16m max_size=64g inactive=1h
+        "    proxy_cache_path {} keys_zone=slices:16m max_size=64g inactive=1h
                      use_temp_path=off;
-    upstream origin {{
+{}",
+        folder.display(),
+        proxy(origin, slices)
+    )
+}
+
+fn proxy(origin: SocketAddr, directives: &str) -> String {
+    format!(
+        "    upstream origin {{
         server {origin};
         keepalive 64;
         keepalive_requests 1000000000;
@@ -137,16 +172,10 @@ fn slice_cache(origin: SocketAddr, folder: &Path) -> String {
     server {{
         listen {LISTEN};
         location / {{
-            slice 1m;
             proxy_pass http://origin;
             proxy_http_version 1.1;
             proxy_set_header Connection \"\";
-            proxy_set_header Range $slice_range;
-            proxy_cache slices;
-            proxy_cache_key $uri$slice_range;
-            proxy_cache_valid 200 206 1h;
-            proxy_buffers 32 16k;
-            proxy_busy_buffers_size 128k;
+            {directives}
         }}
     }}
 "

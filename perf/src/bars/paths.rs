@@ -1,0 +1,183 @@
+//! The targets of the data path: each case of `data_path` beside its peer, which is nginx, fio or
+//! the same node without fills. The sides of a round run in a random order.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use nilas_base::{Clock, MIB};
+
+use super::{Bars, Group};
+use crate::data_path::{DataPath, OBJECTS, PathCase, Tier};
+use crate::disk_read::fio::{self, Direction, FioJob};
+use crate::error::Result;
+use crate::link::pause_until;
+use crate::run::{Metric, NGINX, NILAS};
+use crate::server::{Server, start_nginx, start_relay, start_tls_nginx};
+use crate::statistic::{median, paired_ratio};
+use crate::testbed::{progress, shuffled};
+
+/// A node publishes its device's counters once a second.
+const DEVICE_COUNTERS_AGE_MAX: Duration = Duration::from_millis(1200);
+const SENT_FROM_DISK: &str = r#"nilas_sent_bytes_total{tier="disk"}"#;
+
+impl Bars<'_> {
+    /// Measures the chosen cases of `group`.
+    pub(super) fn paths(&mut self, group: Group) -> Result<()> {
+        let chosen = &self.options.cases;
+        for case in PathCase::ALL.iter().filter(|case| Group::of(case) == group) {
+            if !chosen.is_empty() && !chosen.contains(case) {
+                continue;
+            }
+            progress(&format!("case {}", case.name));
+            let data_path = self.data_path()?;
+            let node = data_path.start_node(case, &self.node)?;
+            let (root, cores) = (data_path.root(), self.node.plan(data_path.root(), 1)?.cores);
+            let nginx = match case.tier {
+                Tier::Memory => start_nginx(root, &cores)?,
+                Tier::MemoryOverTls => start_tls_nginx(root, &cores)?,
+                Tier::Origin => start_relay(data_path.origin.address, &cores)?,
+                Tier::Disk => {
+                    self.beside_fio(case, &data_path, &node, cores[0])?;
+                    continue;
+                }
+                Tier::MemoryBesideFills => {
+                    self.beside_fills(case, &data_path, &node)?;
+                    continue;
+                }
+            };
+            self.beside_nginx(case, &data_path, [&node, &nginx])?;
+        }
+        Ok(())
+    }
+
+    fn data_path(&mut self) -> Result<Arc<DataPath>> {
+        if let Some(data_path) = &self.data_path {
+            return Ok(Arc::clone(data_path));
+        }
+        let object_bytes = self.options.mebibytes / 2 / OBJECTS * MIB;
+        let made = DataPath::new(object_bytes, self.options.folder.clone(), self.options.rounds)?;
+        Ok(Arc::clone(self.data_path.insert(Arc::new(made))))
+    }
+
+    fn beside_nginx(
+        &mut self,
+        case: &PathCase,
+        data_path: &DataPath,
+        servers: [&Server; 2],
+    ) -> Result<()> {
+        for round in 1..=self.options.rounds.rounds {
+            for server in shuffled(servers) {
+                let measured = data_path.round(case, server, round)?;
+                self.run.add(case.name, (server.name, &server.version), measured);
+            }
+        }
+        let ratio = self.run.ratio(case.name, [NILAS, NGINX], Metric::CpuUs);
+        self.aim(&name(case, "cpu-vs-nginx"), ratio, f64::le, case.aim);
+        self.state_medians(case, NGINX, &[("nginx-cpu-us", Metric::CpuUs)]);
+        self.state_medians(case, NILAS, &[("cpu-us", Metric::CpuUs)]);
+        if case.tier == Tier::Origin {
+            let figures = [
+                ("control-thread-cpu-share", Metric::ControlCpuShare),
+                ("origin-share", Metric::OriginShare),
+                ("read-amplification", Metric::ReadAmplification),
+            ];
+            self.state_medians(case, NILAS, &figures);
+        }
+        Ok(())
+    }
+
+    fn beside_fio(
+        &mut self,
+        case: &PathCase,
+        data_path: &DataPath,
+        node: &Server,
+        core: usize,
+    ) -> Result<()> {
+        fio::version()?;
+        let folder = data_path.disk_folder()?;
+        let job = FioJob {
+            direction: Direction::RandomRead,
+            file: folder.path().join("fio"),
+            block_bytes: case.range_bytes,
+            depth: case.connections(),
+            bytes: data_path.bytes(),
+            core,
+            runtime: data_path.phases.measured,
+        };
+        job.lay_out()?;
+        let (before, mut fio_rates) = (device_counters(node)?, Vec::new());
+        for round in 1..=self.options.rounds.rounds {
+            for is_fio in shuffled([false, true]) {
+                if is_fio {
+                    fio_rates.push(job.run()?.operations_per_second);
+                } else {
+                    let measured = data_path.round(case, node, round)?;
+                    self.run.add(case.name, (NILAS, &node.version), measured);
+                }
+            }
+        }
+        let after = device_counters(node)?;
+        let [sent_bytes, read_bytes, reads] = [0, 1, 2].map(|at| after[at] - before[at]);
+        let rates = self.run.values(case.name, NILAS, Metric::RequestsPerSecond);
+        let ratio = paired_ratio(&rates, &fio_rates);
+        self.aim(&name(case, "throughput-vs-fio"), ratio, f64::ge, case.aim);
+        self.state(&name(case, "fio-requests-per-second"), median(&fio_rates));
+        self.state(&name(case, "device-bytes-per-byte"), Some(read_bytes / sent_bytes));
+        let requests = sent_bytes / case.range_bytes as f64;
+        self.state(&name(case, "device-reads-per-request"), Some(reads / requests));
+        let figures = [
+            ("requests-per-second", Metric::RequestsPerSecond),
+            ("cpu-us", Metric::CpuUs),
+            ("disk-share", Metric::DiskShare),
+            ("load-busy", Metric::LoadBusy),
+        ];
+        self.state_medians(case, NILAS, &figures);
+        Ok(())
+    }
+
+    /// The origin and the generator share a core, so fills delay hits even if the node never sees
+    /// them. The side `bypassed` measures that floor: its fills go straight to the origin.
+    fn beside_fills(&mut self, case: &PathCase, data_path: &DataPath, node: &Server) -> Result<()> {
+        let sides @ [filling, quiet, bypassed] = [NILAS, "quiet", "bypassed"];
+        for round in 1..=self.options.rounds.rounds {
+            for side in shuffled(sides) {
+                let measured = if side == filling {
+                    data_path.round(case, node, round)?
+                } else {
+                    let mut streams = vec![data_path.stream(case, node, round)];
+                    let fills = || data_path.fills(&data_path.origin, round);
+                    streams.extend((side == bypassed).then(fills));
+                    node.observer().round(&streams, &data_path.phases)?
+                };
+                self.run.add(case.name, (side, &node.version), measured);
+            }
+        }
+        let [ratio, floor] =
+            [filling, bypassed].map(|it| self.run.ratio(case.name, [it, quiet], Metric::P99Us));
+        self.aim(&name(case, "p99-vs-quiet"), ratio, f64::le, case.aim);
+        self.state(&name(case, "bypassed-p99-vs-quiet"), floor);
+        self.state_medians(case, filling, &[("p99-us", Metric::P99Us)]);
+        self.state_medians(case, quiet, &[("quiet-p99-us", Metric::P99Us)]);
+        // Not zero if the fills have evicted what the hits read.
+        self.state_medians(case, quiet, &[("quiet-origin-share", Metric::OriginShare)]);
+        Ok(())
+    }
+
+    fn state_medians(&mut self, case: &PathCase, server: &str, figures: &[(&str, Metric)]) {
+        for (figure, metric) in figures {
+            self.state(&name(case, figure), self.summary(case.name, server, *metric));
+        }
+    }
+}
+
+fn name(case: &PathCase, figure: &str) -> String {
+    format!("{:?}/{}/{figure}", Group::of(case), case.name).to_lowercase()
+}
+
+/// Bytes sent from the device, bytes read from it, and its reads.
+fn device_counters(node: &Server) -> Result<[f64; 3]> {
+    let clock = Clock::system();
+    pause_until(&clock, clock.now().after(DEVICE_COUNTERS_AGE_MAX));
+    let read_bytes = node.gauge("nilas_disk_read_bytes_total")?;
+    Ok([node.gauge(SENT_FROM_DISK)?, read_bytes, node.gauge("nilas_disk_hits_total")?])
+}
