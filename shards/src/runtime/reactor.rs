@@ -2,6 +2,7 @@
 //! timers. Everything here belongs to one thread; other threads reach it by wakers and mailboxes.
 //! What a turn of the kernel costs is in `ring`; how a shard sleeps is in `turn`.
 
+mod pace;
 pub(crate) mod sleep;
 pub(crate) mod turn;
 
@@ -49,6 +50,7 @@ pub(crate) struct Core {
     completions: Cell<Vec<Completion>>,
     starved: RefCell<VecDeque<Weak<SocketCore>>>,
     spin: Cell<turn::Spin>,
+    pacer: pace::Pacer,
     closing: Rc<Cell<bool>>,
 }
 
@@ -72,6 +74,7 @@ impl Reactor {
             completions: Cell::default(),
             starved: RefCell::default(),
             spin: Cell::default(),
+            pacer: pace::Pacer::default(),
             closing: Rc::default(),
         }))
     }

@@ -136,13 +136,16 @@ impl Reactor {
             completions: 0,
         };
         self.feed_starved();
-        let ring_wait = if wait == Wait::No || self.0.executor.has_ready() {
+        let has_work = || self.0.executor.has_ready() || self.0.pacer.has_waiters();
+        let ring_wait = if wait == Wait::No || has_work() {
             RingWait::No
         } else {
             self.fall_asleep(interrupted)
         };
         turn.completions = self.turn_ring(ring_wait);
         self.0.doorbell.wake_up();
+        // After the completions, so that the requests which they wake run first.
+        self.0.pacer.next_turn();
         turn
     }
 

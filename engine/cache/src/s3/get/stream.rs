@@ -86,6 +86,9 @@ impl<'a> Stream<'a> {
         };
         let mut head = Some(head::write(self.shard, request, (&self.mapping, self.signer), shape));
         loop {
+            if self.kind == ReadKind::Large {
+                self.shard.reactor.pace(piece.iter().map(|lease| lease.len() as u64).sum()).await;
+            }
             let mut parts = client.parts();
             if let Some(head) = head.take() {
                 head.push_to(&mut parts);
