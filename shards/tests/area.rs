@@ -343,7 +343,7 @@ fn seeds((first, count): (&str, &str), count_otherwise: u64) -> std::ops::Range<
 #[test]
 fn a_read_is_one_operation_but_where_its_header_lies_apart_and_is_not_kept() {
     let medium = simulated(16);
-    medium.set_ceilings(Ceilings { header_bytes: 2 << 10, ..Ceilings::WIDE });
+    medium.set_ceilings(Ceilings { index_bytes: 4 << 10, header_bytes: 2 << 10, ..Ceilings::WIDE });
     let mut life = Life::begin(&medium);
     life.keep_all(0..20);
     let mut operations = |number, wanted| {

@@ -56,7 +56,7 @@ pub struct AreaConfig {
     pub queue: IoQueue,
     /// Memory for the index and for policies, bytes: where it is full, the oldest records make room.
     pub index_bytes_max: u64,
-    /// Memory for headers of records, bytes.
+    /// Memory for headers of records, bytes, beside what the index spares. With 0, none are kept.
     pub header_bytes_max: u64,
     /// Memory for buffers of what is written, in whole buffers, one at least: of records that come faster than they
     /// are written, no more than this has room is on its way.

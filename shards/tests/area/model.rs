@@ -491,7 +491,8 @@ impl Kept {
     fn check_ceilings(&self) {
         let (usage, ceilings) = (self.area.usage(), self.ceilings);
         assert!(usage.index_bytes <= ceilings.index_bytes, "{usage:?}");
-        assert!(usage.header_bytes <= ceilings.header_bytes, "{usage:?}");
+        let tables_bytes_max = ceilings.index_bytes + ceilings.header_bytes;
+        assert!(usage.index_bytes + usage.header_bytes <= tables_bytes_max, "{usage:?}");
         assert!(usage.buffer_bytes <= ceilings.buffer_bytes, "{usage:?}");
         assert!(usage.used_bytes <= usage.area_bytes, "{usage:?}");
     }

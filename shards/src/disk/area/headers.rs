@@ -13,7 +13,11 @@ const ENTRY_BYTES: u64 = 48;
 
 /// The headers that are kept.
 pub(super) struct Headers {
+    own_bytes_max: u64,
+    /// The above, and what the index spares.
     bytes_max: u64,
+    /// The most that the index has taken. Its table does not shrink.
+    index_bytes_peak: u64,
     bytes: u64,
     kept: HashMap<Place, Rc<RecordHeader>>,
     line: VecDeque<Place>,
@@ -22,7 +26,26 @@ pub(super) struct Headers {
 impl Headers {
     /// None yet; of so many bytes at most.
     pub(super) fn new(bytes_max: u64) -> Headers {
-        Headers { bytes_max, bytes: 0, kept: HashMap::default(), line: VecDeque::new() }
+        Headers {
+            own_bytes_max: bytes_max,
+            bytes_max,
+            index_bytes_peak: 0,
+            bytes: 0,
+            kept: HashMap::default(),
+            line: VecDeque::new(),
+        }
+    }
+
+    /// Takes the part of the index's budget that the index would not need even if its table doubled. That budget is
+    /// sized for the smallest records, so with large ones it holds most of their headers.
+    pub(super) fn share_budget(&mut self, index_bytes: u64, index_bytes_max: u64) {
+        if self.own_bytes_max == 0 {
+            return;
+        }
+        self.index_bytes_peak = self.index_bytes_peak.max(index_bytes);
+        let spare_bytes = index_bytes_max.saturating_sub(2 * self.index_bytes_peak);
+        self.bytes_max = self.own_bytes_max + spare_bytes;
+        self.trim();
     }
 
     /// The header of the record at a place, in its segment's present life.
@@ -41,6 +64,10 @@ impl Headers {
         self.bytes += bytes;
         self.kept.insert(place, header);
         self.line.push_back(place);
+        self.trim();
+    }
+
+    fn trim(&mut self) {
         while self.bytes > self.bytes_max {
             let oldest = self.line.pop_front().expect("what has bytes is in the line");
             self.forget(oldest);
@@ -101,6 +128,20 @@ mod tests {
         headers.forget(place(97));
         assert!(headers.find(place(97), life(1)).is_none());
         assert_eq!(headers.memory_bytes(), 2 * one);
+    }
+
+    #[test]
+    fn headers_use_what_the_index_spares_and_give_it_back_as_it_grows() {
+        let one = header(1).memory_bytes() + ENTRY_BYTES;
+        let mut headers = Headers::new(one);
+        headers.share_budget(one, 10 * one);
+        (0..100).for_each(|page| headers.keep(place(page), header(1)));
+        assert_eq!(headers.memory_bytes(), 9 * one);
+        headers.share_budget(5 * one, 10 * one);
+        assert_eq!(headers.memory_bytes(), one);
+        headers.share_budget(one, 10 * one);
+        (0..100).for_each(|page| headers.keep(place(page), header(1)));
+        assert_eq!(headers.memory_bytes(), one, "the index's table has not shrunk");
     }
 
     #[test]

@@ -128,7 +128,7 @@ impl AreaStore {
     }
 
     /// The same, into `buffers`: empty ones of whole pages, whose rooms together hold the pages of `wanted`, which
-    /// begins at a page and which one record holds all of.
+    /// one record holds all of.
     ///
     /// # Errors
     /// As [`AreaStore::read`]; the buffers are gone then, or still with the device.
@@ -213,7 +213,8 @@ impl Area {
                 (read.map_err(|_| NotOnDisk::Failed)?, header)
             }
             None => {
-                let read = self.read_with_header(part, buffers, class).await;
+                // Boxed, so that the usual read does not move this large future around.
+                let read = Box::pin(self.read_with_header(part, buffers, class)).await;
                 let (head, pages) = read.map_err(|_| NotOnDisk::Failed)?;
                 let header = RecordHeader::decode(head.filled(), part.life, place.page);
                 (pages, Rc::new(header.map_err(NotOnDisk::Damaged)?))

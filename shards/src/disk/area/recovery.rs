@@ -63,6 +63,8 @@ impl AreaStore {
             self.0.changed.next().await;
         }
         self.0.segments.borrow_mut().all_found();
+        let index_bytes = self.0.index.borrow().memory_bytes();
+        self.0.headers.borrow_mut().share_budget(index_bytes, self.0.index_bytes_max);
         self.0.is_recovered.set(true);
         self.0.changed.raise();
         self.0.reclaim_soon();

@@ -441,6 +441,7 @@ impl Area {
             }
             self.count(|counts| counts.records += 1);
         }
+        headers.share_budget(index.memory_bytes(), self.index_bytes_max);
     }
 }
 
