@@ -18,12 +18,14 @@ use crate::store::arena::Arena;
 use config::Geometry;
 use fill::Fill;
 use index::{BlockNumber, Index};
+use scratch::Scratch;
 
 mod arena;
 mod awaited;
 mod config;
 mod fill;
 mod index;
+mod scratch;
 mod sector;
 #[cfg(test)]
 mod tests;
@@ -107,7 +109,7 @@ pub struct Usage {
     pub held_bytes: u64,
     /// Reserved by fills that have not ended.
     pub in_flight_bytes: u64,
-    /// Evicted, removed or given back by a fill, but still leased.
+    /// Evicted, removed or given back by a fill, but still leased; or scratch.
     pub detached_bytes: u64,
     /// The rest.
     pub free_bytes: u64,
@@ -139,6 +141,7 @@ pub struct Store {
     abandoned: Rc<RefCell<Vec<Fill>>>,
     /// Slots that eviction keeps free, to stand in for evicted ones that a write still leases.
     spare_slots: u32,
+    scratch: Scratch,
     hits: u64,
     evictions: u64,
 }
@@ -157,6 +160,7 @@ impl Store {
             awaited: VecDeque::new(),
             abandoned: Rc::default(),
             spare_slots: 0,
+            scratch: Scratch::default(),
             hits: 0,
             evictions: 0,
         })
@@ -312,12 +316,17 @@ impl Store {
         self.arena.take_returns();
     }
 
+    /// Blocks that have left to make room.
+    pub fn evictions(&self) -> u64 {
+        self.evictions
+    }
+
     /// The use of the memory, as of the last call that changed it.
     pub fn usage(&self) -> Usage {
         let slots = self.arena.counts();
         let bytes = |slots: u32| u64::from(slots) * u64::from(self.geometry.sector_bytes);
         Usage {
-            budget_bytes: bytes(slots.held + slots.in_flight + slots.detached + slots.free),
+            budget_bytes: bytes(slots.all()),
             held_bytes: bytes(slots.held),
             in_flight_bytes: bytes(slots.in_flight),
             detached_bytes: bytes(slots.detached),
@@ -328,6 +337,7 @@ impl Store {
             blocks: self.index.blocks() as u64,
             index_bytes: self.index.memory_bytes(slots.held + slots.in_flight)
                 + self.arena.table_bytes()
+                + self.scratch.memory_bytes()
                 + self.eviction.memory_bytes(),
             hits: self.hits,
             evictions: self.evictions,

@@ -48,6 +48,12 @@ pub(crate) struct SlotCounts {
     pub(crate) leased: u32,
 }
 
+impl SlotCounts {
+    pub(crate) fn all(self) -> u32 {
+        self.free + self.in_flight + self.held + self.detached
+    }
+}
+
 /// Slots of one size in one mapping, with the use of each.
 pub(crate) struct Arena {
     memory: SlotMemory,

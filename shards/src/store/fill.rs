@@ -15,7 +15,7 @@ use crate::disk::format::PAGE_BYTES;
 use crate::io::buffer::Buffer;
 
 /// Fills have at most one part in so many of the arena.
-const IN_FLIGHT_DIVISOR: u32 = 2;
+pub(super) const IN_FLIGHT_DIVISOR: u32 = 2;
 
 /// The right to fill one run of one block, from its first byte to its last, in order. One that is
 /// dropped before [`Store::end_fill`] ends where it stood.
@@ -200,10 +200,9 @@ impl Store {
     }
 
     /// Frees `slots` slots, unless fills would then have more than their part.
-    fn make_room(&mut self, slots: u32) -> Result<(), NoSpace> {
+    pub(super) fn make_room(&mut self, slots: u32) -> Result<(), NoSpace> {
         let counts = self.arena.counts();
-        let all = counts.free + counts.in_flight + counts.held + counts.detached;
-        if counts.in_flight + slots > all / IN_FLIGHT_DIVISOR {
+        if counts.in_flight + slots > counts.all() / IN_FLIGHT_DIVISOR {
             return Err(NoSpace);
         }
         if !self.has_room(slots) {

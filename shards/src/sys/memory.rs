@@ -387,6 +387,10 @@ pub(crate) struct SlotRoom {
 unsafe impl Send for SlotRoom {}
 
 impl SlotRoom {
+    pub(crate) fn slot(&self) -> SlotNumber {
+        self.slot
+    }
+
     pub(crate) fn bytes(&self) -> &[u8] {
         // SAFETY: `lend` gave a whole slot, mapped and zeroed at the start. While its room is out the slot is neither
         // appended to, leased nor lent again, so this is the only way to its bytes.

@@ -10,7 +10,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use nilas_base::ByteRange;
-use nilas_shards::store::{BlockId, FillPermit, Leases, Read, ReadKind, Usage};
+use nilas_shards::store::{BlockId, FillPermit, Leases, Read, ReadKind, Store, Usage};
 use nilas_shards::{Buffer, Delivered};
 
 pub use adopt::serve_adopt;
@@ -19,7 +19,7 @@ use nilas_origin::{OriginError, Signer};
 
 use crate::call::{BlockWant, Call, ReadAnswer, Requester};
 use crate::metrics::FillEnd;
-use crate::object::mapping::Mapping;
+use crate::object::mapping::{Mapping, StoreClass};
 use crate::owner::disk::{self, FillSource};
 use crate::shard::Shard;
 use wait_queue::{Lack, SMALL_ANSWER_BYTES_MAX};
@@ -153,6 +153,10 @@ fn attempt(
             begin_rest(shard, want);
             false
         }
+        Read::Miss if !call.waited && disk::direct::applies(shard, want) => {
+            shard.spawn(disk::direct::serve(Rc::clone(shard), delivered));
+            return None;
+        }
         Read::Miss => {
             let others_first =
                 turn == Turn::New && shard.lines.borrow().has(want.class, Lack::Fill);
@@ -221,12 +225,21 @@ fn begin_missing(shard: &Rc<Shard>, want: &BlockWant) -> Begun {
 
 /// Memory for a run of a block, for which others may have to leave; `None` where there is none.
 fn permit(shard: &Shard, want: &BlockWant, run: ByteRange) -> Option<FillPermit> {
+    evicting(shard, want.class, |store| store.begin_fill(want.id(), run)).ok()
+}
+
+/// Reserves memory in a store, and counts the blocks that leave for it.
+pub(super) fn evicting<T>(
+    shard: &Shard,
+    class: StoreClass,
+    reserve: impl FnOnce(&mut Store) -> T,
+) -> T {
     let mut stores = shard.stores.borrow_mut();
-    let store = stores.of(want.class);
-    let evictions = store.usage().evictions;
-    let permit = store.begin_fill(want.id(), run);
-    shard.counters.evicted(want.class.tier(), store.usage().evictions - evictions);
-    permit.ok()
+    let store = stores.of(class);
+    let evictions = store.evictions();
+    let reserved = reserve(store);
+    shard.counters.evicted(class.tier(), store.evictions() - evictions);
+    reserved
 }
 
 /// Has the owners of a slice's blocks begin their fills, ahead of its readers.
