@@ -2,6 +2,7 @@
 
 import collections
 import contextlib
+import email.utils
 import functools
 import random
 import socket
@@ -13,6 +14,7 @@ from lakehouse import engine, tables
 from lakehouse.cli import admin, nilas, nilas_json
 from lakehouse.client import Client
 from lakehouse.cluster import Cluster, concurrently, origin_bytes, wait_until
+from lakehouse.handmade import place
 from lakehouse.private_network import private_network
 from lakehouse.process import free_ports
 from lakehouse.seaweed import OBJECT_BUCKET, TABLE_BUCKET, Seaweed
@@ -85,17 +87,31 @@ def hint_through_one_node(cluster, name, table):
         wait_until_warm(node, {table.name()[-1]: table.metadata_location})
 
 
+def wait_until_the_document_is_old(seaweed, table):
+    """It has no ETag, so an owner that revalidates it within two seconds of the commit has to fetch it again."""
+    s3, (bucket, key) = seaweed.endpoint.boto3(), place(table.metadata_location)
+
+    def age_seconds():
+        head = s3.head_object(Bucket=bucket, Key=key)
+        now = email.utils.parsedate_to_datetime(head["ResponseMetadata"]["HTTPHeaders"]["date"])
+        return (now - head["LastModified"]).total_seconds()
+
+    wait_until(lambda: age_seconds() >= 2, age_seconds)
+
+
 def test_duckdb_gets_the_same_rows_through_each_node_and_each_metadata_file_is_fetched_once(cluster, table, seaweed, proxy):
     query = f"SELECT count(*), sum(n), min(n) FROM {table.name()[-1]}"
     direct, *through = [engine.attach_duckdb(seaweed, each.endpoint) for each in (seaweed, *cluster)]
     mark = proxy.mark()
+    wait_until_the_document_is_old(seaweed, table)
     hint_through_one_node(cluster, "a", table)
     table.append(rows(FILES))
+    wait_until_the_document_is_old(seaweed, table)
     hint_through_one_node(cluster, "b", table)
     expected = direct.execute(query).fetchone()
     assert expected[0] == (FILES + 1) * ROWS
     assert [connection.execute(query).fetchone() for connection in through] == [expected] * 3
-    # A node that warms a file before its owner has seen the commit causes a 304, which has no body.
+    # A node that warms a file before its owner has seen the commit causes a 304 or a HEAD, which have no body.
     fetches = collections.Counter(it["path"] for it in proxy.since(mark) if it["bytes_sent"] and "/metadata/" in it["path"])
     assert len(fetches) > FILES + 1 and set(fetches.values()) == {1}, fetches
 
@@ -139,4 +155,4 @@ def test_the_doctor_passes_a_healthy_cluster_and_names_a_lost_member(proxy, tmp_
         node, lost = cluster.form("kept-node", "lost-node")
         assert {it["status"] for it in findings()} == {"ok"}
         lost.kill()
-        assert [it for it in findings() if it["status"] != "ok" and "lost-node" in it["message"]]
+        wait_until(lambda: [it for it in findings() if it["status"] != "ok" and "lost-node" in it["message"]], findings)

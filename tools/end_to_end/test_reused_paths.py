@@ -13,17 +13,32 @@ from lakehouse import tables
 from lakehouse.catalog_proxy import TABLES, CallerCatalog, ProxyNode
 from lakehouse.client import Client, target, until
 from lakehouse.device import LEAST, Device, is_recovered, until_nothing_is_written
+from lakehouse.endpoint import Endpoint
 from lakehouse.handmade import File, Table, parquet, place
+from lakehouse.http_service import HttpService
+from lakehouse.node import Node
 from lakehouse.recorder import reads_of_objects
 from lakehouse.scripted_catalog import ScriptedCatalog
 from lakehouse.seaweed import OBJECT_BUCKET
-from lakehouse.watch import HINT_SECRET, catalog_settings, heat, hint_at, known, wait_for, wait_for_jobs
+from lakehouse.watch import (
+    HINT_SECRET,
+    catalog_settings,
+    catalog_status,
+    heat,
+    hint_at,
+    known,
+    page,
+    range_of,
+    wait_for,
+    wait_for_jobs,
+)
 
 pytestmark = pytest.mark.usefixtures("needs_node")
 
 SECONDS_MAX = 20
 # The files of the first two have the same size.
 OLD, NEW, LONGER = [(1, "old")], [(2, "new")], [(n, "longer") for n in range(50)]
+WRITTEN_AT, TWO_SECONDS_LATER = "Thu, 01 Jan 2026 00:00:00 GMT", "Thu, 01 Jan 2026 00:00:02 GMT"
 
 
 class Numbered(Table):
@@ -80,11 +95,15 @@ def name_of(table):
     return table.location.rpartition("/")[2]
 
 
+def wait_until_listed(node):
+    until("it has listed the catalog", lambda: catalog_status(node)["listing"]["at"], SECONDS_MAX)
+
+
 def started(origin, start_behind, ttl):
     with ScriptedCatalog() as catalog:
         lake = Lake(origin, catalog)
         lake.node = start_behind(catalogs=lake.settings, keys={"cache.mutable_ttl": ttl})
-        until("it has listed the catalog", lambda: catalog.asked("*/namespaces"), SECONDS_MAX)
+        wait_until_listed(lake.node)
         yield lake
 
 
@@ -132,6 +151,85 @@ def test_a_table_that_is_recreated_in_a_real_catalog_is_followed_although_its_do
         assert json.load(served["Body"])["current-snapshot-id"] == snapshot
     catalog.drop_table(name)
     catalog.drop_namespace("reused")
+
+
+class UntaggedOrigin(HttpService):
+    """An origin whose objects all have an empty ETag and were all written in the same second. That second lasts until
+    `date` is changed."""
+
+    def __init__(self):
+        self.objects, self.reads, self.date = {}, [], WRITTEN_AT
+        super().__init__(self._respond)
+        self.endpoint = Endpoint(self.server_port, "origin-access", "origin-secret")
+
+    def _respond(self, request):
+        if request.method == "PUT":
+            self.objects[request.path] = request.body
+            return 200, {}, b""
+        if request.path not in self.objects:
+            return 404, {}, b""
+        self.reads.append((request.method, request.path))
+        body, headers = self.objects[request.path], {"etag": '""', "last-modified": WRITTEN_AT, "date": self.date}
+        if "range" not in request.headers:
+            return 200, headers, body
+        first, last = range_of(request.headers["range"], len(body))
+        part = body[first : last + 1]
+        return 206, headers | {"content-range": f"bytes {first}-{first + len(part) - 1}/{len(body)}"}, part
+
+
+@pytest.fixture()
+def untagged():
+    with UntaggedOrigin() as origin:
+        yield origin
+
+
+@pytest.mark.parametrize("history", ["replaced", "dropped first", "discovered late"])
+def test_a_table_that_is_recreated_within_a_second_is_followed_without_etags(history, untagged, tmp_path):
+    with ScriptedCatalog() as catalog:
+        lake = Lake(untagged.endpoint, catalog)
+        lake.node = Node(untagged.endpoint, tmp_path, catalogs=lake.settings, keys={"cache.mutable_ttl": "1h"})
+        try:
+            wait_until_listed(lake.node)
+            old = lake.table(OLD)
+            if history != "discovered late":
+                lake.publish(old)
+            assert lake.stale(old.paths()) == []
+            if history == "dropped first":
+                catalog.drop_table("n", name_of(old))
+                hint_at(lake.node, name_of(old), namespace=["n"])
+                until("its files have left the index", lambda: page(lake.node)["index"]["files"] == 0, SECONDS_MAX)
+            document = lake.get(old.metadata_location, untagged.endpoint)
+            new = lake.table(NEW, like=old)
+            assert len(lake.get(new.metadata_location, untagged.endpoint)) == len(document)
+            lake.publish(new)
+            assert lake.stale(new.paths()) == []
+        finally:
+            lake.node.stop()
+
+
+def test_an_object_without_an_etag_is_fetched_again_until_its_modification_time_is_final(untagged, tmp_path):
+    node = Node(untagged.endpoint, tmp_path, keys={"cache.mutable_ttl": "0s"})
+    try:
+        with contextlib.closing(Client(node.endpoint)) as client:
+            for body, date in [(b"old", WRITTEN_AT), (b"new", WRITTEN_AT), (b"now", TWO_SECONDS_LATER)]:
+                untagged.objects[target("plain")], untagged.date = body, date
+                assert client.get(target("plain")).body == body
+            untagged.reads.clear()
+            assert client.get(target("plain")).body == b"now"
+            assert untagged.reads == [("HEAD", target("plain"))]
+    finally:
+        node.stop()
+
+
+def test_an_immutable_object_without_an_etag_stays_cached_when_its_checksums_are_read_and_after_a_restart(untagged, tmp_path):
+    device, path = Device(untagged, tmp_path, "auto", keys=LEAST), target("t/metadata/00001-a.metadata.json")
+    untagged.objects[path] = b"document"
+    for _ in range(2):
+        with device.node() as node, contextlib.closing(Client(node.endpoint)) as client:
+            until("the device is recovered", lambda: is_recovered(node), SECONDS_MAX)
+            for headers in ({"Range": "bytes=0-7"}, {"x-amz-checksum-mode": "ENABLED"}):
+                assert client.ask("GET", path, headers).body == b"document"
+    assert untagged.reads.count(("GET", path)) == 1
 
 
 def test_another_snapshot_with_the_same_uuid_and_location_is_followed_even_if_manifest_names_are_reused(lake):

@@ -82,6 +82,8 @@ pub struct Proven {
     pub range: ByteRange,
     /// Where they come from.
     pub body: AnswerBody,
+    /// Whether other content may get the same version: the ETag is empty, and the modification time may be recent.
+    pub is_ambiguous: bool,
 }
 
 /// What asking a source comes to.

@@ -9,6 +9,7 @@ import urllib.error
 import urllib.request
 
 from . import tables
+from .node import Node
 from .seaweed import TABLE_BUCKET
 
 HINT_SECRET = "hint-secret-77d1"
@@ -56,6 +57,11 @@ def hint_at(node, name, catalog="lake", namespace=(tables.NAMESPACE,)):
     """Says that a table has changed."""
     status, answer = hint(node, {"catalog": catalog, "namespace": list(namespace), "table": name})
     assert status == 202, answer
+
+
+def catalog_status(node: Node) -> dict:
+    """The status of the node's first catalog."""
+    return json.loads(node.admin("/admin/catalogs"))["catalogs"][0]
 
 
 def page(node):

@@ -14,6 +14,7 @@ mod spread;
 pub mod table;
 mod tail;
 mod torn;
+mod untagged;
 
 pub use ahead::{Arrival, SequentialReads};
 pub use install::install;
@@ -300,9 +301,14 @@ async fn ask(
     let known = known(shard, name);
     let moment = shard.moment(name.as_ref().as_ref(), hash);
     let written = written::find(shard, name, moment);
-    let plan = match written.is_some() {
-        true => Plan::of_facts(name),
-        false => Plan::new(shard, name, want, known.as_deref()),
+    let is_doubted = shard.cluster.as_deref().is_some_and(|local| local.is_doubted(hash));
+    let plan = match known.as_deref() {
+        _ if written.is_some() => Plan::of_facts(name),
+        // An empty ETag cannot make a GET conditional, but the headers show whether the blocks are still valid.
+        Some(known) if &*known.etag == EMPTY_ETAG && known.era == moment.era() && !is_doubted => {
+            Plan::of_headers(name, want)
+        }
+        known => Plan::new(shard, name, want, known),
     };
     let tails = Tails::of(shard, want.tail_start, known.as_deref());
     let asking = Asking {
@@ -314,7 +320,7 @@ async fn ask(
         tails,
         want,
         was_listed: shard.judge.borrow().is_vouched(name.as_ref().as_ref()),
-        is_doubted: shard.cluster.as_deref().is_some_and(|local| local.is_doubted(hash)),
+        is_doubted,
         lease: None,
         written: written.as_deref(),
     };
@@ -334,12 +340,15 @@ async fn ask_in_cluster(
 ) -> Outcome {
     let Asking { name, want, .. } = asking;
     if let Some(known) = &known {
-        // A mapping that is rebuilt must find the blocks of the known one. That was learnt after any purge of the
-        // key, except for the one by which an object without an ETag is revalidated.
-        if &*known.etag != EMPTY_ETAG {
+        // A mapping that is rebuilt must find the blocks of the known one, which was learnt after any purge of the key.
+        // Without an ETag, `untagged` decides whether it may.
+        let has_etag = &*known.etag != EMPTY_ETAG;
+        if has_etag {
             asking.era = known.era;
         }
-        if lookup::needs_new_headers(shard, name.as_ref().as_ref()) {
+        // After a HEAD, a fill could take the doubted content from a peer.
+        let needs_body = asking.is_doubted && !has_etag;
+        if !needs_body && lookup::needs_new_headers(shard, name.as_ref().as_ref()) {
             plan = Plan::of_headers(name, want);
         }
     }
@@ -419,7 +428,9 @@ async fn conclude(
     }
     match (reply, known) {
         (Err(error), _) => Outcome::Failed(error),
-        (Ok(Reply::Proven(proven)), _) => take_in(shard, asking, proven).await,
+        (Ok(Reply::Proven(proven)), known) => {
+            take_in(shard, asking, untagged::separate(shard, proven, known).await).await
+        }
         (Ok(Reply::Unchanged), Some(mapping)) => {
             let mapping = asking.tails.tailed(mapping);
             learn(shard, &mapping, asking);
@@ -448,7 +459,7 @@ async fn conclude(
 }
 
 async fn take_in(shard: &Rc<Shard>, asking: Asking<'_>, proven: Proven) -> Outcome {
-    let Proven { mapping, range, body } = proven;
+    let Proven { mapping, range, body, .. } = proven;
     let mapping = asking.tails.tailed(mapping);
     let at_hand = asking.written.and_then(|written| written.bytes_of(shard, &mapping));
     let bytes = match at_hand {

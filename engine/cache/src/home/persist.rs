@@ -306,6 +306,13 @@ impl Persist {
         self.in_time(durable).await
     }
 
+    /// Appends the record of a reserved era without waiting. Recovery either appends or discards earlier ones.
+    pub fn reserve_era(&self, era: Era, record: Purged<'_>) {
+        if let Some(journal) = self.journal.get() {
+            recover::append(self, journal, &Entry::Purged(era, record));
+        }
+    }
+
     /// How often the journal was not waited for any longer.
     pub fn timeouts(&self) -> u64 {
         self.timeouts.get()

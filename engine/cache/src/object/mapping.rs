@@ -115,6 +115,13 @@ impl Mapping {
         }
     }
 
+    /// The same in another era, and therefore with another version.
+    pub fn in_era(&self, geometry: &Geometry, era: Era) -> Mapping {
+        let tag = version_tag(&self.etag, self.last_modified.as_deref());
+        let version = geometry.version(self.name.as_ref().as_ref(), &tag, self.length, era);
+        Mapping { version, era, ..self.with_tail(self.tail_start) }
+    }
+
     /// What its version is a digest of.
     pub fn full_identity(&self, geometry: &Geometry) -> Vec<u8> {
         let tag = version_tag(&self.etag, self.last_modified.as_deref());

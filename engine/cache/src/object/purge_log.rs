@@ -101,11 +101,12 @@ impl PurgeLog {
         era
     }
 
-    /// Purges a key that is at home here, without the other shards, and returns the purge's number.
-    pub fn note_at_home(&mut self, hash: HomeHash) -> Era {
-        let era = Era(self.last.0 + 1);
-        self.keep(era, Purged::Key(hash));
-        era
+    /// Returns an era that [`PurgeLog::era`] never gives to a key, and the record that keeps it from being used again
+    /// after a restart: a purge of a bucket that cannot exist.
+    pub fn reserve_era(&mut self) -> (Era, Purged<'static>) {
+        let (era, record) = (Era(self.last.0 + 1), Purged::Bucket(""));
+        self.keep(era, record);
+        (era, record)
     }
 
     /// Whatever was learnt so far is not to be believed any more.

@@ -19,8 +19,7 @@ use crate::call::{Call, RetireCall};
 use crate::home::{invalidate, residency};
 use crate::object::freshness::{TableRoots, Vouchers};
 use crate::object::identity::NameRef;
-use crate::object::mapping::{EMPTY_ETAG, Freshness, Walk};
-use crate::object::purge_log::Purged;
+use crate::object::mapping::{Freshness, Walk};
 use crate::shard::Shard;
 
 /// Announcements that wait.
@@ -172,8 +171,7 @@ pub fn serve_retire(shard: &Rc<Shard>, mut delivered: Delivered<Call>) {
 /// Makes the next read of each object ask the origin, also after a restart. The ETag is kept, so an unchanged object
 /// costs a 304 and none of its cached bytes.
 async fn revalidate<'a>(shard: &Shard, names: impl Iterator<Item = NameRef<'a>>) {
-    let (mut persisted, mut purged) = (Vec::new(), Vec::new());
-    let has_purge_log = shard.persist.as_ref().is_none_or(|persist| persist.is_taken_back());
+    let mut persisted = Vec::new();
     for name in names {
         let hash = shard.geometry.home_hash(name);
         shard.cluster.iter().for_each(|local| local.doubt(hash));
@@ -181,10 +179,6 @@ async fn revalidate<'a>(shard: &Shard, names: impl Iterator<Item = NameRef<'a>>)
         if let Some(entry) = shard.mappings.borrow_mut().peek(name) {
             (entry.freshness, entry.journaled) = (Freshness::Never, None);
             is_known = true;
-            // Without an ETag, two versions that were written in the same second look alike.
-            if &*entry.mapping.etag == EMPTY_ETAG && has_purge_log {
-                purged.push((shard.purges.borrow_mut().note_at_home(hash), hash));
-            }
         }
         if is_known {
             // A response that is in flight may be of the old version.
@@ -194,13 +188,8 @@ async fn revalidate<'a>(shard: &Shard, names: impl Iterator<Item = NameRef<'a>>)
             persisted.push(hash);
         }
     }
-    let Some(persist) = &shard.persist else { return };
-    if !persisted.is_empty() {
+    if let Some(persist) = shard.persist.as_ref().filter(|_| !persisted.is_empty()) {
         persist.gone(&persisted).await;
-    }
-    for (era, hash) in purged {
-        // If this is lost, mappings of that era are discarded at the next start.
-        let _ = persist.purge(era, Purged::Key(hash)).await;
     }
 }
 

@@ -404,6 +404,7 @@ impl OriginSource {
             Ok(learned) if is_as_asked(question, &answer, &learned) => Reply::Proven(Proven {
                 mapping: learned.mapping,
                 range: learned.body,
+                is_ambiguous: learned.is_ambiguous,
                 body: answer.body,
             }),
             Ok(_) | Err(_) => Reply::Other(answer),

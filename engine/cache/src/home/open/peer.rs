@@ -128,7 +128,9 @@ async fn ask_owner(
         source: sent.into(),
     };
     let mapping = Arc::new(mapping(shard, asking, plan, description));
-    Some(Asked::Replied(Reply::Proven(Proven { mapping, range, body: reply.body }), Some(lease)))
+    let is_ambiguous = &*mapping.etag == EMPTY_ETAG;
+    let proven = Proven { mapping, range, body: reply.body, is_ambiguous };
+    Some(Asked::Replied(Reply::Proven(proven), Some(lease)))
 }
 
 fn mapping(shard: &Shard, asking: Asking<'_>, plan: &Plan, description: Description) -> Mapping {

@@ -169,7 +169,7 @@ fn begin(shard: &Shard, persist: &Persist, journal: Journal, found: Found) -> Op
     span
 }
 
-fn append(persist: &Persist, journal: &Journal, entry: &Entry<'_>) {
+pub(super) fn append(persist: &Persist, journal: &Journal, entry: &Entry<'_>) {
     if !entry.encode().is_some_and(|bytes| journal.append(&bytes)) {
         // A checkpoint leaves behind what should have been taken back.
         persist.wants_checkpoint.set(true);

@@ -5,8 +5,9 @@ use std::sync::Arc;
 
 use http::HeaderMap;
 use nilas_base::ByteRange;
+use nilas_net::date::parse_http_date;
 
-use super::{Mapping, StoreClass, version_tag};
+use super::{EMPTY_ETAG, Mapping, StoreClass, version_tag};
 use crate::object::header::is_told_anew;
 use crate::object::identity::{Geometry, HomeHash, ObjectName};
 use crate::object::purge_log::Era;
@@ -27,7 +28,13 @@ pub struct Learned {
     pub mapping: Arc<Mapping>,
     /// The bytes that follow; empty after a HEAD.
     pub body: ByteRange,
+    /// Whether the ETag is empty and a later write may still get the same modification time.
+    pub is_ambiguous: bool,
 }
+
+/// How far `Date` must be past `Last-Modified` to rule out a later write with that time. Both are rounded down, and a
+/// write becomes visible a little after it is stamped.
+const SETTLED_AGE_SECONDS_MIN: u64 = 2;
 
 /// Bytes of an object at most: no store has longer ones, and the blocks of these can be counted.
 pub const OBJECT_BYTES_MAX: u64 = 1 << 51;
@@ -88,7 +95,15 @@ pub fn learn(
         return Err(Unproven::NoRange);
     }
     let mapping = mapping(geometry, subject, etag?, length, (status == 200).then_some(()), headers);
-    Ok(Learned { mapping: Arc::new(mapping), body })
+    let is_ambiguous = &*mapping.etag == EMPTY_ETAG
+        && age_seconds(headers).is_none_or(|age| age < SETTLED_AGE_SECONDS_MIN);
+    Ok(Learned { mapping: Arc::new(mapping), body, is_ambiguous })
+}
+
+/// How long ago the object was written, by the origin's clock.
+fn age_seconds(headers: &HeaderMap) -> Option<u64> {
+    let time = |name| parse_http_date(text(headers, name)?.as_bytes());
+    time(http::header::DATE)?.0.checked_sub(time(http::header::LAST_MODIFIED)?.0)
 }
 
 fn mapping(

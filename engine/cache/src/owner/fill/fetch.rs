@@ -122,7 +122,7 @@ fn proven_body(
     range: ByteRange,
     reply: Reply,
 ) -> Result<(AnswerBody, u64), FillError> {
-    let Proven { mapping, range: brought, body } = match reply {
+    let Proven { mapping, range: brought, body, .. } = match reply {
         Reply::Proven(proven) => proven,
         Reply::Unchanged => return Err(FillError::Unproven),
         Reply::Other(answer) => {
