@@ -3,6 +3,7 @@ files lie in several folders. The catalog is scripted; the origin checks every k
 
 import contextlib
 import json
+import threading
 import uuid
 
 import boto3
@@ -140,7 +141,7 @@ def test_a_vended_key_warms_a_table_whose_files_are_outside_its_location(origin,
     lake.lend = lambda *_: [{"prefix": root, "config": key_of(origin)}]
     lake.put_table("db", "t", table.write_metadata(), table.metadata)
     node = start({"origin.secret_key": "useless"}, vended_credentials=True)
-    until("the table is read", lambda: watch.known(node).get("t", {}).get("state") == "warm", 10)
+    until("the table is read", lambda: watch.known(node).get("t", {}).get("state") == "warm", WAIT_SECONDS_MAX)
     bucket, key = place(file.path)
     assert len(node.endpoint.boto3().get_object(Bucket=bucket, Key=key)["Body"].read()) == file.size_bytes
     with pytest.raises(botocore.exceptions.ClientError, match="SignatureDoesNotMatch"):
@@ -167,3 +168,35 @@ def test_a_session_reaches_all_folders_of_its_table_and_no_other(origin, tmp_pat
         # The engine has one endpoint for the table, and this node could not serve its data.
         upstream.commit("far", root, properties={"write.data.path": "s3://not-served/far"})
         assert node.ask(f"{TABLES}/far").json()["storage-credentials"][0]["config"] == key_of(origin)
+
+
+class SlowListing(ScriptedCatalog):
+    """Holds back the second listing of namespaces, which it has already computed, until it is released."""
+
+    def __init__(self):
+        self.is_held, self.is_released = threading.Event(), threading.Event()
+        super().__init__()
+
+    def _answer(self, method, path, *request):
+        response = super()._answer(method, path, *request)
+        if path == "/v1/namespaces" and self.asked(path):
+            self.is_held.set()
+            # Later listings would find the table again.
+            self.play(path, status=403)
+            self.is_released.wait(WAIT_SECONDS_MAX)
+        return response
+
+
+def test_a_listing_that_began_before_a_table_was_created_does_not_drop_it_after_a_hint(origin, tmp_path):
+    with SlowListing() as lake, contextlib.ExitStack() as stack:
+        item = {"name": "lake", "url": lake.url, "poll_interval": "1h", "listing_interval": "1s", "hint_secret": watch.HINT_SECRET}
+        node = Node(origin, tmp_path, shards=1, catalogs=[item])
+        stack.callback(node.stop)
+        assert lake.is_held.wait(WAIT_SECONDS_MAX)
+        before = watch.catalog_status(node)["listing"]["at"]
+        put_table(lake, origin)
+        watch.hint_at(node, "t", namespace=["db"])
+        watch.wait_for(node, lambda tables: "t" in tables)
+        lake.is_released.set()
+        until("the listing has ended", lambda: watch.catalog_status(node)["listing"]["at"] != before, WAIT_SECONDS_MAX)
+        assert watch.catalog_status(node)["tables_watched"] == 1

@@ -102,6 +102,8 @@ pub(super) struct Watcher {
     named: BTreeSet<TableName>,
     /// The named tables whose last poll was a 404.
     absent: BTreeSet<TableName>,
+    /// The watched tables that hints have named since the last listing began, which may therefore lack them.
+    hinted: BTreeSet<TableName>,
     running: JoinSet<Outcome>,
     tasks: HashMap<Id, Task>,
 }
@@ -122,6 +124,7 @@ impl Watcher {
             schedule: Schedule::new(intervals, rng, clock.now()),
             named: discovery::named_tables(&settings),
             absent: BTreeSet::new(),
+            hinted: BTreeSet::new(),
             settings,
             client: Arc::new(client),
             status,
@@ -165,6 +168,7 @@ impl Watcher {
                 self.running.spawn(async move { client.routes(&settings).await.map(Found::Routes) })
             }
             (Task::List, _) | (_, None) => {
+                self.hinted.clear();
                 let settings = Arc::clone(&self.settings);
                 self.running.spawn(async move { list(&client, &settings).await })
             }
@@ -262,7 +266,9 @@ impl Watcher {
         self.status.count(CatalogCount::Listings);
         self.status.succeeded(None, self.clock.wall());
         self.recheck_named(&listed);
-        let is_gone = |name: &&TableName| listed.is_gone(name) && !self.named.contains(name);
+        let is_gone = |name: &&TableName| {
+            listed.is_gone(name) && !self.named.contains(name) && !self.hinted.contains(name)
+        };
         let gone: Vec<TableName> = self.known.keys().filter(is_gone).cloned().collect();
         for table in gone {
             self.drop_table(table).await?;
@@ -306,6 +312,7 @@ impl Watcher {
         if self.routes.is_none() {
             self.schedule.hasten(Task::List, now);
         } else if self.settings.wants(&table) && self.adopt(table.clone(), now) {
+            self.hinted.insert(table.clone());
             self.schedule.hasten(Task::Load(table), now);
         }
     }
@@ -409,6 +416,7 @@ impl Watcher {
                 "catalog.include names a table that does not exist; polling until it is created"
             );
         }
+        self.hinted.remove(&table);
         self.schedule.forget(&Task::Renew(table.clone()));
         self.status.shown().tables.remove(&table);
         let was_seen = self.known.remove(&table).is_some_and(|known| known.state.is_some());
