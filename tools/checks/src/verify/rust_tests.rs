@@ -19,6 +19,9 @@ const CHILD_PROCESS_TEST: &str = "a_confined_child";
 const MOSTLY_WAITING: [&str; 2] = ["engine/origin/nilas_origin", "engine/tables/nilas_tables"];
 const WAITING_THREADS: &str = "--test-threads=6";
 
+/// Property tests try the same cases in every run, so that a commit passes or fails. A seed in the environment replaces it.
+const PROPERTY_SEED: (&str, &str) = ("PROPTEST_RNG_SEED", "1");
+
 /// One test executable.
 pub(super) struct Executable {
     /// The package's folder and the target, such as `engine/serving`.
@@ -69,6 +72,8 @@ impl Executable {
         command.args(MOSTLY_WAITING.contains(&&*self.name).then_some(WAITING_THREADS));
         if plan.long {
             command.args(["--ignored", "--skip", CHILD_PROCESS_TEST]);
+        } else if std::env::var_os(PROPERTY_SEED.0).is_none() {
+            command.env(PROPERTY_SEED.0, PROPERTY_SEED.1);
         }
         let clock = Clock::system();
         let start = clock.now();
