@@ -17,7 +17,7 @@ from lakehouse.cli import NILAS, SECONDS_MAX, Terminal, admin, environment, nila
 from lakehouse.client import until
 from lakehouse.endpoint import Endpoint
 from lakehouse.node import SERVER, Node, configuration_text
-from lakehouse.process import Child, free_ports
+from lakehouse.process import Child, free_ports, suspend
 from lakehouse.recorder import REPOSITORY
 from lakehouse.version import MIB
 
@@ -102,7 +102,7 @@ def test_status_counts_a_read_from_disk_as_a_hit(start, disk):
 
 def test_status_shows_the_other_nodes_when_one_is_down(start):
     up, down = start(), start()
-    os.kill(down.pid, signal.SIGSTOP)
+    suspend(down.pid)
     try:
         assert "timed out" in nilas("status", admin(down), "--timeout=100ms", status=3).stderr
     finally:

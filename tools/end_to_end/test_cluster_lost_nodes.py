@@ -15,6 +15,7 @@ from lakehouse.client import put
 from lakehouse.cluster import KINDS, Cluster, body_of, concurrently, under_load, wait_until
 from lakehouse.device import LEAST
 from lakehouse.private_network import dropped_packets, private_network
+from lakehouse.process import suspend
 from lakehouse.seaweed import Seaweed
 
 pytestmark = pytest.mark.usefixtures("needs_node")
@@ -44,7 +45,7 @@ def killed(cluster):
 @contextlib.contextmanager
 def stopped(cluster):
     for name in LOST:
-        cluster[name].signal(signal.SIGSTOP)
+        suspend(cluster[name].pid)
     yield
     for name in LOST:
         cluster[name].signal(signal.SIGCONT)

@@ -10,6 +10,7 @@ from lakehouse.cli import admin, nilas
 from lakehouse.client import Client, put, target
 from lakehouse.cluster import KINDS, Cluster, body_of, concurrently, origin_bytes
 from lakehouse.device import LEAST
+from lakehouse.process import suspend
 from lakehouse.seaweed import OBJECT_BUCKET
 from lakehouse.version import MIB, content
 from lakehouse.watch import order
@@ -134,7 +135,7 @@ def test_a_purge_names_a_stopped_member_and_reaches_it_when_it_continues(origin,
         put(origin, key, b"old")
         assert [node.read(key) for node in cluster] == [b"old"] * 2
         put(origin, key, b"new")
-        stopped.signal(signal.SIGSTOP)
+        suspend(stopped.pid)
         # Both start before the member is declared dead.
         (status, response), failed = concurrently(
             lambda: order(running, "/admin/purge", {"bucket": OBJECT_BUCKET, "key": key}),

@@ -86,8 +86,12 @@ def read(node, keys, key=MINE):
 def soon(look, wanted):
     """Waits until the node has followed its file."""
     ends_at = time.monotonic() + FOLLOWED_SECONDS_MAX
-    while (seen := look()) != wanted:
-        assert time.monotonic() < ends_at, f"{seen!r} still, not {wanted!r}"
+    while True:
+        # Only a request that starts after the deadline shows that the node has missed it.
+        is_late = time.monotonic() >= ends_at
+        if (seen := look()) == wanted:
+            return
+        assert not is_late, f"{seen!r} still, not {wanted!r}"
         time.sleep(LOOK_SECONDS)
 
 

@@ -206,6 +206,7 @@ def test_what_cannot_have_changed_is_served_after_a_restart_without_an_origin(de
     finally:
         proxy.lift()
     with device.node() as node:
+        until("all was found", lambda: is_recovered(node), WAIT_SECONDS_MAX)
         until("its mappings are there", lambda: mappings(node) >= len(IMMUTABLE), WAIT_SECONDS_MAX)
         mark = proxy.mark()
         assert read_all_ways(node, folder) == before

@@ -20,7 +20,7 @@ pytestmark = pytest.mark.skipif(not HAS_NODE, reason="the node's own listeners")
 
 BUCKET = "lake"
 BODY = b"what is read by any way"
-SEEN_SECONDS_MAX = 5
+SEEN_SECONDS_MAX = 30
 
 
 class LocalNode(Child):

@@ -137,7 +137,7 @@ def test_a_join_that_is_busy_with_one_batch_lets_others_run_and_can_be_cancelled
     with query.start() as process, started(process, f"SELECT max(a.value + b.value) FROM range(200000) {join}") as connection:
         until("it has read one side", lambda: usage(process)[1] > 1_000_000, WAIT_SECONDS_MAX)
         assert process.sql("SELECT sum(value) FROM range(5)") == [[10]]
-        [running] = queries(process)
+        [running] = wait_for_states(process, "running")
         assert cancel(process, running) == 204 and failure(connection) == (409, "cancelled")
         until("all is freed", lambda: not any(usage(process)), WAIT_SECONDS_MAX)
 

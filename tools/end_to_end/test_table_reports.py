@@ -21,7 +21,7 @@ from lakehouse.recorder import reads_of_objects
 from lakehouse.scripted_catalog import ScriptedCatalog
 from lakehouse.seaweed import OBJECT_BUCKET
 from lakehouse.table_reader import ENGINES, Outcome, read, storage
-from lakehouse.watch import wait_for
+from lakehouse.watch import wait_for, wait_until_warm
 
 pytestmark = pytest.mark.skipif(not HAS_NODE, reason="claims about the node and the catalog that it watches")
 
@@ -195,7 +195,7 @@ def test_locations_of_another_scheme_are_read_as_the_same_objects(scheme, name, 
     table.commit([table.data("0.parquet", ROWS)])
     put(lake, table)
     node = watch(lake=lake)
-    wait_for_seen(node, [("reports", "orders")])
+    wait_until_warm(node, {"orders": table.metadata_location})
     assert seen(node)["reports", "orders"]["metadata_location"] == table.metadata_location
     assert read(name, node.endpoint, table.metadata_location).rows == ROWS
     start = proxy.mark()
@@ -249,7 +249,7 @@ def test_gzip_metadata_is_known_for_metadata_and_read_as_it_is(name, origin, scr
     lake = scripts()
     put(lake, table)
     node = watch(lake=lake)
-    wait_for_seen(node, [("reports", "orders")])
+    wait_until_warm(node, {"orders": table.metadata_location})
     assert seen(node)["reports", "orders"]["metadata_location"] == table.metadata_location
     assert read(name, node.endpoint, table.metadata_location).rows == ROWS
     start = proxy.mark()

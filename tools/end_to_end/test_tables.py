@@ -14,7 +14,7 @@ import pytest
 from conftest import RINGS
 from lakehouse import engine, tables
 from lakehouse.client import Client, put, target, until
-from lakehouse.device import Device, mappings
+from lakehouse.device import Device, is_recovered
 from lakehouse.process import free_ports
 from lakehouse.recorder import BINARIES, reads_of_objects
 from lakehouse.seaweed import OBJECT_BUCKET, TABLE_BUCKET
@@ -228,7 +228,7 @@ def test_what_a_catalog_vouched_for_outlives_the_node_as_long_as_nobody_says_oth
         proxy.play({"fault": "refuse"})
         try:
             with device.node(catalogs=[down]) as node:
-                until("its mappings are back", lambda: mappings(node) > 0, 30)
+                until("its blocks and mappings are back", lambda: is_recovered(node), 30)
                 assert get(node, key) == body, "neither the origin nor the catalog is there"
         finally:
             proxy.lift()

@@ -19,6 +19,7 @@ import pytest
 from lakehouse.cluster import body_of, concurrently, under_load, wait_until
 from lakehouse.linearizability import INDETERMINATE, Operation, explain, first_violation
 from lakehouse.mixed_load import WEIGHTS, MixedLoad
+from lakehouse.process import suspend
 from lakehouse.seaweed import OBJECT_BUCKET
 from lakehouse.selection import sizes
 from lakehouse.write_back import NAMES, WriteBackCluster, delayed_uploads, refused_uploads
@@ -48,7 +49,7 @@ class Pace:
 
 @contextlib.contextmanager
 def stopped(cluster, name):
-    cluster[name].signal(signal.SIGSTOP)
+    suspend(cluster[name].pid)
     try:
         yield
     finally:

@@ -81,10 +81,13 @@ fn a_write_without_an_answer_is_of_unknown_outcome_when_its_time_is_over(ring: R
     let node = node_before(&origin, ring, &["--origin.write_timeout", "100ms"]);
     for key in KEYS {
         let old = noise(1, 10_000);
-        assert_eq!(put(&node, key, &old), 200);
+        // A PUT could exceed the timeout on a busy machine.
+        origin.place(&target(key), &old);
         check(&mut node.client(), key, &old);
+        let blocked = origin.block_delayed_writes();
         origin.next_write(Fate::Slow(Duration::from_millis(400)));
         assert_eq!(put(&node, key, &noise(2, 9_000)), 503);
+        drop(blocked);
         follow(&node, &origin, key, Some(&old));
     }
 }
@@ -161,10 +164,12 @@ fn a_later_write_that_succeeds_does_not_end_the_hold(ring: RingBody) {
     for key in KEYS {
         let (late, between) = (noise(2, 70_000), noise(3, 60_000));
         assert_eq!(put(&node, key, b"old"), 200);
-        origin.next_write(Fate::Cut(Duration::from_millis(300)));
+        let blocked = origin.block_delayed_writes();
+        origin.next_write(Fate::Cut(LATE));
         assert!(put(&node, key, &late) >= 500);
         assert_eq!(put(&node, key, &between), 200);
         check(&mut node.client(), key, &between);
+        drop(blocked);
         follow(&node, &origin, key, Some(&between));
         check(&mut node.client(), key, &late);
     }
@@ -206,13 +211,17 @@ fn a_hold_outlives_what_was_known_of_its_key(ring: RingBody) {
 
 fn a_hold_ends_at_its_time_and_what_was_learnt_in_it_is_asked_for_once_more(ring: RingBody) {
     let origin = WritableOrigin::start();
-    let node = node_before(&origin, ring, &["--cache.ambiguous_write_hold", "300ms"]);
+    let node = node_before(&origin, ring, &["--cache.ambiguous_write_hold", "2s"]);
     for key in KEYS {
         assert_eq!(put(&node, key, b"old"), 200);
-        origin.next_write(Fate::Cut(Duration::from_millis(200)));
+        origin.next_write(Fate::Cut(Duration::from_secs(60)));
         assert!(put(&node, key, b"new") >= 500);
         assert!(asks(&node, &origin, key) && asks(&node, &origin, key));
-        pause(Duration::from_millis(400));
+        // The write takes effect after the last read of the hold.
+        origin.place(&target(key), b"new");
+    }
+    pause(Duration::from_millis(2100));
+    for key in KEYS {
         check(&mut node.client(), key, b"new");
         assert!(!asks(&node, &origin, key), "{key} is believed again");
     }

@@ -95,6 +95,8 @@ struct State {
 pub struct WritableOrigin {
     address: SocketAddr,
     state: Arc<Mutex<State>>,
+    /// Delayed writes wait for this lock.
+    gate: Arc<Mutex<()>>,
 }
 
 impl WritableOrigin {
@@ -102,7 +104,7 @@ impl WritableOrigin {
     pub fn start() -> WritableOrigin {
         let listener = TcpListener::bind("127.0.0.1:0").expect("loopback has a free port");
         let address = listener.local_addr().expect("it is bound");
-        let origin = WritableOrigin { address, state: Arc::default() };
+        let origin = WritableOrigin { address, state: Arc::default(), gate: Arc::default() };
         let serving = origin.clone();
         std::thread::spawn(move || {
             for stream in listener.incoming() {
@@ -139,6 +141,21 @@ impl WritableOrigin {
     /// What becomes of the next write.
     pub fn next_write(&self, fate: Fate) {
         self.state().next_fates.insert(0, fate);
+    }
+
+    /// Whether each fate that was set has met its write.
+    pub fn has_used_all_fates(&self) -> bool {
+        self.state().next_fates.is_empty()
+    }
+
+    /// Keeps delayed writes from happening until the guard is dropped.
+    pub fn block_delayed_writes(&self) -> MutexGuard<'_, ()> {
+        self.gate.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn delay(&self, duration: Duration) {
+        pause(duration);
+        drop(self.block_delayed_writes());
     }
 
     /// Refuses every read from now on, or none.
@@ -266,7 +283,7 @@ impl WritableOrigin {
                 etag
             }
             Fate::Slow(after) => {
-                pause(after);
+                self.delay(after);
                 self.happen(&asked)
             }
             Fate::Cut(after) => {
@@ -285,7 +302,7 @@ impl WritableOrigin {
             Fate::HeadFirst(after) => {
                 let _ = stream.write_all(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n");
                 let _ = stream.write_all(b"1\r\n \r\n");
-                pause(after);
+                self.delay(after);
                 self.happen(&asked);
                 return stream.write_all(b"7\r\n<done/>\r\n0\r\n\r\n").is_ok();
             }
@@ -303,7 +320,7 @@ impl WritableOrigin {
     fn happen_later(&self, asked: Asked, after: Duration) {
         let origin = self.clone();
         std::thread::spawn(move || {
-            pause(after);
+            origin.delay(after);
             origin.happen(&asked);
         });
     }

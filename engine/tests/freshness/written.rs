@@ -153,10 +153,11 @@ fn a_version_that_has_taken_its_place_by_then_is_read_from_the_origin(ring: Ring
 
 fn what_another_write_has_overtaken_is_not_kept(ring: RingBody) {
     let (origin, node) = start(ring, &[]);
-    origin.next_write(Fate::Slow(Duration::from_millis(300)));
+    origin.next_write(Fate::Slow(Duration::ZERO));
     std::thread::scope(|scope| {
+        let _blocked = origin.block_delayed_writes();
         scope.spawn(|| assert_eq!(put(&node, KEY, &[], &noise(1, 5000)), 200));
-        eventually("the first one has begun", || origin.requests("PUT", &target(KEY)) == 1);
+        eventually("the first one has begun", || origin.has_used_all_fates());
         assert_eq!(put(&node, KEY, &[], &noise(2, 5000)), 200);
     });
     assert!(node.client().get(&target(KEY), &[]).body == noise(1, 5000), "the last to happen");
@@ -165,8 +166,9 @@ fn what_another_write_has_overtaken_is_not_kept(ring: RingBody) {
 
 fn what_a_purge_has_overtaken_is_not_kept(ring: RingBody) {
     let (origin, node) = start(ring, &[]);
-    origin.next_write(Fate::Slow(Duration::from_millis(300)));
+    origin.next_write(Fate::Slow(Duration::ZERO));
     std::thread::scope(|scope| {
+        let _blocked = origin.block_delayed_writes();
         scope.spawn(|| assert_eq!(put(&node, KEY, &[], &noise(1, 5000)), 200));
         eventually("it has begun", || origin.requests("PUT", &target(KEY)) == 1);
         let scope = PurgeScope::Key(KEY.to_owned());

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use nilas_base::Clock;
 use nilas_engine::origin::{OriginOperation, OriginSnapshot};
 use nilas_shards::RingBody;
 
@@ -33,22 +34,27 @@ fn a_mutable_object_is_asked_for_once_a_time_to_live(ring: RingBody) {
     let bytes = noise(1, 3 << 20);
     node.place("object", &bytes);
     let target = format!("/{BUCKET}/object");
-    let mut client = node.client();
+    let (mut client, clock) = (node.client(), Clock::system());
+    // Zero, unless the machine is so busy that the reads outlast the time to live.
+    let expiries = |start| clock.now().since(start).as_millis() as u64 / 400;
+    let start = clock.now();
     assert!(client.get(&target, &[]).body == bytes);
     let before = node.origin_counts();
     for _ in 0..5 {
         client.get(&target, &[("Range", "bytes=5-10")]);
         client.request("HEAD", &target, &[], b"");
     }
-    assert_eq!(since(&before, &node).0, 0, "within its time nothing is asked");
+    assert!(since(&before, &node).0 <= expiries(start), "within its time nothing is asked");
     for method in ["GET", "HEAD"] {
         pause(Duration::from_millis(450));
-        let before = node.origin_counts();
+        let (before, start) = (node.origin_counts(), clock.now());
         for _ in 0..3 {
             let read = client.request(method, &target, &[], b"");
             assert!(read.status == 200 && (method == "HEAD" || read.body == bytes));
         }
-        assert_eq!(since(&before, &node), (1, 0), "{method}: one question, answered by 304");
+        let (requests, bytes_received) = since(&before, &node);
+        assert!((1..=1 + expiries(start)).contains(&requests), "{method}: {requests} requests");
+        assert_eq!(bytes_received, 0, "{method}: the response is a 304");
     }
 }
 

@@ -5,6 +5,7 @@ A child dies with its parent even when the parent is killed, so that no test lea
 
 import ctypes
 import errno
+import os
 import pathlib
 import secrets
 import signal
@@ -52,6 +53,12 @@ def accepts(port):
             return True
     except OSError:
         return False
+
+
+def suspend(pid: int) -> None:
+    """Sends SIGSTOP to a child, and waits for it to take effect: until then its threads still respond."""
+    os.kill(pid, signal.SIGSTOP)
+    os.waitid(os.P_PID, pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
 
 
 class Child:
