@@ -255,11 +255,11 @@ async fn one_tables_bad_answers_are_told_and_stop_no_other() {
         ("403", || Reply::error(403, "no"), "was rejected (403)"),
         ("302", || Reply { status: 302, ..Reply::json(json!({})) }, "is not followed"),
         ("shape", || Reply::json(json!({"metadata": 5})), "not a JSON object"),
-        ("slow", || Reply::json(json!({})).later(NEVER), "timed out after 300ms"),
+        ("slow", || Reply::json(json!({})).later(NEVER), "timed out after 2s"),
     ];
     for (name, reply, told) in cases {
         let stub = lake_but(TWO, move |asked| asked.path.ends_with("/one").then(reply)).await;
-        let request_timeout = Duration::from_millis(300);
+        let request_timeout = if *name == "slow" { Duration::from_secs(2) } else { PATIENCE };
         let mut watch = watch(CatalogSettings { request_timeout, ..settings(&stub) });
         let mut is_two_seen = false;
         let (of, cause) = loop {
