@@ -49,9 +49,6 @@ use crate::startup::socket_file::SocketFile;
 use assembly::{Plan, clients_share};
 use thread::Orders;
 
-/// Threads of the control runtime: origin exchanges, the admin port.
-const CONTROL_THREADS: usize = 2;
-
 /// A running node.
 pub struct Node {
     endpoint: SocketAddr,
@@ -94,9 +91,9 @@ struct ShardThread {
     doorbell: Doorbell,
 }
 
-fn control_runtime() -> Result<Runtime, StartError> {
+fn control_runtime(shard_count: u16) -> Result<Runtime, StartError> {
     tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(CONTROL_THREADS)
+        .worker_threads(startup::control_threads(shard_count).into())
         .thread_name("nilas-control")
         .on_thread_start(give_way_to_shards)
         .enable_all()
@@ -188,7 +185,7 @@ impl Node {
     /// Starts a node on the ring that the probe chose.
     pub fn start(config: &Config, ring: RingBody) -> Result<Node, StartError> {
         let clock = Clock::system();
-        let control = control_runtime()?;
+        let control = control_runtime(config.server.shard_count)?;
         let lent = VendedKeys::default();
         let origin = {
             let _inside = control.enter();

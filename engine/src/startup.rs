@@ -30,6 +30,7 @@ pub use check::check;
 pub use device::open_cache_device;
 pub use generate::generate_credential;
 pub use log::{LogLevel, start_log};
+pub use memory::control_threads;
 pub use nilas_base::random_bytes;
 pub use privileges::drop_privileges;
 pub use systemd::notify_systemd;

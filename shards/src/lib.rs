@@ -39,9 +39,9 @@ pub use runtime::pin::{
 pub use runtime::probe::{
     Finding, ProbeError, ProbeReport, RingChoice, Severity, UnknownRing, probe,
 };
-pub use runtime::reactor::Reactor;
 pub use runtime::reactor::sleep::{Elapsed, Sleep, Timeout};
 pub use runtime::reactor::turn::{Turn, Wait};
+pub use runtime::reactor::{Reactor, Reading};
 pub use runtime::socket::Socket;
 pub use sys::heap::limit_allocator_arenas;
 pub use sys::page::memory_page_bytes;

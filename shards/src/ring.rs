@@ -116,6 +116,13 @@ pub enum Operation {
         /// With room.
         buffer: Buffer,
     },
+    /// Receive once into the buffers' room, one behind the other.
+    ReceiveVectored {
+        /// A stream.
+        socket: EndpointKey,
+        /// With room in at least one.
+        buffers: Vec<Buffer>,
+    },
     /// Send all parts.
     Send {
         /// A stream.
@@ -162,7 +169,7 @@ pub enum Outcome {
     Received(io::Result<usize>, Buffer),
     /// Of [`Operation::Send`]; the count is that of all parts.
     Sent(io::Result<usize>, Parts),
-    /// Of [`Operation::ReadAt`].
+    /// Of [`Operation::ReadAt`] and [`Operation::ReceiveVectored`].
     Read(io::Result<usize>, Vec<Buffer>),
     /// Of [`Operation::WriteAt`].
     Written(io::Result<usize>, Buffer),

@@ -9,10 +9,10 @@ use bytes::Bytes;
 use nilas_base::{ByteRange, ShardId};
 use nilas_net::peer::{Body, Lifetime, Scope};
 use nilas_net::range::RangeForm;
-use nilas_origin::{IdentityId, OriginAnswer, OriginError, Signer};
+use nilas_origin::{AnswerBody, IdentityId, OriginAnswer, OriginError, Signer};
 use nilas_shards::store::{Leases, ReadKind};
 use nilas_shards::{Lane, POOLED_RESPONSES_MAX};
-use tokio::sync::mpsc;
+use tokio::sync::oneshot;
 
 use crate::object::epoch::Moment;
 use crate::object::freshness::{TableRoots, Vouchers};
@@ -419,10 +419,21 @@ pub struct RelieveCall {
 pub struct AdoptCall {
     /// The bytes that will come: whole sectors of the block, or up to the object's end.
     pub want: BlockWant,
-    /// Where they come from; taken when they are wanted.
-    pub bytes: Option<mpsc::Receiver<Bytes>>,
+    /// Delivers the body when the earlier pieces have been read; taken if the bytes are wanted.
+    pub turn: Option<oneshot::Receiver<BodyAt>>,
+    /// Passes the body on to the next piece.
+    pub next: Option<oneshot::Sender<BodyAt>>,
     /// Who sends them.
     pub source: FillSource,
+}
+
+/// A response body that is passed from owner to owner.
+#[derive(Debug)]
+pub struct BodyAt {
+    /// What is left of it.
+    pub body: AnswerBody,
+    /// The offset of its next byte in the object.
+    pub offset: u64,
 }
 
 /// Something that connections keep from one another while they send.

@@ -2,9 +2,11 @@
 //! off is told apart from one that ends, whatever its length; dropping it cancels its source.
 
 mod error_code;
+mod pulled;
 
 pub(super) use error_code::is_throttling_code;
 pub use error_code::is_token_error;
+pub(crate) use pulled::{Demand, Supply};
 
 use std::collections::VecDeque;
 
@@ -12,6 +14,7 @@ use bytes::Bytes;
 use http::HeaderMap;
 use tokio::sync::mpsc;
 
+use self::pulled::Pulled;
 use super::OriginError;
 use super::meter::BodyMeter;
 use super::place::Place;
@@ -45,7 +48,7 @@ impl OriginAnswer {
 #[derive(Debug)]
 pub struct AnswerBody {
     source: Source,
-    /// Parts that were received to find `error_code`; they come before the rest of the source.
+    /// Parts that were received to find `error_code`, or put back; they come before the rest of the source.
     peeked: VecDeque<AnswerPart>,
     error_code: Option<Box<str>>,
     place: Option<Place>,
@@ -57,13 +60,36 @@ enum Source {
     Ended,
     Whole(Bytes),
     Parts(mpsc::Receiver<AnswerPart>),
+    Pulled(Box<Pulled>),
+}
+
+impl Source {
+    /// A dropped call loses nothing.
+    async fn next(&mut self) -> AnswerPart {
+        match self {
+            Source::Ended => AnswerPart::End,
+            Source::Whole(bytes) => {
+                AnswerPart::Data(bytes.split_to(bytes.len().min(BODY_PART_BYTES_MAX)))
+            }
+            Source::Parts(parts) => parts.recv().await.unwrap_or_else(AnswerPart::abandoned),
+            Source::Pulled(pulled) => pulled.next().await,
+        }
+    }
 }
 
 #[derive(Debug)]
 enum AnswerPart {
     Data(Bytes),
+    /// Counted already: see [`AnswerBody::put_back`].
+    PutBack(Bytes),
     Failed(OriginError),
     End,
+}
+
+impl AnswerPart {
+    fn abandoned() -> AnswerPart {
+        AnswerPart::Failed(OriginError::broken("the response body was abandoned before its end"))
+    }
 }
 
 impl AnswerBody {
@@ -90,21 +116,18 @@ impl AnswerBody {
     /// The next bytes, never none of them; `None` at the end, which is not reached after an error.
     /// Works on any executor; a dropped call loses nothing.
     pub async fn next(&mut self) -> Option<Result<Bytes, OriginError>> {
-        if let Some(part) = self.peeked.pop_front() {
-            return self.step(part);
-        }
-        let part = match &mut self.source {
-            Source::Ended => return None,
-            Source::Whole(bytes) => {
-                AnswerPart::Data(bytes.split_to(bytes.len().min(BODY_PART_BYTES_MAX)))
-            }
-            Source::Parts(parts) => parts.recv().await.unwrap_or_else(|| {
-                AnswerPart::Failed(OriginError::broken(
-                    "the response body was abandoned before its end",
-                ))
-            }),
+        let part = match self.peeked.pop_front() {
+            Some(part) => part,
+            None => self.source.next().await,
         };
         self.step(part)
+    }
+
+    /// Gives back the end of what [`AnswerBody::next`] has just returned, to be returned again.
+    pub fn put_back(&mut self, bytes: Bytes) {
+        if !bytes.is_empty() {
+            self.peeked.push_front(AnswerPart::PutBack(bytes));
+        }
     }
 
     fn step(&mut self, part: AnswerPart) -> Option<Result<Bytes, OriginError>> {
@@ -113,6 +136,7 @@ impl AnswerBody {
                 self.meter.iter_mut().for_each(|meter| meter.passed(bytes.len()));
                 Some(Ok(bytes))
             }
+            AnswerPart::PutBack(bytes) => Some(Ok(bytes)),
             AnswerPart::Data(_) | AnswerPart::End => {
                 self.end();
                 None

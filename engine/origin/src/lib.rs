@@ -1,6 +1,6 @@
-//! Where bytes come from: one port, three bodies (`s3_relay`, `cloud`, `local_directory`), two wrappers
-//! (`observed`, `latency`). Shards ask through [`OriginPort`]; the work runs on the control runtime.
-//! Nothing here caches, and no client credential gets this far: see `relay` and `get` for who asks.
+//! The object store clients: `s3_relay`, `cloud` and `local_directory`, with the wrappers `observed` and `latency`.
+//! A shard sends requests through its [`ShardPort`]. Reads from S3 run on the shard itself, and all else goes through
+//! the [`OriginPort`] to the control runtime. Nothing here caches.
 
 mod ambiguity;
 mod answer;
@@ -43,7 +43,7 @@ pub use error::OriginError;
 pub use latency::Latency;
 pub use local_directory::LocalDirectory;
 pub use observed::Observed;
-pub use port::Dequeued;
+pub use port::{Dequeued, ShardPort};
 pub use port::{
     ORIGIN_IN_FLIGHT_MAX, ORIGIN_QUEUE_MAX, OriginPort, OriginQueue, PortLimits, Replier,
 };
@@ -93,6 +93,12 @@ pub trait Origin: Send + Sync + 'static {
         false
     }
 
+    /// The S3 client to which [`Origin::handle`] would pass this request unchanged, if any. A shard then runs that
+    /// client itself.
+    fn s3_relay(&self, _request: &OriginRequest) -> Option<&S3Relay> {
+        None
+    }
+
     /// Takes the static S3 keys of reloaded settings: one item for each origin that this one stands for.
     fn rotate_keys(&self, _settings: &[&OriginSettings]) {}
 
@@ -105,4 +111,10 @@ pub trait Origin: Send + Sync + 'static {
     /// for. The sentence says what was found, or what to do about it.
     fn probe(self: Arc<Self>, bucket: Option<String>)
     -> BoxFuture<'static, Result<String, String>>;
+}
+
+impl std::fmt::Debug for dyn Origin {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.write_str(&self.describe())
+    }
 }

@@ -8,7 +8,7 @@ use nilas_base::Clock;
 use super::meter::BodyMeter;
 use super::{
     BoxFuture, Origin, OriginCounters, OriginOperation, OriginRequest, OriginResult,
-    OriginSettings, RequestBody,
+    OriginSettings, RequestBody, S3Relay,
 };
 
 /// An origin whose requests are counted.
@@ -70,29 +70,35 @@ impl BodyMeter for RequestMeter {
     fn failed(&mut self) {}
 }
 
+/// Sends a request with `send`, and counts it and both bodies.
+pub(super) async fn observe<F: Future<Output = OriginResult>>(
+    counters: &Arc<OriginCounters>,
+    clock: &Clock,
+    mut request: OriginRequest,
+    send: impl FnOnce(OriginRequest) -> F,
+) -> OriginResult {
+    let operation = OriginOperation::of(&request);
+    let mut meter = AnswerMeter::begin(counters, operation);
+    if let RequestBody::Stream(body) = &mut request.body {
+        body.meter(Box::new(RequestMeter { counters: Arc::clone(counters), operation }));
+    }
+    let sent_at = clock.now();
+    let mut answer = send(request).await.inspect_err(|_| meter.failed())?;
+    counters.answered(operation, answer.status, clock.now().since(sent_at));
+    answer.body.meter(Box::new(meter));
+    Ok(answer)
+}
+
 impl Origin for Observed {
-    fn handle(self: Arc<Self>, mut request: OriginRequest) -> BoxFuture<'static, OriginResult> {
-        let operation = OriginOperation::of(&request);
-        let mut meter = AnswerMeter::begin(&self.counters, operation);
-        if let RequestBody::Stream(body) = &mut request.body {
-            body.meter(Box::new(RequestMeter { counters: Arc::clone(&self.counters), operation }));
-        }
+    fn handle(self: Arc<Self>, request: OriginRequest) -> BoxFuture<'static, OriginResult> {
         Box::pin(async move {
-            let asked = self.clock.now();
-            let answer = Arc::clone(&self.origin).handle(request).await;
-            let waited = self.clock.now().since(asked);
-            match answer {
-                Ok(mut answer) => {
-                    self.counters.answered(operation, answer.status, waited);
-                    answer.body.meter(Box::new(meter));
-                    Ok(answer)
-                }
-                Err(error) => {
-                    meter.failed();
-                    Err(error)
-                }
-            }
+            let send = |request| Arc::clone(&self.origin).handle(request);
+            observe(&self.counters, &self.clock, request, send).await
         })
+    }
+
+    fn s3_relay(&self, request: &OriginRequest) -> Option<&S3Relay> {
+        self.origin.s3_relay(request)
     }
 
     fn checks_keys(&self, bucket: &str) -> bool {

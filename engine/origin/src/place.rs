@@ -6,10 +6,10 @@ use std::sync::Arc;
 use http::Method;
 use http::header::RANGE;
 use nilas_net::range::{RangeForm, SingleRange, parse_range};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore};
 
 use super::port::PortLimits;
-use super::{BODY_PART_BYTES_MAX, BODY_PARTS_MAX, OriginRequest};
+use super::{BODY_PART_BYTES_MAX, BODY_PARTS_MAX, OriginError, OriginRequest};
 
 /// What an answer's body holds at most on its way: the parts that wait, the one being received and
 /// the one being read.
@@ -25,6 +25,11 @@ pub(super) struct Places {
     requests: Arc<Semaphore>,
     units: Arc<Semaphore>,
     units_max: u32,
+    /// Counts the shards' reads that wait for a place.
+    waiting: Arc<Semaphore>,
+    waiting_max: usize,
+    /// Held by the first of them.
+    first: Arc<Mutex<()>>,
 }
 
 /// One request's place, given back when dropped.
@@ -41,16 +46,46 @@ impl Places {
             requests: Arc::new(Semaphore::new(limits.in_flight_max)),
             units: Arc::new(Semaphore::new(units_max as usize)),
             units_max,
+            waiting: Arc::new(Semaphore::new(limits.queue_max)),
+            waiting_max: limits.queue_max,
+            first: Arc::default(),
         }
     }
 
     /// Waits for a place, in turn, for a request whose answer's body is counted with so much.
     pub(super) async fn take(&self, body_bytes: u64) -> Place {
         let open = "the semaphores are never closed";
-        let units = body_bytes.div_ceil(UNIT_BYTES).min(u64::from(self.units_max));
+        let units = self.units_for(body_bytes);
         let _request = Arc::clone(&self.requests).acquire_owned().await.expect(open);
-        let _units = Arc::clone(&self.units).acquire_many_owned(units as u32).await.expect(open);
+        let _units = Arc::clone(&self.units).acquire_many_owned(units).await.expect(open);
         Place { _request, _units }
+    }
+
+    /// The same for a read that does not pass through the port's queue, by the same rules. It is `Busy` if too many
+    /// wait, or if it is the first of them until the future of `give_up` completes.
+    pub(super) async fn queue_for<F: Future<Output = ()>>(
+        &self,
+        body_bytes: u64,
+        give_up: impl FnOnce() -> F,
+    ) -> Result<Place, OriginError> {
+        if self.waiting.available_permits() == self.waiting_max
+            && let Ok(_request) = Arc::clone(&self.requests).try_acquire_owned()
+            && let Ok(_units) =
+                Arc::clone(&self.units).try_acquire_many_owned(self.units_for(body_bytes))
+        {
+            return Ok(Place { _request, _units });
+        }
+        let _waiting = self.waiting.try_acquire().map_err(|_| OriginError::Busy)?;
+        let _first = self.first.lock().await;
+        tokio::select! {
+            biased;
+            place = self.take(body_bytes) => Ok(place),
+            () = give_up() => Err(OriginError::Busy),
+        }
+    }
+
+    fn units_for(&self, body_bytes: u64) -> u32 {
+        body_bytes.div_ceil(UNIT_BYTES).min(u64::from(self.units_max)) as u32
     }
 
     /// Memory reserved, and the most that may be.

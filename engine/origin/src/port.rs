@@ -1,6 +1,9 @@
 //! The door between shards and origins: a bounded queue of questions, each with its reply place.
 //! [`OriginPort::ask`] works on any executor. Who serves the queue is free: tokio tasks
-//! ([`OriginPort::start`]), or whoever holds the [`OriginQueue`] (the simulator).
+//! ([`OriginPort::start`]), or whoever holds the [`OriginQueue`] (the simulator). Reads from S3
+//! share the port's limits but not its queue: see `shard`.
+
+mod shard;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,8 +12,9 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
 
+pub use self::shard::ShardPort;
 use super::place::{Place, Places, body_bytes};
-use super::{Origin, OriginError, OriginRequest, OriginResult};
+use super::{Origin, OriginAnswer, OriginError, OriginRequest, OriginResult};
 
 /// Requests that wait for a place among those in flight; one more is answered [`OriginError::Busy`].
 pub const ORIGIN_QUEUE_MAX: usize = 4096;
@@ -50,6 +54,8 @@ impl Default for PortLimits {
 pub struct OriginPort {
     queue: mpsc::Sender<(OriginRequest, Replier)>,
     places: Places,
+    /// The origin, for shards to read from it themselves if it is S3.
+    origin: Option<Arc<dyn Origin>>,
 }
 
 impl OriginPort {
@@ -57,15 +63,22 @@ impl OriginPort {
     pub fn start(runtime: &Handle, origin: Arc<dyn Origin>, limits: PortLimits) -> OriginPort {
         let (mut port, queue) = OriginPort::pair(limits.queue_max);
         port.places = Places::new(limits);
-        runtime.spawn(serve(queue, origin, port.places.clone()));
-        port
+        runtime.spawn(serve(queue, Arc::clone(&origin), port.places.clone()));
+        port.with_shard_reads(origin)
+    }
+
+    /// The same port, whose [`ShardPort`]s send reads from S3 to `origin` over their own connections. That needs no
+    /// runtime if the endpoint is an IP address and the credentials are static.
+    #[must_use]
+    pub fn with_shard_reads(self, origin: Arc<dyn Origin>) -> OriginPort {
+        OriginPort { origin: Some(origin), ..self }
     }
 
     /// A port and the queue behind it, for whoever serves it.
     pub fn pair(queue_max: usize) -> (OriginPort, OriginQueue) {
         let (sender, receiver) = mpsc::channel(queue_max);
         let places = Places::new(PortLimits { queue_max, ..PortLimits::default() });
-        (OriginPort { queue: sender, places }, OriginQueue { questions: receiver })
+        (OriginPort { queue: sender, places, origin: None }, OriginQueue { questions: receiver })
     }
 
     /// Memory reserved for the bodies of answers in flight, and the most that may be.
@@ -160,14 +173,20 @@ async fn serve(mut queue: OriginQueue, origin: Arc<dyn Origin>, places: Places) 
     }
 }
 
+/// See [`Origin::checks_keys`].
+fn refuse_unchecked_key(origin: &dyn Origin, request: &OriginRequest) -> Option<OriginAnswer> {
+    (request.signer.is_vended() && !origin.checks_keys(&request.bucket))
+        .then(|| OriginAnswer::empty(403, http::HeaderMap::new()))
+}
+
 async fn answer_one(
     origin: Arc<dyn Origin>,
     request: OriginRequest,
     mut replier: Replier,
     place: Place,
 ) {
-    if request.signer.is_vended() && !origin.checks_keys(&request.bucket) {
-        return replier.reply(Ok(super::OriginAnswer::empty(403, http::HeaderMap::new())));
+    if let Some(refusal) = refuse_unchecked_key(&*origin, &request) {
+        return replier.reply(Ok(refusal));
     }
     tokio::select! {
         answer = origin.handle(request) => replier.reply(answer.map(|mut answer| {
@@ -188,7 +207,7 @@ mod tests {
     use nilas_base::Clock;
 
     use super::super::question::get;
-    use super::super::{AnswerBody, BoxFuture, Latency, Observed, OriginAnswer, OriginOperation};
+    use super::super::{AnswerBody, BoxFuture, Latency, Observed, OriginOperation};
     use super::*;
 
     /// Answers each request with a body that ends when told to.

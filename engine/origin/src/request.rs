@@ -41,6 +41,11 @@ impl OriginRequest {
     /// Carries the date of [`OriginRequest::sign_at`] within the node. It is neither taken from clients nor sent.
     pub const SIGNED_AT_HEADER: &str = "nilas-signed-at";
 
+    /// Whether it is a GET or HEAD without a body, and so can be sent again.
+    pub fn is_read(&self) -> bool {
+        matches!(self.method, Method::GET | Method::HEAD) && matches!(self.body, RequestBody::Empty)
+    }
+
     /// Fixes the date of the signature, which limits how late the origin accepts the request.
     pub fn sign_at(&mut self, date: UnixMillis) {
         self.headers.insert(OriginRequest::SIGNED_AT_HEADER, HeaderValue::from(date.0));

@@ -21,7 +21,7 @@ use super::s3_api::failure::{
 };
 use super::{
     BoxFuture, Origin, OriginAnswer, OriginRequest, OriginResult, OriginSettings, RequestBody,
-    Routes, Signer,
+    Routes, S3Relay, Signer,
 };
 
 /// How long an origin may take to list its buckets.
@@ -97,15 +97,21 @@ async fn read_buckets(answer: OriginAnswer) -> Option<Vec<(String, UnixMillis)>>
     Some(list.buckets.entries.into_iter().map(dated).collect())
 }
 
+/// Whether it is a ListBuckets that all origins contribute to.
+fn is_merged_listing(request: &OriginRequest) -> bool {
+    request.bucket.is_empty() && request.method == Method::GET && request.signer == Signer::Node
+}
+
 impl Router {
     async fn route(&self, request: OriginRequest) -> Outcome<OriginAnswer> {
-        if request.bucket.is_empty()
-            && request.method == Method::GET
-            && request.signer == Signer::Node
-        {
+        if is_merged_listing(&request) {
             Call::decode(request, &self.clock)?.0.allow_parameters(&[])?;
             return Ok(self.list_buckets().await);
         }
+        self.member_for(&request)?.ask(request).await
+    }
+
+    fn member_for(&self, request: &OriginRequest) -> Outcome<&Member> {
         let number = self.routes.origin_of(&request.bucket);
         // The destination's origin would look for the source among its own buckets.
         for source in request.headers.get_all(COPY_SOURCE) {
@@ -117,7 +123,7 @@ impl Router {
                 ));
             }
         }
-        self.members[number].ask(request).await
+        Ok(&self.members[number])
     }
 
     /// An origin that gives no list contributes the buckets that its group names literally.
@@ -160,6 +166,11 @@ impl Origin for Router {
     fn handle(self: Arc<Self>, request: OriginRequest) -> BoxFuture<'static, OriginResult> {
         let (resource, is_head) = (request.path_raw.clone(), request.method == Method::HEAD);
         Box::pin(async move { settle(self.route(request).await, &resource, is_head) })
+    }
+
+    fn s3_relay(&self, request: &OriginRequest) -> Option<&S3Relay> {
+        let member = self.member_for(request).ok().filter(|_| !is_merged_listing(request))?;
+        member.origin.s3_relay(request)
     }
 
     /// Covers every origin and pattern, so that this id and a bucket's name together name one origin.

@@ -1,7 +1,7 @@
 //! An origin that speaks S3. A request is re-signed under the origin's credentials and sent on as it
 //! came; the answer is passed back as it comes. Nothing is parsed that need not be. Bodies stream
 //! both ways, bounded; one that breaks off takes its connection with it, so that neither side can
-//! mistake it for a whole one.
+//! mistake it for a whole one. The same code runs on the control runtime and, for reads, on a `shard`.
 
 mod aws_host;
 mod client;
@@ -10,6 +10,7 @@ mod download;
 mod endpoint;
 mod environment;
 mod exchange;
+mod failure;
 mod head;
 mod own_key;
 mod pool;
@@ -19,6 +20,7 @@ mod redirect;
 mod region;
 mod replay;
 mod sender;
+mod shard;
 #[cfg(test)]
 mod tests;
 mod trust;
@@ -27,7 +29,6 @@ mod upload;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
-use http::Method;
 use nilas_base::Clock;
 use sha2::{Digest, Sha256};
 use tokio::sync::Semaphore;
@@ -40,14 +41,16 @@ pub use environment::use_environment;
 pub(super) use exchange::Patience;
 pub use probe::s3_error_cure;
 pub use sender::{SendError, Sender};
+pub(super) use shard::ShardPool;
 
-use self::exchange::Exchange;
+use self::exchange::{ControlTransport, Transport};
 use self::pool::Pool;
 use self::region::Regions;
+use self::shard::Resolver;
 use super::credentials::Credentials;
 use super::{
     Addressing, BoxFuture, Origin, OriginAnswer, OriginError, OriginRequest, OriginResult,
-    OriginSettings, RequestBody, S3Settings, Signer, SigningKey, VendedKeys,
+    OriginSettings, S3Settings, Signer, SigningKey, VendedKeys,
 };
 
 /// An S3 origin.
@@ -61,7 +64,10 @@ pub struct S3Relay {
     /// The monotonic time before which a rejected session token is not logged again.
     next_token_warning: AtomicU64,
     lent: VendedKeys,
+    /// The control runtime's connections.
     pool: Arc<Pool>,
+    /// For the shards' connections.
+    resolver: Resolver,
     patience: Patience,
     clock: Clock,
 }
@@ -72,6 +78,10 @@ impl S3Relay {
     pub fn new(settings: &S3Settings, clock: Clock) -> Result<S3Relay, String> {
         let endpoint = Endpoint::parse(&settings.endpoint)?;
         let connector = Connector::new(settings.ca_bundle.as_deref())?;
+        if endpoint.is_tls {
+            // Loads the CAs now, which would otherwise block a shard.
+            connector.trust();
+        }
         let credentials = Credentials::new(
             &settings.credentials,
             &settings.region,
@@ -86,6 +96,7 @@ impl S3Relay {
             next_token_warning: AtomicU64::new(0),
             lent: VendedKeys::default(),
             pool: Arc::new(Pool::new(connector, clock.clone())),
+            resolver: Resolver::new(clock.clone()),
             patience: Patience { write_first_byte: settings.write_timeout, ..Patience::default() },
             clock,
         })
@@ -102,17 +113,24 @@ impl S3Relay {
         S3Relay { patience, ..self }
     }
 
-    async fn relay(&self, mut request: OriginRequest) -> Result<OriginAnswer, OriginError> {
+    /// Sends a read without a body over a shard's connections.
+    pub(super) async fn read_on(&self, pool: &ShardPool, request: OriginRequest) -> OriginResult {
+        self.relay(pool, request).await
+    }
+
+    async fn relay(&self, via: &impl Transport, mut request: OriginRequest) -> OriginResult {
         if let Some(lent) = self.lent_for(&request) {
-            return self.relay_lent(request, &lent).await;
+            return self.relay_lent(via, request, &lent).await;
         }
         let key = match &request.signer {
-            Signer::Node => return self.send_as_node(&mut request, self.own_key().await?).await,
+            Signer::Node => {
+                return self.send_as_node(via, &mut request, self.own_key().await?).await;
+            }
             Signer::Key(key) | Signer::Vended(key, _) => Some(Arc::clone(key)),
             Signer::Nobody | Signer::AsSent => None,
             Signer::WithTerms(_) => unreachable!("terms become headers when a request is built"),
         };
-        self.send(&mut request, key.as_deref()).await
+        self.send(via, &mut request, key.as_deref()).await
     }
 
     async fn own_key(&self) -> Result<Option<Arc<SigningKey>>, OriginError> {
@@ -122,8 +140,7 @@ impl S3Relay {
 
     /// The key that is lent for a read of an object in the node's own name.
     fn lent_for(&self, request: &OriginRequest) -> Option<Arc<SigningKey>> {
-        let is_read = matches!(request.method, Method::GET | Method::HEAD)
-            && matches!(request.body, RequestBody::Empty);
+        let is_read = request.is_read();
         let key = request.key.as_deref().filter(|_| is_read && request.signer == Signer::Node)?;
         self.lent.of(&request.bucket, key, self.clock.wall())
     }
@@ -132,10 +149,11 @@ impl S3Relay {
     /// lends what is good for nothing costs a request, not the answer.
     async fn relay_lent(
         &self,
+        via: &impl Transport,
         mut request: OriginRequest,
         lent: &Arc<SigningKey>,
     ) -> Result<OriginAnswer, OriginError> {
-        let mut answer = self.send(&mut request, Some(lent)).await?;
+        let mut answer = self.send(via, &mut request, Some(lent)).await?;
         answer.read_error_code().await;
         if !answer.is_denied() {
             return Ok(answer);
@@ -143,22 +161,22 @@ impl S3Relay {
         // Nothing but what is lent may be known here.
         let Ok(own) = self.own_key().await else { return Ok(answer) };
         drop(answer);
-        let mut answer = self.send_as_node(&mut request, own).await?;
+        let mut answer = self.send_as_node(via, &mut request, own).await?;
         answer.read_error_code().await;
         if !answer.is_denied() {
             self.lent.refused(lent);
         }
         Ok(answer)
     }
-
-    fn exchange(&self) -> Exchange<'_> {
-        Exchange { pool: &self.pool, patience: self.patience }
-    }
 }
 
 impl Origin for S3Relay {
     fn handle(self: Arc<Self>, request: OriginRequest) -> BoxFuture<'static, OriginResult> {
-        Box::pin(async move { self.relay(request).await })
+        Box::pin(async move { self.relay(&ControlTransport, request).await })
+    }
+
+    fn s3_relay(&self, _: &OriginRequest) -> Option<&S3Relay> {
+        Some(self)
     }
 
     fn checks_keys(&self, _: &str) -> bool {

@@ -24,10 +24,6 @@ const SIGNALS_APART_MIN: Duration = Duration::from_millis(200);
 /// Why the program ends without having served to its end; the text is for standard error.
 type Failure = Box<dyn std::error::Error + Send + Sync>;
 
-/// Allocator arenas beyond one per shard. glibc's default is eight per core, and each keeps the
-/// most that its threads ever held: about 5 MiB of body parts for an arena of the blocking pool.
-const SPARE_ARENAS: u16 = 2;
-
 fn main() -> ExitCode {
     match run() {
         Ok(true) => ExitCode::SUCCESS,
@@ -71,7 +67,10 @@ fn inputs() -> Inputs {
 }
 
 fn serve(mut config: Config, inputs: Inputs) -> Result<(), Failure> {
-    nilas_shards::limit_allocator_arenas(config.server.shard_count.saturating_add(SPARE_ARENAS));
+    // One for each shard and control thread. glibc's default is eight per core, and each keeps the most that its
+    // threads ever held: about 5 MiB of body parts for an arena of the blocking pool.
+    let shards = config.server.shard_count;
+    nilas_shards::limit_allocator_arenas(shards.saturating_add(startup::control_threads(shards)));
     let log = startup::start_log(&config.log);
     for warning in &config.warnings {
         tracing::warn!("{warning}");

@@ -15,10 +15,20 @@ use super::{fatal, warning};
 const PROCESS_OVERHEAD_BYTES: u64 = 48 * MIB;
 /// What a shard needs beside its share of the budgets: its ring's buffers and its pools.
 const SHARD_OVERHEAD_BYTES: u64 = 8 * MIB;
+/// Threads of the control runtime on a small machine, which the process's overhead includes.
+const CONTROL_THREADS_MIN: u16 = 2;
+/// What each further one needs: its stack, and what its allocator arena keeps.
+const CONTROL_THREAD_BYTES: u64 = 6 * MIB;
 /// What a connection needs: its task, and a head that has not ended.
 const CONNECTION_OVERHEAD_BYTES: u64 = 20 << 10;
 /// Control groups between this one and the root.
 const GROUP_DEPTH_MAX: usize = 64;
+
+/// Threads of the control runtime: one for every two shards, which follow the cores. Uploads and reads from Azure
+/// and GCS spend almost half of their CPU time there.
+pub fn control_threads(shard_count: u16) -> u16 {
+    shard_count.div_ceil(2).max(CONTROL_THREADS_MIN)
+}
 
 /// Compares the budgets with this machine.
 pub(super) fn probe(
@@ -36,7 +46,10 @@ fn needed_bytes(cache: &CacheConfig, limits: &LimitsConfig, shard_count: u16) ->
         [cache.data_bytes, cache.metadata_bytes, cache.mapping_bytes, limits.buffer_bytes];
     let connections = limits.connections_per_shard_max as u64;
     let shard_bytes = SHARD_OVERHEAD_BYTES + connections * CONNECTION_OVERHEAD_BYTES;
-    let overhead = PROCESS_OVERHEAD_BYTES + shard_bytes * u64::from(shard_count);
+    let threads = u64::from(control_threads(shard_count) - CONTROL_THREADS_MIN);
+    let overhead = PROCESS_OVERHEAD_BYTES
+        + threads * CONTROL_THREAD_BYTES
+        + shard_bytes * u64::from(shard_count);
     budgets.into_iter().fold(overhead, u64::saturating_add)
 }
 
@@ -144,6 +157,11 @@ mod tests {
             std::fs::write(path, text).expect("it can be written");
         }
         Memory::of(root.path())
+    }
+
+    #[test]
+    fn control_threads_follow_the_shards() {
+        assert_eq!([1, 4, 5, 64].map(control_threads), [2, 2, 3, 32]);
     }
 
     #[test]

@@ -18,6 +18,7 @@ mod wording;
 mod ahead;
 mod behaviour;
 mod body;
+mod control;
 mod flood;
 mod head;
 mod hedge;

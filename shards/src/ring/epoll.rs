@@ -267,6 +267,9 @@ impl Ring for EpollRing {
             Operation::Receive { socket, buffer } => {
                 self.start_on_socket(token, Attempt::Receive { socket, buffer });
             }
+            Operation::ReceiveVectored { socket, buffers } => {
+                self.start_on_socket(token, Attempt::ReceiveVectored { socket, buffers });
+            }
             Operation::Send { socket, mut parts } => {
                 let sent_bytes = self.splicer.send(socket.0, &mut parts);
                 if sent_bytes == parts.len() {

@@ -245,8 +245,16 @@ impl Reactor {
     }
 }
 
-/// Waits for a read.
-pub struct Reading(Operating);
+/// Waits for a read, or for a vectored receive.
+pub struct Reading(pub(crate) Operating);
+
+impl Reading {
+    /// Asks for an early end. Unlike dropping the future, this gives the buffers back: it completes with what it has
+    /// read, or with `ECANCELED` if it has read nothing.
+    pub fn cancel(&self) {
+        self.0.token.into_iter().for_each(|token| self.0.reactor.cancel(token));
+    }
+}
 
 impl Future for Reading {
     type Output = (io::Result<usize>, Vec<Buffer>);

@@ -16,7 +16,7 @@ use crate::io::received::Received;
 use crate::ring::{Operation, Outcome};
 use crate::runtime::inbox::{Inbox, Next};
 use crate::runtime::operation::Keeper;
-use crate::runtime::reactor::Reactor;
+use crate::runtime::reactor::{Reactor, Reading};
 
 /// Receives of one socket that wait to be read before the repeating receive pauses. Four hold 32 KiB
 /// of pipelined heads, and a sender that is not read takes no more of the ring's buffers.
@@ -101,6 +101,15 @@ impl Socket {
             Outcome::Received(Err(error), buffer) => (Err(error), buffer),
             other => unreachable!("a receive gives received bytes: {other:?}"),
         }
+    }
+
+    /// One receive into the room of several buffers, one behind the other; a count of zero is the peer's end. It begins
+    /// at once, and no other receive may be in flight. After a dropped future the connection can only be closed.
+    pub fn receive_vectored(&self, buffers: Vec<Buffer>) -> Reading {
+        assert!(buffers.iter().any(|buffer| buffer.room() > 0), "a receive has room");
+        assert!(self.core.heads.is_idle(), "heads are paused before a sized receive");
+        let operation = Operation::ReceiveVectored { socket: self.core.endpoint.key(), buffers };
+        Reading(self.reactor.operate(operation, Keeper::Socket(Rc::clone(&self.core))))
     }
 
     /// Sends all parts in one vectored send and returns their length, or fails. A dropped future may

@@ -116,15 +116,20 @@ impl Arena {
         self.memory.append(slot, bytes);
     }
 
-    /// An empty slot in flight, for one operation to write into; `None` where too much is out.
+    /// The unfilled rest of a slot in flight, for one operation to write into; `None` where too much is out.
     pub(crate) fn lend(&mut self, slot: SlotNumber) -> Option<SlotRoom> {
         assert!(self.uses[slot.index()] == SlotUse::InFlight, "only a fill is lent to");
         self.memory.lend(slot)
     }
 
-    /// The first bytes of a slot's room are what it holds.
+    /// The first bytes of a slot's room follow what it holds.
     pub(crate) fn accept(&mut self, room: SlotRoom, bytes: u32) {
         self.memory.accept(room, bytes);
+    }
+
+    /// Whether rooms may be lent for a long time: half of the leases stay with readers.
+    pub(crate) fn has_spare_leases(&self) -> bool {
+        self.memory.leases_out() < self.memory.leases_max() / 2
     }
 
     /// Takes the room of a slot back that has come home.

@@ -14,6 +14,8 @@ use super::{BlockId, NoSpace, Store};
 use crate::disk::format::PAGE_BYTES;
 use crate::io::buffer::Buffer;
 
+/// Sectors that one receive fills at most.
+const RECEIVE_SECTORS_MAX: usize = 64;
 /// Fills have at most one part in so many of the arena.
 pub(super) const IN_FLIGHT_DIVISOR: u32 = 2;
 
@@ -158,6 +160,52 @@ impl Store {
             left -= here;
         }
         assert_eq!(left, 0, "as much was lent");
+    }
+
+    /// Room for about `bytes` more of the run, for a socket to receive into: from the next byte to the end of a sector or
+    /// of the run. Nothing if the block was removed, or too much is lent or leased. The rooms must have come back to
+    /// [`Store::accept_received`], or been dropped, before the fill goes on.
+    pub fn lend_for_receive(&mut self, permit: &FillPermit, bytes: u64) -> Vec<Buffer> {
+        assert!(Rc::ptr_eq(&self.abandoned, &permit.abandoned), "a permit is for its own store");
+        let block = self.index.get(permit.fill().block);
+        if !block.linked {
+            return Vec::new();
+        }
+        // The rooms of the last receive are among them.
+        self.arena.take_returns();
+        let (sector_bytes, rest) = (u64::from(self.geometry.sector_bytes), permit.remaining());
+        let end = (rest.start + bytes).next_multiple_of(sector_bytes).min(rest.end);
+        let count = ((end - rest.start).div_ceil(sector_bytes) as usize).min(RECEIVE_SECTORS_MAX);
+        // One more that the sector's start may add, and one for the receiver's own buffer.
+        let mut rooms = Vec::with_capacity(count + 2);
+        let mut at = rest.start;
+        let sectors = block.sectors.contiguous_from(self.geometry.sector_at(at));
+        for sector in sectors.into_iter().take(RECEIVE_SECTORS_MAX) {
+            if at == end || !self.arena.has_spare_leases() {
+                break;
+            }
+            let Some(room) = self.arena.lend(sector.slot) else { break };
+            let here = (sector_bytes - at % sector_bytes).min(end - at);
+            rooms.push(Buffer::of_slot(room, here as usize));
+            at += here;
+        }
+        rooms
+    }
+
+    /// What is filled in the rooms of [`Store::lend_for_receive`] are the run's next bytes; they can be read from now on.
+    pub fn accept_received(&mut self, permit: &mut FillPermit, rooms: Vec<Buffer>) {
+        let bytes: u64 = rooms.iter().map(|room| room.len() as u64).sum();
+        assert!(bytes <= permit.remaining().len(), "a fill stays in its run");
+        let fill = permit.fill.as_mut().expect("a permit has its fill until its end");
+        let mut at = fill.run.start + fill.written_bytes;
+        fill.written_bytes += bytes;
+        let sector_bytes = u64::from(self.geometry.sector_bytes);
+        for (number, buffer) in rooms.into_iter().enumerate().filter(|(_, it)| !it.is_empty()) {
+            assert!(number == 0 || at.is_multiple_of(sector_bytes), "rooms are filled in order");
+            let here = buffer.len() as u32;
+            self.arena.accept(buffer.into_room().expect("it was lent"), here);
+            at += u64::from(here);
+        }
     }
 
     /// Ends a fill: keeps the whole sectors and, when the run is complete, its short last one.

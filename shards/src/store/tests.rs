@@ -3,6 +3,7 @@
 mod model;
 mod policy;
 mod random;
+mod receive;
 mod scratch;
 
 use nilas_base::ByteRange;

@@ -2,7 +2,7 @@
 //! The rule that makes it sound lives here alone: a filled byte never changes until its slot is
 //! cleared, and a slot is cleared only when no lease on it is out. So a `Lease` may be read on any
 //! thread, also while later bytes of its slot are appended, also after the owner is gone. A `SlotRoom`
-//! is an empty slot lent to one writer, and filled when its owner says so. Nothing here decides what to keep; see `arena` and `store`.
+//! is the unfilled rest of a slot, lent to one writer, and filled when its owner says so. Nothing here decides what to keep; see `arena` and `store`.
 
 use std::fmt;
 use std::io;
@@ -225,31 +225,32 @@ impl SlotMemory {
         })
     }
 
-    /// All the bytes of an empty slot, for one operation to write into; `None` when as many leases and rooms are out
+    /// The unfilled bytes of a slot, for one operation to write into; `None` when as many leases and rooms are out
     /// as may be.
     pub(crate) fn lend(&mut self, slot: SlotNumber) -> Option<SlotRoom> {
         let state = &mut self.slots[slot.index()];
-        assert!(state.filled_bytes == 0, "only an empty slot is lent");
-        assert!(state.leases == 0 && !state.has_room_out, "and only once");
+        let filled = state.filled_bytes as usize;
+        assert!(filled < self.slot_bytes, "a full slot has no room");
+        assert!(!state.has_room_out, "a room is lent only once");
         if self.leases_out == self.shared.returned.capacity() {
             return None;
         }
         self.leases_out += 1;
         state.has_room_out = true;
-        // SAFETY: the slot exists, so its start lies within the mapping.
-        let base = unsafe { self.shared.mapping.base.add(slot.index() * self.slot_bytes) };
-        Some(SlotRoom { base, bytes: self.slot_bytes, slot, shared: self.shared.clone() })
+        // SAFETY: the slot exists, so its first unfilled byte lies within the mapping.
+        let base = unsafe { self.shared.mapping.base.add(slot.index() * self.slot_bytes + filled) };
+        Some(SlotRoom { base, bytes: self.slot_bytes - filled, slot, shared: self.shared.clone() })
     }
 
-    /// The first `bytes` of a room are what its slot holds. The room itself comes home like any other.
+    /// The first `bytes` of a room follow what its slot holds. The room itself comes home like any other.
     pub(crate) fn accept(&mut self, room: SlotRoom, bytes: u32) {
         assert!(Arc::ptr_eq(&self.shared, &room.shared), "a room goes home");
-        assert!(bytes as usize <= self.slot_bytes, "a slot holds no more than its size");
+        assert!(bytes as usize <= room.bytes, "a slot holds no more than its size");
         let state = &mut self.slots[room.slot.index()];
-        assert!(state.filled_bytes == 0 && state.has_room_out, "it was lent empty");
+        assert!(state.has_room_out, "it was lent");
         // From here on the room is not written to any more: it is dropped, and its slot's bytes are filled.
         drop(room);
-        state.filled_bytes = bytes;
+        state.filled_bytes += bytes;
     }
 
     /// Takes one returned lease or room back.
@@ -392,8 +393,8 @@ impl SlotRoom {
     }
 
     pub(crate) fn bytes(&self) -> &[u8] {
-        // SAFETY: `lend` gave a whole slot, mapped and zeroed at the start. While its room is out the slot is neither
-        // appended to, leased nor lent again, so this is the only way to its bytes.
+        // SAFETY: `lend` gave the unfilled bytes of a slot, mapped and zeroed at the start. While its room is out the
+        // slot is neither appended to nor lent again, and leases cover only filled bytes: this is the only way to these.
         unsafe { std::slice::from_raw_parts(self.base.as_ptr(), self.bytes) }
     }
 

@@ -33,6 +33,27 @@ impl IoVector {
     }
 }
 
+/// The message of one vectored receive. It may move: what the kernel is pointed at is on the heap.
+pub(crate) struct RoomsMessage {
+    header: Box<libc::msghdr>,
+    _rooms: IoVector,
+}
+
+impl RoomsMessage {
+    pub(crate) fn of(buffers: &mut [Buffer]) -> RoomsMessage {
+        let mut rooms = IoVector::of_rooms(buffers);
+        let mut header = Box::new(Message::<0>::empty().header);
+        header.msg_iov = rooms.0.as_mut_ptr();
+        header.msg_iovlen = rooms.0.len() as _;
+        RoomsMessage { header, _rooms: rooms }
+    }
+
+    /// The header, valid while this value lives and the buffers' memory stays where it is.
+    pub(crate) fn header(&mut self) -> *mut libc::msghdr {
+        &raw mut *self.header
+    }
+}
+
 /// A message header and its vector of at most `N` slices.
 pub(crate) struct Message<const N: usize> {
     header: libc::msghdr,

@@ -1,7 +1,8 @@
 //! Sockets as the standard library does not make them: listeners that share an address, sockets that
 //! are connected later, and one vectored send.
 
-use super::message::Message;
+use super::message::{Message, RoomsMessage};
+use crate::io::buffer::Buffer;
 use std::io;
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
@@ -102,6 +103,14 @@ pub(crate) fn send<const N: usize>(socket: RawFd, message: &Message<N>) -> io::R
 pub(crate) fn receive(socket: RawFd, bytes: &mut [u8]) -> io::Result<usize> {
     // SAFETY: pointer and length are those of a slice that is borrowed mutably.
     let received = unsafe { libc::recv(socket, bytes.as_mut_ptr().cast(), bytes.len(), 0) };
+    usize::try_from(received).map_err(|_| io::Error::last_os_error())
+}
+
+/// The same into the room of several buffers, which the caller then advances.
+pub(crate) fn receive_vectored(socket: RawFd, buffers: &mut [Buffer]) -> io::Result<usize> {
+    let mut message = RoomsMessage::of(buffers);
+    // SAFETY: the message points at its own vector, and that at buffers that are borrowed mutably.
+    let received = unsafe { libc::recvmsg(socket, message.header(), 0) };
     usize::try_from(received).map_err(|_| io::Error::last_os_error())
 }
 

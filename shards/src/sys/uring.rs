@@ -15,7 +15,7 @@ use io_uring::types::{CancelBuilder, SubmitArgs, Timespec};
 use io_uring::{EnterFlags, IoUring, cqueue, opcode, squeue};
 
 use super::eventfd::EventFd;
-use super::message::IoVector;
+use super::message::{IoVector, RoomsMessage};
 use super::provided::BufferPool;
 use super::socket::{self, SocketAddress};
 use super::splice::Splicer;
@@ -87,6 +87,7 @@ enum Held {
         address: Box<SocketAddress>,
     },
     Receive(Buffer),
+    ReceiveVectored(Vec<Buffer>, #[expect(dead_code, reason = "the kernel uses it")] RoomsMessage),
     Send {
         socket: EndpointKey,
         parts: Parts,
@@ -433,7 +434,7 @@ fn finished(held: Held, result: io::Result<usize>) -> Outcome {
             };
             Outcome::Sent(whole, parts)
         }
-        Held::Read(_, mut buffers, _) => {
+        Held::Read(_, mut buffers, _) | Held::ReceiveVectored(mut buffers, _) => {
             advance_all(&mut buffers, *result.as_ref().unwrap_or(&0));
             Outcome::Read(result, buffers)
         }

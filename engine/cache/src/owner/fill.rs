@@ -4,6 +4,7 @@
 
 mod adopt;
 mod fetch;
+mod pump;
 pub mod wait_queue;
 
 use std::rc::Rc;

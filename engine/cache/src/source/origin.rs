@@ -2,33 +2,30 @@
 //! asked again after a failure, within a budget, and a second time beside the first where its first
 //! byte is among the slowest. What is not a read is asked once.
 
+mod question;
+
 use std::cell::{OnceCell, RefCell};
 use std::pin::pin;
 use std::rc::{Rc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::header::{HeaderName, HeaderValue, IF_MATCH, IF_NONE_MATCH, RANGE};
-use http::{HeaderMap, Method};
+use http::Method;
 use nilas_base::{Monotonic, Rng};
-use nilas_net::range::{RangeForm, Resolved, SingleRange};
 use nilas_origin::{
     AnswerBody, Dequeued, OriginAnswer, OriginError, OriginPort, OriginRequest, OriginResult,
-    RequestBody,
+    RequestBody, ShardPort,
 };
-use nilas_shards::Reactor;
+use nilas_shards::{Buffer, Reactor};
 
+use super::Overlay;
 use super::backoff::{RETRY_AFTER_WAIT_MAX, backoff, retry_after};
 use super::breaker::{Change, Pass, Verdict};
 use super::bucket::Ending;
 use super::health::{OriginHealth, Transition};
 use super::prefix::Prefix;
-use super::{Asking, Condition, Overlay, Proven, Question, Reply, Source};
 use crate::metrics::{OriginEvent, ShardCounters};
-use crate::mutation::Mutation;
 use crate::object::identity::{Geometry, NameRef};
-use crate::object::mapping::{Asked, Learned, learn};
-use crate::source::{CHECKSUM_MODE, object_request};
 
 /// How often a read is asked before its failure is passed on.
 const READ_TRIES_MAX: u32 = 3;
@@ -57,7 +54,7 @@ pub struct OriginPatience {
 pub struct OriginSource {
     /// Which group's it is, for the log; `None` for the default origin.
     bucket_group: Option<usize>,
-    port: OriginPort,
+    port: ShardPort,
     reactor: Reactor,
     geometry: Geometry,
     counters: Rc<ShardCounters>,
@@ -93,7 +90,7 @@ impl OriginSource {
         let overlay = OnceCell::new();
         OriginSource {
             bucket_group,
-            port,
+            port: ShardPort::new(port, &reactor, geometry.shards),
             reactor,
             geometry,
             counters,
@@ -114,7 +111,7 @@ impl OriginSource {
         self.ask_for(request, false).await
     }
 
-    /// The same, for a client or for the node itself: see [`Question::is_own`].
+    /// The same, for a client or for the node itself: see [`super::Question::is_own`].
     pub async fn ask_for(&self, request: OriginRequest, is_own: bool) -> OriginResult {
         match self.overlay.get().and_then(Weak::upgrade) {
             Some(overlay) if overlay.wants(&request) => overlay.ask(request, is_own).await,
@@ -125,7 +122,7 @@ impl OriginSource {
     /// The same, past any [`Overlay`].
     pub async fn ask_directly(&self, request: OriginRequest, is_own: bool) -> OriginResult {
         let prefix = &Prefix::of_request(&request);
-        if !is_read(&request) {
+        if !request.is_read() {
             return self.once(request, prefix, is_own).await;
         }
         self.health.deposit(prefix);
@@ -148,6 +145,15 @@ impl OriginSource {
             Ok(piece) => piece,
             Err(_) => Some(Err(silence("reading the response body", limit))),
         }
+    }
+
+    /// The same into `rooms`; see [`AnswerBody::receive_into`].
+    pub async fn receive_into(
+        &self,
+        body: &mut AnswerBody,
+        rooms: Vec<Buffer>,
+    ) -> Option<(Vec<Buffer>, Result<(), OriginError>)> {
+        body.receive_into(rooms, self.patience.body_idle).await
     }
 
     /// Waits before what a body still owes is asked for after `tries` tries that brought nothing;
@@ -210,7 +216,7 @@ impl OriginSource {
 
     /// Asks once, if the breaker lets it through.
     async fn once(&self, request: OriginRequest, prefix: &Prefix, is_own: bool) -> OriginResult {
-        let is_read = is_read(&request);
+        let is_read = request.is_read();
         let now = self.reactor.clock().now();
         let pass = self.health.admit(prefix, now).map_err(|retry_after| OriginError::Resting {
             retry_after_s: retry_after.as_secs() + 1,
@@ -382,79 +388,6 @@ impl Drop for UnderWay<'_> {
             self.source.settle(self.prefix, ending, &"");
         }
     }
-}
-
-impl Source for OriginSource {
-    fn ask<'a>(&'a self, question: &'a Question<'a>) -> Asking<'a> {
-        Box::pin(async move {
-            let answer = self.ask_for(request_for(question), question.is_own).await?;
-            if answer.status == 304 && matches!(question.condition, Condition::IfChanged(_)) {
-                return Ok(Reply::Unchanged);
-            }
-            Ok(self.read(question, answer))
-        })
-    }
-}
-
-impl OriginSource {
-    fn read(&self, question: &Question<'_>, answer: OriginAnswer) -> Reply {
-        let asked = Asked { range: question.range.is_some(), head: question.facts_only };
-        let subject = &question.subject;
-        match learn(&self.geometry, subject, asked, answer.status, &answer.headers) {
-            Ok(learned) if is_as_asked(question, &answer, &learned) => Reply::Proven(Proven {
-                mapping: learned.mapping,
-                range: learned.body,
-                is_ambiguous: learned.is_ambiguous,
-                body: answer.body,
-            }),
-            Ok(_) | Err(_) => Reply::Other(answer),
-        }
-    }
-}
-
-/// Whether a part is the one that was asked for. One that is another says so without a mistake, or
-/// names its own place wrongly; nobody can tell.
-fn is_as_asked(question: &Question<'_>, answer: &OriginAnswer, learned: &Learned) -> bool {
-    let Some(range) = question.range else { return true };
-    answer.status != 206
-        || RangeForm::Single(range).resolve(learned.mapping.length) == Resolved::Slice(learned.body)
-}
-
-/// The request that puts a question. The checksum mode is always asked for, so that the answer's
-/// mapping can serve every later reader.
-fn request_for(question: &Question<'_>) -> OriginRequest {
-    let mut headers = HeaderMap::new();
-    headers.insert(CHECKSUM_MODE, HeaderValue::from_static("ENABLED"));
-    let range = question.range.map(range_value);
-    let (condition, etag) = match question.condition {
-        Condition::None => (IF_MATCH, None),
-        Condition::IfChanged(etag) => (IF_NONE_MATCH, Some(etag)),
-        Condition::IfSame(etag) => (IF_MATCH, Some(etag)),
-    };
-    let etag = etag.filter(|_| condition != IF_MATCH || !Mutation::ResumeUnmatched.is_planted());
-    put(&mut headers, RANGE, range.as_deref());
-    put(&mut headers, condition, etag);
-    let method = if question.facts_only { Method::HEAD } else { Method::GET };
-    object_request(method, question.subject.name, question.signer.clone(), headers)
-}
-
-fn put(headers: &mut HeaderMap, name: HeaderName, value: Option<&str>) {
-    if let Some(value) = value.and_then(|value| HeaderValue::from_str(value).ok()) {
-        headers.insert(name, value);
-    }
-}
-
-fn range_value(range: SingleRange) -> String {
-    match range {
-        SingleRange::FromTo { first, last } => format!("bytes={first}-{last}"),
-        SingleRange::From { first } => format!("bytes={first}-"),
-        SingleRange::Last { length } => format!("bytes=-{length}"),
-    }
-}
-
-fn is_read(request: &OriginRequest) -> bool {
-    matches!(request.method, Method::GET | Method::HEAD)
-        && matches!(request.body, RequestBody::Empty)
 }
 
 /// The same read again.

@@ -5,6 +5,7 @@ use std::rc::Weak;
 
 use bytes::Bytes;
 use nilas_origin::{AnswerBody, OriginError, OriginRequest, OriginResult, Routes};
+use nilas_shards::Buffer;
 
 use super::{Asking, OriginSource, Overlay, Question, Source};
 
@@ -45,6 +46,15 @@ impl Origins {
     /// See [`OriginSource::next`]; the time-out is the same for every origin.
     pub async fn next(&self, body: &mut AnswerBody) -> Option<Result<Bytes, OriginError>> {
         self.sources[0].next(body).await
+    }
+
+    /// See [`OriginSource::receive_into`].
+    pub async fn receive_into(
+        &self,
+        body: &mut AnswerBody,
+        rooms: Vec<Buffer>,
+    ) -> Option<(Vec<Buffer>, Result<(), OriginError>)> {
+        self.sources[0].receive_into(body, rooms).await
     }
 
     /// Memory reserved for response bodies in flight, over all shards and origins.

@@ -36,15 +36,15 @@ impl OriginAnswer {
             return;
         }
         let body = &mut self.body;
-        let parts = match &mut body.source {
+        match &body.source {
             Source::Ended => return,
             Source::Whole(bytes) => return body.error_code = error_code(bytes).map(Into::into),
-            Source::Parts(parts) => parts,
-        };
+            Source::Parts(_) | Source::Pulled(_) => {}
+        }
         let mut start = Vec::new();
         for index in 0.. {
             if index == body.peeked.len() {
-                body.peeked.extend(parts.recv().await);
+                body.peeked.push_back(body.source.next().await);
             }
             let Some(AnswerPart::Data(bytes)) = body.peeked.get(index) else { return };
             start.extend(bytes.iter().take(SEARCHED_BYTES_MAX - start.len()));

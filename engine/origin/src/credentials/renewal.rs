@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use nilas_base::{Clock, Monotonic, UnixMillis};
+use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
 use tokio::task::AbortHandle;
 
@@ -32,6 +33,8 @@ pub struct Renewal {
     shared: Arc<Shared>,
     unstarted: Mutex<Option<Box<Task>>>,
     task: OnceLock<AbortHandle>,
+    /// Where the task runs if the first request comes from a shard.
+    runtime: Option<Handle>,
 }
 
 struct Shared {
@@ -78,7 +81,8 @@ impl Renewal {
             retry_delay: RETRY_DELAY_MIN,
             logged_at: None,
         };
-        Renewal { shared, unstarted: Mutex::new(Some(Box::new(task))), task: OnceLock::new() }
+        let (unstarted, runtime) = (Mutex::new(Some(Box::new(task))), Handle::try_current().ok());
+        Renewal { shared, unstarted, task: OnceLock::new(), runtime }
     }
 
     /// The current key, or the error of an attempt that has just failed.
@@ -129,7 +133,8 @@ impl Renewal {
         }
         self.task.get_or_init(|| {
             let task = self.unstarted.lock().expect("no holder panics").take();
-            tokio::spawn(task.expect("started once").run()).abort_handle()
+            let runtime = self.runtime.clone().unwrap_or_else(Handle::current);
+            runtime.spawn(task.expect("started once").run()).abort_handle()
         });
         self.shared.wake.notify_one();
         ended.changed().await.expect("`self` holds the sender");

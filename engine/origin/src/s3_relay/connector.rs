@@ -1,4 +1,4 @@
-//! Every outbound connection: TCP, a proxy where the environment names one, TLS by rustls, and
+//! Outbound connections of the control runtime: TCP, a proxy where the environment names one, TLS by rustls, and
 //! HTTP/1.1 by hyper. Nothing here retries or follows a redirect.
 
 use std::io;
@@ -13,7 +13,7 @@ use http_body::Body;
 use http_body_util::Empty;
 use hyper::client::conn::http1::{self, SendRequest};
 use hyper_util::rt::TokioIo;
-use nilas_net::tls::{self, ClientConfig};
+use nilas_net::tls::ClientConfig;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
@@ -23,7 +23,7 @@ use super::endpoint::Endpoint;
 use super::environment;
 use super::proxy::{Proxies, Proxy};
 use super::sender::Sender;
-use super::trust::{DEFAULT_TRUST, read_bundle};
+use super::trust::{ClientTrust, DEFAULT_TRUST, read_bundle};
 use crate::OriginError;
 
 /// How long name lookup, TCP, a proxy's tunnel and TLS may take together.
@@ -62,6 +62,11 @@ impl Connector {
         proxies.chain(DEFAULT_TRUST.problems.iter().cloned().map(Err)).collect()
     }
 
+    /// What endpoints are verified against.
+    pub(super) fn trust(&self) -> ClientTrust<'_> {
+        ClientTrust::new(self.bundle.as_ref(), "ca_bundle")
+    }
+
     /// The same, giving up sooner.
     #[must_use]
     pub(crate) fn with_time_max(self, connect_time_max: Duration) -> Connector {
@@ -85,8 +90,7 @@ impl Connector {
         B::Data: Send,
         B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
     {
-        let proxy = environment::proxies().map_or(Ok(None), |proxies| proxies.select(endpoint));
-        let proxy = proxy.map_err(|cause| unreachable(endpoint, cause))?;
+        let proxy = environment::proxy_for(endpoint)?;
         let forwarding = proxy.filter(|_| !endpoint.is_tls).map(|it| (it, endpoint.clone()));
         Ok(Sender::new(self.connect_through(proxy, endpoint).await?, forwarding))
     }
@@ -106,22 +110,14 @@ impl Connector {
                 Some(proxy) => through_proxy(proxy, endpoint).await?,
                 None => dial(endpoint).await.map_err(|error| error.to_string())?,
             };
-            let stream = secure(stream, endpoint, self.bundle.as_ref(), "ca_bundle").await?;
+            let stream = secure(stream, endpoint, || self.trust()).await?;
             handshake(stream).await.map_err(|error| error.to_string())
         };
         match tokio::time::timeout(self.connect_time_max, connecting).await {
-            Ok(result) => result.map_err(|cause| unreachable(endpoint, cause)),
-            Err(_) => Err(OriginError::TimedOut {
-                origin: endpoint.to_string(),
-                step: proxy.map_or("connecting", |_| "connecting through the proxy"),
-                waited: self.connect_time_max,
-            }),
+            Ok(result) => result.map_err(|cause| endpoint.unreachable(cause)),
+            Err(_) => Err(endpoint.connect_timed_out(proxy, self.connect_time_max)),
         }
     }
-}
-
-fn unreachable(endpoint: &Endpoint, cause: String) -> OriginError {
-    OriginError::Unreachable { origin: endpoint.to_string(), cause }
 }
 
 async fn dial(endpoint: &Endpoint) -> io::Result<Box<dyn Stream>> {
@@ -132,9 +128,9 @@ async fn dial(endpoint: &Endpoint) -> io::Result<Box<dyn Stream>> {
 
 /// A tunnel to a TLS endpoint; for a plain one, the connection to the proxy itself.
 async fn through_proxy(proxy: &Proxy, endpoint: &Endpoint) -> Result<Box<dyn Stream>, String> {
-    let failed = |cause: &dyn std::fmt::Display| format!("{proxy} failed: {cause}");
+    let failed = |cause: &dyn std::fmt::Display| proxy.failure(cause);
     let stream = dial(&proxy.endpoint).await.map_err(|error| failed(&error))?;
-    let stream = secure(stream, &proxy.endpoint, None, "the system's store").await;
+    let stream = secure(stream, &proxy.endpoint, ClientTrust::of_proxies).await;
     let stream = stream.map_err(|cause| failed(&cause))?;
     if !endpoint.is_tls {
         return Ok(stream);
@@ -154,30 +150,20 @@ async fn through_proxy(proxy: &Proxy, endpoint: &Endpoint) -> Result<Box<dyn Str
     Ok(Box::new(TokioIo::new(tunnel)))
 }
 
-/// Adds TLS if the endpoint has it. An error advises adding an unknown CA to `bundle_name`.
-async fn secure(
+/// Adds TLS if the endpoint has it.
+async fn secure<'a>(
     stream: Box<dyn Stream>,
     endpoint: &Endpoint,
-    bundle: Option<&Arc<ClientConfig>>,
-    bundle_name: &str,
+    trust: impl FnOnce() -> ClientTrust<'a>,
 ) -> Result<Box<dyn Stream>, String> {
     if !endpoint.is_tls {
         return Ok(stream);
     }
-    let (config, problems) = match bundle {
-        Some(config) => (config, &[][..]),
-        None => (&DEFAULT_TRUST.config, &DEFAULT_TRUST.problems[..]),
-    };
+    let trust = trust();
     let name = ServerName::try_from(endpoint.host.clone()).map_err(|error| error.to_string())?;
-    match TlsConnector::from(Arc::clone(config)).connect(name, stream).await {
+    match TlsConnector::from(Arc::clone(trust.config)).connect(name, stream).await {
         Ok(stream) => Ok(Box::new(stream)),
-        Err(error) => Err(match error.get_ref().and_then(|inner| inner.downcast_ref()) {
-            Some(error) => {
-                let cause = format!("TLS failed: {}", tls::explain(error, bundle_name));
-                [&[cause], problems].concat().join("; ")
-            }
-            None => error.to_string(),
-        }),
+        Err(error) => Err(trust.explain(&error)),
     }
 }
 

@@ -4,13 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::header::CONTENT_LENGTH;
+use http::response::Parts;
 use http::{HeaderMap, Response};
 use http_body_util::BodyExt;
 use hyper::body::{Body, Incoming};
 use nilas_net::hop;
 
 use super::pool::{Connection, Pool};
-use crate::{AnswerBody, AnswerSender, OriginAnswer, OriginError};
+use crate::{AnswerBody, AnswerSender, OriginAnswer};
 
 /// The answer, its body read from here on while it is wanted. A dropped body closes the connection.
 pub(super) fn answer(
@@ -20,11 +21,6 @@ pub(super) fn answer(
     idle_time_max: Duration,
 ) -> OriginAnswer {
     let (parts, incoming) = response.into_parts();
-    let headers = passed_back(&parts.headers);
-    let length = headers
-        .get(CONTENT_LENGTH)
-        .and_then(|length| length.to_str().ok())
-        .and_then(|length| length.parse().ok());
     let pool = Arc::clone(pool);
     let body = if incoming.is_end_stream() {
         tokio::spawn(async move { pool.give_back(connection).await });
@@ -35,7 +31,7 @@ pub(super) fn answer(
         tokio::spawn(download.run(sender));
         body
     };
-    OriginAnswer { status: parts.status.as_u16(), headers, body, length }
+    answer_of(&parts, body)
 }
 
 struct Download {
@@ -53,6 +49,7 @@ impl Download {
                 () = sender.closed() => return,
                 frame = tokio::time::timeout(self.idle_time_max, self.incoming.frame()) => frame,
             };
+            let endpoint = &self.connection.endpoint;
             match frame {
                 Ok(Some(Ok(frame))) => {
                     // A trailer of the origin's has no place in an S3 answer.
@@ -61,27 +58,24 @@ impl Download {
                         return;
                     }
                 }
-                Ok(Some(Err(error))) => return sender.fail(self.broken(&error)).await,
-                Err(_) => return sender.fail(self.silent()).await,
+                Ok(Some(Err(error))) => return sender.fail(endpoint.interrupted(&error)).await,
+                Err(_) => return sender.fail(endpoint.body_timed_out(self.idle_time_max)).await,
                 Ok(None) => break,
             }
         }
         sender.end().await;
         self.pool.give_back(self.connection).await;
     }
+}
 
-    fn broken(&self, error: &hyper::Error) -> OriginError {
-        let origin = &self.connection.endpoint;
-        OriginError::broken(format!("the response from {origin} was interrupted: {error}"))
-    }
-
-    fn silent(&self) -> OriginError {
-        OriginError::TimedOut {
-            origin: self.connection.endpoint.to_string(),
-            step: "reading the response body",
-            waited: self.idle_time_max,
-        }
-    }
+/// The answer with this head and body.
+pub(super) fn answer_of(head: &Parts, body: AnswerBody) -> OriginAnswer {
+    let headers = passed_back(&head.headers);
+    let length = headers
+        .get(CONTENT_LENGTH)
+        .and_then(|length| length.to_str().ok())
+        .and_then(|length| length.parse().ok());
+    OriginAnswer { status: head.status.as_u16(), headers, body, length }
 }
 
 /// The headers that travel back.

@@ -2,7 +2,9 @@
 
 use std::sync::OnceLock;
 
-use super::proxy::Proxies;
+use super::endpoint::Endpoint;
+use super::proxy::{Proxies, Proxy};
+use crate::OriginError;
 
 static ENVIRONMENT: OnceLock<Environment> = OnceLock::new();
 
@@ -23,6 +25,12 @@ pub fn use_environment() {
 
 pub(super) fn proxies() -> Option<&'static Proxies> {
     Some(&ENVIRONMENT.get()?.proxies)
+}
+
+/// The proxy for connections to `endpoint`, if any.
+pub(super) fn proxy_for(endpoint: &Endpoint) -> Result<Option<&'static Proxy>, OriginError> {
+    let proxy = proxies().map_or(Ok(None), |proxies| proxies.select(endpoint));
+    proxy.map_err(|cause| endpoint.unreachable(cause))
 }
 
 /// Whether the environment names this region.

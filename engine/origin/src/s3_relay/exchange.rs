@@ -10,12 +10,13 @@ use http::header::{CONNECTION, CONTENT_LENGTH, TRANSFER_ENCODING};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri, Version};
 use hyper::body::Incoming;
 
+use super::S3Relay;
 use super::download::answer;
 use super::head::{Framing, Head};
 use super::pool::{Connection, Pool};
 use super::sender::SendError;
 use super::upload::{Progress, Upload};
-use crate::{OriginAnswer, OriginError, RequestBody};
+use crate::{OriginError, OriginResult, RequestBody};
 
 /// How long an origin may be silent. Each ends in an [`OriginError::TimedOut`].
 #[derive(Clone, Copy, Debug)]
@@ -39,7 +40,28 @@ impl Default for Patience {
     }
 }
 
-/// What an exchange needs.
+/// The connections and timers of the thread that sends a request.
+pub(super) trait Transport {
+    /// Sends a signed request and waits for the head of the response.
+    async fn exchange(&self, relay: &S3Relay, head: Head, body: RequestBody) -> OriginResult;
+
+    async fn sleep(&self, duration: Duration);
+}
+
+/// hyper, on a tokio runtime.
+pub(super) struct ControlTransport;
+
+impl Transport for ControlTransport {
+    async fn exchange(&self, relay: &S3Relay, head: Head, body: RequestBody) -> OriginResult {
+        Exchange { pool: &relay.pool, patience: relay.patience }.run(head, body).await
+    }
+
+    async fn sleep(&self, duration: Duration) {
+        tokio::time::sleep(duration).await;
+    }
+}
+
+/// What an exchange by hyper needs.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Exchange<'a> {
     pub(super) pool: &'a Arc<Pool>,
@@ -48,91 +70,88 @@ pub(super) struct Exchange<'a> {
 
 impl Exchange<'_> {
     /// Sends the request and waits for the answer's head.
-    pub(super) async fn run(
-        self,
-        head: Head,
-        body: RequestBody,
-    ) -> Result<OriginAnswer, OriginError> {
+    pub(super) async fn run(self, head: Head, body: RequestBody) -> OriginResult {
         let Head { endpoint, method, target, mut headers, framing, awaited } = head;
         let has_body = !matches!(framing, Framing::None);
-        let is_repeatable = !has_body && matches!(method, Method::GET | Method::HEAD);
         let (mut upload, progress) = Upload::new(body, framing);
-        if has_body {
-            set_length(&mut headers, upload.length());
-            if awaited.is_none() {
-                upload.begin().await.map_err(|_| OriginError::BodyAborted)?;
-            }
-        }
-        let mut connection = self.pool.take(&endpoint, is_repeatable).await?;
-        let was_reused = connection.is_reused;
-        let mut request = build(&method, &target, &headers, upload);
-        if let Some(awaited) = awaited {
-            hyper::ext::on_informational(&mut request, move |answer| {
-                if answer.status() == StatusCode::CONTINUE {
-                    awaited.notify_one();
+        let (response, connection) = if !has_body && matches!(method, Method::GET | Method::HEAD) {
+            let send = |connection| {
+                self.send(connection, build(&method, &target, &headers, Upload::none()), &progress)
+            };
+            let idle = self.pool.take_idle(&endpoint, true);
+            read(idle, || self.pool.open(&endpoint), send).await?
+        } else {
+            if has_body {
+                set_length(&mut headers, upload.length());
+                if awaited.is_none() {
+                    upload.begin().await.map_err(|_| OriginError::BodyAborted)?;
                 }
-            });
-        }
-        let error = match self.send(&mut connection, request, &progress, &method).await {
-            Ok(response) if is_repeatable && was_reused && is_about_connection(&response) => {
-                OriginError::broken("the origin closed an idle connection")
             }
-            Ok(response) => return Ok(self.pass_back(response, connection)),
-            Err(Failure { error, .. }) if !is_repeatable || !was_reused => return Err(error),
-            Err(Failure { is_silence: true, error }) => return Err(error),
-            Err(Failure { error, .. }) => error,
+            let connection = match self.pool.take_idle(&endpoint, false) {
+                Some(connection) => connection,
+                None => self.pool.open(&endpoint).await?,
+            };
+            let mut request = build(&method, &target, &headers, upload);
+            if let Some(awaited) = awaited {
+                hyper::ext::on_informational(&mut request, move |answer| {
+                    if answer.status() == StatusCode::CONTINUE {
+                        awaited.notify_one();
+                    }
+                });
+            }
+            self.send(connection, request, &progress).await?
         };
-        tracing::debug!(%error, "a reused origin connection failed; retrying on a new connection");
-        let mut connection = self.pool.open(&endpoint).await?;
-        let request = build(&method, &target, &headers, Upload::none());
-        match self.send(&mut connection, request, &progress, &method).await {
-            Ok(response) => Ok(self.pass_back(response, connection)),
-            Err(Failure { error, .. }) => Err(error),
-        }
-    }
-
-    fn pass_back(self, response: Response<Incoming>, connection: Connection) -> OriginAnswer {
-        answer(response, connection, self.pool, self.patience.body_idle)
+        Ok(answer(response, connection, self.pool, self.patience.body_idle))
     }
 
     async fn send(
         self,
-        connection: &mut Connection,
+        mut connection: Connection,
         request: Request<Upload>,
         progress: &Progress,
-        method: &Method,
-    ) -> Result<Response<Incoming>, Failure> {
-        let limit = match *method {
+    ) -> Result<(Response<Incoming>, Connection), OriginError> {
+        let limit = match *request.method() {
             Method::GET | Method::HEAD => self.patience.read_first_byte,
             _ => self.patience.write_first_byte,
         };
         let answer = patiently(connection.sender.send_request(request), progress, limit).await;
         match answer {
-            Some(Ok(response)) => Ok(response),
-            Some(Err(SendError::Proxy(cause))) => Err(Failure::of(OriginError::Unreachable {
-                origin: connection.endpoint.to_string(),
-                cause,
-            })),
-            Some(Err(_)) if progress.is_aborted() => Err(Failure::of(OriginError::BodyAborted)),
-            Some(Err(error)) => Err(Failure::of(OriginError::broken(format!(
-                "the connection to {} failed before a response arrived: {error}",
-                connection.endpoint
-            )))),
-            None => Err(Failure {
-                error: OriginError::TimedOut {
-                    origin: connection.endpoint.to_string(),
-                    step: "waiting for the response",
-                    waited: limit,
-                },
-                is_silence: true,
-            }),
+            Some(Ok(response)) => Ok((response, connection)),
+            Some(Err(SendError::Proxy(cause))) => Err(connection.endpoint.unreachable(cause)),
+            Some(Err(_)) if progress.is_aborted() => Err(OriginError::BodyAborted),
+            Some(Err(error)) => Err(connection.endpoint.no_response(&error)),
+            None => Err(connection.endpoint.response_timed_out(limit)),
         }
     }
 }
 
+/// Sends a read on the `idle` connection, and on a new one if there is none or it turns out to be dead.
+pub(super) async fn read<C, B, Opening, Sending>(
+    idle: Option<C>,
+    open: impl FnOnce() -> Opening,
+    send: impl Fn(C) -> Sending,
+) -> Result<(Response<B>, C), OriginError>
+where
+    Opening: Future<Output = Result<C, OriginError>>,
+    Sending: Future<Output = Result<(Response<B>, C), OriginError>>,
+{
+    if let Some(connection) = idle {
+        let error = match send(connection).await {
+            Ok((response, _)) if is_about_connection(&response) => {
+                OriginError::broken("the origin closed an idle connection")
+            }
+            // After a timeout, another attempt would only double the wait.
+            outcome @ (Ok(_) | Err(OriginError::TimedOut { .. })) => return outcome,
+            Err(error) => error,
+        };
+        tracing::debug!(%error, "a reused origin connection failed; retrying on a new connection");
+    }
+    send(Box::pin(open()).await?).await
+}
+
 /// Whether an answer may be one to a connection that was idle for too long, not to the request: some
 /// say so in this way, and close it.
-fn is_about_connection(response: &Response<Incoming>) -> bool {
+fn is_about_connection<B>(response: &Response<B>) -> bool {
     let closes = response
         .headers()
         .get(CONNECTION)
@@ -141,18 +160,6 @@ fn is_about_connection(response: &Response<Incoming>) -> bool {
         StatusCode::REQUEST_TIMEOUT => true,
         StatusCode::BAD_REQUEST => closes,
         _ => false,
-    }
-}
-
-struct Failure {
-    error: OriginError,
-    /// Whether nothing came at all: asking again would only double the wait.
-    is_silence: bool,
-}
-
-impl Failure {
-    fn of(error: OriginError) -> Failure {
-        Failure { error, is_silence: false }
     }
 }
 

@@ -8,6 +8,7 @@ use std::time::Duration;
 use http::Method;
 
 use super::S3Relay;
+use super::exchange::Transport;
 use crate::answer::is_token_error;
 use crate::{Origin, OriginError, OriginRequest, OriginResult, RequestBody, SigningKey};
 
@@ -18,11 +19,12 @@ impl S3Relay {
     /// Sends the request with `key`. If its token is rejected, renews the key and sends once more.
     pub(super) async fn send_as_node(
         &self,
+        via: &impl Transport,
         request: &mut OriginRequest,
         key: Option<Arc<SigningKey>>,
     ) -> OriginResult {
         let has_body = matches!(request.body, RequestBody::Stream(_));
-        let mut response = self.send(request, key.as_deref()).await?;
+        let mut response = self.send(via, request, key.as_deref()).await?;
         let Some(key) = key.filter(|key| response.status == 400 && key.session_token.is_some())
         else {
             return Ok(response);
@@ -45,7 +47,7 @@ impl S3Relay {
             let cause = "the session token had expired and has been renewed; repeat the request";
             return Err(OriginError::Credentials { origin: self.describe(), cause: cause.into() });
         }
-        self.send(request, Some(&renewed)).await
+        self.send(via, request, Some(&renewed)).await
     }
 
     fn warn_of_rejected_token(&self, code: &str) {

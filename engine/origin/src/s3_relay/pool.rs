@@ -15,9 +15,9 @@ use super::upload::Upload;
 use crate::OriginError;
 
 /// Idle connections that are kept.
-const IDLE_CONNECTIONS_MAX: usize = 256;
+pub(super) const IDLE_CONNECTIONS_MAX: usize = 256;
 /// How long one is kept. S3 closes after some 20 s, many proxies after 15 s or more.
-const IDLE_TIME_MAX: Duration = Duration::from_secs(8);
+pub(super) const IDLE_TIME_MAX: Duration = Duration::from_secs(8);
 /// How long a connection may have been idle that takes a request which cannot be asked twice.
 const IDLE_TIME_UNREPEATABLE_MAX: Duration = Duration::from_millis(500);
 
@@ -26,14 +26,12 @@ const IDLE_TIME_UNREPEATABLE_MAX: Duration = Duration::from_millis(500);
 pub(super) struct Connection {
     pub(super) sender: Sender<Upload>,
     pub(super) endpoint: Endpoint,
-    /// Whether it has carried a request before.
-    pub(super) is_reused: bool,
 }
 
 /// Idle connections, the most recently used last.
 #[derive(Debug)]
 pub(super) struct Pool {
-    connector: Connector,
+    pub(super) connector: Connector,
     clock: Clock,
     idle: Mutex<VecDeque<(Connection, Monotonic)>>,
 }
@@ -43,25 +41,14 @@ impl Pool {
         Pool { connector, clock, idle: Mutex::default() }
     }
 
-    /// A connection to `endpoint`: an idle one, or a new one.
-    pub(super) async fn take(
-        &self,
-        endpoint: &Endpoint,
-        is_repeatable: bool,
-    ) -> Result<Connection, OriginError> {
-        match self.take_idle(endpoint, is_repeatable) {
-            Some(connection) => Ok(connection),
-            None => self.open(endpoint).await,
-        }
-    }
-
     /// A new connection.
     pub(super) async fn open(&self, endpoint: &Endpoint) -> Result<Connection, OriginError> {
         let sender = self.connector.open(endpoint).await?;
-        Ok(Connection { sender, endpoint: endpoint.clone(), is_reused: false })
+        Ok(Connection { sender, endpoint: endpoint.clone() })
     }
 
-    fn take_idle(&self, endpoint: &Endpoint, is_repeatable: bool) -> Option<Connection> {
+    /// The idle connection to `endpoint` that was used last.
+    pub(super) fn take_idle(&self, endpoint: &Endpoint, is_repeatable: bool) -> Option<Connection> {
         let idle_max = if is_repeatable { IDLE_TIME_MAX } else { IDLE_TIME_UNREPEATABLE_MAX };
         let now = self.clock.now();
         let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
@@ -89,7 +76,6 @@ impl Pool {
         if connection.sender.ready().await.is_err() {
             return;
         }
-        connection.is_reused = true;
         let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
         if idle.len() == IDLE_CONNECTIONS_MAX {
             idle.pop_front();

@@ -3,6 +3,7 @@
 use http::{HeaderMap, Method};
 
 use super::S3Relay;
+use super::exchange::ControlTransport;
 use crate::s3_api::failure::error_code;
 use crate::{Origin, OriginRequest, RequestBody, Signer, is_token_error};
 
@@ -23,7 +24,8 @@ pub(super) async fn probe(relay: &S3Relay, bucket: Option<&str>) -> Result<Strin
     };
     let origin = relay.describe();
     let what = bucket.map_or("the list of buckets".to_owned(), |name| format!("bucket {name:?}"));
-    let mut answer = relay.relay(request).await.map_err(|error| error.to_string())?;
+    let mut answer =
+        relay.relay(&ControlTransport, request).await.map_err(|error| error.to_string())?;
     let status = answer.status;
     if status == 200 {
         return Ok(format!("{origin} responds and lets these credentials read {what}"));

@@ -5,7 +5,8 @@ use std::fmt;
 use std::net::IpAddr;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
-use http::{HeaderValue, Uri};
+use http::header::{CACHE_CONTROL, PROXY_AUTHORIZATION};
+use http::{HeaderMap, HeaderValue, Uri};
 use hyper_util::client::proxy::matcher::Matcher;
 use nilas_net::percent::{self, Plus};
 
@@ -111,6 +112,22 @@ impl Proxy {
         })?;
         let authorization = (!user.is_empty()).then(|| basic_authorization(user));
         Ok(Proxy { variable, endpoint, authorization })
+    }
+
+    /// Adds the headers of a request that the proxy reads.
+    pub(super) fn add_headers(&self, headers: &mut HeaderMap, is_cacheable: bool) {
+        if let Some(authorization) = &self.authorization {
+            headers.insert(PROXY_AUTHORIZATION, authorization.clone());
+        }
+        // A caching proxy must not answer for the origin. A write would store this header.
+        if is_cacheable {
+            headers.entry(CACHE_CONTROL).or_insert(HeaderValue::from_static("no-cache"));
+        }
+    }
+
+    /// The description of a failure to reach the proxy, or to open a tunnel.
+    pub(super) fn failure(&self, cause: &dyn fmt::Display) -> String {
+        format!("{self} failed: {cause}")
     }
 
     /// Why the proxy responded with this status, and what to do.

@@ -8,6 +8,7 @@ use std::time::Duration;
 use http::{HeaderMap, Method};
 
 use super::S3Relay;
+use super::exchange::Transport;
 use super::head::{Head, Signing};
 use super::region::{Location, Verdict};
 use super::replay::Replay;
@@ -29,12 +30,13 @@ impl S3Relay {
     /// Signs and sends `request`, taking its body.
     pub(super) async fn send(
         &self,
+        via: &impl Transport,
         request: &mut OriginRequest,
         key: Option<&SigningKey>,
     ) -> OriginResult {
         // Outside AWS only the signature can change.
         if key.is_none() && !self.regions.is_aws() {
-            return self.send_to(&self.regions.configured, request, key).await;
+            return self.send_to(via, &self.regions.configured, request, key).await;
         }
         let bucket = request.bucket.clone();
         let has_body = matches!(request.body, RequestBody::Stream(_));
@@ -42,19 +44,19 @@ impl S3Relay {
         if known.is_none() && has_body {
             replay = self.record(request);
             if replay.is_none() && self.regions.expects_redirects() {
-                known = self.look_up(&bucket, key).await;
+                known = self.look_up(via, &bucket, key).await;
             }
         }
         let is_known = known.is_some();
         let mut at = known.unwrap_or_else(|| Arc::clone(&self.regions.configured));
         let mut redirects = 0;
         loop {
-            let (response, verdict) = self.try_at(&at, request, key).await?;
+            let (response, verdict) = self.try_at(via, &at, request, key).await?;
             let next = match &verdict {
                 _ if redirects == REDIRECTS_MAX => None,
                 Verdict::Moved(region) => Some(self.regions.locate(region)),
                 Verdict::Doubtful if is_known || redirects > 0 => None,
-                Verdict::Doubtful | Verdict::Elsewhere => self.look_up(&bucket, key).await,
+                Verdict::Doubtful | Verdict::Elsewhere => self.look_up(via, &bucket, key).await,
                 Verdict::Accepted => None,
             };
             let Some(next) = next.filter(|next| *next != at) else {
@@ -102,7 +104,12 @@ impl S3Relay {
     }
 
     /// Asks the origin where the bucket is, and remembers it. `None` if that stays unknown.
-    async fn look_up(&self, bucket: &str, key: Option<&SigningKey>) -> Option<Arc<Location>> {
+    async fn look_up(
+        &self,
+        via: &impl Transport,
+        bucket: &str,
+        key: Option<&SigningKey>,
+    ) -> Option<Arc<Location>> {
         let configured = &self.regions.configured;
         let fallback = self.regions.fallback().map(|region| self.regions.locate(region));
         // HeadBucket is enough on AWS. Other servers explain themselves only in a body.
@@ -111,7 +118,7 @@ impl S3Relay {
         let lookup = async {
             for (method, at) in attempts {
                 let mut request = lookup_request(method, bucket);
-                match self.try_at(at, &mut request, key).await.ok()? {
+                match self.try_at(via, at, &mut request, key).await.ok()? {
                     (_, Verdict::Moved(region)) => return Some(self.regions.locate(&region)),
                     (response, Verdict::Accepted) => {
                         return matches!(response.status, 200 | 403 | 404).then(|| Arc::clone(at));
@@ -121,7 +128,11 @@ impl S3Relay {
             }
             None
         };
-        let found = tokio::time::timeout(LOOKUP_TIME_MAX, Box::pin(lookup)).await.ok()??;
+        let found = tokio::select! {
+            biased;
+            found = Box::pin(lookup) => found?,
+            () = via.sleep(LOOKUP_TIME_MAX) => return None,
+        };
         self.regions.remember(bucket, &found);
         Some(found)
     }
@@ -129,11 +140,12 @@ impl S3Relay {
     /// One exchange, and what its response says about the region.
     async fn try_at(
         &self,
+        via: &impl Transport,
         location: &Location,
         request: &mut OriginRequest,
         key: Option<&SigningKey>,
     ) -> Result<(OriginAnswer, Verdict), OriginError> {
-        let mut response = self.send_to(location, request, key).await?;
+        let mut response = self.send_to(via, location, request, key).await?;
         let is_head = request.method == Method::HEAD;
         let is_long = response.length.is_some_and(|bytes| bytes > ERROR_BYTES_MAX as u64);
         if !self.regions.may_object(response.status) || (is_long && !is_head) {
@@ -148,6 +160,7 @@ impl S3Relay {
 
     async fn send_to(
         &self,
+        via: &impl Transport,
         location: &Location,
         request: &mut OriginRequest,
         key: Option<&SigningKey>,
@@ -155,7 +168,7 @@ impl S3Relay {
         let now = request.signed_at().unwrap_or_else(|| self.clock.wall());
         let signing = Signing { key, region: &location.region, now };
         let head = Head::new(&location.endpoint, self.addressing, request, &signing)?;
-        self.exchange().run(head, take_body(request)).await
+        via.exchange(self, head, take_body(request)).await
     }
 }
 

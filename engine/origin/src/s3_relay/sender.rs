@@ -1,8 +1,7 @@
 //! The sending half of an outbound connection. Plain HTTP through a proxy is not tunnelled, since
 //! proxies allow CONNECT only to port 443: each request names its server instead.
 
-use http::header::{CACHE_CONTROL, PROXY_AUTHORIZATION};
-use http::{HeaderValue, Request, Response, StatusCode};
+use http::{Request, Response, StatusCode};
 use http_body::Body;
 use hyper::body::Incoming;
 use hyper::client::conn::http1::SendRequest;
@@ -48,14 +47,8 @@ impl<B: Body + 'static> Sender<B> {
         *request.uri_mut() = format!("{endpoint}{}", request.uri()).parse().map_err(|error| {
             SendError::Proxy(format!("the URL for {proxy} is invalid: {error}"))
         })?;
-        if let Some(authorization) = &proxy.authorization {
-            request.headers_mut().insert(PROXY_AUTHORIZATION, authorization.clone());
-        }
-        // A caching proxy must not answer for the origin. A write would store this header.
-        if request.method().is_safe() {
-            let no_cache = HeaderValue::from_static("no-cache");
-            request.headers_mut().entry(CACHE_CONTROL).or_insert(no_cache);
-        }
+        let is_safe = request.method().is_safe();
+        proxy.add_headers(request.headers_mut(), is_safe);
         let response = self.inner.send_request(request).await?;
         match response.status() {
             status @ StatusCode::PROXY_AUTHENTICATION_REQUIRED => {

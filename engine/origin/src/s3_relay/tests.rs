@@ -4,7 +4,9 @@
 mod fault;
 mod relay;
 mod secure;
+mod shard;
 mod stand_in;
+mod transport;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,6 +40,10 @@ fn settings(stand_in: &StandIn, credentials: CredentialSource) -> S3Settings {
 
 fn relay_with(settings: &S3Settings) -> Arc<dyn Origin> {
     impatient(settings)
+}
+
+fn patient(settings: &S3Settings) -> Arc<S3Relay> {
+    Arc::new(S3Relay::new(settings, Clock::system()).expect("well-formed settings"))
 }
 
 fn impatient(settings: &S3Settings) -> Arc<S3Relay> {

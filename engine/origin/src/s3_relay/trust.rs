@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::sync::{Arc, LazyLock};
 
-use nilas_net::tls::{ClientConfig, Trust};
+use nilas_net::tls::{self, ClientConfig, Trust};
 use tokio_rustls::rustls::RootCertStore;
 use tokio_rustls::rustls::pki_types::CertificateDer;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
@@ -47,6 +47,38 @@ impl DefaultTrust {
         }
         let config = Trust::from_anchors(&roots.roots).client_config();
         DefaultTrust { config: config.expect("there are roots, and no CRLs"), problems }
+    }
+}
+
+/// What one connection trusts, and how to explain a failed handshake.
+pub(super) struct ClientTrust<'a> {
+    pub(super) config: &'a Arc<ClientConfig>,
+    problems: &'a [String],
+    /// Where to add an unknown CA.
+    bundle_name: &'static str,
+}
+
+impl<'a> ClientTrust<'a> {
+    pub(super) fn new(bundle: Option<&'a Arc<ClientConfig>>, bundle_name: &'static str) -> Self {
+        let (config, problems) = match bundle {
+            Some(config) => (config, &[][..]),
+            None => (&DEFAULT_TRUST.config, &DEFAULT_TRUST.problems[..]),
+        };
+        ClientTrust { config, problems, bundle_name }
+    }
+
+    /// An origin's `ca_bundle` does not apply to the proxy.
+    pub(super) fn of_proxies() -> Self {
+        ClientTrust::new(None, "the system's store")
+    }
+
+    /// Why the handshake failed, and what to change.
+    pub(super) fn explain(&self, error: &std::io::Error) -> String {
+        let Some(error) = error.get_ref().and_then(|inner| inner.downcast_ref()) else {
+            return error.to_string();
+        };
+        let cause = format!("TLS failed: {}", tls::explain(error, self.bundle_name));
+        [&[cause], self.problems].concat().join("; ")
     }
 }
 

@@ -6,7 +6,7 @@ use std::net::TcpStream;
 use std::os::fd::AsRawFd;
 use std::rc::Rc;
 
-use crate::io::buffer::Buffer;
+use crate::io::buffer::{Buffer, advance_all};
 use crate::io::endpoint::{Endpoint, EndpointKey, Transport};
 use crate::io::parts::Parts;
 use crate::io::received::Received;
@@ -23,6 +23,7 @@ pub(super) enum Attempt {
     Connect { stream: TcpStream },
     Heads { socket: EndpointKey },
     Receive { socket: EndpointKey, buffer: Buffer },
+    ReceiveVectored { socket: EndpointKey, buffers: Vec<Buffer> },
     Send { socket: EndpointKey, parts: Parts, sent_bytes: usize },
 }
 
@@ -41,7 +42,9 @@ impl Attempt {
         match self {
             Attempt::Accept { listener, .. } => (*listener, false),
             Attempt::Connect { stream } => (EndpointKey(stream.as_raw_fd()), true),
-            Attempt::Heads { socket } | Attempt::Receive { socket, .. } => (*socket, false),
+            Attempt::Heads { socket }
+            | Attempt::Receive { socket, .. }
+            | Attempt::ReceiveVectored { socket, .. } => (*socket, false),
             Attempt::Send { socket, .. } => (*socket, true),
         }
     }
@@ -53,6 +56,7 @@ impl Attempt {
             Attempt::Connect { .. } => Outcome::Connected(Err(error)),
             Attempt::Heads { .. } => Outcome::Head(Err(error)),
             Attempt::Receive { buffer, .. } => Outcome::Received(Err(error), buffer),
+            Attempt::ReceiveVectored { buffers, .. } => Outcome::Read(Err(error), buffers),
             Attempt::Send { parts, .. } => Outcome::Sent(Err(error), parts),
         }
     }
@@ -81,6 +85,18 @@ impl Attempt {
                     result => {
                         buffer.advance(*result.as_ref().unwrap_or(&0));
                         give(Outcome::Received(result, buffer), false);
+                        Attempted::Ended
+                    }
+                }
+            }
+            Attempt::ReceiveVectored { socket, mut buffers } => {
+                match retried(|| socket::receive_vectored(socket.0, &mut buffers)) {
+                    Err(error) if is_blocked(&error) => {
+                        Attempted::Blocked(Attempt::ReceiveVectored { socket, buffers })
+                    }
+                    result => {
+                        advance_all(&mut buffers, *result.as_ref().unwrap_or(&0));
+                        give(Outcome::Read(result, buffers), false);
                         Attempted::Ended
                     }
                 }

@@ -93,6 +93,9 @@ impl Ring for SimulatedRing {
             Operation::Receive { socket, buffer } => {
                 network.read(socket, Reader::Once(token, buffer));
             }
+            Operation::ReceiveVectored { socket, buffers } => {
+                network.read(socket, Reader::Vectored(token, buffers));
+            }
             Operation::Send { socket, parts } => {
                 let parts = parts.freed_early_if_planted();
                 network.write(socket, Writer { token, parts, sent_bytes: 0 });
@@ -216,7 +219,7 @@ fn name(operation: &Operation) -> &'static str {
         Operation::Accept { .. } => "start accept",
         Operation::Connect { .. } => "start connect",
         Operation::ReceiveHeads { .. } => "start heads",
-        Operation::Receive { .. } => "start receive",
+        Operation::Receive { .. } | Operation::ReceiveVectored { .. } => "start receive",
         Operation::Send { .. } => "start send",
         Operation::ReadAt { .. } => "start read",
         Operation::WriteAt { .. } => "start write",

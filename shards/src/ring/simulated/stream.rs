@@ -41,6 +41,7 @@ pub(super) struct Stream {
 pub(super) enum Reader {
     Heads(Token),
     Once(Token, Buffer),
+    Vectored(Token, Vec<Buffer>),
 }
 
 pub(super) struct Writer {
@@ -99,6 +100,18 @@ impl Stream {
                 buffer.advance(count);
                 Some((token, Outcome::Received(Ok(count), buffer), false))
             }
+            Reader::Vectored(token, mut buffers) => {
+                if self.reset {
+                    return Some((token, Outcome::Read(Err(reset()), buffers), false));
+                }
+                let arrived_bytes = self.arrived.len();
+                for buffer in &mut buffers {
+                    let count = copy_out(&mut self.arrived, buffer.unfilled_mut());
+                    buffer.advance(count);
+                }
+                let count = arrived_bytes - self.arrived.len();
+                Some((token, Outcome::Read(Ok(count), buffers), false))
+            }
         }
     }
 
@@ -129,13 +142,16 @@ impl Stream {
     pub(super) fn cancel(&mut self, token: Token) -> Option<Outcome> {
         let cancelled = || io::Error::from_raw_os_error(libc::ECANCELED);
         let reads = match &self.reader {
-            Some(Reader::Heads(known) | Reader::Once(known, _)) => *known == token,
+            Some(Reader::Heads(known) | Reader::Once(known, _) | Reader::Vectored(known, _)) => {
+                *known == token
+            }
             None => false,
         };
         if reads {
             return self.reader.take().map(|reader| match reader {
                 Reader::Heads(_) => Outcome::Head(Err(cancelled())),
                 Reader::Once(_, buffer) => Outcome::Received(Err(cancelled()), buffer),
+                Reader::Vectored(_, buffers) => Outcome::Read(Err(cancelled()), buffers),
             });
         }
         let writer = self.writer.take_if(|writer| writer.token == token)?;

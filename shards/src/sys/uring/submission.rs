@@ -11,7 +11,7 @@ use crate::io::endpoint::{Endpoint, EndpointKey, Transport};
 use crate::io::file::File;
 use crate::io::parts::Parts;
 use crate::ring::{Operation, Outcome};
-use crate::sys::message::IoVector;
+use crate::sys::message::{IoVector, RoomsMessage};
 use crate::sys::socket::{self, SocketAddress};
 use crate::sys::splice::Splicer;
 use crate::sys::uring::HEADS_GROUP;
@@ -41,6 +41,11 @@ pub(super) fn begin(operation: Operation, splicer: &mut Splicer) -> Result<Begun
             let flags = if buffer.discards() { libc::MSG_TRUNC } else { 0 };
             let entry = opcode::Recv::new(Fd(socket.0), pointer, length).flags(flags).build();
             Begun { held: Held::Receive(buffer), entry }
+        }
+        Operation::ReceiveVectored { socket, mut buffers } => {
+            let mut message = RoomsMessage::of(&mut buffers);
+            let entry = opcode::RecvMsg::new(Fd(socket.0), message.header()).build();
+            Begun { held: Held::ReceiveVectored(buffers, message), entry }
         }
         Operation::Send { socket, mut parts } => {
             let sent_bytes = splicer.send(socket.0, &mut parts);

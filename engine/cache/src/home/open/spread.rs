@@ -1,28 +1,18 @@
 //! Where the bytes of a question's answer go: cut at block borders, each piece is offered to the
-//! block's owner, who takes it unless it has it, or fetches it, or has no room. Readers find the
-//! bytes there as they arrive. Pieces that nobody takes are not read from the origin to the end.
+//! block's owner, who takes it unless it has it, or fetches it, or has no room. The body passes from
+//! owner to owner, so that each receives into its own memory. Pieces that nobody takes are not read from the origin to the end.
 
 use std::rc::Rc;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use nilas_base::ByteRange;
 use nilas_origin::{AnswerBody, Signer};
-use tokio::sync::mpsc;
+use tokio::sync::oneshot;
 
 use super::plan::FIRST_BODY_BYTES_MAX;
-use crate::call::{AdoptCall, BlockWant, Call, FillSource, Requester};
+use crate::call::{AdoptCall, BlockWant, BodyAt, Call, FillSource, Requester};
 use crate::object::mapping::{Mapping, StoreClass};
 use crate::shard::Shard;
-
-/// Chunks that wait between the answer's body and a block's owner.
-const CHUNKS_WAITING_MAX: usize = 2;
-
-/// A piece of the object that an owner waits for.
-struct Taken {
-    range: ByteRange,
-    owner: mpsc::Sender<Bytes>,
-}
 
 /// Offers the body, which holds `range` of the object, to the owners of its blocks; returns when
 /// all have decided, so that whoever asks them now finds the bytes announced.
@@ -33,12 +23,10 @@ pub async fn spread(
     (range, body): (ByteRange, AnswerBody),
     source: FillSource,
 ) {
-    let mut taken = Vec::new();
+    let (first, mut turn) = oneshot::channel();
+    let _ = first.send(BodyAt { body, offset: range.start });
     for piece in pieces(shard, mapping, range) {
-        taken.extend(offer(shard, mapping, signer, piece, source).await);
-    }
-    if !taken.is_empty() {
-        shard.spawn(pour(Rc::clone(shard), body, range.start, taken));
+        turn = offer(shard, mapping, signer, piece, (turn, source)).await;
     }
 }
 
@@ -74,14 +62,15 @@ fn whole_sectors(
     (start < end).then(|| ByteRange::new(start, end))
 }
 
+/// Offers a piece and its turn at the body. Returns the turn of the next piece.
 async fn offer(
     shard: &Rc<Shard>,
     mapping: &Arc<Mapping>,
     signer: &Signer,
     (class, piece): (StoreClass, ByteRange),
-    source: FillSource,
-) -> Option<Taken> {
-    let (owner, bytes) = mpsc::channel(CHUNKS_WAITING_MAX);
+    (turn, source): (oneshot::Receiver<BodyAt>, FillSource),
+) -> oneshot::Receiver<BodyAt> {
+    let (next, next_turn) = oneshot::channel();
     let index = shard.geometry.block_index(piece.start);
     let block_start = u64::from(index) * shard.geometry.block_bytes;
     let want = BlockWant {
@@ -95,32 +84,9 @@ async fn offer(
         signer: signer.clone(),
     };
     let to = shard.geometry.owner(mapping.home_hash, index);
-    let call = Box::new(Call::Adopt(AdoptCall { want, bytes: Some(bytes), source }));
-    match *shard.call(to, call).await {
-        Call::Adopt(AdoptCall { bytes: None, .. }) => Some(Taken { range: piece, owner }),
-        _ => None,
-    }
-}
-
-/// Pours the body into the pieces. Owners notice by the closed channel when it breaks off.
-async fn pour(shard: Rc<Shard>, mut body: AnswerBody, start: u64, taken: Vec<Taken>) {
-    let mut at = start;
-    let mut taken = taken.into_iter().peekable();
-    while taken.peek().is_some() {
-        let Some(Ok(chunk)) = shard.origin.next(&mut body).await else { return };
-        let chunk_range = ByteRange::new(at, at + chunk.len() as u64);
-        at = chunk_range.end;
-        while let Some(piece) = taken.peek() {
-            if let Some(part) = piece.range.intersection(chunk_range) {
-                let offset = (part.start - chunk_range.start) as usize;
-                let bytes = chunk.slice(offset..offset + part.len() as usize);
-                // An owner that went away no longer wants it.
-                let _ = piece.owner.send(bytes).await;
-            }
-            if piece.range.end > chunk_range.end {
-                break;
-            }
-            taken.next();
-        }
+    let call = AdoptCall { want, turn: Some(turn), next: Some(next), source };
+    match *shard.call(to, Box::new(Call::Adopt(call))).await {
+        Call::Adopt(AdoptCall { turn: Some(declined), .. }) => declined,
+        _ => next_turn,
     }
 }

@@ -4,25 +4,26 @@
 
 use std::rc::Rc;
 
-use bytes::Bytes;
+use nilas_origin::OriginError;
 use nilas_shards::Delivered;
 use nilas_shards::store::FillPermit;
-use tokio::sync::mpsc;
+use tokio::sync::oneshot;
 
-use super::{append, end, fetch, permit};
-use crate::call::{BlockWant, Call};
+use super::pump::pump;
+use super::{FillError, end, fetch, permit};
+use crate::call::{BlockWant, BodyAt, Call};
 use crate::metrics::OriginEvent;
 use crate::owner::disk::FillSource;
 use crate::shard::Shard;
 
-/// Answers [`Call::Adopt`]: with `bytes` taken where they are wanted.
+/// Answers [`Call::Adopt`]: with `turn` taken where the bytes are wanted.
 pub fn serve_adopt(shard: &Rc<Shard>, mut delivered: Delivered<Call>) {
     let Call::Adopt(call) = &mut *delivered else { return };
     if let Some(permit) = permit_for_all(shard, &call.want)
-        && let Some(bytes) = call.bytes.take()
+        && let Some(links) = call.turn.take().zip(call.next.take())
     {
         shard.counters.fill_begun();
-        shard.spawn(drink(Rc::clone(shard), call.want.clone(), permit, bytes, call.source));
+        shard.spawn(adopt(Rc::clone(shard), call.want.clone(), permit, links, call.source));
     }
     delivered.reply();
 }
@@ -37,24 +38,34 @@ fn permit_for_all(shard: &Shard, want: &BlockWant) -> Option<FillPermit> {
     if missing == want.range { permit(shard, want, missing) } else { None }
 }
 
-async fn drink(
+async fn adopt(
     shard: Rc<Shard>,
     want: BlockWant,
     mut permit: FillPermit,
-    mut bytes: mpsc::Receiver<Bytes>,
+    (turn, next): (oneshot::Receiver<BodyAt>, oneshot::Sender<BodyAt>),
     source: FillSource,
 ) {
-    while let Some(chunk) = bytes.recv().await {
-        append(&shard, &want, &mut permit, &chunk, source);
-    }
-    let result = if permit.remaining().is_empty() {
-        Ok(())
-    } else if source != FillSource::Origin {
-        fetch::fetch(&shard, &want, &mut permit, 0).await
-    } else {
-        shard.counters.origin_event(OriginEvent::Resume);
-        let is_barren = permit.remaining() == permit.run();
-        fetch::fetch(&shard, &want, &mut permit, u32::from(is_barren)).await
+    let start = u64::from(want.index) * shard.geometry.block_bytes + want.range.start;
+    let result = match turn.await {
+        Ok(BodyAt { mut body, offset }) => {
+            let pumped =
+                pump(&shard, &want, &mut permit, (&mut body, source), start - offset).await;
+            // After the last piece nobody receives it, and the body is dropped.
+            pumped.map(|()| drop(next.send(BodyAt { body, offset: start + want.range.len() })))
+        }
+        Err(_) => {
+            drop(next);
+            Err(FillError::BrokeOff(OriginError::broken("an earlier block was interrupted")))
+        }
+    };
+    let result = match result {
+        Err(FillError::BrokeOff(_)) if source == FillSource::Origin => {
+            shard.counters.origin_event(OriginEvent::Resume);
+            let is_barren = permit.remaining() == permit.run();
+            fetch::fetch(&shard, &want, &mut permit, u32::from(is_barren)).await
+        }
+        Err(FillError::BrokeOff(_)) => fetch::fetch(&shard, &want, &mut permit, 0).await,
+        ended => ended,
     };
     end(&shard, &want, permit, result);
 }

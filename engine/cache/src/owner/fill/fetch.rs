@@ -6,10 +6,11 @@ use std::rc::Rc;
 use nilas_base::{ByteRange, KIB};
 use nilas_net::peer::{Fill, Operation, Response};
 use nilas_net::range::SingleRange;
-use nilas_origin::{AnswerBody, OriginError};
+use nilas_origin::AnswerBody;
 use nilas_shards::store::FillPermit;
 
-use super::{FillError, append};
+use super::FillError;
+use super::pump::pump;
 use crate::call::{BlockWant, Requester};
 use crate::cluster::client::{self, span_of};
 use crate::cluster::{Route, route};
@@ -79,7 +80,7 @@ async fn fetch_from_peers(shard: &Rc<Shard>, want: &BlockWant, permit: &mut Fill
         if let Some(client::Reply { response: Response::Bytes(sent), body }) = reply
             && sent.span == span_of(range)
         {
-            let _ = pump(shard, want, permit, (body, sent.into()), 0).await;
+            let _ = pump_to_end(shard, want, permit, (body, sent.into()), 0).await;
         }
     }
 }
@@ -113,7 +114,7 @@ async fn fetch_once(
     };
     let reply = shard.sources.ask(&question).await.map_err(FillError::Origin)?;
     let (body, skipped_bytes) = proven_body(want, range, reply)?;
-    pump(shard, want, permit, (body, FillSource::Origin), skipped_bytes).await
+    pump_to_end(shard, want, permit, (body, FillSource::Origin), skipped_bytes).await
 }
 
 /// The body, and how many of its bytes come before the range, if the reply proves both.
@@ -142,30 +143,14 @@ fn proven_body(
     Ok((body, range.start - brought.start))
 }
 
-async fn pump(
+async fn pump_to_end(
     shard: &Rc<Shard>,
     want: &BlockWant,
     permit: &mut FillPermit,
     (mut body, source): (AnswerBody, FillSource),
-    mut skipped_bytes: u64,
+    skipped_bytes: u64,
 ) -> Result<(), FillError> {
-    while !permit.remaining().is_empty() {
-        let chunk = match shard.origin.next(&mut body).await {
-            Some(chunk) => chunk.map_err(FillError::BrokeOff)?,
-            None => {
-                return Err(FillError::BrokeOff(OriginError::broken(
-                    "the response body is shorter than its declared length",
-                )));
-            }
-        };
-        let skip = skipped_bytes.min(chunk.len() as u64);
-        skipped_bytes -= skip;
-        let bytes = &chunk[skip as usize..];
-        let wanted = (bytes.len() as u64).min(permit.remaining().len());
-        if wanted > 0 {
-            append(shard, want, permit, &bytes[..wanted as usize], source);
-        }
-    }
+    pump(shard, want, permit, (&mut body, source), skipped_bytes).await?;
     // The end is read too, so that the connection can be used again.
     if let Some(Ok(_)) = shard.origin.next(&mut body).await {
         tracing::debug!("the origin sent more bytes than requested");

@@ -4,38 +4,48 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::stand_in::Fault;
-use super::{IMPATIENCE, connected, keys, relay_with, settings};
+use super::transport::{Via, on_every_transport};
+use super::{IMPATIENCE, connected, keys, settings};
 use crate::question::{ask, get, put};
-use crate::{BodyFraming, BodyPart, BodyStream, Origin, OriginError, PayloadHash};
+use crate::{BodyFraming, BodyPart, BodyStream, OriginError, PayloadHash};
 
-#[tokio::test]
-async fn a_read_on_a_dead_idle_connection_is_asked_again_once() {
+on_every_transport! {
+    a_read_on_a_dead_idle_connection_is_asked_again_once
+    a_reader_that_leaves_at_the_last_byte_leaves_the_connection_to_the_next
+    a_cut_body_is_an_error_and_not_an_end
+    silence_ends_in_a_time_out
+    an_origin_that_is_not_there_is_unreachable
+    a_dropped_body_closes_its_connection
+    unread_bodies_hold_back_the_origin
+}
+
+async fn a_read_on_a_dead_idle_connection_is_asked_again_once(via: Via) {
     let stand_in = super::StandIn::start().await;
-    let resting = super::impatient(&settings(&stand_in, keys("origin-secret")));
-    let relay: Arc<dyn Origin> = resting.clone();
-    put("/lake/k", "x").expect(&relay, 200).await;
+    let resting = super::patient(&settings(&stand_in, keys("origin-secret")));
+    let relay = via.of(Arc::clone(&resting));
+    put("/lake/k", "x").expect(stand_in.directory(), 200).await;
+    get("/lake/k").expect(&relay, 200).await;
     for method in ["GET", "HEAD"] {
-        super::rest(&resting).await;
+        via.rest(&resting).await;
         stand_in.fail(&[Fault::Close]);
         ask(method, "/lake/k").expect(&relay, 200).await;
     }
     assert_eq!(stand_in.heads().len(), 5, "each was sent twice");
-    super::rest(&resting).await;
+    via.rest(&resting).await;
     stand_in.fail(&[Fault::Close, Fault::Close]);
     let error = get("/lake/k").tell(&relay).await.expect_err("twice in a row is no accident");
     assert!(matches!(error, OriginError::Broken { .. }), "{error}");
 }
 
-/// The reader is on a thread of its own, as shards are.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_reader_that_leaves_at_the_last_byte_leaves_the_connection_to_the_next() {
+/// The reader is on another thread than the connection.
+async fn a_reader_that_leaves_at_the_last_byte_leaves_the_connection_to_the_next(via: Via) {
     let stand_in = super::StandIn::start().await;
-    let resting = super::impatient(&settings(&stand_in, keys("origin-secret")));
-    let relay: Arc<dyn Origin> = resting.clone();
-    put("/lake/k", vec![b'x'; 300_000]).expect(&relay, 200).await;
+    let resting = super::patient(&settings(&stand_in, keys("origin-secret")));
+    let relay = via.of(Arc::clone(&resting));
+    put("/lake/k", vec![b'x'; 300_000]).expect(stand_in.directory(), 200).await;
+    get("/lake/k").expect(&relay, 200).await;
     for _ in 0..200 {
-        let idle = tokio::time::timeout(IMPATIENCE, super::rest(&resting));
-        idle.await.expect("the connection before is idle");
+        via.rest(&resting).await;
         let mut answer = get("/lake/k").begin(&relay).await.expect("an answer");
         let mut left = 300_000;
         while left > 0 {
@@ -69,9 +79,8 @@ async fn a_write_is_never_sent_twice() {
     }
 }
 
-#[tokio::test]
-async fn a_cut_body_is_an_error_and_not_an_end() {
-    let (stand_in, relay) = connected().await;
+async fn a_cut_body_is_an_error_and_not_an_end(via: Via) {
+    let (stand_in, relay) = via.connected().await;
     put("/lake/k", vec![7; 400_000]).expect(&relay, 200).await;
     stand_in.fail(&[Fault::CutBody(300_000)]);
     let mut answer = get("/lake/k").begin(&relay).await.expect("a head");
@@ -88,10 +97,9 @@ async fn a_cut_body_is_an_error_and_not_an_end() {
     assert_eq!(get("/lake/k").expect(&relay, 200).await.body.len(), 400_000);
 }
 
-#[tokio::test]
-async fn silence_ends_in_a_time_out() {
-    let (stand_in, relay) = connected().await;
-    put("/lake/k", vec![7; 100_000]).expect(&relay, 200).await;
+async fn silence_ends_in_a_time_out(via: Via) {
+    let (stand_in, relay) = via.impatient().await;
+    put("/lake/k", vec![7; 100_000]).expect(stand_in.directory(), 200).await;
     stand_in.fail(&[Fault::Stall]);
     let error = get("/lake/k").tell(&relay).await.expect_err("no answer came");
     assert!(
@@ -144,8 +152,7 @@ async fn an_early_answer_comes_through() {
     drop(sender);
 }
 
-#[tokio::test]
-async fn an_origin_that_is_not_there_is_unreachable() {
+async fn an_origin_that_is_not_there_is_unreachable(via: Via) {
     let stand_in = super::StandIn::start().await;
     let settings = settings(&stand_in, keys("origin-secret"));
     // Bound and not listened to any more: nobody else gets the port in between.
@@ -153,26 +160,24 @@ async fn an_origin_that_is_not_there_is_unreachable() {
     socket.bind("127.0.0.1:0".parse().expect("an address")).expect("a free port");
     let address = socket.local_addr().expect("it is bound");
     let settings = crate::S3Settings { endpoint: format!("http://{address}"), ..settings };
-    let relay = relay_with(&settings);
+    let relay = via.relay(&settings);
     let error = get("/lake/k").tell(&relay).await.expect_err("nobody is there");
     assert!(matches!(error, OriginError::Unreachable { .. }), "{error}");
     assert!(error.to_string().contains(&address.to_string()), "{error}");
 }
 
-#[tokio::test]
-async fn a_dropped_body_closes_its_connection() {
-    let (stand_in, relay) = connected().await;
-    put("/lake/k", vec![7; 4_000_000]).expect(&relay, 200).await;
+async fn a_dropped_body_closes_its_connection(via: Via) {
+    let (stand_in, relay) = via.connected().await;
+    put("/lake/k", vec![7; 4_000_000]).expect(stand_in.directory(), 200).await;
     let answer = get("/lake/k").begin(&relay).await.expect("a head");
     drop(answer);
     get("/lake/k").expect(&relay, 200).await;
     assert_eq!(stand_in.connections(), 2, "the first cannot be used again");
 }
 
-#[tokio::test]
-async fn unread_bodies_hold_back_the_origin() {
-    let (stand_in, relay) = connected().await;
-    put("/lake/k", vec![7; 4_000_000]).expect(&relay, 200).await;
+async fn unread_bodies_hold_back_the_origin(via: Via) {
+    let (stand_in, relay) = via.impatient().await;
+    put("/lake/k", vec![7; 4_000_000]).expect(stand_in.directory(), 200).await;
     let mut answer = get("/lake/k").begin(&relay).await.expect("a head");
     // Longer than the origin may be silent: it is not the origin that is waited for.
     tokio::time::sleep(IMPATIENCE * 2).await;

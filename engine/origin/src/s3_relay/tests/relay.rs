@@ -8,12 +8,22 @@ use nilas_net::checksum::{Algorithm, checksum};
 use sha2::{Digest, Sha256};
 
 use super::stand_in::{Fault, StandIn};
+use super::transport::{Via, on_every_transport};
 use super::{connected, keys, relay_with, settings};
 use crate::question::{ask, get, put};
 use crate::{
     Addressing, BodyFraming, BodyPart, CredentialSource, Origin, OriginError, PayloadHash,
     SigningKey, VendedKey, VendedKeys,
 };
+
+on_every_transport! {
+    a_wrong_secret_is_the_origins_to_refuse
+    targets_are_relayed_byte_for_byte
+    headers_are_relayed_untouched_and_nothing_is_added
+    what_is_read_in_the_nodes_name_is_signed_with_what_is_lent_for_it
+    what_is_lent_and_good_for_nothing_costs_one_request
+    an_expired_vended_key_falls_back_to_the_nodes_own
+}
 
 #[tokio::test]
 async fn objects_pass_both_ways_under_the_origins_signature() {
@@ -35,10 +45,9 @@ async fn objects_pass_both_ways_under_the_origins_signature() {
     assert_eq!(get("/lake/db/x").expect(&relay, 404).await.element("Code"), "NoSuchKey");
 }
 
-#[tokio::test]
-async fn a_wrong_secret_is_the_origins_to_refuse() {
+async fn a_wrong_secret_is_the_origins_to_refuse(via: Via) {
     let stand_in = StandIn::start().await;
-    let relay = relay_with(&settings(&stand_in, keys("wrong")));
+    let relay = via.relay(&settings(&stand_in, keys("wrong")));
     let told = get("/lake/k").expect(&relay, 403).await;
     assert_eq!(told.element("Code"), "SignatureDoesNotMatch");
     let said = std::sync::Arc::clone(&relay).probe(Some("lake".to_owned())).await;
@@ -49,9 +58,8 @@ async fn a_wrong_secret_is_the_origins_to_refuse() {
     );
 }
 
-#[tokio::test]
-async fn targets_are_relayed_byte_for_byte() {
-    let (stand_in, relay) = connected().await;
+async fn targets_are_relayed_byte_for_byte(via: Via) {
+    let (stand_in, relay) = via.connected().await;
     for (target, sent) in [
         ("/lake/a%20b+c%2Fd//e/../f", "/lake/a%20b+c%2Fd//e/../f"),
         ("/lake/%e2%98%83%7Ex~", "/lake/%e2%98%83%7Ex~"),
@@ -71,9 +79,8 @@ async fn targets_are_relayed_byte_for_byte() {
     }
 }
 
-#[tokio::test]
-async fn headers_are_relayed_untouched_and_nothing_is_added() {
-    let (stand_in, relay) = connected().await;
+async fn headers_are_relayed_untouched_and_nothing_is_added(via: Via) {
+    let (stand_in, relay) = via.connected().await;
     put("/lake/k", "x").expect(&relay, 200).await;
     let told = get("/lake/k")
         .header("user-agent", "engine/1.0")
@@ -306,15 +313,14 @@ fn lent(prefix: &str, secret_key: &str) -> VendedKeys {
 }
 
 /// A relay with a secret of its own, and with keys that are lent.
-fn lending(stand_in: &StandIn, own: &str, keys: VendedKeys) -> Arc<dyn Origin> {
+fn lending(via: Via, stand_in: &StandIn, own: &str, keys: VendedKeys) -> Arc<dyn Origin> {
     let relay = super::S3Relay::new(&settings(stand_in, super::keys(own)), Clock::system());
-    Arc::new(relay.expect("well-formed settings").with_lent(keys))
+    via.of(Arc::new(relay.expect("well-formed settings").with_lent(keys)))
 }
 
-#[tokio::test]
-async fn what_is_read_in_the_nodes_name_is_signed_with_what_is_lent_for_it() {
+async fn what_is_read_in_the_nodes_name_is_signed_with_what_is_lent_for_it(via: Via) {
     let stand_in = StandIn::start().await;
-    let relay = lending(&stand_in, "wrong", lent("db/t", "origin-secret"));
+    let relay = lending(via, &stand_in, "wrong", lent("db/t", "origin-secret"));
     put("/lake/db/t/x", b"lent".to_vec()).expect(stand_in.directory(), 200).await;
     assert_eq!(get("/lake/db/t/x").expect(&relay, 200).await.body, b"lent");
     assert!(stand_in.last_head().contains("x-amz-security-token: lent-token"));
@@ -325,24 +331,22 @@ async fn what_is_read_in_the_nodes_name_is_signed_with_what_is_lent_for_it() {
     assert!(!stand_in.last_head().contains("lent-token"), "nothing is written with it");
 }
 
-#[tokio::test]
-async fn what_is_lent_and_good_for_nothing_costs_one_request() {
+async fn what_is_lent_and_good_for_nothing_costs_one_request(via: Via) {
     let stand_in = StandIn::start().await;
-    let relay = lending(&stand_in, "origin-secret", lent("db/t", "wrong"));
+    let relay = lending(via, &stand_in, "origin-secret", lent("db/t", "wrong"));
     put("/lake/db/t/x", b"own".to_vec()).expect(stand_in.directory(), 200).await;
     for requests in [2, 3] {
         assert_eq!(get("/lake/db/t/x").expect(&relay, 200).await.body, b"own");
         assert_eq!(stand_in.heads().len(), requests);
     }
-    let neither = lending(&stand_in, "wrong", lent("db/t", "wrong, too"));
+    let neither = lending(via, &stand_in, "wrong", lent("db/t", "wrong, too"));
     for requests in [5, 7] {
         get("/lake/db/t/x").expect(&neither, 403).await;
         assert_eq!(stand_in.heads().len(), requests, "it may be good for another object");
     }
 }
 
-#[tokio::test]
-async fn an_expired_vended_key_falls_back_to_the_nodes_own() {
+async fn an_expired_vended_key_falls_back_to_the_nodes_own(via: Via) {
     let stand_in = StandIn::start().await;
     put("/lake/db/t/x", b"own".to_vec()).expect(stand_in.directory(), 200).await;
     for (method, code, status) in [
@@ -352,7 +356,7 @@ async fn an_expired_vended_key_falls_back_to_the_nodes_own() {
         ("HEAD", "ExpiredToken", 200),
         ("GET", "InvalidArgument", 400),
     ] {
-        let relay = lending(&stand_in, "origin-secret", lent("db/t", "origin-secret"));
+        let relay = lending(via, &stand_in, "origin-secret", lent("db/t", "origin-secret"));
         stand_in.fail(&[Fault::Reject(400, code)]);
         let first = ask(method, "/lake/db/t/x").expect(&relay, status).await;
         assert_eq!(first.text().contains(code), status == 400);
@@ -364,7 +368,7 @@ async fn an_expired_vended_key_falls_back_to_the_nodes_own() {
 #[tokio::test]
 async fn an_origin_that_throttles_the_probe_is_reachable() {
     let stand_in = StandIn::start().await;
-    let relay = lending(&stand_in, "origin-secret", VendedKeys::default());
+    let relay = lending(Via::Control, &stand_in, "origin-secret", VendedKeys::default());
     for (code, is_reachable) in [("SlowDown", true), ("ServiceUnavailable", false)] {
         stand_in.fail(&[Fault::Reject(503, code)]);
         assert_eq!(Arc::clone(&relay).probe(None).await.is_ok(), is_reachable, "{code}");

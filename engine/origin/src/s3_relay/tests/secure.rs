@@ -11,9 +11,15 @@ use tokio_rustls::rustls::crypto::ring;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
-use super::{keys, relay_with};
+use super::keys;
+use super::transport::{Via, on_every_transport};
 use crate::question::get;
 use crate::{Addressing, OriginError, S3Settings};
+
+on_every_transport! {
+    an_origin_of_the_bundles_authority_is_trusted
+    an_origin_of_an_unknown_authority_is_not
+}
 
 /// Made for these tests, for `localhost` and 127.0.0.1; their authority's key was thrown away.
 fn made(name: &str) -> PathBuf {
@@ -60,16 +66,14 @@ fn settings(port: u16, ca_bundle: Option<PathBuf>) -> S3Settings {
     }
 }
 
-#[tokio::test]
-async fn an_origin_of_the_bundles_authority_is_trusted() {
+async fn an_origin_of_the_bundles_authority_is_trusted(via: Via) {
     let settings = settings(server().await, Some(made("authority.pem")));
-    let told = get("/lake/k").expect(&relay_with(&settings), 200).await;
+    let told = get("/lake/k").expect(&via.relay(&settings), 200).await;
     assert_eq!(told.text(), "secret");
 }
 
-#[tokio::test]
-async fn an_origin_of_an_unknown_authority_is_not() {
-    let relay = relay_with(&settings(server().await, None));
+async fn an_origin_of_an_unknown_authority_is_not(via: Via) {
+    let relay = via.relay(&settings(server().await, None));
     let error = get("/lake/k").tell(&relay).await.expect_err("nobody vouches for it");
     assert!(matches!(error, OriginError::Unreachable { .. }), "{error}");
     assert!(error.to_string().contains("certificate"), "{error}");

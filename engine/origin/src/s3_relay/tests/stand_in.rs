@@ -50,12 +50,6 @@ struct Shared {
     ended: AtomicUsize,
 }
 
-impl std::fmt::Debug for dyn Origin {
-    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        formatter.write_str(&self.describe())
-    }
-}
-
 /// The server, for as long as it is held.
 pub(super) struct StandIn {
     pub(super) address: SocketAddr,

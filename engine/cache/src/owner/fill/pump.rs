@@ -1,0 +1,57 @@
+//! Moves a response body into a fill. A body on one of the shards' own connections is received straight into the
+//! fill's sectors; any other is copied. Readers are woken after each step.
+
+use std::rc::Rc;
+
+use nilas_base::KIB;
+use nilas_origin::{AnswerBody, OriginError};
+use nilas_shards::store::FillPermit;
+
+use super::{FillError, append, wake};
+use crate::call::BlockWant;
+use crate::owner::disk::FillSource;
+use crate::shard::Shard;
+
+/// Bytes of one receive: as many as one send takes, so that they are still in the processor's cache for it.
+const RECEIVE_BYTES: u64 = 256 * KIB;
+
+/// Skips `skipped_bytes` of the body, and fills the rest of the run. The body keeps the bytes that follow.
+pub(super) async fn pump(
+    shard: &Rc<Shard>,
+    want: &BlockWant,
+    permit: &mut FillPermit,
+    (body, source): (&mut AnswerBody, FillSource),
+    mut skipped_bytes: u64,
+) -> Result<(), FillError> {
+    while !permit.remaining().is_empty() {
+        let rooms = match skipped_bytes == 0 && body.can_receive_into() {
+            true => {
+                shard.stores.borrow_mut().of(want.class).lend_for_receive(permit, RECEIVE_BYTES)
+            }
+            false => Vec::new(),
+        };
+        if !rooms.is_empty() {
+            // Without the rooms the fill cannot be resumed: the kernel may still write to them.
+            let received = shard.origin.receive_into(body, rooms).await;
+            let (rooms, result) = received.ok_or(FillError::Origin(OriginError::Closed))?;
+            shard.stores.borrow_mut().of(want.class).accept_received(permit, rooms);
+            wake(shard, want.id(), source);
+            if !permit.remaining().is_empty() {
+                result.map_err(FillError::BrokeOff)?;
+            }
+            continue;
+        }
+        let chunk = shard.origin.next(body).await.unwrap_or_else(|| {
+            Err(OriginError::broken("the response body is shorter than its declared length"))
+        });
+        let chunk = chunk.map_err(FillError::BrokeOff)?;
+        let start = skipped_bytes.min(chunk.len() as u64);
+        skipped_bytes -= start;
+        let end = (start + permit.remaining().len()).min(chunk.len() as u64) as usize;
+        if end > start as usize {
+            append(shard, want, permit, &chunk[start as usize..end], source);
+        }
+        body.put_back(chunk.slice(end..));
+    }
+    Ok(())
+}

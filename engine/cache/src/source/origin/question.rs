@@ -1,0 +1,82 @@
+//! The origin as a [`Source`]: builds the request for a question, and checks what the response proves.
+//! How the request is sent and retried is in the parent module.
+
+use http::header::{HeaderName, HeaderValue, IF_MATCH, IF_NONE_MATCH, RANGE};
+use http::{HeaderMap, Method};
+use nilas_net::range::{RangeForm, Resolved, SingleRange};
+use nilas_origin::{OriginAnswer, OriginRequest};
+
+use super::OriginSource;
+use crate::mutation::Mutation;
+use crate::object::mapping::{Asked, Learned, learn};
+use crate::source::{
+    Asking, CHECKSUM_MODE, Condition, Proven, Question, Reply, Source, object_request,
+};
+
+impl Source for OriginSource {
+    fn ask<'a>(&'a self, question: &'a Question<'a>) -> Asking<'a> {
+        Box::pin(async move {
+            let answer = self.ask_for(request_for(question), question.is_own).await?;
+            if answer.status == 304 && matches!(question.condition, Condition::IfChanged(_)) {
+                return Ok(Reply::Unchanged);
+            }
+            Ok(self.read(question, answer))
+        })
+    }
+}
+
+impl OriginSource {
+    fn read(&self, question: &Question<'_>, answer: OriginAnswer) -> Reply {
+        let asked = Asked { range: question.range.is_some(), head: question.facts_only };
+        let subject = &question.subject;
+        match learn(&self.geometry, subject, asked, answer.status, &answer.headers) {
+            Ok(learned) if is_as_asked(question, &answer, &learned) => Reply::Proven(Proven {
+                mapping: learned.mapping,
+                range: learned.body,
+                is_ambiguous: learned.is_ambiguous,
+                body: answer.body,
+            }),
+            Ok(_) | Err(_) => Reply::Other(answer),
+        }
+    }
+}
+
+/// Whether a part is the one that was asked for. One that is another says so without a mistake, or
+/// names its own place wrongly; nobody can tell.
+fn is_as_asked(question: &Question<'_>, answer: &OriginAnswer, learned: &Learned) -> bool {
+    let Some(range) = question.range else { return true };
+    answer.status != 206
+        || RangeForm::Single(range).resolve(learned.mapping.length) == Resolved::Slice(learned.body)
+}
+
+/// The request that puts a question. The checksum mode is always asked for, so that the answer's
+/// mapping can serve every later reader.
+fn request_for(question: &Question<'_>) -> OriginRequest {
+    let mut headers = HeaderMap::new();
+    headers.insert(CHECKSUM_MODE, HeaderValue::from_static("ENABLED"));
+    let range = question.range.map(range_value);
+    let (condition, etag) = match question.condition {
+        Condition::None => (IF_MATCH, None),
+        Condition::IfChanged(etag) => (IF_NONE_MATCH, Some(etag)),
+        Condition::IfSame(etag) => (IF_MATCH, Some(etag)),
+    };
+    let etag = etag.filter(|_| condition != IF_MATCH || !Mutation::ResumeUnmatched.is_planted());
+    put(&mut headers, RANGE, range.as_deref());
+    put(&mut headers, condition, etag);
+    let method = if question.facts_only { Method::HEAD } else { Method::GET };
+    object_request(method, question.subject.name, question.signer.clone(), headers)
+}
+
+fn put(headers: &mut HeaderMap, name: HeaderName, value: Option<&str>) {
+    if let Some(value) = value.and_then(|value| HeaderValue::from_str(value).ok()) {
+        headers.insert(name, value);
+    }
+}
+
+fn range_value(range: SingleRange) -> String {
+    match range {
+        SingleRange::FromTo { first, last } => format!("bytes={first}-{last}"),
+        SingleRange::From { first } => format!("bytes={first}-"),
+        SingleRange::Last { length } => format!("bytes=-{length}"),
+    }
+}

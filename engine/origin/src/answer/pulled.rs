@@ -1,0 +1,104 @@
+//! A body that stays in its socket until it is read. The reader sends a demand to the task that owns the connection,
+//! which may be on another shard, and can lend that task the memory to receive into.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use nilas_shards::Buffer;
+use tokio::sync::{mpsc, oneshot};
+
+use super::{AnswerBody, AnswerPart, Source};
+use crate::OriginError;
+
+/// A request for the next bytes.
+#[derive(Debug)]
+pub(crate) struct Demand {
+    /// Where they go, and how long the origin may be silent. Without it, they are returned in [`Supply::bytes`].
+    pub(crate) into: Option<(Vec<Buffer>, Duration)>,
+    pub(crate) reply: oneshot::Sender<Supply>,
+}
+
+/// At least one byte, or the end of the body, or both.
+#[derive(Debug)]
+pub(crate) struct Supply {
+    pub(crate) rooms: Vec<Buffer>,
+    pub(crate) bytes: Bytes,
+    pub(crate) end: Option<Result<(), OriginError>>,
+}
+
+/// The reader's side.
+#[derive(Debug)]
+pub(super) struct Pulled {
+    demands: mpsc::Sender<Demand>,
+    /// The reply to a call of `next` that was dropped.
+    pending: Option<oneshot::Receiver<Supply>>,
+    /// The end, if it came together with bytes.
+    end: Option<AnswerPart>,
+}
+
+impl Pulled {
+    pub(super) async fn next(&mut self) -> AnswerPart {
+        if let Some(end) = self.end.take() {
+            return end;
+        }
+        let reply = self.pending.get_or_insert_with(|| demand(&self.demands, None)).await;
+        self.pending = None;
+        let Ok(Supply { bytes, end, .. }) = reply else { return AnswerPart::abandoned() };
+        self.end = end.map(|end| end.map_or_else(AnswerPart::Failed, |()| AnswerPart::End));
+        match self.end.take_if(|_| bytes.is_empty()) {
+            Some(end) => end,
+            None => AnswerPart::Data(bytes),
+        }
+    }
+}
+
+fn demand(
+    demands: &mpsc::Sender<Demand>,
+    into: Option<(Vec<Buffer>, Duration)>,
+) -> oneshot::Receiver<Supply> {
+    let (reply, supply) = oneshot::channel();
+    // There is one demand at a time, so this fails only if the task is gone. `supply` then says so.
+    let _ = demands.try_send(Demand { into, reply });
+    supply
+}
+
+impl AnswerBody {
+    /// A body that is read on demand, and the queue of its demands.
+    pub(crate) fn pulled() -> (mpsc::Receiver<Demand>, AnswerBody) {
+        let (demands, queue) = mpsc::channel(1);
+        let pulled = Box::new(Pulled { demands, pending: None, end: None });
+        (queue, AnswerBody::of(Source::Pulled(pulled)))
+    }
+
+    /// Whether the next bytes can be had from [`AnswerBody::receive_into`].
+    pub fn can_receive_into(&self) -> bool {
+        let Source::Pulled(pulled) = &self.source else { return false };
+        self.peeked.is_empty() && pulled.pending.is_none() && pulled.end.is_none()
+    }
+
+    /// Receives the next bytes into `rooms`, which are empty, and fails if the origin is silent for `idle_time_max`.
+    /// The rooms come back, with bytes unless the body has ended or failed; `None` means that the connection's shard
+    /// has stopped. After a dropped call the body can only be dropped.
+    ///
+    /// # Panics
+    /// Unless [`AnswerBody::can_receive_into`].
+    pub async fn receive_into(
+        &mut self,
+        rooms: Vec<Buffer>,
+        idle_time_max: Duration,
+    ) -> Option<(Vec<Buffer>, Result<(), OriginError>)> {
+        let (true, Source::Pulled(pulled)) = (self.can_receive_into(), &self.source) else {
+            panic!("the next bytes of this body are not in a socket");
+        };
+        let Supply { rooms, end, .. } =
+            demand(&pulled.demands, Some((rooms, idle_time_max))).await.ok()?;
+        if let Some(meter) = &mut self.meter {
+            meter.passed(rooms.iter().map(Buffer::len).sum());
+            end.iter().filter(|end| end.is_err()).for_each(|_| meter.failed());
+        }
+        if end.is_some() {
+            self.end();
+        }
+        Some((rooms, end.unwrap_or(Ok(()))))
+    }
+}

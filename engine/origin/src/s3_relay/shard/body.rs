@@ -1,0 +1,200 @@
+//! The body of a response on a shard's connection. A task owns the connection until the body ends, and receives only
+//! on demand: into the reader's rooms if it lends any, so that a plain body of known length is never copied.
+
+use std::io;
+use std::time::Duration;
+
+use bytes::Bytes;
+use nilas_net::chunked::Step;
+use nilas_net::incoming::{BodyReader, ResponseError};
+use nilas_shards::Buffer;
+use tokio::sync::mpsc;
+
+use super::{Connection, ShardPool};
+use crate::answer::{Demand, Supply};
+use crate::{AnswerBody, BODY_PART_BYTES_MAX, OriginError};
+
+/// How long the few bytes that came with the head wait for more. Passing them on alone would cost a send.
+const BATCH_TIME_MAX: Duration = Duration::from_millis(1);
+/// The most that is read of a dropped body to keep its connection. Error responses are often dropped unread.
+const DRAIN_BYTES_MAX: u64 = 64 << 10;
+/// How long that may take.
+const DRAIN_TIME_MAX: Duration = Duration::from_secs(1);
+
+struct Download {
+    connection: Connection,
+    reader: BodyReader,
+    /// The buffer for a reader that lends none.
+    spare: Option<Buffer>,
+}
+
+/// The body that follows a head. `idle_time_max` applies to readers that give no limit of their own.
+pub(super) fn start(
+    pool: &ShardPool,
+    mut connection: Connection,
+    mut reader: BodyReader,
+    idle_time_max: Duration,
+) -> AnswerBody {
+    let stream = &mut connection.stream;
+    match reader.remaining_bytes() {
+        Some(length) if length <= stream.input().len() as u64 => {
+            let body = Bytes::copy_from_slice(&stream.input()[..length as usize]);
+            stream.consume(body.len());
+            reader.advance(body.len());
+            if reader.is_reusable() {
+                pool.give_back(connection);
+            }
+            return AnswerBody::whole(body);
+        }
+        Some(_) if stream.is_plain() => {}
+        length => stream.expect_bytes(length.unwrap_or(u64::MAX)),
+    }
+    let (demands, body) = AnswerBody::pulled();
+    let download = Download { connection, reader, spare: None };
+    pool.reactor().spawn(download.run(pool.clone(), demands, idle_time_max));
+    body
+}
+
+impl Download {
+    async fn run(
+        mut self,
+        pool: ShardPool,
+        mut demands: mpsc::Receiver<Demand>,
+        idle_time_max: Duration,
+    ) {
+        while let Some(Demand { into, mut reply }) = demands.recv().await {
+            let supply = tokio::select! {
+                biased;
+                supply = self.supply(into, idle_time_max) => supply,
+                () = reply.closed() => return,
+            };
+            let has_ended = supply.end.is_some();
+            if has_ended {
+                // First, so that the reader's next request finds the connection.
+                if matches!(supply.end, Some(Ok(()))) && self.reader.is_reusable() {
+                    pool.give_back(self.connection);
+                }
+                return drop(reply.send(supply));
+            }
+            // A reader that has gone closes `demands` too.
+            let _ = reply.send(supply);
+        }
+        if self.reader.remaining_bytes().is_none_or(|bytes| bytes <= DRAIN_BYTES_MAX)
+            && let Some(_draining) = pool.begin_drain()
+            && pool.reactor().timeout(DRAIN_TIME_MAX, self.drain()).await == Ok(true)
+        {
+            pool.give_back(self.connection);
+        }
+    }
+
+    async fn supply(&mut self, into: Option<(Vec<Buffer>, Duration)>, limit: Duration) -> Supply {
+        let is_lent = into.is_some();
+        let (mut rooms, limit) = into.unwrap_or_else(|| (vec![self.own_room()], limit));
+        let end = match self.fill(&mut rooms, limit).await {
+            Ok(()) => self.reader.is_done().then_some(Ok(())),
+            Err(error) => Some(Err(self.explain(&error, limit))),
+        };
+        let bytes = match rooms.pop_if(|_| !is_lent) {
+            None => Bytes::new(),
+            Some(room) if room.len() >= room.room() => room.into_bytes(),
+            // A few bytes must not keep a large allocation alive.
+            Some(mut room) => {
+                let bytes = Bytes::copy_from_slice(room.filled());
+                room.clear();
+                self.spare = Some(room);
+                bytes
+            }
+        };
+        Supply { rooms, bytes, end }
+    }
+
+    fn own_room(&mut self) -> Buffer {
+        let wanted = self.reader.remaining_bytes().unwrap_or(u64::MAX);
+        let capacity = wanted.min(BODY_PART_BYTES_MAX as u64) as usize;
+        self.spare.take().unwrap_or_else(|| Buffer::with_capacity(capacity))
+    }
+
+    /// Puts at least one byte into the rooms, unless the body ends.
+    async fn fill(&mut self, rooms: &mut Vec<Buffer>, limit: Duration) -> io::Result<()> {
+        // The rooms must not take bytes beyond the body.
+        let mut allowed = self.reader.remaining_bytes().unwrap_or(u64::MAX);
+        for room in rooms.iter_mut() {
+            let bytes = allowed.min(room.room() as u64);
+            room.set_limit(bytes as usize);
+            allowed -= bytes;
+        }
+        let mut has_received = false;
+        loop {
+            self.decode(rooms).map_err(io::Error::other)?;
+            let filled_bytes = filled(rooms);
+            let is_full = rooms.iter().all(|room| room.room() == 0);
+            if self.reader.is_done() || is_full || (has_received && filled_bytes > 0) {
+                return Ok(());
+            }
+            let stream = &mut self.connection.stream;
+            let limit = Some(if filled_bytes > 0 { BATCH_TIME_MAX } else { limit });
+            let received = if stream.is_plain() && self.reader.remaining_bytes().is_some() {
+                let received = stream.receive(rooms, limit).await;
+                self.reader.advance(filled(rooms) - filled_bytes);
+                received
+            } else {
+                stream.receive(&mut Vec::new(), limit).await
+            };
+            match received {
+                Ok(true) => has_received = true,
+                Ok(false) => self.reader.end_of_stream().map_err(io::Error::other)?,
+                Err(error) if filled_bytes > 0 && is_silence(&error) => return Ok(()),
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    /// Moves the body's bytes from the stream's input to the rooms, until either is exhausted.
+    fn decode(&mut self, rooms: &mut [Buffer]) -> Result<(), ResponseError> {
+        let stream = &mut self.connection.stream;
+        for room in rooms {
+            while room.room() > 0 {
+                let window_bytes = stream.input().len().min(room.room());
+                if window_bytes == 0 || self.reader.is_done() {
+                    return Ok(());
+                }
+                let mut window = &stream.input()[..window_bytes];
+                if let Step::Data(bytes) = self.reader.step(&mut window)? {
+                    room.extend_from_slice(bytes);
+                }
+                stream.consume(window_bytes - window.len());
+            }
+        }
+        Ok(())
+    }
+
+    /// Discards the rest of a short body. Returns whether the connection can be used again.
+    async fn drain(&mut self) -> bool {
+        let mut rooms = vec![self.own_room()];
+        let mut drained_bytes = 0;
+        while !self.reader.is_done() && drained_bytes <= DRAIN_BYTES_MAX {
+            if self.fill(&mut rooms, DRAIN_TIME_MAX).await.is_err() {
+                return false;
+            }
+            drained_bytes += filled(&rooms) as u64;
+            rooms.iter_mut().for_each(Buffer::clear);
+        }
+        self.reader.is_reusable()
+    }
+
+    fn explain(&self, error: &io::Error, limit: Duration) -> OriginError {
+        match is_silence(error) {
+            true => self.connection.endpoint.body_timed_out(limit),
+            false => self.connection.endpoint.interrupted(error),
+        }
+    }
+}
+
+fn filled(rooms: &[Buffer]) -> usize {
+    rooms.iter().map(Buffer::len).sum()
+}
+
+/// Whether the limit of a receive has passed, as opposed to the kernel giving the connection up.
+fn is_silence(error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::TimedOut && error.raw_os_error().is_none()
+}

@@ -1,0 +1,195 @@
+//! The bytes of one connection: a socket under no, one or two layers of TLS (an HTTPS origin behind an HTTPS proxy).
+//! Plaintext waits in the input until it is consumed. Without TLS, a receive can bypass the input and go straight
+//! into the caller's memory.
+
+use std::io;
+use std::pin::Pin;
+use std::task::{Context, Waker};
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use nilas_net::tls::{RECORD_BYTES_MAX, RECORD_PLAINTEXT_BYTES_MAX, Session};
+use nilas_shards::{Buffer, Reading, Socket};
+
+/// The receive buffer outside large bodies: enough for a head and a metadata sector.
+const SMALL_BUFFER_BYTES: usize = 8 << 10;
+/// The receive buffer for a large body that must be decrypted or decoded.
+const LARGE_BUFFER_BYTES: usize = 128 << 10;
+
+/// One connection. After an error other than a timeout, or a dropped call, it can only be dropped.
+pub(super) struct Stream {
+    socket: Socket,
+    /// The one next to the socket comes first.
+    layers: Vec<Session>,
+    input: Vec<u8>,
+    consumed_bytes: usize,
+    /// `None` while a receive has it, and until one needs it.
+    buffer: Option<Buffer>,
+    /// The receive that watches an idle connection, and then brings the next response.
+    posted: Option<Reading>,
+}
+
+impl Stream {
+    pub(super) fn new(socket: Socket) -> Stream {
+        let (layers, input) = Default::default();
+        Stream { socket, layers, input, consumed_bytes: 0, buffer: None, posted: None }
+    }
+
+    /// Adds a layer of TLS and runs its handshake. The client's last message leaves with the first request.
+    pub(super) async fn secure(&mut self, session: Session) -> io::Result<()> {
+        self.layers.push(session);
+        while self.layers.last().is_some_and(Session::is_handshaking) {
+            self.send(Vec::new()).await?;
+            match self.receive(&mut Vec::new(), None).await {
+                Ok(true) => {}
+                Ok(false) => return Err(unexpected_end()),
+                Err(error) => {
+                    // The alert tells the server why; the connection ends either way.
+                    let _ = self.send(Vec::new()).await;
+                    return Err(error);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether received bytes are plaintext.
+    pub(super) fn is_plain(&self) -> bool {
+        self.layers.is_empty()
+    }
+
+    /// Plaintext that has not been consumed.
+    pub(super) fn input(&self) -> &[u8] {
+        &self.input[self.consumed_bytes..]
+    }
+
+    pub(super) fn consume(&mut self, count: usize) {
+        self.consumed_bytes += count;
+    }
+
+    /// Sends `plaintext`, after any output that the layers have pending.
+    pub(super) async fn send(&mut self, plaintext: Vec<u8>) -> io::Result<()> {
+        let mut bytes = Bytes::from(plaintext);
+        for session in self.layers.iter_mut().rev() {
+            bytes = encrypt(session, &bytes)?;
+        }
+        let mut parts = self.socket.reactor().parts();
+        parts.push_bytes(bytes);
+        self.socket.send(parts).await.map(drop)
+    }
+
+    /// Receives once, into `rooms` first and into the input after them. Returns false at an orderly end of the stream,
+    /// and `TimedOut` if nothing arrives within `limit`. The rooms are given back in any case.
+    pub(super) async fn receive(
+        &mut self,
+        rooms: &mut Vec<Buffer>,
+        limit: Option<Duration>,
+    ) -> io::Result<bool> {
+        assert!(rooms.is_empty() || (self.is_plain() && self.posted.is_none()), "rooms get a body");
+        if self.is_closed() {
+            return Ok(false);
+        }
+        let mut reading = self.posted.take().unwrap_or_else(|| self.begin(std::mem::take(rooms)));
+        let timely = match limit {
+            Some(limit) => self.socket.reactor().timeout(limit, &mut reading).await.ok(),
+            None => Some((&mut reading).await),
+        };
+        let (count, buffers) = match timely {
+            Some(outcome) => outcome,
+            None => {
+                reading.cancel();
+                let (count, buffers) = reading.await;
+                (count.map_err(cancelled_to_timed_out), buffers)
+            }
+        };
+        *rooms = buffers;
+        let mut buffer = rooms.pop().expect("the stream's own buffer is the last");
+        self.input.drain(..std::mem::take(&mut self.consumed_bytes));
+        let decrypted = decrypt(&mut self.layers, buffer.filled(), &mut self.input);
+        buffer.clear();
+        self.buffer = Some(buffer);
+        decrypted?;
+        match count? {
+            // Without close_notify, anyone on the path may have cut the stream.
+            0 if !self.is_plain() => Err(unexpected_end()),
+            count => Ok(count > 0),
+        }
+    }
+
+    /// Enlarges the buffer for a body of about so many bytes that must pass through the input.
+    pub(super) fn expect_bytes(&mut self, bytes: u64) {
+        if bytes > SMALL_BUFFER_BYTES as u64 {
+            let wanted = bytes.min(LARGE_BUFFER_BYTES as u64) as usize;
+            self.buffer = Some(Buffer::with_capacity(wanted));
+            self.input.reserve(wanted + RECORD_PLAINTEXT_BYTES_MAX);
+        }
+    }
+
+    /// Whether an idle connection is still open and has received nothing, which would be taken for the next response.
+    /// `waker` is woken when that changes.
+    pub(super) fn is_quiet(&mut self, waker: &Waker) -> bool {
+        if self.is_closed() || !self.input().is_empty() {
+            return false;
+        }
+        let mut posted = self.posted.take().unwrap_or_else(|| {
+            // An idle connection keeps only a small buffer.
+            (self.input, self.consumed_bytes) = (Vec::new(), 0);
+            self.buffer.take_if(|buffer| buffer.room() != SMALL_BUFFER_BYTES);
+            self.begin(Vec::new())
+        });
+        let is_quiet = Pin::new(&mut posted).poll(&mut Context::from_waker(waker)).is_pending();
+        self.posted = is_quiet.then_some(posted);
+        is_quiet
+    }
+
+    fn is_closed(&self) -> bool {
+        self.layers.last().is_some_and(Session::peer_has_closed)
+    }
+
+    /// The stream's own buffer follows the rooms, so that bytes beyond the end of a body are noticed.
+    fn begin(&mut self, mut rooms: Vec<Buffer>) -> Reading {
+        rooms.push(self.buffer.take().unwrap_or_else(|| Buffer::with_capacity(SMALL_BUFFER_BYTES)));
+        self.socket.receive_vectored(rooms)
+    }
+}
+
+fn encrypt(session: &mut Session, mut plaintext: &[u8]) -> io::Result<Bytes> {
+    let mut records = BytesMut::new();
+    while !plaintext.is_empty() || session.has_output() {
+        records.reserve(RECORD_BYTES_MAX);
+        match plaintext.is_empty() {
+            true => session.take_output(&mut records),
+            false => session.encrypt(&mut plaintext, &mut records)?,
+        }
+    }
+    Ok(records.freeze())
+}
+
+/// Passes received bytes through the layers, and appends the result to `plaintext`.
+fn decrypt(layers: &mut [Session], received: &[u8], plaintext: &mut Vec<u8>) -> io::Result<()> {
+    match layers {
+        [] => {
+            plaintext.extend_from_slice(received);
+            Ok(())
+        }
+        [session] => session.decrypt(received, plaintext).map_err(io::Error::other),
+        [outer, inner @ ..] => {
+            let mut tunnelled = Vec::with_capacity(received.len());
+            outer.decrypt(received, &mut tunnelled).map_err(io::Error::other)?;
+            decrypt(inner, &tunnelled, plaintext)
+        }
+    }
+}
+
+fn cancelled_to_timed_out(error: io::Error) -> io::Error {
+    match rustix::io::Errno::from_io_error(&error) {
+        Some(rustix::io::Errno::CANCELED | rustix::io::Errno::INTR) => {
+            io::ErrorKind::TimedOut.into()
+        }
+        _ => error,
+    }
+}
+
+fn unexpected_end() -> io::Error {
+    io::Error::new(io::ErrorKind::UnexpectedEof, "the connection was closed in the middle of TLS")
+}
