@@ -20,10 +20,14 @@ const BATCH_TIME_MAX: Duration = Duration::from_millis(1);
 const DRAIN_BYTES_MAX: u64 = 64 << 10;
 /// How long that may take.
 const DRAIN_TIME_MAX: Duration = Duration::from_secs(1);
+/// The smallest buffer.
+const BUFFER_BYTES_MIN: u64 = 4 << 10;
 
 struct Download {
     connection: Connection,
     reader: BodyReader,
+    /// The body's length, or what has arrived of it if that is unknown.
+    size_bytes: u64,
     /// The buffer for a reader that lends none.
     spare: Option<Buffer>,
 }
@@ -36,21 +40,18 @@ pub(super) fn start(
     idle_time_max: Duration,
 ) -> AnswerBody {
     let stream = &mut connection.stream;
-    match reader.remaining_bytes() {
-        Some(length) if length <= stream.input().len() as u64 => {
-            let body = Bytes::copy_from_slice(&stream.input()[..length as usize]);
-            stream.consume(body.len());
-            reader.advance(body.len());
-            if reader.is_reusable() {
-                pool.give_back(connection);
-            }
-            return AnswerBody::whole(body);
+    let length = reader.remaining_bytes();
+    if let Some(whole) = length.and_then(|length| stream.input().get(..length as usize)) {
+        let body = Bytes::copy_from_slice(whole);
+        stream.consume(body.len());
+        reader.advance(body.len());
+        if reader.is_reusable() {
+            pool.give_back(connection);
         }
-        Some(_) if stream.is_plain() => {}
-        length => stream.expect_bytes(length.unwrap_or(u64::MAX)),
+        return AnswerBody::whole(body);
     }
     let (demands, body) = AnswerBody::pulled();
-    let download = Download { connection, reader, spare: None };
+    let download = Download { connection, reader, size_bytes: length.unwrap_or(0), spare: None };
     pool.reactor().spawn(download.run(pool.clone(), demands, idle_time_max));
     body
 }
@@ -90,10 +91,15 @@ impl Download {
     async fn supply(&mut self, into: Option<(Vec<Buffer>, Duration)>, limit: Duration) -> Supply {
         let is_lent = into.is_some();
         let (mut rooms, limit) = into.unwrap_or_else(|| (vec![self.own_room()], limit));
+        let room_bytes = rooms.iter().map(|room| room.room() as u64).sum();
+        self.connection.stream.reactor().pace(room_bytes).await;
         let end = match self.fill(&mut rooms, limit).await {
             Ok(()) => self.reader.is_done().then_some(Ok(())),
             Err(error) => Some(Err(self.explain(&error, limit))),
         };
+        if self.reader.remaining_bytes().is_none() {
+            self.size_bytes += filled(&rooms) as u64;
+        }
         let bytes = match rooms.pop_if(|_| !is_lent) {
             None => Bytes::new(),
             Some(room) if room.len() >= room.room() => room.into_bytes(),
@@ -108,10 +114,16 @@ impl Download {
         Supply { rooms, bytes, end }
     }
 
+    /// The size of each buffer. A body has up to four, which together must stay within what the port has reserved for
+    /// it: the stream's two, the own room, and the bytes that the reader holds.
+    fn buffer_bytes(&self) -> usize {
+        (self.size_bytes / 4).clamp(BUFFER_BYTES_MIN, BODY_PART_BYTES_MAX as u64) as usize
+    }
+
     fn own_room(&mut self) -> Buffer {
-        let wanted = self.reader.remaining_bytes().unwrap_or(u64::MAX);
-        let capacity = wanted.min(BODY_PART_BYTES_MAX as u64) as usize;
-        self.spare.take().unwrap_or_else(|| Buffer::with_capacity(capacity))
+        let wanted = self.buffer_bytes();
+        let spare = self.spare.take().filter(|spare| 2 * spare.room() > wanted);
+        spare.unwrap_or_else(|| Buffer::with_capacity(wanted))
     }
 
     /// Puts at least one byte into the rooms, unless the body ends.
@@ -131,6 +143,7 @@ impl Download {
             if self.reader.is_done() || is_full || (has_received && filled_bytes > 0) {
                 return Ok(());
             }
+            let buffer_bytes = self.buffer_bytes();
             let stream = &mut self.connection.stream;
             let limit = Some(if filled_bytes > 0 { BATCH_TIME_MAX } else { limit });
             let received = if stream.is_plain() && self.reader.remaining_bytes().is_some() {
@@ -138,6 +151,7 @@ impl Download {
                 self.reader.advance(filled(rooms) - filled_bytes);
                 received
             } else {
+                stream.grow_buffer(buffer_bytes);
                 stream.receive(&mut Vec::new(), limit).await
             };
             match received {

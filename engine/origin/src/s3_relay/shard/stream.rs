@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use nilas_net::tls::{RECORD_BYTES_MAX, RECORD_PLAINTEXT_BYTES_MAX, Session};
-use nilas_shards::{Buffer, Reading, Socket};
+use nilas_shards::{Buffer, Reactor, Reading, Socket};
 
 /// The receive buffer outside large bodies: enough for a head and a metadata sector.
 const SMALL_BUFFER_BYTES: usize = 8 << 10;
@@ -53,6 +53,10 @@ impl Stream {
         Ok(())
     }
 
+    pub(super) fn reactor(&self) -> &Reactor {
+        self.socket.reactor()
+    }
+
     /// Whether received bytes are plaintext.
     pub(super) fn is_plain(&self) -> bool {
         self.layers.is_empty()
@@ -73,7 +77,7 @@ impl Stream {
         for session in self.layers.iter_mut().rev() {
             bytes = encrypt(session, &bytes)?;
         }
-        let mut parts = self.socket.reactor().parts();
+        let mut parts = self.reactor().parts();
         parts.push_bytes(bytes);
         self.socket.send(parts).await.map(drop)
     }
@@ -91,7 +95,7 @@ impl Stream {
         }
         let mut reading = self.posted.take().unwrap_or_else(|| self.begin(std::mem::take(rooms)));
         let timely = match limit {
-            Some(limit) => self.socket.reactor().timeout(limit, &mut reading).await.ok(),
+            Some(limit) => self.reactor().timeout(limit, &mut reading).await.ok(),
             None => Some((&mut reading).await),
         };
         let (count, buffers) = match timely {
@@ -116,12 +120,12 @@ impl Stream {
         }
     }
 
-    /// Enlarges the buffer for a body of about so many bytes that must pass through the input.
-    pub(super) fn expect_bytes(&mut self, bytes: u64) {
-        if bytes > SMALL_BUFFER_BYTES as u64 {
-            let wanted = bytes.min(LARGE_BUFFER_BYTES as u64) as usize;
+    /// Enlarges the buffer to about `bytes`, for a body that must pass through the input.
+    pub(super) fn grow_buffer(&mut self, bytes: usize) {
+        let wanted = bytes.min(LARGE_BUFFER_BYTES);
+        if self.buffer.as_ref().is_some_and(|buffer| 2 * buffer.room() <= wanted) {
             self.buffer = Some(Buffer::with_capacity(wanted));
-            self.input.reserve(wanted + RECORD_PLAINTEXT_BYTES_MAX);
+            self.input.reserve_exact(wanted + RECORD_PLAINTEXT_BYTES_MAX);
         }
     }
 
