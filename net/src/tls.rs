@@ -1,9 +1,13 @@
-//! TLS 1.2 and 1.3 by rustls, without I/O: PEM text becomes a configuration (`server`, `trust`),
-//! and a `session` converts between records and plaintext. The caller owns sockets and files.
+//! TLS 1.2 and 1.3 without I/O: PEM text becomes a configuration (`server`, `trust`), and a `session` converts
+//! between records and plaintext. rustls runs the `handshake` and derives all keys; after that, `traffic` and
+//! `record` protect records in the caller's buffers. The caller owns sockets and files.
 
+mod handshake;
+mod record;
 mod server;
 mod session;
 mod shared_secret;
+mod traffic;
 mod trust;
 
 use std::sync::Arc;
@@ -11,9 +15,10 @@ use std::sync::Arc;
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::{CertificateError, CipherSuite};
 
+pub use record::{RECORD_BYTES_MAX, RECORD_PLAINTEXT_BYTES_MAX};
 pub use rustls::{ClientConfig, Error};
 pub use server::{Acceptor, ClientAuth, IdentityError};
-pub use session::{RECORD_BYTES_MAX, RECORD_PLAINTEXT_BYTES_MAX, Session};
+pub use session::Session;
 pub use shared_secret::{PeerKeys, SECRET_BYTES_MIN};
 pub use trust::Trust;
 

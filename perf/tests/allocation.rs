@@ -4,7 +4,7 @@ use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
 
 use bytes::BytesMut;
-use nilas_net::tls::{RECORD_BYTES_MAX, RECORD_PLAINTEXT_BYTES_MAX, Session};
+use nilas_net::tls::{RECORD_BYTES_MAX, Session};
 use nilas_perf::instructions::case::{CASES, Case};
 use nilas_perf::instructions::rig::Rig;
 use nilas_perf::tls::TlsPeer;
@@ -18,23 +18,21 @@ const CONNECTIONS: usize = 400;
 
 #[test]
 fn a_warm_request_allocates_nothing() {
-    CASES.iter().for_each(|case| check(case, 1, 0));
+    CASES.iter().for_each(|case| check(case, 1));
 }
 
 #[test]
 fn hundreds_of_warm_requests_at_once_allocate_nothing() {
     for case in ["get-4k", "get-4k-other-shard"].map(named) {
-        check(&case, CONNECTIONS, 0);
+        check(&case, CONNECTIONS);
     }
 }
 
 #[test]
-fn over_tls_only_rustls_allocates_once_a_record() {
+fn a_warm_request_over_tls_allocates_nothing() {
     for mut case in ["head", "get-4k", "get-64k", "get-1m", "get-4k-other-shard"].map(named) {
         case.is_tls = true;
-        // The request, the response's head, and its body.
-        let records = 2 + case.body_bytes.div_ceil(RECORD_PLAINTEXT_BYTES_MAX as u64);
-        check(&case, 1, REQUESTS * records);
+        check(&case, 1);
     }
 }
 
@@ -42,7 +40,7 @@ fn named(name: &str) -> Case {
     *CASES.iter().find(|case| case.name == name).expect("a known case")
 }
 
-fn check(case: &Case, connections: usize, allocations: u64) {
+fn check(case: &Case, connections: usize) {
     for body in [RingBody::IoUring, RingBody::Epoll] {
         let ring = |_| open_ring(body, RingOptions::default()).expect("the ring is available");
         let rig = Rig::new(case, (0..case.shards).map(ring).collect()).expect("a node");
@@ -54,8 +52,8 @@ fn check(case: &Case, connections: usize, allocations: u64) {
             }
             clients.iter_mut().map(|it| std::mem::take(&mut it.node_allocations)).sum::<u64>()
         };
-        assert!(requests() > allocations, "a cold request allocates");
-        assert_eq!(requests(), allocations, "{} on {body}", case.name);
+        assert!(requests() > 0, "a cold request allocates");
+        assert_eq!(requests(), 0, "{} on {body}", case.name);
     }
 }
 

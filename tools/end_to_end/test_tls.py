@@ -7,6 +7,7 @@ import http.server
 import random
 import socket
 import ssl
+import subprocess
 import threading
 
 import pytest
@@ -155,6 +156,52 @@ def test_pipelined_requests_are_answered_however_records_are_cut(served, step):
         client.socket.sendall(records[at : at + step])
     responses = to_end(client)
     assert responses.count(b"HTTP/1.1 200") == 4 and BODY in responses and responses.endswith(body)
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        "-tls1_3 -record_padding 512",
+        "-tls1_3 -ciphersuites TLS_AES_256_GCM_SHA384",
+        "-tls1_3 -ciphersuites TLS_CHACHA20_POLY1305_SHA256",
+        "-tls1_2 -cipher ECDHE+AES256+AESGCM",
+        "-tls1_2 -cipher ECDHE+CHACHA20",
+    ],
+)
+def test_openssl_reads_with_every_cipher_and_across_key_updates(options, tmp_path):
+    with TlsNode(tmp_path) as node:
+        trace, authority = tmp_path / "trace", write(tmp_path / "root.pem", ROOT.pem)
+        command = ["openssl", "s_client", "-connect", node.endpoint.host, "-CAfile", authority, "-verify_return_error"]
+        command += ["-quiet", "-no_ign_eof", "-msg", "-msgfile", trace, *options.split()]
+        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
+        # The command "k" updates the client's key, and "K" also asks the node to update its own.
+        updates = [b"K\n", b"k\n", b"K\n"] if "-tls1_3" in options else []
+        with subprocess.Popen(["timeout", str(SEEN_SECONDS_MAX), *command], **pipes) as client:
+            for update in [None, *updates]:
+                if update:
+                    client.stdin.write(update)
+                    client.stdin.flush()
+                    assert any(b"KEYUPDATE" in line for line in client.stderr)
+                client.stdin.write(node.request(GET))
+                client.stdin.flush()
+                assert client.stdout.readline().startswith(b"HTTP/1.1 200")
+                assert b"\r\n" in client.stdout and client.stdout.read(len(BODY)) == BODY
+            client.communicate()
+        received = [line for line in trace.read_text().splitlines() if line.startswith("<<<")]
+        assert sum("KeyUpdate" in line for line in received) == updates.count(b"K\n")
+        assert node.failures("tls") == 0
+
+
+@pytest.mark.parametrize("version", VERSIONS)
+def test_a_session_is_resumed_with_the_fastest_cipher(version, tmp_path):
+    with TlsNode(tmp_path) as node:
+        context, session = node.context(version), None
+        for is_resumed in (False, True):
+            connection = context.wrap_socket(dial_tcp(node, b"")(), server_hostname="127.0.0.1", session=session)
+            assert node.ask(connection) == (200, BODY)
+            assert connection.session_reused == is_resumed
+            assert "AES128GCM" in connection.cipher()[0].replace("_", "").replace("-", "")
+            session = connection.session
 
 
 def test_a_tampered_or_truncated_upload_writes_nothing(served):

@@ -13,7 +13,7 @@ use rustls::server::{
     NoServerSessionStorage, ParsedCertificate, ServerSessionMemoryCache, WebPkiClientVerifier,
 };
 use rustls::time_provider::TimeProvider;
-use rustls::{CertificateError, Error, RootCertStore, ServerConfig, ServerConnection};
+use rustls::{CertificateError, Error, RootCertStore, ServerConfig};
 
 use super::trust::{Trust, certificates};
 use super::{ALPN, Session, provider};
@@ -75,6 +75,7 @@ impl Acceptor {
             .map_err(unusable_pair)?;
         config.alpn_protocols = vec![ALPN.to_vec()];
         config.ignore_client_order = true;
+        config.enable_secret_extraction = true;
         // Resumption skips verification, which would let a client outlive its certificate.
         config.session_storage = match clients.0.offer_client_auth() {
             true => Arc::new(NoServerSessionStorage {}),
@@ -87,8 +88,7 @@ impl Acceptor {
 
     /// A session that waits for a ClientHello.
     pub fn accept(&self) -> Session {
-        let connection = ServerConnection::new(Arc::clone(&self.config));
-        Session::new(connection.expect("the fragment size is the default").into())
+        Session::accept(Arc::clone(&self.config))
     }
 
     /// A configuration with the same certificate, for a listener that asks clients for none.
@@ -106,6 +106,7 @@ impl Acceptor {
     pub fn with_http2(&self) -> Arc<ServerConfig> {
         let mut config = ServerConfig::clone(&self.config);
         config.alpn_protocols.insert(0, b"h2".to_vec());
+        config.enable_secret_extraction = false;
         Arc::new(config)
     }
 

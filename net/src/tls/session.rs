@@ -1,107 +1,226 @@
-//! One TLS connection as a state machine. Between calls it holds no plaintext: only an incomplete
-//! incoming record or handshake message, and output that the caller has not taken yet.
+//! One TLS connection as a state machine: first a `handshake`, then `traffic`. Once it is established it holds no
+//! plaintext between calls: only an incomplete incoming record or message, and output that the caller has not taken.
+//! Application data is copied once in each direction, into the caller's buffer, and allocates nothing.
 
-use std::io::{self, BufRead, Write};
+#[cfg(test)]
+mod tests;
+
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::{fmt, io, iter, mem};
 
-use bytes::{BufMut, BytesMut};
-use rustls::pki_types::CertificateDer;
-use rustls::{ClientConfig, ClientConnection, Connection, Error};
+use bytes::{Buf, BufMut, BytesMut};
+use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::{ClientConfig, ContentType, Error, ServerConfig};
 
-/// Plaintext in one record (RFC 8446, section 5.1).
-pub const RECORD_PLAINTEXT_BYTES_MAX: usize = 16 << 10;
-/// An outgoing record with its header, explicit nonce (TLS 1.2) and tag.
-pub const RECORD_BYTES_MAX: usize = RECORD_PLAINTEXT_BYTES_MAX + 5 + 8 + 16;
+use super::handshake::Handshake;
+use super::record::{OVERHEAD_BYTES_MAX, RECORD_PLAINTEXT_BYTES_MAX};
+use super::traffic::Traffic;
+
+/// Plaintext that may wait for the end of the handshake.
+const WAITING_BYTES_MAX: usize = 64 << 10;
 
 /// One side of a connection.
-#[derive(Debug)]
 pub struct Session {
-    connection: Connection,
-    peer_has_closed: bool,
+    state: State,
+    /// Handshake messages, key updates and alerts. They precede all records that are not sealed yet.
+    output: BytesMut,
+    peer_certificates: Vec<CertificateDer<'static>>,
+    failure: Option<Error>,
+}
+
+enum State {
+    /// With the plaintext that waits for its end.
+    Handshake(Box<Handshake>, Vec<u8>),
+    Traffic(Box<Traffic>),
+    /// The handshake has failed or was given up.
+    Abandoned,
 }
 
 impl Session {
-    pub(super) fn new(connection: Connection) -> Session {
-        Session { connection, peer_has_closed: false }
+    fn new(handshake: Handshake, output: BytesMut) -> Session {
+        let state = State::Handshake(Box::new(handshake), Vec::new());
+        Session { state, output, peer_certificates: Vec::new(), failure: None }
+    }
+
+    pub(super) fn accept(config: Arc<ServerConfig>) -> Session {
+        Session::new(Handshake::accept(config), BytesMut::new())
     }
 
     /// A client's side; its ClientHello is the first output.
     pub fn connect(config: Arc<ClientConfig>, server: IpAddr) -> Result<Session, Error> {
-        Ok(Session::new(ClientConnection::new(config, server.into())?.into()))
+        Session::connect_to_name(config, server.into())
     }
 
     /// The same for a server that is given as text: a DNS name or an IP address.
     pub fn connect_to_host(config: Arc<ClientConfig>, host: &str) -> Result<Session, Error> {
         let name = host.to_owned().try_into().map_err(|_| Error::UnsupportedNameType)?;
-        Ok(Session::new(ClientConnection::new(config, name)?.into()))
+        Session::connect_to_name(config, name)
     }
 
-    /// Whether the handshake is still in progress.
+    fn connect_to_name(
+        config: Arc<ClientConfig>,
+        name: ServerName<'static>,
+    ) -> Result<Session, Error> {
+        let mut output = BytesMut::new();
+        Ok(Session::new(Handshake::connect(config, name, &mut output)?, output))
+    }
+
+    /// Whether the handshake has not succeeded yet.
     pub fn is_handshaking(&self) -> bool {
-        self.connection.is_handshaking()
+        !matches!(self.state, State::Traffic(_))
     }
 
     /// Whether the peer has sent `close_notify`.
     pub fn peer_has_closed(&self) -> bool {
-        self.peer_has_closed
+        matches!(&self.state, State::Traffic(traffic) if traffic.peer_has_closed())
     }
 
     /// Whether records wait for [`Session::take_output`].
     pub fn has_output(&self) -> bool {
-        self.connection.wants_write()
+        !self.output.is_empty()
     }
 
     /// Consumes received bytes and appends the plaintext of the records that they complete.
     /// An error is final; the output may then hold an alert for the peer.
     pub fn decrypt(&mut self, mut received: &[u8], plaintext: &mut Vec<u8>) -> Result<(), Error> {
-        while !received.is_empty() && !self.peer_has_closed {
-            let read = self.connection.read_tls(&mut received);
-            read.map_err(|error| Error::General(error.to_string()))?;
-            self.peer_has_closed = self.connection.process_new_packets()?.peer_has_closed();
-            let mut reader = self.connection.reader();
-            while let Ok(chunk @ [_, ..]) = reader.fill_buf() {
-                plaintext.extend_from_slice(chunk);
-                let count = chunk.len();
-                reader.consume(count);
+        self.failure.clone().map_or(Ok(()), Err)?;
+        let result = self.shake_hands(&mut received).and_then(|()| match &mut self.state {
+            State::Traffic(traffic) => traffic.receive(received, plaintext, &mut self.output),
+            State::Handshake(..) => Ok(()),
+            State::Abandoned => Err(Error::HandshakeNotComplete),
+        });
+        result.inspect_err(|error| self.fail(error))
+    }
+
+    /// Consumes what belongs to the handshake.
+    fn shake_hands(&mut self, received: &mut &[u8]) -> Result<(), Error> {
+        let State::Handshake(handshake, _) = &mut self.state else { return Ok(()) };
+        handshake.receive(received, &mut self.output)?;
+        if handshake.is_complete()
+            && let State::Handshake(handshake, waiting) =
+                mem::replace(&mut self.state, State::Abandoned)
+        {
+            self.peer_certificates = handshake.peer_certificates().to_vec();
+            let (secrets, schedule) = handshake.into_keys()?;
+            let mut traffic = Box::new(Traffic::new(secrets, schedule)?);
+            for record in waiting.chunks(RECORD_PLAINTEXT_BYTES_MAX) {
+                traffic.send(ContentType::ApplicationData, record, &mut self.output);
             }
+            self.state = State::Traffic(traffic);
         }
         Ok(())
     }
 
-    /// Encrypts from the front of `plaintext` until it is empty or `slab` is full; `slab` never
-    /// grows. One record at a time, so that rustls's copy of it stays in the processor's cache.
+    fn fail(&mut self, error: &Error) {
+        match &mut self.state {
+            State::Traffic(traffic) => traffic.abort(error, &mut self.output),
+            state => *state = State::Abandoned,
+        }
+        self.failure = Some(error.clone());
+    }
+
+    /// Appends pending output to `slab`, and then encrypts from the front of `plaintext` until that is empty or
+    /// `slab` is full; `slab` never grows. Plaintext is refused once the session has failed or was closed; `slab`
+    /// and the output may then still hold records for the peer.
     pub fn encrypt(&mut self, plaintext: &mut &[u8], slab: &mut BytesMut) -> io::Result<()> {
+        self.encrypt_chained(plaintext, &mut iter::empty(), slab)
+    }
+
+    /// The same for `plaintext` and the slices that follow it, which share records. `plaintext` is refilled from
+    /// `following`, so it ends up empty only if all is encrypted.
+    pub fn encrypt_chained<'a>(
+        &mut self,
+        plaintext: &mut &'a [u8],
+        following: &mut impl Iterator<Item = &'a [u8]>,
+        slab: &mut BytesMut,
+    ) -> io::Result<()> {
+        let mut source = Source { current: plaintext, following };
+        source.refill();
         self.take_output(slab);
-        while !plaintext.is_empty() && !self.has_output() {
-            let (record, rest) =
-                plaintext.split_at(plaintext.len().min(RECORD_PLAINTEXT_BYTES_MAX));
-            let record_bytes = record.len() + RECORD_BYTES_MAX - RECORD_PLAINTEXT_BYTES_MAX;
-            if slab.capacity() - slab.len() < record_bytes {
+        while !source.current.is_empty() {
+            let key = match &mut self.state {
+                State::Traffic(traffic) => traffic.data_key(&mut self.output),
+                State::Handshake(_, waiting)
+                    if waiting.len() + source.current.len() <= WAITING_BYTES_MAX =>
+                {
+                    source.copy_to(waiting, source.current.len());
+                    continue;
+                }
+                State::Handshake(..) | State::Abandoned => Err(Error::HandshakeNotComplete),
+            };
+            let key = key.map_err(io::Error::other)?;
+            move_output(&mut self.output, slab);
+            // Output that did not fit leaves no room, so no record overtakes it.
+            let room = (slab.capacity() - slab.len()).saturating_sub(OVERHEAD_BYTES_MAX);
+            if room == 0 {
                 break;
             }
-            self.connection.writer().write_all(record)?;
-            *plaintext = rest;
-            self.take_output(slab);
+            // One record at a time, so that the cipher finds the copy in the first-level cache.
+            let bytes_max = room.min(RECORD_PLAINTEXT_BYTES_MAX);
+            key.seal(ContentType::ApplicationData, slab, |slab| source.copy_to(slab, bytes_max));
         }
         Ok(())
     }
 
     /// Moves as much pending output to `slab` as fits into its capacity.
     pub fn take_output(&mut self, slab: &mut BytesMut) {
-        while self.has_output() && slab.len() < slab.capacity() {
-            let room = slab.capacity() - slab.len();
-            let written = self.connection.write_tls(&mut (&mut *slab).limit(room).writer());
-            written.expect("writing to memory cannot fail");
+        move_output(&mut self.output, slab);
+    }
+
+    /// Adds `close_notify` to the output, unless the session has failed. A handshake ends without an alert.
+    pub fn close(&mut self) {
+        match &mut self.state {
+            State::Traffic(traffic) => traffic.close(&mut self.output),
+            state => *state = State::Abandoned,
         }
     }
 
-    /// Adds `close_notify` to the output, unless a fatal alert was sent.
-    pub fn close(&mut self) {
-        self.connection.send_close_notify();
+    pub(super) fn peer_certificates(&self) -> &[CertificateDer<'static>] {
+        &self.peer_certificates
+    }
+}
+
+impl fmt::Debug for Session {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut fields = formatter.debug_struct("Session");
+        fields.field("is_handshaking", &self.is_handshaking()).field("failure", &self.failure);
+        fields.finish_non_exhaustive()
+    }
+}
+
+fn move_output(output: &mut BytesMut, slab: &mut BytesMut) {
+    if output.is_empty() {
+        return;
+    }
+    let count = output.len().min(slab.capacity() - slab.len());
+    slab.put((&mut *output).take(count));
+    if output.is_empty() {
+        // Output is rare after the handshake, so its memory is not kept.
+        *output = BytesMut::new();
+    }
+}
+
+/// Plaintext in several slices. `current` is empty only if nothing follows.
+struct Source<'s, 'a, Following> {
+    current: &'s mut &'a [u8],
+    following: Following,
+}
+
+impl<'a, Following: Iterator<Item = &'a [u8]>> Source<'_, 'a, Following> {
+    fn refill(&mut self) {
+        if self.current.is_empty() {
+            *self.current = self.following.find(|slice| !slice.is_empty()).unwrap_or_default();
+        }
     }
 
-    pub(super) fn peer_certificates(&self) -> &[CertificateDer<'static>] {
-        self.connection.peer_certificates().unwrap_or_default()
+    fn copy_to(&mut self, target: &mut impl BufMut, mut bytes_max: usize) {
+        while bytes_max > 0 && !self.current.is_empty() {
+            let (piece, rest) = self.current.split_at(self.current.len().min(bytes_max));
+            target.put_slice(piece);
+            bytes_max -= piece.len();
+            *self.current = rest;
+            self.refill();
+        }
     }
 }

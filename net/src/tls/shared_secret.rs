@@ -16,7 +16,7 @@ use rustls::sign::CertifiedKey;
 use rustls::version::TLS13;
 use rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, DistinguishedName, Error, ServerConfig,
-    ServerConnection, SignatureScheme,
+    SignatureScheme,
 };
 
 use super::{Session, provider};
@@ -63,6 +63,7 @@ impl PeerKeys {
             .with_cert_resolver(Arc::new(AlwaysResolvesServerRawPublicKeys::new(own)));
         server.session_storage = Arc::new(NoServerSessionStorage {});
         server.send_tls13_tickets = 0;
+        server.enable_secret_extraction = true;
         PeerKeys { client: Arc::new(client), server: Arc::new(server), accepted }
     }
 
@@ -73,8 +74,7 @@ impl PeerKeys {
 
     /// The acceptor's side of a session.
     pub fn accept(&self) -> Session {
-        let connection = ServerConnection::new(Arc::clone(&self.server));
-        Session::new(connection.expect("the fragment size is the default").into())
+        Session::accept(Arc::clone(&self.server))
     }
 
     /// Checks the peer of a session that was established before these keys were loaded.

@@ -14,7 +14,7 @@ pub use certificates::LiveCertificates;
 pub use certificates::{Certificates, CurrentAcceptor};
 pub(crate) use slab::{Slab, Slabs};
 
-/// What TLS adds to a connection at most: its keys, a handshake message of 64 KiB being received,
+/// What TLS adds to a connection at most: its keys, a handshake message of 60 KiB being received,
 /// and the one record that it sends at a time when no slab is free.
 const CONNECTION_BYTES_MAX: u64 = 96 << 10;
 /// What a client's certificate chain adds to that; it is kept for the life of the connection.

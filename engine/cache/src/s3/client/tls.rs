@@ -56,19 +56,20 @@ impl TlsLayer {
     /// Encrypts the parts into a slab, with one send each time that it is full and one at the end.
     pub(super) async fn send(&self, socket: &Socket, parts: Parts) -> io::Result<()> {
         let mut slab = self.shared.slabs.take();
-        let mut records = slab.reset();
-        for mut plaintext in parts.slices() {
-            loop {
-                self.session.borrow_mut().encrypt(&mut plaintext, records)?;
-                if plaintext.is_empty() {
-                    break;
-                }
+        let (mut plaintext, mut following) = (&[][..], parts.slices());
+        loop {
+            let records = slab.reset();
+            let encrypted =
+                self.session.borrow_mut().encrypt_chained(&mut plaintext, &mut following, records);
+            // Also after a failure: the alert is of no use to the client if a record before it is missing.
+            if !records.is_empty() {
                 send_records(socket, records).await?;
-                records = slab.reset();
+            }
+            encrypted?;
+            if plaintext.is_empty() {
+                return self.flush(socket).await;
             }
         }
-        send_records(socket, records).await?;
-        self.flush(socket).await
     }
 
     /// Sends what TLS itself has to say: handshake messages and alerts.
