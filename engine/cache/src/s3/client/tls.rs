@@ -55,20 +55,24 @@ impl TlsLayer {
 
     /// Encrypts the parts into a slab, with one send each time that it is full and one at the end.
     pub(super) async fn send(&self, socket: &Socket, parts: Parts) -> io::Result<()> {
-        let mut slab = self.shared.slabs.take();
         let (mut plaintext, mut following) = (&[][..], parts.slices());
         loop {
+            let mut slab = self.shared.slabs.take();
             let records = slab.reset();
             let encrypted =
                 self.session.borrow_mut().encrypt_chained(&mut plaintext, &mut following, records);
+            let sent_bytes = records.len() as u64;
             // Also after a failure: the alert is of no use to the client if a record before it is missing.
-            if !records.is_empty() {
+            if sent_bytes > 0 {
                 send_records(socket, records).await?;
             }
             encrypted?;
             if plaintext.is_empty() {
                 return self.flush(socket).await;
             }
+            // Connections that wait without a slab take turns with the same few, which stay in the processor's cache.
+            drop(slab);
+            socket.reactor().pace(sent_bytes).await;
         }
     }
 
