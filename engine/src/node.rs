@@ -3,6 +3,7 @@
 
 pub mod assembly;
 pub mod credentials;
+mod devices;
 mod error;
 mod live;
 mod placement;
@@ -24,7 +25,7 @@ use std::time::Duration;
 use nilas_base::{Clock, Rng, ShardId};
 use nilas_cache::call::Call;
 use nilas_cache::metrics::Metrics;
-use nilas_cache::owner::disk::{self, DevicePlace, ShardDisk};
+use nilas_cache::owner::disk::DeviceAreas;
 use nilas_cache::port::purge::PurgePort;
 use nilas_cache::port::read::ReadPort;
 use nilas_cache::port::table_index::TableIndexPort;
@@ -68,7 +69,7 @@ pub struct Node {
     tracer: Tracer,
     signals: Arc<Signals>,
     /// Locked until the node has gone.
-    device: Option<OpenDevice>,
+    devices: Vec<OpenDevice>,
     write_back: Option<WriteBack>,
     shards: Vec<ShardThread>,
     live: LiveSettings,
@@ -233,17 +234,15 @@ impl Node {
             telemetry,
             tracer: plan.tracer().clone(),
             signals: Arc::default(),
-            device: startup::open_cache_device(config)?,
+            devices: Vec::new(),
             write_back: plan.write_back().cloned(),
             shards: Vec::new(),
             live,
             control: Control(Some(control)),
         };
         let orders = Orders { purges: purge_queue, reads: read_queue, authority: authority_queue };
+        node.open_devices(config)?;
         node.start_shards(config, &plan, counters, orders)?;
-        if let Some(device) = &node.device {
-            node.control().spawn(disk::watch(node.metrics.clone(), DevicePlace::of(device)));
-        }
         Ok(node)
     }
 
@@ -266,7 +265,11 @@ impl Node {
                 id: ShardId(number as u16),
                 seat,
                 counters,
-                disk: self.device.as_ref().map(|it| ShardDisk::of(it, ShardId(number as u16))),
+                devices: self
+                    .devices
+                    .iter()
+                    .map(|it| DeviceAreas::of(it, ShardId(number as u16)))
+                    .collect(),
                 orders: orders.take(),
                 plan: plan.clone(),
                 ring: self.ring,
@@ -334,11 +337,6 @@ impl Node {
     /// Its catalog proxies.
     pub fn proxies(&self) -> &[ProxyServer] {
         &self.proxies
-    }
-
-    /// Its cache device, if it has one.
-    pub fn device(&self) -> Option<&OpenDevice> {
-        self.device.as_ref()
     }
 
     /// Where refused and administrative requests are recorded.

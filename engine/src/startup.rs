@@ -27,7 +27,7 @@ use nilas_shards::{Finding, ProbeReport, Severity};
 
 pub use bucket::unknown_read_only;
 pub use check::check;
-pub use device::open_cache_device;
+pub use device::{open_cache_device, open_cache_devices};
 pub use generate::generate_credential;
 pub use log::{LogLevel, start_log};
 pub use memory::control_threads;

@@ -383,9 +383,11 @@ fn a_cache_device_is_laid_out_kept_and_used_by_one_node_alone() {
     let log = stop(Running::start(directory.path(), &DEVICE));
     assert!(log.contains("reusing the cache device ./nilas.cache"), "{log}");
     let more =
-        Running::start(directory.path(), &[&DEVICE[..], &["--disk.data_bytes=38MiB"]].concat());
+        Running::start(directory.path(), &[&DEVICE[..], &["--disk.data_bytes=50MiB"]].concat());
     let log = stop(more);
-    assert!(log.contains("reformatted the cache device ./nilas.cache (86MiB"), "{log}");
+    assert!(log.contains("reusing the cache device ./nilas.cache (98MiB"), "{log}");
+    let log = stop(Running::start(directory.path(), &DEVICE));
+    assert!(log.contains("reformatted the cache device ./nilas.cache (82MiB"), "{log}");
     assert!(log.contains("it was formatted for different disk budgets"), "{log}");
 }
 

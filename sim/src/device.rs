@@ -1,10 +1,14 @@
 //! The cache device of a run's node: a simulated disk that outlives the node, laid out for its shards. Its areas are
 //! far shorter than real ones, so that they are full, and reclaimed, within a run. What goes wrong with it is drawn
-//! in `weather`; what came of it is counted here.
+//! in `weather`; what came of it is counted here. A node can have further disks; see `outage` for what befalls one of them.
+
+mod outage;
+
+pub use outage::{Outages, dead};
 
 use nilas_base::ShardId;
 use nilas_engine::metrics::{DiskCount, Metrics};
-use nilas_engine::node::assembly::ShardDisk;
+use nilas_engine::node::assembly::{DeviceAreas, ShardDisk};
 use nilas_shards::disk::{AreaKind, AreaPlace, DeviceId, SEGMENT_BYTES_MIN, Superblock};
 use nilas_shards::{File, SimulatedWorld};
 
@@ -19,6 +23,10 @@ pub struct Device {
     pub file: File,
     superblock: Superblock,
     size: SmallDevice,
+    /// The node's further disks.
+    others: Vec<Device>,
+    /// The disk that the next node starts without.
+    pub absent: Option<usize>,
 }
 
 impl Device {
@@ -41,10 +49,37 @@ impl Device {
         let areas: Vec<_> = (0..shards).flat_map(areas_of).collect();
         let superblock =
             Superblock::lay_out(DEVICE_ID, SEGMENT_BYTES_MIN, block_bytes as u32, &areas);
-        Device { file: world.create_file(superblock.device_bytes), superblock, size }
+        let file = world.create_file(superblock.device_bytes);
+        Device { file, superblock, size, others: Vec::new(), absent: None }
     }
 
-    /// One shard's part.
+    /// Adds blank disks of the same layout until there are `count`.
+    #[must_use]
+    pub fn with_disks(mut self, world: &SimulatedWorld, count: u8) -> Device {
+        let disk = |number: u8| Device {
+            file: world.create_file(self.superblock.device_bytes),
+            superblock: Superblock { device: DeviceId([!number; 16]), ..self.superblock.clone() },
+            size: self.size,
+            others: Vec::new(),
+            absent: None,
+        };
+        self.others = (1..count).map(disk).collect();
+        self
+    }
+
+    /// All disks, in order.
+    pub fn files(&self) -> impl Iterator<Item = &File> {
+        std::iter::once(self).chain(&self.others).map(|disk| &disk.file)
+    }
+
+    /// One shard's part of every disk that is not absent.
+    pub fn areas(&self, shard: ShardId) -> Vec<DeviceAreas> {
+        let disks = std::iter::once(self).chain(&self.others).enumerate();
+        let present = disks.filter(|(number, _)| self.absent != Some(*number));
+        present.map(|(_, disk)| disk.of_shard(shard).into()).collect()
+    }
+
+    /// One shard's part of the first disk.
     pub fn of_shard(&self, shard: ShardId) -> ShardDisk {
         ShardDisk {
             file: self.file.clone(),

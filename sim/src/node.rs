@@ -156,10 +156,10 @@ pub(crate) fn assemble_at(
         let listen = |address| reactor.listen(address).expect("a simulated address is free");
         let listener = listen(placement.address);
         let id = ShardId(number as u16);
-        let disk = device.map(|device| device.of_shard(id));
+        let devices = device.map_or_else(Vec::new, |device| device.areas(id));
         let seat = seat.with_calls_max(placement.calls_max);
-        let parts = ShardParts { id, seat, counters, disk, reactor: reactor.clone() };
-        let shard = plan.assemble(parts, listener).expect("the geometry is one");
+        let parts = ShardParts { id, seat, counters, disk: None, reactor: reactor.clone() };
+        let shard = plan.assemble_on(parts, devices, listener).expect("the geometry is one");
         if let Some(cluster) = cluster {
             tasks::accept_peers(&shard, listen(cluster.settings.advertise));
         }

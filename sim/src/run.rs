@@ -10,7 +10,7 @@ use nilas_base::Rng;
 use nilas_engine::purge::PurgePort;
 use nilas_shards::{DiskCondition, NetworkCondition, Reactor, SimulatedWorld};
 
-use crate::device::{Device, DeviceCounts};
+use crate::device::{Device, DeviceCounts, Outages};
 use crate::final_pass;
 use crate::history::{Author, History};
 use crate::judge::Leniency;
@@ -95,11 +95,13 @@ pub fn run(seed: u64, share: DeviceShare, keeps_journal: bool) -> Outcome {
     let mut rng = Rng::from_seed(seed);
     let weather = Scenario::draw(&mut rng).with_device(seed, share);
     let world = SimulatedWorld::new(rng.next_u64());
+    let outages = (share == DeviceShare::Several).then(|| Outages::new(Rng::from_seed(!seed)));
     let (device, restarts) = match weather.device {
         None => (None, None),
         Some(of) => {
             let device =
-                Device::lay_out(&world, (weather.shards, weather.geometry.block_bytes), of.size);
+                Device::lay_out(&world, (weather.shards, weather.geometry.block_bytes), of.size)
+                    .with_disks(&world, outages.as_ref().map_or(1, |_| Outages::DISKS));
             let rng = Rng::from_seed(rng.clone().next_u64());
             (Some(device), Some(Restarts::new(of.restarts, rng, world.clock().now())))
         }
@@ -129,6 +131,7 @@ pub fn run(seed: u64, share: DeviceShare, keeps_journal: bool) -> Outcome {
         calls_max,
         node,
         device,
+        outages,
         restarts,
         counts,
         scene,
@@ -156,6 +159,7 @@ struct Run {
     calls_max: usize,
     node: SimulatedNode,
     device: Option<Device>,
+    outages: Option<Outages>,
     restarts: Option<Restarts>,
     counts: DeviceCounts,
     scene: Rc<Scene>,
@@ -197,9 +201,11 @@ impl Run {
     }
 
     /// How well the device works from now on; by default in good health.
-    fn set_device(&self, condition: Option<DiskCondition>) {
-        if let Some(device) = &self.device {
-            self.world.set_disk(&device.file, condition.unwrap_or_default());
+    fn set_device(&mut self, condition: Option<DiskCondition>) {
+        let Some(device) = &self.device else { return };
+        match &mut self.outages {
+            Some(outages) => outages.set(&self.world, device, condition),
+            None => self.world.set_disk(&device.file, condition.unwrap_or_default()),
         }
     }
 
@@ -217,18 +223,22 @@ impl Run {
         self.node.kill(&self.world);
         self.counts.restarts += 1;
         if let (true, Some(device)) = (cuts_power, &self.device) {
-            self.world.crash_disk(&device.file);
+            device.files().for_each(|file| self.world.crash_disk(file));
             self.counts.power_cuts += 1;
         }
         // What it had sent has arrived by now.
         self.world.run_for(Duration::ZERO);
-        let may_lose = self.scene.weather.device.is_some_and(|device| device.may_lose());
+        let may_lose = self.outages.is_none()
+            && self.scene.weather.device.is_some_and(|device| device.may_lose());
         self.scene.history.borrow_mut().node_ends(may_lose);
         self.scene.origin.node_ends();
     }
 
     fn begin_node(&mut self) {
         self.shape.seed += 1;
+        if let (Some(outages), Some(device)) = (&mut self.outages, &mut self.device) {
+            outages.before_start(device);
+        }
         let (node, queue) =
             assemble_with_calls_max(&self.world, &self.shape, self.device.as_ref(), self.calls_max);
         self.scene.purges.replace(node.purges.clone());
@@ -287,6 +297,9 @@ impl Run {
                 return self.scene.history.borrow_mut().violation(hangs);
             }
             self.check_ceilings();
+            if let (Some(outages), Some(device)) = (&mut self.outages, &self.device) {
+                outages.step(&self.world, device);
+            }
             let now = self.world.clock().now();
             if let Some(change) = self.restarts.as_mut().and_then(|restarts| restarts.due(now)) {
                 self.change(change);
@@ -317,7 +330,7 @@ impl Run {
     /// A device that the page cache does not stand before takes whole pages only.
     fn check_alignment(&self) {
         let Some(device) = &self.device else { return };
-        let misaligned = self.world.disk_events(&device.file).misaligned;
+        let misaligned: u64 = device.files().map(|it| self.world.disk_events(it).misaligned).sum();
         if misaligned > 0 {
             let wrong = format!("{misaligned} operations of the cache device were not aligned");
             self.scene.history.borrow_mut().violation(wrong);

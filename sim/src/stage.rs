@@ -72,6 +72,8 @@ pub struct Stage {
     pub world: SimulatedWorld,
     /// The node.
     pub node: SimulatedNode,
+    /// Its disks.
+    pub device: Option<Device>,
     /// Its origin.
     pub origin: Rc<SimulatedOrigin>,
     /// What has happened.
@@ -93,9 +95,31 @@ impl Stage {
         weather: OriginWeather,
         calls_max: usize,
     ) -> Stage {
+        Stage::build(shape, keys, weather, calls_max, 1)
+    }
+
+    /// As [`Stage::new`], with several disks.
+    pub fn with_disks(
+        shape: &NodeShape,
+        keys: Vec<Key>,
+        weather: OriginWeather,
+        disks: u8,
+    ) -> Stage {
+        Stage::build(shape, keys, weather, usize::MAX, disks)
+    }
+
+    fn build(
+        shape: &NodeShape,
+        keys: Vec<Key>,
+        weather: OriginWeather,
+        calls_max: usize,
+        disks: u8,
+    ) -> Stage {
         let world = SimulatedWorld::new(shape.seed);
         let blocks = (shape.shards, shape.geometry.block_bytes);
-        let device = shape.device.map(|size| Device::lay_out(&world, blocks, size));
+        let device = shape
+            .device
+            .map(|size| Device::lay_out(&world, blocks, size).with_disks(&world, disks));
         let (node, queue) = assemble_with_calls_max(&world, shape, device.as_ref(), calls_max);
         let (reactor, outside) = (world.reactor(), world.reactor());
         let history = History::new(world.clock(), keys, shape.mutable_ttl, shape.hold);
@@ -104,7 +128,7 @@ impl Stage {
         let fails = weather.fails_reads();
         let origin = SimulatedOrigin::new(&outside, &history, rng, (weather, fails));
         outside.spawn(Rc::clone(&origin).serve(queue));
-        Stage { world, node, origin, history, reactor }
+        Stage { world, node, device, origin, history, reactor }
     }
 
     /// Gives a key a new version, behind the node's back.

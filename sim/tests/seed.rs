@@ -2,9 +2,13 @@
 
 use std::time::Duration;
 
+use nilas_shards::DiskCondition;
 use nilas_sim::batch::one;
+use nilas_sim::device::dead;
 use nilas_sim::flood::Flood;
-use nilas_sim::scenario::DeviceShare;
+use nilas_sim::key::{Key, Nature};
+use nilas_sim::scenario::{DeviceShare, SmallDevice};
+use nilas_sim::stage::{FAIR, Stage, small_shape};
 
 fn assert_right(seed: u64, devices: DeviceShare) {
     let outcome = one(seed, devices, None, false);
@@ -19,6 +23,52 @@ fn assert_right(seed: u64, devices: DeviceShare) {
 #[test]
 fn nothing_is_wrong_in_a_hundred_seeds() {
     (1..=100).for_each(|seed| assert_right(seed, DeviceShare::Half));
+}
+
+#[test]
+fn nothing_is_wrong_with_three_disks_of_which_one_fails() {
+    for seed in 1..=6 {
+        let violations = one(seed, DeviceShare::Several, None, false).violations;
+        assert!(violations.is_empty(), "--devices several --first-seed {seed}\n{violations:#?}");
+    }
+}
+
+#[test]
+fn a_disk_of_three_that_dies_or_stalls_costs_its_share_once() {
+    const BLOCKS: u64 = 90;
+    let stalled = DiskCondition {
+        stall_one_in: Some(1),
+        stall_ms_max: 360_000_000,
+        ..DiskCondition::default()
+    };
+    for (victim, fault) in [(0, dead()), (1, dead()), (2, dead()), (1, stalled)] {
+        let mut shape = small_shape();
+        let block_bytes = shape.geometry.block_bytes;
+        (shape.geometry.data_sector_bytes, shape.geometry.metadata_sector_bytes) = (4096, 4096);
+        shape.budget.data_bytes = 4 * block_bytes;
+        shape.mutable_ttl = Duration::from_secs(36_000);
+        shape.device =
+            Some(SmallDevice { segment_bytes: 128 << 10, data_segments: 16, metadata_segments: 3 });
+        let key = Key { name: "plain/large".to_owned(), nature: Nature::Mutable };
+        let stage = Stage::with_disks(&shape, vec![key], FAIR, 3);
+        stage.write(0, BLOCKS * block_bytes);
+        // Bytes from the origin. Backwards, so that nothing is read ahead.
+        let pass = || {
+            let before = stage.origin.count.borrow().body_bytes;
+            for block in (0..BLOCKS).rev() {
+                stage.world.run_for(Duration::from_millis(100));
+                stage.play(0, stage.range(0, block * block_bytes, block_bytes));
+            }
+            stage.assert_right();
+            stage.origin.count.borrow().body_bytes - before
+        };
+        assert_eq!([pass(), pass()], [BLOCKS * block_bytes, 0]);
+        stage.world.set_disk(stage.device.as_ref().unwrap().files().nth(victim).unwrap(), fault);
+        let lost_percent = 100 * pass() / (BLOCKS * block_bytes);
+        assert!((25..=40).contains(&lost_percent), "disk {victim}: {lost_percent} %");
+        let later = [pass(), pass(), pass()];
+        assert!(later[2] <= 4 * block_bytes, "the other disks take over: {later:?}");
+    }
 }
 
 #[test]

@@ -291,7 +291,7 @@ def test_a_pod_with_tls_reloads_what_does_not_roll_it(tmp_path, origin):
 
 # What user data does to EC2 and to the machine is recorded instead.
 INSTANCE = """
-for name in apt-get mdadm mkfs.xfs mount systemctl; do eval "$name() { echo $name \\$*; }"; done
+for name in apt-get mkfs.xfs mount systemctl; do eval "$name() { echo $name \\$*; }"; done
 lsblk() { echo '/dev/ebs Amazon Elastic Block Store'; printf '%s Amazon EC2 NVMe Instance Storage\\n' $DISKS; }
 cloud-init() { echo i-1; }
 aws() {
@@ -304,8 +304,8 @@ aws() {
 """
 
 
-@pytest.mark.parametrize(("disks", "formatted", "is_cluster"), [("/dev/a", "/dev/a", False), ("/dev/a /dev/b", "/dev/md0", True)])
-def test_terraform_user_data_configures_a_working_node(tmp_path, origin, disks, formatted, is_cluster):
+@pytest.mark.parametrize(("disks", "data_bytes", "is_cluster"), [("/dev/a", "796GB", False), ("/dev/a /dev/b", "398GB", True)])
+def test_terraform_user_data_configures_a_working_node(tmp_path, origin, disks, data_bytes, is_cluster):
     secrets = CLUSTER_SECRETS if is_cluster else SECRETS
     output(tool("tofu"), "fmt", "-check", "-recursive", DEPLOY / "terraform")
     variables = {
@@ -331,10 +331,10 @@ def test_terraform_user_data_configures_a_working_node(tmp_path, origin, disks, 
         with pytest.raises(AssertionError, match="sha256sum"):
             boot("tampered")
         commands = boot("genuine")
-        assert f"-L nilas {formatted}\n" in commands and "/dev/ebs" not in commands
+        assert re.findall(r"mkfs.xfs -K -L \S+ (\S+)", commands) == disks.split() and "/dev/ebs" not in commands
         assert run(["--config", config, "--validate"])[0] == 0
         settings = tomllib.loads(config.read_text())
-        assert settings["disk"]["data_bytes"] == "796GB"
+        assert settings["disk"]["data_bytes"] == data_bytes and len(settings["disk"]["devices"]) == len(disks.split())
         assert settings.get("cluster", {}).get("seeds") == (["127.0.0.2", "127.0.0.1"] if is_cluster else None)
         role = {"AWS_ACCESS_KEY_ID": origin.access_key, "AWS_SECRET_ACCESS_KEY": origin.secret_key}
         host.start([SERVER, "--config=/etc/nilas/nilas.toml"], SMALL | role | (local_seeds([host]) if is_cluster else {}))

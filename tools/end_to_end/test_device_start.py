@@ -207,7 +207,6 @@ def test_a_block_device_with_a_filesystem_is_refused_and_left_as_it_is(arguments
 
 # What is changed between two lives, and the one line that says so.
 CHANGES = {
-    "a larger budget": ({"disk.data_bytes": "96MiB"}, 2, "formatted for different disk budgets"),
     "a smaller budget": ({"disk.data_bytes": "48MiB"}, 2, "formatted for different disk budgets"),
     "other shards": ({}, 1, "shard count changed from 2 to 1"),
     "other blocks": (

@@ -95,7 +95,7 @@ def test_a_running_node_is_no_finding(site, has_admin_tls):
         site.keys |= pki.Certificate(pki.Certificate(is_ca=True)).install(site.folder) | {"tls.admin": True}
     with site.node() as node:
         assert site.findings() == {} and "filesystem" in site.passed
-        site.finds("disk", "warning: .*reformatted", {"disk.data_bytes": "128MiB"})
+        site.finds("disk", "warning: .*reformatted", {"disk.data_bytes": "48MiB"})
         assert node.stop() == 0
     before = changes(site.disk)
     assert site.findings() == {} and changes(site.disk) == before

@@ -11,10 +11,10 @@ mod peer;
 mod savings;
 mod shard;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 pub use cell::Cell;
-pub use device::DeviceCells;
+pub use device::{DeviceCells, DeviceStatus, ShardDeviceCells};
 pub use histogram::{Histogram, HistogramSnapshot};
 pub use label::{
     DiskCount, Failure, FillEnd, JournalCount, Operation, OriginEvent, PeerCount, PeerOutcome,
@@ -29,6 +29,7 @@ pub use shard::{ShardCells, ShardCounters};
 pub struct Metrics {
     shards: Arc<[Arc<ShardCells>]>,
     device: Arc<DeviceCells>,
+    devices: Arc<OnceLock<Vec<DeviceStatus>>>,
 }
 
 impl Metrics {
@@ -36,10 +37,21 @@ impl Metrics {
     pub fn new(shard_count: usize) -> (Metrics, Vec<ShardCounters>) {
         let cells: Vec<Arc<ShardCells>> = (0..shard_count).map(|_| Arc::default()).collect();
         let writers = cells.iter().cloned().map(ShardCounters::writing).collect();
-        (Metrics { shards: cells.into(), device: Arc::default() }, writers)
+        (Metrics { shards: cells.into(), device: Arc::default(), devices: Arc::default() }, writers)
     }
 
-    /// What is known of the cache device as a whole.
+    /// Names the configured devices, once, before they are watched.
+    pub fn set_devices(&self, devices: Vec<DeviceStatus>) {
+        self.device.set_failing(devices.iter().any(DeviceStatus::is_failing));
+        let _ = self.devices.set(devices);
+    }
+
+    /// The configured devices, in order.
+    pub fn devices(&self) -> &[DeviceStatus] {
+        self.devices.get().map_or(&[], Vec::as_slice)
+    }
+
+    /// What is known of the cache devices as a whole.
     pub fn cache_device(&self) -> &DeviceCells {
         &self.device
     }

@@ -3,7 +3,8 @@
 use std::rc::Weak;
 use std::time::Duration;
 
-use nilas_shards::area::Recovered;
+use nilas_shards::area::{AreaStore, AreaUsage, Recovered};
+use nilas_shards::journal::JournalUsage;
 use nilas_shards::store::Usage;
 
 use crate::home::persist::{self, Persist};
@@ -41,13 +42,15 @@ impl Shard {
         self.counters.in_use(Resource::LeasedBytes, data.leased_bytes + metadata.leased_bytes);
         self.counters.in_use(Resource::FillBytes, data.in_flight_bytes + metadata.in_flight_bytes);
         self.report_disk();
+        self.report_devices();
         persist::report(self);
     }
 
     /// Tells the counters what has happened so far, and what is in use.
     pub(crate) fn report_disk(&self) {
         let Some(disk) = &self.disk else { return };
-        let (data, metadata) = (disk.data.usage(), disk.metadata.usage());
+        let [data, metadata] =
+            [&disk.data, &disk.metadata].map(|it| AreaUsage::from_iter(it.iter()));
         let tables = [data, metadata].map(|it| it.index_bytes + it.header_bytes + it.buffer_bytes);
         let counters = &self.counters;
         counters.in_use(Resource::DiskDataBytes, data.used_bytes);
@@ -56,11 +59,48 @@ impl Shard {
             [&disk.unwritten_data, &disk.unwritten_metadata].map(|it| it.borrow().memory_bytes());
         counters.in_use(Resource::DiskTableBytes, tables.iter().chain(&lists).sum());
         counters.in_use(Resource::DiskBlocks, data.blocks + metadata.blocks);
-        let journal = self.persist.as_ref().map(Persist::usage).unwrap_or_default();
-        let last_error = data.last_error.or(metadata.last_error).or(journal.error);
-        counters.disk_error(last_error.unwrap_or(0).unsigned_abs().into());
-        let found = [disk.data.recovered(), disk.metadata.recovered()];
-        let sum = |what: fn(&Recovered) -> u64| found.iter().map(what).sum();
+        let journals = self.persist.iter().flat_map(Persist::usages);
+        let error = self.count_disk([data, metadata], journals, |what, count| {
+            counters.disk_so_far(what, count)
+        });
+        counters.disk_error(error);
+        // They do not change afterwards, and this runs for every disk hit.
+        if !counters.is_disk_recovered() {
+            let found = || disk.data.iter().chain(disk.metadata.iter()).map(AreaStore::recovered);
+            let sum = |what: fn(Recovered) -> u64| found().map(what).sum();
+            counters.disk_so_far(DiskCount::RecoverySegments, sum(|it| it.looked_at.into()));
+            counters.disk_so_far(DiskCount::RecoveryUnsealed, sum(|it| it.unsealed.into()));
+            counters.disk_so_far(DiskCount::RecoveryDamaged, sum(|it| it.damaged.into()));
+            counters.disk_so_far(DiskCount::RecoveryRecords, sum(|it| it.records));
+        }
+    }
+
+    /// The same for each device on its own.
+    fn report_devices(&self) {
+        let (Some(disk), Some(persist)) = (&self.disk, &self.persist) else { return };
+        for device in 0..disk.devices().len() {
+            let usages =
+                [&disk.data, &disk.metadata].map(|it| AreaUsage::from_iter(it.on_device(device)));
+            let journal = persist.usages().nth(device).into_iter();
+            let set = |what, count| self.counters.device_so_far(device, what, count);
+            let error = self.count_disk(usages, journal, set);
+            self.counters.device_state(device, usages[0].used_bytes + usages[1].used_bytes, error);
+        }
+    }
+
+    /// Passes the counts of some areas and journals to `set`. Returns the number of their last error, or zero.
+    fn count_disk(
+        &self,
+        [data, metadata]: [AreaUsage; 2],
+        journals: impl Iterator<Item = JournalUsage>,
+        set: impl Fn(DiskCount, u64),
+    ) -> u64 {
+        let (mut error, mut failed, mut full) = (data.last_error.or(metadata.last_error), 0, 0);
+        for journal in journals {
+            error = error.or(journal.error);
+            failed += u64::from(journal.has_failed && !journal.is_full);
+            full += u64::from(journal.has_failed && journal.is_full);
+        }
         let (data, metadata) = (data.counts, metadata.counts);
         for (what, count) in [
             (DiskCount::Hits, data.hits + metadata.hits),
@@ -78,15 +118,12 @@ impl Shard {
             (DiskCount::ReadTimeouts, data.read_timeouts + metadata.read_timeouts),
             (DiskCount::WriteFailures, data.write_failures + metadata.write_failures),
             (DiskCount::JournalTimeouts, self.persist.as_ref().map_or(0, Persist::timeouts)),
-            (DiskCount::JournalFailures, u64::from(journal.has_failed && !journal.is_full)),
-            (DiskCount::JournalsFull, u64::from(journal.has_failed && journal.is_full)),
-            (DiskCount::RecoverySegments, sum(|it| it.looked_at.into())),
-            (DiskCount::RecoveryUnsealed, sum(|it| it.unsealed.into())),
-            (DiskCount::RecoveryDamaged, sum(|it| it.damaged.into())),
-            (DiskCount::RecoveryRecords, sum(|it| it.records)),
+            (DiskCount::JournalFailures, failed),
+            (DiskCount::JournalsFull, full),
         ] {
-            counters.disk_so_far(what, count);
+            set(what, count);
         }
+        error.unwrap_or(0).unsigned_abs().into()
     }
 }
 

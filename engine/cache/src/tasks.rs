@@ -3,7 +3,6 @@
 
 use std::rc::Rc;
 
-use nilas_shards::journal::JournalConfig;
 use nilas_shards::{Exchange, ExchangeSeat, Listener, Reactor};
 
 use crate::call::Call;
@@ -26,11 +25,8 @@ pub fn start(shard: &Rc<Shard>, listener: Listener, pressure: Option<Pressure>) 
     shard.reactor.add_hook(move || {
         serving.upgrade().is_some_and(|shard| fill::wait_queue::serve_lines(&shard))
     });
-    if let Some(disk) = &shard.disk {
-        let (reactor, owner) = (shard.reactor.clone(), persist::owner(&shard.geometry));
-        let (file, place) = disk.journal();
-        let config = JournalConfig { reactor, file, place, owner };
-        shard.spawn(persist::recover(Rc::clone(shard), config));
+    if shard.disk.is_some() {
+        shard.spawn(persist::recover(Rc::clone(shard)));
     }
     accept(shard, listener);
     shard.spawn(disk::recover(Rc::clone(shard)));

@@ -287,17 +287,15 @@ fn tables(
         bytes_per_second: reader.size("tables", "bytes_per_second"),
         memory_bytes: reader.size("tables", "memory_bytes"),
         footer_bytes: reader.size("tables", "footer_bytes"),
-        metadata_bytes: kept(cache.metadata_bytes, disk.map(|disk| disk.metadata_bytes)),
-        data_bytes: kept(cache.data_bytes, disk.map(|disk| disk.data_bytes)),
+        metadata_bytes: kept(cache.metadata_bytes, disk.map(DiskConfig::all_metadata_bytes)),
+        data_bytes: kept(cache.data_bytes, disk.map(DiskConfig::all_data_bytes)),
         rules,
         heat: heat(reader, disk, sampled_shards),
     }
 }
 
 fn heat(reader: &Reader<'_>, disk: Option<&DiskConfig>, shards: u16) -> HeatSettings {
-    // A directory that is not there yet may be made; only a device has no room beside it.
-    let folder = disk.map(|disk| &disk.path).filter(|path| path.is_dir() || !path.exists());
-    let beside_cache = folder.map(|folder| folder.join("nilas.heat"));
+    let beside_cache = disk.and_then(DiskConfig::heat_file);
     HeatSettings {
         shards,
         samples_max: reader.count("heat", "samples_max"),
@@ -328,8 +326,15 @@ fn disk(reader: &Reader<'_>) -> Option<DiskConfig> {
         admission: AdmissionKind::named(&admission).expect("the table has its names"),
         carry_over: CarryOverKind::named(&carry_over).expect("the table has its names"),
     };
-    let path = reader.path("disk", "path")?;
-    Some(DiskConfig { path, data_bytes, metadata_bytes, mapping_bytes, policies })
+    let listed = match reader.value("disk", "devices") {
+        Value::Names(listed) => listed.iter().filter_map(|item| super::device::parse(item)),
+        other => reader.mistaken(other),
+    };
+    let first =
+        reader.path("disk", "path").map(|path| super::DiskDevice { path, data_bytes: None });
+    let devices: Vec<_> = first.into_iter().chain(listed).collect();
+    let path = devices.first()?.path.clone();
+    Some(DiskConfig { path, devices, data_bytes, metadata_bytes, mapping_bytes, policies })
 }
 
 /// Its keys are read whether there is a cluster or not.
@@ -350,7 +355,7 @@ fn cluster(
         advertise: reader.optional_text("cluster", "advertise").as_ref().map(parse),
         weight: match reader.optional("cluster", "weight") {
             Some(_) => reader.size("cluster", "weight"),
-            None => stores.disk.map_or(stores.cache.data_bytes, |disk| disk.data_bytes),
+            None => stores.disk.map_or(stores.cache.data_bytes, DiskConfig::all_data_bytes),
         },
         peer_timeout: reader.duration("cluster", "peer_timeout"),
         warm_window: reader.duration("cluster", "warm_window"),

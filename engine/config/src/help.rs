@@ -81,6 +81,7 @@ fn placeholder(kind: &Kind) -> String {
         Kind::Domains => "DOMAIN,...".to_owned(),
         Kind::Host => "HOST[:PORT]".to_owned(),
         Kind::Hosts => "HOST[:PORT],...".to_owned(),
+        Kind::Devices => "PATH[=SIZE],...".to_owned(),
         Kind::Globs => "PATTERN,...".to_owned(),
         Kind::Prefixes => "PREFIX,...".to_owned(),
         Kind::Columns => "COLUMN,...".to_owned(),

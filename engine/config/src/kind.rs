@@ -96,6 +96,8 @@ pub enum Kind {
     Host,
     /// A list of those.
     Hosts,
+    /// Paths of cache devices, each perhaps with `=` and a size.
+    Devices,
 }
 
 /// A key's value.
@@ -121,7 +123,7 @@ pub enum Value {
     Secret(Secret),
     /// Of [`Kind::Path`] and [`Kind::UnixPath`].
     Path(PathBuf),
-    /// Of [`Kind::Domains`], [`Kind::Prefixes`], [`Kind::Columns`] and [`Kind::Hosts`].
+    /// Of [`Kind::Domains`], [`Kind::Prefixes`], [`Kind::Columns`], [`Kind::Hosts`] and [`Kind::Devices`].
     Names(Vec<String>),
     /// Of [`Kind::Globs`].
     Globs(Vec<Glob>),
@@ -190,6 +192,7 @@ impl Kind {
                 | Kind::Columns
                 | Kind::Networks
                 | Kind::Hosts
+                | Kind::Devices
         )
     }
 
@@ -256,6 +259,7 @@ impl Kind {
             Kind::Domains => is_domain(item),
             Kind::Networks => Network::parse(item).is_some(),
             Kind::Hosts => PeerAddress::parse(item).is_some(),
+            Kind::Devices => super::device::parse(item).is_some(),
             _ => !item.is_empty(),
         };
         if let Some(wrong) = items.iter().find(|item| !is_right(item)) {
@@ -263,7 +267,7 @@ impl Kind {
         }
         Ok(match self {
             Kind::Domains => Value::Names(items.iter().map(|item| item.to_lowercase()).collect()),
-            Kind::Prefixes | Kind::Columns | Kind::Hosts => {
+            Kind::Prefixes | Kind::Columns | Kind::Hosts | Kind::Devices => {
                 Value::Names(items.into_iter().map(str::to_owned).collect())
             }
             Kind::Networks => {
@@ -347,6 +351,10 @@ impl Kind {
             Kind::Hosts => "host names or IP addresses, each with an optional port, such as \
                             nilas.example.com, 10.0.0.5:9002 or [fd00::5]:9002"
                 .to_owned(),
+            Kind::Devices => {
+                "paths, each with an optional size, such as /mnt/nvme0 or /dev/nvme1n1=800GiB"
+                    .to_owned()
+            }
             Kind::Globs => "patterns, such as lake-*".to_owned(),
             Kind::Columns => "column names, such as customer.address".to_owned(),
             Kind::Prefixes => "key prefixes, such as tables/orders/".to_owned(),

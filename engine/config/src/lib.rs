@@ -9,6 +9,7 @@ mod catalog;
 mod cluster;
 mod credential;
 mod credential_file;
+mod device;
 mod effective;
 mod environment;
 mod error;
@@ -46,6 +47,7 @@ use nilas_cache::settings::ClientLimits;
 
 pub use cluster::{ClusterConfig, ClusterSecrets, PeerAddress};
 pub use credential_file::{credentials_file_warnings, exposure, read_credentials_file};
+pub use device::DiskDevice;
 pub use error::{ConfigError, ConfigErrors, ConfigWarning};
 pub use file_stamp::FileStamp;
 pub use flag::Task;
@@ -299,12 +301,14 @@ pub struct CacheConfig {
     pub immutable_globs: Vec<Glob>,
 }
 
-/// `[disk]`. Budgets are for the whole node, as those of `[cache]`.
+/// `[disk]`. Budgets are for each device, and for all shards together.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DiskConfig {
-    /// A directory or a block device.
+    /// The path of the first device.
     pub path: PathBuf,
-    /// Of the data stores.
+    /// All devices: at least one.
+    pub devices: Vec<DiskDevice>,
+    /// Of the data stores, on a device without a size of its own.
     pub data_bytes: u64,
     /// Of the metadata stores.
     pub metadata_bytes: u64,
@@ -423,17 +427,23 @@ impl Config {
         &self.credentials[..self.credentials.len() - self.credentials_of_file]
     }
 
-    /// What is wanted of the cache device, if there is one.
+    /// What is wanted of the first cache device, if there is one.
     pub fn device_plan(&self) -> Option<DevicePlan> {
-        let disk = self.disk.as_ref()?;
-        Some(DevicePlan {
-            path: disk.path.clone(),
+        self.device_plans().into_iter().next()
+    }
+
+    /// What is wanted of each cache device.
+    pub fn device_plans(&self) -> Vec<DevicePlan> {
+        let Some(disk) = &self.disk else { return Vec::new() };
+        let plan = |device: &DiskDevice| DevicePlan {
+            path: device.path.clone(),
             shards: self.server.shard_count,
-            data_bytes: disk.data_bytes,
+            data_bytes: device.data_bytes.unwrap_or(disk.data_bytes),
             metadata_bytes: disk.metadata_bytes,
             mapping_bytes: disk.mapping_bytes,
             block_bytes: self.cache.block_bytes,
-        })
+        };
+        disk.devices.iter().map(plan).collect()
     }
 
     /// The configuration as TOML, each value with its source, secrets hidden.

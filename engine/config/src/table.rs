@@ -394,7 +394,7 @@ const NODE_KEYS: &[Key] = &[
         "Maximum number of read samples queued per shard. The queue is drained ten times per second; overflow is \
          dropped and counted."),
     key("heat", "checkpoint_file", Kind::Path, None,
-        "The file that preserves heat across restarts. Defaults to nilas.heat in disk.path if that is a directory; \
+        "The file that preserves heat across restarts. Defaults to nilas.heat in a cache device that is a directory; \
          otherwise heat is not saved."),
     key("heat", "checkpoint_interval", Kind::Duration { min_ns: SECOND / 10, max_ns: DAY }, Some("1m"),
         "How often heat is saved, which is the most that a crash loses."),
@@ -412,15 +412,19 @@ const NODE_KEYS: &[Key] = &[
         "Whether the data is checked once a minute and fetched again if it was evicted."),
 
     key("disk", "path", Kind::Path, None,
-        "The cache device: a block device, or a directory in which the file nilas.cache is created. If unset, the \
-         cache is in memory only."),
+        "The cache device: a block device, or a directory in which the file nilas.cache is created. Without it and \
+         disk.devices, the cache is in memory only."),
+    key("disk", "devices", Kind::Devices, Some(""),
+        "Several cache devices, instead of disk.path or in addition to it; at most 16. A size after a path replaces \
+         disk.data_bytes for that device. The node runs without a device that fails."),
     key("disk", "data_bytes", BUDGET, Some("10GiB"),
-        "Disk space for object data, across all shards. Changing a disk size, server.shards or cache.block_bytes may \
-         reformat the device, which empties the cache."),
+        "Disk space for object data on each device, across all shards. Raising a disk size keeps the cache. Lowering \
+         one, or changing server.shards or cache.block_bytes, may reformat the device."),
     key("disk", "metadata_bytes", BUDGET, Some("1GiB"),
-        "Disk space for table metadata and footers, across all shards."),
+        "Disk space for table metadata and footers on each device, across all shards."),
     key("disk", "mapping_bytes", BUDGET, Some("256MiB"),
-        "Disk space for the versions, headers and checksums of immutable objects, across all shards."),
+        "Disk space for the versions, headers and checksums of immutable objects, across all shards. Each device has a \
+         copy."),
     key("disk", "admission", Kind::Choice(AdmissionKind::NAMES), Some(AreaPolicies::DEFAULT.admission.name()),
         "Which data is written once the device is full. second-touch: only data that was recently fetched from the \
          origin before. Table metadata and footers are always written."),

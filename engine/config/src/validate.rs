@@ -37,7 +37,7 @@ pub(super) fn all(
 ) {
     let rules = Rules { settings };
     errors.extend(rules.addresses());
-    errors.extend(rules.idle_keys());
+    errors.extend(rules.idle_keys(stores.disk.is_some()));
     errors.extend(rules.cluster());
     errors.extend(rules.nobody_to_trust());
     errors.extend(rules.exposure(without_credentials));
@@ -46,6 +46,7 @@ pub(super) fn all(
     errors.extend(tracing_headers(settings));
     errors.extend(rules.budgets(stores));
     errors.extend(stores.disk.into_iter().flat_map(|disk| rules.disk(disk, stores.cache)));
+    errors.extend(stores.disk.and_then(DiskConfig::conflict));
 }
 
 /// Finds single values that parse but cannot work. Applies to the credentials file too.
@@ -146,7 +147,7 @@ impl Rules<'_> {
     }
 
     /// Keys that say more of what is off: who sets one believes it to be on.
-    fn idle_keys(&self) -> Vec<ConfigError> {
+    fn idle_keys(&self, has_disk: bool) -> Vec<ConfigError> {
         let is_off = |section: &str, name: &str| {
             let setting = self.settings.named(section, name);
             setting.is_none_or(|it| it.value == Value::Text("off".to_owned()))
@@ -175,6 +176,7 @@ impl Rules<'_> {
             ("disk", "carry_over", "path", "there is no disk.path"),
         ]
         .into_iter()
+        .filter(|(section, ..)| *section != "disk" || !has_disk)
         .filter(|(section, name, needed, _)| self.is_set(section, name) && is_off(section, needed))
         .map(|(section, name, needed, state)| ConfigError::Conflict {
             problem: format!("{} is set, but {state}", self.said(section, name)),

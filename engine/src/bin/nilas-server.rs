@@ -213,7 +213,7 @@ fn welcome(config: &Config, node: &Node, admin_address: std::net::SocketAddr) ->
             proxy.catalog, proxy.address
         ));
     }
-    if let Some(device) = node.device() {
+    for device in node.devices() {
         text.push_str(&format!("  cache device: {}\n", device.path.display()));
     }
     if let Some(write_back) = &config.write_back {

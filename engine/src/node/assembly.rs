@@ -36,6 +36,7 @@ use nilas_config::Config;
 use nilas_net::target::Addressing;
 use nilas_origin::{OriginPort, OriginSettings, Routes};
 use nilas_shards::area::AreaPolicies;
+use nilas_shards::disk::AreaPlace;
 use nilas_shards::eviction::EvictionKind;
 use nilas_shards::store::{INDEX_BYTES_FIXED, INDEX_BYTES_PER_SECTOR_MAX, Store, StoreConfig};
 use nilas_shards::{ExchangeSeat, Lane, Listener, LocalSemaphore, Reactor, RingBody};
@@ -44,7 +45,7 @@ use nilas_write_back::WriteBack;
 
 use crate::node::credentials::CredentialSource;
 
-pub use nilas_cache::owner::disk::{ShardDisk, StoreBudget};
+pub use nilas_cache::owner::disk::{DeviceAreas, ShardDisk, StoreBudget};
 
 pub use nilas_cache::settings::{DATA_SECTOR_BYTES, METADATA_SECTOR_BYTES};
 
@@ -229,15 +230,28 @@ impl Plan {
 
     /// Makes a shard, which answers its calls from now on and accepts connections from `listener`.
     pub fn assemble(&self, parts: ShardParts, listener: Listener) -> io::Result<Rc<Shard>> {
+        self.assemble_on(parts, Vec::new(), listener)
+    }
+
+    /// The same with `devices` in addition to the one in `parts`.
+    pub fn assemble_on(
+        &self,
+        parts: ShardParts,
+        mut devices: Vec<DeviceAreas>,
+        listener: Listener,
+    ) -> io::Result<Rc<Shard>> {
         let ShardParts { id, seat, counters, disk, reactor } = parts;
+        devices.extend(disk.map(DeviceAreas::from));
         let Budgets { mapping_bytes, buffer_bytes, .. } = self.budgets;
-        let (stores, tables) = self.stores(&reactor, disk.as_ref())?;
+        let (stores, tables) = self.stores(&reactor, &devices)?;
         let counters = Rc::new(counters);
         let origin = Rc::new(self.origins_of_shard(id, &reactor, &counters));
         self.announce_ceilings(id, &counters, &stores);
-        let disk = disk.map(|disk| DiskTier::new(&reactor, &disk, tables, self.policies));
+        let disk =
+            (!devices.is_empty()).then(|| DiskTier::new(&reactor, devices, tables, self.policies));
         disk.iter().for_each(|disk| disk.announce_ceilings(&counters));
         let persist = disk.as_ref().map(|_| Persist::new(&reactor, mapping_bytes));
+        let mappings = MappingTable::new(persist::mapping_bytes(persist.as_ref(), mapping_bytes));
         let shard = Rc::new(Shard {
             id,
             exchange: tasks::join_exchange(seat, &reactor),
@@ -250,10 +264,7 @@ impl Plan {
             geometry: self.geometry,
             tls: self.shard_tls(&counters),
             counters,
-            mappings: RefCell::new(MappingTable::new(persist::mapping_bytes(
-                persist.as_ref(),
-                mapping_bytes,
-            ))),
+            mappings: RefCell::new(mappings),
             flights: RefCell::default(),
             written: RefCell::default(),
             epochs: RefCell::default(),
@@ -287,16 +298,20 @@ impl Plan {
             drain: Drain::default(),
             reactor,
         });
+        self.start(&shard, listener);
+        Ok(shard)
+    }
+
+    fn start(&self, shard: &Rc<Shard>, listener: Listener) {
         if shard.cluster.is_some() {
             // Other nodes may have written while this one was stopped.
             shard.epochs.borrow_mut().unconfirm_all();
         }
-        tasks::start(&shard, listener, self.pressure.clone());
+        tasks::start(shard, listener, self.pressure.clone());
         match &self.write_back {
-            Some(write_back) => write_back.start(&shard),
-            None => nilas_write_back::start_unconfigured(&shard),
+            Some(write_back) => write_back.start(shard),
+            None => nilas_write_back::start_unconfigured(shard),
         }
-        Ok(shard)
     }
 
     fn cluster_of_shard(&self, id: ShardId) -> Option<Box<ShardCluster>> {
@@ -358,18 +373,20 @@ impl Plan {
     fn stores(
         &self,
         reactor: &Reactor,
-        disk: Option<&ShardDisk>,
+        devices: &[DeviceAreas],
     ) -> io::Result<(Stores, (DiskBudget, DiskBudget))> {
         let Budgets { data_bytes, metadata_bytes, .. } = self.budgets;
         let NodeSettings { data_sector_bytes, metadata_sector_bytes, .. } = *self.settings;
-        let data = StoreBudget::new(data_bytes, disk.map(|it| it.data.length), data_sector_bytes);
-        let metadata_area_bytes = disk.map(|it| it.metadata.length);
-        let metadata = StoreBudget::new(metadata_bytes, metadata_area_bytes, metadata_sector_bytes);
+        let data = devices.iter().flat_map(|device| &device.data);
+        let data = self.store_budget("data", (data_bytes, data_sector_bytes), data)?;
+        let metadata = devices.iter().flat_map(|device| &device.metadata);
+        let metadata =
+            self.store_budget("metadata", (metadata_bytes, metadata_sector_bytes), metadata)?;
         let mut stores = Stores {
             data: self.store(reactor, data.store_bytes, data_sector_bytes)?,
             metadata: self.store(reactor, metadata.store_bytes, metadata_sector_bytes)?,
         };
-        if disk.is_some() {
+        if !devices.is_empty() {
             stores.data.enable_write_leases(data.disk.buffer_bytes);
         }
         if self.zero_copy
@@ -380,6 +397,26 @@ impl Plan {
                  and splice, or set server.zero_copy = false");
         }
         Ok((stores, (data.disk, metadata.disk)))
+    }
+
+    /// Divides a class's memory between its store and its areas, each of which needs a write buffer.
+    fn store_budget<'a>(
+        &self,
+        class: &str,
+        (budget_bytes, sector_bytes): (u64, u64),
+        areas: impl Iterator<Item = &'a AreaPlace>,
+    ) -> io::Result<StoreBudget> {
+        let sizes: Vec<u64> = areas.map(|area| area.length).collect();
+        let budget = StoreBudget::of_areas(budget_bytes, &sizes, sector_bytes);
+        // The configuration is validated for one area.
+        if sizes.len() > 1 && budget.store_bytes < 2 * self.geometry.block_bytes {
+            return Err(io::Error::other(format!(
+                "cache.{class}_bytes is too small for the write buffers of {} disk areas per shard; \
+                 raise it, or list fewer cache devices",
+                sizes.len()
+            )));
+        }
+        Ok(budget)
     }
 
     /// A store whose arena and tables together are within the budget.

@@ -12,7 +12,7 @@ use nilas_base::ShardId;
 use nilas_cache::call::Call;
 use nilas_cache::home::persist;
 use nilas_cache::metrics::ShardCounters;
-use nilas_cache::owner::disk::{self, ShardDisk};
+use nilas_cache::owner::disk::{self, DeviceAreas};
 use nilas_cache::port::purge::{self, PurgeQueue};
 use nilas_cache::port::read::{self, ReadQueue};
 use nilas_cache::port::table_index::{self, TableIndexQueue};
@@ -43,7 +43,7 @@ pub(super) struct Start {
     pub(super) id: ShardId,
     pub(super) seat: ExchangeSeat<Call>,
     pub(super) counters: ShardCounters,
-    pub(super) disk: Option<ShardDisk>,
+    pub(super) devices: Vec<DeviceAreas>,
     /// What the control side has done, if that falls to it.
     pub(super) orders: Option<Orders>,
     pub(super) plan: Plan,
@@ -127,10 +127,10 @@ fn prepare(start: Start) -> Result<(Rc<Shard>, SocketAddr), StartError> {
     let listener = reactor.listen(start.listen).map_err(listen)?;
     let endpoint = listener.local_address().map_err(listen)?;
     let peers = start.peer_listen.map(|address| listen_for_peers(&reactor, address)).transpose()?;
-    let Start { id, seat, counters, disk, orders, plan, signals, unix, limits, .. } = start;
+    let Start { id, seat, counters, devices, orders, plan, signals, unix, limits, .. } = start;
     let unix = unix.map(|unix| reactor.listen_unix(unix)).transpose().map_err(failed)?;
-    let parts = ShardParts { id, seat, counters, disk, reactor };
-    let shard = plan.assemble(parts, listener).map_err(failed)?;
+    let parts = ShardParts { id, seat, counters, disk: None, reactor };
+    let shard = plan.assemble_on(parts, devices, listener).map_err(failed)?;
     if let Some(listener) = unix {
         tasks::accept(&shard, listener);
     }

@@ -27,7 +27,7 @@ pub fn check<W: Write>(config: &Config, page: &mut W) -> io::Result<bool> {
             let shards = nilas_base::counted(config.server.shard_count.into(), "shard");
             writeln!(page, "ok: it would run {shards}")?;
             writeln!(page, "ok: the I/O backend would be {}", report.ring.name())?;
-            if let Some(prospect) = super::device::prospect(config) {
+            for prospect in super::device::prospects(config) {
                 writeln!(page, "ok: it would {prospect}")?;
             }
             if let Some(Ok(store)) = super::write_back::check(config, false) {

@@ -1,24 +1,84 @@
-//! The cache device: what a start would do with it, and the start itself. What is on it and whether it can be used is
+//! The cache devices: what a start would do with them, and the start itself. What is on one and whether it can be used is
 //! judged by `nilas_shards::device`; here it is put into words, once, where somebody reads them.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
+use nilas_cache::metrics::DeviceStatus;
 use nilas_config::{Config, size_text};
 use nilas_origin::OriginSettings;
 use nilas_shards::Finding;
 use nilas_shards::device::{
-    Access, Content, DeviceError, DeviceProblem, DeviceProspect, Fresh, OpenDevice, check_device,
-    open_device,
+    Access, Content, DeviceError, DevicePlan, DeviceProblem, DeviceProspect, Fresh, OpenDevice,
+    check_device, open_device,
 };
-use nilas_shards::disk::{AreaKind, Superblock};
+use nilas_shards::disk::{AreaKind, DeviceId, Superblock};
 
-use super::fatal;
+use super::{fatal, warning};
 
-/// Looks at the device, where one is configured; makes and changes nothing.
-pub(super) fn probe(config: &Config) -> Option<Finding> {
-    let plan = config.device_plan()?;
-    served_by_an_origin(config, &plan.path)
-        .or_else(|| check_device(&plan).err().map(|error| refused(&error)))
+/// Looks at the devices; makes and changes nothing.
+pub(super) fn probe(config: &Config) -> Vec<Finding> {
+    let finding = |(plan, found): (DevicePlan, Result<DeviceProspect, Finding>)| {
+        let of_device = found.map_or_else(Some, |found| unused_budget(&plan, &found));
+        served_by_an_origin(config, &plan.path).or(of_device)
+    };
+    survey(config, check_device).into_iter().filter_map(finding).collect()
+}
+
+/// What `check` finds of each device. An unusable one is only a warning if the node can start without it.
+pub(super) fn survey(
+    config: &Config,
+    check: fn(&DevicePlan) -> Result<DeviceProspect, DeviceError>,
+) -> Vec<(DevicePlan, Result<DeviceProspect, Finding>)> {
+    let (plans, mut seen) = (config.device_plans(), Vec::new());
+    let distinct = |plan| {
+        let found: DeviceProspect = check(plan)?;
+        note_id(&mut seen, &found.path, &found.superblock).map(|()| found)
+    };
+    let found: Vec<_> = plans.iter().map(distinct).collect();
+    let has_device = found.iter().any(Result::is_ok);
+    let finding = |error: DeviceError| match has_device && error.problem.may_be_failure() {
+        true => warning(
+            format!("The cache device {} {}.", error.path.display(), error.problem),
+            "The node starts without it, on its other devices.",
+            error.cure(),
+        ),
+        false => refused(&error),
+    };
+    plans.into_iter().zip(found.into_iter().map(|found| found.map_err(finding))).collect()
+}
+
+/// Refuses a copy of another device: the journal tells devices apart by their IDs.
+fn note_id(
+    seen: &mut Vec<(DeviceId, PathBuf)>,
+    path: &Path,
+    layout: &Superblock,
+) -> Result<(), DeviceError> {
+    if let Some((_, other)) = seen.iter().find(|(id, _)| *id == layout.device) {
+        let problem = DeviceProblem::Duplicate(other.clone());
+        return Err(DeviceError { path: path.to_owned(), problem });
+    }
+    seen.push((layout.device, path.to_owned()));
+    Ok(())
+}
+
+/// Warns of a budget that a device cannot grow into.
+pub(super) fn unused_budget(plan: &DevicePlan, found: &DeviceProspect) -> Option<Finding> {
+    let kinds = [
+        (AreaKind::Data, "data"),
+        (AreaKind::Metadata, "metadata"),
+        (AreaKind::Mappings, "mapping"),
+    ];
+    let unused = kinds.map(|(kind, name)| (plan.unused_bytes(&found.superblock, kind), name));
+    let (bytes, name) = unused.into_iter().find(|(bytes, _)| *bytes > 0)?;
+    Some(warning(
+        format!(
+            "The cache device {} cannot grow by the {} that disk.{name}_bytes allows.",
+            found.path.display(),
+            size_text(bytes)
+        ),
+        "It keeps its contents and its present size for that budget.",
+        "To use the space, wipe the device while the node is stopped.".to_owned(),
+    ))
 }
 
 pub(super) fn served_by_an_origin(config: &Config, device: &Path) -> Option<Finding> {
@@ -28,27 +88,72 @@ pub(super) fn served_by_an_origin(config: &Config, device: &Path) -> Option<Find
     })
 }
 
-/// What a start would do with the device, a sentence; `None` without one, or where it could not be used.
-pub(super) fn prospect(config: &Config) -> Option<String> {
-    let found = check_device(&config.device_plan()?).ok()?;
-    let DeviceProspect { path, superblock, content, access } = &found;
+/// What a start would do with each usable device, a sentence.
+pub(super) fn prospects(config: &Config) -> Vec<String> {
+    let found = survey(config, check_device).into_iter();
+    found.filter_map(|(_, found)| Some(prospect(&found.ok()?))).collect()
+}
+
+fn prospect(found: &DeviceProspect) -> String {
+    let DeviceProspect { path, superblock, content, grown_bytes, access } = found;
     let done = match content {
+        Content::Kept if *grown_bytes > 0 => {
+            format!("add {} to the cache device", size_text(*grown_bytes))
+        }
         Content::Kept => "reuse the cache device".to_owned(),
         Content::Fresh(Fresh::New) => "format the cache device".to_owned(),
         Content::Fresh(why) => format!("erase and reformat (because {why}) the cache device"),
     };
     let layout = layout_text(superblock);
-    Some(format!("{done} {} ({layout}), {}", path.display(), access_text(access)))
+    format!("{done} {} ({layout}), {}", path.display(), access_text(access))
 }
 
-/// Opens the device, where one is configured, and says in the log what became of it.
+/// As [`open_cache_devices`], but keeps only the first device open.
 ///
 /// # Errors
-/// It cannot be used, and the node must not start without it.
+/// Those of [`open_cache_devices`].
 pub fn open_cache_device(config: &Config) -> Result<Option<OpenDevice>, DeviceError> {
-    let Some(plan) = config.device_plan() else { return Ok(None) };
-    let device = open_device(&plan)?;
-    let OpenDevice { path, superblock, content, access, .. } = &device;
+    Ok(open_cache_devices(config)?.0.into_iter().next())
+}
+
+/// Opens the devices and logs what became of them. Returns those that are open, and the status of all.
+///
+/// # Errors
+/// None can be used, or one has a problem that a failed drive does not explain.
+pub fn open_cache_devices(
+    config: &Config,
+) -> Result<(Vec<OpenDevice>, Vec<DeviceStatus>), DeviceError> {
+    let (mut devices, mut statuses, mut failures, mut seen) =
+        (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+    for plan in config.device_plans() {
+        let number = match open_device(&plan) {
+            Ok(device) => {
+                note_id(&mut seen, &device.path, &device.superblock)?;
+                log_opened(&device);
+                devices.push(device);
+                Ok(devices.len() - 1)
+            }
+            Err(error) if error.problem.may_be_failure() => {
+                let text = error.to_string();
+                failures.push(error);
+                Err(text)
+            }
+            Err(error) => return Err(error),
+        };
+        let path = plan.path.display().to_string();
+        statuses.push(DeviceStatus { path, number, health: Default::default() });
+    }
+    for error in failures {
+        if devices.is_empty() {
+            return Err(error);
+        }
+        tracing::error!("{error}; continuing without it until the next start. {}", error.cure());
+    }
+    Ok((devices, statuses))
+}
+
+fn log_opened(device: &OpenDevice) {
+    let OpenDevice { path, superblock, content, access, .. } = device;
     let path = path.display();
     let (layout, access) = (layout_text(superblock), access_text(access));
     match content {
@@ -61,6 +166,9 @@ pub fn open_cache_device(config: &Config) -> Result<Option<OpenDevice>, DeviceEr
              an empty disk cache"
         ),
     }
+    if device.grown_bytes > 0 {
+        tracing::info!("added {} to the cache device {path}", size_text(device.grown_bytes));
+    }
     if device.is_mended {
         tracing::warn!(
             "one copy of the superblock of the cache device {path} was damaged; restored it \
@@ -70,8 +178,7 @@ pub fn open_cache_device(config: &Config) -> Result<Option<OpenDevice>, DeviceEr
     if device.is_discarded {
         tracing::info!("discarded (TRIM) the previous contents of the cache device {path}");
     }
-    warn_of_weakness(&device);
-    Ok(Some(device))
+    warn_of_weakness(device);
 }
 
 fn warn_of_weakness(device: &OpenDevice) {
@@ -92,7 +199,7 @@ fn warn_of_weakness(device: &OpenDevice) {
     }
 }
 
-pub(super) fn refused(error: &DeviceError) -> Finding {
+fn refused(error: &DeviceError) -> Finding {
     let DeviceError { path, problem } = error;
     let cure = match problem {
         DeviceProblem::Missing => format!("{} Or set disk.path.", error.cure()),
@@ -161,6 +268,14 @@ mod tests {
             Ok(Order::Run { config, .. }) => *config,
             other => panic!("it is right: {other:?}"),
         }
+    }
+
+    fn probe(config: &Config) -> Option<Finding> {
+        super::probe(config).pop()
+    }
+
+    fn prospect(config: &Config) -> Option<String> {
+        prospects(config).pop()
     }
 
     fn flag(name: &str, path: &Path) -> String {

@@ -5,7 +5,9 @@ use std::path::Path;
 
 use nilas_config::{Config, size_text};
 use nilas_origin::Connector;
-use nilas_shards::device::{Access, Content, Fresh, check_device, check_device_in_use};
+use nilas_shards::device::{
+    Access, Content, DevicePlan, DeviceProspect, Fresh, check_device, check_device_in_use,
+};
 use nilas_shards::{Finding, RingChoice, Severity};
 use serde_json::Value;
 
@@ -125,16 +127,21 @@ fn listeners(config: &Config, is_held: &dyn Fn(&str) -> bool) -> Vec<Check> {
 }
 
 fn disk(config: &Config, is_held: bool) -> Vec<Check> {
-    let Some(plan) = config.device_plan() else {
+    if config.disk.is_none() {
         return vec![Check::skipped("disk", "disk.path is not set: the cache is in memory only")];
+    }
+    let found = device::survey(config, if is_held { check_device_in_use } else { check_device });
+    let checks = |(plan, found): (_, Result<_, _>)| match found {
+        Ok(found) => usable_disk(config, &plan, &found),
+        Err(finding) => vec![Check::found("disk", finding)],
     };
-    let found = match if is_held { check_device_in_use(&plan) } else { check_device(&plan) } {
-        Ok(found) => found,
-        Err(error) => return vec![Check::found("disk", device::refused(&error))],
-    };
+    found.into_iter().flat_map(checks).collect()
+}
+
+fn usable_disk(config: &Config, plan: &DevicePlan, found: &DeviceProspect) -> Vec<Check> {
     let path = found.path.display();
     let reformat = match &found.content {
-        Content::Kept | Content::Fresh(Fresh::New) => None,
+        Content::Kept | Content::Fresh(Fresh::New) => device::unused_budget(plan, found),
         Content::Fresh(why) => Some(warning(
             format!("The cache device {path} will be reformatted at the next start: {why}."),
             "The node will start with an empty cache.",
@@ -195,7 +202,7 @@ fn files(config: &Config) -> Vec<Check> {
     }
     // By default it is in the cache directory, which has its own check.
     if let Some(path) = &config.tables.heat.checkpoint_file
-        && path.parent() != config.disk.as_ref().map(|disk| &*disk.path)
+        && !config.device_plans().iter().any(|plan| path.parent() == Some(&*plan.path))
     {
         checks.push(Check::new("heat", super::heat_checkpoint(path), path.to_string_lossy()));
     }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use nilas_base::{Clock, ShardId};
 use nilas_cache::call::{OpenWant, Requester, Stage, WriteId};
 use nilas_cache::home::invalidate::{self, Touched, Write};
-use nilas_cache::home::persist::{NotDurable, Persist, Recovered, checkpoint, flush};
+use nilas_cache::home::persist::{Mirror, NotDurable, Persist, Recovered, checkpoint, flush};
 use nilas_cache::home::{open, purge};
 use nilas_cache::metrics::Metrics;
 use nilas_cache::object::identity::NameRef;
@@ -22,7 +22,7 @@ use nilas_engine::node::assembly::{Plan, ShardParts};
 use nilas_net::range::RangeForm;
 use nilas_origin::{ORIGIN_QUEUE_MAX, OriginPort, Signer};
 use nilas_shards::disk::{AreaKind, DeviceId, Superblock};
-use nilas_shards::journal::{Journal, JournalUsage};
+use nilas_shards::journal::JournalUsage;
 use nilas_shards::{
     Exchange, File, Reactor, RingBody, RingOptions, SimulatedWorld, Wait, open_ring,
 };
@@ -50,7 +50,7 @@ impl Disk {
     /// One with so many MiB for the mappings of each shard.
     pub fn new(area_mib: u64) -> Disk {
         let body = Body::Real(tempfile::tempdir().expect("a folder"));
-        let disk = Disk { body, layout: layout(area_mib) };
+        let disk = Disk { body, layout: layout(area_mib, 3) };
         let file = std::fs::File::create(disk.path()).expect("a file");
         file.set_len(disk.layout.device_bytes).expect("room");
         disk
@@ -58,9 +58,19 @@ impl Disk {
 
     /// The same in a world of its own.
     pub fn simulated(area_mib: u64, seed: u64) -> Disk {
-        let (layout, world) = (layout(area_mib), SimulatedWorld::new(seed));
+        let (layout, world) = (layout(area_mib, 3), SimulatedWorld::new(seed));
         let file = world.create_file(layout.device_bytes);
         Disk { body: Body::Simulated(Rc::new(world), file), layout }
+    }
+
+    /// Blank disks in one world.
+    pub fn several<const COUNT: usize>(seed: u64) -> [Disk; COUNT] {
+        let world = Rc::new(SimulatedWorld::new(seed));
+        std::array::from_fn(|number| {
+            let layout = layout(1, number as u8);
+            let file = world.create_file(layout.device_bytes);
+            Disk { body: Body::Simulated(Rc::clone(&world), file), layout }
+        })
     }
 
     pub fn path(&self) -> PathBuf {
@@ -104,6 +114,10 @@ impl Default for Start {
 
 impl Start {
     pub fn on(self, disk: &Disk) -> Bench {
+        self.on_all(&[disk])
+    }
+
+    pub fn on_all(self, disks: &[&Disk]) -> Bench {
         let flags =
             ["--shards", "2", "--cache.data_bytes", "16MiB", "--cache.metadata_bytes", "16MiB"];
         let arguments = flags.iter().chain(self.flags).map(|flag| (*flag).to_owned()).collect();
@@ -114,37 +128,39 @@ impl Start {
         let (port, queue) = OriginPort::pair(ORIGIN_QUEUE_MAX);
         // Nobody asks anything of the origin here.
         drop(queue);
-        let world = match &disk.body {
+        let world = match &disks[0].body {
             Body::Real(_) => None,
             Body::Simulated(world, _) => Some(Rc::clone(world)),
         };
         let clock = world.as_ref().map_or_else(Clock::system, |world| world.clock());
         let plan = Plan::new(&config, self.origin, clock, port);
-        let file = disk.file(self.is_read_only);
         let (_metrics, counters) = Metrics::new(usize::from(SHARDS));
         let seats = Exchange::mesh(usize::from(SHARDS)).into_iter().zip(counters);
         let shard = |(number, (seat, counters))| {
             let reactor = world.as_ref().map_or_else(|| real(&plan), |world| world.reactor());
             let listener = reactor.listen(SocketAddr::from(([127, 0, 0, 1], 0)));
-            let place = |kind| disk.layout.place(kind, number).expect("it was laid out");
-            let (data, metadata) = (place(AreaKind::Data), place(AreaKind::Metadata));
-            let (file, mappings) = (file.clone(), place(AreaKind::Mappings));
-            let disk = Some(ShardDisk { file, data, metadata, mappings });
-            let parts = ShardParts { id: ShardId(number), seat, counters, disk, reactor };
-            plan.assemble(parts, listener.expect("a free port")).expect("a shard")
+            let areas = |disk: &&Disk| {
+                let place = |kind| disk.layout.place(kind, number).expect("it was laid out");
+                let (data, metadata) = (place(AreaKind::Data), place(AreaKind::Metadata));
+                let (file, mappings) = (disk.file(self.is_read_only), place(AreaKind::Mappings));
+                ShardDisk { file, data, metadata, mappings }.into()
+            };
+            let parts = ShardParts { id: ShardId(number), seat, counters, disk: None, reactor };
+            let devices = disks.iter().map(areas).collect();
+            plan.assemble_on(parts, devices, listener.expect("a free port")).expect("a shard")
         };
         let shards = (0..SHARDS).zip(seats).map(shard).collect();
         Bench { shards, world }
     }
 }
 
-fn layout(area_mib: u64) -> Superblock {
+fn layout(area_mib: u64, id: u8) -> Superblock {
     let areas = |shard| {
         [(AreaKind::Mappings, area_mib), (AreaKind::Data, 1), (AreaKind::Metadata, 1)]
             .map(|(kind, mib)| (kind, shard, mib << 20))
     };
     let areas: Vec<_> = (0..SHARDS).flat_map(areas).collect();
-    Superblock::lay_out(DeviceId([3; 16]), 1 << 20, 1 << 18, &areas)
+    Superblock::lay_out(DeviceId([id; 16]), 1 << 20, 1 << 18, &areas)
 }
 
 fn real(plan: &Plan) -> Reactor {
@@ -321,12 +337,12 @@ impl Bench {
         }
     }
 
-    pub fn journal(&self, shard: usize) -> &Journal {
+    pub fn journal(&self, shard: usize) -> &Mirror {
         persist(&self.shards[shard]).journal()
     }
 
     pub fn usage(&self, shard: usize) -> JournalUsage {
-        self.journal(shard).usage()
+        self.journal(shard).usages().next().expect("there is a disk")
     }
 }
 

@@ -2,6 +2,7 @@
 //! shards run on one thread, on epoll, with their journals in one temporary file.
 
 mod bench;
+mod mirror;
 mod restart;
 mod size;
 mod soak;

@@ -11,6 +11,7 @@ mod reclaim;
 mod recovery;
 mod scan;
 mod segments;
+mod set;
 mod turn;
 mod writer;
 
@@ -34,6 +35,7 @@ use writer::Writer;
 pub use reader::{DiskBytes, NotOnDisk};
 pub use reclaim::LogPosition;
 pub use recovery::Recovered;
+pub use set::AreaSet;
 pub use turn::{IoClass, IoQueue, IoTurn};
 pub use writer::{Offered, RECORD_DATA_BYTES_MAX};
 
@@ -232,6 +234,10 @@ impl AreaStore {
     pub fn admits(&self, block: BlockId, bytes: ByteRange) -> bool {
         // It is to have seen what came while there was room.
         let is_worth_it = self.0.admission.borrow_mut().admits(block, bytes);
+        self.admits_if(is_worth_it, bytes)
+    }
+
+    fn admits_if(&self, is_worth_it: bool, bytes: ByteRange) -> bool {
         let admits = is_worth_it || !self.0.is_under_pressure();
         self.0.count(|counts| match admits {
             true => counts.admitted_bytes += bytes.len(),

@@ -1,4 +1,4 @@
-//! The cache device: one file or raw block device a node, cut into an area of each kind for each shard. Here it is
+//! A cache device: a file or raw block device, cut into an area of each kind for each shard. Here it is
 //! found, locked, laid out where it must be, given its place on the disk, and tried for `O_DIRECT`. All of it blocks, at
 //! start only; what is then written into the areas is no business of this room.
 //! Begin at `layout` for how long the areas are, at `head` for what becomes of what is there already.
@@ -6,6 +6,7 @@
 mod direct;
 mod discard;
 mod error;
+mod growth;
 mod head;
 mod layout;
 #[cfg(test)]
@@ -26,7 +27,11 @@ pub use target::FILE_NAME;
 
 use crate::File;
 use crate::disk::format::{DeviceId, Superblock};
+use head::Verdict;
 use target::Target;
+
+/// Cache devices of a node at most.
+pub const DEVICES_MAX: usize = 16;
 
 /// What a node wants of its cache device. Budgets are for all shards together; none is exceeded.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -72,6 +77,8 @@ pub struct OpenDevice {
     pub superblock: Superblock,
     /// Whether what was there is kept.
     pub content: Content,
+    /// Bytes that were added to a kept device because its budgets grew.
+    pub grown_bytes: u64,
     /// Whether one copy of the superblock was damaged, and written anew from the other.
     pub is_mended: bool,
     /// How it is read and written.
@@ -91,6 +98,8 @@ pub struct DeviceProspect {
     pub superblock: Superblock,
     /// Whether what is there would be kept.
     pub content: Content,
+    /// Bytes that would be added to a kept device.
+    pub grown_bytes: u64,
     /// How it would be read and written, as far as can be told without writing.
     pub access: Access,
 }
@@ -107,7 +116,8 @@ pub fn open_device(plan: &DevicePlan) -> Result<OpenDevice, DeviceError> {
 fn open_target(target: &Target, plan: &DevicePlan) -> Result<OpenDevice, DeviceProblem> {
     let wanted = plan.lay_out(random_id()?)?;
     let file = target.open()?;
-    let (content, superblock, is_mended) = head::judge(&file, target.kind, wanted)?;
+    let Verdict { content, superblock, grown_bytes, is_mended } =
+        head::judge(&file, target.kind, plan, wanted)?;
     let is_preallocated = room::take(&file, target.kind, superblock.device_bytes)?;
     let access = direct::write_head(&file, target.kind, &superblock)?;
     let is_fresh = content != Content::Kept;
@@ -118,6 +128,7 @@ fn open_target(target: &Target, plan: &DevicePlan) -> Result<OpenDevice, DeviceP
         file,
         superblock,
         content,
+        grown_bytes,
         is_mended,
         access,
         is_discarded,
@@ -156,12 +167,13 @@ fn check_target(
         room::check(&folder, target.kind, wanted.device_bytes)?;
         let access = direct::of_filesystem(&folder, target.kind);
         let content = Content::Fresh(Fresh::New);
-        return Ok(DeviceProspect { path, superblock: wanted, content, access });
+        return Ok(DeviceProspect { path, superblock: wanted, content, grown_bytes: 0, access });
     };
-    let (content, superblock, _) = head::judge(&file, target.kind, wanted)?;
+    let Verdict { content, superblock, grown_bytes, .. } =
+        head::judge(&file, target.kind, plan, wanted)?;
     room::check(&file, target.kind, superblock.device_bytes)?;
     let access = direct::turn_on(&file, target.kind);
-    Ok(DeviceProspect { path, superblock, content, access })
+    Ok(DeviceProspect { path, superblock, content, grown_bytes, access })
 }
 
 /// Opens a device to look at it: without a lock, for reading only. The path may also be that of the file itself.

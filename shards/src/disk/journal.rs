@@ -190,6 +190,11 @@ impl Journal {
         is_appended
     }
 
+    /// Whether [`Journal::append`] would take an entry of so many bytes now.
+    pub fn has_room(&self, bytes: usize) -> bool {
+        self.0.state.borrow().room(bytes, Urgency::Soon) == Some(Ok(()))
+    }
+
     /// Appends all, and returns when they are durable; all that come meanwhile go together. Where it is dropped, or
     /// fails, any first part of them may be found again.
     ///

@@ -74,6 +74,7 @@ impl Arguments {
             (false, _, Devices::None) => " --devices none".to_owned(),
             (false, _, Devices::Half) => String::new(),
             (false, _, Devices::All) => " --devices all".to_owned(),
+            (false, _, Devices::Several) => " --devices several".to_owned(),
         }
     }
 }
@@ -86,6 +87,8 @@ enum Devices {
     Half,
     /// All.
     All,
+    /// Every seed has three, of which one fails.
+    Several,
 }
 
 impl Devices {
@@ -94,6 +97,7 @@ impl Devices {
             Devices::None => DeviceShare::None,
             Devices::Half => DeviceShare::Half,
             Devices::All => DeviceShare::All,
+            Devices::Several => DeviceShare::Several,
         }
     }
 }

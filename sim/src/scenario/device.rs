@@ -20,6 +20,8 @@ pub enum DeviceShare {
     Half,
     /// All.
     All,
+    /// All, each with three disks of which one fails.
+    Several,
 }
 
 /// A cache device.

@@ -2,18 +2,23 @@
 //! and what was purged, as entries of the shard's journal. An entry is soon on the disk; before a write
 //! is relayed to a key that has a mapping there, or may have, it is durable that it begins, so that no
 //! mapping rises again that the write has made untrue. Begin here; then `recover` for the start,
-//! `checkpoint` for what keeps the journal short, `entry` and `outline` for what it says.
+//! `checkpoint` for what keeps the journal short, `entry` and `outline` for what it says, `mirror` for
+//! its copies on several devices.
 
 pub mod checkpoint;
 mod entry;
 mod kept;
+mod mirror;
 mod outline;
 mod recover;
+mod replay;
 mod report;
+mod term;
 mod writes;
 
 use crate::call::WriteId;
 pub use entry::End;
+pub use mirror::Mirror;
 pub use recover::{Recovered, recover};
 pub use report::report;
 pub use writes::Written;
@@ -25,7 +30,7 @@ use std::time::Duration;
 
 use nilas_base::{HashSet, Monotonic};
 use nilas_shards::Reactor;
-use nilas_shards::journal::{ENTRY_BYTES_MAX, Journal, JournalUsage};
+use nilas_shards::journal::{ENTRY_BYTES_MAX, JournalUsage};
 use sha2::{Digest, Sha256};
 use tokio::sync::Notify;
 
@@ -62,12 +67,14 @@ pub struct NotDurable;
 pub struct Persist {
     reactor: Reactor,
     /// Set when it was read and everything is known that it takes back.
-    pub journal: OnceCell<Journal>,
+    pub journal: OnceCell<Mirror>,
     /// The outcome of recovery, once it has finished.
     pub recovered: Cell<Option<Recovered>>,
     /// Entries that it held.
     replayed: Cell<u64>,
     is_damaged: Cell<bool>,
+    /// Whether recovery ends by copying the mappings to a device that lacks them.
+    is_copying: Cell<bool>,
     is_known: Notify,
     /// What it said, while its mappings are being installed.
     pub outline: RefCell<Option<Outline>>,
@@ -137,6 +144,9 @@ pub async fn flush(shard: &Shard) {
         persist.known().await;
         checkpoint::deferred(shard, persist).await;
         persist.journal().flush().await;
+        if persist.is_copying.get() {
+            persist.taken_back().await;
+        }
     }
 }
 
@@ -152,6 +162,7 @@ impl Persist {
             recovered: Cell::default(),
             replayed: Cell::new(0),
             is_damaged: Cell::new(false),
+            is_copying: Cell::new(false),
             is_known: Notify::new(),
             outline: RefCell::default(),
             overtaken: RefCell::default(),
@@ -191,13 +202,13 @@ impl Persist {
         }
     }
 
-    /// What the journal takes and has done, once it was read.
-    pub fn usage(&self) -> JournalUsage {
-        self.journal.get().map(Journal::usage).unwrap_or_default()
+    /// What each device's copy of the journal takes and has done, once they were read.
+    pub fn usages(&self) -> impl Iterator<Item = JournalUsage> {
+        self.journal.get().into_iter().flat_map(Mirror::usages)
     }
 
     /// The journal, once it is known.
-    pub fn journal(&self) -> &Journal {
+    pub fn journal(&self) -> &Mirror {
         self.journal.get().expect("whoever asks has waited until it is known")
     }
 
@@ -335,7 +346,7 @@ impl Persist {
         let journal = self.journal();
         let entries: Vec<&[u8]> = entries.iter().map(Vec::as_slice).collect();
         match journal.append_durably(&entries).await {
-            Err(_) if !journal.usage().is_void => Err(NotDurable),
+            Err(_) if !journal.is_void() => Err(NotDurable),
             _ => Ok(()),
         }
     }

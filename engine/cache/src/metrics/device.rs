@@ -1,9 +1,62 @@
-//! What is known of the cache device as a whole, beside what each shard counts of it. Written by the one who watches it,
-//! `disk::watch`.
+//! The state of the cache devices: what each shard counts of each, and what `disk::watch` concludes from it.
+
+use std::io;
 
 use super::cell::Cell;
+use super::{DiskCount, Metrics};
 
-/// Facts of the cache device that no shard knows.
+/// One shard's numbers of one device.
+#[derive(Debug, Default)]
+pub struct ShardDeviceCells {
+    /// By kind; those of recovery are counted only for all devices together.
+    pub counts: [Cell; DiskCount::COUNT],
+    /// Bytes of its segments that hold records.
+    pub used_bytes: Cell,
+    /// The number of the kernel's last error, or zero.
+    pub error: Cell,
+}
+
+/// A configured device.
+#[derive(Debug)]
+pub struct DeviceStatus {
+    /// As it is configured.
+    pub path: String,
+    /// Its number among the open devices, or why the node has started without it.
+    pub number: Result<usize, String>,
+    /// Its health while it is open.
+    pub health: DeviceCells,
+}
+
+impl DeviceStatus {
+    /// Whether it fails, or could not be opened.
+    pub fn is_failing(&self) -> bool {
+        self.number.is_err() || self.health.is_failing()
+    }
+
+    /// A count, over all shards.
+    pub fn count(&self, metrics: &Metrics, what: DiskCount) -> u64 {
+        self.cells(metrics).map(|cells| cells.counts[what.index()].get()).sum()
+    }
+
+    /// Bytes of its segments that hold records.
+    pub fn used_bytes(&self, metrics: &Metrics) -> u64 {
+        self.cells(metrics).map(|cells| cells.used_bytes.get()).sum()
+    }
+
+    /// Why it could not be opened, or the kernel's last error.
+    pub fn error(&self, metrics: &Metrics) -> Option<String> {
+        let number = self.cells(metrics).map(|cells| cells.error.get()).find(|it| *it > 0);
+        let of_kernel = number.map(|it| io::Error::from_raw_os_error(it as i32).to_string());
+        self.number.clone().err().or(of_kernel)
+    }
+
+    fn cells<'a>(&self, metrics: &'a Metrics) -> impl Iterator<Item = &'a ShardDeviceCells> {
+        let number = self.number.as_ref().ok().copied();
+        metrics.shards().iter().filter_map(move |shard| shard.devices.get(number?))
+    }
+}
+
+/// Facts of one cache device, or of all, that no shard knows.
 #[derive(Debug, Default)]
 pub struct DeviceCells {
     failing: Cell,

@@ -5,6 +5,7 @@ use std::marker::PhantomData;
 use std::sync::Arc;
 
 use super::cell::Cell;
+use super::device::ShardDeviceCells;
 use super::histogram::Histogram;
 use super::label::{
     DiskCount, Failure, FillEnd, JournalCount, Operation, OriginEvent, PurgeKind, Resource,
@@ -56,6 +57,8 @@ pub struct ShardCells {
     pub disk: [Cell; DiskCount::COUNT],
     /// The number of the last error that the kernel gave of the cache device; zero where it gave none.
     pub disk_error: Cell,
+    /// The same for each open device.
+    pub devices: [ShardDeviceCells; nilas_shards::device::DEVICES_MAX],
     /// What is counted of the journal of mappings.
     pub journal: [Cell; JournalCount::COUNT],
     /// Whether all that the cache device held at the start has been found.
@@ -204,6 +207,22 @@ impl ShardCounters {
     #[inline]
     pub fn disk_error(&self, number: u64) {
         self.cells.disk_error.set(number);
+    }
+
+    /// How often something has happened at one device so far.
+    pub fn device_so_far(&self, device: usize, what: DiskCount, count: u64) {
+        self.cells.devices[device].counts[what.index()].set(count);
+    }
+
+    /// The bytes in use on one device, and the number of its last error or zero.
+    pub fn device_state(&self, device: usize, used_bytes: u64, error: u64) {
+        self.cells.devices[device].used_bytes.set(used_bytes);
+        self.cells.devices[device].error.set(error);
+    }
+
+    /// Whether [`ShardCounters::disk_is_recovered`] has been called.
+    pub fn is_disk_recovered(&self) -> bool {
+        self.cells.disk_recovered.get() > 0
     }
 
     /// How often something has happened to the journal of mappings so far.

@@ -1,4 +1,4 @@
-//! The cache device as one shard uses it: an area for data, one for metadata. A block's missing bytes are read from
+//! The cache devices as one shard uses them: areas for data and for metadata. A block's missing bytes are read from
 //! here if they are here, else asked of the origin and kept here as well. Whatever goes wrong with the device is a
 //! miss. How the memory for its tables is found is `budget`; the areas themselves are `nilas_shards::area`.
 
@@ -17,20 +17,22 @@ use std::time::Duration;
 use nilas_base::{ByteRange, Monotonic};
 use nilas_shards::admission::AdmissionKind;
 use nilas_shards::area::{
-    AreaConfig, AreaPolicies, AreaStore, IoQueue, NotOnDisk, Offered, RECORD_DATA_BYTES_MAX,
+    AreaConfig, AreaPolicies, AreaSet, AreaStore, IoQueue, NotOnDisk, Offered,
+    RECORD_DATA_BYTES_MAX,
 };
 use nilas_shards::disk::{AreaPlace, PAGE_BYTES};
 use nilas_shards::store::{BlockId, FillPermit};
-use nilas_shards::{Delivered, File, Reactor};
+use nilas_shards::{Delivered, Reactor};
 use tokio::sync::Semaphore;
 
 pub use budget::{DiskBudget, StoreBudget};
-pub use place::ShardDisk;
+pub use place::{DeviceAreas, ShardDisk};
 pub use watch::{DevicePlace, watch};
 
 pub use crate::call::FillSource;
 
 use crate::call::{BlockWant, Call};
+use crate::join;
 use crate::metrics::{DiskCount, Resource, ShardCounters};
 use crate::object::mapping::StoreClass;
 use crate::owner::fill;
@@ -44,7 +46,7 @@ const READ_BYTES_MAX: u64 = 512 << 10;
 const READ_SECTORS_MAX: u64 = 16;
 /// Runs that wait for room on the device. What they are is in the store meanwhile, or lost.
 const BACKLOG_MAX: usize = 1024;
-/// Fills of a shard that read from the device at a time.
+/// Fills of a shard that read at a time, per device.
 const READERS_MAX: usize = 64;
 
 /// How long a shutdown spends on runs that are only in memory. The rest of a shard's time to stop is for sealing the
@@ -54,14 +56,14 @@ const UNWRITTEN_TIME_MAX: Duration = Duration::from_secs(3);
 /// How often a shard looks whether an area is recovered, or all that waited has been written.
 const LOOK_INTERVAL: Duration = Duration::from_millis(5);
 
-/// One shard's part of the cache device.
+/// One shard's part of the cache devices.
 pub struct DiskTier {
-    place: ShardDisk,
-    pub(crate) data: AreaStore,
-    pub(crate) metadata: AreaStore,
+    devices: Vec<DeviceAreas>,
+    pub(crate) data: AreaSet,
+    pub(crate) metadata: AreaSet,
     readers: Semaphore,
-    /// Runs that wait for room, in order.
-    backlog: RefCell<VecDeque<(BlockWant, ByteRange)>>,
+    /// Runs that wait for room, in order, each with the number of its area.
+    backlog: RefCell<VecDeque<(BlockWant, ByteRange, usize)>>,
     pub(crate) unwritten_data: RefCell<Unwritten>,
     pub(crate) unwritten_metadata: RefCell<Unwritten>,
     replicas: RefCell<Replicas>,
@@ -73,49 +75,61 @@ impl DiskTier {
     /// metadata is admitted always, whatever the policies say.
     pub fn new(
         reactor: &Reactor,
-        place: &ShardDisk,
+        devices: Vec<DeviceAreas>,
         (data, metadata): (DiskBudget, DiskBudget),
         policies: AreaPolicies,
     ) -> DiskTier {
-        let (queue, file) = (IoQueue::default(), &place.file);
-        let of_metadata = AreaPolicies { admission: AdmissionKind::Always, ..policies };
-        let area = |place: AreaPlace, budget: DiskBudget, policies: AreaPolicies| {
-            AreaStore::new(AreaConfig {
-                reactor: reactor.clone(),
-                file: file.clone(),
-                place,
-                queue: queue.clone(),
-                index_bytes_max: budget.index_bytes,
-                header_bytes_max: budget.header_bytes - budget.unwritten_bytes(),
-                buffer_bytes_max: budget.buffer_bytes,
-                policies,
-            })
+        let queues: Vec<IoQueue> = devices.iter().map(|_| IoQueue::default()).collect();
+        let set = |of: fn(&DeviceAreas) -> &[AreaPlace], budget: DiskBudget, policies| {
+            let on_device =
+                |device: usize| of(&devices[device]).iter().map(move |it| (device, *it));
+            let places: Vec<_> = (0..devices.len()).flat_map(on_device).collect();
+            let all_bytes = places.iter().map(|(_, place)| place.length).sum();
+            AreaSet::new(places.iter().map(|&(device, place)| {
+                let share = budget.share(places.len(), place.length, all_bytes);
+                let config = AreaConfig {
+                    reactor: reactor.clone(),
+                    file: devices[device].file.clone(),
+                    place,
+                    queue: queues[device].clone(),
+                    index_bytes_max: share.index_bytes,
+                    header_bytes_max: share.header_bytes,
+                    buffer_bytes_max: share.buffer_bytes,
+                    policies,
+                };
+                (device, AreaStore::new(config))
+            }))
         };
+        let of_metadata = AreaPolicies { admission: AdmissionKind::Always, ..policies };
+        let data_areas = set(|device| &device.data, data, policies);
         DiskTier {
-            data: area(place.data, data, policies),
-            metadata: area(place.metadata, metadata, of_metadata),
-            place: place.clone(),
-            readers: Semaphore::new(READERS_MAX),
+            replicas: RefCell::new(Replicas::new(data_areas.bytes())),
+            data: data_areas,
+            metadata: set(|device| &device.metadata, metadata, of_metadata),
+            readers: Semaphore::new(READERS_MAX * devices.len()),
+            devices,
             backlog: RefCell::default(),
             unwritten_data: RefCell::new(Unwritten::new(data.unwritten_bytes())),
             unwritten_metadata: RefCell::new(Unwritten::new(metadata.unwritten_bytes())),
-            replicas: RefCell::new(Replicas::new(place.data.length)),
             table_bytes_max: data.total_bytes() + metadata.total_bytes(),
         }
     }
 
     /// Tells the counters how much there may be.
     pub fn announce_ceilings(&self, counters: &ShardCounters) {
-        self.place.announce_ceilings(counters);
+        counters.ceiling(Resource::DiskDataBytes, self.data.bytes());
+        counters.ceiling(Resource::DiskMetadataBytes, self.metadata.bytes());
+        let journal_bytes = self.devices.iter().map(|device| device.mappings.length).sum();
+        counters.ceiling(Resource::DiskMappingBytes, journal_bytes);
         counters.ceiling(Resource::DiskTableBytes, self.table_bytes_max);
     }
 
-    /// Where the journal of the shard's mappings is.
-    pub fn journal(&self) -> (File, AreaPlace) {
-        self.place.journal()
+    /// The shard's areas on each device.
+    pub fn devices(&self) -> &[DeviceAreas] {
+        &self.devices
     }
 
-    fn of(&self, class: StoreClass) -> &AreaStore {
+    fn of(&self, class: StoreClass) -> &AreaSet {
         match class {
             StoreClass::Metadata => &self.metadata,
             StoreClass::Data => &self.data,
@@ -135,18 +149,23 @@ pub async fn recover(shard: Rc<Shard>) {
     let Some(disk) = &shard.disk else { return };
     let clock = shard.reactor.clock();
     let began = clock.now();
-    for (area, name) in [(&disk.metadata, "metadata"), (&disk.data, "data")] {
-        let found = area.recover().await;
-        tracing::info!(
-            shard = shard.id.0,
-            area = name,
-            segments = found.segments,
-            unsealed = found.unsealed,
-            damaged = found.damaged,
-            records = found.records,
-            "recovered an area of the cache device"
-        );
-    }
+    let recover_device = async |device: usize| {
+        for (areas, name) in [(&disk.metadata, "metadata"), (&disk.data, "data")] {
+            for area in areas.on_device(device) {
+                let found = area.recover().await;
+                tracing::info!(
+                    shard = shard.id.0,
+                    area = name,
+                    segments = found.segments,
+                    unsealed = found.unsealed,
+                    damaged = found.damaged,
+                    records = found.records,
+                    "recovered an area of the cache device"
+                );
+            }
+        }
+    };
+    join::all((0..disk.devices.len()).map(recover_device)).await;
     if let Some(persist) = &shard.persist {
         persist.taken_back().await;
     }
@@ -185,24 +204,27 @@ pub async fn close(shard: &Shard) {
     for class in [StoreClass::Metadata, StoreClass::Data] {
         write_unwritten(shard, disk, class, deadline).await;
     }
-    disk.metadata.close().await;
-    disk.data.close().await;
+    // Together, so that a stalled device does not keep the others unsealed.
+    join::all(disk.metadata.iter().chain(disk.data.iter()).map(AreaStore::close)).await;
 }
 
 /// Writes runs that are only in memory, the newest first, until they would evict newer records.
 async fn write_unwritten(shard: &Shard, disk: &DiskTier, class: StoreClass, deadline: Monotonic) {
-    let area = disk.of(class);
+    let areas = disk.of(class);
     let has_time = || shard.reactor.clock().now() < deadline;
-    while area.is_recovered() && has_time() {
+    let mut is_full = vec![false; areas.iter().len()];
+    while areas.is_recovered() && has_time() && is_full.contains(&false) {
         let Some(run) = disk.unwritten(class).borrow_mut().pop_newest() else { return };
+        let number = areas.hashed(run.block);
         let mut rest = run.range;
         while !rest.is_empty() && is_in_memory(shard, class, &run) && has_time() {
-            if area.would_evict_since(run.position) {
-                return;
+            is_full[number] |= areas.get(number).would_evict_since(run.position);
+            if is_full[number] || areas.is_avoided(number) {
+                break;
             }
-            rest = offer(shard, area, (class, run.block, &run.identity), rest);
+            rest = offer(shard, areas.get(number), (class, run.block, &run.identity), rest);
             if !rest.is_empty() {
-                area.room().await;
+                areas.room(number).await;
             }
         }
     }
@@ -211,8 +233,8 @@ async fn write_unwritten(shard: &Shard, disk: &DiskTier, class: StoreClass, dead
 fn note_unwritten(shard: &Shard, disk: &DiskTier, want: &BlockWant, range: ByteRange) {
     let class = want.class;
     let identity = want.mapping.full_identity(&shard.geometry).into();
-    let run =
-        UnwrittenRun { block: want.id(), identity, range, position: disk.of(class).position() };
+    let position = disk.of(class).get(disk.of(class).hashed(want.id())).position();
+    let run = UnwrittenRun { block: want.id(), identity, range, position };
     disk.unwritten(class).borrow_mut().push(run, |old| is_in_memory(shard, class, old));
 }
 
@@ -225,7 +247,7 @@ fn is_in_memory(shard: &Shard, class: StoreClass, run: &UnwrittenRun) -> bool {
 /// How many of the first wanted bytes of a block one record of the device holds.
 pub fn held_bytes(shard: &Shard, want: &BlockWant) -> u64 {
     let Some(disk) = &shard.disk else { return 0 };
-    disk.of(want.class).find(want.id(), want.range).map_or(0, ByteRange::len)
+    disk.of(want.class).find(want.id(), want.range).map_or(0, |(_, held)| held.len())
 }
 
 /// The beginning of a missing run that comes from one source, whole sectors of it.
@@ -233,7 +255,7 @@ pub fn first_part(shard: &Shard, want: &BlockWant, run: ByteRange) -> (ByteRange
     let Some(disk) = &shard.disk else { return (run, FillSource::Origin) };
     let area = disk.of(want.class);
     let sector_bytes = shard.settings.sector_bytes(want.class);
-    let held = area.find(want.id(), run).map_or(run.start, |held| held.end);
+    let held = area.find(want.id(), run).map_or(run.start, |(_, held)| held.end);
     let held = if held == run.end { held } else { held / sector_bytes * sector_bytes };
     if held > run.start {
         return (ByteRange::new(run.start, held), FillSource::Disk);
@@ -249,8 +271,9 @@ pub async fn read_into(shard: &Rc<Shard>, want: &BlockWant, permit: &mut FillPer
     let Some(disk) = &shard.disk else { return FillSource::Disk };
     let Ok(_place) = disk.readers.acquire().await else { return FillSource::Disk };
     let identity = want.mapping.full_identity(&shard.geometry);
-    let area = disk.of(want.class);
-    while let Some(held) = area.find(want.id(), next_read(shard, want, permit)) {
+    while let Some((area, held)) =
+        disk.of(want.class).find(want.id(), next_read(shard, want, permit))
+    {
         let rooms = shard.stores.borrow_mut().of(want.class).lend(permit, held.len());
         let is_lent = !rooms.is_empty();
         match area.read_into(want.id(), &identity, held, rooms).await {
@@ -290,29 +313,32 @@ pub fn keep(shard: &Rc<Shard>, want: &BlockWant, run: ByteRange) {
     if run.is_empty() {
         return;
     }
+    let areas = disk.of(want.class);
+    let number = areas.choose(want.id());
     if is_replica(shard, want) {
         if !admits_replica(shard, disk, want, run) {
             return;
         }
-        disk.data.admit(run);
+        areas.get(number).admit(run);
     } else if want.uses > 0 {
-        disk.of(want.class).admit(run);
-    } else if !disk.of(want.class).admits(want.id(), run) {
+        areas.get(number).admit(run);
+    } else if !areas.admits(number, want.id(), run) {
         return note_unwritten(shard, disk, want, run);
     }
+    areas.deal(number, run.len());
     let mut backlog = disk.backlog.borrow_mut();
     let rest = match backlog.is_empty() {
-        true => keep_now(shard, disk, want, run),
+        true => keep_now(shard, areas.get(number), want, run),
         false => run,
     };
     if rest.is_empty() {
         return;
     }
     if backlog.len() == BACKLOG_MAX {
-        disk.of(want.class).note_lost();
+        areas.get(number).note_lost();
         return note_unwritten(shard, disk, want, rest);
     }
-    backlog.push_back((want.clone(), rest));
+    backlog.push_back((want.clone(), rest, number));
     if backlog.len() == 1 {
         shard.spawn(keep_backlog(Rc::clone(shard)));
     }
@@ -341,21 +367,23 @@ async fn keep_backlog(shard: Rc<Shard>) {
     let Some(disk) = &shard.disk else { return };
     loop {
         let next = disk.backlog.borrow().front().cloned();
-        let Some((want, run)) = next else { return };
-        let rest = keep_now(&shard, disk, &want, run);
+        let Some((want, run, number)) = next else { return };
+        let areas = disk.of(want.class);
+        let number = if areas.is_avoided(number) { areas.choose(want.id()) } else { number };
+        let rest = keep_now(&shard, areas.get(number), &want, run);
         if rest.is_empty() {
             disk.backlog.borrow_mut().pop_front();
         } else {
             disk.backlog.borrow_mut().front_mut().expect("only this takes it").1 = rest;
-            disk.of(want.class).room().await;
+            areas.room(number).await;
         }
     }
 }
 
 /// Keeps what there is room for now; gives the rest. What the store holds no more is lost.
-fn keep_now(shard: &Shard, disk: &DiskTier, want: &BlockWant, run: ByteRange) -> ByteRange {
+fn keep_now(shard: &Shard, area: &AreaStore, want: &BlockWant, run: ByteRange) -> ByteRange {
     let identity = want.mapping.full_identity(&shard.geometry);
-    offer(shard, disk.of(want.class), (want.class, want.id(), &identity), run)
+    offer(shard, area, (want.class, want.id(), &identity), run)
 }
 
 /// Offers a run of a block from its store to its area; returns the part that has to wait for room.

@@ -1,13 +1,12 @@
 //! What must hold between the keys of `[write_back]`, the origin and the cache device.
 //! The store itself is checked at startup.
 
-use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use nilas_origin::{BucketGroup, OriginSettings, Routes};
-use nilas_shards::device::FILE_NAME;
 
 use super::Rules;
+use crate::device;
 use crate::kind::quoted;
 use crate::write_back::parse_layout;
 use crate::{ConfigError, ConfigWarning, Settings, Value};
@@ -81,25 +80,24 @@ impl Rules<'_> {
     }
 
     fn store_path(&self) -> Option<ConfigError> {
-        let path = |section| match &self.settings.named(section, "path")?.value {
-            Value::Path(path) => Some(resolved(path)),
-            _ => None,
+        let Value::Path(store) = &self.settings.named("write_back", "path")?.value else {
+            return None;
         };
-        let (store, cache) = (path("write_back")?, path("disk")?);
-        (store == cache || store == cache.join(FILE_NAME)).then(|| ConfigError::Conflict {
+        let is_store = |name: &&str| match self.settings.named("disk", name).map(|it| &it.value) {
+            Some(Value::Path(path)) => device::is_same(store, path),
+            Some(Value::Names(listed)) => {
+                let mut devices = listed.iter().filter_map(|item| device::parse(item));
+                devices.any(|it| device::is_same(store, &it.path))
+            }
+            _ => false,
+        };
+        ["path", "devices"].into_iter().find(is_store).map(|name| ConfigError::Conflict {
             problem: format!(
                 "{} is the cache device of {}, which may be erased at any start",
                 self.said("write_back", "path"),
-                self.said("disk", "path")
+                self.said("disk", name)
             ),
             cure: "give write_back.path a file or block device of its own".to_owned(),
         })
     }
-}
-
-/// Follows symbolic links, also to the directory of a file that does not exist yet.
-fn resolved(path: &Path) -> PathBuf {
-    let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
-    let in_directory = || Some(path.parent()?.canonicalize().ok()?.join(path.file_name()?));
-    path.canonicalize().ok().or_else(in_directory).unwrap_or(path)
 }

@@ -21,10 +21,22 @@ pub(super) fn write(metrics: &Metrics, page: &mut Exposition) {
     }
     let device = metrics.cache_device();
     faults.sample(&[("kind", "file_lost")], device.files_lost());
-    let help = "1 from the cache device's first fault until it has worked for a minute without another, else 0.";
+    let help = "1 while nilas_disk_device_failing is 1 for any device, else 0.";
     page.gauge("nilas_disk_failing", help).sample(&[], u8::from(device.is_failing()));
+    if !metrics.devices().is_empty() {
+        write_devices(metrics, page);
+    }
     write_recovery(metrics, page);
     write_journal(metrics, page);
+}
+
+fn write_devices(metrics: &Metrics, page: &mut Exposition) {
+    let help = "1 from a device's first fault until it has worked for a minute without another, and \
+                while it is missing or its copy of a mirrored journal has failed; else 0.";
+    let mut failing = page.gauge("nilas_disk_device_failing", help);
+    for device in metrics.devices() {
+        failing.sample(&[("device", &device.path)], u8::from(device.is_failing()));
+    }
 }
 
 fn write_recovery(metrics: &Metrics, page: &mut Exposition) {

@@ -2,8 +2,8 @@
 //! asker's thread, like the page; see `family` for what each number means.
 
 use nilas_cache::metrics::{
-    Cell, DiskCount, Failure, FillEnd, JournalCount, Metrics, Operation, OriginEvent, PurgeKind,
-    Resource, ShardCells, StatusClass, Tier, WriteAllocation, ceiling,
+    Cell, DeviceStatus, DiskCount, Failure, FillEnd, JournalCount, Metrics, Operation, OriginEvent,
+    PurgeKind, Resource, ShardCells, StatusClass, Tier, WriteAllocation, ceiling,
 };
 use nilas_origin::OriginSnapshot;
 use serde_json::{Map, Value, json};
@@ -49,6 +49,7 @@ pub fn stats_json(metrics: &Metrics, origin: Option<&OriginSnapshot>) -> Value {
             (event.label(), metrics.origin_events(*event))
         })),
         "disk_failing": metrics.cache_device().is_failing(),
+        "disk_devices": metrics.devices().iter().map(|it| device_json(metrics, it)).collect::<Vec<_>>(),
         "disk_files_lost": metrics.cache_device().files_lost(),
         "origin_breaker_open": metrics.is_breaker_open(),
         "shards": metrics.shards().iter().map(|shard| one_shard(shard)).collect::<Vec<_>>(),
@@ -74,6 +75,22 @@ pub fn summary_json(metrics: &Metrics, origin: Option<&OriginSnapshot>) -> Value
         "origin_retries": metrics.origin_events(OriginEvent::Retry),
         "origin_breaker_open": metrics.is_breaker_open(),
         "disk_failing": metrics.cache_device().is_failing(),
+    })
+}
+
+fn device_json(metrics: &Metrics, device: &DeviceStatus) -> Value {
+    json!({
+        "path": device.path,
+        "state": match (&device.number, device.is_failing()) {
+            (Err(_), _) => "unavailable",
+            (Ok(_), true) => "failing",
+            (Ok(_), false) => "ok",
+        },
+        "error": device.error(metrics),
+        "used_bytes": device.used_bytes(metrics),
+        "written_bytes": device.count(metrics, DiskCount::WrittenBytes),
+        "read_bytes": device.count(metrics, DiskCount::ReadBytes),
+        "files_lost": device.health.files_lost(),
     })
 }
 

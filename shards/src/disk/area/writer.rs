@@ -266,9 +266,12 @@ impl Area {
     }
 
     pub(super) fn may_append(&self, offer: &Offer<'_>) -> bool {
-        let paused_until = self.writer.borrow().paused_until;
-        let is_paused = paused_until.is_some_and(|until| self.reactor.clock().now() < until);
-        !is_paused && offer.identity.len() <= IDENTITY_BYTES_MAX
+        !self.is_paused() && offer.identity.len() <= IDENTITY_BYTES_MAX
+    }
+
+    /// Whether a write has failed recently.
+    pub(super) fn is_paused(&self) -> bool {
+        self.writer.borrow().paused_until.is_some_and(|until| self.reactor.clock().now() < until)
     }
 
     /// Has the open segment have room for a record of `pages` pages.

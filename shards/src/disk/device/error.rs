@@ -1,5 +1,5 @@
-//! Why there is no cache device, and what to change. Every problem refuses the start: a node that was given a device
-//! and runs without it would surprise whoever gave it.
+//! Why a cache device cannot be used, and what to change. A node never starts without any of the devices that it was
+//! given, since that would surprise whoever gave them.
 
 use std::io;
 use std::path::PathBuf;
@@ -95,6 +95,26 @@ pub enum DeviceProblem {
     /// It has no superblock that could be shown.
     #[error("has no valid superblock: {0}")]
     NoSuperblock(Unreadable),
+    /// It has the ID of another of the node's devices.
+    #[error("is a copy of the cache device {}", .0.display())]
+    Duplicate(PathBuf),
+}
+
+impl DeviceProblem {
+    /// Whether a dead or unmounted drive can look like this. A node with other devices then starts without it.
+    pub fn may_be_failure(&self) -> bool {
+        use DeviceProblem::{Failed, Foreign, ForeignFile, Missing, NoRoom, TooSmall, Unsuitable};
+        matches!(
+            self,
+            Missing
+                | Unsuitable
+                | Failed { .. }
+                | NoRoom { .. }
+                | TooSmall { .. }
+                | Foreign
+                | ForeignFile
+        )
+    }
 }
 
 impl DeviceError {
@@ -132,6 +152,7 @@ impl DeviceError {
             DeviceProblem::UnknownArea(_) | DeviceProblem::Newer(_) => {
                 "Run the newer version that formatted it, or choose another device.".to_owned()
             }
+            DeviceProblem::Duplicate(_) => "Wipe one of the two, or do not list it.".to_owned(),
             DeviceProblem::NoSuperblock(_) => {
                 "Check that the path is the disk.path of a node.".to_owned()
             }

@@ -1,14 +1,14 @@
-//! What is on a device already, and what becomes of it: kept, where it is laid out as it would be now; laid out anew,
-//! where it is ours and is not; never touched, where it is somebody else's or a newer program's.
+//! What is on a device already, and what becomes of it: kept, where its layout suits the plan (see `growth`); laid out
+//! anew, where it is ours and does not; never touched, where it is somebody else's or a newer program's.
 
 use std::fmt;
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
 
-use super::DeviceProblem;
 use super::error::failed;
 use super::target::Kind;
-use crate::disk::format::{HEAD_BYTES, Superblock, Unreadable};
+use super::{DevicePlan, DeviceProblem, growth};
+use crate::disk::format::{AreaKind, HEAD_BYTES, Superblock, Unreadable};
 
 /// Whether what was on the device is kept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,20 +73,39 @@ impl fmt::Display for Fresh {
     }
 }
 
-/// What becomes of a device's content, the superblock that it then has, and whether a copy of a superblock that is
-/// kept cannot be read, or tells of another layout.
+/// What becomes of a device's content.
+pub(super) struct Verdict {
+    pub(super) content: Content,
+    /// The superblock that the device then has.
+    pub(super) superblock: Superblock,
+    /// Bytes that are added to a device that is kept.
+    pub(super) grown_bytes: u64,
+    /// Whether a copy of a superblock that is kept cannot be read, or has another layout.
+    pub(super) is_mended: bool,
+}
+
+/// `wanted` is the plan's layout for an empty device.
 pub(super) fn judge(
     file: &File,
     kind: Kind,
+    plan: &DevicePlan,
     wanted: Superblock,
-) -> Result<(Content, Superblock, bool), DeviceProblem> {
+) -> Result<Verdict, DeviceProblem> {
     let (head, device_bytes) = read_head(file)?;
-    let fresh = |why| Ok((Content::Fresh(why), wanted.clone(), false));
+    let fresh = |why| {
+        let (content, superblock) = (Content::Fresh(why), wanted.clone());
+        Ok(Verdict { content, superblock, grown_bytes: 0, is_mended: false })
+    };
     match decode(&head) {
-        Ok(found) => match difference(&found, &wanted) {
-            Some(why) => fresh(why),
-            None if device_bytes < found.device_bytes => fresh(Fresh::Short),
-            None => Ok((Content::Kept, found, has_bad_copy(&head))),
+        Ok(found) => match kept_layout(file, plan, &found, &wanted) {
+            Err(why) => fresh(why),
+            Ok(_) if device_bytes < found.device_bytes => fresh(Fresh::Short),
+            Ok(superblock) => Ok(Verdict {
+                content: Content::Kept,
+                grown_bytes: superblock.device_bytes - found.device_bytes,
+                superblock,
+                is_mended: has_bad_copy(&head),
+            }),
         },
         Err(why) if why.is_of_newer() => Err(refusal(why)),
         Err(Unreadable::Foreign) if head.iter().all(|byte| *byte == 0) => fresh(Fresh::New),
@@ -95,6 +114,24 @@ pub(super) fn judge(
             Kind::File => DeviceProblem::ForeignFile,
         }),
         Err(why) => fresh(Fresh::Unreadable(why)),
+    }
+}
+
+/// The layout with which a device's content is kept, or why there is none.
+fn kept_layout(
+    file: &File,
+    plan: &DevicePlan,
+    found: &Superblock,
+    wanted: &Superblock,
+) -> Result<Superblock, Fresh> {
+    match difference(found, wanted) {
+        None => Ok(found.clone()),
+        Some(why @ (Fresh::Segments { .. } | Fresh::Budgets)) => {
+            let needs_larger_journal = plan.unused_bytes(found, AreaKind::Mappings) > 0
+                && growth::has_void_journal(file, found);
+            plan.grow(found).filter(|_| !needs_larger_journal).ok_or(why)
+        }
+        Some(why) => Err(why),
     }
 }
 

@@ -9,7 +9,7 @@ use crate::disk::format::{
 };
 
 /// In the order in which a shard's areas lie.
-const KINDS: [AreaKind; 3] = [AreaKind::Mappings, AreaKind::Metadata, AreaKind::Data];
+pub(super) const KINDS: [AreaKind; 3] = [AreaKind::Mappings, AreaKind::Metadata, AreaKind::Data];
 /// Shards that a device's table has room for.
 pub const SHARDS_MAX: u16 = (AREAS_MAX / KINDS.len()) as u16;
 /// Segments are no longer than this: one is read through at start when it was not sealed, and reclaimed as a whole.
@@ -87,7 +87,7 @@ impl DevicePlan {
         KINDS.into_iter().all(has_enough)
     }
 
-    fn segments_per_shard(&self, kind: AreaKind, segment_bytes: u64) -> u64 {
+    pub(super) fn segments_per_shard(&self, kind: AreaKind, segment_bytes: u64) -> u64 {
         let bytes = self.budget_bytes(kind).saturating_sub(head_bytes(kind, segment_bytes));
         bytes / u64::from(self.shards) / segment_bytes
     }

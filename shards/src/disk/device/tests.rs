@@ -113,8 +113,11 @@ fn another_layout_is_an_empty_cache_and_the_reason_is_told() {
     };
     assert_eq!(why(&one, &two), Fresh::Shards { had: 1, wanted: 2 });
     let more = DevicePlan { data_bytes: two.data_bytes + 2 * MIB, ..two.clone() };
-    assert_eq!(why(&two, &more), Fresh::Budgets);
-    assert_eq!(why(&more, &two), Fresh::Budgets);
+    let folder_of_more = self::folder();
+    let elsewhere =
+        |plan: &DevicePlan| DevicePlan { path: folder_of_more.path().into(), ..plan.clone() };
+    let (before, after) = (elsewhere(&more), elsewhere(&two));
+    assert_eq!(why(&before, &after), Fresh::Budgets);
     let halved = DevicePlan { block_bytes: two.block_bytes / 2, ..two.clone() };
     let blocks = |had: u32, wanted: u32| Fresh::Blocks { had: had << 10, wanted: wanted << 10 };
     assert_eq!(why(&two, &halved), blocks(256, 128), "segments are as long as before");
@@ -133,8 +136,8 @@ fn another_layout_is_an_empty_cache_and_the_reason_is_told() {
         mapping_bytes: 16 * two.mapping_bytes,
         ..two.clone()
     };
-    let is_longer = |why| matches!(why, Fresh::Segments { had, wanted } if had < wanted);
-    assert!(is_longer(why(&two, &large)));
+    let is_shorter = |why| matches!(why, Fresh::Segments { had, wanted } if had > wanted);
+    assert!(is_shorter(why(&large, &two)));
     let device = reopened(&longer, |_| (), &one);
     let length = fs::metadata(&device.path).expect("it is there").len();
     assert_eq!(length, device.superblock.device_bytes, "what is no longer needed is given back");

@@ -107,7 +107,8 @@ def inspect(binaries: Binaries, folder: pathlib.Path) -> dict[str, Any]:
 
 
 def read(binaries: Binaries, folder: pathlib.Path, release: pathlib.Path) -> dict[str, Any]:
-    """Reads every object through a node on the device in `folder`, while the origin holds only zeros.
+    """Reads every object through a node on the device in `folder`, while the origin holds only zeros. Its
+    subdirectories `added-*` are further devices.
 
     Returns the `objects` as they were served, and the keys that were `requested` from the origin.
     """
@@ -161,7 +162,9 @@ def _write(binaries: Binaries, folder: pathlib.Path) -> dict[str, Any]:
 def _read(binaries: Binaries, folder: pathlib.Path, release: pathlib.Path) -> dict[str, Any]:
     recorded = read_json(release / "device.json")
     zeros = {key: bytes(it["length"]) for key, it in recorded["objects"].items()}
-    with Origin(zeros) as origin, binaries.serve(folder, {**recorded["settings"], "disk.path": folder}) as server:
+    added = [str(path) for path in folder.glob("added-*")]
+    devices = {"disk.devices": [*added, str(folder)]} if added else {"disk.path": folder}
+    with Origin(zeros) as origin, binaries.serve(folder, {**recorded["settings"], **devices}) as server:
         client = Client(server.endpoint)
         objects = {key: _get(client, key) for key in zeros}
     return {"objects": objects, "requested": sorted(origin.requested)}

@@ -6,9 +6,10 @@ use std::rc::{Rc, Weak};
 use std::time::Duration;
 
 use nilas_base::Monotonic;
-use nilas_shards::journal::{ENTRY_BYTES_MAX, Journal, JournalFailed};
+use nilas_shards::journal::{ENTRY_BYTES_MAX, JournalFailed};
 
 use super::entry::{Entry, Learnt, Reach};
+use super::mirror::Mirror;
 use super::{Persist, writes};
 use crate::home::open;
 use crate::object::freshness::Voucher;
@@ -29,6 +30,7 @@ pub async fn keep_short(shard: Weak<Shard>) {
     while let Some(shard) = shard.upgrade() {
         let Some(persist) = &shard.persist else { return };
         let journal = persist.journal().clone();
+        journal.drop_failed().await;
         if journal.has_failed() {
             return tell_if_full(&shard, &journal);
         }
@@ -46,8 +48,8 @@ pub async fn keep_short(shard: Weak<Shard>) {
 }
 
 /// That a device cannot be written is told for all shards at once, by `disk::watch`.
-fn tell_if_full(shard: &Shard, journal: &Journal) {
-    if journal.usage().is_full {
+fn tell_if_full(shard: &Shard, journal: &Mirror) {
+    if journal.usages().any(|usage| usage.is_full) {
         tracing::error!(
             shard = shard.id.0,
             "the mapping journal is full; reads continue, but new mappings will not survive a \
@@ -61,7 +63,7 @@ fn tell_if_full(shard: &Shard, journal: &Journal) {
 pub async fn checkpoint(
     shard: &Rc<Shard>,
     persist: &Persist,
-    journal: &Journal,
+    journal: &Mirror,
 ) -> Result<(), JournalFailed> {
     let checkpoint = journal.begin_checkpoint();
     persist.wants_checkpoint.set(false);
@@ -69,19 +71,27 @@ pub async fn checkpoint(
     persist.holds_until.set(persist.holds_until.get().filter(|until| !are_holds_over(until)));
     persist.kept.borrow_mut().begin();
     persist.checkpoint.set(CheckpointNumber(persist.checkpoint.get().0 + 1));
-    purges(shard, journal).await?;
+    put_all(journal, journal.term_entry()).await?;
+    put_all(journal, purge_entries(shard)).await?;
     writes(persist, journal).await?;
-    holds(shard, journal).await?;
+    put_all(journal, hold_entries(shard)).await?;
     mappings(shard, persist, journal).await?;
-    checkpoint.finish().await?;
+    journal.finish_checkpoint(checkpoint).await?;
     persist.kept.borrow_mut().finish();
     Ok(())
 }
 
-async fn purges(shard: &Shard, journal: &Journal) -> Result<(), JournalFailed> {
+pub(super) fn purge_entries(shard: &Shard) -> Vec<Vec<u8>> {
     let mut entries = Vec::new();
     // In whatever order they stand with later ones, the outcome is the same.
     shard.purges.borrow().each(|era, purged| entries.extend(Entry::Purged(era, purged).encode()));
+    entries
+}
+
+async fn put_all(
+    journal: &Mirror,
+    entries: impl IntoIterator<Item = Vec<u8>>,
+) -> Result<(), JournalFailed> {
     for entry in entries {
         put(journal, || Some(entry.clone())).await?;
     }
@@ -89,7 +99,7 @@ async fn purges(shard: &Shard, journal: &Journal) -> Result<(), JournalFailed> {
 }
 
 /// The writes under way. One that ends before its turn has no more to be told of.
-async fn writes(persist: &Persist, journal: &Journal) -> Result<(), JournalFailed> {
+async fn writes(persist: &Persist, journal: &Mirror) -> Result<(), JournalFailed> {
     let open: Vec<_> = persist.writes.borrow().iter().map(|(write, _)| write).collect();
     for write in open {
         for number in 0.. {
@@ -102,22 +112,14 @@ async fn writes(persist: &Persist, journal: &Journal) -> Result<(), JournalFaile
     Ok(())
 }
 
-async fn holds(shard: &Shard, journal: &Journal) -> Result<(), JournalFailed> {
-    let now = shard.reactor.clock().now();
-    let mut entries = Vec::new();
-    {
-        let holds = shard.holds.borrow();
-        let keys = holds.keys_at(now);
-        entries.extend(writes::reaches(&keys).into_iter().map(|reach| Entry::Held(reach).encode()));
-        let of_bucket =
-            |bucket: Box<str>| Entry::Held(Reach::Bucket(bucket.into_string().into())).encode();
-        entries.extend(holds.buckets_at(now).into_iter().map(of_bucket));
-        entries.extend(holds.holds_all_at(now).then(|| Entry::Held(Reach::All).encode()));
-    }
-    for entry in entries.into_iter().flatten() {
-        put(journal, || Some(entry.clone())).await?;
-    }
-    Ok(())
+pub(super) fn hold_entries(shard: &Shard) -> Vec<Vec<u8>> {
+    let (holds, now) = (shard.holds.borrow(), shard.reactor.clock().now());
+    let keys = holds.keys_at(now);
+    let mut reaches = writes::reaches(&keys);
+    let of_bucket = |bucket: Box<str>| Reach::Bucket(bucket.into_string().into());
+    reaches.extend(holds.buckets_at(now).into_iter().map(of_bucket));
+    reaches.extend(holds.holds_all_at(now).then_some(Reach::All));
+    reaches.into_iter().filter_map(|reach| Entry::Held(reach).encode()).collect()
 }
 
 /// All mappings, or as many of the newest as leave room for what comes until the next checkpoint has ended. The
@@ -125,9 +127,9 @@ async fn holds(shard: &Shard, journal: &Journal) -> Result<(), JournalFailed> {
 pub(super) async fn mappings(
     shard: &Rc<Shard>,
     persist: &Persist,
-    journal: &Journal,
+    journal: &Mirror,
 ) -> Result<(), JournalFailed> {
-    let bytes_max = journal.usage().area_bytes / LIVE_DIVISOR;
+    let bytes_max = journal.area_bytes() / LIVE_DIVISOR;
     // The walk begins at the oldest mapping.
     let mut skip_bytes = excess_bytes(shard, bytes_max).await;
     let mut appended_bytes = 0;
@@ -206,7 +208,7 @@ pub(super) async fn deferred(shard: &Shard, persist: &Persist) {
 }
 
 /// Appends an entry, as it is when there is room for it; nothing where there is none any more.
-async fn put(journal: &Journal, entry: impl Fn() -> Option<Vec<u8>>) -> Result<(), JournalFailed> {
+async fn put(journal: &Mirror, entry: impl Fn() -> Option<Vec<u8>>) -> Result<(), JournalFailed> {
     loop {
         journal.room(ENTRY_BYTES_MAX).await?;
         if entry().is_none_or(|bytes| journal.append(&bytes)) {

@@ -5,6 +5,7 @@
 
 use std::borrow::Cow;
 
+use super::term::Term;
 use crate::call::WriteId;
 use crate::object::freshness::Voucher;
 use crate::object::identity::HomeHash;
@@ -36,6 +37,10 @@ pub enum Entry<'a> {
     Gone(HomeHash),
     /// A purge, by its number.
     Purged(Era, Purged<'a>),
+    /// This copy of the journal has every entry of a term.
+    Term(Term),
+    /// This copy is stale: no earlier entry counts.
+    Reset,
 }
 
 /// What became of a write.
@@ -97,6 +102,8 @@ const ENDED: u8 = 4;
 const HELD: u8 = 5;
 const GONE: u8 = 6;
 const PURGED: u8 = 7;
+const TERM: u8 = 8;
+const RESET: u8 = 9;
 
 impl<'a> Learnt<'a> {
     /// Of a mapping, and what vouches for it.
@@ -143,6 +150,10 @@ impl Entry<'_> {
             Entry::Held(reach) => fields.byte(HELD).reach(reach),
             Entry::Gone(hash) => fields.byte(GONE).number(hash.0),
             Entry::Purged(era, purged) => fields.byte(PURGED).number(era.0).purged(purged),
+            Entry::Term(term) => {
+                fields.byte(TERM).number(term.id).numbers(&term.members).numbers(&term.ancestors)
+            }
+            Entry::Reset => fields.byte(RESET),
         };
         fields.is_whole.then_some(fields.bytes)
     }
@@ -172,6 +183,12 @@ fn entry<'a>(rest: &mut Rest<'a>) -> Option<Entry<'a>> {
         HELD => Entry::Held(rest.reach()?),
         GONE => Entry::Gone(HomeHash(rest.number()?)),
         PURGED => Entry::Purged(Era(rest.number()?), rest.purged()?),
+        TERM => Entry::Term(Term {
+            id: rest.number()?,
+            members: rest.numbers()?,
+            ancestors: rest.numbers()?,
+        }),
+        RESET => Entry::Reset,
         _ => return None,
     })
 }
@@ -216,6 +233,11 @@ impl Fields {
     fn number(&mut self, number: u64) -> &mut Fields {
         self.bytes.extend_from_slice(&number.to_le_bytes());
         self
+    }
+
+    fn numbers(&mut self, numbers: &[u64]) -> &mut Fields {
+        self.number(numbers.len() as u64);
+        numbers.iter().fold(self, |fields, number| fields.number(*number))
     }
 
     fn text(&mut self, bytes: &[u8]) -> &mut Fields {
@@ -308,6 +330,10 @@ impl<'a> Rest<'a> {
         let (now, later) = self.0.split_first_chunk()?;
         self.0 = later;
         Some(u64::from_le_bytes(*now))
+    }
+
+    fn numbers(&mut self) -> Option<Vec<u64>> {
+        (0..self.number()?).map(|_| self.number()).collect()
     }
 
     fn lines(&mut self) -> Option<&'a [u8]> {

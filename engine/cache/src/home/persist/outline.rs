@@ -107,6 +107,10 @@ impl Outline {
                 }
                 self.purges.keep(era, purged);
             }
+            Entry::Term(_) => {}
+            Entry::Reset => {
+                *self = Outline { keys_max: self.keys_max, next: self.next, ..Outline::new(0) }
+            }
         }
     }
 

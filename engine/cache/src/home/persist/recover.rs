@@ -8,11 +8,10 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use nilas_base::ShardId;
-use nilas_shards::journal::{Journal, JournalConfig, Replay, Span};
-
 use super::entry::{Entry, Learnt};
+use super::mirror::Mirror;
 use super::outline::{Holds, Outline, Place};
+use super::replay::{self, Found, Source, Succession};
 use super::{OVERTAKEN_MAX, Persist, checkpoint};
 use crate::object::freshness::Voucher;
 use crate::object::identity::HomeHash;
@@ -36,140 +35,90 @@ pub enum Recovered {
     BlocksMayBePurged,
 }
 
-/// What a journal held.
-enum Found {
-    Whole(Box<Outline>, Span),
-    /// Nothing ever.
-    Nothing,
-    /// What it holds cannot be believed.
-    Lost,
-}
-
-/// Reads the journal of a shard, then keeps it short.
-pub async fn recover(shard: Rc<Shard>, config: JournalConfig) {
-    let Some(persist) = &shard.persist else { return };
+/// Reads the journal of a shard, one copy per device, then keeps it short.
+pub async fn recover(shard: Rc<Shard>) {
+    let (Some(persist), Some(disk)) = (&shard.persist, &shard.disk) else { return };
     let lent = shard.mappings.borrow().room_bytes() / OUTLINE_DIVISOR;
     shard.mappings.borrow_mut().lend(lent);
-    let mut reading = Reading { shard: &shard, outline: Outline::new(lent), is_understood: true };
-    let (journal, replay) = Journal::open(config, |bytes| reading.look_at(bytes)).await;
-    let found = match replay {
-        Replay::Whole(span) => reading.end(persist, span),
-        Replay::Fresh => Found::Nothing,
-        Replay::Another => {
-            // What is true of one shard's journal is true of all.
-            if shard.id == ShardId(0) {
-                tracing::warn!(
-                    "the cache device was written for a different origin or different mapping \
-                     rules; its contents are ignored and will be overwritten as space is needed"
-                );
-            }
-            Found::Nothing
-        }
-        Replay::Damaged(damage) => {
-            tracing::warn!(
-                shard = shard.id.0,
-                "the journal on the cache device is damaged ({damage}); this shard discards its \
-                 mappings and revalidates objects with the origin; check the disk if this recurs"
-            );
-            persist.kept.borrow_mut().clear();
-            persist.is_damaged.set(true);
-            Found::Lost
-        }
-    };
+    let (journal, mut found, succession) =
+        replay::read(&shard, persist, disk.devices(), lent).await;
+    restore(&shard, persist, &journal, &mut found);
+    if let Some(succession) = succession {
+        begin_term(&shard, persist, &journal, &succession).await;
+    }
     if journal.has_failed() {
         // What is on the disk may be believed at a later start, when it can be written.
         persist.kept.borrow_mut().set_unknown();
     }
-    let span = begin(&shard, persist, journal, found);
-    persist.replayed.set(span.map_or(0, |span| span.entries()));
+    let source = begin(&shard, persist, journal, found);
+    persist.replayed.set(source.map_or(0, |source| source.span.entries()));
     let (read, worth) = (persist.replayed.get(), persist.recovered.get());
     tracing::info!(shard = shard.id.0, read, ?worth, "read the mapping journal");
     // What was learnt meanwhile, and is of this era still, had nowhere to be kept.
     let _ = checkpoint::mappings(&shard, persist, persist.journal()).await;
-    if let Some(span) = span {
-        install(&shard, persist, span).await;
+    if let Some(source) = source {
+        install(&shard, persist, source).await;
+    }
+    if persist.is_copying.get() {
+        let _ = checkpoint::checkpoint(&shard, persist, persist.journal()).await;
     }
     *persist.outline.borrow_mut() = None;
     shard.mappings.borrow_mut().lend(0);
     checkpoint::keep_short(Rc::downgrade(&shard)).await;
 }
 
-/// A journal that is being read for the first time. Nothing of it is believed yet.
-struct Reading<'a> {
-    shard: &'a Shard,
-    outline: Outline,
-    /// Whether all that was read so far is what this node writes.
-    is_understood: bool,
+/// Puts the journal's purges and holds into force.
+fn restore(shard: &Shard, persist: &Persist, journal: &Mirror, found: &mut Found) {
+    if let Found::Whole(outline, _) = found {
+        *shard.purges.borrow_mut() = std::mem::take(&mut outline.purges);
+        return hold(shard, persist, &outline.end());
+    }
+    // Whatever was being written may be so still.
+    let all = matches!(found, Found::Lost);
+    if all {
+        // A version that was learnt meanwhile may be overwritten by one of these writes, when it is not held any more.
+        shard.purges.borrow_mut().begin_anew();
+    }
+    hold(shard, persist, &Holds { all, ..Holds::default() });
+    append_purges(shard, persist, journal);
 }
 
-impl Reading<'_> {
-    fn look_at(&mut self, bytes: &[u8]) {
-        let Ok(entry) = Entry::decode(bytes) else {
-            self.is_understood = false;
-            return;
-        };
-        let geometry = &self.shard.geometry;
-        if let (Entry::Learnt(learnt), Some(persist)) = (&entry, &self.shard.persist) {
-            let hash = geometry.home_hash(learnt.name());
-            persist.kept.borrow_mut().add(hash, learnt.bucket);
-        }
-        self.outline.pass(bytes.len(), entry, geometry);
+/// Brings the purges and holds to every copy of the journal.
+async fn begin_term(shard: &Shard, persist: &Persist, journal: &Mirror, succession: &Succession) {
+    persist.is_copying.set(succession.lacks_mappings);
+    let purges = checkpoint::purge_entries(shard);
+    let state = [purges.clone(), checkpoint::hold_entries(shard)].concat();
+    // A failure shows in `has_failed`.
+    let _ = journal.begin(&succession.earlier, &succession.is_current, state).await;
+    // Reads go on meanwhile, and can reserve eras.
+    if checkpoint::purge_entries(shard) != purges {
+        append_purges(shard, persist, journal);
     }
+}
 
-    /// What the entries come to; lost where they are not what this node writes.
-    fn end(self, persist: &Persist, span: Span) -> Found {
-        if !self.is_understood {
-            tracing::error!(
-                shard = self.shard.id.0,
-                "the journal on the cache device has a malformed entry; this shard discards its \
-                 mappings and revalidates objects with the origin"
-            );
-            persist.kept.borrow_mut().set_unknown();
-            persist.wants_checkpoint.set(true);
-            return Found::Lost;
-        }
-        // The first thing that is ever appended says in which era its purges begin.
-        match self.outline.purges.is_empty() {
-            true => Found::Nothing,
-            false => Found::Whole(Box::new(self.outline), span),
-        }
-    }
+fn append_purges(shard: &Shard, persist: &Persist, journal: &Mirror) {
+    shard.purges.borrow().each(|era, purged| append(persist, journal, &Entry::Purged(era, purged)));
 }
 
 /// From here on everything is known that was taken back; gives where the mappings are that may be believed.
-fn begin(shard: &Shard, persist: &Persist, journal: Journal, found: Found) -> Option<Span> {
-    let (recovered, span) = match found {
-        Found::Whole(mut outline, span) => {
-            *shard.purges.borrow_mut() = std::mem::take(&mut outline.purges);
-            hold(shard, persist, &outline.end());
+fn begin(shard: &Shard, persist: &Persist, journal: Mirror, found: Found) -> Option<Source> {
+    let (recovered, source) = match found {
+        Found::Whole(mut outline, source) => {
             overtake(persist, &journal, &mut outline);
             shard.mappings.borrow_mut().lend(outline.shrink());
             *persist.outline.borrow_mut() = Some(*outline);
-            (Recovered::Whole, Some(span))
+            (Recovered::Whole, Some(source))
         }
-        Found::Nothing | Found::Lost => {
-            // Whatever was being written may be so still.
-            let all = matches!(found, Found::Lost);
-            if all {
-                // A version that was learnt meanwhile may be overwritten by one of these writes, when it is not held
-                // any more.
-                shard.purges.borrow_mut().begin_anew();
-            }
-            hold(shard, persist, &Holds { all, ..Holds::default() });
-            shard.purges.borrow().each(|era, purged| {
-                append(persist, &journal, &Entry::Purged(era, purged));
-            });
-            (Recovered::BlocksMayBePurged, None)
-        }
+        Found::Nothing | Found::Lost => (Recovered::BlocksMayBePurged, None),
     };
     append(persist, &journal, &Entry::Started);
     let _ = persist.journal.set(journal);
     persist.recovered.set(Some(recovered));
     persist.is_known.notify_waiters();
-    span
+    source
 }
 
-pub(super) fn append(persist: &Persist, journal: &Journal, entry: &Entry<'_>) {
+pub(super) fn append(persist: &Persist, journal: &Mirror, entry: &Entry<'_>) {
     if !entry.encode().is_some_and(|bytes| journal.append(&bytes)) {
         // A checkpoint leaves behind what should have been taken back.
         persist.wants_checkpoint.set(true);
@@ -195,7 +144,7 @@ fn hold(shard: &Shard, persist: &Persist, lost: &Holds) {
 
 /// Of what was learnt, found gone or is about to be written since the start, the mappings of before
 /// tell nothing any more.
-fn overtake(persist: &Persist, journal: &Journal, outline: &mut Outline) {
+fn overtake(persist: &Persist, journal: &Mirror, outline: &mut Outline) {
     // Their beginnings follow, and are waited for.
     persist.writes.borrow().iter().for_each(|(_, written)| written.overtake(outline));
     let overtaken = std::mem::take(&mut *persist.overtaken.borrow_mut());
@@ -212,20 +161,21 @@ fn overtake(persist: &Persist, journal: &Journal, outline: &mut Outline) {
 }
 
 /// Installs the mappings, as many of the newest as there is room for.
-async fn install(shard: &Rc<Shard>, persist: &Persist, span: Span) {
+async fn install(shard: &Rc<Shard>, persist: &Persist, source: Source) {
     let room = shard.mappings.borrow().room_bytes();
     let first = persist
         .outline
         .borrow()
         .as_ref()
         .map_or(0, |outline| outline.first_with_room(room, Mapping::FIXED_BYTES as u64));
-    let mut reread = persist.journal().reread(span);
+    let mut reread = persist.journal().copy(source.device).reread(source.span);
+    let freshness = if source.is_doubted { Freshness::Never } else { Freshness::Immutable };
     let (mut place, mut made) = (0, 0);
     let mut install_next = |bytes: &[u8]| {
         if place >= first
             && let Ok(Entry::Learnt(learnt)) = Entry::decode(bytes)
         {
-            install_one(shard, persist, place, &learnt);
+            install_one(shard, persist, place, &learnt, freshness);
             made += 1;
         }
         place += 1;
@@ -245,7 +195,13 @@ async fn install(shard: &Rc<Shard>, persist: &Persist, span: Span) {
 }
 
 /// Installs a mapping where it is still to be believed and there is room for it.
-fn install_one(shard: &Shard, persist: &Persist, place: Place, learnt: &Learnt<'_>) {
+fn install_one(
+    shard: &Shard,
+    persist: &Persist,
+    place: Place,
+    learnt: &Learnt<'_>,
+    freshness: Freshness,
+) {
     let (name, hash) = (learnt.name(), shard.geometry.home_hash(learnt.name()));
     let outline = persist.outline.borrow();
     let is_believed = outline.as_ref().is_some_and(|it| it.believes(place, name, hash))
@@ -265,8 +221,8 @@ fn install_one(shard: &Shard, persist: &Persist, place: Place, learnt: &Learnt<'
         return;
     }
     let generation = shard.epochs.borrow().bucket_generation(name.bucket);
-    let mut known = Known::new(Arc::new(mapping), Freshness::Immutable, generation);
-    known.journaled = Some(persist.checkpoint.get());
+    let mut known = Known::new(Arc::new(mapping), freshness, generation);
+    known.journaled = (freshness == Freshness::Immutable).then(|| persist.checkpoint.get());
     known.basis = Basis::Recovered;
     known.is_hearsay = learnt.voucher == Voucher::Catalog;
     mappings.install(known);

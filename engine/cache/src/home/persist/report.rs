@@ -1,5 +1,7 @@
 //! What is told of the journal: how full it is, what it has done, and what it was worth at the start.
 
+use nilas_shards::journal::JournalUsage;
+
 use crate::metrics::{JournalCount, Resource};
 use crate::shard::Shard;
 
@@ -10,15 +12,15 @@ pub fn report(shard: &Shard) {
     counters.journal_so_far(JournalCount::Replayed, persist.replayed.get());
     counters.journal_so_far(JournalCount::Damaged, persist.is_damaged.get().into());
     let Some(journal) = persist.journal.get() else { return };
-    let usage = journal.usage();
-    counters.in_use(Resource::DiskMappingBytes, usage.log_bytes);
+    let sum = |count: fn(JournalUsage) -> u64| journal.usages().map(count).sum();
+    counters.in_use(Resource::DiskMappingBytes, sum(|it| it.log_bytes));
     for (what, count) in [
-        (JournalCount::Entries, usage.entries),
-        (JournalCount::Dropped, usage.dropped_entries),
-        (JournalCount::Batches, usage.batches),
-        (JournalCount::Syncs, usage.syncs),
-        (JournalCount::Checkpoints, usage.checkpoints),
-        (JournalCount::Failed, journal.has_failed().into()),
+        (JournalCount::Entries, sum(|it| it.entries)),
+        (JournalCount::Dropped, sum(|it| it.dropped_entries)),
+        (JournalCount::Batches, sum(|it| it.batches)),
+        (JournalCount::Syncs, sum(|it| it.syncs)),
+        (JournalCount::Checkpoints, sum(|it| it.checkpoints)),
+        (JournalCount::Failed, sum(|it| it.has_failed.into())),
     ] {
         counters.journal_so_far(what, count);
     }

@@ -16,10 +16,12 @@ const HEADER_DIVISOR: u64 = 32;
 const BUFFER_DIVISOR: u64 = 16;
 const BUFFER_BYTES_MIN: u64 = 2 << 20;
 const BUFFER_BYTES_MAX: u64 = 8 << 20;
+/// Every area has at least one buffer of this size.
+const AREA_BUFFER_BYTES_MIN: u64 = 512 << 10;
 /// What an index and headers have at least, however small the budget is.
 const TABLE_BYTES_MIN: u64 = 64 << 10;
 
-/// Memory for the tables of one area, bytes.
+/// Memory for the tables of the areas of one class, bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DiskBudget {
     /// For the index.
@@ -45,6 +47,16 @@ impl DiskBudget {
         self.index_bytes + self.header_bytes + self.buffer_bytes
     }
 
+    /// The share of one of `areas` areas, which has `bytes` of their `all_bytes`.
+    pub(super) fn share(&self, areas: usize, bytes: u64, all_bytes: u64) -> DiskBudget {
+        let part = |of: u64| (u128::from(of) * u128::from(bytes) / u128::from(all_bytes)) as u64;
+        DiskBudget {
+            index_bytes: part(self.index_bytes),
+            header_bytes: part(self.header_bytes - self.unwritten_bytes()),
+            buffer_bytes: self.buffer_bytes / areas as u64,
+        }
+    }
+
     /// The part of `header_bytes` that lists unwritten runs instead of caching headers. With keys of the usual length,
     /// it has room for two runs per data sector in memory.
     pub(super) fn unwritten_bytes(&self) -> u64 {
@@ -56,15 +68,23 @@ impl StoreBudget {
     /// A class's budget of so many bytes, whose area has `area_bytes` (none without a device) in sectors of
     /// `sector_bytes`.
     pub fn new(budget_bytes: u64, area_bytes: Option<u64>, sector_bytes: u64) -> StoreBudget {
-        let Some(area_bytes) = area_bytes else {
+        StoreBudget::of_areas(budget_bytes, area_bytes.as_slice(), sector_bytes)
+    }
+
+    /// The same for any number of areas of these sizes.
+    pub fn of_areas(budget_bytes: u64, areas: &[u64], sector_bytes: u64) -> StoreBudget {
+        if areas.is_empty() {
             return StoreBudget { store_bytes: budget_bytes, disk: DiskBudget::default() };
-        };
+        }
+        let (area_bytes, count) = (areas.iter().sum::<u64>(), areas.len() as u64);
+        let buffer_bytes_min = BUFFER_BYTES_MIN.max(count * AREA_BUFFER_BYTES_MIN);
         let records = area_bytes / (sector_bytes + RECORD_OVERHEAD_BYTES);
         let needed = (records * INDEX_BYTES_PER_RECORD).max(TABLE_BYTES_MIN);
         let disk = DiskBudget {
             index_bytes: needed.min(budget_bytes / INDEX_DIVISOR),
             header_bytes: (budget_bytes / HEADER_DIVISOR).max(TABLE_BYTES_MIN),
-            buffer_bytes: (budget_bytes / BUFFER_DIVISOR).clamp(BUFFER_BYTES_MIN, BUFFER_BYTES_MAX),
+            buffer_bytes: (budget_bytes / BUFFER_DIVISOR)
+                .clamp(buffer_bytes_min, count * BUFFER_BYTES_MAX),
         };
         StoreBudget { store_bytes: budget_bytes.saturating_sub(disk.total_bytes()), disk }
     }
@@ -93,6 +113,21 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn the_shares_of_all_areas_stay_within_the_budget(
+            budget_mib in 32_u64..100_000,
+            areas in prop::collection::vec((4 * MIB)..(1 << 44), 1..32),
+        ) {
+            let StoreBudget { store_bytes, disk } = StoreBudget::of_areas(budget_mib * MIB, &areas, 64 << 10);
+            let mut bytes = store_bytes + disk.unwritten_bytes();
+            for area in &areas {
+                let share = disk.share(areas.len(), *area, areas.iter().sum());
+                prop_assert!(share.buffer_bytes >= AREA_BUFFER_BYTES_MIN);
+                bytes += share.total_bytes();
+            }
+            prop_assert!(bytes <= budget_mib * MIB);
+        }
+
         #[test]
         fn store_and_tables_never_have_more_than_the_budget(
             budget_mib in 8_u64..100_000,

@@ -46,10 +46,9 @@ async fn read(shard: &Shard, want: &BlockWant, kind: ReadKind, leases: &mut Leas
     let Some(disk) = &shard.disk else { return };
     let Ok(_permit) = disk.readers.acquire().await else { return };
     let identity = want.mapping.full_identity(&shard.geometry);
-    let area = disk.of(want.class);
     let mut rest = want.range;
     while !rest.is_empty()
-        && let Some(held) = area.find(want.id(), rest)
+        && let Some((area, held)) = disk.of(want.class).find(want.id(), rest)
     {
         let skipped = held.start as usize % PAGE_BYTES;
         let wanted = skipped..skipped + held.len() as usize;

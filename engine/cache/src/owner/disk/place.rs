@@ -1,4 +1,4 @@
-//! Where a shard's areas lie on the node's cache device.
+//! Where a shard's areas lie on the node's cache devices.
 
 use nilas_base::ShardId;
 use nilas_shards::File;
@@ -7,7 +7,53 @@ use nilas_shards::disk::{AreaKind, AreaPlace};
 
 use crate::metrics::{Resource, ShardCounters};
 
-/// One shard's areas of the node's cache device.
+/// One shard's areas of one device. It has several of a kind if the device has grown.
+#[derive(Clone, Debug)]
+pub struct DeviceAreas {
+    /// What the log calls the device.
+    pub name: String,
+    /// The device, which all shards share.
+    pub file: File,
+    /// For blocks of the data store; at least one.
+    pub data: Vec<AreaPlace>,
+    /// For blocks of the metadata store; at least one.
+    pub metadata: Vec<AreaPlace>,
+    /// For the journal.
+    pub mappings: AreaPlace,
+}
+
+impl DeviceAreas {
+    /// All that a device has for a shard.
+    pub fn of(device: &OpenDevice, shard: ShardId) -> DeviceAreas {
+        let layout = &device.superblock;
+        let places = |kind| {
+            let areas = (0..).zip(&layout.areas);
+            let own = areas.filter(|(_, area)| area.kind == kind && area.shard == shard.0);
+            own.filter_map(|(number, _)| layout.place_of(number)).collect()
+        };
+        let (data, metadata) = (places(AreaKind::Data), places(AreaKind::Metadata));
+        DeviceAreas {
+            name: device.path.display().to_string(),
+            data,
+            metadata,
+            ..ShardDisk::of(device, shard).into()
+        }
+    }
+}
+
+impl From<ShardDisk> for DeviceAreas {
+    fn from(ShardDisk { file, data, metadata, mappings }: ShardDisk) -> DeviceAreas {
+        DeviceAreas {
+            name: String::new(),
+            file,
+            data: vec![data],
+            metadata: vec![metadata],
+            mappings,
+        }
+    }
+}
+
+/// The areas that a shard got when a device was formatted.
 #[derive(Clone, Debug)]
 pub struct ShardDisk {
     /// The device, which all shards share.

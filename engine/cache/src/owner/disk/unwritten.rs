@@ -16,7 +16,7 @@ pub struct UnwrittenRun {
     pub block: BlockId,
     pub identity: Box<[u8]>,
     pub range: ByteRange,
-    /// The end of the area's log when the run arrived.
+    /// The end of the log of the block's hashed area when the run arrived.
     pub position: LogPosition,
 }
 

@@ -1,4 +1,4 @@
-//! The cache device as an operator should hear of it, for all shards together: one line when it begins to fail, one
+//! Each cache device as an operator should hear of it, for all shards together: one line when it begins to fail, one
 //! when it works again, one when its file is removed or cut off, one when mappings are kept on it no more. Looks at
 //! what the shards count, now and then, and is in nobody's way.
 
@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use nilas_shards::device::OpenDevice;
 
-use crate::metrics::{DiskCount, Metrics};
+use crate::metrics::{DeviceStatus, DiskCount, Metrics};
 
 /// How often it is looked.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
@@ -61,8 +61,8 @@ struct Illness {
 }
 
 impl Counts {
-    fn of(metrics: &Metrics) -> Counts {
-        let total = |what: DiskCount| metrics.total(|shard| shard.disk[what.index()].get());
+    fn of(metrics: &Metrics, device: &DeviceStatus) -> Counts {
+        let total = |what: DiskCount| device.count(metrics, what);
         Counts {
             damaged: total(DiskCount::Damaged) + total(DiskCount::DamagedSegments),
             read_failures: total(DiskCount::ReadFailures),
@@ -136,38 +136,36 @@ impl Health {
     }
 }
 
-/// Tells what becomes of the device, as long as the node runs.
-pub async fn watch(metrics: Metrics, mut place: DevicePlace) {
-    let mut health = Health::default();
-    let mut are_mappings_kept = true;
+/// Logs what becomes of the open devices, as long as the node runs. `places` are theirs, in order.
+pub async fn watch(metrics: Metrics, mut places: Vec<DevicePlace>) {
+    let devices = || metrics.devices().iter().filter(|device| device.number.is_ok());
+    let is_mirrored = places.len() > 1;
+    let mut states: Vec<_> = places.iter().map(|_| (Health::default(), true)).collect();
     loop {
         tokio::time::sleep(LOOK_INTERVAL).await;
-        let now = Counts::of(&metrics);
-        if let Some(turn) = health.look(now) {
-            metrics.cache_device().set_failing(matches!(turn, Turn::Fails(_)));
-            tell(&place, turn, &cause(&metrics));
+        for ((device, place), (health, has_journal)) in devices().zip(&places).zip(&mut states) {
+            let now = Counts::of(&metrics, device);
+            let cause = device.error(&metrics).map_or_else(String::new, |it| format!(" ({it})"));
+            if let Some(turn) = health.look(now) {
+                tell(place, turn, &cause);
+            }
+            if *has_journal && now.journal_failures > 0 {
+                *has_journal = false;
+                tell_of_mappings(place, &cause, is_mirrored);
+            }
+            device.health.set_failing(health.illness.is_some() || is_mirrored && !*has_journal);
         }
-        if are_mappings_kept && now.journal_failures > 0 {
-            are_mappings_kept = false;
-            tell_of_mappings(&place, &cause(&metrics));
-        }
-        let looked = tokio::task::spawn_blocking(move || (place.look(), place)).await;
-        let Ok((loss, same)) = looked else { return };
-        place = same;
-        if let Some(loss) = loss {
+        metrics.cache_device().set_failing(metrics.devices().iter().any(DeviceStatus::is_failing));
+        let look = move || (places.iter_mut().map(DevicePlace::look).collect::<Vec<_>>(), places);
+        let Ok((losses, same)) = tokio::task::spawn_blocking(look).await else { return };
+        places = same;
+        for ((device, place), loss) in devices().zip(&places).zip(losses) {
+            let Some(loss) = loss else { continue };
+            device.health.note_file_lost();
             metrics.cache_device().note_file_lost();
-            tell_of_loss(&place, loss);
+            tell_of_loss(place, loss);
         }
     }
-}
-
-/// What the kernel said last to one of the shards, in parentheses; nothing where it has refused nothing.
-fn cause(metrics: &Metrics) -> String {
-    let mut numbers = metrics.shards().iter().map(|shard| shard.disk_error.get());
-    let last = numbers.find(|number| *number > 0);
-    last.map_or_else(String::new, |number| {
-        format!(" ({})", io::Error::from_raw_os_error(number as i32))
-    })
 }
 
 fn tell(place: &DevicePlace, turn: Turn, cause: &str) {
@@ -188,7 +186,15 @@ fn tell(place: &DevicePlace, turn: Turn, cause: &str) {
     }
 }
 
-fn tell_of_mappings(place: &DevicePlace, cause: &str) {
+fn tell_of_mappings(place: &DevicePlace, cause: &str, is_mirrored: bool) {
+    if is_mirrored {
+        return tracing::error!(
+            "the journal on the cache device {} failed or stalled{cause}; the node continues with \
+             the copies on its other devices, as long as one works. Fix or replace the device, \
+             then restart the node",
+            place.path.display()
+        );
+    }
     tracing::error!(
         "cannot write the journal on the cache device {}{cause}; reads continue, but new mappings \
          will not survive a restart. Unless the stored mappings can be invalidated, writes to \

@@ -1,0 +1,242 @@
+//! The areas that hold one class of a shard's blocks: one per device, and one more each time that a device grew.
+//! A lookup consults every index, so no block has a fixed area, and areas can come and go between starts.
+//! New blocks are dealt out in proportion to the areas' sizes, to those that work.
+
+use std::cell::Cell;
+use std::rc::Rc;
+use std::time::Duration;
+
+use nilas_base::ByteRange;
+
+use super::{AreaCounts, AreaStore, AreaUsage, IoClass};
+use crate::store::BlockId;
+
+/// How long an area may make no room before the others take its writes.
+const STALL_TIME: Duration = Duration::from_secs(2);
+
+/// One or more areas, numbered from zero.
+pub struct AreaSet {
+    members: Vec<Member>,
+    bytes: u64,
+}
+
+struct Member {
+    area: AreaStore,
+    device: usize,
+    /// Bytes dealt to it, as a multiple of its size. Unlike a hash, this gives even a few blocks exact shares.
+    dealt: Cell<f64>,
+    is_stalled: Rc<Cell<bool>>,
+    /// Read timeouts that have been followed by a probe.
+    probed_timeouts: Cell<u64>,
+    is_probing: Rc<Cell<bool>>,
+}
+
+/// How well an area can take a write; the best first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Fitness {
+    HasRoom,
+    MustEvict,
+    Failing,
+}
+
+impl Member {
+    /// After a read has timed out, none follows until a probe has ended. An abandoned read holds its cache memory for as
+    /// long as the device hangs, so retries would use up the memory that the other devices need.
+    fn is_responsive(&self) -> bool {
+        let timeouts = self.area.0.counts.get().read_timeouts;
+        if self.probed_timeouts.replace(timeouts) != timeouts && !self.is_probing.replace(true) {
+            let (area, is_probing) = (Rc::clone(&self.area.0), Rc::clone(&self.is_probing));
+            self.area.0.reactor.spawn(async move {
+                // An error is a response too.
+                let _ = area.read_pages(0, (0, 1), IoClass::Read).await;
+                is_probing.set(false);
+            });
+        }
+        !self.is_probing.get()
+    }
+
+    fn fitness(&self) -> Fitness {
+        let area = &self.area.0;
+        if self.is_stalled.get() || self.is_probing.get() || area.is_resting() || area.is_paused() {
+            Fitness::Failing
+        } else if area.is_under_pressure() {
+            Fitness::MustEvict
+        } else {
+            Fitness::HasRoom
+        }
+    }
+}
+
+impl AreaSet {
+    /// Takes each area with the number of its device.
+    ///
+    /// # Panics
+    /// If there is none.
+    pub fn new(areas: impl IntoIterator<Item = (usize, AreaStore)>) -> AreaSet {
+        let member = |(device, area)| Member {
+            area,
+            device,
+            dealt: Cell::new(0.0),
+            is_stalled: Rc::default(),
+            probed_timeouts: Cell::new(0),
+            is_probing: Rc::default(),
+        };
+        let members: Vec<Member> = areas.into_iter().map(member).collect();
+        assert!(!members.is_empty(), "a set has an area");
+        AreaSet { bytes: members.iter().map(|it| it.area.0.place.length).sum(), members }
+    }
+
+    /// The area with this number.
+    pub fn get(&self, number: usize) -> &AreaStore {
+        &self.members[number].area
+    }
+
+    /// All areas, in order.
+    pub fn iter(&self) -> impl ExactSizeIterator<Item = &AreaStore> {
+        self.members.iter().map(|member| &member.area)
+    }
+
+    /// The areas on one device.
+    pub fn on_device(&self, device: usize) -> impl Iterator<Item = &AreaStore> {
+        self.members.iter().filter(move |it| it.device == device).map(|member| &member.area)
+    }
+
+    /// The size of all areas together.
+    pub fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    /// Whether every area has been recovered.
+    pub fn is_recovered(&self) -> bool {
+        self.iter().all(AreaStore::is_recovered)
+    }
+
+    /// An area that holds the first byte of `wanted`, and the prefix of `wanted` that one of its records holds.
+    pub fn find(&self, block: BlockId, wanted: ByteRange) -> Option<(&AreaStore, ByteRange)> {
+        self.readable().find_map(|area| Some((area, area.find(block, wanted)?)))
+    }
+
+    /// Bytes of `wanted` before the first that any area holds.
+    pub fn gap(&self, block: BlockId, wanted: ByteRange) -> u64 {
+        self.readable().map(|area| area.gap(block, wanted)).fold(wanted.len(), u64::min)
+    }
+
+    fn readable(&self) -> impl Iterator<Item = &AreaStore> {
+        let is_alone = self.members.len() == 1;
+        self.members.iter().filter(move |it| is_alone || it.is_responsive()).map(|it| &it.area)
+    }
+
+    /// The area that a block hashes to, weighted by size.
+    pub fn hashed(&self, block: BlockId) -> usize {
+        // The version is a digest. Steps of the golden ratio spread an object's blocks evenly.
+        let step = u64::from(block.index).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        let hash = (u128::from_le_bytes(block.version) as u64).wrapping_add(step);
+        let mut offset = ((u128::from(hash) * u128::from(self.bytes)) >> 64) as u64;
+        let contains = |area: &AreaStore| match offset.checked_sub(area.0.place.length) {
+            Some(rest) => {
+                offset = rest;
+                false
+            }
+            None => true,
+        };
+        self.iter().position(contains).expect("the offset is below the sum of the sizes")
+    }
+
+    /// The area for new bytes of a block. One that has others of its bytes comes first, so that reclaim can merge them.
+    pub fn choose(&self, block: BlockId) -> usize {
+        let count = self.members.len();
+        if count == 1 {
+            return 0;
+        }
+        let whole = ByteRange::new(0, u32::MAX.into());
+        let rank = |number: usize| {
+            let member = &self.members[number];
+            let fitness = member.fitness();
+            let has_block =
+                fitness != Fitness::Failing && member.area.gap(block, whole) < whole.len();
+            // The bits of positive floats sort as their values do.
+            (!has_block, fitness, member.dealt.get().to_bits())
+        };
+        // Ties differ by block, or all shards would begin with the same device.
+        let first = self.hashed(block);
+        let numbers = (first..first + count).map(|number| number % count);
+        numbers.min_by_key(|number| rank(*number)).unwrap_or(first)
+    }
+
+    /// As [`AreaStore::admits`] for area `number`, but by the policy of the hashed area, which has seen the block's
+    /// earlier fetches.
+    pub fn admits(&self, number: usize, block: BlockId, bytes: ByteRange) -> bool {
+        let policy = &self.get(self.hashed(block)).0.admission;
+        let is_worth_it = policy.borrow_mut().admits(block, bytes);
+        self.get(number).admits_if(is_worth_it, bytes)
+    }
+
+    /// Counts bytes towards the share of an area.
+    pub fn deal(&self, number: usize, bytes: u64) {
+        let chosen = &self.members[number];
+        let (before, fitness) = (chosen.dealt.get(), chosen.fitness());
+        chosen.dealt.set(before + bytes as f64 / chosen.area.0.place.length as f64);
+        // An area that was passed over must not take every write afterwards to catch up.
+        for member in self.members.iter().filter(|member| member.fitness() > fitness) {
+            member.dealt.set(member.dealt.get().max(before));
+        }
+    }
+
+    /// Whether an area's device has just failed or stalled, so that writes should go to another.
+    pub fn is_avoided(&self, number: usize) -> bool {
+        self.members.len() > 1 && self.members[number].fitness() == Fitness::Failing
+    }
+
+    /// As [`AreaStore::room`]. One of several areas is waited for only briefly, and then avoided until it makes progress.
+    pub async fn room(&self, number: usize) {
+        let Member { area, is_stalled, .. } = &self.members[number];
+        if self.members.len() == 1 {
+            return area.room().await;
+        }
+        let reactor = &area.0.reactor;
+        if reactor.timeout(STALL_TIME, area.room()).await.is_err() && !is_stalled.replace(true) {
+            let (area, is_stalled) = (area.clone(), Rc::clone(is_stalled));
+            reactor.spawn(async move {
+                area.room().await;
+                is_stalled.set(false);
+            });
+        }
+    }
+}
+
+impl<'a> FromIterator<&'a AreaStore> for AreaUsage {
+    /// The sum over some areas.
+    fn from_iter<I: IntoIterator<Item = &'a AreaStore>>(areas: I) -> AreaUsage {
+        let add = |sum: AreaUsage, other: AreaUsage| AreaUsage {
+            area_bytes: sum.area_bytes + other.area_bytes,
+            used_bytes: sum.used_bytes + other.used_bytes,
+            blocks: sum.blocks + other.blocks,
+            index_bytes: sum.index_bytes + other.index_bytes,
+            header_bytes: sum.header_bytes + other.header_bytes,
+            buffer_bytes: sum.buffer_bytes + other.buffer_bytes,
+            last_error: sum.last_error.or(other.last_error),
+            counts: add_counts(sum.counts, other.counts),
+        };
+        areas.into_iter().map(AreaStore::usage).reduce(add).unwrap_or_default()
+    }
+}
+
+fn add_counts(sum: AreaCounts, other: AreaCounts) -> AreaCounts {
+    AreaCounts {
+        written_bytes: sum.written_bytes + other.written_bytes,
+        read_bytes: sum.read_bytes + other.read_bytes,
+        records: sum.records + other.records,
+        hits: sum.hits + other.hits,
+        damaged: sum.damaged + other.damaged,
+        damaged_segments: sum.damaged_segments + other.damaged_segments,
+        read_failures: sum.read_failures + other.read_failures,
+        read_timeouts: sum.read_timeouts + other.read_timeouts,
+        write_failures: sum.write_failures + other.write_failures,
+        refused: sum.refused + other.refused,
+        unadmitted: sum.unadmitted + other.unadmitted,
+        admitted_bytes: sum.admitted_bytes + other.admitted_bytes,
+        reclaimed: sum.reclaimed + other.reclaimed,
+        evicted: sum.evicted + other.evicted,
+        carried_bytes: sum.carried_bytes + other.carried_bytes,
+    }
+}
