@@ -110,7 +110,7 @@ mod tests {
         assert_eq!(in_order(&[a, b, c, x], 0), [a, x, b, c]);
         assert_eq!(in_order(&[a, b, c, x], 4), [b, x, c, a]);
         assert_eq!(in_order(&[x, a, b], 1), [x, b, a]);
-        assert_eq!(in_order(&[], 1), []);
+        assert!(in_order(&[], 1).is_empty());
     }
 
     #[tokio::test]

@@ -3,6 +3,7 @@
 
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 use nilas_base::Clock;
 use nilas_shards::{Reactor, RingBody, RingOptions, open_ring};
@@ -87,7 +88,8 @@ impl Via {
     /// Waits until the last read's connection is idle. On a shard it is before the last byte is returned.
     pub(super) async fn rest(self, relay: &S3Relay) {
         if self == Via::Control {
-            super::rest(relay).await;
+            let idle = tokio::time::timeout(Duration::from_secs(60), super::rest(relay));
+            idle.await.expect("the last connection becomes idle");
         }
     }
 }
