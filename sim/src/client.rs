@@ -8,6 +8,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
+use nilas_net::chunked::{ChunkedDecoder, Step};
 use nilas_net::sigv4::{PayloadHash, SigningIdentity, ToSign, sign};
 use nilas_shards::{Buffer, Reactor, Socket};
 
@@ -145,6 +146,9 @@ impl Connection {
     /// The answer to a request of this method; `None` if the connection ended before its head did.
     pub async fn answer(&mut self, method: &str, pace: Pace) -> Option<Answer> {
         let head = self.receive_head().await?;
+        if head.is_chunked() && method != "HEAD" {
+            return Some(self.receive_chunks(head, pace).await);
+        }
         let mut answer = Answer { head, body: Bytes::new(), is_whole: true };
         let length = answer.head.body_bytes(method);
         let wanted = pace.stop_after_bytes.map_or(length, |stop| stop.min(length)) as usize;
@@ -157,6 +161,21 @@ impl Connection {
         answer.is_whole = taken as u64 == length;
         answer.body = Bytes::from_iter(self.ahead.drain(..taken));
         Some(answer)
+    }
+
+    async fn receive_chunks(&mut self, head: Head, pace: Pace) -> Answer {
+        let (mut decoder, mut body) = (ChunkedDecoder::new(), Vec::new());
+        loop {
+            let mut input = &self.ahead[..];
+            while let Step::Data(data) = decoder.step(&mut input).expect("well-formed chunks") {
+                body.extend_from_slice(data);
+            }
+            self.ahead = input.to_vec();
+            let stops = pace.stop_after_bytes.is_some_and(|stop| body.len() as u64 >= stop);
+            if decoder.is_done() || stops || self.receive(pace).await.is_none() {
+                return Answer { head, body: body.into(), is_whole: decoder.is_done() };
+            }
+        }
     }
 
     async fn receive_head(&mut self) -> Option<Head> {

@@ -12,9 +12,9 @@ use crate::client::{Connection, Pace};
 use crate::device::DeviceCounts;
 use crate::judge::Leniency;
 use crate::key::{Key, Nature};
-use crate::node::NodeShape;
+use crate::node::{NodeShape, reads_over_http};
 use crate::run::Outcome;
-use crate::stage::{FAIR, Stage, small_shape};
+use crate::stage::{FAIR, Stage, Wiring, small_shape};
 use crate::watch::When;
 
 /// How often a seed is a flood, which takes as long as about twenty other seeds.
@@ -63,7 +63,9 @@ impl Flood {
     /// Plays it to its end.
     pub fn play(self) -> Outcome {
         let shape = NodeShape { shards: self.shards, seed: self.seed, ..small_shape() };
-        let stage = Rc::new(Stage::with_calls_max(&shape, keys(), FAIR, self.calls_max));
+        let has_front = reads_over_http(self.seed);
+        let wiring = Wiring { calls_max: self.calls_max, disks: 1, has_front };
+        let stage = Rc::new(Stage::build(&shape, keys(), FAIR, wiring));
         let key_count = stage.history.borrow().keys.len();
         for key in 0..key_count {
             stage.write(key, 100);

@@ -139,6 +139,8 @@ pub struct Told {
     pub body: ByteRange,
     /// Whether its head contradicts itself, or its body.
     pub is_lie: bool,
+    /// Whether its head leaves the length out.
+    pub is_unsized: bool,
     /// Clients that were given its head.
     pub given: u32,
 }

@@ -122,7 +122,12 @@ fn served(history: &History, read: &Read, answer: &Answer, leniency: Leniency) -
         let (found, length) = (head.header("content-range"), version.length);
         return Err(format!("{found:?} is not {slice:?} of {length}"));
     }
-    if head.content_length() != Some(slice.len()) {
+    if head.is_chunked() && head.told().is_some_and(|told| history.told[told.0].is_unsized) {
+        let length = answer.body.len() as u64;
+        if length > slice.len() || (answer.is_whole && length < slice.len()) {
+            return Err(format!("its chunks hold {length} bytes, not those of {slice:?}"));
+        }
+    } else if head.content_length() != Some(slice.len()) {
         let found = head.header("content-length");
         return Err(format!("its length {found:?} is not that of {slice:?}"));
     }

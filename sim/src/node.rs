@@ -19,6 +19,7 @@ use nilas_shards::{Exchange, Reactor, SimulatedHost, SimulatedWorld};
 use nilas_write_back::WriteBack;
 
 use crate::device::Device;
+use crate::front::{self, FRONT_IP};
 use crate::scenario::{Scenario, SmallBudget, SmallDevice, SmallGeometry};
 use crate::watch::{Sight, Watch, When};
 
@@ -108,10 +109,7 @@ pub fn assemble_with_calls_max(
     device: Option<&Device>,
     calls_max: usize,
 ) -> (SimulatedNode, OriginQueue) {
-    let (config, address) = (config(shape), address());
-    let placement =
-        Placement { config, address, host: None, cluster: None, write_back: None, calls_max };
-    assemble_at(world, shape, device, &placement)
+    assemble_at(world, shape, device, &Placement::alone(shape, calls_max, None))
 }
 
 /// Where and how a node runs.
@@ -125,6 +123,16 @@ pub(crate) struct Placement<'a> {
     pub write_back: Option<&'a WriteBack>,
     /// The most calls in flight on each lane between two shards.
     pub calls_max: usize,
+    /// Runs the HTTP front of its origin. Without one, reads go to the origin's queue, as those of Azure do.
+    pub front: Option<&'a Reactor>,
+}
+
+impl<'a> Placement<'a> {
+    /// Of the only node in its world.
+    pub fn alone(shape: &NodeShape, calls_max: usize, front: Option<&'a Reactor>) -> Placement<'a> {
+        let (config, address) = (config(shape), address());
+        Placement { config, address, host: None, cluster: None, write_back: None, calls_max, front }
+    }
 }
 
 pub(crate) fn assemble_at(
@@ -133,9 +141,14 @@ pub(crate) fn assemble_at(
     device: Option<&Device>,
     placement: &Placement<'_>,
 ) -> (SimulatedNode, OriginQueue) {
-    let (port, queue) = OriginPort::pair(ORIGIN_QUEUE_MAX);
+    let (mut port, queue) = OriginPort::pair(ORIGIN_QUEUE_MAX);
     let (sectors, host, cluster) = (shape.geometry, placement.host, placement.cluster);
     let clock = host.map_or_else(|| world.clock(), SimulatedHost::clock);
+    if let Some(reactor) = placement.front {
+        // The origin delays both directions itself, and the judge goes by its times.
+        world.set_instant(FRONT_IP);
+        port = front::start(reactor, port, &clock, shape.seed);
+    }
     let mut plan = Plan::new(&placement.config, ORIGIN_ID, clock, port)
         .with_sectors(sectors.data_sector_bytes, sectors.metadata_sector_bytes)
         .with_policies(shape.policies)
@@ -200,6 +213,11 @@ pub fn draw_calls_max(seed: u64) -> usize {
         draw @ (0 | 1) => draw as usize + 1,
         _ => usize::MAX,
     }
+}
+
+/// Whether the shards of a seed read the origin over HTTP, as three quarters do. It changes no other draw.
+pub(crate) fn reads_over_http(seed: u64) -> bool {
+    Rng::from_seed(seed ^ u64::from_be_bytes(*b"transprt")).chance(3, 4)
 }
 
 /// Where the node listens.

@@ -41,6 +41,8 @@ pub struct SimulatedOrigin {
     overlap: RefCell<Overlap>,
     /// Whether questions may fail, by a fault or by a leap of the clock, and be repeated.
     questions_fail: bool,
+    /// Whether reads reach it through an HTTP front.
+    pub(crate) has_front: Cell<bool>,
     /// Writes that have not settled.
     pub unsettled: Cell<usize>,
     /// What it was asked.
@@ -85,6 +87,7 @@ impl SimulatedOrigin {
             listing_delay: Cell::default(),
             overlap: RefCell::default(),
             questions_fail,
+            has_front: Cell::new(false),
             unsettled: Cell::new(0),
             count: RefCell::default(),
         })

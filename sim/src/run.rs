@@ -15,7 +15,9 @@ use crate::final_pass;
 use crate::history::{Author, History};
 use crate::judge::Leniency;
 use crate::key::{KeyId, draw_keys};
-use crate::node::{NodeShape, SimulatedNode, assemble_with_calls_max, draw_calls_max};
+use crate::node::{
+    NodeShape, Placement, SimulatedNode, assemble_at, draw_calls_max, reads_over_http,
+};
 use crate::origin::SimulatedOrigin;
 use crate::restart::{Change, Restarts};
 use crate::scenario::{DeviceShare, Scenario};
@@ -108,8 +110,10 @@ pub fn run(seed: u64, share: DeviceShare, keeps_journal: bool) -> Outcome {
     };
     let shape = NodeShape::of(&weather, seed);
     let calls_max = draw_calls_max(seed);
-    let (node, queue) = assemble_with_calls_max(&world, &shape, device.as_ref(), calls_max);
     let (reactor, outside) = (world.reactor(), world.reactor());
+    let front = Some(&outside).filter(|_| reads_over_http(seed));
+    let placement = Placement::alone(&shape, calls_max, front);
+    let (node, queue) = assemble_at(&world, &shape, device.as_ref(), &placement);
     let history =
         History::new(world.clock(), draw_keys(&mut rng), weather.mutable_ttl, weather.hold);
     let history = Rc::new(RefCell::new(history));
@@ -117,6 +121,7 @@ pub fn run(seed: u64, share: DeviceShare, keeps_journal: bool) -> Outcome {
     let faults = Rng::from_seed(rng.next_u64());
     let fails = weather.origin.fails_reads() || weather.leap_one_in.is_some();
     let origin = SimulatedOrigin::new(&outside, &history, faults, (weather.origin, fails));
+    origin.has_front.set(front.is_some());
     outside.spawn(Rc::clone(&origin).serve(queue));
     let (acting, leaps, answers) = Default::default();
     let purges = RefCell::new(node.purges.clone());
@@ -239,8 +244,9 @@ impl Run {
         if let (Some(outages), Some(device)) = (&mut self.outages, &mut self.device) {
             outages.before_start(device);
         }
-        let (node, queue) =
-            assemble_with_calls_max(&self.world, &self.shape, self.device.as_ref(), self.calls_max);
+        let front = Some(&self.outside).filter(|_| self.scene.origin.has_front.get());
+        let placement = Placement::alone(&self.shape, self.calls_max, front);
+        let (node, queue) = assemble_at(&self.world, &self.shape, self.device.as_ref(), &placement);
         self.scene.purges.replace(node.purges.clone());
         self.node = node;
         self.scene.history.borrow_mut().settle(self.is_settling());

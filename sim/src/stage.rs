@@ -17,7 +17,7 @@ use crate::device::Device;
 use crate::history::{Author, History, VersionId};
 use crate::judge::{Leniency, Read, judge};
 use crate::key::{Key, KeyId};
-use crate::node::{NodeShape, SimulatedNode, assemble_with_calls_max};
+use crate::node::{NodeShape, Placement, SimulatedNode, assemble_at};
 use crate::origin::SimulatedOrigin;
 use crate::scenario::{OriginWeather, SmallBudget, SmallGeometry, Steady};
 
@@ -66,6 +66,16 @@ pub fn small_shape() -> NodeShape {
     }
 }
 
+/// What a stage has beside the shape of its node.
+pub(crate) struct Wiring {
+    /// Calls in flight on each lane between two shards.
+    pub calls_max: usize,
+    /// Disks of the cache device, if there is one.
+    pub disks: u8,
+    /// Whether reads reach the origin over HTTP.
+    pub has_front: bool,
+}
+
 /// The world.
 pub struct Stage {
     /// Time and network.
@@ -95,7 +105,7 @@ impl Stage {
         weather: OriginWeather,
         calls_max: usize,
     ) -> Stage {
-        Stage::build(shape, keys, weather, calls_max, 1)
+        Stage::build(shape, keys, weather, Wiring { calls_max, disks: 1, has_front: false })
     }
 
     /// As [`Stage::new`], with several disks.
@@ -105,28 +115,34 @@ impl Stage {
         weather: OriginWeather,
         disks: u8,
     ) -> Stage {
-        Stage::build(shape, keys, weather, usize::MAX, disks)
+        Stage::build(
+            shape,
+            keys,
+            weather,
+            Wiring { calls_max: usize::MAX, disks, has_front: false },
+        )
     }
 
-    fn build(
+    pub(crate) fn build(
         shape: &NodeShape,
         keys: Vec<Key>,
         weather: OriginWeather,
-        calls_max: usize,
-        disks: u8,
+        Wiring { calls_max, disks, has_front }: Wiring,
     ) -> Stage {
         let world = SimulatedWorld::new(shape.seed);
         let blocks = (shape.shards, shape.geometry.block_bytes);
         let device = shape
             .device
             .map(|size| Device::lay_out(&world, blocks, size).with_disks(&world, disks));
-        let (node, queue) = assemble_with_calls_max(&world, shape, device.as_ref(), calls_max);
         let (reactor, outside) = (world.reactor(), world.reactor());
+        let placement = Placement::alone(shape, calls_max, has_front.then_some(&outside));
+        let (node, queue) = assemble_at(&world, shape, device.as_ref(), &placement);
         let history = History::new(world.clock(), keys, shape.mutable_ttl, shape.hold);
         let history = Rc::new(RefCell::new(history));
         let rng = Rng::from_seed(shape.seed);
         let fails = weather.fails_reads();
         let origin = SimulatedOrigin::new(&outside, &history, rng, (weather, fails));
+        origin.has_front.set(has_front);
         outside.spawn(Rc::clone(&origin).serve(queue));
         Stage { world, node, device, origin, history, reactor }
     }

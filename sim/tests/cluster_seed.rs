@@ -53,6 +53,7 @@ fn each_planted_fault_is_found_by_the_rule_that_is_there_for_it() {
         };
         let seed = (first_seed..=first_seed + SEEDS_MORE_MAX).find(shows_it);
         let seed = seed.unwrap_or_else(|| panic!("{mutation:?} is not found from {first_seed} on"));
+        println!("{mutation:?}: seed {seed}");
         let without = run(seed, Size::Small, None, false);
         assert_eq!(without.violations, Vec::<String>::new(), "seed {seed}");
     }

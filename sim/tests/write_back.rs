@@ -122,6 +122,7 @@ fn each_planted_fault_is_found_by_the_rule_that_is_there_for_it() {
         for (mutation, search) in searches {
             let found = search.join().unwrap();
             let (seed, without) = found.unwrap_or_else(|| panic!("{mutation:?} is not found"));
+            println!("{mutation:?}: seed {seed}");
             assert_eq!(without, Vec::<String>::new(), "{mutation:?}, seed {seed}");
         }
     });

@@ -2,6 +2,8 @@
 //! its network and its origin are simulated; its stories and its store are the ones that ship.
 
 mod client;
+#[path = "../../../sim/src/front.rs"]
+mod front;
 mod origin;
 
 use std::path::{Path, PathBuf};
@@ -109,8 +111,12 @@ fn run_with(seed: u64, tls: Option<&Certificates>) -> Run {
 fn origin_and_plan(world: &SimulatedWorld, seed: u64) -> (Rc<SimulatedOrigin>, Plan) {
     let reactor = world.reactor();
     let origin = SimulatedOrigin::new(&reactor, seed);
-    let (port, queue) = OriginPort::pair(ORIGIN_QUEUE_MAX);
+    let (mut port, queue) = OriginPort::pair(ORIGIN_QUEUE_MAX);
     reactor.spawn(Rc::clone(&origin).serve(queue));
+    // Unlike in `cargo sim`, the bytes of this front cross the network with its delays.
+    if !seed.is_multiple_of(4) {
+        port = front::start(&reactor, port, &world.clock(), seed);
+    }
     let flags = ["--shards", "2", "--cache.data_bytes", "16MiB", "--cache.metadata_bytes", "16MiB"];
     let arguments = flags.map(str::to_owned).to_vec();
     let inputs = Inputs { arguments, variables: Vec::new(), cores: 2 };

@@ -232,6 +232,10 @@ impl SimulatedWorld {
             let next = self.rng.borrow_mut().below(reactors.len() as u64) as usize;
             busy |= reactors.swap_remove(next).turn();
         }
+        // Only what was sent without a delay is due.
+        let mut network = self.network.borrow_mut();
+        busy |= network.next_event().is_some_and(|at| at <= self.clock.now());
+        network.carry_out_due();
         busy
     }
 

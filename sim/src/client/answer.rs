@@ -48,6 +48,11 @@ impl Head {
         self.header("content-length")?.parse().ok()
     }
 
+    /// Whether the body comes in chunks.
+    pub fn is_chunked(&self) -> bool {
+        self.header("transfer-encoding") == Some("chunked")
+    }
+
     /// How many bytes of body follow the head of an answer to this method.
     pub fn body_bytes(&self, method: &str) -> u64 {
         match (method, self.status) {

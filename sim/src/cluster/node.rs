@@ -209,6 +209,7 @@ impl Run {
             cluster: Some(&cluster).filter(|_| !scene.scenario.is_standalone),
             write_back: write_back.as_ref(),
             calls_max: draw_calls_max(shape.seed),
+            front: Some(&scene.reactor).filter(|_| node::reads_over_http(shape.seed)),
         };
         let (node, queue) =
             node::assemble_at(&self.world, &shape, machine.device.as_ref(), &placement);

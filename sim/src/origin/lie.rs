@@ -3,6 +3,7 @@
 
 use std::rc::Rc;
 
+use http::Method;
 use nilas_base::ByteRange;
 use nilas_engine::origin::OriginRequest;
 
@@ -26,6 +27,8 @@ pub(super) enum Lie {
     EtagAlias,
     /// Another range than was asked for, and honestly so.
     OtherRange,
+    /// No length. It is no lie, but nothing proves that such a body is whole before its end.
+    LengthMissing,
     /// The object's current version, whatever version was asked for.
     MatchIgnored,
 }
@@ -33,7 +36,7 @@ pub(super) enum Lie {
 impl SimulatedOrigin {
     /// Turns an answer into a lie, where one fits.
     pub(super) fn tell_a_lie(self: &Rc<Self>, reading: &mut Reading, request: &OriginRequest) {
-        let lie = match self.below(8) {
+        let lie = match self.below(9) {
             0 => Lie::LengthBesideRange,
             1 => Lie::ImpossibleRange,
             2 => Lie::RangeMissing,
@@ -41,6 +44,7 @@ impl SimulatedOrigin {
             4 => Lie::EtagWeak,
             5 => Lie::EtagAlias,
             6 => Lie::OtherRange,
+            7 => Lie::LengthMissing,
             _ => Lie::MatchIgnored,
         };
         let is_read = matches!(reading.status, 200 | 206);
@@ -48,6 +52,7 @@ impl SimulatedOrigin {
             Lie::MatchIgnored if reading.status == 412 && asker(request) == Asker::Fill => {
                 super::read::serve_slice(reading, request);
             }
+            Lie::LengthMissing => reading.is_unsized = is_read && request.method == Method::GET,
             // A client of its own is told the truth about what nobody can check for it.
             _ if !is_read || asker(request) == Asker::Client => {}
             Lie::EtagMissing => reading.etag = None,

@@ -121,13 +121,31 @@ impl SimulatedOrigin {
             let is_anew = history.was_purged(key) || overlap.of_settling.contains(&key);
             (history.readers_share(key), is_anew)
         };
-        if overlap.under_way.iter().any(|old| old.is_repeated_by(&new, is_shared, is_anew)) {
+        let repeated =
+            overlap.under_way.iter().filter(|old| old.is_repeated_by(&new, is_shared, is_anew));
+        for old in repeated {
             let what = format!("{:?} of {key:?} {:?} {:?}", new.asker, new.etag, new.range);
-            self.history.borrow_mut().violation(format!("asked twice at once: {what}"));
+            self.report(old.line.clone(), format!("asked twice at once: {what}"));
         }
         let line = new.line.clone();
         overlap.under_way.push(new);
         line
+    }
+
+    /// Over HTTP a request may overtake the close of another connection at the same moment, so the earlier request
+    /// counts only if it is still wanted once that moment is over.
+    fn report(&self, earlier: Line, violation: String) {
+        if !self.has_front.get() {
+            return self.history.borrow_mut().violation(violation);
+        }
+        let history = Rc::clone(&self.history);
+        let moment = self.reactor.sleep(Duration::from_nanos(1));
+        self.reactor.spawn(async move {
+            moment.await;
+            if !earlier.is_given_up() {
+                history.borrow_mut().violation(violation);
+            }
+        });
     }
 }
 

@@ -31,6 +31,8 @@ pub(super) struct Reading {
     pub(super) etag: Option<String>,
     pub(super) content_range: Option<String>,
     pub(super) is_lie: bool,
+    /// Whether the head leaves the length out.
+    pub(super) is_unsized: bool,
 }
 
 /// How a body ends.
@@ -59,7 +61,8 @@ impl SimulatedOrigin {
             return line.reply(failure, None);
         }
         let mut reading = self.evaluate(key, request);
-        if self.happens(self.weather.get().lie_one_in) {
+        let lies = self.happens(self.weather.get().lie_one_in);
+        if lies {
             self.tell_a_lie(&mut reading, request);
         }
         self.delay().await;
@@ -69,7 +72,8 @@ impl SimulatedOrigin {
             return;
         }
         let headers = self.head(key, request, &reading, asked);
-        let (status, length) = (reading.status, Some(reading.announced));
+        let (status, length) =
+            (reading.status, Some(reading.announced).filter(|_| !reading.is_unsized));
         if status == 404 {
             self.disturb(key);
         }
@@ -87,8 +91,13 @@ impl SimulatedOrigin {
         let (sender, body) = AnswerBody::channel();
         let sender = Rc::new(sender);
         line.reply(answer(body), Some(Rc::clone(&sender)));
+        if lies && self.has_front.get() {
+            // The node asks again while it drains the rejected body, which looks as though it were still wanted.
+            line.end();
+        }
         let left_bytes = reading.length - reading.slice.start;
-        self.send_body(&line, sender, (bytes_of(version, reading.slice), left_bytes)).await;
+        let end = self.draw_end(&reading);
+        self.send_body(&line, sender, (bytes_of(version, reading.slice), left_bytes), end).await;
     }
 
     /// What is so at this moment.
@@ -103,6 +112,7 @@ impl SimulatedOrigin {
             etag: None,
             content_range: None,
             is_lie: false,
+            is_unsized: false,
         };
         let Some(version) = reading.version else {
             let is_conditional = header(request, "if-match").is_some();
@@ -149,6 +159,7 @@ impl SimulatedOrigin {
                 _ => reading.slice,
             },
             is_lie: reading.is_lie,
+            is_unsized: reading.is_unsized,
             given: 0,
         });
         let mut headers = HeaderMap::new();
@@ -157,7 +168,9 @@ impl SimulatedOrigin {
             headers.insert(HeaderName::from_static(name), value);
         };
         put(ANSWER_MARK, told.0.to_string());
-        put("content-length", reading.announced.to_string());
+        if !reading.is_unsized {
+            put("content-length", reading.announced.to_string());
+        }
         reading.etag.clone().into_iter().for_each(|etag| put("etag", etag));
         reading.content_range.clone().into_iter().for_each(|range| put("content-range", range));
         if reading.version.is_some() && !self.weather.get().hides_versions {
@@ -166,14 +179,16 @@ impl SimulatedOrigin {
         headers
     }
 
-    fn draw_end(&self, length: u64) -> BodyEnd {
+    fn draw_end(&self, reading: &Reading) -> BodyEnd {
+        let length = reading.slice.len();
         if length == 0 || !self.happens(self.weather.get().cut_one_in) {
             return BodyEnd::Whole;
         }
         let kept = self.below(length);
         match self.below(3) {
             0 => BodyEnd::Broken(kept),
-            1 => BodyEnd::Short(kept),
+            // Without a length, nobody could tell it from a whole one.
+            1 if !reading.is_unsized => BodyEnd::Short(kept),
             _ => BodyEnd::Dropped(kept),
         }
     }
@@ -184,8 +199,8 @@ impl SimulatedOrigin {
         line: &Line,
         sender: Rc<AnswerSender>,
         (mut bytes, left_bytes): (Bytes, u64),
+        end: BodyEnd,
     ) {
-        let end = self.draw_end(bytes.len() as u64);
         let kept = match end {
             BodyEnd::Whole => bytes.len() as u64,
             BodyEnd::Broken(kept) | BodyEnd::Short(kept) | BodyEnd::Dropped(kept) => kept,

@@ -184,6 +184,9 @@ impl SimulatedEndpoint {
     pub(crate) fn shutdown(&self, how: Shutdown) -> io::Result<()> {
         let network = self.network.upgrade().ok_or(io::ErrorKind::NotConnected)?;
         let mut network = network.borrow_mut();
+        if how == Shutdown::Both {
+            network.reset_if_instant(self.key);
+        }
         if how != Shutdown::Read {
             network.shut(self.key);
         }

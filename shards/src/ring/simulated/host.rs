@@ -115,6 +115,12 @@ impl SimulatedWorld {
         self.network.borrow_mut().set_link((from, to), condition);
     }
 
+    /// Exempts connections to `ip` from delays and random resets: their bytes arrive before time moves on, and
+    /// `abort` resets them. For a server whose timing and faults are modelled elsewhere.
+    pub fn set_instant(&self, ip: IpAddr) {
+        self.network.borrow_mut().set_instant(ip);
+    }
+
     /// Resets every connection between two addresses at both ends, as when TCP gives up during a partition.
     /// What a cut link holds for them is lost.
     pub fn reset_connections(&self, one: IpAddr, other: IpAddr) {

@@ -148,7 +148,10 @@ impl Network {
 
     pub(super) fn connect(&mut self, ring: usize, token: Token, address: SocketAddr) {
         let latency = self.rings[ring].ip.map(|ip| self.links.latency((ip, address.ip())));
-        let at = self.arrival().after(2 * latency.unwrap_or_default());
+        let at = match self.links.instant == Some(address.ip()) {
+            true => self.clock.now(),
+            false => self.arrival().after(2 * latency.unwrap_or_default()),
+        };
         self.send_off(at, What::Connect { ring, token, address });
     }
 
@@ -356,7 +359,7 @@ impl Network {
         if let Some(stream) = self.stream(key) {
             stream.taken_bytes += bytes.len() as u64;
         }
-        if !bytes.is_empty() && self.breaks() {
+        if !bytes.is_empty() && !self.is_instant(key) && self.breaks() {
             self.send_to(other, What::Reset { to: other });
             self.send_to(key, What::Reset { to: key });
         } else {
@@ -404,7 +407,7 @@ impl Network {
 
     /// Sends something to a stream, after all that was sent to it before.
     fn send_to(&mut self, to: EndpointKey, what: What) {
-        let mut at = self.arrival();
+        let mut at = if self.is_instant(to) { self.clock.now() } else { self.arrival() };
         if let Some(Socket::Stream(stream)) = self.sockets.get_mut(&to) {
             let latency = self.links.latency((stream.peer.ip(), stream.local.ip()));
             at = at.after(latency).max(stream.last_arrival);

@@ -18,6 +18,8 @@ pub(super) struct Links {
     conditions: BTreeMap<Route, LinkCondition>,
     /// Addresses whose host has no power.
     silent: BTreeSet<IpAddr>,
+    /// An address whose connections have no delay and no random resets.
+    pub(super) instant: Option<IpAddr>,
     /// What could not pass, oldest first.
     held: Vec<What>,
 }
@@ -52,6 +54,22 @@ impl Links {
 }
 
 impl Network {
+    pub(in crate::ring::simulated) fn set_instant(&mut self, ip: IpAddr) {
+        self.links.instant = Some(ip);
+    }
+
+    pub(super) fn is_instant(&self, key: EndpointKey) -> bool {
+        let Some(Socket::Stream(stream)) = self.sockets.get(&key) else { return false };
+        self.links.instant.is_some_and(|ip| ip == stream.local.ip() || ip == stream.peer.ip())
+    }
+
+    /// Resets the other end of a connection without delay. Elsewhere the end of the stream arrives first.
+    pub(in crate::ring::simulated) fn reset_if_instant(&mut self, key: EndpointKey) {
+        if let Some(to) = self.stream(key).map(|it| it.other).filter(|to| self.is_instant(*to)) {
+            self.send_to(to, What::Reset { to });
+        }
+    }
+
     pub(in crate::ring::simulated) fn set_link(&mut self, route: Route, condition: LinkCondition) {
         let before = self.links.conditions.insert(route, condition);
         if before.is_some_and(|before| before.is_cut) && !condition.is_cut {
