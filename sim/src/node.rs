@@ -6,6 +6,7 @@ use std::sync::LazyLock;
 
 use nilas_base::{Rng, ShardId};
 use nilas_cache::cluster::Cluster;
+use nilas_cache::home::replica::HOT_READS_MIN;
 use nilas_cache::tasks;
 use nilas_engine::config::{ClientCredential, Config, Inputs, Order, WriteAllocate, load};
 use nilas_engine::metrics::Metrics;
@@ -63,6 +64,8 @@ pub struct NodeShape {
     pub policies: AreaPolicies,
     /// The areas of each shard on its cache device, if it has one.
     pub device: Option<SmallDevice>,
+    /// Reads within a second after which a shard replicates a request.
+    pub hot_reads_min: u32,
     /// For what it draws at random.
     pub seed: u64,
 }
@@ -80,6 +83,7 @@ impl NodeShape {
             eviction: weather.eviction,
             policies: weather.policies,
             device: weather.device.map(|device| device.size),
+            hot_reads_min: draw_hot_reads_min(seed),
             seed,
         }
     }
@@ -152,6 +156,7 @@ pub(crate) fn assemble_at(
     let mut plan = Plan::new(&placement.config, ORIGIN_ID, clock, port)
         .with_sectors(sectors.data_sector_bytes, sectors.metadata_sector_bytes)
         .with_policies(shape.policies)
+        .with_hot_reads_min(shape.hot_reads_min)
         .with_seed(shape.seed);
     if let Some(cluster) = cluster {
         plan = plan.with_cluster(cluster.clone());
@@ -218,6 +223,11 @@ pub fn draw_calls_max(seed: u64) -> usize {
 /// Whether the shards of a seed read the origin over HTTP, as three quarters do. It changes no other draw.
 pub(crate) fn reads_over_http(seed: u64) -> bool {
     Rng::from_seed(seed ^ u64::from_be_bytes(*b"transprt")).chance(3, 4)
+}
+
+/// Mostly so low that the few reads of a run are served by replicas. It changes no other draw.
+fn draw_hot_reads_min(seed: u64) -> u32 {
+    [1, 1, 2, HOT_READS_MIN][Rng::from_seed(seed.rotate_left(32)).below(4) as usize]
 }
 
 /// Where the node listens.

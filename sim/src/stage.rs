@@ -6,6 +6,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use nilas_base::Rng;
+use nilas_cache::home::replica::HOT_READS_MIN;
 use nilas_engine::config::WriteAllocate;
 use nilas_shards::area::AreaPolicies;
 use nilas_shards::eviction::EvictionKind;
@@ -62,6 +63,7 @@ pub fn small_shape() -> NodeShape {
         eviction: EvictionKind::S3Fifo,
         policies: AreaPolicies::default(),
         device: None,
+        hot_reads_min: HOT_READS_MIN,
         seed: 1,
     }
 }

@@ -1,6 +1,9 @@
 //! What users of such systems ran into (reads and memory): each test names the right behaviour. They
 //! run the node's own code on the simulated world; what needs a kernel is tested in `engine/tests`.
 
+#[path = "field_report/hot_object.rs"]
+mod hot_object;
+
 use std::rc::Rc;
 use std::time::Duration;
 

@@ -10,7 +10,7 @@ use nilas_sim::mistake::{Mistake, plant};
 use nilas_sim::scenario::DeviceShare;
 
 /// A mistake, the first seed that showed it, and words of what is seen.
-const KNOWN: [(Mutation, u64, &str); 10] = [
+const KNOWN: [(Mutation, u64, &str); 13] = [
     (Mutation::MappingFieldByField, 39, "is not"),
     (Mutation::NoBumpBeforeRelay, 2, "arrived at"),
     (Mutation::NoBumpAfterRelay, 25, "was acknowledged before"),
@@ -21,6 +21,9 @@ const KNOWN: [(Mutation, u64, &str); 10] = [
     (Mutation::ResumeUnmatched, 8, "is not of version"),
     (Mutation::WrittenUnmatched, 153, "is not of version"),
     (Mutation::ListingHoldsCalls, 255, "hangs"),
+    (Mutation::ReplicaOutlivesMapping, 1, "was acknowledged before"),
+    (Mutation::ReplicaIgnoresRules, 1, "purged"),
+    (Mutation::ReplicaNeverExpires, 1, "believed for longer"),
 ];
 
 /// The same, of what a node keeps on its cache device. A checksum that is not bound to its place is beyond this judge:

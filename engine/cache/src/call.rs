@@ -1,6 +1,8 @@
 //! What shards ask of one another. Question and answer travel in one box, there and back, so that
 //! a call in the steady state allocates nothing. `dispatch` sends each to its handler.
 
+mod replica;
+
 use std::cell::RefCell;
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,6 +22,9 @@ use crate::object::identity::ObjectName;
 use crate::object::mapping::{Mapping, StoreClass};
 use crate::object::purge_log::{Heard, Purge};
 
+pub use replica::{CopyCall, ReplicateCall};
+pub(crate) use replica::{Permit, Validity};
+
 /// One call between shards.
 #[derive(Debug)]
 pub enum Call {
@@ -33,6 +38,10 @@ pub enum Call {
     Prepare(BlockWant),
     /// To a block's owner: here come bytes of it from an origin answer that is already under way.
     Adopt(AdoptCall),
+    /// To the home: may this shard serve the mapping by itself?
+    Replicate(ReplicateCall),
+    /// To a block's owner: bytes for a copy, if they are in memory.
+    Copy(CopyCall),
     /// To the home: a write to these keys begins or ends.
     InvalidateKeys(KeysCall, Stage),
     /// To the home: a write to a key has happened, and here is what it has brought.
@@ -157,6 +166,8 @@ impl Call {
             Call::Empty
             | Call::Prepare(_)
             | Call::Adopt(_)
+            | Call::Replicate(_)
+            | Call::Copy(_)
             | Call::Written(_)
             | Call::Relieve(_)
             | Call::Vouch(_)
@@ -335,6 +346,8 @@ pub struct Found {
     pub waited: bool,
     /// Whether that was a peer's cache.
     pub is_from_peer: bool,
+    /// Whether the shard that opened it has a replica, and all wanted bytes in its own store.
+    pub is_replica: bool,
     /// How long a peer that asked may use the mapping.
     pub lifetime: Lifetime,
 }

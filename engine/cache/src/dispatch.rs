@@ -7,7 +7,7 @@ use nilas_shards::Delivered;
 use crate::call::Call;
 use crate::home::{invalidate, open, purge, remote, residency, written};
 use crate::object::identity::ObjectName;
-use crate::owner::{disk, fill, stall};
+use crate::owner::{copy, disk, fill, stall};
 use crate::port::table_index;
 use crate::shard::Shard;
 
@@ -23,6 +23,14 @@ pub fn serve(shard: &Rc<Shard>, mut delivered: Delivered<Call>) {
             delivered.reply();
         }
         Call::Adopt(_) => fill::serve_adopt(shard, delivered),
+        Call::Replicate(call) => {
+            call.permit = open::permit(shard, ObjectName::as_ref(&call.name), &call.signer);
+            delivered.reply();
+        }
+        Call::Copy(call) => {
+            copy::serve(shard, call);
+            delivered.reply();
+        }
         Call::InvalidateKeys(..) => invalidate::serve_keys(shard, delivered),
         Call::Written(_) => written::serve(shard, delivered),
         Call::InvalidateBucket(..) => invalidate::serve_bucket(shard, delivered),

@@ -6,5 +6,6 @@ pub mod open;
 pub mod persist;
 pub mod purge;
 pub(crate) mod remote;
+pub mod replica;
 pub(crate) mod residency;
 pub mod written;

@@ -31,6 +31,12 @@ pub enum Mutation {
     TombstoneAfterRelay,
     /// Each object under an unchecked `data/` folder waits for the listing in a call, and all calls share one lane.
     ListingHoldsCalls,
+    /// A shard's replica is used after the home has changed or dropped the mapping.
+    ReplicaOutlivesMapping,
+    /// A shard's replica is used after a purge, hold or invalidation of more than one key.
+    ReplicaIgnoresRules,
+    /// A shard's replica is used after the mapping has expired.
+    ReplicaNeverExpires,
     /// A write is relayed before the other members have acknowledged its start.
     RelayBeforeAck,
     /// A mapping is installed and used while another node's write to its key is open.
@@ -45,7 +51,7 @@ pub enum Mutation {
 
 impl Mutation {
     /// Those that a single node can make.
-    pub const ALL: [Mutation; 11] = [
+    pub const ALL: [Mutation; 14] = [
         Mutation::MappingFieldByField,
         Mutation::NoBumpBeforeRelay,
         Mutation::NoBumpAfterRelay,
@@ -57,6 +63,9 @@ impl Mutation {
         Mutation::WrittenUnmatched,
         Mutation::TombstoneAfterRelay,
         Mutation::ListingHoldsCalls,
+        Mutation::ReplicaOutlivesMapping,
+        Mutation::ReplicaIgnoresRules,
+        Mutation::ReplicaNeverExpires,
     ];
 
     /// Those that only a cluster can make.
@@ -82,6 +91,9 @@ impl Mutation {
             Mutation::WrittenUnmatched => "written-unmatched",
             Mutation::TombstoneAfterRelay => "tombstone-after-relay",
             Mutation::ListingHoldsCalls => "listing-holds-calls",
+            Mutation::ReplicaOutlivesMapping => "replica-outlives-mapping",
+            Mutation::ReplicaIgnoresRules => "replica-ignores-rules",
+            Mutation::ReplicaNeverExpires => "replica-never-expires",
             Mutation::RelayBeforeAck => "relay-before-ack",
             Mutation::OpenWriteNotHeld => "open-write-not-held",
             Mutation::GapIgnored => "gap-ignored",

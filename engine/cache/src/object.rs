@@ -4,9 +4,11 @@ pub mod epoch;
 pub mod freshness;
 pub(crate) mod header;
 pub mod hold;
+pub(crate) mod hot;
 pub mod identity;
 pub mod mapping;
 pub(crate) mod naming;
 pub mod purge_log;
+pub mod revocation;
 
 pub use naming::is_table_metadata;

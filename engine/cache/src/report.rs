@@ -8,6 +8,7 @@ use nilas_shards::journal::JournalUsage;
 use nilas_shards::store::Usage;
 
 use crate::home::persist::{self, Persist};
+use crate::home::replica;
 use crate::metrics::{DiskCount, Resource};
 use crate::shard::Shard;
 
@@ -135,6 +136,7 @@ fn used_bytes(usage: &Usage) -> u64 {
 /// Publishes resource use and the heartbeat that `admin/watchdog` reads; a shard without work wakes for nothing else.
 pub(crate) async fn repeat(shard: Weak<Shard>) {
     while let Some(shard) = shard.upgrade() {
+        replica::sweep(&shard);
         shard.report_use();
         shard.sampler.tick();
         let blocked_checks_max =

@@ -16,6 +16,7 @@ use crate::cluster::ShardCluster;
 use crate::home::open::table::RootChecks;
 use crate::home::open::{Flight, SequentialReads};
 use crate::home::persist::Persist;
+use crate::home::replica::Replicas;
 use crate::home::written::WrittenTable;
 use crate::metrics::{ShardCounters, Tier};
 use crate::mutation::Mutation;
@@ -25,6 +26,7 @@ use crate::object::hold::WriteHolds;
 use crate::object::identity::{Geometry, HomeHash, NameRef, ObjectName};
 use crate::object::mapping::{MappingTable, PartTable, StoreClass};
 use crate::object::purge_log::PurgeLog;
+use crate::object::revocation::Watched;
 use crate::owner::disk::DiskTier;
 use crate::owner::fill::wait_queue::WaitQueues;
 use crate::s3::access::AccessView;
@@ -70,18 +72,20 @@ pub struct Shard {
     /// What the origin has told this shard of parts of objects.
     pub parts: RefCell<PartTable>,
     /// The write epochs of the keys at home here.
-    pub epochs: RefCell<WriteEpochs>,
+    pub epochs: Watched<WriteEpochs>,
     /// The writes of unknown outcome to them.
-    pub holds: RefCell<WriteHolds>,
+    pub holds: Watched<WriteHolds>,
     /// What of all this outlives the shard, where it has a disk.
     pub persist: Option<Persist>,
     /// What was purged.
-    pub purges: RefCell<PurgeLog>,
+    pub purges: Watched<PurgeLog>,
     /// What is immutable.
-    pub judge: RefCell<FreshnessJudge>,
+    pub judge: Watched<FreshnessJudge>,
     /// `data/` folders that may belong to a table and have yet to be checked.
     pub root_checks: RootChecks,
-    /// The blocks owned here.
+    /// What it keeps of other shards' hot mappings and blocks.
+    pub replicas: Replicas,
+    /// The blocks owned here, and copies of hot ones.
     pub stores: RefCell<Stores>,
     /// Its part of the cache device, if there is one.
     pub disk: Option<DiskTier>,
@@ -227,6 +231,15 @@ impl Shard {
     pub(crate) fn unconfirm_all(&self) {
         self.epochs.borrow_mut().unconfirm_all();
         self.flights.borrow_mut().clear();
+    }
+
+    /// Takes memory for a replica from the budget for mappings, unless replicas have their share.
+    pub(crate) fn reserve_for_replica(&self, bytes: u64) -> bool {
+        let mut mappings = self.mappings.borrow_mut();
+        let evicted = mappings.evicted();
+        let is_reserved = mappings.reserve_replica(bytes);
+        self.counters.evicted(Tier::Mapping, mappings.evicted() - evicted);
+        is_reserved
     }
 
     /// Runs a task that a call's handler may wait for. It may only make calls on [`Lane::Immediate`].

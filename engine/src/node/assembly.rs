@@ -11,6 +11,7 @@ use nilas_cache::call::{Call, CallPool};
 use nilas_cache::cluster::{Cluster, ShardCluster};
 use nilas_cache::home::open::{self, SequentialReads};
 use nilas_cache::home::persist::{self, Persist};
+use nilas_cache::home::replica::{HOT_READS_MIN, Replicas};
 use nilas_cache::home::written::WRITTEN_MAX;
 use nilas_cache::metrics::{Resource, ShardCounters};
 use nilas_cache::object::freshness::{FreshnessJudge, FreshnessRules};
@@ -65,6 +66,7 @@ pub struct Plan {
     budgets: Budgets,
     eviction: EvictionKind,
     zero_copy: bool,
+    hot_reads_min: u32,
     /// Of the cache device, where there is one.
     policies: AreaPolicies,
     clock: Clock,
@@ -130,6 +132,7 @@ impl Plan {
             },
             eviction: config.cache.eviction,
             zero_copy: config.server.zero_copy && config.server.tls.is_none(),
+            hot_reads_min: HOT_READS_MIN,
             policies: config.disk.as_ref().map(|disk| disk.policies).unwrap_or_default(),
             clock,
             origins: vec![(origin, OriginHealth::default())],
@@ -167,6 +170,12 @@ impl Plan {
     #[must_use]
     pub fn with_seed(self, seed: u64) -> Plan {
         Plan { seed, ..self }
+    }
+
+    /// The same plan, whose shards replicate a request after so many reads within a second.
+    #[must_use]
+    pub fn with_hot_reads_min(self, hot_reads_min: u32) -> Plan {
+        Plan { hot_reads_min, ..self }
     }
 
     /// The same plan with these policies of the cache device.
@@ -252,6 +261,7 @@ impl Plan {
         disk.iter().for_each(|disk| disk.announce_ceilings(&counters));
         let persist = disk.as_ref().map(|_| Persist::new(&reactor, mapping_bytes));
         let mappings = MappingTable::new(persist::mapping_bytes(persist.as_ref(), mapping_bytes));
+        let replicas = Replicas::new(self.hot_reads_min);
         let shard = Rc::new(Shard {
             id,
             exchange: tasks::join_exchange(seat, &reactor),
@@ -267,12 +277,13 @@ impl Plan {
             mappings: RefCell::new(mappings),
             flights: RefCell::default(),
             written: RefCell::default(),
-            epochs: RefCell::default(),
-            holds: RefCell::default(),
-            purges: RefCell::new(persist::purges(persist.as_ref())),
+            epochs: replicas.watch(Default::default()),
+            holds: replicas.watch(Default::default()),
+            purges: replicas.watch(persist::purges(persist.as_ref())),
             persist,
-            judge: RefCell::new(FreshnessJudge::new(self.settings.freshness.clone())),
+            judge: replicas.watch(FreshnessJudge::new(self.settings.freshness.clone())),
             root_checks: open::table::RootChecks::default(),
+            replicas,
             stores: RefCell::new(stores),
             disk,
             waiting: RefCell::default(),

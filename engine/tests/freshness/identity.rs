@@ -27,18 +27,18 @@ on_both_bodies! {
 
 /// A key whose object never changes.
 const KEY: &str = "t/metadata/a.avro";
-const ANNA: &str = "anna";
-const BERT: &str = "bert";
+pub(super) const ANNA: &str = "anna";
+pub(super) const BERT: &str = "bert";
 
 /// A node, and the file that names its clients.
-struct House {
-    node: TestNode,
+pub(super) struct House {
+    pub(super) node: TestNode,
     file: PathBuf,
     _folder: TempDir,
 }
 
 /// A node whose clients Anna and Bert are Anna and Bert at the origin, too.
-fn house(origin: &WritableOrigin, ring: RingBody, flags: &[&str]) -> House {
+pub(super) fn house(origin: &WritableOrigin, ring: RingBody, flags: &[&str]) -> House {
     let folder = tempfile::tempdir().expect("a folder for the credentials");
     let file = folder.path().join("credentials.toml");
     std::fs::write(&file, [item(ANNA), item(BERT)].concat()).expect("the file");
@@ -47,7 +47,7 @@ fn house(origin: &WritableOrigin, ring: RingBody, flags: &[&str]) -> House {
     House { node: node_before(origin, ring, &flags), file, _folder: folder }
 }
 
-fn item(name: &str) -> String {
+pub(super) fn item(name: &str) -> String {
     format!(
         "[[credentials]]\naccess_key = \"{name}\"\nsecret_key = \"{name} of the node\"\n\
          origin_access_key = \"{name}-there\"\norigin_secret_key = \"{name} of the origin\"\n"
@@ -55,7 +55,13 @@ fn item(name: &str) -> String {
 }
 
 /// Asks as somebody.
-fn ask(client: &mut TestClient, name: &str, method: &str, key: &str, body: &[u8]) -> Answer {
+pub(super) fn ask(
+    client: &mut TestClient,
+    name: &str,
+    method: &str,
+    key: &str,
+    body: &[u8],
+) -> Answer {
     let mut wording = client.wording(method, &target(key));
     wording.access_key = name.to_owned();
     wording.secret = format!("{name} of the node");

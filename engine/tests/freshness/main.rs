@@ -30,6 +30,7 @@ mod origin;
 mod purge;
 mod race;
 mod refusal;
+mod replica;
 mod report;
 mod restart;
 mod settle;

@@ -20,7 +20,7 @@ on_both_bodies! {
 
 const OBJECT_BYTES: usize = 300_000;
 
-fn purge(node: &TestNode, scope: PurgeScope) {
+pub(super) fn purge(node: &TestNode, scope: PurgeScope) {
     let what = Purge { bucket: BUCKET.to_owned(), scope };
     let purges = node.node().purges().clone();
     let purged = node.node().control().block_on(async move { purges.purge(what).await });

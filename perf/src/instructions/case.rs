@@ -26,6 +26,8 @@ pub struct Case {
     pub body_bytes: u64,
     /// Whether the node listens with TLS, which needs a real socket and a client.
     pub is_tls: bool,
+    /// Whether the first shard may replicate the request. If not, it still counts it, but calls the home every time.
+    pub(super) is_replicated: bool,
     pub(super) proof: Proof,
     path: &'static str,
     /// Further parameters of a presigned URL.
@@ -48,6 +50,7 @@ pub(super) const GET: Case = Case {
     shards: 1,
     body_bytes: 4 * KIB,
     is_tls: false,
+    is_replicated: false,
     proof: Proof::Headers,
     path: DATA_FILE,
     query: "",
@@ -55,7 +58,7 @@ pub(super) const GET: Case = Case {
 };
 
 /// All of them.
-pub const CASES: [Case; 11] = [
+pub const CASES: [Case; 12] = [
     Case { name: "head", body_bytes: 0, ..GET },
     GET,
     Case { name: "get-64k", body_bytes: 64 * KIB, ..GET },
@@ -66,6 +69,7 @@ pub const CASES: [Case; 11] = [
     Case { name: "get-4k-session", proof: Proof::Session, ..GET },
     Case { name: "get-4k-logged-traced", flags: LOGGED_AND_TRACED, ..GET },
     Case { name: "get-4k-other-shard", shards: 2, ..GET },
+    Case { name: "get-4k-replica", shards: 2, is_replicated: true, ..GET },
     Case { name: "get-5m-two-shards", shards: 2, body_bytes: 5 * MIB, ..GET },
 ];
 

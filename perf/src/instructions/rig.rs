@@ -103,6 +103,7 @@ fn plan(case: &Case, port: OriginPort) -> io::Result<Plan> {
     let telemetry = Telemetry::new(&config.telemetry, case.shards.into(), 0);
     let plan =
         Plan::new(&config, ORIGIN_ID, Clock::simulated(NOW), port).with_telemetry(&telemetry);
+    let plan = if case.is_replicated { plan } else { plan.with_hot_reads_min(u32::MAX) };
     let Some(tls) = &config.server.tls else { return Ok(plan) };
     Ok(plan.with_tls(&Certificates::load(tls, Clock::system()).map_err(io::Error::other)?))
 }

@@ -78,7 +78,8 @@ fn serve(case: &Case, planted: &[Slowdown]) -> io::Result<()> {
     let before = (rig.origin_requests(), rig.hops());
     counted_section(REPETITIONS, &mut request);
     assert_eq!(rig.origin_requests(), before.0, "{} is warm", case.name);
-    assert_eq!(rig.hops() > before.1, case.shards > 1, "{} crosses shards as named", case.name);
+    let crosses = case.shards > 1 && !case.is_replicated;
+    assert_eq!(rig.hops() > before.1, crosses, "{} crosses shards as named", case.name);
     Ok(())
 }
 

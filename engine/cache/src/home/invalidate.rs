@@ -213,7 +213,7 @@ fn keys_here(shard: &Shard, keys: &mut KeysCall, stage: Stage) {
 /// The home's part for a key.
 pub fn key_here(shard: &Shard, bucket: &str, key: &str) {
     let name = NameRef { bucket, key };
-    shard.epochs.borrow_mut().bump_key(shard.geometry.home_hash(name));
+    shard.epochs.borrow_mut_for_dropped_key().bump_key(shard.geometry.home_hash(name));
     forget(shard, name);
     // Who asks from now on must not join a question that was sent before the write.
     shard.flights.borrow_mut().remove(&name);

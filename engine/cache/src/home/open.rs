@@ -19,6 +19,7 @@ mod untagged;
 pub use ahead::{Arrival, SequentialReads};
 pub use install::install;
 pub use lookup::is_void;
+pub(crate) use lookup::permit;
 pub use plan::{FIRST_BODY_BYTES_MAX, class_of, first_question};
 pub(crate) use request::open;
 
@@ -104,7 +105,7 @@ pub fn find(
     let is_missing = ahead::is_missing_here(shard, &mapping, want, signer, &leases);
     ahead::note(shard, &mapping, want, signer, is_missing);
     let lifetime = lifetime(shard, &mapping, want, signer);
-    Some(Found { mapping, leases, waited: false, is_from_peer: false, lifetime })
+    Some(Found { mapping, leases, waited: false, is_from_peer: false, is_replica: false, lifetime })
 }
 
 fn lifetime(shard: &Shard, mapping: &Mapping, want: &OpenWant, signer: &Signer) -> Lifetime {
@@ -262,8 +263,14 @@ fn land(shard: &Rc<Shard>, waiters: Vec<Delivered<Call>>, outcome: Outcome) {
                 ahead::note(shard, mapping, want, signer, is_missing);
                 let (lifetime, mapping) =
                     (lifetime(shard, mapping, want, signer), Arc::clone(mapping));
-                call.answer =
-                    OpenAnswer::Found(Found { mapping, leases, waited, is_from_peer, lifetime });
+                call.answer = OpenAnswer::Found(Found {
+                    mapping,
+                    leases,
+                    waited,
+                    is_from_peer,
+                    is_replica: false,
+                    lifetime,
+                });
             }
             None => call.answer = first_or_relay(&mut outcome, call.want.is_own),
         }

@@ -76,14 +76,16 @@ fn invalidate_here(shard: &Shard, scope: &Scope, change: WriteChange, hold: Opti
             continue;
         }
         invalidate::key_here(shard, bucket, key);
-        let mut holds = shard.holds.borrow_mut();
+        let mut holds = shard.holds.borrow_mut_for_dropped_key();
         match change {
             WriteChange::Begins => holds.open_key(hash),
             WriteChange::Ends => holds.close_key(hash),
             WriteChange::None => {}
         }
+        drop(holds);
         if let Some(hold) = hold {
-            holds.hold_key(hash, bucket, now, now.after(hold));
+            // This may widen to the bucket.
+            shard.holds.borrow_mut().hold_key(hash, bucket, now, now.after(hold));
         }
     }
 }

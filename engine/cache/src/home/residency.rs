@@ -4,13 +4,12 @@
 use std::sync::Arc;
 
 use nilas_base::ByteRange;
-use nilas_origin::Signer;
 
 use crate::call::{BlockWant, Call, ResidentCall};
 use crate::home::open;
 use crate::object::identity::{NameRef, ObjectName};
 use crate::object::mapping::Mapping;
-use crate::owner::{disk, fill};
+use crate::owner::{copy, disk};
 use crate::shard::Shard;
 
 /// The parts of a range of an object that are in memory or on the device: disjoint, in no order.
@@ -65,8 +64,8 @@ async fn call_owners(shard: &Shard, mapping: &Mapping, range: ByteRange, call: C
 
 /// Answers [`Call::Peek`].
 pub fn peek_here(shard: &Shard, name: NameRef<'_>) -> Option<Arc<Mapping>> {
-    let mut mappings = shard.mappings.borrow_mut();
-    let entry = mappings.peek(name)?;
+    let mappings = shard.mappings.borrow();
+    let entry = mappings.entry(name)?;
     (!open::is_void(shard, entry)).then(|| Arc::clone(&entry.mapping))
 }
 
@@ -105,13 +104,9 @@ pub fn demote_here(shard: &Shard, mapping: &Arc<Mapping>) {
 fn owned(
     shard: &Shard,
     mapping: &Arc<Mapping>,
-    mut rest: ByteRange,
+    range: ByteRange,
 ) -> impl Iterator<Item = BlockWant> {
-    let wants = std::iter::from_fn(move || {
-        let want = fill::block_want(shard, mapping, &Signer::Node, rest)?;
-        rest.start += want.range.len();
-        Some(want)
-    });
+    let wants = copy::pieces(shard, mapping, range);
     wants.filter(|want| shard.geometry.owner(mapping.home_hash, want.index) == shard.id)
 }
 

@@ -38,7 +38,7 @@ pub fn version_tag<'a>(etag: &'a str, last_modified: Option<&str>) -> Cow<'a, st
 }
 
 /// Which of a shard's stores holds an object's blocks.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum StoreClass {
     /// What engines plan with; no data can evict it.
     Metadata,

@@ -7,6 +7,7 @@ use nilas_base::Monotonic;
 use nilas_net::peer::Lifetime;
 use nilas_origin::Signer;
 
+use crate::call::{Permit, Validity};
 use crate::cluster::millis;
 use crate::home::persist;
 use crate::object::freshness::Verdict;
@@ -25,7 +26,7 @@ pub(super) fn authoritative(
 /// Whether the node's own reads need not revalidate a mapping. They do so for all others, which spares clients the
 /// request once a table is warm.
 pub(super) fn is_settled(shard: &Shard, name: NameRef<'_>) -> bool {
-    shard.mappings.borrow_mut().peek(name).is_some_and(|it| shard.judge.borrow().is_settled(it))
+    shard.mappings.borrow().entry(name).is_some_and(|it| shard.judge.borrow().is_settled(it))
 }
 
 /// When a mapping is to be used.
@@ -36,10 +37,11 @@ enum Use {
     InOutage,
 }
 
+/// Replicas rely on this: it reads only the entry, `Watched` state, the roster, and time limits that [`permit`] passes on.
 #[inline]
 fn fresh(shard: &Shard, name: NameRef<'_>, signer: &Signer, when: Use) -> Option<Arc<Mapping>> {
     let mut mappings = shard.mappings.borrow_mut();
-    let entry = mappings.get(name)?;
+    let entry = mappings.look_up(name)?;
     let now = shard.reactor.clock().now();
     if is_void(shard, entry)
         || shard.is_held(name, entry.mapping.home_hash)
@@ -82,21 +84,42 @@ pub(super) fn needs_new_headers(shard: &Shard, name: NameRef<'_>) -> bool {
 pub(super) fn lifetime(shard: &Shard, mapping: &Mapping, signer: &Signer) -> Lifetime {
     let (name, now) = (mapping.name.as_ref().as_ref(), shard.reactor.clock().now());
     let is_current = authoritative(shard, name, signer).is_some_and(|current| *current == *mapping);
-    let mut mappings = shard.mappings.borrow_mut();
-    let Some(entry) = mappings.peek(name).filter(|_| is_current) else {
+    let mappings = shard.mappings.borrow();
+    let Some(entry) = mappings.entry(name).filter(|_| is_current) else {
         return Lifetime::default();
     };
-    let fresh_until = match entry.freshness {
-        Freshness::Immutable => entry.lease_until,
-        Freshness::Until(until) => until.min(entry.lease_until),
-        Freshness::Never => now,
-    };
-    let allowed_until = signer.identity().and_then(|identity| entry.allows_until(identity));
-    let allowed = match allowed_until.filter(|_| !is_shared(shard, entry, signer)) {
+    let allowed = match allowed_until(shard, entry, signer) {
         Some(until) => until.since(now),
         None => shard.settings.authorisation_ttl,
     };
-    Lifetime { fresh_ms: millis(fresh_until.since(now)), allowed_ms: millis(allowed) }
+    Lifetime { fresh_ms: millis(fresh_until(entry, now).since(now)), allowed_ms: millis(allowed) }
+}
+
+/// Lets another shard serve a mapping to a signer for as long as this one would.
+pub(crate) fn permit(shard: &Shard, name: NameRef<'_>, signer: &Signer) -> Option<Permit> {
+    // Read first: another thread may replace the roster meanwhile, which must void the permit.
+    let roster_edition = shard.access.edition();
+    let mapping = authoritative(shard, name, signer)?;
+    let mut mappings = shard.mappings.borrow_mut();
+    let entry = mappings.entry(name)?;
+    let fresh_until = fresh_until(entry, shard.reactor.clock().now());
+    let until = allowed_until(shard, entry, signer).map_or(fresh_until, |it| it.min(fresh_until));
+    let (entry, rules) = (mappings.stamp(name)?, shard.replicas.rules.stamp());
+    Some(Permit { mapping, until, validity: Validity { entry, rules, roster_edition } })
+}
+
+fn fresh_until(entry: &Entry, now: Monotonic) -> Monotonic {
+    match entry.freshness {
+        Freshness::Immutable => entry.lease_until,
+        Freshness::Until(until) => until.min(entry.lease_until),
+        Freshness::Never => now,
+    }
+}
+
+/// When the authorisation of a signer that is allowed an entry ends; `None` if it needs none.
+fn allowed_until(shard: &Shard, entry: &Entry, signer: &Signer) -> Option<Monotonic> {
+    let until = signer.identity().and_then(|identity| entry.allows_until(identity));
+    until.filter(|_| !is_shared(shard, entry, signer))
 }
 
 /// Believes from now on what was learnt of an object before its table was seen, whether or not it is ever read

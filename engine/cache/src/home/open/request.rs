@@ -1,4 +1,4 @@
-//! The caller's side of an open: looks up an object at its home shard.
+//! The caller's side of an open: looks up an object in this shard's replicas, or at its home shard.
 
 use std::rc::Rc;
 
@@ -6,21 +6,33 @@ use nilas_net::range::RangeForm;
 use nilas_origin::Signer;
 
 use crate::call::{Call, NameCall, OpenAnswer, OpenCall, OpenWant, Requester};
+use crate::home::replica;
 use crate::metrics::Tier;
 use crate::object::identity::NameRef;
 use crate::shard::Shard;
 
-/// Asks the object's home, which may be this shard.
+/// Asks the object's home, which may be this shard, unless a replica serves the read.
 pub(crate) async fn open(
     shard: &Rc<Shard>,
     name: NameRef<'_>,
     want: OpenWant,
     signer: &Signer,
 ) -> OpenAnswer {
-    let home = shard.geometry.home(shard.geometry.home_hash(name));
+    let hash = shard.geometry.home_hash(name);
+    let uses_replicas =
+        shard.geometry.shards > 1 && want.requester == Requester::Local && !want.is_own;
+    if uses_replicas && let Some(found) = replica::find(shard, (name, hash), &want, signer) {
+        shard.counters.hit(Tier::Mapping, 0);
+        return OpenAnswer::Found(found);
+    }
+    let home = shard.geometry.home(hash);
     if home == shard.id
         && let Some(found) = super::find(shard, name, &want, signer)
     {
+        // The bytes may be another shard's.
+        if uses_replicas && want.body && found.leases.is_empty() {
+            replica::note(shard, &found.mapping, &want, signer);
+        }
         shard.counters.hit(Tier::Mapping, 0);
         return OpenAnswer::Found(found);
     }
@@ -32,6 +44,12 @@ pub(crate) async fn open(
     let Call::Open(open) = &mut *call else { return OpenAnswer::Relay };
     let answer = std::mem::replace(&mut open.answer, OpenAnswer::Pending);
     shard.open_calls.keep(call);
+    if uses_replicas
+        && home != shard.id
+        && let OpenAnswer::Found(found) = &answer
+    {
+        replica::note(shard, &found.mapping, &want, signer);
+    }
     answer
 }
 

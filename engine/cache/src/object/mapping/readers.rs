@@ -18,6 +18,9 @@ struct Reader {
 }
 
 impl Readers {
+    /// The most that [`Readers::weight_bytes`] comes to.
+    pub(crate) const BYTES_MAX: u64 = (READERS_MAX * size_of::<Reader>()) as u64;
+
     /// Until when an identity is believed; `None` of one that the origin has not shown it to.
     pub fn until(&self, identity: IdentityId) -> Option<Monotonic> {
         self.0.iter().find(|reader| reader.identity == identity).map(|reader| reader.until)

@@ -1,5 +1,6 @@
 //! The mappings of one home shard, under a budget in bytes. Evicts by second chance: an entry that
 //! was read since the hand last passed is spared once. Losing one costs a question to the origin.
+//! Whatever drops an entry or hands it out for a change revokes its replicas on other shards.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -9,6 +10,7 @@ use nilas_origin::IdentityId;
 
 use super::{Mapping, Readers};
 use crate::object::identity::{NameRef, ObjectName};
+use crate::object::revocation::{Revoker, Stamp};
 
 /// How long a mapping may be believed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,6 +60,8 @@ pub struct Entry {
     pub confirmation: u32,
     /// If it comes from a peer, when it must be revalidated whatever its freshness.
     pub lease_until: Monotonic,
+    /// Present once it has been replicated.
+    revoker: Option<Revoker>,
 }
 
 /// The lease of a mapping that comes from the origin.
@@ -94,6 +98,7 @@ impl Entry {
             is_vended_only: false,
             confirmation: 0,
             lease_until: NO_LEASE,
+            revoker: None,
         }
     }
 
@@ -115,7 +120,14 @@ impl Entry {
     }
 
     fn weight_bytes(&self) -> u64 {
-        self.mapping.weight_bytes() + self.readers.weight_bytes()
+        let revoker_bytes = self.revoker.as_ref().map_or(0, |_| Revoker::BYTES);
+        self.mapping.weight_bytes() + self.readers.weight_bytes() + revoker_bytes
+    }
+
+    /// Revokes its replicas, since it is about to be changed.
+    fn for_change(&mut self) -> &mut Entry {
+        self.revoker.iter().for_each(Revoker::revoke);
+        self
     }
 }
 
@@ -130,6 +142,8 @@ pub struct MappingTable {
     budget_bytes: u64,
     /// Of the budget, what somebody else has for a while.
     lent_bytes: u64,
+    /// Of the budget, what this shard's replicas take.
+    replica_bytes: u64,
     evicted: u64,
 }
 
@@ -143,12 +157,18 @@ impl MappingTable {
             held_bytes: 0,
             budget_bytes,
             lent_bytes: 0,
+            replica_bytes: 0,
             evicted: 0,
         }
     }
 
     /// The entry of a name.
     pub fn get(&mut self, name: NameRef<'_>) -> Option<&mut Entry> {
+        self.look_up(name).map(Entry::for_change)
+    }
+
+    /// The same without revoking replicas, for a caller whose changes can only extend the entry's use.
+    pub(crate) fn look_up(&mut self, name: NameRef<'_>) -> Option<&mut Entry> {
         let entry = self.entries.get_mut(&name)?;
         entry.read_since = true;
         Some(entry)
@@ -156,7 +176,41 @@ impl MappingTable {
 
     /// The same, by one that is no reader.
     pub fn peek(&mut self, name: NameRef<'_>) -> Option<&mut Entry> {
-        self.entries.get_mut(&name)
+        self.entries.get_mut(&name).map(Entry::for_change)
+    }
+
+    /// The entry of a name, without counting a read.
+    pub(crate) fn entry(&self, name: NameRef<'_>) -> Option<&Entry> {
+        self.entries.get(&name)
+    }
+
+    /// A stamp that is current until the entry is changed or dropped.
+    pub(crate) fn stamp(&mut self, name: NameRef<'_>) -> Option<Stamp> {
+        let revoker = &mut self.entries.get_mut(&name)?.revoker;
+        self.held_bytes += if revoker.is_none() { Revoker::BYTES } else { 0 };
+        let stamp = revoker.get_or_insert_default().stamp();
+        self.evict_to_budget();
+        Some(stamp)
+    }
+
+    /// Takes memory for a replica from the budget, unless replicas have their share.
+    pub(crate) fn reserve_replica(&mut self, bytes: u64) -> bool {
+        let has_room = self.replica_bytes + bytes <= self.budget_bytes / REPLICA_DIVISOR;
+        if has_room {
+            self.replica_bytes += bytes;
+            self.evict_to_budget();
+        }
+        has_room
+    }
+
+    /// Undoes [`MappingTable::reserve_replica`].
+    pub(crate) fn release_replica(&mut self, bytes: u64) {
+        self.replica_bytes -= bytes;
+    }
+
+    /// What the entries may take.
+    fn entry_bytes_max(&self) -> u64 {
+        (self.budget_bytes - self.lent_bytes).saturating_sub(self.replica_bytes)
     }
 
     /// Lends so much of the budget to one who needs memory for a while; with nothing, all is back.
@@ -167,7 +221,7 @@ impl MappingTable {
 
     /// Bytes of mappings that could be installed without evicting others.
     pub fn room_bytes(&self) -> u64 {
-        (self.budget_bytes - self.lent_bytes).saturating_sub(self.held_bytes)
+        self.entry_bytes_max().saturating_sub(self.held_bytes)
     }
 
     /// Whether a mapping could be installed that would evict no other.
@@ -196,7 +250,7 @@ impl MappingTable {
                 *reached = None;
                 return true;
             };
-            if self.entries.get_mut(name).is_some_and(|entry| !visit(entry)) {
+            if self.entries.get_mut(name).is_some_and(|entry| !visit(entry.for_change())) {
                 return false;
             }
         }
@@ -229,7 +283,7 @@ impl MappingTable {
     /// that its home knows about it stays. Gives the entry, which the journal does not have as it is now; `None`
     /// where another mapping is known by now.
     pub fn replace(&mut self, mapping: &Arc<Mapping>, by: Arc<Mapping>) -> Option<&mut Entry> {
-        let entry = self.entries.get_mut(&mapping.name.as_ref().as_ref())?;
+        let entry = self.peek(mapping.name.as_ref().as_ref())?;
         if !Arc::ptr_eq(&entry.mapping, mapping) {
             return None;
         }
@@ -248,7 +302,7 @@ impl MappingTable {
             && entry.mapping.version == mapping.version
         {
             let before = entry.readers.weight_bytes();
-            entry.readers.allow(identity, until);
+            entry.for_change().readers.allow(identity, until);
             self.held_bytes = self.held_bytes - before + entry.readers.weight_bytes();
             self.evict_to_budget();
         }
@@ -258,7 +312,7 @@ impl MappingTable {
     /// still allowed it. The refusal of an isolated identity, such as a revoked vended key or a wrong expected
     /// owner, says nothing of others.
     pub fn refuse(&mut self, name: NameRef<'_>, identity: IdentityId) -> bool {
-        let Some(entry) = self.entries.get_mut(&name) else { return false };
+        let Some(entry) = self.peek(name) else { return false };
         entry.readers.refuse(identity);
         !entry.readers.is_empty() || identity.is_isolated()
     }
@@ -287,11 +341,16 @@ impl MappingTable {
     }
 
     fn evict_to_budget(&mut self) {
-        while self.held_bytes > self.budget_bytes - self.lent_bytes {
+        // Reads of replicas leave no mark here, so those entries are spared for two rounds of the hand.
+        let mut reprieves = 2 * self.hand.len();
+        while self.held_bytes > self.entry_bytes_max() {
+            reprieves = reprieves.saturating_sub(1);
             let Some(name) = self.hand.pop_front() else { return };
             self.walks = self.walks.map(|walk| walk.map(|walk| walk.saturating_sub(1)));
             let Some(entry) = self.entries.get_mut(&name) else { continue };
-            if std::mem::take(&mut entry.read_since) && self.entries.len() > 1 {
+            let is_replicated =
+                reprieves > 0 && entry.revoker.as_ref().is_some_and(Revoker::has_stamps);
+            if (std::mem::take(&mut entry.read_since) || is_replicated) && self.entries.len() > 1 {
                 self.hand.push_back(name);
                 continue;
             }
@@ -302,9 +361,9 @@ impl MappingTable {
         }
     }
 
-    /// Bytes held, never above the budget.
+    /// Bytes held, replicas included; never above the budget.
     pub fn held_bytes(&self) -> u64 {
-        self.held_bytes
+        self.held_bytes + self.replica_bytes
     }
 
     /// Mappings held.
@@ -323,136 +382,11 @@ impl MappingTable {
     }
 }
 
+/// Replicas take at most one part in so many of the budget.
+const REPLICA_DIVISOR: u64 = 4;
+
 /// Names of forgotten entries that may wait in the hand before it is swept.
 const HAND_SLACK: usize = 1024;
 
 #[cfg(test)]
-mod tests {
-    use std::collections::BTreeMap;
-
-    use proptest::prelude::*;
-
-    use super::*;
-    use crate::object::identity::HomeHash;
-    use crate::object::mapping::StoreClass;
-    use crate::object::purge_log::Era;
-
-    fn name(number: u8) -> Arc<ObjectName> {
-        Arc::new(ObjectName { bucket: "lake".into(), key: format!("key-{number}").into() })
-    }
-
-    fn mapping(number: u8, version: u8, header_bytes: usize) -> Arc<Mapping> {
-        Arc::new(Mapping {
-            name: name(number),
-            home_hash: HomeHash(u64::from(number)),
-            version: [version; 16],
-            etag: format!("\"{version}\"").into(),
-            length: u64::from(version),
-            last_modified: None,
-            headers: vec![b'h'; header_bytes].into(),
-            checksums: None,
-            era: Era(0),
-            class: StoreClass::Data,
-            tail_start: 1,
-        })
-    }
-
-    fn entry(mapping: Arc<Mapping>) -> Entry {
-        Entry::new(mapping, Freshness::Immutable, 0)
-    }
-
-    #[derive(Clone, Debug)]
-    enum Step {
-        Install { number: u8, version: u8, header_bytes: usize },
-        Read(u8),
-        Forget(u8),
-    }
-
-    fn step() -> impl Strategy<Value = Step> {
-        let number = 0..24_u8;
-        prop_oneof![
-            3 => (number.clone(), any::<u8>(), 0..3000_usize).prop_map(
-                |(number, version, header_bytes)| Step::Install { number, version, header_bytes }
-            ),
-            2 => number.clone().prop_map(Step::Read),
-            1 => number.prop_map(Step::Forget),
-        ]
-    }
-
-    proptest! {
-        #[test]
-        fn the_budget_holds_and_only_the_newest_mapping_is_found(
-            steps in proptest::collection::vec(step(), 1..300),
-            budget_bytes in prop_oneof![0..2_000_u64, 4_000..20_000_u64],
-        ) {
-            let mut table = MappingTable::new(budget_bytes);
-            // Who was installed last under a name; the table may have less, never another.
-            let mut newest = BTreeMap::new();
-            for step in steps {
-                match step {
-                    Step::Install { number, version, header_bytes } => {
-                        let mapping = mapping(number, version, header_bytes);
-                        newest.insert(number, Arc::clone(&mapping));
-                        table.install(entry(mapping));
-                    }
-                    Step::Read(number) => {
-                        if let Some(found) = table.get(name(number).as_ref().as_ref()) {
-                            prop_assert_eq!(Some(&found.mapping), newest.get(&number));
-                        }
-                    }
-                    Step::Forget(number) => {
-                        let was_known = table.forget(name(number).as_ref().as_ref());
-                        prop_assert!(!was_known || newest.contains_key(&number));
-                        newest.remove(&number);
-                    }
-                }
-                prop_assert!(table.held_bytes() <= budget_bytes);
-                let held: u64 =
-                    table.entries.values().map(Entry::weight_bytes).sum();
-                prop_assert_eq!(held, table.held_bytes());
-                prop_assert!(table.hand.len() <= 2 * table.len() + HAND_SLACK + 1);
-            }
-        }
-    }
-
-    #[test]
-    fn what_is_lent_is_not_there_for_mappings_until_it_is_back() {
-        let one = mapping(0, 1, 100).weight_bytes();
-        let mut table = MappingTable::new(4 * one);
-        (0..4).for_each(|number| table.install(entry(mapping(number, 1, 100))));
-        table.lend(2 * one);
-        assert_eq!((table.len(), table.room_bytes()), (2, 0));
-        table.install(entry(mapping(4, 1, 100)));
-        assert_eq!(table.held_bytes(), 2 * one);
-        table.lend(0);
-        assert_eq!(table.room_bytes(), 2 * one);
-        table.lend(100 * one);
-        assert!(table.is_empty());
-    }
-
-    #[test]
-    fn what_is_read_outlives_what_is_not() {
-        let one = mapping(0, 1, 100).weight_bytes();
-        let mut table = MappingTable::new(3 * one);
-        for number in 0..3 {
-            table.install(entry(mapping(number, 1, 100)));
-        }
-        assert!(table.get(name(0).as_ref().as_ref()).is_some());
-        table.install(entry(mapping(3, 1, 100)));
-        let is_held =
-            |table: &mut MappingTable, number| table.get(name(number).as_ref().as_ref()).is_some();
-        assert!(is_held(&mut table, 0) && !is_held(&mut table, 1));
-        assert_eq!((table.len(), table.evicted()), (3, 1));
-    }
-
-    #[test]
-    fn names_that_come_and_go_leave_nothing_behind() {
-        let mut table = MappingTable::new(1 << 20);
-        for round in 0..20_000_u32 {
-            table.install(entry(mapping((round % 7) as u8, 1, 10)));
-            assert!(table.forget(name((round % 7) as u8).as_ref().as_ref()));
-        }
-        assert!(table.is_empty() && table.held_bytes() == 0);
-        assert!(table.hand.len() <= HAND_SLACK + 1, "{} names wait", table.hand.len());
-    }
-}
+mod tests;

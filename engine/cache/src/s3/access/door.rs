@@ -81,6 +81,11 @@ impl AccessView {
         Ref::map(self.seen.borrow(), |seen| &**seen)
     }
 
+    /// How often the roster has been replaced.
+    pub(crate) fn edition(&self) -> u64 {
+        self.door.0.edition.load(Ordering::Acquire)
+    }
+
     /// What a request's session token grants; `None` if it has none, or this node accepts none.
     pub(super) fn session(
         &self,

@@ -40,6 +40,8 @@ pub(super) struct Stream<'a> {
     ahead: u32,
     /// The slowest source that it has waited for. What follows was read ahead from there, and counts as its.
     tier: Tier,
+    /// Whether this shard has all of the bytes, whoever owns them.
+    is_replica: bool,
 }
 
 #[expect(
@@ -66,10 +68,10 @@ impl<'a> Stream<'a> {
         } else {
             found.mapping.first_of_a_class(bytes).0.tier()
         };
-        let ahead = shard.geometry.block_index(bytes.start) + 1;
-        let Found { mapping, leases: first, .. } = found;
+        let Found { mapping, leases: first, is_replica, .. } = found;
+        let ahead = if is_replica { u32::MAX } else { shard.geometry.block_index(bytes.start) + 1 };
         let kind = fill::read_kind(bytes);
-        Stream { shard, mapping, signer, rest: bytes, first, kind, ahead, tier }
+        Stream { shard, mapping, signer, rest: bytes, first, kind, ahead, tier, is_replica }
     }
 
     /// Sends the head and all bytes.
@@ -129,7 +131,7 @@ impl<'a> Stream<'a> {
         }
         if !given.is_empty() {
             let home = self.shard.geometry.home(self.mapping.home_hash);
-            self.take(client, home, &given);
+            self.take(client, if self.is_replica { self.shard.id } else { home }, &given);
             return Ok(given);
         }
         match self.next_piece(client).await {
@@ -146,10 +148,10 @@ impl<'a> Stream<'a> {
             .expect("the rest is not empty");
         self.begin_ahead(want.index);
         let owner = self.shard.geometry.owner(self.mapping.home_hash, want.index);
-        if owner == self.shard.id
+        if (owner == self.shard.id || self.is_replica)
             && let Some(leases) = fill::read_now(self.shard, &want, self.kind)
         {
-            self.take(client, owner, &leases);
+            self.take(client, self.shard.id, &leases);
             return Piece::Bytes(leases);
         }
         let ReadCall { answer, waited, is_from_disk, is_from_peer, .. } =

@@ -1,0 +1,208 @@
+//! Read-only replicas of hot mappings, by which any shard serves a small read without a call to the home.
+//! A shard counts the small reads for which it had to call another. Once one is hot, a background task obtains a permit
+//! from the home (`open::permit`) and has `owner/copy` fetch the bytes. A replica applies no rule of its own: it is used until
+//! the permit expires or is revoked (`object/revocation`), and then reads go to the home again.
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::sync::Arc;
+
+use nilas_base::ByteRange;
+use nilas_net::peer::Lifetime;
+use nilas_net::range::Resolved;
+use nilas_origin::{IdentityId, Signer};
+use nilas_shards::store::{Leases, ReadKind};
+
+use crate::call::{Call, Found, OpenWant, Permit, ReplicateCall, Validity};
+use crate::mutation::Mutation;
+use crate::object::hot::{HotTable, RequestCounts};
+use crate::object::identity::{HomeHash, NameRef};
+use crate::object::mapping::{Mapping, Readers};
+use crate::object::revocation::{Revoker, Watched};
+use crate::owner::copy::{self, Copies};
+use crate::owner::fill::{self, wait_queue::SMALL_ANSWER_BYTES_MAX};
+use crate::shard::Shard;
+
+/// Reads within a second on one shard that make a request hot. A replica costs about as much as four calls.
+pub const HOT_READS_MIN: u32 = 8;
+
+/// One shard's replicas, and its means to revoke those of its own mappings.
+#[derive(Debug)]
+pub struct Replicas {
+    hot_reads_min: u32,
+    counts: RefCell<RequestCounts>,
+    /// By the hash of the name.
+    mappings: RefCell<HotTable<u64, Replica>>,
+    pub(crate) copies: RefCell<Copies>,
+    /// Whether the one task that replicates is running.
+    is_replicating: Cell<bool>,
+    /// Shared by all [`Watched`] state of this shard.
+    pub(super) rules: Rc<Revoker>,
+}
+
+#[derive(Debug)]
+struct Replica {
+    /// A deep copy, so that no other shard writes to its reference counts.
+    mapping: Arc<Mapping>,
+    validity: Validity,
+    /// Until when each identity may be served.
+    readers: Readers,
+}
+
+impl Replicas {
+    /// None yet. A request is replicated after `hot_reads_min` reads within a second.
+    pub fn new(hot_reads_min: u32) -> Replicas {
+        Replicas {
+            hot_reads_min,
+            counts: RefCell::default(),
+            mappings: RefCell::default(),
+            copies: RefCell::default(),
+            is_replicating: Cell::new(false),
+            rules: Rc::default(),
+        }
+    }
+
+    /// Wraps state that decides whether this shard's mappings may be served.
+    pub fn watch<T>(&self, value: T) -> Watched<T> {
+        Watched::new(value, &self.rules)
+    }
+}
+
+impl Replica {
+    fn is_of(&self, shard: &Shard, name: NameRef<'_>) -> bool {
+        let Validity { entry, rules, roster_edition } = &self.validity;
+        (entry.is_current() || Mutation::ReplicaOutlivesMapping.is_planted())
+            && (rules.is_current() || Mutation::ReplicaIgnoresRules.is_planted())
+            && *roster_edition == shard.access.edition()
+            && self.mapping.name.as_ref().as_ref() == name
+    }
+
+    fn allows(&self, shard: &Shard, identity: IdentityId) -> bool {
+        self.readers.until(identity).is_some_and(|until| {
+            until > shard.reactor.clock().now() || Mutation::ReplicaNeverExpires.is_planted()
+        })
+    }
+}
+
+/// What a replica takes of the memory for mappings. It may outlive the home's counter.
+fn weight_bytes(mapping: &Mapping) -> u64 {
+    mapping.weight_bytes() + Readers::BYTES_MAX + Revoker::BYTES
+}
+
+/// Opens an object for a client, if this shard has a valid replica and all of the wanted bytes.
+pub(super) fn find(
+    shard: &Shard,
+    (name, hash): (NameRef<'_>, HomeHash),
+    want: &OpenWant,
+    signer: &Signer,
+) -> Option<Found> {
+    let mut replicas = shard.replicas.mappings.borrow_mut();
+    let slot = replicas.get(&hash.0)?;
+    let replica = &slot.value;
+    if !replica.is_of(shard, name)
+        || !replica.allows(shard, signer.identity()?)
+        || (want.checksums && !replica.mapping.is_complete())
+    {
+        return None;
+    }
+    let mut leases = Leases::new();
+    for piece in copy::pieces(shard, &replica.mapping, small_slice(&replica.mapping, want)?) {
+        if !copy::is_here(shard, &piece) {
+            return None;
+        }
+        if leases.is_empty() {
+            leases = fill::read_now(shard, &piece, ReadKind::Small)?;
+        }
+    }
+    let (mapping, lifetime) = (Arc::clone(&replica.mapping), Lifetime::default());
+    slot.note_read();
+    Some(Found { mapping, leases, waited: false, is_from_peer: false, is_replica: true, lifetime })
+}
+
+/// The bytes of a read that is small enough for a replica; none for a HEAD.
+fn small_slice(mapping: &Mapping, want: &OpenWant) -> Option<ByteRange> {
+    let slice = match want.range.resolve(mapping.length) {
+        _ if !want.body => ByteRange::new(0, 0),
+        Resolved::Whole => ByteRange::new(0, mapping.length),
+        Resolved::Slice(slice) => slice,
+        Resolved::Unsatisfiable | Resolved::Relay => return None,
+    };
+    (slice.len() <= SMALL_ANSWER_BYTES_MAX).then_some(slice)
+}
+
+/// Counts a client's read that this shard could not serve alone, and starts to replicate it once it is hot.
+pub(super) fn note(shard: &Rc<Shard>, mapping: &Arc<Mapping>, want: &OpenWant, signer: &Signer) {
+    let Some(slice) = small_slice(mapping, want) else { return };
+    // Of a large object only the very same range counts, so that scans and random reads copy nothing.
+    let range = match mapping.length <= SMALL_ANSWER_BYTES_MAX {
+        true => 0,
+        false => (slice.start ^ slice.len().rotate_right(20)).wrapping_mul(0x9E37_79B9_7F4A_7C15),
+    };
+    let replicas = &shard.replicas;
+    let mut counts = replicas.counts.borrow_mut();
+    if let Some(reads) = counts.add(mapping.home_hash.0 ^ range)
+        && *reads >= replicas.hot_reads_min
+        && !replicas.is_replicating.replace(true)
+    {
+        *reads = 0;
+        let (replicating, mapping, signer) =
+            (Rc::clone(shard), Arc::clone(mapping), signer.clone());
+        shard.spawn(async move {
+            replicate(&replicating, &mapping, signer, slice).await;
+            replicating.replicas.is_replicating.set(false);
+        });
+    }
+}
+
+async fn replicate(shard: &Shard, read: &Arc<Mapping>, signer: Signer, slice: ByteRange) {
+    let Some(identity) = signer.identity() else { return };
+    let call = ReplicateCall { name: Arc::clone(&read.name), signer, permit: None };
+    let call =
+        shard.call(shard.geometry.home(read.home_hash), Box::new(Call::Replicate(call))).await;
+    let Call::Replicate(ReplicateCall { permit: Some(permit), .. }) = *call else { return };
+    let mapping = Arc::clone(&permit.mapping);
+    if install(shard, permit, identity) && mapping.version == read.version {
+        for piece in copy::pieces(shard, &mapping, slice) {
+            copy::fetch(shard, &piece).await;
+        }
+    }
+}
+
+/// Keeps a permit, unless there is no room.
+fn install(
+    shard: &Shard,
+    Permit { mapping, until, validity }: Permit,
+    identity: IdentityId,
+) -> bool {
+    let mut replicas = shard.replicas.mappings.borrow_mut();
+    let (name, key) = (mapping.name.as_ref().as_ref(), mapping.home_hash.0);
+    // A replica that is still valid was so when the permit was issued, so both are of the same entry.
+    if let Some(slot) = replicas.get(&key).filter(|slot| slot.value.is_of(shard, name)) {
+        slot.value.readers.allow(identity, until);
+        return true;
+    }
+    if let Some(void) = replicas.remove(&key) {
+        shard.mappings.borrow_mut().release_replica(weight_bytes(&void.mapping));
+    }
+    if replicas.is_full() || !shard.reserve_for_replica(weight_bytes(&mapping)) {
+        replicas.note_refusal();
+        return false;
+    }
+    let mapping = Mapping { name: name.to_name(), ..mapping.with_tail(mapping.tail_start) };
+    let mut readers = Readers::default();
+    readers.allow(identity, until);
+    replicas.insert(key, Replica { mapping: Arc::new(mapping), validity, readers });
+    true
+}
+
+/// Drops what has cooled down or was revoked. Called once a second.
+pub(crate) fn sweep(shard: &Shard) {
+    let replicas = &shard.replicas;
+    // Half the threshold, so that a request near it is not replicated anew every second.
+    let reads_min = replicas.hot_reads_min.div_ceil(2);
+    replicas.counts.borrow_mut().clear();
+    replicas.mappings.borrow_mut().sweep(reads_min, |_, replica| {
+        shard.mappings.borrow_mut().release_replica(weight_bytes(&replica.mapping));
+    });
+    copy::sweep(shard, reads_min);
+}
