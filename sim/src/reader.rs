@@ -17,6 +17,10 @@ impl Actor {
     pub(crate) async fn read(&mut self) {
         let count = if self.rng.chance(1, 8) { 1 + self.rng.below(PIPELINED_MAX) } else { 1 };
         let asks: Vec<(KeyId, Ask)> = (0..count).map(|_| self.draw_read()).collect();
+        self.read_these(asks).await;
+    }
+
+    pub(crate) async fn read_these(&mut self, asks: Vec<(KeyId, Ask)>) {
         let pace = self.draw_pace();
         let scene = std::rc::Rc::clone(&self.scene);
         let what = format!("{} {}", asks[0].1.method, asks[0].1.path);
@@ -64,7 +68,7 @@ impl Actor {
         Leniency { cuts: leniency.cuts || pace.stop_after_bytes.is_some(), ..leniency }
     }
 
-    fn draw_read(&mut self) -> (KeyId, Ask) {
+    pub(crate) fn draw_read(&mut self) -> (KeyId, Ask) {
         let key = self.draw_key();
         let path = self.scene.history.borrow().keys[key.0].path();
         let is_head = self.rng.chance(1, 6);

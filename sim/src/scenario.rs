@@ -87,6 +87,9 @@ pub struct Crowd {
     pub overwrite_one_in: Option<u64>,
     /// One in so many steps is a purge; `None` for none.
     pub purge_one_in: Option<u64>,
+    /// Before one in so many steps a read is repeated around a write or purge, so that a shard replica serves it; `None` for
+    /// never.
+    pub repeat_one_in: Option<u64>,
     /// Writes behind the node's back.
     pub strange_writes: usize,
     /// One in so many reads is slow, or stops, or breaks off.
@@ -223,6 +226,7 @@ fn draw_policies(rng: &Rng) -> (EvictionKind, AreaPolicies) {
 }
 
 fn draw_crowd(rng: &mut Rng, block_bytes: u64) -> Crowd {
+    let mut own_rng = Rng::from_seed(rng.clone().next_u64().rotate_left(32));
     Crowd {
         clients: 1 + rng.below(6) as usize,
         steps: 4 + rng.below(20) as usize,
@@ -230,6 +234,7 @@ fn draw_crowd(rng: &mut Rng, block_bytes: u64) -> Crowd {
         write_one_in: maybe(rng, 4, 5, &[3, 8]),
         overwrite_one_in: None,
         purge_one_in: maybe(rng, 1, 3, &[5, 20]),
+        repeat_one_in: maybe(&mut own_rng, 1, 3, &[4, 10]),
         strange_writes: rng.below(3).min(1) as usize * (1 + rng.below(15) as usize),
         odd_one_in: maybe(rng, 2, 3, &[3, 10]),
         object_bytes_max: block_bytes * pick(rng, &[1, 3, 6]),

@@ -15,6 +15,8 @@ use crate::scenario::{Scenario, happens, pick};
 
 /// A node has a mapping on its device after that time at the latest, in microseconds.
 const KEPT_AFTER_US_MAX: u64 = 300_000;
+/// Enough for a replica in the runs with a low threshold.
+const HOT_READS: usize = 3;
 /// How long one request may take.
 const REQUEST_MAX: Duration = Duration::from_secs(150);
 
@@ -48,6 +50,9 @@ impl Actor {
             if happens(&mut self.more_rng, crowd.overwrite_one_in) {
                 self.overwrite().await;
             }
+            if happens(&mut self.more_rng, crowd.repeat_one_in) {
+                self.repeat().await;
+            }
             if happens(&mut self.rng, crowd.purge_one_in) {
                 self.purge().await;
             } else if happens(&mut self.rng, crowd.write_one_in) {
@@ -77,6 +82,23 @@ impl Actor {
         let pause = Duration::from_micros(self.more_rng.below(KEPT_AFTER_US_MAX));
         self.scene.reactor.sleep(pause).await;
         self.write().await;
+        self.aim = None;
+    }
+
+    /// Makes one read hot on this connection's shard, changes its key as far as the run allows, and reads it again.
+    async fn repeat(&mut self) {
+        let crowd = self.scene.weather.crowd;
+        let read = self.draw_read();
+        self.aim = Some(read.0);
+        for _ in 0..HOT_READS {
+            self.read_these(vec![read.clone()]).await;
+        }
+        if crowd.purge_one_in.is_some() && self.more_rng.chance(1, 2) {
+            self.purge().await;
+        } else if crowd.write_one_in.is_some() {
+            self.write().await;
+        }
+        self.read_these(vec![read]).await;
         self.aim = None;
     }
 

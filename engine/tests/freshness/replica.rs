@@ -83,7 +83,7 @@ fn every_shard_serves_a_hot_object_alone_and_sees_each_write_and_purge(ring: Rin
         shards.replicate(ANNA, &noise(0, 5000));
         assert_eq!(shards.write("PUT", &noise(1, 64 << 10)), 200);
         shards.replicate(ANNA, &noise(1, 64 << 10));
-        assert_eq!(shards.write("DELETE", b""), 204);
+        assert_eq!(shards.write("DELETE", b""), 200);
         assert!(shards.all(ANNA, |answer| answer.status == 404));
         assert_eq!(shards.write("PUT", b"again"), 200);
         shards.replicate(ANNA, b"again");

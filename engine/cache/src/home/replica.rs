@@ -154,17 +154,31 @@ pub(super) fn note(shard: &Rc<Shard>, mapping: &Arc<Mapping>, want: &OpenWant, s
     }
 }
 
-async fn replicate(shard: &Shard, read: &Arc<Mapping>, signer: Signer, slice: ByteRange) {
-    let Some(identity) = signer.identity() else { return };
-    let call = ReplicateCall { name: Arc::clone(&read.name), signer, permit: None };
-    let call =
-        shard.call(shard.geometry.home(read.home_hash), Box::new(Call::Replicate(call))).await;
-    let Call::Replicate(ReplicateCall { permit: Some(permit), .. }) = *call else { return };
-    let mapping = Arc::clone(&permit.mapping);
-    if install(shard, permit, identity) && mapping.version == read.version {
-        for piece in copy::pieces(shard, &mapping, slice) {
+async fn replicate(shard: &Shard, mapping: &Arc<Mapping>, signer: Signer, slice: ByteRange) {
+    if obtain(shard, mapping, signer).await {
+        for piece in copy::pieces(shard, mapping, slice) {
             copy::fetch(shard, &piece).await;
         }
+    }
+}
+
+/// Asks the home for a permit unless this shard has one. Returns whether it has one now.
+async fn obtain(shard: &Shard, mapping: &Mapping, signer: Signer) -> bool {
+    let Some(identity) = signer.identity() else { return false };
+    let name = Arc::clone(&mapping.name);
+    let is_allowed = |replica: &Replica| {
+        replica.is_of(shard, name.as_ref().as_ref()) && replica.allows(shard, identity)
+    };
+    let key = mapping.home_hash.0;
+    if shard.replicas.mappings.borrow_mut().get(&key).is_some_and(|slot| is_allowed(&slot.value)) {
+        return true;
+    }
+    let call = Box::new(Call::Replicate(ReplicateCall { name, signer, permit: None }));
+    match *shard.call(shard.geometry.home(mapping.home_hash), call).await {
+        Call::Replicate(ReplicateCall { permit: Some(permit), .. }) => {
+            install(shard, permit, identity)
+        }
+        _ => false,
     }
 }
 

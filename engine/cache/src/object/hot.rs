@@ -3,17 +3,21 @@
 
 use std::hash::Hash;
 
-use nilas_base::HashMap;
+use nilas_base::{HashMap, Rng};
 
-/// Requests that are counted at a time. With many more in turn, none reaches the threshold.
+/// Requests that are counted at a time.
 const COUNTERS: usize = 512;
 
 /// Entries of one [`HotTable`].
 const ENTRIES_MAX: usize = 1024;
 
-/// Counts the most frequent request of each slot by majority vote, so a cold request costs one array access.
+/// Counts one request per slot, so a cold request costs one array access. A rival decrements a count of `n` with
+/// probability `2^-n`. If it always did, equally hot requests that share a slot would keep each other out for ever.
 #[derive(Debug)]
-pub(crate) struct RequestCounts(Box<[Counter; COUNTERS]>);
+pub(crate) struct RequestCounts {
+    counters: Box<[Counter; COUNTERS]>,
+    rng: Rng,
+}
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Counter {
@@ -23,7 +27,7 @@ struct Counter {
 
 impl Default for RequestCounts {
     fn default() -> RequestCounts {
-        RequestCounts(Box::new([Counter::default(); COUNTERS]))
+        RequestCounts { counters: Box::new([Counter::default(); COUNTERS]), rng: Rng::from_seed(0) }
     }
 }
 
@@ -31,9 +35,9 @@ impl RequestCounts {
     /// Counts a request by its hash. Returns its count, which the caller may reset, unless another one has the slot.
     pub(crate) fn add(&mut self, hash: u64) -> Option<&mut u32> {
         // The low bits of a name's hash choose its home.
-        let (counter, tag) = (&mut self.0[(hash >> 32) as usize % COUNTERS], hash as u32);
+        let (counter, tag) = (&mut self.counters[(hash >> 32) as usize % COUNTERS], hash as u32);
         if counter.tag != tag && counter.reads > 0 {
-            counter.reads -= 1;
+            counter.reads -= u32::from(self.rng.next_u64().trailing_zeros() >= counter.reads);
             return None;
         }
         *counter = Counter { tag, reads: counter.reads.saturating_add(1) };
@@ -41,7 +45,7 @@ impl RequestCounts {
     }
 
     pub(crate) fn clear(&mut self) {
-        self.0.fill(Counter::default());
+        self.counters.fill(Counter::default());
     }
 }
 
@@ -115,7 +119,7 @@ mod tests {
 
     #[test]
     fn a_frequent_request_stands_out_among_rare_ones() {
-        let (mut counts, mut rng) = (RequestCounts::default(), nilas_base::Rng::from_seed(1));
+        let (mut counts, mut rng) = (RequestCounts::default(), Rng::from_seed(1));
         let mut hot_reads = 0;
         for _ in 0..100 {
             for _ in 0..100 {
@@ -124,6 +128,18 @@ mod tests {
             hot_reads = counts.add(7).map_or(0, |reads| *reads);
         }
         assert!(hot_reads > 50, "{hot_reads}");
+    }
+
+    #[test]
+    fn equally_hot_requests_that_share_a_slot_are_all_admitted_in_turn() {
+        let (mut counts, mut waiting) = (RequestCounts::default(), vec![1, 2, 3, 4, 5]);
+        for _ in 0..300 {
+            waiting.retain(|hash| {
+                let admitted = counts.add(*hash).filter(|reads| **reads >= 8);
+                admitted.map(std::mem::take).is_none()
+            });
+        }
+        assert_eq!(waiting, Vec::<u64>::new());
     }
 
     #[test]

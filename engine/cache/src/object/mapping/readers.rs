@@ -7,9 +7,9 @@ use nilas_origin::IdentityId;
 /// Identities that are remembered for one object.
 const READERS_MAX: usize = 16;
 
-/// The identities that may read one object.
+/// The identities that may read one object. A slice, because every mapping has one and most are empty.
 #[derive(Debug, Default)]
-pub struct Readers(Vec<Reader>);
+pub struct Readers(Box<[Reader]>);
 
 #[derive(Clone, Copy, Debug)]
 struct Reader {
@@ -29,18 +29,18 @@ impl Readers {
     /// Remembers that the origin has shown the object to an identity. Where there are too many, the
     /// one whose time ends first is forgotten.
     pub fn allow(&mut self, identity: IdentityId, until: Monotonic) {
-        self.refuse(identity);
-        if self.0.len() == READERS_MAX
-            && let Some(first) = (0..self.0.len()).min_by_key(|&place| self.0[place].until)
-        {
-            self.0.swap_remove(first);
+        let reader = Reader { identity, until };
+        let own = self.0.iter().position(|reader| reader.identity == identity);
+        let first = (0..self.0.len()).min_by_key(|&place| self.0[place].until);
+        match own.or(first.filter(|_| self.0.len() == READERS_MAX)) {
+            Some(place) => self.0[place] = reader,
+            None => self.0 = self.0.iter().copied().chain([reader]).collect(),
         }
-        self.0.push(Reader { identity, until });
     }
 
     /// Forgets an identity.
     pub fn refuse(&mut self, identity: IdentityId) {
-        self.0.retain(|reader| reader.identity != identity);
+        self.0 = self.0.iter().copied().filter(|reader| reader.identity != identity).collect();
     }
 
     /// Whether none is left.
@@ -50,7 +50,7 @@ impl Readers {
 
     /// Memory that it holds, in bytes.
     pub fn weight_bytes(&self) -> u64 {
-        (self.0.capacity() * size_of::<Reader>()) as u64
+        size_of_val(&*self.0) as u64
     }
 }
 
