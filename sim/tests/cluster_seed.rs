@@ -46,7 +46,8 @@ fn each_planted_fault_is_found_by_the_rule_that_is_there_for_it() {
         (Mutation::RefillDuringPurge, 65, "purge"),
     ];
     assert_eq!(known.map(|(mutation, ..)| mutation), Mutation::OF_CLUSTER);
-    for (mutation, first_seed, words) in known {
+    let stale_replica = (Mutation::ReplicaOutlivesMapping, 3, "it misses write");
+    for (mutation, first_seed, words) in known.into_iter().chain([stale_replica]) {
         let shows_it = |seed: &u64| {
             let found = run(*seed, Size::Small, Some(Mistake::Node(mutation)), false).violations;
             found.iter().any(|violation| violation.contains(words))

@@ -130,6 +130,12 @@ fn small_slice(mapping: &Mapping, want: &OpenWant) -> Option<ByteRange> {
     (slice.len() <= SMALL_ANSWER_BYTES_MAX).then_some(slice)
 }
 
+/// Whether a small read was opened without all of its bytes.
+pub(super) fn lacks_bytes(found: &Found, want: &OpenWant) -> bool {
+    let leased_bytes: u64 = found.leases.iter().map(|lease| lease.len() as u64).sum();
+    small_slice(&found.mapping, want).is_some_and(|slice| leased_bytes < slice.len())
+}
+
 /// Counts a client's read that this shard could not serve alone, and starts to replicate it once it is hot.
 pub(super) fn note(shard: &Rc<Shard>, mapping: &Arc<Mapping>, want: &OpenWant, signer: &Signer) {
     let Some(slice) = small_slice(mapping, want) else { return };

@@ -112,12 +112,10 @@ fn keep(shard: &Shard, CopyCall { want, leases, pin }: CopyCall) -> u64 {
         }
         copies.insert(key(&want), BlockCopy { store_bytes: 0, _pin: pin });
     }
+    let permit = fill::evicting(shard, want.class, |store| store.begin_fill(want.id(), want.range));
+    let (Ok(mut permit), Some(copy)) = (permit, copies.get(&key(&want))) else { return 0 };
     let mut stores = shard.stores.borrow_mut();
     let store = stores.of(want.class);
-    let evictions = store.usage().evictions;
-    let permit = store.begin_fill(want.id(), want.range);
-    shard.counters.evicted(want.class.tier(), store.usage().evictions - evictions);
-    let (Ok(mut permit), Some(copy)) = (permit, copies.get(&key(&want))) else { return 0 };
     leases.iter().for_each(|lease| store.append(&mut permit, lease));
     store.end_fill(permit);
     copy.value.store_bytes += bytes.next_multiple_of(sector_bytes);

@@ -29,8 +29,8 @@ pub(crate) async fn open(
     if home == shard.id
         && let Some(found) = super::find(shard, name, &want, signer)
     {
-        // The bytes may be another shard's.
-        if uses_replicas && want.body && found.leases.is_empty() {
+        // Other shards own all blocks but the first.
+        if uses_replicas && replica::lacks_bytes(&found, &want) {
             replica::note(shard, &found.mapping, &want, signer);
         }
         shard.counters.hit(Tier::Mapping, 0);
