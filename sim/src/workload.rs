@@ -85,7 +85,7 @@ impl Actor {
         self.aim = None;
     }
 
-    /// Makes one read hot on this connection's shard, changes its key as far as the run allows, and reads it again.
+    /// Makes one read hot on this connection's shard, lets it expire or changes its key, and reads it again.
     async fn repeat(&mut self) {
         let crowd = self.scene.weather.crowd;
         let read = self.draw_read();
@@ -93,7 +93,11 @@ impl Actor {
         for _ in 0..HOT_READS {
             self.read_these(vec![read.clone()]).await;
         }
-        if crowd.purge_one_in.is_some() && self.more_rng.chance(1, 2) {
+        let ttl = self.scene.weather.mutable_ttl;
+        // A replica that is not read for a second is dropped anyway.
+        if ttl < Duration::from_secs(1) && self.more_rng.chance(1, 3) {
+            self.scene.reactor.sleep(ttl * 3 / 2).await;
+        } else if crowd.purge_one_in.is_some() && self.more_rng.chance(1, 2) {
             self.purge().await;
         } else if crowd.write_one_in.is_some() {
             self.write().await;
