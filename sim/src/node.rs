@@ -194,11 +194,10 @@ pub(crate) fn assemble_at(
                 shard.report_use();
                 stores = shard.stores.borrow_mut();
             }
-            let mappings = shard.mappings.borrow();
             Sight {
                 data: stores.data.usage(),
                 metadata: stores.metadata.usage(),
-                mapping_bytes: mappings.held_bytes(),
+                mapping_bytes: shard.mappings.borrow().held_bytes(),
                 calls: shard.calls_in_flight.get(),
                 flights: shard.flights.borrow().len(),
                 waiting: shard.waiting.borrow().len(),
