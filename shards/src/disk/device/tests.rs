@@ -107,17 +107,17 @@ fn another_layout_is_an_empty_cache_and_the_reason_is_told() {
     let folder = folder();
     let one = plan(folder.path(), 1);
     let two = plan(folder.path(), 2);
-    let why = |before, after| match reopened(before, |_| (), after).content {
-        Content::Fresh(why) => why,
-        Content::Kept => panic!("it was laid out otherwise"),
+    let why = |before, after| {
+        // Otherwise `before` could keep the layout of the previous case.
+        let _ = fs::remove_file(folder.path().join(FILE_NAME));
+        match reopened(before, |_| (), after).content {
+            Content::Fresh(why) => why,
+            Content::Kept => panic!("it was laid out otherwise"),
+        }
     };
     assert_eq!(why(&one, &two), Fresh::Shards { had: 1, wanted: 2 });
     let more = DevicePlan { data_bytes: two.data_bytes + 2 * MIB, ..two.clone() };
-    let folder_of_more = self::folder();
-    let elsewhere =
-        |plan: &DevicePlan| DevicePlan { path: folder_of_more.path().into(), ..plan.clone() };
-    let (before, after) = (elsewhere(&more), elsewhere(&two));
-    assert_eq!(why(&before, &after), Fresh::Budgets);
+    assert_eq!(why(&more, &two), Fresh::Budgets);
     let halved = DevicePlan { block_bytes: two.block_bytes / 2, ..two.clone() };
     let blocks = |had: u32, wanted: u32| Fresh::Blocks { had: had << 10, wanted: wanted << 10 };
     assert_eq!(why(&two, &halved), blocks(256, 128), "segments are as long as before");
