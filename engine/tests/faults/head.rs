@@ -168,7 +168,8 @@ fn field_report_49_a_connection_that_was_idle_for_long_costs_no_error(ring: Ring
     for number in 0..4 {
         origin.place(&format!("object-{number}"), bytes.clone());
     }
-    let node = node_before(&origin, ring, &[]);
+    // Each shard has its own connections.
+    let node = node_before(&origin, ring, &["--shards", "1"]);
     let mut client = node.client();
     assert!(client.get(&target("object-0"), &[]).body == bytes);
     // What was idle is reset, or answered 400 or 408 and closed, as soon as it is used again.

@@ -159,6 +159,7 @@ fn what_another_write_has_overtaken_is_not_kept(ring: RingBody) {
         scope.spawn(|| assert_eq!(put(&node, KEY, &[], &noise(1, 5000)), 200));
         eventually("the first one has begun", || origin.has_used_all_fates());
         assert_eq!(put(&node, KEY, &[], &noise(2, 5000)), 200);
+        eventually("the second one is cached", || allocations(&node, WriteAllocation::Kept) == 1);
     });
     assert!(node.client().get(&target(KEY), &[]).body == noise(1, 5000), "the last to happen");
     assert_eq!(allocations(&node, WriteAllocation::Overtaken), 1, "the one that ended later");

@@ -148,8 +148,6 @@ fn start_on(directory: &Path, ring: RingBody, flags: &[&str]) -> Node {
         "127.0.0.1:0",
         "--server.admin",
         "127.0.0.1:0",
-        "--shards",
-        "2",
         "--server.drain_timeout",
         "100ms",
         "--cache.data_bytes",
@@ -160,7 +158,8 @@ fn start_on(directory: &Path, ring: RingBody, flags: &[&str]) -> Node {
     .map(str::to_owned)
     .to_vec();
     // Tests count what the origin is asked: neither its pace nor that of a busy machine may add to it.
-    for (flag, value) in [("--origin.hedge", "false"), ("--cache.mutable_ttl", "1h")] {
+    let defaults = [("--origin.hedge", "false"), ("--cache.mutable_ttl", "1h"), ("--shards", "2")];
+    for (flag, value) in defaults {
         if !flags.contains(&flag) {
             arguments.extend([flag, value].map(str::to_owned));
         }
