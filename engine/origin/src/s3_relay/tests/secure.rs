@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use tokio::io::AsyncWriteExt;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::ServerConfig;
@@ -47,6 +47,11 @@ async fn server() -> u16 {
         while let Ok((stream, _)) = listener.accept().await {
             // A client that does not trust us ends the handshake.
             let Ok(mut stream) = acceptor().accept(stream).await else { continue };
+            // A response that precedes the request is an error to the client.
+            let mut request = Vec::new();
+            while !request.ends_with(b"\r\n\r\n")
+                && matches!(stream.read_buf(&mut request).await, Ok(1..))
+            {}
             let answer = "HTTP/1.1 200 OK\r\nContent-Length: 6\r\n\r\nsecret";
             let _ = stream.write_all(answer.as_bytes()).await;
             let _ = stream.shutdown().await;
