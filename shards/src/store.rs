@@ -37,8 +37,11 @@ pub use fill::FillPermit;
 /// Leases that one read gives at most.
 pub const LEASES_PER_READ_MAX: usize = 16;
 
-/// Bytes that one read gives at most: what one send may lease.
+/// Bytes that one read gives at most, unless they are hot enough to be sent without a copy.
 pub const READ_BYTES_MAX: u64 = 256 << 10;
+
+/// The same for those that are. Such a send costs little beyond its fixed part, so fewer and larger ones are cheaper.
+pub(crate) const ZERO_COPY_READ_BYTES_MAX: u64 = 512 << 10;
 
 /// The smallest read that is sent without a copy: that takes three system calls, which cost about as much as
 /// copying 64 KiB.
@@ -83,7 +86,7 @@ pub type Leases = ArrayVec<Lease, LEASES_PER_READ_MAX>;
 #[expect(clippy::large_enum_variant, reason = "a hit is the usual case and allocates nothing")]
 #[derive(Debug)]
 pub enum Read {
-    /// A prefix of what was wanted: at least a byte, at most [`READ_BYTES_MAX`].
+    /// A prefix of what was wanted: at least a byte, at most [`READ_BYTES_MAX`], or twice that if it is hot.
     Hit(Leases),
     /// The first wanted byte is in flight: read again when its fill has come further.
     Filling,
@@ -352,10 +355,12 @@ impl Store {
         leases: &mut Leases,
     ) -> Stop {
         let sector_bytes = self.geometry.sector_bytes;
-        let end = want.end.min(want.start + READ_BYTES_MAX);
-        let mut at = want.start;
+        let (mut at, mut end) = (want.start, want.end.min(want.start + READ_BYTES_MAX));
         let sectors = &self.index.get(number).sectors;
         for sector in sectors.contiguous_from(self.geometry.sector_at(at)) {
+            if leases.is_empty() && self.arena.is_hot(sector.slot) {
+                end = want.end.min(want.start + ZERO_COPY_READ_BYTES_MAX);
+            }
             let start = (at % u64::from(sector_bytes)) as u32;
             let filled = self.arena.filled_bytes(sector.slot);
             let stop = filled.min(start.saturating_add((end - at) as u32));

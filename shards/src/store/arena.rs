@@ -177,6 +177,11 @@ impl Arena {
         Ok(())
     }
 
+    /// Whether large reads of a slot are sent without a copy.
+    pub(crate) fn is_hot(&self, slot: SlotNumber) -> bool {
+        self.memory.is_hot(slot)
+    }
+
     /// These leases make one send that is worth doing without a copy.
     pub(crate) fn note_large_read(&mut self, leases: &mut [Lease]) {
         if self.is_zero_copy {

@@ -187,6 +187,10 @@ impl SlotMemory {
         self.replace_pages(SlotNumber(1))
     }
 
+    pub(crate) fn is_hot(&self, slot: SlotNumber) -> bool {
+        self.slots[slot.index()].large_reads >= HOT_READS_MIN
+    }
+
     /// Counts a large read, and allows zero-copy sends of a hot slot. Only after `probe_replacing` has succeeded.
     pub(crate) fn note_large_read(&mut self, lease: &mut Lease) {
         let reads = &mut self.slots[lease.slot.index()].large_reads;

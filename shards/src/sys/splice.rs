@@ -9,10 +9,10 @@ use std::ptr;
 
 use super::socket::check;
 use crate::io::parts::Parts;
-use crate::store::READ_BYTES_MAX;
+use crate::store::ZERO_COPY_READ_BYTES_MAX;
 
 /// A whole send fits, its head and partial pages included.
-const PIPE_BYTES: libc::c_int = 2 * READ_BYTES_MAX as libc::c_int;
+const PIPE_BYTES: libc::c_int = 2 * ZERO_COPY_READ_BYTES_MAX as libc::c_int;
 
 /// One ring's pipe, which is empty between sends.
 #[derive(Default)]
@@ -52,7 +52,11 @@ impl Pipe {
     fn new() -> io::Result<Pipe> {
         let (reader, writer) = io::pipe()?;
         // SAFETY: this command takes no pointer.
-        check(unsafe { libc::fcntl(writer.as_raw_fd(), libc::F_SETPIPE_SZ, PIPE_BYTES) })?;
+        let resize = |bytes: libc::c_int| {
+            check(unsafe { libc::fcntl(writer.as_raw_fd(), libc::F_SETPIPE_SZ, bytes) })
+        };
+        // The system may limit the size of pipes. What does not fit is copied.
+        resize(PIPE_BYTES).or_else(|_| resize(PIPE_BYTES / 2))?;
         Ok(Pipe { reader, writer, null: File::options().write(true).open("/dev/null")? })
     }
 
@@ -91,7 +95,7 @@ mod tests {
     #[test]
     fn a_whole_send_fits_the_pipe_with_pages_of_any_size() {
         for page_bytes in [4 << 10, 16 << 10, 64 << 10] {
-            let body_pages = READ_BYTES_MAX as usize / page_bytes + 1;
+            let body_pages = ZERO_COPY_READ_BYTES_MAX as usize / page_bytes + 1;
             let pages = HEAD_BUFFER_BYTES.div_ceil(page_bytes) + body_pages;
             assert!(pages <= PIPE_BYTES as usize / page_bytes, "pages of {page_bytes}");
         }
