@@ -65,7 +65,7 @@ impl Shard {
             counters.disk_so_far(what, count)
         });
         counters.disk_error(error);
-        // They do not change afterwards, and this runs for every disk hit.
+        // They do not change afterwards, and this runs after disk hits.
         if !counters.is_disk_recovered() {
             let found = || disk.data.iter().chain(disk.metadata.iter()).map(AreaStore::recovered);
             let sum = |what: fn(Recovered) -> u64| found().map(what).sum();

@@ -51,8 +51,8 @@ pub(crate) fn probe() -> io::Result<()> {
 impl Pipe {
     fn new() -> io::Result<Pipe> {
         let (reader, writer) = io::pipe()?;
-        // SAFETY: this command takes no pointer.
         let resize = |bytes: libc::c_int| {
+            // SAFETY: this command takes no pointer.
             check(unsafe { libc::fcntl(writer.as_raw_fd(), libc::F_SETPIPE_SZ, bytes) })
         };
         // The system may limit the size of pipes. What does not fit is copied.

@@ -8,7 +8,7 @@ use nilas_shards::Delivered;
 use nilas_shards::disk::PAGE_BYTES;
 use nilas_shards::store::{Leases, READ_BYTES_MAX, ReadKind};
 
-use super::held_bytes;
+use super::{DiskTier, READERS_MAX, held_bytes};
 use crate::call::{BlockWant, Call, ReadAnswer};
 use crate::object::mapping::StoreClass;
 use crate::owner::fill;
@@ -29,8 +29,12 @@ pub fn applies(shard: &Shard, want: &BlockWant) -> bool {
 pub async fn serve(shard: Rc<Shard>, mut delivered: Delivered<Call>) {
     let Call::Read(call) = &mut *delivered else { return };
     let mut leases = Leases::new();
-    read(&shard, &call.want, call.kind, &mut leases).await;
-    shard.report_disk();
+    let Some(disk) = &shard.disk else { return };
+    read(&shard, disk, &call.want, call.kind, &mut leases).await;
+    // While reads overlap, the periodic report is enough.
+    if disk.readers.available_permits() == READERS_MAX * disk.devices().len() {
+        shard.report_disk();
+    }
     call.waited = true;
     if leases.is_empty() {
         return fill::serve_read(&shard, delivered);
@@ -42,8 +46,13 @@ pub async fn serve(shard: Rc<Shard>, mut delivered: Delivered<Call>) {
 }
 
 /// Leases a prefix of the wanted bytes, record by record.
-async fn read(shard: &Shard, want: &BlockWant, kind: ReadKind, leases: &mut Leases) {
-    let Some(disk) = &shard.disk else { return };
+async fn read(
+    shard: &Shard,
+    disk: &DiskTier,
+    want: &BlockWant,
+    kind: ReadKind,
+    leases: &mut Leases,
+) {
     let Ok(_permit) = disk.readers.acquire().await else { return };
     let identity = want.mapping.full_identity(&shard.geometry);
     let mut rest = want.range;
