@@ -22,8 +22,7 @@ use nilas_shards::area::{
 };
 use nilas_shards::disk::{AreaPlace, PAGE_BYTES};
 use nilas_shards::store::{BlockId, FillPermit};
-use nilas_shards::{Delivered, Reactor};
-use tokio::sync::Semaphore;
+use nilas_shards::{Delivered, LocalSemaphore, Reactor};
 
 pub use budget::{DiskBudget, StoreBudget};
 pub use place::{DeviceAreas, ShardDisk};
@@ -61,7 +60,7 @@ pub struct DiskTier {
     devices: Vec<DeviceAreas>,
     pub(crate) data: AreaSet,
     pub(crate) metadata: AreaSet,
-    readers: Semaphore,
+    readers: LocalSemaphore,
     /// Runs that wait for room, in order, each with the number of its area.
     backlog: RefCell<VecDeque<(BlockWant, ByteRange, usize)>>,
     pub(crate) unwritten_data: RefCell<Unwritten>,
@@ -106,7 +105,7 @@ impl DiskTier {
             replicas: RefCell::new(Replicas::new(data_areas.bytes())),
             data: data_areas,
             metadata: set(|device| &device.metadata, metadata, of_metadata),
-            readers: Semaphore::new(READERS_MAX * devices.len()),
+            readers: LocalSemaphore::new(READERS_MAX * devices.len()),
             devices,
             backlog: RefCell::default(),
             unwritten_data: RefCell::new(Unwritten::new(data.unwritten_bytes())),
@@ -269,7 +268,7 @@ pub fn first_part(shard: &Shard, want: &BlockWant, run: ByteRange) -> (ByteRange
 /// what is found there is another object's, it will be found there again: the origin is to bring the rest.
 pub async fn read_into(shard: &Rc<Shard>, want: &BlockWant, permit: &mut FillPermit) -> FillSource {
     let Some(disk) = &shard.disk else { return FillSource::Disk };
-    let Ok(_place) = disk.readers.acquire().await else { return FillSource::Disk };
+    let _permit = disk.readers.acquire().await;
     let identity = want.mapping.full_identity(&shard.geometry);
     while let Some((area, held)) =
         disk.of(want.class).find(want.id(), next_read(shard, want, permit))

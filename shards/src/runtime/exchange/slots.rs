@@ -50,6 +50,12 @@ impl LocalSemaphore {
     pub async fn acquire(&self) -> impl Sized + use<'_> {
         reserve(&self.0).await
     }
+
+    /// Whether no permit is taken.
+    pub fn is_idle(&self) -> bool {
+        let permits = self.0.borrow();
+        permits.free.len() == permits.slots.len()
+    }
 }
 
 /// A place that one call has; given back when dropped, or when the box on its way has come.

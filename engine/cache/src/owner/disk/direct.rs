@@ -8,7 +8,7 @@ use nilas_shards::Delivered;
 use nilas_shards::disk::PAGE_BYTES;
 use nilas_shards::store::{Leases, READ_BYTES_MAX, ReadKind};
 
-use super::{DiskTier, READERS_MAX, held_bytes};
+use super::{DiskTier, held_bytes};
 use crate::call::{BlockWant, Call, ReadAnswer};
 use crate::object::mapping::StoreClass;
 use crate::owner::fill;
@@ -32,7 +32,7 @@ pub async fn serve(shard: Rc<Shard>, mut delivered: Delivered<Call>) {
     let Some(disk) = &shard.disk else { return };
     read(&shard, disk, &call.want, call.kind, &mut leases).await;
     // While reads overlap, the periodic report is enough.
-    if disk.readers.available_permits() == READERS_MAX * disk.devices().len() {
+    if disk.readers.is_idle() {
         shard.report_disk();
     }
     call.waited = true;
@@ -53,7 +53,7 @@ async fn read(
     kind: ReadKind,
     leases: &mut Leases,
 ) {
-    let Ok(_permit) = disk.readers.acquire().await else { return };
+    let _permit = disk.readers.acquire().await;
     let identity = want.mapping.full_identity(&shard.geometry);
     let mut rest = want.range;
     while !rest.is_empty()
