@@ -311,6 +311,18 @@ def test_bars_prints_one_line_and_goes_on_after_a_group_fails(tmp_path):
     assert "wave/total" in perf(*bars, "--only=wave", "--gate", status=1, NILAS_PYTHON=python).stderr
 
 
+@pytest.mark.long
+@pytest.mark.timeout(900)
+def test_every_data_path_is_measured_on_its_own_tier_beside_its_peer(tmp_path):
+    needs("nginx", "nginx-light")
+    needs("fio")
+    cases = "--cases=tls-4k,miss-1m,fills-64k,disk-4k"
+    record = recorded(tmp_path, "bars", NODE, cases, "--rounds=1", "--duration-ms=500", f"--folder={tmp_path}")
+    assert [ratio["aim"] for ratio in record["ratios"]] == [0.9, 1.15, 2, 0.45]
+    assert record["figures"]["miss/miss-1m/origin-share"] >= 0.95
+    assert record["figures"]["disk/disk-4k/device-bytes-per-byte"] >= 1
+
+
 def test_a_cluster_is_compared_with_a_single_node(tmp_path):
     record = recorded(tmp_path, "cluster", NODE, *BRIEF, "--only=cold,put")
     assert [ratio["name"] for ratio in record["ratios"]] == ["cold/get-64k-c1/p50-vs-single", "put/put-4k-c1/p50-vs-single"]

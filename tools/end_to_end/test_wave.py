@@ -8,7 +8,7 @@ import pytest
 
 from lakehouse import engine, node, programs
 from lakehouse.selection import sizes
-from lakehouse.wave import report, worker
+from lakehouse.wave import own_cache, report, worker
 from lakehouse.wave.run import Pass
 
 
@@ -42,3 +42,26 @@ def test_ratios_are_medians_of_passes_of_the_same_round():
     ]
     found = [(each["value"], each["met"]) for each in report.ratios(passes)]
     assert found == [(1.25, False), (1, True), (10, True), (0.15, True), (10, False), (1.1, False), (1.1, True)]
+
+
+@pytest.mark.long
+@pytest.mark.timeout(1800)
+@pytest.mark.parametrize("name", own_cache.ENGINES)
+def test_the_node_and_the_engines_own_cache_both_serve_the_warm_pass(name, tmp_path):
+    options = ["--own-caches", "--engines", name, "--scale", "0.01", "--queries", "tpch/q15", "tpcds/item"]
+    options += ["--record", tmp_path, "--server-binary", node.SERVER]
+    subprocess.run([sys.executable, "-m", "lakehouse.wave", *options], cwd=engine.FOLDER, check=True)
+    (record,) = tmp_path.glob("*-own-caches.csv")
+    rows = csv.DictReader(line for line in record.read_text().splitlines() if not line.startswith("#"))
+    fetched = {row["way"]: int(row["origin_bytes"]) for row in rows}
+    assert min(fetched["direct"], fetched["cold"], fetched["own-cold"]) > 20 * max(fetched["warm"], fetched["own-warm"])
+
+
+def test_own_caches_are_compared_only_if_they_served_the_warm_pass():
+    ways = {"direct": (10, 1000), "cold": (3, 500), "own-cold": (5, 500), "warm": (1, 0), "own-warm": (2, 0)}
+    passes = [Pass("chdb", 30, way, {"tpch/q01": seconds}, 1, fetched) for way, (seconds, fetched) in ways.items()]
+    assert [(each["value"], each["met"]) for each in own_cache.ratios(passes)] == [(0.5, True), (0.3, False)]
+    own_cache.check_caches(passes[0], passes[3:])
+    passes[4].origin_bytes = 100
+    with pytest.raises(SystemExit, match="own-warm fetched 100 bytes"):
+        own_cache.check_caches(passes[0], passes[3:])

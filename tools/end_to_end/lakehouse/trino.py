@@ -3,6 +3,7 @@
 import contextlib
 import json
 import pathlib
+import re
 import urllib.request
 from collections.abc import Mapping
 from typing import Any, Self
@@ -25,7 +26,7 @@ JVM_OPTIONS += ["-Djdk.attach.allowAttachSelf=true", "-XX:+UseG1GC", "-XX:+ExitO
 QUICK_START = ["-Xmx1g", "-XX:TieredStopAtLevel=1"]
 FULL_SPEED = ["-Xmx4g", "-XX:ReservedCodeCacheSize=512M", "-XX:PerMethodRecompilationCutoff=10000"]
 # Without the second, Trino rounds times to milliseconds.
-HEADERS = {"X-Trino-User": "test", "X-Trino-Client-Capabilities": "PARAMETRIC_DATETIME", "X-Trino-Catalog": "lake"}
+HEADERS = {"X-Trino-User": "test", "X-Trino-Client-Capabilities": "PARAMETRIC_DATETIME"}
 
 
 class TrinoFailed(Exception):
@@ -41,13 +42,16 @@ class TrinoFailed(Exception):
 
 
 class Trino:
-    """Running servers, to be used in `with`. `catalog` is the text of `lake.properties`.
+    """Running servers, to be used in `with`. `catalog` is the text of `lake.properties`, or such texts by name.
 
     Without `workers`, the coordinator executes the queries itself. `full_speed` is for measurements: it gives the JVMs
     their optimizing compiler and a larger heap.
     """
 
-    def __init__(self, folder: pathlib.Path, catalog: str, *, workers: int = 0, full_speed: bool = False) -> None:
+    def __init__(
+        self, folder: pathlib.Path, catalog: str | Mapping[str, str], *, workers: int = 0, full_speed: bool = False
+    ) -> None:
+        catalogs = {"lake": catalog} if isinstance(catalog, str) else catalog
         ports = free_ports(1 + workers)
         self.url = f"http://127.0.0.1:{ports[0]}"
         self.workers = [f"worker-{number}" for number in range(workers)]
@@ -59,14 +63,14 @@ class Trino:
             self.servers: list[Child] = []
             for (name, role), port in zip(roles.items(), ports, strict=True):
                 settings = {"node.id": name, "http-server.http.port": port, "discovery.uri": self.url, **role}
-                server = _launch(folder / name, settings, catalog, FULL_SPEED if full_speed else QUICK_START)
+                server = _launch(folder / name, settings, catalogs, FULL_SPEED if full_speed else QUICK_START)
                 self.servers.append(stack.enter_context(server))
             until("Trino starts", self._is_ready, START_SECONDS_MAX)
             self._stack = stack.pop_all()
 
-    def sql(self, text: str, schema: str | None = None) -> list[list[Any]]:
+    def sql(self, text: str, schema: str | None = None, catalog: str = "lake") -> list[list[Any]]:
         """The rows of a statement, as Trino's JSON has them: decimals and times are strings, and binary is Base64."""
-        headers = HEADERS | ({"X-Trino-Schema": schema} if schema else {})
+        headers = HEADERS | {"X-Trino-Catalog": catalog} | ({"X-Trino-Schema": schema} if schema else {})
         rows: list[list[Any]] = []
         page = _fetch(f"{self.url}/v1/statement", text.encode(), headers)
         while "error" not in page:
@@ -99,8 +103,35 @@ class Trino:
         self.stop()
 
 
+def tpch_text(text: str) -> str:
+    """One of DuckDB's TPC-H queries in a form that Trino accepts too. It does not group by an alias."""
+    return re.sub(r"GROUP BY\s+supplier_no", "GROUP BY l_suppkey", text.strip().removesuffix(";"))
+
+
 def seaweed_catalog(seaweed: Seaweed, endpoint: Endpoint) -> str:
     """The properties for SeaweedFS's catalog, with all files going through `endpoint`."""
+    return _rest_catalog(seaweed) + _properties({"fs.native-s3.enabled": True, **_s3_settings("s3", endpoint)})
+
+
+def caching_catalog(seaweed: Seaweed, endpoint: Endpoint, folder: pathlib.Path, mebibytes: int) -> str:
+    """The same with Trino's file cache in `folder`. In this version that is Rubix, which needs the Hadoop S3 client."""
+    (folder / "files").mkdir(parents=True)
+    limit = f"<property><name>rubix.cache.max.size.mb</name><value>{mebibytes}</value></property>"
+    (folder / "rubix.xml").write_text(f"<configuration>{limit}</configuration>")
+    bookkeeper_port, data_transfer_port = free_ports(2)
+    cache = {
+        "hive.config.resources": folder / "rubix.xml",
+        "hive.cache.enabled": True,
+        "hive.cache.location": folder / "files",
+        "hive.cache.read-mode": "read-through",
+        "hive.cache.start-server-on-coordinator": True,
+        "hive.cache.bookkeeper-port": bookkeeper_port,
+        "hive.cache.data-transfer-port": data_transfer_port,
+    }
+    return _rest_catalog(seaweed) + _properties({**cache, **_s3_settings("hive.s3", endpoint)})
+
+
+def _rest_catalog(seaweed: Seaweed) -> str:
     return _properties(
         {
             "connector.name": "iceberg",
@@ -109,24 +140,29 @@ def seaweed_catalog(seaweed: Seaweed, endpoint: Endpoint) -> str:
             "iceberg.rest-catalog.warehouse": f"s3://{TABLE_BUCKET}",
             "iceberg.rest-catalog.security": "OAUTH2",
             "iceberg.rest-catalog.oauth2.credential": f"{seaweed.endpoint.access_key}:{seaweed.endpoint.secret_key}",
-            "fs.native-s3.enabled": True,
-            "s3.endpoint": endpoint.url,
-            "s3.region": REGION,
-            "s3.path-style-access": True,
-            "s3.aws-access-key": endpoint.access_key,
-            "s3.aws-secret-key": endpoint.secret_key,
         }
     )
 
 
-def _launch(folder: pathlib.Path, settings: Mapping[str, object], catalog: str, options: list[str]) -> Child:
+def _s3_settings(prefix: str, endpoint: Endpoint) -> dict[str, object]:
+    return {
+        f"{prefix}.endpoint": endpoint.url,
+        f"{prefix}.region": REGION,
+        f"{prefix}.path-style-access": True,
+        f"{prefix}.aws-access-key": endpoint.access_key,
+        f"{prefix}.aws-secret-key": endpoint.secret_key,
+    }
+
+
+def _launch(folder: pathlib.Path, settings: Mapping[str, object], catalogs: Mapping[str, str], options: list[str]) -> Child:
     java = pathlib.Path(programs.conda(*PACKAGE))
     home = java.parents[1] / "opt" / "trino-server"
     for name in ("etc/catalog", "plugin"):
         (folder / name).mkdir(parents=True)
     # Loading all plugins would take minutes.
     (folder / "plugin/iceberg").symlink_to(home / "plugin/iceberg")
-    (folder / "etc/catalog/lake.properties").write_text(catalog)
+    for name, text in catalogs.items():
+        (folder / f"etc/catalog/{name}.properties").write_text(text)
     local = {"node.environment": "test", "node.bind-ip": "127.0.0.1", "node.internal-address": "127.0.0.1"}
     (folder / "etc/config.properties").write_text(_properties({**local, **settings}))
     command = ["env", "-C", folder, java, *JVM_OPTIONS, *options, "-cp", home / "lib/*", "io.trino.server.TrinoServer"]

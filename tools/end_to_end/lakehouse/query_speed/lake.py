@@ -4,7 +4,6 @@ import contextlib
 import fcntl
 import functools
 import pathlib
-import re
 import struct
 import uuid
 from collections.abc import Iterator, Sequence
@@ -16,7 +15,7 @@ import pyarrow
 import pyarrow.parquet
 from pyiceberg.io.pyarrow import parquet_file_to_data_file, schema_to_pyarrow
 
-from .. import handmade, raw_commits, tables
+from .. import handmade, raw_commits, tables, trino
 from ..endpoint import Endpoint
 from ..wave.lake import GENERATED, ROWS_A_FILE
 
@@ -39,9 +38,7 @@ def tpch_queries() -> dict[int, str]:
         duckdb_extensions.import_extension("tpch", con=connection)
         connection.load_extension("tpch")
         rows = connection.execute("SELECT query_nr, query FROM tpch_queries()").fetchall()
-    queries = {number: text.strip().removesuffix(";") for number, text in rows}
-    # Trino does not group by an alias.
-    return queries | {15: re.sub(r"GROUP BY\s+supplier_no", "GROUP BY l_suppkey", queries[15])}
+    return {number: trino.tpch_text(text) for number, text in rows}
 
 
 @contextlib.contextmanager

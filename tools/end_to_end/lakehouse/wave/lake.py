@@ -34,10 +34,11 @@ http {{
 """
 
 
-def queries():
-    """SQL by `suite/name`; every engine gets the same text."""
+def queries(prefixes=("",)):
+    """SQL by `suite/name`, of the names that begin with one of `prefixes`; every engine gets the same text."""
     rows = _duckdb("tpch").execute("SELECT query_nr, query FROM tpch_queries()").fetchall()
-    return {**{f"tpch/q{number:02}": text for number, text in rows}, **TPCDS_QUERIES}
+    every = {**{f"tpch/q{number:02}": text for number, text in rows}, **TPCDS_QUERIES}
+    return {name: text for name, text in every.items() if name.startswith(tuple(prefixes))}
 
 
 def load(catalog, scale):

@@ -8,7 +8,7 @@ import platform
 import statistics
 import time
 
-from .. import node
+from .. import node, trino
 from .run import FLOORS, WAYS
 
 AIM_LATENCY_MS = 30
@@ -23,15 +23,15 @@ def facts(options):
         "kernel": platform.release(),
         "load_average": f"{os.getloadavg()[0]:.1f}",
         "server": node.run(["--version"], server=node.SERVER)[1].strip(),
-        **{name: importlib.metadata.version(name) for name in options.engines},
+        **{name: trino.VERSION if name == "trino" else importlib.metadata.version(name) for name in options.engines},
         **{name: getattr(options, name) for name in ("scale", "shards", "rounds")},
     }
 
 
-def record(passes, facts, folder):
+def record(passes, facts, folder, suite):
     """Writes a row for each pass, with each query's seconds; the file's path."""
     folder.mkdir(parents=True, exist_ok=True)
-    path = folder / f"{facts['date']}-wave.csv"
+    path = folder / f"{facts['date']}-{suite}.csv"
     fields = [name for name in vars(passes[0]) if name != "seconds"]
     with path.open("w") as file:
         file.writelines(f"# {name}: {value}\n" for name, value in facts.items())

@@ -44,8 +44,7 @@ class Pass:
 
 def measure(options):
     """Every pass, in the order in which it ran."""
-    if not (BINARIES / "nilas-recorder").exists():
-        subprocess.run(["cargo", "build", "--bin", "nilas-recorder"], cwd=REPOSITORY, check=True)
+    build_recorder()
     cells = list(itertools.product(options.engines, options.latencies_ms))
     passes = sum(options.rounds * len(WAYS + FLOORS * (name == "duckdb")) + 1 for name, _ in cells)
     with contextlib.ExitStack() as stack:
@@ -121,40 +120,19 @@ class _Wave:
                         sys.exit(f"{name} gave other rows for {query} {way} than direct")
                     self.progress.advance(self.task)
         for way in endpoints:
-            traffic = _traffic(proxy.since(mark)) if proxy and way not in FLOORS else ()
+            traffic = traffic_of(proxy.since(mark)) if proxy and way not in FLOORS else ()
             if traffic and way in ("warm", "restarted"):
                 for record in [each for each in proxy.since(mark) if each["bytes_sent"]][:MISSES_SHOWN_MAX]:
                     print(f"{name} missed in the {way} pass: {record}", file=sys.stderr)
             self.passes.append(Pass(name, latency_ms, way, seconds[way], *traffic))
 
-    @contextlib.contextmanager
     def _worker(self, name, way, endpoint):
-        """A function from SQL to its seconds and digest, in a new process of the engine."""
-        options = {"as_parquet": True} if way == "nginx-parquet" else {}
-        job = {"engine": name, "endpoint": dataclasses.asdict(endpoint), "options": options, "tables": self.tables}
-        command = [sys.executable, "-m", "lakehouse.wave.worker"]
-        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "bufsize": 0}
-        with subprocess.Popen(command, **pipes, cwd=engine.FOLDER, env=node.quiet_environment()) as worker:
-
-            def ask(message):
-                with contextlib.suppress(BrokenPipeError):
-                    worker.stdin.write(f"{json.dumps(message)}\n".encode())
-                return json.loads(worker.stdout.readline() or sys.exit(f"{name} ended with status {worker.wait()}"))
-
-            # Its start must not compete with another worker's query.
-            ask(job)
-            yield ask
-        if worker.returncode:
-            sys.exit(f"{name} ended with status {worker.returncode}")
+        return engine_process(name, endpoint, self.tables, {"as_parquet": True} if way == "nginx-parquet" else {})
 
     def _start(self, origin, folder, is_watching):
         """A node on the device in `folder`, once it has done all that it does unasked."""
-        budget = f"{max(int(768 * float(self.options.scale)), 256)}MiB"
-        keys = {"cache.data_bytes": budget, "disk.path": folder, "disk.data_bytes": budget}
-        keys |= {"disk.metadata_bytes": "128MiB", "disk.mapping_bytes": "64MiB"}
         catalogs = [watch.catalog_settings(self.seaweed)] if is_watching else []
-        cache = self._kept(node.Node(origin, folder, keys, self.options.shards, catalogs=catalogs))
-        until("the device is recovered", lambda: device.is_recovered(cache), RECOVERY_SECONDS_MAX)
+        cache = self.stack.enter_context(running_node(origin, folder, self.options, catalogs=catalogs))
         if is_watching:
             self._wait_for(cache)
         return cache
@@ -168,7 +146,51 @@ class _Wave:
         return server
 
 
-def _traffic(records):
+def budget_mebibytes(scale):
+    """The size of a cache, which holds all tables."""
+    return max(int(768 * float(scale)), 256)
+
+
+@contextlib.contextmanager
+def running_node(origin, folder, options, **more):
+    """A node that has recovered the device in `folder`."""
+    budget = f"{budget_mebibytes(options.scale)}MiB"
+    keys = {"cache.data_bytes": budget, "disk.path": folder, "disk.data_bytes": budget}
+    keys |= {"disk.metadata_bytes": "128MiB", "disk.mapping_bytes": "64MiB"}
+    cache = node.Node(origin, folder, keys, options.shards, **more)
+    try:
+        until("the device is recovered", lambda: device.is_recovered(cache), RECOVERY_SECONDS_MAX)
+        yield cache
+    finally:
+        cache.stop()
+
+
+@contextlib.contextmanager
+def engine_process(name, endpoint, described_tables, options):
+    """A function from SQL to its seconds and digest, in a new process of the engine."""
+    job = {"engine": name, "endpoint": dataclasses.asdict(endpoint), "options": options, "tables": described_tables}
+    command = [sys.executable, "-m", "lakehouse.wave.worker"]
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "bufsize": 0}
+    with subprocess.Popen(command, **pipes, cwd=engine.FOLDER, env=node.quiet_environment()) as worker:
+
+        def ask(message):
+            with contextlib.suppress(BrokenPipeError):
+                worker.stdin.write(f"{json.dumps(message)}\n".encode())
+            return json.loads(worker.stdout.readline() or sys.exit(f"{name} ended with status {worker.wait()}"))
+
+        # Its start must not compete with another worker's query.
+        ask(job)
+        yield ask
+    if worker.returncode:
+        sys.exit(f"{name} ended with status {worker.returncode}")
+
+
+def build_recorder():
+    if not (BINARIES / "nilas-recorder").exists():
+        subprocess.run(["cargo", "build", "--bin", "nilas-recorder"], cwd=REPOSITORY, check=True)
+
+
+def traffic_of(records):
     """Requests that the origin answered, the bytes it sent, and how many of them were distinct."""
     pieces = collections.defaultdict(list)
     for record in records:

@@ -1,4 +1,4 @@
-"""One pass of one engine, in a process of its own and with its own caches off.
+"""One pass of one engine, in a process of its own and with its own caches off unless the job turns them on.
 
 Reads lines of JSON: a job, answered when the engine is ready, then queries, answered with seconds and a digest of the rows.
 Tables are opened by their metadata files, so no catalog is timed.
@@ -7,12 +7,17 @@ Tables are opened by their metadata files, so no catalog is timed.
 import hashlib
 import json
 import os
+import pathlib
 import re
 import sys
 import time
 
 from .. import engine
 from ..endpoint import REGION, Endpoint
+
+CLICKHOUSE_CACHE = """<clickhouse><filesystem_caches><files>
+<path>{folder}/files</path><max_size>{mebibytes}Mi</max_size>
+</files></filesystem_caches></clickhouse>"""
 
 
 def duckdb(endpoint, tables, as_parquet=False):
@@ -45,14 +50,20 @@ def polars(endpoint, tables):
     return open_table, lambda sql: context.execute(sql).collect().to_arrow()
 
 
-def chdb(endpoint, tables):
+def chdb(endpoint, tables, caches_metadata=False, file_cache=None):
+    """`file_cache` gives the `folder` and `mebibytes` of ClickHouse's filesystem cache."""
     import chdb.session
 
-    session = chdb.session.Session()
-    session.query(
-        "SET join_use_nulls = 1, use_iceberg_metadata_files_cache = 0, use_parquet_metadata_cache = 0,"
-        " use_cache_for_count_from_files = 0, use_query_condition_cache = 0"
-    )
+    if file_cache:
+        settings = pathlib.Path(file_cache["folder"], "clickhouse.xml")
+        settings.write_text(CLICKHOUSE_CACHE.format(**file_cache))
+        session = chdb.session.Session(f":memory:?config-file={settings}")
+        session.query("SET enable_filesystem_cache = 1, filesystem_cache_name = 'files'")
+    else:
+        session = chdb.session.Session()
+    session.query("SET join_use_nulls = 1, use_cache_for_count_from_files = 0, use_query_condition_cache = 0")
+    if not caches_metadata:
+        session.query("SET use_iceberg_metadata_files_cache = 0, use_parquet_metadata_cache = 0")
 
     def open_table(name):
         root, _, file = _url(endpoint, tables[name]["metadata"]).rpartition("/metadata/")
@@ -72,8 +83,12 @@ def _url(endpoint, location):
 
 
 def digest(table):
+    return digest_of_rows(row.values() for row in table.to_pylist())
+
+
+def digest_of_rows(rows):
     """Of rows in any order. Sums of floats depend on the order of their terms, so they are rounded."""
-    rows = [[f"{it:.7g}" if isinstance(it, float) else str(it) for it in row.values()] for row in table.to_pylist()]
+    rows = [[f"{it:.7g}" if isinstance(it, float) else str(it) for it in row] for row in rows]
     return hashlib.sha256(repr(sorted(rows)).encode()).hexdigest()
 
 
