@@ -66,7 +66,7 @@ pub struct BarsOptions {
     #[arg(long, value_delimiter = ',', value_name = "CASE", conflicts_with_all = ["only", "skip"])]
     #[arg(value_parser = PathCase::named)]
     cases: Vec<PathCase>,
-    /// MiB that the group cold reads. The eight objects of the data path hold half as much.
+    /// MiB that the groups cold and disk read. Less than 1024 also shrinks the objects of the data path.
     #[arg(long, default_value_t = 1024, value_parser = within(64_u64, 1 << 20))]
     mebibytes: u64,
     /// A folder on the disk that the group disk measures.

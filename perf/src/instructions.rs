@@ -1,9 +1,10 @@
-//! The instruction gate: callgrind counts what a warm request executes between the ring's completion and the
+//! The instruction gate: callgrind counts what a request executes between the ring's completion and the
 //! next submission, and the counts are held against `perf/budgets.json`. They do not depend on load.
-//! What is counted is `subject`, on the node of `rig`.
+//! What is counted is in `subject` and `paths`, on the node of `rig`.
 
 mod callgrind;
 pub mod case;
+mod paths;
 pub mod rig;
 mod subject;
 
@@ -14,11 +15,13 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use clap::builder::PossibleValuesParser;
+use nilas_engine::metrics::Tier;
 use serde::{Deserialize, Serialize};
 
 use crate::cleanup;
 use crate::error::{Doing, Error, Result};
 use callgrind::Profile;
+use case::PATH_CASES;
 use subject::{COUNTED_FUNCTION, REPETITIONS, Slowdown};
 
 /// How far a count may be from its budget. Downwards too: slack would hide the next regression.
@@ -60,12 +63,15 @@ struct Cost {
     instructions: u64,
     hashing: u64,
     atomics: u64,
+    /// In all repetitions together, since a path may allocate only now and then.
+    #[serde(default)]
+    allocations: u64,
 }
 
 /// By build, then by operation.
 type Budgets = BTreeMap<String, BTreeMap<String, Cost>>;
 
-/// Counts and prints a table. Fails on a count off its budget, an allocation or a lock.
+/// Counts and prints a table. Fails on a count off its budget, a lock in a hit, or an allocation in a plain memory hit.
 pub fn run(options: &InstructionOptions, out: &mut dyn Write) -> Result<()> {
     if options.subject {
         return subject::run(&options.plant, |name| options.selects(name))
@@ -91,12 +97,14 @@ pub fn run(options: &InstructionOptions, out: &mut dyn Write) -> Result<()> {
     for (name, profile) in &profiles {
         let budget = budgets.get(&build).and_then(|budgets| budgets.get(*name));
         let allowed = budget.map_or("none yet: --update".into(), |it| it.instructions.to_string());
-        let Cost { instructions, hashing, atomics } = Cost::of(profile);
-        let allocations = profile.allocations as f64 / REPETITIONS as f64;
+        let Cost { instructions, hashing, atomics, allocations } = Cost::of(profile);
+        let allocations = allocations as f64 / REPETITIONS as f64;
         report += &format!(
             "| {name} | {instructions} | {allowed} | {hashing} | {atomics} | {allocations} |\n"
         );
-        faults.extend(judge(profile, budget).iter().map(|fault| format!("\n  {name}: {fault}")));
+        faults.extend(
+            judge(name, profile, budget).iter().map(|fault| format!("\n  {name}: {fault}")),
+        );
     }
     out.write_all(report.as_bytes()).doing("printing")?;
     if faults.is_empty() {
@@ -114,14 +122,18 @@ impl Cost {
             instructions: profile.instructions / REPETITIONS,
             hashing: profile.hashing / REPETITIONS,
             atomics: profile.atomics / REPETITIONS,
+            allocations: profile.allocations,
         }
     }
 }
 
-fn judge(profile: &Profile, budget: Option<&Cost>) -> Vec<String> {
-    let mut faults: Vec<_> =
-        profile.locking.iter().map(|name| format!("a lock in {name}")).collect();
-    if profile.allocations > 0 {
+fn judge(name: &str, profile: &Profile, budget: Option<&Cost>) -> Vec<String> {
+    let path = PATH_CASES.iter().find(|case| case.name == name);
+    // All shards share an origin's limits and health. The budget of atomics bounds their locks.
+    let may_lock = path.is_some_and(|case| case.tier == Some(Tier::Origin));
+    let locking = profile.locking.iter().filter(|_| !may_lock);
+    let mut faults: Vec<_> = locking.map(|name| format!("a lock in {name}")).collect();
+    if profile.allocations > 0 && path.is_none() {
         faults.push(format!("{} allocations in {REPETITIONS} requests", profile.allocations));
     }
     let (cost, Some(budget)) = (Cost::of(profile), budget) else { return faults };
@@ -129,6 +141,7 @@ fn judge(profile: &Profile, budget: Option<&Cost>) -> Vec<String> {
         ("instructions", cost.instructions, budget.instructions),
         ("instructions of SHA-256", cost.hashing, budget.hashing),
         ("atomics", cost.atomics, budget.atomics),
+        ("allocations", cost.allocations, budget.allocations),
     ] {
         if counted.abs_diff(allowed) as f64 > allowed as f64 * TOLERANCE {
             faults.push(format!("{counted} {what}, budget {allowed}"));

@@ -7,7 +7,7 @@ use std::time::Duration;
 use nilas_base::{Clock, MIB};
 
 use super::{Bars, Group};
-use crate::data_path::{DataPath, OBJECTS, PathCase, Tier};
+use crate::data_path::{DataPath, OBJECT_BYTES, OBJECTS, PathCase, Tier};
 use crate::disk_read::fio::{self, Direction, FioJob};
 use crate::error::Result;
 use crate::link::pause_until;
@@ -54,7 +54,7 @@ impl Bars<'_> {
         if let Some(data_path) = &self.data_path {
             return Ok(Arc::clone(data_path));
         }
-        let object_bytes = self.options.mebibytes / 2 / OBJECTS * MIB;
+        let object_bytes = OBJECT_BYTES.min(self.options.mebibytes / 2 / OBJECTS * MIB);
         let made = DataPath::new(object_bytes, self.options.folder.clone(), self.options.rounds)?;
         Ok(Arc::clone(self.data_path.insert(Arc::new(made))))
     }

@@ -1,6 +1,7 @@
 //! The warm requests whose cost is budgeted: what engines send for Iceberg files, in each way of signing.
 
 use nilas_base::{KIB, MIB, UnixMillis};
+use nilas_engine::metrics::Tier;
 use nilas_engine::origin::SigningKey;
 use nilas_net::sigv4::{PayloadHash, SigningIdentity, ToSign, presign, sign};
 
@@ -30,6 +31,8 @@ pub struct Case {
     pub(super) is_replicated: bool,
     pub(super) proof: Proof,
     path: &'static str,
+    /// Where the bytes come from, if not from memory.
+    pub(super) tier: Option<Tier>,
     /// Further parameters of a presigned URL.
     query: &'static str,
     /// Further settings of the node.
@@ -53,6 +56,7 @@ pub(super) const GET: Case = Case {
     is_replicated: false,
     proof: Proof::Headers,
     path: DATA_FILE,
+    tier: None,
     query: "",
     flags: "",
 };
@@ -73,9 +77,20 @@ pub const CASES: [Case; 12] = [
     Case { name: "get-5m-two-shards", shards: 2, body_bytes: 5 * MIB, ..GET },
 ];
 
+/// Requests beyond plain memory hits. They may allocate, within their budgets.
+pub(super) const PATH_CASES: [Case; 5] = [
+    DISK,
+    Case { name: "disk-64k", body_bytes: 64 * KIB, ..DISK },
+    Case { name: "miss-1m", body_bytes: MIB, tier: Some(Tier::Origin), ..GET },
+    // Last, because a random handshake changes the heap, and so what later allocations cost.
+    Case { name: "tls-4k", is_tls: true, ..GET },
+    Case { name: "tls-64k", is_tls: true, body_bytes: 64 * KIB, ..GET },
+];
+const DISK: Case = Case { name: "disk-4k", tier: Some(Tier::Disk), ..GET };
+
 impl Case {
-    /// The request's bytes, signed with `key` at `now`.
-    pub(super) fn request(&self, key: &SigningKey, now: UnixMillis) -> Vec<u8> {
+    /// The request's bytes for a range from byte `start`, signed with `key` at `now`.
+    pub(super) fn request(&self, start: u64, key: &SigningKey, now: UnixMillis) -> Vec<u8> {
         let identity = SigningIdentity {
             access_key: &key.access_key,
             secret: &key.secret_key,
@@ -92,7 +107,7 @@ impl Case {
             ("User-Agent", "duckdb/v1.5.5(linux_amd64) python/3.11".to_owned()),
         ];
         if let Some(last) = self.body_bytes.checked_sub(1) {
-            headers.push(("Range", format!("bytes=0-{last}")));
+            headers.push(("Range", format!("bytes={start}-{}", start + last)));
         }
         let mut text = format!("{method} {path_raw}");
         if self.proof == Proof::Presigned {

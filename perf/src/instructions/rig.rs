@@ -5,19 +5,22 @@ use std::cell::Cell;
 use std::io;
 use std::net::SocketAddr;
 use std::rc::Rc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use nilas_base::{ByteRange, Clock, MIB, ShardId, UnixMillis};
 use nilas_engine::config::{ClientCredential, Inputs, Order, load};
-use nilas_engine::metrics::Metrics;
-use nilas_engine::node::assembly::{Plan, ShardParts};
+use nilas_engine::metrics::{Metrics, Tier};
+use nilas_engine::node::assembly::{Plan, ShardDisk, ShardParts};
 use nilas_engine::origin::{
-    AnswerBody, ORIGIN_QUEUE_MAX, OriginAnswer, OriginPort, OriginQueue, SigningKey,
+    AnswerBody, ORIGIN_QUEUE_MAX, OriginAnswer, OriginPort, OriginQueue, SigningKey, VendedKeys,
+    build_one,
 };
 use nilas_engine::telemetry::Telemetry;
 use nilas_engine::tls::Certificates;
 use nilas_engine::{Session, SessionIssuer};
 use nilas_net::range::{Resolved, parse_range};
+use nilas_shards::disk::{AreaKind, DeviceId, Superblock};
 use nilas_shards::{Exchange, Reactor, Ring, Wait};
 
 use super::case::{Case, Proof};
@@ -26,8 +29,13 @@ pub(super) const NOW: UnixMillis = UnixMillis(1_769_900_000_000);
 const OBJECT_BYTES: u64 = 8 * MIB;
 /// Chosen so that the second of two shards is home to the data file.
 const ORIGIN_ID: [u8; 16] = [7; 16];
-const SETTINGS: &str = "--cache.data_bytes 64MiB --cache.metadata_bytes 32MiB \
-    --cache.immutable_globs ** --buckets.allow la*";
+const SETTINGS: &str =
+    "--cache.metadata_bytes 32MiB --cache.immutable_globs ** --buckets.allow la*";
+const WARM_SETTINGS: &str = "--cache.data_bytes 64MiB";
+/// Memory is soon full, and the shard's own client reads from an origin that its ring plays.
+const MISSING_SETTINGS: &str = "--cache.data_bytes 8MiB --origin.kind s3 \
+    --origin.endpoint http://127.0.0.1:1 --origin.access_key origin --origin.secret_key secret";
+const SEGMENT_BYTES: u64 = 8 * MIB;
 
 /// The shards of one node.
 pub struct Rig {
@@ -55,12 +63,18 @@ impl Rig {
             let listener = reactor.listen(SocketAddr::from(([127, 0, 0, 1], 0)))?;
             address = address.or(listener.local_address().ok());
             reactors.push(reactor.clone());
-            plan.assemble(ShardParts { id, seat, counters, disk: None, reactor }, listener)?;
+            let disk = (case.tier == Some(Tier::Disk)).then(blank_disk).transpose()?;
+            plan.assemble(ShardParts { id, seat, counters, disk, reactor }, listener)?;
         }
         let origin_requests = Rc::default();
         reactors[0].spawn(serve_origin(queue, Rc::clone(&origin_requests)));
-        let rig =
-            Rig { request: case.request(&key, NOW), address, reactors, metrics, origin_requests };
+        let rig = Rig {
+            request: case.request(0, &key, NOW),
+            address,
+            reactors,
+            metrics,
+            origin_requests,
+        };
         rig.settle();
         Ok(rig)
     }
@@ -68,6 +82,18 @@ impl Rig {
     /// Turns the shards until none has anything to do.
     pub fn settle(&self) {
         while self.reactors.iter().filter(|it| !it.turn(Wait::No).is_idle()).count() > 0 {}
+    }
+
+    /// Moves the clock on, and lets the shards do what has become due.
+    pub(super) fn wait(&self, duration: Duration) {
+        let clock = self.reactors[0].clock();
+        clock.advance_to(clock.now().after(duration));
+        self.settle();
+    }
+
+    /// Body bytes sent from `tier` so far.
+    pub(super) fn sent_bytes(&self, tier: Tier) -> u64 {
+        self.metrics.sent_bytes(&[tier])
     }
 
     /// Requests that reached the origin so far.
@@ -92,8 +118,21 @@ pub(super) fn key() -> SigningKey {
     SigningKey { access_key, secret_key, session_token: None }
 }
 
-fn plan(case: &Case, port: OriginPort) -> io::Result<Plan> {
-    let flags = format!("{SETTINGS} --shards {} {}", case.shards, case.flags);
+/// The areas of one shard in a sparse, nameless file.
+fn blank_disk() -> io::Result<ShardDisk> {
+    let kinds = [AreaKind::Mappings, AreaKind::Metadata, AreaKind::Data];
+    let areas = kinds.map(|kind| (kind, 0, 16 * SEGMENT_BYTES));
+    let layout =
+        Superblock::lay_out(DeviceId(ORIGIN_ID), SEGMENT_BYTES as u32, 2 * MIB as u32, &areas);
+    let [mappings, metadata, data] = kinds.map(|it| layout.place(it, 0).expect("it was laid out"));
+    let file = tempfile::tempfile()?;
+    file.set_len(layout.device_bytes)?;
+    Ok(ShardDisk { file: file.into(), data, metadata, mappings })
+}
+
+fn plan(case: &Case, mut port: OriginPort) -> io::Result<Plan> {
+    let more = if case.tier.is_some() { MISSING_SETTINGS } else { WARM_SETTINGS };
+    let flags = format!("{SETTINGS} {more} --shards {} {}", case.shards, case.flags);
     let tls_flags = if case.is_tls { crate::tls::node_flags() } else { Vec::new() };
     let arguments = flags.split_whitespace().map(str::to_owned).chain(tls_flags).collect();
     let order = load(&Inputs { arguments, variables: Vec::new(), cores: 2 })
@@ -101,8 +140,12 @@ fn plan(case: &Case, port: OriginPort) -> io::Result<Plan> {
     let Order::Run { mut config, .. } = order else { unreachable!("the flags say to run") };
     config.credentials = vec![ClientCredential::new(&key().access_key, &key().secret_key)];
     let telemetry = Telemetry::new(&config.telemetry, case.shards.into(), 0);
-    let plan =
-        Plan::new(&config, ORIGIN_ID, Clock::simulated(NOW), port).with_telemetry(&telemetry);
+    let clock = Clock::simulated(NOW);
+    if case.tier.is_some() {
+        let origin = build_one(&config.origin.settings, &clock, &VendedKeys::default());
+        port = port.with_shard_reads(origin.map_err(io::Error::other)?);
+    }
+    let plan = Plan::new(&config, ORIGIN_ID, clock, port).with_telemetry(&telemetry);
     let plan = if case.is_replicated { plan } else { plan.with_hot_reads_min(u32::MAX) };
     let Some(tls) = &config.server.tls else { return Ok(plan) };
     Ok(plan.with_tls(&Certificates::load(tls, Clock::system()).map_err(io::Error::other)?))

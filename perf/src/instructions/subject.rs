@@ -13,7 +13,8 @@ use nilas_net::sigv4::{Credential, Credentials, Presented, Verifier};
 use nilas_shards::ring::scripted::ScriptedRing;
 use nilas_shards::{Parts, Ring};
 
-use super::case::{CASES, Case, GET};
+use super::case::{CASES, Case, GET, PATH_CASES};
+use super::paths;
 use super::rig::{self, NOW, Rig};
 
 /// Repetitions of each operation, before the count and within it.
@@ -34,13 +35,13 @@ pub enum Slowdown {
 
 /// The operations' names, in the order in which [`run`] counts them.
 pub(super) fn names() -> impl Iterator<Item = &'static str> {
-    ["parse", "verify"].into_iter().chain(CASES.iter().map(|case| case.name))
+    ["parse", "verify"].into_iter().chain(CASES.iter().chain(&PATH_CASES).map(|case| case.name))
 }
 
-/// Runs the selected operations. Panics if one is not answered from memory.
+/// Runs the selected operations. Panics if one does not take the path that it names.
 pub(super) fn run(planted: &[Slowdown], selects: impl Fn(&str) -> bool) -> io::Result<()> {
     let key = OneKey(rig::key());
-    let request = GET.request(&key.0, NOW);
+    let request = GET.request(0, &key.0, NOW);
     let parsed_twice = if planted.contains(&Slowdown::Parser) { REPETITIONS * 3 / 100 } else { 0 };
     let Ok(Parsed::Whole(head, _)) = parse_head(&request) else { unreachable!("a valid request") };
     if selects("parse") {
@@ -55,7 +56,8 @@ pub(super) fn run(planted: &[Slowdown], selects: impl Fn(&str) -> bool) -> io::R
     if selects("verify") {
         counted_section(REPETITIONS, &mut verify);
     }
-    CASES.iter().filter(|case| selects(case.name)).try_for_each(|case| serve(case, planted))
+    CASES.iter().filter(|case| selects(case.name)).try_for_each(|case| serve(case, planted))?;
+    PATH_CASES.iter().filter(|case| selects(case.name)).try_for_each(paths::serve)
 }
 
 fn serve(case: &Case, planted: &[Slowdown]) -> io::Result<()> {
@@ -84,7 +86,7 @@ fn serve(case: &Case, planted: &[Slowdown]) -> io::Result<()> {
 }
 
 #[inline(never)]
-fn counted_section(repetitions: u64, operation: &mut dyn FnMut()) {
+pub(super) fn counted_section(repetitions: u64, operation: &mut dyn FnMut()) {
     let operation = black_box(operation);
     (0..black_box(repetitions)).for_each(|_| operation());
 }

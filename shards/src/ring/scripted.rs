@@ -1,19 +1,26 @@
 //! A ring without I/O, for counting instructions: one connection whose requests the caller supplies and whose
 //! responses are counted and dropped. Unlike the simulator it copies and allocates nothing, so what is counted
-//! above it is the server's own work.
+//! above it is the server's own work. Files are read and written at once, and `server` plays the origin.
+
+mod server;
 
 use std::cell::{Cell, RefCell};
 use std::io;
 use std::net::SocketAddr;
+use std::os::unix::fs::FileExt;
 use std::os::unix::net::{UnixDatagram, UnixListener};
 use std::rc::Rc;
 
 use super::{Completion, Operation, Outcome, Ring, RingBody, RingOptions, RingWait, Token};
+use crate::io::buffer::Buffer;
 use crate::io::doorbell::Doorbell;
 use crate::io::endpoint::{Endpoint, Transport};
+use crate::io::file::File;
 use crate::io::parts::Parts;
 use crate::io::received::Received;
 use crate::sys::provided::BufferPool;
+
+use server::Server;
 
 /// The ring, and the client of its one connection; clones are the same one.
 #[derive(Clone)]
@@ -25,6 +32,7 @@ struct Script {
     accepting: Cell<Option<Token>>,
     completions: RefCell<Vec<Completion>>,
     on_send: Box<dyn Fn(&Parts)>,
+    server: RefCell<Option<Server>>,
 }
 
 impl ScriptedRing {
@@ -36,7 +44,14 @@ impl ScriptedRing {
             accepting: Cell::default(),
             completions: RefCell::default(),
             on_send: Box::new(on_send),
+            server: RefCell::default(),
         }))
+    }
+
+    /// Accepts outgoing connections. For each request, `respond` appends the response's head to the
+    /// vector and returns the length of its body, whose bytes are arbitrary.
+    pub fn serve(&self, respond: impl Fn(&Parts, &mut Vec<u8>) -> usize + 'static) {
+        self.0.server.replace(Some(Server::new(Box::new(respond))));
     }
 
     /// Delivers up to 8 KiB at the next turn. Panics unless the server waits for a request.
@@ -58,6 +73,17 @@ fn placeholder() -> io::Result<Endpoint> {
     Ok(Endpoint::accepted(UnixDatagram::unbound()?.into(), Transport::Unix))
 }
 
+fn read_at(file: &File, buffers: &mut [Buffer], offset_bytes: u64) -> io::Result<usize> {
+    let mut count = 0;
+    for buffer in buffers {
+        let room = buffer.room();
+        file.as_std()?.read_exact_at(buffer.unfilled_mut(), offset_bytes + count as u64)?;
+        buffer.advance(room);
+        count += room;
+    }
+    Ok(count)
+}
+
 impl Ring for ScriptedRing {
     fn body(&self) -> RingBody {
         RingBody::Simulated
@@ -76,6 +102,11 @@ impl Ring for ScriptedRing {
     }
 
     fn start(&mut self, token: Token, operation: Operation) {
+        let operation = match &mut *self.0.server.borrow_mut() {
+            Some(server) => server.start(token, operation, |it, end| self.complete(it, end, false)),
+            None => Some(operation),
+        };
+        let Some(operation) = operation else { return };
         match operation {
             Operation::Accept { .. } => {
                 self.0.accepting.set(Some(token));
@@ -86,7 +117,18 @@ impl Ring for ScriptedRing {
                 (self.0.on_send)(&parts);
                 self.complete(token, Outcome::Sent(Ok(parts.len()), parts), false);
             }
-            other => panic!("a script has no request bodies, disks or peers: {other:?}"),
+            Operation::ReadAt { file, mut buffers, offset_bytes } => {
+                let read = read_at(&file, &mut buffers, offset_bytes);
+                self.complete(token, Outcome::Read(read, buffers), false);
+            }
+            Operation::WriteAt { file, bytes, offset_bytes } => {
+                let all = bytes.to_vec();
+                let written = file.as_std().and_then(|file| file.write_all_at(&all, offset_bytes));
+                let outcome = Outcome::Written(written.map(|()| all.len()), bytes.into_buffer());
+                self.complete(token, outcome, false);
+            }
+            Operation::Sync { .. } => self.complete(token, Outcome::Synced(Ok(())), false),
+            other => panic!("a script has no request bodies or peers: {other:?}"),
         }
     }
 
@@ -98,6 +140,10 @@ impl Ring for ScriptedRing {
         } else if self.0.accepting.get() == Some(token) {
             self.0.accepting.set(None);
             self.complete(token, Outcome::Accepted(Err(cancelled)), false);
+        } else if let Some(server) = &mut *self.0.server.borrow_mut()
+            && let Some(buffers) = server.cancel(token)
+        {
+            self.complete(token, Outcome::Read(Err(cancelled), buffers), false);
         }
     }
 
