@@ -15,13 +15,12 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use clap::builder::PossibleValuesParser;
-use nilas_engine::metrics::Tier;
 use serde::{Deserialize, Serialize};
 
 use crate::cleanup;
 use crate::error::{Doing, Error, Result};
 use callgrind::Profile;
-use case::PATH_CASES;
+use case::{Case, PATH_CASES};
 use subject::{COUNTED_FUNCTION, REPETITIONS, Slowdown};
 
 /// How far a count may be from its budget. Downwards too: slack would hide the next regression.
@@ -37,7 +36,7 @@ pub struct InstructionOptions {
     #[arg(long, conflicts_with = "plant")]
     update: bool,
     /// Count only these operations.
-    #[arg(long, value_delimiter = ',', conflicts_with = "update")]
+    #[arg(long, value_delimiter = ',')]
     #[arg(value_parser = PossibleValuesParser::new(subject::names()))]
     only: Vec<String>,
     /// Keep callgrind's profiles in this folder, one for each row.
@@ -71,7 +70,7 @@ struct Cost {
 /// By build, then by operation.
 type Budgets = BTreeMap<String, BTreeMap<String, Cost>>;
 
-/// Counts and prints a table. Fails on a count off its budget, a lock in a hit, or an allocation in a plain memory hit.
+/// Counts and prints a table. Fails on a count off its budget, a lock in a memory hit, or an allocation in one without TLS.
 pub fn run(options: &InstructionOptions, out: &mut dyn Write) -> Result<()> {
     if options.subject {
         return subject::run(&options.plant, |name| options.selects(name))
@@ -85,7 +84,9 @@ pub fn run(options: &InstructionOptions, out: &mut dyn Write) -> Result<()> {
     let build = build()?;
     if options.update {
         let costs = profiles.iter().map(|(name, profile)| (name.to_string(), Cost::of(profile)));
-        budgets.insert(build.clone(), costs.collect());
+        let of_build = budgets.entry(build.clone()).or_default();
+        of_build.retain(|name, _| !options.selects(name));
+        of_build.extend(costs);
         let text = serde_json::to_string_pretty(&budgets).expect("names and numbers");
         fs::write(&options.budgets, text + "\n").doing("writing the budgets")?;
     }
@@ -127,10 +128,14 @@ impl Cost {
     }
 }
 
+fn path_case(name: &str) -> Option<Case> {
+    PATH_CASES.into_iter().find(|case| case.name == name)
+}
+
 fn judge(name: &str, profile: &Profile, budget: Option<&Cost>) -> Vec<String> {
-    let path = PATH_CASES.iter().find(|case| case.name == name);
-    // All shards share an origin's limits and health. The budget of atomics bounds their locks.
-    let may_lock = path.is_some_and(|case| case.tier == Some(Tier::Origin));
+    let path = path_case(name);
+    // The limits on reads from a device or an origin take locks, which the budget of atomics bounds.
+    let may_lock = path.is_some_and(|case| case.tier.is_some());
     let locking = profile.locking.iter().filter(|_| !may_lock);
     let mut faults: Vec<_> = locking.map(|name| format!("a lock in {name}")).collect();
     if profile.allocations > 0 && path.is_none() {
@@ -174,13 +179,15 @@ fn count(options: &InstructionOptions, folder: &Path) -> Result<Vec<(&'static st
     if !ran.status.success() {
         return Err(Error::Answer(String::from_utf8_lossy(&ran.stderr).into_owned()));
     }
-    let read = |(name, number): (&'static str, u32)| {
+    let mut number = 0;
+    let read = |name: &'static str| {
+        number += if path_case(name).is_some() { paths::SECTIONS } else { 1 };
         let path = folder.join(format!("callgrind.{name}"));
         let moved = fs::rename(folder.join(format!("callgrind.{number}")), &path);
         let text = moved.and_then(|()| fs::read_to_string(&path)).doing("reading a profile")?;
         Ok((name, Profile::read(&text)))
     };
-    subject::names().filter(|name| options.selects(name)).zip(1..).map(read).collect()
+    subject::names().filter(|name| options.selects(name)).map(read).collect()
 }
 
 /// What the counts depend on, besides the source.

@@ -26,7 +26,7 @@ def test_the_hot_path_is_within_its_budgets_and_takes_no_lock():
 def test_a_copy_a_lock_and_a_parser_three_percent_slower_are_each_caught(tmp_path):
     budgets = tmp_path / "budgets.json"
     budgets.write_text("{}")
-    assert gate("--budgets", budgets, "--update").returncode == 0
+    assert gate("--budgets", budgets, "--update", "--only", "parse,verify,get-4k,get-64k").returncode == 0
     locked = gate("--budgets", budgets, "--plant", "lock,parser", "--only", "parse,verify,get-4k")
     assert locked.returncode == 1
     assert "get-4k: a lock in" in locked.stderr and "  parse: " in locked.stderr and "verify: " not in locked.stderr

@@ -8,8 +8,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::BytesMut;
-use nilas_base::{GIB, KIB, MIB};
+use nilas_base::{GIB, MIB};
 use nilas_engine::metrics::Tier;
+use nilas_engine::node::assembly::DATA_SECTOR_BYTES;
 use nilas_net::range::{Resolved, parse_range};
 use nilas_net::tls::{RECORD_BYTES_MAX, Session};
 use nilas_shards::Parts;
@@ -20,14 +21,14 @@ use super::rig::{self, NOW, Rig};
 use super::subject::{REPETITIONS, counted_section};
 use crate::tls::TlsPeer;
 
-/// Enough misses or disk hits to fill the node's memory.
-const WARM_UP_REQUESTS: u64 = 40;
+/// Counted sections of each case. The first fills the node's memory and is thrown away. It must be
+/// counted all the same, or callgrind would add the calls of the setup to those of the second.
+pub(super) const SECTIONS: u64 = 2;
 const OBJECT_BYTES: u64 = GIB;
 /// Ranges begin in the middle of a page.
 const SKEW_BYTES: u64 = 1234;
-/// What is written to the disk. Memory keeps both ends of it, so the hits stay in its middle.
-const DISK_MEBIBYTES: u64 = 34;
-const DISK_HITS_START: u64 = 8 * MIB;
+/// Memory may keep this much at each end of what is written to the disk, so no hit goes there.
+const DISK_MARGIN_BYTES: u64 = 6 * MIB;
 /// Longer than the node gathers records before it writes them.
 const WRITE_DELAY: Duration = Duration::from_millis(100);
 
@@ -42,6 +43,7 @@ pub(super) fn serve(case: &Case) -> io::Result<()> {
             parts.slices().for_each(|slice| bytes.extend_from_slice(slice));
         }
     });
+    ring.use_tcp();
     ring.serve(respond_as_origin);
     let rig = Rig::new(case, vec![Box::new(ring.clone())])?;
     let send = |bytes: &[u8]| {
@@ -52,20 +54,20 @@ pub(super) fn serve(case: &Case) -> io::Result<()> {
         let mut fill = *case;
         fill.body_bytes = MIB;
         // Backwards, or the node would read ahead.
-        for start in (0..DISK_MEBIBYTES).rev() {
+        for start in (0..(start_of(case, SECTIONS * REPETITIONS) + DISK_MARGIN_BYTES) / MIB).rev() {
             send(&fill.request(start * MIB, &rig::key(), NOW));
             rig.wait(WRITE_DELAY);
         }
     }
     let mut session = case.is_tls.then(|| shake_hands(&send, &handshake)).transpose()?;
-    let requests = (0..WARM_UP_REQUESTS + REPETITIONS).map(|number| {
+    let requests = (0..SECTIONS * REPETITIONS).map(|number| {
         let request = case.request(start_of(case, number), &rig::key(), NOW);
         session.as_mut().map_or(Ok(request.clone()), |session| encrypt(session, &request))
     });
     let requests = requests.collect::<io::Result<Vec<_>>>()?;
     let mut requests = requests.iter();
     let mut request = || send(requests.next().expect("each was prepared"));
-    (0..WARM_UP_REQUESTS).for_each(|_| request());
+    counted_section(REPETITIONS, &mut request);
     let tier = case.tier.unwrap_or(Tier::Data);
     let before = rig.sent_bytes(tier);
     counted_section(REPETITIONS, &mut request);
@@ -77,7 +79,10 @@ pub(super) fn serve(case: &Case) -> io::Result<()> {
 /// No two disk hits or misses share a sector or are adjacent.
 fn start_of(case: &Case, number: u64) -> u64 {
     match case.tier {
-        Some(Tier::Disk) => DISK_HITS_START + number * 128 * KIB + SKEW_BYTES,
+        Some(Tier::Disk) => {
+            let stride = (SKEW_BYTES + case.body_bytes).next_multiple_of(DATA_SECTOR_BYTES);
+            DISK_MARGIN_BYTES + number * stride + SKEW_BYTES
+        }
         Some(_) => number * 4 * MIB + SKEW_BYTES,
         None => SKEW_BYTES,
     }

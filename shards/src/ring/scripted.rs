@@ -33,6 +33,7 @@ struct Script {
     completions: RefCell<Vec<Completion>>,
     on_send: Box<dyn Fn(&Parts)>,
     server: RefCell<Option<Server>>,
+    transport: Cell<Transport>,
 }
 
 impl ScriptedRing {
@@ -45,7 +46,13 @@ impl ScriptedRing {
             completions: RefCell::default(),
             on_send: Box::new(on_send),
             server: RefCell::default(),
+            transport: Cell::new(Transport::Unix),
         }))
+    }
+
+    /// Makes the client's connection count as TCP, which TLS needs. Call it before the first turn.
+    pub fn use_tcp(&self) {
+        self.0.transport.set(Transport::Tcp);
     }
 
     /// Accepts outgoing connections. For each request, `respond` appends the response's head to the
@@ -69,8 +76,8 @@ impl ScriptedRing {
 }
 
 /// Endpoints own a descriptor; this one is connected to nothing.
-fn placeholder() -> io::Result<Endpoint> {
-    Ok(Endpoint::accepted(UnixDatagram::unbound()?.into(), Transport::Unix))
+fn placeholder(transport: Transport) -> io::Result<Endpoint> {
+    Ok(Endpoint::accepted(UnixDatagram::unbound()?.into(), transport))
 }
 
 fn read_at(file: &File, buffers: &mut [Buffer], offset_bytes: u64) -> io::Result<usize> {
@@ -94,7 +101,7 @@ impl Ring for ScriptedRing {
     }
 
     fn listen(&mut self, _: SocketAddr) -> io::Result<Endpoint> {
-        placeholder()
+        placeholder(Transport::Unix)
     }
 
     fn listen_unix(&mut self, _: UnixListener) -> io::Result<Endpoint> {
@@ -110,7 +117,7 @@ impl Ring for ScriptedRing {
         match operation {
             Operation::Accept { .. } => {
                 self.0.accepting.set(Some(token));
-                self.complete(token, Outcome::Accepted(placeholder()), true);
+                self.complete(token, Outcome::Accepted(placeholder(self.0.transport.get())), true);
             }
             Operation::ReceiveHeads { .. } => self.0.receiving.set(Some(token)),
             Operation::Send { parts, .. } => {

@@ -3,7 +3,7 @@
 
 use super::placeholder;
 use crate::io::buffer::Buffer;
-use crate::io::endpoint::EndpointKey;
+use crate::io::endpoint::{EndpointKey, Transport};
 use crate::io::parts::Parts;
 use crate::ring::{Operation, Outcome, Token};
 
@@ -41,7 +41,8 @@ impl Server {
         let key = match &operation {
             Operation::Send { socket, .. } | Operation::ReceiveVectored { socket, .. } => *socket,
             Operation::Connect { .. } => {
-                let endpoint = placeholder().inspect(|endpoint| self.open(endpoint.key()));
+                let endpoint =
+                    placeholder(Transport::Unix).inspect(|endpoint| self.open(endpoint.key()));
                 complete(token, Outcome::Connected(endpoint));
                 return None;
             }
