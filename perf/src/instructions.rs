@@ -20,8 +20,8 @@ use serde::{Deserialize, Serialize};
 use crate::cleanup;
 use crate::error::{Doing, Error, Result};
 use callgrind::Profile;
-use case::{Case, PATH_CASES};
-use subject::{COUNTED_FUNCTION, REPETITIONS, Slowdown};
+use case::PATH_CASES;
+use subject::{COLLECTED_FUNCTION, COUNTED_FUNCTION, REPETITIONS, Slowdown};
 
 /// How far a count may be from its budget. Downwards too: slack would hide the next regression.
 const TOLERANCE: f64 = 0.02;
@@ -128,15 +128,13 @@ impl Cost {
     }
 }
 
-fn path_case(name: &str) -> Option<Case> {
-    PATH_CASES.into_iter().find(|case| case.name == name)
-}
-
 fn judge(name: &str, profile: &Profile, budget: Option<&Cost>) -> Vec<String> {
-    let path = path_case(name);
+    let path = PATH_CASES.iter().find(|case| case.name == name);
     // The limits on reads from a device or an origin take locks, which the budget of atomics bounds.
     let may_lock = path.is_some_and(|case| case.tier.is_some());
-    let locking = profile.locking.iter().filter(|_| !may_lock);
+    // A TLS connection asks a watch channel whether the certificate has changed, which is a plain load.
+    let is_load = |name: &str| path.is_some() && name.contains("tokio::sync::watch::");
+    let locking = profile.locking.iter().filter(|name| !may_lock && !is_load(name));
     let mut faults: Vec<_> = locking.map(|name| format!("a lock in {name}")).collect();
     if profile.allocations > 0 && path.is_none() {
         faults.push(format!("{} allocations in {REPETITIONS} requests", profile.allocations));
@@ -166,10 +164,8 @@ fn count(options: &InstructionOptions, folder: &Path) -> Result<Vec<(&'static st
             "--callgrind-out-file=callgrind",
         ])
         .args(["--compress-strings=no", "--compress-pos=no"])
-        .args(
-            ["--toggle-collect", "--zero-before", "--dump-after"]
-                .map(|flag| format!("{flag}={COUNTED_FUNCTION}")),
-        )
+        .arg(format!("--toggle-collect={COLLECTED_FUNCTION}"))
+        .arg(format!("--dump-after={COUNTED_FUNCTION}"))
         .arg(std::env::current_exe().doing("finding this program")?)
         .args(std::env::args_os().skip(1))
         .arg("--subject")
@@ -179,15 +175,14 @@ fn count(options: &InstructionOptions, folder: &Path) -> Result<Vec<(&'static st
     if !ran.status.success() {
         return Err(Error::Answer(String::from_utf8_lossy(&ran.stderr).into_owned()));
     }
-    let mut number = 0;
-    let read = |name: &'static str| {
-        number += if path_case(name).is_some() { paths::SECTIONS } else { 1 };
+    let read = |(name, number): (&'static str, u32)| {
+        let _ = fs::remove_file(folder.join(format!("callgrind.{}", number - 1)));
         let path = folder.join(format!("callgrind.{name}"));
         let moved = fs::rename(folder.join(format!("callgrind.{number}")), &path);
         let text = moved.and_then(|()| fs::read_to_string(&path)).doing("reading a profile")?;
         Ok((name, Profile::read(&text)))
     };
-    subject::names().filter(|name| options.selects(name)).map(read).collect()
+    subject::names().filter(|name| options.selects(name)).zip((2..).step_by(2)).map(read).collect()
 }
 
 /// What the counts depend on, besides the source.

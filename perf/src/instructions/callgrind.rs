@@ -6,6 +6,8 @@ use std::collections::BTreeSet;
 /// Valgrind hides the SHA extensions, so this code runs there instead, and would drown everything else.
 const SOFTWARE_SHA: &str = "sha2::sha256::";
 const ALLOCATORS: [&str; 4] = ["malloc", "calloc", "realloc", "posix_memalign"];
+/// In the names of those functions, of `free` and of their internals.
+const ALLOCATOR_PARTS: [&str; 3] = ["alloc", "free", "memalign"];
 /// In the path of a lock's source, which shows it even where it is inlined, or in a function's name.
 const LOCKS: [&str; 7] =
     ["/mutex", "/rwlock", "::mutex::", "::rwlock::", "pthread_mutex", "parking_lot", "tokio::sync"];
@@ -17,7 +19,7 @@ pub(super) struct Profile {
     pub(super) instructions: u64,
     /// Within it.
     pub(super) hashing: u64,
-    /// Atomic read-modify-write instructions.
+    /// Atomic read-modify-write instructions outside the allocator.
     pub(super) atomics: u64,
     pub(super) allocations: u64,
     /// The functions that executed a lock's code.
@@ -55,7 +57,12 @@ impl Profile {
             true => self.hashing += field(costs, 1),
             false => self.instructions += field(costs, 1),
         }
-        self.atomics += field(costs, 2);
+        // Whether the C library's allocator takes a lock depends on the heap's history.
+        let is_allocator =
+            !function.contains("::") && ALLOCATOR_PARTS.iter().any(|it| function.contains(it));
+        if !is_allocator {
+            self.atomics += field(costs, 2);
+        }
         let is_lock = |lock| file.contains(lock) || function.contains(lock);
         if field(costs, 1) > 0 && LOCKS.into_iter().any(is_lock) {
             self.locking.insert(function.to_owned());
@@ -75,7 +82,7 @@ mod tests {
     #[test]
     fn calls_are_counted_once_and_inlined_locks_are_seen() {
         let text = "events: Ir Ge\nfl=get.rs\nfn=serve\n3 10\ncfn=malloc\ncalls=2 7\n3 40\n\
-            fi=sync/mutex/futex.rs\n9 5 2\nfl=malloc.c\nfn=malloc\n7 40\n\
+            fi=sync/mutex/futex.rs\n9 5 2\nfl=malloc.c\nfn=malloc\n7 40 3\n\
             fn=sha2::sha256::compress256\n0 3000\ntotals: 3055 2\n";
         let locking = ["serve".to_owned()].into();
         let expected =

@@ -21,9 +21,8 @@ use super::rig::{self, NOW, Rig};
 use super::subject::{REPETITIONS, counted_section};
 use crate::tls::TlsPeer;
 
-/// Counted sections of each case. The first fills the node's memory and is thrown away. It must be
-/// counted all the same, or callgrind would add the calls of the setup to those of the second.
-pub(super) const SECTIONS: u64 = 2;
+/// The first half is not counted, and fills the node's memory.
+const REQUESTS: u64 = 2 * REPETITIONS;
 const OBJECT_BYTES: u64 = GIB;
 /// Ranges begin in the middle of a page.
 const SKEW_BYTES: u64 = 1234;
@@ -54,20 +53,20 @@ pub(super) fn serve(case: &Case) -> io::Result<()> {
         let mut fill = *case;
         fill.body_bytes = MIB;
         // Backwards, or the node would read ahead.
-        for start in (0..(start_of(case, SECTIONS * REPETITIONS) + DISK_MARGIN_BYTES) / MIB).rev() {
+        for start in (0..(start_of(case, REQUESTS) + DISK_MARGIN_BYTES) / MIB).rev() {
             send(&fill.request(start * MIB, &rig::key(), NOW));
             rig.wait(WRITE_DELAY);
         }
     }
     let mut session = case.is_tls.then(|| shake_hands(&send, &handshake)).transpose()?;
-    let requests = (0..SECTIONS * REPETITIONS).map(|number| {
+    let requests = (0..REQUESTS).map(|number| {
         let request = case.request(start_of(case, number), &rig::key(), NOW);
         session.as_mut().map_or(Ok(request.clone()), |session| encrypt(session, &request))
     });
     let requests = requests.collect::<io::Result<Vec<_>>>()?;
     let mut requests = requests.iter();
     let mut request = || send(requests.next().expect("each was prepared"));
-    counted_section(REPETITIONS, &mut request);
+    (0..REPETITIONS).for_each(|_| request());
     let tier = case.tier.unwrap_or(Tier::Data);
     let before = rig.sent_bytes(tier);
     counted_section(REPETITIONS, &mut request);

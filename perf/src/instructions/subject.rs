@@ -19,8 +19,11 @@ use super::rig::{self, NOW, Rig};
 
 /// Repetitions of each operation, before the count and within it.
 pub(super) const REPETITIONS: u64 = 100;
-/// The function that callgrind counts within.
-pub(super) const COUNTED_FUNCTION: &str = concat!(module_path!(), "::counted_section");
+/// The function after which callgrind writes a profile and resets its counts.
+pub(super) const COUNTED_FUNCTION: &str = concat!(module_path!(), "::repeat");
+/// The function that callgrind collects within. It includes the setup, because callgrind resets only the call
+/// counts that it has collected, and the others would be added to a section's allocations.
+pub(super) const COLLECTED_FUNCTION: &str = concat!(module_path!(), "::run");
 
 /// A deliberate slowdown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -39,6 +42,7 @@ pub(super) fn names() -> impl Iterator<Item = &'static str> {
 }
 
 /// Runs the selected operations. Panics if one does not take the path that it names.
+#[inline(never)]
 pub(super) fn run(planted: &[Slowdown], selects: impl Fn(&str) -> bool) -> io::Result<()> {
     let key = OneKey(rig::key());
     let request = GET.request(0, &key.0, NOW);
@@ -85,8 +89,14 @@ fn serve(case: &Case, planted: &[Slowdown]) -> io::Result<()> {
     Ok(())
 }
 
-#[inline(never)]
+/// Leaves two profiles: one of everything since the last section, and one of the repetitions.
 pub(super) fn counted_section(repetitions: u64, operation: &mut dyn FnMut()) {
+    repeat(0, operation);
+    repeat(repetitions, operation);
+}
+
+#[inline(never)]
+fn repeat(repetitions: u64, operation: &mut dyn FnMut()) {
     let operation = black_box(operation);
     (0..black_box(repetitions)).for_each(|_| operation());
 }
