@@ -12,18 +12,18 @@ use nilas_sim::scenario::DeviceShare;
 /// A mistake, the first seed that showed it, and words of what is seen.
 const KNOWN: [(Mutation, u64, &str); 13] = [
     (Mutation::MappingFieldByField, 39, "is not"),
-    (Mutation::NoBumpBeforeRelay, 2, "arrived at"),
+    (Mutation::NoBumpBeforeRelay, 4, "arrived at"),
     (Mutation::NoBumpAfterRelay, 25, "was acknowledged before"),
     (Mutation::EpochUnchecked, 166, "was acknowledged before"),
     (Mutation::SingleflightDropped, 1, "asked twice at once: Open"),
     (Mutation::LeaseFreedAtSubmit, 33, "is not of version"),
     (Mutation::PurgeMissesFills, 25, "purged"),
-    (Mutation::ResumeUnmatched, 8, "is not of version"),
+    (Mutation::ResumeUnmatched, 10, "is not of version"),
     (Mutation::WrittenUnmatched, 153, "is not of version"),
     (Mutation::ListingHoldsCalls, 255, "hangs"),
-    (Mutation::ReplicaOutlivesMapping, 1, "was acknowledged before"),
-    (Mutation::ReplicaIgnoresRules, 1, "purged"),
-    (Mutation::ReplicaNeverExpires, 1, "believed for longer"),
+    (Mutation::ReplicaOutlivesMapping, 3, "was acknowledged before"),
+    (Mutation::ReplicaIgnoresRules, 66, "purged"),
+    (Mutation::ReplicaNeverExpires, 86, "believed for longer"),
 ];
 
 /// The same, of what a node keeps on its cache device. A checksum that is not bound to its place is beyond this judge:
