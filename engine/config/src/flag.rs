@@ -144,6 +144,12 @@ impl CommandLine {
             {
                 Ok(Value::Globs([earlier.clone(), globs].concat()))
             }
+            // Nor a device, whose share of the cache would be.
+            (Value::Names(devices), Some(Value::Names(earlier)))
+                if id.dotted() == "disk.devices" =>
+            {
+                Ok(Value::Names([earlier.clone(), devices].concat()))
+            }
             (value, _) => Ok(value),
         });
         match parsed {

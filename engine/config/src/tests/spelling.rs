@@ -11,6 +11,13 @@ fn error(file: &str) -> String {
 }
 
 #[test]
+fn repeated_device_flags_add_up() {
+    let flags = ["--disk.devices", "/nvme0,/nvme1", "--disk.devices", "/nvme2"];
+    let devices = attempt("", &[], &flags).config().effective_json()["disk.devices"].clone();
+    assert_eq!(devices["value"].to_string(), r#"["/nvme0","/nvme1","/nvme2"]"#);
+}
+
+#[test]
 fn ordinary_spellings_are_accepted() {
     for (key, written, expected) in [
         ("cache.data_bytes", "'1.5TiB'", "\"1536GiB\""),
