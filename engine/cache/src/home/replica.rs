@@ -218,7 +218,7 @@ fn install(
 /// Drops what has cooled down or was revoked. Called once a second.
 pub(crate) fn sweep(shard: &Shard) {
     let replicas = &shard.replicas;
-    // Half the threshold, so that a request near it is not replicated anew every second.
+    // Half the threshold, so that a request near it is not replicated again every second.
     let reads_min = replicas.hot_reads_min.div_ceil(2);
     replicas.counts.borrow_mut().clear();
     replicas.mappings.borrow_mut().sweep(reads_min, |_, replica| {

@@ -1,4 +1,4 @@
-//! What only the shards' client does: receiving into lent memory, watching idle connections, spreading connections
+//! What only the shards' client does: receiving into the arena, watching idle connections, spreading connections
 //! over addresses, and queueing for the port's limits.
 
 use std::sync::Arc;
