@@ -6,6 +6,7 @@ mod canonical;
 mod chain;
 mod claim;
 mod key;
+mod presigned;
 mod refusal;
 mod signer;
 #[cfg(test)]

@@ -511,3 +511,39 @@ fn every_payload_kind_is_signed_and_recognised() {
         assert_eq!(found.chain.is_some(), is_signed_stream);
     }
 }
+
+/// Another secret for the same access key, or none.
+struct Rotated(Option<&'static str>);
+
+impl Credentials for Rotated {
+    fn find(&self, _: &str) -> Option<Credential<'_>> {
+        self.0.map(|secret| Credential { index: 7, secret })
+    }
+}
+
+#[test]
+fn a_url_that_was_verified_before_is_judged_like_a_new_one() {
+    let (good, mut verifier) = (presigned(PRESIGNED), Verifier::new());
+    let mut judge = |text: &str, secret, now| {
+        verifier.authenticate(&parsed(&good), &One, NOW).expect("valid");
+        let again = verifier.authenticate(&parsed(text), &Rotated(secret), now);
+        let new = Verifier::new().authenticate(&parsed(text), &Rotated(secret), now);
+        assert_eq!(format!("{again:?}"), format!("{new:?}"), "{text}");
+        again.is_ok()
+    };
+    let with = |header: &str| good.replace(HOST, &format!("{HOST}{header}\r\n"));
+    assert!(judge(&with("Range: bytes=1-2"), Some(SECRET), NOW));
+    for text in [
+        good.replace("GET", "PUT"),
+        good.replace("test.txt", "test.txu"),
+        good.replace("d404", "d405"),
+        good.replace("examplebucket", "another"),
+        with("x-amz-acl: public-read"),
+        with("Authorization: AWS a:b"),
+    ] {
+        assert!(!judge(&text, Some(SECRET), NOW), "{text}");
+    }
+    assert!(!judge(&good, Some("rotated"), NOW) && !judge(&good, None, NOW));
+    assert!(!judge(&good, Some(SECRET), UnixMillis(NOW.0 + 86_400_000)));
+    assert!(!judge(&good, Some(SECRET), UnixMillis(NOW.0 - 16 * 60_000)));
+}

@@ -7,6 +7,7 @@ use super::canonical::{Canonical, Parts};
 use super::chain::ChunkChain;
 use super::claim::{self, Claim, SignedClaim};
 use super::key::{KeyCache, Scope, SigningKey, same_secret, unhex32};
+use super::presigned::VerifiedUrls;
 use super::{
     Credential, Credentials, PayloadHash, Presented, SERVICE, SKEW_SECONDS_MAX, Verified, refusal,
 };
@@ -21,6 +22,7 @@ pub struct Verifier {
     keys: KeyCache,
     canonical: Canonical,
     decoded: claim::Decoded,
+    urls: VerifiedUrls,
 }
 
 impl std::fmt::Debug for Verifier {
@@ -43,7 +45,29 @@ impl Verifier {
         credentials: &C,
         now: UnixMillis,
     ) -> Result<Presented, S3Error> {
-        self.authenticate_for(SERVICE, None, head, credentials, now)
+        match self.recall(head, credentials, now) {
+            Some(verified) => Ok(Presented::V4(verified)),
+            None => self.authenticate_for(SERVICE, None, head, credentials, now),
+        }
+    }
+
+    /// Accepts a presigned URL that was verified before. Every refusal is left to the full verification.
+    fn recall<C: Credentials + ?Sized>(
+        &self,
+        head: &RequestHead<'_>,
+        credentials: &C,
+        now: UnixMillis,
+    ) -> Option<Verified> {
+        let url = self.urls.find(head)?;
+        let (credential, (time, seconds)) = (credentials.find(&url.access_key)?, url.lifetime?);
+        check_time(time, Some(seconds), now).ok()?;
+        refuse_unsigned_headers(head, "host").ok()?;
+        same_secret(url.secret.as_bytes(), credential.secret.as_bytes()).then_some(Verified {
+            credential: credential.index,
+            presigned: true,
+            payload: PayloadHash::Unsigned,
+            chain: None,
+        })
     }
 
     /// The same for the S3 Vectors API, whose clients sign the body's SHA-256 without sending it in a header.
@@ -65,7 +89,7 @@ impl Verifier {
         credentials: &C,
         now: UnixMillis,
     ) -> Result<Presented, S3Error> {
-        let Verifier { keys, canonical, decoded } = self;
+        let Verifier { keys, canonical, decoded, urls } = self;
         match claim::read(head, decoded, service)? {
             Claim::Anonymous => Ok(Presented::Anonymous),
             Claim::SigV2 => Ok(Presented::SigV2),
@@ -74,10 +98,24 @@ impl Verifier {
                 let credential = credentials.find(scope.access_key).ok_or_else(|| {
                     refusal::unknown_key(scope.access_key, has_session_token(head))
                 })?;
-                check_time(&claim, now)?;
+                check_time(claim.time, claim.expires_seconds, now)?;
                 refuse_unsigned_headers(head, &claim.signed_headers)?;
-                Verifier::verify((keys, canonical), head, &claim, scope, credential, body_sha256)
-                    .map(Presented::V4)
+                let verified = Verifier::verify(
+                    (keys, canonical),
+                    head,
+                    &claim,
+                    scope,
+                    credential,
+                    body_sha256,
+                )?;
+                if let Some(seconds) = claim.expires_seconds
+                    && claim.signed_headers == "host"
+                    && verified.payload == PayloadHash::Unsigned
+                    && service == SERVICE
+                {
+                    urls.insert(head, (scope.access_key, credential.secret), (claim.time, seconds));
+                }
+                Ok(Presented::V4(verified))
             }
         }
     }
@@ -143,9 +181,13 @@ fn has_session_token(head: &RequestHead<'_>) -> bool {
         || query::find(head.query_raw(), "X-Amz-Security-Token").is_some()
 }
 
-fn check_time(claim: &SignedClaim<'_>, now: UnixMillis) -> Result<(), S3Error> {
-    let (time, current) = (claim.time, UnixSeconds::from(now));
-    match claim.expires_seconds {
+fn check_time(
+    time: UnixSeconds,
+    expires_seconds: Option<u64>,
+    now: UnixMillis,
+) -> Result<(), S3Error> {
+    let current = UnixSeconds::from(now);
+    match expires_seconds {
         None if time.0.abs_diff(current.0) > SKEW_SECONDS_MAX => {
             Err(refusal::too_skewed(time, now))
         }
