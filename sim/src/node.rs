@@ -201,7 +201,7 @@ pub(crate) fn assemble_at(
                 calls: shard.calls_in_flight.get(),
                 flights: shard.flights.borrow().len(),
                 waiting: shard.waiting.borrow().len(),
-                connections: shard.connections.get(),
+                connections: shard.s3.connections.get(),
                 tasks: looking.task_count(),
             }
         }));

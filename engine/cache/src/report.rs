@@ -27,7 +27,7 @@ impl Shard {
         self.counters.in_use(Resource::WaitingReads, (waiting + in_line) as u64);
         self.counters.in_use(Resource::Flights, self.flights.borrow().len() as u64);
         self.counters.in_use(Resource::BufferBytes, self.buffers.reserved_bytes());
-        if let Some(tls) = &self.tls {
+        if let Some(tls) = &self.s3.tls {
             self.counters.in_use(Resource::TlsBytes, tls.slabs.taken_bytes());
         }
         let mut stores = self.stores.borrow_mut();
@@ -138,7 +138,7 @@ pub(crate) async fn repeat(shard: Weak<Shard>) {
     while let Some(shard) = shard.upgrade() {
         replica::sweep(&shard);
         shard.report_use();
-        shard.sampler.tick();
+        shard.s3.sampler.tick();
         let blocked_checks_max =
             shard.settings.blocked_time_max.div_duration_f64(USE_REPORT_INTERVAL);
         shard.counters.heartbeat(shard.exchange.check_blocked() > blocked_checks_max as u64);

@@ -12,4 +12,5 @@ mod put;
 mod relay;
 mod request;
 pub mod sampler;
+pub mod state;
 pub mod tls;

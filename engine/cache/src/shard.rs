@@ -7,7 +7,6 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use nilas_base::{HashMap, ShardId};
-use nilas_net::sigv4::Verifier;
 use nilas_shards::store::{BlockId, ReadKind, Store};
 use nilas_shards::{CALLS_IN_FLIGHT_MAX, Delivered, Exchange, Lane, LocalSemaphore, Reactor};
 
@@ -31,15 +30,9 @@ use crate::owner::disk::DiskTier;
 use crate::owner::fill::wait_queue::WaitQueues;
 use crate::s3::access::AccessView;
 use crate::s3::buffers::Buffers;
-use crate::s3::client::Links;
-use crate::s3::drain::Drain;
-use crate::s3::sampler::Sampler;
-use crate::s3::tls::ShardTls;
-use crate::settings::{ClientLimits, NodeSettings};
+use crate::s3::state::S3State;
+use crate::settings::NodeSettings;
 use crate::source::{Origins, Sources};
-use crate::telemetry::audit::AuditLog;
-use crate::telemetry::heat_sample::HeatSamples;
-use crate::telemetry::trace::Tracer;
 
 /// A shard.
 pub struct Shard {
@@ -93,16 +86,6 @@ pub struct Shard {
     pub waiting: RefCell<HashMap<BlockId, Vec<Delivered<Call>>>>,
     /// Who may ask.
     pub access: Rc<AccessView>,
-    /// Where refused and administrative requests are recorded.
-    pub audit: AuditLog,
-    /// Where what is read is noted, for whoever records it.
-    pub tracer: Tracer,
-    /// The same, for the heat ledger.
-    pub samples: HeatSamples,
-    /// Picks requests for the access log, traces and the dashboard.
-    pub sampler: Sampler,
-    /// Checks signatures.
-    pub verifier: RefCell<Verifier>,
     /// Used boxes of [`Call::Open`], with their strings.
     pub open_calls: CallPool,
     /// Used boxes of [`Call::Read`], emptied.
@@ -117,18 +100,8 @@ pub struct Shard {
     pub large_reads: Vec<LocalSemaphore>,
     /// Whether a task looks for stalled sends that others wait for.
     pub seeks_relief: Cell<bool>,
-    /// Requests begun, for request ids.
-    pub requests_begun: Cell<u64>,
-    /// Connections open.
-    pub connections: Cell<usize>,
-    /// The connections themselves.
-    pub links: RefCell<Links>,
-    /// What they share, where the listener uses TLS.
-    pub tls: Option<Rc<ShardTls>>,
-    /// The limits on connections; a reload replaces them.
-    pub limits: Cell<ClientLimits>,
-    /// How far its shutdown has come.
-    pub drain: Drain,
+    /// The S3 listener's state.
+    pub s3: S3State,
 }
 
 /// The stores of one shard.
@@ -279,8 +252,8 @@ impl Shard {
 
     /// A request id that no other request of this node has: its shard and its number, in hex.
     pub fn next_request_id(&self) -> u64 {
-        let number = self.requests_begun.get() + 1;
-        self.requests_begun.set(number);
+        let number = self.s3.requests_begun.get() + 1;
+        self.s3.requests_begun.set(number);
         (u64::from(self.id.0) << 48) ^ number
     }
 }

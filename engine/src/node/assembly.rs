@@ -24,6 +24,7 @@ use nilas_cache::s3::access::AccessDoor;
 use nilas_cache::s3::buffers::Buffers;
 use nilas_cache::s3::drain::Drain;
 use nilas_cache::s3::sampler::Sampler;
+use nilas_cache::s3::state::S3State;
 use nilas_cache::s3::tls::{Certificates, CurrentAcceptor, ShardTls, TlsSettings};
 use nilas_cache::settings::{ClientLimits, NodeSettings};
 use nilas_cache::shard::{LARGE_READS_MAX, Shard, Stores};
@@ -272,7 +273,7 @@ impl Plan {
             parts: RefCell::default(),
             settings: Arc::clone(&self.settings),
             geometry: self.geometry,
-            tls: self.shard_tls(&counters),
+            s3: self.s3_state(id, &reactor, &counters),
             counters,
             mappings: RefCell::new(mappings),
             flights: RefCell::default(),
@@ -288,11 +289,6 @@ impl Plan {
             disk,
             waiting: RefCell::default(),
             access: self.access.view(),
-            audit: self.audit.clone(),
-            tracer: self.tracer.clone(),
-            samples: self.samples.clone(),
-            sampler: Sampler::new(&self.telemetry, id, reactor.clock()),
-            verifier: RefCell::default(),
             open_calls: CallPool::default(),
             read_calls: CallPool::default(),
             calls_in_flight: Cell::new(0),
@@ -302,15 +298,26 @@ impl Plan {
                 .map(|_| LocalSemaphore::new(LARGE_READS_MAX))
                 .collect(),
             seeks_relief: Cell::new(false),
-            requests_begun: Cell::new(0),
-            connections: Cell::new(0),
-            links: RefCell::default(),
-            limits: Cell::new(self.limits),
-            drain: Drain::default(),
             reactor,
         });
         self.start(&shard, listener);
         Ok(shard)
+    }
+
+    fn s3_state(&self, id: ShardId, reactor: &Reactor, counters: &Rc<ShardCounters>) -> S3State {
+        S3State {
+            audit: self.audit.clone(),
+            tracer: self.tracer.clone(),
+            samples: self.samples.clone(),
+            sampler: Sampler::new(&self.telemetry, id, reactor.clock()),
+            verifier: RefCell::default(),
+            requests_begun: Cell::new(0),
+            connections: Cell::new(0),
+            links: RefCell::default(),
+            tls: self.shard_tls(counters),
+            limits: Cell::new(self.limits),
+            drain: Drain::default(),
+        }
     }
 
     fn start(&self, shard: &Rc<Shard>, listener: Listener) {

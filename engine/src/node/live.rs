@@ -89,7 +89,7 @@ impl LiveSettings {
 pub(super) async fn follow_limits(shard: Rc<Shard>, mut limits: watch::Receiver<ClientLimits>) {
     while limits.changed().await.is_ok() {
         let limits = *limits.borrow();
-        shard.limits.set(limits);
+        shard.s3.limits.set(limits);
         shard.counters.ceiling(Resource::Connections, limits.connections_max as u64);
     }
 }

@@ -11,7 +11,7 @@ use nilas_shards::store::{BlockId, ReadKind};
 use crate::call::{BlockWant, Call, CopyCall};
 use crate::object::hot::HotTable;
 use crate::object::mapping::{Mapping, StoreClass};
-use crate::owner::fill;
+use crate::owner::fill::{self, missing};
 use crate::shard::Shard;
 
 /// Copies take at most one part in so many of a store.
@@ -170,10 +170,4 @@ fn key(want: &BlockWant) -> Key {
 
 fn whole_block(shard: &Shard, want: &BlockWant) -> ByteRange {
     ByteRange::new(0, shard.geometry.block_range(want.index, want.mapping.length).len())
-}
-
-/// The first run of sectors in a range of the block that this shard's store lacks.
-fn missing(shard: &Shard, want: &BlockWant, range: ByteRange) -> Option<ByteRange> {
-    let block_bytes = whole_block(shard, want).len();
-    shard.stores.borrow_mut().of(want.class).missing(want.id(), range, block_bytes)
 }

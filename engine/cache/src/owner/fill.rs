@@ -202,17 +202,17 @@ enum Begun {
     Nothing,
 }
 
-/// The first run of a want that is neither held nor in flight.
-fn missing(shard: &Shard, want: &BlockWant) -> Option<ByteRange> {
+/// The first run in a range of the wanted block that is neither held nor in flight.
+pub(super) fn missing(shard: &Shard, want: &BlockWant, range: ByteRange) -> Option<ByteRange> {
     let block_bytes = shard.geometry.block_range(want.index, want.mapping.length).len();
-    shard.stores.borrow_mut().of(want.class).missing(want.id(), want.range, block_bytes)
+    shard.stores.borrow_mut().of(want.class).missing(want.id(), range, block_bytes)
 }
 
 /// Begins fills for what is neither held nor in flight of a want, as far as there is memory.
 fn begin_missing(shard: &Rc<Shard>, want: &BlockWant) -> Begun {
     let mut begun = Begun::Nothing;
     loop {
-        let Some(run) = missing(shard, want) else { return Begun::First };
+        let Some(run) = missing(shard, want, want.range) else { return Begun::First };
         let (run, source) = disk::first_part(shard, want, run);
         if want.requester == Requester::Donee && source != FillSource::Disk {
             return begun;
@@ -272,7 +272,7 @@ pub(crate) fn prepare(shard: &Rc<Shard>, want: BlockWant) {
 pub fn begin_ahead(shard: &Rc<Shard>, want: &BlockWant) {
     let usage = || shard.stores.borrow_mut().of(want.class).usage();
     // In this order: the origin's health is behind a lock, which a warm read must not take.
-    if missing(shard, want).is_some()
+    if missing(shard, want, want.range).is_some()
         && !shard.lines.borrow().has(want.class, Lack::Fill)
         && has_room_ahead(&usage(), want.range.len())
         && shard

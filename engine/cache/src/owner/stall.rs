@@ -32,7 +32,7 @@ pub fn begin(shard: &Rc<Shard>) {
 }
 
 async fn seek(shard: Rc<Shard>) {
-    let stall_max = shard.limits.get().send_stall_max;
+    let stall_max = shard.s3.limits.get().send_stall_max;
     let mut pause = LOOK_PAUSE_MIN;
     loop {
         shard.reactor.sleep(pause).await;
@@ -98,7 +98,7 @@ async fn ask(
 pub fn serve(shard: &Rc<Shard>, mut delivered: Delivered<Call>) {
     let Call::Relieve(call) = &mut *delivered else { return };
     let now = shard.reactor.clock().now();
-    let links = shard.links.borrow();
+    let links = shard.s3.links.borrow();
     call.longest = links.longest_stall(call.scarce, now);
     if let Some(stall_min) = call.cut_from
         && links.cut_longest_stalled(call.scarce, now, stall_min)

@@ -67,7 +67,7 @@ impl Pressure {
         let mut before = (self.0.clock.now(), Duration::ZERO, 0);
         while let Some(shard) = shard.upgrade() {
             let spent = runnable_time().unwrap_or_default();
-            let now = (self.0.clock.now(), spent, shard.requests_begun.get());
+            let now = (self.0.clock.now(), spent, shard.s3.requests_begun.get());
             let works = now.1.saturating_sub(before.1) > now.0.since(before.0).mul_f64(BUSY_SHARE);
             if (works && now.2 > before.2) || waiting_reads(&shard) >= WAITING_READS_MAX {
                 self.raise();

@@ -100,7 +100,7 @@ fn prove(
         Some(Ok(sender)) => return Ok(sender),
         other => other.and_then(Result::err),
     };
-    let presented = shard.verifier.borrow_mut().authenticate(head, roster, now);
+    let presented = shard.s3.verifier.borrow_mut().authenticate(head, roster, now);
     let presented = match presented {
         Err(error) if error.code == Code::InvalidAccessKeyId => {
             return Err(session_refusal.unwrap_or(error));
@@ -143,6 +143,7 @@ fn prove_session(
     now: UnixMillis,
 ) -> Option<Result<Sender, S3Error>> {
     let prove = |grant: Arc<Grant>| match shard
+        .s3
         .verifier
         .borrow_mut()
         .authenticate(head, &*grant, now)?

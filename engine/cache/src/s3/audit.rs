@@ -84,7 +84,7 @@ pub fn note_refused(
     error: &S3Error,
     id: RequestId,
 ) {
-    if !shard.audit.is_on() {
+    if !shard.s3.audit.is_on() {
         return;
     }
     let (bucket, key) = target.map_or((None, None), |target| (target.bucket, target.key));
@@ -94,12 +94,12 @@ pub fn note_refused(
         .from(client.peer_text(), &claimed_access_key(head).unwrap_or_default())
         .about(bucket, key)
         .answered(error.status(), error.code.name());
-    shard.audit.write(record);
+    shard.s3.audit.write(record);
 }
 
 /// Records a request that was admitted, if it is of the kind, once it is over.
 pub fn note_answered(shard: &Shard, client: &Client, request: &Request<'_>) {
-    if !shard.audit.is_on() {
+    if !shard.s3.audit.is_on() {
         return;
     }
     let Request { head, classified, target, notes, .. } = request;
@@ -116,7 +116,7 @@ pub fn note_answered(shard: &Shard, client: &Client, request: &Request<'_>) {
         .from(client.peer_text(), &access_key(request))
         .about(target.bucket, target.key)
         .answered(status, notes.code.get());
-    shard.audit.write(record);
+    shard.s3.audit.write(record);
 }
 
 fn access_key(request: &Request<'_>) -> String {

@@ -68,10 +68,11 @@ impl Client {
     /// A client on a fresh connection.
     pub fn new(shard: Rc<Shard>, socket: Socket) -> Client {
         // Asked at once: of a connection that was reset nobody can tell any more.
-        let is_recorded = shard.audit.is_on() || shard.tls.is_some() || shard.sampler.is_detailed();
+        let is_recorded =
+            shard.s3.audit.is_on() || shard.s3.tls.is_some() || shard.s3.sampler.is_detailed();
         let peer = is_recorded.then(|| socket.peer().ok()).flatten();
         let link = Rc::new(Link::new(socket));
-        shard.links.borrow_mut().add(&link);
+        shard.s3.links.borrow_mut().add(&link);
         Client {
             shard,
             link,
@@ -112,7 +113,7 @@ impl Client {
     }
 
     fn limits(&self) -> ClientLimits {
-        self.shard.limits.get()
+        self.shard.s3.limits.get()
     }
 
     /// Takes what has been received and not consumed: the beginning of the next head.
@@ -176,8 +177,8 @@ impl Client {
     pub async fn send(&self, parts: Parts) -> Result<(), SendError> {
         let bytes = parts.len() as u64;
         self.pay(bytes);
-        self.shard.sampler.sending(&self.meter, bytes);
-        let sent = self.link.send(&self.shard.reactor, &self.shard.limits, parts).await;
+        self.shard.s3.sampler.sending(&self.meter, bytes);
+        let sent = self.link.send(&self.shard.reactor, &self.shard.s3.limits, parts).await;
         if let Err(SendError::TimedOut) = &sent {
             self.shard.counters.failure(Failure::ClientTimeout);
         }

@@ -26,7 +26,7 @@ pub const TURNED_AWAY_MAX: usize = 256;
 
 /// Accepts connections until the node drains, and serves each in a task of its own.
 pub async fn accept(shard: Rc<Shard>, listener: Listener) {
-    shard.counters.ceiling(Resource::Connections, shard.limits.get().connections_max as u64);
+    shard.counters.ceiling(Resource::Connections, shard.s3.limits.get().connections_max as u64);
     let turned_away = Rc::new(());
     let mut listener = DrainingListener::new(&shard, listener);
     while let Some(accepted) = listener.accept(&shard).await {
@@ -34,7 +34,7 @@ pub async fn accept(shard: Rc<Shard>, listener: Listener) {
             Ok(stranger) if !is_trusted(shard.settings.proxy.as_ref(), &stranger) => {
                 shard.counters.failure(Failure::ProxyHeader);
             }
-            Ok(socket) if shard.connections.get() < shard.limits.get().connections_max => {
+            Ok(socket) if shard.s3.connections.get() < shard.s3.limits.get().connections_max => {
                 // Counted here: a burst is accepted before the first of its tasks runs.
                 shard.spawn_caller(serve(Counted::new(&shard), socket));
             }
@@ -121,19 +121,19 @@ impl Counted {
     fn new(shard: &Rc<Shard>) -> Counted {
         shard.counters.connection_opened();
         let counted = Counted(Rc::clone(shard));
-        counted.set(shard.connections.get() + 1);
+        counted.set(shard.s3.connections.get() + 1);
         counted
     }
 
     fn set(&self, count: usize) {
-        self.0.connections.set(count);
+        self.0.s3.connections.set(count);
         self.0.counters.in_use(Resource::Connections, count as u64);
     }
 }
 
 impl Drop for Counted {
     fn drop(&mut self) {
-        self.set(self.0.connections.get() - 1);
+        self.set(self.0.s3.connections.get() - 1);
         self.0.counters.connection_closed();
     }
 }
@@ -188,7 +188,7 @@ async fn answer_head(
             audit::note_refused(shard, client, (head, found.as_ref()), &error, id);
             let about = (head.path_raw(), head.method() == Method::Head, id);
             let next = answer::refuse(shard, client, &error, about, started).await;
-            shard.sampler.rejected(client, (head, found.as_ref()), &error, (id, started));
+            shard.s3.sampler.rejected(client, (head, found.as_ref()), &error, (id, started));
             return next;
         }
     };
@@ -199,13 +199,13 @@ async fn answer_head(
         shard.counters.failure(Failure::Refused);
         audit::note_refused(shard, client, (head, found.as_ref()), &error, id);
         let next = answer::fail(shard, client, &request, &error, Next::Linger).await;
-        shard.sampler.answered(client, &request);
+        shard.s3.sampler.answered(client, &request);
         return next;
     }
     let next = route(shard, client, &request).await;
     client.set_account(None);
     audit::note_answered(shard, client, &request);
-    shard.sampler.answered(client, &request);
+    shard.s3.sampler.answered(client, &request);
     next
 }
 

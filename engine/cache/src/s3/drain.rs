@@ -54,17 +54,17 @@ pub async fn follow(shard: Rc<Shard>, mut stages: watch::Receiver<Stage>) {
         if stages.changed().await.is_err() {
             return;
         }
-        shard.drain.closes_from.update(|first| first.or_else(|| Some(shard.next_request_id())));
+        shard.s3.drain.closes_from.update(|first| first.or_else(|| Some(shard.next_request_id())));
         if let Stage::Closing(idle_timeout) = *stages.borrow() {
             break idle_timeout;
         }
     };
-    shard.drain.is_closing.send_replace(true);
-    shard.drain.is_closing.closed().await;
+    shard.s3.drain.is_closing.send_replace(true);
+    shard.s3.drain.is_closing.closed().await;
     drop(stages);
     loop {
         // Any request now ends its connection, so one that is idle twice was idle in between.
-        let idle = shard.links.borrow().idle();
+        let idle = shard.s3.links.borrow().idle();
         shard.reactor.sleep(idle_timeout).await;
         idle.iter().filter_map(|link| link.upgrade()).for_each(|link| link.close_if_idle());
     }
@@ -82,7 +82,7 @@ impl DrainingListener {
     pub fn new(shard: &Shard, listener: Listener) -> DrainingListener {
         DrainingListener {
             listener,
-            is_closing: shard.drain.is_closing.subscribe(),
+            is_closing: shard.s3.drain.is_closing.subscribe(),
             deadline: None,
         }
     }

@@ -166,7 +166,7 @@ async fn answer_found(
     };
     if want.body {
         let bytes = shape.bytes(mapping.length);
-        shard.tracer.note(mapping, bytes);
+        shard.s3.tracer.note(mapping, bytes);
         Stream::new(shard, found, signer, bytes).send(client, request, shape).await
     } else {
         head::alone(shard, client, request, (mapping, signer), shape).await

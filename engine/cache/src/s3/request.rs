@@ -71,7 +71,7 @@ impl<'a> Request<'a> {
 
     /// What follows a complete answer to a request whose body was read.
     pub fn next(&self, shard: &Shard) -> Next {
-        match self.head.keep_alive() && !shard.drain.closes_after(self.id) {
+        match self.head.keep_alive() && !shard.s3.drain.closes_after(self.id) {
             true => Next::KeepAlive,
             false => Next::Close,
         }

@@ -97,12 +97,14 @@ async fn send_records(socket: &Socket, records: &mut BytesMut) -> io::Result<()>
 impl Client {
     /// Whether this connection must use TLS. The Unix socket never does.
     pub fn is_tls(&self) -> bool {
-        self.shard.tls.is_some() && self.link.socket.transport() == Transport::Tcp
+        self.shard.s3.tls.is_some() && self.link.socket.transport() == Transport::Tcp
     }
 
     /// Completes the TLS handshake, if this connection needs one.
     pub async fn accept_tls(&mut self) -> Result<(), HandshakeError> {
-        let Some(shared) = self.shard.tls.clone().filter(|_| self.is_tls()) else { return Ok(()) };
+        let Some(shared) = self.shard.s3.tls.clone().filter(|_| self.is_tls()) else {
+            return Ok(());
+        };
         let reactor = self.shard.reactor.clone();
         let limited = reactor.timeout(shared.handshake_timeout, self.handshake(shared)).await;
         limited.unwrap_or_else(|_| {

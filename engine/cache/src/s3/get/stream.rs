@@ -121,7 +121,7 @@ impl<'a> Stream<'a> {
     /// Notes for the heat ledger how far the answer came: some readers ask for all the rest of a file, and hang up.
     fn sample(&self, start: u64) {
         let sent = ByteRange::new(start, self.rest.start);
-        self.shard.samples.note(self.shard.id, &self.mapping.name, sent);
+        self.shard.s3.samples.note(self.shard.id, &self.mapping.name, sent);
     }
 
     /// The first bytes; before them nothing was sent, so everything can still be answered.

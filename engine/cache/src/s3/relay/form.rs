@@ -55,7 +55,7 @@ pub(super) async fn admit<'a>(
     let upload =
         upload.as_mut().ok_or_else(|| refused(S3Error::new(Code::MalformedPOSTRequest)))?;
     // Nobody may keep memory for long who has not said who they are.
-    let patience = shard.limits.get().header_timeout;
+    let patience = shard.s3.limits.get().header_timeout;
     let reading = read(shard, client, boundary, upload);
     let read = shard.reactor.timeout(patience, reading).await;
     let (form, read_bytes) = read.unwrap_or(Err(UploadError::Body(BodyError::Slow)))?;

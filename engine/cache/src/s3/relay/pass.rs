@@ -37,7 +37,7 @@ pub(super) async fn pass_on_then(
     (mut answer, write): (OriginAnswer, &Write<'_>),
     next: Next,
 ) -> Next {
-    if shard.audit.is_on() {
+    if shard.s3.audit.is_on() {
         request.notes.origin_answer(&answer);
     }
     let mut passing = Passing::new(shard, &mut answer, write);
