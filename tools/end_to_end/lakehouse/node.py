@@ -111,15 +111,15 @@ def s3_origin(origin):
 
 
 def configuration_text(settings, clients, catalogs=(), warm=()):
-    """The node's TOML. The setting `bucket_group` is a list of items."""
+    """The node's TOML. The settings `bucket_group` and `wal` are lists of items."""
     lines, settings = [], dict(settings)
-    groups = settings.pop("bucket_group", ())
+    groups, streams = settings.pop("bucket_group", ()), settings.pop("wal", ())
     for name, value in settings.items():
         shown = value if isinstance(value, (int, list)) else json.dumps(str(value))
         lines.append(f"{name} = {str(shown).lower() if isinstance(value, bool) else shown}")
     items = [("credentials", each) for each in clients]
     items += [("catalog", each) for each in catalogs] + [("warm", each) for each in warm]
-    items += [("bucket_group", each) for each in groups]
+    items += [("bucket_group", each) for each in groups] + [("wal", each) for each in streams]
     for section, item in items:
         lines.append(f"[[{section}]]")
         lines.extend(f"{name} = {json.dumps(value)}" for name, value in item.items())
