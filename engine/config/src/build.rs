@@ -1,6 +1,7 @@
 //! From settings to typed values. Every key of the table is read here, by `credential` or by `catalog`.
 //! Nothing is judged: `validate` has done that, `kind` has bounded each value.
 
+mod block;
 mod query;
 
 use std::cell::RefCell;
@@ -60,6 +61,7 @@ pub(super) fn config(settings: Settings, inputs: &Inputs) -> Result<Config, Conf
     let stores = Stores { cache: &cache, disk: disk.as_ref() };
     validate::all(&settings, stores, is_open_to_nobody, &mut errors);
     errors.extend(validate::write_back::check(&settings, &bucket_groups));
+    errors.extend(validate::block::check(&settings, &bucket_groups));
     let secrets = super::cluster::secret::read(&settings, &mut errors);
     if !errors.is_empty() {
         return Err(ConfigErrors(errors));
@@ -79,6 +81,7 @@ pub(super) fn config(settings: Settings, inputs: &Inputs) -> Result<Config, Conf
         tables: tables(&reader, stores, rules, sampled_shards),
         cluster: cluster(&reader, stores, secrets),
         write_back: write_back(&reader),
+        block: block::read(&reader),
         query: query::read(&reader),
         auth,
         cache,
@@ -558,6 +561,7 @@ mod tests {
         tables(&reader, Stores { cache: &cache, disk: disk.as_ref() }, Vec::new(), 2);
         cluster(&reader, Stores { cache: &cache, disk: disk.as_ref() }, None);
         write_back(&reader);
+        block::read(&reader);
         query::read(&reader);
         origin(&reader);
         s3(&reader);

@@ -3,6 +3,7 @@
 //! Nothing here opens a port or writes a file; see `startup` for what the machine must have.
 
 mod aws;
+mod block;
 mod bucket_group;
 mod build;
 mod catalog;
@@ -45,6 +46,7 @@ use std::time::Duration;
 
 use nilas_cache::settings::ClientLimits;
 
+pub use block::BlockConfig;
 pub use cluster::{ClusterConfig, ClusterSecrets, PeerAddress};
 pub use credential_file::{credentials_file_warnings, exposure, read_credentials_file};
 pub use device::DiskDevice;
@@ -141,6 +143,8 @@ pub struct Config {
     pub cluster: Option<ClusterConfig>,
     /// The write-back store and layout, if the node has them.
     pub write_back: Option<WriteBackConfig>,
+    /// The block devices, if the node serves any.
+    pub block: Option<BlockConfig>,
     /// The settings of `nilas-query`, which the node ignores.
     pub query: QueryConfig,
     /// What one client may take.

@@ -1,6 +1,7 @@
 //! The keys themselves, in the order in which they are shown. A key is here only if a program acts
 //! on it; a test compares this table with what `build` reads.
 
+mod block;
 mod query;
 
 use super::key::Key;
@@ -50,9 +51,11 @@ const LATENCY: Kind = Kind::Duration { min_ns: 0, max_ns: 60 * SECOND };
 
 /// Every key, in the order in which it is shown.
 pub static KEYS: &[Key] = &{
-    let mut keys = [NODE_KEYS[0]; NODE_KEYS.len() + query::KEYS.len()];
-    let (of_node, of_query) = keys.split_at_mut(NODE_KEYS.len());
+    let mut keys = [NODE_KEYS[0]; NODE_KEYS.len() + block::KEYS.len() + query::KEYS.len()];
+    let (of_node, rest) = keys.split_at_mut(NODE_KEYS.len());
+    let (of_block, of_query) = rest.split_at_mut(block::KEYS.len());
     of_node.copy_from_slice(NODE_KEYS);
+    of_block.copy_from_slice(block::KEYS);
     of_query.copy_from_slice(query::KEYS);
     keys
 };

@@ -1,6 +1,7 @@
 //! What must hold between keys: budgets against blocks and shards, addresses against each other,
 //! an origin's keys against its kind, and who may ask from beyond loopback.
 
+pub(super) mod block;
 pub(super) mod cluster;
 pub(super) mod origin;
 pub(super) mod write_back;

@@ -35,7 +35,7 @@ impl Rules<'_> {
         let mut errors = Vec::from_iter(self.incomplete_cluster());
         errors.extend(self.node_name());
         if let Some(Value::Address(listen)) = self.cluster_value("listen") {
-            errors.extend(self.peer_port(*listen));
+            errors.extend(self.shared_port("cluster"));
             errors.extend(self.seeds(*listen));
         }
         errors
@@ -70,19 +70,23 @@ impl Rules<'_> {
         })
     }
 
-    fn peer_port(&self, listen: SocketAddr) -> Option<ConfigError> {
+    /// Refuses a section's `listen` if another section uses its port.
+    pub(super) fn shared_port(&self, section: &str) -> Option<ConfigError> {
+        let Value::Address(listen) = self.settings.named(section, "listen")?.value else {
+            return None;
+        };
         let (id, other) = self.settings.iter().find(|(id, setting)| {
-            id.key.key().section != "cluster"
+            id.key.key().section != section
                 && matches!(setting.value, Value::Address(other) if share_a_port(listen, other))
         })?;
         Some(ConfigError::Conflict {
             problem: format!(
                 "{} and {} ({}) share a port",
-                self.said("cluster", "listen"),
+                self.said(section, "listen"),
                 id.dotted(),
                 other.source
             ),
-            cure: "give cluster.listen a port of its own".to_owned(),
+            cure: format!("give {section}.listen a port of its own"),
         })
     }
 

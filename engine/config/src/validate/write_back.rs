@@ -63,6 +63,16 @@ impl Rules<'_> {
                     .to_owned(),
             });
         };
+        self.needs_s3(("write_back", "layout"), bucket, groups)
+    }
+
+    /// Refuses a key that names a bucket of another kind of origin.
+    pub(super) fn needs_s3(
+        &self,
+        (own_section, name): (&str, &str),
+        bucket: &str,
+        groups: &[BucketGroup],
+    ) -> Option<ConfigError> {
         let (section, is_s3) = match Routes::new(groups).origin_of(bucket).checked_sub(1) {
             None => ("origin".to_owned(), self.text("kind") == Some("s3")),
             Some(group) => (
@@ -73,9 +83,9 @@ impl Rules<'_> {
         (!is_s3).then(|| ConfigError::Conflict {
             problem: format!(
                 "{} needs an S3 origin, but {section}.kind is not s3",
-                self.said("write_back", "layout")
+                self.said(own_section, name)
             ),
-            cure: "name a bucket of an S3 origin, or remove all [write_back] settings".to_owned(),
+            cure: format!("name a bucket of an S3 origin, or remove all [{own_section}] settings"),
         })
     }
 
