@@ -8,15 +8,17 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::blob::TOLERATE_MAX;
 use crate::mutation::Mutation;
-use crate::{Geometry, Holder, StreamId};
+use crate::{Geometry, Holder, LogName, StreamId};
 
-/// The version of the layout's format.
+/// The version of a layout without named logs.
 pub const FORMAT_VERSION: u32 = 1;
+/// That of a layout with some. A release that does not know them refuses it, and so cannot drop their names.
+pub const NAMED_FORMAT_VERSION: u32 = 2;
 
 /// See the module. The default stands for an object that was never written.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Layout {
-    /// [`FORMAT_VERSION`].
+    /// See [`Layout::required_format`].
     pub format: u32,
     /// Random; tells this layout from one that was created again after a deletion.
     pub id: u64,
@@ -72,6 +74,9 @@ pub struct LogEntry {
     pub active: Option<Term>,
     /// Whether the next takeover goes on with the replicas that remain.
     pub accepts_loss: bool,
+    /// `None` for a partition.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub name: Option<LogName>,
 }
 
 /// A node's right to activate a term.
@@ -142,8 +147,10 @@ impl Layout {
         }
         let malformed = |error: serde_json::Error| format!("is not a layout ({error})");
         let Versioned { format } = serde_json::from_slice(bytes).map_err(malformed)?;
-        if format != FORMAT_VERSION {
-            return Err(format!("has format {format}, and this release reads {FORMAT_VERSION}"));
+        if !(FORMAT_VERSION..=NAMED_FORMAT_VERSION).contains(&format) {
+            return Err(format!(
+                "has format {format}, and this release reads up to {NAMED_FORMAT_VERSION}"
+            ));
         }
         let layout: Layout = serde_json::from_slice(bytes).map_err(malformed)?;
         if layout.is_consistent() { Ok(layout) } else { Err("is inconsistent".to_owned()) }
@@ -154,11 +161,34 @@ impl Layout {
         let has_quorum = |term: &Term| (1..=term.replicas.len()).contains(&term.quorum);
         (self.policies.is_empty() || (self.partitions > 0 && has_logs()))
             && self.tolerate <= TOLERATE_MAX
+            && self.logs.iter().all(|(stream, log)| stream.is_named() == log.name.is_some())
             && self.geometry.is_none_or(|geometry| geometry.check(self.tolerate).is_ok())
             && self
                 .logs
                 .values()
                 .all(|log| log.tolerate <= TOLERATE_MAX && log.active.iter().all(has_quorum))
+    }
+
+    /// The oldest format that can hold it.
+    pub fn required_format(&self) -> u32 {
+        if self.has_named_logs() { NAMED_FORMAT_VERSION } else { FORMAT_VERSION }
+    }
+
+    /// Whether any log is named.
+    pub fn has_named_logs(&self) -> bool {
+        self.logs.last_key_value().is_some_and(|(stream, _)| stream.is_named())
+    }
+
+    /// The named logs of a kind.
+    pub fn named_logs(&self, kind: &str) -> impl Iterator<Item = (StreamId, &LogName, &LogEntry)> {
+        self.logs.iter().filter_map(move |(stream, log)| {
+            Some((*stream, log.name.as_ref().filter(|name| name.kind == kind)?, log))
+        })
+    }
+
+    /// The log with a name.
+    pub fn find(&self, name: &LogName) -> Option<StreamId> {
+        self.logs.iter().find(|(_, log)| log.name.as_ref() == Some(name)).map(|(stream, _)| *stream)
     }
 
     /// The policy that a key is under. Policies do not overlap.

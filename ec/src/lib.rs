@@ -10,6 +10,7 @@ pub mod layout;
 pub mod log;
 pub mod message;
 pub mod mutation;
+mod named;
 pub mod partition;
 pub mod placement;
 pub mod store;
@@ -17,3 +18,4 @@ pub mod wire;
 
 pub use blob::{Blob, Geometry};
 pub use id::{BlobId, ChunkId, Holder, StoreId, StreamId};
+pub use named::{Durability, LogName};

@@ -74,6 +74,8 @@ pub enum Request {
     FindFree(StreamId, Vec<BlobId>),
     /// To a writer: a message for the log's user. [`Response::Bytes`].
     Call(StreamId, Payload),
+    /// To the owner of a named log: [`Response::Busy`] if it must keep the log, or else [`Response::Done`].
+    IsBusy(StreamId),
 }
 
 /// A node's store.
@@ -110,6 +112,8 @@ pub enum Response {
     Bytes(Payload),
     /// The free blobs.
     Blobs(Vec<BlobId>),
+    /// The log has clients.
+    Busy,
 }
 
 /// Why a request had no effect.

@@ -1,6 +1,10 @@
 //! Where logs and fragments belong among the nodes that one node knows, and when it should take a log over. Nodes may
 //! disagree about this; that costs takeovers, never safety.
 
+mod named;
+
+pub use named::Interest;
+
 use std::cmp::Reverse;
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -133,7 +137,7 @@ impl Directory {
             })
     }
 
-    /// Whether this node should take a log over, and with which replicas. `is_open` says that it is the log's writer.
+    /// Whether this node should take a partition over, and with which replicas. `is_open` says that it is its writer.
     pub fn takeover(
         &self,
         stream: StreamId,
@@ -150,8 +154,7 @@ impl Directory {
             return None;
         }
         let Some(active) = &log.active else { return is_first.then_some((Urgency::Now, replicas)) };
-        let reachable = active.replicas.iter().filter(|it| self.is_reachable(it)).count();
-        if reachable < active.fences_needed() && !log.accepts_loss {
+        if !self.can_recover(log) {
             return None;
         }
         let urgency = match (active.owner.store == own.store, is_first) {

@@ -14,6 +14,12 @@ use crate::{BlobId, StreamId};
 
 /// The records of one append, unless a single one is longer.
 const APPEND_BYTES_MAX: usize = 512 << 10;
+/// The same for a named log's replica on its owner, which is reached without a copy and may as well fill its batches.
+const OWN_APPEND_BYTES_MAX: usize = 4 << 20;
+/// So much is sent at once, whether or not anybody waits for it.
+const BACKLOG_BYTES_MAX: usize = 256 << 10;
+/// The encoding of an entry without blobs, up to its record: the version and two lengths.
+const ENTRY_PREFIX_BYTES_MAX: usize = 12;
 
 /// A record as it is stored.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -73,6 +79,18 @@ impl Writer {
         }
     }
 
+    /// Starts another term with the same records, whose replicas have nothing yet. Tickets stay valid.
+    pub fn continue_in(&mut self, term: &Term) {
+        let empty = Progress { start: self.own.start, end: self.own.start, round: 0 };
+        (self.term, self.quorum) = (term.term, term.quorum);
+        self.replicas = vec![(empty, empty); term.replicas.len()];
+    }
+
+    /// The position of the first record that is not released.
+    pub fn start(&self) -> u64 {
+        self.own.start
+    }
+
     /// The position of the next record.
     pub fn end(&self) -> u64 {
         self.own.end
@@ -93,17 +111,32 @@ impl Writer {
         self.named.contains_key(&blob)
     }
 
-    /// Adds a record.
-    pub fn append(&mut self, entry: Entry) {
-        let bytes = wire::encode(&entry);
-        for (blob, length) in &entry.blobs {
+    /// Adds the concatenation of `parts` as a record without blobs, with a single copy. Returns that copy.
+    pub fn push(&mut self, parts: &[&[u8]]) -> Bytes {
+        let length: usize = parts.iter().map(|part| part.len()).sum();
+        let mut bytes = Vec::with_capacity(ENTRY_PREFIX_BYTES_MAX + length);
+        // A sequence is encoded as its length, followed by its items.
+        bytes.extend_from_slice(&wire::encode(&(0_usize, length)));
+        parts.iter().for_each(|part| bytes.extend_from_slice(part));
+        self.add(bytes.into(), Vec::new(), length)
+    }
+
+    /// Adds a record, and returns the writer's copy of it.
+    pub fn append(&mut self, entry: Entry) -> Bytes {
+        self.add(wire::encode(&entry), entry.blobs, entry.record.0.len())
+    }
+
+    fn add(&mut self, bytes: Bytes, blobs: Vec<(BlobId, u64)>, record_bytes: usize) -> Bytes {
+        let record = bytes.slice(bytes.len() - record_bytes..);
+        for (blob, length) in &blobs {
             let count = self.named.entry(*blob).or_default();
             self.blob_bytes += if *count == 0 { *length } else { 0 };
             *count += 1;
         }
         self.record_bytes += bytes.len() as u64;
-        self.entries.push_back((bytes, entry.blobs));
+        self.entries.push_back((bytes, blobs));
         self.own.end += 1;
+        record
     }
 
     /// Frees the records below a position. Whatever replaces them must be durable.
@@ -121,6 +154,14 @@ impl Writer {
                     self.blob_bytes -= length;
                 }
             }
+        }
+    }
+
+    /// Frees all records and continues at a later position. Does nothing if the log has reached that position.
+    pub fn skip_to(&mut self, position: u64) {
+        if position > self.own.end {
+            self.release(position);
+            (self.own.start, self.own.end) = (position, position);
         }
     }
 
@@ -152,6 +193,16 @@ impl Writer {
         acknowledged.round < self.own.round || acknowledged.end < self.awaited_end
     }
 
+    /// Whether a replica lacks enough records to make a sync worthwhile.
+    pub fn has_backlog(&self, replica: usize) -> bool {
+        let missing = self.own.end.saturating_sub(self.replicas[replica].0.end);
+        let mut length = 0;
+        self.entries.iter().rev().take(missing as usize).any(|(bytes, _)| {
+            length += bytes.len();
+            length >= BACKLOG_BYTES_MAX
+        })
+    }
+
     /// The next append for a replica; `None` if it is up to date.
     pub fn next_append(&mut self, replica: usize) -> Option<Append> {
         let (acknowledged, sent) = &mut self.replicas[replica];
@@ -161,9 +212,11 @@ impl Writer {
         *sent = self.own;
         let position = acknowledged.end.clamp(self.own.start, self.own.end);
         let (mut records, mut length) = (Vec::new(), 0);
+        let is_own = replica == 0 && self.stream.is_named();
+        let length_max = if is_own { OWN_APPEND_BYTES_MAX } else { APPEND_BYTES_MAX };
         for (bytes, _) in self.entries.range((position - self.own.start) as usize..) {
             length += bytes.len();
-            if length > APPEND_BYTES_MAX && !records.is_empty() {
+            if length > length_max && !records.is_empty() {
                 break;
             }
             records.push(Payload(bytes.clone()));

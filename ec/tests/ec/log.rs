@@ -90,7 +90,7 @@ impl Cluster {
     fn step(&mut self, rng: &mut Rng) {
         let at = rng.below(self.stores.len() as u64) as usize;
         match rng.below(12) {
-            0 | 1 => self.writer.append(entry(self.writer.end())),
+            0 | 1 => drop(self.writer.append(entry(self.writer.end()))),
             2 => self.tickets.push((self.writer.ticket(), self.writer.end())),
             3 => {
                 self.released += rng.below(self.durable() - self.released + 1);

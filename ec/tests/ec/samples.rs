@@ -120,7 +120,7 @@ pub fn layout() -> Layout {
         ("c/", PolicyState::Draining),
     ];
     let claim = Some(Claim { term: 9, owner: holder(1), nonce: u64::MAX });
-    let log = LogEntry { tolerate: 1, claim, active: Some(term(7, 3, 2)), accepts_loss: false };
+    let log = LogEntry { tolerate: 1, claim, active: Some(term(7, 3, 2)), ..LogEntry::default() };
     Layout {
         format: 1,
         id: 0x0123_4567_89ab_cdef,

@@ -21,7 +21,13 @@ impl Counter {
         self.0.fetch_add(amount, Ordering::Relaxed)
     }
 
-    pub(crate) fn set(&self, value: u64) {
+    /// Takes from it.
+    pub fn subtract(&self, amount: u64) {
+        self.0.fetch_sub(amount, Ordering::Relaxed);
+    }
+
+    /// Replaces its value.
+    pub fn set(&self, value: u64) {
         self.0.store(value, Ordering::Relaxed);
     }
 

@@ -152,9 +152,10 @@ impl Lane {
         Ok(())
     }
 
-    /// Chunks take half of the ring at most, so that logs and takeovers always have room.
+    /// Chunks take half of the ring at most, or a third beside named logs, so that logs and takeovers always have room.
     async fn put_chunk(&self, id: ChunkId, bytes: Bytes) -> Result<Response, Refusal> {
-        let limit = (self.area.ring_bytes / 2).min(self.ring.borrow().capacity() / 8 * 7);
+        let divisor = if self.node.view().layout.has_named_logs() { 3 } else { 2 };
+        let limit = (self.area.ring_bytes / divisor).min(self.ring.borrow().capacity() / 8 * 7);
         self.check_room([&bytes].into_iter(), limit)?;
         if self.chunks.borrow().bytes > QUEUED_CHUNK_BYTES_MAX {
             return Err(Refusal::Unavailable);

@@ -1,7 +1,7 @@
 //! One shard's part of the durable log: its lanes, the logs that it writes, and its copy of the node's view.
 //! Requests use that copy, so they take no lock.
 
-use std::cell::{Cell, OnceCell, RefCell};
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::rc::{Rc, Weak};
@@ -12,8 +12,8 @@ use bytes::Bytes;
 use nilas_base::{Monotonic, Rng};
 use nilas_cache::shard::Shard;
 use nilas_ec::layout::Layout;
-use nilas_ec::placement::Directory;
-use nilas_ec::{StoreId, StreamId};
+use nilas_ec::placement::{Directory, Urgency};
+use nilas_ec::{LogName, StoreId, StreamId};
 use tokio::sync::{Notify, Semaphore};
 
 use crate::lane::Lane;
@@ -25,13 +25,24 @@ const CHUNKS_IN_FLIGHT_MAX: usize = 128;
 /// A layout that was read longer ago may lack a policy that has taken effect since.
 const LAYOUT_AGE_MAX: Duration = Duration::from_secs(8);
 
-/// A recovered log, with its records.
-type Recovered = (Rc<Log>, Vec<Bytes>);
+/// A recovered log, with its records unless its user has it already.
+type Recovered = (Rc<Log>, Option<Vec<Bytes>>);
 
 /// What gives the records a meaning, on one shard.
 pub trait LogUser {
     /// The view has changed; `is_new_layout` if more than the members did.
-    fn view_changed(&self, is_new_layout: bool);
+    fn view_changed(&self, _is_new_layout: bool) {}
+
+    /// Whether other nodes must leave a named log to this one, because it has clients. Asked on the log's home shard.
+    fn is_busy(&self, _name: &LogName) -> bool {
+        false
+    }
+
+    /// How soon this node takes a named log over that has no working owner; `None` for only on request. With any urgency,
+    /// it also reopens the log at once after its own restart. Asked on the first shard.
+    fn standby(&self, _name: &LogName) -> Option<Urgency> {
+        None
+    }
 
     /// This shard has become a log's writer. `records` are those that were not released, in order.
     fn opened(self: Rc<Self>, log: Rc<Log>, records: Vec<Bytes>);
@@ -75,9 +86,12 @@ pub struct Local {
     pub(crate) offline_since: RefCell<BTreeMap<StoreId, Monotonic>>,
     /// Requests of other nodes in progress.
     pub(crate) serving: Cell<usize>,
-    user: OnceCell<Weak<dyn LogUser>>,
+    /// The terms of named logs that clients want taken over, and until when. Used on the first shard only.
+    pub(crate) requests: RefCell<BTreeMap<StreamId, (Option<u64>, Monotonic)>>,
+    /// By kind; `None` for the partitions.
+    users: RefCell<BTreeMap<Option<&'static str>, Weak<dyn LogUser>>>,
     view: RefCell<Arc<View>>,
-    view_changed: Notify,
+    pub(crate) view_changed: Notify,
     rng: RefCell<Rng>,
 }
 
@@ -94,19 +108,27 @@ impl Local {
             chunks_in_flight: Arc::new(Semaphore::new(CHUNKS_IN_FLIGHT_MAX)),
             offline_since: RefCell::default(),
             serving: Cell::new(0),
-            user: OnceCell::new(),
+            requests: RefCell::default(),
+            users: RefCell::default(),
             view: RefCell::default(),
             view_changed: Notify::new(),
         }
     }
 
-    /// Sets who gets the logs, once.
+    /// Sets who gets the partitions, once.
     pub fn set_user(&self, user: Weak<dyn LogUser>) {
-        assert!(self.user.set(user).is_ok(), "a second user");
+        assert!(self.users.borrow_mut().insert(None, user).is_none(), "a second user");
     }
 
-    pub(crate) fn user(&self) -> Option<Rc<dyn LogUser>> {
-        self.user.get()?.upgrade()
+    /// Sets who gets the named logs of a kind, once. Every shard needs one before its tasks run.
+    pub fn add_user(&self, kind: &'static str, user: Weak<dyn LogUser>) {
+        assert!(self.users.borrow_mut().insert(Some(kind), user).is_none(), "a second user");
+    }
+
+    /// The user of a named log, or of the partitions.
+    pub(crate) fn user(&self, name: Option<&LogName>) -> Option<Rc<dyn LogUser>> {
+        let (users, wanted) = (self.users.borrow(), name.map(|name| name.kind.as_str()));
+        users.iter().find(|(kind, _)| **kind == wanted)?.1.upgrade()
     }
 
     /// The shard's monotonic time.
@@ -143,24 +165,21 @@ impl Local {
         let old = self.view.replace(Arc::clone(&view));
         let is_new_layout = !Arc::ptr_eq(&old.layout, &view.layout);
         if is_new_layout {
-            self.logs.borrow_mut().retain(|stream, log| {
-                if view.layout.is_obsolete(*stream, log.term().term) {
+            self.logs.borrow_mut().retain(|_, log| {
+                if log.is_superseded(&view.layout) {
                     log.close();
                 }
                 !log.is_closed()
             });
         }
         self.offline_since.borrow_mut().retain(|store, _| view.directory.find(*store).is_none());
-        self.user().inspect(|user| user.view_changed(is_new_layout));
+        self.logs.borrow().values().for_each(|log| log.follow(self, &view));
+        let users: Vec<_> = self.users.borrow().values().filter_map(Weak::upgrade).collect();
+        users.iter().for_each(|user| user.view_changed(is_new_layout));
         self.view_changed.notify_waiters();
     }
 
     pub(crate) fn open_log(&self, stream: StreamId) -> Option<Rc<Log>> {
         self.logs.borrow().get(&stream).filter(|log| !log.is_closed()).cloned()
-    }
-
-    /// The shard that writes a log on this node.
-    pub(crate) fn writer_shard(&self, stream: StreamId) -> usize {
-        (stream.0 % self.node.mailboxes.shards() as u64) as usize
     }
 }

@@ -1,5 +1,7 @@
-//! A log as its writer has it during one term. A task per replica sends it the records. The log closes for good when a
-//! replica reports a later term, or the layout does.
+//! A log as its writer has it. A task per replica sends it the records. The log closes for good when a replica reports a
+//! later term, or the layout does; only a `named` log can move on to another term of the same writer.
+
+mod named;
 
 use std::cell::{Cell, Ref, RefCell};
 use std::collections::BTreeMap;
@@ -12,7 +14,7 @@ use nilas_ec::layout::Term;
 use nilas_ec::log::{Entry, Ticket, Writer};
 use nilas_ec::message::{Refusal, Request, Response};
 use nilas_ec::wire::Payload;
-use nilas_ec::{Blob, BlobId, StreamId};
+use nilas_ec::{Blob, BlobId, LogName, StreamId};
 use nilas_shards::Reactor;
 use tokio::sync::Notify;
 
@@ -36,13 +38,19 @@ pub struct NotConfirmed;
 /// See the module.
 pub struct Log {
     stream: StreamId,
-    term: Term,
+    /// `None` for a partition.
+    pub(crate) name: Option<LogName>,
+    term: RefCell<Rc<Term>>,
     reactor: Reactor,
     writer: RefCell<Writer>,
     /// The write IDs that may still be committed, and until when.
     staging: RefCell<BTreeMap<BlobId, Monotonic>>,
     last_blob: Cell<u64>,
     is_closed: Cell<bool>,
+    is_suspended: Cell<bool>,
+    bytes_max: Cell<u64>,
+    /// Wakes those who wait for space, or for the log to close.
+    has_changed: Notify,
     /// Wakes the replicas' tasks.
     has_work: Notify,
     /// Wakes those who wait for the replicas.
@@ -51,27 +59,36 @@ pub struct Log {
 
 impl Log {
     /// Starts to send the writer's records to the term's replicas.
-    pub(crate) fn start(
+    pub(crate) fn new(
         local: &Rc<Local>,
         stream: StreamId,
+        name: Option<LogName>,
         term: Term,
         writer: Writer,
     ) -> Rc<Log> {
         let log = Rc::new(Log {
             stream,
-            term,
+            name,
+            term: RefCell::new(Rc::new(term)),
             reactor: local.shard.reactor.clone(),
             writer: RefCell::new(writer),
             staging: RefCell::default(),
             last_blob: Cell::new(0),
             is_closed: Cell::new(false),
+            is_suspended: Cell::new(false),
+            bytes_max: Cell::new(0),
+            has_changed: Notify::new(),
             has_work: Notify::new(),
             has_progress: Notify::new(),
         });
-        for replica in 0..log.term.replicas.len() {
-            local.shard.spawn(Rc::clone(&log).replicate(Rc::clone(local), replica));
-        }
+        log.start_replication(local);
         log
+    }
+
+    fn start_replication(self: &Rc<Self>, local: &Rc<Local>) {
+        for replica in 0..self.term().replicas.len() {
+            local.shard.spawn(Rc::clone(self).replicate(Rc::clone(local), self.term(), replica));
+        }
     }
 
     /// Which log it is.
@@ -80,8 +97,8 @@ impl Log {
     }
 
     /// Its term.
-    pub fn term(&self) -> &Term {
-        &self.term
+    pub fn term(&self) -> Rc<Term> {
+        Rc::clone(&self.term.borrow())
     }
 
     /// Its end and size.
@@ -99,6 +116,7 @@ impl Log {
         self.is_closed.set(true);
         self.has_work.notify_waiters();
         self.has_progress.notify_waiters();
+        self.has_changed.notify_waiters();
     }
 
     /// Appends a record of at most [`Local::record_bytes_max`], which keeps its blobs until it is released. It is durable
@@ -113,7 +131,7 @@ impl Log {
     pub async fn confirm(&self) -> Result<(), NotConfirmed> {
         let ticket = self.ticket();
         let waiting = async {
-            while !self.writer().has_quorum(ticket) {
+            while self.is_suspended() || !self.writer().has_quorum(ticket) {
                 if self.is_closed() {
                     return Err(NotConfirmed);
                 }
@@ -150,15 +168,19 @@ impl Log {
     }
 
     /// Frees the records below a position, and the blobs that no later record names. What replaces them must be durable.
+    /// A log that ends earlier, as after an accepted loss, continues at that position.
     pub fn release(&self, below: u64) {
         self.writer.borrow_mut().release(below);
+        self.writer.borrow_mut().skip_to(below);
+        self.has_changed.notify_waiters();
         self.has_work.notify_waiters();
     }
 
     /// A write ID, under which any node can stage a blob while it holds a [`crate::Lease`].
     pub fn begin_blob(&self) -> BlobId {
         self.last_blob.update(|number| number + 1);
-        let id = BlobId { stream: self.stream, term: self.term.term, number: self.last_blob.get() };
+        let id =
+            BlobId { stream: self.stream, term: self.term().term, number: self.last_blob.get() };
         let (mut staging, now) = (self.staging.borrow_mut(), self.reactor.clock().now());
         if id.number.is_multiple_of(64) {
             staging.retain(|_, until| *until > now);
@@ -188,7 +210,7 @@ impl Log {
             Request::FindFree(_, mut blobs) => {
                 self.staging.borrow_mut().retain(|_, until| *until > now);
                 blobs.retain(|id| {
-                    id.term <= self.term.term
+                    id.term <= self.term().term
                         && !self.staging.borrow().contains_key(id)
                         && !self.writer().names(*id)
                 });
@@ -203,8 +225,12 @@ impl Log {
 
     /// Delays records that nobody waits for until the next multiple of [`LINGER_TIME`], so that those of all logs share
     /// a sync instead of each holding up a client's.
-    async fn linger(&self, replica: usize) {
-        let is_due = || self.is_closed() || self.writer().is_awaited(replica);
+    async fn linger(&self, term: &Term, replica: usize) {
+        let is_due = || {
+            !self.is_writing(term)
+                || self.writer().is_awaited(replica)
+                || (self.stream.is_named() && self.writer().has_backlog(replica))
+        };
         if is_due() {
             return;
         }
@@ -219,17 +245,22 @@ impl Log {
             self.reactor.timeout(LINGER_TIME - Duration::from_micros(phase as u64), awaited).await;
     }
 
-    async fn replicate(self: Rc<Self>, local: Rc<Local>, replica: usize) {
-        let (store, mut pause) = (self.term.replicas[replica].store, RETRY_INTERVAL_MIN);
-        while !self.is_closed() {
+    fn is_writing(&self, term: &Term) -> bool {
+        !self.is_closed() && self.term.borrow().term == term.term
+    }
+
+    async fn replicate(self: Rc<Self>, local: Rc<Local>, term: Rc<Term>, replica: usize) {
+        let (store, mut pause) = (term.replicas[replica].store, RETRY_INTERVAL_MIN);
+        while self.is_writing(&term) {
             if self.writer().is_up_to_date(replica) {
                 self.has_work.notified().await;
                 continue;
             }
-            self.linger(replica).await;
-            let append = self.writer.borrow_mut().next_append(replica);
-            let Some(append) = append.filter(|_| !self.is_closed()) else { continue };
+            self.linger(&term, replica).await;
+            let next = || self.writer.borrow_mut().next_append(replica);
+            let Some(append) = self.is_writing(&term).then(next).flatten() else { continue };
             match local.send(store, Request::Append(append), REQUEST_TIME_MAX).await {
+                _ if self.term().term != term.term => return,
                 Ok(Response::Appended(end)) => {
                     self.writer.borrow_mut().acknowledge(replica, end);
                     self.has_progress.notify_waiters();

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use nilas_cache::cluster::PeerService;
 use nilas_cache::shard::Shard;
+use nilas_ec::StreamId;
 use nilas_ec::message::Report;
 use nilas_ec::store::Superblock;
 use nilas_shards::File;
@@ -17,6 +18,8 @@ use crate::{Counter, Counters, Local, Mailboxes, View, lane, upkeep};
 
 /// The share of a lane up to which new blobs are placed on it, in percent.
 const PLACED_PERCENT: u64 = 45;
+/// The same while the layout has named logs, which take up to a quarter of a lane during a takeover.
+const PLACED_PERCENT_BESIDE_NAMED_LOGS: u64 = 30;
 
 /// How a node runs its logs.
 #[derive(Clone, Debug)]
@@ -120,7 +123,7 @@ impl Node {
     /// The state of the store.
     pub fn report(&self) -> Report {
         let fullest = self.lane_bytes.iter().map(Counter::get).max().unwrap_or(0);
-        let limit = self.superblock.lane(0).ring_bytes / 100 * PLACED_PERCENT;
+        let limit = self.superblock.lane(0).ring_bytes / 100 * self.placed_percent();
         let lanes = if self.is_failed() { 0 } else { u64::from(self.superblock.lanes) };
         Report {
             store: self.superblock.store,
@@ -130,6 +133,21 @@ impl Node {
             room_bytes: limit.saturating_sub(fullest) * lanes,
             revision: self.view().layout.revision,
         }
+    }
+
+    /// The share of a lane up to which new blobs are placed on it.
+    fn placed_percent(&self) -> u64 {
+        match self.view().layout.has_named_logs() {
+            true => PLACED_PERCENT_BESIDE_NAMED_LOGS,
+            false => PLACED_PERCENT,
+        }
+    }
+
+    /// The shard that writes a log on this node. A named log is written where its lane runs, which saves a message.
+    pub(crate) fn writer_shard(&self, stream: StreamId) -> usize {
+        let number =
+            if stream.is_named() { stream.lane(self.superblock.lanes).into() } else { stream.0 };
+        (number % self.mailboxes.shards() as u64) as usize
     }
 
     pub(crate) fn is_failed(&self) -> bool {

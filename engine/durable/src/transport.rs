@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use nilas_cache::cluster::{CallError, PeerService};
+use nilas_ec::layout::Term;
 use nilas_ec::message::{Envelope, Refusal, Request, Response};
 use nilas_ec::wire::{self, Payload};
 use nilas_ec::{ChunkId, StoreId, StreamId};
@@ -163,7 +164,7 @@ impl Local {
         };
         let shard = match target {
             Target::Lane(lane) => usize::from(lane) % self.node.mailboxes.shards(),
-            Target::Writer(stream) => self.writer_shard(stream),
+            Target::Writer(stream) => self.node.writer_shard(stream),
         };
         let response = match shard == self.shard.id.index() {
             true => Some(Box::pin(Rc::clone(self).handle_here(target, request)).await),
@@ -178,18 +179,21 @@ impl Local {
     fn target(&self, request: &Request) -> Option<Target> {
         let lane =
             |number: u64| Target::Lane((number % u64::from(self.node.superblock.lanes)) as u16);
+        let of_log = |stream: StreamId| Target::Lane(stream.lane(self.node.superblock.lanes));
         let of_chunk = |ChunkId { blob, stripe, .. }: &ChunkId| {
             lane(blob.stream.0.wrapping_add(blob.number).wrapping_add(u64::from(*stripe)))
         };
         Some(match request {
             Request::Hello => return None,
-            Request::Fence { stream, .. } | Request::Read { stream, .. } => lane(stream.0),
-            Request::Append(append) => lane(append.stream.0),
+            Request::Fence { stream, .. } | Request::Read { stream, .. } => of_log(*stream),
+            Request::Append(append) => of_log(append.stream),
             Request::PutChunk(chunk, _) | Request::GetChunk(chunk) | Request::CheckChunk(chunk) => {
                 of_chunk(chunk)
             }
             Request::Renew(blob) | Request::Abandon(blob) => Target::Writer(blob.stream),
-            Request::FindFree(stream, _) | Request::Call(stream, _) => Target::Writer(*stream),
+            Request::FindFree(stream, _) | Request::Call(stream, _) | Request::IsBusy(stream) => {
+                Target::Writer(*stream)
+            }
         })
     }
 
@@ -203,16 +207,28 @@ impl Local {
                 let lane = self.lanes.borrow().get(&number).cloned();
                 lane.ok_or(Refusal::Unavailable)?.handle(request).await
             }
+            Target::Writer(stream) if request == Request::IsBusy(stream) => self.is_busy(stream),
             Target::Writer(stream) => {
                 let not_owner = Refusal::NotOwner(self.view().layout.revision);
                 let log = self.open_log(stream).ok_or(not_owner)?;
                 let Request::Call(_, Payload(call)) = request else {
                     return log.handle(request).await;
                 };
-                let reply = self.user().ok_or(not_owner)?.call(stream, call).await;
+                let reply = self.user(log.name.as_ref()).ok_or(not_owner)?.call(stream, call).await;
                 Ok(Response::Bytes(Payload(reply.ok_or(not_owner)?)))
             }
         }
+    }
+
+    /// An owner may be busy before its log is open, as after a restart.
+    fn is_busy(&self, stream: StreamId) -> Result<Response, Refusal> {
+        let view = self.view();
+        let is_owner = |active: &Term| active.owner.store == self.node.superblock.store;
+        let log = view.layout.logs.get(&stream).filter(|it| it.active.iter().any(is_owner));
+        let name =
+            log.and_then(|it| it.name.as_ref()).ok_or(Refusal::NotOwner(view.layout.revision))?;
+        let is_busy = self.user(Some(name)).is_some_and(|user| user.is_busy(name));
+        Ok(if is_busy { Response::Busy } else { Response::Done })
     }
 }
 

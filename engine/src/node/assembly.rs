@@ -320,7 +320,7 @@ impl Plan {
         }
         tasks::start(shard, listener, self.pressure.clone());
         match &self.write_back {
-            Some(write_back) => write_back.start(shard),
+            Some(write_back) => drop(write_back.start(shard)),
             None => nilas_write_back::start_unconfigured(shard),
         }
     }

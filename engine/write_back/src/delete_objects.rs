@@ -10,12 +10,12 @@ use std::rc::Rc;
 
 use futures_util::{StreamExt as _, stream};
 use http::header::ACCEPT_ENCODING;
+use nilas_durable::document::{Element, document};
 use nilas_net::delete_list::{DeleteList, parse_delete_list};
 use nilas_net::error::put_element;
 use nilas_net::{Code, S3Error};
 use nilas_origin::{OriginAnswer, OriginError, OriginRequest, OriginResult};
 
-use crate::list::document::{Element, document, edited_response};
 use crate::relay::Relays;
 use crate::service::Service;
 use crate::{Error, request, response};
@@ -164,13 +164,13 @@ impl Results<'_> {
         if answer.status != 200 && !self.has_effects() {
             return Ok(answer);
         }
-        let body = service.collect(&mut answer, RESULT_BYTES_MAX).await;
+        let body = service.local.collect(&mut answer, RESULT_BYTES_MAX).await;
         let body = body.map_err(|error| partial(&error))?;
         let mut xml = self.xml();
         match (answer.status, Element::root(&body)) {
             (200, Some(root)) if root.name() == "DeleteResult" => {
                 xml.extend_from_slice(root.content().as_bytes());
-                Ok(edited_response(answer.headers, root.with_content(&xml)))
+                Ok(response::edited(answer.headers, root.with_content(&xml)))
             }
             // The origin has rejected its share of the request.
             (400..=499, Some(root)) if root.name() == "Error" => {

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use nilas_cache::shard::Shard;
-use nilas_durable::{Counter, Mailboxes, Node};
+use nilas_durable::{Counter, Local, Mailboxes, Node};
 use nilas_ec::partition::{Backlog, Name, Selector};
 use nilas_ec::store::Superblock;
 use nilas_ec::{Geometry, StreamId};
@@ -80,13 +80,20 @@ impl WriteBack {
         }))
     }
 
-    /// Starts a shard's part, before any of the shard's tasks has run.
-    pub fn start(&self, shard: &Rc<Shard>) {
+    /// Starts a shard's part, before any of the shard's tasks has run. The users of named logs add themselves to the result.
+    pub fn start(&self, shard: &Rc<Shard>) -> Rc<Local> {
         let service = Service::start(Arc::clone(&self.0), shard);
         if shard.id.0 == 0 {
             shard.spawn(policy::advance(Rc::clone(&service)));
         }
+        let local = Rc::clone(&service.local);
         self.0.mailboxes.serve(shard, service);
+        local
+    }
+
+    /// The node's durable logs.
+    pub fn durable(&self) -> &Arc<Node> {
+        &self.0.node
     }
 
     /// Why the node cannot serve yet.

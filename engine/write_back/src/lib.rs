@@ -12,7 +12,6 @@ mod multipart;
 mod overlay;
 mod owner;
 mod policy;
-mod probe;
 mod put;
 mod read;
 mod relay;
@@ -94,5 +93,14 @@ pub enum Error {
 impl From<nilas_durable::LayoutError> for Error {
     fn from(error: nilas_durable::LayoutError) -> Error {
         Error::Unavailable(error.to_string())
+    }
+}
+
+impl From<nilas_durable::LogError> for Error {
+    fn from(error: nilas_durable::LogError) -> Error {
+        match error {
+            nilas_durable::LogError::Unavailable(message) => Error::Unavailable(message),
+            error => Error::Invalid(error.to_string()),
+        }
     }
 }

@@ -2,7 +2,6 @@
 //! The owners are asked first, so a key that is uploaded meanwhile appears in at least one of the two.
 //! A request that cannot be merged exactly flushes its prefix and is then served by the origin alone.
 
-pub(crate) mod document;
 mod merge;
 mod order;
 mod page;
@@ -143,7 +142,7 @@ impl Listing<'_> {
             Ok(answer) if answer.status < 500 && !is_for_client => return Err(Stop::Unmergeable),
             other => return Err(Stop::failed(other)),
         };
-        let body = self.service.collect(&mut answer, PAGE_BYTES_MAX).await;
+        let body = self.service.local.collect(&mut answer, PAGE_BYTES_MAX).await;
         let body = body.map_err(|error| Stop::failed(Err(error)))?;
         let (page, envelope) = page::parse(answer.headers, &body).ok_or(Stop::Unmergeable)?;
         if is_for_client {

@@ -66,7 +66,7 @@ pub(crate) async fn create(service: &Rc<Service>, name: &Name, request: OriginRe
     if let Some(headers) =
         headers.filter(|_| answer.status == 200 && service.is_writing_back(name, |it| it.multipart))
     {
-        let body = service.collect(&mut answer, RESULT_BYTES_MAX).await?;
+        let body = service.local.collect(&mut answer, RESULT_BYTES_MAX).await?;
         if let Some(id) = ResultDocument::parse(&body).upload_id {
             // An upload that the owner does not know is relayed.
             let _ = service.call(name, &Call::OpenUpload(name.clone(), id, headers)).await;

@@ -138,12 +138,8 @@ impl Partition {
     /// The limit on its live records.
     fn bytes_max(&self) -> u64 {
         let view = self.service.local.view();
-        let stores = self
-            .log
-            .term()
-            .replicas
-            .iter()
-            .filter_map(|it| view.directory.find(it.store)?.report());
+        let term = self.log.term();
+        let stores = term.replicas.iter().filter_map(|it| view.directory.find(it.store)?.report());
         let smallest = stores
             .map(|report| report.bytes)
             .fold(self.service.local.node.superblock.bytes, u64::min);

@@ -14,7 +14,7 @@ use nilas_ec::partition::{Call, Name, Reply, Selector};
 use nilas_ec::{Geometry, StreamId};
 
 use crate::service::Service;
-use crate::{Error, probe, status};
+use crate::{Error, status};
 
 const TICK: Duration = Duration::from_millis(250);
 /// How long an owner has to show that it works, before a loss is accepted. One without a quorum never replies.
@@ -32,7 +32,7 @@ pub(crate) async fn enable(
     if check(&*service.local.read_layout().await?)? {
         return Ok(warnings);
     }
-    let multipart = probe::probe(service, &scope.bucket, &scope.key).await?;
+    let multipart = service.local.probe(&scope.bucket, &scope.key, true).await?;
     let layout = service.local.update_layout(|layout| {
         if check(layout) != Ok(false) {
             return;
@@ -64,26 +64,8 @@ fn check_nodes(
     tolerate: u8,
     geometry: Option<Geometry>,
 ) -> Result<Vec<String>, String> {
-    let (settings, members) = (&service.shard.settings, service.local.view().directory.nodes.len());
-    let layout_bucket = &service.shared.settings.layout_bucket;
-    if scope.bucket.is_empty() || !settings.allows_bucket(&scope.bucket) {
-        return Err(format!(
-            "bucket {:?} is not served here; name one that buckets.allow lists",
-            scope.bucket
-        ));
-    }
-    if settings.read_only_globs.iter().any(|glob| glob.matches(&scope.bucket)) {
-        return Err(format!(
-            "bucket {} is read-only; remove it from buckets.read_only",
-            scope.bucket
-        ));
-    }
-    if settings.routes.origin_of(&scope.bucket) != settings.routes.origin_of(layout_bucket) {
-        return Err(format!(
-            "bucket {} is at another origin than the layout in bucket {layout_bucket}; only buckets at that origin can be written back",
-            scope.bucket
-        ));
-    }
+    let members = service.local.view().directory.nodes.len();
+    service.local.check_bucket(&scope.bucket)?;
     if tolerate > TOLERATE_MAX {
         return Err(format!("at most {TOLERATE_MAX} lost nodes can be tolerated, not {tolerate}"));
     }
@@ -203,7 +185,8 @@ pub(crate) async fn accept_loss(service: &Service, stream: StreamId) -> Result<(
     // The owner may reach replicas that this node does not.
     let asking = status::ask_owner(service, stream, None, 0);
     if reachable >= active.fences_needed()
-        || directory.is_reachable(&active.owner)
+        || !stream.is_named()
+            && directory.is_reachable(&active.owner)
             && matches!(service.shard.reactor.timeout(OWNER_TIME_MAX, asking).await, Ok(Some(_)))
     {
         return Err(invalid(

@@ -2,10 +2,9 @@
 //! origin is sure to accept it later. Anything else is relayed, so that the origin responds in its own way.
 
 use bytes::Bytes;
-use http::{HeaderMap, HeaderName, HeaderValue, Method};
-use nilas_cache::object::identity::NameRef;
+use http::{HeaderMap, HeaderName, HeaderValue};
 use nilas_cache::object::is_table_metadata;
-use nilas_cache::source::object_request;
+pub(crate) use nilas_durable::node_request as object;
 use nilas_ec::partition::Headers;
 use nilas_net::checksum::{Algorithm, Checksum};
 use nilas_net::head::{Parsed, parse_head};
@@ -175,12 +174,6 @@ pub(crate) fn object_headers(
 pub(crate) fn is_plain_delete(request: &OriginRequest) -> bool {
     understood(request, if request.key.is_none() { &["delete"] } else { &[] }, is_checksum)
         .is_some()
-}
-
-/// A request of the node's own for an object.
-pub(crate) fn object(method: Method, bucket: &str, key: &str, query_raw: String) -> OriginRequest {
-    let name = NameRef { bucket, key }.to_name();
-    OriginRequest { query_raw, ..object_request(method, &name, Signer::Node, HeaderMap::new()) }
 }
 
 /// The query that names an upload.

@@ -16,6 +16,14 @@ pub(crate) fn empty(status: u16, mut headers: HeaderMap) -> OriginAnswer {
     OriginAnswer::empty(status, headers)
 }
 
+/// A 200 response with the origin's headers and an edited body.
+pub(crate) fn edited(mut headers: HeaderMap, body: Vec<u8>) -> OriginAnswer {
+    let length = body.len() as u64;
+    set_header(&mut headers, "content-length", &length.to_string());
+    let body = AnswerBody::whole(body.into());
+    OriginAnswer { status: 200, headers, body, length: Some(length) }
+}
+
 /// A 200 with an XML document.
 pub(crate) fn xml(body: Vec<u8>) -> OriginAnswer {
     let mut headers = HeaderMap::new();

@@ -16,7 +16,7 @@ use nilas_durable::{CallFailure, Local, Log, LogUser, Patience};
 use nilas_ec::layout::{Policy, PolicyState};
 use nilas_ec::partition::{Call, Listed, Name, Reply, Selector};
 use nilas_ec::{StreamId, wire};
-use nilas_origin::{AnswerBody, OriginAnswer, OriginError, OriginRequest, OriginResult};
+use nilas_origin::{OriginRequest, OriginResult};
 
 use crate::gate::Gate;
 use crate::handle::Shared;
@@ -67,25 +67,6 @@ impl Service {
     /// Sends a request straight to the origin.
     pub(crate) async fn forward(&self, request: OriginRequest, is_own: bool) -> OriginResult {
         self.shard.origin.of(&request.bucket).ask_directly(request, is_own).await
-    }
-
-    /// Takes a response's whole body.
-    pub(crate) async fn collect(
-        &self,
-        answer: &mut OriginAnswer,
-        bytes_max: usize,
-    ) -> Result<Bytes, OriginError> {
-        let (mut body, mut all) =
-            (std::mem::replace(&mut answer.body, AnswerBody::empty()), Vec::new());
-        while let Some(piece) = self.shard.origin.next(&mut body).await {
-            all.extend_from_slice(&piece?);
-            if all.len() > bytes_max {
-                return Err(OriginError::broken(format!(
-                    "the response is longer than {bytes_max} bytes"
-                )));
-            }
-        }
-        Ok(all.into())
     }
 
     /// Waits until it is known which keys may be dirty.
@@ -237,8 +218,8 @@ fn reply_after_drain(call: &Call) -> Reply {
 impl LogUser for Service {
     fn view_changed(&self, is_new_layout: bool) {
         let view = self.local.view();
-        let is_takeover_due =
-            view.layout.logs.values().any(|log| view.directory.awaits_takeover(log));
+        let mut partitions = view.layout.logs.values().filter(|log| log.name.is_none());
+        let is_takeover_due = partitions.any(|log| view.directory.awaits_takeover(log));
         self.gates.borrow().values().for_each(|gate| gate.set_yielding(is_takeover_due));
         if is_new_layout {
             let policies = view.layout.policies.iter();

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use nilas_base::ByteRange;
-use nilas_net::range::{RangeForm, Resolved};
+use nilas_net::range::{RangeForm, Resolved, SingleRange};
 use nilas_origin::Signer;
 use tokio::sync::{OnceCell, Semaphore, mpsc, oneshot};
 
@@ -18,7 +18,7 @@ use crate::call::{Call, Found, OpenAnswer, OpenWant, ReadAnswer, ReadCall, Reque
 use crate::home::open;
 use crate::home::residency;
 use crate::object::identity::{NameRef, ObjectName};
-use crate::object::mapping::StoreClass;
+use crate::object::mapping::{Mapping, StoreClass};
 use crate::owner::fill;
 use crate::shard::Shard;
 
@@ -245,32 +245,69 @@ pub(crate) async fn read(
         requester,
     };
     for _ in 0..RESTARTS_MAX {
-        match open::open(shard, name, want, &Signer::Node).await {
-            OpenAnswer::Found(found) => {
-                if let Some(answer) = read_found(shard, what, uses, requester, found).await {
-                    return answer;
-                }
-            }
-            OpenAnswer::PassOn(answer) => return Err(ReadError::Status(answer.status)),
-            OpenAnswer::Failed(error) => {
-                return Err(ReadError::Unavailable(error.to_string()));
-            }
-            OpenAnswer::Relay | OpenAnswer::Pending => return Err(ReadError::Unproven),
+        let Found { mapping, leases, waited, .. } = open_own(shard, name, want).await?;
+        drop(leases);
+        if let Some(answer) = read_found(shard, what, uses, requester, mapping).await {
+            return answer.map(|it| ReadResponse { waited: it.waited || waited, ..it });
         }
     }
     Err(ReadError::Unproven)
 }
 
-/// Reads a version; `None` where it has gone meanwhile.
+/// The current version of an object, for [`read_version`]. Both need a task of [`Shard::spawn_caller`].
+pub async fn find_version(
+    shard: &Rc<Shard>,
+    bucket: &str,
+    key: &str,
+) -> Result<Arc<Mapping>, ReadError> {
+    let want = OpenWant {
+        body: false,
+        range: RangeForm::Absent,
+        checksums: false,
+        tail_start: None,
+        is_own: true,
+        requester: Requester::Local,
+    };
+    Ok(open_own(shard, NameRef { bucket, key }, want).await?.mapping)
+}
+
+/// Reads a range of a version without revalidating it; `None` if bytes are missing and the origin no longer has it.
+pub async fn read_version(
+    shard: &Rc<Shard>,
+    mapping: Arc<Mapping>,
+    range: ByteRange,
+) -> Option<Result<Bytes, ReadError>> {
+    if range.is_empty() {
+        return Some(Ok(Bytes::new()));
+    }
+    let range = RangeForm::Single(SingleRange::FromTo { first: range.start, last: range.end - 1 });
+    let (bucket, key) = (String::new(), String::new());
+    let what = ReadRequest { bucket, key, range, tail_start: None, gives_bytes: true };
+    Some(read_found(shard, &what, 0, Requester::Local, mapping).await?.map(|it| it.bytes))
+}
+
+async fn open_own(
+    shard: &Rc<Shard>,
+    name: NameRef<'_>,
+    want: OpenWant,
+) -> Result<Found, ReadError> {
+    match open::open(shard, name, want, &Signer::Node).await {
+        OpenAnswer::Found(found) => Ok(found),
+        OpenAnswer::PassOn(answer) => Err(ReadError::Status(answer.status)),
+        OpenAnswer::Failed(error) => Err(ReadError::Unavailable(error.to_string())),
+        OpenAnswer::Relay | OpenAnswer::Pending => Err(ReadError::Unproven),
+    }
+}
+
+/// Reads a version, whose mapping names the object; `None` where it has gone meanwhile.
 async fn read_found(
     shard: &Rc<Shard>,
     what: &ReadRequest,
     uses: u8,
     requester: Requester,
-    found: Found,
+    mapping: Arc<Mapping>,
 ) -> Option<Answer> {
-    let Found { mapping, leases, mut waited, .. } = found;
-    drop(leases);
+    let mut waited = false;
     let mut rest = match what.range.resolve(mapping.length) {
         Resolved::Whole => ByteRange::new(0, mapping.length),
         Resolved::Slice(slice) => slice,

@@ -42,6 +42,13 @@ pub(crate) struct LayoutKeeper {
     newest: Cell<Option<(u64, u64, bool)>>,
 }
 
+impl LayoutKeeper {
+    /// Whether the layout can be read, which needs the recovered store.
+    pub(crate) fn is_ready(&self) -> bool {
+        self.newest.get().is_some()
+    }
+}
+
 pub(super) async fn watch(local: Rc<Local>) {
     let reactor = &local.shard.reactor;
     while !local.node.is_recovered() {
@@ -89,6 +96,7 @@ impl Local {
             if changed == next {
                 return Ok(current);
             }
+            changed.format = changed.required_format();
             match self.write(&changed, etag.clone()).await {
                 Ok(new) => {
                     *etag = Some(new);

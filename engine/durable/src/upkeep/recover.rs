@@ -12,7 +12,7 @@ use nilas_ec::message::{Request, Response};
 use nilas_ec::{StoreId, StreamId, wire};
 
 use crate::transport::REQUEST_TIME_MAX;
-use crate::{Local, Log};
+use crate::{Local, Log, NotConfirmed};
 
 impl Local {
     /// Leaves the log in `recovered`, from where [`Local::end_recovery`] takes it.
@@ -22,6 +22,13 @@ impl Local {
         entry: &LogEntry,
         term: Term,
     ) -> Option<()> {
+        let is_own = entry.active.as_ref().is_some_and(|it| it.owner.store == term.owner.store);
+        if let Some(log) = self.open_log(stream).filter(|_| stream.is_named() && is_own) {
+            log.continue_in(self, term);
+            self.copy_to_replicas(&log).await.ok()?;
+            self.recovered.borrow_mut().insert(stream, (log, None));
+            return Some(());
+        }
         self.logs.borrow_mut().remove(&stream).inspect(|log| log.close());
         let (start, entries) = match &entry.active {
             Some(active) => {
@@ -38,32 +45,44 @@ impl Local {
             }
             None => (0, Vec::new()),
         };
-        let records = entries.iter().map(|entry| entry.record.0.clone()).collect();
         let mut writer = Writer::new(stream, &term, start);
-        entries.into_iter().for_each(|entry| writer.append(entry));
-        let log = Log::start(self, stream, term, writer);
-        // The old owner is fenced by now, so giving up on a slow replica would only prolong the outage.
+        let records = entries.into_iter().map(|entry| writer.append(entry)).collect();
+        let log = Log::new(self, stream, entry.name.clone(), term, writer);
+        if self.copy_to_replicas(&log).await.is_err() {
+            log.close();
+            return None;
+        }
+        self.recovered.borrow_mut().insert(stream, (log, Some(records)));
+        Some(())
+    }
+
+    /// The old term has ended by now, so giving up on a slow replica would only prolong the outage.
+    async fn copy_to_replicas(&self, log: &Log) -> Result<(), NotConfirmed> {
         let are_reachable = || {
             let view = self.view();
             log.term().replicas.iter().all(|replica| view.directory.is_reachable(replica))
         };
-        if log.confirm_all(are_reachable).await.is_err() {
-            log.close();
-            return None;
-        }
-        self.recovered.borrow_mut().insert(stream, (log, records));
-        Some(())
+        log.confirm_all(are_reachable).await
     }
 
-    /// Hands a recovered log to the user if its term is active, and drops it otherwise.
+    /// Hands a recovered log to its user if its term is active, and drops it otherwise. A log that was open already is
+    /// resumed, or stays suspended until the next try.
     pub(super) fn end_recovery(&self, stream: StreamId, is_active: bool) {
         let Some((log, records)) = self.recovered.borrow_mut().remove(&stream) else { return };
-        match self.user() {
-            Some(user) if is_active && !self.view().layout.is_obsolete(stream, log.term().term) => {
+        let view = self.view();
+        let is_active = is_active && !view.layout.is_obsolete(stream, log.term().term);
+        match (records, self.user(log.name.as_ref())) {
+            (None, _) if is_active => {
+                log.resume();
+                log.follow(self, &view);
+            }
+            (None, _) => {}
+            (Some(records), Some(user)) if is_active => {
+                log.follow(self, &view);
                 self.logs.borrow_mut().insert(stream, Rc::clone(&log));
                 user.opened(log, records);
             }
-            _ => log.close(),
+            (Some(_), _) => log.close(),
         }
     }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use nilas_base::Monotonic;
 use nilas_ec::layout::{Claim, LogEntry, Term};
-use nilas_ec::placement::{Heard, Presence, Urgency};
+use nilas_ec::placement::{Heard, Interest, Presence, Urgency};
 use nilas_ec::{Holder, StreamId};
 
 use super::LayoutError;
@@ -22,6 +22,11 @@ const CLAIM_TIME: Duration = Duration::from_secs(4);
 const CLAIM_DOUBLINGS_MAX: u32 = 3;
 /// The least pause after a takeover.
 const PAUSE_MIN: Duration = Duration::from_millis(250);
+/// How long a request for a named log counts. The requester repeats it for as long as the owner is not busy.
+const REQUEST_TIME: Duration = Duration::from_secs(1);
+
+/// Whether each log that is open on this node is suspended.
+type OpenLogs = BTreeMap<StreamId, bool>;
 
 /// A log to take over: its entry when that was decided, and the new replicas.
 struct Plan {
@@ -73,27 +78,56 @@ pub(super) async fn watch(local: Rc<Local>) {
     }
 }
 
-async fn open_logs(local: &Local) -> Vec<StreamId> {
+async fn open_logs(local: &Local) -> OpenLogs {
     let shards = (0..local.node.mailboxes.shards()).map(|shard| {
         local.node.mailboxes.run(shard, |local| async move {
             let logs = local.logs.borrow();
-            logs.values().filter(|log| !log.is_closed()).map(|log| log.stream()).collect::<Vec<_>>()
+            let open = logs.values().filter(|log| !log.is_closed());
+            open.map(|log| (log.stream(), log.is_suspended())).collect::<Vec<_>>()
         })
     });
     join_all(shards).await.into_iter().flatten().flatten().collect()
 }
 
+impl Local {
+    /// Asks for the takeover of a named log from its active term. Only for the first shard.
+    pub(crate) fn request_takeover(&self, stream: StreamId, term: Option<u64>) {
+        let request = (term, self.now().after(REQUEST_TIME));
+        if self.requests.borrow_mut().insert(stream, request).is_none() {
+            self.view_changed.notify_waiters();
+        }
+    }
+
+    fn interest(&self, stream: StreamId, entry: &LogEntry, open: &OpenLogs) -> Option<Interest> {
+        let name = entry.name.as_ref()?;
+        let (user, term) = (self.user(Some(name))?, entry.active.as_ref().map(|it| it.term));
+        let is_requested = self.requests.borrow().get(&stream).is_some_and(|it| it.0 == term);
+        match open.get(&stream) {
+            // Its term may have been activated by a request whose response was lost.
+            Some(true) if entry.claim.is_none() => Some(Interest::Requested),
+            Some(_) => Some(Interest::Writer),
+            None if is_requested => Some(Interest::Requested),
+            None => user.standby(name).map(Interest::Standby),
+        }
+    }
+}
+
 impl Waits {
-    fn plan(&mut self, local: &Local, view: &View, open: &[StreamId]) -> Vec<Plan> {
+    fn plan(&mut self, local: &Local, view: &View, open: &OpenLogs) -> Vec<Plan> {
         let (now, mut plans) = (local.now(), Vec::new());
         let wanted_since = std::mem::take(&mut self.wanted_since);
+        local.requests.borrow_mut().retain(|_, (_, until)| *until > now);
         for (&stream, entry) in &view.layout.logs {
             // A claim that was never activated may have fenced some replicas, so a new term replaces it.
-            let is_open = open.contains(&stream) && entry.claim.is_none();
+            let is_open = open.contains_key(&stream) && entry.claim.is_none();
             let is_claimed = self.is_claimed(local, view, stream, entry);
-            let Some((urgency, replicas)) = view.directory.takeover(stream, entry, is_open) else {
-                continue;
+            let takeover = match stream.is_named() {
+                true => local
+                    .interest(stream, entry, open)
+                    .and_then(|interest| view.directory.named_takeover(stream, entry, interest)),
+                false => view.directory.takeover(stream, entry, is_open),
             };
+            let Some((urgency, replicas)) = takeover else { continue };
             let since = *self
                 .wanted_since
                 .entry(stream)
@@ -155,7 +189,7 @@ async fn take_over(local: &Rc<Local>, plans: Vec<Plan>) -> Result<(), LayoutErro
         let Claim { term, owner, .. } = entry.claim.clone().filter(|claim| claim.nonce == nonce)?;
         let quorum = replicas.len().min(usize::from(entry.tolerate) + 1);
         let term = Term { term, owner, replicas, quorum };
-        Some(local.node.mailboxes.run(local.writer_shard(stream), move |local| async move {
+        Some(local.node.mailboxes.run(local.node.writer_shard(stream), move |local| async move {
             local.recover(stream, &entry, term.clone()).await.map(|()| (stream, term))
         }))
     });
@@ -169,7 +203,7 @@ async fn take_over(local: &Rc<Local>, plans: Vec<Plan>) -> Result<(), LayoutErro
     let activated = activated.await;
     let openings = recovered.into_iter().map(|(stream, term)| {
         let is_active = activated.as_ref().is_ok_and(|layout| layout.active(stream) == Some(&term));
-        local.node.mailboxes.run(local.writer_shard(stream), move |local| async move {
+        local.node.mailboxes.run(local.node.writer_shard(stream), move |local| async move {
             local.end_recovery(stream, is_active);
             is_active
         })

@@ -3,11 +3,10 @@
 
 use bytes::Bytes;
 use http::HeaderValue;
+use nilas_durable::document::Element;
 use nilas_net::checksum::{Algorithm, checksum};
 use nilas_net::delete_list::BODY_BYTES_MAX;
 use nilas_origin::{BodyFraming, BodyPart, BodyStream, OriginError, OriginRequest, RequestBody};
-
-use crate::list::document::Element;
 
 /// A verified body.
 #[derive(Default)]

@@ -5,15 +5,17 @@ use std::collections::BTreeMap;
 
 use http::HeaderMap;
 use nilas_base::UnixMillis;
+use nilas_durable::decode_name;
+use nilas_durable::document::{Element, document};
 use nilas_ec::partition::Listed;
 use nilas_net::date::iso_date;
 use nilas_net::error::put_element;
 use nilas_net::percent::encode_path;
 use nilas_origin::OriginAnswer;
 
-use super::document::{Element, document, edited_response};
 use super::merge::{Entry, Page};
-use super::query::{self, Query};
+use super::query::Query;
+use crate::response;
 
 type Dirty = BTreeMap<String, Option<Listed>>;
 
@@ -39,7 +41,7 @@ pub(super) fn parse(headers: HeaderMap, body: &[u8]) -> Option<(Page, Envelope)>
     });
     let entry = |element: Element<'_>, is_prefix| {
         let text = element.child(if is_prefix { "Prefix" } else { "Key" })?.text()?;
-        let name = if is_encoded { query::decode(&text)? } else { text.into_owned() };
+        let name = if is_encoded { decode_name(&text)? } else { text.into_owned() };
         Some(Entry { name, is_prefix, xml: Some(element.raw.to_owned()) })
     };
     let mut page = Page::default();
@@ -110,7 +112,7 @@ impl Envelope {
         for entry in objects.chain(page.entries.iter().filter(|entry| entry.is_prefix)) {
             self.put_entry(&mut xml, entry, dirty);
         }
-        edited_response(self.headers, document("ListBucketResult", &xml))
+        response::edited(self.headers, document("ListBucketResult", &xml))
     }
 
     fn put_entry(&self, xml: &mut Vec<u8>, entry: &Entry, dirty: &Dirty) {

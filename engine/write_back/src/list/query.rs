@@ -3,7 +3,8 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use nilas_net::percent::{self, Plus};
+use nilas_durable::decode_name;
+use nilas_net::percent;
 use nilas_net::query::{self, Pair};
 
 use super::merge::{KEYS_MAX, Window};
@@ -112,14 +113,7 @@ fn last_name(token: &str) -> Option<String> {
 }
 
 fn value(pair: Pair<'_>) -> Option<String> {
-    decode(pair.value.unwrap_or_default())
-}
-
-/// Decodes a query value or a URL-encoded key. In both, `+` is a space.
-pub(super) fn decode(raw: &str) -> Option<String> {
-    let mut decoded = Vec::new();
-    percent::decode(raw.as_bytes(), Plus::Space, &mut decoded).ok()?;
-    String::from_utf8(decoded).ok()
+    decode_name(pair.value.unwrap_or_default())
 }
 
 #[cfg(test)]

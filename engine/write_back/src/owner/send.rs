@@ -53,7 +53,7 @@ impl Partition {
     pub(super) async fn send(&self, request: OriginRequest) -> Sent<OriginAnswer> {
         match self.service.forward(request, true).await {
             Ok(mut answer) if matches!(answer.status, 403 | 404 | 409) => {
-                let body = self.service.collect(&mut answer, RESULT_BYTES_MAX).await;
+                let body = self.service.local.collect(&mut answer, RESULT_BYTES_MAX).await;
                 let code = ResultDocument::parse(&body.map_err(|_| SendFailure::Declined)?).code;
                 Err(refusal(answer.status, code.as_deref().unwrap_or("no error code")))
             }
@@ -140,6 +140,7 @@ impl Partition {
         let mut answer = self.send(request).await?;
         let body = self
             .service
+            .local
             .collect(&mut answer, RESULT_BYTES_MAX)
             .await
             .map_err(|_| SendFailure::Ambiguous)?;

@@ -5,29 +5,19 @@ use std::cell::{Cell, RefCell};
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use http::header::{ETAG, IF_MATCH, IF_NONE_MATCH};
-use http::{HeaderMap, HeaderValue, Method};
-use nilas_net::checksum::{Algorithm, checksum};
-use nilas_origin::{OriginError, OriginRequest, RequestBody};
+use http::header::ETAG;
+use http::{HeaderMap, Method};
+use nilas_origin::{OriginError, OriginRequest};
 
-use crate::list::document::Element;
-use crate::service::Service;
-use crate::{Error, request};
+use crate::document::Element;
+use crate::objects::{bucket_request, quoted, set_body};
+use crate::{Condition, Local, LogError as Error, node_request};
 
 const REPLY_BYTES_MAX: usize = 64 << 10;
 /// Tries for each request that cleans up.
 const CLEANUP_TRIES_MAX: usize = 3;
 /// A namespace, a table and its data directory.
 const TABLE_DIRECTORIES: [&str; 3] = ["nilas_probe/", "nilas_probe/", "data/"];
-
-/// The condition of a write.
-#[derive(Clone, Copy)]
-pub(super) enum Condition<'a> {
-    None,
-    Absent,
-    /// The quoted ETag that the object must have.
-    Matches(&'a str),
-}
 
 /// A whole response.
 pub(super) struct Reply {
@@ -45,7 +35,7 @@ impl Reply {
     /// The ETag in the body or the headers, in quotes.
     pub fn etag(&self) -> Option<String> {
         let header = || Some(self.headers.get(ETAG)?.to_str().ok()?.to_owned());
-        self.field("ETag").or_else(header).map(|etag| format!("\"{}\"", etag.trim_matches('"')))
+        self.field("ETag").or_else(header).map(|etag| quoted(&etag))
     }
 
     /// CompleteMultipartUpload can report an error in the body of a 200 response.
@@ -74,14 +64,9 @@ impl Reply {
     }
 }
 
-/// The quoted MD5 ETag of a body.
-pub(super) fn etag_of(body: &str) -> String {
-    format!("\"{}\"", checksum(Algorithm::Md5, body.as_bytes()).hex())
-}
-
 /// One run of the probe.
 pub(super) struct Client<'a> {
-    service: &'a Service,
+    local: &'a Local,
     bucket: &'a str,
     prefix: &'a str,
     /// Whether keys look like the data files of a table. A table bucket accepts no others.
@@ -91,9 +76,9 @@ pub(super) struct Client<'a> {
 }
 
 impl<'a> Client<'a> {
-    pub fn new(service: &'a Service, bucket: &'a str, prefix: &'a str) -> Client<'a> {
+    pub fn new(local: &'a Local, bucket: &'a str, prefix: &'a str) -> Client<'a> {
         Client {
-            service,
+            local,
             bucket,
             prefix,
             uses_table_keys: Cell::new(false),
@@ -103,7 +88,7 @@ impl<'a> Client<'a> {
 
     /// An unused key, which is deleted at the end.
     pub fn new_key(&self) -> String {
-        let (prefix, random) = (self.prefix, self.service.random());
+        let (prefix, random) = (self.prefix, self.local.random());
         let key = if self.uses_table_keys.get() {
             let missing = TABLE_DIRECTORIES.iter().skip(prefix.matches('/').count());
             let directories: String = missing.copied().collect();
@@ -117,7 +102,7 @@ impl<'a> Client<'a> {
 
     /// Content that no other write has.
     pub fn new_body(&self) -> String {
-        format!("Nilas write-back probe {:016x}\n", self.service.random())
+        format!("Nilas write-back probe {:016x}\n", self.local.random())
     }
 
     /// Forgets a key that the origin has refused to create.
@@ -130,12 +115,11 @@ impl<'a> Client<'a> {
     }
 
     pub fn request(&self, method: Method, key: &str, query_raw: String) -> OriginRequest {
-        request::object(method, self.bucket, key, query_raw)
+        node_request(method, self.bucket, key, query_raw)
     }
 
     pub fn bucket_request(&self, query_raw: &str) -> OriginRequest {
-        let request = self.request(Method::GET, "", query_raw.to_owned());
-        OriginRequest { key: None, path_raw: format!("/{}", self.bucket), ..request }
+        bucket_request(self.bucket, query_raw.to_owned())
     }
 
     pub async fn put(&self, key: &str, body: &str, when: Condition<'_>) -> Result<Reply, Error> {
@@ -149,23 +133,16 @@ impl<'a> Client<'a> {
         body: &str,
         condition: Condition<'_>,
     ) -> Result<Reply, Error> {
-        let value = |text: &str| HeaderValue::from_str(text).expect("digests are valid in headers");
-        match condition {
-            Condition::None => None,
-            Condition::Absent => request.headers.insert(IF_NONE_MATCH, value("*")),
-            Condition::Matches(etag) => request.headers.insert(IF_MATCH, value(etag)),
-        };
-        let md5 = checksum(Algorithm::Md5, body.as_bytes());
-        request.headers.insert("content-md5", value(&md5.base64()));
-        request.body = RequestBody::whole(Bytes::copy_from_slice(body.as_bytes()));
+        set_body(&mut request, Bytes::copy_from_slice(body.as_bytes()), condition);
         self.send(request).await
     }
 
     /// Fails with [`Error::Unavailable`] if the response says nothing about the origin's abilities.
     pub async fn send(&self, request: OriginRequest) -> Result<Reply, Error> {
         let failed = |error: OriginError| self.unavailable(&error.to_string());
-        let mut answer = self.service.forward(request, true).await.map_err(failed)?;
-        let body = self.service.collect(&mut answer, REPLY_BYTES_MAX).await.map_err(failed)?;
+        let sending = self.local.shard.origin.of(self.bucket).ask_directly(request, true);
+        let mut answer = sending.await.map_err(failed)?;
+        let body = self.local.collect(&mut answer, REPLY_BYTES_MAX).await.map_err(failed)?;
         let reply = Reply { status: answer.status, headers: answer.headers, body };
         if reply.is_transient() {
             return Err(self.unavailable(&format!("the origin responded with {}", reply.summary())));

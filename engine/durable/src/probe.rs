@@ -1,6 +1,6 @@
-//! Tests whether an origin is safe for write-back, before a policy is enabled: the bucket must be
+//! Tests whether an origin is safe for write-back, before a policy or a named log is added: the bucket must be
 //! unversioned, ETags must be MD5 digests, and conditional PUTs must be atomic. The probe writes a few
-//! small objects with random names under the policy's prefix, and removes them whatever the result.
+//! small objects with random names under the given prefix, and removes them whatever the result.
 
 mod client;
 mod multipart;
@@ -8,34 +8,43 @@ mod multipart;
 use futures_util::future::join_all;
 use http::Method;
 
-use crate::Error;
-use crate::service::Service;
-use client::{Client, Condition, Reply, etag_of};
+use crate::{Condition, Local, LogError as Error, etag_of};
+use client::{Client, Reply};
 
 /// Writers in each race.
 const RACERS: usize = 8;
 /// Races of each kind. A race can only show that conditions are not atomic, so it is repeated.
 const RACES: usize = 2;
 
-/// Returns whether multipart uploads can be written back too.
-///
-/// # Errors
-/// [`Error::Invalid`] if the origin is unsuitable, and [`Error::Unavailable`] if it did not respond.
-pub(crate) async fn probe(service: &Service, bucket: &str, prefix: &str) -> Result<bool, Error> {
-    let client = Client::new(service, bucket, prefix);
-    let result = run(&client).await;
-    let cleaned = client.clean_up().await;
-    let has_multipart = result?;
-    cleaned.map(|()| has_multipart)
+impl Local {
+    /// Probes the origin. With `tests_multipart`, returns whether multipart uploads can be written back too.
+    ///
+    /// # Errors
+    /// [`Error::Invalid`] if the origin is unsuitable, and [`Error::Unavailable`] if it did not respond.
+    pub async fn probe(
+        &self,
+        bucket: &str,
+        prefix: &str,
+        tests_multipart: bool,
+    ) -> Result<bool, Error> {
+        let client = Client::new(self, bucket, prefix);
+        let result = run(&client, tests_multipart).await;
+        let cleaned = client.clean_up().await;
+        let has_multipart = result?;
+        cleaned.map(|()| has_multipart)
+    }
 }
 
-async fn run(client: &Client<'_>) -> Result<bool, Error> {
+async fn run(client: &Client<'_>, tests_multipart: bool) -> Result<bool, Error> {
     check_versioning(client).await?;
     check_conditions(client).await?;
     for _ in 0..RACES {
         let key = client.new_key();
         let created = race(client, &key, Condition::Absent).await?;
         race(client, &key, Condition::Matches(&created)).await?;
+    }
+    if !tests_multipart {
+        return Ok(false);
     }
     match multipart::check(client).await {
         Ok(()) => Ok(true),

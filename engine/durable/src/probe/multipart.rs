@@ -4,10 +4,10 @@
 
 use http::Method;
 use nilas_net::checksum::{Algorithm, checksum};
-use nilas_net::percent::encode_query;
 
-use super::client::{Client, Condition, Reply, etag_of};
-use crate::Error;
+use super::client::{Client, Reply};
+use crate::objects::encode;
+use crate::{Condition, LogError as Error, etag_of};
 
 /// An upload of one part, ready to be completed.
 struct Upload {
@@ -45,9 +45,7 @@ async fn start(client: &Client<'_>, key: &str) -> Result<Upload, Error> {
     client.require_success(&reply, "CreateMultipartUpload")?;
     let id = reply.field("UploadId").filter(|id| !id.is_empty());
     let id = id.ok_or_else(|| client.unsuitable("CreateMultipartUpload returned no upload ID"))?;
-    let mut encoded = Vec::new();
-    encode_query(id.as_bytes(), &mut encoded);
-    let query_raw = format!("uploadId={}", String::from_utf8_lossy(&encoded));
+    let query_raw = format!("uploadId={}", encode(&id));
     client.delete_later(key, query_raw.clone());
 
     let body = client.new_body();

@@ -3,16 +3,12 @@
 
 use std::borrow::Cow;
 
-use bytes::Bytes;
-use http::header::CONTENT_LENGTH;
-use http::{HeaderMap, HeaderValue};
-use nilas_origin::{AnswerBody, OriginAnswer};
 use quick_xml::Reader;
 use quick_xml::events::Event;
 
 /// One element of a document.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Element<'a> {
+pub struct Element<'a> {
     /// The element as it was written, with its tags.
     pub raw: &'a str,
     /// The name and attributes in its start tag.
@@ -73,17 +69,9 @@ impl<'a> Element<'a> {
 const DECLARATION: &str = "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n";
 
 /// A document in S3's namespace.
-pub(crate) fn document(root: &str, content: &[u8]) -> Vec<u8> {
+pub fn document(root: &str, content: &[u8]) -> Vec<u8> {
     let tag = format!("{root} xmlns=\"http://s3.amazonaws.com/doc/2006-03-01/\"");
     Element { raw: "", tag: &tag, content: "" }.with_content(content)
-}
-
-/// A 200 response with the origin's headers and an edited body.
-pub(crate) fn edited_response(mut headers: HeaderMap, body: Vec<u8>) -> OriginAnswer {
-    let length = body.len() as u64;
-    headers.insert(CONTENT_LENGTH, HeaderValue::from(length));
-    let body = AnswerBody::whole(Bytes::from(body));
-    OriginAnswer { status: 200, headers, body, length: Some(length) }
 }
 
 /// The outermost elements of a text.

@@ -1,0 +1,67 @@
+//! Reads an immutable object through the node's cache. The first read finds the object's version, and later reads go
+//! straight to its blocks, so the freshness rules never make them wait for the origin.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use nilas_base::ByteRange;
+use nilas_cache::object::mapping::Mapping;
+use nilas_cache::port::read::{ReadError, find_version, read_version};
+use nilas_cache::shard::Shard;
+use tokio::sync::oneshot;
+
+/// How often a read starts again because the version has gone from the origin.
+const TRIES_MAX: usize = 2;
+
+/// See the module. Clones share the version.
+#[derive(Clone)]
+pub struct CachedObject(Rc<Inner>);
+
+struct Inner {
+    shard: Rc<Shard>,
+    bucket: String,
+    key: String,
+    mapping: RefCell<Option<Arc<Mapping>>>,
+}
+
+impl CachedObject {
+    /// Sends no request yet.
+    pub fn new(shard: &Rc<Shard>, bucket: impl Into<String>, key: impl Into<String>) -> Self {
+        let (shard, bucket, key) = (Rc::clone(shard), bucket.into(), key.into());
+        CachedObject(Rc::new(Inner { shard, bucket, key, mapping: RefCell::default() }))
+    }
+
+    /// Reads exactly a range. The caller bounds the reads in flight, and must not be a handler of the cache's calls.
+    ///
+    /// # Errors
+    /// [`ReadError::Status`] with 404 if the object is missing, and with 416 if it ends before the range does.
+    pub async fn read(&self, range: ByteRange) -> Result<Bytes, ReadError> {
+        let ((reply, result), object) = (oneshot::channel(), Rc::clone(&self.0));
+        // Only such a task may call other shards on the clients' lane.
+        self.0.shard.spawn_caller(async move { drop(reply.send(object.read(range).await)) });
+        result.await.unwrap_or(Err(ReadError::Stopping))
+    }
+}
+
+impl Inner {
+    async fn read(&self, range: ByteRange) -> Result<Bytes, ReadError> {
+        for _ in 0..TRIES_MAX {
+            let known = self.mapping.borrow().clone();
+            let mapping = match known {
+                Some(mapping) => mapping,
+                None => find_version(&self.shard, &self.bucket, &self.key).await?,
+            };
+            if range.end > mapping.length {
+                return Err(ReadError::Status(416));
+            }
+            self.mapping.replace(Some(Arc::clone(&mapping)));
+            match read_version(&self.shard, mapping, range).await {
+                Some(result) => return result,
+                None => drop(self.mapping.take()),
+            }
+        }
+        Err(ReadError::Unproven)
+    }
+}

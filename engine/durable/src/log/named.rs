@@ -1,0 +1,132 @@
+//! What only the users of named logs need: records without blobs, back-pressure, and a log that outlasts a change of its
+//! replicas. For that change the writer is suspended, and sends the records in its memory to the next term's replicas.
+
+use std::rc::Rc;
+
+use bytes::Bytes;
+use nilas_ec::LogName;
+use nilas_ec::layout::{Layout, Term};
+use nilas_ec::store::batch;
+
+use super::{Log, NotConfirmed};
+use crate::{Local, View};
+
+/// The named logs of a lane share one part in so many of it. A takeover copies them, which takes as much again.
+const LANE_SHARE_DIVISOR: u64 = 8;
+
+impl Log {
+    /// Its name.
+    ///
+    /// # Panics
+    /// If it is a partition.
+    pub fn name(&self) -> &LogName {
+        self.name.as_ref().expect("the user of partitions asks for no name")
+    }
+
+    /// The position of the first record that is not released.
+    pub fn start(&self) -> u64 {
+        self.writer().start()
+    }
+
+    /// The position of the next record.
+    pub fn end(&self) -> u64 {
+        self.writer().end()
+    }
+
+    /// Appends the concatenation of `parts` as one record of at most [`Local::record_bytes_max`], which is durable once a
+    /// later [`Log::confirm`] succeeds. Returns the log's own copy, so that the caller need not keep another.
+    pub fn push(&self, parts: &[&[u8]]) -> Bytes {
+        let record = self.writer.borrow_mut().push(parts);
+        self.has_work.notify_waiters();
+        record
+    }
+
+    /// The space in a store of the records that are not released. They are in memory too.
+    pub fn bytes(&self) -> u64 {
+        let writer = self.writer();
+        writer.record_bytes() + (writer.end() - writer.start()) * batch::cost(0)
+    }
+
+    /// The limit on [`Log::bytes`], which one record may cross. It changes as logs are created and deleted.
+    pub fn bytes_max(&self) -> u64 {
+        self.bytes_max.get()
+    }
+
+    /// Whether another record may be appended.
+    pub fn has_room(&self) -> bool {
+        self.bytes() < self.bytes_max()
+    }
+
+    /// Waits until it may, and fails if the log is closed.
+    pub async fn wait_for_room(&self) -> Result<(), NotConfirmed> {
+        while !self.is_closed() {
+            if self.has_room() {
+                return Ok(());
+            }
+            self.has_changed.notified().await;
+        }
+        Err(NotConfirmed)
+    }
+
+    /// Waits until this node has stopped being its writer.
+    pub async fn closed(&self) {
+        while !self.is_closed() {
+            self.has_changed.notified().await;
+        }
+    }
+
+    /// Whether a layout shows that it was deleted, or has another writer.
+    pub(crate) fn is_superseded(&self, layout: &Layout) -> bool {
+        let own = self.term();
+        match self.stream.is_named() {
+            true => layout.active(self.stream).is_none_or(|it| it.owner.store != own.owner.store),
+            false => layout.is_obsolete(self.stream, own.term),
+        }
+    }
+
+    /// Adopts the limit and the tolerance that follow from a view.
+    pub(crate) fn follow(&self, local: &Local, view: &View) {
+        let Some(entry) = view.layout.logs.get(&self.stream).filter(|it| it.name.is_some()) else {
+            return;
+        };
+        let (own, term) = (&local.node.superblock, self.term());
+        if term.quorum <= entry.tolerate.into() {
+            self.is_suspended.set(true);
+        }
+        let shares_store = |other: &Term| {
+            other.replicas.iter().any(|it| term.replicas.iter().any(|to| to.store == it.store))
+        };
+        let neighbours = view.layout.logs.iter().filter(|(stream, log)| {
+            stream.is_named()
+                && stream.lane(own.lanes) == self.stream.lane(own.lanes)
+                && log.active.as_ref().is_some_and(shares_store)
+        });
+        let reports = term.replicas.iter().filter_map(|it| view.directory.find(it.store)?.report());
+        let smallest = reports.map(|report| report.bytes).fold(own.bytes, u64::min);
+        let share = smallest / u64::from(own.lanes) / LANE_SHARE_DIVISOR;
+        let bytes_max = share / neighbours.count().max(1) as u64;
+        if self.bytes_max.replace(bytes_max) < bytes_max {
+            self.has_changed.notify_waiters();
+        }
+    }
+
+    /// Whether it confirms nothing until another term is activated.
+    pub(crate) fn is_suspended(&self) -> bool {
+        self.is_suspended.get()
+    }
+
+    /// Moves on to a claimed term. No replica needs a fence, because this was the only writer of the active term.
+    pub(crate) fn continue_in(self: &Rc<Self>, local: &Rc<Local>, term: Term) {
+        self.is_suspended.set(true);
+        self.writer.borrow_mut().continue_in(&term);
+        self.term.replace(Rc::new(term));
+        self.has_work.notify_waiters();
+        self.start_replication(local);
+    }
+
+    /// Confirms records again, once its term is active.
+    pub(crate) fn resume(&self) {
+        self.is_suspended.set(false);
+        self.has_progress.notify_waiters();
+    }
+}

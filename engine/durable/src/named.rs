@@ -1,0 +1,233 @@
+//! Creates, finds, acquires and deletes named logs, from any shard. The first shard changes the layout and runs the
+//! takeovers. A log is opened on its home shard, which also runs its lane.
+
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use nilas_ec::layout::{Layout, LogEntry};
+use nilas_ec::message::{Request, Response};
+use nilas_ec::placement::Presence;
+use nilas_ec::{Durability, LogName, StreamId};
+
+use crate::{LayoutError, Local, Log, Node, View};
+
+/// Named logs in one layout, which every node reads in full.
+const NAMED_LOGS_MAX: usize = 1024;
+/// How long a takeover on request may take. A dead owner is declared dead within half of it.
+const ACQUIRE_TIME_MAX: Duration = Duration::from_secs(20);
+const ACQUIRE_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How long an owner has to say whether it is busy.
+const OWNER_TIME_MAX: Duration = Duration::from_secs(2);
+/// How long a request waits for the store's recovery at startup.
+const RECOVERY_TIME_MAX: Duration = Duration::from_secs(20);
+
+/// Why a log was not created, found, acquired or deleted.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum LogError {
+    /// The layout has no such log.
+    #[error("the write-back layout has no such log")]
+    NotFound,
+    /// A live owner is using it.
+    #[error("it is in use on node {owner}; connect to that node, or disconnect its clients first")]
+    Busy {
+        /// The owner's node name.
+        owner: String,
+    },
+    /// The request or the origin is unsuitable.
+    #[error("{0}")]
+    Invalid(String),
+    /// It may work later.
+    #[error("{0}")]
+    Unavailable(String),
+}
+
+impl From<LayoutError> for LogError {
+    fn from(error: LayoutError) -> LogError {
+        LogError::Unavailable(error.to_string())
+    }
+}
+
+impl Node {
+    /// The shard on which this node opens a named log, whether that exists yet or not.
+    pub fn home_shard(&self, name: &LogName) -> usize {
+        self.writer_shard(name.stream(1))
+    }
+
+    /// Starts `work` on that shard, as [`crate::Mailboxes::run`] does.
+    pub fn run_at_home<R, F, W>(
+        &self,
+        name: &LogName,
+        work: W,
+    ) -> impl Future<Output = Option<R>> + use<R, F, W>
+    where
+        R: Send + 'static,
+        F: Future<Output = R> + 'static,
+        W: FnOnce(Rc<Local>) -> F + Send + 'static,
+    {
+        self.mailboxes.run(self.home_shard(name), work)
+    }
+}
+
+impl Local {
+    /// Adds a log to the layout, or changes the durability of one that exists. Its content will be uploaded under `bucket`
+    /// and `prefix`, where the origin is probed first. The log has no owner until a node acquires it or stands by for it.
+    pub async fn create_log(
+        self: &Rc<Self>,
+        name: &LogName,
+        durability: Durability,
+        bucket: &str,
+        prefix: &str,
+    ) -> Result<StreamId, LogError> {
+        self.check_bucket(bucket).map_err(LogError::Invalid)?;
+        if durability == Durability::Quorum && self.shard.cluster.is_none() {
+            return Err(LogError::Invalid(
+                "quorum durability needs a cluster; form one, or choose local durability"
+                    .to_owned(),
+            ));
+        }
+        if self.change_layout(|_| {}).await?.find(name).is_none() {
+            self.probe(bucket, prefix, false).await?;
+        }
+        let (created, tolerate) = (name.clone(), durability.tolerance());
+        let layout = self.change_layout(move |layout| {
+            let named = layout.logs.keys().filter(|stream| stream.is_named()).count();
+            let new = (named < NAMED_LOGS_MAX).then(|| created.stream(layout.revision));
+            if let Some(stream) = layout.find(&created).or(new) {
+                let log = layout.logs.entry(stream).or_default();
+                (log.name, log.tolerate) = (Some(created.clone()), tolerate);
+            }
+        });
+        layout.await?.find(name).ok_or_else(|| {
+            LogError::Invalid(format!(
+                "a cluster has at most {NAMED_LOGS_MAX} WAL streams and block devices; delete one"
+            ))
+        })
+    }
+
+    /// The number of a log. The layout is read again before a name is declared unknown.
+    pub async fn find_log(self: &Rc<Self>, name: &LogName) -> Result<StreamId, LogError> {
+        match self.view().layout.find(name) {
+            Some(stream) => Ok(stream),
+            None => self.change_layout(|_| {}).await?.find(name).ok_or(LogError::NotFound),
+        }
+    }
+
+    /// Removes a log from the layout, if it is there. Its writer closes it, and its replicas free its records.
+    pub async fn delete_log(self: &Rc<Self>, name: &LogName) -> Result<(), LogError> {
+        let name = Some(name.clone());
+        let deleting = move |layout: &mut Layout| layout.logs.retain(|_, log| log.name != name);
+        self.change_layout(deleting).await.map(drop)
+    }
+
+    /// Returns a log that is open here, and takes it over first if need be. Only for the log's home shard.
+    pub async fn acquire_log(self: &Rc<Self>, name: &LogName) -> Result<Rc<Log>, LogError> {
+        assert_eq!(self.node.home_shard(name), self.shard.id.index(), "not the home of {name}");
+        let deadline = self.now().after(ACQUIRE_TIME_MAX);
+        loop {
+            let stream = self.find_log(name).await?;
+            if let Some(log) = self.open_log(stream) {
+                return Ok(log);
+            }
+            let view = self.view();
+            let entry = view.layout.logs.get(&stream).ok_or(LogError::NotFound)?;
+            if self.now() >= deadline {
+                return Err(LogError::Unavailable(describe_obstacle(&view, name, entry)));
+            }
+            if self.may_take_over(&view, stream, entry).await? {
+                let term = entry.active.as_ref().map(|active| active.term);
+                drop(self.node.mailboxes.run(0, move |first| async move {
+                    first.request_takeover(stream, term);
+                }));
+            }
+            self.next_view(ACQUIRE_POLL_INTERVAL).await;
+        }
+    }
+
+    /// False while a live owner has not said whether it is busy.
+    async fn may_take_over(
+        self: &Rc<Self>,
+        view: &View,
+        stream: StreamId,
+        entry: &LogEntry,
+    ) -> Result<bool, LogError> {
+        let Some(owner) = entry.active.as_ref().map(|active| &active.owner) else {
+            return Ok(true);
+        };
+        let is_gone = matches!(view.directory.presence(owner), Presence::Offline | Presence::Lost);
+        let is_joined = self.shard.cluster.as_ref().is_none_or(|it| it.shared.is_ready());
+        if owner.store == self.node.superblock.store || (is_gone && is_joined) {
+            return Ok(true);
+        }
+        match self.ask_writer(stream, Request::IsBusy(stream), OWNER_TIME_MAX).await {
+            Ok(Response::Busy) => Err(LogError::Busy { owner: owner.node.clone() }),
+            response => Ok(response == Ok(Response::Done)),
+        }
+    }
+
+    /// Reads the layout and changes it on the first shard. This shard's view includes the result when it returns.
+    async fn change_layout(
+        self: &Rc<Self>,
+        change: impl Fn(&mut Layout) + Send + 'static,
+    ) -> Result<Arc<Layout>, LogError> {
+        let changing = self.node.mailboxes.run(0, |first| async move {
+            let deadline = first.now().after(RECOVERY_TIME_MAX);
+            while !first.keeper.is_ready() && first.now() < deadline {
+                first.next_view(ACQUIRE_POLL_INTERVAL).await;
+            }
+            // A change that seems to be in place already must be judged against the current layout.
+            first.read_layout().await?;
+            first.update_layout(change).await
+        });
+        let stopping = || LogError::Unavailable("the node is stopping".to_owned());
+        let layout = changing.await.ok_or_else(stopping)??;
+        while self.view().layout.revision < layout.revision {
+            self.next_view(ACQUIRE_POLL_INTERVAL).await;
+        }
+        Ok(layout)
+    }
+
+    /// Checks that this node may write to a bucket, and that it is at the layout's origin.
+    pub fn check_bucket(&self, bucket: &str) -> Result<(), String> {
+        let (settings, layout_bucket) = (&self.shard.settings, &self.node.settings.layout_bucket);
+        if bucket.is_empty() || !settings.allows_bucket(bucket) {
+            return Err(format!(
+                "bucket {bucket:?} is not served here; name one that buckets.allow lists"
+            ));
+        }
+        if settings.read_only_globs.iter().any(|glob| glob.matches(bucket)) {
+            return Err(format!("bucket {bucket} is read-only; remove it from buckets.read_only"));
+        }
+        if settings.routes.origin_of(bucket) != settings.routes.origin_of(layout_bucket) {
+            return Err(format!(
+                "bucket {bucket} is at another origin than the layout in bucket {layout_bucket}; \
+                 only buckets at that origin can be written back"
+            ));
+        }
+        Ok(())
+    }
+}
+
+/// Why a takeover has not happened.
+fn describe_obstacle(view: &View, name: &LogName, entry: &LogEntry) -> String {
+    let stores = view.directory.ranked(0).into_iter().filter(|node| node.is_responsive).count();
+    let cause = match (&view.problem, &entry.active) {
+        (Some(problem), _) => problem.clone(),
+        (None, Some(active)) if !view.directory.can_recover(entry) => {
+            let missing = active.replicas.iter().filter(|it| !view.directory.is_reachable(it));
+            let nodes: Vec<&str> = missing.map(|replica| replica.node.as_str()).collect();
+            format!(
+                "it needs the write-back store of {}; bring that back, or run `nilas write-back \
+                 accept-loss` if it is gone for good",
+                nodes.join(" or ")
+            )
+        }
+        _ if stores <= entry.tolerate.into() => format!(
+            "it needs {} nodes with working stores, and the cluster has {stores}; start more nodes",
+            entry.tolerate + 1
+        ),
+        _ => "the takeover did not finish in time; check that the origin responds, and try again"
+            .to_owned(),
+    };
+    format!("the log {name} cannot be opened: {cause}")
+}

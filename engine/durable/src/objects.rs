@@ -1,0 +1,214 @@
+//! Requests that go straight to the origin under the node's own identity, past the cache and write-back.
+//! They invalidate nothing, so objects that change must be read here too. Writes are never retried.
+
+mod listing;
+
+pub(crate) use listing::encode;
+pub use listing::{Listed, decode_name};
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::header::{ETAG, IF_MATCH, IF_NONE_MATCH, RANGE};
+use http::{HeaderMap, HeaderValue, Method};
+use nilas_base::ByteRange;
+use nilas_cache::object::identity::NameRef;
+use nilas_cache::source::object_request;
+use nilas_net::checksum::{Algorithm, checksum};
+use nilas_origin::{AnswerBody, OriginAnswer, OriginError, OriginRequest, RequestBody, Signer};
+
+use crate::Local;
+
+/// How long a response may take to begin. An upload gets another second for each `UPLOAD_BYTES_PER_SECOND_MIN`.
+const REQUEST_TIME_MAX: Duration = Duration::from_secs(30);
+const UPLOAD_BYTES_PER_SECOND_MIN: u64 = 1 << 20;
+
+/// The condition of a write.
+#[derive(Clone, Copy, Debug)]
+pub enum Condition<'a> {
+    /// Whatever the key holds is overwritten.
+    None,
+    /// The key must not exist.
+    Absent,
+    /// The quoted ETag that the object must have.
+    Matches(&'a str),
+}
+
+/// Why a request failed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ObjectError {
+    /// The condition did not hold, or a concurrent write won. Nothing was written.
+    #[error("the object was changed by another writer")]
+    Conflict,
+    /// Any other failure. A write may have taken effect, or may do so later.
+    #[error("{0}")]
+    Failed(String),
+}
+
+/// An object, or a range of it.
+#[derive(Clone, Debug)]
+pub struct Object {
+    /// The content.
+    pub bytes: Bytes,
+    /// The ETag, in quotes.
+    pub etag: String,
+}
+
+/// The ETag, in quotes, that a PUT of this content gets from an origin that has passed the probe.
+pub fn etag_of(content: impl AsRef<[u8]>) -> String {
+    format!("\"{}\"", checksum(Algorithm::Md5, content.as_ref()).hex())
+}
+
+/// A request for an object under the node's own identity.
+pub fn node_request(method: Method, bucket: &str, key: &str, query_raw: String) -> OriginRequest {
+    let name = NameRef { bucket, key }.to_name();
+    OriginRequest { query_raw, ..object_request(method, &name, Signer::Node, HeaderMap::new()) }
+}
+
+/// A GET of a bucket under the node's own identity.
+pub(crate) fn bucket_request(bucket: &str, query_raw: String) -> OriginRequest {
+    let request = node_request(Method::GET, bucket, "", query_raw);
+    OriginRequest { key: None, path_raw: format!("/{bucket}"), ..request }
+}
+
+/// Gives a request a body, its digest and a condition.
+pub(crate) fn set_body(request: &mut OriginRequest, body: Bytes, condition: Condition<'_>) {
+    // Text that cannot be a header is no object's ETag either, so the condition fails.
+    let value = |text: &str| HeaderValue::from_str(text).unwrap_or(HeaderValue::from(0));
+    match condition {
+        Condition::None => None,
+        Condition::Absent => request.headers.insert(IF_NONE_MATCH, value("*")),
+        Condition::Matches(etag) => request.headers.insert(IF_MATCH, value(etag)),
+    };
+    request.headers.insert("content-md5", value(&checksum(Algorithm::Md5, &body).base64()));
+    request.body = RequestBody::whole(body);
+}
+
+impl Local {
+    /// Takes a response's whole body.
+    pub async fn collect(
+        &self,
+        answer: &mut OriginAnswer,
+        bytes_max: usize,
+    ) -> Result<Bytes, OriginError> {
+        let mut body = std::mem::replace(&mut answer.body, AnswerBody::empty());
+        let mut all = Vec::new();
+        while let Some(piece) = self.shard.origin.next(&mut body).await {
+            all.extend_from_slice(&piece?);
+            if all.len() > bytes_max {
+                return Err(OriginError::broken(format!(
+                    "the response is longer than {bytes_max} bytes"
+                )));
+            }
+        }
+        Ok(all.into())
+    }
+}
+
+/// The objects of one bucket.
+#[derive(Clone)]
+pub struct Objects {
+    local: Rc<Local>,
+    bucket: String,
+}
+
+impl Objects {
+    /// Sends no request yet.
+    pub fn new(local: &Rc<Local>, bucket: impl Into<String>) -> Objects {
+        Objects { local: Rc::clone(local), bucket: bucket.into() }
+    }
+
+    /// An object, or the part of a range that it has; `None` if the key does not exist. A range must not be empty.
+    pub async fn get(
+        &self,
+        key: &str,
+        range: Option<ByteRange>,
+        bytes_max: usize,
+    ) -> Result<Option<Object>, ObjectError> {
+        let mut request = node_request(Method::GET, &self.bucket, key, String::new());
+        if let Some(ByteRange { start, end }) = range {
+            let text = format!("bytes={start}-{}", end.saturating_sub(1));
+            request.headers.insert(RANGE, text.try_into().expect("digits are valid in headers"));
+        }
+        let mut answer = self.send(request, 0).await?;
+        match (answer.status, range, etag_header(&answer)) {
+            (200, None, Some(etag)) | (206, Some(_), Some(etag)) => {
+                let bytes = self.local.collect(&mut answer, bytes_max).await;
+                Ok(Some(Object { bytes: bytes.map_err(|it| self.failed("GET", key, it))?, etag }))
+            }
+            (404, ..) if answer.error_code() != Some("NoSuchBucket") => Ok(None),
+            _ => Err(self.unexpected("GET", key, &answer)),
+        }
+    }
+
+    /// The length and ETag of an object; `None` if the key or the bucket does not exist.
+    pub async fn head(&self, key: &str) -> Result<Option<(u64, String)>, ObjectError> {
+        let request = node_request(Method::HEAD, &self.bucket, key, String::new());
+        let answer = self.send(request, 0).await?;
+        match (answer.status, answer.length.zip(etag_header(&answer))) {
+            (200, Some(found)) => Ok(Some(found)),
+            (404, _) => Ok(None),
+            _ => Err(self.unexpected("HEAD", key, &answer)),
+        }
+    }
+
+    /// Writes an object, and returns its ETag.
+    pub async fn put(
+        &self,
+        key: &str,
+        body: Bytes,
+        condition: Condition<'_>,
+    ) -> Result<String, ObjectError> {
+        let mut request = node_request(Method::PUT, &self.bucket, key, String::new());
+        let length = body.len() as u64;
+        set_body(&mut request, body, condition);
+        let answer = self.send(request, length).await?;
+        match (answer.status, condition, etag_header(&answer)) {
+            (200, _, Some(etag)) => Ok(etag),
+            (409 | 412, Condition::Absent | Condition::Matches(_), _) => Err(ObjectError::Conflict),
+            (404, Condition::Matches(_), _) if answer.error_code() != Some("NoSuchBucket") => {
+                Err(ObjectError::Conflict)
+            }
+            _ => Err(self.unexpected("PUT", key, &answer)),
+        }
+    }
+
+    /// Deletes an object, if it exists.
+    pub async fn delete(&self, key: &str) -> Result<(), ObjectError> {
+        let request = node_request(Method::DELETE, &self.bucket, key, String::new());
+        let answer = self.send(request, 0).await?;
+        match answer.status {
+            200 | 204 | 404 => Ok(()),
+            _ => Err(self.unexpected("DELETE", key, &answer)),
+        }
+    }
+
+    async fn send(&self, request: OriginRequest, length: u64) -> Result<OriginAnswer, ObjectError> {
+        let (method, key) = (request.method.clone(), request.key.clone().unwrap_or_default());
+        let limit = REQUEST_TIME_MAX + Duration::from_secs(length / UPLOAD_BYTES_PER_SECOND_MIN);
+        let shard = &self.local.shard;
+        let sending = shard.origin.of(&self.bucket).ask_directly(request, true);
+        match shard.reactor.timeout(limit, sending).await {
+            Ok(result) => result.map_err(|error| self.failed(method.as_str(), &key, error)),
+            Err(_) => Err(self.failed(method.as_str(), &key, "the origin is too slow")),
+        }
+    }
+
+    fn unexpected(&self, operation: &str, key: &str, answer: &OriginAnswer) -> ObjectError {
+        let (status, code) = (answer.status, answer.error_code().unwrap_or("no error code"));
+        self.failed(operation, key, format_args!("the origin responded with {status} ({code})"))
+    }
+
+    fn failed(&self, operation: &str, key: &str, cause: impl std::fmt::Display) -> ObjectError {
+        ObjectError::Failed(format!("{operation} of {}/{key} failed: {cause}", self.bucket))
+    }
+}
+
+fn etag_header(answer: &OriginAnswer) -> Option<String> {
+    answer.headers.get(ETAG)?.to_str().ok().map(quoted)
+}
+
+pub(crate) fn quoted(etag: &str) -> String {
+    format!("\"{}\"", etag.trim_matches('"'))
+}
