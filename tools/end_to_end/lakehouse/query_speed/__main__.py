@@ -59,7 +59,7 @@ def main() -> None:
             seaweed.stop()
     print(report.json() if arguments.json else report.tables())
     if not arguments.no_record:
-        print(f"recorded in {report.record(arguments.record)}", file=sys.stderr)
+        print(f"recorded in {report.record(arguments.record, 'query')}", file=sys.stderr)
     if failed := [each.name for each in report.ratios if each.value is None or (arguments.gate and not each.met)]:
         sys.exit(f"missed or not measured: {', '.join(failed)}")
 

@@ -29,8 +29,8 @@ class Ratio:
     met: bool
 
 
-def facts(options: Options) -> dict[str, object]:
-    """Of the machine and the run, taken before it."""
+def machine_facts() -> dict[str, object]:
+    """Of the machine and the node's binary, taken before a run."""
     describe = ["git", "describe", "--always", "--dirty", "--exclude=*"]
     commit = subprocess.run(describe, cwd=REPOSITORY, capture_output=True, text=True, check=False).stdout.strip()
     models = re.findall(r"model name\s*: (.*)", pathlib.Path("/proc/cpuinfo").read_text())
@@ -42,6 +42,12 @@ def facts(options: Options) -> dict[str, object]:
         "kernel": platform.release(),
         "load_average": f"{os.getloadavg()[0]:.1f}",
         "server": node.run(["--version"], server=node.SERVER)[1].strip(),
+    }
+
+
+def facts(options: Options) -> dict[str, object]:
+    """Of the machine and the run, taken before it."""
+    return machine_facts() | {
         "query": node.run(["--version"], server=options.program)[1].strip(),
         "duckdb": importlib.metadata.version("duckdb"),
         "trino": trino.VERSION,
@@ -94,10 +100,10 @@ class Report:
         rows += [[name, f"{value}", "", ""] for name, value in self.figures.items()]
         return "\n\n".join([*(_times_table(part, times) for part, times in self.times.items()), _markdown(rows)])
 
-    def record(self, folder: pathlib.Path) -> pathlib.Path:
+    def record(self, folder: pathlib.Path, suite: str) -> pathlib.Path:
         """Writes the facts, ratios and figures as comments, then a row for each case and side. Returns the file's path."""
         folder.mkdir(parents=True, exist_ok=True)
-        path = folder / f"{self.facts['date']}-query.csv"
+        path = folder / f"{self.facts['date']}-{suite}.csv"
         comments = {**self.facts, **{each.name: each.value for each in self.ratios}, **self.figures}
         with path.open("w") as file:
             file.writelines(f"# {name}: {'failed' if value is None else value}\n" for name, value in comments.items())
