@@ -1,2 +1,26 @@
-//! Block devices that are stored in a bucket and served over NBD.
-//! A flush completes once the writes are in the durable log.
+//! Block devices that are stored in a bucket and served over NBD. A flush completes once the writes are in the durable
+//! log, and checkpoints move them to the bucket. [`Blocks`] is the node's handle, [`Devices`] is one shard's part, and
+//! a [`Handle`] is one client's access to a device. [`mod@format`] and `dirty` do no I/O.
+
+mod blocks;
+mod content;
+mod counters;
+mod device;
+mod devices;
+mod dirty;
+mod error;
+pub mod format;
+mod handle;
+pub mod mutation;
+mod settings;
+mod store;
+
+pub use blocks::{Blocks, DeviceInfo, SnapshotInfo};
+pub use content::Extent;
+pub use counters::{Counters, FLUSH_BOUNDS_US};
+pub use devices::Devices;
+pub use error::{Error, ErrorKind};
+pub use format::split_export;
+pub use handle::Handle;
+pub use nilas_durable::Durability;
+pub use settings::Settings;

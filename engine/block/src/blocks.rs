@@ -1,0 +1,219 @@
+//! A node's block devices, as any thread sees them. Work on a device runs on its home shard, which follows from its
+//! name and is also the shard of its log.
+
+use std::rc::{Rc, Weak};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use futures_util::{StreamExt, TryStreamExt, stream};
+use nilas_durable::{Durability, Local, LogUser, Mailboxes, Node, Objects};
+use serde::Serialize;
+use tokio::sync::oneshot;
+
+use crate::devices::Operation;
+use crate::format::{check_name, split_export};
+use crate::store::{LOG_KIND, Shared, Store};
+use crate::{Counters, Devices, Error, ErrorKind, Settings};
+
+const HEADS_IN_FLIGHT_MAX: usize = 8;
+
+/// A device in a listing.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct DeviceInfo {
+    /// Its name.
+    pub name: String,
+    /// Its size.
+    pub size_bytes: u64,
+    /// The size of its allocated chunks in the bucket.
+    pub allocated_bytes: u64,
+    /// About how much it takes in the bucket, with its snapshots and garbage.
+    pub stored_bytes: u64,
+    /// What its flushed writes survive.
+    pub durability: Durability,
+    /// The node that has its log, if any.
+    pub owner: Option<String>,
+    /// Its clients, if this node is the owner.
+    pub clients: usize,
+    /// Its writes that are not in the bucket, if this node is the owner.
+    pub dirty_bytes: u64,
+    /// Its snapshots, oldest first.
+    pub snapshots: Vec<SnapshotInfo>,
+}
+
+/// A snapshot in a listing.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct SnapshotInfo {
+    /// Its name, without the device's.
+    pub name: String,
+    /// Its size.
+    pub size_bytes: u64,
+    /// When it was taken.
+    pub created_unix_seconds: u64,
+}
+
+impl DeviceInfo {
+    /// The size of the device or of one of its snapshots; `None` if there is no such snapshot.
+    pub fn export_size(&self, snapshot: Option<&str>) -> Option<u64> {
+        let Some(name) = snapshot else { return Some(self.size_bytes) };
+        self.snapshots.iter().find(|it| it.name == name).map(|it| it.size_bytes)
+    }
+}
+
+/// See the module. Clones share everything.
+#[derive(Clone)]
+pub struct Blocks {
+    shared: Arc<Shared>,
+    node: Arc<Node>,
+    mailboxes: Arc<Mailboxes<Devices>>,
+}
+
+impl Blocks {
+    /// For the durable log of a node with so many shards.
+    pub fn new(settings: Settings, node: &Arc<Node>, shards: u16) -> Blocks {
+        let (shared, mailboxes) = (Shared::new(settings), Mailboxes::new(shards));
+        Blocks { shared: Arc::new(shared), node: Arc::clone(node), mailboxes: Arc::new(mailboxes) }
+    }
+
+    /// Starts a shard's part, before the shard's tasks run.
+    pub fn start(&self, local: &Rc<Local>) {
+        let objects = Objects::new(local, &self.shared.settings.bucket);
+        let store = Store { shared: Arc::clone(&self.shared), local: Rc::clone(local), objects };
+        let devices = Rc::new(Devices::new(store));
+        local.add_user(LOG_KIND, Rc::downgrade(&devices) as Weak<dyn LogUser>);
+        self.mailboxes.serve(&local.shard, devices);
+    }
+
+    /// What the devices count.
+    pub fn counters(&self) -> &Counters {
+        &self.shared.counters
+    }
+
+    /// Starts `work` on the home shard of `device` or `device@snapshot`. It goes on if the result is dropped, and may
+    /// read through the cache. `None` if the shard has stopped.
+    pub fn run_at_home<R, F, W>(
+        &self,
+        export: &str,
+        work: W,
+    ) -> impl Future<Output = Option<R>> + use<R, F, W>
+    where
+        R: Send + 'static,
+        F: Future<Output = R> + 'static,
+        W: FnOnce(Rc<Devices>) -> F + Send + 'static,
+    {
+        self.run(self.node.home_shard(&self.shared.log_name(split_export(export).0)), work)
+    }
+
+    fn run<R, F, W>(&self, shard: usize, work: W) -> impl Future<Output = Option<R>> + use<R, F, W>
+    where
+        R: Send + 'static,
+        F: Future<Output = R> + 'static,
+        W: FnOnce(Rc<Devices>) -> F + Send + 'static,
+    {
+        let (reply, result) = oneshot::channel();
+        drop(self.mailboxes.run(shard, move |devices| {
+            let task = work(Rc::clone(&devices));
+            devices.store.local.shard.spawn_caller(async move { drop(reply.send(task.await)) });
+            async {}
+        }));
+        async { result.await.ok() }
+    }
+
+    /// All devices by name. None is taken over.
+    pub async fn list(&self) -> Result<Vec<DeviceInfo>, Error> {
+        let listing = self.run(0, |devices| async move {
+            let store = &devices.store;
+            store.objects.list_directories(&store.settings().prefix).await
+        });
+        let folders = listing.await.ok_or_else(Error::stopping)??;
+        let prefix = &self.shared.settings.prefix;
+        let name = |folder: &String| Some(folder.strip_prefix(prefix)?.strip_suffix('/')?.to_owned());
+        let mut names: Vec<String> = folders.iter().filter_map(name).collect();
+        names.sort();
+        let described = stream::iter(names).map(|name| async move {
+            match self.describe(&name).await {
+                Err(error) if error.kind == ErrorKind::NotFound => Ok(Vec::new()),
+                described => described.map(|info| vec![info]),
+            }
+        });
+        described.buffered(HEADS_IN_FLIGHT_MAX).try_concat().await
+    }
+
+    /// One device. It is not taken over.
+    pub async fn describe(&self, name: &str) -> Result<DeviceInfo, Error> {
+        check_name(name).map_err(|error| Error { kind: ErrorKind::NotFound, ..error })?;
+        let own = name.to_owned();
+        let described = self.run_at_home(name, |devices| describe(devices, own));
+        described.await.ok_or_else(Error::stopping)?
+    }
+
+    /// Creates an empty device.
+    pub async fn create(&self, name: &str, size: u64, durability: Durability) -> Result<(), Error> {
+        self.manage(name, Operation::Create(size, durability)).await
+    }
+
+    /// Sets a larger size, which clients see when they connect the next time.
+    pub async fn grow(&self, name: &str, size_bytes: u64) -> Result<(), Error> {
+        self.manage(name, Operation::Grow(size_bytes)).await
+    }
+
+    /// Deletes a device without clients, and its snapshots.
+    pub async fn delete(&self, name: &str) -> Result<(), Error> {
+        self.manage(name, Operation::Delete).await
+    }
+
+    /// Takes a snapshot, which includes every write that has completed before this call.
+    pub async fn snapshot(&self, name: &str, snapshot: &str) -> Result<(), Error> {
+        self.manage(name, Operation::Snapshot(snapshot.to_owned())).await
+    }
+
+    /// Deletes a snapshot.
+    pub async fn delete_snapshot(&self, name: &str, snapshot: &str) -> Result<(), Error> {
+        self.manage(name, Operation::DeleteSnapshot(snapshot.to_owned())).await
+    }
+
+    /// Returns a device without clients to the content and size of a snapshot. All snapshots remain.
+    pub async fn rollback(&self, name: &str, snapshot: &str) -> Result<(), Error> {
+        self.manage(name, Operation::Rollback(snapshot.to_owned())).await
+    }
+
+    async fn manage(&self, name: &str, operation: Operation) -> Result<(), Error> {
+        let own = name.to_owned();
+        let managed =
+            self.run_at_home(name, |devices| async move { devices.manage(&own, operation).await });
+        managed.await.ok_or_else(Error::stopping)?
+    }
+
+    /// Refuses further writes, and waits until the bucket holds all earlier ones. In an origin outage that does not end.
+    pub async fn shut_down(&self) {
+        self.shared.is_stopping.store(true, Ordering::Relaxed);
+        let upload = |shard| self.run(shard, |devices| async move { devices.upload_all().await });
+        futures_util::future::join_all((0..self.mailboxes.shards()).map(upload)).await;
+    }
+}
+
+async fn describe(devices: Rc<Devices>, name: String) -> Result<DeviceInfo, Error> {
+    let (store, device) = (&devices.store, devices.open_device(&name));
+    let head = match &device {
+        Some(device) => device.current_head(),
+        None => store.live_head(&name).await?.head,
+    };
+    let view = store.local.view();
+    let stream = view.layout.find(&store.shared.log_name(&name));
+    let active = stream.and_then(|stream| view.layout.active(stream));
+    let snapshots = head.snapshots.iter().map(|snapshot| SnapshotInfo {
+        name: snapshot.name.clone(),
+        size_bytes: snapshot.size_bytes,
+        created_unix_seconds: snapshot.created_unix_seconds,
+    });
+    Ok(DeviceInfo {
+        name,
+        size_bytes: head.size_bytes,
+        allocated_bytes: head.allocated_bytes,
+        stored_bytes: head.stored_bytes,
+        durability: head.durability(),
+        owner: active.map(|active| active.owner.node.clone()),
+        clients: device.as_ref().map_or(0, |device| device.clients.get()),
+        dirty_bytes: device.as_ref().map_or(0, |device| device.dirty_bytes()),
+        snapshots: snapshots.collect(),
+    })
+}

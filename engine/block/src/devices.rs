@@ -1,0 +1,248 @@
+//! The devices whose home is one shard. The durable log hands it their logs, after a request or by itself, and each
+//! device is then loaded so that its writes reach the bucket. Snapshots are immutable, so they need no log or owner.
+
+mod operation;
+
+pub(crate) use operation::Operation;
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::pin::Pin;
+use std::rc::{Rc, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use nilas_durable::{Log, LogError, LogName, LogUser, StreamId, Urgency};
+use nilas_ec::wire;
+use tokio::sync::Mutex;
+
+use crate::content::Content;
+use crate::device::{Device, RETRY_INTERVAL_MIN};
+use crate::format::{ChunkMap, Folder, Snapshot, check_name, split_export};
+use crate::store::{DISCONNECT_POLL_INTERVAL, DISCONNECT_TIME_MAX, Store};
+use crate::{Error, ErrorKind, Handle};
+
+/// The longest pause before a device that failed to load is tried again without a request.
+const LOAD_INTERVAL_MAX: Duration = Duration::from_secs(30);
+
+/// See the module.
+pub struct Devices {
+    pub(crate) store: Rc<Store>,
+    /// Those with a claim or an open log.
+    entries: RefCell<BTreeMap<String, Rc<Entry>>>,
+    /// The snapshots with clients, by `device@snapshot`.
+    snapshots: RefCell<BTreeMap<String, (Snapshot, Weak<Content>)>>,
+}
+
+#[derive(Default)]
+struct Entry {
+    claims: Cell<usize>,
+    log: RefCell<Option<Rc<Log>>>,
+    /// The log's records, until the device is loaded.
+    records: RefCell<Vec<Bytes>>,
+    device: RefCell<Option<Rc<Device>>>,
+    /// Held while the device is loaded, created or deleted.
+    lock: Mutex<()>,
+}
+
+/// A client or an operation, for whose sake other nodes leave the device here.
+pub(crate) struct Claim {
+    devices: Rc<Devices>,
+    name: String,
+    entry: Rc<Entry>,
+}
+
+impl Drop for Claim {
+    fn drop(&mut self) {
+        self.entry.claims.update(|claims| claims - 1);
+        self.devices.forget_if_unused(&self.name);
+    }
+}
+
+impl Entry {
+    fn open_log(&self) -> Option<Rc<Log>> {
+        self.log.borrow().clone().filter(|log| !log.is_closed())
+    }
+
+    fn open_device(&self) -> Option<Rc<Device>> {
+        self.device.borrow().clone().filter(|device| device.check_open().is_ok())
+    }
+}
+
+impl Devices {
+    pub(crate) fn new(store: Store) -> Devices {
+        Devices { store: Rc::new(store), entries: RefCell::default(), snapshots: RefCell::default() }
+    }
+
+    /// Opens `device` or `device@snapshot`. A device is taken over unless a live owner has clients.
+    pub async fn open(self: &Rc<Self>, export: &str) -> Result<Handle, Error> {
+        let (name, snapshot) = split_export(export);
+        check_name(name).map_err(|error| Error { kind: ErrorKind::NotFound, ..error })?;
+        if let Some(snapshot) = snapshot {
+            return self.open_snapshot(export, name, snapshot).await;
+        }
+        let (claim, local) = (self.claim(name), &self.store.local);
+        let deadline = local.now().after(DISCONNECT_TIME_MAX);
+        while let Err(error) = self.acquire(name, &claim.entry).await {
+            if error.kind != ErrorKind::Conflict || local.now() >= deadline {
+                return Err(error);
+            }
+            self.store.reactor().sleep(DISCONNECT_POLL_INTERVAL).await;
+        }
+        let device = self.load(name, &claim.entry).await?;
+        if device.is_exclusive.get() {
+            let message = format!("device {name} is being rolled back or deleted; connect later");
+            return Err(Error::new(ErrorKind::Conflict, message));
+        }
+        Ok(Handle::of_device(device, claim))
+    }
+
+    async fn open_snapshot(&self, export: &str, device: &str, name: &str) -> Result<Handle, Error> {
+        let head = self.store.live_head(device).await?.head;
+        let snapshot = head.snapshot(name)?;
+        let folder = Folder::new(&self.store.settings().prefix, device, head.incarnation);
+        let shared = || {
+            let snapshots = self.snapshots.borrow();
+            let (_, content) = snapshots.get(export).filter(|(known, _)| known == snapshot)?;
+            content.upgrade().filter(|content| content.folder == folder)
+        };
+        if let Some(content) = shared() {
+            return Ok(Handle::of_snapshot(content, snapshot.size_bytes));
+        }
+        let get = async |key, range| self.store.get(key, range).await;
+        let map = ChunkMap::load(&folder, &snapshot.map, &[], &get).await?;
+        // Another connection may have loaded it meanwhile.
+        let content =
+            shared().unwrap_or_else(|| Rc::new(Content::new(&self.store, folder.clone(), map)));
+        let mut snapshots = self.snapshots.borrow_mut();
+        snapshots.retain(|_, (_, content)| content.strong_count() > 0);
+        snapshots.insert(export.to_owned(), (snapshot.clone(), Rc::downgrade(&content)));
+        Ok(Handle::of_snapshot(content, snapshot.size_bytes))
+    }
+
+    fn entry(&self, name: &str) -> Rc<Entry> {
+        Rc::clone(self.entries.borrow_mut().entry(name.to_owned()).or_default())
+    }
+
+    fn claim(self: &Rc<Self>, name: &str) -> Claim {
+        let entry = self.entry(name);
+        entry.claims.update(|claims| claims + 1);
+        Claim { devices: Rc::clone(self), name: name.to_owned(), entry }
+    }
+
+    fn forget_if_unused(&self, name: &str) {
+        let mut entries = self.entries.borrow_mut();
+        if entries.get(name).is_some_and(|it| it.claims.get() == 0 && it.open_log().is_none()) {
+            entries.remove(name);
+        }
+    }
+
+    pub(crate) fn open_device(&self, name: &str) -> Option<Rc<Device>> {
+        self.entries.borrow().get(name)?.open_device()
+    }
+
+    /// Makes this node the owner of the log. [`ErrorKind::Conflict`] if the owner is busy.
+    async fn acquire(&self, name: &str, entry: &Entry) -> Result<(), Error> {
+        if entry.open_log().is_some() {
+            return Ok(());
+        }
+        let (local, log) = (&self.store.local, self.store.shared.log_name(name));
+        let acquired = match local.acquire_log(&log).await {
+            // A device that was copied from another bucket has no log yet.
+            Err(LogError::NotFound) => {
+                let durability = self.store.live_head(name).await?.head.durability();
+                self.store.create_log(name, durability).await?;
+                local.acquire_log(&log).await
+            }
+            acquired => acquired,
+        };
+        acquired.map(drop).map_err(|error| Error::of_log(name, error))
+    }
+
+    /// The device of a log that this node owns.
+    async fn load(&self, name: &str, entry: &Entry) -> Result<Rc<Device>, Error> {
+        if let Some(device) = entry.open_device() {
+            return Ok(device);
+        }
+        let _lock = entry.lock.lock().await;
+        let log = entry.open_log().ok_or_else(|| Error::fenced(name))?;
+        // The records are gone once a device has been loaded, so each log gets only one.
+        if let Some(device) = entry.device.borrow().clone() {
+            return device.check_open().map(|()| device);
+        }
+        let records = entry.records.borrow().clone();
+        let device = Device::open(&self.store, name, log, &records).await?;
+        device.check_open()?;
+        entry.records.take();
+        entry.device.replace(Some(Rc::clone(&device)));
+        Ok(device)
+    }
+
+    /// Loads the device of a log that was just opened, and forgets it when the log closes.
+    async fn watch(self: Rc<Self>, name: String, entry: Rc<Entry>, log: Rc<Log>) {
+        let mut pause = RETRY_INTERVAL_MIN;
+        while !log.is_closed()
+            && let Err(error) = self.load(&name, &entry).await
+            && !matches!(error.kind, ErrorKind::NotFound | ErrorKind::Fenced)
+        {
+            if pause >= Duration::from_secs(1) {
+                tracing::warn!(device = name, "cannot open a block device, and will try again: {error}");
+            }
+            self.store.reactor().sleep(pause).await;
+            pause = LOAD_INTERVAL_MAX.min(2 * pause);
+        }
+        log.closed().await;
+        self.forget_if_unused(&name);
+    }
+
+    /// Uploads the writes of all devices.
+    pub(crate) async fn upload_all(&self) {
+        let entries = self.entries.borrow().clone();
+        let uploads = entries.iter().map(|(name, entry)| async move {
+            if entry.open_device().is_none() && entry.records.borrow().is_empty() {
+                return;
+            }
+            let uploaded = async { self.load(name, entry).await?.upload_all().await };
+            if let Err(error) = uploaded.await {
+                tracing::warn!(device = name, "the last writes stay in the device's log: {error}");
+            }
+        });
+        futures_util::future::join_all(uploads).await;
+    }
+}
+
+impl LogUser for Devices {
+    fn is_busy(&self, log: &LogName) -> bool {
+        let entries = self.entries.borrow();
+        let entry = self.store.shared.device_of(log).and_then(|name| entries.get(name));
+        entry.is_some_and(|entry| entry.claims.get() > 0)
+    }
+
+    fn standby(&self, log: &LogName) -> Option<Urgency> {
+        self.store.shared.device_of(log).map(|_| Urgency::Later)
+    }
+
+    fn opened(self: Rc<Self>, log: Rc<Log>, records: Vec<Bytes>) {
+        let Some(name) = self.store.shared.device_of(log.name()).map(str::to_owned) else { return };
+        let entry = self.entry(&name);
+        if let Some(earlier) = entry.log.replace(Some(Rc::clone(&log))) {
+            earlier.close();
+        }
+        entry.records.replace(records);
+        entry.device.take();
+        self.store.local.shard.spawn_caller(Rc::clone(&self).watch(name, entry, log));
+    }
+
+    fn call(
+        self: Rc<Self>,
+        _: StreamId,
+        call: Bytes,
+    ) -> Pin<Box<dyn Future<Output = Option<Bytes>>>> {
+        Box::pin(async move {
+            let (name, operation): (String, Operation) = wire::decode(&call)?;
+            let claim = self.claim(&name);
+            claim.entry.open_log()?;
+            Some(wire::encode(&self.execute(claim, operation).await))
+        })
+    }
+}

@@ -1,0 +1,192 @@
+//! Management operations. Each runs on the device's owner: this node takes the device over, or sends the operation to
+//! an owner that has clients. That includes creating and deleting, so the log's fencing orders them all.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use nilas_durable::{Durability, Log, Patience};
+use nilas_ec::wire;
+use serde::{Deserialize, Serialize};
+use tokio::sync::oneshot;
+
+use super::{Claim, Devices, Entry};
+use crate::device::confirm;
+use crate::format::{Folder, Head, check_name, check_size, split_export};
+use crate::{Error, ErrorKind};
+
+/// How much longer than the owner itself a node waits for a forwarded operation.
+const FORWARD_TIME_MAX: Duration = Duration::from_secs(5);
+
+/// See the module. It travels between nodes, so variants are only added at the end.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum Operation {
+    Create(u64, Durability),
+    Grow(u64),
+    Delete,
+    Snapshot(String),
+    DeleteSnapshot(String),
+    Rollback(String),
+}
+
+impl Devices {
+    pub(crate) async fn manage(
+        self: &Rc<Self>,
+        name: &str,
+        operation: Operation,
+    ) -> Result<(), Error> {
+        check_name(name)?;
+        match &operation {
+            Operation::Create(size_bytes, durability) => {
+                check_size(*size_bytes)?;
+                // Checked first, since creating the log would change the durability of an existing one.
+                if self.store.head(name).await?.is_some_and(|it| !it.head.is_deleted) {
+                    return Err(exists(name));
+                }
+                self.store.create_log(name, *durability).await?;
+            }
+            Operation::Grow(size_bytes) => check_size(*size_bytes)?,
+            Operation::Snapshot(snapshot) => check_name(snapshot)?,
+            Operation::Delete | Operation::DeleteSnapshot(_) | Operation::Rollback(_) => {}
+        }
+        self.check_snapshot_clients(name, &operation).await?;
+        let claim = self.claim(name);
+        match self.acquire(name, &claim.entry).await {
+            Ok(()) => self.execute(claim, operation).await,
+            Err(error) if error.kind == ErrorKind::Conflict => self.forward(name, operation).await,
+            Err(error) => Err(error),
+        }
+    }
+
+    async fn forward(&self, name: &str, operation: Operation) -> Result<(), Error> {
+        let (local, log) = (&self.store.local, self.store.shared.log_name(name));
+        let stream = local.find_log(&log).await.map_err(|error| Error::of_log(name, error))?;
+        let for_reply = self.store.settings().request_time_max + FORWARD_TIME_MAX;
+        let patience = Patience { for_writer: FORWARD_TIME_MAX, for_reply, is_repeatable: false };
+        let reply = local.call(stream, wire::encode(&(name, operation)), patience).await;
+        let result: Option<Result<(), Error>> = reply.ok().and_then(|reply| wire::decode(&reply));
+        result.unwrap_or_else(|| Err(unfinished(name, "its owner does not respond")))
+    }
+
+    /// Runs an operation in a task of its own, which goes on if it takes too long.
+    pub(super) async fn execute(
+        self: &Rc<Self>,
+        claim: Claim,
+        operation: Operation,
+    ) -> Result<(), Error> {
+        let ((reply, result), name) = (oneshot::channel(), claim.name.clone());
+        self.store.local.shard.spawn_caller(async move {
+            drop(reply.send(claim.devices.run(&claim.name, &claim.entry, operation).await));
+        });
+        match self.store.reactor().timeout(self.store.settings().request_time_max, result).await {
+            Ok(result) => result.unwrap_or_else(|_| Err(Error::stopping())),
+            Err(_) => Err(unfinished(&name, "the origin is slow or unavailable")),
+        }
+    }
+
+    async fn run(&self, name: &str, entry: &Entry, operation: Operation) -> Result<(), Error> {
+        self.check_snapshot_clients(name, &operation).await?;
+        let device = self.load(name, entry);
+        match operation {
+            Operation::Create(size, durability) => self.create(name, entry, size, durability).await,
+            Operation::Delete => self.delete(name, entry).await,
+            Operation::Grow(size_bytes) => device.await?.grow(size_bytes).await,
+            Operation::Snapshot(snapshot) => device.await?.snapshot(snapshot).await,
+            Operation::DeleteSnapshot(snapshot) => device.await?.delete_snapshot(&snapshot).await,
+            Operation::Rollback(snapshot) => device.await?.roll_back(&snapshot).await,
+        }
+    }
+
+    /// Refuses to delete a snapshot that is being read on this node.
+    async fn check_snapshot_clients(&self, name: &str, operation: &Operation) -> Result<(), Error> {
+        let is_deleted = |(device, snapshot): (&str, Option<&str>)| match operation {
+            Operation::Delete => device == name,
+            Operation::DeleteSnapshot(own) => (device, snapshot) == (name, Some(own.as_str())),
+            _ => false,
+        };
+        let is_free = || {
+            let snapshots = self.snapshots.borrow();
+            let mut deleted = snapshots.iter().filter(|(export, _)| is_deleted(split_export(export)));
+            deleted.all(|(_, (_, content))| content.strong_count() == 0)
+        };
+        self.store.wait_for_disconnect(name, is_free).await
+    }
+
+    async fn create(
+        &self,
+        name: &str,
+        entry: &Entry,
+        size_bytes: u64,
+        durability: Durability,
+    ) -> Result<(), Error> {
+        let _lock = entry.lock.lock().await;
+        let log = entry.open_log().ok_or_else(|| Error::fenced(name))?;
+        let old = self.store.head(name).await?;
+        confirm(&self.store, name, &log).await?;
+        // A concurrent attempt may have given the log another durability.
+        if let Some(winner) = old.as_ref().filter(|old| !old.head.is_deleted) {
+            self.store.create_log(name, winner.head.durability()).await?;
+            return Err(exists(name));
+        }
+        self.store.create_log(name, durability).await?;
+        let epoch = old.as_ref().map_or(0, |old| old.head.epoch);
+        let head = Head { epoch, ..Head::new(self.store.local.random(), size_bytes, durability) };
+        self.store.swap_head(name, old.as_ref(), &head).await?.map(drop).ok_or_else(|| exists(name))
+    }
+
+    /// Needs no map, so it works on a damaged device too. Repeating it finishes a deletion that was interrupted.
+    async fn delete(&self, name: &str, entry: &Entry) -> Result<(), Error> {
+        let _lock = entry.lock.lock().await;
+        let log = entry.open_log().ok_or_else(|| Error::fenced(name))?;
+        let device = entry.open_device();
+        let _exclusive = match &device {
+            Some(device) => Some(device.exclude_clients().await?),
+            None => None,
+        };
+        // If this fails, the device is still open and unchanged.
+        self.store.head(name).await?;
+        confirm(&self.store, name, &log).await?;
+        if let Some(device) = &device {
+            device.stop().await;
+        }
+        let result = self.delete_stored(name, &log).await;
+        log.close();
+        result
+    }
+
+    /// The head stays as a tombstone: a DELETE has no condition, so a late one could remove a new device's head.
+    async fn delete_stored(&self, name: &str, log: &Log) -> Result<(), Error> {
+        let mut last_epoch = None;
+        while let Some(old) = self.store.head(name).await? {
+            confirm(&self.store, name, log).await?;
+            let Head { incarnation, size_bytes, epoch, .. } = old.head;
+            let empty = Head::new(incarnation, size_bytes, Durability::Local);
+            let tombstone = Head { is_deleted: true, epoch, ..empty };
+            if self.store.swap_head(name, Some(&old), &tombstone).await?.is_some() {
+                last_epoch = Some(epoch);
+                break;
+            }
+        }
+        let folder = Folder::new(&self.store.settings().prefix, name, 0);
+        let listed = self.store.objects.list(&folder.path).await?;
+        let is_own = |key: &&String| {
+            folder.parse(key).is_some_and(|(_, id)| Some(id.epoch()) <= last_epoch)
+        };
+        self.store.delete(listed.iter().map(|object| &object.key).filter(is_own)).await?;
+        confirm(&self.store, name, log).await?;
+        let deleted = self.store.local.delete_log(log.name()).await;
+        deleted.map_err(|error| Error::of_log(name, error))
+    }
+}
+
+fn exists(name: &str) -> Error {
+    let message = format!("device {name} exists; choose another name, or delete it first");
+    Error::new(ErrorKind::Conflict, message)
+}
+
+fn unfinished(name: &str, cause: &str) -> Error {
+    let message = format!(
+        "the operation on device {name} has not finished because {cause}; it may still take effect, \
+         so check `nilas block list` before repeating it"
+    );
+    Error::new(ErrorKind::Unavailable, message)
+}

@@ -1,0 +1,123 @@
+//! One client's access to a device or snapshot, on its home shard.
+//! Requests may run concurrently, and their futures may be dropped at any time.
+
+use std::rc::Rc;
+
+use bytes::Bytes;
+use nilas_base::ByteRange;
+
+use crate::content::Content;
+use crate::device::{Device, RETRY_INTERVAL_MAX, RETRY_INTERVAL_MIN};
+use crate::devices::Claim;
+use crate::{Error, ErrorKind, Extent};
+
+/// See the module. It counts as a client until it is dropped.
+pub struct Handle {
+    content: Rc<Content>,
+    /// `None` for a snapshot.
+    device: Option<(Rc<Device>, Claim)>,
+    size_bytes: u64,
+}
+
+impl Handle {
+    pub(crate) fn of_device(device: Rc<Device>, claim: Claim) -> Handle {
+        device.clients.update(|clients| clients + 1);
+        let mut handle = Handle::of_snapshot(Rc::clone(&device.content), device.size());
+        handle.device = Some((device, claim));
+        handle
+    }
+
+    pub(crate) fn of_snapshot(content: Rc<Content>, size_bytes: u64) -> Handle {
+        content.store.counters().clients.add(1);
+        Handle { content, device: None, size_bytes }
+    }
+
+    /// The size in bytes when it was opened.
+    pub fn size(&self) -> u64 {
+        self.size_bytes
+    }
+
+    /// Whether it is a snapshot.
+    pub fn is_read_only(&self) -> bool {
+        self.device.is_none()
+    }
+
+    /// Reads. It waits for an unavailable origin for [`crate::Settings::request_time_max`].
+    pub async fn read(&self, offset: u64, length: usize) -> Result<Bytes, Error> {
+        let (range, store) = (self.range(offset, length as u64)?, &self.content.store);
+        let (mut deadline, mut pause) = (None, RETRY_INTERVAL_MIN);
+        loop {
+            let result = self.content.read(range).await;
+            // A closed device drops its content, which then looks like zeros.
+            self.check_open()?;
+            match result {
+                Ok(bytes) => {
+                    store.counters().read_bytes.add(length as u64);
+                    return Ok(bytes);
+                }
+                Err(error) => {
+                    let (now, limit) = (store.local.now(), store.settings().request_time_max);
+                    let is_late = now >= *deadline.get_or_insert(now.after(limit));
+                    if error.kind != ErrorKind::Unavailable || is_late {
+                        return Err(error);
+                    }
+                }
+            }
+            store.reactor().sleep(pause).await;
+            pause = RETRY_INTERVAL_MAX.min(2 * pause);
+        }
+    }
+
+    /// Writes a copy of `data`, and waits while memory or the log is full. A crash keeps all of it or nothing.
+    pub async fn write(&self, offset: u64, data: Bytes) -> Result<(), Error> {
+        self.change(self.range(offset, data.len() as u64)?, Some(&data)).await?;
+        self.content.store.counters().written_bytes.add(data.len() as u64);
+        Ok(())
+    }
+
+    /// Sets a range to zeros, and frees the chunks that hold nothing else.
+    pub async fn zero(&self, offset: u64, length: u64) -> Result<(), Error> {
+        self.change(self.range(offset, length)?, None).await
+    }
+
+    async fn change(&self, range: ByteRange, data: Option<&[u8]>) -> Result<(), Error> {
+        match &self.device {
+            None => Err(Error::new(ErrorKind::Invalid, "a snapshot is read-only")),
+            Some(_) if range.is_empty() => Ok(()),
+            Some((device, _)) => device.write(range, data).await,
+        }
+    }
+
+    /// Waits until all writes that have completed on any handle of the device are durable.
+    pub async fn flush(&self) -> Result<(), Error> {
+        match &self.device {
+            Some((device, _)) => device.flush().await,
+            None => Ok(()),
+        }
+    }
+
+    /// The allocation from `offset` on, in at most `count_max` extents. They may cover less than `length`.
+    pub fn extents(&self, offset: u64, length: u64, count_max: usize) -> Result<Vec<Extent>, Error> {
+        Ok(self.content.extents(self.range(offset, length)?, count_max))
+    }
+
+    fn check_open(&self) -> Result<(), Error> {
+        self.device.as_ref().map_or(Ok(()), |(device, _)| device.check_open())
+    }
+
+    fn range(&self, offset: u64, length: u64) -> Result<ByteRange, Error> {
+        self.check_open()?;
+        let end = offset.checked_add(length).filter(|end| *end <= self.size_bytes);
+        let outside = || Error::new(ErrorKind::Invalid, "the range ends beyond the device");
+        Ok(ByteRange::new(offset, end.ok_or_else(outside)?))
+    }
+}
+
+impl Drop for Handle {
+    fn drop(&mut self) {
+        self.content.store.counters().clients.subtract(1);
+        if let Some((device, _)) = &self.device {
+            device.clients.update(|clients| clients - 1);
+        }
+    }
+}

@@ -1,0 +1,212 @@
+//! One shard's access to the bucket of the devices, and what all shards share.
+//! Heads and maps are read from the origin, and packs through the cache. Nothing here retries.
+
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::{TryStreamExt, stream};
+use nilas_base::ByteRange;
+use nilas_cache::call::{Brought, Stage, WriteId};
+use nilas_cache::home::invalidate::{self, Touched, Write};
+use nilas_cache::home::written;
+use nilas_cache::object::identity::NameRef;
+use nilas_cache::settings::WriteAllocate;
+use nilas_durable::{Condition, Counter, Durability, Local, LogName, Objects};
+use nilas_origin::Signer;
+use nilas_shards::Reactor;
+use tokio::sync::Semaphore;
+
+use crate::format::{Head, head_key};
+use crate::settings::UPLOADS_MAX;
+use crate::{Counters, Error, ErrorKind, Settings};
+
+/// The kind of the devices' logs.
+pub(crate) const LOG_KIND: &str = "block";
+/// More than any head or map part.
+const OBJECT_BYTES_MAX: usize = 64 << 20;
+const DELETES_IN_FLIGHT_MAX: usize = 16;
+/// How long a client that has just exited may take to be noticed.
+pub(crate) const DISCONNECT_TIME_MAX: Duration = Duration::from_secs(2);
+pub(crate) const DISCONNECT_POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// What the shards of a node share.
+pub(crate) struct Shared {
+    pub(crate) settings: Settings,
+    pub(crate) counters: Counters,
+    /// The devices with writes in memory, among which it is divided.
+    pub(crate) dirty_devices: Counter,
+    /// A permit for each pack in memory.
+    pub(crate) uploads: Semaphore,
+    /// Set by the last checkpoint, after which no write is accepted.
+    pub(crate) is_stopping: AtomicBool,
+}
+
+impl Shared {
+    pub(crate) fn new(settings: Settings) -> Shared {
+        Shared {
+            settings,
+            counters: Counters::default(),
+            dirty_devices: Counter::default(),
+            uploads: Semaphore::new(UPLOADS_MAX),
+            is_stopping: AtomicBool::new(false),
+        }
+    }
+
+    /// It includes the location, so that a node with another one leaves the log alone.
+    pub(crate) fn log_name(&self, device: &str) -> LogName {
+        let Settings { bucket, prefix, .. } = &self.settings;
+        LogName::new(LOG_KIND, format!("{bucket}/{prefix}{device}"))
+    }
+
+    /// The device of a log, if it is at this location.
+    pub(crate) fn device_of<'a>(&self, log: &'a LogName) -> Option<&'a str> {
+        let key = log.name.strip_prefix(&self.settings.bucket)?.strip_prefix('/')?;
+        key.strip_prefix(&self.settings.prefix).filter(|name| !name.contains('/'))
+    }
+}
+
+/// A head as the origin has it.
+#[derive(Clone, Debug)]
+pub(crate) struct StoredHead {
+    pub(crate) head: Head,
+    pub(crate) etag: String,
+}
+
+/// See the module.
+pub(crate) struct Store {
+    pub(crate) shared: Arc<Shared>,
+    pub(crate) local: Rc<Local>,
+    pub(crate) objects: Objects,
+}
+
+impl Store {
+    pub(crate) fn settings(&self) -> &Settings {
+        &self.shared.settings
+    }
+
+    pub(crate) fn counters(&self) -> &Counters {
+        &self.shared.counters
+    }
+
+    pub(crate) fn reactor(&self) -> &Reactor {
+        &self.local.shard.reactor
+    }
+
+    /// Creates a device's log, or sets its durability.
+    pub(crate) async fn create_log(&self, name: &str, durability: Durability) -> Result<(), Error> {
+        let (Settings { bucket, prefix, .. }, log) = (self.settings(), self.shared.log_name(name));
+        let created = self.local.create_log(&log, durability, bucket, prefix).await;
+        created.map(drop).map_err(|error| Error::of_log(name, error))
+    }
+
+    /// Gives clients that are leaving a moment, and fails if `is_free` stays false.
+    pub(crate) async fn wait_for_disconnect(
+        &self,
+        name: &str,
+        is_free: impl Fn() -> bool,
+    ) -> Result<(), Error> {
+        let deadline = self.local.now().after(DISCONNECT_TIME_MAX);
+        while !is_free() {
+            if self.local.now() >= deadline {
+                let message = format!("device {name} is in use; disconnect its clients first");
+                return Err(Error::new(ErrorKind::Conflict, message));
+            }
+            self.reactor().sleep(DISCONNECT_POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    pub(crate) async fn get(
+        &self,
+        key: String,
+        range: Option<ByteRange>,
+    ) -> Result<Option<Bytes>, Error> {
+        Ok(self.objects.get(&key, range, OBJECT_BYTES_MAX).await?.map(|object| object.bytes))
+    }
+
+    /// Gets as much of a range as the object has, which is nothing if it is missing or ends earlier.
+    pub(crate) async fn get_available(&self, key: &str, range: ByteRange) -> Result<Bytes, Error> {
+        match self.objects.head(key).await? {
+            Some((length, _)) if length <= range.start => Ok(Bytes::new()),
+            // Unlike the HEAD, a GET tells a missing key from a missing bucket.
+            _ => Ok(self.get(key.to_owned(), Some(range)).await?.unwrap_or_default()),
+        }
+    }
+
+    /// A device's head, which may be that of a deleted one.
+    pub(crate) async fn head(&self, name: &str) -> Result<Option<StoredHead>, Error> {
+        let key = head_key(&self.settings().prefix, name);
+        let Some(object) = self.objects.get(&key, None, OBJECT_BYTES_MAX).await? else {
+            return Ok(None);
+        };
+        Ok(Some(StoredHead { head: Head::decode(&key, &object.bytes)?, etag: object.etag }))
+    }
+
+    /// The head of a device that exists.
+    pub(crate) async fn live_head(&self, name: &str) -> Result<StoredHead, Error> {
+        let stored = self.head(name).await?;
+        stored.filter(|it| !it.head.is_deleted).ok_or_else(|| Error::no_device(name))
+    }
+
+    /// Writes the successor of `old`. `None` if another writer has replaced that. After an error the write may still
+    /// take effect, and the same call can be repeated.
+    pub(crate) async fn swap_head(
+        &self,
+        name: &str,
+        old: Option<&StoredHead>,
+        head: &Head,
+    ) -> Result<Option<StoredHead>, Error> {
+        let revision = old.map_or(0, |old| old.head.revision.wrapping_add(1));
+        let (head, etag) = (Head { revision, ..head.clone() }, old.map(|old| old.etag.as_str()));
+        let key = head_key(&self.settings().prefix, name);
+        let condition = etag.map_or(Condition::Absent, Condition::Matches);
+        let error = match self.objects.put(&key, head.encode(), condition).await {
+            Ok(etag) => return Ok(Some(StoredHead { head, etag })),
+            Err(error) => error,
+        };
+        match self.head(name).await? {
+            Some(found) if found.head == head => Ok(Some(found)),
+            found if found.as_ref().map(|it| it.etag.as_str()) == etag => Err(error.into()),
+            _ => Ok(None),
+        }
+    }
+
+    /// Writes a pack or map part, and returns its ETag. No key is ever used for other content.
+    pub(crate) async fn upload(&self, key: &str, bytes: &Bytes) -> Result<String, Error> {
+        let etag = self.objects.put(key, bytes.clone(), Condition::None).await?;
+        self.counters().uploaded_bytes.add(bytes.len() as u64);
+        Ok(etag)
+    }
+
+    /// Hands an uploaded pack to the cache as a client's PUT would, so that reads and later merges need not fetch it.
+    pub(crate) async fn write_allocate(&self, key: &str, etag: String, bytes: Bytes) {
+        let shard = &self.local.shard;
+        if shard.settings.write_allocate == WriteAllocate::Off {
+            return;
+        }
+        let name = NameRef { bucket: &self.settings().bucket, key };
+        let write = Write { id: WriteId(shard.next_request_id()), touched: Touched::Key(name) };
+        match invalidate::begin(shard, &write).await {
+            Ok(Some(began)) => {
+                let brought = (Brought { etag: etag.into(), bytes }, began);
+                written::settle(shard, name, (write.id, Stage::Settled), brought, &Signer::Node)
+                    .await;
+            }
+            Ok(None) => invalidate::announce(shard, &write, Stage::Settled).await,
+            Err(_) => {}
+        }
+    }
+
+    pub(crate) async fn delete(&self, keys: impl Iterator<Item = &String>) -> Result<(), Error> {
+        let deleting = stream::iter(keys.map(Ok::<_, Error>));
+        let deleting = deleting.try_for_each_concurrent(DELETES_IN_FLIGHT_MAX, |key| async move {
+            self.objects.delete(key).await?;
+            self.counters().deleted_objects.add(1);
+            Ok(())
+        });
+        deleting.await
+    }
+}
