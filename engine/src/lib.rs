@@ -9,6 +9,7 @@ pub mod reload;
 pub mod startup;
 
 pub use exports::{authority, inner, metrics, origin, purge, tables};
+pub use nilas_block as block;
 pub use nilas_cache::port::pressure;
 pub use nilas_cache::s3::access::{Session, SessionIssuer};
 pub use nilas_cache::s3::tls;

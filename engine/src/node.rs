@@ -2,6 +2,8 @@
 //! `assembly` makes a shard from its parts, on whatever ring; `thread` is the real one's life.
 
 pub mod assembly;
+mod block;
+mod catalogs;
 pub mod credentials;
 mod devices;
 mod error;
@@ -22,24 +24,24 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use nilas_base::{Clock, Rng, ShardId};
+use nilas_base::{Clock, ShardId};
+use nilas_block::Blocks;
 use nilas_cache::call::Call;
 use nilas_cache::metrics::Metrics;
 use nilas_cache::owner::disk::DeviceAreas;
 use nilas_cache::port::purge::PurgePort;
 use nilas_cache::port::read::ReadPort;
 use nilas_cache::port::table_index::TableIndexPort;
-use nilas_cache::s3::access::SessionIssuer;
 use nilas_cache::s3::drain::Stage;
 use nilas_cache::telemetry::audit::{AuditLog, AuditThread};
 use nilas_cache::telemetry::trace::Tracer;
 use nilas_cache::telemetry::{Telemetry, TelemetryService};
 use nilas_config::Config;
-use nilas_origin::{Origin, OriginPort, OriginSettings, PortLimits, VendedKeys};
+use nilas_origin::{Origin, OriginPort, PortLimits, VendedKeys};
 use nilas_shards::device::OpenDevice;
 use nilas_shards::{Doorbell, Exchange, RingBody};
-use nilas_tables::catalog::{CatalogEvent, Catalogs, ProxyContext, ProxyServer};
-use nilas_tables::{Locations, Tables, TablesPorts, VendedKeyUpdater};
+use nilas_tables::catalog::{Catalogs, ProxyServer};
+use nilas_tables::{Tables, TablesPorts};
 use nilas_write_back::WriteBack;
 use tokio::runtime::Runtime;
 use tokio::sync::watch;
@@ -48,6 +50,7 @@ use crate::cluster::{Cluster, ClusterService};
 use crate::startup;
 use crate::startup::socket_file::SocketFile;
 use assembly::{Plan, clients_share};
+use catalogs::{start_proxies, watch_tables};
 use thread::Orders;
 
 /// A running node.
@@ -71,6 +74,7 @@ pub struct Node {
     /// Locked until the node has gone.
     devices: Vec<OpenDevice>,
     write_back: Option<WriteBack>,
+    blocks: Option<Blocks>,
     shards: Vec<ShardThread>,
     live: LiveSettings,
     control: Control,
@@ -102,60 +106,6 @@ fn control_runtime(shard_count: u16) -> Result<Runtime, StartError> {
         .map_err(StartError::Control)
 }
 
-/// Starts to watch the catalogs, and to work on their tables, where any are configured.
-fn watch_tables(
-    config: &Config,
-    runtime: &tokio::runtime::Handle,
-    (clock, seed): (&Clock, u64),
-    (ports, lent): (TablesPorts, VendedKeys),
-) -> Result<(Tables, Catalogs), StartError> {
-    // Of the index of files: nobody is to choose its collisions.
-    let secret = startup::random_bytes().map_err(StartError::Randomness)?;
-    let chance = (clock, &secret);
-    let tables = Tables::new(&config.tables, places(config), &ports, chance, runtime);
-    let (settings, rng, telling) = (&config.catalogs, Rng::from_seed(seed), tables.clone());
-    let mut lender = VendedKeyUpdater::new(places(config), lent);
-    let tell = move |event: &CatalogEvent| {
-        // First, so that what is read because of this is asked for with it.
-        lender.take(event);
-        telling.take(event);
-    };
-    let catalogs =
-        Catalogs::start(settings, runtime, (clock, rng), tables.pressure().clone(), tell)
-            .map_err(StartError::Catalog)?;
-    if !config.catalogs.is_empty() {
-        let _inside = runtime.enter();
-        tables.start(&config.tables, ports, catalogs.clone());
-    }
-    Ok((tables, catalogs))
-}
-
-/// Starts the catalog proxies, and has the S3 port accept the credentials that they issue.
-fn start_proxies(
-    config: &Config,
-    catalogs: &Catalogs,
-    plan: &Plan,
-    cluster: Option<&ClusterService>,
-    control: &Runtime,
-) -> Result<Vec<ProxyServer>, StartError> {
-    let issuer = match (config.auth.session_secret.as_ref(), cluster) {
-        (None, Some(service)) => service.issuer.clone(),
-        (secret, _) => SessionIssuer::new(secret).map_err(StartError::Randomness)?,
-    };
-    // With a configured secret, the query process issues sessions too.
-    let is_shared = config.auth.session_secret.is_some();
-    if is_shared || config.catalogs.iter().any(|catalog| catalog.issues_sessions()) {
-        plan.access().trust(issuer.clone());
-    }
-    let (places, clock) = (places(config), plan.clock().clone());
-    let routes = nilas_origin::Routes::new(&config.bucket_groups);
-    let barrier = write_back::barrier(plan.write_back(), cluster.map(|service| &service.cluster));
-    let context =
-        ProxyContext { routes, catalogs: catalogs.clone(), issuer, places, clock, barrier };
-    let _inside = control.enter();
-    catalogs.start_proxies(&context).map_err(StartError::Catalog)
-}
-
 /// The ports of the default origin and of the groups. Each has its own queue and an equal share of the
 /// memory, so that an origin that hangs cannot take the others' places.
 fn start_ports(
@@ -171,15 +121,6 @@ fn start_ports(
     };
     let start = || OriginPort::start(runtime, Arc::clone(origin), limits);
     (start(), config.bucket_groups.iter().map(|_| start()).collect())
-}
-
-/// Where tables' locations lead to.
-fn places(config: &Config) -> Locations {
-    let directory = match &config.origin.settings {
-        OriginSettings::LocalDirectory(local) => std::path::absolute(&local.path).ok(),
-        OriginSettings::S3(_) | OriginSettings::Cloud(_) => None,
-    };
-    Locations { buckets: config.buckets_allow.clone(), directory }
 }
 
 impl Node {
@@ -213,6 +154,9 @@ impl Node {
             catalogs.share_hints(cluster, control.handle());
         }
         if let Some(write_back) = write_back::start(config)? {
+            if let Some(blocks) = block::start(config, &write_back) {
+                plan = plan.with_blocks(blocks);
+            }
             plan = plan.with_write_back(write_back);
         }
         let (mut live, plan) =
@@ -236,6 +180,7 @@ impl Node {
             signals: Arc::default(),
             devices: Vec::new(),
             write_back: plan.write_back().cloned(),
+            blocks: plan.blocks().cloned(),
             shards: Vec::new(),
             live,
             control: Control(Some(control)),
@@ -401,6 +346,7 @@ impl Node {
             }
             self.control.sleep(DRAIN_LOOK_INTERVAL);
         }
+        self.upload_blocks();
         self.leave_cluster(&clock);
         self.end_shards();
         self.tables.heat().checkpoint();

@@ -124,6 +124,8 @@ fn memory_finding(config: &Config) -> Option<Finding> {
     let other_bytes = catalog_bytes.saturating_add(tls_bytes(config)).saturating_add(queue_bytes);
     let other_bytes = other_bytes.saturating_add(cluster::memory_bytes(config));
     let other_bytes = other_bytes.saturating_add(write_back::memory_bytes(config));
+    let other_bytes =
+        other_bytes.saturating_add(config.block.as_ref().map_or(0, |it| it.dirty_bytes));
     memory::probe(&config.cache, &config.limits, other_bytes, shards)
 }
 

@@ -126,7 +126,8 @@ impl Blocks {
         });
         let folders = listing.await.ok_or_else(Error::stopping)??;
         let prefix = &self.shared.settings.prefix;
-        let name = |folder: &String| Some(folder.strip_prefix(prefix)?.strip_suffix('/')?.to_owned());
+        let name =
+            |folder: &String| Some(folder.strip_prefix(prefix)?.strip_suffix('/')?.to_owned());
         let mut names: Vec<String> = folders.iter().filter_map(name).collect();
         names.sort();
         let described = stream::iter(names).map(|name| async move {

@@ -81,7 +81,8 @@ impl Device {
             let old = store.live_head(name).await?;
             // A later owner fences the log before it writes the head, so `old` is not a later owner's.
             confirm(store, name, &log).await?;
-            let head = Head { epoch: old.head.epoch + 1, term: log.term().term, ..old.head.clone() };
+            let head =
+                Head { epoch: old.head.epoch + 1, term: log.term().term, ..old.head.clone() };
             if let Some(stored) = store.swap_head(name, Some(&old), &head).await? {
                 break stored;
             }

@@ -71,7 +71,11 @@ impl Entry {
 
 impl Devices {
     pub(crate) fn new(store: Store) -> Devices {
-        Devices { store: Rc::new(store), entries: RefCell::default(), snapshots: RefCell::default() }
+        Devices {
+            store: Rc::new(store),
+            entries: RefCell::default(),
+            snapshots: RefCell::default(),
+        }
     }
 
     /// Opens `device` or `device@snapshot`. A device is taken over unless a live owner has clients.
@@ -186,7 +190,10 @@ impl Devices {
             && !matches!(error.kind, ErrorKind::NotFound | ErrorKind::Fenced)
         {
             if pause >= Duration::from_secs(1) {
-                tracing::warn!(device = name, "cannot open a block device, and will try again: {error}");
+                tracing::warn!(
+                    device = name,
+                    "cannot open a block device, and will try again: {error}"
+                );
             }
             self.store.reactor().sleep(pause).await;
             pause = LOAD_INTERVAL_MAX.min(2 * pause);

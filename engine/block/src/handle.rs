@@ -97,7 +97,12 @@ impl Handle {
     }
 
     /// The allocation from `offset` on, in at most `count_max` extents. They may cover less than `length`.
-    pub fn extents(&self, offset: u64, length: u64, count_max: usize) -> Result<Vec<Extent>, Error> {
+    pub fn extents(
+        &self,
+        offset: u64,
+        length: u64,
+        count_max: usize,
+    ) -> Result<Vec<Extent>, Error> {
         Ok(self.content.extents(self.range(offset, length)?, count_max))
     }
 

@@ -7,6 +7,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use nilas_base::{Clock, Rng, ShardId};
+use nilas_block::Blocks;
 use nilas_cache::call::{Call, CallPool};
 use nilas_cache::cluster::{Cluster, ShardCluster};
 use nilas_cache::home::open::{self, SequentialReads};
@@ -75,6 +76,7 @@ pub struct Plan {
     patience: OriginPatience,
     cluster: Option<Cluster>,
     write_back: Option<WriteBack>,
+    blocks: Option<Blocks>,
     seed: u64,
 }
 
@@ -143,6 +145,7 @@ impl Plan {
             },
             cluster: None,
             write_back: None,
+            blocks: None,
             seed: 0,
         }
     }
@@ -164,6 +167,12 @@ impl Plan {
     #[must_use]
     pub fn with_write_back(self, write_back: WriteBack) -> Plan {
         Plan { write_back: Some(write_back), ..self }
+    }
+
+    /// The same plan with block devices, which need the write-back that they were made for.
+    #[must_use]
+    pub fn with_blocks(self, blocks: Blocks) -> Plan {
+        Plan { blocks: Some(blocks), ..self }
     }
 
     /// The same plan with another seed for what is drawn at random.
@@ -230,6 +239,10 @@ impl Plan {
 
     pub(super) fn write_back(&self) -> Option<&WriteBack> {
         self.write_back.as_ref()
+    }
+
+    pub(super) fn blocks(&self) -> Option<&Blocks> {
+        self.blocks.as_ref()
     }
 
     /// The clock of every shard.
@@ -320,7 +333,10 @@ impl Plan {
         }
         tasks::start(shard, listener, self.pressure.clone());
         match &self.write_back {
-            Some(write_back) => drop(write_back.start(shard)),
+            Some(write_back) => {
+                let local = write_back.start(shard);
+                self.blocks.iter().for_each(|blocks| blocks.start(&local));
+            }
             None => nilas_write_back::start_unconfigured(shard),
         }
     }

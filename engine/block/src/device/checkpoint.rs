@@ -22,7 +22,8 @@ impl Device {
         let (mut due, mut has_rewritten) = (local.now().after(interval), false);
         loop {
             let pause = if has_rewritten { Default::default() } else { due.since(local.now()) };
-            let wanted = self.store.reactor().timeout(pause, self.wants_checkpoint.notified()).await;
+            let wanted =
+                self.store.reactor().timeout(pause, self.wants_checkpoint.notified()).await;
             let mut upkeep = self.upkeep.lock().await;
             self.check_open()?;
             if wanted.is_ok() || local.now() >= due {
@@ -84,7 +85,8 @@ impl Device {
         let (folder, count) = (&self.content.folder, self.store.settings().map_part_chunks);
         let (mut parts, mut start) = (Vec::new(), 0);
         loop {
-            let part = self.content.map.borrow().part(folder.incarnation, self.new_id(), start, count);
+            let part =
+                self.content.map.borrow().part(folder.incarnation, self.new_id(), start, count);
             let Some((last, ..)) = part.entries.last() else { return Ok(parts) };
             start = last + 1;
             self.upload(&folder.map_key(part.id), &part.encode()).await?;
@@ -123,7 +125,8 @@ impl Device {
             let bytes = self.persist(async || self.store.get_available(&key, range).await).await?;
             match PackIndex::decode(folder, pack.id, &bytes) {
                 Ok(index) => {
-                    let is_live = |it: &u32| self.content.map.borrow().pack_of(*it) == Some(pack.id);
+                    let is_live =
+                        |it: &u32| self.content.map.borrow().pack_of(*it) == Some(pack.id);
                     chunks.extend(index.chunks.into_iter().filter(is_live));
                 }
                 Err(error) => tracing::error!(device = self.name, "cannot rewrite a pack: {error}"),
@@ -148,8 +151,10 @@ impl Device {
         let (map, settings) = (self.content.map.borrow(), self.store.settings());
         let is_sparse = |pack: &Pack| 2 * pack.live < u32::from(pack.chunks);
         let is_small = |pack: &Pack| 2 * (pack.live as usize) < settings.pack_chunks();
-        let is_free = |pack: &Pack| !pinned.contains(&pack.id) && !upkeep.damaged.contains(&pack.id);
-        let packs = map.packs().copied().filter(|it| (is_sparse(it) || is_small(it)) && is_free(it));
+        let is_free =
+            |pack: &Pack| !pinned.contains(&pack.id) && !upkeep.damaged.contains(&pack.id);
+        let packs =
+            map.packs().copied().filter(|it| (is_sparse(it) || is_small(it)) && is_free(it));
         let mut packs: Vec<Pack> = packs.collect();
         if packs.len() <= settings.small_packs_max.max(1) {
             packs.retain(is_sparse);

@@ -57,7 +57,8 @@ impl Device {
         let _upkeep = self.lock().await?;
         if size_bytes < self.size() {
             let (name, size) = (&self.name, self.size());
-            let message = format!("device {name} has {size} bytes and cannot shrink; choose a larger size");
+            let message =
+                format!("device {name} has {size} bytes and cannot shrink; choose a larger size");
             return Err(Error::new(ErrorKind::Invalid, message));
         }
         self.commit(Head { size_bytes, ..self.current_head() }).await
@@ -67,11 +68,13 @@ impl Device {
         let mut upkeep = self.lock().await?;
         let (head, device) = (self.current_head(), &self.name);
         if head.snapshot(&name).is_ok() {
-            let message = format!("{device}@{name} exists; choose another name, or delete it first");
+            let message =
+                format!("{device}@{name} exists; choose another name, or delete it first");
             return Err(Error::new(ErrorKind::Conflict, message));
         }
         if head.snapshots.len() >= SNAPSHOTS_MAX {
-            let message = format!("device {device} has {SNAPSHOTS_MAX} snapshots; delete one first");
+            let message =
+                format!("device {device} has {SNAPSHOTS_MAX} snapshots; delete one first");
             return Err(Error::new(ErrorKind::Conflict, message));
         }
         let created_unix_seconds = self.store.reactor().clock().wall().0 / 1000;

@@ -76,7 +76,8 @@ impl Device {
         let damaged = self.persist(async || self.content.read_run(old, &mut content).await).await?;
         overlay(frozen, range, &mut content);
         let is_lost = |page: &&u64| {
-            let page = ByteRange::new(start + **page * PAGE_BYTES, start + (**page + 1) * PAGE_BYTES);
+            let page =
+                ByteRange::new(start + **page * PAGE_BYTES, start + (**page + 1) * PAGE_BYTES);
             gaps.iter().any(|gap| gap.intersection(page).is_some())
         };
         let lost_pages = damaged.iter().filter(is_lost).fold(0, |bits, page| bits | 1 << page);

@@ -105,7 +105,8 @@ impl Devices {
         };
         let is_free = || {
             let snapshots = self.snapshots.borrow();
-            let mut deleted = snapshots.iter().filter(|(export, _)| is_deleted(split_export(export)));
+            let mut deleted =
+                snapshots.iter().filter(|(export, _)| is_deleted(split_export(export)));
             deleted.all(|(_, (_, content))| content.strong_count() == 0)
         };
         self.store.wait_for_disconnect(name, is_free).await
@@ -168,9 +169,8 @@ impl Devices {
         }
         let folder = Folder::new(&self.store.settings().prefix, name, 0);
         let listed = self.store.objects.list(&folder.path).await?;
-        let is_own = |key: &&String| {
-            folder.parse(key).is_some_and(|(_, id)| Some(id.epoch()) <= last_epoch)
-        };
+        let is_own =
+            |key: &&String| folder.parse(key).is_some_and(|(_, id)| Some(id.epoch()) <= last_epoch);
         self.store.delete(listed.iter().map(|object| &object.key).filter(is_own)).await?;
         confirm(&self.store, name, log).await?;
         let deleted = self.store.local.delete_log(log.name()).await;

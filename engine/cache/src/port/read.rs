@@ -244,10 +244,11 @@ pub(crate) async fn read(
         is_own: true,
         requester,
     };
+    let reader = Reader { uses, requester, is_own: true };
     for _ in 0..RESTARTS_MAX {
         let Found { mapping, leases, waited, .. } = open_own(shard, name, want).await?;
         drop(leases);
-        if let Some(answer) = read_found(shard, what, uses, requester, mapping).await {
+        if let Some(answer) = read_found(shard, what, reader, mapping).await {
             return answer.map(|it| ReadResponse { waited: it.waited || waited, ..it });
         }
     }
@@ -271,7 +272,8 @@ pub async fn find_version(
     Ok(open_own(shard, NameRef { bucket, key }, want).await?.mapping)
 }
 
-/// Reads a range of a version without revalidating it; `None` if bytes are missing and the origin no longer has it.
+/// Reads a range of a version as a client would, but without revalidating it;
+/// `None` if bytes are missing and the origin no longer has it.
 pub async fn read_version(
     shard: &Rc<Shard>,
     mapping: Arc<Mapping>,
@@ -283,7 +285,8 @@ pub async fn read_version(
     let range = RangeForm::Single(SingleRange::FromTo { first: range.start, last: range.end - 1 });
     let (bucket, key) = (String::new(), String::new());
     let what = ReadRequest { bucket, key, range, tail_start: None, gives_bytes: true };
-    Some(read_found(shard, &what, 0, Requester::Local, mapping).await?.map(|it| it.bytes))
+    let reader = Reader { uses: 0, requester: Requester::Local, is_own: false };
+    Some(read_found(shard, &what, reader, mapping).await?.map(|it| it.bytes))
 }
 
 async fn open_own(
@@ -299,12 +302,19 @@ async fn open_own(
     }
 }
 
+/// For whom a version is read; see [`crate::call::BlockWant`].
+#[derive(Clone, Copy)]
+struct Reader {
+    uses: u8,
+    requester: Requester,
+    is_own: bool,
+}
+
 /// Reads a version, whose mapping names the object; `None` where it has gone meanwhile.
 async fn read_found(
     shard: &Rc<Shard>,
     what: &ReadRequest,
-    uses: u8,
-    requester: Requester,
+    Reader { uses, requester, is_own }: Reader,
     mapping: Arc<Mapping>,
 ) -> Option<Answer> {
     let mut waited = false;
@@ -320,11 +330,19 @@ async fn read_found(
     let mut bytes = BytesMut::new();
     while !rest.is_empty() {
         let mut want = fill::block_want(shard, &mapping, &Signer::Node, rest)?;
-        (want.is_own, want.uses, want.requester) = (true, uses, requester);
+        (want.is_own, want.uses, want.requester) = (is_own, uses, requester);
         let owner = shard.geometry.owner(mapping.home_hash, want.index);
         let kind = fill::read_kind(rest);
-        let ReadCall { answer, waited: has_waited, .. } = shard.read(owner, want, kind).await;
-        waited |= has_waited;
+        let is_here = !is_own && owner == shard.id;
+        let answer = match is_here.then(|| fill::read_now(shard, &want, kind)).flatten() {
+            Some(leases) => ReadAnswer::Bytes(leases),
+            None => {
+                let ReadCall { answer, waited: has_waited, .. } =
+                    shard.read(owner, want, kind).await;
+                waited |= has_waited;
+                answer
+            }
+        };
         match answer {
             ReadAnswer::Bytes(leases) => {
                 for lease in &leases {
