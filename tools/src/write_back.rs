@@ -47,7 +47,7 @@ pub(crate) enum WriteBackCommand {
     /// Drop an acknowledged write that the origin keeps rejecting
     #[command(after_help = examples(&["write-back discard lake/warehouse/a.parquet"]))]
     Discard(DiscardArguments),
-    /// Recover unavailable partitions from what remains, losing writes
+    /// Recover unavailable partitions and logs from what remains, losing writes
     ///
     /// Use it only if the missing stores are gone for good. If they come back instead,
     /// the partitions recover by themselves and nothing is lost.
@@ -93,7 +93,7 @@ pub(crate) struct DiscardArguments {
 
 #[derive(Args)]
 pub(crate) struct AcceptLossArguments {
-    /// The partition's number [default: all that are unavailable]
+    /// The number of a partition or log [default: all that are unavailable]
     partition: Option<u64>,
     /// Do not ask for confirmation
     #[arg(long)]

@@ -31,9 +31,9 @@ impl Directory {
         }
         let urgency = match (interest, &log.active) {
             (Interest::Writer, Some(active)) => self.repair(log, active, &replicas)?,
-            (Interest::Writer | Interest::Requested, _) => Urgency::Now,
             (_, Some(active)) if active.owner.store == replicas[0].store => Urgency::Now,
             _ if own.is_draining => return None,
+            (Interest::Writer | Interest::Requested, _) => Urgency::Now,
             (Interest::Standby(urgency), None) => urgency,
             (Interest::Standby(urgency), Some(active)) => match self.presence(&active.owner) {
                 Presence::Present => return None,

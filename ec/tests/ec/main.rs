@@ -9,6 +9,7 @@ mod fuzz_store;
 mod lane;
 mod log;
 mod malformed;
+mod named;
 mod partition;
 mod samples;
 mod store;

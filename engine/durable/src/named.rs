@@ -222,6 +222,9 @@ fn describe_obstacle(view: &View, name: &LogName, entry: &LogEntry) -> String {
                 nodes.join(" or ")
             )
         }
+        _ if view.directory.nodes.iter().any(|node| node.is_self && node.is_draining) => {
+            "this node is draining; use another one".to_owned()
+        }
         _ if stores <= entry.tolerate.into() => format!(
             "it needs {} nodes with working stores, and the cluster has {stores}; start more nodes",
             entry.tolerate + 1

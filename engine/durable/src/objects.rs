@@ -15,7 +15,7 @@ use http::{HeaderMap, HeaderValue, Method};
 use nilas_base::ByteRange;
 use nilas_cache::object::identity::NameRef;
 use nilas_cache::source::object_request;
-use nilas_net::checksum::{Algorithm, checksum};
+use nilas_net::checksum::{Algorithm, Checksum, Hasher, checksum};
 use nilas_origin::{AnswerBody, OriginAnswer, OriginError, OriginRequest, RequestBody, Signer};
 
 use crate::Local;
@@ -23,6 +23,8 @@ use crate::Local;
 /// How long a response may take to begin. An upload gets another second for each `UPLOAD_BYTES_PER_SECOND_MIN`.
 const REQUEST_TIME_MAX: Duration = Duration::from_secs(30);
 const UPLOAD_BYTES_PER_SECOND_MIN: u64 = 1 << 20;
+/// The part of a body that is hashed before other tasks get a turn.
+const HASH_STEP_BYTES: usize = 64 << 10;
 
 /// The condition of a write.
 #[derive(Clone, Copy, Debug)]
@@ -73,7 +75,12 @@ pub(crate) fn bucket_request(bucket: &str, query_raw: String) -> OriginRequest {
 }
 
 /// Gives a request a body, its digest and a condition.
-pub(crate) fn set_body(request: &mut OriginRequest, body: Bytes, condition: Condition<'_>) {
+pub(crate) fn set_body(
+    request: &mut OriginRequest,
+    body: Bytes,
+    md5: &Checksum,
+    condition: Condition<'_>,
+) {
     // Text that cannot be a header is no object's ETag either, so the condition fails.
     let value = |text: &str| HeaderValue::from_str(text).unwrap_or(HeaderValue::from(0));
     match condition {
@@ -81,7 +88,7 @@ pub(crate) fn set_body(request: &mut OriginRequest, body: Bytes, condition: Cond
         Condition::Absent => request.headers.insert(IF_NONE_MATCH, value("*")),
         Condition::Matches(etag) => request.headers.insert(IF_MATCH, value(etag)),
     };
-    request.headers.insert("content-md5", value(&checksum(Algorithm::Md5, &body).base64()));
+    request.headers.insert("content-md5", value(&md5.base64()));
     request.body = RequestBody::whole(body);
 }
 
@@ -161,8 +168,13 @@ impl Objects {
         condition: Condition<'_>,
     ) -> Result<String, ObjectError> {
         let mut request = node_request(Method::PUT, &self.bucket, key, String::new());
-        let length = body.len() as u64;
-        set_body(&mut request, body, condition);
+        let (length, mut md5) = (body.len() as u64, Hasher::new(Algorithm::Md5));
+        for step in body.chunks(HASH_STEP_BYTES) {
+            // Hashing costs several times as much as sending, by which turns are measured.
+            self.local.shard.reactor.pace(4 * step.len() as u64).await;
+            md5.update(step);
+        }
+        set_body(&mut request, body, &md5.finish(), condition);
         let answer = self.send(request, length).await?;
         match (answer.status, condition, etag_header(&answer)) {
             (200, _, Some(etag)) => Ok(etag),

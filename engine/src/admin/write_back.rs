@@ -11,6 +11,7 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Json, Response};
 use axum::routing::{get, post};
 use nilas_cache::object::purge_log::{Purge, PurgeScope};
+use nilas_ec::StreamId;
 use nilas_write_back::{Error, WriteBack};
 use serde_json::{Value, json};
 
@@ -126,7 +127,7 @@ async fn execute(state: &AdminState, command: Result<Command, Refusal>) -> Resul
                     false => PurgeScope::Prefix(prefix),
                 },
             });
-            let purges = purges.collect();
+            let purges = purges.filter(|_| !StreamId(partition).is_named()).collect();
             purge_after(node, write_back.accept_loss(partition).await, purges).await?;
         }
     }

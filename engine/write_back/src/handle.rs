@@ -166,7 +166,7 @@ impl WriteBack {
             .await
     }
 
-    /// Lets an unavailable partition go on with the replicas that remain. The caller purges the policies' prefixes.
+    /// Lets an unavailable partition or named log go on with the replicas that remain. The caller purges the policies' prefixes.
     pub async fn accept_loss(&self, partition: u64) -> Result<(), Error> {
         self.run(
             move |service| async move { policy::accept_loss(&service, StreamId(partition)).await },

@@ -25,7 +25,7 @@ pub use handle::WriteBack;
 pub use nilas_durable::SYNC_BOUNDS_US;
 pub use nilas_ec::partition::{Backlog, Stuck};
 pub use nilas_ec::{Geometry, StoreId};
-pub use status::{Metrics, PolicyStatus, Status, StoreStatus, SyncLatency};
+pub use status::{LogStatus, Metrics, PolicyStatus, Status, StoreStatus, SyncLatency};
 pub use unconfigured::start_unconfigured;
 
 use std::time::Duration;

@@ -176,7 +176,8 @@ pub(crate) async fn discard(service: &Service, name: Name) -> Result<(), Error> 
 
 pub(crate) async fn accept_loss(service: &Service, stream: StreamId) -> Result<(), Error> {
     let layout = service.local.read_layout().await?;
-    let invalid = |why: &str| Error::Invalid(format!("partition {} {why}", stream.0));
+    let noun = if stream.is_named() { "log" } else { "partition" };
+    let invalid = |why: &str| Error::Invalid(format!("{noun} {} {why}", stream.0));
     let active = layout
         .active(stream)
         .ok_or_else(|| invalid("does not exist, or has never had an owner"))?;

@@ -1,6 +1,10 @@
 //! What write-back reports: the state of the cluster, which it asks all owners for, and the figures of this node.
 //! [`Status`] is also the JSON of the admin port.
 
+mod logs;
+
+pub use logs::LogStatus;
+
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -44,6 +48,9 @@ pub struct Status {
     pub degraded_partitions: Vec<u64>,
     /// The stores of the live members.
     pub stores: Vec<StoreStatus>,
+    /// The logs of WAL streams and block devices.
+    #[serde(default)]
+    pub logs: Vec<LogStatus>,
 }
 
 /// One policy.
@@ -66,7 +73,7 @@ pub struct StoreStatus {
     pub node: String,
     /// The store's ID.
     pub store: Option<String>,
-    /// `ok`, `failed`, `missing` (not configured alike) or `unknown` (members report only while there is a policy).
+    /// `ok`, `failed`, `missing` (not configured alike) or `unknown` (members report only while there are logs).
     pub state: String,
     /// Its size.
     pub bytes: u64,
@@ -213,6 +220,7 @@ pub(crate) async fn gather(service: &Service) -> Status {
         geometry: view.layout.geometry,
         policies: policies.collect(),
         stores: view.directory.nodes.iter().map(|node| store_status(service, node)).collect(),
+        logs: logs::gather(&view),
         ..Status::default()
     };
     for (stream, reply) in partitions(&view).zip(replies.into_iter().chain(std::iter::repeat(None)))
@@ -261,7 +269,10 @@ pub(crate) async fn is_needed(service: &Service) -> bool {
     let (view, own) = (service.local.view(), service.local.node.superblock.store);
     let mut replicas =
         view.layout.logs.values().flat_map(|log| &log.active).flat_map(|term| &term.replicas);
-    if !view.is_known || replicas.any(|it| it.store == own) {
+    // A claim of this node may still be activated, and would give a local log its only replica here.
+    let named = view.layout.logs.values().filter(|log| log.name.is_some());
+    let is_claiming = named.flat_map(|log| &log.claim).any(|claim| claim.owner.store == own);
+    if !view.is_known || is_claiming || replicas.any(|it| it.store == own) {
         return true;
     }
     let holder = view.directory.find(own).and_then(Node::holder);

@@ -6,7 +6,7 @@ use std::io::{self, IsTerminal, Write};
 use nilas_base::counted;
 use serde_json::{Value, json};
 
-use super::status::numbers_text;
+use super::status::{numbers_text, unavailable_logs};
 use super::{PATH, Scope};
 use crate::admin::{AdminPort, list, number, text};
 use crate::exit::{Exit, Failure};
@@ -65,40 +65,35 @@ pub(super) async fn discard(
     Ok((json!({"discarded": body}), format!("Discarded the stuck write to {object}.")))
 }
 
-/// Recovers one unavailable partition, or all of them.
+/// Recovers one unavailable partition or named log, or all of them.
 pub(super) async fn accept(
     port: &AdminPort,
-    partition: Option<u64>,
+    only: Option<u64>,
     consent: Consent,
 ) -> Result<(Value, String), Failure> {
     let page = port.page(PATH).await?;
     if let Some(problem) = page["problem"].as_str() {
         return Err(format!("no partition can be recovered now: {problem}").into());
     }
-    let mut partitions: Vec<u64> = list(&page["unavailable_partitions"]).map(number).collect();
-    if let Some(partition) = partition {
-        if !partitions.contains(&partition) {
-            return Err(format!(
-                "partition {partition} is not unavailable; `nilas write-back status` lists those that are"
-            )
-            .into());
-        }
-        partitions = vec![partition];
+    let is_meant = |number: u64| only.is_none_or(|only| only == number);
+    let partitions = list(&page["unavailable_partitions"]).map(number);
+    let partitions: Vec<u64> = partitions.filter(|it| is_meant(*it)).collect();
+    let logs = unavailable_logs(&page).map(|log| (number(&log["number"]), text(&log["name"])));
+    let logs: Vec<(u64, String)> = logs.filter(|(number, _)| is_meant(*number)).collect();
+    if partitions.is_empty() && logs.is_empty() {
+        let Some(partition) = only else {
+            let text = "No partition is unavailable; nothing was changed.";
+            return Ok((json!({"accepted": []}), text.to_owned()));
+        };
+        return Err(format!(
+            "partition {partition} is not unavailable; `nilas write-back status` lists those that are"
+        )
+        .into());
     }
-    if partitions.is_empty() {
-        let text = "No partition is unavailable; nothing was changed.";
-        return Ok((json!({"accepted": []}), text.to_owned()));
-    }
-    consent.obtain(&format!(
-        "{} will restart from the replicas that remain: {}.\n\
-         Acknowledged writes that only the missing stores held will be lost, and their keys will go \
-         back to older versions.\nIf those stores can come back, restart their nodes instead.",
-        counted(partitions.len() as u64, "partition"),
-        numbers_text(partitions.iter().copied())
-    ))?;
+    consent.obtain(&consequence(&partitions, &logs))?;
     // The node refuses a partition that can recover without a loss, which must not stop the others.
     let (mut accepted, mut refusals) = (Vec::new(), String::new());
-    for partition in partitions {
+    for partition in partitions.iter().copied().chain(logs.iter().map(|log| log.0)) {
         match port.order(&format!("{PATH}/accept-loss"), &json!({"partition": partition})).await {
             Ok(_) => accepted.push(partition),
             Err(Failure { exit: Exit::Failed, message }) => {
@@ -107,13 +102,31 @@ pub(super) async fn accept(
             Err(failure) => return Err(failure),
         }
     }
-    let count = counted(accepted.len() as u64, "partition");
+    let count = counted(accepted.len() as u64, if logs.is_empty() { "partition" } else { "log" });
     if !refusals.is_empty() {
         return Err(format!("the loss was accepted for {count}, but not for all:{refusals}").into());
     }
     let text = format!(
         "Accepted the loss for {count}. `nilas write-back status` shows when they are available \
-         again.\nThen check the keys that were written shortly before the failure."
+         again.\nThen check what was written shortly before the failure."
     );
     Ok((json!({"accepted": accepted}), text))
+}
+
+fn consequence(partitions: &[u64], logs: &[(u64, String)]) -> String {
+    let mut text = String::new();
+    if !partitions.is_empty() {
+        text = format!(
+            "{} will restart from the replicas that remain: {}.\n\
+             Acknowledged writes that only the missing stores held will be lost, and their keys will \
+             go back to older versions.\n",
+            counted(partitions.len() as u64, "partition"),
+            numbers_text(partitions.iter().copied())
+        );
+    }
+    for (_, name) in logs {
+        text +=
+            &format!("{name} will lose the acknowledged writes that only missing stores held.\n");
+    }
+    text + "If those stores can come back, restart their nodes instead."
 }

@@ -17,6 +17,10 @@ pub(super) fn status_text(page: &Value) -> String {
     if page["problem"].is_null() || list(&page["policies"]).next().is_some() {
         parts.extend([policies_text(page), summary_text(page)]);
     }
+    if list(&page["logs"]).next().is_some() {
+        let heads = ["LOG", "NUMBER", "DURABILITY", "OWNER", "STATE"];
+        parts.push(table(heads, list(&page["logs"]).map(log_row)));
+    }
     if list(&page["stores"]).next().is_some() {
         let heads = ["NODE", "STORE", "STATE", "USED", "SIZE", "FULL"];
         parts.push(table(heads, list(&page["stores"]).map(store_row)));
@@ -35,9 +39,11 @@ pub(super) fn status_text(page: &Value) -> String {
 
 fn policies_text(page: &Value) -> String {
     if list(&page["policies"]).next().is_none() {
-        return "No policy: all writes are relayed. Add one with `nilas write-back enable`.\n\
-                Until then, the other members do not report their stores."
-            .to_owned();
+        let none = "No policy: all writes are relayed. Add one with `nilas write-back enable`.";
+        return match list(&page["logs"]).next() {
+            Some(_) => none.to_owned(),
+            None => format!("{none}\nUntil then, the other members do not report their stores."),
+        };
     }
     let row = |policy: &Value| {
         let style = if policy["state"] == "active" { Style::Green } else { Style::Yellow };
@@ -64,8 +70,10 @@ fn summary_text(page: &Value) -> String {
             ("Unresolved", counted(number(&backlog["unresolved"]), "attempt")),
             ("Multipart", counted(number(&backlog["staged_parts"]), "staged part")),
             ("Tolerates", format!("{tolerance}; geometry {geometry}")),
-            ("Redundancy", redundancy_text(page)),
         ]);
+    }
+    if is_in_use(page) {
+        lines.push(("Redundancy", redundancy_text(page)));
     }
     lines.push(("Layout", format!("revision {}", number(&page["revision"]))));
     let line = |(label, value): &(&str, String)| Style::Bold.paint(&format!("{label:12}")) + value;
@@ -91,11 +99,12 @@ fn redundancy_text(page: &Value) -> String {
         (list(&page["unavailable_partitions"]).count() as u64, "unavailable partition"),
         (list(&page["degraded_partitions"]).count() as u64, "degraded partition"),
         (number(&page["backlog"]["degraded_blobs"]), "degraded object"),
+        (list(&page["logs"]).filter(|it| it["state"] != "ok").count() as u64, "impaired log"),
     ];
     let found = counts.iter().filter(|(count, _)| *count > 0);
     let mut found: Vec<String> = found.map(|(count, noun)| counted(*count, noun)).collect();
     let stores = nodes_in_state(page, "ok").count() as u64;
-    if stores <= number(&page["tolerate"]) {
+    if list(&page["policies"]).next().is_some() && stores <= number(&page["tolerate"]) {
         found.push(format!("only {}", counted(stores, "working store")));
     }
     found.extend((!page["problem"].is_null()).then(|| "halted".to_owned()));
@@ -103,6 +112,31 @@ fn redundancy_text(page: &Value) -> String {
         [] => Style::Green.paint("complete"),
         found => Style::Yellow.paint(&format!("reduced: {}", found.join(", "))),
     }
+}
+
+/// Whether there are policies or named logs.
+fn is_in_use(page: &Value) -> bool {
+    list(&page["policies"]).chain(list(&page["logs"])).next().is_some()
+}
+
+/// The named logs that cannot be opened without a loss.
+pub(super) fn unavailable_logs(page: &Value) -> impl Iterator<Item = &Value> {
+    list(&page["logs"]).filter(|it| it["state"] == "unavailable")
+}
+
+fn log_row(log: &Value) -> [String; 5] {
+    let style = match log["state"].as_str() {
+        Some("ok") => Style::Green,
+        Some("unavailable") => Style::Red,
+        _ => Style::Yellow,
+    };
+    [
+        text(&log["name"]),
+        number(&log["number"]).to_string(),
+        text(&log["durability"]),
+        text(&log["owner"]),
+        style.paint(&text(&log["state"])),
+    ]
 }
 
 fn store_row(store: &Value) -> [String; 6] {
@@ -156,6 +190,14 @@ pub(crate) fn problems(page: &Value) -> Vec<Finding> {
              good, run `nilas write-back accept-loss`.",
         );
     }
+    for log in unavailable_logs(page) {
+        add(
+            format!("The log {} is unavailable.", text(&log["name"])),
+            "It acknowledges no writes.",
+            "Restart the missing nodes. Only if their stores are gone for good, run `nilas \
+             write-back accept-loss`.",
+        );
+    }
     let stuck = number(&page["backlog"]["stuck_keys"]);
     if stuck > 0 {
         add(
@@ -173,7 +215,7 @@ pub(crate) fn problems(page: &Value) -> Vec<Finding> {
              store and start it again.",
         );
     }
-    if list(&page["policies"]).next().is_some() {
+    if is_in_use(page) {
         for node in nodes_in_state(page, "missing") {
             add(
                 format!("Member {node} has no store."),

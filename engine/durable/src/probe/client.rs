@@ -7,6 +7,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use http::header::ETAG;
 use http::{HeaderMap, Method};
+use nilas_net::checksum::{Algorithm, checksum};
 use nilas_origin::{OriginError, OriginRequest};
 
 use crate::document::Element;
@@ -133,7 +134,8 @@ impl<'a> Client<'a> {
         body: &str,
         condition: Condition<'_>,
     ) -> Result<Reply, Error> {
-        set_body(&mut request, Bytes::copy_from_slice(body.as_bytes()), condition);
+        let md5 = checksum(Algorithm::Md5, body.as_bytes());
+        set_body(&mut request, Bytes::copy_from_slice(body.as_bytes()), &md5, condition);
         self.send(request).await
     }
 
