@@ -2,6 +2,7 @@
 //! thread of its own, within a CPU budget, and reads what others count; purges go to the shards through a bounded
 //! queue. `admin/lifecycle` holds the phase, `admin/listener` and `admin/pacer` the limits, `admin/route` the pages.
 
+mod block;
 mod catalog;
 mod cluster;
 mod configured;
@@ -35,6 +36,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, OnceLock, RwLock};
 
 use nilas_base::{Clock, Glob, Monotonic};
+use nilas_block::Blocks;
 use tokio::net::TcpListener;
 
 pub use lifecycle::{Lifecycle, Phase};
@@ -86,6 +88,8 @@ pub struct NodeView {
     pub endpoint: SocketAddr,
     /// The name of the ring body.
     pub ring: &'static str,
+    /// Its block devices, if it has `[block]`.
+    pub blocks: Option<Blocks>,
     /// Its cluster, if it is a member of one.
     pub cluster: Option<ClusterView>,
     /// Its write-back, if it has `[write_back]`.
@@ -106,6 +110,7 @@ impl NodeView {
             telemetry: node.telemetry().clone(),
             endpoint: node.endpoint(),
             ring: node.ring().name(),
+            blocks: node.blocks().cloned(),
             cluster: node.cluster().map(|it| ClusterView::new(it.clone(), node.unresolved_seeds())),
             write_back: node.write_back().cloned(),
         }

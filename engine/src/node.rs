@@ -8,6 +8,7 @@ pub mod credentials;
 mod devices;
 mod error;
 mod live;
+mod nbd;
 mod placement;
 mod thread;
 mod write_back;
@@ -58,6 +59,7 @@ pub struct Node {
     endpoint: SocketAddr,
     /// Its file goes when no more connections are taken.
     socket_file: Option<SocketFile>,
+    nbd: Option<nbd::NbdService>,
     ring: RingBody,
     metrics: Metrics,
     origin: Arc<dyn Origin>,
@@ -166,6 +168,7 @@ impl Node {
         let mut node = Node {
             endpoint: config.server.listen,
             socket_file: socket_file(config)?,
+            nbd: None,
             ring,
             metrics,
             origin,
@@ -187,6 +190,7 @@ impl Node {
         };
         let orders = Orders { purges: purge_queue, reads: read_queue, authority: authority_queue };
         node.open_devices(config)?;
+        node.claim_nbd(config)?;
         node.start_shards(config, &plan, counters, orders)?;
         Ok(node)
     }
@@ -222,6 +226,7 @@ impl Node {
                 listen: self.endpoint,
                 peer_listen: self.peer_endpoint(),
                 unix: unix.map_err(failed)?,
+                nbd: self.nbd.as_ref().map(|it| it.share()).transpose().map_err(failed)?,
                 limits: self.live.limits.subscribe(),
                 signals: Arc::clone(&self.signals),
             };
@@ -334,6 +339,7 @@ impl Node {
         self.signals.stage.send_replace(Stage::Announced);
         self.control.sleep(drain.delay);
         self.socket_file = None;
+        self.nbd.iter_mut().for_each(nbd::NbdService::drain);
         self.proxies.iter().for_each(ProxyServer::drain);
         self.signals.stage.send_replace(Stage::Closing(drain.idle_timeout));
         let clock = Clock::system();
@@ -375,7 +381,8 @@ impl Node {
         use nilas_cache::metrics::Resource;
         let cells = self.metrics.shards().iter();
         let of_shards = cells.map(|cells| cells.used[Resource::Connections.index()].get());
-        of_shards.chain(self.proxies.iter().map(ProxyServer::connections)).sum()
+        let of_nbd = self.nbd.iter().map(|it| it.server.connections());
+        of_shards.chain(of_nbd).chain(self.proxies.iter().map(ProxyServer::connections)).sum()
     }
 
     fn ring_all(&self) {

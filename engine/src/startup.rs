@@ -36,6 +36,7 @@ pub use privileges::drop_privileges;
 pub use systemd::notify_systemd;
 pub use write_back::STORE_FILE_NAME;
 
+use nilas_block::nbd;
 use nilas_cache::s3::connection::TURNED_AWAY_MAX;
 use nilas_cache::s3::tls::{Certificates, TlsSettings};
 use nilas_config::Config;
@@ -124,8 +125,8 @@ fn memory_finding(config: &Config) -> Option<Finding> {
     let other_bytes = catalog_bytes.saturating_add(tls_bytes(config)).saturating_add(queue_bytes);
     let other_bytes = other_bytes.saturating_add(cluster::memory_bytes(config));
     let other_bytes = other_bytes.saturating_add(write_back::memory_bytes(config));
-    let other_bytes =
-        other_bytes.saturating_add(config.block.as_ref().map_or(0, |it| it.dirty_bytes));
+    let block_bytes = config.block.as_ref().map(|it| it.dirty_bytes + nbd::MEMORY_BYTES_MAX);
+    let other_bytes = other_bytes.saturating_add(block_bytes.unwrap_or(0));
     memory::probe(&config.cache, &config.limits, other_bytes, shards)
 }
 

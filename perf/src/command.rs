@@ -83,6 +83,13 @@ pub enum Harness {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         arguments: Vec<String>,
     },
+    /// Measures a block device beside nbdkit with fio, each target as a ratio.
+    #[command(disable_help_flag = true)]
+    Block {
+        /// Passed on to `python -m lakehouse.block_speed`.
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+        arguments: Vec<String>,
+    },
     /// Measures nilas-query beside DuckDB and Trino on the same tables, each target as a ratio.
     #[command(disable_help_flag = true)]
     Query {
@@ -112,6 +119,9 @@ impl Harness {
             }
             Harness::Report(options) => report::write(&options),
             Harness::Wave { arguments } => crate::wave::run(&arguments),
+            Harness::Block { arguments } => {
+                crate::wave::run_module("lakehouse.block_speed", &arguments, &[crate::wave::NODE])
+            }
             Harness::Query { arguments } => crate::query::run(&arguments),
         }
     }

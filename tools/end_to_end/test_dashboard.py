@@ -60,6 +60,7 @@ def busy(tables, origin, tmp_path_factory):
 
     keys = {"monitoring.slow_request_threshold": "1us", "log.level": "warn", "write_back.bytes": "256MiB"}
     keys |= {"write_back.path": tmp_path_factory.mktemp("store"), "write_back.layout": f"{OBJECT_BUCKET}/{uuid.uuid4()}"}
+    keys["block.location"] = f"s3://{OBJECT_BUCKET}/{uuid.uuid4()}"
     keys["query.listen"] = f"127.0.0.1:{free_ports(1)[0]}"
     with ScriptedCatalog() as catalog:
         reads, empty = fill(catalog, origin, tables)

@@ -32,6 +32,7 @@ SECTIONS = {
     "Origin": "origin",
     "Cache device": "disk|journal",
     "Cluster": "cluster|peer",
+    "Block devices": "block",
     "Write-back": "write_back",
     "Catalogs": "catalog",
     "Tables and heat": "table|heat|prefetch|background",
@@ -60,6 +61,7 @@ def full(origin, tmp_path_factory):
     keys |= {f"disk.{kind}_bytes": "128MiB" for kind in ("data", "metadata", "mapping")}
     (folder / "secret").touch(0o600)
     (folder / "secret").write_text(uuid.uuid4().hex * 2)
+    keys["block.location"] = f"s3://{OBJECT_BUCKET}/{uuid.uuid4()}"
     keys |= {"cluster.listen": "127.0.0.1:0", "cluster.secret_file": folder / "secret"}
     keys |= {"write_back.path": folder / "store", "write_back.bytes": "256MiB", "write_back.layout": f"{OBJECT_BUCKET}/{uuid.uuid4()}"}
     with ScriptedCatalog() as catalog:

@@ -7,6 +7,7 @@ use std::process::ExitCode;
 use clap::{CommandFactory, Parser, Subcommand};
 use serde_json::json;
 
+use crate::block::BlockCommand;
 use crate::cache::command::{CacheArguments, InspectArguments};
 use crate::cluster::ClusterCommand;
 use crate::config::ConfigCommand;
@@ -101,6 +102,9 @@ enum Command {
     /// Show a cluster's members, find a key's owner, or drain a node
     #[command(subcommand)]
     Cluster(ClusterCommand),
+    /// Create, snapshot and export block devices
+    #[command(subcommand)]
+    Block(BlockCommand),
     /// Switch write-back on or off, and show or flush its backlog
     #[command(subcommand)]
     WriteBack(WriteBackCommand),
@@ -200,6 +204,7 @@ fn execute(command: Command, json: bool) -> Result<Report, Failure> {
         Command::Warm(it) => block_on(it.run(json)),
         Command::Purge(it) => block_on(it.run(json)),
         Command::Cluster(it) => block_on(it.run(json)),
+        Command::Block(it) => block_on(it.run(json)),
         Command::WriteBack(it) => block_on(it.run(json)),
         Command::Credential(it) => it.run(json),
         Command::Trace(Trace::Record(it)) => block_on(it.run(json)),

@@ -3,6 +3,7 @@
 //! Nothing that serves a client depends on this crate.
 
 mod admin;
+mod block;
 mod cache;
 pub mod cli;
 mod cluster;

@@ -27,7 +27,7 @@ use client::{Client, request};
 
 #[derive(Args)]
 #[command(next_help_heading = "S3 options")]
-struct EndpointArguments {
+pub(crate) struct EndpointArguments {
     /// The S3 endpoint [env: AWS_ENDPOINT_URL] [default: http://127.0.0.1:9000]
     #[arg(long, value_name = "URL")]
     endpoint: Option<String>,
@@ -46,7 +46,7 @@ struct EndpointArguments {
 }
 
 impl EndpointArguments {
-    fn client(&self) -> Result<Client, Failure> {
+    pub(crate) fn client(&self) -> Result<Client, Failure> {
         let variable = |names: &[&str]| {
             names.iter().find_map(|name| std::env::var(name).ok().filter(|it| !it.is_empty()))
         };

@@ -140,6 +140,7 @@ fn node_json((port, result): &Node) -> Value {
     };
     let mut node = json!(Summary::of(&[sample]));
     node["admin"] = json!(port.host());
+    node["block"] = sample.0["block"].clone();
     node["state"] = json!(sample.state());
     node["write_back"] = sample.0["write_back"].clone();
     node["shards"] = json!(list(&sample.0["shards"]).count());
@@ -175,6 +176,8 @@ fn report(nodes: &[Node], total: &Summary) -> String {
         parts.extend([tiers_text(&total.tiers), totals_text(total)]);
     }
     parts.extend(write_back_text(nodes.iter().filter_map(|(_, result)| result.as_ref().ok())));
+    let samples = nodes.iter().filter_map(|(_, result)| result.as_ref().ok());
+    parts.extend(crate::block::status_text(samples.map(|sample| &sample.0["block"])));
     let failures = nodes.iter().filter_map(|(_, result)| result.as_ref().err());
     parts.extend(
         failures.map(|it| format!("{}: {}", Style::Red.paint("error"), escape(&it.message))),

@@ -1,7 +1,7 @@
 //! `nilas write-back`: its commands and their arguments. Each asks one node, which acts for the whole cluster.
 //! `status` prints the node's report, `wait` has the commands that poll it, and `loss` those that give up data.
 
-mod loss;
+pub(crate) mod loss;
 pub(crate) mod status;
 #[cfg(test)]
 pub(crate) mod tests;

@@ -12,6 +12,7 @@ mod error;
 pub mod format;
 mod handle;
 pub mod mutation;
+pub mod nbd;
 mod settings;
 mod store;
 

@@ -8,12 +8,13 @@ use axum::routing::get;
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 
 /// Path, content type, content.
-const FILES: [(&str, &str, &str); 10] = [
+const FILES: &[(&str, &str, &str)] = &[
     ("/", "text/html; charset=utf-8", include_str!("dashboard/index.html")),
     ("/dashboard/style.css", "text/css; charset=utf-8", include_str!("dashboard/style.css")),
     ("/dashboard/icon.svg", "image/svg+xml", include_str!("dashboard/icon.svg")),
     ("/dashboard/main.js", SCRIPT, include_str!("dashboard/main.js")),
     ("/dashboard/view.js", SCRIPT, include_str!("dashboard/view.js")),
+    ("/dashboard/block.js", SCRIPT, include_str!("dashboard/block.js")),
     ("/dashboard/chart.js", SCRIPT, include_str!("dashboard/chart.js")),
     ("/dashboard/live.js", SCRIPT, include_str!("dashboard/live.js")),
     ("/dashboard/cluster.js", SCRIPT, include_str!("dashboard/cluster.js")),
@@ -28,7 +29,7 @@ const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; i
 
 /// A route for each file.
 pub(super) fn routes<S: Clone + Send + Sync + 'static>() -> Router<S> {
-    FILES.into_iter().fold(Router::new(), |router, (path, kind, content)| {
+    FILES.iter().fold(Router::new(), |router, &(path, kind, content)| {
         router.route(path, get(([(header::CONTENT_TYPE, kind)], content)))
     })
 }

@@ -48,6 +48,7 @@ pub(super) async fn poll(
     page["time_ms"] = json!(now.0);
     page["node"] = node_json(&state, node);
     page["savings"] = json!(state.prices.savings(&node.metrics, origin.as_ref()));
+    page["block"] = super::block::summary_json(node);
     page["history"] = json!(live.history(query.since));
     page["slow"] = json!(live.slow_requests(LIVE_ROWS_MAX));
     page["top"] = live.top(&node.tables.index(), LIVE_ROWS_MAX, now);

@@ -1,5 +1,6 @@
 //! Renders the node's counters as the Prometheus page and as JSON.
 
+mod block;
 mod catalog;
 mod cluster;
 mod disk;
@@ -13,6 +14,7 @@ mod write_back;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use block::block_text;
 pub(crate) use cluster::{cluster_text, peer_traffic_json};
 pub use exposition::{CONTENT_TYPE, Exposition};
 pub use family::{NodeFacts, prometheus_text};

@@ -1,5 +1,5 @@
-//! Audit records of the admin port: refused requests, and purges, publications, drains and write-back commands
-//! with their callers. Reading leaves no record.
+//! Audit records of the admin port: refused requests, and purges, publications, drains and commands on stored
+//! data with their callers. Reading leaves no record.
 
 use axum::extract::{ConnectInfo, Request};
 use axum::http::{Extensions, StatusCode};
@@ -62,7 +62,7 @@ pub(super) fn note_drain(state: &AdminState, peer: String, status: StatusCode) {
     node.audit.write(record);
 }
 
-/// What a write-back command is about.
+/// What a command on stored data is about.
 #[derive(Default)]
 pub(super) struct Subject {
     pub(super) bucket: Option<String>,
@@ -70,8 +70,8 @@ pub(super) struct Subject {
     pub(super) prefix: Option<String>,
 }
 
-/// Records a write-back command.
-pub(super) fn note_write_back(
+/// Records a command on stored data.
+pub(super) fn note_command(
     state: &AdminState,
     peer: String,
     operation: &'static str,

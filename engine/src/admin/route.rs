@@ -20,12 +20,12 @@ use subtle::ConstantTimeEq;
 use super::listener::Backlogged;
 use super::pacer::{Lane, cpu_time};
 use super::{
-    AdminState, NodeView, Phase, catalog, cluster, dashboard, heat, hint, live, overview, purge,
-    query, record, tables, trace, write_back,
+    AdminState, NodeView, Phase, block, catalog, cluster, dashboard, heat, hint, live, overview,
+    purge, query, record, tables, trace, write_back,
 };
 use crate::admin::metrics::{
-    CONTENT_TYPE, NodeFacts, cluster_text, monitoring_text, prometheus_text, stats_json,
-    tables_text, write_back_text,
+    CONTENT_TYPE, NodeFacts, block_text, cluster_text, monitoring_text, prometheus_text,
+    stats_json, tables_text, write_back_text,
 };
 
 /// The age up to which scrapes that queue behind each other share a page.
@@ -53,6 +53,7 @@ pub(super) fn routes(state: Arc<AdminState>) -> Router {
         .route("/admin/cluster", get(cluster::status))
         .route("/admin/cluster/locate", get(cluster::locate))
         .route("/admin/cluster/drain", post(cluster::drain).fallback(cluster::only_post))
+        .merge(block::routes())
         .route("/admin/query", get(query::status))
         .merge(write_back::routes())
         .route_layer(middleware::from_fn_with_state(Arc::clone(&state), ask_for_token));
@@ -195,6 +196,7 @@ fn metrics_text(state: &AdminState, node: &NodeView) -> String {
     let mut text =
         prometheus_text(&node.metrics, origin.as_ref(), &node.catalogs.snapshots(), facts);
     text.push_str(&tables_text(&node.tables));
+    text.extend(node.blocks.as_ref().map(|it| block_text(it.counters())));
     text.extend(node.cluster.as_ref().map(|view| cluster_text(view, &node.metrics)));
     text.extend(node.write_back.as_ref().map(|it| write_back_text(&it.metrics())));
     let reload = state.configured().reload.clone();
@@ -209,6 +211,7 @@ async fn stats(State(state): State<Arc<AdminState>>) -> Response {
     page["audit"] = node.audit.counts().map_or(json!(null), |counts| {
         json!({"written": counts.written, "dropped": counts.dropped, "failed": counts.failed})
     });
+    page["block"] = block::summary_json(node);
     page["reload"] = json!(state.configured().reload);
     page["node"] = node_json(&state, node);
     page["write_back"] = write_back::summary_json(node);
@@ -244,6 +247,8 @@ pub(super) fn starting() -> Response {
 async fn unknown(uri: http::Uri) -> Response {
     let pages = "/ /healthz /readyz /metrics /admin/stats /admin/config /admin/catalogs /admin/tables \
                  /admin/tables/file /admin/tables/warm /admin/heat /admin/heat/publish \
+                 /admin/block /admin/block/create /admin/block/grow /admin/block/delete \
+                 /admin/block/snapshot /admin/block/rollback \
                  /admin/top /admin/slow /admin/trace /admin/purge /admin/catalog/events \
                  /admin/cluster /admin/cluster/locate /admin/cluster/drain /admin/write-back \
                  /admin/write-back/enable /admin/write-back/flush /admin/write-back/drain \

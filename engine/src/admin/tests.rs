@@ -95,6 +95,7 @@ impl Server {
             telemetry: Telemetry::default(),
             endpoint: self.address,
             ring: "epoll",
+            blocks: None,
             cluster: None,
             write_back: None,
         }

@@ -99,7 +99,7 @@ async fn run(state: Arc<AdminState>, route: &'static Route, request: Request) ->
         let subject = command.as_ref().map(Command::subject).unwrap_or_default();
         let result = execute(&state, command).await;
         let status = result.as_ref().err().map_or(StatusCode::OK, |failure| failure.refusal.0);
-        record::note_write_back(&state, peer, route.operation, &subject, status);
+        record::note_command(&state, peer, route.operation, &subject, status);
         respond(result)
     });
     task.await.unwrap_or_else(|_| StatusCode::INTERNAL_SERVER_ERROR.into_response())

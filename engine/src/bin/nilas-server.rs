@@ -222,6 +222,10 @@ fn welcome(config: &Config, node: &Node, admin_address: std::net::SocketAddr) ->
     if let Some(socket) = &config.server.unix_socket {
         text.push_str(&format!("  Unix socket: {}\n", socket.path.display()));
     }
+    if let Some(address) = node.nbd_endpoint() {
+        let scheme = if config.server.tls.is_some() { "nbds" } else { "nbd" };
+        text.push_str(&format!("  block devices: {scheme}://{address}\n"));
+    }
     if let (true, [credential]) = (config.lacks_credentials(), &config.credentials[..]) {
         let endpoint = connect::Endpoint {
             url: &url,

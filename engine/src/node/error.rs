@@ -32,6 +32,9 @@ pub enum StartError {
     /// The write-back store cannot be used.
     #[error("{0}")]
     WriteBack(String),
+    /// A listener of `[block]` cannot be opened.
+    #[error("{0}")]
+    Nbd(String),
     /// The address cannot be listened on.
     #[error(
         "cannot listen on {address}: {cause}; choose another address with --listen, or stop \

@@ -26,6 +26,7 @@ use nilas_shards::{
 };
 
 use super::assembly::{Plan, ShardParts};
+use super::nbd::NbdListeners;
 use super::{ShardThread, Signals, StartError};
 
 /// What the control side has shards do.
@@ -55,6 +56,7 @@ pub(super) struct Start {
     pub(super) peer_listen: Option<SocketAddr>,
     /// The Unix socket that all shards accept from.
     pub(super) unix: Option<UnixListener>,
+    pub(super) nbd: Option<NbdListeners>,
     pub(super) limits: tokio::sync::watch::Receiver<ClientLimits>,
     pub(super) signals: Arc<Signals>,
 }
@@ -127,12 +129,15 @@ fn prepare(start: Start) -> Result<(Rc<Shard>, SocketAddr), StartError> {
     let listener = reactor.listen(start.listen).map_err(listen)?;
     let endpoint = listener.local_address().map_err(listen)?;
     let peers = start.peer_listen.map(|address| listen_for_peers(&reactor, address)).transpose()?;
-    let Start { id, seat, counters, devices, orders, plan, signals, unix, limits, .. } = start;
+    let Start { id, seat, counters, devices, orders, plan, signals, unix, nbd, limits, .. } = start;
     let unix = unix.map(|unix| reactor.listen_unix(unix)).transpose().map_err(failed)?;
     let parts = ShardParts { id, seat, counters, disk: None, reactor };
     let shard = plan.assemble_on(parts, devices, listener).map_err(failed)?;
     if let Some(listener) = unix {
         tasks::accept(&shard, listener);
+    }
+    if let Some(listeners) = nbd {
+        listeners.start(&shard)?;
     }
     if let Some(listener) = peers {
         shard.spawn(serve_peers(Rc::clone(&shard), listener, Arc::clone(&signals)));

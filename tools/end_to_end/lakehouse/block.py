@@ -1,7 +1,6 @@
 """Nodes that serve block devices, the `nilas block` commands, and Debian's NBD clients."""
 
 import json
-import os
 import pathlib
 import secrets
 import subprocess
@@ -27,10 +26,10 @@ def program(name: str) -> str:
     return str(programs.debian(name, PACKAGES.get(name, name)))
 
 
-def run(name: str, *arguments: object, status: int | None = 0, **options: Any) -> subprocess.CompletedProcess:
+def run(name: str, *arguments: object, status: int | None = 0, home: object = "/nonexistent", **options: Any) -> subprocess.CompletedProcess:
     """Runs a Debian program, which must exit with `status` unless that is None."""
     # nbdsh needs Debian's Python, not that of the tests.
-    variables = os.environ | {"PATH": "/usr/bin:/usr/sbin:/bin:/sbin"}
+    variables = {"PATH": "/usr/bin:/usr/sbin:/bin:/sbin", "HOME": str(home)}
     command = [program(name), *map(str, arguments)]
     done = subprocess.run(command, capture_output=True, text=True, env=variables, timeout=RUN_SECONDS_MAX, check=False, **options)
     assert status in (None, done.returncode), (command, done.returncode, done.stdout[-3000:], done.stderr[-3000:])

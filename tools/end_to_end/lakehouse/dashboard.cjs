@@ -59,6 +59,17 @@ const steps = {
     await sees("#write-back", "0 keys");
   },
 
+  async "shows the block devices, their flush latency and their bytes"() {
+    await sees("#block", /^Open devices0Connections0.*Dirty0 BStored0 B$/);
+    await page.route("**/admin/live?*", async (route) => {
+      const json = await (await route.fetch()).json();
+      Object.assign(json.block, { flushes: 4, flush_micros: 2000, dirty_bytes: 2048, stored_bytes: 3 << 20 });
+      await route.fulfill({ json });
+    }, { times: 2 });
+    await sees("#block", /last minute500 µsDirty2 KiBStored3 MiB/);
+    await sees("#block", "Dirty0 B");
+  },
+
   async "shows the query rate, the hit ratios of its caches, and a query process that is gone"() {
     await sees("#query", /last minute[\d.]*[1-9][\d.K]*\/sRunning\d+Since start[1-9]/);
     await sees("#query-caches tr", /^table[1-9][\d.]*%/);
@@ -129,6 +140,7 @@ const steps = {
     await page.goto(bareUrl);
     await signIn(token);
     await sees("#catalogs", "No catalog is watched");
+    assert(await page.isHidden("#block-card"));
     assert(await page.isHidden("#write-back-card"));
     assert(await page.isHidden("#query-card"));
     assert.doesNotMatch(await page.innerHTML("body"), /NaN|undefined|null|Cannot update/);

@@ -52,7 +52,7 @@ impl Client {
     }
 
     /// The response, if its status is 2xx.
-    pub(super) async fn send(&self, request: OriginRequest) -> Result<OriginAnswer, Failure> {
+    pub(crate) async fn send(&self, request: OriginRequest) -> Result<OriginAnswer, Failure> {
         let action = format!("{} {}", request.method, request.path_raw);
         let has_body = request.method != Method::HEAD;
         let mut response = self.exchange(request).await?;

@@ -13,14 +13,14 @@ use crate::exit::{Exit, Failure};
 use crate::output::warn;
 
 /// How the operator agrees to a loss.
-pub(super) enum Consent {
+pub(crate) enum Consent {
     Given,
     Ask,
 }
 
 impl Consent {
     /// Fails if there is neither `--yes` nor a terminal to ask on.
-    pub(super) fn new(has_flag: bool) -> Result<Consent, Failure> {
+    pub(crate) fn new(has_flag: bool) -> Result<Consent, Failure> {
         match has_flag {
             true => Ok(Consent::Given),
             false if io::stdin().is_terminal() && io::stderr().is_terminal() => Ok(Consent::Ask),
@@ -31,7 +31,7 @@ impl Consent {
         }
     }
 
-    fn obtain(&self, consequence: &str) -> Result<(), Failure> {
+    pub(crate) fn obtain(&self, consequence: &str) -> Result<(), Failure> {
         if matches!(self, Consent::Given) {
             return Ok(());
         }

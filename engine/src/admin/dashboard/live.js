@@ -1,5 +1,6 @@
 // The panels that /admin/live feeds.
 
+import { showBlock } from "./block.js";
 import { Chart } from "./chart.js";
 import { showCluster } from "./cluster.js";
 import { NONE, bar, byId, bytes, clock, compact, count, counted, duration, element, empty, microseconds, pair, percent, show, table, totals, wrapped } from "./view.js";
@@ -36,6 +37,7 @@ export function showLive(live) {
   showCluster(live.cluster);
   showWriteBack(live.write_back);
   show("tiers", tiers(live.resources));
+  showBlock(live.block, live.time_ms);
   show("counts", counts(live));
   show("top", hottest(live.top.keys));
   const headings = ["Time", "Duration", "Operation", "Object", "Status", "Source", "Sent", "Client"];

@@ -75,6 +75,16 @@ impl Family<'_> {
         self.line("_count", labels, count);
     }
 
+    /// One histogram without labels, from counts that are not cumulative: one for each bound, and one for the rest.
+    pub(super) fn buckets_us(&mut self, bounds_us: &[u64], counts: &[u64], sum_us: u64) {
+        let cumulative = counts.iter().scan(0, |below, count| {
+            *below += count;
+            Some(*below)
+        });
+        let borders: Vec<(u64, u64)> = bounds_us.iter().copied().zip(cumulative).collect();
+        self.histogram_us(&[], &borders, counts.iter().sum(), sum_us.saturating_mul(1000));
+    }
+
     fn line(&mut self, suffix: &str, labels: Labels<'_>, value: impl Display) {
         let _ = write!(self.text, "{}{suffix}", self.name);
         for (index, (name, value)) in labels.iter().enumerate() {

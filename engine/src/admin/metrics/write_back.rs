@@ -78,12 +78,6 @@ fn write_store(page: &mut Exposition, metrics: &Metrics) {
     page.gauge("nilas_write_back_store_failed", help)
         .sample(&[], u8::from(metrics.is_store_failed));
     let latency = &metrics.sync_latency;
-    let cumulative = latency.counts.iter().scan(0, |below, count| {
-        *below += count;
-        Some(*below)
-    });
-    let buckets: Vec<(u64, u64)> = SYNC_BOUNDS_US.into_iter().zip(cumulative).collect();
-    let (count, sum_ns) = (latency.counts.iter().sum(), latency.sum_us.saturating_mul(1000));
     page.histogram("nilas_write_back_sync_seconds", "Time to make one batch durable in the store.")
-        .histogram_us(&[], &buckets, count, sum_ns);
+        .buckets_us(&SYNC_BOUNDS_US, &latency.counts, latency.sum_us);
 }

@@ -1,0 +1,251 @@
+//! The bytes of one connection, plain or after STARTTLS. Its [`Reader`] and [`Writer`] run at the same time. Small
+//! messages are copied, so that many share one system call; large plain payloads are not.
+
+use std::cell::{OnceCell, RefCell};
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use nilas_cache::s3::tls::CurrentAcceptor;
+use nilas_net::tls::{self, Session};
+use nilas_shards::{Buffer, Parts, Reactor, Socket};
+
+use super::protocol::Violation;
+
+/// What a connection holds besides its requests: the buffers below, and the state of TLS.
+pub(super) const BUFFER_BYTES_MAX: usize = 512 << 10;
+
+/// One receive, unless it goes directly into a payload.
+const RECEIVE_BYTES: usize = 32 << 10;
+/// Data up to this size is copied into the output.
+const COPIED_BYTES_MAX: usize = 8 << 10;
+/// The output is sent once it has this many copied bytes. It is also the size of one encrypted send.
+const BATCH_BYTES: usize = 64 << 10;
+/// Large replies are sent and paced in pieces of this size.
+const PIECE_BYTES: usize = 256 << 10;
+/// For one send, or one receive within a payload: a stalled client holds memory that others may need.
+const TRANSFER_TIME_MAX: Duration = Duration::from_secs(60);
+/// For the last TLS alert.
+const CLOSE_TIME_MAX: Duration = Duration::from_secs(2);
+
+/// Why a connection ends early.
+#[derive(Debug)]
+pub(super) enum Closed {
+    /// The client has gone, or the node is stopping.
+    Quietly,
+    /// With a cause for the log.
+    Because(String),
+}
+
+impl Closed {
+    pub(super) fn timeout(what: &str) -> Closed {
+        Closed::Because(format!("{what} timed out"))
+    }
+}
+
+impl From<Violation> for Closed {
+    fn from(violation: Violation) -> Closed {
+        Closed::Because(violation.to_string())
+    }
+}
+
+/// A client's socket.
+pub(super) struct Wire {
+    socket: Socket,
+    /// Recorded at once, because a reset connection no longer has one.
+    peer: String,
+    /// Present if TLS is required.
+    acceptor: Option<RefCell<CurrentAcceptor>>,
+    session: OnceCell<RefCell<Session>>,
+}
+
+impl Wire {
+    pub(super) fn new(socket: Socket, acceptor: Option<CurrentAcceptor>) -> Wire {
+        let peer = socket.peer().map(|peer| peer.to_string()).unwrap_or_default();
+        Wire { socket, peer, acceptor: acceptor.map(RefCell::new), session: OnceCell::new() }
+    }
+
+    pub(super) fn reactor(&self) -> &Reactor {
+        self.socket.reactor()
+    }
+
+    pub(super) fn peer(&self) -> &str {
+        &self.peer
+    }
+
+    pub(super) fn requires_tls(&self) -> bool {
+        self.acceptor.is_some()
+    }
+
+    pub(super) fn reader(&self) -> Reader<'_> {
+        Reader { wire: self, buffer: None, received: Vec::new(), consumed: 0 }
+    }
+
+    pub(super) fn writer(&self) -> Writer<'_> {
+        let (copied, records) = Default::default();
+        Writer { wire: self, parts: self.reactor().parts(), copied, records }
+    }
+
+    /// Sends `close_notify`, or the alert of a failure, if the client still takes it.
+    pub(super) async fn close(&self) {
+        let Some(session) = self.session.get() else { return };
+        session.borrow_mut().close();
+        let _ = self.reactor().timeout(CLOSE_TIME_MAX, self.writer().flush()).await;
+    }
+
+    /// One receive of at least one byte.
+    async fn receive(&self, buffer: Buffer) -> Result<Buffer, Closed> {
+        match self.socket.receive_into(buffer).await {
+            (Ok(1..), buffer) => Ok(buffer),
+            _ => Err(Closed::Quietly),
+        }
+    }
+
+    fn decrypt(&self, received: &[u8], plaintext: &mut Vec<u8>) -> Result<(), tls::Error> {
+        let Some((session, acceptor)) = self.session.get().zip(self.acceptor.as_ref()) else {
+            plaintext.extend_from_slice(received);
+            return Ok(());
+        };
+        let (mut session, mut acceptor) = (session.borrow_mut(), acceptor.borrow_mut());
+        session.decrypt(received, plaintext)?;
+        // NBD connections last for months, so a reloaded revocation list must apply to them too.
+        if !session.is_handshaking() && acceptor.has_changed().unwrap_or(false) {
+            acceptor.borrow_and_update().verify_client(&session)?;
+        }
+        Ok(())
+    }
+
+    async fn send(&self, parts: Parts) -> Result<(), Closed> {
+        if parts.len() >= BATCH_BYTES {
+            self.reactor().pace(parts.len() as u64).await;
+        }
+        let sent = self.reactor().timeout(TRANSFER_TIME_MAX, self.socket.send(parts)).await;
+        sent.map_err(|_| Closed::timeout("sending a reply"))?.map(drop).map_err(|_| Closed::Quietly)
+    }
+}
+
+/// The receiving side. After one of its futures is dropped, it cannot be used again.
+pub(super) struct Reader<'a> {
+    pub(super) wire: &'a Wire,
+    buffer: Option<Buffer>,
+    /// Plaintext, of which the first `consumed` bytes have been parsed.
+    received: Vec<u8>,
+    consumed: usize,
+}
+
+impl Reader<'_> {
+    /// Lets `parse` consume bytes from the front of what has been received.
+    pub(super) fn parse<T>(&mut self, parse: impl FnOnce(&mut &[u8]) -> T) -> T {
+        let mut input = &self.received[self.consumed..];
+        let parsed = parse(&mut input);
+        self.consumed = self.received.len() - input.len();
+        parsed
+    }
+
+    /// Receives once. With TLS, that may add no plaintext.
+    pub(super) async fn receive(&mut self) -> Result<(), Closed> {
+        if self.wire.session.get().is_some_and(|session| session.borrow().peer_has_closed()) {
+            return Err(Closed::Quietly);
+        }
+        self.received.drain(..std::mem::take(&mut self.consumed));
+        let buffer = self.buffer.take().unwrap_or_else(|| Buffer::with_capacity(RECEIVE_BYTES));
+        let buffer = self.buffer.insert(self.wire.receive(buffer).await?);
+        let decrypted = self.wire.decrypt(buffer.filled(), &mut self.received);
+        buffer.clear();
+        decrypted.map_err(|error| Closed::Because(tls::explain(&error, "tls.client_ca_bundle")))
+    }
+
+    /// The next `length` bytes.
+    pub(super) async fn payload(&mut self, length: usize) -> Result<Bytes, Closed> {
+        if let Some(whole) = self.parse(|it| it.split_off(..length).map(Bytes::copy_from_slice)) {
+            return Ok(whole);
+        }
+        let (wire, mut payload) = (self.wire, Buffer::with_capacity(length));
+        loop {
+            self.parse(|input| {
+                let (own, rest) = input.split_at(input.len().min(payload.room()));
+                payload.extend_from_slice(own);
+                *input = rest;
+            });
+            if payload.room() == 0 {
+                return Ok(payload.into_bytes());
+            }
+            let receiving = async {
+                match wire.session.get() {
+                    None => wire.receive(payload).await,
+                    Some(_) => self.receive().await.map(|()| payload),
+                }
+            };
+            let received = wire.reactor().timeout(TRANSFER_TIME_MAX, receiving).await;
+            payload = received.map_err(|_| Closed::timeout("receiving a write"))??;
+        }
+    }
+
+    /// Runs the TLS handshake, after the reply to STARTTLS has been sent.
+    pub(super) async fn start_tls(&mut self, writer: &mut Writer<'_>) -> Result<(), Closed> {
+        let acceptor = self.wire.acceptor.as_ref().expect("STARTTLS is refused without TLS");
+        let accept = || RefCell::new(acceptor.borrow_mut().borrow_and_update().accept());
+        let session = self.wire.session.get_or_init(accept);
+        while session.borrow().is_handshaking() {
+            self.receive().await?;
+            writer.flush().await?;
+        }
+        Ok(())
+    }
+}
+
+/// The sending side. It sends by itself whenever it has collected enough.
+pub(super) struct Writer<'a> {
+    wire: &'a Wire,
+    parts: Parts,
+    /// The output that follows `parts`. Callers append headers here, and then call [`Writer::write`].
+    pub(super) copied: BytesMut,
+    records: BytesMut,
+}
+
+impl Writer<'_> {
+    /// Appends data to the output.
+    pub(super) async fn write(&mut self, mut data: Bytes) -> Result<(), Closed> {
+        while data.len() > COPIED_BYTES_MAX {
+            self.end_copied();
+            self.parts.push_bytes(data.split_to(data.len().min(PIECE_BYTES)));
+            // The next round needs two parts, and the flush after it a third.
+            if self.parts.room() < 3 || self.parts.len() >= PIECE_BYTES {
+                self.flush().await?;
+            }
+        }
+        self.copied.extend_from_slice(&data);
+        if self.copied.len() >= BATCH_BYTES { self.flush().await } else { Ok(()) }
+    }
+
+    fn end_copied(&mut self) {
+        if !self.copied.is_empty() {
+            self.parts.push_bytes(self.copied.split().freeze());
+        }
+    }
+
+    /// Sends all output, including that of TLS itself.
+    pub(super) async fn flush(&mut self) -> Result<(), Closed> {
+        self.end_copied();
+        let reactor = self.wire.reactor();
+        let parts = std::mem::replace(&mut self.parts, reactor.parts());
+        let Some(session) = self.wire.session.get() else { return self.wire.send(parts).await };
+        let (mut plaintext, mut following) = (&[][..], parts.slices());
+        loop {
+            if !self.records.try_reclaim(BATCH_BYTES) {
+                self.records = BytesMut::with_capacity(BATCH_BYTES);
+            }
+            let encrypted = session.borrow_mut().encrypt_chained(
+                &mut plaintext,
+                &mut following,
+                &mut self.records,
+            );
+            let mut records = reactor.parts();
+            records.push_bytes(self.records.split().freeze());
+            self.wire.send(records).await?;
+            encrypted.map_err(|_| Closed::Quietly)?;
+            if plaintext.is_empty() && !session.borrow().has_output() {
+                return Ok(());
+            }
+        }
+    }
+}

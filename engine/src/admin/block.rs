@@ -1,0 +1,133 @@
+//! The routes of block devices: `GET /admin/block` lists them, and the commands below it change them. Any node can
+//! take a command, because it forwards it to the device's owner. A node without `[block]` responds with 404.
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::extract::{Request, State};
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Json, Response};
+use axum::routing::{get, post};
+use nilas_block::{Blocks, Durability, Error, ErrorKind};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::order::{self, Refusal};
+use super::record::{self, Subject};
+use super::{AdminState, NodeView};
+
+/// Each command's name, its operation in the audit log, and its body.
+const COMMANDS: [(&str, &str, &str); 5] = [
+    ("create", "CreateDevice", r#"{"device": "D", "size_bytes": N}, optionally with "durability""#),
+    ("grow", "GrowDevice", r#"{"device": "D", "size_bytes": N}"#),
+    ("delete", "DeleteDevice", r#"{"device": "D"}, with "snapshot": "S" to delete only that"#),
+    ("snapshot", "SnapshotDevice", r#"{"device": "D", "snapshot": "S"}"#),
+    ("rollback", "RollbackDevice", r#"{"device": "D", "snapshot": "S"}"#),
+];
+
+/// Unknown fields are refused, so that a misspelled `snapshot` never deletes a whole device.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Body {
+    device: String,
+    snapshot: Option<String>,
+    size_bytes: Option<u64>,
+    durability: Option<Durability>,
+}
+
+/// The routes. The caller puts them behind the admin token.
+pub(super) fn routes() -> Router<Arc<AdminState>> {
+    let list = Router::new().route("/admin/block", get(list));
+    COMMANDS.into_iter().fold(list, |router, command| {
+        let handler = move |State(state), request| run(state, command, request);
+        router.route(&format!("/admin/block/{}", command.0), post(handler))
+    })
+}
+
+/// The devices that are open on this node, or null without `[block]`. No shard is asked.
+pub(super) fn summary_json(node: &NodeView) -> Value {
+    let Some(counters) = node.blocks.as_ref().map(Blocks::counters) else { return Value::Null };
+    json!({
+        "open_devices": counters.open_devices.get(),
+        "clients": counters.clients.get(),
+        "dirty_bytes": counters.dirty_bytes.get(),
+        "stored_bytes": counters.stored_bytes.get(),
+        "flushes": counters.flushes.get(),
+        "flush_micros": counters.flush_micros.get(),
+    })
+}
+
+async fn list(State(state): State<Arc<AdminState>>) -> Response {
+    let devices = async { configured(&state)?.list().await.map_err(refusal) };
+    respond(devices.await.map(|devices| json!({"devices": devices})))
+}
+
+async fn run(
+    state: Arc<AdminState>,
+    (name, operation, example): (&'static str, &'static str, &'static str),
+    request: Request,
+) -> Response {
+    let peer = record::peer_text(request.extensions());
+    let example = format!("Content-Type: application/json and {example}");
+    let body = order::read::<Body>(request, &example).await;
+    // A task of its own: the audit record must follow even if the client disconnects.
+    let task = tokio::spawn(async move {
+        let key = body.as_ref().ok().map(|body| match &body.snapshot {
+            Some(snapshot) => format!("{}@{snapshot}", body.device),
+            None => body.device.clone(),
+        });
+        let result = async { execute(configured(&state)?, name, body?, &example).await }.await;
+        let status = result.as_ref().err().map_or(StatusCode::OK, |refusal| refusal.0);
+        record::note_command(
+            &state,
+            peer,
+            operation,
+            &Subject { key, ..Subject::default() },
+            status,
+        );
+        respond(result.map(|()| json!({})))
+    });
+    task.await.unwrap_or_else(|_| StatusCode::INTERNAL_SERVER_ERROR.into_response())
+}
+
+async fn execute(blocks: &Blocks, name: &str, body: Body, example: &str) -> Result<(), Refusal> {
+    let device = &body.device;
+    let result = match (name, body.snapshot.as_deref(), body.size_bytes, body.durability) {
+        ("create", None, Some(size_bytes), durability) => {
+            blocks.create(device, size_bytes, durability.unwrap_or(Durability::Local)).await
+        }
+        ("grow", None, Some(size_bytes), None) => blocks.grow(device, size_bytes).await,
+        ("delete", None, None, None) => blocks.delete(device).await,
+        ("delete", Some(snapshot), None, None) => blocks.delete_snapshot(device, snapshot).await,
+        ("snapshot", Some(snapshot), None, None) => blocks.snapshot(device, snapshot).await,
+        ("rollback", Some(snapshot), None, None) => blocks.rollback(device, snapshot).await,
+        _ => {
+            let message = format!("a field is missing or does not apply; send {example}");
+            return Err((StatusCode::BAD_REQUEST, message));
+        }
+    };
+    result.map_err(refusal)
+}
+
+fn configured(state: &AdminState) -> Result<&Blocks, Refusal> {
+    let starting = "the node is starting; try again when it is ready";
+    let unset = "this node has no block devices; set block.location and restart it";
+    let node =
+        state.node.get().ok_or_else(|| (StatusCode::SERVICE_UNAVAILABLE, starting.to_owned()))?;
+    node.blocks.as_ref().ok_or_else(|| (StatusCode::NOT_FOUND, unset.to_owned()))
+}
+
+fn refusal(error: Error) -> Refusal {
+    let status = match error.kind {
+        ErrorKind::NotFound => StatusCode::NOT_FOUND,
+        ErrorKind::Invalid => StatusCode::BAD_REQUEST,
+        ErrorKind::Conflict => StatusCode::CONFLICT,
+        ErrorKind::Unavailable | ErrorKind::Fenced => StatusCode::SERVICE_UNAVAILABLE,
+        ErrorKind::Damaged => StatusCode::INTERNAL_SERVER_ERROR,
+    };
+    (status, error.message)
+}
+
+fn respond(result: Result<Value, Refusal>) -> Response {
+    result.map_or_else(order::refuse, |page| Json(page).into_response())
+}

@@ -1,0 +1,144 @@
+"""Measures a block device beside nbdkit's file plugin on the same disk, with fio. Each target is a ratio."""
+
+import argparse
+import contextlib
+import dataclasses
+import functools
+import json
+import pathlib
+import re
+import sys
+import tempfile
+import time
+import urllib.request
+
+from . import node
+from .block import program, run
+from .cluster import wait_until
+from .nbd import Connection
+from .process import Child, accepts, free_ports
+from .query_speed.report import Report, machine_facts
+from .query_speed.rounds import Case, measure
+from .query_speed.sides import Timed
+from .recorder import REPOSITORY
+from .seaweed import OBJECT_BUCKET, Seaweed
+from .version import MIB
+
+DEVICE = "disk"
+DIRTY_BYTES = 256 * MIB
+
+
+@dataclasses.dataclass(frozen=True)
+class Workload:
+    """fio's options, the bytes that it moves for each byte of the device, and the least share of nbdkit's rate."""
+
+    options: str
+    share: float
+    aim: float
+
+
+# In this order, so that the reads find the device as the sequential writes left it.
+WORKLOADS = {
+    "sequential-write": Workload("--rw=write --bs=1M --iodepth=8", 1, 0.5),
+    "read-depth-1": Workload("--rw=randread --bs=4k --iodepth=1", 1 / 8, 0.8),
+    "read-depth-32": Workload("--rw=randread --bs=4k --iodepth=32", 1 / 2, 0.8),
+    "write-flush": Workload("--rw=randwrite --bs=4k --iodepth=1 --fsync=1", 1 / 128, 0.8),
+}
+
+
+@dataclasses.dataclass
+class Servers:
+    """The node, and the NBD port of each side."""
+
+    nilas: node.Node
+    ports: dict[str, int]
+    size: int
+
+    def fio(self, side: str, options: str, share: float) -> Timed:
+        """Times a job and a final flush. Its result is the number of bytes moved, which must be equal on both sides."""
+        # Otherwise the node's uploads would slow the next job down.
+        wait_until(lambda: self.nilas.stats()["block"]["dirty_bytes"] == 0, self.nilas.text)
+        job = f"--name=job --ioengine=nbd --uri=nbd://127.0.0.1:{self.ports[side]}/{DEVICE} --output-format=json"
+        with Connection(self.ports[side], DEVICE) as flusher:
+            output = run("fio", *f"{job} --size={self.size} --io_size={int(self.size * share)} {options}".split()).stdout
+            start = time.perf_counter()
+            flusher.flush()
+            flush_seconds = time.perf_counter() - start
+        [result] = json.loads(output[output.index("{") :])["jobs"]
+        return result["job_runtime"] / 1000 + flush_seconds, [(result["read"]["io_bytes"], result["write"]["io_bytes"])]
+
+    def memory(self, field: str) -> int:
+        status = pathlib.Path(f"/proc/{self.nilas.pid}/status").read_text()
+        return int(re.findall(rf"{field}:\s+(\d+) kB", status)[0]) << 10
+
+
+def start(stack: contextlib.ExitStack, size: int, shards: int) -> Servers:
+    folder = pathlib.Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="nilas-block-speed-")))
+    seaweed, ports = Seaweed(folder / "seaweed"), dict(zip(["nilas", "nbdkit"], free_ports(2), strict=True))
+    stack.callback(seaweed.stop)
+    keys = {
+        "cache.data_bytes": f"{size // MIB * 3 // 2 + 64}MiB",
+        "write_back.path": folder / "store",
+        "write_back.bytes": f"{max(256, min(size // MIB * 4, 4096))}MiB",
+        "write_back.layout": f"{OBJECT_BUCKET}/layout",
+        "block.location": f"s3://{OBJECT_BUCKET}/devices",
+        "block.listen": f"127.0.0.1:{ports['nilas']}",
+        "block.dirty_bytes": f"{DIRTY_BYTES // MIB}MiB",
+        "block.delete_delay": "5s",
+    }
+    nilas = node.Node(seaweed.endpoint, folder / "node", keys, shards=shards)
+    stack.callback(nilas.stop)
+    body = json.dumps({"device": DEVICE, "size_bytes": size}).encode()
+    url = f"http://127.0.0.1:{nilas.admin_port}/admin/block/create"
+    urllib.request.urlopen(urllib.request.Request(url, body, {"Content-Type": "application/json"})).close()
+    with (folder / "image").open("wb") as image:
+        image.truncate(size)
+    command = [program("nbdkit"), "--foreground", "--ipaddr=127.0.0.1", f"--port={ports['nbdkit']}", "file", folder / "image"]
+    stack.enter_context(Child("nbdkit", command, folder / "nbdkit.log", ready=lambda: accepts(ports["nbdkit"])))
+    return Servers(nilas, ports, size)
+
+
+def measure_all(servers: Servers, report: Report, rounds: int) -> None:
+    fill, idle = WORKLOADS["sequential-write"].options, servers.memory("VmRSS")
+    servers.fio("nilas", fill, 1)
+    servers.fio("nbdkit", fill, 1)
+    grown = servers.memory("VmHWM") - idle
+    report.add("memory/peak-mib", grown / MIB)
+    report.add("memory/peak-vs-limit", grown / (DIRTY_BYTES + servers.size / 2000), 1)
+    for name, workload in WORKLOADS.items():
+        runs = {side: functools.partial(servers.fio, side, workload.options, workload.share) for side in servers.ports}
+        if name == "read-depth-1":
+            for side in servers.ports:
+                servers.fio(side, "--rw=read --bs=1M --iodepth=8", 1)
+        times = measure(name, {name: Case(runs)}, rounds)
+        report.add_times(name, times, {"nbdkit": 1 / workload.aim})
+        for side in servers.ports:
+            report.add(f"{name}/{side}-mib-per-s", servers.size * workload.share / MIB / times.median(side))
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(prog="cargo perf block", description=__doc__)
+    add = parser.add_argument
+    add("--size-mib", type=int, choices=range(16, 1 << 20), metavar="N", default=1024, help="of the device (default: %(default)s)")
+    add("--rounds", type=int, choices=range(1, 100), metavar="N", default=3, help="default: %(default)s")
+    add("--shards", type=int, choices=range(1, 65), metavar="N", default=1, help="default: %(default)s")
+    add("--server-binary", type=pathlib.Path, default=REPOSITORY / "target/release/nilas-server")
+    add("--record", type=pathlib.Path, default=REPOSITORY / "perf/record", help="the record's folder")
+    add("--no-record", action="store_true")
+    add("--json", action="store_true", help="print one line of JSON instead of tables")
+    add("--gate", action="store_true", help="fail when a target is missed")
+    arguments = parser.parse_args()
+    node.SERVER = arguments.server_binary.absolute()
+    versions = {name: run(name, "--version").stdout.strip() for name in ("nbdkit", "fio")}
+    report = Report(machine_facts() | versions | {name: getattr(arguments, name) for name in ("size_mib", "shards", "rounds")})
+    with contextlib.ExitStack() as stack:
+        measure_all(start(stack, arguments.size_mib * MIB, arguments.shards), report, arguments.rounds)
+    print(report.json() if arguments.json else report.tables())
+    if not arguments.no_record:
+        print(f"recorded in {report.record(arguments.record, 'block')}", file=sys.stderr)
+    if missed := [each.name for each in report.ratios if arguments.gate and not each.met]:
+        sys.exit(f"missed: {', '.join(missed)}")
+
+
+if __name__ == "__main__":
+    main()

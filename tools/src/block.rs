@@ -1,0 +1,176 @@
+//! `nilas block`: manages block devices through the admin port of any node. Only `export` needs no node; it reads
+//! the bucket.
+
+mod export;
+
+use clap::{Args, Subcommand};
+use nilas_base::counted;
+use nilas_engine::block::{Durability, split_export};
+use nilas_engine::config::parse_size;
+use serde_json::{Value, json};
+
+use crate::admin::{NodeArguments, list, number, text};
+use crate::cli::examples;
+use crate::exit::{Failure, Report};
+use crate::output::{Style, escape, json_text, size_text, table};
+use crate::write_back::loss::Consent;
+use export::ExportArguments;
+
+/// The list of devices. The commands' routes are below it.
+const PATH: &str = "/admin/block";
+
+#[derive(Subcommand)]
+pub(crate) enum BlockCommand {
+    /// Create an empty device; it takes space only as it is written
+    #[command(after_help = examples(&["block create disk --size 10GiB", "block create db --size 1TiB --durability quorum"]))]
+    Create {
+        #[command(flatten)]
+        device: SizeArguments,
+        /// Where a flushed write is until it is uploaded: local (one disk) or quorum (several nodes)
+        #[arg(long, value_name = "KIND", default_value = "local")]
+        durability: Durability,
+    },
+    /// List the devices and their snapshots
+    #[command(after_help = examples(&["block list", "block list --json"]))]
+    List(NodeArguments),
+    /// Enlarge a device; clients see the new size when they reconnect
+    #[command(after_help = examples(&["block grow disk --size 20GiB"]))]
+    Grow(SizeArguments),
+    /// Delete a snapshot, or a device with all its snapshots
+    #[command(after_help = examples(&["block delete disk@monday", "block delete disk --yes"]))]
+    Delete {
+        /// A snapshot, or a device without clients
+        #[arg(value_name = "DEVICE[@SNAPSHOT]")]
+        name: String,
+        /// Do not ask for confirmation
+        #[arg(long)]
+        yes: bool,
+        #[command(flatten)]
+        node: NodeArguments,
+    },
+    /// Save a device's content as a read-only export
+    #[command(after_help = examples(&["block snapshot disk@monday"]))]
+    Snapshot {
+        /// The device, and the name of the new snapshot
+        #[arg(value_name = "DEVICE@SNAPSHOT", value_parser = parse_snapshot)]
+        name: String,
+        #[command(flatten)]
+        node: NodeArguments,
+    },
+    /// Return a device to a snapshot, losing all later writes
+    #[command(after_help = examples(&["block rollback disk@monday"]))]
+    Rollback {
+        /// A device without clients, and one of its snapshots
+        #[arg(value_name = "DEVICE@SNAPSHOT", value_parser = parse_snapshot)]
+        name: String,
+        /// Do not ask for confirmation
+        #[arg(long)]
+        yes: bool,
+        #[command(flatten)]
+        node: NodeArguments,
+    },
+    /// Write a raw, sparse image straight from the bucket; needs no node
+    ///
+    /// Give it the origin's endpoint and credentials. The image of a device lacks the
+    /// writes that its node has not uploaded yet; that of a snapshot is complete.
+    #[command(verbatim_doc_comment, after_help = examples(&["block export s3://lake/devices disk@monday disk.raw --endpoint https://s3.us-east-1.amazonaws.com"]))]
+    Export(ExportArguments),
+}
+
+#[derive(Args)]
+pub(crate) struct SizeArguments {
+    /// The device's name, which is also its NBD export name
+    device: String,
+    /// Its size, a multiple of 512 bytes
+    #[arg(long, value_parser = |text: &str| parse_size(text).ok_or("expected a size such as 10GiB"))]
+    size: u64,
+    #[command(flatten)]
+    node: NodeArguments,
+}
+
+fn parse_snapshot(text: &str) -> Result<String, &'static str> {
+    let is_snapshot = split_export(text).1.is_some();
+    is_snapshot.then(|| text.to_owned()).ok_or("expected DEVICE@SNAPSHOT, such as disk@monday")
+}
+
+impl BlockCommand {
+    pub(crate) async fn run(self, json: bool) -> Result<Report, Failure> {
+        let (command, node, body, done) = match self {
+            BlockCommand::Export(arguments) => return arguments.run(json).await,
+            BlockCommand::List(node) => {
+                let page = node.port()?.page(PATH).await?;
+                return Ok(if json { json_text(&page) } else { list_text(&page) }.into());
+            }
+            BlockCommand::Create { device: SizeArguments { device, size, node }, durability } => {
+                let body = json!({"device": device, "size_bytes": size, "durability": durability});
+                ("create", node, body, format!("Created {device} with {}.", size_text(size)))
+            }
+            BlockCommand::Grow(SizeArguments { device, size, node }) => {
+                let done = format!("{device} has {} for new connections.", size_text(size));
+                ("grow", node, json!({"device": device, "size_bytes": size}), done)
+            }
+            BlockCommand::Delete { name, yes, node } => {
+                let also = if name.contains('@') { "" } else { " and all its snapshots" };
+                Consent::new(yes)?.obtain(&format!("{}{also} will be deleted.", escape(&name)))?;
+                ("delete", node, naming(&name), format!("Deleted {name}."))
+            }
+            BlockCommand::Snapshot { name, node } => {
+                ("snapshot", node, naming(&name), format!("Created the snapshot {name}."))
+            }
+            BlockCommand::Rollback { name, yes, node } => {
+                let loss = format!("All writes since {} will be lost.", escape(&name));
+                Consent::new(yes)?.obtain(&loss)?;
+                ("rollback", node, naming(&name), format!("Rolled back to {name}."))
+            }
+        };
+        node.port()?.order(&format!("{PATH}/{command}"), &body).await?;
+        Ok(if json { json_text(&body) } else { escape(&done) }.into())
+    }
+}
+
+/// The request body for `DEVICE` or `DEVICE@SNAPSHOT`.
+fn naming(name: &str) -> Value {
+    let (device, snapshot) = split_export(name);
+    json!({"device": device, "snapshot": snapshot})
+}
+
+fn list_text(page: &Value) -> String {
+    if list(&page["devices"]).next().is_none() {
+        return "There are no devices; `nilas block create` makes one.".to_owned();
+    }
+    let size = |value: &Value| size_text(number(value));
+    let mut rows = Vec::new();
+    for device in list(&page["devices"]) {
+        let name = text(&device["name"]);
+        let [bytes, allocated, stored] =
+            ["size_bytes", "allocated_bytes", "stored_bytes"].map(|field| size(&device[field]));
+        let [durability, owner] = ["durability", "owner"].map(|field| text(&device[field]));
+        rows.push([name.clone(), bytes, allocated, stored, durability, owner]);
+        for snapshot in list(&device["snapshots"]) {
+            let mut row = ["-"; 6].map(str::to_owned);
+            row[0] = format!("{name}@{}", text(&snapshot["name"]));
+            row[1] = size(&snapshot["size_bytes"]);
+            rows.push(row);
+        }
+    }
+    table(["NAME", "SIZE", "ALLOCATED", "STORED", "DURABILITY", "OWNER"], rows)
+}
+
+/// The line of `nilas status`, from the `block` field of each node's statistics. `None` if no node has `[block]`.
+pub(crate) fn status_text<'a>(nodes: impl Iterator<Item = &'a Value>) -> Option<String> {
+    let nodes: Vec<&Value> = nodes.filter(|node| node.is_object()).collect();
+    nodes.first()?;
+    let sum = |field: &str| nodes.iter().map(|node| number(&node[field])).sum::<u64>();
+    let flush = match sum("flushes") {
+        0 => "no flushes".to_owned(),
+        count => format!("mean flush {:.2} ms", sum("flush_micros") as f64 / count as f64 / 1000.0),
+    };
+    Some(format!(
+        "{}{}, {}; {} dirty, {} stored; {flush}",
+        Style::Bold.paint("Block      "),
+        counted(sum("open_devices"), "open device"),
+        counted(sum("clients"), "connection"),
+        size_text(sum("dirty_bytes")),
+        size_text(sum("stored_bytes")),
+    ))
+}
