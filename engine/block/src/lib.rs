@@ -2,6 +2,10 @@
 //! log, and checkpoints move them to the bucket. [`Blocks`] is the node's handle, [`Devices`] is one shard's part, and
 //! a [`Handle`] is one client's access to a device. [`mod@format`] and `dirty` do no I/O.
 
+// The fuzz target, which the tests include, names this crate.
+#[cfg(test)]
+extern crate self as nilas_block;
+
 mod blocks;
 mod content;
 mod counters;

@@ -124,8 +124,9 @@ impl Head {
     /// A snapshot by its name.
     pub fn snapshot(&self, name: &str) -> Result<&Snapshot, Error> {
         self.snapshots.iter().find(|snapshot| snapshot.name == name).ok_or_else(|| {
-            let message =
-                format!("the device has no snapshot {name}; `nilas block list` shows its snapshots");
+            let message = format!(
+                "the device has no snapshot {name}; `nilas block list` shows its snapshots"
+            );
             Error::new(ErrorKind::NotFound, message)
         })
     }

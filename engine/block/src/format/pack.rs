@@ -108,7 +108,8 @@ impl Run {
     /// that are missing or corrupt, counted from its first, and leaves their part of `target` as it was.
     pub fn unpack(&self, incarnation: u64, stored: &[u8], target: &mut [u8]) -> Vec<u64> {
         let (first, end) = (self.offset / PAGE_BYTES, self.offset + self.length);
-        let (mut pages, mut damaged) = (stored.chunks_exact(STORED_PAGE_BYTES as usize), Vec::new());
+        let (mut pages, mut damaged) =
+            (stored.chunks_exact(STORED_PAGE_BYTES as usize), Vec::new());
         for place in first..end.div_ceil(PAGE_BYTES) {
             let intact = pages.next().map(|it| it.split_at(PAGE)).filter(|(page, sum)| {
                 page_checksum(incarnation, self.pack, place, page).to_le_bytes() == **sum

@@ -33,7 +33,8 @@ impl Record {
         let mut bytes = [0; Record::BYTES];
         let mut rest = &mut bytes[..];
         rest.put_slice(&[VERSION, self.is_trim.into()]);
-        let fields = [self.incarnation, self.sequence, self.range.start, self.range.end, self.offset];
+        let fields =
+            [self.incarnation, self.sequence, self.range.start, self.range.end, self.offset];
         fields.into_iter().for_each(|field| rest.put_u64_le(field));
         bytes
     }
