@@ -251,12 +251,17 @@ impl Device {
 
     pub(crate) async fn flush(&self) -> Result<(), Error> {
         let started = self.store.local.now();
-        self.check_open()?;
         if !Mutation::FlushEarly.is_planted() {
-            confirm(&self.store, &self.name, &self.log).await?;
+            self.confirm().await?;
         }
         self.store.counters().note_flush(self.store.local.now().since(started));
         Ok(())
+    }
+
+    pub(crate) async fn confirm(&self) -> Result<(), Error> {
+        self.check_open()?;
+        confirm(&self.store, &self.name, &self.log).await?;
+        self.check_open()
     }
 
     fn set_dirty_bytes(&self, bytes: u64) {

@@ -86,19 +86,35 @@ impl Devices {
             return self.open_snapshot(export, name, snapshot).await;
         }
         let (claim, local) = (self.claim(name), &self.store.local);
-        let deadline = local.now().after(DISCONNECT_TIME_MAX);
-        while let Err(error) = self.acquire(name, &claim.entry).await {
-            if error.kind != ErrorKind::Conflict || local.now() >= deadline {
+        let (deadline, mut was_fenced) = (local.now().after(DISCONNECT_TIME_MAX), false);
+        let device = loop {
+            let error = match self.own(name, &claim.entry).await {
+                Ok(device) => break device,
+                Err(error) => error,
+            };
+            let is_passing = match error.kind {
+                ErrorKind::Conflict => local.now() < deadline,
+                ErrorKind::Fenced => !std::mem::replace(&mut was_fenced, true),
+                _ => false,
+            };
+            if !is_passing {
                 return Err(error);
             }
             self.store.reactor().sleep(DISCONNECT_POLL_INTERVAL).await;
-        }
-        let device = self.load(name, &claim.entry).await?;
+        };
         if device.is_exclusive.get() {
             let message = format!("device {name} is being rolled back or deleted; connect later");
             return Err(Error::new(ErrorKind::Conflict, message));
         }
         Ok(Handle::of_device(device, claim))
+    }
+
+    /// A node that was paused or cut off may not know that it has lost the device, and would serve old data.
+    async fn own(&self, name: &str, entry: &Entry) -> Result<Rc<Device>, Error> {
+        self.acquire(name, entry).await?;
+        let device = self.load(name, entry).await?;
+        device.confirm().await?;
+        Ok(device)
     }
 
     async fn open_snapshot(&self, export: &str, device: &str, name: &str) -> Result<Handle, Error> {

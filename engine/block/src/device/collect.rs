@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use nilas_base::Monotonic;
 
-use super::{Device, confirm};
+use super::Device;
 use crate::Error;
 use crate::format::{MapPart, ObjectId};
 use crate::mutation::Mutation;
@@ -69,7 +69,7 @@ impl Device {
         self.set_stored_bytes(listed.iter().map(|object| object.bytes).sum());
         drop(upkeep);
         if !due.is_empty() {
-            confirm(&self.store, &self.name, &self.log).await?;
+            self.confirm().await?;
             self.store.delete(due.keys()).await?;
             self.set_stored_bytes(self.stored_bytes.get().saturating_sub(due.values().sum()));
         }
