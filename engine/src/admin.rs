@@ -25,6 +25,7 @@ mod signature;
 mod tables;
 mod trace;
 mod transport;
+mod wal;
 mod watchdog;
 mod write_back;
 
@@ -44,6 +45,7 @@ pub use listener::{CONNECTION_LIFETIME, CONNECTIONS_MAX};
 use nilas_cache::cluster::MemberState;
 use nilas_cache::metrics::{Metrics, Prices};
 use nilas_cache::port::purge::PurgePort;
+use nilas_cache::port::read::ReadPort;
 use nilas_cache::s3::tls::CurrentAcceptor;
 use nilas_cache::telemetry::Telemetry;
 use nilas_cache::telemetry::audit::AuditLog;
@@ -94,6 +96,10 @@ pub struct NodeView {
     pub cluster: Option<ClusterView>,
     /// Its write-back, if it has `[write_back]`.
     pub write_back: Option<WriteBack>,
+    /// Its WAL streams, if it has `[[wal]]`.
+    pub wal: Option<nilas_wal::Wal>,
+    /// Loads objects into its cache.
+    pub reads: ReadPort,
 }
 
 impl NodeView {
@@ -113,6 +119,8 @@ impl NodeView {
             blocks: node.blocks().cloned(),
             cluster: node.cluster().map(|it| ClusterView::new(it.clone(), node.unresolved_seeds())),
             write_back: node.write_back().cloned(),
+            wal: node.wal().cloned(),
+            reads: node.inner_reads().clone(),
         }
     }
 }

@@ -17,6 +17,7 @@ pub use nilas_cache::telemetry::{self, trace};
 pub use nilas_cache::{mutation, reading};
 pub use nilas_config as config;
 pub use nilas_tables::catalog;
+pub use nilas_wal as wal;
 pub use nilas_write_back as write_back;
 
 /// The semantic version, then the commit, the build profile and the features, on one line.

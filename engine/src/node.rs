@@ -11,11 +11,13 @@ mod live;
 mod nbd;
 mod placement;
 mod thread;
+mod wal;
 mod write_back;
 
 pub use error::StartError;
 pub use live::LiveSettings;
 pub use nilas_cache::telemetry::give_way_to_shards;
+pub use wal::wal_server;
 pub(crate) use write_back::WRITE_BACK_MISSING;
 pub use write_back::store_released;
 
@@ -77,6 +79,7 @@ pub struct Node {
     devices: Vec<OpenDevice>,
     write_back: Option<WriteBack>,
     blocks: Option<Blocks>,
+    wal: Option<nilas_wal::Wal>,
     shards: Vec<ShardThread>,
     live: LiveSettings,
     control: Control,
@@ -161,6 +164,8 @@ impl Node {
             }
             plan = plan.with_write_back(write_back);
         }
+        let wal = wal::start(config, plan.write_back(), control.handle())?;
+        let plan = plan.with_wal(wal.clone());
         let (mut live, plan) =
             LiveSettings::start(config, plan, &origin, &tables, control.handle())?;
         live.cluster = cluster;
@@ -184,6 +189,7 @@ impl Node {
             devices: Vec::new(),
             write_back: plan.write_back().cloned(),
             blocks: plan.blocks().cloned(),
+            wal,
             shards: Vec::new(),
             live,
             control: Control(Some(control)),
@@ -353,6 +359,7 @@ impl Node {
             self.control.sleep(DRAIN_LOOK_INTERVAL);
         }
         self.upload_blocks();
+        self.stop_wal();
         self.leave_cluster(&clock);
         self.end_shards();
         self.tables.heat().checkpoint();

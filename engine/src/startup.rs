@@ -78,6 +78,7 @@ pub fn probe(config: &Config) -> Result<ProbeReport, Refusal> {
     findings.extend(port::probe("server.admin", "--server.admin", config.server.admin).err());
     findings.extend(config.cluster.iter().flat_map(cluster::probe));
     findings.extend(config.server.tls.as_ref().and_then(unusable_tls));
+    findings.extend(config.wal.iter().filter_map(unusable_wal_ca));
     findings.extend(config.log.audit_file.as_deref().and_then(audit::probe));
     findings.extend(config.telemetry.access_log_file.as_deref().and_then(audit::probe_access_log));
     findings.extend(config.auth.credentials_file.as_deref().and_then(exposed));
@@ -127,7 +128,15 @@ fn memory_finding(config: &Config) -> Option<Finding> {
     let other_bytes = other_bytes.saturating_add(write_back::memory_bytes(config));
     let block_bytes = config.block.as_ref().map(|it| it.dirty_bytes + nbd::MEMORY_BYTES_MAX);
     let other_bytes = other_bytes.saturating_add(block_bytes.unwrap_or(0));
+    let wal_bytes = config.wal.len() as u64 * nilas_wal::STREAM_MEMORY_BYTES;
+    let other_bytes = other_bytes.saturating_add(wal_bytes);
     memory::probe(&config.cache, &config.limits, other_bytes, shards)
+}
+
+fn unusable_wal_ca(stream: &nilas_config::WalConfig) -> Option<Finding> {
+    let cause = crate::node::wal_server(stream).err()?;
+    let cure = "Correct sslrootcert in wal.connection.".to_owned();
+    Some(fatal(format!("{cause}."), "Postgres could not be verified.", cure))
 }
 
 fn heat_checkpoint(path: &Path) -> Option<Finding> {

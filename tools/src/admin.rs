@@ -18,7 +18,7 @@ use crate::output::escape;
 #[cfg(test)]
 mod tests;
 
-const DEFAULT_URL: &str = "http://127.0.0.1:9001";
+pub(crate) const DEFAULT_URL: &str = "http://127.0.0.1:9001";
 /// The second is the node's own, so that commands work inside its container.
 const TOKEN_VARIABLES: [&str; 2] = ["NILAS_ADMIN_TOKEN", "NILAS_SERVER_ADMIN_TOKEN"];
 /// For commands without `--timeout`.
@@ -58,22 +58,28 @@ pub(crate) struct NodesArguments {
 
 #[derive(Debug, clap::Args)]
 struct AccessArguments {
+    #[command(flatten)]
+    token: TokenArguments,
+    /// PEM file of the CAs to trust for an https admin port
+    #[arg(long, value_name = "FILE")]
+    ca_bundle: Option<PathBuf>,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct TokenArguments {
     /// The value of server.admin_token [env: NILAS_ADMIN_TOKEN]
     #[arg(long)]
     token: Option<String>,
     /// A file with the token [env: NILAS_SERVER_ADMIN_TOKEN_FILE]
     #[arg(long, value_name = "FILE", conflicts_with = "token")]
     token_file: Option<PathBuf>,
-    /// PEM file of the CAs to trust for an https admin port
-    #[arg(long, value_name = "FILE")]
-    ca_bundle: Option<PathBuf>,
 }
 
 impl NodeArguments {
     pub(crate) fn port(&self) -> Result<AdminPort, Failure> {
         AdminPort::new(
             &self.admin,
-            self.access.token()?.as_deref(),
+            self.access.token.read()?.as_deref(),
             self.access.ca_bundle.as_deref(),
         )
     }
@@ -82,7 +88,7 @@ impl NodeArguments {
 impl NodesArguments {
     /// A node that is named twice counts once.
     pub(crate) fn ports(&self) -> Result<Vec<AdminPort>, Failure> {
-        let (token, mut ports) = (self.access.token()?, Vec::<AdminPort>::new());
+        let (token, mut ports) = (self.access.token.read()?, Vec::<AdminPort>::new());
         for url in &self.admin {
             let port = AdminPort::new(url, token.as_deref(), self.access.ca_bundle.as_deref())?;
             if ports.iter().all(|other| other.endpoint != port.endpoint) {
@@ -93,8 +99,8 @@ impl NodesArguments {
     }
 }
 
-impl AccessArguments {
-    fn token(&self) -> Result<Option<String>, Failure> {
+impl TokenArguments {
+    pub(crate) fn read(&self) -> Result<Option<String>, Failure> {
         let variable = |name| std::env::var(name).ok();
         let token = self.token.clone().or_else(|| TOKEN_VARIABLES.into_iter().find_map(variable));
         let fallback = variable("NILAS_SERVER_ADMIN_TOKEN_FILE").filter(|_| token.is_none());

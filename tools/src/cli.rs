@@ -25,6 +25,7 @@ use crate::status::StatusArguments;
 use crate::tables::{HeatArguments, TablesArguments, WarmArguments};
 use crate::top::TopArguments;
 use crate::trace::RecordArguments;
+use crate::wal::{self, WalCommand};
 use crate::write_back::WriteBackCommand;
 
 /// Operate Nilas, an Iceberg-aware S3 cache
@@ -108,6 +109,9 @@ enum Command {
     /// Switch write-back on or off, and show or flush its backlog
     #[command(subcommand)]
     WriteBack(WriteBackCommand),
+    /// Restore, archive and prune the write-ahead log of Postgres
+    #[command(subcommand)]
+    Wal(WalCommand),
     /// Create, list, rotate and revoke client credentials
     Credential(CredentialArguments),
     /// Record which byte ranges clients read
@@ -146,8 +150,19 @@ pub(crate) fn examples(lines: &[&str]) -> String {
 
 /// Runs the command that the process's arguments name.
 pub fn main() -> ExitCode {
+    let is_wal = wal::is_invoked(std::env::args_os().skip(1), &Arguments::command());
+    if is_wal {
+        wal::abort_on_panic();
+    }
     nilas_engine::origin::use_environment();
-    let Arguments { json, color, command } = Arguments::parse();
+    let Arguments { json, color, command } = match Arguments::try_parse() {
+        Ok(arguments) => arguments,
+        Err(error) if is_wal && error.use_stderr() => {
+            let _ = error.print();
+            return ExitCode::from(Exit::Aborted as u8);
+        }
+        Err(error) => error.exit(),
+    };
     color.apply();
     let exit = execute(command, json).and_then(print).unwrap_or_else(|failure| {
         match (failure.exit, json) {
@@ -155,7 +170,7 @@ pub fn main() -> ExitCode {
             (_, true) => drop(writeln!(std::io::stderr(), "{}", json!({"error": failure}))),
             (_, false) => output::warn(&format!("nilas: {}", failure.message)),
         }
-        failure.exit
+        if is_wal && failure.exit != Exit::Success { Exit::Aborted } else { failure.exit }
     });
     ExitCode::from(exit as u8)
 }
@@ -206,6 +221,7 @@ fn execute(command: Command, json: bool) -> Result<Report, Failure> {
         Command::Cluster(it) => block_on(it.run(json)),
         Command::Block(it) => block_on(it.run(json)),
         Command::WriteBack(it) => block_on(it.run(json)),
+        Command::Wal(it) => block_on(it.run(json)),
         Command::Credential(it) => it.run(json),
         Command::Trace(Trace::Record(it)) => block_on(it.run(json)),
         Command::Inspect(it) => it.run(json),

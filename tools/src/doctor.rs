@@ -1,11 +1,12 @@
 //! `nilas doctor`: runs every check for a configuration and prints each finding with its fix.
 //! The machine's checks are the server's start-up probes (`nilas_engine::startup::diagnosis`);
-//! `origin`, `clock`, `cluster`, `write_back` and `query` use the network. Nothing is written anywhere.
+//! `origin`, `clock`, `cluster`, `write_back`, `wal` and `query` use the network. Nothing is written anywhere.
 
 mod clock;
 mod cluster;
 mod origin;
 mod query;
+mod wal;
 mod write_back;
 
 use std::time::Duration;
@@ -116,6 +117,9 @@ impl DoctorArguments {
         if config.write_back.is_some() {
             let node = node("the admin port uses TLS; see `nilas write-back status`");
             checks.extend(write_back::check(node).await);
+        }
+        for stream in &config.wal {
+            checks.extend(wal::check(stream.clone(), node("").ok()).await);
         }
         checks.extend(query::check(config, running.is_some()).await);
         checks

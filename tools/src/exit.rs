@@ -12,7 +12,8 @@ Exit codes:
   3    The node is unreachable
   4    Credentials are missing or were refused
   5    No such bucket or object
-  130  A transfer was interrupted";
+  130  A transfer was interrupted
+  255  Any failure of `nilas wal`, whose 1 means that a file does not exist";
 
 /// An exit code. Scripts depend on the numbers and, in JSON errors, on the names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -25,6 +26,7 @@ pub(crate) enum Exit {
     Denied = 4,
     NotFound = 5,
     Interrupted = 130,
+    Aborted = 255,
 }
 
 impl Exit {

@@ -24,6 +24,7 @@ mod status;
 mod tables;
 mod top;
 mod trace;
+mod wal;
 mod write_back;
 
 pub use nilas_checks::{python, root, tidy, verify};

@@ -18,7 +18,7 @@ use nilas_engine::origin::{CredentialSource, S3Settings};
 use serde_json::json;
 
 pub(crate) use get::GetArguments;
-pub(crate) use list::ListArguments;
+pub(crate) use list::{Entry, ListArguments, list_objects};
 pub(crate) use put::PutArguments;
 
 use crate::exit::{Exit, Failure, Report};
@@ -36,7 +36,7 @@ pub(crate) struct EndpointArguments {
     region: Option<String>,
     /// PEM file of the CAs to trust [env: AWS_CA_BUNDLE]
     #[arg(long, value_name = "FILE")]
-    ca_bundle: Option<PathBuf>,
+    pub(crate) ca_bundle: Option<PathBuf>,
     /// The AWS profile to use, even if AWS_ACCESS_KEY_ID is set [env: AWS_PROFILE]
     #[arg(long)]
     profile: Option<String>,

@@ -143,6 +143,7 @@ fn node_json((port, result): &Node) -> Value {
     node["block"] = sample.0["block"].clone();
     node["state"] = json!(sample.state());
     node["write_back"] = sample.0["write_back"].clone();
+    node["wal"] = sample.0["wal"].clone();
     node["shards"] = json!(list(&sample.0["shards"]).count());
     for field in ["version", "endpoint", "ring", "origin", "start_time_seconds"] {
         node[field] = sample.0["node"][field].clone();
@@ -175,6 +176,8 @@ fn report(nodes: &[Node], total: &Summary) -> String {
     if nodes.iter().any(|(_, result)| result.is_ok()) {
         parts.extend([tiers_text(&total.tiers), totals_text(total)]);
     }
+    let streams = nodes.iter().filter_map(|(_, result)| Some(&result.as_ref().ok()?.0["wal"]));
+    parts.extend(crate::wal::status::summary_text(streams));
     parts.extend(write_back_text(nodes.iter().filter_map(|(_, result)| result.as_ref().ok())));
     let samples = nodes.iter().filter_map(|(_, result)| result.as_ref().ok());
     parts.extend(crate::block::status_text(samples.map(|sample| &sample.0["block"])));

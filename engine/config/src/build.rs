@@ -62,6 +62,7 @@ pub(super) fn config(settings: Settings, inputs: &Inputs) -> Result<Config, Conf
     validate::all(&settings, stores, is_open_to_nobody, &mut errors);
     errors.extend(validate::write_back::check(&settings, &bucket_groups));
     errors.extend(validate::block::check(&settings, &bucket_groups));
+    let wal = super::wal::read_all(&settings, &mut errors);
     let secrets = super::cluster::secret::read(&settings, &mut errors);
     if !errors.is_empty() {
         return Err(ConfigErrors(errors));
@@ -81,6 +82,7 @@ pub(super) fn config(settings: Settings, inputs: &Inputs) -> Result<Config, Conf
         tables: tables(&reader, stores, rules, sampled_shards),
         cluster: cluster(&reader, stores, secrets),
         write_back: write_back(&reader),
+        wal,
         block: block::read(&reader),
         query: query::read(&reader),
         auth,

@@ -48,8 +48,11 @@ pub(super) const CATALOGS: &str = "catalog";
 pub(super) const WARM_RULES: &str = "warm";
 /// The section of the buckets that have an origin of their own: `[[bucket_group]]`.
 pub(super) const BUCKET_GROUPS: &str = "bucket_group";
+/// The section of the Postgres servers whose WAL is received: `[[wal]]`.
+pub(super) const WAL_STREAMS: &str = "wal";
 /// The sections whose keys come once for each item.
-pub(super) const LISTED_SECTIONS: [&str; 4] = [BUCKET_GROUPS, CREDENTIALS, CATALOGS, WARM_RULES];
+pub(super) const LISTED_SECTIONS: [&str; 5] =
+    [BUCKET_GROUPS, CREDENTIALS, CATALOGS, WARM_RULES, WAL_STREAMS];
 
 /// Whether a section's keys come once for each item.
 pub(super) fn is_listed(section: &str) -> bool {

@@ -33,6 +33,7 @@ mod table;
 mod unit;
 mod validate;
 mod value_file;
+mod wal;
 mod warm;
 mod write_back;
 
@@ -61,6 +62,7 @@ pub use setting::{Setting, SettingId, Settings, Source};
 pub use suggest::{nearest, nearest_setting};
 pub use table::KEYS;
 pub use unit::{duration_text, parse_duration, parse_size, size_text};
+pub use wal::{PostgresConnection, WalConfig};
 pub use write_back::WriteBackConfig;
 
 pub use nilas_base::{Glob, HIDDEN, Network, Secret};
@@ -143,6 +145,8 @@ pub struct Config {
     pub cluster: Option<ClusterConfig>,
     /// The write-back store and layout, if the node has them.
     pub write_back: Option<WriteBackConfig>,
+    /// The Postgres servers whose WAL is received.
+    pub wal: Vec<WalConfig>,
     /// The block devices, if the node serves any.
     pub block: Option<BlockConfig>,
     /// The settings of `nilas-query`, which the node ignores.

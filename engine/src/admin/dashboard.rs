@@ -20,6 +20,7 @@ const FILES: &[(&str, &str, &str)] = &[
     ("/dashboard/cluster.js", SCRIPT, include_str!("dashboard/cluster.js")),
     ("/dashboard/query.js", SCRIPT, include_str!("dashboard/query.js")),
     ("/dashboard/tables.js", SCRIPT, include_str!("dashboard/tables.js")),
+    ("/dashboard/wal.js", SCRIPT, include_str!("dashboard/wal.js")),
 ];
 
 /// No inline code, no other origin, no framing; with Trusted Types no string can become markup.

@@ -53,6 +53,7 @@ pub(super) async fn poll(
     page["slow"] = json!(live.slow_requests(LIVE_ROWS_MAX));
     page["top"] = live.top(&node.tables.index(), LIVE_ROWS_MAX, now);
     page["write_back"] = super::write_back::summary_json(node);
+    page["wal"] = super::wal::streams_json(node);
     if let Some(view) = &node.cluster {
         page["cluster"] = view.json(&node.metrics);
     }

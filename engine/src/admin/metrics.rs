@@ -9,6 +9,7 @@ mod family;
 mod monitoring;
 mod stats;
 mod tables;
+mod wal;
 mod write_back;
 
 #[cfg(test)]
@@ -21,4 +22,5 @@ pub use family::{NodeFacts, prometheus_text};
 pub(crate) use monitoring::monitoring_text;
 pub use stats::{stats_json, summary_json};
 pub use tables::tables_text;
+pub(crate) use wal::wal_text;
 pub(crate) use write_back::write_back_text;

@@ -56,6 +56,7 @@ pub(super) fn routes(state: Arc<AdminState>) -> Router {
         .merge(block::routes())
         .route("/admin/query", get(query::status))
         .merge(write_back::routes())
+        .merge(super::wal::routes())
         .route_layer(middleware::from_fn_with_state(Arc::clone(&state), ask_for_token));
     Router::new()
         .route("/healthz", get(liveness))
@@ -199,6 +200,7 @@ fn metrics_text(state: &AdminState, node: &NodeView) -> String {
     text.extend(node.blocks.as_ref().map(|it| block_text(it.counters())));
     text.extend(node.cluster.as_ref().map(|view| cluster_text(view, &node.metrics)));
     text.extend(node.write_back.as_ref().map(|it| write_back_text(&it.metrics())));
+    text.extend(node.wal.as_ref().map(|it| super::metrics::wal_text(&it.statuses())));
     let reload = state.configured().reload.clone();
     text + &monitoring_text(&node.telemetry, &reload, cpu_time(), state.pacer.delayed())
 }
@@ -215,6 +217,7 @@ async fn stats(State(state): State<Arc<AdminState>>) -> Response {
     page["reload"] = json!(state.configured().reload);
     page["node"] = node_json(&state, node);
     page["write_back"] = write_back::summary_json(node);
+    page["wal"] = super::wal::streams_json(node);
     if let Some(view) = &node.cluster {
         page["cluster"] = view.json(&node.metrics);
     }
@@ -252,7 +255,8 @@ async fn unknown(uri: http::Uri) -> Response {
                  /admin/top /admin/slow /admin/trace /admin/purge /admin/catalog/events \
                  /admin/cluster /admin/cluster/locate /admin/cluster/drain /admin/write-back \
                  /admin/write-back/enable /admin/write-back/flush /admin/write-back/drain \
-                 /admin/write-back/discard /admin/write-back/accept-loss /admin/query";
+                 /admin/write-back/discard /admin/write-back/accept-loss /admin/query \
+                 /admin/wal /admin/wal/flush /admin/wal/reset /admin/wal/prefetch";
     (StatusCode::NOT_FOUND, format!("{} was not found; the paths are {pages}\n", uri.path()))
         .into_response()
 }

@@ -98,6 +98,8 @@ impl Server {
             blocks: None,
             cluster: None,
             write_back: None,
+            wal: None,
+            reads: nilas_cache::port::read::ReadPort::pair().0,
         }
     }
 

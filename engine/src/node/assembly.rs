@@ -43,6 +43,7 @@ use nilas_shards::eviction::EvictionKind;
 use nilas_shards::store::{INDEX_BYTES_FIXED, INDEX_BYTES_PER_SECTOR_MAX, Store, StoreConfig};
 use nilas_shards::{ExchangeSeat, Lane, Listener, LocalSemaphore, Reactor, RingBody};
 use nilas_tables::Tables;
+use nilas_wal::Wal;
 use nilas_write_back::WriteBack;
 
 use crate::node::credentials::CredentialSource;
@@ -77,6 +78,7 @@ pub struct Plan {
     cluster: Option<Cluster>,
     write_back: Option<WriteBack>,
     blocks: Option<Blocks>,
+    wal: Option<Wal>,
     seed: u64,
 }
 
@@ -146,6 +148,7 @@ impl Plan {
             cluster: None,
             write_back: None,
             blocks: None,
+            wal: None,
             seed: 0,
         }
     }
@@ -173,6 +176,11 @@ impl Plan {
     #[must_use]
     pub fn with_blocks(self, blocks: Blocks) -> Plan {
         Plan { blocks: Some(blocks), ..self }
+    }
+
+    /// The same plan with WAL streams, which need write-back.
+    pub(super) fn with_wal(self, wal: Option<Wal>) -> Plan {
+        Plan { wal, ..self }
     }
 
     /// The same plan with another seed for what is drawn at random.
@@ -336,6 +344,7 @@ impl Plan {
             Some(write_back) => {
                 let local = write_back.start(shard);
                 self.blocks.iter().for_each(|blocks| blocks.start(&local));
+                self.wal.iter().for_each(|wal| wal.start(&local));
             }
             None => nilas_write_back::start_unconfigured(shard),
         }

@@ -79,7 +79,7 @@ fn judge(needed_bytes: u64, memory: &Memory) -> Option<Finding> {
     let sum = "cache.data_bytes, cache.metadata_bytes, cache.mapping_bytes, limits.buffer_bytes, \
          tls.buffer_bytes_per_shard (with [tls]), tables.memory_bytes, tables.footer_bytes and \
          heat.memory_bytes (with [[catalog]]), block.dirty_bytes (with [block]), and the node's \
-         overhead (which grows with limits.connections_per_shard_max and write_back.bytes)";
+         overhead (which grows with limits.connections_per_shard_max, write_back.bytes and [[wal]])";
     let lower = "Lower cache.data_bytes or cache.metadata_bytes";
     if let Some(limit) = memory.group_limit_bytes.filter(|limit| needed_bytes > *limit) {
         return Some(fatal(

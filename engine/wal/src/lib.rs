@@ -1,2 +1,73 @@
-//! Receives the write-ahead log of Postgres servers, and archives it.
-//! A position is reported as flushed once it is in the durable log.
+//! Receives the write-ahead log of Postgres servers, and archives it. See docs/WAL.md.
+//! [`name`], [`history`], [`protocol`], [`archive`] and `backlog` do no I/O. A `stream` joins them to a `session` with
+//! Postgres, a durable log and the bucket, on the log's own shard. [`Wal`] is the handle for the rest of the node.
+
+pub mod archive;
+mod backlog;
+mod connection;
+mod handle;
+pub mod history;
+pub mod name;
+mod prefetch;
+pub mod protocol;
+mod session;
+mod status;
+mod stream;
+
+#[cfg(test)]
+mod tests;
+// The body of the fuzz target names this crate as its users do.
+#[cfg(test)]
+extern crate self as nilas_wal;
+
+pub use handle::{RequestError, Wal};
+pub use nilas_durable::Durability;
+pub use prefetch::prefetch;
+pub use session::{Server, ServerSettings};
+pub use status::{State, Status};
+pub use stream::STREAM_MEMORY_BYTES;
+
+/// One `[[wal]]` entry.
+#[derive(Clone, Debug)]
+pub struct StreamSettings {
+    /// Its name, which Postgres sees as the `application_name`.
+    pub name: String,
+    /// Where it connects to.
+    pub server: Server,
+    /// The replication slot: lower-case letters, digits and underscores.
+    pub slot: String,
+    /// Where it is archived.
+    pub location: archive::Location,
+    /// The replicas of its log.
+    pub durability: Durability,
+}
+
+/// Why a stream does not advance. Either way it is tried again.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Problem {
+    /// A connection or a request has failed.
+    Failed(String),
+    /// To continue would mix different WAL.
+    Refused(String),
+    /// WAL is missing, so the stream continues only after a reset.
+    Gap(String),
+}
+
+impl Problem {
+    pub(crate) fn message(&self) -> &str {
+        let (Problem::Failed(text) | Problem::Refused(text) | Problem::Gap(text)) = self;
+        text
+    }
+}
+
+impl From<std::io::Error> for Problem {
+    fn from(error: std::io::Error) -> Problem {
+        Problem::Failed(format!("the connection to Postgres failed: {error}"))
+    }
+}
+
+impl From<nilas_durable::ObjectError> for Problem {
+    fn from(error: nilas_durable::ObjectError) -> Problem {
+        Problem::Failed(error.to_string())
+    }
+}

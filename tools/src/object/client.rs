@@ -104,7 +104,7 @@ pub(crate) fn request(method: Method, at: &Location, query: &[(&str, &str)]) -> 
 }
 
 /// Adds a body. The signature covers its SHA-256, so the server verifies it.
-pub(super) fn with_body(request: OriginRequest, bytes: Bytes) -> OriginRequest {
+pub(crate) fn with_body(request: OriginRequest, bytes: Bytes) -> OriginRequest {
     if bytes.is_empty() {
         return request;
     }

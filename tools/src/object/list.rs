@@ -53,9 +53,9 @@ struct Buckets {
 /// An object, a common prefix or a bucket.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Entry {
+pub(crate) struct Entry {
     #[serde(alias = "Key", alias = "Prefix")]
-    name: String,
+    pub(crate) name: String,
     #[serde(alias = "CreationDate")]
     last_modified: Option<String>,
     size: Option<u64>,
@@ -66,7 +66,11 @@ impl ListArguments {
     pub(crate) async fn run(self, json: bool) -> Result<Report, Failure> {
         let client = self.endpoint.client()?;
         if let Some(location) = &self.location {
-            self.objects(&client, location, json).await?;
+            let page_size = self.page_size.to_string();
+            let mut options = vec![("max-keys", &page_size[..])];
+            options.extend((!self.recursive).then_some(("delimiter", "/")));
+            let print = |kind: &str, entry: Entry| write_line(&entry.line(kind, json));
+            list_objects(&client, location, &options, print).await?;
         } else {
             let response = client.send(request(Method::GET, &Location::default(), &[])).await?;
             let list: BucketList = document(response).await?;
@@ -74,37 +78,38 @@ impl ListArguments {
         }
         Ok(String::new().into())
     }
+}
 
-    async fn objects(&self, client: &Client, at: &Location, json: bool) -> Result<(), Failure> {
-        let bucket = Location { bucket: at.bucket.clone(), key: String::new() };
-        let (page_size, mut token) = (self.page_size.to_string(), None::<String>);
-        loop {
-            // XML cannot carry every key unless it is URL-encoded.
-            let mut query = vec![
-                ("list-type", "2"),
-                ("encoding-type", "url"),
-                ("max-keys", &page_size),
-                ("prefix", &at.key),
-            ];
-            query.extend((!self.recursive).then_some(("delimiter", "/")));
-            query.extend(token.as_deref().map(|token| ("continuation-token", token)));
-            let page: Page =
-                document(client.send(request(Method::GET, &bucket, &query)).await?).await?;
-            for (kind, entries) in [("prefix", page.common_prefixes), ("object", page.contents)] {
-                for mut entry in entries {
-                    if page.encoding_type.as_deref() == Some("url") {
-                        entry.name = decode(entry.name);
-                    }
-                    write_line(&entry.line(kind, json))?;
+/// Passes each "prefix" and "object" under `at` to `visit`. `options` are further query parameters.
+pub(crate) async fn list_objects(
+    client: &Client,
+    at: &Location,
+    options: &[(&str, &str)],
+    mut visit: impl FnMut(&str, Entry) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    let bucket = Location { bucket: at.bucket.clone(), key: String::new() };
+    let mut token = None::<String>;
+    loop {
+        // XML cannot carry every key unless it is URL-encoded.
+        let mut query = vec![("list-type", "2"), ("encoding-type", "url"), ("prefix", &at.key)];
+        query.extend(options);
+        query.extend(token.as_deref().map(|token| ("continuation-token", token)));
+        let page: Page =
+            document(client.send(request(Method::GET, &bucket, &query)).await?).await?;
+        for (kind, entries) in [("prefix", page.common_prefixes), ("object", page.contents)] {
+            for mut entry in entries {
+                if page.encoding_type.as_deref() == Some("url") {
+                    entry.name = decode(entry.name);
                 }
+                visit(kind, entry)?;
             }
-            match page.next_continuation_token {
-                _ if !page.is_truncated => return Ok(()),
-                Some(next) if token.as_ref() != Some(&next) => token = Some(next),
-                _ => {
-                    return Err(Exit::Failed
-                        .because("the listing is truncated without a new continuation token"));
-                }
+        }
+        match page.next_continuation_token {
+            _ if !page.is_truncated => return Ok(()),
+            Some(next) if token.as_ref() != Some(&next) => token = Some(next),
+            _ => {
+                return Err(Exit::Failed
+                    .because("the listing is truncated without a new continuation token"));
             }
         }
     }

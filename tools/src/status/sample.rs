@@ -46,6 +46,7 @@ impl Sample {
             _ if self.0["disk_failing"] == true => "disk failing",
             _ if number(&write_back["unavailable_partitions"]) > 0 => "partitions unavailable",
             _ if number(&write_back["stuck_keys"]) > 0 => "keys stuck",
+            _ if list(&self.0["wal"]).any(|it| it["error"].is_string()) => "WAL not received",
             phase => phase.unwrap_or("unknown"),
         }
     }

@@ -4,6 +4,7 @@ import { showBlock } from "./block.js";
 import { Chart } from "./chart.js";
 import { showCluster } from "./cluster.js";
 import { NONE, bar, byId, bytes, clock, compact, count, counted, duration, element, empty, microseconds, pair, percent, show, table, totals, wrapped } from "./view.js";
+import { showWal } from "./wal.js";
 
 const HISTORY_MS = 600_000;
 const RESOURCES = {
@@ -34,6 +35,7 @@ export function showLive(live) {
   const uptime = duration(Math.ceil(now / 1000 - node.start_time_seconds));
   show("node", `${node.endpoint} · v${node.version} · ${counted(live.shards, "shard")} on ${node.ring} · up ${uptime} · origin: ${node.origin}`);
   show("figures", figures(live));
+  showWal(live.wal);
   showCluster(live.cluster);
   showWriteBack(live.write_back);
   show("tiers", tiers(live.resources));

@@ -1,0 +1,24 @@
+//! The keys of `[[wal]]`.
+//! Each entry receives the WAL of one Postgres system.
+
+use super::{Key, Kind, file_key, key};
+
+#[rustfmt::skip]
+pub(super) const KEYS: &[Key] = &[
+    key("wal", "name", Kind::Text, None,
+        "The stream's name, and its name in synchronous_standby_names: up to 63 lower-case letters, digits and \
+         underscores. Needs [write_back]."),
+    key("wal", "connection", Kind::Text, None,
+        "The Postgres server, such as host=db port=5432 user=nilas sslrootcert=/etc/nilas/ca.pem. sslmode is \
+         verify-full, or disable; only a loopback host defaults to disable."),
+    key("wal", "password", Kind::Secret, None,
+        "The user's password."),
+    file_key("wal", "password_file"),
+    key("wal", "slot", Kind::Text, None,
+        "The physical replication slot, which is created if needed. Defaults to wal.name."),
+    key("wal", "location", Kind::Text, None,
+        "s3://BUCKET/PREFIX of the archive, at an S3 origin. Each database system needs one of its own."),
+    key("wal", "durability", Kind::Choice(&["local", "quorum"]), Some("local"),
+        "What an acknowledged commit survives. local: a crash or power loss. quorum: also the loss of one node of the \
+         cluster with its store."),
+];

@@ -1,0 +1,64 @@
+//! `[[wal]]`: its defaults, and the error for each bad value or combination.
+//! No test opens a store or contacts a server.
+
+use proptest::prelude::*;
+
+use super::*;
+use crate::tests::attempt;
+
+const NODE: &str =
+    "[origin]\nkind = 's3'\nendpoint = 'http://127.0.0.1:1'\ncredentials = 'anonymous'\n";
+const STORE: &str = "[write_back]\npath = 'store'\nbytes = '1GiB'\nlayout = 'lake/layout'\n";
+const ENTRY: &str =
+    "[[wal]]\nname = 'orders'\nconnection = 'host=localhost user=u'\nlocation = 's3://lake/a/b/'\n";
+
+fn load(arguments: &[&str]) -> Result<Vec<WalConfig>, String> {
+    attempt(&format!("{NODE}{STORE}{ENTRY}"), &[], arguments).load().map(|config| config.wal)
+}
+
+#[test]
+fn an_entry_needs_only_a_name_a_server_and_a_location() {
+    let [stream] = &load(&[]).unwrap()[..] else { panic!("one entry") };
+    assert_eq!([&stream.slot, &stream.bucket, &stream.prefix], ["orders", "lake", "a/b"]);
+    assert_eq!((stream.connection.port, &stream.connection.ca_bundle), (5432, &None));
+    assert_eq!(stream.durability, Durability::Local);
+    let remote = parse_connection(" host=db  port=6 user=u sslrootcert=ca.pem ").unwrap();
+    assert_eq!((remote.port, remote.ca_bundle), (6, Some("ca.pem".into())));
+}
+
+#[test]
+fn entries_that_cannot_work_are_refused_with_the_remedy() {
+    for (argument, expected) in [
+        ("--wal.name=Orders", "lower-case letters"),
+        ("--wal.slot=a\" LOGICAL b", "lower-case letters"),
+        ("--wal.location=s3://lake", "s3://BUCKET/PREFIX"),
+        ("--wal.durability=quorum", "add [cluster]"),
+        ("--wal.connection=postgres://u:hunter2@db", "write host=HOST user=USER"),
+        ("--wal.connection=host=localhost user=u password=hunter2", "wal.password_file"),
+        ("--wal.connection=host=localhost user=u port=0", "write host=HOST user=USER"),
+        ("--wal.connection=host=/run/postgresql user=u", "over TCP"),
+        ("--wal.connection=host=db user=u", "sslrootcert=FILE"),
+        ("--wal.connection=host=localhost user=u sslmode=require", "sslrootcert=FILE"),
+    ] {
+        let error = load(&[argument]).unwrap_err();
+        assert!(error.contains(expected) && !error.contains("hunter2"), "{error}");
+    }
+    for (text, expected) in [
+        (format!("{NODE}{ENTRY}"), "set write_back.path"),
+        (format!("{NODE}{STORE}{ENTRY}{}", ENTRY.replace("orders", "other")), "an earlier entry"),
+    ] {
+        let error = attempt(&text, &[], &[]).load().unwrap_err();
+        assert!(error.contains(expected), "{error}");
+    }
+}
+
+proptest! {
+    #[test]
+    fn only_loopback_is_unencrypted_by_default(
+        text in "((host|user|port|sslmode|sslrootcert)=(db|localhost|::1|7|disable|verify-full|\\PC{0,3}) ){0,6}",
+    ) {
+        if let Ok(PostgresConnection { host, ca_bundle: None, .. }) = parse_connection(&text) {
+            prop_assert!(text.contains("sslmode=disable") || host == "localhost" || host.starts_with("::"));
+        }
+    }
+}

@@ -1,0 +1,27 @@
+//! The Prometheus families of WAL streams, one series for each `[[wal]]` entry.
+//! The time of a flush is `nilas_write_back_sync_seconds`, since the streams use that store.
+
+use nilas_wal::{State, Status};
+
+use super::exposition::Exposition;
+
+/// The families of a node with `[[wal]]`.
+pub(crate) fn wal_text(streams: &[Status]) -> String {
+    let mut page = Exposition::default();
+    let mut gauge = |name, help, value: fn(&Status) -> u64| {
+        let mut family = page.gauge(name, help);
+        streams.iter().for_each(|it| family.sample(&[("stream", &it.name)], value(it)));
+    };
+    let help = "1 while this node receives and acknowledges the stream's WAL, else 0.";
+    gauge("nilas_wal_streaming", help, |it| (it.state == State::Streaming).into());
+    let help = "1 while the stream is stopped until an operator acts, else 0.";
+    gauge("nilas_wal_stopped", help, |it| (it.state == State::Stopped).into());
+    let help = "WAL that Postgres had when it was last heard from, and that is not durable here.";
+    gauge("nilas_wal_lag_bytes", help, |it| it.lag_bytes);
+    let help = "WAL that is durable here and has not reached the bucket.";
+    gauge("nilas_wal_unarchived_bytes", help, |it| it.unarchived_bytes);
+    gauge("nilas_wal_log_bytes", "Size of the stream's log.", |it| it.log_bytes);
+    let help = "Size at which the log is full, so that commits wait for an upload.";
+    gauge("nilas_wal_log_max_bytes", help, |it| it.log_bytes_max);
+    page.into_text()
+}

@@ -1,0 +1,160 @@
+//! A connection to Postgres on a shard's ring, with or without TLS, that receives whole messages.
+//! The receiver runs on the shard of its log, so a commit is acknowledged without waking another thread.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::BytesMut;
+use nilas_net::tls::{self, ClientConfig, RECORD_BYTES_MAX};
+use nilas_shards::{Buffer, Reactor, Reading, Socket};
+use postgres_protocol::message::frontend;
+
+use crate::protocol::{self, Reply, invalid};
+
+/// The most that one receive takes, and so about the most that one sync covers.
+const RECEIVE_BYTES: usize = 512 << 10;
+/// How long each step of connecting, and each send, may take.
+const STEP_TIME_MAX: Duration = Duration::from_secs(10);
+
+/// After an error, it can only be dropped.
+pub(crate) struct Connection {
+    socket: Socket,
+    tls: Option<tls::Session>,
+    /// Plaintext that is not parsed yet.
+    input: BytesMut,
+    decrypted: Vec<u8>,
+    /// Empty while a receive has the buffer.
+    buffers: Vec<Buffer>,
+    posted: Option<Reading>,
+}
+
+impl Connection {
+    /// Connects to the first address that accepts.
+    pub(crate) async fn open(
+        reactor: &Reactor,
+        addresses: &[SocketAddr],
+    ) -> io::Result<Connection> {
+        let mut failure = invalid("the host has no address");
+        for address in addresses {
+            match reactor.timeout(STEP_TIME_MAX, reactor.connect(*address)).await {
+                Ok(Ok(socket)) => {
+                    let buffers = vec![Buffer::with_capacity(RECEIVE_BYTES)];
+                    let (tls, input, decrypted, posted) = Default::default();
+                    return Ok(Connection { socket, tls, input, decrypted, buffers, posted });
+                }
+                Ok(Err(error)) => failure = error,
+                Err(_) => failure = io::ErrorKind::TimedOut.into(),
+            }
+        }
+        Err(failure)
+    }
+
+    /// Switches to TLS, and verifies that the server's certificate is for `host`.
+    pub(crate) async fn secure(
+        &mut self,
+        config: &Arc<ClientConfig>,
+        host: &str,
+    ) -> io::Result<()> {
+        let mut request = BytesMut::new();
+        frontend::ssl_request(&mut request);
+        self.send(request).await?;
+        self.receive_in_time().await?;
+        // Further plaintext would be taken for part of the encrypted session.
+        if self.input.split()[..] != *b"S" {
+            return Err(invalid(
+                "it does not offer TLS; set ssl = on there, or sslmode=disable here",
+            ));
+        }
+        self.tls = Some(tls::Session::connect_to_host(Arc::clone(config), host).map_err(explain)?);
+        while self.tls.as_ref().is_some_and(tls::Session::is_handshaking) {
+            self.send(BytesMut::new()).await?;
+            self.receive_in_time().await?;
+        }
+        Ok(())
+    }
+
+    pub(crate) fn is_secure(&self) -> bool {
+        self.tls.is_some()
+    }
+
+    pub(crate) async fn send(&mut self, mut bytes: BytesMut) -> io::Result<()> {
+        if let Some(session) = &mut self.tls {
+            let (mut plaintext, mut records) = (&bytes[..], BytesMut::new());
+            while !plaintext.is_empty() || session.has_output() {
+                records.reserve(RECORD_BYTES_MAX);
+                match plaintext.is_empty() {
+                    true => session.take_output(&mut records),
+                    false => session.encrypt(&mut plaintext, &mut records)?,
+                }
+            }
+            bytes = records;
+        }
+        // The next receive goes to the kernel in the same system call.
+        self.post();
+        let reactor = self.socket.reactor();
+        let mut parts = reactor.parts();
+        parts.push_bytes(bytes.freeze());
+        let sent = reactor.timeout(STEP_TIME_MAX, self.socket.send(parts)).await;
+        sent.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).map(drop)
+    }
+
+    /// The next message among those that have been received.
+    pub(crate) fn take(&mut self) -> io::Result<Option<Reply>> {
+        protocol::parse(&mut self.input)
+    }
+
+    /// Waits for the next message.
+    pub(crate) async fn next(&mut self) -> io::Result<Reply> {
+        loop {
+            if let Some(reply) = self.take()? {
+                return Ok(reply);
+            }
+            self.receive_in_time().await?;
+        }
+    }
+
+    /// Receives once. Returns false, and loses nothing, if no bytes arrive within `limit`.
+    pub(crate) async fn receive(&mut self, limit: Duration) -> io::Result<bool> {
+        self.post();
+        let posted = self.posted.as_mut().expect("a receive is posted");
+        let Ok((count, buffers)) = self.socket.reactor().timeout(limit, posted).await else {
+            return Ok(false);
+        };
+        (self.posted, self.buffers) = (None, buffers);
+        if count? == 0 {
+            return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the server closed it"));
+        }
+        let mut received = self.buffers[0].filled();
+        if let Some(session) = &mut self.tls {
+            self.decrypted.clear();
+            session.decrypt(received, &mut self.decrypted).map_err(explain)?;
+            received = &self.decrypted;
+        }
+        self.input.extend_from_slice(received);
+        self.buffers[0].clear();
+        Ok(true)
+    }
+
+    async fn receive_in_time(&mut self) -> io::Result<()> {
+        self.receive(STEP_TIME_MAX).await?.then_some(()).ok_or(io::ErrorKind::TimedOut.into())
+    }
+
+    fn post(&mut self) {
+        if self.posted.is_none() {
+            self.posted = Some(self.socket.receive_vectored(std::mem::take(&mut self.buffers)));
+        }
+    }
+}
+
+impl Drop for Connection {
+    /// Frees the replication slot at once, even while the kernel still has a receive for the socket.
+    fn drop(&mut self) {
+        let _ = self.socket.shutdown(std::net::Shutdown::Both);
+    }
+}
+
+fn explain(error: tls::Error) -> io::Error {
+    io::Error::other(format!("TLS failed: {}", tls::explain(&error, "sslrootcert")))
+}

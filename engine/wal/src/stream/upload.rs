@@ -1,0 +1,185 @@
+//! Archives a stream's durable WAL and releases its records. A complete file is only ever created, and a partial file is
+//! only ever extended, both by conditional PUT. A former owner's late upload thus cannot take anything away.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use nilas_durable::{Condition, Object, ObjectError};
+
+use super::{RETRY_INTERVAL_MAX, RETRY_INTERVAL_MIN, Stream};
+use crate::Problem;
+use crate::archive::conflict_message;
+use crate::name::{FileName, Lsn, Segment, SegmentSize};
+
+/// How often the open segment is uploaded if it has grown.
+const PARTIAL_INTERVAL: Duration = Duration::from_secs(60);
+/// How often a segment is compared again with an object that differs from it.
+const CONFLICT_RETRY_INTERVAL: Duration = Duration::from_secs(30);
+/// How much is copied before the shard's other tasks may run.
+const COPY_STEP_BYTES: u64 = 128 << 10;
+
+impl Stream {
+    /// Whether a segment is complete, or the log needs space.
+    pub(super) fn is_upload_due(&self) -> bool {
+        let is_complete =
+            |it: &mut super::Backlog, size: SegmentSize| size.round_down(it.end) > it.archived;
+        self.position().is_some() && (self.with_backlog(is_complete) || self.needs_space(2))
+    }
+
+    /// Whether records that an upload would free take one part in `divisor` of the log. The last record always stays.
+    pub(super) fn needs_space(&self, divisor: u64) -> bool {
+        let (bytes, bytes_max) = self.log_bytes();
+        let has_records = self.backlog.borrow().as_ref().is_some_and(|it| it.end > it.archived);
+        has_records && bytes >= bytes_max / divisor
+    }
+
+    pub(super) async fn keep_uploading(&self) {
+        let now = || self.reactor.clock().now();
+        let (mut partial_at, mut pause) = (now().after(PARTIAL_INTERVAL), RETRY_INTERVAL_MIN);
+        loop {
+            let has_failed = self.entry.status().upload_error.is_some();
+            let is_time = now() >= partial_at;
+            if !is_time && !has_failed && !self.is_upload_due() {
+                let _ =
+                    self.reactor.timeout(partial_at.since(now()), self.upload_due.notified()).await;
+                continue;
+            }
+            match self.upload(|| is_time || has_failed || self.needs_space(2)).await {
+                Ok(()) if is_time => partial_at = now().after(PARTIAL_INTERVAL),
+                Ok(()) => pause = RETRY_INTERVAL_MIN,
+                Err(Problem::Refused(_)) => self.reactor.sleep(CONFLICT_RETRY_INTERVAL).await,
+                Err(_) => {
+                    self.reactor.sleep(pause).await;
+                    pause = RETRY_INTERVAL_MAX.min(2 * pause);
+                }
+            }
+        }
+    }
+
+    /// Uploads all that has been received so far. Success also shows that no other node has acknowledged more.
+    pub(crate) async fn flush(&self) -> Result<(), Problem> {
+        self.upload(|| true).await
+    }
+
+    /// Uploads the complete segments, and then the open one if `wants_partial` says so.
+    async fn upload(&self, wants_partial: impl Fn() -> bool) -> Result<(), Problem> {
+        let mut partial = self.partial.lock().await;
+        let uploading = async {
+            let position = self.position();
+            self.confirm().await?;
+            let Some((_, end)) = position else { return Ok(()) };
+            loop {
+                let (segment, size, archived) =
+                    self.with_backlog(|it, size| (it.open_segment(size), size, it.archived));
+                if archived >= end || (end < size.end(segment) && !wants_partial()) {
+                    return Ok(());
+                }
+                let content = self.assemble(size.start(segment), end.min(size.end(segment))).await;
+                self.put_segment(segment, size, &content, &mut partial).await?;
+                self.with_backlog(|backlog, size| backlog.note_archived(size, content));
+                // The last record keeps the stream's position.
+                let needed = self.with_backlog(|backlog, _| backlog.first_record());
+                self.log.release(needed.unwrap_or(self.log.end().saturating_sub(1)));
+                self.publish();
+            }
+        };
+        let result = uploading.await;
+        self.note_upload(result.as_ref().err());
+        result
+    }
+
+    fn note_upload(&self, problem: Option<&Problem>) {
+        if !matches!(problem, Some(Problem::Failed(_))) {
+            self.conflict.replace(problem.cloned());
+        }
+        let error = problem.map(|problem| problem.message().to_owned());
+        let before = std::mem::replace(&mut self.entry.status().upload_error, error.clone());
+        if let (None, Some(error)) = (before, error) {
+            let stream = &self.entry.settings.name;
+            tracing::warn!(stream, "WAL cannot be archived, and stays in the log: {error}");
+            self.upload_due.notify_one();
+        }
+    }
+
+    async fn assemble(&self, start: Lsn, end: Lsn) -> Bytes {
+        let mut content = Vec::with_capacity(end.since(start) as usize);
+        for at in (start.0..end.0).step_by(COPY_STEP_BYTES as usize).map(Lsn) {
+            self.reactor.pace(COPY_STEP_BYTES).await;
+            self.with_backlog(|backlog, _| {
+                let slices = backlog.slices(at..end.min(at.after(COPY_STEP_BYTES)));
+                slices.for_each(|slice| content.extend_from_slice(slice));
+            });
+        }
+        assert_eq!(content.len() as u64, end.since(start), "the backlog has the open segment");
+        content.into()
+    }
+
+    async fn put_segment(
+        &self,
+        segment: Segment,
+        size: SegmentSize,
+        content: &Bytes,
+        partial: &mut Option<(Segment, String)>,
+    ) -> Result<(), Problem> {
+        let location = &self.entry.settings.location;
+        let key = location.key(FileName::Partial(segment));
+        if content.len() as u64 == size.bytes() {
+            self.create(FileName::Segment(segment), content).await?;
+            // A partial file that stays behind is harmless, since readers prefer the complete one.
+            if partial.take().is_some_and(|(it, _)| it == segment) {
+                let _ = self.objects.delete(&key).await;
+            }
+            return Ok(());
+        }
+        // After a failure the ETag is unknown, so the next attempt compares the content again.
+        let etag = match partial.take().filter(|(it, _)| *it == segment) {
+            Some((_, etag)) => Some(etag),
+            None => match self.fetch_segment(segment, size).await? {
+                None => None,
+                Some((name, stored)) if stored.bytes.starts_with(content) => {
+                    let is_own = name == FileName::Partial(segment) && stored.bytes == content;
+                    *partial = is_own.then_some((segment, stored.etag));
+                    return Ok(());
+                }
+                Some((FileName::Partial(_), it)) if content.starts_with(&it.bytes) => Some(it.etag),
+                Some((name, _)) => return Err(Problem::Refused(conflict_message(location, name))),
+            },
+        };
+        let condition = etag.as_deref().map_or(Condition::Absent, Condition::Matches);
+        *partial = Some((segment, self.objects.put(&key, content.clone(), condition).await?));
+        Ok(())
+    }
+
+    /// Creates a file, or checks that it exists with this content.
+    pub(super) async fn create(&self, name: FileName, content: &Bytes) -> Result<(), Problem> {
+        let location = &self.entry.settings.location;
+        let key = location.key(name);
+        let conflict = match self.objects.put(&key, content.clone(), Condition::Absent).await {
+            Err(conflict @ ObjectError::Conflict) => conflict,
+            result => return Ok(result.map(drop)?),
+        };
+        let is_same = match self.objects.head(&key).await? {
+            None => return Err(conflict.into()),
+            Some((length, _)) if length != content.len() as u64 => false,
+            Some(_) => {
+                self.objects.get(&key, None, content.len()).await?.ok_or(conflict)?.bytes == content
+            }
+        };
+        is_same.then_some(()).ok_or_else(|| Problem::Refused(conflict_message(location, name)))
+    }
+
+    /// The complete file of a segment, or else its partial one.
+    pub(super) async fn fetch_segment(
+        &self,
+        segment: Segment,
+        size: SegmentSize,
+    ) -> Result<Option<(FileName, Object)>, Problem> {
+        for name in [FileName::Segment(segment), FileName::Partial(segment)] {
+            let key = self.entry.settings.location.key(name);
+            if let Some(object) = self.objects.get(&key, None, size.bytes() as usize).await? {
+                return Ok(Some((name, object)));
+            }
+        }
+        Ok(None)
+    }
+}

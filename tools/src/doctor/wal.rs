@@ -1,0 +1,74 @@
+//! The doctor's checks of a `[[wal]]` entry. It logs in to Postgres as the stream does and reads two settings, and adds
+//! the problem that the running node reports for the stream.
+
+use nilas_base::Clock;
+use nilas_engine::config::WalConfig;
+use nilas_engine::node::wal_server;
+use nilas_engine::startup::diagnosis::Check;
+use nilas_engine::wal::ServerSettings;
+use nilas_shards::{Finding, Reactor, RingBody, RingOptions, Severity, open_ring};
+use tokio::runtime::Handle;
+
+use crate::admin::{AdminPort, list};
+use crate::wal::status::problem;
+
+const NAME: &str = "wal";
+
+/// `node` is the admin port of the running node, if there is one.
+pub(super) async fn check(stream: WalConfig, node: Option<AdminPort>) -> Vec<Check> {
+    let (name, runtime) = (stream.name.clone(), Handle::current());
+    let reading = tokio::task::spawn_blocking(move || read_settings(&stream, &runtime));
+    let mut findings = match reading.await.expect("a check does not panic") {
+        Ok(settings) => warnings(&name, &settings),
+        Err(cause) => {
+            let cure = "Check wal.connection, and that Postgres accepts replication connections.";
+            vec![super::error(format!("{name}: {cause}."), "No WAL is received.", cure)]
+        }
+    };
+    if let Some(node) = node
+        && let Ok(page) = node.page("/admin/wal").await
+        && let Some(cause) = list(&page["streams"]).find(|it| it["name"] == name).and_then(problem)
+    {
+        let consequence = "WAL is not received or not archived.";
+        findings.push(super::error(
+            format!("{name}: {cause}."),
+            consequence,
+            "See `nilas wal status`.",
+        ));
+    }
+    if findings.is_empty() {
+        return vec![Check::new(NAME, None, format!("{name}: Postgres accepts the login"))];
+    }
+    findings.into_iter().map(|finding| Check::found(NAME, finding)).collect()
+}
+
+fn read_settings(stream: &WalConfig, runtime: &Handle) -> Result<ServerSettings, String> {
+    let server = wal_server(stream)?;
+    let ring = open_ring(RingBody::Epoll, RingOptions::default()).map_err(|it| it.to_string())?;
+    let reactor = Reactor::new(ring, Clock::system());
+    let settings = reactor.block_on(server.settings(&reactor, runtime));
+    reactor.close();
+    settings
+}
+
+fn warnings(name: &str, settings: &ServerSettings) -> Vec<Finding> {
+    let warning = |cause: &str, consequence, cure| Finding {
+        severity: Severity::Warning,
+        ..super::error(format!("{name}: {cause}"), consequence, cure)
+    };
+    let remote_apply = (settings.synchronous_commit == "remote_apply").then(|| {
+        warning(
+            "Postgres has synchronous_commit = remote_apply.",
+            "Nilas applies no WAL, so commits that wait for it would wait forever.",
+            "Set synchronous_commit = on.",
+        )
+    });
+    let unlimited = settings.max_slot_wal_keep_size.starts_with('-').then(|| {
+        warning(
+            "max_slot_wal_keep_size is unlimited in Postgres.",
+            "While the stream is stopped, its slot retains WAL until the server's disk is full.",
+            "Set max_slot_wal_keep_size to what that disk can spare.",
+        )
+    });
+    remote_apply.into_iter().chain(unlimited).collect()
+}
