@@ -91,6 +91,8 @@ class Site:
         """A new database system, not yet started. Small segments make tests cross many of them."""
         data = self.new_path("data")
         self.run("initdb", data, "--no-sync", "--auth=trust", "--locale=C", f"--username={USER}", f"--wal-segsize={segment_mib}")
+        with (data / "postgresql.conf").open("a") as configuration:
+            configuration.writelines(f"{name} = '{value}'\n" for name, value in SETTINGS.items())
         return self._server(data)
 
     def copy(self, backup: pathlib.Path, signal_file: str = "recovery.signal") -> "Postgres":
@@ -130,7 +132,7 @@ class Postgres:
 
     def launch(self, settings: dict | None = None, environment: dict | None = None) -> Self:
         """Starts it without waiting. `environment` is that of its restore and archive commands."""
-        options = [f"--{name}={value}" for name, value in (SETTINGS | {"port": self.port} | (settings or {})).items()]
+        options = [f"--{name}={value}" for name, value in ({"port": self.port} | (settings or {})).items()]
         command = self.site.command("postgres", "-D", self.data, *options)
         self._child = Child("Postgres", command, self.data.with_suffix(".log"), environment or {})
         return self

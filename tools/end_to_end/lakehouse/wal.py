@@ -77,7 +77,7 @@ class Archive:
 
     def command(self, node: Node, verb: str, *arguments: object, **options: Any) -> subprocess.CompletedProcess:
         """Runs `nilas wal VERB LOCATION ...` through a node. The options are those of `cli.nilas`."""
-        ports = [admin(node)] if verb in ("restore", "reset") else []
+        ports = [admin(node)] if verb in ("restore", "reset", "status") else []
         return nilas("wal", verb, self.location, *arguments, *ports, **{"env": environment(node.endpoint)} | options)
 
     def restore_command(self, site: Site, *nodes: Node) -> str:
