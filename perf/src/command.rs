@@ -90,6 +90,13 @@ pub enum Harness {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         arguments: Vec<String>,
     },
+    /// Measures Postgres commits beside pg_receivewal, and a recovery beside cp, each target as a ratio.
+    #[command(disable_help_flag = true)]
+    Wal {
+        /// Passed on to `python -m lakehouse.wal_speed`.
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+        arguments: Vec<String>,
+    },
     /// Measures nilas-query beside DuckDB and Trino on the same tables, each target as a ratio.
     #[command(disable_help_flag = true)]
     Query {
@@ -122,6 +129,7 @@ impl Harness {
             Harness::Block { arguments } => {
                 crate::wave::run_module("lakehouse.block_speed", &arguments, &[crate::wave::NODE])
             }
+            Harness::Wal { arguments } => crate::wal::run(&arguments),
             Harness::Query { arguments } => crate::query::run(&arguments),
         }
     }

@@ -45,6 +45,7 @@ mod testbed;
 pub mod time_row;
 pub mod tls;
 pub mod upload;
+mod wal;
 pub mod warm_get;
 pub mod wave;
 pub mod workload;

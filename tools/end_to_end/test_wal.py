@@ -195,7 +195,7 @@ def test_the_manual_recovers_to_a_point_in_time_and_streaming_resumes(scene):
     script = "".join(f"echo; echo BLOCK\n{block.code}" if block.language == "sh" else "echo BLOCK\n" for block in blocks)
     script = script.replace("127.0.0.1:9001", f"127.0.0.1:{scene.node.admin_port}").replace("sleep 1", "sleep 0.1")
     variables = {"PGDATA": str(primary.data), "PGHOST": "127.0.0.1", "PGPORT": str(primary.port), "PGUSER": USER}
-    path = os.pathsep.join([str(site.binaries), str(pathlib.Path(site.nilas).parent), os.environ["PATH"]])
+    path = os.pathsep.join([str(site.binaries), str(site.nilas.parent), os.environ["PATH"]])
     try:
         command = [*unprivileged(), "bash", "-euo", "pipefail", "-c", script]
         options = {"env": environment(scene.node.endpoint, PATH=path, **variables), "cwd": site.folder, "timeout": SECONDS_MAX}
@@ -280,6 +280,7 @@ def test_a_stream_refuses_wal_that_does_not_continue_its_archive(scene):
     primary.sql(COMMITS_TABLE)
     scene.catch_up(primary)
     primary.kill()
+    archive.wait_for_state(scene.node, "connecting")
     scene.restore("00000002.history", status=1)
     before = {name: archive.read(name) for name in archive.names()}
 
@@ -341,12 +342,11 @@ def test_removed_wal_stops_the_stream_until_a_reset(scene):
     assert gap["first"] <= removed <= gap["last"]
     scene.restore(removed, status=ABORTED)
 
-    # The log no longer has what this file holds.
-    primary.sql(COMMITS_TABLE)
-    scene.catch_up(primary)
-    scene.restore("00000002.history", status=1)
-    primary.sql("INSERT INTO commits VALUES (1)")
-    scene.catch_up(primary)
+    # Each restore uploads the open segment, so the log releases its first records.
+    for _ in range(3):
+        primary.sql(COMMITS_TABLE, "INSERT INTO commits VALUES (1)")
+        scene.catch_up(primary)
+        scene.restore("00000002.history", status=1)
     assert scene.node.stop() == 0
     partial = max(name for name in archive.names() if name.endswith(".partial"))
     archive.delete(partial)

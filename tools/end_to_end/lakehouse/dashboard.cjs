@@ -48,6 +48,15 @@ const steps = {
     assert(!(await page.content()).includes(token));
   },
 
+  async "shows the lag and the problem of each WAL stream"() {
+    assert(await page.isHidden("#wal-card"));
+    const stream = { name: "orders", state: "full", error: "<b>no space</b>", timeline: 1, durable: "0/3000148" };
+    Object.assign(stream, { lag_bytes: 2048, unarchived_bytes: 4096, log_bytes: 8192, log_bytes_max: 8192 });
+    await page.route("**/admin/live?*", async (route) => route.fulfill({ json: { ...(await (await route.fetch()).json()), wal: [stream] } }), { times: 2 });
+    await sees("#wal", "ordersfull: <b>no space</b>0/30001482 KiB4 KiB8 KiB");
+    await page.waitForSelector("#wal-card", { state: "hidden" });
+  },
+
   async "shows the write-back backlog, its age and its problems"() {
     await sees("#write-back", /Backlog0 keys, 0 B.*Store.* of 256 MiB$/);
     await page.route("**/admin/live?*", async (route) => {

@@ -58,14 +58,14 @@ class Site:
         backup = primary.base_backup()
     """
 
-    def __init__(self, version: int = 15) -> None:
+    def __init__(self, version: int = 15, program: pathlib.Path = NILAS) -> None:
         self.binaries = binaries(version)
         self.folder = self.give(pathlib.Path(tempfile.mkdtemp(prefix="nilas-postgres-")))
         self._servers: list[Postgres] = []
         self._numbers = itertools.count()
-        self.nilas = NILAS
-        if subprocess.run([*unprivileged(), "test", "-x", NILAS], check=False).returncode:
-            self.nilas = shutil.copy(NILAS, self.folder)
+        is_hidden = subprocess.run([*unprivileged(), "test", "-x", program], check=False).returncode
+        # The `nilas` command, where the servers' user can run it.
+        self.nilas = pathlib.Path(shutil.copy(program, self.folder)) if is_hidden else program
 
     def give(self, path: pathlib.Path) -> pathlib.Path:
         """Makes the servers' user the owner of a file."""
