@@ -13,7 +13,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_lite::future::or;
 use nilas_base::MIB;
 use nilas_durable::{Local, Log, Objects};
 use nilas_shards::Reactor;
@@ -94,9 +93,14 @@ impl Stream {
         let working = async {
             self.recover(records).await;
             self.is_recovered.set(true);
-            or(self.keep_receiving(), self.keep_uploading()).await;
+            tokio::join!(biased; self.keep_receiving(), self.keep_uploading());
         };
-        or(or(self.log.closed(), self.stopping.notified()), working).await;
+        tokio::select! {
+            biased;
+            () = self.log.closed() => {}
+            () = self.stopping.notified() => {}
+            () = working => {}
+        }
     }
 
     /// Ends all background work. An upload can still be requested.
