@@ -387,6 +387,24 @@ def test_an_origin_outage_fills_only_the_log_and_a_shutdown_uploads_everything(s
     assert recovered.commits() == {1: 1, 2: 1}
 
 
+@pytest.mark.long
+def test_after_an_accepted_loss_the_stream_continues_from_the_bucket(scene):
+    primary, archive = scene.stream(), scene.archive
+    backup = primary.base_backup()
+    primary.sql(COMMITS_TABLE, "INSERT INTO commits VALUES (1)")
+    scene.catch_up(primary)
+    scene.restore("00000002.history", status=1)
+    primary.sql("INSERT INTO commits VALUES (2)")
+    scene.catch_up(primary)
+    scene.cluster.wipe("a")
+    scene.restart()
+    scene.restore("00000002.history", status=ABORTED)
+    scene.cluster.command("accept-loss", "--yes")
+    scene.catch_up(primary)
+    primary.destroy()
+    assert archive.recover(scene.site, backup, scene.node).commits() == {1: 1, 2: 1}
+
+
 @VERSIONS
 def test_scram_over_tls_and_the_doctors_warnings(scene, origin):
     site, authority = scene.site, pki.Certificate(is_ca=True)
