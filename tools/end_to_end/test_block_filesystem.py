@@ -92,4 +92,5 @@ def test_ext4_stays_consistent_and_keeps_every_synced_file(origin, tmp_path):
                     kill_while_writing(cluster["a"], folder, synced)
             cluster.restart("a")
             cluster.form()
+        cluster.wait_until_uploaded()
     assert len(synced) >= KILLS

@@ -31,6 +31,7 @@ def cluster(request, origin, tmp_path_factory):
     with BlockCluster(origin, folder, {"block.unix_socket": folder / "nbd.sock"}, ring=request.param) as cluster:
         cluster.form("a")
         yield cluster
+        cluster.wait_until_uploaded()
 
 
 def install_client(folder, authority, certificate):
@@ -55,6 +56,7 @@ def secure(origin, tmp_path_factory):
             path.chmod(0o755)
         cluster.form("a")
         yield cluster
+        cluster.wait_until_uploaded()
 
 
 def new_device(cluster, size=SIZE):

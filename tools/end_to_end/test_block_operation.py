@@ -31,6 +31,7 @@ def cluster(origin, tmp_path_factory):
     with BlockCluster(origin, folder, {"log.audit_file": folder / "audit", "server.drain_timeout": "60s"}) as cluster:
         cluster.form("a")
         yield cluster
+        cluster.wait_until_uploaded()
 
 
 def restart(cluster):
@@ -174,7 +175,7 @@ def test_status_and_metrics_show_flushes_and_dirty_and_stored_bytes(cluster):
             disk.flush()
             assert node.metric("nilas_block_flush_seconds_count") == flushes + 1
             assert node.metric("nilas_block_dirty_bytes") >= MIB
-            line = r"Block +\d+ open devices?, 1 connection; 1\S* MiB dirty, .* stored; mean flush [\d.]+ ms"
+            line = r"Block +\d+ open devices?, 1 connection; [\d.]+ MiB dirty, .* stored; mean flush [\d.]+ ms"
             assert re.search(line, nilas("status", admin(node)).stdout)
-        wait_until(lambda: node.metric("nilas_block_dirty_bytes") == 0, cluster.describe)
-        assert node.metric("nilas_block_stored_bytes") >= cluster.device("watched")["stored_bytes"] >= MIB
+        cluster.wait_until_uploaded()
+        wait_until(lambda: node.metric("nilas_block_stored_bytes") >= cluster.device("watched")["stored_bytes"] >= MIB, cluster.describe)

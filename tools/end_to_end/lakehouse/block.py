@@ -8,7 +8,7 @@ from typing import Any
 
 from . import programs
 from .cli import admin, environment, nilas
-from .cluster import Member
+from .cluster import Member, wait_until
 from .endpoint import Endpoint
 from .nbd import Connection
 from .process import free_ports
@@ -67,6 +67,10 @@ class BlockCluster(WriteBackCluster):
         """A device's entry in `nilas block list`."""
         [device] = [each for each in json.loads(self[node].admin("/admin/block"))["devices"] if each["name"] == name]
         return dict(device)
+
+    def wait_until_uploaded(self) -> None:
+        """Waits until no running node has dirty bytes. On a busy machine, uploading them could outlast a stop."""
+        wait_until(lambda: not any(node.metric("nilas_block_dirty_bytes") for node in self.running()), self.describe)
 
     def connect(self, export: str | None, node: str = "a") -> Connection:
         return Connection(self.nbd_ports[node], export)

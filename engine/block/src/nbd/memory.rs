@@ -15,10 +15,10 @@ pub(super) const POOL_BYTES: usize = 2 * CONNECTION_BYTES_MAX;
 /// The extents in one reply to `BLOCK_STATUS`. The client asks again for the rest.
 pub(super) const EXTENTS_MAX: usize = 4096;
 
-/// A request's future, its entries in the channels, and its error message.
-const REQUEST_OVERHEAD_BYTES: usize = 4 << 10;
+/// A request's future of about 10 KiB, its entries in the channels, and its error message.
+const REQUEST_OVERHEAD_BYTES: usize = 16 << 10;
 const CONNECTION_BYTES_MAX: usize = PAYLOAD_BYTES_MAX as usize + REQUEST_OVERHEAD_BYTES;
-/// Requests that one connection has in flight. Linux and QEMU send up to 128 and 16.
+/// Requests that one connection has in flight.
 const REQUESTS_MAX: usize = 256;
 
 /// The memory that all connections share.
