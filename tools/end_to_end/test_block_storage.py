@@ -21,11 +21,19 @@ CHUNK = 64 * KIB
 
 
 @pytest.fixture(scope="module")
-def cluster(origin, tmp_path_factory):
+def shared(origin, tmp_path_factory):
     keys = {"block.dirty_bytes": DIRTY_BYTES, "block.delete_delay": "1s"}
     with BlockCluster(origin, tmp_path_factory.mktemp("storage"), keys) as cluster:
         cluster.form("a")
         yield cluster
+
+
+@pytest.fixture
+def cluster(shared):
+    """A restart takes five seconds, so a test may leave the node stopped."""
+    if not shared["a"].is_running():
+        start_again(shared)
+    return shared
 
 
 def metric(cluster, name):
@@ -45,39 +53,6 @@ def start_again(cluster):
 
 def packs(cluster, device):
     return {key for key in cluster.objects(device) if key.endswith(".pack")}
-
-
-def test_writes_wait_within_the_limits_during_an_outage_and_all_reach_the_bucket(cluster, tmp_path):
-    node, content, piece = cluster["a"], random.randbytes(48 * MIB), 256 * KIB
-    cluster.block("create", "outage", "--size", "48MiB")
-
-    def write_the_rest():
-        for offset in range(MIB, len(content), piece):
-            writer.write(offset, content[offset : offset + piece])
-
-    with cluster.connect("outage") as writer, cluster.connect("outage") as other, concurrent.futures.ThreadPoolExecutor(1) as pool:
-        writer.write(0, content[:MIB])
-        cluster.block("snapshot", "outage@before")
-        assert other.read(0, MIB) == content[:MIB]
-        memory, waits, failures = resident_bytes(node.pid), metric(cluster, "write_waits_total"), metric(cluster, "origin_failures_total")
-        with cluster.faults({"fault": "refuse"}):
-            writing = pool.submit(write_the_rest)
-            wait_until(lambda: metric(cluster, "write_waits_total") > waits and metric(cluster, "origin_failures_total") > failures + 5, cluster.describe)
-            # Reads of cached and of dirty data go on, and so do flushes.
-            other.flush()
-            assert other.read(0, 2 * MIB) == content[: 2 * MIB]
-            assert not writing.done()
-            assert DIRTY_BYTES / 2 < metric(cluster, "dirty_bytes") <= DIRTY_BYTES
-            assert node.metric("nilas_write_back_store_used_bytes") <= DIRTY_BYTES
-            # The allowance is for the buffers of the connections and of the store.
-            assert resident_bytes(node.pid) - memory < DIRTY_BYTES + 16 * MIB
-        writing.result()
-    shut_down(cluster)
-    try:
-        cluster.export("outage", tmp_path / "image")
-        assert (tmp_path / "image").read_bytes() == content
-    finally:
-        start_again(cluster)
 
 
 def test_a_write_into_a_lost_chunk_is_kept_and_the_rest_of_the_chunk_stays_unreadable(cluster):
@@ -115,8 +90,8 @@ def test_orphans_and_the_packs_of_a_deleted_snapshot_are_collected_and_nothing_e
     orphan, foreign = f"{pinned[:-9]}ffff.pack", f"{cluster.prefix}swept/notes.txt"
     for key in (orphan, foreign):
         s3.put_object(Bucket=OBJECT_BUCKET, Key=key, Body=b"left over")
-    cluster["a"].kill()
-    start_again(cluster)
+    # Deleting a snapshot makes the node find the packs of the others anew.
+    cluster.block("delete", "swept@new", "--yes")
     wait_until(lambda: orphan not in packs(cluster, "swept"), cluster.describe)
     with cluster.connect("swept@old") as snapshot:
         assert snapshot.read(0, len(old)) == old
@@ -127,6 +102,36 @@ def test_orphans_and_the_packs_of_a_deleted_snapshot_are_collected_and_nothing_e
     cluster.block("create", "swept", "--size", "1MiB")
     with cluster.connect("swept") as disk:
         assert disk.read(0, CHUNK) == bytes(CHUNK)
+
+
+def test_writes_wait_within_the_limits_during_an_outage_and_all_reach_the_bucket(cluster, tmp_path):
+    node, content, piece = cluster["a"], random.randbytes(48 * MIB), 256 * KIB
+    cluster.block("create", "outage", "--size", "48MiB")
+
+    def write_the_rest():
+        for offset in range(MIB, len(content), piece):
+            writer.write(offset, content[offset : offset + piece])
+
+    with cluster.connect("outage") as writer, cluster.connect("outage") as other, concurrent.futures.ThreadPoolExecutor(1) as pool:
+        writer.write(0, content[:MIB])
+        cluster.block("snapshot", "outage@before")
+        assert other.read(0, MIB) == content[:MIB]
+        memory, waits, failures = resident_bytes(node.pid), metric(cluster, "write_waits_total"), metric(cluster, "origin_failures_total")
+        with cluster.faults({"fault": "refuse"}):
+            writing = pool.submit(write_the_rest)
+            wait_until(lambda: metric(cluster, "write_waits_total") > waits and metric(cluster, "origin_failures_total") > failures + 5, cluster.describe)
+            # Reads of cached and of dirty data go on, and so do flushes.
+            other.flush()
+            assert other.read(0, 2 * MIB) == content[: 2 * MIB]
+            assert not writing.done()
+            assert DIRTY_BYTES / 2 < metric(cluster, "dirty_bytes") <= DIRTY_BYTES
+            assert node.metric("nilas_write_back_store_used_bytes") <= DIRTY_BYTES
+            # The allowance is for the buffers of the connections and of the store.
+            assert resident_bytes(node.pid) - memory < DIRTY_BYTES + 16 * MIB
+        writing.result()
+    shut_down(cluster)
+    cluster.export("outage", tmp_path / "image")
+    assert (tmp_path / "image").read_bytes() == content
 
 
 @pytest.mark.long
