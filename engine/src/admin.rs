@@ -2,6 +2,7 @@
 //! thread of its own, within a CPU budget, and reads what others count; purges go to the shards through a bounded
 //! queue. `admin/lifecycle` holds the phase, `admin/listener` and `admin/pacer` the limits, `admin/route` the pages.
 
+mod block;
 mod catalog;
 mod cluster;
 mod configured;
@@ -24,6 +25,7 @@ mod signature;
 mod tables;
 mod trace;
 mod transport;
+mod wal;
 mod watchdog;
 mod write_back;
 
@@ -35,6 +37,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, OnceLock, RwLock};
 
 use nilas_base::{Clock, Glob, Monotonic};
+use nilas_block::Blocks;
 use tokio::net::TcpListener;
 
 pub use lifecycle::{Lifecycle, Phase};
@@ -42,6 +45,7 @@ pub use listener::{CONNECTION_LIFETIME, CONNECTIONS_MAX};
 use nilas_cache::cluster::MemberState;
 use nilas_cache::metrics::{Metrics, Prices};
 use nilas_cache::port::purge::PurgePort;
+use nilas_cache::port::read::ReadPort;
 use nilas_cache::s3::tls::CurrentAcceptor;
 use nilas_cache::telemetry::Telemetry;
 use nilas_cache::telemetry::audit::AuditLog;
@@ -86,10 +90,16 @@ pub struct NodeView {
     pub endpoint: SocketAddr,
     /// The name of the ring body.
     pub ring: &'static str,
+    /// Its block devices, if it has `[block]`.
+    pub blocks: Option<Blocks>,
     /// Its cluster, if it is a member of one.
     pub cluster: Option<ClusterView>,
     /// Its write-back, if it has `[write_back]`.
     pub write_back: Option<WriteBack>,
+    /// Its WAL streams, if it has `[[wal]]`.
+    pub wal: Option<nilas_wal::Wal>,
+    /// Loads objects into its cache.
+    pub reads: ReadPort,
 }
 
 impl NodeView {
@@ -106,8 +116,11 @@ impl NodeView {
             telemetry: node.telemetry().clone(),
             endpoint: node.endpoint(),
             ring: node.ring().name(),
+            blocks: node.blocks().cloned(),
             cluster: node.cluster().map(|it| ClusterView::new(it.clone(), node.unresolved_seeds())),
             write_back: node.write_back().cloned(),
+            wal: node.wal().cloned(),
+            reads: node.inner_reads().clone(),
         }
     }
 }

@@ -2,17 +2,22 @@
 //! `assembly` makes a shard from its parts, on whatever ring; `thread` is the real one's life.
 
 pub mod assembly;
+mod block;
+mod catalogs;
 pub mod credentials;
 mod devices;
 mod error;
 mod live;
+mod nbd;
 mod placement;
 mod thread;
+mod wal;
 mod write_back;
 
 pub use error::StartError;
 pub use live::LiveSettings;
 pub use nilas_cache::telemetry::give_way_to_shards;
+pub use wal::wal_server;
 pub(crate) use write_back::WRITE_BACK_MISSING;
 pub use write_back::store_released;
 
@@ -22,24 +27,24 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use nilas_base::{Clock, Rng, ShardId};
+use nilas_base::{Clock, ShardId};
+use nilas_block::Blocks;
 use nilas_cache::call::Call;
 use nilas_cache::metrics::Metrics;
 use nilas_cache::owner::disk::DeviceAreas;
 use nilas_cache::port::purge::PurgePort;
 use nilas_cache::port::read::ReadPort;
 use nilas_cache::port::table_index::TableIndexPort;
-use nilas_cache::s3::access::SessionIssuer;
 use nilas_cache::s3::drain::Stage;
 use nilas_cache::telemetry::audit::{AuditLog, AuditThread};
 use nilas_cache::telemetry::trace::Tracer;
 use nilas_cache::telemetry::{Telemetry, TelemetryService};
 use nilas_config::Config;
-use nilas_origin::{Origin, OriginPort, OriginSettings, PortLimits, VendedKeys};
+use nilas_origin::{Origin, OriginPort, PortLimits, VendedKeys};
 use nilas_shards::device::OpenDevice;
 use nilas_shards::{Doorbell, Exchange, RingBody};
-use nilas_tables::catalog::{CatalogEvent, Catalogs, ProxyContext, ProxyServer};
-use nilas_tables::{Locations, Tables, TablesPorts, VendedKeyUpdater};
+use nilas_tables::catalog::{Catalogs, ProxyServer};
+use nilas_tables::{Tables, TablesPorts};
 use nilas_write_back::WriteBack;
 use tokio::runtime::Runtime;
 use tokio::sync::watch;
@@ -48,6 +53,7 @@ use crate::cluster::{Cluster, ClusterService};
 use crate::startup;
 use crate::startup::socket_file::SocketFile;
 use assembly::{Plan, clients_share};
+use catalogs::{start_proxies, watch_tables};
 use thread::Orders;
 
 /// A running node.
@@ -55,6 +61,7 @@ pub struct Node {
     endpoint: SocketAddr,
     /// Its file goes when no more connections are taken.
     socket_file: Option<SocketFile>,
+    nbd: Option<nbd::NbdService>,
     ring: RingBody,
     metrics: Metrics,
     origin: Arc<dyn Origin>,
@@ -71,6 +78,8 @@ pub struct Node {
     /// Locked until the node has gone.
     devices: Vec<OpenDevice>,
     write_back: Option<WriteBack>,
+    blocks: Option<Blocks>,
+    wal: Option<nilas_wal::Wal>,
     shards: Vec<ShardThread>,
     live: LiveSettings,
     control: Control,
@@ -102,60 +111,6 @@ fn control_runtime(shard_count: u16) -> Result<Runtime, StartError> {
         .map_err(StartError::Control)
 }
 
-/// Starts to watch the catalogs, and to work on their tables, where any are configured.
-fn watch_tables(
-    config: &Config,
-    runtime: &tokio::runtime::Handle,
-    (clock, seed): (&Clock, u64),
-    (ports, lent): (TablesPorts, VendedKeys),
-) -> Result<(Tables, Catalogs), StartError> {
-    // Of the index of files: nobody is to choose its collisions.
-    let secret = startup::random_bytes().map_err(StartError::Randomness)?;
-    let chance = (clock, &secret);
-    let tables = Tables::new(&config.tables, places(config), &ports, chance, runtime);
-    let (settings, rng, telling) = (&config.catalogs, Rng::from_seed(seed), tables.clone());
-    let mut lender = VendedKeyUpdater::new(places(config), lent);
-    let tell = move |event: &CatalogEvent| {
-        // First, so that what is read because of this is asked for with it.
-        lender.take(event);
-        telling.take(event);
-    };
-    let catalogs =
-        Catalogs::start(settings, runtime, (clock, rng), tables.pressure().clone(), tell)
-            .map_err(StartError::Catalog)?;
-    if !config.catalogs.is_empty() {
-        let _inside = runtime.enter();
-        tables.start(&config.tables, ports, catalogs.clone());
-    }
-    Ok((tables, catalogs))
-}
-
-/// Starts the catalog proxies, and has the S3 port accept the credentials that they issue.
-fn start_proxies(
-    config: &Config,
-    catalogs: &Catalogs,
-    plan: &Plan,
-    cluster: Option<&ClusterService>,
-    control: &Runtime,
-) -> Result<Vec<ProxyServer>, StartError> {
-    let issuer = match (config.auth.session_secret.as_ref(), cluster) {
-        (None, Some(service)) => service.issuer.clone(),
-        (secret, _) => SessionIssuer::new(secret).map_err(StartError::Randomness)?,
-    };
-    // With a configured secret, the query process issues sessions too.
-    let is_shared = config.auth.session_secret.is_some();
-    if is_shared || config.catalogs.iter().any(|catalog| catalog.issues_sessions()) {
-        plan.access().trust(issuer.clone());
-    }
-    let (places, clock) = (places(config), plan.clock().clone());
-    let routes = nilas_origin::Routes::new(&config.bucket_groups);
-    let barrier = write_back::barrier(plan.write_back(), cluster.map(|service| &service.cluster));
-    let context =
-        ProxyContext { routes, catalogs: catalogs.clone(), issuer, places, clock, barrier };
-    let _inside = control.enter();
-    catalogs.start_proxies(&context).map_err(StartError::Catalog)
-}
-
 /// The ports of the default origin and of the groups. Each has its own queue and an equal share of the
 /// memory, so that an origin that hangs cannot take the others' places.
 fn start_ports(
@@ -171,15 +126,6 @@ fn start_ports(
     };
     let start = || OriginPort::start(runtime, Arc::clone(origin), limits);
     (start(), config.bucket_groups.iter().map(|_| start()).collect())
-}
-
-/// Where tables' locations lead to.
-fn places(config: &Config) -> Locations {
-    let directory = match &config.origin.settings {
-        OriginSettings::LocalDirectory(local) => std::path::absolute(&local.path).ok(),
-        OriginSettings::S3(_) | OriginSettings::Cloud(_) => None,
-    };
-    Locations { buckets: config.buckets_allow.clone(), directory }
 }
 
 impl Node {
@@ -213,8 +159,13 @@ impl Node {
             catalogs.share_hints(cluster, control.handle());
         }
         if let Some(write_back) = write_back::start(config)? {
+            if let Some(blocks) = block::start(config, &write_back) {
+                plan = plan.with_blocks(blocks);
+            }
             plan = plan.with_write_back(write_back);
         }
+        let wal = wal::start(config, plan.write_back(), control.handle())?;
+        let plan = plan.with_wal(wal.clone());
         let (mut live, plan) =
             LiveSettings::start(config, plan, &origin, &tables, control.handle())?;
         live.cluster = cluster;
@@ -222,6 +173,7 @@ impl Node {
         let mut node = Node {
             endpoint: config.server.listen,
             socket_file: socket_file(config)?,
+            nbd: None,
             ring,
             metrics,
             origin,
@@ -236,12 +188,15 @@ impl Node {
             signals: Arc::default(),
             devices: Vec::new(),
             write_back: plan.write_back().cloned(),
+            blocks: plan.blocks().cloned(),
+            wal,
             shards: Vec::new(),
             live,
             control: Control(Some(control)),
         };
         let orders = Orders { purges: purge_queue, reads: read_queue, authority: authority_queue };
         node.open_devices(config)?;
+        node.claim_nbd(config)?;
         node.start_shards(config, &plan, counters, orders)?;
         Ok(node)
     }
@@ -277,6 +232,7 @@ impl Node {
                 listen: self.endpoint,
                 peer_listen: self.peer_endpoint(),
                 unix: unix.map_err(failed)?,
+                nbd: self.nbd.as_ref().map(|it| it.share()).transpose().map_err(failed)?,
                 limits: self.live.limits.subscribe(),
                 signals: Arc::clone(&self.signals),
             };
@@ -389,6 +345,7 @@ impl Node {
         self.signals.stage.send_replace(Stage::Announced);
         self.control.sleep(drain.delay);
         self.socket_file = None;
+        self.nbd.iter_mut().for_each(nbd::NbdService::drain);
         self.proxies.iter().for_each(ProxyServer::drain);
         self.signals.stage.send_replace(Stage::Closing(drain.idle_timeout));
         let clock = Clock::system();
@@ -401,6 +358,8 @@ impl Node {
             }
             self.control.sleep(DRAIN_LOOK_INTERVAL);
         }
+        self.upload_blocks();
+        self.stop_wal();
         self.leave_cluster(&clock);
         self.end_shards();
         self.tables.heat().checkpoint();
@@ -429,7 +388,8 @@ impl Node {
         use nilas_cache::metrics::Resource;
         let cells = self.metrics.shards().iter();
         let of_shards = cells.map(|cells| cells.used[Resource::Connections.index()].get());
-        of_shards.chain(self.proxies.iter().map(ProxyServer::connections)).sum()
+        let of_nbd = self.nbd.iter().map(|it| it.server.connections());
+        of_shards.chain(of_nbd).chain(self.proxies.iter().map(ProxyServer::connections)).sum()
     }
 
     fn ring_all(&self) {

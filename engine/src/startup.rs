@@ -36,6 +36,7 @@ pub use privileges::drop_privileges;
 pub use systemd::notify_systemd;
 pub use write_back::STORE_FILE_NAME;
 
+use nilas_block::nbd;
 use nilas_cache::s3::connection::TURNED_AWAY_MAX;
 use nilas_cache::s3::tls::{Certificates, TlsSettings};
 use nilas_config::Config;
@@ -77,6 +78,7 @@ pub fn probe(config: &Config) -> Result<ProbeReport, Refusal> {
     findings.extend(port::probe("server.admin", "--server.admin", config.server.admin).err());
     findings.extend(config.cluster.iter().flat_map(cluster::probe));
     findings.extend(config.server.tls.as_ref().and_then(unusable_tls));
+    findings.extend(config.wal.iter().filter_map(unusable_wal_ca));
     findings.extend(config.log.audit_file.as_deref().and_then(audit::probe));
     findings.extend(config.telemetry.access_log_file.as_deref().and_then(audit::probe_access_log));
     findings.extend(config.auth.credentials_file.as_deref().and_then(exposed));
@@ -124,7 +126,17 @@ fn memory_finding(config: &Config) -> Option<Finding> {
     let other_bytes = catalog_bytes.saturating_add(tls_bytes(config)).saturating_add(queue_bytes);
     let other_bytes = other_bytes.saturating_add(cluster::memory_bytes(config));
     let other_bytes = other_bytes.saturating_add(write_back::memory_bytes(config));
+    let block_bytes = config.block.as_ref().map(|it| it.dirty_bytes + nbd::MEMORY_BYTES_MAX);
+    let other_bytes = other_bytes.saturating_add(block_bytes.unwrap_or(0));
+    let wal_bytes = config.wal.len() as u64 * nilas_wal::STREAM_MEMORY_BYTES;
+    let other_bytes = other_bytes.saturating_add(wal_bytes);
     memory::probe(&config.cache, &config.limits, other_bytes, shards)
+}
+
+fn unusable_wal_ca(stream: &nilas_config::WalConfig) -> Option<Finding> {
+    let cause = crate::node::wal_server(stream).err()?;
+    let cure = "Correct sslrootcert in wal.connection.".to_owned();
+    Some(fatal(format!("{cause}."), "Postgres could not be verified.", cure))
 }
 
 fn heat_checkpoint(path: &Path) -> Option<Finding> {

@@ -3,6 +3,7 @@
 //! Nothing that serves a client depends on this crate.
 
 mod admin;
+mod block;
 mod cache;
 pub mod cli;
 mod cluster;
@@ -23,6 +24,7 @@ mod status;
 mod tables;
 mod top;
 mod trace;
+mod wal;
 mod write_back;
 
 pub use nilas_checks::{python, root, tidy, verify};

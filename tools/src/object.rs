@@ -18,7 +18,7 @@ use nilas_engine::origin::{CredentialSource, S3Settings};
 use serde_json::json;
 
 pub(crate) use get::GetArguments;
-pub(crate) use list::ListArguments;
+pub(crate) use list::{Entry, ListArguments, list_objects};
 pub(crate) use put::PutArguments;
 
 use crate::exit::{Exit, Failure, Report};
@@ -27,7 +27,7 @@ use client::{Client, request};
 
 #[derive(Args)]
 #[command(next_help_heading = "S3 options")]
-struct EndpointArguments {
+pub(crate) struct EndpointArguments {
     /// The S3 endpoint [env: AWS_ENDPOINT_URL] [default: http://127.0.0.1:9000]
     #[arg(long, value_name = "URL")]
     endpoint: Option<String>,
@@ -36,7 +36,7 @@ struct EndpointArguments {
     region: Option<String>,
     /// PEM file of the CAs to trust [env: AWS_CA_BUNDLE]
     #[arg(long, value_name = "FILE")]
-    ca_bundle: Option<PathBuf>,
+    pub(crate) ca_bundle: Option<PathBuf>,
     /// The AWS profile to use, even if AWS_ACCESS_KEY_ID is set [env: AWS_PROFILE]
     #[arg(long)]
     profile: Option<String>,
@@ -46,7 +46,7 @@ struct EndpointArguments {
 }
 
 impl EndpointArguments {
-    fn client(&self) -> Result<Client, Failure> {
+    pub(crate) fn client(&self) -> Result<Client, Failure> {
         let variable = |names: &[&str]| {
             names.iter().find_map(|name| std::env::var(name).ok().filter(|it| !it.is_empty()))
         };

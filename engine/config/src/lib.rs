@@ -3,6 +3,7 @@
 //! Nothing here opens a port or writes a file; see `startup` for what the machine must have.
 
 mod aws;
+mod block;
 mod bucket_group;
 mod build;
 mod catalog;
@@ -32,6 +33,7 @@ mod table;
 mod unit;
 mod validate;
 mod value_file;
+mod wal;
 mod warm;
 mod write_back;
 
@@ -45,6 +47,7 @@ use std::time::Duration;
 
 use nilas_cache::settings::ClientLimits;
 
+pub use block::BlockConfig;
 pub use cluster::{ClusterConfig, ClusterSecrets, PeerAddress};
 pub use credential_file::{credentials_file_warnings, exposure, read_credentials_file};
 pub use device::DiskDevice;
@@ -59,6 +62,7 @@ pub use setting::{Setting, SettingId, Settings, Source};
 pub use suggest::{nearest, nearest_setting};
 pub use table::KEYS;
 pub use unit::{duration_text, parse_duration, parse_size, size_text};
+pub use wal::{PostgresConnection, WalConfig};
 pub use write_back::WriteBackConfig;
 
 pub use nilas_base::{Glob, HIDDEN, Network, Secret};
@@ -141,6 +145,10 @@ pub struct Config {
     pub cluster: Option<ClusterConfig>,
     /// The write-back store and layout, if the node has them.
     pub write_back: Option<WriteBackConfig>,
+    /// The Postgres servers whose WAL is received.
+    pub wal: Vec<WalConfig>,
+    /// The block devices, if the node serves any.
+    pub block: Option<BlockConfig>,
     /// The settings of `nilas-query`, which the node ignores.
     pub query: QueryConfig,
     /// What one client may take.

@@ -8,17 +8,19 @@ use axum::routing::get;
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 
 /// Path, content type, content.
-const FILES: [(&str, &str, &str); 10] = [
+const FILES: &[(&str, &str, &str)] = &[
     ("/", "text/html; charset=utf-8", include_str!("dashboard/index.html")),
     ("/dashboard/style.css", "text/css; charset=utf-8", include_str!("dashboard/style.css")),
     ("/dashboard/icon.svg", "image/svg+xml", include_str!("dashboard/icon.svg")),
     ("/dashboard/main.js", SCRIPT, include_str!("dashboard/main.js")),
     ("/dashboard/view.js", SCRIPT, include_str!("dashboard/view.js")),
+    ("/dashboard/block.js", SCRIPT, include_str!("dashboard/block.js")),
     ("/dashboard/chart.js", SCRIPT, include_str!("dashboard/chart.js")),
     ("/dashboard/live.js", SCRIPT, include_str!("dashboard/live.js")),
     ("/dashboard/cluster.js", SCRIPT, include_str!("dashboard/cluster.js")),
     ("/dashboard/query.js", SCRIPT, include_str!("dashboard/query.js")),
     ("/dashboard/tables.js", SCRIPT, include_str!("dashboard/tables.js")),
+    ("/dashboard/wal.js", SCRIPT, include_str!("dashboard/wal.js")),
 ];
 
 /// No inline code, no other origin, no framing; with Trusted Types no string can become markup.
@@ -28,7 +30,7 @@ const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; i
 
 /// A route for each file.
 pub(super) fn routes<S: Clone + Send + Sync + 'static>() -> Router<S> {
-    FILES.into_iter().fold(Router::new(), |router, (path, kind, content)| {
+    FILES.iter().fold(Router::new(), |router, &(path, kind, content)| {
         router.route(path, get(([(header::CONTENT_TYPE, kind)], content)))
     })
 }

@@ -48,10 +48,12 @@ pub(super) async fn poll(
     page["time_ms"] = json!(now.0);
     page["node"] = node_json(&state, node);
     page["savings"] = json!(state.prices.savings(&node.metrics, origin.as_ref()));
+    page["block"] = super::block::summary_json(node);
     page["history"] = json!(live.history(query.since));
     page["slow"] = json!(live.slow_requests(LIVE_ROWS_MAX));
     page["top"] = live.top(&node.tables.index(), LIVE_ROWS_MAX, now);
     page["write_back"] = super::write_back::summary_json(node);
+    page["wal"] = super::wal::streams_json(node);
     if let Some(view) = &node.cluster {
         page["cluster"] = view.json(&node.metrics);
     }

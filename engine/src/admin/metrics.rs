@@ -1,5 +1,6 @@
 //! Renders the node's counters as the Prometheus page and as JSON.
 
+mod block;
 mod catalog;
 mod cluster;
 mod disk;
@@ -8,15 +9,18 @@ mod family;
 mod monitoring;
 mod stats;
 mod tables;
+mod wal;
 mod write_back;
 
 #[cfg(test)]
 mod tests;
 
+pub(crate) use block::block_text;
 pub(crate) use cluster::{cluster_text, peer_traffic_json};
 pub use exposition::{CONTENT_TYPE, Exposition};
 pub use family::{NodeFacts, prometheus_text};
 pub(crate) use monitoring::monitoring_text;
 pub use stats::{stats_json, summary_json};
 pub use tables::tables_text;
+pub(crate) use wal::wal_text;
 pub(crate) use write_back::write_back_text;

@@ -95,8 +95,11 @@ impl Server {
             telemetry: Telemetry::default(),
             endpoint: self.address,
             ring: "epoll",
+            blocks: None,
             cluster: None,
             write_back: None,
+            wal: None,
+            reads: nilas_cache::port::read::ReadPort::pair().0,
         }
     }
 

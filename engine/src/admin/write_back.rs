@@ -11,6 +11,7 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Json, Response};
 use axum::routing::{get, post};
 use nilas_cache::object::purge_log::{Purge, PurgeScope};
+use nilas_ec::StreamId;
 use nilas_write_back::{Error, WriteBack};
 use serde_json::{Value, json};
 
@@ -98,7 +99,7 @@ async fn run(state: Arc<AdminState>, route: &'static Route, request: Request) ->
         let subject = command.as_ref().map(Command::subject).unwrap_or_default();
         let result = execute(&state, command).await;
         let status = result.as_ref().err().map_or(StatusCode::OK, |failure| failure.refusal.0);
-        record::note_write_back(&state, peer, route.operation, &subject, status);
+        record::note_command(&state, peer, route.operation, &subject, status);
         respond(result)
     });
     task.await.unwrap_or_else(|_| StatusCode::INTERNAL_SERVER_ERROR.into_response())
@@ -126,7 +127,7 @@ async fn execute(state: &AdminState, command: Result<Command, Refusal>) -> Resul
                     false => PurgeScope::Prefix(prefix),
                 },
             });
-            let purges = purges.collect();
+            let purges = purges.filter(|_| !StreamId(partition).is_named()).collect();
             purge_after(node, write_back.accept_loss(partition).await, purges).await?;
         }
     }

@@ -7,6 +7,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use nilas_base::{Clock, Rng, ShardId};
+use nilas_block::Blocks;
 use nilas_cache::call::{Call, CallPool};
 use nilas_cache::cluster::{Cluster, ShardCluster};
 use nilas_cache::home::open::{self, SequentialReads};
@@ -43,6 +44,7 @@ use nilas_shards::eviction::EvictionKind;
 use nilas_shards::store::{INDEX_BYTES_FIXED, INDEX_BYTES_PER_SECTOR_MAX, Store, StoreConfig};
 use nilas_shards::{ExchangeSeat, Lane, Listener, LocalSemaphore, Reactor, RingBody};
 use nilas_tables::Tables;
+use nilas_wal::Wal;
 use nilas_write_back::WriteBack;
 
 use crate::node::credentials::CredentialSource;
@@ -76,6 +78,8 @@ pub struct Plan {
     patience: OriginPatience,
     cluster: Option<Cluster>,
     write_back: Option<WriteBack>,
+    blocks: Option<Blocks>,
+    wal: Option<Wal>,
     seed: u64,
 }
 
@@ -144,6 +148,8 @@ impl Plan {
             },
             cluster: None,
             write_back: None,
+            blocks: None,
+            wal: None,
             seed: 0,
         }
     }
@@ -165,6 +171,17 @@ impl Plan {
     #[must_use]
     pub fn with_write_back(self, write_back: WriteBack) -> Plan {
         Plan { write_back: Some(write_back), ..self }
+    }
+
+    /// The same plan with block devices, which need the write-back that they were made for.
+    #[must_use]
+    pub fn with_blocks(self, blocks: Blocks) -> Plan {
+        Plan { blocks: Some(blocks), ..self }
+    }
+
+    /// The same plan with WAL streams, which need write-back.
+    pub(super) fn with_wal(self, wal: Option<Wal>) -> Plan {
+        Plan { wal, ..self }
     }
 
     /// The same plan with another seed for what is drawn at random.
@@ -231,6 +248,10 @@ impl Plan {
 
     pub(super) fn write_back(&self) -> Option<&WriteBack> {
         self.write_back.as_ref()
+    }
+
+    pub(super) fn blocks(&self) -> Option<&Blocks> {
+        self.blocks.as_ref()
     }
 
     /// The clock of every shard.
@@ -327,7 +348,11 @@ impl Plan {
         }
         tasks::start(shard, listener, self.pressure.clone());
         match &self.write_back {
-            Some(write_back) => write_back.start(shard),
+            Some(write_back) => {
+                let local = write_back.start(shard);
+                self.blocks.iter().for_each(|blocks| blocks.start(&local));
+                self.wal.iter().for_each(|wal| wal.start(&local));
+            }
             None => nilas_write_back::start_unconfigured(shard),
         }
     }

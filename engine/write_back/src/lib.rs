@@ -12,7 +12,6 @@ mod multipart;
 mod overlay;
 mod owner;
 mod policy;
-mod probe;
 mod put;
 mod read;
 mod relay;
@@ -26,7 +25,7 @@ pub use handle::WriteBack;
 pub use nilas_durable::SYNC_BOUNDS_US;
 pub use nilas_ec::partition::{Backlog, Stuck};
 pub use nilas_ec::{Geometry, StoreId};
-pub use status::{Metrics, PolicyStatus, Status, StoreStatus, SyncLatency};
+pub use status::{LogStatus, Metrics, PolicyStatus, Status, StoreStatus, SyncLatency};
 pub use unconfigured::start_unconfigured;
 
 use std::time::Duration;
@@ -94,5 +93,14 @@ pub enum Error {
 impl From<nilas_durable::LayoutError> for Error {
     fn from(error: nilas_durable::LayoutError) -> Error {
         Error::Unavailable(error.to_string())
+    }
+}
+
+impl From<nilas_durable::LogError> for Error {
+    fn from(error: nilas_durable::LogError) -> Error {
+        match error {
+            nilas_durable::LogError::Unavailable(message) => Error::Unavailable(message),
+            error => Error::Invalid(error.to_string()),
+        }
     }
 }

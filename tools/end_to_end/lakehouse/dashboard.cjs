@@ -48,6 +48,15 @@ const steps = {
     assert(!(await page.content()).includes(token));
   },
 
+  async "shows the lag and the problem of each WAL stream"() {
+    assert(await page.isHidden("#wal-card"));
+    const stream = { name: "orders", state: "full", error: "<b>no space</b>", timeline: 1, durable: "0/3000148" };
+    Object.assign(stream, { lag_bytes: 2048, unarchived_bytes: 4096, log_bytes: 8192, log_bytes_max: 8192 });
+    await page.route("**/admin/live?*", async (route) => route.fulfill({ json: { ...(await (await route.fetch()).json()), wal: [stream] } }), { times: 2 });
+    await sees("#wal", "ordersfull: <b>no space</b>0/30001482 KiB4 KiB8 KiB");
+    await page.waitForSelector("#wal-card", { state: "hidden" });
+  },
+
   async "shows the write-back backlog, its age and its problems"() {
     await sees("#write-back", /Backlog0 keys, 0 B.*Store.* of 256 MiB$/);
     await page.route("**/admin/live?*", async (route) => {
@@ -57,6 +66,17 @@ const steps = {
     }, { times: 2 });
     await sees("#write-back", /3 keys, 2 KiBOldest write1\.5 min.*Stuck keys1Layouthalted/);
     await sees("#write-back", "0 keys");
+  },
+
+  async "shows the block devices, their flush latency and their bytes"() {
+    await sees("#block", /^Open devices0Connections0.*Dirty0 BStored0 B$/);
+    await page.route("**/admin/live?*", async (route) => {
+      const json = await (await route.fetch()).json();
+      Object.assign(json.block, { flushes: 4, flush_micros: 2000, dirty_bytes: 2048, stored_bytes: 3 << 20 });
+      await route.fulfill({ json });
+    }, { times: 2 });
+    await sees("#block", /last minute500 µsDirty2 KiBStored3 MiB/);
+    await sees("#block", "Dirty0 B");
   },
 
   async "shows the query rate, the hit ratios of its caches, and a query process that is gone"() {
@@ -129,6 +149,7 @@ const steps = {
     await page.goto(bareUrl);
     await signIn(token);
     await sees("#catalogs", "No catalog is watched");
+    assert(await page.isHidden("#block-card"));
     assert(await page.isHidden("#write-back-card"));
     assert(await page.isHidden("#query-card"));
     assert.doesNotMatch(await page.innerHTML("body"), /NaN|undefined|null|Cannot update/);

@@ -52,7 +52,7 @@ impl Client {
     }
 
     /// The response, if its status is 2xx.
-    pub(super) async fn send(&self, request: OriginRequest) -> Result<OriginAnswer, Failure> {
+    pub(crate) async fn send(&self, request: OriginRequest) -> Result<OriginAnswer, Failure> {
         let action = format!("{} {}", request.method, request.path_raw);
         let has_body = request.method != Method::HEAD;
         let mut response = self.exchange(request).await?;
@@ -104,7 +104,7 @@ pub(crate) fn request(method: Method, at: &Location, query: &[(&str, &str)]) -> 
 }
 
 /// Adds a body. The signature covers its SHA-256, so the server verifies it.
-pub(super) fn with_body(request: OriginRequest, bytes: Bytes) -> OriginRequest {
+pub(crate) fn with_body(request: OriginRequest, bytes: Bytes) -> OriginRequest {
     if bytes.is_empty() {
         return request;
     }
