@@ -33,7 +33,7 @@ nilas-query: SQL on Iceberg tables, read and written through a Nilas node.
 Usage: nilas-query [FILE] [--section.key VALUE]...
 
 It takes the same file, flags and environment variables as nilas-server; nilas-server --help lists
-them all. It uses [[catalog]], [[credentials]], [auth], [tls], [log] and the section below.
+them all. It uses [[catalog]], [[credentials]], [auth], [tls], [log] and the sections below.
 
       --config FILE      the TOML configuration file; the same as FILE [NILAS_CONFIG]
       --check            check the configuration, TLS files and spill directory, then exit

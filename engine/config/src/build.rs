@@ -80,6 +80,7 @@ pub(super) fn config(settings: Settings, inputs: &Inputs) -> Result<Config, Conf
         cluster: cluster(&reader, stores, secrets),
         write_back: write_back(&reader),
         query: query::read(&reader),
+        search: query::search(&reader),
         auth,
         cache,
         disk,
@@ -559,6 +560,7 @@ mod tests {
         cluster(&reader, Stores { cache: &cache, disk: disk.as_ref() }, None);
         write_back(&reader);
         query::read(&reader);
+        query::search(&reader);
         origin(&reader);
         s3(&reader);
         azure(&reader);

@@ -54,7 +54,7 @@ pub use flag::Task;
 pub use help::{help_text, reference_markdown, wrapped};
 pub use key::{Key, KeyIndex, sections};
 pub use kind::{Kind, Value};
-pub use query::{QueryConfig, QueryRole, endpoint_url};
+pub use query::{QueryConfig, QueryRole, SearchConfig, endpoint_url};
 pub use setting::{Setting, SettingId, Settings, Source};
 pub use suggest::{nearest, nearest_setting};
 pub use table::KEYS;
@@ -143,6 +143,8 @@ pub struct Config {
     pub write_back: Option<WriteBackConfig>,
     /// The settings of `nilas-query`, which the node ignores.
     pub query: QueryConfig,
+    /// The settings of vector search and graph traversal in `nilas-query`.
+    pub search: SearchConfig,
     /// What one client may take.
     pub limits: LimitsConfig,
     /// The admin port's CPU budget.

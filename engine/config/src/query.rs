@@ -1,5 +1,5 @@
-//! The `[query]` section, which configures the separate process `nilas-query`.
-//! No rule relates it to other sections, so its defaults can never keep a node from starting.
+//! The `[query]` and `[search]` sections, which configure the separate process `nilas-query`.
+//! No rule relates them to other sections, so their defaults can never keep a node from starting.
 
 #[cfg(test)]
 mod tests;
@@ -56,6 +56,23 @@ pub struct QueryConfig {
     pub running_per_caller: u32,
     /// Queries that one caller may have waiting.
     pub queued_per_caller: u32,
+}
+
+/// `[search]`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SearchConfig {
+    /// Memory for decoded vectors, indexes, graphs and returned columns.
+    pub cache_bytes: u64,
+    /// Whether a snapshot without an index may use an ancestor's.
+    pub use_ancestor_index: bool,
+    /// The smallest table that gets background builds.
+    pub index_rows_min: u64,
+    /// The time without commits after which a background build starts.
+    pub index_delay: Duration,
+    /// The catalog of the S3 Vectors API; `None` means the only one.
+    pub catalog: Option<String>,
+    /// Nodes that one traversal may visit.
+    pub visited_nodes_max: u64,
 }
 
 /// `http://host:port` or `https://host:port`, as this machine's clients reach an address.

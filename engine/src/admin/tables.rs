@@ -58,6 +58,14 @@ fn table_json(id: &TableId, table: &RegisteredTable) -> Value {
     let metadata = table.state.as_ref().map(|state| state.metadata());
     let manifests = table.state.as_ref().map(|state| state.manifests().count());
     let warmth = &table.warmth;
+    let vector_indexes = table.vector_indexes.iter().map(|index| {
+        json!({
+            "column": metadata.and_then(|it| it.field(index.field_id)).map(|field| &*field.path),
+            "snapshot_id": index.snapshot_id,
+            "current": metadata.and_then(|it| it.current_snapshot_id) == Some(index.snapshot_id),
+            "bytes": index.bytes,
+        })
+    });
     json!({
         "table": id.to_string(),
         "catalog": &*id.catalog,
@@ -70,6 +78,7 @@ fn table_json(id: &TableId, table: &RegisteredTable) -> Value {
         "snapshot_id": metadata.and_then(|it| it.current_snapshot_id),
         "snapshots": metadata.map(|it| it.snapshots.len()),
         "manifests": manifests,
+        "vector_indexes": vector_indexes.collect::<Vec<_>>(),
         "read_at": date(table.read_at),
         "memory_bytes": table.memory_bytes,
         "trouble": table.trouble,

@@ -19,6 +19,7 @@ mod recheck;
 mod registry;
 mod repairs;
 mod settings;
+pub mod statistics;
 mod vended;
 mod warm;
 mod work;

@@ -18,6 +18,7 @@ use super::index::Latest;
 use super::reader::{ReadTrouble, Reader};
 use super::recheck::{Cached, Fetched, Recheck};
 use super::registry::{News, Registry, TableId, Waiting};
+use super::statistics::{self, VectorIndex};
 
 /// Objects that are fetched before they are parsed together.
 const MISSING_A_STEP: usize = 32;
@@ -106,8 +107,9 @@ async fn read_once(reading: &Reading, id: &TableId, news: News, channel: &Channe
     // There are two indexes while one is built.
     let index = 2 * reading.latest.get().memory_bytes() as u64;
     let room = reading.memory_bytes.saturating_sub(others.saturating_sub(own) + index);
+    let indexes = statistics::indexes(&reading.reader, &metadata).await;
     let end = read_state(reading, old, metadata, room).await;
-    put(reading, id, channel, end)
+    put(reading, id, channel, end, indexes)
 }
 
 /// Reads the state that `metadata` describes, and reuses the parts of `old` unless the catalog contradicts them.
@@ -133,7 +135,13 @@ async fn read_state(
     complete(reading, state, cached, room_bytes).await
 }
 
-fn put(reading: &Reading, id: &TableId, channel: &Channel, end: End) -> bool {
+fn put(
+    reading: &Reading,
+    id: &TableId,
+    channel: &Channel,
+    end: End,
+    indexes: Vec<VectorIndex>,
+) -> bool {
     let (state, trouble, is_done) = match end {
         End::Whole(state) => (Some(state), None, true),
         End::Part(state, cause) => (Some(state), Some(cause), false),
@@ -146,6 +154,7 @@ fn put(reading: &Reading, id: &TableId, channel: &Channel, end: End) -> bool {
     let generation = reading.shelf.next_generation();
     reading.shelf.with_own(id, channel, |table| {
         table.state = state.map(Arc::new);
+        table.vector_indexes = indexes;
         table.generation = generation;
         table.is_read = is_done;
         table.trouble = trouble;

@@ -13,6 +13,7 @@ use nilas_iceberg::state::TableState;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
 use super::faults::JobFault;
+use super::statistics::VectorIndex;
 
 /// Memory for metadata that waits on the shelf, in KiB; what comes above that is read from where it lies.
 const WAITING_KIB_MAX: usize = 64 << 10;
@@ -125,6 +126,8 @@ pub struct RegisteredTable {
     pub read_at: Option<UnixMillis>,
     /// How far it has been warmed.
     pub warmth: Warmth,
+    /// The vector indexes in its latest statistics file.
+    pub vector_indexes: Vec<VectorIndex>,
     /// The first files that warming jobs could not use.
     pub(super) job_faults: Vec<JobFault>,
 }
@@ -258,6 +261,7 @@ impl RegisteredTable {
             memory_bytes: 0,
             read_at: None,
             warmth: Warmth::default(),
+            vector_indexes: Vec::new(),
             job_faults: Vec::new(),
         }
     }

@@ -65,8 +65,24 @@ pub(super) fn tables(page: &Value) -> String {
                 + number(&index["footer_bytes"])
         ),
     ));
+    for table in tables {
+        let name = full_name(table);
+        lines.extend(vector_indexes(table).map(|index| format!("{name}: vector index on {index}")));
+    }
     lines.extend(tables.iter().filter_map(first_fault).take(FAULTY_TABLES_SHOWN_MAX));
     lines.join("\n")
+}
+
+/// Each vector index of a table: its column, size and snapshot.
+fn vector_indexes(table: &Value) -> impl Iterator<Item = String> {
+    table["vector_indexes"].as_array().into_iter().flatten().map(|index| {
+        let snapshot = match index["current"] == true {
+            true => "the current snapshot".to_owned(),
+            false => format!("the earlier snapshot {}", index["snapshot_id"]),
+        };
+        let size = size_text(number(&index["bytes"]));
+        format!("{}, {size}, built from {snapshot}", text(&index["column"]))
+    })
 }
 
 /// A line with the first thing that is wrong with a table.
@@ -95,6 +111,7 @@ pub(super) fn table(table: &Value) -> String {
             number(&warmth["failed"]),
         ),
     ];
+    lines.extend(vector_indexes(table).map(|index| format!("index      {index}")));
     if let Some(trouble) = table["trouble"].as_str().map(escape) {
         lines.push(format!("error      {trouble}"));
     }

@@ -1,7 +1,8 @@
-//! From the keys of `[query]` to typed values.
+//! From the keys of `[query]` and `[search]` to typed values.
 
 use super::Reader;
-use crate::{QueryConfig, QueryRole, endpoint_url};
+use crate::kind::Value;
+use crate::{QueryConfig, QueryRole, SearchConfig, endpoint_url};
 
 pub(super) fn read(reader: &Reader<'_>) -> QueryConfig {
     let size = |name| reader.size("query", name);
@@ -34,5 +35,17 @@ pub(super) fn read(reader: &Reader<'_>) -> QueryConfig {
         upload_bytes: size("upload_bytes"),
         running_per_caller: count("running_per_caller"),
         queued_per_caller: count("queued_per_caller"),
+    }
+}
+
+pub(super) fn search(reader: &Reader<'_>) -> SearchConfig {
+    let use_ancestor_index = reader.value("search", "use_ancestor_index");
+    SearchConfig {
+        cache_bytes: reader.size("search", "cache_bytes"),
+        use_ancestor_index: matches!(use_ancestor_index, Value::Boolean(true)),
+        index_rows_min: reader.count("search", "index_rows_min") as u64,
+        index_delay: reader.duration("search", "index_delay"),
+        catalog: reader.optional_text("search", "catalog"),
+        visited_nodes_max: reader.count("search", "visited_nodes_max") as u64,
     }
 }

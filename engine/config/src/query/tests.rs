@@ -37,7 +37,9 @@ fn a_node_may_use_the_default_port_of_the_query_process() {
 #[test]
 fn a_change_of_the_section_asks_for_no_restart_of_the_node() {
     let running = attempt("", &[], &[]).config();
-    let wanted = attempt("[query]\nrole = 'write'\nspill_path = '/spill'\n", &[], &[]).config();
+    let file = "[query]\nrole = 'write'\nspill_path = '/spill'\n[search]\nindex_rows_min = 5\n";
+    let wanted = attempt(file, &[], &[]).config();
+    assert_eq!((wanted.search.index_rows_min, wanted.search.cache_bytes), (5, GIB));
     assert_eq!(wanted.query.role, QueryRole::Write);
     let next = running.reloaded(&wanted, &Inputs { cores: 2, ..Inputs::default() }).unwrap();
     assert!(next.differences(&wanted).is_empty() && running.differences(&next).is_empty());

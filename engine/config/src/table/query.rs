@@ -1,6 +1,7 @@
-//! The keys of `[query]`. Only `nilas-query` acts on them; the node accepts them so that both processes can share a file.
+//! The keys of `[query]` and `[search]`.
+//! Only `nilas-query` acts on them; the node accepts them so that both processes can share a file.
 
-use super::{BUDGET, DAY, KIB, Key, Kind, TIMEOUT, key};
+use super::{BUDGET, DAY, KIB, Key, Kind, SECOND, TIMEOUT, key};
 
 /// A size for which 0 turns something off.
 const OPTIONAL_BUDGET: Kind = Kind::Size { min: 0, max: 1 << 50 };
@@ -47,4 +48,20 @@ pub(super) const KEYS: &[Key] = &[
         "Queries that one access key or bearer token may run at a time; further ones are queued."),
     key("query", "queued_per_caller", Kind::Count { min: 0, max: 10_000 }, Some("32"),
         "Queries that one caller may have in the queue; further ones get 429."),
+    key("search", "cache_bytes", BUDGET, Some("1GiB"),
+        "Memory of nilas-query for decoded vectors, vector indexes, graphs and the columns that searches return. \
+         Larger tables are searched by a scan. The node ignores this section."),
+    key("search", "use_ancestor_index", Kind::Boolean, Some("false"),
+        "Whether a snapshot without a vector index may use that of an ancestor. Rows deleted since then are masked, \
+         and files added since then are scanned."),
+    key("search", "index_rows_min", Kind::Count { min: 1, max: 1_000_000_000 }, Some("10000"),
+        "Tables with fewer rows get no background index builds. CREATE INDEX builds for any size."),
+    key("search", "index_delay", Kind::Duration { min_ns: 0, max_ns: 300 * SECOND }, Some("10s"),
+        "How long a table must be without commits before a background index build starts. The build starts after 5 \
+         minutes at the latest."),
+    key("search", "catalog", Kind::Text, None,
+        "The name of the [[catalog]] whose namespaces are the vector buckets of the S3 Vectors API. It can be left \
+         out if there is only one."),
+    key("search", "visited_nodes_max", Kind::Count { min: 1, max: 1_000_000_000 }, Some("10000000"),
+        "Nodes that one graph traversal may visit before it fails."),
 ];

@@ -8,9 +8,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http::{HeaderMap, Method};
 use nilas_cache::object::identity::NameRef;
+use nilas_cache::port::read::INNER_READ_BYTES_MAX;
 use nilas_cache::source::object_request;
 use nilas_iceberg::heat::checkpoint::{self, FORMAT};
-use nilas_iceberg::metadata::{Snapshot, TableMetadata};
+use nilas_iceberg::metadata::{Snapshot, StatisticsFile, TableMetadata};
 use nilas_iceberg::puffin::{self, Blob};
 use nilas_origin::{BodyFraming, BodyPart, BodyStream, Origin, PayloadHash, RequestBody, Signer};
 use serde_json::{Value, json};
@@ -19,9 +20,7 @@ use sha2::{Digest, Sha256};
 use super::{HeatKeeper, TableId, blocking};
 use crate::catalog::Catalogs;
 use crate::reader::Piece;
-
-/// What the names of these files end with: no other statistics file is read for heat.
-const ENDING: &str = "-nilas-heat.stats";
+use crate::statistics;
 
 /// Why heat was not published.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -62,7 +61,7 @@ impl HeatKeeper {
         let (heat, fields) = blocking(move || keeper.export(&identity)).await.ok_or(Nothing)?;
         let hidden = metadata.latest_statistics();
         let before = match hidden {
-            Some(file) => Some(self.read_whole(&file.path).await.map_err(Failed)?),
+            Some(file) => Some(self.read_whole(file).await.map_err(Failed)?),
             None => None,
         };
         let blobs = before.as_deref().map_or(Ok(Vec::new()), puffin::read);
@@ -70,12 +69,15 @@ impl HeatKeeper {
             blobs.map_err(|it| Failed(format!("cannot read the table's statistics file: {it}")))?;
         blobs.retain(|blob| blob.kind != FORMAT);
         blobs.push(Blob::new(FORMAT, fields, snapshot, &heat));
+        let ending = statistics::name_ending(blobs.iter().map(|blob| blob.kind.as_str()));
         let (file, footer_bytes) = puffin::write(blobs);
+        drop(before);
         let name = hex::encode(&Sha256::digest(&file)[..16]);
-        let location = format!("{}/{}-{name}{ENDING}", metadata.metadata_folder(), snapshot.id);
+        let folder = metadata.metadata_folder();
+        let location = format!("{folder}/{}-{name}{ending}", snapshot.id);
         let listed = hidden.and_then(|file| listed_blobs(&document, &file.path));
         let update = set_statistics(snapshot, &location, (file.len(), footer_bytes), listed);
-        self.upload(origin, &location, file.into()).await.map_err(Failed)?;
+        self.send(&origin, &location, Some(file.into())).await.map_err(Failed)?;
         if table.load().await.map_err(Failed)?.0.latest_statistics() != hidden {
             return Err(Failed(
                 "another writer changed the table's statistics; publish again".into(),
@@ -83,6 +85,16 @@ impl HeatKeeper {
         }
         table.commit(&metadata, update).await.map_err(Failed)?;
         catalogs.hint(&id.catalog, id.name.clone());
+        // Nothing refers to a replaced file, so no expiry would ever delete this copy of the index.
+        let replaced = hidden.filter(|it| it.snapshot_id == snapshot.id && *it.path != location);
+        let is_own = |path: &str| {
+            statistics::holds_index(path) && path.rsplit_once('/').map(|it| it.0) == Some(&folder)
+        };
+        if let Some(file) = replaced.filter(|file| is_own(&file.path))
+            && let Err(cause) = self.send(&origin, &file.path, None).await
+        {
+            tracing::warn!(cause, "a replaced statistics file remains in the bucket");
+        }
         Ok(location)
     }
 
@@ -99,23 +111,15 @@ impl HeatKeeper {
     /// Takes up what was published of a table, unless this node has heat of it. Only with the operator's leave: whoever
     /// writes the table can write that.
     pub(crate) async fn adopt(self: &Arc<Self>, metadata: &TableMetadata) {
-        let published = metadata.latest_statistics().filter(|it| it.path.ends_with(ENDING));
-        let Some(path) = published.filter(|_| self.settings().publishes).map(|file| &*file.path)
-        else {
-            return;
-        };
-        let file = self.read_whole(path).await;
+        let published = metadata.latest_statistics().filter(|it| statistics::holds_heat(&it.path));
+        let Some(file) = published.filter(|_| self.settings().publishes) else { return };
+        let (path, heat) = (&*file.path, self.read_heat(file).await);
         let (keeper, table) = (Arc::clone(self), metadata.identity().to_owned());
         let adopted = blocking(move || {
-            let file = file?;
-            let blobs = puffin::read(&file).map_err(|error| error.to_string())?;
-            let blob = blobs
-                .iter()
-                .find(|it| it.kind == FORMAT)
-                .ok_or("the statistics file has no heat blob")?;
+            let heat = heat?;
             let read = keeper.change(|ledger, now| match ledger.table(&table, now) {
                 Some(_) => Ok(()),
-                None => checkpoint::read(ledger, Some(&table), Cursor::new(blob.bytes), now),
+                None => checkpoint::read(ledger, Some(&table), Cursor::new(&heat[..]), now),
             });
             read.map_err(|error| error.to_string())
         });
@@ -128,32 +132,58 @@ impl HeatKeeper {
         }
     }
 
-    async fn read_whole(&self, location: &str) -> Result<Bytes, String> {
+    /// Reads only the heat blob, since the file may also hold large indexes.
+    async fn read_heat(&self, file: &StatisticsFile) -> Result<Bytes, String> {
+        let entries = statistics::read_entries(&self.parts.reader, file).await?;
+        let heat = entries.iter().find(|entry| entry.kind == FORMAT);
+        let range = heat.ok_or("the statistics file has no heat blob")?.range();
+        if range.end - range.start > INNER_READ_BYTES_MAX {
+            return Err(format!("the heat blob exceeds {INNER_READ_BYTES_MAX} bytes"));
+        }
+        statistics::read(&self.parts.reader, &file.path, range).await
+    }
+
+    async fn read_whole(&self, file: &StatisticsFile) -> Result<Bytes, String> {
+        let location = &*file.path;
+        if file.size > INNER_READ_BYTES_MAX {
+            return statistics::read(&self.parts.reader, location, 0..file.size).await;
+        }
         let piece = Piece { tail_start: None, ..Piece::METADATA };
         let read = self.parts.reader.read(location, piece).await;
         read.map(|it| it.bytes).map_err(|trouble| format!("{location}: {}", trouble.cause()))
     }
 
-    /// Past the shards: the name follows from the content, so nothing cached can be stale by it.
-    async fn upload(&self, origin: Arc<dyn Origin>, to: &str, file: Bytes) -> Result<(), String> {
+    /// Uploads a file, or without one deletes it. This bypasses the shards: the name follows from the content, so
+    /// nothing cached can become stale.
+    async fn send(
+        &self,
+        origin: &Arc<dyn Origin>,
+        to: &str,
+        file: Option<Bytes>,
+    ) -> Result<(), String> {
         let place = self.parts.reader.places().object(to);
         let (bucket, key) =
             place.ok_or_else(|| format!("{to} is not in a bucket that this node serves"))?;
         if self.settings().read_only_buckets.iter().any(|glob| glob.matches(bucket)) {
             return Err(format!("the bucket {bucket} is in buckets.read_only"));
         }
-        let payload_sha256 = PayloadHash::Sha256(Sha256::digest(&file).into());
-        let framing = BodyFraming::Plain { payload_sha256 };
-        let (sender, body) = BodyStream::channel(Some(file.len() as u64), framing);
-        for part in [BodyPart::Data(file), BodyPart::End] {
-            sender.try_send(part).expect("a new body has room for two parts");
-        }
+        let (method, verb) =
+            if file.is_some() { (Method::PUT, "upload") } else { (Method::DELETE, "delete") };
         let name = NameRef { bucket, key }.to_name();
-        let mut request = object_request(Method::PUT, &name, Signer::Node, HeaderMap::new());
-        request.body = RequestBody::Stream(body);
-        match origin.handle(request).await.map_err(|error| format!("{to}: {error}"))?.status {
-            200 => Ok(()),
-            status => Err(format!("cannot upload {to}: the origin returned status {status}")),
+        let mut request = object_request(method, &name, Signer::Node, HeaderMap::new());
+        if let Some(file) = file {
+            let payload_sha256 = PayloadHash::Sha256(Sha256::digest(&file).into());
+            let framing = BodyFraming::Plain { payload_sha256 };
+            let (sender, body) = BodyStream::channel(Some(file.len() as u64), framing);
+            for part in [BodyPart::Data(file), BodyPart::End] {
+                sender.try_send(part).expect("a new body has room for two parts");
+            }
+            request.body = RequestBody::Stream(body);
+        }
+        let response = Arc::clone(origin).handle(request).await;
+        match response.map_err(|error| format!("{to}: {error}"))?.status {
+            200 | 204 => Ok(()),
+            status => Err(format!("cannot {verb} {to}: the origin returned status {status}")),
         }
     }
 }

@@ -1,0 +1,166 @@
+//! The statistics files that Nilas writes, which hold heat, vector indexes or both.
+//! Table metadata does not list these blobs, because PyIceberg refuses unknown types. A file's name therefore
+//! says which of them it holds, and its footer says where.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use nilas_base::ByteRange;
+use nilas_iceberg::metadata::{StatisticsFile, TableMetadata};
+use serde::Deserialize;
+
+use crate::reader::{Extent, Piece, Reader};
+
+/// The type of a vector index's blob.
+pub const INDEX_BLOB_TYPE: &str = "nilas-vamana-v1";
+/// The longest footer that is read, as in `nilas_iceberg::puffin`.
+pub const FOOTER_BYTES_MAX: u64 = 4 << 20;
+/// Bytes of one read, well within the limit of the node's own reads.
+const PIECE_BYTES: u64 = 16 << 20;
+/// The most that S3 accepts in one PUT.
+const FILE_BYTES_MAX: u64 = 5 << 30;
+/// Indexes of one table that are reported.
+const INDEXES_MAX: usize = 64;
+const INDEX_MARK: &str = "-nilas-index";
+const HEAT_MARK: &str = "-nilas-heat";
+
+/// A blob's entry in a Puffin footer.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub struct BlobEntry {
+    /// The blob's type.
+    #[serde(rename = "type")]
+    pub kind: String,
+    /// The IDs of the fields that it describes.
+    pub fields: Vec<i32>,
+    /// The snapshot that it was computed from.
+    pub snapshot_id: i64,
+    offset: u64,
+    length: u64,
+}
+
+impl BlobEntry {
+    /// Its place in the file.
+    pub fn range(&self) -> Range<u64> {
+        self.offset..self.offset.saturating_add(self.length)
+    }
+
+    /// The field that it indexes, if it is a vector index.
+    pub fn indexed_field(&self) -> Option<i32> {
+        self.fields.first().copied().filter(|_| self.kind == INDEX_BLOB_TYPE)
+    }
+}
+
+/// The entries of the uncompressed footer that `tail` ends with, in the order of the footer.
+pub fn blob_entries(tail: &[u8]) -> Option<Vec<BlobEntry>> {
+    #[derive(Deserialize)]
+    struct Footer {
+        blobs: Vec<BlobEntry>,
+    }
+    let (rest, length) = tail.strip_suffix(b"\0\0\0\0PFA1")?.split_last_chunk::<4>()?;
+    let payload = &rest[rest.len().checked_sub(u32::from_le_bytes(*length) as usize)?..];
+    Some(serde_json::from_slice::<Footer>(payload).ok()?.blobs)
+}
+
+/// The end of the name of a file with blobs of these types.
+pub fn name_ending<'a>(kinds: impl Iterator<Item = &'a str> + Clone) -> String {
+    let mark = |kind, mark| if kinds.clone().any(|other| other == kind) { mark } else { "" };
+    let heat = mark(nilas_iceberg::heat::checkpoint::FORMAT, HEAT_MARK);
+    format!("{}{heat}.stats", mark(INDEX_BLOB_TYPE, INDEX_MARK))
+}
+
+/// Whether a file's name says that it holds heat.
+pub fn holds_heat(location: &str) -> bool {
+    location.strip_suffix(".stats").is_some_and(|stem| stem.ends_with(HEAT_MARK))
+}
+
+/// Whether a file's name says that it holds a vector index.
+pub fn holds_index(location: &str) -> bool {
+    let stem = location.strip_suffix(".stats");
+    stem.is_some_and(|stem| stem.strip_suffix(HEAT_MARK).unwrap_or(stem).ends_with(INDEX_MARK))
+}
+
+/// Reads a range of any size, in pieces.
+pub(crate) async fn read(reader: &Reader, path: &str, range: Range<u64>) -> Result<Bytes, String> {
+    if range.end > FILE_BYTES_MAX {
+        return Err(format!("{path} is larger than the 5 GiB that one upload can hold"));
+    }
+    let mut bytes = Vec::new();
+    for start in range.clone().step_by(PIECE_BYTES as usize) {
+        let extent = Extent::Range(ByteRange::new(start, range.end.min(start + PIECE_BYTES)));
+        let read = reader.read(path, Piece { extent, tail_start: None, gives_bytes: true }).await;
+        let read = read.map_err(|trouble| format!("{path}: {}", trouble.cause()))?;
+        bytes.extend_from_slice(&read.bytes);
+    }
+    Ok(bytes.into())
+}
+
+/// Reads the footer of a file that Nilas wrote.
+pub(crate) async fn read_entries(
+    reader: &Reader,
+    file: &StatisticsFile,
+) -> Result<Vec<BlobEntry>, String> {
+    let start = file.size.saturating_sub(file.footer_size.min(FOOTER_BYTES_MAX));
+    let tail = read(reader, &file.path, start..file.size).await?;
+    blob_entries(&tail).ok_or_else(|| format!("the footer of {} is damaged", file.path))
+}
+
+/// A vector index in a table's latest statistics file.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct VectorIndex {
+    /// The ID of the indexed column.
+    pub field_id: i32,
+    /// The snapshot that it was built from.
+    pub snapshot_id: i64,
+    /// The size of its blob.
+    pub bytes: u64,
+}
+
+/// The indexes of a table. Searches cannot use those of an unreadable file either, so it has none.
+pub(crate) async fn indexes(reader: &Reader, metadata: &TableMetadata) -> Vec<VectorIndex> {
+    let Some(file) = metadata.latest_statistics().filter(|file| holds_index(&file.path)) else {
+        return Vec::new();
+    };
+    let entries = read_entries(reader, file).await.unwrap_or_default();
+    let indexes = entries.iter().filter_map(|entry| {
+        let (snapshot_id, bytes) = (entry.snapshot_id, entry.length);
+        Some(VectorIndex { field_id: entry.indexed_field()?, snapshot_id, bytes })
+    });
+    indexes.take(INDEXES_MAX).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use nilas_iceberg::heat::checkpoint::FORMAT;
+    use nilas_iceberg::puffin::{self, Blob};
+    use proptest::prelude::*;
+
+    use super::*;
+
+    #[test]
+    fn a_name_says_what_its_file_holds() {
+        for kinds in [&["theta"][..], &[FORMAT], &[INDEX_BLOB_TYPE], &[FORMAT, INDEX_BLOB_TYPE]] {
+            let name = format!("s3://b/t-nilas-index/1-ab{}", name_ending(kinds.iter().copied()));
+            assert_eq!(holds_heat(&name), kinds.contains(&FORMAT), "{name}");
+            assert_eq!(holds_index(&name), kinds.contains(&INDEX_BLOB_TYPE), "{name}");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn entries_locate_their_blobs_and_no_damage_panics(all: [Vec<u8>; 3], at: usize, byte: u8) {
+            let blobs = all.iter().map(|bytes| {
+                let mut blob = Blob::default();
+                blob.bytes = bytes;
+                blob
+            });
+            let (mut file, footer_bytes) = puffin::write(blobs.collect());
+            let entries = blob_entries(&file[file.len() - footer_bytes..]).unwrap();
+            let located = entries.iter().map(|it| &file[it.offset as usize..it.range().end as usize]);
+            prop_assert!(located.eq(&all));
+            let at = at % file.len();
+            file[at] = byte;
+            let _ = (blob_entries(&file), blob_entries(&file[..at]));
+        }
+    }
+}
