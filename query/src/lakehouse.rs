@@ -5,6 +5,7 @@ mod cache;
 mod catalog;
 mod change;
 mod creation;
+mod derived;
 mod footer;
 mod grant;
 mod hint;
@@ -24,6 +25,7 @@ use nilas_config::Config;
 pub use cache::CacheStatistics;
 pub use change::{CommitOutcome, NamespaceChange};
 pub use creation::LAST_ADDED;
+pub use derived::digest;
 pub use listing::unless_hidden;
 pub use name::{NameDefaults, TableName};
 pub use table::Table;
@@ -76,7 +78,7 @@ impl Lakehouse {
             catalogs: Catalogs::new(config, &clock)?,
             authoriser: Authoriser::new(config, keys, transport.clone(), clock.clone())?,
             tables: TableCache::new(&config.query, clock.clone()),
-            files: Arc::new(FileCaches::new(&config.query)),
+            files: Arc::new(FileCaches::new(config)),
             hints: Hints::new(config, transport, clock),
         })
     }
@@ -113,14 +115,15 @@ impl Lakehouse {
         Ok(Arc::new(Table::new(name.clone(), &metadata, location, store, Arc::clone(&self.files))))
     }
 
-    /// The counters of the caches `table`, `manifest`, `footer` and `file`.
+    /// The counters of the caches `table`, `manifest`, `footer`, `file` and `search`.
     pub fn cache_statistics(&self) -> Vec<CacheStatistics> {
-        let FileCaches { manifests, footers, files } = &*self.files;
+        let FileCaches { manifests, footers, files, derived } = &*self.files;
         vec![
             self.tables.statistics(),
             manifests.statistics(),
             footers.statistics(),
             files.statistics(),
+            derived.statistics(),
         ]
     }
 

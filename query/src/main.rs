@@ -1,6 +1,6 @@
 //! SQL on Iceberg tables, read and written through a Nilas node.
 //! Each module imports only from those listed after it: `server`; `http`, `flight`; `ingest`, `rows`;
-//! `sql`; `write`; `scan`; `service`; `lakehouse`; `caller`, `error`.
+//! `sql`; `search`; `write`; `scan`; `service`; `lakehouse`; `caller`, `error`.
 
 mod caller;
 mod error;
@@ -10,6 +10,7 @@ mod ingest;
 mod lakehouse;
 mod rows;
 mod scan;
+mod search;
 mod server;
 mod service;
 mod sql;

@@ -7,6 +7,7 @@ mod delete_index;
 mod deletes;
 mod dense_keys;
 mod equality_deletes;
+mod file_rows;
 mod key_set;
 mod mapping;
 mod metadata_tables;
@@ -34,6 +35,7 @@ use datafusion::logical_expr::{Expr, TableProviderFilterPushDown, TableType};
 use datafusion::physical_plan::ExecutionPlan;
 use iceberg::spec::SnapshotRef;
 
+pub use self::file_rows::FileRows;
 pub use self::metadata_tables::metadata_table;
 pub use self::plan::{FileTask, LiveFile, plan_files, plan_files_in};
 pub use self::schema::{arrow_schema, literal_value};
@@ -58,6 +60,7 @@ pub struct TableScan {
     /// The columns of `schema`, and then the row IDs if they were requested.
     columns: SchemaRef,
     files: Option<Arc<Vec<FileTask>>>,
+    positions: Option<Arc<[u32]>>,
 }
 
 impl TableScan {
@@ -72,10 +75,31 @@ impl TableScan {
             schema,
             columns,
             files: None,
+            positions: None,
         })
     }
 
+    /// The table that is read.
+    pub fn table(&self) -> &Arc<Table> {
+        &self.table
+    }
+
     /// The snapshot that is read, unless the table has none yet.
+    pub fn snapshot(&self) -> Option<&SnapshotRef> {
+        self.snapshot.as_ref()
+    }
+
+    /// The schema in which it is read.
+    pub fn iceberg_schema(&self) -> &iceberg::spec::SchemaRef {
+        &self.schema
+    }
+
+    /// The columns that the scan yields.
+    pub fn columns(&self) -> &SchemaRef {
+        &self.columns
+    }
+
+    /// The ID of [`TableScan::snapshot`].
     pub fn snapshot_id(&self) -> Option<i64> {
         self.snapshot.as_ref().map(|snapshot| snapshot.snapshot_id())
     }

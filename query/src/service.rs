@@ -9,6 +9,7 @@ mod join_keys;
 mod memory;
 mod options;
 mod query;
+mod search;
 mod session;
 mod spill;
 
@@ -16,7 +17,7 @@ use std::sync::Arc;
 
 use http::request::Parts;
 use nilas_base::Clock;
-use nilas_config::{Config, QueryConfig};
+use nilas_config::{Config, QueryConfig, SearchConfig};
 use tokio::runtime::Handle;
 
 use self::admission::Admission;
@@ -25,6 +26,8 @@ pub use self::control::Control;
 pub use self::join_keys::add_null_safe_keys;
 pub use self::options::QueryOptions;
 pub use self::query::Query;
+pub use self::search::INDEX_PROPERTY_PREFIX;
+use self::search::Searches;
 use self::session::Sessions;
 pub use self::spill::limit_batches;
 use crate::caller::{Caller, Keys};
@@ -37,6 +40,10 @@ pub struct Service {
     pub lakehouse: Arc<Lakehouse>,
     /// `[query]`.
     pub config: QueryConfig,
+    /// `[search]`.
+    pub search: SearchConfig,
+    /// Index builds, loads into the search cache, and their counters.
+    pub searches: Searches,
     /// The node's credentials.
     pub keys: Arc<Keys>,
     /// The time.
@@ -56,6 +63,8 @@ impl Service {
         Ok(Self {
             lakehouse: Arc::new(Lakehouse::new(config, Arc::clone(&keys))?),
             config: config.query.clone(),
+            search: config.search.clone(),
+            searches: Searches::new(&config.search, Clock::system()),
             keys,
             clock: Clock::system(),
             admission: Admission::new(&config.query),

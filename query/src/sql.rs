@@ -4,14 +4,17 @@
 //! `planner` (to a logical plan), then `conversions`, `duplicates`, `overflow`, `frames` and `run` (to rows).
 
 mod ambiguity;
+mod calls;
 mod catalog;
 mod change;
 mod conversions;
 mod create;
 mod duplicates;
 mod expressions;
+mod filter;
 mod frames;
 mod functions;
+mod index;
 mod insert;
 mod joins;
 mod labels;
@@ -29,6 +32,7 @@ mod sum;
 mod tokens;
 mod type_names;
 mod using;
+mod vector_search;
 mod writes;
 
 use std::ops::ControlFlow;
@@ -45,6 +49,7 @@ use datafusion::sql::sqlparser::ast::{self, Spanned, visit_expressions};
 use datafusion::sql::sqlparser::tokenizer::Span;
 use futures::FutureExt;
 
+pub use self::filter::{column_named, parse_condition, row_filter};
 use self::parse::{Command, Select};
 use self::planner::{Changed, Parameters, Planner};
 use self::spelling::Spellings;
@@ -104,6 +109,7 @@ async fn start(query: &Arc<Query>, sql: &str, values: Vec<ScalarValue>) -> Resul
             catalog::define(query, define).boxed().await?;
             (RecordBatch::new_empty(Arc::new(Schema::empty())), None)
         }
+        Command::CreateIndex(index) => (index::create(query, index).boxed().await?, None),
         Command::Write(write) => {
             let digest = writes::digest(query, sql, &values)?;
             let result = writes::execute(query, &write, &parameters, digest).boxed().await?;
@@ -153,7 +159,8 @@ pub async fn describe(query: &Arc<Query>, sql: &str) -> Result<Description> {
 
 async fn describe_statement(query: &Arc<Query>, sql: &str) -> Result<Description> {
     let (command, count) = parse::statement(sql)?;
-    let is_query = !matches!(command, Command::Write(_) | Command::Define(_));
+    let is_query =
+        !matches!(command, Command::Write(_) | Command::Define(_) | Command::CreateIndex(_));
     if is_query {
         query.permit(Access::Read)?;
     }
@@ -172,6 +179,7 @@ async fn describe_statement(query: &Arc<Query>, sql: &str) -> Result<Description
         }
         Command::Show(show) => (catalog::columns(&show), None),
         Command::Define(_) => (Arc::new(Schema::empty()), None),
+        Command::CreateIndex(_) => (index::columns(), None),
         Command::Write(write) => (writes::columns(), writes::describe(query, write).await?),
     };
     // Inference fails if a parameter is used with two types, which its value may well allow.
@@ -187,7 +195,7 @@ async fn describe_statement(query: &Arc<Query>, sql: &str) -> Result<Description
 
 /// One expression on the columns of `schema`, with its types coerced. It must give the same result whenever it
 /// is evaluated, so subqueries and functions such as `random` and `now` are refused.
-pub fn parse_filter(query: &Query, schema: &DFSchema, text: &str) -> Result<Expr> {
+fn parse_filter(query: &Query, schema: &DFSchema, text: &str) -> Result<Expr> {
     let (mut filter, _) = parse::whole(text, |parser| Ok(parser.parse_expr()?))?;
     let subquery = visit_expressions(&filter, |expr| match expr {
         ast::Expr::Subquery(_) | ast::Expr::InSubquery { .. } | ast::Expr::Exists { .. } => {

@@ -23,6 +23,7 @@ mod retention;
 mod retries;
 mod schema;
 mod snapshot;
+mod statistics;
 mod uncommitted;
 mod upload;
 mod vacuum;
@@ -40,6 +41,7 @@ pub use self::columns::cast;
 use self::commit::Statement;
 pub use self::creation::{create_table, create_with_rows};
 pub use self::definition::add_column;
+pub use self::statistics::{IndexBlob, remove_indexes, store_index, update_metadata};
 pub use self::vacuum::vacuum;
 use crate::error::{ErrorKind, Result};
 use crate::lakehouse::{Access, Freshness, Table, TableName};
@@ -108,7 +110,7 @@ pub async fn optimize(target: &Target<'_>) -> Result<WriteResult> {
 }
 
 /// Loads the catalog's current state of a table. A cached one could make a `DELETE` miss rows.
-async fn load(query: &Query, name: &TableName) -> Result<Arc<Table>> {
+pub async fn load(query: &Query, name: &TableName) -> Result<Arc<Table>> {
     query.permit(Access::Write)?;
     let lakehouse = &query.service.lakehouse;
     let table = lakehouse.load(&query.caller, name, Access::Write, Freshness::Revalidate).await?;
@@ -120,7 +122,7 @@ async fn load(query: &Query, name: &TableName) -> Result<Arc<Table>> {
 }
 
 /// Loads a table again, and fails if its name now belongs to another table.
-async fn reload(query: &Query, earlier: &Table) -> Result<Arc<Table>> {
+pub async fn reload(query: &Query, earlier: &Table) -> Result<Arc<Table>> {
     let table = load(query, &earlier.name).await?;
     if table.metadata.uuid() != earlier.metadata.uuid() {
         let name = &table.name;

@@ -98,7 +98,7 @@ def test_each_bad_request_gets_its_status_and_a_json_error(query):
     for body, headers, status, part in [
         ("SELECT 1", {}, 400, "must be JSON"),
         ({"query": "SELECT 1"}, {}, 400, "unknown field `query`"),
-        ({"sql": "SELECT $1", "params": [[1]]}, {}, 400, "parameter $1"),
+        ({"sql": "SELECT $1", "params": [[1, "a"]]}, {}, 400, "parameter $1"),
         ({"sql": "SELECT 1" + " " * (4 << 20)}, {}, 400, "4MiB"),
         ({"sql": "SELECT 1"}, {"Accept": "text/html"}, 400, "text/csv"),
         ({"sql": "SELECT 1"}, {"Idempotency-Key": "k" * 256}, 400, "Idempotency-Key"),

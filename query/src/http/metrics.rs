@@ -1,6 +1,7 @@
-//! `/metrics`: queries, their memory and spill space, and the caches, in the Prometheus text format.
+//! `/metrics`: queries, their memory and spill space, searches and the caches, in the Prometheus text format.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use axum::Extension;
 use axum::extract::State;
@@ -29,6 +30,7 @@ pub(super) async fn page(
     }
     let mut page = Exposition::default();
     write_queries(&mut page, &service);
+    write_searches(&mut page, &service);
     write_caches(&mut page, &service.lakehouse.cache_statistics());
     ([(header::CONTENT_TYPE, CONTENT_TYPE)], page.into_text()).into_response()
 }
@@ -44,6 +46,30 @@ fn write_queries(page: &mut Exposition, service: &Service) {
         .sample(&[], service.sessions.memory_bytes());
     page.gauge("nilas_query_spill_bytes", "Disk space in use, of query.spill_bytes.")
         .sample(&[], service.sessions.spill_bytes());
+}
+
+fn write_searches(page: &mut Exposition, service: &Service) {
+    let counts = &service.searches.counters;
+    let mut queries = page.counter("nilas_search_queries_total", "Vector searches, by method.");
+    for (method, count) in
+        [("index", &counts.indexed), ("exact", &counts.exact), ("streaming", &counts.streaming)]
+    {
+        queries.sample(&[("method", method)], count.load(Relaxed));
+    }
+    let help = "Index builds that made a new graph, extended one, or failed in the background.";
+    let mut builds = page.counter("nilas_search_index_builds_total", help);
+    for (outcome, count) in [
+        ("full", &counts.full_builds),
+        ("extended", &counts.extensions),
+        ("failed", &counts.failed_builds),
+    ] {
+        builds.sample(&[("outcome", outcome)], count.load(Relaxed));
+    }
+    page.counter(
+        "nilas_search_damaged_indexes_total",
+        "Stored indexes that were damaged or missing.",
+    )
+    .sample(&[], counts.damaged_indexes.load(Relaxed));
 }
 
 fn write_caches(page: &mut Exposition, caches: &[CacheStatistics]) {

@@ -24,7 +24,7 @@ pub(super) async fn list(
     }
     let now = service.clock.now();
     let queries = entries.iter().map(|entry| {
-        json!({
+        let mut query = json!({
             "id": entry.id,
             "sql": entry.description,
             "state": if entry.is_running.load(Relaxed) { "running" } else { "queued" },
@@ -32,7 +32,12 @@ pub(super) async fn list(
             "files_read": entry.progress.files_read.load(Relaxed),
             "bytes_read": entry.progress.bytes_read.load(Relaxed),
             "rows": entry.progress.rows_returned.load(Relaxed),
-        })
+        });
+        if let total @ 1.. = entry.progress.vectors_to_index.load(Relaxed) {
+            let done = entry.progress.vectors_indexed.load(Relaxed);
+            query["index_build"] = json!({"done": done, "total": total});
+        }
+        query
     });
     Ok(Json(json!({"queries": queries.collect::<Vec<_>>()})))
 }

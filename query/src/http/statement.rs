@@ -6,7 +6,9 @@ use axum::Extension;
 use axum::body::Body;
 use axum::extract::State;
 use axum::response::Response;
+use datafusion::arrow::array::{ArrayRef, Float64Array, Int64Array, StringArray};
 use datafusion::arrow::datatypes::DECIMAL128_MAX_PRECISION;
+use datafusion::common::utils::SingleRowListArrayBuilder;
 use datafusion::scalar::ScalarValue;
 use http::HeaderMap;
 use nilas_config::size_text;
@@ -44,8 +46,9 @@ pub(super) async fn run(
     let parameters = (1..).zip(params.iter().flatten()).map(|(number, value)| {
         parameter(value.get()).ok_or_else(|| {
             ErrorKind::InvalidInput.error(format!(
-                "parameter ${number} must be null, a boolean, a string or a number of at most 38 \
-                 digits; send other values as strings and cast them in the statement"
+                "parameter ${number} must be null, a boolean, a string, a number of at most 38 \
+                 digits, or a list of numbers or of strings; send other values as strings and \
+                 cast them in the statement"
             ))
         })
     });
@@ -74,18 +77,34 @@ async fn read(body: Body) -> Result<Statement> {
     })
 }
 
-/// The value of a JSON scalar. A number without an exponent is exact, like a literal in SQL.
+/// The value of a JSON scalar or list. A number without an exponent is exact, like a literal in SQL.
 fn parameter(json: &str) -> Option<ScalarValue> {
     match json.as_bytes().first()? {
         b'n' => Some(ScalarValue::Null),
         b't' | b'f' => Some(ScalarValue::Boolean(Some(json == "true"))),
         b'"' => serde_json::from_str(json).ok().map(|text| ScalarValue::Utf8(Some(text))),
-        b'[' | b'{' => None,
+        b'[' => list(json),
+        b'{' => None,
         _ if json.contains(['e', 'E']) => {
             json.parse::<f64>().ok().filter(|number| number.is_finite()).map(ScalarValue::from)
         }
         _ => json.parse::<i64>().ok().map(ScalarValue::from).or_else(|| decimal(json)),
     }
+}
+
+/// A list of integers, of doubles or of strings.
+fn list(json: &str) -> Option<ScalarValue> {
+    let elements: ArrayRef = if let Ok(integers) = serde_json::from_str::<Vec<i64>>(json) {
+        Arc::new(Int64Array::from(integers))
+    } else if let Ok(numbers) = serde_json::from_str::<Vec<&RawValue>>(json)
+        && let Ok(doubles) =
+            numbers.iter().map(|it| it.get().parse()).collect::<Result<Vec<f64>, _>>()
+    {
+        Arc::new(Float64Array::from(doubles.iter().all(|it| it.is_finite()).then_some(doubles)?))
+    } else {
+        Arc::new(StringArray::from(serde_json::from_str::<Vec<String>>(json).ok()?))
+    };
+    Some(SingleRowListArrayBuilder::new(elements).build_list_scalar())
 }
 
 fn decimal(number: &str) -> Option<ScalarValue> {

@@ -9,21 +9,22 @@ use std::time::Duration;
 
 use moka::future::Cache;
 use moka::notification::RemovalCause;
-use nilas_config::QueryConfig;
+use nilas_config::Config;
 use tokio::task::JoinError;
 
 use super::TableName;
+use super::derived::DerivedCache;
 use crate::error::{ErrorKind, QueryError, Result};
 
 /// How long the `file` cache keeps an entry.
 const FILE_TTL: Duration = Duration::from_secs(3600);
 /// The size of an entry beside its value and path.
-const ENTRY_OVERHEAD_BYTES: usize = 256;
+pub(super) const ENTRY_OVERHEAD_BYTES: usize = 256;
 
 /// A cache's counters since the start, and its present size.
 #[derive(Clone, Copy, Debug)]
 pub struct CacheStatistics {
-    /// `table`, `manifest`, `footer` or `file`.
+    /// `table`, `manifest`, `footer`, `file` or `search`.
     pub name: &'static str,
     /// Lookups that made no request.
     pub hits: u64,
@@ -92,9 +93,9 @@ pub(super) enum Content {
 
 /// A value with its heap size. One cache holds several types; `Content` determines which.
 #[derive(Clone)]
-struct Weighed {
-    value: Arc<dyn Any + Send + Sync>,
-    bytes: usize,
+pub(super) struct Weighed {
+    pub(super) value: Arc<dyn Any + Send + Sync>,
+    pub(super) bytes: usize,
 }
 
 /// One of the three caches.
@@ -109,11 +110,14 @@ pub(super) struct FileCaches {
     pub(super) manifests: FileCache,
     pub(super) footers: FileCache,
     pub(super) files: FileCache,
+    pub(super) derived: DerivedCache,
 }
 
 impl FileCaches {
-    pub(super) fn new(config: &QueryConfig) -> FileCaches {
+    pub(super) fn new(config: &Config) -> FileCaches {
+        let (derived, config) = (DerivedCache::new(config.search.cache_bytes), &config.query);
         FileCaches {
+            derived,
             manifests: FileCache::new("manifest", config.manifest_cache_bytes, None),
             footers: FileCache::new("footer", config.footer_cache_bytes, None),
             files: FileCache::new("file", config.file_cache_bytes, Some(FILE_TTL)),
@@ -225,7 +229,7 @@ pub(super) fn task_failed(error: JoinError) -> QueryError {
     ErrorKind::Internal.error(format!("a background task failed: {error}"))
 }
 
-fn downcast<T: Send + Sync + 'static>(found: Weighed) -> Arc<T> {
+pub(super) fn downcast<T: Send + Sync + 'static>(found: Weighed) -> Arc<T> {
     found.value.downcast().expect("a key's content determines the value's type")
 }
 

@@ -16,6 +16,7 @@ use object_store::path::Path;
 use roaring::RoaringTreemap;
 
 use super::cache::{Content, FileCaches, FileKey};
+use super::derived::DerivedCache;
 use super::metadata::ParsedMetadata;
 use super::store::TableStore;
 use super::{TableName, footer, metadata};
@@ -70,6 +71,15 @@ impl Table {
     pub fn path(&self, location: &str) -> Result<Path> {
         let is_own = location == self.metadata.location();
         self.files.store.path(if is_own { location.trim_end_matches('/') } else { location })
+    }
+
+    /// Fails unless the caller may read the file at `location`.
+    pub fn permit(&self, location: &str) -> Result<()> {
+        self.files.store.permitted_path(location).map(drop)
+    }
+
+    pub(super) fn derived_cache(&self) -> &DerivedCache {
+        &self.files.caches.derived
     }
 
     /// A snapshot's manifest list.

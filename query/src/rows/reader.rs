@@ -3,24 +3,19 @@
 
 use std::sync::Arc;
 
-use datafusion::arrow::array::{AsArray, Int64Array, RecordBatch};
-use datafusion::arrow::datatypes::{DataType, Int64Type, SchemaRef};
-use datafusion::common::DFSchema;
+use datafusion::arrow::datatypes::SchemaRef;
 use datafusion::dataframe::DataFrame;
 use datafusion::datasource::provider_as_source;
+use datafusion::execution::SessionState;
 use datafusion::execution::memory_pool::{MemoryConsumer, MemoryReservation};
-use datafusion::execution::{SendableRecordBatchStream, SessionState};
-use datafusion::logical_expr::simplify::SimplifyContext;
-use datafusion::logical_expr::{Expr, ExprSchemable, LogicalPlanBuilder, ident, lit};
-use datafusion::optimizer::simplify_expressions::ExprSimplifier;
-use futures::TryStreamExt;
+use datafusion::logical_expr::{Expr, LogicalPlanBuilder, ident, lit};
 use iceberg::spec::Snapshot;
 use roaring::RoaringTreemap;
 
 use super::cursor::{Change, Place};
 use crate::error::{ErrorKind, Result};
 use crate::lakehouse::Table;
-use crate::scan::{self, FileTask, POSITION_COLUMN, TableScan, Version};
+use crate::scan::{self, FileRows, FileTask, POSITION_COLUMN, TableScan, Version};
 use crate::service::Query;
 use crate::sql;
 
@@ -98,20 +93,8 @@ impl Reader {
 
     /// Keeps the rows for which a SQL condition on the present columns holds.
     pub fn restrict(&mut self, condition: &str) -> Result<()> {
-        let columns = Arc::new(DFSchema::try_from(self.columns.clone())?);
-        let filter = sql::parse_filter(&self.query, &columns, condition)?;
-        let found = filter.get_type(&*columns)?;
-        if !matches!(found, DataType::Boolean | DataType::Null) {
-            return Err(ErrorKind::InvalidSql.error(format!(
-                "`filter` must be a condition such as id > 5, but its type is {}",
-                sql::type_name(&found)
-            )));
-        }
-        // Files are pruned by literals, so constants such as DATE '2024-01-01' are evaluated.
-        let context = SimplifyContext::builder()
-            .with_schema(columns)
-            .with_config_options(self.session.config().options().clone());
-        self.filter = Some(ExprSimplifier::new(context.build()).simplify(filter)?);
+        let filter = sql::parse_condition(&self.query, &self.session, &self.columns, condition)?;
+        self.filter = Some(filter);
         Ok(())
     }
 
@@ -179,29 +162,6 @@ impl Reader {
         }
         columns.push(ident(POSITION_COLUMN));
         let frame = DataFrame::new(self.session.clone(), plan.project(columns)?.build()?);
-        Ok(FileRows { batches: Box::pin(frame.execute_stream()).await?, last_position: -1 })
-    }
-}
-
-/// The rows of one file.
-pub struct FileRows {
-    batches: SendableRecordBatchStream,
-    last_position: i64,
-}
-
-impl FileRows {
-    /// The next rows and their positions.
-    pub async fn next(&mut self) -> Result<Option<(RecordBatch, Int64Array)>> {
-        let Some(mut batch) = self.batches.try_next().await? else { return Ok(None) };
-        let positions = batch.remove_column(batch.num_columns() - 1);
-        let positions = positions.as_primitive::<Int64Type>().clone();
-        for &position in positions.values() {
-            // A cursor into unordered rows would skip some and repeat others.
-            if position <= self.last_position {
-                return Err(ErrorKind::Internal.error("a file's rows were read out of order"));
-            }
-            self.last_position = position;
-        }
-        Ok(Some((batch, positions)))
+        Ok(FileRows::new(Box::pin(frame.execute_stream()).await?))
     }
 }

@@ -206,7 +206,12 @@ impl Opener {
     ) -> Result<FileStream> {
         let mut part = part.with_arrow_schema(parquet.table_schema().file_schema().clone());
         let skipped = self.source.first_position.min(rows);
-        if skipped > 0 {
+        if let Some(positions) = &self.source.positions {
+            let ranges = positions.iter().map(|&at| at as usize..at as usize + 1);
+            let ranges = ranges.take_while(|range| range.end <= rows);
+            let selection = RowSelection::from_consecutive_ranges(ranges, rows);
+            part = part.with_extension(ParquetRowSelection::new(selection));
+        } else if skipped > 0 {
             let selectors = vec![RowSelector::skip(skipped), RowSelector::select(rows - skipped)];
             part = part.with_extension(ParquetRowSelection::new(RowSelection::from(selectors)));
         }

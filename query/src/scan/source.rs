@@ -73,6 +73,7 @@ pub(super) fn execution_plan(
         projection: ProjectionExprs::from_indices(&projection, &scan.columns),
         predicate: None,
         first_position: if has_row_ids { first_position(filters) } else { 0 },
+        positions: scan.positions.clone(),
         batch_size: state.config().batch_size(),
         metrics: ExecutionPlanMetricsSet::new(),
     };
@@ -114,6 +115,8 @@ pub(super) struct IcebergSource {
     pub predicate: Option<Arc<dyn PhysicalExpr>>,
     /// Rows before this position may be skipped.
     pub first_position: usize,
+    /// If set, exactly the rows at these ascending positions are read.
+    pub positions: Option<Arc<[u32]>>,
     pub batch_size: usize,
     pub metrics: ExecutionPlanMetricsSet,
 }

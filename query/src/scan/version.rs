@@ -15,7 +15,7 @@ pub enum Version {
     Snapshot(i64),
     /// The snapshot that was current at this time since the Unix epoch.
     Time { milliseconds: i64 },
-    /// A branch or tag.
+    /// A branch or tag, or else the ID of a snapshot.
     Reference(String),
 }
 
@@ -42,7 +42,10 @@ impl Version {
                 None if name == iceberg::spec::MAIN_BRANCH => {
                     (metadata.current_snapshot_id(), true)
                 }
-                None => return Err(missing(format!("branch or tag {name:?}"))),
+                None => match name.parse() {
+                    Ok(id) => (Some(id), false),
+                    Err(_) => return Err(missing(format!("branch or tag {name:?}"))),
+                },
             },
         };
         let Some(id) = id else { return Ok((None, metadata.current_schema().clone())) };

@@ -26,6 +26,10 @@ pub struct Progress {
     pub bytes_read: AtomicU64,
     /// Rows that were sent to the client.
     pub rows_returned: AtomicU64,
+    /// Vectors that an index build has inserted into its graph.
+    pub vectors_indexed: AtomicU64,
+    /// Vectors that the build inserts in all.
+    pub vectors_to_index: AtomicU64,
 }
 
 /// A query in the list.

@@ -70,6 +70,11 @@ impl Query {
         self.service.lakehouse.load(&self.caller, name, access, self.options.freshness).await
     }
 
+    /// Fails if the query is cancelled or has timed out. Long computations call it, since they never yield.
+    pub fn check(&self) -> Result<()> {
+        self.ticket.entry.control.check()
+    }
+
     /// Runs `work` until it ends, the query is cancelled, or `query.timeout` has passed.
     pub async fn run<T>(&self, work: impl Future<Output = Result<T>>) -> Result<T> {
         // After a panic `work` is dropped, and nothing else has seen its state.

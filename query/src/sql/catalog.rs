@@ -133,6 +133,7 @@ pub async fn define(query: &Arc<Query>, define: Define) -> Result<()> {
             let outcome = lakehouse.drop_table(caller, &names::target(query, &name)?).await;
             (outcome, if_exists.then_some(ErrorKind::NotFound))
         }
+        Define::DropIndex(index) => (Box::pin(super::index::drop(query, index)).await, None),
         Define::AddColumn { table, column, if_not_exists } => {
             let name = names::target(query, &table)?;
             let field = Planner::new(query, &None).schema(&[column])?.field(0).clone();

@@ -68,7 +68,8 @@ pub fn parse_create_table(parser: &mut Parser, if_not_exists: bool) -> Parsed<Cr
     Ok(CreateTable { name, if_not_exists, columns, partitioning, properties })
 }
 
-fn list<T>(parser: &mut Parser, item: fn(&mut Parser) -> Parsed<T>) -> Parsed<Vec<T>> {
+/// Parses items between parentheses, separated by commas.
+pub fn list<T>(parser: &mut Parser, item: fn(&mut Parser) -> Parsed<T>) -> Parsed<Vec<T>> {
     parser.expect_token(&Token::LParen)?;
     let mut items = vec![item(parser)?];
     while parser.consume_token(&Token::Comma) {

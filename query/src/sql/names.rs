@@ -4,15 +4,17 @@
 use std::ops::ControlFlow;
 
 use datafusion::sql::sqlparser::ast::{
-    Expr, Ident, ObjectName, Query as SqlQuery, Spanned, TableFactor, TableVersion, Value,
-    ValueWithSpan, VisitMut, VisitorMut,
+    Expr, Ident, ObjectName, Query as SqlQuery, Spanned, TableFactor, TableFunctionArgs,
+    TableVersion, Value, ValueWithSpan, VisitMut, VisitorMut,
 };
 use datafusion::sql::sqlparser::tokenizer::Span;
 
+use super::calls::{self, Constants};
 use super::located;
 use super::rewrite::flow;
 use crate::error::{ErrorKind, QueryError, Result};
 use crate::lakehouse::TableName;
+use crate::search::{Call, parse_name};
 use crate::service::Query;
 
 /// Tables and subqueries in `FROM`, with `WITH` queries expanded. Planning cannot be cancelled, and takes time for each.
@@ -24,6 +26,8 @@ pub struct Reference {
     pub name: TableName,
     pub view: View,
     pub span: Span,
+    /// The table function that reads the table, if one does.
+    pub call: Option<Call>,
 }
 
 /// What is read of a table.
@@ -68,12 +72,12 @@ pub fn reference(query: &Query, name: &ObjectName) -> Result<Reference> {
         }
     }
     let name = query.service.lakehouse.table_name(&parts, &query.options.defaults);
-    Ok(Reference { name: name.map_err(|error| located(error, span))?, view, span })
+    Ok(Reference { name: name.map_err(|error| located(error, span))?, view, span, call: None })
 }
 
 /// The table that a statement changes.
 pub fn target(query: &Query, name: &ObjectName) -> Result<TableName> {
-    let Reference { name, view, span } = reference(query, name)?;
+    let Reference { name, view, span, .. } = reference(query, name)?;
     if view != View::Current {
         let message = "a branch, tag or metadata table cannot be changed; name the table itself";
         return Err(located(ErrorKind::Unsupported.error(message), span));
@@ -82,8 +86,13 @@ pub fn target(query: &Query, name: &ObjectName) -> Result<TableName> {
 }
 
 /// The references in `node`, in the order of the text. Each gets its full name and its number.
-pub fn take_references(query: &Query, node: &mut impl VisitMut) -> Result<Vec<Reference>> {
-    let mut finder = Finder { query, scopes: Vec::new(), references: Vec::new(), relations: 0 };
+pub fn take_references(
+    query: &Query,
+    node: &mut impl VisitMut,
+    constants: Constants<'_>,
+) -> Result<Vec<Reference>> {
+    let mut finder =
+        Finder { query, constants, scopes: Vec::new(), references: Vec::new(), relations: 0 };
     node.visit(&mut finder).break_value().map_or(Ok(finder.references), Err)
 }
 
@@ -109,6 +118,7 @@ struct Scope {
 
 struct Finder<'a> {
     query: &'a Query,
+    constants: Constants<'a>,
     scopes: Vec<Scope>,
     references: Vec<Reference>,
     relations: usize,
@@ -150,10 +160,26 @@ impl Finder<'_> {
         let written = parts(name).pop().unwrap_or_default();
         let full = [catalog.clone(), namespace.join("."), written];
         *name = ObjectName::from(Vec::from(full.map(|part| Ident::with_span(span, part))));
-        let number = Value::Number(self.references.len().to_string(), false);
-        *version = Some(TableVersion::VersionAsOf(Expr::value(number)));
-        self.references.push(reference);
+        *version = Some(self.number(reference));
         Ok(())
+    }
+
+    fn add_call(
+        &mut self,
+        function: &'static str,
+        arguments: TableFunctionArgs,
+        span: Span,
+    ) -> Result<TableVersion> {
+        let (table, call) = calls::evaluate(function, arguments, &self.constants)?;
+        let (name, version) = parse_name(self.query, &table)?;
+        let view = version.map_or(View::Current, View::Named);
+        Ok(self.number(Reference { name, view, span, call: Some(call) }))
+    }
+
+    fn number(&mut self, reference: Reference) -> TableVersion {
+        let number = Value::Number(self.references.len().to_string(), false);
+        self.references.push(reference);
+        TableVersion::VersionAsOf(Expr::value(number))
     }
 }
 
@@ -186,6 +212,13 @@ impl VisitorMut for Finder<'_> {
         self.relations += 1;
         if let TableFactor::Table { name, version, args: None, .. } = table {
             flow(self.add(name, version))?;
+        } else if let TableFactor::Table { name, version, args, .. } = table
+            && let Some(function) = calls::function(name)
+            && let Some(arguments) = args.take()
+        {
+            let span = name.span();
+            let added = self.add_call(function, arguments, span).map(|it| *version = Some(it));
+            flow(added.map_err(|error| located(error, span)))?;
         }
         if self.relations > RELATIONS_MAX {
             let message = format!(

@@ -9,6 +9,7 @@ use datafusion::sql::sqlparser::parser::{Parser, ParserError};
 use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan};
 
 use super::create::{CreateTable, parse_create_table};
+use super::index::{self, CreateIndex, DropIndex};
 use super::labels::Labels;
 use super::tokens::{Sql, tokenize};
 use super::{located, rewrite};
@@ -21,6 +22,7 @@ pub enum Command {
     Show(Show),
     Write(Write),
     Define(Define),
+    CreateIndex(CreateIndex),
 }
 
 /// A query, with the names that its columns get in the result.
@@ -59,6 +61,7 @@ pub enum Define {
     CreateTable(CreateTable),
     DropTable { name: ObjectName, if_exists: bool },
     AddColumn { table: ObjectName, column: ColumnDef, if_not_exists: bool },
+    DropIndex(DropIndex),
 }
 
 /// The result of a step of the grammar.
@@ -261,12 +264,15 @@ fn create(parser: &mut Parser) -> Parsed<Command> {
         let name = parser.parse_object_name(false)?;
         return Ok(Command::Define(Define::CreateSchema { name, if_not_exists }));
     }
+    if parser.parse_keyword(Keyword::INDEX) {
+        return Ok(Command::CreateIndex(index::parse_create(parser)?));
+    }
     if !parser.parse_keyword(Keyword::TABLE) {
         let what = match parser.peek_token_ref().token.to_string().to_uppercase() {
             word if word == "OR" => "OR REPLACE".to_owned(),
             word => word,
         };
-        let message = format!("CREATE {what} is not supported; use CREATE TABLE or CREATE SCHEMA");
+        let message = format!("CREATE {what} is not supported; use CREATE TABLE, SCHEMA or INDEX");
         return refuse(parser, message);
     }
     let if_not_exists = if_not_exists(parser);
@@ -281,8 +287,11 @@ fn create(parser: &mut Parser) -> Parsed<Command> {
 }
 
 fn drop(parser: &mut Parser) -> Parsed<Command> {
+    if parser.parse_keyword(Keyword::INDEX) {
+        return Ok(Command::Define(Define::DropIndex(index::parse_drop(parser)?)));
+    }
     let Some(kind) = parser.parse_one_of_keywords(&[Keyword::TABLE, Keyword::SCHEMA]) else {
-        return refuse(parser, "DROP supports only TABLE and SCHEMA");
+        return refuse(parser, "DROP supports only TABLE, SCHEMA and INDEX");
     };
     let if_exists = parser.parse_keywords(&[Keyword::IF, Keyword::EXISTS]);
     let name = parser.parse_object_name(false)?;
@@ -319,14 +328,14 @@ mod tests {
 
     const WORDS: &str = "SELECT FROM WHERE CREATE TABLE SCHEMA DROP ALTER ADD COLUMN IF NOT EXISTS AS OF \
         FOR VERSION TIMESTAMP PARTITIONED BY WITH INSERT INTO VALUES DELETE UPDATE SET MERGE SHOW TABLES \
-        EXPLAIN CASE WHEN END UNION FETCH FIRST ROWS ONLY INT bucket day t \"é\" 'a' 1 1e3 $1 ? \
+        EXPLAIN CASE WHEN END UNION FETCH FIRST ROWS ONLY INDEX ON INT bucket day t \"é\" 'a' 1 1e3 $1 ? \
         ( ) [ ] , . ; = * \n";
 
     proptest! {
         #[test]
         fn any_text_parses_or_fails_at_a_position_within_it(
             words in prop::collection::vec(prop::sample::select(WORDS.split(' ').collect::<Vec<_>>()), 0..12),
-            start in prop::sample::select(vec!["", "SELECT * FROM t", "CREATE TABLE t (a INT)", "CREATE TABLE t ("]),
+            start in prop::sample::select(vec!["", "SELECT * FROM t", "CREATE TABLE t (a INT)", "CREATE TABLE t (", "CREATE INDEX ON t USING vamana (v) WITH (", "DROP INDEX"]),
             noise in prop::option::weighted(0.2, "\\PC{0,8}"),
         ) {
             let text = format!("{start} {} {}", words.join(" "), noise.unwrap_or_default());

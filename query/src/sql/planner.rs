@@ -25,6 +25,7 @@ use datafusion::sql::sqlparser::ast::{self, Spanned, Visit, VisitMut};
 use futures::future::try_join_all;
 
 use super::ambiguity::BareNames;
+use super::calls::{self, Constants};
 use super::expressions::{Expressions, SHORTHANDS, Types};
 use super::functions::Function;
 use super::names::{Reference, View, take_references};
@@ -86,10 +87,13 @@ impl Planner {
     ) -> Result<Self> {
         let mut planner = Self::new(query, parameters);
         refusals::aggregate_clauses(node, planner.functions)?;
-        let references = take_references(query, node)?;
+        let references = {
+            let evaluate = &|expr| planner.constant(expr);
+            take_references(query, node, Constants { evaluate, is_bound: parameters.is_some() })?
+        };
         let tables = load(query, &references, &changed).await?;
         let mut providers: Vec<(TableName, Arc<dyn TableProvider>)> = Vec::new();
-        for Reference { name, view, span } in references {
+        for Reference { name, view, span, call } in references {
             let table = tables.iter().find(|table| table.name == name).cloned();
             let table = table.ok_or_else(|| ErrorKind::Internal.error("a table was not loaded"))?;
             if let View::Metadata(kind) = view {
@@ -106,7 +110,11 @@ impl Planner {
             if !planner.snapshots.contains(&snapshot) {
                 planner.snapshots.push(snapshot);
             }
-            providers.push((name, Arc::new(scan)));
+            let provider = match call {
+                Some(call) => calls::provider(query, scan, call).map_err(|it| located(it, span))?,
+                None => Arc::new(scan),
+            };
+            providers.push((name, provider));
         }
         let mut columns: Vec<_> =
             providers.iter().map(|(_, provider)| provider.schema().fields().clone()).collect();
@@ -149,6 +157,20 @@ impl Planner {
             (Some(name), _) => Ok(Version::Reference(name.to_owned())),
             _ => Err(invalid()),
         }
+    }
+
+    /// The value of an argument of a table function, unless it depends on rows.
+    fn constant(&self, expr: ast::Expr) -> Result<Option<ScalarValue>> {
+        if matches!(
+            expr,
+            ast::Expr::Identifier(_) | ast::Expr::CompoundIdentifier(_) | ast::Expr::Subquery(_)
+        ) {
+            return Ok(None);
+        }
+        Ok(match self.expression(expr, &DFSchema::empty())? {
+            Expr::Literal(value, _) => Some(value),
+            other => self.simplify(other)?.as_literal().cloned(),
+        })
     }
 
     /// Evaluates what is constant in an expression without columns.

@@ -119,10 +119,10 @@ impl<'a> Statement<'a> {
         let (query, data_files) = (self.target.query, self.uncommitted.count());
         let record = self.target.record(changes.rows);
         let snapshot = write_snapshot(table, changes, record, &mut self.uncommitted).await?;
-        let committed = WriteResult {
-            rows: changes.rows,
-            snapshot_id: Some(snapshot.snapshot_id()),
-            replayed: false,
+        let committed = || {
+            query.service.searches.committed(&query.caller, table);
+            let snapshot_id = Some(snapshot.snapshot_id());
+            WriteResult { rows: changes.rows, snapshot_id, replayed: false }
         };
         let created = self.uncommitted.protect();
         // Once a request is lost, it may arrive at any time, whatever later requests are told.
@@ -131,7 +131,7 @@ impl<'a> Statement<'a> {
             let (requirements, updates) = request(table, &snapshot);
             match query.service.lakehouse.commit(&query.caller, table, requirements, updates).await
             {
-                Ok(CommitOutcome::Committed) => return Ok(Some(committed)),
+                Ok(CommitOutcome::Committed) => return Ok(Some(committed())),
                 Ok(CommitOutcome::Unknown(error)) => doubt = Some(error),
                 Err(error) if doubt.is_none() => {
                     self.uncommitted.restore(created);
@@ -141,7 +141,7 @@ impl<'a> Statement<'a> {
             }
             let current = reload(query, table).await;
             let cause = match (current.map(|current| fate(&current.metadata, &snapshot)), &doubt) {
-                (Ok(Fate::Committed), _) => return Ok(Some(committed)),
+                (Ok(Fate::Committed), _) => return Ok(Some(committed())),
                 (Ok(_), None) => {
                     self.uncommitted.restore(created);
                     self.uncommitted.discard_after(data_files);

@@ -92,6 +92,11 @@ async fn state(client: &Client, sql: &str) -> String {
     let is_this = |listed: &str| sql.starts_with(listed.trim_end_matches(['…', '.']));
     let candidates = queries.iter().filter(|it| it["sql"].as_str().is_some_and(is_this));
     match candidates.min_by_key(|it| number(&it["elapsed_ms"])) {
+        Some(query) if query["index_build"].is_object() => {
+            let [done, total] = ["done", "total"].map(|name| number(&query["index_build"][name]));
+            let percent = done.saturating_mul(100) / total.max(1);
+            format!("indexing: {done} of {} ({percent} %)", counted(total, "vector"))
+        }
         Some(query) => format!(
             "{}: {} and {} read",
             text(&query["state"]),

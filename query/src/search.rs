@@ -1,0 +1,38 @@
+//! Vector search, and what graph traversal shares with it. A [`Source`] is one snapshot whose files are decoded
+//! once and then cached. `nearest` searches it, through the index that `stored` finds or else exactly. `build`
+//! writes indexes, for `CREATE INDEX` and for `background`. The algorithms are in the crate `nilas-search`.
+
+mod background;
+mod build;
+mod columns;
+mod deferred;
+mod definition;
+mod nearest;
+mod selection;
+mod source;
+mod stored;
+mod streaming;
+mod vectors;
+
+use datafusion::common::ScalarValue;
+
+pub use self::background::build_in_background;
+pub use self::build::{create_index, drop_index};
+pub use self::deferred::Deferred;
+pub use self::definition::Definition;
+pub use self::nearest::{Request, nearest};
+pub use self::selection::Filter;
+pub use self::source::{Source, parse_name};
+pub use self::vectors::vector_field;
+
+/// A call of a table function whose first argument names a table.
+pub struct Call {
+    /// The function's name.
+    pub function: &'static str,
+    /// The arguments after the table.
+    pub positional: Vec<ScalarValue>,
+    /// The arguments of the form `name => value`, with their names in lower case.
+    pub named: Vec<(String, ScalarValue)>,
+    /// False if the statement is only described. Arguments with parameters are then null.
+    pub is_bound: bool,
+}

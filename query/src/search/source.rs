@@ -1,0 +1,202 @@
+//! One snapshot of a table, as one caller may read it. What is derived from it is cached for all callers, so
+//! opening it checks the caller's access to every file of the snapshot.
+
+use std::sync::{Arc, OnceLock};
+
+use datafusion::execution::SessionState;
+use datafusion::execution::memory_pool::{MemoryConsumer, MemoryReservation};
+use futures::{StreamExt, TryStreamExt, stream};
+use iceberg::spec::{DEFAULT_SCHEMA_NAME_MAPPING, Snapshot};
+use nilas_base::HashSet;
+use tokio::sync::SemaphorePermit;
+
+use crate::error::{ErrorKind, Result};
+use crate::lakehouse::{Access, Table, TableName, digest};
+use crate::scan::{FileRows, FileTask, LiveFile, TableScan, Version, plan_files};
+use crate::service::{Query, limit_batches};
+
+/// Rows that are decoded at a time. With 4,096 dimensions, their vectors take 16 MiB.
+const BATCH_ROWS_MAX: usize = 1024;
+/// Files that one search reads at a time.
+const FILES_IN_FLIGHT_MAX: usize = 4;
+/// An estimate for a manifest entry, which a cached listing keeps in memory.
+const ENTRY_BYTES: usize = 1024;
+
+/// Identifies a data file in cache keys.
+#[derive(Clone, Copy)]
+pub(super) struct FileKey {
+    /// All of its rows.
+    pub content: [u8; 32],
+    /// Its rows without the deleted ones.
+    pub live: [u8; 32],
+}
+
+/// The files of a snapshot.
+#[derive(Default)]
+struct Listing {
+    tasks: Vec<FileTask>,
+    keys: Vec<FileKey>,
+    /// Of every manifest, data file and delete file.
+    locations: HashSet<String>,
+    rows: u64,
+}
+
+/// A snapshot that the query's caller may read.
+pub struct Source {
+    /// The query that reads it.
+    pub query: Arc<Query>,
+    /// Its table and schema.
+    pub scan: TableScan,
+    /// Identifies, in cache keys, how columns are read from files.
+    pub schema_key: [u8; 32],
+    listing: Arc<Listing>,
+    session: OnceLock<SessionState>,
+}
+
+/// The table in `namespace.table` or `namespace.table@version`, and the version if there is one.
+pub fn parse_name(query: &Query, text: &str) -> Result<(TableName, Option<String>)> {
+    let mut name = query.service.lakehouse.parse_table_name(text, &query.options.defaults)?;
+    let Some((table, version)) = name.table.split_once('@') else { return Ok((name, None)) };
+    if table.is_empty() {
+        return Err(ErrorKind::InvalidInput.error(format!("{text:?} names no table before the @")));
+    }
+    let version = Some(version.to_owned());
+    name.table.truncate(table.len());
+    Ok((name, version))
+}
+
+impl Source {
+    /// Loads the table that `text` names, in the form of [`parse_name`].
+    pub async fn open(query: &Arc<Query>, text: &str) -> Result<Source> {
+        query.permit(Access::Read)?;
+        let (name, version) = parse_name(query, text)?;
+        let table = query.load(&name, Access::Read).await?;
+        let version = version.map_or(Version::Current, Version::Reference);
+        Source::new(query, TableScan::new(query, table, &version)?).await
+    }
+
+    /// Lists the files of the scan's snapshot, and fails unless the caller may read them all.
+    pub async fn new(query: &Arc<Query>, scan: TableScan) -> Result<Source> {
+        let table = scan.table();
+        let listing = match scan.snapshot() {
+            None => Arc::default(),
+            Some(snapshot) => {
+                table.permit(snapshot.manifest_list())?;
+                table.cached(snapshot_key(snapshot), list(table, snapshot)).await?
+            }
+        };
+        listing.locations.iter().try_for_each(|location| table.permit(location))?;
+        let name_mapping = table.metadata.properties().get(DEFAULT_SCHEMA_NAME_MAPPING);
+        let schema_key = digest((scan.iceberg_schema().schema_id(), name_mapping));
+        Ok(Source { query: Arc::clone(query), scan, schema_key, listing, session: OnceLock::new() })
+    }
+
+    /// The table.
+    pub fn table(&self) -> &Arc<Table> {
+        self.scan.table()
+    }
+
+    /// The snapshot's data files, sorted by location. Other methods take an index into them.
+    pub fn files(&self) -> &[FileTask] {
+        &self.listing.tasks
+    }
+
+    /// The number of rows in the data files, including deleted ones.
+    pub fn rows(&self) -> u64 {
+        self.listing.rows
+    }
+
+    /// Identifies the snapshot and its schema in cache keys.
+    pub fn key(&self) -> [u8; 32] {
+        digest((self.schema_key, self.scan.snapshot().map(|snapshot| snapshot_key(snapshot))))
+    }
+
+    /// Waits until `bytes` may be loaded into the cache. Hold the permit until they are no longer in use.
+    pub async fn reserve(&self, bytes: u64) -> SemaphorePermit<'_> {
+        self.query.service.searches.reserve(bytes).await
+    }
+
+    /// Reads some columns of a file's live rows, past the cache.
+    pub fn read(&self, file: usize, columns: &[usize]) -> Result<FileRows> {
+        self.scan.clone().read_file(self.session(), &self.files()[file], columns)
+    }
+
+    /// Reads one column of a file including its deleted rows, or only the rows at some ascending positions.
+    pub(super) fn read_raw(
+        &self,
+        file: usize,
+        column: usize,
+        at: Option<&[u32]>,
+    ) -> Result<FileRows> {
+        let task = FileTask { data: self.files()[file].data.clone(), deletes: Vec::new() };
+        let scan = self.scan.clone();
+        let scan = if let Some(at) = at { scan.with_positions(at.into()) } else { scan };
+        scan.read_file(self.session(), &task, &[column])
+    }
+
+    /// The results of `load` for `0..count`, in that order.
+    pub(super) async fn load_each<T, F>(count: usize, load: impl Fn(usize) -> F) -> Result<Vec<T>>
+    where
+        F: Future<Output = Result<T>>,
+    {
+        stream::iter(0..count).map(load).buffered(FILES_IN_FLIGHT_MAX).try_collect().await
+    }
+
+    pub(super) fn file_key(&self, file: usize) -> &FileKey {
+        &self.listing.keys[file]
+    }
+
+    /// The number of rows in a file, including deleted ones.
+    pub(super) fn file_rows(&self, file: usize) -> usize {
+        self.files()[file].data.entry.record_count() as usize
+    }
+
+    /// Takes `bytes` of the query's memory until the result is dropped.
+    pub(super) fn charge(&self, purpose: &str, bytes: usize) -> Result<MemoryReservation> {
+        let pool = &self.session().runtime_env().memory_pool;
+        let reservation = MemoryConsumer::new(purpose).register(pool);
+        reservation.try_grow(bytes)?;
+        Ok(reservation)
+    }
+
+    /// A warm search needs no session.
+    fn session(&self) -> &SessionState {
+        self.session.get_or_init(|| {
+            let mut session = self.query.session();
+            limit_batches(session.config_mut(), BATCH_ROWS_MAX);
+            session
+        })
+    }
+}
+
+fn snapshot_key(snapshot: &Snapshot) -> (i64, i64, &str) {
+    (snapshot.snapshot_id(), snapshot.timestamp_ms(), snapshot.manifest_list())
+}
+
+async fn list(table: &Table, snapshot: &Snapshot) -> Result<(Listing, usize)> {
+    fn identity(file: &LiveFile) -> (&str, u64, u64, Option<i64>) {
+        let file = file.entry.data_file();
+        (file.file_path(), file.file_size_in_bytes(), file.record_count(), file.content_offset())
+    }
+    let mut listing = Listing::default();
+    let manifests = table.manifest_list(snapshot).await?;
+    listing.locations.extend(manifests.entries().iter().map(|file| file.manifest_path.clone()));
+    let tasks = plan_files(table, snapshot, &[]).await?;
+    let mut references = 0;
+    for task in &tasks {
+        let (location, rows) = (task.data.entry.file_path(), task.data.entry.record_count());
+        if rows >= u32::MAX.into() {
+            let message = format!("{location} has too many rows to be searched; split it");
+            return Err(ErrorKind::Unsupported.error(message));
+        }
+        let content = digest(identity(&task.data));
+        let live = digest((content, task.deletes.iter().map(identity).collect::<Vec<_>>()));
+        listing.keys.push(FileKey { content, live });
+        listing.rows += rows;
+        references += task.deletes.len();
+        let files = task.deletes.iter().chain([&task.data]);
+        listing.locations.extend(files.map(|file| file.entry.file_path().to_owned()));
+    }
+    let bytes = listing.locations.len() * ENTRY_BYTES + references * size_of::<LiveFile>();
+    Ok((Listing { tasks, ..listing }, bytes))
+}
