@@ -90,6 +90,24 @@ pub enum Harness {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         arguments: Vec<String>,
     },
+    /// Measures vector search and graph traversal beside usearch, DuckDB and NetworkX.
+    #[command(disable_help_flag = true)]
+    Search {
+        /// Passed on to `python -m lakehouse.search_speed`.
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+        arguments: Vec<String>,
+    },
+    /// Builds and searches a vector index, for `search`.
+    #[command(hide = true)]
+    SearchWorker,
+    /// Plots queries per second against recall, for `search`.
+    #[command(hide = true)]
+    SearchPlot {
+        /// The plot's title.
+        title: String,
+        /// The points of each side, as JSON.
+        curves: String,
+    },
 }
 
 impl Harness {
@@ -113,6 +131,9 @@ impl Harness {
             Harness::Report(options) => report::write(&options),
             Harness::Wave { arguments } => crate::wave::run(&arguments),
             Harness::Query { arguments } => crate::query::run(&arguments),
+            Harness::Search { arguments } => crate::search::run(&arguments),
+            Harness::SearchWorker => crate::search::worker::serve(),
+            Harness::SearchPlot { title, curves } => crate::search::plot(&title, &curves),
         }
     }
 }

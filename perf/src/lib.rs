@@ -36,6 +36,7 @@ pub mod report;
 pub mod request;
 pub mod round;
 pub mod run;
+mod search;
 pub mod server;
 pub mod statistic;
 pub mod suite;

@@ -5,7 +5,7 @@ use crate::error::Result;
 use crate::server::build;
 use crate::wave::{Binary, NODE, run_module};
 
-const QUERY: Binary = Binary {
+pub(crate) const QUERY: Binary = Binary {
     flag: "--query-binary",
     build: || build("release-query", "nilas-query", "nilas-query"),
 };

@@ -2,7 +2,7 @@
 //! history over commits and the latest measurement of each case and ratio.
 
 mod plot;
-mod svg;
+pub(crate) mod svg;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};

@@ -14,7 +14,7 @@ mod search;
 mod tests;
 mod vectors;
 
-pub use blob::{BLOB_TYPE, DamagedIndex};
+pub use blob::DamagedIndex;
 pub use build::{Build, BuildError, Built, Progress, build, build_bytes};
 pub use exact::{Hit, Nearest};
 pub use index::{Index, Parameters};

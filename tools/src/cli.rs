@@ -109,7 +109,7 @@ enum Command {
     /// Record which byte ranges clients read
     #[command(subcommand)]
     Trace(Trace),
-    /// Show the contents of a cache device or write-back store, even while it is in use
+    /// Show the contents of a cache device, write-back store or vector index, even while it is in use
     #[command(after_help = examples(&["inspect /var/cache/nilas", "inspect /var/cache/nilas --area 0 --segment 3", "inspect /var/lib/nilas/nilas.store"]))]
     Inspect(InspectArguments),
     /// Verify the cache device of a stopped node

@@ -21,11 +21,11 @@ pub(super) fn escape(text: &str) -> String {
 }
 
 /// Ticks and their labels, ascending; the first and the last are the axis's ends.
-pub(super) struct Axis(pub(super) Vec<(f64, String)>);
+pub(crate) struct Axis(pub(crate) Vec<(f64, String)>);
 
 impl Axis {
     /// Round steps that cover zero and all `values`.
-    pub(super) fn linear(values: impl Iterator<Item = f64>, unit: &str) -> Axis {
+    pub(crate) fn linear(values: impl Iterator<Item = f64>, unit: &str) -> Axis {
         let (least, most) = extent(values.chain([0.0, 1e-4]));
         let rough = (most - least) / 5.0;
         let power = 10_f64.powf(rough.log10().floor());
@@ -58,7 +58,7 @@ impl Axis {
     }
 }
 
-pub(super) fn extent(values: impl Iterator<Item = f64>) -> (f64, f64) {
+pub(crate) fn extent(values: impl Iterator<Item = f64>) -> (f64, f64) {
     values.fold((f64::MAX, f64::MIN), |(least, most), value| (least.min(value), most.max(value)))
 }
 
@@ -71,20 +71,20 @@ fn duration(us: f64) -> String {
 }
 
 /// One series of a chart.
-pub(super) struct Line {
-    pub(super) name: String,
-    pub(super) colour: usize,
-    pub(super) points: Vec<(f64, f64)>,
+pub(crate) struct Line {
+    pub(crate) name: String,
+    pub(crate) colour: usize,
+    pub(crate) points: Vec<(f64, f64)>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Stroke {
+pub(crate) enum Stroke {
     Plain,
     Filled,
     Dotted,
 }
 
-pub(super) fn line_chart(title: &str, [x, y]: [Axis; 2], lines: &[Line], stroke: Stroke) -> String {
+pub(crate) fn line_chart(title: &str, [x, y]: [Axis; 2], lines: &[Line], stroke: Stroke) -> String {
     let mut body = String::new();
     for (value, label) in x.0.iter().filter(|(_, label)| !label.is_empty()) {
         let at = x.place(*value, LEFT, RIGHT);

@@ -8,8 +8,6 @@ use super::index::{File, Index, Location, NodeRows, Parameters};
 use super::metric::{DIMENSION_MAX, Metric};
 use super::row_set::RowSet;
 
-/// The type of the blob in a Puffin file's footer.
-pub const BLOB_TYPE: &str = "nilas-vamana-v1";
 const MAGIC: [u8; 8] = *b"NILASVAM";
 const VERSION: u32 = 1;
 /// The header and the checksum.
@@ -22,6 +20,9 @@ const TRUNCATED: DamagedIndex = DamagedIndex("it is shorter than its counts requ
 pub struct DamagedIndex(&'static str);
 
 impl Index {
+    /// The type of the blob in a Puffin file's footer.
+    pub const BLOB_TYPE: &str = "nilas-vamana-v1";
+
     /// The blob.
     pub fn encode(&self) -> Vec<u8> {
         let Parameters { metric, degree, build_list, alpha } = self.parameters;

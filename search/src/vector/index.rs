@@ -2,7 +2,6 @@
 //! Nodes are numbered in the random order of their insertion, so the first ones are a sample of the
 //! data. Searches start from those.
 
-use super::blob::BLOB_TYPE;
 use super::metric::Metric;
 use super::row_set::RowSet;
 
@@ -102,9 +101,6 @@ pub struct Index {
 }
 
 impl Index {
-    /// The type of its Puffin blob.
-    pub const BLOB_TYPE: &str = BLOB_TYPE;
-
     /// What it was built with.
     pub fn parameters(&self) -> Parameters {
         self.parameters

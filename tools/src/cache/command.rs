@@ -6,6 +6,7 @@ use clap::{Args, Subcommand};
 
 use super::device::{CacheDevice, Sharing};
 use super::inspect::{Subject, inspect};
+use super::puffin::PuffinReport;
 use super::store::Store;
 use super::text::{inspection_text, verification_text};
 use super::verify::{Verdict, bytes_of, verify};
@@ -17,7 +18,7 @@ use crate::progress::Progress;
 /// What is to be shown of which device.
 #[derive(Args, Debug)]
 pub struct InspectArguments {
-    /// The cache directory, its nilas.cache file, the block device, or write_back.path
+    /// The cache directory, its nilas.cache file, the block device, write_back.path, or a Puffin file
     path: PathBuf,
     /// List the segments of the data and metadata areas
     #[arg(long, conflicts_with_all = ["segment", "block"])]
@@ -65,12 +66,13 @@ struct VerifyArguments {
 impl InspectArguments {
     /// Does it; gives the text to print.
     pub(crate) fn run(&self, json: bool) -> Result<Report, Failure> {
+        let puffin = PuffinReport::read(&self.path).map_err(|it| Exit::InvalidInput.because(it))?;
+        if let Some(puffin) = puffin {
+            self.refuse_device_flags("a Puffin file")?;
+            return Ok(puffin.report(json));
+        }
         if let Some(store) = Store::open(&self.path).map_err(|it| Exit::InvalidInput.because(it))? {
-            if self.subject() != Subject::Superblock {
-                return Err(Exit::InvalidInput.because(
-                    "this is a write-back store; --segments, --area and --block apply only to a cache device",
-                ));
-            }
+            self.refuse_device_flags("a write-back store")?;
             let report = block_on(async { Ok(store.inspect().await?) })?;
             return Ok(if json { json_text(&report) } else { report.text() }.into());
         }
@@ -82,6 +84,15 @@ impl InspectArguments {
             false => inspection_text(&inspection),
         }
         .into())
+    }
+
+    fn refuse_device_flags(&self, kind: &str) -> Result<(), Failure> {
+        if self.subject() == Subject::Superblock {
+            return Ok(());
+        }
+        Err(Exit::InvalidInput.because(format!(
+            "this is {kind}; --segments, --area and --block apply only to a cache device"
+        )))
     }
 
     fn subject(&self) -> Subject {
