@@ -1,14 +1,14 @@
 """Installs and generates what the tests of `cargo verify` would otherwise fetch on first use.
 
 `python -m lakehouse.prepare` needs no Nilas binary, so it can run during the build. With `--long`, it also installs
-Spark and Trino, and builds the release binary of `nilas-query`.
+Spark and Trino, embeds all of WordNet, and builds the release binary of `nilas-query`.
 """
 
 import contextlib
 import sys
 from collections.abc import Iterator
 
-from . import deployment, npm, programs, query, spark, tables, trino
+from . import deployment, npm, programs, query, spark, tables, trino, wordnet
 from .wave import lake
 
 # Debian's packages, by the program that shows them to be installed.
@@ -55,7 +55,11 @@ def main() -> None:
             programs.conda(program, package)
     for scale in ("0.1", "0.01"):
         tables.generate(scale, lake.GENERATED)
+    with _unless_missing():
+        wordnet.embedded()
     if "--long" in sys.argv:
+        with _unless_missing():
+            wordnet.embedded(None)
         with _unless_missing():
             spark.install()
         with _unless_missing():

@@ -22,13 +22,25 @@ def debian(program, *packages):
     packages = packages or (program,)
     with _lock():
         if not which(program):
-            if os.geteuid() != 0 or not shutil.which("apt-get"):
-                raise Missing(f"{program} is not on the PATH: sudo apt-get install {' '.join(packages)}")
-            apt = ["apt-get", "--quiet=2", "--option=DPkg::Lock::Timeout=300"]
-            quiet = {**os.environ, "DEBIAN_FRONTEND": "noninteractive"}
-            subprocess.run([*apt, "update"], check=True)
-            subprocess.run([*apt, "install", "--yes", "--no-install-recommends", *packages], check=True, env=quiet)
+            _apt_install(f"{program} is not on the PATH", packages)
     return which(program)
+
+
+def debian_file(path, package):
+    """`path`. As root, apt installs `package` if it is missing."""
+    with _lock():
+        if not path.exists():
+            _apt_install(f"{path} is missing", [package])
+    return path
+
+
+def _apt_install(reason, packages):
+    if os.geteuid() != 0 or not shutil.which("apt-get"):
+        raise Missing(f"{reason}: sudo apt-get install {' '.join(packages)}")
+    apt = ["apt-get", "--quiet=2", "--option=DPkg::Lock::Timeout=300"]
+    quiet = {**os.environ, "DEBIAN_FRONTEND": "noninteractive"}
+    subprocess.run([*apt, "update"], check=True)
+    subprocess.run([*apt, "install", "--yes", "--no-install-recommends", *packages], check=True, env=quiet)
 
 
 def conda(program, pinned_package):

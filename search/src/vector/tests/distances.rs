@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use nilas_base::Rng;
 use proptest::collection::{btree_set, vec};
 use proptest::prelude::*;
 

@@ -1,6 +1,7 @@
 //! Searches and builds with an index of another snapshot, and the control of builds.
 //! Whatever the graph is like, a result has `k` distinct, live, matching rows with exact distances.
 
+use nilas_base::Rng;
 use proptest::prelude::*;
 
 use super::*;

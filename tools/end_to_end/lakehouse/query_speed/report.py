@@ -94,10 +94,10 @@ class Report:
         rows += [[name, f"{value}", "", ""] for name, value in self.figures.items()]
         return "\n\n".join([*(_times_table(part, times) for part, times in self.times.items()), _markdown(rows)])
 
-    def record(self, folder: pathlib.Path) -> pathlib.Path:
+    def record(self, folder: pathlib.Path, suite: str) -> pathlib.Path:
         """Writes the facts, ratios and figures as comments, then a row for each case and side. Returns the file's path."""
         folder.mkdir(parents=True, exist_ok=True)
-        path = folder / f"{self.facts['date']}-query.csv"
+        path = folder / f"{self.facts['date']}-{suite}.csv"
         comments = {**self.facts, **{each.name: each.value for each in self.ratios}, **self.figures}
         with path.open("w") as file:
             file.writelines(f"# {name}: {'failed' if value is None else value}\n" for name, value in comments.items())
