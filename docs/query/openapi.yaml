@@ -30,7 +30,7 @@ paths:
                 params:
                   description: Values for `$1`, `$2` and so on. A number is exact unless it has an exponent.
                   type: array
-                  items: {type: ["null", boolean, number, string]}
+                  items: {type: ["null", boolean, number, string, array], items: {type: [number, string]}}
                 catalog: {type: string, description: The catalog of tables that are named without one}
                 schema: {type: string, description: The namespace of tables that are named without one}
       responses:
@@ -272,6 +272,13 @@ components:
         files_read: {type: integer}
         bytes_read: {type: integer}
         rows: {type: integer}
+        index_build:
+          description: The vectors that an index build has inserted. Other queries lack it.
+          type: object
+          required: [done, total]
+          properties:
+            done: {type: integer}
+            total: {type: integer}
     Snapshot:
       type: object
       required: [table, format_version, columns, snapshot_id, parent_snapshot_id, sequence_number, timestamp_ms, operation, summary]
