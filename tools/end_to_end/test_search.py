@@ -2,6 +2,7 @@
 
 import concurrent.futures
 import functools
+import json
 import math
 import re
 
@@ -14,6 +15,7 @@ from lakehouse import wordnet
 from lakehouse.docs import page
 from lakehouse.query import QueryFailed
 from lakehouse.query_speed.worker import memory_bytes
+from lakehouse.query_tables import TableCatalog
 from lakehouse.search import MANUAL, VectorTable, distances, random_vectors, recall, rows_of
 from lakehouse.selection import sizes
 
@@ -192,9 +194,8 @@ def test_exact_indexed_and_streaming_searches_agree_and_skip_invalid_vectors(pro
 
     def check(method, **options):
         assert table.explain(wanted, **options)["method"] == method
-        # Deleted rows would fail the division, and the last filter has fewer matches than k.
-        for where, kept in [(None, ids), ("1 / (id % 7) >= 0 AND id > 1600", ids[ids > 1600]), ("id < 4", ids[ids < 4])]:
-            where = where and where.replace("id % 7", "CASE WHEN id < 2000 THEN id % 7 ELSE 1 END")
+        # A deleted row would fail the division, and the last filter has fewer matches than k.
+        for where, kept in [(None, ids), ("1 / (id - 1603) > -2 AND id > 1600", ids[ids > 1600]), ("id < 4", ids[ids < 4])]:
             found = table.search(wanted, 10, where, select="SELECT id, _distance, embedding", **options)
             assert recall(found, kept, distances(vectors[kept], wanted, metric)) >= (0.8 if method == "index" else 1)
             assert all(numpy.array_equal(numpy.float32(vector), vectors[id]) for id, _, vector in found)
@@ -263,7 +264,7 @@ def test_wrong_arguments_and_statements_say_what_to_change(process):
         "'embedding', [], 1": "dimension",
         "'embedding', [1, 0, 0], 1": "dimension",
         "'embedding', ['NaN'::FLOAT, 1::FLOAT], 1": "NaN",
-        "'embedding', [1e300, 1e0], 1": "infinit",
+        "'embedding', [1e300, 1e0], 1": "finite",
         "'embedding', (SELECT [1, 0]), 1": "constants",
         "'embedding', [1, 0], 0": "from 1 to 10000",
         "'embedding', [1, 0], 1.5": "whole number",
@@ -312,6 +313,19 @@ def test_a_caller_cannot_search_cached_rows_that_it_cannot_read(query):
             assert refusal(mine.search, wanted, process=process, credential=credential).status == 401
         for statement in (f"CREATE INDEX ON {mine} USING vamana (embedding)", f"DROP INDEX ON {mine}"):
             assert refusal(process.sql, statement, credential=key).status == 403
+
+
+def test_a_token_cannot_search_cached_rows_if_the_origin_refuses_its_credentials(query, origin):
+    table = VectorTable(query, rows_of(random_vectors(20, 4)))
+    loaded, sessions = table.load(), {"auth.session_secret": "a-session-secret-of-over-32-characters"}
+    with TableCatalog(origin) as catalog, query.start(MANUAL, catalogs=[catalog.item()], node_keys=sessions) as process:
+        catalog.put_table(*table.name.split("."), loaded.metadata_location, json.loads(loaded.metadata.model_dump_json()))
+        config = {"s3.access-key-id": origin.access_key, "s3.secret-access-key": origin.secret_key}
+        catalog.lend = lambda *_: [{"prefix": loaded.location(), "config": config}]
+        assert len(table.search([1, 0, 0, 0], process=process, credential="alice")) == 10
+        config["s3.secret-access-key"] = "a-wrong-secret"
+        for token in ("bob", "alice"):
+            assert refusal(table.search, [1, 0, 0, 0], process=process, credential=token).status == 403
 
 
 @pytest.mark.timeout(3600)

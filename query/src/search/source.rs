@@ -1,15 +1,18 @@
 //! One snapshot of a table, as one caller may read it. What is derived from it is cached for all callers, so
 //! opening it checks the caller's access to every file of the snapshot.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::time::Duration;
 
 use datafusion::execution::SessionState;
 use datafusion::execution::memory_pool::{MemoryConsumer, MemoryReservation};
 use futures::{StreamExt, TryStreamExt, stream};
 use iceberg::spec::{DEFAULT_SCHEMA_NAME_MAPPING, Snapshot};
-use nilas_base::HashSet;
+use nilas_base::{HashSet, Monotonic};
+use object_store::ObjectStoreExt;
 use tokio::sync::SemaphorePermit;
 
+use crate::caller::Credential;
 use crate::error::{ErrorKind, Result};
 use crate::lakehouse::{Access, Table, TableName, digest};
 use crate::scan::{FileRows, FileTask, LiveFile, TableScan, Version, plan_files};
@@ -21,6 +24,12 @@ const BATCH_ROWS_MAX: usize = 1024;
 const FILES_IN_FLIGHT_MAX: usize = 4;
 /// An estimate for a manifest entry, which a cached listing keeps in memory.
 const ENTRY_BYTES: usize = 1024;
+/// How often the origin confirms an access key, unless `query.table_ttl` is longer. Its scope is checked every time.
+const KEY_PROBE_INTERVAL: Duration = Duration::from_secs(300);
+
+/// When the origin last let a caller read a table's data.
+#[derive(Default)]
+struct Probed(Mutex<Option<Monotonic>>);
 
 /// Identifies a data file in cache keys.
 #[derive(Clone, Copy)]
@@ -86,6 +95,9 @@ impl Source {
             }
         };
         listing.locations.iter().try_for_each(|location| table.permit(location))?;
+        if let Some(task) = listing.tasks.first() {
+            probe(query, table, task.data.entry.file_path()).await?;
+        }
         let name_mapping = table.metadata.properties().get(DEFAULT_SCHEMA_NAME_MAPPING);
         let schema_key = digest((scan.iceberg_schema().schema_id(), name_mapping));
         Ok(Source { query: Arc::clone(query), scan, schema_key, listing, session: OnceLock::new() })
@@ -167,6 +179,23 @@ impl Source {
             session
         })
     }
+}
+
+/// Reads one byte of a data file as the caller. The origin may refuse vended credentials, or a key's own origin
+/// identity, and a search of cached rows would never find out.
+async fn probe(query: &Query, table: &Table, location: &str) -> Result<()> {
+    let (ttl, now) = (query.service.config.table_ttl, query.service.clock.now());
+    let interval = match query.caller.credential {
+        Credential::Node(_) => ttl.max(KEY_PROBE_INTERVAL),
+        Credential::Bearer(_) => ttl,
+    };
+    let probed = table.cached(&query.caller.id, async { Ok((Probed::default(), 0)) }).await?;
+    let last = || probed.0.lock().unwrap_or_else(PoisonError::into_inner);
+    if last().is_none_or(|at| now.since(at) >= interval) {
+        Box::pin(table.store().get_range(&table.path(location)?, 0..1)).await?;
+        *last() = Some(now);
+    }
+    Ok(())
 }
 
 fn snapshot_key(snapshot: &Snapshot) -> (i64, i64, &str) {

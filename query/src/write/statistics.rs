@@ -231,6 +231,16 @@ impl Rewrite<'_> {
         // From here on the commit may have happened, so its files must stay.
         self.uncommitted.protect();
         let now = update_metadata(self.query, table, updates.clone(), &is_applied).await?;
+        if let Some(TableUpdate::SetStatistics { statistics }) = updates.first()
+            && now.metadata.snapshot_by_id(statistics.snapshot_id).is_some()
+            && now.metadata.statistics_for_snapshot(statistics.snapshot_id).is_none()
+        {
+            let message = format!(
+                "the catalog of {} does not store statistics files, which indexes need",
+                table.name
+            );
+            return Err(ErrorKind::Unsupported.error(message));
+        }
         let root = table.path(table.metadata.location())?;
         let unused = index_files(table).into_iter().filter(|file| !is_listed(&now, file));
         let unused = unused.filter_map(|file| table.path(&file.statistics_path).ok());
