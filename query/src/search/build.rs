@@ -150,7 +150,7 @@ impl<'a> Job<'a> {
                     _ => skipped += 1,
                 }
             }
-            tokio::task::consume_budget().await;
+            self.column.source.pause().await?;
         }
         Ok((valid, skipped))
     }

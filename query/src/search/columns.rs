@@ -10,9 +10,10 @@ use datafusion::arrow::array::{
 use datafusion::arrow::compute::{concat, interleave};
 
 use super::Source;
+use super::source::FILES_IN_FLIGHT_MAX;
 use crate::error::{ErrorKind, Result};
 
-/// One column of a snapshot may take an eighth of the cache, so that it does not evict the vectors.
+/// One column of a snapshot may take at most an eighth of the cache.
 const CACHE_DIVISOR: u64 = 8;
 /// What a column of any file may take, since small arrays have a large overhead.
 const FILE_BYTES_MIN: u64 = 4 << 10;
@@ -65,15 +66,25 @@ impl Source {
         column: usize,
     ) -> Result<Option<ArrayRef>> {
         let load = async {
-            let share = self.file_rows(file) as f64 / self.rows().max(1) as f64;
-            let bytes_max = (self.query.service.search.cache_bytes / CACHE_DIVISOR) as f64 * share;
-            let bytes_max = (bytes_max as u64 + FILE_BYTES_MIN).min(FILE_BYTES_MAX);
-            let array = Box::pin(self.read_column(file, column, None, bytes_max as usize)).await?;
+            let array =
+                Box::pin(self.read_column(file, column, None, self.column_bytes_max(file))).await?;
             let bytes = array.as_ref().map_or(0, |array| array.get_array_memory_size());
             Ok((WholeColumn(array), bytes))
         };
         let key = (self.schema_key, self.file_key(file).content, column);
         Ok(self.table().cached(key, load).await?.0.clone())
+    }
+
+    /// All columns together must fit beside the vectors, or each search would evict what the next one needs.
+    fn column_bytes_max(&self, file: usize) -> usize {
+        let service = &self.query.service;
+        let cache_bytes = service.search.cache_bytes;
+        let left = cache_bytes.saturating_sub(self.vector_bytes.get().copied().unwrap_or(0));
+        let of_snapshot =
+            (left / self.scan.columns().fields().len() as u64).min(cache_bytes / CACHE_DIVISOR);
+        let of_file = of_snapshot as f64 * self.file_rows(file) as f64 / self.rows().max(1) as f64;
+        let of_query = service.config.query_memory_bytes / (2 * FILES_IN_FLIGHT_MAX as u64);
+        (of_file as u64 + FILE_BYTES_MIN).min(of_query).min(FILE_BYTES_MAX) as usize
     }
 
     async fn part(&self, file: usize, column: usize, positions: &[u32]) -> Result<ArrayRef> {

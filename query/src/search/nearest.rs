@@ -69,13 +69,16 @@ pub async fn nearest(source: &Source, request: &Request<'_>) -> Result<Found> {
     let metric = definition.as_ref().map(|it| it.parameters.metric).unwrap_or_default();
     metric.check(request.vector, dimension).map_err(invalid_vector)?;
     let column = VectorColumn { source, column: request.column, dimension };
-    if column.check_size(0).is_err() {
+    let Ok(vector_bytes) = column.check_size(0) else {
         let (hits, rows) = Box::pin(streaming::search(column, metric, request)).await?;
         counters.streaming.fetch_add(1, Relaxed);
         let method = format!("method=streaming, scanned_rows={rows}");
         return Ok(Found { hits, method, vectors: Vec::new() });
-    }
-    let definition = definition.filter(|it| column.check_size(it.parameters.degree).is_ok());
+    };
+    let with_index =
+        definition.as_ref().and_then(|it| column.check_size(it.parameters.degree).ok());
+    source.vector_bytes.get_or_init(|| with_index.unwrap_or(vector_bytes));
+    let definition = definition.filter(|_| with_index.is_some());
     let index = match &definition {
         Some(definition) => find_index(source, field_id, definition).await?,
         None => None,
@@ -100,7 +103,7 @@ pub async fn nearest(source: &Source, request: &Request<'_>) -> Result<Found> {
         let mut nearest = Nearest::new(metric, query, k).map_err(invalid_vector)?;
         for (file, segment) in segments.iter().enumerate() {
             nearest.scan(file, segment.vectors, segment.rows);
-            tokio::task::consume_budget().await;
+            source.pause().await?;
         }
         counters.exact.fetch_add(1, Relaxed);
         (nearest.finish(), "method=exact".to_owned())

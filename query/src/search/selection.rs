@@ -110,7 +110,7 @@ impl Source {
             } else {
                 filter.mark(&batch, &mut set, |index| positions.start + index as u32)?;
             }
-            tokio::task::consume_budget().await;
+            self.pause().await?;
         }
         Ok(set)
     }

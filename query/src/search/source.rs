@@ -21,7 +21,7 @@ use crate::service::{Query, limit_batches};
 /// Rows that are decoded at a time. With 4,096 dimensions, their vectors take 16 MiB.
 const BATCH_ROWS_MAX: usize = 1024;
 /// Files that one search reads at a time.
-const FILES_IN_FLIGHT_MAX: usize = 4;
+pub(super) const FILES_IN_FLIGHT_MAX: usize = 4;
 /// An estimate for a manifest entry, which a cached listing keeps in memory.
 const ENTRY_BYTES: usize = 1024;
 /// How often the origin confirms an access key, unless `query.table_ttl` is longer. Its scope is checked every time.
@@ -58,6 +58,8 @@ pub struct Source {
     pub scan: TableScan,
     /// Identifies, in cache keys, how columns are read from files.
     pub schema_key: [u8; 32],
+    /// The part of the cache that the searched vectors and their index need.
+    pub(super) vector_bytes: OnceLock<u64>,
     listing: Arc<Listing>,
     session: OnceLock<SessionState>,
 }
@@ -100,7 +102,8 @@ impl Source {
         }
         let name_mapping = table.metadata.properties().get(DEFAULT_SCHEMA_NAME_MAPPING);
         let schema_key = digest((scan.iceberg_schema().schema_id(), name_mapping));
-        Ok(Source { query: Arc::clone(query), scan, schema_key, listing, session: OnceLock::new() })
+        let (vector_bytes, session) = Default::default();
+        Ok(Source { query: Arc::clone(query), scan, schema_key, vector_bytes, listing, session })
     }
 
     /// The table.
@@ -169,6 +172,12 @@ impl Source {
         let reservation = MemoryConsumer::new(purpose).register(pool);
         reservation.try_grow(bytes)?;
         Ok(reservation)
+    }
+
+    /// Between the steps of a computation, ends it if the query was stopped and now and then lets others run.
+    pub(super) async fn pause(&self) -> Result<()> {
+        tokio::task::consume_budget().await;
+        self.query.check()
     }
 
     /// A warm search needs no session.

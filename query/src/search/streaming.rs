@@ -50,7 +50,7 @@ pub(super) async fn search(
             hits.sort_by(|left, right| left.distance.total_cmp(&right.distance));
             hits.truncate(request.k);
             scanned_rows += batch.num_rows() as u64;
-            tokio::task::consume_budget().await;
+            source.pause().await?;
         }
     }
     Ok((hits, scanned_rows))

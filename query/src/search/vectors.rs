@@ -48,19 +48,20 @@ pub(super) struct VectorColumn<'a> {
 }
 
 impl<'a> VectorColumn<'a> {
-    /// Fails unless the cache can hold the vectors together with an index of this degree.
-    pub fn check_size(&self, degree: u32) -> Result<()> {
+    /// The size of the vectors together with an index of this degree, or with none for 0. Fails unless they fit the cache.
+    pub fn check_size(&self, degree: u32) -> Result<u64> {
         let row_bytes = INDEX_ROW_BYTES + u64::from(degree) * size_of::<u32>() as u64;
         let index_bytes =
             if degree == 0 { 0 } else { self.source.rows().saturating_mul(row_bytes) };
-        let needed = self.bytes().saturating_add(index_bytes).saturating_mul(100) / CACHE_PERCENT;
+        let bytes = self.bytes().saturating_add(index_bytes);
+        let needed = bytes.saturating_mul(100) / CACHE_PERCENT;
         let limit = self.source.query.service.search.cache_bytes;
         if needed <= limit {
-            return Ok(());
+            return Ok(bytes);
         }
         Err(ErrorKind::LimitExceeded.error(format!(
-            "an index on {} needs a search.cache_bytes of {}, but it is {}; raise it, or searches \
-             will scan the table",
+            "an index on {} needs a search.cache_bytes of {}, but it is {}; until it is \
+             raised, searches scan the table with the index's metric",
             self.source.table().name,
             size_text(needed.next_multiple_of(1 << 20)),
             size_text(limit)
