@@ -36,6 +36,7 @@ use datafusion::physical_plan::ExecutionPlan;
 use iceberg::spec::SnapshotRef;
 
 pub use self::file_rows::FileRows;
+pub use self::mapping::NAME_MAPPING_PROPERTY;
 pub use self::metadata_tables::metadata_table;
 pub use self::plan::{FileTask, LiveFile, plan_files, plan_files_in};
 pub use self::schema::{arrow_schema, literal_value};

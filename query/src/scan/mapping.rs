@@ -18,7 +18,8 @@ use super::schema::{column, literal_value};
 use crate::error::{ErrorKind, QueryError, Result};
 use crate::lakehouse::Table;
 
-const NAME_MAPPING_PROPERTY: &str = "schema.name-mapping.default";
+/// The table property that gives field IDs to the columns of files without them.
+pub const NAME_MAPPING_PROPERTY: &str = "schema.name-mapping.default";
 
 /// One level of a name mapping.
 type Names = [Arc<MappedField>];

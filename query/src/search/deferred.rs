@@ -12,7 +12,7 @@ use datafusion::common::Statistics;
 use datafusion::common::runtime::SpawnedTask;
 use datafusion::common::stats::Precision;
 use datafusion::common::tree_node::TreeNodeRecursion;
-use datafusion::error::Result as PlanResult;
+use datafusion::error::{DataFusionError, Result as PlanResult};
 use datafusion::execution::memory_pool::MemoryConsumer;
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
 use datafusion::logical_expr::{Expr, TableType};
@@ -160,9 +160,9 @@ impl ExecutionPlan for DeferredExec {
             memory.try_grow(rows.get_array_memory_size())?;
             let slices = (0..rows.num_rows()).step_by(batch_rows).map(move |start| {
                 let _until_dropped = &memory;
-                PlanResult::Ok(rows.slice(start, batch_rows.min(rows.num_rows() - start)))
+                Ok::<_, DataFusionError>(rows.slice(start, batch_rows.min(rows.num_rows() - start)))
             });
-            PlanResult::Ok(stream::iter(slices))
+            Ok::<_, DataFusionError>(stream::iter(slices))
         });
         let rows = RecordBatchStreamAdapter::new(self.schema(), batches.try_flatten());
         Ok(datafusion::physical_plan::coop::make_cooperative(Box::pin(rows)))

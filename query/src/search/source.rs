@@ -7,7 +7,7 @@ use std::time::Duration;
 use datafusion::execution::SessionState;
 use datafusion::execution::memory_pool::{MemoryConsumer, MemoryReservation};
 use futures::{StreamExt, TryStreamExt, stream};
-use iceberg::spec::{DEFAULT_SCHEMA_NAME_MAPPING, Snapshot};
+use iceberg::spec::Snapshot;
 use nilas_base::{HashSet, Monotonic};
 use object_store::ObjectStoreExt;
 use tokio::sync::SemaphorePermit;
@@ -15,7 +15,9 @@ use tokio::sync::SemaphorePermit;
 use crate::caller::Credential;
 use crate::error::{ErrorKind, Result};
 use crate::lakehouse::{Access, Table, TableName, digest};
-use crate::scan::{FileRows, FileTask, LiveFile, TableScan, Version, plan_files};
+use crate::scan::{
+    FileRows, FileTask, LiveFile, NAME_MAPPING_PROPERTY, TableScan, Version, plan_files,
+};
 use crate::service::{Query, limit_batches};
 
 /// Rows that are decoded at a time. With 4,096 dimensions, their vectors take 16 MiB.
@@ -100,7 +102,7 @@ impl Source {
         if let Some(task) = listing.tasks.first() {
             probe(query, table, task.data.entry.file_path()).await?;
         }
-        let name_mapping = table.metadata.properties().get(DEFAULT_SCHEMA_NAME_MAPPING);
+        let name_mapping = table.metadata.properties().get(NAME_MAPPING_PROPERTY);
         let schema_key = digest((scan.iceberg_schema().schema_id(), name_mapping));
         let (vector_bytes, session) = Default::default();
         Ok(Source { query: Arc::clone(query), scan, schema_key, vector_bytes, listing, session })
