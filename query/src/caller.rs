@@ -95,9 +95,24 @@ impl Keys {
         let header = request.headers.get(AUTHORIZATION).ok_or_else(no_credentials)?;
         let header = header.to_str().map_err(|_| no_credentials())?;
         if header.starts_with(ALGORITHM) {
-            return signature::verify(request, &self.current.roster(), now).map(Caller::from);
+            return signature::verify(request, None, &self.current.roster(), now).map(Caller::from);
         }
         self.authenticate_header(header)
+    }
+
+    /// Checks all that can be checked of a request of the S3 Vectors API before its body is read.
+    pub fn screen_vectors(&self, request: &Parts, now: UnixMillis) -> Result<()> {
+        signature::screen(request, &self.current.roster(), now)
+    }
+
+    /// Identifies the sender of a request of the S3 Vectors API.
+    pub fn authenticate_vectors(
+        &self,
+        request: &Parts,
+        body_sha256: &[u8; 32],
+        now: UnixMillis,
+    ) -> Result<Caller> {
+        signature::verify(request, Some(body_sha256), &self.current.roster(), now).map(Caller::from)
     }
 
     /// Identifies the sender of an `Authorization` header with the scheme Basic or Bearer.

@@ -35,6 +35,7 @@ pub fn query_routes(service: &Arc<Service>) -> Router {
         .route_layer(from_fn_with_state(Arc::clone(service), authenticate))
         .with_state(Arc::clone(service))
         .merge(crate::flight::routes(Arc::clone(service)))
+        .merge(crate::vectors::routes(Arc::clone(service)))
 }
 
 /// The routes that must respond however busy the queries are. None of them computes for long.

@@ -121,7 +121,7 @@ async fn create(target: &Target<'_>, schema: &SchemaRef, rows: Plan<'_>) -> Resu
         result => return result,
     }
     let lakehouse = &query.service.lakehouse;
-    let change = NamespaceChange::Create;
+    let change = NamespaceChange::Create(&[]);
     match lakehouse.change_namespace(&query.caller, &name.catalog, &name.namespace, change).await {
         Err(error) if error.kind != ErrorKind::Conflict => Err(error),
         _ => write::create_with_rows(target, definition(), rows).await,

@@ -1,5 +1,5 @@
 //! SQL on Iceberg tables, read and written through a Nilas node.
-//! Each module imports only from those listed after it: `server`; `http`, `flight`; `ingest`, `rows`;
+//! Each module imports only from those listed after it: `server`; `http`, `flight`, `vectors`; `ingest`, `rows`;
 //! `sql`; `search`; `write`; `scan`; `service`; `lakehouse`; `caller`, `error`.
 
 mod caller;
@@ -14,6 +14,7 @@ mod search;
 mod server;
 mod service;
 mod sql;
+mod vectors;
 mod write;
 
 /// The allocator that DataFusion's own benchmarks use.

@@ -38,11 +38,13 @@ use iceberg::spec::{FormatVersion, Transform};
 use nilas_base::HashMap;
 
 pub use self::columns::cast;
-use self::commit::Statement;
+use self::commit::{Statement, Work};
 pub use self::creation::{create_table, create_with_rows};
 pub use self::definition::add_column;
+pub use self::memory::reservation;
+pub use self::optimize::{Choose, Compaction, is_small};
 pub use self::statistics::{IndexBlob, remove_indexes, store_index, update_metadata};
-pub use self::vacuum::vacuum;
+pub use self::vacuum::{expire, vacuum};
 use crate::error::{ErrorKind, Result};
 use crate::lakehouse::{Access, Freshness, Table, TableName};
 use crate::service::Query;
@@ -98,14 +100,21 @@ pub async fn append(target: &Target<'_>, rows: Plan<'_>) -> Result<WriteResult> 
 /// the remaining columns as a row) and the table's columns. A position that occurs twice is an error.
 pub async fn change(target: &Target<'_>, rows: Plan<'_>) -> Result<WriteResult> {
     let mut statement = Statement::new(target);
-    let result = Box::pin(statement.rerun(Some(rows))).await;
+    let result = Box::pin(statement.rerun(Work::Change(rows))).await;
     statement.finish(result).await
 }
 
 /// Compacts small files, applies delete files and merges manifests.
 pub async fn optimize(target: &Target<'_>) -> Result<WriteResult> {
     let mut statement = Statement::new(target);
-    let result = Box::pin(statement.rerun(None)).await;
+    let result = Box::pin(statement.rerun(Work::Optimize)).await;
+    statement.finish(result).await
+}
+
+/// Compacts the files that `choose` selects, and merges all delete files and manifests.
+pub async fn compact(target: &Target<'_>, choose: Choose<'_>) -> Result<WriteResult> {
+    let mut statement = Statement::new(target);
+    let result = Box::pin(statement.rerun(Work::Compact(choose))).await;
     statement.finish(result).await
 }
 

@@ -1,5 +1,6 @@
 //! Vector indexes and graph traversals, without I/O.
 //! Callers supply the vectors and edges.
+pub mod filter;
 pub mod vector;
 
 // The fuzz target that the tests include names this crate.

@@ -5,27 +5,56 @@ use http::header::HOST;
 use http::request::Parts;
 use nilas_base::UnixMillis;
 use nilas_cache::s3::access::Roster;
+use nilas_net::error::{Code, S3Error};
 use nilas_net::head::{Parsed, parse_head};
 use nilas_net::sigv4::{Presented, Verifier};
 
 use super::NodeKey;
-use crate::error::{ErrorKind, Result};
+use crate::error::{ErrorKind, QueryError, Result};
 
-pub(super) fn verify(request: &Parts, roster: &Roster, now: UnixMillis) -> Result<NodeKey> {
-    let refused = |reason: &str| {
-        ErrorKind::Unauthenticated.error(format!("the signature was refused: {reason}"))
-    };
-    let bytes = as_http1(request);
-    let Ok(Parsed::Whole(head, _)) = parse_head(&bytes) else {
-        return Err(refused("the request's headers are malformed or too long for S3"));
-    };
-    match Verifier::new().authenticate(&head, roster, now) {
+/// With `body_sha256`, the signature must be for the service `s3vectors` and cover that digest.
+pub(super) fn verify(
+    request: &Parts,
+    body_sha256: Option<&[u8; 32]>,
+    roster: &Roster,
+    now: UnixMillis,
+) -> Result<NodeKey> {
+    match authenticate(request, body_sha256, roster, now)? {
         Ok(Presented::V4(verified)) if !verified.payload.is_streaming() => {
             Ok(NodeKey::from(&**roster.grant(verified.credential)))
         }
         Ok(_) => Err(refused("set x-amz-content-sha256 to the body's SHA-256 or UNSIGNED-PAYLOAD")),
         Err(error) => Err(refused(&error.message)),
     }
+}
+
+/// Refuses a request of the S3 Vectors API that no body could make valid, such as one with an unknown access key.
+pub(super) fn screen(request: &Parts, roster: &Roster, now: UnixMillis) -> Result<()> {
+    match authenticate(request, Some(&[0; 32]), roster, now)? {
+        Err(error) if error.code == Code::SignatureDoesNotMatch => Ok(()),
+        Err(error) => Err(refused(&error.message)),
+        Ok(_) => Err(refused("sign the request with one of the node's credentials")),
+    }
+}
+
+fn authenticate(
+    request: &Parts,
+    body_sha256: Option<&[u8; 32]>,
+    roster: &Roster,
+    now: UnixMillis,
+) -> Result<Result<Presented, S3Error>> {
+    let bytes = as_http1(request);
+    let Ok(Parsed::Whole(head, _)) = parse_head(&bytes) else {
+        return Err(refused("the request's headers are malformed or too long for S3"));
+    };
+    Ok(match body_sha256 {
+        Some(digest) => Verifier::new().authenticate_vectors(&head, digest, roster, now),
+        None => Verifier::new().authenticate(&head, roster, now),
+    })
+}
+
+fn refused(reason: &str) -> QueryError {
+    ErrorKind::Unauthenticated.error(format!("the signature was refused: {reason}"))
 }
 
 /// The verifier reads a request head in HTTP/1.1's format. No part can contain a line break.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use iceberg::{TableRequirement, TableUpdate};
-use nilas_iceberg::catalog::{Answer, CatalogError, Namespace, Question};
+use nilas_iceberg::catalog::{Answer, CatalogError, Namespace, Question, Routes};
 use nilas_tables::catalog::Trouble;
 use serde_json::{Value, json};
 
@@ -18,9 +18,9 @@ use crate::error::{ErrorKind, QueryError, Result};
 
 /// What to do with a namespace.
 #[derive(Clone, Copy)]
-pub enum NamespaceChange {
-    /// Creates it. One that exists is a `Conflict`.
-    Create,
+pub enum NamespaceChange<'a> {
+    /// Creates it with these properties. One that exists is a `Conflict`.
+    Create(&'a [(&'a str, String)]),
     /// Drops it, if it is empty. One that is missing is `NotFound`.
     Drop,
 }
@@ -43,21 +43,20 @@ impl Lakehouse {
         caller: &Caller,
         catalog: &str,
         namespace: &[String],
-        change: NamespaceChange,
+        change: NamespaceChange<'_>,
     ) -> Result<()> {
         check_mode(caller, Access::Admin)?;
         let catalog = self.catalogs.open(caller, catalog).await?;
         let routes = catalog.routes().await?;
         let (verb, sent) = match change {
-            NamespaceChange::Create => {
+            NamespaceChange::Create(properties) => {
+                let properties = Value::from_iter(properties.iter().cloned());
                 let request = without_query(routes.namespaces(&Namespace::default(), ""));
-                let body = encode(&json!({"namespace": namespace, "properties": {}}));
+                let body = encode(&json!({"namespace": namespace, "properties": properties}));
                 ("create", catalog.session.post(&request, body).await)
             }
             NamespaceChange::Drop => {
-                let mut request = without_query(routes.tables(&Namespace(namespace.to_vec()), ""));
-                request.path.truncate(request.path.len() - "/tables".len());
-                ("drop", catalog.session.delete(&request).await)
+                ("drop", catalog.session.delete(&namespace_request(&routes, namespace)).await)
             }
         };
         let action = format!("{verb} the namespace {}", namespace.join("."));
@@ -134,6 +133,12 @@ impl Lakehouse {
         })
         .await
     }
+}
+
+pub(super) fn namespace_request(routes: &Routes, namespace: &[String]) -> Question {
+    let mut request = without_query(routes.tables(&Namespace(namespace.to_vec()), ""));
+    request.path.truncate(request.path.len() - "/tables".len());
+    request
 }
 
 async fn table_request(catalog: &Catalog, name: &TableName) -> Result<Question> {

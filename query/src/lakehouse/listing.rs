@@ -6,8 +6,10 @@ use std::collections::BTreeSet;
 use futures::{StreamExt, TryStreamExt};
 use nilas_iceberg::catalog::{CatalogError, Namespace, PAGES_MAX, Question};
 use serde::Deserialize;
+use serde_json::Value;
 
 use super::catalog::Catalog;
+use super::change::namespace_request;
 use super::grant::{is_confined, is_unrestricted};
 use super::{Freshness, Lakehouse, TableName};
 use crate::caller::Caller;
@@ -57,6 +59,25 @@ impl Lakehouse {
             }
         }
         Ok(visible)
+    }
+
+    /// The properties of a namespace, as a JSON object. One that the caller does not see is `NotFound`.
+    pub async fn namespace_properties(
+        &self,
+        caller: &Caller,
+        catalog: &str,
+        namespace: &[String],
+    ) -> Result<Value> {
+        let (session, name) = (self.catalogs.open(caller, catalog).await?, namespace.join("."));
+        let request = namespace_request(&session.routes().await?, namespace);
+        let action = format!("load the namespace {name}");
+        match unless_hidden(session.get(&request, &action).await)? {
+            Some(response) if self.shows(caller, catalog, namespace).await? => {
+                let body: Value = serde_json::from_slice(&response.body).unwrap_or_default();
+                Ok(body["properties"].clone())
+            }
+            _ => Err(ErrorKind::NotFound.error(format!("the namespace {name} does not exist"))),
+        }
     }
 
     async fn shows(&self, caller: &Caller, catalog: &str, namespace: &[String]) -> Result<bool> {

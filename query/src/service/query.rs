@@ -31,7 +31,8 @@ pub struct Query {
     pub options: QueryOptions,
     /// The process.
     pub service: Arc<Service>,
-    pool: Arc<dyn MemoryPool>,
+    /// Its memory.
+    pub pool: Arc<dyn MemoryPool>,
     ticket: Ticket,
 }
 

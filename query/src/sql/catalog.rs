@@ -111,7 +111,7 @@ pub async fn define(query: &Arc<Query>, define: Define) -> Result<()> {
         Define::CreateSchema { name, if_not_exists } => {
             let (catalog, namespace) = names::namespace(query, Some(&name))?;
             let outcome = lakehouse
-                .change_namespace(caller, &catalog, &namespace, NamespaceChange::Create)
+                .change_namespace(caller, &catalog, &namespace, NamespaceChange::Create(&[]))
                 .await;
             (outcome, if_not_exists.then_some(ErrorKind::Conflict))
         }

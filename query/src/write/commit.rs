@@ -23,6 +23,17 @@ use crate::lakehouse::{CommitOutcome, Table};
 /// The appends of this process commit to a table in turn, and so spend no retries on each other.
 static TURNS: Mutex<BTreeMap<Uuid, Weak<tokio::sync::Mutex<()>>>> = Mutex::new(BTreeMap::new());
 
+/// What a statement does again after a conflict.
+#[derive(Clone, Copy)]
+pub enum Work<'a> {
+    /// A row-level change.
+    Change(Plan<'a>),
+    /// A compaction of the whole table.
+    Optimize,
+    /// A compaction of chosen files.
+    Compact(optimize::Choose<'a>),
+}
+
 /// A statement that commits at most one snapshot.
 pub struct Statement<'a> {
     /// The table and the request.
@@ -81,8 +92,8 @@ impl<'a> Statement<'a> {
         }
     }
 
-    /// Runs a row-level change, or without `rows` a compaction, until its base is still current.
-    pub async fn rerun(&mut self, rows: Option<Plan<'_>>) -> Result<WriteResult> {
+    /// Runs `work` until its base is still current.
+    pub async fn rerun(&mut self, work: Work<'_>) -> Result<WriteResult> {
         let Target { query, name, .. } = *self.target;
         let mut table = load(query, name).await?;
         let mut retries = Retries::new(&table)?;
@@ -91,11 +102,13 @@ impl<'a> Statement<'a> {
                 return Ok(result);
             }
             require_version_2(&table)?;
-            let changes = match rows {
-                Some(rows) => {
-                    deletes::write_changes(query, &table, rows, &mut self.uncommitted).await?
+            let files = &mut self.uncommitted;
+            let changes = match work {
+                Work::Change(rows) => deletes::write_changes(query, &table, rows, files).await?,
+                Work::Optimize => optimize::compact(query, &table, files).await?,
+                Work::Compact(choose) => {
+                    optimize::compact_part(query, &table, choose, files).await?
                 }
-                None => optimize::compact(query, &table, &mut self.uncommitted).await?,
             };
             if let Some(result) = self.attempt(&table, &changes, &mut retries).await? {
                 return Ok(result);

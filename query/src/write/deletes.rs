@@ -103,7 +103,7 @@ impl Positions {
 }
 
 /// A delete file applies only within the spec and partition of its data file, so it copies both.
-async fn write_positions(
+pub async fn write_positions(
     query: &Query,
     table: &Table,
     mut files: BTreeMap<String, RoaringTreemap>,

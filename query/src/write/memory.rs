@@ -10,7 +10,7 @@ const OVERDRAFT_DIVISOR: usize = 16;
 
 /// An empty reservation.
 pub fn reservation(query: &Query, purpose: &str) -> MemoryReservation {
-    MemoryConsumer::new(purpose).register(&query.session().runtime_env().memory_pool)
+    MemoryConsumer::new(purpose).register(&query.pool)
 }
 
 /// The most memory that the query can get.

@@ -1,15 +1,20 @@
 //! `OPTIMIZE TABLE`: rewrites small files and files with deletes, and merges manifests.
 //! Every data file that a delete file applies to is rewritten, so no delete file remains.
+//! A partial compaction leaves some of those data files, and gives each one new delete file.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use datafusion::catalog::TableProvider;
 use datafusion::physical_plan::execute_stream;
 use futures::TryStreamExt;
+use futures::future::BoxFuture;
 use iceberg::spec::{ManifestContentType, Operation, Struct};
 use nilas_base::{HashMap, HashSet};
+use roaring::RoaringTreemap;
 
 use super::data::{Order, write_rows};
+use super::deletes::write_positions;
 use super::files::NewFiles;
 use super::manifests::{self, NewManifests};
 use super::snapshot::{Changes, carry_over};
@@ -21,6 +26,47 @@ use crate::service::Query;
 
 /// A file is small below this share of the target size. The writer ends files at 90% or more.
 const SMALL_PERCENT: u64 = 75;
+
+/// A partial compaction. Every data file with deleted rows must be in one of its fields.
+pub struct Compaction {
+    /// The data files to rewrite.
+    pub rewritten: Vec<FileTask>,
+    /// All deleted positions of the data files that stay, by location.
+    pub deleted: BTreeMap<String, RoaringTreemap>,
+}
+
+/// Plans a partial compaction of a table's current snapshot, if it needs one.
+pub type Choose<'a> =
+    &'a (dyn Fn(Arc<Table>) -> BoxFuture<'a, Result<Option<Compaction>>> + Send + Sync);
+
+/// Writes the files of the compaction that `choose` plans.
+pub async fn compact_part(
+    query: &Arc<Query>,
+    table: &Arc<Table>,
+    choose: Choose<'_>,
+    uncommitted: &mut Uncommitted,
+) -> Result<Changes> {
+    let mut changes =
+        Changes { operation: Operation::Replace, rows: 0, added: Vec::new(), removed: None };
+    let (Some(snapshot), Some(Compaction { rewritten, deleted })) =
+        (table.metadata.current_snapshot(), choose(table.clone()).await?)
+    else {
+        return Ok(changes);
+    };
+    check_distinct(table, &plan_files(table, snapshot, &[]).await?)?;
+    let paths = rewritten.iter().map(|task| task.data.entry.file_path().to_owned());
+    changes.removed = Some(paths.collect());
+    let files = rewrite(query, table, rewritten, Order::Arbitrary, uncommitted).await?;
+    changes.rows = files.rows();
+    changes.added = vec![files, write_positions(query, table, deleted, uncommitted).await?];
+    Ok(changes)
+}
+
+/// Whether a data file is worth merging with others.
+pub fn is_small(table: &Table, task: &FileTask) -> Result<bool> {
+    let target_bytes = table.metadata.table_properties().write_target_file_size_bytes()? as u64;
+    Ok(task.data.entry.file_size_in_bytes() < target_bytes / 100 * SMALL_PERCENT)
+}
 
 /// Writes the files of a compaction of the current snapshot.
 pub async fn compact(
@@ -46,23 +92,11 @@ pub async fn compact(
 
 /// The groups of files to rewrite: one for each partition, and one for all earlier partition specs.
 fn choose(table: &Table, tasks: Vec<FileTask>) -> Result<Vec<(Vec<FileTask>, Order)>> {
-    let target_bytes = table.metadata.table_properties().write_target_file_size_bytes()? as u64;
-    let mut seen = HashSet::default();
+    check_distinct(table, &tasks)?;
     let mut groups: HashMap<Option<Struct>, Vec<FileTask>> = HashMap::default();
     for task in &tasks {
         let file = task.data.entry.data_file();
-        // Files are removed by path, which would remove both entries but rewrite perhaps one.
-        if !seen.insert(file.file_path()) {
-            let message = format!(
-                "{} lists {} twice, which OPTIMIZE does not support",
-                table.name,
-                file.file_path()
-            );
-            return Err(ErrorKind::Unsupported.error(message));
-        }
-        if !task.deletes.is_empty()
-            || file.file_size_in_bytes() < target_bytes / 100 * SMALL_PERCENT
-        {
+        if !task.deletes.is_empty() || is_small(table, task)? {
             let is_current = task.data.spec_id == table.metadata.default_partition_spec_id();
             groups
                 .entry(is_current.then(|| file.partition().clone()))
@@ -74,6 +108,16 @@ fn choose(table: &Table, tasks: Vec<FileTask>) -> Result<Vec<(Vec<FileTask>, Ord
     let order =
         |partition: Option<Struct>| partition.map_or(Order::Arbitrary, |_| Order::Clustered);
     Ok(groups.into_iter().map(|(partition, tasks)| (tasks, order(partition))).collect())
+}
+
+/// Files are removed by path, which would remove both entries of a file but rewrite perhaps one.
+fn check_distinct(table: &Table, tasks: &[FileTask]) -> Result<()> {
+    let mut seen = HashSet::default();
+    let mut paths = tasks.iter().map(|task| task.data.entry.file_path());
+    paths.find(|path| !seen.insert(*path)).map_or(Ok(()), |path| {
+        let message = format!("{} lists {path} twice, which OPTIMIZE does not support", table.name);
+        Err(ErrorKind::Unsupported.error(message))
+    })
 }
 
 async fn rewrite(

@@ -17,7 +17,7 @@ use super::retries::Retries;
 use super::uncommitted::delete_files;
 use super::{Target, WriteResult, load, manifests, reload};
 use crate::error::{ErrorKind, Result};
-use crate::lakehouse::{CommitOutcome, Table};
+use crate::lakehouse::{CommitOutcome, Table, TableName};
 use crate::service::Query;
 
 /// An estimate of the memory for a member of a set, apart from its text.
@@ -25,14 +25,35 @@ const MEMBER_BYTES: usize = 64;
 
 /// Expires snapshots by the table's retention. The result's `rows` counts the deleted files.
 pub async fn vacuum(target: &Target<'_>) -> Result<WriteResult> {
-    let query = target.query;
-    let mut table = load(query, target.name).await?;
+    match expire(target.query, target.name, Clock::system().wall().0 as i64).await? {
+        Some(cleanup) => Box::pin(cleanup.delete_unused(target.query)).await,
+        None => Ok(WriteResult::default()),
+    }
+}
+
+/// The second half of `VACUUM`, which does not conflict with other writers.
+pub struct Cleanup {
+    /// The table after the expiry.
+    table: Arc<Table>,
+    candidates: (HashSet<Path>, MemoryReservation),
+}
+
+impl Cleanup {
+    /// Deletes the files that only the expired snapshots used.
+    pub async fn delete_unused(self, query: &Query) -> Result<WriteResult> {
+        delete_unused(query, &self.table, self.candidates).await
+    }
+}
+
+/// The first half: removes the snapshots that had expired at `now_ms`, if there are any.
+pub async fn expire(query: &Query, name: &TableName, now_ms: i64) -> Result<Option<Cleanup>> {
+    let mut table = load(query, name).await?;
     let mut retries = Retries::new(&table)?;
     loop {
         require_gc(&table)?;
-        let expired = expired(&table.metadata, &table.refs, Clock::system().wall().0 as i64)?;
+        let expired = expired(&table.metadata, &table.refs, now_ms)?;
         if expired.snapshot_ids.is_empty() && expired.references.is_empty() {
-            return Ok(WriteResult::default());
+            return Ok(None);
         }
         let candidates = candidates(query, &table, &expired).await?;
         let (requirements, updates) = request(&table, &expired);
@@ -42,13 +63,13 @@ pub async fn vacuum(target: &Target<'_>) -> Result<WriteResult> {
         let is_gone = |id: &i64| table.metadata.snapshot_by_id(*id).is_none();
         let applied = !expired.snapshot_ids.is_empty() && expired.snapshot_ids.iter().all(is_gone);
         match outcome {
-            CommitOutcome::Conflict if !applied => retries.after_conflict(target.name).await?,
+            CommitOutcome::Conflict if !applied => retries.after_conflict(name).await?,
             CommitOutcome::Unknown(error) if !applied => {
                 if !retries.wait().await {
                     return Err(error);
                 }
             }
-            _ => return Box::pin(delete_unused(query, &table, candidates)).await,
+            _ => return Ok(Some(Cleanup { table, candidates })),
         }
     }
 }
