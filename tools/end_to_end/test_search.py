@@ -6,7 +6,6 @@ import json
 import math
 import re
 
-import huggingface_hub
 import numpy
 import pyarrow
 import pytest
@@ -358,8 +357,10 @@ def test_tables_of_four_times_the_cache_are_searched_within_its_size(query, cach
 
 def test_the_semantic_search_example_finds_what_numpy_finds(process, monkeypatch, capsys):
     [example] = re.findall(r"(?s)```python\n(.*?)```", page.read("docs/SEARCH.md"))
-    # This installs the files that the example reads.
-    wordnet.synsets()
+    # This installs WordNet and the model, and turns telemetry off before the libraries are imported.
+    wordnet.embed(wordnet.synsets()["definition"][:1].to_pylist())
+    import huggingface_hub
+
     download = functools.partial(huggingface_hub.hf_hub_download, cache_dir=wordnet.CACHE / "model")
     monkeypatch.setattr(huggingface_hub, "hf_hub_download", download)
     monkeypatch.setenv("AWS_ACCESS_KEY_ID", process.access_key)
