@@ -5,6 +5,7 @@ import functools
 import json
 import math
 import re
+import runpy
 
 import numpy
 import pyarrow
@@ -355,7 +356,7 @@ def test_tables_of_four_times_the_cache_are_searched_within_its_size(query, cach
     assert growth <= (2 * cache_mib + 128) << 20
 
 
-def test_the_semantic_search_example_finds_what_numpy_finds(process, monkeypatch, capsys):
+def test_the_semantic_search_example_finds_what_numpy_finds(process, monkeypatch, capsys, tmp_path):
     [example] = re.findall(r"(?s)```python\n(.*?)```", page.read("docs/SEARCH.md"))
     # This installs WordNet and the model, and turns telemetry off before the libraries are imported.
     wordnet.embed(wordnet.synsets()["definition"][:1].to_pylist())
@@ -365,8 +366,9 @@ def test_the_semantic_search_example_finds_what_numpy_finds(process, monkeypatch
     monkeypatch.setattr(huggingface_hub, "hf_hub_download", download)
     monkeypatch.setenv("AWS_ACCESS_KEY_ID", process.access_key)
     monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", process.secret_key)
-    example, names = example.replace(":9003", f":{process.port}").replace("lexicon", f"{process.namespace()}_lexicon"), {}
-    exec(example, names)
+    example = example.replace(":9003", f":{process.port}").replace("lexicon", f"{process.namespace()}_lexicon")
+    (script := tmp_path / "example.py").write_text(example)
+    names = runpy.run_path(script)
     rows = [row for row in names["nouns"] if row["topic"] in (5, 20)]
     truth = distances(numpy.array([row["embedding"] for row in rows]), names["wanted"])
     printed = capsys.readouterr().out

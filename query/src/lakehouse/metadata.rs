@@ -52,7 +52,9 @@ pub(super) async fn parse(
         let (table, json) = (Arc::clone(&table), json.clone());
         async move {
             let refuse = |error| refusal(&table, &json, &error);
-            let metadata: TableMetadata = serde_json::from_slice(&json).map_err(refuse)?;
+            let metadata = serde_json::from_slice(&json);
+            let metadata = metadata.or_else(|error| without_null_properties(&json).ok_or(error));
+            let metadata = metadata.map_err(refuse)?;
             let References { refs } = serde_json::from_slice(&json).map_err(refuse)?;
             let parsed =
                 ParsedMetadata { metadata: metadata.into(), refs: refs.unwrap_or_default().into() };
@@ -60,6 +62,17 @@ pub(super) async fn parse(
         }
     };
     cache.get(key, load).await
+}
+
+/// SeaweedFS writes `"properties": null` for a statistics blob that has none, which `iceberg` refuses.
+fn without_null_properties(json: &[u8]) -> Option<TableMetadata> {
+    let mut document: Value = serde_json::from_slice(json).ok()?;
+    for file in document.get_mut("statistics")?.as_array_mut()? {
+        for blob in file.get_mut("blob-metadata")?.as_array_mut()? {
+            blob.as_object_mut()?.retain(|_, value| !value.is_null());
+        }
+    }
+    serde_json::from_value(document).ok()
 }
 
 /// The base location in metadata that may not be readable otherwise.

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use datafusion::execution::SessionState;
-use datafusion::execution::memory_pool::{MemoryConsumer, MemoryReservation};
+use datafusion::execution::memory_pool::MemoryReservation;
 use futures::{StreamExt, TryStreamExt, stream};
 use iceberg::spec::Snapshot;
 use nilas_base::{HashSet, Monotonic};
@@ -170,8 +170,7 @@ impl Source {
 
     /// Takes `bytes` of the query's memory until the result is dropped.
     pub(super) fn charge(&self, purpose: &str, bytes: usize) -> Result<MemoryReservation> {
-        let pool = &self.session().runtime_env().memory_pool;
-        let reservation = MemoryConsumer::new(purpose).register(pool);
+        let reservation = crate::write::reservation(&self.query, purpose);
         reservation.try_grow(bytes)?;
         Ok(reservation)
     }
