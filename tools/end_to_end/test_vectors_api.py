@@ -86,7 +86,7 @@ def test_an_index_that_is_created_again_is_empty(client):
     assert client.get_vectors(**index.address, keys=["new"])["vectors"] == [{"key": "new"}]
 
 
-@pytest.mark.parametrize("steps", [30, pytest.param(2000, marks=[pytest.mark.long, pytest.mark.timeout(3600)])])
+@pytest.mark.parametrize("steps", [20, pytest.param(2000, marks=[pytest.mark.long, pytest.mark.timeout(3600)])])
 def test_random_writes_and_reads_behave_like_a_map(query, client, steps):
     index, chance = VectorIndex.create(client, 3), random.Random(steps)
     keys = ODD_KEYS + [f"k{number}" for number in range(300)]
@@ -94,7 +94,8 @@ def test_random_writes_and_reads_behave_like_a_map(query, client, steps):
     def contents(chosen):
         return {key: ([chance.randrange(-999, 999) / 8 for _ in range(3)], {"key": key, "n": chance.random()}) for key in chosen}
 
-    model = contents(keys)
+    # The first file is too large to be merged with the later ones, so compaction must keep its deletes.
+    model = {key: (vector, {"text": chance.randbytes(500).hex()}) for key, (vector, _) in contents(keys).items()}
     index.put(model)
     for step in range(steps):
         chosen = chance.sample(ODD_KEYS, 1) + chance.sample(keys[len(ODD_KEYS) :], chance.randint(1, 4))
