@@ -168,6 +168,91 @@ paths:
             application/json: {schema: {$ref: "#/components/schemas/Commit"}}
         default: {$ref: "#/components/responses/Error"}
 
+  /v1/graph/neighbors:
+    post:
+      operationId: graphNeighbors
+      summary: Get the edges of some nodes
+      parameters:
+        - $ref: "#/components/parameters/escapeFormulas"
+        - $ref: "#/components/parameters/cacheControl"
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema:
+              type: object
+              required: [table, source, target, nodes]
+              properties:
+                table: {$ref: "#/components/schemas/EdgeTable"}
+                source: {type: string}
+                target: {type: string}
+                weight: {type: string}
+                direction: {$ref: "#/components/schemas/Direction"}
+                filter: {type: string}
+                limit: {type: integer, minimum: 1}
+                nodes: {type: [array, integer, string], items: {type: [integer, string]}}
+                columns: {type: array, items: {type: string}}
+      responses:
+        "200": {$ref: "#/components/responses/Traversal"}
+        default: {$ref: "#/components/responses/Error"}
+
+  /v1/graph/hops:
+    post:
+      operationId: graphHops
+      summary: Get the nodes within some hops, as `node` and `distance`
+      parameters:
+        - $ref: "#/components/parameters/escapeFormulas"
+        - $ref: "#/components/parameters/cacheControl"
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema:
+              type: object
+              required: [table, source, target, nodes, hops]
+              properties:
+                table: {$ref: "#/components/schemas/EdgeTable"}
+                source: {type: string}
+                target: {type: string}
+                weight: {type: string}
+                direction: {$ref: "#/components/schemas/Direction"}
+                filter: {type: string}
+                limit: {type: integer, minimum: 1}
+                nodes: {type: [array, integer, string], items: {type: [integer, string]}}
+                hops: {type: integer, minimum: 1, maximum: 16}
+      responses:
+        "200": {$ref: "#/components/responses/Traversal"}
+        default: {$ref: "#/components/responses/Error"}
+
+  /v1/graph/paths:
+    post:
+      operationId: graphPaths
+      summary: Get the cheapest loopless paths between two nodes, as `path`, `hops` and `cost`
+      parameters:
+        - $ref: "#/components/parameters/escapeFormulas"
+        - $ref: "#/components/parameters/cacheControl"
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema:
+              type: object
+              required: [table, source, target, from, to]
+              properties:
+                table: {$ref: "#/components/schemas/EdgeTable"}
+                source: {type: string}
+                target: {type: string}
+                weight: {type: string}
+                direction: {$ref: "#/components/schemas/Direction"}
+                filter: {type: string}
+                limit: {type: integer, minimum: 1}
+                from: {type: [integer, string]}
+                to: {type: [integer, string]}
+                k: {type: integer, minimum: 1, maximum: 10, default: 1}
+      responses:
+        "200": {$ref: "#/components/responses/Traversal"}
+        default: {$ref: "#/components/responses/Error"}
+
   /healthz:
     get:
       operationId: getHealth
@@ -224,8 +309,20 @@ components:
         application/x-ndjson: {}
         text/csv: {}
         application/vnd.apache.arrow.stream: {}
+    Traversal:
+      description: The result, in the format that `Accept` selects
+      headers:
+        x-nilas-query-id: {required: true, schema: {type: string}}
+        x-nilas-truncated: {required: true, schema: {type: boolean}}
+      content:
+        application/json: {schema: {$ref: "#/components/schemas/Result"}}
+        application/x-ndjson: {}
+        text/csv: {}
+        application/vnd.apache.arrow.stream: {}
 
   schemas:
+    EdgeTable: {type: string, description: "A table with an edge in each row. `@name` selects a branch, a tag or a snapshot ID."}
+    Direction: {type: string, enum: [out, in, both], default: out}
     SnapshotId: {type: [string, "null"]}
     Columns:
       type: array
@@ -261,6 +358,7 @@ components:
             bytes_read: {type: integer}
         snapshot_id: {type: [string, "null"], description: Only in a page. It is the `since` of the next `delta`.}
         next_cursor: {type: [string, "null"], description: Only in a page. It is null in the last one.}
+        truncated: {type: boolean, description: Only in a traversal. Whether `limit` cut the rows.}
     Query:
       type: object
       required: [id, sql, state, elapsed_ms, files_read, bytes_read, rows]

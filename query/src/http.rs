@@ -2,6 +2,7 @@
 
 mod csv;
 mod format;
+mod graph;
 mod ingest;
 mod json;
 mod metrics;
@@ -31,6 +32,7 @@ pub fn query_routes(service: &Arc<Service>) -> Router {
         .route("/v1/query", post(statement::run))
         .merge(tables::routes())
         .merge(ingest::routes())
+        .merge(graph::routes())
         .method_not_allowed_fallback(wrong_method)
         .route_layer(from_fn_with_state(Arc::clone(service), authenticate))
         .with_state(Arc::clone(service))
@@ -73,7 +75,8 @@ async fn authenticate(
 async fn unknown_path(uri: Uri) -> QueryError {
     ErrorKind::NotFound.error(format!(
         "{} was not found; the paths are /v1/query, /v1/queries, /v1/ingest/TABLE, \
-         /v1/tables/TABLE/{{snapshot,rows,delta,commit}}, /metrics and /healthz",
+         /v1/tables/TABLE/{{snapshot,rows,delta,commit}}, /v1/graph/{{neighbors,hops,paths}}, \
+         /metrics and /healthz",
         uri.path()
     ))
 }

@@ -1,10 +1,11 @@
 //! SQL on Iceberg tables, read and written through a Nilas node.
 //! Each module imports only from those listed after it: `server`; `http`, `flight`, `vectors`; `ingest`, `rows`;
-//! `sql`; `search`; `write`; `scan`; `service`; `lakehouse`; `caller`, `error`.
+//! `sql`; `graph`; `search`; `write`; `scan`; `service`; `lakehouse`; `caller`, `error`.
 
 mod caller;
 mod error;
 mod flight;
+mod graph;
 mod http;
 mod ingest;
 mod lakehouse;

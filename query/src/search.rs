@@ -18,7 +18,7 @@ use datafusion::common::ScalarValue;
 
 pub use self::background::build_in_background;
 pub use self::build::{create_index, drop_index};
-pub use self::deferred::Deferred;
+pub use self::deferred::{Deferred, in_batches};
 pub use self::definition::Definition;
 pub use self::nearest::{Request, nearest};
 pub use self::selection::Filter;

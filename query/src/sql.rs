@@ -14,6 +14,7 @@ mod expressions;
 mod filter;
 mod frames;
 mod functions;
+mod graph;
 mod index;
 mod insert;
 mod joins;
@@ -50,6 +51,7 @@ use datafusion::sql::sqlparser::tokenizer::Span;
 use futures::FutureExt;
 
 pub use self::filter::{column_named, parse_condition, row_filter};
+pub use self::graph::{TraversalKind, graph_request};
 use self::parse::{Command, Select};
 use self::planner::{Changed, Parameters, Planner};
 use self::spelling::Spellings;

@@ -76,7 +76,7 @@ def test_every_pytest_function_and_file_that_a_page_names_exists():
         assert sorted(set(re.findall(r"`(test_\w+(?:\.py)?)`", text)) - known) == [], name
 
 
-@pytest.mark.parametrize("name", ["ARCHITECTURE", "CLUSTER", "CONCEPTS", "FAQ", "GLOSSARY", "HEAT", "OPERATIONS", "QUERY", "query/api", "query/ingest", "query/sql", "query/tables", "SEARCH", "SEMANTICS", "TLS", "WRITE_BACK"])
+@pytest.mark.parametrize("name", ["ARCHITECTURE", "CLUSTER", "CONCEPTS", "FAQ", "GLOSSARY", "HEAT", "OPERATIONS", "QUERY", "query/api", "query/ingest", "query/sql", "query/tables", "SEARCH", "search/GRAPHS", "SEMANTICS", "TLS", "WRITE_BACK"])
 def test_every_setting_and_metric_that_a_guide_names_is_in_the_reference(name):
     text = page.read(f"docs/{name}.md")
     sections = re.findall(r"(?ms)^## `\[+(\w+)\]+`(.*?)(?=^## |\Z)", page.read("docs/CONFIGURATION.md"))

@@ -101,8 +101,12 @@ def test_every_operation_parameter_and_format_works_as_described(query):
     for operation, parameters in pages.items():
         page = client.call(operation, table | parameters | fresh | {"limit": 1})
         client.call(operation, table | {"cursor": page["next_cursor"]})
+    graph = {"table": table["name"], "source": "id", "target": "id", "weight": "id", "direction": "both", "filter": "id > 1", "limit": 1}
+    traversals = {"graphNeighbors": {"nodes": [2], "columns": ["id"]}, "graphHops": {"nodes": 2, "hops": 1}, "graphPaths": {"from": 2, "to": 2, "k": 2}}
+    requests = [("query", {}, select), ("getRows", table, None), ("getDelta", table, None)]
+    requests += [(operation, fresh, graph | own) for operation, own in traversals.items()]
     for media_type in API["components"]["responses"]["Page"]["content"]:
-        for operation, parameters, body in [("query", {}, select), ("getRows", table, None), ("getDelta", table, None)]:
+        for operation, parameters, body in requests:
             client.call(operation, parameters | ({"escape_formulas": True} if "csv" in media_type else {}), body, accept=media_type)
     client.call("getHealth", credential=None)
     client.call("getMetrics", credential=None)

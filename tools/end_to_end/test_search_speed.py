@@ -51,6 +51,8 @@ def test_every_part_is_measured_recorded_and_plotted(tmp_path):
         "index/build-time-vs-usearch": 2,
         "index/memory-vs-usearch": 1.5,
         "api/time-vs-duckdb": 0.1,
+        "graph/time-vs-duckdb": 0.2,
+        "graph/memory-vs-networkx": 0.2,
     }
     assert all(figures[f"{part}/{side}-recall-at-list-400"] > 0.99 for part in ("index", "generated") for side in ("nilas", "usearch"))
     plots = [ElementTree.parse(path) for path in tmp_path.glob("*-search-*.svg")]

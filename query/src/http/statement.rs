@@ -13,6 +13,7 @@ use datafusion::scalar::ScalarValue;
 use http::HeaderMap;
 use nilas_config::size_text;
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
 
 use super::format::Format;
@@ -42,7 +43,9 @@ pub(super) async fn run(
 ) -> Result<Response> {
     // A write must not commit and then fail over its `Accept` header.
     Format::negotiate(&headers)?;
-    let Statement { sql, params, catalog, schema } = read(body).await?;
+    let example = r#"{"sql": "SELECT $1", "params": [1]}"#;
+    let Statement { sql, params, catalog, schema } =
+        read_json(body, example, "load rows with /v1/ingest").await?;
     let parameters = (1..).zip(params.iter().flatten()).map(|(number, value)| {
         parameter(value.get()).ok_or_else(|| {
             ErrorKind::InvalidInput.error(format!(
@@ -60,20 +63,23 @@ pub(super) async fn run(
     respond(query, &headers, output, serde_json::Map::new()).await
 }
 
-async fn read(body: Body) -> Result<Statement> {
+/// A body that resembles `example`. The error for one that is too large ends with `advice`.
+pub(super) async fn read_json<T: DeserializeOwned>(
+    body: Body,
+    example: &str,
+    advice: &str,
+) -> Result<T> {
     let bytes = axum::body::to_bytes(body, BODY_BYTES_MAX).await.map_err(|error| {
         QueryError::find(&error).unwrap_or_else(|| {
             let limit = size_text(BODY_BYTES_MAX as u64);
-            let message = format!("the request exceeds {limit}; load rows with /v1/ingest");
+            let message = format!("the request exceeds {limit}; {advice}");
             ErrorKind::LimitExceeded.error(message)
         })
     })?;
     // Windows tools start UTF-8 files with a byte order mark.
     let json = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes);
     serde_json::from_slice(json).map_err(|error| {
-        ErrorKind::InvalidInput.error(format!(
-            "the body must be JSON such as {{\"sql\": \"SELECT $1\", \"params\": [1]}}: {error}"
-        ))
+        ErrorKind::InvalidInput.error(format!("the body must be JSON such as {example}: {error}"))
     })
 }
 

@@ -13,7 +13,7 @@ use datafusion::common::runtime::SpawnedTask;
 use datafusion::common::stats::Precision;
 use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::error::{DataFusionError, Result as PlanResult};
-use datafusion::execution::memory_pool::MemoryConsumer;
+use datafusion::execution::memory_pool::{MemoryConsumer, MemoryReservation};
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
 use datafusion::logical_expr::{Expr, TableType};
 use datafusion::physical_expr::{EquivalenceProperties, PhysicalExpr};
@@ -93,6 +93,20 @@ impl TableProvider for Deferred {
     }
 }
 
+/// Slices of `rows`. Their `memory` is released with the stream.
+pub fn in_batches(
+    rows: RecordBatch,
+    batch_rows: usize,
+    memory: MemoryReservation,
+) -> SendableRecordBatchStream {
+    let schema = rows.schema();
+    let slices = (0..rows.num_rows()).step_by(batch_rows).map(move |start| {
+        let _until_dropped = &memory;
+        Ok(rows.slice(start, batch_rows.min(rows.num_rows() - start)))
+    });
+    Box::pin(RecordBatchStreamAdapter::new(schema, stream::iter(slices)))
+}
+
 #[derive(Debug)]
 struct DeferredExec {
     table: Deferred,
@@ -158,11 +172,7 @@ impl ExecutionPlan for DeferredExec {
             let (rows, text) = joined.map_err(|_| QueryError::panicked())??;
             note.get_or_init(|| text);
             memory.try_grow(rows.get_array_memory_size())?;
-            let slices = (0..rows.num_rows()).step_by(batch_rows).map(move |start| {
-                let _until_dropped = &memory;
-                Ok::<_, DataFusionError>(rows.slice(start, batch_rows.min(rows.num_rows() - start)))
-            });
-            Ok::<_, DataFusionError>(stream::iter(slices))
+            Ok::<_, DataFusionError>(in_batches(rows, batch_rows, memory))
         });
         let rows = RecordBatchStreamAdapter::new(self.schema(), batches.try_flatten());
         Ok(datafusion::physical_plan::coop::make_cooperative(Box::pin(rows)))

@@ -164,12 +164,12 @@ impl Source {
     }
 
     /// The number of rows in a file, including deleted ones.
-    pub(super) fn file_rows(&self, file: usize) -> usize {
+    pub fn file_rows(&self, file: usize) -> usize {
         self.files()[file].data.entry.record_count() as usize
     }
 
     /// Takes `bytes` of the query's memory until the result is dropped.
-    pub(super) fn charge(&self, purpose: &str, bytes: usize) -> Result<MemoryReservation> {
+    pub fn charge(&self, purpose: &str, bytes: usize) -> Result<MemoryReservation> {
         let reservation = crate::write::reservation(&self.query, purpose);
         reservation.try_grow(bytes)?;
         Ok(reservation)

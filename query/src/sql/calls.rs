@@ -9,13 +9,13 @@ use datafusion::sql::sqlparser::ast::{
     Expr, FunctionArg, FunctionArgExpr, ObjectName, TableFunctionArgs,
 };
 
-use super::vector_search;
+use super::{TraversalKind, graph, vector_search};
 use crate::error::{ErrorKind, Result};
 use crate::scan::TableScan;
 use crate::search::Call;
 use crate::service::Query;
 
-const FUNCTIONS: &[&str] = &["vector_search"];
+const FUNCTIONS: &[&str] = &["vector_search", "graph_neighbors", "graph_hops", "graph_paths"];
 
 /// Computes arguments before the statement is planned.
 pub struct Constants<'a> {
@@ -76,6 +76,9 @@ pub fn evaluate(
 pub fn provider(query: &Arc<Query>, scan: TableScan, call: Call) -> Result<Arc<dyn TableProvider>> {
     match call.function {
         "vector_search" => vector_search::provider(query, scan, &call),
+        "graph_neighbors" => graph::provider(query, scan, call, TraversalKind::Neighbors),
+        "graph_hops" => graph::provider(query, scan, call, TraversalKind::Hops),
+        "graph_paths" => graph::provider(query, scan, call, TraversalKind::Paths),
         other => Err(ErrorKind::Internal.error(format!("{other} is not a table function"))),
     }
 }

@@ -9,11 +9,11 @@ from ..query_speed import command, sides
 from ..query_speed.report import Report, facts
 from ..query_speed.stack import Options
 from ..recorder import REPOSITORY
-from . import api, indexes
+from . import api, graphs, indexes
 
 # These compare the libraries, and take `indexes.Setup` as a third argument.
 INDEX_PARTS = {"index": indexes.real, "generated": indexes.generated}
-SERVER_PARTS: dict[str, command.Part] = {"api": api.query_vectors}
+SERVER_PARTS: dict[str, command.Part] = {"api": api.query_vectors, "graph": graphs.traversals}
 
 
 def main() -> None:
