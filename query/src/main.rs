@@ -1,18 +1,21 @@
 //! SQL on Iceberg tables, read and written through a Nilas node.
-//! Each module imports only from those listed after it: `server`; `http`, `flight`; `ingest`, `rows`;
-//! `sql`; `write`; `scan`; `service`; `lakehouse`; `caller`, `error`.
+//! Each module imports only from those listed after it: `server`; `http`, `flight`, `vectors`; `ingest`, `rows`;
+//! `sql`; `graph`; `search`; `write`; `scan`; `service`; `lakehouse`; `caller`, `error`.
 
 mod caller;
 mod error;
 mod flight;
+mod graph;
 mod http;
 mod ingest;
 mod lakehouse;
 mod rows;
 mod scan;
+mod search;
 mod server;
 mod service;
 mod sql;
+mod vectors;
 mod write;
 
 /// The allocator that DataFusion's own benchmarks use.

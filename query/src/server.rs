@@ -33,7 +33,7 @@ nilas-query: SQL on Iceberg tables, read and written through a Nilas node.
 Usage: nilas-query [FILE] [--section.key VALUE]...
 
 It takes the same file, flags and environment variables as nilas-server; nilas-server --help lists
-them all. It uses [[catalog]], [[credentials]], [auth], [tls], [log] and the section below.
+them all. It uses [[catalog]], [[credentials]], [auth], [tls], [log] and the sections below.
 
       --config FILE      the TOML configuration file; the same as FILE [NILAS_CONFIG]
       --check            check the configuration, TLS files and spill directory, then exit
@@ -134,6 +134,7 @@ async fn serve(process: Process, socket: std::net::TcpListener) -> Result<(), Fa
         (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
     let hangup = signal(SignalKind::hangup())?;
     let (admin_token, current_token) = watch::channel(config.server.admin_token.clone());
+    workers.spawn(crate::search::build_in_background(Arc::clone(&service)));
     let dispatcher = Dispatcher::new(workers, &config);
     let queries = crate::http::query_routes(&service)
         .layer(axum::middleware::from_fn_with_state(Arc::new(dispatcher), dispatch::dispatch));

@@ -85,6 +85,7 @@ pub(super) fn config(settings: Settings, inputs: &Inputs) -> Result<Config, Conf
         wal,
         block: block::read(&reader),
         query: query::read(&reader),
+        search: query::search(&reader),
         auth,
         cache,
         disk,
@@ -565,6 +566,7 @@ mod tests {
         write_back(&reader);
         block::read(&reader);
         query::read(&reader);
+        query::search(&reader);
         origin(&reader);
         s3(&reader);
         azure(&reader);

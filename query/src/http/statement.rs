@@ -6,11 +6,14 @@ use axum::Extension;
 use axum::body::Body;
 use axum::extract::State;
 use axum::response::Response;
+use datafusion::arrow::array::{ArrayRef, Float64Array, Int64Array, StringArray};
 use datafusion::arrow::datatypes::DECIMAL128_MAX_PRECISION;
+use datafusion::common::utils::SingleRowListArrayBuilder;
 use datafusion::scalar::ScalarValue;
 use http::HeaderMap;
 use nilas_config::size_text;
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
 
 use super::format::Format;
@@ -40,12 +43,15 @@ pub(super) async fn run(
 ) -> Result<Response> {
     // A write must not commit and then fail over its `Accept` header.
     Format::negotiate(&headers)?;
-    let Statement { sql, params, catalog, schema } = read(body).await?;
+    let example = r#"{"sql": "SELECT $1", "params": [1]}"#;
+    let Statement { sql, params, catalog, schema } =
+        read_json(body, example, "load rows with /v1/ingest").await?;
     let parameters = (1..).zip(params.iter().flatten()).map(|(number, value)| {
         parameter(value.get()).ok_or_else(|| {
             ErrorKind::InvalidInput.error(format!(
-                "parameter ${number} must be null, a boolean, a string or a number of at most 38 \
-                 digits; send other values as strings and cast them in the statement"
+                "parameter ${number} must be null, a boolean, a string, a number of at most 38 \
+                 digits, or a list of numbers or of strings; send other values as strings and \
+                 cast them in the statement"
             ))
         })
     });
@@ -57,35 +63,54 @@ pub(super) async fn run(
     respond(query, &headers, output, serde_json::Map::new()).await
 }
 
-async fn read(body: Body) -> Result<Statement> {
+/// A body that resembles `example`. The error for one that is too large ends with `advice`.
+pub(super) async fn read_json<T: DeserializeOwned>(
+    body: Body,
+    example: &str,
+    advice: &str,
+) -> Result<T> {
     let bytes = axum::body::to_bytes(body, BODY_BYTES_MAX).await.map_err(|error| {
         QueryError::find(&error).unwrap_or_else(|| {
             let limit = size_text(BODY_BYTES_MAX as u64);
-            let message = format!("the request exceeds {limit}; load rows with /v1/ingest");
+            let message = format!("the request exceeds {limit}; {advice}");
             ErrorKind::LimitExceeded.error(message)
         })
     })?;
     // Windows tools start UTF-8 files with a byte order mark.
     let json = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes);
     serde_json::from_slice(json).map_err(|error| {
-        ErrorKind::InvalidInput.error(format!(
-            "the body must be JSON such as {{\"sql\": \"SELECT $1\", \"params\": [1]}}: {error}"
-        ))
+        ErrorKind::InvalidInput.error(format!("the body must be JSON such as {example}: {error}"))
     })
 }
 
-/// The value of a JSON scalar. A number without an exponent is exact, like a literal in SQL.
+/// The value of a JSON scalar or list. A number without an exponent is exact, like a literal in SQL.
 fn parameter(json: &str) -> Option<ScalarValue> {
     match json.as_bytes().first()? {
         b'n' => Some(ScalarValue::Null),
         b't' | b'f' => Some(ScalarValue::Boolean(Some(json == "true"))),
         b'"' => serde_json::from_str(json).ok().map(|text| ScalarValue::Utf8(Some(text))),
-        b'[' | b'{' => None,
+        b'[' => list(json),
+        b'{' => None,
         _ if json.contains(['e', 'E']) => {
             json.parse::<f64>().ok().filter(|number| number.is_finite()).map(ScalarValue::from)
         }
         _ => json.parse::<i64>().ok().map(ScalarValue::from).or_else(|| decimal(json)),
     }
+}
+
+/// A list of integers, of doubles or of strings.
+fn list(json: &str) -> Option<ScalarValue> {
+    let elements: ArrayRef = if let Ok(integers) = serde_json::from_str::<Vec<i64>>(json) {
+        Arc::new(Int64Array::from(integers))
+    } else if let Ok(numbers) = serde_json::from_str::<Vec<&RawValue>>(json)
+        && let Ok(doubles) =
+            numbers.iter().map(|it| it.get().parse()).collect::<Result<Vec<f64>, _>>()
+    {
+        Arc::new(Float64Array::from(doubles.iter().all(|it| it.is_finite()).then_some(doubles)?))
+    } else {
+        Arc::new(StringArray::from(serde_json::from_str::<Vec<String>>(json).ok()?))
+    };
+    Some(SingleRowListArrayBuilder::new(elements).build_list_scalar())
 }
 
 fn decimal(number: &str) -> Option<ScalarValue> {

@@ -31,7 +31,8 @@ pub struct Query {
     pub options: QueryOptions,
     /// The process.
     pub service: Arc<Service>,
-    pool: Arc<dyn MemoryPool>,
+    /// Its memory.
+    pub pool: Arc<dyn MemoryPool>,
     ticket: Ticket,
 }
 
@@ -68,6 +69,11 @@ impl Query {
     /// Loads a table as this query's caller.
     pub async fn load(&self, name: &TableName, access: Access) -> Result<Arc<Table>> {
         self.service.lakehouse.load(&self.caller, name, access, self.options.freshness).await
+    }
+
+    /// Fails if the query is cancelled or has timed out. Long computations call it, since they never yield.
+    pub fn check(&self) -> Result<()> {
+        self.ticket.entry.control.check()
     }
 
     /// Runs `work` until it ends, the query is cancelled, or `query.timeout` has passed.

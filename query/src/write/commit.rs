@@ -23,6 +23,17 @@ use crate::lakehouse::{CommitOutcome, Table};
 /// The appends of this process commit to a table in turn, and so spend no retries on each other.
 static TURNS: Mutex<BTreeMap<Uuid, Weak<tokio::sync::Mutex<()>>>> = Mutex::new(BTreeMap::new());
 
+/// What a statement does again after a conflict.
+#[derive(Clone, Copy)]
+pub enum Work<'a> {
+    /// A row-level change.
+    Change(Plan<'a>),
+    /// A compaction of the whole table.
+    Optimize,
+    /// A compaction of chosen files.
+    Compact(optimize::Choose<'a>),
+}
+
 /// A statement that commits at most one snapshot.
 pub struct Statement<'a> {
     /// The table and the request.
@@ -81,8 +92,8 @@ impl<'a> Statement<'a> {
         }
     }
 
-    /// Runs a row-level change, or without `rows` a compaction, until its base is still current.
-    pub async fn rerun(&mut self, rows: Option<Plan<'_>>) -> Result<WriteResult> {
+    /// Runs `work` until its base is still current.
+    pub async fn rerun(&mut self, work: Work<'_>) -> Result<WriteResult> {
         let Target { query, name, .. } = *self.target;
         let mut table = load(query, name).await?;
         let mut retries = Retries::new(&table)?;
@@ -91,11 +102,13 @@ impl<'a> Statement<'a> {
                 return Ok(result);
             }
             require_version_2(&table)?;
-            let changes = match rows {
-                Some(rows) => {
-                    deletes::write_changes(query, &table, rows, &mut self.uncommitted).await?
+            let files = &mut self.uncommitted;
+            let changes = match work {
+                Work::Change(rows) => deletes::write_changes(query, &table, rows, files).await?,
+                Work::Optimize => optimize::compact(query, &table, files).await?,
+                Work::Compact(choose) => {
+                    optimize::compact_part(query, &table, choose, files).await?
                 }
-                None => optimize::compact(query, &table, &mut self.uncommitted).await?,
             };
             if let Some(result) = self.attempt(&table, &changes, &mut retries).await? {
                 return Ok(result);
@@ -119,10 +132,10 @@ impl<'a> Statement<'a> {
         let (query, data_files) = (self.target.query, self.uncommitted.count());
         let record = self.target.record(changes.rows);
         let snapshot = write_snapshot(table, changes, record, &mut self.uncommitted).await?;
-        let committed = WriteResult {
-            rows: changes.rows,
-            snapshot_id: Some(snapshot.snapshot_id()),
-            replayed: false,
+        let committed = || {
+            query.service.searches.committed(&query.caller, table);
+            let snapshot_id = Some(snapshot.snapshot_id());
+            WriteResult { rows: changes.rows, snapshot_id, replayed: false }
         };
         let created = self.uncommitted.protect();
         // Once a request is lost, it may arrive at any time, whatever later requests are told.
@@ -131,7 +144,7 @@ impl<'a> Statement<'a> {
             let (requirements, updates) = request(table, &snapshot);
             match query.service.lakehouse.commit(&query.caller, table, requirements, updates).await
             {
-                Ok(CommitOutcome::Committed) => return Ok(Some(committed)),
+                Ok(CommitOutcome::Committed) => return Ok(Some(committed())),
                 Ok(CommitOutcome::Unknown(error)) => doubt = Some(error),
                 Err(error) if doubt.is_none() => {
                     self.uncommitted.restore(created);
@@ -141,7 +154,7 @@ impl<'a> Statement<'a> {
             }
             let current = reload(query, table).await;
             let cause = match (current.map(|current| fate(&current.metadata, &snapshot)), &doubt) {
-                (Ok(Fate::Committed), _) => return Ok(Some(committed)),
+                (Ok(Fate::Committed), _) => return Ok(Some(committed())),
                 (Ok(_), None) => {
                     self.uncommitted.restore(created);
                     self.uncommitted.discard_after(data_files);
