@@ -26,6 +26,7 @@ pub mod head;
 pub mod hop;
 /// The responses of an origin: head and body framing.
 pub mod incoming;
+pub mod nbd;
 /// Which S3 operation a request is, and whether it is served or relayed.
 pub mod operation;
 pub mod peer;

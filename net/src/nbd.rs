@@ -2,14 +2,10 @@
 //! through `negotiation`, which ends with the [`Terms`] of its `transmission` phase. All integers are big-endian.
 //! `client` has the few messages that a simulated client needs.
 
-#[path = "nbd/client.rs"]
 pub mod client;
-#[path = "nbd/negotiation.rs"]
 mod negotiation;
 #[cfg(test)]
-#[path = "nbd/tests.rs"]
 mod tests;
-#[path = "nbd/transmission.rs"]
 mod transmission;
 
 pub use negotiation::{GREETING, Negotiation, OPTION_BYTES_MAX, Refusal, Step};

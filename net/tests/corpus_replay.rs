@@ -15,6 +15,8 @@ mod form;
 mod head;
 #[path = "../fuzz/targets/incoming.rs"]
 mod incoming;
+#[path = "../fuzz/targets/nbd.rs"]
+mod nbd;
 #[path = "../fuzz/targets/peer.rs"]
 mod peer;
 #[path = "../fuzz/targets/policy.rs"]
@@ -103,6 +105,11 @@ fn no_bytes_break_the_head() {
 #[test]
 fn no_bytes_break_origin_responses() {
     replay("incoming", incoming::run);
+}
+
+#[test]
+fn no_bytes_break_nbd() {
+    replay("nbd", nbd::run);
 }
 
 #[test]

@@ -4,8 +4,6 @@
 
 mod memory;
 mod negotiation;
-#[path = "../../../net/src/nbd.rs"]
-pub mod protocol;
 mod session;
 mod transmission;
 mod wire;

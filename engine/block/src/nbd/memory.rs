@@ -4,9 +4,8 @@
 
 use std::sync::Arc;
 
+use nilas_net::nbd::{Command, PAYLOAD_BYTES_MAX, Request};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-
-use super::protocol::{Command, PAYLOAD_BYTES_MAX, Request};
 
 /// The memory that only one connection can use.
 pub(super) const WINDOW_BYTES: usize = (256 << 10) + REQUEST_OVERHEAD_BYTES;

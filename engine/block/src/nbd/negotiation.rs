@@ -1,8 +1,8 @@
 //! Drives the negotiation of one connection: its I/O, STARTTLS, and the options that need the devices. Only `GO` and
 //! `EXPORT_NAME` open a device, and so take it over; `LIST` and `INFO` read the bucket.
+use nilas_net::nbd::{Export, GREETING, Negotiation, Refusal, Step, Terms};
 
 use super::Server;
-use super::protocol::{Export, GREETING, Negotiation, Refusal, Step, Terms};
 use super::session::Session;
 use super::wire::{Closed, Reader, Writer};
 use crate::{Blocks, DeviceInfo, Error, ErrorKind, split_export};

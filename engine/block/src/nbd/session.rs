@@ -3,11 +3,11 @@
 
 use bytes::Bytes;
 use futures_util::stream::{FuturesUnordered, StreamExt};
+use nilas_net::nbd::{Command, Errno, Export, Extent, Failure, Request};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::oneshot;
 
 use super::memory::{EXTENTS_MAX, Reservation};
-use super::protocol::{Command, Errno, Export, Extent, Failure, Request};
 use crate::{Blocks, Error, ErrorKind, Handle};
 
 /// A request on its way to the device, or back.

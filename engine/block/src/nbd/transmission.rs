@@ -3,11 +3,11 @@
 
 use bytes::Bytes;
 use futures_util::future::try_join;
+use nilas_net::nbd::{Command, Request, Terms};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender};
 
 use super::Server;
 use super::memory::Budget;
-use super::protocol::{Command, Request, Terms};
 use super::session::{Completed, InFlight, Reply, Session, Submitted};
 use super::wire::{Closed, Reader, Writer};
 

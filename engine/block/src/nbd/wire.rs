@@ -6,10 +6,9 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use nilas_cache::s3::tls::CurrentAcceptor;
+use nilas_net::nbd::Violation;
 use nilas_net::tls::{self, Session};
 use nilas_shards::{Buffer, Parts, Reactor, Socket};
-
-use super::protocol::Violation;
 
 /// What a connection holds besides its requests: the buffers below, and the state of TLS.
 pub(super) const BUFFER_BYTES_MAX: usize = 512 << 10;
