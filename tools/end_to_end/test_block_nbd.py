@@ -253,6 +253,18 @@ def test_a_wrong_magic_number_or_an_oversized_request_closes_only_its_connection
         assert bystander.read(0, 100) == bytes(100)
 
 
+def test_an_idle_connection_is_probed_so_that_a_vanished_client_frees_its_device(cluster):
+    keepalive = "02"
+    with cluster.connect(None) as connection:
+        ports = [f":{end[1]:04X}" for end in (connection.socket.getpeername(), connection.socket.getsockname())]
+
+        def timers():
+            rows = map(str.split, pathlib.Path("/proc/net/tcp").read_text().splitlines())
+            return {row[5][:2] for row in rows if [row[1][-5:], row[2][-5:]] == ports}
+
+        wait_until(lambda: timers() == {keepalive}, timers)
+
+
 def test_a_client_that_takes_no_replies_holds_bounded_memory_and_delays_nobody(cluster):
     name, requests = new_device(cluster), 24
     before = cluster["a"].metric("nilas_block_read_bytes_total")

@@ -79,6 +79,8 @@ impl NbdListeners {
         for (key, listener) in [("block.listen", tcp), ("block.unix_socket", unix)] {
             let failed = |cause| StartError::Nbd(format!("cannot listen on {key}: {cause}"));
             if let Some(listener) = listener.transpose().map_err(failed)? {
+                // A client whose machine has gone would keep its device from other nodes.
+                listener.probe_idle_peers().map_err(failed)?;
                 self.server.accept(shard, listener);
             }
         }

@@ -119,6 +119,13 @@ impl Endpoint {
         }
     }
 
+    pub(crate) fn probe_idle_peers(&self) -> io::Result<()> {
+        match &self.0 {
+            Kind::Listener(listener) => crate::sys::socket::probe_idle_peers(listener),
+            _ => Ok(()),
+        }
+    }
+
     /// This side's address; a Unix socket has none.
     pub fn local_address(&self) -> io::Result<SocketAddr> {
         match &self.0 {

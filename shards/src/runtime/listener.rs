@@ -60,6 +60,11 @@ impl Listener {
         self.core.endpoint.refuse_new_connections()
     }
 
+    /// Makes its idle TCP connections fail two minutes after their peer has disappeared.
+    pub fn probe_idle_peers(&self) -> io::Result<()> {
+        self.core.endpoint.probe_idle_peers()
+    }
+
     fn begin(&self) {
         let (listener, transport) = (self.core.endpoint.key(), self.core.endpoint.transport());
         let operation = Operation::Accept { listener, transport };

@@ -202,6 +202,17 @@ pub(crate) fn refuse_new_connections(listener: &TcpListener) -> io::Result<()> {
     set_integer(listener.as_raw_fd(), libc::SOL_SOCKET, libc::SO_BINDTOIFINDEX, i32::MAX)
 }
 
+/// Turns on TCP keepalive, which accepted connections inherit: after 60 s of silence, six probes 10 s apart.
+pub(crate) fn probe_idle_peers(listener: &TcpListener) -> io::Result<()> {
+    let socket = listener.as_raw_fd();
+    for (option, value) in
+        [(libc::TCP_KEEPIDLE, 60), (libc::TCP_KEEPINTVL, 10), (libc::TCP_KEEPCNT, 6)]
+    {
+        set_integer(socket, libc::IPPROTO_TCP, option, value)?;
+    }
+    set_integer(socket, libc::SOL_SOCKET, libc::SO_KEEPALIVE, 1)
+}
+
 fn set_integer(socket: RawFd, level: i32, option: i32, value: i32) -> io::Result<()> {
     let length = size_of_val(&value) as libc::socklen_t;
     // SAFETY: pointer and length are those of an integer that lives until the call returns.
