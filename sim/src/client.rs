@@ -190,6 +190,20 @@ impl Connection {
         Some(Head::parse(&String::from_utf8_lossy(&head)))
     }
 
+    /// Receives until `parse` accepts all that has arrived; `None` if the connection ends first.
+    pub(crate) async fn receive_message<T>(
+        &mut self,
+        parse: impl Fn(&[u8]) -> Option<T>,
+    ) -> Option<T> {
+        loop {
+            if let Some(message) = parse(&self.ahead) {
+                self.ahead.clear();
+                return Some(message);
+            }
+            self.receive(Pace::FAST).await?;
+        }
+    }
+
     /// Some bytes more; `None` at the end of the connection, however it ended.
     async fn receive(&mut self, pace: Pace) -> Option<()> {
         let buffer = Buffer::with_capacity(pace.chunk_bytes);

@@ -78,6 +78,11 @@ pub(crate) trait Backend {
         None
     }
 
+    /// The settings of the nodes' block devices, if they have any.
+    fn block_settings(&self) -> Option<nilas_block::Settings> {
+        None
+    }
+
     /// Called after the process on a machine has ended.
     fn close_store(&self, _world: &SimulatedWorld, _machine: usize, _end: End) {}
 }

@@ -14,6 +14,8 @@ pub enum Mistake {
     Journal(JournalMutation),
     /// In the durable log or in write-back.
     WriteBack(nilas_ec::mutation::Mutation),
+    /// In a block device.
+    Block(nilas_block::mutation::Mutation),
 }
 
 impl Mistake {
@@ -24,6 +26,7 @@ impl Mistake {
         all.extend(DiskMutation::ALL.map(Mistake::Disk));
         all.extend(JournalMutation::ALL.map(Mistake::Journal));
         all.extend(nilas_ec::mutation::Mutation::ALL.map(Mistake::WriteBack));
+        all.extend(nilas_block::mutation::Mutation::ALL.map(Mistake::Block));
         all
     }
 
@@ -34,6 +37,7 @@ impl Mistake {
             Mistake::Disk(mutation) => name_of_disk(mutation),
             Mistake::Journal(mutation) => name_of_journal(mutation),
             Mistake::WriteBack(mutation) => mutation.name(),
+            Mistake::Block(mutation) => mutation.name(),
         }
     }
 
@@ -65,16 +69,18 @@ fn name_of_journal(mutation: JournalMutation) -> &'static str {
 pub fn plant(mistake: Option<Mistake>) {
     let cure = "planting a fault needs a debug build or the feature `mutations`";
     assert!(nilas_shards::mutation::ENABLED || mistake.is_none(), "{cure}");
-    let (mut node, mut disk, mut journal, mut write_back) = Default::default();
+    let (mut node, mut disk, mut journal, mut write_back, mut block) = Default::default();
     match mistake {
         None => {}
         Some(Mistake::Node(mutation)) => node = Some(mutation),
         Some(Mistake::Disk(mutation)) => disk = Some(mutation),
         Some(Mistake::Journal(mutation)) => journal = Some(mutation),
         Some(Mistake::WriteBack(mutation)) => write_back = Some(mutation),
+        Some(Mistake::Block(mutation)) => block = Some(mutation),
     }
     nilas_engine::mutation::plant(node);
     DiskMutation::plant(disk);
     nilas_shards::mutation::plant_in_journal(journal);
     nilas_ec::mutation::plant(write_back);
+    nilas_block::mutation::plant(block);
 }

@@ -2,11 +2,15 @@
 //! that outlives them (`device`) or without.
 
 use std::net::SocketAddr;
+use std::rc::Rc;
 use std::sync::LazyLock;
 
 use nilas_base::{Rng, ShardId};
+use nilas_block::Blocks;
+use nilas_block::nbd::NbdServer;
 use nilas_cache::cluster::Cluster;
 use nilas_cache::home::replica::HOT_READS_MIN;
+use nilas_cache::shard::Shard;
 use nilas_cache::tasks;
 use nilas_engine::config::{ClientCredential, Config, Inputs, Order, WriteAllocate, load};
 use nilas_engine::metrics::Metrics;
@@ -28,6 +32,8 @@ use crate::watch::{Sight, Watch, When};
 pub const KEYS: (&str, &str) = ("AKSIMULATED", "simulated-secret");
 /// Where the node listens.
 pub const ADDRESS: &str = "127.0.0.1:9000";
+/// The port on which a node with block devices serves them.
+pub(crate) const NBD_PORT: u16 = 10809;
 /// What the node calls the origin.
 pub const ORIGIN_ID: [u8; 16] = [7; 16];
 
@@ -125,6 +131,7 @@ pub(crate) struct Placement<'a> {
     pub host: Option<&'a SimulatedHost>,
     pub cluster: Option<&'a Cluster>,
     pub write_back: Option<&'a WriteBack>,
+    pub blocks: Option<&'a Blocks>,
     /// The most calls in flight on each lane between two shards.
     pub calls_max: usize,
     /// Runs the HTTP front of its origin. Without one, reads go to the origin's queue, as those of Azure do.
@@ -135,7 +142,16 @@ impl<'a> Placement<'a> {
     /// Of the only node in its world.
     pub fn alone(shape: &NodeShape, calls_max: usize, front: Option<&'a Reactor>) -> Placement<'a> {
         let (config, address) = (config(shape), address());
-        Placement { config, address, host: None, cluster: None, write_back: None, calls_max, front }
+        Placement {
+            config,
+            address,
+            host: None,
+            cluster: None,
+            write_back: None,
+            blocks: None,
+            calls_max,
+            front,
+        }
     }
 }
 
@@ -164,6 +180,10 @@ pub(crate) fn assemble_at(
     if let Some(write_back) = placement.write_back {
         plan = plan.with_write_back(write_back.clone());
     }
+    if let Some(blocks) = placement.blocks {
+        plan = plan.with_blocks(blocks.clone());
+    }
+    let nbd = placement.blocks.map(|blocks| NbdServer::new(blocks.clone(), None));
     let (metrics, counters) = Metrics::new(usize::from(shape.shards));
     let seats = Exchange::mesh(usize::from(shape.shards));
     let (purges, orders) = PurgePort::pair();
@@ -181,33 +201,39 @@ pub(crate) fn assemble_at(
         if let Some(cluster) = cluster {
             tasks::accept_peers(&shard, listen(cluster.settings.advertise));
         }
-        if let Some(orders) = orders.take() {
-            reactor.spawn(purge::serve(std::rc::Rc::clone(&shard), orders));
+        if let Some(nbd) = &nbd {
+            nbd.accept(&shard, listen(SocketAddr::new(placement.address.ip(), NBD_PORT)));
         }
-        let looking = reactor.clone();
-        node.watches.push(Box::new(move |when| {
-            let mut stores = shard.stores.borrow_mut();
-            if when == When::AtEnd {
-                stores.data.reclaim();
-                stores.metadata.reclaim();
-                drop(stores);
-                shard.report_use();
-                stores = shard.stores.borrow_mut();
-            }
-            Sight {
-                data: stores.data.usage(),
-                metadata: stores.metadata.usage(),
-                mapping_bytes: shard.mappings.borrow().held_bytes(),
-                calls: shard.calls_in_flight.get(),
-                flights: shard.flights.borrow().len(),
-                waiting: shard.waiting.borrow().len(),
-                connections: shard.connections.get(),
-                tasks: looking.task_count(),
-            }
-        }));
+        if let Some(orders) = orders.take() {
+            reactor.spawn(purge::serve(Rc::clone(&shard), orders));
+        }
+        node.watches.push(watch(shard));
         node.reactors.push(reactor);
     }
     (node, queue)
+}
+
+fn watch(shard: Rc<Shard>) -> Watch {
+    Box::new(move |when| {
+        let mut stores = shard.stores.borrow_mut();
+        if when == When::AtEnd {
+            stores.data.reclaim();
+            stores.metadata.reclaim();
+            drop(stores);
+            shard.report_use();
+            stores = shard.stores.borrow_mut();
+        }
+        Sight {
+            data: stores.data.usage(),
+            metadata: stores.metadata.usage(),
+            mapping_bytes: shard.mappings.borrow().held_bytes(),
+            calls: shard.calls_in_flight.get(),
+            flights: shard.flights.borrow().len(),
+            waiting: shard.waiting.borrow().len(),
+            connections: shard.connections.get(),
+            tasks: shard.reactor.task_count(),
+        }
+    })
 }
 
 /// The limit on calls in flight for a seed: tiny in a quarter of the seeds, so that every lane fills up. It has its own

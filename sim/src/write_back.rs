@@ -2,6 +2,7 @@
 //! origin whose requests may take effect late (`origin`). `history` checks what clients saw and what reached the origin.
 //! The faults then end, the policy is drained, and the bucket must be complete and every store empty.
 
+pub mod block;
 mod bucket;
 mod client;
 pub mod corruption;

@@ -1,6 +1,9 @@
 //! Write-back in the simulator: a seed repeats exactly, each planted fault is found, and corrupt fragments are never
 //! served. `cargo verify` runs many more seeds through `cargo sim --write-back`.
 
+#[path = "write_back/block.rs"]
+mod block;
+
 use std::time::Duration;
 
 use nilas_ec::Geometry;

@@ -12,7 +12,7 @@ use nilas_sim::cluster::{self, MEMBERS_MAX, Size, traffic};
 use nilas_sim::device::DeviceCounts;
 use nilas_sim::mistake::Mistake;
 use nilas_sim::scenario::DeviceShare;
-use nilas_sim::write_back::{self, Coverage};
+use nilas_sim::write_back::{self, Coverage, block};
 
 /// Plays whole nodes from seeds.
 #[derive(Parser)]
@@ -53,6 +53,9 @@ struct Arguments {
     /// Runs one to seven nodes under a write-back policy.
     #[arg(long, conflicts_with_all = ["devices", "cluster"])]
     write_back: bool,
+    /// Runs one to four nodes with block devices.
+    #[arg(long, conflicts_with_all = ["devices", "cluster", "write_back"])]
+    block: bool,
 }
 
 impl Arguments {
@@ -68,6 +71,7 @@ impl Arguments {
     fn flags(&self) -> String {
         match (self.cluster, self.size(), self.devices) {
             _ if self.write_back => " --write-back".to_owned(),
+            _ if self.block => " --block".to_owned(),
             (true, Size::Small, _) => " --cluster".to_owned(),
             (true, Size::Mixed, _) => " --cluster --large".to_owned(),
             (true, Size::Exactly(nodes), _) => format!(" --cluster --nodes {nodes}"),
@@ -119,10 +123,16 @@ fn main() -> ExitCode {
     }
     let devices = arguments.devices.share();
     let coverage = Mutex::new(Coverage::default());
+    let block_coverage = Mutex::new(block::Coverage::default());
     let run_seed = |seed| match arguments.cluster {
         _ if arguments.write_back => {
             let (outcome, covered) = write_back::run(seed, mistake, arguments.journal);
             coverage.lock().expect("adding does not panic").add(&covered);
+            outcome
+        }
+        _ if arguments.block => {
+            let (outcome, covered) = block::run(seed, mistake, arguments.journal);
+            block_coverage.lock().expect("adding does not panic").add(&covered);
             outcome
         }
         true => cluster::run(seed, arguments.size(), mistake, arguments.journal),
@@ -145,6 +155,8 @@ fn main() -> ExitCode {
     let code = report(&play_each(&batch, run_seed), &arguments, mistake);
     if arguments.write_back {
         println!("{}", coverage.lock().expect("adding does not panic"));
+    } else if arguments.block {
+        println!("{}", block_coverage.lock().expect("adding does not panic"));
     }
     code
 }
@@ -181,7 +193,7 @@ fn report(tally: &Tally, arguments: &Arguments, mistake: Option<Mistake>) -> Exi
     if wrong > 1 {
         println!("wrong in seeds {wrong_seeds:?}");
     }
-    if !arguments.cluster && !arguments.write_back {
+    if !arguments.cluster && !arguments.write_back && !arguments.block {
         tell(&tally.device);
     }
     if (wrong > 0) == mistake.is_some() { ExitCode::SUCCESS } else { ExitCode::FAILURE }

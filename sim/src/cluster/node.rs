@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use nilas_base::Glob;
+use nilas_block::Blocks;
 use nilas_cache::cluster::{Cluster, ClusterSettings, MemberStatus};
 use nilas_shards::{ClockSkew, LinkCondition, SimulatedHost};
 use nilas_write_back::WriteBack;
@@ -57,6 +58,7 @@ pub struct Process {
     /// Unused by a standalone node.
     pub cluster: Cluster,
     pub write_back: Option<WriteBack>,
+    pub blocks: Option<Blocks>,
     incarnation: String,
     shape: NodeShape,
     /// Whether it takes no more clients, because it is shutting down or has ended.
@@ -190,6 +192,8 @@ impl Run {
         machine.shape.seed = self.rng.next_u64();
         let write_back = self.backend.open_store(number, &mut machine.shape);
         let shape = machine.shape;
+        let blocks = write_back.as_ref().zip(self.backend.block_settings());
+        let blocks = blocks.map(|(it, settings)| Blocks::new(settings, it.durable(), shape.shards));
         let mut config = node::config(&shape);
         config.cache.immutable_globs = vec![Glob::new(scene.scenario.immutable_glob)];
         let settings = ClusterSettings {
@@ -208,6 +212,7 @@ impl Run {
             host: Some(&host),
             cluster: Some(&cluster).filter(|_| !scene.scenario.is_standalone),
             write_back: write_back.as_ref(),
+            blocks: blocks.as_ref(),
             calls_max: draw_calls_max(shape.seed),
             front: Some(&scene.reactor).filter(|_| node::reads_over_http(shape.seed)),
         };
@@ -225,6 +230,7 @@ impl Run {
             node,
             cluster,
             write_back,
+            blocks,
             incarnation,
             shape,
             is_closed,

@@ -38,6 +38,8 @@ pub struct Scenario {
     pub lost_upload_one_in: Option<u64>,
     /// Whether clients go on while the policy is drained.
     pub works_during_drain: bool,
+    /// `None` for nodes without block devices.
+    pub block: Option<nilas_block::Settings>,
 }
 
 impl Scenario {
@@ -70,6 +72,7 @@ impl Scenario {
             delete_one_in: rng.chance(3, 4).then(|| pick(rng, &[3, 8])),
             lost_upload_one_in: cluster.lost_one_in.and(rng.chance(1, 2).then_some(8)),
             works_during_drain,
+            block: None,
             cluster,
         }
     }

@@ -61,6 +61,10 @@ impl Backend for Stores {
         Some(store.node.insert(node).clone())
     }
 
+    fn block_settings(&self) -> Option<nilas_block::Settings> {
+        self.model.scenario.block.clone()
+    }
+
     /// What a failed sync left in the disk's cache is lost at once, and not at some later time beyond the tolerance.
     fn close_store(&self, world: &SimulatedWorld, machine: usize, end: End) {
         let store = &mut self.stores.borrow_mut()[machine];
@@ -145,6 +149,7 @@ impl Stores {
         status.problem.is_none()
             && status.unavailable_partitions.is_empty()
             && status.degraded_partitions.is_empty()
+            && status.logs.iter().all(|log| log.state == "ok")
             && status.backlog.degraded_blobs == 0
             && self.stores.borrow().iter().filter(|store| store.node.is_some()).all(is_known)
     }

@@ -31,6 +31,9 @@ const LONG_CLUSTER_SEEDS: &[&str] = &["sim", "--cluster", "--large", "--seeds", 
 /// The same for write-back.
 const WRITE_BACK_SEEDS: &str = "400";
 const LONG_WRITE_BACK_SEEDS: &str = "20000";
+/// The same for block devices.
+const BLOCK_SEEDS: &str = "200";
+const LONG_BLOCK_SEEDS: &str = "10000";
 
 /// Runs CI's checks in the tree at `root`; `quick` leaves out what needs Python. Returns whether all passed.
 pub fn run(root: &Path, quick: bool) -> bool {
@@ -82,6 +85,8 @@ fn build_and_test(
         let seeds = if plan.long { LONG_WRITE_BACK_SEEDS } else { WRITE_BACK_SEEDS };
         let arguments = ["sim", "--write-back", "--seeds", seeds];
         verifier.step("write-back-sim", || step::cargo(root, &arguments));
+        let seeds = if plan.long { LONG_BLOCK_SEEDS } else { BLOCK_SEEDS };
+        verifier.step("block-sim", || step::cargo(root, &["sim", "--block", "--seeds", seeds]));
     }
     if plan.includes("demo") {
         verifier.step("demo", || demo::check(root));
