@@ -32,7 +32,7 @@ const LONG_CLUSTER_SEEDS: &[&str] = &["sim", "--cluster", "--large", "--seeds", 
 const WRITE_BACK_SEEDS: &str = "400";
 const LONG_WRITE_BACK_SEEDS: &str = "20000";
 /// The same for block devices.
-const BLOCK_SEEDS: &str = "200";
+const BLOCK_SEEDS: &str = "250";
 const LONG_BLOCK_SEEDS: &str = "10000";
 
 /// Runs CI's checks in the tree at `root`; `quick` leaves out what needs Python. Returns whether all passed.

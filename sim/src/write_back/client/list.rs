@@ -34,8 +34,10 @@ type Entry = (String, Option<(String, String)>);
 
 impl Client {
     pub(super) async fn list(&mut self) {
+        // The history does not know the objects of block devices, which a listing of the whole bucket would have.
+        let prefixes = &PREFIXES[usize::from(self.model.scenario.block.is_some())..];
         let mut listing = Listing {
-            prefix: PREFIXES[self.rng.below(PREFIXES.len() as u64) as usize],
+            prefix: prefixes[self.rng.below(prefixes.len() as u64) as usize],
             delimiter: if self.rng.chance(1, 2) { "/" } else { "" },
             entries_max: pick(&mut self.rng, &[1, 2, 3, 1000, 1000, 1000]),
             is_v2: self.rng.chance(2, 3),
