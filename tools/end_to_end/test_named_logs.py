@@ -145,8 +145,8 @@ def test_a_local_log_moves_when_idle_and_continues_from_the_bucket_after_an_acce
                 cluster.wipe("b")
         cluster.restart("b")
         cluster.form()
-        cluster.wait_for(lambda report: [(log["name"], log["state"]) for log in report["logs"]] == [("block/disk", "unavailable")])
-        assert "The log block/disk is unavailable" in cluster.command("status").stdout
+        cluster.wait_for(lambda report: [log["state"] for log in report["logs"]] == ["unavailable"])
+        assert f"{cluster.prefix}disk is unavailable" in cluster.command("status").stdout
         assert json.loads(cluster.command("accept-loss", "--yes", "--json").stdout) == {"accepted": list(cluster.logs())}
 
         # The log starts again at position 0, which the bucket has long passed. A new write must still be replayed.
