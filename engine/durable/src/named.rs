@@ -86,7 +86,12 @@ impl Local {
                     .to_owned(),
             ));
         }
-        if self.change_layout(|_| {}).await?.find(name).is_none() {
+        // A probe takes seconds at some origins. A log that is named after the location shows that it has passed one.
+        let (known, location) = (self.change_layout(|_| {}).await?, format!("{bucket}/{prefix}"));
+        let is_probed = known
+            .named_logs(&name.kind)
+            .any(|(_, other, _)| other == name || other.name.starts_with(&location));
+        if !is_probed {
             self.probe(bucket, prefix, false).await?;
         }
         let (created, tolerate) = (name.clone(), durability.tolerance());
