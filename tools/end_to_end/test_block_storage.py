@@ -112,14 +112,27 @@ def test_writes_wait_within_the_limits_during_an_outage_and_all_reach_the_bucket
         for offset in range(MIB, len(content), piece):
             writer.write(offset, content[offset : offset + piece])
 
-    with cluster.connect("outage") as writer, cluster.connect("outage") as other, concurrent.futures.ThreadPoolExecutor(1) as pool:
+    with (
+        cluster.connect("outage") as writer,
+        cluster.connect("outage") as other,
+        concurrent.futures.ThreadPoolExecutor(1) as pool,
+    ):
         writer.write(0, content[:MIB])
         cluster.block("snapshot", "outage@before")
         assert other.read(0, MIB) == content[:MIB]
-        memory, waits, failures = resident_bytes(node.pid), metric(cluster, "write_waits_total"), metric(cluster, "origin_failures_total")
+        # Another dirty device would take half of the limit.
+        wait_until(lambda: metric(cluster, "dirty_bytes") == 0, cluster.describe)
+        memory, waits, failures = (
+            resident_bytes(node.pid),
+            metric(cluster, "write_waits_total"),
+            metric(cluster, "origin_failures_total"),
+        )
         with cluster.faults({"fault": "refuse"}):
             writing = pool.submit(write_the_rest)
-            wait_until(lambda: metric(cluster, "write_waits_total") > waits and metric(cluster, "origin_failures_total") > failures + 5, cluster.describe)
+            wait_until(
+                lambda: metric(cluster, "write_waits_total") > waits and metric(cluster, "origin_failures_total") > failures + 5,
+                cluster.describe,
+            )
             # Reads of cached and of dirty data go on, and so do flushes.
             other.flush()
             assert other.read(0, 2 * MIB) == content[: 2 * MIB]
