@@ -7,13 +7,16 @@ import random
 import networkx
 import pyarrow
 import pytest
-from adbc_driver_flightsql import dbapi
 
 from lakehouse import wordnet
 from lakehouse.client import until
-from lakehouse.query import OWN_KEY, QueryFailed
+from lakehouse.query import OWN_KEY
 from lakehouse.query_tables import NO_CACHE, TableCatalog
 from lakehouse.selection import sizes
+from test_query_flight import connect, run
+from test_query_table_access import refusal
+
+pytestmark = pytest.mark.usefixtures("needs_node")
 
 DIRECTIONS = ["out", "in", "both"]
 POSITIONAL = {"neighbors": ["nodes"], "hops": ["nodes", "hops"], "paths": ["from", "to"]}
@@ -36,12 +39,6 @@ def in_sql(process, kind, arguments, **options):
     names = [""] * len(values) + [f"{name} => " for name in named]
     call = ", ".join(f"{name}${number}" for number, name in enumerate(names, 1))
     return process.sql(f"SELECT * FROM graph_{kind}({call})", [*values, *named.values()], **options)
-
-
-def refusal(call, *arguments, **options):
-    with pytest.raises(QueryFailed) as failure:
-        call(*arguments, **options)
-    return failure.value
 
 
 def create(query, rows):
@@ -215,10 +212,8 @@ def test_bad_arguments_are_named(query, ring):
 def test_a_traversal_is_joined_and_prepared_like_a_table(query, ring):
     text = f"""SELECT e.label, h.distance FROM graph_hops('{ring}', 'SOURCE', 'target', ?, ?, filter => 'label < ''d''') h
         JOIN {ring} e ON e.source = h.node ORDER BY h.distance"""
-    login = {"username": query.access_key, "password": query.secret_key}
-    with dbapi.connect(f"grpc://127.0.0.1:{query.port}", db_kwargs=login, autocommit=True) as connection, connection.cursor() as cursor:
-        cursor.execute(text, (2, 16))
-        assert cursor.fetchall() == [("c", 1), ("d", 2)]
+    with connect(query) as connection:
+        assert run(connection, text, (2, 16)) == [("c", 1), ("d", 2)]
     assert query.sql(f"SELECT count(*) FROM graph_neighbors('{ring}', 'source', 'target', [1, 3], columns => ['label'])") == [[2]]
 
 
