@@ -180,7 +180,7 @@ def test_a_build_shows_its_progress_and_can_be_cancelled(process):
     table = VectorTable(process, rows_of(random_vectors(30_000, 16)))
     variables = environment(process.node.endpoint, NILAS_SQL_ENDPOINT=process.url)
     # These parameters make the build take minutes.
-    with Terminal("sql", f"CREATE INDEX ON {table} USING vamana (embedding) WITH (degree = 256, build_list = 1000)", env=variables) as terminal:
+    with Terminal("sql", f"CREATE INDEX ON {table} USING vamana (embedding) WITH (degree = 256, build_list = 4096)", env=variables) as terminal:
         assert b"indexing: " in terminal.expect(b"of 30000 vectors (")
         terminal.type(b"\x03")
         assert terminal.wait() != 0

@@ -1,4 +1,5 @@
-//! Creates, updates and drops indexes. Builds take turns, run on threads of their own, and stop with their query.
+//! Creates, updates and drops indexes.
+//! Builds take turns, run on threads of their own, and stop with their query.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
