@@ -85,6 +85,7 @@ class Oracle:
         assert len({tuple(path) for path, _, _ in found}) == len(found)
 
 
+@pytest.mark.timeout(1800)
 @sizes("rounds", 12, 300)
 @pytest.mark.parametrize("node", [lambda number: number - 9, lambda number: "é'"[: number % 3] + "x" * (number // 3)], ids=["integers", "strings"])
 def test_random_graphs_agree_with_networkx_in_each_snapshot(query, node, rounds):
@@ -130,6 +131,7 @@ def test_random_graphs_agree_with_networkx_in_each_snapshot(query, node, rounds)
     check(f"{name}@v1", first)
 
 
+@pytest.mark.timeout(1800)
 @sizes("rounds", 3, 100)
 def test_wordnet_agrees_with_networkx(query, rounds):
     relations = wordnet.relations()
