@@ -23,6 +23,13 @@ ODD_KEYS = ["ключ", "鍵/🗝", "it's \"quoted\"\n", " ", "\x00", "é" * 102
 
 
 @pytest.fixture(scope="module")
+def query(query):
+    """A process of this module's own, because it goes on maintaining the tables that it has written."""
+    with query.start() as process:
+        yield process
+
+
+@pytest.fixture(scope="module")
 def client(query):
     return vectors_client(query)
 

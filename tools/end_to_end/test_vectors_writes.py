@@ -24,6 +24,13 @@ OTHER_CLIENT = {"access_key": OTHER_KEY[0], "secret_key": OTHER_KEY[1], "mode": 
 
 
 @pytest.fixture(scope="module")
+def query(query):
+    """A process of this module's own, because it goes on maintaining the tables that it has written."""
+    with query.start() as process:
+        yield process
+
+
+@pytest.fixture(scope="module")
 def writer(query):
     """A second process, with a node of its own."""
     with query.start(clients=[OTHER_CLIENT]) as process:

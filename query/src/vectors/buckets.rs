@@ -29,8 +29,13 @@ pub async fn get(query: &Query, mut input: Input<'_>) -> Result<Value> {
 pub async fn list(query: &Query, mut input: Input<'_>) -> Result<Value> {
     let page = Page::of(&mut input)?;
     input.finish()?;
-    let namespaces = query.service.lakehouse.namespaces(&query.caller, &catalog(query)?).await?;
-    let names = page.select(namespaces.iter().filter(|it| it.len() == 1).map(|it| it[0].as_str()));
+    let (lakehouse, catalog) = (&query.service.lakehouse, catalog(query)?);
+    // Whether a confined key sees a namespace takes requests to find out, so the prefix is applied first.
+    let is_wanted = |levels: &[String]| {
+        Ok(levels.len() == 1 && !page.select(levels.iter().map(String::as_str)).is_empty())
+    };
+    let namespaces = lakehouse.namespaces_where(&query.caller, &catalog, is_wanted).await?;
+    let names = page.select(namespaces.iter().flatten().map(String::as_str));
     let mut buckets = Vec::new();
     for name in names.iter().take(page.size) {
         buckets.extend(unless_hidden(summary(query, name).await)?);
