@@ -129,5 +129,5 @@ def test_every_operation_parameter_and_format_works_as_described(query):
 
 
 def test_the_metrics_reference_has_the_metrics_of_the_process(query):
-    described = set(re.findall(r"nilas_query_\w+", (REPOSITORY / "docs/METRICS.md").read_text()))
+    described = set(re.findall(r"nilas_(?:query|search)_\w+", (REPOSITORY / "docs/METRICS.md").read_text()))
     assert described == {name.partition("{")[0] for name in query.metrics()}

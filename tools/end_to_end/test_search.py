@@ -13,21 +13,15 @@ import pytest
 
 from lakehouse import wordnet
 from lakehouse.docs import page
-from lakehouse.query import QueryFailed
 from lakehouse.query_speed.worker import memory_bytes
 from lakehouse.query_tables import TableCatalog
 from lakehouse.search import MANUAL, VectorTable, distances, random_vectors, recall, rows_of
 from lakehouse.selection import sizes
+from test_query_table_access import refusal
 
 pytestmark = pytest.mark.usefixtures("needs_node")
 
 CACHE_BYTES = 'nilas_query_cache_size_bytes{cache="search"}'
-
-
-def refusal(call, *arguments, **options):
-    with pytest.raises(QueryFailed) as failure:
-        call(*arguments, **options)
-    return failure.value
 
 
 @pytest.fixture(scope="module")
