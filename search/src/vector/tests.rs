@@ -79,7 +79,7 @@ impl Table {
 
     /// A table of three files.
     fn of(metric: Metric, values: &[Vec<f32>]) -> Table {
-        let mut table = Table::new(metric, values[0].len());
+        let mut table = Table::new(metric, values[values.len() - 1].len());
         for (path, part) in ["m", "z", "a"].iter().zip(values.chunks(values.len().div_ceil(3))) {
             table.append(path, part);
         }

@@ -1,4 +1,5 @@
 //! `nilas inspect` and `nilas cache`: their flags, what they print and how they exit.
+//! `nilas inspect` tells a Puffin file and a write-back store from a cache device by their contents.
 
 use std::path::PathBuf;
 
