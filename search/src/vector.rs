@@ -2,6 +2,7 @@
 //! Vamana graph ([`build`], [`Index`]) that refers to the vectors by file and row.
 //! Both return distances computed in double precision.
 
+mod batch;
 mod beam;
 mod blob;
 mod build;

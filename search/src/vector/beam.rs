@@ -5,12 +5,11 @@
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
+use super::batch::{Batch, LINE};
 use super::exact::Nearest;
 use super::index::entry_nodes;
-use super::metric::Point;
 use super::row_set::RowSet;
 use super::search::View;
-use super::vectors::preload;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Limits {
@@ -60,8 +59,7 @@ pub(super) struct Beam<'a> {
     unexpanded: BinaryHeap<Reverse<Candidate>>,
     nearest: Best,
     matches: Best,
-    /// The nodes to compare next.
-    batch: Vec<(u32, Point<'a>)>,
+    batch: Batch<'a>,
 }
 
 impl<'a> Beam<'a> {
@@ -75,21 +73,21 @@ impl<'a> Beam<'a> {
             unexpanded: BinaryHeap::with_capacity(4 * limits.list),
             nearest: Best::new(limits.list),
             matches: Best::new(limits.wanted),
-            batch: Vec::new(),
+            batch: Batch::default(),
         }
     }
 
     /// The `wanted` nearest matching nodes, nearest first, or `None` if fewer were found.
     pub(super) fn run(&mut self) -> Option<Vec<u32>> {
         let index = self.view.index;
-        self.visit(0..entry_nodes(index.nodes()));
+        self.visit(&(0..entry_nodes(index.nodes())).collect::<Vec<_>>());
         while let Some(Reverse(candidate)) = self.unexpanded.pop()
             && candidate <= self.nearest.bound.max(self.matches.bound)
         {
             if self.visits > self.visits_max {
                 return None;
             }
-            self.visit(index.neighbors(candidate as u32).iter().copied());
+            self.visit(index.neighbors(candidate as u32));
         }
         let found = std::mem::take(&mut self.matches.heap).into_sorted_vec();
         (found.len() == self.matches.capacity).then(|| found.iter().map(|it| *it as u32).collect())
@@ -100,18 +98,17 @@ impl<'a> Beam<'a> {
         self.visits
     }
 
-    fn visit(&mut self, nodes: impl Iterator<Item = u32>) {
-        self.batch.clear();
-        for node in nodes {
-            if self.visited.insert(node)
-                && let Some(point) = self.view.point(node)
-            {
-                self.batch.push((node, point));
-            }
+    fn visit(&mut self, nodes: &[u32]) {
+        let view = self.view;
+        self.batch.select(nodes, |node| self.visited.insert(node));
+        // The edges of the node that is likely to be next arrive while the vectors do.
+        if let Some(Reverse(next)) = self.unexpanded.peek() {
+            let lines = view.index.neighbors(*next as u32).chunks(LINE);
+            std::hint::black_box(lines.fold(0, |bits, line| bits ^ line[0]));
         }
-        self.visits += self.batch.len();
-        preload(&self.batch);
-        for &(node, point) in &self.batch {
+        let points = self.batch.load(&view.index.rows.first, |node, at| view.point(node, at));
+        self.visits += points.len();
+        for &(node, point) in points {
             let candidate = self.query.estimate(point).to_bits() >> 32 << 32 | u64::from(node);
             if candidate >= self.nearest.bound.max(self.matches.bound) {
                 continue;

@@ -178,7 +178,7 @@ impl Index {
 
 /// Searches of a graph with this many nodes start from the nodes below the returned number.
 ///
-/// One entry is not enough: pruning leaves few edges between well-separated clusters.
+/// They stay in the processor's cache, and the nearest of them is usually in the query's cluster.
 pub(super) fn entry_nodes(nodes: usize) -> u32 {
     nodes.isqrt() as u32
 }

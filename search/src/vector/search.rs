@@ -58,13 +58,20 @@ pub(super) struct View<'a> {
 }
 
 impl<'a> View<'a> {
-    /// The vector of a node, unless all of its rows' files have left the snapshot.
+    /// The vector of a node whose first row is `first`, unless all its files have left the snapshot.
     #[inline]
-    pub(super) fn point(&self, node: u32) -> Option<Point<'a>> {
-        let point =
-            |at: Location| Some(self.files[at.file as usize].as_ref()?.vectors.point(at.row));
-        point(self.index.rows.first[node as usize])
-            .or_else(|| self.index.rows.of(node).find_map(point))
+    pub(super) fn point(&self, node: u32, first: Location) -> Option<Point<'a>> {
+        self.point_at(first).or_else(|| self.point_of_duplicate(node))
+    }
+
+    #[inline]
+    fn point_at(&self, at: Location) -> Option<Point<'a>> {
+        Some(self.files[at.file as usize].as_ref()?.vectors.point(at.row))
+    }
+
+    #[cold]
+    fn point_of_duplicate(&self, node: u32) -> Option<Point<'a>> {
+        self.index.rows.of(node).find_map(|at| self.point_at(at))
     }
 
     pub(super) fn matches(&self, node: u32) -> bool {

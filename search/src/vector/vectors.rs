@@ -3,11 +3,9 @@
 
 use std::sync::Arc;
 
+use super::batch::LINE;
 use super::metric::{Metric, Point, inverse_norm, squared_norm};
 use super::row_set::RowSet;
-
-/// Components in a cache line.
-const LINE: usize = 16;
 
 /// One column of one data file or batch, for any metric.
 #[derive(Debug)]
@@ -119,20 +117,4 @@ impl Vectors {
         }
         usable
     }
-}
-
-/// Loads scattered vectors into the processor's cache.
-///
-/// A distance kernel has too many instructions for the processor to reach the next vector while it
-/// waits for this one. These few independent loads let the misses overlap. Safe Rust has no
-/// prefetch instruction.
-#[inline]
-pub(super) fn preload(points: &[(u32, Point<'_>)]) {
-    let mut bits = 0;
-    for (_, point) in points {
-        for line in point.values.chunks(LINE) {
-            bits ^= line[0].to_bits();
-        }
-    }
-    std::hint::black_box(bits);
 }

@@ -14,9 +14,10 @@ use diskann_utils::future::SendFuture;
 use diskann_vector::DistanceFunction;
 
 use super::{Build, degree_with_slack};
+use crate::vector::batch::Batch;
 use crate::vector::index::{Index, Location, entry_nodes};
 use crate::vector::metric::{Metric, Point, Scorer, squared_norm};
-use crate::vector::vectors::{Segment, Vectors, preload};
+use crate::vector::vectors::{Segment, Vectors};
 
 /// Vectors from which the typical magnitude is taken.
 const SAMPLE_NODES: usize = 101;
@@ -87,8 +88,12 @@ impl Graph {
 
     #[inline]
     fn point(&self, node: u32) -> Point<'_> {
-        let Location { file, row } = self.locations[node as usize];
-        self.files[file as usize].point(row)
+        self.point_at(self.locations[node as usize])
+    }
+
+    #[inline]
+    fn point_at(&self, at: Location) -> Point<'_> {
+        self.files[at.file as usize].point(at.row)
     }
 
     #[inline]
@@ -142,8 +147,7 @@ impl<'a> glue::InsertStrategy<'a, Graph, u32> for InPlace {
         node: u32,
     ) -> ANNResult<Inserting<'a>> {
         let entries = entry_nodes(node as usize).max(1);
-        let batch = Vec::with_capacity(graph.degree_max);
-        Ok(Inserting { graph, point: graph.point(node), entries, batch })
+        Ok(Inserting { graph, point: graph.point(node), entries, batch: Batch::default() })
     }
 
     fn prune_strategy(&self) -> InPlace {
@@ -170,7 +174,7 @@ pub(super) struct Inserting<'a> {
     graph: &'a Graph,
     point: Point<'a>,
     entries: u32,
-    batch: Vec<(u32, Point<'a>)>,
+    batch: Batch<'a>,
 }
 
 impl provider::HasId for Inserting<'_> {
@@ -213,15 +217,13 @@ impl glue::SearchAccessor for Inserting<'_> {
         F: FnMut(u32, f32) + Send,
     {
         let graph = self.graph;
-        self.batch.clear();
         for node in nodes {
-            let list = graph.list(node);
-            let new = list.iter().filter(|it| is_new.eval_mut(it));
-            self.batch.extend(new.map(|it| (*it, graph.point(*it))));
-        }
-        preload(&self.batch);
-        for &(node, point) in &self.batch {
-            found(node, graph.score(self.point, point));
+            self.batch.select(&graph.list(node), |it| is_new.eval_mut(&it));
+            for &(node, point) in
+                self.batch.load(&graph.locations, |_, at| Some(graph.point_at(at)))
+            {
+                found(node, graph.score(self.point, point));
+            }
         }
         ready(Ok(()))
     }
