@@ -28,7 +28,8 @@ def query_vectors(stack: Stack, report: Report) -> None:
         # Much faster than PutVectors. A key is the row's number.
         table = stack.catalog.load_table(index.table)
         columns = [[str(row) for row in range(len(rows))], rows["embedding"], ["{}"] * len(rows)]
-        table.append(pyarrow.table(columns, names=table.schema().column_names).cast(table.schema().as_arrow()))
+        schema = table.schema().as_arrow()
+        table.append(pyarrow.table(columns, names=schema.names).cast(schema))
         process.restart()
         process.sql(f"CREATE INDEX ON {index.table} USING vamana (vector) WITH (metric = 'cosine')")
         index = index.through(vectors_client(process))
