@@ -167,7 +167,7 @@ def _add_figures(part: str, figures: Mapping[str, Mapping[str, float]], curves: 
 
 def _plot(part: str, subject: str, curves: Mapping[str, Curve], report: Report, setup: Setup) -> None:
     if setup.plots:
-        title = f"Queries per second on one thread, by recall@{K}: {subject}"
+        title = f"Queries per second by recall@{K}: {subject}"
         drawn = subprocess.run([setup.program, "search-plot", title, json.dumps(curves)], stdout=subprocess.PIPE, check=True)
         setup.plots.mkdir(parents=True, exist_ok=True)
         (setup.plots / f"{report.facts['date']}-search-{part}.svg").write_bytes(drawn.stdout)
