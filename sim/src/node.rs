@@ -230,7 +230,7 @@ fn watch(shard: Rc<Shard>) -> Watch {
             calls: shard.calls_in_flight.get(),
             flights: shard.flights.borrow().len(),
             waiting: shard.waiting.borrow().len(),
-            connections: shard.connections.get(),
+            connections: shard.s3.connections.get(),
             tasks: shard.reactor.task_count(),
         }
     })

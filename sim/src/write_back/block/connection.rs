@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use nilas_block::nbd::protocol::{Command, Request, client};
+use nilas_net::nbd::{Command, Request, client};
 
 use crate::client::Connection;
 use crate::cluster::Scene;

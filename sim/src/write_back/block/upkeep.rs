@@ -6,9 +6,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use nilas_base::ByteRange;
 use nilas_block::format::Image;
-use nilas_block::nbd::protocol::Command;
 use nilas_block::{Blocks, Error, ErrorKind};
 use nilas_ec::Durability;
+use nilas_net::nbd::Command;
 
 use super::PREFIX;
 use super::connection::{Nbd, Operation};

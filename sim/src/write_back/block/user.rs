@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use nilas_base::Rng;
-use nilas_block::nbd::protocol::{Command, client};
 use nilas_ec::Durability;
+use nilas_net::nbd::{Command, client};
 
 use super::connection::{Nbd, Operation};
 use super::disk::{Change, Disk, difference};
