@@ -82,7 +82,7 @@ pub(crate) struct SizeArguments {
     /// The device's name, which is also its NBD export name
     device: String,
     /// Its size, a multiple of 512 bytes
-    #[arg(long, value_parser = |text: &str| parse_size(text).ok_or("expected a size such as 10GiB"))]
+    #[arg(long, value_parser = |text: &str| parse_size(text).ok_or("expected a number and a unit, such as 512MiB or 10GiB"))]
     size: u64,
     #[command(flatten)]
     node: NodeArguments,

@@ -73,7 +73,10 @@ impl ExportArguments {
         let image = Image::load(&prefix, &self.name, &get).await.map_err(failure)?;
         let folder = self.image.parent().unwrap_or(Path::new("."));
         let file = tempfile::Builder::new().prefix(".nilas-export-").tempfile_in(folder);
-        let file = file.map_err(|error| failed(error.kind().into()))?;
+        let file = file.map_err(|error| match error.kind() {
+            io::ErrorKind::NotFound => failed(io::Error::other("its folder does not exist")),
+            kind => failed(kind.into()),
+        })?;
         file.as_file().set_len(image.size()).map_err(failed)?;
         let mut reads = stream::iter(image.runs())
             .map(async |run| image.read(&run, &get).await.map(|data| (run.offset, data)))
