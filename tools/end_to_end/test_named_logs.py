@@ -56,7 +56,9 @@ class Quorum:
         found = []
 
         def has_one():
-            found.extend(name for name in NAMES if name not in but and self.archive.status(self.cluster[name]).get("state") == "streaming")
+            found.extend(
+                name for name in NAMES if name not in but and self.archive.status(self.cluster[name]).get("state") == "streaming"
+            )
             return found
 
         wait_until(has_one, lambda: [self.cluster[name].text()[-3000:] for name in NAMES])
