@@ -175,8 +175,8 @@ def test_a_partitioned_owner_acknowledges_nothing_and_nothing_is_lost(tmp_path):
             for _ in range(3):
                 owner = it.receiver()
                 with connect(cluster, owner) as disk:
-                    it.assert_device_is_intact(disk)
                     it.append(disk)
+                    it.assert_device_is_intact(disk)
                     # All nodes dial from 127.0.0.1, so isolating one takes every peer port.
                     with dropped_packets([node.peer_port for node in cluster]):
                         disk.submit(FLUSH)
