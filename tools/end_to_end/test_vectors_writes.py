@@ -82,6 +82,16 @@ def test_writes_that_arrive_during_a_commit_share_the_next_one_of_their_credenti
     assert sorted(int(it.summary["added-records"]) for it in table_of(query, index).load().snapshots()) == [1, 3, 9]
 
 
+def test_a_put_is_checked_against_an_index_that_another_process_has_created_again(query, writer):
+    index = VectorIndex.create(vectors_client(query), 3)
+    other = index.through(vectors_client(writer))
+    assert other.all() == {}
+    index.client.delete_index(**index.address)
+    index.client.create_index(**index.address, dataType="float32", dimension=2, distanceMetric="euclidean")
+    other.put({"new": ([3, 4], {})})
+    assert other.all() == {"new": ([3, 4], {})}
+
+
 @pytest.mark.parametrize("kills", [2, pytest.param(100, marks=LONG)])
 def test_no_acknowledged_put_is_lost_and_no_key_appears_twice(query, writer, kills):
     index = VectorIndex.create(vectors_client(query), 2)

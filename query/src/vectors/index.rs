@@ -95,7 +95,7 @@ impl Index {
             return Err(changed("restore key, vector and metadata as its first columns"));
         }
         let definition = Definition::of(&table, fields[VECTOR].id)?.ok_or_else(|| {
-            changed("DROP INDEX has removed its metric; run CREATE INDEX on the column vector")
+            changed("DROP INDEX has removed its metric; run CREATE INDEX on the column vector, WITH (metric = 'cosine') or 'euclidean' as before")
         })?;
         let keys = table.metadata.properties().get(NON_FILTERABLE_PROPERTY);
         let non_filterable = serde_json::from_str(keys.map_or("[]", String::as_str))

@@ -58,19 +58,29 @@ pub async fn put(query: &Query, mut input: Input<'_>) -> Result<Write> {
     input.finish()?;
     within("the number of vectors", vectors.len(), 1..=KEYS_MAX)?;
     let index = Index::load(query, &name, Access::Write).await?;
+    if let Ok(changes) = changes_of(&index, &vectors) {
+        return Write::new(query, index, changes);
+    }
+    // Another process may have changed the index since it was cached, and clients do not retry a refusal.
+    let index = Index::new(write::load(query, &index.table.name).await?)?;
+    let changes = changes_of(&index, &vectors)?;
+    Write::new(query, index, changes)
+}
+
+fn changes_of(index: &Index, vectors: &[&RawValue]) -> Result<Vec<(String, Option<Content>)>> {
     let mut changes = Vec::new();
     for vector in vectors {
         let mut input = Input::parse(vector.get().as_bytes())?;
         let key: String = input.required("key")?;
         check_keys([key.as_str()].into_iter(), 1)?;
-        let content = content(&index, input).map_err(|error| QueryError {
+        let content = content(index, input).map_err(|error| QueryError {
             message: format!("cannot put the key {key:?}: {error}; nothing was written"),
             ..error
         })?;
         changes.push((key, Some(content)));
     }
     check_keys(changes.iter().map(|(key, _)| key.as_str()), KEYS_MAX)?;
-    Write::new(query, index, changes)
+    Ok(changes)
 }
 
 fn content(index: &Index, mut input: Input<'_>) -> Result<Content> {
