@@ -10,6 +10,7 @@ from collections.abc import Iterator
 import pytest
 
 from lakehouse.block import BlockCluster
+from lakehouse.cli import environment
 from lakehouse.cluster import wait_until
 from lakehouse.nbd import FLUSH, Failed, Refused
 from lakehouse.postgres import Site
@@ -130,6 +131,21 @@ def test_a_paused_owner_is_fenced_and_a_lost_owner_loses_nothing(origin, tmp_pat
         with connect(cluster, paused) as disk:
             it.assert_device_is_intact(disk)
         it.assert_commits_are_recovered(acknowledged)
+
+
+def test_an_owner_that_stops_after_the_other_replicas_uploads_all_that_it_has_acknowledged(origin, tmp_path):
+    with quorum(origin, tmp_path) as it:
+        cluster, owner = it.cluster, it.receiver()
+        with it.primary.load() as acknowledged, connect(cluster, owner) as disk:
+            it.primary.wait_for_commits(20)
+            it.append(disk)
+            for name in sorted(NAMES, key=lambda name: name == owner):
+                assert cluster[name].stop() == 0, cluster.describe()
+        cluster.export("disk", tmp_path / "image")
+        assert (tmp_path / "image").read_bytes().startswith(it.flushed)
+        command = f"{it.site.nilas} wal restore --archive-only {it.archive.location} %f %p"
+        recovered = it.site.copy(it.backup).start({"restore_command": command}, environment(origin))
+        assert 0 < acknowledged.total() and acknowledged <= recovered.commits()
 
 
 def test_a_local_log_moves_when_idle_and_continues_from_the_bucket_after_an_accepted_loss(origin, tmp_path):

@@ -165,8 +165,8 @@ impl Wal {
             self.0.mailboxes.run(self.0.node.home_shard(&entry.log), move |streams| async move {
                 let Some(stream) = streams.find(&entry) else { return };
                 stream.stop();
-                let flushed = streams.local.shard.reactor.timeout(limit, stream.flush()).await;
-                if !matches!(flushed, Ok(Ok(()))) {
+                let flushing = streams.local.shard.reactor.timeout(limit, stream.flush_durable());
+                if !stream.is_recovered.get() || !matches!(flushing.await, Ok(Ok(()))) {
                     let stream = &entry.settings.name;
                     tracing::warn!(stream, "some WAL is only in the log; keep write_back.path");
                 }

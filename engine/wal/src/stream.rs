@@ -127,6 +127,15 @@ impl Stream {
         self.backlog.borrow().as_ref().map(|backlog| (backlog.timeline, backlog.end))
     }
 
+    /// The end of what is durable on the current timeline.
+    fn durable_end(&self) -> Option<Lsn> {
+        let (timeline, durable) = self.durable.get();
+        self.backlog.borrow().as_ref().map(|backlog| match backlog.timeline == timeline {
+            true => durable.clamp(backlog.archived, backlog.end),
+            false => backlog.archived,
+        })
+    }
+
     /// Continues at the start of a segment. The bucket must have all earlier WAL.
     fn begin(&self, timeline: u32, at: Lsn) {
         self.log.push(&[&record_header(timeline, at)]);
@@ -154,8 +163,7 @@ impl Stream {
     fn publish(&self) {
         let backlog = self.backlog.borrow();
         let Some(Backlog { timeline, archived, end, .. }) = *backlog else { return };
-        let (durable_timeline, durable) = self.durable.get();
-        let durable = if durable_timeline == timeline { durable.max(archived) } else { archived };
+        let durable = self.durable_end().unwrap_or(archived);
         let mut status = self.entry.status();
         (status.timeline, status.received) = (timeline, end);
         (status.durable, status.archived) = (durable, archived);

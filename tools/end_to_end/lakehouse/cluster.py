@@ -91,6 +91,10 @@ class Member(Node):
         if self.is_running():
             os.kill(self.pid, number)
 
+    def stop(self) -> int:
+        """A node may wait for replicas of its logs that have stopped before it."""
+        return int(self._child.stop(WAIT_SECONDS_MAX))
+
     def kill(self) -> None:
         self.is_killed = True
         self.signal(signal.SIGKILL)

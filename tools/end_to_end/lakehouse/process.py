@@ -92,12 +92,12 @@ class Child:
         """What it has said so far."""
         return self.log.read_text(errors="replace")
 
-    def stop(self):
+    def stop(self, seconds=STOP_SECONDS_MAX):
         """Asks it to end, then insists. The exit status, negative for a signal."""
         if self.process.poll() is None:
             self.process.send_signal(signal.SIGTERM)
             try:
-                self.process.wait(STOP_SECONDS_MAX)
+                self.process.wait(seconds)
             except subprocess.TimeoutExpired:
                 self.process.kill()
                 self.process.wait()

@@ -45,6 +45,7 @@ impl Stream {
         }
         self.marker.replace(Some(marker));
         self.backlog.replace(backlog);
+        self.durable.set(self.position().unwrap_or_default());
         self.publish();
         Ok(())
     }

@@ -61,31 +61,46 @@ impl Stream {
         self.upload(|| true).await
     }
 
-    /// Uploads the complete segments, and then the open one if `wants_partial` says so.
+    /// Uploads all that may have been acknowledged. It needs no other replica, since those may be stopping too.
+    pub(crate) async fn flush_durable(&self) -> Result<(), Problem> {
+        let mut partial = self.partial.lock().await;
+        self.upload_until(self.durable_end(), || true, &mut partial).await
+    }
+
     async fn upload(&self, wants_partial: impl Fn() -> bool) -> Result<(), Problem> {
         let mut partial = self.partial.lock().await;
         let uploading = async {
-            let position = self.position();
+            let end = self.position().map(|(_, end)| end);
             self.confirm().await?;
-            let Some((_, end)) = position else { return Ok(()) };
-            loop {
-                let (segment, size, archived) =
-                    self.with_backlog(|it, size| (it.open_segment(size), size, it.archived));
-                if archived >= end || (end < size.end(segment) && !wants_partial()) {
-                    return Ok(());
-                }
-                let content = self.assemble(size.start(segment), end.min(size.end(segment))).await;
-                self.put_segment(segment, size, &content, &mut partial).await?;
-                self.with_backlog(|backlog, size| backlog.note_archived(size, content));
-                // The last record keeps the stream's position.
-                let needed = self.with_backlog(|backlog, _| backlog.first_record());
-                self.log.release(needed.unwrap_or(self.log.end().saturating_sub(1)));
-                self.publish();
-            }
+            self.upload_until(end, wants_partial, &mut partial).await
         };
         let result = uploading.await;
         self.note_upload(result.as_ref().err());
         result
+    }
+
+    /// Uploads the complete segments before `end`, and then the open one if `wants_partial` says so.
+    async fn upload_until(
+        &self,
+        end: Option<Lsn>,
+        wants_partial: impl Fn() -> bool,
+        partial: &mut Option<(Segment, String)>,
+    ) -> Result<(), Problem> {
+        let Some(end) = end else { return Ok(()) };
+        loop {
+            let (segment, size, archived) =
+                self.with_backlog(|it, size| (it.open_segment(size), size, it.archived));
+            if archived >= end || (end < size.end(segment) && !wants_partial()) {
+                return Ok(());
+            }
+            let content = self.assemble(size.start(segment), end.min(size.end(segment))).await;
+            self.put_segment(segment, size, &content, partial).await?;
+            self.with_backlog(|backlog, size| backlog.note_archived(size, content));
+            // The last record keeps the stream's position.
+            let needed = self.with_backlog(|backlog, _| backlog.first_record());
+            self.log.release(needed.unwrap_or(self.log.end().saturating_sub(1)));
+            self.publish();
+        }
     }
 
     fn note_upload(&self, problem: Option<&Problem>) {
