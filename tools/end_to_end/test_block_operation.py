@@ -64,7 +64,7 @@ def test_the_commands_of_the_manual_work(origin, tmp_path):
         with Terminal(tmp_path, environment(origin, PATH=f"{tmp_path / 'bin'}:/usr/bin:/bin", HOME=str(tmp_path))) as terminal:
             output = "".join(terminal.paste(block.language, block.code) for block in blocks)
         assert "Rolled back to disk@monday." in output and "Images are identical." in output
-        assert nilas_json("block", "list", admin(node)) == {"devices": []}
+        assert nilas_json("block", "list", admin(node)) == {"devices": [], "damaged": []}
     finally:
         assert node.stop() == 0, node.text()
 
@@ -129,6 +129,12 @@ def test_after_a_clean_shutdown_an_export_has_everything_and_damage_is_never_zer
             assert disk.read(size - 10, 10) == bytes(10)
     assert cluster["a"].metric("nilas_block_damaged_reads_total") >= 2
 
+    head = f"{cluster.prefix}garbled/head"
+    s3.put_object(Bucket=OBJECT_BUCKET, Key=head, Body=b"not a head")
+    listed = cluster.block("list").stdout
+    assert f"Damaged: the object {head}" in listed and "missing" in listed
+    s3.delete_object(Bucket=OBJECT_BUCKET, Key=head)
+
 
 def test_commands_refuse_what_would_lose_data_and_say_why(cluster):
     cluster.block("create", "kept", "--size", "1MiB")
@@ -148,7 +154,7 @@ def test_commands_refuse_what_would_lose_data_and_say_why(cluster):
             ("rollback kept@first", 2, "--yes"),
             ("rollback kept@first --yes", 1, "client"),
             ("delete kept", 2, "--yes"),
-            ("delete kept@ --yes", 1, "snapshot"),
+            ("delete kept@ --yes", 2, "DEVICE@SNAPSHOT"),
         ]:
             assert cause in cluster.block(*command.split(), status=status).stderr, command
         assert disk.read(0, 3) == b"new"

@@ -40,7 +40,7 @@ pub(crate) enum BlockCommand {
     #[command(after_help = examples(&["block delete disk@monday", "block delete disk --yes"]))]
     Delete {
         /// A snapshot, or a device without clients
-        #[arg(value_name = "DEVICE[@SNAPSHOT]")]
+        #[arg(value_name = "DEVICE[@SNAPSHOT]", value_parser = parse_export)]
         name: String,
         /// Do not ask for confirmation
         #[arg(long)]
@@ -89,8 +89,12 @@ pub(crate) struct SizeArguments {
 }
 
 fn parse_snapshot(text: &str) -> Result<String, &'static str> {
-    let is_snapshot = split_export(text).1.is_some();
+    let is_snapshot = split_export(text).1.is_some_and(|name| !name.is_empty());
     is_snapshot.then(|| text.to_owned()).ok_or("expected DEVICE@SNAPSHOT, such as disk@monday")
+}
+
+fn parse_export(text: &str) -> Result<String, &'static str> {
+    if text.contains('@') { parse_snapshot(text) } else { Ok(text.to_owned()) }
 }
 
 impl BlockCommand {
@@ -135,7 +139,9 @@ fn naming(name: &str) -> Value {
 }
 
 fn list_text(page: &Value) -> String {
-    if list(&page["devices"]).next().is_none() {
+    let damaged: String =
+        list(&page["damaged"]).map(|it| format!("\nDamaged: {}", text(it))).collect();
+    if list(&page["devices"]).next().is_none() && damaged.is_empty() {
         return "There are no devices; `nilas block create` makes one.".to_owned();
     }
     let size = |value: &Value| size_text(number(value));
@@ -153,7 +159,7 @@ fn list_text(page: &Value) -> String {
             rows.push(row);
         }
     }
-    table(["NAME", "SIZE", "ALLOCATED", "STORED", "DURABILITY", "OWNER"], rows)
+    table(["NAME", "SIZE", "ALLOCATED", "STORED", "DURABILITY", "OWNER"], rows) + &damaged
 }
 
 /// The line of `nilas status`, from the `block` field of each node's statistics. `None` if no node has `[block]`.

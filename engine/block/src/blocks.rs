@@ -5,7 +5,7 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use futures_util::{StreamExt, TryStreamExt, stream};
+use futures_util::{StreamExt, stream};
 use nilas_durable::{Durability, Local, LogUser, Mailboxes, Node, Objects};
 use serde::Serialize;
 use tokio::sync::oneshot;
@@ -16,6 +16,15 @@ use crate::store::{LOG_KIND, Shared, Store};
 use crate::{Counters, Devices, Error, ErrorKind, Settings};
 
 const HEADS_IN_FLIGHT_MAX: usize = 8;
+
+/// All devices, by name.
+#[derive(Clone, Debug, Default, Serialize)]
+pub struct Listing {
+    /// Those whose heads can be read.
+    pub devices: Vec<DeviceInfo>,
+    /// What is wrong with each of the others.
+    pub damaged: Vec<String>,
+}
 
 /// A device in a listing.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -118,8 +127,8 @@ impl Blocks {
         async { result.await.ok() }
     }
 
-    /// All devices by name. None is taken over.
-    pub async fn list(&self) -> Result<Vec<DeviceInfo>, Error> {
+    /// All devices. None is taken over.
+    pub async fn list(&self) -> Result<Listing, Error> {
         let listing = self.run(0, |devices| async move {
             let store = &devices.store;
             store.objects.list_directories(&store.settings().prefix).await
@@ -130,13 +139,18 @@ impl Blocks {
             |folder: &String| Some(folder.strip_prefix(prefix)?.strip_suffix('/')?.to_owned());
         let mut names: Vec<String> = folders.iter().filter_map(name).collect();
         names.sort();
-        let described = stream::iter(names).map(|name| async move {
-            match self.describe(&name).await {
-                Err(error) if error.kind == ErrorKind::NotFound => Ok(Vec::new()),
-                described => described.map(|info| vec![info]),
+        let described = stream::iter(names).map(|name| async move { self.describe(&name).await });
+        let (mut described, mut all) =
+            (described.buffered(HEADS_IN_FLIGHT_MAX), Listing::default());
+        while let Some(result) = described.next().await {
+            match result {
+                Ok(device) => all.devices.push(device),
+                Err(error) if error.kind == ErrorKind::NotFound => {}
+                Err(error) if error.kind == ErrorKind::Damaged => all.damaged.push(error.message),
+                Err(error) => return Err(error),
             }
-        });
-        described.buffered(HEADS_IN_FLIGHT_MAX).try_concat().await
+        }
+        Ok(all)
     }
 
     /// One device. It is not taken over.

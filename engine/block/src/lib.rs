@@ -20,7 +20,7 @@ pub mod nbd;
 mod settings;
 mod store;
 
-pub use blocks::{Blocks, DeviceInfo, SnapshotInfo};
+pub use blocks::{Blocks, DeviceInfo, Listing, SnapshotInfo};
 pub use content::Extent;
 pub use counters::{Counters, FLUSH_BOUNDS_US};
 pub use devices::Devices;

@@ -15,6 +15,7 @@ use super::error::ConfigError;
 use super::item::Item;
 use super::key::WAL_STREAMS;
 use super::setting::Settings;
+use crate::Value;
 
 /// The longest identifier in Postgres.
 const NAME_BYTES_MAX: usize = 63;
@@ -93,6 +94,9 @@ fn read(item: &Item<'_>, earlier: &[WalConfig]) -> Result<WalConfig, Flaw> {
     if earlier.iter().any(is_duplicate) {
         return Err(("the name or location of an earlier entry", "give each entry its own"));
     }
+    if is_among_devices(&stream, item.settings) {
+        return Err(("a location under block.location", "give the archive a prefix of its own"));
+    }
     if item.settings.named("write_back", "path").is_none() {
         let cure = "set write_back.path, write_back.bytes and write_back.layout";
         return Err(("no store for its log", cure));
@@ -102,6 +106,15 @@ fn read(item: &Item<'_>, earlier: &[WalConfig]) -> Result<WalConfig, Flaw> {
         return Err(("quorum durability, but no cluster", "add [cluster], or choose local"));
     }
     Ok(stream)
+}
+
+fn is_among_devices(stream: &WalConfig, settings: &Settings) -> bool {
+    let Some(Value::Text(devices)) = settings.named("block", "location").map(|it| &it.value) else {
+        return false;
+    };
+    parse_location(devices).is_some_and(|(bucket, prefix)| {
+        bucket == stream.bucket && format!("{}/", stream.prefix).starts_with(&format!("{prefix}/"))
+    })
 }
 
 fn is_name(text: &str) -> bool {

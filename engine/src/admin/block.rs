@@ -59,7 +59,7 @@ pub(super) fn summary_json(node: &NodeView) -> Value {
 
 async fn list(State(state): State<Arc<AdminState>>) -> Response {
     let devices = async { configured(&state)?.list().await.map_err(refusal) };
-    respond(devices.await.map(|devices| json!({"devices": devices})))
+    respond(devices.await.map(|listing| json!(listing)))
 }
 
 async fn run(

@@ -20,8 +20,8 @@ pub(super) async fn run(
         let (mut output, mut opened) = (Vec::new(), None);
         let mut step = reader.parse(|input| negotiation.step(input, &mut output))?;
         let result = match &step {
-            Step::List => blocks.list().await.map(|devices| {
-                let names: Vec<_> = devices.iter().flat_map(export_names).collect();
+            Step::List => blocks.list().await.map(|all| {
+                let names: Vec<_> = all.devices.iter().flat_map(export_names).collect();
                 negotiation.list(names.iter().map(String::as_str), &mut output);
             }),
             Step::Describe(name) => describe(blocks, name).await.map(|export| {

@@ -32,6 +32,8 @@ fn entries_that_cannot_work_are_refused_with_the_remedy() {
         ("--wal.name=Orders", "lower-case letters"),
         ("--wal.slot=a\" LOGICAL b", "lower-case letters"),
         ("--wal.location=s3://lake", "s3://BUCKET/PREFIX"),
+        ("--block.location=s3://lake/a", "a prefix of its own"),
+        ("--block.location=s3://lake/a/b", "a prefix of its own"),
         ("--wal.durability=quorum", "add [cluster]"),
         ("--wal.connection=postgres://u:hunter2@db", "write host=HOST user=USER"),
         ("--wal.connection=host=localhost user=u password=hunter2", "wal.password_file"),
