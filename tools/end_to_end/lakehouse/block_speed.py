@@ -72,7 +72,7 @@ class Servers:
         return int(re.findall(rf"{field}:\s+(\d+) kB", status)[0]) << 10
 
 
-def start(stack: contextlib.ExitStack, size: int, shards: int) -> Servers:
+def start(stack: contextlib.ExitStack, size: int, shards: int, more_keys: dict[str, str]) -> Servers:
     folder = pathlib.Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="nilas-block-speed-")))
     seaweed, ports = Seaweed(folder / "seaweed"), dict(zip(["nilas", "nbdkit"], free_ports(2), strict=True))
     stack.callback(seaweed.stop)
@@ -86,7 +86,7 @@ def start(stack: contextlib.ExitStack, size: int, shards: int) -> Servers:
         "block.dirty_bytes": f"{DIRTY_BYTES // MIB}MiB",
         "block.delete_delay": "5s",
     }
-    nilas = node.Node(seaweed.endpoint, folder / "node", keys, shards=shards)
+    nilas = node.Node(seaweed.endpoint, folder / "node", keys | more_keys, shards=shards)
     stack.callback(nilas.stop)
     body = json.dumps({"device": DEVICE, "size_bytes": size}).encode()
     url = f"http://127.0.0.1:{nilas.admin_port}/admin/block/create"
@@ -98,13 +98,15 @@ def start(stack: contextlib.ExitStack, size: int, shards: int) -> Servers:
     return Servers(nilas, ports, size)
 
 
-def measure_all(servers: Servers, report: Report, rounds: int) -> None:
-    fill, idle = WORKLOADS["sequential-write"].options, servers.memory("VmRSS")
-    servers.fio("nilas", fill, 1)
-    servers.fio("nbdkit", fill, 1)
+def measure_memory(servers: Servers, report: Report) -> None:
+    idle = servers.memory("VmRSS")
+    servers.fio("nilas", WORKLOADS["sequential-write"].options, 1)
     grown = servers.memory("VmHWM") - idle
     report.add("memory/peak-mib", grown / MIB)
     report.add("memory/peak-vs-limit", grown / (DIRTY_BYTES + servers.size / 2000), 1)
+
+
+def measure_times(servers: Servers, report: Report, rounds: int) -> None:
     for name, workload in WORKLOADS.items():
         runs = {side: functools.partial(servers.fio, side, workload.options, workload.share) for side in servers.ports}
         if name == "read-depth-1":
@@ -132,7 +134,10 @@ def main() -> None:
     versions = {name: run(name, "--version").stdout.strip() for name in ("nbdkit", "fio")}
     report = Report(machine_facts() | versions | {name: getattr(arguments, name) for name in ("size_mib", "shards", "rounds")})
     with contextlib.ExitStack() as stack:
-        measure_all(start(stack, arguments.size_mib * MIB, arguments.shards), report, arguments.rounds)
+        # Uploaded packs would otherwise enter the cache, which has a budget of its own.
+        measure_memory(start(stack, arguments.size_mib * MIB, arguments.shards, {"cache.write_allocate": "off"}), report)
+    with contextlib.ExitStack() as stack:
+        measure_times(start(stack, arguments.size_mib * MIB, arguments.shards, {}), report, arguments.rounds)
     print(report.json() if arguments.json else report.tables())
     if not arguments.no_record:
         print(f"recorded in {report.record(arguments.record, 'block')}", file=sys.stderr)
