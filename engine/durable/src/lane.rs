@@ -4,7 +4,7 @@
 mod sweep;
 mod writer;
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::io;
 use std::rc::Rc;
@@ -44,6 +44,8 @@ pub(crate) struct Lane {
     /// Everything but chunks, which it overtakes.
     records: RefCell<Queue>,
     chunks: RefCell<Queue>,
+    /// The position up to which zeros were written ahead of the batches.
+    prewritten: Cell<u64>,
     has_work: Notify,
     has_synced: Notify,
     /// The value of [`Key::Layout`] at the start.
@@ -80,6 +82,7 @@ pub(crate) async fn run(local: Rc<Local>, number: u16) {
         replicas: RefCell::new(replicas),
         records: RefCell::default(),
         chunks: RefCell::default(),
+        prewritten: Cell::new(0),
         has_work: Notify::new(),
         has_synced: Notify::new(),
         stored_layout: headers.remove(&Key::Layout),

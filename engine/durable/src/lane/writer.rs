@@ -17,6 +17,8 @@ use super::Lane;
 const SEAL_DELAY: Duration = Duration::from_millis(200);
 /// How often a write that stops short is started again.
 const SHORT_WRITES_MAX: usize = 8;
+/// How far a short batch is padded with zeros where the ring has never been written.
+const PREWRITE_BYTES: u64 = 1 << 20;
 
 /// Items that wait to be written, in order. A ticket is an item's number, from one.
 #[derive(Default)]
@@ -147,7 +149,7 @@ impl Lane {
         let mut bytes = buffer.take().unwrap_or_else(new);
         bytes.clear();
         encoded.pieces.into_iter().for_each(|piece| bytes.extend_from_slice(&piece));
-        let padding = encoded.bytes as usize - bytes.len();
+        let padding = self.write_length(position, encoded.bytes) as usize - bytes.len();
         bytes.unfilled_mut()[..padding].fill(0);
         bytes.advance(padding);
         let started = self.reactor.clock().now();
@@ -158,6 +160,19 @@ impl Lane {
         headers.iter().for_each(|(stream, header)| ring.release(*stream, header));
         self.node.lane_bytes[usize::from(self.number)].set(ring.live_bytes());
         Ok(())
+    }
+
+    /// The first write to a preallocated extent changes the file's metadata, which its sync must then write too. Clients
+    /// of named logs wait for one short batch after another, so one batch pays that cost for many.
+    fn write_length(&self, position: u64, batch_bytes: u64) -> u64 {
+        let ahead = PREWRITE_BYTES.min(self.area.batch_bytes);
+        let is_unwritten =
+            position < self.area.ring_bytes && position + batch_bytes > self.prewritten.get();
+        if is_unwritten && batch_bytes <= ahead / 4 && self.node.view().layout.has_named_logs() {
+            self.prewritten.set(position + ahead);
+            return ahead;
+        }
+        batch_bytes
     }
 
     async fn write_tail(&self) -> io::Result<()> {
