@@ -398,7 +398,8 @@ def test_after_an_accepted_loss_the_stream_continues_from_the_bucket(scene):
     scene.catch_up(primary)
     scene.cluster.wipe("a")
     scene.restart()
-    scene.restore("00000002.history", status=ABORTED)
+    assert "accept-loss" in scene.restore("00000002.history", status=ABORTED).stderr
+    assert "accept-loss" in scene.report(ABORTED)["stream"]["error"]
     scene.cluster.command("accept-loss", "--yes")
     scene.catch_up(primary)
     primary.destroy()
@@ -445,6 +446,9 @@ def test_scram_over_tls_and_the_doctors_warnings(scene, origin):
     primary.configure(synchronous_commit="on", max_slot_wal_keep_size="1GB")
     wait_until(lambda: primary.sql("SHOW max_slot_wal_keep_size") == "1GB", primary.text)
     assert findings() == [("ok", None)]
+    primary.configure(synchronous_standby_names=f"ANY 1 ({STREAM}x, other)")
+    wait_until(lambda: "other" in primary.sql("SHOW synchronous_standby_names"), primary.text)
+    assert findings() == [("warning", "Add the stream's name if commits should wait for it.")]
 
 
 def test_an_archive_command_fills_an_archive_that_a_stream_continues(scene):

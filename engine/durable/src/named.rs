@@ -149,6 +149,18 @@ impl Local {
         }
     }
 
+    /// What to do about a log whose records are only in the stores of missing nodes.
+    pub fn log_problem(&self, name: &LogName) -> Option<String> {
+        let view = self.view();
+        let entry = view.layout.logs.get(&view.layout.find(name)?)?;
+        // This node's own store is missing only while it starts.
+        let replicas = entry.active.as_ref()?.replicas.iter();
+        let mut missing = replicas.filter(|it| !view.directory.is_reachable(it));
+        let has_other = missing.any(|replica| replica.store != self.node.superblock.store);
+        (has_other && !view.directory.can_recover(entry))
+            .then(|| describe_obstacle(&view, name, entry))
+    }
+
     /// False while a live owner has not said whether it is busy.
     async fn may_take_over(
         self: &Rc<Self>,

@@ -118,7 +118,7 @@ impl Wal {
         self.0.mailboxes.serve(&local.shard, streams);
         for entry in &self.0.entries {
             if self.0.node.home_shard(&entry.log) == local.shard.id.index() {
-                local.shard.spawn(create_log(Rc::clone(local), Arc::clone(entry)));
+                local.shard.spawn(watch_log(Rc::clone(local), Arc::clone(entry)));
             }
         }
     }
@@ -199,22 +199,24 @@ impl RequestError {
     }
 }
 
-/// Adds the log to the layout, which needs the origin.
-async fn create_log(local: Rc<Local>, entry: Arc<Entry>) {
+/// Adds the log to the layout, which needs the origin, and then reports what keeps it from opening.
+async fn watch_log(local: Rc<Local>, entry: Arc<Entry>) {
     let StreamSettings { location, durability, .. } = &entry.settings;
-    loop {
-        let prefix = location.key("");
-        let created = local.create_log(&entry.log, *durability, &location.bucket, &prefix).await;
+    let report = |problem: Option<String>| {
         if entry.status().state == State::Waiting {
-            let error = created.as_ref().err().map(|it| format!("its log cannot be created: {it}"));
-            entry.set_state(State::Waiting, error.as_deref());
+            entry.set_state(State::Waiting, problem.as_deref());
         }
-        let pause = match created {
-            Ok(_) => return,
-            Err(LogError::Invalid(_)) => INVALID_RETRY_INTERVAL,
-            Err(_) => RETRY_INTERVAL_MAX,
-        };
+    };
+    let (bucket, prefix) = (&location.bucket, location.key(""));
+    while let Err(error) = local.create_log(&entry.log, *durability, bucket, &prefix).await {
+        report(Some(format!("its log cannot be opened: {error}")));
+        let is_refused = matches!(error, LogError::Invalid(_));
+        let pause = if is_refused { INVALID_RETRY_INTERVAL } else { RETRY_INTERVAL_MAX };
         local.shard.reactor.sleep(pause).await;
+    }
+    loop {
+        report(local.log_problem(&entry.log));
+        local.shard.reactor.sleep(RETRY_INTERVAL_MAX).await;
     }
 }
 

@@ -47,6 +47,8 @@ pub struct ServerSettings {
     pub synchronous_commit: String,
     /// With `-1`, a stalled stream fills the server's disk.
     pub max_slot_wal_keep_size: String,
+    /// The standbys that commits wait for.
+    pub synchronous_standby_names: String,
 }
 
 impl Server {
@@ -74,6 +76,7 @@ impl Server {
             Ok(ServerSettings {
                 synchronous_commit: session.show("synchronous_commit").await?,
                 max_slot_wal_keep_size: session.show("max_slot_wal_keep_size").await?,
+                synchronous_standby_names: session.show("synchronous_standby_names").await?,
             })
         };
         reading.await.map_err(|problem: Problem| problem.message().to_owned())

@@ -1,4 +1,4 @@
-//! The doctor's checks of a `[[wal]]` entry. It logs in to Postgres as the stream does and reads two settings, and adds
+//! The doctor's checks of a `[[wal]]` entry. It logs in to Postgres as the stream does and reads its settings, and adds
 //! the problem that the running node reports for the stream.
 
 use nilas_base::Clock;
@@ -21,7 +21,8 @@ pub(super) async fn check(stream: WalConfig, node: Option<AdminPort>) -> Vec<Che
     let mut findings = match reading.await.expect("a check does not panic") {
         Ok(settings) => warnings(&name, &settings),
         Err(cause) => {
-            let cure = "Check wal.connection, and that Postgres accepts replication connections.";
+            let cure =
+                "Check the [[wal]] entry, and that Postgres accepts replication connections.";
             vec![super::error(format!("{name}: {cause}."), "No WAL is received.", cure)]
         }
     };
@@ -70,5 +71,16 @@ fn warnings(name: &str, settings: &ServerSettings) -> Vec<Finding> {
             "Set max_slot_wal_keep_size to what that disk can spare.",
         )
     });
-    remote_apply.into_iter().chain(unlimited).collect()
+    let standbys = settings.synchronous_standby_names.trim();
+    let is_named = standbys
+        .split([' ', ',', '(', ')', '"'])
+        .any(|word| word == "*" || word.eq_ignore_ascii_case(name));
+    let unnamed = (!standbys.is_empty() && !is_named).then(|| {
+        warning(
+            "synchronous_standby_names in Postgres names only other standbys.",
+            "Commits wait for those, and not for this stream.",
+            "Add the stream's name if commits should wait for it.",
+        )
+    });
+    remote_apply.into_iter().chain(unlimited).chain(unnamed).collect()
 }

@@ -107,8 +107,10 @@ fn archive_text(archive: &Value) -> String {
     }
     let gap = |gap: &Value| format!("{} to {}", text(&gap["first"]), text(&gap["last"]));
     lines.extend(list(&archive["gaps"]).map(|it| ("Gap", Style::Red.paint(&gap(it)))));
-    let errors = problem(stream).into_iter().chain(archive["error"].as_str());
-    lines.extend(errors.map(|error| ("Error", Style::Red.paint(&escape(error)))));
+    let errors = [&stream["upload_error"], &stream["error"], &archive["error"]];
+    let mut errors: Vec<&str> = errors.into_iter().filter_map(Value::as_str).collect();
+    errors.dedup();
+    lines.extend(errors.into_iter().map(|error| ("Error", Style::Red.paint(&escape(error)))));
     let line = |(label, value): (&str, String)| Style::Bold.paint(&format!("{label:11}")) + &value;
     lines.into_iter().map(line).collect::<Vec<_>>().join("\n")
 }
