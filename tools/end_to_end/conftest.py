@@ -12,7 +12,7 @@ import pytest
 
 from lakehouse import selection, tables
 from lakehouse.node import Node
-from lakehouse.query import QueryProcess
+from lakehouse.query import QueryProcess, optimized_program
 from lakehouse.recorder import REPOSITORY, Recorder
 from lakehouse.seaweed import Seaweed
 
@@ -81,6 +81,13 @@ def catalog(seaweed):
 def query(seaweed, workspace):
     """`nilas-query` with a node of its own, on the catalog `lake`. `query.start` starts others."""
     with QueryProcess(seaweed, workspace / "query") as process:
+        yield process
+
+
+@pytest.fixture(scope="module")
+def optimized_query(seaweed, tmp_path_factory):
+    """The same with the release build, for long tests."""
+    with QueryProcess(seaweed, tmp_path_factory.mktemp("optimized"), program=optimized_program()) as process:
         yield process
 
 

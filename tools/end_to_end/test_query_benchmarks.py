@@ -6,16 +6,9 @@ import pytest
 
 from conftest import REPOSITORY
 from lakehouse import oracle, tables
-from lakehouse.query import QueryFailed, QueryProcess, optimized_program
+from lakehouse.query import QueryFailed
 
 GENERATED = REPOSITORY / "target" / "lakehouse"
-
-
-@pytest.fixture(scope="module")
-def optimized(seaweed, tmp_path_factory):
-    """The release binary, with its default limits."""
-    with QueryProcess(seaweed, tmp_path_factory.mktemp("optimized"), program=optimized_program()) as process:
-        yield process
 
 
 def connect(extension):
@@ -77,15 +70,15 @@ def test_tpch_equals_duckdb(query):
 
 @pytest.mark.long
 @pytest.mark.timeout(14400)
-def test_tpch_at_scale_1_equals_duckdb(optimized):
+def test_tpch_at_scale_1_equals_duckdb(optimized_query):
     connection = tpch(1)
-    assert differences(optimized, copy_tables(connection, optimized), connection, "tpch") == dict.fromkeys(range(1, 23))
+    assert differences(optimized_query, copy_tables(connection, optimized_query), connection, "tpch") == dict.fromkeys(range(1, 23))
 
 
 @pytest.mark.long
 @pytest.mark.timeout(14400)
-def test_tpcds_at_scale_1_equals_duckdb(optimized):
+def test_tpcds_at_scale_1_equals_duckdb(optimized_query):
     connection = tpcds(1)
     # Several of these queries leave the order of some rows open.
-    found = differences(optimized, copy_tables(connection, optimized), connection, "tpcds", oracle.in_order)
+    found = differences(optimized_query, copy_tables(connection, optimized_query), connection, "tpcds", oracle.in_order)
     assert found == dict.fromkeys(range(1, 100))

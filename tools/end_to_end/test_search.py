@@ -57,9 +57,19 @@ def check_recall(table, rows, queries, shares=(1000,)):
         assert explained["method"] == "index" and (share < 500 or int(explained["scanned_rows"]) < kept.sum() / 20), explained
 
 
+def test_recall_holds_with_filters_after_an_extension_and_with_duplicates(process):
+    check_recall_of_wordnet(process, wordnet.SAMPLE_ROWS)
+
+
+@pytest.mark.long
 @pytest.mark.timeout(3600)
-@sizes("count", wordnet.SAMPLE_ROWS, None)
-def test_recall_holds_with_filters_after_an_extension_and_with_duplicates(process, count):
+def test_recall_holds_on_all_of_wordnet(optimized_query):
+    with optimized_query.start({**MANUAL, "query.timeout": "1h"}) as process:
+        process.response_seconds_max = 3600
+        check_recall_of_wordnet(process, None)
+
+
+def check_recall_of_wordnet(process, count):
     rows, queries = wordnet.embedded(count), wordnet.queries(20 if count else 200)
     random = numpy.random.default_rng(0)
     rows = rows.append_column("lot", pyarrow.array(random.permutation(len(rows)) % 1000))

@@ -93,9 +93,21 @@ def test_an_index_that_is_created_again_is_empty(client):
     assert client.get_vectors(**index.address, keys=["new"])["vectors"] == [{"key": "new"}]
 
 
-@pytest.mark.parametrize("steps", [20, pytest.param(2000, marks=[pytest.mark.long, pytest.mark.timeout(3600)])])
-def test_random_writes_and_reads_behave_like_a_map(query, client, steps):
-    index, chance = VectorIndex.create(client, 3), random.Random(steps)
+def test_random_writes_and_reads_behave_like_a_map(query):
+    check_random_steps(query, 20)
+
+
+@pytest.mark.long
+@pytest.mark.timeout(3600)
+def test_many_random_writes_and_reads_behave_like_a_map(optimized_query):
+    check_random_steps(optimized_query, 2000, {"history.expire.max-snapshot-age-ms": "15000"})
+
+
+def check_random_steps(query, steps, properties=None):
+    index, chance, summaries = VectorIndex.create(vectors_client(query), 3), random.Random(steps), []
+    # Catalogs return all snapshots with every commit, so a long run needs to expire them early.
+    if properties:
+        query.catalog.load_table(index.table).transaction().set_properties(properties).commit_transaction()
     keys = ODD_KEYS + [f"k{number}" for number in range(300)]
 
     def contents(chosen):
@@ -117,7 +129,8 @@ def test_random_writes_and_reads_behave_like_a_map(query, client, steps):
         if step % 10 == 9:
             assert index.all(PaginationConfig={"PageSize": 100}) == model
             assert sorted(hit["key"] for hit in index.query([0, 0, 0], 10_000)) == sorted(model)
-    summaries = [snapshot.summary for snapshot in query.catalog.load_table(index.table).snapshots()]
+        if step % 100 == 99 or step == steps - 1:
+            summaries += [snapshot.summary for snapshot in query.catalog.load_table(index.table).snapshots()]
     assert any(it.operation.value == "replace" and it["added-delete-files"] for it in summaries), "no compaction merged deletes"
     rows = query.duckdb().sql(f"SELECT key, vector, metadata FROM lake.{index.table}").fetchall()
     assert len(rows) == len(model) and {key: (vector, json.loads(metadata)) for key, vector, metadata in rows} == model

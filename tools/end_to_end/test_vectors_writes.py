@@ -191,8 +191,17 @@ def test_snapshots_expire_some_time_after_they_were_replaced_and_their_files_are
     assert index.all() == {"a": ([3], {})}
 
 
-@pytest.mark.parametrize(("puts", "files_max"), [(40, 34), pytest.param(10_000, 200, marks=LONG)])
-def test_single_puts_leave_few_files(query, puts, files_max):
+def test_single_puts_leave_few_files(query):
+    check_single_puts(query, 40, files_max=34)
+
+
+@pytest.mark.long
+@pytest.mark.timeout(7200)
+def test_ten_thousand_single_puts_leave_few_files(optimized_query):
+    check_single_puts(optimized_query, 10_000, files_max=200)
+
+
+def check_single_puts(query, puts, files_max):
     index, chance, model = VectorIndex.create(vectors_client(query), 8), random.Random(puts), {}
     # Catalogs return all snapshots with every commit, which would make this test slow.
     table = table_of(query, index, {"history.expire.max-snapshot-age-ms": "15000"})

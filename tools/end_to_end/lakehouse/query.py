@@ -83,6 +83,7 @@ class QueryProcess:
         program: pathlib.Path = QUERY,
     ) -> None:
         self.seaweed, self.folder, self.program = seaweed, folder, program
+        self.response_seconds_max = RESPONSE_SECONDS_MAX
         catalogs = catalogs or [catalog_item(seaweed)]
         self._owns_node = node is None
         self.node = node or Node(seaweed.endpoint, folder / "node", node_keys, shards=1, clients=clients, catalogs=catalogs)
@@ -148,7 +149,7 @@ class QueryProcess:
         if isinstance(body, dict | list):
             body, sent["Content-Type"] = json.dumps(body), "application/json"
         body = body.encode() if isinstance(body, str) else body
-        return _exchange(self.port, method, path, body, {**sent, **(headers or {})})
+        return _exchange(self.port, method, path, body, {**sent, **(headers or {})}, self.response_seconds_max)
 
     def result(
         self,
@@ -267,8 +268,8 @@ def is_commit(request: Request) -> bool:
     return request.method == "POST" and "/tables/" in request.path
 
 
-def _exchange(port: int, method: str, target: str, body: Any, headers: Settings) -> Response:
-    connection = http.client.HTTPConnection("127.0.0.1", port, timeout=RESPONSE_SECONDS_MAX)
+def _exchange(port: int, method: str, target: str, body: Any, headers: Settings, seconds: int = RESPONSE_SECONDS_MAX) -> Response:
+    connection = http.client.HTTPConnection("127.0.0.1", port, timeout=seconds)
     try:
         connection.request(method, target, body, dict(headers))
         response = connection.getresponse()
