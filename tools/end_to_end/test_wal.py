@@ -318,6 +318,39 @@ def test_a_stream_refuses_wal_that_does_not_continue_its_archive(scene):
     assert archive.read(name)[:40] == before[f"{name}.partial"][:40]
 
 
+def test_a_rewritten_timeline_is_refused_at_the_end_of_a_segment(scene):
+    site, archive = scene.site, scene.archive
+    primary = scene.stream()
+    primary.configure(autovacuum="off", **KEEP_WAL)
+    backup = primary.base_backup()
+
+    def ends_with_a_segment(status: dict) -> bool:
+        return lsn(status["durable"]) % MIB == 0
+
+    # The server's background writer may add a record at any time.
+    while True:
+        scene.complete_segments(primary)
+        primary.kill()
+        if ends_with_a_segment(archive.wait_for_state(scene.node, "connecting")):
+            break
+        primary.start(KEEP_WAL)
+    end, before = archive.status(scene.node)["durable"], archive.names()
+
+    diverged = site.copy(backup, "no.signal").start(KEEP_WAL)
+    while lsn(diverged.sql("SELECT pg_current_wal_flush_lsn()")) <= lsn(end):
+        write_wal(diverged, 1)
+    diverged.kill()
+    diverged.port = primary.port
+    diverged.start(KEEP_WAL)
+    status = archive.wait_for(scene.node, lambda it: it["state"] in ("stopped", "streaming"))
+    assert "does not have the WAL" in (status["error"] or "") and (status["durable"], archive.names()) == (end, before)
+    diverged.kill()
+
+    primary.start(KEEP_WAL)
+    scene.complete_segments(primary)
+    assert scene.report()["gaps"] == []
+
+
 @VERSIONS
 def test_removed_wal_stops_the_stream_until_a_reset(scene):
     primary, archive = scene.stream(), scene.archive

@@ -2,6 +2,7 @@
 //! appends what Postgres sends, from where `negotiate` has decided, while `upload` archives it and frees the log.
 //! The two are independent: the archive is completed even if Postgres never comes back.
 
+mod boundary;
 mod negotiate;
 mod receive;
 mod recover;

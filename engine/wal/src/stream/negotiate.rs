@@ -5,6 +5,7 @@ use bytes::Bytes;
 use nilas_durable::Condition;
 
 use super::Stream;
+use super::boundary::Suspicion;
 use crate::Problem;
 use crate::archive::{MARKER_NAME, Marker};
 use crate::history::{History, Step};
@@ -16,9 +17,7 @@ use crate::session::Session;
 pub(super) struct Memory {
     /// A history file that is known to be archived, so that a reconnection does not need the origin.
     history: Option<(u32, Bytes)>,
-    /// A timeline of which the primary had less than the stream. What it writes there later is different WAL, and at the
-    /// start of a segment there is nothing to compare that with.
-    diverged: Option<u32>,
+    suspicion: Suspicion,
 }
 
 impl Stream {
@@ -58,8 +57,7 @@ impl Stream {
             let problem = format!("the server is in recovery, and has not reached {end} yet");
             return Err(Problem::Failed(problem));
         }
-        if is_behind || memory.diverged == Some(own) && own == timeline {
-            memory.diverged = (end == size.round_down(end)).then_some(own);
+        if self.has_diverged(session, &mut memory.suspicion, is_behind).await? {
             return Err(self.divergence(own, end));
         }
         self.server_end.set(server_end);

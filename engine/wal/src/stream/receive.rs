@@ -25,7 +25,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(60);
 const FULL_POLL_INTERVAL: Duration = Duration::from_millis(10);
 const FULL_REPORT_INTERVAL: Duration = Duration::from_millis(500);
 /// The SQLSTATEs of a removed segment, and of a slot that has lost its WAL.
-const REMOVED_CODES: [&str; 2] = ["58P01", "55000"];
+pub(super) const REMOVED_CODES: [&str; 2] = ["58P01", "55000"];
 
 /// One connection while it streams.
 struct Receiver<'a> {
