@@ -61,9 +61,10 @@ impl Settings {
         (fitting as usize).min(self.pack_chunks_max).clamp(1, PACK_CHUNKS_MAX)
     }
 
-    /// The memory that the uploads leave for writes.
+    /// The memory for writes. The uploads take their part, and a sixteenth is left for requests in flight and for the
+    /// log's buffer.
     pub(crate) fn write_bytes_max(&self) -> u64 {
         let upload_bytes = (UPLOADS_MAX * self.pack_chunks()) as u64 * CHUNK_BYTES;
-        self.dirty_bytes - upload_bytes.min(self.dirty_bytes / 4)
+        self.dirty_bytes - upload_bytes.min(self.dirty_bytes / 4) - self.dirty_bytes / 16
     }
 }
