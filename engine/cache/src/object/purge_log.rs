@@ -3,6 +3,8 @@
 //! purge, or is still on its way, cannot be found after it. A purge writes one entry; nothing is
 //! searched for.
 
+use std::ops::Range;
+
 use nilas_base::HashMap;
 
 use crate::object::identity::{HomeHash, NameRef};
@@ -46,6 +48,8 @@ pub struct PurgeLog {
     keys: Vec<Era>,
     buckets: HashMap<Box<str>, BucketPurges>,
     all: Era,
+    /// The eras that this run used before it had read its journal.
+    provisional: Range<Era>,
 }
 
 #[derive(Debug, Default)]
@@ -59,6 +63,17 @@ impl PurgeLog {
     /// will. Nothing was ever learnt in this era: what is learnt in it finds no bytes of earlier ones.
     pub fn beginning_at(era: Era) -> PurgeLog {
         PurgeLog { last: era, all: era, ..PurgeLog::default() }
+    }
+
+    /// Replaces a log from [`PurgeLog::beginning_at`] with the journal's. New eras still follow this run's own: an
+    /// earlier run may have stored blocks in an era whose purge never became durable, and reusing it would find them.
+    pub(crate) fn resume(&mut self, recovered: PurgeLog) {
+        let provisional = self.all.max(recovered.next_era())..self.next_era();
+        *self = PurgeLog { provisional, ..recovered };
+    }
+
+    fn next_era(&self) -> Era {
+        Era(self.last.0 + 1).max(self.provisional.end)
     }
 
     /// How many purges it has heard of.
@@ -81,7 +96,9 @@ impl PurgeLog {
     /// want of room. A purge of the key alone has made its home forget it already. What was learnt in
     /// an era that is not known here was learnt before this log was.
     pub fn is_purged(&self, name: NameRef<'_>, learnt: Era) -> bool {
-        learnt > self.last || (self.last > learnt && self.era_of_folder(name) > learnt)
+        learnt > self.last
+            || (self.last > learnt
+                && (self.provisional.contains(&learnt) || self.era_of_folder(name) > learnt))
     }
 
     fn era_of_folder(&self, name: NameRef<'_>) -> Era {
@@ -94,7 +111,7 @@ impl PurgeLog {
     /// Notes a purge, a key's where it is at home here, and gives its number.
     pub fn note(&mut self, bucket: &str, scope: &PurgeScope, key_at_home: Option<HomeHash>) -> Era {
         self.heard.0 += 1;
-        let era = Era(self.last.0 + 1);
+        let era = self.next_era();
         let purged = Purged::of(bucket, scope, key_at_home);
         self.last = era;
         purged.into_iter().for_each(|purged| self.keep(era, purged));
@@ -104,14 +121,14 @@ impl PurgeLog {
     /// Returns an era that [`PurgeLog::era`] never gives to a key, and the record that keeps it from being used again
     /// after a restart: a purge of a bucket that cannot exist.
     pub fn reserve_era(&mut self) -> (Era, Purged<'static>) {
-        let (era, record) = (Era(self.last.0 + 1), Purged::Bucket(""));
+        let (era, record) = (self.next_era(), Purged::Bucket(""));
         self.keep(era, record);
         (era, record)
     }
 
     /// Whatever was learnt so far is not to be believed any more.
     pub fn begin_anew(&mut self) {
-        self.last.0 += 1;
+        self.last = self.next_era();
         self.all = self.last;
     }
 
@@ -250,6 +267,21 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    #[test]
+    fn an_era_whose_purge_was_not_durable_is_not_used_again_after_a_restart() {
+        let start = |era| {
+            let mut log = PurgeLog::beginning_at(Era(era));
+            log.resume(PurgeLog::beginning_at(Era(100)));
+            log
+        };
+        let lost = start(200).note("b", &PurgeScope::Bucket, None);
+        let (mut log, other) = (start(300), NameRef { bucket: "other", key: "k" });
+        assert!(log.note("b", &PurgeScope::Bucket, None) > lost);
+        assert!(!log.is_purged(other, Era(100)));
+        assert!(log.is_purged(other, Era(300)), "it was learnt before the journal was read");
+        assert!(!start(100).is_purged(other, Era(100)), "the clock may have been set back");
+    }
 
     const HASH: HomeHash = HomeHash(7 << 52);
 

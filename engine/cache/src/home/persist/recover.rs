@@ -70,7 +70,7 @@ pub async fn recover(shard: Rc<Shard>) {
 /// Puts the journal's purges and holds into force.
 fn restore(shard: &Shard, persist: &Persist, journal: &Mirror, found: &mut Found) {
     if let Found::Whole(outline, _) = found {
-        *shard.purges.borrow_mut() = std::mem::take(&mut outline.purges);
+        shard.purges.borrow_mut().resume(std::mem::take(&mut outline.purges));
         return hold(shard, persist, &outline.end());
     }
     // Whatever was being written may be so still.
