@@ -1,13 +1,15 @@
-"""The image under runc, the package under systemd, the chart on an API server, the module against its provider.
+"""The image under runc, the packages under systemd, `cargo install`, the chart on an API server, the module against its provider.
 
 Opt-in, as root: NILAS_PACKAGING=1. Downloads about 1 GB and needs cargo-deb. The binaries of target/debug stand in
-for the release build.
+for the release build, except in `cargo install`, which takes about an hour on two cores.
 """
 
 import glob
 import json
 import os
 import re
+import secrets
+import shlex
 import shutil
 import ssl
 import subprocess
@@ -16,9 +18,14 @@ import urllib.request
 
 import pytest
 
-from lakehouse import pki
+from lakehouse import pki, tables
+from lakehouse.cli import environment as cli_environment
 from lakehouse.deployment import CHART, CREDENTIAL, DEPLOY, SMALL, TOKEN, Host, output, tool, wait
+from lakehouse.docs import page
+from lakehouse.endpoint import Endpoint
+from lakehouse.node import configuration_text, s3_origin
 from lakehouse.process import Child, accepts, free_ports
+from lakehouse.query import catalog_item
 from lakehouse.recorder import BINARIES, REPOSITORY
 from lakehouse.seaweed import OBJECT_BUCKET
 
@@ -134,16 +141,79 @@ ExecStart=/bin/sh -c 'sh -ex /life.sh >/life.log 2>&1; journalctl -u nilas >>/li
 """
 
 
-def test_the_package_installs_reloads_upgrades_and_purges_under_systemd(root):
-    output(DEPLOY / "debian" / "build.sh", "--prebuilt-debug", "--fast", "-Zgzip", "--compress-system", "--output", root / "nilas.deb")
+def build_package(path, *options):
+    output(DEPLOY / "debian" / "build.sh", "--prebuilt-debug", *options, "--fast", "-Zgzip", "--compress-system", "--output", path)
+
+
+def boot(root, script, *options):
+    """Runs a script under the container's own systemd. It must end by creating /passed."""
     chroot(root, "apt-get update; apt-get install --yes --no-install-recommends systemd curl jq")
-    (root / "life.sh").write_text(PACKAGE_LIFE)
+    (root / "life.sh").write_text(script)
     (root / "etc/systemd/system/life.service").write_text(DRIVER)
-    nspawn = [tool("systemd-nspawn", "systemd-container"), "--register=no", "--keep-unit", "--private-network"]
+    nspawn = [tool("systemd-nspawn", "systemd-container"), "--register=no", "--keep-unit", *options]
     output(*nspawn, "--directory", root, "--boot", "systemd.unit=life.service", stdin=subprocess.DEVNULL)
     log = (root / "life.log").read_text()
     sys.stdout.write(log)
     assert (root / "passed").exists() and "Failed with result" not in log
+
+
+def test_the_package_installs_reloads_upgrades_and_purges_under_systemd(root):
+    build_package(root / "nilas.deb")
+    boot(root, PACKAGE_LIFE, "--private-network")
+
+
+class FirstTable:
+    """A configuration for both processes, and a script that loads a table through them and queries it."""
+
+    def __init__(self, seaweed):
+        port, admin_port, query_port = free_ports(3)
+        self.seaweed, self.name = seaweed, f"n{secrets.token_hex(5)}.coffee"
+        listeners = {"server.listen": port, "server.admin": admin_port, "query.listen": query_port}
+        settings = {key: f"127.0.0.1:{it}" for key, it in listeners.items()} | s3_origin(seaweed.endpoint)
+        self.configuration = configuration_text(settings, [CREDENTIAL], [catalog_item(seaweed)])
+        variables = cli_environment(Endpoint(port, **CREDENTIAL), NILAS_SQL_ENDPOINT=f"http://127.0.0.1:{query_port}")
+        self.script = "".join(f"export {name}={shlex.quote(it)}\n" for name, it in variables.items() if name != "PATH")
+        self.script += rf"""
+for url in 127.0.0.1:{admin_port}/readyz 127.0.0.1:{query_port}/healthz; do
+    timeout 60 sh -c "until curl -fso /dev/null $url; do sleep 0.1; done"
+done
+printf 'city,amount\nOslo,4\nTurku,3\nOslo,5\n' >coffee.csv
+nilas ingest --create {self.name} coffee.csv
+nilas sql "SELECT city, sum(amount) AS total FROM {self.name} GROUP BY city" | grep -E '^Oslo +9$'
+curl -sS 127.0.0.1:{admin_port}/admin/stats | jq -e '.clients.requests.get_object["2xx"] > 0'
+"""
+
+    def assert_stored(self):
+        table = tables.open_catalog(self.seaweed, self.seaweed.endpoint).load_table(self.name)
+        assert sorted(table.scan().to_arrow()["amount"].to_pylist()) == [3, 4, 5]
+
+
+def test_both_packages_serve_and_query_a_table_under_systemd(root, seaweed):
+    table = FirstTable(seaweed)
+    build_package(root / "nilas.deb")
+    build_package(root / "nilas-query.deb", "--query")
+    (root / "nilas.toml").write_text(table.configuration)
+    start = "dpkg --install /nilas.deb /nilas-query.deb\ncat /nilas.toml >/etc/nilas/nilas.toml\nsystemctl enable --now nilas nilas-query\n"
+    boot(root, f"{start}{table.script}touch /passed\n")
+    table.assert_stored()
+
+
+@pytest.mark.timeout(14400)
+def test_the_binaries_from_a_git_url_serve_and_query_a_table(seaweed, tmp_path):
+    """Installs the last commit, or that of REPOSITORY_URL, with the README's commands."""
+    commands = re.findall(r"^cargo install .*", page.read("README.md"), re.MULTILINE)
+    defaults = {"REPOSITORY_URL": REPOSITORY.as_uri(), "CARGO_TARGET_DIR": str(REPOSITORY / "target" / "install")}
+    output("sh", "-ec", "\n".join(commands), cwd=tmp_path, env={**defaults, **os.environ, "CARGO_INSTALL_ROOT": str(tmp_path)})
+    assert sorted(os.listdir(tmp_path / "bin")) == ["nilas", "nilas-query", "nilas-server"]
+    table, variables = FirstTable(seaweed), {"PATH": f"{tmp_path / 'bin'}:{PATH}"}
+    (tmp_path / "nilas.toml").write_text(table.configuration)
+
+    def start(name):
+        return Child(name, [tmp_path / "bin" / name, "--config", tmp_path / "nilas.toml"], tmp_path / f"{name}.log", variables)
+
+    with start("nilas-server"), start("nilas-query"):
+        output("sh", "-exc", table.script, cwd=tmp_path, env=variables)
+    table.assert_stored()
 
 
 def test_an_api_server_accepts_the_chart_under_the_restricted_pod_security_standard(tmp_path):
