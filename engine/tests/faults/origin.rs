@@ -321,10 +321,11 @@ impl Connection {
             _ => (whole, None),
         };
         for piece in body[..until as usize].chunks(PIECE_BYTES_MAX) {
+            // Counted first: a test may read the count as soon as its client has the bytes.
+            self.shared.body_bytes.fetch_add(piece.len() as u64, Ordering::SeqCst);
             if !matches!(self.write(piece), Next::Kept) {
                 return Next::Closed;
             }
-            self.shared.body_bytes.fetch_add(piece.len() as u64, Ordering::SeqCst);
         }
         match ending {
             None => Next::Kept,

@@ -145,9 +145,11 @@ impl Serving {
             let grain =
                 if self.link.connection_rate.is_some() { PACED_BYTES } else { UNPACED_BYTES };
             let wanted = (range.end - at).min(grain) as usize;
-            let count = sendfile(&self.stream, file, Some(&mut at), wanted)?;
-            self.sent_bytes.fetch_add(count as u64, Ordering::Relaxed);
-            if count == 0 {
+            // Counted first: the count may be read as soon as the client has the bytes.
+            self.sent_bytes.fetch_add(wanted as u64, Ordering::SeqCst);
+            let count = sendfile(&self.stream, file, Some(&mut at), wanted);
+            self.sent_bytes.fetch_sub((wanted - count.unwrap_or(0)) as u64, Ordering::SeqCst);
+            if count? == 0 {
                 return Err(std::io::ErrorKind::UnexpectedEof.into());
             }
         }
