@@ -110,10 +110,11 @@ impl Front {
             return receive_request(socket).await;
         }
         let idle_time = Duration::from_micros(self.below(IDLE_US_MAX));
-        let _ = self.reactor.timeout(idle_time, receive_request(socket)).await;
+        let request = self.reactor.timeout(idle_time, receive_request(socket)).await;
         let _ = match self.below(3) {
             0 => self.send(socket, IDLE_NOTICE.to_vec()).await,
-            1 => socket.abort(),
+            // Only a request shows that the node has read the last response, whose rest a reset would discard.
+            1 if request.is_ok() => socket.abort(),
             _ => Ok(()),
         };
         None
