@@ -23,6 +23,14 @@ fn a_donor_and_its_donee_do_not_wait_for_each_other() {
     assert_eq!(run(786, Size::Small, None, false).violations, Vec::<String>::new());
 }
 
+/// In these seeds a node is paused for longer than `origin.first_byte_timeout` while a response waits for it.
+#[test]
+fn a_pause_of_the_node_is_not_taken_for_a_silent_origin() {
+    for seed in [6808, 12997] {
+        assert_eq!(run(seed, Size::Mixed, None, false).violations, Vec::<String>::new(), "{seed}");
+    }
+}
+
 #[test]
 fn a_write_costs_two_messages_per_peer_and_gossip_does_not_grow_with_the_cluster() {
     let [small, large] = [4, 16].map(|nodes| traffic::measure(nodes).expect("a healthy cluster"));

@@ -176,9 +176,9 @@ const NODE_KEYS: &[Key] = &[
     key("origin", "in_flight_requests_max", Kind::Count { min: 1, max: 65_536 }, Some("512"),
         "Maximum number of concurrent origin requests; further requests queue."),
     key("origin", "first_byte_timeout", TIMEOUT, Some("10s"),
-        "How long a read waits for the origin's response headers."),
+        "How long a read waits for the origin's response headers. Azure and GCS get at most 30 s."),
     key("origin", "body_idle_timeout", TIMEOUT, Some("10s"),
-        "How long a response body may stall before the rest is requested again."),
+        "How long a response body may stall before the rest is requested again. Azure and GCS get at most 30 s."),
     key("origin", "write_timeout", TIMEOUT, Some("5m"),
         "s3, azure, gcs: how long a write waits for the response after its last byte is sent. After that, its outcome \
          counts as unknown."),

@@ -61,6 +61,18 @@ fn tls_changes_no_answer() {
     }
 }
 
+#[test]
+fn a_first_byte_timeout_of_minutes_is_honoured() {
+    let world = SimulatedWorld::new(1);
+    let (origin, plan) = origin_and_plan(&world, 1, &["--origin.first_byte_timeout", "2m"]);
+    origin.write(&path(0), Bytes::from_static(b"late"));
+    origin.delay_min.set(Duration::from_secs(100));
+    let response = on_node(&world, &plan, |reactor| async move {
+        connect(&reactor, false).await.request("GET", &path(0), &[], b"").await
+    });
+    assert_eq!((response.status, &response.body[..]), (200, &b"late"[..]));
+}
+
 fn tls_file(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../net/tests/tls").join(name)
 }
@@ -84,10 +96,22 @@ fn run(seed: u64) -> Run {
 
 fn run_with(seed: u64, tls: Option<&Certificates>) -> Run {
     let world = SimulatedWorld::new(seed);
-    let (origin, mut plan) = origin_and_plan(&world, seed);
+    let (origin, mut plan) = origin_and_plan(&world, seed, &[]);
     if let Some(certificates) = tls {
         plan = plan.with_tls(certificates);
     }
+    let answered_bytes = on_node(&world, &plan, |reactor| {
+        scenario(reactor, Rc::clone(&origin), seed, tls.is_some())
+    });
+    Run { trace_hash: world.trace_hash(), asked: origin.asked.take(), answered_bytes }
+}
+
+/// Starts the node, runs `clients` on a reactor of their own, and stops the node.
+fn on_node<T: 'static, F: Future<Output = T> + 'static>(
+    world: &SimulatedWorld,
+    plan: &Plan,
+    clients: impl FnOnce(nilas_shards::Reactor) -> F,
+) -> T {
     let (_metrics, counters) = Metrics::new(usize::from(SHARDS));
     let seats = Exchange::mesh(usize::from(SHARDS));
     let mut shards = Vec::new();
@@ -99,16 +123,19 @@ fn run_with(seed: u64, tls: Option<&Certificates>) -> Run {
         shards.push(plan.assemble(parts, listener).expect("a shard"));
     }
     let client = world.reactor();
-    let answered_bytes =
-        world.block_on(scenario(client.clone(), Rc::clone(&origin), seed, tls.is_some()));
+    let outcome = world.block_on(clients(client.clone()));
     for shard in &shards {
         shard.reactor.close();
     }
     client.close();
-    Run { trace_hash: world.trace_hash(), asked: origin.asked.take(), answered_bytes }
+    outcome
 }
 
-fn origin_and_plan(world: &SimulatedWorld, seed: u64) -> (Rc<SimulatedOrigin>, Plan) {
+fn origin_and_plan(
+    world: &SimulatedWorld,
+    seed: u64,
+    more_flags: &[&str],
+) -> (Rc<SimulatedOrigin>, Plan) {
     let reactor = world.reactor();
     let origin = SimulatedOrigin::new(&reactor, seed);
     let (mut port, queue) = OriginPort::pair(ORIGIN_QUEUE_MAX);
@@ -118,7 +145,7 @@ fn origin_and_plan(world: &SimulatedWorld, seed: u64) -> (Rc<SimulatedOrigin>, P
         port = front::start(&reactor, port, &world.clock(), seed);
     }
     let flags = ["--shards", "2", "--cache.data_bytes", "16MiB", "--cache.metadata_bytes", "16MiB"];
-    let arguments = flags.map(str::to_owned).to_vec();
+    let arguments = flags.iter().chain(more_flags).map(|flag| (*flag).to_owned()).collect();
     let inputs = Inputs { arguments, variables: Vec::new(), cores: 2 };
     let order = load(&inputs).unwrap_or_else(|errors| panic!("{errors}"));
     let Order::Run { mut config, .. } = order else { panic!("the flags say to run") };

@@ -1,7 +1,7 @@
 //! A simulated origin: objects in memory, answers after a drawn delay, bodies in drawn pieces.
 //! It serves the same queue that the real origins do, as tasks of a simulated reactor.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
@@ -27,6 +27,8 @@ pub struct SimulatedOrigin {
     objects: RefCell<BTreeMap<String, Object>>,
     writes: RefCell<u64>,
     rng: RefCell<Rng>,
+    /// Added to the drawn delay of every response.
+    pub delay_min: Cell<Duration>,
     /// `METHOD path status`, in order.
     pub asked: RefCell<Vec<String>>,
 }
@@ -45,6 +47,7 @@ impl SimulatedOrigin {
             objects: RefCell::default(),
             writes: RefCell::default(),
             rng: RefCell::new(Rng::from_seed(seed)),
+            delay_min: Cell::default(),
             asked: RefCell::default(),
         })
     }
@@ -63,7 +66,7 @@ impl SimulatedOrigin {
             let origin = Rc::clone(&self);
             self.reactor.spawn(async move {
                 let delay = origin.rng.borrow_mut().below(DELAY_MS_MAX);
-                origin.reactor.sleep(Duration::from_millis(delay)).await;
+                origin.reactor.sleep(origin.delay_min.get() + Duration::from_millis(delay)).await;
                 replier.reply(origin.answer(request).await);
             });
         }

@@ -31,6 +31,8 @@ use crate::object::identity::{Geometry, NameRef};
 const READ_TRIES_MAX: u32 = 3;
 /// The first byte of a listing, which is real work for an origin.
 const LISTING_FIRST_BYTE_TIME_MAX: Duration = Duration::from_secs(60);
+/// Longer than any setting, because [`OriginSource::first_byte`] applies the limit.
+const PORT_FIRST_BYTE_TIME_MAX: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 /// A second question beside the first waits at least for this: below it, an origin is near, and its
 /// slowest answers are slow because it has much to do.
 const HEDGE_DELAY_MIN: Duration = Duration::from_millis(25);
@@ -88,9 +90,11 @@ impl OriginSource {
         let rng = RefCell::new(rng);
         let bucket_group = number.checked_sub(1);
         let overlay = OnceCell::new();
+        let port = ShardPort::new(port, &reactor, geometry.shards)
+            .with_read_timeouts(PORT_FIRST_BYTE_TIME_MAX, patience.body_idle);
         OriginSource {
             bucket_group,
-            port: ShardPort::new(port, &reactor, geometry.shards),
+            port,
             reactor,
             geometry,
             counters,
@@ -141,10 +145,12 @@ impl OriginSource {
     /// The next piece of a body, which an origin may not owe for longer than its patience.
     pub async fn next(&self, body: &mut AnswerBody) -> Option<Result<Bytes, OriginError>> {
         let limit = self.patience.body_idle;
-        match self.reactor.timeout(limit, body.next()).await {
-            Ok(piece) => piece,
-            Err(_) => Some(Err(silence("reading the response body", limit))),
+        for wait in two_waits(limit) {
+            if let Ok(piece) = self.reactor.timeout(wait, body.next()).await {
+                return piece;
+            }
         }
+        Some(Err(silence("reading the response body", limit)))
     }
 
     /// The same into `rooms`; see [`AnswerBody::receive_into`].
@@ -252,13 +258,12 @@ impl OriginSource {
     /// node's queue.
     async fn first_byte(&self, request: OriginRequest, was_queued: &mut bool) -> OriginResult {
         let (limit, dequeued) = (self.first_byte_limit(&request), Dequeued::default());
-        let deadline = self.reactor.clock().now().after(limit);
+        let [quarter, rest] = two_waits(limit);
         let mut response = pin!(self.port.ask_tracked(request, dequeued.clone()));
-        if let Ok(response) = self.reactor.timeout(limit / 4, response.as_mut()).await {
+        if let Ok(response) = self.reactor.timeout(quarter, response.as_mut()).await {
             return response;
         }
         *was_queued = !dequeued.get();
-        let rest = deadline.since(self.reactor.clock().now());
         let response = self.reactor.timeout(rest, response).await;
         response.unwrap_or_else(|_| Err(silence("waiting for the response", limit)))
     }
@@ -428,6 +433,12 @@ fn verdict_on(error: &OriginError) -> Verdict {
         | OriginError::Resting { .. }
         | OriginError::Closed => Verdict::Neutral,
     }
+}
+
+/// Splits a time limit into a quarter and the rest. The second wait starts when the first has ended, so a pause of
+/// this process, as in a migration of its virtual machine, cannot use up the origin's time.
+fn two_waits(limit: Duration) -> [Duration; 2] {
+    [limit / 4, limit - limit / 4]
 }
 
 fn silence(step: &'static str, waited: Duration) -> OriginError {

@@ -1,6 +1,8 @@
 //! A shard's side of a port. A read from S3 runs here, on the shard's own connections, within the limits that the
 //! port shares among all shards. Every other request goes to the port's queue.
 
+use std::time::Duration;
+
 use nilas_shards::Reactor;
 
 use super::{Dequeued, OriginPort, QUEUE_TIME_MAX, refuse_unchecked_key};
@@ -20,6 +22,12 @@ impl ShardPort {
     /// For the shard that `reactor` runs, one of `shard_count`.
     pub fn new(port: OriginPort, reactor: &Reactor, shard_count: u16) -> ShardPort {
         ShardPort { port, reactor: reactor.clone(), pool: ShardPool::new(reactor, shard_count) }
+    }
+
+    /// Sets how long the origin may be silent on the shard's connections: before a head, and within a body.
+    pub fn with_read_timeouts(self, first_byte: Duration, body_idle: Duration) -> ShardPort {
+        self.pool.set_timeouts(first_byte, body_idle);
+        self
     }
 
     /// See [`OriginPort::reserved_bytes`].

@@ -21,7 +21,7 @@ use self::stream::Stream;
 use super::S3Relay;
 use super::download::answer_of;
 use super::endpoint::Endpoint;
-use super::exchange::{Transport, read};
+use super::exchange::{Patience, Transport, read};
 use super::head::Head;
 use super::proxy::Proxy;
 use crate::{OriginError, OriginResult, RequestBody};
@@ -41,7 +41,8 @@ impl Transport for ShardPool {
     async fn exchange(&self, relay: &S3Relay, head: Head, body: RequestBody) -> OriginResult {
         assert!(matches!(body, RequestBody::Empty), "a shard sends only reads");
         let (reactor, endpoint) = (self.reactor(), &head.endpoint);
-        let limit = relay.patience.read_first_byte;
+        let Patience { read_first_byte, body_idle, .. } = relay.patience;
+        let (limit, body_idle) = self.timeouts().unwrap_or((read_first_byte, body_idle));
         let send = |mut connection: Connection| {
             let head = &head;
             async move {
@@ -52,7 +53,7 @@ impl Transport for ShardPool {
         let open = || dial::open(reactor, relay, endpoint);
         let (response, connection) = read(self.take(endpoint), open, send).await?;
         let (parts, reader) = response.into_parts();
-        Ok(answer_of(&parts, body::start(self, connection, reader, relay.patience.body_idle)))
+        Ok(answer_of(&parts, body::start(self, connection, reader, body_idle)))
     }
 
     async fn sleep(&self, duration: Duration) {

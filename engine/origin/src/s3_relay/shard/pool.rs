@@ -1,12 +1,13 @@
 //! One shard's idle connections to one origin. Each has a receive in flight, so a task can close it as soon as the
 //! origin does, or sends something that no request asked for.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Poll, Waker};
+use std::time::Duration;
 
 use nilas_base::Monotonic;
 use nilas_shards::Reactor;
@@ -33,6 +34,8 @@ struct Inner {
     /// Wakes the [`Sweeper`], while there is one.
     sweeper: RefCell<Option<Waker>>,
     drains: Semaphore,
+    /// For the first byte and within a body, in place of the relay's.
+    timeouts: Cell<Option<(Duration, Duration)>>,
 }
 
 impl ShardPool {
@@ -44,7 +47,16 @@ impl ShardPool {
             idle_max: share.max(IDLE_CONNECTIONS_PER_SHARD_MIN),
             sweeper: RefCell::default(),
             drains: Semaphore::new(DRAINS_MAX),
+            timeouts: Cell::default(),
         }))
+    }
+
+    pub(crate) fn set_timeouts(&self, first_byte: Duration, body_idle: Duration) {
+        self.0.timeouts.set(Some((first_byte, body_idle)));
+    }
+
+    pub(super) fn timeouts(&self) -> Option<(Duration, Duration)> {
+        self.0.timeouts.get()
     }
 
     pub(super) fn reactor(&self) -> &Reactor {
