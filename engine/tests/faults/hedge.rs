@@ -48,12 +48,13 @@ fn slowest_read(node: &TestNode, origin: &FaultyOrigin, reads: u64) -> Duration 
 fn the_slowest_reads_are_asked_twice_within_the_budget(ring: RingBody) {
     let origin = FaultyOrigin::start();
     let node = node_before(&origin, ring, &["--origin.hedge", "true"]);
-    let slowest = slowest_read(&node, &origin, 400);
+    let slowest = slowest_read(&node, &origin, 460);
     assert!(slowest < SLOW, "{slowest:?}");
     let hedges = events(&node, OriginEvent::Hedge);
     assert!(hedges >= events(&node, OriginEvent::HedgeWon));
+    // Twenty are slow. A hedged request that overtakes its original gets the delay in its place.
     assert!(events(&node, OriginEvent::HedgeWon) >= 17, "the slow ones");
-    assert!(hedges <= 400 / 10 + 32, "{hedges}");
+    assert!(hedges <= 460 / 10 + 32, "{hedges}");
 }
 
 fn nothing_is_asked_twice_where_that_is_off(ring: RingBody) {

@@ -110,7 +110,7 @@ fn a_purge_reaches_what_is_on_its_way(ring: RingBody) {
         node.place(key, &bytes);
         std::thread::scope(|scope_of_threads| {
             let early = scope_of_threads.spawn(|| node.client().get(&target(key), &[]).body);
-            eventually("the question is asked", || node.origin_counts().in_flight > 0);
+            eventually("the question is asked", || node.origin_requests() > 0);
             purge(&node, scope.clone());
             let late = node.client().get(&target(key), &[]).body;
             assert!(late == bytes && early.join().expect("it was read") == bytes);
@@ -136,9 +136,13 @@ fn a_purge_forgets_what_was_learnt_of_tables(ring: RingBody) {
         let mut client = node.client();
         let lists = || node.origin_counts().of(OriginOperation::List).requests;
         client.get(&target("db/t/data/a.parquet"), &[]);
-        eventually("the table is known", || lists() == 1);
-        pause(Duration::from_millis(30));
-        client.get(&target("db/t/data/a.parquet"), &[]);
+        eventually("the table is known, so its file outlives the TTL", || {
+            pause(Duration::from_millis(30));
+            let before = node.origin_requests();
+            client.get(&target("db/t/data/a.parquet"), &[]);
+            node.origin_requests() == before
+        });
+        assert_eq!(lists(), 1);
         purge(&node, scope.clone());
         node.place("db/t/data/b.parquet", b"data");
         client.get(&target("db/t/data/b.parquet"), &[]);

@@ -54,6 +54,8 @@ impl House {
         let node = self.start_recovering();
         // It waits until the journals are read.
         purge(&node, PurgeScope::Key("none".to_owned()));
+        // A node that stops before it knows its device drops what it was to write.
+        eventually("it has recovered", || !node.node().metrics().is_recovering());
         node
     }
 
@@ -101,9 +103,7 @@ fn warming_right_after_a_restart_keeps_what_the_device_holds(ring: RingBody) {
         node.node().control().block_on(node.node().inner_reads().read(what)).expect("it is there");
     };
     let reads = || KEYS.map(|key| house.origin.reads(&target(key)));
-    // A node that stops before it knows its device drops what it was to write.
     let node = house.start();
-    eventually("it has recovered", || !node.node().metrics().is_recovering());
     KEYS.iter().for_each(|key| warm(&node, key));
     drop(node);
     let before = reads();

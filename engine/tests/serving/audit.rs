@@ -142,9 +142,13 @@ fn presigned_long_ago(node: &TestNode) -> String {
 fn what_changes_a_bucket_is_recorded_with_its_outcome(ring: RingBody) {
     let audited = audited(ring);
     let node = &audited.node;
+    // A record follows its response, so another shard could overtake it.
     assert_eq!(node.client().request("PUT", "/new-bucket", &[], b"").status, 200);
+    audited.records(1);
     assert_eq!(node.client().request("DELETE", "/no-such-bucket", &[], b"").status, 404);
+    audited.records(2);
     assert_eq!(node.client().request("PUT", "/lake?policy", &[], b"{}").status, 501);
+    audited.records(3);
     assert_eq!(node.client().request("DELETE", "/new-bucket", &[], b"").status, 204);
     let records = audited.records(4);
     let told: Vec<[&str; 3]> = records

@@ -173,7 +173,7 @@ fn a_head_that_drips_is_refused_in_time(ring: RingBody) {
 }
 
 fn an_idle_connection_is_closed(ring: RingBody) {
-    let node = TestNode::start(ring, &["--limits.keep_alive_idle", "100ms"]);
+    let node = TestNode::start(ring, &["--limits.keep_alive_idle", "1s"]);
     let mut fresh = node.client();
     assert!(fresh.is_closed(), "one that never sent anything");
     let mut used = node.client();

@@ -111,7 +111,7 @@ fn stalled_readers_do_not_hold_up_others(ring: RingBody) {
 }
 
 fn stalled_readers_that_took_all_leases_are_closed_in_time(ring: RingBody) {
-    let flags = [&SMALL[..], &["--limits.send_idle_timeout", "300ms"]].concat();
+    let flags = [&SMALL[..], &["--limits.send_idle_timeout", "1s"]].concat();
     let node = TestNode::start(ring, &flags);
     let bytes = noise(1, 24 << 20);
     node.place("large", &bytes);

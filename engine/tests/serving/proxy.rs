@@ -126,7 +126,7 @@ fn a_header_that_is_late_is_closed_in_time(ring: RingBody) {
     let mut dripping = node.client();
     let mut sent = 0;
     for byte in &of_client()[..27] {
-        if !dripping.is_silent_for(Duration::from_millis(20)) {
+        if !dripping.is_silent_for(Duration::from_millis(50)) {
             break;
         }
         dripping.try_write(&[*byte]);

@@ -100,8 +100,8 @@ fn a_large_answer_reaches_a_slow_reader_whole(ring: RingBody) {
 }
 
 fn whoever_reads_nothing_is_closed_and_whoever_reads_slowly_is_not(ring: RingBody) {
-    let local = start(ring, &["--limits.send_idle_timeout", "400ms"]);
-    local.node().place("object", &noise(3, 9 << 20));
+    let local = start(ring, &["--limits.send_idle_timeout", "1s"]);
+    local.node().place("object", &noise(3, 32 << 20));
     let head = local.client().signed_head("GET", &target("object"), &[], 0);
     let mut slow = local.client();
     slow.write(&head);
@@ -112,13 +112,13 @@ fn whoever_reads_nothing_is_closed_and_whoever_reads_slowly_is_not(ring: RingBod
         slow.read_some(60_000);
         local.failures(Failure::ClientTimeout) == 1
     });
-    for _ in 0..60 {
+    for _ in 0..150 {
         slow.read_some(60_000);
         pause(Duration::from_millis(10));
     }
     assert_eq!(local.failures(Failure::ClientTimeout), 1);
     let got = stuck.read_to_end().len();
-    assert!(got < 9 << 20, "it was cut, not served");
+    assert!(got < 32 << 20, "it was cut, not served");
 }
 
 fn all_shards_accept(ring: RingBody) {

@@ -60,6 +60,26 @@ fn rest(socket: &mut TcpStream, patience: Duration) -> (String, End) {
     (String::from_utf8(all).expect("text"), end)
 }
 
+/// What comes until it includes `expected` and nothing follows, or until the connection ends.
+fn receive_until(socket: &mut TcpStream, expected: &str) -> (String, End) {
+    let mut all = String::new();
+    for _ in 0..PATIENCE.as_millis() / SILENCE.as_millis() {
+        let (more, end) = rest(socket, SILENCE);
+        all += &more;
+        if end != End::Silent || all.contains(expected) {
+            return (all, end);
+        }
+    }
+    panic!("{expected:?} did not come: {all:?}");
+}
+
+/// The same for `request` on a connection of its own.
+fn exchange_until(address: SocketAddr, request: &str, expected: &str) -> (String, End) {
+    let mut socket = TcpStream::connect(address).expect("it listens");
+    socket.write_all(request.as_bytes()).expect("it reads");
+    receive_until(&mut socket, expected)
+}
+
 fn body(answer: &str) -> &str {
     answer.split_once("\r\n\r\n").unwrap_or_else(|| panic!("no head: {answer:?}")).1
 }
@@ -106,9 +126,9 @@ fn what_is_not_to_be_asked_never_reaches_the_origin() {
 
 #[test]
 fn what_is_asked_late_reaches_the_origin_after_the_client_has_seen_its_end() {
-    let (running, origin) = playing(r#"[{"fault": "cut", "late_ms": 300}]"#);
+    let (running, origin) = playing(r#"[{"fault": "cut", "late_ms": 2000}]"#);
     let elapsed = took(|| assert_eq!(exchange(running.listen, PUT, PATIENCE).1, End::Closed));
-    assert!(elapsed < Duration::from_millis(300), "{elapsed:?}");
+    assert!(elapsed < Duration::from_secs(2), "{elapsed:?}");
     assert!(origin.seen.try_recv().is_err());
     assert!(origin.seen.recv_timeout(PATIENCE).expect("it comes late").ends_with("body"));
 }
@@ -117,12 +137,12 @@ fn what_is_asked_late_reaches_the_origin_after_the_client_has_seen_its_end() {
 fn a_stall_without_a_time_never_ends_and_one_with_a_time_goes_on() {
     for (at, passed) in [("", 0), (r#", "after_bytes": 9"#, 9)] {
         let (running, _origin) = playing(&format!(r#"[{{"fault": "stall"{at}}}]"#));
-        let (answer, end) = exchange(running.listen, GET, SILENCE);
+        let (answer, end) = exchange_until(running.listen, GET, &GET[..passed]);
         assert_eq!(end, End::Silent);
         assert!(passed == 0 && answer.is_empty() || body(&answer) == &GET[..passed]);
         set(&running, &format!(r#"[{{"fault": "stall", "ms": 100{at}}}]"#));
         let elapsed = took(|| {
-            let (answer, _) = exchange(running.listen, GET, SILENCE);
+            let (answer, _) = exchange_until(running.listen, GET, GET);
             assert_eq!(body(&answer), GET);
         });
         assert!(elapsed >= Duration::from_millis(100), "{elapsed:?}");
@@ -132,15 +152,16 @@ fn a_stall_without_a_time_never_ends_and_one_with_a_time_goes_on() {
 #[test]
 fn a_delay_comes_before_the_origin_hears_or_after_it_has_answered() {
     for (before, hears_first) in [("request", false), ("answer", true)] {
-        let rules = format!(r#"[{{"fault": "delay", "ms": 200, "before": "{before}"}}]"#);
-        let (running, origin) = playing(&rules);
+        let rules =
+            |ms: u32| format!(r#"[{{"fault": "delay", "ms": {ms}, "before": "{before}"}}]"#);
+        let (running, origin) = playing(&rules(60_000));
         let mut socket = TcpStream::connect(running.listen).expect("it listens");
         socket.write_all(PUT.as_bytes()).expect("it reads");
-        let (answer, _) = rest(&mut socket, Duration::from_millis(100));
-        assert_eq!(answer, "", "the answer waits");
-        assert_eq!(origin.seen.try_recv().is_ok(), hears_first, "{before}");
-        let (answer, _) = rest(&mut socket, Duration::from_secs(1));
-        assert!(answer.ends_with("body"), "{answer}");
+        let heard = origin.seen.recv_timeout(if hears_first { PATIENCE } else { SILENCE });
+        assert_eq!(heard.is_ok(), hears_first, "{before}");
+        assert_eq!(rest(&mut socket, SILENCE).0, "", "the answer waits");
+        let (running, _origin) = playing(&rules(200));
+        assert_eq!(body(&exchange_until(running.listen, PUT, PUT).0), PUT);
     }
 }
 
@@ -174,16 +195,16 @@ fn a_surplus_follows_the_body_on_a_connection_that_stays() {
     let (running, _origin) = playing(r#"[{"fault": "surplus", "bytes": 3, "times": 1}]"#);
     let mut socket = TcpStream::connect(running.listen).expect("it listens");
     socket.write_all(GET.as_bytes()).expect("it reads");
-    let (answer, end) = rest(&mut socket, SILENCE);
+    let (answer, end) = receive_until(&mut socket, "+++");
     assert_eq!((body(&answer), end), (format!("{GET}+++").as_str(), End::Silent));
     socket.write_all(GET.as_bytes()).expect("it still reads");
-    assert_eq!(body(&rest(&mut socket, SILENCE).0), GET);
+    assert_eq!(body(&receive_until(&mut socket, GET).0), GET);
 }
 
 #[test]
 fn a_wrong_range_is_another_place_in_another_object() {
     let (running, _origin) = playing(r#"[{"fault": "wrong_range", "by": 2, "total_by": -1}]"#);
-    let (answer, _) = exchange(running.listen, GET, SILENCE);
+    let (answer, _) = exchange_until(running.listen, GET, GET);
     assert!(answer.contains("Content-Range: bytes 7-11/99\r\n"), "{answer}");
     assert_eq!(body(&answer), GET);
 }
@@ -193,12 +214,12 @@ fn a_status_comes_in_the_origins_place_or_over_its_answer() {
     let rules = r#"[{"fault": "status", "status": 500, "asks_origin": true, "method": "put"},
                     {"fault": "status", "retry_after_s": 2}]"#;
     let (running, origin) = playing(rules);
-    let (answer, _) = exchange(running.listen, GET, SILENCE);
+    let (answer, _) = exchange_until(running.listen, GET, "</Error>");
     assert!(answer.starts_with("HTTP/1.1 503 "), "{answer}");
     assert!(answer.contains("retry-after: 2\r\n"), "{answer}");
     assert!(answer.contains("<Code>SlowDown</Code>"), "{answer}");
     assert!(origin.seen.try_recv().is_err());
-    let (answer, _) = exchange(running.listen, PUT, SILENCE);
+    let (answer, _) = exchange_until(running.listen, PUT, "</Error>");
     assert!(answer.starts_with("HTTP/1.1 500 ") && !answer.contains("retry-after"), "{answer}");
     assert!(origin.seen.try_recv().is_ok());
 }
@@ -208,14 +229,14 @@ fn a_refusal_closes_what_stands_lets_nobody_in_and_keeps_the_port() {
     let (running, _origin) = playing("[]");
     let mut standing = TcpStream::connect(running.listen).expect("it listens");
     standing.write_all(GET.as_bytes()).expect("it reads");
-    assert_eq!(body(&rest(&mut standing, SILENCE).0), GET);
+    assert_eq!(body(&receive_until(&mut standing, GET).0), GET);
     for _ in 0..3 {
         assert_eq!(set(&running, r#"[{"fault": "refuse"}]"#), "");
         let refused = TcpStream::connect(running.listen).expect_err("nobody listens");
         assert_eq!(refused.kind(), ErrorKind::ConnectionRefused);
         assert!(matches!(rest(&mut standing, PATIENCE).1, End::Closed | End::Reset));
         ask(running.control, "DELETE /faults", "\r\n");
-        assert_eq!(body(&exchange(running.listen, GET, SILENCE).0), GET);
+        assert_eq!(body(&exchange_until(running.listen, GET, GET).0), GET);
     }
 }
 
@@ -224,7 +245,7 @@ fn rules_meet_what_they_name_as_often_as_they_say_and_are_lifted() {
     let rules = r#"[{"fault": "cut", "path": "/bucket/key", "skip": 1, "times": 1},
                     {"fault": "cut", "path": "/other"}]"#;
     let (running, _origin) = playing(rules);
-    let get = || exchange(running.listen, GET, SILENCE).1;
+    let get = || exchange_until(running.listen, GET, GET).1;
     assert_eq!([get(), get(), get()], [End::Silent, End::Closed, End::Silent]);
     let told = ask(running.control, "GET /faults", "\r\n");
     let expected = r#"[{"fault":"cut","fitted":3,"met":1},{"fault":"cut","fitted":0,"met":0}]"#;
@@ -234,7 +255,7 @@ fn rules_meet_what_they_name_as_often_as_they_say_and_are_lifted() {
     assert_eq!(faults, [None, Some("cut"), None]);
     ask(running.control, "DELETE /faults", "\r\n");
     let other = GET.replace("/bucket/key", "/other");
-    assert_eq!(exchange(running.listen, &other, SILENCE).1, End::Silent);
+    assert_eq!(exchange_until(running.listen, &other, &other).1, End::Silent);
 }
 
 #[test]
