@@ -144,7 +144,8 @@ def test_segments_equal_those_of_pg_receivewal_across_promotions(scene):
     server = site.copy(primary.base_backup(), "standby.signal").start({"primary_conninfo": primary.connection} | KEEP_WAL)
     folder = site.new_path("received")
     folder.mkdir()
-    site.run("pg_receivewal", "-d", server.connection, "--slot=peer", "--create-slot")
+    # The slot reserves WAL, so pg_receivewal starts here however late it connects.
+    server.sql("SELECT pg_create_physical_replication_slot('peer', true)")
     command = site.command("pg_receivewal", "-d", server.connection, "-D", site.give(folder), "--slot=peer", "--synchronous", "--no-loop")
     scene.start(archive.entry(server))
     archive.wait_for_state(scene.node, "streaming")
