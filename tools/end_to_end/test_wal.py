@@ -421,6 +421,23 @@ def test_an_origin_outage_fills_only_the_log_and_a_shutdown_uploads_everything(s
     assert recovered.commits() == {1: 1, 2: 1}
 
 
+def test_a_lost_response_is_checked_and_a_failed_upload_at_shutdown_is_repeated(scene):
+    primary, archive = scene.stream(), scene.archive
+    uploads = {"method": "PUT", "prefix": "/" + archive.location.removeprefix("s3://")}
+    # An origin that refuses a large PUT before its end may break the connection every time.
+    with scene.cluster.faults(uploads | {"fault": "cut"}):
+        [name] = scene.complete_segments(primary)
+        archive.wait_for(scene.node, lambda status: lsn(status["archived"]) >= (int(name[16:], 16) + 1) * MIB)
+    primary.sql(COMMITS_TABLE)
+    end = lsn(primary.sql("SELECT pg_current_wal_flush_lsn()"))
+    scene.catch_up(primary)
+    with scene.cluster.faults(uploads | OUTAGE | {"times": 2}):
+        assert scene.node.stop() == 0
+        assert scene.cluster.proxy.met() == [2]
+    [partial] = [name for name in archive.names() if name.endswith(".partial")]
+    assert int(partial[16:24], 16) * MIB + len(archive.read(partial)) >= end
+
+
 @pytest.mark.long
 def test_after_an_accepted_loss_the_stream_continues_from_the_bucket(scene):
     primary, archive = scene.stream(), scene.archive

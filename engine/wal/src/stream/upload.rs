@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use nilas_durable::{Condition, Object, ObjectError};
+use nilas_durable::{Condition, Object};
 
 use super::{RETRY_INTERVAL_MAX, RETRY_INTERVAL_MIN, Stream};
 use crate::Problem;
@@ -15,6 +15,9 @@ use crate::name::{FileName, Lsn, Segment, SegmentSize};
 const PARTIAL_INTERVAL: Duration = Duration::from_secs(60);
 /// How often a segment is compared again with an object that differs from it.
 const CONFLICT_RETRY_INTERVAL: Duration = Duration::from_secs(30);
+/// The pauses between the attempts at shutdown. They are few, so that an outage does not delay it.
+const SHUTDOWN_RETRY_INTERVALS: [Duration; 3] =
+    [Duration::from_millis(50), Duration::from_millis(200), Duration::from_millis(800)];
 /// How much is copied before the shard's other tasks may run.
 const COPY_STEP_BYTES: u64 = 128 << 10;
 
@@ -64,7 +67,14 @@ impl Stream {
     /// Uploads all that may have been acknowledged. It needs no other replica, since those may be stopping too.
     pub(crate) async fn flush_durable(&self) -> Result<(), Problem> {
         let mut partial = self.partial.lock().await;
-        self.upload_until(self.durable_end(), || true, &mut partial).await
+        let mut pauses = SHUTDOWN_RETRY_INTERVALS.into_iter();
+        loop {
+            let result = self.upload_until(self.durable_end(), || true, &mut partial).await;
+            match (&result, pauses.next()) {
+                (Err(Problem::Failed(_)), Some(pause)) => self.reactor.sleep(pause).await,
+                _ => return result,
+            }
+        }
     }
 
     async fn upload(&self, wants_partial: impl Fn() -> bool) -> Result<(), Problem> {
@@ -169,15 +179,15 @@ impl Stream {
     pub(super) async fn create(&self, name: FileName, content: &Bytes) -> Result<(), Problem> {
         let location = &self.entry.settings.location;
         let key = location.key(name);
-        let conflict = match self.objects.put(&key, content.clone(), Condition::Absent).await {
-            Err(conflict @ ObjectError::Conflict) => conflict,
-            result => return Ok(result.map(drop)?),
+        let Err(error) = self.objects.put(&key, content.clone(), Condition::Absent).await else {
+            return Ok(());
         };
-        let is_same = match self.objects.head(&key).await? {
-            None => return Err(conflict.into()),
-            Some((length, _)) if length != content.len() as u64 => false,
-            Some(_) => {
-                self.objects.get(&key, None, content.len()).await?.ok_or(conflict)?.bytes == content
+        // Any error may hide a conflict: an origin that refuses a PUT early can break the connection.
+        let is_same = match self.objects.head(&key).await {
+            Ok(None) | Err(_) => return Err(error.into()),
+            Ok(Some((length, _))) if length != content.len() as u64 => false,
+            Ok(Some(_)) => {
+                self.objects.get(&key, None, content.len()).await?.ok_or(error)?.bytes == content
             }
         };
         is_same.then_some(()).ok_or_else(|| Problem::Refused(conflict_message(location, name)))
