@@ -32,6 +32,12 @@ fn one_seed_gives_one_run_and_another_seed_another() {
     }
 }
 
+/// In this seed all live nodes are draining, and one takes a partition over while it checks whether it may stop.
+#[test]
+fn a_drained_node_does_not_stop_with_a_log() {
+    assert_eq!(run(17954, None, false).0.violations, Vec::<String>::new());
+}
+
 #[test]
 fn no_write_fails_while_a_node_pauses_for_three_peer_timeouts() {
     for seed in 1..=8 {

@@ -17,7 +17,7 @@ use nilas_ec::{LogName, StoreId, StreamId};
 use tokio::sync::{Notify, Semaphore};
 
 use crate::lane::Lane;
-use crate::upkeep::LayoutKeeper;
+use crate::upkeep::{LayoutKeeper, Takeovers};
 use crate::{Log, Node};
 
 /// Chunks that a shard has on their way to stores: 16 MiB of the usual ones.
@@ -81,6 +81,8 @@ pub struct Local {
     pub(crate) recovered: RefCell<BTreeMap<StreamId, Recovered>>,
     /// Used on the first shard only.
     pub(crate) keeper: LayoutKeeper,
+    /// Used on the first shard only.
+    pub(crate) takeovers: Cell<Takeovers>,
     pub(crate) chunks_in_flight: Arc<Semaphore>,
     /// Since when stores that hold fragments have been offline.
     pub(crate) offline_since: RefCell<BTreeMap<StoreId, Monotonic>>,
@@ -105,6 +107,7 @@ impl Local {
             logs: RefCell::default(),
             recovered: RefCell::default(),
             keeper: LayoutKeeper::default(),
+            takeovers: Cell::default(),
             chunks_in_flight: Arc::new(Semaphore::new(CHUNKS_IN_FLIGHT_MAX)),
             offline_since: RefCell::default(),
             serving: Cell::new(0),

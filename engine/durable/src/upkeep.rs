@@ -8,6 +8,7 @@ mod takeover;
 
 pub use layout::LayoutError;
 pub(crate) use layout::LayoutKeeper;
+pub(crate) use takeover::Takeovers;
 
 use std::rc::Rc;
 

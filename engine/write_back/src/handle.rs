@@ -174,7 +174,7 @@ impl WriteBack {
         .await
     }
 
-    /// Whether anything may depend on the store of this node, which is draining.
+    /// Whether anything may depend on the store of this node, which is draining. Once not, it takes no log over again.
     pub async fn is_needed(&self) -> bool {
         self.run(|service| async move { Ok(status::is_needed(&service).await) })
             .await

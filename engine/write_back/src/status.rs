@@ -266,19 +266,16 @@ fn store_status(service: &Service, node: &Node) -> StoreStatus {
 
 /// An owner counts the blobs on a draining store as degraded.
 pub(crate) async fn is_needed(service: &Service) -> bool {
-    let (view, own) = (service.local.view(), service.local.node.superblock.store);
-    let mut replicas =
-        view.layout.logs.values().flat_map(|log| &log.active).flat_map(|term| &term.replicas);
-    // A claim of this node may still be activated, and would give a local log its only replica here.
-    let named = view.layout.logs.values().filter(|log| log.name.is_some());
-    let is_claiming = named.flat_map(|log| &log.claim).any(|claim| claim.owner.store == own);
-    if !view.is_known || is_claiming || replicas.any(|it| it.store == own) {
+    let (local, view) = (&service.local, service.local.view());
+    if local.has_logs() {
         return true;
     }
-    let holder = view.directory.find(own).and_then(Node::holder);
+    let holder = view.directory.find(local.node.superblock.store).and_then(Node::holder);
     let status = gather(service).await;
-    !status.policies.is_empty()
+    let may_have_blobs = !status.policies.is_empty()
         && (holder.is_some_and(|it| view.directory.presence(&it) == Presence::Present)
             || !status.unavailable_partitions.is_empty()
-            || status.backlog.degraded_blobs > 0)
+            || status.backlog.degraded_blobs > 0);
+    // This node may have taken a log over while the others were asked.
+    may_have_blobs || !local.end_takeovers()
 }

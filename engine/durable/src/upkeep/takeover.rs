@@ -28,6 +28,16 @@ const REQUEST_TIME: Duration = Duration::from_secs(1);
 /// Whether each log that is open on this node is suspended.
 type OpenLogs = BTreeMap<StreamId, bool>;
 
+/// Whether this node takes logs over.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Takeovers {
+    #[default]
+    Allowed,
+    UnderWay,
+    /// Its store may be removed at any time.
+    Ended,
+}
+
 /// A log to take over: its entry when that was decided, and the new replicas.
 struct Plan {
     stream: StreamId,
@@ -69,10 +79,15 @@ pub(super) async fn watch(local: Rc<Local>) {
             continue;
         }
         let plans = waits.plan(&local, &view, &open_logs(&local).await);
+        if local.takeovers.get() == Takeovers::Ended {
+            return;
+        }
         if !plans.is_empty() {
+            local.takeovers.set(Takeovers::UnderWay);
             if let Err(error) = take_over(&local, plans).await {
                 tracing::debug!(%error, "a takeover of logs has failed");
             }
+            local.takeovers.set(Takeovers::Allowed);
             local.shard.reactor.sleep(local.jittered(PAUSE_MIN)).await;
         }
     }
@@ -90,6 +105,29 @@ async fn open_logs(local: &Local) -> OpenLogs {
 }
 
 impl Local {
+    /// Whether a log has a replica in this node's store, or may get its only one there. Only for the first shard.
+    pub fn has_logs(&self) -> bool {
+        let (view, own) = (self.node.view(), self.node.superblock.store);
+        // A claim may still be activated by a request whose response was lost.
+        let is_here = |log: &LogEntry| {
+            log.claim.as_ref().is_some_and(|claim| claim.owner.store == own)
+                || log.active.iter().flat_map(|term| &term.replicas).any(|it| it.store == own)
+        };
+        !view.is_known
+            || self.takeovers.get() == Takeovers::UnderWay
+            || view.layout.logs.values().any(is_here)
+    }
+
+    /// Keeps this node from ever taking a log over again, unless it [has logs](Local::has_logs). Returns whether it did.
+    /// Otherwise a drained node would do so when all others are draining too. Only for the first shard.
+    pub fn end_takeovers(&self) -> bool {
+        let is_free = !self.has_logs();
+        if is_free {
+            self.takeovers.set(Takeovers::Ended);
+        }
+        is_free
+    }
+
     /// Asks for the takeover of a named log from its active term. Only for the first shard.
     pub(crate) fn request_takeover(&self, stream: StreamId, term: Option<u64>) {
         let request = (term, self.now().after(REQUEST_TIME));
