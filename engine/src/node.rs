@@ -18,7 +18,6 @@ pub use error::StartError;
 pub use live::LiveSettings;
 pub use nilas_cache::telemetry::give_way_to_shards;
 pub use wal::wal_server;
-pub(crate) use write_back::WRITE_BACK_MISSING;
 pub use write_back::store_released;
 
 use std::net::SocketAddr;

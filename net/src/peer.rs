@@ -9,7 +9,7 @@ mod read;
 #[cfg(test)]
 mod tests;
 
-pub use control::{Control, Event, Hint, Progress, PurgeTarget, Scope};
+pub use control::{Control, Event, Hint, LayoutUse, Progress, PurgeTarget, Scope};
 pub use frame::{
     DecodeError, FRAME_BYTES_MAX, Frame, FrameDecoder, HEADER_BYTES, OPAQUE_BYTES_MAX,
     PAYLOAD_BYTES_MAX, PREAMBLE, data_header, opaque_header,
@@ -21,7 +21,7 @@ pub use read::{
 };
 
 /// The protocol's version. Any change to a message needs a new one, because rkyv layouts are not extensible.
-pub const VERSION: u16 = 1;
+pub const VERSION: u16 = 2;
 
 /// Everything that is sent except object bytes.
 #[derive(Clone, Debug, PartialEq, Eq, rkyv::Archive, rkyv::Serialize, rkyv::Deserialize)]

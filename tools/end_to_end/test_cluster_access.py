@@ -100,7 +100,7 @@ def test_plaintext_and_foreign_tls_are_refused(cluster):
     payloads = [
         b"GET / HTTP/1.1\r\nHost: nilas\r\n\r\n",
         # The peer protocol's preamble and a frame header, without TLS.
-        b"NILASP\x01\x00" + b"\xff" * 9,
+        b"NILASP\x02\x00" + b"\xff" * 9,
         # A TLS record that is too long, and one that holds no handshake.
         b"\x16\x03\x03\xff\xff" + bytes(100),
         b"\x16\x03\x03\x00\x08\x01\x00\x00\x04" + bytes(4),

@@ -25,6 +25,7 @@ pytestmark = pytest.mark.usefixtures("needs_node")
 
 PREFIX, DRAINED_PREFIX = "operation/", "operation-drained/"
 RACERS = 32
+NO_STORE = dict.fromkeys(["write_back.path", "write_back.bytes", "write_back.layout"])
 
 
 @pytest.fixture(scope="module")
@@ -186,20 +187,27 @@ def test_a_deleted_layout_halts_write_back_and_loses_nothing(cluster, folder):
     assert differing(cluster.at_origin, objects) == []
 
 
-def test_a_member_without_the_setting_is_not_ready_and_hides_no_dirty_key(cluster, folder):
-    seeds, unset = [node.address for node in cluster], dict.fromkeys(["write_back.path", "write_back.bytes", "write_back.layout"])
-
+@pytest.mark.parametrize("settings", [NO_STORE, {"write_back.layout": f"{OBJECT_BUCKET}/layouts/mistyped"}], ids=["none", "other"])
+def test_a_member_without_the_layout_is_not_ready_and_hides_no_dirty_key(settings, cluster, folder):
     def read_through_another_node(_):
         assert differing(cluster["a"].read, objects) == []
+
+    def has_joined():
+        status = node.status()
+        return status["is_caught_up"] and len(status["members"]) > len(NAMES)
 
     with cluster.faults(*refused_uploads(folder)):
         objects = write_objects(cluster, folder)
         with under_load(read_through_another_node) as wait_for_progress:
-            node = cluster.start("plain", {"cluster.seeds": seeds} | unset)
+            node = cluster.start("plain", {"cluster.seeds": [it.address for it in cluster]} | settings)
             try:
-                wait_until(lambda: accepts(node.admin_port) and "write_back.layout" in readiness(node), cluster.describe)
-                assert not node.is_ready()
+                wait_until(lambda: accepts(node.admin_port) and "starting" not in readiness(node) and has_joined(), cluster.describe)
+                assert not node.is_ready() and "write_back.layout" in readiness(node)
                 wait_until(lambda: "Member plain has no store" in cluster.command("status").stdout, cluster.describe)
+                wait_until(lambda: cluster["a"].states()["plain"] == "active", cluster.describe)
+                owned = cluster.key_owned_by("plain", f"{folder}late")
+                cluster["b"].write(owned, b"dirty")
+                assert cluster["a"].read(owned) == b"dirty"
                 readable(node, objects)
                 assert node.ask("PUT", f"{PREFIX}refused", body=b"").status == 503
                 assert cluster.at_origin(f"{PREFIX}refused") is None
@@ -208,6 +216,20 @@ def test_a_member_without_the_setting_is_not_ready_and_hides_no_dirty_key(cluste
                 assert cluster.members.pop("plain").stop() == 0
     cluster.wait_until_healthy()
     cluster.flush()
+
+
+@pytest.mark.long
+def test_a_member_without_the_layout_hides_no_dirty_key_after_losing_its_peers(origin, tmp_path, folder):
+    with WriteBackCluster(origin, tmp_path) as cluster:
+        cluster.form("a")
+        cluster.enable(f"{OBJECT_BUCKET}/{PREFIX}", options=("--tolerate", "0"))
+        with cluster.faults(*refused_uploads(folder)):
+            objects, node = write_objects(cluster, folder), cluster.start("plain", NO_STORE)
+            wait_until(lambda: accepts(node.admin_port) and "write_back.layout" in readiness(node), cluster.describe)
+            cluster["a"].kill()
+            wait_until(lambda: node.states()["a"] == "dead", node.text)
+            assert readable(node, objects) == []
+            assert not node.is_ready()
 
 
 def readiness(node):

@@ -7,6 +7,7 @@
 pub(crate) mod client;
 pub(crate) mod event_log;
 pub(crate) mod handshake;
+mod layouts;
 pub(crate) mod link;
 mod local;
 pub(crate) mod membership;
@@ -20,7 +21,7 @@ pub(crate) mod view;
 
 pub use local::ShardCluster;
 pub(crate) use local::{Route, route};
-pub use nilas_net::peer::{Hint, MemberState};
+pub use nilas_net::peer::{Hint, LayoutUse, MemberState};
 pub use service::{CallError, LiveMember, PeerService};
 pub use status::{ClusterStatus, MemberStatus, Ranked};
 
@@ -37,6 +38,7 @@ use tokio::sync::{Notify, mpsc};
 
 use crate::object::identity::Digest16;
 use event_log::EventLog;
+use layouts::Layouts;
 use membership::Membership;
 use received::Received;
 use refusal::RefusalLog;
@@ -73,7 +75,7 @@ pub struct ClusterSettings {
 #[derive(Clone)]
 pub struct Cluster(Arc<Shared>);
 
-/// See [`Cluster`]. Where two locks are held, `membership` is taken first.
+/// See [`Cluster`]. Where two locks are held, `membership` is taken first, and `layouts` before the rest.
 pub struct Shared {
     /// What this node is.
     pub settings: ClusterSettings,
@@ -89,8 +91,7 @@ pub struct Shared {
     log: Mutex<EventLog>,
     received: Mutex<Received>,
     refusals: Mutex<RefusalLog>,
-    /// When a peer last called a service that this node does not run.
-    unserved_at: Mutex<Option<Monotonic>>,
+    layouts: Mutex<Layouts>,
     /// Wakes the task that runs the membership's timers and starts its connections.
     pub(crate) upkeep: Notify,
     /// Held while a purge is applied, so that all shards number purges alike.
@@ -131,7 +132,7 @@ impl Cluster {
             log: Mutex::new(EventLog::new(settings.events_kept_max, settings.peer_timeout)),
             received: Mutex::default(),
             refusals: Mutex::default(),
-            unserved_at: Mutex::default(),
+            layouts: Mutex::default(),
             upkeep: Notify::new(),
             purge_turn: tokio::sync::Mutex::default(),
             is_ready: AtomicBool::new(false),
@@ -210,6 +211,7 @@ impl Cluster {
         if let Some(view) = effects.view {
             self.log().set_members(view.peers().map(|peer| peer.incarnation), now);
             *lock(&self.view) = Arc::clone(&view);
+            self.review_layouts();
             view.peers().for_each(|peer| peer.wake.notify_one());
         }
         if effects.needs_upkeep {

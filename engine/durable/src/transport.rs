@@ -140,7 +140,6 @@ impl Local {
     async fn receive(self: &Rc<Self>, envelope: Option<Envelope>) -> Result<Response, SendError> {
         let own = &self.node.superblock;
         let Some(envelope) = envelope.filter(|envelope| envelope.cluster == own.cluster) else {
-            self.shard.cluster.iter().for_each(|it| it.shared.note_unserved());
             return Err(SendError::Refused(Refusal::Incompatible));
         };
         self.node.note_peer_revision(envelope.revision, self.view().layout.revision);

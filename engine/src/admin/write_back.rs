@@ -12,7 +12,7 @@ use axum::response::{IntoResponse, Json, Response};
 use axum::routing::{get, post};
 use nilas_cache::object::purge_log::{Purge, PurgeScope};
 use nilas_ec::StreamId;
-use nilas_write_back::{Error, WriteBack};
+use nilas_write_back::{Error, LAYOUT_MISSING, WriteBack};
 use serde_json::{Value, json};
 
 use super::order::{self, Refusal};
@@ -80,9 +80,9 @@ pub(super) fn summary_json(node: &NodeView) -> Value {
 /// Why write-back keeps the node from being ready, if it does.
 pub(super) fn unready_reason(node: &NodeView) -> Option<String> {
     let is_missing = node.cluster.as_ref().is_some_and(|it| it.cluster.is_write_back_missing());
-    match &node.write_back {
-        Some(write_back) => write_back.unready_reason(),
-        None => is_missing.then(|| crate::node::WRITE_BACK_MISSING.to_owned()),
+    match is_missing {
+        true => Some(LAYOUT_MISSING.to_owned()),
+        false => node.write_back.as_ref()?.unready_reason(),
     }
 }
 

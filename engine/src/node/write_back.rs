@@ -7,15 +7,11 @@ use std::time::Duration;
 use nilas_base::{Clock, random_bytes};
 use nilas_config::Config;
 use nilas_tables::catalog::CommitBarrier;
-use nilas_write_back::{Settings, WriteBack};
+use nilas_write_back::{LAYOUT_MISSING, Settings, WriteBack};
 
 use super::StartError;
 use crate::cluster::Cluster;
 use crate::startup;
-
-/// Why a member without `[write_back]` is not ready and refuses commits.
-pub(crate) const WRITE_BACK_MISSING: &str = "other members use write-back, but this node has no \
-    [write_back] settings; set write_back.path, write_back.bytes and write_back.layout, and restart it";
 
 /// How often a drained node checks whether its store is still needed, and how often it logs that it is.
 const NEED_POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -46,7 +42,7 @@ pub(super) fn barrier(
         Box::pin(async move {
             match write_back {
                 Some(it) => it.barrier(location).await.map_err(|error| error.to_string()),
-                None if is_missing => Err(WRITE_BACK_MISSING.to_owned()),
+                None if is_missing => Err(LAYOUT_MISSING.to_owned()),
                 None => Ok(()),
             }
         })

@@ -30,6 +30,11 @@ pub use unconfigured::start_unconfigured;
 
 use std::time::Duration;
 
+/// Why a member without its peers' layout is not ready and refuses requests.
+pub const LAYOUT_MISSING: &str = "other members have a write-back policy in a layout that this \
+    node does not use; give it write_back.path, write_back.bytes and their write_back.layout, and \
+    restart it";
+
 /// How a node runs write-back. Only the layout's place comes from the configuration; the simulator changes the rest.
 #[derive(Clone, Debug)]
 pub struct Settings {

@@ -43,7 +43,7 @@ pub(crate) type Handled = Result<nilas_origin::OriginAnswer, Failure>;
 impl Overlay for Service {
     fn wants(&self, request: &OriginRequest) -> bool {
         let view = self.local.view();
-        if !view.is_known || self.local.is_layout_stale() {
+        if !view.is_known || self.local.is_layout_stale() || self.is_layout_wrong() {
             return true;
         }
         match (matches!(request.method, Method::GET | Method::HEAD), &request.key) {

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
+use nilas_cache::cluster::LayoutUse;
 use nilas_cache::shard::Shard;
 use nilas_cache::source::Overlay;
 use nilas_durable::{CallFailure, Local, Log, LogUser, Patience};
@@ -21,7 +22,7 @@ use nilas_origin::{OriginRequest, OriginResult};
 use crate::gate::Gate;
 use crate::handle::Shared;
 use crate::owner::{FLUSH_TIME_MAX, Partition};
-use crate::{Error, request, status};
+use crate::{Error, LAYOUT_MISSING, request, status};
 
 /// How long a request waits for the layout, or for a working owner.
 const WAIT_MAX: Duration = Duration::from_secs(10);
@@ -47,7 +48,23 @@ impl Service {
             Rc::new(Service { shard: Rc::clone(shard), local, shared, partitions, gates });
         service.local.set_user(Rc::downgrade(&service) as Weak<dyn LogUser>);
         shard.origin.set_overlay(&(Rc::downgrade(&service) as Weak<dyn Overlay>));
+        service.report_layout();
         service
+    }
+
+    /// Tells the members whether keys may be dirty. The first shard has the newest view.
+    fn report_layout(&self) {
+        if let Some(cluster) = self.shard.cluster.as_ref().filter(|_| self.shard.id.index() == 0) {
+            let view = self.local.view();
+            let has_policy = view.is_known.then_some(!view.layout.policies.is_empty());
+            let id = self.shared.node.superblock.cluster;
+            cluster.shared.set_layout(LayoutUse { id, has_policy });
+        }
+    }
+
+    /// Whether other members have a policy in another layout.
+    pub(crate) fn is_layout_wrong(&self) -> bool {
+        self.shard.cluster.as_ref().is_some_and(|it| it.shared.is_write_back_missing())
     }
 
     pub(crate) fn random(&self) -> u64 {
@@ -75,6 +92,9 @@ impl Service {
         loop {
             let (view, waited) = (self.local.view(), self.local.now().since(started));
             match view.is_known {
+                _ if self.is_layout_wrong() => {
+                    return Err(Error::Unavailable(LAYOUT_MISSING.to_owned()));
+                }
                 true if waited >= STALE_WAIT_MAX || !self.local.is_layout_stale() => return Ok(()),
                 false if waited >= WAIT_MAX => {
                     return Err(Error::Unavailable(status::problem(&view).unwrap_or_default()));
@@ -217,6 +237,7 @@ fn reply_after_drain(call: &Call) -> Reply {
 
 impl LogUser for Service {
     fn view_changed(&self, is_new_layout: bool) {
+        self.report_layout();
         let view = self.local.view();
         let mut partitions = view.layout.logs.values().filter(|log| log.name.is_none());
         let is_takeover_due = partitions.any(|log| view.directory.awaits_takeover(log));

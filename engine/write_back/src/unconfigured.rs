@@ -1,5 +1,5 @@
 //! The overlay of a cluster member without write-back. While its peers have a policy it cannot tell which keys are dirty,
-//! so it refuses all that would go to the origin. Peers that ask it for an object then ask the key's owner themselves.
+//! so it refuses all that would go to the origin.
 
 use std::pin::Pin;
 use std::rc::{Rc, Weak};
@@ -9,7 +9,7 @@ use nilas_cache::shard::Shard;
 use nilas_cache::source::Overlay;
 use nilas_origin::{OriginRequest, OriginResult};
 
-use crate::{Error, response};
+use crate::{Error, LAYOUT_MISSING, response};
 
 struct Unconfigured(Cluster);
 
@@ -34,8 +34,8 @@ impl Overlay for Unconfigured {
         request: OriginRequest,
         _: bool,
     ) -> Pin<Box<dyn Future<Output = OriginResult>>> {
-        let error = "this node lacks the [write_back] settings that its peers have; add them and restart it";
-        let mut answer = response::unavailable(&Error::Unavailable(error.to_owned()), &request);
+        let error = Error::Unavailable(LAYOUT_MISSING.to_owned());
+        let mut answer = response::unavailable(&error, &request);
         Box::pin(async move {
             answer.read_error_code().await;
             Ok(answer)

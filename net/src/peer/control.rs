@@ -1,5 +1,5 @@
 //! The messages of a control connection. All go from the dialer to the acceptor, except `Ack`. A connection first
-//! carries the dialer's holds, progress and open events, then `Start`, then its events in order.
+//! carries the dialer's layout, holds, progress and open events, then `Start`, then its events in order.
 
 use rkyv::{Archive, Deserialize, Serialize};
 
@@ -23,6 +23,8 @@ pub enum Control {
     Progress(Vec<Progress>),
     /// A digest of the members and weights by which the sender now places keys.
     Placement(u64),
+    /// The sender's write-back layout, if it has one.
+    Layout(LayoutUse),
     /// A table has a new commit.
     Hint(Hint),
     /// The sender has stopped serving.
@@ -85,6 +87,15 @@ pub struct Progress {
     pub number: u64,
     /// How long ago it was heard.
     pub age_ms: u64,
+}
+
+/// The write-back layout of a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct LayoutUse {
+    /// A digest of where the layout is.
+    pub id: [u8; 16],
+    /// Whether keys may be dirty; `None` until the node has read the layout.
+    pub has_policy: Option<bool>,
 }
 
 /// Names a table that the catalog should be asked about now.

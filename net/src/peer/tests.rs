@@ -64,6 +64,7 @@ fn gossip() -> Vec<Message> {
         Control::Gossip(vec![1, 2, 3]),
         Control::Progress(vec![Progress { incarnation: 1, number: 2, age_ms: 3 }]),
         Control::Placement(4),
+        Control::Layout(LayoutUse { id: [5; 16], has_policy: Some(true) }),
         Control::Hint(hint),
         Control::Leave,
     ];
@@ -150,7 +151,7 @@ fn the_recorded_conversations_of_this_version_decode_to_their_messages() {
 #[test]
 fn other_protocols_versions_and_oversized_frames_are_refused_at_their_first_bytes() {
     assert_eq!(decode(b"GET / HT"), Err(DecodeError::Magic));
-    assert_eq!(decode(b"NILASP\x02\x00"), Err(DecodeError::Version(2)));
+    assert_eq!(decode(b"NILASP\x00\x01"), Err(DecodeError::Version(256)));
     let framed = |frame: &[u8]| decode(&[&PREAMBLE, frame].concat());
     assert_eq!(framed(&[0, 0, 4, 0, 0, 0, 0, 0, 0]), Err(DecodeError::Header));
     assert_eq!(framed(&[1, 0, 0, 0, 0, 0, 0, 0, 3]), Err(DecodeError::Header));

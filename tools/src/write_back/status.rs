@@ -219,7 +219,7 @@ pub(crate) fn problems(page: &Value) -> Vec<Finding> {
         for node in nodes_in_state(page, "missing") {
             add(
                 format!("Member {node} has no store."),
-                "It cannot serve keys under a policy, and is not ready.",
+                "It holds no replicas, and is not ready while there is a policy.",
                 "Give it the same write_back.layout as the others and a store, and restart it.",
             );
         }

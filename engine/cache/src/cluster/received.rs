@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use nilas_base::Monotonic;
-use nilas_net::peer::{Control, Progress, Scope};
+use nilas_net::peer::{Control, LayoutUse, Progress, Scope};
 use tokio::sync::{Mutex, Notify};
 
 use super::millis;
@@ -53,6 +53,8 @@ pub struct Sender {
     pub is_active: bool,
     /// The digest of its placement, as it last reported it.
     pub placement: Option<u64>,
+    /// Its write-back layout, likewise.
+    pub layout: Option<LayoutUse>,
     open: BTreeMap<u64, Open>,
     /// The highest number that other nodes have reported.
     reported: u64,
@@ -114,6 +116,10 @@ impl Received {
 
     pub fn placement(&self, incarnation: u64) -> Option<u64> {
         self.senders.get(&incarnation)?.placement
+    }
+
+    pub fn layout(&self, incarnation: u64) -> Option<LayoutUse> {
+        self.senders.get(&incarnation)?.layout
     }
 
     /// Records the start of a write or purge. Returns what to hold, or `None` if it is already open.

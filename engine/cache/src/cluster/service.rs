@@ -7,11 +7,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::{Cluster, MemberState, client, lock};
+use super::{Cluster, MemberState, client};
 use crate::shard::Shard;
-
-/// How long after a request that it could not serve a node counts as lacking the service.
-const MISSING_TIME: Duration = Duration::from_secs(5);
 
 /// One shard's handler of other members' requests. It must bound the requests that it works on.
 pub trait PeerService {
@@ -54,16 +51,6 @@ impl Cluster {
             is_draining: entry.member.state == MemberState::Draining,
         });
         members.collect()
-    }
-
-    /// Whether other members use write-back while this node is not configured for it.
-    pub fn is_write_back_missing(&self) -> bool {
-        lock(&self.unserved_at).is_some_and(|at| self.clock.now().since(at) < MISSING_TIME)
-    }
-
-    /// Records that a member has sent a request that this node is not configured to serve.
-    pub fn note_unserved(&self) {
-        *lock(&self.unserved_at) = Some(self.clock.now());
     }
 }
 

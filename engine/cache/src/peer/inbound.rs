@@ -63,7 +63,10 @@ impl Connection<'_> {
                 };
                 needs_ack |= !matches!(
                     message,
-                    Control::Gossip(_) | Control::Placement(_) | Control::Hint(_)
+                    Control::Gossip(_)
+                        | Control::Placement(_)
+                        | Control::Layout(_)
+                        | Control::Hint(_)
                 );
                 self.handle(message).await?;
                 next = link.buffered()?;
@@ -101,6 +104,10 @@ impl Connection<'_> {
             }
             Control::Placement(digest) => {
                 cluster.received().sender(self.incarnation).placement = Some(digest);
+            }
+            Control::Layout(layout) => {
+                cluster.received().sender(self.incarnation).layout = Some(layout);
+                cluster.review_layouts();
             }
             // If the queue is full, the next poll of the catalog finds the commit.
             Control::Hint(hint) => drop(cluster.hints.try_send(hint)),

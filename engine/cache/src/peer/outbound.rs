@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use nilas_net::peer::{Control, FRAME_BYTES_MAX, Frame, Message, Purpose};
+use nilas_net::peer::{Control, FRAME_BYTES_MAX, Frame, LayoutUse, Message, Purpose};
 use tokio::sync::Notify;
 
 use crate::cluster::client::TIMEOUT_STEPS;
@@ -78,9 +78,12 @@ struct Connection<'a> {
 impl Connection<'_> {
     async fn send(&self, resume: &Resume) -> Result<(), LinkError> {
         let cluster = &self.shard.member().shared;
+        let (mut reported, mut reported_layout) = (None, None);
+        // Before `Start`, so that the member has it when it becomes ready.
+        self.report_layout(&mut reported_layout);
         let mut next = self.start(resume);
-        let mut reported = None;
         loop {
+            self.report_layout(&mut reported_layout);
             let placement = cluster.view().placement;
             if reported.replace(placement) != Some(placement) {
                 self.send_message(Control::Placement(placement));
@@ -102,6 +105,14 @@ impl Connection<'_> {
             } else {
                 self.peer.wake.notified().await;
             }
+        }
+    }
+
+    fn report_layout(&self, reported: &mut Option<LayoutUse>) {
+        if let Some(layout) = self.shard.member().shared.layout()
+            && reported.replace(layout) != Some(layout)
+        {
+            self.send_message(Control::Layout(layout));
         }
     }
 

@@ -106,7 +106,6 @@ fn start(shard: &Rc<Shard>, responder: Responder, request: Request) {
 
 fn start_call(shard: &Shard, responder: Responder, request: Bytes) {
     let Some(service) = shard.member().service.get().and_then(Weak::upgrade) else {
-        shard.member().shared.note_unserved();
         responder.send(Response::Miss);
         return;
     };

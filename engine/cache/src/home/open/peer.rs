@@ -93,6 +93,7 @@ async fn ask_owner(
     let (local, want, sent_at) = (shard.member(), asking.want, shard.reactor.clock().now());
     // An owner that lags would undo this node's own writes.
     local.shared.log().is_current(owner.incarnation, sent_at).then_some(())?;
+    local.shared.shares_layout_with(owner.incarnation).then_some(())?;
     let (name, revalidate) = (asking.name.as_ref().as_ref(), asking.is_doubted);
     let open = Open {
         has_body,
