@@ -12,6 +12,7 @@ mod history;
 pub mod hot_key;
 mod linearizability;
 mod origin;
+pub mod retirement;
 mod scenario;
 pub mod slowness;
 mod store;

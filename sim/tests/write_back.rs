@@ -9,6 +9,7 @@ use std::time::Duration;
 use nilas_ec::Geometry;
 use nilas_sim::write_back::corruption::DirtyObject;
 use nilas_sim::write_back::hot_key::flush_during_overwrites;
+use nilas_sim::write_back::retirement::is_retired_store_needed_again;
 use nilas_sim::write_back::slowness::{surplus_layout_changes, writes_across_pause};
 use nilas_sim::write_back::{Count, Coverage, run};
 
@@ -32,10 +33,11 @@ fn one_seed_gives_one_run_and_another_seed_another() {
     }
 }
 
-/// In this seed all live nodes are draining, and one takes a partition over while it checks whether it may stop.
 #[test]
-fn a_drained_node_does_not_stop_with_a_log() {
-    assert_eq!(run(17954, None, false).0.violations, Vec::<String>::new());
+fn a_drained_node_that_may_stop_takes_no_log_over_when_all_others_drain_too() {
+    for seed in 1..=8 {
+        assert_eq!(is_retired_store_needed_again(seed), Ok(false), "seed {seed}");
+    }
 }
 
 #[test]

@@ -18,7 +18,8 @@ const WRITERS: usize = 4;
 /// How long clients write before and after a pause.
 const WRITING_TIME: Duration = Duration::from_millis(300);
 
-fn start(seed: u64, sync_time_max: Duration) -> Result<Simulation, String> {
+/// Four nodes with a policy, and no faults.
+pub(super) fn start(seed: u64, sync_time_max: Duration) -> Result<Simulation, String> {
     let mut rng = Rng::from_seed(seed);
     let mut scenario = Scenario::draw_for(&mut rng, NODES);
     (scenario.tolerate, scenario.geometry, scenario.partitions) = (1, None, PARTITIONS);
