@@ -9,7 +9,7 @@ use std::time::Duration;
 use nilas_ec::Geometry;
 use nilas_sim::write_back::corruption::DirtyObject;
 use nilas_sim::write_back::hot_key::flush_during_overwrites;
-use nilas_sim::write_back::retirement::is_retired_store_needed_again;
+use nilas_sim::write_back::retirement::takeovers_after_retirement;
 use nilas_sim::write_back::slowness::{surplus_layout_changes, writes_across_pause};
 use nilas_sim::write_back::{Count, Coverage, run};
 
@@ -36,7 +36,7 @@ fn one_seed_gives_one_run_and_another_seed_another() {
 #[test]
 fn a_drained_node_that_may_stop_takes_no_log_over_when_all_others_drain_too() {
     for seed in 1..=8 {
-        assert_eq!(is_retired_store_needed_again(seed), Ok(false), "seed {seed}");
+        assert_eq!(takeovers_after_retirement(seed), Ok(0), "seed {seed}");
     }
 }
 

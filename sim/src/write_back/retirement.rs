@@ -8,13 +8,15 @@ use crate::cluster::{FINISH_TIME_MAX, Run};
 /// How long a takeover is given after it has become due.
 const TAKEOVER_TIME: Duration = Duration::from_secs(10);
 
-/// Drains one node until nothing depends on its store, and then the others. Returns whether its store is needed again.
-pub fn is_retired_store_needed_again(seed: u64) -> Result<bool, String> {
+/// Drains one node until nothing depends on its store, and then the others. Returns how many logs it takes over
+/// after that.
+pub fn takeovers_after_retirement(seed: u64) -> Result<u64, String> {
     let simulation = slowness::start(seed, Duration::from_millis(2))?;
     let mut others = simulation.model.scene.running.borrow().clone();
     let retired = others.remove(seed as usize % others.len());
+    let node = retired.write_back.clone().ok_or("the node has no write-back")?;
     let is_needed = |run: &Run| {
-        let node = retired.write_back.clone().ok_or("the node has no write-back")?;
+        let node = node.clone();
         call(run, async move |_| Ok(node.is_needed().await))
     };
     retired.cluster.drain();
@@ -22,7 +24,8 @@ pub fn is_retired_store_needed_again(seed: u64) -> Result<bool, String> {
         true => Err("the drained node is still needed".to_owned()),
         false => Ok(()),
     })?;
+    let takeovers_before = node.metrics().takeovers;
     others.iter().for_each(|process| process.cluster.drain());
     simulation.run.pass(simulation.model.scenario.repair_delay + TAKEOVER_TIME)?;
-    is_needed(&simulation.run)
+    Ok(node.metrics().takeovers - takeovers_before)
 }
