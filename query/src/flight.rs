@@ -23,6 +23,7 @@ use tonic::{Code, Status};
 use tower::ServiceExt;
 
 pub use self::messages::plain;
+use self::protocol::Methods;
 use crate::caller::Caller;
 use crate::error::{ErrorKind, QueryError, Result};
 use crate::service::{Query, QueryOptions, Service};
@@ -51,8 +52,8 @@ async fn serve(State(service): State<Arc<Service>>, request: Request) -> Respons
     let request = request.map(|body| {
         body.map_err(|error| Status::aborted(format!("the upload was interrupted: {error}")))
     });
-    let server =
-        FlightServiceServer::new(call).max_decoding_message_size(REQUEST_MESSAGE_BYTES_MAX);
+    let server = FlightServiceServer::new(Methods::new(call))
+        .max_decoding_message_size(REQUEST_MESSAGE_BYTES_MAX);
     server.oneshot(request).await.into_response()
 }
 

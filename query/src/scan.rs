@@ -26,13 +26,13 @@ mod version;
 use std::fmt;
 use std::sync::{Arc, Weak};
 
-use async_trait::async_trait;
 use datafusion::arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use datafusion::catalog::{Session, TableProvider};
 use datafusion::common::Statistics;
 use datafusion::error::Result as DataFusionResult;
 use datafusion::logical_expr::{Expr, TableProviderFilterPushDown, TableType};
 use datafusion::physical_plan::ExecutionPlan;
+use futures::future::BoxFuture;
 use iceberg::spec::SnapshotRef;
 
 pub use self::file_rows::FileRows;
@@ -130,13 +130,15 @@ impl TableScan {
         self.schema.as_struct().fields().len()
     }
 
-    async fn plan(
-        &self,
-        state: &dyn Session,
-        projection: Option<&[usize]>,
-        filters: &[Expr],
-    ) -> DataFusionResult<Arc<dyn ExecutionPlan>> {
-        source::execution_plan(self, state, &self.tasks(filters).await?, projection, filters)
+    fn plan<'a>(
+        &'a self,
+        state: &'a dyn Session,
+        projection: Option<&'a [usize]>,
+        filters: &'a [Expr],
+    ) -> BoxFuture<'a, DataFusionResult<Arc<dyn ExecutionPlan>>> {
+        Box::pin(async move {
+            source::execution_plan(self, state, &self.tasks(filters).await?, projection, filters)
+        })
     }
 
     /// The statistics of the files that may match `filters`, for the columns of `projection`.
@@ -162,7 +164,6 @@ impl fmt::Debug for TableScan {
     }
 }
 
-#[async_trait]
 impl TableProvider for TableScan {
     fn schema(&self) -> SchemaRef {
         self.columns.clone()
@@ -179,13 +180,14 @@ impl TableProvider for TableScan {
         Ok(vec![TableProviderFilterPushDown::Inexact; filters.len()])
     }
 
-    async fn scan(
-        &self,
-        state: &dyn Session,
-        projection: Option<&[usize]>,
-        filters: &[Expr],
+    // Without `#[async_trait]`: under these lifetime bounds, the compiler is slow to prove that `Expr` is `Sync`.
+    fn scan<'a: 'future, 'b: 'future, 'c: 'future, 'd: 'future, 'future>(
+        &'a self,
+        state: &'b dyn Session,
+        projection: Option<&'c [usize]>,
+        filters: &'d [Expr],
         _limit: Option<usize>,
-    ) -> DataFusionResult<Arc<dyn ExecutionPlan>> {
-        self.plan(state, projection, filters).await
+    ) -> BoxFuture<'future, DataFusionResult<Arc<dyn ExecutionPlan>>> {
+        self.plan(state, projection, filters)
     }
 }

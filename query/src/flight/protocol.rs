@@ -1,6 +1,8 @@
 //! The methods of the Flight service, which decode Flight SQL commands and dispatch them.
 //! `arrow-flight`'s own dispatcher is not used, because it cannot serve `GetSchema`.
 
+use std::borrow::Borrow;
+
 use arrow_flight::flight_service_server::FlightService;
 use arrow_flight::sql::{
     ActionCreatePreparedStatementRequest, Any, Command, DoPutPreparedStatementResult,
@@ -12,6 +14,7 @@ use arrow_flight::{
 };
 use async_trait::async_trait;
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
 use prost::Message;
@@ -31,8 +34,43 @@ const CLOSE_PREPARED_STATEMENT: &str = "ClosePreparedStatement";
 pub type Messages<T> = BoxStream<'static, Result<T, Status>>;
 type Reply<T> = Result<Response<T>, Status>;
 
+/// The service for one call. Within an `#[async_trait]` method, the compiler does not cache its proofs of `Send`, and
+/// DataFusion's types then double the crate's build time. So the methods see only trait objects: this one, and
+/// boxed futures.
+pub struct Methods(Box<dyn Borrow<Call> + Send + Sync>);
+
+impl Methods {
+    pub fn new(call: Call) -> Self {
+        Self(Box::new(call))
+    }
+
+    fn call(&self) -> &Call {
+        (*self.0).borrow()
+    }
+
+    fn flight_info(&self, descriptor: FlightDescriptor) -> BoxFuture<'_, Result<FlightInfo>> {
+        Box::pin(flight_info(self.call(), descriptor))
+    }
+
+    fn schema<'a>(&'a self, command: &'a [u8]) -> BoxFuture<'a, Result<Bytes>> {
+        Box::pin(schema(self.call(), command))
+    }
+
+    fn get<'a>(&'a self, ticket: &'a [u8]) -> BoxFuture<'a, Result<Messages<FlightData>>> {
+        Box::pin(get(self.call(), ticket))
+    }
+
+    fn put(&self, upload: Streaming<FlightData>) -> BoxFuture<'_, Result<Vec<u8>>> {
+        Box::pin(put(self.call(), upload))
+    }
+
+    fn act(&self, action: Action) -> BoxFuture<'_, Result<Option<Vec<u8>>>> {
+        Box::pin(act(self.call(), action))
+    }
+}
+
 #[async_trait]
-impl FlightService for Call {
+impl FlightService for Methods {
     type HandshakeStream = Messages<HandshakeResponse>;
     type ListFlightsStream = Messages<FlightInfo>;
     type DoGetStream = Messages<FlightData>;
@@ -45,7 +83,7 @@ impl FlightService for Call {
         &self,
         _: Request<Streaming<HandshakeRequest>>,
     ) -> Reply<Self::HandshakeStream> {
-        let token = authentication::token(&self.caller)?;
+        let token = authentication::token(&self.call().caller)?;
         let header = token.parse().map_err(|_| Status::internal("the token is not ASCII"))?;
         let mut response = reply_with([HandshakeResponse::default()]);
         response.metadata_mut().insert("authorization", header);
@@ -53,24 +91,24 @@ impl FlightService for Call {
     }
 
     async fn get_flight_info(&self, request: Request<FlightDescriptor>) -> Reply<FlightInfo> {
-        Ok(Response::new(flight_info(self, request.into_inner()).await?))
+        Ok(Response::new(self.flight_info(request.into_inner()).await?))
     }
 
     async fn get_schema(&self, request: Request<FlightDescriptor>) -> Reply<SchemaResult> {
-        Ok(Response::new(SchemaResult { schema: schema(self, &request.get_ref().cmd).await? }))
+        Ok(Response::new(SchemaResult { schema: self.schema(&request.get_ref().cmd).await? }))
     }
 
     async fn do_get(&self, request: Request<Ticket>) -> Reply<Self::DoGetStream> {
-        Ok(Response::new(get(self, &request.get_ref().ticket).await?))
+        Ok(Response::new(self.get(&request.get_ref().ticket).await?))
     }
 
     async fn do_put(&self, request: Request<Streaming<FlightData>>) -> Reply<Self::DoPutStream> {
-        let app_metadata = put(self, request.into_inner()).await?.into();
+        let app_metadata = self.put(request.into_inner()).await?.into();
         Ok(reply_with([PutResult { app_metadata }]))
     }
 
     async fn do_action(&self, request: Request<Action>) -> Reply<Self::DoActionStream> {
-        Ok(reply_with(act(self, request.into_inner()).await?.map(arrow_flight::Result::new)))
+        Ok(reply_with(self.act(request.into_inner()).await?.map(arrow_flight::Result::new)))
     }
 
     async fn list_actions(&self, _: Request<Empty>) -> Reply<Self::ListActionsStream> {
