@@ -2,6 +2,7 @@
 //! any node while `fault` crashes, pauses and partitions them. The faults then end, the members must agree, and every
 //! key is read through every node. `judge` checks each response against `history`; `scenario` draws the rest.
 
+pub mod donor;
 pub(crate) mod fault;
 pub(crate) mod history;
 mod judge;

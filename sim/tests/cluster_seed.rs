@@ -17,10 +17,21 @@ fn one_seed_gives_one_run_and_another_seed_another() {
     assert_ne!(trace(7).0, trace(8).0);
 }
 
-/// In this seed a donor's read joins a fill that waits for the donee.
+/// The planted fault shows that the seed still reaches the case.
+#[cfg(any(debug_assertions, feature = "mutations"))]
 #[test]
 fn a_donor_and_its_donee_do_not_wait_for_each_other() {
-    assert_eq!(run(786, Size::Small, None, false).violations, Vec::<String>::new());
+    use nilas_engine::mutation::Mutation;
+    use nilas_sim::cluster::donor;
+    use nilas_sim::mistake::Mistake;
+
+    let stalls = |seed: &u64| {
+        let found = donor::run(*seed, Some(Mistake::Node(Mutation::DonorWaitsForDonee)));
+        found.violations.iter().any(|violation| violation.contains("took too long"))
+    };
+    // A change to the node moves the seed. About one in a thousand reaches the case.
+    let seed = (760..8000).find(stalls).expect("a seed in which the two wait for each other");
+    assert_eq!(donor::run(seed, None).violations, Vec::<String>::new(), "seed {seed}");
 }
 
 /// In these seeds a node is paused for longer than `origin.first_byte_timeout` while a response waits for it.

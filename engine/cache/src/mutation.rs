@@ -47,6 +47,8 @@ pub enum Mutation {
     PeerMappingNeverExpires,
     /// Objects are taken from peers while they are being purged.
     RefillDuringPurge,
+    /// A donor waits without limit for a fill that may be waiting for its donee.
+    DonorWaitsForDonee,
 }
 
 impl Mutation {
@@ -99,6 +101,7 @@ impl Mutation {
             Mutation::GapIgnored => "gap-ignored",
             Mutation::PeerMappingNeverExpires => "peer-mapping-never-expires",
             Mutation::RefillDuringPurge => "refill-during-purge",
+            Mutation::DonorWaitsForDonee => "donor-waits-for-donee",
         }
     }
 

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use nilas_base::Glob;
 use nilas_block::Blocks;
 use nilas_cache::cluster::{Cluster, ClusterSettings, MemberStatus};
-use nilas_shards::{ClockSkew, LinkCondition, SimulatedHost};
+use nilas_shards::{ClockSkew, DiskCondition, LinkCondition, SimulatedHost};
 use nilas_write_back::WriteBack;
 
 use super::scenario::Scenario;
@@ -257,6 +257,12 @@ impl Run {
             device.inspect(|device| self.world.crash_disk(&device.file));
         }
         self.backend.close_store(&self.world, process.machine, end);
+    }
+
+    /// Sets how the cache device of a machine behaves.
+    pub(super) fn set_device(&self, machine: usize, condition: DiskCondition) {
+        let device = self.machines[machine].device.as_ref();
+        device.inspect(|device| self.world.set_disk(&device.file, condition));
     }
 
     /// Gives every node the current seeds.

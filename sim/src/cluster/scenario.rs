@@ -28,6 +28,8 @@ pub struct Scenario {
     pub is_standalone: bool,
     /// Whether every node that stops is started again.
     pub nodes_always_return: bool,
+    /// Whether every node has a cache device, and not just one in four.
+    pub all_have_devices: bool,
     /// How far a node's wall clock is off at most.
     pub wall_offset_ms_max: u64,
     /// `cache.immutable_globs`.
@@ -81,6 +83,7 @@ impl Scenario {
             first_nodes: (nodes - usize::from(rng.chance(1, 4))).max(1),
             is_standalone: false,
             nodes_always_return: false,
+            all_have_devices: false,
             wall_offset_ms_max: 60_000,
             immutable_glob: IMMUTABLE_GLOB,
             client_mark: CLIENT_MARK,
@@ -123,7 +126,7 @@ impl Scenario {
         let drawn = crate::scenario::Scenario::draw(rng);
         let mut shape = NodeShape::of(&drawn, rng.next_u64());
         (shape.mutable_ttl, shape.hold) = (self.mutable_ttl, self.hold);
-        if rng.chance(1, 4) {
+        if rng.chance(1, 4) || self.all_have_devices {
             // A cache device reads and writes whole pages.
             shape.geometry.data_sector_bytes = 4096;
             shape.geometry.metadata_sector_bytes = 4096;

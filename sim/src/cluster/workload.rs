@@ -64,6 +64,15 @@ pub(super) async fn read_everything(scene: Rc<Scene>, mut rng: Rng) {
     }
 }
 
+/// Reads all keys at once through one node.
+pub(super) fn read_at_once(scene: &Rc<Scene>, node: &Rc<Process>) {
+    for key in (0..scene.history.borrow().keys.len()).map(KeyId) {
+        let client = Client { scene: Rc::clone(scene), rng: Rng::from_seed(0) };
+        let node = Rc::clone(node);
+        scene.spawn(async move { client.read(&node, key, client.ask("GET", key)).await });
+    }
+}
+
 impl Client {
     async fn step(&mut self) {
         let scene = Rc::clone(&self.scene);

@@ -17,6 +17,7 @@ use crate::cluster::client::{range_of, span_of};
 use crate::home::open::{self, FIRST_BODY_BYTES_MAX};
 use crate::home::residency;
 use crate::metrics::PeerCount;
+use crate::mutation::Mutation;
 use crate::object::identity::NameRef;
 use crate::object::mapping::{Mapping, version_tag};
 use crate::owner::fill;
@@ -283,7 +284,9 @@ impl Serving<'_> {
         let peer_timeout = shard.member().shared.settings.peer_timeout;
         let deadline = shard.reactor.clock().now().after(peer_timeout);
         // A donor's read joins any fill of bytes that its cache device also has, and that fill may wait for the donee.
-        let limit = if requester == Requester::Donee { peer_timeout } else { Duration::MAX };
+        let is_limited =
+            requester == Requester::Donee && !Mutation::DonorWaitsForDonee.is_planted();
+        let limit = if is_limited { peer_timeout } else { Duration::MAX };
         loop {
             let reading = shard.reactor.timeout(limit, shard.read(owner, want.clone(), kind));
             let call = reading.await.map_err(|_| Failure::Busy)?;
