@@ -54,7 +54,7 @@ pub struct Traversed {
 }
 
 /// Runs a traversal on the snapshot of `source`.
-pub async fn traverse(source: &Source, request: &Request) -> Result<Traversed> {
+pub(crate) async fn traverse(source: &Source, request: &Request) -> Result<Traversed> {
     let edges = load::Edges::new(source)?;
     let graph = edges.graph(request.endpoints, request.id_kind).await?;
     let filter = match &request.filter {

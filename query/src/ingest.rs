@@ -78,7 +78,7 @@ struct Source {
 }
 
 /// Appends the file in `body` to the table `name`, or creates the table from it if the options allow.
-pub async fn ingest(
+pub(crate) async fn ingest(
     query: &Arc<Query>,
     name: &TableName,
     options: &Options,

@@ -1,6 +1,7 @@
 //! SQL on Iceberg tables, read and written through a Nilas node.
 //! Each module imports only from those listed after it: `server`; `http`, `flight`, `vectors`; `ingest`, `rows`;
 //! `sql`; `graph`; `search`; `write`; `scan`; `service`; `lakehouse`; `caller`, `error`.
+//! Free async functions are `pub(crate)`: the compiler generates the code of `pub` ones even if no test calls them.
 
 mod caller;
 mod error;

@@ -15,7 +15,7 @@ use iceberg::spec::TableMetadata;
 use serde::{Deserialize, Serialize};
 
 use self::cursor::{Cursor, Place};
-pub use self::delta::delta;
+pub(crate) use self::delta::delta;
 pub use self::page::Page;
 use self::page::PageBuilder;
 use self::reader::{Part, Reader};
@@ -54,7 +54,11 @@ struct Continuation {
 }
 
 /// A page of the current snapshot, or of the cursor's.
-pub async fn rows(query: &Arc<Query>, name: &TableName, request: PageRequest) -> Result<Page> {
+pub(crate) async fn rows(
+    query: &Arc<Query>,
+    name: &TableName,
+    request: PageRequest,
+) -> Result<Page> {
     if request.since.or(request.until).is_some() {
         return Err(ErrorKind::InvalidInput.error("`since` and `until` belong to the route delta"));
     }

@@ -37,8 +37,8 @@ use iceberg::spec::SnapshotRef;
 
 pub use self::file_rows::FileRows;
 pub use self::mapping::NAME_MAPPING_PROPERTY;
-pub use self::metadata_tables::metadata_table;
-pub use self::plan::{FileTask, LiveFile, plan_files, plan_files_in};
+pub(crate) use self::metadata_tables::metadata_table;
+pub(crate) use self::plan::{FileTask, LiveFile, plan_files, plan_files_in};
 pub use self::schema::{arrow_schema, literal_value};
 pub use self::version::Version;
 use crate::error::Result;

@@ -16,11 +16,11 @@ mod vectors;
 
 use datafusion::common::ScalarValue;
 
-pub use self::background::build_in_background;
-pub use self::build::{create_index, drop_index};
+pub(crate) use self::background::build_in_background;
+pub(crate) use self::build::{create_index, drop_index};
 pub use self::deferred::{Deferred, in_batches};
 pub use self::definition::Definition;
-pub use self::nearest::{Request, nearest};
+pub(crate) use self::nearest::{Request, nearest};
 pub use self::selection::Filter;
 pub use self::source::{Source, parse_name};
 pub use self::vectors::vector_field;

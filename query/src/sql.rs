@@ -81,7 +81,7 @@ pub struct Description {
 }
 
 /// Runs one statement. A write has been committed when this returns.
-pub async fn execute(
+pub(crate) async fn execute(
     query: &Arc<Query>,
     sql: &str,
     parameters: Vec<ScalarValue>,
@@ -155,7 +155,7 @@ async fn start_select(
 }
 
 /// The columns and parameters of a statement. It loads the statement's tables, but runs nothing.
-pub async fn describe(query: &Arc<Query>, sql: &str) -> Result<Description> {
+pub(crate) async fn describe(query: &Arc<Query>, sql: &str) -> Result<Description> {
     query.run(describe_statement(query, sql).boxed()).await
 }
 

@@ -39,12 +39,12 @@ use nilas_base::HashMap;
 
 pub use self::columns::cast;
 use self::commit::{Statement, Work};
-pub use self::creation::{create_table, create_with_rows};
-pub use self::definition::add_column;
+pub(crate) use self::creation::{create_table, create_with_rows};
+pub(crate) use self::definition::add_column;
 pub use self::memory::reservation;
 pub use self::optimize::{Choose, Compaction, is_small};
-pub use self::statistics::{IndexBlob, remove_indexes, store_index, update_metadata};
-pub use self::vacuum::{expire, vacuum};
+pub(crate) use self::statistics::{IndexBlob, remove_indexes, store_index, update_metadata};
+pub(crate) use self::vacuum::{expire, vacuum};
 use crate::error::{ErrorKind, Result};
 use crate::lakehouse::{Access, Freshness, Table, TableName};
 use crate::service::Query;
@@ -88,7 +88,7 @@ pub struct TableDefinition {
 ///
 /// Columns are matched by exact name, and absent ones get their write default or null.
 /// A value that its column cannot hold without loss is an error.
-pub async fn append(target: &Target<'_>, rows: Plan<'_>) -> Result<WriteResult> {
+pub(crate) async fn append(target: &Target<'_>, rows: Plan<'_>) -> Result<WriteResult> {
     let mut statement = Statement::new(target);
     let result = Box::pin(statement.append(rows)).await;
     statement.finish(result).await
@@ -98,28 +98,28 @@ pub async fn append(target: &Target<'_>, rows: Plan<'_>) -> Result<WriteResult> 
 ///
 /// Its columns are `_file` and `_pos` (the row to delete, or null), `_insert` (whether to insert
 /// the remaining columns as a row) and the table's columns. A position that occurs twice is an error.
-pub async fn change(target: &Target<'_>, rows: Plan<'_>) -> Result<WriteResult> {
+pub(crate) async fn change(target: &Target<'_>, rows: Plan<'_>) -> Result<WriteResult> {
     let mut statement = Statement::new(target);
     let result = Box::pin(statement.rerun(Work::Change(rows))).await;
     statement.finish(result).await
 }
 
 /// Compacts small files, applies delete files and merges manifests.
-pub async fn optimize(target: &Target<'_>) -> Result<WriteResult> {
+pub(crate) async fn optimize(target: &Target<'_>) -> Result<WriteResult> {
     let mut statement = Statement::new(target);
     let result = Box::pin(statement.rerun(Work::Optimize)).await;
     statement.finish(result).await
 }
 
 /// Compacts the files that `choose` selects, and merges all delete files and manifests.
-pub async fn compact(target: &Target<'_>, choose: Choose<'_>) -> Result<WriteResult> {
+pub(crate) async fn compact(target: &Target<'_>, choose: Choose<'_>) -> Result<WriteResult> {
     let mut statement = Statement::new(target);
     let result = Box::pin(statement.rerun(Work::Compact(choose))).await;
     statement.finish(result).await
 }
 
 /// Loads the catalog's current state of a table. A cached one could make a `DELETE` miss rows.
-pub async fn load(query: &Query, name: &TableName) -> Result<Arc<Table>> {
+pub(crate) async fn load(query: &Query, name: &TableName) -> Result<Arc<Table>> {
     query.permit(Access::Write)?;
     let lakehouse = &query.service.lakehouse;
     let table = lakehouse.load(&query.caller, name, Access::Write, Freshness::Revalidate).await?;
@@ -131,7 +131,7 @@ pub async fn load(query: &Query, name: &TableName) -> Result<Arc<Table>> {
 }
 
 /// Loads a table again, and fails if its name now belongs to another table.
-pub async fn reload(query: &Query, earlier: &Table) -> Result<Arc<Table>> {
+pub(crate) async fn reload(query: &Query, earlier: &Table) -> Result<Arc<Table>> {
     let table = load(query, &earlier.name).await?;
     if table.metadata.uuid() != earlier.metadata.uuid() {
         let name = &table.name;

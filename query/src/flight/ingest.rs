@@ -23,7 +23,7 @@ use crate::service::Query;
 use crate::write::{self, TableDefinition, Target};
 
 /// Returns the number of rows.
-pub async fn ingest(
+pub(crate) async fn ingest(
     call: &Call,
     command: CommandStatementIngest,
     upload: Messages<FlightData>,

@@ -32,7 +32,7 @@ pub fn schema(command: &Command) -> Result<SchemaRef> {
 }
 
 /// The rows of a listing, as far as the caller may see them.
-pub async fn list(query: &Query, command: Command) -> Result<RecordBatch> {
+pub(crate) async fn list(query: &Query, command: Command) -> Result<RecordBatch> {
     let built = match command {
         Command::CommandGetCatalogs(command) => {
             let mut builder = command.into_builder();

@@ -36,7 +36,7 @@ pub fn for_java(parameters: &Schema) -> Schema {
 }
 
 /// The uploaded values, or `None` if there is no column.
-pub async fn receive(
+pub(crate) async fn receive(
     call: &Call,
     sql: &str,
     upload: Messages<FlightData>,

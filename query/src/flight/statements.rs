@@ -54,7 +54,7 @@ impl Statement {
 }
 
 /// Describes a statement without running it.
-pub async fn prepare(
+pub(crate) async fn prepare(
     call: &Call,
     statement: Statement,
 ) -> Result<ActionCreatePreparedStatementResult> {
@@ -72,7 +72,7 @@ pub async fn prepare(
 }
 
 /// Returns a new handle, which holds the uploaded values.
-pub async fn bind(
+pub(crate) async fn bind(
     call: &Call,
     statement: Statement,
     upload: Messages<FlightData>,
@@ -89,7 +89,7 @@ pub async fn bind(
 }
 
 /// Returns the encoded schema of the result, and the ticket for its rows.
-pub async fn start(call: &Call, statement: Statement) -> Result<(Bytes, Bytes)> {
+pub(crate) async fn start(call: &Call, statement: Statement) -> Result<(Bytes, Bytes)> {
     let query = call.begin(&statement.sql).await?;
     let description = sql::describe(&query, &statement.sql).await?;
     if description.is_query {
@@ -111,7 +111,7 @@ pub async fn start(call: &Call, statement: Statement) -> Result<(Bytes, Bytes)> 
 }
 
 /// The rows of a ticket.
-pub async fn fetch(call: &Call, statement: Statement) -> Result<Messages<FlightData>> {
+pub(crate) async fn fetch(call: &Call, statement: Statement) -> Result<Messages<FlightData>> {
     if let Some(result) = &statement.result {
         return Ok(messages::from_batch(messages::from_ipc(result)?));
     }
@@ -126,7 +126,7 @@ pub async fn fetch(call: &Call, statement: Statement) -> Result<Messages<FlightD
 }
 
 /// Runs a statement once for each row of parameters, and returns the number of changed rows.
-pub async fn update(
+pub(crate) async fn update(
     call: &Call,
     statement: Statement,
     upload: Messages<FlightData>,

@@ -22,7 +22,7 @@ use crate::service::Query;
 use crate::sql::{Output, type_name};
 
 /// The response for `output`. In the format JSON, the members of `extra` join the result's object.
-pub async fn respond(
+pub(crate) async fn respond(
     query: Arc<Query>,
     headers: &HeaderMap,
     output: Output,

@@ -13,7 +13,7 @@ use crate::error::{QueryError, Result};
 const NOT_WESTERN: &[u8] = b"\x81\x8d\x8f\x90\x9d\x82\x83";
 
 /// The file as valid UTF-8. A byte order mark takes precedence over `given`.
-pub async fn to_utf8(
+pub(crate) async fn to_utf8(
     mut file: Spool,
     given: Option<&'static Encoding>,
     detected: &mut Detected,

@@ -33,7 +33,11 @@ const BATCH_ROWS_MAX: u64 = 8192;
 const BATCH_BLOCKS: u64 = 8;
 
 /// Reads the footer. `bytes_max` limits the size of the pages after decompression.
-pub async fn survey(file: Spool, table: Option<&SchemaRef>, bytes_max: u64) -> Result<Source> {
+pub(crate) async fn survey(
+    file: Spool,
+    table: Option<&SchemaRef>,
+    bytes_max: u64,
+) -> Result<Source> {
     let source = file.clone();
     let metadata = blocking(move |stop| footer(&source, bytes_max, stop)).await?;
     let row_bytes = metadata.metadata().row_groups().iter().map(row_bytes).max().unwrap_or(0);

@@ -39,7 +39,11 @@ struct History {
 }
 
 /// A page of changes.
-pub async fn delta(query: &Arc<Query>, name: &TableName, request: PageRequest) -> Result<Page> {
+pub(crate) async fn delta(
+    query: &Arc<Query>,
+    name: &TableName,
+    request: PageRequest,
+) -> Result<Page> {
     if request.columns.is_some() || request.filter.is_some() {
         let message = "delta returns all columns and rows; omit `columns` and `filter`";
         return Err(ErrorKind::InvalidInput.error(message));

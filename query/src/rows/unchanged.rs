@@ -26,7 +26,7 @@ struct Entry {
 }
 
 /// Narrows the parts that are whole files to the rows that have no equal on the other side.
-pub async fn exclude(reader: &Reader, parts: &mut Vec<Part>) -> Result<()> {
+pub(crate) async fn exclude(reader: &Reader, parts: &mut Vec<Part>) -> Result<()> {
     let mut files: Vec<_> =
         parts.iter_mut().filter(|part| matches!(part.selection, Selection::All)).collect();
     let has = |change| files.iter().any(|part| part.change == change);

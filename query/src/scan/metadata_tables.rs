@@ -20,7 +20,10 @@ use crate::error::{ErrorKind, Result};
 use crate::lakehouse::Table;
 
 /// The metadata table named by what follows the `$`.
-pub async fn metadata_table(table: Arc<Table>, kind: &str) -> Result<Arc<dyn TableProvider>> {
+pub(crate) async fn metadata_table(
+    table: Arc<Table>,
+    kind: &str,
+) -> Result<Arc<dyn TableProvider>> {
     let columns = match kind {
         "snapshots" => snapshots(&table)?,
         "files" => files(&table).await?,

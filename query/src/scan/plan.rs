@@ -37,7 +37,7 @@ impl LiveFile {
 }
 
 /// [`plan_files_in`] the table's current schema.
-pub async fn plan_files(
+pub(crate) async fn plan_files(
     table: &Table,
     snapshot: &Snapshot,
     filters: &[Expr],
@@ -47,7 +47,7 @@ pub async fn plan_files(
 
 /// The files of `snapshot` that may hold rows that pass `filters`, sorted by location.
 /// The filters name columns of `schema`, and the caller must still apply them.
-pub async fn plan_files_in(
+pub(crate) async fn plan_files_in(
     table: &Table,
     snapshot: &Snapshot,
     schema: &Schema,

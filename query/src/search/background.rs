@@ -13,7 +13,7 @@ use crate::service::{Query, QueryOptions, Service};
 use crate::write;
 
 /// Runs until the process ends.
-pub async fn build_in_background(service: Arc<Service>) {
+pub(crate) async fn build_in_background(service: Arc<Service>) {
     loop {
         let (name, caller) = service.searches.next_build().await;
         match Box::pin(run(&service, &name, Arc::clone(&caller))).await {

@@ -35,7 +35,7 @@ pub struct Summary {
 }
 
 /// Records an index's definition, in which `options` replace earlier values, and indexes the current snapshot.
-pub async fn create_index(
+pub(crate) async fn create_index(
     query: &Arc<Query>,
     scan: TableScan,
     column: usize,
@@ -70,7 +70,11 @@ pub async fn create_index(
 }
 
 /// Removes the index of one column, or of all. A table without one is `NotFound`.
-pub async fn drop_index(query: &Query, scan: &TableScan, column: Option<usize>) -> Result<()> {
+pub(crate) async fn drop_index(
+    query: &Query,
+    scan: &TableScan,
+    column: Option<usize>,
+) -> Result<()> {
     let (table, columns) = (scan.table(), scan.iceberg_schema().as_struct().fields());
     let mut fields = defined_fields(table);
     fields.retain(|&field_id| column.is_none_or(|column| columns[column].id == field_id));

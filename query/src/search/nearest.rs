@@ -57,7 +57,7 @@ impl Found {
 }
 
 /// The `k` nearest rows that pass the filter, or all of them if there are fewer.
-pub async fn nearest(source: &Source, request: &Request<'_>) -> Result<Found> {
+pub(crate) async fn nearest(source: &Source, request: &Request<'_>) -> Result<Found> {
     let service = &source.query.service;
     let counters = &service.searches.counters;
     let field_id = vector_field(&source.scan, request.column)?;

@@ -37,7 +37,7 @@ fn texts<T: AsRef<str>>(values: impl IntoIterator<Item = T>) -> ArrayRef {
 }
 
 /// The rows of a listing. Without a name, it covers the request's default catalog and schema, or else all.
-pub async fn show(query: &Arc<Query>, show: &Show) -> Result<RecordBatch> {
+pub(crate) async fn show(query: &Arc<Query>, show: &Show) -> Result<RecordBatch> {
     let (lakehouse, defaults) = (&query.service.lakehouse, &query.options.defaults);
     let mut rows: Vec<Vec<String>> = Vec::new();
     match show {
@@ -104,7 +104,7 @@ async fn describe_table(
 }
 
 /// Carries out a statement that returns nothing.
-pub async fn define(query: &Arc<Query>, define: Define) -> Result<()> {
+pub(crate) async fn define(query: &Arc<Query>, define: Define) -> Result<()> {
     let (lakehouse, caller) = (&query.service.lakehouse, &query.caller);
     query.permit(Access::Admin)?;
     let (outcome, tolerated) = match define {

@@ -92,7 +92,7 @@ pub fn columns() -> SchemaRef {
 }
 
 /// Returns when the index has been committed.
-pub async fn create(query: &Arc<Query>, statement: CreateIndex) -> Result<RecordBatch> {
+pub(crate) async fn create(query: &Arc<Query>, statement: CreateIndex) -> Result<RecordBatch> {
     let scan = load(query, &statement.table).await?;
     let column = column_index(scan.columns().fields(), &statement.column)?;
     let summary = search::create_index(query, scan, column, &statement.options).await?;
@@ -106,7 +106,7 @@ pub async fn create(query: &Arc<Query>, statement: CreateIndex) -> Result<Record
 }
 
 /// `IF EXISTS` tolerates a missing index, but not a missing table.
-pub async fn drop(query: &Arc<Query>, statement: DropIndex) -> Result<()> {
+pub(crate) async fn drop(query: &Arc<Query>, statement: DropIndex) -> Result<()> {
     let scan = load(query, &statement.table).await?;
     let column = statement.column.map(|name| column_index(scan.columns().fields(), &name));
     match search::drop_index(query, &scan, column.transpose()?).await {

@@ -15,7 +15,7 @@ use datafusion::logical_expr::{Join, JoinType, LogicalPlan, Projection};
 use self::estimate::Estimator;
 
 /// An optimised plan with the same rows and, by the estimates, smaller intermediate results.
-pub async fn reorder(plan: LogicalPlan) -> Result<LogicalPlan> {
+pub(crate) async fn reorder(plan: LogicalPlan) -> Result<LogicalPlan> {
     let (mut joins, mut scans) = (0, Vec::new());
     plan.apply_with_subqueries(|node| {
         match node {

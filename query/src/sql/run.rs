@@ -41,7 +41,7 @@ pub fn analyze(state: &SessionState, plan: LogicalPlan) -> Result<LogicalPlan> {
 }
 
 /// Optimises and starts a plan that [`analyze`] returned.
-pub async fn start(
+pub(crate) async fn start(
     mut state: SessionState,
     plan: LogicalPlan,
 ) -> Result<SendableRecordBatchStream> {

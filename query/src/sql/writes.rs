@@ -85,7 +85,7 @@ async fn plan_rows(
 }
 
 /// The plan in which the types of the statement's parameters can be found, if it has one.
-pub async fn describe(query: &Arc<Query>, statement: Write) -> Result<Option<LogicalPlan>> {
+pub(crate) async fn describe(query: &Arc<Query>, statement: Write) -> Result<Option<LogicalPlan>> {
     query.permit(Access::Write)?;
     let name = target(query, &statement)?;
     Ok(match statement {
@@ -99,7 +99,7 @@ pub async fn describe(query: &Arc<Query>, statement: Write) -> Result<Option<Log
 }
 
 /// Runs the statement and commits it.
-pub async fn execute(
+pub(crate) async fn execute(
     query: &Arc<Query>,
     statement: &Write,
     parameters: &Parameters,

@@ -12,7 +12,7 @@ use crate::service::Query;
 /// The property of a namespace or a table that holds its creation time, in milliseconds since the epoch.
 pub const CREATED_AT: &str = "nilas.vectors.created-at-ms";
 
-pub async fn create(query: &Query, mut input: Input<'_>) -> Result<Value> {
+pub(crate) async fn create(query: &Query, mut input: Input<'_>) -> Result<Value> {
     let name = Name::new(&input.required::<String>("vectorBucketName")?)?;
     input.finish()?;
     let properties = [(CREATED_AT, query.service.clock.wall().0.to_string())];
@@ -20,13 +20,13 @@ pub async fn create(query: &Query, mut input: Input<'_>) -> Result<Value> {
     Ok(json!({"vectorBucketArn": name.bucket_arn()}))
 }
 
-pub async fn get(query: &Query, mut input: Input<'_>) -> Result<Value> {
+pub(crate) async fn get(query: &Query, mut input: Input<'_>) -> Result<Value> {
     let name = Name::of_bucket(&mut input)?;
     input.finish()?;
     Ok(json!({"vectorBucket": summary(query, &name).await?}))
 }
 
-pub async fn list(query: &Query, mut input: Input<'_>) -> Result<Value> {
+pub(crate) async fn list(query: &Query, mut input: Input<'_>) -> Result<Value> {
     let page = Page::of(&mut input)?;
     input.finish()?;
     let (lakehouse, catalog) = (&query.service.lakehouse, catalog(query)?);
@@ -43,7 +43,7 @@ pub async fn list(query: &Query, mut input: Input<'_>) -> Result<Value> {
     Ok(json!({"vectorBuckets": buckets, "nextToken": names.get(page.size)}))
 }
 
-pub async fn delete(query: &Query, mut input: Input<'_>) -> Result<Value> {
+pub(crate) async fn delete(query: &Query, mut input: Input<'_>) -> Result<Value> {
     let name = Name::of_bucket(&mut input)?;
     input.finish()?;
     change(query, &name, NamespaceChange::Drop).await?;
@@ -51,7 +51,7 @@ pub async fn delete(query: &Query, mut input: Input<'_>) -> Result<Value> {
 }
 
 /// Describes a bucket, or fails if the caller sees none of this name.
-pub async fn summary(query: &Query, name: &Name) -> Result<Value> {
+pub(crate) async fn summary(query: &Query, name: &Name) -> Result<Value> {
     let (lakehouse, namespace) = (&query.service.lakehouse, [name.escaped()]);
     let properties =
         lakehouse.namespace_properties(&query.caller, &catalog(query)?, &namespace).await?;

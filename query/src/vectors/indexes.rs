@@ -20,7 +20,7 @@ const DIMENSION_MAX: usize = 4096;
 const NON_FILTERABLE_KEYS_MAX: usize = 10;
 const METADATA_KEY_CHARACTERS_MAX: usize = 63;
 
-pub async fn create(query: &Arc<Query>, mut input: Input<'_>) -> Result<Value> {
+pub(crate) async fn create(query: &Arc<Query>, mut input: Input<'_>) -> Result<Value> {
     let bucket = Name::of_bucket(&mut input)?;
     let name = IndexName { bucket, index: Name::new(&input.required::<String>("indexName")?)? };
     if input.required::<String>("dataType")? != "float32" {
@@ -49,7 +49,7 @@ fn non_filterable_keys(configuration: &str) -> Result<Vec<String>> {
     Ok(keys)
 }
 
-pub async fn get(query: &Query, mut input: Input<'_>) -> Result<Value> {
+pub(crate) async fn get(query: &Query, mut input: Input<'_>) -> Result<Value> {
     let name = IndexName::of(&mut input)?;
     input.finish()?;
     let index = Index::load(query, &name, Access::Read).await?;
@@ -65,7 +65,7 @@ pub async fn get(query: &Query, mut input: Input<'_>) -> Result<Value> {
     Ok(json!({"index": output}))
 }
 
-pub async fn list(query: &Query, mut input: Input<'_>) -> Result<Value> {
+pub(crate) async fn list(query: &Query, mut input: Input<'_>) -> Result<Value> {
     let (bucket, page) = (Name::of_bucket(&mut input)?, Page::of(&mut input)?);
     input.finish()?;
     // Some catalogs list a namespace that does not exist as empty.
@@ -85,7 +85,7 @@ pub async fn list(query: &Query, mut input: Input<'_>) -> Result<Value> {
     Ok(json!({"indexes": indexes}))
 }
 
-pub async fn delete(query: &Query, mut input: Input<'_>) -> Result<Value> {
+pub(crate) async fn delete(query: &Query, mut input: Input<'_>) -> Result<Value> {
     let name = IndexName::of(&mut input)?.table(query)?;
     input.finish()?;
     let (lakehouse, caller) = (&query.service.lakehouse, &query.caller);

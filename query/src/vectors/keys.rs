@@ -24,7 +24,7 @@ pub fn digest(key: &str) -> [u8; 16] {
 }
 
 /// Every live row that holds one of `keys`, after the index of that key.
-pub async fn find(source: &Source, keys: &[&str]) -> Result<Vec<(usize, Row)>> {
+pub(crate) async fn find(source: &Source, keys: &[&str]) -> Result<Vec<(usize, Row)>> {
     let digests: Vec<[u8; 16]> = keys.iter().map(|key| digest(key)).collect();
     let mut found = Vec::new();
     for (file, task) in source.files().iter().enumerate() {

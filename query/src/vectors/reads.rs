@@ -76,7 +76,7 @@ impl Wanted {
     }
 }
 
-pub async fn get(query: &Arc<Query>, mut input: Input<'_>) -> Result<Response> {
+pub(crate) async fn get(query: &Arc<Query>, mut input: Input<'_>) -> Result<Response> {
     let (name, wanted) = (IndexName::of(&mut input)?, Wanted::of(&mut input)?);
     let keys = input.keys(GET_KEYS_MAX)?;
     input.finish()?;
@@ -90,7 +90,7 @@ pub async fn get(query: &Arc<Query>, mut input: Input<'_>) -> Result<Response> {
     respond(&source, &rows, wanted, |_| {}).await
 }
 
-pub async fn list(query: &Arc<Query>, mut input: Input<'_>) -> Result<Response> {
+pub(crate) async fn list(query: &Arc<Query>, mut input: Input<'_>) -> Result<Response> {
     let (name, wanted) = (IndexName::of(&mut input)?, Wanted::of(&mut input)?);
     let size = input.number("maxResults", 1..=PAGE_VECTORS_MAX)?.unwrap_or(PAGE_VECTORS_DEFAULT);
     let (segment, token) = (Segment::of(&mut input)?, input.optional::<String>("nextToken")?);
@@ -100,7 +100,7 @@ pub async fn list(query: &Arc<Query>, mut input: Input<'_>) -> Result<Response> 
     respond(&cursor.source, &rows, wanted, |output| output.next_token = next_token).await
 }
 
-pub async fn nearest(query: &Arc<Query>, mut input: Input<'_>) -> Result<Response> {
+pub(crate) async fn nearest(query: &Arc<Query>, mut input: Input<'_>) -> Result<Response> {
     let name = IndexName::of(&mut input)?;
     let wanted = Wanted { data: false, metadata: input.flag("returnMetadata")? };
     let has_distances = input.flag("returnDistance")?;

@@ -52,7 +52,7 @@ struct Content {
     metadata: Option<String>,
 }
 
-pub async fn put(query: &Query, mut input: Input<'_>) -> Result<Write> {
+pub(crate) async fn put(query: &Query, mut input: Input<'_>) -> Result<Write> {
     let name = IndexName::of(&mut input)?;
     let vectors: Vec<&RawValue> = input.required("vectors")?;
     input.finish()?;
@@ -104,7 +104,7 @@ fn check_metadata(text: &str) -> Result<()> {
     if is_too_large { Err(too_large()) } else { Ok(()) }
 }
 
-pub async fn delete(query: &Query, mut input: Input<'_>) -> Result<Write> {
+pub(crate) async fn delete(query: &Query, mut input: Input<'_>) -> Result<Write> {
     let (name, keys) = (IndexName::of(&mut input)?, input.keys(KEYS_MAX)?);
     input.finish()?;
     let index = Index::load(query, &name, Access::Write).await?;
@@ -127,7 +127,7 @@ impl Write {
 }
 
 /// Commits writes to one table as if they ran in order.
-pub async fn commit(query: &Arc<Query>, writes: &[Write]) -> Result<()> {
+pub(crate) async fn commit(query: &Arc<Query>, writes: &[Write]) -> Result<()> {
     let checked = &writes[0].table;
     let changes = writes.iter().flat_map(|write| &write.changes);
     let last: BTreeMap<&str, _> = changes.map(|(key, content)| (key.as_str(), content)).collect();

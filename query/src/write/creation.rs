@@ -13,7 +13,7 @@ use crate::lakehouse::{Access, Table, TableName};
 use crate::service::Query;
 
 /// Creates an empty table. An existing one is a [`ErrorKind::Conflict`].
-pub async fn create_table(
+pub(crate) async fn create_table(
     query: &Arc<Query>,
     name: &TableName,
     definition: TableDefinition,
@@ -23,7 +23,7 @@ pub async fn create_table(
 }
 
 /// Creates a table with rows. `rows` is called again only if another request creates the table too.
-pub async fn create_with_rows(
+pub(crate) async fn create_with_rows(
     target: &Target<'_>,
     mut definition: TableDefinition,
     rows: Plan<'_>,

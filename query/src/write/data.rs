@@ -43,7 +43,7 @@ pub enum Order {
 }
 
 /// Writes `rows` under the table's current schema and partition spec.
-pub async fn write_rows(
+pub(crate) async fn write_rows(
     query: &Query,
     table: &Table,
     rows: impl Stream<Item = Result<RecordBatch>> + Send + 'static,

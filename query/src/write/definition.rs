@@ -42,7 +42,7 @@ pub fn creation(name: &TableName, definition: TableDefinition) -> Result<TableCr
 }
 
 /// Adds an optional column after the last one.
-pub async fn add_column(query: &Arc<Query>, name: &TableName, field: Field) -> Result<()> {
+pub(crate) async fn add_column(query: &Arc<Query>, name: &TableName, field: Field) -> Result<()> {
     if !field.is_nullable() {
         return Err(ErrorKind::Unsupported
             .error("a new column cannot be NOT NULL, because existing rows have no value for it"));

@@ -33,7 +33,7 @@ const BATCH_POSITIONS_MAX: usize = 8192;
 const FILE_BYTES: usize = 256;
 
 /// Runs `plan` on `table` and writes the files of its changes.
-pub async fn write_changes(
+pub(crate) async fn write_changes(
     query: &Query,
     table: &Arc<Table>,
     plan: Plan<'_>,
@@ -103,7 +103,7 @@ impl Positions {
 }
 
 /// A delete file applies only within the spec and partition of its data file, so it copies both.
-pub async fn write_positions(
+pub(crate) async fn write_positions(
     query: &Query,
     table: &Table,
     mut files: BTreeMap<String, RoaringTreemap>,

@@ -24,7 +24,7 @@ const ENTRIES_PER_MANIFEST_MAX: usize = 4096;
 const LOADS_IN_FLIGHT_MAX: usize = 16;
 
 /// The manifests of the current snapshot that list live files.
-pub async fn current(table: &Table) -> Result<Vec<ManifestFile>> {
+pub(crate) async fn current(table: &Table) -> Result<Vec<ManifestFile>> {
     let Some(snapshot) = table.metadata.current_snapshot() else { return Ok(Vec::new()) };
     let list = table.manifest_list(snapshot).await?;
     let live =

@@ -40,7 +40,7 @@ pub type Choose<'a> =
     &'a (dyn Fn(Arc<Table>) -> BoxFuture<'a, Result<Option<Compaction>>> + Send + Sync);
 
 /// Writes the files of the compaction that `choose` plans.
-pub async fn compact_part(
+pub(crate) async fn compact_part(
     query: &Arc<Query>,
     table: &Arc<Table>,
     choose: Choose<'_>,
@@ -69,7 +69,7 @@ pub fn is_small(table: &Table, task: &FileTask) -> Result<bool> {
 }
 
 /// Writes the files of a compaction of the current snapshot.
-pub async fn compact(
+pub(crate) async fn compact(
     query: &Arc<Query>,
     table: &Arc<Table>,
     uncommitted: &mut Uncommitted,

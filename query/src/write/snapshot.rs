@@ -60,7 +60,7 @@ impl Changes {
 }
 
 /// Uploads the metadata files of a new snapshot. `properties` join its summary.
-pub async fn write_snapshot(
+pub(crate) async fn write_snapshot(
     table: &Table,
     changes: &Changes,
     properties: Vec<(String, String)>,

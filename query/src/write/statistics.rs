@@ -33,7 +33,7 @@ pub struct IndexBlob {
 }
 
 /// Commits updates that add no snapshot and may be applied twice. Returns the table as it is afterwards.
-pub async fn update_metadata(
+pub(crate) async fn update_metadata(
     query: &Query,
     table: &Table,
     updates: Vec<TableUpdate>,
@@ -59,7 +59,7 @@ pub async fn update_metadata(
 }
 
 /// Registers an index with its snapshot, unless `check` fails for the current table, and removes old index files.
-pub async fn store_index(
+pub(crate) async fn store_index(
     query: &Query,
     built_for: &Table,
     index: IndexBlob,
@@ -94,7 +94,7 @@ pub async fn store_index(
 }
 
 /// Removes the indexes of some fields from every statistics file, and the table properties `removals`.
-pub async fn remove_indexes(
+pub(crate) async fn remove_indexes(
     query: &Query,
     table: &Table,
     fields: &[i32],

@@ -106,7 +106,7 @@ impl Created {
 }
 
 /// Deletes files, and stops at the first failure. A missing file counts as deleted.
-pub async fn delete_files(store: Arc<dyn ObjectStore>, files: Vec<Path>) -> Result<()> {
+pub(crate) async fn delete_files(store: Arc<dyn ObjectStore>, files: Vec<Path>) -> Result<()> {
     let deletes = stream::iter(files).map(move |path| {
         let store = store.clone();
         async move { store.delete(&path).await }

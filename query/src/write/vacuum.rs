@@ -24,7 +24,7 @@ use crate::service::Query;
 const MEMBER_BYTES: usize = 64;
 
 /// Expires snapshots by the table's retention. The result's `rows` counts the deleted files.
-pub async fn vacuum(target: &Target<'_>) -> Result<WriteResult> {
+pub(crate) async fn vacuum(target: &Target<'_>) -> Result<WriteResult> {
     match expire(target.query, target.name, Clock::system().wall().0 as i64).await? {
         Some(cleanup) => Box::pin(cleanup.delete_unused(target.query)).await,
         None => Ok(WriteResult::default()),
@@ -46,7 +46,11 @@ impl Cleanup {
 }
 
 /// The first half: removes the snapshots that had expired at `now_ms`, if there are any.
-pub async fn expire(query: &Query, name: &TableName, now_ms: i64) -> Result<Option<Cleanup>> {
+pub(crate) async fn expire(
+    query: &Query,
+    name: &TableName,
+    now_ms: i64,
+) -> Result<Option<Cleanup>> {
     let mut table = load(query, name).await?;
     let mut retries = Retries::new(&table)?;
     loop {
