@@ -1,12 +1,15 @@
 //! Runs the checks of the tree, each under its heading and with its time. A failure does not stop the
 //! other steps, except for a failed build. The last line counts the tests.
 
+mod background;
+mod clippy;
 mod count;
 mod demo;
 mod end_to_end;
 mod plan;
 mod python_lint;
 mod rust_tests;
+mod simulations;
 mod step;
 
 use std::io;
@@ -19,21 +22,9 @@ use nilas_base::Clock;
 pub use plan::{Plan, STEPS};
 
 use crate::tidy::{self, Weight};
+use background::Background;
 use count::Count;
 use step::Verifier;
-
-/// Simulator seeds in CI, and in the long suite.
-const SEEDS: &str = "500";
-const LONG_SEEDS: &str = "6000";
-/// The same for clusters. Only the long suite has some of more than five nodes.
-const CLUSTER_SEEDS: &[&str] = &["sim", "--cluster", "--seeds", "800"];
-const LONG_CLUSTER_SEEDS: &[&str] = &["sim", "--cluster", "--large", "--seeds", "20000"];
-/// The same for write-back.
-const WRITE_BACK_SEEDS: &str = "400";
-const LONG_WRITE_BACK_SEEDS: &str = "20000";
-/// The same for block devices.
-const BLOCK_SEEDS: &str = "250";
-const LONG_BLOCK_SEEDS: &str = "10000";
 
 /// Runs CI's checks in the tree at `root`; `quick` leaves out what needs Python. Returns whether all passed.
 pub fn run(root: &Path, quick: bool) -> bool {
@@ -77,22 +68,18 @@ fn build_and_test(
             return;
         }
     }
-    if plan.includes("simulation") {
-        let seeds = if plan.long { LONG_SEEDS } else { SEEDS };
-        verifier.step("simulation", || step::cargo(root, &["sim", "--seeds", seeds]));
-        let arguments = if plan.long { LONG_CLUSTER_SEEDS } else { CLUSTER_SEEDS };
-        verifier.step("cluster-sim", || step::cargo(root, arguments));
-        let seeds = if plan.long { LONG_WRITE_BACK_SEEDS } else { WRITE_BACK_SEEDS };
-        let arguments = ["sim", "--write-back", "--seeds", seeds];
-        verifier.step("write-back-sim", || step::cargo(root, &arguments));
-        let seeds = if plan.long { LONG_BLOCK_SEEDS } else { BLOCK_SEEDS };
-        verifier.step("block-sim", || step::cargo(root, &["sim", "--block", "--seeds", seeds]));
-    }
     if plan.includes("demo") {
         verifier.step("demo", || demo::check(root));
     }
+    let mut steps = Vec::new();
+    if plan.includes("simulation") {
+        steps.extend(simulations::steps(root, plan.long));
+    }
+    if plan.includes("clippy") {
+        steps.push(("clippy", clippy::command(root, executables.is_some())));
+    }
     thread::scope(|scope| {
-        let clippy = plan.includes("clippy").then(|| scope.spawn(|| clippy(root)));
+        let background = Background::start(scope, steps);
         if let Some(executables) = executables.filter(|_| plan.includes("rust")) {
             verifier.step("rust", || rust_tests::run(&executables, plan));
         }
@@ -101,9 +88,7 @@ fn build_and_test(
             Some(Err(error)) => verifier.step("python", || Err(error)),
             None => {}
         }
-        if let Some(clippy) = clippy {
-            verifier.step("clippy", || clippy.join().expect("running clippy does not panic"));
-        }
+        background.finish(verifier);
     });
 }
 
@@ -114,13 +99,6 @@ fn python_steps(verifier: &mut Verifier, root: &Path, plan: &Plan, python: &Path
     if plan.includes("end-to-end") {
         verifier.step("end-to-end", || end_to_end::run(root, python, plan));
     }
-}
-
-/// Runs at the lowest priority, in the time that the tests spend waiting.
-fn clippy(root: &Path) -> io::Result<Count> {
-    // On Linux this applies to the calling thread and to the processes that it starts.
-    rustix::process::nice(19)?;
-    step::cargo(root, &["clippy", "--quiet", "--workspace", "--all-targets", "--", "-Dwarnings"])
 }
 
 /// A minimal installation of Rust comes without the formatter and the linter.

@@ -1,0 +1,22 @@
+//! The simulator's runs, with their seeds in CI and in the long suite.
+
+use std::path::Path;
+use std::process::Command;
+
+use super::step;
+
+/// The step, its arguments in CI, and those in the long suite, which alone has clusters of more than five nodes.
+const RUNS: [(&str, &str, &str); 4] = [
+    ("simulation", "--seeds 500", "--seeds 6000"),
+    ("cluster-sim", "--cluster --seeds 800", "--cluster --large --seeds 20000"),
+    ("write-back-sim", "--write-back --seeds 400", "--write-back --seeds 20000"),
+    ("block-sim", "--block --seeds 250", "--block --seeds 10000"),
+];
+
+pub(super) fn steps(root: &Path, is_long: bool) -> [(&'static str, Command); 4] {
+    RUNS.map(|(name, default, long)| {
+        let mut cargo = step::cargo_command(root);
+        cargo.arg("sim").args(if is_long { long } else { default }.split(' '));
+        (name, cargo)
+    })
+}
