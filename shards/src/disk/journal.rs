@@ -107,7 +107,8 @@ pub struct JournalUsage {
     pub error: Option<i32>,
     /// Checkpoints that have ended.
     pub checkpoints: u64,
-    /// Whether it failed because no batch fitted beside those that count.
+    /// Whether it fails because no batch fitted beside those that count. This is set before the area is voided, and
+    /// `has_failed` after.
     pub is_full: bool,
     /// Whether, having failed, it could have that noted in the area. Until then a start would believe what it held
     /// before it failed, if the area can then be written.

@@ -72,13 +72,13 @@ impl Writer {
 
     /// Has nothing believed any more that the area holds, as soon as that can be written.
     pub(super) async fn give_up(mut self, stop: Stop) {
+        self.core.state.borrow_mut().usage.is_full = matches!(stop, Stop::Full);
         let mut is_void = self.write_void().await;
         let note = |is_void| {
             let mut state = self.core.state.borrow_mut();
             state.usage.is_void = is_void;
-            match &stop {
-                Stop::Full => state.usage.is_full = true,
-                Stop::Unwritable(cause) => state.usage.error = cause.raw_os_error(),
+            if let Stop::Unwritable(cause) = &stop {
+                state.usage.error = cause.raw_os_error();
             }
             state.fail();
         };

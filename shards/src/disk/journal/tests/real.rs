@@ -46,7 +46,7 @@ fn play(body: RingBody, seed: u64) -> Vec<Replay> {
         if rng.chance(1, 2) {
             reactor.block_on(history.flush(journal));
         }
-        is_spoilt = was_damaged || journal.has_failed();
+        is_spoilt = was_damaged || journal.usage().is_full || journal.has_failed();
         opened.kill();
         let bytes = bench.bytes();
         if rng.chance(1, 3) {

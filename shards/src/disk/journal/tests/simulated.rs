@@ -290,6 +290,37 @@ fn simulated_writes_that_go_elsewhere_are_never_told_durable(seeds: u64) {
     assert!(all.whole > 0 && all.void > seeds / 10, "{all:?}");
 }
 
+/// Appends without checkpoints, and kills the process when the log is reported full or after `steps_max` steps.
+/// Returns the steps taken and what the next opening finds.
+fn fill_and_kill(steps_max: u64) -> (u64, Replay) {
+    let Play { world, file, .. } = Play::new(0, Trouble::Nothing);
+    let open = |reactor: &Reactor| {
+        let (reactor, file, place) = (reactor.clone(), file.clone(), place(SEGMENTS));
+        world.block_on(super::bench::open(JournalConfig { reactor, file, place, owner: OWNER }))
+    };
+    let reactor = world.reactor();
+    let (journal, _) = open(&reactor);
+    let writer = journal.clone();
+    reactor.spawn(async move { while writer.append_durably(&[&[7; 100]]).await.is_ok() {} });
+    let mut steps = 0;
+    while steps < steps_max && !journal.usage().is_full {
+        world.step();
+        steps += 1;
+    }
+    drop(journal);
+    world.remove_reactor(&reactor);
+    (steps, open(&world.reactor()).1)
+}
+
+/// A kill can fall between the writes that void the area, so `has_failed` comes too late to explain a void journal.
+#[test]
+fn simulated_a_full_log_is_reported_before_the_area_is_voided() {
+    let (steps, replay) = fill_and_kill(100_000);
+    assert_eq!(replay, Replay::Damaged(Damage::Void));
+    let (_, replay) = fill_and_kill(steps - 1);
+    assert!(matches!(replay, Replay::Whole(_)), "{replay:?}");
+}
+
 macro_rules! with_few_and_many_seeds {
     ($($name:ident)*) => {
         mod few_seeds {
