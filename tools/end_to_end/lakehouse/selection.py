@@ -12,7 +12,14 @@ import pytest
 
 # Workers take these files first, so that none of them is left running alone at the end.
 SLOWEST_FILES = [
+    "test_wal.py",
     "test_instructions.py",
+    "test_search.py",
+    "test_table_reports.py",
+    "test_docs_examples.py",
+    "test_eviction.py",
+    "test_printed_instructions.py",
+    "test_search_graphs.py",
     "test_device_faults.py",
     "test_write_back_operation.py",
     "test_write_back_outage.py",
@@ -26,6 +33,9 @@ SLOWEST_FILES = [
     "test_heat.py",
     "test_many_manifests.py",
     "test_origin_engines.py",
+    "test_write_back_setup.py",
+    "test_named_logs.py",
+    "test_write_back_objects.py",
 ]
 
 
