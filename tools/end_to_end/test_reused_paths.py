@@ -379,6 +379,34 @@ def test_what_changed_while_the_node_was_stopped_is_revalidated_and_nothing_else
             assert not [each for each in proxy.since(mark) if name_of(same) in each["path"]]
 
 
+@pytest.mark.parametrize("last_news", ["listing", "missing named table", "empty listing"])
+def test_a_file_that_left_its_table_while_the_node_was_stopped_is_dropped_whatever_is_learned_last(last_news, origin, proxy, tmp_path):
+    device = Device(proxy, tmp_path, "auto", keys={**LEAST, "cache.mutable_ttl": "0s"})
+    with ScriptedCatalog() as catalog:
+        lake = Lake(origin, catalog)
+        table = lake.table(OLD)
+        # Outside the table's folders, only the whole catalog can show that no table lists the file.
+        outside = table.put(f"{table.location}-outside/x.parquet", body := parquet(OLD))
+        table.commit([File(outside, len(body), len(OLD))])
+        if last_news != "empty listing":
+            lake.settings[0]["include"] = [f"n.{name_of(table)}"]
+        with device.node(catalogs=lake.settings) as lake.node:
+            lake.publish(table)
+            assert lake.stale([outside]) == []
+            until_nothing_is_written(lake.node)
+        bucket, key = place(outside)
+        origin.boto3().delete_object(Bucket=bucket, Key=key)
+        if last_news == "listing":
+            table = lake.table(NEW, like=table)
+            catalog.put_table("n", name_of(table), table.metadata_location, table.metadata)
+        else:
+            catalog.drop_table("n", name_of(table))
+        catalog.play("*/tables/*" if last_news == "missing named table" else "/v1/namespaces", delay=1)
+        with device.node(catalogs=lake.settings) as node, contextlib.closing(Client(node.endpoint)) as client:
+            until("the device is recovered", lambda: is_recovered(node), SECONDS_MAX)
+            until("the deleted file is not served", lambda: client.ask("GET", target(key)).status == 404, SECONDS_MAX)
+
+
 def test_the_catalog_proxy_shows_a_table_that_changed_at_the_same_metadata_location(tmp_path):
     with CallerCatalog() as upstream:
         settings = upstream.settings(proxy_ttl="0s")

@@ -6,6 +6,7 @@ import contextlib
 import json
 import subprocess
 import threading
+import urllib.parse
 
 import pyarrow
 import pyarrow.parquet
@@ -239,8 +240,10 @@ def test_what_a_catalog_vouched_for_outlives_the_node_as_long_as_nobody_says_oth
         direct.delete_object(Bucket=OBJECT_BUCKET, Key=key)
         with device.node(catalogs=[settings]) as node:
             wait_until_warm(node, {name: table.metadata_location})
-            with pytest.raises(node.endpoint.boto3().exceptions.NoSuchKey):
-                get(node, key)
+            # A named table can be warm before the catalog is listed, and only then is the file known to be in no table.
+            path = target(urllib.parse.quote(key))
+            with contextlib.closing(Client(node.endpoint)) as client:
+                until("the deleted file is not served", lambda: client.ask("GET", path).status == 404, 30)
         with device.node() as node, pytest.raises(node.endpoint.boto3().exceptions.NoSuchKey):
             get(node, key)
 

@@ -101,7 +101,10 @@ impl Indexer {
         let mut rest = Duration::ZERO;
         let mut told = Vouchers::default();
         loop {
-            self.shelf.changed().await;
+            tokio::select! {
+                () = self.shelf.changed() => {}
+                () = self.catalogs.may_be_complete() => {}
+            }
             tokio::time::sleep(rest.max(GATHER)).await;
             let (news, scanning) = timed(|| self.news(&shown));
             let Built { mapper, news, left, spent } = self.build(news).await;
@@ -188,9 +191,7 @@ impl Indexer {
         let is_whole = catalogs.iter().all(|catalog| {
             let names = catalog.tables.keys().cloned();
             let mut ids = names.map(|name| TableId { catalog: Arc::clone(&catalog.name), name });
-            catalog.listed_at.is_some()
-                && catalog.listing_troubles.is_empty()
-                && ids.all(|id| whole.contains_key(&id))
+            catalog.is_listed() && ids.all(|id| whole.contains_key(&id))
         });
         (roots, is_whole)
     }

@@ -8,7 +8,7 @@ use nilas_cache::cluster::Cluster;
 use nilas_cache::port::pressure::Pressure;
 use nilas_iceberg::catalog::TableName;
 use tokio::runtime::Handle;
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc};
 
 use super::client::Client;
 use super::commit::OpenTable;
@@ -29,6 +29,7 @@ pub const EVENTS_WAITING_MAX: usize = 4;
 pub struct Catalogs {
     watched: Arc<[Watched]>,
     latest: Latest,
+    completed: Arc<Notify>,
     /// Whose members hints are passed on to.
     cluster: Arc<OnceLock<Cluster>>,
 }
@@ -62,6 +63,7 @@ impl Catalogs {
         (clock, mut rng): (&Clock, Rng),
         events: mpsc::Sender<CatalogEvent>,
     ) -> Result<Catalogs, String> {
+        let completed = Arc::new(Notify::new());
         let mut watched = Vec::with_capacity(settings.len());
         for settings in settings {
             let settings = Arc::new(settings.clone());
@@ -75,13 +77,14 @@ impl Catalogs {
                 status: Arc::clone(&status),
                 hints: queue,
                 events: events.clone(),
+                completed: Arc::clone(&completed),
                 clock: clock.clone(),
                 rng: Rng::from_seed(rng.next_u64()),
             });
             runtime.spawn(watcher.run());
             watched.push(Watched { settings, status, hints });
         }
-        Ok(Catalogs { watched: watched.into(), ..Catalogs::default() })
+        Ok(Catalogs { watched: watched.into(), completed, ..Catalogs::default() })
     }
 
     /// Starts the proxies that are configured; inside a tokio runtime.
@@ -95,6 +98,12 @@ impl Catalogs {
     /// What is shown of each, in the order of the configuration.
     pub fn snapshots(&self) -> Vec<CatalogSnapshot> {
         self.watched.iter().map(|one| one.status.snapshot()).collect()
+    }
+
+    /// Waits until all tables may be known although none has changed: a listing has become complete, or a table that
+    /// was expected does not exist. For one caller.
+    pub(crate) async fn may_be_complete(&self) {
+        self.completed.notified().await;
     }
 
     /// What a catalog last said of a table, where the facts are kept here.

@@ -122,6 +122,11 @@ impl CatalogSnapshot {
     pub fn count(&self, what: CatalogCount) -> u64 {
         self.counts[what as usize]
     }
+
+    /// Whether there has been a listing, and the last one was complete.
+    pub(crate) fn is_listed(&self) -> bool {
+        self.listed_at.is_some() && self.listing_troubles.is_empty()
+    }
 }
 
 /// The status of one catalog.

@@ -54,9 +54,8 @@ pub async fn log_unmatched(
         tokio::time::sleep(wait).await;
         wait = WAIT_MAX.min(wait * 2);
         for snapshot in watched.snapshots() {
-            let is_complete = snapshot.listed_at.is_some() && snapshot.listing_troubles.is_empty();
             let position = pending.iter().position(|settings| *settings.name == *snapshot.name);
-            let Some(position) = position.filter(|_| is_complete) else { continue };
+            let Some(position) = position.filter(|_| snapshot.is_listed()) else { continue };
             let settings = pending.remove(position);
             // The watcher itself reports a missing table that `include` names exactly.
             let mut tables = discovery::named_tables(&settings);

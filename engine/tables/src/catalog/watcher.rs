@@ -1,17 +1,18 @@
 //! The story of one catalog: list its tables, ask for each again and again, tell what is new. Questions run
 //! beside each other, up to a bound; everything is decided here, one end of a question at a time.
 
+mod request;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use nilas_base::{Clock, HashMap, Monotonic, Rng};
 use nilas_iceberg::catalog::{
-    CatalogError, Listed, LoadedTable, Routes, StorageCredentials, TableAnswer, TableName,
-    credentials_answer,
+    Listed, LoadedTable, Routes, StorageCredentials, TableAnswer, TableName,
 };
 use nilas_iceberg::change::{is_numbered_metadata, table_version};
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc};
 use tokio::task::{Id, JoinError, JoinSet};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -24,6 +25,7 @@ use super::schedule::{Ended, Intervals, Schedule, Task};
 use super::settings::CatalogSettings;
 use super::status::{CatalogCount, CatalogStatus, TableStatus};
 use super::trouble::{Trouble, is_login_failure};
+use request::{Found, Outcome, list, load, renew};
 
 /// How long lent credentials are taken for good that do not say when they end: the shortest that AWS lends any for.
 const CREDENTIALS_LIFE_ASSUMED: Duration = Duration::from_secs(15 * 60);
@@ -34,30 +36,6 @@ const RENEWAL_INTERVAL_MIN: Duration = Duration::from_secs(10);
 /// How long a watcher sleeps that has nothing planned, and at least before it looks again.
 const SLEEP_MAX: Duration = Duration::from_secs(60);
 const SLEEP_MIN: Duration = Duration::from_millis(1);
-
-/// What came of a task.
-enum Found {
-    /// The first `/v1/config` alone, so that named tables need not wait for a listing.
-    Routes(Routes),
-    Listed {
-        routes: Routes,
-        listed: Listed,
-    },
-    Table(TableAnswer),
-    Credentials(StorageCredentials),
-}
-
-impl Found {
-    /// A listing in part is to be done again sooner.
-    fn ended(&self) -> Ended {
-        match self {
-            Found::Listed { listed, .. } if !listed.troubles.is_empty() => Ended::Refused,
-            _ => Ended::Well,
-        }
-    }
-}
-
-type Outcome = Result<Found, Trouble>;
 
 /// What is known of a table.
 #[derive(Default)]
@@ -82,6 +60,7 @@ pub(super) struct WatcherParts {
     pub(super) status: Arc<CatalogStatus>,
     pub(super) hints: HintQueue,
     pub(super) events: mpsc::Sender<CatalogEvent>,
+    pub(super) completed: Arc<Notify>,
     pub(super) clock: Clock,
     pub(super) rng: Rng,
 }
@@ -94,6 +73,8 @@ pub(super) struct Watcher {
     status: Arc<CatalogStatus>,
     hints: HintQueue,
     events: mpsc::Sender<CatalogEvent>,
+    /// See `Catalogs::may_be_complete`.
+    completed: Arc<Notify>,
     clock: Clock,
     schedule: Schedule,
     routes: Option<Arc<Routes>>,
@@ -113,7 +94,7 @@ struct NobodyListens;
 
 impl Watcher {
     pub(super) fn new(parts: WatcherParts) -> Watcher {
-        let WatcherParts { settings, client, status, hints, events, clock, rng } = parts;
+        let WatcherParts { settings, client, status, hints, events, completed, clock, rng } = parts;
         let intervals = Intervals {
             poll: settings.poll_interval,
             listing: settings.listing_interval,
@@ -130,6 +111,7 @@ impl Watcher {
             status,
             hints,
             events,
+            completed,
             clock,
             routes: None,
             known: HashMap::default(),
@@ -281,9 +263,13 @@ impl Watcher {
             self.tell_trouble(None, cause.clone()).await?;
         }
         let mut shown = self.status.shown();
+        let was_listed = shown.is_listed();
         shown.listed_at = Some(self.clock.wall());
         (shown.namespaces, shown.views) = (listed.namespaces, listed.views);
         shown.listing_troubles = listed.troubles;
+        if shown.is_listed() && !was_listed {
+            self.completed.notify_one();
+        }
         self.routes = Some(Arc::new(routes));
         Ok(())
     }
@@ -418,7 +404,9 @@ impl Watcher {
         }
         self.hinted.remove(&table);
         self.schedule.forget(&Task::Renew(table.clone()));
-        self.status.shown().tables.remove(&table);
+        if self.status.shown().tables.remove(&table).is_some() {
+            self.completed.notify_one();
+        }
         let was_seen = self.known.remove(&table).is_some_and(|known| known.state.is_some());
         if !was_seen {
             return Ok(());
@@ -453,40 +441,4 @@ impl Watcher {
     async fn tell(&self, event: CatalogEvent) -> Result<(), NobodyListens> {
         self.events.send(event).await.map_err(|_| NobodyListens)
     }
-}
-
-async fn list(client: &Client, settings: &Arc<CatalogSettings>) -> Outcome {
-    let routes = client.routes(settings).await?;
-    let listed = discovery::list(client, settings, &routes).await?;
-    Ok(Found::Listed { routes, listed })
-}
-
-async fn load(
-    client: &Client,
-    routes: &Routes,
-    table: &TableName,
-    etag: Option<String>,
-) -> Outcome {
-    let answer = client.ask(&routes.table(table, etag.as_deref())).await?;
-    Ok(Found::Table(TableAnswer::read(&answer, etag.is_some())?))
-}
-
-/// New credentials: from where they are given alone, else with the whole table, unchanged or not.
-async fn renew(client: &Client, routes: &Routes, table: &TableName) -> Outcome {
-    if let Some(question) = routes.credentials(table) {
-        match credentials_answer(&client.ask(&question).await?) {
-            Ok(credentials) if !credentials.is_empty() => {
-                return Ok(Found::Credentials(credentials));
-            }
-            // It says that it has this, and has it not.
-            Ok(_)
-            | Err(
-                CatalogError::Missing { .. }
-                | CatalogError::Refused { .. }
-                | CatalogError::Failed { status: 501, .. },
-            ) => {}
-            Err(error) => return Err(error.into()),
-        }
-    }
-    load(client, routes, table, None).await
 }

@@ -1,0 +1,73 @@
+//! The requests that a watcher sends to its catalog, and their results.
+
+use std::sync::Arc;
+
+use nilas_iceberg::catalog::{
+    CatalogError, Listed, Routes, StorageCredentials, TableAnswer, TableName, credentials_answer,
+};
+
+use crate::catalog::client::Client;
+use crate::catalog::discovery;
+use crate::catalog::schedule::Ended;
+use crate::catalog::settings::CatalogSettings;
+use crate::catalog::trouble::Trouble;
+
+/// What came of a task.
+pub(super) enum Found {
+    /// The first `/v1/config` alone, so that named tables need not wait for a listing.
+    Routes(Routes),
+    Listed {
+        routes: Routes,
+        listed: Listed,
+    },
+    Table(TableAnswer),
+    Credentials(StorageCredentials),
+}
+
+impl Found {
+    /// A listing in part is to be done again sooner.
+    pub(super) fn ended(&self) -> Ended {
+        match self {
+            Found::Listed { listed, .. } if !listed.troubles.is_empty() => Ended::Refused,
+            _ => Ended::Well,
+        }
+    }
+}
+
+pub(super) type Outcome = Result<Found, Trouble>;
+
+pub(super) async fn list(client: &Client, settings: &Arc<CatalogSettings>) -> Outcome {
+    let routes = client.routes(settings).await?;
+    let listed = discovery::list(client, settings, &routes).await?;
+    Ok(Found::Listed { routes, listed })
+}
+
+pub(super) async fn load(
+    client: &Client,
+    routes: &Routes,
+    table: &TableName,
+    etag: Option<String>,
+) -> Outcome {
+    let answer = client.ask(&routes.table(table, etag.as_deref())).await?;
+    Ok(Found::Table(TableAnswer::read(&answer, etag.is_some())?))
+}
+
+/// New credentials: from where they are given alone, else with the whole table, unchanged or not.
+pub(super) async fn renew(client: &Client, routes: &Routes, table: &TableName) -> Outcome {
+    if let Some(question) = routes.credentials(table) {
+        match credentials_answer(&client.ask(&question).await?) {
+            Ok(credentials) if !credentials.is_empty() => {
+                return Ok(Found::Credentials(credentials));
+            }
+            // It says that it has this, and has it not.
+            Ok(_)
+            | Err(
+                CatalogError::Missing { .. }
+                | CatalogError::Refused { .. }
+                | CatalogError::Failed { status: 501, .. },
+            ) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    load(client, routes, table, None).await
+}
