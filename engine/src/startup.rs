@@ -11,6 +11,7 @@ mod device;
 pub mod diagnosis;
 mod directory;
 mod generate;
+mod listeners;
 mod log;
 mod memory;
 pub(crate) mod port;
@@ -73,10 +74,8 @@ pub fn probe(config: &Config) -> Result<ProbeReport, Refusal> {
     }
     findings.extend(device::probe(config));
     findings.extend(write_back::check(config, false).and_then(Result::err));
-    findings.extend(port::probe("server.listen", "--listen", config.server.listen).err());
-    findings.extend(config.server.unix_socket.as_ref().and_then(unix_socket::probe));
-    findings.extend(port::probe("server.admin", "--server.admin", config.server.admin).err());
-    findings.extend(config.cluster.iter().flat_map(cluster::probe));
+    findings.extend(listeners::all(config).iter().filter_map(listeners::Listener::probe));
+    findings.extend(config.cluster.as_ref().and_then(cluster::exposed_secret));
     findings.extend(config.server.tls.as_ref().and_then(unusable_tls));
     findings.extend(config.wal.iter().filter_map(unusable_wal_ca));
     findings.extend(config.log.audit_file.as_deref().and_then(audit::probe));

@@ -7,6 +7,7 @@ import re
 import resource
 import shutil
 import socket
+import subprocess
 import tempfile
 
 import pytest
@@ -105,6 +106,43 @@ def test_the_port_and_device_of_another_node(site):
     with site.node():
         found = site.findings({"server.admin": "127.0.0.1:0"})
     assert set(found) == {"listen", "disk"} and all("another process" in each for each in found.values())
+
+
+def block_keys(site, bucket=OBJECT_BUCKET):
+    return {
+        "write_back.path": site.folder / "store",
+        "write_back.bytes": "256MiB",
+        "write_back.layout": f"{bucket}/doctor/{site.folder.name}.json",
+        "block.location": f"s3://{bucket}/doctor/{site.folder.name}",
+        "block.listen": f"127.0.0.1:{free_ports(1)[0]}",
+        "block.unix_socket": site.folder / "nbd.sock",
+    }
+
+
+@pytest.mark.parametrize("key", ["block.listen", "block.unix_socket", "catalog.0.proxy_listen"])
+def test_the_doctor_and_the_check_find_every_taken_listener(site, key):
+    site.keys |= block_keys(site)
+    with socket.create_server(("127.0.0.1", 0)) as port, socket.create_server(str(site.folder / "taken"), family=socket.AF_UNIX):
+        taken = site.folder / "taken" if key.endswith("socket") else f"127.0.0.1:{port.getsockname()[1]}"
+        (site.catalog if key.startswith("catalog") else site.keys)[key.removeprefix("catalog.0.")] = taken
+        site.finds("listen", f"{key}.*another process.*Fix: .*set {key}")
+        check = subprocess.run([SERVER, "--config", site.write(), "--check"], env=environment(), capture_output=True, text=True)
+    assert check.returncode == 1 and re.search(f"error: .*{key}.*another process", check.stdout), check.stdout
+
+
+def test_the_nbd_listeners_of_a_running_node_are_no_finding(site):
+    site.keys |= block_keys(site)
+    with site.node():
+        assert "listen" not in site.findings()
+
+
+@pytest.mark.parametrize("key", ["write_back.layout", "block.location", "wal"])
+def test_a_missing_bucket_that_the_node_writes_to(site, key):
+    site.keys |= block_keys(site)
+    stream = {"name": "orders", "connection": f"host=127.0.0.1 port={free_ports(1)[0]} user=nilas", "location": "s3://absent/wal"}
+    absent = block_keys(site, "absent") | {"wal": [stream]}
+    assert "origin" not in site.findings()
+    assert re.search(f"no bucket .absent. .{key}.*Fix: Create", site.findings({key: absent[key]})["origin"])
 
 
 def test_small_memlock(site):

@@ -1,7 +1,8 @@
 //! `nilas doctor`: runs every check for a configuration and prints each finding with its fix.
 //! The machine's checks are the server's start-up probes (`nilas_engine::startup::diagnosis`);
-//! `origin`, `clock`, `cluster`, `write_back`, `wal` and `query` use the network. Nothing is written anywhere.
+//! `origin`, `buckets`, `clock`, `cluster`, `write_back`, `wal` and `query` use the network. Nothing is written anywhere.
 
+mod buckets;
 mod clock;
 mod cluster;
 mod origin;
@@ -94,6 +95,7 @@ impl DoctorArguments {
         for task in remote {
             checks.push(task.await.expect("a check does not panic"));
         }
+        checks.extend(buckets::missing(config, timeout).await);
         let unmatched = unmatched.await.expect("a check does not panic");
         checks.extend(unmatched.into_iter().map(|finding| Check::found("tables", finding)));
         if !config.buckets_read_only.is_empty()

@@ -7,7 +7,7 @@ use nilas_base::MIB;
 use nilas_config::{ClusterConfig, Config};
 use nilas_shards::Finding;
 
-use super::{port, warning};
+use super::warning;
 use crate::cluster::{identity, seeds};
 
 /// The log of this node's invalidations (16 MiB and its index), and the membership.
@@ -19,12 +19,6 @@ const SHARD_BYTES: u64 = 3 * MIB / 2;
 pub(super) fn memory_bytes(config: &Config) -> u64 {
     let shards = u64::from(config.server.shard_count);
     config.cluster.as_ref().map_or(0, |_| NODE_BYTES + shards * SHARD_BYTES)
-}
-
-/// Checks the peer port and the secret file's permissions.
-pub(super) fn probe(config: &ClusterConfig) -> impl Iterator<Item = Finding> {
-    let taken = port::probe("cluster.listen", "--cluster.listen", config.listen).err();
-    taken.into_iter().chain(exposed_secret(config))
 }
 
 pub(super) fn exposed_secret(config: &ClusterConfig) -> Option<Finding> {

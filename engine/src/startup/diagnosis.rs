@@ -11,7 +11,8 @@ use nilas_shards::device::{
 use nilas_shards::{Finding, RingChoice, Severity};
 use serde_json::Value;
 
-use super::{audit, device, directory, port, unix_socket, warning, write_back};
+use super::listeners::{self, Listener};
+use super::{audit, device, directory, warning, write_back};
 
 /// The result of one check.
 #[derive(Debug)]
@@ -59,7 +60,7 @@ pub fn machine(config: &Config, running: Option<&Value>) -> Vec<Check> {
     let shortage = super::memory_finding(config)
         .filter(|it| running.is_none() || it.severity == Severity::Fatal);
     checks.push(Check::new("memory", shortage, "the memory budgets fit"));
-    checks.extend(listeners(config, &is_held));
+    checks.extend(listeners::all(config).iter().map(|it| listen(it, is_held(&it.key))));
     checks.extend(disk(config, is_held("disk.path")));
     checks.extend(store(config, is_held("write_back.path")));
     checks.extend(files(config));
@@ -102,28 +103,11 @@ fn ring(config: &Config) -> Vec<Check> {
     checks
 }
 
-fn listeners(config: &Config, is_held: &dyn Fn(&str) -> bool) -> Vec<Check> {
-    let check = |key: &str, place: String, probe: &dyn Fn() -> Option<Finding>| match is_held(key) {
-        true => {
-            Check::new("listen", None, format!("{place} ({key}) is in use by the running node"))
-        }
-        false => Check::new("listen", probe(), format!("{place} ({key}) is free")),
-    };
-    let tcp = |key: &str, address: std::net::SocketAddr| {
-        check(key, address.to_string(), &|| port::probe(key, &format!("--{key}"), address).err())
-    };
-    let server = &config.server;
-    let mut checks = vec![tcp("server.listen", server.listen), tcp("server.admin", server.admin)];
-    checks.extend(config.cluster.as_ref().map(|cluster| tcp("cluster.listen", cluster.listen)));
-    for (number, catalog) in config.catalogs.iter().enumerate() {
-        let key = format!("catalog.{number}.proxy_listen");
-        checks.extend(catalog.proxy.as_ref().map(|proxy| tcp(&key, proxy.listen)));
+fn listen(listener: &Listener<'_>, is_held: bool) -> Check {
+    match is_held {
+        true => Check::new("listen", None, format!("{listener} is in use by the running node")),
+        false => Check::new("listen", listener.probe(), format!("{listener} is free")),
     }
-    if let Some(socket) = &server.unix_socket {
-        let place = socket.path.display().to_string();
-        checks.push(check("server.unix_socket", place, &|| unix_socket::probe(socket)));
-    }
-    checks
 }
 
 fn disk(config: &Config, is_held: bool) -> Vec<Check> {

@@ -6,11 +6,12 @@ use nilas_shards::Finding;
 use super::fatal;
 use crate::startup::socket_file;
 
-/// Looks at the path.
-pub(super) fn probe(config: &UnixSocketConfig) -> Option<Finding> {
+/// Looks at the path, which `key` sets.
+pub(super) fn probe(key: &str, config: &UnixSocketConfig) -> Option<Finding> {
     let error = socket_file::look(&config.path).err()?;
-    let cause = format!("server.unix_socket {}: {error}.", config.path.display());
-    Some(fatal(cause, "Clients would be unable to connect to the socket.", error.cure().to_owned()))
+    let cause = format!("{key} {}: {error}.", config.path.display());
+    let cure = error.cure().replace("server.unix_socket", key);
+    Some(fatal(cause, "Clients would be unable to connect to the socket.", cure))
 }
 
 #[cfg(test)]
@@ -21,6 +22,7 @@ mod tests {
     fn a_path_that_cannot_be_taken_is_told_with_its_cure() {
         let folder = tempfile::tempdir().expect("a folder");
         let at = |name: &str| UnixSocketConfig { path: folder.path().join(name), mode: 0o660 };
+        let probe = |socket: &UnixSocketConfig| probe("server.unix_socket", socket);
         assert_eq!(probe(&at("s3.sock")), None);
         assert!(!at("s3.sock").path.exists(), "nothing is made");
         let told = probe(&at("none/s3.sock")).expect("no such folder").to_string();
