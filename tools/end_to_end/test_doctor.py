@@ -145,6 +145,24 @@ def test_a_missing_bucket_that_the_node_writes_to(site, key):
     assert re.search(f"no bucket .absent. .{key}.*Fix: Create", site.findings({key: absent[key]})["origin"])
 
 
+@pytest.mark.parametrize("key, buckets", [("buckets.allow", [TABLE_BUCKET]), ("buckets.read_only", [OBJECT_BUCKET])])
+def test_a_location_that_the_configuration_forbids(site, key, buckets):
+    site.finds("config", f"block.location.*{key}.*Fix: .*{key}", block_keys(site) | {key: buckets})
+
+
+@pytest.mark.parametrize("other", ["server.listen", "server.admin", "catalog.1.proxy_listen"])
+def test_a_catalog_proxy_on_the_port_of_another_listener(site, other):
+    site.catalog["proxy_listen"] = site.keys.get(other, f"127.0.0.1:{free_ports(1)[0]}")
+    catalogs = [site.catalog] if other in site.keys else [site.catalog, site.catalog | {"name": "second"}]
+    (path := site.write()).write_text(configuration_text(site.origin | site.keys, [], catalogs))
+    report = nilas("doctor", "--config", path, status=1).stdout
+    assert report.count("share a port") == 1 and other in report, report
+
+
+def test_a_suggestion_ends_with_its_question_mark(site):
+    site.finds("config", r"did you mean server.shards\? Fix", {"server.shard": 1})
+
+
 def test_small_memlock(site):
     found = site.findings(preexec_fn=small_memlock)
     assert re.search("16 KiB.*Fix: .*ulimit -l.*LimitMEMLOCK", found.pop("memlock"))

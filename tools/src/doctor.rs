@@ -48,7 +48,8 @@ pub(crate) struct DoctorArguments {
 
 impl DoctorArguments {
     pub(crate) fn run(self, json: bool) -> Result<Report, Failure> {
-        let invalid = |cause| {
+        let invalid = |cause: String| {
+            let cause = if cause.ends_with('?') { cause } else { cause + "." };
             let cure = "Correct the setting; `nilas config explain KEY` describes it.";
             Check::found("config", error(cause, "Nothing else was checked.", cure))
         };
@@ -56,11 +57,12 @@ impl DoctorArguments {
             Ok(config) => {
                 let mut checks = vec![Check::new("config", None, self.source.valid_text())];
                 checks.extend(config.warnings.iter().map(config_warning));
+                checks.extend(buckets::forbidden(&config));
                 checks.extend([user(&config), kernel(), memlock(&config)]);
                 checks.extend(block_on(async { Ok(self.probes(&config).await) })?);
                 checks
             }
-            Err(errors) => errors.into_iter().map(|it| invalid(it + ".")).collect(),
+            Err(errors) => errors.into_iter().map(invalid).collect(),
         };
         let count = |wanted| checks.iter().filter(|it| status(it).0 == wanted).count();
         let (errors, warnings) = (count("error"), count("warning"));

@@ -38,6 +38,7 @@ pub(super) fn all(
 ) {
     let rules = Rules { settings };
     errors.extend(rules.addresses());
+    errors.extend(rules.proxy_ports());
     errors.extend(rules.idle_keys(stores.disk.is_some()));
     errors.extend(rules.cluster());
     errors.extend(rules.nobody_to_trust());
@@ -131,6 +132,26 @@ impl Rules<'_> {
                 self.said("server", "admin")
             ),
             cure: "change one of the ports".to_owned(),
+        })
+    }
+
+    /// Refuses a catalog proxy on the port of the server or of an earlier proxy. Other sections check their own `listen`.
+    fn proxy_ports(&self) -> Option<ConfigError> {
+        let addresses = |section| {
+            self.settings.iter().filter_map(move |(id, setting)| match setting.value {
+                Value::Address(address) if id.key.key().section == section => {
+                    Some((address, format!("{} ({})", id.dotted(), setting.source)))
+                }
+                _ => None,
+            })
+        };
+        addresses("catalog").enumerate().find_map(|(earlier, (address, proxy))| {
+            let mut others = addresses("server").chain(addresses("catalog").take(earlier));
+            let (_, other) = others.find(|(other, _)| share_a_port(address, *other))?;
+            Some(ConfigError::Conflict {
+                problem: format!("{proxy} and {other} share a port"),
+                cure: "change one of the ports".to_owned(),
+            })
         })
     }
 

@@ -1,8 +1,9 @@
-//! Whether the buckets exist in which the node keeps its own objects. `origin` reports every other failure of a request.
+//! Whether the node can use the buckets in which it keeps its own objects. `origin` reports every other failure of a request.
 
 use std::time::Duration;
 
 use hyper::Method;
+use nilas_base::Glob;
 use nilas_engine::config::Config;
 use nilas_engine::origin::{OriginSettings, Routes, S3Settings};
 use nilas_engine::startup::diagnosis::Check;
@@ -10,20 +11,42 @@ use nilas_engine::startup::diagnosis::Check;
 use crate::object::Location;
 use crate::object::client::{Client, ErrorDocument, request};
 
+const IMPACT: &str = "Nothing can be stored there.";
+
+/// The buckets of block devices and WAL archives, each with its setting.
+fn locations(config: &Config) -> impl Iterator<Item = (&'static str, &String)> {
+    let block = config.block.iter().map(|it| ("block.location", &it.bucket));
+    block.chain(config.wal.iter().map(|it| ("wal.location", &it.bucket)))
+}
+
+pub(super) fn forbidden(config: &Config) -> impl Iterator<Item = Check> {
+    locations(config).filter_map(|(key, bucket)| {
+        let is_in = |globs: &[Glob]| globs.iter().any(|glob| glob.matches(bucket));
+        let (state, cure) = if !is_in(&config.buckets_allow) {
+            ("not in buckets.allow", "Add it to buckets.allow")
+        } else if is_in(&config.buckets_read_only) {
+            ("in buckets.read_only", "Remove it from buckets.read_only")
+        } else {
+            return None;
+        };
+        let cause = format!("The bucket {bucket:?} of {key} is {state}.");
+        let finding = super::error(cause, IMPACT, &format!("{cure}, or correct {key}."));
+        Some(Check::found("config", finding))
+    })
+}
+
 pub(super) async fn missing(config: &Config, timeout: Duration) -> Vec<Check> {
     let layout = config.write_back.iter().map(|it| ("write_back.layout", &it.layout_bucket));
-    let block = config.block.iter().map(|it| ("block.location", &it.bucket));
-    let wal = config.wal.iter().map(|it| ("wal.location", &it.bucket));
     let routes = Routes::new(&config.bucket_groups);
     let mut checks = Vec::new();
     let asking = async {
-        for (key, bucket) in layout.chain(block).chain(wal) {
+        for (key, bucket) in layout.chain(locations(config)) {
             if let Some(OriginSettings::S3(origin)) = config.origins().nth(routes.origin_of(bucket))
                 && is_missing(origin, bucket).await
             {
                 let cause = format!("{} has no bucket {bucket:?} ({key}).", origin.endpoint);
                 let cure = format!("Create the bucket, or correct {key}.");
-                let finding = super::error(cause, "Nothing can be stored there.", &cure);
+                let finding = super::error(cause, IMPACT, &cure);
                 checks.push(Check::found("origin", finding));
             }
         }
