@@ -208,11 +208,15 @@ pub(crate) fn a_send_that_nobody_takes_shows_no_progress_and_can_be_aborted(stag
             flag.set(true);
         });
         assert!(receive(&client, 100_000).await.len() >= 100_000);
-        reactor.sleep(Duration::from_millis(50)).await;
-        let at_rest = taken();
-        assert!(at_rest >= before + 100_000, "what was read was taken");
-        reactor.sleep(Duration::from_millis(50)).await;
-        assert_eq!(taken(), at_rest, "nobody reads on");
+        // TCP fills the receiver's buffer on its own timers. A count that never stops fails by the stage's timeout.
+        let at_rest = loop {
+            let earlier = taken();
+            reactor.sleep(Duration::from_millis(50)).await;
+            if taken() == earlier && earlier >= before + 100_000 {
+                break earlier;
+            }
+        };
+        assert!(at_rest < before + (16 << 20), "only the receiver's buffer was filled");
         let _ = receive(&client, 4 << 20).await;
         assert!(taken() > at_rest, "somebody has read on");
         assert!(!ended.get());
