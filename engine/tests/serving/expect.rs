@@ -12,6 +12,7 @@ on_both_bodies! {
     a_body_is_asked_for_before_it_is_sent
     a_body_that_comes_unasked_is_taken
     what_is_refused_by_its_head_gets_no_100
+    a_refusal_reaches_a_client_that_first_sends_a_large_body
     an_empty_body_with_an_expectation_leaves_the_connection_usable
     another_expectation_is_refused
 }
@@ -86,6 +87,20 @@ fn what_is_refused_by_its_head_gets_no_100(ring: RingBody) {
             assert_eq!(client.get(&format!("/{BUCKET}/none"), &[]).status, 404, "{case}");
         }
     }
+}
+
+fn a_refusal_reaches_a_client_that_first_sends_a_large_body(ring: RingBody) {
+    let node = TestNode::start(ring, &[]);
+    let mut client = node.client();
+    // More than the socket buffers of both ends hold.
+    let body = vec![0; 48 << 20];
+    let mut wording = client
+        .wording("PUT", &format!("/{BUCKET}/object"))
+        .header("Content-Length", &body.len().to_string());
+    wording.secret = "another".to_owned();
+    client.write(&wording.head());
+    assert!(client.try_write(&body), "the connection was reset");
+    assert_eq!(client.answer(false).code(), "SignatureDoesNotMatch");
 }
 
 fn an_empty_body_with_an_expectation_leaves_the_connection_usable(ring: RingBody) {

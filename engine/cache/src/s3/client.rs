@@ -31,8 +31,9 @@ const HEAD_BYTES_KEPT_MAX: usize = 8 << 10;
 
 /// Bytes of a refused request's body that are read and thrown away, so that the client reads the
 /// answer instead of a reset.
-const LINGER_BYTES_MAX: usize = 1 << 20;
-/// How long that may take.
+const LINGER_BYTES_MAX: usize = 256 << 20;
+/// Each so many of them must arrive within `LINGER_MAX`, so a trickle gains no time.
+const LINGER_STEP_BYTES: usize = 1 << 20;
 const LINGER_MAX: Duration = Duration::from_secs(2);
 
 /// A connection, and the bytes that came after what was read so far.
@@ -210,18 +211,25 @@ impl Client {
         if self.link.socket.shutdown(Shutdown::Write).is_err() {
             return;
         }
-        let reactor = self.shard.reactor.clone();
-        let _ = reactor
-            .timeout(LINGER_MAX, async {
-                let mut dropped_bytes = 0;
-                while dropped_bytes < LINGER_BYTES_MAX {
-                    // As heads, since a sized receive may have been given up in the middle.
-                    match self.link.socket.receive_head().await {
-                        Ok(received) if !received.is_empty() => dropped_bytes += received.len(),
-                        _ => break,
-                    }
+        for _ in 0..LINGER_BYTES_MAX / LINGER_STEP_BYTES {
+            let step = self.shard.reactor.timeout(LINGER_MAX, self.discard(LINGER_STEP_BYTES));
+            if !matches!(step.await, Ok(true)) {
+                return;
+            }
+        }
+    }
+
+    /// Reads and drops at least `count` bytes. Returns false if the connection ends first.
+    async fn discard(&self, mut count: usize) -> bool {
+        while count > 0 {
+            // As heads, since a sized receive may have been given up in the middle.
+            match self.link.socket.receive_head().await {
+                Ok(received) if !received.is_empty() => {
+                    count = count.saturating_sub(received.len())
                 }
-            })
-            .await;
+                _ => return false,
+            }
+        }
+        true
     }
 }
