@@ -53,8 +53,10 @@ fn make_environment(folder: &Path) -> io::Result<()> {
 
 fn install_venv() -> io::Result<()> {
     let missing = "python3 cannot make a virtual environment: install python3-venv";
-    succeed(Command::new("apt-get").args(["update", "--quiet=2"]), missing)?;
+    // The caller's standard output may be JSON.
+    succeed(Command::new("apt-get").args(["update", "--quiet=2"]).stdout(io::stderr()), missing)?;
     let mut install = Command::new("apt-get");
+    install.stdout(io::stderr());
     install.args(["install", "--yes", "--quiet=2", "--no-install-recommends", "python3-venv"]);
     succeed(install.env("DEBIAN_FRONTEND", "noninteractive"), missing)
 }

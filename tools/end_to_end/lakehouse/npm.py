@@ -1,7 +1,6 @@
 """Pinned npm packages, installed once under target/ and shared by test processes."""
 
 import fcntl
-import subprocess
 
 from . import programs
 from .recorder import REPOSITORY
@@ -23,6 +22,6 @@ def install(name, *pinned_packages):
         if not stamp.exists() or stamp.read_text() != wanted:
             (folder / "package.json").write_text('{"private": true}\n')
             options = ["--save-exact", "--ignore-scripts", "--no-audit", "--no-fund", "--loglevel=error"]
-            subprocess.run(["npm", "install", *options, *pinned_packages], cwd=folder, check=True)
+            programs.run_installer(["npm", "install", *options, *pinned_packages], cwd=folder)
             stamp.write_text(wanted)
     return folder

@@ -5,10 +5,12 @@ import fcntl
 import os
 import shutil
 import subprocess
+from typing import Any
 
 from .recorder import REPOSITORY
 
 ROOT = REPOSITORY / "target" / "programs"
+STANDARD_ERROR = 2
 # Arguments of `conda`.
 MDBOOK = ("mdbook", "mdbook=0.5.2")
 
@@ -39,8 +41,8 @@ def _apt_install(reason, packages):
         raise Missing(f"{reason}: sudo apt-get install {' '.join(packages)}")
     apt = ["apt-get", "--quiet=2", "--option=DPkg::Lock::Timeout=300"]
     quiet = {**os.environ, "DEBIAN_FRONTEND": "noninteractive"}
-    subprocess.run([*apt, "update"], check=True)
-    subprocess.run([*apt, "install", "--yes", "--no-install-recommends", *packages], check=True, env=quiet)
+    run_installer([*apt, "update"])
+    run_installer([*apt, "install", "--yes", "--no-install-recommends", *packages], env=quiet)
 
 
 def conda(program, pinned_package):
@@ -57,8 +59,13 @@ def conda(program, pinned_package):
         if not (folder / "bin" / program).exists():
             place = ["--root-prefix", ROOT / "mamba", "--prefix", folder]
             source = ["--override-channels", "--channel", "conda-forge", pinned_package]
-            subprocess.run(["micromamba", "create", "--yes", "--quiet", *place, *source], check=True)
+            run_installer(["micromamba", "create", "--yes", "--quiet", *place, *source])
     return str(folder / "bin" / program)
+
+
+def run_installer(command: list, **options: Any) -> None:
+    """Sends the installer's output to standard error, because the caller's standard output may be JSON."""
+    subprocess.run(command, check=True, stdout=STANDARD_ERROR, **options)
 
 
 def which(program):
