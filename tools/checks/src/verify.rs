@@ -22,8 +22,9 @@ use nilas_base::Clock;
 pub use plan::{Plan, STEPS};
 
 use crate::tidy::{self, Weight};
-use background::Background;
+use background::{Background, Job};
 use count::Count;
+use rust_tests::Executable;
 use step::Verifier;
 
 /// Runs CI's checks in the tree at `root`; `quick` leaves out what needs Python. Returns whether all passed.
@@ -71,17 +72,24 @@ fn build_and_test(
     if plan.includes("demo") {
         verifier.step("demo", || demo::check(root));
     }
-    let mut steps = Vec::new();
+    let is_built = executables.is_some();
+    let (untimed, timed): (Vec<_>, Vec<_>) =
+        executables.into_iter().flatten().partition(Executable::is_untimed);
+    let mut steps: Vec<(_, Job<'_>)> = Vec::new();
+    if plan.includes("rust") {
+        let job = |text: &mut String| rust_tests::run(&untimed, plan, |it| text.extend([it, "\n"]));
+        steps.push(("rust-untimed", Box::new(job)));
+    }
     if plan.includes("simulation") {
         steps.extend(simulations::steps(root, plan.long));
     }
     if plan.includes("clippy") {
-        steps.push(("clippy", clippy::command(root, executables.is_some())));
+        steps.push(("clippy", background::command(clippy::command(root, is_built))));
     }
     thread::scope(|scope| {
         let background = Background::start(scope, steps);
-        if let Some(executables) = executables.filter(|_| plan.includes("rust")) {
-            verifier.step("rust", || rust_tests::run(&executables, plan));
+        if plan.includes("rust") {
+            verifier.step("rust", || rust_tests::run(&timed, plan, step::say));
         }
         match python() {
             Some(Ok(python)) => python_steps(verifier, root, plan, &python),

@@ -1,48 +1,63 @@
 //! Steps that only compute. They run one after another at the lowest priority, in the time that the tests spend waiting.
 
 use std::io;
-use std::process::{Command, Output, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::mpsc::{self, Receiver};
 use std::thread::Scope;
 
 use super::count::Count;
 use super::step::{self, Verifier};
 
+/// The work of a step. It appends its output to the text.
+pub(super) type Job<'a> = Box<dyn FnOnce(&mut String) -> io::Result<Count> + Send + 'a>;
+
 /// Steps that have been started.
 pub(super) struct Background {
     names: Vec<&'static str>,
-    outputs: Receiver<io::Result<Output>>,
+    results: Receiver<(io::Result<Count>, String)>,
 }
 
 impl Background {
     pub(super) fn start<'scope>(
         scope: &'scope Scope<'scope, '_>,
-        steps: Vec<(&'static str, Command)>,
+        steps: Vec<(&'static str, Job<'scope>)>,
     ) -> Background {
-        let (names, commands): (Vec<_>, Vec<_>) = steps.into_iter().unzip();
-        let (sender, outputs) = mpsc::channel();
-        scope.spawn(move || commands.into_iter().try_for_each(|it| sender.send(run(it))));
-        Background { names, outputs }
+        let (names, jobs): (Vec<_>, Vec<_>) = steps.into_iter().unzip();
+        let (sender, results) = mpsc::channel();
+        scope.spawn(move || {
+            jobs.into_iter().try_for_each(|job| {
+                let mut output = String::new();
+                sender.send((run(job, &mut output), output))
+            })
+        });
+        Background { names, results }
     }
 
     /// Waits for each step and shows its output. The time shown is that of the wait.
     pub(super) fn finish(self, verifier: &mut Verifier) {
         for name in self.names {
             verifier.step(name, || {
-                let output = self.outputs.recv().map_err(io::Error::other)??;
-                for stream in [&output.stdout, &output.stderr] {
-                    String::from_utf8_lossy(stream).lines().for_each(step::say);
-                }
-                Ok(Count::default().with_outcome(output.status.success()))
+                let (count, output) = self.results.recv().map_err(io::Error::other)?;
+                output.lines().for_each(step::say);
+                count
             });
         }
     }
 }
 
-fn run(mut command: Command) -> io::Result<Output> {
+/// A command that counts as one test.
+pub(super) fn command<'a>(mut command: Command) -> Job<'a> {
+    Box::new(move |text| {
+        let output = command.stdin(Stdio::null()).output()?;
+        text.extend([&output.stdout, &output.stderr].map(|it| String::from_utf8_lossy(it)));
+        Ok(Count::default().with_outcome(output.status.success()))
+    })
+}
+
+fn run(job: Job<'_>, output: &mut String) -> io::Result<Count> {
     // On Linux this applies to the calling thread and to the processes that it starts.
     rustix::process::nice(19)?;
-    command.stdin(Stdio::null()).output()
+    job(output)
 }
 
 #[cfg(test)]
@@ -53,7 +68,7 @@ mod tests {
 
     fn passes(programs: &[&'static str]) -> bool {
         let mut verifier = Verifier::new(Clock::system());
-        let steps = programs.iter().map(|name| (*name, Command::new(name))).collect();
+        let steps = programs.iter().map(|name| (*name, command(Command::new(name)))).collect();
         std::thread::scope(|scope| Background::start(scope, steps).finish(&mut verifier));
         verifier.finish()
     }

@@ -9,8 +9,10 @@ use super::plan::Plan;
 use super::step;
 use crate::python;
 
-/// A file stays with one worker, which has an origin of its own.
-const IN_PARALLEL: [&str; 2] = ["--numprocesses=3", "--dist=loadfile"];
+/// A file stays with one worker, which has an origin of its own. Default tests wait about half of their time.
+const IN_PARALLEL: [&str; 2] = ["--numprocesses=4", "--dist=loadfile"];
+/// Three workers keep two cores busy with the long tests.
+const LONG_IN_PARALLEL: [&str; 2] = ["--numprocesses=3", "--dist=loadfile"];
 /// The exit status of pytest when no test is selected.
 const NO_TESTS: i32 = 5;
 
@@ -35,7 +37,8 @@ fn module(root: &Path, interpreter: &Path, name: &str) -> Command {
 }
 
 pub(super) fn run(root: &Path, interpreter: &Path, plan: &Plan) -> io::Result<Count> {
-    let length = if plan.long { "long" } else { "not long" };
+    let (length, in_parallel) =
+        if plan.long { ("long", LONG_IN_PARALLEL) } else { ("not long", IN_PARALLEL) };
     let pytest = |(company, arguments): (&str, &[&str])| {
         let mut command = module(root, interpreter, "pytest");
         command.args(["--color=no", "--durations=5"]).args(arguments);
@@ -45,5 +48,5 @@ pub(super) fn run(root: &Path, interpreter: &Path, plan: &Plan) -> io::Result<Co
         let is_empty = plan.filter().is_some() && status.code() == Some(NO_TESTS);
         Ok(if is_empty { count } else { count.with_outcome(status.success()) })
     };
-    [("not alone", &IN_PARALLEL[..]), ("alone", &[])].into_iter().map(pytest).sum()
+    [("not alone", &in_parallel[..]), ("alone", &[])].into_iter().map(pytest).sum()
 }

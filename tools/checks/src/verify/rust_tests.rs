@@ -19,6 +19,18 @@ const CHILD_PROCESS_TEST: &str = "a_confined_child";
 const MOSTLY_WAITING: [&str; 2] = ["engine/origin/nilas_origin", "engine/tables/nilas_tables"];
 const WAITING_THREADS: &str = "--test-threads=6";
 
+/// Executables, by the start of their names, in which no test has a time limit. They can run in the background.
+const UNTIMED: [&str; 8] = [
+    "ec/",
+    "engine/config/",
+    "engine/journal",
+    "iceberg/",
+    "search/",
+    "shards/area",
+    "shards/simulated_disk",
+    "sim/",
+];
+
 /// Property tests try the same cases in every run, so that a commit passes or fails. A seed in the environment replaces it.
 const PROPERTY_SEED: (&str, &str) = ("PROPTEST_RNG_SEED", "1");
 
@@ -59,13 +71,21 @@ fn executable(root: &Path, message: &Value) -> Option<Executable> {
     })
 }
 
-pub(super) fn run(executables: &[Executable], plan: &Plan) -> io::Result<Count> {
-    executables.iter().map(|executable| executable.run(plan)).sum()
+pub(super) fn run(
+    executables: &[Executable],
+    plan: &Plan,
+    mut say: impl FnMut(&str),
+) -> io::Result<Count> {
+    executables.iter().map(|executable| executable.run(plan, &mut say)).sum()
 }
 
 impl Executable {
-    /// Prints one line, or all of the output if a test fails.
-    fn run(&self, plan: &Plan) -> io::Result<Count> {
+    pub(super) fn is_untimed(&self) -> bool {
+        UNTIMED.iter().any(|start| self.name.starts_with(start))
+    }
+
+    /// Reports one line, or all of the output if a test fails.
+    fn run(&self, plan: &Plan, mut say: impl FnMut(&str)) -> io::Result<Count> {
         let mut command = Command::new(&self.path);
         command.current_dir(&self.package).stdin(Stdio::null()).arg("--quiet");
         command.args(plan.filter().filter(|word| !self.name.contains(word)));
@@ -82,17 +102,13 @@ impl Executable {
         let text = String::from_utf8_lossy(&output.stdout);
         let mut count = Count::of_line(text.trim_end().lines().last().unwrap_or_default());
         if !output.status.success() {
-            step::say(&format!(
-                "{text}{}{}",
-                String::from_utf8_lossy(&output.stderr),
-                output.status
-            ));
+            say(&format!("{text}{}{}", String::from_utf8_lossy(&output.stderr), output.status));
             count.failed = count.failed.max(1);
         }
         if count != Count::default() {
             let verdict = if count.failed == 0 { "ok" } else { "FAILED" };
             let tests = count.passed + count.failed;
-            step::say(&format!("{:<32} {tests:>4} tests {seconds:>6.1} s  {verdict}", self.name));
+            say(&format!("{:<32} {tests:>4} tests {seconds:>6.1} s  {verdict}", self.name));
         }
         Ok(count)
     }

@@ -1,8 +1,8 @@
 //! The simulator's runs, with their seeds in CI and in the long suite.
 
 use std::path::Path;
-use std::process::Command;
 
+use super::background::{self, Job};
 use super::step;
 
 /// The step, its arguments in CI, and those in the long suite, which alone has clusters of more than five nodes.
@@ -13,10 +13,10 @@ const RUNS: [(&str, &str, &str); 4] = [
     ("block-sim", "--block --seeds 250", "--block --seeds 10000"),
 ];
 
-pub(super) fn steps(root: &Path, is_long: bool) -> [(&'static str, Command); 4] {
+pub(super) fn steps<'a>(root: &Path, is_long: bool) -> [(&'static str, Job<'a>); 4] {
     RUNS.map(|(name, default, long)| {
         let mut cargo = step::cargo_command(root);
         cargo.arg("sim").args(if is_long { long } else { default }.split(' '));
-        (name, cargo)
+        (name, background::command(cargo))
     })
 }
