@@ -27,6 +27,7 @@ from lakehouse.write_back import NAMES, WriteBackCluster, delayed_uploads, refus
 pytestmark = pytest.mark.usefixtures("needs_node")
 
 LONG_SECONDS = float(os.environ.get("NILAS_WRITE_BACK_SECONDS", "3600"))
+# A takeover takes about 6 s, also on a busy machine, so the test can run beside others.
 READABLE_SECONDS_MAX = 15
 PUT_TRIES_MAX = 3
 KEYS = {
@@ -149,7 +150,6 @@ def assert_a_stale_read_would_be_noticed(load):
     assert first_violation([*history, stale]) is stale
 
 
-@pytest.mark.alone
 @pytest.mark.timeout(LONG_SECONDS + 600)
 @sizes("pace", Pace(0, 0.05, 10), Pace(LONG_SECONDS, 0.5, 10))
 def test_histories_are_linearizable_and_dirty_keys_readable_while_nodes_fail(pace, origin, tmp_path):

@@ -12,6 +12,7 @@ import pytest
 
 # Workers take these files first, so that none of them is left running alone at the end.
 SLOWEST_FILES = [
+    "test_write_back_failures.py",
     "test_wal.py",
     "test_instructions.py",
     "test_search.py",
@@ -36,6 +37,11 @@ SLOWEST_FILES = [
     "test_write_back_setup.py",
     "test_named_logs.py",
     "test_write_back_objects.py",
+    "test_block_operation.py",
+    "test_block_nbd.py",
+    "test_write_back_barrier.py",
+    "test_write_back_listing.py",
+    "test_write_back_cli.py",
 ]
 
 
