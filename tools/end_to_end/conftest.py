@@ -25,6 +25,10 @@ _exceptions = os.environ.get("no_proxy") or os.environ.get("NO_PROXY")
 if _exceptions != "*":
     os.environ["no_proxy"] = os.environ["NO_PROXY"] = ",".join(filter(None, [_exceptions, "127.0.0.1,localhost"]))
 
+# SeaweedFS needs about a sixth less CPU time if Go collects its garbage less often.
+os.environ.setdefault("GOGC", "400")
+os.environ.setdefault("GOMEMLIMIT", "2GiB")
+
 
 @pytest.hookimpl(wrapper=True)
 def pytest_pycollect_makeitem():
