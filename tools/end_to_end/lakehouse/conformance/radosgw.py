@@ -6,14 +6,13 @@ is one test's failure. Debian's packages are installed where they are missing.
 
 import base64
 import json
-import os
 import pathlib
-import shutil
 import subprocess
 import threading
 import time
 import uuid
 
+from .. import programs
 from ..endpoint import Endpoint
 from ..process import Child, accepts, free_ports
 from .user import KMS_KEYS, LIFECYCLE_DAY_SECONDS, USERS
@@ -188,9 +187,5 @@ class RadosGateway:
 
 
 def _install():
-    if all(shutil.which(name) for name in ("radosgw", "ceph-mon", "ceph-osd", "ceph")):
-        return
-    environment = {**os.environ, "DEBIAN_FRONTEND": "noninteractive"}
-    subprocess.run(["apt-get", "update", "--quiet=2"], check=True)
-    command = ["apt-get", "install", "--yes", "--quiet=2", "--no-install-recommends", *PACKAGES]
-    subprocess.run(command, check=True, env=environment)
+    for program in ("radosgw", "ceph-mon", "ceph-osd", "ceph"):
+        programs.debian(program, *PACKAGES)
