@@ -203,7 +203,11 @@ def test_the_binaries_from_a_git_url_serve_and_query_a_table(seaweed, tmp_path):
     """Installs the last commit, or that of REPOSITORY_URL, with the README's commands."""
     commands = re.findall(r"^cargo install .*", page.read("README.md"), re.MULTILINE)
     defaults = {"REPOSITORY_URL": REPOSITORY.as_uri(), "CARGO_TARGET_DIR": str(REPOSITORY / "target" / "install")}
-    output("sh", "-ec", "\n".join(commands), cwd=tmp_path, env={**defaults, **os.environ, "CARGO_INSTALL_ROOT": str(tmp_path)})
+    environment = {**defaults, **os.environ, "CARGO_INSTALL_ROOT": str(tmp_path)}
+    # Cargo does not notice a new commit of an installed repository, and would reuse the crates of the previous one.
+    for fingerprint in glob.glob("*/.fingerprint/nilas-*", root_dir=environment["CARGO_TARGET_DIR"]):
+        shutil.rmtree(os.path.join(environment["CARGO_TARGET_DIR"], fingerprint))
+    output("sh", "-ec", "\n".join(commands), cwd=tmp_path, env=environment)
     assert sorted(os.listdir(tmp_path / "bin")) == ["nilas", "nilas-query", "nilas-server"]
     table, variables = FirstTable(seaweed), {"PATH": f"{tmp_path / 'bin'}:{PATH}"}
     (tmp_path / "nilas.toml").write_text(table.configuration)
