@@ -236,6 +236,8 @@ pub struct DevicePlace {
     /// Whether all of it has its place on the disk: then what it lost is seen although it was made longer again.
     is_preallocated: bool,
     bytes: u64,
+    /// The file has shrunk and not grown since. Freeing blocks takes time, so one truncation can span several checks.
+    is_shrinking: bool,
 }
 
 impl DevicePlace {
@@ -249,7 +251,7 @@ impl DevicePlace {
         let facts = facts.filter(|facts| facts.is_file());
         let file = facts.map(|facts| (facts.dev(), facts.ino()));
         let bytes = facts.map_or(0, |facts| bytes_there(facts, is_preallocated));
-        DevicePlace { path, file, is_preallocated, bytes }
+        DevicePlace { path, file, is_preallocated, bytes, is_shrinking: false }
     }
 
     /// Looks whether the file is there, as long as it was; gives what is new.
@@ -261,7 +263,11 @@ impl DevicePlace {
                 let bytes = bytes_there(&facts, self.is_preallocated);
                 // What is written where it was lost brings some of it back.
                 let before = std::mem::replace(&mut self.bytes, bytes);
-                (bytes < before).then_some(FileLoss::Cut(bytes))
+                let is_new_loss = bytes < before && !self.is_shrinking;
+                if bytes != before {
+                    self.is_shrinking = bytes < before;
+                }
+                is_new_loss.then_some(FileLoss::Cut(bytes))
             }
             Err(error) if error.kind() != io::ErrorKind::NotFound => None,
             _ => {
@@ -394,6 +400,20 @@ mod tests {
         std::fs::rename(&path, folder.path().join("other")).expect("it can be renamed");
         std::fs::write(&path, [0; 100]).expect("it can be written");
         assert_eq!((place.look(), place.look()), (Some(FileLoss::Removed), None));
+    }
+
+    #[test]
+    fn a_truncation_that_spans_several_checks_is_reported_once() {
+        let file = tempfile::NamedTempFile::new().expect("a temporary file can be made");
+        let resize = |bytes| file.as_file().set_len(bytes).expect("it can be resized");
+        resize(100);
+        let metadata = file.as_file().metadata().expect("it is open");
+        let mut place = DevicePlace::new(file.path().to_owned(), Some(&metadata), false);
+        let reports = [60, 30, 30, 10, 10].map(|bytes| {
+            resize(bytes);
+            place.look()
+        });
+        assert_eq!(reports, [Some(FileLoss::Cut(60)), None, None, None, None]);
     }
 
     #[test]
