@@ -1,6 +1,7 @@
 """`cargo perf search` at tiny sizes, and the WordNet fixture. No figure is judged by time."""
 
 import json
+import os
 import sys
 from xml.etree import ElementTree
 
@@ -20,6 +21,15 @@ def measure(folder, *arguments):
     done = perf("search", *binaries, "--json", f"--record={folder}", "--rounds=1", *arguments, NILAS_PYTHON=sys.executable)
     line = json.loads(done.stdout)
     return {each["name"]: each["aim"] for each in line["ratios"]}, line["figures"]
+
+
+@pytest.fixture
+def one_core():
+    """Indexes are built with a thread per core. With several, usearch builds a different graph each time, and its recall varies."""
+    cores = os.sched_getaffinity(0)
+    os.sched_setaffinity(0, {min(cores)})
+    yield
+    os.sched_setaffinity(0, cores)
 
 
 def test_a_rate_is_interpolated_at_a_recall_and_never_extrapolated():
@@ -44,7 +54,7 @@ def test_wordnet_is_read_whole_and_a_text_finds_its_meaning():
 
 @pytest.mark.long
 @pytest.mark.timeout(1800)
-def test_every_part_is_measured_recorded_and_plotted(tmp_path):
+def test_every_part_is_measured_recorded_and_plotted(tmp_path, one_core):
     aims, figures = measure(tmp_path, "--scale=0.005")
     assert aims == {
         "index/query-time-at-0.95-vs-usearch": 1.429,
