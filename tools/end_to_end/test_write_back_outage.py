@@ -40,6 +40,12 @@ def assert_readable(node, objects):
     assert [key for key, body in objects.items() if node.read(key) != body] == []
 
 
+def agreement(keys, ranks):
+    """The rank correlation of the keys' order with that of their ranks."""
+    by_rank = sorted(keys, key=ranks.get)
+    return statistics.correlation(range(len(keys)), [by_rank.index(key) for key in keys])
+
+
 # Small objects fill the log of a partition, and large ones the stores.
 @sizes("filler_bytes", 30 * KIB, 4 * MIB)
 def test_an_outage_loses_nothing_and_the_backlog_drains_oldest_first(filler_bytes, origin, tmp_path):
@@ -83,7 +89,9 @@ def test_an_outage_loses_nothing_and_the_backlog_drains_oldest_first(filler_byte
         assert [key for key, body in objects.items() if cluster.at_origin(key) != body] == []
         uploads = [it["path"] for it in cluster.proxy.since(mark) if it["method"] == "PUT" and it["status"] == 200]
         assert not set(uploads) & {target(key) for key in deleted}
-        # Each node keeps its own order, so the whole is only roughly sorted. A random order gives 0.
-        correlation = statistics.correlation(range(QUEUE_KEYS), [uploads.index(target(key)) for key in queue])
-        print(f"correlation of the orders of writes and uploads: {correlation:.2f}")
+        # Each node keeps its own order, and resumes when one of its retries is due. A random order gives 0.
+        ranks = {key: uploads.index(target(key)) for key in queue}
+        shares = cluster.by_owner(queue).values()
+        correlation = sum(len(keys) * agreement(keys, ranks) for keys in shares) / QUEUE_KEYS
+        print(f"correlation of each node's orders of writes and uploads: {correlation:.2f}")
         assert correlation > 0.6

@@ -11,6 +11,8 @@ import urllib.error
 from collections.abc import Callable, Iterator
 from typing import Any
 
+from xxhash import xxh3_64_intdigest
+
 from .cli import admin, nilas
 from .client import Client, target
 from .cluster import Cluster, Member, body_of, concurrently, wait_until
@@ -141,6 +143,15 @@ class WriteBackCluster(Cluster):
     def logs(self) -> dict[int, dict]:
         """Each partition's entry in the layout object."""
         return {int(number): log for number, log in json.loads(self.at_origin(self.layout_key) or "")["logs"].items()}
+
+    def by_owner(self, keys: list[str]) -> dict[str, list[str]]:
+        """The keys that each node uploads, in the given order. The hash is that of `Layout::partition`."""
+        layout, seed = json.loads(self.at_origin(self.layout_key) or ""), xxh3_64_intdigest(OBJECT_BUCKET.encode())
+        owned: dict[str, list[str]] = {}
+        for key in keys:
+            partition = xxh3_64_intdigest(key.encode(), seed) % layout["partitions"]
+            owned.setdefault(layout["logs"][str(partition)]["active"]["owner"]["node"], []).append(key)
+        return owned
 
     @contextlib.contextmanager
     def faults(self, *rules: dict) -> Iterator[None]:
