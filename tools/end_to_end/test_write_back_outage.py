@@ -8,7 +8,7 @@ import uuid
 import pytest
 
 from lakehouse.client import target
-from lakehouse.cluster import concurrently
+from lakehouse.cluster import concurrently, wait_until
 from lakehouse.seaweed import OBJECT_BUCKET
 from lakehouse.selection import sizes
 from lakehouse.version import KIB, MIB
@@ -21,6 +21,8 @@ KEYS = {"cache.block_bytes": "1MiB", "cache.data_bytes": f"{CACHE_BYTES // MIB}M
 PUTS_MAX = 400
 # Several times as many as the nodes upload at once.
 QUEUE_KEYS = 240
+# How many of them one shard uploads at once.
+AT_ONCE = 16
 
 
 def write_until_refused(cluster, prefix, length, objects):
@@ -38,6 +40,11 @@ def write_until_refused(cluster, prefix, length, objects):
 
 def assert_readable(node, objects):
     assert [key for key, body in objects.items() if node.read(key) != body] == []
+
+
+def never_sent(keys, proxy, mark):
+    sent = {it["path"] for it in proxy.since(mark) if it["method"] == "PUT"}
+    return [key for key in keys if target(key) not in sent]
 
 
 def agreement(keys, ranks):
@@ -77,11 +84,14 @@ def test_an_outage_loses_nothing_and_the_backlog_drains_oldest_first(filler_byte
         for node in cluster:
             node.kill()
         cluster.proxy.play(*refused_uploads(prefix))
+        mark = cluster.proxy.mark()
         for name in NAMES:
             cluster.restart(name, shards=1)
         cluster.wait_until_healthy()
         assert_readable(cluster["b"], objects)
         assert cluster.at_origin(deleted[0]) == b"at the origin"
+        untried = functools.partial(never_sent, queue, cluster.proxy, mark)
+        wait_until(lambda: not untried(), untried)
 
         mark = cluster.proxy.mark()
         cluster.proxy.play(*delayed_uploads(prefix, 300))
@@ -95,3 +105,7 @@ def test_an_outage_loses_nothing_and_the_backlog_drains_oldest_first(filler_byte
         correlation = sum(len(keys) * agreement(keys, ranks) for keys in shares) / QUEUE_KEYS
         print(f"correlation of each node's orders of writes and uploads: {correlation:.2f}")
         assert correlation > 0.6
+        # Only the retry that finds the origin working again may overtake the older keys.
+        for keys in shares:
+            first = sorted(keys, key=ranks.get)[:AT_ONCE]
+            assert len(set(first) & set(keys[2 * AT_ONCE :])) <= 1, [keys.index(key) for key in first]

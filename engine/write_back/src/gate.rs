@@ -9,7 +9,7 @@ use std::time::Duration;
 use nilas_base::Monotonic;
 use nilas_cache::shard::Shard;
 use nilas_shards::Reactor;
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::{Mutex, Notify, oneshot};
 
 /// The weight of the uploads in flight. Urgent ones may add as much again.
 const WEIGHT_MAX: usize = 64;
@@ -43,6 +43,9 @@ pub(crate) struct Gate {
     changed: Notify,
     /// Wakes the uploads that pause after a failure, when one such has succeeded.
     pub(crate) recovered: Notify,
+    /// Held during the retry of a declined upload. Pauses end in any order, so without it young keys would take all turns
+    /// when the origin recovers. It is not ranked, because an old key that always fails must not keep the others out.
+    pub(crate) retry: Mutex<()>,
 }
 
 /// The right to send, until it is dropped.
@@ -66,6 +69,7 @@ impl Gate {
             next_probe: Cell::new(None),
             changed: Notify::new(),
             recovered: Notify::new(),
+            retry: Mutex::new(()),
         });
         shard.spawn(Rc::clone(&gate).give_turns());
         gate

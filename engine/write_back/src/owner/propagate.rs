@@ -130,14 +130,18 @@ impl Partition {
 
     async fn run(self: Rc<Self>, name: Name, work: Rc<Work>) {
         let (mut origin, mut failures) = (Origin::default(), 0);
-        let gate = self.service.gate(&name.bucket);
+        let (gate, reactor) = (self.service.gate(&name.bucket), &self.service.shard.reactor);
+        let mut retry = None;
         while !self.log.is_closed() {
             let Some(version) = self.state().version(&name).cloned() else { break };
             if self.state().keys()[&name].is_delayed() {
+                drop(retry.take());
                 work.changed.notified().await;
                 continue;
             }
-            let failure = match self.send_version(&name, &version, &work, &mut origin).await {
+            let sent = self.send_version(&name, &version, &work, &mut origin).await;
+            drop(retry.take());
+            let failure = match sent {
                 Ok(is_sent) => {
                     if is_sent && std::mem::take(&mut failures) > 0 && work.stuck.take().is_none() {
                         gate.recovered.notify_waiters();
@@ -157,13 +161,21 @@ impl Partition {
                 continue;
             }
             let is_stuck = work.stuck.borrow().is_some();
-            let limit = if self.is_urgent(&work) { URGENT_PAUSE_MAX } else { limit };
+            let is_urgent = self.is_urgent(&work);
+            let pause = self.pause(failures, if is_urgent { URGENT_PAUSE_MAX } else { limit });
+            let paused = async {
+                reactor.sleep(pause).await;
+                if failure == SendFailure::Declined && !is_urgent {
+                    let rest = limit.saturating_sub(pause);
+                    retry = reactor.timeout(rest, gate.retry.lock()).await.ok();
+                }
+            };
             tokio::select! {
                 biased;
                 () = work.hurried.notified() => {}
                 () = work.changed.notified(), if is_stuck => {}
                 () = gate.recovered.notified(), if !is_stuck => {}
-                () = self.service.shard.reactor.sleep(self.pause(failures, limit)) => {}
+                () = paused => {}
             }
         }
         origin.upload.into_iter().for_each(|(_, id)| self.abort_upload(&name, id));
