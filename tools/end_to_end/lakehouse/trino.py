@@ -4,13 +4,14 @@ import contextlib
 import json
 import pathlib
 import re
+import time
 import urllib.request
 from collections.abc import Mapping
 from typing import Any, Self
 
 from . import programs
 from .cli import environment
-from .client import until
+from .client import LOOK_SECONDS, until
 from .endpoint import REGION, Endpoint
 from .process import Child, free_ports
 from .seaweed import TABLE_BUCKET, Seaweed
@@ -19,6 +20,7 @@ VERSION = "434"
 # Arguments of `programs.conda`.
 PACKAGE = ("java", f"trino-server={VERSION}")
 START_SECONDS_MAX = 1200
+DISCOVERY_SECONDS_MAX = 120
 RESPONSE_SECONDS_MAX = 300
 JVM_OPTIONS = ["-Dconfig=etc/config.properties", "-Dfile.encoding=UTF-8", "-Duser.timezone=UTC"]
 JVM_OPTIONS += ["-Djdk.attach.allowAttachSelf=true", "-XX:+UseG1GC", "-XX:+ExitOnOutOfMemoryError"]
@@ -71,6 +73,21 @@ class Trino:
     def sql(self, text: str, schema: str | None = None, catalog: str = "lake") -> list[list[Any]]:
         """The rows of a statement, as Trino's JSON has them: decimals and times are strings, and binary is Base64."""
         headers = HEADERS | {"X-Trino-Catalog": catalog} | ({"X-Trino-Schema": schema} if schema else {})
+        deadline = time.monotonic() + DISCOVERY_SECONDS_MAX
+        while True:
+            try:
+                return self._execute(text, headers)
+            except TrinoFailed as failure:
+                # The coordinator discovers each node, and later its catalogs, some seconds after the start. No query
+                # shows the catalogs of a node, and a statement that fails this way has changed nothing.
+                if failure.name != "NO_NODES_AVAILABLE" or time.monotonic() > deadline:
+                    raise
+            time.sleep(LOOK_SECONDS)
+
+    def stop(self) -> None:
+        self._stack.close()
+
+    def _execute(self, text: str, headers: dict[str, str]) -> list[list[Any]]:
         rows: list[list[Any]] = []
         page = _fetch(f"{self.url}/v1/statement", text.encode(), headers)
         while "error" not in page:
@@ -80,21 +97,12 @@ class Trino:
             page = _fetch(page["nextUri"], None, headers)
         raise TrinoFailed(page["error"])
 
-    def stop(self) -> None:
-        self._stack.close()
-
     def _is_ready(self) -> bool:
         for server in self.servers:
             assert server.process.poll() is None, server.text()[-4000:]
         if not all("SERVER STARTED" in server.text() for server in self.servers):
             return False
-        try:
-            return self.sql("SELECT count(*) FROM system.runtime.nodes WHERE state = 'active'") == [[len(self.servers)]]
-        except TrinoFailed as failure:
-            # The coordinator discovers the nodes, itself included, some seconds after its start.
-            if failure.name != "NO_NODES_AVAILABLE":
-                raise
-            return False
+        return self.sql("SELECT count(*) FROM system.runtime.nodes WHERE state = 'active'") == [[len(self.servers)]]
 
     def __enter__(self) -> Self:
         return self
