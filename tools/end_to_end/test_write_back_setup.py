@@ -1,10 +1,13 @@
 """Origins, geometries and stores that write-back refuses, and the smallest setups that it accepts."""
 
+import concurrent.futures
 import contextlib
 import hashlib
+import http.client
 import json
 import os
 import random
+import time
 import urllib.parse
 import uuid
 
@@ -12,7 +15,7 @@ import pytest
 
 from lakehouse.cli import admin, nilas, nilas_json
 from lakehouse.client import Client, put, target
-from lakehouse.cluster import body_of, concurrently
+from lakehouse.cluster import WAIT_SECONDS_MAX, body_of, concurrently
 from lakehouse.device import kill
 from lakehouse.endpoint import Endpoint
 from lakehouse.http_service import HttpService
@@ -138,6 +141,27 @@ def test_an_unsuitable_geometry_or_bucket_is_refused_with_the_reason(single, ori
     assert_refused(single, f"{versioned}/", "--tolerate", 0, reason="versioning is enabled")
     assert "Versions" not in direct.list_object_versions(Bucket=versioned)
     direct.delete_bucket(Bucket=versioned)
+
+
+def test_enable_counts_a_node_as_soon_as_it_has_joined(origin, tmp_path):
+    policy = json.dumps({"bucket": OBJECT_BUCKET, "prefix": "joined/", "geometry": "4,2,6"}).encode()
+
+    def refusal_after_join(node, name):
+        # The request must follow the join within milliseconds, so there is no pause.
+        deadline = time.monotonic() + WAIT_SECONDS_MAX
+        while node.states().get(name) != "active":
+            assert time.monotonic() < deadline, node.text()
+        with contextlib.closing(http.client.HTTPConnection("127.0.0.1", node.admin_port)) as connection:
+            connection.request("POST", "/admin/write-back/enable", policy, {"Content-Type": "application/json"})
+            return connection.getresponse().read().decode()
+
+    with WriteBackCluster(origin, tmp_path) as cluster, concurrent.futures.ThreadPoolExecutor(1) as pool:
+        (first,) = cluster.form("a")
+        cluster.wait_for(lambda report: not report["problem"])
+        for count, name in enumerate("bcd", 2):
+            refusal = pool.submit(refusal_after_join, first, name)
+            cluster.form(name)
+            assert f"the cluster has {count};" in refusal.result()
 
 
 def forward_without(ignored, origin, request):

@@ -64,7 +64,7 @@ fn check_nodes(
     tolerate: u8,
     geometry: Option<Geometry>,
 ) -> Result<Vec<String>, String> {
-    let members = service.local.view().directory.nodes.len();
+    let members = service.local.member_count();
     service.local.check_bucket(&scope.bucket)?;
     if tolerate > TOLERATE_MAX {
         return Err(format!("at most {TOLERATE_MAX} lost nodes can be tolerated, not {tolerate}"));

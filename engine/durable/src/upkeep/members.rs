@@ -79,6 +79,13 @@ pub(super) async fn watch(local: Rc<Local>) {
     }
 }
 
+impl Local {
+    /// The number of live members now. The directory is up to one tick behind.
+    pub fn member_count(&self) -> usize {
+        live_members(self).len()
+    }
+}
+
 fn live_members(local: &Local) -> Vec<LiveMember> {
     match &local.shard.cluster {
         Some(cluster) => cluster.shared.live_members(),
