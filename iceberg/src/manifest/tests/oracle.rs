@@ -2,6 +2,8 @@
 //! apache-avro reads, value for value. (It reads more: it takes a torn text for a null, and does not
 //! mind bytes that are left over.)
 
+use std::sync::LazyLock;
+
 use apache_avro::Reader;
 use apache_avro::types::Value;
 use proptest::prelude::*;
@@ -121,6 +123,10 @@ fn sample(version: u8, codec: Codec) -> Vec<u8> {
     SampleManifest { codec, ..SampleManifest::of_version(version) }.write(&files)
 }
 
+/// For versions 1 to 3, the sample in each codec, the first being none. Writing one takes longer than testing it.
+static SAMPLES: LazyLock<[[Vec<u8>; 4]; 3]> =
+    LazyLock::new(|| [1, 2, 3].map(|version| codecs().map(|codec| sample(version, codec))));
+
 #[test]
 fn sound_manifests_are_read_as_apache_avro_reads_them() {
     for version in 1..=3 {
@@ -141,7 +147,7 @@ proptest! {
         changes in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..4),
         bits: bool,
     ) {
-        let mut bytes = sample(version, Codec::Null);
+        let mut bytes = SAMPLES[usize::from(version) - 1][0].clone();
         let marker = bytes[bytes.len() - 16..].to_vec();
         let header = bytes.windows(16).position(|window| window == marker).map_or(0, |at| at + 16);
         for (place, byte) in changes {
@@ -163,7 +169,7 @@ proptest! {
         cut in any::<prop::sample::Index>(),
         torn: bool,
     ) {
-        let mut bytes = sample(version, codecs()[codec]);
+        let mut bytes = SAMPLES[usize::from(version) - 1][codec].clone();
         for (place, byte) in changes {
             let place = place.index(bytes.len());
             bytes[place] = byte;
