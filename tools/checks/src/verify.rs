@@ -38,16 +38,16 @@ pub fn run_plan(root: &Path, plan: &Plan) -> bool {
     if plan.includes("format") || plan.includes("clippy") {
         verifier.step("toolchain", || toolchain(root));
     }
-    if plan.includes("format") {
-        verifier.step("format", || step::cargo(root, &["fmt", "--all", "--check"]));
-    }
-    if plan.includes("tidy") {
-        verifier.step("tidy", || check_tree(root));
-    }
     thread::scope(|scope| {
         // Packages come over the network while the compiler has the cores.
         let python = plan.needs_python().then(|| scope.spawn(|| end_to_end::prepare(root, plan)));
         let python = || python.map(|it| it.join().expect("preparing Python does not panic"));
+        if plan.includes("format") {
+            verifier.step("format", || step::cargo(root, &["fmt", "--all", "--check"]));
+        }
+        if plan.includes("tidy") {
+            verifier.step("tidy", || check_tree(root));
+        }
         build_and_test(&mut verifier, root, plan, python);
     });
     verifier.finish()
@@ -69,9 +69,6 @@ fn build_and_test(
             return;
         }
     }
-    if plan.includes("demo") {
-        verifier.step("demo", || demo::check(root));
-    }
     let is_built = executables.is_some();
     let (untimed, timed): (Vec<_>, Vec<_>) =
         executables.into_iter().flatten().partition(Executable::is_untimed);
@@ -88,6 +85,9 @@ fn build_and_test(
     }
     thread::scope(|scope| {
         let background = Background::start(scope, steps);
+        if plan.includes("demo") {
+            verifier.step("demo", || demo::check(root));
+        }
         if plan.includes("rust") {
             verifier.step("rust", || rust_tests::run(&timed, plan, step::say));
         }
