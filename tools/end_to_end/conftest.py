@@ -4,6 +4,7 @@ With NILAS_THROUGH=recorder the tests run against the origin through the recorde
 claim of bytes must hold there too, and what they claim of the cache is skipped.
 """
 
+import gc
 import os
 import pathlib
 import tempfile
@@ -28,6 +29,9 @@ if _exceptions != "*":
 # SeaweedFS needs about a sixth less CPU time if Go collects its garbage less often.
 os.environ.setdefault("GOGC", "400")
 os.environ.setdefault("GOMEMLIMIT", "2GiB")
+# The tests' processes outnumber the cores, so threads that spin while they look for work only take time from others.
+os.environ.setdefault("GOMAXPROCS", "1")
+os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")
 
 
 @pytest.hookimpl(wrapper=True)
@@ -45,6 +49,11 @@ def pytest_pycollect_makeitem():
 def pytest_collection_modifyitems(config, items):
     if hasattr(config, "workerinput"):
         items.sort(key=selection.start_order)
+
+
+def pytest_collection_finish():
+    # Modules and collected tests live to the end, so the garbage collector need not visit them again.
+    gc.freeze()
 
 
 @pytest.fixture(scope="session")

@@ -9,6 +9,10 @@ use std::{fs, io};
 /// The pinned list, relative to the tree.
 const REQUIREMENTS: &str = "tools/end_to_end/requirements.txt";
 
+/// Preferred to a `python3` of the same minor version. Distributions build it with profile-guided
+/// optimisation, so it takes about a quarter less time than a default build from source.
+const SYSTEM_PYTHON: &str = "/usr/bin/python3";
+
 /// The environment's interpreter; the environment is made if it is not there yet.
 pub fn prepare(root: &Path) -> io::Result<PathBuf> {
     let requirements = root.join(REQUIREMENTS);
@@ -42,13 +46,21 @@ pub fn folder(root: &Path) -> PathBuf {
 }
 
 fn make_environment(folder: &Path) -> io::Result<()> {
-    let make = || {
-        let mut command = Command::new("python3");
+    let make = |python: &str| {
+        let mut command = Command::new(python);
         command.args(["-m", "venv", "--clear"]).arg(folder).stdout(Stdio::null());
         succeed(&mut command, "python3 could not make a virtual environment")
     };
+    if minor_version(SYSTEM_PYTHON) == minor_version("python3") && make(SYSTEM_PYTHON).is_ok() {
+        return Ok(());
+    }
     // Debian's python3 comes without the part that makes environments.
-    make().or_else(|_| install_venv().and_then(|()| make()))
+    make("python3").or_else(|_| install_venv().and_then(|()| make("python3")))
+}
+
+fn minor_version(python: &str) -> Option<Vec<u8>> {
+    let program = "import sys; print(sys.version_info[:2])";
+    Command::new(python).args(["-c", program]).output().ok().map(|output| output.stdout)
 }
 
 fn install_venv() -> io::Result<()> {

@@ -3,7 +3,6 @@
 A child dies with its parent even when the parent is killed, so that no test leaves servers behind.
 """
 
-import ctypes
 import errno
 import os
 import pathlib
@@ -13,7 +12,8 @@ import socket
 import subprocess
 import time
 
-PR_SET_PDEATHSIG = 1
+# A `preexec_fn` could do the same, but would make Python copy its whole process for each child.
+DIE_WITH_PARENT = ["setpriv", "--pdeathsig=KILL", "--"]
 START_SECONDS_MAX = 60
 STOP_SECONDS_MAX = 10
 FIRST_PORT, PORTS_MIN = 11_000, 10_000
@@ -70,12 +70,11 @@ class Child:
         self.log.parent.mkdir(parents=True, exist_ok=True)
         with self.log.open("ab") as output:
             self.process = subprocess.Popen(
-                [str(part) for part in command],
+                [*DIE_WITH_PARENT, *map(str, command)],
                 stdin=subprocess.DEVNULL,
                 stdout=output,
                 stderr=subprocess.STDOUT,
                 env=environment,
-                preexec_fn=_die_with_parent,
                 start_new_session=True,
             )
         try:
@@ -118,7 +117,3 @@ class Child:
 
     def __exit__(self, *_):
         self.stop()
-
-
-def _die_with_parent():
-    ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
