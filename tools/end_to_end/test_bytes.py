@@ -116,6 +116,7 @@ def test_random_ranges_equal_the_origins_cold_half_filled_and_warm(ring, start_n
                 done.result()
 
 
+@pytest.mark.long
 def test_what_was_read_once_is_not_fetched_again(start_node, recorder, contents, needs_node):
     node = start_node(keys={"cache.mutable_ttl": "1h"})
     read_ranges(node.endpoint, contents, SEED, RANGES)

@@ -292,6 +292,7 @@ def test_every_command_has_a_man_page_and_is_documented(tmp_path):
         assert f"| {code} | {meaning} |" in manual
 
 
+@pytest.mark.long
 def test_demo_prints_only_json_with_json():
     report = nilas_json("demo", "--once")
     assert report["cold"]["origin_requests"] > 0 == report["warm"]["origin_requests"]

@@ -69,6 +69,7 @@ def test_a_file_goes_up_and_comes_back(env, s3, key, tmp_path, size, parts):
     assert file.read_bytes() == BODY[:size] and os.listdir(tmp_path) == ["object"]
 
 
+@pytest.mark.long
 def test_an_object_larger_than_the_commands_memory_is_streamed(origin, s3, key):
     limited = f"prlimit --data={128 * MIB} {NILAS}"
     data = f"head -c {200 * MIB} /dev/zero"

@@ -64,6 +64,7 @@ def test_what_does_not_fit_into_memory_is_read_from_the_device_before_and_after_
         assert node.stats()["disk"]["hits"] > OBJECTS
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("ring", RINGS)
 def test_the_device_never_takes_more_than_it_was_given(ring, proxy, origin, tmp_path):
     # What comes once is written too, though others must leave for it.

@@ -149,6 +149,7 @@ def read_table(node, folder, salt):
     client.close()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("ring", RINGS)
 def test_a_filesystem_that_becomes_read_only_is_read_on_and_written_again_later(ring, proxy, origin, tmp_path):
     folder, later = f"faults/read-only-{ring}", f"faults/read-only-{ring}-later"

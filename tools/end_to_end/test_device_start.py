@@ -118,6 +118,7 @@ def test_a_disk_that_is_too_small_refuses_the_start_and_says_what_is_free_and_wh
         assert disk.free_bytes() == free, "nothing was taken of it"
 
 
+@pytest.mark.long
 def test_a_read_only_filesystem_refuses_the_start_and_is_used_when_it_is_writable(arguments, proxy, origin, tmp_path):
     fill(origin, "start/read-only", objects=OBJECTS)
     with filesystem(tmp_path) as disk:

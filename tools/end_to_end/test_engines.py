@@ -27,7 +27,7 @@ def direct(seaweed, catalog, workspace):
     return of
 
 
-@pytest.mark.sample("duckdb-io_uring", "polars-epoll")
+@pytest.mark.sample("duckdb-io_uring")
 @pytest.mark.parametrize("ring", RINGS if HAS_NODE else RINGS[:1])
 @pytest.mark.parametrize("name", ENGINES)
 def test_rows_are_equal_direct_cold_and_warm_and_warm_fetches_nothing(

@@ -85,7 +85,7 @@ def counted(node, name):
     return int(re.search(rf"^{name} (\d+)$", node.admin("/metrics"), re.MULTILINE).group(1))
 
 
-@pytest.mark.sample("io_uring-touched")
+@pytest.mark.long
 @pytest.mark.parametrize("carry_over", ["never", "touched", "frequent"])
 @pytest.mark.parametrize("ring", RINGS)
 def test_what_a_scan_brings_once_is_not_written_when_a_second_touch_is_asked_for(

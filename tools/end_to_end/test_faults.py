@@ -168,6 +168,9 @@ def node(request, start_behind):
     return start_behind(ring=request.param, keys=KEYS)
 
 
+@pytest.mark.sample(
+    "io_uring-a head *", "io_uring-* in the body", "io_uring-a length *", "io_uring-a range *", "io_uring-503", "io_uring-nobody there"
+)
 @pytest.mark.parametrize("name", FAULTS)
 def test_a_fault_costs_an_error_in_time_at_most_and_leaves_nothing_wrong(name, node, proxy, origin):
     folder = f"faults/{name.replace(' ', '-')}/{node.ring()}"

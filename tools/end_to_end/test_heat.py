@@ -323,6 +323,7 @@ def test_prefetch_gives_way_while_clients_wait_and_still_goes_on(lake, proxy):
     lake.start()
 
 
+@pytest.mark.long
 def test_a_prefetch_is_cancelled_when_its_files_are_replaced_and_not_by_an_append(lake, proxy):
     old, passing, last = lake.commit(lake.file(4 * MIB)), lake.file(32 * MIB), lake.file(MIB // 4)
     node = lake.start(tables__bytes_per_second="512KiB")
@@ -348,7 +349,7 @@ def scan(lake, origin, mebibytes):
     client.close()
 
 
-@pytest.mark.sample("memory")
+@pytest.mark.long
 @pytest.mark.parametrize("tier", ["memory", "device"])
 def test_a_full_cache_takes_what_is_prefetched_for_hot_and_not_for_a_scan(tier, lake, origin, tmp_path):
     device = {"disk__path": tmp_path, "disk__data_bytes": "128MiB", "disk__metadata_bytes": "64MiB"}

@@ -218,7 +218,7 @@ def content_md5(body):
     return base64.b64encode(hashlib.md5(body).digest()).decode()
 
 
-@pytest.mark.sample("virtual host")
+@pytest.mark.long
 def test_every_key_is_to_the_node_what_it_is_to_its_origin(twins):
     source = random.Random(SEED)
     torture = Torture(twins, source)

@@ -133,6 +133,7 @@ def test_the_reference_is_current(full):
     assert REFERENCE.read_text() == page, "run this test with NILAS_UPDATE_DOCS=1"
 
 
+@pytest.mark.long
 def test_every_alert_is_quiet_when_healthy_and_fires_when_not():
     rules, tests = (set(re.findall(r"Nilas\w+", (MONITORING / name).read_text())) for name in ("alerts.yml", "alerts.test.yml"))
     assert rules == tests

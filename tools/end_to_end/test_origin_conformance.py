@@ -245,7 +245,7 @@ def test_a_warm_read_asks_the_origin_nothing(store, key, tmp_path):
         assert object_reads(node) == cold > 0
 
 
-@pytest.mark.sample("s3", "azure")
+@pytest.mark.long
 def test_an_upload_is_not_held_in_memory(store, key, tmp_path):
     body = PART * 20
     with node_before(store.keys, tmp_path) as node:

@@ -41,7 +41,7 @@ def store(request, lake, tmp_path_factory):
         yield store
 
 
-@pytest.mark.sample("azure-pyiceberg")
+@pytest.mark.long
 @pytest.mark.parametrize("name", ENGINES)
 def test_rows_are_equal_direct_cold_and_warm_and_warm_fetches_nothing(name, store, lake, direct, tmp_path):
     assert len(direct(name)) == RESULTS[name]

@@ -287,11 +287,13 @@ def test_a_signal_leaves_nothing_of_the_wave(tmp_path):
     assert os.listdir(tmp_path) == ["python"]
 
 
+@pytest.mark.long
 def test_every_peer_serves_the_same_objects_warm(peers, tmp_path):
     record = recorded(tmp_path, "peers", NODE, *BRIEF, "--cases=get-64k-c16", f"--peers={','.join(peers)}")
     assert {series["server"] for series in record["series"] if series["rounds"][0]["requests"]} == {"nilas", *peers}
 
 
+@pytest.mark.long
 def test_bars_prints_one_line_and_goes_on_after_a_group_fails(tmp_path):
     needs("nginx", "nginx-light")
     bars = ["--", "bars", "--json", NODE, *BRIEF, f"--record={tmp_path}", f"--folder={tmp_path}/missing"]

@@ -27,6 +27,7 @@ def measure(folder, *arguments):
     return {each["name"]: each["aim"] for each in line["ratios"]}, line["figures"], rows
 
 
+@pytest.mark.long
 def test_point_queries_are_timed_beside_duckdb(seaweed, tmp_path):
     report = Report({})
     with Stack(seaweed, tmp_path, Options(scale=0.003, rounds=1, peers=["duckdb"])) as stack:

@@ -254,7 +254,7 @@ WEATHER = [
 ]
 
 
-@pytest.mark.sample("epoll")
+@pytest.mark.long
 @pytest.mark.parametrize("ring", RINGS)
 def test_nor_does_it_while_the_origins_answers_to_reads_are_late_and_break_off(
     ring, start_behind, proxy, origin, needs_node

@@ -122,7 +122,7 @@ def client(endpoint):
     return endpoint.boto3()
 
 
-@pytest.mark.sample("cut_manifest-duckdb")
+@pytest.mark.long
 @pytest.mark.parametrize("engine", ENGINES)
 @pytest.mark.parametrize("name", seams.DAMAGED)
 def test_a_damaged_table_fails_as_it_does_directly_and_its_neighbours_do_not(name, engine, made, origin, watching):

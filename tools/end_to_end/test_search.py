@@ -332,8 +332,9 @@ def test_a_token_cannot_search_cached_rows_if_the_origin_refuses_its_credentials
             assert refusal(table.search, [1, 0, 0, 0], process=process, credential=token).status == 403
 
 
+@pytest.mark.long
 @pytest.mark.timeout(3600)
-@sizes("cache_mib", 1, 96)
+@pytest.mark.parametrize("cache_mib", [1, 96])
 def test_tables_of_four_times_the_cache_are_searched_within_its_size(query, cache_mib):
     """Eight tables of half the cache each, and one that is streamed, are searched at the same time."""
     counts = [*8 * [cache_mib * 512], cache_mib * 1024]

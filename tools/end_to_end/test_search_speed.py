@@ -44,6 +44,7 @@ def test_recall_counts_each_of_the_nearest_rows_once():
     assert truth.recall([each[:1] * 10 for each in order]) == 0.1
 
 
+@pytest.mark.long
 def test_wordnet_is_read_whole_and_a_text_finds_its_meaning():
     synsets, relations, sample = wordnet.synsets(), wordnet.relations(), wordnet.embedded()
     assert len(set(synsets["id"].to_pylist())) == 117_659

@@ -120,6 +120,7 @@ def test_the_unit_starts_reloads_and_restarts_the_packaged_configuration(tmp_pat
         host.assert_serves()
 
 
+@pytest.mark.long
 def test_a_rolling_update_of_the_chart_fails_no_request_and_keeps_the_disk_warm(tmp_path, origin, proxy):
     put(origin, KEY, BODY)
     untouched = "shutdown/untouched"

@@ -129,10 +129,8 @@ def test_the_first_query_after_each_commit_is_planned_from_what_was_warmed(
             assert planning_requests(recorder.since(start), footers) == [], f"after commit {number}"
 
 
-@sizes("queried", small=5, full=MANY)
-def test_a_scan_of_ten_times_the_data_budget_evicts_no_planning_metadata(
-    queried, many, seaweed, origin, start_node, recorder
-):
+@pytest.mark.long
+def test_a_scan_of_ten_times_the_data_budget_evicts_no_planning_metadata(many, seaweed, origin, start_node, recorder):
     budget = 32 << 20
     keys = {"cache.data_bytes": f"{budget >> 20}MiB", "cache.metadata_bytes": "64MiB"}
     node = start_node(catalogs=[catalog_settings(seaweed)], keys=keys)
@@ -146,7 +144,7 @@ def test_a_scan_of_ten_times_the_data_budget_evicts_no_planning_metadata(
     client.close()
     footers, read = Footers(origin.boto3()), engines(seaweed, node)
     start = recorder.mark()
-    for name in list(many)[:queried]:
+    for name in many:
         assert read(name) == 2 * ROWS
     assert planning_requests(recorder.since(start), footers) == []
     evicted = node.stats()["cache"]["evictions"]

@@ -218,6 +218,7 @@ def test_a_tampered_or_truncated_upload_writes_nothing(served):
     assert served.ask(served.connect()) == (200, BODY)
 
 
+@pytest.mark.long
 def test_a_reload_under_load_drops_no_request(served):
     body, is_done = NOISE[:300_000], threading.Event()
     assert served.ask(served.connect(), Question("PUT", GET.path, body=body))[0] == 200

@@ -191,6 +191,7 @@ def test_snapshots_expire_some_time_after_they_were_replaced_and_their_files_are
     assert index.all() == {"a": ([3], {})}
 
 
+@pytest.mark.long
 def test_single_puts_leave_few_files(query):
     check_single_puts(query, 40, files_max=34)
 

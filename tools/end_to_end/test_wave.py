@@ -7,26 +7,25 @@ import sys
 import pytest
 
 from lakehouse import engine, node, programs
-from lakehouse.selection import sizes
 from lakehouse.wave import own_cache, report, worker
 from lakehouse.wave.run import Pass
 
 
-@sizes("engines", small=["duckdb"], full=list(worker.ENGINES))
+@pytest.mark.long
 @pytest.mark.timeout(900)
-def test_every_engine_reads_the_same_rows_in_every_way(engines, tmp_path):
+def test_every_engine_reads_the_same_rows_in_every_way(tmp_path):
     try:
         programs.debian("nginx", "nginx-light")
     except programs.Missing as missing:
         pytest.skip(str(missing))
     options = ["--scale", "0.01", "--latencies-ms", "1", "--record", tmp_path, "--server-binary", node.SERVER]
-    options += ["--engines", *engines]
+    options += ["--engines", *worker.ENGINES]
     subprocess.run([sys.executable, "-m", "lakehouse.wave", *options], cwd=engine.FOLDER, check=True)
     (record,) = tmp_path.glob("*-wave.csv")
     rows = list(csv.DictReader(line for line in record.read_text().splitlines() if not line.startswith("#")))
     assert sum(name.startswith("tpc") for name in rows[0]) == 25
     assert {row["way"] for row in rows if row["engine"] == "duckdb"} == set(report.COLUMNS)
-    for name in engines:
+    for name in worker.ENGINES:
         fetched = {row["way"]: int(row["origin_bytes"]) for row in rows if row["engine"] == name and row["origin_bytes"]}
         assert fetched["direct"] > fetched["cold"] > fetched["compacted"]
         assert fetched["direct"] > fetched["cold-watched"] > 0

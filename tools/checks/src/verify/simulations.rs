@@ -7,10 +7,10 @@ use super::step;
 
 /// The step, its arguments in CI, and those in the long suite, which alone has clusters of more than five nodes.
 const RUNS: [(&str, &str, &str); 4] = [
-    ("simulation", "--seeds 250", "--seeds 6000"),
-    ("cluster-sim", "--cluster --seeds 400", "--cluster --large --seeds 20000"),
-    ("write-back-sim", "--write-back --seeds 200", "--write-back --seeds 20000"),
-    ("block-sim", "--block --seeds 150", "--block --seeds 10000"),
+    ("simulation", "--seeds 125", "--seeds 6000"),
+    ("cluster-sim", "--cluster --seeds 200", "--cluster --large --seeds 20000"),
+    ("write-back-sim", "--write-back --seeds 100", "--write-back --seeds 20000"),
+    ("block-sim", "--block --seeds 75", "--block --seeds 10000"),
 ];
 
 pub(super) fn steps<'a>(root: &Path, is_long: bool) -> [(&'static str, Job<'a>); 4] {
