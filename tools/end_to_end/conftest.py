@@ -29,8 +29,7 @@ if _exceptions != "*":
 # SeaweedFS needs about a sixth less CPU time if Go collects its garbage less often.
 os.environ.setdefault("GOGC", "400")
 os.environ.setdefault("GOMEMLIMIT", "2GiB")
-# The tests' processes outnumber the cores, so threads that spin while they look for work only take time from others.
-os.environ.setdefault("GOMAXPROCS", "1")
+# NumPy's idle threads spin, which takes time from the other tests.
 os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")
 
 

@@ -10,38 +10,23 @@ from typing import Literal
 
 import pytest
 
-# Workers take these files first, so that none of them is left running alone at the end.
+# Workers take these files first, so that none of them is left running alone at the end. The first file of each row
+# mostly waits and the other two compute, so the workers do not all wait at once.
 SLOWEST_FILES = [
-    "test_write_back_failures.py",
-    "test_wal.py",
-    "test_instructions.py",
-    "test_search.py",
-    "test_table_reports.py",
-    "test_docs_examples.py",
-    "test_eviction.py",
-    "test_printed_instructions.py",
-    "test_search_graphs.py",
-    "test_device_faults.py",
-    "test_write_back_operation.py",
-    "test_write_back_outage.py",
-    "test_wave.py",
-    "test_device.py",
-    "test_tables.py",
-    "test_seams.py",
-    "test_perf.py",
-    "test_dashboard.py",
-    "test_engines.py",
-    "test_heat.py",
-    "test_many_manifests.py",
-    "test_origin_engines.py",
-    "test_write_back_setup.py",
-    "test_named_logs.py",
-    "test_write_back_objects.py",
-    "test_block_operation.py",
-    "test_block_nbd.py",
-    "test_write_back_barrier.py",
-    "test_write_back_listing.py",
-    "test_write_back_cli.py",
+    "test_wal.py", "test_instructions.py", "test_search.py",
+    "test_write_back_failures.py", "test_tables.py", "test_table_reports.py",
+    "test_write_back_operation.py", "test_write_back_outage.py", "test_engines.py",
+    "test_named_logs.py", "test_printed_instructions.py", "test_seams.py",
+    "test_block_operation.py", "test_heat.py", "test_eviction.py",
+    "test_docs_examples.py", "test_origin_conformance.py", "test_demo_cluster.py",
+    "test_write_back_objects.py", "test_device.py", "test_search_graphs.py",
+    "test_dashboard.py", "test_perf.py", "test_cluster_writes.py",
+    "test_block_nbd.py", "test_device_faults.py", "test_cluster_fill.py",
+    "test_write_back_barrier.py", "test_device_start.py", "test_client_matrix.py",
+    "test_write_back_setup.py", "test_query_random_writes.py", "test_compaction.py",
+    "test_block_storage.py", "test_wave.py", "test_vectors_writes.py",
+    "test_write_back_listing.py", "test_many_manifests.py", "test_origin_engines.py",
+    "test_write_back_cli.py", "test_query_data_files.py", "test_bytes.py",
 ]
 
 
