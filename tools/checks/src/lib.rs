@@ -14,15 +14,22 @@ pub fn root() -> &'static Path {
     manifest.ancestors().nth(2).expect("the crate is in tools/checks")
 }
 
-/// A cargo command in the source tree, without the package variables that `cargo run` has set:
-/// `ring`'s build script watches them, so everything above it would be rebuilt each time.
+/// A cargo command in the source tree.
 pub fn cargo() -> Command {
-    let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+    let program = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
+    let mut command = without_package_variables(Path::new(&program));
+    command.current_dir(root());
+    command
+}
+
+/// A command for a program that may run cargo. `cargo run` sets package variables that `ring`'s build
+/// script watches, so everything above `ring` would be rebuilt each time.
+fn without_package_variables(program: &Path) -> Command {
+    let mut command = Command::new(program);
     for name in std::env::vars_os().filter_map(|(name, _)| name.into_string().ok()) {
         if name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_") {
             command.env_remove(name);
         }
     }
-    command.current_dir(root());
     command
 }

@@ -29,7 +29,7 @@ pub(super) fn prepare(root: &Path, plan: &Plan) -> io::Result<PathBuf> {
 }
 
 fn module(root: &Path, interpreter: &Path, name: &str) -> Command {
-    let mut command = Command::new(interpreter);
+    let mut command = crate::without_package_variables(interpreter);
     // The packages are installed without bytecode, and each process would compile them again.
     command.env_remove("PYTHONDONTWRITEBYTECODE");
     command.args(["-m", name]).current_dir(python::folder(root)).stdin(Stdio::null());
@@ -49,4 +49,18 @@ pub(super) fn run(root: &Path, interpreter: &Path, plan: &Plan) -> io::Result<Co
         Ok(if is_empty { count } else { count.with_outcome(status.success()) })
     };
     [("not alone", &in_parallel[..]), ("alone", &[])].into_iter().map(pytest).sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tests_that_call_cargo_do_not_inherit_package_variables() {
+        let command = module(crate::root(), Path::new("python3"), "pytest");
+        let is_removed = |name: &str| command.get_envs().any(|it| it == (name.as_ref(), None));
+        for name in ["CARGO_PKG_NAME", "CARGO_MANIFEST_DIR"] {
+            assert_eq!(is_removed(name), std::env::var_os(name).is_some(), "{name}");
+        }
+    }
 }
