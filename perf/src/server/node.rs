@@ -132,16 +132,8 @@ pub(crate) fn build_node() -> Result<PathBuf> {
 
 /// Builds a package's binary with `profile`, and returns its path.
 pub(crate) fn build(profile: &str, package: &str, binary: &str) -> Result<PathBuf> {
-    let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-    let manifest = concat!(env!("CARGO_MANIFEST_DIR"), "/../Cargo.toml");
-    // `ring`'s build script watches what `cargo run` has set: with that, all above it is built again.
-    let is_of_package =
-        |name: &str| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_");
-    let status = Command::new(cargo)
-        .env_clear()
-        .envs(std::env::vars_os().filter(|(name, _)| !is_of_package(&name.to_string_lossy())))
+    let status = nilas_checks::cargo()
         .args(["build", "--profile", profile, "--quiet", "-p", package, "--bin", binary])
-        .args(["--manifest-path", manifest])
         .status()
         .doing(format!("building {binary}"))?;
     if !status.success() {
