@@ -46,8 +46,6 @@ ATOMS = [
 PLAIN_IN_PATH = "/+@=:!$&'()*,;"
 
 
-# Those of a run by the host's name, where only the path's beginning is another: every so many.
-VIRTUAL_HOST_STEP = 3
 NUMBERS = itertools.count(1)
 
 
@@ -222,7 +220,7 @@ def content_md5(body):
 def test_every_key_is_to_the_node_what_it_is_to_its_origin(twins):
     source = random.Random(SEED)
     torture = Torture(twins, source)
-    for key in keys()[:: VIRTUAL_HOST_STEP if twins.through.is_virtual_host else 1]:
+    for key in keys():
         for act in ("write_and_read", "presign", "copy", "multipart", "list_near", "delete"):
             getattr(torture, act)(key)
     assert not torture.found, report(torture.found, twins)
