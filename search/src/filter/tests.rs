@@ -77,3 +77,17 @@ proptest! {
         }
     }
 }
+
+/// A fuzzer that starts without valid filters reaches about half as much code.
+#[test]
+fn the_fuzz_corpus_holds_filters_that_match_their_metadata() {
+    for input in [
+        include_str!("../../../net/fuzz/corpus/filter/equality"),
+        include_str!("../../../net/fuzz/corpus/filter/nested"),
+        include_str!("../../../net/fuzz/corpus/filter/ranges"),
+    ] {
+        let (filter, metadata) = input.split_once('\n').unwrap();
+        assert!(Filter::parse(filter, &[]).unwrap().matches(metadata), "{input}");
+        target::run(input.as_bytes());
+    }
+}
