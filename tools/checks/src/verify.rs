@@ -24,7 +24,7 @@ pub use plan::{Plan, STEPS};
 use crate::tidy::{self, Weight};
 use background::{Background, Job};
 use count::Count;
-use rust_tests::Executable;
+use rust_tests::RustTests;
 use step::Verifier;
 
 /// Runs CI's checks in the tree at `root`; `quick` leaves out what needs Python. Returns whether all passed.
@@ -59,54 +59,56 @@ fn build_and_test(
     plan: &Plan,
     python: impl FnOnce() -> Option<io::Result<PathBuf>>,
 ) {
-    let mut executables = None;
-    if plan.includes("rust") || plan.includes("end-to-end") {
-        verifier.step("build", || {
-            executables = Some(rust_tests::build(root)?);
-            Ok(Count::default())
-        });
-        if executables.is_none() {
-            return;
-        }
+    let needs_build = plan.includes("rust") || plan.includes("end-to-end");
+    if needs_build && !verifier.step("build", || rust_tests::build_programs(root)) {
+        return;
     }
-    let is_built = executables.is_some();
-    let (untimed, timed): (Vec<_>, Vec<_>) =
-        executables.into_iter().flatten().partition(Executable::is_untimed);
+    // The demo goes through cargo, so it would wait for a build in the background.
+    if plan.includes("demo") {
+        verifier.step("demo", || demo::check(root));
+    }
+    let tests = RustTests::new(root);
     let mut steps: Vec<(_, Job<'_>)> = Vec::new();
     if plan.includes("rust") {
-        let job = |text: &mut String| rust_tests::run(&untimed, plan, |it| text.extend([it, "\n"]));
+        let job = |text: &mut String| tests.run_untimed(plan, |it| text.extend([it, "\n"]));
         steps.push(("rust-untimed", Box::new(job)));
     }
     if plan.includes("simulation") {
         steps.extend(simulations::steps(root, plan.long));
     }
     if plan.includes("clippy") {
-        steps.push(("clippy", background::command(clippy::command(root, is_built))));
+        steps.push(("clippy", background::command(clippy::command(root, needs_build))));
     }
-    thread::scope(|scope| {
+    let python = thread::scope(|scope| {
         let background = Background::start(scope, steps);
-        if plan.includes("demo") {
-            verifier.step("demo", || demo::check(root));
-        }
+        // The end-to-end tests come first, so that the unit tests are compiled while those wait.
+        let python = python().and_then(|python| python_steps(verifier, root, plan, python));
         if plan.includes("rust") {
-            verifier.step("rust", || rust_tests::run(&timed, plan, step::say));
-        }
-        match python() {
-            Some(Ok(python)) => python_steps(verifier, root, plan, &python),
-            Some(Err(error)) => verifier.step("python", || Err(error)),
-            None => {}
+            verifier.step("rust", || tests.run_timed(plan, step::say));
         }
         background.finish(verifier);
+        python
     });
+    if let Some(python) = python.filter(|_| plan.includes("end-to-end")) {
+        verifier.step("alone", || end_to_end::run_alone(root, &python, plan));
+    }
 }
 
-fn python_steps(verifier: &mut Verifier, root: &Path, plan: &Plan, python: &Path) {
+/// Returns the interpreter, unless it could not be prepared.
+fn python_steps(
+    verifier: &mut Verifier,
+    root: &Path,
+    plan: &Plan,
+    python: io::Result<PathBuf>,
+) -> Option<PathBuf> {
+    let python = python.map_err(|error| verifier.step("python", || Err(error))).ok()?;
     if plan.includes("python-lint") {
-        verifier.step("python-lint", || python_lint::check(root, python));
+        verifier.step("python-lint", || python_lint::check(root, &python));
     }
     if plan.includes("end-to-end") {
-        verifier.step("end-to-end", || end_to_end::run(root, python, plan));
+        verifier.step("end-to-end", || end_to_end::run_in_parallel(root, &python, plan));
     }
+    Some(python)
 }
 
 /// A minimal installation of Rust comes without the formatter and the linter.

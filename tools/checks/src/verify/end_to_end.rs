@@ -36,19 +36,23 @@ fn module(root: &Path, interpreter: &Path, name: &str) -> Command {
     command
 }
 
-pub(super) fn run(root: &Path, interpreter: &Path, plan: &Plan) -> io::Result<Count> {
-    let (length, in_parallel) =
-        if plan.long { ("long", LONG_IN_PARALLEL) } else { ("not long", IN_PARALLEL) };
-    let pytest = |(company, arguments): (&str, &[&str])| {
-        let mut command = module(root, interpreter, "pytest");
-        command.args(["--color=no", "--durations=5"]).args(arguments);
-        command.arg("-m").arg(format!("{length} and {company}"));
-        command.args(plan.filter().map(|word| format!("-k={word}")));
-        let (count, status) = step::run_counting(&mut command)?;
-        let is_empty = plan.filter().is_some() && status.code() == Some(NO_TESTS);
-        Ok(if is_empty { count } else { count.with_outcome(status.success()) })
-    };
-    [("not alone", &in_parallel[..]), ("alone", &[])].into_iter().map(pytest).sum()
+pub(super) fn run_in_parallel(root: &Path, interpreter: &Path, plan: &Plan) -> io::Result<Count> {
+    let workers = if plan.long { LONG_IN_PARALLEL } else { IN_PARALLEL };
+    pytest(module(root, interpreter, "pytest").args(workers), plan, "not alone")
+}
+
+/// Runs the tests with a time limit that other work could break.
+pub(super) fn run_alone(root: &Path, interpreter: &Path, plan: &Plan) -> io::Result<Count> {
+    pytest(&mut module(root, interpreter, "pytest"), plan, "alone")
+}
+
+fn pytest(command: &mut Command, plan: &Plan, marker: &str) -> io::Result<Count> {
+    let length = if plan.long { "long" } else { "not long" };
+    command.args(["--color=no", "--durations=5", "-m"]).arg(format!("{length} and {marker}"));
+    command.args(plan.filter().map(|word| format!("-k={word}")));
+    let (count, status) = step::run_counting(command)?;
+    let is_empty = plan.filter().is_some() && status.code() == Some(NO_TESTS);
+    Ok(if is_empty { count } else { count.with_outcome(status.success()) })
 }
 
 #[cfg(test)]

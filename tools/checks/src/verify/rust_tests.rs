@@ -4,6 +4,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::sync::OnceLock;
 
 use nilas_base::Clock;
 use serde_json::Value;
@@ -35,25 +36,68 @@ const UNTIMED: [&str; 8] = [
 const PROPERTY_SEED: (&str, &str) = ("PROPTEST_RNG_SEED", "1");
 
 /// One test executable.
-pub(super) struct Executable {
+struct Executable {
     /// The package's folder and the target, such as `engine/serving`.
     name: String,
     path: PathBuf,
     package: PathBuf,
 }
 
-/// Builds every program and test of the workspace in one pass, and lists the tests.
-pub(super) fn build(root: &Path) -> io::Result<Vec<Executable>> {
+/// The test executables of the workspace. The first caller builds them, and any other waits for that.
+pub(super) struct RustTests<'a> {
+    root: &'a Path,
+    built: OnceLock<io::Result<Vec<Executable>>>,
+}
+
+impl<'a> RustTests<'a> {
+    pub(super) fn new(root: &'a Path) -> RustTests<'a> {
+        RustTests { root, built: OnceLock::new() }
+    }
+
+    pub(super) fn run_timed(&self, plan: &Plan, mut say: impl FnMut(&str)) -> io::Result<Count> {
+        let timed = self.executables()?.iter().filter(|it| !it.is_untimed());
+        sync_build(self.root)?;
+        timed.map(|it| it.run(plan, &mut say)).sum()
+    }
+
+    pub(super) fn run_untimed(&self, plan: &Plan, mut say: impl FnMut(&str)) -> io::Result<Count> {
+        let untimed = self.executables()?.iter().filter(|it| it.is_untimed());
+        untimed.map(|it| it.run(plan, &mut say)).sum()
+    }
+
+    fn executables(&self) -> io::Result<&[Executable]> {
+        let built = self.built.get_or_init(|| build_tests(self.root));
+        built.as_deref().map_err(|error| io::Error::other(error.to_string()))
+    }
+}
+
+/// Builds the programs, and the integration tests, which occupy the other core while `nilas-query` is compiled last.
+pub(super) fn build_programs(root: &Path) -> io::Result<Count> {
+    build(root, &["--bins", "--test=*"])?;
+    sync_build(root)?;
+    Ok(Count::default())
+}
+
+/// Builds `targets` in the whole workspace, and returns cargo's messages.
+fn build(root: &Path, targets: &[&str]) -> io::Result<Vec<u8>> {
     let mut cargo = step::cargo_command(root);
-    cargo.args(["build", "--quiet", "--workspace", "--all-targets"]);
+    cargo.args(["build", "--quiet", "--workspace"]).args(targets);
     let output =
         cargo.arg("--message-format=json-render-diagnostics").stderr(Stdio::inherit()).output()?;
     if !output.status.success() {
         return Err(io::Error::other("the workspace does not compile"));
     }
-    // A clean build leaves gigabytes to write back, which would slow the tests that sync files.
-    rustix::fs::syncfs(std::fs::File::open(root)?)?;
-    let messages = String::from_utf8_lossy(&output.stdout);
+    Ok(output.stdout)
+}
+
+/// A clean build leaves gigabytes to write back, which would slow the tests that sync files.
+fn sync_build(root: &Path) -> io::Result<()> {
+    Ok(rustix::fs::syncfs(std::fs::File::open(root)?)?)
+}
+
+fn build_tests(root: &Path) -> io::Result<Vec<Executable>> {
+    let messages = build(root, &["--all-targets"])?;
+    let messages = String::from_utf8_lossy(&messages);
     let messages = messages.lines().filter_map(|line| serde_json::from_str(line).ok());
     let mut found: Vec<_> = messages.filter_map(|message| executable(root, &message)).collect();
     found.sort_by(|one, other| one.name.cmp(&other.name));
@@ -71,16 +115,8 @@ fn executable(root: &Path, message: &Value) -> Option<Executable> {
     })
 }
 
-pub(super) fn run(
-    executables: &[Executable],
-    plan: &Plan,
-    mut say: impl FnMut(&str),
-) -> io::Result<Count> {
-    executables.iter().map(|executable| executable.run(plan, &mut say)).sum()
-}
-
 impl Executable {
-    pub(super) fn is_untimed(&self) -> bool {
+    fn is_untimed(&self) -> bool {
         UNTIMED.iter().any(|start| self.name.starts_with(start))
     }
 

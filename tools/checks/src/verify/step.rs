@@ -27,8 +27,12 @@ impl Verifier {
         Verifier { clock, done: Vec::new() }
     }
 
-    /// Does one step; a step that could not be done at all has failed.
-    pub(super) fn step(&mut self, name: &'static str, act: impl FnOnce() -> io::Result<Count>) {
+    /// Does one step; a step that could not be done at all has failed. Returns whether it passed.
+    pub(super) fn step(
+        &mut self,
+        name: &'static str,
+        act: impl FnOnce() -> io::Result<Count>,
+    ) -> bool {
         println!("\n── {name} ──");
         let start = self.clock.now();
         let count = act().unwrap_or_else(|error| {
@@ -38,6 +42,7 @@ impl Verifier {
         let time = self.clock.now().since(start);
         println!("── {name}: {:.1} s", time.as_secs_f64());
         self.done.push(Done { name, count, time });
+        count.failed == 0
     }
 
     /// The summary. Whether everything passed.
