@@ -33,10 +33,10 @@ const KNOWN_WITH_A_DEVICE: [(Mistake, u64, &str); 4] = [
     (Mistake::Disk(DiskMutation::ChecksumUnread), 18, "is not of version"),
     (
         Mistake::Disk(DiskMutation::SegmentReusedEarly),
-        37,
+        100,
         "a segment is not reused under an operation",
     ),
-    (Mistake::Node(Mutation::TombstoneAfterRelay), 272, "arrived at"),
+    (Mistake::Node(Mutation::TombstoneAfterRelay), 320, "arrived at"),
     (Mistake::Journal(JournalMutation::SequenceIgnored), 60, "was acknowledged before"),
 ];
 

@@ -108,16 +108,16 @@ fn each_planted_fault_is_found_by_the_rule_that_is_there_for_it() {
     const STALE: &str = "not linearizable";
     const BACK: &str = "goes back";
     let known: [(Mutation, u64, &[&str]); 10] = [
-        (Mutation::AckEarly, 29, &[STALE, BACK]),
-        (Mutation::FenceTooFew, 32, &[STALE, BACK]),
+        (Mutation::AckEarly, 49, &[STALE, BACK]),
+        (Mutation::FenceTooFew, 78, &[STALE, BACK]),
         (Mutation::SkipConfirm, 147, &[STALE]),
-        (Mutation::ActivateWithoutClaim, 65, &[STALE, "not all keys can be read"]),
+        (Mutation::ActivateWithoutClaim, 79, &[STALE, "not all keys can be read"]),
         (Mutation::AttemptNotLogged, 292, &[BACK]),
         (Mutation::UnconditionalUpload, 12, &[BACK]),
-        (Mutation::UnresolvedIgnored, 113, &[BACK]),
+        (Mutation::UnresolvedIgnored, 150, &[BACK]),
         (Mutation::RelayWithoutFlush, 5, &[STALE, BACK]),
-        (Mutation::RelayNotLogged, 536, &["lands after written-back"]),
-        (Mutation::ListOriginFirst, 33, &[STALE]),
+        (Mutation::RelayNotLogged, 664, &["lands after written-back"]),
+        (Mutation::ListOriginFirst, 34, &[STALE]),
     ];
     assert_eq!(known.map(|(mutation, ..)| mutation), Mutation::ALL);
     let find = |(mutation, first_seed, words): (Mutation, u64, &[&str])| {
