@@ -29,6 +29,8 @@ if _exceptions != "*":
 # SeaweedFS needs about a sixth less CPU time if Go collects its garbage less often.
 os.environ.setdefault("GOGC", "400")
 os.environ.setdefault("GOMEMLIMIT", "2GiB")
+# Its small requests cost about a quarter less when they are not passed between threads.
+os.environ.setdefault("GOMAXPROCS", "1")
 # NumPy's idle threads spin, which takes time from the other tests.
 os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")
 
