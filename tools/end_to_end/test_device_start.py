@@ -38,6 +38,12 @@ COPIES_AT = (0, MIB // 2)
 COPY_BYTES = 8192
 
 
+def startup_warnings(node):
+    """A node serves before it has read its device, so some of its warnings come after the first responses."""
+    until("the device is read", lambda: is_recovered(node), WAIT_SECONDS_MAX)
+    return told(node)
+
+
 @pytest.fixture()
 def arguments(tmp_path):
     """Those of a node before a directory, whose cache device is still to be named."""
@@ -236,11 +242,11 @@ def test_a_device_of_another_layout_is_empty_and_one_line_says_why(kind, what, p
         device.keys.update(changed)
         with device.node(shards=shards) as node:
             read_all(node, folder, salt=100, objects=OBJECTS)
-            said = told(node)
+            said = startup_warnings(node)
             assert len(said) == 1 and "reformatted the cache device" in said[0] and line in said[0], said
         with device.node(shards=shards) as node:
             read_all(node, folder, salt=100, objects=OBJECTS)
-            assert not told(node), "it is kept from now on"
+            assert not startup_warnings(node), "it is kept from now on"
 
 
 def test_another_origins_content_is_not_served_and_one_line_says_so(proxy, origin, tmp_path):
@@ -269,12 +275,12 @@ def test_another_origins_content_is_not_served_and_one_line_says_so(proxy, origi
     try:
         with device.node(origin=other.endpoint) as node:
             read(node, 50)
-            said = told(node)
+            said = startup_warnings(node)
             assert len(said) == 1 and "for a different origin" in said[0], said
             assert node.stats()["disk"]["hits"] == 0
         with device.node(origin=other.endpoint) as node:
             read(node, 50)
-            assert not told(node)
+            assert not startup_warnings(node)
     finally:
         other.stop()
 
