@@ -34,9 +34,9 @@ mod tokens;
 mod type_names;
 mod using;
 mod vector_search;
+mod walk;
 mod writes;
 
-use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use datafusion::arrow::array::RecordBatch;
@@ -46,7 +46,7 @@ use datafusion::common::{DFSchema, ScalarValue};
 use datafusion::execution::SendableRecordBatchStream;
 use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder, Volatility};
 use datafusion::optimizer::analyzer::type_coercion::TypeCoercionRewriter;
-use datafusion::sql::sqlparser::ast::{self, Spanned, visit_expressions};
+use datafusion::sql::sqlparser::ast::{self, Spanned};
 use datafusion::sql::sqlparser::tokenizer::Span;
 use futures::FutureExt;
 
@@ -199,18 +199,13 @@ async fn describe_statement(query: &Arc<Query>, sql: &str) -> Result<Description
 /// is evaluated, so subqueries and functions such as `random` and `now` are refused.
 fn parse_filter(query: &Query, schema: &DFSchema, text: &str) -> Result<Expr> {
     let (mut filter, _) = parse::whole(text, |parser| Ok(parser.parse_expr()?))?;
-    let subquery = visit_expressions(&filter, |expr| match expr {
+    walk::expressions(&filter, |expr| match expr {
         ast::Expr::Subquery(_) | ast::Expr::InSubquery { .. } | ast::Expr::Exists { .. } => {
-            ControlFlow::Break(expr.span())
+            let error = ErrorKind::InvalidSql.error("a filter cannot contain a subquery");
+            Err(located(error, expr.span()))
         }
-        _ => ControlFlow::Continue(()),
-    });
-    if let ControlFlow::Break(span) = subquery {
-        return Err(located(
-            ErrorKind::InvalidSql.error("a filter cannot contain a subquery"),
-            span,
-        ));
-    }
+        _ => Ok(()),
+    })?;
     let planner = Planner::new(query, &Some(Arc::from([])));
     rewrite::apply(&mut filter)?;
     refusals::aggregate_clauses(&filter, planner.functions)?;

@@ -4,7 +4,6 @@
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 
-use async_trait::async_trait;
 use datafusion::arrow::array::RecordBatch;
 use datafusion::arrow::datatypes::SchemaRef;
 use datafusion::catalog::{Session, TableProvider};
@@ -24,7 +23,7 @@ use datafusion::physical_plan::{
     DisplayAs, DisplayFormatType, ExecutionPlan, Partitioning, PlanProperties,
 };
 use futures::future::BoxFuture;
-use futures::{TryStreamExt, stream};
+use futures::{FutureExt, TryStreamExt, future, stream};
 
 use crate::error::{QueryError, Result};
 
@@ -72,7 +71,6 @@ impl fmt::Debug for Deferred {
     }
 }
 
-#[async_trait]
 impl TableProvider for Deferred {
     fn schema(&self) -> SchemaRef {
         Arc::clone(&self.schema)
@@ -82,14 +80,15 @@ impl TableProvider for Deferred {
         TableType::Temporary
     }
 
-    async fn scan(
-        &self,
-        _: &dyn Session,
-        projection: Option<&[usize]>,
-        _: &[Expr],
+    // Without `#[async_trait]`, for the same reason as in `TableScan`.
+    fn scan<'a: 'future, 'b: 'future, 'c: 'future, 'd: 'future, 'future>(
+        &'a self,
+        _: &'b dyn Session,
+        projection: Option<&'c [usize]>,
+        _: &'d [Expr],
         _: Option<usize>,
-    ) -> PlanResult<Arc<dyn ExecutionPlan>> {
-        self.plan(projection)
+    ) -> BoxFuture<'future, PlanResult<Arc<dyn ExecutionPlan>>> {
+        future::ready(self.plan(projection)).boxed()
     }
 }
 

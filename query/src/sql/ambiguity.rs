@@ -10,6 +10,9 @@ use datafusion::logical_expr::{Expr, LogicalPlan};
 use datafusion::sql::sqlparser::ast::{self, TableFactor, Visit, Visitor};
 use nilas_base::HashSet;
 
+use super::walk;
+use crate::error::QueryError;
+
 /// The names that stand without a table in a subquery that has several tables.
 #[derive(Default)]
 pub struct BareNames {
@@ -19,24 +22,24 @@ pub struct BareNames {
 }
 
 impl Visitor for BareNames {
-    type Break = ();
+    type Break = QueryError;
 
-    fn pre_visit_statement(&mut self, _: &ast::Statement) -> ControlFlow<()> {
+    fn pre_visit_statement(&mut self, _: &ast::Statement) -> ControlFlow<QueryError> {
         self.is_joined.push(false);
         ControlFlow::Continue(())
     }
 
-    fn pre_visit_query(&mut self, _: &ast::Query) -> ControlFlow<()> {
+    fn pre_visit_query(&mut self, _: &ast::Query) -> ControlFlow<QueryError> {
         self.is_joined.push(false);
         ControlFlow::Continue(())
     }
 
-    fn post_visit_query(&mut self, _: &ast::Query) -> ControlFlow<()> {
+    fn post_visit_query(&mut self, _: &ast::Query) -> ControlFlow<QueryError> {
         self.is_joined.pop();
         ControlFlow::Continue(())
     }
 
-    fn pre_visit_select(&mut self, select: &ast::Select) -> ControlFlow<()> {
+    fn pre_visit_select(&mut self, select: &ast::Select) -> ControlFlow<QueryError> {
         if let [_, .., is_joined] = &mut self.is_joined[..] {
             *is_joined = select.from.len() > 1
                 || select.from.iter().any(|table| {
@@ -47,7 +50,7 @@ impl Visitor for BareNames {
         ControlFlow::Continue(())
     }
 
-    fn pre_visit_expr(&mut self, expr: &ast::Expr) -> ControlFlow<()> {
+    fn pre_visit_expr(&mut self, expr: &ast::Expr) -> ControlFlow<QueryError> {
         if let (ast::Expr::Identifier(name), Some(true)) = (expr, self.is_joined.last()) {
             self.names.insert(name.value.clone());
         }
@@ -58,7 +61,7 @@ impl Visitor for BareNames {
 impl BareNames {
     pub fn of(node: &impl Visit) -> Self {
         let mut names = Self::default();
-        let _ = node.visit(&mut names);
+        let _ = walk::read(node, &mut names);
         names
     }
 

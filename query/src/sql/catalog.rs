@@ -6,12 +6,12 @@ use std::sync::Arc;
 
 use datafusion::arrow::array::{ArrayRef, BooleanArray, RecordBatch, StringArray};
 use datafusion::arrow::datatypes::{DataType, Field, Schema, SchemaRef};
-use datafusion::sql::sqlparser::ast::{ObjectName, visit_relations_mut};
+use datafusion::sql::sqlparser::ast::{ObjectName, VisitorMut};
 
 use super::parse::{Define, Show};
 use super::planner::{Changed, Planner};
-use super::{names, type_name};
-use crate::error::{ErrorKind, Result};
+use super::{names, type_name, walk};
+use crate::error::{ErrorKind, QueryError, Result};
 use crate::lakehouse::{Access, Freshness, NamespaceChange};
 use crate::service::Query;
 use crate::write;
@@ -81,6 +81,18 @@ async fn namespaces(query: &Query, catalog: Option<String>) -> Result<Vec<(Strin
     Ok(found)
 }
 
+/// Gives every table in a statement this name.
+struct Rename<'a>(&'a ObjectName);
+
+impl VisitorMut for Rename<'_> {
+    type Break = QueryError;
+
+    fn post_visit_relation(&mut self, relation: &mut ObjectName) -> ControlFlow<QueryError> {
+        relation.clone_from(self.0);
+        ControlFlow::Continue(())
+    }
+}
+
 async fn describe_table(
     query: &Arc<Query>,
     name: &ObjectName,
@@ -88,10 +100,7 @@ async fn describe_table(
 ) -> Result<RecordBatch> {
     let (mut select, _) =
         super::parse::whole("SELECT * FROM t", |parser| Ok(parser.parse_query()?))?;
-    let _ = visit_relations_mut(&mut select, |relation| {
-        relation.clone_from(name);
-        ControlFlow::<()>::Continue(())
-    });
+    walk::edit(&mut select, &mut Rename(name))?;
     let planner = Planner::with_tables(query, &None, &mut select, Changed::Nothing).await?;
     let fields = planner.query(select)?.schema().fields().clone();
     let nullable: BooleanArray = fields.iter().map(|field| Some(field.is_nullable())).collect();

@@ -11,7 +11,7 @@ use datafusion::sql::sqlparser::tokenizer::Span;
 
 use super::calls::{self, Constants};
 use super::located;
-use super::rewrite::flow;
+use super::walk::{self, flow};
 use crate::error::{ErrorKind, QueryError, Result};
 use crate::lakehouse::TableName;
 use crate::search::{Call, parse_name};
@@ -93,7 +93,8 @@ pub fn take_references(
 ) -> Result<Vec<Reference>> {
     let mut finder =
         Finder { query, constants, scopes: Vec::new(), references: Vec::new(), relations: 0 };
-    node.visit(&mut finder).break_value().map_or(Ok(finder.references), Err)
+    walk::edit(node, &mut finder)?;
+    Ok(finder.references)
 }
 
 /// The number that [`take_references`] left in place of a time travel clause.

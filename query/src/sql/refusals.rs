@@ -4,12 +4,11 @@
 use datafusion::execution::SessionState;
 use datafusion::sql::sqlparser::ast::{
     BinaryOperator, Expr, FunctionArguments, MergeAction, MergeInsertKind, Query, Select, SetExpr,
-    Spanned, Statement, TableAlias, TableFactor, TableVersion, Visit, visit_expressions,
+    Spanned, Statement, TableAlias, TableFactor, TableVersion, Visit,
 };
 
 use super::expressions::SHORTHANDS;
-use super::located;
-use super::rewrite::flow;
+use super::{located, walk};
 use crate::error::{ErrorKind, Result};
 
 /// Fails with the first clause that is present.
@@ -130,8 +129,8 @@ pub fn expression(expr: &Expr) -> Result<()> {
 
 /// DataFusion drops the clauses of aggregates from a call of a scalar function.
 pub fn aggregate_clauses(node: &impl Visit, state: &SessionState) -> Result<()> {
-    let search = visit_expressions(node, |expr| {
-        let Expr::Function(call) = expr else { return flow(Ok(())) };
+    walk::expressions(node, |expr| {
+        let Expr::Function(call) = expr else { return Ok(()) };
         let has_clause = call.filter.is_some()
             || call.over.is_some()
             || call.null_treatment.is_some()
@@ -142,9 +141,8 @@ pub fn aggregate_clauses(node: &impl Visit, state: &SessionState) -> Result<()> 
             |name: &str| state.scalar_functions().contains_key(name) || SHORTHANDS.contains(&name);
         let is_ignored = has_clause && is_scalar(&call.name.to_string().to_lowercase());
         let clause = "DISTINCT, ORDER BY, FILTER or OVER with a scalar function";
-        flow(refuse(expr, &[(is_ignored, clause)]))
-    });
-    search.break_value().map_or(Ok(()), Err)
+        refuse(expr, &[(is_ignored, clause)])
+    })
 }
 
 pub fn statement(statement: &Statement) -> Result<()> {

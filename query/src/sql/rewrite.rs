@@ -7,12 +7,13 @@ use datafusion::sql::sqlparser::ast::{
     CastKind, DataType, Distinct, ExactNumberInfo, Expr, Function, FunctionArg, FunctionArgExpr,
     FunctionArgumentList, FunctionArguments, Ident, LimitClause, ObjectName, OrderBy, OrderByKind,
     Query, Select, SelectItem, SetExpr, Spanned, Statement, TableFactor, Update,
-    UpdateTableFromKind, Value, ValueWithSpan, Values, VisitMut, VisitorMut, visit_expressions,
+    UpdateTableFromKind, Value, ValueWithSpan, Values, VisitMut, VisitorMut,
 };
 use datafusion::sql::sqlparser::tokenizer::Span;
 use nilas_base::HashSet;
 
 use super::tokens::STRING_MARK;
+use super::walk::{self, flow};
 use super::{located, refusals, using};
 use crate::error::{ErrorKind, QueryError, Result};
 
@@ -23,12 +24,7 @@ pub const CASE: &str = "$case";
 
 /// Checks and rewrites a statement or a part of one.
 pub fn apply(node: &mut impl VisitMut) -> Result<()> {
-    node.visit(&mut Rewriter).break_value().map_or(Ok(()), Err)
-}
-
-/// Stops a visitor at an error.
-pub fn flow(result: Result<()>) -> ControlFlow<QueryError> {
-    result.map_or_else(ControlFlow::Break, ControlFlow::Continue)
+    walk::edit(node, &mut Rewriter)
 }
 
 struct Rewriter;
@@ -174,18 +170,20 @@ fn name_repeated_items(items: &mut [SelectItem]) {
     let mut seen = HashSet::default();
     for (index, item) in items.iter_mut().enumerate() {
         let SelectItem::UnnamedExpr(expr) = item else { continue };
-        let search = visit_expressions(&*expr, |expr| match expr {
-            Expr::Cast { .. }
-            | Expr::TypedString(_)
-            | Expr::Subquery(_)
-            | Expr::InSubquery { .. }
-            | Expr::Exists { .. }
-            | Expr::Value(ValueWithSpan { value: Value::Placeholder(_), .. }) => {
-                ControlFlow::Break(())
-            }
-            _ => ControlFlow::Continue(()),
+        let mut may_clash = false;
+        let _ = walk::expressions(&*expr, |expr| {
+            may_clash |= matches!(
+                expr,
+                Expr::Cast { .. }
+                    | Expr::TypedString(_)
+                    | Expr::Subquery(_)
+                    | Expr::InSubquery { .. }
+                    | Expr::Exists { .. }
+                    | Expr::Value(ValueWithSpan { value: Value::Placeholder(_), .. })
+            );
+            Ok(())
         });
-        if !seen.insert(expr.to_string().to_lowercase()) || search.is_break() {
+        if !seen.insert(expr.to_string().to_lowercase()) || may_clash {
             let alias = Ident::with_quote('"', format!("{expr}:{}", index + 1));
             *item = SelectItem::ExprWithAlias { expr: expr.clone(), alias };
         }

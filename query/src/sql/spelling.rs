@@ -8,8 +8,8 @@ use datafusion::arrow::datatypes::{DataType, Fields};
 use datafusion::sql::sqlparser::ast::{Ident, Select, SelectItem, VisitMut, VisitorMut};
 use nilas_base::{HashMap, HashSet};
 
-use super::located;
-use crate::error::{ErrorKind, Result};
+use super::{located, walk};
+use crate::error::{ErrorKind, QueryError, Result};
 
 /// The spellings in one statement.
 #[derive(Debug, Default)]
@@ -40,7 +40,7 @@ impl Spellings {
         for column in columns() {
             spellings.add_nested(column.data_type());
         }
-        let _ = node.visit(&mut spellings);
+        let _ = walk::edit(node, &mut spellings);
         spellings
     }
 
@@ -80,10 +80,10 @@ impl Spellings {
 }
 
 impl VisitorMut for Spellings {
-    type Break = ();
+    type Break = QueryError;
 
     /// An alias comes first, so that `COUNT(*) AS count` is not spelled like the function.
-    fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<()> {
+    fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<QueryError> {
         for item in &select.projection {
             if let SelectItem::ExprWithAlias { alias, .. } = item {
                 self.choose(&alias.value);
@@ -92,7 +92,7 @@ impl VisitorMut for Spellings {
         ControlFlow::Continue(())
     }
 
-    fn pre_visit_ident(&mut self, ident: &mut Ident) -> ControlFlow<()> {
+    fn pre_visit_ident(&mut self, ident: &mut Ident) -> ControlFlow<QueryError> {
         // Keys of struct literals are identifiers in single quotes.
         let is_kept = ident.quote_style == Some('\'')
             || ident.quote_style.is_some() && self.exact.contains(&ident.value);

@@ -11,11 +11,11 @@ use datafusion::functions::core::expr_fn::coalesce;
 use datafusion::logical_expr::{self as logical, JoinType, LogicalPlan, LogicalPlanBuilder};
 use datafusion::sql::sqlparser::ast::{
     Expr, Ident, Join, JoinConstraint, JoinOperator, OrderBy, Select, SelectItem, Spanned,
-    TableFactor, TableWithJoins, Visit, Visitor,
+    TableFactor, TableWithJoins, Visitor,
 };
 
-use super::located;
-use crate::error::{ErrorKind, Result};
+use super::{located, walk};
+use crate::error::{ErrorKind, QueryError, Result};
 
 /// The qualifier of a key that comes from both sides. DataFusion allows no bare name beside a qualified one.
 const BOTH_SIDES: &str = "$using";
@@ -56,9 +56,9 @@ struct Uses {
 }
 
 impl Visitor for Uses {
-    type Break = ();
+    type Break = QueryError;
 
-    fn pre_visit_expr(&mut self, expr: &Expr) -> ControlFlow<()> {
+    fn pre_visit_expr(&mut self, expr: &Expr) -> ControlFlow<QueryError> {
         match expr {
             Expr::Identifier(name) => self.bare.push(name.value.to_lowercase()),
             Expr::CompoundIdentifier(parts) => {
@@ -77,9 +77,9 @@ impl Uses {
     fn of(select: &Select, order_by: Option<&OrderBy>, joins: &[&Join]) -> Self {
         let mut uses = Self::default();
         let rest = Select { from: Vec::new(), ..select.clone() };
-        let _ = (rest.visit(&mut uses), order_by.map(|order_by| order_by.visit(&mut uses)));
+        let _ = (walk::read(&rest, &mut uses), order_by.map(|it| walk::read(it, &mut uses)));
         for join in joins {
-            let _ = join.join_operator.visit(&mut uses);
+            let _ = walk::read(&join.join_operator, &mut uses);
         }
         uses
     }
