@@ -16,6 +16,7 @@ mod workload;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
+use std::pin::Pin;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -121,6 +122,11 @@ impl Scene {
 
     /// Starts a task that the run waits for.
     pub fn spawn(self: &Rc<Self>, task: impl Future<Output = ()> + 'static) {
+        self.spawn_boxed(Box::pin(task));
+    }
+
+    /// Not generic, so that it is compiled once.
+    fn spawn_boxed(self: &Rc<Self>, task: Pin<Box<dyn Future<Output = ()>>>) {
         let scene = Rc::clone(self);
         scene.busy.update(|busy| busy + 1);
         self.reactor.spawn(async move {

@@ -3,6 +3,7 @@
 //! (`connection`, `get`, `open`, `fill`, …) are written as functions over it.
 
 use std::cell::{Cell, RefCell};
+use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -218,7 +219,8 @@ impl Shard {
     /// Runs a task that a call's handler may wait for. It may only make calls on [`Lane::Immediate`].
     pub fn spawn(&self, task: impl Future<Output = ()> + 'static) {
         if Mutation::ListingHoldsCalls.is_planted() {
-            return self.spawn_caller(task);
+            // As a trait object, so that this branch does not compile a second task for each future.
+            return self.spawn_caller(Box::pin(task) as Pin<Box<dyn Future<Output = ()>>>);
         }
         self.reactor.spawn(self.exchange.handler_task(task));
     }

@@ -3,6 +3,7 @@
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
+use std::pin::Pin;
 use std::sync::Arc;
 
 use async_task::{Builder, Runnable, Task};
@@ -13,6 +14,9 @@ use crate::sys::thread::OwnerCell;
 
 /// Rounds in which dropped tasks may start others before the shard gives up on ending them.
 const CLOSE_ROUNDS_MAX: usize = 100;
+
+/// From this size on, `async_task` keeps a future in a box of its own.
+const LARGE_FUTURE_BYTES: usize = 2048;
 
 /// Runs futures that stay on this thread.
 pub(crate) struct Executor {
@@ -41,7 +45,16 @@ impl Executor {
     }
 
     /// Starts a task; it first runs at the next turn.
-    pub(crate) fn spawn(&self, future: impl Future<Output = ()> + 'static) {
+    pub(crate) fn spawn<F: Future<Output = ()> + 'static>(&self, future: F) {
+        // The task machinery is compiled for each type of future. Those that are boxed anyway can share one copy.
+        if const { size_of::<F>() >= LARGE_FUTURE_BYTES } {
+            self.spawn_task::<Pin<Box<dyn Future<Output = ()>>>>(Box::pin(future));
+        } else {
+            self.spawn_task(future);
+        }
+    }
+
+    fn spawn_task<F: Future<Output = ()> + 'static>(&self, future: F) {
         let key = self.tasks.borrow_mut().reserve();
         let ready = Arc::clone(&self.ready);
         let (runnable, task) = Builder::new()
