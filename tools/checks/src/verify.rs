@@ -84,7 +84,7 @@ fn build_and_test(
         // The end-to-end tests come first, so that the unit tests are compiled while those wait.
         let python = python().and_then(|python| python_steps(verifier, root, plan, python));
         if plan.includes("rust") {
-            verifier.step("rust", || tests.run_timed(plan, step::say));
+            verifier.step("rust", || tests.run_timed(plan));
         }
         background.finish(verifier);
         python
@@ -101,7 +101,13 @@ fn python_steps(
     plan: &Plan,
     python: io::Result<PathBuf>,
 ) -> Option<PathBuf> {
-    let python = python.map_err(|error| verifier.step("python", || Err(error))).ok()?;
+    let python = match python {
+        Ok(python) => python,
+        Err(error) => {
+            verifier.step("python", || Err(error));
+            return None;
+        }
+    };
     if plan.includes("python-lint") {
         verifier.step("python-lint", || python_lint::check(root, &python));
     }

@@ -1,10 +1,11 @@
-//! Builds the Rust test executables and runs them one after another, since some saturate the machine.
+//! Builds the Rust test executables and runs most of them one after another, since some saturate the machine.
 //! A failure in one executable does not keep the others from running.
 
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::OnceLock;
+use std::thread;
 
 use nilas_base::Clock;
 use serde_json::Value;
@@ -16,8 +17,14 @@ use super::step;
 /// Ignored because other tests run it as a child process. Every other ignored test is a long one.
 const CHILD_PROCESS_TEST: &str = "a_confined_child";
 
-/// Executables whose tests wait for timers and hardly compute, and how many of them run at once.
-const MOSTLY_WAITING: [&str; 2] = ["engine/origin/nilas_origin", "engine/tables/nilas_tables"];
+/// Executables whose tests mostly wait for timers. The two lists take about equally long, and run side by side.
+const MOSTLY_WAITING: [&[&str]; 2] = [
+    &["engine/faults"],
+    &[ORIGIN, TABLES, "engine/nilas_engine", "engine/server", "tools/nilas_tools"],
+];
+const ORIGIN: &str = "engine/origin/nilas_origin";
+const TABLES: &str = "engine/tables/nilas_tables";
+/// The tests of those two hardly compute at all.
 const WAITING_THREADS: &str = "--test-threads=6";
 
 /// Executables, by the start of their names, in which no test has a time limit. They can run in the background.
@@ -54,15 +61,31 @@ impl<'a> RustTests<'a> {
         RustTests { root, built: OnceLock::new() }
     }
 
-    pub(super) fn run_timed(&self, plan: &Plan, mut say: impl FnMut(&str)) -> io::Result<Count> {
-        let timed = self.executables()?.iter().filter(|it| !it.is_untimed());
+    pub(super) fn run_timed(&self, plan: &Plan) -> io::Result<Count> {
+        self.executables()?;
         sync_build(self.root)?;
-        timed.map(|it| it.run(plan, &mut say)).sum()
+        let run_list = |list: Option<usize>| {
+            self.run(plan, step::say, |it| !it.is_untimed() && it.waiting_list() == list)
+        };
+        let [first, second] = thread::scope(|scope| {
+            let second = scope.spawn(|| run_list(Some(1)));
+            [run_list(Some(0)), second.join().expect("running tests does not panic")]
+        });
+        [first, second, run_list(None)].into_iter().sum()
     }
 
-    pub(super) fn run_untimed(&self, plan: &Plan, mut say: impl FnMut(&str)) -> io::Result<Count> {
-        let untimed = self.executables()?.iter().filter(|it| it.is_untimed());
-        untimed.map(|it| it.run(plan, &mut say)).sum()
+    pub(super) fn run_untimed(&self, plan: &Plan, say: impl FnMut(&str)) -> io::Result<Count> {
+        self.run(plan, say, Executable::is_untimed)
+    }
+
+    fn run(
+        &self,
+        plan: &Plan,
+        mut say: impl FnMut(&str),
+        is_chosen: impl Fn(&Executable) -> bool,
+    ) -> io::Result<Count> {
+        let chosen = self.executables()?.iter().filter(|it| is_chosen(it));
+        chosen.map(|it| it.run(plan, &mut say)).sum()
     }
 
     fn executables(&self) -> io::Result<&[Executable]> {
@@ -120,12 +143,16 @@ impl Executable {
         UNTIMED.iter().any(|start| self.name.starts_with(start))
     }
 
+    fn waiting_list(&self) -> Option<usize> {
+        MOSTLY_WAITING.iter().position(|list| list.contains(&&*self.name))
+    }
+
     /// Reports one line, or all of the output if a test fails.
     fn run(&self, plan: &Plan, mut say: impl FnMut(&str)) -> io::Result<Count> {
         let mut command = Command::new(&self.path);
         command.current_dir(&self.package).stdin(Stdio::null()).arg("--quiet");
         command.args(plan.filter().filter(|word| !self.name.contains(word)));
-        command.args(MOSTLY_WAITING.contains(&&*self.name).then_some(WAITING_THREADS));
+        command.args([ORIGIN, TABLES].contains(&&*self.name).then_some(WAITING_THREADS));
         if plan.long {
             command.args(["--ignored", "--skip", CHILD_PROCESS_TEST]);
         } else if std::env::var_os(PROPERTY_SEED.0).is_none() {
