@@ -13,6 +13,7 @@ from ..recorder import REPOSITORY
 
 TARGET = REPOSITORY / "target"
 RUST_CLIENTS = REPOSITORY / "tools" / "end_to_end" / "rust_clients"
+CHDB_VERSION = "4.5.1"
 # s3fs needs an older botocore than boto3 does. chDB brings pandas, which PyArrow would then import
 # in every other test.
 ISOLATED = {
@@ -20,6 +21,8 @@ ISOLATED = {
     "chDB": ["--no-deps", "chdb-core==26.11.1"],
     "DataFusion": ["--no-deps", "datafusion==55.0.0"],
     "pandas": ["pandas==3.1.2"],
+    # The wave reads chDB's results as Arrow tables, which needs pandas.
+    "chDB-wave": ["--no-deps", f"chdb=={CHDB_VERSION}", "chdb-core==26.11.1", "pandas==3.1.2"],
 }
 
 

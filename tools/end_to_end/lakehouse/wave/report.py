@@ -9,10 +9,13 @@ import statistics
 import time
 
 from .. import node, trino
+from ..matrix import install
 from .run import FLOORS, WAYS
 
 AIM_LATENCY_MS = 30
 COLUMNS = [*WAYS, "compacted", *FLOORS]
+# The engines that are installed on first use.
+PINNED_VERSIONS = {"chdb": install.CHDB_VERSION, "trino": trino.VERSION}
 
 
 def facts(options):
@@ -23,7 +26,7 @@ def facts(options):
         "kernel": platform.release(),
         "load_average": f"{os.getloadavg()[0]:.1f}",
         "server": node.run(["--version"], server=node.SERVER)[1].strip(),
-        **{name: trino.VERSION if name == "trino" else importlib.metadata.version(name) for name in options.engines},
+        **{name: PINNED_VERSIONS.get(name) or importlib.metadata.version(name) for name in options.engines},
         **{name: getattr(options, name) for name in ("scale", "shards", "rounds")},
     }
 

@@ -17,6 +17,7 @@ import rich.progress
 
 from .. import compaction, device, engine, node, tables, watch
 from ..client import until
+from ..matrix import install
 from ..recorder import BINARIES, REPOSITORY, Recorder
 from ..seaweed import Seaweed
 from . import lake
@@ -171,7 +172,10 @@ def engine_process(name, endpoint, described_tables, options):
     job = {"engine": name, "endpoint": dataclasses.asdict(endpoint), "options": options, "tables": described_tables}
     command = [sys.executable, "-m", "lakehouse.wave.worker"]
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "bufsize": 0}
-    with subprocess.Popen(command, **pipes, cwd=engine.FOLDER, env=node.quiet_environment()) as worker:
+    environment = node.quiet_environment()
+    if name == "chdb":
+        environment["PYTHONPATH"] = str(install.python_path("chDB-wave"))
+    with subprocess.Popen(command, **pipes, cwd=engine.FOLDER, env=environment) as worker:
 
         def ask(message):
             with contextlib.suppress(BrokenPipeError):
