@@ -1,6 +1,7 @@
 """Pinned npm packages, installed once under target/ and shared by test processes."""
 
 import fcntl
+import json
 
 from . import programs
 from .recorder import REPOSITORY
@@ -9,6 +10,8 @@ ROOT = REPOSITORY / "target" / "npm"
 # Arguments of `install`.
 AZURITE = ("azurite", "azurite@3.37.0")
 DASHBOARD = ("dashboard", "playwright-core@1.64.1", "axe-core@4.14.1")
+# Azurite loads this telemetry client even with telemetry off. Its current version adds 200 packages.
+OVERRIDES = {"azurite": {"applicationinsights": "1.8.10"}}
 
 
 def install(name, *pinned_packages):
@@ -20,7 +23,7 @@ def install(name, *pinned_packages):
     with (ROOT / "lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         if not stamp.exists() or stamp.read_text() != wanted:
-            (folder / "package.json").write_text('{"private": true}\n')
+            (folder / "package.json").write_text(json.dumps({"private": True, "overrides": OVERRIDES.get(name, {})}))
             options = ["--save-exact", "--ignore-scripts", "--no-audit", "--no-fund", "--loglevel=error"]
             programs.run_installer(["npm", "install", *options, *pinned_packages], cwd=folder)
             stamp.write_text(wanted)

@@ -5,6 +5,7 @@ Spark and Trino, embeds all of WordNet, and builds the release binary of `nilas-
 """
 
 import contextlib
+import subprocess
 import sys
 from collections.abc import Iterator
 
@@ -57,6 +58,8 @@ def main() -> None:
         tables.generate(scale, lake.GENERATED)
     with _unless_missing():
         wordnet.embedded()
+    # This leaves the modules compiled. Otherwise all test workers compile them at the same time. Errors are left to them.
+    subprocess.run([sys.executable, "-m", "pytest", "--collect-only"], stdout=subprocess.DEVNULL, check=False)
     if "--long" in sys.argv:
         with _unless_missing():
             wordnet.embedded(None)
