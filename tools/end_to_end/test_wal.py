@@ -114,7 +114,7 @@ def write_wal(server: Postgres, mib: int) -> None:
 
 @VERSIONS
 @sizes("rounds", 2, 50)
-@pytest.mark.timeout(1800)
+@pytest.mark.timeout(7200)  # A round takes up to a minute on two busy cores. Each wait has its own deadline.
 def test_recovery_has_every_acknowledged_commit(scene, rounds):
     """Each recovered server is the next round's primary, so the stream also follows each new timeline."""
     primary = scene.stream(segment_mib=16)
