@@ -1,19 +1,21 @@
 //! What the shards of a node share: the store's file and state, and the ways to reach one another.
 //! The first shard publishes each new view here, and hands it to all shards.
 
+use std::collections::BTreeMap;
 use std::rc::{Rc, Weak};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use nilas_cache::cluster::PeerService;
 use nilas_cache::shard::Shard;
-use nilas_ec::StreamId;
 use nilas_ec::message::Report;
 use nilas_ec::store::Superblock;
+use nilas_ec::{StoreId, StreamId};
 use nilas_shards::File;
 use tokio::sync::Notify;
 
+use crate::transport::v2::Health;
 use crate::{Counter, Counters, Local, Mailboxes, View, lane, upkeep};
 
 /// The share of a lane up to which new blobs are placed on it, in percent.
@@ -56,6 +58,8 @@ pub struct Node {
     pub(crate) read_layout: Notify,
     is_failed: AtomicBool,
     view: Mutex<Arc<View>>,
+    /// What the node of each store has last said about itself.
+    healths: Mutex<BTreeMap<StoreId, Health>>,
 }
 
 impl Node {
@@ -81,6 +85,7 @@ impl Node {
             read_layout: Notify::new(),
             is_failed: AtomicBool::new(false),
             view: Mutex::default(),
+            healths: Mutex::default(),
         })
     }
 
@@ -133,6 +138,16 @@ impl Node {
             room_bytes: limit.saturating_sub(fullest) * lanes,
             revision: self.view().layout.revision,
         }
+    }
+
+    /// What it says about itself beyond its report.
+    pub(crate) fn health(&self) -> Health {
+        Health::default()
+    }
+
+    /// What the node of each store has last said about itself. A node of release 0.1.0 says nothing.
+    pub(crate) fn healths(&self) -> MutexGuard<'_, BTreeMap<StoreId, Health>> {
+        self.healths.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The share of a lane up to which new blobs are placed on it.

@@ -1,6 +1,9 @@
 //! Takes a request to the node and the shard that it is for. A node reaches its own store the same way, without a
 //! connection.
 
+pub(crate) mod v2;
+
+use std::cell::Cell;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::time::Duration;
@@ -11,6 +14,8 @@ use nilas_ec::layout::Term;
 use nilas_ec::message::{Envelope, Refusal, Request, Response};
 use nilas_ec::wire::{self, Payload};
 use nilas_ec::{ChunkId, StoreId, StreamId};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 
 use crate::Local;
 
@@ -53,9 +58,19 @@ pub struct Patience {
 }
 
 /// What a request is for.
+#[derive(Clone, Copy)]
 enum Target {
     Lane(u16),
     Writer(StreamId),
+}
+
+/// Counts a request of another node until it is dropped.
+struct Serving<'a>(&'a Cell<usize>);
+
+impl Drop for Serving<'_> {
+    fn drop(&mut self) {
+        self.0.update(|serving| serving - 1);
+    }
 }
 
 impl Local {
@@ -66,15 +81,51 @@ impl Local {
         call: Bytes,
         patience: Patience,
     ) -> Result<Bytes, CallFailure> {
+        let attempt = async |owner: StoreId| {
+            let request = Request::Call(stream, Payload(call.clone()));
+            match self.send(owner, request, patience.for_reply).await? {
+                Response::Bytes(reply) => Ok(reply.0),
+                _ => Err(SendError::Lost),
+            }
+        };
+        self.call_writer(stream, patience, attempt).await
+    }
+
+    /// The same for a call that release 0.1.0 does not understand. `None` if the writer runs that release, and so has
+    /// done nothing.
+    pub async fn call_v2(
+        self: &Rc<Self>,
+        stream: StreamId,
+        call: Bytes,
+        patience: Patience,
+    ) -> Result<Option<Bytes>, CallFailure> {
+        let attempt = async |owner: StoreId| {
+            let request = v2::Request::Call(stream, Payload(call.clone()));
+            match self.send_v2(owner, request, patience.for_reply).await {
+                Ok(v2::Response::Bytes(reply)) => Ok(Some(reply.0)),
+                Ok(_) => Err(SendError::Lost),
+                Err(SendError::Refused(Refusal::Incompatible)) => Ok(None),
+                Err(error) => Err(error),
+            }
+        };
+        self.call_writer(stream, patience, attempt).await
+    }
+
+    /// Repeats an attempt on whichever owner the layout names.
+    async fn call_writer<T>(
+        &self,
+        stream: StreamId,
+        patience: Patience,
+        attempt: impl AsyncFn(StoreId) -> Result<T, SendError>,
+    ) -> Result<T, CallFailure> {
         let deadline = self.now().after(patience.for_writer);
         loop {
             if !self.view().layout.logs.contains_key(&stream) {
                 return Err(CallFailure::NoLog);
             }
-            let request = Request::Call(stream, Payload(call.clone()));
-            match self.ask_writer(stream, request, patience.for_reply).await {
-                Ok(Response::Bytes(reply)) => return Ok(reply.0),
-                Ok(_) | Err(SendError::Lost) if !patience.is_repeatable => {
+            match self.with_owner(stream, &attempt).await {
+                Ok(reply) => return Ok(reply),
+                Err(SendError::Lost) if !patience.is_repeatable => {
                     return Err(CallFailure::Ambiguous);
                 }
                 _ if self.now() >= deadline => return Err(CallFailure::Unavailable),
@@ -90,9 +141,17 @@ impl Local {
         request: Request,
         limit: Duration,
     ) -> Result<Response, SendError> {
+        self.with_owner(stream, async |owner| self.send(owner, request, limit).await).await
+    }
+
+    async fn with_owner<T>(
+        &self,
+        stream: StreamId,
+        send: impl AsyncFnOnce(StoreId) -> Result<T, SendError>,
+    ) -> Result<T, SendError> {
         let view = self.view();
-        let owner = view.layout.active(stream).ok_or(SendError::Refused(Refusal::Unavailable))?;
-        let response = self.send(owner.owner.store, request, limit).await;
+        let active = view.layout.active(stream).ok_or(SendError::Refused(Refusal::Unavailable))?;
+        let response = send(active.owner.store).await;
         if let Err(SendError::Refused(Refusal::NotOwner(revision))) = response {
             self.node.note_peer_revision(revision, view.layout.revision);
         }
@@ -124,13 +183,21 @@ impl Local {
     ) -> Result<Response, SendError> {
         let (cluster, revision) = (self.node.superblock.cluster, self.view().layout.revision);
         let envelope = wire::encode(&Envelope { cluster, store, revision, request });
+        self.exchange(name, envelope, limit).await
+    }
+
+    /// Sends an envelope of either version to a member, and decodes the response.
+    async fn exchange<T: DeserializeOwned>(
+        &self,
+        name: &str,
+        envelope: Bytes,
+        limit: Duration,
+    ) -> Result<T, SendError> {
         match self.shard.call_member(name, envelope, limit).await {
-            Ok(bytes) => {
-                match wire::decode::<Option<Result<Response, Refusal>>>(&bytes).flatten() {
-                    Some(response) => response.map_err(SendError::Refused),
-                    None => Err(SendError::Lost),
-                }
-            }
+            Ok(bytes) => match wire::decode::<Option<Result<T, Refusal>>>(&bytes).flatten() {
+                Some(response) => response.map_err(SendError::Refused),
+                None => Err(SendError::Lost),
+            },
             Err(CallError::NotSent) => Err(SendError::Refused(Refusal::Unavailable)),
             Err(CallError::NoService) => Err(SendError::Refused(Refusal::Incompatible)),
             Err(CallError::Lost) => Err(SendError::Lost),
@@ -138,20 +205,28 @@ impl Local {
     }
 
     async fn receive(self: &Rc<Self>, envelope: Option<Envelope>) -> Result<Response, SendError> {
+        let envelope = envelope.ok_or(SendError::Refused(Refusal::Incompatible))?;
+        let _serving = self.admit(envelope.cluster, envelope.store, envelope.revision)?;
+        self.handle(envelope.request).await
+    }
+
+    /// Checks the fields of another node's envelope.
+    fn admit(
+        &self,
+        cluster: [u8; 16],
+        store: Option<StoreId>,
+        revision: u64,
+    ) -> Result<Serving<'_>, SendError> {
         let own = &self.node.superblock;
-        let Some(envelope) = envelope.filter(|envelope| envelope.cluster == own.cluster) else {
+        if cluster != own.cluster {
             return Err(SendError::Refused(Refusal::Incompatible));
-        };
-        self.node.note_peer_revision(envelope.revision, self.view().layout.revision);
-        if envelope.store.is_some_and(|store| store != own.store)
-            || self.serving.get() == SERVING_MAX
-        {
+        }
+        self.node.note_peer_revision(revision, self.view().layout.revision);
+        if store.is_some_and(|store| store != own.store) || self.serving.get() == SERVING_MAX {
             return Err(SendError::Refused(Refusal::Unavailable));
         }
         self.serving.update(|serving| serving + 1);
-        let response = self.handle(envelope.request).await;
-        self.serving.update(|serving| serving - 1);
-        response
+        Ok(Serving(&self.serving))
     }
 
     async fn handle(self: &Rc<Self>, request: Request) -> Result<Response, SendError> {
@@ -161,15 +236,26 @@ impl Local {
         let Some(target) = self.target(&request) else {
             return Ok(Response::Report(self.node.report()));
         };
+        self.run_at(target, move |local| local.handle_here(target, request)).await
+    }
+
+    /// Runs a handler on the shard of its target.
+    async fn run_at<T, F>(
+        self: &Rc<Self>,
+        target: Target,
+        handler: impl FnOnce(Rc<Local>) -> F + Send + 'static,
+    ) -> Result<T, SendError>
+    where
+        T: Send + 'static,
+        F: Future<Output = Result<T, Refusal>> + 'static,
+    {
         let shard = match target {
             Target::Lane(lane) => usize::from(lane) % self.node.mailboxes.shards(),
             Target::Writer(stream) => self.node.writer_shard(stream),
         };
         let response = match shard == self.shard.id.index() {
-            true => Some(Box::pin(Rc::clone(self).handle_here(target, request)).await),
-            false => {
-                self.node.mailboxes.run(shard, |local| local.handle_here(target, request)).await
-            }
+            true => Some(Box::pin(handler(Rc::clone(self))).await),
+            false => self.node.mailboxes.run(shard, handler).await,
         };
         response.ok_or(SendError::Lost)?.map_err(SendError::Refused)
     }
@@ -206,17 +292,25 @@ impl Local {
                 let lane = self.lanes.borrow().get(&number).cloned();
                 lane.ok_or(Refusal::Unavailable)?.handle(request).await
             }
-            Target::Writer(stream) if request == Request::IsBusy(stream) => self.is_busy(stream),
-            Target::Writer(stream) => {
-                let not_owner = Refusal::NotOwner(self.view().layout.revision);
-                let log = self.open_log(stream).ok_or(not_owner)?;
-                let Request::Call(_, Payload(call)) = request else {
-                    return log.handle(request).await;
-                };
-                let reply = self.user(log.name.as_ref()).ok_or(not_owner)?.call(stream, call).await;
-                Ok(Response::Bytes(Payload(reply.ok_or(not_owner)?)))
-            }
+            Target::Writer(stream) => match request {
+                Request::IsBusy(_) => self.is_busy(stream),
+                Request::Call(_, Payload(call)) => {
+                    Ok(Response::Bytes(Payload(self.call_user(stream, call).await?)))
+                }
+                request => self.open_log(stream).ok_or(self.not_owner())?.handle(request).await,
+            },
         }
+    }
+
+    async fn call_user(self: Rc<Self>, stream: StreamId, call: Bytes) -> Result<Bytes, Refusal> {
+        let not_owner = self.not_owner();
+        let log = self.open_log(stream).ok_or(not_owner)?;
+        let user = self.user(log.name.as_ref()).ok_or(not_owner)?;
+        user.call(stream, call).await.ok_or(not_owner)
+    }
+
+    fn not_owner(&self) -> Refusal {
+        Refusal::NotOwner(self.view().layout.revision)
     }
 
     /// An owner may be busy before its log is open, as after a restart.
@@ -233,13 +327,18 @@ impl Local {
 
 impl PeerService for Local {
     fn respond(self: Rc<Self>, request: Bytes) -> Pin<Box<dyn Future<Output = Bytes>>> {
+        if let Some(envelope) = v2::Envelope::decode(&request) {
+            return Box::pin(async move { encode_response(self.receive_v2(envelope).await) });
+        }
         let envelope = wire::decode(&request);
-        Box::pin(async move {
-            wire::encode(&match self.receive(envelope).await {
-                Ok(response) => Some(Ok(response)),
-                Err(SendError::Refused(refusal)) => Some(Err(refusal)),
-                Err(SendError::Lost) => None,
-            })
-        })
+        Box::pin(async move { encode_response(self.receive(envelope).await) })
     }
+}
+
+fn encode_response(response: Result<impl Serialize, SendError>) -> Bytes {
+    wire::encode(&match response {
+        Ok(response) => Some(Ok(response)),
+        Err(SendError::Refused(refusal)) => Some(Err(refusal)),
+        Err(SendError::Lost) => None,
+    })
 }

@@ -3,6 +3,7 @@
 //! `multipart`, `read`, `list`, `delete_objects`), and makes all others safe to pass on (`relay`). To do so it calls the
 //! `owner` of a key's partition, which may be on any node. [`WriteBack`] is the handle for everything else.
 
+mod call;
 mod content;
 mod delete_objects;
 mod gate;

@@ -19,6 +19,7 @@ use nilas_ec::partition::{Call, Listed, Name, Reply, Selector};
 use nilas_ec::{StreamId, wire};
 use nilas_origin::{OriginRequest, OriginResult};
 
+use crate::call::{CallV2, ReplyV2};
 use crate::gate::Gate;
 use crate::handle::Shared;
 use crate::owner::{FLUSH_TIME_MAX, Partition};
@@ -150,21 +151,60 @@ impl Service {
         &self,
         stream: StreamId,
         call: &Call,
-        mut patience: Patience,
+        patience: Patience,
     ) -> Result<Reply, Error> {
-        let (bytes, deadline) = (wire::encode(call), self.local.now().after(patience.for_writer));
+        let bytes = wire::encode(call);
+        let send = async |patience: Patience| {
+            let reply = self.local.call(stream, bytes.clone(), patience).await?;
+            Ok(ReplyV2::Plain(wire::decode(&reply).unwrap_or(Reply::Unknown)))
+        };
+        Ok(match self.call_until_known(stream, patience, send).await? {
+            ReplyV2::Plain(reply) => reply,
+            ReplyV2::NoLog => reply_after_drain(call),
+            _ => Reply::Unknown,
+        })
+    }
+
+    /// The same for a call that an owner of release 0.1.0 does not understand.
+    pub(crate) async fn call_partition_v2(
+        &self,
+        stream: StreamId,
+        call: &CallV2,
+        patience: Patience,
+    ) -> Result<ReplyV2, Error> {
+        let bytes = call.encode();
+        let send = async |patience: Patience| {
+            Ok(match self.local.call_v2(stream, bytes.clone(), patience).await? {
+                Some(reply) => wire::decode(&reply).unwrap_or(ReplyV2::Plain(Reply::Unknown)),
+                None => ReplyV2::Unsupported,
+            })
+        };
+        self.call_until_known(stream, patience, send).await
+    }
+
+    /// Repeats a call whose outcome is unknown, if that is allowed.
+    async fn call_until_known(
+        &self,
+        stream: StreamId,
+        mut patience: Patience,
+        send: impl AsyncFn(Patience) -> Result<ReplyV2, CallFailure>,
+    ) -> Result<ReplyV2, Error> {
+        let deadline = self.local.now().after(patience.for_writer);
         loop {
-            let reply = match self.local.call(stream, bytes.clone(), patience).await {
-                Ok(reply) => wire::decode(&reply).unwrap_or(Reply::Unknown),
-                Err(CallFailure::NoLog) => return Ok(reply_after_drain(call)),
-                Err(CallFailure::Ambiguous) => Reply::Unknown,
+            let reply = match send(patience).await {
+                Ok(reply) => reply,
+                Err(CallFailure::NoLog) => return Ok(ReplyV2::NoLog),
+                Err(CallFailure::Ambiguous) => ReplyV2::Plain(Reply::Unknown),
                 Err(CallFailure::Unavailable) => break,
             };
             patience.for_writer = deadline.since(self.local.now());
             match reply {
-                Reply::Unknown if patience.is_repeatable && patience.for_writer.is_zero() => break,
-                Reply::Unknown if patience.is_repeatable => {}
-                Reply::Timeout => return Err(Error::Timeout),
+                ReplyV2::Plain(Reply::Unknown) if patience.is_repeatable => {
+                    if patience.for_writer.is_zero() {
+                        break;
+                    }
+                }
+                ReplyV2::Plain(Reply::Timeout) => return Err(Error::Timeout),
                 reply => return Ok(reply),
             }
         }
@@ -278,7 +318,10 @@ impl LogUser for Service {
                 .get(&stream)?
                 .upgrade()
                 .filter(|it| !it.log.is_closed())?;
-            Some(wire::encode(&partition.handle(wire::decode(&call)?).await?))
+            Some(match CallV2::decode(&call) {
+                Some(call) => wire::encode(&partition.handle_v2(call).await?),
+                None => wire::encode(&partition.handle(wire::decode(&call)?).await?),
+            })
         })
     }
 }

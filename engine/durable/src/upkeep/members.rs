@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use nilas_base::Monotonic;
 use nilas_cache::cluster::LiveMember;
-use nilas_ec::message::{Refusal, Request, Response};
+use nilas_ec::message::{Refusal, Report, Request, Response};
 use nilas_ec::placement::{Directory, Heard, Node};
 
-use crate::transport::SendError;
+use crate::transport::{SendError, v2};
 use crate::{Local, View};
 
 const TICK: Duration = Duration::from_millis(100);
@@ -47,6 +47,8 @@ pub(super) async fn watch(local: Rc<Local>) {
             let is_new = contact.told_revision.get() != view.layout.revision;
             let is_due = contact.due.get().is_some_and(|due| due <= now || is_new);
             if is_self && local.node.is_recovered() {
+                let health = local.node.health();
+                local.node.healths().insert(local.node.superblock.store, health);
                 contact.heard.replace(Heard::Report(local.node.report()));
                 contact.heard_at.set(now);
             } else if !is_self
@@ -73,6 +75,7 @@ pub(super) async fn watch(local: Rc<Local>) {
         }
         let directory = Directory { nodes };
         if directory != view.directory {
+            local.node.healths().retain(|store, _| directory.find(*store).is_some());
             local.node.publish(View { directory, ..(*view).clone() });
         }
         local.shard.reactor.sleep(TICK).await;
@@ -99,8 +102,9 @@ fn live_members(local: &Local) -> Vec<LiveMember> {
 }
 
 async fn greet(local: Rc<Local>, name: String, contact: Rc<Contact>) {
-    let heard = match local.send_to_member(&name, None, Request::Hello, RESPONSIVE_TIME).await {
-        Ok(Response::Report(report)) => {
+    let heard = match ask_for_report(&local, &name).await {
+        Ok((report, health)) => {
+            local.node.healths().insert(report.store, health);
             local.node.note_peer_revision(report.revision, local.node.view().layout.revision);
             Heard::Report(report)
         }
@@ -110,4 +114,17 @@ async fn greet(local: Rc<Local>, name: String, contact: Rc<Contact>) {
     contact.heard.replace(heard);
     contact.heard_at.set(local.now());
     contact.due.set(Some(local.now().after(HELLO_INTERVAL)));
+}
+
+async fn ask_for_report(local: &Local, name: &str) -> Result<(Report, v2::Health), SendError> {
+    match local.send_v2_to_member(name, None, v2::Request::Hello, RESPONSIVE_TIME).await {
+        Ok(v2::Response::Report(report, health)) => return Ok((report, health)),
+        Err(SendError::Refused(Refusal::Incompatible)) => {}
+        Ok(_) => return Err(SendError::Lost),
+        Err(error) => return Err(error),
+    }
+    match local.send_to_member(name, None, Request::Hello, RESPONSIVE_TIME).await? {
+        Response::Report(report) => Ok((report, v2::Health::default())),
+        _ => Err(SendError::Lost),
+    }
 }

@@ -11,8 +11,16 @@ use nilas_ec::partition::{
 use nilas_ec::wire;
 
 use super::{Partition, completion};
+use crate::call::{CallV2, ReplyV2};
 
 impl Partition {
+    /// `None` if the call should be sent again later.
+    pub(crate) async fn handle_v2(self: Rc<Self>, call: CallV2) -> Option<ReplyV2> {
+        match call {
+            CallV2::Write(call) => self.handle(call).await.map(ReplyV2::Plain),
+        }
+    }
+
     /// `None` if the call should be sent again later.
     pub(crate) async fn handle(self: Rc<Self>, call: Call) -> Option<Reply> {
         let is_read = matches!(call, Call::Lookup(..) | Call::List(..));

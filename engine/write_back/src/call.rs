@@ -1,0 +1,37 @@
+//! The calls to a partition's owner that release 0.1.0 lacks, and their replies. They travel beside
+//! [`nilas_ec::partition::Call`], with another first byte. Variants are only added at the end.
+
+use bytes::Bytes;
+use nilas_ec::partition::{Call, Reply};
+use nilas_ec::wire;
+use serde::{Deserialize, Serialize};
+
+/// Precedes the encoded call.
+const VERSION: u8 = 2;
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum CallV2 {
+    /// A call that changes a key.
+    Write(Call),
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum ReplyV2 {
+    /// A reply of the first version. Any call can get [`Reply::Unknown`].
+    Plain(Reply),
+    /// The owner runs release 0.1.0, and has done nothing.
+    Unsupported,
+    /// The last policy was drained, so nothing is dirty.
+    NoLog,
+}
+
+impl CallV2 {
+    pub(crate) fn encode(&self) -> Bytes {
+        Bytes::from([&[VERSION], &wire::encode(self)[..]].concat())
+    }
+
+    /// `None` if the bytes are of another version or malformed.
+    pub(crate) fn decode(bytes: &[u8]) -> Option<CallV2> {
+        wire::decode(bytes.strip_prefix(&[VERSION])?)
+    }
+}
