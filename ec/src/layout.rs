@@ -1,6 +1,10 @@
 //! The layout object: the policies, and each log's term, owner and replicas. It is JSON at the origin, and changes only
 //! by conditional PUT with a rising revision. A term is the revision that claimed it, so terms never repeat.
 
+mod document;
+
+pub use document::{Document, Fallback, Guards};
+
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
@@ -104,6 +108,10 @@ pub struct Term {
 }
 
 impl Term {
+    fn has_valid_quorum(&self) -> bool {
+        (1..=self.replicas.len()).contains(&self.quorum)
+    }
+
     /// Replicas that a takeover must fence, so that the others are no quorum.
     pub fn fences_needed(&self) -> usize {
         let needed = self.replicas.len() - self.quorum + 1;
@@ -158,15 +166,13 @@ impl Layout {
 
     fn is_consistent(&self) -> bool {
         let has_logs = || (0..self.partitions).all(|it| self.logs.contains_key(&StreamId(it)));
-        let has_quorum = |term: &Term| (1..=term.replicas.len()).contains(&term.quorum);
         (self.policies.is_empty() || (self.partitions > 0 && has_logs()))
             && self.tolerate <= TOLERATE_MAX
             && self.logs.iter().all(|(stream, log)| stream.is_named() == log.name.is_some())
             && self.geometry.is_none_or(|geometry| geometry.check(self.tolerate).is_ok())
-            && self
-                .logs
-                .values()
-                .all(|log| log.tolerate <= TOLERATE_MAX && log.active.iter().all(has_quorum))
+            && self.logs.values().all(|log| {
+                log.tolerate <= TOLERATE_MAX && log.active.iter().all(Term::has_valid_quorum)
+            })
     }
 
     /// The oldest format that can hold it.
@@ -207,7 +213,7 @@ impl Layout {
         self.logs.get(&stream)?.active.as_ref()
     }
 
-    /// Whether no takeover can ever need the replicas of a term again.
+    /// Whether a term is neither claimed nor active. Its copies may still be needed: see [`Document::is_obsolete`].
     pub fn is_obsolete(&self, stream: StreamId, term: u64) -> bool {
         let is_current = |log: &LogEntry| {
             log.claim.as_ref().is_some_and(|claim| claim.term == term)

@@ -3,7 +3,9 @@
 //! writer fences enough replicas to intersect every quorum, so the longest of their copies has every durable record.
 
 mod replica;
+mod witness;
 mod writer;
 
 pub use replica::{Accepted, Replica};
+pub use witness::Witness;
 pub use writer::{Entry, Ticket, Writer};

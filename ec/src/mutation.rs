@@ -74,9 +74,59 @@ impl Mutation {
 
 thread_local! {
     static CHOSEN: Cell<Option<Mutation>> = const { Cell::new(None) };
+    static CHOSEN_LOSS: Cell<Option<Loss>> = const { Cell::new(None) };
 }
 
 /// Chooses for the calling thread.
 pub fn plant(mutation: Option<Mutation>) {
     CHOSEN.set(mutation);
+}
+
+/// A planted way to lose acknowledged writes, each of which needs two faults in a row.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Loss {
+    /// A term with too few replicas makes the older copies obsolete.
+    ReleaseTooEarly,
+    /// A store takes a damaged end of its log for a torn write, and a takeover trusts the first replicas that respond.
+    TrustOneReplica,
+    /// An owner carries out a call however late it arrives.
+    LateCallAccepted,
+    /// A loss is accepted without asking whether the missing nodes still run.
+    LossAcceptedBlindly,
+}
+
+impl Loss {
+    /// All of them.
+    pub const ALL: &[Loss] = &[
+        Loss::ReleaseTooEarly,
+        Loss::TrustOneReplica,
+        Loss::LateCallAccepted,
+        Loss::LossAcceptedBlindly,
+    ];
+
+    /// Its name on a command line.
+    pub fn name(self) -> &'static str {
+        match self {
+            Loss::ReleaseTooEarly => "release-too-early",
+            Loss::TrustOneReplica => "trust-one-replica",
+            Loss::LateCallAccepted => "late-call-accepted",
+            Loss::LossAcceptedBlindly => "loss-accepted-blindly",
+        }
+    }
+
+    /// The one with this name.
+    pub fn named(name: &str) -> Option<Loss> {
+        Loss::ALL.iter().copied().find(|loss| loss.name() == name)
+    }
+
+    /// Whether it was chosen on this thread.
+    pub fn is_planted(self) -> bool {
+        ENABLED && CHOSEN_LOSS.get() == Some(self)
+    }
+}
+
+/// Chooses for the calling thread.
+pub fn plant_loss(loss: Option<Loss>) {
+    CHOSEN_LOSS.set(loss);
 }

@@ -3,6 +3,7 @@
 //! which such an attempt is conditional, so it can never undo a later write.
 
 mod call;
+mod fallback;
 mod record;
 
 pub use call::{Backlog, Call, Completion, Found, Listed, Reply, Selector, Stuck, Wanted};
@@ -107,8 +108,22 @@ impl State {
 
     /// Whether a relayed write may take effect on a key.
     pub fn has_relay(&self, name: &Name) -> bool {
+        // A short term relays no write to a key that it has inherited.
+        let may_hit = |id: &u64| *id != fallback::LOST_RELAYS_ID || !self.keys.contains_key(name);
+        let covers = |ids: &Vec<u64>| ids.iter().any(may_hit);
         !self.relays.is_empty()
-            && (self.relays.contains_key(name) || self.relays.contains_key(&name.whole_bucket()))
+            && (self.relays.contains_key(name)
+                || self.relays.get(&name.whole_bucket()).is_some_and(covers))
+    }
+
+    /// Whether no key is dirty or has an attempt, and no upload is open.
+    pub fn is_clean(&self) -> bool {
+        self.keys.is_empty() && self.uploads.is_empty()
+    }
+
+    /// Whether it is clean, and no relayed write may take effect either.
+    pub fn is_empty(&self) -> bool {
+        self.is_clean() && self.relays.is_empty()
     }
 
     /// What a snapshot would take.

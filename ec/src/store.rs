@@ -3,9 +3,11 @@
 //! by one shard at a time. The number of lanes is fixed when the file is formatted, so any number of shards can run it.
 
 pub mod batch;
+mod mark;
 mod recovery;
 mod ring;
 
+pub use mark::{Mark, Marks};
 pub use recovery::Recovery;
 pub use ring::{Location, Ring};
 
@@ -155,7 +157,7 @@ pub struct LaneArea {
 }
 
 impl LaneArea {
-    /// The offsets of the tail pages. Both get the same content, one after the other.
+    /// The offsets of the tail pages. They are never written at the same time.
     pub fn tail_offsets(&self) -> [u64; 2] {
         [self.offset, self.offset + PAGE_BYTES]
     }

@@ -359,6 +359,9 @@ impl Node {
         }
         self.upload_blocks();
         self.stop_wal();
+        if let Some(write_back) = &self.write_back {
+            self.control().block_on(write_back.stop());
+        }
         self.leave_cluster(&clock);
         self.end_shards();
         self.tables.heat().checkpoint();

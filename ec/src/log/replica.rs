@@ -56,6 +56,10 @@ impl Replica {
     /// Takes the records that continue the term's copy. After a gap it takes none, and the writer sends earlier ones.
     pub fn append(&mut self, append: &Append) -> Result<Accepted, Refusal> {
         let Append { term, start, position, .. } = *append;
+        // No writer sends released records, or positions that cannot be counted.
+        if position < start || position.checked_add(append.records.len() as u64).is_none() {
+            return Err(Refusal::Incompatible);
+        }
         let before = (self.fence, self.copies.get(&term).map(|copy| copy.start));
         self.raise_fence(term)?;
         let copy = self.copies.entry(term).or_insert(start..start);
@@ -65,6 +69,7 @@ impl Replica {
         if position <= old_end {
             copy.end = old_end.max(position + append.records.len() as u64);
         }
+        assert!(copy.start <= old_end && old_end <= copy.end, "a copy never shrinks or has a gap");
         Ok(Accepted { new: old_end..copy.end, has_new_header: before != (term, Some(copy.start)) })
     }
 

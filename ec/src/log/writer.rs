@@ -43,6 +43,15 @@ struct Progress {
     round: u64,
 }
 
+/// What the writer knows of one replica.
+#[derive(Clone, Copy, Debug)]
+struct Follower {
+    /// What it has synced. This goes back if its store loses its last batch.
+    acknowledged: Progress,
+    /// The writer's own state when the append in flight was sent.
+    sent: Progress,
+}
+
 /// See the module.
 #[derive(Debug)]
 pub struct Writer {
@@ -52,8 +61,7 @@ pub struct Writer {
     own: Progress,
     /// The end of the log at the last ticket.
     awaited_end: u64,
-    /// Each replica's progress, and the start and round of its append in flight.
-    replicas: Vec<(Progress, Progress)>,
+    replicas: Vec<Follower>,
     entries: VecDeque<(Bytes, Vec<(BlobId, u64)>)>,
     /// How many entries name each blob.
     named: BTreeMap<BlobId, usize>,
@@ -64,6 +72,7 @@ pub struct Writer {
 impl Writer {
     /// A writer whose first record has position `start`, and whose replicas have nothing yet.
     pub fn new(stream: StreamId, term: &Term, start: u64) -> Writer {
+        assert!((1..=term.replicas.len()).contains(&term.quorum), "{term:?} has no quorum");
         let empty = Progress { start, end: start, round: 0 };
         Writer {
             stream,
@@ -71,7 +80,7 @@ impl Writer {
             quorum: term.quorum,
             own: Progress { round: 1, ..empty },
             awaited_end: start,
-            replicas: vec![(empty, empty); term.replicas.len()],
+            replicas: vec![Follower { acknowledged: empty, sent: empty }; term.replicas.len()],
             entries: VecDeque::new(),
             named: BTreeMap::new(),
             record_bytes: 0,
@@ -81,9 +90,10 @@ impl Writer {
 
     /// Starts another term with the same records, whose replicas have nothing yet. Tickets stay valid.
     pub fn continue_in(&mut self, term: &Term) {
+        assert!(term.term > self.term, "term {} does not follow {}", term.term, self.term);
         let empty = Progress { start: self.own.start, end: self.own.start, round: 0 };
         (self.term, self.quorum) = (term.term, term.quorum);
-        self.replicas = vec![(empty, empty); term.replicas.len()];
+        self.replicas = vec![Follower { acknowledged: empty, sent: empty }; term.replicas.len()];
     }
 
     /// The position of the first record that is not released.
@@ -147,7 +157,7 @@ impl Writer {
             self.own.start += 1;
             self.record_bytes -= bytes.len() as u64;
             for (blob, length) in blobs {
-                let count = self.named.entry(blob).or_default();
+                let count = self.named.get_mut(&blob).expect("each entry's blobs are counted");
                 *count -= 1;
                 if *count == 0 {
                     self.named.remove(&blob);
@@ -172,9 +182,14 @@ impl Writer {
         Ticket(self.own)
     }
 
-    fn count(&self, Ticket(wanted): Ticket) -> usize {
-        let has = |it: &Progress| it.end >= wanted.end && it.round >= wanted.round;
-        self.replicas.iter().filter(|(acknowledged, _)| has(acknowledged)).count()
+    /// Whether a replica has acknowledged a ticket.
+    pub fn has(&self, replica: usize, Ticket(wanted): Ticket) -> bool {
+        let acknowledged = &self.replicas[replica].acknowledged;
+        acknowledged.end >= wanted.end && acknowledged.round >= wanted.round
+    }
+
+    fn count(&self, ticket: Ticket) -> usize {
+        (0..self.replicas.len()).filter(|replica| self.has(*replica, ticket)).count()
     }
 
     /// Whether a quorum has acknowledged a ticket.
@@ -189,13 +204,13 @@ impl Writer {
 
     /// Whether a replica has yet to acknowledge the last ticket.
     pub fn is_awaited(&self, replica: usize) -> bool {
-        let (acknowledged, _) = &self.replicas[replica];
+        let acknowledged = &self.replicas[replica].acknowledged;
         acknowledged.round < self.own.round || acknowledged.end < self.awaited_end
     }
 
     /// Whether a replica lacks enough records to make a sync worthwhile.
     pub fn has_backlog(&self, replica: usize) -> bool {
-        let missing = self.own.end.saturating_sub(self.replicas[replica].0.end);
+        let missing = self.own.end.saturating_sub(self.replicas[replica].acknowledged.end);
         let mut length = 0;
         self.entries.iter().rev().take(missing as usize).any(|(bytes, _)| {
             length += bytes.len();
@@ -205,12 +220,17 @@ impl Writer {
 
     /// The next append for a replica; `None` if it is up to date.
     pub fn next_append(&mut self, replica: usize) -> Option<Append> {
-        let (acknowledged, sent) = &mut self.replicas[replica];
-        if *acknowledged == self.own {
-            return None;
-        }
+        (!self.is_up_to_date(replica)).then(|| self.probe(replica))
+    }
+
+    /// The same in any case. It has no records exactly if the replica has acknowledged all, so an empty append tells a
+    /// replica where its copy must end.
+    pub fn probe(&mut self, replica: usize) -> Append {
+        let Follower { acknowledged, sent } = &mut self.replicas[replica];
+        assert!(acknowledged.end <= self.own.end, "a replica is ahead of its writer");
+        assert_eq!(self.entries.len() as u64, self.own.end - self.own.start);
         *sent = self.own;
-        let position = acknowledged.end.clamp(self.own.start, self.own.end);
+        let position = acknowledged.end.max(self.own.start);
         let (mut records, mut length) = (Vec::new(), 0);
         let is_own = replica == 0 && self.stream.is_named();
         let length_max = if is_own { OWN_APPEND_BYTES_MAX } else { APPEND_BYTES_MAX };
@@ -221,23 +241,27 @@ impl Writer {
             }
             records.push(Payload(bytes.clone()));
         }
-        Some(Append {
-            stream: self.stream,
-            term: self.term,
-            start: self.own.start,
-            position,
-            records,
-        })
+        Append { stream: self.stream, term: self.term, start: self.own.start, position, records }
     }
 
     /// Whether a replica has acknowledged everything.
     pub fn is_up_to_date(&self, replica: usize) -> bool {
-        self.replicas[replica].0 == self.own
+        self.replicas[replica].acknowledged == self.own
     }
 
-    /// Takes a replica's response to its last append.
+    /// Whether a replica's copy can end at this position after its last append. Only this writer adds to it, and that
+    /// append has moved its start.
+    pub fn is_possible(&self, replica: usize, end: u64) -> bool {
+        let sent = &self.replicas[replica].sent;
+        (sent.start..=sent.end).contains(&end)
+    }
+
+    /// Takes a replica's response to its last append. One that is not [possible](Writer::is_possible) counts for nothing.
     pub fn acknowledge(&mut self, replica: usize, end: u64) {
-        let (acknowledged, sent) = &mut self.replicas[replica];
-        *acknowledged = Progress { end: end.min(self.own.end), ..*sent };
+        if self.is_possible(replica, end) {
+            let Follower { acknowledged, sent } = &mut self.replicas[replica];
+            assert!(sent.round >= acknowledged.round, "responses arrive in order");
+            *acknowledged = Progress { end, ..*sent };
+        }
     }
 }

@@ -100,11 +100,12 @@ impl<R: AsyncFn(ByteRange) -> io::Result<Bytes>> Reader<R> {
         let offset = self.lane.offset;
         let pages = (self.read)(ByteRange::new(offset, offset + 2 * PAGE_BYTES)).await?;
         let tails = pages.chunks(PAGE_BYTES as usize).filter_map(|it| Tail::decode(it, &self.lane));
-        // The pages differ only after a crash between their writes. The older one still holds then, and must go on
-        // holding in case the newer one decays.
-        tails
-            .min_by_key(|tail| tail.position)
-            .ok_or_else(|| io::Error::other("both tail pages are corrupt"))
+        let durable = tails.clone().map(|tail| tail.durable).max().unwrap_or(0);
+        // The positions differ only after a crash between the writes that move them. The older one still holds then, and
+        // must go on holding in case the newer one decays.
+        let oldest = tails.min_by_key(|tail| tail.position);
+        let oldest = oldest.ok_or_else(|| io::Error::other("both tail pages are corrupt"))?;
+        Ok(Tail { durable, ..oldest })
     }
 
     async fn read_ring(&self, position: u64, bytes: u64) -> io::Result<Bytes> {

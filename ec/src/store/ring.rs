@@ -44,8 +44,8 @@ pub struct Ring {
     batches: VecDeque<Batch>,
     head: u64,
     sequence: u64,
-    /// The position in the tail pages. The head must not come around to it.
-    stored_tail: u64,
+    /// What the tail pages say. The head must not come around to its position.
+    stored_tail: Tail,
     live_bytes: u64,
 }
 
@@ -58,7 +58,7 @@ impl Ring {
             batches: VecDeque::new(),
             head: lane.next_position(tail.position),
             sequence: tail.sequence,
-            stored_tail: tail.position,
+            stored_tail: tail,
             live_bytes: 0,
         }
     }
@@ -76,6 +76,11 @@ impl Ring {
             sequence: self.sequence - self.batches.len() as u64,
             durable: self.sequence,
         }
+    }
+
+    /// What one tail page should say on its own, which must not move the tail.
+    pub fn unmoved_tail(&self) -> Tail {
+        Tail { durable: self.sequence, ..self.stored_tail }
     }
 
     /// The cost of the live values.
@@ -168,18 +173,19 @@ impl Ring {
 
     /// Whether a batch of new values may be written.
     pub fn has_room(&self) -> bool {
-        self.has_room_from(self.stored_tail)
+        self.has_room_from(self.stored_tail.position)
     }
 
     /// Whether the tail pages should be written before the next batch.
     pub fn is_tail_due(&self) -> bool {
-        let moved = self.tail().position - self.stored_tail;
+        let moved = self.tail().position - self.stored_tail.position;
         moved > 0 && (!self.has_room() || moved > 2 * SLACK_BATCHES * self.lane.batch_bytes)
     }
 
     /// Records that both tail pages are synced.
     pub fn note_tail(&mut self, tail: Tail) {
-        self.stored_tail = tail.position;
+        assert!(tail.position >= self.stored_tail.position, "the tail never moves back");
+        self.stored_tail = tail;
     }
 
     /// The values to copy forward now, in order; none if there is no need. They fit into one batch, and lie within the

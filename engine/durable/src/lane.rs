@@ -1,8 +1,11 @@
 //! One lane of the node's store, on the shard that runs it: the replicas and chunks in it, and the requests for them.
-//! `writer` makes changes durable, and `sweep` finds what can be deleted.
+//! `writer` makes changes durable, `sweep` finds what can be deleted, and `doubt` deals with a lost last batch.
 
+mod doubt;
 mod sweep;
 mod writer;
+
+pub(crate) use doubt::Verified;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -14,13 +17,15 @@ use bytes::Bytes;
 use nilas_base::ByteRange;
 use nilas_ec::log::Replica;
 use nilas_ec::message::{Append, Refusal, Request, Response};
+use nilas_ec::mutation::Loss;
 use nilas_ec::store::batch::{self, Item};
-use nilas_ec::store::{Key, LaneArea, Location, PAGE_BYTES, Recovery, Ring, checksum};
+use nilas_ec::store::{Key, LaneArea, Location, Marks, PAGE_BYTES, Recovery, Ring, checksum};
 use nilas_ec::wire::Payload;
 use nilas_ec::{ChunkId, StreamId};
 use nilas_shards::{Buffer, Reactor};
 use tokio::sync::Notify;
 
+use crate::transport::v2::{Copy, Holdings};
 use crate::{Local, Node};
 use writer::Queue;
 
@@ -46,6 +51,11 @@ pub(crate) struct Lane {
     chunks: RefCell<Queue>,
     /// The position up to which zeros were written ahead of the batches.
     prewritten: Cell<u64>,
+    /// The tail page that is written next.
+    next_tail_page: Cell<usize>,
+    /// Whether both tail pages must be written before the next batch.
+    is_tail_outdated: Cell<bool>,
+    is_in_doubt: Cell<bool>,
     has_work: Notify,
     has_synced: Notify,
     /// The value of [`Key::Layout`] at the start.
@@ -63,6 +73,13 @@ pub(crate) async fn run(local: Rc<Local>, number: u16) {
     let Recovery { ring, mut headers, damage } =
         Recovery::run(area, async |range| read_pages(&reactor, &node, range).await).await;
     damage.inspect(|damage| node.fail(&format_args!("lane {number} is damaged: {damage}")));
+    let tail_pages = ByteRange::new(area.offset, area.offset + 2 * PAGE_BYTES);
+    let tail_pages = read_pages(&reactor, &node, tail_pages).await.unwrap_or_default();
+    let marks = Marks::decode(&tail_pages, &area);
+    let is_in_doubt = marks.is_in_doubt(ring.head().1) && !Loss::TrustOneReplica.is_planted();
+    if is_in_doubt {
+        node.doubts().insert(number, Verified::new());
+    }
     let mut replicas = BTreeMap::new();
     for (key, header) in &headers {
         let Key::Replica(stream) = *key else { continue };
@@ -83,6 +100,10 @@ pub(crate) async fn run(local: Rc<Local>, number: u16) {
         records: RefCell::default(),
         chunks: RefCell::default(),
         prewritten: Cell::new(0),
+        next_tail_page: Cell::new(marks.first_page()),
+        // The next batch overwrites the evidence of a doubt.
+        is_tail_outdated: Cell::new(true),
+        is_in_doubt: Cell::new(is_in_doubt),
         has_work: Notify::new(),
         has_synced: Notify::new(),
         stored_layout: headers.remove(&Key::Layout),
@@ -111,12 +132,16 @@ impl Lane {
         match request {
             Request::GetChunk(id) => Ok(Response::Bytes(Payload(self.read_chunk(id).await?))),
             Request::CheckChunk(id) => self.read_chunk(id).await.map(|_| Response::Done),
-            _ if self.node.is_failed() => Err(Refusal::Unavailable),
-            Request::PutChunk(id, Payload(bytes)) => self.put_chunk(id, bytes).await,
-            Request::Append(append) => self.append(append).await,
-            Request::Fence { stream, term, active } => self.fence(stream, term, active).await,
             Request::Read { stream, term, position } => {
                 self.read_records(stream, term, position).await
+            }
+            _ if self.node.is_failed() || self.node.is_retired() => Err(Refusal::Unavailable),
+            Request::PutChunk(id, Payload(bytes)) => self.put_chunk(id, bytes).await,
+            Request::Append(append) => self.append(append).await,
+            Request::Fence { stream, term, active } => {
+                let mut copies = self.survey(stream, Some(term)).await?.copies.into_iter();
+                let copy = copies.find(|copy| copy.term == active).ok_or(Refusal::Missing)?;
+                Ok(Response::Fenced(copy.positions))
             }
             _ => Err(Refusal::Incompatible),
         }
@@ -170,6 +195,8 @@ impl Lane {
 
     async fn append(&self, mut append: Append) -> Result<Response, Refusal> {
         let Append { stream, term, position, .. } = append;
+        self.check_lost_fence(stream, term)?;
+        let is_probe = append.records.is_empty();
         let capacity = self.ring.borrow().capacity();
         let room = self.check_room(append.records.iter().map(|record| &record.0), capacity);
         if room.is_err() {
@@ -191,19 +218,42 @@ impl Lane {
             (accepted.new.end, *ticket)
         };
         self.wait_until_synced(&self.records, ticket).await?;
+        if is_probe && end == position {
+            self.note_verified(stream, term);
+        }
         room.map(|()| Response::Appended(end))
     }
 
-    async fn fence(&self, stream: StreamId, term: u64, active: u64) -> Result<Response, Refusal> {
-        let (copy, ticket) = {
+    /// Its copies of a log, once it durably refuses terms below `fence`. A failed store refuses all terms anyway.
+    pub(crate) async fn survey(
+        &self,
+        stream: StreamId,
+        fence: Option<u64>,
+    ) -> Result<Holdings, Refusal> {
+        let is_failed = self.node.is_failed();
+        let (replica, ticket) = {
             let mut replicas = self.replicas.borrow_mut();
-            let (replica, ticket) = replicas.get_mut(&stream).ok_or(Refusal::Missing)?;
-            replica.raise_fence(term)?;
-            *ticket = self.put(Key::Replica(stream), replica.header());
-            (replica.copies.get(&active).cloned(), *ticket)
+            if fence.is_some() && !is_failed {
+                replicas.entry(stream).or_default();
+            }
+            let Some((replica, ticket)) = replicas.get_mut(&stream) else {
+                return Ok(Holdings { is_failed, copies: Vec::new() });
+            };
+            if let Some(term) = fence.filter(|_| !is_failed) {
+                replica.raise_fence(term)?;
+                *ticket = self.put(Key::Replica(stream), replica.header());
+            }
+            (replica.clone(), *ticket)
         };
-        self.wait_until_synced(&self.records, ticket).await?;
-        copy.map(Response::Fenced).ok_or(Refusal::Missing)
+        if !is_failed {
+            self.wait_until_synced(&self.records, ticket).await?;
+        }
+        let copies = replica.copies.into_iter().map(|(term, positions)| Copy {
+            term,
+            positions,
+            is_in_doubt: self.node.is_in_doubt(stream, term),
+        });
+        Ok(Holdings { is_failed, copies: copies.collect() })
     }
 
     async fn read_chunk(&self, id: ChunkId) -> Result<Bytes, Refusal> {
@@ -224,7 +274,7 @@ impl Lane {
         Err(Refusal::Corrupt)
     }
 
-    /// The records from a position on that one read can bring.
+    /// The intact records from a position on that one read can bring.
     async fn read_records(
         &self,
         stream: StreamId,
@@ -241,14 +291,16 @@ impl Lane {
                 let all = (position..).map_while(|it| ring.get(&Key::Record(stream, term, it)));
                 all.take_while(|location| near.contains(&location.position)).collect()
             };
-            if let Ok(values) = self.read(&locations).await
-                && values.iter().zip(&locations).all(|(value, it)| checksum(value) == it.checksum)
-            {
-                return Ok(Response::Records(values.into_iter().map(Payload).collect()));
+            let values = self.read(&locations).await.unwrap_or_default().into_iter().zip(locations);
+            let intact =
+                values.take_while(|(value, location)| checksum(value) == location.checksum);
+            let records: Vec<Payload> = intact.map(|(value, _)| Payload(value)).collect();
+            if !records.is_empty() {
+                return Ok(Response::Records(records));
             }
         }
         self.node.fail(&"a record is unreadable");
-        Err(Refusal::Unavailable)
+        Err(Refusal::Corrupt)
     }
 
     /// Reads values that lie close together in one lap, without checking them.

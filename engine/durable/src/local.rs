@@ -17,7 +17,7 @@ use nilas_ec::{LogName, StoreId, StreamId};
 use tokio::sync::{Notify, Semaphore};
 
 use crate::lane::Lane;
-use crate::upkeep::{LayoutKeeper, Takeovers};
+use crate::upkeep::{LayoutKeeper, RollCalls, Takeovers};
 use crate::{Log, Node};
 
 /// Chunks that a shard has on their way to stores: 16 MiB of the usual ones.
@@ -42,6 +42,23 @@ pub trait LogUser {
     /// it also reopens the log at once after its own restart. Asked on the first shard.
     fn standby(&self, _name: &LogName) -> Option<Urgency> {
         None
+    }
+
+    /// A partition is about to move: start nothing for a few seconds that its next writer would have to wait out. Returns
+    /// whether nothing of that kind is in progress.
+    fn quiesce(&self, _stream: StreamId) -> bool {
+        true
+    }
+
+    /// Whether a partition's records add up to nothing, so that its log can be dropped.
+    fn is_empty(&self, _stream: StreamId) -> bool {
+        false
+    }
+
+    /// The records to add to these when a partition continues from its [fallback](nilas_ec::layout::Fallback). `None` if
+    /// one of them is unreadable.
+    fn lost_term_records(&self, _records: &[Bytes]) -> Option<Vec<Bytes>> {
+        Some(Vec::new())
     }
 
     /// This shard has become a log's writer. `records` are those that were not released, in order.
@@ -83,6 +100,12 @@ pub struct Local {
     pub(crate) keeper: LayoutKeeper,
     /// Used on the first shard only.
     pub(crate) takeovers: Cell<Takeovers>,
+    /// Whether the node is about to exit. Used on the first shard only.
+    pub(crate) is_stopping: Cell<bool>,
+    /// Whether the node has drained, and exits once its store is not needed. Used on the first shard only.
+    pub(crate) awaits_release: Cell<bool>,
+    /// Used on the first shard only.
+    pub(crate) roll_calls: RollCalls,
     pub(crate) chunks_in_flight: Arc<Semaphore>,
     /// Since when stores that hold fragments have been offline.
     pub(crate) offline_since: RefCell<BTreeMap<StoreId, Monotonic>>,
@@ -108,6 +131,9 @@ impl Local {
             recovered: RefCell::default(),
             keeper: LayoutKeeper::default(),
             takeovers: Cell::default(),
+            is_stopping: Cell::new(false),
+            awaits_release: Cell::new(false),
+            roll_calls: RollCalls::default(),
             chunks_in_flight: Arc::new(Semaphore::new(CHUNKS_IN_FLIGHT_MAX)),
             offline_since: RefCell::default(),
             serving: Cell::new(0),

@@ -1,6 +1,7 @@
 //! A log as its writer has it. A task per replica sends it the records. The log closes for good when a replica reports a
 //! later term, or the layout does; only a `named` log can move on to another term of the same writer.
 
+mod ending;
 mod named;
 
 use std::cell::{Cell, Ref, RefCell};
@@ -30,6 +31,10 @@ const LINGER_TIME: Duration = Duration::from_millis(20);
 /// The pauses before a replica that has failed is tried again.
 const RETRY_INTERVAL_MIN: Duration = Duration::from_millis(10);
 const RETRY_INTERVAL_MAX: Duration = Duration::from_millis(320);
+/// How often a replica that is up to date is asked whether it still is. Its store may have lost its last batch.
+const PROBE_INTERVAL: Duration = Duration::from_secs(2);
+/// How long the holders of an earlier term's write IDs have to renew them, before their blobs are freed.
+const EARLIER_LEASE_TIME: Duration = Duration::from_secs(3);
 
 /// The writer was fenced, or its quorum does not respond. Records that it has appended may still become durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,11 +48,15 @@ pub struct Log {
     term: RefCell<Rc<Term>>,
     reactor: Reactor,
     writer: RefCell<Writer>,
-    /// The write IDs that may still be committed, and until when.
+    created_at: Monotonic,
+    /// The write IDs whose blobs are kept, and until when. Those of this term may still be committed.
     staging: RefCell<BTreeMap<BlobId, Monotonic>>,
     last_blob: Cell<u64>,
     is_closed: Cell<bool>,
+    is_finishing: Cell<bool>,
     is_suspended: Cell<bool>,
+    has_fallback_copies: Cell<bool>,
+    is_clean_for_good: Cell<bool>,
     bytes_max: Cell<u64>,
     /// Wakes those who wait for space, or for the log to close.
     has_changed: Notify,
@@ -72,10 +81,14 @@ impl Log {
             term: RefCell::new(Rc::new(term)),
             reactor: local.shard.reactor.clone(),
             writer: RefCell::new(writer),
+            created_at: local.now(),
             staging: RefCell::default(),
             last_blob: Cell::new(0),
             is_closed: Cell::new(false),
+            is_finishing: Cell::new(false),
             is_suspended: Cell::new(false),
+            has_fallback_copies: Cell::new(false),
+            is_clean_for_good: Cell::new(false),
             bytes_max: Cell::new(0),
             has_changed: Notify::new(),
             has_work: Notify::new(),
@@ -191,26 +204,34 @@ impl Log {
 
     /// Ends a write ID, and says whether it was valid. If so, the next record may name its blob.
     pub fn take_blob(&self, id: BlobId) -> bool {
-        self.staging.borrow_mut().remove(&id).is_some()
+        // An owner in between may have freed the blob of an earlier term.
+        id.term == self.term().term && self.staging.borrow_mut().remove(&id).is_some()
     }
 
     /// Handles a request about its blobs.
     pub(crate) async fn handle(&self, request: Request) -> Result<Response, Refusal> {
         let now = self.reactor.clock().now();
         match request {
+            // Its write is relayed from the blob.
+            Request::Renew(id) if id.term < self.term().term => {
+                self.staging.borrow_mut().insert(id, now.after(LEASE_TIME));
+                Ok(Response::Done)
+            }
             Request::Renew(id) => {
                 *self.staging.borrow_mut().get_mut(&id).ok_or(Refusal::Missing)? =
                     now.after(LEASE_TIME);
                 Ok(Response::Done)
             }
             Request::Abandon(id) => {
-                self.take_blob(id);
+                self.staging.borrow_mut().remove(&id);
                 Ok(Response::Done)
             }
+            Request::FindFree(..) if self.has_fallback_copies() => Ok(Response::Blobs(Vec::new())),
             Request::FindFree(_, mut blobs) => {
                 self.staging.borrow_mut().retain(|_, until| *until > now);
+                let is_young = now.since(self.created_at) < EARLIER_LEASE_TIME;
                 blobs.retain(|id| {
-                    id.term <= self.term().term
+                    (id.term == self.term().term || (id.term < self.term().term && !is_young))
                         && !self.staging.borrow().contains_key(id)
                         && !self.writer().names(*id)
                 });
@@ -251,23 +272,32 @@ impl Log {
 
     async fn replicate(self: Rc<Self>, local: Rc<Local>, term: Rc<Term>, replica: usize) {
         let (store, mut pause) = (term.replicas[replica].store, RETRY_INTERVAL_MIN);
+        let mut next_probe = local.now().after(PROBE_INTERVAL);
         while self.is_writing(&term) {
-            if self.writer().is_up_to_date(replica) {
-                self.has_work.notified().await;
+            if !self.writer().is_up_to_date(replica) {
+                self.linger(&term, replica).await;
+            } else if local.now() < next_probe {
+                let idle_time = next_probe.since(local.now());
+                let _ = self.reactor.timeout(idle_time, self.has_work.notified()).await;
                 continue;
             }
-            self.linger(&term, replica).await;
-            let next = || self.writer.borrow_mut().next_append(replica);
-            let Some(append) = self.is_writing(&term).then(next).flatten() else { continue };
+            if !self.is_writing(&term) {
+                return;
+            }
+            let append = self.writer.borrow_mut().probe(replica);
+            if append.records.is_empty() {
+                next_probe = local.now().after(PROBE_INTERVAL);
+            }
             match local.send(store, Request::Append(append), REQUEST_TIME_MAX).await {
                 _ if self.term().term != term.term => return,
-                Ok(Response::Appended(end)) => {
+                Ok(Response::Appended(end)) if self.writer().is_possible(replica, end) => {
                     self.writer.borrow_mut().acknowledge(replica, end);
                     self.has_progress.notify_waiters();
                     pause = RETRY_INTERVAL_MIN;
                 }
                 Err(SendError::Refused(Refusal::Fenced)) => self.close(),
                 _ => {
+                    next_probe = local.now();
                     self.reactor.sleep(pause).await;
                     pause = RETRY_INTERVAL_MAX.min(2 * pause);
                 }

@@ -137,7 +137,13 @@ impl Local {
             let view = self.view();
             let entry = view.layout.logs.get(&stream).ok_or(LogError::NotFound)?;
             if self.now() >= deadline {
-                return Err(LogError::Unavailable(describe_obstacle(&view, name, entry)));
+                let can_recover = self.node.can_recover(stream);
+                return Err(LogError::Unavailable(describe_obstacle(
+                    &view,
+                    name,
+                    entry,
+                    can_recover,
+                )));
             }
             if self.may_take_over(&view, stream, entry).await? {
                 let term = entry.active.as_ref().map(|active| active.term);
@@ -152,13 +158,14 @@ impl Local {
     /// What to do about a log whose records are only in the stores of missing nodes.
     pub fn log_problem(&self, name: &LogName) -> Option<String> {
         let view = self.view();
-        let entry = view.layout.logs.get(&view.layout.find(name)?)?;
+        let stream = view.layout.find(name)?;
+        let entry = view.layout.logs.get(&stream)?;
         // This node's own store is missing only while it starts.
         let replicas = entry.active.as_ref()?.replicas.iter();
         let mut missing = replicas.filter(|it| !view.directory.is_reachable(it));
         let has_other = missing.any(|replica| replica.store != self.node.superblock.store);
-        (has_other && !view.directory.can_recover(entry))
-            .then(|| describe_obstacle(&view, name, entry))
+        (has_other && !self.node.can_recover(stream))
+            .then(|| describe_obstacle(&view, name, entry, false))
     }
 
     /// False while a live owner has not said whether it is busy.
@@ -226,11 +233,11 @@ impl Local {
 }
 
 /// Why a takeover has not happened.
-fn describe_obstacle(view: &View, name: &LogName, entry: &LogEntry) -> String {
+fn describe_obstacle(view: &View, name: &LogName, entry: &LogEntry, can_recover: bool) -> String {
     let stores = view.directory.ranked(0).into_iter().filter(|node| node.is_responsive).count();
     let cause = match (&view.problem, &entry.active) {
         (Some(problem), _) => problem.clone(),
-        (None, Some(active)) if !view.directory.can_recover(entry) => {
+        (None, Some(active)) if !can_recover => {
             let missing = active.replicas.iter().filter(|it| !view.directory.is_reachable(it));
             let nodes: Vec<&str> = missing.map(|replica| replica.node.as_str()).collect();
             format!(

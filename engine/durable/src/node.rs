@@ -4,17 +4,19 @@
 use std::collections::BTreeMap;
 use std::rc::{Rc, Weak};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use nilas_cache::cluster::PeerService;
 use nilas_cache::shard::Shard;
+use nilas_ec::layout::Document;
 use nilas_ec::message::Report;
 use nilas_ec::store::Superblock;
 use nilas_ec::{StoreId, StreamId};
 use nilas_shards::File;
 use tokio::sync::Notify;
 
+use crate::lane::Verified;
 use crate::transport::v2::Health;
 use crate::{Counter, Counters, Local, Mailboxes, View, lane, upkeep};
 
@@ -56,7 +58,15 @@ pub struct Node {
     pub(crate) peer_revision: Counter,
     /// Makes the first shard read the layout now.
     pub(crate) read_layout: Notify,
+    /// The revision of the first layout that it has read. No later term can have written to its store before its start.
+    pub(crate) first_revision: OnceLock<u64>,
     is_failed: AtomicBool,
+    /// Whether it has drained, and may be stopped and wiped at any time.
+    is_retired: AtomicBool,
+    /// The layout of the newest view, with the rest of its object.
+    document: Mutex<Arc<Document>>,
+    /// The lanes that are in doubt.
+    doubts: Mutex<BTreeMap<u16, Verified>>,
     view: Mutex<Arc<View>>,
     /// What the node of each store has last said about itself.
     healths: Mutex<BTreeMap<StoreId, Health>>,
@@ -83,7 +93,11 @@ impl Node {
             layout_read_at: Counter::default(),
             peer_revision: Counter::default(),
             read_layout: Notify::new(),
+            first_revision: OnceLock::new(),
             is_failed: AtomicBool::new(false),
+            is_retired: AtomicBool::new(false),
+            document: Mutex::default(),
+            doubts: Mutex::default(),
             view: Mutex::default(),
             healths: Mutex::default(),
         })
@@ -105,6 +119,29 @@ impl Node {
     /// What the node knows of the layout and the members.
     pub fn view(&self) -> Arc<View> {
         Arc::clone(&self.view.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// The newest layout with the rest of its object. A shard's view may be older.
+    pub(crate) fn document(&self) -> Arc<Document> {
+        Arc::clone(&self.document.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    pub(crate) fn set_document(&self, document: Document) {
+        let revision = document.layout.revision;
+        *self.document.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(document);
+        self.first_revision.get_or_init(|| revision);
+    }
+
+    pub(crate) fn doubts(&self) -> MutexGuard<'_, BTreeMap<u16, Verified>> {
+        self.doubts.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn is_retired(&self) -> bool {
+        self.is_retired.load(Ordering::SeqCst)
+    }
+
+    pub(crate) fn set_retired(&self, is_retired: bool) {
+        self.is_retired.store(is_retired, Ordering::SeqCst);
     }
 
     /// Hands a view to every shard. Views arrive in the order of these calls.
@@ -142,7 +179,7 @@ impl Node {
 
     /// What it says about itself beyond its report.
     pub(crate) fn health(&self) -> Health {
-        Health::default()
+        Health { doubted: self.doubted_logs(&self.document()) }
     }
 
     /// What the node of each store has last said about itself. A node of release 0.1.0 says nothing.

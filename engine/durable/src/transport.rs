@@ -1,6 +1,7 @@
 //! Takes a request to the node and the shard that it is for. A node reaches its own store the same way, without a
 //! connection.
 
+mod expiring;
 pub(crate) mod v2;
 
 use std::cell::Cell;
@@ -82,8 +83,11 @@ impl Local {
         patience: Patience,
     ) -> Result<Bytes, CallFailure> {
         let attempt = async |owner: StoreId| {
-            let request = Request::Call(stream, Payload(call.clone()));
-            match self.send(owner, request, patience.for_reply).await? {
+            let call = Payload(call.clone());
+            if stream.is_named() && !patience.is_repeatable {
+                return self.send_expiring(owner, stream, call, patience.for_reply).await;
+            }
+            match self.send(owner, Request::Call(stream, call), patience.for_reply).await? {
                 Response::Bytes(reply) => Ok(reply.0),
                 _ => Err(SendError::Lost),
             }
@@ -304,7 +308,7 @@ impl Local {
 
     async fn call_user(self: Rc<Self>, stream: StreamId, call: Bytes) -> Result<Bytes, Refusal> {
         let not_owner = self.not_owner();
-        let log = self.open_log(stream).ok_or(not_owner)?;
+        let log = self.open_log(stream).filter(|log| !log.is_finishing()).ok_or(not_owner)?;
         let user = self.user(log.name.as_ref()).ok_or(not_owner)?;
         user.call(stream, call).await.ok_or(not_owner)
     }

@@ -1,13 +1,20 @@
 //! The tasks of the first shard that keep a node in step: `layout` reads and changes the layout object, `members` finds
-//! the stores of the live members, and `takeover` moves logs to this node. `recover` is a takeover's work on one log.
+//! the stores of the live members, and `takeover` moves logs to this node. For one log, `handover` ends the old term,
+//! `survey` finds its copies and `recover` starts the new one. `release` lets go of stores, and `loss` writes them off.
 
+mod handover;
 mod layout;
+mod loss;
 mod members;
 mod recover;
+mod release;
+mod survey;
 mod takeover;
 
 pub use layout::LayoutError;
 pub(crate) use layout::LayoutKeeper;
+pub use loss::Remains;
+pub(crate) use loss::RollCalls;
 pub(crate) use takeover::Takeovers;
 
 use std::rc::Rc;

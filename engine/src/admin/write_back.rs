@@ -47,7 +47,9 @@ impl From<Error> for Failure {
 
 /// The routes. The caller puts them behind the admin token.
 pub(super) fn routes() -> Router<Arc<AdminState>> {
-    let status = Router::new().route("/admin/write-back", get(status));
+    let status = Router::new()
+        .route("/admin/write-back", get(status))
+        .route("/admin/write-back/loss", get(loss));
     Route::ALL.iter().fold(status, |router, route| {
         let handler = move |State(state), request| run(state, route, request);
         let only_post = move || async move {
@@ -88,6 +90,13 @@ pub(super) fn unready_reason(node: &NodeView) -> Option<String> {
 
 async fn status(State(state): State<Arc<AdminState>>) -> Response {
     let page = async { Ok::<_, Failure>(json!(configured(&state)?.1.status().await?)) };
+    respond(page.await)
+}
+
+/// What `accept-loss` would do.
+async fn loss(State(state): State<Arc<AdminState>>) -> Response {
+    let page =
+        async { Ok::<_, Failure>(json!({"logs": configured(&state)?.1.forecast_loss().await?})) };
     respond(page.await)
 }
 

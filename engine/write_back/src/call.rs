@@ -11,8 +11,8 @@ const VERSION: u8 = 2;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum CallV2 {
-    /// A call that changes a key.
-    Write(Call),
+    /// A call that changes a key: [`ReplyV2::Written`] or [`ReplyV2::Overtaken`].
+    Write(Write),
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -23,6 +23,26 @@ pub(crate) enum ReplyV2 {
     Unsupported,
     /// The last policy was drained, so nothing is dirty.
     NoLog,
+    /// The reply to a write, and the stamp for the next.
+    Written(Reply, Stamp),
+    /// Nothing was done, because the key may have changed since the write's stamp. It may be repeated with this one.
+    Overtaken(Stamp),
+}
+
+/// A call that must not take effect after a later one.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Write {
+    pub(crate) call: Call,
+    pub(crate) stamp: Stamp,
+    /// Whether the stamp came in reply to this very write, and so while its client was waiting.
+    pub(crate) is_repeated: bool,
+}
+
+/// The end of an owner's log at some time. The default belongs to no term.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Stamp {
+    pub(crate) term: u64,
+    pub(crate) position: u64,
 }
 
 impl CallV2 {

@@ -13,7 +13,7 @@ use nilas_ec::{Geometry, StreamId};
 use nilas_shards::File;
 
 use crate::service::Service;
-use crate::{Error, Metrics, Settings, Status, policy, status};
+use crate::{Error, LossForecast, Metrics, Settings, Status, loss, policy, status};
 
 /// A node's write-back; clones share it. Its futures work on any executor.
 #[derive(Clone)]
@@ -166,12 +166,22 @@ impl WriteBack {
             .await
     }
 
+    /// What [`WriteBack::accept_loss`] would do to each log that cannot be recovered. Either can take 15 s, to give the
+    /// missing nodes time to object.
+    pub async fn forecast_loss(&self) -> Result<Vec<LossForecast>, Error> {
+        self.run(|service| async move { loss::forecast(&service).await }).await
+    }
+
+    /// Prepares the node's exit, once its clients are done: its uploads in flight end, so that none stays unresolved.
+    /// Takes 16 s at most.
+    pub async fn stop(&self) {
+        self.0.node.stop().await;
+    }
+
     /// Lets an unavailable partition or named log go on with the replicas that remain. The caller purges the policies' prefixes.
     pub async fn accept_loss(&self, partition: u64) -> Result<(), Error> {
-        self.run(
-            move |service| async move { policy::accept_loss(&service, StreamId(partition)).await },
-        )
-        .await
+        self.run(move |service| async move { loss::accept(&service, StreamId(partition)).await })
+            .await
     }
 
     /// Whether anything may depend on the store of this node, which is draining. Once not, it takes no log over again.

@@ -9,6 +9,7 @@ mod delete_objects;
 mod gate;
 mod handle;
 mod list;
+mod loss;
 mod multipart;
 mod overlay;
 mod owner;
@@ -21,8 +22,10 @@ mod response;
 mod service;
 mod status;
 mod unconfigured;
+mod write;
 
 pub use handle::WriteBack;
+pub use loss::LossForecast;
 pub use nilas_durable::SYNC_BOUNDS_US;
 pub use nilas_ec::partition::{Backlog, Stuck};
 pub use nilas_ec::{Geometry, StoreId};

@@ -5,15 +5,18 @@
 mod calls;
 mod completion;
 mod flush;
+mod order;
 mod parts;
 mod propagate;
+mod quiet;
 mod send;
+mod short_term;
 mod upkeep;
 
 pub(crate) use flush::FLUSH_TIME_MAX;
 
 use std::cell::{Cell, Ref, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -24,8 +27,10 @@ use nilas_ec::wire;
 use tokio::sync::Notify;
 
 use crate::service::Service;
+use order::Changes;
 use parts::SentParts;
 use propagate::Work;
+use quiet::Quiet;
 
 /// How long an upload may be idle before its staged parts are released.
 const UPLOAD_IDLE_TIME_MAX: Duration = Duration::from_secs(3600);
@@ -46,6 +51,11 @@ pub(crate) struct Partition {
     /// Wakes the flushes.
     progressed: Notify,
     is_checkpointing: Cell<bool>,
+    changes: Changes,
+    quiet: Quiet,
+    /// The keys that a short term's fallback may show as dirty, for as long as it has one.
+    inherited: RefCell<BTreeSet<Name>>,
+    is_confirming_clean: Cell<bool>,
 }
 
 impl Partition {
@@ -55,9 +65,11 @@ impl Partition {
         log: Rc<Log>,
         records: &[Bytes],
     ) -> Option<Rc<Partition>> {
-        let mut state = State::default();
+        let (mut state, mut inherited) = (State::default(), BTreeSet::new());
         for record in records {
-            state.apply(wire::decode(record)?);
+            let record: Record = wire::decode(record)?;
+            inherited.extend(record.inherited_key().filter(|_| log.has_fallback_copies()).cloned());
+            state.apply(record);
         }
         let partition = Rc::new(Partition {
             service: Rc::clone(service),
@@ -68,6 +80,10 @@ impl Partition {
             flushing: RefCell::default(),
             progressed: Notify::new(),
             is_checkpointing: Cell::new(false),
+            changes: Changes::default(),
+            quiet: Quiet::default(),
+            inherited: RefCell::new(inherited),
+            is_confirming_clean: Cell::new(false),
         });
         // An attempt without an outcome is unresolved from now on.
         let timers = partition.state().timed();
@@ -86,8 +102,14 @@ impl Partition {
         self.state.borrow()
     }
 
+    /// Whether its log could be dropped.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.state().is_empty()
+    }
+
     fn append(self: &Rc<Self>, record: Record) {
         self.log.append(wire::encode(&record), &record.blobs());
+        self.changes.note(&record, self.log.writer().end());
         self.apply(record);
         if self.log.writer().record_bytes() > self.state().size().record_bytes + self.bytes_max() {
             self.checkpoint();
@@ -116,6 +138,9 @@ impl Partition {
     }
 
     fn append_version(self: &Rc<Self>, name: &Name, version: Version) {
+        assert!(!self.is_short(), "a short term logs no version");
+        let previous = self.state().version(name).map(|previous| previous.sequence);
+        assert!(previous < Some(version.sequence), "a key's versions follow the log's order");
         self.abandon_upload_of(name);
         // In this order the key's task runs before the log is sent, so its attempt shares the version's sync.
         self.propagate(name);
@@ -147,6 +172,19 @@ impl Partition {
         share.min(self.service.shared.settings.partition_bytes_max)
     }
 
+    /// Whether writes to a key are written back, as far as the policy and the cluster go.
+    fn takes_writes(&self, name: &Name) -> bool {
+        self.service.is_writing_back(name, |_| true)
+            && !self.is_short()
+            && !self.service.local.view().is_everyone_draining()
+    }
+
+    /// Whether a delete of a key is logged, and not relayed.
+    fn takes_tombstone(&self, name: &Name) -> bool {
+        let state = self.state();
+        state.keys().contains_key(name) && !state.has_relay(name) && !self.is_short()
+    }
+
     /// Whether a key, or an upload to it, takes a write that adds so many bytes of records.
     fn admits(&self, name: &Name, upload: Option<&str>, bytes: usize) -> bool {
         let (state, flushing, limit) = (self.state(), self.flushing.borrow(), self.bytes_max());
@@ -164,8 +202,7 @@ impl Partition {
             }
         };
         is_free
-            && self.service.is_writing_back(name, |_| true)
-            && self.log.term().replicas.len() > self.service.local.view().layout.tolerate.into()
+            && self.takes_writes(name)
             && state.size().record_bytes + bytes as u64 <= limit
             && self.log.writer().record_bytes() <= 4 * limit
     }
@@ -176,7 +213,7 @@ impl Partition {
             return;
         }
         let (start, partition) = (self.log.writer().end(), Rc::clone(self));
-        for record in self.state().snapshot() {
+        for record in self.state().snapshot().into_iter().chain(self.inheritance_records()) {
             self.log.append(wire::encode(&record), &record.blobs());
         }
         self.service.shard.spawn(async move {

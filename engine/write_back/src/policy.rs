@@ -17,8 +17,6 @@ use crate::service::Service;
 use crate::{Error, status};
 
 const TICK: Duration = Duration::from_millis(250);
-/// How long an owner has to show that it works, before a loss is accepted. One without a quorum never replies.
-const OWNER_TIME_MAX: Duration = Duration::from_millis(500);
 
 pub(crate) async fn enable(
     service: &Service,
@@ -172,35 +170,6 @@ pub(crate) async fn discard(service: &Service, name: Name) -> Result<(), Error> 
             name.bucket, name.key
         ))),
     }
-}
-
-pub(crate) async fn accept_loss(service: &Service, stream: StreamId) -> Result<(), Error> {
-    let layout = service.local.read_layout().await?;
-    let noun = if stream.is_named() { "log" } else { "partition" };
-    let invalid = |why: &str| Error::Invalid(format!("{noun} {} {why}", stream.0));
-    let active = layout
-        .active(stream)
-        .ok_or_else(|| invalid("does not exist, or has never had an owner"))?;
-    let directory = &service.local.view().directory;
-    let reachable = active.replicas.iter().filter(|it| directory.is_reachable(it)).count();
-    // The owner may reach replicas that this node does not.
-    let asking = status::ask_owner(service, stream, None, 0);
-    if reachable >= active.fences_needed()
-        || !stream.is_named()
-            && directory.is_reachable(&active.owner)
-            && matches!(service.shard.reactor.timeout(OWNER_TIME_MAX, asking).await, Ok(Some(_)))
-    {
-        return Err(invalid(
-            "has enough replicas to recover without a loss; wait, and check that the origin responds",
-        ));
-    }
-    let accepting = service.local.update_layout(|layout| {
-        let log = layout.logs.get_mut(&stream).filter(|log| log.active.as_ref() == Some(active));
-        log.into_iter().for_each(|log| log.accepts_loss = true);
-    });
-    accepting.await?;
-    tracing::warn!(partition = stream.0, "the loss of write-back replicas was accepted");
-    Ok(())
 }
 
 /// Activates announced policies and removes drained ones, on the first shard.

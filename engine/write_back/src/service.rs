@@ -15,11 +15,11 @@ use nilas_cache::shard::Shard;
 use nilas_cache::source::Overlay;
 use nilas_durable::{CallFailure, Local, Log, LogUser, Patience};
 use nilas_ec::layout::{Policy, PolicyState};
-use nilas_ec::partition::{Call, Listed, Name, Reply, Selector};
+use nilas_ec::partition::{Call, Listed, Name, Reply, Selector, State};
 use nilas_ec::{StreamId, wire};
 use nilas_origin::{OriginRequest, OriginResult};
 
-use crate::call::{CallV2, ReplyV2};
+use crate::call::{CallV2, ReplyV2, Stamp};
 use crate::gate::Gate;
 use crate::handle::Shared;
 use crate::owner::{FLUSH_TIME_MAX, Partition};
@@ -37,6 +37,8 @@ pub(crate) struct Service {
     pub(crate) shared: Arc<Shared>,
     /// Their tasks keep them alive.
     pub(crate) partitions: RefCell<BTreeMap<StreamId, Weak<Partition>>>,
+    /// The last stamp from each partition's owner.
+    pub(crate) stamps: RefCell<BTreeMap<StreamId, Stamp>>,
     /// The turns of uploads, by bucket.
     gates: RefCell<BTreeMap<String, Rc<Gate>>>,
 }
@@ -44,9 +46,9 @@ pub(crate) struct Service {
 impl Service {
     pub(crate) fn start(shared: Arc<Shared>, shard: &Rc<Shard>) -> Rc<Service> {
         let local = shared.node.start(shard);
-        let (partitions, gates) = Default::default();
+        let (partitions, stamps, gates) = Default::default();
         let service =
-            Rc::new(Service { shard: Rc::clone(shard), local, shared, partitions, gates });
+            Rc::new(Service { shard: Rc::clone(shard), local, shared, partitions, stamps, gates });
         service.local.set_user(Rc::downgrade(&service) as Weak<dyn LogUser>);
         shard.origin.set_overlay(&(Rc::downgrade(&service) as Weak<dyn Overlay>));
         service.report_layout();
@@ -129,6 +131,10 @@ impl Service {
         let policy = view.layout.policy(&name.bucket, &name.key);
         view.problem.is_none()
             && policy.is_some_and(|it| it.state == PolicyState::Active && wanted(it))
+    }
+
+    fn open_partition(&self, stream: StreamId) -> Option<Rc<Partition>> {
+        self.partitions.borrow().get(&stream)?.upgrade().filter(|it| !it.log.is_closed())
     }
 
     pub(crate) fn partition_of(&self, name: &Name) -> StreamId {
@@ -216,7 +222,11 @@ impl Service {
 
     /// Calls a key's owner.
     pub(crate) async fn call(&self, name: &Name, call: &Call) -> Result<Reply, Error> {
-        self.call_partition(self.partition_of(name), call, Service::patience(call)).await
+        let stream = self.partition_of(name);
+        match !call.is_repeatable() || matches!(call, Call::Discard(_)) {
+            true => self.call_to_write(stream, call).await,
+            false => self.call_partition(stream, call, Service::patience(call)).await,
+        }
     }
 
     async fn call_all(&self, call: &Call) -> Result<Vec<Reply>, Error> {
@@ -262,7 +272,7 @@ impl Service {
 }
 
 /// The logs are removed only when nothing is dirty.
-fn reply_after_drain(call: &Call) -> Reply {
+pub(crate) fn reply_after_drain(call: &Call) -> Reply {
     match call {
         Call::Begin(..) | Call::Put(..) | Call::PutPart(..) | Call::Complete(..) => Reply::Relay,
         Call::Delete(..) | Call::OpenRelay(..) => Reply::Relay,
@@ -290,6 +300,24 @@ impl LogUser for Service {
         }
     }
 
+    fn quiesce(&self, stream: StreamId) -> bool {
+        self.open_partition(stream).is_none_or(|partition| partition.quiesce())
+    }
+
+    fn is_empty(&self, stream: StreamId) -> bool {
+        self.open_partition(stream).is_some_and(|partition| partition.is_empty())
+    }
+
+    fn lost_term_records(&self, records: &[Bytes]) -> Option<Vec<Bytes>> {
+        let mut state = State::default();
+        for record in records {
+            state.apply(wire::decode(record)?);
+        }
+        let view = self.local.view();
+        let buckets = view.layout.policies.iter().map(|policy| policy.bucket.as_str());
+        Some(state.lost_term_records(buckets).iter().map(wire::encode).collect())
+    }
+
     fn opened(self: Rc<Self>, log: Rc<Log>, records: Vec<Bytes>) {
         let stream = log.stream();
         match Partition::open(&self, Rc::clone(&log), &records) {
@@ -312,12 +340,7 @@ impl LogUser for Service {
         call: Bytes,
     ) -> Pin<Box<dyn Future<Output = Option<Bytes>>>> {
         Box::pin(async move {
-            let partition = self
-                .partitions
-                .borrow()
-                .get(&stream)?
-                .upgrade()
-                .filter(|it| !it.log.is_closed())?;
+            let partition = self.open_partition(stream)?;
             Some(match CallV2::decode(&call) {
                 Some(call) => wire::encode(&partition.handle_v2(call).await?),
                 None => wire::encode(&partition.handle(wire::decode(&call)?).await?),

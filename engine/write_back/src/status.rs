@@ -220,7 +220,7 @@ pub(crate) async fn gather(service: &Service) -> Status {
         geometry: view.layout.geometry,
         policies: policies.collect(),
         stores: view.directory.nodes.iter().map(|node| store_status(service, node)).collect(),
-        logs: logs::gather(&view),
+        logs: logs::gather(&service.local.node, &view),
         ..Status::default()
     };
     for (stream, reply) in partitions(&view).zip(replies.into_iter().chain(std::iter::repeat(None)))
@@ -234,7 +234,10 @@ pub(crate) async fn gather(service: &Service) -> Status {
         let log = &view.layout.logs[&stream];
         let is_whole = log.active.as_ref().is_some_and(|term| {
             term.replicas.len() > log.tolerate.into()
-                && term.replicas.iter().all(|it| view.directory.is_reachable(it))
+                && term.replicas.iter().all(|it| {
+                    view.directory.is_reachable(it)
+                        && !service.local.node.has_reported_doubt(it.store, stream)
+                })
         });
         if !is_whole || !view.directory.is_settled(stream, log) {
             status.degraded_partitions.push(stream.0);
@@ -267,14 +270,17 @@ fn store_status(service: &Service, node: &Node) -> StoreStatus {
 /// An owner counts the blobs on a draining store as degraded.
 pub(crate) async fn is_needed(service: &Service) -> bool {
     let (local, view) = (&service.local, service.local.view());
+    local.await_release();
     if local.has_logs() {
         return true;
     }
     let holder = view.directory.find(local.node.superblock.store).and_then(Node::holder);
     let status = gather(service).await;
+    // A partition without a term has been given up because it was empty.
+    let has_term = |partition: &u64| local.view().layout.active(StreamId(*partition)).is_some();
     let may_have_blobs = !status.policies.is_empty()
         && (holder.is_some_and(|it| view.directory.presence(&it) == Presence::Present)
-            || !status.unavailable_partitions.is_empty()
+            || status.unavailable_partitions.iter().any(has_term)
             || status.backlog.degraded_blobs > 0);
     // This node may have taken a log over while the others were asked.
     may_have_blobs || !local.end_takeovers()

@@ -1,6 +1,7 @@
 //! The two commands that give up acknowledged writes: `discard` and `accept-loss`.
 //! Each says what will be lost and needs `yes` on a terminal, or `--yes`.
 
+use std::collections::BTreeMap;
 use std::io::{self, IsTerminal, Write};
 
 use nilas_base::counted;
@@ -32,10 +33,17 @@ impl Consent {
     }
 
     pub(crate) fn obtain(&self, consequence: &str) -> Result<(), Failure> {
+        if matches!(self, Consent::Ask) {
+            warn(consequence);
+        }
+        self.confirm()
+    }
+
+    /// The same for a consequence that has been shown.
+    fn confirm(&self) -> Result<(), Failure> {
         if matches!(self, Consent::Given) {
             return Ok(());
         }
-        warn(consequence);
         let _ = write!(io::stderr(), "This cannot be undone. Type yes to continue: ");
         let mut line = String::new();
         match io::stdin().read_line(&mut line) {
@@ -90,7 +98,16 @@ pub(super) async fn accept(
         )
         .into());
     }
-    consent.obtain(&consequence(&partitions, &logs))?;
+    // A node of release 0.1.0 makes no forecast.
+    let forecast = port.page(&format!("{PATH}/loss")).await.unwrap_or_default();
+    let forecasts: Vec<&Value> =
+        list(&forecast["logs"]).filter(|it| is_meant(number(&it["number"]))).collect();
+    // A refusal shows that this node misjudges the others, so nothing that it calls lost can be trusted.
+    if let Some(refusal) = forecasts.iter().find_map(|it| it["refusal"].as_str()) {
+        return Err(format!("nothing was changed: {refusal}").into());
+    }
+    warn(&consequence(&partitions, &logs, &forecasts));
+    consent.confirm()?;
     // The node refuses a partition that can recover without a loss, which must not stop the others.
     let (mut accepted, mut refusals) = (Vec::new(), String::new());
     for partition in partitions.iter().copied().chain(logs.iter().map(|log| log.0)) {
@@ -113,20 +130,40 @@ pub(super) async fn accept(
     Ok((json!({"accepted": accepted}), text))
 }
 
-fn consequence(partitions: &[u64], logs: &[(u64, String)]) -> String {
+fn consequence(partitions: &[u64], logs: &[(u64, String)], forecasts: &[&Value]) -> String {
+    let loss = |wanted: u64| loss_text(forecasts.iter().find(|it| it["number"] == wanted).copied());
+    let mut by_loss: BTreeMap<String, Vec<u64>> = BTreeMap::new();
+    for partition in partitions {
+        by_loss.entry(loss(*partition)).or_default().push(*partition);
+    }
     let mut text = String::new();
-    if !partitions.is_empty() {
-        text = format!(
-            "{} will restart from the replicas that remain: {}.\n\
-             Acknowledged writes that only the missing stores held will be lost, and their keys will \
-             go back to older versions.\n",
-            counted(partitions.len() as u64, "partition"),
-            numbers_text(partitions.iter().copied())
-        );
+    for (loss, partitions) in by_loss {
+        let count = counted(partitions.len() as u64, "partition");
+        text += &format!("{count} ({}) will {loss}.\n", numbers_text(partitions.iter().copied()));
     }
-    for (_, name) in logs {
-        text +=
-            &format!("{name} will lose the acknowledged writes that only missing stores held.\n");
+    for (number, name) in logs {
+        text += &format!("{name} will {}.\n", loss(*number));
     }
-    text + "If those stores can come back, restart their nodes instead."
+    text + "If the missing stores can come back, restart their nodes instead."
+}
+
+fn loss_text(forecast: Option<&Value>) -> String {
+    let forecast = forecast.unwrap_or(&Value::Null);
+    let nodes = list(&forecast["nodes"]).map(text).collect::<Vec<_>>().join(" and ");
+    match forecast["remains"].as_str() {
+        Some("behind") => format!(
+            "continue from the copy on {nodes}, and lose the last acknowledged writes if only \
+             missing stores held them"
+        ),
+        Some("outdated") => format!(
+            "continue from an outdated copy on {nodes}, lose all later writes that the origin \
+             lacks, and may upload old versions over newer ones"
+        ),
+        Some("nothing") => {
+            "lose every acknowledged write that the origin lacks, since no copy is left".to_owned()
+        }
+        _ => "continue from the replicas that remain, and lose the acknowledged writes that only \
+              missing stores held"
+            .to_owned(),
+    }
 }

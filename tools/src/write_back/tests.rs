@@ -169,13 +169,20 @@ async fn discard_and_accept_loss_give_up_only_what_is_named() {
     let done = (200, json!({}));
     let (_, sent) = run("discard lake/db/a --yes", &[status.clone(), done.clone()]).await;
     assert_eq!(sent, [r#"/discard{"bucket":"lake","key":"db/a"}"#]);
-    let (_, sent) = run("accept-loss 17 --yes", &[status.clone(), done.clone()]).await;
-    assert_eq!(sent, [r#"/accept-loss{"partition":17}"#]);
+    let forecast = (200, json!({"logs": [{"number": 3, "remains": "nothing"}]}));
+    let responses = [status.clone(), forecast.clone(), done.clone()];
+    let (_, sent) = run("accept-loss 17 --yes", &responses).await;
+    assert_eq!(sent, ["/loss", r#"/accept-loss{"partition":17}"#]);
+    let refusal = (200, json!({"logs": [{"number": 3, "refusal": "b is running"}]}));
+    let (result, sent) = run("accept-loss --yes", &[status.clone(), refusal]).await;
+    assert_eq!(result.unwrap_err().message, "nothing was changed: b is running");
+    assert_eq!(sent, ["/loss"]);
 
     let (result, _) = run("accept-loss 4 --yes", std::slice::from_ref(&status)).await;
     assert_eq!(result.unwrap_err().exit, Exit::Failed);
-    let (result, sent) = run("accept-loss --yes", &[status, unavailable("no origin"), done]).await;
-    assert_eq!(sent.len(), 2);
+    let (result, sent) =
+        run("accept-loss --yes", &[status, forecast, unavailable("no origin"), done]).await;
+    assert_eq!(sent.len(), 3);
     let message = result.unwrap_err().message;
     assert!(
         message.contains("for 1 partition, but") && message.contains("partition 3: "),

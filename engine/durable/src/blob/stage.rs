@@ -4,6 +4,7 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use nilas_ec::message::Request;
@@ -17,6 +18,8 @@ use crate::transport::REQUEST_TIME_MAX;
 
 /// Chunks of one fragment that are on their way. They share syncs, so more of them fill a batch.
 const WINDOW_CHUNKS: usize = 16;
+/// How often a lease checks whether it must be renewed.
+const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Keeps a write ID valid. Dropping it asks the writer to free the blob, unless that was committed.
 pub struct Lease(oneshot::Sender<()>);
@@ -27,19 +30,27 @@ impl Lease {
         let (lease, mut ended) = oneshot::channel();
         let holder = Rc::clone(local);
         local.shard.spawn(async move {
+            let (mut renewed_term, mut renewed_at) = (id.term, holder.now());
             loop {
-                let request = match holder.shard.reactor.timeout(LEASE_TIME / 4, &mut ended).await {
+                match holder.shard.reactor.timeout(LEASE_POLL_INTERVAL, &mut ended).await {
                     Ok(Ok(())) => return,
-                    Ok(Err(_)) => Request::Abandon(id),
-                    Err(_) => Request::Renew(id),
-                };
-                let is_last = request == Request::Abandon(id);
-                // A lease that is neither renewed nor ended expires.
-                let _ = holder.ask_writer(id.stream, request, REQUEST_TIME_MAX).await;
-                if is_last {
-                    return;
+                    Ok(Err(_)) => break,
+                    Err(_) => {}
+                }
+                // A new owner keeps the blob only if it hears of it soon.
+                let term = holder.view().layout.active(id.stream).map_or(id.term, |it| it.term);
+                let started = holder.now();
+                if (term != renewed_term || started.since(renewed_at) >= LEASE_TIME / 4)
+                    && holder
+                        .ask_writer(id.stream, Request::Renew(id), REQUEST_TIME_MAX)
+                        .await
+                        .is_ok()
+                {
+                    (renewed_term, renewed_at) = (term, started);
                 }
             }
+            // A lease that is neither renewed nor ended expires.
+            let _ = holder.ask_writer(id.stream, Request::Abandon(id), REQUEST_TIME_MAX).await;
         });
         Lease(lease)
     }

@@ -8,8 +8,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
-use nilas_ec::layout::Layout;
+use nilas_ec::layout::{Document, Layout};
 use nilas_ec::message::{Request, Response};
+use nilas_ec::mutation::Loss;
+use nilas_ec::placement::Directory;
 use nilas_ec::store::Key;
 use nilas_ec::{BlobId, StreamId};
 
@@ -30,7 +32,9 @@ pub(super) async fn repeat(local: Rc<Local>, lane: Rc<Lane>) {
         local.shard.reactor.sleep(INTERVAL_MIN + INTERVAL_PER_BLOB * blobs).await;
         let view = local.view();
         if view.is_known && view.problem.is_none() {
-            lane.prune_replicas(&view.layout);
+            let document = local.node.document();
+            lane.prune_replicas(&document, &view.directory);
+            lane.review_doubt(&document);
             blobs = free_blobs(&local, &lane, &view.layout).await;
         }
     }
@@ -78,9 +82,17 @@ async fn find_free(
 }
 
 impl Lane {
-    fn prune_replicas(&self, layout: &Layout) {
+    /// An earlier term's copy stays while the active term's are not all in sight, in case it is the last one left.
+    fn prune_replicas(&self, document: &Document, directory: &Directory) {
         for (stream, (replica, ticket)) in self.replicas.borrow_mut().iter_mut() {
-            if replica.prune(|term| layout.is_obsolete(*stream, term)) {
+            let endangered = document.layout.active(*stream).filter(|active| {
+                let reachable = active.replicas.iter().filter(|it| directory.is_reachable(it));
+                reachable.count() < active.quorum && !Loss::ReleaseTooEarly.is_planted()
+            });
+            let is_obsolete = |term: u64| {
+                document.is_obsolete(*stream, term) && endangered.is_none_or(|it| term > it.term)
+            };
+            if replica.prune(is_obsolete) {
                 *ticket = self.put(Key::Replica(*stream), replica.header());
             }
         }

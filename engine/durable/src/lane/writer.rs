@@ -6,13 +6,15 @@ use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::join;
+use nilas_ec::mutation::Loss;
 use nilas_ec::store::batch::{self, Item};
-use nilas_ec::store::{Key, Location, PAGE_BYTES};
+use nilas_ec::store::{Key, Location, Mark, PAGE_BYTES, Tail};
 use nilas_shards::Buffer;
 
 use super::Lane;
 
-/// Recovery takes a flaw in the last batch for a torn write. An empty batch follows it after this idle time, so that
+/// Recovery cannot tell a flaw in the last batch from a torn write. An empty batch follows it after this idle time, so that
 /// later decay is recognised as damage.
 const SEAL_DELAY: Duration = Duration::from_millis(200);
 /// How often a write that stops short is started again.
@@ -54,6 +56,7 @@ impl Queue {
 
     fn note_synced(&mut self, count: usize, cost: u64) {
         self.synced += count as u64;
+        assert!(self.synced <= self.pushed, "only queued items are synced");
         self.bytes -= cost;
     }
 }
@@ -92,7 +95,7 @@ impl Lane {
 
     /// Makes room if that is due, then writes what is queued. Returns whether it wrote a batch.
     async fn step(&self, buffer: &mut Option<Buffer>) -> io::Result<bool> {
-        if self.ring.borrow().is_tail_due() {
+        if self.is_tail_outdated.take() || self.ring.borrow().is_tail_due() {
             self.write_tail().await?;
         }
         let oldest = self.ring.borrow().oldest_to_copy();
@@ -144,6 +147,8 @@ impl Lane {
             })
             .collect();
         let (position, sequence) = self.ring.borrow().head();
+        let changes_logs =
+            items.iter().any(|it| matches!(it.key, Key::Replica(_) | Key::Record(..)));
         let encoded = batch::encode(&self.area, sequence, items);
         let new = || Buffer::aligned(self.area.batch_bytes as usize, PAGE_BYTES as usize);
         let mut bytes = buffer.take().unwrap_or_else(new);
@@ -153,7 +158,19 @@ impl Lane {
         bytes.unfilled_mut()[..padding].fill(0);
         bytes.advance(padding);
         let started = self.reactor.clock().now();
-        *buffer = Some(self.write_and_sync(bytes, self.area.file_offset(position)).await?);
+        let mark = Mark::beside_batch(sequence, changes_logs, self.is_in_doubt.get());
+        let tail = self.ring.borrow().unmoved_tail();
+        let marking = async {
+            if Loss::TrustOneReplica.is_planted() {
+                Ok(())
+            } else {
+                self.write_tail_page(tail, mark).await
+            }
+        };
+        let (bytes, marked) =
+            join(self.write(bytes, self.area.file_offset(position)), marking).await;
+        *buffer = Some(marked.and(bytes)?);
+        self.reactor.sync(&self.node.file).await?;
         self.node.counters.note_sync(self.reactor.clock().now().since(started));
         let mut ring = self.ring.borrow_mut();
         ring.push(encoded.bytes, &encoded.slots);
@@ -177,21 +194,30 @@ impl Lane {
 
     async fn write_tail(&self) -> io::Result<()> {
         let tail = self.ring.borrow().tail();
-        let mut page = Buffer::aligned(PAGE_BYTES as usize, PAGE_BYTES as usize);
-        page.extend_from_slice(&tail.encode(&self.area));
-        for offset in self.area.tail_offsets() {
-            page = self.write_and_sync(page, offset).await?;
+        let mark = Mark::between_batches(tail.durable, self.is_in_doubt.get());
+        for _ in self.area.tail_offsets() {
+            self.write_tail_page(tail, mark).await?;
+            self.reactor.sync(&self.node.file).await?;
         }
         self.ring.borrow_mut().note_tail(tail);
         Ok(())
     }
 
-    async fn write_and_sync(&self, mut bytes: Buffer, offset: u64) -> io::Result<Buffer> {
+    /// Writes the older of the two pages. It must be synced before the other is written.
+    async fn write_tail_page(&self, tail: Tail, mark: Mark) -> io::Result<()> {
+        let mut page = Buffer::aligned(PAGE_BYTES as usize, PAGE_BYTES as usize);
+        page.extend_from_slice(&mark.encode(&tail, &self.area));
+        let number = self.next_tail_page.get();
+        self.next_tail_page.set(1 - number);
+        self.write(page, self.area.tail_offsets()[number]).await.map(drop)
+    }
+
+    async fn write(&self, mut bytes: Buffer, offset: u64) -> io::Result<Buffer> {
         for _ in 0..SHORT_WRITES_MAX {
             let written;
             (written, bytes) = self.reactor.write_at(&self.node.file, bytes, offset).await;
             if written? == bytes.len() {
-                return self.reactor.sync(&self.node.file).await.map(|()| bytes);
+                return Ok(bytes);
             }
         }
         Err(io::ErrorKind::WriteZero.into())

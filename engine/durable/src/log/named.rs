@@ -84,11 +84,15 @@ impl Log {
         }
     }
 
-    /// Adopts the limit and the tolerance that follow from a view.
+    /// Adopts the limit, the tolerance and the fallback that follow from a view.
     pub(crate) fn follow(&self, local: &Local, view: &View) {
-        let Some(entry) = view.layout.logs.get(&self.stream).filter(|it| it.name.is_some()) else {
+        let Some(entry) = view.layout.logs.get(&self.stream) else { return };
+        if entry.name.is_none() {
+            if self.term().is_short(entry.tolerate) {
+                self.follow_fallback(&local.node.document());
+            }
             return;
-        };
+        }
         let (own, term) = (&local.node.superblock, self.term());
         if term.quorum <= entry.tolerate.into() {
             self.is_suspended.set(true);

@@ -2,6 +2,7 @@
 //! A node of release 0.1.0 refuses them as `Incompatible` without any effect, and the sender then does without.
 //! Variants are only added at the end.
 
+use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -11,6 +12,7 @@ use nilas_ec::wire::{self, Payload};
 use nilas_ec::{StoreId, StreamId};
 use serde::{Deserialize, Serialize};
 
+use super::expiring::WriterTime;
 use super::{SendError, Target};
 use crate::Local;
 
@@ -32,12 +34,43 @@ pub(crate) enum Request {
     Hello,
     /// To a writer: a message for the log's user, which release 0.1.0 would not understand. [`Response::Bytes`].
     Call(StreamId, Payload),
+    /// To a store: [`Response::Holdings`] of a log. With a term, all lower ones are refused from now on.
+    Survey(StreamId, Option<u64>),
+    /// To a partition's writer: it is about to move. [`Response::Done`], or [`Response::Busy`] if it should not yet.
+    Quiesce(StreamId),
+    /// To a partition's writer: end this term. [`Response::Done`].
+    Close(StreamId, u64),
+    /// To a writer: [`Response::Time`].
+    Time(StreamId),
+    /// To a writer: a call that is void unless it arrives soon after that time. [`Response::Bytes`].
+    CallSoon(StreamId, WriterTime, Payload),
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Response {
     Report(Report, Health),
     Bytes(Payload),
+    Holdings(Holdings),
+    Done,
+    Busy,
+    Time(WriterTime),
+}
+
+/// What a store has of one log.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Holdings {
+    /// Whether the store has failed. Its copies may then lack records, and some may be unreadable.
+    pub(crate) is_failed: bool,
+    pub(crate) copies: Vec<Copy>,
+}
+
+/// A store's copy of one term.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Copy {
+    pub(crate) term: u64,
+    pub(crate) positions: Range<u64>,
+    /// Whether it may lack records that the store has acknowledged.
+    pub(crate) is_in_doubt: bool,
 }
 
 /// What a node says about itself beyond its [`Report`].
@@ -99,6 +132,31 @@ impl Local {
             Request::Hello => Ok(Response::Report(self.node.report(), self.node.health())),
             Request::Call(stream, Payload(call)) => {
                 let calling = move |local: Rc<Local>| local.call_user(stream, call);
+                Ok(Response::Bytes(Payload(self.run_at(Target::Writer(stream), calling).await?)))
+            }
+            Request::Survey(stream, fence) => {
+                let number = stream.lane(self.node.superblock.lanes);
+                let surveying = move |local: Rc<Local>| async move {
+                    let lane = local.lanes.borrow().get(&number).cloned();
+                    lane.ok_or(Refusal::Unavailable)?.survey(stream, fence).await
+                };
+                Ok(Response::Holdings(self.run_at(Target::Lane(number), surveying).await?))
+            }
+            Request::Quiesce(stream) => {
+                let quiescing = move |local: Rc<Local>| async move { Ok(local.quiesce(stream)) };
+                let is_quiet = self.run_at(Target::Writer(stream), quiescing).await?;
+                Ok(if is_quiet { Response::Done } else { Response::Busy })
+            }
+            Request::Close(stream, term) => {
+                let closing = move |local: Rc<Local>| local.close_log(stream, term);
+                self.run_at(Target::Writer(stream), closing).await.map(|()| Response::Done)
+            }
+            Request::Time(stream) => {
+                let reading = move |local: Rc<Local>| async move { local.writer_time(stream) };
+                self.run_at(Target::Writer(stream), reading).await.map(Response::Time)
+            }
+            Request::CallSoon(stream, time, Payload(call)) => {
+                let calling = move |local: Rc<Local>| local.call_user_soon(stream, time, call);
                 Ok(Response::Bytes(Payload(self.run_at(Target::Writer(stream), calling).await?)))
             }
         }

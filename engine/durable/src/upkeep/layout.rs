@@ -10,7 +10,7 @@ use http::header::{CONTENT_TYPE, ETAG, IF_MATCH, IF_NONE_MATCH};
 use http::{HeaderMap, HeaderValue, Method};
 use nilas_cache::object::identity::NameRef;
 use nilas_cache::source::object_request;
-use nilas_ec::layout::{FORMAT_VERSION, Layout};
+use nilas_ec::layout::{Document, FORMAT_VERSION, Guards, Layout};
 use nilas_ec::store::Key;
 use nilas_ec::wire;
 use nilas_origin::{OriginAnswer, RequestBody, Signer};
@@ -76,31 +76,42 @@ impl Local {
         &self,
         change: impl Fn(&mut Layout),
     ) -> Result<Arc<Layout>, LayoutError> {
+        Ok(Arc::clone(&self.update_document(|layout, _| change(layout)).await?.layout))
+    }
+
+    /// The same for the whole object.
+    pub(crate) async fn update_document(
+        &self,
+        change: impl Fn(&mut Layout, &mut Guards),
+    ) -> Result<Arc<Document>, LayoutError> {
         let mut etag = self.keeper.etag.lock().await;
         let mut cause = String::new();
         for tries in 1..=UPDATE_TRIES_MAX {
             let view = self.node.view();
-            let current = match view.is_known && view.problem.is_none() && tries == 1 {
-                true => Arc::clone(&view.layout),
-                false => self.read_locked(&mut etag).await?,
-            };
+            if !view.is_known || view.problem.is_some() || tries > 1 {
+                self.read_locked(&mut etag).await?;
+            }
+            let document = self.node.document();
+            let current = &document.layout;
             let id = if current.revision == 0 { self.random() } else { current.id };
             let next = Layout {
                 format: FORMAT_VERSION,
                 id,
                 revision: current.revision + 1,
-                ..(*current).clone()
+                ..(**current).clone()
             };
-            let mut changed = next.clone();
-            change(&mut changed);
-            if changed == next {
-                return Ok(current);
+            let (mut changed, mut guards) = (next.clone(), document.guards.clone());
+            change(&mut changed, &mut guards);
+            if changed == next && guards == document.guards {
+                return Ok(document);
             }
             changed.format = changed.required_format();
+            let changed = Document::new(changed, guards);
             match self.write(&changed, etag.clone()).await {
                 Ok(new) => {
                     *etag = Some(new);
-                    return Ok(self.accept(changed));
+                    self.accept(changed);
+                    return Ok(self.node.document());
                 }
                 Err(error) => cause = error,
             }
@@ -137,15 +148,15 @@ impl Local {
         };
         let (flaw, is_harmless) = match found {
             Ok(found)
-                if found.revision >= revision.max(reported)
-                    && (found.id == id || revision == 0) =>
+                if found.layout.revision >= revision.max(reported)
+                    && (found.layout.id == id || revision == 0) =>
             {
                 *etag = new_etag;
                 return Ok(self.accept(found));
             }
-            Ok(found) if found.revision == 0 => ("has disappeared".to_owned(), true),
+            Ok(found) if found.layout.revision == 0 => ("has disappeared".to_owned(), true),
             Ok(found) => {
-                ("was replaced by an older or another one".to_owned(), found.logs.is_empty())
+                ("was replaced by an older or another one".to_owned(), found.layout.logs.is_empty())
             }
             Err(flaw) => (flaw, false),
         };
@@ -157,7 +168,7 @@ impl Local {
         );
         if view.problem.is_none() && !view.layout.logs.is_empty() {
             // The bucket is unversioned, so this may be the only copy.
-            let (revision, copy) = (view.layout.revision, view.layout.encode());
+            let (revision, copy) = (view.layout.revision, self.node.document().encode());
             let copy = String::from_utf8_lossy(&copy);
             tracing::error!(revision, "this node's copy of the layout: {copy}");
         }
@@ -180,8 +191,8 @@ impl Local {
         }
     }
 
-    fn accept(&self, layout: Layout) -> Arc<Layout> {
-        let view = self.node.view();
+    fn accept(&self, document: Document) -> Arc<Layout> {
+        let (view, layout) = (self.node.view(), Arc::clone(&document.layout));
         if view.is_known && view.problem.is_none() && view.layout.revision == layout.revision {
             return Arc::clone(&view.layout);
         }
@@ -192,7 +203,8 @@ impl Local {
         if self.keeper.newest.replace(Some(newest)) != Some(newest) {
             self.lanes.borrow().get(&0).map(|lane| lane.put(Key::Layout, wire::encode(&newest)));
         }
-        let (layout, directory) = (Arc::new(layout), view.directory.clone());
+        self.node.set_document(document);
+        let directory = view.directory.clone();
         self.node.publish(View {
             is_known: true,
             layout: Arc::clone(&layout),
@@ -203,7 +215,9 @@ impl Local {
     }
 
     /// The object, or what is wrong with its content, and its ETag.
-    async fn fetch_layout(&self) -> Result<(Result<Layout, String>, Option<HeaderValue>), String> {
+    async fn fetch_layout(
+        &self,
+    ) -> Result<(Result<Document, String>, Option<HeaderValue>), String> {
         let answer = self.ask_for_layout(Method::GET, HeaderMap::new(), RequestBody::Empty).await?;
         match (answer.status, answer.headers.get(ETAG).cloned()) {
             (200, Some(etag)) => {
@@ -215,16 +229,16 @@ impl Local {
                     .await
                     .map_err(|_| "the origin is too slow")?
                     .map_err(|it| it.to_string())?;
-                Ok((Layout::decode(&body), Some(etag)))
+                Ok((Document::decode(&body), Some(etag)))
             }
-            (404, _) => Ok((Ok(Layout::default()), None)),
+            (404, _) => Ok((Ok(Document::default()), None)),
             _ => Err(describe(&answer)),
         }
     }
 
     async fn write(
         &self,
-        layout: &Layout,
+        layout: &Document,
         etag: Option<HeaderValue>,
     ) -> Result<HeaderValue, String> {
         let mut headers = HeaderMap::new();

@@ -4,56 +4,81 @@
 use std::ops::Range;
 use std::rc::Rc;
 
-use futures_util::StreamExt;
-use futures_util::stream::FuturesUnordered;
-use nilas_ec::layout::{LogEntry, Term};
+use bytes::Bytes;
+use nilas_ec::layout::{Document, Fallback, Term};
 use nilas_ec::log::{Entry, Writer};
-use nilas_ec::message::{Request, Response};
-use nilas_ec::{StoreId, StreamId, wire};
+use nilas_ec::message::{Refusal, Request, Response};
+use nilas_ec::mutation::Loss;
+use nilas_ec::wire::{self, Payload};
+use nilas_ec::{StoreId, StreamId};
 
-use crate::transport::REQUEST_TIME_MAX;
+use super::survey::{Source, Survey};
+use crate::transport::{REQUEST_TIME_MAX, SendError};
 use crate::{Local, Log, NotConfirmed};
 
+/// A term that is ready to be activated.
+pub(super) struct Recovered {
+    pub(super) stream: StreamId,
+    pub(super) term: Term,
+    /// What the layout must record with it.
+    pub(super) fallback: Option<Fallback>,
+}
+
+/// The records that a new term adopts.
+#[derive(Default)]
+struct Records {
+    start: u64,
+    entries: Vec<Entry>,
+}
+
+impl Records {
+    fn end(&self) -> u64 {
+        self.start + self.entries.len() as u64
+    }
+}
+
 impl Local {
-    /// Leaves the log in `recovered`, from where [`Local::end_recovery`] takes it.
+    /// Leaves the log in `recovered`, from where [`Local::end_recovery`] takes it. `document` has the term's claim.
     pub(super) async fn recover(
         self: &Rc<Self>,
         stream: StreamId,
-        entry: &LogEntry,
+        document: &Document,
         term: Term,
-    ) -> Option<()> {
+    ) -> Option<Recovered> {
+        let entry = &document.layout.logs[&stream];
+        assert_eq!(term.replicas[0].store, self.node.superblock.store, "the owner is a replica");
+        assert!(entry.active.iter().all(|active| active.term < term.term), "terms only rise");
         let is_own = entry.active.as_ref().is_some_and(|it| it.owner.store == term.owner.store);
         if let Some(log) = self.open_log(stream).filter(|_| stream.is_named() && is_own) {
-            log.continue_in(self, term);
+            log.continue_in(self, term.clone());
             self.copy_to_replicas(&log).await.ok()?;
             self.recovered.borrow_mut().insert(stream, (log, None));
-            return Some(());
+            return Some(Recovered { stream, term, fallback: None });
         }
+        self.end_term_cleanly(stream, entry).await;
         self.logs.borrow_mut().remove(&stream).inspect(|log| log.close());
-        let (start, entries) = match &entry.active {
-            Some(active) => {
-                let mut copies = self.fence(stream, term.term, active, entry.accepts_loss).await?;
-                copies.sort_by_key(|(store, copy)| {
-                    (copy.end, copy.start, *store == term.owner.store)
-                });
-                match copies.pop() {
-                    Some((store, copy)) => {
-                        (copy.start, self.read_copy(store, stream, active.term, copy).await?)
-                    }
-                    None => (0, Vec::new()),
-                }
-            }
-            None => (0, Vec::new()),
-        };
-        let mut writer = Writer::new(stream, &term, start);
-        let records = entries.into_iter().map(|entry| writer.append(entry)).collect();
-        let log = Log::new(self, stream, entry.name.clone(), term, writer);
+        let survey = self.survey(document, stream, Some(term.term), entry.accepts_loss).await;
+        let source = survey.source(document, stream, &self.view().directory)?;
+        let mut records = self.read_source(document, stream, &survey, source).await?;
+        let fallback = next_fallback(document, stream, source, &records);
+        if let Source::Fallback(_) = source {
+            tracing::warn!(
+                partition = stream.0,
+                "all stores of a term with too few replicas are lost; the partition continues from \
+                 its earlier copies with every acknowledged write, and relays writes for a while"
+            );
+            self.add_lost_term_records(&mut records)?;
+        }
+        let mut writer = Writer::new(stream, &term, records.start);
+        let records = records.entries.into_iter().map(|entry| writer.append(entry)).collect();
+        let log = Log::new(self, stream, entry.name.clone(), term.clone(), writer);
         if self.copy_to_replicas(&log).await.is_err() {
             log.close();
             return None;
         }
         self.recovered.borrow_mut().insert(stream, (log, Some(records)));
-        Some(())
+        let fallback = fallback.filter(|_| term.is_short(entry.tolerate));
+        Some(Recovered { stream, term, fallback })
     }
 
     /// The old term has ended by now, so giving up on a slow replica would only prolong the outage.
@@ -86,50 +111,122 @@ impl Local {
         }
     }
 
-    /// The copies of enough fenced replicas, or of all that remain if the loss of the others is accepted.
-    async fn fence(
+    /// `None` if a record that is needed cannot be read now.
+    async fn read_source(
         self: &Rc<Self>,
+        document: &Document,
         stream: StreamId,
-        term: u64,
-        active: &Term,
-        accepts_loss: bool,
-    ) -> Option<Vec<(StoreId, Range<u64>)>> {
-        let fence = |store: StoreId| async move {
-            let request = Request::Fence { stream, term, active: active.term };
-            (store, self.send(store, request, REQUEST_TIME_MAX).await)
+        survey: &Survey,
+        source: Source<'_>,
+    ) -> Option<Records> {
+        let (term, end_max) = match source {
+            Source::Nothing => return Some(Records::default()),
+            Source::Active(active) => (active.term, u64::MAX),
+            Source::Fallback(fallback) => match fallback.copies() {
+                // Later records belong to failed writes, which the lost term's relayed writes may have overtaken.
+                Some((term, end)) => (term.term, end),
+                None => return Some(Records::default()),
+            },
+            Source::Remains => return self.read_remains(document, stream, survey).await,
         };
-        let mut fences: FuturesUnordered<_> =
-            active.replicas.iter().map(|it| fence(it.store)).collect();
-        let mut copies = Vec::new();
-        while copies.len() < active.fences_needed() {
-            match fences.next().await {
-                Some((store, Ok(Response::Fenced(copy)))) => copies.push((store, copy)),
-                Some(_) => {}
-                None => return accepts_loss.then_some(copies),
-            }
-        }
-        Some(copies)
+        let mut copies = survey.copies(term, self.node.superblock.store);
+        copies.retain(|(store, _)| !survey.0[store].is_failed);
+        let (_, longest) = copies.first()?;
+        let wanted = longest.start..longest.end.min(end_max).max(longest.start);
+        let records = self.read_records(stream, term, &copies, wanted.clone()).await?;
+        (records.end() == wanted.end).then_some(records)
     }
 
-    async fn read_copy(
+    /// The longest run of records that the remaining copies give together, damaged ones included.
+    async fn read_remains(
         self: &Rc<Self>,
-        store: StoreId,
+        document: &Document,
         stream: StreamId,
-        term: u64,
-        copy: Range<u64>,
-    ) -> Option<Vec<Entry>> {
-        let mut entries = Vec::new();
-        while copy.start + (entries.len() as u64) < copy.end {
-            let request =
-                Request::Read { stream, term, position: copy.start + entries.len() as u64 };
-            let Ok(Response::Records(records)) = self.send(store, request, REQUEST_TIME_MAX).await
-            else {
-                return None;
-            };
-            for record in records {
-                entries.push(wire::decode(&record.0)?);
+        survey: &Survey,
+    ) -> Option<Records> {
+        let mut best = Records::default();
+        let Some(term) = survey.best_term(document.layout.active(stream)?.term) else {
+            return Some(best);
+        };
+        let copies = survey.copies(term, self.node.superblock.store);
+        let end = copies.first()?.1.end;
+        for (_, copy) in &copies {
+            let records = self.read_records(stream, term, &copies, copy.start..end).await?;
+            // A copy that has skipped released records has nothing of the state that replaced them.
+            if (!records.entries.is_empty(), records.end()) > (!best.entries.is_empty(), best.end())
+            {
+                best = records;
+            }
+            if best.end() == end && !best.entries.is_empty() {
+                break;
             }
         }
-        Some(entries)
+        Some(best)
+    }
+
+    /// Reads each record from the first copy that has it intact, and stops at one that none has. `None` if a store that
+    /// may have it does not respond.
+    async fn read_records(
+        self: &Rc<Self>,
+        stream: StreamId,
+        term: u64,
+        copies: &[(StoreId, Range<u64>)],
+        wanted: Range<u64>,
+    ) -> Option<Records> {
+        let mut records = Records { start: wanted.start, entries: Vec::new() };
+        while records.end() < wanted.end {
+            let (position, mut is_undecided) = (records.end(), false);
+            for (store, _) in copies.iter().filter(|(_, copy)| copy.contains(&position)) {
+                let request = Request::Read { stream, term, position };
+                match self.send(*store, request, REQUEST_TIME_MAX).await {
+                    Ok(Response::Records(found)) => {
+                        for record in found.iter().take((wanted.end - position) as usize) {
+                            records.entries.push(wire::decode(&record.0)?);
+                        }
+                        break;
+                    }
+                    Err(SendError::Refused(Refusal::Missing | Refusal::Corrupt)) => {}
+                    _ => is_undecided = true,
+                }
+            }
+            if records.end() == position {
+                return (!is_undecided).then_some(records);
+            }
+        }
+        Some(records)
+    }
+
+    /// Adds what the user must assume about a term whose log is gone, before the new term can be activated without it.
+    fn add_lost_term_records(&self, records: &mut Records) -> Option<()> {
+        let known: Vec<Bytes> = records.entries.iter().map(|it| it.record.0.clone()).collect();
+        let assumed = self.user(None)?.lost_term_records(&known)?;
+        let entry = |record| Entry { blobs: Vec::new(), record: Payload(record) };
+        records.entries.extend(assumed.into_iter().map(entry));
+        Some(())
+    }
+}
+
+/// The fallback of a short term that adopts these records. `None` where nothing can stand in for it.
+fn next_fallback(
+    document: &Document,
+    stream: StreamId,
+    source: Source<'_>,
+    records: &Records,
+) -> Option<Fallback> {
+    if records.entries.is_empty() || Loss::ReleaseTooEarly.is_planted() {
+        return Some(Fallback::Empty);
+    }
+    match source {
+        Source::Active(active) if active.is_short(document.layout.logs[&stream].tolerate) => {
+            document.guards.fallbacks.get(&stream).cloned()
+        }
+        Source::Active(active) => {
+            Some(Fallback::Copies { term: active.clone(), end: records.end() })
+        }
+        Source::Fallback(fallback) => {
+            let (term, _) = fallback.copies()?;
+            Some(Fallback::Copies { term: term.clone(), end: records.end() })
+        }
+        Source::Nothing | Source::Remains => None,
     }
 }

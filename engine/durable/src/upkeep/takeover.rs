@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -11,7 +12,8 @@ use nilas_ec::layout::{Claim, LogEntry, Term};
 use nilas_ec::placement::{Heard, Interest, Presence, Urgency};
 use nilas_ec::{Holder, StreamId};
 
-use super::LayoutError;
+use super::recover::Recovered;
+use super::{LayoutError, loss, release};
 use crate::{Local, View};
 
 const TICK: Duration = Duration::from_millis(250);
@@ -24,6 +26,13 @@ const CLAIM_DOUBLINGS_MAX: u32 = 3;
 const PAUSE_MIN: Duration = Duration::from_millis(250);
 /// How long a request for a named log counts. The requester repeats it for as long as the owner is not busy.
 const REQUEST_TIME: Duration = Duration::from_secs(1);
+/// How long after its start a node waits for the other replicas of a log, which may be starting too.
+const STARTUP_TIME: Duration = Duration::from_secs(3);
+/// How long a takeover waits for a working owner's uploads in flight, and for those of one without a quorum.
+const QUIESCE_TIME_MAX: Duration = Duration::from_secs(20);
+const URGENT_QUIESCE_TIME_MAX: Duration = Duration::from_secs(2);
+/// The pause in moves of working logs after the layout could not be changed, since each try stops their uploads.
+const FAILED_MOVE_PAUSE: Duration = Duration::from_secs(20);
 
 /// Whether each log that is open on this node is suspended.
 type OpenLogs = BTreeMap<StreamId, bool>;
@@ -43,6 +52,8 @@ struct Plan {
     stream: StreamId,
     entry: LogEntry,
     replicas: Vec<Holder>,
+    /// Whether its owner and a quorum are reachable, so that requests succeed meanwhile.
+    is_working: bool,
 }
 
 /// The latest claim to a log.
@@ -60,12 +71,22 @@ struct Waits {
     /// Since when a change has been wanted that is not urgent.
     wanted_since: BTreeMap<StreamId, Monotonic>,
     claims: BTreeMap<StreamId, SeenClaim>,
+    /// Since when an owner has been asked to quiesce.
+    quiescing_since: BTreeMap<StreamId, Monotonic>,
+    /// Until when logs are left alone that have an offline replica.
+    starting_until: Option<Monotonic>,
+    /// Until when working logs are left alone.
+    moves_paused_until: Option<Monotonic>,
 }
 
 pub(super) async fn watch(local: Rc<Local>) {
-    let mut waits = Waits::default();
+    let starting_until = Some(local.now().after(STARTUP_TIME));
+    let mut waits = Waits { starting_until, ..Waits::default() };
     loop {
         local.next_view(TICK).await;
+        if let Err(error) = loss::answer_roll_call(&local).await {
+            tracing::debug!(%error, "a roll call of write-back stores was not answered");
+        }
         let view = local.node.view();
         // A member that is about to report may be the rightful owner.
         let is_complete =
@@ -78,14 +99,22 @@ pub(super) async fn watch(local: Rc<Local>) {
         if view.problem.is_some() || view.layout.logs.is_empty() || !is_complete {
             continue;
         }
-        let plans = waits.plan(&local, &view, &open_logs(&local).await);
-        if local.takeovers.get() == Takeovers::Ended {
+        let released = release::release_fallbacks(&local).await;
+        if let Err(error) = released.and(release::give_up_empty_logs(&local, &view).await) {
+            tracing::debug!(%error, "write-back stores were not released");
+        }
+        let open = open_logs(&local).await;
+        let is_ending = || local.takeovers.get() == Takeovers::Ended || local.is_stopping.get();
+        if is_ending() {
             return;
         }
-        if !plans.is_empty() {
+        let plans = waits.plan(&local, &local.node.view(), &open);
+        let plans = waits.keep_quiet(&local, plans).await;
+        if !plans.is_empty() && !is_ending() {
             local.takeovers.set(Takeovers::UnderWay);
             if let Err(error) = take_over(&local, plans).await {
                 tracing::debug!(%error, "a takeover of logs has failed");
+                waits.moves_paused_until = Some(local.now().after(FAILED_MOVE_PAUSE));
             }
             local.takeovers.set(Takeovers::Allowed);
             local.shard.reactor.sleep(local.jittered(PAUSE_MIN)).await;
@@ -105,35 +134,41 @@ async fn open_logs(local: &Local) -> OpenLogs {
 }
 
 impl Local {
-    /// Whether a log has a replica in this node's store, or may get its only one there. Only for the first shard.
-    pub fn has_logs(&self) -> bool {
-        let (view, own) = (self.node.view(), self.node.superblock.store);
-        // A claim may still be activated by a request whose response was lost.
-        let is_here = |log: &LogEntry| {
-            log.claim.as_ref().is_some_and(|claim| claim.owner.store == own)
-                || log.active.iter().flat_map(|term| &term.replicas).any(|it| it.store == own)
-        };
-        !view.is_known
-            || self.takeovers.get() == Takeovers::UnderWay
-            || view.layout.logs.values().any(is_here)
-    }
-
-    /// Keeps this node from ever taking a log over again, unless it [has logs](Local::has_logs). Returns whether it did.
-    /// Otherwise a drained node would do so when all others are draining too. Only for the first shard.
-    pub fn end_takeovers(&self) -> bool {
-        let is_free = !self.has_logs();
-        if is_free {
-            self.takeovers.set(Takeovers::Ended);
-        }
-        is_free
-    }
-
     /// Asks for the takeover of a named log from its active term. Only for the first shard.
     pub(crate) fn request_takeover(&self, stream: StreamId, term: Option<u64>) {
         let request = (term, self.now().after(REQUEST_TIME));
         if self.requests.borrow_mut().insert(stream, request).is_none() {
             self.view_changed.notify_waiters();
         }
+    }
+
+    /// Whether this node should take a log over, and with which replicas.
+    fn wanted_takeover(
+        &self,
+        view: &View,
+        stream: StreamId,
+        entry: &LogEntry,
+        open: &OpenLogs,
+    ) -> Option<(Urgency, Vec<Holder>)> {
+        let is_draining = view.directory.nodes.iter().any(|node| node.is_self && node.is_draining);
+        if is_draining && entry.active.is_none() {
+            return None;
+        }
+        if stream.is_named() {
+            let interest = self.interest(stream, entry, open)?;
+            let takeover = view.directory.named_takeover(stream, entry, interest)?;
+            let is_possible = interest == Interest::Writer || self.node.can_recover(stream);
+            return is_possible.then_some(takeover);
+        }
+        // Moves among draining nodes would only keep them from stopping.
+        if view.is_everyone_draining() && is_working(self, view, stream, entry, open) {
+            return None;
+        }
+        // A claim that was never activated may have fenced some replicas, so a new term replaces it.
+        let is_open = open.contains_key(&stream) && entry.claim.is_none();
+        // The directory knows neither doubts nor fallbacks, so it is left only the placement to decide.
+        let placed = LogEntry { accepts_loss: true, ..entry.clone() };
+        view.directory.takeover(stream, &placed, is_open).filter(|_| self.node.can_recover(stream))
     }
 
     fn interest(&self, stream: StreamId, entry: &LogEntry, open: &OpenLogs) -> Option<Interest> {
@@ -156,27 +191,48 @@ impl Waits {
         let wanted_since = std::mem::take(&mut self.wanted_since);
         local.requests.borrow_mut().retain(|_, (_, until)| *until > now);
         for (&stream, entry) in &view.layout.logs {
-            // A claim that was never activated may have fenced some replicas, so a new term replaces it.
-            let is_open = open.contains_key(&stream) && entry.claim.is_none();
             let is_claimed = self.is_claimed(local, view, stream, entry);
-            let takeover = match stream.is_named() {
-                true => local
-                    .interest(stream, entry, open)
-                    .and_then(|interest| view.directory.named_takeover(stream, entry, interest)),
-                false => view.directory.takeover(stream, entry, is_open),
+            let Some((urgency, replicas)) = local.wanted_takeover(view, stream, entry, open) else {
+                continue;
             };
-            let Some((urgency, replicas)) = takeover else { continue };
             let since = *self
                 .wanted_since
                 .entry(stream)
                 .or_insert(*wanted_since.get(&stream).unwrap_or(&now));
             let is_due =
                 urgency == Urgency::Now || now.since(since) >= local.node.settings.repair_delay;
-            if is_due && !is_claimed {
-                plans.push(Plan { stream, entry: entry.clone(), replicas });
+            let is_working = is_working(local, view, stream, entry, open);
+            let mut old_replicas = entry.active.iter().flat_map(|active| &active.replicas);
+            let is_held_back = match is_working {
+                true => !stream.is_named() && Some(now) < self.moves_paused_until,
+                false => {
+                    Some(now) < self.starting_until
+                        && old_replicas.any(|it| view.directory.presence(it) == Presence::Offline)
+                }
+            };
+            if is_due && !is_claimed && !is_held_back {
+                plans.push(Plan { stream, entry: entry.clone(), replicas, is_working });
             }
         }
         plans
+    }
+
+    /// Asks the owners to quiesce, and keeps the plans whose owners have done so or have had their time.
+    async fn keep_quiet(&mut self, local: &Rc<Local>, plans: Vec<Plan>) -> Vec<Plan> {
+        let asking = plans.iter().map(|plan| local.is_owner_quiet(plan.stream, &plan.entry));
+        let are_quiet = join_all(asking).await;
+        let (earlier, now) = (std::mem::take(&mut self.quiescing_since), local.now());
+        let mut ready = Vec::new();
+        for (plan, is_quiet) in plans.into_iter().zip(are_quiet) {
+            let since = earlier.get(&plan.stream).copied().unwrap_or(now);
+            let limit = if plan.is_working { QUIESCE_TIME_MAX } else { URGENT_QUIESCE_TIME_MAX };
+            if is_quiet || now.since(since) >= limit {
+                ready.push(plan);
+            } else {
+                self.quiescing_since.insert(plan.stream, since);
+            }
+        }
+        ready
     }
 
     /// Whether another node is probably at work on a log.
@@ -211,10 +267,29 @@ impl Waits {
     }
 }
 
+/// Whether a log probably serves requests.
+fn is_working(
+    local: &Local,
+    view: &View,
+    stream: StreamId,
+    entry: &LogEntry,
+    open: &OpenLogs,
+) -> bool {
+    entry.claim.is_none()
+        && entry.active.as_ref().is_some_and(|active| {
+            let reachable = active.replicas.iter().filter(|it| view.directory.is_reachable(it));
+            let has_writer = match active.owner.store == local.node.superblock.store {
+                true => open.contains_key(&stream),
+                false => view.directory.is_reachable(&active.owner),
+            };
+            has_writer && reachable.count() >= active.quorum
+        })
+}
+
 async fn take_over(local: &Rc<Local>, plans: Vec<Plan>) -> Result<(), LayoutError> {
     let nonce = local.random();
-    let claimed = local.update_layout(|layout| {
-        for Plan { stream, entry, replicas } in &plans {
+    let claimed = local.update_document(|layout, _| {
+        for Plan { stream, entry, replicas, .. } in &plans {
             if let Some(log) = layout.logs.get_mut(stream).filter(|log| *log == entry) {
                 log.claim =
                     Some(Claim { term: layout.revision, owner: replicas[0].clone(), nonce });
@@ -223,24 +298,30 @@ async fn take_over(local: &Rc<Local>, plans: Vec<Plan>) -> Result<(), LayoutErro
     });
     let claimed = claimed.await?;
     let recoveries = plans.into_iter().filter_map(|Plan { stream, replicas, .. }| {
-        let entry = claimed.logs.get(&stream)?.clone();
+        let entry = claimed.layout.logs.get(&stream)?;
         let Claim { term, owner, .. } = entry.claim.clone().filter(|claim| claim.nonce == nonce)?;
         let quorum = replicas.len().min(usize::from(entry.tolerate) + 1);
-        let term = Term { term, owner, replicas, quorum };
+        let (term, claimed) = (Term { term, owner, replicas, quorum }, Arc::clone(&claimed));
         Some(local.node.mailboxes.run(local.node.writer_shard(stream), move |local| async move {
-            local.recover(stream, &entry, term.clone()).await.map(|()| (stream, term))
+            local.recover(stream, &claimed, term).await
         }))
     });
-    let recovered: Vec<(StreamId, Term)> =
+    let recovered: Vec<Recovered> =
         join_all(recoveries).await.into_iter().flatten().flatten().collect();
-    let activated = local.update_layout(|layout| {
-        for (stream, term) in &recovered {
-            layout.logs.get_mut(stream).into_iter().for_each(|log| log.activate(term));
+    let activated = local.update_document(|layout, guards| {
+        for Recovered { stream, term, fallback } in &recovered {
+            let Some(log) = layout.logs.get_mut(stream) else { continue };
+            let was_active = log.active.as_ref() == Some(term);
+            log.activate(term);
+            if !was_active && log.active.as_ref() == Some(term) {
+                guards.fallbacks.remove(stream);
+                guards.fallbacks.extend(fallback.clone().map(|fallback| (*stream, fallback)));
+            }
         }
     });
     let activated = activated.await;
-    let openings = recovered.into_iter().map(|(stream, term)| {
-        let is_active = activated.as_ref().is_ok_and(|layout| layout.active(stream) == Some(&term));
+    let openings = recovered.into_iter().map(|Recovered { stream, term, .. }| {
+        let is_active = activated.as_ref().is_ok_and(|it| it.layout.active(stream) == Some(&term));
         local.node.mailboxes.run(local.node.writer_shard(stream), move |local| async move {
             local.end_recovery(stream, is_active);
             is_active

@@ -17,7 +17,7 @@ impl Partition {
     /// `None` if the call should be sent again later.
     pub(crate) async fn handle_v2(self: Rc<Self>, call: CallV2) -> Option<ReplyV2> {
         match call {
-            CallV2::Write(call) => self.handle(call).await.map(ReplyV2::Plain),
+            CallV2::Write(write) => self.handle_write(write).await,
         }
     }
 
@@ -31,13 +31,14 @@ impl Partition {
             }
             Call::Begin(..) => return Some(Reply::Relay),
             Call::Put(name, object) => self.put(&name, object),
-            Call::Delete(name, _)
-                if self.state().keys().contains_key(&name) && !self.state().has_relay(&name) =>
-            {
+            Call::Delete(name, _) if self.takes_tombstone(&name) => {
                 self.append_version(&name, self.next_version(&name, None));
                 Reply::Done
             }
-            Call::Delete(name, id) | Call::OpenRelay(name, id) => self.open_relay(name, id).await,
+            Call::Delete(name, id) | Call::OpenRelay(name, id) => {
+                // If the log closes during the wait, nothing has happened, so even a delete may be repeated.
+                Some(self.open_relay(name, id).await).filter(|reply| *reply != Reply::Unknown)?
+            }
             Call::RenewRelay(name, id) => self.renew_relay(name, id),
             Call::EndRelay(name, id, is_ambiguous) => {
                 return Some(self.end_relay(name, id, is_ambiguous));

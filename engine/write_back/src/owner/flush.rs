@@ -57,7 +57,21 @@ impl Partition {
                 && !key.is_settled()
                 && !Mutation::RelayWithoutFlush.is_planted()
         };
-        match self.wait_for_keys(Some(&name).filter(|it| !it.key.is_empty()), is_pending).await {
+        let waiting = async {
+            match self.wait_for_fallback(&name).await {
+                Reply::Done => {}
+                failure => return failure,
+            }
+            self.wait_for_keys(Some(&name).filter(|it| !it.key.is_empty()), is_pending).await
+        };
+        match self
+            .service
+            .shard
+            .reactor
+            .timeout(FLUSH_TIME_MAX, waiting)
+            .await
+            .unwrap_or(Reply::Timeout)
+        {
             Reply::Done => {}
             failure => return failure,
         }

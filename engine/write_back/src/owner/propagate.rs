@@ -134,6 +134,11 @@ impl Partition {
         let mut retry = None;
         while !self.log.is_closed() {
             let Some(version) = self.state().version(&name).cloned() else { break };
+            if self.is_quiet() {
+                drop(retry.take());
+                self.quiet_ended().await;
+                continue;
+            }
             if self.state().keys()[&name].is_delayed() {
                 drop(retry.take());
                 work.changed.notified().await;
@@ -235,7 +240,9 @@ impl Partition {
         // Repair may have moved its fragments meanwhile.
         let current =
             self.state().version(name).cloned().filter(|it| it.sequence == version.sequence);
-        let Some(version) = current.filter(|_| !self.log.is_closed()) else { return Ok(false) };
+        let Some(version) = current.filter(|_| !self.log.is_closed() && !self.is_quiet()) else {
+            return Ok(false);
+        };
         let sent = Box::pin(self.attempt(name, &version, upload_id.as_deref(), origin)).await;
         self.service.gate(&name.bucket).note_origin(sent != Err(SendFailure::Down));
         match (&sent, upload_id) {
@@ -291,6 +298,9 @@ impl Partition {
         let is_current =
             self.state().version(name).is_some_and(|it| it.sequence == version.sequence);
         is_current.then_some(()).ok_or(SendFailure::Condition)?;
+        if self.is_quiet() {
+            return Err(SendFailure::Declined);
+        }
         // Any failure may hide a failed condition: an origin that refuses early may just close the connection.
         origin.is_doubted = true;
         if origin.etag.is_some() {
@@ -313,10 +323,10 @@ impl Partition {
             false => self.append(Record::Attempt(name.clone(), attempt.clone())),
         }
         let sent = match (
-            self.log.confirm().await,
+            self.confirm_attempt().await,
             version.object.as_ref().map(|it| (&it.body, &it.etag)),
         ) {
-            (Err(_), _) => Err(SendFailure::Declined),
+            (false, _) => Err(SendFailure::Declined),
             (_, Some((Body::Whole(part), _))) => self.send_part(request, part, true).await,
             (_, Some((Body::Parts { parts, lists_checksums, .. }, etag))) => {
                 self.send_completion(request, parts, *lists_checksums, etag).await

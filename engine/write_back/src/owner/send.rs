@@ -86,6 +86,7 @@ impl Partition {
                         true => SendFailure::Stuck("too many of its fragments are lost".to_owned()),
                         false => SendFailure::Declined,
                     }),
+                    () = self.interruption(&is_complete), if confirms => Err(SendFailure::Declined),
                     result = self.send(request) => result,
                 };
                 if is_complete.get() { result } else { result.map_err(without_effect) }

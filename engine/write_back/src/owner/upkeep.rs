@@ -30,6 +30,8 @@ impl Partition {
                     break;
                 }
                 self.run_timers();
+                self.end_quiet_if_due();
+                self.advance_short_term();
                 if self.has_garbage() {
                     self.checkpoint();
                 }
@@ -52,23 +54,26 @@ impl Partition {
             .partitions
             .borrow_mut()
             .retain(|_, partition| partition.as_ptr() != Rc::as_ptr(&self));
+        self.end_quiet_if_due();
         self.wake_tasks();
         self.progressed.notify_waiters();
     }
 
     /// Whether a checkpoint would free more than it writes.
     fn has_garbage(&self) -> bool {
+        // The records of inherited keys are not counted as live, and would be written again and again.
+        if self.log.has_fallback_copies() {
+            return false;
+        }
         let (writer, live) = (self.log.writer(), self.state().size());
         writer.record_bytes() + writer.blob_bytes() > 2 * live.record_bytes + live.blob_bytes
     }
 
     fn run_timers(self: &Rc<Self>) {
         let now = self.service.local.now();
-        // Uploads end early when their policy no longer takes writes.
+        // Uploads end early when their keys are no longer written back.
         let has_ended = |timer: &Timer, due: Duration| match timer {
-            Timer::Upload(name, _) => {
-                due > UPLOAD_RETRY_INTERVAL && !self.service.is_writing_back(name, |_| true)
-            }
+            Timer::Upload(name, _) => due > UPLOAD_RETRY_INTERVAL && !self.takes_writes(name),
             Timer::Attempt(..) | Timer::Relay(..) => false,
         };
         let due: Vec<Timer> = {

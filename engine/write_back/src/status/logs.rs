@@ -1,9 +1,9 @@
 //! The named logs in the status. Their states follow from the layout and the members' reports, so no owner is asked.
 
-use nilas_durable::View;
-use nilas_ec::Durability;
+use nilas_durable::{Node, View};
 use nilas_ec::layout::LogEntry;
 use nilas_ec::placement::{Directory, Presence};
+use nilas_ec::{Durability, StreamId};
 use serde::{Deserialize, Serialize};
 
 /// The log of a WAL stream or a block device.
@@ -22,29 +22,30 @@ pub struct LogStatus {
     pub state: String,
 }
 
-pub(super) fn gather(view: &View) -> Vec<LogStatus> {
+pub(super) fn gather(node: &Node, view: &View) -> Vec<LogStatus> {
     let logs = view.layout.logs.iter().filter_map(|(stream, log)| {
         Some(LogStatus {
             number: stream.0,
             name: log.name.as_ref()?.to_string(),
             durability: Durability::from_tolerance(log.tolerate),
             owner: log.active.as_ref().map(|active| active.owner.node.clone()),
-            state: state(&view.directory, log).to_owned(),
+            state: state(node, &view.directory, *stream, log).to_owned(),
         })
     });
     logs.collect()
 }
 
-fn state(directory: &Directory, log: &LogEntry) -> &'static str {
+fn state(node: &Node, directory: &Directory, stream: StreamId, log: &LogEntry) -> &'static str {
     let Some(active) = &log.active else { return "waiting" };
     let reachable = active.replicas.iter().filter(|it| directory.is_reachable(it)).count();
     let has_quorum = reachable >= active.quorum && reachable > log.tolerate.into();
     let is_whole = reachable == active.replicas.len()
-        && active.replicas.iter().all(|it| directory.presence(it) == Presence::Present);
-    match (directory.can_recover(log), has_quorum && directory.is_reachable(&active.owner)) {
-        (false, _) => "unavailable",
-        (true, false) => "waiting",
-        (true, true) if is_whole && log.claim.is_none() => "ok",
-        (true, true) => "degraded",
+        && active.replicas.iter().all(|it| directory.presence(it) == Presence::Present)
+        && !active.replicas.iter().any(|it| node.has_reported_doubt(it.store, stream));
+    match has_quorum && directory.is_reachable(&active.owner) {
+        _ if !node.can_recover(stream) => "unavailable",
+        false => "waiting",
+        true if is_whole && log.claim.is_none() => "ok",
+        true => "degraded",
     }
 }

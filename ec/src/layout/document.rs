@@ -1,0 +1,109 @@
+//! The layout object as a whole: the [`Layout`], and further fields that guard recovery. Release 0.1.0 ignores those
+//! and drops them when it writes the object, so their absence must never permit anything.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Layout, Term};
+use crate::{StoreId, StreamId};
+
+/// See the module.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Document {
+    /// The policies and logs.
+    pub layout: Arc<Layout>,
+    /// The further fields.
+    pub guards: Guards,
+}
+
+/// See the module.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Guards {
+    /// For partitions whose active term is [short](Term::is_short).
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub fallbacks: BTreeMap<StreamId, Fallback>,
+    /// For logs whose loss is accepted: the stores that a takeover need not wait for.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub written_off: BTreeMap<StreamId, BTreeSet<StoreId>>,
+    /// Stores whose loss is about to be accepted, each with whether its node has objected.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub roll_call: BTreeMap<StoreId, bool>,
+}
+
+/// Where a partition continues if all stores of its short term are lost.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Fallback {
+    /// From the copies of the last full term.
+    Copies {
+        /// That term.
+        term: Term,
+        /// The position up to which the short term has adopted its records.
+        end: u64,
+    },
+    /// From an empty log, because the origin has every version.
+    Empty,
+}
+
+impl Fallback {
+    /// The full term and the end of its adopted records, unless they are no longer needed.
+    pub fn copies(&self) -> Option<(&Term, u64)> {
+        match self {
+            Fallback::Copies { term, end } => Some((term, *end)),
+            Fallback::Empty => None,
+        }
+    }
+}
+
+impl Document {
+    /// From its parts. Guards of logs that the layout lacks are dropped.
+    pub fn new(layout: Layout, mut guards: Guards) -> Document {
+        guards.fallbacks.retain(|stream, _| layout.active(*stream).is_some());
+        guards
+            .written_off
+            .retain(|stream, _| layout.logs.get(stream).is_some_and(|log| log.accepts_loss));
+        Document { layout: Arc::new(layout), guards }
+    }
+
+    /// The object's content.
+    pub fn encode(&self) -> Vec<u8> {
+        #[derive(Serialize)]
+        struct Both<'a> {
+            #[serde(flatten)]
+            layout: &'a Layout,
+            #[serde(flatten)]
+            guards: &'a Guards,
+        }
+        let both = Both { layout: &self.layout, guards: &self.guards };
+        serde_json::to_vec(&both).expect("the keys of its maps are numbers")
+    }
+
+    /// Reads the object's content, or says what is wrong with it.
+    pub fn decode(bytes: &[u8]) -> Result<Document, String> {
+        let layout = Layout::decode(bytes)?;
+        let guards: Guards =
+            serde_json::from_slice(bytes).map_err(|error| format!("is not a layout ({error})"))?;
+        let mut terms = guards.fallbacks.values().filter_map(Fallback::copies);
+        if !terms.all(|(term, _)| term.has_valid_quorum()) {
+            return Err("is inconsistent".to_owned());
+        }
+        Ok(Document::new(layout, guards))
+    }
+
+    /// The full term whose copies stand in for a short one.
+    pub fn fallback_term(&self, stream: StreamId) -> Option<&Term> {
+        Some(self.guards.fallbacks.get(&stream)?.copies()?.0)
+    }
+
+    /// Whether no takeover can ever need the replicas of a term again.
+    pub fn is_obsolete(&self, stream: StreamId, term: u64) -> bool {
+        self.layout.is_obsolete(stream, term)
+            && self.fallback_term(stream).is_none_or(|fallback| fallback.term != term)
+    }
+}
