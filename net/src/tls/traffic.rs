@@ -12,7 +12,11 @@ use super::handshake::{KeySchedule, MESSAGE_BYTES_MAX, Side};
 use super::record::{HEADER_BYTES, Header, RecordKey, check_header, payload_bytes};
 
 /// Consecutive records without application data. They cost the receiver work that no request accounts for.
+/// Key updates are not counted: Java asks for one after every record that it reads until the update arrives
+/// (JDK-8329548), which can be thousands of times. Each costs less than the handshakes that a peer may repeat anyway.
 const IDLE_RECORDS_MAX: u32 = 32;
+/// Records under one TLS 1.3 key: at most 2^36 bytes, so that Java, which asks for an update at 2^37, never has to.
+const TLS13_RECORDS_PER_KEY_MAX: u64 = 1 << 22;
 /// Records that a key is still good for when it is retired: a key update, or a warning and a closing alert.
 const RESERVED_RECORDS: u64 = 2;
 
@@ -27,7 +31,7 @@ pub(super) struct Traffic {
     sending: RecordKey,
     receiving: RecordKey,
     is_tls13: bool,
-    /// The cipher's confidentiality limit.
+    /// At most the cipher's confidentiality limit.
     records_per_key_max: u64,
     /// The beginning of an incomplete record.
     partial_record: Vec<u8>,
@@ -57,7 +61,10 @@ impl Traffic {
             sending: RecordKey::new(secrets.tx, is_tls13)?,
             receiving: RecordKey::new(secrets.rx, is_tls13)?,
             is_tls13,
-            records_per_key_max: common.confidentiality_limit,
+            records_per_key_max: match is_tls13 {
+                true => common.confidentiality_limit.min(TLS13_RECORDS_PER_KEY_MAX),
+                false => common.confidentiality_limit,
+            },
             partial_record: Vec::new(),
             partial_message: Vec::new(),
             idle_records: 0,
@@ -188,7 +195,12 @@ impl Traffic {
             (ContentType::Alert, &[level, description]) => {
                 self.receive_alert(level, description.into())?;
             }
-            (ContentType::Handshake, [_, ..]) if self.is_tls13 => self.receive_messages(content)?,
+            (ContentType::Handshake, [_, ..]) if self.is_tls13 => {
+                let has_updated_key = self.receive_messages(content)?;
+                if has_updated_key {
+                    return Ok(0);
+                }
+            }
             (ContentType::Handshake, [_, ..]) => self.decline_renegotiation(output)?,
             _ => return Err(InvalidMessage::UnexpectedMessage("record").into()),
         }
@@ -220,8 +232,8 @@ impl Traffic {
         Ok(())
     }
 
-    /// TLS 1.3 handshake messages, of which a record may hold several or a part.
-    fn receive_messages(&mut self, content: &[u8]) -> Result<(), Error> {
+    /// TLS 1.3 handshake messages, of which a record may hold several or a part. Returns whether it ends in a key update.
+    fn receive_messages(&mut self, content: &[u8]) -> Result<bool, Error> {
         let mut messages = std::mem::take(&mut self.partial_message);
         messages.reserve_exact(content.len());
         messages.extend_from_slice(content);
@@ -231,7 +243,10 @@ impl Traffic {
             match (HandshakeType::from(kind), &mut self.schedule) {
                 (HandshakeType::KeyUpdate, _) => match (length, after) {
                     (1, []) => break,
-                    (1, &[request @ (0 | 1)]) => return self.receive_key_update(request == 1),
+                    (1, &[request @ (0 | 1)]) => {
+                        self.receive_key_update(request == 1)?;
+                        return Ok(true);
+                    }
                     (1, [0 | 1, ..]) => {
                         return Err(PeerMisbehaved::KeyEpochWithPendingFragment.into());
                     }
@@ -249,7 +264,7 @@ impl Traffic {
             }
         }
         self.partial_message = rest.to_vec();
-        Ok(())
+        Ok(false)
     }
 
     fn receive_key_update(&mut self, requests_update: bool) -> Result<(), Error> {

@@ -214,6 +214,17 @@ fn requests_for_a_key_update_get_one_before_the_next_data() {
     }
 }
 
+#[test]
+fn any_number_of_key_updates_may_follow_each_other() {
+    let mut pair = Pair::as_server(suite(true));
+    for _ in 0..1000 {
+        pair.peer.refresh_traffic_keys().unwrap();
+        pair.receive(b"", 100);
+    }
+    pair.receive(b"request", 100);
+    assert_eq!(pair.send(&[b"x"], 40), [KEY_UPDATE_BYTES, 18]);
+}
+
 fn with_limit(suite: SupportedCipherSuite, confidentiality_limit: u64) -> SupportedCipherSuite {
     let limited =
         |common: &CipherSuiteCommon| CipherSuiteCommon { confidentiality_limit, ..*common };
