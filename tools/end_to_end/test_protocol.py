@@ -294,6 +294,7 @@ def test_an_empty_upload_that_expects_100_does_not_poison_its_connection(endpoin
         answer = b""
         while received := wire.recv(65536):
             answer += received
+    assert answer.startswith(b"HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 200"), "without it, botocore misreads its next response"
     assert answer.count(b"HTTP/1.1 200") == 2 and answer.endswith(stored)
 
 

@@ -1,5 +1,5 @@
 //! `Expect: 100-continue`: a request that is taken gets its 100 and then its answer; one that is
-//! refused by its head gets its answer at once, and no 100; one without a body poisons nothing.
+//! refused by its head gets its answer at once, and no 100; one without a body gets its 100 too.
 
 use std::time::Duration;
 
@@ -109,6 +109,7 @@ fn an_empty_body_with_an_expectation_leaves_the_connection_usable(ring: RingBody
     let target = format!("/{BUCKET}/empty");
     for _ in 0..5 {
         client.write(&client.signed_head("PUT", &target, &[EXPECT], 0));
+        assert_eq!(client.answer(false).status, 100);
         let put = client.answer(false);
         assert_eq!(put.status, 200, "{}", put.text());
         let read = client.get(&target, &[]);

@@ -186,6 +186,13 @@ impl Client {
         sent
     }
 
+    /// Sends the interim response to `Expect: 100-continue`.
+    pub(crate) async fn send_continue(&self) -> Result<(), SendError> {
+        let mut parts = self.parts();
+        parts.push_static(nilas_net::response::CONTINUE);
+        self.send(parts).await
+    }
+
     /// Notes what the next send will keep from others.
     pub fn keep_ahead(&self, scarce: Scarce) {
         self.link.keep_ahead(scarce);

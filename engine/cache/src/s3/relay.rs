@@ -34,6 +34,7 @@ use crate::object::mapping::Part;
 use crate::s3::answer;
 use crate::s3::buffers::{self, BODY_WINDOW_BYTES, NoBuffers, Reserved};
 use crate::s3::client::Client;
+use crate::s3::client::body::BodyError;
 use crate::s3::put::{self, Upload, UploadError, WriteAllocateBuffer};
 use crate::s3::request::{Next, Request};
 use crate::shard::Shard;
@@ -46,6 +47,10 @@ pub async fn relay(shard: &Rc<Shard>, client: &mut Client, request: &Request<'_>
         Ok(prepared) => prepared,
         Err(error) => return answer::fail(shard, client, request, &error, Next::Linger).await,
     };
+    // HTTP allows omitting the 100 if there is no body, but botocore then misreads the connection's next response.
+    if upload.is_none() && request.head.expect_continue() && client.send_continue().await.is_err() {
+        return refused(shard, client, request, UploadError::Body(BodyError::Gone)).await;
+    }
     let admitted = match admit(shard, client, request, &mut upload).await {
         Ok(admitted) => admitted,
         Err(error) => return refused(shard, client, request, error).await,

@@ -90,10 +90,7 @@ impl Body {
         if !std::mem::take(&mut self.awaits_continue) || !client.ahead.is_empty() {
             return Ok(());
         }
-        let mut parts = client.parts();
-        parts.push_static(nilas_net::response::CONTINUE);
-        client.send(parts).await.map_err(|_| BodyError::Gone)?;
-        Ok(())
+        client.send_continue().await.map_err(|_| BodyError::Gone)
     }
 
     /// Bytes as they came: what is at hand first, else one sized receive.
