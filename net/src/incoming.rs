@@ -3,6 +3,7 @@
 //! leaves the content or the end of the body in doubt. Framing follows RFC 9112 §6.3.
 
 mod body;
+mod repair;
 #[cfg(test)]
 mod tests;
 
@@ -10,6 +11,7 @@ use std::mem::MaybeUninit;
 
 pub use body::BodyReader;
 use body::Framing;
+pub use repair::repair_head;
 
 use crate::chunked::ChunkedDecoder;
 use crate::head::Method;

@@ -8,6 +8,7 @@ mod breaker;
 mod bucket;
 mod budget;
 mod health;
+mod objects;
 mod origin;
 mod origins;
 mod overlay;

@@ -14,6 +14,7 @@ use http::header::{ETAG, IF_MATCH, IF_NONE_MATCH, RANGE};
 use http::{HeaderMap, HeaderValue, Method};
 use nilas_base::ByteRange;
 use nilas_cache::object::identity::NameRef;
+use nilas_cache::object::mapping::content_range;
 use nilas_cache::source::object_request;
 use nilas_net::checksum::{Algorithm, Checksum, Hasher, checksum};
 use nilas_origin::{AnswerBody, OriginAnswer, OriginError, OriginRequest, RequestBody, Signer};
@@ -133,6 +134,32 @@ impl Objects {
         range: Option<ByteRange>,
         bytes_max: usize,
     ) -> Result<Option<Object>, ObjectError> {
+        let Some((first, mut rest)) = self.get_once(key, range, bytes_max).await? else {
+            return Ok(None);
+        };
+        if rest.is_none() {
+            return Ok(Some(first));
+        }
+        let mut bytes = first.bytes.to_vec();
+        while rest.is_some() {
+            match self.get_once(key, rest, bytes_max - bytes.len()).await? {
+                Some((next, next_rest)) if next.etag == first.etag => {
+                    bytes.extend_from_slice(&next.bytes);
+                    rest = next_rest;
+                }
+                _ => return Err(self.failed("GET", key, "the object changed while it was read")),
+            }
+        }
+        Ok(Some(Object { bytes: bytes.into(), etag: first.etag }))
+    }
+
+    /// One response, and the rest of the range if the origin has sent less of it than the object has.
+    async fn get_once(
+        &self,
+        key: &str,
+        range: Option<ByteRange>,
+        bytes_max: usize,
+    ) -> Result<Option<(Object, Option<ByteRange>)>, ObjectError> {
         let mut request = node_request(Method::GET, &self.bucket, key, String::new());
         if let Some(ByteRange { start, end }) = range {
             let text = format!("bytes={start}-{}", end.saturating_sub(1));
@@ -142,7 +169,17 @@ impl Objects {
         match (answer.status, range, etag_header(&answer)) {
             (200, None, Some(etag)) | (206, Some(_), Some(etag)) => {
                 let bytes = self.local.collect(&mut answer, bytes_max).await;
-                Ok(Some(Object { bytes: bytes.map_err(|it| self.failed("GET", key, it))?, etag }))
+                let bytes = bytes.map_err(|it| self.failed("GET", key, it))?;
+                let Some((asked, (sent, length))) = range.zip(content_range(&answer.headers))
+                else {
+                    return Ok(Some((Object { bytes, etag }, None)));
+                };
+                if sent.start != asked.start || sent.len() != bytes.len() as u64 {
+                    return Err(self.failed("GET", key, "the origin sent another range"));
+                }
+                let end = asked.end.min(length);
+                let rest = (sent.end < end).then(|| ByteRange::new(sent.end, end));
+                Ok(Some((Object { bytes, etag }, rest)))
             }
             (404, ..) if answer.error_code() != Some("NoSuchBucket") => Ok(None),
             _ => Err(self.unexpected("GET", key, &answer)),

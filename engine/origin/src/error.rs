@@ -4,6 +4,9 @@
 use std::borrow::Cow;
 use std::time::Duration;
 
+/// Begins the cause of a malformed message, which has no variant of its own because callers match exhaustively.
+const MALFORMED: &str = "malformed message: ";
+
 /// No answer, or half of one.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OriginError {
@@ -74,6 +77,25 @@ impl OriginError {
     /// A [`OriginError::Broken`] for this cause.
     pub fn broken(cause: impl Into<Cow<'static, str>>) -> OriginError {
         OriginError::Broken { cause: cause.into() }
+    }
+
+    /// A [`OriginError::Broken`] for a request that cannot be encoded, or a response whose headers cannot be read.
+    pub(crate) fn malformed(cause: impl std::fmt::Display) -> OriginError {
+        OriginError::broken(format!("{MALFORMED}{cause}"))
+    }
+
+    /// Whether no connection to the origin could be made.
+    pub fn is_connect_failure(&self) -> bool {
+        match self {
+            OriginError::Unreachable { .. } => true,
+            OriginError::TimedOut { step, .. } => step.starts_with("connecting"),
+            _ => false,
+        }
+    }
+
+    /// Whether the fault lies in this one request or response, and so says nothing about the origin's health.
+    pub fn is_malformed_message(&self) -> bool {
+        matches!(self, OriginError::Broken { cause } if cause.starts_with(MALFORMED))
     }
 }
 

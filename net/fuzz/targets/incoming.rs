@@ -5,6 +5,7 @@ use nilas_net::chunked::Step;
 use nilas_net::head::Method;
 use nilas_net::incoming::{
     RESPONSE_HEAD_BYTES_MAX, RESPONSE_HEADERS_MAX, Response, ResponseError, parse_response,
+    repair_head,
 };
 
 /// Pieces of one input, since each piece of a head has it parsed again.
@@ -21,6 +22,12 @@ struct Outcome<'a> {
 }
 
 pub fn run(data: &[u8]) {
+    if let Ok(Some((head, used_bytes))) = repair_head(data) {
+        assert!(used_bytes <= data.len());
+        if let Ok(Some(response)) = parse_response(&head, Method::Get) {
+            check_head(&response);
+        }
+    }
     let smallest = data.len() / PIECES_MAX + 1;
     let arbitrary = smallest + usize::from(data.last().copied().unwrap_or(0));
     for method in [Method::Get, Method::Head] {

@@ -18,7 +18,8 @@ class Request:
 
 
 class HttpService(http.server.ThreadingHTTPServer):
-    """`respond` takes a `Request` and returns status, headers and body. It never sees half a body."""
+    """`respond` takes a `Request` and returns status, headers and body. It never sees half a body.
+    A body that is a list is sent in these chunks."""
 
     request_queue_size = 128
 
@@ -57,7 +58,11 @@ class _Handler(http.server.BaseHTTPRequestHandler):
         headers = {name.lower(): value for name, value in self.headers.items()}
         status, headers, body = self.server.respond(Request(self.command, urllib.parse.unquote(path), query, headers, body))
         self.send_response_only(status)
-        for name, value in {"content-length": len(body), **headers}.items():
+        framing = {"content-length": len(body)}
+        if isinstance(body, list):
+            framing = {"transfer-encoding": "chunked"}
+            body = b"".join(b"%x\r\n%b\r\n" % (len(chunk), chunk) for chunk in [*body, b""])
+        for name, value in {**framing, **headers}.items():
             self.send_header(name, value)
         self.end_headers()
         if self.command != "HEAD":

@@ -309,11 +309,20 @@ async fn ask(
     let moment = shard.moment(name.as_ref().as_ref(), hash);
     let written = written::find(shard, name, moment);
     let is_doubted = shard.cluster.as_deref().is_some_and(|local| local.is_doubted(hash));
+    let mut era = moment.era();
     let plan = match known.as_deref() {
         _ if written.is_some() => Plan::of_facts(name),
         // An empty ETag cannot make a GET conditional, but the headers show whether the blocks are still valid.
         Some(known) if &*known.etag == EMPTY_ETAG && known.era == moment.era() && !is_doubted => {
             Plan::of_headers(name, want)
+        }
+        Some(known)
+            if &*known.etag != EMPTY_ETAG
+                && lookup::is_revalidated_by_head(shard, name.as_ref().as_ref(), want.body) =>
+        {
+            // The new mapping must find the blocks of the known one.
+            era = known.era;
+            Plan::of_revalidation(name, want)
         }
         known => Plan::new(shard, name, want, known),
     };
@@ -322,7 +331,7 @@ async fn ask(
         name,
         hash,
         moment,
-        era: moment.era(),
+        era,
         signer,
         tails,
         want,
@@ -452,7 +461,14 @@ async fn conclude(
             if plan.is_as_asked && is_general {
                 return Outcome::PassOn(answer);
             }
-            match plan.without_range(answer.status) {
+            let next = if plan.needs_head_after(&answer, asking.want.is_own) {
+                Some(Plan::of_headers(name, asking.want))
+            } else if plan.needs_get_after(&answer) {
+                Some(Plan::new(shard, name, asking.want, known.as_deref()))
+            } else {
+                plan.without_range(answer.status)
+            };
+            match next {
                 Some(plan) => {
                     // Its body holds a slot at the origin, which the next request may need.
                     drop(answer);

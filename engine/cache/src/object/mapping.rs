@@ -7,8 +7,9 @@ mod learned;
 mod part;
 mod readers;
 mod table;
+mod transition;
 
-pub use learned::{Asked, Learned, OBJECT_BYTES_MAX, Subject, learn, strong_etag};
+pub use learned::{Asked, Learned, OBJECT_BYTES_MAX, Subject, content_range, learn, strong_etag};
 pub use part::{Part, PartAsked, PartTable};
 pub use readers::Readers;
 pub use table::{Basis, CheckpointNumber, Entry, Freshness, MappingTable, Walk};

@@ -5,6 +5,7 @@ use nilas_base::{Monotonic, Rng};
 
 use super::breaker::{Breaker, Change, Pass, Verdict};
 use super::budget::RepetitionBudget;
+use super::objects::FailingObjects;
 use super::prefix::common_folder;
 
 /// Folders of one bucket with an open breaker of their own; one more replaces the oldest.
@@ -54,6 +55,8 @@ pub(super) struct BucketHealth {
     rest: Guard,
     /// The folder that contains every failure since the last success of `rest`.
     suspect: Option<String>,
+    /// Breakers of single objects, which apply in addition.
+    pub(super) objects: FailingObjects,
     /// For retries after failures, and for hedged requests.
     pub(super) retries: RepetitionBudget,
     /// For retries after throttling.
@@ -67,6 +70,7 @@ impl BucketHealth {
             folders: Vec::new(),
             rest: Guard::new(successes),
             suspect: None,
+            objects: FailingObjects::default(),
             retries: RepetitionBudget::new(),
             throttled_retries: RepetitionBudget::with_reserve(THROTTLED_RETRIES_SAVED_MAX),
         }

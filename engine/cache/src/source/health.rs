@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use nilas_base::{Monotonic, Rng};
 
-use super::breaker::{Change, Pass};
-use super::bucket::{BucketHealth, Ending};
+use super::breaker::{Breaker, Change, Pass, Verdict};
+use super::bucket::{BucketHealth, Effect, Ending};
 use super::budget::RepetitionBudget;
 use super::percentile::SlowestPercentile;
 use super::prefix::Prefix;
@@ -48,7 +48,7 @@ struct Throttled {
 pub(super) enum Transition {
     /// The origin as a whole went down or came back.
     Origin(Change),
-    /// The breaker of this folder, or of the bucket if it is empty, changed while other requests succeed.
+    /// The breaker of this folder or key, or of the bucket if it is empty, changed while other requests succeed.
     Folder(Change, String),
 }
 
@@ -64,7 +64,20 @@ impl State {
     }
 
     fn is_closed(&mut self, prefix: &Prefix) -> bool {
-        self.bucket(prefix).breaker(&prefix.folder).is_closed()
+        let bucket = self.bucket(prefix);
+        let object = prefix.key.as_deref().and_then(|key| bucket.objects.breaker(key));
+        object.is_none_or(|object| object.is_closed()) && bucket.breaker(&prefix.folder).is_closed()
+    }
+
+    fn apply(&mut self, effect: Effect) -> Option<Transition> {
+        let was_down = self.is_down;
+        self.is_down = effect.suggests_outage || (was_down && !effect.is_success);
+        match (was_down, self.is_down) {
+            (false, true) => Some(Transition::Origin(Change::Opened)),
+            (true, false) => Some(Transition::Origin(Change::Closed)),
+            (true, true) => None,
+            (false, false) => effect.change.map(|(change, path)| Transition::Folder(change, path)),
+        }
     }
 
     fn is_at_ease(&mut self, prefix: &Prefix, now: Monotonic) -> bool {
@@ -107,14 +120,34 @@ impl OriginHealth {
         let effect =
             state.bucket(prefix).settle((&prefix.folder, ending), &mut successes, now, rng);
         state.successes = successes;
-        let was_down = state.is_down;
-        state.is_down = effect.suggests_outage || (was_down && !effect.is_success);
-        match (was_down, state.is_down) {
-            (false, true) => Some(Transition::Origin(Change::Opened)),
-            (true, false) => Some(Transition::Origin(Change::Closed)),
-            (true, true) => None,
-            (false, false) => effect.change.map(|(change, path)| Transition::Folder(change, path)),
+        state.apply(effect)
+    }
+
+    /// Like [`OriginHealth::admit`], for the breaker of the request's object. A request must pass both.
+    pub(super) fn admit_object(&self, prefix: &Prefix, now: Monotonic) -> Result<Pass, Duration> {
+        let mut state = self.state();
+        let objects = &mut state.bucket(prefix).objects;
+        match prefix.key.as_deref().and_then(|key| objects.breaker(key)) {
+            Some(breaker) => breaker.admit(now),
+            // This pass is valid for the breaker that the object gets if it fails.
+            None => Breaker::new().admit(now),
         }
+    }
+
+    /// Returns the pass of [`OriginHealth::admit_object`], and gives the verdict for [`OriginHealth::settle`].
+    pub(super) fn settle_object(
+        &self,
+        prefix: &Prefix,
+        (pass, verdict): (Pass, Verdict),
+        now: Monotonic,
+        rng: &mut Rng,
+    ) -> (Verdict, Option<Transition>) {
+        let Some(key) = prefix.key.as_deref() else { return (verdict, None) };
+        let mut state = self.state();
+        let successes = state.successes;
+        let (verdict, effect) =
+            state.bucket(prefix).objects.settle((key, pass, verdict), successes, now, rng);
+        (verdict, state.apply(effect))
     }
 
     /// A read is sent for the first time.

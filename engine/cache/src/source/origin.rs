@@ -3,6 +3,7 @@
 //! byte is among the slowest. What is not a read is asked once.
 
 mod question;
+mod under_way;
 
 use std::cell::{OnceCell, RefCell};
 use std::pin::pin;
@@ -11,7 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::Method;
-use nilas_base::{Monotonic, Rng};
+use nilas_base::Rng;
 use nilas_origin::{
     AnswerBody, Dequeued, OriginAnswer, OriginError, OriginPort, OriginRequest, OriginResult,
     RequestBody, ShardPort,
@@ -20,9 +21,7 @@ use nilas_shards::{Buffer, Reactor};
 
 use super::Overlay;
 use super::backoff::{RETRY_AFTER_WAIT_MAX, backoff, retry_after};
-use super::breaker::{Change, Pass, Verdict};
-use super::bucket::Ending;
-use super::health::{OriginHealth, Transition};
+use super::health::OriginHealth;
 use super::prefix::Prefix;
 use crate::metrics::{OriginEvent, ShardCounters};
 use crate::object::identity::{Geometry, NameRef};
@@ -64,18 +63,6 @@ pub struct OriginSource {
     patience: OriginPatience,
     rng: RefCell<Rng>,
     pub(super) overlay: OnceCell<Weak<dyn Overlay>>,
-}
-
-/// A request that was let through; its end is told, also where it is given up.
-struct UnderWay<'a> {
-    source: &'a OriginSource,
-    prefix: &'a Prefix,
-    pass: Option<Pass>,
-    asked_at: Monotonic,
-    is_timed: bool,
-    is_own: bool,
-    /// Whether it waited so long in this node that a timeout says nothing about the origin.
-    was_queued: bool,
 }
 
 impl OriginSource {
@@ -223,20 +210,7 @@ impl OriginSource {
     /// Asks once, if the breaker lets it through.
     async fn once(&self, request: OriginRequest, prefix: &Prefix, is_own: bool) -> OriginResult {
         let is_read = request.is_read();
-        let now = self.reactor.clock().now();
-        let pass = self.health.admit(prefix, now).map_err(|retry_after| OriginError::Resting {
-            retry_after_s: retry_after.as_secs() + 1,
-        })?;
-        let is_timed = is_read && request.key.is_some();
-        let mut under_way = UnderWay {
-            source: self,
-            prefix,
-            pass: Some(pass),
-            asked_at: now,
-            is_timed,
-            is_own,
-            was_queued: false,
-        };
+        let mut under_way = self.admit(prefix, is_read && request.key.is_some(), is_own)?;
         let method = request.method.clone();
         let mut answer = if is_read {
             self.first_byte(request, &mut under_way.was_queued).await
@@ -308,91 +282,6 @@ impl OriginSource {
         let pause = backoff(&mut self.rng.borrow_mut(), tries, is_slow_down);
         Some(pause.max(asked_wait.unwrap_or_default()))
     }
-
-    fn settle(&self, prefix: &Prefix, ending: Ending, cause: &dyn std::fmt::Display) {
-        let now = self.reactor.clock().now();
-        let transition = self.health.settle(prefix, ending, now, &mut self.rng.borrow_mut());
-        let bucket = &*prefix.bucket;
-        match transition {
-            Some(Transition::Origin(Change::Opened)) => {
-                self.counters.origin_event(OriginEvent::BreakerOpened);
-                tracing::warn!(
-                    bucket_group = self.bucket_group,
-                    "origin circuit breaker opened: {cause}; cached objects are still served, and \
-                     other requests get 503 until the origin recovers"
-                );
-            }
-            Some(Transition::Origin(Change::Closed)) => {
-                self.counters.origin_event(OriginEvent::BreakerClosed);
-                tracing::warn!(
-                    bucket_group = self.bucket_group,
-                    "origin circuit breaker closed: the origin has recovered"
-                );
-            }
-            Some(Transition::Folder(Change::Opened, folder)) => tracing::warn!(
-                bucket,
-                prefix = folder,
-                "origin requests under this prefix keep failing: {cause}; they get 503 until it \
-                 recovers, and other requests are not affected"
-            ),
-            Some(Transition::Folder(Change::Closed, folder)) => {
-                tracing::warn!(
-                    bucket,
-                    prefix = folder,
-                    "origin requests under this prefix succeed again"
-                );
-            }
-            None => {}
-        }
-    }
-}
-
-impl UnderWay<'_> {
-    fn end(mut self, answer: &OriginResult, method: &Method, is_read: bool) {
-        let Some(pass) = self.pass.take() else { return };
-        let source = self.source;
-        let verdict = match answer {
-            // An origin that throttles is working.
-            Ok(answer) if answer.is_throttled() => Verdict::Well,
-            Ok(answer) if may_be_throttled(method, answer) => Verdict::Neutral,
-            Ok(answer) if is_failure(answer.status) => {
-                // A write that fails may be the write's own fault.
-                if is_read && !self.is_own { Verdict::Ill } else { Verdict::Neutral }
-            }
-            Ok(_) => {
-                if self.is_timed {
-                    let waited = source.reactor.clock().now().since(self.asked_at);
-                    source.health.note_first_byte(waited);
-                }
-                Verdict::Well
-            }
-            Err(_) if self.is_own => Verdict::Neutral,
-            Err(OriginError::TimedOut { .. }) if self.was_queued => Verdict::Neutral,
-            Err(error) => verdict_on(error),
-        };
-        let ending = Ending { pass, verdict, has_response: answer.is_ok() };
-        match answer {
-            Ok(answer) => source.settle(
-                self.prefix,
-                ending,
-                &format_args!("the origin responded with status {}", answer.status),
-            ),
-            Err(error) => source.settle(self.prefix, ending, error),
-        }
-    }
-}
-
-impl Drop for UnderWay<'_> {
-    fn drop(&mut self) {
-        if let Some(pass) = self.pass.take() {
-            if self.is_timed {
-                let waited = self.source.reactor.clock().now().since(self.asked_at);
-                self.source.health.note_first_byte_given_up(waited);
-            }
-            let ending = Ending { pass, verdict: Verdict::Neutral, has_response: false };
-            self.source.settle(self.prefix, ending, &"");
-        }
-    }
 }
 
 /// The same read again.
@@ -421,18 +310,6 @@ pub fn is_failure(status: u16) -> bool {
 /// The response to a HEAD has no body, so its 503 may be `SlowDown` as well as an outage.
 fn may_be_throttled(method: &Method, answer: &OriginAnswer) -> bool {
     answer.is_throttled() || (answer.status == 503 && method == Method::HEAD)
-}
-
-fn verdict_on(error: &OriginError) -> Verdict {
-    match error {
-        OriginError::Unreachable { .. } | OriginError::Broken { .. } => Verdict::Ill,
-        OriginError::TimedOut { .. } => Verdict::Silent,
-        OriginError::BodyAborted
-        | OriginError::Busy
-        | OriginError::Credentials { .. }
-        | OriginError::Resting { .. }
-        | OriginError::Closed => Verdict::Neutral,
-    }
 }
 
 /// Splits a time limit into a quarter and the rest. The second wait starts when the first has ended, so a pause of

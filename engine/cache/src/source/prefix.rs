@@ -6,24 +6,37 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::object::identity::NameRef;
 
-/// A bucket and a folder in it.
+/// A bucket, a folder in it, and the object if there is one.
 #[derive(Debug)]
 pub(super) struct Prefix {
     pub(super) bucket: Box<str>,
     /// The key up to and including its last slash.
     pub(super) folder: Box<str>,
+    /// `None` for a listing or another request to the bucket.
+    pub(super) key: Option<Box<str>>,
 }
 
 impl Prefix {
     pub(super) fn of_object(name: NameRef<'_>) -> Prefix {
-        Prefix { bucket: name.bucket.into(), folder: folder_of(name.key).into() }
+        Prefix {
+            bucket: name.bucket.into(),
+            folder: folder_of(name.key).into(),
+            key: Some(name.key.into()),
+        }
     }
 
     /// The folder of the request's key, or of the prefix that it lists.
     pub(super) fn of_request(request: &OriginRequest) -> Prefix {
-        let listed = || nilas_net::query::find(&request.query_raw, "prefix")?.decoded().ok();
-        let key = request.key.as_deref().map(Into::into).or_else(listed).unwrap_or_default();
-        Prefix::of_object(NameRef { bucket: &request.bucket, key: &key })
+        if let Some(key) = &request.key {
+            return Prefix::of_object(NameRef { bucket: &request.bucket, key });
+        }
+        let listed = nilas_net::query::find(&request.query_raw, "prefix");
+        let listed = listed.and_then(|pair| pair.decoded().ok()).unwrap_or_default();
+        Prefix {
+            bucket: request.bucket.as_str().into(),
+            folder: folder_of(&listed).into(),
+            key: None,
+        }
     }
 
     pub(super) fn bucket_hash(&self) -> u64 {

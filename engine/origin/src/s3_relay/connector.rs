@@ -173,7 +173,14 @@ where
     B::Data: Send,
     B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
 {
-    let (sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
+    // An object's metadata may be malformed, or fill more headers than hyper's default of 100.
+    let (sender, connection) = http1::Builder::new()
+        .allow_spaces_after_header_name_in_responses(true)
+        .allow_obsolete_multiline_headers_in_responses(true)
+        .ignore_invalid_headers_in_responses(true)
+        .max_headers(nilas_net::incoming::RESPONSE_HEADERS_MAX)
+        .handshake(TokioIo::new(stream))
+        .await?;
     // Its end is seen by whoever holds the sender.
     tokio::spawn(async move { drop(connection.with_upgrades().await) });
     Ok(sender)

@@ -2,7 +2,10 @@
 //! the connection.
 
 use std::fmt::Display;
+use std::io;
 use std::time::Duration;
+
+use nilas_net::incoming::ResponseError;
 
 use super::endpoint::Endpoint;
 use super::proxy::Proxy;
@@ -17,6 +20,14 @@ impl Endpoint {
         OriginError::broken(format!(
             "the connection to {self} failed before a response arrived: {cause}"
         ))
+    }
+
+    /// The failure to receive a response head. After a valid status line, it is a fault of that response alone.
+    pub(super) fn no_usable_head(&self, error: &io::Error) -> OriginError {
+        match error.get_ref().and_then(|inner| inner.downcast_ref::<ResponseError>()) {
+            None | Some(ResponseError::BadStatusLine) => self.no_response(error),
+            Some(error) => OriginError::malformed(format_args!("{error} (from {self})")),
+        }
     }
 
     pub(super) fn interrupted(&self, cause: &dyn Display) -> OriginError {

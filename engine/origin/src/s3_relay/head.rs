@@ -264,8 +264,9 @@ fn sign<'a>(
         headers: &pairs,
         payload: request.payload,
     };
-    let signed = sigv4::sign(&identity, &to_sign, signing.now)
-        .map_err(|error| OriginError::broken(format!("the request cannot be signed: {error}")))?;
+    let signed = sigv4::sign(&identity, &to_sign, signing.now).map_err(|error| {
+        OriginError::malformed(format!("the request cannot be signed: {error}"))
+    })?;
     for (name, value) in signed.headers {
         let mut value = header(&value)?;
         value.set_sensitive(true);
@@ -284,11 +285,11 @@ fn legal(raw: &[u8]) -> String {
 fn target(path: &str, query: &str) -> Result<Uri, OriginError> {
     let text = if query.is_empty() { path.to_owned() } else { format!("{path}?{query}") };
     text.parse().map_err(|error| {
-        OriginError::broken(format!("{path:?} is not a valid request target: {error}"))
+        OriginError::malformed(format!("{path:?} is not a valid request target: {error}"))
     })
 }
 
 fn header(text: &str) -> Result<HeaderValue, OriginError> {
     HeaderValue::from_str(text)
-        .map_err(|_| OriginError::broken("a header for the origin contains a control character"))
+        .map_err(|_| OriginError::malformed("a header for the origin contains a control character"))
 }

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode};
 use nilas_net::head::Method as WireMethod;
-use nilas_net::incoming::{BodyReader, parse_response};
+use nilas_net::incoming::{BodyReader, ResponseError, parse_response, repair_head};
 
 pub(crate) use self::pool::ShardPool;
 pub(super) use self::resolver::Resolver;
@@ -74,7 +74,7 @@ impl Connection {
             }
         };
         let response = round_trip(&mut self.stream, request, method == Method::GET).await;
-        let response = response.map_err(|error| self.endpoint.no_response(&error))?;
+        let response = response.map_err(|error| self.endpoint.no_usable_head(&error))?;
         match (self.forwarder, response.status()) {
             (Some(proxy), status @ StatusCode::PROXY_AUTHENTICATION_REQUIRED) => {
                 Err(self.endpoint.unreachable(proxy.refusal(status)))
@@ -104,23 +104,40 @@ async fn round_trip(
 ) -> io::Result<Response<BodyReader>> {
     stream.send(request).await?;
     let method = if expects_body { WireMethod::Get } else { WireMethod::Head };
-    let parsed = loop {
-        if let Some(parsed) = parse_response(stream.input(), method).map_err(io::Error::other)? {
-            break parsed;
+    loop {
+        if let Some((response, head_bytes)) = parse_head(stream.input(), method)? {
+            stream.consume(head_bytes);
+            return Ok(response);
         }
         if !stream.receive(&mut Vec::new(), None).await? {
             return Err(io::Error::other("the connection was closed"));
         }
+    }
+}
+
+/// The response at the start of `input` and the bytes of its head; `None` if that is incomplete.
+fn parse_head(
+    input: &[u8],
+    method: WireMethod<'_>,
+) -> io::Result<Option<(Response<BodyReader>, usize)>> {
+    let repaired;
+    let (parsed, original_bytes) = match parse_response(input, method) {
+        Err(ResponseError::BadHeader) => {
+            repaired = repair_head(input).map_err(io::Error::other)?;
+            let Some((head, original_bytes)) = &repaired else { return Ok(None) };
+            (parse_response(head, method), Some(*original_bytes))
+        }
+        parsed => (parsed, None),
     };
+    let Some(parsed) = parsed.map_err(io::Error::other)? else { return Ok(None) };
     let mut headers = HeaderMap::with_capacity(parsed.headers().len());
     for (name, value) in parsed.headers() {
         let name = HeaderName::from_bytes(name.as_bytes()).map_err(io::Error::other)?;
         headers.append(name, HeaderValue::from_bytes(value).map_err(io::Error::other)?);
     }
-    let (status, head_bytes) = (parsed.status, parsed.head_bytes);
+    let (status, head_bytes) = (parsed.status, original_bytes.unwrap_or(parsed.head_bytes));
     let mut response = Response::new(parsed.body);
     *response.status_mut() = StatusCode::from_u16(status).map_err(io::Error::other)?;
     *response.headers_mut() = headers;
-    stream.consume(head_bytes);
-    Ok(response)
+    Ok(Some((response, head_bytes)))
 }

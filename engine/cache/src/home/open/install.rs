@@ -102,6 +102,12 @@ fn install_leased(
         true => Freshness::Never,
         false => shard.judge.borrow().freshness(name, now),
     };
+    let freshness = match freshness {
+        Freshness::Immutable if mapping.is_in_transition() => {
+            Freshness::Until(now.after(shard.settings.freshness.mutable_ttl))
+        }
+        _ => freshness,
+    };
     let freshness = match (freshness, lease.map(|lease| lease.fresh_until)) {
         (_, Some(None)) => Freshness::Never,
         (Freshness::Until(own), Some(Some(peers))) => Freshness::Until(own.min(peers)),

@@ -10,7 +10,7 @@ use nilas_origin::Signer;
 use crate::call::{Permit, Validity};
 use crate::cluster::millis;
 use crate::home::persist;
-use crate::object::freshness::Verdict;
+use crate::object::freshness::{Mutability, Verdict};
 use crate::object::identity::{NameRef, ObjectName};
 use crate::object::mapping::{Entry, Freshness, Mapping};
 use crate::shard::Shard;
@@ -80,6 +80,19 @@ pub(super) fn needs_new_headers(shard: &Shard, name: NameRef<'_>) -> bool {
     })
 }
 
+/// Whether an expired mapping is revalidated with a plain HEAD, which also shows the headers that have changed while the
+/// ETag has not. A 304 does not, but a conditional GET saves a round trip if the content has changed. So that is kept for
+/// clients that want bytes of an object that was not found unchanged last time.
+pub(super) fn is_revalidated_by_head(shard: &Shard, name: NameRef<'_>, wants_body: bool) -> bool {
+    shard.mappings.borrow().entry(name).is_some_and(|entry| {
+        let has_expired = match entry.freshness {
+            Freshness::Until(until) => until <= shard.reactor.clock().now(),
+            Freshness::Immutable | Freshness::Never => false,
+        };
+        entry.mapping.is_in_transition() || (has_expired && (entry.was_unchanged || !wants_body))
+    })
+}
+
 /// How much longer this node would use a mapping for a signer.
 pub(super) fn lifetime(shard: &Shard, mapping: &Mapping, signer: &Signer) -> Lifetime {
     let (name, now) = (mapping.name.as_ref().as_ref(), shard.reactor.clock().now());
@@ -139,7 +152,8 @@ pub(super) fn believe(shard: &Shard, name: NameRef<'_>) {
 /// catalog's word, which may be of another version than was learnt before it: there the origin is asked once.
 fn is_seen_immutable(shard: &Shard, entry: &mut Entry) -> bool {
     let name = entry.mapping.name.as_ref().as_ref();
-    let is_immutable = shard.judge.borrow().is_immutable_by_rule(name);
+    let is_immutable =
+        shard.judge.borrow().is_immutable_by_rule(name) && !entry.mapping.is_in_transition();
     if is_immutable {
         entry.freshness = Freshness::Immutable;
         persist::keep(shard, entry);
@@ -195,6 +209,14 @@ pub(super) fn at_hand(shard: &Shard, name: NameRef<'_>, signer: &Signer) -> Opti
         || shard.judge.borrow().verdict(entry) == Verdict::Contradicted
     {
         return None;
+    }
+    // Only the headers of such an object have expired.
+    if matches!(entry.freshness, Freshness::Until(_))
+        && entry.mapping.is_in_transition()
+        && is_shared(shard, entry, signer)
+        && shard.judge.borrow().mutability(name) == Mutability::Immutable
+    {
+        return Some(Arc::clone(&entry.mapping));
     }
     let until = match (entry.freshness, signer.identity()) {
         (Freshness::Until(until), _) if is_shared(shard, entry, signer) => until,

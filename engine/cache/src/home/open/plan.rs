@@ -3,12 +3,14 @@
 //! `If-None-Match` where a version is known.
 
 use nilas_base::ByteRange;
-use nilas_net::range::{RangeForm, SingleRange};
-use nilas_origin::Signer;
+use nilas_net::range::{RangeForm, Resolved, SingleRange};
+use nilas_origin::{OriginAnswer, Signer};
 
 use crate::call::OpenWant;
 use crate::object::identity::ObjectName;
-use crate::object::mapping::{EMPTY_ETAG, Mapping, StoreClass, Subject};
+use crate::object::mapping::{
+    EMPTY_ETAG, Mapping, StoreClass, Subject, content_range, strong_etag,
+};
 use crate::object::naming::{NameClass, name_class};
 use crate::shard::Shard;
 use crate::source::{Condition, Question};
@@ -26,6 +28,8 @@ pub struct Plan {
     /// Whether the range is the node's own idea: an empty object has none.
     range_is_ours: bool,
     if_none_match: Option<Box<str>>,
+    /// Whether it is a HEAD in place of a conditional GET.
+    replaces_get: bool,
     /// The store of the object's class.
     pub class: StoreClass,
     /// Whether an error answer to it is one to the client's own request.
@@ -57,6 +61,7 @@ impl Plan {
             range: range.flatten(),
             range_is_ours,
             if_none_match,
+            replaces_get: false,
             class,
             is_as_asked: head != want.body,
         }
@@ -69,6 +74,7 @@ impl Plan {
             range: None,
             range_is_ours: false,
             if_none_match: None,
+            replaces_get: false,
             class: class_of(&name.key),
             is_as_asked: false,
         }
@@ -77,6 +83,16 @@ impl Plan {
     /// A request for the headers alone, whatever the client wants. Its bytes are then read through fills.
     pub(super) fn of_headers(name: &ObjectName, want: OpenWant) -> Plan {
         Plan { is_as_asked: !want.body, ..Plan::of_facts(name) }
+    }
+
+    /// The same to revalidate a known version.
+    pub(super) fn of_revalidation(name: &ObjectName, want: OpenWant) -> Plan {
+        Plan { replaces_get: want.body, ..Plan::of_headers(name, want) }
+    }
+
+    /// Whether a conditional GET must follow, because this origin's HEAD does not describe the object.
+    pub(super) fn needs_get_after(&self, answer: &OriginAnswer) -> bool {
+        self.replaces_get && matches!(answer.status, 200 | 405 | 501)
     }
 
     pub(super) fn is_head(&self) -> bool {
@@ -100,6 +116,23 @@ impl Plan {
         };
         let (facts_only, range) = (self.head, self.range);
         Question { subject, signer, facts_only, is_own, range, condition }
+    }
+
+    /// Whether a response that cannot be cached may be a correct one that only fails to prove the object's length: a
+    /// body of unknown length, or less of the range than was asked for. A HEAD then gives the length, and fills the bytes.
+    pub(super) fn needs_head_after(&self, answer: &OriginAnswer, is_own: bool) -> bool {
+        if self.head || strong_etag(&answer.headers).is_none() {
+            return false;
+        }
+        match (answer.status, self.range, content_range(&answer.headers)) {
+            // An origin that ignores ranges is of no use to fills, so a client's read is relayed instead.
+            (200, range, _) => answer.length.is_none() && (range.is_none() || is_own),
+            (206, Some(range), Some((sent, length))) => matches!(
+                RangeForm::Single(range).resolve(length),
+                Resolved::Slice(asked) if asked != sent && asked.contains(sent)
+            ),
+            _ => false,
+        }
     }
 
     /// The plan without a range that was the node's own idea, where that is why it came to nothing.

@@ -220,6 +220,8 @@ fn install_one(
     if !mappings.has_room(&mapping) {
         return;
     }
+    // Earlier releases journaled such mappings.
+    let freshness = if mapping.is_in_transition() { Freshness::Never } else { freshness };
     let generation = shard.epochs.borrow().bucket_generation(name.bucket);
     let mut known = Known::new(Arc::new(mapping), freshness, generation);
     known.journaled = (freshness == Freshness::Immutable).then(|| persist.checkpoint.get());

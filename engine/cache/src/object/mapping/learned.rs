@@ -176,7 +176,7 @@ pub fn strong_etag(headers: &HeaderMap) -> Option<&str> {
 }
 
 /// `bytes a-b/length`, with `a ≤ b < length`.
-pub(super) fn content_range(headers: &HeaderMap) -> Option<(ByteRange, u64)> {
+pub fn content_range(headers: &HeaderMap) -> Option<(ByteRange, u64)> {
     let value = text(headers, http::header::CONTENT_RANGE)?.strip_prefix("bytes ")?;
     let (range, length) = value.split_once('/')?;
     let (first, last) = range.split_once('-')?;

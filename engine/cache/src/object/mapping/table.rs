@@ -48,6 +48,8 @@ pub struct Entry {
     /// To whom the origin has shown it; told only where not everybody is the same to the origin.
     readers: Readers,
     read_since: bool,
+    /// Whether it has replaced an entry of the same version, as after a revalidation.
+    pub(crate) was_unchanged: bool,
     /// The checkpoint of the journal since which it is there; none where it is not.
     pub journaled: Option<CheckpointNumber>,
     /// Whether it came back from the journal on the word of a catalog, which may have taken that back since.
@@ -93,6 +95,7 @@ impl Entry {
             bucket_generation,
             readers,
             read_since: false,
+            was_unchanged: false,
             journaled: None,
             is_hearsay: false,
             is_vended_only: false,
@@ -268,6 +271,7 @@ impl MappingTable {
                     entry.journaled = old.journaled;
                 }
                 if old.mapping.version == entry.mapping.version {
+                    entry.was_unchanged = true;
                     entry.readers = old.readers;
                     entry.is_vended_only &= old.is_vended_only;
                 }

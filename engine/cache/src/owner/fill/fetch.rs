@@ -1,22 +1,23 @@
 //! One fill's questions: these bytes, of this version or none, asked again from where the answer broke
-//! off. What an answer's head does not prove is not kept.
+//! off or the origin ended the range. What an answer's head does not prove is not kept.
 
 use std::rc::Rc;
 
+use http::header::{CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_RANGE};
 use nilas_base::{ByteRange, KIB};
 use nilas_net::peer::{Fill, Operation, Response};
 use nilas_net::range::SingleRange;
-use nilas_origin::AnswerBody;
+use nilas_origin::{AnswerBody, OriginAnswer};
 use nilas_shards::store::FillPermit;
 
 use super::FillError;
-use super::pump::pump;
+use super::pump::{pump, pump_part};
 use crate::call::{BlockWant, Requester};
 use crate::cluster::client::{self, span_of};
 use crate::cluster::{Route, route};
 use crate::metrics::OriginEvent;
 use crate::mutation::Mutation;
-use crate::object::mapping::{Subject, version_tag};
+use crate::object::mapping::{EMPTY_ETAG, Mapping, Subject, strong_etag, version_tag};
 use crate::owner::disk::FillSource;
 use crate::shard::Shard;
 use crate::source::{Condition, Proven, Question, Reply};
@@ -46,6 +47,11 @@ pub(super) async fn fetch(
         let before = permit.remaining().start;
         let error = match fetch_once(shard, want, permit).await {
             Err(FillError::BrokeOff(error)) => error,
+            // The origin limits the length of a range, and has sent at least a byte.
+            Ok(()) if !permit.remaining().is_empty() => {
+                barren_tries = 0;
+                continue;
+            }
             ended => return ended,
         };
         let has_progressed = permit.remaining().start - before >= PROGRESS_BYTES_MIN;
@@ -113,19 +119,28 @@ async fn fetch_once(
         condition: Condition::IfSame(&mapping.etag),
     };
     let reply = shard.sources.ask(&question).await.map_err(FillError::Origin)?;
-    let (body, skipped_bytes) = proven_body(want, range, reply)?;
-    pump_to_end(shard, want, permit, (body, FillSource::Origin), skipped_bytes).await
+    let (mut body, brought) = proven_body(want, range, reply)?;
+    if brought.contains(range) {
+        let skipped_bytes = range.start - brought.start;
+        return pump_to_end(shard, want, permit, (body, FillSource::Origin), skipped_bytes).await;
+    }
+    pump_part(shard, want, permit, &mut body, brought.len()).await?;
+    read_end(shard, body).await;
+    Ok(())
 }
 
-/// The body, and how many of its bytes come before the range, if the reply proves both.
+/// The body and the bytes of the object that it holds, if the reply proves that they contain `range` or begin it.
 fn proven_body(
     want: &BlockWant,
     range: ByteRange,
     reply: Reply,
-) -> Result<(AnswerBody, u64), FillError> {
+) -> Result<(AnswerBody, ByteRange), FillError> {
     let Proven { mapping, range: brought, body, .. } = match reply {
         Reply::Proven(proven) => proven,
         Reply::Unchanged => return Err(FillError::Unproven),
+        Reply::Other(answer) if is_whole_without_length(&want.mapping, range, &answer) => {
+            return Ok((answer.body, range));
+        }
         Reply::Other(answer) => {
             return Err(match answer.status {
                 200 | 206 => FillError::Unproven,
@@ -137,10 +152,23 @@ fn proven_body(
     if mapping.version != want.mapping.version && !Mutation::ResumeUnmatched.is_planted() {
         return Err(FillError::VersionGone);
     }
-    if !brought.contains(range) {
+    let begins_range = brought.start == range.start && !brought.is_empty();
+    if !brought.contains(range) && !begins_range {
         return Err(FillError::Unproven);
     }
-    Ok((body, range.start - brought.start))
+    Ok((body, brought))
+}
+
+/// Whether `range` is the whole object, and the response is that version in chunks, not encoded on the way.
+fn is_whole_without_length(mapping: &Mapping, range: ByteRange, answer: &OriginAnswer) -> bool {
+    let headers = &answer.headers;
+    answer.status == 200
+        && range.len() == mapping.length
+        && &*mapping.etag != EMPTY_ETAG
+        && strong_etag(headers) == Some(&*mapping.etag)
+        && [CONTENT_LENGTH, CONTENT_RANGE, CONTENT_ENCODING]
+            .iter()
+            .all(|it| !headers.contains_key(it))
 }
 
 async fn pump_to_end(
@@ -151,9 +179,13 @@ async fn pump_to_end(
     skipped_bytes: u64,
 ) -> Result<(), FillError> {
     pump(shard, want, permit, (&mut body, source), skipped_bytes).await?;
-    // The end is read too, so that the connection can be used again.
+    read_end(shard, body).await;
+    Ok(())
+}
+
+/// Reads the end of a body, so that its connection can be used again.
+async fn read_end(shard: &Shard, mut body: AnswerBody) {
     if let Some(Ok(_)) = shard.origin.next(&mut body).await {
         tracing::debug!("the origin sent more bytes than requested");
     }
-    Ok(())
 }

@@ -3,6 +3,7 @@
 
 use std::rc::Rc;
 
+use bytes::Bytes;
 use nilas_base::KIB;
 use nilas_origin::{AnswerBody, OriginError};
 use nilas_shards::store::FillPermit;
@@ -41,10 +42,7 @@ pub(super) async fn pump(
             }
             continue;
         }
-        let chunk = shard.origin.next(body).await.unwrap_or_else(|| {
-            Err(OriginError::broken("the response body is shorter than its declared length"))
-        });
-        let chunk = chunk.map_err(FillError::BrokeOff)?;
+        let chunk = next_chunk(shard, body).await?;
         let start = skipped_bytes.min(chunk.len() as u64);
         skipped_bytes -= start;
         let end = (start + permit.remaining().len()).min(chunk.len() as u64) as usize;
@@ -54,4 +52,28 @@ pub(super) async fn pump(
         body.put_back(chunk.slice(end..));
     }
     Ok(())
+}
+
+/// Fills the next `part_bytes` of the run from a body that holds no more than these.
+pub(super) async fn pump_part(
+    shard: &Rc<Shard>,
+    want: &BlockWant,
+    permit: &mut FillPermit,
+    body: &mut AnswerBody,
+    mut part_bytes: u64,
+) -> Result<(), FillError> {
+    while part_bytes > 0 {
+        let chunk = next_chunk(shard, body).await?;
+        let taken_bytes = part_bytes.min(chunk.len() as u64);
+        append(shard, want, permit, &chunk[..taken_bytes as usize], FillSource::Origin);
+        part_bytes -= taken_bytes;
+    }
+    Ok(())
+}
+
+async fn next_chunk(shard: &Shard, body: &mut AnswerBody) -> Result<Bytes, FillError> {
+    let chunk = shard.origin.next(body).await.unwrap_or_else(|| {
+        Err(OriginError::broken("the response body is shorter than its declared length"))
+    });
+    chunk.map_err(FillError::BrokeOff)
 }

@@ -1,14 +1,14 @@
 //! The origin as a [`Source`]: builds the request for a question, and checks what the response proves.
 //! How the request is sent and retried is in the parent module.
 
-use http::header::{HeaderName, HeaderValue, IF_MATCH, IF_NONE_MATCH, RANGE};
+use http::header::{CONTENT_LENGTH, HeaderName, HeaderValue, IF_MATCH, IF_NONE_MATCH, RANGE};
 use http::{HeaderMap, Method};
 use nilas_net::range::{RangeForm, Resolved, SingleRange};
 use nilas_origin::{OriginAnswer, OriginRequest};
 
 use super::OriginSource;
 use crate::mutation::Mutation;
-use crate::object::mapping::{Asked, Learned, learn};
+use crate::object::mapping::{Asked, Learned, content_range, learn};
 use crate::source::{
     Asking, CHECKSUM_MODE, Condition, Proven, Question, Reply, Source, object_request,
 };
@@ -26,7 +26,13 @@ impl Source for OriginSource {
 }
 
 impl OriginSource {
-    fn read(&self, question: &Question<'_>, answer: OriginAnswer) -> Reply {
+    fn read(&self, question: &Question<'_>, mut answer: OriginAnswer) -> Reply {
+        // A part that is sent in chunks has the length of its range.
+        if answer.status == 206
+            && let Some((range, _)) = content_range(&answer.headers)
+        {
+            answer.headers.entry(CONTENT_LENGTH).or_insert_with(|| range.len().into());
+        }
         let asked = Asked { range: question.range.is_some(), head: question.facts_only };
         let subject = &question.subject;
         match learn(&self.geometry, subject, asked, answer.status, &answer.headers) {
@@ -42,11 +48,20 @@ impl OriginSource {
 }
 
 /// Whether a part is the one that was asked for. One that is another says so without a mistake, or
-/// names its own place wrongly; nobody can tell.
+/// names its own place wrongly; nobody can tell. Only a fill accepts a part that ends early: it knows the object's length, and
+/// so can tell that from a response that misstates the length.
 fn is_as_asked(question: &Question<'_>, answer: &OriginAnswer, learned: &Learned) -> bool {
     let Some(range) = question.range else { return true };
-    answer.status != 206
-        || RangeForm::Single(range).resolve(learned.mapping.length) == Resolved::Slice(learned.body)
+    if answer.status != 206 {
+        return true;
+    }
+    let Resolved::Slice(asked) = RangeForm::Single(range).resolve(learned.mapping.length) else {
+        return false;
+    };
+    match question.condition {
+        Condition::IfSame(_) => learned.body.start == asked.start && learned.body.end <= asked.end,
+        Condition::None | Condition::IfChanged(_) => learned.body == asked,
+    }
 }
 
 /// The request that puts a question. The checksum mode is always asked for, so that the answer's
