@@ -19,6 +19,8 @@ const YIELDING_WEIGHT_MAX: usize = STAGED_WEIGHT;
 pub(crate) const STAGED_WEIGHT: usize = 4;
 /// The time between two tries while the origin is down.
 const PROBE_INTERVAL: Duration = Duration::from_millis(250);
+/// The time between two warnings about keys that keep failing, which all of them may do at once.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// An upload's place in the queue; the least goes first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -40,6 +42,7 @@ pub(crate) struct Gate {
     is_yielding: Cell<bool>,
     /// While the origin is down, when it is tried next.
     next_probe: Cell<Option<Monotonic>>,
+    next_warning: Cell<Option<Monotonic>>,
     changed: Notify,
     /// Wakes the uploads that pause after a failure, when one such has succeeded.
     pub(crate) recovered: Notify,
@@ -67,6 +70,7 @@ impl Gate {
             weight: Cell::new(0),
             is_yielding: Cell::new(false),
             next_probe: Cell::new(None),
+            next_warning: Cell::new(None),
             changed: Notify::new(),
             recovered: Notify::new(),
             retry: Mutex::new(()),
@@ -95,6 +99,16 @@ impl Gate {
             self.next_probe.get().unwrap_or(self.reactor.clock().now().after(PROBE_INTERVAL));
         self.next_probe.set((!is_up).then_some(next_probe));
         self.changed.notify_one();
+    }
+
+    /// Whether a key that keeps failing may be logged now.
+    pub(crate) fn take_warning(&self) -> bool {
+        let now = self.reactor.clock().now();
+        let is_due = self.next_warning.get().is_none_or(|next| next <= now);
+        if is_due {
+            self.next_warning.set(Some(now.after(WARNING_INTERVAL)));
+        }
+        is_due
     }
 
     /// A task of its own, so that uploads that are woken together are ranked together.

@@ -9,8 +9,10 @@ mod order;
 mod parts;
 mod propagate;
 mod quiet;
+mod resolve;
 mod send;
 mod short_term;
+mod stuck;
 mod upkeep;
 
 pub(crate) use flush::FLUSH_TIME_MAX;
@@ -31,6 +33,7 @@ use order::Changes;
 use parts::SentParts;
 use propagate::Work;
 use quiet::Quiet;
+use resolve::Completions;
 
 /// How long an upload may be idle before its staged parts are released.
 const UPLOAD_IDLE_TIME_MAX: Duration = Duration::from_secs(3600);
@@ -46,6 +49,7 @@ pub(crate) struct Partition {
     /// The tasks that bring dirty keys to the origin.
     work: RefCell<BTreeMap<Name, Rc<Work>>>,
     sent_parts: SentParts,
+    completions: Completions,
     /// How many relayed writes wait for the flush of each key, or of an upload to it. New writes are relayed meanwhile.
     flushing: RefCell<BTreeMap<(Name, Option<String>), usize>>,
     /// Wakes the flushes.
@@ -77,6 +81,7 @@ impl Partition {
             state: RefCell::new(state),
             work: RefCell::default(),
             sent_parts: SentParts::default(),
+            completions: Completions::default(),
             flushing: RefCell::default(),
             progressed: Notify::new(),
             is_checkpointing: Cell::new(false),

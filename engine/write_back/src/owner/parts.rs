@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use http::Method;
-use nilas_ec::partition::{Name, Part, Record, Reply, Selector, Version};
+use nilas_ec::partition::{Name, Part, Record, Reply, Selector};
 use tokio::sync::Mutex;
 
 use super::flush::Flushing;
@@ -20,8 +20,6 @@ use crate::request;
 const PARTS_AT_ONCE: usize = 16;
 /// The longest pause after a part has failed.
 const PAUSE_MAX: Duration = Duration::from_secs(60);
-/// How often an upload that is no longer needed is aborted before it is left to the bucket's lifecycle rules.
-const ABORT_TRIES_MAX: u32 = 10;
 
 /// The MD5 of a part as the origin has it. It is locked while the part is sent.
 type SentPart = Rc<Mutex<Option<[u8; 16]>>>;
@@ -182,41 +180,9 @@ impl Partition {
         }
         Reply::Done
     }
-
-    /// Aborts the upload of a key's version, which is about to be replaced or discarded.
-    pub(super) fn abandon_upload_of(&self, name: &Name) {
-        let id = self
-            .state()
-            .version(name)
-            .map(Rc::as_ref)
-            .and_then(Version::upload_id)
-            .map(str::to_owned);
-        id.into_iter().for_each(|id| self.abort_upload(name, id));
-    }
-
-    pub(super) fn abort_upload(&self, name: &Name, id: String) {
-        let (service, name) = (Rc::clone(&self.service), name.clone());
-        self.service.shard.spawn(async move {
-            for failures in 0..ABORT_TRIES_MAX {
-                let request = request::object(
-                    Method::DELETE,
-                    &name.bucket,
-                    &name.key,
-                    request::upload_query(&id),
-                );
-                if service.forward(request, true).await.is_ok_and(|answer| answer.status < 500) {
-                    return;
-                }
-                service
-                    .shard
-                    .reactor
-                    .sleep(PAUSE_MAX.min(Duration::from_secs(1 << failures)))
-                    .await;
-            }
-        });
-    }
 }
 
 fn is_transient(sent: &Sent<()>) -> bool {
-    matches!(sent, Err(SendFailure::Down | SendFailure::Declined | SendFailure::Ambiguous))
+    use SendFailure::{Ambiguous, Conflict, Declined, Down};
+    matches!(sent, Err(Down | Declined | Conflict | Ambiguous))
 }

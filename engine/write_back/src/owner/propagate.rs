@@ -9,11 +9,13 @@ use std::time::Duration;
 use http::Method;
 use nilas_base::Monotonic;
 use nilas_ec::mutation::Mutation;
-use nilas_ec::partition::{Action, Attempt, Body, Content, Name, Record, Timer, Version};
+use nilas_ec::partition::{Action, Attempt, Body, Content, Name, Record, Version};
 use nilas_origin::OriginRequest;
 use tokio::sync::Notify;
 
+use super::resolve::{self, Abort};
 use super::send::{SendFailure, Sent};
+use super::stuck::{self, Failing};
 use super::{FLUSH_TIME_MAX, Partition};
 use crate::gate::{Rank, STAGED_WEIGHT, Turn};
 use crate::request::{self, set_header};
@@ -44,6 +46,8 @@ pub(super) struct Work {
     urgent_until: Cell<Option<Monotonic>>,
     /// The sequence number of a version that is stuck, and why.
     stuck: RefCell<Option<(u64, String)>>,
+    /// The failures that may still pass by themselves.
+    failing: RefCell<Option<Failing>>,
 }
 
 impl Work {
@@ -65,7 +69,10 @@ struct Origin {
     absent_refusals: u32,
     /// An upload that stands in for a lost one, with its version's sequence number.
     upload: Option<(u64, String)>,
-    is_upload_lost: bool,
+    /// The sequence number of a version that needs a new upload.
+    lost_upload: Option<u64>,
+    /// An upload that has met a conflict. It is aborted before another one is created, which `resolve` relies on.
+    conflicting_upload: Option<String>,
 }
 
 impl Partition {
@@ -95,8 +102,13 @@ impl Partition {
     }
 
     pub(super) fn stuck_reason(&self, name: &Name) -> Option<String> {
-        let (sequence, reason) = self.work.borrow().get(name)?.stuck.borrow().clone()?;
-        (self.state().version(name)?.sequence == sequence).then_some(reason)
+        let work = Rc::clone(self.work.borrow().get(name)?);
+        let sequence = self.state().version(name)?.sequence;
+        if let Some((_, reason)) = work.stuck.borrow().as_ref().filter(|it| it.0 == sequence) {
+            return Some(reason.clone());
+        }
+        let reason = work.failing.borrow().as_ref()?.stuck_reason(sequence, self.service.local.now());
+        reason.map(str::to_owned)
     }
 
     fn is_urgent(&self, work: &Work) -> bool {
@@ -139,6 +151,10 @@ impl Partition {
                 self.quiet_ended().await;
                 continue;
             }
+            // Before the delay, because an abort may end it.
+            if let Some((_, id)) = origin.upload.take_if(|it| it.0 != version.sequence) {
+                self.abort_upload(&name, id);
+            }
             if self.state().keys()[&name].is_delayed() {
                 drop(retry.take());
                 work.changed.notified().await;
@@ -148,6 +164,7 @@ impl Partition {
             drop(retry.take());
             let failure = match sent {
                 Ok(is_sent) => {
+                    work.failing.borrow_mut().take_if(|_| is_sent);
                     if is_sent && std::mem::take(&mut failures) > 0 && work.stuck.take().is_none() {
                         gate.recovered.notify_waiters();
                     }
@@ -198,26 +215,32 @@ impl Partition {
         if *failure != SendFailure::Condition || failures > 1 {
             self.service.shared.counters.upload_retries.add(1);
         }
+        let now = self.service.local.now();
+        let failing = Failing::after(work.failing.take(), failure, version.sequence, now);
+        if let Some(reason) = failing.as_ref().and_then(|it| it.stuck_reason(version.sequence, now))
+            && work.stuck.borrow().is_none()
+            && self.service.gate(&name.bucket).take_warning()
+        {
+            warn_stuck(name, reason);
+        }
+        work.failing.replace(failing);
         let reason = match failure {
             SendFailure::Down => return Some(DOWN_PAUSE_MAX),
-            SendFailure::Declined | SendFailure::Ambiguous => return Some(PAUSE_MAX),
+            SendFailure::Declined | SendFailure::Ambiguous | SendFailure::Failed => {
+                return Some(PAUSE_MAX);
+            }
             SendFailure::Stuck(reason) => reason.clone(),
             _ if failures <= 2 => return None,
             _ if failures <= QUICK_RETRIES_MAX => return Some(PAUSE_MIN),
             SendFailure::Condition => return Some(PAUSE_MAX),
-            SendFailure::UploadLost | SendFailure::PartLost => {
-                "the origin keeps losing its parts".to_owned()
+            SendFailure::UploadLost | SendFailure::PartLost | SendFailure::Conflict => {
+                stuck::reason(failure).to_owned()
             }
         };
         let is_current =
             self.state().version(name).is_some_and(|it| it.sequence == version.sequence);
         if is_current && work.stuck.replace(Some((version.sequence, reason.clone()))).is_none() {
-            tracing::warn!(
-                bucket = name.bucket,
-                key = name.key,
-                "a written-back key is stuck: {reason}; it is tried again every minute, and nilas \
-                 write-back discard drops it"
-            );
+            warn_stuck(name, &reason);
         }
         Some(PAUSE_MAX)
     }
@@ -243,11 +266,25 @@ impl Partition {
         let Some(version) = current.filter(|_| !self.log.is_closed() && !self.is_quiet()) else {
             return Ok(false);
         };
+        if let Some(id) = version.upload_id().filter(|id| upload_id.as_deref() == Some(*id)) {
+            self.adopt_completions(name, &version, id);
+        }
         let sent = Box::pin(self.attempt(name, &version, upload_id.as_deref(), origin)).await;
         self.service.gate(&name.bucket).note_origin(sent != Err(SendFailure::Down));
         match (&sent, upload_id) {
-            (Ok(()), _) => origin.upload = None,
-            (Err(SendFailure::UploadLost), _) => origin.is_upload_lost = true,
+            (Ok(()), id) => {
+                origin.upload = None;
+                id.iter().for_each(|id| self.upload_is_gone(name, id));
+            }
+            (Err(SendFailure::UploadLost), Some(id)) => {
+                origin.lost_upload = Some(version.sequence);
+                self.upload_is_gone(name, &id);
+            }
+            // S3 requires a new upload after a 409 for a conditional completion.
+            (Err(SendFailure::Conflict), Some(id)) => {
+                (origin.lost_upload, origin.conflicting_upload) = (Some(version.sequence), Some(id));
+            }
+            (Err(SendFailure::Conflict), None) => return Err(SendFailure::Declined),
             (Err(SendFailure::PartLost), Some(id)) => self.sent_parts.forget(&id),
             _ => {}
         }
@@ -263,14 +300,18 @@ impl Partition {
         origin: &mut Origin,
     ) -> Sent<String> {
         let object = version.object.as_ref().expect("a version with parts is an object");
-        if let Some((_, id)) = origin.upload.take_if(|(sequence, _)| *sequence != version.sequence)
-        {
-            self.abort_upload(name, id);
-        }
-        if origin.is_upload_lost {
+        if origin.lost_upload == Some(version.sequence) {
+            if let Some(id) = &origin.conflicting_upload {
+                match resolve::abort(&self.service, name, id).await {
+                    Abort::Gone => self.upload_is_gone(name, id),
+                    Abort::Refused => {}
+                    Abort::Failed => return Err(SendFailure::Declined),
+                }
+            }
+            origin.conflicting_upload = None;
             origin.upload =
                 Some((version.sequence, self.create_upload(name, &object.headers).await?));
-            origin.is_upload_lost = false;
+            origin.lost_upload = None;
         }
         let id = origin
             .upload
@@ -281,7 +322,10 @@ impl Partition {
             .to_owned();
         let sent =
             pin!(self.send_parts(name, &id, object.parts(), version.dirty_since_ms, work)).await;
-        origin.is_upload_lost = sent == Err(SendFailure::UploadLost);
+        if sent == Err(SendFailure::UploadLost) {
+            origin.lost_upload = Some(version.sequence);
+            self.upload_is_gone(name, &id);
+        }
         sent.map(|()| id)
     }
 
@@ -336,7 +380,7 @@ impl Partition {
                 Err(failure) => Err(failure),
             },
         };
-        self.conclude(name, attempt, &sent);
+        self.conclude(name, &attempt, upload_id, &sent);
         if sent == Err(SendFailure::Condition) {
             origin.absent_refusals += 1;
             if is_directory {
@@ -350,20 +394,20 @@ impl Partition {
         sent
     }
 
-    fn conclude(self: &Rc<Self>, name: &Name, attempt: Attempt, sent: &Sent<()>) {
-        if *sent == Err(SendFailure::Ambiguous) {
-            // It stands for the earlier ones of its kind, whose holds end sooner.
-            let is_alike = |it: &&Attempt| {
-                it.id != attempt.id
-                    && (it.version, &it.action) == (attempt.version, &attempt.action)
-            };
-            let earlier = self
-                .state()
-                .keys()
-                .get(name)
-                .and_then(|key| key.attempts.iter().find(is_alike).map(|it| it.id));
-            earlier.into_iter().for_each(|id| self.append(Record::Resolve(name.clone(), id)));
-            return self.restart_timer(Timer::Attempt(name.clone(), attempt.id));
+    fn conclude(
+        self: &Rc<Self>,
+        name: &Name,
+        attempt: &Attempt,
+        upload_id: Option<&str>,
+        sent: &Sent<()>,
+    ) {
+        match sent {
+            Err(SendFailure::Failed) => return self.hold(name, attempt, upload_id),
+            Err(SendFailure::Ambiguous) => {
+                let upload_id = upload_id.filter(|id| resolve::ends_atomically(id));
+                return self.hold(name, attempt, upload_id);
+            }
+            _ => {}
         }
         self.append(Record::Resolve(name.clone(), attempt.id));
         if sent.is_ok() {
@@ -371,6 +415,15 @@ impl Partition {
             self.service.shared.counters.uploads.add(1);
         }
     }
+}
+
+fn warn_stuck(name: &Name, reason: &str) {
+    tracing::warn!(
+        bucket = name.bucket,
+        key = name.key,
+        "a written-back key is stuck: {reason}; it is tried again every minute, and nilas \
+         write-back discard drops it"
+    );
 }
 
 /// An attempt's request, without its body.

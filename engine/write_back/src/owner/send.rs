@@ -18,6 +18,8 @@ use crate::content;
 use crate::multipart::{RESULT_BYTES_MAX, ResultDocument, checksum_element};
 use crate::request::{self, header, set_header};
 
+const NO_CODE: &str = "no error code";
+
 /// Why a request did not do what it should.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum SendFailure {
@@ -31,8 +33,12 @@ pub(super) enum SendFailure {
     Down,
     /// It had no effect, and may work later.
     Declined,
+    /// It had no effect, because it met another write. A multipart upload cannot be completed after that.
+    Conflict,
     /// It may have taken effect, or may yet.
     Ambiguous,
+    /// The same for a POST that the origin itself has ended with an error, so that it is not running there.
+    Failed,
     /// It will fail again for this reason until somebody acts.
     Stuck(String),
 }
@@ -51,11 +57,20 @@ impl Partition {
 
     /// Sends a write. The origin's client reads the error code only of a 400 or 503.
     pub(super) async fn send(&self, request: OriginRequest) -> Sent<OriginAnswer> {
+        let is_post = request.method == Method::POST;
         match self.service.forward(request, true).await {
+            // A proxy that has given up waiting does not use S3's error code.
+            Ok(mut answer) if is_post && answer.status == 500 => {
+                let body = self.service.local.collect(&mut answer, RESULT_BYTES_MAX).await;
+                match ResultDocument::parse(&body.unwrap_or_default()).code.as_deref() {
+                    Some("InternalError") => Err(SendFailure::Failed),
+                    _ => Err(SendFailure::Ambiguous),
+                }
+            }
             Ok(mut answer) if matches!(answer.status, 403 | 404 | 409) => {
                 let body = self.service.local.collect(&mut answer, RESULT_BYTES_MAX).await;
                 let code = ResultDocument::parse(&body.map_err(|_| SendFailure::Declined)?).code;
-                Err(refusal(answer.status, code.as_deref().unwrap_or("no error code")))
+                Err(refusal(answer.status, code.as_deref().unwrap_or(NO_CODE)))
             }
             result => succeeded(result),
         }
@@ -146,7 +161,7 @@ impl Partition {
             .await
             .map_err(|_| SendFailure::Ambiguous)?;
         match ResultDocument::parse(&body) {
-            _ if AmbiguityScan::default().pass(&body) => Err(SendFailure::Ambiguous),
+            _ if AmbiguityScan::default().pass(&body) => Err(SendFailure::Failed),
             ResultDocument { code: Some(code), .. } => Err(refusal(400, &code)),
             document => Ok(document),
         }
@@ -158,7 +173,7 @@ fn succeeded(result: OriginResult) -> Sent<OriginAnswer> {
         _ if is_ambiguous(&result) => Err(SendFailure::Ambiguous),
         Ok(answer) if (200..300).contains(&answer.status) => Ok(answer),
         Ok(answer) if answer.is_throttled() => Err(SendFailure::Declined),
-        Ok(answer) => Err(refusal(answer.status, answer.error_code().unwrap_or("no error code"))),
+        Ok(answer) => Err(refusal(answer.status, answer.error_code().unwrap_or(NO_CODE))),
         Err(OriginError::BodyAborted | OriginError::Busy) => Err(SendFailure::Declined),
         Err(_) => Err(SendFailure::Down),
     }
@@ -169,17 +184,20 @@ fn refusal(status: u16, code: &str) -> SendFailure {
         (412, _) | (_, "PreconditionFailed" | "NoSuchKey") => SendFailure::Condition,
         (_, "NoSuchUpload") => SendFailure::UploadLost,
         (_, "InvalidPart") => SendFailure::PartLost,
-        (408 | 429, _)
-        | (_, "ConditionalRequestConflict" | "OperationAborted" | "RequestTimeout") => {
-            SendFailure::Declined
+        (_, "ConditionalRequestConflict" | "OperationAborted") | (409, NO_CODE) => {
+            SendFailure::Conflict
         }
+        (408 | 429, _) | (_, "RequestTimeout") => SendFailure::Declined,
         _ => SendFailure::Stuck(format!("the origin responds with status {status} ({code})")),
     }
 }
 
 /// For a request that cannot have changed the key.
 fn without_effect(failure: SendFailure) -> SendFailure {
-    if failure == SendFailure::Ambiguous { SendFailure::Declined } else { failure }
+    match failure {
+        SendFailure::Ambiguous | SendFailure::Failed => SendFailure::Declined,
+        failure => failure,
+    }
 }
 
 /// In quotes, which some origins leave out.
