@@ -2,6 +2,8 @@
 
 import concurrent.futures
 import contextlib
+import gzip
+import json
 import time
 import uuid
 
@@ -9,7 +11,7 @@ import pyarrow
 import pytest
 import requests
 
-from lakehouse import compaction, engine, tables
+from lakehouse import compaction, engine, handmade, tables
 from lakehouse.catalog_proxy import TABLES, CallerCatalog
 from lakehouse.cluster import under_load
 from lakehouse.process import free_ports
@@ -132,19 +134,124 @@ def are_at_origin(cluster, keys):
 
 
 @pytest.mark.parametrize("commit", ["metadata/snap-1-0-a.avro", "metadata/00001-a.metadata.json"])
-def test_a_commit_file_waits_for_its_table_and_for_data_files_elsewhere_but_not_for_other_objects(commit, cluster):
+def test_an_unreadable_commit_file_waits_for_its_table_and_for_nothing_else(commit, cluster):
     root = f"barrier/{uuid.uuid4().hex}"
-    awaited = [f"{root}/t/data/no-suffix", *(f"{root}/elsewhere/a.{kind}" for kind in ("parquet", "orc", "avro", "puffin"))]
-    unrelated = refused_uploads(f"{root}/logs/")
-    with cluster.faults(*unrelated, *(rule for key in awaited for rule in delayed_uploads(key, DELAY_MS))):
-        write_dirty(cluster, [f"{root}/logs/a.txt", *awaited])
+    awaited = [f"{root}/t/data/no-suffix", f"{root}/t/data/a.parquet"]
+    with cluster.faults(*refused_uploads(f"{root}/u/"), *delayed_uploads(f"{root}/t/data/", DELAY_MS)):
+        write_dirty(cluster, [f"{root}/u/data/a.parquet", *awaited])
         cluster["c"].write(f"{root}/t/{commit}", b"commit")
-        assert are_at_origin(cluster, awaited) == [True] * 5 and cluster.at_origin(f"{root}/t/{commit}") == b"commit"
+        assert are_at_origin(cluster, awaited) == [True] * 2 and cluster.at_origin(f"{root}/t/{commit}") == b"commit"
     cluster.flush()
 
 
-def commit_through_proxy(port):
-    return requests.post(f"http://127.0.0.1:{port}{TABLES}/t", json={}, headers={"Authorization": "Bearer alice"}, timeout=60)
+class Staged:
+    """A table whose metadata was written past Nilas. Its last transaction has two snapshots, which name `awaited`."""
+
+    def __init__(self, cluster, old_manifests=1, **options):
+        self.cluster, self.root = cluster, f"barrier/{uuid.uuid4().hex}"
+        self.table = table = handmade.Table(cluster.direct, f"s3://{OBJECT_BUCKET}/{self.root}/t", **options)
+        self.awaited = [f"{self.root}/late/no-suffix", f"{self.root}/late/a.parquet"]
+        self.unrelated = f"{self.root}/t/data/stuck.parquet"
+        table.commit(*([self.file(f"{self.root}/t/data/{number}.parquet")] for number in range(old_manifests)))
+        previous = table.metadata_location
+        for key in self.awaited:
+            table.commit([self.file(key)])
+        self.metadata = table.metadata | {"metadata-log": [{"metadata-file": previous, "timestamp-ms": handmade.now_ms()}]}
+
+    @staticmethod
+    def file(key):
+        return handmade.File(f"s3://{OBJECT_BUCKET}/{key}", 1, 1)
+
+    @contextlib.contextmanager
+    def dirty(self, keys):
+        """These keys reach the origin late, and an unrelated file of the same table never does."""
+        with self.cluster.faults(*refused_uploads(self.unrelated), *delayed_uploads(f"{self.root}/late/", DELAY_MS)):
+            write_dirty(self.cluster, [self.unrelated, *keys])
+            yield
+        self.cluster.flush()
+
+
+def by_put(clients, name, body):
+    clients[0].put_object(**name, Body=body)
+
+
+def by_parts(clients, name, body):
+    name = name | {"UploadId": clients[0].create_multipart_upload(**name)["UploadId"]}
+    part = {"PartNumber": 1, "ETag": clients[0].upload_part(**name, PartNumber=1, Body=body)["ETag"]}
+    clients[1].complete_multipart_upload(**name, MultipartUpload={"Parts": [part]})
+
+
+def by_copy(clients, name, body):
+    source = name | {"Key": name["Key"] + ".tmp"}
+    by_put(clients, source, body)
+    clients[1].copy_object(**name, CopySource=source)
+
+
+@pytest.fixture(scope="module")
+def clients(cluster):
+    return [cluster[name].endpoint.boto3() for name in "ab"]
+
+
+@pytest.mark.parametrize("write, suffix", [(by_put, ""), (by_parts, ".gz"), (by_copy, "")])
+def test_metadata_waits_for_the_files_of_its_new_snapshots_and_for_no_others(write, suffix, cluster, clients):
+    staged = Staged(cluster, old_manifests=20)
+    key, body = f"{staged.root}/t/metadata/v9.metadata.json{suffix}", json.dumps(staged.metadata).encode()
+    body = gzip.compress(body) if suffix else body
+    # Only the older of the two snapshots has added this file.
+    with staged.dirty(staged.awaited[:1]):
+        write(clients, {"Bucket": OBJECT_BUCKET, "Key": key}, body)
+        assert are_at_origin(cluster, staged.awaited[:1]) == [True] and cluster.at_origin(key) == body
+
+
+@pytest.mark.parametrize("write, version", [(by_put, 1), (by_parts, 2)])
+def test_a_manifest_list_waits_for_its_files_and_reads_only_its_new_manifests(write, version, cluster, clients):
+    staged = Staged(cluster, old_manifests=20, version=version)
+    _, key = handmade.place(staged.table.manifest_list)
+    name, body = {"Bucket": OBJECT_BUCKET, "Key": key}, cluster.at_origin(key)
+    mark = cluster.proxy.mark()
+    write(clients, name, body)
+    with staged.dirty(staged.awaited[1:]):
+        write(clients, name, body)
+        assert are_at_origin(cluster, staged.awaited[1:]) == [True]
+    read = [each["path"] for each in cluster.proxy.since(mark) if each["method"] == "GET" and staged.root in each["path"]]
+    assert read == [staged.table.manifests[0].path.removeprefix("s3:/")]
+
+
+def test_a_manifest_that_the_origin_fails_to_return_does_not_weaken_the_barrier(cluster):
+    staged = Staged(cluster)
+    _, key = handmade.place(staged.table.manifest_list)
+    failing = {"fault": "status", "status": 500, "code": "InternalError", "method": "GET"}
+    failing["prefix"] = staged.table.manifests[0].path.removeprefix("s3:/")
+    with cluster.faults(failing, *delayed_uploads(f"{staged.root}/late/", 2 * DELAY_MS)):
+        write_dirty(cluster, staged.awaited[1:])
+        cluster["a"].write(key, cluster.at_origin(key))
+        assert are_at_origin(cluster, staged.awaited[1:]) == [True]
+
+
+def commit_through_proxy(port, body=None):
+    headers = {"Authorization": "Bearer alice"}
+    return requests.post(f"http://127.0.0.1:{port}{TABLES}/t", json=body or {}, headers=headers, timeout=60)
+
+
+def test_a_commit_through_the_catalog_proxy_waits_for_its_files_and_for_no_others(cluster, upstream, catalog_proxy_port):
+    staged, seen = Staged(cluster), []
+    upstream.before_reply = lambda method, _: method == "POST" and seen.append(are_at_origin(cluster, staged.awaited))
+    snapshots = [{"action": "add-snapshot", "snapshot": each} for each in staged.table.snapshots[1:]]
+    with staged.dirty(staged.awaited):
+        for updates in (snapshots, [{"action": "set-properties", "updates": {"owner": "alice"}}]):
+            assert commit_through_proxy(catalog_proxy_port, {"updates": updates}).status_code == 200
+    assert seen == [[True] * 2] * 2
+
+
+def test_an_unreadable_commit_through_the_catalog_proxy_waits_for_the_data_path(cluster, upstream, catalog_proxy_port):
+    staged, seen = Staged(cluster), []
+    location = f"s3://{OBJECT_BUCKET}/{staged.root}"
+    upstream.commit(location=f"{location}/u", properties={"write.data.path": f"{location}/late"})
+    upstream.before_reply = lambda method, _: method == "POST" and seen.append(are_at_origin(cluster, staged.awaited))
+    update = {"action": "add-snapshot", "snapshot": {"manifest-list": f"{location}/u/metadata/snap-1.avro"}}
+    with staged.dirty(staged.awaited):
+        assert commit_through_proxy(catalog_proxy_port, {"updates": [update]}).status_code == 200
+    assert seen == [[True] * 2]
 
 
 def test_the_catalog_proxy_forwards_a_commit_only_after_the_data_is_at_the_origin(cluster, upstream, catalog_proxy_port):

@@ -7,6 +7,7 @@ from urllib.parse import quote
 import pytest
 
 from lakehouse.cluster import concurrently
+from lakehouse.query_speed.worker import memory_bytes
 from lakehouse.seaweed import OBJECT_BUCKET
 from lakehouse.write_back import WriteBackCluster, refused_uploads
 
@@ -141,6 +142,29 @@ def test_a_page_may_end_at_a_key_that_is_also_a_directory(cluster, clients, fold
     with cluster.faults(*refused_uploads(POLICY)):
         folder.put("a")
         assert listed(clients, version, 1, Prefix=folder.prefix, Delimiter=delimiter) == folder.expected(folder.prefix, delimiter)
+
+
+def test_pages_are_exact_behind_many_tombstones_and_across_many_common_prefixes(cluster, clients, folder):
+    buried = [f"b/{number:02}" for number in range(40)]
+    folder.put(*buried, "c")
+    cluster.flush()
+    with cluster.faults(*refused_uploads(POLICY)):
+        folder.bury(*buried, *(f"a{number:02}" for number in range(20)))
+        folder.put(*(f"d{number % 20:02}/{number}" for number in range(100)))
+        for size, delimiter in [(2, ""), (1, "/"), (1000, "/")]:
+            assert listed(clients, 2, size, Prefix=folder.prefix, Delimiter=delimiter) == folder.expected(folder.prefix, delimiter)
+
+
+def test_small_pages_do_not_hold_the_backlog_in_memory(cluster, folder):
+    node, deep = cluster["a"], "/".join(["x" * 230] * 4)
+    slow_listings = {"fault": "delay", "ms": 1_000, "method": "GET", "query": "list-type"}
+    s3 = node.endpoint.boto3(max_pool_connections=64)
+    with cluster.faults(*refused_uploads(POLICY), slow_listings):
+        for batch in range(20):
+            folder.put(*(f"{deep}/{batch}-{number}" for number in range(30)))
+        before = memory_bytes(node.pid, "VmHWM")
+        concurrently(*[lambda: s3.list_objects_v2(Bucket=OBJECT_BUCKET, Prefix=folder.prefix, MaxKeys=1)] * 64)
+        assert memory_bytes(node.pid, "VmHWM") - before < 28 << 20
 
 
 def test_a_token_of_the_origin_flushes_the_prefix(cluster, clients, folder, origin):

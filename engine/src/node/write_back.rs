@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use nilas_base::{Clock, random_bytes};
 use nilas_config::Config;
-use nilas_tables::catalog::CommitBarrier;
-use nilas_write_back::{LAYOUT_MISSING, Settings, WriteBack};
+use nilas_tables::catalog::{CommitBarrier, CommitFiles, FileBarrier};
+use nilas_write_back::{Commit, LAYOUT_MISSING, Settings, WriteBack};
 
 use super::StartError;
 use crate::cluster::Cluster;
@@ -47,6 +47,23 @@ pub(super) fn barrier(
             }
         })
     }))
+}
+
+/// Lets a commit wait for only the files that it names.
+pub(super) fn file_barrier(write_back: &WriteBack) -> FileBarrier {
+    let write_back = write_back.clone();
+    Arc::new(move |files: CommitFiles| {
+        let mut commit = Commit::default();
+        commit.manifest_lists = files.manifest_lists;
+        commit.metadata_files = files.metadata_files;
+        commit.other_files = files.other_files;
+        commit.folders = files.folders;
+        commit.is_partial = files.is_partial;
+        let write_back = write_back.clone();
+        Box::pin(
+            async move { write_back.commit_barrier(commit).await.map_err(|it| it.to_string()) },
+        )
+    })
 }
 
 /// Waits until nothing depends on the store of a drained node.

@@ -34,7 +34,9 @@ pub use headers::RequestHeaders;
 pub use hint::HintEnd;
 pub use latest::TableFacts;
 pub use probe::probe;
-pub use proxy::{CommitBarrier, ProxyContext, ProxyOutcome, ProxyServer, ProxyStats};
+pub use proxy::{
+    CommitBarrier, CommitFiles, FileBarrier, ProxyContext, ProxyOutcome, ProxyServer, ProxyStats,
+};
 pub use registry::{Catalogs, EVENTS_WAITING_MAX};
 pub use session::CatalogSession;
 pub use settings::{CatalogSettings, OAuth2Settings, ProofSource, ProxySettings, SigV4Settings};

@@ -2,9 +2,12 @@
 //! [`nilas_ec::partition::Call`], with another first byte. Variants are only added at the end.
 
 use bytes::Bytes;
-use nilas_ec::partition::{Call, Reply};
-use nilas_ec::wire;
+use nilas_ec::partition::{Call, Name, Reply};
+use nilas_ec::wire::{self, Payload};
 use serde::{Deserialize, Serialize};
+
+use crate::commit::PartId;
+use crate::list::{Dirty, DirtyQuery};
 
 /// Precedes the encoded call.
 const VERSION: u8 = 2;
@@ -13,6 +16,16 @@ const VERSION: u8 = 2;
 pub(crate) enum CallV2 {
     /// A call that changes a key: [`ReplyV2::Written`] or [`ReplyV2::Overtaken`].
     Write(Write),
+    /// The first dirty names of a listing in this bucket: [`ReplyV2::Dirty`].
+    List(String, DirtyQuery),
+    /// Hurry the objects in these folders, and say whether any object at all is dirty: [`ReplyV2::HasObjects`].
+    PrepareCommit(Vec<Name>),
+    /// Wait until the origin has the objects so far that have these hashes or are in these folders: [`Reply::Done`].
+    FlushCommit(Vec<u64>, Vec<Name>),
+    /// Keep a part of a commit file in memory for a while: [`Reply::Done`].
+    KeepPart(PartId, Payload),
+    /// Return it: [`ReplyV2::Part`].
+    FetchPart(PartId),
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -27,6 +40,9 @@ pub(crate) enum ReplyV2 {
     Written(Reply, Stamp),
     /// Nothing was done, because the key may have changed since the write's stamp. It may be repeated with this one.
     Overtaken(Stamp),
+    Dirty(Dirty),
+    HasObjects(bool),
+    Part(Option<Payload>),
 }
 
 /// A call that must not take effect after a later one.

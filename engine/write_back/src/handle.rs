@@ -13,7 +13,7 @@ use nilas_ec::{Geometry, StreamId};
 use nilas_shards::File;
 
 use crate::service::Service;
-use crate::{Error, LossForecast, Metrics, Settings, Status, loss, policy, status};
+use crate::{Commit, Error, LossForecast, Metrics, Settings, Status, commit, loss, policy, status};
 
 /// A node's write-back; clones share it. Its futures work on any executor.
 #[derive(Clone)]
@@ -146,11 +146,21 @@ impl WriteBack {
         self.run(|service| async move { policy::flush(&service, name_of(scope)).await }).await
     }
 
-    /// The same for what a commit to the table at a bucket and prefix may refer to, or to any table.
+    /// The same for the objects under a bucket and prefix and the data files elsewhere, or for all objects.
     pub async fn barrier(&self, location: Option<(String, String)>) -> Result<(), Error> {
         self.run(|service| async move {
             service.wait_for_layout().await?;
             service.flush(Selector::Commit(name_of(location))).await
+        })
+        .await
+    }
+
+    /// The same for the files that a commit names. Returns false if they are not all known. It has then waited for the
+    /// commit's folders, and the caller must wait for the table's other folders, if there are any.
+    pub async fn commit_barrier(&self, commit: Commit) -> Result<bool, Error> {
+        self.run(|service| async move {
+            service.wait_for_layout().await?;
+            commit::before_catalog_commit(&service, commit).await
         })
         .await
     }

@@ -4,6 +4,7 @@
 //! `owner` of a key's partition, which may be on any node. [`WriteBack`] is the handle for everything else.
 
 mod call;
+mod commit;
 mod content;
 mod delete_objects;
 mod gate;
@@ -24,6 +25,7 @@ mod status;
 mod unconfigured;
 mod write;
 
+pub use commit::Commit;
 pub use handle::WriteBack;
 pub use loss::LossForecast;
 pub use nilas_durable::SYNC_BOUNDS_US;

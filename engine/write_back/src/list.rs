@@ -2,13 +2,15 @@
 //! The owners are asked first, so a key that is uploaded meanwhile appears in at least one of the two.
 //! A request that cannot be merged exactly flushes its prefix and is then served by the origin alone.
 
+mod dirty;
 mod merge;
 mod order;
+mod owners;
 mod page;
 mod query;
+mod walk;
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use http::header::ACCEPT_ENCODING;
@@ -18,10 +20,12 @@ use nilas_origin::{OriginAnswer, OriginError, OriginRequest, OriginResult, Reque
 
 use crate::service::Service;
 use crate::{request, response};
-use merge::{Page, Stop, Window};
+use merge::{Page, Source, Stop, Window};
 use page::Envelope;
 use query::Query;
 
+pub(crate) use dirty::{Dirty, DirtyQuery, Index};
+pub(crate) use owners::Turns;
 pub(crate) use query::has_own_token;
 
 /// A page holds a thousand keys of 1 KiB, and XML escaping can make a key six times as long.
@@ -48,7 +52,15 @@ pub(crate) async fn list(
             Err(error) => Ok(response::unavailable(&error, &request)),
         };
     };
-    let listing = Listing { service, request, query, is_own, envelope: RefCell::new(None) };
+    let listing = Listing {
+        service,
+        request,
+        query,
+        is_own,
+        envelope: RefCell::new(None),
+        has_odd_dirty_name: Cell::new(false),
+        early_page: Cell::new(None),
+    };
     if listing.query.window.max_keys == 0 {
         return listing.origin_only().await;
     }
@@ -73,35 +85,50 @@ struct Listing<'a> {
     is_own: bool,
     /// The headers and other fields of the origin's latest page for the client's prefix.
     envelope: RefCell<Option<Envelope>>,
+    has_odd_dirty_name: Cell<bool>,
+    /// Only for [`Mutation::ListOriginFirst`].
+    early_page: Cell<Option<Page>>,
+}
+
+impl Source for Listing<'_> {
+    async fn dirty(&self, query: &DirtyQuery) -> Result<Dirty, Stop> {
+        let bucket = &self.request.bucket;
+        if !self.service.overlaps_policy(bucket, &query.prefix) {
+            return Ok(Dirty::default());
+        }
+        let dirty = owners::dirty_names(self.service, bucket, query).await;
+        let dirty = dirty
+            .map_err(|error| Stop::failed(Ok(response::unavailable(&error, &self.request))))?;
+        let mut names = dirty.objects.names.keys().chain(dirty.tombstones.names.keys());
+        if names.any(|name| page::is_odd(name)) {
+            self.has_odd_dirty_name.set(true);
+        }
+        Ok(dirty)
+    }
+
+    async fn page(&self, window: Window) -> Result<Page, Stop> {
+        match self.early_page.take() {
+            Some(page) => Ok(page),
+            None => self.fetch(window).await,
+        }
+    }
 }
 
 impl Listing<'_> {
     async fn merged(&self) -> Result<OriginAnswer, Stop> {
-        let (bucket, window) = (&self.request.bucket, &self.query.window);
-        let early = Cell::new(None);
+        let window = &self.query.window;
         if Mutation::ListOriginFirst.is_planted() {
             let whole = Window { max_keys: merge::KEYS_MAX, ..window.clone() };
-            early.set(Some(self.fetch(whole).await?));
+            self.early_page.set(Some(self.fetch(whole).await?));
         }
-        let dirty = if self.service.overlaps_policy(bucket, &window.prefix) {
-            let after = order::lower_bound(&window.prefix, &window.after);
-            let dirty = self.service.dirty_under(bucket, &window.prefix, after).await;
-            dirty.map_err(|error| Stop::failed(Ok(response::unavailable(&error, &self.request))))?
-        } else {
-            BTreeMap::new()
-        };
-        let fetch = async |window| match early.take() {
-            Some(page) => Ok(page),
-            None => self.fetch(window).await,
-        };
-        let page = merge::merge(window, &dirty, &fetch).await?;
+        let page = merge::merge(window, self).await?;
         let envelope = self.envelope.take().expect("a merge reads at least one page");
-        if !envelope.can_describe(&self.query, &page, &dirty) {
+        if !envelope.can_describe(&self.query, &page, self.has_odd_dirty_name.get()) {
             return Err(Stop::Unmergeable);
         }
         let last = page.entries.last().filter(|_| page.is_truncated);
         let token = last.map(|entry| query::token(&entry.name));
-        Ok(envelope.respond(&self.query, &page, &dirty, token))
+        Ok(envelope.respond(&self.query, &page, token))
     }
 
     /// The origin's page, with the origin's next token. Only a token of ours needs translating.
@@ -120,7 +147,7 @@ impl Listing<'_> {
         page.drop_up_to(&self.query.window.after);
         let mut envelope = self.envelope.take().expect("a page was read");
         let token = envelope.next_token.take();
-        Ok(envelope.respond(&self.query, &page, &BTreeMap::new(), token))
+        Ok(envelope.respond(&self.query, &page, token))
     }
 
     /// Reads one page from the origin.

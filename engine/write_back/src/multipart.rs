@@ -17,7 +17,7 @@ use crate::{Error, content, put, request, response};
 /// The longest response to a creation or completion.
 pub(crate) const RESULT_BYTES_MAX: usize = 1 << 20;
 /// The longest completion: 10,000 parts with their checksums, and whitespace.
-const COMPLETION_BYTES_MAX: usize = 4 << 20;
+pub(crate) const COMPLETION_BYTES_MAX: usize = 4 << 20;
 const PART_NUMBER_MAX: u16 = 10_000;
 
 /// The origin's response to a creation or completion, or its error.
@@ -54,7 +54,7 @@ pub(crate) fn checksum_element(header: &str) -> String {
     }
 }
 
-fn upload_id(request: &OriginRequest) -> String {
+pub(crate) fn upload_id(request: &OriginRequest) -> String {
     request::parameter(request, "uploadId").unwrap_or_default()
 }
 
@@ -147,7 +147,7 @@ pub(crate) async fn complete(
 }
 
 /// Each part's number, MD5 and checksums; `None` if anything is unusual.
-fn parse_parts(body: &[u8]) -> Option<Vec<(u16, [u8; 16], Headers)>> {
+pub(crate) fn parse_parts(body: &[u8]) -> Option<Vec<(u16, [u8; 16], Headers)>> {
     let text =
         std::str::from_utf8(body).ok().filter(|it| it.contains("<CompleteMultipartUpload"))?;
     let document: CompletionDocument = quick_xml::de::from_str(text).ok()?;

@@ -14,7 +14,7 @@ use nilas_origin::{OriginError, OriginRequest, OriginResult};
 
 use crate::relay::relay;
 use crate::service::Service;
-use crate::{Error, delete_objects, list, multipart, put, read, request, response};
+use crate::{Error, commit, delete_objects, list, multipart, put, read, request, response};
 
 /// Why a request has no response from the log or the origin.
 pub(crate) enum Failure {
@@ -85,7 +85,7 @@ impl Overlay for Service {
     }
 }
 
-async fn route(service: &Rc<Service>, request: OriginRequest, is_own: bool) -> Handled {
+async fn route(service: &Rc<Service>, mut request: OriginRequest, is_own: bool) -> Handled {
     service.wait_for_layout().await?;
     let operation = request::operation(&request);
     let Some(name) = request.key.as_deref().map(|key| Name::new(&request.bucket, key)) else {
@@ -96,7 +96,18 @@ async fn route(service: &Rc<Service>, request: OriginRequest, is_own: bool) -> H
     if let Some(refusal) = service.refusal(&name.bucket, &name.key).filter(|_| is_write) {
         return Ok(response::error(&refusal, &request));
     }
-    flush_dependencies(service, &request, &name, operation).await?;
+    flush_copy_source(service, &request).await?;
+    if request::committed_table(&name.key).is_some() {
+        match operation {
+            Operation::PutObject | Operation::CopyObject | Operation::CompleteMultipartUpload => {
+                Box::pin(commit::before_write(service, &name, &mut request, operation)).await?;
+            }
+            Operation::UploadPart => {
+                return Box::pin(commit::upload_part(service, &name, request, is_own)).await;
+            }
+            _ => {}
+        }
+    }
     if request.headers.contains_key("x-amz-rename-source")
         && service.overlaps_policy(&name.bucket, "")
     {
@@ -122,13 +133,7 @@ async fn route(service: &Rc<Service>, request: OriginRequest, is_own: bool) -> H
     }
 }
 
-/// Flushes a copy's source, and what a table's commit may refer to.
-async fn flush_dependencies(
-    service: &Service,
-    request: &OriginRequest,
-    name: &Name,
-    operation: Operation,
-) -> Result<(), Error> {
+async fn flush_copy_source(service: &Service, request: &OriginRequest) -> Result<(), Error> {
     for source in request.headers.get_all("x-amz-copy-source") {
         if let Ok(source) = parse_copy_source(source.as_bytes())
             && service.is_managed(&source.bucket, &source.key)
@@ -136,16 +141,7 @@ async fn flush_dependencies(
             service.flush(Selector::Key(Name { bucket: source.bucket, key: source.key })).await?;
         }
     }
-    let creates = matches!(
-        operation,
-        Operation::PutObject | Operation::CopyObject | Operation::CompleteMultipartUpload
-    );
-    match request::committed_table(&name.key).filter(|_| creates) {
-        Some(location) => {
-            service.flush(Selector::Commit(Some(Name::new(&name.bucket, location)))).await
-        }
-        None => Ok(()),
-    }
+    Ok(())
 }
 
 async fn route_bucket(

@@ -28,6 +28,7 @@ use nilas_ec::partition::{Name, Object, Record, State, Timer, Version};
 use nilas_ec::wire;
 use tokio::sync::Notify;
 
+use crate::list::Index;
 use crate::service::Service;
 use order::Changes;
 use parts::SentParts;
@@ -46,6 +47,8 @@ pub(crate) struct Partition {
     service: Rc<Service>,
     pub(crate) log: Rc<Log>,
     state: RefCell<State>,
+    /// The state's dirty keys again, for listings.
+    index: RefCell<Index>,
     /// The tasks that bring dirty keys to the origin.
     work: RefCell<BTreeMap<Name, Rc<Work>>>,
     sent_parts: SentParts,
@@ -79,6 +82,7 @@ impl Partition {
             service: Rc::clone(service),
             log,
             state: RefCell::new(state),
+            index: RefCell::default(),
             work: RefCell::default(),
             sent_parts: SentParts::default(),
             completions: Completions::default(),
@@ -94,6 +98,7 @@ impl Partition {
         let timers = partition.state().timed();
         timers.into_iter().for_each(|timer| partition.restart_timer(timer));
         let state = partition.state();
+        state.keys().keys().for_each(|name| partition.update_index(name.clone()));
         state.keys().keys().for_each(|name| partition.propagate(name));
         for ((name, id), upload) in state.uploads() {
             upload.parts.keys().for_each(|number| partition.propagate_part(name, id, *number));
@@ -128,7 +133,17 @@ impl Partition {
             self.work.borrow().get(name).inspect(|work| work.changed.notify_waiters());
             self.progressed.notify_waiters();
         }
+        let changed = match &record {
+            Record::Version(name, _) | Record::Clean(name, _) => Some(name.clone()),
+            _ => None,
+        };
         self.state.borrow_mut().apply(record);
+        changed.into_iter().for_each(|name| self.update_index(name));
+    }
+
+    fn update_index(&self, name: Name) {
+        let has_tombstone = self.state().version(&name).map(|it| it.object.is_none());
+        self.index.borrow_mut().set(name, has_tombstone);
     }
 
     /// The key's next version; `None` makes a tombstone.

@@ -16,7 +16,7 @@ use nilas_origin::{
 };
 
 /// S3's limit.
-const KEY_BYTES_MAX: usize = 1024;
+pub(crate) const KEY_BYTES_MAX: usize = 1024;
 /// Half of S3's limit on a request's headers, which leaves room for those of the upload.
 const HEADER_BYTES_MAX: usize = 4096;
 /// Origins that keep objects in files take no longer name.

@@ -15,7 +15,7 @@ use nilas_cache::shard::Shard;
 use nilas_cache::source::Overlay;
 use nilas_durable::{CallFailure, Local, Log, LogUser, Patience};
 use nilas_ec::layout::{Policy, PolicyState};
-use nilas_ec::partition::{Call, Listed, Name, Reply, Selector, State};
+use nilas_ec::partition::{Call, Name, Reply, Selector, State};
 use nilas_ec::{StreamId, wire};
 use nilas_origin::{OriginRequest, OriginResult};
 
@@ -23,7 +23,7 @@ use crate::call::{CallV2, ReplyV2, Stamp};
 use crate::gate::Gate;
 use crate::handle::Shared;
 use crate::owner::{FLUSH_TIME_MAX, Partition};
-use crate::{Error, LAYOUT_MISSING, request, status};
+use crate::{Error, LAYOUT_MISSING, commit, list, request, status};
 
 /// How long a request waits for the layout, or for a working owner.
 const WAIT_MAX: Duration = Duration::from_secs(10);
@@ -41,14 +41,28 @@ pub(crate) struct Service {
     pub(crate) stamps: RefCell<BTreeMap<StreamId, Stamp>>,
     /// The turns of uploads, by bucket.
     gates: RefCell<BTreeMap<String, Rc<Gate>>>,
+    pub(crate) commits: commit::Memory,
+    pub(crate) listing_turns: list::Turns,
 }
 
 impl Service {
+    /// For a call that only reads the owner's state.
+    pub(crate) const READ_PATIENCE: Patience =
+        Patience { for_writer: WAIT_MAX, for_reply: WAIT_MAX, is_repeatable: true };
+
     pub(crate) fn start(shared: Arc<Shared>, shard: &Rc<Shard>) -> Rc<Service> {
         let local = shared.node.start(shard);
-        let (partitions, stamps, gates) = Default::default();
-        let service =
-            Rc::new(Service { shard: Rc::clone(shard), local, shared, partitions, stamps, gates });
+        let (partitions, stamps, gates, commits, listing_turns) = Default::default();
+        let service = Rc::new(Service {
+            shard: Rc::clone(shard),
+            local,
+            shared,
+            partitions,
+            stamps,
+            gates,
+            commits,
+            listing_turns,
+        });
         service.local.set_user(Rc::downgrade(&service) as Weak<dyn LogUser>);
         shard.origin.set_overlay(&(Rc::downgrade(&service) as Weak<dyn Overlay>));
         service.report_layout();
@@ -255,19 +269,6 @@ impl Service {
             true => self.flush(Selector::Prefix(Name::new(bucket, prefix))).await,
             false => Ok(()),
         }
-    }
-
-    /// The dirty keys with a prefix that follow `after`, from all owners. `None` is a tombstone.
-    pub(crate) async fn dirty_under(
-        &self,
-        bucket: &str,
-        prefix: &str,
-        after: &str,
-    ) -> Result<BTreeMap<String, Option<Listed>>, Error> {
-        let replies =
-            self.call_all(&Call::List(Name::new(bucket, prefix), after.to_owned())).await?;
-        let keys = |reply: Reply| if let Reply::Listing(keys) = reply { keys } else { Vec::new() };
-        Ok(replies.into_iter().flat_map(keys).collect())
     }
 }
 

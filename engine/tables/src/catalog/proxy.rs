@@ -5,12 +5,14 @@
 mod barrier;
 mod budget;
 mod cache;
+mod commit;
 mod message;
 mod rewrite;
 mod server;
 mod status;
 
 pub use barrier::CommitBarrier;
+pub use commit::{CommitFiles, FileBarrier};
 pub use server::ProxyServer;
 pub(super) use status::ProxyStatus;
 pub use status::{ProxyOutcome, ProxyStats};
@@ -65,6 +67,7 @@ struct Proxy {
     rewriter: Option<Rewriter>,
     issuer: SessionIssuer,
     barrier: Option<CommitBarrier>,
+    file_barrier: Option<FileBarrier>,
     places: Locations,
     budget: Budget,
     cache: Mutex<Cache>,
@@ -82,6 +85,7 @@ impl Proxy {
         own: &ProxySettings,
         status: Arc<CatalogStatus>,
         context: &ProxyContext,
+        file_barrier: Option<FileBarrier>,
     ) -> Result<Proxy, String> {
         let connector = Connector::new(settings.ca_bundle.as_deref())?;
         let bounds =
@@ -92,6 +96,7 @@ impl Proxy {
             rewriter: own.s3_endpoint.as_ref().map(|endpoint| Rewriter::new(endpoint, context)),
             issuer: context.issuer.clone(),
             barrier: context.barrier.clone(),
+            file_barrier,
             places: context.places.clone(),
             budget: Budget::new(own.memory_bytes),
             cache: Mutex::new(Cache::new(own.memory_bytes / 2)),
@@ -134,7 +139,7 @@ impl Proxy {
             body,
         };
         if barrier::is_commit(&call.method, &resource, head.uri.path()) {
-            self.pass_barrier(&call).await?;
+            self.pass_barrier(&call, &resource, head.uri.path()).await?;
         }
         if !call.method.is_safe() {
             return self.write_through(&call, &resource).await;
@@ -206,12 +211,56 @@ impl Proxy {
     }
 
     /// The cause is only logged: it may name keys, and the catalog has not authenticated the caller yet.
-    async fn pass_barrier(&self, call: &Call) -> Result<(), ProxyError> {
-        let Some(wait) = &self.barrier else { return Ok(()) };
-        wait(barrier::location(&call.body, &self.places)).await.map_err(|cause| {
+    async fn pass_barrier(
+        &self,
+        call: &Call,
+        resource: &Resource,
+        path: &str,
+    ) -> Result<(), ProxyError> {
+        let waiting = async {
+            if self.wait_for_files(call, resource, path).await? {
+                return Ok(());
+            }
+            let Some(wait) = &self.barrier else { return Ok(()) };
+            wait(barrier::location(&call.body, &self.places)).await
+        };
+        let waited = tokio::time::timeout(barrier::TIME_MAX, waiting).await;
+        let late = || Err("earlier writes did not reach the origin in time".to_owned());
+        waited.unwrap_or_else(|_| late()).map_err(|cause| {
             tracing::info!(catalog = self.settings.name, "the commit barrier failed: {cause}");
             ProxyError::Barrier
         })
+    }
+
+    /// Waits for the files that a commit names, or else for its tables' folders. Returns false if neither are known.
+    async fn wait_for_files(
+        &self,
+        call: &Call,
+        resource: &Resource,
+        path: &str,
+    ) -> Result<bool, String> {
+        let Some(wait) = &self.file_barrier else { return Ok(false) };
+        let files = CommitFiles::read(resource, &call.body);
+        let has_folders = !files.folders.is_empty();
+        if files.is_empty() || wait(files).await? {
+            return Ok(true);
+        }
+        let separator = lock(&self.separator).clone();
+        let paths = commit::table_paths(resource, path, &call.body, separator.as_deref());
+        let Some(paths) = paths else { return Ok(false) };
+        let mut folders = Vec::new();
+        for path in paths {
+            match self.locate(call, &path).await {
+                Ok(found) => folders.extend(found.iter().map(str::to_owned)),
+                // The commit creates the table, or the catalog is going to refuse it.
+                Err(ProxyError::NoLocation(StatusCode::NOT_FOUND)) if has_folders => {}
+                Err(_) => return Ok(false),
+            }
+        }
+        if folders.is_empty() {
+            return Ok(has_folders);
+        }
+        wait(CommitFiles::in_folders(folders)).await.map(|_| true)
     }
 
     /// Invalidates before the client hears of the outcome, and after failures too: a conflict shows that the cached

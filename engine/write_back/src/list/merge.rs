@@ -1,24 +1,29 @@
-//! Merges dirty keys into the origin's listing. It does no I/O: pages come from a function that the caller supplies.
+//! Merges dirty keys into the origin's listing. It does no I/O: both come from a [`Source`] that the caller supplies.
 //! The origin's order is not known in advance, so a page is computed for every order that fits what the
 //! origin has returned, and is used only if they all agree on its entries and on where it ends.
 
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
-use std::ops::Bound;
+use std::collections::BTreeSet;
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use nilas_ec::partition::Listed;
 use nilas_origin::OriginResult;
 
+use super::dirty::{Dirty, DirtyQuery};
 use super::order::{self, Order};
+use super::walk::{Round, Walk};
 
 /// Entries in one page: S3's limit.
 pub(super) const KEYS_MAX: usize = 1000;
 /// S3's limit.
 const KEY_BYTES_MAX: usize = 1024;
-/// Origin pages that are read to get past tombstones. Beyond that, the prefix is flushed.
-const PAGES_MAX: usize = 64;
+/// Rounds that are made to get past tombstones. Beyond that, the prefix is flushed.
+const ROUNDS_MAX: usize = 256;
+/// The dirty names that a small page asks for, in its first round and in later ones.
+const FIRST_NAMES_MIN: usize = 16;
+const LATER_NAMES_MIN: usize = 128;
 /// Common prefixes that are checked for remaining keys at a time.
 const CHECKS_IN_FLIGHT_MAX: usize = 16;
 
@@ -36,8 +41,7 @@ pub(super) struct Window {
 impl Window {
     /// The common prefix that stands for a key, if one does.
     fn roll_up<'a>(&self, key: &'a str) -> Option<&'a str> {
-        let rest = key.strip_prefix(&self.prefix).filter(|_| !self.delimiter.is_empty())?;
-        Some(&key[..self.prefix.len() + rest.find(&self.delimiter)? + self.delimiter.len()])
+        order::roll_up(&self.prefix, &self.delimiter, key)
     }
 
     /// Where the origin starts. SeaweedFS skips the directory `a/` after the marker `a`, and some origins
@@ -62,6 +66,16 @@ pub(super) struct Entry {
     pub is_prefix: bool,
     /// The origin's element, or `None` if the entry comes from dirty keys.
     pub xml: Option<String>,
+    /// The dirty object, if it is one.
+    pub object: Option<Listed>,
+}
+
+impl Entry {
+    /// A dirty object, or with `None` a common prefix that has one.
+    pub fn dirty(name: &str, object: &Option<Listed>) -> Entry {
+        let (name, object) = (name.to_owned(), object.clone());
+        Entry { name, is_prefix: object.is_none(), xml: None, object }
+    }
 }
 
 /// One page. Objects are in listing order; in a merged page, all entries are.
@@ -84,7 +98,7 @@ impl Page {
             && objects.is_sorted_by(|left, right| order.is_after(&right.name, &left.name))
     }
 
-    fn last(&self, order: Order) -> Option<&str> {
+    pub fn last(&self, order: Order) -> Option<&str> {
         let names = self.entries.iter().map(|entry| entry.name.as_str());
         names.max_by(|left, right| order.compare(left, right))
     }
@@ -105,108 +119,94 @@ impl Stop {
     }
 }
 
-/// The page for a window of at least one entry. In `dirty`, `None` is a tombstone.
-pub(super) async fn merge<T>(
-    window: &Window,
-    dirty: &BTreeMap<String, Option<T>>,
-    fetch: &impl AsyncFn(Window) -> Result<Page, Stop>,
-) -> Result<Page, Stop> {
-    let tombstones = dirty.values().filter(|version| version.is_none()).count();
-    // Tombstones may hide all that follows, so only a further entry proves that the page is truncated.
-    let wanted = window.max_keys + usize::from(tombstones > 0);
-    let mut next = window.clone();
-    let mut orders = Order::ALL.to_vec();
-    let mut visible = BTreeMap::new();
-    for _ in 0..PAGES_MAX {
-        // The first entry may be `after` itself.
-        next.max_keys = (1 + wanted - visible.len() + tombstones).min(KEYS_MAX);
-        let mut page = fetch(next.clone()).await?;
-        page.drop_up_to(&next.after);
-        orders.retain(|order| page.fits(*order, &next.after));
-        let last = agreed(&orders, |order| page.last(order)).flatten().map(str::to_owned);
-        let checks = stream::iter(page.entries).map(|entry| unless_deleted(entry, dirty, fetch));
-        let kept: Vec<_> = checks.buffered(CHECKS_IN_FLIGHT_MAX).try_collect().await?;
-        visible.extend(kept.into_iter().flatten().map(|entry| (entry.name.clone(), entry)));
-        if !page.is_truncated || visible.len() >= wanted {
-            let mut merged = overlay(window, dirty, visible, &orders).ok_or(Stop::Unmergeable)?;
-            merged.is_truncated |= page.is_truncated;
-            return Ok(merged);
-        }
-        next.after = last.ok_or(Stop::Unmergeable)?;
-    }
-    Err(Stop::Unmergeable)
+/// What a listing is made of.
+pub(super) trait Source {
+    /// Asks the owners.
+    async fn dirty(&self, query: &DirtyQuery) -> Result<Dirty, Stop>;
+    /// Reads one page from the origin.
+    async fn page(&self, window: Window) -> Result<Page, Stop>;
 }
 
-/// The result that all these orders share, if there is any order.
-fn agreed<T: PartialEq>(orders: &[Order], compute: impl Fn(Order) -> T) -> Option<T> {
-    let (first, others) = orders.split_first()?;
-    let result = compute(*first);
-    others.iter().all(|order| compute(*order) == result).then_some(result)
-}
-
-/// Returns an entry of the origin unless tombstones hide the key, or all keys of the common prefix.
-async fn unless_deleted<T>(
-    entry: Entry,
-    dirty: &BTreeMap<String, Option<T>>,
-    fetch: &impl AsyncFn(Window) -> Result<Page, Stop>,
-) -> Result<Option<Entry>, Stop> {
-    let is_deleted = |key: &str| matches!(dirty.get(key), Some(None));
-    if !entry.is_prefix {
-        return Ok((!is_deleted(&entry.name)).then_some(entry));
-    }
-    let from = dirty.range::<str, _>((Bound::Included(entry.name.as_str()), Bound::Unbounded));
-    let inside = from.take_while(|(key, _)| key.starts_with(&entry.name));
-    let count = inside.clone().count();
-    if count == 0 || inside.clone().any(|(_, version)| version.is_some()) {
-        return Ok(Some(entry));
-    }
-    let max_keys = (count + 1).min(KEYS_MAX);
-    let mut next = Window { prefix: entry.name.clone(), max_keys, ..Window::default() };
-    for _ in 0..PAGES_MAX {
-        let mut page = fetch(next.clone()).await?;
-        if !page.entries.iter().all(|object| is_deleted(&object.name)) {
-            return Ok(Some(entry));
-        }
-        if !page.is_truncated {
-            return Ok(None);
-        }
-        next.after = page.entries.pop().ok_or(Stop::Unmergeable)?.name;
-    }
-    Err(Stop::Unmergeable)
-}
-
-/// Adds the dirty objects and cuts the page. `entries` fills a page or is all that the origin has,
-/// so nothing that the origin has yet to list can belong on this page.
-fn overlay<T>(
-    window: &Window,
-    dirty: &BTreeMap<String, Option<T>>,
-    mut entries: BTreeMap<String, Entry>,
-    orders: &[Order],
-) -> Option<Page> {
-    for (key, _) in dirty.iter().filter(|(_, version)| version.is_some()) {
-        let common = window.roll_up(key);
-        let name = common.unwrap_or(key);
-        if common.is_none() || !entries.contains_key(name) {
-            let entry = Entry { name: name.to_owned(), is_prefix: common.is_some(), xml: None };
-            entries.insert(name.to_owned(), entry);
-        }
-    }
-    let cut = |order: Order| {
-        let following = entries.keys().filter(|name| order.is_after(name, &window.after));
-        let mut names: Vec<&String> = following.collect();
-        names.sort_by(|left, right| order.compare(left, right));
-        let is_truncated = names.len() > window.max_keys;
-        names.truncate(window.max_keys);
-        (names, is_truncated)
-    };
-    agreed(orders, |order| {
-        let (mut names, is_truncated) = cut(order);
+/// The page for a window of at least one entry.
+pub(super) async fn merge(window: &Window, source: &impl Source) -> Result<Page, Stop> {
+    let mut walks = walk(window, source, |walk| walk.start.is_none()).await?;
+    let summary = |walk: &Walk| {
+        let names: BTreeSet<String> = walk.entries.iter().map(|it| it.name.clone()).collect();
         // Only a full page can be followed by another.
-        let end = names.get(window.max_keys - 1).copied();
-        names.sort();
-        (names, is_truncated, end)
-    })?;
-    let (names, is_truncated) = cut(orders[0]);
-    let entries = names.into_iter().map(|name| entries[name].clone()).collect();
-    Some(Page { entries, is_truncated })
+        let end = walk.entries.get(window.max_keys - 1).map(|it| it.name.clone());
+        (names, walk.is_truncated, end)
+    };
+    if !walks[1..].iter().all(|other| summary(other) == summary(&walks[0])) {
+        return Err(Stop::Unmergeable);
+    }
+    let Walk { entries, is_truncated, .. } = walks.swap_remove(0);
+    Ok(Page { entries, is_truncated })
+}
+
+/// Walks the window in every order that the origin may have, until all are done. There is at least one.
+async fn walk(
+    window: &Window,
+    source: &impl Source,
+    is_done: fn(&Walk) -> bool,
+) -> Result<Vec<Walk>, Stop> {
+    let mut walks = Vec::from(Order::ALL.map(|order| Walk::new(order, &window.after)));
+    let mut next = window.clone();
+    let mut query = DirtyQuery {
+        prefix: window.prefix.clone(),
+        delimiter: window.delimiter.clone(),
+        starts: Vec::new(),
+        // Only a further entry proves that a page is truncated.
+        count: FIRST_NAMES_MIN.max(window.max_keys + 1),
+    };
+    for _ in 0..ROUNDS_MAX {
+        let starts: Vec<_> =
+            walks.iter().filter_map(|walk| Some((walk.order, walk.start.clone()?))).collect();
+        if starts == query.starts {
+            break;
+        }
+        query.starts = starts;
+        // The owners go first, so a write that is uploaded meanwhile is seen in one of the two.
+        let dirty = source.dirty(&query).await?;
+        let found = walks.iter().map(|walk| walk.entries.len()).min().unwrap_or(0);
+        // The first entry may be `after` itself.
+        next.max_keys = (2 + window.max_keys - found + dirty.tombstones.names.len()).min(KEYS_MAX);
+        let mut page = source.page(next.clone()).await?;
+        page.drop_up_to(&next.after);
+        walks.retain(|walk| page.fits(walk.order, &next.after));
+        let Some(order) = walks.first().map(|walk| walk.order) else { break };
+        let emptied = emptied_prefixes(&page, &dirty, &walks, source).await?;
+        let round = Round { dirty, page, emptied };
+        walks.iter_mut().for_each(|walk| walk.advance(&round, window.max_keys));
+        if walks.iter().all(is_done) {
+            return Ok(walks);
+        }
+        let names = round.page.entries.into_iter().map(|entry| entry.name);
+        let settled = names.filter(|name| !walks.iter().any(|walk| walk.awaits(name)));
+        next.after = settled.max_by(|left, right| order.compare(left, right)).unwrap_or(next.after);
+        query.count = query.count.max(LATER_NAMES_MIN);
+    }
+    Err(Stop::Unmergeable)
+}
+
+/// The common prefixes on a page of the origin in which tombstones hide every key.
+async fn emptied_prefixes(
+    page: &Page,
+    dirty: &Dirty,
+    walks: &[Walk],
+    source: &impl Source,
+) -> Result<BTreeSet<String>, Stop> {
+    let doubtful = page.entries.iter().filter(|Entry { name, is_prefix, .. }| {
+        *is_prefix
+            && dirty.tombstones.names.contains_key(name)
+            && !dirty.objects.names.contains_key(name)
+            && walks.iter().any(|walk| walk.awaits(name))
+    });
+    let checks = stream::iter(doubtful).map(|entry| async move {
+        let window = Window { prefix: entry.name.clone(), max_keys: 1, ..Window::default() };
+        let is_done: fn(&Walk) -> bool = |walk| walk.start.is_none() || !walk.entries.is_empty();
+        let walks = Box::pin(walk(&window, source, is_done)).await?;
+        Ok::<_, Stop>(walks[0].entries.is_empty().then_some(window.prefix))
+    });
+    let emptied: Vec<_> = checks.buffered(CHECKS_IN_FLIGHT_MAX).try_collect().await?;
+    Ok(emptied.into_iter().flatten().collect())
 }

@@ -3,9 +3,11 @@
 
 use std::cmp::Ordering;
 
+use serde::{Deserialize, Serialize};
+
 /// An order of keys.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Order {
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) enum Order {
     /// By bytes.
     Bytes,
     /// By path segments, which is byte order with `/` as the lowest character.
@@ -25,6 +27,12 @@ impl Order {
     pub fn is_after(self, name: &str, other: &str) -> bool {
         self.compare(name, other).is_gt()
     }
+}
+
+/// The common prefix that stands for a key, if one does.
+pub(super) fn roll_up<'a>(prefix: &str, delimiter: &str, key: &'a str) -> Option<&'a str> {
+    let rest = key.strip_prefix(prefix).filter(|_| !delimiter.is_empty())?;
+    Some(&key[..prefix.len() + rest.find(delimiter)? + delimiter.len()])
 }
 
 /// A string that is below, by bytes, every key under `prefix` that follows `after` in either order.

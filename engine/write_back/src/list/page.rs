@@ -1,13 +1,10 @@
 //! The XML of a listing: reads the origin's page and writes the merged one.
 //! The origin's entries, and the fields that do not depend on paging, are copied as they were written.
 
-use std::collections::BTreeMap;
-
 use http::HeaderMap;
 use nilas_base::UnixMillis;
 use nilas_durable::decode_name;
 use nilas_durable::document::{Element, document};
-use nilas_ec::partition::Listed;
 use nilas_net::date::iso_date;
 use nilas_net::error::put_element;
 use nilas_net::percent::encode_path;
@@ -16,8 +13,6 @@ use nilas_origin::OriginAnswer;
 use super::merge::{Entry, Page};
 use super::query::Query;
 use crate::response;
-
-type Dirty = BTreeMap<String, Option<Listed>>;
 
 /// Everything in the origin's response but its entries.
 #[derive(Debug, Default)]
@@ -42,7 +37,7 @@ pub(super) fn parse(headers: HeaderMap, body: &[u8]) -> Option<(Page, Envelope)>
     let entry = |element: Element<'_>, is_prefix| {
         let text = element.child(if is_prefix { "Prefix" } else { "Key" })?.text()?;
         let name = if is_encoded { decode_name(&text)? } else { text.into_owned() };
-        Some(Entry { name, is_prefix, xml: Some(element.raw.to_owned()) })
+        Some(Entry { name, is_prefix, xml: Some(element.raw.to_owned()), object: None })
     };
     let mut page = Page::default();
     let mut envelope = Envelope { headers, is_encoded, ..Envelope::default() };
@@ -68,12 +63,16 @@ pub(super) fn parse(headers: HeaderMap, body: &[u8]) -> Option<(Page, Envelope)>
     Some((page, envelope))
 }
 
+/// Whether a name has a character that origins write in different ways in unencoded XML.
+pub(super) fn is_odd(name: &str) -> bool {
+    name.contains(|character| matches!(character, '\0'..='\x1f' | '\u{fffe}' | '\u{ffff}'))
+}
+
 impl Envelope {
-    /// Whether the response would be complete and exact. Origins differ in how they write control
-    /// characters in unencoded XML, so such keys cannot be matched; and only the origin knows owners.
-    pub fn can_describe(&self, query: &Query, page: &Page, dirty: &Dirty) -> bool {
-        let is_unsafe = |character| matches!(character, '\0'..='\x1f' | '\u{fffe}' | '\u{ffff}');
-        let has_exact_names = self.is_encoded || !dirty.keys().any(|key| key.contains(is_unsafe));
+    /// Whether the response would be complete and exact. Odd names cannot be matched in unencoded XML, and only the
+    /// origin knows owners.
+    pub fn can_describe(&self, query: &Query, page: &Page, has_odd_dirty_name: bool) -> bool {
+        let has_exact_names = self.is_encoded || !has_odd_dirty_name;
         let lacks_owner = query.wants_owner
             && self.owner.is_none()
             && page.entries.iter().any(|entry| entry.xml.is_none() && !entry.is_prefix);
@@ -81,13 +80,7 @@ impl Envelope {
     }
 
     /// The response for a page. `next_token` is used only by ListObjectsV2.
-    pub fn respond(
-        self,
-        query: &Query,
-        page: &Page,
-        dirty: &Dirty,
-        next_token: Option<String>,
-    ) -> OriginAnswer {
+    pub fn respond(self, query: &Query, page: &Page, next_token: Option<String>) -> OriginAnswer {
         let mut xml = self.fields.clone().into_bytes();
         if query.is_v2 {
             if let Some(start) = &query.start {
@@ -110,21 +103,20 @@ impl Envelope {
         put_element(&mut xml, "IsTruncated", &page.is_truncated.to_string());
         let objects = page.entries.iter().filter(|entry| !entry.is_prefix);
         for entry in objects.chain(page.entries.iter().filter(|entry| entry.is_prefix)) {
-            self.put_entry(&mut xml, entry, dirty);
+            self.put_entry(&mut xml, entry);
         }
         response::edited(self.headers, document("ListBucketResult", &xml))
     }
 
-    fn put_entry(&self, xml: &mut Vec<u8>, entry: &Entry, dirty: &Dirty) {
+    fn put_entry(&self, xml: &mut Vec<u8>, entry: &Entry) {
         if let Some(written) = &entry.xml {
             return xml.extend_from_slice(written.as_bytes());
         }
-        if entry.is_prefix {
+        let Some(object) = &entry.object else {
             xml.extend_from_slice(b"<CommonPrefixes>");
             self.put_name(xml, "Prefix", &entry.name);
             return xml.extend_from_slice(b"</CommonPrefixes>");
-        }
-        let object = dirty[&entry.name].as_ref().expect("tombstones are not listed");
+        };
         let modified = iso_date(UnixMillis(object.modified_ms));
         xml.extend_from_slice(b"<Contents>");
         self.put_name(xml, "Key", &entry.name);

@@ -18,6 +18,35 @@ impl Partition {
     pub(crate) async fn handle_v2(self: Rc<Self>, call: CallV2) -> Option<ReplyV2> {
         match call {
             CallV2::Write(write) => self.handle_write(write).await,
+            CallV2::List(bucket, query) => {
+                let describe = |name: &Name| listed(self.state().version(name)?);
+                let reply = ReplyV2::Dirty(self.index.borrow().find(&bucket, &query, describe));
+                match Mutation::SkipConfirm.is_planted() {
+                    true => Some(reply),
+                    false => Some(self.confirmed(reply).await),
+                }
+            }
+            CallV2::PrepareCommit(folders) => {
+                Some(self.confirmed(ReplyV2::HasObjects(self.prepare_commit(&folders))).await)
+            }
+            CallV2::FlushCommit(hashes, folders) => match self.flush_commit(hashes, &folders).await
+            {
+                Reply::Done => Some(self.confirmed(ReplyV2::Plain(Reply::Done)).await),
+                failure => Some(ReplyV2::Plain(failure)),
+            },
+            CallV2::KeepPart(id, bytes) => {
+                self.service.commits.parts.keep(id, &bytes.0);
+                Some(ReplyV2::Plain(Reply::Done))
+            }
+            CallV2::FetchPart(id) => Some(ReplyV2::Part(self.service.commits.parts.get(&id))),
+        }
+    }
+
+    /// A reply that depends on the state, once the log has confirmed that state.
+    async fn confirmed(&self, reply: ReplyV2) -> ReplyV2 {
+        match self.log.confirm().await {
+            Ok(()) => reply,
+            Err(_) => ReplyV2::Plain(Reply::Unknown),
         }
     }
 

@@ -7,6 +7,7 @@ use nilas_ec::mutation::Mutation;
 use nilas_ec::partition::{KeyState, Name, Record, Reply, Selector, Timer};
 
 use super::Partition;
+use crate::commit::file_hash;
 
 /// How long a flush may take.
 pub(crate) const FLUSH_TIME_MAX: Duration = Duration::from_secs(30);
@@ -47,6 +48,30 @@ impl Partition {
         };
         let only = if let Selector::Key(name) = selector { Some(name) } else { None };
         self.wait_for_keys(only, is_pending).await
+    }
+
+    /// Hurries the objects in a table's folders. Returns whether any object is dirty, there or elsewhere.
+    pub(super) fn prepare_commit(&self, folders: &[Name]) -> bool {
+        let state = self.state();
+        let has_object =
+            |key: &KeyState| key.version.as_ref().is_some_and(|it| it.object.is_some());
+        for folder in folders {
+            let keys = state.keys().range(folder..).take_while(|(name, _)| is_in(name, folder));
+            keys.filter(|(_, key)| has_object(key)).for_each(|(name, _)| self.hurry(name));
+        }
+        state.keys().values().any(has_object)
+    }
+
+    /// Waits for the objects so far that have one of these hashes, or are in one of these folders.
+    pub(super) async fn flush_commit(&self, mut hashes: Vec<u64>, folders: &[Name]) -> Reply {
+        hashes.sort_unstable();
+        let end = self.log.writer().end();
+        let is_pending = |name: &Name, key: &KeyState| {
+            key.version.as_ref().is_some_and(|it| it.dirty_sequence < end && it.object.is_some())
+                && (folders.iter().any(|folder| is_in(name, folder))
+                    || hashes.binary_search(&file_hash(&name.bucket, &name.key)).is_ok())
+        };
+        self.wait_for_keys(None, is_pending).await
     }
 
     /// Flushes a key, or with an empty key its bucket, and logs a relayed write to it.
@@ -119,4 +144,8 @@ impl Partition {
         };
         self.service.shard.reactor.timeout(FLUSH_TIME_MAX, waiting).await.unwrap_or(Reply::Timeout)
     }
+}
+
+fn is_in(name: &Name, folder: &Name) -> bool {
+    name.bucket == folder.bucket && name.key.starts_with(&folder.key)
 }

@@ -107,7 +107,8 @@ impl Partition {
         if let Some((_, reason)) = work.stuck.borrow().as_ref().filter(|it| it.0 == sequence) {
             return Some(reason.clone());
         }
-        let reason = work.failing.borrow().as_ref()?.stuck_reason(sequence, self.service.local.now());
+        let reason =
+            work.failing.borrow().as_ref()?.stuck_reason(sequence, self.service.local.now());
         reason.map(str::to_owned)
     }
 
@@ -282,7 +283,8 @@ impl Partition {
             }
             // S3 requires a new upload after a 409 for a conditional completion.
             (Err(SendFailure::Conflict), Some(id)) => {
-                (origin.lost_upload, origin.conflicting_upload) = (Some(version.sequence), Some(id));
+                (origin.lost_upload, origin.conflicting_upload) =
+                    (Some(version.sequence), Some(id));
             }
             (Err(SendFailure::Conflict), None) => return Err(SendFailure::Declined),
             (Err(SendFailure::PartLost), Some(id)) => self.sent_parts.forget(&id),

@@ -75,7 +75,8 @@ impl Partition {
             return;
         }
         for attempt in self.attempts(name) {
-            if attempt.version == version.sequence && matches!(attempt.action, Action::Complete(_)) {
+            if attempt.version == version.sequence && matches!(attempt.action, Action::Complete(_))
+            {
                 self.note_completion(name, attempt.id, upload_id);
             }
         }

@@ -1,14 +1,18 @@
 //! Pages through a modelled origin of either order while dirty keys are uploaded, and compares the
 //! result with a listing of the bucket as clients see it.
 
-use std::collections::BTreeSet;
+use std::cell::Cell;
+use std::collections::BTreeMap;
 
 use futures_util::FutureExt as _;
+use nilas_ec::partition::Name;
 use proptest::collection::{btree_map, btree_set, vec};
 use proptest::prelude::*;
 
-use super::super::order::lower_bound;
+use super::super::dirty::Index;
 use super::*;
+
+const PARTITIONS: usize = 3;
 
 #[derive(Clone, Debug)]
 struct Bucket {
@@ -17,6 +21,8 @@ struct Bucket {
     dirty: BTreeMap<String, Option<()>>,
     /// The origin returns at most this many entries at a time.
     page_max: usize,
+    /// The owners return at most this many names at a time.
+    names_max: usize,
 }
 
 impl Bucket {
@@ -27,7 +33,7 @@ impl Bucket {
             .map(|key| {
                 let common = window.roll_up(key);
                 let name = common.unwrap_or(key).to_owned();
-                Entry { name, is_prefix: common.is_some(), xml: Some(String::new()) }
+                Entry { name, is_prefix: common.is_some(), xml: Some(String::new()), object: None }
             })
             .filter(|entry| self.order.is_after(&entry.name, after))
             .collect();
@@ -62,11 +68,7 @@ impl Bucket {
     }
 
     fn merged(&self, window: &Window) -> Option<Page> {
-        let bound = lower_bound(&window.prefix, &window.after);
-        let mut dirty = self.dirty.clone();
-        dirty.retain(|key, _| key.starts_with(&window.prefix) && key.as_str() > bound);
-        let fetch = async |window: Window| Ok(self.origin_page(&window));
-        merge(window, &dirty, &fetch).now_or_never().unwrap().ok()
+        merge(window, &Modelled::new(self)).now_or_never().unwrap().ok()
     }
 
     /// The window's entries once everything is uploaded.
@@ -77,10 +79,69 @@ impl Bucket {
     }
 }
 
+/// A bucket's origin and owners, and the most that they have returned at a time.
+struct Modelled<'a> {
+    bucket: &'a Bucket,
+    partitions: [Index; PARTITIONS],
+    largest_reply: Cell<usize>,
+}
+
+impl Modelled<'_> {
+    fn new(bucket: &Bucket) -> Modelled<'_> {
+        let mut partitions: [Index; PARTITIONS] = Default::default();
+        for (key, object) in &bucket.dirty {
+            let index = &mut partitions[key.bytes().map(usize::from).sum::<usize>() % PARTITIONS];
+            index.set(Name::new("lake", key), Some(object.is_some()));
+            index.set(Name::new("lake", key), Some(object.is_none()));
+            index.set(Name::new("other", key), Some(false));
+        }
+        Modelled { bucket, partitions, largest_reply: Cell::new(0) }
+    }
+
+    fn ask(&self, index: &Index, query: &DirtyQuery) -> Dirty {
+        let listed = Listed { etag: String::new(), length: 0, modified_ms: 0 };
+        let reply = index.find("lake", query, |_| Some(listed.clone()));
+        self.note(&reply);
+        reply
+    }
+
+    fn note(&self, reply: &Dirty) {
+        let count = reply.objects.names.len() + reply.tombstones.names.len();
+        self.largest_reply.set(self.largest_reply.get().max(count));
+    }
+}
+
+impl Source for Modelled<'_> {
+    async fn dirty(&self, query: &DirtyQuery) -> Result<Dirty, Stop> {
+        let query = DirtyQuery { count: query.count.min(self.bucket.names_max), ..query.clone() };
+        let share = DirtyQuery { count: query.count.div_ceil(2), ..query.clone() };
+        let replies = self.partitions.iter().map(|index| (index, self.ask(index, &share)));
+        let (mut all, short) = Dirty::combine(replies.collect(), &query);
+        for index in short {
+            all.add(self.ask(index, &query));
+            all.trim(&query);
+        }
+        self.note(&all);
+        Ok(all)
+    }
+
+    async fn page(&self, window: Window) -> Result<Page, Stop> {
+        Ok(self.bucket.origin_page(&window))
+    }
+}
+
 fn buckets(key: &'static str) -> impl Strategy<Value = Bucket> {
     let order = prop::sample::select(Order::ALL.to_vec());
-    (order, btree_set(key, 0..25), btree_map(key, any::<Option<()>>(), 0..25), 2..30_usize)
-        .prop_map(|(order, origin, dirty, page_max)| Bucket { order, origin, dirty, page_max })
+    let (origin, dirty) = (btree_set(key, 0..25), btree_map(key, any::<Option<()>>(), 0..25));
+    (order, origin, dirty, 2..30_usize, 1..12_usize).prop_map(
+        |(order, origin, dirty, page_max, names_max)| Bucket {
+            order,
+            origin,
+            dirty,
+            page_max,
+            names_max,
+        },
+    )
 }
 
 fn windows(text: &'static str) -> impl Strategy<Value = Window> {
@@ -152,8 +213,26 @@ proptest! {
 fn a_page_that_would_end_differently_in_the_two_orders_is_not_merged() {
     let origin = BTreeSet::from(["a/b".to_owned()]);
     let dirty = BTreeMap::from([("a.b".to_owned(), Some(()))]);
-    let bucket = Bucket { order: Order::Bytes, origin, dirty, page_max: KEYS_MAX };
+    let bucket =
+        Bucket { order: Order::Bytes, origin, dirty, page_max: KEYS_MAX, names_max: KEYS_MAX };
     assert!(bucket.merged(&Window { max_keys: 1, ..Window::default() }).is_none());
     let whole = bucket.merged(&Window { max_keys: 3, ..Window::default() }).unwrap();
     assert_eq!(whole.entries.len(), 2);
+}
+
+#[test]
+fn a_small_page_never_holds_a_large_backlog() {
+    let keys = |folder: &'static str| (0..600).map(move |number| format!("{folder}/{number:03}"));
+    let origin = keys("b").chain(["c".to_owned()]).collect();
+    let tombstones = keys("a").chain(keys("b")).map(|key| (key, None));
+    let dirty = tombstones.chain(keys("d").map(|key| (key, Some(())))).collect();
+    let bucket =
+        Bucket { order: Order::Bytes, origin, dirty, page_max: KEYS_MAX, names_max: KEYS_MAX };
+    for (delimiter, second) in [("", "d/000"), ("/", "d/")] {
+        let window = Window { delimiter: delimiter.to_owned(), max_keys: 2, ..Window::default() };
+        let source = Modelled::new(&bucket);
+        let page = merge(&window, &source).now_or_never().unwrap().unwrap();
+        assert_eq!(Vec::from_iter(page.entries.iter().map(|it| it.name.as_str())), ["c", second]);
+        assert!(source.largest_reply.get() <= 2 * LATER_NAMES_MIN);
+    }
 }
