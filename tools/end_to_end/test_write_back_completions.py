@@ -77,7 +77,9 @@ def test_a_conflict_starts_a_new_upload_and_is_reported_while_it_lasts(cluster, 
         mark = cluster.proxy.mark()
         upload(cluster, key, b"body")
         cluster.wait_for(lambda report: ["409" in each for each in stuck_reasons(report, key)] == [True])
-    completions = [each["query"] for each in cluster.proxy.since(mark) if each["method"] == "POST" and "uploadId" in each["query"]]
+    completions = [
+        each["query"] for each in cluster.proxy.since(mark) if each["method"] == "POST" and "uploadId" in each["query"]
+    ]
     assert len(set(completions)) == len(completions) > 1
     cluster.flush(f"{OBJECT_BUCKET}/{key}")
     assert cluster.at_origin(key) == b"body"

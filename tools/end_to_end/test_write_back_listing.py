@@ -152,7 +152,9 @@ def test_pages_are_exact_behind_many_tombstones_and_across_many_common_prefixes(
         folder.bury(*buried, *(f"a{number:02}" for number in range(20)))
         folder.put(*(f"d{number % 20:02}/{number}" for number in range(100)))
         for size, delimiter in [(2, ""), (1, "/"), (1000, "/")]:
-            assert listed(clients, 2, size, Prefix=folder.prefix, Delimiter=delimiter) == folder.expected(folder.prefix, delimiter)
+            assert listed(clients, 2, size, Prefix=folder.prefix, Delimiter=delimiter) == folder.expected(
+                folder.prefix, delimiter
+            )
 
 
 def test_small_pages_do_not_hold_the_backlog_in_memory(cluster, folder):
