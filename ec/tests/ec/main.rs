@@ -11,6 +11,7 @@ mod log;
 mod malformed;
 mod named;
 mod partition;
+mod recovery;
 mod samples;
 mod store;
 

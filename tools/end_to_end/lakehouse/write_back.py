@@ -25,6 +25,7 @@ NAMES = ("a", "b", "c", "d")
 WRITE_BACK_KEYS = {"write_back.bytes": "256MiB", "cache.ambiguous_write_hold": "3s"}
 # Larger bodies are erasure-coded; smaller ones travel in the log.
 INLINE_BYTES_MAX = 32 << 10
+PARTITIONS = 64
 
 
 def refused_uploads(prefix: str, bucket: str = OBJECT_BUCKET) -> list[dict]:
@@ -144,13 +145,16 @@ class WriteBackCluster(Cluster):
         """Each partition's entry in the layout object."""
         return {int(number): log for number, log in json.loads(self.at_origin(self.layout_key) or "")["logs"].items()}
 
+    def partition(self, key: str) -> int:
+        """The hash is that of `Layout::partition`."""
+        return xxh3_64_intdigest(key.encode(), xxh3_64_intdigest(OBJECT_BUCKET.encode())) % PARTITIONS
+
     def by_owner(self, keys: list[str]) -> dict[str, list[str]]:
-        """The keys that each node uploads, in the given order. The hash is that of `Layout::partition`."""
-        layout, seed = json.loads(self.at_origin(self.layout_key) or ""), xxh3_64_intdigest(OBJECT_BUCKET.encode())
+        """The keys that each node uploads, in the given order."""
+        logs = self.logs()
         owned: dict[str, list[str]] = {}
         for key in keys:
-            partition = xxh3_64_intdigest(key.encode(), seed) % layout["partitions"]
-            owned.setdefault(layout["logs"][str(partition)]["active"]["owner"]["node"], []).append(key)
+            owned.setdefault(logs[self.partition(key)]["active"]["owner"]["node"], []).append(key)
         return owned
 
     @contextlib.contextmanager
