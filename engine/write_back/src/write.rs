@@ -26,7 +26,7 @@ impl Service {
             match self.call_partition_v2(stream, &CallV2::Write(write), patience).await? {
                 ReplyV2::Written(reply, newest) => {
                     self.stamps.borrow_mut().insert(stream, newest);
-                    return if reply == Reply::Timeout { Err(Error::Timeout) } else { Ok(reply) };
+                    return Ok(reply);
                 }
                 ReplyV2::Overtaken(newest) => stamp = newest,
                 ReplyV2::Unsupported => return self.call_partition(stream, call, patience).await,

@@ -8,6 +8,7 @@ use nilas_ec::partition::{
     Call, Completion, Content, Found, Listed, Name, Object, Part, Record, Reply, Timer, Version,
     Wanted,
 };
+use nilas_ec::placement::Presence;
 use nilas_ec::wire;
 
 use super::{Partition, completion};
@@ -112,8 +113,20 @@ impl Partition {
         content.blob().is_none_or(|blob| self.log.take_blob(blob.id))
     }
 
+    /// Whether content still survives the tolerated losses. A store may have drained or failed since it was staged.
+    fn is_redundant(&self, content: &Content) -> bool {
+        let view = self.service.local.view();
+        content.blob().is_none_or(|blob| {
+            let holders = blob.holders.iter().flatten();
+            let present = holders.filter(|it| view.directory.presence(it) == Presence::Present);
+            present.count() >= usize::from(blob.data + view.layout.tolerate)
+        })
+    }
+
     fn put(self: &Rc<Self>, name: &Name, object: Object) -> Reply {
-        if !self.admits(name, None, wire::size(&(name, &object))) {
+        if !self.admits(name, None, wire::size(&(name, &object)))
+            || !object.parts().iter().all(|part| self.is_redundant(&part.content))
+        {
             return Reply::Relay;
         }
         if !object.parts().iter().all(|part| self.take_content(&part.content)) {
@@ -124,7 +137,9 @@ impl Partition {
     }
 
     fn put_part(self: &Rc<Self>, name: Name, id: String, part: Part) -> Reply {
-        if !self.admits(&name, Some(&id), wire::size(&(&name, &id, &part))) {
+        if !self.admits(&name, Some(&id), wire::size(&(&name, &id, &part)))
+            || !self.is_redundant(&part.content)
+        {
             return Reply::Relay;
         }
         if !self.take_content(&part.content) {

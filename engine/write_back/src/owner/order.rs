@@ -54,7 +54,10 @@ impl Partition {
             }
             true => return Some(ReplyV2::Overtaken(self.stamp())),
         };
-        Some(ReplyV2::Written(reply, self.stamp()))
+        Some(match reply {
+            Reply::Unknown | Reply::Timeout => ReplyV2::Plain(reply),
+            reply => ReplyV2::Written(reply, self.stamp()),
+        })
     }
 
     fn stamp(&self) -> Stamp {
