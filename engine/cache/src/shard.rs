@@ -194,7 +194,7 @@ impl Shard {
         !holds.is_empty() && holds.is_held(hash, name.bucket, self.reactor.clock().now())
     }
 
-    /// From now on, revalidates mutable objects under these buckets and prefixes for every read.
+    /// From now on, revalidates mutable objects under these buckets and prefixes for every read. An empty bucket is any.
     pub fn set_strict_prefixes(&self, prefixes: Vec<(String, String)>) {
         if self.judge.borrow_mut().set_strict_prefixes(prefixes) && self.cluster.is_some() {
             self.unconfirm_all();

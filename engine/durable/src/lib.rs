@@ -34,4 +34,4 @@ pub use objects::{
     Condition, Listed, Object, ObjectError, Objects, decode_name, etag_of, node_request,
 };
 pub use transport::{CallFailure, Patience};
-pub use upkeep::{LayoutError, Remains};
+pub use upkeep::{BrokenLink, LayoutError, Remains};

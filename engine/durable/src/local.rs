@@ -17,13 +17,12 @@ use nilas_ec::{LogName, StoreId, StreamId};
 use tokio::sync::{Notify, Semaphore};
 
 use crate::lane::Lane;
+use crate::transport::route::Routes;
 use crate::upkeep::{LayoutKeeper, RollCalls, Takeovers};
 use crate::{Log, Node};
 
 /// Chunks that a shard has on their way to stores: 16 MiB of the usual ones.
 const CHUNKS_IN_FLIGHT_MAX: usize = 128;
-/// A layout that was read longer ago may lack a policy that has taken effect since.
-const LAYOUT_AGE_MAX: Duration = Duration::from_secs(8);
 
 /// A recovered log, with its records unless its user has it already.
 type Recovered = (Rc<Log>, Option<Vec<Bytes>>);
@@ -111,6 +110,9 @@ pub struct Local {
     pub(crate) offline_since: RefCell<BTreeMap<StoreId, Monotonic>>,
     /// Requests of other nodes in progress.
     pub(crate) serving: Cell<usize>,
+    pub(crate) routes: RefCell<Routes>,
+    /// The last time at which no member knew a newer layout than that of the view.
+    pub(crate) layout_confirmed_at: Cell<Option<Monotonic>>,
     /// The terms of named logs that clients want taken over, and until when. Used on the first shard only.
     pub(crate) requests: RefCell<BTreeMap<StreamId, (Option<u64>, Monotonic)>>,
     /// By kind; `None` for the partitions.
@@ -137,6 +139,8 @@ impl Local {
             chunks_in_flight: Arc::new(Semaphore::new(CHUNKS_IN_FLIGHT_MAX)),
             offline_since: RefCell::default(),
             serving: Cell::new(0),
+            routes: RefCell::default(),
+            layout_confirmed_at: Cell::new(None),
             requests: RefCell::default(),
             users: RefCell::default(),
             view: RefCell::default(),
@@ -183,11 +187,6 @@ impl Local {
     /// Waits for the next view, at most for `limit`.
     pub async fn next_view(&self, limit: Duration) {
         let _ = self.shard.reactor.timeout(limit, self.view_changed.notified()).await;
-    }
-
-    /// Whether the layout should be read before it is relied on, as after a pause of the process.
-    pub fn is_layout_stale(&self) -> bool {
-        self.now().since(Monotonic(self.node.layout_read_at.get())) > LAYOUT_AGE_MAX
     }
 
     pub(crate) fn set_view(&self, view: Arc<View>) {

@@ -18,7 +18,8 @@ use tokio::sync::Notify;
 
 use crate::lane::Verified;
 use crate::transport::v2::Health;
-use crate::{Counter, Counters, Local, Mailboxes, View, lane, upkeep};
+use crate::upkeep::Links;
+use crate::{BrokenLink, Counter, Counters, Local, Mailboxes, View, lane, upkeep};
 
 /// The share of a lane up to which new blobs are placed on it, in percent.
 const PLACED_PERCENT: u64 = 45;
@@ -52,8 +53,6 @@ pub struct Node {
     pub(crate) recovered_lanes: Counter,
     /// The live bytes of each lane.
     pub(crate) lane_bytes: Vec<Counter>,
-    /// When the last read of the layout that has ended began, in monotonic nanoseconds.
-    pub(crate) layout_read_at: Counter,
     /// The newest layout revision that a peer has reported.
     pub(crate) peer_revision: Counter,
     /// Makes the first shard read the layout now.
@@ -68,6 +67,7 @@ pub struct Node {
     /// The lanes that are in doubt.
     doubts: Mutex<BTreeMap<u16, Verified>>,
     view: Mutex<Arc<View>>,
+    links: Mutex<Links>,
     /// What the node of each store has last said about itself.
     healths: Mutex<BTreeMap<StoreId, Health>>,
 }
@@ -90,7 +90,6 @@ impl Node {
             mailboxes: Mailboxes::new(shards),
             recovered_lanes: Counter::default(),
             lane_bytes: (0..superblock.lanes).map(|_| Counter::default()).collect(),
-            layout_read_at: Counter::default(),
             peer_revision: Counter::default(),
             read_layout: Notify::new(),
             first_revision: OnceLock::new(),
@@ -99,6 +98,7 @@ impl Node {
             document: Mutex::default(),
             doubts: Mutex::default(),
             view: Mutex::default(),
+            links: Mutex::default(),
             healths: Mutex::default(),
         })
     }
@@ -148,13 +148,32 @@ impl Node {
     pub(crate) fn publish(&self, view: View) {
         let view = Arc::new(view);
         *self.view.lock().unwrap_or_else(PoisonError::into_inner) = Arc::clone(&view);
+        self.on_each_shard(move |local| local.set_view(view));
+    }
+
+    /// Runs `work` on every shard, in the order of these calls.
+    pub(crate) fn on_each_shard(&self, work: impl FnOnce(&Local) + Clone + Send + 'static) {
         for shard in 0..self.mailboxes.shards() {
-            let view = Arc::clone(&view);
+            let work = work.clone();
             drop(self.mailboxes.run(shard, move |local| {
-                local.set_view(view);
+                work(&local);
                 async {}
             }));
         }
+    }
+
+    /// The links between live members that do not work, as far as this node knows. They are probed while there are logs.
+    pub fn broken_links(&self) -> Vec<BrokenLink> {
+        self.links().broken.clone()
+    }
+
+    /// Why this member should get no requests, if it is cut off from the owners of the partitions.
+    pub fn isolation(&self) -> Option<String> {
+        self.links().isolation.clone()
+    }
+
+    pub(crate) fn links(&self) -> MutexGuard<'_, Links> {
+        self.links.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Whether all lanes have been recovered.
@@ -179,7 +198,8 @@ impl Node {
 
     /// What it says about itself beyond its report.
     pub(crate) fn health(&self) -> Health {
-        Health { doubted: self.doubted_logs(&self.document()) }
+        let (doubted, links) = (self.doubted_logs(&self.document()), self.links().own.clone());
+        Health { doubted, links, layout_age: None }
     }
 
     /// What the node of each store has last said about itself. A node of release 0.1.0 says nothing.

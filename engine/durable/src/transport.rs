@@ -2,6 +2,7 @@
 //! connection.
 
 mod expiring;
+pub(crate) mod route;
 pub(crate) mod v2;
 
 use std::cell::Cell;
@@ -10,13 +11,12 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use nilas_cache::cluster::{CallError, PeerService};
+use nilas_cache::cluster::PeerService;
 use nilas_ec::layout::Term;
 use nilas_ec::message::{Envelope, Refusal, Request, Response};
 use nilas_ec::wire::{self, Payload};
 use nilas_ec::{ChunkId, StoreId, StreamId};
 use serde::Serialize;
-use serde::de::DeserializeOwned;
 
 use crate::Local;
 
@@ -185,27 +185,12 @@ impl Local {
         request: Request,
         limit: Duration,
     ) -> Result<Response, SendError> {
-        let (cluster, revision) = (self.node.superblock.cluster, self.view().layout.revision);
-        let envelope = wire::encode(&Envelope { cluster, store, revision, request });
-        self.exchange(name, envelope, limit).await
+        self.exchange(name, self.envelope(store, request), limit).await
     }
 
-    /// Sends an envelope of either version to a member, and decodes the response.
-    async fn exchange<T: DeserializeOwned>(
-        &self,
-        name: &str,
-        envelope: Bytes,
-        limit: Duration,
-    ) -> Result<T, SendError> {
-        match self.shard.call_member(name, envelope, limit).await {
-            Ok(bytes) => match wire::decode::<Option<Result<T, Refusal>>>(&bytes).flatten() {
-                Some(response) => response.map_err(SendError::Refused),
-                None => Err(SendError::Lost),
-            },
-            Err(CallError::NotSent) => Err(SendError::Refused(Refusal::Unavailable)),
-            Err(CallError::NoService) => Err(SendError::Refused(Refusal::Incompatible)),
-            Err(CallError::Lost) => Err(SendError::Lost),
-        }
+    fn envelope(&self, store: Option<StoreId>, request: Request) -> Bytes {
+        let (cluster, revision) = (self.node.superblock.cluster, self.view().layout.revision);
+        wire::encode(&Envelope { cluster, store, revision, request })
     }
 
     async fn receive(self: &Rc<Self>, envelope: Option<Envelope>) -> Result<Response, SendError> {

@@ -1,9 +1,14 @@
 //! The tasks of the first shard that keep a node in step: `layout` reads and changes the layout object, `members` finds
 //! the stores of the live members, and `takeover` moves logs to this node. For one log, `handover` ends the old term,
 //! `survey` finds its copies and `recover` starts the new one. `release` lets go of stores, and `loss` writes them off.
+//! The greetings of each `contact` also show broken `links` and this node's `isolation`, and can `confirm` the layout.
 
+mod confirm;
+mod contact;
 mod handover;
+mod isolation;
 mod layout;
+mod links;
 mod loss;
 mod members;
 mod recover;
@@ -13,6 +18,8 @@ mod takeover;
 
 pub use layout::LayoutError;
 pub(crate) use layout::LayoutKeeper;
+pub use links::BrokenLink;
+pub(crate) use links::{LinkHealth, Links};
 pub use loss::Remains;
 pub(crate) use loss::RollCalls;
 pub(crate) use takeover::Takeovers;

@@ -89,7 +89,12 @@ pub(super) fn unready_reason(node: &NodeView) -> Option<String> {
 }
 
 async fn status(State(state): State<Arc<AdminState>>) -> Response {
-    let page = async { Ok::<_, Failure>(json!(configured(&state)?.1.status().await?)) };
+    let page = async {
+        let write_back = configured(&state)?.1;
+        let mut page = json!(write_back.status().await?);
+        page["broken_links"] = json!(write_back.durable().broken_links());
+        Ok::<_, Failure>(page)
+    };
     respond(page.await)
 }
 

@@ -96,10 +96,13 @@ impl WriteBack {
         &self.0.node
     }
 
-    /// Why the node cannot serve yet.
+    /// Why the node should get no requests: it does not know the layout yet, or is cut off from the other members.
     pub fn unready_reason(&self) -> Option<String> {
         let view = self.0.node.view();
-        (!view.is_known).then(|| status::problem(&view).unwrap_or_default())
+        match view.is_known {
+            true => self.0.node.isolation(),
+            false => status::problem(&view),
+        }
     }
 
     /// This node's figures.

@@ -21,6 +21,7 @@ mod relay;
 mod request;
 mod response;
 mod service;
+mod stale;
 mod status;
 mod unconfigured;
 mod write;

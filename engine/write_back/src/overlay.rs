@@ -43,7 +43,7 @@ pub(crate) type Handled = Result<nilas_origin::OriginAnswer, Failure>;
 impl Overlay for Service {
     fn wants(&self, request: &OriginRequest) -> bool {
         let view = self.local.view();
-        if !view.is_known || self.local.is_layout_stale() || self.is_layout_wrong() {
+        if !view.is_known || self.is_layout_wrong() || self.needs_confirmed_layout(request) {
             return true;
         }
         match (matches!(request.method, Method::GET | Method::HEAD), &request.key) {
@@ -86,7 +86,7 @@ impl Overlay for Service {
 }
 
 async fn route(service: &Rc<Service>, mut request: OriginRequest, is_own: bool) -> Handled {
-    service.wait_for_layout().await?;
+    service.wait_for_layout_while(|| service.needs_confirmed_layout(&request)).await?;
     let operation = request::operation(&request);
     let Some(name) = request.key.as_deref().map(|key| Name::new(&request.bucket, key)) else {
         return route_bucket(service, request, operation, is_own).await;

@@ -1,7 +1,7 @@
 //! One shard's write-back: the partitions that it owns, and its ways to the origin and to the owners of other keys.
 //! It is both the cache's overlay (`overlay`) and the user of the shard's logs.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::rc::{Rc, Weak};
@@ -23,12 +23,16 @@ use crate::call::{CallV2, ReplyV2, Stamp};
 use crate::gate::Gate;
 use crate::handle::Shared;
 use crate::owner::{FLUSH_TIME_MAX, Partition};
-use crate::{Error, LAYOUT_MISSING, commit, list, request, status};
+use crate::{Error, LAYOUT_MISSING, commit, list, request, stale, status};
 
 /// How long a request waits for the layout, or for a working owner.
 const WAIT_MAX: Duration = Duration::from_secs(10);
-/// How long it waits for a layout that is only overdue to be read.
-const STALE_WAIT_MAX: Duration = Duration::from_secs(1);
+/// How long it waits for a known layout to be confirmed.
+const STALE_WAIT_MAX: Duration = Duration::from_secs(3);
+const LAYOUT_POLL_INTERVAL: Duration = Duration::from_millis(50);
+const LAYOUT_UNCONFIRMED: &str = "this node cannot read the write-back layout and does not reach \
+    all members, so it cannot tell which keys are dirty; check its access to the origin, and see \
+    nilas cluster status";
 
 /// See the module.
 pub(crate) struct Service {
@@ -39,6 +43,8 @@ pub(crate) struct Service {
     pub(crate) partitions: RefCell<BTreeMap<StreamId, Weak<Partition>>>,
     /// The last stamp from each partition's owner.
     pub(crate) stamps: RefCell<BTreeMap<StreamId, Stamp>>,
+    /// Whether the cache revalidates all mutable objects, because the layout is stale.
+    pub(crate) is_all_strict: Cell<bool>,
     /// The turns of uploads, by bucket.
     gates: RefCell<BTreeMap<String, Rc<Gate>>>,
     pub(crate) commits: commit::Memory,
@@ -59,10 +65,14 @@ impl Service {
             shared,
             partitions,
             stamps,
+            is_all_strict: Cell::new(false),
             gates,
             commits,
             listing_turns,
         });
+        if shard.cluster.is_some() {
+            shard.spawn(stale::watch(Rc::clone(&service)));
+        }
         service.local.set_user(Rc::downgrade(&service) as Weak<dyn LogUser>);
         shard.origin.set_overlay(&(Rc::downgrade(&service) as Weak<dyn Overlay>));
         service.report_layout();
@@ -105,6 +115,14 @@ impl Service {
 
     /// Waits until it is known which keys may be dirty.
     pub(crate) async fn wait_for_layout(&self) -> Result<(), Error> {
+        self.wait_for_layout_while(|| self.local.is_layout_stale()).await
+    }
+
+    /// Waits until the layout is known, and then for as long as it is too old for the caller.
+    pub(crate) async fn wait_for_layout_while(
+        &self,
+        is_too_old: impl Fn() -> bool,
+    ) -> Result<(), Error> {
         let started = self.local.now();
         loop {
             let (view, waited) = (self.local.view(), self.local.now().since(started));
@@ -112,11 +130,17 @@ impl Service {
                 _ if self.is_layout_wrong() => {
                     return Err(Error::Unavailable(LAYOUT_MISSING.to_owned()));
                 }
-                true if waited >= STALE_WAIT_MAX || !self.local.is_layout_stale() => return Ok(()),
-                false if waited >= WAIT_MAX => {
-                    return Err(Error::Unavailable(status::problem(&view).unwrap_or_default()));
+                true if !is_too_old() => return Ok(()),
+                true if waited >= STALE_WAIT_MAX && self.local.layout_time_left().is_some() => {
+                    return Err(Error::Unavailable(LAYOUT_UNCONFIRMED.to_owned()));
                 }
-                _ => self.local.next_view(STALE_WAIT_MAX / 20).await,
+                _ if waited >= WAIT_MAX => {
+                    let problem = status::problem(&view);
+                    return Err(Error::Unavailable(
+                        problem.unwrap_or(LAYOUT_UNCONFIRMED.to_owned()),
+                    ));
+                }
+                _ => self.local.next_view(LAYOUT_POLL_INTERVAL).await,
             }
         }
     }
@@ -294,10 +318,7 @@ impl LogUser for Service {
         let is_takeover_due = partitions.any(|log| view.directory.awaits_takeover(log));
         self.gates.borrow().values().for_each(|gate| gate.set_yielding(is_takeover_due));
         if is_new_layout {
-            let policies = view.layout.policies.iter();
-            self.shard.set_strict_prefixes(
-                policies.map(|it| (it.bucket.clone(), it.prefix.clone())).collect(),
-            );
+            self.set_strict_prefixes();
         }
     }
 

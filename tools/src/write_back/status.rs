@@ -99,6 +99,7 @@ fn redundancy_text(page: &Value) -> String {
         (list(&page["unavailable_partitions"]).count() as u64, "unavailable partition"),
         (list(&page["degraded_partitions"]).count() as u64, "degraded partition"),
         (number(&page["backlog"]["degraded_blobs"]), "degraded object"),
+        (list(&page["broken_links"]).count() as u64, "broken link"),
         (list(&page["logs"]).filter(|it| it["state"] != "ok").count() as u64, "impaired log"),
     ];
     let found = counts.iter().filter(|(count, _)| *count > 0);
@@ -206,6 +207,20 @@ pub(crate) fn problems(page: &Value) -> Vec<Finding> {
             "Remove the reason that `nilas write-back status` shows, or give up a write with \
              `nilas write-back discard`.",
         );
+    }
+    for link in list(&page["broken_links"]) {
+        let (from, to) = (text(&link["from"]), text(&link["to"]));
+        let (cause, consequence) = match &link["via"] {
+            Value::Null => (
+                format!("Member {from} cannot reach {to}."),
+                "The two treat each other as dead, so one of them holds no logs.",
+            ),
+            via => (
+                format!("Member {from} reaches {to} only through {}.", text(via)),
+                "Requests are slower, and depend on the member that forwards them.",
+            ),
+        };
+        add(cause, consequence, "Check the network, the firewalls and cluster.advertise of both.");
     }
     for node in nodes_in_state(page, "failed") {
         add(

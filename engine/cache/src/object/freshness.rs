@@ -316,7 +316,9 @@ impl FreshnessJudge {
     /// Whether the object is revalidated for every read unless it is immutable.
     pub fn is_strict(&self, name: NameRef<'_>) -> bool {
         let mut prefixes = self.strict_prefixes.iter();
-        prefixes.any(|(bucket, prefix)| bucket == name.bucket && name.key.starts_with(prefix))
+        prefixes.any(|(bucket, prefix)| {
+            (bucket == name.bucket || bucket.is_empty()) && name.key.starts_with(prefix)
+        })
     }
 
     /// Replaces the strict buckets and prefixes. Returns whether any is new.

@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use super::expiring::WriterTime;
 use super::{SendError, Target};
 use crate::Local;
+use crate::upkeep::LinkHealth;
 
 /// Precedes the encoded [`Envelope`].
 const VERSION: u8 = 2;
@@ -44,6 +45,10 @@ pub(crate) enum Request {
     Time(StreamId),
     /// To a writer: a call that is void unless it arrives soon after that time. [`Response::Bytes`].
     CallSoon(StreamId, WriterTime, Payload),
+    /// To any node: an envelope of either version for another member, which has `limit` for it. [`Response::Bytes`].
+    Forward { to: String, envelope: Payload, limit: Duration },
+    /// To any node: the content of the newest layout object that it knows. [`Response::Bytes`].
+    Layout,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -78,6 +83,10 @@ pub(crate) struct Copy {
 pub(crate) struct Health {
     /// The logs of which its store may have lost acknowledged records.
     pub(crate) doubted: Vec<StreamId>,
+    /// The members that it does not reach directly.
+    pub(crate) links: LinkHealth,
+    /// How long ago it confirmed that no member knew a newer layout than the one in its report.
+    pub(crate) layout_age: Option<Duration>,
 }
 
 impl Envelope {
@@ -111,9 +120,13 @@ impl Local {
         request: Request,
         limit: Duration,
     ) -> Result<Response, SendError> {
+        self.exchange(name, self.envelope_v2(store, request), limit).await
+    }
+
+    pub(super) fn envelope_v2(&self, store: Option<StoreId>, request: Request) -> Bytes {
         let (cluster, revision) = (self.node.superblock.cluster, self.view().layout.revision);
         let envelope = wire::encode(&Envelope { cluster, store, revision, request });
-        self.exchange(name, Bytes::from([&[VERSION], &envelope[..]].concat()), limit).await
+        Bytes::from([&[VERSION], &envelope[..]].concat())
     }
 
     pub(super) async fn receive_v2(
@@ -129,7 +142,14 @@ impl Local {
             return Err(SendError::Refused(Refusal::Unavailable));
         }
         match request {
-            Request::Hello => Ok(Response::Report(self.node.report(), self.node.health())),
+            Request::Hello => {
+                let health = Health { layout_age: self.layout_age(), ..self.node.health() };
+                Ok(Response::Report(self.node.report(), health))
+            }
+            Request::Forward { to, envelope: Payload(envelope), limit } => {
+                Ok(Response::Bytes(Payload(self.forward(&to, envelope, limit).await)))
+            }
+            Request::Layout => Ok(Response::Bytes(Payload(self.node.document().encode().into()))),
             Request::Call(stream, Payload(call)) => {
                 let calling = move |local: Rc<Local>| local.call_user(stream, call);
                 Ok(Response::Bytes(Payload(self.run_at(Target::Writer(stream), calling).await?)))

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use http::header::{CONTENT_TYPE, ETAG, IF_MATCH, IF_NONE_MATCH};
 use http::{HeaderMap, HeaderValue, Method};
+use nilas_base::Monotonic;
 use nilas_cache::object::identity::NameRef;
 use nilas_cache::source::object_request;
 use nilas_ec::layout::{Document, FORMAT_VERSION, Guards, Layout};
@@ -36,10 +37,13 @@ pub struct LayoutError(String);
 /// The first shard's state of the layout.
 #[derive(Default)]
 pub(crate) struct LayoutKeeper {
-    /// The ETag of the layout in the view; `None` if there is no object. Locked during reads and changes.
+    /// The ETag that the origin last gave; `None` if there is no object. Locked during reads and changes. If the view has
+    /// a newer layout from a member, a change fails its condition and reads the object again.
     etag: Mutex<Option<HeaderValue>>,
     /// The ID and revision of the newest layout ever seen, and whether it had logs. `None` until the store is recovered.
     newest: Cell<Option<(u64, u64, bool)>>,
+    /// When the last read began that has confirmed the layout.
+    pub(super) read_at: Cell<Option<Monotonic>>,
 }
 
 impl LayoutKeeper {
@@ -57,8 +61,9 @@ pub(super) async fn watch(local: Rc<Local>) {
     let stored = local.lanes.borrow().get(&0).and_then(|lane| lane.stored_layout.clone());
     local.keeper.newest.set(Some(stored.and_then(|it| wire::decode(&it)).unwrap_or_default()));
     loop {
-        let interval =
-            if local.read_layout().await.is_ok() { READ_INTERVAL } else { RETRY_INTERVAL };
+        let due = local.now().after(READ_INTERVAL);
+        let is_read = local.read_layout().await.is_ok();
+        let interval = if is_read { due.since(local.now()) } else { RETRY_INTERVAL };
         reactor.sleep(READ_INTERVAL_MIN).await;
         let _ = reactor.timeout(interval, local.node.read_layout.notified()).await;
     }
@@ -134,7 +139,6 @@ impl Local {
         // Peers report only revisions that the origin had before.
         let (started, reported) = (self.now(), self.node.peer_revision.get());
         let fetched = self.fetch_layout().await;
-        self.node.layout_read_at.set(started.0);
         let view = self.node.view();
         let (found, new_etag) = match fetched {
             Ok(fetched) => fetched,
@@ -146,13 +150,16 @@ impl Local {
                 return Err(LayoutError(problem));
             }
         };
+        let is_readable = found.is_ok();
         let (flaw, is_harmless) = match found {
             Ok(found)
                 if found.layout.revision >= revision.max(reported)
                     && (found.layout.id == id || revision == 0) =>
             {
                 *etag = new_etag;
-                return Ok(self.accept(found));
+                let layout = self.accept(found);
+                self.note_read(started);
+                return Ok(layout);
             }
             Ok(found) if found.layout.revision == 0 => ("has disappeared".to_owned(), true),
             Ok(found) => {
@@ -174,7 +181,25 @@ impl Local {
         }
         let is_unused = is_harmless && !had_logs && reported <= revision;
         self.note_problem(&problem, is_unused || !view.layout.logs.is_empty());
+        // No member can activate a policy in a layout that has disappeared or gone back.
+        if is_readable && reported <= revision {
+            self.note_read(started);
+        }
         Err(LayoutError(problem))
+    }
+
+    fn note_read(&self, started: Monotonic) {
+        self.keeper.read_at.set(Some(started));
+        self.confirm_layout(started);
+    }
+
+    /// Takes a newer layout object from a member, which has it from the origin. Only for the first shard.
+    pub(super) fn adopt_layout(&self, object: &[u8]) {
+        let (view, Ok(found)) = (self.node.view(), Document::decode(object)) else { return };
+        let is_same_layout = found.layout.id == view.layout.id || view.layout.revision == 0;
+        if is_same_layout && view.is_known && view.problem.is_none() {
+            self.accept(found);
+        }
     }
 
     fn note_problem(&self, problem: &str, is_known: bool) {
@@ -193,7 +218,8 @@ impl Local {
 
     fn accept(&self, document: Document) -> Arc<Layout> {
         let (view, layout) = (self.node.view(), Arc::clone(&document.layout));
-        if view.is_known && view.problem.is_none() && view.layout.revision == layout.revision {
+        // A member may have supplied a newer one while the origin was responding.
+        if view.is_known && view.problem.is_none() && view.layout.revision >= layout.revision {
             return Arc::clone(&view.layout);
         }
         if view.problem.is_some() {

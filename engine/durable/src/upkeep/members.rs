@@ -1,84 +1,206 @@
-//! Keeps the directory of the live members' stores. While the layout has logs, each member is asked for its report every
-//! second, which also tells it this node's layout revision.
+//! Keeps the directory of the live members' stores, and the routes to them. Each member is asked for its report every
+//! second, which also tells it this node's layout revision. That is done while the layout has logs, and while this node
+//! cannot read it.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Ref, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
 use nilas_base::Monotonic;
 use nilas_cache::cluster::LiveMember;
-use nilas_ec::message::{Refusal, Report, Request, Response};
+use nilas_ec::layout::Layout;
 use nilas_ec::placement::{Directory, Heard, Node};
 
-use crate::transport::{SendError, v2};
+use super::confirm::Confirmer;
+use super::contact::{self, Contact};
+use super::isolation::Situation;
+use super::links::{LinkHealth, Links};
+use crate::transport::route::Routes;
 use crate::{Local, View};
 
 const TICK: Duration = Duration::from_millis(100);
-const HELLO_INTERVAL: Duration = Duration::from_secs(1);
-/// How long after its last report a member counts as responsive, and how long it has for one.
-const RESPONSIVE_TIME: Duration = Duration::from_secs(3);
+/// A longer time between two ticks was a pause of this process, for which no member is to blame.
+const TICK_MAX: Duration = Duration::from_millis(500);
+/// How long a dead member is remembered, unless it owns a log.
+const DEAD_KEPT_TIME: Duration = Duration::from_secs(60);
 
-/// What is known of one incarnation of a member.
-struct Contact {
-    heard: RefCell<Heard>,
-    heard_at: Cell<Monotonic>,
-    /// When it is asked next, unless the layout changes; `None` while it is being asked.
-    due: Cell<Option<Monotonic>>,
-    told_revision: Cell<u64>,
+struct Watcher {
+    local: Rc<Local>,
+    /// The other members, by name.
+    contacts: BTreeMap<String, Rc<RefCell<Contact>>>,
+    confirmer: Confirmer,
+    /// What the shards were last given.
+    routes: Routes,
+    ticked_at: Monotonic,
+    has_logged_isolation: bool,
 }
 
 pub(super) async fn watch(local: Rc<Local>) {
-    let mut contacts: BTreeMap<u64, Rc<Contact>> = BTreeMap::new();
+    let mut watcher = Watcher {
+        local: Rc::clone(&local),
+        contacts: BTreeMap::new(),
+        confirmer: Confirmer::default(),
+        routes: Routes::new(),
+        ticked_at: local.now(),
+        has_logged_isolation: false,
+    };
     loop {
+        watcher.tick();
+        local.shard.reactor.sleep(TICK).await;
+    }
+}
+
+impl Watcher {
+    fn tick(&mut self) {
+        let local = Rc::clone(&self.local);
         let (members, view, now) = (live_members(&local), local.node.view(), local.now());
-        contacts.retain(|incarnation, _| members.iter().any(|it| it.incarnation == *incarnation));
-        let mut nodes = Vec::new();
-        for LiveMember { name, incarnation, is_self, is_draining } in members {
-            let contact = contacts.entry(incarnation).or_insert_with(|| {
-                let (heard, due) = (RefCell::new(Heard::Nothing), Cell::new(Some(now)));
-                Rc::new(Contact {
-                    heard,
-                    heard_at: Cell::new(now),
-                    due,
-                    told_revision: Cell::new(0),
-                })
-            });
-            let is_new = contact.told_revision.get() != view.layout.revision;
-            let is_due = contact.due.get().is_some_and(|due| due <= now || is_new);
-            if is_self && local.node.is_recovered() {
-                let health = local.node.health();
-                local.node.healths().insert(local.node.superblock.store, health);
-                contact.heard.replace(Heard::Report(local.node.report()));
-                contact.heard_at.set(now);
-            } else if !is_self
-                && is_due
-                && (!view.layout.logs.is_empty() || (is_new && contact.told_revision.get() > 0))
-            {
-                contact.due.set(None);
-                contact.told_revision.set(view.layout.revision);
-                local.shard.spawn(greet(Rc::clone(&local), name.clone(), Rc::clone(contact)));
-            }
-            if !is_self && view.layout.logs.is_empty() {
-                // Nobody is asked now, so the first takeover must wait for new reports.
-                contact.heard.replace(Heard::Nothing);
-                contact.heard_at.set(now);
-            }
-            let is_responsive = now.since(contact.heard_at.get()) < RESPONSIVE_TIME;
-            nodes.push(Node {
-                name,
-                is_self,
-                is_draining,
-                is_responsive,
-                heard: *contact.heard.borrow(),
-            });
+        self.follow_gossip(&members, &view.layout);
+        self.greet(&view.layout);
+        self.publish_routes();
+
+        let shared: Vec<_> = self.contacts.values().cloned().collect();
+        let contacts: Vec<_> = shared.iter().map(|contact| contact.borrow()).collect();
+        self.confirmer.tick(&local, &view, &contacts);
+        let own = LinkHealth::of(local.member_name(), &contacts, now);
+        let directory = self.directory(members, &own);
+        self.publish_links(own, &view, &directory, &contacts);
+        if local.node.is_recovered() {
+            let health = local.node.health();
+            local.node.healths().insert(local.node.superblock.store, health);
         }
-        let directory = Directory { nodes };
         if directory != view.directory {
             local.node.healths().retain(|store, _| directory.find(*store).is_some());
             local.node.publish(View { directory, ..(*view).clone() });
         }
-        local.shard.reactor.sleep(TICK).await;
+    }
+
+    fn follow_gossip(&mut self, members: &[LiveMember], layout: &Layout) {
+        let now = self.local.now();
+        let elapsed = now.since(std::mem::replace(&mut self.ticked_at, now)).min(TICK_MAX);
+        for member in members.iter().filter(|member| !member.is_self) {
+            let known = self.contacts.get(&member.name);
+            if known.is_none_or(|it| it.borrow().member.incarnation != member.incarnation) {
+                let contact = Rc::new(RefCell::new(Contact::new(member.clone(), now)));
+                self.contacts.insert(member.name.clone(), contact);
+            }
+        }
+        self.contacts.retain(|name, contact| {
+            let contact = &mut *contact.borrow_mut();
+            contact.follow(members.iter().find(|member| member.name == *name), now);
+            contact.add_silence(elapsed);
+            if contact.is_live && layout.logs.is_empty() {
+                // It may not be asked now, so the first takeover must wait for a new report.
+                contact.await_new_report(now);
+            }
+            if contact.is_responsive(now) {
+                contact.revision_when_responsive = layout.revision;
+            }
+            let mut terms = layout.logs.values().filter_map(|log| log.active.as_ref());
+            contact.is_live
+                || now.since(contact.heard_at) < DEAD_KEPT_TIME
+                || terms.any(|term| term.owner.node == *name)
+        });
+    }
+
+    fn greet(&self, layout: &Layout) {
+        let (local, now) = (&self.local, self.local.now());
+        let is_regular = !layout.logs.is_empty() || local.is_layout_read_overdue();
+        for (name, contact) in self.contacts.iter().filter(|(_, it)| it.borrow().is_live) {
+            if contact.borrow_mut().start_direct(layout.revision, is_regular, now) {
+                local.shard.spawn(contact::greet_directly(Rc::clone(local), Rc::clone(contact)));
+            }
+            if !is_regular {
+                contact.borrow_mut().via = None;
+            } else if contact.borrow().needs_forwarded(now) {
+                let others = self.contacts.iter();
+                let others = others.filter(|(_, other)| other.borrow().may_forward_to(name, now));
+                let others: Vec<String> = others.map(|(name, _)| name.clone()).collect();
+                if let Some(via) = contact.borrow_mut().start_forwarded(&others, now) {
+                    let greeting = contact::greet_via(Rc::clone(local), Rc::clone(contact), via);
+                    local.shard.spawn(greeting);
+                }
+            }
+        }
+    }
+
+    fn publish_routes(&mut self) {
+        let contacts = self.contacts.iter();
+        let routes: Routes = contacts
+            .filter_map(|(name, it)| Some((name.clone(), it.borrow().via.clone()?)))
+            .collect();
+        if routes != self.routes {
+            self.routes.clone_from(&routes);
+            self.local.node.on_each_shard(move |local| drop(local.routes.replace(routes)));
+        }
+    }
+
+    fn directory(&self, members: Vec<LiveMember>, own: &LinkHealth) -> Directory {
+        let (node, now) = (&self.local.node, self.local.now());
+        let nodes = members.into_iter().filter_map(|member| {
+            let LiveMember { name, is_self, is_draining, .. } = member;
+            if is_self {
+                let is_responsive = node.is_recovered();
+                let heard =
+                    if is_responsive { Heard::Report(node.report()) } else { Heard::Nothing };
+                let is_draining = is_draining || own.yields_to.is_some();
+                return Some(Node { name, is_self, is_draining, is_responsive, heard });
+            }
+            let contact = self.contacts.get(&name)?.borrow();
+            let is_sidelined = contact.links().is_some_and(|links| links.yields_to.is_some());
+            contact.is_present().then(|| Node {
+                name,
+                is_self,
+                is_draining: is_draining || is_sidelined,
+                is_responsive: contact.is_responsive(now),
+                heard: contact.heard,
+            })
+        });
+        Directory { nodes: nodes.collect() }
+    }
+
+    fn publish_links(
+        &mut self,
+        own: LinkHealth,
+        view: &View,
+        directory: &Directory,
+        contacts: &[Ref<'_, Contact>],
+    ) {
+        let (local, now) = (&self.local, self.local.now());
+        let Some(cluster) = local.shard.cluster.as_ref().filter(|_| view.is_known) else { return };
+        let mut broken: Vec<_> = own.broken(local.member_name()).collect();
+        for contact in contacts.iter().filter(|it| it.is_live && it.is_responsive(now)) {
+            let links = contact.links().filter(|_| !view.layout.logs.is_empty());
+            broken.extend(links.into_iter().flat_map(|links| links.broken(&contact.member.name)));
+        }
+        let absent = contacts.iter().filter(|it| it.is_live && !it.is_present()).count();
+        let out_of_reach = self.confirmer.missing_count() + absent;
+        // Gossip also revives members that this node cannot dial.
+        let mut reached = directory.clone();
+        reached.nodes.retain(|node| {
+            !contacts.iter().any(|it| it.was_revived && it.member.name == node.name)
+        });
+        let situation = Situation {
+            layout: &view.layout,
+            directory: &reached,
+            contacts,
+            first_revision: local
+                .node
+                .first_revision
+                .get()
+                .copied()
+                .unwrap_or(view.layout.revision),
+            yields_to: own.yields_to.as_deref(),
+            unconfirmed_by: if local.is_layout_stale() { out_of_reach } else { 0 },
+        };
+        let isolation = situation.isolation();
+        // A node that has just started has yet to find the members.
+        let lasting = isolation.as_ref().filter(|_| cluster.shared.is_ready());
+        if let Some(reason) = lasting.filter(|_| !self.has_logged_isolation) {
+            tracing::warn!("this member is cut off, and fails /readyz: {reason}");
+        }
+        self.has_logged_isolation = lasting.is_some();
+        *local.node.links() = Links { own, broken, isolation };
     }
 }
 
@@ -87,44 +209,21 @@ impl Local {
     pub fn member_count(&self) -> usize {
         live_members(self).len()
     }
+
+    /// This node's name among the members.
+    pub(super) fn member_name(&self) -> &str {
+        self.shard.cluster.as_ref().map_or("local", |cluster| &cluster.shared.settings.name)
+    }
 }
 
 fn live_members(local: &Local) -> Vec<LiveMember> {
     match &local.shard.cluster {
         Some(cluster) => cluster.shared.live_members(),
         None => vec![LiveMember {
-            name: "local".to_owned(),
+            name: local.member_name().to_owned(),
             incarnation: 0,
             is_self: true,
             is_draining: false,
         }],
-    }
-}
-
-async fn greet(local: Rc<Local>, name: String, contact: Rc<Contact>) {
-    let heard = match ask_for_report(&local, &name).await {
-        Ok((report, health)) => {
-            local.node.healths().insert(report.store, health);
-            local.node.note_peer_revision(report.revision, local.node.view().layout.revision);
-            Heard::Report(report)
-        }
-        Err(SendError::Refused(Refusal::Incompatible)) => Heard::NotConfigured,
-        _ => return contact.due.set(Some(local.now().after(HELLO_INTERVAL / 4))),
-    };
-    contact.heard.replace(heard);
-    contact.heard_at.set(local.now());
-    contact.due.set(Some(local.now().after(HELLO_INTERVAL)));
-}
-
-async fn ask_for_report(local: &Local, name: &str) -> Result<(Report, v2::Health), SendError> {
-    match local.send_v2_to_member(name, None, v2::Request::Hello, RESPONSIVE_TIME).await {
-        Ok(v2::Response::Report(report, health)) => return Ok((report, health)),
-        Err(SendError::Refused(Refusal::Incompatible)) => {}
-        Ok(_) => return Err(SendError::Lost),
-        Err(error) => return Err(error),
-    }
-    match local.send_to_member(name, None, Request::Hello, RESPONSIVE_TIME).await? {
-        Response::Report(report) => Ok((report, v2::Health::default())),
-        _ => Err(SendError::Lost),
     }
 }

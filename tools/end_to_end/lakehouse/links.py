@@ -1,0 +1,121 @@
+"""A write-back cluster in which single links can be broken, without root.
+
+Each peer port and the origin are behind a TCP proxy, which finds the node that has opened a connection in `/proc`.
+"""
+
+import contextlib
+import os
+import pathlib
+import socket
+import threading
+from collections.abc import Callable, Iterator
+from typing import Any
+
+from .cluster import Member
+from .endpoint import Endpoint
+from .process import free_ports
+from .write_back import WriteBackCluster
+
+ORIGIN = "origin"
+
+
+class Proxy:
+    """Passes connections on to `target_port`, and closes those for whose client port `is_cut` is true."""
+
+    def __init__(self, target_port: int, is_cut: Callable[[int], bool]) -> None:
+        self._target_port, self._is_cut = target_port, is_cut
+        self._listener = socket.create_server(("127.0.0.1", 0))
+        self.port = self._listener.getsockname()[1]
+        threading.Thread(target=self._accept, daemon=True).start()
+
+    def stop(self) -> None:
+        self._listener.shutdown(socket.SHUT_RDWR)
+        self._listener.close()
+
+    def _accept(self) -> None:
+        with contextlib.suppress(OSError):
+            while True:
+                client, (_, client_port) = self._listener.accept()
+                threading.Thread(target=self._serve, args=(client, client_port), daemon=True).start()
+
+    def _serve(self, client: socket.socket, client_port: int) -> None:
+        with contextlib.suppress(OSError), client, socket.create_connection(("127.0.0.1", self._target_port)) as server:
+            responses = threading.Thread(target=self._pass_on, args=(server, client, client_port), daemon=True)
+            responses.start()
+            self._pass_on(client, server, client_port)
+            responses.join()
+
+    def _pass_on(self, source: socket.socket, sink: socket.socket, client_port: int) -> None:
+        with contextlib.suppress(OSError):
+            sink.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            while (data := source.recv(1 << 16)) and not self._is_cut(client_port):
+                sink.sendall(data)
+        with contextlib.suppress(OSError):
+            sink.shutdown(socket.SHUT_RDWR)
+
+
+class LinkedCluster(WriteBackCluster):
+    """with cluster.broken(("a", "b"), ("a", ORIGIN)):
+    ...  # Connections that a opens to b or to the origin fail. Those that b opens to a work.
+    """
+
+    def __init__(self, origin: Endpoint, folder: pathlib.Path, keys: dict | None = None, **options: Any) -> None:
+        super().__init__(origin, folder, keys, **options)
+        self._cut: set[tuple[str, str]] = set()
+        self._dialers: dict[tuple[str, int], str | None] = {}
+        self._proxies: list[Proxy] = []
+        self._seed: str | None = None
+        self.origin = Endpoint(self._front(ORIGIN, self.origin.port), origin.access_key, origin.secret_key)
+
+    def start(self, name: str, keys: dict | None = None, peer_port: int | None = None, **options: Any) -> Member:
+        peer_port = peer_port or free_ports(1)[0]
+        address = f"127.0.0.1:{self._front(name, peer_port)}"
+        self._seed = self._seed or address
+        return super().start(
+            name, {"cluster.advertise": address, "cluster.seeds": [self._seed]} | (keys or {}), peer_port, **options
+        )
+
+    @contextlib.contextmanager
+    def broken(self, *links: tuple[str, str]) -> Iterator[None]:
+        """Inside the block, the first node of each pair cannot use its connections to the second."""
+        self._dialers, self._cut = {}, set(links)
+        try:
+            yield
+        finally:
+            self._cut = set()
+
+    def stop(self) -> None:
+        try:
+            super().stop()
+        finally:
+            for proxy in self._proxies:
+                proxy.stop()
+
+    def _front(self, name: str, port: int) -> int:
+        def is_cut(client_port: int) -> bool:
+            if not any(target == name for _, target in self._cut):
+                return False
+            dialers = self._dialers
+            if (name, client_port) not in dialers:
+                dialers[name, client_port] = self._dialer(client_port, proxy.port)
+            return (dialers[name, client_port], name) in self._cut
+
+        proxy = Proxy(port, is_cut)
+        self._proxies.append(proxy)
+        return int(proxy.port)
+
+    def _dialer(self, client_port: int, proxy_port: int) -> str | None:
+        ends = [f"0100007F:{port:04X}" for port in (client_port, proxy_port)]
+        rows = map(str.split, pathlib.Path("/proc/net/tcp").read_text().splitlines())
+        sockets = {f"socket:[{row[9]}]" for row in rows if row[1:3] == ends}
+        for name, node in list(self.members.items()):
+            for descriptor in pathlib.Path(f"/proc/{node.pid}/fd").glob("*"):
+                with contextlib.suppress(OSError):
+                    if os.readlink(descriptor) in sockets:
+                        return name
+        return None
+
+
+def both_ways(name: str, *others: str) -> list[tuple[str, str]]:
+    """The links between one node and some others."""
+    return [link for other in others for link in ((name, other), (other, name))]
