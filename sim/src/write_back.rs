@@ -14,6 +14,7 @@ mod linearizability;
 mod origin;
 pub mod retirement;
 mod scenario;
+mod short_term;
 pub mod slowness;
 mod store;
 mod xml;
@@ -24,6 +25,7 @@ use std::time::Duration;
 
 use http::{HeaderMap, HeaderValue};
 use nilas_base::{Monotonic, Rng};
+use nilas_ec::layout::{Layout, PolicyState};
 use nilas_shards::SimulatedWorld;
 use nilas_write_back::{Status, WriteBack};
 
@@ -37,6 +39,7 @@ use crate::mistake::Mistake;
 use crate::run::Outcome;
 use bucket::{Bucket, Object};
 use client::Client;
+use coverage::FaultCount;
 pub use coverage::{Count, Coverage};
 use history::{Arrival, Content, History, Role};
 use linearizability::Test;
@@ -45,6 +48,8 @@ use store::Stores;
 
 const LAYOUT_KEY: &str = "nilas/layout";
 const POLICY_PREFIX: &str = "w/";
+/// In the names of the objects with which `enable` tests the origin.
+const PROBE_MARK: &str = "nilas-probe";
 /// Some need care in URLs and XML. Two share a folder, which their deletion empties.
 const MUTABLE_NAMES: [&str; 4] = ["w/d/a", "w/b", "w/d/c+ &é", "w/d-e"];
 const DATA_KEYS: usize = 4;
@@ -89,7 +94,13 @@ struct Model {
     scenario: Scenario,
     history: RefCell<History>,
     bucket: RefCell<Bucket>,
+    /// What the origin has.
+    layout: RefCell<Layout>,
+    /// Whether the run has enabled a policy, so that clients may write its keys.
+    has_policy: Cell<bool>,
     has_origin_faults: Cell<bool>,
+    /// Whether an operator runs `accept-loss`. All nodes keep running and the origin works meanwhile.
+    is_accepting_loss: Cell<bool>,
     /// When the last request that is held up at the origin goes on.
     last_delay_end: Cell<Monotonic>,
     /// Periods in progress during which the origin throttles written-back versions, which keeps them dirty.
@@ -113,6 +124,24 @@ impl Model {
         self.coverage.borrow_mut().count(what, number);
     }
 
+    fn count_fault(&self, what: FaultCount) {
+        self.coverage.borrow_mut().count_fault(what);
+    }
+
+    fn origin_may_fail(&self) -> bool {
+        self.has_origin_faults.get() && !self.is_accepting_loss.get()
+    }
+
+    /// Called when the origin has stored a layout.
+    fn note_layout(&self, layout: Layout) {
+        let (history, now) = (&mut *self.history.borrow_mut(), self.scene.now());
+        if has_active_policy(&layout) && !has_active_policy(&self.layout.borrow()) {
+            history.activations.push(now);
+        }
+        history.short_terms.note_layout(&layout, &history.keys, now);
+        self.layout.replace(layout);
+    }
+
     /// Returns whether a fault has waited for this event.
     fn happen(&self, event: Event, process: ProcessId, key: Option<usize>) -> bool {
         let is_awaited = self.awaited.get() == Some((event, None));
@@ -122,6 +151,10 @@ impl Model {
         }
         is_awaited
     }
+}
+
+fn has_active_policy(layout: &Layout) -> bool {
+    layout.policies.iter().any(|policy| policy.state == PolicyState::Active)
 }
 
 /// Calls a node that is not paused, and lets time pass until it responds.
@@ -177,7 +210,10 @@ impl Simulation {
             scenario,
             history: RefCell::new(history),
             bucket: RefCell::default(),
+            layout: RefCell::default(),
+            has_policy: Cell::new(false),
             has_origin_faults: Cell::new(false),
+            is_accepting_loss: Cell::new(false),
             last_delay_end: Cell::new(Monotonic(0)),
             throttles: Cell::new(0),
             awaited: Cell::new(None),
@@ -206,6 +242,13 @@ impl Simulation {
         model.has_origin_faults.set(true);
         model.chases_left.set(CHASES_MAX);
         let end = self.start_clients(model.scene.scenario.duration);
+        if model.scenario.switches_policy {
+            let rng = Rng::from_seed(self.run.rng.next_u64());
+            model.scene.spawn(fault::operator::switch_policy(Rc::clone(&model), rng, end));
+        }
+        if model.scenario.is_planned {
+            model.scene.reactor.spawn(fault::operator::watch_attempts(Rc::clone(&model)));
+        }
         Faults::inject(&mut self.run, end, &|faults| fault::begin(faults, &stores))?;
         model.has_origin_faults.set(false);
         model.chases_left.set(0);
@@ -213,6 +256,10 @@ impl Simulation {
         self.run.wait_until(AGREEMENT_TIME_MAX, Run::check_agreement)?;
         self.run.wait_until(FINISH_TIME_MAX, Run::check_clients_done)?;
         self.read_everything()?;
+        if model.scenario.switches_policy {
+            // An `enable` that has failed may still take effect.
+            self.run.pass(model.last_delay_end.get().since(model.scene.now()))?;
+        }
         self.drain()?;
         self.read_everything()?;
         self.run.pass(model.last_delay_end.get().since(model.scene.now()))?;
@@ -239,6 +286,7 @@ impl Simulation {
 
     fn enable(&mut self) -> Result<(), String> {
         let Scenario { tolerate, geometry, .. } = self.model.scenario;
+        self.model.has_policy.set(true);
         self.run.wait_until(AGREEMENT_TIME_MAX, Run::check_agreement)?;
         self.run.wait_until(AGREEMENT_TIME_MAX, |run| run.check_each(store::check_ready))?;
         call(&self.run, async move |node| {
@@ -292,6 +340,10 @@ impl Simulation {
             let write = object.and_then(|object| history::write_ids(&object.headers).pop());
             let period = Period { start: now, end: now };
             history.add_read(key, period, write.map_or(Test::Absent, Test::Write));
+        }
+        if self.model.scenario.switches_policy {
+            // A node that fails during `enable` cannot delete them.
+            objects.retain(|name, _| !name.contains(PROBE_MARK));
         }
         let stray = objects.into_keys().find(|name| name != LAYOUT_KEY);
         stray.map_or(Ok(()), |name| Err(format!("{name} is left in the bucket")))

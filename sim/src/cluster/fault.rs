@@ -1,6 +1,7 @@
 //! The faults of a cluster run: partitions, pauses, resets, crashes, restarts, joins, drains, shutdowns and origin
 //! outages. Each is recorded in the timeline, and each has ended when [`Faults::inject`] returns.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
@@ -19,6 +20,8 @@ const LENGTHS_MS_MAX: [u64; 4] = [400, 4000, 9000, 14_000];
 /// How long a node that shuts down waits for its clients.
 const SHUTDOWN_TIME_MAX: Duration = Duration::from_secs(3);
 const SHUTDOWN_POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// How often the start of a machine that is kept down is tried again.
+const START_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// What is due at some time.
 pub enum Step {
@@ -30,8 +33,10 @@ pub enum Step {
     Continue(Rc<Process>),
     Start(usize),
     Shutdown(Rc<Process>),
-    /// Leaves once the clients are done, and is killed at the deadline otherwise.
-    Leave(Rc<Process>, Monotonic),
+    /// Stops write-back once the clients are done, and is killed at the deadline otherwise.
+    AwaitClients(Rc<Process>, Monotonic),
+    /// Leaves once the flag says that write-back has stopped.
+    AwaitWriteBack(Rc<Process>, Rc<Cell<bool>>),
     /// Exits once the members know, or at the deadline.
     Exit(Rc<Process>, Monotonic),
     EndOutage,
@@ -52,6 +57,8 @@ pub struct Faults<'a> {
     /// How many partitions cut each route.
     cuts: BTreeMap<Route, usize>,
     addresses: usize,
+    /// Machines that may not start yet, once for each fault that says so.
+    kept_down: Vec<usize>,
 }
 
 impl Faults<'_> {
@@ -62,8 +69,16 @@ impl Faults<'_> {
         begin: &dyn Fn(&mut Faults<'_>),
     ) -> Result<(), String> {
         let scene = Rc::clone(&run.scene);
-        let (agenda, cuts, addresses) = (BTreeMap::new(), BTreeMap::new(), scene.scenario.nodes);
-        let mut faults = Faults { run, begin, end, agenda, steps: 0, cuts, addresses };
+        let mut faults = Faults {
+            run,
+            begin,
+            end,
+            agenda: BTreeMap::new(),
+            steps: 0,
+            cuts: BTreeMap::new(),
+            addresses: scene.scenario.nodes,
+            kept_down: Vec::new(),
+        };
         for machine in scene.scenario.first_nodes..scene.scenario.nodes {
             let delay = faults.draw_up_to(scene.scenario.duration);
             faults.schedule(delay, Step::Start(machine));
@@ -124,27 +139,71 @@ impl Faults<'_> {
                 self.run.scene.note(|| format!("{process} continues"));
                 process.host.set_paused(false);
             }
+            Step::Start(machine) if self.kept_down.contains(&machine) => {
+                self.schedule(START_POLL_INTERVAL, Step::Start(machine));
+            }
             Step::Start(machine) => self.start(machine),
-            Step::Shutdown(process) if !process.is_closed.replace(true) => {
-                self.run.scene.note(|| format!("{process} shuts down"));
-                process.cluster.begin_leaving();
-                self.take(Step::Leave(process, now.after(SHUTDOWN_TIME_MAX)));
+            Step::Shutdown(process) => self.shut_down(process),
+            Step::AwaitClients(process, _) if process.requests.get() == 0 => {
+                self.stop_write_back(process);
             }
-            Step::Shutdown(_) => {}
-            Step::Leave(process, _) if process.requests.get() == 0 => {
-                process.cluster.leave();
-                self.take(Step::Exit(process, now.after(PEER_TIMEOUT)));
+            Step::AwaitClients(process, deadline) if now < deadline => {
+                self.schedule(SHUTDOWN_POLL_INTERVAL, Step::AwaitClients(process, deadline));
             }
-            Step::Leave(process, deadline) if now < deadline => {
-                self.schedule(SHUTDOWN_POLL_INTERVAL, Step::Leave(process, deadline));
-            }
+            Step::AwaitWriteBack(process, has_stopped) if has_stopped.get() => self.leave(process),
+            step @ Step::AwaitWriteBack(..) => self.schedule(SHUTDOWN_POLL_INTERVAL, step),
             Step::Exit(process, deadline) if now < deadline && !process.cluster.has_left() => {
                 self.schedule(SHUTDOWN_POLL_INTERVAL, Step::Exit(process, deadline));
             }
-            Step::Leave(process, _) | Step::Exit(process, _) => self.stop(&process, End::Killed),
+            Step::AwaitClients(process, _) | Step::Exit(process, _) => {
+                self.stop(&process, End::Killed);
+            }
             Step::EndOutage => self.run.scene.origin_outages.update(|outages| outages - 1),
             Step::Other(step) => step(self),
         }
+    }
+
+    /// Begins a clean stop, in the order in which a server stops.
+    pub fn shut_down(&mut self, process: Rc<Process>) {
+        if process.is_closed.replace(true) {
+            return;
+        }
+        self.run.scene.note(|| format!("{process} shuts down"));
+        process.cluster.begin_leaving();
+        let deadline = self.run.scene.now().after(SHUTDOWN_TIME_MAX);
+        self.take(Step::AwaitClients(process, deadline));
+    }
+
+    fn stop_write_back(&mut self, process: Rc<Process>) {
+        let Some(write_back) = process.write_back.clone() else { return self.leave(process) };
+        let has_stopped = Rc::new(Cell::new(false));
+        let flag = Rc::clone(&has_stopped);
+        self.run.scene.reactor.spawn(async move {
+            drop(write_back);
+            flag.set(true);
+        });
+        self.schedule(SHUTDOWN_POLL_INTERVAL, Step::AwaitWriteBack(process, has_stopped));
+    }
+
+    fn leave(&mut self, process: Rc<Process>) {
+        process.cluster.leave();
+        let deadline = self.run.scene.now().after(PEER_TIMEOUT);
+        self.take(Step::Exit(process, deadline));
+    }
+
+    /// Postpones the next start of a machine until [`Faults::allow_start`].
+    pub fn keep_down(&mut self, machine: usize) {
+        self.kept_down.push(machine);
+    }
+
+    pub fn allow_start(&mut self, machine: usize) {
+        let index = self.kept_down.iter().position(|it| *it == machine);
+        self.kept_down.remove(index.expect("the machine is kept down"));
+    }
+
+    /// Whether all earlier faults have ended, and no node is yet to join. Only for the function that begins a fault.
+    pub fn is_idle(&self) -> bool {
+        self.agenda.is_empty()
     }
 
     pub fn begin_fault(&mut self) {
@@ -160,7 +219,7 @@ impl Faults<'_> {
             }
             (5 | 6, Some(process)) => self.stop(&process, End::Killed),
             (7, Some(process)) => self.stop(&process, End::PowerCut),
-            (8, Some(process)) => self.take(Step::Shutdown(process)),
+            (8, Some(process)) => self.shut_down(process),
             (9, Some(process)) if process.cluster.state() == MemberState::Active => {
                 scene.note(|| format!("{process} drains"));
                 process.cluster.drain();

@@ -85,10 +85,8 @@ pub fn run(seed: u64, mistake: Option<Mistake>, keeps_journal: bool) -> (Outcome
 }
 
 fn draw_scenario(rng: &mut Rng) -> Scenario {
-    let nodes = pick(rng, &[1, 1, 2, 3, 3, 3, 4]) as usize;
+    let nodes = pick(rng, &[1, 1, 2, 2, 2, 3, 3, 3, 3, 3, 3, 3, 4, 4, 5, 6]) as usize;
     let mut scenario = Scenario::draw_for(rng, nodes);
-    // Stores are lost only where the others can still form a quorum.
-    scenario.tolerate = scenario.tolerate.min(u8::from(nodes >= 3));
     (scenario.geometry, scenario.has_room, scenario.cluster.first_nodes) = (None, true, nodes);
     scenario.cluster.object_bytes_max = scenario.cluster.object_bytes_max.min(4000);
     let millis = |rng: &mut Rng, choices: &[u64]| Duration::from_millis(pick(rng, choices));

@@ -28,6 +28,9 @@ const SESSIONS_MAX: usize = 10;
 /// The longest pause before each write that follows a takeover.
 const CHASE_PAUSE_US_MAX: u64 = 400_000;
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// How often a client tries one write, and its pause between the tries.
+const WRITE_TRIES_MAX: usize = 5;
+const WRITE_RETRY_INTERVAL: Duration = Duration::from_millis(300);
 
 /// One session.
 pub struct Client {
@@ -82,6 +85,27 @@ impl Client {
             reader.node = Some(node.id);
             model.scene.spawn(async move { _ = reader.read(key).await });
         }
+    }
+
+    /// Writes a key through one node, and after a failure something else through any node. Reads it at `read_at`.
+    pub async fn write_with_retries(mut self, key: usize, first: ProcessId, read_at: Monotonic) {
+        let reactor = self.model.scene.reactor.clone();
+        self.node = Some(first);
+        for _ in 0..WRITE_TRIES_MAX {
+            let is_acknowledged = if self.rng.chance(1, 4) {
+                self.delete(key).await
+            } else {
+                let content = self.draw_content(key);
+                self.put(key, content).await
+            };
+            self.node = None;
+            if is_acknowledged {
+                break;
+            }
+            reactor.sleep(WRITE_RETRY_INTERVAL).await;
+        }
+        reactor.sleep_until(read_at).await;
+        self.read(key).await;
     }
 
     async fn session(mut self) {
@@ -151,8 +175,6 @@ impl Client {
         model.scene.note(described);
         let is_wrong = match &answer {
             None => !node.has_ended(&model.scene) && sent_bytes == ask.body_bytes,
-            // Concurrent uploads can fill the stores that each of them was placed on.
-            Some(_) if ask.method == "PUT" && !model.scenario.has_room => false,
             Some(answer) => answer.head.status >= 500 && !model.scenario.has_faults(),
         };
         if is_wrong {

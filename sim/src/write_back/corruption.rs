@@ -12,6 +12,7 @@ use nilas_engine::purge::{Purge, PurgeScope};
 use super::client::Client;
 use super::history::Content;
 use super::scenario::{CHUNK_BYTES, Scenario};
+use super::store::Damage;
 use super::{Count, Simulation, call, status};
 use crate::cluster::{FINISH_TIME_MAX, Run};
 use crate::key::BUCKET;
@@ -49,9 +50,11 @@ impl DirtyObject {
     /// Corrupts the fragments on some nodes.
     pub fn corrupt(&self, nodes: impl IntoIterator<Item = usize>) -> Result<(), String> {
         let Simulation { stores, run, .. } = &self.0;
-        nodes.into_iter().try_for_each(|node| match stores.corrupt_fragments(&run.world, node) {
-            0 => Err(format!("node {node} has no fragment")),
-            _ => Ok(()),
+        nodes.into_iter().try_for_each(|node| {
+            match stores.damage(&run.world, node, Damage::Chunks) {
+                0 => Err(format!("node {node} has no fragment")),
+                _ => Ok(()),
+            }
         })
     }
 

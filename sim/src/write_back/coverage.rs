@@ -21,14 +21,23 @@ pub enum Count {
     LateRequests,
     /// Stores that were wiped, failed or never came back.
     LostStores,
-    /// Stores whose fragments were corrupted.
+    /// Stores that were damaged.
     CorruptedStores,
     /// Stores that were wiped after their node had been drained.
     RetiredStores,
 }
 
-/// In the order of [`Count`].
-const NAMES: [&str; 9] = [
+/// Rare faults, which are only printed.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum FaultCount {
+    ShortTermLosses = Count::RetiredStores as isize + 1,
+    LateLinks,
+    AcceptLossCalls,
+    PolicySwitches,
+}
+
+/// In the order of [`Count`] and [`FaultCount`].
+const NAMES: [&str; 13] = [
     "PUTs written back",
     "multipart uploads written back",
     "PUTs relayed",
@@ -36,8 +45,12 @@ const NAMES: [&str; 9] = [
     "repairs",
     "late requests",
     "stores lost",
-    "corrupted",
+    "damaged",
     "retired",
+    "losses in a term with too few replicas",
+    "links that delivered late",
+    "calls of accept-loss",
+    "switches of the policy",
 ];
 
 /// The counts of one run or of many.
@@ -57,6 +70,10 @@ impl Coverage {
 
     pub(super) fn count(&mut self, what: Count, number: u64) {
         self.0[what as usize] += number;
+    }
+
+    pub(super) fn count_fault(&mut self, what: FaultCount) {
+        self.0[what as usize] += 1;
     }
 
     pub(super) fn add_node(&mut self, node: &WriteBack) {

@@ -1,14 +1,20 @@
-//! The faults of a write-back run, beside those of `cluster`. Some wait for the moment at which they do most harm.
-//! Stores are lost only within the tolerance: at most that many at once, and only while the cluster reports that
-//! nothing is left to repair. Every other fault may strike any number of nodes.
+//! The faults of a write-back run, beside those of `cluster`. They follow from the promise in `docs/WRITE_BACK.md`: any
+//! number of nodes may stop, crash, pause or be cut off, and up to the tolerance of stores may be lost or damaged at any
+//! time (`loss`). Closed connections still deliver (`link`), and an `operator` drains nodes, switches the policy and
+//! runs `accept-loss` where nothing is lost. Some faults wait for the moment at which they do most harm.
+
+mod link;
+mod loss;
+pub mod operator;
 
 use std::rc::Rc;
 use std::time::Duration;
 
-use nilas_base::Monotonic;
+use nilas_base::{Monotonic, Rng};
 
+use super::client::Client;
 use super::store::Stores;
-use super::{Count, Event, call, status};
+use super::{Event, status};
 use crate::cluster::fault::{Faults, Step};
 use crate::cluster::node::{End, Process};
 use crate::scenario::pick;
@@ -19,17 +25,27 @@ const AIM_TIME_MAX: Duration = Duration::from_secs(3);
 const LONG_FAULT_TIME: Duration = Duration::from_secs(9);
 /// The longest that most restarts take.
 const RESTART_TIME: Duration = Duration::from_millis(100);
-const RETIRE_POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// How long a drained node is waited for. The other nodes may be too few to take its place.
-const RETIRE_TIME_MAX: Duration = Duration::from_secs(12);
+/// How often a fault checks whether its next stage is due.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Draws a fault and begins it.
 pub fn begin(faults: &mut Faults<'_>, stores: &Rc<Stores>) {
-    match faults.run.rng.below(16) {
-        0..4 if lose_stores(faults, stores) => {}
-        0..5 => faults.begin_fault(),
-        5..7 => throttle(faults, stores),
-        7 => retire(faults, stores),
+    if stores.model.scenario.is_planned {
+        return operator::maintain(faults, stores);
+    }
+    if stores.model.is_accepting_loss.get() {
+        let machine = faults.run.rng.below(stores.model.scene.scenario.nodes as u64);
+        return faults.partition(machine as usize);
+    }
+    match faults.run.rng.below(32) {
+        0..6 if loss::lose_any(faults, stores) => {}
+        6..8 if loss::lose_last_nodes(faults, stores) => {}
+        8..10 if link::deliver_late(faults, stores) => {}
+        10..12 if operator::accept_loss_on_cut_off_node(faults, stores) => {}
+        12..16 => faults.begin_fault(),
+        16..18 => throttle(faults, stores),
+        18..20 => operator::drain_nodes(faults, stores),
+        20 => targets(faults).into_iter().take(1).for_each(|it| faults.shut_down(it)),
         _ => strike(faults, stores, &[Event::Response, Event::Upload, Event::Relay]),
     }
 }
@@ -44,6 +60,41 @@ fn targets(faults: &mut Faults<'_>) -> Vec<Rc<Process>> {
     processes.retain(|it| !it.is_closed.get() && !it.host.is_paused());
     faults.run.rng.shuffle(&mut processes);
     processes
+}
+
+/// The process on a machine, if it is among the [`targets`].
+fn target_on(faults: &Faults<'_>, machine: usize) -> Option<Rc<Process>> {
+    faults.run.process_on(machine).filter(|it| !it.is_closed.get() && !it.host.is_paused())
+}
+
+/// Takes a step as soon as a condition holds.
+fn when(
+    faults: &mut Faults<'_>,
+    mut is_due: impl FnMut(&mut Faults<'_>) -> bool + 'static,
+    step: impl FnOnce(&mut Faults<'_>) + 'static,
+) {
+    if is_due(faults) {
+        step(faults);
+    } else {
+        later(faults, POLL_INTERVAL, move |faults| when(faults, is_due, step));
+    }
+}
+
+/// Whether all nodes are up and connected, and the status shows complete redundancy.
+fn is_redundant(faults: &mut Faults<'_>, stores: &Stores) -> bool {
+    targets(faults).len() == stores.model.scene.scenario.nodes
+        && faults.is_connected()
+        && faults.run.check_agreement().is_ok()
+        && status(faults.run).is_ok_and(|status| stores.is_healthy(&status))
+}
+
+/// Has each mutable key written, first through `node` and then through any until that succeeds, and read at `read_at`.
+fn write_keys(faults: &mut Faults<'_>, stores: &Stores, node: &Process, read_at: Monotonic) {
+    let model = &stores.model;
+    for key in (0..model.scenario.mutable_keys).filter(|_| model.has_policy.get()) {
+        let client = Client::new(model, Rng::from_seed(faults.run.rng.next_u64()));
+        model.scene.spawn(client.write_with_retries(key, node.id, read_at));
+    }
 }
 
 /// Waits for an event. Returns the targets, most often with the process that has caused it first.
@@ -74,8 +125,12 @@ fn strike(faults: &mut Faults<'_>, stores: &Rc<Stores>, events: &[Event]) {
     let is_takeover = matches!(event, Event::Claim | Event::Activation);
     match faults.run.rng.below(8) {
         _ if is_takeover && faults.run.rng.chance(1, 2) => faults.pause(first, length),
+        6 if is_takeover && loss::lose(faults, stores, first.machine) => {}
         0 => faults.pause(first, length),
-        1 | 2 => isolate(faults, &targets, length),
+        1 | 2 => {
+            let count = pick(&mut faults.run.rng, &[1, 1, 2]) as usize;
+            isolate(faults, &targets, count, length);
+        }
         3 => faults.partition(first.machine),
         4 => targets.iter().for_each(|process| restart(faults, process, End::PowerCut)),
         5 => restart(faults, &first, End::PowerCut),
@@ -96,9 +151,8 @@ fn restart(faults: &mut Faults<'_>, process: &Process, end: End) {
     faults.schedule(delay, Step::Start(process.machine));
 }
 
-/// Splits the first process, or the first two, from the others. Both sides still reach the origin.
-fn isolate(faults: &mut Faults<'_>, targets: &[Rc<Process>], length: Duration) {
-    let count = pick(&mut faults.run.rng, &[1, 1, 2]) as usize;
+/// Splits the first `count` processes from the others. Both sides still reach the origin.
+fn isolate(faults: &mut Faults<'_>, targets: &[Rc<Process>], count: usize, length: Duration) {
     let (near, far) = targets.split_at(count.min(targets.len()));
     let pairs = near.iter().flat_map(|near| far.iter().map(|far| (near.machine, far.machine)));
     let routes = pairs.flat_map(|(near, far)| [(near, far), (far, near)]);
@@ -108,100 +162,14 @@ fn isolate(faults: &mut Faults<'_>, targets: &[Rc<Process>], length: Duration) {
 }
 
 fn throttle(faults: &mut Faults<'_>, stores: &Stores) {
-    let (model, (length, _)) = (Rc::clone(&stores.model), faults.draw_period());
+    let (length, _) = faults.draw_period();
+    throttle_for(faults, stores, length);
+}
+
+/// Keeps what is written dirty.
+fn throttle_for(faults: &mut Faults<'_>, stores: &Stores, length: Duration) {
+    let model = Rc::clone(&stores.model);
     model.scene.note(|| format!("uploads are throttled for {length:?}"));
     model.throttles.update(|count| count + 1);
     later(faults, length, move |_| model.throttles.update(|count| count - 1));
-}
-
-/// Returns false if the cluster does not promise to survive a loss now.
-fn lose_stores(faults: &mut Faults<'_>, stores: &Rc<Stores>) -> bool {
-    let model = &stores.model;
-    let (tolerate, nodes) = (usize::from(model.scenario.tolerate), model.scene.scenario.nodes);
-    let is_calm = |faults: &mut Faults<'_>| {
-        targets(faults).len() == nodes && faults.is_connected() && !stores.has_hidden_loss()
-    };
-    if tolerate == 0 || !is_calm(faults) || faults.run.check_agreement().is_err() {
-        return false;
-    }
-    if !status(faults.run).is_ok_and(|status| stores.is_healthy(&status)) {
-        return false;
-    }
-    // Writes that are acknowledged from now on must be safe too.
-    if faults.run.rng.chance(3, 4) {
-        throttle(faults, stores);
-    }
-    let targets = aim(faults, stores, Event::Response);
-    let count = if faults.run.rng.chance(3, 4) { tolerate } else { 1 };
-    targets.iter().take(count).for_each(|process| lose_store(faults, stores, process));
-    true
-}
-
-fn lose_store(faults: &mut Faults<'_>, stores: &Rc<Stores>, process: &Process) {
-    let (model, machine, kind) = (&stores.model, process.machine, faults.run.rng.below(8));
-    model.count(if kind < 2 { Count::CorruptedStores } else { Count::LostStores }, 1);
-    match kind {
-        0 | 1 => _ = stores.corrupt_fragments(&faults.run.world, machine),
-        2 => {
-            model.scene.note(|| format!("{process} is gone for good"));
-            faults.run.end_process(process, End::PowerCut);
-        }
-        3 | 4 => {
-            stores.fail(&faults.run.world, machine, kind == 3);
-            let (stores, (length, _)) = (Rc::clone(stores), faults.draw_period());
-            later(faults, length, move |faults| replace_disk(faults, stores, machine));
-        }
-        _ => {
-            restart(faults, process, End::PowerCut);
-            stores.wipe(&faults.run.world, machine);
-        }
-    }
-}
-
-/// Restarts a machine whose disk has failed, with the same disk in working order or with a new one.
-fn replace_disk(faults: &mut Faults<'_>, stores: Rc<Stores>, machine: usize) {
-    let Some(process) = targets(faults).into_iter().find(|it| it.machine == machine) else {
-        let retry = move |faults: &mut Faults<'_>| replace_disk(faults, stores, machine);
-        return later(faults, RETIRE_POLL_INTERVAL, retry);
-    };
-    restart(faults, &process, End::PowerCut);
-    stores.repair(&faults.run.world, machine);
-    if faults.run.rng.chance(1, 2) {
-        stores.wipe(&faults.run.world, machine);
-    }
-}
-
-/// Drains a node. Once it says that nothing depends on its store, wiping that is no loss.
-fn retire(faults: &mut Faults<'_>, stores: &Rc<Stores>) {
-    let Some(process) = targets(faults).pop().filter(|_| stores.model.scene.scenario.nodes > 1)
-    else {
-        return;
-    };
-    stores.model.scene.note(|| format!("{process} is drained"));
-    process.cluster.drain();
-    let (stores, deadline) = (Rc::clone(stores), stores.model.scene.now().after(RETIRE_TIME_MAX));
-    await_retirement(faults, stores, process, deadline);
-}
-
-fn await_retirement(
-    faults: &mut Faults<'_>,
-    stores: Rc<Stores>,
-    process: Rc<Process>,
-    deadline: Monotonic,
-) {
-    let Some(node) = process.write_back.clone().filter(|_| !process.is_closed.get()) else {
-        return;
-    };
-    let is_paused = process.host.is_paused();
-    if !is_paused && call(faults.run, async move |_| Ok(node.is_needed().await)) == Ok(false) {
-        restart(faults, &process, End::Killed);
-        stores.wipe(&faults.run.world, process.machine);
-        stores.model.count(Count::RetiredStores, 1);
-    } else if !is_paused && stores.model.scene.now() >= deadline {
-        restart(faults, &process, End::Killed);
-    } else {
-        let next =
-            move |faults: &mut Faults<'_>| await_retirement(faults, stores, process, deadline);
-        later(faults, RETIRE_POLL_INTERVAL, next);
-    }
 }

@@ -7,6 +7,7 @@ use nilas_base::Monotonic;
 
 use super::bucket::{Object, etag_of, header, multipart_etag};
 use super::linearizability::{self, Effect, OPEN, Operation, Test, Version};
+use super::short_term::ShortTerms;
 use crate::cluster::history::WRITE_HEADER;
 use crate::cluster::timeline::{NEVER, Period};
 
@@ -72,6 +73,8 @@ pub struct Write {
     pub outcome: Outcome,
     /// When a node first sent it to the origin as a written-back version.
     pub uploaded: Monotonic,
+    /// Whether it has arrived at the origin as a relayed request.
+    pub is_relayed: bool,
     /// When it took effect at the origin as a relayed write.
     pub relayed: Monotonic,
     has_reached_origin: bool,
@@ -82,6 +85,11 @@ impl Write {
     fn ordered_by(&self) -> Monotonic {
         let is_acknowledged = self.outcome == Outcome::Acknowledged;
         self.uploaded.min(if is_acknowledged { self.period.end } else { NEVER })
+    }
+
+    /// Whether its client does not know its outcome, and Nilas alone decides whether it takes effect.
+    fn is_in_doubt(&self) -> bool {
+        self.outcome == Outcome::Unknown && self.relayed == NEVER
     }
 }
 
@@ -109,6 +117,9 @@ pub struct History {
     /// Common prefixes that were listed, with the keys that they stand for.
     pub listed_prefixes: Vec<(Period, Vec<usize>)>,
     pub drain_start: Option<Monotonic>,
+    /// When the policy became active.
+    pub activations: Vec<Monotonic>,
+    pub short_terms: ShortTerms,
 }
 
 impl History {
@@ -130,6 +141,7 @@ impl History {
             period: Period { start: NEVER, end: NEVER },
             outcome: Outcome::Void,
             uploaded: NEVER,
+            is_relayed: false,
             relayed: NEVER,
             has_reached_origin: false,
         });
@@ -161,6 +173,9 @@ impl History {
         if let (false, [write]) = (arrival.is_relayed, &arrival.writes[..]) {
             self.writes[*write].uploaded = self.writes[*write].uploaded.min(now);
         }
+        for write in &arrival.writes {
+            self.writes[*write].is_relayed |= arrival.is_relayed;
+        }
     }
 
     /// Checks that the origin may now hold `object` under this name.
@@ -178,13 +193,15 @@ impl History {
             (None, None) => return self.note_tombstone(key, arrival),
             (None, Some(_)) => return Err("an object arrives without its metadata".to_owned()),
         };
-        let (write, Key { origin_floor, origin_write, .. }) = (&self.writes[id], &self.keys[key]);
+        let (write, origin_write) = (&self.writes[id], self.keys[key].origin_write);
         let expected = write.content.as_ref().map(|it| (&it.bytes, &it.etag));
         if object.map(|it| (&it.bytes, &it.etag)) != expected || write.outcome == Outcome::Void {
             return Err(format!("write {id} is stored, but not as a client completed it"));
         }
-        let is_repeated = *origin_write == Some(id);
-        let is_old = write.has_reached_origin || write.ordered_by() < *origin_floor;
+        let is_repeated = origin_write == Some(id);
+        let is_old = (write.has_reached_origin && !self.may_go_back(key))
+            || write.ordered_by() < self.origin_floor(key)
+            || write.period.end < self.acknowledged_floor(key);
         if !arrival.is_relayed && !is_repeated && is_old {
             return Err(format!("it goes back from write {origin_write:?} to write {id}"));
         }
@@ -199,10 +216,34 @@ impl History {
         Ok(())
     }
 
+    /// Whether the origin may have a write that was never acknowledged and has vanished with a short term.
+    fn may_go_back(&self, key: usize) -> bool {
+        self.short_terms.lost(key).any(|term| {
+            self.writes_to(key).any(|(_, it)| it.is_in_doubt() && it.period.start <= term.start)
+        })
+    }
+
+    /// No version may reach the origin that had its place before this time.
+    fn origin_floor(&self, key: usize) -> Monotonic {
+        if self.may_go_back(key) {
+            self.acknowledged_floor(key)
+        } else {
+            self.keys[key].origin_floor
+        }
+    }
+
+    /// The latest start of an acknowledged write that has taken effect at the origin.
+    fn acknowledged_floor(&self, key: usize) -> Monotonic {
+        let writes = self.writes_to(key).map(|(_, it)| it);
+        let stored =
+            writes.filter(|it| it.has_reached_origin && it.outcome == Outcome::Acknowledged);
+        stored.map(|it| it.period.start).max().unwrap_or(Monotonic(0))
+    }
+
     /// A written-back delete names no write. Some client's delete must be able to come after what it removes.
     fn note_tombstone(&mut self, key: usize, arrival: &Arrival) -> Result<(), String> {
         let Some(removed) = self.keys[key].origin_write.take() else { return Ok(()) };
-        let floor = self.keys[key].origin_floor;
+        let floor = self.origin_floor(key);
         let deletes = self.writes_to(key).map(|(_, it)| it).filter(|it| it.content.is_none());
         let fitting =
             deletes.filter(|it| it.period.start <= arrival.at && floor <= it.ordered_by());
@@ -224,8 +265,12 @@ impl History {
     }
 
     /// A relayed write must not take effect after a written-back version that started when it was over for its client.
+    /// One from before the policy was active is unknown to the owners, and may land as late as on S3.
     pub fn check_late_relays(&self) -> Result<(), String> {
         for (id, late) in self.writes.iter().enumerate().filter(|(_, it)| it.relayed != NEVER) {
+            if self.activations.iter().any(|at| (late.period.start..=late.relayed).contains(at)) {
+                continue;
+            }
             let is_overtaken = |it: &Write| {
                 it.uploaded != NEVER
                     && late.period.end < it.period.start
@@ -265,13 +310,42 @@ impl History {
             let number = |it: &Content| self.etags.iter().position(|etag| *etag == it.etag);
             let version = it.content.as_ref().and_then(number).map(|etag| Version { write, etag });
             let end = if it.outcome == Outcome::Acknowledged { it.period.end.0 } else { OPEN };
+            // The origin applies a relayed request whenever it likes, as S3 does.
+            let failed_at = if it.is_in_doubt() { it.period.end.0 } else { OPEN };
             let (start, test) = (it.period.start.0, it.condition);
-            Operation { start, end, test, effect: Effect::Set(version) }
+            Operation { start, end, failed_at, test, effect: Effect::Set(version) }
         });
-        writes.chain(self.keys[key].reads.iter().copied()).collect()
+        let mut operations: Vec<Operation> =
+            writes.chain(self.keys[key].reads.iter().copied()).collect();
+        for mut term in self.short_terms.lost(key) {
+            if self.keys[key].role == Role::Data {
+                // Caches go on serving an immutable object.
+                term.end = NEVER;
+            }
+            excuse_vanished_writes(&mut operations, term);
+        }
+        operations
+    }
+}
+
+/// Lets every operation during a short term pass that may have seen an inherited write which was never acknowledged.
+fn excuse_vanished_writes(operations: &mut [Operation], term: Period) {
+    let mut inherited = Vec::new();
+    for operation in operations.iter().filter(|it| it.failed_at != OPEN && it.start <= term.start.0)
+    {
+        if let Effect::Set(value) = operation.effect {
+            inherited.push(value);
+        }
+    }
+    for operation in operations {
+        let period = Period { start: Monotonic(operation.start), end: Monotonic(operation.end) };
+        if period.overlaps(term) && inherited.iter().any(|value| operation.test.accepts(*value)) {
+            operation.test = Test::Any;
+        }
     }
 }
 
 fn read(period: Period, test: Test) -> Operation {
-    Operation { start: period.start.0, end: period.end.0, test, effect: Effect::Read }
+    let (start, end) = (period.start.0, period.end.0);
+    Operation { start, end, failed_at: OPEN, test, effect: Effect::Read }
 }

@@ -1,5 +1,6 @@
 //! Checks that the operations on one key are linearizable: that some order which respects their times explains every
-//! response. An operation without a definite response may take effect at any time after its start, or never.
+//! response. A write without a definite response may take effect after its start, or never. Once its client has had an
+//! error, it may no longer take effect after an acknowledged write that started later.
 //! The search is that of Wing and Gong, with Lowe's cache of visited states.
 
 use nilas_base::HashSet;
@@ -29,7 +30,7 @@ pub enum Test {
 }
 
 impl Test {
-    fn accepts(self, value: Option<Version>) -> bool {
+    pub fn accepts(self, value: Option<Version>) -> bool {
         match self {
             Test::Any => true,
             Test::Absent => value.is_none(),
@@ -54,6 +55,8 @@ pub enum Effect {
 pub struct Operation {
     pub start: u64,
     pub end: u64,
+    /// Of a write whose outcome is unknown, when its client had the error. [`OPEN`] lets it take effect at any time.
+    pub failed_at: u64,
     pub test: Test,
     pub effect: Effect,
 }
@@ -122,10 +125,20 @@ impl State {
         }
     }
 
-    /// An open write can always wait, so it is placed only where it lets another operation pass. Of equal open writes,
-    /// the first stands for all.
+    /// The latest start of an acknowledged write that is placed.
+    fn last_write_start(&self, operations: &[Operation]) -> u64 {
+        let placed = operations.iter().zip(&self.is_placed).filter(|(_, is_placed)| **is_placed);
+        let mut writes = placed.filter(|(it, _)| it.end != OPEN && it.effect != Effect::Read);
+        writes.next_back().map_or(0, |(it, _)| it.start)
+    }
+
+    /// An open write need not happen, so it is placed only where it lets another operation pass. Of equal open writes,
+    /// the one that failed first stands for all.
     fn successors(&self, operations: &[Operation]) -> Vec<State> {
-        let candidates = self.candidates(operations);
+        let (mut candidates, last_write_start) =
+            (self.candidates(operations), self.last_write_start(operations));
+        candidates.retain(|&at| last_write_start <= operations[at].failed_at);
+        candidates.sort_by_key(|&at| operations[at].failed_at);
         let (mut successors, mut open_writes) = (Vec::new(), Vec::new());
         for &at in &candidates {
             let Operation { test, effect: Effect::Set(value), end, .. } = operations[at] else {

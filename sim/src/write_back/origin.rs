@@ -110,7 +110,7 @@ impl Origin {
     /// A request whose sender a fault is about to strike is usually held up.
     fn draw_fate(&self, request: &Request, is_struck: bool) -> Fate {
         let one_in = self.model.scene.scenario.lost_one_in;
-        let one_in = one_in.filter(|_| self.model.has_origin_faults.get());
+        let one_in = one_in.filter(|_| self.model.origin_may_fail());
         let one_in = one_in.map(|one_in| if is_read(request) { 4 * one_in } else { one_in });
         let one_in = if is_struck && self.below(4) > 0 { Some(1) } else { one_in };
         if !happens(&mut self.rng.borrow_mut(), one_in) {
@@ -170,7 +170,7 @@ impl Origin {
     fn apply(&self, sender: ProcessId, request: &Request, arrival: Arrival) -> Response {
         let model = &self.model;
         let mut bucket = model.bucket.borrow_mut();
-        let one_in = model.scenario.lost_upload_one_in.filter(|_| model.has_origin_faults.get());
+        let one_in = model.scenario.lost_upload_one_in.filter(|_| model.origin_may_fail());
         if let Some(id) = request.parameter("uploadId")
             && happens(&mut self.rng.borrow_mut(), one_in)
         {
@@ -179,6 +179,11 @@ impl Origin {
         let response = bucket.apply(request);
         self.note(sender, request, &response);
         for key in std::mem::take(&mut bucket.changed) {
+            if key == LAYOUT_KEY
+                && let Ok(layout) = Layout::decode(&request.body)
+            {
+                model.note_layout(layout);
+            }
             if key == LAYOUT_KEY && !has_claim(request) && model.chases_left.get() > 0 {
                 model.chases_left.update(|left| left - 1);
                 let rng = Rng::from_seed(self.below(u64::MAX));

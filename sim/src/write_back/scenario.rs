@@ -17,6 +17,8 @@ use crate::scenario::pick;
 
 pub const CHUNK_BYTES: u64 = 1024;
 pub const INLINE_BYTES_MAX: u64 = 300;
+/// How long a run lasts that switches the policy: enough for a drain, an activation and work after both.
+const SWITCHING_TIME: Duration = Duration::from_secs(32);
 
 /// One run.
 #[derive(Clone, Debug)]
@@ -38,6 +40,10 @@ pub struct Scenario {
     pub lost_upload_one_in: Option<u64>,
     /// Whether clients go on while the policy is drained.
     pub works_during_drain: bool,
+    /// Whether an operator drains and enables the policy while the faults go on.
+    pub switches_policy: bool,
+    /// Whether the only events are clean stops, joins and drains, one after the other.
+    pub is_planned: bool,
     /// `None` for nodes without block devices.
     pub block: Option<nilas_block::Settings>,
 }
@@ -45,7 +51,26 @@ pub struct Scenario {
 impl Scenario {
     pub fn draw(rng: &mut Rng) -> Scenario {
         let nodes = pick(rng, &[1, 1, 2, 2, 3, 3, 3, 3, 3, 3, 4, 4, 4, 5, 6, 7]) as usize;
-        Scenario::draw_for(rng, nodes)
+        let mut scenario = Scenario::draw_for(rng, nodes);
+        let cluster = &mut scenario.cluster;
+        match rng.below(16) {
+            _ if cluster.fault_interval_max.is_none() => {}
+            0 => {
+                scenario.switches_policy = true;
+                cluster.duration = SWITCHING_TIME;
+                cluster.burst_interval = SWITCHING_TIME / 16;
+                cluster.fault_interval_max = Some(SWITCHING_TIME / 4);
+                cluster.mutable_ttl = Duration::ZERO;
+            }
+            1 => {
+                scenario.is_planned = true;
+                scenario.lost_upload_one_in = None;
+                cluster.lost_one_in = None;
+                cluster.fault_interval_max = Some(cluster.duration / 5);
+            }
+            _ => {}
+        }
+        scenario
     }
 
     pub fn draw_for(rng: &mut Rng, nodes: usize) -> Scenario {
@@ -72,6 +97,8 @@ impl Scenario {
             delete_one_in: rng.chance(3, 4).then(|| pick(rng, &[3, 8])),
             lost_upload_one_in: cluster.lost_one_in.and(rng.chance(1, 2).then_some(8)),
             works_during_drain,
+            switches_policy: false,
+            is_planned: false,
             block: None,
             cluster,
         }
@@ -79,6 +106,11 @@ impl Scenario {
 
     pub fn has_faults(&self) -> bool {
         self.cluster.fault_interval_max.is_some() || self.cluster.lost_one_in.is_some()
+    }
+
+    /// How many stores may be lost or damaged until the redundancy is complete again. A named log tolerates one.
+    pub fn losses_max(&self) -> usize {
+        usize::from(if self.block.is_some() { self.tolerate.min(1) } else { self.tolerate })
     }
 
     /// How far the date of a signature may be from the origin's clock.
@@ -92,15 +124,19 @@ impl Scenario {
     }
 
     pub fn settings(&self) -> Settings {
+        let server = Settings::new(BUCKET, LAYOUT_KEY);
+        // Under faults, the delay is what lets a node that is cut off learn of a new policy in time.
+        let activation_delay =
+            if self.switches_policy { server.activation_delay } else { Duration::from_millis(500) };
         Settings {
             partitions: self.partitions,
             chunk_bytes: CHUNK_BYTES as u32,
             inline_bytes_max: INLINE_BYTES_MAX,
             part_bytes_min: PART_BYTES_MIN,
-            activation_delay: Duration::from_millis(500),
+            activation_delay,
             repair_delay: self.repair_delay,
             scrub_interval: self.scrub_interval,
-            ..Settings::new(BUCKET, LAYOUT_KEY)
+            ..server
         }
     }
 }

@@ -1,13 +1,14 @@
-//! The store files of a run's machines: formatting, power cuts, failing disks and corrupt fragments.
+//! The store files of a run's machines: formatting, power cuts, failing disks and `damage`, and the count of losses.
 //! Stores are far smaller than a server's, so their rings wrap and some of them fill up.
 
-use std::cell::{Cell, RefCell};
+mod damage;
+
+use std::cell::RefCell;
 use std::rc::Rc;
 
-use bytes::Bytes;
-use nilas_base::{ByteRange, Rng};
+use nilas_base::Rng;
 use nilas_ec::StoreId;
-use nilas_ec::store::{Key, Recovery, Superblock};
+use nilas_ec::store::Superblock;
 use nilas_engine::origin::OriginQueue;
 use nilas_shards::{DiskCondition, File, SimulatedWorld};
 use nilas_write_back::{Status, WriteBack};
@@ -18,6 +19,7 @@ use crate::cluster::Backend;
 use crate::cluster::node::{End, Process};
 use crate::cluster::timeline::ProcessId;
 use crate::node::NodeShape;
+pub use damage::Damage;
 
 const BATCH_BYTES: u64 = 32 << 10;
 /// The length of a lane's ring in batches, with room for a whole run and without.
@@ -30,6 +32,8 @@ struct Store {
     file: File,
     superblock: Superblock,
     is_failing: bool,
+    is_damaged: bool,
+    was_opened: bool,
     /// Of the process that has it open.
     node: Option<WriteBack>,
 }
@@ -39,7 +43,8 @@ pub struct Stores {
     pub model: Rc<Model>,
     origin: Rc<Origin>,
     stores: RefCell<Vec<Store>>,
-    has_corruption: Cell<bool>,
+    /// Those that were lost or damaged since the redundancy was last complete.
+    lost: RefCell<Vec<StoreId>>,
     rng: RefCell<Rng>,
 }
 
@@ -58,6 +63,7 @@ impl Backend for Stores {
         let node = WriteBack::new(settings, file, store.superblock, shape.shards, rng.next_u64());
         let (id, shards) = (store.superblock.store, shape.shards);
         self.model.scene.note(|| format!("node-{machine} has store {id} and {shards} shards"));
+        store.was_opened = true;
         Some(store.node.insert(node).clone())
     }
 
@@ -83,7 +89,7 @@ impl Stores {
             model: Rc::clone(model),
             origin: Rc::new(Origin { model: Rc::clone(model), rng: fork() }),
             stores: RefCell::new(stores),
-            has_corruption: Cell::new(false),
+            lost: RefCell::default(),
             rng: fork(),
         }
     }
@@ -113,31 +119,53 @@ impl Stores {
         store.is_failing = false;
     }
 
-    /// Changes one byte of every chunk in a machine's store. Returns how many there are.
-    pub fn corrupt_fragments(&self, world: &SimulatedWorld, machine: usize) -> usize {
-        let Store { file, superblock, .. } = &self.stores.borrow()[machine];
-        let (disk, mut rng) = (Bytes::from(world.disk_bytes(file)), self.rng.borrow_mut());
-        let read =
-            async |range: ByteRange| Ok(disk.slice(range.start as usize..range.end as usize));
-        let mut count = 0;
-        for lane in (0..superblock.lanes).map(|lane| superblock.lane(lane)) {
-            let ring = world.block_on(Recovery::run(lane, &read)).ring;
-            let chunks = ring.range(..).filter(|(key, _)| matches!(key, Key::Chunk(_)));
-            for (_, chunk) in chunks.filter(|(_, chunk)| chunk.length > 0) {
-                let offset = lane.file_offset(chunk.position) + rng.below(chunk.length.into());
-                let changed = disk[offset as usize] ^ (1 + rng.below(255) as u8);
-                world.overwrite_disk(file, offset, &[changed]);
-                count += 1;
-            }
-        }
-        self.model.scene.note(|| format!("{count} chunks on node-{machine} are corrupted"));
-        self.has_corruption.set(self.has_corruption.get() || count > 0);
-        count
+    pub fn is_failing(&self, machine: usize) -> bool {
+        self.stores.borrow()[machine].is_failing
     }
 
-    /// Whether a store may have lost data that its node does not know of yet.
+    pub fn id(&self, machine: usize) -> StoreId {
+        self.stores.borrow()[machine].superblock.store
+    }
+
+    /// Damages a machine's store. Returns in how many places.
+    pub fn damage(&self, world: &SimulatedWorld, machine: usize, damage: Damage) -> usize {
+        let store = &mut self.stores.borrow_mut()[machine];
+        let places = damage.apply(world, &store.file, store.superblock, &mut self.rng.borrow_mut());
+        self.model.scene.note(|| format!("node-{machine} is damaged: {damage:?} at {places:?}"));
+        store.is_damaged |= !places.is_empty();
+        places.len()
+    }
+
+    /// Whether a store may have lost data that its node does not know of. Only replacing it rules that out.
     pub fn has_hidden_loss(&self) -> bool {
-        self.has_corruption.get() || self.stores.borrow().iter().any(|store| store.is_failing)
+        self.stores.borrow().iter().any(|store| store.is_failing || store.is_damaged)
+    }
+
+    /// How many stores were lost or damaged since [`Stores::forget_losses`].
+    pub fn losses(&self) -> usize {
+        self.lost.borrow().len()
+    }
+
+    /// Counts a machine's store as lost. Returns false if the promise does not cover that, or the store is unused.
+    pub fn count_loss(&self, machine: usize) -> bool {
+        let (id, mut lost) = (self.id(machine), self.lost.borrow_mut());
+        if lost.contains(&id) {
+            return true;
+        }
+        if lost.len() == self.model.scenario.losses_max()
+            || !self.stores.borrow()[machine].was_opened
+        {
+            return false;
+        }
+        lost.push(id);
+        self.model.history.borrow_mut().short_terms.note_loss(id, self.model.scene.now());
+        true
+    }
+
+    /// Called when the redundancy is complete again.
+    pub fn forget_losses(&self) {
+        self.model.scene.note(|| "the redundancy is complete again".to_owned());
+        self.lost.borrow_mut().clear();
     }
 
     /// Whether a status knows every open store, and shows nothing to repair.
@@ -173,15 +201,18 @@ fn format(world: &SimulatedWorld, model: &Model, rng: &mut Rng) -> Store {
         world.overwrite_disk(&file, offset, &page);
     }
     world.set_disk(&file, model.scenario.disk);
-    Store { file, superblock, is_failing: false, node: None }
+    Store { file, superblock, is_failing: false, is_damaged: false, was_opened: false, node: None }
 }
 
 pub fn check_ready(process: &Process) -> Result<(), String> {
     process.write_back.as_ref().and_then(WriteBack::unready_reason).map_or(Ok(()), Err)
 }
 
+/// At the end of a run, every store that was made to fail has been replaced, and nothing is left in any.
 pub fn check_empty(process: &Process) -> Result<(), String> {
-    match process.write_back.as_ref().map_or(0, |node| node.metrics().store_used_bytes) {
+    let metrics = process.write_back.as_ref().map(WriteBack::metrics).unwrap_or_default();
+    match metrics.store_used_bytes {
+        _ if metrics.is_store_failed => Err("its store has failed".to_owned()),
         0..=EMPTY_BYTES_MAX => Ok(()),
         used => Err(format!("its store still holds {used} bytes")),
     }

@@ -9,10 +9,9 @@ use crate::client::Ask;
 use crate::cluster::timeline::Period;
 use crate::key::BUCKET;
 use crate::scenario::pick;
-use crate::write_back::LAYOUT_KEY;
 use crate::write_back::bucket::entry_of;
 use crate::write_back::linearizability::Test;
-use crate::write_back::xml;
+use crate::write_back::{LAYOUT_KEY, POLICY_PREFIX, PROBE_MARK, xml};
 
 const PREFIXES: [&str; 5] = ["", "w/", "w/", "w/d", "w/t/"];
 /// More than there are keys.
@@ -70,6 +69,10 @@ impl Client {
         entries.sort();
         let is_truncated = xml::text(page, "IsTruncated").as_deref() == Some("true");
         let last = entries.last().map_or(&listing.after, |(name, _)| name).clone();
+        let may_have_probes = self.model.scenario.switches_policy;
+        if may_have_probes {
+            entries.retain(|(name, _)| !name.contains(PROBE_MARK));
+        }
         let (prefix, delimiter) = (listing.prefix, listing.delimiter);
         let mut history = self.model.history.borrow_mut();
         let mut names: Vec<String> = history.keys.iter().map(|key| key.name.clone()).collect();
@@ -88,6 +91,7 @@ impl Client {
             match (object, &keys[..]) {
                 (_, []) => return Err(format!("has {name}, which is unknown or repeated")),
                 (_, [key]) if names[*key] == LAYOUT_KEY => {}
+                (None, _) if may_have_probes && name == POLICY_PREFIX => {}
                 (None, _) => history.listed_prefixes.push((period, keys)),
                 (Some((etag, size)), [key, ..]) => {
                     let mut contents =

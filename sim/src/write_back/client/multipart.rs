@@ -99,7 +99,9 @@ impl Client {
         let ask = self.ask_upload("POST", upload);
         let answer = self.commit(&[upload.write], ask, Some(body.into())).await.answer;
         let Some(answer) = answer.filter(|it| it.is_whole && !self.is_excused(it)) else { return };
-        let may_be_overwritten = upload.replaces_part && self.model.scenario.has_faults();
+        let is_relayed = self.model.history.borrow().writes[upload.write].is_relayed;
+        let may_be_overwritten =
+            is_relayed && upload.replaces_part && self.model.scenario.has_faults();
         match (answer.head.status, xml::text(&body_text(&answer), "ETag")) {
             (200, Some(etag)) if etag == content.etag => {
                 self.set_outcome(upload.write, Outcome::Acknowledged);

@@ -31,7 +31,7 @@ impl Client {
             (Role::Data | Role::Commit, _) if is_written => {}
             (Role::Mutable, _) if is_conditional => self.put_if(key).await,
             (Role::Mutable, 0..4) if is_delete => self.delete_objects(key).await,
-            (Role::Mutable, _) if is_delete => self.delete(key).await,
+            (Role::Mutable, _) if is_delete => _ = self.delete(key).await,
             (Role::Mutable, 0) => self.put_spoiled(key).await,
             (Role::Mutable, 1..4) | (Role::Data, 0..8) => self.upload_in_parts(key).await,
             _ => {
@@ -158,17 +158,17 @@ impl Client {
         }
     }
 
-    pub(super) async fn delete(&mut self, key: usize) {
+    /// Returns whether the delete was acknowledged.
+    pub(super) async fn delete(&mut self, key: usize) -> bool {
         let id = self.add_write(key, None);
-        match self.commit(&[id], self.ask("DELETE", key), None).await.answer {
-            Some(answer) if answer.head.status == 204 => {
-                self.set_outcome(id, Outcome::Acknowledged)
-            }
-            Some(answer) if !self.is_too_late(&answer) => {
-                self.unexpected(&format!("delete {id}"), &answer)
-            }
-            _ => {}
+        let exchange = self.commit(&[id], self.ask("DELETE", key), None).await;
+        let Some(answer) = exchange.answer else { return false };
+        if answer.head.status == 204 {
+            self.set_outcome(id, Outcome::Acknowledged);
+        } else if !self.is_too_late(&answer) {
+            self.unexpected(&format!("delete {id}"), &answer);
         }
+        answer.head.status == 204
     }
 
     /// Deletes a mutable key and the one before it.

@@ -7,7 +7,11 @@ use super::*;
 /// Writes 0 and 2 share an ETag, as do 1 and 3.
 fn put(write: usize, start: u64, end: u64) -> Operation {
     let effect = Effect::Set(Some(Version { write, etag: write % 2 }));
-    Operation { start, end, test: Test::Any, effect }
+    Operation { start, end, failed_at: OPEN, test: Test::Any, effect }
+}
+
+fn failed_put(write: usize, start: u64, failed_at: u64) -> Operation {
+    Operation { failed_at, ..put(write, start, OPEN) }
 }
 
 fn put_if(test: Test, write: usize, start: u64, end: u64) -> Operation {
@@ -15,11 +19,11 @@ fn put_if(test: Test, write: usize, start: u64, end: u64) -> Operation {
 }
 
 fn delete(start: u64, end: u64) -> Operation {
-    Operation { start, end, test: Test::Any, effect: Effect::Set(None) }
+    Operation { effect: Effect::Set(None), ..put(0, start, end) }
 }
 
 fn read(test: Test, start: u64, end: u64) -> Operation {
-    Operation { start, end, test, effect: Effect::Read }
+    Operation { start, end, failed_at: OPEN, test, effect: Effect::Read }
 }
 
 fn saw(write: usize, start: u64, end: u64) -> Operation {
@@ -28,7 +32,9 @@ fn saw(write: usize, start: u64, end: u64) -> Operation {
 
 #[test]
 fn good_histories_are_accepted() {
-    let histories: [&[Operation]; 5] = [
+    let histories: [&[Operation]; 7] = [
+        &[failed_put(0, 0, 1), read(Test::Absent, 2, 3), saw(0, 50, 60)],
+        &[failed_put(0, 0, 2), put(1, 1, 3), saw(1, 4, 5), saw(0, 50, 60)],
         &[read(Test::Absent, 0, 1), put(0, 2, 3), saw(0, 4, 5), delete(6, 7)],
         &[put(0, 0, 9), put(1, 1, 2), saw(1, 3, 4), saw(0, 5, 6)],
         &[put(0, 0, OPEN), put(1, 1, 2), saw(1, 3, 4), saw(0, 50, 60)],
@@ -42,7 +48,8 @@ fn good_histories_are_accepted() {
 
 #[test]
 fn planted_bad_histories_are_rejected_at_their_last_operation() {
-    let histories: [(&str, &[Operation]); 10] = [
+    let histories: [(&str, &[Operation]); 11] = [
+        ("a late failed write", &[failed_put(0, 0, 1), put(1, 2, 3), saw(0, 4, 5)]),
         ("a lost write", &[put(0, 0, 1), read(Test::Absent, 2, 3)]),
         ("a stale read", &[put(0, 0, 1), put(1, 2, 3), saw(0, 4, 5)]),
         ("stale headers", &[put(0, 0, 1), put(2, 2, 3), saw(0, 4, 5)]),
@@ -67,6 +74,9 @@ fn has_order(left: &[Operation], value: Option<Version>) -> bool {
         || (0..left.len()).any(|at| {
             let mut rest = left.to_vec();
             let first = rest.remove(at);
+            if first.end != OPEN && first.effect != Effect::Read {
+                rest.retain(|it| first.start <= it.failed_at);
+            }
             let next = if let Effect::Set(next) = first.effect { next } else { value };
             may_be_first(&first) && first.test.accepts(value) && has_order(&rest, next)
         })
@@ -81,10 +91,11 @@ fn the_checker_agrees_with_a_search_of_all_orders() {
             let end = start + rng.below(5);
             let write_end = if rng.chance(1, 2) { OPEN } else { end };
             let tests = [Test::Absent, Test::Present, Test::Etag(etag), Test::NotEtag(etag)];
+            let failed_at = if write_end == OPEN && rng.chance(1, 2) { end } else { OPEN };
             match (rng.below(6), tests[rng.below(4) as usize]) {
-                (0 | 1, _) => put(write, start, write_end),
-                (2, test) => put_if(test, write, start, write_end),
-                (3, _) => delete(start, write_end),
+                (0 | 1, _) => Operation { failed_at, ..put(write, start, write_end) },
+                (2, test) => Operation { failed_at, ..put_if(test, write, start, write_end) },
+                (3, _) => Operation { failed_at, ..delete(start, write_end) },
                 (4, test) => read(test, start, end),
                 _ => saw(rng.below(7) as usize, start, end),
             }
