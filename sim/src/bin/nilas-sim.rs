@@ -50,10 +50,10 @@ struct Arguments {
     /// Prints the gossip and invalidations that a node sends, at 4, 16 and 64 nodes or at `--nodes`.
     #[arg(long, requires = "cluster")]
     traffic: bool,
-    /// Runs one to seven nodes under a write-back policy.
+    /// Runs one to six nodes under a write-back policy.
     #[arg(long, conflicts_with_all = ["devices", "cluster"])]
     write_back: bool,
-    /// Runs one to four nodes with block devices.
+    /// Runs one to six nodes with block devices.
     #[arg(long, conflicts_with_all = ["devices", "cluster", "write_back"])]
     block: bool,
 }

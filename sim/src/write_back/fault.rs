@@ -38,7 +38,8 @@ pub fn begin(faults: &mut Faults<'_>, stores: &Rc<Stores>) {
         return faults.partition(machine as usize);
     }
     match faults.run.rng.below(32) {
-        0..6 if loss::lose_any(faults, stores) => {}
+        0..4 if loss::lose_any(faults, stores) => {}
+        4..6 if loss::damage_latest_writes(faults, stores) => {}
         6..8 if loss::lose_last_nodes(faults, stores) => {}
         8..10 if link::deliver_late(faults, stores) => {}
         10..12 if operator::accept_loss_on_cut_off_node(faults, stores) => {}

@@ -50,7 +50,7 @@ pub struct Scenario {
 
 impl Scenario {
     pub fn draw(rng: &mut Rng) -> Scenario {
-        let nodes = pick(rng, &[1, 1, 2, 2, 3, 3, 3, 3, 3, 3, 4, 4, 4, 5, 6, 7]) as usize;
+        let nodes = pick(rng, &[1, 2, 2, 2, 2, 3, 3, 3, 3, 3, 3, 3, 4, 4, 5, 6]) as usize;
         let mut scenario = Scenario::draw_for(rng, nodes);
         let cluster = &mut scenario.cluster;
         match rng.below(16) {

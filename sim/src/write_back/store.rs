@@ -19,6 +19,7 @@ use crate::cluster::Backend;
 use crate::cluster::node::{End, Process};
 use crate::cluster::timeline::ProcessId;
 use crate::node::NodeShape;
+use crate::scenario::pick;
 pub use damage::Damage;
 
 const BATCH_BYTES: u64 = 32 << 10;
@@ -57,7 +58,7 @@ impl Backend for Stores {
         let (store, mut rng) = (&mut self.stores.borrow_mut()[machine], self.rng.borrow_mut());
         // A cache device is laid out for one number of shards.
         if shape.device.is_none() {
-            shape.shards = 1 + rng.below(3) as u16;
+            shape.shards = pick(&mut rng, &[1, 1, 2, 3]) as u16;
         }
         let (settings, file) = (self.model.scenario.settings(), store.file.clone());
         let node = WriteBack::new(settings, file, store.superblock, shape.shards, rng.next_u64());
@@ -185,7 +186,7 @@ impl Stores {
 
 fn format(world: &SimulatedWorld, model: &Model, rng: &mut Rng) -> Store {
     let (lanes, batches) = match model.scenario.has_room {
-        true => (1 + rng.below(3), ROOMY_RING_BATCHES),
+        true => (pick(rng, &[1, 1, 2, 3]), ROOMY_RING_BATCHES),
         false => (1, TIGHT_RING_BATCHES),
     };
     let superblock = Superblock {

@@ -9,7 +9,7 @@ use nilas_base::Monotonic;
 use nilas_ec::StoreId;
 
 use super::{
-    LONG_FAULT_TIME, POLL_INTERVAL, aim, is_redundant, later, restart, target_on, targets,
+    LONG_FAULT_TIME, POLL_INTERVAL, aim, is_redundant, isolate, later, restart, target_on, targets,
     throttle, throttle_for, when, write_keys,
 };
 use crate::cluster::fault::Faults;
@@ -53,6 +53,34 @@ pub fn lose_any(faults: &mut Faults<'_>, stores: &Rc<Stores>) -> bool {
     let count = if faults.run.rng.chance(3, 4) { budget } else { 1 };
     for machine in machines.into_iter().take(count) {
         lose(faults, stores, machine);
+    }
+    true
+}
+
+/// Crashes a node just after it has synced some writes, damages the end of its logs, and restarts it at once. The damage
+/// then looks like a torn write, and the store takes part in the next takeover. Returns false if that is not possible now.
+pub fn damage_latest_writes(faults: &mut Faults<'_>, stores: &Rc<Stores>) -> bool {
+    let (budget, others) = (budget(faults, stores), targets(faults));
+    let Some(writer) = others.first().filter(|_| budget > 0) else { return false };
+    throttle_for(faults, stores, LONG_FAULT_TIME / 2);
+    if let [_, _, .., lagging] = &others[..]
+        && faults.run.rng.chance(1, 2)
+    {
+        // One replica then lacks the writes, or the takeover cannot ask it.
+        let length = faults.draw_up_to(LONG_FAULT_TIME / 2);
+        let mut order = others.clone();
+        order.sort_by_key(|process| process.id != lagging.id);
+        isolate(faults, &order, 1, length);
+    }
+    write_keys(faults, stores, writer, stores.model.scene.now());
+    for process in aim(faults, stores, Event::Response).into_iter().take(budget) {
+        if stores.count_loss(process.machine) {
+            let end = if faults.run.rng.chance(1, 2) { End::Killed } else { End::PowerCut };
+            restart(faults, &process, end);
+            stores.model.count(Count::CorruptedStores, 1);
+            stores.damage(&faults.run.world, process.machine, Damage::LogEnd);
+            Repair::schedule(faults, stores, process.machine);
+        }
     }
     true
 }
@@ -138,8 +166,8 @@ pub fn lose(faults: &mut Faults<'_>, stores: &Rc<Stores>, machine: usize) -> boo
     if !stores.count_loss(machine) {
         return false;
     }
-    let (model, store) = (&stores.model, stores.id(machine));
-    if model.history.borrow().short_terms.has_store(store) {
+    let model = &stores.model;
+    if model.history.borrow().short_terms.has_store(stores.id(machine)) {
         model.count_fault(FaultCount::ShortTermLosses);
     }
     let process = faults.run.process_on(machine);
@@ -178,9 +206,7 @@ pub fn lose(faults: &mut Faults<'_>, stores: &Rc<Stores>, machine: usize) -> boo
             stores.damage(&faults.run.world, machine, damage);
         }
     }
-    let repair = Repair { stores: Rc::clone(stores), machine, store, since: model.scene.now() };
-    let (delay, _) = faults.draw_period();
-    later(faults, delay, move |faults| repair.go_on(faults));
+    Repair::schedule(faults, stores, machine);
     true
 }
 
@@ -194,6 +220,13 @@ struct Repair {
 }
 
 impl Repair {
+    fn schedule(faults: &mut Faults<'_>, stores: &Rc<Stores>, machine: usize) {
+        let (store, since) = (stores.id(machine), stores.model.scene.now());
+        let repair = Repair { stores: Rc::clone(stores), machine, store, since };
+        let (delay, _) = faults.draw_period();
+        later(faults, delay, move |faults| repair.go_on(faults));
+    }
+
     fn go_on(self, faults: &mut Faults<'_>) {
         let (stores, machine) = (&self.stores, self.machine);
         if stores.id(machine) != self.store {
