@@ -58,6 +58,15 @@ pub fn play(season: &Batch) -> Tally {
 
 /// Runs the seeds of a batch with `run_seed`.
 pub fn play_each(season: &Batch, run_seed: impl Fn(u64) -> Outcome + Sync) -> Tally {
+    play_until(season, season.mistake.is_some(), run_seed)
+}
+
+/// The same, but `stops_when_wrong` says whether the first violation ends the batch.
+pub fn play_until(
+    season: &Batch,
+    stops_when_wrong: bool,
+    run_seed: impl Fn(u64) -> Outcome + Sync,
+) -> Tally {
     let clock = Clock::system();
     let start = clock.now();
     let (next, found) = (AtomicU64::new(0), AtomicBool::new(false));
@@ -71,7 +80,7 @@ pub fn play_each(season: &Batch, run_seed: impl Fn(u64) -> Outcome + Sync) -> Ta
                         return;
                     }
                     let outcome = run_seed(season.first_seed + number);
-                    let is_found = season.mistake.is_some() && !outcome.violations.is_empty();
+                    let is_found = stops_when_wrong && !outcome.violations.is_empty();
                     found.fetch_or(is_found, Ordering::Relaxed);
                     tally.lock().expect("nobody panics with it").add(outcome);
                 }

@@ -7,7 +7,8 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use clap::{Parser, ValueEnum};
-use nilas_sim::batch::{Batch, Tally, one, play_each};
+use nilas_ec::mutation::{Loss, plant_loss};
+use nilas_sim::batch::{Batch, Tally, one, play_until};
 use nilas_sim::cluster::{self, MEMBERS_MAX, Size, traffic};
 use nilas_sim::device::DeviceCounts;
 use nilas_sim::mistake::Mistake;
@@ -109,15 +110,14 @@ impl Devices {
 fn main() -> ExitCode {
     // The alias takes arguments with and without a leading `--`.
     let arguments = Arguments::parse_from(std::env::args().filter(|argument| argument != "--"));
-    let mistake = match arguments.mutation.as_deref().map(|name| (name, Mistake::named(name))) {
-        None => None,
-        Some((_, Some(mistake))) => Some(mistake),
-        Some((name, None)) => {
-            let known: Vec<&str> = Mistake::all().iter().map(|known| known.name()).collect();
-            println!("no mutation is called {name}; there are {}", known.join(", "));
-            return ExitCode::FAILURE;
-        }
-    };
+    let planted = arguments.mutation.as_deref();
+    let (mistake, loss) = (planted.and_then(Mistake::named), planted.and_then(Loss::named));
+    if let Some(name) = planted.filter(|_| mistake.is_none() && loss.is_none()) {
+        let mut known: Vec<&str> = Mistake::all().iter().map(|known| known.name()).collect();
+        known.extend(Loss::ALL.iter().map(|known| known.name()));
+        println!("no mutation is called {name}; there are {}", known.join(", "));
+        return ExitCode::FAILURE;
+    }
     if arguments.traffic {
         return print_traffic(arguments.nodes.map_or(vec![4, 16, 64], |it| vec![it as usize]));
     }
@@ -126,11 +126,13 @@ fn main() -> ExitCode {
     let block_coverage = Mutex::new(block::Coverage::default());
     let run_seed = |seed| match arguments.cluster {
         _ if arguments.write_back => {
+            plant_loss(loss);
             let (outcome, covered) = write_back::run(seed, mistake, arguments.journal);
             coverage.lock().expect("adding does not panic").add(&covered);
             outcome
         }
         _ if arguments.block => {
+            plant_loss(loss);
             let (outcome, covered) = block::run(seed, mistake, arguments.journal);
             block_coverage.lock().expect("adding does not panic").add(&covered);
             outcome
@@ -152,7 +154,7 @@ fn main() -> ExitCode {
         devices,
         mistake,
     };
-    let code = report(&play_each(&batch, run_seed), &arguments, mistake);
+    let code = report(&play_until(&batch, planted.is_some(), run_seed), &arguments);
     if arguments.write_back {
         println!("{}", coverage.lock().expect("adding does not panic"));
     } else if arguments.block {
@@ -178,12 +180,13 @@ fn print_traffic(sizes: Vec<usize>) -> ExitCode {
     ExitCode::SUCCESS
 }
 
-fn report(tally: &Tally, arguments: &Arguments, mistake: Option<Mistake>) -> ExitCode {
+fn report(tally: &Tally, arguments: &Arguments) -> ExitCode {
+    let mutation = arguments.mutation.as_ref();
     if let Some(first) = &tally.first_wrong {
         for violation in &first.violations {
             println!("seed {}: {violation}", first.seed);
         }
-        let planted = mistake.map_or(String::new(), |it| format!(" --mutation {}", it.name()));
+        let planted = mutation.map_or(String::new(), |name| format!(" --mutation {name}"));
         let flags = arguments.flags();
         println!("repeat: cargo sim -- --seeds 1 --first-seed {}{flags}{planted}", first.seed);
     }
@@ -196,7 +199,7 @@ fn report(tally: &Tally, arguments: &Arguments, mistake: Option<Mistake>) -> Exi
     if !arguments.cluster && !arguments.write_back && !arguments.block {
         tell(&tally.device);
     }
-    if (wrong > 0) == mistake.is_some() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    if (wrong > 0) == mutation.is_some() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
 fn tell(device: &DeviceCounts) {

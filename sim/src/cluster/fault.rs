@@ -179,7 +179,7 @@ impl Faults<'_> {
         let has_stopped = Rc::new(Cell::new(false));
         let flag = Rc::clone(&has_stopped);
         self.run.scene.reactor.spawn(async move {
-            drop(write_back);
+            write_back.stop().await;
             flag.set(true);
         });
         self.schedule(SHUTDOWN_POLL_INTERVAL, Step::AwaitWriteBack(process, has_stopped));

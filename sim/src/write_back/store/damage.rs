@@ -15,7 +15,7 @@ use crate::scenario::pick;
 /// What is damaged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Damage {
-    /// The last batches of a lane's log. The first of them may be hit only in part.
+    /// The last batches of a lane's log. The first of them may be hit only in part, and a tail page too.
     LogEnd,
     /// Consecutive batches anywhere in a lane's log.
     LogMiddle,
@@ -102,6 +102,10 @@ impl Damage {
                 if rng.chance(1, 3) {
                     let skipped_max = pick(rng, &[64, places[0].end - places[0].start]);
                     places[0].start += rng.below(skipped_max);
+                }
+                if rng.chance(1, 4) {
+                    let offset = lane.tail_offsets()[rng.below(2) as usize];
+                    places.push(offset..offset + PAGE_BYTES);
                 }
                 places
             }
