@@ -138,3 +138,32 @@ fn each_planted_fault_is_found_by_the_rule_that_is_there_for_it() {
         }
     });
 }
+
+#[cfg(any(debug_assertions, feature = "mutations"))]
+#[test]
+fn each_planted_loss_of_acknowledged_writes_is_found() {
+    use nilas_ec::mutation::{Loss, plant_loss};
+
+    /// A change to the node moves the seeds, so this many are tried from the recorded one on.
+    const SEEDS_MORE_MAX: u64 = 1000;
+    const SIGNS: [&str; 3] = ["not linearizable", "goes back", "not all keys can be read"];
+    let known = [
+        (Loss::ReleaseTooEarly, 1001),
+        (Loss::TrustOneReplica, 1002),
+        (Loss::LateCallAccepted, 1003),
+        (Loss::LossAcceptedBlindly, 1004),
+    ];
+    assert_eq!(known.map(|(loss, _)| loss), Loss::ALL);
+    for (loss, first_seed) in known {
+        let shows_it = |seed: &u64| {
+            plant_loss(Some(loss));
+            let (outcome, _) = run(*seed, None, false);
+            plant_loss(None);
+            outcome.violations.iter().any(|found| SIGNS.iter().any(|it| found.contains(it)))
+        };
+        let seed = (first_seed..=first_seed + SEEDS_MORE_MAX).find(shows_it);
+        let seed = seed.unwrap_or_else(|| panic!("{loss:?} is not found"));
+        println!("{loss:?}: seed {seed}");
+        assert_eq!(run(seed, None, false).0.violations, Vec::<String>::new(), "seed {seed}");
+    }
+}
