@@ -108,16 +108,16 @@ fn each_planted_fault_is_found_by_the_rule_that_is_there_for_it() {
     const STALE: &str = "not linearizable";
     const BACK: &str = "goes back";
     let known: [(Mutation, u64, &[&str]); 10] = [
-        (Mutation::AckEarly, 49, &[STALE, BACK]),
+        (Mutation::AckEarly, 19, &[STALE, BACK]),
         (Mutation::FenceTooFew, 78, &[STALE, BACK]),
         (Mutation::SkipConfirm, 147, &[STALE]),
         (Mutation::ActivateWithoutClaim, 79, &[STALE, "not all keys can be read"]),
         (Mutation::AttemptNotLogged, 292, &[BACK]),
-        (Mutation::UnconditionalUpload, 12, &[BACK]),
+        (Mutation::UnconditionalUpload, 3, &[BACK]),
         (Mutation::UnresolvedIgnored, 150, &[BACK]),
         (Mutation::RelayWithoutFlush, 5, &[STALE, BACK]),
         (Mutation::RelayNotLogged, 664, &["lands after written-back"]),
-        (Mutation::ListOriginFirst, 34, &[STALE]),
+        (Mutation::ListOriginFirst, 15, &[STALE]),
     ];
     assert_eq!(known.map(|(mutation, ..)| mutation), Mutation::ALL);
     let find = |(mutation, first_seed, words): (Mutation, u64, &[&str])| {
@@ -148,10 +148,10 @@ fn each_planted_loss_of_acknowledged_writes_is_found() {
     const SEEDS_MORE_MAX: u64 = 1000;
     const SIGNS: [&str; 3] = ["not linearizable", "goes back", "not all keys can be read"];
     let known = [
-        (Loss::ReleaseTooEarly, 1001),
-        (Loss::TrustOneReplica, 1002),
-        (Loss::LateCallAccepted, 1003),
-        (Loss::LossAcceptedBlindly, 1004),
+        (Loss::ReleaseTooEarly, 14),
+        (Loss::TrustOneReplica, 193),
+        (Loss::LateCallAccepted, 15),
+        (Loss::LossAcceptedBlindly, 131),
     ];
     assert_eq!(known.map(|(loss, _)| loss), Loss::ALL);
     for (loss, first_seed) in known {

@@ -98,6 +98,15 @@ fn write_keys(faults: &mut Faults<'_>, stores: &Stores, node: &Process, read_at:
     }
 }
 
+/// Has each key read as soon as that succeeds, before later writes can hide a loss.
+fn read_keys(faults: &mut Faults<'_>, stores: &Stores) {
+    let model = &stores.model;
+    if model.has_policy.get() {
+        let client = Client::new(model, Rng::from_seed(faults.run.rng.next_u64()));
+        model.scene.spawn(client.read_everything());
+    }
+}
+
 /// Waits for an event. Returns the targets, most often with the process that has caused it first.
 fn aim(faults: &mut Faults<'_>, stores: &Stores, event: Event) -> Vec<Rc<Process>> {
     let model = &stores.model;

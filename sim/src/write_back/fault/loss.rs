@@ -9,8 +9,8 @@ use nilas_base::Monotonic;
 use nilas_ec::StoreId;
 
 use super::{
-    LONG_FAULT_TIME, POLL_INTERVAL, aim, is_redundant, isolate, later, restart, target_on, targets,
-    throttle, throttle_for, when, write_keys,
+    LONG_FAULT_TIME, POLL_INTERVAL, aim, is_redundant, isolate, later, read_keys, restart,
+    target_on, targets, throttle, throttle_for, when, write_keys,
 };
 use crate::cluster::fault::Faults;
 use crate::cluster::node::End;
@@ -82,6 +82,7 @@ pub fn damage_latest_writes(faults: &mut Faults<'_>, stores: &Rc<Stores>) -> boo
             Repair::schedule(faults, stores, process.machine);
         }
     }
+    read_keys(faults, stores);
     true
 }
 
@@ -110,7 +111,7 @@ pub fn lose_last_nodes(faults: &mut Faults<'_>, stores: &Rc<Stores>) -> bool {
         running: targets.iter().map(|process| process.machine).collect(),
         stopped: Vec::new(),
         survivors: 1 + faults.run.rng.below(budget.min(targets.len() - 1) as u64) as usize,
-        stays_throttled: faults.run.rng.chance(1, 2),
+        stays_throttled: faults.run.rng.chance(2, 3),
     };
     let delay = faults.draw_up_to(2 * POLL_INTERVAL);
     later(faults, delay, move |faults| shrinking.stop_next(faults));
@@ -147,12 +148,17 @@ impl Shrinking {
         if stays_throttled {
             throttle_for(faults, &stores, 2 * AFTERMATH_TIME_MAX);
         }
-        if let Some(process) = target_on(faults, running[0]) {
+        // Mostly the keys are left alone, because a new version would hide the loss of an old one.
+        if let Some(process) = target_on(faults, running[0]).filter(|_| faults.run.rng.chance(1, 4))
+        {
             write_keys(faults, &stores, &process, stores.model.scene.now());
         }
         for machine in running {
             let (stores, delay) = (Rc::clone(&stores), faults.draw_up_to(AFTERMATH_TIME_MAX));
-            later(faults, delay, move |faults| _ = lose(faults, &stores, machine));
+            later(faults, delay, move |faults| {
+                lose(faults, &stores, machine);
+                read_keys(faults, &stores);
+            });
         }
         for machine in stopped {
             let delay = faults.draw_up_to(2 * AFTERMATH_TIME_MAX);
