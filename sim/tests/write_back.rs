@@ -109,12 +109,12 @@ fn each_planted_fault_is_found_by_the_rule_that_is_there_for_it() {
     const BACK: &str = "goes back";
     let known: [(Mutation, u64, &[&str]); 10] = [
         (Mutation::AckEarly, 19, &[STALE, BACK]),
-        (Mutation::FenceTooFew, 78, &[STALE, BACK]),
-        (Mutation::SkipConfirm, 147, &[STALE]),
+        (Mutation::FenceTooFew, 34, &[STALE, BACK]),
+        (Mutation::SkipConfirm, 125, &[STALE]),
         (Mutation::ActivateWithoutClaim, 79, &[STALE, "not all keys can be read"]),
         (Mutation::AttemptNotLogged, 292, &[BACK]),
         (Mutation::UnconditionalUpload, 3, &[BACK]),
-        (Mutation::UnresolvedIgnored, 150, &[BACK]),
+        (Mutation::UnresolvedIgnored, 109, &[BACK]),
         (Mutation::RelayWithoutFlush, 5, &[STALE, BACK]),
         (Mutation::RelayNotLogged, 664, &["lands after written-back"]),
         (Mutation::ListOriginFirst, 15, &[STALE]),
@@ -148,8 +148,8 @@ fn each_planted_loss_of_acknowledged_writes_is_found() {
     const SEEDS_MORE_MAX: u64 = 1000;
     const SIGNS: [&str; 3] = ["not linearizable", "goes back", "not all keys can be read"];
     let known = [
-        (Loss::ReleaseTooEarly, 14),
-        (Loss::TrustOneReplica, 193),
+        (Loss::ReleaseTooEarly, 30),
+        (Loss::TrustOneReplica, 206),
         (Loss::LateCallAccepted, 15),
         (Loss::LossAcceptedBlindly, 131),
     ];
