@@ -115,8 +115,8 @@ fn each_planted_fault_is_found_by_the_rule_that_is_there_for_it() {
         (Mutation::AttemptNotLogged, 150, &[BACK]),
         (Mutation::UnconditionalUpload, 3, &[BACK]),
         (Mutation::UnresolvedIgnored, 109, &[BACK]),
-        (Mutation::RelayWithoutFlush, 5, &[STALE, BACK]),
-        (Mutation::RelayNotLogged, 664, &["lands after written-back"]),
+        (Mutation::RelayWithoutFlush, 8, &[STALE, BACK]),
+        (Mutation::RelayNotLogged, 713, &["lands after written-back"]),
         (Mutation::ListOriginFirst, 15, &[STALE]),
     ];
     assert_eq!(known.map(|(mutation, ..)| mutation), Mutation::ALL);
