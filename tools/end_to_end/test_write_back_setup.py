@@ -12,14 +12,16 @@ import urllib.parse
 import uuid
 
 import pytest
+import requests
 
 from lakehouse.cli import admin, nilas, nilas_json
 from lakehouse.client import Client, put, target
-from lakehouse.cluster import WAIT_SECONDS_MAX, body_of, concurrently
+from lakehouse.cluster import WAIT_SECONDS_MAX, body_of, concurrently, wait_until
 from lakehouse.device import kill
 from lakehouse.endpoint import Endpoint
 from lakehouse.http_service import HttpService
 from lakehouse.node import Node, run
+from lakehouse.process import accepts, free_ports
 from lakehouse.seaweed import OBJECT_BUCKET
 from lakehouse.wire import Question, Wire
 from lakehouse.write_back import WRITE_BACK_KEYS, WriteBackCluster, refused_uploads
@@ -195,7 +197,22 @@ def assert_start_fails(single, reason, environment=None):
     assert digest_of(single.store) == digest
 
 
+def test_a_store_that_never_held_data_follows_corrected_settings(single):
+    closed = Endpoint(free_ports(1)[0], "", "")
+    for typo in ({"write_back.layout": f"{OBJECT_BUCKET}/typo"}, {"write_back.bytes": "300MiB"}, {"origin.endpoint": closed.url}):
+        assert single.node.stop() == 0
+        single.store.unlink()
+        mistyped = Node(single.origin, single.folder / uuid.uuid4().hex, single.keys | typo, waits=False)
+        wait_until(lambda node=mistyped: accepts(node.endpoint.port), mistyped.text)
+        assert mistyped.stop() == 0
+        single.start()
+        assert single.store.stat().st_size == 256 << 20
+
+
 def test_a_store_of_another_cluster_or_format_stops_the_start_and_stays_as_it_is(single):
+    policy = {"bucket": OBJECT_BUCKET, "prefix": "used/", "tolerate": 0}
+    requests.post(f"http://127.0.0.1:{single.node.admin_port}/admin/write-back/enable", json=policy, timeout=30).raise_for_status()
+    wait_until(lambda: not json.loads(single.node.admin("/admin/write-back"))["unavailable_partitions"], single.node.text)
     (before,) = json.loads(single.command("status", "--json").stdout)["stores"]
     assert single.node.stop() == 0
     assert_start_fails(single, "another cluster", {"NILAS_WRITE_BACK_LAYOUT": f"{OBJECT_BUCKET}/another-layout"})

@@ -466,10 +466,10 @@ const NODE_KEYS: &[Key] = &[
 
     key("write_back", "path", Kind::Path, None,
         "The store for writes that have not reached the origin: a file, a block device, or an existing directory in \
-         which the file nilas.store is created. It is never reformatted. Write-back needs all three keys of this \
+         which the file nilas.store is created. Once used, it is never reformatted. Write-back needs all three keys of this \
          section, and starts with nilas write-back enable."),
     key("write_back", "bytes", Kind::Size { min: 256 * MIB, max: 1 << 50 }, None,
-        "The size of a new store, which is allocated at once. An existing store keeps its size."),
+        "The size of a new store, which is allocated at once. A store that has been used keeps its size."),
     key("write_back", "layout", Kind::Text, None,
         "BUCKET/KEY or s3://BUCKET/KEY of the layout object, which records the policies and where their data is. It \
          must be the same on all nodes and at an S3 origin, and only Nilas may write it."),

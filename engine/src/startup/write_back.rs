@@ -1,6 +1,6 @@
 //! The write-back store at startup: what a start would do with it, and the start itself.
 //! `target` finds and locks it, `content` recognises and formats it, `space` allocates it and turns on `O_DIRECT`,
-//! and `problem` has the messages. Everything here blocks.
+//! `unused` tells whether it may be formatted again, and `problem` has the messages. Everything here blocks.
 
 mod content;
 mod problem;
@@ -8,6 +8,7 @@ mod space;
 mod target;
 #[cfg(test)]
 mod tests;
+mod unused;
 
 use std::path::PathBuf;
 
@@ -77,7 +78,8 @@ pub(super) fn check(config: &Config, is_held: bool) -> Option<Result<Prospect, F
     }))
 }
 
-/// Opens and locks the store, and formats it if it is blank. The lock lasts while a clone of the file is open.
+/// Opens and locks the store, and formats it if it is blank, or unused and made for other settings.
+/// The lock lasts while a clone of the file is open.
 pub(crate) fn open(config: &Config, own: &WriteBackConfig) -> Result<(File, Superblock), Finding> {
     with_target(config, own, |target, wanted| {
         let file = target.open()?;
@@ -87,7 +89,18 @@ pub(crate) fn open(config: &Config, own: &WriteBackConfig) -> Result<(File, Supe
         space::check(&file, superblock.bytes)?;
         if is_new {
             target.restrict(&file)?;
+            let is_replaced = content::has_superblock(&file);
             content::begin_formatting(&file)?;
+            if is_replaced {
+                // The old superblock must be gone before the file is shorter than it says.
+                target.sync(&file)?;
+                space::shrink(&file, superblock.bytes)?;
+                tracing::info!(
+                    "the write-back store {} was made for another size, layout or origin, and has \
+                     never held data; formatting it again",
+                    target.path.display()
+                );
+            }
         }
         let is_allocated = space::allocate(&file, superblock.bytes)?;
         // Also for an existing store: a killed process may have left writes that were never synced.
@@ -156,7 +169,7 @@ fn resized(target: &Target, superblock: &Superblock, wanted_bytes: u64) -> Optio
     (superblock.bytes != wanted_bytes).then(|| {
         warning(
             format!("The write-back store {path} has {size}, which differs from write_back.bytes."),
-            "It keeps its size.",
+            "It keeps its size, because it has been in use.",
             "Restore the setting, or resize the store: run `nilas cluster drain` on this node (or \
              `nilas write-back drain` and stop it), then delete the store."
                 .to_owned(),

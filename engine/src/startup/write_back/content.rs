@@ -1,5 +1,5 @@
-//! Recognises what a store holds, and formats a blank one. Anything else is refused and left untouched, because it
-//! may be the only copy of acknowledged writes.
+//! Recognises what a store holds, and formats one that is blank or has never held data. Anything else is left
+//! untouched, because it may be the only copy of acknowledged writes.
 //! Formatting first writes a marker that the superblock later replaces, so an interrupted run can be told from a
 //! store whose superblock was lost.
 
@@ -11,6 +11,7 @@ use nilas_base::MIB;
 use nilas_ec::store::{PAGE_BYTES, Superblock, SuperblockError};
 
 use super::problem::{Problem, failed};
+use super::unused::is_unused;
 
 /// How much of the start must be zero. It covers the headers of common filesystems and partition tables.
 const BLANK_BYTES: u64 = MIB;
@@ -39,7 +40,11 @@ pub(super) fn recognise(file: &File, wanted: &Superblock) -> Result<Option<Super
         }
         return Ok(None);
     }
+    let differs = |it: &Superblock| (it.cluster, it.bytes) != (wanted.cluster, wanted.bytes);
     match Superblock::decode(&first) {
+        Ok(found) if differs(&found) && length >= found.bytes && is_unused(file, &found) => {
+            Ok(None)
+        }
         Ok(found) if found.cluster != wanted.cluster => Err(Problem::OtherCluster),
         Ok(found) if length < found.bytes => Err(Problem::Truncated { length, bytes: found.bytes }),
         Ok(found) => Ok(Some(found)),
@@ -47,6 +52,12 @@ pub(super) fn recognise(file: &File, wanted: &Superblock) -> Result<Option<Super
         Err(SuperblockError::Version(version)) => Err(Problem::Version(version)),
         Err(SuperblockError::Damaged) => Err(Problem::Damaged),
     }
+}
+
+/// Whether the file starts as a store does.
+pub(super) fn has_superblock(file: &File) -> bool {
+    let mut first = vec![0; PAGE_BYTES as usize];
+    file.read_exact_at(&mut first, 0).is_ok() && Superblock::decode(&first).is_ok()
 }
 
 /// Writes the marker. It must be durable before [`finish_formatting`].

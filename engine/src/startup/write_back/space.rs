@@ -63,6 +63,14 @@ pub(super) fn allocate(file: &File, bytes: u64) -> Result<bool, Problem> {
     }
 }
 
+/// Returns the space of a file beyond `bytes` to its filesystem.
+pub(super) fn shrink(file: &File, bytes: u64) -> Result<(), Problem> {
+    if is_device(file) || length(file)? <= bytes {
+        return Ok(());
+    }
+    file.set_len(bytes).map_err(failed("resized"))
+}
+
 /// How the store would be accessed, as far as the kind of its filesystem shows.
 pub(super) fn expected_access(file: &File) -> Access {
     let magic = rustix::fs::fstatfs(file).map_or(0, |filesystem| filesystem.f_type as u32);

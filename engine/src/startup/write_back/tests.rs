@@ -6,7 +6,9 @@ use std::path::Path;
 
 use nilas_base::GIB;
 use nilas_config::{Inputs, Order, load};
-use nilas_ec::store::{BYTES_MIN, PAGE_BYTES};
+use nilas_ec::store::batch::{self, Item};
+use nilas_ec::store::{BYTES_MIN, Key, PAGE_BYTES};
+use nilas_ec::{StreamId, wire};
 
 use super::*;
 
@@ -46,6 +48,17 @@ fn prospect(path: &Path, changes: &[&str]) -> Result<Prospect, String> {
 
 fn writable(path: &Path) -> std::fs::File {
     OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path).unwrap()
+}
+
+/// Writes the first batch of the last lane, with one value.
+fn put(path: &Path, superblock: &Superblock, key: Key, value: bytes::Bytes) {
+    let lane = superblock.lane(superblock.lanes - 1);
+    let batch = batch::encode(&lane, 0, vec![Item::new(key, value)]);
+    writable(path).write_all_at(&batch.pieces.concat(), lane.file_offset(0)).unwrap();
+}
+
+fn put_record(path: &Path, superblock: &Superblock) {
+    put(path, superblock, Key::Record(StreamId(1), 1, 0), "record".into());
 }
 
 /// Checks that a check and a start both refuse the file with `cause`, and that neither changes it.
@@ -90,6 +103,7 @@ fn a_store_keeps_its_size_and_outlives_other_changes_of_the_configuration() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("store");
     let superblock = start(&path, &["--write_back.bytes=300MiB"]).unwrap().1;
+    put_record(&path, &superblock);
     let group =
         ["--bucket_group.buckets=raw", "--bucket_group.kind=local", "--bucket_group.path=src"];
     for changes in [&["--write_back.bytes=1GiB"][..], &["--shards=5"], &group] {
@@ -140,7 +154,7 @@ fn other_data_is_refused() {
 fn a_store_of_another_layout_or_origin_is_refused() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("store");
-    start(&path, &[]).unwrap();
+    put_record(&path, &start(&path, &[]).unwrap().1);
     for change in [
         "--write_back.layout=lake/other",
         "--write_back.layout=other/layout",
@@ -149,6 +163,32 @@ fn a_store_of_another_layout_or_origin_is_refused() {
         assert_refused(&path, &[change], "belongs to another cluster");
     }
     start(&path, &["--write_back.layout=s3://lake/layout"]).unwrap();
+}
+
+#[test]
+fn a_store_is_formatted_again_for_other_settings_unless_it_has_seen_logs_or_is_damaged() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("store");
+    let layout = |has_logs: bool| wire::encode(&(1_u64, 2_u64, has_logs));
+    for typo in [
+        "--write_back.bytes=300MiB",
+        "--write_back.layout=lake/other",
+        "--origin.endpoint=http://127.0.0.1:2",
+    ] {
+        let mistyped = start(&path, &[typo]).unwrap().1;
+        put(&path, &mistyped, Key::Layout, layout(false));
+        assert!(prospect(&path, &[]).unwrap().action().starts_with("format"), "{typo}");
+        assert_ne!(start(&path, &[]).unwrap().1.store, mistyped.store);
+        assert_eq!(path.metadata().unwrap().len(), BYTES_MIN);
+    }
+    let (superblock, other) = (start(&path, &[]).unwrap().1, ["--write_back.layout=lake/other"]);
+    put(&path, &superblock, Key::Layout, layout(true));
+    assert_refused(&path, &other, "belongs to another cluster");
+    put(&path, &superblock, Key::Layout, layout(false));
+    for offset in superblock.lane(0).tail_offsets() {
+        writable(&path).write_all_at(b"damage", offset).unwrap();
+    }
+    assert_refused(&path, &other, "belongs to another cluster");
 }
 
 #[test]
