@@ -1,8 +1,9 @@
 //! Blobs: `stage` encodes them and spreads their fragments, `fetch` reads them, and `repair` rebuilds lost fragments.
-//! All three work stripe by stripe, so their memory does not depend on a blob's length.
+//! All three work stripe by stripe, so their memory does not depend on a blob's length. `reserve` holds room for new ones.
 
 mod fetch;
 mod repair;
+mod reserve;
 mod stage;
 
 pub use fetch::Unreadable;
@@ -20,8 +21,10 @@ use nilas_ec::{BlobId, ChunkId, Holder, StoreId};
 use crate::Local;
 use crate::transport::{REQUEST_TIME_MAX, SendError};
 
-/// How long a chunk is offered to a store that is busy or cannot be reached.
+/// How long a chunk is offered to a store that cannot be reached.
 const PUT_TIME_MAX: Duration = Duration::from_secs(2);
+/// How long it is offered to one that works, but has a full queue, as in a burst through several nodes.
+const BUSY_PUT_TIME_MAX: Duration = Duration::from_secs(20);
 const PUT_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The stores that can take a fragment of this length, in the blob's rendezvous order.
@@ -43,7 +46,16 @@ async fn put_chunk(
     bytes: Bytes,
     is_needed: impl Fn() -> bool,
 ) -> bool {
-    let deadline = local.now().after(PUT_TIME_MAX);
+    let started = local.now();
+    let is_overdue = |error: SendError| {
+        let view = local.view();
+        let is_busy = error == SendError::Refused(Refusal::Unavailable)
+            && view
+                .directory
+                .find(store)
+                .is_some_and(|it| it.is_responsive && it.holder().is_some());
+        local.now().since(started) >= if is_busy { BUSY_PUT_TIME_MAX } else { PUT_TIME_MAX }
+    };
     loop {
         match local
             .send(store, Request::PutChunk(id, Payload(bytes.clone())), REQUEST_TIME_MAX)
@@ -51,7 +63,7 @@ async fn put_chunk(
         {
             Ok(_) => return true,
             Err(SendError::Refused(Refusal::Full)) => return false,
-            Err(_) if local.now() >= deadline || !is_needed() => return false,
+            Err(error) if is_overdue(error) || !is_needed() => return false,
             Err(_) => local.shard.reactor.sleep(PUT_RETRY_INTERVAL).await,
         }
     }

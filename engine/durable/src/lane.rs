@@ -1,11 +1,14 @@
 //! One lane of the node's store, on the shard that runs it: the replicas and chunks in it, and the requests for them.
-//! `writer` makes changes durable, `sweep` finds what can be deleted, and `doubt` deals with a lost last batch.
+//! `writer` makes changes durable, `sweep` finds what can be deleted, `doubt` deals with a lost last batch, and
+//! `reservations` keeps room for new blobs.
 
 mod doubt;
+mod reservations;
 mod sweep;
 mod writer;
 
 pub(crate) use doubt::Verified;
+pub(crate) use reservations::RoomAction;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -27,6 +30,7 @@ use tokio::sync::Notify;
 
 use crate::transport::v2::{Copy, Holdings};
 use crate::{Local, Node};
+use reservations::Reservations;
 use writer::Queue;
 
 /// The chunks that wait to be written. Senders of more try again.
@@ -49,6 +53,7 @@ pub(crate) struct Lane {
     /// Everything but chunks, which it overtakes.
     records: RefCell<Queue>,
     chunks: RefCell<Queue>,
+    reservations: RefCell<Reservations>,
     /// The position up to which zeros were written ahead of the batches.
     prewritten: Cell<u64>,
     /// The tail page that is written next.
@@ -99,6 +104,7 @@ pub(crate) async fn run(local: Rc<Local>, number: u16) {
         replicas: RefCell::new(replicas),
         records: RefCell::default(),
         chunks: RefCell::default(),
+        reservations: RefCell::default(),
         prewritten: Cell::new(0),
         next_tail_page: Cell::new(marks.first_page()),
         // The next batch overwrites the evidence of a doubt.
@@ -181,13 +187,25 @@ impl Lane {
     }
 
     /// Chunks take half of the ring at most, or a third beside named logs, so that logs and takeovers always have room.
-    async fn put_chunk(&self, id: ChunkId, bytes: Bytes) -> Result<Response, Refusal> {
+    fn chunk_bytes_max(&self) -> u64 {
         let divisor = if self.node.view().layout.has_named_logs() { 3 } else { 2 };
-        let limit = (self.area.ring_bytes / divisor).min(self.ring.borrow().capacity() / 8 * 7);
+        (self.area.ring_bytes / divisor).min(self.ring.borrow().capacity() / 8 * 7)
+    }
+
+    async fn put_chunk(&self, id: ChunkId, bytes: Bytes) -> Result<Response, Refusal> {
+        let cost = batch::cost(bytes.len() as u64);
+        // A reserved chunk was within the limit when its room was promised, even if the logs have grown since.
+        let limit = if self.reservations.borrow().covers(id.blob, cost) {
+            self.ring.borrow().capacity()
+        } else {
+            let now = self.reactor.clock().now();
+            self.chunk_bytes_max().saturating_sub(self.reservations.borrow_mut().total_bytes(now))
+        };
         self.check_room([&bytes].into_iter(), limit)?;
         if self.chunks.borrow().bytes > QUEUED_CHUNK_BYTES_MAX {
             return Err(Refusal::Unavailable);
         }
+        self.reservations.borrow_mut().use_up(id.blob, cost);
         let ticket = self.chunks.borrow_mut().push(Item::new(Key::Chunk(id), bytes));
         self.has_work.notify_one();
         self.wait_until_synced(&self.chunks, ticket).await.map(|()| Response::Done)

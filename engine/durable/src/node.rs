@@ -184,7 +184,7 @@ impl Node {
     /// The state of the store.
     pub fn report(&self) -> Report {
         let fullest = self.lane_bytes.iter().map(Counter::get).max().unwrap_or(0);
-        let limit = self.superblock.lane(0).ring_bytes / 100 * self.placed_percent();
+        let limit = self.placed_bytes_max();
         let lanes = if self.is_failed() { 0 } else { u64::from(self.superblock.lanes) };
         Report {
             store: self.superblock.store,
@@ -207,12 +207,13 @@ impl Node {
         self.healths.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The share of a lane up to which new blobs are placed on it.
-    fn placed_percent(&self) -> u64 {
-        match self.view().layout.has_named_logs() {
+    /// The live bytes of a lane up to which new blobs are placed on it.
+    pub(crate) fn placed_bytes_max(&self) -> u64 {
+        let percent = match self.view().layout.has_named_logs() {
             true => PLACED_PERCENT_BESIDE_NAMED_LOGS,
             false => PLACED_PERCENT,
-        }
+        };
+        self.superblock.lane(0).ring_bytes / 100 * percent
     }
 
     /// The shard that writes a log on this node. A named log is written where its lane runs, which saves a message.

@@ -2,6 +2,7 @@
 //! connection.
 
 mod expiring;
+pub(crate) mod room;
 pub(crate) mod route;
 pub(crate) mod v2;
 

@@ -7,14 +7,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
 use nilas_ec::message::Request;
 use nilas_ec::{Blob, BlobId, Geometry, code};
 use tokio::sync::{Notify, oneshot};
 
+use super::reserve::Reservation;
 use super::{put_chunk, stores_with_room};
 use crate::Local;
 use crate::log::LEASE_TIME;
 use crate::transport::REQUEST_TIME_MAX;
+use crate::transport::room::Room;
 
 /// Chunks of one fragment that are on their way. They share syncs, so more of them fill a batch.
 const WINDOW_CHUNKS: usize = 16;
@@ -77,6 +81,8 @@ pub enum Staged {
 struct Progress {
     pending: RefCell<Vec<Option<usize>>>,
     changed: Notify,
+    /// They last until the last chunk has been sent, which may be after the stager has finished.
+    reservations: RefCell<Vec<Reservation>>,
 }
 
 impl Progress {
@@ -126,8 +132,35 @@ impl Stager {
             quorum: geometry.quorum.into(),
             stripe: BytesMut::new(),
             next_stripe: 0,
-            progress: Rc::new(Progress { pending, changed: Notify::new() }),
+            progress: Rc::new(Progress { pending, ..Progress::default() }),
         })
+    }
+
+    /// Reserves room at the stores, before any bytes are written. Returns false if too few have it. Without this, a blob
+    /// can be lost because others have taken the room first.
+    pub async fn reserve(&mut self) -> bool {
+        let room = Room {
+            blob: self.blob.id,
+            chunks: self.blob.stripes(self.blob.whole()).end,
+            chunk_bytes: self.blob.chunk_length(0) as u32,
+        };
+        let mut verdicts = FuturesUnordered::new();
+        for (fragment, holder) in self.blob.holders.iter().enumerate() {
+            let Some(holder) = holder else { continue };
+            let (reservation, verdict) = Reservation::start(&self.local, holder.store, room);
+            self.progress.reservations.borrow_mut().push(reservation);
+            verdicts.push(async move { (fragment, verdict.await == Ok(true)) });
+        }
+        // A spare fragment is not worth waiting for.
+        let mut granted = 0;
+        while granted < self.quorum && granted + verdicts.len() >= self.quorum {
+            match verdicts.next().await {
+                Some((_, true)) => granted += 1,
+                Some((fragment, false)) => self.progress.pending.borrow_mut()[fragment] = None,
+                None => break,
+            }
+        }
+        granted >= self.quorum
     }
 
     /// Takes the next bytes, which must be within its length. Returns false once the blob is lost.

@@ -13,8 +13,10 @@ use nilas_ec::{StoreId, StreamId};
 use serde::{Deserialize, Serialize};
 
 use super::expiring::WriterTime;
+use super::room::Room;
 use super::{SendError, Target};
 use crate::Local;
+use crate::lane::RoomAction;
 use crate::upkeep::LinkHealth;
 
 /// Precedes the encoded [`Envelope`].
@@ -49,6 +51,8 @@ pub(crate) enum Request {
     Forward { to: String, envelope: Payload, limit: Duration },
     /// To any node: the content of the newest layout object that it knows. [`Response::Bytes`].
     Layout,
+    /// To a store: reserve, renew or release the room for a fragment. [`Response::Done`].
+    Room(RoomAction, Room),
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -150,6 +154,9 @@ impl Local {
                 Ok(Response::Bytes(Payload(self.forward(&to, envelope, limit).await)))
             }
             Request::Layout => Ok(Response::Bytes(Payload(self.node.document().encode().into()))),
+            Request::Room(action, room) => {
+                self.change_room(action, room).await.map(|()| Response::Done)
+            }
             Request::Call(stream, Payload(call)) => {
                 let calling = move |local: Rc<Local>| local.call_user(stream, call);
                 Ok(Response::Bytes(Payload(self.run_at(Target::Writer(stream), calling).await?)))
