@@ -38,7 +38,9 @@ impl Progress {
     /// Sets the number of bytes that are left. The total grows if they exceed it.
     pub(crate) fn set_remaining(&mut self, bytes_left: u64) {
         let bytes_total = self.0.length().unwrap_or(0).max(bytes_left);
-        if self.0.length() != Some(bytes_total) {
+        // A line from `draw` may stand in the bar's place.
+        if self.0.length() != Some(bytes_total) || !self.0.message().is_empty() {
+            self.0.set_message("");
             self.0.set_style(style(WITH_TOTAL));
             self.0.set_length(bytes_total);
         }

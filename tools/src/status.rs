@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use crate::admin::{AdminPort, NodesArguments, ask_all, list, number, text};
 use crate::exit::{Exit, Failure, Report};
 use crate::output::{Style, escape, json_text, percent_text, size_text, table};
-use crate::write_back::status::backlog_text;
+use crate::write_back::backlog::figures_text;
 use sample::{Sample, Tier, Traffic, tiers, tiers_text};
 
 #[derive(Args)]
@@ -178,7 +178,8 @@ fn report(nodes: &[Node], total: &Summary) -> String {
     }
     let streams = nodes.iter().filter_map(|(_, result)| Some(&result.as_ref().ok()?.0["wal"]));
     parts.extend(crate::wal::status::summary_text(streams));
-    parts.extend(write_back_text(nodes.iter().filter_map(|(_, result)| result.as_ref().ok())));
+    let samples = nodes.iter().filter_map(|(_, result)| result.as_ref().ok());
+    parts.extend(write_back_text(samples, nodes.iter().all(|(_, result)| result.is_ok())));
     let samples = nodes.iter().filter_map(|(_, result)| result.as_ref().ok());
     parts.extend(crate::block::status_text(samples.map(|sample| &sample.0["block"])));
     let failures = nodes.iter().filter_map(|(_, result)| result.as_ref().err());
@@ -221,7 +222,10 @@ fn totals_text(Summary { traffic, hit_ratio, savings, .. }: &Summary) -> String 
 }
 
 /// The backlog of the partitions that these nodes own, if any of them has a store.
-fn write_back_text<'a>(samples: impl Iterator<Item = &'a Sample>) -> Option<String> {
+fn write_back_text<'a>(
+    samples: impl Iterator<Item = &'a Sample>,
+    have_all_responded: bool,
+) -> Option<String> {
     let nodes: Vec<&Value> =
         samples.map(|it| &it.0["write_back"]).filter(|it| it.is_object()).collect();
     let values = |field| nodes.iter().map(move |it| number(&it[field]));
@@ -230,10 +234,13 @@ fn write_back_text<'a>(samples: impl Iterator<Item = &'a Sample>) -> Option<Stri
         "dirty_bytes": values("dirty_bytes").sum::<u64>(),
         "oldest_age_ms": values("oldest_age_ms").max()?,
     });
+    let is_complete = have_all_responded
+        && values("unavailable_partitions").all(|count| count == 0)
+        && nodes.iter().all(|it| it["is_backlog_complete"] != false);
     Some(format!(
         "{}{} on these nodes; `nilas write-back status` shows the cluster and its problems",
         Style::Bold.paint("Backlog    "),
-        backlog_text(&backlog)
+        figures_text(&backlog, is_complete)
     ))
 }
 
@@ -265,8 +272,9 @@ mod tests {
         let busy = |age| node(json!({"dirty_keys": 1, "dirty_bytes": 512, "oldest_age_ms": age}));
         let nodes = [busy(3000), busy(2000), node(Value::Null)];
         assert!(nodes.iter().all(Sample::is_healthy));
-        assert!(write_back_text(nodes.iter()).unwrap().contains("2 keys, 1 KiB, oldest 3s"));
-        assert_eq!(write_back_text(nodes[2..].iter()), None);
+        assert!(write_back_text(nodes.iter(), true).unwrap().contains("2 keys, 1 KiB, oldest 3s"));
+        assert!(write_back_text(nodes.iter(), false).unwrap().contains("unknown; at least 2"));
+        assert_eq!(write_back_text(nodes[2..].iter(), true), None);
     }
 
     #[test]

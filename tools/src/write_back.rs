@@ -1,6 +1,7 @@
 //! `nilas write-back`: its commands and their arguments. Each asks one node, which acts for the whole cluster.
-//! `status` prints the node's report, `wait` has the commands that poll it, and `loss` those that give up data.
+//! `status` and `backlog` print the node's report, `wait` has the commands that poll it, and `loss` those that give up data.
 
+pub(crate) mod backlog;
 pub(crate) mod loss;
 pub(crate) mod status;
 #[cfg(test)]

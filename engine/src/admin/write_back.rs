@@ -62,10 +62,13 @@ pub(super) fn routes() -> Router<Arc<AdminState>> {
 
 /// This node's backlog and store, or null without `[write_back]`. No shard is asked.
 pub(super) fn summary_json(node: &NodeView) -> Value {
-    let Some(metrics) = node.write_back.as_ref().map(WriteBack::metrics) else {
-        return Value::Null;
-    };
+    let Some(write_back) = &node.write_back else { return Value::Null };
+    let metrics = write_back.metrics();
+    let is_backlog_complete = write_back.is_backlog_complete()
+        && metrics.unavailable_partitions == 0
+        && unready_reason(node).is_none();
     json!({
+        "is_backlog_complete": is_backlog_complete,
         "dirty_keys": metrics.backlog.dirty_keys,
         "dirty_bytes": metrics.backlog.dirty_bytes,
         "oldest_age_ms": metrics.backlog.oldest_age_ms,
@@ -91,7 +94,7 @@ pub(super) fn unready_reason(node: &NodeView) -> Option<String> {
 async fn status(State(state): State<Arc<AdminState>>) -> Response {
     let page = async {
         let write_back = configured(&state)?.1;
-        let mut page = json!(write_back.status().await?);
+        let mut page = json!(write_back.status_report().await?);
         page["broken_links"] = json!(write_back.durable().broken_links());
         Ok::<_, Failure>(page)
     };

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::commit::PartId;
 use crate::list::{Dirty, DirtyQuery};
+use crate::status::Hold;
 
 /// Precedes the encoded call.
 const VERSION: u8 = 2;
@@ -26,6 +27,8 @@ pub(crate) enum CallV2 {
     KeepPart(PartId, Payload),
     /// Return it: [`ReplyV2::Part`].
     FetchPart(PartId),
+    /// The keys that hold something up: [`ReplyV2::Holds`].
+    Holds,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -43,6 +46,8 @@ pub(crate) enum ReplyV2 {
     Dirty(Dirty),
     HasObjects(bool),
     Part(Option<Payload>),
+    /// The first holds, and the number of the others.
+    Holds(Vec<Hold>, u64),
 }
 
 /// A call that must not take effect after a later one.

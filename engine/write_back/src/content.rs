@@ -1,9 +1,12 @@
 //! The bytes of an object or part: taken from a client into a record or a blob, and read from there again.
-//! Both directions stream, so only a body that fits into a record is ever held whole.
+//! Both directions stream. A body cannot be read from the client twice, so there must be a way on if the stores fill up
+//! while it is staged. A short one is copied, and can then still be relayed. For any other, room is reserved first, which
+//! costs a round trip.
 
 use std::cell::Cell;
 use std::pin::pin;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::Either;
@@ -14,6 +17,7 @@ use nilas_ec::partition::{Call, Content, Name, Part, Reply};
 use nilas_ec::wire::Payload;
 use nilas_net::checksum::{Algorithm, Hasher};
 use nilas_origin::{BodyPart, BodySender, OriginError, OriginRequest, RequestBody};
+use tokio::sync::OwnedSemaphorePermit;
 
 use crate::overlay::Failure;
 use crate::service::Service;
@@ -21,6 +25,43 @@ use crate::{Error, request};
 
 /// S3's limit on a PUT and on a part.
 const BYTES_MAX: u64 = 5 << 30;
+/// The longest body that is copied while it is staged, in chunks: 1 MiB of the usual ones.
+const COPIED_CHUNKS_MAX: u64 = 8;
+/// The bytes of all such copies on a shard.
+pub(crate) const COPIED_BYTES_MAX: usize = 4 << 20;
+
+/// A whole body in memory.
+struct BodyCopy {
+    bytes: Vec<u8>,
+    /// `None` for a body that fits into a record.
+    _permit: Option<OwnedSemaphorePermit>,
+}
+
+impl BodyCopy {
+    /// Room for a body, unless it is too long or the shard holds too many.
+    fn new(service: &Service, length: u64) -> Option<BodyCopy> {
+        let settings = &service.shared.settings;
+        let permit = if length <= settings.inline_bytes_max {
+            None
+        } else if length <= COPIED_CHUNKS_MAX * u64::from(settings.chunk_bytes) {
+            let permits = u32::try_from(length).ok()?;
+            Some(Arc::clone(&service.body_copies).try_acquire_many_owned(permits).ok()?)
+        } else {
+            return None;
+        };
+        Some(BodyCopy { bytes: Vec::with_capacity(length as usize), _permit: permit })
+    }
+
+    fn into_content(self) -> Content {
+        Content::Inline(Payload(Bytes::from_owner(self)))
+    }
+}
+
+impl AsRef<[u8]> for BodyCopy {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
 
 /// A body that has passed its checks.
 pub(crate) struct Received {
@@ -59,14 +100,24 @@ pub(crate) async fn receive(
         };
         stager = Some(placed);
     }
-    let (inline, md5, checksum) = consume(request, length, stager.as_mut()).await?;
-    let (content, is_durable) = match stager {
-        None => (Content::Inline(Payload(inline)), true),
-        Some(stager) => match stager.finish().await {
-            Staged::Durable(blob) => (Content::Staged(blob), true),
-            Staged::Readable(blob) => (Content::Staged(blob), false),
-            Staged::Lost => return Err(too_few_stores().into()),
-        },
+    let mut copy = BodyCopy::new(service, length);
+    if let (Some(stager), None) = (&mut stager, &copy)
+        && !stager.reserve().await
+    {
+        return Ok(None);
+    }
+    let (md5, checksum) = consume(request, length, &mut stager, copy.as_mut()).await?;
+    let staged = match stager {
+        Some(stager) => stager.finish().await,
+        None => Staged::Lost,
+    };
+    let (content, is_durable) = match (staged, copy) {
+        (Staged::Durable(blob), _) => (Content::Staged(blob), true),
+        (_, Some(copy)) => {
+            (copy.into_content(), length <= service.shared.settings.inline_bytes_max)
+        }
+        (Staged::Readable(blob), None) => (Content::Staged(blob), false),
+        (Staged::Lost, None) => return Err(too_few_stores().into()),
     };
     let part = Part { number: upload.map_or(0, |(_, number)| number), md5, checksum, content };
     Ok(Some(Received { part, is_durable, lease }))
@@ -86,28 +137,35 @@ fn too_few_stores() -> Error {
     )
 }
 
-/// Reads a body into a blob, or into memory without one. Returns that memory, the MD5 and the checksum header.
+/// Reads a body into a blob, a copy or both, and drops the stager if its blob is lost. Returns the MD5 and the checksum
+/// header.
 async fn consume(
     request: &mut OriginRequest,
     length: u64,
-    mut stager: Option<&mut Stager>,
-) -> Result<(Bytes, [u8; 16], Option<(String, String)>), Failure> {
+    stager: &mut Option<Stager>,
+    mut copy: Option<&mut BodyCopy>,
+) -> Result<([u8; 16], Option<(String, String)>), Failure> {
     let mut headers =
         request.headers.iter().filter(|(name, _)| request::is_checksum(name.as_str()));
     let mut checksum =
         headers.find_map(|(name, value)| Some((name.to_string(), value.to_str().ok()?.to_owned())));
-    let (mut inline, mut md5, mut remaining) = (Vec::new(), Hasher::new(Algorithm::Md5), length);
+    let (mut md5, mut remaining) = (Hasher::new(Algorithm::Md5), length);
     while let RequestBody::Stream(stream) = &mut request.body {
         match stream.next().await.ok_or(OriginError::BodyAborted)? {
             BodyPart::Data(bytes) => {
                 remaining =
                     remaining.checked_sub(bytes.len() as u64).ok_or(OriginError::BodyAborted)?;
                 md5.update(&bytes);
-                match &mut stager {
-                    Some(stager) => {
-                        stager.write(bytes).await.then_some(()).ok_or_else(too_few_stores)?
-                    }
-                    None => inline.extend_from_slice(&bytes),
+                if let Some(copy) = &mut copy {
+                    copy.bytes.extend_from_slice(&bytes);
+                }
+                if let Some(staging) = stager.as_mut()
+                    && !staging.write(bytes).await
+                {
+                    *stager = None;
+                }
+                if stager.is_none() && copy.is_none() {
+                    return Err(too_few_stores().into());
                 }
             }
             BodyPart::Trailer(fields) => {
@@ -126,7 +184,7 @@ async fn consume(
         return Err(OriginError::BodyAborted.into());
     }
     let md5 = md5.finish().bytes().try_into().expect("an MD5 has 16 bytes");
-    Ok((inline.into(), md5, checksum))
+    Ok((md5, checksum))
 }
 
 impl Received {

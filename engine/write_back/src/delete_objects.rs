@@ -1,4 +1,4 @@
-//! DeleteObjects on a bucket with a policy or the layout object. Each key is handled like a single DELETE:
+//! DeleteObjects on a bucket at the layout's origin. Each key is handled like a single DELETE:
 //! its owner logs a tombstone or opens a relayed write. The remaining keys go to the origin in one
 //! request, and the results are combined.
 
@@ -8,6 +8,7 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
+use futures_util::future::try_join_all;
 use futures_util::{StreamExt as _, stream};
 use http::header::ACCEPT_ENCODING;
 use nilas_durable::document::{Element, document};
@@ -16,6 +17,7 @@ use nilas_net::error::put_element;
 use nilas_net::{Code, S3Error};
 use nilas_origin::{OriginAnswer, OriginError, OriginRequest, OriginResult};
 
+use crate::protection::{LAYOUT_MESSAGE, layout_refusal};
 use crate::relay::Relays;
 use crate::service::Service;
 use crate::{Error, request, response};
@@ -26,12 +28,10 @@ const OWNER_CALLS_MAX: usize = 32;
 /// A result for each of a thousand keys of 1 KiB, fully escaped.
 const RESULT_BYTES_MAX: usize = 8 << 20;
 
-const LAYOUT_MESSAGE: &str = "This is the write-back layout object, which only Nilas may change.";
-
 /// The result for a key that is not sent to the origin.
 enum Outcome {
     Deleted,
-    /// The key is the layout object.
+    /// The origin may take the key for the layout object or its directory.
     Denied,
     /// The owner failed, and may have logged a tombstone. The error's code tells the cache so.
     Unknown(String),
@@ -54,10 +54,11 @@ pub(crate) async fn delete_objects(
         return Ok(response::error(&S3Error::new(Code::MalformedXML), &request));
     };
     let keys = || list.objects.iter().map(|object| object.key.as_str());
-    if request.signer.keeps_proof() && keys().any(|key| service.is_layout(&request.bucket, key)) {
+    if request.signer.keeps_proof()
+        && keys().any(|key| service.may_remove_layout(&request.bucket, key))
+    {
         // The client's signature covers the body, so the key cannot be taken out.
-        let error = S3Error::because(Code::AccessDenied, LAYOUT_MESSAGE);
-        return Ok(response::error(&error, &request));
+        return Ok(response::error(&layout_refusal(), &request));
     }
     let relays = Relays::new(service);
     let outcomes = match ask_owners(service, &relays, &request, &list).await {
@@ -95,16 +96,20 @@ async fn ask_owners<'a>(
     // A failure can take as long as the owner's timeout, so no further call starts after one.
     let failure = RefCell::new(None::<Error>);
     let ask = async |key: &'a str| {
-        if service.is_layout(bucket, key) {
+        if service.may_remove_layout(bucket, key) {
             return Some((key, Outcome::Denied));
         }
-        if !service.is_managed(bucket, key) {
+        let aliases = service.managed_aliases(bucket, key, true);
+        if !service.is_managed(bucket, key) && aliases.is_empty() {
             return None;
         }
         if let Some(error) = &*failure.borrow() {
             return Some((key, Outcome::Unknown(error.to_string())));
         }
-        let is_deleted = if is_plain {
+        let is_deleted = if !aliases.is_empty() {
+            let opened = aliases.iter().map(|alias| relays.open(&alias.bucket, &alias.key));
+            try_join_all(opened).await.map(|_| false)
+        } else if is_plain {
             relays.delete_or_open(bucket, key).await
         } else {
             relays.open(bucket, key).await.map(|()| false)

@@ -13,7 +13,10 @@ use nilas_ec::{Geometry, StreamId};
 use nilas_shards::File;
 
 use crate::service::Service;
-use crate::{Commit, Error, LossForecast, Metrics, Settings, Status, commit, loss, policy, status};
+use crate::{
+    Commit, Error, LossForecast, Metrics, Settings, Status, StatusReport, commit, loss, policy,
+    status,
+};
 
 /// A node's write-back; clones share it. Its futures work on any executor.
 #[derive(Clone)]
@@ -127,6 +130,16 @@ impl WriteBack {
     /// The state of the whole cluster's write-back.
     pub async fn status(&self) -> Result<Status, Error> {
         self.run(|service| async move { Ok(status::gather(&service).await) }).await
+    }
+
+    /// The same, with whether the backlog is known and with the keys that hold something up.
+    pub async fn status_report(&self) -> Result<StatusReport, Error> {
+        self.run(|service| async move { Ok(status::report(&service).await) }).await
+    }
+
+    /// Whether the backlogs in the nodes' [`WriteBack::metrics`] add up to the whole, as far as this node can tell.
+    pub fn is_backlog_complete(&self) -> bool {
+        status::is_own_backlog_complete(&self.0)
     }
 
     /// Probes the origin and announces a policy, which the nodes then activate. Returns warnings.

@@ -15,12 +15,14 @@ mod multipart;
 mod overlay;
 mod owner;
 mod policy;
+mod protection;
 mod put;
 mod read;
 mod relay;
 mod request;
 mod response;
 mod service;
+mod spelling;
 mod stale;
 mod status;
 mod unconfigured;
@@ -32,7 +34,10 @@ pub use loss::LossForecast;
 pub use nilas_durable::SYNC_BOUNDS_US;
 pub use nilas_ec::partition::{Backlog, Stuck};
 pub use nilas_ec::{Geometry, StoreId};
-pub use status::{LogStatus, Metrics, PolicyStatus, Status, StoreStatus, SyncLatency};
+pub use status::{
+    Hold, HoldKind, LogStatus, Metrics, PolicyStatus, Status, StatusReport, StoreStatus,
+    SyncLatency,
+};
 pub use unconfigured::start_unconfigured;
 
 use std::time::Duration;

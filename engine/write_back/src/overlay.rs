@@ -7,14 +7,17 @@ use std::rc::Rc;
 use http::Method;
 use nilas_cache::source::Overlay;
 use nilas_ec::partition::{Name, Selector};
+use nilas_net::S3Error;
 use nilas_net::copy_source::parse_copy_source;
 use nilas_net::operation::{Effect, Operation};
-use nilas_net::{Code, S3Error};
 use nilas_origin::{OriginError, OriginRequest, OriginResult};
 
-use crate::relay::relay;
+use crate::protection::layout_refusal;
+use crate::relay::{Relays, relay};
 use crate::service::Service;
-use crate::{Error, commit, delete_objects, list, multipart, put, read, request, response};
+use crate::{
+    Error, commit, delete_objects, list, multipart, put, read, request, response, spelling,
+};
 
 /// Why a request has no response from the log or the origin.
 pub(crate) enum Failure {
@@ -47,21 +50,23 @@ impl Overlay for Service {
             return true;
         }
         match (matches!(request.method, Method::GET | Method::HEAD), &request.key) {
-            (true, Some(key)) => self.is_managed(&request.bucket, key),
+            (true, Some(key)) => {
+                self.is_managed(&request.bucket, key)
+                    || !self.managed_aliases(&request.bucket, key, false).is_empty()
+            }
             (true, None) => {
                 !view.layout.policies.is_empty() || list::has_own_token(&request.query_raw)
             }
-            (false, _) => {
-                !view.layout.policies.is_empty()
+            (false, key) => {
+                !view.layout.logs.is_empty()
                     || request.bucket == self.shared.settings.layout_bucket
+                    || key.as_deref().is_some_and(spelling::is_ambiguous)
             }
         }
     }
 
     fn refusal(&self, bucket: &str, key: &str) -> Option<S3Error> {
-        let message =
-            "This object is the write-back layout (write_back.layout), which only Nilas may write.";
-        self.is_layout(bucket, key).then(|| S3Error::because(Code::AccessDenied, message))
+        self.may_write_layout(bucket, key).then(layout_refusal)
     }
 
     fn ask(
@@ -93,8 +98,8 @@ async fn route(service: &Rc<Service>, mut request: OriginRequest, is_own: bool) 
     };
     let is_write =
         operation.effect() != Effect::Reads || operation == Operation::CreateMultipartUpload;
-    if let Some(refusal) = service.refusal(&name.bucket, &name.key).filter(|_| is_write) {
-        return Ok(response::error(&refusal, &request));
+    if is_write && service.endangers_layout(&request, &name, operation) {
+        return Ok(response::error(&layout_refusal(), &request));
     }
     flush_copy_source(service, &request).await?;
     if request::committed_table(&name.key).is_some() {
@@ -114,7 +119,7 @@ async fn route(service: &Rc<Service>, mut request: OriginRequest, is_own: bool) 
         return relay(service, &name.whole_bucket(), request).await;
     }
     if !service.is_managed(&name.bucket, &name.key) {
-        return Ok(service.forward(request, is_own).await?);
+        return forward_unmanaged(service, &name, request, operation, is_own).await;
     }
     match operation {
         Operation::PutObject => put::put(service, &name, request).await,
@@ -133,11 +138,36 @@ async fn route(service: &Rc<Service>, mut request: OriginRequest, is_own: bool) 
     }
 }
 
+/// Passes on a request for a key that is never dirty. If the origin may take it for one that is, that goes there first.
+async fn forward_unmanaged(
+    service: &Rc<Service>,
+    name: &Name,
+    request: OriginRequest,
+    operation: Operation,
+    is_own: bool,
+) -> Handled {
+    let is_delete = operation == Operation::DeleteObject;
+    let aliases = service.managed_aliases(&name.bucket, &name.key, is_delete);
+    if !aliases.is_empty() && operation.effect() != Effect::Reads {
+        let relays = Relays::new(service);
+        for alias in &aliases {
+            relays.open(&alias.bucket, &alias.key).await?;
+        }
+        return Ok(relays.forward(request).await?);
+    }
+    for alias in aliases {
+        service.flush(Selector::Key(alias)).await?;
+    }
+    Ok(service.forward(request, is_own).await?)
+}
+
 async fn flush_copy_source(service: &Service, request: &OriginRequest) -> Result<(), Error> {
     for source in request.headers.get_all("x-amz-copy-source") {
-        if let Ok(source) = parse_copy_source(source.as_bytes())
-            && service.is_managed(&source.bucket, &source.key)
-        {
+        let Ok(source) = parse_copy_source(source.as_bytes()) else { continue };
+        for alias in service.managed_aliases(&source.bucket, &source.key, false) {
+            service.flush(Selector::Key(alias)).await?;
+        }
+        if service.is_managed(&source.bucket, &source.key) {
             service.flush(Selector::Key(Name { bucket: source.bucket, key: source.key })).await?;
         }
     }
@@ -153,16 +183,22 @@ async fn route_bucket(
     let (bucket, prefix) =
         (request.bucket.clone(), request::parameter(&request, "prefix").unwrap_or_default());
     let has_policy = service.overlaps_policy(&bucket, "");
+    let is_layout_bucket = bucket == service.shared.settings.layout_bucket;
+    // A key with `..` can lead from any bucket to the layout or to a dirty key.
+    let is_near_logs =
+        !service.local.view().layout.logs.is_empty() && service.is_at_layout_origin(&bucket);
     match operation {
+        // Some origins delete a bucket that is not empty.
+        Operation::DeleteBucket if is_layout_bucket && is_near_logs => {
+            return Ok(response::error(&layout_refusal(), &request));
+        }
         Operation::ListObjects | Operation::ListObjectsV2
             if service.overlaps_policy(&bucket, &prefix)
                 || list::has_own_token(&request.query_raw) =>
         {
             return Ok(list::list(service, request, is_own).await?);
         }
-        Operation::DeleteObjects
-            if has_policy || bucket == service.shared.settings.layout_bucket =>
-        {
+        Operation::DeleteObjects if is_layout_bucket || is_near_logs => {
             return Ok(delete_objects::delete_objects(service, request).await?);
         }
         // It writes keys that are not known here.

@@ -5,6 +5,7 @@
 mod calls;
 mod completion;
 mod flush;
+mod holds;
 mod order;
 mod parts;
 mod propagate;

@@ -79,7 +79,11 @@ impl Relays {
         self.keys.borrow_mut().push((stream, name.clone()));
         Ok(match self.service.call(name, &Call::Delete(name.clone(), self.id)).await? {
             Reply::Done => {
-                self.keys.borrow_mut().retain(|(_, other)| other != name);
+                // Another spelling in the same request may have opened the key too.
+                let mut keys = self.keys.borrow_mut();
+                if let Some(index) = keys.iter().position(|(_, other)| other == name) {
+                    keys.swap_remove(index);
+                }
                 Some(true)
             }
             Reply::Relay => Some(false),

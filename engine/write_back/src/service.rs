@@ -18,6 +18,7 @@ use nilas_ec::layout::{Policy, PolicyState};
 use nilas_ec::partition::{Call, Name, Reply, Selector, State};
 use nilas_ec::{StreamId, wire};
 use nilas_origin::{OriginRequest, OriginResult};
+use tokio::sync::Semaphore;
 
 use crate::call::{CallV2, ReplyV2, Stamp};
 use crate::gate::Gate;
@@ -45,6 +46,8 @@ pub(crate) struct Service {
     pub(crate) stamps: RefCell<BTreeMap<StreamId, Stamp>>,
     /// Whether the cache revalidates all mutable objects, because the layout is stale.
     pub(crate) is_all_strict: Cell<bool>,
+    /// A permit for each byte of the bodies that are copied while they are staged.
+    pub(crate) body_copies: Arc<Semaphore>,
     /// The turns of uploads, by bucket.
     gates: RefCell<BTreeMap<String, Rc<Gate>>>,
     pub(crate) commits: commit::Memory,
@@ -59,6 +62,7 @@ impl Service {
     pub(crate) fn start(shared: Arc<Shared>, shard: &Rc<Shard>) -> Rc<Service> {
         let local = shared.node.start(shard);
         let (partitions, stamps, gates, commits, listing_turns) = Default::default();
+        let body_copies = Arc::new(Semaphore::new(crate::content::COPIED_BYTES_MAX));
         let service = Rc::new(Service {
             shard: Rc::clone(shard),
             local,
@@ -66,6 +70,7 @@ impl Service {
             partitions,
             stamps,
             is_all_strict: Cell::new(false),
+            body_copies,
             gates,
             commits,
             listing_turns,

@@ -1,9 +1,12 @@
 //! What write-back reports: the state of the cluster, which it asks all owners for, and the figures of this node.
-//! [`Status`] is also the JSON of the admin port.
+//! [`StatusReport`] adds to the [`Status`] what an operator needs, and is the JSON of the admin port.
 
 mod logs;
+mod report;
 
 pub use logs::LogStatus;
+pub use report::{Hold, HoldKind, StatusReport};
+pub(crate) use report::{is_own_backlog_complete, report};
 
 use std::time::Duration;
 

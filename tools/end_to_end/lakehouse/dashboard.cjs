@@ -66,6 +66,13 @@ const steps = {
     }, { times: 2 });
     await sees("#write-back", /3 keys, 2 KiBOldest write1\.5 min.*Stuck keys1Layouthalted/);
     await sees("#write-back", "0 keys");
+    await page.route("**/admin/live?*", async (route) => {
+      const json = await (await route.fetch()).json();
+      json.write_back.is_backlog_complete = false;
+      await route.fulfill({ json });
+    }, { times: 2 });
+    await sees("#write-back", /Backlogunknown.*Unresolved attemptsunknown/);
+    await sees("#write-back", "0 keys");
   },
 
   async "shows the block devices, their flush latency and their bytes"() {

@@ -6,7 +6,8 @@ use serde_json::Value;
 
 use crate::admin::{AdminPort, list};
 use crate::write_back::PATH;
-use crate::write_back::status::{backlog_text, problems};
+use crate::write_back::backlog::{backlog_text, is_complete};
+use crate::write_back::status::problems;
 
 const NAME: &str = "write_back";
 
@@ -30,8 +31,12 @@ fn checks(page: &Value) -> Vec<Check> {
         return problems.into_iter().map(|finding| Check::found(NAME, finding)).collect();
     }
     let summary = match list(&page["policies"]).next() {
-        None => "no policy is enabled".to_owned(),
-        Some(_) => format!("the backlog is {}", backlog_text(&page["backlog"])),
+        None if is_complete(page) => "no policy is enabled".to_owned(),
+        _ => format!("the backlog is {}", backlog_text(page)),
+    };
+    let summary = match list(&page["holds"]).next() {
+        None => summary,
+        Some(_) => format!("{summary}; `nilas write-back status` lists keys that are held up"),
     };
     vec![Check::new(NAME, None, summary)]
 }

@@ -1,12 +1,11 @@
 //! The text of `nilas write-back status`, and the problems in a status, which `doctor`, `flush` and `drain` also print.
 //! Keys, prefixes, members' names and the origin's messages are escaped.
 
-use std::time::Duration;
-
-use nilas_base::{counted, human_duration};
+use nilas_base::counted;
 use nilas_shards::{Finding, Severity};
 use serde_json::Value;
 
+use super::backlog::{backlog_text, count_text, holds_text, is_complete};
 use crate::admin::{list, number, text};
 use crate::output::{Style, percent_text, size_text, table};
 
@@ -14,8 +13,10 @@ use crate::output::{Style, percent_text, size_text, table};
 pub(super) fn status_text(page: &Value) -> String {
     let mut parts = Vec::new();
     // A node that does not know the layout lists no policies, although there may be some.
-    if page["problem"].is_null() || list(&page["policies"]).next().is_some() {
+    if is_complete(page) || list(&page["policies"]).next().is_some() {
         parts.extend([policies_text(page), summary_text(page)]);
+    } else {
+        parts.push(summary_line("Backlog", &backlog_text(page)));
     }
     if list(&page["logs"]).next().is_some() {
         let heads = ["LOG", "NUMBER", "DURABILITY", "OWNER", "STATE"];
@@ -31,6 +32,7 @@ pub(super) fn status_text(page: &Value) -> String {
         };
         parts.push(table(["STUCK KEY", "REASON"], list(&page["stuck"]).map(row)));
     }
+    parts.extend(holds_text(page));
     parts.extend(problems(page).iter().map(|Finding { cause, consequence, cure, .. }| {
         format!("{}: {cause} {consequence}\n    fix: {cure}", Style::Red.paint("problem"))
     }));
@@ -57,18 +59,18 @@ fn policies_text(page: &Value) -> String {
 }
 
 fn summary_text(page: &Value) -> String {
-    let backlog = &page["backlog"];
     let geometry = match &page["geometry"] {
         Value::Null => "by cluster size".to_owned(),
         Value::String(_) => text(&page["geometry"]),
         it => format!("{},{},{}", it["data"], it["parity"], it["quorum"]),
     };
-    let mut lines = vec![("Backlog", backlog_text(backlog))];
+    let note = list(&page["logs"]).next().map_or("", |_| " (not counting the named logs)");
+    let mut lines = vec![("Backlog", backlog_text(page) + note)];
     if list(&page["policies"]).next().is_some() {
         let tolerance = counted(number(&page["tolerate"]), "lost node");
         lines.extend([
-            ("Unresolved", counted(number(&backlog["unresolved"]), "attempt")),
-            ("Multipart", counted(number(&backlog["staged_parts"]), "staged part")),
+            ("Unresolved", count_text(page, "unresolved", "attempt")),
+            ("Multipart", count_text(page, "staged_parts", "staged part")),
             ("Tolerates", format!("{tolerance}; geometry {geometry}")),
         ]);
     }
@@ -76,21 +78,11 @@ fn summary_text(page: &Value) -> String {
         lines.push(("Redundancy", redundancy_text(page)));
     }
     lines.push(("Layout", format!("revision {}", number(&page["revision"]))));
-    let line = |(label, value): &(&str, String)| Style::Bold.paint(&format!("{label:12}")) + value;
-    lines.iter().map(line).collect::<Vec<_>>().join("\n")
+    lines.iter().map(|(label, value)| summary_line(label, value)).collect::<Vec<_>>().join("\n")
 }
 
-/// The dirty keys, their size and the age of the oldest.
-pub(crate) fn backlog_text(backlog: &Value) -> String {
-    match number(&backlog["dirty_keys"]) {
-        0 => "empty".to_owned(),
-        keys => format!(
-            "{}, {}, oldest {}",
-            counted(keys, "key"),
-            size_text(number(&backlog["dirty_bytes"])),
-            human_duration(Duration::from_secs(number(&backlog["oldest_age_ms"]).div_ceil(1000)))
-        ),
-    }
+fn summary_line(label: &str, value: &str) -> String {
+    Style::Bold.paint(&format!("{label:12}")) + value
 }
 
 /// Whether the next node may be stopped.
@@ -167,6 +159,20 @@ pub(super) fn numbers_text(numbers: impl Iterator<Item = u64>) -> String {
     numbers.map(|it| it.to_string()).collect::<Vec<_>>().join(", ")
 }
 
+/// A node cannot tell whether the others are down or it is cut off from them.
+fn unavailability_cure(page: &Value) -> String {
+    let first = match list(&page["stores"]).filter(|it| it["state"] != "unknown").count() {
+        0 | 1 => {
+            "This node reaches no other member. If there are any, check its network, and ask one of them"
+        }
+        _ => "Ask another node too, and check the network if it reports something else",
+    };
+    format!(
+        "{first}. Then check the origin, and start the missing nodes with their stores; nothing is \
+         lost that way. `nilas write-back accept-loss` is only for stores that are gone for good."
+    )
+}
+
 /// What needs an operator. Degraded partitions and objects do not: the nodes repair them.
 pub(crate) fn problems(page: &Value) -> Vec<Finding> {
     let mut problems = Vec::new();
@@ -182,21 +188,27 @@ pub(crate) fn problems(page: &Value) -> Vec<Finding> {
              docs/WRITE_BACK.md has the steps if it is lost.",
         );
     }
+    if page["problem"].is_null() && !page["layout_doubt"].is_null() {
+        add(
+            format!("The layout is not confirmed: {}.", text(&page["layout_doubt"])),
+            "There may be policies and dirty keys of which this node knows nothing.",
+            "Ask another node, and check this node's write_back.layout and its way to the origin.",
+        );
+    }
     let unavailable = numbers_text(list(&page["unavailable_partitions"]).map(number));
     if !unavailable.is_empty() {
         add(
             format!("Unavailable partitions: {unavailable}."),
-            "Requests for their keys, and listings, fail with 503.",
-            "Restart the missing nodes, and check the origin. Only if their stores are gone for \
-             good, run `nilas write-back accept-loss`.",
+            "Requests for their keys, and listings, fail with 503. Their backlog is unknown, so \
+             keep all stores.",
+            &unavailability_cure(page),
         );
     }
     for log in unavailable_logs(page) {
         add(
             format!("The log {} is unavailable.", text(&log["name"])),
             "It acknowledges no writes.",
-            "Restart the missing nodes. Only if their stores are gone for good, run `nilas \
-             write-back accept-loss`.",
+            &unavailability_cure(page),
         );
     }
     let stuck = number(&page["backlog"]["stuck_keys"]);

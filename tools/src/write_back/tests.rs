@@ -216,3 +216,17 @@ fn status_shows_the_backlog_and_each_problem_and_escapes_keys() {
     let halted = status::status_text(&page("", json!({"policies": [], "problem": "no layout"})));
     assert!(halted.contains("unusable: no layout.") && !halted.contains("No policy"), "{halted}");
 }
+
+#[test]
+fn status_calls_the_backlog_empty_only_if_it_is_known() {
+    assert_eq!(backlog::backlog_text(&page("active", json!({}))), "empty");
+    for unknown in [
+        page("active", json!({"unavailable_partitions": [3]})),
+        page("", json!({"policies": [], "problem": "no layout"})),
+        page("", json!({"policies": [], "is_backlog_complete": false, "layout_doubt": "why"})),
+        Value::Null,
+    ] {
+        let text = status::status_text(&unknown);
+        assert!(text.contains("unknown") && !text.contains("empty"), "{text}");
+    }
+}

@@ -6,7 +6,8 @@ use std::time::Duration;
 use nilas_base::counted;
 use serde_json::{Value, json};
 
-use super::status::{backlog_text, nodes_in_state, problems};
+use super::backlog::{backlog_text, holds_text, is_complete, longest_hold};
+use super::status::{nodes_in_state, problems};
 use super::{PATH, Scope};
 use crate::admin::{AdminPort, list, number};
 use crate::exit::Failure;
@@ -41,16 +42,21 @@ impl Watch<'_> {
     async fn status(&mut self) -> Result<Value, Failure> {
         loop {
             let reason = match self.port.attempt(PATH, None).await? {
-                Ok(page) if page["problem"].is_null() && page["policies"].is_array() => {
-                    return Ok(page);
+                Ok(page) if lists_policies(&page) => return Ok(page),
+                Ok(page) => {
+                    let doubt = page["problem"].as_str().or(page["layout_doubt"].as_str());
+                    doubt.unwrap_or("it lists no policies").to_owned()
                 }
-                Ok(page) => page["problem"].as_str().unwrap_or("it lists no policies").to_owned(),
                 Err(reason) => reason,
             };
             self.explain(vec![format!("waiting for the node: {reason}")]);
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
+}
+
+fn lists_policies(page: &Value) -> bool {
+    page["problem"].is_null() && (is_complete(page) || list(&page["policies"]).next().is_some())
 }
 
 /// Adds a policy and waits until it is active.
@@ -119,6 +125,7 @@ pub(super) async fn flush(
         if stalled == STALLED_FLUSHES_MAX {
             let causes =
                 problems(&page).into_iter().map(|it| format!("\n{} {}", it.cause, it.cure));
+            let causes = causes.chain(holds_text(&page).map(|holds| format!("\n{holds}")));
             return Err(format!(
                 "the flush makes no progress: {reason}. The nodes keep uploading; check the origin \
                  and `nilas write-back status`.{}",
@@ -126,7 +133,10 @@ pub(super) async fn flush(
             )
             .into());
         }
-        progress.draw(&format!("flushing; the backlog is {}", backlog_text(&page["backlog"])));
+        if let Some((sentence, _)) = longest_hold(&page).filter(|_| stalled == 1) {
+            progress.note(&format!("nilas: {sentence}"));
+        }
+        progress.draw(&format!("flushing; the backlog is {}", backlog_text(&page)));
         before = page;
         tokio::time::sleep(POLL_INTERVAL).await;
     }
@@ -149,6 +159,7 @@ pub(super) async fn drain(
     let body = Scope::body(scope);
     port.order(&format!("{PATH}/drain"), &body).await?;
     let mut watch = Watch::new(port);
+    let mut held_key = None;
     loop {
         let page = watch.status().await.map_err(|failure| {
             let advice = "The drain continues; `nilas write-back status` shows it on any member";
@@ -166,8 +177,16 @@ pub(super) async fn drain(
                 .to_owned()
                 .into());
         }
-        watch.progress.set_remaining(number(&page["backlog"]["dirty_bytes"]));
+        match is_complete(&page) {
+            true => watch.progress.set_remaining(number(&page["backlog"]["dirty_bytes"])),
+            false => watch.progress.draw("draining; the backlog is unknown"),
+        }
         watch.explain(drain_reasons(&page));
+        if let Some((sentence, key)) = longest_hold(&page)
+            && held_key.replace(key.clone()) != Some(key)
+        {
+            watch.progress.note(&format!("nilas: {sentence}"));
+        }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

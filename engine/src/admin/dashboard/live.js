@@ -72,10 +72,11 @@ function showWriteBack(node) {
     ["Store state", node.is_store_failed && "failed"],
     ["Layout", node.is_halted && "halted"],
   ];
+  const known = (amount, text) => (node.is_backlog_complete ? text : amount ? `at least ${text}` : "unknown");
   show("write-back", totals([
-    ["Backlog", `${counted(node.dirty_keys, "key")}, ${bytes(node.dirty_bytes)}`],
-    ["Oldest write", node.dirty_keys ? duration(Math.max(1, Math.round(node.oldest_age_ms / 1000))) : NONE],
-    ["Unresolved attempts", count(node.unresolved)],
+    ["Backlog", known(node.dirty_keys, `${counted(node.dirty_keys, "key")}, ${bytes(node.dirty_bytes)}`)],
+    ["Oldest write", node.dirty_keys ? duration(Math.max(1, Math.round(node.oldest_age_ms / 1000))) : known(0, NONE)],
+    ["Unresolved attempts", known(node.unresolved, count(node.unresolved))],
     ["Store", `${bytes(node.store_used_bytes)} of ${bytes(node.store_bytes)}`],
     ...problems.filter(([, value]) => value).map((row) => [...row, "red"]),
   ]));

@@ -19,6 +19,10 @@ impl Partition {
     pub(crate) async fn handle_v2(self: Rc<Self>, call: CallV2) -> Option<ReplyV2> {
         match call {
             CallV2::Write(write) => self.handle_write(write).await,
+            CallV2::Holds => {
+                let (holds, omitted) = self.holds();
+                Some(ReplyV2::Holds(holds, omitted))
+            }
             CallV2::List(bucket, query) => {
                 let describe = |name: &Name| listed(self.state().version(name)?);
                 let reply = ReplyV2::Dirty(self.index.borrow().find(&bucket, &query, describe));

@@ -48,6 +48,8 @@ pub(super) struct Work {
     stuck: RefCell<Option<(u64, String)>>,
     /// The failures that may still pass by themselves.
     failing: RefCell<Option<Failing>>,
+    /// The failures in a row, and the cause of the last.
+    last_failure: Cell<Option<(u32, &'static str)>>,
 }
 
 impl Work {
@@ -112,6 +114,11 @@ impl Partition {
         reason.map(str::to_owned)
     }
 
+    /// How often a key's upload has failed in a row, and why it did last.
+    pub(super) fn last_failure(&self, name: &Name) -> Option<(u32, &'static str)> {
+        self.work.borrow().get(name)?.last_failure.get()
+    }
+
     fn is_urgent(&self, work: &Work) -> bool {
         work.urgent_until.get().is_some_and(|until| self.service.local.now() < until)
     }
@@ -166,6 +173,7 @@ impl Partition {
             let failure = match sent {
                 Ok(is_sent) => {
                     work.failing.borrow_mut().take_if(|_| is_sent);
+                    work.last_failure.update(|last| last.filter(|_| !is_sent));
                     if is_sent && std::mem::take(&mut failures) > 0 && work.stuck.take().is_none() {
                         gate.recovered.notify_waiters();
                     }
@@ -174,6 +182,7 @@ impl Partition {
                 Err(failure) => failure,
             };
             failures += 1;
+            work.last_failure.set(Some((failures, failure.cause())));
             let Some(limit) = self.note_failure(&name, &version, &work, (&failure, failures))
             else {
                 continue;

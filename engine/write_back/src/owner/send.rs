@@ -43,6 +43,23 @@ pub(super) enum SendFailure {
     Stuck(String),
 }
 
+impl SendFailure {
+    /// For the status.
+    pub(super) fn cause(&self) -> &'static str {
+        match self {
+            SendFailure::Condition => "the key keeps changing at the origin",
+            SendFailure::UploadLost | SendFailure::PartLost => "the origin has lost its parts",
+            SendFailure::Down => "the origin cannot be reached",
+            SendFailure::Declined => "the origin throttles its upload, or a node does not respond",
+            SendFailure::Conflict => "its upload conflicts with another write at the origin",
+            SendFailure::Ambiguous | SendFailure::Failed => {
+                "its upload gets a server error or no response"
+            }
+            SendFailure::Stuck(_) => "the origin has rejected an earlier write",
+        }
+    }
+}
+
 pub(super) type Sent<T> = Result<T, SendFailure>;
 
 impl Partition {
