@@ -12,7 +12,7 @@ import shutil
 import pytest
 
 from lakehouse.client import Client
-from lakehouse.compatibility import configuration, device, directory, heat, names
+from lakehouse.compatibility import configuration, device, directory, heat, names, write_back
 from lakehouse.compatibility.binaries import BUCKET, Binaries, read_json
 from lakehouse.endpoint import Endpoint
 from lakehouse.http_service import HttpService
@@ -22,7 +22,9 @@ from lakehouse.recorder import BINARIES
 pytestmark = pytest.mark.usefixtures("needs_node")
 
 CURRENT = Binaries(BINARIES)
-RELEASES = sorted(pathlib.Path(__file__).with_name("released").iterdir())
+RECORDED = sorted(pathlib.Path(__file__).with_name("released").iterdir())
+RELEASES = [folder for folder in RECORDED if (folder / "names.txt").exists()]
+WITH_WRITE_BACK = [folder for folder in RECORDED if (folder / "write_back.json").exists()]
 # A region that is not set may follow from the endpoint's host name, so no default for it is required.
 REGION_DEFAULT = re.compile(r"(default|field) .*\b(origin|catalog|catalog\.0)\.region\b")
 
@@ -59,6 +61,13 @@ def test_the_cache_device_serves_all_but_the_purged_objects_without_the_origin(r
         purged = recorded["objects"][key]
         purged["sha256"] = hashlib.sha256(bytes(purged["length"])).hexdigest()
     assert served["objects"] == recorded["objects"]
+
+
+@pytest.mark.parametrize("release", WITH_WRITE_BACK, ids=lambda folder: folder.name)
+def test_a_write_back_store_serves_and_uploads_its_dirty_data(release, tmp_path):
+    recorded = read_json(release / "write_back.json")
+    found = write_back.read(CURRENT, tmp_path, release)
+    assert found == {"served": recorded["objects"], "device": recorded["device"], "uploaded": recorded["objects"]}
 
 
 def test_the_local_directory_keeps_its_objects_and_its_upload_can_be_completed(release, tmp_path):

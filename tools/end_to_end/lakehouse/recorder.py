@@ -16,9 +16,9 @@ ANSWER_SECONDS_MAX = 30
 class Recorder:
     """A proxy, transparent until it is told to `play`; `endpoint` is the origin seen through it."""
 
-    def __init__(self, origin, folder, latency_ms=0):
-        port, self._control = free_ports(2)
-        self.endpoint = Endpoint(port, origin.access_key, origin.secret_key)
+    def __init__(self, origin, folder, latency_ms=0, port=None):
+        free_port, self._control = free_ports(2)
+        self.endpoint = Endpoint(port or free_port, origin.access_key, origin.secret_key)
         self._marked = 0
         command = [
             BINARIES / "nilas-recorder",

@@ -80,22 +80,26 @@ class Origin(HttpService):
 
 
 def record(binaries: Binaries, folder: pathlib.Path, release: pathlib.Path) -> None:
-    objects = _in_namespace("write", binaries, folder, release)
+    objects = in_namespace(__name__, "write", binaries, folder, release)
     (release / "device.xz").write_bytes(lzma.compress((folder / "nilas.cache").read_bytes()))
     reports = inspect(binaries, folder)
     write_json(release / "device.json", {"settings": SETTINGS, "objects": objects, "purged": PURGED, "reports": reports})
 
 
 def unpack(release: pathlib.Path, folder: pathlib.Path) -> None:
-    """Writes a sparse file: nearly all of the device is zeros."""
-    with lzma.open(release / "device.xz") as packed, (folder / "nilas.cache").open("wb") as file:
+    unpack_sparse(release / "device.xz", folder / "nilas.cache")
+
+
+def unpack_sparse(archive: pathlib.Path, path: pathlib.Path) -> None:
+    """Writes a sparse file: nearly all of a device or a store is zeros."""
+    with lzma.open(archive) as packed, path.open("wb") as file:
         while chunk := packed.read(1 << 16):
             if chunk == bytes(len(chunk)):
                 file.seek(len(chunk), os.SEEK_CUR)
             else:
                 file.write(chunk)
         file.truncate()
-    (folder / "nilas.cache").chmod(0o600)
+    path.chmod(0o600)
 
 
 def inspect(binaries: Binaries, folder: pathlib.Path) -> dict[str, Any]:
@@ -112,13 +116,14 @@ def read(binaries: Binaries, folder: pathlib.Path, release: pathlib.Path) -> dic
 
     Returns the `objects` as they were served, and the keys that were `requested` from the origin.
     """
-    return _in_namespace("read", binaries, folder, release)
+    return in_namespace(__name__, "read", binaries, folder, release)
 
 
-def _in_namespace(action: str, binaries: Binaries, folder: pathlib.Path, release: pathlib.Path) -> Any:
+def in_namespace(module: str, action: str, binaries: Binaries, folder: pathlib.Path, release: pathlib.Path) -> Any:
+    """Runs a module in a network namespace of its own, and returns the JSON that it prints."""
     as_root = ["--map-root-user"] if os.geteuid() else []
     enter = ["unshare", *as_root, "--net", "sh", "-ec", '"$0" link set lo up; exec "$@"', programs.debian("ip", "iproute2")]
-    command = [*enter, sys.executable, "-m", __name__, action, binaries.folder, folder, release]
+    command = [*enter, sys.executable, "-m", module, action, binaries.folder, folder, release]
     package = pathlib.Path(__file__).parents[2]
     return json.loads(subprocess.run(command, cwd=package, stdout=subprocess.PIPE, check=True, timeout=2 * SECONDS_MAX).stdout)
 

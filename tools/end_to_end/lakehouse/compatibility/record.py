@@ -9,7 +9,7 @@ import argparse
 import pathlib
 import tempfile
 
-from . import configuration, device, directory, heat, names
+from . import configuration, device, directory, heat, names, write_back
 from .binaries import Binaries
 
 
@@ -25,7 +25,7 @@ def main() -> None:
     binaries, release = Binaries(arguments.binaries.resolve()), arguments.release.resolve()
     if (release / "names.txt").exists():
         parser.error(f"{release} is already recorded; name a new folder")
-    for record in (configuration.record, device.record, directory.record, heat.record, _record_names):
+    for record in (configuration.record, device.record, directory.record, heat.record, write_back.record, _record_names):
         with tempfile.TemporaryDirectory() as folder:
             record(binaries, pathlib.Path(folder), release)
 

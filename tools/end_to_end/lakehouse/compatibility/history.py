@@ -1,0 +1,24 @@
+"""The binaries of an earlier commit, built from the repository's history."""
+
+import os
+import pathlib
+import subprocess
+
+from ..recorder import REPOSITORY
+from .binaries import Binaries
+
+
+def binaries_of(commit: str) -> Binaries | None:
+    """Those in the folder NILAS_RELEASED_BINARIES, or a build under target/. None if the history lacks the commit."""
+    if folder := os.environ.get("NILAS_RELEASED_BINARIES"):
+        return Binaries(pathlib.Path(folder).resolve())
+    archive = subprocess.run(["git", "archive", commit], cwd=REPOSITORY, capture_output=True, check=False)
+    if archive.returncode:
+        return None
+    source = REPOSITORY / "target" / "released" / commit
+    source.mkdir(parents=True, exist_ok=True)
+    # The files get the commit's time, so a second run builds nothing.
+    subprocess.run(["tar", "--extract"], cwd=source, input=archive.stdout, check=True)
+    build = ["cargo", "build", "--quiet", "--locked", "--target-dir=target", "--bin=nilas-server", "--bin=nilas"]
+    subprocess.run(build, cwd=source, check=True)
+    return Binaries(source / "target" / "debug")
