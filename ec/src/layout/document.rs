@@ -1,4 +1,4 @@
-//! The layout object as a whole: the [`Layout`], and further fields that guard recovery. Release 0.1.0 ignores those
+//! The layout object as a whole: the [`Layout`], and further fields that guard recovery. Release 28b3ed13 ignores those
 //! and drops them when it writes the object, so their absence must never permit anything.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -2,7 +2,7 @@
 //! two pages in turn. Since it lies apart from the batches, recovery knows where the log must end: a missing batch
 //! before the last is damage, and only a missing last batch can be either damage or a torn write. The lane is then
 //! **in doubt**, which no evidence of its own can settle.
-//! The mark follows the tail's checksum, where release 0.1.0 has zeros and reads nothing.
+//! The mark follows the tail's checksum, where release 28b3ed13 has zeros and reads nothing.
 
 use bytes::{Buf, BufMut};
 

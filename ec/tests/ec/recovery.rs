@@ -119,7 +119,7 @@ fn a_log_is_recoverable_exactly_when_no_acknowledged_record_can_be_missed() {
 }
 
 #[test]
-fn a_fallback_keeps_its_term_and_release_0_1_0_reads_the_layout_beside_it() {
+fn a_fallback_keeps_its_term_and_the_previous_release_reads_the_layout_beside_it() {
     let (stream, mut guards) = (StreamId(0), Guards::default());
     guards.fallbacks.insert(stream, Fallback::Copies { term: samples::term(3, 2, 2), end: 40 });
     guards.roll_call.insert(StoreId(u64::MAX), false);

@@ -202,7 +202,7 @@ impl Node {
         Health { doubted, links, layout_age: None }
     }
 
-    /// What the node of each store has last said about itself. A node of release 0.1.0 says nothing.
+    /// What the node of each store has last said about itself. A node of release 28b3ed13 says nothing.
     pub(crate) fn healths(&self) -> MutexGuard<'_, BTreeMap<StoreId, Health>> {
         self.healths.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -96,7 +96,7 @@ impl Local {
         self.call_writer(stream, patience, attempt).await
     }
 
-    /// The same for a call that release 0.1.0 does not understand. `None` if the writer runs that release, and so has
+    /// The same for a call that release 28b3ed13 does not understand. `None` if the writer runs that release, and so has
     /// done nothing.
     pub async fn call_v2(
         self: &Rc<Self>,

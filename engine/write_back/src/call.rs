@@ -1,4 +1,4 @@
-//! The calls to a partition's owner that release 0.1.0 lacks, and their replies. They travel beside
+//! The calls to a partition's owner that release 28b3ed13 lacks, and their replies. They travel beside
 //! [`nilas_ec::partition::Call`], with another first byte. Variants are only added at the end.
 
 use bytes::Bytes;
@@ -35,7 +35,7 @@ pub(crate) enum CallV2 {
 pub(crate) enum ReplyV2 {
     /// A reply of the first version. Any call can get [`Reply::Unknown`].
     Plain(Reply),
-    /// The owner runs release 0.1.0, and has done nothing.
+    /// The owner runs release 28b3ed13, and has done nothing.
     Unsupported,
     /// The last policy was drained, so nothing is dirty.
     NoLog,

@@ -168,7 +168,7 @@ async fn flush(service: &Service, files: &Files<'_>, partition: StreamId) -> Res
         let call = CallV2::FlushCommit(batch, std::mem::take(&mut folders));
         match service.call_partition_v2(partition, &call, patience).await? {
             ReplyV2::Plain(Reply::Done) | ReplyV2::NoLog => {}
-            // An owner of release 0.1.0.
+            // An owner of release 28b3ed13.
             _ => needs_wide_flush = true,
         }
     }

@@ -214,7 +214,7 @@ impl Service {
         })
     }
 
-    /// The same for a call that an owner of release 0.1.0 does not understand.
+    /// The same for a call that an owner of release 28b3ed13 does not understand.
     pub(crate) async fn call_partition_v2(
         &self,
         stream: StreamId,

@@ -98,7 +98,7 @@ pub(super) async fn accept(
         )
         .into());
     }
-    // A node of release 0.1.0 makes no forecast.
+    // A node of release 28b3ed13 makes no forecast.
     let forecast = port.page(&format!("{PATH}/loss")).await.unwrap_or_default();
     let forecasts: Vec<&Value> =
         list(&forecast["logs"]).filter(|it| is_meant(number(&it["number"]))).collect();

@@ -31,7 +31,7 @@ impl Reservation {
         local.shard.spawn(async move {
             let send = |it| holder.send_v2(store, v2::Request::Room(it, room), REQUEST_TIME_MAX);
             let reserved = send(RoomAction::Reserve).await;
-            // A store of release 0.1.0 takes chunks for as long as it has room.
+            // A store of release 28b3ed13 takes chunks for as long as it has room.
             let is_older = matches!(reserved, Err(SendError::Refused(Refusal::Incompatible)));
             let _ = verdict.send(reserved.is_ok() || is_older);
             if matches!(reserved, Err(SendError::Refused(_))) {

@@ -26,7 +26,7 @@ pub(crate) struct WriterTime {
 }
 
 impl Local {
-    /// Sends a call once. A writer of release 0.1.0 gets it without a deadline.
+    /// Sends a call once. A writer of release 28b3ed13 gets it without a deadline.
     pub(super) async fn send_expiring(
         self: &Rc<Self>,
         owner: StoreId,

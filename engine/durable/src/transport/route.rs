@@ -76,7 +76,7 @@ impl Local {
         response.unwrap_or_else(|error| encode_response(Err::<(), _>(error)))
     }
 
-    /// Greets a member on a given route. One of release 0.1.0 reports no health.
+    /// Greets a member on a given route. One of release 28b3ed13 reports no health.
     pub(crate) async fn ask_for_report(
         &self,
         route: Route<'_>,

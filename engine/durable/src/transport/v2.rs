@@ -1,5 +1,5 @@
 //! Version 2 of the requests between nodes. They travel beside those of [`nilas_ec::message`], with another first byte.
-//! A node of release 0.1.0 refuses them as `Incompatible` without any effect, and the sender then does without.
+//! A node of release 28b3ed13 refuses them as `Incompatible` without any effect, and the sender then does without.
 //! Variants are only added at the end.
 
 use std::ops::Range;
@@ -35,7 +35,7 @@ pub(super) struct Envelope {
 pub(crate) enum Request {
     /// To any node: [`Response::Report`].
     Hello,
-    /// To a writer: a message for the log's user, which release 0.1.0 would not understand. [`Response::Bytes`].
+    /// To a writer: a message for the log's user, which release 28b3ed13 would not understand. [`Response::Bytes`].
     Call(StreamId, Payload),
     /// To a store: [`Response::Holdings`] of a log. With a term, all lower ones are refused from now on.
     Survey(StreamId, Option<u64>),

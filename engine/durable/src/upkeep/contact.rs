@@ -40,7 +40,7 @@ pub(super) struct Answer {
     pub(super) revision: u64,
     /// How long ago that revision was known to be the newest.
     pub(super) layout_age: Option<Duration>,
-    /// `None` if it cannot forward, because it lacks the layout or runs release 0.1.0.
+    /// `None` if it cannot forward, because it lacks the layout or runs release 28b3ed13.
     pub(super) links: Option<LinkHealth>,
 }
 

@@ -50,7 +50,7 @@ fn choose_source<'a>(
     let written_off = document.guards.written_off.get(&stream);
     let witnesses = |term: &Term| -> Vec<Witness> {
         let judge = |replica: &Holder| match witness(term, replica) {
-            // Release 0.1.0 accepts a loss without naming the stores.
+            // Release 28b3ed13 accepts a loss without naming the stores.
             Witness::Silent
                 if entry.accepts_loss
                     && written_off.is_none_or(|it| it.contains(&replica.store)) =>
@@ -201,7 +201,7 @@ impl Local {
             Err(SendError::Refused(Refusal::Incompatible)) => {}
             _ => return None,
         }
-        // Release 0.1.0 reports one copy, and only when it is fenced. The active term's own fence changes nothing.
+        // Release 28b3ed13 reports one copy, and only when it is fenced. The active term's own fence changes nothing.
         let request = Request::Fence { stream, term: fence.unwrap_or(active), active };
         let copies = match self.send(store, request, REQUEST_TIME_MAX).await {
             Ok(Response::Fenced(positions)) => {

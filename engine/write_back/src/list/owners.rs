@@ -73,7 +73,7 @@ async fn ask(
     }
 }
 
-/// An owner of release 0.1.0 returns all its dirty keys after a given one.
+/// An owner of release 28b3ed13 returns all its dirty keys after a given one.
 async fn ask_old_owner(
     service: &Service,
     partition: StreamId,

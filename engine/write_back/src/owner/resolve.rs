@@ -70,7 +70,7 @@ impl Partition {
     /// Called when the origin has taken all parts of a version for the client's own upload, from this owner. That upload
     /// was thus open during all attempts of earlier owners, and is the one that they tried to complete.
     pub(super) fn adopt_completions(&self, name: &Name, version: &Version, upload_id: &str) {
-        // Release 0.1.0 could replace an upload that was still open, if the key was already dirty.
+        // Release 28b3ed13 could replace an upload that was still open, if the key was already dirty.
         if version.dirty_sequence != version.sequence || !ends_atomically(upload_id) {
             return;
         }
