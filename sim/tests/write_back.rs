@@ -109,15 +109,15 @@ fn each_planted_fault_is_found_by_the_rule_that_is_there_for_it() {
     const BACK: &str = "goes back";
     let known: [(Mutation, u64, &[&str]); 10] = [
         (Mutation::AckEarly, 19, &[STALE, BACK]),
-        (Mutation::FenceTooFew, 34, &[STALE, BACK]),
-        (Mutation::SkipConfirm, 125, &[STALE]),
-        (Mutation::ActivateWithoutClaim, 143, &[STALE, "not all keys can be read"]),
-        (Mutation::AttemptNotLogged, 150, &[BACK]),
+        (Mutation::FenceTooFew, 38, &[STALE, BACK]),
+        (Mutation::SkipConfirm, 147, &[STALE]),
+        (Mutation::ActivateWithoutClaim, 335, &[STALE, "not all keys can be read"]),
+        (Mutation::AttemptNotLogged, 166, &[BACK]),
         (Mutation::UnconditionalUpload, 3, &[BACK]),
         (Mutation::UnresolvedIgnored, 109, &[BACK]),
         (Mutation::RelayWithoutFlush, 8, &[STALE, BACK]),
         (Mutation::RelayNotLogged, 713, &["lands after written-back"]),
-        (Mutation::ListOriginFirst, 15, &[STALE]),
+        (Mutation::ListOriginFirst, 20, &[STALE]),
     ];
     assert_eq!(known.map(|(mutation, ..)| mutation), Mutation::ALL);
     let find = |(mutation, first_seed, words): (Mutation, u64, &[&str])| {
@@ -149,7 +149,7 @@ fn each_planted_loss_of_acknowledged_writes_is_found() {
     const SIGNS: [&str; 3] = ["not linearizable", "goes back", "not all keys can be read"];
     let known = [
         (Loss::ReleaseTooEarly, 30),
-        (Loss::TrustOneReplica, 206),
+        (Loss::TrustOneReplica, 303),
         (Loss::LateCallAccepted, 15),
         (Loss::LossAcceptedBlindly, 131),
     ];
