@@ -4,6 +4,7 @@ headers and bodies are the same, but for what `lakehouse.comparison` and this fi
 NILAS_DIFFERENTIAL_SEED repeats a run, NILAS_DIFFERENTIAL_SECONDS makes it longer.
 """
 
+import dataclasses
 import email.utils
 import os
 import random
@@ -13,6 +14,7 @@ import urllib.parse
 import pytest
 
 from conftest import HAS_NODE, started_nodes
+from lakehouse.comparison import differences
 from lakehouse.oddity import CHECKSUMS, OBJECTS, Oddity
 from lakehouse.selection import sizes
 from lakehouse.twins import Side, Twins
@@ -240,9 +242,10 @@ def is_no_uri(question, _, through):
     return "%zz" in f"{question.path}?{question.query}" and (through.status, through.code) in ((400, "InvalidURI"), (400, ""))
 
 
-def is_no_http(question, _, through):
-    """An origin that is told to send a NUL in a header sends it; such an answer is no HTTP, and not passed on."""
-    return "%00" in question.query and through.status == 503
+def is_no_http(question, direct, through):
+    """An origin that is told to send a NUL in a header sends it. The node leaves that header out, or responds with 503."""
+    valid = dataclasses.replace(direct, headers=[(name, value) for name, value in direct.headers if "\0" not in value])
+    return "%00" in question.query and (through.status == 503 or not differences(valid, through))
 
 
 def is_own(told):
