@@ -4,11 +4,13 @@ import json
 import random
 import secrets
 import signal
+import time
 import uuid
 
 import pytest
 
 from lakehouse.cli import admin, nilas
+from lakehouse.client import target
 from lakehouse.cluster import wait_until
 from lakehouse.seaweed import OBJECT_BUCKET
 from lakehouse.write_back import WriteBackCluster, delayed_uploads, refused_uploads
@@ -17,6 +19,8 @@ pytestmark = pytest.mark.usefixtures("needs_node")
 
 PREFIX = "recovery/"
 PAGE_BYTES = 4096
+# How long a request that waits for a flush takes to fail.
+FLUSH_SECONDS_MAX = 30
 KEYS = {"cluster.warm_window": "1s", "server.shards": 1}
 
 
@@ -137,6 +141,18 @@ def test_accept_loss_is_refused_on_a_node_that_is_cut_off_from_running_members(o
         assert_uploaded(cluster, objects)
 
 
+def test_a_relayed_write_to_a_key_on_hold_fails_at_once(origin, tmp_path, folder):
+    with WriteBackCluster(origin, tmp_path, KEYS | {"cache.ambiguous_write_hold": "15m"}) as cluster:
+        [node], key = cluster.form("a"), f"{folder}held"
+        cluster.enable(f"{OBJECT_BUCKET}/{PREFIX}", options=("--tolerate", 0))
+        with cluster.faults({"fault": "status", "status": 500, "code": "InternalError", "method": "PUT", "path": target(key)}):
+            node.write(key, b"first")
+            cluster.wait_for(lambda report: report["backlog"]["unresolved"])
+        started = time.monotonic()
+        assert node.ask("PUT", key, {"If-None-Match": "*"}, b"relayed").status == 503
+        assert time.monotonic() - started < FLUSH_SECONDS_MAX
+
+
 def test_a_stop_lets_uploads_end_and_a_drain_of_all_nodes_empties_and_stops_them(origin, tmp_path, folder):
     with WriteBackCluster(origin, tmp_path, KEYS | {"cache.ambiguous_write_hold": "15m"}) as cluster:
         cluster.form("a", "b", "c")
@@ -152,8 +168,13 @@ def test_a_stop_lets_uploads_end_and_a_drain_of_all_nodes_empties_and_stops_them
             objects = dict.fromkeys(objects, b"second")
             for key, body in objects.items():
                 cluster["b"].write(key, body)
-            for node in cluster:
-                nilas("cluster", "drain", admin(node))
+            with cluster.faults(*refused_uploads(f"{folder}late")):
+                cluster["b"].write(f"{folder}late", b"late")
+                for node in cluster:
+                    nilas("cluster", "drain", admin(node))
+                wait_until(lambda: all("the drained node keeps running" in node.text() for node in cluster), cluster.describe)
+                cluster.wait_for(lambda report: report["backlog"]["dirty_keys"] == 1)
+                assert all(log["active"] for log in cluster.logs().values())
             wait_until(lambda: not cluster.running(), cluster.describe)
         assert {cluster.at_origin(key) for key in objects} == {b"second"}
         # Nothing depends on the old stores.

@@ -101,7 +101,7 @@ pub enum Error {
     Unavailable(String),
     /// A flush took too long.
     #[error(
-        "earlier writes did not reach the origin within 30 s; try again, and see nilas write-back \
+        "earlier writes are not settled at the origin within 30 s; try again, and see nilas write-back \
          status for stuck keys and unresolved attempts"
     )]
     Timeout,

@@ -273,14 +273,22 @@ fn store_status(service: &Service, node: &Node) -> StoreStatus {
 /// An owner counts the blobs on a draining store as degraded.
 pub(crate) async fn is_needed(service: &Service) -> bool {
     let (local, view) = (&service.local, service.local.view());
-    local.await_release();
+    // A partition without a term has been given up because it was empty.
+    let has_term = |partition: &u64| local.view().layout.active(StreamId(*partition)).is_some();
+    if view.is_everyone_draining() {
+        // Listings and commits need every partition, so none is given up while others keep the nodes running.
+        let Status { backlog, unavailable_partitions, .. } = gather(service).await;
+        if backlog.dirty_keys + backlog.unresolved + backlog.staged_parts == 0
+            && !unavailable_partitions.iter().any(has_term)
+        {
+            local.await_release();
+        }
+    }
     if local.has_logs() {
         return true;
     }
     let holder = view.directory.find(local.node.superblock.store).and_then(Node::holder);
     let status = gather(service).await;
-    // A partition without a term has been given up because it was empty.
-    let has_term = |partition: &u64| local.view().layout.active(StreamId(*partition)).is_some();
     let may_have_blobs = !status.policies.is_empty()
         && (holder.is_some_and(|it| view.directory.presence(&it) == Presence::Present)
             || status.unavailable_partitions.iter().any(has_term)

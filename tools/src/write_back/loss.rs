@@ -144,6 +144,10 @@ fn consequence(partitions: &[u64], logs: &[(u64, String)], forecasts: &[&Value])
     for (number, name) in logs {
         text += &format!("{name} will {}.\n", loss(*number));
     }
+    if !partitions.is_empty() {
+        text += "Dirty objects of over 32 KiB are also lost, whatever their age, if too many of \
+                 their fragments were on the missing stores. The status lists them as stuck.\n";
+    }
     text + "If the missing stores can come back, restart their nodes instead."
 }
 

@@ -52,7 +52,7 @@ impl Local {
         true
     }
 
-    /// Says that this drained node only waits for its store to be released. Only for the first shard.
+    /// Says that this node has drained, and that no partition has a backlog. Only for the first shard.
     pub fn await_release(&self) {
         self.awaits_release.set(true);
     }
@@ -62,7 +62,11 @@ impl Local {
         let Some(user) = self.user(log.name.as_ref()) else { return false };
         match &log.name {
             Some(name) => log.start() == log.end() && !user.is_busy(name),
-            None => user.is_empty(log.stream()),
+            // A named log that is in use keeps the nodes running, and they need their partitions meanwhile.
+            None => {
+                let is_in_use = |log: &LogEntry| log.name.is_some() && log.active.is_some();
+                user.is_empty(log.stream()) && !self.view().layout.logs.values().any(is_in_use)
+            }
         }
     }
 }

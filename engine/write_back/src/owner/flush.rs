@@ -4,7 +4,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use nilas_ec::mutation::Mutation;
-use nilas_ec::partition::{KeyState, Name, Record, Reply, Selector, Timer};
+use nilas_ec::partition::{Action, KeyState, Name, Record, Reply, Selector, Timer};
 
 use super::Partition;
 use crate::commit::file_hash;
@@ -74,8 +74,22 @@ impl Partition {
         self.wait_for_keys(None, is_pending).await
     }
 
+    /// Whether a key has an unresolved attempt that will outlast any flush. A completion may be resolved early.
+    fn is_held_beyond_flush(&self, name: &Name) -> bool {
+        let (state, limit) = (self.state(), self.service.local.now().after(FLUSH_TIME_MAX));
+        let mut attempts = state.keys().get(name).into_iter().flat_map(|key| &key.attempts);
+        attempts.any(|attempt| {
+            let due = state.timers.get(&Timer::Attempt(name.clone(), attempt.id));
+            !matches!(attempt.action, Action::Complete(_)) && due.is_some_and(|due| *due > limit)
+        })
+    }
+
     /// Flushes a key, or with an empty key its bucket, and logs a relayed write to it.
     pub(super) async fn open_relay(self: &Rc<Self>, name: Name, id: u64) -> Reply {
+        // Waiting in vain would also keep the key's other writes from being written back.
+        if self.is_held_beyond_flush(&name) {
+            return Reply::Timeout;
+        }
         let _flushing = Flushing::new(self, &name, None);
         let is_pending = |other: &Name, key: &KeyState| {
             other.bucket == name.bucket

@@ -33,6 +33,7 @@ const QUICK_RETRIES_MAX: u32 = 8;
 /// a PUT goes without a condition. Like a completion, it then delays every other version while it is unresolved. A
 /// completion fails either way, so its key is stuck.
 const ABSENT_REFUSALS_MAX: u32 = 3;
+const MISSING_STORES_REASON: &str = "too many of its fragments are lost, or are on missing stores";
 const DIRECTORY_REASON: &str = "the origin has no such key but refuses to create it; if it has a directory of that \
     name, write the object again with a single PUT";
 
@@ -111,7 +112,12 @@ impl Partition {
         }
         let reason =
             work.failing.borrow().as_ref()?.stuck_reason(sequence, self.service.local.now());
-        reason.map(str::to_owned)
+        let lacks_fragments = self.state().version(name)?.blobs().any(|blob| {
+            let view = self.service.local.view();
+            let holders = blob.holders.iter().flatten();
+            holders.filter(|it| view.directory.find(it.store).is_some()).count() < blob.data.into()
+        });
+        reason.map(|reason| if lacks_fragments { MISSING_STORES_REASON } else { reason }.to_owned())
     }
 
     /// How often a key's upload has failed in a row, and why it did last.
