@@ -284,6 +284,7 @@ impl Log {
             if !self.is_writing(&term) {
                 return;
             }
+            let was_up_to_date = self.writer().is_up_to_date(replica);
             let append = self.writer.borrow_mut().probe(replica);
             if append.records.is_empty() {
                 next_probe = local.now().after(PROBE_INTERVAL);
@@ -292,7 +293,10 @@ impl Log {
                 _ if self.term().term != term.term => return,
                 Ok(Response::Appended(end)) if self.writer().is_possible(replica, end) => {
                     self.writer.borrow_mut().acknowledge(replica, end);
-                    self.has_progress.notify_waiters();
+                    // A mere probe must not keep a takeover waiting for another replica that is stuck.
+                    if !was_up_to_date {
+                        self.has_progress.notify_waiters();
+                    }
                     pause = RETRY_INTERVAL_MIN;
                 }
                 Err(SendError::Refused(Refusal::Fenced)) => self.close(),
