@@ -243,7 +243,7 @@ def is_no_uri(question, _, through):
 
 
 def is_no_http(question, direct, through):
-    """An origin that is told to send a NUL in a header sends it. The node leaves that header out, or responds with 503."""
+    """The origin copies a NUL from a response override into a header. The node omits that header, or responds with 503."""
     valid = dataclasses.replace(direct, headers=[(name, value) for name, value in direct.headers if "\0" not in value])
     return "%00" in question.query and (through.status == 503 or not differences(valid, through))
 

@@ -43,7 +43,7 @@ impl Failing {
     }
 }
 
-/// What the operator is told about a failure that keeps coming back.
+/// The reason that the status shows for a repeated failure.
 pub(super) fn reason(failure: &SendFailure) -> &'static str {
     match failure {
         SendFailure::Condition => "the origin keeps failing the condition of its upload",
