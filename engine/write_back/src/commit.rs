@@ -1,11 +1,9 @@
 //! The commit barrier: an Iceberg commit waits until the origin has the files that it names.
 //!
-//! 1. All owners are asked whether any object is dirty, and start to upload those in the table's folders first. If none
-//!    is, the commit passes, and nothing is read.
-//! 2. `files` finds the files that the commit adds, in its metadata, manifest lists and manifests.
-//! 3. The owners of those files wait until the origin has them.
-//!
-//! A commit whose files are not all found waits for more; see [`Knowledge`].
+//! All owners are asked whether any object is dirty, and start to upload those in the table's folders first. If none is,
+//! the commit passes, and nothing is read. Otherwise `files` finds the files that the commit adds, in its metadata,
+//! manifest lists and manifests, and the owners of those files wait until the origin has them. A commit whose files are
+//! not all found waits for more; see [`Knowledge`].
 
 mod files;
 mod parts;

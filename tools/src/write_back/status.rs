@@ -176,10 +176,8 @@ fn unavailability_cure(page: &Value) -> String {
 /// What needs an operator. Degraded partitions and objects do not: the nodes repair them.
 pub(crate) fn problems(page: &Value) -> Vec<Finding> {
     let mut problems = Vec::new();
-    let mut add = |cause: String, consequence: &str, cure: &str| {
-        let (consequence, cure) = (consequence.to_owned(), cure.to_owned());
-        problems.push(Finding { cause, consequence, cure, severity: Severity::Warning });
-    };
+    let mut add =
+        |cause, consequence: &str, cure: &str| problems.push(warning(cause, consequence, cure));
     if !page["problem"].is_null() {
         add(
             format!("The layout is unusable: {}.", text(&page["problem"]).trim_end_matches('.')),
@@ -220,6 +218,19 @@ pub(crate) fn problems(page: &Value) -> Vec<Finding> {
              `nilas write-back discard`.",
         );
     }
+    problems.extend(member_problems(page));
+    problems
+}
+
+fn warning(cause: String, consequence: &str, cure: &str) -> Finding {
+    let (consequence, cure) = (consequence.to_owned(), cure.to_owned());
+    Finding { cause, consequence, cure, severity: Severity::Warning }
+}
+
+/// Broken links, and stores that have failed or are missing.
+fn member_problems(page: &Value) -> Vec<Finding> {
+    let mut problems = Vec::new();
+    let mut add = |cause, consequence, cure| problems.push(warning(cause, consequence, cure));
     for link in list(&page["broken_links"]) {
         let (from, to) = (text(&link["from"]), text(&link["to"]));
         let (cause, consequence) = match &link["via"] {

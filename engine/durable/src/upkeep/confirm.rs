@@ -1,12 +1,9 @@
 //! Confirms that this node's layout lacks no active policy. A policy takes effect 10 s or more after a member first
 //! knew of it. So a layout can be relied on for a little less than that after a moment at which no member knew a newer one.
-//! There are three ways to establish such a moment:
 //!
-//! 1. This node reads the layout at the origin.
-//! 2. A member that knows no newer revision tells how long ago it confirmed its own.
-//! 3. All members report no newer revision, and none is missing. This bridges an outage of the origin.
-//!
-//! A node that cannot read the origin gets newer revisions from the members that have them.
+//! Such a moment is established when this node reads the layout at the origin, when a member that knows no newer revision
+//! tells how long ago it confirmed its own, or when all members report no newer revision, which bridges an outage of the
+//! origin. A node that cannot read the origin gets newer revisions from the members that have them.
 
 use std::cell::Ref;
 use std::collections::BTreeSet;

@@ -1,4 +1,5 @@
 //! Waits until the origin has some of a partition's writes, and hurries them: for a flush, and before a relayed write.
+//! The uploads themselves are in `propagate`.
 
 use std::rc::Rc;
 use std::time::Duration;

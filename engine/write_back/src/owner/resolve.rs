@@ -3,15 +3,7 @@
 //! An upload is completed or aborted only once. So when its ID is gone, a completion that is still on its way fails with
 //! `NoSuchUpload`, and can no longer undo a later write. The ID is known to be gone when a repeated completion succeeds,
 //! when an abort succeeds, and when any request gets `NoSuchUpload`.
-//!
-//! Two things limit this:
-//!
-//! - SeaweedFS reads the parts and then writes the object, and neither an abort nor another completion stops it in
-//!   between. There, only a completion that the origin has itself ended with an error is resolved early.
-//! - The log does not say which upload an attempt completes. A new owner can tell only if the client's upload is still
-//!   open, because owners create another one only after that one is gone.
-//!
-//! All other attempts wait for their hold.
+//! Attempts that cannot be resolved this way wait for their hold.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -68,7 +60,8 @@ impl Partition {
     }
 
     /// Called when the origin has taken all parts of a version for the client's own upload, from this owner. That upload
-    /// was thus open during all attempts of earlier owners, and is the one that they tried to complete.
+    /// was thus open during all attempts of earlier owners, and is the one that they tried to complete. The log does not
+    /// say which upload an attempt completes, but owners create another one only after the client's is gone.
     pub(super) fn adopt_completions(&self, name: &Name, version: &Version, upload_id: &str) {
         // Release 28b3ed13 could replace an upload that was still open, if the key was already dirty.
         if version.dirty_sequence != version.sequence || !ends_atomically(upload_id) {
@@ -159,8 +152,10 @@ pub(super) async fn abort(service: &Service, name: &Name, upload_id: &str) -> Ab
     }
 }
 
-/// Whether a completion cannot take effect once its upload is gone, even if it was already running. SeaweedFS is
-/// recognised by its IDs, because a proxy can change its headers: the key's SHA-1, an underscore and a random suffix.
+/// Whether a completion cannot take effect once its upload is gone, even if it was already running. SeaweedFS reads the
+/// parts and then writes the object, and nothing stops it in between, so there only a completion that the origin has itself
+/// ended with an error is resolved early. It is recognised by its IDs, because a proxy can change its headers: the key's
+/// SHA-1, an underscore and a random suffix.
 pub(super) fn ends_atomically(upload_id: &str) -> bool {
     let hash = upload_id.split_once('_').map_or(upload_id, |(hash, _)| hash);
     hash.len() != 40 || !hash.bytes().all(|byte| byte.is_ascii_hexdigit())

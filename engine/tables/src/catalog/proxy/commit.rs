@@ -1,4 +1,5 @@
 //! Reads which files a commit adds to its tables, so that the barrier can wait for only those.
+//! It only parses the request: the barrier itself is in `nilas_write_back`.
 
 use std::sync::Arc;
 
