@@ -49,6 +49,13 @@ pub struct Ring {
     live_bytes: u64,
 }
 
+impl LaneArea {
+    /// See [`Ring::capacity`].
+    pub fn capacity(&self) -> u64 {
+        self.ring_bytes.saturating_sub((RESERVE_BATCHES + 2) * self.batch_bytes) / 4 * 3
+    }
+}
+
 impl Ring {
     /// A ring without batches, at the tail that is stored.
     pub fn new(lane: LaneArea, tail: Tail) -> Ring {
@@ -95,7 +102,7 @@ impl Ring {
 
     /// The most live data with which copying forward still gains room, whatever is lost to padding.
     pub fn capacity(&self) -> u64 {
-        (self.lane.ring_bytes - (RESERVE_BATCHES + 2) * self.lane.batch_bytes) / 4 * 3
+        self.lane.capacity()
     }
 
     /// Where a key's value is.

@@ -186,10 +186,11 @@ impl Lane {
         Ok(())
     }
 
-    /// Chunks take half of the ring at most, or a third beside named logs, so that logs and takeovers always have room.
+    /// Chunks take two thirds of the capacity at most, or four ninths beside named logs. That is about half and a third of
+    /// the ring, and leaves room for the logs and for their copies in a takeover.
     fn chunk_bytes_max(&self) -> u64 {
-        let divisor = if self.node.view().layout.has_named_logs() { 3 } else { 2 };
-        (self.area.ring_bytes / divisor).min(self.ring.borrow().capacity() / 8 * 7)
+        let ninths = if self.node.view().layout.has_named_logs() { 4 } else { 6 };
+        self.area.capacity() / 9 * ninths
     }
 
     async fn put_chunk(&self, id: ChunkId, bytes: Bytes) -> Result<Response, Refusal> {

@@ -26,6 +26,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use nilas_durable::Log;
 use nilas_ec::partition::{Name, Object, Record, State, Timer, Version};
+use nilas_ec::store::Superblock;
 use nilas_ec::wire;
 use tokio::sync::Notify;
 
@@ -39,9 +40,10 @@ use resolve::Completions;
 
 /// How long an upload may be idle before its staged parts are released.
 const UPLOAD_IDLE_TIME_MAX: Duration = Duration::from_secs(3600);
-/// The live records of all partitions take one part in so many of the smallest store. A log grows to three times its live
-/// records between checkpoints, and a takeover copies it.
-const STORE_SHARE_DIVISOR: u64 = 32;
+/// The live records of a lane's partitions take one part in so many of its capacity. A log grows to three times its live
+/// records between checkpoints, and a store may hold three copies of it: a fallback, the active term and a claimed one.
+/// Together they must fit into the third that chunks leave free, because only an open log can free anything.
+const LANE_SHARE_DIVISOR: u64 = 27;
 
 /// See the module.
 pub(crate) struct Partition {
@@ -122,7 +124,7 @@ impl Partition {
         self.log.append(wire::encode(&record), &record.blobs());
         self.changes.note(&record, self.log.writer().end());
         self.apply(record);
-        if self.log.writer().record_bytes() > self.state().size().record_bytes + self.bytes_max() {
+        if self.log.bytes() > self.state().size().record_bytes + self.bytes_max() {
             self.checkpoint();
         }
     }
@@ -186,10 +188,11 @@ impl Partition {
         let view = self.service.local.view();
         let term = self.log.term();
         let stores = term.replicas.iter().filter_map(|it| view.directory.find(it.store)?.report());
-        let smallest = stores
-            .map(|report| report.bytes)
-            .fold(self.service.local.node.superblock.bytes, u64::min);
-        let share = smallest / STORE_SHARE_DIVISOR / view.layout.partitions.max(1);
+        let own = self.service.local.node.superblock;
+        let bytes = stores.map(|report| report.bytes).fold(own.bytes, u64::min);
+        let partitions = view.layout.partitions.div_ceil(own.lanes.into()).max(1);
+        let share =
+            Superblock { bytes, ..own }.lane(0).capacity() / LANE_SHARE_DIVISOR / partitions;
         share.min(self.service.shared.settings.partition_bytes_max)
     }
 
