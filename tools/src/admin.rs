@@ -72,7 +72,7 @@ pub(crate) struct TokenArguments {
     token: Option<String>,
     /// A file with the token [env: NILAS_SERVER_ADMIN_TOKEN_FILE]
     #[arg(long, value_name = "FILE", conflicts_with = "token")]
-    token_file: Option<PathBuf>,
+    pub(crate) token_file: Option<PathBuf>,
 }
 
 impl NodeArguments {

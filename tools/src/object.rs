@@ -22,7 +22,7 @@ pub(crate) use list::{Entry, ListArguments, list_objects};
 pub(crate) use put::PutArguments;
 
 use crate::exit::{Exit, Failure, Report};
-use crate::output::{Style, escape, json_text, size_text};
+use crate::output::{Style, absolute_text, escape, json_text, size_text};
 use client::{Client, request};
 
 #[derive(Args)]
@@ -47,6 +47,20 @@ pub(crate) struct EndpointArguments {
 
 impl EndpointArguments {
     pub(crate) fn client(&self) -> Result<Client, Failure> {
+        Client::new(&self.settings())
+    }
+
+    /// The options with which another process reaches the same endpoint. They hold no secret.
+    pub(crate) fn words(&self) -> Vec<String> {
+        let S3Settings { endpoint, region, ca_bundle, .. } = self.settings();
+        let mut words = vec![format!("--endpoint={endpoint}"), format!("--region={region}")];
+        words.extend(ca_bundle.map(|path| format!("--ca-bundle={}", absolute_text(&path))));
+        words.extend(self.profile.as_ref().map(|profile| format!("--profile={profile}")));
+        words.extend(self.no_sign_request.then(|| "--no-sign-request".to_owned()));
+        words
+    }
+
+    fn settings(&self) -> S3Settings {
         let variable = |names: &[&str]| {
             names.iter().find_map(|name| std::env::var(name).ok().filter(|it| !it.is_empty()))
         };
@@ -57,7 +71,7 @@ impl EndpointArguments {
         let region =
             self.region.clone().or_else(|| variable(&["AWS_REGION", "AWS_DEFAULT_REGION"]));
         let defaults = client::anonymous(endpoint.as_deref().unwrap_or("http://127.0.0.1:9000"));
-        Client::new(&S3Settings {
+        S3Settings {
             region: region.unwrap_or(defaults.region),
             credentials: match self.no_sign_request {
                 true => CredentialSource::Anonymous,
@@ -68,7 +82,7 @@ impl EndpointArguments {
                 .clone()
                 .or_else(|| variable(&["AWS_CA_BUNDLE"]).map(PathBuf::from)),
             ..defaults
-        })
+        }
     }
 }
 

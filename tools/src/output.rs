@@ -97,6 +97,11 @@ pub(crate) fn warn(text: &str) {
     let _ = writeln!(io::stderr(), "{}", escape_lines(text));
 }
 
+/// A path that is valid in any directory.
+pub(crate) fn absolute_text(path: &std::path::Path) -> String {
+    std::path::absolute(path).as_deref().unwrap_or(path).display().to_string()
+}
+
 pub(crate) fn json_text(value: &impl Serialize) -> String {
     serde_json::to_string_pretty(value).expect("all keys are strings")
 }

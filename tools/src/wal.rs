@@ -1,18 +1,24 @@
 //! `nilas wal`: its commands and their arguments. Postgres takes any exit code from 1 to 125 of a `restore_command`
 //! for the end of the WAL, so 1 is reserved for a file that is known not to exist, and all failures exit with 255.
 
+mod archive;
+mod backup;
 mod bucket;
+mod file;
+mod index;
+mod prune;
+mod recover;
 mod restore;
 pub(crate) mod status;
+mod verify;
+mod walk;
 
 use std::ffi::OsString;
-use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use hyper::Method;
-use nilas_base::counted;
-use nilas_engine::wal::archive::{Location, MARKER_NAME, Marker, conflict_message};
-use nilas_engine::wal::name::{FileName, Segment};
+use jiff::Timestamp;
+use nilas_base::Clock;
+use nilas_engine::wal::archive::Location;
 use serde_json::json;
 use tokio::task::JoinSet;
 
@@ -21,7 +27,6 @@ use crate::cli::examples;
 use crate::exit::{Exit, Failure, Report};
 use crate::object::EndpointArguments;
 use crate::output::json_text;
-use bucket::Archive;
 
 /// The status page. The commands' routes are below it.
 const PATH: &str = "/admin/wal";
@@ -31,44 +36,34 @@ pub(crate) enum WalCommand {
     /// Fetch a file from an archive; this is Postgres's restore_command
     ///
     /// Exits with 1 only if the file is known not to exist, which ends a recovery.
-    /// Any other failure exits with 255, which aborts it.
+    /// Any other failure exits with 255, which aborts it. A standby gets 1 then, and tries again.
     #[command(verbatim_doc_comment, after_help = examples(&["wal restore s3://backups/orders 000000010000000000000002 pg_wal/RECOVERYXLOG"]))]
     Restore(restore::RestoreArguments),
     /// Add a file to an archive; this is Postgres's archive_command
     #[command(after_help = examples(&["wal archive s3://backups/orders pg_wal/000000010000000000000002"]))]
-    Archive(ArchiveArguments),
-    /// Show the positions of the streams, and any gaps in their archives
+    Archive(archive::ArchiveArguments),
+    /// Stream a base backup to an archive, compressed with zstd
+    ///
+    /// It runs pg_basebackup, and succeeds once the archive has the backup's WAL too.
+    #[command(verbatim_doc_comment, after_help = examples(&["wal backup s3://backups/orders --connection 'host=db user=nilas'"]))]
+    Backup(backup::BackupArguments),
+    /// Build a data directory from a backup, which recovers when it is started
+    #[command(after_help = examples(&["wal recover s3://backups/orders data", "wal recover s3://backups/orders data --to '2026-03-01 14:30:00+01'"]))]
+    Recover(recover::RecoverArguments),
+    /// Read all backups and WAL of an archive, and check that nothing is damaged or missing
+    #[command(after_help = examples(&["wal verify s3://backups/orders"]))]
+    Verify(verify::VerifyArguments),
+    /// Show the positions of the streams, and the backups and gaps of their archives
     #[command(after_help = examples(&["wal status", "wal status s3://backups/orders --archive-only"]))]
     Status(status::StatusArguments),
-    /// Delete the segments before a base backup
-    #[command(after_help = examples(&["wal prune s3://backups/orders --before 00000001000000000000002A"]))]
-    Prune(PruneArguments),
+    /// Delete the backups and the WAL that a retention period does not need
+    #[command(after_help = examples(&["wal prune s3://backups/orders --retain 14d", "wal prune s3://backups/orders --before 00000001000000000000002A"]))]
+    Prune(prune::PruneArguments),
     /// Accept a gap, so that a stopped stream continues
     ///
     /// No recovery can cross the gap. Take a new base backup afterwards.
     #[command(verbatim_doc_comment, after_help = examples(&["wal reset s3://backups/orders"]))]
     Reset(ResetArguments),
-}
-
-#[derive(Args)]
-pub(crate) struct ArchiveArguments {
-    /// s3://BUCKET/PREFIX
-    location: Location,
-    /// The file: %p
-    path: PathBuf,
-    #[command(flatten)]
-    endpoint: EndpointArguments,
-}
-
-#[derive(Args)]
-pub(crate) struct PruneArguments {
-    /// s3://BUCKET/PREFIX
-    location: Location,
-    /// The oldest segment to keep, as in the backup's backup_label
-    #[arg(long, value_name = "SEGMENT")]
-    before: Segment,
-    #[command(flatten)]
-    endpoint: EndpointArguments,
 }
 
 #[derive(Args)]
@@ -118,62 +113,13 @@ impl WalCommand {
         match self {
             WalCommand::Restore(it) => it.run().await,
             WalCommand::Archive(it) => it.run().await.map(|()| String::new().into()),
+            WalCommand::Backup(it) => it.run(json).await,
+            WalCommand::Recover(it) => it.run(json).await,
+            WalCommand::Verify(it) => it.run(json).await,
             WalCommand::Status(it) => it.run(json).await,
             WalCommand::Prune(it) => it.run(json).await,
             WalCommand::Reset(it) => it.run(json).await,
         }
-    }
-}
-
-impl ArchiveArguments {
-    async fn run(self) -> Result<(), Failure> {
-        let invalid = |cause: &str| {
-            Exit::InvalidInput.because(format!("cannot archive {}: {cause}", self.path.display()))
-        };
-        let name = self.path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
-        let name: FileName = name.parse().map_err(invalid)?;
-        let content = std::fs::read(&self.path).map_err(|error| invalid(&error.to_string()))?;
-        let archive = Archive::new(&self.endpoint, self.location.clone())?;
-        if let FileName::Segment(segment) | FileName::Partial(segment) = name {
-            let system = Marker::of_segment(segment, &content, content.len() as u64);
-            let system = system.map_err(|cause| invalid(&cause))?;
-            if let Some(stored) = archive.create(MARKER_NAME, system.encode().into()).await? {
-                Marker::decode(&stored, &self.location)?.accepts(&system, &self.location)?;
-            }
-        }
-        let content = bytes::Bytes::from(content);
-        match archive.create(name, content.clone()).await? {
-            Some(stored) if stored != content => Err(conflict_message(&self.location, name).into()),
-            _ => Ok(()),
-        }
-    }
-}
-
-impl PruneArguments {
-    /// Deletes in the order of the names, so that an interruption leaves no gap.
-    async fn run(self, json: bool) -> Result<Report, Failure> {
-        let (archive, before) = (Archive::new(&self.endpoint, self.location)?, self.before);
-        let size = archive.marker().await?.segment_bytes;
-        let files = archive.list("").await?;
-        if !files.contains(&FileName::Segment(before))
-            && !files.contains(&FileName::Partial(before))
-        {
-            return Err(Exit::NotFound.because(format!(
-                "{} has no segment {before}, so nothing was deleted; check the name, or wait until \
-                 it is archived",
-                archive.location
-            )));
-        }
-        let is_older = |it: Segment| it < before && size.start(it) < size.start(before);
-        let mut deleted = 0;
-        for file in files.into_iter().filter(|file| file.segment().is_some_and(is_older)) {
-            archive.client.send(archive.request(Method::DELETE, file)).await?;
-            deleted += 1;
-        }
-        Ok(Report::from(match json {
-            true => json_text(&json!({"deleted": deleted})),
-            false => format!("deleted {} before {before}", counted(deleted, "file")),
-        }))
     }
 }
 
@@ -185,6 +131,20 @@ impl ResetArguments {
             false => "the stream continues after the gap; take a new base backup now".to_owned(),
         }))
     }
+}
+
+fn now() -> Timestamp {
+    Timestamp::from_millisecond(Clock::system().wall().0.cast_signed()).unwrap_or(Timestamp::MAX)
+}
+
+/// Has the node that runs a stream upload all WAL that it has acknowledged.
+async fn flush(ports: Vec<AdminPort>, location: &Location) -> Result<(), Failure> {
+    ask_owner(ports, "flush", location).await.map_err(|Failure { message, .. }| {
+        Failure::from(format!(
+            "the node may have WAL that {location} lacks: {message}. If the node is lost for good, \
+             add --archive-only"
+        ))
+    })
 }
 
 /// Sends a command to all nodes at once. Only the one that runs the stream can succeed.

@@ -1,12 +1,20 @@
 //! The format of an archive, without I/O: its location, the marker object that identifies it, and the header by which
 //! a segment is checked. `contents` decides whether a missing file is the end of the WAL or a gap.
+//! `checksum` and `gap` define the objects that show damage and missing WAL, and `sealed` their common form.
 
+mod checksum;
 mod contents;
+mod gap;
+mod sealed;
 
 use std::fmt;
 use std::str::FromStr;
 
+pub(crate) use checksum::Summing;
+pub use checksum::{CHECKSUM_BYTES_MAX, Checksum, checked_file, checksum_name};
 pub use contents::{Contents, Gap};
+pub use gap::{GAP_NAME, GapNotice};
+pub use sealed::{seal, unseal};
 use serde::{Deserialize, Serialize};
 
 use crate::name::{Segment, SegmentSize};
@@ -64,13 +72,33 @@ pub struct Marker {
     pub segment_bytes: SegmentSize,
     /// Whether a node receives its WAL, and so may hold some that the bucket lacks.
     pub is_streamed: bool,
+    /// Whether its files have had checksums from the start.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    has_checksums: bool,
 }
 
 impl Marker {
     /// In the current format.
     pub fn new(system_identifier: u64, segment_bytes: SegmentSize, is_streamed: bool) -> Marker {
         let system_identifier = system_identifier.to_string();
-        Marker { format: FORMAT, system_identifier, segment_bytes, is_streamed }
+        Marker {
+            format: FORMAT,
+            system_identifier,
+            segment_bytes,
+            is_streamed,
+            has_checksums: false,
+        }
+    }
+
+    /// For a new archive, all of whose files get checksums.
+    #[must_use]
+    pub fn with_checksums(self) -> Marker {
+        Marker { has_checksums: true, ..self }
+    }
+
+    /// Whether all files of the archive must have checksums. Release 28b3ed13 wrote none.
+    pub fn has_checksums(&self) -> bool {
+        self.has_checksums
     }
 
     /// The system that wrote a segment, from its first [`SEGMENT_HEADER_BYTES`] and its length.

@@ -43,13 +43,29 @@ impl History {
         Some(History { timeline, ancestors })
     }
 
+    /// The ancestors, oldest first, each with the position at which it was left.
+    pub fn ancestors(&self) -> &[(u32, Lsn)] {
+        &self.ancestors
+    }
+
+    /// The timeline on which the WAL at a position was written.
+    pub fn timeline_at(&self, at: Lsn) -> u32 {
+        let ancestor = self.ancestors.iter().find(|(_, end)| at < *end);
+        ancestor.map_or(self.timeline, |(ancestor, _)| *ancestor)
+    }
+
+    /// Whether the WAL of a timeline up to `end` is part of this history.
+    pub fn includes(&self, timeline: u32, end: Lsn) -> bool {
+        timeline == self.timeline || self.end_of(timeline).is_some_and(|left| end <= left)
+    }
+
     /// Where its timeline forks from its parent.
-    pub(crate) fn fork(&self) -> Option<Lsn> {
+    pub fn fork(&self) -> Option<Lsn> {
         self.ancestors.last().map(|(_, end)| *end)
     }
 
     /// Where an ancestor was left.
-    pub(crate) fn end_of(&self, timeline: u32) -> Option<Lsn> {
+    pub fn end_of(&self, timeline: u32) -> Option<Lsn> {
         self.ancestors.iter().find(|(it, _)| *it == timeline).map(|(_, end)| *end)
     }
 

@@ -1,6 +1,6 @@
 //! Receives the write-ahead log of Postgres servers, and archives it. See docs/WAL.md.
-//! [`name`], [`history`], [`protocol`], [`archive`] and `backlog` do no I/O. A `stream` joins them to a `session` with
-//! Postgres, a durable log and the bucket, on the log's own shard. [`Wal`] is the handle for the rest of the node.
+//! [`name`], [`history`], [`protocol`], [`records`], [`archive`] and `backlog` do no I/O. A `stream` joins them to a
+//! `session` with Postgres, a durable log and the bucket, on the log's own shard. [`Wal`] is the handle for the rest of the node.
 
 pub mod archive;
 mod backlog;
@@ -10,6 +10,7 @@ pub mod history;
 pub mod name;
 mod prefetch;
 pub mod protocol;
+pub mod records;
 mod session;
 mod status;
 mod stream;

@@ -3,6 +3,7 @@
 //! The two are independent: the archive is completed even if Postgres never comes back.
 
 mod boundary;
+mod checksum;
 mod negotiate;
 mod receive;
 mod recover;
@@ -61,6 +62,7 @@ pub(crate) struct Stream {
     /// Whether the stream is stopped at a gap, and whether an operator has accepted that.
     has_gap: Cell<bool>,
     accepts_gap: Cell<bool>,
+    reach: RefCell<checksum::Reach>,
     upload_due: Notify,
     stopping: Notify,
 }
@@ -83,6 +85,7 @@ impl Stream {
             conflict: RefCell::default(),
             has_gap: Cell::new(false),
             accepts_gap: Cell::new(false),
+            reach: RefCell::default(),
             upload_due: Notify::new(),
             stopping: Notify::new(),
         }
@@ -183,6 +186,9 @@ impl Stream {
         let is_failure = matches!(problem, Problem::Failed(_));
         let state = if is_failure { State::Connecting } else { State::Stopped };
         self.has_gap.set(matches!(problem, Problem::Gap(_)));
+        if self.has_gap.get() {
+            self.note_gap().await;
+        }
         self.set_state(state, Some(problem.message()));
         self.reactor.sleep(*pause).await;
         *pause = RETRY_INTERVAL_MAX.min(2 * *pause);

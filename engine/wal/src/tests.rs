@@ -8,7 +8,7 @@ use bytes::BytesMut;
 use nilas_base::UnixMillis;
 use proptest::prelude::*;
 
-use crate::archive::{Location, Marker};
+use crate::archive::{Checksum, Location, Marker, seal};
 use crate::name::{Lsn, SegmentSize};
 use crate::protocol::{Reply, parse, report};
 
@@ -83,6 +83,7 @@ proptest! {
         mut input in prop::sample::select(vec![
             conversation(),
             marker().encode(),
+            seal(&Checksum::of(b"content")),
             b"000000010000000000000002.00000028.backup".to_vec(),
             b"1\t0/3000000\treason\n".to_vec(),
             b"s3://bucket/a/b/".to_vec(),

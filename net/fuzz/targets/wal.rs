@@ -1,11 +1,12 @@
-//! What a Postgres server or a WAL archive can hand to a node: messages, file names, histories, markers and segment
-//! headers. Messages must parse alike however they are split, and names must print as they were read.
+//! What a Postgres server or a WAL archive can hand to a node: messages, file names, histories, markers, checksums and
+//! segments. Messages must parse alike however they are split, and names must print as they were read.
 
 use bytes::BytesMut;
-use nilas_wal::archive::{Location, Marker};
+use nilas_wal::archive::{Checksum, Location, Marker, seal, unseal};
 use nilas_wal::history::History;
 use nilas_wal::name::{FileName, Lsn, SegmentSize};
 use nilas_wal::protocol::{MESSAGE_BYTES_MAX, Reply, parse};
+use nilas_wal::records::Extent;
 
 pub fn run(data: &[u8]) {
     let step = data.first().map_or(1, |byte| 1 + usize::from(*byte % 7));
@@ -25,6 +26,20 @@ pub fn run(data: &[u8]) {
     let size = SegmentSize::try_from(1 << 20).expect("it is a valid size");
     let _ = Marker::of_segment(size.segment(1, Lsn(0)), data, size.bytes());
     let _ = History::parse(9, data);
+    if let Ok(checksum) = unseal::<Checksum>(data) {
+        assert_eq!(unseal(&seal(&checksum)), Ok(checksum));
+    }
+    read_segment(data, size);
+}
+
+/// Puts the data behind a valid beginning of a page header, which a fuzzer would take long to find.
+fn read_segment(data: &[u8], size: SegmentSize) {
+    let mut content = [&[0x10, 0xd1, 2, 0, 1][..], &[0; 29], &[0x10, 0, 0, 4, 0, 0], data].concat();
+    if let Some(continued_bytes @ 1..) = data.first().map(|byte| byte / 8) {
+        (content[2], content[16]) = (3, continued_bytes);
+    }
+    let extent = Extent::of(size.segment(1, Lsn(0)), size, &content);
+    assert!(extent.records_end <= extent.end && extent.end as u64 <= size.bytes());
 }
 
 /// A description of each message, up to the first error.

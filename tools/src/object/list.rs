@@ -57,8 +57,8 @@ pub(crate) struct Entry {
     #[serde(alias = "Key", alias = "Prefix")]
     pub(crate) name: String,
     #[serde(alias = "CreationDate")]
-    last_modified: Option<String>,
-    size: Option<u64>,
+    pub(crate) last_modified: Option<String>,
+    pub(crate) size: Option<u64>,
     e_tag: Option<String>,
 }
 

@@ -1,27 +1,50 @@
-//! An archive as the command line reaches it: through a node's S3 port, or at the origin itself.
+//! The objects of an archive as the command line reaches them: through a node's S3 port, or at the origin itself.
 //! A stream uploads past the cache, so objects that can change, or that may just have appeared, are read past it too.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::fmt::Display;
+use std::time::Duration;
 
 use bytes::Bytes;
 use hyper::Method;
 use hyper::header::{HeaderValue, IF_NONE_MATCH, ORIGIN};
+use jiff::Timestamp;
+use nilas_base::human_duration;
 use nilas_engine::origin::{OriginAnswer, OriginRequest};
-use nilas_engine::wal::archive::{Contents, Location, MARKER_BYTES_MAX, MARKER_NAME, Marker};
-use nilas_engine::wal::history::{HISTORY_BYTES_MAX, History};
-use nilas_engine::wal::name::{FileName, SegmentSize};
+use nilas_engine::wal::archive::{Location, MARKER_BYTES_MAX, MARKER_NAME, Marker};
+use nilas_net::checksum::{Algorithm, checksum};
 
 use crate::exit::{Exit, Failure};
 use crate::object::client::{Client, request, with_body};
 use crate::object::{self, EndpointArguments};
 
 /// The largest segment.
-const FILE_BYTES_MAX: usize = 1 << 30;
+pub(super) const FILE_BYTES_MAX: usize = 1 << 30;
 
+/// Where an object is read.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Source {
+    Cache,
+    Origin,
+}
+
+/// An object in a listing.
+#[derive(Clone, Copy)]
+pub(super) struct Listed {
+    pub(super) bytes: u64,
+    /// By the origin's clock, which may round it down to a second.
+    pub(super) modified: Option<Timestamp>,
+}
+
+/// Objects by their names within the archive.
+pub(super) type Listing = BTreeMap<String, Listed>;
+
+#[derive(Clone)]
 pub(super) struct Archive {
-    pub(super) client: Client,
+    client: Client,
     pub(super) location: Location,
+    /// How long a read may wait for its response, if the client's own limit is too long.
+    pub(super) response_time_max: Option<Duration>,
 }
 
 impl Archive {
@@ -29,100 +52,126 @@ impl Archive {
         endpoint: &EndpointArguments,
         location: Location,
     ) -> Result<Archive, Failure> {
-        Ok(Archive { client: endpoint.client()?, location })
+        Ok(Archive { client: endpoint.client()?, location, response_time_max: None })
     }
 
     fn object(&self, name: impl Display) -> object::Location {
         object::Location { bucket: self.location.bucket.clone(), key: self.location.key(name) }
     }
 
-    pub(super) fn request(&self, method: Method, name: impl Display) -> OriginRequest {
+    fn request(&self, method: Method, name: impl Display) -> OriginRequest {
         request(method, &self.object(name), &[])
     }
 
-    /// Reads through the cache. `None` if the file or the bucket does not exist.
-    pub(super) async fn get(&self, name: FileName) -> Result<Option<OriginAnswer>, Failure> {
-        self.find(self.request(Method::GET, name)).await
-    }
-
-    /// The same past the cache: a node relays every request that has an `Origin` header.
-    pub(super) async fn get_fresh(
+    /// `None` if the object or the bucket does not exist.
+    pub(super) async fn read(
         &self,
         name: impl Display,
-    ) -> Result<Option<OriginAnswer>, Failure> {
-        let mut request = self.request(Method::GET, name);
-        request.headers.insert(ORIGIN, HeaderValue::from_static("null"));
-        self.find(request).await
+        source: Source,
+        bytes_max: usize,
+    ) -> Result<Option<Vec<u8>>, Failure> {
+        let mut request = self.request(Method::GET, &name);
+        if source == Source::Origin {
+            // A node relays every request that has this header.
+            request.headers.insert(ORIGIN, HeaderValue::from_static("null"));
+        }
+        let OriginAnswer { mut body, length, .. } =
+            match self.in_time(self.client.send(request)).await {
+                Err(failure) if failure.exit == Exit::NotFound => return Ok(None),
+                result => result?,
+            };
+        let mut content = Vec::with_capacity(bytes_max.min(length.unwrap_or(0) as usize));
+        while let Some(chunk) = self.in_time(async { Ok(body.next().await.transpose()?) }).await? {
+            if content.len() + chunk.len() > bytes_max {
+                let location = &self.location;
+                return Err(format!("{location}/{name} is damaged: it is far too long").into());
+            }
+            content.extend_from_slice(&chunk);
+        }
+        Ok(Some(content))
     }
 
-    async fn find(&self, request: OriginRequest) -> Result<Option<OriginAnswer>, Failure> {
-        match self.client.send(request).await {
-            Err(failure) if failure.exit == Exit::NotFound => Ok(None),
-            result => result.map(Some),
-        }
-    }
-
-    async fn read(&self, name: impl Display, bytes_max: usize) -> Result<Option<Vec<u8>>, Failure> {
-        match self.get_fresh(name).await? {
-            Some(response) => Ok(Some(response.body.collect(bytes_max).await?)),
-            None => Ok(None),
-        }
+    async fn in_time<T>(
+        &self,
+        work: impl Future<Output = Result<T, Failure>>,
+    ) -> Result<T, Failure> {
+        let Some(limit) = self.response_time_max else { return work.await };
+        tokio::time::timeout(limit, work).await.unwrap_or_else(|_| {
+            let (location, limit) = (&self.location, human_duration(limit));
+            Err(Exit::Unreachable.because(format!("{location} did not respond within {limit}")))
+        })
     }
 
     /// Fails if the location is not an archive.
     pub(super) async fn marker(&self) -> Result<Marker, Failure> {
-        let location = &self.location;
-        let content = self.read(MARKER_NAME, MARKER_BYTES_MAX).await?.ok_or_else(|| {
-            let problem = format!("{location} is not a WAL archive: it has no {MARKER_NAME}");
-            Exit::NotFound.because(format!("{problem}; check the location and --endpoint"))
-        })?;
-        Ok(Marker::decode(&content, location)?)
+        Ok(Marker::decode(&self.marker_object().await?, &self.location)?)
     }
 
-    /// Creates a file, or returns the content with which it exists. Losing a race for it is a failure.
+    pub(super) async fn marker_object(&self) -> Result<Vec<u8>, Failure> {
+        self.read(MARKER_NAME, Source::Origin, MARKER_BYTES_MAX).await?.ok_or_else(|| {
+            let problem =
+                format!("{} is not a WAL archive: it has no {MARKER_NAME}", self.location);
+            Exit::NotFound.because(format!("{problem}; check the location and --endpoint"))
+        })
+    }
+
+    /// Creates an object, or returns the content with which it exists. Losing a race for it is a failure.
     pub(super) async fn create(
         &self,
         name: impl Display + Copy,
         content: Bytes,
     ) -> Result<Option<Vec<u8>>, Failure> {
-        if let Some(stored) = self.read(name, FILE_BYTES_MAX).await? {
+        if let Some(stored) = self.read(name, Source::Origin, FILE_BYTES_MAX).await? {
             return Ok(Some(stored));
         }
-        let mut request = self.request(Method::PUT, name);
+        let mut request = self.put_request(name, content);
         request.headers.insert(IF_NONE_MATCH, HeaderValue::from_static("*"));
-        self.client.send(with_body(request, content)).await.map(|_| None)
+        self.client.send(request).await.map(|_| None)
     }
 
-    /// The files whose names sort after `after`, in order.
-    pub(super) async fn list(&self, after: &str) -> Result<Vec<FileName>, Failure> {
-        let (folder, start) = (self.object(""), self.location.key(after));
-        let mut names = BTreeSet::new();
+    pub(super) async fn write(&self, name: impl Display, content: Bytes) -> Result<(), Failure> {
+        self.client.send(self.put_request(name, content)).await.map(drop)
+    }
+
+    fn put_request(&self, name: impl Display, content: Bytes) -> OriginRequest {
+        let mut request = self.request(Method::PUT, name);
+        // A bucket with Object Lock refuses a PUT without a digest.
+        let md5 = checksum(Algorithm::Md5, &content).base64();
+        request.headers.insert("content-md5", md5.try_into().expect("Base64 is valid in a header"));
+        with_body(request, content)
+    }
+
+    pub(super) async fn delete(&self, name: impl Display) -> Result<(), Failure> {
+        match self.client.send(self.request(Method::DELETE, name)).await {
+            Err(failure) if failure.exit != Exit::NotFound => Err(failure),
+            _ => Ok(()),
+        }
+    }
+
+    /// The objects outside folders whose names sort after `after`.
+    pub(super) async fn list_after(&self, after: &str) -> Result<Listing, Failure> {
+        let start = self.location.key(after);
         let mut options = vec![("delimiter", "/")];
         options.extend((!after.is_empty()).then_some(("start-after", &start[..])));
-        let add = |_: &str, entry: object::Entry| {
-            names.extend(entry.name.strip_prefix(&folder.key).map(str::to_owned));
-            Ok(())
-        };
-        object::list_objects(&self.client, &folder, &options, add).await?;
-        Ok(names.iter().filter_map(|name| name.parse().ok()).collect())
+        self.list("", &options).await
     }
 
-    /// Reads the history files among `files`, as far as they exist.
-    pub(super) async fn contents(
-        &self,
-        size: SegmentSize,
-        files: &[FileName],
-    ) -> Result<Contents, Failure> {
-        let mut contents = Contents::new(size, files.iter().copied());
-        for file in files {
-            if let FileName::History(timeline) = *file
-                && let Some(content) = self.read(file, HISTORY_BYTES_MAX).await?
-            {
-                let damaged = || format!("{}/{file} is damaged; restore it", self.location);
-                contents
-                    .add_history(timeline, History::parse(timeline, &content).ok_or_else(damaged)?);
+    /// All objects whose names begin with `prefix`.
+    pub(super) async fn list_prefix(&self, prefix: &str) -> Result<Listing, Failure> {
+        self.list(prefix, &[]).await
+    }
+
+    async fn list(&self, prefix: &str, options: &[(&str, &str)]) -> Result<Listing, Failure> {
+        let (folder, mut listing) = (self.location.key(""), Listing::new());
+        let add = |_: &str, entry: object::Entry| {
+            if let (Some(name), Some(bytes)) = (entry.name.strip_prefix(&folder), entry.size) {
+                let modified = entry.last_modified.and_then(|text| text.parse().ok());
+                listing.insert(name.to_owned(), Listed { bytes, modified });
             }
-        }
-        Ok(contents)
+            Ok(())
+        };
+        self.in_time(object::list_objects(&self.client, &self.object(prefix), options, add))
+            .await?;
+        Ok(listing)
     }
 }

@@ -1,5 +1,10 @@
-//! `nilas wal restore`. A file that is in the bucket takes one GET. Otherwise the node uploads what it holds, and the
-//! rest of the archive must show that the WAL really ends here.
+//! `nilas wal restore`: what to tell Postgres. Exit code 1 ends an archive recovery, so there it needs proof that the WAL
+//! ends. A standby only tries again after it, and is killed by 255, so there a failure gives 1 with a warning.
+//! `segment` and `history` find the file, and `server` knows the data directory.
+
+mod history;
+mod segment;
+mod server;
 
 use std::fs::File;
 use std::io::Write;
@@ -7,20 +12,24 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
-use nilas_engine::origin::OriginAnswer;
-use nilas_engine::wal::archive::{Location, Marker, SEGMENT_HEADER_BYTES};
-use nilas_engine::wal::name::{FileName, Lsn, Segment, SegmentSize};
-use serde_json::json;
+use nilas_base::Clock;
+use nilas_engine::wal::archive::{Location, Marker};
+use nilas_engine::wal::name::FileName;
 
-use super::bucket::Archive;
-use super::{AdminArguments, PATH, ask_owner};
+use super::bucket::{Archive, Source};
+use super::file::Stored;
+use super::{AdminArguments, flush};
 use crate::admin::AdminPort;
 use crate::exit::{Exit, Failure, Report};
 use crate::object::EndpointArguments;
 use crate::output;
+use server::Server;
 
-/// How long a finished download waits for the node to take its prefetch request.
-const PREFETCH_WAIT_MAX: Duration = Duration::from_millis(50);
+/// How long a standby waits for a response. It does not stream meanwhile, so commits may be waiting for it.
+const STANDBY_RESPONSE_TIME_MAX: Duration = Duration::from_secs(5);
+/// How long a promotion waits for the archive, which covers the restart of a node, and its pause between attempts.
+const PROMOTION_WAIT_MAX: Duration = Duration::from_secs(10);
+const PROMOTION_RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 #[derive(Args)]
 pub(crate) struct RestoreArguments {
@@ -33,133 +42,165 @@ pub(crate) struct RestoreArguments {
     /// Use only what the bucket has, because the receiving node is lost
     #[arg(long)]
     archive_only: bool,
+    /// End the recovery at a gap or at damage, and lose what follows, instead of aborting it
+    #[arg(long)]
+    allow_incomplete: bool,
     #[command(flatten)]
     endpoint: EndpointArguments,
     #[command(flatten)]
     nodes: AdminArguments,
 }
 
+enum Outcome {
+    /// The content, and the length to which zeros extend it.
+    Give(Vec<u8>, u64),
+    /// Postgres gets no file, for this reason.
+    Withhold(String),
+    /// The archive has a gap or damage here.
+    Incomplete(String),
+    /// The archive contradicts the data directory.
+    Conflict(String),
+}
+
+/// One attempt.
+struct Restore<'a> {
+    arguments: &'a RestoreArguments,
+    archive: Archive,
+    ports: Vec<AdminPort>,
+    /// `None` if Postgres is not the caller.
+    server: Option<&'a Server>,
+    /// Whether a standby may make do with the bucket when the node does not upload.
+    may_skip_node: bool,
+}
+
 impl RestoreArguments {
     pub(super) async fn run(self) -> Result<Report, Failure> {
-        let archive = Archive::new(&self.endpoint, self.location.clone())?;
-        let ports = self.nodes.ports(&self.endpoint)?;
-        let exists = match archive.get(self.name).await? {
-            Some(response) => {
-                let prefetch = self.prefetch(&ports[0], response.length).map(tokio::spawn);
-                self.save(response, None).await?;
-                if let Some(prefetch) = prefetch {
-                    let _ = tokio::time::timeout(PREFETCH_WAIT_MAX, prefetch).await;
-                }
-                true
+        let server = Server::find(&self.path);
+        let outcome = self.keep_trying(server.as_ref()).await;
+        let is_standby = server.as_ref().is_some_and(Server::is_standby);
+        let can_do_without = || server.as_ref().is_some_and(|it| it.can_do_without(self.name));
+        let warning = match outcome {
+            Ok(Outcome::Give(content, length)) => {
+                return self.save(&content, length).map(|()| String::new().into());
             }
-            None => self.look_again(&archive, ports).await?,
-        };
-        if !exists {
-            output::warn(&format!("nilas: {} has no {}", self.location, self.name));
-        }
-        Ok(Report { text: String::new(), exit: Exit::failed_if(!exists) })
-    }
-
-    /// Asks for the following segments. A recovery is only slower if that fails.
-    fn prefetch(
-        &self,
-        port: &AdminPort,
-        length: Option<u64>,
-    ) -> Option<impl Future<Output = ()> + use<>> {
-        let FileName::Segment(segment) = self.name else { return None };
-        let (port, location, segment) =
-            (port.clone(), self.location.to_string(), segment.to_string());
-        let body = json!({"location": location, "after": segment, "segment_bytes": length?});
-        Some(async move { drop(port.order(&format!("{PATH}/prefetch"), &body).await) })
-    }
-
-    /// Returns false if the file is known not to exist.
-    async fn look_again(&self, archive: &Archive, ports: Vec<AdminPort>) -> Result<bool, Failure> {
-        let Marker { segment_bytes: size, is_streamed, .. } = archive.marker().await?;
-        if is_streamed && !self.archive_only {
-            ask_owner(ports, "flush", &self.location).await.map_err(|failure| {
-                let (name, cause) = (self.name, failure.message);
-                format!(
-                    "{name} is not in the bucket, and may be on the node: {cause}. If the node is \
-                     lost for good, add --archive-only"
-                )
-            })?;
-        }
-        let (partial, is_required) = match self.name {
-            FileName::Segment(segment) => find_partial(archive, segment, size).await?,
-            FileName::History(timeline @ 2..) => {
-                let later = archive.list(&format!("{timeline:08X}")).await?;
-                (None, archive.contents(size, &later).await?.has_timeline(timeline))
+            Ok(Outcome::Withhold(reason)) => reason,
+            Ok(Outcome::Incomplete(message)) | Err(Failure { message, .. }) if can_do_without() => {
+                format!("{message}. Postgres does not need {} from the archive", self.name)
             }
-            _ => (None, false),
+            Ok(Outcome::Incomplete(message))
+                if !is_standby || server.as_ref().is_some_and(Server::is_promotion_requested) =>
+            {
+                return Err(Failure::from(format!(
+                    "{message}, or recover from a later base backup. With --allow-incomplete, the \
+                     recovery ends here and loses what follows"
+                )));
+            }
+            Ok(Outcome::Conflict(message)) if !is_standby => return Err(message.into()),
+            Err(failure) if !is_standby => return Err(failure),
+            Ok(Outcome::Incomplete(message) | Outcome::Conflict(message))
+            | Err(Failure { message, .. }) => {
+                format!("{message}. The standby goes on without {} for now", self.name)
+            }
         };
-        // Last, because a segment may be completed, and its partial file deleted, at any moment.
-        match (archive.get_fresh(self.name).await?, partial) {
-            (Some(response), _) => self.save(response, None).await.map(|()| true),
-            _ if is_required => Err(Failure::from(format!(
-                "{} has a gap: {} is missing or incomplete, but later WAL exists; put the file \
-                 back, or recover to an earlier point or from a later base backup",
-                self.location, self.name
-            ))),
-            (None, Some(response)) => self.save(response, Some(size)).await.map(|()| true),
-            (None, None) => Ok(false),
+        output::warn(&format!("nilas: {warning}"));
+        Ok(Report { text: String::new(), exit: Exit::Failed })
+    }
+
+    /// A standby that is being promoted does not ask again by itself.
+    async fn keep_trying(&self, server: Option<&Server>) -> Result<Outcome, Failure> {
+        let (clock, is_standby) = (Clock::system(), server.is_some_and(Server::is_standby));
+        let deadline = clock.now().after(PROMOTION_WAIT_MAX);
+        let waits = || server.is_some_and(Server::is_promotion_requested) && clock.now() < deadline;
+        let mut restore = Restore {
+            arguments: self,
+            archive: Archive::new(&self.endpoint, self.location.clone())?,
+            ports: self.nodes.ports(&self.endpoint)?,
+            server,
+            may_skip_node: false,
+        };
+        if is_standby {
+            restore.archive.response_time_max = Some(STANDBY_RESPONSE_TIME_MAX);
+            let hurry = |port: AdminPort| port.with_timeout(STANDBY_RESPONSE_TIME_MAX);
+            restore.ports = restore.ports.into_iter().map(hurry).collect();
+        }
+        loop {
+            let is_last = !waits();
+            restore.may_skip_node = is_standby && is_last;
+            match restore.find().await {
+                Err(_) if !is_last => tokio::time::sleep(PROMOTION_RETRY_INTERVAL).await,
+                outcome => return outcome,
+            }
         }
     }
 
-    async fn save(
-        &self,
-        response: OriginAnswer,
-        padded: Option<SegmentSize>,
-    ) -> Result<(), Failure> {
-        let file = File::create(&self.path).map_err(|error| self.write_failure(&error))?;
-        let result = self.copy(response, &file, padded).await;
-        if result.is_err() {
+    fn save(&self, content: &[u8], length: u64) -> Result<(), Failure> {
+        let failure =
+            |error| Failure::from(format!("cannot write {}: {error}", self.path.display()));
+        let mut file = File::create(&self.path).map_err(failure)?;
+        let mut written = file.write_all(content);
+        if length > content.len() as u64 {
+            written = written.and_then(|()| file.set_len(length));
+        }
+        if written.is_err() {
             // Only regular files can be cut, so a device that was named by mistake stays.
             let _ = file.set_len(0).and_then(|()| std::fs::remove_file(&self.path));
         }
-        result
-    }
-
-    async fn copy(
-        &self,
-        mut response: OriginAnswer,
-        mut file: &File,
-        padded: Option<SegmentSize>,
-    ) -> Result<(), Failure> {
-        let (mut head, mut length) = (Vec::new(), 0);
-        while let Some(chunk) = response.body.next().await.transpose()? {
-            head.extend(chunk.iter().take(SEGMENT_HEADER_BYTES - head.len()));
-            file.write_all(&chunk).map_err(|error| self.write_failure(&error))?;
-            length += chunk.len() as u64;
-        }
-        if let Some(size) = padded.filter(|size| size.bytes() > length) {
-            length = size.bytes();
-            file.set_len(length).map_err(|error| self.write_failure(&error))?;
-        }
-        let FileName::Segment(segment) = self.name else { return Ok(()) };
-        Marker::of_segment(segment, &head, length).map(drop).map_err(|cause| {
-            format!("{}/{segment} is damaged: {cause}; put a good copy there", self.location).into()
-        })
-    }
-
-    fn write_failure(&self, error: &std::io::Error) -> Failure {
-        format!("cannot write {}: {error}", self.path.display()).into()
+        written.map_err(failure)
     }
 }
 
-/// The segment's partial file, if it is of use, and whether only the complete segment would do.
-async fn find_partial(
-    archive: &Archive,
-    segment: Segment,
-    size: SegmentSize,
-) -> Result<(Option<OriginAnswer>, bool), Failure> {
-    let partial = archive.get_fresh(FileName::Partial(segment)).await?;
-    let mut later = archive.list(&segment.to_string()).await?;
-    later.push(FileName::History(segment.timeline));
-    let contents = archive.contents(size, &later).await?;
-    // A timeline's first segment repeats its parent's WAL. Until it reaches the fork, the parent's file has more.
-    let fork = contents.fork(segment.timeline).unwrap_or(Lsn(0));
-    let reaches_fork =
-        |it: &OriginAnswer| it.length.is_none_or(|it| size.start(segment).after(it) >= fork);
-    Ok((partial.filter(reaches_fork), contents.requires(segment)))
+impl Restore<'_> {
+    async fn find(&self) -> Result<Outcome, Failure> {
+        let name = self.arguments.name;
+        match name {
+            FileName::Segment(segment) => return self.find_segment(segment).await,
+            FileName::History(timeline) => return self.find_history(timeline).await,
+            FileName::Partial(_) | FileName::Backup(..) => {
+                self.flush(&self.marker().await?).await?
+            }
+        }
+        Ok(match self.archive.load(name, Source::Origin).await? {
+            Stored::Absent => self.absent(),
+            Stored::Lost => Outcome::Incomplete(self.archive.gap_message(name)),
+            Stored::Present(file) => match file.damage {
+                Some(cause) => Outcome::Incomplete(self.archive.damage_message(name, &cause)),
+                None => Outcome::Give(file.content, 0),
+            },
+        })
+    }
+
+    fn absent(&self) -> Outcome {
+        Outcome::Withhold(format!("{} has no {}", self.archive.location, self.arguments.name))
+    }
+
+    /// Fails if the location is not the archive of the calling server's system.
+    async fn marker(&self) -> Result<Marker, Failure> {
+        let marker = self.archive.marker().await?;
+        self.check_system(&marker).map(|()| marker)
+    }
+
+    fn check_system(&self, archived: &Marker) -> Result<(), Failure> {
+        match self.server.map(|server| server.system_identifier.to_string()) {
+            Some(own) if own != archived.system_identifier => Err(Failure::from(format!(
+                "{} is the archive of the database system {}, but the data directory belongs to \
+                 {own}; name that system's location in restore_command",
+                self.archive.location, archived.system_identifier
+            ))),
+            _ => Ok(()),
+        }
+    }
+
+    /// Has the node upload the WAL that it holds.
+    async fn flush(&self, marker: &Marker) -> Result<(), Failure> {
+        if !marker.is_streamed || self.arguments.archive_only {
+            return Ok(());
+        }
+        match flush(self.ports.clone(), &self.archive.location).await {
+            Err(failure) if self.may_skip_node => {
+                output::warn(&format!("nilas: {}", failure.message));
+                Ok(())
+            }
+            result => result,
+        }
+    }
 }

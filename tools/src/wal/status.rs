@@ -1,4 +1,4 @@
-//! `nilas wal status`: each stream's positions from its node, and the ends and gaps of its archive from a listing.
+//! `nilas wal status`: each stream's positions from its node, and the ends, backups and gaps of its archive from a listing.
 //! `nilas status` and `nilas doctor` describe streams with the same functions.
 
 use std::collections::BTreeMap;
@@ -7,9 +7,11 @@ use clap::Args;
 use nilas_engine::wal::archive::{Gap, Location};
 use serde_json::{Value, json};
 
+use super::backup::{Catalog, Manifest};
 use super::bucket::Archive;
+use super::index::Index;
 use super::{AdminArguments, PATH};
-use crate::admin::{ask_all, list, number, text};
+use crate::admin::{AdminPort, ask_all, list, number, text};
 use crate::exit::{Exit, Failure, Report};
 use crate::object::EndpointArguments;
 use crate::output::{Style, escape, json_text, size_text};
@@ -25,6 +27,14 @@ pub(crate) struct StatusArguments {
     endpoint: EndpointArguments,
     #[command(flatten)]
     nodes: AdminArguments,
+}
+
+/// Whether a node is connected to a stream's server, and has all WAL that it has heard of.
+pub(super) async fn is_caught_up(ports: &[AdminPort], location: &Location) -> bool {
+    let pages = ask_all(ports, |port| async move { port.page(PATH).await }).await;
+    let streams = by_location(pages.iter().flatten().map(|page| &page["streams"]));
+    let stream = streams.get(&location.to_string()[..]);
+    stream.is_some_and(|it| it["state"] == "streaming" && it["lag_bytes"] == 0)
 }
 
 impl StatusArguments {
@@ -75,14 +85,17 @@ fn by_location<'a>(nodes: impl Iterator<Item = &'a Value>) -> BTreeMap<&'a str, 
 
 async fn describe(archive: Archive) -> Result<Value, Failure> {
     let marker = archive.marker().await?;
-    let files = archive.list("").await?;
-    let contents = archive.contents(marker.segment_bytes, &files).await?;
+    let index = Index::load(&archive, marker.segment_bytes).await?;
+    let (contents, catalog) = (&index.contents, Catalog::load(&archive).await?);
+    let error = index.unknown_histories.values().chain(&catalog.defects).next();
     let gap = |(first, last): &Gap| json!({"first": first.to_string(), "last": last.to_string()});
     Ok(json!({
         "system_identifier": marker.system_identifier,
-        "oldest": files.iter().find_map(|file| file.segment()).map(|it| it.to_string()),
+        "oldest": index.files().find_map(|file| file.segment()).map(|it| it.to_string()),
         "newest": contents.newest().map(|it| it.to_string()),
         "gaps": contents.gaps().iter().map(gap).collect::<Value>(),
+        "backups": catalog.backups.iter().map(Manifest::summary).collect::<Value>(),
+        "error": error,
     }))
 }
 
@@ -104,6 +117,11 @@ fn archive_text(archive: &Value) -> String {
         lines.push(("Timeline", number(&stream["timeline"]).to_string()));
         let fields = [("Received", "received"), ("Durable", "durable"), ("Archived", "archived")];
         lines.extend(fields.map(|(label, field)| (label, text(&stream[field]))));
+    }
+    for backup in list(&archive["backups"]) {
+        let [id, time] = ["id", "consistent_at"].map(|field| text(&backup[field]));
+        let (size, timeline) = (size_text(number(&backup["stored_bytes"])), &backup["timeline"]);
+        lines.push(("Backup", format!("{id}: {size}, timeline {timeline}, recovers from {time}")));
     }
     let gap = |gap: &Value| format!("{} to {}", text(&gap["first"]), text(&gap["last"]));
     lines.extend(list(&archive["gaps"]).map(|it| ("Gap", Style::Red.paint(&gap(it)))));

@@ -1,5 +1,5 @@
 //! What an archive holds, and what it should hold. A missing segment is the end of the WAL only if nothing shows that
-//! its timeline went on: neither a later segment, nor the history of a timeline that forked from it later.
+//! its timeline went on: a later segment, the history of a timeline that forked from it later, or a notice of a gap.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,6 +16,8 @@ pub struct Contents {
     /// Whether each is complete.
     segments: BTreeMap<Segment, bool>,
     histories: BTreeMap<u32, History>,
+    /// How far other evidence shows each timeline to go.
+    reached: BTreeMap<u32, Lsn>,
 }
 
 impl Contents {
@@ -27,12 +29,32 @@ impl Contents {
                 *segments.entry(segment).or_default() |= file == FileName::Segment(segment);
             }
         }
-        Contents { size, segments, histories: BTreeMap::new() }
+        Contents { size, segments, histories: BTreeMap::new(), reached: BTreeMap::new() }
     }
 
     /// Adds the history of a timeline.
     pub fn add_history(&mut self, timeline: u32, history: History) {
         self.histories.insert(timeline, history);
+    }
+
+    /// Records that a timeline has WAL up to a position, whether or not the archive has that.
+    pub fn add_reach(&mut self, timeline: u32, end: Lsn) {
+        let reached = self.reached.entry(timeline).or_default();
+        *reached = end.max(*reached);
+    }
+
+    /// The history of a timeline, if it was added.
+    pub fn history(&self, timeline: u32) -> Option<&History> {
+        self.histories.get(&timeline)
+    }
+
+    /// The number of bytes that a segment is known to have had.
+    pub fn required_bytes(&self, segment: Segment) -> u64 {
+        let start = self.size.start(segment);
+        if start < self.size.round_down(self.fork(segment.timeline).unwrap_or_default()) {
+            return 0;
+        }
+        self.known_end(segment.timeline).since(start).min(self.size.bytes())
     }
 
     /// The last file of the highest timeline.
@@ -55,8 +77,7 @@ impl Contents {
 
     /// Whether a segment was completed at some time, so that its absence is a gap.
     pub fn requires(&self, segment: Segment) -> bool {
-        let first = self.size.round_down(self.fork(segment.timeline).unwrap_or_default());
-        (first..self.required_end(segment.timeline)).contains(&self.size.start(segment))
+        self.required_bytes(segment) == self.size.bytes()
     }
 
     /// The gaps of all timelines. What precedes the oldest files was pruned or never received, and is no gap.
@@ -86,12 +107,16 @@ impl Contents {
 
     /// The start of the last segment that a timeline is known to have reached.
     fn required_end(&self, timeline: u32) -> Lsn {
-        let forks = self.histories.values().filter_map(|history| history.end_of(timeline));
-        let last = self.starts(timeline).map(|(start, _)| start);
-        self.size.round_down(forks.chain(last).max().unwrap_or_default())
+        self.size.round_down(self.known_end(timeline))
     }
 
-    fn starts(&self, timeline: u32) -> impl Iterator<Item = (Lsn, bool)> {
+    fn known_end(&self, timeline: u32) -> Lsn {
+        let forks = self.histories.values().filter_map(|history| history.end_of(timeline));
+        let last = self.starts(timeline).next_back().map(|(start, _)| start);
+        forks.chain(last).chain(self.reached.get(&timeline).copied()).max().unwrap_or_default()
+    }
+
+    fn starts(&self, timeline: u32) -> impl DoubleEndedIterator<Item = (Lsn, bool)> {
         let range =
             self.size.segment(timeline, Lsn(0))..=self.size.segment(timeline, Lsn(u64::MAX));
         self.segments.range(range).map(|(it, is_complete)| (self.size.start(*it), *is_complete))
@@ -145,5 +170,14 @@ mod tests {
         for optional in ["1/5", "1/6", "2/4", "2/7", "2/8", "3/1"] {
             assert!(!contents.requires(segment(optional)), "{optional}");
         }
+        assert_eq!(contents.required_bytes(segment("1/5")), 0x100);
+    }
+
+    #[test]
+    fn wal_that_is_known_to_follow_the_last_file_is_a_gap() {
+        let mut contents = contents("1/2 1/3p", false);
+        contents.add_reach(1, Lsn(0x60_0010));
+        assert_eq!(contents.gaps(), [(segment("1/3"), segment("1/5"))]);
+        assert_eq!(contents.required_bytes(segment("1/6")), 0x10);
     }
 }

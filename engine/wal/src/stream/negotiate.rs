@@ -31,7 +31,7 @@ impl Stream {
         let is_standby = session.show::<String>("in_hot_standby").await? == "on";
         let identity = session.query("IDENTIFY_SYSTEM").await?;
         let (timeline, server_end): (u32, Lsn) = (identity.get(1)?, identity.get(2)?);
-        self.check_system(Marker::new(identity.get(0)?, size, true)).await?;
+        self.check_system(Marker::new(identity.get(0)?, size, true).with_checksums()).await?;
         let history = History::parse(timeline, &read_history(session, timeline).await?);
         let history =
             history.ok_or(Problem::Refused("the server's history is malformed".into()))?;
@@ -43,6 +43,7 @@ impl Stream {
                  does not follow; connect to the current primary, or use a new location"
             )));
         }
+        self.note_reach(&history, timeline, server_end);
         if let Some((timeline, at)) = self.prepare_slot(session).await? {
             self.switch(session, memory, timeline, size.round_down(at)).await?;
         }

@@ -98,6 +98,7 @@ impl Stream {
             let location = &self.entry.settings.location;
             return Err(self.gap(&format!("{location}/{segment}.partial has been deleted or cut")));
         };
+        self.check_stored(name, &object.bytes).await?;
         backlog.note_archived(size, object.bytes.slice(..length));
         if name == FileName::Partial(segment) && backlog.holds(size.start(segment), &object.bytes) {
             *self.partial.lock().await = Some((segment, object.etag));

@@ -8,7 +8,7 @@ use nilas_durable::{Condition, Object};
 
 use super::{RETRY_INTERVAL_MAX, RETRY_INTERVAL_MIN, Stream};
 use crate::Problem;
-use crate::archive::conflict_message;
+use crate::archive::{checksum_name, conflict_message};
 use crate::name::{FileName, Lsn, Segment, SegmentSize};
 
 /// How often the open segment is uploaded if it has grown.
@@ -82,6 +82,7 @@ impl Stream {
         let uploading = async {
             let end = self.position().map(|(_, end)| end);
             self.confirm().await?;
+            self.put_gap_notice().await?;
             self.upload_until(end, wants_partial, &mut partial).await
         };
         let result = uploading.await;
@@ -147,12 +148,14 @@ impl Stream {
         partial: &mut Option<(Segment, String)>,
     ) -> Result<(), Problem> {
         let location = &self.entry.settings.location;
-        let key = location.key(FileName::Partial(segment));
+        let name = FileName::Partial(segment);
+        let key = location.key(name);
         if content.len() as u64 == size.bytes() {
             self.create(FileName::Segment(segment), content).await?;
             // A partial file that stays behind is harmless, since readers prefer the complete one.
             if partial.take().is_some_and(|(it, _)| it == segment) {
                 let _ = self.objects.delete(&key).await;
+                let _ = self.objects.delete(&location.key(checksum_name(name))).await;
             }
             return Ok(());
         }
@@ -161,9 +164,11 @@ impl Stream {
             Some((_, etag)) => Some(etag),
             None => match self.fetch_segment(segment, size).await? {
                 None => None,
-                Some((name, stored)) if stored.bytes.starts_with(content) => {
-                    let is_own = name == FileName::Partial(segment) && stored.bytes == content;
-                    *partial = is_own.then_some((segment, stored.etag));
+                Some((found, stored)) if stored.bytes.starts_with(content) => {
+                    if found == name && stored.bytes == content {
+                        self.put_checksum(name, content).await?;
+                        *partial = Some((segment, stored.etag));
+                    }
                     return Ok(());
                 }
                 Some((FileName::Partial(_), it)) if content.starts_with(&it.bytes) => Some(it.etag),
@@ -172,11 +177,16 @@ impl Stream {
         };
         let condition = etag.as_deref().map_or(Condition::Absent, Condition::Matches);
         *partial = Some((segment, self.objects.put(&key, content.clone(), condition).await?));
-        Ok(())
+        self.put_checksum(name, content).await
     }
 
-    /// Creates a file, or checks that it exists with this content.
+    /// Creates a file, or checks that it exists with this content, and stores its checksum.
     pub(super) async fn create(&self, name: FileName, content: &Bytes) -> Result<(), Problem> {
+        self.create_file(name, content).await?;
+        self.put_checksum(name, content).await
+    }
+
+    async fn create_file(&self, name: FileName, content: &Bytes) -> Result<(), Problem> {
         let location = &self.entry.settings.location;
         let key = location.key(name);
         let Err(error) = self.objects.put(&key, content.clone(), Condition::Absent).await else {
