@@ -195,6 +195,7 @@ def test_the_manual_recovers_to_a_point_in_time_and_streaming_resumes(scene):
     scene.start(entry | {"password_file": str(site.folder / "password")})
     script = "".join(f"echo; echo BLOCK\n{block.code}" if block.language == "sh" else "echo BLOCK\n" for block in blocks)
     script = script.replace("127.0.0.1:9001", f"127.0.0.1:{scene.node.admin_port}").replace("sleep 1", "sleep 0.1")
+    script = script.replace("--retain 14d", "--retain 0")
     variables = {"PGDATA": str(primary.data), "PGHOST": "127.0.0.1", "PGPORT": str(primary.port), "PGUSER": USER}
     path = os.pathsep.join([str(site.binaries), str(site.nilas.parent), os.environ["PATH"]])
     try:
@@ -203,14 +204,15 @@ def test_the_manual_recovers_to_a_point_in_time_and_streaming_resumes(scene):
         done = subprocess.run(command, capture_output=True, text=True, check=False, **options)
         assert done.returncode == 0, (done.stdout, done.stderr, scene.node.text())
         outputs = done.stdout.split("BLOCK\n")
-        assert [block.code in outputs[index] for index, block in enumerate(blocks) if "output" in block.markers] == [True, True], outputs
+        assert [block.code in outputs[index] for index, block in enumerate(blocks) if "output" in block.markers] == [True] * 3, outputs
         assert primary.sql("SELECT count(*) FROM orders") == "1001"
         assert archive.status(scene.node)["timeline"] == 2
     finally:
         subprocess.run(site.command("pg_ctl", "stop", "--mode=immediate", "-D", primary.data), capture_output=True, check=False)
-    first = re.findall(r"file (\w+)\)", (site.folder / "backup-2" / "backup_label").read_text())[0]
-    assert all(name[8:24] >= first[8:] for name in archive.names() if re.match(r"[0-9A-F]{24}", name))
-    assert {first, "00000002.history"} <= {name.removesuffix(".partial") for name in archive.names()}
+    [backup] = scene.report()["backups"]
+    first = f"{lsn(backup['start']) // MIB:016X}"
+    assert backup["timeline"] == 2 and "00000002.history" in archive.names()
+    assert min(name[8:24] for name in archive.names() if re.match(r"00000002[0-9A-F]{16}", name)) == first
 
 
 def test_a_failure_aborts_the_recovery_instead_of_ending_it(scene):

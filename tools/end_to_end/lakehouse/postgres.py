@@ -93,16 +93,17 @@ class Site:
         self.run("initdb", data, "--no-sync", "--auth=trust", "--locale=C", f"--username={USER}", f"--wal-segsize={segment_mib}")
         with (data / "postgresql.conf").open("a") as configuration:
             configuration.writelines(f"{name} = '{value}'\n" for name, value in SETTINGS.items())
-        return self._server(data)
+        return self.open(data)
 
     def copy(self, backup: pathlib.Path, signal_file: str = "recovery.signal") -> "Postgres":
         """A server from a base backup, not yet started."""
         data = self.new_path("data")
         subprocess.run(["cp", "-a", backup, data], check=True)
         self.give(_touched(data / signal_file))
-        return self._server(data)
+        return self.open(data)
 
-    def _server(self, data: pathlib.Path) -> "Postgres":
+    def open(self, data: pathlib.Path) -> "Postgres":
+        """A server on an existing data directory, not yet started."""
         self._servers.append(Postgres(self, data))
         return self._servers[-1]
 

@@ -76,9 +76,18 @@ struct Restore<'a> {
 impl RestoreArguments {
     pub(super) async fn run(self) -> Result<Report, Failure> {
         let server = Server::find(&self.path);
-        let outcome = self.keep_trying(server.as_ref()).await;
         let is_standby = server.as_ref().is_some_and(Server::is_standby);
         let can_do_without = || server.as_ref().is_some_and(|it| it.can_do_without(self.name));
+        // A standby restarts from its own files, and every recovery reads a history once more at its very end.
+        // Neither should wait for the archive.
+        let is_hurried = match self.name {
+            FileName::History(_) => server.as_ref().is_some_and(|it| !it.is_recovering()),
+            _ => is_standby,
+        };
+        let outcome = match is_hurried && can_do_without() {
+            true => Ok(Outcome::Withhold(format!("{} is not needed from the archive", self.name))),
+            false => self.keep_trying(server.as_ref()).await,
+        };
         let warning = match outcome {
             Ok(Outcome::Give(content, length)) => {
                 return self.save(&content, length).map(|()| String::new().into());

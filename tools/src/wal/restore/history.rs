@@ -11,13 +11,6 @@ use crate::exit::Failure;
 
 impl Restore<'_> {
     pub(super) async fn find_history(&self, timeline: u32) -> Result<Outcome, Failure> {
-        // Postgres copies its timeline's history at the very end of a recovery, which must not wait for an outage.
-        if self
-            .server
-            .is_some_and(|it| !it.is_recovering() && it.can_do_without(self.arguments.name))
-        {
-            return Ok(Outcome::Withhold(format!("{} is not needed", self.arguments.name)));
-        }
         let marker = self.marker().await?;
         let mut stored = self.archive.load_history(timeline).await?;
         if stored.is_none() && !self.server.is_some_and(Server::is_standby) {
