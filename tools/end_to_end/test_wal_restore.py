@@ -11,6 +11,7 @@ from lakehouse.cli import environment
 from lakehouse.cluster import wait_until
 from lakehouse.compatibility.history import binaries_of
 from lakehouse.postgres import COMMITS_TABLE, Postgres
+from lakehouse.seaweed import OBJECT_BUCKET
 from lakehouse.version import MIB
 from lakehouse.wal import flipped, lsn
 from test_wal import ABORTED, KEEP_WAL, OUTAGE, VERSIONS, scene, switch_segment, version, write_wal  # noqa: F401
@@ -81,11 +82,11 @@ def test_a_promotion_takes_what_only_the_node_has(scene):
     insert(primary, 2)
     scene.catch_up(primary)
     primary.kill()
-    assert scene.node.stop() == 0
-    standby.start(environment=environment(scene.node.endpoint))
-    standby.sql("SELECT pg_promote(false)")
-    scene.restart()
-    wait_until(lambda: standby.sql("SELECT pg_is_in_recovery()") == "f", standby.text)
+    with scene.cluster.faults(OUTAGE):
+        standby.start(environment=environment(scene.node.endpoint))
+        wait_until(lambda: "The standby goes on" in standby.text(), standby.text)
+        assert 2 not in standby.commits()
+    standby.promote()
     assert standby.commits() == {1: 1, 2: 1}
 
 
@@ -156,7 +157,7 @@ def test_damage_is_found_by_the_checksum_and_in_older_files_by_the_records(scene
     # A stream does not build on a damaged file.
     with archive.damaged(partial, lambda content: flipped(content, 100)):
         scene.cluster.store("a").unlink()
-        scene.cluster.direct.boto3().delete_object(Bucket=archive.location.split("/")[2], Key=scene.cluster.layout_key)
+        scene.cluster.direct.boto3().delete_object(Bucket=OBJECT_BUCKET, Key=scene.cluster.layout_key)
         scene.restart()
         assert f"{partial} is damaged" in scene.stopped("checksum")
 
@@ -271,13 +272,15 @@ def test_another_archive_or_other_wal_is_refused_and_kills_no_standby(scene):
     with scene.cluster.faults(OUTAGE):
         assert re.search("503|did not respond", restore_in(scene, diverged, "00000002.history", status=1))
 
-    # A promotion does not open the database at damage.
+    # A promotion does not open the database at damage, and tries again after a failure.
     standby = scene.site.copy(backup, "standby.signal")
     with archive.damaged(name, lambda content: flipped(content, 200)):
         direct = {"env": environment(scene.cluster.direct)}
         assert "is damaged" in restore_in(scene, standby, name, status=1, **direct)
         (standby.data / "promote").touch()
         assert "is damaged" in restore_in(scene, standby, name, status=ABORTED, **direct)
+    with scene.cluster.faults({"fault": "status", "status": 403, "code": "AccessDenied", "method": "GET", "times": 2, "prefix": f"/{OBJECT_BUCKET}/{archive.prefix}"}):
+        restore_in(scene, standby, name, status=0, env=environment(scene.cluster.proxy.endpoint))
 
 
 @pytest.mark.long

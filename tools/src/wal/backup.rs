@@ -16,6 +16,7 @@ use jiff::Timestamp;
 use nilas_base::{Clock, human_duration, random_bytes};
 use nilas_engine::wal::archive::{Location, Marker};
 use nilas_engine::wal::name::Lsn;
+use parts::retry;
 pub(super) use parts::{check_part, unpack};
 use source::{Facts, Program};
 
@@ -59,7 +60,7 @@ impl BackupArguments {
     pub(super) async fn run(self, json: bool) -> Result<Report, Failure> {
         let archive = Archive::new(&self.endpoint, self.location.clone())?;
         let ports = self.nodes.ports(&self.endpoint)?;
-        archive.marker().await.map_err(|mut failure| {
+        let marker = archive.marker().await.map_err(|mut failure| {
             if failure.exit == Exit::NotFound {
                 failure.message += ". A new archive needs a running stream, or a first segment \
                     from archive_command: SELECT pg_switch_wal()";
@@ -71,7 +72,7 @@ impl BackupArguments {
         let interrupted = interruption();
         archive.begin_backup(&id).await?;
         let result = tokio::select! {
-            result = self.take(&archive, &ports, &id) => result,
+            result = self.take(&archive, &ports, marker, &id) => result,
             failure = interrupted => Err(failure),
         };
         let manifest = match result {
@@ -96,6 +97,7 @@ impl BackupArguments {
         &self,
         archive: &Archive,
         ports: &[AdminPort],
+        marker: Marker,
         id: &str,
     ) -> Result<Manifest, Failure> {
         let program =
@@ -104,11 +106,10 @@ impl BackupArguments {
             None => program.stream(archive).await?,
             Some(folder) => program.spool(archive, folder).await?,
         };
-        let marker = archive.marker().await?;
         let system = Marker::new(facts.system_identifier, marker.segment_bytes, false);
         marker.accepts(&system, &archive.location)?;
         self.wait_for_wal(archive, ports, &marker, &facts).await?;
-        let last_commit = check_wal(archive, &marker, &facts).await?;
+        let last_commit = retry(|| check_wal(archive, &marker, &facts)).await??;
         Ok(Manifest {
             id: id.to_owned(),
             system_identifier: marker.system_identifier,
@@ -136,8 +137,11 @@ impl BackupArguments {
             if marker.is_streamed {
                 flushed = ask_owner(ports.to_vec(), "flush", &archive.location).await;
             }
-            let later = archive.list_after(&segment.to_string()).await?;
-            let lookup = Index::of_listing(archive, size, later, None).await?.find(segment).await?;
+            let lookup = retry(|| async {
+                let later = archive.list_after(&segment.to_string()).await?;
+                Index::of_listing(archive, size, later, None).await?.find(segment).await
+            });
+            let lookup = lookup.await?;
             let end = size.start(segment).after(lookup.found.map_or(0, |it| it.extent.end as u64));
             if end >= stop || lookup.defect.is_some() {
                 return Ok(());
@@ -158,11 +162,12 @@ impl BackupArguments {
 }
 
 /// Reads the WAL that was written during a backup, and returns the time of its last commit.
+/// The inner error says what is wrong with it.
 async fn check_wal(
     archive: &Archive,
     marker: &Marker,
     facts: &Facts,
-) -> Result<Timestamp, Failure> {
+) -> Result<Result<Timestamp, String>, Failure> {
     let ((_, start), (timeline, stop)) = (facts.start, facts.stop);
     let index = Index::load(archive, marker.segment_bytes).await?;
     let history = index.history(timeline)?;
@@ -175,7 +180,7 @@ async fn check_wal(
     });
     let cause = match walking.await? {
         Ending::Found if end == stop => {
-            return Ok(Timestamp::from_microsecond(last_commit_us).unwrap_or(Timestamp::MAX));
+            return Ok(Ok(Timestamp::from_microsecond(last_commit_us).unwrap_or(Timestamp::MAX)));
         }
         Ending::Defect(cause) => cause,
         Ending::Found | Ending::End => {
@@ -185,5 +190,5 @@ async fn check_wal(
             )
         }
     };
-    Err(format!("the backup needs the WAL from {start} to {stop}, but {cause}").into())
+    Ok(Err(format!("the backup needs the WAL from {start} to {stop}, but {cause}")))
 }

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::super::bucket::{Archive, FILE_BYTES_MAX, Listing, Source};
+use super::parts::retry;
 use crate::exit::Failure;
 
 const FOLDER: &str = "backups/";
@@ -153,13 +154,13 @@ impl Catalog {
 impl Archive {
     pub(super) async fn begin_backup(&self, id: &str) -> Result<(), Failure> {
         let note = Bytes::from_static(b"This backup is being written or deleted.\n");
-        self.write(format!("{FOLDER}{id}/{UNFINISHED_NAME}"), note).await
+        retry(|| self.write(format!("{FOLDER}{id}/{UNFINISHED_NAME}"), note.clone())).await
     }
 
     pub(super) async fn finish_backup(&self, manifest: &Manifest) -> Result<(), Failure> {
         let (folder, object) = (format!("{FOLDER}{}", manifest.id), Bytes::from(seal(manifest)));
         let name = format!("{folder}/{MANIFEST_NAME}");
-        super::parts::retry(|| self.write(&name, object.clone())).await?;
+        retry(|| self.write(&name, object.clone())).await?;
         // Beside a manifest it means nothing, so a failure does not matter.
         let _ = self.delete(format!("{folder}/{UNFINISHED_NAME}")).await;
         Ok(())
