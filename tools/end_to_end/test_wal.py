@@ -209,7 +209,7 @@ def test_the_manual_recovers_to_a_point_in_time_and_streaming_resumes(scene):
         assert archive.status(scene.node)["timeline"] == 2
     finally:
         subprocess.run(site.command("pg_ctl", "stop", "--mode=immediate", "-D", primary.data), capture_output=True, check=False)
-    [backup] = scene.report()["backups"]
+    [backup] = json.loads(archive.command(scene.node, "status", "--json", "--archive-only").stdout)["archives"][0]["backups"]
     first = f"{lsn(backup['start']) // MIB:016X}"
     assert backup["timeline"] == 2 and "00000002.history" in archive.names()
     assert min(name[8:24] for name in archive.names() if re.match(r"00000002[0-9A-F]{16}", name)) == first
