@@ -196,7 +196,7 @@ pub(crate) fn problems(page: &Value) -> Vec<Finding> {
     let unavailable = numbers_text(list(&page["unavailable_partitions"]).map(number));
     if !unavailable.is_empty() {
         add(
-            format!("Unavailable partitions: {unavailable}."),
+            format!("These partitions are unavailable: {unavailable}."),
             "Requests for their keys, and listings, fail with 503. Their backlog is unknown, so \
              keep all stores.",
             &unavailability_cure(page),

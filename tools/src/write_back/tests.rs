@@ -207,7 +207,7 @@ fn status_shows_the_backlog_and_each_problem_and_escapes_keys() {
         "geometry 4,2,5",
         "reduced: 2 unavailable partitions, only 0 working stores",
         r"lake/db/\u{1b}[2J  403\nAccessDenied",
-        "Unavailable partitions: 3, 17.",
+        "These partitions are unavailable: 3, 17.",
         "The store of a has failed.",
         "Member b has no store.",
     ] {
