@@ -32,6 +32,7 @@ pub mod operation;
 pub mod peer;
 /// Percent-encoding.
 pub mod percent;
+pub mod postgres;
 /// The PROXY protocol of balancers.
 pub mod proxy;
 /// Raw query strings.

@@ -3,12 +3,14 @@
 //! `record` protect records in the caller's buffers. The caller owns sockets and files.
 
 mod handshake;
+pub mod libpq;
 mod record;
 mod server;
 mod session;
 mod shared_secret;
 mod traffic;
 mod trust;
+mod x509;
 
 use std::sync::Arc;
 
@@ -67,6 +69,9 @@ fn explain_certificate(error: &CertificateError, bundle: &str) -> String {
             "is for another host; use a name that it lists, or reissue it"
         }
         Invalid::Revoked => "or a CA in its chain is revoked; replace it",
+        Invalid::UnknownRevocationStatus => {
+            "cannot be checked for revocation; reissue it as version 3 with CA:FALSE"
+        }
         Invalid::UnknownIssuer | Invalid::BadSignature => {
             &format!("is self-signed or from an untrusted CA; add its issuer to {bundle}")
         }

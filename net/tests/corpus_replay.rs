@@ -21,6 +21,8 @@ mod nbd;
 mod peer;
 #[path = "../fuzz/targets/policy.rs"]
 mod policy;
+#[path = "../fuzz/targets/postgres.rs"]
+mod postgres;
 #[path = "../fuzz/targets/proxy.rs"]
 mod proxy;
 #[path = "../fuzz/targets/range.rs"]
@@ -110,6 +112,11 @@ fn no_bytes_break_origin_responses() {
 #[test]
 fn no_bytes_break_nbd() {
     replay("nbd", nbd::run);
+}
+
+#[test]
+fn no_bytes_break_postgres_connections() {
+    replay("postgres", postgres::run);
 }
 
 #[test]

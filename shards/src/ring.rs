@@ -10,7 +10,7 @@ pub mod simulated;
 use std::fmt;
 use std::io;
 use std::net::SocketAddr;
-use std::os::unix::net::UnixListener;
+use std::os::unix::net::{UnixListener, UnixStream};
 use std::time::Duration;
 
 use crate::io::buffer::Buffer;
@@ -207,6 +207,10 @@ pub trait Ring {
     fn listen(&mut self, address: SocketAddr) -> io::Result<Endpoint>;
     /// Makes an endpoint of a Unix socket that listens already, and that other rings of this body share.
     fn listen_unix(&mut self, listener: UnixListener) -> io::Result<Endpoint>;
+    /// Takes over a Unix socket that is connected already.
+    fn adopt_unix(&mut self, _stream: UnixStream) -> io::Result<Endpoint> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
     /// Takes an operation; it may begin at once or at the next turn.
     fn start(&mut self, token: Token, operation: Operation);
     /// Asks that the operation ends soon; its last completion still comes.

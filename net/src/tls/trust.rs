@@ -47,11 +47,7 @@ impl Trust {
 
     /// The configuration of an HTTP/1.1 client that verifies servers against this.
     pub fn client_config(self) -> Result<Arc<ClientConfig>, String> {
-        let verifier = WebPkiServerVerifier::builder_with_provider(self.roots.into(), provider())
-            .with_crls(self.crls)
-            .allow_unknown_revocation_status()
-            .build()
-            .map_err(unusable_crl)?;
+        let verifier = self.server_verifier()?;
         let mut config = ClientConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()
             .expect("ring supports the default versions")
@@ -59,6 +55,18 @@ impl Trust {
             .with_no_client_auth();
         config.alpn_protocols = vec![ALPN.to_vec()];
         Ok(Arc::new(config))
+    }
+
+    pub(super) fn has_crls(&self) -> bool {
+        !self.crls.is_empty()
+    }
+
+    pub(super) fn server_verifier(self) -> Result<Arc<WebPkiServerVerifier>, String> {
+        WebPkiServerVerifier::builder_with_provider(self.roots.into(), provider())
+            .with_crls(self.crls)
+            .allow_unknown_revocation_status()
+            .build()
+            .map_err(unusable_crl)
     }
 
     pub(super) fn client_verifier(

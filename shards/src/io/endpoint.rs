@@ -85,6 +85,10 @@ impl Endpoint {
         Endpoint(Kind::Listener(listener))
     }
 
+    pub(crate) fn unix_stream(stream: UnixStream) -> Endpoint {
+        Endpoint(Kind::UnixStream(stream, Cell::default()))
+    }
+
     pub(crate) fn unix_listener(listener: UnixListener) -> Endpoint {
         Endpoint(Kind::UnixListener(listener))
     }

@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 use std::io;
 use std::net::SocketAddr;
 use std::os::fd::AsRawFd;
-use std::os::unix::net::UnixListener;
+use std::os::unix::net::{UnixListener, UnixStream};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -253,6 +253,12 @@ impl Ring for EpollRing {
         // Every ring that watches it wakes for a connection, and whoever is first takes it.
         self.watch(listener.as_raw_fd())?;
         Ok(Endpoint::unix_listener(listener))
+    }
+
+    fn adopt_unix(&mut self, stream: UnixStream) -> io::Result<Endpoint> {
+        stream.set_nonblocking(true)?;
+        self.watch(stream.as_raw_fd())?;
+        Ok(Endpoint::unix_stream(stream))
     }
 
     fn start(&mut self, token: Token, operation: Operation) {

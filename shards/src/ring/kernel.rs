@@ -3,7 +3,7 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::os::unix::net::UnixListener;
+use std::os::unix::net::{UnixListener, UnixStream};
 
 use super::{Completion, Operation, Ring, RingBody, RingOptions, RingWait, Token};
 use crate::io::doorbell::Doorbell;
@@ -41,6 +41,11 @@ impl Ring for KernelRing {
     fn listen_unix(&mut self, listener: UnixListener) -> io::Result<Endpoint> {
         listener.set_nonblocking(false)?;
         Ok(Endpoint::unix_listener(listener))
+    }
+
+    fn adopt_unix(&mut self, stream: UnixStream) -> io::Result<Endpoint> {
+        stream.set_nonblocking(false)?;
+        Ok(Endpoint::unix_stream(stream))
     }
 
     fn start(&mut self, token: Token, operation: Operation) {

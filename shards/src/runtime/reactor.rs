@@ -10,7 +10,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::io;
 use std::net::SocketAddr;
-use std::os::unix::net::UnixListener;
+use std::os::unix::net::{UnixListener, UnixStream};
 use std::pin::Pin;
 use std::rc::{Rc, Weak};
 use std::task::{Context, Poll};
@@ -146,6 +146,12 @@ impl Reactor {
     pub fn listen_unix(&self, listener: UnixListener) -> io::Result<Listener> {
         let endpoint = self.0.ring.borrow_mut().listen_unix(listener)?;
         Ok(Listener::new(self, endpoint))
+    }
+
+    /// Takes over a Unix socket that is connected already. `Unsupported` on the simulated body.
+    pub fn adopt_unix(&self, stream: UnixStream) -> io::Result<Socket> {
+        let endpoint = self.0.ring.borrow_mut().adopt_unix(stream)?;
+        Ok(Socket::new(self, endpoint))
     }
 
     /// Opens a connection.
