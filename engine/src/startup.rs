@@ -77,7 +77,7 @@ pub fn probe(config: &Config) -> Result<ProbeReport, Refusal> {
     findings.extend(listeners::all(config).iter().filter_map(listeners::Listener::probe));
     findings.extend(config.cluster.as_ref().and_then(cluster::exposed_secret));
     findings.extend(config.server.tls.as_ref().and_then(unusable_tls));
-    findings.extend(config.wal.iter().filter_map(unusable_wal_ca));
+    findings.extend(config.wal.iter().filter_map(|stream| unusable_wal_file(config, stream)));
     findings.extend(config.log.audit_file.as_deref().and_then(audit::probe));
     findings.extend(config.telemetry.access_log_file.as_deref().and_then(audit::probe_access_log));
     findings.extend(config.auth.credentials_file.as_deref().and_then(exposed));
@@ -132,10 +132,10 @@ fn memory_finding(config: &Config) -> Option<Finding> {
     memory::probe(&config.cache, &config.limits, other_bytes, shards)
 }
 
-fn unusable_wal_ca(stream: &nilas_config::WalConfig) -> Option<Finding> {
-    let cause = crate::node::wal_server(stream).err()?;
-    let cure = "Correct sslrootcert in wal.connection.".to_owned();
-    Some(fatal(format!("{cause}."), "Postgres could not be verified.", cure))
+fn unusable_wal_file(config: &Config, stream: &nilas_config::WalConfig) -> Option<Finding> {
+    let cause = nilas_wal::Connector::check_files(&config.wal_connection(stream)).err()?;
+    let cure = "Correct the file, or its name in wal.connection.".to_owned();
+    Some(fatal(format!("{cause}."), "TLS to Postgres would fail.", cure))
 }
 
 fn heat_checkpoint(path: &Path) -> Option<Finding> {

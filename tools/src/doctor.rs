@@ -123,7 +123,7 @@ impl DoctorArguments {
             checks.extend(write_back::check(node).await);
         }
         for stream in &config.wal {
-            checks.extend(wal::check(stream.clone(), node("").ok()).await);
+            checks.extend(wal::check(config, stream, node("").ok()).await);
         }
         checks.extend(query::check(config, running.is_some()).await);
         checks

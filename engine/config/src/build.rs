@@ -38,7 +38,8 @@ use super::{
 use crate::{ClusterConfig, ClusterSecrets, CpuShares, PeerAddress, WriteBackConfig};
 
 /// Makes a configuration of `settings`, and checks it as a whole.
-pub(super) fn config(settings: Settings, inputs: &Inputs) -> Result<Config, ConfigErrors> {
+pub(super) fn config(mut settings: Settings, inputs: &Inputs) -> Result<Config, ConfigErrors> {
+    super::wal::hide_passwords(&mut settings);
     let mut errors: Vec<ConfigError> = Vec::new();
     let reader = Reader::new(&settings);
     let auth = auth(&reader);

@@ -1,32 +1,31 @@
-//! Each item of `[[wal]]`. Its connection string is the subset of libpq's `keyword=value` form that replication needs.
-//! A connection string is never quoted in an error, since it might hold a password.
+//! Each item of `[[wal]]`. Its connection string is libpq's, and `nilas_net::postgres` parses it.
+//! A connection string is never quoted in an error, and is a secret among the settings if it may hold a password.
 
 #[cfg(test)]
 mod tests;
 
-use std::net::IpAddr;
 use std::path::PathBuf;
 
 use nilas_base::Secret;
 use nilas_ec::Durability;
+use nilas_net::postgres::{ConnectionString, Invalid, Roots, SslMode, may_hold_password};
 
 use super::block::parse_location;
 use super::error::ConfigError;
 use super::item::Item;
-use super::key::WAL_STREAMS;
-use super::setting::Settings;
-use crate::Value;
+use super::key::{KeyIndex, WAL_STREAMS};
+use super::setting::{Setting, SettingId, Settings};
+use crate::{Config, Value};
 
 /// The longest identifier in Postgres.
 const NAME_BYTES_MAX: usize = 63;
-const KEYWORDS: [&str; 6] = ["host", "port", "user", "sslmode", "sslrootcert", "dbname"];
 
 /// One item.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WalConfig {
     /// The stream's name.
     pub name: String,
-    /// The server.
+    /// The first server. [`Config::wal_connection`] has all that the connection string says.
     pub connection: PostgresConnection,
     /// The user's password.
     pub password: Option<Secret>,
@@ -40,36 +39,94 @@ pub struct WalConfig {
     pub durability: Durability,
 }
 
-/// What `wal.connection` says.
+/// What `wal.connection` says about its first host.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PostgresConnection {
-    /// A DNS name or an IP address.
+    /// A DNS name, an IP address, or the directory of a Unix socket.
     pub host: String,
     /// The TCP port.
     pub port: u16,
     /// The role.
     pub user: String,
-    /// The CAs that verify the server; `None` for plain TCP.
+    /// The file of the CAs that verify the server, if there is one and TLS is not disabled.
     pub ca_bundle: Option<PathBuf>,
 }
 
 /// What an item has, and what to do about it.
 type Flaw = (&'static str, &'static str);
 
+impl PostgresConnection {
+    fn of(string: &ConnectionString) -> PostgresConnection {
+        let ca_bundle = match &string.ssl.roots {
+            Some(Roots::File(path)) if string.ssl.mode != SslMode::Disable => Some(path.clone()),
+            _ => None,
+        };
+        let (first, user) = (&string.hosts[0], string.user.clone());
+        PostgresConnection { host: first.name.clone(), port: first.port, user, ca_bundle }
+    }
+}
+
+impl Config {
+    /// The whole connection string of an entry, with its password. For an entry that a program has added or changed, it is
+    /// made from the entry's fields.
+    pub fn wal_connection(&self, stream: &WalConfig) -> ConnectionString {
+        let (settings, section) = (&self.settings, WAL_STREAMS);
+        let mut items =
+            (0..settings.items(section)).map(|number| Item { settings, section, number });
+        let item = items.find(|item| item.text("name").as_ref() == Some(&stream.name));
+        let written = item.and_then(|item| read_connection(&item).ok());
+        let written = written.filter(|it| PostgresConnection::of(it) == stream.connection);
+        let mut string = written.unwrap_or_else(|| {
+            let PostgresConnection { host, port, user, ca_bundle } = &stream.connection;
+            ConnectionString::single(host, *port, user, ca_bundle.clone().map(Roots::File))
+        });
+        string.password = stream.password.clone().or(string.password);
+        string
+    }
+}
+
+/// Turns each connection string that may hold a password into a secret.
+pub(super) fn hide_passwords(settings: &mut Settings) {
+    let key = KeyIndex::find(WAL_STREAMS, "connection").expect("the table has it");
+    for item in 0..settings.items(WAL_STREAMS) {
+        let id = SettingId { item, key };
+        if let Some(Setting { value: Value::Text(text), source }) = settings.get(id).cloned()
+            && may_hold_password(&text)
+        {
+            settings.set(id, Value::Secret(Secret::new(text)), source);
+        }
+    }
+}
+
 /// Every item, in order.
 pub(super) fn read_all(settings: &Settings, errors: &mut Vec<ConfigError>) -> Vec<WalConfig> {
     let mut streams = Vec::new();
     for number in 0..settings.items(WAL_STREAMS) {
         let item = Item { settings, section: WAL_STREAMS, number };
-        match read(&item, &streams) {
-            Ok(stream) => streams.push(stream),
-            Err((problem, cure)) => errors.push(item.wrong(problem, cure)),
+        match read_connection(&item).map(|connection| read(&item, &connection, &streams)) {
+            Ok(Ok(stream)) => streams.push(stream),
+            Ok(Err((problem, cure))) => errors.push(item.wrong(problem, cure)),
+            Err(Invalid { problem, cure, .. }) => {
+                errors.push(item.wrong(&format!("a connection with {problem}"), &cure));
+            }
         }
     }
     streams
 }
 
-fn read(item: &Item<'_>, earlier: &[WalConfig]) -> Result<WalConfig, Flaw> {
+fn read_connection(item: &Item<'_>) -> Result<ConnectionString, Invalid> {
+    match item.value("connection") {
+        Some(Value::Text(text)) => text.parse(),
+        Some(Value::Secret(secret)) => secret.expose().parse(),
+        _ => "".parse(),
+    }
+}
+
+fn read(
+    item: &Item<'_>,
+    connection: &ConnectionString,
+    earlier: &[WalConfig],
+) -> Result<WalConfig, Flaw> {
     let cure = "use up to 63 lower-case letters, digits and underscores";
     let name = item.text("name").filter(|it| is_name(it)).ok_or(("no valid name", cure))?;
     let slot = item.text("slot").unwrap_or_else(|| name.clone());
@@ -81,13 +138,17 @@ fn read(item: &Item<'_>, earlier: &[WalConfig]) -> Result<WalConfig, Flaw> {
     ))?;
     let stream = WalConfig {
         name,
-        connection: parse_connection(&item.text("connection").unwrap_or_default())?,
+        connection: PostgresConnection::of(connection),
         password: item.secret("password"),
         slot,
         bucket: bucket.to_owned(),
         prefix: prefix.to_owned(),
         durability: item.text("durability").and_then(|it| it.parse().ok()).unwrap_or_default(),
     };
+    if stream.password.is_some() && connection.password.is_some() {
+        let cure = "keep the one in wal.connection, or that of wal.password or wal.password_file";
+        return Err(("two passwords", cure));
+    }
     let is_duplicate = |other: &WalConfig| {
         other.name == stream.name || (&other.bucket[..], &other.prefix[..]) == (bucket, prefix)
     };
@@ -120,36 +181,4 @@ fn is_among_devices(stream: &WalConfig, settings: &Settings) -> bool {
 fn is_name(text: &str) -> bool {
     let is_allowed = |byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'_');
     (1..=NAME_BYTES_MAX).contains(&text.len()) && text.bytes().all(is_allowed)
-}
-
-fn parse_connection(text: &str) -> Result<PostgresConnection, Flaw> {
-    let malformed = (
-        "no valid connection",
-        "write host=HOST user=USER, and optionally port, sslmode and sslrootcert, without quotes; \
-         the password belongs in wal.password_file",
-    );
-    let pairs = text.split_whitespace().map(|word| {
-        word.split_once('=').filter(|(keyword, value)| {
-            KEYWORDS.contains(keyword) && !value.is_empty() && !value.contains(['\'', '\0'])
-        })
-    });
-    let pairs: Vec<(&str, &str)> = pairs.collect::<Option<_>>().ok_or(malformed)?;
-    let value = |keyword| pairs.iter().rfind(|pair| pair.0 == keyword).map(|pair| pair.1);
-    let (host, user) = value("host").zip(value("user")).ok_or(malformed)?;
-    if host.contains(['/', ',']) {
-        return Err(("a socket or a list as its host", "name one host, which is reached over TCP"));
-    }
-    let port = value("port").unwrap_or("5432").parse().ok().filter(|port| *port != 0);
-    let is_loopback = host == "localhost" || host.parse().is_ok_and(|it: IpAddr| it.is_loopback());
-    let ca_bundle = match (value("sslmode"), value("sslrootcert")) {
-        (Some("disable"), _) => None,
-        (None, None) if is_loopback => None,
-        (None | Some("verify-full"), Some(path)) => Some(PathBuf::from(path)),
-        _ => {
-            let cure = "give sslrootcert=FILE with sslmode=verify-full, or sslmode=disable";
-            return Err(("a connection whose server would not be verified", cure));
-        }
-    };
-    let (host, user) = (host.to_owned(), user.to_owned());
-    Ok(PostgresConnection { host, port: port.ok_or(malformed)?, user, ca_bundle })
 }

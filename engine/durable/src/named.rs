@@ -155,6 +155,15 @@ impl Local {
         }
     }
 
+    /// Whether another node owns a log, and says that it is not busy with it.
+    pub async fn is_owner_idle(self: &Rc<Self>, name: &LogName) -> bool {
+        let (view, own) = (self.view(), self.node.superblock.store);
+        let is_elsewhere =
+            |stream: &StreamId| view.layout.active(*stream).is_some_and(|it| it.owner.store != own);
+        let Some(stream) = view.layout.find(name).filter(is_elsewhere) else { return false };
+        self.ask_writer(stream, Request::IsBusy(stream), OWNER_TIME_MAX).await == Ok(Response::Done)
+    }
+
     /// What to do about a log whose records are only in the stores of missing nodes.
     pub fn log_problem(&self, name: &LogName) -> Option<String> {
         let view = self.view();

@@ -47,7 +47,7 @@ pub(super) fn routes() -> Router<Arc<AdminState>> {
 
 /// The status of each `[[wal]]` entry. No shard is asked.
 pub(super) fn streams_json(node: &NodeView) -> Value {
-    json!(node.wal.as_ref().map(Wal::statuses).unwrap_or_default())
+    json!(node.wal.as_ref().map(Wal::reports).unwrap_or_default())
 }
 
 async fn status(State(state): State<Arc<AdminState>>) -> Response {

@@ -180,7 +180,8 @@ impl Plan {
     }
 
     /// The same plan with WAL streams, which need write-back.
-    pub(super) fn with_wal(self, wal: Option<Wal>) -> Plan {
+    #[must_use]
+    pub fn with_wal(self, wal: Option<Wal>) -> Plan {
         Plan { wal, ..self }
     }
 

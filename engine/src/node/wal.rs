@@ -3,13 +3,13 @@
 
 use nilas_config::{Config, PostgresConnection, WalConfig};
 use nilas_wal::archive::Location;
-use nilas_wal::{Server, StreamSettings, Wal};
+use nilas_wal::{Connector, Server, StreamSettings, Wal};
 use nilas_write_back::WriteBack;
 use tokio::runtime::Handle;
 
 use super::{Node, StartError};
 
-/// The server of an entry. Fails if its CA file is unusable.
+/// The first server of an entry. Fails if its CA file is unusable.
 pub fn wal_server(stream: &WalConfig) -> Result<Server, String> {
     let PostgresConnection { host, port, user, ca_bundle } = stream.connection.clone();
     let tls = ca_bundle.as_deref().map(Server::trust).transpose()?;
@@ -24,17 +24,21 @@ pub(super) fn start(
 ) -> Result<Option<Wal>, StartError> {
     let Some(write_back) = write_back.filter(|_| !config.wal.is_empty()) else { return Ok(None) };
     let settings = config.wal.iter().map(|stream| {
-        Ok(StreamSettings {
+        let string = config.wal_connection(stream);
+        Connector::check_files(&string).map_err(StartError::Tls)?;
+        let PostgresConnection { host, port, user, .. } = stream.connection.clone();
+        let settings = StreamSettings {
             name: stream.name.clone(),
-            server: wal_server(stream).map_err(StartError::Tls)?,
+            server: Server { host, port, user, password: None, tls: None },
             slot: stream.slot.clone(),
             location: Location { bucket: stream.bucket.clone(), prefix: stream.prefix.clone() },
             durability: stream.durability,
-        })
+        };
+        Ok((settings, Connector::new(string, Some(control.clone()))))
     });
     let (settings, shards) =
         (settings.collect::<Result<_, StartError>>()?, config.server.shard_count);
-    Ok(Some(Wal::new(settings, write_back.durable(), shards, control.clone())))
+    Ok(Some(Wal::with_connectors(settings, write_back.durable(), shards)))
 }
 
 impl Node {

@@ -31,42 +31,45 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
-    /// Connects to the first address that accepts.
-    pub(crate) async fn open(
-        reactor: &Reactor,
-        addresses: &[SocketAddr],
-    ) -> io::Result<Connection> {
-        let mut failure = invalid("the host has no address");
-        for address in addresses {
-            match reactor.timeout(STEP_TIME_MAX, reactor.connect(*address)).await {
-                Ok(Ok(socket)) => {
-                    let buffers = vec![Buffer::with_capacity(RECEIVE_BYTES)];
-                    let (tls, input, decrypted, posted) = Default::default();
-                    return Ok(Connection { socket, tls, input, decrypted, buffers, posted });
-                }
-                Ok(Err(error)) => failure = error,
-                Err(_) => failure = io::ErrorKind::TimedOut.into(),
-            }
+    pub(crate) fn new(socket: Socket) -> Connection {
+        Connection {
+            socket,
+            tls: None,
+            input: BytesMut::new(),
+            decrypted: Vec::new(),
+            buffers: vec![Buffer::with_capacity(RECEIVE_BYTES)],
+            posted: None,
         }
-        Err(failure)
     }
 
-    /// Switches to TLS, and verifies that the server's certificate is for `host`.
-    pub(crate) async fn secure(
-        &mut self,
-        config: &Arc<ClientConfig>,
-        host: &str,
-    ) -> io::Result<()> {
+    /// Connects over TCP.
+    pub(crate) async fn open(reactor: &Reactor, address: SocketAddr) -> io::Result<Connection> {
+        match reactor.timeout(STEP_TIME_MAX, reactor.connect(address)).await {
+            Ok(socket) => socket.map(Connection::new),
+            Err(_) => Err(io::ErrorKind::TimedOut.into()),
+        }
+    }
+
+    /// Returns whether the server agrees to TLS. If not, the connection can be used without it.
+    pub(crate) async fn request_tls(&mut self) -> io::Result<bool> {
         let mut request = BytesMut::new();
         frontend::ssl_request(&mut request);
         self.send(request).await?;
         self.receive_in_time().await?;
         // Further plaintext would be taken for part of the encrypted session.
-        if self.input.split()[..] != *b"S" {
-            return Err(invalid(
-                "it does not offer TLS; set ssl = on there, or sslmode=disable here",
-            ));
+        match self.input.split()[..] {
+            [b'S'] => Ok(true),
+            [b'N'] => Ok(false),
+            _ => Err(invalid("it does not respond as Postgres does; check the port, and its log")),
         }
+    }
+
+    /// Runs the TLS handshake with `host`.
+    pub(crate) async fn secure(
+        &mut self,
+        config: &Arc<ClientConfig>,
+        host: &str,
+    ) -> io::Result<()> {
         self.tls = Some(tls::Session::connect_to_host(Arc::clone(config), host).map_err(explain)?);
         while self.tls.as_ref().is_some_and(tls::Session::is_handshaking) {
             self.send(BytesMut::new()).await?;
@@ -77,6 +80,11 @@ impl Connection {
 
     pub(crate) fn is_secure(&self) -> bool {
         self.tls.is_some()
+    }
+
+    /// What binds a SCRAM exchange to this TLS session.
+    pub(crate) fn end_point(&self) -> Option<Vec<u8>> {
+        tls::libpq::server_end_point(self.tls.as_ref()?)
     }
 
     pub(crate) async fn send(&mut self, mut bytes: BytesMut) -> io::Result<()> {

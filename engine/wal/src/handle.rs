@@ -11,12 +11,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use nilas_durable::{Local, Log, LogError, LogName, LogUser, Mailboxes, Node, StreamId, Urgency};
+use nilas_net::postgres::Host;
 use tokio::runtime::Handle;
 
-use crate::StreamSettings;
 use crate::archive::Location;
-use crate::status::{State, Status};
+use crate::status::{Report, State, Status};
 use crate::stream::{RETRY_INTERVAL_MAX, RETRY_INTERVAL_MIN, Stream};
+use crate::{Connector, StreamSettings, relief};
 
 const KIND: &str = "wal";
 /// How long a flush waits for the log to open, as after a restart or a takeover.
@@ -25,6 +26,9 @@ const OPEN_TIME_MAX: Duration = Duration::from_secs(15);
 const FLUSH_TIME_MAX: Duration = Duration::from_secs(50);
 /// The pause before a location that the origin's probe has refused is tried again.
 const INVALID_RETRY_INTERVAL: Duration = Duration::from_secs(60);
+const STANDBY_WARNING: &str = "the server is a standby, so a primary that names this stream as \
+    its synchronous standby cannot commit; list the primary among the hosts, or set \
+    target_session_attrs=any if this is intended";
 
 /// Why a request was not carried out. Each message says what to do.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,18 +44,48 @@ pub enum RequestError {
 /// One `[[wal]]` entry and its status.
 pub(crate) struct Entry {
     pub(crate) settings: StreamSettings,
-    log: LogName,
+    pub(crate) connector: Connector,
+    pub(crate) log: LogName,
     status: Mutex<Status>,
+    /// The server of the latest connection, and whether it is a standby.
+    source: Mutex<Option<(String, bool)>>,
 }
 
 impl Entry {
-    fn new(settings: StreamSettings) -> Entry {
+    fn new(settings: StreamSettings, connector: Connector) -> Entry {
         let Location { bucket, prefix } = &settings.location;
         Entry {
             log: LogName::new(KIND, format!("{bucket}/{prefix}")),
             status: Mutex::new(idle_status(&settings)),
+            source: Mutex::default(),
             settings,
+            connector,
         }
+    }
+
+    /// Logs each change of the server.
+    pub(crate) fn set_source(&self, host: &Host, is_standby: bool) {
+        let (source, stream) = (Some((host.to_string(), is_standby)), &self.settings.name);
+        let mut known = self.source.lock().unwrap_or_else(PoisonError::into_inner);
+        if *known != source {
+            *known = source;
+            match self.warning(is_standby) {
+                Some(warning) => tracing::warn!(stream, "connected to {host}, but {warning}"),
+                None => tracing::info!(stream, "connected to the {} {host}", role(is_standby)),
+            }
+        }
+    }
+
+    fn warning(&self, is_standby: bool) -> Option<&'static str> {
+        (is_standby && self.connector.string.target.is_none()).then_some(STANDBY_WARNING)
+    }
+
+    fn report(&self) -> Report {
+        let status = self.status().clone();
+        let source = self.source.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let (server, is_standby) = source.filter(|_| status.state == State::Streaming).unzip();
+        let warning = self.warning(is_standby == Some(true));
+        Report { status, server, server_role: is_standby.map(role), warning }
     }
 
     pub(crate) fn status(&self) -> MutexGuard<'_, Status> {
@@ -81,6 +115,10 @@ impl Entry {
     }
 }
 
+fn role(is_standby: bool) -> &'static str {
+    if is_standby { "standby" } else { "primary" }
+}
+
 fn idle_status(settings: &StreamSettings) -> Status {
     let (name, location) = (settings.name.clone(), settings.location.to_string());
     Status { name, location, ..Status::default() }
@@ -94,7 +132,6 @@ struct Shared {
     entries: Vec<Arc<Entry>>,
     node: Arc<Node>,
     mailboxes: Mailboxes<Streams>,
-    runtime: Handle,
 }
 
 impl Wal {
@@ -105,9 +142,23 @@ impl Wal {
         shards: u16,
         runtime: Handle,
     ) -> Wal {
-        let entries = entries.into_iter().map(|it| Arc::new(Entry::new(it))).collect();
+        let with_connector = |settings: StreamSettings| {
+            let connector = Connector::of_server(&settings.server, &runtime);
+            (settings, connector)
+        };
+        Wal::with_connectors(entries.into_iter().map(with_connector).collect(), node, shards)
+    }
+
+    /// The same for entries that connect through a [`Connector`]. Their [`StreamSettings::server`] is not used.
+    pub fn with_connectors(
+        entries: Vec<(StreamSettings, Connector)>,
+        node: &Arc<Node>,
+        shards: u16,
+    ) -> Wal {
+        let entry = |(settings, connector)| Arc::new(Entry::new(settings, connector));
+        let entries = entries.into_iter().map(entry).collect();
         let mailboxes = Mailboxes::new(shards);
-        Wal(Arc::new(Shared { entries, node: Arc::clone(node), mailboxes, runtime }))
+        Wal(Arc::new(Shared { entries, node: Arc::clone(node), mailboxes }))
     }
 
     /// Starts a shard's part, before the shard's tasks run.
@@ -119,6 +170,9 @@ impl Wal {
         for entry in &self.0.entries {
             if self.0.node.home_shard(&entry.log) == local.shard.id.index() {
                 local.shard.spawn(watch_log(Rc::clone(local), Arc::clone(entry)));
+                if local.shard.cluster.is_some() {
+                    local.shard.spawn(relief::stand_by(Rc::clone(local), Arc::clone(entry)));
+                }
             }
         }
     }
@@ -126,6 +180,11 @@ impl Wal {
     /// The status of each entry.
     pub fn statuses(&self) -> Vec<Status> {
         self.0.entries.iter().map(|entry| entry.status().clone()).collect()
+    }
+
+    /// The same, with the server of each stream.
+    pub fn reports(&self) -> Vec<Report> {
+        self.0.entries.iter().map(|entry| entry.report()).collect()
     }
 
     /// Uploads all acknowledged WAL of a location. Only the node that owns its log can do so.
@@ -254,8 +313,7 @@ impl LogUser for Streams {
     fn opened(self: Rc<Self>, log: Rc<Log>, records: Vec<Bytes>) {
         let Some(entry) = self.entry(log.name()).cloned() else { return };
         let streams = Rc::clone(&self);
-        let runtime = self.wal.0.runtime.clone();
-        let stream = Rc::new(Stream::new(Arc::clone(&entry), log, &self.local, runtime));
+        let stream = Rc::new(Stream::new(Arc::clone(&entry), log, &self.local));
         self.open.borrow_mut().insert(entry.log.clone(), Rc::clone(&stream));
         self.local.shard.spawn(async move {
             stream.run(records).await;
@@ -272,7 +330,7 @@ impl LogUser for Streams {
     }
 
     fn is_busy(&self, name: &LogName) -> bool {
-        self.open.borrow().contains_key(name)
+        self.open.borrow().get(name).is_some_and(|stream| !stream.is_cut_off())
     }
 
     fn standby(&self, name: &LogName) -> Option<Urgency> {

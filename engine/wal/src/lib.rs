@@ -5,12 +5,15 @@
 pub mod archive;
 mod backlog;
 mod connection;
+mod connector;
 mod handle;
 pub mod history;
+pub mod mutation;
 pub mod name;
 mod prefetch;
 pub mod protocol;
 pub mod records;
+mod relief;
 mod session;
 mod status;
 mod stream;
@@ -21,11 +24,12 @@ mod tests;
 #[cfg(test)]
 extern crate self as nilas_wal;
 
+pub use connector::Connector;
 pub use handle::{RequestError, Wal};
 pub use nilas_durable::Durability;
 pub use prefetch::prefetch;
 pub use session::{Server, ServerSettings};
-pub use status::{State, Status};
+pub use status::{Report, State, Status};
 pub use stream::STREAM_MEMORY_BYTES;
 
 /// One `[[wal]]` entry.

@@ -1,5 +1,7 @@
-//! A replication session with Postgres: login, and the commands that precede streaming.
-//! [`Server`] says where to connect; `nilas doctor` also reads a server's settings through it.
+//! A replication session with Postgres: its `login`, and the commands that precede streaming.
+//! [`Server`] describes a single server; a [`Connector`] also covers all else that a connection string can say.
+
+mod login;
 
 use std::io;
 use std::path::Path;
@@ -7,20 +9,19 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use fallible_iterator::FallibleIterator;
 use nilas_base::Secret;
+use nilas_net::postgres::{Host, Target};
 use nilas_net::tls::{ClientConfig, Trust};
 use nilas_shards::Reactor;
-use postgres_protocol::authentication::md5_hash;
-use postgres_protocol::authentication::sasl::{ChannelBinding, SCRAM_SHA_256, ScramSha256};
 use postgres_protocol::message::backend::Message;
 use postgres_protocol::message::frontend;
 use tokio::runtime::Handle;
 
-use crate::Problem;
 use crate::connection::Connection;
 use crate::name::SegmentSize;
 use crate::protocol::{Reply, ServerError, invalid};
+use crate::{Connector, Problem};
+pub(crate) use login::{Login, LoginError, Startup};
 
 /// The first version with `READ_REPLICATION_SLOT`.
 const VERSION_MIN: u32 = 150_000;
@@ -71,15 +72,7 @@ impl Server {
         reactor: &Reactor,
         runtime: &Handle,
     ) -> Result<ServerSettings, String> {
-        let reading = async {
-            let mut session = Session::open(self, "nilas doctor", reactor, runtime).await?;
-            Ok(ServerSettings {
-                synchronous_commit: session.show("synchronous_commit").await?,
-                max_slot_wal_keep_size: session.show("max_slot_wal_keep_size").await?,
-                synchronous_standby_names: session.show("synchronous_standby_names").await?,
-            })
-        };
-        reading.await.map_err(|problem: Problem| problem.message().to_owned())
+        Connector::of_server(self, runtime).settings(reactor).await
     }
 }
 
@@ -112,85 +105,53 @@ impl Row {
 /// A connection that has logged in.
 pub(crate) struct Session {
     pub(crate) connection: Connection,
+    /// The host, with the address that was used.
+    pub(crate) peer: Host,
+    /// Whether the server was in recovery at the login.
+    pub(crate) is_standby: bool,
 }
 
 impl Session {
     pub(crate) async fn open(
-        server: &Server,
-        application: &str,
-        reactor: &Reactor,
-        runtime: &Handle,
-    ) -> Result<Session, Problem> {
-        let Server { host, port, .. } = server;
-        let connecting = async {
-            let name = (host.clone(), *port);
-            let lookup = async { tokio::net::lookup_host(name).await.map(Vec::from_iter) };
-            let mut connection = Connection::open(reactor, &runtime.spawn(lookup).await??).await?;
-            if let Some(config) = &server.tls {
-                connection.secure(config, host).await?;
-            }
-            Ok(Session { connection })
-        };
-        let mut session = connecting.await.map_err(|error: io::Error| {
-            Problem::Failed(format!("cannot connect to Postgres at {host}:{port}: {error}"))
-        })?;
-        session.log_in(server, application).await?;
-        session.finish().await?;
-        if session.show::<u32>("server_version_num").await? < VERSION_MIN {
-            return Err(Problem::Refused("the server is too old; use Postgres 15 or later".into()));
-        }
+        connection: Connection,
+        peer: Host,
+        login: &Login<'_>,
+    ) -> Result<Session, LoginError> {
+        let mut session = Session { connection, peer, is_standby: false };
+        session.log_in(login).await?;
+        session.inspect().await.map_err(LoginError::Other)?;
         Ok(session)
     }
 
-    async fn log_in(&mut self, server: &Server, application: &str) -> Result<(), Problem> {
-        let (user, mut out) = (server.user.as_str(), BytesMut::new());
-        let parameters =
-            [("user", user), ("replication", "true"), ("application_name", application)];
-        frontend::startup_message(parameters, &mut out)?;
-        let password = || match &server.password {
-            Some(password) => Ok(password.expose().as_bytes()),
-            None => Err(invalid("the server wants a password; set wal.password_file")),
-        };
-        let mut scram: Option<ScramSha256> = None;
-        loop {
-            self.connection.send(out.split()).await?;
-            let message = match self.connection.next().await? {
-                Reply::Error(error) => return Err(error.into()),
-                Reply::Other(message) => message,
-                _ => return Err(invalid("the server does not speak the Postgres protocol").into()),
-            };
-            match (message, &mut scram) {
-                (Message::AuthenticationOk, None) => return Ok(()),
-                (Message::NoticeResponse(_), _) => {}
-                (Message::AuthenticationSasl(offer), None)
-                    if offer.mechanisms().any(|it| Ok(it == SCRAM_SHA_256))? =>
-                {
-                    let state = ScramSha256::new(password()?, ChannelBinding::unsupported());
-                    frontend::sasl_initial_response(SCRAM_SHA_256, state.message(), &mut out)?;
-                    scram = Some(state);
-                }
-                (Message::AuthenticationSaslContinue(body), Some(state)) => {
-                    state.update(body.data())?;
-                    frontend::sasl_response(state.message(), &mut out)?;
-                }
-                (Message::AuthenticationSaslFinal(body), Some(state)) => {
-                    state.finish(body.data())?;
-                    scram = None;
-                }
-                (Message::AuthenticationMd5Password(body), None) => {
-                    let hash = md5_hash(user.as_bytes(), password()?, body.salt());
-                    frontend::password_message(hash.as_bytes(), &mut out)?;
-                }
-                (Message::AuthenticationCleartextPassword, None) if self.connection.is_secure() => {
-                    frontend::password_message(password()?, &mut out)?;
-                }
-                _ => {
-                    let problem =
-                        "its login method is not supported; use scram-sha-256 in pg_hba.conf";
-                    return Err(invalid(problem).into());
-                }
-            }
+    async fn inspect(&mut self) -> Result<(), Problem> {
+        self.finish().await?;
+        if self.show::<u32>("server_version_num").await? < VERSION_MIN {
+            return Err(Problem::Refused("the server is too old; use Postgres 15 or later".into()));
         }
+        self.is_standby = self.show::<String>("in_hot_standby").await? == "on";
+        Ok(())
+    }
+
+    /// Fails unless the server is what `target_session_attrs` asks for.
+    pub(crate) async fn check_target(&mut self, target: Target) -> Result<(), Problem> {
+        let is_read_only = self.is_standby
+            || (matches!(target, Target::ReadWrite | Target::ReadOnly)
+                && self.show::<String>("default_transaction_read_only").await? == "on");
+        let flaw = match target {
+            Target::Primary | Target::ReadWrite if self.is_standby => "a standby, not the primary",
+            Target::Standby if !self.is_standby => "a primary, not a standby",
+            Target::ReadWrite if is_read_only => "read-only",
+            Target::ReadOnly if !is_read_only => "not read-only",
+            _ => return Ok(()),
+        };
+        Err(Problem::Failed(format!("{} is {flaw} (see target_session_attrs)", self.peer)))
+    }
+
+    /// Ends the session without an error in the server's log.
+    pub(crate) async fn close(mut self) {
+        let mut out = BytesMut::new();
+        frontend::terminate(&mut out);
+        let _ = self.connection.send(out).await;
     }
 
     /// Sends a command without waiting for its result.
@@ -220,6 +181,16 @@ impl Session {
 
     pub(crate) async fn show<T: FromStr>(&mut self, setting: &str) -> Result<T, Problem> {
         Ok(self.query(&format!("SHOW {setting}")).await?.get(0)?)
+    }
+
+    /// Zero if the server never gives up on a silent client.
+    pub(crate) async fn sender_timeout_ms(&mut self) -> Result<u64, Problem> {
+        let text: String = self.show("wal_sender_timeout").await?;
+        let units = [("ms", 1), ("s", 1000), ("min", 60_000), ("h", 3_600_000), ("d", 86_400_000)];
+        let timeout = units.into_iter().find_map(|(unit, factor)| {
+            Some(u64::from(text.strip_suffix(unit)?.parse::<u32>().ok()?) * factor)
+        });
+        Ok(timeout.unwrap_or(0))
     }
 
     pub(crate) async fn segment_size(&mut self) -> Result<SegmentSize, Problem> {

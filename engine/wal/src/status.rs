@@ -52,3 +52,18 @@ pub struct Status {
     /// The size at which the log is full.
     pub log_bytes_max: u64,
 }
+
+/// A [`Status`], and the server from which the stream receives. The added fields are `None` unless it is streaming.
+#[derive(Clone, Debug, Serialize)]
+#[non_exhaustive]
+pub struct Report {
+    /// Its state and positions.
+    #[serde(flatten)]
+    pub status: Status,
+    /// The server's host and port, or its socket.
+    pub server: Option<String>,
+    /// `primary` or `standby`.
+    pub server_role: Option<&'static str>,
+    /// Why commits may wait or be lost although it is streaming, and what to do.
+    pub warning: Option<&'static str>,
+}

@@ -4,9 +4,11 @@
 
 mod boundary;
 mod checksum;
+mod connect;
 mod negotiate;
 mod receive;
 mod recover;
+mod standby_slots;
 mod upload;
 
 use std::cell::{Cell, RefCell};
@@ -18,7 +20,6 @@ use bytes::Bytes;
 use nilas_base::MIB;
 use nilas_durable::{Local, Log, Objects};
 use nilas_shards::Reactor;
-use tokio::runtime::Handle;
 use tokio::sync::{Mutex, Notify};
 
 use crate::Problem;
@@ -45,7 +46,7 @@ pub(crate) struct Stream {
     log: Rc<Log>,
     objects: Objects,
     reactor: Reactor,
-    runtime: Handle,
+    is_in_cluster: bool,
     record_bytes_max: usize,
     /// `None` until the archive exists.
     marker: RefCell<Option<Marker>>,
@@ -63,18 +64,21 @@ pub(crate) struct Stream {
     has_gap: Cell<bool>,
     accepts_gap: Cell<bool>,
     reach: RefCell<checksum::Reach>,
+    /// The results of the latest attempts.
+    reaches_postgres: Cell<bool>,
+    reaches_origin: Cell<bool>,
     upload_due: Notify,
     stopping: Notify,
 }
 
 impl Stream {
-    pub(crate) fn new(entry: Arc<Entry>, log: Rc<Log>, local: &Rc<Local>, runtime: Handle) -> Self {
+    pub(crate) fn new(entry: Arc<Entry>, log: Rc<Log>, local: &Rc<Local>) -> Self {
         Stream {
             objects: Objects::new(local, entry.settings.location.bucket.clone()),
             entry,
             log,
             reactor: local.shard.reactor.clone(),
-            runtime,
+            is_in_cluster: local.shard.cluster.is_some(),
             record_bytes_max: local.record_bytes_max(),
             marker: RefCell::default(),
             backlog: RefCell::default(),
@@ -86,6 +90,8 @@ impl Stream {
             has_gap: Cell::new(false),
             accepts_gap: Cell::new(false),
             reach: RefCell::default(),
+            reaches_postgres: Cell::new(true),
+            reaches_origin: Cell::new(true),
             upload_due: Notify::new(),
             stopping: Notify::new(),
         }
@@ -104,6 +110,7 @@ impl Stream {
             () = self.log.closed() => {}
             () = self.stopping.notified() => {}
             () = working => {}
+            () = self.watch_origin() => {}
         }
     }
 

@@ -65,11 +65,11 @@ class LinkedCluster(WriteBackCluster):
         self._dialers: dict[tuple[str, int], str | None] = {}
         self._proxies: list[Proxy] = []
         self._seed: str | None = None
-        self.origin = Endpoint(self._front(ORIGIN, self.origin.port), origin.access_key, origin.secret_key)
+        self.origin = Endpoint(self.front(ORIGIN, self.origin.port), origin.access_key, origin.secret_key)
 
     def start(self, name: str, keys: dict | None = None, peer_port: int | None = None, **options: Any) -> Member:
         peer_port = peer_port or free_ports(1)[0]
-        address = f"127.0.0.1:{self._front(name, peer_port)}"
+        address = f"127.0.0.1:{self.front(name, peer_port)}"
         self._seed = self._seed or address
         return super().start(
             name, {"cluster.advertise": address, "cluster.seeds": [self._seed]} | (keys or {}), peer_port, **options
@@ -91,7 +91,8 @@ class LinkedCluster(WriteBackCluster):
             for proxy in self._proxies:
                 proxy.stop()
 
-    def _front(self, name: str, port: int) -> int:
+    def front(self, name: str, port: int) -> int:
+        """The port of a new proxy for a server, to which links can be broken under this name."""
         def is_cut(client_port: int) -> bool:
             if not any(target == name for _, target in self._cut):
                 return False

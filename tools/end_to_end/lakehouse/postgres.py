@@ -186,6 +186,10 @@ class Postgres:
     def promote(self) -> None:
         self.site.run("pg_ctl", "promote", "--wait", "-D", self.data)
 
+    def send_signal(self, number: int) -> None:
+        assert self._child
+        self._child.process.send_signal(number)
+
     def kill(self) -> None:
         """Ends it as a crash would: no waiting commit is acknowledged."""
         if self._child and self.is_running():

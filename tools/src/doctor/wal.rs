@@ -2,10 +2,9 @@
 //! the problem that the running node reports for the stream.
 
 use nilas_base::Clock;
-use nilas_engine::config::WalConfig;
-use nilas_engine::node::wal_server;
+use nilas_engine::config::{Config, WalConfig};
 use nilas_engine::startup::diagnosis::Check;
-use nilas_engine::wal::ServerSettings;
+use nilas_engine::wal::{Connector, ServerSettings};
 use nilas_shards::{Finding, Reactor, RingBody, RingOptions, Severity, open_ring};
 use tokio::runtime::Handle;
 
@@ -15,11 +14,17 @@ use crate::wal::status::problem;
 const NAME: &str = "wal";
 
 /// `node` is the admin port of the running node, if there is one.
-pub(super) async fn check(stream: WalConfig, node: Option<AdminPort>) -> Vec<Check> {
-    let (name, runtime) = (stream.name.clone(), Handle::current());
-    let reading = tokio::task::spawn_blocking(move || read_settings(&stream, &runtime));
+pub(super) async fn check(
+    config: &Config,
+    stream: &WalConfig,
+    node: Option<AdminPort>,
+) -> Vec<Check> {
+    let (name, string) = (stream.name.clone(), config.wal_connection(stream));
+    let standby_name = string.application_name.clone().unwrap_or_else(|| name.clone());
+    let connector = Connector::new(string, Some(Handle::current()));
+    let reading = tokio::task::spawn_blocking(move || read_settings(&connector));
     let mut findings = match reading.await.expect("a check does not panic") {
-        Ok(settings) => warnings(&name, &settings),
+        Ok(settings) => warnings(&name, &standby_name, &settings),
         Err(cause) => {
             let cure =
                 "Check the [[wal]] entry, and that Postgres accepts replication connections.";
@@ -28,14 +33,17 @@ pub(super) async fn check(stream: WalConfig, node: Option<AdminPort>) -> Vec<Che
     };
     if let Some(node) = node
         && let Ok(page) = node.page("/admin/wal").await
-        && let Some(cause) = list(&page["streams"]).find(|it| it["name"] == name).and_then(problem)
+        && let Some(stream) = list(&page["streams"]).find(|it| it["name"] == name)
     {
-        let consequence = "WAL is not received or not archived.";
-        findings.push(super::error(
-            format!("{name}: {cause}."),
-            consequence,
-            "See `nilas wal status`.",
-        ));
+        let finding = |cause: &str, consequence| {
+            super::error(format!("{name}: {cause}."), consequence, "See `nilas wal status`.")
+        };
+        findings
+            .extend(problem(stream).map(|it| finding(it, "WAL is not received or not archived.")));
+        findings.extend(stream["warning"].as_str().map(|it| Finding {
+            severity: Severity::Warning,
+            ..finding(it, "The primary's commits are not protected.")
+        }));
     }
     if findings.is_empty() {
         return vec![Check::new(NAME, None, format!("{name}: Postgres accepts the login"))];
@@ -43,16 +51,15 @@ pub(super) async fn check(stream: WalConfig, node: Option<AdminPort>) -> Vec<Che
     findings.into_iter().map(|finding| Check::found(NAME, finding)).collect()
 }
 
-fn read_settings(stream: &WalConfig, runtime: &Handle) -> Result<ServerSettings, String> {
-    let server = wal_server(stream)?;
+fn read_settings(connector: &Connector) -> Result<ServerSettings, String> {
     let ring = open_ring(RingBody::Epoll, RingOptions::default()).map_err(|it| it.to_string())?;
     let reactor = Reactor::new(ring, Clock::system());
-    let settings = reactor.block_on(server.settings(&reactor, runtime));
+    let settings = reactor.block_on(connector.settings(&reactor));
     reactor.close();
     settings
 }
 
-fn warnings(name: &str, settings: &ServerSettings) -> Vec<Finding> {
+fn warnings(name: &str, standby_name: &str, settings: &ServerSettings) -> Vec<Finding> {
     let warning = |cause: &str, consequence, cure| Finding {
         severity: Severity::Warning,
         ..super::error(format!("{name}: {cause}"), consequence, cure)
@@ -74,7 +81,7 @@ fn warnings(name: &str, settings: &ServerSettings) -> Vec<Finding> {
     let standbys = settings.synchronous_standby_names.trim();
     let is_named = standbys
         .split([' ', ',', '(', ')', '"'])
-        .any(|word| word == "*" || word.eq_ignore_ascii_case(name));
+        .any(|word| word == "*" || word.eq_ignore_ascii_case(standby_name));
     let unnamed = (!standbys.is_empty() && !is_named).then(|| {
         warning(
             "synchronous_standby_names in Postgres names only other standbys.",

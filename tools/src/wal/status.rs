@@ -113,6 +113,11 @@ fn archive_text(archive: &Value) -> String {
     if stream.is_object() {
         lines.push(("Stream", stream_text(stream)));
     }
+    if let Some(server) = stream["server"].as_str() {
+        lines.push(("Server", format!("{} ({})", escape(server), text(&stream["server_role"]))));
+    }
+    lines
+        .extend(stream["warning"].as_str().map(|it| ("Warning", Style::Yellow.paint(&escape(it)))));
     if number(&stream["timeline"]) > 0 {
         lines.push(("Timeline", number(&stream["timeline"]).to_string()));
         let fields = [("Received", "received"), ("Durable", "durable"), ("Archived", "archived")];
@@ -137,9 +142,10 @@ fn stream_text(stream: &Value) -> String {
     let [name, state] = ["name", "state"].map(|field| text(&stream[field]));
     let [lag, unarchived] =
         ["lag_bytes", "unarchived_bytes"].map(|field| size_text(number(&stream[field])));
+    let source = if stream["server_role"] == "standby" { ", from a standby" } else { "" };
     match number(&stream["timeline"]) {
         0 => format!("{name}: {state}"),
-        _ => format!("{name}: {state}, lag {lag}, {unarchived} not archived"),
+        _ => format!("{name}: {state}, lag {lag}, {unarchived} not archived{source}"),
     }
 }
 

@@ -9,8 +9,8 @@ pub(super) const KEYS: &[Key] = &[
         "The stream's name, and its name in synchronous_standby_names: up to 63 lower-case letters, digits and \
          underscores. Needs [write_back]."),
     key("wal", "connection", Kind::Text, None,
-        "The Postgres server, such as host=db port=5432 user=nilas sslrootcert=/etc/nilas/ca.pem. sslmode is \
-         verify-full, or disable; only a loopback host defaults to disable."),
+        "A libpq connection string or URI, such as host=db1,db2 user=nilas sslrootcert=/etc/nilas/ca.pem. With \
+         several hosts, the stream follows the primary. A string with a password is hidden like a secret."),
     key("wal", "password", Kind::Secret, None,
         "The user's password."),
     file_key("wal", "password_file"),

@@ -1,8 +1,6 @@
 //! `[[wal]]`: its defaults, and the error for each bad value or combination.
 //! No test opens a store or contacts a server.
 
-use proptest::prelude::*;
-
 use super::*;
 use crate::tests::attempt;
 
@@ -22,7 +20,8 @@ fn an_entry_needs_only_a_name_a_server_and_a_location() {
     assert_eq!([&stream.slot, &stream.bucket, &stream.prefix], ["orders", "lake", "a/b"]);
     assert_eq!((stream.connection.port, &stream.connection.ca_bundle), (5432, &None));
     assert_eq!(stream.durability, Durability::Local);
-    let remote = parse_connection(" host=db  port=6 user=u sslrootcert=ca.pem ").unwrap();
+    let remote = load(&["--wal.connection= host=db  port=6 user=u sslrootcert=ca.pem "]);
+    let remote = remote.unwrap().remove(0).connection;
     assert_eq!((remote.port, remote.ca_bundle), (6, Some("ca.pem".into())));
 }
 
@@ -35,12 +34,10 @@ fn entries_that_cannot_work_are_refused_with_the_remedy() {
         ("--block.location=s3://lake/a", "a prefix of its own"),
         ("--block.location=s3://lake/a/b", "a prefix of its own"),
         ("--wal.durability=quorum", "add [cluster]"),
-        ("--wal.connection=postgres://u:hunter2@db", "write host=HOST user=USER"),
-        ("--wal.connection=host=localhost user=u password=hunter2", "wal.password_file"),
-        ("--wal.connection=host=localhost user=u port=0", "write host=HOST user=USER"),
-        ("--wal.connection=host=/run/postgresql user=u", "over TCP"),
-        ("--wal.connection=host=db user=u", "sslrootcert=FILE"),
-        ("--wal.connection=host=localhost user=u sslmode=require", "sslrootcert=FILE"),
+        ("--wal.connection=postgres://u:a@hunter2@db", "percent-encode"),
+        ("--wal.connection=host=db user=u password=a hunter2", "single quotes"),
+        ("--wal.connection=host=localhost user=u port=0", "from 1 to 65535"),
+        ("--wal.connection=host=db user=u sslmode=verify-ca", "sslrootcert=FILE"),
     ] {
         let error = load(&[argument]).unwrap_err();
         assert!(error.contains(expected) && !error.contains("hunter2"), "{error}");
@@ -54,13 +51,15 @@ fn entries_that_cannot_work_are_refused_with_the_remedy() {
     }
 }
 
-proptest! {
-    #[test]
-    fn only_loopback_is_unencrypted_by_default(
-        text in "((host|user|port|sslmode|sslrootcert)=(db|localhost|::1|7|disable|verify-full|\\PC{0,3}) ){0,6}",
-    ) {
-        if let Ok(PostgresConnection { host, ca_bundle: None, .. }) = parse_connection(&text) {
-            prop_assert!(text.contains("sslmode=disable") || host == "localhost" || host.starts_with("::"));
-        }
-    }
+#[test]
+fn a_password_in_the_connection_is_used_and_hidden() {
+    let text = format!("{NODE}{STORE}{ENTRY}");
+    let connection = "--wal.connection=postgres://u:hunter2@a,b:7";
+    let mut config = attempt(&text, &[], &[connection]).load().unwrap();
+    assert!(!format!("{config:?}").contains("hunter2"));
+    let string = config.wal_connection(&config.wal[0]);
+    assert_eq!((string.hosts.len(), string.password), (2, Some(Secret::new("hunter2"))));
+    assert!(load(&[connection, "--wal.password=x"]).unwrap_err().contains("two passwords"));
+    config.wal[0].connection.host = "c".to_owned();
+    assert_eq!(config.wal_connection(&config.wal[0]).hosts[0].name, "c");
 }

@@ -2,13 +2,14 @@
 //! Elsewhere `receive` compares the open segment. Here that is empty, so the segment before it is compared instead.
 
 use bytes::Bytes;
+use nilas_net::postgres::{Host, Target};
 
 use super::Stream;
 use super::receive::REMOVED_CODES;
 use crate::Problem;
 use crate::name::{FileName, Lsn, Segment};
 use crate::protocol::Reply;
-use crate::session::Session;
+use crate::session::{Session, Startup};
 
 /// What a stream remembers about the server from one connection to the next.
 #[derive(Default)]
@@ -37,7 +38,7 @@ impl Stream {
             // Only a server that has sent all this WAL has received a report of its end.
             Some(true)
         } else {
-            self.compare(size.segment(timeline, Lsn(end.0 - 1)), suspicion).await?
+            self.compare(&session.peer, size.segment(timeline, Lsn(end.0 - 1)), suspicion).await?
         };
         if is_same.unwrap_or(suspicion.diverged_at != Some((timeline, end))) {
             *suspicion = Suspicion::default();
@@ -47,7 +48,10 @@ impl Stream {
         Ok(true)
     }
 
-    async fn slot_position(&self, session: &mut Session) -> Result<Option<Lsn>, Problem> {
+    pub(super) async fn slot_position(
+        &self,
+        session: &mut Session,
+    ) -> Result<Option<Lsn>, Problem> {
         let command = format!("READ_REPLICATION_SLOT \"{}\"", self.entry.settings.slot);
         Ok(session.query(&command).await?.optional(1))
     }
@@ -55,6 +59,7 @@ impl Stream {
     /// Whether the server and the archive agree on a segment; `None` if either lacks it.
     async fn compare(
         &self,
+        peer: &Host,
         segment: Segment,
         suspicion: &mut Suspicion,
     ) -> Result<Option<bool>, Problem> {
@@ -66,10 +71,8 @@ impl Stream {
             suspicion.segment = complete.map(|(_, object)| (segment, object.bytes));
         }
         let Some((_, content)) = &suspicion.segment else { return Ok(None) };
-        // Under another name, so that the server does not take this connection for its synchronous standby.
-        let server = &self.entry.settings.server;
-        let mut session =
-            Session::open(server, "nilas check", &self.reactor, &self.runtime).await?;
+        let connector = &self.entry.connector;
+        let mut session = connector.open(&self.reactor, peer, Target::Any, Startup::CHECK).await?;
         let (start, timeline) = (size.start(segment), segment.timeline);
         session.send(&format!("START_REPLICATION PHYSICAL {start} TIMELINE {timeline}")).await?;
         let mut rest = &content[..];

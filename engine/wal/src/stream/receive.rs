@@ -1,6 +1,7 @@
 //! The commit path: receive what has arrived, append it, wait for the sync, report the position.
 //! Each connection starts at the beginning of the segment and compares it with the backlog. The reported position thus
 //! covers only WAL that is durable here and that this very server has sent.
+//! A stream that cannot take WAL disconnects. While it reports, Postgres keeps the slot for it and waits for it at shutdown.
 
 use std::time::Duration;
 
@@ -12,18 +13,19 @@ use super::{RETRY_INTERVAL_MIN, Stream};
 use crate::Problem;
 use crate::backlog::{RECORD_HEADER_BYTES, record_header};
 use crate::connection::Connection;
+use crate::mutation::Mutation;
 use crate::name::Lsn;
 use crate::protocol::{self, Reply, ServerError, invalid};
 use crate::session::Session;
 use crate::status::State;
 
-/// The longest time between two reports.
+/// The longest time between two reports. Such a report asks for a reply, which must arrive before the next is due.
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
-/// How long the server may be silent, although reports ask it to reply.
-const SILENCE_MAX: Duration = Duration::from_secs(60);
 /// How often a stream with a full log looks for space, and how often it reports, since it reads no request to do so.
 const FULL_POLL_INTERVAL: Duration = Duration::from_millis(10);
 const FULL_REPORT_INTERVAL: Duration = Duration::from_millis(500);
+/// How long it stays connected. A burst that merely outruns the uploads should not cost a reconnection.
+const FULL_TIME_MAX: Duration = Duration::from_secs(3);
 /// The SQLSTATEs of a removed segment, and of a slot that has lost its WAL.
 pub(super) const REMOVED_CODES: [&str; 2] = ["58P01", "55000"];
 
@@ -36,7 +38,8 @@ struct Receiver<'a> {
     /// Zero until the server has shown that it has this WAL: a report would move the slot to a removed segment.
     flushed: Lsn,
     reported_at: Monotonic,
-    heard_at: Monotonic,
+    /// Whether a report has asked for a reply, and nothing has arrived since.
+    awaits_reply: bool,
 }
 
 /// What the messages of one receive call for.
@@ -62,21 +65,26 @@ impl Stream {
         }
     }
 
-    /// Succeeds at the end of a timeline.
+    /// Succeeds at the end of a timeline, and when the log stays full.
     async fn connect_and_receive(&self, memory: &mut Memory) -> Result<(), Problem> {
         self.check_conflict()?;
-        let settings = &self.entry.settings;
-        let mut session =
-            Session::open(&settings.server, &settings.name, &self.reactor, &self.runtime).await?;
-        let server_end = self.negotiate(&mut session, memory).await?;
+        while self.needs_space(1) {
+            self.pause_while_full().await?;
+        }
+        if self.entry.status().state == State::Full {
+            self.set_state(State::Connecting, None);
+        }
+        // Only the rightful owner may touch the slot.
+        self.confirm().await?;
+        let (mut session, server_end) = self.connect(memory).await?;
         self.confirm().await?;
         let (timeline, start) =
             self.with_backlog(|it, size| (it.timeline, size.round_down(it.end)));
-        let slot = &settings.slot;
+        let slot = &self.entry.settings.slot;
         let command =
             format!("START_REPLICATION SLOT \"{slot}\" PHYSICAL {start} TIMELINE {timeline}");
         session.send(&command).await?;
-        let mut connection = session.connection;
+        let Session { mut connection, peer, is_standby } = session;
         loop {
             match connection.next().await? {
                 Reply::CopyBoth => break,
@@ -85,6 +93,7 @@ impl Stream {
                 _ => return Err(invalid("replication did not start").into()),
             }
         }
+        self.entry.set_source(&peer, is_standby);
         let now = self.reactor.clock().now();
         let mut receiver = Receiver {
             stream: self,
@@ -92,12 +101,27 @@ impl Stream {
             next: start,
             flushed: Lsn(0),
             reported_at: now,
-            heard_at: now,
+            awaits_reply: false,
         };
         if server_end <= start {
             receiver.advance();
         }
-        receiver.run().await
+        tokio::select! {
+            biased;
+            result = receiver.run() => result,
+            never = self.keep_advancing_slots(&peer) => match never {},
+        }
+    }
+
+    /// Reports the full log, and lets the uploads run for a moment.
+    async fn pause_while_full(&self) -> Result<(), Problem> {
+        // A burst that merely outruns the uploads is not worth a warning.
+        let is_stuck = self.entry.status().upload_error.is_some();
+        let problem = "its log is full, so commits wait until the origin accepts uploads";
+        self.set_state(State::Full, is_stuck.then_some(problem));
+        self.upload_due.notify_one();
+        self.reactor.sleep(FULL_POLL_INTERVAL).await;
+        self.check_conflict()
     }
 
     fn check_conflict(&self) -> Result<(), Problem> {
@@ -142,30 +166,29 @@ impl Receiver<'_> {
         loop {
             let mut batch = Batch::default();
             let taken = self.take_messages(&mut batch);
+            let is_overdue = self.now().since(self.reported_at) >= REPORT_INTERVAL;
+            // An idle owner confirms too, so that it has freed the slot before the next commit needs it.
+            if batch.has_wal || is_overdue {
+                self.confirm().await?;
+            }
             if batch.has_wal {
-                while let Err(problem) = stream.confirm().await {
-                    stream.set_state(State::Connecting, Some(problem.message()));
-                    self.report(false).await?;
-                }
                 self.advance();
             }
             taken?;
-            let is_overdue = self.now().since(self.reported_at) >= REPORT_INTERVAL;
             if batch.has_wal || batch.wants_report || is_overdue {
                 self.report(is_overdue).await?;
             }
             if stream.is_upload_due() {
                 stream.upload_due.notify_one();
             }
-            if batch.is_end_of_timeline {
+            if batch.is_end_of_timeline || !self.wait_for_space().await? {
                 return Ok(());
             }
-            self.wait_for_space().await?;
             let limit = self.reported_at.after(REPORT_INTERVAL).since(self.now());
             if self.connection.receive(limit).await? {
-                self.heard_at = self.now();
-            } else if self.now().since(self.heard_at) >= SILENCE_MAX {
-                return Err(invalid("the server has been silent for a minute").into());
+                self.awaits_reply = false;
+            } else if self.awaits_reply {
+                return Err(invalid("the server has been silent for 20 seconds").into());
             }
             stream.check_conflict()?;
         }
@@ -196,6 +219,21 @@ impl Receiver<'_> {
         Ok(())
     }
 
+    /// Fails without a quorum, as on an owner that was deposed and cannot learn of it.
+    async fn confirm(&mut self) -> Result<(), Problem> {
+        if Mutation::ReportEarly.is_planted() {
+            self.flushed = self.next;
+            self.report(false).await?;
+        }
+        while let Err(problem) = self.stream.confirm().await {
+            if !Mutation::KeepSlot.is_planted() {
+                return Err(problem);
+            }
+            self.report(false).await?;
+        }
+        Ok(())
+    }
+
     /// All that the server has sent is durable.
     fn advance(&mut self) {
         self.flushed = self.next;
@@ -204,26 +242,25 @@ impl Receiver<'_> {
         self.stream.set_state(State::Streaming, None);
     }
 
-    async fn wait_for_space(&mut self) -> Result<(), Problem> {
+    /// Returns false if the log stays full for too long.
+    async fn wait_for_space(&mut self) -> Result<bool, Problem> {
         let stream = self.stream;
         if !stream.needs_space(1) {
-            return Ok(());
+            return Ok(true);
         }
+        let deadline = self.now().after(FULL_TIME_MAX);
         while stream.needs_space(1) {
-            // A burst that merely outruns the uploads is not worth a warning.
-            let is_stuck = stream.entry.status().upload_error.is_some();
-            let problem = "its log is full, so commits wait until the origin accepts uploads";
-            stream.set_state(State::Full, is_stuck.then_some(problem));
-            stream.upload_due.notify_one();
-            stream.reactor.sleep(FULL_POLL_INTERVAL).await;
-            stream.check_conflict()?;
+            if self.now() >= deadline {
+                return Ok(false);
+            }
+            stream.pause_while_full().await?;
             if self.now().since(self.reported_at) >= FULL_REPORT_INTERVAL {
                 self.report(false).await?;
             }
         }
-        self.heard_at = self.now();
+        self.awaits_reply = false;
         stream.set_state(State::Streaming, None);
-        Ok(())
+        Ok(true)
     }
 
     async fn report(&mut self, wants_reply: bool) -> Result<(), Problem> {
@@ -231,6 +268,7 @@ impl Receiver<'_> {
             protocol::report(self.flushed, self.stream.reactor.clock().wall(), wants_reply);
         self.connection.send(report).await?;
         self.reported_at = self.now();
+        self.awaits_reply |= wants_reply;
         Ok(())
     }
 
