@@ -22,6 +22,7 @@ use std::time::Duration;
 
 use nilas_base::{Monotonic, Rng};
 use nilas_engine::origin::OriginQueue;
+use nilas_engine::wal::{Connector, StreamSettings};
 use nilas_shards::{ClockSkew, Reactor, SimulatedWorld};
 use nilas_write_back::WriteBack;
 
@@ -82,6 +83,11 @@ pub(crate) trait Backend {
 
     /// The settings of the nodes' block devices, if they have any.
     fn block_settings(&self) -> Option<nilas_block::Settings> {
+        None
+    }
+
+    /// The nodes' WAL stream, if they have one.
+    fn wal_entry(&self) -> Option<(StreamSettings, Connector)> {
         None
     }
 

@@ -2,7 +2,7 @@
 //! seed. The node's code is the one that ships; everything around it is played, faults included, and
 //! every answer is held against a model of which bytes each version has and who may see it when.
 //! Begin at `run` for one seed; at `judge` for what is right; at `scenario` for what can go wrong.
-//! `cluster` runs several nodes together, and `write_back` gives them stores and block devices.
+//! `cluster` runs several nodes together, and `write_back` gives them stores, block devices and WAL streams.
 //! `front` puts any origin behind HTTP.
 
 pub mod batch;

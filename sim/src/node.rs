@@ -17,6 +17,7 @@ use nilas_engine::metrics::Metrics;
 use nilas_engine::node::assembly::{Plan, ShardParts, StoreBudget};
 use nilas_engine::origin::{ORIGIN_QUEUE_MAX, OriginPort, OriginQueue};
 use nilas_engine::purge::{self, PurgePort};
+use nilas_engine::wal::Wal;
 use nilas_shards::area::AreaPolicies;
 use nilas_shards::eviction::EvictionKind;
 use nilas_shards::store::{INDEX_BYTES_FIXED, INDEX_BYTES_PER_SECTOR_MAX};
@@ -132,6 +133,7 @@ pub(crate) struct Placement<'a> {
     pub cluster: Option<&'a Cluster>,
     pub write_back: Option<&'a WriteBack>,
     pub blocks: Option<&'a Blocks>,
+    pub wal: Option<&'a Wal>,
     /// The most calls in flight on each lane between two shards.
     pub calls_max: usize,
     /// Runs the HTTP front of its origin. Without one, reads go to the origin's queue, as those of Azure do.
@@ -149,6 +151,7 @@ impl<'a> Placement<'a> {
             cluster: None,
             write_back: None,
             blocks: None,
+            wal: None,
             calls_max,
             front,
         }
@@ -173,7 +176,8 @@ pub(crate) fn assemble_at(
         .with_sectors(sectors.data_sector_bytes, sectors.metadata_sector_bytes)
         .with_policies(shape.policies)
         .with_hot_reads_min(shape.hot_reads_min)
-        .with_seed(shape.seed);
+        .with_seed(shape.seed)
+        .with_wal(placement.wal.cloned());
     if let Some(cluster) = cluster {
         plan = plan.with_cluster(cluster.clone());
     }

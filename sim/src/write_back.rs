@@ -17,6 +17,7 @@ mod scenario;
 mod short_term;
 pub mod slowness;
 mod store;
+pub mod wal;
 mod xml;
 
 use std::cell::{Cell, RefCell};
@@ -101,6 +102,8 @@ struct Model {
     has_origin_faults: Cell<bool>,
     /// Whether an operator runs `accept-loss`. All nodes keep running and the origin works meanwhile.
     is_accepting_loss: Cell<bool>,
+    /// The process that cannot reach the origin.
+    cut_off_from_origin: Cell<Option<ProcessId>>,
     /// When the last request that is held up at the origin goes on.
     last_delay_end: Cell<Monotonic>,
     /// Periods in progress during which the origin throttles written-back versions, which keeps them dirty.
@@ -214,6 +217,7 @@ impl Simulation {
             has_policy: Cell::new(false),
             has_origin_faults: Cell::new(false),
             is_accepting_loss: Cell::new(false),
+            cut_off_from_origin: Cell::new(None),
             last_delay_end: Cell::new(Monotonic(0)),
             throttles: Cell::new(0),
             awaited: Cell::new(None),

@@ -3,6 +3,8 @@
 
 #[path = "write_back/block.rs"]
 mod block;
+#[path = "write_back/wal.rs"]
+mod wal;
 
 use std::time::Duration;
 

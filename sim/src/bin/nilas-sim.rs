@@ -8,12 +8,13 @@ use std::time::Duration;
 
 use clap::{Parser, ValueEnum};
 use nilas_ec::mutation::{Loss, plant_loss};
+use nilas_engine::wal::mutation::{Mutation as WalMutation, plant as plant_in_wal};
 use nilas_sim::batch::{Batch, Tally, one, play_until};
 use nilas_sim::cluster::{self, MEMBERS_MAX, Size, traffic};
 use nilas_sim::device::DeviceCounts;
 use nilas_sim::mistake::Mistake;
 use nilas_sim::scenario::DeviceShare;
-use nilas_sim::write_back::{self, Coverage, block};
+use nilas_sim::write_back::{self, Coverage, block, wal};
 
 /// Plays whole nodes from seeds.
 #[derive(Parser)]
@@ -57,6 +58,9 @@ struct Arguments {
     /// Runs one to six nodes with block devices.
     #[arg(long, conflicts_with_all = ["devices", "cluster", "write_back"])]
     block: bool,
+    /// Runs one to five nodes with a WAL stream from a model of Postgres.
+    #[arg(long, conflicts_with_all = ["devices", "cluster", "write_back", "block"])]
+    wal: bool,
 }
 
 impl Arguments {
@@ -68,11 +72,24 @@ impl Arguments {
         }
     }
 
+    fn batch(&self, mistake: Option<Mistake>) -> Batch {
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        Batch {
+            first_seed: self.first_seed,
+            seeds: self.seeds,
+            time: Duration::from_secs(self.seconds),
+            threads: self.threads.unwrap_or(cores).max(1),
+            devices: self.devices.share(),
+            mistake,
+        }
+    }
+
     /// The flags that decide what a seed runs.
     fn flags(&self) -> String {
         match (self.cluster, self.size(), self.devices) {
             _ if self.write_back => " --write-back".to_owned(),
             _ if self.block => " --block".to_owned(),
+            _ if self.wal => " --wal".to_owned(),
             (true, Size::Small, _) => " --cluster".to_owned(),
             (true, Size::Mixed, _) => " --cluster --large".to_owned(),
             (true, Size::Exactly(nodes), _) => format!(" --cluster --nodes {nodes}"),
@@ -112,11 +129,9 @@ fn main() -> ExitCode {
     let arguments = Arguments::parse_from(std::env::args().filter(|argument| argument != "--"));
     let planted = arguments.mutation.as_deref();
     let (mistake, loss) = (planted.and_then(Mistake::named), planted.and_then(Loss::named));
-    if let Some(name) = planted.filter(|_| mistake.is_none() && loss.is_none()) {
-        let mut known: Vec<&str> = Mistake::all().iter().map(|known| known.name()).collect();
-        known.extend(Loss::ALL.iter().map(|known| known.name()));
-        println!("no mutation is called {name}; there are {}", known.join(", "));
-        return ExitCode::FAILURE;
+    let wal_mutation = planted.and_then(WalMutation::named);
+    if let Some(name) = planted.filter(|_| (mistake, loss, wal_mutation) == (None, None, None)) {
+        return refuse_mutation(name);
     }
     if arguments.traffic {
         return print_traffic(arguments.nodes.map_or(vec![4, 16, 64], |it| vec![it as usize]));
@@ -124,6 +139,7 @@ fn main() -> ExitCode {
     let devices = arguments.devices.share();
     let coverage = Mutex::new(Coverage::default());
     let block_coverage = Mutex::new(block::Coverage::default());
+    let wal_coverage = Mutex::new(wal::Coverage::default());
     let run_seed = |seed| match arguments.cluster {
         _ if arguments.write_back => {
             plant_loss(loss);
@@ -137,6 +153,13 @@ fn main() -> ExitCode {
             block_coverage.lock().expect("adding does not panic").add(&covered);
             outcome
         }
+        _ if arguments.wal => {
+            plant_loss(loss);
+            plant_in_wal(wal_mutation);
+            let (outcome, covered) = wal::run(seed, mistake, arguments.journal);
+            wal_coverage.lock().expect("adding does not panic").add(&covered);
+            outcome
+        }
         true => cluster::run(seed, arguments.size(), mistake, arguments.journal),
         false => one(seed, devices, mistake, arguments.journal),
     };
@@ -145,22 +168,24 @@ fn main() -> ExitCode {
         outcome.journal.iter().chain(&outcome.violations).for_each(|line| println!("{line}"));
         return ExitCode::SUCCESS;
     }
-    let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    let batch = Batch {
-        first_seed: arguments.first_seed,
-        seeds: arguments.seeds,
-        time: Duration::from_secs(arguments.seconds),
-        threads: arguments.threads.unwrap_or(cores).max(1),
-        devices,
-        mistake,
-    };
+    let batch = arguments.batch(mistake);
     let code = report(&play_until(&batch, planted.is_some(), run_seed), &arguments);
     if arguments.write_back {
         println!("{}", coverage.lock().expect("adding does not panic"));
     } else if arguments.block {
         println!("{}", block_coverage.lock().expect("adding does not panic"));
+    } else if arguments.wal {
+        println!("{}", wal_coverage.lock().expect("adding does not panic"));
     }
     code
+}
+
+fn refuse_mutation(name: &str) -> ExitCode {
+    let mut known: Vec<&str> = Mistake::all().iter().map(|known| known.name()).collect();
+    known.extend(Loss::ALL.iter().map(|known| known.name()));
+    known.extend(WalMutation::ALL.iter().map(|known| known.name()));
+    println!("no mutation is called {name}; there are {}", known.join(", "));
+    ExitCode::FAILURE
 }
 
 fn print_traffic(sizes: Vec<usize>) -> ExitCode {
@@ -196,7 +221,7 @@ fn report(tally: &Tally, arguments: &Arguments) -> ExitCode {
     if wrong > 1 {
         println!("wrong in seeds {wrong_seeds:?}");
     }
-    if !arguments.cluster && !arguments.write_back && !arguments.block {
+    if !arguments.cluster && !arguments.write_back && !arguments.block && !arguments.wal {
         tell(&tally.device);
     }
     if (wrong > 0) == mutation.is_some() { ExitCode::SUCCESS } else { ExitCode::FAILURE }

@@ -177,8 +177,11 @@ impl Faults<'_> {
     fn stop_write_back(&mut self, process: Rc<Process>) {
         let Some(write_back) = process.write_back.clone() else { return self.leave(process) };
         let has_stopped = Rc::new(Cell::new(false));
-        let flag = Rc::clone(&has_stopped);
+        let (flag, wal) = (Rc::clone(&has_stopped), process.wal.clone());
         self.run.scene.reactor.spawn(async move {
+            if let Some(wal) = wal {
+                wal.stop(SHUTDOWN_TIME_MAX).await;
+            }
             write_back.stop().await;
             flag.set(true);
         });

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use nilas_base::Glob;
 use nilas_block::Blocks;
 use nilas_cache::cluster::{Cluster, ClusterSettings, MemberStatus};
+use nilas_engine::wal::Wal;
 use nilas_shards::{ClockSkew, DiskCondition, LinkCondition, SimulatedHost};
 use nilas_write_back::WriteBack;
 
@@ -59,6 +60,7 @@ pub struct Process {
     pub cluster: Cluster,
     pub write_back: Option<WriteBack>,
     pub blocks: Option<Blocks>,
+    pub wal: Option<Wal>,
     incarnation: String,
     shape: NodeShape,
     /// Whether it takes no more clients, because it is shutting down or has ended.
@@ -194,6 +196,9 @@ impl Run {
         let shape = machine.shape;
         let blocks = write_back.as_ref().zip(self.backend.block_settings());
         let blocks = blocks.map(|(it, settings)| Blocks::new(settings, it.durable(), shape.shards));
+        let wal = write_back.as_ref().zip(self.backend.wal_entry());
+        let wal =
+            wal.map(|(it, entry)| Wal::with_connectors(vec![entry], it.durable(), shape.shards));
         let mut config = node::config(&shape);
         config.cache.immutable_globs = vec![Glob::new(scene.scenario.immutable_glob)];
         let settings = ClusterSettings {
@@ -213,6 +218,7 @@ impl Run {
             cluster: Some(&cluster).filter(|_| !scene.scenario.is_standalone),
             write_back: write_back.as_ref(),
             blocks: blocks.as_ref(),
+            wal: wal.as_ref(),
             calls_max: draw_calls_max(shape.seed),
             front: Some(&scene.reactor).filter(|_| node::reads_over_http(shape.seed)),
         };
@@ -231,6 +237,7 @@ impl Run {
             cluster,
             write_back,
             blocks,
+            wal,
             incarnation,
             shape,
             is_closed,

@@ -6,6 +6,7 @@
 mod link;
 mod loss;
 pub mod operator;
+pub mod postgres;
 
 use std::rc::Rc;
 use std::time::Duration;

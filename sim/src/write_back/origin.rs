@@ -48,7 +48,9 @@ impl Origin {
     pub async fn serve(self: Rc<Self>, sender: ProcessId, mut queue: OriginQueue) {
         let scene = &self.model.scene;
         while let Some((request, replier)) = queue.next().await {
-            if scene.origin_outages.get() > 0 {
+            if scene.origin_outages.get() > 0
+                || self.model.cut_off_from_origin.get() == Some(sender)
+            {
                 let (origin, cause) = ("simulated".to_owned(), "an outage".to_owned());
                 replier.reply(Err(OriginError::Unreachable { origin, cause }));
                 continue;

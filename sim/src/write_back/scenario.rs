@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use nilas_base::Rng;
-use nilas_ec::Geometry;
+use nilas_ec::{Durability, Geometry};
 use nilas_shards::DiskCondition;
 use nilas_write_back::Settings;
 
@@ -46,6 +46,8 @@ pub struct Scenario {
     pub is_planned: bool,
     /// `None` for nodes without block devices.
     pub block: Option<nilas_block::Settings>,
+    /// That of the nodes' WAL stream, if they have one.
+    pub wal: Option<Durability>,
 }
 
 impl Scenario {
@@ -100,6 +102,7 @@ impl Scenario {
             switches_policy: false,
             is_planned: false,
             block: None,
+            wal: None,
             cluster,
         }
     }
@@ -110,7 +113,8 @@ impl Scenario {
 
     /// How many stores may be lost or damaged until the redundancy is complete again. A named log tolerates one.
     pub fn losses_max(&self) -> usize {
-        usize::from(if self.block.is_some() { self.tolerate.min(1) } else { self.tolerate })
+        let has_named_logs = self.block.is_some() || self.wal.is_some();
+        usize::from(if has_named_logs { self.tolerate.min(1) } else { self.tolerate })
     }
 
     /// How far the date of a signature may be from the origin's clock.

@@ -10,6 +10,7 @@ use nilas_base::Rng;
 use nilas_ec::StoreId;
 use nilas_ec::store::Superblock;
 use nilas_engine::origin::OriginQueue;
+use nilas_engine::wal::{Connector, StreamSettings};
 use nilas_shards::{DiskCondition, File, SimulatedWorld};
 use nilas_write_back::{Status, WriteBack};
 
@@ -70,6 +71,10 @@ impl Backend for Stores {
 
     fn block_settings(&self) -> Option<nilas_block::Settings> {
         self.model.scenario.block.clone()
+    }
+
+    fn wal_entry(&self) -> Option<(StreamSettings, Connector)> {
+        self.model.scenario.wal.map(super::wal::entry)
     }
 
     /// What a failed sync left in the disk's cache is lost at once, and not at some later time beyond the tolerance.
