@@ -37,6 +37,10 @@ pub trait LogUser {
         false
     }
 
+    /// Another node was told that a named log is not busy, and may take it over in the next seconds. A client that gets
+    /// the log meanwhile would lose it again. Called on the log's home shard.
+    fn offered(&self, _name: &LogName) {}
+
     /// How soon this node takes a named log over that has no working owner; `None` for only on request. With any urgency,
     /// it also reopens the log at once after its own restart. Asked on the first shard.
     fn standby(&self, _name: &LogName) -> Option<Urgency> {

@@ -3,6 +3,7 @@
 
 mod ending;
 mod named;
+mod share;
 
 use std::cell::{Cell, Ref, RefCell};
 use std::collections::BTreeMap;

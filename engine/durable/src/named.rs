@@ -128,6 +128,17 @@ impl Local {
     /// Returns a log that is open here, and takes it over first if need be. Only for the log's home shard.
     pub async fn acquire_log(self: &Rc<Self>, name: &LogName) -> Result<Rc<Log>, LogError> {
         assert_eq!(self.node.home_shard(name), self.shard.id.index(), "not the home of {name}");
+        let acquired = self.wait_for_takeover(name).await;
+        // The request must not move the log after its client has been refused.
+        if let Some(stream) = self.view().layout.find(name).filter(|_| acquired.is_err()) {
+            drop(self.node.mailboxes.run(0, move |first| async move {
+                first.requests.borrow_mut().remove(&stream);
+            }));
+        }
+        acquired
+    }
+
+    async fn wait_for_takeover(self: &Rc<Self>, name: &LogName) -> Result<Rc<Log>, LogError> {
         let deadline = self.now().after(ACQUIRE_TIME_MAX);
         loop {
             let stream = self.find_log(name).await?;
@@ -184,13 +195,21 @@ impl Local {
         stream: StreamId,
         entry: &LogEntry,
     ) -> Result<bool, LogError> {
-        let Some(owner) = entry.active.as_ref().map(|active| &active.owner) else {
-            return Ok(true);
-        };
-        let is_gone = matches!(view.directory.presence(owner), Presence::Offline | Presence::Lost);
+        let Some(active) = &entry.active else { return Ok(true) };
+        let (owner, presence) = (&active.owner, view.directory.presence(&active.owner));
         let is_joined = self.shard.cluster.as_ref().is_none_or(|it| it.shared.is_ready());
-        if owner.store == self.node.superblock.store || (is_gone && is_joined) {
+        if owner.store == self.node.superblock.store || (presence == Presence::Lost && is_joined) {
             return Ok(true);
+        }
+        if presence == Presence::Offline && is_joined {
+            // A request made while this node is cut off would be granted as soon as one replica is back.
+            if !view.directory.can_recover(entry) {
+                return Ok(false);
+            }
+            return match self.is_busy_for_replicas(view, (stream, active), OWNER_TIME_MAX).await {
+                Some(true) => Err(LogError::Busy { owner: owner.node.clone() }),
+                finding => Ok(finding.is_some()),
+            };
         }
         match self.ask_writer(stream, Request::IsBusy(stream), OWNER_TIME_MAX).await {
             Ok(Response::Busy) => Err(LogError::Busy { owner: owner.node.clone() }),

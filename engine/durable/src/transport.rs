@@ -5,6 +5,7 @@ mod expiring;
 pub(crate) mod room;
 pub(crate) mod route;
 pub(crate) mod v2;
+mod witness;
 
 use std::cell::Cell;
 use std::pin::Pin;
@@ -310,8 +311,13 @@ impl Local {
         let log = view.layout.logs.get(&stream).filter(|it| it.active.iter().any(is_owner));
         let name =
             log.and_then(|it| it.name.as_ref()).ok_or(Refusal::NotOwner(view.layout.revision))?;
-        let is_busy = self.user(Some(name)).is_some_and(|user| user.is_busy(name));
-        Ok(if is_busy { Response::Busy } else { Response::Done })
+        if let Some(user) = self.user(Some(name)) {
+            if user.is_busy(name) {
+                return Ok(Response::Busy);
+            }
+            user.offered(name);
+        }
+        Ok(Response::Done)
     }
 }
 

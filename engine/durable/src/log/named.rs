@@ -11,9 +11,6 @@ use nilas_ec::store::batch;
 use super::{Log, NotConfirmed};
 use crate::{Local, View};
 
-/// The named logs of a lane share one part in so many of it. A takeover copies them, which takes as much again.
-const LANE_SHARE_DIVISOR: u64 = 8;
-
 impl Log {
     /// Its name.
     ///
@@ -47,7 +44,7 @@ impl Log {
         writer.record_bytes() + (writer.end() - writer.start()) * batch::cost(0)
     }
 
-    /// The limit on [`Log::bytes`], which one record may cross. It changes as logs are created and deleted.
+    /// The limit on [`Log::bytes`], which one record may cross. It changes as other logs come into use.
     pub fn bytes_max(&self) -> u64 {
         self.bytes_max.get()
     }
@@ -93,25 +90,10 @@ impl Log {
             }
             return;
         }
-        let (own, term) = (&local.node.superblock, self.term());
-        if term.quorum <= entry.tolerate.into() {
+        if self.term().quorum <= entry.tolerate.into() {
             self.is_suspended.set(true);
         }
-        let shares_store = |other: &Term| {
-            other.replicas.iter().any(|it| term.replicas.iter().any(|to| to.store == it.store))
-        };
-        let neighbours = view.layout.logs.iter().filter(|(stream, log)| {
-            stream.is_named()
-                && stream.lane(own.lanes) == self.stream.lane(own.lanes)
-                && log.active.as_ref().is_some_and(shares_store)
-        });
-        let reports = term.replicas.iter().filter_map(|it| view.directory.find(it.store)?.report());
-        let smallest = reports.map(|report| report.bytes).fold(own.bytes, u64::min);
-        let share = smallest / u64::from(own.lanes) / LANE_SHARE_DIVISOR;
-        let bytes_max = share / neighbours.count().max(1) as u64;
-        if self.bytes_max.replace(bytes_max) < bytes_max {
-            self.has_changed.notify_waiters();
-        }
+        self.follow_share(local, view);
     }
 
     /// Whether it confirms nothing until another term is activated.

@@ -95,7 +95,7 @@ impl Local {
     }
 }
 
-fn decode_response<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, SendError> {
+pub(super) fn decode_response<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, SendError> {
     match wire::decode::<Option<Result<T, Refusal>>>(bytes).flatten() {
         Some(response) => response.map_err(SendError::Refused),
         None => Err(SendError::Lost),
