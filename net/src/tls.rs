@@ -4,6 +4,7 @@
 
 mod handshake;
 pub mod libpq;
+mod peer;
 mod record;
 mod server;
 mod session;
@@ -17,6 +18,7 @@ use std::sync::Arc;
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::{CertificateError, CipherSuite};
 
+pub use peer::PeerCertificate;
 pub use record::{RECORD_BYTES_MAX, RECORD_PLAINTEXT_BYTES_MAX};
 pub use rustls::{ClientConfig, Error};
 pub use server::{Acceptor, ClientAuth, IdentityError};

@@ -21,6 +21,7 @@ pub fn run(data: &[u8]) {
         head.changes.iter().for_each(|change| map.apply(change));
         check(&map);
     }
+    let _ = Head::decode("head", &sealed_as(b"NILASBHD", 2, data));
     let (get, parts) = (async |_, _| Ok(Some(sealed(b"NILASBMP", data))), [id]);
     let loading = pin!(ChunkMap::load(&folder, &parts, &[], &get));
     if let Poll::Ready(Ok(map)) = loading.poll(&mut Context::from_waker(Waker::noop())) {
@@ -30,7 +31,11 @@ pub fn run(data: &[u8]) {
 }
 
 fn sealed(magic: &[u8], body: &[u8]) -> Bytes {
-    let mut bytes = [magic, &[1], body].concat();
+    sealed_as(magic, 1, body)
+}
+
+fn sealed_as(magic: &[u8], version: u8, body: &[u8]) -> Bytes {
+    let mut bytes = [magic, &[version], body].concat();
     bytes.extend(checksum(&bytes).to_le_bytes());
     bytes.into()
 }

@@ -81,6 +81,7 @@ pub enum Step {
 #[derive(Debug)]
 pub struct Negotiation {
     client_flags: Option<u32>,
+    requires_tls: bool,
     awaits_tls: bool,
     is_structured: bool,
     /// The export for which `base:allocation` was selected.
@@ -95,6 +96,7 @@ impl Negotiation {
     pub fn new(requires_tls: bool) -> Negotiation {
         Negotiation {
             client_flags: None,
+            requires_tls,
             awaits_tls: requires_tls,
             is_structured: false,
             allocation_export: None,
@@ -143,6 +145,12 @@ impl Negotiation {
         let malformed = (Refusal::Invalid, "the option's data is malformed");
         let step = match self.option {
             OPT_ABORT => Step::Abort,
+            OPT_STARTTLS if !self.requires_tls => {
+                return Err((Refusal::Policy, "TLS is not configured here; use an nbd:// address"));
+            }
+            option if self.awaits_tls && option != OPT_STARTTLS => {
+                return Err((Refusal::TlsRequired, "TLS is required; use an nbds:// address"));
+            }
             OPT_STARTTLS | OPT_LIST | OPT_STRUCTURED_REPLY if !data.is_empty() => {
                 return Err(malformed);
             }
@@ -150,10 +158,7 @@ impl Negotiation {
                 self.awaits_tls = false;
                 Step::StartTls
             }
-            OPT_STARTTLS => return Err((Refusal::Invalid, "TLS is already on, or not configured")),
-            _ if self.awaits_tls => {
-                return Err((Refusal::TlsRequired, "TLS is required; use an nbds:// address"));
-            }
+            OPT_STARTTLS => return Err((Refusal::Invalid, "TLS is already on")),
             OPT_LIST => return Ok(Step::List),
             OPT_EXPORT_NAME => return Ok(Step::Open(self.select(data))),
             OPT_INFO => return Ok(Step::Describe(self.select(info_name(data).ok_or(malformed)?))),

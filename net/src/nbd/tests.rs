@@ -51,6 +51,7 @@ fn nothing_is_revealed_or_remembered_before_tls() {
     let mut negotiation = begun(true, FIXED_NEWSTYLE);
     for number in [OPT_LIST, OPT_INFO, OPT_GO, OPT_STRUCTURED_REPLY, OPT_SET_META_CONTEXT, 99] {
         assert_eq!(send(&mut negotiation, number, &[]), refused(Refusal::TlsRequired));
+        assert_eq!(send(&mut negotiation, number, b"x"), refused(Refusal::TlsRequired));
     }
     assert_eq!(send(&mut negotiation, OPT_STARTTLS, &[]), (Step::StartTls, vec![REP_ACK]));
     assert_eq!(send(&mut negotiation, OPT_STARTTLS, &[]), refused(Refusal::Invalid));

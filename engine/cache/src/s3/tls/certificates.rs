@@ -24,6 +24,8 @@ pub type CurrentAcceptor = watch::Receiver<Arc<Acceptor>>;
 /// The loaded files.
 pub struct Certificates {
     settings: TlsSettings,
+    /// The section of the settings that name the clients' CAs and CRLs, for messages.
+    section: &'static str,
     clock: Clock,
     in_force: Files,
     /// What the previous poll read, if that differed from what is in force.
@@ -34,9 +36,19 @@ pub struct Certificates {
 impl Certificates {
     /// Reads and checks the files. The error names the setting, the file and the problem.
     pub fn load(settings: &TlsSettings, clock: Clock) -> Result<Certificates, String> {
-        let in_force = Files::read(settings)?;
+        Certificates::load_for("tls", settings, clock)
+    }
+
+    /// The same for a listener whose `client_ca_bundle` and `client_crl` are keys of another section.
+    pub fn load_for(
+        section: &'static str,
+        settings: &TlsSettings,
+        clock: Clock,
+    ) -> Result<Certificates, String> {
+        let in_force = Files::read(section, settings)?;
         let acceptor = watch::Sender::new(in_force.acceptor(settings, &clock)?);
-        Ok(Certificates { settings: settings.clone(), clock, in_force, candidate: None, acceptor })
+        let settings = settings.clone();
+        Ok(Certificates { settings, section, clock, in_force, candidate: None, acceptor })
     }
 
     /// The settings, and a handle that follows certificate reloads.
@@ -46,7 +58,7 @@ impl Certificates {
 
     fn poll(&mut self) -> Result<(), String> {
         let previous = self.candidate.take();
-        let files = Files::read(&self.settings)?;
+        let files = Files::read(self.section, &self.settings)?;
         if files == self.in_force {
             return self.acceptor.borrow().check_validity().map_err(|error| files.blame(error));
         }
@@ -96,7 +108,7 @@ impl LiveCertificates {
     pub fn reload(&self, settings: &TlsSettings) -> Result<(), String> {
         let mut current = self.lock();
         if current.settings != *settings {
-            let files = Files::read(settings)?;
+            let files = Files::read(current.section, settings)?;
             current.acceptor.send_replace(files.acceptor(settings, &current.clock)?);
             (current.settings, current.in_force) = (settings.clone(), files);
         }
@@ -118,11 +130,13 @@ struct Files {
 }
 
 impl Files {
-    fn read(settings: &TlsSettings) -> Result<Files, String> {
-        let optional = |key, path: Option<&Path>| path.map(|it| PemFile::read(key, it)).transpose();
+    fn read(section: &str, settings: &TlsSettings) -> Result<Files, String> {
+        let optional = |key: &str, path: Option<&Path>| {
+            path.map(|path| PemFile::read(&format!("{section}.{key}"), path)).transpose()
+        };
         Ok(Files {
-            certificate: PemFile::read("certificate", &settings.certificate)?,
-            private_key: PemFile::read("private_key", &settings.private_key)?,
+            certificate: PemFile::read("tls.certificate", &settings.certificate)?,
+            private_key: PemFile::read("tls.private_key", &settings.private_key)?,
             client_ca_bundle: optional("client_ca_bundle", settings.client_ca_bundle.as_deref())?,
             client_crl: optional("client_crl", settings.client_crl.as_deref())?,
         })
@@ -162,7 +176,7 @@ struct PemFile {
 
 impl PemFile {
     fn read(key: &str, path: &Path) -> Result<PemFile, String> {
-        let mut pem = PemFile { name: format!("tls.{key} {}", path.display()), bytes: Vec::new() };
+        let mut pem = PemFile { name: format!("{key} {}", path.display()), bytes: Vec::new() };
         let opened = File::open(path);
         match opened.and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut pem.bytes)) {
             Ok(count) if count as u64 <= FILE_BYTES_MAX => {
