@@ -76,8 +76,8 @@ pub fn probe(config: &Config) -> Result<ProbeReport, Refusal> {
     findings.extend(write_back::check(config, false).and_then(Result::err));
     findings.extend(listeners::all(config).iter().filter_map(listeners::Listener::probe));
     findings.extend(config.cluster.as_ref().and_then(cluster::exposed_secret));
-    findings.extend(config.server.tls.as_ref().and_then(unusable_tls));
     findings.extend(config.wal.iter().filter_map(|stream| unusable_wal_file(config, stream)));
+    findings.extend(unusable_tls(config));
     findings.extend(config.log.audit_file.as_deref().and_then(audit::probe));
     findings.extend(config.telemetry.access_log_file.as_deref().and_then(audit::probe_access_log));
     findings.extend(config.auth.credentials_file.as_deref().and_then(exposed));
@@ -145,8 +145,12 @@ fn heat_checkpoint(path: &Path) -> Option<Finding> {
     Some(warning(cause, "Heat will be lost when the node restarts.", cure.to_owned()))
 }
 
-fn unusable_tls(settings: &TlsSettings) -> Option<Finding> {
-    let cause = Certificates::load(settings, nilas_base::Clock::system()).err()?;
+fn unusable_tls(config: &Config) -> Option<Finding> {
+    let settings = config.server.tls.as_ref()?;
+    let load = |section, settings: &TlsSettings| {
+        Certificates::load_for(section, settings, nilas_base::Clock::system()).err()
+    };
+    let cause = load("tls", settings).or_else(|| load("block", &config.block_tls()?))?;
     let cure = "Correct the file, or configure another one.".to_owned();
     Some(fatal(format!("{cause}."), "Clients would be unable to connect.", cure))
 }

@@ -5,7 +5,7 @@ mod export;
 
 use clap::{Args, Subcommand};
 use nilas_base::counted;
-use nilas_engine::block::{Durability, split_export};
+use nilas_engine::block::{Durability, Writers, split_export};
 use nilas_engine::config::parse_size;
 use serde_json::{Value, json};
 
@@ -26,9 +26,44 @@ pub(crate) enum BlockCommand {
     Create {
         #[command(flatten)]
         device: SizeArguments,
-        /// Where a flushed write is until it is uploaded: local (one disk) or quorum (several nodes)
-        #[arg(long, value_name = "KIND", default_value = "local")]
-        durability: Durability,
+        #[command(flatten)]
+        options: CreationArguments,
+    },
+    /// Create a writable device from a snapshot, without copying its data
+    #[command(after_help = examples(&["block clone disk@monday copy"]))]
+    Clone {
+        /// The snapshot, which cannot be deleted before the clone is
+        #[arg(value_name = "DEVICE@SNAPSHOT", value_parser = parse_snapshot)]
+        source: String,
+        /// The name of the new device
+        #[arg(value_name = "CLONE")]
+        device: String,
+        #[command(flatten)]
+        options: CreationArguments,
+        #[command(flatten)]
+        node: NodeArguments,
+    },
+    /// Set how many clients may have a device open
+    #[command(after_help = examples(&["block set disk --writers many"]))]
+    Set {
+        /// A device without clients
+        device: String,
+        /// one, or many if the clients coordinate their writes
+        #[arg(long, value_name = "one|many")]
+        writers: Writers,
+        #[command(flatten)]
+        node: NodeArguments,
+    },
+    /// Take a device from another write-back layout, losing what that has not uploaded
+    #[command(after_help = examples(&["block adopt disk"]))]
+    Adopt {
+        /// A device whose former nodes are stopped or gone
+        device: String,
+        /// Do not ask for confirmation
+        #[arg(long)]
+        yes: bool,
+        #[command(flatten)]
+        node: NodeArguments,
     },
     /// List the devices and their snapshots
     #[command(after_help = examples(&["block list", "block list --json"]))]
@@ -88,6 +123,27 @@ pub(crate) struct SizeArguments {
     node: NodeArguments,
 }
 
+#[derive(Args)]
+pub(crate) struct CreationArguments {
+    /// Where a write is until it is uploaded: local (one disk) or quorum (several nodes)
+    #[arg(long, value_name = "KIND", default_value = "local")]
+    durability: Durability,
+    /// How many clients may have it open [default: one]
+    #[arg(long, value_name = "one|many")]
+    writers: Option<Writers>,
+}
+
+impl CreationArguments {
+    /// Adds them to a request. `writers` is sent only if it was given, since older nodes refuse the field.
+    fn add_to(self, mut body: Value) -> Value {
+        body["durability"] = json!(self.durability);
+        if let Some(writers) = self.writers {
+            body["writers"] = json!(writers);
+        }
+        body
+    }
+}
+
 fn parse_snapshot(text: &str) -> Result<String, &'static str> {
     let is_snapshot = split_export(text).1.is_some_and(|name| !name.is_empty());
     is_snapshot.then(|| text.to_owned()).ok_or("expected DEVICE@SNAPSHOT, such as disk@monday")
@@ -105,9 +161,25 @@ impl BlockCommand {
                 let page = node.port()?.page(PATH).await?;
                 return Ok(if json { json_text(&page) } else { list_text(&page) }.into());
             }
-            BlockCommand::Create { device: SizeArguments { device, size, node }, durability } => {
-                let body = json!({"device": device, "size_bytes": size, "durability": durability});
+            BlockCommand::Create { device: SizeArguments { device, size, node }, options } => {
+                let body = options.add_to(json!({"device": device, "size_bytes": size}));
                 ("create", node, body, format!("Created {device} with {}.", size_text(size)))
+            }
+            BlockCommand::Clone { source, device, options, node } => {
+                let body = options.add_to(json!({"device": device, "source": source}));
+                ("clone", node, body, format!("Created {device} as a clone of {source}."))
+            }
+            BlockCommand::Set { device, writers, node } => {
+                let done = format!("Set the writers of {device} to {writers}.");
+                ("set", node, json!({"device": device, "writers": writers}), done)
+            }
+            BlockCommand::Adopt { device, yes, node } => {
+                Consent::new(yes)?.obtain(&format!(
+                    "All writes to {} that its former nodes have not uploaded will be lost. Stop \
+                     those nodes first.",
+                    escape(&device)
+                ))?;
+                ("adopt", node, json!({"device": device}), format!("Adopted {device}."))
             }
             BlockCommand::Grow(SizeArguments { device, size, node }) => {
                 let done = format!("{device} has {} for new connections.", size_text(size));
@@ -150,16 +222,18 @@ fn list_text(page: &Value) -> String {
         let name = text(&device["name"]);
         let [bytes, allocated, stored] =
             ["size_bytes", "allocated_bytes", "stored_bytes"].map(|field| size(&device[field]));
-        let [durability, owner] = ["durability", "owner"].map(|field| text(&device[field]));
-        rows.push([name.clone(), bytes, allocated, stored, durability, owner]);
+        let [writers, source, durability, owner] =
+            ["writers", "source", "durability", "owner"].map(|field| text(&device[field]));
+        rows.push([name.clone(), bytes, allocated, stored, writers, source, durability, owner]);
         for snapshot in list(&device["snapshots"]) {
-            let mut row = ["-"; 6].map(str::to_owned);
+            let mut row = ["-"; 8].map(str::to_owned);
             row[0] = format!("{name}@{}", text(&snapshot["name"]));
             row[1] = size(&snapshot["size_bytes"]);
             rows.push(row);
         }
     }
-    table(["NAME", "SIZE", "ALLOCATED", "STORED", "DURABILITY", "OWNER"], rows) + &damaged
+    table(["NAME", "SIZE", "ALLOCATED", "STORED", "WRITERS", "SOURCE", "DURABILITY", "OWNER"], rows)
+        + &damaged
 }
 
 /// The line of `nilas status`, from the `block` field of each node's statistics. `None` if no node has `[block]`.

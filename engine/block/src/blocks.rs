@@ -10,8 +10,9 @@ use nilas_durable::{Durability, Local, LogUser, Mailboxes, Node, Objects};
 use serde::Serialize;
 use tokio::sync::oneshot;
 
-use crate::devices::Operation;
-use crate::format::{check_name, split_export};
+use crate::clones::Source;
+use crate::devices::{Creation, Operation};
+use crate::format::{Hold, Writers, check_name, split_export};
 use crate::store::{LOG_KIND, Shared, Store};
 use crate::{Counters, Devices, Error, ErrorKind, Settings};
 
@@ -47,6 +48,29 @@ pub struct DeviceInfo {
     pub dirty_bytes: u64,
     /// Its snapshots, oldest first.
     pub snapshots: Vec<SnapshotInfo>,
+}
+
+/// A [`Listing`] with more about each device.
+#[derive(Clone, Debug, Default, Serialize)]
+#[non_exhaustive]
+pub struct DetailedListing {
+    /// Those whose heads can be read.
+    pub devices: Vec<DeviceDetails>,
+    /// What is wrong with each of the others.
+    pub damaged: Vec<String>,
+}
+
+/// A device in a detailed listing.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct DeviceDetails {
+    /// What every listing has.
+    #[serde(flatten)]
+    pub info: DeviceInfo,
+    /// How many clients may have it open.
+    pub writers: Writers,
+    /// The `device@snapshot` that it is a clone of.
+    pub source: Option<String>,
 }
 
 /// A snapshot in a listing.
@@ -129,6 +153,12 @@ impl Blocks {
 
     /// All devices. None is taken over.
     pub async fn list(&self) -> Result<Listing, Error> {
+        let DetailedListing { devices, damaged } = self.list_details().await?;
+        Ok(Listing { devices: devices.into_iter().map(|device| device.info).collect(), damaged })
+    }
+
+    /// The same with more about each.
+    pub async fn list_details(&self) -> Result<DetailedListing, Error> {
         let listing = self.run(0, |devices| async move {
             let store = &devices.store;
             store.objects.list_directories(&store.settings().prefix).await
@@ -139,9 +169,9 @@ impl Blocks {
             |folder: &String| Some(folder.strip_prefix(prefix)?.strip_suffix('/')?.to_owned());
         let mut names: Vec<String> = folders.iter().filter_map(name).collect();
         names.sort();
-        let described = stream::iter(names).map(|name| async move { self.describe(&name).await });
+        let described = stream::iter(names).map(|name| async move { self.details(&name).await });
         let (mut described, mut all) =
-            (described.buffered(HEADS_IN_FLIGHT_MAX), Listing::default());
+            (described.buffered(HEADS_IN_FLIGHT_MAX), DetailedListing::default());
         while let Some(result) = described.next().await {
             match result {
                 Ok(device) => all.devices.push(device),
@@ -155,15 +185,69 @@ impl Blocks {
 
     /// One device. It is not taken over.
     pub async fn describe(&self, name: &str) -> Result<DeviceInfo, Error> {
+        self.details(name).await.map(|device| device.info)
+    }
+
+    async fn details(&self, name: &str) -> Result<DeviceDetails, Error> {
         check_name(name).map_err(|error| Error { kind: ErrorKind::NotFound, ..error })?;
         let own = name.to_owned();
         let described = self.run_at_home(name, |devices| describe(devices, own));
         described.await.ok_or_else(Error::stopping)?
     }
 
-    /// Creates an empty device.
+    /// Creates an empty device for one writer at a time.
     pub async fn create(&self, name: &str, size: u64, durability: Durability) -> Result<(), Error> {
-        self.manage(name, Operation::Create(size, durability)).await
+        self.create_with(name, size, durability, Writers::default()).await
+    }
+
+    /// Creates an empty device.
+    pub async fn create_with(
+        &self,
+        name: &str,
+        size_bytes: u64,
+        durability: Durability,
+        writers: Writers,
+    ) -> Result<(), Error> {
+        self.manage(name, Operation::Create(Creation::empty(size_bytes, durability, writers))).await
+    }
+
+    /// Creates a device that starts with the content of `source`, a `device@snapshot`, and shares its objects. That
+    /// snapshot cannot be deleted before the clone is.
+    pub async fn clone_snapshot(
+        &self,
+        source: &str,
+        name: &str,
+        durability: Durability,
+        writers: Writers,
+    ) -> Result<(), Error> {
+        let (device, Some(snapshot)) = split_export(source) else {
+            let message = format!("{source} is no snapshot; take one, and clone DEVICE@SNAPSHOT");
+            return Err(Error::new(ErrorKind::Invalid, message));
+        };
+        check_name(name)?;
+        let own = name.to_owned();
+        let old = self.run_at_home(name, |devices| async move { devices.store.head(&own).await });
+        let old = old.await.ok_or_else(Error::stopping)??.map(|old| old.head);
+        if old.as_ref().is_some_and(|old| !old.is_deleted) {
+            return Err(Error::exists(name));
+        }
+        let hold = Hold { snapshot: snapshot.to_owned(), clone: name.to_owned() };
+        self.manage(device, Operation::Hold(hold)).await?;
+        let revision = old.map(|old| old.revision);
+        let source = Source { device: device.to_owned(), snapshot: snapshot.to_owned(), revision };
+        self.manage(name, Operation::Create(Creation::clone_of(source, durability, writers))).await
+    }
+
+    /// Sets how many clients may have a device open. A change requires that it has none.
+    pub async fn set_writers(&self, name: &str, writers: Writers) -> Result<(), Error> {
+        self.manage(name, Operation::SetWriters(writers)).await
+    }
+
+    /// Takes a device from another write-back layout. The writes that are only in that layout's log are lost.
+    pub async fn adopt(&self, name: &str) -> Result<(), Error> {
+        let own = name.to_owned();
+        let adopted = self.run_at_home(name, |devices| async move { devices.adopt(&own).await });
+        adopted.await.ok_or_else(Error::stopping)?
     }
 
     /// Sets a larger size, which clients see when they connect the next time.
@@ -198,6 +282,10 @@ impl Blocks {
         managed.await.ok_or_else(Error::stopping)?
     }
 
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.shared.is_stopping.load(Ordering::Relaxed)
+    }
+
     /// Refuses further writes, and waits until the bucket holds all earlier ones. In an origin outage that does not end.
     pub async fn shut_down(&self) {
         self.shared.is_stopping.store(true, Ordering::Relaxed);
@@ -206,13 +294,13 @@ impl Blocks {
     }
 }
 
-async fn describe(devices: Rc<Devices>, name: String) -> Result<DeviceInfo, Error> {
+async fn describe(devices: Rc<Devices>, name: String) -> Result<DeviceDetails, Error> {
     let (store, device) = (&devices.store, devices.open_device(&name));
-    let head = match &device {
-        Some(device) => device.current_head(),
-        None => store.live_head(&name).await?.head,
+    let stored = match &device {
+        Some(device) => device.stored_head(),
+        None => store.live_head(&name).await?,
     };
-    let view = store.local.view();
+    let (head, view) = (&stored.head, store.local.view());
     let stream = view.layout.find(&store.shared.log_name(&name));
     let active = stream.and_then(|stream| view.layout.active(stream));
     let snapshots = head.snapshots.iter().map(|snapshot| SnapshotInfo {
@@ -220,7 +308,7 @@ async fn describe(devices: Rc<Devices>, name: String) -> Result<DeviceInfo, Erro
         size_bytes: snapshot.size_bytes,
         created_unix_seconds: snapshot.created_unix_seconds,
     });
-    Ok(DeviceInfo {
+    let info = DeviceInfo {
         name,
         size_bytes: head.size_bytes,
         allocated_bytes: head.allocated_bytes,
@@ -230,5 +318,8 @@ async fn describe(devices: Rc<Devices>, name: String) -> Result<DeviceInfo, Erro
         clients: device.as_ref().map_or(0, |device| device.clients.get()),
         dirty_bytes: device.as_ref().map_or(0, |device| device.dirty_bytes()),
         snapshots: snapshots.collect(),
-    })
+    };
+    let source = stored.extension.as_ref().and_then(|extension| extension.ancestors.last());
+    let source = source.map(|source| format!("{}@{}", source.device, source.snapshot));
+    Ok(DeviceDetails { info, writers: stored.writers(), source })
 }

@@ -11,7 +11,7 @@ use nilas_base::ByteRange;
 use nilas_durable::{CachedObject, ReadError};
 
 use crate::dirty::{Dirty, Fill, overlay};
-use crate::format::{ChunkMap, Folder, ObjectId, Run};
+use crate::format::{ChunkMap, Lineage, ObjectId, Run, SECTOR_BYTES};
 use crate::store::Store;
 use crate::{Error, ErrorKind};
 
@@ -33,7 +33,7 @@ pub struct Extent {
 /// See the module.
 pub(crate) struct Content {
     pub(crate) store: Rc<Store>,
-    pub(crate) folder: Folder,
+    pub(crate) lineage: Lineage,
     pub(crate) map: RefCell<ChunkMap>,
     pub(crate) dirty: RefCell<Dirty>,
     /// The packs that have been read, each of which remembers its version in the cache.
@@ -41,9 +41,9 @@ pub(crate) struct Content {
 }
 
 impl Content {
-    pub(crate) fn new(store: &Rc<Store>, folder: Folder, map: ChunkMap) -> Content {
+    pub(crate) fn new(store: &Rc<Store>, lineage: Lineage, map: ChunkMap) -> Content {
         let (store, map) = (Rc::clone(store), RefCell::new(map));
-        Content { store, folder, map, dirty: RefCell::default(), cached: RefCell::default() }
+        Content { store, lineage, map, dirty: RefCell::default(), cached: RefCell::default() }
     }
 
     pub(crate) async fn read(&self, range: ByteRange) -> Result<Bytes, Error> {
@@ -90,7 +90,7 @@ impl Content {
         if damaged.is_empty() {
             return Ok(());
         }
-        let error = Error::damaged(&self.folder.pack_key(run.pack), "is missing or corrupt");
+        let error = Error::damaged(&self.lineage.pack_key(run.pack), "is missing or corrupt");
         if self.map.borrow().uses(run.pack)
             && (self.store.counters().damaged_reads.add(1) + 1).is_power_of_two()
         {
@@ -101,25 +101,25 @@ impl Content {
 
     /// As [`Run::unpack`]. A page counts as damaged only if the origin itself has no good copy.
     pub(crate) async fn read_run(&self, run: Run, target: &mut [u8]) -> Result<Vec<u64>, Error> {
-        let (incarnation, range) = (self.folder.incarnation, run.stored_range());
+        let (incarnation, range) = (self.lineage.folder(run.pack).incarnation, run.stored_range());
         match self.cached(run.pack).read(range).await {
             Ok(stored) if run.unpack(incarnation, &stored, target).is_empty() => {
                 return Ok(Vec::new());
             }
             Ok(_) | Err(ReadError::Status(404 | 416) | ReadError::Unproven) => {}
             Err(error) => {
-                let message = format!("cannot read {}: {error}", self.folder.pack_key(run.pack));
+                let message = format!("cannot read {}: {error}", self.lineage.pack_key(run.pack));
                 return Err(Error::new(ErrorKind::Unavailable, message));
             }
         }
         self.cached.borrow_mut().remove(&run.pack);
-        let stored = self.store.get_available(&self.folder.pack_key(run.pack), range).await?;
+        let stored = self.store.get_available(&self.lineage.pack_key(run.pack), range).await?;
         Ok(run.unpack(incarnation, &stored, target))
     }
 
     pub(crate) fn cached(&self, pack: ObjectId) -> CachedObject {
         let (shard, bucket) = (&self.store.local.shard, &self.store.settings().bucket);
-        let new = || CachedObject::new(shard, bucket, self.folder.pack_key(pack));
+        let new = || CachedObject::new(shard, bucket, self.lineage.pack_key(pack));
         self.cached.borrow_mut().entry(pack).or_insert_with(new).clone()
     }
 
@@ -134,6 +134,8 @@ impl Content {
     }
 }
 
+/// Extents meet only between sectors, since clients such as `qemu-img` round a hole up and then skip data. A sector is a
+/// hole only if one piece covers all of it.
 pub(crate) fn extents(
     dirty: &Dirty,
     map: &ChunkMap,
@@ -152,6 +154,11 @@ pub(crate) fn extents(
             },
             (piece, fill) => (piece.len(), matches!(fill, Fill::Zeros)),
         };
+        let end = rest.start + length;
+        let hole_end = if end == rest.end { end } else { end - end % SECTOR_BYTES };
+        let is_hole = is_hole && hole_end > rest.start;
+        let end = if is_hole { hole_end } else { end.next_multiple_of(SECTOR_BYTES).min(rest.end) };
+        let length = end - rest.start;
         if let Some(last) = extents.last_mut().filter(|last| last.is_hole == is_hole) {
             last.length += length;
         } else if extents.len() < count_max {

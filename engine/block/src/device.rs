@@ -6,6 +6,7 @@ mod checkpoint;
 mod collect;
 mod manage;
 mod merge;
+mod writers;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -19,10 +20,11 @@ use nilas_durable::Log;
 use tokio::sync::{Mutex, Notify};
 
 use crate::content::Content;
-use crate::format::{ChunkMap, Folder, Head, ObjectId, Record, Replay};
+use crate::format::{ChunkMap, Head, ObjectId, Record, Replay};
 use crate::mutation::Mutation;
 use crate::store::{Store, StoredHead};
 use crate::{Error, ErrorKind};
+pub(crate) use writers::Writer;
 
 /// The memory of a record beside its data: its header, and its entries in the log, the store's index and `Dirty`.
 const RECORD_OVERHEAD_BYTES: u64 = 512;
@@ -50,6 +52,7 @@ pub(crate) struct Device {
     pub(crate) clients: Cell<usize>,
     /// Whether a rollback or deletion keeps clients out.
     pub(crate) is_exclusive: Cell<bool>,
+    writers: RefCell<writers::Latest>,
     store: Rc<Store>,
     log: Rc<Log>,
     /// As the origin has confirmed it.
@@ -79,25 +82,28 @@ impl Device {
     ) -> Result<Rc<Device>, Error> {
         let stored = loop {
             let old = store.live_head(name).await?;
+            store.check_layout(name, &old)?;
             // A later owner fences the log before it writes the head, so `old` is not a later owner's.
             confirm(store, name, &log).await?;
             let head =
                 Head { epoch: old.head.epoch + 1, term: log.term().term, ..old.head.clone() };
-            if let Some(stored) = store.swap_head(name, Some(&old), &head).await? {
+            let extension = old.extension.as_ref();
+            if let Some(stored) = store.swap_head(name, Some(&old), &head, extension).await? {
                 break stored;
             }
         };
         let head = &stored.head;
         let replay = Replay::new(name, head, records)?;
-        let folder = Folder::new(&store.settings().prefix, name, head.incarnation);
+        let lineage = store.lineage(name, &stored);
         let get = async |key, range| store.get(key, range).await;
-        let map = ChunkMap::load(&folder, &head.map, &head.changes, &get).await?;
+        let map = ChunkMap::load_from(&lineage, &head.map, &head.changes, &get).await?;
         let (stored_bytes, pinned) = (head.stored_bytes, head.snapshots.is_empty());
         let device = Rc::new(Device {
             name: name.to_owned(),
-            content: Rc::new(Content::new(store, folder, map)),
+            content: Rc::new(Content::new(store, lineage, map)),
             clients: Cell::new(0),
             is_exclusive: Cell::new(false),
+            writers: RefCell::default(),
             store: Rc::clone(store),
             log,
             next_id: Cell::new(ObjectId::first(head.epoch)),
@@ -174,21 +180,34 @@ impl Device {
         Head { allocated_bytes, stored_bytes, ..self.head.borrow().head.clone() }
     }
 
+    /// The same with the rest of its object.
+    pub(crate) fn stored_head(&self) -> StoredHead {
+        StoredHead { head: self.current_head(), ..self.head.borrow().clone() }
+    }
+
     pub(crate) fn dirty_bytes(&self) -> u64 {
         self.dirty_bytes.get()
     }
 
     /// Writes `data` to a range that is not empty, or zeros without it.
-    pub(crate) async fn write(&self, range: ByteRange, data: Option<&[u8]>) -> Result<(), Error> {
+    pub(crate) async fn write(
+        &self,
+        writer: Writer,
+        range: ByteRange,
+        data: Option<&[u8]>,
+    ) -> Result<(), Error> {
+        self.note_write(writer)?;
         let part_bytes =
             RECORD_DATA_BYTES_MAX.min(self.store.local.record_bytes_max() - Record::BYTES);
         let length = data.map_or(0, <[u8]>::len);
         let records = length.div_ceil(part_bytes).max(1) as u64;
         self.admit(length as u64 + records * RECORD_OVERHEAD_BYTES).await?;
+        // A later writer may have begun while this write waited.
+        self.note_write(writer)?;
         self.sequence.update(|sequence| sequence + 1);
         let mut record = Record {
             is_trim: data.is_none(),
-            incarnation: self.content.folder.incarnation,
+            incarnation: self.content.lineage.own.incarnation,
             sequence: self.sequence.get(),
             range,
             offset: range.start,
@@ -251,11 +270,17 @@ impl Device {
 
     pub(crate) async fn flush(&self) -> Result<(), Error> {
         let started = self.store.local.now();
-        if !Mutation::FlushEarly.is_planted() {
-            self.confirm().await?;
-        }
+        self.make_durable().await?;
         self.store.counters().note_flush(self.store.local.now().since(started));
         Ok(())
+    }
+
+    /// A flush that the metrics do not count.
+    pub(crate) async fn make_durable(&self) -> Result<(), Error> {
+        if Mutation::FlushEarly.is_planted() {
+            return Ok(());
+        }
+        self.confirm().await
     }
 
     pub(crate) async fn confirm(&self) -> Result<(), Error> {

@@ -1,9 +1,10 @@
 //! The devices whose home is one shard. The durable log hands it their logs, after a request or by itself, and each
 //! device is then loaded so that its writes reach the bucket. Snapshots are immutable, so they need no log or owner.
 
+mod adopt;
 mod operation;
 
-pub(crate) use operation::Operation;
+pub(crate) use operation::{Creation, Operation};
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -12,18 +13,22 @@ use std::rc::{Rc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use nilas_durable::{Log, LogError, LogName, LogUser, StreamId, Urgency};
+use nilas_base::Monotonic;
+use nilas_durable::{Log, LogName, LogUser, StreamId, Urgency};
 use nilas_ec::wire;
 use tokio::sync::Mutex;
 
 use crate::content::Content;
-use crate::device::{Device, RETRY_INTERVAL_MIN};
-use crate::format::{ChunkMap, Folder, Snapshot, check_name, split_export};
+use crate::device::{Device, RETRY_INTERVAL_MIN, Writer};
+use crate::format::{ChunkMap, Snapshot, check_name, split_export};
 use crate::store::{DISCONNECT_POLL_INTERVAL, DISCONNECT_TIME_MAX, Store};
 use crate::{Error, ErrorKind, Handle};
 
 /// The longest pause before a device that failed to load is tried again without a request.
 const LOAD_INTERVAL_MAX: Duration = Duration::from_secs(30);
+/// How long a new client waits after another node was told that it may take the device. That node's request lapses
+/// after half of it.
+const OFFER_TIME: Duration = Duration::from_secs(2);
 
 /// See the module.
 pub struct Devices {
@@ -37,6 +42,8 @@ pub struct Devices {
 #[derive(Default)]
 struct Entry {
     claims: Cell<usize>,
+    /// Until when another node may be taking the log over.
+    offered_until: Cell<Option<Monotonic>>,
     log: RefCell<Option<Rc<Log>>>,
     /// The log's records, until the device is loaded.
     records: RefCell<Vec<Bytes>>,
@@ -56,6 +63,9 @@ impl Drop for Claim {
     fn drop(&mut self) {
         self.entry.claims.update(|claims| claims - 1);
         self.devices.forget_if_unused(&self.name);
+        if self.entry.claims.get() == 0 {
+            self.devices.store.rebalance_lane(&self.name);
+        }
     }
 }
 
@@ -80,16 +90,27 @@ impl Devices {
 
     /// Opens `device` or `device@snapshot`. A device is taken over unless a live owner has clients.
     pub async fn open(self: &Rc<Self>, export: &str) -> Result<Handle, Error> {
+        self.open_for(export, "the node itself").await
+    }
+
+    /// The same for a client, whose description tells it from all others.
+    pub(crate) async fn open_for(
+        self: &Rc<Self>,
+        export: &str,
+        client: &str,
+    ) -> Result<Handle, Error> {
         let (name, snapshot) = split_export(export);
         check_name(name).map_err(|error| Error { kind: ErrorKind::NotFound, ..error })?;
         if let Some(snapshot) = snapshot {
             return self.open_snapshot(export, name, snapshot).await;
         }
+        self.ensure_log(name).await?;
+        self.wait_for_offer(name).await;
         let (claim, local) = (self.claim(name), &self.store.local);
         let (deadline, mut was_fenced) = (local.now().after(DISCONNECT_TIME_MAX), false);
-        let device = loop {
-            let error = match self.own(name, &claim.entry).await {
-                Ok(device) => break device,
+        let (device, writer) = loop {
+            let error = match self.own(name, &claim.entry, client).await {
+                Ok(owned) => break owned,
                 Err(error) => error,
             };
             let is_passing = match error.kind {
@@ -103,37 +124,60 @@ impl Devices {
             self.store.reactor().sleep(DISCONNECT_POLL_INTERVAL).await;
         };
         if device.is_exclusive.get() {
-            let message = format!("device {name} is being rolled back or deleted; connect later");
+            let message = format!("a command is changing or deleting device {name}; connect later");
             return Err(Error::new(ErrorKind::Conflict, message));
         }
-        Ok(Handle::of_device(device, claim))
+        self.store.rebalance_lane(name);
+        Ok(Handle::of_device(device, claim, writer))
+    }
+
+    /// Lets a takeover finish that this node has agreed to. Otherwise the new client would soon get errors.
+    async fn wait_for_offer(&self, name: &str) {
+        let Some(entry) = self.entries.borrow().get(name).cloned() else { return };
+        let local = &self.store.local;
+        // A node that keeps asking, but cannot take the log, must not keep clients out.
+        let deadline = local.now().after(2 * OFFER_TIME);
+        while entry.open_log().is_some()
+            && Some(local.now()) < entry.offered_until.get().min(Some(deadline))
+        {
+            self.store.reactor().sleep(DISCONNECT_POLL_INTERVAL).await;
+        }
     }
 
     /// A node that was paused or cut off may not know that it has lost the device, and would serve old data.
-    async fn own(&self, name: &str, entry: &Entry) -> Result<Rc<Device>, Error> {
+    async fn own(
+        &self,
+        name: &str,
+        entry: &Entry,
+        client: &str,
+    ) -> Result<(Rc<Device>, Writer), Error> {
         self.acquire(name, entry).await?;
         let device = self.load(name, entry).await?;
+        if device.clients.get() == 0 {
+            device.close_if_adopted().await;
+        }
         device.confirm().await?;
-        Ok(device)
+        let writer = device.join(client)?;
+        Ok((device, writer))
     }
 
     async fn open_snapshot(&self, export: &str, device: &str, name: &str) -> Result<Handle, Error> {
-        let head = self.store.live_head(device).await?.head;
-        let snapshot = head.snapshot(name)?;
-        let folder = Folder::new(&self.store.settings().prefix, device, head.incarnation);
+        let stored = self.store.live_head(device).await?;
+        let (snapshot, lineage) =
+            (stored.head.snapshot(name)?, self.store.lineage(device, &stored));
         let shared = || {
             let snapshots = self.snapshots.borrow();
             let (_, content) = snapshots.get(export).filter(|(known, _)| known == snapshot)?;
-            content.upgrade().filter(|content| content.folder == folder)
+            content.upgrade().filter(|content| content.lineage == lineage)
         };
         if let Some(content) = shared() {
             return Ok(Handle::of_snapshot(content, snapshot.size_bytes));
         }
         let get = async |key, range| self.store.get(key, range).await;
-        let map = ChunkMap::load(&folder, &snapshot.map, &[], &get).await?;
+        let map = ChunkMap::load_from(&lineage, &snapshot.map, &[], &get).await?;
         // Another connection may have loaded it meanwhile.
         let content =
-            shared().unwrap_or_else(|| Rc::new(Content::new(&self.store, folder.clone(), map)));
+            shared().unwrap_or_else(|| Rc::new(Content::new(&self.store, lineage.clone(), map)));
         let mut snapshots = self.snapshots.borrow_mut();
         snapshots.retain(|_, (_, content)| content.strong_count() > 0);
         snapshots.insert(export.to_owned(), (snapshot.clone(), Rc::downgrade(&content)));
@@ -166,16 +210,7 @@ impl Devices {
         if entry.open_log().is_some() {
             return Ok(());
         }
-        let (local, log) = (&self.store.local, self.store.shared.log_name(name));
-        let acquired = match local.acquire_log(&log).await {
-            // A device that was copied from another bucket has no log yet.
-            Err(LogError::NotFound) => {
-                let durability = self.store.live_head(name).await?.head.durability();
-                self.store.create_log(name, durability).await?;
-                local.acquire_log(&log).await
-            }
-            acquired => acquired,
-        };
+        let acquired = self.store.local.acquire_log(&self.store.shared.log_name(name)).await;
         acquired.map(drop).map_err(|error| Error::of_log(name, error))
     }
 
@@ -205,6 +240,9 @@ impl Devices {
             && let Err(error) = self.load(&name, &entry).await
             && !matches!(error.kind, ErrorKind::NotFound | ErrorKind::Fenced)
         {
+            if error.kind == ErrorKind::Conflict && self.discard_adopted(&name, &entry).await {
+                break;
+            }
             if pause >= Duration::from_secs(1) {
                 tracing::warn!(
                     device = name,
@@ -214,6 +252,7 @@ impl Devices {
             self.store.reactor().sleep(pause).await;
             pause = LOAD_INTERVAL_MAX.min(2 * pause);
         }
+        self.store.rebalance_lane(&name);
         log.closed().await;
         self.forget_if_unused(&name);
     }
@@ -241,6 +280,13 @@ impl LogUser for Devices {
         entry.is_some_and(|entry| entry.claims.get() > 0)
     }
 
+    fn offered(&self, log: &LogName) {
+        let entries = self.entries.borrow();
+        if let Some(entry) = self.store.shared.device_of(log).and_then(|name| entries.get(name)) {
+            entry.offered_until.set(Some(self.store.local.now().after(OFFER_TIME)));
+        }
+    }
+
     fn standby(&self, log: &LogName) -> Option<Urgency> {
         self.store.shared.device_of(log).map(|_| Urgency::Later)
     }
@@ -253,6 +299,7 @@ impl LogUser for Devices {
         }
         entry.records.replace(records);
         entry.device.take();
+        entry.offered_until.take();
         self.store.local.shard.spawn_caller(Rc::clone(&self).watch(name, entry, log));
     }
 

@@ -52,6 +52,25 @@ impl Error {
         Error::new(ErrorKind::Fenced, message)
     }
 
+    pub(crate) fn foreign(name: &str) -> Error {
+        let message = format!(
+            "device {name} belongs to another write-back layout, and may be in use there; use a \
+             node with that layout, or stop those nodes and run `nilas block adopt {name}`"
+        );
+        Error::new(ErrorKind::Conflict, message)
+    }
+
+    pub(crate) fn exists(name: &str) -> Error {
+        let message = format!("device {name} exists; choose another name, or delete it first");
+        Error::new(ErrorKind::Conflict, message)
+    }
+
+    pub(crate) fn interrupted(name: &str) -> Error {
+        let message =
+            format!("device {name} was not created, because another command interfered; try again");
+        Error::new(ErrorKind::Unavailable, message)
+    }
+
     pub(crate) fn stopping() -> Error {
         Error::new(ErrorKind::Unavailable, "the node is stopping")
     }

@@ -1,6 +1,7 @@
 //! What a device stores in the bucket and in its log, without I/O. docs/block/FORMAT.md describes the bytes.
 //! A mutable [`Head`] names immutable map parts and packs, and an [`Image`] reads them without a node.
 
+mod extension;
 mod head;
 mod image;
 mod map;
@@ -9,6 +10,8 @@ mod record;
 #[cfg(test)]
 mod tests;
 
+pub use extension::Writers;
+pub(crate) use extension::{Ancestor, Extension, Hold, Lineage};
 pub use head::{Change, Head, Snapshot};
 pub use image::Image;
 pub use map::{ChunkMap, MapPart, Pack};
@@ -32,7 +35,7 @@ pub const PACK_CHUNKS_MAX: usize = 127;
 /// The largest device.
 pub const SIZE_BYTES_MAX: u64 = 64 << 40;
 
-const SECTOR_BYTES: u64 = 512;
+pub(crate) const SECTOR_BYTES: u64 = 512;
 const NAME_BYTES_MAX: usize = 64;
 
 /// Names a pack or map part of a device: the epoch of its writer in the high half, and a counter in the low half.
@@ -123,24 +126,40 @@ pub fn check_size(size_bytes: u64) -> Result<(), Error> {
 
 /// The magic, the version byte and the value, and a checksum of all three.
 fn seal<T: Serialize>(magic: &[u8; 8], value: &T) -> Bytes {
-    let mut bytes = [&magic[..], &wire::encode(value)].concat();
+    seal_as(magic, wire::VERSION, value)
+}
+
+fn seal_as<T: Serialize>(magic: &[u8; 8], version: u8, value: &T) -> Bytes {
+    let mut bytes = [&magic[..], &[version], &wire::encode(value)[1..]].concat();
     bytes.extend(checksum(&bytes).to_le_bytes());
     bytes.into()
 }
 
 fn unseal<T: DeserializeOwned>(magic: &[u8; 8], key: &str, bytes: &[u8]) -> Result<T, Error> {
+    match open_frame(magic, key, bytes)? {
+        (wire::VERSION, fields) => decode_fields(fields).ok_or_else(|| corrupt(key)),
+        (version, _) => Err(unknown_version(key, version)),
+    }
+}
+
+/// The version and the fields of an intact frame.
+fn open_frame<'a>(magic: &[u8; 8], key: &str, bytes: &'a [u8]) -> Result<(u8, &'a [u8]), Error> {
     let intact = bytes.split_last_chunk().filter(|(it, sum)| checksum(it).to_le_bytes() == **sum);
     match intact.and_then(|(sealed, _)| sealed.strip_prefix(magic)) {
-        Some([version, ..]) if *version != wire::VERSION => {
-            let message = format!(
-                "the object {key} has format version {version}, and this release reads version {}; \
-                 upgrade Nilas",
-                wire::VERSION
-            );
-            Err(Error::new(ErrorKind::Damaged, message))
-        }
-        body => body.and_then(wire::decode).ok_or_else(|| corrupt(key)),
+        Some([version, fields @ ..]) => Ok((*version, fields)),
+        _ => Err(corrupt(key)),
     }
+}
+
+fn decode_fields<T: DeserializeOwned>(fields: &[u8]) -> Option<T> {
+    wire::decode(&[&[wire::VERSION], fields].concat())
+}
+
+fn unknown_version(key: &str, version: u8) -> Error {
+    let message = format!(
+        "this release cannot read the object {key}, which has format version {version}; upgrade Nilas"
+    );
+    Error::new(ErrorKind::Damaged, message)
 }
 
 fn corrupt(key: &str) -> Error {

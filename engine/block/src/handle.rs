@@ -7,7 +7,7 @@ use bytes::Bytes;
 use nilas_base::ByteRange;
 
 use crate::content::Content;
-use crate::device::{Device, RETRY_INTERVAL_MAX, RETRY_INTERVAL_MIN};
+use crate::device::{Device, RETRY_INTERVAL_MAX, RETRY_INTERVAL_MIN, Writer};
 use crate::devices::Claim;
 use crate::{Error, ErrorKind, Extent};
 
@@ -16,20 +16,21 @@ pub struct Handle {
     content: Rc<Content>,
     /// `None` for a snapshot.
     device: Option<(Rc<Device>, Claim)>,
+    pub(crate) writer: Writer,
     size_bytes: u64,
 }
 
 impl Handle {
-    pub(crate) fn of_device(device: Rc<Device>, claim: Claim) -> Handle {
+    pub(crate) fn of_device(device: Rc<Device>, claim: Claim, writer: Writer) -> Handle {
         device.clients.update(|clients| clients + 1);
         let mut handle = Handle::of_snapshot(Rc::clone(&device.content), device.size());
-        handle.device = Some((device, claim));
+        (handle.device, handle.writer) = (Some((device, claim)), writer);
         handle
     }
 
     pub(crate) fn of_snapshot(content: Rc<Content>, size_bytes: u64) -> Handle {
         content.store.counters().clients.add(1);
-        Handle { content, device: None, size_bytes }
+        Handle { content, device: None, writer: Writer::default(), size_bytes }
     }
 
     /// The size in bytes when it was opened.
@@ -84,7 +85,7 @@ impl Handle {
         match &self.device {
             None => Err(Error::new(ErrorKind::Invalid, "a snapshot is read-only")),
             Some(_) if range.is_empty() => Ok(()),
-            Some((device, _)) => device.write(range, data).await,
+            Some((device, _)) => device.write(self.writer, range, data).await,
         }
     }
 
@@ -92,6 +93,14 @@ impl Handle {
     pub async fn flush(&self) -> Result<(), Error> {
         match &self.device {
             Some((device, _)) => device.flush().await,
+            None => Ok(()),
+        }
+    }
+
+    /// A flush that the metrics do not count, because no client has asked for it.
+    pub(crate) async fn make_durable(&self) -> Result<(), Error> {
+        match &self.device {
+            Some((device, _)) => device.make_durable().await,
             None => Ok(()),
         }
     }

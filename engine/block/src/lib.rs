@@ -1,5 +1,5 @@
-//! Block devices that are stored in a bucket and served over NBD. A flush completes once the writes are in the durable
-//! log, and checkpoints move them to the bucket. [`Blocks`] is the node's handle, [`Devices`] is one shard's part, and
+//! Block devices that are stored in a bucket and served over NBD. A write is acknowledged once it is in the durable
+//! log, and checkpoints move it to the bucket. [`Blocks`] is the node's handle, [`Devices`] is one shard's part, and
 //! a [`Handle`] is one client's access to a device. [`mod@format`] and `dirty` do no I/O.
 
 // The fuzz target, which the tests include, names this crate.
@@ -7,6 +7,7 @@
 extern crate self as nilas_block;
 
 mod blocks;
+mod clones;
 mod content;
 mod counters;
 mod device;
@@ -20,12 +21,12 @@ pub mod nbd;
 mod settings;
 mod store;
 
-pub use blocks::{Blocks, DeviceInfo, Listing, SnapshotInfo};
+pub use blocks::{Blocks, DetailedListing, DeviceDetails, DeviceInfo, Listing, SnapshotInfo};
 pub use content::Extent;
 pub use counters::{Counters, FLUSH_BOUNDS_US};
 pub use devices::Devices;
 pub use error::{Error, ErrorKind};
-pub use format::split_export;
+pub use format::{Writers, split_export};
 pub use handle::Handle;
 pub use nilas_durable::Durability;
 pub use settings::Settings;

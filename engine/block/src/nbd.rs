@@ -1,7 +1,10 @@
 //! The NBD server on the shards. Any shard accepts a connection, and runs its `negotiation` and `transmission` over a
 //! `wire`. A socket cannot move to another shard, so the requests go through a channel to a `session` on the device's
-//! home shard. `memory` bounds what is in flight.
+//! home shard. `memory` bounds what is in flight, `backlog` orders the connections of a device, and `client` says who
+//! may use it.
 
+mod backlog;
+mod client;
 mod memory;
 mod negotiation;
 mod session;
@@ -19,6 +22,7 @@ use nilas_shards::{Listener, Socket, Transport};
 use tokio::sync::{Semaphore, watch};
 
 use crate::Blocks;
+use backlog::Backlogs;
 use memory::Pools;
 use wire::{Closed, Wire};
 
@@ -43,7 +47,10 @@ pub struct NbdServer(Arc<Server>);
 struct Server {
     blocks: Blocks,
     tls: Option<CurrentAcceptor>,
+    /// Whether a certificate that names no device grants none, instead of all.
+    requires_grants: bool,
     pools: Pools,
+    backlogs: Backlogs,
     connections: Arc<Semaphore>,
     is_draining: watch::Sender<bool>,
     /// A value of the monotonic clock.
@@ -53,10 +60,21 @@ struct Server {
 impl NbdServer {
     /// A server of these devices. With `tls`, TCP clients must use STARTTLS; those of a Unix socket never do.
     pub fn new(blocks: Blocks, tls: Option<CurrentAcceptor>) -> NbdServer {
+        NbdServer::build(blocks, tls, false)
+    }
+
+    /// The same with TLS, where a TCP client can use only the devices that its certificate names.
+    pub fn with_grants(blocks: Blocks, tls: CurrentAcceptor) -> NbdServer {
+        NbdServer::build(blocks, Some(tls), true)
+    }
+
+    fn build(blocks: Blocks, tls: Option<CurrentAcceptor>, requires_grants: bool) -> NbdServer {
         NbdServer(Arc::new(Server {
             blocks,
             tls,
+            requires_grants,
             pools: Pools::default(),
+            backlogs: Backlogs::default(),
             connections: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
             is_draining: watch::Sender::new(false),
             next_warning: AtomicU64::new(0),
@@ -104,7 +122,13 @@ impl Server {
 
     fn wire(&self, socket: Socket) -> Wire {
         let tls = self.tls.clone().filter(|_| socket.transport() == Transport::Tcp);
-        Wire::new(socket, tls)
+        let bundle =
+            if self.requires_grants { "block.client_ca_bundle" } else { "tls.client_ca_bundle" };
+        Wire::new(socket, tls, bundle)
+    }
+
+    fn is_stopping(&self) -> bool {
+        *self.is_draining.borrow() || self.blocks.is_stopping()
     }
 
     async fn serve(&self, wire: &Wire) -> Result<(), Closed> {

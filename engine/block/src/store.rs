@@ -19,7 +19,7 @@ use nilas_origin::Signer;
 use nilas_shards::Reactor;
 use tokio::sync::Semaphore;
 
-use crate::format::{Head, head_key};
+use crate::format::{Extension, Head, Lineage, Writers, head_key};
 use crate::settings::UPLOADS_MAX;
 use crate::{Counters, Error, ErrorKind, Settings};
 
@@ -72,7 +72,20 @@ impl Shared {
 #[derive(Clone, Debug)]
 pub(crate) struct StoredHead {
     pub(crate) head: Head,
+    /// `None` in version 1.
+    pub(crate) extension: Option<Extension>,
     pub(crate) etag: String,
+}
+
+impl StoredHead {
+    pub(crate) fn writers(&self) -> Writers {
+        self.extension.as_ref().map_or(Writers::Many, |extension| extension.writers)
+    }
+
+    /// Its extension, or one for this layout that changes nothing else.
+    pub(crate) fn extended(&self, layout: u64) -> Extension {
+        self.extension.clone().unwrap_or_else(|| Extension::new(layout, self.writers()))
+    }
 }
 
 /// See the module.
@@ -93,6 +106,28 @@ impl Store {
 
     pub(crate) fn reactor(&self) -> &Reactor {
         &self.local.shard.reactor
+    }
+
+    /// The ID of this node's layout, which has one as soon as it has a log.
+    pub(crate) fn layout_id(&self) -> u64 {
+        self.local.view().layout.id
+    }
+
+    /// Fails if the head names another layout. That layout's log may have flushed writes that this one knows nothing of.
+    pub(crate) fn check_layout(&self, name: &str, stored: &StoredHead) -> Result<(), Error> {
+        match &stored.extension {
+            Some(extension) if extension.layout != self.layout_id() => Err(Error::foreign(name)),
+            _ => Ok(()),
+        }
+    }
+
+    pub(crate) fn lineage(&self, name: &str, stored: &StoredHead) -> Lineage {
+        Lineage::new(&self.settings().prefix, name, &stored.head, stored.extension.as_ref())
+    }
+
+    /// See [`Local::rebalance_lane`].
+    pub(crate) fn rebalance_lane(&self, name: &str) {
+        self.local.rebalance_lane(&self.shared.log_name(name));
     }
 
     /// Creates a device's log, or sets its durability.
@@ -142,7 +177,8 @@ impl Store {
         let Some(object) = self.objects.get(&key, None, OBJECT_BYTES_MAX).await? else {
             return Ok(None);
         };
-        Ok(Some(StoredHead { head: Head::decode(&key, &object.bytes)?, etag: object.etag }))
+        let (head, extension) = Head::decode_extended(&key, &object.bytes)?;
+        Ok(Some(StoredHead { head, extension, etag: object.etag }))
     }
 
     /// The head of a device that exists.
@@ -158,17 +194,20 @@ impl Store {
         name: &str,
         old: Option<&StoredHead>,
         head: &Head,
+        extension: Option<&Extension>,
     ) -> Result<Option<StoredHead>, Error> {
         let revision = old.map_or(0, |old| old.head.revision.wrapping_add(1));
         let (head, etag) = (Head { revision, ..head.clone() }, old.map(|old| old.etag.as_str()));
         let key = head_key(&self.settings().prefix, name);
         let condition = etag.map_or(Condition::Absent, Condition::Matches);
-        let error = match self.objects.put(&key, head.encode(), condition).await {
-            Ok(etag) => return Ok(Some(StoredHead { head, etag })),
+        let error = match self.objects.put(&key, head.encode_with(extension), condition).await {
+            Ok(etag) => return Ok(Some(StoredHead { head, extension: extension.cloned(), etag })),
             Err(error) => error,
         };
         match self.head(name).await? {
-            Some(found) if found.head == head => Ok(Some(found)),
+            Some(found) if found.head == head && found.extension.as_ref() == extension => {
+                Ok(Some(found))
+            }
             found if found.as_ref().map(|it| it.etag.as_str()) == etag => Err(error.into()),
             _ => Ok(None),
         }

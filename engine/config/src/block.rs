@@ -7,8 +7,10 @@ mod tests;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use crate::UnixSocketConfig;
+use nilas_cache::s3::tls::TlsSettings;
+
 use crate::write_back::parse_layout;
+use crate::{Config, UnixSocketConfig, Value};
 
 /// The longest prefix that leaves room for the names of a device and its objects in an S3 key.
 pub(super) const PREFIX_BYTES_MAX: usize = 800;
@@ -28,6 +30,22 @@ pub struct BlockConfig {
     pub dirty_bytes: u64,
     /// How long an object is kept after nothing needs it any more.
     pub delete_delay: Duration,
+}
+
+impl Config {
+    /// The TLS settings of `block.listen`, if `block.client_ca_bundle` makes them differ from those of the S3 port.
+    pub fn block_tls(&self) -> Option<TlsSettings> {
+        let path = |name| match &self.settings.named("block", name)?.value {
+            Value::Path(path) => Some(path.clone()),
+            _ => None,
+        };
+        Some(TlsSettings {
+            client_ca_bundle: Some(path("client_ca_bundle")?),
+            client_crl: path("client_crl"),
+            requires_client_certificate: true,
+            ..self.server.tls.clone()?
+        })
+    }
 }
 
 /// Splits `s3://BUCKET/PREFIX` into the bucket and the prefix without a trailing slash.

@@ -8,7 +8,7 @@ use axum::extract::{Request, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Json, Response};
 use axum::routing::{get, post};
-use nilas_block::{Blocks, Durability, Error, ErrorKind};
+use nilas_block::{Blocks, Durability, Error, ErrorKind, Writers};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -17,8 +17,19 @@ use super::record::{self, Subject};
 use super::{AdminState, NodeView};
 
 /// Each command's name, its operation in the audit log, and its body.
-const COMMANDS: [(&str, &str, &str); 5] = [
-    ("create", "CreateDevice", r#"{"device": "D", "size_bytes": N}, optionally with "durability""#),
+const COMMANDS: [(&str, &str, &str); 8] = [
+    (
+        "create",
+        "CreateDevice",
+        r#"{"device": "D", "size_bytes": N}, optionally with "durability" and "writers""#,
+    ),
+    (
+        "clone",
+        "CloneDevice",
+        r#"{"device": "D", "source": "DEVICE@SNAPSHOT"}, optionally with "durability" and "writers""#,
+    ),
+    ("set", "SetDevice", r#"{"device": "D", "writers": "one" or "many"}"#),
+    ("adopt", "AdoptDevice", r#"{"device": "D"}"#),
     ("grow", "GrowDevice", r#"{"device": "D", "size_bytes": N}"#),
     ("delete", "DeleteDevice", r#"{"device": "D"}, with "snapshot": "S" to delete only that"#),
     ("snapshot", "SnapshotDevice", r#"{"device": "D", "snapshot": "S"}"#),
@@ -33,6 +44,8 @@ struct Body {
     snapshot: Option<String>,
     size_bytes: Option<u64>,
     durability: Option<Durability>,
+    writers: Option<Writers>,
+    source: Option<String>,
 }
 
 /// The routes. The caller puts them behind the admin token.
@@ -58,7 +71,7 @@ pub(super) fn summary_json(node: &NodeView) -> Value {
 }
 
 async fn list(State(state): State<Arc<AdminState>>) -> Response {
-    let devices = async { configured(&state)?.list().await.map_err(refusal) };
+    let devices = async { configured(&state)?.list_details().await.map_err(refusal) };
     respond(devices.await.map(|listing| json!(listing)))
 }
 
@@ -91,20 +104,30 @@ async fn run(
 }
 
 async fn execute(blocks: &Blocks, name: &str, body: Body, example: &str) -> Result<(), Refusal> {
-    let device = &body.device;
-    let result = match (name, body.snapshot.as_deref(), body.size_bytes, body.durability) {
-        ("create", None, Some(size_bytes), durability) => {
-            blocks.create(device, size_bytes, durability.unwrap_or(Durability::Local)).await
+    let Body { device, snapshot, size_bytes, durability, writers, source } = &body;
+    let is_creation = matches!(name, "create" | "clone");
+    let malformed = || {
+        (StatusCode::BAD_REQUEST, format!("a field is missing or does not apply; send {example}"))
+    };
+    if !is_creation && (durability.is_some() || writers.is_some() != (name == "set")) {
+        return Err(malformed());
+    }
+    let (durability, writers) = (durability.unwrap_or_default(), writers.unwrap_or_default());
+    let result = match (name, snapshot.as_deref(), *size_bytes, source.as_deref()) {
+        ("create", None, Some(size_bytes), None) => {
+            blocks.create_with(device, size_bytes, durability, writers).await
         }
+        ("clone", None, None, Some(source)) => {
+            blocks.clone_snapshot(source, device, durability, writers).await
+        }
+        ("set", None, None, None) => blocks.set_writers(device, writers).await,
+        ("adopt", None, None, None) => blocks.adopt(device).await,
         ("grow", None, Some(size_bytes), None) => blocks.grow(device, size_bytes).await,
         ("delete", None, None, None) => blocks.delete(device).await,
         ("delete", Some(snapshot), None, None) => blocks.delete_snapshot(device, snapshot).await,
         ("snapshot", Some(snapshot), None, None) => blocks.snapshot(device, snapshot).await,
         ("rollback", Some(snapshot), None, None) => blocks.rollback(device, snapshot).await,
-        _ => {
-            let message = format!("a field is missing or does not apply; send {example}");
-            return Err((StatusCode::BAD_REQUEST, message));
-        }
+        _ => return Err(malformed()),
     };
     result.map_err(refusal)
 }

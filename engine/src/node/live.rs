@@ -23,6 +23,8 @@ use crate::node::credentials::{CredentialSource, LiveCredentials};
 pub struct LiveSettings {
     credentials: LiveCredentials,
     certificates: Option<LiveCertificates>,
+    /// Those of the NBD port, if it has client CAs of its own.
+    block_certificates: Option<LiveCertificates>,
     origin: Arc<dyn Origin>,
     tables: Tables,
     pub(super) cluster: Option<ClusterService>,
@@ -51,9 +53,16 @@ impl LiveSettings {
             plan = plan.with_tls(&loaded);
             control.spawn(certificates.insert(LiveCertificates::new(loaded)).clone().follow());
         }
+        let mut block_certificates = None;
+        if let Some(settings) = config.block_tls() {
+            let loaded = Certificates::load_for("block", &settings, plan.clock().clone());
+            let live = LiveCertificates::new(loaded.map_err(StartError::Tls)?);
+            control.spawn(block_certificates.insert(live).clone().follow());
+        }
         let live = LiveSettings {
             credentials,
             certificates,
+            block_certificates,
             origin: Arc::clone(origin),
             tables: tables.clone(),
             cluster: None,
@@ -68,8 +77,19 @@ impl LiveSettings {
         self.certificates.as_ref().map(LiveCertificates::acceptor)
     }
 
+    /// The same for the NBD port, if the node has `block.client_ca_bundle`.
+    pub(super) fn block_acceptor(&self) -> Option<CurrentAcceptor> {
+        self.block_certificates.as_ref().map(LiveCertificates::acceptor)
+    }
+
     /// Applies the reloadable keys of `config`; after an error nothing has changed.
     pub(crate) fn apply(&self, config: &Config) -> Result<(), String> {
+        // First, because it reads the server's files too, and is the only one that reads its clients' files.
+        if let Some((certificates, settings)) =
+            self.block_certificates.as_ref().zip(config.block_tls())
+        {
+            certificates.reload(&settings)?;
+        }
         if let (Some(certificates), Some(settings)) = (&self.certificates, &config.server.tls) {
             certificates.reload(settings)?;
         }

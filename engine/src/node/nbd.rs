@@ -38,8 +38,12 @@ impl Node {
     pub(super) fn claim_nbd(&mut self, config: &Config) -> Result<(), StartError> {
         let Some((own, blocks)) = config.block.as_ref().zip(self.blocks()) else { return Ok(()) };
         let tcp = own.listen.map(|address| port::reserve("block.listen", address)).transpose();
+        let server = match self.live.block_acceptor() {
+            Some(acceptor) => NbdServer::with_grants(blocks.clone(), acceptor),
+            None => NbdServer::new(blocks.clone(), self.live.acceptor()),
+        };
         self.nbd = Some(NbdService {
-            server: NbdServer::new(blocks.clone(), self.live.acceptor()),
+            server,
             tcp: tcp.map_err(|finding| StartError::Nbd(finding.to_string()))?,
             socket_file: own.unix_socket.as_ref().map(claim).transpose()?,
         });

@@ -171,8 +171,8 @@ fn files(config: &Config) -> Vec<Check> {
         let summary = format!("other users cannot read {}", cluster.secret_file.display());
         checks.push(Check::new("secret", super::cluster::exposed_secret(cluster), summary));
     }
-    if let Some(tls) = &config.server.tls {
-        checks.push(Check::new("tls", super::unusable_tls(tls), "the certificate and key load"));
+    if config.server.tls.is_some() {
+        checks.push(Check::new("tls", super::unusable_tls(config), "the certificate and key load"));
     }
     if let Some(path) = &config.log.audit_file {
         checks.push(Check::new("audit", audit::probe(path), path.to_string_lossy()));

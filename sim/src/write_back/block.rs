@@ -1,7 +1,9 @@
 //! Block devices from one seed, with the nodes, stores, origin and faults of a write-back run. Each device has a `user`
-//! who works on it over NBD through any node, and checks every response against the reference model in `disk`. Some runs
+//! who works on it over NBD through any node, and checks every response against the reference model in `disk`, also
+//! for a `clone`. Some runs
 //! have a write-back policy too, which shares the stores.
 
+mod clone;
 mod connection;
 mod disk;
 mod upkeep;

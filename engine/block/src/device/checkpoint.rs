@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use super::merge::OnDamage;
 use super::{Device, Upkeep};
 use crate::dirty::Layer;
-use crate::format::{Change, Head, ObjectId, Pack, PackIndex};
+use crate::format::{Change, Extension, Head, ObjectId, Pack, PackIndex};
 use crate::{Error, ErrorKind};
 
 /// The trims that a head lists before the map is saved again.
@@ -62,6 +62,7 @@ impl Device {
         self.commit(head).await?;
         self.content.dirty.borrow_mut().frozen = Layer::default();
         self.log.release(position);
+        self.store.rebalance_lane(&self.name);
         self.set_dirty_bytes(self.dirty_bytes.get() - self.frozen_bytes.take());
         self.store.counters().checkpoints.add(1);
         Ok(())
@@ -82,7 +83,7 @@ impl Device {
     }
 
     async fn save_map(&self) -> Result<Vec<ObjectId>, Error> {
-        let (folder, count) = (&self.content.folder, self.store.settings().map_part_chunks);
+        let (folder, count) = (&self.content.lineage.own, self.store.settings().map_part_chunks);
         let (mut parts, mut start) = (Vec::new(), 0);
         loop {
             let part =
@@ -96,8 +97,18 @@ impl Device {
 
     /// Replaces the head. If it is no longer this node's, the log is closed, so that the device is opened anew.
     pub(super) async fn commit(&self, head: Head) -> Result<(), Error> {
+        let extension = self.head.borrow().extension.clone();
+        self.commit_with(head, extension.as_ref()).await
+    }
+
+    /// The same with another extension.
+    pub(super) async fn commit_with(
+        &self,
+        head: Head,
+        extension: Option<&Extension>,
+    ) -> Result<(), Error> {
         let old = self.head.borrow().clone();
-        let swap = async || self.store.swap_head(&self.name, Some(&old), &head).await;
+        let swap = async || self.store.swap_head(&self.name, Some(&old), &head, extension).await;
         match self.persist(swap).await {
             Ok(Some(stored)) => {
                 self.head.replace(stored);
@@ -119,7 +130,7 @@ impl Device {
         if packs.is_empty() {
             return Ok(false);
         }
-        let (folder, mut chunks) = (&self.content.folder, BTreeSet::new());
+        let (folder, mut chunks) = (&self.content.lineage.own, BTreeSet::new());
         for pack in &packs {
             let (key, range) = (folder.pack_key(pack.id), PackIndex::range(pack.chunks));
             let bytes = self.persist(async || self.store.get_available(&key, range).await).await?;
@@ -144,15 +155,18 @@ impl Device {
         Ok(true)
     }
 
-    /// Packs that are less than half live, and small ones if there are many, the emptiest first. Those of snapshots are
-    /// left alone, since rewriting them would free nothing.
+    /// Packs that are less than half live, and small ones if there are many, the emptiest first. Those of snapshots and
+    /// of a clone's source are left alone, since rewriting them would free nothing.
     fn packs_to_rewrite(&self, upkeep: &Upkeep) -> Vec<Pack> {
         let Some(pinned) = &upkeep.pinned else { return Vec::new() };
         let (map, settings) = (self.content.map.borrow(), self.store.settings());
         let is_sparse = |pack: &Pack| 2 * pack.live < u32::from(pack.chunks);
         let is_small = |pack: &Pack| 2 * (pack.live as usize) < settings.pack_chunks();
-        let is_free =
-            |pack: &Pack| !pinned.contains(&pack.id) && !upkeep.damaged.contains(&pack.id);
+        let is_free = |pack: &Pack| {
+            !pinned.contains(&pack.id)
+                && !upkeep.damaged.contains(&pack.id)
+                && !self.content.lineage.is_inherited(pack.id)
+        };
         let packs =
             map.packs().copied().filter(|it| (is_sparse(it) || is_small(it)) && is_free(it));
         let mut packs: Vec<Pack> = packs.collect();

@@ -40,7 +40,7 @@ impl Device {
 
     async fn sweep(&self, garbage: &mut Garbage) -> Result<(), Error> {
         self.find_pinned().await?;
-        let folder = &self.content.folder;
+        let folder = &self.content.lineage.own;
         let listed = self.store.objects.list(&folder.path).await?;
         // While the lock is free, every upload has reached the head, and the map in memory is the head's.
         let upkeep = self.upkeep.lock().await;
@@ -88,7 +88,7 @@ impl Device {
         let (mut pinned, mut read) = (BTreeSet::new(), BTreeSet::new());
         loop {
             for id in &parts() - &read {
-                let part = MapPart::load(&self.content.folder, id, &get).await?;
+                let part = MapPart::load(self.content.lineage.folder(id), id, &get).await?;
                 pinned.extend(part.packs.into_iter().map(|(pack, _)| pack));
                 read.insert(id);
             }

@@ -1,13 +1,19 @@
 //! The management operations that an open device carries out. Each is one replacement of the head.
 //! Once one has started to write, it runs until the origin confirms it or the device is closed.
 
+use std::time::Duration;
+
 use tokio::sync::MutexGuard;
 
 use super::{Device, Upkeep};
-use crate::format::{ChunkMap, Head, Snapshot};
+use crate::format::{ChunkMap, Head, Hold, Snapshot, Writers};
 use crate::{Error, ErrorKind};
 
 const SNAPSHOTS_MAX: usize = 256;
+/// The clones of all snapshots of a device. Its head names each.
+const CLONES_MAX: usize = 1024;
+/// How long a device's first client waits for a look at its head. In an origin outage it is served without one.
+const HEAD_CHECK_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// Keeps clients out until it is dropped.
 pub(crate) struct Exclusive<'a>(&'a Device);
@@ -94,8 +100,69 @@ impl Device {
         let mut head = self.current_head();
         head.snapshot(name)?;
         head.snapshots.retain(|snapshot| snapshot.name != name);
+        let mut extension = self.head.borrow().extension.clone();
+        if let Some(extension) = &mut extension {
+            let holds = extension.holds.extract_if(.., |hold| hold.snapshot == name).collect();
+            self.store.check_no_clones(&self.name, holds).await?;
+        }
         upkeep.pinned = None;
-        self.commit(head).await
+        self.commit_with(head, extension.as_ref()).await
+    }
+
+    /// Keeps a snapshot for a clone that is about to be created.
+    pub(crate) async fn hold(&self, hold: Hold) -> Result<(), Error> {
+        let _upkeep = self.lock().await?;
+        let stored = self.stored_head();
+        stored.head.snapshot(&hold.snapshot)?;
+        let mut extension = stored.extended(self.store.layout_id());
+        extension.holds.retain(|other| *other != hold);
+        if extension.holds.len() >= CLONES_MAX {
+            extension.holds = self.store.holds_of_clones(&self.name, extension.holds).await?;
+        }
+        if extension.holds.len() >= CLONES_MAX {
+            let message = format!("device {} has {CLONES_MAX} clones; delete one first", self.name);
+            return Err(Error::new(ErrorKind::Conflict, message));
+        }
+        extension.holds.push(hold);
+        // Written even if the hold was there, which shows that this node still owns the head.
+        self.commit_with(stored.head, Some(&extension)).await
+    }
+
+    pub(crate) async fn set_writers(&self, writers: Writers) -> Result<(), Error> {
+        if self.head.borrow().writers() == writers {
+            return self.confirm().await;
+        }
+        let _exclusive = self.exclude_clients().await?;
+        let _upkeep = self.lock().await?;
+        let stored = self.stored_head();
+        let mut extension = stored.extended(self.store.layout_id());
+        extension.writers = writers;
+        self.commit_with(stored.head, Some(&extension)).await
+    }
+
+    /// Another layout cannot fence the log, so an idle device would otherwise notice an adoption only at its next
+    /// checkpoint, after it has acknowledged writes. A head that is ahead of the log was adopted and given back.
+    pub(crate) async fn close_if_adopted(&self) {
+        let reading = self.store.head(&self.name);
+        let Ok(Ok(Some(stored))) = self.store.reactor().timeout(HEAD_CHECK_TIME_MAX, reading).await
+        else {
+            return;
+        };
+        let is_adopted = stored.head.is_deleted
+            || stored.head.sequence > self.sequence.get()
+            || self.store.check_layout(&self.name, &stored).is_err();
+        // Whoever has closed the device is in charge of the log.
+        if is_adopted && self.check_open().is_ok() {
+            self.log.close();
+        }
+    }
+
+    /// Names this node's layout in the head.
+    pub(crate) async fn bind(&self) -> Result<(), Error> {
+        let _upkeep = self.lock().await?;
+        let stored = self.stored_head();
+        let extension = stored.extended(self.store.layout_id());
+        self.commit_with(stored.head, Some(&extension)).await
     }
 
     pub(crate) async fn roll_back(&self, name: &str) -> Result<(), Error> {
@@ -105,7 +172,7 @@ impl Device {
         let head = self.current_head();
         let Snapshot { size_bytes, map: parts, .. } = head.snapshot(name)?.clone();
         let get = async |key, range| self.store.get(key, range).await;
-        let map = ChunkMap::load(&self.content.folder, &parts, &[], &get).await?;
+        let map = ChunkMap::load_from(&self.content.lineage, &parts, &[], &get).await?;
         // Covering the log without applying it discards its writes.
         let (sequence, allocated_bytes) = (self.sequence.get(), map.allocated_bytes());
         let changes = Vec::new();

@@ -41,7 +41,7 @@ impl Device {
     async fn upload_pack(&self, chunks: &[u32], on_damage: OnDamage) -> Result<Vec<Change>, Error> {
         let _permit = self.store.shared.uploads.acquire().await;
         let (id, mut changes) = (self.new_id(), Vec::new());
-        let mut pack = PackBuilder::new(self.content.folder.incarnation, id, chunks.len());
+        let mut pack = PackBuilder::new(self.content.lineage.own.incarnation, id, chunks.len());
         let merges = stream::iter(chunks).map(|chunk| self.merge(*chunk));
         let mut merges = pin!(merges.buffered(MERGES_IN_FLIGHT_MAX));
         while let Some((chunk, content, lost_pages)) = merges.try_next().await? {
@@ -54,7 +54,7 @@ impl Device {
         }
         let (bytes, chunks) = pack.finish();
         if !chunks.is_empty() {
-            let key = self.content.folder.pack_key(id);
+            let key = self.content.lineage.pack_key(id);
             let etag = self.upload(&key, &bytes).await?;
             self.store.write_allocate(&key, etag, bytes).await;
             // Waits for the cache to take the pack, and finds its version while the origin is known to respond.
@@ -82,7 +82,7 @@ impl Device {
         };
         let lost_pages = damaged.iter().filter(is_lost).fold(0, |bits, page| bits | 1 << page);
         if lost_pages != 0 {
-            let pack = self.content.folder.pack_key(old.pack);
+            let pack = self.content.lineage.pack_key(old.pack);
             tracing::error!(
                 device = self.name,
                 offset = start,

@@ -10,8 +10,12 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
 use super::{Claim, Devices, Entry};
+use crate::clones::Source;
 use crate::device::confirm;
-use crate::format::{Folder, Head, check_name, check_size, split_export};
+use crate::format::{
+    Extension, Folder, Head, Hold, SECTOR_BYTES, Writers, check_name, check_size, split_export,
+};
+use crate::store::StoredHead;
 use crate::{Error, ErrorKind};
 
 /// How much longer than the owner itself a node waits for a forwarded operation.
@@ -20,12 +24,37 @@ const FORWARD_TIME_MAX: Duration = Duration::from_secs(5);
 /// See the module. It travels between nodes, so variants are only added at the end.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Operation {
-    Create(u64, Durability),
+    /// Only release 28b3ed13 sends this one.
+    CreateEmpty(u64, Durability),
     Grow(u64),
     Delete,
     Snapshot(String),
     DeleteSnapshot(String),
     Rollback(String),
+    Create(Creation),
+    Hold(Hold),
+    SetWriters(Writers),
+    Bind,
+}
+
+/// A device to create.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Creation {
+    /// A clone gets that of its source instead.
+    pub(crate) size_bytes: u64,
+    pub(crate) durability: Durability,
+    pub(crate) writers: Writers,
+    pub(crate) source: Option<Source>,
+}
+
+impl Creation {
+    pub(crate) fn empty(size_bytes: u64, durability: Durability, writers: Writers) -> Creation {
+        Creation { size_bytes, durability, writers, source: None }
+    }
+
+    pub(crate) fn clone_of(source: Source, durability: Durability, writers: Writers) -> Creation {
+        Creation { size_bytes: SECTOR_BYTES, durability, writers, source: Some(source) }
+    }
 }
 
 impl Devices {
@@ -36,18 +65,19 @@ impl Devices {
     ) -> Result<(), Error> {
         check_name(name)?;
         match &operation {
-            Operation::Create(size_bytes, durability) => {
+            Operation::Create(Creation { size_bytes, durability, .. }) => {
                 check_size(*size_bytes)?;
                 // Checked first, since creating the log would change the durability of an existing one.
                 if self.store.head(name).await?.is_some_and(|it| !it.head.is_deleted) {
-                    return Err(exists(name));
+                    return Err(Error::exists(name));
                 }
                 self.store.create_log(name, *durability).await?;
             }
             Operation::Grow(size_bytes) => check_size(*size_bytes)?,
             Operation::Snapshot(snapshot) => check_name(snapshot)?,
-            Operation::Delete | Operation::DeleteSnapshot(_) | Operation::Rollback(_) => {}
+            _ => {}
         }
+        self.ensure_log(name).await?;
         self.check_snapshot_clients(name, &operation).await?;
         let claim = self.claim(name);
         match self.acquire(name, &claim.entry).await {
@@ -64,7 +94,9 @@ impl Devices {
         let patience = Patience { for_writer: FORWARD_TIME_MAX, for_reply, is_repeatable: false };
         let reply = local.call(stream, wire::encode(&(name, operation)), patience).await;
         let result: Option<Result<(), Error>> = reply.ok().and_then(|reply| wire::decode(&reply));
-        result.unwrap_or_else(|| Err(unfinished(name, "its owner does not respond")))
+        result.unwrap_or_else(|| {
+            Err(unfinished(name, "its owner does not respond, or runs a release without it"))
+        })
     }
 
     /// Runs an operation in a task of its own, which goes on if it takes too long.
@@ -87,7 +119,14 @@ impl Devices {
         self.check_snapshot_clients(name, &operation).await?;
         let device = self.load(name, entry);
         match operation {
-            Operation::Create(size, durability) => self.create(name, entry, size, durability).await,
+            Operation::CreateEmpty(size_bytes, durability) => {
+                let creation = Creation::empty(size_bytes, durability, Writers::default());
+                self.create(name, entry, creation).await
+            }
+            Operation::Create(creation) => self.create(name, entry, creation).await,
+            Operation::Hold(hold) => device.await?.hold(hold).await,
+            Operation::SetWriters(writers) => device.await?.set_writers(writers).await,
+            Operation::Bind => device.await?.bind().await,
             Operation::Delete => self.delete(name, entry).await,
             Operation::Grow(size_bytes) => device.await?.grow(size_bytes).await,
             Operation::Snapshot(snapshot) => device.await?.snapshot(snapshot).await,
@@ -112,13 +151,8 @@ impl Devices {
         self.store.wait_for_disconnect(name, is_free).await
     }
 
-    async fn create(
-        &self,
-        name: &str,
-        entry: &Entry,
-        size_bytes: u64,
-        durability: Durability,
-    ) -> Result<(), Error> {
+    async fn create(&self, name: &str, entry: &Entry, creation: Creation) -> Result<(), Error> {
+        let Creation { size_bytes, durability, writers, source } = creation;
         let _lock = entry.lock.lock().await;
         let log = entry.open_log().ok_or_else(|| Error::fenced(name))?;
         let old = self.store.head(name).await?;
@@ -126,12 +160,25 @@ impl Devices {
         // A concurrent attempt may have given the log another durability.
         if let Some(winner) = old.as_ref().filter(|old| !old.head.is_deleted) {
             self.store.create_log(name, winner.head.durability()).await?;
-            return Err(exists(name));
+            return Err(Error::exists(name));
         }
         self.store.create_log(name, durability).await?;
         let epoch = old.as_ref().map_or(0, |old| old.head.epoch);
-        let head = Head { epoch, ..Head::new(self.store.local.random(), size_bytes, durability) };
-        self.store.swap_head(name, old.as_ref(), &head).await?.map(drop).ok_or_else(|| exists(name))
+        let mut head =
+            Head { epoch, ..Head::new(self.store.local.random(), size_bytes, durability) };
+        let mut extension = Extension::new(self.store.layout_id(), writers);
+        if let Some(source) = &source {
+            self.store.inherit((name, old.as_ref()), source, (&mut head, &mut extension)).await?;
+        }
+        let created = self.store.swap_head(name, old.as_ref(), &head, Some(&extension)).await?;
+        created.map(drop).ok_or_else(|| Error::interrupted(name))
+    }
+
+    /// Fails for a device of another layout, and for one with clones.
+    async fn check_deletable(&self, name: &str, stored: &StoredHead) -> Result<(), Error> {
+        self.store.check_layout(name, stored)?;
+        let Some(extension) = &stored.extension else { return Ok(()) };
+        self.store.check_no_clones(name, extension.holds.clone()).await
     }
 
     /// Needs no map, so it works on a damaged device too. Repeating it finishes a deletion that was interrupted.
@@ -144,7 +191,9 @@ impl Devices {
             None => None,
         };
         // If this fails, the device is still open and unchanged.
-        self.store.head(name).await?;
+        if let Some(stored) = self.store.head(name).await? {
+            self.check_deletable(name, &stored).await?;
+        }
         confirm(&self.store, name, &log).await?;
         if let Some(device) = &device {
             device.stop().await;
@@ -159,10 +208,12 @@ impl Devices {
         let mut last_epoch = None;
         while let Some(old) = self.store.head(name).await? {
             confirm(&self.store, name, log).await?;
+            // A hold may have been added since the first check.
+            self.check_deletable(name, &old).await?;
             let Head { incarnation, size_bytes, epoch, .. } = old.head;
             let empty = Head::new(incarnation, size_bytes, Durability::Local);
             let tombstone = Head { is_deleted: true, epoch, ..empty };
-            if self.store.swap_head(name, Some(&old), &tombstone).await?.is_some() {
+            if self.store.swap_head(name, Some(&old), &tombstone, None).await?.is_some() {
                 last_epoch = Some(epoch);
                 break;
             }
@@ -176,11 +227,6 @@ impl Devices {
         let deleted = self.store.local.delete_log(log.name()).await;
         deleted.map_err(|error| Error::of_log(name, error))
     }
-}
-
-fn exists(name: &str) -> Error {
-    let message = format!("device {name} exists; choose another name, or delete it first");
-    Error::new(ErrorKind::Conflict, message)
 }
 
 fn unfinished(name: &str, cause: &str) -> Error {

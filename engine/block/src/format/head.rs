@@ -5,10 +5,15 @@ use bytes::Bytes;
 use nilas_durable::Durability;
 use serde::{Deserialize, Serialize};
 
-use super::{ChunkMap, ObjectId, PACK_CHUNKS_MAX, check_size, corrupt, seal, unseal};
+use super::{
+    ChunkMap, Extension, ObjectId, PACK_CHUNKS_MAX, check_size, corrupt, decode_fields, open_frame,
+    seal, seal_as, unknown_version,
+};
 use crate::{Error, ErrorKind};
 
 const MAGIC: &[u8; 8] = b"NILASBHD";
+/// The version of a head that is followed by an [`Extension`].
+const EXTENDED_VERSION: u8 = 2;
 
 /// See the module. The order of the fields is part of the format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -83,14 +88,37 @@ impl Head {
         }
     }
 
-    /// The object's content.
+    /// The object's content in version 1.
     pub fn encode(&self) -> Bytes {
         seal(MAGIC, self)
     }
 
-    /// Reads the object at `key`.
+    /// The object's content in the oldest version that can hold it.
+    pub(crate) fn encode_with(&self, extension: Option<&Extension>) -> Bytes {
+        match extension {
+            Some(extension) => seal_as(MAGIC, EXTENDED_VERSION, &(self, extension)),
+            None => self.encode(),
+        }
+    }
+
+    /// Reads the fields that all versions of the object at `key` have. [`super::Image`] also follows a clone to its source.
     pub fn decode(key: &str, bytes: &[u8]) -> Result<Head, Error> {
-        let head: Head = unseal(MAGIC, key, bytes)?;
+        Head::decode_extended(key, bytes).map(|(head, _)| head)
+    }
+
+    pub(crate) fn decode_extended(
+        key: &str,
+        bytes: &[u8],
+    ) -> Result<(Head, Option<Extension>), Error> {
+        let (head, extension): (Head, Option<Extension>) = match open_frame(MAGIC, key, bytes)? {
+            (1, fields) => (decode_fields(fields).ok_or_else(|| corrupt(key))?, None),
+            (EXTENDED_VERSION, fields) => {
+                let unknown = || unknown_version(key, EXTENDED_VERSION);
+                let (head, extension) = decode_fields(fields).ok_or_else(unknown)?;
+                (head, Some(extension))
+            }
+            (version, _) => return Err(unknown_version(key, version)),
+        };
         let is_valid = |change: &Change| match change {
             Change::Pack(_, chunks) => (1..=PACK_CHUNKS_MAX).contains(&chunks.len()),
             Change::Trim(start, end) => start < end,
@@ -98,8 +126,9 @@ impl Head {
         let mut sizes = head.snapshots.iter().map(|it| it.size_bytes).chain([head.size_bytes]);
         let is_valid = head.changes.iter().all(is_valid)
             && sizes.all(|size| check_size(size).is_ok())
-            && head.epoch < u32::MAX;
-        is_valid.then_some(head).ok_or_else(|| corrupt(key))
+            && head.epoch < u32::MAX
+            && extension.as_ref().is_none_or(|extension| extension.is_valid(&head));
+        is_valid.then_some((head, extension)).ok_or_else(|| corrupt(key))
     }
 
     /// Applies changes to the map of this head, and lists them. Trims that free nothing are left out, and so are packs

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use nilas_base::ByteRange;
 
 use super::{
-    ChunkMap, Folder, Head, PACK_CHUNKS_MAX, Run, check_name, corrupt, head_key, missing,
+    ChunkMap, Head, Lineage, PACK_CHUNKS_MAX, Run, check_name, corrupt, head_key, missing,
     split_export,
 };
 use crate::Error;
@@ -13,7 +13,7 @@ use crate::Error;
 /// See the module.
 #[derive(Debug)]
 pub struct Image {
-    folder: Folder,
+    lineage: Lineage,
     size_bytes: u64,
     map: ChunkMap,
 }
@@ -29,15 +29,18 @@ impl Image {
         let (name, snapshot) = split_export(export);
         check_name(name)?;
         let key = head_key(prefix, name);
-        let head = get(key.clone(), None).await?.map(|it| Head::decode(&key, &it)).transpose()?;
-        let head = head.filter(|head| !head.is_deleted).ok_or_else(|| Error::no_device(name))?;
+        let stored = get(key.clone(), None).await?.ok_or_else(|| Error::no_device(name))?;
+        let (head, extension) = Head::decode_extended(&key, &stored)?;
+        if head.is_deleted {
+            return Err(Error::no_device(name));
+        }
         let (size_bytes, parts, changes) = match snapshot {
             None => (head.size_bytes, &head.map, &head.changes[..]),
             Some(name) => head.snapshot(name).map(|it| (it.size_bytes, &it.map, &[][..]))?,
         };
-        let folder = Folder::new(prefix, name, head.incarnation);
-        let map = ChunkMap::load(&folder, parts, changes, &get).await?;
-        Ok(Image { folder, size_bytes, map })
+        let lineage = Lineage::new(prefix, name, &head, extension.as_ref());
+        let map = ChunkMap::load_from(&lineage, parts, changes, &get).await?;
+        Ok(Image { lineage, size_bytes, map })
     }
 
     /// The size in bytes.
@@ -56,11 +59,11 @@ impl Image {
         run: &Run,
         get: impl AsyncFn(String, Option<ByteRange>) -> Result<Option<Bytes>, Error>,
     ) -> Result<Bytes, Error> {
-        let key = self.folder.pack_key(run.pack);
+        let key = self.lineage.pack_key(run.pack);
         let stored = get(key.clone(), Some(run.stored_range())).await?;
         let stored = stored.ok_or_else(|| missing(&key))?;
         let mut content = vec![0; run.length as usize];
-        let damaged = run.unpack(self.folder.incarnation, &stored, &mut content);
+        let damaged = run.unpack(self.lineage.folder(run.pack).incarnation, &stored, &mut content);
         if damaged.is_empty() { Ok(content.into()) } else { Err(corrupt(&key)) }
     }
 }

@@ -8,7 +8,8 @@ use nilas_base::ByteRange;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    CHUNK_BYTES, Change, Folder, ObjectId, PACK_CHUNKS_MAX, Run, corrupt, missing, seal, unseal,
+    CHUNK_BYTES, Change, Folder, Lineage, ObjectId, PACK_CHUNKS_MAX, Run, corrupt, missing, seal,
+    unseal,
 };
 use crate::Error;
 
@@ -88,9 +89,19 @@ impl ChunkMap {
         changes: &[Change],
         get: &impl AsyncFn(String, Option<ByteRange>) -> Result<Option<Bytes>, Error>,
     ) -> Result<ChunkMap, Error> {
+        ChunkMap::load_from(&Lineage::alone(folder.clone()), parts, changes, get).await
+    }
+
+    /// The same for a device that may be a clone.
+    pub(crate) async fn load_from(
+        lineage: &Lineage,
+        parts: &[ObjectId],
+        changes: &[Change],
+        get: &impl AsyncFn(String, Option<ByteRange>) -> Result<Option<Bytes>, Error>,
+    ) -> Result<ChunkMap, Error> {
         let mut map = ChunkMap::default();
         for id in parts {
-            let part = MapPart::load(folder, *id, get).await?;
+            let part = MapPart::load(lineage.folder(*id), *id, get).await?;
             for (chunk, pack, slot) in part.entries {
                 map.insert(chunk, part.packs[pack as usize], slot);
             }

@@ -285,3 +285,30 @@ fn no_input_makes_a_decoder_panic() {
         fuzz::run(&input);
     }
 }
+
+#[test]
+fn version_two_is_written_as_documented_and_finds_the_objects_of_a_clone() {
+    let ancestor = |device: &str, incarnation, epoch| Ancestor {
+        device: device.to_owned(),
+        snapshot: "s".to_owned(),
+        incarnation,
+        epoch,
+    };
+    let extension = Extension {
+        ancestors: vec![ancestor("a", 5, 2), ancestor("b", 6, 3)],
+        holds: vec![Hold { snapshot: "t".to_owned(), clone: "d".to_owned() }],
+        ..Extension::new(9, Writers::Many)
+    };
+    let head = Head { epoch: 4, ..Head::new(7, 512, Durability::Local) };
+    let (old, bytes) = (head.encode(), head.encode_with(Some(&extension)));
+    let added = b"\x09\x01\x02\x01a\x01s\x05\x02\x01b\x01s\x06\x03\x01\x01t\x01d";
+    let expected = [&b"NILASBHD\x02"[..], &old[9..old.len() - 4], added].concat();
+    assert_eq!(bytes, [&expected[..], &checksum(&expected).to_le_bytes()].concat());
+    assert_eq!(Head::decode_extended("head", &bytes), Ok((head.clone(), Some(extension.clone()))));
+    let lineage = Lineage::new("", "c", &head, Some(&extension));
+    let holders = [1, 2, 3, 4].map(|epoch| lineage.folder(ObjectId::first(epoch)).incarnation);
+    assert_eq!(holders, [5, 5, 6, 7]);
+    for length in 0..expected.len() - 9 {
+        fuzz::run(&expected[9..][..=length]);
+    }
+}

@@ -3,6 +3,7 @@
 use nilas_net::nbd::{Export, GREETING, Negotiation, Refusal, Step, Terms};
 
 use super::Server;
+use super::client::Client;
 use super::session::Session;
 use super::wire::{Closed, Reader, Writer};
 use crate::{Blocks, DeviceInfo, Error, ErrorKind, split_export};
@@ -19,22 +20,27 @@ pub(super) async fn run(
     loop {
         let (mut output, mut opened) = (Vec::new(), None);
         let mut step = reader.parse(|input| negotiation.step(input, &mut output))?;
+        let client = || Client::of(wire, server.requires_grants);
         let result = match &step {
             Step::List => blocks.list().await.map(|all| {
-                let names: Vec<_> = all.devices.iter().flat_map(export_names).collect();
+                let (client, names) = (client(), all.devices.iter().flat_map(export_names));
+                let names: Vec<_> = names.filter(|name| client.may_use(name)).collect();
                 negotiation.list(names.iter().map(String::as_str), &mut output);
             }),
-            Step::Describe(name) => describe(blocks, name).await.map(|export| {
+            Step::Describe(name) => describe(blocks, name, &client()).await.map(|export| {
                 negotiation.accept(export, &mut output);
             }),
-            Step::Open(name) => Session::open(blocks, name).await.map(|(export, session)| {
-                opened = Some((negotiation.accept(export, &mut output), session));
-            }),
+            Step::Open(name) => {
+                Session::open(blocks, name, client()).await.map(|(export, session)| {
+                    opened = Some((negotiation.accept(export, &mut output), session));
+                })
+            }
             Step::Receive | Step::Continue | Step::StartTls | Step::Abort => Ok(()),
         };
         if let Err(error) = result {
             let refusal = match error.kind {
                 ErrorKind::NotFound | ErrorKind::Invalid => Refusal::Unknown,
+                _ if server.is_stopping() => return Err(Closed::Quietly),
                 _ => {
                     // Not every client shows the message.
                     server.warn(wire, &error.message);
@@ -60,7 +66,8 @@ fn export_names(device: &DeviceInfo) -> impl Iterator<Item = String> {
     std::iter::once(device.name.clone()).chain(snapshots)
 }
 
-async fn describe(blocks: &Blocks, name: &str) -> Result<Export, Error> {
+async fn describe(blocks: &Blocks, name: &str, client: &Client) -> Result<Export, Error> {
+    client.check(name)?;
     let (device, snapshot) = split_export(name);
     match blocks.describe(device).await?.export_size(snapshot) {
         Some(size_bytes) => Ok(Export { size_bytes, is_read_only: snapshot.is_some() }),

@@ -7,7 +7,9 @@ use nilas_net::nbd::{Command, Errno, Export, Extent, Failure, Request};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::oneshot;
 
+use super::client::Client;
 use super::memory::{EXTENTS_MAX, Reservation};
+use crate::device::Writer;
 use crate::{Blocks, Error, ErrorKind, Handle};
 
 /// A request on its way to the device, or back.
@@ -30,6 +32,8 @@ pub(super) enum Reply {
 
 /// The connection's end of the task.
 pub(super) struct Session {
+    pub(super) export: String,
+    pub(super) writer: Writer,
     /// Once this is dropped, the task completes what it has, and ends.
     pub(super) requests: UnboundedSender<Submitted>,
     /// Once this is dropped, the task ends at once.
@@ -40,24 +44,29 @@ pub(super) struct Session {
 
 impl Session {
     /// Opens a device or a snapshot.
-    pub(super) async fn open(blocks: &Blocks, name: &str) -> Result<(Export, Session), Error> {
+    pub(super) async fn open(
+        blocks: &Blocks,
+        name: &str,
+        client: Client,
+    ) -> Result<(Export, Session), Error> {
+        client.check(name)?;
         let ((requests, submitted), (completed, replies)) =
             (unbounded_channel(), unbounded_channel());
         let ((report, opened), (is_open, closed)) = (oneshot::channel(), oneshot::channel::<()>());
         let owned_name = name.to_owned();
         drop(blocks.run_at_home(name, move |devices| async move {
-            match devices.open(&owned_name).await {
+            match devices.open_for(&owned_name, &client.description).await {
                 Ok(handle) => {
                     let (size_bytes, is_read_only) = (handle.size(), handle.is_read_only());
-                    let _ = report.send(Ok(Export { size_bytes, is_read_only }));
+                    let _ = report.send(Ok((Export { size_bytes, is_read_only }, handle.writer)));
                     serve(&handle, submitted, completed).await;
                 }
                 Err(error) => drop(report.send(Err(error))),
             }
             drop(is_open);
         }));
-        let stopping = |_| Error::new(ErrorKind::Unavailable, "the node is stopping".to_owned());
-        Ok((opened.await.map_err(stopping)??, Session { requests, replies, closed }))
+        let (export, writer) = opened.await.map_err(|_| Error::stopping())??;
+        Ok((export, Session { export: name.to_owned(), writer, requests, replies, closed }))
     }
 }
 
@@ -111,11 +120,19 @@ async fn execute(handle: &Handle, request: &Request, payload: Bytes) -> Result<R
     }
     if request.needs_flush() {
         handle.flush().await?;
+    } else {
+        // QEMU and Linux reconnect after a crash without repeating the writes that were acknowledged. Their next flush
+        // would succeed, and hide the loss of one.
+        handle.make_durable().await?;
     }
     Ok(Reply::Data(Bytes::new()))
 }
 
 fn failure(error: Error) -> Failure {
-    let errno = if error.kind == ErrorKind::Invalid { Errno::Invalid } else { Errno::Io };
+    let errno = match error.kind {
+        ErrorKind::Invalid => Errno::Invalid,
+        ErrorKind::Conflict => Errno::NotPermitted,
+        _ => Errno::Io,
+    };
     Failure { errno, message: error.message }
 }

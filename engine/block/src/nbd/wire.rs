@@ -7,8 +7,8 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use nilas_cache::s3::tls::CurrentAcceptor;
 use nilas_net::nbd::Violation;
-use nilas_net::tls::{self, Session};
-use nilas_shards::{Buffer, Parts, Reactor, Socket};
+use nilas_net::tls::{self, PeerCertificate, Session};
+use nilas_shards::{Buffer, Parts, Peer, Reactor, Socket};
 
 /// What a connection holds besides its requests: the buffers below, and the state of TLS.
 pub(super) const BUFFER_BYTES_MAX: usize = 512 << 10;
@@ -51,24 +51,40 @@ impl From<Violation> for Closed {
 pub(super) struct Wire {
     socket: Socket,
     /// Recorded at once, because a reset connection no longer has one.
-    peer: String,
+    pub(super) peer: Option<Peer>,
     /// Present if TLS is required.
     acceptor: Option<RefCell<CurrentAcceptor>>,
+    /// The setting with the clients' CAs, for messages.
+    bundle: &'static str,
     session: OnceCell<RefCell<Session>>,
 }
 
 impl Wire {
-    pub(super) fn new(socket: Socket, acceptor: Option<CurrentAcceptor>) -> Wire {
-        let peer = socket.peer().map(|peer| peer.to_string()).unwrap_or_default();
-        Wire { socket, peer, acceptor: acceptor.map(RefCell::new), session: OnceCell::new() }
+    pub(super) fn new(
+        socket: Socket,
+        acceptor: Option<CurrentAcceptor>,
+        bundle: &'static str,
+    ) -> Wire {
+        let (peer, acceptor) = (socket.peer().ok(), acceptor.map(RefCell::new));
+        Wire { socket, peer, acceptor, bundle, session: OnceCell::new() }
     }
 
     pub(super) fn reactor(&self) -> &Reactor {
         self.socket.reactor()
     }
 
-    pub(super) fn peer(&self) -> &str {
-        &self.peer
+    pub(super) fn peer(&self) -> String {
+        self.peer.map(|peer| peer.to_string()).unwrap_or_default()
+    }
+
+    pub(super) fn certificate(&self) -> Option<PeerCertificate> {
+        self.session.get()?.borrow().peer_certificate()
+    }
+
+    /// Whether the client has reset the connection, as it does when a reply reaches a socket that it has closed. What it
+    /// had sent can still be received.
+    pub(super) fn is_reset(&self) -> bool {
+        self.socket.peer().is_err()
     }
 
     pub(super) fn requires_tls(&self) -> bool {
@@ -150,7 +166,7 @@ impl Reader<'_> {
         let buffer = self.buffer.insert(self.wire.receive(buffer).await?);
         let decrypted = self.wire.decrypt(buffer.filled(), &mut self.received);
         buffer.clear();
-        decrypted.map_err(|error| Closed::Because(tls::explain(&error, "tls.client_ca_bundle")))
+        decrypted.map_err(|error| Closed::Because(tls::explain(&error, self.wire.bundle)))
     }
 
     /// The next `length` bytes.

@@ -31,6 +31,8 @@ fn settings_that_cannot_work_are_refused_with_the_remedy() {
         (&["--block.listen=127.0.0.1:0"][..], "set block.location"),
         (&["--block.location=s3://lake"], "s3://BUCKET/PREFIX"),
         (&["--block.location=s3://lake/a/../b"], "s3://BUCKET/PREFIX"),
+        (&[LOCATION, "--block.client_ca_bundle=b"], "set tls.certificate"),
+        (&[LOCATION, "--block.client_crl=r"], "set block.client_ca_bundle"),
         (&[LOCATION, "--block.listen=127.0.0.1:9000"], "share a port"),
         (&[LOCATION, "--block.unix_socket=s", "--server.unix_socket=s"], "a path of its own"),
     ] {
@@ -53,4 +55,7 @@ fn a_listener_beyond_loopback_needs_client_certificates() {
         assert!(error.contains("NBD has no authentication"), "{error}");
     }
     assert!(load(&[&open[..], &tls, &bundle].concat()).is_ok());
+    let own = load(&[&open[..], &tls, &["--block.client_ca_bundle=b"]].concat()).unwrap();
+    assert!(own.block_tls().unwrap().client_ca_bundle.is_some());
+    assert_eq!(own.server.tls.unwrap().client_ca_bundle, None);
 }

@@ -11,6 +11,10 @@ pub(super) fn read(reader: &Reader<'_>) -> Option<BlockConfig> {
         reader.path("block", "unix_socket").map(|path| UnixSocketConfig { path, mode: 0o660 });
     let dirty_bytes = reader.size("block", "dirty_bytes");
     let delete_delay = reader.duration("block", "delete_delay");
+    // `Config::block_tls` has these.
+    for name in ["client_ca_bundle", "client_crl"] {
+        reader.path("block", name);
+    }
     let location = reader.optional_text("block", "location")?;
     let (bucket, prefix) = parse_location(&location).expect("checked by `validate`");
     let (bucket, prefix) = (bucket.to_owned(), format!("{prefix}/"));

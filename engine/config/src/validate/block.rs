@@ -15,6 +15,8 @@ pub(crate) fn check(settings: &Settings, groups: &[BucketGroup]) -> Vec<ConfigEr
         rules.incomplete_block(),
         rules.block_location(groups),
         rules.block_exposure(),
+        rules.block_key_needs("client_ca_bundle", ("tls", "certificate")),
+        rules.block_key_needs("client_crl", ("block", "client_ca_bundle")),
         rules.shared_port("block"),
         rules.block_socket(),
     ];
@@ -63,17 +65,29 @@ impl Rules<'_> {
             return None;
         };
         let client_auth = &self.settings.named("tls", "client_auth")?.value;
-        let is_authenticated = self.is_set("tls", "client_ca_bundle")
-            && *client_auth == Value::Text("required".to_owned());
+        let is_authenticated = self.is_set("block", "client_ca_bundle")
+            || (self.is_set("tls", "client_ca_bundle")
+                && *client_auth == Value::Text("required".to_owned()));
         (!listen.ip().is_loopback() && !is_authenticated).then(|| ConfigError::Conflict {
             problem: format!(
                 "{} is not a loopback address, and NBD has no authentication without client \
                  certificates",
                 self.said("block", "listen")
             ),
-            cure: "set tls.certificate, tls.private_key, tls.client_ca_bundle and tls.client_auth \
-                   = \"required\", or listen on 127.0.0.1"
+            cure: "set tls.certificate, tls.private_key and block.client_ca_bundle, or listen on \
+                   127.0.0.1"
                 .to_owned(),
+        })
+    }
+
+    fn block_key_needs(&self, name: &str, (section, needed): (&str, &str)) -> Option<ConfigError> {
+        let is_idle = self.is_set("block", name) && !self.is_set(section, needed);
+        is_idle.then(|| ConfigError::Conflict {
+            problem: format!(
+                "{} is set, but there is no {section}.{needed}",
+                self.said("block", name)
+            ),
+            cure: format!("set {section}.{needed}, or remove block.{name}"),
         })
     }
 

@@ -35,9 +35,9 @@ impl Operation {
         Operation::new(Command::Flush, 0, 0)
     }
 
-    /// Whether its success makes earlier writes durable. The log is in order, so a FUA write does too.
+    /// Whether its success makes it and all earlier writes durable. Every write does that, with FUA or without.
     pub fn is_flush(&self) -> bool {
-        self.request.command == Command::Flush || self.request.flags & client::FLAG_FUA != 0
+        self.request.command == Command::Flush || self.request.is_write()
     }
 }
 
@@ -64,11 +64,16 @@ impl Nbd {
         Ok(Nbd { process, connection })
     }
 
+    /// Sends a request without waiting for its reply.
+    pub async fn send(&self, operation: &Operation) -> Result<(), String> {
+        let bytes = [&client::encode(&operation.request)[..], &operation.payload].concat();
+        self.connection.send(bytes.into()).await.map_err(|error| error.to_string())
+    }
+
     /// The data of a read, or nothing for another request.
     pub async fn execute(&mut self, operation: &Operation) -> Result<Vec<u8>, String> {
-        let Operation { request, payload } = operation;
-        let bytes = [&client::encode(request)[..], payload].concat();
-        self.connection.send(bytes.into()).await.map_err(|error| error.to_string())?;
+        self.send(operation).await?;
+        let request = &operation.request;
         let length = if request.command == Command::Read { request.length as usize } else { 0 };
         let parse = |input: &[u8]| {
             let (header, data) = input.split_first_chunk()?;

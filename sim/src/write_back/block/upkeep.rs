@@ -7,7 +7,6 @@ use bytes::Bytes;
 use nilas_base::ByteRange;
 use nilas_block::format::Image;
 use nilas_block::{Blocks, Error, ErrorKind};
-use nilas_ec::Durability;
 use nilas_net::nbd::Command;
 
 use super::PREFIX;
@@ -20,7 +19,7 @@ const SNAPSHOTS_MAX: usize = 3;
 
 impl User {
     /// Repeats a command on any node until it succeeds.
-    async fn command(
+    pub async fn command(
         &mut self,
         what: &str,
         call: impl AsyncFn(&Blocks, &str) -> Result<(), Error>,
@@ -44,10 +43,11 @@ impl User {
         }
     }
 
-    pub async fn create(&mut self, durability: Durability) {
-        let size = self.disk.content.len() as u64;
+    pub async fn create(&mut self) {
+        let (size, durability, writers) =
+            (self.disk.content.len() as u64, self.durability, self.writers);
         self.command("create", async |blocks, name| {
-            blocks.create(name, size, durability).await.map(drop)
+            blocks.create_with(name, size, durability, writers).await
         })
         .await;
     }
@@ -81,7 +81,7 @@ impl User {
         self.count(|it| it.snapshots += 1);
     }
 
-    fn draw_snapshot(&mut self) -> Option<String> {
+    pub fn draw_snapshot(&mut self) -> Option<String> {
         let number = self.rng.below(self.snapshots.len().max(1) as u64);
         self.snapshots.keys().nth(number as usize).cloned()
     }
@@ -110,6 +110,9 @@ impl User {
     }
 
     async fn delete(&mut self, snapshot: String) {
+        if self.clone.as_ref().is_some_and(|clone| clone.snapshot == snapshot) {
+            self.delete_clone().await;
+        }
         self.snapshots.remove(&snapshot);
         let deleting = async |blocks: &Blocks, name: &str| {
             unless_gone(blocks.delete_snapshot(name, &snapshot).await)
@@ -148,7 +151,7 @@ impl User {
     }
 
     /// What a reader without Nilas finds at this moment. A missing or damaged object is a violation.
-    async fn read_bucket(&self, export: &str) -> Option<Vec<u8>> {
+    pub async fn read_bucket(&self, export: &str) -> Option<Vec<u8>> {
         let get = async |key: String, range: Option<ByteRange>| {
             let bucket = self.model.bucket.borrow();
             let part = |bytes: &Bytes| match range {
@@ -205,6 +208,7 @@ impl User {
             self.violation("the device has changed in the bucket without a write");
         }
         self.connections.clear();
+        self.delete_clone().await;
         self.command("delete", async |blocks, name| unless_gone(blocks.delete(name).await)).await;
         if let Some(key) = self.objects().first() {
             self.violation(&format!("{key} is left after the deletion"));
@@ -213,6 +217,6 @@ impl User {
 }
 
 /// An earlier try may have succeeded.
-fn unless_gone<T>(result: Result<T, Error>) -> Result<(), Error> {
+pub fn unless_gone<T>(result: Result<T, Error>) -> Result<(), Error> {
     result.map(drop).or_else(|error| (error.kind == ErrorKind::NotFound).then_some(()).ok_or(error))
 }

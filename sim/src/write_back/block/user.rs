@@ -1,6 +1,6 @@
 //! The user of one device. It sends one request at a time over one or two connections to a node, and starts again on any
-//! node after a failure. It leaves a silent node only once another has taken the device over, so no request of an
-//! abandoned connection can take effect later. `upkeep` has its snapshots and the final audit.
+//! node after a failure. It leaves a silent node only once another has taken the device over, or to test that
+//! a stale connection cannot write. `upkeep` has its snapshots and the final audit.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -9,9 +9,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use nilas_base::Rng;
+use nilas_block::Writers;
 use nilas_ec::Durability;
 use nilas_net::nbd::{Command, client};
 
+use super::clone::Cloned;
 use super::connection::{Nbd, Operation};
 use super::disk::{Change, Disk, difference};
 use super::{Coverage, Phase};
@@ -33,11 +35,14 @@ pub struct User {
     pub model: Rc<Model>,
     coverage: Rc<Cell<Coverage>>,
     pub name: String,
+    pub writers: Writers,
+    pub durability: Durability,
     pub rng: Rng,
     pub disk: Disk,
     /// By name.
     pub snapshots: BTreeMap<String, Vec<u8>>,
     pub snapshots_taken: u64,
+    pub clone: Option<Cloned>,
     /// All to one node.
     pub connections: Vec<Nbd>,
 }
@@ -54,10 +59,13 @@ impl User {
             model: Rc::clone(model),
             coverage: Rc::clone(coverage),
             name: format!("disk-{number}"),
+            writers: if rng.chance(1, 2) { Writers::One } else { Writers::Many },
+            durability: Durability::Local,
             rng,
             disk: Disk::new(vec![0; size as usize]),
             snapshots: BTreeMap::new(),
             snapshots_taken: 0,
+            clone: None,
             connections: Vec::new(),
         }
     }
@@ -69,7 +77,8 @@ impl User {
         phase: Rc<Cell<Phase>>,
     ) {
         let scene = Rc::clone(&self.model.scene);
-        self.create(durability).await;
+        self.durability = durability;
+        self.create().await;
         created.update(|count| count + 1);
         let pause_us_max = (8 * scene.scenario.duration / OPERATIONS).as_micros() as u64;
         loop {
@@ -118,7 +127,7 @@ impl User {
         if self.connections.is_empty() {
             return self.reconnect().await;
         }
-        match self.rng.below(40) {
+        match self.rng.below(42) {
             0..15 => self.change(Command::Write).await,
             15..17 => self.change(Command::Trim).await,
             17 => self.change(Command::WriteZeroes).await,
@@ -129,13 +138,15 @@ impl User {
             34 => self.delete_snapshot().await,
             35 | 36 => self.check_snapshots().await,
             37 => self.connections.clear(),
-            38 => self.add_connection().await,
+            38 if self.writers == Writers::Many => self.add_connection().await,
+            38 => self.replace_connection().await,
+            39 | 40 => self.work_on_clone().await,
             _ => self.intrude().await,
         }
     }
 
     /// Mostly short and unaligned, and sometimes whole chunks.
-    fn draw_range(&mut self) -> (usize, usize) {
+    pub fn draw_range(&mut self) -> (usize, usize) {
         let size = self.disk.content.len() as u64;
         let (offset, length) = match self.rng.below(8) {
             0 => (self.rng.below(size) / CHUNK_BYTES * CHUNK_BYTES, CHUNK_BYTES),
@@ -298,6 +309,27 @@ impl User {
         self.count(|it| it.losses += u64::from(has_loss));
         self.connections.push(nbd);
         has_loss
+    }
+
+    /// Gives a connection up and writes on a new one. A write that the old one then delivers must not land.
+    async fn replace_connection(&mut self) {
+        // The old connection must have written, and not just now, or the new one would join it.
+        self.change(Command::Write).await;
+        let Some(stale) = self.connections.pop() else { return };
+        self.model.scene.reactor.sleep(SILENCE_TIME).await;
+        let Some(nbd) = self.open(Rc::clone(&stale.process)).await else { return };
+        self.adopt(nbd).await;
+        if self.connections.is_empty() {
+            return;
+        }
+        self.change(Command::Write).await;
+        if self.connections.is_empty() {
+            return;
+        }
+        // The model never has this trim, so any later read would find it.
+        let _ = stale.send(&Operation::new(Command::Trim, 0, self.disk.content.len())).await;
+        self.model.scene.reactor.sleep(RETRY_INTERVAL).await;
+        self.read().await;
     }
 
     /// The node may have lost the device and opened it again meanwhile. A flush on the old connection rules that out.

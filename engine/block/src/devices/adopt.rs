@@ -1,0 +1,84 @@
+//! A device belongs to the write-back layout that has its log. Logs of different layouts cannot fence each other, so a
+//! node with another layout refuses the device until an operator has it adopted. A head of version 1 names no layout,
+//! and belongs to the one that has a log for it.
+
+use std::rc::Rc;
+
+use nilas_durable::LogError;
+
+use super::{Devices, Entry, Operation};
+use crate::Error;
+use crate::format::{Head, Replay, check_name};
+
+/// How far an adoption advances the head's sequence number. No log holds so many writes, so those that any log still
+/// has from before count as uploaded, and are never replayed over later ones.
+const SEQUENCE_GAP: u64 = 1 << 32;
+
+impl Devices {
+    async fn has_log(&self, name: &str) -> Result<bool, Error> {
+        match self.store.local.find_log(&self.store.shared.log_name(name)).await {
+            Ok(_) => Ok(true),
+            Err(LogError::NotFound) => Ok(false),
+            Err(error) => Err(Error::of_log(name, error)),
+        }
+    }
+
+    /// Fails for a device that has no log in this layout, unless it was copied within the layout.
+    pub(super) async fn ensure_log(&self, name: &str) -> Result<(), Error> {
+        if self.has_log(name).await? {
+            return Ok(());
+        }
+        let stored = self.store.live_head(name).await?;
+        if stored.extension.is_none() {
+            return Err(Error::foreign(name));
+        }
+        self.store.check_layout(name, &stored)?;
+        self.store.create_log(name, stored.head.durability()).await
+    }
+
+    /// Makes a device belong to this layout, with the content that the bucket has.
+    pub(crate) async fn adopt(self: &Rc<Self>, name: &str) -> Result<(), Error> {
+        check_name(name)?;
+        let (store, had_log) = (&self.store, self.has_log(name).await?);
+        loop {
+            let old = store.live_head(name).await?;
+            match &old.extension {
+                None if had_log => return self.manage(name, Operation::Bind).await,
+                Some(extension) if extension.layout == store.layout_id() => return Ok(()),
+                _ => {}
+            }
+            store.create_log(name, old.head.durability()).await?;
+            let mut extension = old.extended(store.layout_id());
+            extension.layout = store.layout_id();
+            let sequence = old.head.sequence.saturating_add(SEQUENCE_GAP);
+            let head = Head { sequence, ..old.head.clone() };
+            if store.swap_head(name, Some(&old), &head, Some(&extension)).await?.is_some() {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Frees the log of a device that another layout has adopted. Returns whether it did.
+    pub(super) async fn discard_adopted(&self, name: &str, entry: &Entry) -> bool {
+        let _lock = entry.lock.lock().await;
+        let Ok(stored) = self.store.live_head(name).await else { return false };
+        let Some(log) = entry.open_log().filter(|_| entry.device.borrow().is_none()) else {
+            return false;
+        };
+        let replay = Replay::new(name, &stored.head, &entry.records.borrow());
+        if self.store.check_layout(name, &stored).is_ok()
+            || !replay.is_ok_and(|replay| replay.writes.is_empty())
+        {
+            return false;
+        }
+        if !entry.records.take().is_empty() {
+            tracing::warn!(
+                device = name,
+                "another write-back layout has adopted a block device; any writes that this node \
+                 had not uploaded by then are lost"
+            );
+        }
+        log.release(log.end());
+        true
+    }
+}
