@@ -61,7 +61,7 @@ def secure(origin, tmp_path_factory):
 
 def new_device(cluster, size=SIZE):
     name = secrets.token_hex(4)
-    cluster.block("create", name, "--size", f"{size // KIB}KiB")
+    cluster.block("create", name, "--size", f"{size // KIB}KiB", "--writers", "many")
     return name
 
 
@@ -205,7 +205,7 @@ def test_refused_options_leave_the_connection_usable(cluster):
     name = new_device(cluster)
     with cluster.connect(None) as disk:
         unknown = [(lambda export=export: disk.go(export), nbd.ERR_UNKNOWN) for export in ("none", f"{name}@none", "", "../x")]
-        options = [(lambda: disk.option(99, b"data"), nbd.ERR_UNSUP), (lambda: disk.option(nbd.OPT_STARTTLS), nbd.ERR_INVALID)]
+        options = [(lambda: disk.option(99, b"data"), nbd.ERR_UNSUP), (lambda: disk.option(nbd.OPT_STARTTLS), nbd.ERR_POLICY)]
         for attempt, kind in [*unknown, *options]:
             with pytest.raises(nbd.Refused) as refused:
                 attempt()

@@ -33,8 +33,8 @@ class Failed(Exception):
 class Connection:
     """One connection to a loopback port; still negotiating if there is no `export`. A closed one raises ConnectionError."""
 
-    def __init__(self, port: int, export: str | None = None) -> None:
-        self.socket = socket.create_connection(("127.0.0.1", port), timeout=RESPONSE_SECONDS_MAX)
+    def __init__(self, port: int, export: str | None = None, source: str = "127.0.0.1") -> None:
+        self.socket = socket.create_connection(("127.0.0.1", port), RESPONSE_SECONDS_MAX, (source, 0))
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.size = 0
         self._cookies = itertools.count(1)
