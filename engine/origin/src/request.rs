@@ -41,6 +41,9 @@ impl OriginRequest {
     /// Carries the date of [`OriginRequest::sign_at`] within the node. It is neither taken from clients nor sent.
     pub const SIGNED_AT_HEADER: &str = "nilas-signed-at";
 
+    /// Makes a local directory sync an object's name before it returns the object. Other origins show only durable writes.
+    pub const DURABLE_READ_HEADER: &str = "nilas-durable-read";
+
     /// Whether it is a GET or HEAD without a body, and so can be sent again.
     pub fn is_read(&self) -> bool {
         matches!(self.method, Method::GET | Method::HEAD) && matches!(self.body, RequestBody::Empty)

@@ -98,7 +98,7 @@ impl Temporary {
     pub(super) fn place(mut self, path: &Path) -> io::Result<()> {
         fs::rename(&self.path, path)?;
         self.placed = true;
-        sync_folder(path.parent().expect("a file is in a folder"))
+        sync_name(path)
     }
 }
 
@@ -123,6 +123,11 @@ pub(super) fn make_folders(base: &Path, folder: &Path) -> io::Result<()> {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
         Err(error) => Err(error),
     }
+}
+
+/// Makes the creation, replacement or removal of the file at `path` durable.
+pub(super) fn sync_name(path: &Path) -> io::Result<()> {
+    sync_folder(path.parent().expect("a file is in a folder"))
 }
 
 fn sync_folder(folder: &Path) -> io::Result<()> {

@@ -6,7 +6,7 @@ use std::{fs, io};
 
 use nilas_net::{Code, S3Error};
 
-use super::bucket::{Bucket, Temporary, make_folders};
+use super::bucket::{Bucket, Temporary, make_folders, sync_name};
 use super::key_path::{path_beside_folder, path_of};
 use super::object::{StoredObject, is_absent, is_without_links};
 use super::sidecar::{FileIdentity, Sidecar};
@@ -58,6 +58,8 @@ pub(super) fn remove(bucket: &Bucket, key: &str, conditions: &Conditions) -> Out
     // Twice at most: a crash can leave one file beside the folder and one in its place.
     while let Some(object) = current {
         fs::remove_file(&object.path)?;
+        // Otherwise a power loss could bring the file back, without its sidecar.
+        sync_name(&object.path)?;
         Sidecar::remove(bucket, object.identity);
         remove_empty_parents(bucket, &object.path);
         current = StoredObject::open(bucket, key)?;

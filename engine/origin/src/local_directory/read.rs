@@ -6,13 +6,14 @@ use bytes::Bytes;
 use nilas_base::ByteRange;
 use nilas_net::{Code, S3Error};
 
+use super::bucket::sync_name;
 use super::call::Call;
 use super::file_body::{blocking, read_exactly, stream};
-use super::object::StoredObject;
+use super::object::{StoredObject, if_present};
 use crate::s3_api::call::check_key;
 use crate::s3_api::failure::{Failure, Outcome};
 use crate::s3_api::read::{check_read, read_response};
-use crate::{AnswerBody, BODY_PART_BYTES_MAX, OriginAnswer};
+use crate::{AnswerBody, BODY_PART_BYTES_MAX, OriginAnswer, OriginRequest};
 
 /// Answers a GET or a HEAD of an object.
 pub(super) async fn read(call: Call) -> Outcome<OriginAnswer> {
@@ -38,6 +39,10 @@ fn plan(call: &Call) -> Outcome<Planned> {
     let object = StoredObject::open(&bucket, &call.key)?.ok_or_else(|| {
         Failure::Refused(S3Error::new(Code::NoSuchKey).with("Key", call.key.clone()))
     })?;
+    if call.headers.contains_key(OriginRequest::DURABLE_READ_HEADER) {
+        // Its writer may be between the rename and the sync, or have been killed there.
+        if_present(sync_name(&object.path))?;
+    }
     let (mut head, range) = read_response(call, object.head())?;
     let Some(range) = range else { return Ok(Planned::Answer(head)) };
     if range.len() > BODY_PART_BYTES_MAX as u64 {
