@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use http::header::CONTENT_LENGTH;
 use http::response::Parts;
-use http::{HeaderMap, Response};
+use http::{HeaderMap, Response, StatusCode};
 use http_body_util::BodyExt;
 use hyper::body::{Body, Incoming};
 use nilas_net::hop;
@@ -21,9 +21,12 @@ pub(super) fn answer(
     idle_time_max: Duration,
 ) -> OriginAnswer {
     let (parts, incoming) = response.into_parts();
-    let pool = Arc::clone(pool);
+    // MinIO closes the connection after a failed condition without saying so, and a write on it could not be repeated.
+    let pool = (parts.status != StatusCode::PRECONDITION_FAILED).then(|| Arc::clone(pool));
     let body = if incoming.is_end_stream() {
-        tokio::spawn(async move { pool.give_back(connection).await });
+        if let Some(pool) = pool {
+            tokio::spawn(async move { pool.give_back(connection).await });
+        }
         AnswerBody::empty()
     } else {
         let (sender, body) = AnswerBody::channel();
@@ -37,7 +40,8 @@ pub(super) fn answer(
 struct Download {
     incoming: Incoming,
     connection: Connection,
-    pool: Arc<Pool>,
+    /// `None` if the connection must not be used again.
+    pool: Option<Arc<Pool>>,
     idle_time_max: Duration,
 }
 
@@ -64,7 +68,9 @@ impl Download {
             }
         }
         sender.end().await;
-        self.pool.give_back(self.connection).await;
+        if let Some(pool) = self.pool {
+            pool.give_back(self.connection).await;
+        }
     }
 }
 
