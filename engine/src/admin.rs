@@ -135,6 +135,7 @@ pub struct AdminState {
     start_time_s: u64,
     prices: Prices,
     buckets_allow: Vec<Glob>,
+    is_layout_outside_s3: bool,
     pacer: Pacer,
     /// The last `/metrics` page, and when it was rendered.
     scraped: Mutex<Option<(Monotonic, bytes::Bytes)>>,
@@ -151,6 +152,7 @@ impl AdminState {
             start_time_s: clock.wall().0 / 1000,
             prices: config.prices.clone(),
             buckets_allow: config.buckets_allow.clone(),
+            is_layout_outside_s3: write_back::is_layout_outside_s3(config),
             pacer: Pacer::new(config.admin_cpu, clock.clone()),
             scraped: Mutex::default(),
             reachability: Reachability::new(clock.clone()),

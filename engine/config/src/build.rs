@@ -61,8 +61,8 @@ pub(super) fn config(mut settings: Settings, inputs: &Inputs) -> Result<Config, 
     let is_open_to_nobody = credentials.is_empty() && auth.credentials_file.is_none();
     let stores = Stores { cache: &cache, disk: disk.as_ref() };
     validate::all(&settings, stores, is_open_to_nobody, &mut errors);
-    errors.extend(validate::write_back::check(&settings, &bucket_groups));
-    errors.extend(validate::block::check(&settings, &bucket_groups));
+    errors.extend(validate::write_back::check(&settings));
+    errors.extend(validate::block::check(&settings));
     let wal = super::wal::read_all(&settings, &mut errors);
     let secrets = super::cluster::secret::read(&settings, &mut errors);
     if !errors.is_empty() {

@@ -472,7 +472,7 @@ const NODE_KEYS: &[Key] = &[
         "The size of a new store, which is allocated at once. A store that has been used keeps its size."),
     key("write_back", "layout", Kind::Text, None,
         "BUCKET/KEY or s3://BUCKET/KEY of the layout object, which records the policies and where their data is. It \
-         must be the same on all nodes and at an S3 origin, and only Nilas may write it."),
+         must be the same on all nodes, and only Nilas may write it. Policies need it at an S3 origin."),
 
     key("limits", "connections_per_shard_max", Kind::Count { min: 1, max: 1_000_000 }, Some("4096"),
         "Maximum number of client connections per shard; further connections get SlowDown."),

@@ -92,7 +92,7 @@ impl Local {
             .named_logs(&name.kind)
             .any(|(_, other, _)| other == name || other.name.starts_with(&location));
         if !is_probed {
-            self.probe(bucket, prefix, false).await?;
+            self.probe_for_log(bucket, prefix).await?;
         }
         let (created, tolerate) = (name.clone(), durability.tolerance());
         let layout = self.change_layout(move |layout| {
@@ -253,7 +253,7 @@ impl Local {
         if settings.routes.origin_of(bucket) != settings.routes.origin_of(layout_bucket) {
             return Err(format!(
                 "bucket {bucket} is at another origin than the layout in bucket {layout_bucket}; \
-                 only buckets at that origin can be written back"
+                 use a bucket at that origin"
             ));
         }
         Ok(())

@@ -1,10 +1,13 @@
 //! Requests that go straight to the origin under the node's own identity, past the cache and write-back.
-//! They invalidate nothing, so objects that change must be read here too. Writes are never retried.
+//! They invalidate nothing, so objects that change must be read here too. A write whose outcome is unknown is never
+//! retried. ETags are opaque: they need not be digests, and may change when the same content is written again.
 
 mod listing;
+mod origin;
 
 pub(crate) use listing::encode;
 pub use listing::{Listed, decode_name};
+pub(crate) use origin::is_rate_limited;
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -24,6 +27,8 @@ use crate::Local;
 /// How long a response may take to begin. An upload gets another second for each `UPLOAD_BYTES_PER_SECOND_MIN`.
 const REQUEST_TIME_MAX: Duration = Duration::from_secs(30);
 const UPLOAD_BYTES_PER_SECOND_MIN: u64 = 1 << 20;
+/// Tries for a PUT that is rate-limited. A device's head often changes twice within a second.
+const RATE_LIMITED_TRIES_MAX: usize = 3;
 /// The part of a body that is hashed before other tasks get a turn.
 const HASH_STEP_BYTES: usize = 64 << 10;
 
@@ -58,7 +63,8 @@ pub struct Object {
     pub etag: String,
 }
 
-/// The ETag, in quotes, that a PUT of this content gets from an origin that has passed the probe.
+/// The ETag, in quotes, that a PUT of this content gets from an origin that has passed a policy's probe.
+/// The bucket of a named log need not have passed that one.
 pub fn etag_of(content: impl AsRef<[u8]>) -> String {
     format!("\"{}\"", checksum(Algorithm::Md5, content.as_ref()).hex())
 }
@@ -204,15 +210,13 @@ impl Objects {
         body: Bytes,
         condition: Condition<'_>,
     ) -> Result<String, ObjectError> {
-        let mut request = node_request(Method::PUT, &self.bucket, key, String::new());
-        let (length, mut md5) = (body.len() as u64, Hasher::new(Algorithm::Md5));
+        let mut md5 = Hasher::new(Algorithm::Md5);
         for step in body.chunks(HASH_STEP_BYTES) {
             // Hashing costs several times as much as sending, by which turns are measured.
             self.local.shard.reactor.pace(4 * step.len() as u64).await;
             md5.update(step);
         }
-        set_body(&mut request, body, &md5.finish(), condition);
-        let answer = self.send(request, length).await?;
+        let answer = self.send_put(key, body, &md5.finish(), condition).await?;
         match (answer.status, condition, etag_header(&answer)) {
             (200, _, Some(etag)) => Ok(etag),
             (409 | 412, Condition::Absent | Condition::Matches(_), _) => Err(ObjectError::Conflict),
@@ -233,12 +237,32 @@ impl Objects {
         }
     }
 
+    /// Sends a PUT, and repeats it while it is rate-limited.
+    async fn send_put(
+        &self,
+        key: &str,
+        body: Bytes,
+        md5: &Checksum,
+        condition: Condition<'_>,
+    ) -> Result<OriginAnswer, ObjectError> {
+        let mut tries = 0;
+        loop {
+            let mut request = node_request(Method::PUT, &self.bucket, key, String::new());
+            set_body(&mut request, body.clone(), md5, condition);
+            let answer = self.send(request, body.len() as u64).await?;
+            tries += 1;
+            if tries == RATE_LIMITED_TRIES_MAX || !is_rate_limited(&answer) {
+                return Ok(answer);
+            }
+            drop(answer);
+            self.local.wait_for_rate_limit().await;
+        }
+    }
+
     async fn send(&self, request: OriginRequest, length: u64) -> Result<OriginAnswer, ObjectError> {
         let (method, key) = (request.method.clone(), request.key.clone().unwrap_or_default());
         let limit = REQUEST_TIME_MAX + Duration::from_secs(length / UPLOAD_BYTES_PER_SECOND_MIN);
-        let shard = &self.local.shard;
-        let sending = shard.origin.of(&self.bucket).ask_directly(request, true);
-        match shard.reactor.timeout(limit, sending).await {
+        match self.local.shard.reactor.timeout(limit, self.local.ask_origin(request)).await {
             Ok(result) => result.map_err(|error| self.failed(method.as_str(), &key, error)),
             Err(_) => Err(self.failed(method.as_str(), &key, "the origin is too slow")),
         }

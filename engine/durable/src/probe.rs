@@ -1,15 +1,16 @@
-//! Tests whether an origin is safe for write-back, before a policy or a named log is added: the bucket must be
-//! unversioned, ETags must be MD5 digests, and conditional PUTs must be atomic. The probe writes a few
-//! small objects with random names under the given prefix, and removes them whatever the result.
+//! Tests whether an origin is safe for write-back, before a policy is added: the bucket must be unversioned, ETags must
+//! be MD5 digests, and conditional PUTs must be atomic. Named logs need less, and have their own probe in `named`.
+//! A probe writes a few small objects under the given prefix, and removes them whatever the result.
 
 mod client;
 mod multipart;
+mod named;
 
 use futures_util::future::join_all;
 use http::Method;
 
 use crate::{Condition, Local, LogError as Error, etag_of};
-use client::{Client, Reply};
+use client::{Client, Purpose, Reply};
 
 /// Writers in each race.
 const RACERS: usize = 8;
@@ -27,7 +28,7 @@ impl Local {
         prefix: &str,
         tests_multipart: bool,
     ) -> Result<bool, Error> {
-        let client = Client::new(self, bucket, prefix);
+        let client = Client::new(self, bucket, prefix, Purpose::Policy);
         let result = run(&client, tests_multipart).await;
         let cleaned = client.clean_up().await;
         let has_multipart = result?;
@@ -127,7 +128,8 @@ fn check_etag(client: &Client<'_>, reply: &Reply, body: &str) -> Result<(), Erro
 async fn race(client: &Client<'_>, key: &str, condition: Condition<'_>) -> Result<String, Error> {
     let bodies: Vec<String> = (0..RACERS).map(|_| client.new_body()).collect();
     let replies = join_all(bodies.iter().map(|body| client.put(key, body, condition))).await;
-    let etag = etag_of(&bodies[client.only_winner(replies, "conditional PUTs")?]);
+    let replies = replies.into_iter().collect::<Result<Vec<_>, _>>()?;
+    let etag = etag_of(&bodies[client.only_winner(&replies, "conditional PUTs")?]);
     client.require_stored(key, &etag).await?;
     Ok(etag)
 }

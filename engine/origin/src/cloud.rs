@@ -16,7 +16,8 @@ mod transport;
 
 use std::sync::Arc;
 
-use http::Method;
+use http::header::RETRY_AFTER;
+use http::{HeaderValue, Method};
 use nilas_base::Clock;
 use sha2::{Digest, Sha256};
 
@@ -136,7 +137,17 @@ async fn bucket_operation(
 impl Origin for CloudOrigin {
     fn handle(self: Arc<Self>, request: OriginRequest) -> BoxFuture<'static, OriginResult> {
         let (resource, is_head) = (request.path_raw.clone(), request.method == Method::HEAD);
-        Box::pin(async move { settle(self.route(request).await, &resource, is_head) })
+        let is_write = !request.is_read();
+        Box::pin(async move {
+            let outcome = self.route(request).await;
+            let is_throttled = error::refusal_code(&outcome) == Some(nilas_net::Code::SlowDown);
+            let mut answer = settle(outcome, &resource, is_head)?;
+            if is_write && is_throttled {
+                // Cloud Storage accepts one write a second to an object.
+                answer.headers.insert(RETRY_AFTER, HeaderValue::from(1));
+            }
+            Ok(answer)
+        })
     }
 
     fn id(&self) -> [u8; 16] {

@@ -3,6 +3,7 @@
 
 mod command;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::Router;
@@ -11,13 +12,27 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Json, Response};
 use axum::routing::{get, post};
 use nilas_cache::object::purge_log::{Purge, PurgeScope};
+use nilas_config::Config;
 use nilas_ec::StreamId;
+use nilas_origin::{OriginSettings, Routes};
 use nilas_write_back::{Error, LAYOUT_MISSING, WriteBack};
 use serde_json::{Value, json};
 
 use super::order::{self, Refusal};
 use super::{AdminState, NodeView, purge, record};
 use command::{Command, Route};
+
+/// The probe cannot tell: a policy also relies on signatures that expire, and on S3's own errors and headers.
+const POLICIES_NEED_S3: &str = "a write-back policy needs an S3 origin, and write_back.layout is \
+    at another kind, which can hold only WAL streams and block devices; use an S3 origin for both";
+
+/// Whether the origin of the layout, and so of every policy, is of another kind than S3.
+pub(super) fn is_layout_outside_s3(config: &Config) -> bool {
+    config.write_back.as_ref().is_some_and(|own| {
+        let number = Routes::new(&config.bucket_groups).origin_of(&own.layout_bucket);
+        !matches!(config.origins().nth(number), Some(OriginSettings::S3(_)))
+    })
+}
 
 /// A request that failed.
 struct Failure {
@@ -75,6 +90,7 @@ pub(super) fn summary_json(node: &NodeView) -> Value {
         "stuck_keys": metrics.backlog.stuck_keys,
         "unresolved": metrics.backlog.unresolved,
         "unavailable_partitions": metrics.unavailable_partitions,
+        "named_logs": BTreeMap::from(write_back.named_log_counts()),
         "store_bytes": metrics.store_bytes,
         "store_used_bytes": metrics.store_used_bytes,
         "is_store_failed": metrics.is_store_failed,
@@ -126,6 +142,9 @@ async fn execute(state: &AdminState, command: Result<Command, Refusal>) -> Resul
     let (node, write_back) = configured(state)?;
     match command? {
         Command::Enable { bucket, prefix, tolerate, geometry } => {
+            if state.is_layout_outside_s3 {
+                return Err(Error::Invalid(POLICIES_NEED_S3.to_owned()).into());
+            }
             let warnings = write_back.enable(bucket, prefix, tolerate, geometry).await?;
             return Ok(json!({"warnings": warnings}));
         }

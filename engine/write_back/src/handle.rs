@@ -113,6 +113,11 @@ impl WriteBack {
         status::metrics(&self.0)
     }
 
+    /// How many named logs of the cluster are in each [state](crate::LogStatus::state), as this node sees them.
+    pub fn named_log_counts(&self) -> [(&'static str, u64); 4] {
+        status::count_logs(&self.0.node)
+    }
+
     /// The bucket and prefix of each policy that this node knows.
     pub fn prefixes(&self) -> Vec<(String, String)> {
         let view = self.0.node.view();

@@ -5,6 +5,7 @@ mod logs;
 mod report;
 
 pub use logs::LogStatus;
+pub(crate) use logs::count_logs;
 pub use report::{Hold, HoldKind, StatusReport};
 pub(crate) use report::{is_own_backlog_complete, report};
 

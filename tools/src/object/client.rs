@@ -12,6 +12,7 @@ use nilas_engine::origin::{
     OriginAnswer, OriginError, OriginRequest, OriginResult, PayloadHash, RequestBody, S3Relay,
     S3Settings, Signer,
 };
+use nilas_net::checksum::{Algorithm, checksum};
 use nilas_net::percent;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -104,7 +105,12 @@ pub(crate) fn request(method: Method, at: &Location, query: &[(&str, &str)]) -> 
 }
 
 /// Adds a body. The signature covers its SHA-256, so the server verifies it.
-pub(crate) fn with_body(request: OriginRequest, bytes: Bytes) -> OriginRequest {
+pub(crate) fn with_body(mut request: OriginRequest, bytes: Bytes) -> OriginRequest {
+    if request.method == Method::PUT {
+        // A bucket with Object Lock refuses an object or a part without a checksum.
+        let md5 = checksum(Algorithm::Md5, &bytes).base64();
+        request.headers.insert("content-md5", md5.try_into().expect("base64 is valid in headers"));
+    }
     if bytes.is_empty() {
         return request;
     }

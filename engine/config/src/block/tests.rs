@@ -41,8 +41,7 @@ fn settings_that_cannot_work_are_refused_with_the_remedy() {
     }
     let error = attempt(S3, &[], &[LOCATION]).load().unwrap_err();
     assert!(error.contains("set write_back.path"), "{error}");
-    let error = attempt(STORE, &[], &[LOCATION]).load().unwrap_err();
-    assert!(error.contains("remove all [block] settings"), "{error}");
+    assert!(attempt(STORE, &[], &[LOCATION]).config().block.is_some(), "at a local directory");
 }
 
 #[test]

@@ -6,8 +6,8 @@ use super::{DAY, Key, Kind, MIB, SECOND, key};
 #[rustfmt::skip]
 pub(super) const KEYS: &[Key] = &[
     key("block", "location", Kind::Text, None,
-        "s3://BUCKET/PREFIX under which block devices are stored. It must be the same on all nodes and at an S3 \
-         origin, and only Nilas may write there. Needs [write_back]."),
+        "s3://BUCKET/PREFIX under which block devices are stored. It must be the same on all nodes and at the \
+         layout's origin, and only Nilas may write there. Needs [write_back]."),
     key("block", "listen", Kind::Address, None,
         "Address on which the devices are served over NBD, such as 127.0.0.1:10809. A non-loopback address requires \
          client certificates: block.client_ca_bundle, or those of [tls]."),

@@ -17,7 +17,7 @@ pub(super) const KEYS: &[Key] = &[
     key("wal", "slot", Kind::Text, None,
         "The physical replication slot, which is created if needed. Defaults to wal.name."),
     key("wal", "location", Kind::Text, None,
-        "s3://BUCKET/PREFIX of the archive, at an S3 origin. Each database system needs one of its own."),
+        "s3://BUCKET/PREFIX of the archive, at the layout's origin. Each database system needs one of its own."),
     key("wal", "durability", Kind::Choice(&["local", "quorum"]), Some("local"),
         "What an acknowledged commit survives. local: a crash or power loss. quorum: also the loss of one node of the \
          cluster with its store."),

@@ -1,7 +1,5 @@
-//! What must hold between the keys of `[block]`, `[write_back]`, `[tls]` and the origin.
+//! What must hold between the keys of `[block]`, `[write_back]` and `[tls]`.
 //! NBD has no authentication of its own, so a listener beyond loopback needs client certificates.
-
-use nilas_origin::BucketGroup;
 
 use super::Rules;
 use crate::block::{PREFIX_BYTES_MAX, parse_location};
@@ -9,11 +7,11 @@ use crate::kind::quoted;
 use crate::{ConfigError, KEYS, Settings, Value};
 
 /// Checks the section, if any of its keys is set.
-pub(crate) fn check(settings: &Settings, groups: &[BucketGroup]) -> Vec<ConfigError> {
+pub(crate) fn check(settings: &Settings) -> Vec<ConfigError> {
     let rules = Rules { settings };
     let found = [
         rules.incomplete_block(),
-        rules.block_location(groups),
+        rules.block_location(),
         rules.block_exposure(),
         rules.block_key_needs("client_ca_bundle", ("tls", "certificate")),
         rules.block_key_needs("client_crl", ("block", "client_ca_bundle")),
@@ -43,21 +41,18 @@ impl Rules<'_> {
         })
     }
 
-    fn block_location(&self, groups: &[BucketGroup]) -> Option<ConfigError> {
+    fn block_location(&self) -> Option<ConfigError> {
         let setting = self.settings.named("block", "location")?;
         let Value::Text(text) = &setting.value else { return None };
-        let Some((bucket, _)) = parse_location(text) else {
-            return Some(ConfigError::Value {
-                place: format!("block.location ({})", setting.source),
-                found: quoted(text),
-                expected: format!(
-                    "s3://BUCKET/PREFIX, such as s3://lake/devices, with a prefix of at most \
-                     {PREFIX_BYTES_MAX} bytes that has no control characters and no empty, . or .. \
-                     segments"
-                ),
-            });
-        };
-        self.needs_s3(("block", "location"), bucket, groups)
+        parse_location(text).is_none().then(|| ConfigError::Value {
+            place: format!("block.location ({})", setting.source),
+            found: quoted(text),
+            expected: format!(
+                "s3://BUCKET/PREFIX, such as s3://lake/devices, with a prefix of at most \
+                 {PREFIX_BYTES_MAX} bytes that has no control characters and no empty, . or .. \
+                 segments"
+            ),
+        })
     }
 
     fn block_exposure(&self) -> Option<ConfigError> {

@@ -1,9 +1,7 @@
-//! What must hold between the keys of `[write_back]`, the origin and the cache device.
+//! What must hold between the keys of `[write_back]` and the cache device.
 //! The store itself is checked at startup.
 
 use std::time::Duration;
-
-use nilas_origin::{BucketGroup, OriginSettings, Routes};
 
 use super::Rules;
 use crate::device;
@@ -16,9 +14,9 @@ const NAMES: [&str; 3] = ["path", "bytes", "layout"];
 const HOLD_SAFE_MIN: Duration = Duration::from_secs(15 * 60);
 
 /// Checks the section, if any of its keys is set.
-pub(crate) fn check(settings: &Settings, groups: &[BucketGroup]) -> Vec<ConfigError> {
+pub(crate) fn check(settings: &Settings) -> Vec<ConfigError> {
     let rules = Rules { settings };
-    let found = [rules.incomplete_write_back(), rules.layout(groups), rules.store_path()];
+    let found = [rules.incomplete_write_back(), rules.layout(), rules.store_path()];
     found.into_iter().flatten().collect()
 }
 
@@ -51,41 +49,15 @@ impl Rules<'_> {
         })
     }
 
-    fn layout(&self, groups: &[BucketGroup]) -> Option<ConfigError> {
+    fn layout(&self) -> Option<ConfigError> {
         let setting = self.settings.named("write_back", "layout")?;
         let Value::Text(text) = &setting.value else { return None };
-        let Some((bucket, _)) = parse_layout(text) else {
-            return Some(ConfigError::Value {
-                place: format!("write_back.layout ({})", setting.source),
-                found: quoted(text),
-                expected: "BUCKET/KEY, such as lake/nilas/layout.json, with a key of at most 1024 \
-                           bytes that has no control characters and no empty, . or .. segments"
-                    .to_owned(),
-            });
-        };
-        self.needs_s3(("write_back", "layout"), bucket, groups)
-    }
-
-    /// Refuses a key that names a bucket of another kind of origin.
-    pub(super) fn needs_s3(
-        &self,
-        (own_section, name): (&str, &str),
-        bucket: &str,
-        groups: &[BucketGroup],
-    ) -> Option<ConfigError> {
-        let (section, is_s3) = match Routes::new(groups).origin_of(bucket).checked_sub(1) {
-            None => ("origin".to_owned(), self.text("kind") == Some("s3")),
-            Some(group) => (
-                format!("bucket_group.{group}"),
-                matches!(groups[group].origin, OriginSettings::S3(_)),
-            ),
-        };
-        (!is_s3).then(|| ConfigError::Conflict {
-            problem: format!(
-                "{} needs an S3 origin, but {section}.kind is not s3",
-                self.said(own_section, name)
-            ),
-            cure: format!("name a bucket of an S3 origin, or remove all [{own_section}] settings"),
+        parse_layout(text).is_none().then(|| ConfigError::Value {
+            place: format!("write_back.layout ({})", setting.source),
+            found: quoted(text),
+            expected: "BUCKET/KEY, such as lake/nilas/layout.json, with a key of at most 1024 \
+                       bytes that has no control characters and no empty, . or .. segments"
+                .to_owned(),
         })
     }
 

@@ -64,12 +64,10 @@ fn a_store_under_256_mib_is_refused() {
 }
 
 #[test]
-fn the_layouts_bucket_needs_an_s3_origin() {
-    let error = attempt(SECTION, &[], &[]).load().unwrap_err();
-    assert!(error.contains("needs an S3 origin, but origin.kind is not s3"), "{error}");
+fn the_layout_may_be_at_any_kind_of_origin() {
+    assert!(attempt(SECTION, &[], &[]).config().write_back.is_some());
     let local = "[[bucket_group]]\nbuckets = ['la*']\nkind = 'local'\npath = '.'\n";
-    let error = attempt(&format!("{S3}{local}{SECTION}"), &[], &[]).load().unwrap_err();
-    assert!(error.contains("bucket_group.0.kind is not s3"), "{error}");
+    assert!(attempt(&format!("{S3}{local}{SECTION}"), &[], &[]).config().write_back.is_some());
     let s3 = S3.replace("[origin]", "[[bucket_group]]\nbuckets = ['lake']");
     assert!(attempt(&format!("{s3}{SECTION}"), &[], &[]).config().write_back.is_some());
 }

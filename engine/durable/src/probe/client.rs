@@ -11,20 +11,34 @@ use nilas_net::checksum::{Algorithm, checksum};
 use nilas_origin::{OriginError, OriginRequest};
 
 use crate::document::Element;
-use crate::objects::{bucket_request, quoted, set_body};
+use crate::objects::{bucket_request, is_rate_limited, quoted, set_body};
 use crate::{Condition, Local, LogError as Error, node_request};
 
 const REPLY_BYTES_MAX: usize = 64 << 10;
 /// Tries for each request that cleans up.
 const CLEANUP_TRIES_MAX: usize = 3;
+/// Tries for a write that is rate-limited: enough for all writers of a race to take their turns.
+const RATE_LIMITED_TRIES_MAX: usize = 2 * super::RACERS;
+/// How much of the origin's own error message is quoted.
+const MESSAGE_CHARACTERS_MAX: usize = 400;
 /// A namespace, a table and its data directory.
 const TABLE_DIRECTORIES: [&str; 3] = ["nilas_probe/", "nilas_probe/", "data/"];
+
+/// What a bucket is probed for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Purpose {
+    Policy,
+    NamedLog,
+    /// The layout, if a named log is in another bucket.
+    Layout,
+}
 
 /// A whole response.
 pub(super) struct Reply {
     pub status: u16,
     headers: HeaderMap,
-    body: Bytes,
+    pub body: Bytes,
+    is_rate_limited: bool,
 }
 
 impl Reply {
@@ -40,11 +54,11 @@ impl Reply {
     }
 
     /// CompleteMultipartUpload can report an error in the body of a 200 response.
-    fn is_success(&self) -> bool {
+    pub fn is_success(&self) -> bool {
         matches!(self.status, 200..=299) && self.field("Code").is_none()
     }
 
-    fn is_refusal(&self) -> bool {
+    pub fn is_refusal(&self) -> bool {
         matches!(self.status, 409 | 412) || self.has_code(&["PreconditionFailed"])
     }
 
@@ -63,6 +77,14 @@ impl Reply {
             None => format!("status {}", self.status),
         }
     }
+
+    /// The summary with the origin's message, which is all that names a missing KMS permission or a retention policy.
+    pub fn explanation(&self) -> String {
+        let Some(message) = self.field("Message") else { return self.summary() };
+        let printable = message.trim().trim_end_matches('.').chars().filter(|it| !it.is_control());
+        let message: String = printable.take(MESSAGE_CHARACTERS_MAX).collect();
+        format!("{}: {message}", self.summary())
+    }
 }
 
 /// One run of the probe.
@@ -70,6 +92,7 @@ pub(super) struct Client<'a> {
     local: &'a Local,
     bucket: &'a str,
     prefix: &'a str,
+    pub purpose: Purpose,
     /// Whether keys look like the data files of a table. A table bucket accepts no others.
     pub uses_table_keys: Cell<bool>,
     /// The key and query of each DELETE that cleans up.
@@ -77,11 +100,12 @@ pub(super) struct Client<'a> {
 }
 
 impl<'a> Client<'a> {
-    pub fn new(local: &'a Local, bucket: &'a str, prefix: &'a str) -> Client<'a> {
+    pub fn new(local: &'a Local, bucket: &'a str, prefix: &'a str, purpose: Purpose) -> Client<'a> {
         Client {
             local,
             bucket,
             prefix,
+            purpose,
             uses_table_keys: Cell::new(false),
             created: RefCell::default(),
         }
@@ -97,6 +121,14 @@ impl<'a> Client<'a> {
         } else {
             format!("{prefix}.nilas-probe-{random:016x}")
         };
+        self.delete_later(&key, String::new());
+        key
+    }
+
+    /// The key that is the same in every probe of this node. It is deleted at the end.
+    pub fn fixed_key(&self) -> String {
+        let key =
+            format!("{}.nilas-probe-{:016x}", self.prefix, self.local.node.superblock.store.0);
         self.delete_later(&key, String::new());
         key
     }
@@ -124,28 +156,47 @@ impl<'a> Client<'a> {
     }
 
     pub async fn put(&self, key: &str, body: &str, when: Condition<'_>) -> Result<Reply, Error> {
-        self.write(self.request(Method::PUT, key, String::new()), body, when).await
+        self.send_paced(|| with_body(self.request(Method::PUT, key, String::new()), body, when))
+            .await
     }
 
     /// Sends a request with a body and a condition.
     pub async fn write(
         &self,
-        mut request: OriginRequest,
+        request: OriginRequest,
         body: &str,
         condition: Condition<'_>,
     ) -> Result<Reply, Error> {
-        let md5 = checksum(Algorithm::Md5, body.as_bytes());
-        set_body(&mut request, Bytes::copy_from_slice(body.as_bytes()), &md5, condition);
-        self.send(request).await
+        self.send(with_body(request, body, condition)).await
     }
 
     /// Fails with [`Error::Unavailable`] if the response says nothing about the origin's abilities.
     pub async fn send(&self, request: OriginRequest) -> Result<Reply, Error> {
+        self.conclusive(self.exchange(request).await?)
+    }
+
+    /// The same for a write, which is repeated while it is rate-limited. A policy cannot work at such an origin.
+    async fn send_paced(&self, request: impl Fn() -> OriginRequest) -> Result<Reply, Error> {
+        let mut reply = self.exchange(request()).await?;
+        for _ in 1..RATE_LIMITED_TRIES_MAX {
+            if !reply.is_rate_limited || self.purpose == Purpose::Policy {
+                break;
+            }
+            self.local.wait_for_rate_limit().await;
+            reply = self.exchange(request()).await?;
+        }
+        self.conclusive(reply)
+    }
+
+    async fn exchange(&self, request: OriginRequest) -> Result<Reply, Error> {
         let failed = |error: OriginError| self.unavailable(&error.to_string());
-        let sending = self.local.shard.origin.of(self.bucket).ask_directly(request, true);
-        let mut answer = sending.await.map_err(failed)?;
+        let mut answer = self.local.ask_origin(request).await.map_err(failed)?;
+        let is_rate_limited = is_rate_limited(&answer);
         let body = self.local.collect(&mut answer, REPLY_BYTES_MAX).await.map_err(failed)?;
-        let reply = Reply { status: answer.status, headers: answer.headers, body };
+        Ok(Reply { status: answer.status, headers: answer.headers, body, is_rate_limited })
+    }
+
+    fn conclusive(&self, reply: Reply) -> Result<Reply, Error> {
         if reply.is_transient() {
             return Err(self.unavailable(&format!("the origin responded with {}", reply.summary())));
         }
@@ -153,7 +204,12 @@ impl<'a> Client<'a> {
     }
 
     pub fn unsuitable(&self, reason: &str) -> Error {
-        Error::Invalid(format!("bucket {} is not suitable for write-back: {reason}", self.bucket))
+        let purpose = match self.purpose {
+            Purpose::Policy => "write-back",
+            Purpose::NamedLog => "WAL streams and block devices",
+            Purpose::Layout => "write_back.layout",
+        };
+        Error::Invalid(format!("bucket {} is not suitable for {purpose}: {reason}", self.bucket))
     }
 
     fn unavailable(&self, cause: &str) -> Error {
@@ -170,9 +226,12 @@ impl<'a> Client<'a> {
         let advice = match reply.status {
             401 | 403 => "grant it to the node's origin credentials",
             404 => "check that the bucket exists",
+            _ if reply.field("Code").is_some_and(|code| code.starts_with("KMS.")) => {
+                "check the bucket's KMS key"
+            }
             _ => "use an origin that supports it",
         };
-        Err(self.unsuitable(&format!("{what} failed with {}; {advice}", reply.summary())))
+        Err(self.unsuitable(&format!("{what} failed with {}; {advice}", reply.explanation())))
     }
 
     pub fn require_refusal(&self, reply: &Reply, what: &str) -> Result<(), Error> {
@@ -199,12 +258,7 @@ impl<'a> Client<'a> {
     }
 
     /// The index of the one write that succeeded in a race.
-    pub fn only_winner(
-        &self,
-        replies: Vec<Result<Reply, Error>>,
-        what: &str,
-    ) -> Result<usize, Error> {
-        let replies = replies.into_iter().collect::<Result<Vec<_>, _>>()?;
+    pub fn only_winner(&self, replies: &[Reply], what: &str) -> Result<usize, Error> {
         let mut winners = Vec::new();
         for (index, reply) in replies.iter().enumerate().filter(|(_, reply)| !reply.is_refusal()) {
             self.require_success(reply, &format!("one of several concurrent {what}"))?;
@@ -232,8 +286,8 @@ impl<'a> Client<'a> {
     async fn delete(&self, key: &str, query_raw: &str) -> Result<(), Error> {
         let mut result = Ok(());
         for _ in 0..CLEANUP_TRIES_MAX {
-            let reply = self.send(self.request(Method::DELETE, key, query_raw.to_owned())).await;
-            result = reply.and_then(|reply| match reply.status {
+            let request = || self.request(Method::DELETE, key, query_raw.to_owned());
+            result = self.send_paced(request).await.and_then(|reply| match reply.status {
                 404 => Ok(()),
                 _ if query_raw.is_empty() => self.require_success(&reply, "a DELETE"),
                 _ => self.require_success(&reply, "AbortMultipartUpload"),
@@ -246,4 +300,10 @@ impl<'a> Client<'a> {
             tracing::warn!("the probe may have left {}/{key} behind: {error}", self.bucket);
         })
     }
+}
+
+fn with_body(mut request: OriginRequest, body: &str, condition: Condition<'_>) -> OriginRequest {
+    let md5 = checksum(Algorithm::Md5, body.as_bytes());
+    set_body(&mut request, Bytes::copy_from_slice(body.as_bytes()), &md5, condition);
+    request
 }

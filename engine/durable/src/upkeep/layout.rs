@@ -14,6 +14,7 @@ use nilas_cache::source::object_request;
 use nilas_ec::layout::{Document, FORMAT_VERSION, Guards, Layout};
 use nilas_ec::store::Key;
 use nilas_ec::wire;
+use nilas_net::checksum::{Algorithm, checksum};
 use nilas_origin::{OriginAnswer, RequestBody, Signer};
 use tokio::sync::Mutex;
 
@@ -174,7 +175,7 @@ impl Local {
             revision.max(reported),
         );
         if view.problem.is_none() && !view.layout.logs.is_empty() {
-            // The bucket is unversioned, so this may be the only copy.
+            // Unless the bucket is versioned, this may be the only copy.
             let (revision, copy) = (view.layout.revision, self.node.document().encode());
             let copy = String::from_utf8_lossy(&copy);
             tracing::error!(revision, "this node's copy of the layout: {copy}");
@@ -273,7 +274,11 @@ impl Local {
             Some(etag) => headers.insert(IF_MATCH, etag),
             None => headers.insert(IF_NONE_MATCH, HeaderValue::from_static("*")),
         };
-        let body = RequestBody::whole(layout.encode().into());
+        let content = layout.encode();
+        // A bucket with Object Lock refuses a PUT without a checksum.
+        let md5 = checksum(Algorithm::Md5, &content).base64();
+        headers.insert("content-md5", md5.try_into().expect("base64 is valid in headers"));
+        let body = RequestBody::whole(content.into());
         let answer = self.ask_for_layout(Method::PUT, headers, body).await?;
         answer
             .headers
@@ -293,8 +298,7 @@ impl Local {
         let name = NameRef { bucket: &settings.layout_bucket, key: &settings.layout_key };
         let mut request = object_request(method, &name.to_name(), Signer::Node, headers);
         request.body = body;
-        let asking = self.shard.origin.of(name.bucket).ask_directly(request, true);
-        let answer = self.shard.reactor.timeout(REQUEST_TIME_MAX, asking).await;
+        let answer = self.shard.reactor.timeout(REQUEST_TIME_MAX, self.ask_origin(request)).await;
         answer.map_err(|_| "the origin is too slow")?.map_err(|error| error.to_string())
     }
 }

@@ -32,7 +32,14 @@ impl OriginAnswer {
     /// Reads the error code of a 400 or 503 without consuming the body; the methods below depend on it.
     /// It may be cancelled or repeated.
     pub async fn read_error_code(&mut self) {
-        if !matches!(self.status, 400 | 503) {
+        if matches!(self.status, 400 | 503) {
+            self.read_any_error_code().await;
+        }
+    }
+
+    /// The same for an error of any status, such as a 404 that may mean a missing key or a missing bucket.
+    pub async fn read_any_error_code(&mut self) {
+        if self.status < 400 {
             return;
         }
         let body = &mut self.body;

@@ -35,6 +35,18 @@ pub(super) fn gather(node: &Node, view: &View) -> Vec<LogStatus> {
     logs.collect()
 }
 
+/// How many named logs are in each state.
+pub(crate) fn count_logs(node: &Node) -> [(&'static str, u64); 4] {
+    let view = node.view();
+    let mut counts = ["ok", "degraded", "waiting", "unavailable"].map(|name| (name, 0));
+    for (stream, log) in view.layout.logs.iter().filter(|(_, log)| log.name.is_some()) {
+        let state = state(node, &view.directory, *stream, log);
+        let entry = counts.iter_mut().find(|(name, _)| *name == state);
+        entry.expect("every state is listed").1 += 1;
+    }
+    counts
+}
+
 fn state(node: &Node, directory: &Directory, stream: StreamId, log: &LogEntry) -> &'static str {
     let Some(active) = &log.active else { return "waiting" };
     let reachable = active.replicas.iter().filter(|it| directory.is_reachable(it)).count();
