@@ -326,3 +326,157 @@ tests:
       - expr: count(ALERTS{alertname="NilasWriteBackHalted", alertstate="firing", instance="a"})
         eval_time: 95m
         exp_samples: [{labels: "{}", value: 1}]
+  - interval: 1m
+    input_series:
+      - series: nilas_write_back_named_logs{job="nilas",instance="a",state="ok"}
+        values: 2+0x40 1+0x60
+      - series: nilas_write_back_named_logs{job="nilas",instance="a",state="waiting"}
+        values: 0+0x38 1 0 0+0x60
+      - series: nilas_write_back_named_logs{job="nilas",instance="a",state="unavailable"}
+        values: 0+0x40 1+0x60
+    alert_rule_test:
+      - {alertname: NilasNamedLogUnavailable, eval_time: 40m, exp_alerts: []}
+      - {alertname: NilasNamedLogDegraded, eval_time: 95m, exp_alerts: []}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="NilasNamedLogUnavailable", alertstate="firing", job="nilas"})
+        eval_time: 95m
+        exp_samples: [{labels: "{}", value: 1}]
+  - interval: 1m
+    input_series:
+      - series: nilas_write_back_named_logs{job="nilas",instance="a",state="degraded"}
+        values: 0+0x35 1+0x65
+    alert_rule_test:
+      - {alertname: NilasNamedLogDegraded, eval_time: 40m, exp_alerts: []}
+      - {alertname: NilasNamedLogUnavailable, eval_time: 95m, exp_alerts: []}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="NilasNamedLogDegraded", alertstate="firing", job="nilas"})
+        eval_time: 95m
+        exp_samples: [{labels: "{}", value: 1}]
+  - interval: 1m
+    input_series:
+      - series: nilas_wal_stopped{job="nilas",instance="a",stream="orders"}
+        values: 0+0x40 1+0x60
+      - series: nilas_wal_streaming{job="nilas",instance="a",stream="orders"}
+        values: 1+0x40 0+0x60
+    alert_rule_test:
+      - {alertname: NilasWalStreamStopped, eval_time: 40m, exp_alerts: []}
+      - {alertname: NilasWalNotStreaming, eval_time: 95m, exp_alerts: []}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="NilasWalStreamStopped", alertstate="firing", stream="orders"})
+        eval_time: 95m
+        exp_samples: [{labels: "{}", value: 1}]
+  - interval: 1m
+    # A standby that takes over is healthy, and another stream does not hide the fault.
+    input_series:
+      - series: nilas_wal_streaming{job="nilas",instance="a",stream="orders"}
+        values: 1+0x20 0+0x80
+      - series: nilas_wal_streaming{job="nilas",instance="b",stream="orders"}
+        values: 0+0x20 1+0x19 0+0x60
+      - series: nilas_wal_streaming{job="nilas",instance="a",stream="other"}
+        values: 1+0x101
+      - series: nilas_wal_stopped{job="nilas",instance="a",stream="orders"}
+        values: 0+0x101
+    alert_rule_test:
+      - {alertname: NilasWalNotStreaming, eval_time: 40m, exp_alerts: []}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="NilasWalNotStreaming", alertstate="firing", stream="orders"})
+        eval_time: 95m
+        exp_samples: [{labels: "{}", value: 1}]
+  - interval: 1m
+    input_series:
+      - series: nilas_wal_upload_failing{job="nilas",instance="a",stream="orders"}
+        values: 0+0x38 1+0x62
+    alert_rule_test:
+      - {alertname: NilasWalUploadsFailing, eval_time: 40m, exp_alerts: []}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="NilasWalUploadsFailing", alertstate="firing", stream="orders"})
+        eval_time: 95m
+        exp_samples: [{labels: "{}", value: 1}]
+  - interval: 1m
+    # A standby has no log.
+    input_series:
+      - series: nilas_wal_log_bytes{job="nilas",instance="a",stream="orders"}
+        values: 50+0x40 90+0x60
+      - series: nilas_wal_log_max_bytes{job="nilas",instance="a",stream="orders"}
+        values: 100+0x101
+      - series: nilas_wal_log_bytes{job="nilas",instance="b",stream="orders"}
+        values: 0+0x101
+      - series: nilas_wal_log_max_bytes{job="nilas",instance="b",stream="orders"}
+        values: 0+0x101
+    alert_rule_test:
+      - {alertname: NilasWalLogNearlyFull, eval_time: 40m, exp_alerts: []}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="NilasWalLogNearlyFull", alertstate="firing", stream="orders"})
+        eval_time: 95m
+        exp_samples: [{labels: "{}", value: 1}]
+  - interval: 1m
+    input_series:
+      - series: nilas_wal_lag_bytes{job="nilas",instance="a",stream="orders"}
+        values: 1000000+0x40 300000000+0x60
+    alert_rule_test:
+      - {alertname: NilasWalLagging, eval_time: 40m, exp_alerts: []}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="NilasWalLagging", alertstate="firing", stream="orders"})
+        eval_time: 95m
+        exp_samples: [{labels: "{}", value: 1}]
+  - interval: 1m
+    input_series:
+      - series: nilas_block_damaged_reads_total{job="nilas",instance="a"}
+        values: 0+0x90 1+0x10
+    alert_rule_test:
+      - {alertname: NilasBlockDataDamaged, eval_time: 40m, exp_alerts: []}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="NilasBlockDataDamaged", alertstate="firing", instance="a"})
+        eval_time: 95m
+        exp_samples: [{labels: "{}", value: 1}]
+  - interval: 1m
+    # The first write to an idle device is healthy.
+    input_series:
+      - series: nilas_block_dirty_bytes{job="nilas",instance="a"}
+        values: 4096+0x101
+      - series: nilas_block_checkpoints_total{job="nilas",instance="a"}
+        values: 0+12x40 480+0x60
+      - series: nilas_block_dirty_bytes{job="nilas",instance="b"}
+        values: 0+0x39 4096 0+0x60
+      - series: nilas_block_checkpoints_total{job="nilas",instance="b"}
+        values: 7+0x40 8+0x60
+    alert_rule_test:
+      - {alertname: NilasBlockCheckpointsStalled, eval_time: 40m, exp_alerts: []}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="NilasBlockCheckpointsStalled", alertstate="firing", job="nilas"})
+        eval_time: 95m
+        exp_samples: [{labels: "{}", value: 1}]
+  - interval: 1m
+    input_series:
+      - series: nilas_block_origin_failures_total{job="nilas",instance="a"}
+        values: 0+0x20 3+0x19 4+1x60
+    alert_rule_test:
+      - {alertname: NilasBlockOriginFailing, eval_time: 40m, exp_alerts: []}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="NilasBlockOriginFailing", alertstate="firing", instance="a"})
+        eval_time: 95m
+        exp_samples: [{labels: "{}", value: 1}]
+  - interval: 1m
+    input_series:
+      - series: nilas_block_write_waits_total{job="nilas",instance="a"}
+        values: 0+0x20 50+0x19 60+10x60
+    alert_rule_test:
+      - {alertname: NilasBlockWritesWaiting, eval_time: 40m, exp_alerts: []}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="NilasBlockWritesWaiting", alertstate="firing", instance="a"})
+        eval_time: 95m
+        exp_samples: [{labels: "{}", value: 1}]
+  - interval: 1m
+    input_series:
+      - series: nilas_block_flush_seconds_bucket{job="nilas",instance="a",le="0.01"}
+        values: 0+100x40 4050+50x60
+      - series: nilas_block_flush_seconds_bucket{job="nilas",instance="a",le="1"}
+        values: 0+100x101
+      - series: nilas_block_flush_seconds_bucket{job="nilas",instance="a",le="+Inf"}
+        values: 0+100x101
+    alert_rule_test:
+      - {alertname: NilasBlockFlushesSlow, eval_time: 40m, exp_alerts: []}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="NilasBlockFlushesSlow", alertstate="firing", instance="a"})
+        eval_time: 95m
+        exp_samples: [{labels: "{}", value: 1}]

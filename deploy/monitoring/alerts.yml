@@ -208,3 +208,91 @@ groups:
         annotations:
           summary: Write-back has stopped, because its layout object is unreadable, missing or older than before.
           description: nilas write-back status gives the cause. Check the origin and the object that write_back.layout names. Restart no node, and keep all stores.
+      - alert: NilasNamedLogUnavailable
+        expr: max by (job) (nilas_write_back_named_logs{state=~"waiting|unavailable"}) > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: The log of a WAL stream or a block device has no working owner, so its commits or flushes wait or fail.
+          description: nilas write-back status names it. Restart the missing nodes with their stores. Use accept-loss only if the stores are gone for good.
+      - alert: NilasNamedLogDegraded
+        expr: max by (job) (nilas_write_back_named_logs{state="degraded"}) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: The log of a WAL stream or a block device lacks a replica.
+          description: nilas write-back status names it. Restart the missing node or add one, and take no other node down meanwhile.
+      - alert: NilasWalStreamStopped
+        expr: nilas_wal_stopped == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: WAL stream {{ $labels.stream }} has stopped and needs an operator. If it is the synchronous standby, every commit waits.
+          description: nilas wal status gives the cause and the remedy.
+      - alert: NilasWalNotStreaming
+        # Only one of the nodes that have a stream receives it. Streams of one job need different names.
+        expr: |
+          max by (job, stream) (nilas_wal_streaming) == 0
+          unless on (job, stream) nilas_wal_stopped == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: No node receives WAL stream {{ $labels.stream }}. If it is the synchronous standby, every commit waits.
+          description: nilas wal status shows whether it cannot connect, waits for its log, or has a full log.
+      - alert: NilasWalUploadsFailing
+        expr: nilas_wal_upload_failing == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The WAL of stream {{ $labels.stream }} does not reach the bucket.
+          description: nilas wal status has the origin's error. Keep the store, which has the only copy outside Postgres.
+      - alert: NilasWalLogNearlyFull
+        # An upload begins when the log is half full.
+        expr: nilas_wal_log_bytes / nilas_wal_log_max_bytes > 0.75
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: The log of WAL stream {{ $labels.stream }} is nearly full. Commits wait once it is full.
+          description: Uploads fail or are slower than Postgres writes. Check the origin, and nilas wal status.
+      - alert: NilasWalLagging
+        expr: nilas_wal_lag_bytes > 256 * 1024 * 1024
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: WAL stream {{ $labels.stream }} is more than 256 MiB behind Postgres.
+          description: The archive gets a gap if the lag exceeds max_slot_wal_keep_size. Check the network, the store's disk and the origin.
+      - alert: NilasBlockDataDamaged
+        expr: increase(nilas_block_damaged_reads_total[15m]) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: Reads of a block device fail, because a pack in the bucket is missing or corrupt.
+          description: The node's log names the key. Restore that object, and check the bucket's lifecycle rules.
+      - alert: NilasBlockCheckpointsStalled
+        expr: nilas_block_dirty_bytes > 0 and increase(nilas_block_checkpoints_total[5m]) == 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: Writes to block devices do not reach the bucket. They block once the memory or the log is full.
+          description: The node's log has the origin's error. Keep the store, which has the only copy.
+      - alert: NilasBlockOriginFailing
+        expr: increase(nilas_block_origin_failures_total[5m]) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: Checkpoints or garbage collection of a block device keep failing.
+          description: The node's log names the device and the request. Check the origin, and the permission to list and delete.
+      - alert: NilasBlockWritesWaiting
+        expr: rate(nilas_block_write_waits_total[5m]) > 0
+        for: 30m
+        labels: {severity: info}
+        annotations:
+          summary: Clients write to block devices faster than the node uploads.
+          description: For bursts, raise block.dirty_bytes or use a larger store. Otherwise the bandwidth to the origin is the limit.
+      - alert: NilasBlockFlushesSlow
+        expr: |
+          histogram_quantile(0.99, sum by (job, instance, le) (rate(nilas_block_flush_seconds_bucket[5m]))) > 0.1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: The p99 latency of flushes of block devices is above 100 ms.
+          description: Compare it with nilas_write_back_sync_seconds on this node and on the other replicas.

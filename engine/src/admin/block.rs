@@ -67,6 +67,9 @@ pub(super) fn summary_json(node: &NodeView) -> Value {
         "stored_bytes": counters.stored_bytes.get(),
         "flushes": counters.flushes.get(),
         "flush_micros": counters.flush_micros.get(),
+        "write_waits": counters.write_waits.get(),
+        "origin_failures": counters.origin_failures.get(),
+        "damaged_reads": counters.damaged_reads.get(),
     })
 }
 

@@ -23,4 +23,4 @@ pub(crate) use monitoring::monitoring_text;
 pub use stats::{stats_json, summary_json};
 pub use tables::tables_text;
 pub(crate) use wal::wal_text;
-pub(crate) use write_back::write_back_text;
+pub(crate) use write_back::{named_logs_text, write_back_text};

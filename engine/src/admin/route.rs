@@ -24,8 +24,8 @@ use super::{
     purge, query, record, tables, trace, write_back,
 };
 use crate::admin::metrics::{
-    CONTENT_TYPE, NodeFacts, block_text, cluster_text, monitoring_text, prometheus_text,
-    stats_json, tables_text, write_back_text,
+    CONTENT_TYPE, NodeFacts, block_text, cluster_text, monitoring_text, named_logs_text,
+    prometheus_text, stats_json, tables_text, write_back_text,
 };
 
 /// The age up to which scrapes that queue behind each other share a page.
@@ -200,6 +200,7 @@ fn metrics_text(state: &AdminState, node: &NodeView) -> String {
     text.extend(node.blocks.as_ref().map(|it| block_text(it.counters())));
     text.extend(node.cluster.as_ref().map(|view| cluster_text(view, &node.metrics)));
     text.extend(node.write_back.as_ref().map(|it| write_back_text(&it.metrics())));
+    text.extend(node.write_back.as_ref().map(|it| named_logs_text(&it.named_log_counts())));
     text.extend(node.wal.as_ref().map(|it| super::metrics::wal_text(&it.statuses())));
     let reload = state.configured().reload.clone();
     text + &monitoring_text(&node.telemetry, &reload, cpu_time(), state.pacer.delayed())

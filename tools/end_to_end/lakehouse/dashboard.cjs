@@ -62,9 +62,10 @@ const steps = {
     await page.route("**/admin/live?*", async (route) => {
       const json = await (await route.fetch()).json();
       Object.assign(json.write_back, { dirty_keys: 3, dirty_bytes: 2048, oldest_age_ms: 90_000, stuck_keys: 1, is_halted: true });
+      json.write_back.named_logs = { ok: 5, degraded: 3, waiting: 1, unavailable: 1 };
       await route.fulfill({ json });
     }, { times: 2 });
-    await sees("#write-back", /3 keys, 2 KiBOldest write1\.5 min.*Stuck keys1Layouthalted/);
+    await sees("#write-back", /3 keys, 2 KiBOldest write1\.5 min.*Stuck keys1Stream and device logs2 not working, 3 degradedLayouthalted/);
     await sees("#write-back", "0 keys");
     await page.route("**/admin/live?*", async (route) => {
       const json = await (await route.fetch()).json();
@@ -79,10 +80,10 @@ const steps = {
     await sees("#block", /^Open devices0Connections0.*Dirty0 BStored0 B$/);
     await page.route("**/admin/live?*", async (route) => {
       const json = await (await route.fetch()).json();
-      Object.assign(json.block, { flushes: 4, flush_micros: 2000, dirty_bytes: 2048, stored_bytes: 3 << 20 });
+      Object.assign(json.block, { flushes: 4, flush_micros: 2000, dirty_bytes: 2048, stored_bytes: 3 << 20, origin_failures: 2, damaged_reads: 1 });
       await route.fulfill({ json });
     }, { times: 2 });
-    await sees("#block", /last minute500 µsDirty2 KiBStored3 MiB/);
+    await sees("#block", /last minute500 µsDirty2 KiBStored3 MiBFailed origin requests, last minute2Reads of damaged data1$/);
     await sees("#block", "Dirty0 B");
   },
 

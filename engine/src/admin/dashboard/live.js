@@ -66,9 +66,12 @@ function figures({ savings, sent_bytes: sent, origin_requests }) {
 function showWriteBack(node) {
   byId("write-back-card").hidden = !node;
   if (!node) return;
+  const { degraded = 0, waiting = 0, unavailable = 0 } = node.named_logs ?? {};
+  const unusable = waiting + unavailable;
   const problems = [
     ["Stuck keys", node.stuck_keys && count(node.stuck_keys)],
     ["Unavailable partitions", node.unavailable_partitions && count(node.unavailable_partitions)],
+    ["Stream and device logs", [unusable && `${count(unusable)} not working`, degraded && `${count(degraded)} degraded`].filter(Boolean).join(", ")],
     ["Store state", node.is_store_failed && "failed"],
     ["Layout", node.is_halted && "halted"],
   ];

@@ -20,6 +20,8 @@ pub(crate) fn wal_text(streams: &[Status]) -> String {
     gauge("nilas_wal_lag_bytes", help, |it| it.lag_bytes);
     let help = "WAL that is durable here and has not reached the bucket.";
     gauge("nilas_wal_unarchived_bytes", help, |it| it.unarchived_bytes);
+    let help = "1 from a failed upload of the stream's WAL until one succeeds, else 0.";
+    gauge("nilas_wal_upload_failing", help, |it| it.upload_error.is_some().into());
     gauge("nilas_wal_log_bytes", "Size of the stream's log.", |it| it.log_bytes);
     let help = "Size at which the log is full, so that commits wait for an upload.";
     gauge("nilas_wal_log_max_bytes", help, |it| it.log_bytes_max);

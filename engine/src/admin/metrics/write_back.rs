@@ -1,5 +1,5 @@
 //! The Prometheus families of write-back. They describe this node: its requests, its store and the partitions
-//! that it owns. The exception is the number of unavailable partitions, which covers the whole cluster.
+//! that it owns. The numbers of unavailable partitions and of named logs cover the whole cluster.
 
 use nilas_write_back::{Metrics, SYNC_BOUNDS_US};
 
@@ -12,6 +12,17 @@ pub(crate) fn write_back_text(metrics: &Metrics) -> String {
     write_work(&mut page, metrics);
     write_backlog(&mut page, metrics);
     write_store(&mut page, metrics);
+    page.into_text()
+}
+
+/// The family of the logs of WAL streams and block devices.
+pub(crate) fn named_logs_text(counts: &[(&str, u64)]) -> String {
+    let mut page = Exposition::default();
+    let help = "Logs of WAL streams and block devices in the cluster, by the state in which this node sees them.";
+    let mut logs = page.gauge("nilas_write_back_named_logs", help);
+    for &(state, count) in counts {
+        logs.sample(&[("state", state)], count);
+    }
     page.into_text()
 }
 
