@@ -18,7 +18,7 @@ from lakehouse.http_service import HttpService
 from lakehouse.nbd import Connection
 from lakehouse.node import Node, s3_origin
 from lakehouse.origins import error_code, node_before, read
-from lakehouse.postgres import Site
+from lakehouse.postgres import Site, unprivileged
 from lakehouse.process import Child, free_ports
 from lakehouse.version import MIB
 from lakehouse.wal import STREAM
@@ -143,7 +143,13 @@ def test_a_recovery_from_the_bucket_has_every_commit(bucket, tmp_path):
         with Nodes(bucket, tmp_path, layout(bucket, "wal") | {"wal": [entry]}) as nodes:
             nodes.start_single()
             primary.require_standby(STREAM)
-            backup = primary.base_backup()
+
+            def wal(verb, *arguments, **options):
+                return nilas("wal", verb, nodes.archive, *arguments, env=environment(nodes["a"].endpoint), **options)
+
+            primary.sql("CREATE TABLE pruned (id int)", "SELECT pg_switch_wal()")
+            wal("backup", "-d", primary.connection, f"--pg-basebackup={site.binaries / 'pg_basebackup'}", admin(nodes["a"]))
+            wal("prune", "--retain", "1s")
             primary.sql("CREATE TABLE orders (id int)")
             # The partial file is created and replaced, deleted when its segment ends, and created for the next one.
             for number in range(4):
@@ -157,8 +163,10 @@ def test_a_recovery_from_the_bucket_has_every_commit(bucket, tmp_path):
             nodes.start_single()
             wait_until(lambda: nodes.stream()["timeline"], nodes.describe)
 
-            command = f"{site.nilas} wal restore {nodes.archive} %f %p {admin(nodes['a'])}"
-            recovered = site.copy(backup).start({"restore_command": command}, environment(nodes["a"].endpoint))
+            wal("verify")
+            recovered = site.open(site.new_path("recovered"))
+            wal("recover", recovered.data, admin(nodes["a"]), command=[*unprivileged(), site.nilas], cwd=site.folder)
+            recovered.start({"synchronous_standby_names": ""}, environment(nodes["a"].endpoint))
             assert recovered.sql("SELECT count(*) FROM orders") == "5"
 
 

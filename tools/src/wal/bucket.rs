@@ -12,7 +12,6 @@ use jiff::Timestamp;
 use nilas_base::human_duration;
 use nilas_engine::origin::{OriginAnswer, OriginRequest};
 use nilas_engine::wal::archive::{Location, MARKER_BYTES_MAX, MARKER_NAME, Marker};
-use nilas_net::checksum::{Algorithm, checksum};
 
 use crate::exit::{Exit, Failure};
 use crate::object::client::{Client, request, with_body};
@@ -134,11 +133,7 @@ impl Archive {
     }
 
     fn put_request(&self, name: impl Display, content: Bytes) -> OriginRequest {
-        let mut request = self.request(Method::PUT, name);
-        // A bucket with Object Lock refuses a PUT without a digest.
-        let md5 = checksum(Algorithm::Md5, &content).base64();
-        request.headers.insert("content-md5", md5.try_into().expect("Base64 is valid in a header"));
-        with_body(request, content)
+        with_body(self.request(Method::PUT, name), content)
     }
 
     pub(super) async fn delete(&self, name: impl Display) -> Result<(), Failure> {
