@@ -480,3 +480,13 @@ tests:
       - expr: count(ALERTS{alertname="NilasBlockFlushesSlow", alertstate="firing", instance="a"})
         eval_time: 95m
         exp_samples: [{labels: "{}", value: 1}]
+  - interval: 1m
+    input_series:
+      - series: nilas_wal_following_standby{job="nilas",instance="a",stream="orders"}
+        values: 0+0x40 1+0x60
+    alert_rule_test:
+      - {alertname: NilasWalFollowingStandby, eval_time: 40m, exp_alerts: []}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="NilasWalFollowingStandby", alertstate="firing", stream="orders"})
+        eval_time: 95m
+        exp_samples: [{labels: "{}", value: 1}]

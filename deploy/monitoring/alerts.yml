@@ -239,6 +239,13 @@ groups:
         annotations:
           summary: No node receives WAL stream {{ $labels.stream }}. If it is the synchronous standby, every commit waits.
           description: nilas wal status shows whether it cannot connect, waits for its log, or has a full log.
+      - alert: NilasWalFollowingStandby
+        expr: nilas_wal_following_standby == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: WAL stream {{ $labels.stream }} receives from a standby. If the primary names it as its synchronous standby, every commit waits.
+          description: List all servers in the stream's connection string, or set target_session_attrs=any if this is intended.
       - alert: NilasWalUploadsFailing
         expr: nilas_wal_upload_failing == 1
         for: 5m

@@ -100,6 +100,7 @@ def test_the_status_says_that_the_server_is_a_standby(origin, tmp_path, site):
         node = cluster.start("a", {"wal": [archives[name].entry(standby, name=name, connection=strings[name]) for name in strings]})
         unaware, intended = (archives[name].wait_for_state(node, "streaming") for name in ("unaware", "intended"))
         assert unaware["server_role"] == intended["server_role"] == "standby" and intended["warning"] is None
+        assert [node.metric("nilas_wal_following_standby", name) for name in ("unaware", "intended")] == [1, 0]
         assert "is a standby" in unaware["warning"] and "is a standby" in archives["unaware"].command(node, "status").stdout
         archives["refusing"].wait_for(node, lambda status: "not the primary" in (status["error"] or ""))
         standby.promote()

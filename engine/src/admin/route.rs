@@ -201,7 +201,7 @@ fn metrics_text(state: &AdminState, node: &NodeView) -> String {
     text.extend(node.cluster.as_ref().map(|view| cluster_text(view, &node.metrics)));
     text.extend(node.write_back.as_ref().map(|it| write_back_text(&it.metrics())));
     text.extend(node.write_back.as_ref().map(|it| named_logs_text(&it.named_log_counts())));
-    text.extend(node.wal.as_ref().map(|it| super::metrics::wal_text(&it.statuses())));
+    text.extend(node.wal.as_ref().map(|it| super::metrics::wal_text(&it.reports())));
     let reload = state.configured().reload.clone();
     text + &monitoring_text(&node.telemetry, &reload, cpu_time(), state.pacer.delayed())
 }

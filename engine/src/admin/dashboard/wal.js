@@ -8,7 +8,7 @@ export function showWal(streams = []) {
 }
 
 function row(stream) {
-  const problem = stream.upload_error ?? stream.error;
+  const problem = stream.upload_error ?? stream.error ?? stream.warning;
   const state = problem ? wrapped(`${stream.state}: ${problem}`, "red") : element("span", {}, stream.state);
   if (!stream.timeline) return [wrapped(stream.name), state, NONE, NONE, NONE, NONE];
   const log = [bytes(stream.log_bytes), bar(stream.log_bytes / stream.log_bytes_max, "blue")];

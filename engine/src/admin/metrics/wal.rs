@@ -1,16 +1,18 @@
 //! The Prometheus families of WAL streams, one series for each `[[wal]]` entry.
 //! The time of a flush is `nilas_write_back_sync_seconds`, since the streams use that store.
 
-use nilas_wal::{State, Status};
+use nilas_wal::{Report, State, Status};
 
 use super::exposition::Exposition;
 
 /// The families of a node with `[[wal]]`.
-pub(crate) fn wal_text(streams: &[Status]) -> String {
+pub(crate) fn wal_text(streams: &[Report]) -> String {
     let mut page = Exposition::default();
     let mut gauge = |name, help, value: fn(&Status) -> u64| {
         let mut family = page.gauge(name, help);
-        streams.iter().for_each(|it| family.sample(&[("stream", &it.name)], value(it)));
+        for Report { status, .. } in streams {
+            family.sample(&[("stream", &status.name)], value(status));
+        }
     };
     let help = "1 while this node receives and acknowledges the stream's WAL, else 0.";
     gauge("nilas_wal_streaming", help, |it| (it.state == State::Streaming).into());
@@ -25,5 +27,10 @@ pub(crate) fn wal_text(streams: &[Status]) -> String {
     gauge("nilas_wal_log_bytes", "Size of the stream's log.", |it| it.log_bytes);
     let help = "Size at which the log is full, so that commits wait for an upload.";
     gauge("nilas_wal_log_max_bytes", help, |it| it.log_bytes_max);
+    let help = "1 while the stream receives from a standby and its connection string does not ask for that, else 0.";
+    let mut family = page.gauge("nilas_wal_following_standby", help);
+    for Report { status, warning, .. } in streams {
+        family.sample(&[("stream", &status.name)], u8::from(warning.is_some()));
+    }
     page.into_text()
 }
