@@ -468,16 +468,18 @@ tests:
         exp_samples: [{labels: "{}", value: 1}]
   - interval: 1m
     input_series:
-      - series: nilas_block_flush_seconds_bucket{job="nilas",instance="a",le="0.01"}
+      - series: nilas_write_back_named_logs{job="nilas",instance="a",state="ok"}
+        values: 1+0x101
+      - series: nilas_write_back_sync_seconds_bucket{job="nilas",instance="a",le="0.01"}
         values: 0+100x40 4050+50x60
-      - series: nilas_block_flush_seconds_bucket{job="nilas",instance="a",le="1"}
+      - series: nilas_write_back_sync_seconds_bucket{job="nilas",instance="a",le="1"}
         values: 0+100x101
-      - series: nilas_block_flush_seconds_bucket{job="nilas",instance="a",le="+Inf"}
+      - series: nilas_write_back_sync_seconds_bucket{job="nilas",instance="a",le="+Inf"}
         values: 0+100x101
     alert_rule_test:
-      - {alertname: NilasBlockFlushesSlow, eval_time: 40m, exp_alerts: []}
+      - {alertname: NilasNamedLogSyncsSlow, eval_time: 40m, exp_alerts: []}
     promql_expr_test:
-      - expr: count(ALERTS{alertname="NilasBlockFlushesSlow", alertstate="firing", instance="a"})
+      - expr: count(ALERTS{alertname="NilasNamedLogSyncsSlow", alertstate="firing", instance="a"})
         eval_time: 95m
         exp_samples: [{labels: "{}", value: 1}]
   - interval: 1m

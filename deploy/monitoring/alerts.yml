@@ -222,6 +222,15 @@ groups:
         annotations:
           summary: The log of a WAL stream or a block device lacks a replica.
           description: nilas write-back status names it. Restart the missing node or add one, and take no other node down meanwhile.
+      - alert: NilasNamedLogSyncsSlow
+        expr: |
+          histogram_quantile(0.99, sum by (job, instance, le) (rate(nilas_write_back_sync_seconds_bucket[5m]))) > 0.1
+          and on (job, instance) nilas_write_back_named_logs > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: The p99 latency of syncs in the store is above 100 ms, which delays commits and writes to block devices.
+          description: Check the disk of write_back.path, and what else uses it.
       - alert: NilasWalStreamStopped
         expr: nilas_wal_stopped == 1
         for: 1m
@@ -295,11 +304,3 @@ groups:
         annotations:
           summary: Clients write to block devices faster than the node uploads.
           description: For bursts, raise block.dirty_bytes or use a larger store. Otherwise the bandwidth to the origin is the limit.
-      - alert: NilasBlockFlushesSlow
-        expr: |
-          histogram_quantile(0.99, sum by (job, instance, le) (rate(nilas_block_flush_seconds_bucket[5m]))) > 0.1
-        for: 10m
-        labels: {severity: warning}
-        annotations:
-          summary: The p99 latency of flushes of block devices is above 100 ms.
-          description: Compare it with nilas_write_back_sync_seconds on this node and on the other replicas.
