@@ -152,7 +152,7 @@ proptest! {
     #[test]
     fn all_records_are_read_and_none_with_a_flipped_bit(
         lengths in prop::collection::vec(prop_oneof![20 => 0..20_000_usize, 1 => 0..MIB], 1..40),
-        (damaged, bit) in (any::<prop::sample::Index>(), 0..8),
+        (damaged, bit) in (any::<prop::sample::Index>(), 0..8_u8),
     ) {
         let mut wal = Writer::new();
         lengths.iter().for_each(|length| wal.fill(length / RECORD_ALIGNMENT * RECORD_ALIGNMENT));
@@ -162,7 +162,7 @@ proptest! {
 
         let at = MIB + damaged.index(wal.previous as usize - MIB);
         prop_assume!(at % PAGE_BYTES >= page::LONG_HEADER_BYTES);
-        wal.bytes[at] ^= 1 << bit;
+        wal.bytes[at] ^= 1_u8 << bit;
         let is_hit = |record: &Record| (record.start..record.end).contains(&Lsn(at as u64));
         prop_assert!(!wal.read_all().iter().any(is_hit));
     }
