@@ -110,11 +110,11 @@ fn each_planted_fault_is_found_by_the_rule_that_is_there_for_it() {
     const STALE: &str = "not linearizable";
     const BACK: &str = "goes back";
     let known: [(Mutation, u64, &[&str]); 10] = [
-        (Mutation::AckEarly, 19, &[STALE, BACK]),
-        (Mutation::FenceTooFew, 38, &[STALE, BACK]),
-        (Mutation::SkipConfirm, 147, &[STALE]),
+        (Mutation::AckEarly, 49, &[STALE, BACK]),
+        (Mutation::FenceTooFew, 64, &[STALE, BACK]),
+        (Mutation::SkipConfirm, 343, &[STALE]),
         (Mutation::ActivateWithoutClaim, 335, &[STALE, "not all keys can be read"]),
-        (Mutation::AttemptNotLogged, 166, &[BACK]),
+        (Mutation::AttemptNotLogged, 208, &[BACK]),
         (Mutation::UnconditionalUpload, 3, &[BACK]),
         (Mutation::UnresolvedIgnored, 109, &[BACK]),
         (Mutation::RelayWithoutFlush, 8, &[STALE, BACK]),

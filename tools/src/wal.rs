@@ -45,10 +45,10 @@ pub(crate) enum WalCommand {
     /// Stream a base backup to an archive, compressed with zstd
     ///
     /// It runs pg_basebackup, and succeeds once the archive has the backup's WAL too.
-    #[command(verbatim_doc_comment, after_help = examples(&["wal backup s3://backups/orders --connection 'host=db user=nilas'"]))]
+    #[command(verbatim_doc_comment, after_help = examples(&["wal backup s3://backups/orders --connection postgresql://nilas@db"]))]
     Backup(backup::BackupArguments),
     /// Build a data directory from a backup, which recovers when it is started
-    #[command(after_help = examples(&["wal recover s3://backups/orders data", "wal recover s3://backups/orders data --to '2026-03-01 14:30:00+01'"]))]
+    #[command(after_help = examples(&["wal recover s3://backups/orders data", "wal recover s3://backups/orders data --to 2026-03-01T14:30:00+01:00"]))]
     Recover(recover::RecoverArguments),
     /// Read all backups and WAL of an archive, and check that nothing is damaged or missing
     #[command(after_help = examples(&["wal verify s3://backups/orders"]))]

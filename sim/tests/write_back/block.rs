@@ -28,8 +28,8 @@ fn each_planted_fault_of_block_devices_is_found() {
     /// A change to the node moves the seeds, so this many are tried from the recorded one on.
     const SEEDS_MORE_MAX: u64 = 1000;
     let known = [
-        (Mutation::FlushEarly, 10, "no prefix of the writes that includes the flushed ones"),
-        (Mutation::SnapshotPackDeleted, 3, "the bucket lacks part of"),
+        (Mutation::FlushEarly, 12, "no prefix of the writes that includes the flushed ones"),
+        (Mutation::SnapshotPackDeleted, 4, "the bucket lacks part of"),
     ];
     assert_eq!(known.map(|(mutation, ..)| mutation), Mutation::ALL);
     for (mutation, first_seed, words) in known {
