@@ -84,6 +84,8 @@ def test_a_time_gives_the_database_as_it_was_and_retention_keeps_what_each_timel
     newest = max(name for name in archive.names() if name.startswith("0") and "history" not in name)[:24]
     assert "use --retain" in archive.command(scene.node, "prune", "--before", newest, status=ABORTED).stderr
     third = take_backup(scene, primary)
+    with archive.damaged(f"backups/{third['id']}/base.0000000.tar.zst", lambda content: flipped(content, 1000)):
+        assert "nothing was deleted" in archive.command(scene.node, "prune", "--retain=0", status=ABORTED).stderr
     assert prune("--retain=0") == [first["id"], second["id"]]
     assert [each["id"] for each in scene.report()["backups"]] == [third["id"]]
     assert {name.split("/")[1] for name in archive.objects() if "/" in name} == {third["id"]}
@@ -204,6 +206,44 @@ def test_a_backup_counts_only_with_its_wal_and_outlasts_a_short_outage(scene):
     commit(primary, 2)
     scene.complete_segments(primary)
     assert clients(scene) == {1, 2}
+
+
+@VERSIONS
+def test_a_recovery_stops_before_a_dropped_database_and_knows_when_its_timeline_began(scene):
+    primary, archive = scene.stream(), scene.archive
+    commit(primary, 1)
+    take_backup(scene, primary)
+    # A hot standby would pause at this change.
+    primary.kill()
+    primary.start({"max_connections": 50}).sql("CREATE DATABASE shop")
+    before = commit(primary, 2)
+    primary.sql("DROP DATABASE shop")
+    commit(primary, 3)
+    scene.catch_up(primary)
+    primary.kill()
+
+    # The node learns of the new timeline only after a time that belongs to it.
+    recovered = recover(scene, "--to", before)
+    assert scene.site.run("psql", f"{recovered.connection} dbname=shop", "-XAtc", "SELECT 1") == "1"
+    after = recovered.sql("SELECT pg_sleep(1)", "SELECT clock_timestamp()").strip()
+    recovered.kill()
+    recovered.port = primary.port
+    commit(recovered.start(KEEP_WAL), 4)
+    archive.wait_for(scene.node, lambda status: status["timeline"] == 2)
+    scene.catch_up(recovered)
+    assert clients(scene, "--to", after) == {1, 2}
+    assert "in the future" in refusal(scene, "--to", "2999-01-01T00:00Z")
+
+    # Only the node knows that there was such a file.
+    recovered.kill()
+    archive.wait_for_state(scene.node, "connecting")
+    scene.restore("00000003.history", status=1)
+    newest = max(name for name in archive.names() if name.startswith("000000020"))
+    for name in (newest, f"{newest}.checksum"):
+        archive.delete(name)
+    assert "has a gap" in refusal(scene)
+    assert "has a gap" in scene.restore(newest[:24], status=ABORTED, env=environment(scene.cluster.direct)).stderr
+    assert newest[:24] in archive.command(scene.node, "status", status=ABORTED).stdout.split("Archived")[1]
 
 
 def test_the_restore_command_survives_odd_paths(scene):

@@ -19,10 +19,10 @@ use clap::{Args, Subcommand};
 use jiff::Timestamp;
 use nilas_base::Clock;
 use nilas_engine::wal::archive::Location;
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
-use crate::admin::{AdminPort, DEFAULT_URL, NodesArguments, TokenArguments};
+use crate::admin::{AdminPort, DEFAULT_URL, NodesArguments, TokenArguments, list};
 use crate::cli::examples;
 use crate::exit::{Exit, Failure, Report};
 use crate::object::EndpointArguments;
@@ -137,27 +137,34 @@ fn now() -> Timestamp {
     Timestamp::from_millisecond(Clock::system().wall().0.cast_signed()).unwrap_or(Timestamp::MAX)
 }
 
-/// Has the node that runs a stream upload all WAL that it has acknowledged.
-async fn flush(ports: Vec<AdminPort>, location: &Location) -> Result<(), Failure> {
-    ask_owner(ports, "flush", location).await.map_err(|Failure { message, .. }| {
+/// Has the node that runs a stream upload all WAL that it has acknowledged. Returns the stream's status after that.
+async fn flush(ports: Vec<AdminPort>, location: &Location) -> Result<Value, Failure> {
+    let flushing = async { ask_owner(ports, "flush", location).await?.page(PATH).await };
+    let page = flushing.await.map_err(|Failure { message, .. }| {
         Failure::from(format!(
             "the node may have WAL that {location} lacks: {message}. If the node is lost for good, \
              add --archive-only"
         ))
-    })
+    })?;
+    let stream = list(&page["streams"]).find(|stream| stream["location"] == location.to_string());
+    Ok(stream.cloned().unwrap_or_default())
 }
 
-/// Sends a command to all nodes at once. Only the one that runs the stream can succeed.
-async fn ask_owner(ports: Vec<AdminPort>, verb: &str, location: &Location) -> Result<(), Failure> {
+/// Sends a command to all nodes at once. Only the one that runs the stream can succeed, and it is returned.
+async fn ask_owner(
+    ports: Vec<AdminPort>,
+    verb: &str,
+    location: &Location,
+) -> Result<AdminPort, Failure> {
     let mut requests = JoinSet::new();
     for port in ports {
         let (path, body) = (format!("{PATH}/{verb}"), json!({"location": location.to_string()}));
-        requests.spawn(async move { port.order(&path, &body).await });
+        requests.spawn(async move { port.order(&path, &body).await.map(|_| port) });
     }
     let mut failures = Vec::new();
     while let Some(result) = requests.join_next().await {
         match result.expect("a request does not panic") {
-            Ok(_) => return Ok(()),
+            Ok(port) => return Ok(port),
             Err(failure) => failures.push(failure.message),
         }
     }

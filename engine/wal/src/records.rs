@@ -6,6 +6,8 @@ mod page;
 #[cfg(test)]
 mod tests;
 
+use std::ops::Range;
+
 use crate::name::{Lsn, Segment, SegmentSize};
 use page::{ByteOrder, CONTINUES_RECORD, Header, OVERWRITES_RECORD, Pages};
 
@@ -17,12 +19,17 @@ const RECORD_BYTES_MAX: usize = 1 << 30;
 const RECORD_ALIGNMENT: usize = 8;
 /// The resource managers and kinds of the records that matter here.
 const XLOG_MANAGER: u8 = 0;
+const XLOG_SHUTDOWN_CHECKPOINT: u8 = 0x00;
 const XLOG_SWITCH: u8 = 0x40;
+const XLOG_END_OF_RECOVERY: u8 = 0x90;
 const TRANSACTION_MANAGER: u8 = 1;
 /// Commit, abort, and the same for a prepared transaction.
 const TRANSACTION_ENDS: [u8; 4] = [0x00, 0x20, 0x30, 0x40];
 /// Postgres counts time from the year 2000.
 const POSTGRES_EPOCH_US: i64 = 946_684_800_000_000;
+/// Where a checkpoint has its time in Postgres 15 to 18, and the seconds that show it to be there in a later version.
+const CHECKPOINT_TIME_OFFSET: usize = 64;
+const PLAUSIBLE_SECONDS: Range<i64> = 1_000_000_000..10_000_000_000;
 
 /// A record whose checksum is right.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,6 +41,8 @@ pub struct Record {
     pub end: Lsn,
     /// If it commits or aborts a transaction: the server's time, in microseconds since 1970.
     pub transaction_end_us: Option<i64>,
+    /// If it is of a kind that begins a timeline: the earliest and the latest time at which it may have been written.
+    pub timeline_start_us: Option<(i64, i64)>,
 }
 
 /// Why a segment has no further WAL.
@@ -217,8 +226,13 @@ impl<V: FnMut(Record)> Pass<'_, V> {
         };
         (self.records_end, self.end) = (end, if is_switch { pages.segment_bytes } else { end });
         if let Some(start) = start {
-            let transaction_end_us = transaction_end_us(&self.reader.record, pages.order);
-            (self.visit)(Record { start, end: pages.position(self.end), transaction_end_us });
+            let (record, order) = (&self.reader.record, pages.order);
+            (self.visit)(Record {
+                start,
+                end: pages.position(self.end),
+                transaction_end_us: transaction_end_us(record, order),
+                timeline_start_us: timeline_start_us(record, order),
+            });
         }
         if is_switch { Err(Stop::Switch) } else { Ok(()) }
     }
@@ -236,12 +250,33 @@ fn kind(record: &[u8]) -> (u8, u8) {
     (record[17], record[16] & 0xf0)
 }
 
-/// The time is the first field of the main data. These records refer to no blocks.
 fn transaction_end_us(record: &[u8], order: ByteOrder) -> Option<i64> {
     let (manager, info) = kind(record);
     if manager != TRANSACTION_MANAGER || !TRANSACTION_ENDS.contains(&(info & 0x70)) {
         return None;
     }
+    main_field(record, order, 0)?.checked_add(POSTGRES_EPOCH_US)
+}
+
+/// A promotion ends a recovery with a record of its own. Any other end is a checkpoint, which has only the second.
+fn timeline_start_us(record: &[u8], order: ByteOrder) -> Option<(i64, i64)> {
+    match kind(record) {
+        (XLOG_MANAGER, XLOG_END_OF_RECOVERY) => {
+            let time = main_field(record, order, 0)?.checked_add(POSTGRES_EPOCH_US)?;
+            Some((time, time))
+        }
+        (XLOG_MANAGER, XLOG_SHUTDOWN_CHECKPOINT) => {
+            let second = main_field(record, order, CHECKPOINT_TIME_OFFSET)?;
+            PLAUSIBLE_SECONDS
+                .contains(&second)
+                .then(|| (second * 1_000_000, (second + 1) * 1_000_000))
+        }
+        _ => None,
+    }
+}
+
+/// Eight bytes of the main data of a record that refers to no blocks.
+fn main_field(record: &[u8], order: ByteOrder, offset: usize) -> Option<i64> {
     let mut at = RECORD_HEADER_BYTES;
     let data = loop {
         match *record.get(at)? {
@@ -254,6 +289,6 @@ fn transaction_end_us(record: &[u8], order: ByteOrder) -> Option<i64> {
             _ => return None,
         }
     };
-    let time = order.u64(record.get(data..data + size_of::<u64>())?, 0);
-    time.cast_signed().checked_add(POSTGRES_EPOCH_US)
+    let field = record.get(data + offset..)?.get(..size_of::<u64>())?;
+    Some(order.u64(field, 0).cast_signed())
 }

@@ -204,7 +204,7 @@ impl Stream {
     /// Describes a gap, and how to accept it.
     fn gap(&self, cause: &str) -> Problem {
         Problem::Gap(format!(
-            "{cause}; run `nilas wal reset {}` to accept a gap in the archive, and then take a new \
+            "{cause}. To accept a gap in the archive, run `nilas wal reset {}`, and then take a new \
              base backup",
             self.entry.settings.location
         ))

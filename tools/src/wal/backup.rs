@@ -62,8 +62,8 @@ impl BackupArguments {
         let ports = self.nodes.ports(&self.endpoint)?;
         let marker = archive.marker().await.map_err(|mut failure| {
             if failure.exit == Exit::NotFound {
-                failure.message += ". A new archive needs a running stream, or a first segment \
-                    from archive_command: SELECT pg_switch_wal()";
+                failure.message += ". A new archive needs a running stream; or archive_mode = on, \
+                    archive_command, and a first segment from SELECT pg_switch_wal()";
             }
             failure
         })?;
@@ -135,7 +135,7 @@ impl BackupArguments {
         loop {
             let mut flushed = Ok(());
             if marker.is_streamed {
-                flushed = ask_owner(ports.to_vec(), "flush", &archive.location).await;
+                flushed = ask_owner(ports.to_vec(), "flush", &archive.location).await.map(drop);
             }
             let lookup = retry(|| async {
                 let later = archive.list_after(&segment.to_string()).await?;

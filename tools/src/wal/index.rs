@@ -8,8 +8,9 @@ use nilas_engine::wal::archive::{
     CHECKSUM_BYTES_MAX, Contents, GAP_NAME, GapNotice, checked_file, unseal,
 };
 use nilas_engine::wal::history::History;
-use nilas_engine::wal::name::{FileName, Segment, SegmentSize};
-use nilas_engine::wal::records::Extent;
+use nilas_engine::wal::name::{FileName, Lsn, Segment, SegmentSize};
+use nilas_engine::wal::records::{Extent, Stop};
+use serde_json::Value;
 
 use super::bucket::{Archive, Listing, Source};
 use super::file::{File, SegmentFile, Stored};
@@ -83,6 +84,17 @@ impl<'a> Index<'a> {
         Ok(())
     }
 
+    /// Adds how far a stream says that it has archived, which shows the loss of the newest file with its checksum.
+    /// `stream` is its status from before the listing. Returns that file if it is not listed.
+    pub(super) fn add_stream(&mut self, stream: &Value) -> Option<FileName> {
+        let timeline = u32::try_from(stream["timeline"].as_u64()?).ok().filter(|it| *it > 0)?;
+        let end: Lsn = stream["archived"].as_str()?.parse().ok()?;
+        self.contents.add_reach(timeline, end);
+        let last = self.size.segment(timeline, end);
+        let is_listed = self.files().any(|file| file.segment() == Some(last));
+        (end > self.size.start(last) && !is_listed).then_some(FileName::Partial(last))
+    }
+
     /// The listed files of Postgres, in order.
     pub(super) fn files(&self) -> impl Iterator<Item = FileName> {
         self.listing.keys().filter_map(|name| name.parse().ok())
@@ -149,7 +161,10 @@ impl<'a> Index<'a> {
             (Stored::Absent, Stored::Absent) => (None, false),
             _ => (None, true),
         };
-        let bytes = found.as_ref().map_or(0, |it| it.extent.end as u64);
+        let bytes = found.as_ref().map_or(0, |it| match it.extent.stop {
+            Stop::Cut => it.file.content.len() as u64,
+            _ => it.extent.end as u64,
+        });
         let is_short = is_lost || bytes < self.contents.required_bytes(segment);
         let damage = found.as_ref().and_then(|it| Some((it.name, it.file.damage.as_ref()?)));
         let defect = match damage {

@@ -2,6 +2,7 @@
 //! elsewhere. Backups go before their WAL, and WAL in the order of its names, so an interruption leaves no gap.
 
 use std::collections::BTreeSet;
+use std::ops::ControlFlow;
 use std::time::Duration;
 
 use clap::{ArgGroup, Args};
@@ -9,13 +10,14 @@ use jiff::{SignedDuration, Timestamp};
 use nilas_base::counted;
 use nilas_engine::wal::archive::{GAP_NAME, Location, checked_file};
 use nilas_engine::wal::name::{FileName, Segment};
+use nilas_engine::wal::records::Record;
 use serde_json::json;
 
-use super::backup::{Catalog, Manifest};
+use super::backup::{Catalog, Manifest, check_part};
 use super::bucket::Archive;
 use super::index::{Index, timeline_of};
 use super::now;
-use super::verify::missing_wal;
+use super::walk::{Ending, Walk};
 use crate::exit::{Exit, Failure, Report};
 use crate::object::EndpointArguments;
 use crate::output::{escape, json_text};
@@ -51,7 +53,7 @@ impl PruneArguments {
             (Some(before), _) => (Vec::new(), vec![check_limit(&index, &catalog, before)?]),
             (None, period) => {
                 let start = now().saturating_sub(period.unwrap_or(Duration::MAX));
-                apply_retention(&index, &catalog, start.unwrap_or(Timestamp::MIN))?
+                apply_retention(&index, &catalog, start.unwrap_or(Timestamp::MIN)).await?
             }
         };
         let is_abandoned = |at: Timestamp| now().duration_since(at) >= ABANDONED_AFTER;
@@ -94,29 +96,57 @@ fn check_limit(index: &Index<'_>, catalog: &Catalog, before: Segment) -> Result<
 }
 
 /// The IDs of the backups that a recovery from `start` on does not need, and the first segments of the others.
-fn apply_retention<'a>(
+async fn apply_retention<'a>(
     index: &Index<'_>,
     catalog: &'a Catalog,
     start: Timestamp,
 ) -> Result<(Vec<&'a str>, Vec<Segment>), Failure> {
     let (older, newer): (Vec<&Manifest>, Vec<&Manifest>) =
         catalog.backups.iter().partition(|backup| backup.consistent_at() <= start);
-    let is_usable = |it: &&&Manifest| catalog.has_parts(it) && missing_wal(index, it).is_none();
-    let Some(newest) = older.iter().rfind(is_usable) else { return Ok(Default::default()) };
+    let Some(newest) = older.last() else { return Ok(Default::default()) };
     // After a recovery to an earlier time, a timeline may depend on a backup that is not the newest.
     let recent = index.listing.iter().filter(|(_, it)| it.modified.is_none_or(|it| it >= start));
     let mut timelines: BTreeSet<u32> = recent.filter_map(|(name, _)| timeline_of(name)).collect();
     timelines.extend(index.timelines().last());
-    let mut kept: Vec<&Manifest> = newer.into_iter().chain([*newest]).collect();
+    let mut needed = BTreeSet::from([&newest.id]);
     for timeline in timelines {
         let history =
             index.history(timeline).map_err(|it| format!("nothing was deleted, because {it}"))?;
-        let is_related = |it: &&&Manifest| history.includes(it.stop.0, it.stop.1);
-        kept.extend(older.iter().filter(is_related).rfind(is_usable));
+        let related = older.iter().rfind(|it| history.includes(it.stop.0, it.stop.1));
+        needed.extend(related.map(|backup| &backup.id));
     }
-    let expired = older.iter().filter(|backup| kept.iter().all(|it| it.id != backup.id));
-    let limits = kept.iter().map(|backup| backup.first_segment(index.size));
-    Ok((expired.map(|backup| backup.id.as_str()).collect(), limits.collect()))
+    let (kept, expired): (Vec<&Manifest>, Vec<&Manifest>) =
+        older.iter().partition(|backup| needed.contains(&backup.id));
+    // The period depends on these, so they are read before the older ones that could stand in for them are gone.
+    for backup in kept.iter().filter(|_| !expired.is_empty()) {
+        if let Some(problem) = first_problem(index, backup).await? {
+            return Err(format!("nothing was deleted, because {problem}").into());
+        }
+    }
+    let limits = kept.iter().chain(&newer).map(|backup| backup.first_segment(index.size));
+    Ok((expired.iter().map(|backup| backup.id.as_str()).collect(), limits.collect()))
+}
+
+/// Why a backup cannot be recovered.
+async fn first_problem(index: &Index<'_>, backup: &Manifest) -> Result<Option<String>, Failure> {
+    let ((_, from), (timeline, stop)) = (backup.start, backup.stop);
+    let history = index.history(timeline)?;
+    let walk = Walk { index, history: &history, from, reads_damaged_files: false };
+    let is_done = |record: Record| match record.end >= stop {
+        true => ControlFlow::Break(()),
+        false => ControlFlow::Continue(()),
+    };
+    match walk.run(is_done).await? {
+        Ending::Found => {}
+        Ending::Defect(defect) => return Ok(Some(defect)),
+        Ending::End => return Ok(Some(format!("backup {} lacks its WAL", escape(&backup.id)))),
+    }
+    for (name, checksum) in backup.parts() {
+        if let Err(problem) = check_part(index.archive, &name, checksum).await? {
+            return Ok(Some(problem));
+        }
+    }
+    Ok(None)
 }
 
 /// Deletes the files that are older than all limits, if there are any, and returns their number.

@@ -1,10 +1,11 @@
-//! `nilas wal recover`: builds a data directory that recovers when it is started. `plan` first chooses the timeline, the
+//! `nilas wal recover`: builds a data directory that recovers when it is started. `plan` first chooses the `timeline`, the
 //! backup and the last record, and reads all WAL up to there, so that a recovery that cannot succeed fails here.
 //! `folders` prepares the directories, and `settings` tells Postgres what to do.
 
 mod folders;
 mod plan;
 mod settings;
+mod timeline;
 
 use std::path::PathBuf;
 

@@ -15,6 +15,7 @@ use clap::Args;
 use nilas_base::Clock;
 use nilas_engine::wal::archive::{Location, Marker};
 use nilas_engine::wal::name::FileName;
+use serde_json::Value;
 
 use super::bucket::{Archive, Source};
 use super::file::Stored;
@@ -165,7 +166,7 @@ impl Restore<'_> {
             FileName::Segment(segment) => return self.find_segment(segment).await,
             FileName::History(timeline) => return self.find_history(timeline).await,
             FileName::Partial(_) | FileName::Backup(..) => {
-                self.flush(&self.marker().await?).await?
+                self.flush(&self.marker().await?).await?;
             }
         }
         Ok(match self.archive.load(name, Source::Origin).await? {
@@ -199,15 +200,15 @@ impl Restore<'_> {
         }
     }
 
-    /// Has the node upload the WAL that it holds.
-    async fn flush(&self, marker: &Marker) -> Result<(), Failure> {
+    /// Has the node upload the WAL that it holds. Returns the stream's status, or null if no node is asked.
+    async fn flush(&self, marker: &Marker) -> Result<Value, Failure> {
         if !marker.is_streamed || self.arguments.archive_only {
-            return Ok(());
+            return Ok(Value::Null);
         }
         match flush(self.ports.clone(), &self.archive.location).await {
             Err(failure) if self.may_skip_node => {
                 output::warn(&format!("nilas: {}", failure.message));
-                Ok(())
+                Ok(Value::Null)
             }
             result => result,
         }

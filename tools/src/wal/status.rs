@@ -11,7 +11,7 @@ use super::backup::{Catalog, Manifest};
 use super::bucket::Archive;
 use super::index::Index;
 use super::{AdminArguments, PATH};
-use crate::admin::{AdminPort, ask_all, list, number, text};
+use crate::admin::{ask_all, list, number, text};
 use crate::exit::{Exit, Failure, Report};
 use crate::object::EndpointArguments;
 use crate::output::{Style, escape, json_text, size_text};
@@ -27,14 +27,6 @@ pub(crate) struct StatusArguments {
     endpoint: EndpointArguments,
     #[command(flatten)]
     nodes: AdminArguments,
-}
-
-/// Whether a node is connected to a stream's server, and has all WAL that it has heard of.
-pub(super) async fn is_caught_up(ports: &[AdminPort], location: &Location) -> bool {
-    let pages = ask_all(ports, |port| async move { port.page(PATH).await }).await;
-    let streams = by_location(pages.iter().flatten().map(|page| &page["streams"]));
-    let stream = streams.get(&location.to_string()[..]);
-    stream.is_some_and(|it| it["state"] == "streaming" && it["lag_bytes"] == 0)
 }
 
 impl StatusArguments {
@@ -53,11 +45,12 @@ impl StatusArguments {
         let mut archives = Vec::new();
         for location in locations {
             let name = location.to_string();
-            let mut entry = match describe(Archive::new(&self.endpoint, location)?).await {
+            let stream = streams.get(&name[..]).copied().unwrap_or(&Value::Null);
+            let mut entry = match describe(Archive::new(&self.endpoint, location)?, stream).await {
                 Ok(entry) => entry,
                 Err(failure) => json!({"error": failure.message}),
             };
-            entry["stream"] = json!(streams.get(&name[..]));
+            entry["stream"] = stream.clone();
             entry["location"] = json!(name);
             archives.push(entry);
         }
@@ -83,11 +76,18 @@ fn by_location<'a>(nodes: impl Iterator<Item = &'a Value>) -> BTreeMap<&'a str, 
     streams.into_iter().filter_map(|stream| Some((stream["location"].as_str()?, stream))).collect()
 }
 
-async fn describe(archive: Archive) -> Result<Value, Failure> {
+async fn describe(archive: Archive, stream: &Value) -> Result<Value, Failure> {
     let marker = archive.marker().await?;
-    let index = Index::load(&archive, marker.segment_bytes).await?;
+    let mut index = Index::load(&archive, marker.segment_bytes).await?;
+    let lost = index.add_stream(stream).map(|name| archive.gap_message(name));
     let (contents, catalog) = (&index.contents, Catalog::load(&archive).await?);
-    let error = index.unknown_histories.values().chain(&catalog.defects).next();
+    let broken = catalog.backups.iter().find(|backup| !catalog.has_parts(backup));
+    let error = lost
+        .or_else(|| index.timelines().into_iter().find_map(|it| index.history(it).err()))
+        .or_else(|| catalog.defects.first().cloned())
+        .or_else(|| {
+            broken.map(|it| format!("backup {} is not whole; see `nilas wal verify`", it.id))
+        });
     let gap = |(first, last): &Gap| json!({"first": first.to_string(), "last": last.to_string()});
     Ok(json!({
         "system_identifier": marker.system_identifier,

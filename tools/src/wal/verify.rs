@@ -217,7 +217,7 @@ impl Pass<'_> {
 }
 
 /// The first segment that a backup needs to become consistent, and that is not listed.
-pub(super) fn missing_wal(index: &Index<'_>, backup: &Manifest) -> Option<Segment> {
+fn missing_wal(index: &Index<'_>, backup: &Manifest) -> Option<Segment> {
     let ((_, start), (timeline, stop), size) = (backup.start, backup.stop, index.size);
     let history = index.contents.history(timeline);
     let segment = |start: Lsn| {

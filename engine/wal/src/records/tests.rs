@@ -64,6 +64,7 @@ impl Writer {
             start: Lsn(self.previous),
             end: Lsn(end as u64),
             transaction_end_us,
+            timeline_start_us: None,
         });
     }
 

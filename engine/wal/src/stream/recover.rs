@@ -96,7 +96,7 @@ impl Stream {
         let stored = self.fetch_segment(segment, size).await?;
         let Some((name, object)) = stored.filter(|(_, it)| it.bytes.len() >= length) else {
             let location = &self.entry.settings.location;
-            return Err(self.gap(&format!("{location}/{segment}.partial has been deleted or cut")));
+            return Err(self.gap(&format!("{location}/{segment}.partial has been deleted or cut; put it back, which loses nothing")));
         };
         self.check_stored(name, &object.bytes).await?;
         backlog.note_archived(size, object.bytes.slice(..length));

@@ -117,7 +117,8 @@ pub(in crate::wal) async fn check_part(
             Err(cause) => format!("is damaged: {cause}"),
         },
     };
-    let advice = "put a good copy there, or use another backup";
+    let advice =
+        "put a good copy there, or recover with --backup and another ID from `nilas wal status`";
     Ok(Err(format!("{}/{name} {cause}; {advice}", archive.location)))
 }
 

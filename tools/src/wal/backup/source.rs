@@ -139,7 +139,7 @@ impl Running {
         if self.child.wait().is_ok_and(|status| status.success()) {
             return Ok(());
         }
-        let errors = escape_lines(String::from_utf8_lossy(&errors).trim());
+        let errors = escape_lines(&String::from_utf8_lossy(&errors).trim().replace('\t', "  "));
         Err(Failure::from(match errors.contains("single tablespace to stdout") {
             true => "the server has tablespaces, which pg_basebackup cannot stream; add --spool \
                      with a directory that has room for the backup"

@@ -45,6 +45,9 @@ impl Folders {
     ) -> Result<Folders, Failure> {
         let tablespaces: Vec<&Tablespace> =
             backup.tars.iter().filter_map(|it| it.tablespace.as_ref()).collect();
+        if tablespaces.is_empty() && !moves.is_empty() {
+            return Err("the backup has no tablespaces; leave out --tablespace".to_owned().into());
+        }
         if let Some(unused) =
             moves.iter().find(|it| tablespaces.iter().all(|old| moved(old, it).is_none()))
         {

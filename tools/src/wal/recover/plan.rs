@@ -1,20 +1,20 @@
-//! Chooses what a recovery follows, and reads its WAL beforehand. A time means the database as it was then, so it selects
-//! the timeline that was current then, not the newest. The target becomes the position of the last record to replay,
-//! since Postgres fails on a target time after which it finds no commit.
+//! Chooses the backup and the last record of a recovery, and reads its WAL beforehand. A time becomes the position of the
+//! last record to replay, since Postgres fails on a target time after which it finds no commit.
 
 use std::ops::ControlFlow;
 
-use jiff::{SignedDuration, Timestamp};
+use jiff::Timestamp;
 use nilas_engine::wal::history::History;
-use nilas_engine::wal::name::{FileName, Lsn};
+use nilas_engine::wal::name::Lsn;
+use serde_json::Value;
 
 use super::super::backup::{Catalog, Manifest};
 use super::super::bucket::Archive;
 use super::super::index::Index;
-use super::super::status::is_caught_up;
 use super::super::walk::{Ending, Walk};
 use super::super::{flush, now};
 use super::RecoverArguments;
+use super::timeline::{self, Choice};
 use crate::exit::Failure;
 use crate::output::{self, escape};
 
@@ -32,19 +32,17 @@ impl Plan {
         archive: &Archive,
     ) -> Result<Plan, Failure> {
         let (marker, location) = (archive.marker().await?, &archive.location);
-        // Whether the archive is known to have all commits up to the target. The clock is read in milliseconds.
-        let mut is_current =
-            arguments.to.is_some_and(|to| to.as_millisecond() <= now().as_millisecond());
+        // The clock is read in milliseconds.
+        let is_past = arguments.to.is_some_and(|to| to.as_millisecond() <= now().as_millisecond());
+        let mut stream = Value::Null;
         if marker.is_streamed && !arguments.archive_only {
-            let ports = arguments.nodes.ports(&arguments.endpoint)?;
-            is_current = is_current && is_caught_up(&ports, location).await;
-            flush(ports, location).await?;
-        } else {
-            is_current = false;
+            stream = flush(arguments.nodes.ports(&arguments.endpoint)?, location).await?;
         }
+        let is_current = stream["state"] == "streaming" && stream["lag_bytes"] == 0;
         let catalog = Catalog::load(archive).await?;
-        let index = Index::load(archive, marker.segment_bytes).await?;
-        let timeline = choose_timeline(arguments, &index).await?;
+        let mut index = Index::load(archive, marker.segment_bytes).await?;
+        index.add_stream(&stream);
+        let Choice { timeline, rival } = timeline::choose(arguments, &index).await?;
         let history = index.history(timeline)?;
         let backup = choose_backup(arguments, &catalog, timeline, &history)?.clone();
         if backup.system_identifier != marker.system_identifier {
@@ -54,30 +52,36 @@ impl Plan {
         let is_abandoned = index.timelines().last().is_some_and(|newest| *newest > timeline);
         let mut plan = Plan { backup, timeline, target: None, last_commit: None };
         let ending = plan.read_wal(arguments, &index, &history).await?;
-        match (ending, arguments.to) {
-            (Ending::Defect(defect), _) if arguments.allow_incomplete => {
+        let end = plan.end_text();
+        let problem = match (ending, arguments.to, rival) {
+            (Ending::Defect(defect), ..) if arguments.allow_incomplete => {
                 output::warn(&format!("nilas: {defect}"));
+                None
             }
-            (Ending::Defect(defect), _) => {
-                return Err(Failure::from(format!(
-                    "{defect}. With --allow-incomplete, the recovery ends there, {}",
-                    plan.end_text()
-                )));
+            (Ending::Defect(defect), ..) => {
+                Some(format!("{defect}. With --allow-incomplete, the recovery ends there, {end}"))
             }
-            (Ending::End, Some(to)) if !is_current && !is_abandoned => {
-                return Err(Failure::from(format!(
-                    "the WAL in {location} ends {}, and nothing shows that there was no further \
-                     commit before {to}; leave out --to to recover all that it has",
-                    plan.end_text()
-                )));
+            (Ending::End, Some(to), Some(rival)) => Some(format!(
+                "timeline {rival} may have replaced timeline {timeline} by {to}; set --timeline"
+            )),
+            (Ending::End, Some(to), None) if !is_past => {
+                Some(format!("{to} is in the future; check its offset from UTC, or leave out --to"))
             }
-            (Ending::End | Ending::Found, _) => {}
+            (Ending::End, Some(to), None) if !is_current && !is_abandoned => Some(format!(
+                "the WAL in {location} ends {end}, and nothing shows that there was no further \
+                 commit before {to}; leave out --to to recover all that it has"
+            )),
+            _ => None,
+        };
+        if let Some(problem) = problem {
+            return Err(problem.into());
         }
         plan.target = plan.target.filter(|_| arguments.to.is_some());
         Ok(plan)
     }
 
-    /// Finds the last record before the first commit that is too late. Fails unless that makes the backup consistent.
+    /// Finds the last commit before one that is too late, or else the backup's end. What lies between the two commits is
+    /// not replayed, since some of it takes effect without a commit, as `DROP DATABASE` does.
     async fn read_wal(
         &mut self,
         arguments: &RecoverArguments,
@@ -94,7 +98,10 @@ impl Plan {
                 return ControlFlow::Break(());
             }
             self.last_commit = self.last_commit.max(time);
-            (self.target, end) = (Some(record.start), record.end);
+            if time.is_some() || end < stop {
+                self.target = Some(record.start);
+            }
+            end = record.end;
             ControlFlow::Continue(())
         });
         let ending = walking.await?;
@@ -113,54 +120,6 @@ impl Plan {
         match self.last_commit {
             Some(time) => format!("after a commit at {time}"),
             None => format!("with the backup of {}", self.backup.consistent_at()),
-        }
-    }
-}
-
-async fn choose_timeline(arguments: &RecoverArguments, index: &Index<'_>) -> Result<u32, Failure> {
-    let (timelines, location) = (index.timelines(), &index.archive.location);
-    let oldest = *timelines.first().ok_or_else(|| format!("{location} has no WAL yet"))?;
-    if let Some(timeline) = arguments.timeline {
-        if !timelines.contains(&timeline) {
-            return Err(
-                format!("{location} has no timeline {timeline}; it has {timelines:?}").into()
-            );
-        }
-        return Ok(timeline);
-    }
-    for timeline in timelines.into_iter().rev().filter(|it| *it > oldest) {
-        let Some(time) = arguments.to else { return Ok(timeline) };
-        if had_begun(index, timeline, time).await? {
-            return Ok(timeline);
-        }
-    }
-    Ok(oldest)
-}
-
-/// Whether a timeline's history was archived by some time, or its first commit made.
-async fn had_begun(index: &Index<'_>, timeline: u32, time: Timestamp) -> Result<bool, Failure> {
-    let listed = index.listing.get(&FileName::History(timeline).to_string());
-    let archived_at = listed.and_then(|listed| listed.modified);
-    if archived_at.is_some_and(|it| time.duration_since(it) >= SignedDuration::from_secs(1)) {
-        return Ok(true);
-    }
-    // The object's time alone proves nothing: an outage delays it, and a copy of the bucket resets it.
-    let history = index.history(timeline)?;
-    let first = index.files().filter_map(FileName::segment).find(|it| it.timeline == timeline);
-    let Some(first) = first else { return Ok(false) };
-    let from = index.size.start(first).max(history.fork().unwrap_or_default());
-    let mut first_commit_us = None;
-    let walk = Walk { index, history: &history, from, reads_damaged_files: true };
-    let walking = walk.run(|record| {
-        first_commit_us = record.transaction_end_us;
-        if first_commit_us.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
-    });
-    match walking.await? {
-        Ending::Defect(defect) => Err(Failure::from(format!(
-            "it is unknown whether timeline {timeline} began before {time}, so set --timeline: {defect}"
-        ))),
-        Ending::End | Ending::Found => {
-            Ok(first_commit_us.is_some_and(|it| it <= time.as_microsecond()))
         }
     }
 }

@@ -22,6 +22,8 @@ pub(super) fn text(arguments: &RecoverArguments, plan: &Plan) -> Result<String, 
         ("restore_command", &restore_command(arguments, plan)?[..]),
         ("archive_cleanup_command", ""),
         ("recovery_end_command", &format!(": > {FILE_NAME}")),
+        // A hot standby would show old rows, and pause where the server's limits were raised.
+        ("hot_standby", "off"),
         ("recovery_min_apply_delay", "0"),
         ("recovery_target", ""),
         ("recovery_target_name", ""),

@@ -28,10 +28,11 @@ impl Restore<'_> {
             return outcome;
         }
         let marker = self.marker().await?;
-        self.flush(&marker).await?;
+        let stream = self.flush(&marker).await?;
         let later = self.archive.list_after(&segment.to_string()).await?;
         let (size, timeline) = (marker.segment_bytes, segment.timeline);
         let mut index = Index::of_listing(&self.archive, size, later, Some(timeline)).await?;
+        index.add_stream(&stream);
         // The notice says what the primary has written. A standby need not have all of that to be promoted.
         if !self.server.is_some_and(Server::is_standby) {
             index.add_gap_notice().await?;
