@@ -128,6 +128,16 @@ def test_a_purge_through_one_node_empties_all(scope, cluster, origin, proxy, pre
     assert [cluster[name].read(key) for name in "cab"] == [b"new"] * 3
 
 
+def test_without_a_ttl_an_unnoticed_write_shows_its_headers_although_the_etag_is_the_same(origin, tmp_path, prefix):
+    """A write through the other side of a split network is as unnoticed as this one."""
+    key, s3 = f"{prefix}/same", origin.boto3()
+    with Cluster(origin, tmp_path, {"cache.mutable_ttl": "0s"}) as cluster:
+        [node] = cluster.form("a")
+        for write in "12":
+            s3.put_object(Bucket=OBJECT_BUCKET, Key=key, Body=b"same", Metadata={"write": write})
+            assert node.endpoint.boto3().get_object(Bucket=OBJECT_BUCKET, Key=key)["Metadata"] == {"write": write}
+
+
 def test_a_purge_names_a_stopped_member_and_reaches_it_when_it_continues(origin, proxy, tmp_path, prefix):
     with Cluster(proxy.endpoint, tmp_path, {"cluster.peer_timeout": "500ms"}) as cluster:
         running, stopped = cluster.form("running", "stopped")

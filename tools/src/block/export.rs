@@ -70,7 +70,13 @@ impl ExportArguments {
             download(&client, Location { bucket: bucket.clone(), key }, range).await
         };
         let prefix = format!("{}/", self.location.key.trim_end_matches('/'));
-        let image = Image::load(&prefix, &self.name, &get).await.map_err(failure)?;
+        let image = Image::load(&prefix, &self.name, &get).await.map_err(|error| {
+            let mut failure = failure(error);
+            if failure.exit == Exit::NotFound {
+                failure.message += &format!(". Check that {} is block.location", self.location);
+            }
+            failure
+        })?;
         let folder = self.image.parent().unwrap_or(Path::new("."));
         let file = tempfile::Builder::new().prefix(".nilas-export-").tempfile_in(folder);
         let file = file.map_err(|error| match error.kind() {

@@ -82,14 +82,17 @@ pub(super) fn needs_new_headers(shard: &Shard, name: NameRef<'_>) -> bool {
 
 /// Whether an expired mapping is revalidated with a plain HEAD, which also shows the headers that have changed while the
 /// ETag has not. A 304 does not, but a conditional GET saves a round trip if the content has changed. So that is kept for
-/// clients that want bytes of an object that was not found unchanged last time.
+/// clients that want bytes of an object that was not found unchanged last time. A cluster without a TTL never does so:
+/// there revalidation is all that shows a write through the other side of a split network.
 pub(super) fn is_revalidated_by_head(shard: &Shard, name: NameRef<'_>, wants_body: bool) -> bool {
     shard.mappings.borrow().entry(name).is_some_and(|entry| {
         let has_expired = match entry.freshness {
             Freshness::Until(until) => until <= shard.reactor.clock().now(),
             Freshness::Immutable | Freshness::Never => false,
         };
-        entry.mapping.is_in_transition() || (has_expired && (entry.was_unchanged || !wants_body))
+        let is_strict = shard.cluster.is_some() && shard.settings.freshness.mutable_ttl.is_zero();
+        entry.mapping.is_in_transition()
+            || (has_expired && (entry.was_unchanged || !wants_body || is_strict))
     })
 }
 
