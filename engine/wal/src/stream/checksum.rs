@@ -1,6 +1,7 @@
 //! What a stream stores so that readers can tell an incomplete archive from a complete one: the checksum of each file,
 //! and a notice when it stops at a gap. Both are true whoever writes them and whenever, so they need no condition.
 
+use bytes::Bytes;
 use nilas_durable::Condition;
 
 use super::Stream;
@@ -32,8 +33,15 @@ impl Stream {
             summing.update(step);
         }
         let key = self.entry.settings.location.key(checksum_name(name));
-        self.objects.put(&key, seal(&summing.finish()).into(), Condition::None).await?;
-        Ok(())
+        let object = Bytes::from(seal(&summing.finish()));
+        let Err(error) = self.objects.put(&key, object.clone(), Condition::None).await else {
+            return Ok(());
+        };
+        // Only the response may have been lost.
+        match self.objects.get(&key, None, CHECKSUM_BYTES_MAX).await {
+            Ok(Some(stored)) if stored.bytes == object => Ok(()),
+            _ => Err(error.into()),
+        }
     }
 
     /// Damage in a file that the stream builds on would get a fresh checksum with the next upload.
