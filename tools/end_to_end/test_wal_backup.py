@@ -244,6 +244,11 @@ def test_a_recovery_stops_before_a_dropped_database_and_knows_when_its_timeline_
     assert "has a gap" in refusal(scene)
     assert "has a gap" in scene.restore(newest[:24], status=ABORTED, env=environment(scene.cluster.direct)).stderr
     assert newest[:24] in archive.command(scene.node, "status", status=ABORTED).stdout.split("Archived")[1]
+    for name in archive.objects():
+        if name.startswith("00000002"):
+            archive.delete(name)
+    assert "00000002.history is missing" in refusal(scene)
+    assert "has a gap" in scene.restore("00000002.history", status=ABORTED).stderr
 
 
 def test_the_restore_command_survives_odd_paths(scene):

@@ -24,6 +24,8 @@ pub(super) struct Index<'a> {
     pub(super) contents: Contents,
     /// The timelines whose history files are damaged or lost, each with a message.
     pub(super) unknown_histories: BTreeMap<u32, String>,
+    /// The timeline that the stream is on. It has archived that history, even if nothing of it is left.
+    streamed_timeline: Option<u32>,
 }
 
 /// The WAL that an archive has for one segment.
@@ -74,7 +76,7 @@ impl<'a> Index<'a> {
                 None => {}
             }
         }
-        Ok(Index { archive, size, listing, contents, unknown_histories })
+        Ok(Index { archive, size, listing, contents, unknown_histories, streamed_timeline: None })
     }
 
     pub(super) async fn add_gap_notice(&mut self) -> Result<(), Failure> {
@@ -90,6 +92,7 @@ impl<'a> Index<'a> {
         let timeline = u32::try_from(stream["timeline"].as_u64()?).ok().filter(|it| *it > 0)?;
         let end: Lsn = stream["archived"].as_str()?.parse().ok()?;
         self.contents.add_reach(timeline, end);
+        self.streamed_timeline = Some(timeline);
         let last = self.size.segment(timeline, end);
         let is_listed = self.files().any(|file| file.segment() == Some(last));
         (end > self.size.start(last) && !is_listed).then_some(FileName::Partial(last))
@@ -102,7 +105,11 @@ impl<'a> Index<'a> {
 
     /// The timelines that have a file, or have had one.
     pub(super) fn timelines(&self) -> BTreeSet<u32> {
-        self.listing.keys().filter_map(|name| timeline_of(name)).collect()
+        self.listing
+            .keys()
+            .filter_map(|name| timeline_of(name))
+            .chain(self.streamed_timeline)
+            .collect()
     }
 
     /// A timeline's history, which is empty for the one on which the archive begins. An error says why it is unknown.

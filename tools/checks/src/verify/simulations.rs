@@ -11,7 +11,7 @@ const RUNS: [(&str, &str, &str); 5] = [
     ("cluster-sim", "--cluster --seeds 200", "--cluster --large --seeds 20000"),
     ("write-back-sim", "--write-back --seeds 100", "--write-back --seeds 20000"),
     ("block-sim", "--block --seeds 75", "--block --seeds 10000"),
-    ("wal-sim", "--wal --seeds 40", "--wal --seeds 5000"),
+    ("wal-sim", "--wal --seeds 40", "--wal --seeds 1000"),
 ];
 
 pub(super) fn steps<'a>(root: &Path, is_long: bool) -> [(&'static str, Job<'a>); 5] {

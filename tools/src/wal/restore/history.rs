@@ -3,6 +3,7 @@
 
 use nilas_engine::wal::history::History;
 use nilas_engine::wal::name::FileName;
+use serde_json::Value;
 
 use super::super::index::{Index, timeline_of};
 use super::server::Server;
@@ -13,13 +14,15 @@ impl Restore<'_> {
     pub(super) async fn find_history(&self, timeline: u32) -> Result<Outcome, Failure> {
         let marker = self.marker().await?;
         let mut stored = self.archive.load_history(timeline).await?;
+        let mut stream = Value::Null;
         if stored.is_none() && !self.server.is_some_and(Server::is_standby) {
-            self.flush(&marker).await?;
+            stream = self.flush(&marker).await?;
         }
         let mut has_later = false;
         if stored.is_none() && timeline > 1 {
             let later = self.archive.list_after(&format!("{timeline:08X}")).await?;
-            has_later = later.keys().any(|name| timeline_of(name).is_some());
+            has_later = later.keys().any(|name| timeline_of(name).is_some())
+                || stream["timeline"].as_u64() >= Some(timeline.into());
             // A stream archives a history before the WAL of its timeline, so this order misses none.
             stored = self.archive.load_history(timeline).await?;
         }
@@ -32,7 +35,9 @@ impl Restore<'_> {
             None => return Ok(self.absent()),
         };
         let listing = self.archive.list_after("").await?;
-        let index = Index::of_listing(&self.archive, marker.segment_bytes, listing, None).await?;
+        let mut index =
+            Index::of_listing(&self.archive, marker.segment_bytes, listing, None).await?;
+        index.add_stream(&stream);
         let timelines = index.timelines();
         let was_archived = timelines.contains(&timeline);
         let defect = defect.or_else(|| index.history(timeline).err().filter(|_| was_archived));
