@@ -8,7 +8,7 @@ import urllib.parse
 
 import pytest
 
-from lakehouse import pki
+from lakehouse import pki, programs
 from lakehouse.cli import admin, nilas
 from lakehouse.cluster import wait_until
 from lakehouse.postgres import USER, Postgres, Site
@@ -44,7 +44,7 @@ class Scene:
     streams: int = 0
 
     def openssl(self, arguments: str) -> None:
-        subprocess.run(["openssl", *arguments.split()], cwd=self.folder, check=True, capture_output=True)
+        subprocess.run([programs.debian("openssl"), *arguments.split()], cwd=self.folder, check=True, capture_output=True)
 
     def issue(self, name: str, subject: str, issuer: str | None = None, extensions: str = "", days: int = 2) -> None:
         """Writes NAME.crt and NAME.key."""
