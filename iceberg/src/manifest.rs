@@ -10,6 +10,7 @@ mod entry;
 mod file;
 mod list;
 mod partition;
+mod records;
 #[cfg(test)]
 pub(crate) mod sample;
 mod schema;
@@ -20,6 +21,7 @@ mod walk;
 pub use file::{Content, File, FileKey, FilePath, FileStatus, Format, Manifest, Vector};
 pub use list::{ManifestContent, ManifestFile, ManifestList};
 pub use partition::{Partition, PartitionValue};
+pub use records::{Field, Value, read_records};
 
 /// Bytes of one file's header: schemas as text, and the partition spec.
 pub const HEADER_BYTES_MAX: usize = 16 << 20;

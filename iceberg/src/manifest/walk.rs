@@ -83,7 +83,7 @@ impl<'s, 'a> Walker<'s, 'a> {
         }
     }
 
-    fn symbol(&mut self, symbols: &'s [Box<str>]) -> Result<&'s str, Flaw> {
+    pub(super) fn symbol(&mut self, symbols: &'s [Box<str>]) -> Result<&'s str, Flaw> {
         let index = usize::try_from(self.cursor.long()?).ok();
         let symbol = index.and_then(|index| symbols.get(index));
         symbol.map(|it| &**it).ok_or_else(|| Flaw::damaged("an enum index is out of range"))
@@ -137,11 +137,17 @@ impl<'s, 'a> Walker<'s, 'a> {
         self.skip_at(node, 0)
     }
 
+    /// Charges one value to the block's bound on work.
+    pub(super) fn count_visit(&mut self) -> Result<(), Flaw> {
+        self.visits_left = self.visits_left.checked_sub(1).ok_or_else(too_many)?;
+        Ok(())
+    }
+
     fn skip_at(&mut self, node: NodeId, depth: usize) -> Result<(), Flaw> {
-        if self.visits_left == 0 || depth == DEPTH_MAX {
-            return Err(Flaw::damaged("values are nested too deeply or are too many"));
+        if depth == DEPTH_MAX {
+            return Err(too_many());
         }
-        self.visits_left -= 1;
+        self.count_visit()?;
         match self.schema.node(node) {
             Node::Null => Ok(()),
             Node::Boolean => self.boolean().map(drop),
@@ -160,8 +166,8 @@ impl<'s, 'a> Walker<'s, 'a> {
             Node::Record(members) => {
                 members.iter().try_for_each(|member| self.skip_at(member.node, depth + 1))
             }
-            Node::Array(items) => self.skip_items(|walker| walker.skip_at(*items, depth + 1)),
-            Node::Map(values) => self.skip_items(|walker| {
+            Node::Array(items) => self.each_item(|walker| walker.skip_at(*items, depth + 1)),
+            Node::Map(values) => self.each_item(|walker| {
                 utf8(walker.cursor.bytes()?)?;
                 walker.skip_at(*values, depth + 1)
             }),
@@ -169,7 +175,10 @@ impl<'s, 'a> Walker<'s, 'a> {
     }
 
     /// Items in blocks: a count, or a negative count and the bytes of the block; 0 ends them.
-    fn skip_items(&mut self, skip: impl Fn(&mut Self) -> Result<(), Flaw>) -> Result<(), Flaw> {
+    pub(super) fn each_item(
+        &mut self,
+        mut read: impl FnMut(&mut Self) -> Result<(), Flaw>,
+    ) -> Result<(), Flaw> {
         loop {
             let mut count = self.cursor.long()?;
             if count == 0 {
@@ -183,7 +192,7 @@ impl<'s, 'a> Walker<'s, 'a> {
                 self.cursor.long()?;
             }
             for _ in 0..count {
-                skip(self)?;
+                read(self)?;
             }
         }
     }
@@ -200,6 +209,10 @@ pub(super) enum Primitive<'a> {
     Double(u64),
     Text(&'a str),
     Bytes(&'a [u8]),
+}
+
+pub(super) fn too_many() -> Flaw {
+    Flaw::damaged("values are nested too deeply or are too many")
 }
 
 fn utf8(bytes: &[u8]) -> Result<&str, Flaw> {
