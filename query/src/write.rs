@@ -3,6 +3,7 @@
 //! The functions load the table themselves and bypass the table cache's TTL. They may be dropped at any point.
 
 mod arrow58;
+mod avro;
 mod cast;
 mod columns;
 mod commit;
@@ -13,12 +14,14 @@ mod deletes;
 mod encoder;
 mod files;
 mod idempotency;
+mod manifest_file;
 mod manifests;
 mod memory;
 mod metrics;
 mod optimize;
 mod parquet_format;
 mod partitions;
+mod repair;
 mod retention;
 mod retries;
 mod schema;
@@ -143,7 +146,7 @@ pub(crate) async fn reload(query: &Query, earlier: &Table) -> Result<Arc<Table>>
 
 /// Version 1 has no delete files. Version 3 requires deletion vectors and row lineage.
 fn require_version_2(table: &Table) -> Result<()> {
-    match table.metadata.format_version() {
+    match table.format_version {
         FormatVersion::V2 => Ok(()),
         version => Err(ErrorKind::Unsupported.error(format!(
             "DELETE, UPDATE, MERGE and OPTIMIZE need format version 2, but {} has format version \

@@ -13,7 +13,7 @@ from pyiceberg.conversions import from_bytes
 from pyiceberg.schema import Schema
 from pyiceberg.table.update import AddSchemaUpdate, SetCurrentSchemaUpdate
 from pyiceberg.transforms import IdentityTransform
-from pyiceberg.types import ListType, LongType, MapType, NestedField, StringType, StructType, UUIDType
+from pyiceberg.types import ListType, LongType, MapType, NestedField, StringType, StructType
 
 from lakehouse.client import until
 from lakehouse.query import QueryFailed
@@ -172,14 +172,6 @@ def test_an_absent_column_gets_its_write_default(query):
     upload(query, table, pyarrow.table({"id": [1]}))
     query.sql(f"INSERT INTO {table} (id) VALUES (2)")
     assert query.sql(f"SELECT id, note FROM {table} ORDER BY id") == [[1, "new"], [2, "new"]]
-
-
-def test_partition_values_that_a_manifest_cannot_hold_are_refused(query):
-    table = WrittenTable(query, None)
-    query.catalog.create_table(table.name, Schema(NestedField(1, "id", UUIDType()))).update_spec().add_identity("id").commit()
-    with pytest.raises(QueryFailed, match="400 unsupported.*uuid"):
-        query.sql(f"INSERT INTO {table} VALUES ('{UUID}')")
-    until("abandoned files are deleted", lambda: not table.stored(), 30)
 
 
 def test_a_failed_create_table_as_leaves_no_table(query):

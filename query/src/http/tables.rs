@@ -77,7 +77,7 @@ async fn snapshot(Admitted { query, name }: Admitted) -> Result<Json<Value>> {
     let summary = current.iter().flat_map(|snapshot| &snapshot.summary().additional_properties);
     Ok(Json(json!({
         "table": name.to_string(),
-        "format_version": table.metadata.format_version() as u8,
+        "format_version": table.format_version as u8,
         "columns": Value::from_iter(columns),
         "snapshot_id": id_text(current.map(|it| it.snapshot_id())),
         "parent_snapshot_id": id_text(current.and_then(|it| it.parent_snapshot_id())),

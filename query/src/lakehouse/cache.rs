@@ -83,12 +83,29 @@ pub(super) struct FileKey {
 /// What is cached of a file. With the UUID, the fields tell files apart whose path was used again.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub(super) enum Content {
-    Metadata { digest: [u8; 32] },
-    ManifestList { snapshot_id: i64, timestamp_ms: i64 },
-    Manifest { length: i64, snapshot_id: i64, sequence_number: i64 },
-    Footer { length: u64 },
-    Raw { range: Option<Range<u64>> },
-    Comparison { digest: [u8; 32] },
+    Metadata {
+        digest: [u8; 32],
+    },
+    ManifestList {
+        snapshot_id: i64,
+        timestamp_ms: i64,
+    },
+    Manifest {
+        length: i64,
+        snapshot_id: i64,
+        sequence_number: i64,
+        first_row_id: Option<u64>,
+        schema_id: i32,
+    },
+    Footer {
+        length: u64,
+    },
+    Raw {
+        range: Option<Range<u64>>,
+    },
+    Comparison {
+        digest: [u8; 32],
+    },
 }
 
 /// A value with its heap size. One cache holds several types; `Content` determines which.

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use datafusion::parquet::file::metadata::ParquetMetaData;
 use iceberg::spec::{
-    Manifest, ManifestFile, ManifestList, Snapshot, SnapshotReference, TableMetadataRef,
+    FormatVersion, Manifest, ManifestFile, Snapshot, SnapshotReference, TableMetadataRef,
 };
 use object_store::ObjectStore;
 use object_store::path::Path;
@@ -17,9 +17,11 @@ use roaring::RoaringTreemap;
 
 use super::cache::{Content, FileCaches, FileKey};
 use super::derived::DerivedCache;
+use super::field_types::FieldTypes;
+use super::manifest::ManifestList;
 use super::metadata::ParsedMetadata;
 use super::store::TableStore;
-use super::{TableName, footer, metadata};
+use super::{TableName, footer, manifest, metadata};
 use crate::error::Result;
 
 /// The largest entry of the `file` cache.
@@ -31,6 +33,10 @@ pub struct Table {
     pub name: TableName,
     /// The metadata when it was loaded.
     pub metadata: TableMetadataRef,
+    /// The format version. That of `metadata` is 3 if an older table has features of version 3.
+    pub format_version: FormatVersion,
+    /// The types that its fields have had.
+    pub types: Arc<FieldTypes>,
     /// Its branches and tags, which `TableMetadata` does not list.
     pub refs: Arc<BTreeMap<String, SnapshotReference>>,
     /// Where the metadata is stored; empty if the catalog does not say.
@@ -55,10 +61,10 @@ impl Table {
         store: TableStore,
         caches: Arc<FileCaches>,
     ) -> Table {
-        let ParsedMetadata { metadata, refs } = parsed.clone();
+        let ParsedMetadata { metadata, format_version, refs, types } = parsed.clone();
         let files =
             TableFiles { store, caches, name: Arc::new(name.clone()), uuid: metadata.uuid() };
-        Table { name, metadata, refs, metadata_location, files }
+        Table { name, metadata, format_version, types, refs, metadata_location, files }
     }
 
     /// The table's files, by [`Table::path`]. It checks the caller's access, and bypasses the caches. Its errors have
@@ -82,6 +88,14 @@ impl Table {
         &self.files.caches.derived
     }
 
+    /// The sequence number of the next snapshot.
+    pub fn next_sequence_number(&self) -> i64 {
+        match self.format_version {
+            FormatVersion::V1 => 0,
+            _ => self.metadata.last_sequence_number() + 1,
+        }
+    }
+
     /// A snapshot's manifest list.
     pub async fn manifest_list(&self, snapshot: &Snapshot) -> Result<Arc<ManifestList>> {
         if snapshot.encryption_key_id().is_some() {
@@ -92,15 +106,14 @@ impl Table {
             snapshot_id: snapshot.snapshot_id(),
             timestamp_ms: snapshot.timestamp_ms(),
         };
-        let version = self.metadata.format_version();
         let load = || {
             let (files, path, snapshot) = (self.files.clone(), path.clone(), snapshot.clone());
-            async move { metadata::manifest_list(&files.read(&path, None).await?, &snapshot, version) }
+            async move { ManifestList::parse(&files.read(&path, None).await?, &snapshot) }
         };
         self.files.caches.manifests.get(self.files.key(&path, content), load).await
     }
 
-    /// A manifest, with the snapshot IDs and sequence numbers that its entries inherit.
+    /// A manifest, with the snapshot IDs, sequence numbers and row IDs that its entries inherit.
     pub async fn manifest(&self, file: &ManifestFile) -> Result<Arc<Manifest>> {
         if file.key_metadata.as_ref().is_some_and(|key| !key.is_empty()) {
             return Err(metadata::unsupported(&self.name, "encryption"));
@@ -110,10 +123,18 @@ impl Table {
             length: file.manifest_length,
             snapshot_id: file.added_snapshot_id,
             sequence_number: file.sequence_number,
+            first_row_id: file.first_row_id,
+            schema_id: self.metadata.current_schema_id(),
         };
         let load = || {
             let (files, path, file) = (self.files.clone(), path.clone(), file.clone());
-            async move { metadata::manifest(&files.read(&path, None).await?, &file) }
+            let table = ParsedMetadata {
+                metadata: self.metadata.clone(),
+                format_version: self.format_version,
+                refs: self.refs.clone(),
+                types: self.types.clone(),
+            };
+            async move { manifest::parse(&files.read(&path, None).await?, &file, &table) }
         };
         self.files.caches.manifests.get(self.files.key(&path, content), load).await
     }
@@ -123,7 +144,7 @@ impl Table {
         self.files.read(&self.files.store.permitted_path(location)?, range).await
     }
 
-    /// The footer and page indexes of a Parquet file of `size` bytes.
+    /// The footer and page indexes of a Parquet file whose manifest gives it `size` bytes.
     pub async fn footer(&self, location: &str, size: u64) -> Result<Arc<ParquetMetaData>> {
         let path = self.files.store.permitted_path(location)?;
         let key = self.files.key(&path, Content::Footer { length: size });

@@ -12,7 +12,7 @@ use datafusion::arrow::util::display::array_value_to_string;
 use datafusion::catalog::TableProvider;
 use datafusion::datasource::MemTable;
 use futures::{StreamExt, stream};
-use iceberg::spec::{ManifestEntryRef, SnapshotRef};
+use iceberg::spec::{Literal, ManifestEntryRef, PartitionField, SnapshotRef};
 
 use super::plan::MANIFESTS_IN_FLIGHT_MAX;
 use super::schema::literal_value;
@@ -79,6 +79,14 @@ fn snapshots(table: &Table) -> Result<Columns> {
     ])
 }
 
+fn partition_text(table: &Table, field: &PartitionField, value: &Literal) -> Result<String> {
+    let types = table.types.of_partition(field);
+    let stored = value.as_primitive_literal();
+    let own = types.iter().find(|it| stored.as_ref().is_some_and(|stored| it.compatible(stored)));
+    let array = literal_value(Some(value), &own.unwrap_or(&types[0]).clone().into())?.to_array()?;
+    Ok(array_value_to_string(&array, 0)?)
+}
+
 /// The data and delete files of the current snapshot.
 async fn files(table: &Table) -> Result<Columns> {
     let list = match table.metadata.current_snapshot() {
@@ -93,13 +101,10 @@ async fn files(table: &Table) -> Result<Columns> {
     let (mut entries, mut spec_ids, mut partitions) = (Vec::new(), Vec::new(), text_maps());
     while let Some((index, manifest)) = loads.next().await {
         let manifest = manifest?;
-        let about = manifest.metadata();
-        let partition_type = about.partition_spec.partition_type(&about.schema)?;
+        let fields = manifest.metadata().partition_spec.fields();
         for entry in manifest.entries().iter().filter(|entry| entry.is_alive()) {
-            let values = entry.data_file().partition().iter();
-            for (field, value) in partition_type.fields().iter().zip(values) {
-                let array = literal_value(value, &field.field_type)?.to_array()?;
-                let text = value.map(|_| array_value_to_string(&array, 0)).transpose()?;
+            for (field, value) in fields.iter().zip(entry.data_file().partition().iter()) {
+                let text = value.map(|value| partition_text(table, field, value)).transpose()?;
                 partitions.keys().append_value(&field.name);
                 partitions.values().append_option(text);
             }

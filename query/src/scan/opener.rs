@@ -205,6 +205,11 @@ impl Opener {
         rows: usize,
     ) -> Result<FileStream> {
         let mut part = part.with_arrow_schema(parquet.table_schema().file_schema().clone());
+        // The last range of a file takes all remaining row groups, because the manifest's size may be too small.
+        let stated_bytes = part.object_meta.size as i64;
+        if let Some(range) = part.range.as_mut().filter(|range| range.end >= stated_bytes) {
+            range.end = i64::MAX;
+        }
         let skipped = self.source.first_position.min(rows);
         if let Some(positions) = &self.source.positions {
             let ranges = positions.iter().map(|&at| at as usize..at as usize + 1);

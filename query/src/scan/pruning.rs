@@ -9,29 +9,41 @@ use iceberg::spec::{
 use iceberg::transform::create_transform_function;
 
 use super::predicate::{Predicate, Summary, Test, Value};
+use crate::lakehouse::may_have_false_nulls;
 
 const HOUR_MICROSECONDS: i128 = 3_600_000_000;
 /// Chrono's number of the day 1970-01-01.
 const EPOCH_DAY: i128 = 719_163;
 
 /// A predicate on the partition tuples of one spec.
-pub(super) struct PartitionFilter(Predicate);
+pub(super) struct PartitionFilter {
+    predicate: Predicate,
+    /// For each field of the spec, whether a null says nothing about the rows.
+    doubts_null: Vec<bool>,
+}
 
 impl PartitionFilter {
     /// Holds for the partition of every row for which `predicate` holds.
     pub fn new(predicate: &Predicate, spec: &PartitionSpec) -> Self {
-        Self(predicate.map(&|id, source, test| {
+        let predicate = predicate.map(&|id, source, test| {
             let fields = (0..).zip(spec.fields()).filter(|(_, field)| field.source_id == id);
             let parts =
                 fields.filter_map(|(index, field)| project(index, field.transform, source, test));
             Predicate::And(parts.collect())
-        }))
+        });
+        Self { predicate, doubts_null: spec.fields().iter().map(may_have_false_nulls).collect() }
     }
 
     pub fn may_match_manifest(&self, manifest: &ManifestFile) -> bool {
         let summaries = manifest.partitions.as_deref().unwrap_or_default();
-        self.0.may_match(&|index, field_type, test| {
-            let Some(summary) = summaries.get(index as usize) else { return true };
+        if summaries.len() != self.doubts_null.len() {
+            return true;
+        }
+        self.predicate.may_match(&|index, field_type, test| {
+            let summary = &summaries[index as usize];
+            if summary.contains_null && self.doubts_null[index as usize] {
+                return true;
+            }
             let [lower, upper] = [&summary.lower_bound, &summary.upper_bound]
                 .map(|bytes| Datum::try_from_bytes(bytes.as_ref()?, field_type.clone()).ok());
             let (lower, upper) = values(lower.as_ref(), upper.as_ref());
@@ -46,10 +58,10 @@ impl PartitionFilter {
     }
 
     pub fn may_match_file(&self, file: &DataFile) -> bool {
-        self.0.may_match(&|index, _, test| {
+        self.predicate.may_match(&|index, _, test| {
             let literal = match file.partition().fields().get(index as usize) {
                 Some(Some(Literal::Primitive(literal))) => Some(literal),
-                Some(None) => None,
+                Some(None) if !self.doubts_null[index as usize] => None,
                 _ => return true,
             };
             test.may_match(&Summary {
@@ -87,7 +99,7 @@ pub(super) fn bounds<'a>(
 ) -> (Option<&'a Datum>, Option<&'a Datum>) {
     use PrimitiveType::{Decimal, Double, Float, Int, Long};
     let is_comparable = |bound: &&Datum| match (bound.data_type(), field_type) {
-        (Int, Long) | (Float, Double) => true,
+        (Int, Long) | (Long, Int) | (Float, Double) | (Double, Float) => true,
         (Decimal { scale: written, .. }, Decimal { scale, .. }) => written == scale,
         (written, _) => written == field_type,
     };

@@ -138,7 +138,7 @@ fn array<'a>(
     Ok(ScalarValue::iter_to_array(values)?)
 }
 
-/// `literal` as a value of `data_type`, which may be a promotion of the type that it was written in.
+/// `literal` as a value of `data_type`, which may be an older or newer type of its field.
 pub(super) fn primitive_value(
     literal: &PrimitiveLiteral,
     data_type: &DataType,
@@ -148,6 +148,7 @@ pub(super) fn primitive_value(
         (Boolean(value), DataType::Boolean) => (*value).into(),
         (Int(value), DataType::Int32) => (*value).into(),
         (Int(value), DataType::Int64) => i64::from(*value).into(),
+        (Long(value), DataType::Int32) => i32::try_from(*value).ok()?.into(),
         (Int(days), DataType::Date32) => ScalarValue::Date32(Some(*days)),
         (Long(value), DataType::Int64) => (*value).into(),
         (Long(value), DataType::Time64(_)) => ScalarValue::Time64Microsecond(Some(*value)),
@@ -161,6 +162,7 @@ pub(super) fn primitive_value(
         (_, DataType::Float64) if literal.is_nan() => f64::NAN.into(),
         (Float(value), DataType::Float32) => value.0.into(),
         (Float(value), DataType::Float64) => f64::from(value.0).into(),
+        (Double(value), DataType::Float32) => (value.0 as f32).into(),
         (Double(value), DataType::Float64) => value.0.into(),
         (Int128(value), DataType::Decimal128(precision, scale)) => {
             ScalarValue::Decimal128(Some(*value), *precision, *scale)

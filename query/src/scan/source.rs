@@ -57,7 +57,8 @@ pub(super) fn execution_plan(
     let deletes = deletes::prepare(&storage, &scan.schema, tasks)?;
     for (index, (task, deletes)) in tasks.iter().zip(deletes).enumerate() {
         check_format(&task.data)?;
-        let mut file = PartitionedFile::new("", task.data.entry.file_size_in_bytes());
+        // DataFusion would skip a file to which its manifest gives no bytes.
+        let mut file = PartitionedFile::new("", task.data.entry.file_size_in_bytes().max(1));
         file.object_meta.location = scan.table.path(task.data.entry.file_path())?;
         let group = index % groups.len();
         groups[group]

@@ -17,6 +17,7 @@ use super::data::{Order, write_rows};
 use super::deletes::write_positions;
 use super::files::NewFiles;
 use super::manifests::{self, NewManifests};
+use super::repair;
 use super::snapshot::{Changes, carry_over};
 use super::uncommitted::Uncommitted;
 use crate::error::{ErrorKind, QueryError, Result};
@@ -93,18 +94,21 @@ pub(crate) async fn compact(
 /// The groups of files to rewrite: one for each partition, and one for all earlier partition specs.
 fn choose(table: &Table, tasks: Vec<FileTask>) -> Result<Vec<(Vec<FileTask>, Order)>> {
     check_distinct(table, &tasks)?;
+    let must_be_rewritten =
+        |task: &FileTask| !task.deletes.is_empty() || repair::has_false_null(table, &task.data);
     let mut groups: HashMap<Option<Struct>, Vec<FileTask>> = HashMap::default();
     for task in &tasks {
         let file = task.data.entry.data_file();
-        if !task.deletes.is_empty() || is_small(table, task)? {
-            let is_current = task.data.spec_id == table.metadata.default_partition_spec_id();
+        if must_be_rewritten(task) || is_small(table, task)? {
+            let is_current = task.data.spec_id == table.metadata.default_partition_spec_id()
+                && !repair::has_false_null(table, &task.data);
             groups
                 .entry(is_current.then(|| file.partition().clone()))
                 .or_default()
                 .push(task.clone());
         }
     }
-    groups.retain(|_, tasks| tasks.len() > 1 || tasks.iter().any(|task| !task.deletes.is_empty()));
+    groups.retain(|_, tasks| tasks.len() > 1 || tasks.iter().any(must_be_rewritten));
     let order =
         |partition: Option<Struct>| partition.map_or(Order::Arbitrary, |_| Order::Clustered);
     Ok(groups.into_iter().map(|(partition, tasks)| (tasks, order(partition))).collect())
@@ -145,11 +149,17 @@ async fn rewrite(
     Ok(files)
 }
 
-/// Whether the same files fit in fewer manifests, or delete files remain that apply to nothing.
+/// Whether the same files fit in fewer manifests, delete files remain that apply to nothing, or a manifest
+/// needs repair.
 async fn manifests_can_shrink(table: &Table) -> Result<bool> {
     let list = manifests::current(table).await?;
     if list.iter().any(|file| file.content == ManifestContentType::Deletes) {
         return Ok(true);
+    }
+    for file in &list {
+        if repair::repeats_a_type(table, file).await? {
+            return Ok(true);
+        }
     }
     let old: Vec<_> = manifests::load_all(table, list).try_collect().await?;
     let mut new = NewManifests::new(table);

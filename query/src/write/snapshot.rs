@@ -95,7 +95,7 @@ pub(crate) async fn write_snapshot(
     let snapshot = Snapshot::builder()
         .with_snapshot_id(snapshot_id)
         .with_parent_snapshot_id(metadata.current_snapshot_id())
-        .with_sequence_number(metadata.next_sequence_number())
+        .with_sequence_number(table.next_sequence_number())
         .with_timestamp_ms(timestamp)
         .with_manifest_list(location)
         .with_summary(Summary { operation: changes.operation.clone(), additional_properties })
@@ -133,10 +133,10 @@ async fn write_list(
     uncommitted: &mut Uncommitted,
 ) -> Result<Option<u64>> {
     let metadata = &table.metadata;
-    let (parent, sequence) = (metadata.current_snapshot_id(), metadata.next_sequence_number());
+    let (parent, sequence) = (metadata.current_snapshot_id(), table.next_sequence_number());
     let memory = FileIO::new_with_memory();
     let output = memory.new_output(location)?.writer().await?;
-    let mut writer = match metadata.format_version() {
+    let mut writer = match table.format_version {
         FormatVersion::V1 => ManifestListWriter::v1(output, snapshot_id, parent),
         FormatVersion::V2 => ManifestListWriter::v2(output, snapshot_id, parent, sequence),
         FormatVersion::V3 => ManifestListWriter::v3(
