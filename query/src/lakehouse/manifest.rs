@@ -14,8 +14,8 @@ use nilas_iceberg::manifest::read_records;
 
 pub use self::list::ManifestList;
 use self::record::{Decoded, Key, Record, bytes, integer, text};
-use super::field_types::FieldTypes;
 use super::metadata::ParsedMetadata;
+use super::schema_history::FieldTypes;
 use crate::error::{ErrorKind, QueryError, Result};
 
 /// A manifest keeps a schema alive, with its five lookup tables.

@@ -14,7 +14,7 @@ use sha2::{Digest, Sha256};
 
 use super::TableName;
 use super::cache::{Content, FileCache, FileKey};
-use super::field_types::FieldTypes;
+use super::schema_history::FieldTypes;
 use crate::error::{ErrorKind, QueryError, Result};
 
 /// Parsed metadata is a few times larger than its JSON, mostly because each schema has five lookup tables.

@@ -17,9 +17,9 @@ use roaring::RoaringTreemap;
 
 use super::cache::{Content, FileCaches, FileKey};
 use super::derived::DerivedCache;
-use super::field_types::FieldTypes;
 use super::manifest::ManifestList;
 use super::metadata::ParsedMetadata;
+use super::schema_history::FieldTypes;
 use super::store::TableStore;
 use super::{TableName, footer, manifest, metadata};
 use crate::error::Result;

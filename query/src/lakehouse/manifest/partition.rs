@@ -8,7 +8,7 @@ use iceberg::spec::{
 use nilas_iceberg::manifest::{Field, Value};
 
 use super::record::{Decoded, bytes, integer, text};
-use crate::lakehouse::field_types::{FieldTypes, avro_name, promote};
+use crate::lakehouse::schema_history::{FieldTypes, avro_name, promote};
 
 /// One value for each field of `spec`, in the newest type that it can have.
 pub(super) fn partition(

@@ -1,4 +1,5 @@
 //! The partition tuples of one new manifest: their Avro schema, their values and their summaries.
+//! The three must agree on each field's type, so they come from one place.
 
 use iceberg::spec::{
     FieldSummary, Literal, PartitionField, PartitionSpec, PrimitiveLiteral, PrimitiveType, Struct,
