@@ -115,7 +115,10 @@ impl Lakehouse {
         let metadata = entry.metadata.clone()?;
         let store = self.authoriser.store(caller, name, entry)?;
         let location = entry.metadata_location.clone();
-        Ok(Arc::new(Table::new(name.clone(), &metadata, location, store, Arc::clone(&self.files))))
+        let mut table =
+            Table::new(name.clone(), &metadata, location, store, Arc::clone(&self.files));
+        table.token.clone_from(&entry.token);
+        Ok(Arc::new(table))
     }
 
     /// The counters of the caches `table`, `manifest`, `footer`, `file` and `search`.

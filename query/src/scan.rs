@@ -4,11 +4,13 @@
 
 mod conversion;
 mod delete_index;
+mod deleted_rows;
 mod deletes;
 mod dense_keys;
 mod equality_deletes;
 mod file_rows;
 mod key_set;
+mod lineage;
 mod mapping;
 mod metadata_tables;
 mod opener;
@@ -16,6 +18,7 @@ mod plan;
 mod position_deletes;
 mod predicate;
 mod pruning;
+mod reads;
 mod row_filter;
 mod schema;
 mod source;
@@ -36,9 +39,11 @@ use futures::future::BoxFuture;
 use iceberg::spec::SnapshotRef;
 
 pub use self::file_rows::FileRows;
+pub use self::lineage::lineage_fields;
 pub use self::mapping::NAME_MAPPING_PROPERTY;
 pub(crate) use self::metadata_tables::metadata_table;
 pub(crate) use self::plan::{FileTask, LiveFile, plan_files, plan_files_in};
+pub(crate) use self::reads::{Reads, are_same_rows, current_files};
 pub use self::schema::{arrow_schema, literal_value};
 pub use self::version::Version;
 use crate::error::Result;
@@ -62,6 +67,7 @@ pub struct TableScan {
     columns: SchemaRef,
     files: Option<Arc<Vec<FileTask>>>,
     positions: Option<Arc<[u32]>>,
+    reads: Option<Reads>,
 }
 
 impl TableScan {
@@ -77,6 +83,7 @@ impl TableScan {
             columns,
             files: None,
             positions: None,
+            reads: None,
         })
     }
 
@@ -137,7 +144,11 @@ impl TableScan {
         filters: &'a [Expr],
     ) -> BoxFuture<'a, DataFusionResult<Arc<dyn ExecutionPlan>>> {
         Box::pin(async move {
-            source::execution_plan(self, state, &self.tasks(filters).await?, projection, filters)
+            let tasks = self.tasks(filters).await?;
+            if let Some(reads) = &self.reads {
+                reads.record(filters, &tasks);
+            }
+            source::execution_plan(self, state, &tasks, projection, filters)
         })
     }
 

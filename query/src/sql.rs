@@ -22,6 +22,7 @@ mod labels;
 mod large_values;
 mod names;
 mod overflow;
+mod overwrite;
 mod parse;
 mod planner;
 mod refusals;

@@ -1,4 +1,4 @@
-//! Changes to tables: appends, row-level changes, compaction, snapshot expiry, creation and new columns.
+//! Changes to tables: appends, overwrites, row-level changes, compaction, snapshot expiry, creation and new columns.
 //! A statement writes its files, then commits one snapshot that asserts the snapshot it was based on.
 //! The functions load the table themselves and bypass the table cache's TTL. They may be dropped at any point.
 
@@ -7,10 +7,13 @@ mod avro;
 mod cast;
 mod columns;
 mod commit;
+mod conflicts;
 mod creation;
 mod data;
 mod definition;
 mod deletes;
+mod deletion_vectors;
+mod delivery;
 mod encoder;
 mod files;
 mod idempotency;
@@ -19,14 +22,18 @@ mod manifests;
 mod memory;
 mod metrics;
 mod optimize;
+mod overwrite;
 mod parquet_format;
 mod partitions;
+mod removal;
 mod repair;
+mod replaced;
 mod retention;
 mod retries;
 mod schema;
 mod snapshot;
 mod statistics;
+mod turns;
 mod uncommitted;
 mod upload;
 mod vacuum;
@@ -46,10 +53,12 @@ pub(crate) use self::creation::{create_table, create_with_rows};
 pub(crate) use self::definition::add_column;
 pub use self::memory::reservation;
 pub use self::optimize::{Choose, Compaction, is_small};
+pub use self::overwrite::{Scope, ScopeIn};
 pub(crate) use self::statistics::{IndexBlob, remove_indexes, store_index, update_metadata};
 pub(crate) use self::vacuum::{expire, vacuum};
 use crate::error::{ErrorKind, Result};
 use crate::lakehouse::{Access, Freshness, Table, TableName};
+use crate::scan::Reads;
 use crate::service::Query;
 
 /// What a write did.
@@ -97,27 +106,47 @@ pub(crate) async fn append(target: &Target<'_>, rows: Plan<'_>) -> Result<WriteR
     statement.finish(result).await
 }
 
-/// Deletes and inserts rows in one commit. `rows` is called again after each conflict.
+/// Deletes and inserts rows in one commit. `rows` is called again if another commit changes its `reads`.
 ///
 /// Its columns are `_file` and `_pos` (the row to delete, or null), `_insert` (whether to insert
-/// the remaining columns as a row) and the table's columns. A position that occurs twice is an error.
-pub(crate) async fn change(target: &Target<'_>, rows: Plan<'_>) -> Result<WriteResult> {
-    let mut statement = Statement::new(target);
-    let result = Box::pin(statement.rerun(Work::Change(rows))).await;
-    statement.finish(result).await
+/// the remaining columns as a row), the table's columns and, optionally, the ID that a row keeps.
+/// A position that occurs twice is an error.
+pub(crate) async fn change(
+    target: &Target<'_>,
+    rows: Plan<'_>,
+    reads: &Reads,
+) -> Result<WriteResult> {
+    run(target, Work::Change(rows), reads).await
+}
+
+/// Replaces the rows in `scope` in one commit. `rows` is called as by [`change`], and has the columns of [`append`].
+pub(crate) async fn overwrite<'a>(
+    target: &Target<'_>,
+    rows: Plan<'a>,
+    scope: ScopeIn<'a>,
+    reads: &Reads,
+) -> Result<WriteResult> {
+    run(target, Work::Overwrite(rows, scope), reads).await
+}
+
+/// Removes all rows.
+pub(crate) async fn truncate(target: &Target<'_>) -> Result<WriteResult> {
+    run(target, Work::Truncate, &Reads::default()).await
 }
 
 /// Compacts small files, applies delete files and merges manifests.
 pub(crate) async fn optimize(target: &Target<'_>) -> Result<WriteResult> {
-    let mut statement = Statement::new(target);
-    let result = Box::pin(statement.rerun(Work::Optimize)).await;
-    statement.finish(result).await
+    run(target, Work::Optimize, &Reads::default()).await
 }
 
 /// Compacts the files that `choose` selects, and merges all delete files and manifests.
 pub(crate) async fn compact(target: &Target<'_>, choose: Choose<'_>) -> Result<WriteResult> {
+    run(target, Work::Compact(choose), &Reads::default()).await
+}
+
+async fn run(target: &Target<'_>, work: Work<'_>, reads: &Reads) -> Result<WriteResult> {
     let mut statement = Statement::new(target);
-    let result = Box::pin(statement.rerun(Work::Compact(choose))).await;
+    let result = Box::pin(statement.rerun(work, reads)).await;
     statement.finish(result).await
 }
 
@@ -144,16 +173,16 @@ pub(crate) async fn reload(query: &Query, earlier: &Table) -> Result<Arc<Table>>
     Ok(table)
 }
 
-/// Version 1 has no delete files. Version 3 requires deletion vectors and row lineage.
-fn require_version_2(table: &Table) -> Result<()> {
-    match table.format_version {
-        FormatVersion::V2 => Ok(()),
-        version => Err(ErrorKind::Unsupported.error(format!(
-            "DELETE, UPDATE, MERGE and OPTIMIZE need format version 2, but {} has format version \
-             {}; use Spark or Trino for this statement",
-            table.name, version as u8
-        ))),
+/// Version 1 has no delete files. `who_needs` starts the error's message.
+fn require_delete_files(table: &Table, who_needs: &str) -> Result<()> {
+    if table.format_version > FormatVersion::V1 {
+        return Ok(());
     }
+    Err(ErrorKind::Unsupported.error(format!(
+        "{who_needs} format version 2 or 3, but {0} has format version 1; upgrade it with \
+         ALTER TABLE {0} SET TBLPROPERTIES ('format-version' = 2)",
+        table.name
+    )))
 }
 
 /// Bytes from the system's random source.

@@ -136,9 +136,10 @@ def test_after_a_conflict_an_append_is_rebased_and_other_statements_run_again(qu
     writer.sql(f"INSERT INTO {table} VALUES (2)")
     on_commits(external(3))
     assert writer.sql(f"UPDATE {table} SET id = id * 10")[0][0] == 3
+    writer.sql(f"INSERT INTO {table} VALUES (40)")
     on_commits(after(lambda: query.sql(f"DELETE FROM {table} WHERE id = 20")))
     writer.sql(f"OPTIMIZE TABLE {table}")
-    assert table.ids() == [10, 30]
+    assert table.ids() == [10, 30, 40]
     until("abandoned files are deleted", lambda: table.stored() == table.used(), 30)
 
 

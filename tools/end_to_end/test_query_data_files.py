@@ -91,7 +91,7 @@ def test_values_partitions_and_bounds_of_every_type_agree_with_pyiceberg(query, 
 
 
 @pytest.mark.parametrize("version", [1, 2, 3])
-def test_appends_work_in_every_format_version_and_changes_in_version_2(query, duckdb, version):
+def test_appends_work_in_every_format_version_and_changes_from_version_2(query, duckdb, version):
     table = WrittenTable(query, f"(id INT) PARTITIONED BY (bucket(2, id)) WITH ('format-version' = {version})")
     query.sql(f"INSERT INTO {table} VALUES (1), (2), (3)")
     query.sql(f"ALTER TABLE {table} ADD COLUMN note TEXT")
@@ -102,7 +102,7 @@ def test_appends_work_in_every_format_version_and_changes_in_version_2(query, du
     assert duckdb.sql(f"SELECT sum(id), max(note) FROM lake.{table}").fetchall() == [(10, "new")]
     if version == 3:
         assert [(each.first_row_id, each.added_rows) for each in metadata.snapshots] == [(0, 3), (3, 1)]
-    for statement in [f"DELETE FROM {table}", f"OPTIMIZE TABLE {table}"] if version != 2 else []:
+    for statement in [f"DELETE FROM {table}", f"OPTIMIZE TABLE {table}"] if version == 1 else []:
         with pytest.raises(QueryFailed, match=f"400 unsupported.*format version {version}"):
             query.sql(statement)
 

@@ -80,7 +80,8 @@ def test_deletes_and_optimize_work_on_files_of_an_earlier_spec_and_type(query):
 def test_vacuum_keeps_exactly_what_branches_tags_and_recent_snapshots_use(query):
     table = WrittenTable(query, f"(id INT) WITH ({EXPIRE_AT_ONCE}, 'history.expire.min-snapshots-to-keep' = 2)")
     rounds = [run(table, "INSERT INTO {} VALUES (1), (2)")]
-    rounds += [run(table, "UPDATE {} SET id = id + 10", "OPTIMIZE TABLE {}") for _ in range(4)]
+    updates = [f"UPDATE {{}} SET id = id + 10 WHERE id % 10 = {digit}" for digit in (1, 2)]
+    rounds += [run(table, *updates, "OPTIMIZE TABLE {}") for _ in range(4)]
     table.load().manage_snapshots().create_tag(rounds[0], "kept").commit()
     table.load().manage_snapshots().create_tag(rounds[1], "aged", max_ref_age_ms=1).commit()
     table.load().manage_snapshots().create_branch(rounds[2], "side", min_snapshots_to_keep=1).commit()

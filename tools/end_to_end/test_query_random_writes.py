@@ -7,17 +7,22 @@ import pytest
 
 from lakehouse import oracle
 from lakehouse.query import QueryFailed
+from lakehouse.query_changes import check_delta, read_by_all
 
 COLUMNS = "(id BIGINT NOT NULL, kind INT, name VARCHAR, price DECIMAL(12, 2), weight DOUBLE, day DATE)"
-LAYOUTS = {"plain": "", "partitioned": "PARTITIONED BY (bucket(2, id), year(day))"}
+LAYOUTS = {"plain": "", "partitioned": "PARTITIONED BY (bucket(2, id), year(day))", "by-kind": "PARTITIONED BY (kind)"}
 
 
 class Statements:
-    """Statements on the table `t`, some of which read the table `s`. Its ids are unique."""
+    """Statements on the table `t`, some of which read the table `s`. Its ids are unique.
 
-    def __init__(self, seed):
-        self.random = random.Random(seed)
+    A statement that DuckDB lacks comes with those that do the same there, the last of which gives the row count.
+    """
+
+    def __init__(self, seed, layout):
+        self.random, self.layout = random.Random(seed), layout
         self.kinds = [self.insert, self.insert_select, self.delete, self.delete_using, self.update, self.update_from, self.merge]
+        self.kinds += [self.overwrite, self.optimize]
 
     def row(self, key=None):
         pick, number = self.random.choice, self.random.randrange
@@ -83,38 +88,59 @@ class Statements:
         chosen = sorted(self.random.sample(range(len(clauses)), self.random.randint(2, 6)))
         return f"MERGE INTO t USING s ON t.id = s.id {' '.join(clauses[it] for it in chosen)}"
 
+    def overwrite(self):
+        source = f"SELECT * FROM t WHERE ({self.condition()}) IS NOT TRUE UNION ALL SELECT * FROM s WHERE id < 9"
+        clause, replaced = "", "true"
+        if self.layout == "by-kind" and self.random.random() < 0.5:
+            kind = self.random.randrange(4)
+            rows = "SELECT id, name, price, weight, day FROM s"
+            insert = f"INSERT INTO t (id, name, price, weight, day, kind) SELECT *, {kind} FROM ({rows})"
+            return f"INSERT OVERWRITE t PARTITION (kind = {kind}) {rows}", [f"DELETE FROM t WHERE kind = {kind}", insert]
+        if self.layout == "by-kind":
+            source = f"SELECT * FROM s WHERE id % 4 = {self.random.randrange(4)}"
+            clause, replaced = "PARTITION (kind)", "EXISTS (SELECT 1 FROM fresh WHERE fresh.kind IS NOT DISTINCT FROM t.kind)"
+        steps = [f"CREATE OR REPLACE TABLE fresh AS {source}", f"DELETE FROM t WHERE {replaced}", "INSERT INTO t FROM fresh"]
+        return f"INSERT OVERWRITE t {clause} {source}", steps
+
+    def optimize(self):
+        return "OPTIMIZE TABLE t", []
+
     def sequence(self, rounds):
-        """Each round has every kind of statement once."""
+        """Each round has every kind of statement once. After the last, the table is emptied and filled again."""
         for _ in range(rounds):
             for kind in self.random.sample(self.kinds, len(self.kinds)):
                 yield kind()
+        yield from ["TRUNCATE t", self.insert(), self.update()]
 
 
-def compare_writes(query, layout, seed, rounds):
-    namespace, model, statements = query.namespace(), duckdb.connect(), Statements(seed)
-    for name, options in [("t", LAYOUTS[layout]), ("s", "")]:
+def compare_writes(query, layout, version, seed, rounds):
+    namespace, model, statements = query.namespace(), duckdb.connect(), Statements(seed, layout)
+    for name, options in [("t", f"{LAYOUTS[layout]} WITH ('format-version' = {version})"), ("s", "")]:
         model.execute(f"CREATE TABLE {name} {COLUMNS}")
         query.sql(f"CREATE TABLE {name} {COLUMNS} {options}", schema=namespace)
     first = [f"INSERT INTO s VALUES {statements.rows(range(0, 40, 3))}", f"INSERT INTO t VALUES {statements.rows(range(30))}"]
-    for text in [*first, *statements.sequence(rounds)]:
-        [(count,)] = model.execute(text).fetchall()
+    reader = query.duckdb()
+    for statement in [*first, *statements.sequence(rounds)]:
+        text, steps = (statement, [statement]) if isinstance(statement, str) else statement
+        counts = [model.execute(step).fetchall()[0][0] for step in steps]
+        [[count, _]] = query.sql(text, schema=namespace)
+        assert counts[-1:] in ([count], []), text
         expected = oracle.in_order(model.execute("SELECT * FROM t").fetchall())
-        assert query.sql(text, schema=namespace)[0][0] == count, text
-        assert oracle.in_order(oracle.typed_rows(query, f"SELECT * FROM {namespace}.t")) == expected, text
-    assert oracle.in_order(query.duckdb().execute(f"SELECT * FROM lake.{namespace}.t").fetchall()) == expected
-    assert oracle.in_order(oracle.rows_of(query.catalog.load_table(f"{namespace}.t").scan().to_arrow())) == expected
+        assert read_by_all(query, reader, f"{namespace}.t") == expected, text
+    check_delta(query, f"{namespace}.t")
 
 
-@pytest.mark.parametrize(("layout", "seed"), [("plain", 1), ("partitioned", 2)])
-def test_random_writes_match_duckdb(query, layout, seed):
-    compare_writes(query, layout, seed, rounds=2)
+@pytest.mark.parametrize(("layout", "version", "seed"), [("plain", 2, 1), ("partitioned", 2, 2), ("by-kind", 3, 3)])
+def test_random_writes_match_duckdb(query, layout, version, seed):
+    compare_writes(query, layout, version, seed, rounds=1)
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("layout", LAYOUTS)
-@pytest.mark.parametrize("seed", range(10, 20))
-def test_many_random_writes_match_duckdb(query, layout, seed):
-    compare_writes(query, layout, seed, rounds=8)
+@pytest.mark.parametrize("version", [2, 3])
+@pytest.mark.parametrize("seed", range(10, 15))
+def test_many_random_writes_match_duckdb(query, layout, version, seed):
+    compare_writes(query, layout, version, seed, rounds=6)
 
 
 @pytest.fixture

@@ -158,7 +158,6 @@ REFUSED = {
     "ALTER TABLE t DROP COLUMN s": "ADD COLUMN",
     "DROP SCHEMA s CASCADE": "CASCADE",
     "EXPLAIN ANALYZE DELETE FROM t": "only for queries",
-    "INSERT OVERWRITE t SELECT * FROM t": "OVERWRITE",
     "INSERT INTO t (id) VALUES (1) ON CONFLICT DO NOTHING": "ON CONFLICT",
     "INSERT INTO t VALUES (1)": "1 values for 7 columns",
     "INSERT INTO t (id, ID) VALUES (1, 2)": "twice",

@@ -19,6 +19,10 @@ use crate::error::{ErrorKind, QueryError, Result};
 const TOKENS_MAX: u64 = 1000;
 /// How long a token stays in memory after its last use.
 const TOKEN_IDLE_MAX: Duration = Duration::from_secs(300);
+/// The longest `Retry-After` that a request waits for. After a longer one it fails at once.
+pub(super) const RETRY_AFTER_MAX: Duration = Duration::from_secs(60);
+/// How often a request is sent again because the catalog asked for that. A table limits the repeats of its commits.
+pub(super) const REPEATS_MAX: usize = 3;
 
 /// The configured catalogs.
 pub(super) struct Catalogs {
@@ -121,7 +125,7 @@ impl Catalog {
 
     /// Sends a GET, and turns an error status into an error. `action` completes "cannot ...".
     pub(super) async fn get(&self, request: &Question, action: &str) -> Result<Answer> {
-        self.checked(action, self.session.get(request).await)
+        self.checked(action, patiently(|| self.session.get(request)).await)
     }
 
     pub(super) fn checked(&self, action: &str, sent: Result<Answer, Trouble>) -> Result<Answer> {
@@ -165,4 +169,23 @@ impl Catalog {
             _ => Ok(()),
         }
     }
+}
+
+/// The `Retry-After` of a catalog that is throttling requests or unavailable.
+pub(super) fn requested_wait(sent: &Result<Answer, Trouble>) -> Option<Duration> {
+    sent.as_ref().ok().filter(|response| matches!(response.status, 429 | 503))?.retry_after
+}
+
+/// Sends a request, and sends it again after each `Retry-After`.
+pub(super) async fn patiently<F>(send: impl Fn() -> F) -> Result<Answer, Trouble>
+where
+    F: Future<Output = Result<Answer, Trouble>>,
+{
+    let mut sent = send().await;
+    for _ in 0..REPEATS_MAX {
+        let Some(wait) = requested_wait(&sent).filter(|it| *it <= RETRY_AFTER_MAX) else { break };
+        tokio::time::sleep(wait).await;
+        sent = send().await;
+    }
+    sent
 }

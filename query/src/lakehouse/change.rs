@@ -1,5 +1,6 @@
 //! Requests that change a catalog: commits, dropping tables, and creating and dropping namespaces.
-//! Each is sent once. A change of a table invalidates it for all callers, whatever its outcome.
+//! Each is sent once, unless the catalog responds with `Retry-After`; a commit is then repeated by its caller.
+//! A change of a table invalidates it for all callers, whatever its outcome.
 
 use std::sync::Arc;
 
@@ -10,7 +11,7 @@ use nilas_tables::catalog::Trouble;
 use serde_json::{Value, json};
 
 use super::cache::detached;
-use super::catalog::Catalog;
+use super::catalog::{Catalog, RETRY_AFTER_MAX, patiently, requested_wait};
 use super::grant::check_mode;
 use super::{Access, Freshness, Lakehouse, Table, TableName};
 use crate::caller::Caller;
@@ -25,15 +26,35 @@ pub enum NamespaceChange<'a> {
     Drop,
 }
 
-/// What became of a commit that the catalog did not refuse outright.
+/// The catalog's response to a commit. A gateway that repeats requests can turn the response to a commit that was
+/// applied into any error, so only the table's history shows that it was not.
 #[derive(Debug)]
 pub enum CommitOutcome {
     /// It was applied.
     Committed,
-    /// The catalog responded with 409. A gateway that repeats requests can cause this for a commit that was applied.
+    /// The catalog responded with 409.
     Conflict,
-    /// It may have been applied, or may still be.
-    Unknown(QueryError),
+    /// It responded with another error, or not at all.
+    Failed(CommitFailure),
+}
+
+/// A commit that ended in an error other than a conflict.
+#[derive(Debug)]
+pub struct CommitFailure {
+    /// What to tell the caller.
+    pub error: QueryError,
+    /// Whether it may still be applied after the table has been seen without it.
+    pub may_arrive_later: bool,
+    /// Whether sending it again may help. Any time that the catalog asked to wait has then passed.
+    pub may_repeat: bool,
+}
+
+impl CommitOutcome {
+    /// The outcome of a commit that [`Lakehouse::commit`] could not send.
+    pub fn unsent(error: QueryError) -> Self {
+        let may_repeat = error.kind == ErrorKind::Unavailable;
+        Self::Failed(CommitFailure { error, may_arrive_later: false, may_repeat })
+    }
 }
 
 impl Lakehouse {
@@ -53,10 +74,11 @@ impl Lakehouse {
                 let properties = Value::from_iter(properties.iter().cloned());
                 let request = without_query(routes.namespaces(&Namespace::default(), ""));
                 let body = encode(&json!({"namespace": namespace, "properties": properties}));
-                ("create", catalog.session.post(&request, body).await)
+                ("create", patiently(|| catalog.session.post(&request, body.clone())).await)
             }
             NamespaceChange::Drop => {
-                ("drop", catalog.session.delete(&namespace_request(&routes, namespace)).await)
+                let request = namespace_request(&routes, namespace);
+                ("drop", patiently(|| catalog.session.delete(&request)).await)
             }
         };
         let action = format!("{verb} the namespace {}", namespace.join("."));
@@ -73,7 +95,7 @@ impl Lakehouse {
         succeeded(&catalog, &format!("drop the table {name}"), sent).map(drop)
     }
 
-    /// Sends a commit, which also asserts the UUID of an existing table. After an error it has certainly not been applied.
+    /// Sends a commit, which also asserts the UUID of an existing table. After an error it has not been sent.
     pub async fn commit(
         &self,
         caller: &Caller,
@@ -93,23 +115,38 @@ impl Lakehouse {
             "requirements": requirements,
             "updates": updates,
         }));
-        let sent = match self.change(&catalog, name, request, Some(body)).await {
-            Ok(sent) => sent,
-            Err(error) => return Ok(CommitOutcome::Unknown(error)),
-        };
+        let (session, token) = (Arc::clone(&catalog.session), table.token.clone());
+        let post = async move { session.post_for_table(&request, body, token.as_ref()).await };
+        let sent = self.invalidating(&catalog, name, post).await;
         let is_refused = match &sent {
             Ok(response) if response.status == 409 => return Ok(CommitOutcome::Conflict),
             Ok(response) => (400..500).contains(&response.status) && response.status != 408,
             Err(trouble) => matches!(trouble, Trouble::Unreachable { .. } | Trouble::Proof { .. }),
         };
-        match succeeded(&catalog, &format!("commit to the table {name}"), sent) {
-            Ok(_) => Ok(CommitOutcome::Committed),
-            Err(error) if is_refused => Err(error),
-            Err(error) => Ok(CommitOutcome::Unknown(ErrorKind::Unavailable.error(error.message))),
+        let wait = requested_wait(&sent);
+        let Err(mut error) = succeeded(&catalog, &format!("commit to the table {name}"), sent)
+        else {
+            return Ok(CommitOutcome::Committed);
+        };
+        if !is_refused {
+            error.kind = ErrorKind::Unavailable;
         }
+        let may_repeat = match wait {
+            Some(wait) if wait > RETRY_AFTER_MAX => {
+                error.message += &format!("; it asks to wait {} s", wait.as_secs());
+                false
+            }
+            Some(wait) => {
+                tokio::time::sleep(wait).await;
+                true
+            }
+            None => error.kind == ErrorKind::Unavailable,
+        };
+        let may_arrive_later = !is_refused;
+        Ok(CommitOutcome::Failed(CommitFailure { error, may_arrive_later, may_repeat }))
     }
 
-    /// Sends a POST, or without a body a DELETE. The table is invalidated even if the query is cancelled meanwhile.
+    /// Sends a POST, or without a body a DELETE.
     pub(super) async fn change(
         &self,
         catalog: &Catalog,
@@ -117,13 +154,30 @@ impl Lakehouse {
         request: Question,
         body: Option<Bytes>,
     ) -> Result<Result<Answer, Trouble>> {
+        // The wait stays outside the detached task, so that a cancelled query sends nothing more.
+        let send = || {
+            let (session, request, body) = (catalog.session.clone(), request.clone(), body.clone());
+            self.invalidating(catalog, name, async move {
+                match body {
+                    Some(body) => session.post(&request, body).await,
+                    None => session.delete(&request).await,
+                }
+            })
+        };
+        Ok(patiently(send).await)
+    }
+
+    /// Runs a request that changes a table. The table is invalidated even if the query is cancelled meanwhile.
+    async fn invalidating(
+        &self,
+        catalog: &Catalog,
+        name: &TableName,
+        send: impl Future<Output = Result<Answer, Trouble>> + Send + 'static,
+    ) -> Result<Answer, Trouble> {
         let (session, name) = (Arc::clone(&catalog.session), name.clone());
         let (tables, hints) = (self.tables.clone(), self.hints.clone());
         detached(async move {
-            let sent = match body {
-                Some(body) => session.post(&request, body).await,
-                None => session.delete(&request).await,
-            };
+            let sent = send.await;
             tables.invalidate(&name);
             // A change whose outcome is unknown may have succeeded, and a hint only makes the node look.
             if !sent.as_ref().is_ok_and(|response| (400..500).contains(&response.status)) {
@@ -132,6 +186,7 @@ impl Lakehouse {
             Ok(sent)
         })
         .await
+        .unwrap_or_else(|error| Err(Trouble::Broken { cause: error.message }))
     }
 }
 

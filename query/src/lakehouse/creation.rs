@@ -11,7 +11,7 @@ use nilas_iceberg::catalog::{Answer, LoadedTable, Question, TableAnswer};
 use nilas_tables::catalog::Trouble;
 use serde_json::{Value, json};
 
-use super::catalog::Catalog;
+use super::catalog::{Catalog, REPEATS_MAX, patiently};
 use super::change::{encode, succeeded, without_query};
 use super::grant::{check_mode, is_confined};
 use super::{Access, CommitOutcome, Freshness, Lakehouse, Table, TableName};
@@ -55,7 +55,8 @@ impl Lakehouse {
     ) -> Result<Option<Arc<Table>>> {
         let request = Request::new(self, caller, name).await?;
         let route = Question { lends_credentials: true, ..request.route.clone() };
-        let sent = request.catalog.session.post(&route, request.body(creation, true)).await;
+        let sent =
+            patiently(|| request.catalog.session.post(&route, request.body(creation, true))).await;
         let is_refused = sent.as_ref().is_ok_and(|it| STAGING_REFUSALS.contains(&it.status));
         let staged = match request.new_table(sent) {
             Err(error) if is_refused && is_confined(caller) => {
@@ -77,13 +78,23 @@ impl Lakehouse {
     /// partition spec may then get other IDs. A snapshot in the same commit would refer to the wrong ones.
     pub async fn publish_table(&self, caller: &Caller, staged: &Table) -> Result<Arc<Table>> {
         let (name, updates) = (&staged.name, definition(&staged.metadata));
-        let outcome =
-            self.commit(caller, staged, vec![TableRequirement::NotExist], updates).await?;
+        let send =
+            || self.commit(caller, staged, vec![TableRequirement::NotExist], updates.clone());
+        let mut outcome = send().await?;
+        // The requirement makes a repeat harmless.
+        for _ in 0..REPEATS_MAX {
+            if matches!(&outcome, CommitOutcome::Failed(it) if it.may_repeat && !it.may_arrive_later)
+            {
+                outcome = send().await?;
+            }
+        }
         match (self.load(caller, name, Access::Admin, Freshness::Revalidate).await, outcome) {
             (Ok(table), _) if table.metadata.uuid() == staged.metadata.uuid() => Ok(table),
+            (_, CommitOutcome::Failed(failure)) if !failure.may_arrive_later => Err(failure.error),
             (Ok(_), _) => Err(exists(name)),
-            (Err(_), CommitOutcome::Unknown(cause)) => Err(cause.kind.error(format!(
-                "it is unknown whether the table {name} was created, without rows: {cause}"
+            (Err(_), CommitOutcome::Failed(failure)) => Err(ErrorKind::Unavailable.error(format!(
+                "it is unknown whether the table {name} was created, without rows: {}",
+                failure.error
             ))),
             (Err(error), _) => Err(error),
         }

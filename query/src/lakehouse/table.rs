@@ -11,6 +11,7 @@ use datafusion::parquet::file::metadata::ParquetMetaData;
 use iceberg::spec::{
     FormatVersion, Manifest, ManifestFile, Snapshot, SnapshotReference, TableMetadataRef,
 };
+use nilas_base::Secret;
 use object_store::ObjectStore;
 use object_store::path::Path;
 use roaring::RoaringTreemap;
@@ -41,6 +42,8 @@ pub struct Table {
     pub refs: Arc<BTreeMap<String, SnapshotReference>>,
     /// Where the metadata is stored; empty if the catalog does not say.
     pub metadata_location: String,
+    /// The bearer token that the catalog has issued for commits to this table.
+    pub(super) token: Option<Secret>,
     files: TableFiles,
 }
 
@@ -64,7 +67,7 @@ impl Table {
         let ParsedMetadata { metadata, format_version, refs, types } = parsed.clone();
         let files =
             TableFiles { store, caches, name: Arc::new(name.clone()), uuid: metadata.uuid() };
-        Table { name, metadata, format_version, types, refs, metadata_location, files }
+        Table { name, metadata, format_version, types, refs, metadata_location, token: None, files }
     }
 
     /// The table's files, by [`Table::path`]. It checks the caller's access, and bypasses the caches. Its errors have

@@ -9,7 +9,7 @@ use std::time::Duration;
 use moka::future::Cache;
 use moka::ops::compute::Op;
 use moka::policy::EvictionPolicy;
-use nilas_base::{Clock, Monotonic, UnixMillis};
+use nilas_base::{Clock, Monotonic, Secret, UnixMillis};
 use nilas_config::QueryConfig;
 use nilas_iceberg::catalog::{LoadedTable, StorageCredentials, TableAnswer};
 use nilas_iceberg::change::is_numbered_metadata;
@@ -38,6 +38,8 @@ pub(super) struct CatalogEntry {
     /// A table that cannot be read can still be listed and dropped.
     pub(super) metadata: Result<Arc<ParsedMetadata>>,
     pub(super) credentials: StorageCredentials,
+    /// The response's `config.token`.
+    pub(super) token: Option<Secret>,
     etag: Option<String>,
     response_bytes: usize,
     /// At most half of the credentials' lifetime, which leaves the other half for the query.
@@ -174,12 +176,14 @@ impl TableCache {
         requested: Moment,
         files: &FileCaches,
     ) -> Result<CatalogEntry> {
-        let LoadedTable { etag, metadata_location, metadata: json, credentials, .. } = table;
+        let LoadedTable { etag, metadata_location, metadata: json, credentials, config } = table;
+        let token = config.get("token").filter(|token| !token.is_empty()).map(Secret::new);
         let metadata_location = metadata_location.unwrap_or_default();
         // An ETag is often derived from the location, which a table that is created again repeats if it is numbered.
-        // A 304 would also never replace credentials whose end is unknown.
-        let can_revalidate =
-            !is_numbered_metadata(&metadata_location) && !credentials.has_unknown_end();
+        // A 304 would also never replace a token, or credentials whose end is unknown.
+        let can_revalidate = !is_numbered_metadata(&metadata_location)
+            && !credentials.has_unknown_end()
+            && token.is_none();
         let now = self.clock.wall().0;
         let kept_until = now + retention(self.ttl).as_millis() as u64;
         let valid_until = credentials.expires_at().map_or(u64::MAX, |end| now.midpoint(end.0));
@@ -194,6 +198,7 @@ impl TableCache {
             metadata_location,
             metadata,
             credentials,
+            token,
             etag: etag.filter(|_| can_revalidate),
             response_bytes: json.len(),
             usable_until,

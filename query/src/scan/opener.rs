@@ -34,8 +34,8 @@ use super::mapping::FileMapping;
 use super::plan::{LiveFile, damaged};
 use super::row_filter::RowFilter;
 use super::source::IcebergSource;
-use super::statistics;
 use super::storage::DataReader;
+use super::{lineage, statistics};
 
 /// What a `PartitionedFile` of the scan carries, in an `Arc`.
 pub(super) struct ScannedFile {
@@ -147,7 +147,10 @@ impl Opener {
                 None if index == source.fields.len() => lit(file.data.entry.file_path()),
                 None => {
                     needs_position = true;
-                    position.clone()
+                    match (index - source.fields.len()).checked_sub(2) {
+                        Some(index) => lineage::expression(index, &file.data, &mapping, &position)?,
+                        None => position.clone(),
+                    }
                 }
             });
         }

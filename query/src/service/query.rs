@@ -1,7 +1,9 @@
-//! An admitted query: its caller, its memory, and the wrappers that end its work when it is cancelled or times out.
+//! An admitted query: its caller, its memory, the tables that it loads, and the wrappers that end its work when it
+//! is cancelled or times out.
 
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use datafusion::execution::memory_pool::MemoryPool;
@@ -14,7 +16,7 @@ use super::admission::Ticket;
 use super::{Progress, QueryOptions, Service};
 use crate::caller::Caller;
 use crate::error::{ErrorKind, QueryError, Result};
-use crate::lakehouse::{Access, Table, TableName};
+use crate::lakehouse::{Access, Freshness, Table, TableName};
 
 /// Batches that execution may be ahead of the client.
 const BATCHES_AHEAD_MAX: usize = 1;
@@ -33,6 +35,8 @@ pub struct Query {
     pub service: Arc<Service>,
     /// Its memory.
     pub pool: Arc<dyn MemoryPool>,
+    /// Set once the statement is known to write.
+    is_write: AtomicBool,
     ticket: Ticket,
 }
 
@@ -44,7 +48,7 @@ impl Query {
         ticket: Ticket,
     ) -> Self {
         let (id, pool) = (ticket.entry.id.clone(), service.sessions.new_pool());
-        Self { id, caller, options, service, pool, ticket }
+        Self { id, caller, options, service, pool, is_write: AtomicBool::new(false), ticket }
     }
 
     /// A new session on this query's memory. Execute a plan with the session that planned it.
@@ -68,7 +72,14 @@ impl Query {
 
     /// Loads a table as this query's caller.
     pub async fn load(&self, name: &TableName, access: Access) -> Result<Arc<Table>> {
-        self.service.lakehouse.load(&self.caller, name, access, self.options.freshness).await
+        let is_write = self.is_write.load(Ordering::Relaxed);
+        let freshness = if is_write { Freshness::Revalidate } else { self.options.freshness };
+        self.service.lakehouse.load(&self.caller, name, access, freshness).await
+    }
+
+    /// Makes every later load ask the catalog. A write that copied a cached snapshot would miss rows for good.
+    pub fn read_current_snapshots(&self) {
+        self.is_write.store(true, Ordering::Relaxed);
     }
 
     /// Fails if the query is cancelled or has timed out. Long computations call it, since they never yield.

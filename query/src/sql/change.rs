@@ -1,5 +1,5 @@
 //! Plans `DELETE`, `UPDATE` and `MERGE`, each as one query with the columns that `write::change` takes: the file
-//! and position of the row to delete, whether to insert a row, and that row's values.
+//! and position of the row to delete, whether to insert a row, and that row's values and ID.
 
 use std::sync::Arc;
 
@@ -10,6 +10,7 @@ use datafusion::sql::sqlparser::ast::{
     MergeClauseKind, MergeInsertExpr, MergeInsertKind, MergeUpdateKind, ObjectName, SetExpr,
     Spanned, Statement, TableFactor, TableWithJoins, UpdateTableFromKind,
 };
+use iceberg::spec::NestedFieldRef;
 
 use super::insert::{Columns, assign, check_count};
 use super::planner::{Planner, plan_error};
@@ -17,7 +18,7 @@ use super::spelling::column_index;
 use super::{located, parse};
 use crate::error::{ErrorKind, Result};
 use crate::lakehouse::Table;
-use crate::scan::{FILE_COLUMN, POSITION_COLUMN};
+use crate::scan::{FILE_COLUMN, POSITION_COLUMN, lineage_fields};
 
 const INSERT_COLUMN: &str = "_insert";
 /// True in each row of a merge's source, and so null where the join found none.
@@ -49,7 +50,8 @@ pub fn target(statement: &Statement) -> Result<&ObjectName> {
 
 /// The query for a statement that [`target`] accepted.
 pub fn plan(planner: &Planner, table: &Table, statement: Statement) -> Result<LogicalPlan> {
-    let change = Change { planner, columns: Columns::of(table)? };
+    let lineage = lineage_fields(table);
+    let change = Change { planner, columns: Columns::of(table)?, lineage };
     match statement {
         Statement::Delete(delete) => change.delete(delete),
         Statement::Update(update) => {
@@ -69,10 +71,11 @@ pub fn plan(planner: &Planner, table: &Table, statement: Statement) -> Result<Lo
     }
 }
 
-/// In every plan here, the target's columns come first, followed by its file and position.
+/// In every plan here, the target's columns come first, followed by its file, position and lineage.
 struct Change<'a> {
     planner: &'a Planner,
     columns: Columns<'a>,
+    lineage: Vec<NestedFieldRef>,
 }
 
 fn column(schema: &DFSchema, position: usize) -> Expr {
@@ -122,7 +125,11 @@ impl Change<'_> {
         is_inserted: Expr,
         values: Vec<Expr>,
     ) -> Result<LogicalPlan> {
-        let output = self.output(rows.schema(), is_inserted, values);
+        let mut output = self.output(rows.schema(), is_inserted, values);
+        // An updated row keeps its ID. It inherits its sequence number from the commit, and a new row both.
+        if let Some(row_id) = self.lineage.first() {
+            output.push(column(rows.schema(), self.columns.fields.len() + 2).alias(&row_id.name));
+        }
         LogicalPlanBuilder::from(rows)
             .project(output)
             .and_then(|plan| plan.build())
@@ -247,7 +254,8 @@ impl Change<'_> {
             let fields = fields.map(|(qualifier, field)| (qualifier.cloned(), Arc::clone(field)));
             DFSchema::new_with_metadata(fields.collect(), both.metadata().clone())
         };
-        let (target, source) = (side(0..count)?, side(count + 2..both.fields().len() - 1)?);
+        let source_start = count + 2 + self.lineage.len();
+        let (target, source) = (side(0..count)?, side(source_start..both.fields().len() - 1)?);
         let (position, marker) = (column(&both, count + 1), own_column(SOURCE_COLUMN));
         let (mut conditions, mut new_rows) = (Vec::new(), Vec::new());
         for (number, clause) in (0_i64..).zip(merge.clauses) {

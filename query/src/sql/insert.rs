@@ -1,4 +1,5 @@
-//! Plans the rows of `INSERT`, and the conversion of a value to the type of the column that it is assigned to.
+//! Plans the rows of `INSERT INTO` and `INSERT OVERWRITE`, and the conversion of a value to the type of the column
+//! that it is assigned to.
 
 use std::sync::Arc;
 
@@ -11,6 +12,7 @@ use datafusion::sql::sqlparser::tokenizer::Span;
 
 use super::functions::{Function, assign_value};
 use super::located;
+use super::overwrite::Constant;
 use super::planner::Planner;
 use super::spelling::column_index;
 use crate::error::{ErrorKind, Result};
@@ -105,15 +107,38 @@ pub fn check_count(values: usize, columns: usize, span: Span) -> Result<()> {
     Err(located(ErrorKind::InvalidSql.error(message), span))
 }
 
-/// The rows of `source` under the names of the listed columns.
+/// The rows of `source` under the names of the listed columns, followed by the `constants` of a `PARTITION` clause.
 pub fn plan(
     planner: &Planner,
     table: &Table,
     names: &[ObjectName],
     source: Box<ast::Query>,
+    constants: Vec<Constant>,
 ) -> Result<LogicalPlan> {
     let columns = Columns::of(table)?;
-    let positions = columns.positions(names)?;
+    let mut positions = columns.positions(names)?;
+    let is_constant = |position: &usize| constants.iter().any(|it| it.column == *position);
+    if let Some((name, _)) = names.iter().zip(&positions).find(|(_, at)| is_constant(at)) {
+        let message = format!("the column {name} has its value in PARTITION; leave it out here");
+        return Err(located(ErrorKind::InvalidSql.error(message), name.span()));
+    }
+    positions.retain(|position| !is_constant(position));
+    let rows = plan_source(planner, &columns, &positions, source)?;
+    if constants.is_empty() {
+        return Ok(rows);
+    }
+    let given = rows.schema().columns().into_iter().map(Expr::Column);
+    let constants =
+        constants.into_iter().map(|it| lit(it.value).alias(columns.fields[it.column].name()));
+    Ok(LogicalPlanBuilder::from(rows).project(given.chain(constants))?.build()?)
+}
+
+fn plan_source(
+    planner: &Planner,
+    columns: &Columns<'_>,
+    positions: &[usize],
+    source: Box<ast::Query>,
+) -> Result<LogicalPlan> {
     let fields = positions.iter().map(|&position| &columns.fields[position]);
     let is_plain =
         source.with.is_none() && source.order_by.is_none() && source.limit_clause.is_none();
@@ -130,7 +155,7 @@ pub fn plan(
     if let SetExpr::Values(list) = *source.body {
         for row in list.rows {
             check_count(row.content.len(), positions.len(), row.opening_token.0.span)?;
-            let cells = row.content.into_iter().zip(&positions);
+            let cells = row.content.into_iter().zip(positions);
             let cells =
                 cells.map(|(cell, &position)| columns.value(planner, position, cell, &empty));
             values.push(cells.collect::<Result<_>>()?);

@@ -2,7 +2,7 @@
 //! small grammar here, so that an option which would have no effect is a syntax error.
 
 use datafusion::sql::sqlparser::ast::{
-    ColumnDef, Ident, Insert, ObjectName, Query, Statement, TableObject,
+    ColumnDef, Expr, Ident, Insert, ObjectName, Query, Statement, TableObject,
 };
 use datafusion::sql::sqlparser::keywords::Keyword;
 use datafusion::sql::sqlparser::parser::{Parser, ParserError};
@@ -46,10 +46,13 @@ pub enum Write {
         table: ObjectName,
         columns: Vec<ObjectName>,
         source: Box<Query>,
+        /// For `INSERT OVERWRITE`, the items of its `PARTITION` clause.
+        overwrite: Option<Vec<Expr>>,
     },
     /// `DELETE`, `UPDATE` or `MERGE`.
     Change(Box<Statement>),
     CreateAs(CreateTable, Select),
+    Truncate(ObjectName),
     Optimize(ObjectName),
     Vacuum(ObjectName),
 }
@@ -166,6 +169,7 @@ fn command(parser: &mut Parser) -> Parsed<Command> {
         Keyword::CREATE => create,
         Keyword::DROP => drop,
         Keyword::ALTER => alter,
+        Keyword::TRUNCATE => |parser| Ok(Command::Write(Write::Truncate(table_name(parser)?))),
         Keyword::OPTIMIZE => |parser| Ok(Command::Write(Write::Optimize(table_name(parser)?))),
         Keyword::VACUUM => |parser| Ok(Command::Write(Write::Vacuum(table_name(parser)?))),
         Keyword::NoKeyword => return Ok(parser.expected("a statement, such as SELECT", first)?),
@@ -180,7 +184,6 @@ fn advice(statement: Keyword) -> &'static str {
         Keyword::COPY => ": SQL cannot reach files; load them with `nilas ingest`",
         Keyword::SET | Keyword::RESET => ": SQL cannot change settings",
         Keyword::USE => "; give `catalog` and `schema` with the request",
-        Keyword::TRUNCATE => "; use DELETE FROM",
         Keyword::PREPARE | Keyword::EXECUTE => "; send parameters with the request",
         Keyword::BEGIN | Keyword::START | Keyword::COMMIT | Keyword::ROLLBACK => {
             ": there are no transactions, and each statement commits by itself"
@@ -209,8 +212,13 @@ fn change(parser: &mut Parser) -> Parsed<Write> {
             table: TableObject::TableName(table),
             columns,
             source: Some(source),
+            overwrite,
+            partitioned,
             ..
-        }) => Ok(Write::Insert { table, columns, source }),
+        }) => {
+            let overwrite = overwrite.then(|| partitioned.unwrap_or_default());
+            Ok(Write::Insert { table, columns, source, overwrite })
+        }
         Statement::Insert(_) => {
             let error = ErrorKind::Unsupported.error("INSERT needs a table, and VALUES or a query");
             Err(error.into())
@@ -327,7 +335,7 @@ mod tests {
     use super::*;
 
     const WORDS: &str = "SELECT FROM WHERE CREATE TABLE SCHEMA DROP ALTER ADD COLUMN IF NOT EXISTS AS OF \
-        FOR VERSION TIMESTAMP PARTITIONED BY WITH INSERT INTO VALUES DELETE UPDATE SET MERGE SHOW TABLES \
+        FOR VERSION TIMESTAMP PARTITIONED BY WITH INSERT INTO OVERWRITE PARTITION TRUNCATE VALUES DELETE UPDATE SET MERGE SHOW TABLES \
         EXPLAIN CASE WHEN END UNION FETCH FIRST ROWS ONLY INDEX ON INT bucket day t \"é\" 'a' 1 1e3 $1 ? \
         ( ) [ ] , . ; = * \n";
 

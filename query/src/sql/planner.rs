@@ -34,7 +34,7 @@ use super::spelling::Spellings;
 use super::{large_values, located, overflow, refusals, rewrite};
 use crate::error::{ErrorKind, QueryError, Result};
 use crate::lakehouse::{Access, Table, TableName};
-use crate::scan::{TableScan, Version, arrow_schema, metadata_table};
+use crate::scan::{Reads, TableScan, Version, arrow_schema, metadata_table};
 use crate::service::Query;
 
 /// The values of `$1`, `$2`..., or `None` if the statement is only described.
@@ -43,9 +43,25 @@ pub type Parameters = Option<Arc<[ScalarValue]>>;
 /// The table that a write changes. The statement reads this version of it wherever it names the table.
 pub enum Changed<'a> {
     Nothing,
-    Appended(&'a Arc<Table>),
-    /// The first table in the text, whose scan also yields each row's file and position.
-    Rows(&'a Arc<Table>),
+    Appended(&'a Arc<Table>, &'a Reads),
+    /// The first table in the text, whose scan also yields each row's file, position and lineage.
+    Rows(&'a Arc<Table>, &'a Reads),
+}
+
+impl Changed<'_> {
+    /// Where a scan of `table` records what it reads, if that is the changed table under any name.
+    fn reads(&self, table: &Arc<Table>, is_current_rows: bool) -> Option<Reads> {
+        let (Self::Appended(changed, reads) | Self::Rows(changed, reads)) = *self else {
+            return None;
+        };
+        if is_current_rows && Arc::ptr_eq(changed, table) {
+            return Some(reads.clone());
+        }
+        if changed.metadata.uuid() == table.metadata.uuid() {
+            reads.record_unknown();
+        }
+        None
+    }
 }
 
 /// The planner of one statement.
@@ -96,15 +112,16 @@ impl Planner {
         for Reference { name, view, span, call } in references {
             let table = tables.iter().find(|table| table.name == name).cloned();
             let table = table.ok_or_else(|| ErrorKind::Internal.error("a table was not loaded"))?;
+            let reads = changed.reads(&table, view == View::Current && call.is_none());
             if let View::Metadata(kind) = view {
                 providers.push((name, metadata_table(table, kind).await?));
                 continue;
             }
             let version = planner.version(view, parameters.is_some());
             let scan = version.and_then(|version| TableScan::new(query, table, &version));
-            let mut scan = scan.map_err(|error| located(error, span))?;
-            if providers.is_empty() && matches!(changed, Changed::Rows(_)) {
-                scan = scan.with_row_ids();
+            let mut scan = scan.map_err(|error| located(error, span))?.with_reads(reads);
+            if providers.is_empty() && matches!(changed, Changed::Rows(..)) {
+                scan = scan.with_lineage();
             }
             let snapshot = (name.clone(), scan.snapshot_id());
             if !planner.snapshots.contains(&snapshot) {
@@ -118,7 +135,7 @@ impl Planner {
         }
         let mut columns: Vec<_> =
             providers.iter().map(|(_, provider)| provider.schema().fields().clone()).collect();
-        if let Changed::Appended(table) = changed {
+        if let Changed::Appended(table, _) = changed {
             columns.push(arrow_schema(table.metadata.current_schema())?.fields().clone());
         }
         let spellings = Spellings::apply(&columns, node);
@@ -160,7 +177,7 @@ impl Planner {
     }
 
     /// The value of an argument of a table function, unless it depends on rows.
-    fn constant(&self, expr: ast::Expr) -> Result<Option<ScalarValue>> {
+    pub fn constant(&self, expr: ast::Expr) -> Result<Option<ScalarValue>> {
         if matches!(
             expr,
             ast::Expr::Identifier(_) | ast::Expr::CompoundIdentifier(_) | ast::Expr::Subquery(_)
@@ -231,7 +248,7 @@ async fn load(
 ) -> Result<Vec<Arc<Table>>> {
     let known = match changed {
         Changed::Nothing => None,
-        Changed::Appended(table) | Changed::Rows(table) => Some(Arc::clone(table)),
+        Changed::Appended(table, _) | Changed::Rows(table, _) => Some(Arc::clone(table)),
     };
     let mut loads = Vec::new();
     for (index, Reference { name, span, .. }) in references.iter().enumerate() {

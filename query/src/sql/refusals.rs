@@ -150,11 +150,13 @@ pub fn statement(statement: &Statement) -> Result<()> {
     const LIMIT: &str = "ORDER BY or LIMIT in a write; use a subquery in WHERE";
     let clauses: &[(bool, &str)] = match statement {
         Statement::Insert(insert) => &[
-            (insert.overwrite, "INSERT OVERWRITE; use MERGE, or DELETE and INSERT"),
             (insert.on.is_some(), "ON CONFLICT or ON DUPLICATE KEY; use MERGE"),
             (insert.or.is_some() || insert.replace_into, "INSERT OR ...; use MERGE"),
             (insert.ignore, "INSERT IGNORE; use MERGE"),
-            (insert.partitioned.is_some(), "INSERT with PARTITION; give the values as columns"),
+            (
+                insert.partitioned.is_some() && !insert.overwrite,
+                "INSERT INTO with PARTITION; give the values as columns",
+            ),
             (!insert.after_columns.is_empty(), "a second list of columns"),
             (insert.returning.is_some() || insert.output.is_some(), RETURNING),
         ],

@@ -14,11 +14,13 @@ use futures::future::BoxFuture;
 use sha2::{Digest, Sha256};
 
 use super::create::CreateTable;
+use super::overwrite::PartitionClause;
 use super::parse::{Select, Write};
 use super::planner::{Changed, Parameters, Planner};
 use super::{change, insert, names, plan_select, run};
 use crate::error::{ErrorKind, Result};
 use crate::lakehouse::{Access, Table, TableName};
+use crate::scan::Reads;
 use crate::service::Query;
 use crate::write::{self, Target, WriteResult};
 
@@ -53,35 +55,62 @@ pub fn digest(query: &Query, sql: &str, parameters: &[ScalarValue]) -> Result<[u
 
 fn target(query: &Query, statement: &Write) -> Result<TableName> {
     let name = match statement {
-        Write::Insert { table, .. } | Write::Optimize(table) | Write::Vacuum(table) => table,
+        Write::Insert { table, .. }
+        | Write::Truncate(table)
+        | Write::Optimize(table)
+        | Write::Vacuum(table) => table,
         Write::Change(statement) => change::target(statement)?,
         Write::CreateAs(table, _) => &table.name,
     };
     names::target(query, name)
 }
 
-/// The plan of the rows that `INSERT`, `DELETE`, `UPDATE` or `MERGE` passes to `write`.
-async fn plan_rows(
-    query: &Arc<Query>,
-    statement: &Write,
-    parameters: &Parameters,
-    table: &Arc<Table>,
-) -> Result<(SessionState, LogicalPlan)> {
-    let (plan, planner) = match statement {
-        Write::Insert { columns, source, .. } => {
-            let (mut source, changed) = (source.clone(), Changed::Appended(table));
-            let planner = Planner::with_tables(query, parameters, &mut source, changed).await?;
-            (insert::plan(&planner, table, columns, source)?, planner)
-        }
-        Write::Change(statement) => {
-            let (mut statement, changed) = (statement.clone(), Changed::Rows(table));
-            let planner = Planner::with_tables(query, parameters, &mut statement, changed).await?;
-            (change::plan(&planner, table, *statement)?, planner)
-        }
-        _ => return Err(ErrorKind::Internal.error("the statement supplies no rows")),
-    };
-    planner.bare_names.check(&plan)?;
-    Ok((planner.state, plan))
+/// The rows that `INSERT`, `DELETE`, `UPDATE` or `MERGE` passes to `write`.
+struct Rows<'a> {
+    query: &'a Arc<Query>,
+    statement: &'a Write,
+    parameters: &'a Parameters,
+    partition: PartitionClause,
+    /// What the latest plan reads of the table that it changes.
+    reads: Reads,
+}
+
+impl<'a> Rows<'a> {
+    fn new(
+        query: &'a Arc<Query>,
+        statement: &'a Write,
+        parameters: &'a Parameters,
+    ) -> Result<Self> {
+        let partition = match statement {
+            Write::Insert { overwrite: Some(items), .. } => {
+                PartitionClause::evaluate(query, parameters, items)?
+            }
+            _ => PartitionClause::default(),
+        };
+        Ok(Self { query, statement, parameters, partition, reads: Reads::default() })
+    }
+
+    async fn plan(&self, table: &Arc<Table>) -> Result<(SessionState, LogicalPlan)> {
+        let Self { query, parameters, reads, .. } = self;
+        reads.clear();
+        let (plan, planner) = match self.statement {
+            Write::Insert { columns, source, .. } => {
+                let (mut source, changed) = (source.clone(), Changed::Appended(table, reads));
+                let planner = Planner::with_tables(query, parameters, &mut source, changed).await?;
+                let constants = self.partition.constants(table)?;
+                (insert::plan(&planner, table, columns, source, constants)?, planner)
+            }
+            Write::Change(statement) => {
+                let (mut statement, changed) = (statement.clone(), Changed::Rows(table, reads));
+                let planner =
+                    Planner::with_tables(query, parameters, &mut statement, changed).await?;
+                (change::plan(&planner, table, *statement)?, planner)
+            }
+            _ => return Err(ErrorKind::Internal.error("the statement supplies no rows")),
+        };
+        planner.bare_names.check(&plan)?;
+        Ok((planner.state, plan))
+    }
 }
 
 /// The plan in which the types of the statement's parameters can be found, if it has one.
@@ -89,11 +118,11 @@ pub(crate) async fn describe(query: &Arc<Query>, statement: Write) -> Result<Opt
     query.permit(Access::Write)?;
     let name = target(query, &statement)?;
     Ok(match statement {
-        Write::Optimize(_) | Write::Vacuum(_) => None,
+        Write::Truncate(_) | Write::Optimize(_) | Write::Vacuum(_) => None,
         Write::CreateAs(_, select) => Some(plan_select(query, select.query, &None).await?.1),
         _ => {
             let table = query.load(&name, Access::Write).await?;
-            Some(plan_rows(query, &statement, &None, &table).await?.1)
+            Some(Rows::new(query, &statement, &None)?.plan(&table).await?.1)
         }
     })
 }
@@ -106,17 +135,24 @@ pub(crate) async fn execute(
     digest: [u8; 32],
 ) -> Result<WriteResult> {
     query.permit(Access::Write)?;
+    query.read_current_snapshots();
     let target = Target { query, name: &target(query, statement)?, digest };
+    let source = &Rows::new(query, statement, parameters)?;
     let rows = |table: Arc<Table>| -> BoxFuture<'_, Result<SendableRecordBatchStream>> {
         Box::pin(async move {
-            let (state, plan) = plan_rows(query, statement, parameters, &table).await?;
+            let (state, plan) = source.plan(&table).await?;
             let plan = run::analyze(&state, plan)?;
             run::start(state, plan).await
         })
     };
     match statement {
-        Write::Insert { .. } => write::append(&target, &rows).boxed().await,
-        Write::Change(_) => write::change(&target, &rows).boxed().await,
+        Write::Insert { overwrite: None, .. } => write::append(&target, &rows).boxed().await,
+        Write::Insert { .. } => {
+            let scope = |table: &Table| source.partition.scope(table);
+            write::overwrite(&target, &rows, &scope, &source.reads).boxed().await
+        }
+        Write::Change(_) => write::change(&target, &rows, &source.reads).boxed().await,
+        Write::Truncate(_) => write::truncate(&target).boxed().await,
         Write::CreateAs(table, select) => {
             create_as(&target, table, select, parameters).boxed().await
         }

@@ -27,7 +27,7 @@ use super::{invalid, keys};
 use crate::caller::Caller;
 use crate::error::{ErrorKind, QueryError, Result};
 use crate::lakehouse::{Access, Table};
-use crate::scan::{FILE_COLUMN, POSITION_COLUMN, Version};
+use crate::scan::{FILE_COLUMN, POSITION_COLUMN, Reads, Version};
 use crate::service::Query;
 use crate::write::{self, Target};
 
@@ -150,7 +150,7 @@ pub(crate) async fn commit(query: &Arc<Query>, writes: &[Write]) -> Result<()> {
         })
     };
     let target = Target { query, name: &checked.name, digest: [0; 32] };
-    match write::change(&target, &rows).boxed().await {
+    match write::change(&target, &rows, &Reads::unknown()).boxed().await {
         // AWS's writes never conflict, so its clients would not retry.
         Err(error) if error.kind == ErrorKind::Conflict => {
             Err(ErrorKind::Unavailable.error(error.message))

@@ -1,33 +1,34 @@
-//! Commits a statement's snapshot: rebases an append after a conflict, runs other statements again,
-//! and finds out what became of a commit that got no clear response.
+//! Runs a statement and commits its snapshot on top of whichever one is current by then.
+//! The statement runs again only if a commit in between has changed what it read.
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::Arc;
 
 use futures::TryStreamExt;
-use iceberg::spec::{
-    MAIN_BRANCH, Operation, Snapshot, SnapshotReference, SnapshotRetention, TableMetadataRef,
-};
-use iceberg::util::snapshot::ancestors_of;
-use iceberg::{TableRequirement, TableUpdate};
-use uuid::Uuid;
+use iceberg::spec::Operation;
 
-use super::data::{Order, lock, write_rows};
+use super::conflicts::is_still_valid;
+use super::data::{Order, write_rows};
+use super::delivery::{Delivery, Request};
+use super::overwrite::{self, ScopeIn};
+use super::removal::{Extent, Removal};
 use super::retries::Retries;
 use super::snapshot::{Changes, write_snapshot};
+use super::turns::Turn;
 use super::uncommitted::Uncommitted;
-use super::{Plan, Target, WriteResult, deletes, load, optimize, reload, require_version_2};
+use super::{Plan, Target, WriteResult, deletes, load, optimize, reload, require_delete_files};
 use crate::error::{ErrorKind, QueryError, Result};
-use crate::lakehouse::{CommitOutcome, Table};
-
-/// The appends of this process commit to a table in turn, and so spend no retries on each other.
-static TURNS: Mutex<BTreeMap<Uuid, Weak<tokio::sync::Mutex<()>>>> = Mutex::new(BTreeMap::new());
+use crate::lakehouse::Table;
+use crate::scan::Reads;
 
 /// What a statement does again after a conflict.
 #[derive(Clone, Copy)]
 pub enum Work<'a> {
     /// A row-level change.
     Change(Plan<'a>),
+    /// New rows in place of the table's, or of some partitions'.
+    Overwrite(Plan<'a>, ScopeIn<'a>),
+    /// The removal of all rows.
+    Truncate,
     /// A compaction of the whole table.
     Optimize,
     /// A compaction of chosen files.
@@ -57,7 +58,7 @@ impl<'a> Statement<'a> {
     /// Writes the rows once, and commits them on top of whichever snapshot is current.
     pub async fn append(&mut self, rows: Plan<'_>) -> Result<WriteResult> {
         let table = load(self.target.query, self.target.name).await?;
-        if let Some(result) = self.target.replay(&table.metadata)? {
+        if let Some(result) = self.target.replay(&table).await? {
             return Ok(result);
         }
         let changes = self.write(&table, rows).await?;
@@ -69,119 +70,119 @@ impl<'a> Statement<'a> {
         let rows = rows(table.clone()).await?.map_err(QueryError::from);
         let query = self.target.query;
         let files = write_rows(query, table, rows, Order::Arbitrary, &mut self.uncommitted).await?;
-        let rows = files.rows();
-        Ok(Changes { operation: Operation::Append, rows, added: vec![files], removed: None })
+        let (rows, removed) = (files.rows(), Removal::default());
+        Ok(Changes { operation: Operation::Append, rows, added: vec![files], removed })
     }
 
-    /// Commits an append that was written for `first`.
-    pub async fn commit(&mut self, first: &Table, changes: &Changes) -> Result<WriteResult> {
-        let Target { query, name, .. } = *self.target;
-        let mut retries = Retries::new(first)?;
-        loop {
-            let turn = turn(first.metadata.uuid()).lock_owned().await;
-            let table = reload(query, first).await?;
-            if let Some(result) = self.target.replay(&table.metadata)? {
-                return Ok(result);
-            }
-            check_required_columns(first, &table)?;
-            if let Some(result) = self.attempt(&table, changes, &mut retries).await? {
-                return Ok(result);
-            }
-            drop(turn);
-            retries.after_conflict(name).await?;
-        }
+    /// Commits an append that was written for `base`.
+    pub async fn commit(&mut self, base: &Table, changes: &Changes) -> Result<WriteResult> {
+        let result = self.rebase(base, changes, None, &mut Retries::new(base)?).await?;
+        Ok(result.expect("no commit invalidates an append"))
     }
 
-    /// Runs `work` until its base is still current.
-    pub async fn rerun(&mut self, work: Work<'_>) -> Result<WriteResult> {
+    /// Runs `work` until its result is still valid at its commit. `reads` are those of its last run.
+    pub async fn rerun(&mut self, work: Work<'_>, reads: &Reads) -> Result<WriteResult> {
         let Target { query, name, .. } = *self.target;
         let mut table = load(query, name).await?;
         let mut retries = Retries::new(&table)?;
         loop {
-            if let Some(result) = self.target.replay(&table.metadata)? {
+            if let Some(result) = self.target.replay(&table).await? {
                 return Ok(result);
             }
-            require_version_2(&table)?;
+            if !matches!(work, Work::Overwrite(..) | Work::Truncate) {
+                require_delete_files(&table, "DELETE, UPDATE, MERGE and OPTIMIZE need")?;
+            }
             let files = &mut self.uncommitted;
             let changes = match work {
-                Work::Change(rows) => deletes::write_changes(query, &table, rows, files).await?,
+                Work::Change(rows) => {
+                    deletes::write_changes(query, &table, rows, reads, files).await?
+                }
+                Work::Overwrite(rows, scope) => {
+                    overwrite::replace(query, &table, rows, scope(&table)?, files).await?
+                }
+                Work::Truncate => overwrite::truncate(),
                 Work::Optimize => optimize::compact(query, &table, files).await?,
                 Work::Compact(choose) => {
                     optimize::compact_part(query, &table, choose, files).await?
                 }
             };
-            if let Some(result) = self.attempt(&table, &changes, &mut retries).await? {
+            if let Some(result) = self.rebase(&table, &changes, Some(reads), &mut retries).await? {
                 return Ok(result);
             }
             self.uncommitted.discard_after(0);
-            retries.after_conflict(name).await?;
             table = reload(query, &table).await?;
         }
     }
 
-    /// Commits `changes` on top of `table`. Returns none if another commit came first.
-    async fn attempt(
+    /// Commits `changes`, which were made for `base`, on top of the current snapshot. An append has no `reads`.
+    /// Returns none, after the wait for a retry, if the statement has to run again.
+    async fn rebase(
         &mut self,
-        table: &Table,
+        base: &Table,
         changes: &Changes,
+        reads: Option<&Reads>,
         retries: &mut Retries,
     ) -> Result<Option<WriteResult>> {
-        if changes.is_empty() && self.target.key().is_none() {
+        let Target { query, name, .. } = *self.target;
+        if changes.adds_nothing() && changes.removed.is_empty() && self.target.key().is_none() {
             return Ok(Some(WriteResult::default()));
         }
-        let (query, data_files) = (self.target.query, self.uncommitted.count());
-        let record = self.target.record(changes.rows);
-        let snapshot = write_snapshot(table, changes, record, &mut self.uncommitted).await?;
-        let committed = || {
-            query.service.searches.committed(&query.caller, table);
-            let snapshot_id = Some(snapshot.snapshot_id());
-            WriteResult { rows: changes.rows, snapshot_id, replayed: false }
-        };
-        let created = self.uncommitted.protect();
-        // Once a request is lost, it may arrive at any time, whatever later requests are told.
-        let mut doubt = None;
+        let mut has_waited = false;
         loop {
-            let (requirements, updates) = request(table, &snapshot);
-            match query.service.lakehouse.commit(&query.caller, table, requirements, updates).await
-            {
-                Ok(CommitOutcome::Committed) => return Ok(Some(committed())),
-                Ok(CommitOutcome::Unknown(error)) => doubt = Some(error),
-                Err(error) if doubt.is_none() => {
-                    self.uncommitted.restore(created);
-                    return Err(error);
-                }
-                Ok(CommitOutcome::Conflict) | Err(_) => {}
+            let turn = Turn::take(base.metadata.uuid(), &query.service.clock).await;
+            let table = reload(query, base).await?;
+            if let Some(result) = self.target.replay(&table).await? {
+                return Ok(Some(result));
             }
-            let current = reload(query, table).await;
-            let cause = match (current.map(|current| fate(&current.metadata, &snapshot)), &doubt) {
-                (Ok(Fate::Committed), _) => return Ok(Some(committed())),
-                (Ok(_), None) => {
-                    self.uncommitted.restore(created);
-                    self.uncommitted.discard_after(data_files);
-                    return Ok(None);
-                }
-                (Ok(Fate::Superseded), Some(_)) => return Ok(None),
-                (Ok(Fate::Open), Some(cause)) => cause.clone(),
-                (Err(error), _) if error.kind == ErrorKind::Unavailable => error,
-                (Err(error), None) => return Err(error),
-                (Ok(Fate::Untraceable) | Err(_), Some(cause)) => {
-                    return Err(unknown(table, &snapshot, cause));
-                }
-            };
-            // Sending the same commit again is safe: both copies assert the same base.
-            if !retries.wait().await {
-                return Err(unknown(table, &snapshot, &cause));
+            match reads {
+                None => check_required_columns(base, &table)?,
+                Some(reads) if is_still_valid(base, &table, reads, &changes.removed).await? => {}
+                Some(_) => break,
             }
+            let (delivery, result) = self.attempt(&table, changes, retries).await?;
+            drop(turn);
+            match delivery {
+                Delivery::Committed => return Ok(Some(result)),
+                Delivery::Overtaken => retries.after_lost_race(name).await?,
+                Delivery::Rejected => retries.after_conflict(name).await?,
+            }
+            has_waited = true;
         }
+        if !has_waited {
+            retries.after_conflict(name).await?;
+        }
+        Ok(None)
     }
-}
 
-fn turn(table: Uuid) -> Arc<tokio::sync::Mutex<()>> {
-    let mut turns = lock(&TURNS);
-    turns.retain(|_, turn| turn.strong_count() > 0);
-    let turn = turns.get(&table).and_then(Weak::upgrade).unwrap_or_default();
-    turns.insert(table, Arc::downgrade(&turn));
-    turn
+    /// Commits `changes` on top of `table`. The result applies only if they were committed.
+    async fn attempt(
+        &mut self,
+        table: &Arc<Table>,
+        changes: &Changes,
+        retries: &mut Retries,
+    ) -> Result<(Delivery, WriteResult)> {
+        let (query, data_files) = (self.target.query, self.uncommitted.count());
+        let old = changes.removed.apply(table).await?;
+        if changes.adds_nothing() && old.rewritten.is_empty() && self.target.key().is_none() {
+            return Ok((Delivery::Committed, WriteResult::default()));
+        }
+        let rows = match (&changes.operation, &changes.removed.extent) {
+            // `TRUNCATE` removes whatever the table has by now.
+            (Operation::Delete, Extent::Everything) => overwrite::count_rows(query, table).await?,
+            _ => changes.rows,
+        };
+        let record = self.target.record(rows);
+        let snapshot = write_snapshot(table, changes, old, record, &mut self.uncommitted).await?;
+        let request = Request::new(table, &snapshot);
+        let delivery = request.send(query, &mut self.uncommitted, retries).await?;
+        if delivery == Delivery::Committed {
+            query.service.searches.committed(&query.caller, table);
+        } else {
+            self.uncommitted.discard_after(data_files);
+        }
+        let snapshot_id = Some(snapshot.snapshot_id());
+        Ok((delivery, WriteResult { rows, snapshot_id, replayed: false }))
+    }
 }
 
 /// Files that were written under an earlier schema may have nulls that the current one forbids.
@@ -198,61 +199,4 @@ fn check_required_columns(written: &Table, current: &Table) -> Result<()> {
             field.name, current.name
         )))
     })
-}
-
-fn request(table: &Table, snapshot: &Snapshot) -> (Vec<TableRequirement>, Vec<TableUpdate>) {
-    let requirements = vec![TableRequirement::RefSnapshotIdMatch {
-        r#ref: MAIN_BRANCH.into(),
-        snapshot_id: snapshot.parent_snapshot_id(),
-    }];
-    // Setting a branch also sets its retention.
-    let retention = table.refs.get(MAIN_BRANCH).map(|main| main.retention.clone());
-    let retention = retention.unwrap_or(SnapshotRetention::branch(None, None, None));
-    let reference = SnapshotReference::new(snapshot.snapshot_id(), retention);
-    let updates = vec![
-        TableUpdate::AddSnapshot { snapshot: snapshot.clone() },
-        TableUpdate::SetSnapshotRef { ref_name: MAIN_BRANCH.into(), reference },
-    ];
-    (requirements, updates)
-}
-
-/// What a table's history says about a commit that was sent.
-enum Fate {
-    Committed,
-    /// Its base is still current, so it may yet arrive.
-    Open,
-    /// Another commit followed its base, so it has not happened and cannot.
-    Superseded,
-    /// The snapshots that would tell have expired, or the table was rolled back.
-    Untraceable,
-}
-
-fn fate(metadata: &TableMetadataRef, sent: &Snapshot) -> Fate {
-    let (id, base) = (sent.snapshot_id(), sent.parent_snapshot_id());
-    if metadata
-        .snapshots()
-        .any(|other| other.snapshot_id() == id || other.parent_snapshot_id() == Some(id))
-    {
-        return Fate::Committed;
-    }
-    let Some(current) = metadata.current_snapshot_id().filter(|&current| Some(current) != base)
-    else {
-        return Fate::Open;
-    };
-    // Some catalogs clear the parent ID when the parent expires, so having none proves little.
-    let superseded =
-        ancestors_of(metadata, current).take(metadata.snapshots().len()).any(|other| {
-            other.parent_snapshot_id() == base
-                && (base.is_some() || other.sequence_number() <= sent.sequence_number())
-        });
-    if superseded { Fate::Superseded } else { Fate::Untraceable }
-}
-
-fn unknown(table: &Table, snapshot: &Snapshot, cause: &QueryError) -> QueryError {
-    ErrorKind::Unavailable.error(format!(
-        "it is unknown whether snapshot {} was committed to {} ({cause}); look for it in the \
-         table's snapshots, or repeat the request if it had an Idempotency-Key",
-        snapshot.snapshot_id(),
-        table.name
-    ))
 }

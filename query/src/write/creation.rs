@@ -64,10 +64,11 @@ async fn create_and_fill(
 
 /// Finishes the work of an earlier request with the same key, if that request created the table.
 async fn resume(target: &Target<'_>, rows: Plan<'_>, exists: QueryError) -> Result<WriteResult> {
-    let metadata = load(target.query, target.name).await?.metadata.clone();
-    if let Some(result) = target.replay(&metadata)? {
+    let table = load(target.query, target.name).await?;
+    if let Some(result) = target.replay(&table).await? {
         return Ok(result);
     }
+    let metadata = &table.metadata;
     let is_set = |(key, value): &(String, String)| metadata.properties().get(key) == Some(value);
     // With a snapshot, the rows may have been committed in one that has expired.
     if !target.identity().iter().all(is_set) || metadata.snapshots().len() > 0 {

@@ -15,6 +15,7 @@ use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::sorts::sort::SortExec;
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::streaming::{PartitionStream, StreamingTableExec};
+use futures::stream::BoxStream;
 use futures::{Stream, StreamExt, TryStreamExt};
 use iceberg::spec::Struct;
 
@@ -50,9 +51,31 @@ pub(crate) async fn write_rows(
     order: Order,
     uncommitted: &mut Uncommitted,
 ) -> Result<NewFiles> {
-    let mut columns = Columns::new(table.metadata.current_schema().clone());
+    let sink = FileSink::new(query, table, ParquetFormat::data(&table.metadata)?, uncommitted)?;
+    fill(query, table, rows.boxed(), order, sink).await
+}
+
+/// [`write_rows`] for rows that may come from other files of the table, and then have their lineage fields.
+pub(crate) async fn move_rows(
+    query: &Query,
+    table: &Table,
+    rows: impl Stream<Item = Result<RecordBatch>> + Send + 'static,
+    order: Order,
+    uncommitted: &mut Uncommitted,
+) -> Result<NewFiles> {
+    let format = ParquetFormat::moved_rows(table)?;
+    fill(query, table, rows.boxed(), order, FileSink::new(query, table, format, uncommitted)?).await
+}
+
+async fn fill(
+    query: &Query,
+    table: &Table,
+    rows: BoxStream<'static, Result<RecordBatch>>,
+    order: Order,
+    mut sink: FileSink<'_>,
+) -> Result<NewFiles> {
+    let mut columns = Columns::new(sink.format().stored.clone());
     let schema = columns.file_schema()?;
-    let mut sink = FileSink::new(query, table, ParquetFormat::data(&table.metadata)?, uncommitted)?;
     let fitted = schema.clone();
     let mut rows = rows.map(move |batch| columns.fit(batch?, &fitted)).boxed();
     let spec = table.metadata.default_partition_spec();

@@ -73,25 +73,16 @@ pub(crate) async fn add_column(query: &Arc<Query>, name: &TableName, field: Fiel
             TableUpdate::AddSchema { schema: schema.build().map_err(invalid)? },
             TableUpdate::SetCurrentSchema { schema_id: LAST_ADDED },
         ];
-        let doubt = match query
-            .service
-            .lakehouse
-            .commit(&query.caller, &table, requirements, updates)
-            .await?
-        {
-            CommitOutcome::Committed => return Ok(()),
-            CommitOutcome::Conflict => None,
-            CommitOutcome::Unknown(error) => Some(error),
-        };
+        let commit = query.service.lakehouse.commit(&query.caller, &table, requirements, updates);
+        let outcome = commit.await?;
+        if matches!(outcome, CommitOutcome::Committed) {
+            return Ok(());
+        }
         table = reload(query, &table).await?;
         if table.metadata.current_schema().as_struct().fields().contains(&added[0]) {
             return Ok(());
         }
-        match doubt {
-            None => retries.after_conflict(name).await?,
-            Some(error) if !retries.wait().await => return Err(error),
-            Some(_) => {}
-        }
+        retries.after(outcome, name).await?;
     }
 }
 

@@ -1,5 +1,6 @@
-//! Turns the rows of a `DELETE`, `UPDATE` or `MERGE` into position delete files and new data files.
-//! Each delete file refers to one data file, so that a reader opens only the deletes that it needs.
+//! Turns the rows of a `DELETE`, `UPDATE` or `MERGE` into new data files, and deletes the old rows: a file that loses
+//! all of its rows leaves the table, and any other gets a position delete file, or in version 3 a deletion vector.
+//! Each of those refers to one data file, so that a reader opens only the deletes that it needs.
 
 use std::collections::BTreeMap;
 use std::iter::repeat_n;
@@ -11,19 +12,22 @@ use datafusion::arrow::compute::{cast, filter_record_batch};
 use datafusion::arrow::datatypes::{DataType, UInt64Type};
 
 use futures::{StreamExt, TryStreamExt, future};
-use iceberg::spec::Operation;
+use iceberg::spec::{DataContentType, FormatVersion, Operation};
 use nilas_base::HashSet;
 use roaring::RoaringTreemap;
 
-use super::data::{Order, lock, write_rows};
+use super::data::{Order, lock, move_rows};
+use super::deletion_vectors::write_vectors;
 use super::files::{FileSink, NewFiles, Placement};
 use super::memory::Allowance;
 use super::parquet_format::{ParquetFormat, encoding_failed};
+use super::removal::Removal;
 use super::snapshot::Changes;
 use super::uncommitted::Uncommitted;
-use super::{Plan, manifests};
+use super::{Plan, require_delete_files};
 use crate::error::{ErrorKind, Result};
 use crate::lakehouse::Table;
+use crate::scan::{FileTask, LiveFile, Reads, TableScan, Version, current_files};
 use crate::service::Query;
 
 /// `_file`, `_pos` and `_insert` precede the table's columns.
@@ -34,9 +38,10 @@ const FILE_BYTES: usize = 256;
 
 /// Runs `plan` on `table` and writes the files of its changes.
 pub(crate) async fn write_changes(
-    query: &Query,
+    query: &Arc<Query>,
     table: &Arc<Table>,
     plan: Plan<'_>,
+    reads: &Reads,
     uncommitted: &mut Uncommitted,
 ) -> Result<Changes> {
     let memory = Allowance::new(query, "deleted positions");
@@ -44,7 +49,7 @@ pub(crate) async fn write_changes(
     let positions = shared.clone();
     let inserted = plan(table.clone()).await?.map(move |batch| lock(&positions).split(&batch?));
     let inserted = inserted.try_filter(|batch| future::ready(batch.num_rows() > 0));
-    let data = write_rows(query, table, inserted, Order::Arbitrary, uncommitted).await?;
+    let data = move_rows(query, table, inserted, Order::Arbitrary, uncommitted).await?;
     let (files, rows) = {
         let mut positions = lock(&shared);
         (std::mem::take(&mut positions.files), positions.rows)
@@ -54,11 +59,85 @@ pub(crate) async fn write_changes(
         (false, true) => Operation::Delete,
         (false, false) => Operation::Overwrite,
     };
-    let mut added = vec![data];
-    if !files.is_empty() {
-        added.push(write_positions(query, table, files, uncommitted).await?);
+    let tasks = match reads.files() {
+        Some(tasks) => tasks,
+        None if files.is_empty() => Vec::new(),
+        None => current_files(table, &[]).await?,
+    };
+    let deleted = pair_with_files(table, files, &tasks)?;
+    let (deletes, removed) = delete_rows(query, table, deleted, uncommitted).await?;
+    Ok(Changes { operation, rows, added: vec![data, deletes], removed })
+}
+
+/// Finds the file of each set of positions among `tasks`.
+pub fn pair_with_files(
+    table: &Table,
+    mut positions: BTreeMap<String, RoaringTreemap>,
+    tasks: &[FileTask],
+) -> Result<Vec<(FileTask, RoaringTreemap)>> {
+    let mut pairs = Vec::new();
+    for task in tasks {
+        pairs.extend(positions.remove(task.data.entry.file_path()).map(|it| (task.clone(), it)));
     }
-    Ok(Changes { operation, rows, added, removed: None })
+    if let Some(file) = positions.keys().next() {
+        let message =
+            format!("cannot delete rows of {file}, which is not a file of {}", table.name);
+        return Err(ErrorKind::Internal.error(message));
+    }
+    Ok(pairs)
+}
+
+/// Deletes rows that have not been deleted before. Returns the new delete files, and the files that leave.
+pub(crate) async fn delete_rows(
+    query: &Arc<Query>,
+    table: &Arc<Table>,
+    deleted: Vec<(FileTask, RoaringTreemap)>,
+    uncommitted: &mut Uncommitted,
+) -> Result<(NewFiles, Removal)> {
+    let scan = TableScan::new(query, table.clone(), &Version::Current)?;
+    let session = query.session();
+    let uncertain = deleted.iter().filter(|(task, positions)| may_lose_the_rest(task, positions));
+    let uncertain: Vec<FileTask> = uncertain.map(|(task, _)| task.clone()).collect();
+    let live_rows = scan.clone().count_rows(&session, &uncertain).await?;
+    let (mut removed, mut remaining) = (Removal::default(), Vec::new());
+    for (mut task, positions) in deleted {
+        let entry = &task.data.entry;
+        let rows = live_rows.get(entry.file_path()).copied().unwrap_or(entry.record_count());
+        if positions.len() == rows {
+            removed.data.push(task);
+            continue;
+        }
+        remaining.push((task.data.clone(), positions));
+        // A data file has one deletion vector, and readers then ignore its position delete files.
+        task.deletes.retain(is_positional);
+        if table.format_version >= FormatVersion::V3 && !task.deletes.is_empty() {
+            removed.superseded.push(task);
+        }
+    }
+    let mut earlier = scan.deleted_positions(&session, &removed.superseded).await?;
+    let mut memory = Allowance::new(query, "deleted positions");
+    for (file, positions) in &mut remaining {
+        if let Some(earlier) = earlier.remove(file.entry.file_path()) {
+            memory.grow(2 * earlier.serialized_size())?;
+            *positions |= RoaringTreemap::from_bitmaps([(0, earlier)]);
+        }
+    }
+    Ok((write_positions(query, table, remaining, uncommitted).await?, removed))
+}
+
+/// Whether `positions` and the file's earlier deletes may together cover all of its rows.
+fn may_lose_the_rest(task: &FileTask, positions: &RoaringTreemap) -> bool {
+    let rows = task.data.entry.record_count();
+    // One equality delete can match every row.
+    let earlier_max = task.deletes.iter().map(|delete| match is_positional(delete) {
+        true => delete.entry.record_count(),
+        false => rows,
+    });
+    positions.len() < rows && earlier_max.fold(positions.len(), u64::saturating_add) >= rows
+}
+
+fn is_positional(delete: &LiveFile) -> bool {
+    delete.entry.content_type() == DataContentType::PositionDeletes
 }
 
 /// The deleted positions of each data file.
@@ -106,35 +185,31 @@ impl Positions {
 pub(crate) async fn write_positions(
     query: &Query,
     table: &Table,
-    mut files: BTreeMap<String, RoaringTreemap>,
+    files: Vec<(LiveFile, RoaringTreemap)>,
     uncommitted: &mut Uncommitted,
 ) -> Result<NewFiles> {
+    if files.is_empty() {
+        return Ok(NewFiles::new(query));
+    }
+    require_delete_files(table, "replacing a part of a file from an earlier partitioning needs")?;
+    if table.format_version >= FormatVersion::V3 {
+        return write_vectors(query, table, files, uncommitted).await;
+    }
     let format = ParquetFormat::position_deletes(&table.metadata)?;
     let schema = format.arrow.clone();
     let mut sink = FileSink::new(query, table, format, uncommitted)?;
-    let list = manifests::current(table).await?;
-    let mut loaded = manifests::load_all(table, list);
-    while !files.is_empty()
-        && let Some((spec_id, manifest)) = loaded.try_next().await?
-    {
-        for entry in manifest.entries().iter().filter(|entry| entry.is_alive()) {
-            let Some((file, positions)) = files.remove_entry(entry.file_path()) else { continue };
-            let partition = entry.data_file().partition().clone();
-            let placement = Placement { spec_id, partition, data_file: Some(file) };
-            let mut positions = positions.into_iter().map(|position| position as i64).peekable();
-            while positions.peek().is_some() {
-                let chunk: Vec<i64> = positions.by_ref().take(BATCH_POSITIONS_MAX).collect();
-                let paths = StringArray::from_iter_values(repeat_n(entry.file_path(), chunk.len()));
-                let columns = vec![Arc::new(paths) as _, Arc::new(Int64Array::from(chunk)) as _];
-                let batch = arrow_array_58::RecordBatch::try_new(schema.clone(), columns);
-                sink.write(&placement, &batch.map_err(encoding_failed)?).await?;
-            }
+    for (LiveFile { entry, spec_id }, positions) in files {
+        let partition = entry.data_file().partition().clone();
+        let data_file = Some(entry.file_path().to_owned());
+        let placement = Placement { spec_id, partition, data_file };
+        let mut positions = positions.into_iter().map(|position| position as i64).peekable();
+        while positions.peek().is_some() {
+            let chunk: Vec<i64> = positions.by_ref().take(BATCH_POSITIONS_MAX).collect();
+            let paths = StringArray::from_iter_values(repeat_n(entry.file_path(), chunk.len()));
+            let columns = vec![Arc::new(paths) as _, Arc::new(Int64Array::from(chunk)) as _];
+            let batch = arrow_array_58::RecordBatch::try_new(schema.clone(), columns);
+            sink.write(&placement, &batch.map_err(encoding_failed)?).await?;
         }
-    }
-    if let Some(file) = files.keys().next() {
-        let message =
-            format!("cannot delete rows of {file}, which is not a file of {}", table.name);
-        return Err(ErrorKind::Internal.error(message));
     }
     sink.finish().await
 }

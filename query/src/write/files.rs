@@ -59,6 +59,18 @@ pub struct NewFiles {
 }
 
 impl NewFiles {
+    /// No file yet.
+    pub fn new(query: &Query) -> Self {
+        Self { files: Vec::new(), memory: Allowance::new(query, "new files") }
+    }
+
+    /// Adds a file whose entry takes `entry_bytes` of memory.
+    pub fn push(&mut self, file: DataFile, spec_id: i32, entry_bytes: usize) -> Result<()> {
+        self.memory.grow(entry_bytes)?;
+        self.files.push((file, spec_id));
+        Ok(())
+    }
+
     /// The rows in all the files.
     pub fn rows(&self) -> u64 {
         self.files.iter().map(|(file, _)| file.record_count()).sum()
@@ -117,11 +129,16 @@ impl<'a> FileSink<'a> {
             step_rows: if least_limit < LARGE_LIMIT_BYTES { STEP_ROWS } else { LARGE_STEP_ROWS },
             open: None,
             uploads: VecDeque::new(),
-            finished: NewFiles { files: Vec::new(), memory: Allowance::new(query, "new files") },
+            finished: NewFiles::new(query),
             buffers,
             guaranteed_bytes,
             buffer_bytes_max,
         })
+    }
+
+    /// How the files are encoded.
+    pub fn format(&self) -> &ParquetFormat {
+        &self.format
     }
 
     /// Adds rows to the open file, or to a new one if the placement differs.
@@ -211,7 +228,6 @@ impl<'a> FileSink<'a> {
         let columns = self.format.schema.field_id_to_fields().len();
         self.buffers.resize(self.guaranteed_bytes);
         let entry_bytes = (columns + 1) * ENTRY_BYTES_PER_COLUMN + partition_bytes(&partition);
-        self.finished.memory.grow(entry_bytes)?;
         let entry = metrics::describe(&footer, &self.format, &self.table.metadata)
             .content(self.format.content)
             .file_path(mem::take(&mut file.location))
@@ -222,7 +238,7 @@ impl<'a> FileSink<'a> {
             .partition(partition)
             .referenced_data_file(data_file)
             .build();
-        self.finished.files.push((entry.map_err(encoding_failed)?, spec_id));
+        self.finished.push(entry.map_err(encoding_failed)?, spec_id, entry_bytes)?;
         let (bytes, memory) = (mem::take(file.encoder.output()), self.buffers.new_empty());
         if let Some(upload) = file.upload {
             return upload.complete(bytes, memory).await;

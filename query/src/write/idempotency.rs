@@ -1,10 +1,13 @@
 //! Idempotency keys, which are stored in snapshot summaries.
 //! A key is looked up in the table state that the commit asserts, so two requests cannot both miss it.
+//! Only the history of `main` counts: a rollback that undoes a commit also frees its key.
 
-use iceberg::spec::TableMetadata;
+use iceberg::spec::{Snapshot, TableMetadata};
+use iceberg::util::snapshot::ancestors_of;
 
 use super::{Target, WriteResult};
 use crate::error::{ErrorKind, Result};
+use crate::lakehouse::Table;
 
 const KEY: &str = "nilas.idempotency-key";
 const DIGEST: &str = "nilas.request-digest";
@@ -32,20 +35,40 @@ impl Target<'_> {
     }
 
     /// The result of an earlier request with this key. It is an error if that request differed.
-    pub(super) fn replay(&self, metadata: &TableMetadata) -> Result<Option<WriteResult>> {
-        let Some(key) = self.key() else { return Ok(None) };
-        let mut snapshots = metadata.snapshots();
-        let found = snapshots
-            .find(|snapshot| snapshot.summary().additional_properties.get(KEY) == Some(key));
-        let Some(snapshot) = found else { return Ok(None) };
+    pub(super) async fn replay(&self, table: &Table) -> Result<Option<WriteResult>> {
+        let metadata = &table.metadata;
+        let (Some(key), Some(current)) = (self.key(), metadata.current_snapshot()) else {
+            return Ok(None);
+        };
+        let has_key = |it: &Snapshot| it.summary().additional_properties.get(KEY) == Some(key);
+        let mut oldest = current.clone();
+        for ancestor in ancestors_of(metadata, current.snapshot_id()) {
+            if has_key(&ancestor) {
+                return self.result_in(&ancestor).map(Some);
+            }
+            oldest = ancestor;
+        }
+        // A tag or a branch can retain a snapshot after the ones that link it to `main` have expired.
+        let unlinked = metadata.snapshots().filter(|it| has_key(it));
+        let unlinked = unlinked.filter(|it| may_be_ancestor(metadata, it, &oldest));
+        let Some(snapshot) = unlinked.max_by_key(|it| it.timestamp_ms()) else { return Ok(None) };
+        let (id, list) = (snapshot.snapshot_id(), table.manifest_list(current).await?);
+        if list.entries().iter().any(|manifest| manifest.added_snapshot_id == id) {
+            return self.result_in(snapshot).map(Some);
+        }
+        Err(ErrorKind::Conflict.error(format!(
+            "the Idempotency-Key was used in snapshot {id} of {}, and the snapshots that would \
+             tell whether that commit was undone have expired; check the table, and use a new \
+             key if the write is missing",
+            self.name
+        )))
+    }
+
+    fn result_in(&self, snapshot: &Snapshot) -> Result<WriteResult> {
         let summary = &snapshot.summary().additional_properties;
         match summary.get(ROWS).and_then(|rows| rows.parse().ok()) {
             Some(rows) if summary.get(DIGEST) == Some(&hex::encode(self.digest)) => {
-                Ok(Some(WriteResult {
-                    rows,
-                    snapshot_id: Some(snapshot.snapshot_id()),
-                    replayed: true,
-                }))
+                Ok(WriteResult { rows, snapshot_id: Some(snapshot.snapshot_id()), replayed: true })
             }
             _ => Err(ErrorKind::Conflict.error(format!(
                 "the Idempotency-Key was used for a different request, in snapshot {} of {}; \
@@ -55,4 +78,16 @@ impl Target<'_> {
             ))),
         }
     }
+}
+
+/// Whether expired snapshots may have led from `snapshot` to `oldest`, which has no parent in the table.
+fn may_be_ancestor(metadata: &TableMetadata, snapshot: &Snapshot, oldest: &Snapshot) -> bool {
+    let (from, to) = (snapshot.sequence_number(), oldest.sequence_number());
+    // Format version 1 has no sequence numbers.
+    if from == 0 {
+        return to > 0 || snapshot.timestamp_ms() <= oldest.timestamp_ms();
+    }
+    let between = from + 1..to;
+    let retained = metadata.snapshots().filter(|it| between.contains(&it.sequence_number()));
+    (retained.count() as i64) < between.end - between.start
 }

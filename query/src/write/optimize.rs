@@ -13,16 +13,17 @@ use iceberg::spec::{ManifestContentType, Operation, Struct};
 use nilas_base::{HashMap, HashSet};
 use roaring::RoaringTreemap;
 
-use super::data::{Order, write_rows};
-use super::deletes::write_positions;
+use super::data::{Order, move_rows};
+use super::deletes::{pair_with_files, write_positions};
 use super::files::NewFiles;
 use super::manifests::{self, NewManifests};
+use super::removal::{Extent, OldManifests, Removal};
 use super::repair;
 use super::snapshot::{Changes, carry_over};
 use super::uncommitted::Uncommitted;
 use crate::error::{ErrorKind, QueryError, Result};
 use crate::lakehouse::Table;
-use crate::scan::{FileTask, TableScan, Version, plan_files};
+use crate::scan::{FileTask, TableScan, Version, current_files};
 use crate::service::Query;
 
 /// A file is small below this share of the target size. The writer ends files at 90% or more.
@@ -47,20 +48,27 @@ pub(crate) async fn compact_part(
     choose: Choose<'_>,
     uncommitted: &mut Uncommitted,
 ) -> Result<Changes> {
-    let mut changes =
-        Changes { operation: Operation::Replace, rows: 0, added: Vec::new(), removed: None };
-    let (Some(snapshot), Some(Compaction { rewritten, deleted })) =
-        (table.metadata.current_snapshot(), choose(table.clone()).await?)
-    else {
+    let mut changes = no_changes();
+    let Some(Compaction { rewritten, deleted }) = choose(table.clone()).await? else {
         return Ok(changes);
     };
-    check_distinct(table, &plan_files(table, snapshot, &[]).await?)?;
-    let paths = rewritten.iter().map(|task| task.data.entry.file_path().to_owned());
-    changes.removed = Some(paths.collect());
-    let files = rewrite(query, table, rewritten, Order::Arbitrary, uncommitted).await?;
+    let mut tasks = current_files(table, &[]).await?;
+    check_distinct(table, &tasks)?;
+    let deleted = pair_with_files(table, deleted, &tasks)?;
+    let deleted = deleted.into_iter().map(|(task, positions)| (task.data, positions)).collect();
+    let paths: HashSet<String> =
+        rewritten.iter().map(|task| task.data.entry.file_path().to_owned()).collect();
+    tasks.retain(|task| !task.deletes.is_empty() && !paths.contains(task.data.entry.file_path()));
+    let files = rewrite(query, table, rewritten.clone(), Order::Arbitrary, uncommitted).await?;
     changes.rows = files.rows();
     changes.added = vec![files, write_positions(query, table, deleted, uncommitted).await?];
+    changes.removed = Removal { data: rewritten, superseded: tasks, extent: Extent::Compaction };
     Ok(changes)
+}
+
+fn no_changes() -> Changes {
+    let removed = Removal::default();
+    Changes { operation: Operation::Replace, rows: 0, added: Vec::new(), removed }
 }
 
 /// Whether a data file is worth merging with others.
@@ -75,18 +83,15 @@ pub(crate) async fn compact(
     table: &Arc<Table>,
     uncommitted: &mut Uncommitted,
 ) -> Result<Changes> {
-    let mut changes =
-        Changes { operation: Operation::Replace, rows: 0, added: Vec::new(), removed: None };
-    let Some(snapshot) = table.metadata.current_snapshot() else { return Ok(changes) };
-    let mut removed = HashSet::default();
-    for (tasks, order) in choose(table, plan_files(table, snapshot, &[]).await?)? {
-        removed.extend(tasks.iter().map(|task| task.data.entry.file_path().to_owned()));
+    let mut changes = no_changes();
+    for (tasks, order) in choose(table, current_files(table, &[]).await?)? {
+        changes.removed.data.extend(tasks.iter().cloned());
         let files = rewrite(query, table, tasks, order, uncommitted).await?;
         changes.rows += files.rows();
         changes.added.push(files);
     }
-    if !removed.is_empty() || manifests_can_shrink(table).await? {
-        changes.removed = Some(removed);
+    if !changes.removed.is_empty() || manifests_can_shrink(table).await? {
+        changes.removed.extent = Extent::Compaction;
     }
     Ok(changes)
 }
@@ -136,9 +141,14 @@ async fn rewrite(
     let rows_min: u64 = tasks.iter().filter(|task| task.deletes.is_empty()).map(records).sum();
     let session = query.session();
     let scan = TableScan::new(query, table.clone(), &Version::Current)?.with_files(tasks);
-    let plan = scan.scan(&session, None, &[], None).await?;
+    let columns = scan.columns().fields().len();
+    let scan = scan.with_lineage();
+    // Without the rows' old files and positions.
+    let moved: Vec<usize> =
+        (0..columns).chain(columns + 2..scan.columns().fields().len()).collect();
+    let plan = scan.scan(&session, Some(&moved), &[], None).await?;
     let rows = execute_stream(plan, session.task_ctx())?.map_err(QueryError::from);
-    let files = write_rows(query, table, rows, order, uncommitted).await?;
+    let files = move_rows(query, table, rows, order, uncommitted).await?;
     if !(rows_min..=rows_max).contains(&files.rows()) {
         return Err(ErrorKind::Internal.error(format!(
             "OPTIMIZE read {} rows where the manifests of {} list {rows_max}; nothing was changed",
@@ -161,8 +171,9 @@ async fn manifests_can_shrink(table: &Table) -> Result<bool> {
             return Ok(true);
         }
     }
-    let old: Vec<_> = manifests::load_all(table, list).try_collect().await?;
+    let mut old = OldManifests::default();
+    old.rewritten = manifests::load_all(table, list).try_collect().await?;
     let mut new = NewManifests::new(table);
-    carry_over(&mut new, &old, &HashSet::default())?;
-    Ok(new.count() < old.len())
+    carry_over(&mut new, &old)?;
+    Ok(new.count() < old.rewritten.len())
 }

@@ -16,6 +16,8 @@ use parquet_58::schema::types::{Type, TypePtr};
 
 use super::encoder::Encoder;
 use crate::error::{ErrorKind, QueryError, Result};
+use crate::lakehouse::Table;
+use crate::scan::lineage_fields;
 
 /// Longer strings get shortened bounds, in footers and in manifests.
 const BOUND_BYTES_MAX: usize = 64;
@@ -24,8 +26,10 @@ const BOUND_BYTES_MAX: usize = 64;
 pub struct ParquetFormat {
     /// Rows or position deletes.
     pub content: DataContentType,
-    /// The columns.
+    /// The columns that have metrics in manifests.
     pub schema: SchemaRef,
+    /// The columns of the files: those, and perhaps the rows' lineage, whose nulls stand for inherited values.
+    pub stored: SchemaRef,
     /// The same in Arrow.
     pub arrow: arrow_schema_58::SchemaRef,
     root: TypePtr,
@@ -36,6 +40,17 @@ impl ParquetFormat {
     /// Data files under the current schema.
     pub fn data(metadata: &TableMetadata) -> Result<Self> {
         Self::new(metadata, DataContentType::Data, metadata.current_schema().clone())
+    }
+
+    /// Data files for rows that come from other files, and keep their lineage if the table has any.
+    pub fn moved_rows(table: &Table) -> Result<Self> {
+        let metadata = &table.metadata;
+        let schema = metadata.current_schema().clone();
+        let stored = Schema::clone(&schema).into_builder().with_fields(lineage_fields(table));
+        Ok(Self {
+            schema,
+            ..Self::new(metadata, DataContentType::Data, Arc::new(stored.build()?))?
+        })
     }
 
     /// Position delete files.
@@ -60,7 +75,14 @@ impl ParquetFormat {
         let arrow = Arc::new(iceberg::arrow::schema_to_arrow_schema(&schema)?);
         let parquet = ArrowSchemaConverter::new().convert(&arrow).map_err(encoding_failed)?;
         let root = annotate_uuids(&parquet.root_schema_ptr(), &schema).map_err(encoding_failed)?;
-        Ok(Self { content, schema, arrow, root, properties: Arc::new(properties) })
+        Ok(Self {
+            content,
+            stored: schema.clone(),
+            schema,
+            arrow,
+            root,
+            properties: Arc::new(properties),
+        })
     }
 
     /// Starts a file in memory.

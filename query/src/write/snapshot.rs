@@ -1,43 +1,59 @@
 //! Builds a snapshot on top of the table's current one: its manifests, manifest list and summary.
-//! Only a compaction rewrites existing manifests. Every other snapshot adds to them.
+//! An existing manifest is rewritten only if one of its files leaves the table, or by a compaction.
 
-use std::sync::Arc;
-
-use futures::TryStreamExt;
 use iceberg::io::FileIO;
+use iceberg::spec::DataContentType::{Data, EqualityDeletes, PositionDeletes};
 use iceberg::spec::{
-    DataContentType, DataFile, FormatVersion, Manifest, ManifestFile, ManifestListWriter,
+    DataContentType, DataFile, DataFileFormat, FormatVersion, ManifestFile, ManifestListWriter,
     Operation, Snapshot, Summary,
 };
-use nilas_base::{Clock, HashMap, HashSet};
+use nilas_base::{Clock, HashMap};
 use object_store::ObjectStoreExt;
 
 use super::files::NewFiles;
-use super::manifests::{self, Entry, NewManifests};
+use super::manifests::{Entry, NewManifests};
+use super::removal::{OldManifests, Removal};
 use super::uncommitted::Uncommitted;
 use super::{random, random_uuid};
 use crate::error::Result;
 use crate::lakehouse::Table;
 
-/// A quantity in a summary: its total, added and removed keys, and what one file contributes.
-type Counter = ([&'static str; 3], fn(&DataFile) -> u64);
+/// A quantity in a summary.
+struct Counter {
+    /// Its keys without their first word.
+    name: &'static str,
+    /// The first word of the key for what a snapshot removes.
+    removed: &'static str,
+    has_total: bool,
+    /// What one file contributes.
+    measure: fn(&DataFile) -> u64,
+}
 
-const COUNTERS: [Counter; 6] = [
-    (["total-data-files", "added-data-files", "deleted-data-files"], |file| is_data(file).into()),
-    (["total-delete-files", "added-delete-files", "removed-delete-files"], |file| {
-        (!is_data(file)).into()
+const COUNTERS: [Counter; 9] = [
+    Counter { removed: "deleted", ..totalled("data-files", |file| is_data(file).into()) },
+    Counter { removed: "deleted", ..totalled("records", |file| records(file, Data)) },
+    totalled("delete-files", |file| (!is_data(file)).into()),
+    // Deletion vectors share their files.
+    totalled("files-size", |file| match file.content_size_in_bytes() {
+        Some(bytes) if is_vector(file) => bytes.cast_unsigned(),
+        _ => file.file_size_in_bytes(),
     }),
-    (["total-files-size", "added-files-size", "removed-files-size"], DataFile::file_size_in_bytes),
-    (["total-records", "added-records", "deleted-records"], |file| {
-        records(file, DataContentType::Data)
+    totalled("position-deletes", |file| records(file, PositionDeletes)),
+    totalled("equality-deletes", |file| records(file, EqualityDeletes)),
+    untotalled("dvs", |file| is_vector(file).into()),
+    untotalled("position-delete-files", |file| {
+        (file.content_type() == PositionDeletes && !is_vector(file)).into()
     }),
-    (["total-position-deletes", "added-position-deletes", "removed-position-deletes"], |file| {
-        records(file, DataContentType::PositionDeletes)
-    }),
-    (["total-equality-deletes", "added-equality-deletes", "removed-equality-deletes"], |file| {
-        records(file, DataContentType::EqualityDeletes)
-    }),
+    untotalled("equality-delete-files", |file| (file.content_type() == EqualityDeletes).into()),
 ];
+
+const fn totalled(name: &'static str, measure: fn(&DataFile) -> u64) -> Counter {
+    Counter { name, removed: "removed", has_total: true, measure }
+}
+
+const fn untotalled(name: &'static str, measure: fn(&DataFile) -> u64) -> Counter {
+    Counter { has_total: false, ..totalled(name, measure) }
+}
 
 /// What a statement does to a table.
 pub struct Changes {
@@ -47,42 +63,36 @@ pub struct Changes {
     pub rows: u64,
     /// New data files and delete files.
     pub added: Vec<NewFiles>,
-    /// For a compaction, the data files that it replaces. It also removes every delete file and
-    /// rewrites every manifest.
-    pub removed: Option<HashSet<String>>,
+    /// The files that leave the table.
+    pub removed: Removal,
 }
 
 impl Changes {
-    /// Whether the table would stay as it is.
-    pub fn is_empty(&self) -> bool {
-        self.removed.is_none() && self.added.iter().all(|added| added.files.is_empty())
+    /// Whether there is no new file.
+    pub fn adds_nothing(&self) -> bool {
+        self.added.iter().all(|added| added.files.is_empty())
     }
 }
 
-/// Uploads the metadata files of a new snapshot. `properties` join its summary.
+/// Uploads the metadata files of a new snapshot. `old` is the result of applying `changes.removed` to `table`, and
+/// `properties` join the summary.
 pub(crate) async fn write_snapshot(
     table: &Table,
     changes: &Changes,
+    old: OldManifests,
     properties: Vec<(String, String)>,
     uncommitted: &mut Uncommitted,
 ) -> Result<Snapshot> {
     let metadata = &table.metadata;
     let parent = metadata.current_snapshot();
     let snapshot_id = (i64::from_le_bytes(random()?) & i64::MAX).max(1);
-    let mut kept = manifests::current(table).await?;
-    let rewritten: Vec<(i32, Arc<Manifest>)> = match changes.removed {
-        Some(_) => manifests::load_all(table, std::mem::take(&mut kept)).try_collect().await?,
-        None => Vec::new(),
-    };
     let mut new = NewManifests::new(table);
     for (file, spec_id) in changes.added.iter().flat_map(|added| &added.files) {
         new.add(*spec_id, Entry::Added(file))?;
     }
-    if let Some(removed) = &changes.removed {
-        carry_over(&mut new, &rewritten, removed)?;
-    }
+    carry_over(&mut new, &old)?;
     let mut list = new.write(snapshot_id, uncommitted).await?;
-    list.append(&mut kept);
+    list.extend(old.kept.iter().cloned());
     let location =
         format!("{}/snap-{snapshot_id}-1-{}.avro", metadata.metadata_location()?, random_uuid()?);
     let next_row_id = write_list(table, snapshot_id, list, &location, uncommitted).await?;
@@ -109,15 +119,11 @@ pub(crate) async fn write_snapshot(
     })
 }
 
-/// Adds the live entries of old manifests, with delete files and `removed` data files as deleted.
-pub fn carry_over<'a>(
-    new: &mut NewManifests<'a>,
-    old: &'a [(i32, Arc<Manifest>)],
-    removed: &HashSet<String>,
-) -> Result<()> {
-    for (spec_id, manifest) in old {
+/// Adds the live entries of the rewritten manifests, and marks those of removed files as deleted.
+pub fn carry_over<'a>(new: &mut NewManifests<'a>, old: &'a OldManifests) -> Result<()> {
+    for (spec_id, manifest) in &old.rewritten {
         for entry in manifest.entries().iter().filter(|entry| entry.is_alive()) {
-            let stays = is_data(entry.data_file()) && !removed.contains(entry.file_path());
+            let stays = !old.removes(entry.data_file());
             new.add(*spec_id, if stays { Entry::Existing(entry) } else { Entry::Deleted(entry) })?;
         }
     }
@@ -158,7 +164,7 @@ async fn write_list(
 /// Engines answer `count(*)` from the totals, so a total that the parent lacks stays absent.
 fn summarise(new: &NewManifests<'_>, parent: Option<&Summary>) -> HashMap<String, String> {
     let mut summary = HashMap::default();
-    for ([total_key, added_key, removed_key], measure) in COUNTERS {
+    for Counter { name, removed: removed_word, has_total, measure } in COUNTERS {
         let (mut added, mut removed) = (0, 0);
         for entry in new.entries() {
             match entry {
@@ -167,20 +173,28 @@ fn summarise(new: &NewManifests<'_>, parent: Option<&Summary>) -> HashMap<String
                 Entry::Existing(_) => {}
             }
         }
+        for (word, count) in [("added", added), (removed_word, removed)] {
+            if count > 0 {
+                summary.insert(format!("{word}-{name}"), count.to_string());
+            }
+        }
+        let key = format!("total-{name}");
         let before = parent
-            .map_or(Some(0u64), |parent| parent.additional_properties.get(total_key)?.parse().ok());
+            .map_or(Some(0u64), |parent| parent.additional_properties.get(&key)?.parse().ok());
         let total = before.and_then(|before| before.checked_add(added)?.checked_sub(removed));
-        let changes =
-            [(added_key, added), (removed_key, removed)].into_iter().filter(|change| change.1 > 0);
-        for (key, value) in changes.chain(total.map(|total| (total_key, total))) {
-            summary.insert(key.to_owned(), value.to_string());
+        if let Some(total) = total.filter(|_| has_total) {
+            summary.insert(key, total.to_string());
         }
     }
     summary
 }
 
 fn is_data(file: &DataFile) -> bool {
-    file.content_type() == DataContentType::Data
+    file.content_type() == Data
+}
+
+fn is_vector(file: &DataFile) -> bool {
+    file.file_format() == DataFileFormat::Puffin
 }
 
 fn records(file: &DataFile, content: DataContentType) -> u64 {

@@ -48,12 +48,7 @@ pub(crate) async fn update_metadata(
         match outcome {
             CommitOutcome::Committed => return Ok(current),
             _ if is_applied(&current) => return Ok(current),
-            CommitOutcome::Conflict => retries.after_conflict(&table.name).await?,
-            CommitOutcome::Unknown(error) => {
-                if !retries.wait().await {
-                    return Err(error);
-                }
-            }
+            outcome => retries.after(outcome, &table.name).await?,
         }
     }
 }

@@ -62,7 +62,7 @@ impl Uncommitted {
         mem::take(&mut self.0)
     }
 
-    /// Undoes [`Self::protect`], once the commit has certainly not happened.
+    /// Undoes [`Self::protect`], once the table's history has shown that the commit did not happen.
     pub fn restore(&mut self, created: Created) {
         self.0 = created;
     }

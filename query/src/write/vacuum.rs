@@ -65,16 +65,12 @@ pub(crate) async fn expire(
             query.service.lakehouse.commit(&query.caller, &table, requirements, updates).await?;
         table = reload(query, &table).await?;
         let is_gone = |id: &i64| table.metadata.snapshot_by_id(*id).is_none();
-        let applied = !expired.snapshot_ids.is_empty() && expired.snapshot_ids.iter().all(is_gone);
-        match outcome {
-            CommitOutcome::Conflict if !applied => retries.after_conflict(name).await?,
-            CommitOutcome::Unknown(error) if !applied => {
-                if !retries.wait().await {
-                    return Err(error);
-                }
-            }
-            _ => return Ok(Some(Cleanup { table, candidates })),
+        let applied = expired.snapshot_ids.iter().all(is_gone)
+            && !expired.references.iter().any(|name| table.refs.contains_key(name));
+        if applied || matches!(outcome, CommitOutcome::Committed) {
+            return Ok(Some(Cleanup { table, candidates }));
         }
+        retries.after(outcome, name).await?;
     }
 }
 

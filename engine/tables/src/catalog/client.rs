@@ -97,6 +97,11 @@ impl Client {
         }
     }
 
+    /// The same client, with the same headers, but with a token that the catalog has issued for one table.
+    pub(super) fn with_table_token(&self, token: Secret) -> Client {
+        Client { headers: Mutex::new(self.headers().clone()), ..self.with_token(token) }
+    }
+
     /// Asks the server where it has things.
     pub(super) async fn routes(&self, settings: &CatalogSettings) -> Result<Routes, Trouble> {
         let call = self.call(&Routes::config(settings.warehouse.as_deref()))?;

@@ -73,6 +73,20 @@ impl CatalogSession {
         self.client.post(request, body).await
     }
 
+    /// Sends JSON about one table, with the `token` from that table's configuration in place of the session's own.
+    /// A session that signs its requests ignores it.
+    pub async fn post_for_table(
+        &self,
+        request: &Question,
+        body: Bytes,
+        token: Option<&Secret>,
+    ) -> Result<Answer, Trouble> {
+        match token.filter(|_| !matches!(self.settings.proof, ProofSource::SigV4(_))) {
+            Some(token) => self.client.with_table_token(token.clone()).post(request, body).await,
+            None => self.client.post(request, body).await,
+        }
+    }
+
     /// Sends a DELETE, which is repeated like a POST.
     pub async fn delete(&self, request: &Question) -> Result<Answer, Trouble> {
         self.client.delete(request).await
