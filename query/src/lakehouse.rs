@@ -13,6 +13,7 @@ mod listing;
 mod manifest;
 mod metadata;
 mod name;
+mod rename;
 mod schema_history;
 mod store;
 mod table;
@@ -28,7 +29,7 @@ pub use cache::CacheStatistics;
 pub use change::{CommitOutcome, NamespaceChange};
 pub use creation::LAST_ADDED;
 pub use derived::digest;
-pub use listing::unless_hidden;
+pub use listing::{unless_hidden, unless_unreadable};
 pub use name::{NameDefaults, TableName};
 pub use schema_history::{avro_name, may_have_false_nulls, promote, schemas_newest_first};
 pub use table::Table;
@@ -119,6 +120,16 @@ impl Lakehouse {
             Table::new(name.clone(), &metadata, location, store, Arc::clone(&self.files));
         table.token.clone_from(&entry.token);
         Ok(Arc::new(table))
+    }
+
+    /// Checks that a caller may direct the files of the table at `table_location`, or of a new one, into a folder.
+    pub fn check_folder(
+        &self,
+        caller: &Caller,
+        table_location: Option<&str>,
+        folder: &str,
+    ) -> Result<()> {
+        self.authoriser.check_folder(caller, table_location, folder)
     }
 
     /// The counters of the caches `table`, `manifest`, `footer`, `file` and `search`.

@@ -134,6 +134,7 @@ async fn serve(process: Process, socket: std::net::TcpListener) -> Result<(), Fa
         (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
     let hangup = signal(SignalKind::hangup())?;
     let (admin_token, current_token) = watch::channel(config.server.admin_token.clone());
+    service.lakehouse.sign_hints_with(current_token.clone());
     workers.spawn(crate::search::build_in_background(Arc::clone(&service)));
     let dispatcher = Dispatcher::new(workers, &config);
     let queries = crate::http::query_routes(&service)

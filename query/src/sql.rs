@@ -3,12 +3,15 @@
 //! A statement passes through `tokens`, `parse` and `rewrite` (text to syntax tree), `names`, `spelling` and
 //! `planner` (to a logical plan), then `conversions`, `duplicates`, `overflow`, `frames` and `run` (to rows).
 
+mod alter;
 mod ambiguity;
 mod calls;
 mod catalog;
 mod change;
+mod columns;
 mod conversions;
 mod create;
+mod create_as;
 mod duplicates;
 mod expressions;
 mod filter;
@@ -16,6 +19,7 @@ mod frames;
 mod functions;
 mod graph;
 mod index;
+mod information_schema;
 mod insert;
 mod joins;
 mod labels;
@@ -29,6 +33,7 @@ mod refusals;
 mod relations;
 mod rewrite;
 mod run;
+mod show_create;
 mod spelling;
 mod sum;
 mod tokens;
@@ -36,6 +41,7 @@ mod type_names;
 mod using;
 mod vector_search;
 mod walk;
+mod words;
 mod writes;
 
 use std::sync::Arc;
@@ -109,7 +115,7 @@ async fn start(query: &Arc<Query>, sql: &str, values: Vec<ScalarValue>) -> Resul
             (catalog::show(query, &show).boxed().await?, None)
         }
         Command::Define(define) => {
-            catalog::define(query, define).boxed().await?;
+            catalog::define(query, define, &parameters).boxed().await?;
             (RecordBatch::new_empty(Arc::new(Schema::empty())), None)
         }
         Command::CreateIndex(index) => (index::create(query, index).boxed().await?, None),

@@ -1,7 +1,8 @@
-//! Changes to tables: appends, overwrites, row-level changes, compaction, snapshot expiry, creation and new columns.
+//! Changes to tables: appends, overwrites, row-level changes, compaction, snapshot expiry, creation and alteration.
 //! A statement writes its files, then commits one snapshot that asserts the snapshot it was based on.
 //! The functions load the table themselves and bypass the table cache's TTL. They may be dropped at any point.
 
+mod alter;
 mod arrow58;
 mod avro;
 mod cast;
@@ -15,6 +16,7 @@ mod deletes;
 mod deletion_vectors;
 mod delivery;
 mod encoder;
+mod fields;
 mod files;
 mod idempotency;
 mod manifest_file;
@@ -24,9 +26,12 @@ mod metrics;
 mod optimize;
 mod overwrite;
 mod parquet_format;
+mod partition_spec;
 mod partitions;
+mod properties;
 mod removal;
 mod repair;
+mod replace;
 mod replaced;
 mod retention;
 mod retries;
@@ -47,13 +52,21 @@ use futures::future::BoxFuture;
 use iceberg::spec::{FormatVersion, Transform};
 use nilas_base::HashMap;
 
+pub use self::alter::settings::OWN_PREFIX;
+pub use self::alter::{Alteration, ColumnChange, Existing, PartitionChange, Position, Tag};
+pub(crate) use self::alter::{alter_table, rename_table};
 pub use self::columns::cast;
 use self::commit::{Statement, Work};
-pub(crate) use self::creation::{create_table, create_with_rows};
-pub(crate) use self::definition::add_column;
+pub(crate) use self::creation::{create_empty, create_filled, create_table, create_with_rows};
+pub use self::definition::Layout;
+pub use self::fields::{DEPTH_MAX, too_deep};
 pub use self::memory::reservation;
 pub use self::optimize::{Choose, Compaction, is_small};
 pub use self::overwrite::{Scope, ScopeIn};
+pub use self::partition_spec::{PartitionTerm, default_name};
+pub use self::replace::Content;
+pub(crate) use self::replace::create_or_replace;
+pub use self::schema::{field_type, struct_fields};
 pub(crate) use self::statistics::{IndexBlob, remove_indexes, store_index, update_metadata};
 pub(crate) use self::vacuum::{expire, vacuum};
 use crate::error::{ErrorKind, Result};

@@ -9,18 +9,28 @@ use axum::body::to_bytes;
 use axum::extract::{Request, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Json, Response};
+use nilas_base::Secret;
 use nilas_iceberg::catalog::{Namespace, TableName};
 use nilas_tables::catalog::{Catalogs, HintEnd};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::AdminState;
 use super::signature::{HEADER, Signature};
+use super::{AdminState, order};
 
 /// The longest hint.
 const BODY_BYTES_MAX: usize = 64 << 10;
 /// The one type of CloudEvents that is acted on.
 const COMMITTED: &str = "org.apache.iceberg.snapshot.committed";
+const REFRESH_EXAMPLE: &str = r#"{"catalog": "lake", "namespace": ["sales"], "table": "orders"}"#;
+
+/// The body of a request to refresh a table.
+#[derive(Deserialize)]
+struct Refresh {
+    catalog: String,
+    namespace: Vec<String>,
+    table: String,
+}
 
 /// What is wrong with a hint, and what to do about it.
 type Refusal = (StatusCode, String);
@@ -43,6 +53,48 @@ pub(super) async fn answer(State(state): State<Arc<AdminState>>, request: Reques
         Ok(taken) => (StatusCode::ACCEPTED, Json(taken)).into_response(),
         Err((status, message)) => (status, Json(json!({"error": message}))).into_response(),
     }
+}
+
+/// Answers `POST /admin/catalog/refresh`, the hint of a `nilas-query` whose catalog has no `hint_secret`. It is
+/// protected like the admin pages, but signed with the token, which would otherwise be sent to a default address.
+pub(super) async fn refresh(State(state): State<Arc<AdminState>>, request: Request) -> Response {
+    let Some(node) = state.node.get() else { return super::route::starting() };
+    let (token, headers) = (state.configured().token.clone(), request.headers().clone());
+    if token.is_none()
+        && let Some(response) = super::route::refusal(&headers, None)
+    {
+        return response;
+    }
+    let taken = order::read_bytes(request, REFRESH_EXAMPLE).await.and_then(|body| {
+        if let Some(token) = &token {
+            check_token(&headers, &body, token, state.clock.wall())?;
+        }
+        let Refresh { catalog, namespace, table } = order::parse(&body, REFRESH_EXAMPLE)?;
+        let table = TableName { namespace: Namespace(namespace), name: table };
+        let shown = table.to_string();
+        let unknown = || (StatusCode::NOT_FOUND, format!("there is no catalog {catalog:?}"));
+        tell(&catalog, &shown, node.catalogs.hint(&catalog, table).ok_or_else(unknown)?)
+    });
+    node.tables.pressure().give_way().await;
+    match taken {
+        Ok(taken) => (StatusCode::ACCEPTED, Json(taken)).into_response(),
+        Err(refusal) => order::refuse(refusal),
+    }
+}
+
+fn check_token(
+    headers: &HeaderMap,
+    body: &[u8],
+    token: &Secret,
+    now: nilas_base::UnixMillis,
+) -> Result<(), Refusal> {
+    let value = headers.get(HEADER).and_then(|value| value.to_str().ok()).unwrap_or_default();
+    let signature = Signature::read(value, now).map_err(|it| (StatusCode::UNAUTHORIZED, it))?;
+    if !signature.fits(token, body) {
+        let message = "the signature does not match the request body with server.admin_token";
+        return Err((StatusCode::UNAUTHORIZED, message.to_owned()));
+    }
+    Ok(())
 }
 
 /// Answers whatever is no POST.

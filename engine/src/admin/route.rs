@@ -62,6 +62,7 @@ pub(super) fn routes(state: Arc<AdminState>) -> Router {
         .route("/healthz", get(liveness))
         .route("/readyz", get(readiness))
         .route("/admin/catalog/events", post(hint::answer).fallback(hint::only_post))
+        .route("/admin/catalog/refresh", post(hint::refresh).fallback(hint::only_post))
         .merge(guarded)
         .merge(dashboard::routes())
         .fallback(unknown)
@@ -77,7 +78,7 @@ pub(super) fn lane(
     is_back_to_back: bool,
 ) -> Lane {
     match path {
-        _ if path == "/admin/catalog/events" || dashboard::has(path) => Lane::Public,
+        _ if path.starts_with("/admin/catalog/") || dashboard::has(path) => Lane::Public,
         _ if is_back_to_back => Lane::Bulk,
         "/healthz" | "/readyz" => Lane::Probe,
         _ if state.configured().token.as_ref().is_some_and(|token| !bears(headers, token)) => {
@@ -253,7 +254,7 @@ async fn unknown(uri: http::Uri) -> Response {
                  /admin/tables/file /admin/tables/warm /admin/heat /admin/heat/publish \
                  /admin/block /admin/block/create /admin/block/grow /admin/block/delete \
                  /admin/block/snapshot /admin/block/rollback \
-                 /admin/top /admin/slow /admin/trace /admin/purge /admin/catalog/events \
+                 /admin/top /admin/slow /admin/trace /admin/purge /admin/catalog/events /admin/catalog/refresh \
                  /admin/cluster /admin/cluster/locate /admin/cluster/drain /admin/write-back \
                  /admin/write-back/enable /admin/write-back/flush /admin/write-back/drain \
                  /admin/write-back/discard /admin/write-back/accept-loss /admin/query \

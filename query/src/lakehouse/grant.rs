@@ -103,6 +103,32 @@ impl Authoriser {
         )))
     }
 
+    /// Checks that a caller may make a table's writers put files into a folder. An access key must cover it. What a
+    /// token may write is known only for the table's own location.
+    pub(super) fn check_folder(
+        &self,
+        caller: &Caller,
+        table_location: Option<&str>,
+        location: &str,
+    ) -> Result<()> {
+        let locations = &self.node.locations;
+        let (bucket, key) =
+            locations.folder(location).ok_or_else(|| super::store::not_served(location))?;
+        let is_odd = |segment: &str| ["", ".", ".."].contains(&segment);
+        if key.split_terminator('/').any(is_odd) || key.contains(char::is_control) {
+            return Err(ErrorKind::InvalidInput
+                .error("it has an empty segment, a dot segment or a control character"));
+        }
+        let table = table_location.and_then(|own| locations.folder(own));
+        let refusal = match &caller.credential {
+            Credential::Node(own) if covers(&own.scope, &bucket, &key) => return Ok(()),
+            Credential::Node(_) => "the buckets and prefixes of this access key do not cover it",
+            _ if table.is_some_and(|it| it.0 == bucket && key.starts_with(&*it.1)) => return Ok(()),
+            _ => "with a bearer token, it must lie within the location of an existing table",
+        };
+        Err(ErrorKind::Forbidden.error(refusal))
+    }
+
     /// The table's files as this caller reaches them.
     pub(super) fn store(
         &self,

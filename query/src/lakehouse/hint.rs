@@ -1,21 +1,22 @@
 //! Commit hints: tells the node's admin port that a table has changed, so that it warms the new files at once.
 //! No statement waits for a hint. One that is lost only delays the node until its next poll.
+//! Without a `hint_secret`, it goes to a route that `server.admin_token` protects, and is signed with that token.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use hmac::{Hmac, Mac};
 use http::Request;
 use http::header::CONTENT_TYPE;
-use nilas_base::Clock;
+use nilas_base::{Clock, Secret};
 use nilas_config::Config;
 use nilas_tables::catalog::CatalogSettings;
 use serde_json::json;
 use sha2::Sha256;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 
-use super::TableName;
 use super::transport::Transport;
+use super::{Lakehouse, TableName};
 
 /// Further hints are dropped.
 const HINTS_IN_FLIGHT_MAX: usize = 64;
@@ -23,7 +24,9 @@ const HINT_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Clone)]
 pub(super) struct Hints {
+    /// The admin port's URL, without a path.
     url: String,
+    admin_token: Arc<OnceLock<watch::Receiver<Option<Secret>>>>,
     transport: Transport,
     in_flight: Arc<Semaphore>,
     clock: Clock,
@@ -41,26 +44,28 @@ impl Hints {
             _ => admin.to_string(),
         };
         let scheme = if is_tls { "https" } else { "http" };
-        let url = format!("{scheme}://{authority}/admin/catalog/events");
-        Hints { url, transport, in_flight: Arc::new(Semaphore::new(HINTS_IN_FLIGHT_MAX)), clock }
+        let url = format!("{scheme}://{authority}");
+        let in_flight = Arc::new(Semaphore::new(HINTS_IN_FLIGHT_MAX));
+        Hints { url, admin_token: Arc::default(), transport, in_flight, clock }
     }
 
-    /// Starts to send a hint, if the catalog has a `hint_secret`.
+    /// Starts to send a hint.
     pub(super) fn send(&self, catalog: &CatalogSettings, name: &TableName) {
-        let Some(secret) = &catalog.hint_secret else { return };
+        let (route, secret) = match &catalog.hint_secret {
+            Some(secret) => ("events", Some(secret.clone())),
+            None if !catalog.wants(&name.in_catalog()) => return,
+            None => ("refresh", self.admin_token.get().and_then(|token| token.borrow().clone())),
+        };
         let Ok(permit) = Arc::clone(&self.in_flight).try_acquire_owned() else { return };
         let body =
             json!({"catalog": name.catalog, "namespace": name.namespace, "table": name.table});
-        let (body, seconds) = (body.to_string(), self.clock.wall().0 / 1000);
-        let mut mac = Hmac::<Sha256>::new_from_slice(secret.expose().as_bytes())
-            .expect("a key may have any length");
-        mac.update(format!("{seconds}.{body}").as_bytes());
-        let signature = format!("t={seconds},v1={}", hex::encode(mac.finalize().into_bytes()));
-        let request = Request::post(&self.url)
-            .header(CONTENT_TYPE, "application/json")
-            .header("x-nilas-signature", signature)
-            .body(body.into());
-        let Ok(request) = request else { return };
+        let body = body.to_string();
+        let mut request = Request::post(format!("{}/admin/catalog/{route}", self.url))
+            .header(CONTENT_TYPE, "application/json");
+        if let Some(secret) = secret {
+            request = request.header("x-nilas-signature", self.signature(&secret, &body));
+        }
+        let Ok(request) = request.body(body.into()) else { return };
         let sending = tokio::time::timeout(HINT_TIMEOUT, self.transport.clone().send(request));
         tokio::spawn(async move {
             let failure = match sending.await {
@@ -74,5 +79,20 @@ impl Hints {
                 "a commit hint failed ({failure}); the node notices the commit at its next poll"
             );
         });
+    }
+
+    fn signature(&self, secret: &Secret, body: &str) -> String {
+        let seconds = self.clock.wall().0 / 1000;
+        let mut mac = Hmac::<Sha256>::new_from_slice(secret.expose().as_bytes())
+            .expect("a key may have any length");
+        mac.update(format!("{seconds}.{body}").as_bytes());
+        format!("t={seconds},v1={}", hex::encode(mac.finalize().into_bytes()))
+    }
+}
+
+impl Lakehouse {
+    /// Supplies `server.admin_token`, which a reload can change. Only the first call has an effect.
+    pub fn sign_hints_with(&self, admin_token: watch::Receiver<Option<Secret>>) {
+        self.hints.admin_token.get_or_init(|| admin_token);
     }
 }

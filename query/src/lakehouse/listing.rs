@@ -95,13 +95,41 @@ impl Lakehouse {
         catalog: &str,
         namespace: &[String],
     ) -> Result<Vec<TableName>> {
+        self.tables_in(caller, catalog, namespace, &|_| true).await
+    }
+
+    /// The wanted tables of the wanted namespaces that the caller may load, sorted. No other table is loaded.
+    pub async fn tables_where(
+        &self,
+        caller: &Caller,
+        catalog: &str,
+        is_namespace_wanted: &(dyn Fn(&[String]) -> bool + Sync),
+        is_wanted: &(dyn Fn(&TableName) -> bool + Sync),
+    ) -> Result<Vec<TableName>> {
+        let mut tables = Vec::new();
+        for namespace in all_namespaces(self.catalogs.open(caller, catalog).await?).await? {
+            if is_namespace_wanted(&namespace) {
+                let listed = self.tables_in(caller, catalog, &namespace, is_wanted).await;
+                tables.extend(unless_hidden(listed)?.into_iter().flatten());
+            }
+        }
+        Ok(tables)
+    }
+
+    async fn tables_in(
+        &self,
+        caller: &Caller,
+        catalog: &str,
+        namespace: &[String],
+        is_wanted: &(dyn Fn(&TableName) -> bool + Sync),
+    ) -> Result<Vec<TableName>> {
         let session = self.catalogs.open(caller, catalog).await?;
         let (routes, within) = (session.routes().await?, Namespace(namespace.to_vec()));
         let action = format!("list the tables of {within}");
         let listed = list(&session, &action, |token| routes.tables(&within, token)).await?;
         let name =
             |table| TableName { catalog: catalog.into(), namespace: namespace.into(), table };
-        let names: Vec<TableName> = listed.tables.into_iter().map(name).collect();
+        let names: Vec<TableName> = listed.tables.into_iter().map(name).filter(is_wanted).collect();
         if is_unrestricted(caller) {
             return Ok(names);
         }
@@ -110,11 +138,27 @@ impl Lakehouse {
         Ok(checked.try_collect::<Vec<_>>().await?.into_iter().flatten().collect())
     }
 
+    /// If a table fails to load, its location is unknown, so a key for only some locations does not see it. A token
+    /// does, since the catalog has listed the table to that token.
     async fn if_visible(&self, caller: &Caller, name: TableName) -> Result<Option<TableName>> {
         let entry = self.entry(caller, &name, Freshness::Cached).await;
         let checked =
             entry.and_then(|entry| self.authoriser.check_location(caller, &name, &entry.location));
-        Ok(unless_hidden(checked)?.map(|()| name))
+        let is_visible = match unless_unreadable(unless_hidden(checked))? {
+            Some(loaded) => loaded.is_some(),
+            None => !is_confined(caller),
+        };
+        Ok(is_visible.then_some(name))
+    }
+}
+
+/// A listing continues without a table that cannot be loaded, unless the caller's credentials have been refused.
+pub fn unless_unreadable<T>(loaded: Result<T>) -> Result<Option<T>> {
+    match loaded {
+        Err(error) if matches!(error.kind, ErrorKind::Unauthenticated | ErrorKind::Cancelled) => {
+            Err(error)
+        }
+        other => Ok(other.ok()),
     }
 }
 

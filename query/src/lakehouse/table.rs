@@ -70,6 +70,20 @@ impl Table {
         Table { name, metadata, format_version, types, refs, metadata_location, token: None, files }
     }
 
+    /// The same files under metadata that has not been committed, and has no branch or tag.
+    pub fn with_metadata(&self, metadata: iceberg::spec::TableMetadata) -> Table {
+        let (format_version, types) =
+            (metadata.format_version(), FieldTypes::new(&metadata).into());
+        let parsed = ParsedMetadata {
+            metadata: metadata.into(),
+            format_version,
+            refs: Arc::default(),
+            types,
+        };
+        let TableFiles { store, caches, .. } = self.files.clone();
+        Table::new(self.name.clone(), &parsed, String::new(), store, caches)
+    }
+
     /// The table's files, by [`Table::path`]. It checks the caller's access, and bypasses the caches. Its errors have
     /// a `QueryError` as their source.
     pub fn store(&self) -> Arc<dyn ObjectStore> {

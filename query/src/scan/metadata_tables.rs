@@ -27,9 +27,10 @@ pub(crate) async fn metadata_table(
     let columns = match kind {
         "snapshots" => snapshots(&table)?,
         "files" => files(&table).await?,
+        "refs" => super::history_tables::refs(&table),
+        "history" => super::history_tables::history(&table),
         _ => {
-            return Err(ErrorKind::NotFound
-                .error(format!("there is no metadata table ${kind}; use $snapshots or $files")));
+            return Err(ErrorKind::NotFound.error(format!("there is no metadata table ${kind}")));
         }
     };
     let columns = columns.into_iter().map(|(name, column)| (name, column, true));

@@ -8,7 +8,8 @@ use datafusion::arrow::buffer::OffsetBuffer;
 use datafusion::arrow::datatypes::{DataType, Field, Fields, Schema, SchemaRef, TimeUnit};
 use datafusion::common::ScalarValue;
 use iceberg::spec::{
-    Literal, MapType, NestedField, PrimitiveLiteral, PrimitiveType, StructType, Type,
+    Literal, MapType, NestedField, NestedFieldRef, PrimitiveLiteral, PrimitiveType, StructType,
+    Type,
 };
 
 use crate::error::{ErrorKind, Result};
@@ -28,6 +29,16 @@ pub(super) fn column(field: &NestedField) -> Result<Field> {
         DataType::Utf8 => column.with_data_type(DataType::Utf8View),
         _ => column,
     })
+}
+
+/// The fields directly within a type.
+pub fn children(field_type: &Type) -> Vec<NestedFieldRef> {
+    match field_type {
+        Type::Struct(members) => members.fields().to_vec(),
+        Type::List(list) => vec![list.element_field.clone()],
+        Type::Map(map) => vec![map.key_field.clone(), map.value_field.clone()],
+        _ => Vec::new(),
+    }
 }
 
 fn named(name: &str, field: &NestedField) -> Result<Field> {

@@ -51,7 +51,8 @@ pub(super) fn execution_plan(
         return Ok(Arc::new(EmptyExec::new(Arc::new(scan.columns.project(&projection)?))));
     }
     let memory = state.runtime_env().memory_pool.clone();
-    let storage = Arc::new(Storage::new(scan.table.clone(), scan.query.clone(), memory)?);
+    let storage = Storage::new(scan.table.clone(), scan.query.clone(), memory)?;
+    let storage = Arc::new(storage.in_schema(&scan.schema));
     let mut groups =
         vec![FileGroup::default(); state.config().target_partitions().clamp(1, tasks.len())];
     let deletes = deletes::prepare(&storage, &scan.schema, tasks)?;

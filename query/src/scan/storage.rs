@@ -28,6 +28,7 @@ use iceberg::spec::{DataContentType, DataFileFormat, MappedField, NestedFieldRef
 use object_store::path::Path;
 
 use super::conversion::{Conversion, Member};
+use super::earlier_names::mapping_in;
 use super::mapping::{FileMapping, name_mapping};
 use super::plan::{LiveFile, damaged};
 use crate::error::ErrorKind;
@@ -67,6 +68,11 @@ pub(super) fn check_format(file: &LiveFile) -> Result<()> {
 impl Storage {
     pub fn new(table: Arc<Table>, query: Weak<Query>, memory: Arc<dyn MemoryPool>) -> Result<Self> {
         Ok(Self { names: name_mapping(&table)?, table, query, memory })
+    }
+
+    /// For rows that are read in this schema, which may be an earlier one.
+    pub fn in_schema(self, schema: &iceberg::spec::Schema) -> Self {
+        Self { names: mapping_in(schema, &self.table.metadata, self.names), ..self }
     }
 
     pub fn mapping<'a>(

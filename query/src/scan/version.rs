@@ -20,7 +20,8 @@ pub enum Version {
 }
 
 impl Version {
-    pub(super) fn resolve(&self, table: &Table) -> Result<(Option<SnapshotRef>, SchemaRef)> {
+    /// The snapshot, unless the table has none, and the schema in which it is read.
+    pub fn resolve(&self, table: &Table) -> Result<(Option<SnapshotRef>, SchemaRef)> {
         let metadata = &table.metadata;
         let missing = |what: String| {
             ErrorKind::NotFound.error(format!(

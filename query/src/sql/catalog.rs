@@ -9,10 +9,10 @@ use datafusion::arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use datafusion::sql::sqlparser::ast::{ObjectName, VisitorMut};
 
 use super::parse::{Define, Show};
-use super::planner::{Changed, Planner};
-use super::{names, type_name, walk};
+use super::planner::{Changed, Parameters, Planner};
+use super::{alter, names, show_create, type_name, walk};
 use crate::error::{ErrorKind, QueryError, Result};
-use crate::lakehouse::{Access, Freshness, NamespaceChange};
+use crate::lakehouse::{Access, NamespaceChange, TableName};
 use crate::service::Query;
 use crate::write;
 
@@ -23,6 +23,7 @@ pub fn columns(show: &Show) -> SchemaRef {
         Show::Schemas(_) => &["catalog", "schema"],
         Show::Tables(_) => &["catalog", "schema", "table"],
         Show::Columns(_) => &["column", "type"],
+        Show::CreateTable(_) => &["statement"],
     };
     let mut fields: Vec<_> =
         names.iter().map(|name| Field::new(*name, DataType::Utf8, false)).collect();
@@ -43,24 +44,30 @@ pub(crate) async fn show(query: &Arc<Query>, show: &Show) -> Result<RecordBatch>
     match show {
         Show::Catalogs => rows.extend(lakehouse.catalogs().into_iter().map(|name| vec![name])),
         Show::Schemas(catalog) => {
-            let found = namespaces(query, catalog.as_ref().map(names::catalog_spelling)).await?;
-            rows.extend(
-                found.into_iter().map(|(catalog, namespace)| vec![catalog, namespace.join(".")]),
-            );
-        }
-        Show::Tables(name) => {
-            let within = match (name, &defaults.schema) {
-                (None, None) => namespaces(query, None).await?,
-                (name, _) => vec![names::namespace(query, name.as_ref())?],
-            };
-            for (catalog, namespace) in within {
-                let tables = lakehouse.tables(&query.caller, &catalog, &namespace).await?;
+            for catalog in catalogs(query, catalog.as_ref().map(names::catalog_spelling)) {
+                let namespaces = lakehouse.namespaces(&query.caller, &catalog).await?;
                 rows.extend(
-                    tables
-                        .into_iter()
-                        .map(|name| vec![name.catalog, name.namespace.join("."), name.table]),
+                    namespaces.iter().map(|levels| vec![catalog.clone(), levels.join(".")]),
                 );
             }
+        }
+        Show::Tables(name) => {
+            let mut tables = Vec::new();
+            if name.is_some() || defaults.schema.is_some() {
+                let (catalog, namespace) = names::namespace(query, name.as_ref())?;
+                tables = lakehouse.tables(&query.caller, &catalog, &namespace).await?;
+            } else {
+                for catalog in catalogs(query, None) {
+                    let all = lakehouse.tables_where(&query.caller, &catalog, &|_| true, &|_| true);
+                    tables.extend(all.await?);
+                }
+            }
+            let row = |name: TableName| vec![name.catalog, name.namespace.join("."), name.table];
+            rows.extend(tables.into_iter().map(row));
+        }
+        Show::CreateTable(name) => {
+            let table = query.load(&names::target(query, name)?, Access::Read).await?;
+            rows.push(vec![show_create::statement(&table)]);
         }
         Show::Columns(name) => return describe_table(query, name, columns(show)).await,
     }
@@ -70,15 +77,10 @@ pub(crate) async fn show(query: &Arc<Query>, show: &Show) -> Result<RecordBatch>
     Ok(RecordBatch::try_new(Arc::clone(&schema), arrays.collect())?)
 }
 
-async fn namespaces(query: &Query, catalog: Option<String>) -> Result<Vec<(String, Vec<String>)>> {
-    let lakehouse = &query.service.lakehouse;
-    let catalog = catalog.or_else(|| query.options.defaults.catalog.clone());
-    let mut found = Vec::new();
-    for catalog in catalog.map_or_else(|| lakehouse.catalogs(), |catalog| vec![catalog]) {
-        let namespaces = lakehouse.namespaces(&query.caller, &catalog).await?;
-        found.extend(namespaces.into_iter().map(|namespace| (catalog.clone(), namespace)));
-    }
-    Ok(found)
+/// The named catalog, or the request's default, or else all.
+fn catalogs(query: &Query, named: Option<String>) -> Vec<String> {
+    let catalog = named.or_else(|| query.options.defaults.catalog.clone());
+    catalog.map_or_else(|| query.service.lakehouse.catalogs(), |catalog| vec![catalog])
 }
 
 /// Gives every table in a statement this name.
@@ -113,7 +115,11 @@ async fn describe_table(
 }
 
 /// Carries out a statement that returns nothing.
-pub(crate) async fn define(query: &Arc<Query>, define: Define) -> Result<()> {
+pub(crate) async fn define(
+    query: &Arc<Query>,
+    define: Define,
+    parameters: &Parameters,
+) -> Result<()> {
     let (lakehouse, caller) = (&query.service.lakehouse, &query.caller);
     query.permit(Access::Admin)?;
     let (outcome, tolerated) = match define {
@@ -133,9 +139,8 @@ pub(crate) async fn define(query: &Arc<Query>, define: Define) -> Result<()> {
         }
         Define::CreateTable(table) => {
             let name = names::target(query, &table.name)?;
-            let definition =
-                table.definition(Planner::new(query, &None).schema(&table.columns)?)?;
-            let outcome = write::create_table(query, &name, definition).await;
+            let layout = table.declared(&Planner::new(query, &None))?;
+            let outcome = write::create_empty(query, &name, layout).await;
             (outcome, table.if_not_exists.then_some(ErrorKind::Conflict))
         }
         Define::DropTable { name, if_exists } => {
@@ -143,18 +148,8 @@ pub(crate) async fn define(query: &Arc<Query>, define: Define) -> Result<()> {
             (outcome, if_exists.then_some(ErrorKind::NotFound))
         }
         Define::DropIndex(index) => (Box::pin(super::index::drop(query, index)).await, None),
-        Define::AddColumn { table, column, if_not_exists } => {
-            let name = names::target(query, &table)?;
-            let field = Planner::new(query, &None).schema(&[column])?.field(0).clone();
-            let table = lakehouse.load(caller, &name, Access::Write, Freshness::Revalidate).await?;
-            match table.metadata.current_schema().field_by_name_case_insensitive(field.name()) {
-                Some(_) if if_not_exists => return Ok(()),
-                Some(other) => {
-                    let message = format!("{name} already has a column {}", other.name);
-                    return Err(ErrorKind::Conflict.error(message));
-                }
-                None => (write::add_column(query, &name, field).await, None),
-            }
+        Define::AlterTable(table) => {
+            (Box::pin(alter::execute(query, *table, parameters)).await, None)
         }
     };
     outcome.or_else(|error| if Some(error.kind) == tolerated { Ok(()) } else { Err(error) })

@@ -10,6 +10,7 @@ use datafusion::sql::sqlparser::ast::{
 use datafusion::sql::sqlparser::tokenizer::Span;
 
 use super::calls::{self, Constants};
+use super::information_schema::{self, Listing};
 use super::located;
 use super::walk::{self, flow};
 use crate::error::{ErrorKind, QueryError, Result};
@@ -19,7 +20,7 @@ use crate::service::Query;
 
 /// Tables and subqueries in `FROM`, with `WITH` queries expanded. Planning cannot be cancelled, and takes time for each.
 const RELATIONS_MAX: usize = 1000;
-const METADATA_TABLES: [&str; 2] = ["snapshots", "files"];
+const METADATA_TABLES: [&str; 4] = ["snapshots", "files", "refs", "history"];
 
 /// One use of a table.
 pub struct Reference {
@@ -36,8 +37,10 @@ pub enum View {
     Current,
     /// `"table@name"`.
     Named(String),
-    /// `"table$snapshots"` or `"table$files"`.
+    /// `"table$snapshots"` and the like.
     Metadata(&'static str),
+    /// A table of `information_schema`.
+    Listing(Listing),
     Version(Box<Expr>),
     Time(Box<Expr>),
 }
@@ -61,6 +64,10 @@ pub fn namespace(query: &Query, name: Option<&ObjectName>) -> Result<(String, Ve
 /// The table that `name` refers to, and what its suffix selects.
 pub fn reference(query: &Query, name: &ObjectName) -> Result<Reference> {
     let (mut parts, mut view, span) = (parts(name), View::Current, name.span());
+    let found = information_schema::find(query, &parts).map_err(|error| located(error, span))?;
+    if let Some((name, listing)) = found {
+        return Ok(Reference { name, view: View::Listing(listing), span, call: None });
+    }
     if let Some(last) = parts.last_mut() {
         let suffix = last.rsplit_once('$').map(|(_, suffix)| suffix);
         if let Some(kind) = METADATA_TABLES.into_iter().find(|kind| suffix == Some(kind)) {

@@ -2,12 +2,13 @@
 //! small grammar here, so that an option which would have no effect is a syntax error.
 
 use datafusion::sql::sqlparser::ast::{
-    ColumnDef, Expr, Ident, Insert, ObjectName, Query, Statement, TableObject,
+    Expr, Ident, Insert, ObjectName, Query, Statement, TableObject,
 };
 use datafusion::sql::sqlparser::keywords::Keyword;
 use datafusion::sql::sqlparser::parser::{Parser, ParserError};
 use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan};
 
+use super::alter::{AlterTable, parse_alter, parse_call};
 use super::create::{CreateTable, parse_create_table};
 use super::index::{self, CreateIndex, DropIndex};
 use super::labels::Labels;
@@ -38,6 +39,7 @@ pub enum Show {
     Schemas(Option<Ident>),
     Tables(Option<ObjectName>),
     Columns(ObjectName),
+    CreateTable(ObjectName),
 }
 
 /// A statement that returns a count and a snapshot.
@@ -52,6 +54,8 @@ pub enum Write {
     /// `DELETE`, `UPDATE` or `MERGE`.
     Change(Box<Statement>),
     CreateAs(CreateTable, Select),
+    /// `CREATE OR REPLACE TABLE`, with a query or else with columns.
+    Replace(CreateTable, Option<Select>),
     Truncate(ObjectName),
     Optimize(ObjectName),
     Vacuum(ObjectName),
@@ -63,7 +67,7 @@ pub enum Define {
     DropSchema { name: ObjectName, if_exists: bool },
     CreateTable(CreateTable),
     DropTable { name: ObjectName, if_exists: bool },
-    AddColumn { table: ObjectName, column: ColumnDef, if_not_exists: bool },
+    AlterTable(Box<AlterTable>),
     DropIndex(DropIndex),
 }
 
@@ -168,7 +172,12 @@ fn command(parser: &mut Parser) -> Parsed<Command> {
         }
         Keyword::CREATE => create,
         Keyword::DROP => drop,
-        Keyword::ALTER => alter,
+        Keyword::ALTER => {
+            |parser| Ok(Command::Define(Define::AlterTable(parse_alter(parser)?.into())))
+        }
+        Keyword::CALL => {
+            |parser| Ok(Command::Define(Define::AlterTable(parse_call(parser)?.into())))
+        }
         Keyword::TRUNCATE => |parser| Ok(Command::Write(Write::Truncate(table_name(parser)?))),
         Keyword::OPTIMIZE => |parser| Ok(Command::Write(Write::Optimize(table_name(parser)?))),
         Keyword::VACUUM => |parser| Ok(Command::Write(Write::Vacuum(table_name(parser)?))),
@@ -239,6 +248,9 @@ fn explain(parser: &mut Parser) -> Parsed<Command> {
 }
 
 fn show(parser: &mut Parser) -> Parsed<Command> {
+    if parser.parse_keywords(&[Keyword::CREATE, Keyword::TABLE]) {
+        return Ok(Command::Show(Show::CreateTable(parser.parse_object_name(false)?)));
+    }
     let kinds = [
         Keyword::CATALOGS,
         Keyword::SCHEMAS,
@@ -247,7 +259,10 @@ fn show(parser: &mut Parser) -> Parsed<Command> {
         Keyword::COLUMNS,
     ];
     let Some(kind) = parser.parse_one_of_keywords(&kinds) else {
-        return refuse(parser, "SHOW supports only CATALOGS, SCHEMAS, TABLES and COLUMNS");
+        return refuse(
+            parser,
+            "SHOW supports only CATALOGS, SCHEMAS, TABLES, COLUMNS and CREATE TABLE",
+        );
     };
     if kind == Keyword::CATALOGS {
         return Ok(Command::Show(Show::Catalogs));
@@ -275,23 +290,36 @@ fn create(parser: &mut Parser) -> Parsed<Command> {
     if parser.parse_keyword(Keyword::INDEX) {
         return Ok(Command::CreateIndex(index::parse_create(parser)?));
     }
+    let or_replace = parser.parse_keywords(&[Keyword::OR, Keyword::REPLACE]);
     if !parser.parse_keyword(Keyword::TABLE) {
-        let what = match parser.peek_token_ref().token.to_string().to_uppercase() {
-            word if word == "OR" => "OR REPLACE".to_owned(),
-            word => word,
+        let what = parser.peek_token_ref().token.to_string().to_uppercase();
+        let message = match or_replace {
+            true => {
+                format!("CREATE OR REPLACE {what} is not supported; only a TABLE can be replaced")
+            }
+            false => format!("CREATE {what} is not supported; use CREATE TABLE, SCHEMA or INDEX"),
         };
-        let message = format!("CREATE {what} is not supported; use CREATE TABLE, SCHEMA or INDEX");
         return refuse(parser, message);
     }
     let if_not_exists = if_not_exists(parser);
+    if or_replace && if_not_exists {
+        return refuse(parser, "use either OR REPLACE or IF NOT EXISTS");
+    }
     let table = parse_create_table(parser, if_not_exists)?;
-    if !table.columns.is_empty() {
-        return Ok(Command::Define(Define::CreateTable(table)));
+    let mut query = None;
+    if table.columns.is_empty() {
+        if !parser.parse_keyword(Keyword::AS) {
+            return Ok(
+                parser.expected("a list of columns, or AS and a query", parser.peek_token())?
+            );
+        }
+        query = Some(select(parser)?);
     }
-    if !parser.parse_keyword(Keyword::AS) {
-        return Ok(parser.expected("a list of columns, or AS and a query", parser.peek_token())?);
-    }
-    Ok(Command::Write(Write::CreateAs(table, select(parser)?)))
+    Ok(match query {
+        query if or_replace => Command::Write(Write::Replace(table, query)),
+        Some(query) => Command::Write(Write::CreateAs(table, query)),
+        None => Command::Define(Define::CreateTable(table)),
+    })
 }
 
 fn drop(parser: &mut Parser) -> Parsed<Command> {
@@ -313,21 +341,6 @@ fn drop(parser: &mut Parser) -> Parsed<Command> {
     }))
 }
 
-fn alter(parser: &mut Parser) -> Parsed<Command> {
-    const ONLY: &str = "ALTER supports only ALTER TABLE ... ADD COLUMN";
-    if !parser.parse_keyword(Keyword::TABLE) {
-        return refuse(parser, ONLY);
-    }
-    let table = parser.parse_object_name(false)?;
-    if !parser.parse_keyword(Keyword::ADD) || parser.peek_keyword(Keyword::PARTITION) {
-        return refuse(parser, ONLY);
-    }
-    let _optional = parser.parse_keyword(Keyword::COLUMN);
-    let if_not_exists = if_not_exists(parser);
-    let column = super::create::parse_column(parser)?;
-    Ok(Command::Define(Define::AddColumn { table, column, if_not_exists }))
-}
-
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
@@ -337,13 +350,14 @@ mod tests {
     const WORDS: &str = "SELECT FROM WHERE CREATE TABLE SCHEMA DROP ALTER ADD COLUMN IF NOT EXISTS AS OF \
         FOR VERSION TIMESTAMP PARTITIONED BY WITH INSERT INTO OVERWRITE PARTITION TRUNCATE VALUES DELETE UPDATE SET MERGE SHOW TABLES \
         EXPLAIN CASE WHEN END UNION FETCH FIRST ROWS ONLY INDEX ON INT bucket day t \"é\" 'a' 1 1e3 $1 ? \
-        ( ) [ ] , . ; = * \n";
+        RENAME TO TYPE FIELD REPLACE OR TAG RETAIN DAYS ROLLBACK PROPERTIES partitioning ARRAY STRUCT MAP FIXED COMMENT \
+        NULL AFTER 'day(a)' 'a.b(' < > >> : => ( ) [ ] , . ; = * \n";
 
     proptest! {
         #[test]
         fn any_text_parses_or_fails_at_a_position_within_it(
             words in prop::collection::vec(prop::sample::select(WORDS.split(' ').collect::<Vec<_>>()), 0..12),
-            start in prop::sample::select(vec!["", "SELECT * FROM t", "CREATE TABLE t (a INT)", "CREATE TABLE t (", "CREATE INDEX ON t USING vamana (v) WITH (", "DROP INDEX"]),
+            start in prop::sample::select(vec!["", "SELECT * FROM t", "CREATE TABLE t (a INT)", "CREATE TABLE t (", "CREATE INDEX ON t USING vamana (v) WITH (", "DROP INDEX", "ALTER TABLE t", "ALTER TABLE t ADD c", "ALTER TABLE t ADD c MAP<INT, STRUCT<a", "ALTER TABLE t CREATE TAG a", "ALTER TABLE t SET PROPERTIES partitioning = ARRAY[", "CALL system.rollback_to_snapshot(", "CREATE OR REPLACE TABLE t"]),
             noise in prop::option::weighted(0.2, "\\PC{0,8}"),
         ) {
             let text = format!("{start} {} {}", words.join(" "), noise.unwrap_or_default());

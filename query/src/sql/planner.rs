@@ -28,6 +28,7 @@ use super::ambiguity::BareNames;
 use super::calls::{self, Constants};
 use super::expressions::{Expressions, SHORTHANDS, Types};
 use super::functions::Function;
+use super::information_schema::InformationSchema;
 use super::names::{Reference, View, take_references};
 use super::relations::Relations;
 use super::spelling::Spellings;
@@ -110,6 +111,11 @@ impl Planner {
         let tables = load(query, &references, &changed).await?;
         let mut providers: Vec<(TableName, Arc<dyn TableProvider>)> = Vec::new();
         for Reference { name, view, span, call } in references {
+            if let View::Listing(listing) = view {
+                let provider = InformationSchema::new(query, listing, &name.catalog);
+                providers.push((name, Arc::new(provider)));
+                continue;
+            }
             let table = tables.iter().find(|table| table.name == name).cloned();
             let table = table.ok_or_else(|| ErrorKind::Internal.error("a table was not loaded"))?;
             let reads = changed.reads(&table, view == View::Current && call.is_none());
@@ -144,9 +150,10 @@ impl Planner {
         Ok(planner)
     }
 
-    fn version(&self, view: View, is_bound: bool) -> Result<Version> {
+    /// The snapshot that a view selects. Unless `is_bound`, a parameter stands for the current one.
+    pub fn version(&self, view: View, is_bound: bool) -> Result<Version> {
         let (expr, is_time) = match view {
-            View::Current | View::Metadata(_) => return Ok(Version::Current),
+            View::Current | View::Metadata(_) | View::Listing(_) => return Ok(Version::Current),
             View::Named(name) => return Ok(Version::Reference(name)),
             View::Version(expr) => (self.expression(*expr, &DFSchema::empty())?, false),
             View::Time(expr) => (self.expression(*expr, &DFSchema::empty())?, true),
@@ -251,9 +258,10 @@ async fn load(
         Changed::Appended(table, _) | Changed::Rows(table, _) => Some(Arc::clone(table)),
     };
     let mut loads = Vec::new();
-    for (index, Reference { name, span, .. }) in references.iter().enumerate() {
+    for (index, Reference { name, span, view, .. }) in references.iter().enumerate() {
         let is_repeated = references[..index].iter().any(|earlier| earlier.name == *name);
-        if !is_repeated && known.as_ref().is_none_or(|table| table.name != *name) {
+        let is_listing = matches!(view, View::Listing(_));
+        if !is_repeated && !is_listing && known.as_ref().is_none_or(|table| table.name != *name) {
             loads.push(async move {
                 query.load(name, Access::Read).await.map_err(|error| match error.kind {
                     ErrorKind::NotFound => located(error, *span),

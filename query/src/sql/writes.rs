@@ -13,11 +13,10 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use sha2::{Digest, Sha256};
 
-use super::create::CreateTable;
 use super::overwrite::PartitionClause;
-use super::parse::{Select, Write};
+use super::parse::Write;
 use super::planner::{Changed, Parameters, Planner};
-use super::{change, insert, names, plan_select, run};
+use super::{change, create_as, insert, names, plan_select, run};
 use crate::error::{ErrorKind, Result};
 use crate::lakehouse::{Access, Table, TableName};
 use crate::scan::Reads;
@@ -60,7 +59,7 @@ fn target(query: &Query, statement: &Write) -> Result<TableName> {
         | Write::Optimize(table)
         | Write::Vacuum(table) => table,
         Write::Change(statement) => change::target(statement)?,
-        Write::CreateAs(table, _) => &table.name,
+        Write::CreateAs(table, _) | Write::Replace(table, _) => &table.name,
     };
     names::target(query, name)
 }
@@ -118,8 +117,12 @@ pub(crate) async fn describe(query: &Arc<Query>, statement: Write) -> Result<Opt
     query.permit(Access::Write)?;
     let name = target(query, &statement)?;
     Ok(match statement {
-        Write::Truncate(_) | Write::Optimize(_) | Write::Vacuum(_) => None,
-        Write::CreateAs(_, select) => Some(plan_select(query, select.query, &None).await?.1),
+        Write::Truncate(_) | Write::Optimize(_) | Write::Vacuum(_) | Write::Replace(_, None) => {
+            None
+        }
+        Write::CreateAs(_, select) | Write::Replace(_, Some(select)) => {
+            Some(plan_select(query, select.query, &None).await?.1)
+        }
         _ => {
             let table = query.load(&name, Access::Write).await?;
             Some(Rows::new(query, &statement, &None)?.plan(&table).await?.1)
@@ -154,34 +157,12 @@ pub(crate) async fn execute(
         Write::Change(_) => write::change(&target, &rows, &source.reads).boxed().await,
         Write::Truncate(_) => write::truncate(&target).boxed().await,
         Write::CreateAs(table, select) => {
-            create_as(&target, table, select, parameters).boxed().await
+            create_as::create(&target, table, select, parameters).boxed().await
+        }
+        Write::Replace(table, select) => {
+            create_as::replace(&target, table, select.as_ref(), parameters).boxed().await
         }
         Write::Optimize(_) => write::optimize(&target).boxed().await,
         Write::Vacuum(_) => write::vacuum(&target).boxed().await,
-    }
-}
-
-async fn create_as(
-    target: &Target<'_>,
-    table: &CreateTable,
-    select: &Select,
-    parameters: &Parameters,
-) -> Result<WriteResult> {
-    let (planner, plan) = plan_select(target.query, select.query.clone(), parameters).await?;
-    let plan = run::analyze(&planner.state, plan)?;
-    let schema = select.labels.apply(plan.schema().as_arrow());
-    let definition = table.definition(Schema::clone(&schema))?;
-    let rows = |_| -> BoxFuture<'_, Result<SendableRecordBatchStream>> {
-        Box::pin(async {
-            let rows = run::start(planner.state.clone(), plan.clone()).await?;
-            let schema = select.labels.apply(&rows.schema());
-            Ok(run::rename(rows, schema))
-        })
-    };
-    match write::create_with_rows(target, definition, &rows).await {
-        Err(error) if error.kind == ErrorKind::Conflict && table.if_not_exists => {
-            Ok(WriteResult { rows: 0, snapshot_id: None, replayed: false })
-        }
-        outcome => outcome,
     }
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use futures::TryStreamExt;
 use iceberg::spec::Operation;
 
+use super::alter::guards::check_append;
 use super::conflicts::is_still_valid;
 use super::data::{Order, write_rows};
 use super::delivery::{Delivery, Request};
@@ -135,7 +136,7 @@ impl<'a> Statement<'a> {
                 return Ok(Some(result));
             }
             match reads {
-                None => check_required_columns(base, &table)?,
+                None => check_required_columns(base, &table).and(check_append(base, &table))?,
                 Some(reads) if is_still_valid(base, &table, reads, &changes.removed).await? => {}
                 Some(_) => break,
             }

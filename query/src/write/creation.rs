@@ -6,7 +6,7 @@ use std::sync::Arc;
 use iceberg::TableCreation;
 
 use super::commit::Statement;
-use super::definition::creation;
+use super::definition::{Layout, creation};
 use super::{Plan, TableDefinition, Target, WriteResult, append, load};
 use crate::error::{ErrorKind, QueryError, Result};
 use crate::lakehouse::{Access, Table, TableName};
@@ -18,20 +18,38 @@ pub(crate) async fn create_table(
     name: &TableName,
     definition: TableDefinition,
 ) -> Result<()> {
+    create_empty(query, name, definition.try_into()?).await
+}
+
+/// [`create_table`] from Iceberg's types.
+pub(crate) async fn create_empty(
+    query: &Arc<Query>,
+    name: &TableName,
+    layout: Layout,
+) -> Result<()> {
     query.permit(Access::Admin)?;
-    query.service.lakehouse.create_table(&query.caller, name, &creation(name, definition)?).await
+    query.service.lakehouse.create_table(&query.caller, name, &creation(query, name, layout)?).await
 }
 
 /// Creates a table with rows. `rows` is called again only if another request creates the table too.
 pub(crate) async fn create_with_rows(
     target: &Target<'_>,
-    mut definition: TableDefinition,
+    definition: TableDefinition,
+    rows: Plan<'_>,
+) -> Result<WriteResult> {
+    create_filled(target, definition.try_into()?, rows).await
+}
+
+/// [`create_with_rows`] from Iceberg's types.
+pub(crate) async fn create_filled(
+    target: &Target<'_>,
+    mut layout: Layout,
     rows: Plan<'_>,
 ) -> Result<WriteResult> {
     target.query.permit(Access::Admin)?;
     // A repeat recognises the table by these if the process died before the rows were committed.
-    definition.properties.extend(target.identity());
-    let creation = creation(target.name, definition)?;
+    layout.properties.extend(target.identity());
+    let creation = creation(target.query, target.name, layout)?;
     let mut statement = Statement::new(target);
     let result = Box::pin(create_and_fill(&mut statement, &creation, rows)).await;
     match statement.finish(result).await {

@@ -2,8 +2,7 @@
 //! A key is looked up in the table state that the commit asserts, so two requests cannot both miss it.
 //! Only the history of `main` counts: a rollback that undoes a commit also frees its key.
 
-use iceberg::spec::{Snapshot, TableMetadata};
-use iceberg::util::snapshot::ancestors_of;
+use iceberg::spec::{Snapshot, SnapshotRef, TableMetadata};
 
 use super::{Target, WriteResult};
 use crate::error::{ErrorKind, Result};
@@ -12,6 +11,8 @@ use crate::lakehouse::Table;
 const KEY: &str = "nilas.idempotency-key";
 const DIGEST: &str = "nilas.request-digest";
 const ROWS: &str = "nilas.rows";
+/// The snapshot of `CREATE OR REPLACE` has no parent, and names the one before it in this property.
+pub(super) const REPLACED_SNAPSHOT: &str = "nilas.replaced-snapshot-id";
 
 impl Target<'_> {
     /// The request's idempotency key.
@@ -41,16 +42,17 @@ impl Target<'_> {
             return Ok(None);
         };
         let has_key = |it: &Snapshot| it.summary().additional_properties.get(KEY) == Some(key);
-        let mut oldest = current.clone();
-        for ancestor in ancestors_of(metadata, current.snapshot_id()) {
-            if has_key(&ancestor) {
-                return self.result_in(&ancestor).map(Some);
+        let mut oldest = current;
+        let history = std::iter::successors(Some(current), |it| predecessor(metadata, it));
+        for ancestor in history.take(metadata.snapshots().len()) {
+            if has_key(ancestor) {
+                return self.result_in(ancestor).map(Some);
             }
             oldest = ancestor;
         }
         // A tag or a branch can retain a snapshot after the ones that link it to `main` have expired.
         let unlinked = metadata.snapshots().filter(|it| has_key(it));
-        let unlinked = unlinked.filter(|it| may_be_ancestor(metadata, it, &oldest));
+        let unlinked = unlinked.filter(|it| may_be_ancestor(metadata, it, oldest));
         let Some(snapshot) = unlinked.max_by_key(|it| it.timestamp_ms()) else { return Ok(None) };
         let (id, list) = (snapshot.snapshot_id(), table.manifest_list(current).await?);
         if list.entries().iter().any(|manifest| manifest.added_snapshot_id == id) {
@@ -78,6 +80,12 @@ impl Target<'_> {
             ))),
         }
     }
+}
+
+/// The snapshot's parent, or the one that it replaced.
+fn predecessor<'a>(metadata: &'a TableMetadata, snapshot: &Snapshot) -> Option<&'a SnapshotRef> {
+    let replaced = || snapshot.summary().additional_properties.get(REPLACED_SNAPSHOT)?.parse().ok();
+    metadata.snapshot_by_id(snapshot.parent_snapshot_id().or_else(replaced)?)
 }
 
 /// Whether expired snapshots may have led from `snapshot` to `oldest`, which has no parent in the table.

@@ -9,27 +9,8 @@ use iceberg::spec::{
 use nilas_base::HashSet;
 
 use crate::error::{ErrorKind, Result};
-use crate::scan::{FILE_COLUMN, POSITION_COLUMN};
 
 const DECIMAL_DIGITS_MAX: i32 = 38;
-
-/// Converts columns, with IDs after `last_id`, that are to join the columns named `existing`.
-pub fn columns(
-    fields: &[FieldRef],
-    existing: &[NestedFieldRef],
-    mut last_id: i32,
-) -> Result<Vec<NestedFieldRef>> {
-    for name in fields.iter().map(|field| field.name()) {
-        if [FILE_COLUMN, POSITION_COLUMN].contains(&name.as_str()) {
-            return Err(ErrorKind::InvalidInput
-                .error(format!("the column name \"{name}\" is reserved; choose another")));
-        }
-        if existing.iter().any(|column| column.name.to_lowercase() == name.to_lowercase()) {
-            return Err(ErrorKind::Conflict.error(format!("the column \"{name}\" already exists")));
-        }
-    }
-    struct_fields(fields, &mut last_id)
-}
 
 /// Numbers the fields before their children, as catalogs do when they assign IDs themselves.
 pub fn struct_fields(fields: &[FieldRef], last_id: &mut i32) -> Result<Vec<NestedFieldRef>> {
@@ -60,7 +41,8 @@ pub fn struct_fields(fields: &[FieldRef], last_id: &mut i32) -> Result<Vec<Neste
     fields.iter().zip(first_id..).map(convert).collect()
 }
 
-fn field_type(field: &Field, last_id: &mut i32) -> Result<Type> {
+/// The type of a field, whose children get IDs after `last_id`.
+pub fn field_type(field: &Field, last_id: &mut i32) -> Result<Type> {
     use DataType::{FixedSizeList, LargeList, LargeListView, List, ListView};
     let id = *last_id + 1;
     Ok(match field.data_type() {

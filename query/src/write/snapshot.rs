@@ -101,7 +101,10 @@ pub(crate) async fn write_snapshot(
     let additional_properties = counts.into_iter().chain(properties).collect();
     // Time travel needs increasing timestamps, also when writers' clocks differ.
     let now = Clock::system().wall().0 as i64;
-    let timestamp = parent.map_or(now, |parent| now.max(parent.timestamp_ms() + 1));
+    // After a rollback, the parent is older than the last change of the table.
+    let last_change = metadata.history().last().map(|entry| entry.timestamp_ms);
+    let previous = parent.map(|parent| parent.timestamp_ms()).max(last_change);
+    let timestamp = previous.map_or(now, |previous| now.max(previous + 1));
     let snapshot = Snapshot::builder()
         .with_snapshot_id(snapshot_id)
         .with_parent_snapshot_id(metadata.current_snapshot_id())

@@ -1,0 +1,181 @@
+//! The grammar of `ALTER TABLE` for names, columns, properties and partitioning.
+//! Where Spark, Trino and DuckDB spell an action differently, each spelling is accepted.
+
+use datafusion::sql::sqlparser::parser::Parser;
+use datafusion::sql::sqlparser::tokenizer::Token;
+
+use super::{Action, AlterTable, NewColumn, history};
+use crate::sql::columns::{parse_definition, parse_type};
+use crate::sql::create::{Options, list, partition_field, partition_term, property_key};
+use crate::sql::parse::{Parsed, refuse};
+use crate::sql::words::{consume_word, expect_word, is_word, items, path, string};
+use crate::write::{Alteration, ColumnChange, PartitionChange, Position};
+
+type Grammar = fn(&mut Parser) -> Parsed<Action>;
+
+/// The words that begin each action, longer ones first.
+const ACTIONS: [(&str, Grammar); 25] = [
+    ("RENAME TO", |parser| Ok(Action::Rename(parser.parse_object_name(false)?))),
+    ("RENAME", rename_column),
+    ("ADD PARTITION FIELD", |parser| partitioning(PartitionChange::Add(partition_field(parser)?))),
+    ("DROP PARTITION FIELD", |parser| partitioning(PartitionChange::Drop(partition_term(parser)?))),
+    ("REPLACE PARTITION FIELD", replace_partition_field),
+    ("SET PARTITIONED BY", set_partitioning),
+    ("RESET PARTITIONED BY", |_| partitioning(PartitionChange::Set(Vec::new()))),
+    ("CREATE TAG", history::create_tag),
+    ("CREATE OR REPLACE TAG", history::create_or_replace_tag),
+    ("REPLACE TAG", history::replace_tag),
+    ("DROP TAG", history::drop_tag),
+    ("ROLLBACK TO", history::rollback),
+    ("EXECUTE rollback_to_snapshot", history::execute_rollback),
+    ("SET TBLPROPERTIES", set_properties),
+    ("SET PROPERTIES", set_properties),
+    ("SET LOCATION", unsupported),
+    ("SET IDENTIFIER", unsupported),
+    ("SET SORTED", unsupported),
+    ("SET", set_properties),
+    ("UNSET TBLPROPERTIES", unset_properties),
+    ("RESET", unset_properties),
+    ("ADD", add_columns),
+    ("DROP", drop_columns),
+    ("ALTER", alter_column),
+    ("CHANGE", alter_column),
+];
+
+/// Parses what follows `ALTER`.
+pub fn parse_alter(parser: &mut Parser) -> Parsed<AlterTable> {
+    if !consume_word(parser, "TABLE") {
+        return refuse(parser, "ALTER supports only ALTER TABLE");
+    }
+    let if_exists = consume_word(parser, "IF EXISTS");
+    let table = parser.parse_object_name(false)?;
+    let found = ACTIONS.into_iter().find(|(words, _)| consume_word(parser, words));
+    let action = found.map_or(unsupported as Grammar, |(_, grammar)| grammar)(parser)?;
+    Ok(AlterTable { table, if_exists, action })
+}
+
+fn unsupported(parser: &mut Parser) -> Parsed<Action> {
+    refuse(
+        parser,
+        "this form of ALTER TABLE is not supported; it can RENAME TO, ADD, DROP, RENAME or ALTER a \
+         COLUMN, SET or UNSET TBLPROPERTIES, ADD, DROP or REPLACE a PARTITION FIELD, SET \
+         PARTITIONED BY, CREATE or DROP a TAG, and ROLLBACK TO a version",
+    )
+}
+
+fn columns(changes: Vec<ColumnChange>) -> Parsed<Action> {
+    Ok(Action::Complete(vec![Alteration::Columns(changes)]))
+}
+
+fn partitioning(change: PartitionChange) -> Parsed<Action> {
+    Ok(Action::Complete(vec![Alteration::Partitioning(change)]))
+}
+
+/// Takes `COLUMN` or `COLUMNS`. Without them, returns whether what follows can be a column.
+fn is_about_columns(parser: &mut Parser) -> bool {
+    const OTHERS: [&str; 8] = [
+        "PARTITION",
+        "CONSTRAINT",
+        "PRIMARY",
+        "FOREIGN",
+        "UNIQUE",
+        "CHECK",
+        "BRANCH",
+        "IDENTIFIER",
+    ];
+    consume_word(parser, "COLUMN")
+        || consume_word(parser, "COLUMNS")
+        || !OTHERS.into_iter().any(|word| is_word(parser.peek_token_ref(), word))
+}
+
+fn add_columns(parser: &mut Parser) -> Parsed<Action> {
+    if !is_about_columns(parser) {
+        return unsupported(parser);
+    }
+    let if_not_exists = consume_word(parser, "IF NOT EXISTS");
+    Ok(Action::AddColumns { columns: items(parser, new_column)?, if_not_exists })
+}
+
+fn new_column(parser: &mut Parser) -> Parsed<NewColumn> {
+    let mut parent = path(parser)?;
+    let name = parent.pop().expect("a path is not empty");
+    let column = parse_definition(parser, name)?;
+    Ok(NewColumn { parent, column, position: position(parser)?.unwrap_or(Position::Last) })
+}
+
+fn position(parser: &mut Parser) -> Parsed<Option<Position>> {
+    Ok(if consume_word(parser, "FIRST") {
+        Some(Position::First)
+    } else if consume_word(parser, "LAST") {
+        Some(Position::Last)
+    } else if consume_word(parser, "AFTER") {
+        Some(Position::After(parser.parse_identifier()?))
+    } else {
+        None
+    })
+}
+
+fn drop_columns(parser: &mut Parser) -> Parsed<Action> {
+    if !is_about_columns(parser) {
+        return unsupported(parser);
+    }
+    let if_exists = consume_word(parser, "IF EXISTS");
+    let paths = items(parser, path)?.into_iter();
+    columns(paths.map(|path| ColumnChange::Drop { path, if_exists }).collect())
+}
+
+fn rename_column(parser: &mut Parser) -> Parsed<Action> {
+    let _optional = consume_word(parser, "COLUMN");
+    let if_exists = consume_word(parser, "IF EXISTS");
+    let path = path(parser)?;
+    expect_word(parser, "TO")?;
+    columns(vec![ColumnChange::Rename { path, name: parser.parse_identifier()?.value, if_exists }])
+}
+
+fn alter_column(parser: &mut Parser) -> Parsed<Action> {
+    let _optional = consume_word(parser, "COLUMN");
+    let path = path(parser)?;
+    if ["TYPE", "SET DATA TYPE", "SET TYPE"].into_iter().any(|words| consume_word(parser, words)) {
+        let name = path.last().expect("a path is not empty").clone();
+        return Ok(Action::SetType(path, parse_type(parser, name)?));
+    }
+    let change = if consume_word(parser, "DROP NOT NULL") {
+        ColumnChange::DropNotNull(path)
+    } else if consume_word(parser, "COMMENT") {
+        ColumnChange::Comment(path, string(parser)?)
+    } else if let Some(position) = position(parser)? {
+        ColumnChange::Move(path, position)
+    } else {
+        let message = "ALTER COLUMN supports only TYPE, DROP NOT NULL, COMMENT, FIRST and AFTER";
+        return refuse(parser, message);
+    };
+    columns(vec![change])
+}
+
+fn replace_partition_field(parser: &mut Parser) -> Parsed<Action> {
+    let old = partition_term(parser)?;
+    expect_word(parser, "WITH")?;
+    partitioning(PartitionChange::Replace(old, partition_field(parser)?))
+}
+
+fn set_partitioning(parser: &mut Parser) -> Parsed<Action> {
+    let is_empty = parser.consume_tokens(&[Token::LParen, Token::RParen]);
+    let terms = if is_empty { Vec::new() } else { list(parser, partition_field)? };
+    partitioning(PartitionChange::Set(terms))
+}
+
+fn set_properties(parser: &mut Parser) -> Parsed<Action> {
+    let mut options = Options::default();
+    options.parse(parser)?;
+    let mut alterations = vec![Alteration::Properties(options.properties)];
+    alterations
+        .extend(options.partitioning.map(PartitionChange::Set).map(Alteration::Partitioning));
+    Ok(Action::Complete(alterations))
+}
+
+/// As in Spark, a property that is not set is no error, even without `IF EXISTS`.
+fn unset_properties(parser: &mut Parser) -> Parsed<Action> {
+    let _optional = consume_word(parser, "IF EXISTS");
+    let removals = list(parser, property_key)?.into_iter().map(|key| (key, None));
+    Ok(Action::Complete(vec![Alteration::Properties(removals.collect())]))
+}

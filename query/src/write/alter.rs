@@ -1,0 +1,126 @@
+//! Changes of a table's definition and references, each in one commit. Some need a snapshot first that changes no row.
+//! A change is planned against the table's current state, and again after a conflict.
+
+pub(super) mod columns;
+pub(super) mod commit;
+pub(super) mod guards;
+mod imported;
+mod name_mapping;
+mod partitioning;
+mod references;
+pub(super) mod schema;
+pub(super) mod settings;
+
+use std::sync::Arc;
+
+use futures::FutureExt;
+use iceberg::spec::Operation;
+
+pub use self::columns::{ColumnChange, Position};
+use self::commit::{Commit, Sent};
+pub use self::partitioning::PartitionChange;
+pub use self::references::{Existing, Tag};
+use super::delivery::{Delivery, Request};
+use super::removal::Removal;
+use super::retries::Retries;
+use super::snapshot::{Changes, write_snapshot};
+use super::uncommitted::Uncommitted;
+use super::{load, reload};
+use crate::error::{ErrorKind, Result};
+use crate::lakehouse::{Access, Freshness, Table, TableName};
+use crate::scan::Version;
+use crate::service::Query;
+
+/// What `ALTER TABLE` does.
+pub enum Alteration {
+    /// Changes the schema, in this order.
+    Columns(Vec<ColumnChange>),
+    /// Sets properties, and removes those without a value.
+    Properties(Vec<(String, Option<String>)>),
+    /// Changes how new files are partitioned.
+    Partitioning(PartitionChange),
+    /// Creates or moves a tag.
+    SetTag(Tag),
+    /// Removes a tag.
+    DropTag { name: String, if_exists: bool },
+    /// Makes an earlier snapshot the current one.
+    Rollback { version: Version, only_to_ancestor: bool },
+}
+
+/// Applies alterations of different kinds in one commit.
+pub(crate) async fn alter_table(
+    query: &Arc<Query>,
+    name: &TableName,
+    alterations: &[Alteration],
+) -> Result<()> {
+    let mut table = load(query, name).await?;
+    // Made late, so that a malformed `commit.retry.*` property can be corrected.
+    let mut retries = None;
+    loop {
+        let mut commit = Commit::default();
+        for alteration in alterations {
+            commit.extend(plan(query, &table, alteration).await?);
+        }
+        if commit.needs_new_manifest_list {
+            renew_manifest_list(query, &table).boxed().await?;
+            table = reload(query, &table).await?;
+            continue;
+        }
+        if !commit.reused_names.is_empty() {
+            let rewritten = imported::rewrite(query, &table, &commit.reused_names).await?;
+            commit.assert_current_snapshot(&rewritten);
+        }
+        match commit.send(query, &table).await {
+            Sent::Applied => return Ok(()),
+            Sent::Failed(error) => return Err(error),
+            Sent::Conflict => {}
+        }
+        let retries = match &mut retries {
+            Some(retries) => retries,
+            None => retries.insert(Retries::new(&table)?),
+        };
+        retries.after_conflict(name).await?;
+        table = reload(query, &table).await?;
+    }
+}
+
+/// Commits a snapshot with the same files, which like any other leaves out the manifests without live files. Losing
+/// to another writer's snapshot does as well.
+async fn renew_manifest_list(query: &Query, table: &Table) -> Result<()> {
+    let (mut files, mut retries) = (Uncommitted::default(), Retries::new(table)?);
+    let (added, removed) = (Vec::new(), Removal::default());
+    let changes = Changes { operation: Operation::Replace, rows: 0, added, removed };
+    let kept = changes.removed.apply(table).await?;
+    let snapshot = write_snapshot(table, &changes, kept, Vec::new(), &mut files).await?;
+    if Request::new(table, &snapshot).send(query, &mut files, &mut retries).await?
+        == Delivery::Rejected
+    {
+        let message = format!("the catalog reported a conflict for {}; try again", table.name);
+        return Err(ErrorKind::Conflict.error(message));
+    }
+    Ok(())
+}
+
+async fn plan(query: &Query, table: &Table, alteration: &Alteration) -> Result<Commit> {
+    match alteration {
+        Alteration::Columns(changes) => schema::plan(table, changes).await,
+        Alteration::Properties(changes) => settings::plan(query, table, changes).await,
+        Alteration::Partitioning(change) => partitioning::plan(table, change),
+        Alteration::SetTag(tag) => references::set_tag(table, tag),
+        Alteration::DropTag { name, if_exists } => references::drop_tag(table, name, *if_exists),
+        Alteration::Rollback { version, only_to_ancestor } => {
+            references::roll_back(table, version, *only_to_ancestor).await
+        }
+    }
+}
+
+/// Gives a table another name in its catalog.
+pub(crate) async fn rename_table(query: &Query, from: &TableName, to: &TableName) -> Result<()> {
+    query.permit(Access::Admin)?;
+    let (lakehouse, caller) = (&query.service.lakehouse, &query.caller);
+    // A table that cannot be read can still be renamed.
+    if let Ok(table) = lakehouse.load(caller, from, Access::Admin, Freshness::Revalidate).await {
+        guards::refuse_for_vectors_api(&table, "be renamed")?;
+    }
+    lakehouse.rename_table(caller, from, to).await
+}
