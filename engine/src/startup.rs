@@ -31,7 +31,7 @@ pub use check::check;
 pub use device::{open_cache_device, open_cache_devices};
 pub use generate::generate_credential;
 pub use log::{LogLevel, start_log};
-pub use memory::control_threads;
+pub use memory::{control_threads, group_limit_bytes, meminfo_bytes};
 pub use nilas_base::random_bytes;
 pub use privileges::drop_privileges;
 pub use systemd::notify_systemd;

@@ -1,6 +1,7 @@
 //! The error that a client sees: a kind, which selects the status, and a message that says what to change.
 //! A [`QueryError`] keeps its kind when it travels through DataFusion, Arrow, `iceberg` or `object_store`.
 
+use std::any::Any;
 use std::error::Error;
 
 use datafusion::arrow::error::ArrowError;
@@ -100,6 +101,26 @@ impl QueryError {
         ErrorKind::Internal.error("the request hit a bug in nilas-query; its log has the details")
     }
 
+    /// The error behind a panic that is no bug: one that was thrown as such, or Arrow's for an array of over 2 GiB.
+    pub fn behind_panic(payload: &(dyn Any + Send)) -> Option<Self> {
+        if let Some(error) = payload.downcast_ref::<Self>() {
+            return Some(error.clone());
+        }
+        let text = payload.downcast_ref::<String>().map(String::as_str);
+        Self::of_large_array(text.or_else(|| payload.downcast_ref::<&str>().copied())?)
+    }
+
+    fn of_large_array(message: &str) -> Option<Self> {
+        let message = message.to_lowercase();
+        let marks = ["offset overflow", "offsetoverflow", "capacity overflow"];
+        marks.iter().any(|mark| message.contains(mark)).then(|| {
+            ErrorKind::LimitExceeded.error(
+                "a column needs more than the 2GiB of memory that one batch of rows can have; \
+                 use shorter values",
+            )
+        })
+    }
+
     /// The first `QueryError` among `error` and its causes.
     pub fn find(error: &(dyn Error + 'static)) -> Option<Self> {
         std::iter::successors(Some(error), |&error| error.source())
@@ -128,6 +149,11 @@ impl From<DataFusionError> for QueryError {
             DataFusionError::ArrowError(error, _) => arrow_kind(error),
             _ => ErrorKind::Internal,
         };
+        if kind != ErrorKind::InvalidSql
+            && let Some(error) = Self::of_large_array(&root.message())
+        {
+            return error;
+        }
         let converted = kind.error(root.message());
         match error.diagnostic().and_then(|diagnostic| diagnostic.span) {
             Some(span) => converted.at(span.start.line, span.start.column),
@@ -150,6 +176,7 @@ fn arrow_kind(error: &ArrowError) -> ErrorKind {
         | ArrowError::ArithmeticOverflow(_)
         | ArrowError::ComputeError(_)
         | ArrowError::InvalidArgumentError(_) => ErrorKind::InvalidInput,
+        ArrowError::OffsetOverflowError(_) | ArrowError::MemoryError(_) => ErrorKind::LimitExceeded,
         ArrowError::NotYetImplemented(_) => ErrorKind::Unsupported,
         _ => ErrorKind::Internal,
     }

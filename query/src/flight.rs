@@ -3,6 +3,7 @@
 
 mod authentication;
 mod ingest;
+mod keys;
 mod listings;
 mod messages;
 mod parameters;

@@ -32,6 +32,7 @@ pub use derived::digest;
 pub use listing::{unless_hidden, unless_unreadable};
 pub use name::{NameDefaults, TableName};
 pub use schema_history::{avro_name, may_have_false_nulls, promote, schemas_newest_first};
+pub use store::is_missing_file;
 pub use table::Table;
 
 use crate::caller::{Caller, Keys};
@@ -109,6 +110,11 @@ impl Lakehouse {
         grant::check_mode(caller, access)?;
         let entry = self.entry(caller, name, freshness).await?;
         self.open(caller, name, &entry)
+    }
+
+    /// Makes every caller's next load of a table go to the catalog.
+    pub fn invalidate(&self, name: &TableName) {
+        self.tables.invalidate(name);
     }
 
     fn open(&self, caller: &Caller, name: &TableName, entry: &CatalogEntry) -> Result<Arc<Table>> {

@@ -1,6 +1,6 @@
 //! SQL on Iceberg tables, read and written through a Nilas node.
 //! Each module imports only from those listed after it: `server`; `http`, `flight`, `vectors`; `ingest`, `rows`;
-//! `sql`; `graph`; `search`; `write`; `scan`; `service`; `lakehouse`; `caller`, `error`.
+//! `sql`; `graph`; `search`; `write`; `scan`; `service`; `lakehouse`; `memory`; `caller`, `error`.
 //! Free async functions are `pub(crate)`: the compiler generates the code of `pub` ones even if no test calls them.
 
 mod caller;
@@ -10,6 +10,7 @@ mod graph;
 mod http;
 mod ingest;
 mod lakehouse;
+mod memory;
 mod rows;
 mod scan;
 mod search;
@@ -19,9 +20,8 @@ mod sql;
 mod vectors;
 mod write;
 
-/// The allocator that DataFusion's own benchmarks use.
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: memory::Allocator = memory::Allocator;
 
 fn main() -> std::process::ExitCode {
     server::run()

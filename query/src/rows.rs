@@ -3,6 +3,7 @@
 //! has to name a place in that order, and any process can continue from it.
 
 mod changes;
+mod columns;
 mod cursor;
 mod delta;
 mod page;
@@ -26,10 +27,10 @@ use crate::service::Query;
 const LIMIT_DEFAULT: usize = 1000;
 
 /// The parameters of a request for rows or for changes.
-#[derive(Deserialize)]
+#[derive(Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct PageRequest {
-    /// Column names, separated by commas.
+    /// Column names, separated by commas, and optionally in double quotes.
     columns: Option<String>,
     /// A SQL condition.
     filter: Option<String>,

@@ -31,7 +31,7 @@ mod version;
 use std::fmt;
 use std::sync::{Arc, Weak};
 
-use datafusion::arrow::datatypes::{DataType, Field, Schema, SchemaRef};
+use datafusion::arrow::datatypes::{DataType, Field, FieldRef, Schema, SchemaRef};
 use datafusion::catalog::{Session, TableProvider};
 use datafusion::common::Statistics;
 use datafusion::error::Result as DataFusionResult;
@@ -56,6 +56,15 @@ use crate::service::Query;
 pub const FILE_COLUMN: &str = "_file";
 /// A row's position in its data file, from 0.
 pub const POSITION_COLUMN: &str = "_pos";
+
+/// `name`, with as many further leading underscores as it needs to differ from those of `fields`.
+pub fn unused_name(fields: &[FieldRef], name: &str) -> String {
+    let mut name = name.to_owned();
+    while fields.iter().any(|field| *field.name() == name) {
+        name.insert(0, '_');
+    }
+    name
+}
 
 /// A table at one snapshot.
 #[derive(Clone)]
@@ -114,11 +123,13 @@ impl TableScan {
         self.snapshot.as_ref().map(|snapshot| snapshot.snapshot_id())
     }
 
-    /// Adds [`FILE_COLUMN`] and [`POSITION_COLUMN`] after the table's columns.
+    /// Adds [`FILE_COLUMN`] and [`POSITION_COLUMN`] after the table's columns, each under an [`unused_name`].
     pub fn with_row_ids(self) -> Self {
         let mut fields = self.columns.fields()[..self.column_count()].to_vec();
-        fields.push(Arc::new(Field::new(FILE_COLUMN, DataType::Utf8, false)));
-        fields.push(Arc::new(Field::new(POSITION_COLUMN, DataType::Int64, false)));
+        for (name, data_type) in [(FILE_COLUMN, DataType::Utf8), (POSITION_COLUMN, DataType::Int64)]
+        {
+            fields.push(Arc::new(Field::new(unused_name(&fields, name), data_type, false)));
+        }
         Self { columns: Arc::new(Schema::new(fields)), ..self }
     }
 

@@ -4,12 +4,15 @@
 mod dispatch;
 mod listener;
 mod reload;
+mod renewal;
 mod request_body;
 
 use std::io::{self, Write};
+use std::net::TcpListener as Socket;
 use std::process::ExitCode;
 use std::sync::Arc;
 
+use futures::FutureExt;
 use nilas_base::Clock;
 use nilas_cache::s3::tls::{Certificates, LiveCertificates};
 use nilas_config::{Config, Inputs, Order};
@@ -100,7 +103,7 @@ fn start(config: Config, inputs: Inputs, check_only: bool) -> Result<(), Failure
     }
     let address = config.query.listen;
     // Bound before the user is switched, so that the port may be below 1024.
-    let socket = (!check_only).then(|| std::net::TcpListener::bind(address)).transpose();
+    let socket = (!check_only).then(|| renewal::listen(address)).transpose();
     let socket = socket.map_err(|it| format!("cannot listen on {address} (query.listen): {it}"))?;
     startup::drop_privileges(&config)?;
     let tls = config.server.tls.as_ref().map(|tls| Certificates::load(tls, Clock::system()));
@@ -120,13 +123,17 @@ fn start(config: Config, inputs: Inputs, check_only: bool) -> Result<(), Failure
     let process =
         Process { config, inputs, log, service, certificates, workers: workers.handle().clone() };
     let served = listeners.block_on(serve(process, socket));
+    if let Ok(Some(socket)) = served {
+        return Err(renewal::execute(socket));
+    }
     listeners.shutdown_background();
     // Long enough for abandoned queries to delete their spill files.
     workers.shutdown_timeout(dispatch::GRACE);
-    served
+    served.map(drop)
 }
 
-async fn serve(process: Process, socket: std::net::TcpListener) -> Result<(), Failure> {
+/// Returns the socket if the process must be renewed.
+async fn serve(process: Process, socket: Socket) -> Result<Option<Socket>, Failure> {
     let Process { config, inputs, log, service, certificates, workers } = process;
     socket.set_nonblocking(true)?;
     let socket = TcpListener::from_std(socket)?;
@@ -136,6 +143,7 @@ async fn serve(process: Process, socket: std::net::TcpListener) -> Result<(), Fa
     let (admin_token, current_token) = watch::channel(config.server.admin_token.clone());
     service.lakehouse.sign_hints_with(current_token.clone());
     workers.spawn(crate::search::build_in_background(Arc::clone(&service)));
+    tokio::spawn(Arc::clone(&service).watch_memory());
     let dispatcher = Dispatcher::new(workers, &config);
     let queries = crate::http::query_routes(&service)
         .layer(axum::middleware::from_fn_with_state(Arc::new(dispatcher), dispatch::dispatch));
@@ -163,19 +171,28 @@ async fn serve(process: Process, socket: std::net::TcpListener) -> Result<(), Fa
         tokio::time::sleep(drain.delay).await;
     };
     let listener = Arc::new(listener);
+    let is_renewal = tokio::select! {
+        () = listener.accept(&socket) => false,
+        () = stop => false,
+        () = renewal::due(&service) => true,
+    };
+    let socket = Some(socket.into_std()?).filter(|_| is_renewal);
+    let drained = async {
+        if is_renewal {
+            renewal::await_requests().await;
+        }
+        listener.drain().await;
+    };
     tokio::select! {
-        () = listener.accept(socket) => {}
-        () = stop => {}
-    }
-    tokio::select! {
-        () = listener.drain() => {}
+        () = drained => {}
         () = tokio::time::sleep(drain.timeout) => {
             tracing::warn!("queries were still running after server.drain_timeout and are aborted");
         }
         // Supervisors repeat SIGTERM, but a second Ctrl-C comes from a person.
         _ = interrupt.recv() => return Err("stopped without waiting for running queries".into()),
     }
-    Ok(())
+    let is_terminated = terminate.recv().now_or_never().is_some();
+    Ok(socket.filter(|_| !is_terminated))
 }
 
 fn print(text: &str) {

@@ -3,7 +3,9 @@
 
 mod admission;
 mod budget;
+mod checkpoints;
 mod control;
+mod growth;
 mod interrupt;
 mod join_keys;
 mod memory;
@@ -12,8 +14,10 @@ mod query;
 mod search;
 mod session;
 mod spill;
+mod stale;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use http::request::Parts;
 use nilas_base::Clock;
@@ -23,6 +27,7 @@ use tokio::runtime::Handle;
 use self::admission::Admission;
 pub use self::admission::Progress;
 pub use self::control::Control;
+pub use self::growth::check_growth;
 pub use self::join_keys::add_null_safe_keys;
 pub use self::options::QueryOptions;
 pub use self::query::Query;
@@ -33,6 +38,9 @@ pub use self::spill::limit_batches;
 use crate::caller::{Caller, Keys};
 use crate::error::Result;
 use crate::lakehouse::Lakehouse;
+
+/// How often the system's memory limits are read while queries run.
+const MEMORY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The state of the process.
 pub struct Service {
@@ -81,6 +89,23 @@ impl Service {
     /// Identifies the sender of an `Authorization` header with the scheme Basic or Bearer.
     pub fn authenticate_header(&self, authorization: &str) -> Result<Arc<Caller>> {
         self.keys.authenticate_header(authorization).map(Arc::new)
+    }
+
+    /// Stops the queries that have exceeded a memory limit, so that their clients need not wait for the step that
+    /// they are in. The allocator only marks them. Runs until the process ends.
+    pub async fn watch_memory(self: Arc<Self>) {
+        loop {
+            tokio::time::sleep(MEMORY_INTERVAL).await;
+            let queries = self.admission.all();
+            if !queries.is_empty() {
+                crate::memory::refresh();
+            }
+            for query in queries {
+                if let Err(reason) = query.control.account.check() {
+                    query.control.stop(reason);
+                }
+            }
+        }
     }
 
     /// Waits until the caller may run another query. It is listed under `description` until it is dropped.

@@ -8,6 +8,8 @@ mod ambiguity;
 mod calls;
 mod catalog;
 mod change;
+mod checked_calls;
+mod checked_windows;
 mod columns;
 mod conversions;
 mod create;
@@ -106,9 +108,9 @@ async fn start(query: &Arc<Query>, sql: &str, values: Vec<ScalarValue>) -> Resul
     let values: Arc<[ScalarValue]> = values.into();
     let parameters = Some(Arc::clone(&values));
     let (batch, rows_changed) = match command {
-        Command::Select(select) => return start_select(query, select, &parameters, None).await,
+        Command::Select(select) => return read(query, &select, &parameters, None).await,
         Command::Explain { select, analyze, verbose } => {
-            return start_select(query, select, &parameters, Some((verbose, analyze))).await;
+            return read(query, &select, &parameters, Some((verbose, analyze))).await;
         }
         Command::Show(show) => {
             query.permit(Access::Read)?;
@@ -139,16 +141,36 @@ async fn plan_select(
     Ok((planner, plan))
 }
 
+/// [`start_select`], which is repeated if its first rows show that a cached table has expired.
+async fn read(
+    query: &Arc<Query>,
+    select: &Select,
+    parameters: &Parameters,
+    explain: Option<(bool, bool)>,
+) -> Result<Output> {
+    let attempt = || {
+        async move {
+            let output = start_select(query, select, parameters, explain).await?;
+            if output.snapshots.is_empty() {
+                return Ok(output);
+            }
+            Ok(Output { rows: run::hold_back_briefly(output.rows).await?, ..output })
+        }
+        .boxed()
+    };
+    query.read(&attempt).await
+}
+
 /// `explain` holds the options `VERBOSE` and `ANALYZE`.
 async fn start_select(
     query: &Arc<Query>,
-    select: Select,
+    select: &Select,
     parameters: &Parameters,
     explain: Option<(bool, bool)>,
 ) -> Result<Output> {
     query.permit(Access::Read)?;
     let (Planner { state, snapshots, .. }, plan) =
-        plan_select(query, select.query, parameters).await?;
+        plan_select(query, select.query.clone(), parameters).await?;
     let plan = run::analyze(&state, plan)?;
     let rows = if let Some((verbose, analyze)) = explain {
         run::start(state, LogicalPlanBuilder::from(plan).explain(verbose, analyze)?.build()?)
@@ -159,6 +181,25 @@ async fn start_select(
         run::rename(rows, schema)
     };
     Ok(Output { rows, snapshots, rows_changed: None })
+}
+
+/// Whether a write has been committed with these parameters and the query's idempotency key. It runs nothing.
+pub(crate) async fn is_committed(
+    query: &Arc<Query>,
+    sql: &str,
+    parameters: &[ScalarValue],
+) -> Result<bool> {
+    let (Command::Write(write), _) = parse::statement(sql)? else { return Ok(false) };
+    let (name, digest) = (writes::target(query, &write)?, writes::digest(query, sql, parameters)?);
+    let table = match crate::write::load(query, &name).await {
+        Err(error) if error.kind == ErrorKind::NotFound => return Ok(false),
+        table => table?,
+    };
+    let target = crate::write::Target { query, name: &name, digest };
+    match target.replay(&table).await {
+        Err(error) if error.kind == ErrorKind::Conflict => Ok(false),
+        earlier => Ok(earlier?.is_some()),
+    }
 }
 
 /// The columns and parameters of a statement. It loads the statement's tables, but runs nothing.
@@ -228,7 +269,7 @@ fn parse_filter(query: &Query, schema: &DFSchema, text: &str) -> Result<Expr> {
     }
     let filter = filter.transform_up(|expr| conversions::rewrite(expr, schema))?.data;
     let filter = filter.rewrite(&mut TypeCoercionRewriter::new(schema))?.data;
-    Ok(overflow::check_expression(filter, schema)?)
+    Ok(checked_calls::check_expression(overflow::check_expression(filter, schema)?, schema)?)
 }
 
 /// `error` at the start of `span`, unless it has a position or the span is unknown.

@@ -111,6 +111,12 @@ impl Api {
         let options = QueryOptions::from_headers(&parts.headers)?;
         let query = self.service.begin(caller, format!("{operation:?}"), options).await?;
         query.permit(access)?;
+        if access == Access::Read {
+            let (query, bytes) = (&query, &body.bytes);
+            let attempt =
+                || async move { respond(operation, query, Input::parse(bytes)?).await }.boxed();
+            return query.read(&attempt).await;
+        }
         let input = Input::parse(&body.bytes)?;
         let write = match operation {
             Operation::PutVectors => query.run(writes::put(&query, input).boxed()).await?,

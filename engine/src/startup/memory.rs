@@ -108,14 +108,16 @@ fn rounded(bytes: u64) -> String {
     size_text(bytes.div_ceil(MIB).saturating_mul(MIB))
 }
 
-fn meminfo_bytes(facts: &str, name: &str) -> Option<u64> {
+/// The size after `name` in the text of `/proc/meminfo` or `/proc/self/status`.
+pub fn meminfo_bytes(facts: &str, name: &str) -> Option<u64> {
     let line = facts.lines().find_map(|line| line.strip_prefix(name))?;
     line.trim().strip_suffix("kB")?.trim().parse::<u64>().ok()?.checked_mul(1024)
 }
 
+/// The memory limit of this process, from the files below `root`.
 /// Both versions of control groups are looked at, each from this process's group up to the root
 /// of what is mounted; in a container that is the container's own group.
-fn group_limit_bytes(root: &Path) -> Option<u64> {
+pub fn group_limit_bytes(root: &Path) -> Option<u64> {
     let groups = std::fs::read_to_string(root.join("proc/self/cgroup")).ok()?;
     let limits = groups.lines().filter_map(|line| {
         let (controllers, group) = line.split_once(':')?.1.split_once(':')?;

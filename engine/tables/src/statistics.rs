@@ -2,11 +2,13 @@
 //! Table metadata does not list these blobs, because PyIceberg refuses unknown types. A file's name therefore
 //! says which of them it holds, and its footer says where.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use bytes::Bytes;
 use nilas_base::ByteRange;
 use nilas_iceberg::metadata::{StatisticsFile, TableMetadata};
+use nilas_iceberg::puffin::{self, Blob};
 use serde::Deserialize;
 
 use crate::reader::{Extent, Piece, Reader};
@@ -21,6 +23,8 @@ const PIECE_BYTES: u64 = 16 << 20;
 const FILE_BYTES_MAX: u64 = 5 << 30;
 /// Indexes of one table that are reported.
 const INDEXES_MAX: usize = 64;
+/// The flags of an uncompressed footer, and the magic number.
+const FOOTER_END: &[u8] = b"\0\0\0\0PFA1";
 const INDEX_MARK: &str = "-nilas-index";
 const HEAT_MARK: &str = "-nilas-heat";
 
@@ -57,9 +61,31 @@ pub fn blob_entries(tail: &[u8]) -> Option<Vec<BlobEntry>> {
     struct Footer {
         blobs: Vec<BlobEntry>,
     }
-    let (rest, length) = tail.strip_suffix(b"\0\0\0\0PFA1")?.split_last_chunk::<4>()?;
-    let payload = &rest[rest.len().checked_sub(u32::from_le_bytes(*length) as usize)?..];
-    Some(serde_json::from_slice::<Footer>(payload).ok()?.blobs)
+    Some(serde_json::from_slice::<Footer>(footer_payload(tail)?).ok()?.blobs)
+}
+
+fn footer_payload(tail: &[u8]) -> Option<&[u8]> {
+    let (rest, length) = tail.strip_suffix(FOOTER_END)?.split_last_chunk::<4>()?;
+    Some(&rest[rest.len().checked_sub(u32::from_le_bytes(*length) as usize)?..])
+}
+
+/// A Puffin file of `blobs` with the properties of the file `old`, and the length of its footer.
+pub fn rewrite(old: Option<&[u8]>, blobs: Vec<Blob<'_>>) -> (Vec<u8>, usize) {
+    #[derive(Deserialize)]
+    struct Footer {
+        properties: BTreeMap<String, String>,
+    }
+    let (mut file, footer_bytes) = puffin::write(blobs);
+    let old = old.and_then(footer_payload).and_then(|it| serde_json::from_slice::<Footer>(it).ok());
+    let (Some(old), Some(payload)) = (old, footer_payload(&file)) else {
+        return (file, footer_bytes);
+    };
+    // The properties go before the payload's closing brace.
+    let added = format!(r#","properties":{}"#, serde_json::json!(old.properties));
+    let length = ((payload.len() + added.len()) as u32).to_le_bytes();
+    file.truncate(file.len() - FOOTER_END.len() - length.len() - 1);
+    file.extend([added.as_bytes(), b"}", &length, FOOTER_END].concat());
+    (file, footer_bytes + added.len())
 }
 
 /// The end of the name of a file with blobs of these types.
@@ -132,7 +158,6 @@ pub(crate) async fn indexes(reader: &Reader, metadata: &TableMetadata) -> Vec<Ve
 #[cfg(test)]
 mod tests {
     use nilas_iceberg::heat::checkpoint::FORMAT;
-    use nilas_iceberg::puffin::{self, Blob};
     use proptest::prelude::*;
 
     use super::*;

@@ -95,8 +95,14 @@ async fn tables(query: &Query, command: CommandGetTables) -> Result<RecordBatch>
                 continue;
             }
             let columns = if command.include_schema {
-                let Some(columns) = unless_hidden(columns(query, &name).await)? else { continue };
-                columns
+                match unless_hidden(columns(query, &name).await) {
+                    Ok(Some(columns)) => columns,
+                    Ok(None) => continue,
+                    Err(error) => {
+                        tracing::warn!("{name} is listed without its columns: {error}");
+                        Schema::empty().into()
+                    }
+                }
             } else {
                 Schema::empty().into()
             };

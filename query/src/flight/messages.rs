@@ -12,6 +12,7 @@ use datafusion::arrow::ipc::reader::StreamReader;
 use datafusion::arrow::ipc::writer::{
     DictionaryTracker, IpcDataGenerator, IpcWriteContext, IpcWriteOptions, StreamWriter,
 };
+use datafusion::error::DataFusionError;
 use datafusion::execution::SendableRecordBatchStream;
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use futures::{StreamExt, TryStreamExt, stream};
@@ -20,7 +21,10 @@ use tonic::Status;
 use super::protocol::Messages;
 use super::upload_error;
 use crate::error::{QueryError, Result};
+use crate::memory::rows_within;
 
+/// What is converted and encoded at a time. Only a single row can exceed it.
+const BATCH_BYTES_MAX: usize = 16 << 20;
 /// Leaves room for the framing of a message. Only a single row can exceed it.
 const MESSAGE_BYTES_MAX: usize = 3 << 20;
 
@@ -41,12 +45,24 @@ pub fn plain_batch(batch: &RecordBatch, schema: &SchemaRef) -> Result<RecordBatc
     Ok(RecordBatch::try_new_with_options(schema.clone(), columns, &options)?)
 }
 
-/// Converts rows to their [`plain_schema`].
+/// Converts rows to their [`plain_schema`], in batches of a bounded size.
 pub fn plain(rows: SendableRecordBatchStream) -> SendableRecordBatchStream {
     let schema = plain_schema(&rows.schema());
     let target = schema.clone();
-    let batches = rows.map(move |batch| Ok(plain_batch(&batch?, &target)?));
+    let batches = rows.map_ok(|batch| stream::iter(pieces(batch)).map(Ok::<_, DataFusionError>));
+    let batches = batches.try_flatten().map(move |batch| Ok(plain_batch(&batch?, &target)?));
     Box::pin(RecordBatchStreamAdapter::new(schema, batches))
+}
+
+/// After a join, thousands of rows can share one long string, of which each gets its own copy.
+fn pieces(batch: RecordBatch) -> impl Iterator<Item = RecordBatch> {
+    let mut rest = Some(batch);
+    std::iter::from_fn(move || {
+        let batch = rest.take()?;
+        let (rows, all) = (rows_within(&batch, BATCH_BYTES_MAX), batch.num_rows());
+        rest = (rows < all).then(|| batch.slice(rows, all - rows));
+        Some(batch.slice(0, rows))
+    })
 }
 
 fn plain_field(field: &FieldRef) -> FieldRef {

@@ -2,6 +2,7 @@
 //! A query runs when its ticket is fetched. A write runs before its ticket is issued, and the ticket
 //! holds the result: so a write happens once, whether the client fetches it twice or never.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use arrow_flight::FlightData;
@@ -15,12 +16,19 @@ use datafusion::common::ScalarValue;
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use futures::TryStreamExt;
 use prost::Message;
+use sha2::{Digest, Sha256};
 
+use super::keys::RowKeys;
 use super::protocol::Messages;
 use super::{Call, messages, parameters};
 use crate::error::{ErrorKind, QueryError, Result};
-use crate::service::QueryOptions;
-use crate::sql;
+use crate::lakehouse::Freshness;
+use crate::service::{Query, QueryOptions};
+use crate::sql::{self, Output};
+
+/// How a ticket's query can fail on an older version of a table.
+const MISMATCHES: [ErrorKind; 3] =
+    [ErrorKind::Conflict, ErrorKind::InvalidSql, ErrorKind::NotFound];
 
 /// The content of a prepared statement's handle, and of a ticket.
 #[derive(Clone, Message)]
@@ -33,6 +41,9 @@ pub struct Statement {
     /// The result of a write that has run, as an Arrow IPC stream.
     #[prost(bytes = "bytes", optional, tag = "3")]
     result: Option<Bytes>,
+    /// The digest of the schema that was announced with a ticket.
+    #[prost(bytes = "bytes", optional, tag = "4")]
+    announced: Option<Bytes>,
 }
 
 impl Statement {
@@ -100,7 +111,8 @@ pub(crate) async fn start(call: &Call, statement: Statement) -> Result<(Bytes, B
         } else {
             Bytes::new()
         };
-        return Ok((schema, statement.ticket()));
+        let announced = (!schema.is_empty()).then(|| digest(&description.columns)).transpose()?;
+        return Ok((schema, Statement { announced, ..statement }.ticket()));
     }
     let rows =
         messages::plain(sql::execute(&query, &statement.sql, statement.values()?).await?.rows);
@@ -115,14 +127,46 @@ pub(crate) async fn fetch(call: &Call, statement: Statement) -> Result<Messages<
     if let Some(result) = &statement.result {
         return Ok(messages::from_batch(messages::from_ipc(result)?));
     }
-    let query = call.begin(&statement.sql).await?;
-    let output = sql::execute(&query, &statement.sql, statement.values()?).await?;
+    let (query, output) = match open(call, &statement, call.options.freshness).await {
+        // The process that issued the ticket may know a newer version of a table.
+        Err(error) if MISMATCHES.contains(&error.kind) => {
+            open(call, &statement, Freshness::Revalidate).await?
+        }
+        opened => opened?,
+    };
     let schema = output.rows.schema();
     let counted = output.rows.inspect_ok(move |batch| {
         query.progress().rows_returned.fetch_add(batch.num_rows() as u64, Relaxed);
     });
     let rows = Box::pin(RecordBatchStreamAdapter::new(schema, counted));
     Ok(messages::from_stream(messages::plain(rows)))
+}
+
+/// Starts the query of a ticket, unless its columns differ from those that were announced.
+async fn open(
+    call: &Call,
+    statement: &Statement,
+    freshness: Freshness,
+) -> Result<(Arc<Query>, Output)> {
+    let options = QueryOptions { freshness, ..call.options.clone() };
+    let query = call.service.begin(call.caller.clone(), statement.sql.clone(), options).await?;
+    let output = sql::execute(&query, &statement.sql, statement.values()?).await?;
+    if let Some(announced) = &statement.announced
+        && output.rows_changed.is_none()
+        && *announced != digest(&output.rows.schema())?
+    {
+        return Err(ErrorKind::Conflict.error(
+            "the query's columns differ from those announced with its ticket, because a table has \
+             changed; run it again, with the header cache-control: no-cache",
+        ));
+    }
+    Ok((query, output))
+}
+
+/// Identifies the names and types of columns as a client gets them.
+fn digest(columns: &Schema) -> Result<Bytes> {
+    let encoded = messages::schema(&messages::plain_schema(columns))?;
+    Ok(Sha256::digest(encoded).to_vec().into())
 }
 
 /// Runs a statement once for each row of parameters, and returns the number of changed rows.
@@ -134,13 +178,10 @@ pub(crate) async fn update(
     let Some(values) = parameters::receive(call, &statement.sql, upload).await? else {
         return run(call, &statement.sql, statement.values()?, call.options.clone()).await;
     };
+    let keys = RowKeys::choose(call, &statement.sql, &values).await?;
     let mut changed = 0;
     for index in 0..values.num_rows() {
-        let mut options = call.options.clone();
-        // Each row is a commit of its own, so a repeated call continues where the first one ended.
-        if let Some(key) = options.idempotency_key.as_mut().filter(|_| index > 0) {
-            key.push_str(&format!("#{index}"));
-        }
+        let options = keys.options(&call.options, index);
         let result = run(call, &statement.sql, parameters::row(&values, index)?, options).await;
         changed += result.map_err(|error| match index {
             0 => error,

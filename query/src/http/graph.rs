@@ -39,10 +39,12 @@ async fn run(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response> {
-    let arguments = read_json(body, EXAMPLE, "send fewer nodes at a time").await?;
+    let arguments: Map<String, Value> =
+        read_json(body, EXAMPLE, "send fewer nodes at a time").await?;
     let options = QueryOptions::from_headers(&headers)?;
     let query = service.begin(caller, format!("POST {}", uri.path()), options).await?;
-    let (output, is_truncated) = query.run(execute(&query, kind, arguments).boxed()).await?;
+    let (output, is_truncated) =
+        query.read(&|| execute(&query, kind, arguments.clone()).boxed()).await?;
     let extra = Map::from_iter([("truncated".to_owned(), is_truncated.into())]);
     let mut response = respond(query, &headers, output, extra).await?;
     let text = if is_truncated { "true" } else { "false" };

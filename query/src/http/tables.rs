@@ -25,7 +25,7 @@ use super::response::respond;
 use crate::caller::Caller;
 use crate::error::{ErrorKind, QueryError, Result};
 use crate::lakehouse::{Access, NameDefaults, Table, TableName};
-use crate::rows::{self, Page};
+use crate::rows::{self, Page, PageRequest};
 use crate::service::{Query, QueryOptions, Service};
 use crate::sql::{Output, type_name};
 use crate::write::{self, Target};
@@ -79,6 +79,7 @@ async fn snapshot(Admitted { query, name }: Admitted) -> Result<Json<Value>> {
         "table": name.to_string(),
         "format_version": table.format_version as u8,
         "columns": Value::from_iter(columns),
+        "schema_id": table.metadata.current_schema_id(),
         "snapshot_id": id_text(current.map(|it| it.snapshot_id())),
         "parent_snapshot_id": id_text(current.and_then(|it| it.parent_snapshot_id())),
         "sequence_number": current.map(|it| it.sequence_number()),
@@ -90,13 +91,15 @@ async fn snapshot(Admitted { query, name }: Admitted) -> Result<Json<Value>> {
 
 async fn rows(request: Admitted, uri: Uri, headers: HeaderMap) -> Result<Response> {
     let Admitted { query, name } = &request;
-    let page = query.run(rows::rows(query, name, parameters(&uri)?)).await?;
+    let wanted: PageRequest = parameters(&uri)?;
+    let page = query.read(&|| rows::rows(query, name, wanted.clone()).boxed()).await?;
     page_response(request, &headers, page).await
 }
 
 async fn delta(request: Admitted, uri: Uri, headers: HeaderMap) -> Result<Response> {
     let Admitted { query, name } = &request;
-    let page = query.run(rows::delta(query, name, parameters(&uri)?)).await?;
+    let wanted: PageRequest = parameters(&uri)?;
+    let page = query.read(&|| rows::delta(query, name, wanted.clone()).boxed()).await?;
     page_response(request, &headers, page).await
 }
 
@@ -112,11 +115,13 @@ async fn page_response(request: Admitted, headers: &HeaderMap, page: Page) -> Re
         ("snapshot_id", "x-nilas-snapshot-id", id_text(page.snapshot_id)),
         ("next_cursor", "x-nilas-next-cursor", page.next_cursor),
     ];
-    let extra: Map<_, _> =
+    let mut extra: Map<_, _> =
         fields.iter().map(|(key, _, text)| ((*key).into(), json!(text))).collect();
+    extra.insert("schema_id".into(), page.schema_id.into());
     let snapshots = vec![(name, page.snapshot_id)];
     let output = Output { rows: query.guard(page.rows), snapshots, rows_changed: None };
     let mut response = respond(query, headers, output, extra).await?;
+    response.headers_mut().insert("x-nilas-schema-id", page.schema_id.into());
     for (_, header, text) in fields {
         if let Some(text) = text {
             let value = HeaderValue::try_from(text)

@@ -100,7 +100,7 @@ impl Table {
         let weighed = Box::pin(async {
             load.await.map(|(value, bytes)| Weighed { value: Arc::new(value), bytes })
         });
-        Ok(downcast(Box::pin(cache.load(key, weighed)).await?))
+        Ok(downcast(crate::memory::unowned(cache.load(key, weighed)).await?))
     }
 
     /// [`Table::cached`] without the load.

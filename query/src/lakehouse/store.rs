@@ -40,6 +40,9 @@ const RETRIES: RetryConfig = RetryConfig {
 const DELETES_IN_FLIGHT_MAX: usize = 16;
 /// The node accepts any region.
 const REGION: &str = "us-east-1";
+/// Ends the message for a missing file, which stays recognisable when other errors quote it.
+const MISSING_FILE: &str =
+    "does not exist; if its snapshot has just expired, run the statement again";
 
 /// The node that serves the files.
 pub(super) struct Node {
@@ -162,10 +165,7 @@ impl TableStore {
             return error;
         }
         if let object_store::Error::NotFound { .. } = error {
-            let source = ErrorKind::Internal.error(format!(
-                "the file {path} does not exist; if its snapshot has just expired, run the \
-                 statement again"
-            ));
+            let source = ErrorKind::Internal.error(format!("the file {path} {MISSING_FILE}"));
             return object_store::Error::NotFound { path: path.to_string(), source: source.into() };
         }
         let causes = std::iter::successors(Some(&error as &dyn Error), |&error| error.source());
@@ -211,6 +211,11 @@ fn summary(cause: &str) -> String {
         Some(code) => format!("{code}: {}", element("Message").unwrap_or_default()),
         None => cause.to_owned(),
     }
+}
+
+/// Whether a table's metadata names a file that does not exist.
+pub fn is_missing_file(error: &QueryError) -> bool {
+    error.kind == ErrorKind::Internal && error.message.contains(MISSING_FILE)
 }
 
 pub(super) fn not_served(location: &str) -> QueryError {

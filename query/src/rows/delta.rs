@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::cursor::{Cursor, Place, check_repeated};
 use super::page::{CHANGE_COLUMNS, Page, PageBuilder};
 use super::reader::Reader;
-use super::{PageRequest, changes, unchanged};
+use super::{PageRequest, changes, columns, unchanged};
 use crate::error::{ErrorKind, Result};
 use crate::lakehouse::TableName;
 use crate::service::Query;
@@ -51,7 +51,7 @@ pub(crate) async fn delta(
     let cursor = request.cursor.as_deref().map(Cursor::<Continuation>::decode).transpose()?;
     let (table, history) = super::load(query, name, |metadata| match &cursor {
         Some(cursor) => resume(metadata, cursor),
-        None => begin(metadata, &request),
+        None => begin(metadata, &request)?.checked(metadata),
     })
     .await?;
     let until = history.commits.last().or(history.base.as_ref());
@@ -159,6 +159,23 @@ impl History {
         }
         commits.reverse();
         Ok(Self { base, commits, schema })
+    }
+
+    /// Fails if the client's rows have a column that no change of rows can bring up to date.
+    fn checked(self, metadata: &TableMetadata) -> Result<Self> {
+        let Self { base, commits, schema } = &self;
+        let schema_of = |snapshot: &SnapshotRef| metadata.schema_by_id(snapshot.schema_id()?);
+        // A client that starts again gets the latest snapshot, so that one is never refused.
+        if let Some(base) = base.as_ref().filter(|_| !commits.is_empty())
+            && let Some(column) = schema_of(base).and_then(|old| columns::replaced(old, schema))
+        {
+            return Err(ErrorKind::Gone.error(format!(
+                "the column {column} has been replaced since snapshot {}, which changes every row; \
+                 read the table again with `rows`, and continue from its snapshot_id",
+                base.snapshot_id()
+            )));
+        }
+        Ok(self)
     }
 
     fn before(&self, index: usize) -> Option<&SnapshotRef> {

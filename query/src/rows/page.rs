@@ -5,9 +5,9 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use datafusion::arrow::array::{
-    ArrayRef, AsArray, BooleanArray, Int64Array, RecordBatch, StringArray,
+    ArrayRef, AsArray, BooleanArray, Int64Array, RecordBatch, StringArray, UInt64Array,
 };
-use datafusion::arrow::compute::{filter, filter_record_batch};
+use datafusion::arrow::compute::{filter, filter_record_batch, take};
 use datafusion::arrow::datatypes::{DataType, Field, Int64Type, Schema, SchemaRef};
 use datafusion::execution::SendableRecordBatchStream;
 use datafusion::execution::memory_pool::MemoryReservation;
@@ -18,6 +18,8 @@ use roaring::RoaringTreemap;
 use super::cursor::{Change, Place};
 use super::reader::{Part, Reader, Selection};
 use crate::error::{ErrorKind, Result};
+use crate::memory::rows_within;
+use crate::scan::unused_name;
 
 const LIMIT_MAX: usize = 1_000_000;
 /// A page ends early once its batches hold this much memory.
@@ -34,6 +36,8 @@ pub struct Page {
     pub rows: SendableRecordBatchStream,
     /// The snapshot that all pages are bound to. A table without commits has none.
     pub snapshot_id: Option<i64>,
+    /// The schema of the rows.
+    pub schema_id: i32,
     /// Absent on the last page.
     pub next_cursor: Option<String>,
 }
@@ -56,13 +60,8 @@ impl<'a> PageBuilder<'a> {
             )));
         }
         let mut fields = reader.columns.fields().to_vec();
-        for &name in added {
-            if reader.columns.index_of(name).is_ok() {
-                return Err(ErrorKind::Unsupported.error(format!(
-                    "delta adds the column {name}, which the table already has; rename that column"
-                )));
-            }
-            fields.push(Arc::new(Field::new(name, DataType::Utf8, false)));
+        for name in added {
+            fields.push(Arc::new(Field::new(unused_name(&fields, name), DataType::Utf8, false)));
         }
         Ok(Self {
             reader,
@@ -122,7 +121,7 @@ impl<'a> PageBuilder<'a> {
             Ok(batch)
         });
         let rows = Box::pin(RecordBatchStreamAdapter::new(self.schema, batches));
-        Page { rows, snapshot_id, next_cursor }
+        Page { rows, snapshot_id, schema_id: self.reader.schema.schema_id(), next_cursor }
     }
 
     async fn selected<'p>(&self, part: &'p Part) -> Result<Option<Cow<'p, RoaringTreemap>>> {
@@ -138,11 +137,15 @@ impl<'a> PageBuilder<'a> {
 
     /// Returns how many rows fit.
     fn push(&mut self, batch: &RecordBatch, change: Change, commit: Option<i64>) -> Result<usize> {
-        let count = batch.num_rows().min(self.rows_left);
+        let wanted = batch.slice(0, batch.num_rows().min(self.rows_left));
+        // The reader needs the rest of the query's memory.
+        let share = self.reader.query.service.config.query_memory_bytes / 4;
+        let bytes_max = PAGE_BYTES_MAX.min(usize::try_from(share).unwrap_or(usize::MAX));
+        let count = rows_within(&wanted, bytes_max.saturating_sub(self.memory.size()));
         if count == 0 {
             return Ok(0);
         }
-        let mut columns = batch.slice(0, count).columns().to_vec();
+        let mut columns = copy_first(batch, count)?;
         if let Some(commit) = commit {
             let change = if change == Change::Insert { "insert" } else { "delete" };
             columns.extend([change, &commit.to_string()].map(|text| {
@@ -151,14 +154,25 @@ impl<'a> PageBuilder<'a> {
             }));
         }
         let batch = RecordBatch::try_new(self.schema.clone(), columns)?;
-        self.memory.try_grow(batch.get_array_memory_size())?;
+        // The page's size is bounded, except for a single row, which `SELECT` would return too.
+        self.memory.grow(batch.get_array_memory_size());
         self.batches.push(batch);
-        // The reader needs the rest of the query's memory.
-        let share = self.reader.query.service.config.query_memory_bytes / 4;
-        let bytes_max = PAGE_BYTES_MAX.min(usize::try_from(share).unwrap_or(usize::MAX));
-        self.rows_left = if self.memory.size() < bytes_max { self.rows_left - count } else { 0 };
+        let has_room = count == wanted.num_rows() && self.memory.size() < bytes_max;
+        self.rows_left = if has_room { self.rows_left - count } else { 0 };
         Ok(count)
     }
+}
+
+/// The columns of the first rows, without the buffers that they share with the other rows of their file.
+fn copy_first(batch: &RecordBatch, rows: usize) -> Result<Vec<ArrayRef>> {
+    let indices = UInt64Array::from_iter_values(0..rows as u64);
+    let copy = |column: &ArrayRef| -> Result<ArrayRef> {
+        Ok(match column.as_string_view_opt() {
+            Some(views) => Arc::new(views.slice(0, rows).gc()),
+            None => take(column, &indices, None)?,
+        })
+    };
+    batch.columns().iter().map(copy).collect()
 }
 
 fn select(

@@ -12,10 +12,11 @@ use datafusion::logical_expr::{Expr, LogicalPlanBuilder, ident, lit};
 use iceberg::spec::Snapshot;
 use roaring::RoaringTreemap;
 
+use super::columns;
 use super::cursor::{Change, Place};
-use crate::error::{ErrorKind, Result};
+use crate::error::Result;
 use crate::lakehouse::Table;
-use crate::scan::{self, FileRows, FileTask, POSITION_COLUMN, TableScan, Version};
+use crate::scan::{self, FileRows, FileTask, TableScan, Version};
 use crate::service::Query;
 use crate::sql;
 
@@ -100,23 +101,7 @@ impl Reader {
 
     /// Keeps the columns in `names`, which commas separate.
     pub fn select(&mut self, names: &str) -> Result<()> {
-        let mut indices = Vec::new();
-        for name in names.split(',') {
-            let found = self.columns.index_of(name).or_else(|_| self.columns.index_of(name.trim()));
-            let index = found.map_err(|_| {
-                let known: Vec<_> =
-                    self.columns.fields().iter().map(|field| field.name()).collect();
-                ErrorKind::InvalidInput.error(format!(
-                    "table {} has no column {name:?}; its columns are {known:?}",
-                    self.table.name
-                ))
-            })?;
-            if indices.contains(&index) {
-                let message = format!("`columns` names {name:?} twice; remove one");
-                return Err(ErrorKind::InvalidInput.error(message));
-            }
-            indices.push(index);
-        }
+        let indices = columns::select(&self.columns, &self.table.name, names)?;
         self.columns = Arc::new(self.columns.project(&indices)?);
         Ok(())
     }
@@ -152,15 +137,17 @@ impl Reader {
             .with_schema(self.schema.clone())?
             .with_files(vec![task.clone()])
             .with_row_ids();
+        let position =
+            scan.columns().fields().last().map(|field| ident(field.name())).unwrap_or_default();
         let mut plan = LogicalPlanBuilder::scan("rows", provider_as_source(Arc::new(scan)), None)?;
         if let Some(filter) = &self.filter {
             plan = plan.filter(filter.clone())?;
         }
         if start > 0 {
             let start = i64::try_from(start).unwrap_or(i64::MAX);
-            plan = plan.filter(ident(POSITION_COLUMN).gt_eq(lit(start)))?;
+            plan = plan.filter(position.clone().gt_eq(lit(start)))?;
         }
-        columns.push(ident(POSITION_COLUMN));
+        columns.push(position);
         let frame = DataFrame::new(self.session.clone(), plan.project(columns)?.build()?);
         Ok(FileRows::new(Box::pin(frame.execute_stream()).await?))
     }

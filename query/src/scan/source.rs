@@ -31,7 +31,7 @@ use object_store::memory::InMemory;
 use super::opener::{Opener, ScannedFile};
 use super::plan::FileTask;
 use super::storage::{Storage, check_format};
-use super::{POSITION_COLUMN, TableScan, deletes, statistics};
+use super::{TableScan, deletes, statistics};
 
 /// DataFusion looks up a store for each file scan. This one stays empty: each table has its own
 /// credentials, which a registry by URL could not keep apart.
@@ -67,14 +67,14 @@ pub(super) fn execution_plan(
     }
 
     let fields = scan.schema.as_struct().fields();
-    let has_row_ids = scan.columns.fields().len() > fields.len();
+    let position = scan.columns.fields().get(fields.len() + 1);
     let source = IcebergSource {
         storage,
         fields: fields.into(),
         columns: scan.columns.clone().into(),
         projection: ProjectionExprs::from_indices(&projection, &scan.columns),
         predicate: None,
-        first_position: if has_row_ids { first_position(filters) } else { 0 },
+        first_position: position.map_or(0, |column| first_position(column.name(), filters)),
         positions: scan.positions.clone(),
         batch_size: state.config().batch_size(),
         metrics: ExecutionPlanMetricsSet::new(),
@@ -88,14 +88,14 @@ pub(super) fn execution_plan(
 }
 
 /// The `n` of a filter `_pos >= n`, with which a cursor resumes.
-fn first_position(filters: &[Expr]) -> usize {
+fn first_position(position_column: &str, filters: &[Expr]) -> usize {
     let bounds = filters.iter().filter_map(|filter| {
         let Expr::BinaryExpr(BinaryExpr { left, op: Operator::GtEq, right }) = filter else {
             return None;
         };
         match (&**left, &**right) {
             (Expr::Column(column), Expr::Literal(ScalarValue::Int64(Some(first)), _))
-                if column.name == POSITION_COLUMN =>
+                if column.name == position_column =>
             {
                 usize::try_from(*first).ok()
             }

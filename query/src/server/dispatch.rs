@@ -25,22 +25,21 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use super::listener::Activity;
 use super::request_body;
 use crate::error::{ErrorKind, QueryError};
+use crate::memory;
 use crate::service::Control;
 
 /// Requests in progress, queued queries included.
 const REQUESTS_MAX: usize = 512;
 /// Threads for file I/O and name resolution, which requests must never use up.
 const SPARE_THREADS: usize = 64;
-/// Plans are trees that are walked recursively; `sql` limits their depth. Only pages in use take memory.
-const STACK_BYTES: usize = 256 << 20;
 /// How long a stopped query has to report the error itself, in its own protocol.
 pub(super) const GRACE: Duration = Duration::from_millis(250);
 
 /// The runtime on which queries are planned and executed.
 pub(super) fn worker_runtime() -> std::io::Result<Runtime> {
-    Builder::new_multi_thread()
+    memory::count_stacks(&mut Builder::new_multi_thread())
         .thread_name("query")
-        .thread_stack_size(STACK_BYTES)
+        .thread_stack_size(memory::STACK_BYTES)
         .max_blocking_threads(REQUESTS_MAX + SPARE_THREADS)
         .enable_all()
         .build()

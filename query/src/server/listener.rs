@@ -60,7 +60,7 @@ impl Listener {
     }
 
     /// Accepts connections until the future is dropped.
-    pub(super) async fn accept(self: &Arc<Self>, socket: TcpListener) {
+    pub(super) async fn accept(self: &Arc<Self>, socket: &TcpListener) {
         while let Ok(place) = Arc::clone(&self.places).acquire_owned().await {
             let Ok((stream, _)) = socket.accept().await else {
                 sleep(ACCEPT_RETRY_PAUSE).await;

@@ -131,6 +131,11 @@ impl Admission {
         self.callers.lock().get(caller_id).map(|it| it.entries.clone()).unwrap_or_default()
     }
 
+    /// The queries of all callers.
+    pub fn all(&self) -> Vec<Arc<Entry>> {
+        self.callers.lock().values().flat_map(|queries| queries.entries.clone()).collect()
+    }
+
     /// The totals over all callers.
     pub fn counts(&self) -> Counts {
         let callers = self.callers.lock();

@@ -6,6 +6,7 @@ use std::sync::{Arc, OnceLock};
 use tokio_util::sync::CancellationToken;
 
 use crate::error::{QueryError, Result};
+use crate::memory::Account;
 
 tokio::task_local! {
     static OF_REQUEST: Arc<Control>;
@@ -16,14 +17,16 @@ tokio::task_local! {
 pub struct Control {
     /// The ID of the query, once it has begun.
     pub query_id: OnceLock<String>,
+    /// The memory that the request has allocated.
+    pub account: Account,
     reason: OnceLock<QueryError>,
     stopped: CancellationToken,
 }
 
 impl Control {
-    /// Makes this the control of the queries that `request` begins.
+    /// Makes this the control of the queries that `request` begins, and charges it for what `request` allocates.
     pub async fn scope<T>(self: Arc<Self>, request: impl Future<Output = T>) -> T {
-        OF_REQUEST.scope(self, request).await
+        self.account.clone().scope(OF_REQUEST.scope(self, request)).await
     }
 
     /// The control of the current request, or a new one outside of a request.
@@ -37,9 +40,9 @@ impl Control {
         self.stopped.cancel();
     }
 
-    /// Fails if the query is stopped.
+    /// Fails if the query is stopped or has exceeded a memory limit.
     pub(super) fn check(&self) -> Result<()> {
-        self.reason.get().cloned().map_or(Ok(()), Err)
+        self.reason.get().cloned().map_or_else(|| self.account.check(), Err)
     }
 
     /// Waits until the query is stopped, and returns why.

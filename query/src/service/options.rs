@@ -18,6 +18,8 @@ pub struct QueryOptions {
     pub defaults: NameDefaults,
     /// Makes a repeated write return the first result.
     pub idempotency_key: Option<String>,
+    /// The digest of all rows of parameters, if the request runs its statement for several.
+    pub rows_digest: Option<[u8; 32]>,
 }
 
 impl QueryOptions {
@@ -32,6 +34,7 @@ impl QueryOptions {
             freshness: if must_revalidate { Freshness::Revalidate } else { Freshness::Cached },
             defaults: NameDefaults::default(),
             idempotency_key: idempotency_key(headers)?,
+            rows_digest: None,
         })
     }
 }

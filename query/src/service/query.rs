@@ -1,9 +1,9 @@
 //! An admitted query: its caller, its memory, the tables that it loads, and the wrappers that end its work when it
-//! is cancelled or times out.
+//! is cancelled, times out or exceeds a memory limit.
 
 use std::panic::AssertUnwindSafe;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use datafusion::execution::memory_pool::MemoryPool;
@@ -37,6 +37,8 @@ pub struct Query {
     pub pool: Arc<dyn MemoryPool>,
     /// Set once the statement is known to write.
     is_write: AtomicBool,
+    /// The tables that it has loaded.
+    pub(super) tables: Mutex<Vec<TableName>>,
     ticket: Ticket,
 }
 
@@ -48,7 +50,16 @@ impl Query {
         ticket: Ticket,
     ) -> Self {
         let (id, pool) = (ticket.entry.id.clone(), service.sessions.new_pool());
-        Self { id, caller, options, service, pool, is_write: AtomicBool::new(false), ticket }
+        Self {
+            id,
+            caller,
+            options,
+            service,
+            pool,
+            is_write: AtomicBool::new(false),
+            tables: Mutex::default(),
+            ticket,
+        }
     }
 
     /// A new session on this query's memory. Execute a plan with the session that planned it.
@@ -72,6 +83,7 @@ impl Query {
 
     /// Loads a table as this query's caller.
     pub async fn load(&self, name: &TableName, access: Access) -> Result<Arc<Table>> {
+        self.tables.lock().unwrap_or_else(PoisonError::into_inner).push(name.clone());
         let is_write = self.is_write.load(Ordering::Relaxed);
         let freshness = if is_write { Freshness::Revalidate } else { self.options.freshness };
         self.service.lakehouse.load(&self.caller, name, access, freshness).await
@@ -87,15 +99,20 @@ impl Query {
         self.ticket.entry.control.check()
     }
 
-    /// Runs `work` until it ends, the query is cancelled, or `query.timeout` has passed.
+    /// Runs `work` until it ends, the query is cancelled, or it exceeds `query.timeout` or a memory limit.
     pub async fn run<T>(&self, work: impl Future<Output = Result<T>>) -> Result<T> {
+        let control = &self.ticket.entry.control;
         // After a panic `work` is dropped, and nothing else has seen its state.
+        let work = AssertUnwindSafe(control.account.clone().scope(work));
         let outcome = tokio::select! {
             biased;
-            reason = self.ticket.entry.control.stopped() => return Err(reason),
-            outcome = AssertUnwindSafe(work).catch_unwind() => outcome,
+            reason = control.stopped() => return Err(reason),
+            outcome = work.catch_unwind() => outcome,
         };
-        outcome.unwrap_or_else(|_| Err(QueryError::panicked())).map_err(|it| self.reworded(it))
+        let outcome = outcome.unwrap_or_else(|panic| {
+            Err(QueryError::behind_panic(&*panic).unwrap_or_else(QueryError::panicked))
+        });
+        outcome.inspect_err(|error| self.forget_stale_tables(error)).map_err(|it| self.reworded(it))
     }
 
     /// [`Query::run`] for a stream. A task of its own polls `rows`, so that a stopped query frees its

@@ -16,11 +16,14 @@ use nilas_config::QueryConfig;
 
 use super::Control;
 use super::budget::Budget;
+use super::checkpoints::AddCheckpoints;
+use super::growth;
 use super::interrupt::InterruptJoins;
 use super::join_keys::optimizer_rules;
 use super::memory::QueryPool;
 use super::spill::{SpillDirectory, fit_to_memory};
 use crate::error::{ErrorKind, Result};
+use crate::memory;
 
 /// Spill files in one merge. Without a limit, the first partition to merge takes all the memory.
 const MERGED_FILES_MAX: usize = 16;
@@ -44,13 +47,16 @@ impl Sessions {
                 parent.display()
             ))
         })?;
+        memory::configure(config);
+        memory::overflow_to(&spill_directory.path, config.spill_bytes);
+        memory::follow_tasks();
         let disk = DiskManager::builder()
             .with_mode(DiskManagerMode::Directories(vec![spill_directory.path.clone()]))
             .with_max_spill_merge_fan_in(MERGED_FILES_MAX)
             .with_max_temp_directory_size(config.spill_bytes);
         let template = SessionStateBuilder::new_with_default_features()
             .with_config(settings(query_bytes_max.min(size(config.memory_bytes)))?)
-            .with_optimizer_rules(optimizer_rules())
+            .with_optimizer_rules(growth::bounded(optimizer_rules()))
             .with_runtime_env(RuntimeEnvBuilder::new().with_disk_manager_builder(disk).build_arc()?)
             // `sql` has its own registry, and every session would copy these. The optimiser needs the aggregates.
             .with_scalar_functions(Vec::new())
@@ -95,6 +101,7 @@ impl Sessions {
         let mut session = SessionStateBuilder::new_from_existing(self.template.clone())
             .with_runtime_env(Arc::new(runtime))
             .with_physical_optimizer_rule(Arc::new(InterruptJoins(Arc::clone(control))))
+            .with_physical_optimizer_rule(Arc::new(AddCheckpoints))
             .with_catalog_list(Arc::new(MemoryCatalogProviderList::new()))
             .build();
         session.mark_start_execution();

@@ -1,4 +1,4 @@
-//! Values of expressions are not counted as a query's memory, so a few bytes of SQL could exhaust the machine's.
+//! Bounds on what a few bytes of SQL can ask for, which refuse it long before the memory guard would.
 //! Functions that build a value of a requested length are checked before they run, and a plan with a large
 //! constant gets short batches, because the constant may be copied into every row.
 
@@ -13,8 +13,10 @@ use datafusion::error::Result;
 use datafusion::logical_expr::{
     ColumnarValue, Expr, LogicalPlan, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature,
 };
+use datafusion::sql::sqlparser::ast::{self, Visit};
 use nilas_config::size_text;
 
+use super::walk;
 use crate::error::ErrorKind;
 
 const VALUE_BYTES_MAX: usize = 16 << 20;
@@ -24,6 +26,22 @@ const CONSTANT_COPIES_BYTES_MAX: usize = 32 << 20;
 /// What an element of a list counts as, at least.
 const ELEMENT_BYTES: f64 = 8.0;
 const SECONDS_PER_DAY: f64 = 86_400.0;
+/// DataFusion accepts 4,096 grouping sets, but lists all sets of a cube before it counts them.
+const CUBE_ITEMS_MAX: usize = 16;
+
+/// Refuses a `CUBE` with too many combinations.
+pub fn check_cubes(node: &impl Visit) -> crate::error::Result<()> {
+    walk::expressions(node, |expr| {
+        match expr {
+        ast::Expr::Cube(items) if items.len() > CUBE_ITEMS_MAX => {
+            Err(ErrorKind::LimitExceeded.error(format!(
+                "CUBE takes at most {CUBE_ITEMS_MAX} columns; list the combinations that you need in GROUPING SETS"
+            )))
+        }
+        _ => Ok(()),
+    }
+    })
+}
 
 /// The most rows that a batch of `plan` should have.
 pub fn batch_rows_max(plan: &LogicalPlan) -> Result<usize> {

@@ -32,9 +32,10 @@ use super::information_schema::InformationSchema;
 use super::names::{Reference, View, take_references};
 use super::relations::Relations;
 use super::spelling::Spellings;
-use super::{large_values, located, overflow, refusals, rewrite};
+use super::{checked_calls, large_values, located, overflow, refusals, rewrite};
 use crate::error::{ErrorKind, QueryError, Result};
 use crate::lakehouse::{Access, Table, TableName};
+use crate::memory;
 use crate::scan::{Reads, TableScan, Version, arrow_schema, metadata_table};
 use crate::service::Query;
 
@@ -104,6 +105,7 @@ impl Planner {
     ) -> Result<Self> {
         let mut planner = Self::new(query, parameters);
         refusals::aggregate_clauses(node, planner.functions)?;
+        large_values::check_cubes(node)?;
         let references = {
             let evaluate = &|expr| planner.constant(expr);
             take_references(query, node, Constants { evaluate, is_bound: parameters.is_some() })?
@@ -206,7 +208,8 @@ impl Planner {
             )
             .build();
         let (simplifier, schema) = (ExprSimplifier::new(context), DFSchema::empty());
-        simplifier.simplify(overflow::check_expression(simplifier.coerce(expr, &schema)?, &schema)?)
+        let expr = overflow::check_expression(simplifier.coerce(expr, &schema)?, &schema)?;
+        simplifier.simplify(checked_calls::check_expression(expr, &schema)?)
     }
 
     fn sql_to_rel(&self) -> SqlToRel<'_, Self> {
@@ -327,6 +330,8 @@ impl ContextProvider for Planner {
     }
 
     fn get_expr_planners(&self) -> &[Arc<dyn ExprPlanner>] {
+        // DataFusion asks for them at every operator and call.
+        memory::check_or_unwind();
         &self.expressions
     }
 

@@ -16,13 +16,15 @@ use datafusion::physical_plan::{ExecutionPlan, execute_stream};
 use futures::{FutureExt, StreamExt, stream};
 
 use super::planner::plan_error;
-use super::{conversions, duplicates, frames, joins, large_values, overflow};
+use super::{checked_calls, conversions, duplicates, frames, joins, large_values, overflow};
 use crate::error::{ErrorKind, QueryError, Result};
 use crate::service::{add_null_safe_keys, limit_batches};
 
 /// Output of a plan with a hash join that is held back. One partition can yield rows while another still builds
 /// its table, and a plan whose rows have been passed on cannot be run again.
 const HELD_BYTES_MAX: usize = 4 << 20;
+/// How long the first rows of a table wait for further ones, whose files may turn out to be missing.
+const HOLD_TIME: Duration = Duration::from_millis(500);
 /// A sort can spill only whole batches, and the retry divides the memory among many sorts.
 const RETRY_BATCH_ROWS_MAX: usize = 1024;
 /// The tasks of a dropped plan release their memory when they are next scheduled.
@@ -37,6 +39,7 @@ pub fn analyze(state: &SessionState, plan: LogicalPlan) -> Result<LogicalPlan> {
         .and_then(duplicates::apply)
         .and_then(overflow::apply)
         .and_then(frames::apply)
+        .and_then(checked_calls::apply)
         .map_err(plan_error)
 }
 
@@ -60,7 +63,7 @@ pub(crate) async fn start(
     if !has_hash_join {
         return Ok(rows);
     }
-    match hold_back(rows).await {
+    match hold_back(rows, None).await {
         Err(error) if matches!(error.find_root(), DataFusionError::ResourcesExhausted(_)) => {}
         outcome => return Ok(outcome?),
     }
@@ -95,18 +98,33 @@ async fn physical_plan(state: &SessionState, plan: &LogicalPlan) -> Result<Arc<d
     })
 }
 
+/// The same rows, once the first of them have been read without an error.
+pub(crate) async fn hold_back_briefly(
+    rows: SendableRecordBatchStream,
+) -> Result<SendableRecordBatchStream> {
+    Ok(hold_back(rows, Some(HOLD_TIME)).await?)
+}
+
+/// `time_max` counts from the first batch.
 async fn hold_back(
     rows: SendableRecordBatchStream,
+    time_max: Option<Duration>,
 ) -> Result<SendableRecordBatchStream, DataFusionError> {
     let (schema, mut rows) = (rows.schema(), rows.fuse());
-    let (mut held, mut bytes) = (Vec::new(), 0);
-    while bytes < HELD_BYTES_MAX
-        && let Some(batch) = rows.next().await.transpose()?
-    {
-        bytes += size_of::<RecordBatch>() + batch.get_array_memory_size();
-        held.push(Ok(batch));
-    }
-    Ok(Box::pin(RecordBatchStreamAdapter::new(schema, stream::iter(held).chain(rows))))
+    let mut held = Vec::from_iter(rows.next().await.transpose()?);
+    let size = |batch: &RecordBatch| size_of::<RecordBatch>() + batch.get_array_memory_size();
+    let fill = async {
+        let mut bytes = held.first().map_or(0, size);
+        while bytes < HELD_BYTES_MAX
+            && let Some(batch) = rows.next().await.transpose()?
+        {
+            bytes += size(&batch);
+            held.push(batch);
+        }
+        Ok::<(), DataFusionError>(())
+    };
+    tokio::time::timeout(time_max.unwrap_or(Duration::MAX), fill).await.unwrap_or(Ok(()))?;
+    Ok(Box::pin(RecordBatchStreamAdapter::new(schema, stream::iter(held).map(Ok).chain(rows))))
 }
 
 /// The same rows under the names of `schema`.

@@ -43,6 +43,7 @@ pub fn digest(query: &Query, sql: &str, parameters: &[ScalarValue]) -> Result<[u
     let defaults = &query.options.defaults;
     let mut digest = Sha256::new();
     digest.update(serde_json::json!([sql, defaults.catalog, defaults.schema]).to_string());
+    digest.update(query.options.rows_digest.as_ref().map_or(&[][..], |rows| rows));
     for value in parameters {
         let batch = RecordBatch::try_from_iter([("value", value.to_array()?)])?;
         let mut writer = StreamWriter::try_new(Vec::new(), &batch.schema())?;
@@ -52,7 +53,7 @@ pub fn digest(query: &Query, sql: &str, parameters: &[ScalarValue]) -> Result<[u
     Ok(digest.finalize().into())
 }
 
-fn target(query: &Query, statement: &Write) -> Result<TableName> {
+pub fn target(query: &Query, statement: &Write) -> Result<TableName> {
     let name = match statement {
         Write::Insert { table, .. }
         | Write::Truncate(table)

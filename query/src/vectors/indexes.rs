@@ -75,7 +75,16 @@ pub(crate) async fn list(query: &Query, mut input: Input<'_>) -> Result<Value> {
     let mut indexes = Vec::new();
     for index in page.select(tables.iter().map(|name| name.table.as_str())) {
         let name = IndexName { bucket: bucket.clone(), index };
-        let table = unless_hidden(query.load(&name.table(query)?, Access::Read).await)?;
+        let table_name = name.table(query)?;
+        let table = match unless_hidden(query.load(&table_name, Access::Read).await) {
+            Ok(table) => table,
+            Err(error) => {
+                // A catalog that is down must not look like a bucket without indexes.
+                buckets::summary(query, &bucket).await?;
+                tracing::warn!("ListIndexes leaves out {table_name}: {error}");
+                None
+            }
+        };
         let Some(table) = table.filter(|table| index::version(table).is_ok()) else { continue };
         if indexes.len() == page.size {
             return Ok(json!({"indexes": indexes, "nextToken": name.index}));

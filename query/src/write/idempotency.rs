@@ -36,7 +36,7 @@ impl Target<'_> {
     }
 
     /// The result of an earlier request with this key. It is an error if that request differed.
-    pub(super) async fn replay(&self, table: &Table) -> Result<Option<WriteResult>> {
+    pub async fn replay(&self, table: &Table) -> Result<Option<WriteResult>> {
         let metadata = &table.metadata;
         let (Some(key), Some(current)) = (self.key(), metadata.current_snapshot()) else {
             return Ok(None);

@@ -1,5 +1,5 @@
 //! Stores and removes vector indexes, which are blobs in a snapshot's statistics file. A snapshot has one such file
-//! and engines read the latest, so a new file carries over the other blobs of the one that it hides.
+//! and engines read the latest, so a new file carries over the properties and other blobs of the one that it hides.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use iceberg::TableUpdate;
 use iceberg::spec::{Snapshot, StatisticsFile};
 use iceberg::util::snapshot::ancestors_of;
 use nilas_iceberg::puffin::{self, Blob};
-use nilas_tables::statistics::{INDEX_BLOB_TYPE, blob_entries, holds_index, name_ending};
+use nilas_tables::statistics::{INDEX_BLOB_TYPE, blob_entries, holds_index, name_ending, rewrite};
 use object_store::ObjectStoreExt;
 
 use super::memory::reservation;
@@ -170,7 +170,7 @@ impl Rewrite<'_> {
         }
         memory.try_grow(blobs.iter().map(|blob| blob.bytes.len()).sum())?;
         let ending = name_ending(blobs.iter().map(|blob| blob.kind.as_str()));
-        let (file, footer_bytes) = puffin::write(blobs);
+        let (file, footer_bytes) = rewrite(content.as_deref(), blobs);
         let folder = self.table.metadata.metadata_location()?;
         // Only the blobs that were listed before: PyIceberg cannot load a table that lists an unknown type.
         let listed = old.filter(|_| content.is_some()).map(|file| file.blob_metadata.clone());

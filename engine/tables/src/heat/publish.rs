@@ -70,7 +70,7 @@ impl HeatKeeper {
         blobs.retain(|blob| blob.kind != FORMAT);
         blobs.push(Blob::new(FORMAT, fields, snapshot, &heat));
         let ending = statistics::name_ending(blobs.iter().map(|blob| blob.kind.as_str()));
-        let (file, footer_bytes) = puffin::write(blobs);
+        let (file, footer_bytes) = statistics::rewrite(before.as_deref(), blobs);
         drop(before);
         let name = hex::encode(&Sha256::digest(&file)[..16]);
         let folder = metadata.metadata_folder();

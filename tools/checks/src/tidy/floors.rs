@@ -42,7 +42,8 @@ const YARD: u8 = 9;
 const SIMULATOR: u8 = 8;
 
 /// Where `unsafe` may be written.
-const UNSAFE_DOOR: &str = "shards/src/sys";
+const UNSAFE_PATHS: [&str; 3] =
+    ["shards/src/sys", "shards/src/sys.rs", "query/src/memory/allocator.rs"];
 
 pub(super) fn check(metadata: &Value) -> Vec<Finding> {
     let root = metadata["workspace_root"].as_str().unwrap_or("");
@@ -80,13 +81,12 @@ pub(super) fn check_unsafe(file: &TextFile) -> Vec<Finding> {
         return Vec::new();
     }
     let source = Source::new(&file.text);
-    let behind_door =
-        file.path.starts_with(UNSAFE_DOOR) || file.path == Path::new("shards/src/sys.rs");
+    let behind_door = UNSAFE_PATHS.iter().any(|path| file.path.starts_with(path));
     let mut findings = Vec::new();
     for (start, _) in words(&source.code).filter(|(_, word)| *word == "unsafe") {
         let line = source.line(start);
         if !behind_door {
-            let text = "`unsafe` lives in shards::sys alone: give it a safe door there";
+            let text = "apart from the SQL process's allocator, `unsafe` lives in shards::sys alone: add a safe wrapper there";
             findings.push(Finding::failure(&file.path, line, text));
         } else if !noted(&file.text, line) {
             findings.push(Finding::failure(

@@ -1,0 +1,37 @@
+//! The guard of real memory, which also sees what DataFusion's pool does not: plans, batches and function results.
+//! `allocator` charges each allocation to an account, and `limits` marks the account that must give way. An allocator
+//! cannot fail a query, so the query goes on to its next [`check`]. If memory runs out before that, large allocations
+//! go to files. If those run out too, the thread stalls, and `server::renewal` replaces the process.
+
+mod accounts;
+mod allocator;
+mod limits;
+mod scope;
+mod sizes;
+mod system;
+
+pub use self::accounts::{Account, Stalls, stalls};
+pub use self::allocator::{Allocator, overflow_to};
+pub use self::limits::{configure, is_low, refresh};
+pub use self::scope::{follow_tasks, unowned};
+pub use self::sizes::{expanded_bytes, rows_within};
+pub use self::system::{STACK_BYTES, count_stacks};
+use crate::error::Result;
+
+/// Fails if the query that this thread works for has exceeded a memory limit.
+pub fn check() -> Result<()> {
+    limits::check(accounts::current())
+}
+
+/// [`check`] for a query that is about to allocate `bytes`.
+pub fn expect(bytes: usize) -> Result<()> {
+    limits::enforce(accounts::current(), isize::try_from(bytes).unwrap_or(isize::MAX));
+    check()
+}
+
+/// [`check`] for a callback that cannot return an error. `Query::run` catches it.
+pub fn check_or_unwind() {
+    if let Err(error) = check() {
+        std::panic::resume_unwind(Box::new(error));
+    }
+}
