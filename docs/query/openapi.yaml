@@ -118,7 +118,7 @@ paths:
       summary: Get a page of a table's rows
       parameters:
         - $ref: "#/components/parameters/table"
-        - {name: columns, in: query, schema: {type: string}, description: Column names separated by commas}
+        - {name: columns, in: query, schema: {type: string}, description: "Column names separated by commas, optionally in double quotes"}
         - {name: filter, in: query, schema: {type: string}, description: A SQL condition without subqueries}
         - {name: limit, in: query, schema: {type: integer, minimum: 1, maximum: 1000000, default: 1000}}
         - $ref: "#/components/parameters/cursor"
@@ -132,7 +132,7 @@ paths:
     get:
       operationId: getDelta
       summary: Get a page of the rows that commits deleted and inserted
-      description: The last columns are `_change_type` and `_commit_snapshot_id`. An expired or unrelated `since` gets 410.
+      description: The last columns are `_change_type` and `_commit_snapshot_id`. A `since` that has expired, is unrelated or has a column that was replaced gets 410.
       parameters:
         - $ref: "#/components/parameters/table"
         - {name: since, in: query, schema: {type: string}, description: The snapshot that the client has. By default it has no rows.}
@@ -303,6 +303,7 @@ components:
       headers:
         x-nilas-query-id: {required: true, schema: {type: string}}
         x-nilas-snapshot-id: {schema: {type: string}}
+        x-nilas-schema-id: {required: true, schema: {type: integer}}
         x-nilas-next-cursor: {schema: {type: string}, description: Absent on the last page}
       content:
         application/json: {schema: {$ref: "#/components/schemas/Result"}}
@@ -357,6 +358,7 @@ components:
             files_read: {type: integer}
             bytes_read: {type: integer}
         snapshot_id: {type: [string, "null"], description: Only in a page. It is the `since` of the next `delta`.}
+        schema_id: {type: integer, description: Only in a page. It changes with the table's columns.}
         next_cursor: {type: [string, "null"], description: Only in a page. It is null in the last one.}
         truncated: {type: boolean, description: Only in a traversal. Whether `limit` cut the rows.}
     Query:
@@ -379,11 +381,12 @@ components:
             total: {type: integer}
     Snapshot:
       type: object
-      required: [table, format_version, columns, snapshot_id, parent_snapshot_id, sequence_number, timestamp_ms, operation, summary]
+      required: [table, format_version, columns, schema_id, snapshot_id, parent_snapshot_id, sequence_number, timestamp_ms, operation, summary]
       properties:
         table: {type: string}
         format_version: {type: integer}
         columns: {$ref: "#/components/schemas/Columns"}
+        schema_id: {type: integer}
         snapshot_id: {$ref: "#/components/schemas/SnapshotId"}
         parent_snapshot_id: {$ref: "#/components/schemas/SnapshotId"}
         sequence_number: {type: [integer, "null"]}

@@ -10,7 +10,7 @@ mod scope;
 mod sizes;
 mod system;
 
-pub use self::accounts::{Account, Stalls, stalls};
+pub use self::accounts::{Account, stalls};
 pub use self::allocator::{Allocator, overflow_to};
 pub use self::limits::{configure, is_low, refresh};
 pub use self::scope::{follow_tasks, unowned};

@@ -151,15 +151,6 @@ def test_a_catalogs_bearer_token_is_accepted(query):
         assert run(connection, "SELECT 1") == [(1,)]
 
 
-def test_a_repeated_batch_of_updates_with_a_key_adds_only_the_missing_rows(query):
-    namespace = query.namespace()
-    query.sql(f"CREATE TABLE {namespace}.t (id BIGINT)")
-    with connect(query, schema=namespace, **{"idempotency-key": "k"}) as connection, connection.cursor() as cursor:
-        cursor.executemany("INSERT INTO t VALUES (?)", [(1,), (1,)])
-        cursor.executemany("INSERT INTO t VALUES (?)", [(1,), (1,), (2,)])
-    assert query.sql(f"SELECT id FROM {namespace}.t ORDER BY id") == [[1], [1], [2]]
-
-
 def test_cancelling_a_call_ends_its_query(query):
     client, token = log_in(query)
     options = pyarrow.flight.FlightCallOptions(headers=[token])

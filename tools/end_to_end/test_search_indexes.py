@@ -60,6 +60,7 @@ def test_other_blobs_survive_and_only_two_index_files_are_kept(process):
     assert table.stored_statistics() == {foreign, *(files[id].statistics_path for id in snapshots[2:])}
     sketch, (kind, _) = table.blobs()
     assert (sketch, kind) == ((SKETCH, b"sketch"), INDEX) and [each.type for each in files[snapshots[3]].blob_metadata] == [SKETCH]
+    assert (table.footer()["properties"], table.footer()["blobs"][0]["properties"]) == ({"created-by": "by hand"}, {"ndv": "4"})
     assert [table.explain(WANTED, version=id)["method"] for id in snapshots[1:]] == ["exact", "index", "index"]
     assert process.duckdb().sql(f"SELECT count(*) FROM lake.{table}").fetchall() == [(520,)]
 
@@ -138,6 +139,7 @@ def test_an_index_and_published_heat_preserve_each_other_and_tables_shows_the_in
         until("heat is published", publish, WAIT_SECONDS_MAX)
         *kept, heat = table.blobs()
         assert kept == before and before[0] == (SKETCH, sketch) and heat[0] == HEAT
+        assert table.footer()["properties"] == {"created-by": "by hand"}
         assert table.explain(WANTED)["method"] == "index" and len(table.stored_statistics() - {foreign}) == 1
 
         append(table, 1)

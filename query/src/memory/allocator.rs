@@ -23,8 +23,6 @@ const TAG_BYTES: usize = size_of::<Owner>();
 const HEAP: Owner = 0;
 const MAPPING: Owner = OWNERS_MAX;
 const FILE: Owner = 2 * OWNERS_MAX;
-/// From this size on, a block is a mapping.
-const MAPPING_BYTES_MIN: usize = 32 << 20;
 /// The alignment of a mapping.
 const PAGE_BYTES: usize = 4096;
 /// Room for two of the largest arrays of strings.
@@ -34,13 +32,29 @@ const FILE_BYTES_MIN: usize = 256 << 10;
 const PAUSE_MICROSECONDS: u32 = 10_000;
 /// After so many pauses, a thread counts as stalled.
 const PAUSES_MAX: usize = 50;
+/// An option's number in mimalloc.h, and its default.
+const MI_OPTION_ARENA_RESERVE: libc::c_int = 23;
+const MI_ARENA_RESERVE_KIB: libc::c_long = 1 << 20;
 
+/// From this size on, a block is a mapping.
+static MAPPING_BYTES_MIN: AtomicUsize = AtomicUsize::new(32 << 20);
 static FILES_DIRECTORY: OnceLock<CString> = OnceLock::new();
 static FILES_BYTES_LEFT: AtomicUsize = AtomicUsize::new(0);
 
-// SAFETY: this is the signature in mimalloc.h, and the function may be called on any thread.
+// SAFETY: these are the signatures in mimalloc.h. They may be called on any thread, and ignore an unknown option.
 unsafe extern "C" {
     safe fn mi_collect(force: bool);
+    safe fn mi_option_get(option: libc::c_int) -> libc::c_long;
+    safe fn mi_option_set(option: libc::c_int, value: libc::c_long);
+}
+
+/// Saves address space, for a process that has a limit of it. mimalloc never unmaps the regions that it reserves, and
+/// could leave no room for a thread's stack. So it reserves no further one, and large blocks use the first one too.
+pub(super) fn save_address_space() {
+    MAPPING_BYTES_MIN.store(usize::MAX, Relaxed);
+    if mi_option_get(MI_OPTION_ARENA_RESERVE) == MI_ARENA_RESERVE_KIB {
+        mi_option_set(MI_OPTION_ARENA_RESERVE, 0);
+    }
 }
 
 /// Returns mimalloc's free memory to the system now, and not after its usual delay.
@@ -119,7 +133,8 @@ fn with_tag(layout: Layout) -> Option<Layout> {
 }
 
 fn usual_place(padded: Layout) -> Owner {
-    if padded.size() >= MAPPING_BYTES_MIN && padded.align() <= PAGE_BYTES { MAPPING } else { HEAP }
+    let is_large = padded.size() >= MAPPING_BYTES_MIN.load(Relaxed);
+    if is_large && padded.align() <= PAGE_BYTES { MAPPING } else { HEAP }
 }
 
 fn credit(owner: Owner, size: usize) {
@@ -145,17 +160,12 @@ fn try_allocate(owner: Owner, padded: Layout, is_zeroed: bool) -> *mut u8 {
     let room = limits::admit(owner, size.cast_signed());
     let (mut block, mut place) = (null_mut(), usual_place(padded));
     if room == Room::Memory {
-        if place == MAPPING {
-            block = map(padded.size(), None);
-        }
-        // At a limit of address space, mimalloc may still have room in what it has reserved.
-        if block.is_null() {
-            place = HEAP;
-            // SAFETY: the size includes the tag, so it is not zero.
-            block = unsafe {
-                if is_zeroed { MiMalloc.alloc_zeroed(padded) } else { MiMalloc.alloc(padded) }
-            };
-        }
+        // SAFETY: the size includes the tag, so it is not zero.
+        block = match place {
+            MAPPING => map(padded.size(), None),
+            _ if is_zeroed => unsafe { MiMalloc.alloc_zeroed(padded) },
+            _ => unsafe { MiMalloc.alloc(padded) },
+        };
         if block.is_null() {
             credit(owner, size);
             limits::refused(owner, size.cast_signed());
@@ -270,4 +280,14 @@ fn wait_for(owner: Owner, attempt: &dyn Fn() -> *mut u8) -> *mut u8 {
     accounts::switch_to(owner);
     slot.stalled.fetch_sub(1, Relaxed);
     block
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_option_of_mimalloc_has_its_known_number() {
+        assert_eq!(mi_option_get(MI_OPTION_ARENA_RESERVE), MI_ARENA_RESERVE_KIB);
+    }
 }

@@ -14,6 +14,8 @@ use super::{accounts, allocator};
 pub const STACK_BYTES: usize = 128 << 20;
 /// Code, sockets, page tables and the other threads' stacks.
 const OVERHEAD_BYTES: u64 = 64 * MIB;
+const DATA_LIMIT: &str = "its RLIMIT_DATA";
+const ADDRESS_LIMIT: &str = "its RLIMIT_AS";
 
 static STACKS: AtomicU64 = AtomicU64::new(0);
 
@@ -44,7 +46,7 @@ impl Limit {
     }
 }
 
-/// The limit with the least capacity.
+/// The limit with the least capacity. The allocator is adapted to it.
 pub(super) fn tightest_limit() -> Limit {
     let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
     let (status, limits) = (read("/proc/self/status"), read("/proc/self/limits"));
@@ -57,12 +59,15 @@ pub(super) fn tightest_limit() -> Limit {
     let all = [
         ("the machine's available memory", free_bytes.map(|it| it + resident_bytes), wasted_bytes),
         ("the memory limit of its cgroup", group_limit_bytes(Path::new("/")), wasted_bytes),
-        ("its RLIMIT_DATA", soft_limit(&limits, "Max data size"), stacks_bytes),
-        ("its RLIMIT_AS", soft_limit(&limits, "Max address space"), stacks_bytes + mapped_bytes),
+        (DATA_LIMIT, soft_limit(&limits, "Max data size"), stacks_bytes),
+        (ADDRESS_LIMIT, soft_limit(&limits, "Max address space"), stacks_bytes + mapped_bytes),
     ];
     let known = all.iter().filter_map(|&(name, bytes, lost)| Some(Limit::new(name, bytes?, lost)));
     let tightest = known.min_by_key(|limit| limit.capacity_bytes);
     let tightest = tightest.unwrap_or(Limit::new("the system's memory limit", u64::MAX, 0));
+    if [DATA_LIMIT, ADDRESS_LIMIT].contains(&tightest.name) {
+        allocator::save_address_space();
+    }
     if wasted_bytes > tightest.bytes / 8 {
         allocator::release_free_memory();
     }

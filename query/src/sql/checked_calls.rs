@@ -4,8 +4,8 @@
 
 use std::sync::{Arc, LazyLock};
 
-use datafusion::arrow::array::{RecordBatch, RecordBatchOptions};
-use datafusion::arrow::compute::concat;
+use datafusion::arrow::array::{Array, RecordBatch, RecordBatchOptions, UInt64Array};
+use datafusion::arrow::compute::{concat, take};
 use datafusion::arrow::datatypes::{DataType, Field, FieldRef, Schema};
 use datafusion::common::tree_node::{Transformed, TreeNode};
 use datafusion::common::{DFSchema, ScalarValue, internal_err};
@@ -30,6 +30,7 @@ use crate::service::check_growth;
 const CALL_BYTES_MAX: usize = 32 << 20;
 /// Functions that build nothing, and that the optimiser rewrites.
 const UNCHECKED: [&str; 6] = ["get_field", "struct", "named_struct", "coalesce", "nvl", "nvl2"];
+const CONCATENATION: &str = "||";
 /// What an element of a list counts as.
 const ELEMENT_BYTES: usize = 8;
 
@@ -56,7 +57,13 @@ fn check_call(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
     Ok(Transformed::yes(match expr {
         Expr::ScalarFunction(call) => checked(call.func, call.args),
         Expr::BinaryExpr(BinaryExpr { left, right, .. }) => {
-            checked(Arc::new(Concatenation(result).into()), vec![*left, *right])
+            // One call for a chain, since planning takes cubic time in the depth of calls.
+            let mut operands = match *left {
+                Expr::ScalarFunction(call) if call.name() == CONCATENATION => call.args,
+                left => vec![left],
+            };
+            operands.push(*right);
+            checked(Arc::new(Concatenation(result).into()), operands)
         }
         Expr::WindowFunction(mut call) => {
             checked_windows::check(&mut call);
@@ -116,7 +123,7 @@ fn result_bytes_max(function: &str, args: &[ColumnarValue], rows: usize) -> Opti
             sum().saturating_add(repeated(list, ELEMENT_BYTES, rest))
         }
         ("concat_ws", [separator, ..]) => sum() + all_rows_bytes(separator, rows) * args.len(),
-        ("||" | "concat" | "array_concat" | "make_array", _) => sum(),
+        (CONCATENATION | "concat" | "array_concat" | "make_array", _) => sum(),
         _ => return None,
     })
 }
@@ -125,41 +132,73 @@ fn all_rows_bytes(value: &ColumnarValue, rows: usize) -> usize {
     bytes(value) * if matches!(value, ColumnarValue::Scalar(_)) { rows } else { 1 }
 }
 
-/// The same call for some of its rows.
-fn slice(call: &ScalarFunctionArgs, start: usize, rows: usize) -> ScalarFunctionArgs {
-    let args = call.args.iter().map(|arg| match arg {
+/// The arguments for some of the rows.
+fn slice(args: &[ColumnarValue], start: usize, rows: usize) -> Vec<ColumnarValue> {
+    let sliced = args.iter().map(|arg| match arg {
         ColumnarValue::Array(array) => ColumnarValue::Array(array.slice(start, rows)),
         constant => constant.clone(),
     });
-    ScalarFunctionArgs {
-        args: args.collect(),
-        arg_fields: call.arg_fields.clone(),
-        number_rows: rows,
-        return_field: Arc::clone(&call.return_field),
-        config_options: Arc::clone(&call.config_options),
-    }
+    sliced.collect()
+}
+
+/// A slice of lists keeps the elements of all rows, and functions size their results by those.
+fn detach(arg: ColumnarValue) -> Result<ColumnarValue> {
+    Ok(match arg {
+        ColumnarValue::Array(array) if array.data_type().is_nested() => {
+            let rows = UInt64Array::from_iter_values(0..array.len() as u64);
+            ColumnarValue::Array(take(&array, &rows, None)?)
+        }
+        other => other,
+    })
 }
 
 /// Stands in for the function that it holds.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct Checked(Arc<ScalarUDF>);
 
+impl Checked {
+    /// The bytes that a call is known to need, unless it must be made for fewer rows.
+    fn fits(&self, args: &[ColumnarValue], rows: usize) -> Option<usize> {
+        let result_bytes = result_bytes_max(self.name(), args, rows);
+        let args_bytes = || args.iter().map(|arg| all_rows_bytes(arg, rows)).sum();
+        let fits = rows <= 1 || result_bytes.unwrap_or_else(args_bytes) <= CALL_BYTES_MAX;
+        fits.then_some(result_bytes.unwrap_or(0))
+    }
+
+    fn invoke_in_pieces(&self, call: &ScalarFunctionArgs) -> Result<ColumnarValue> {
+        let (mut results, mut start, mut rows) = (Vec::new(), 0, call.number_rows / 2);
+        while start < call.number_rows {
+            rows = rows.min(call.number_rows - start);
+            let args = slice(&call.args, start, rows);
+            let Some(result_bytes) = self.fits(&args, rows) else {
+                rows /= 2;
+                continue;
+            };
+            memory::expect(result_bytes)?;
+            let piece = ScalarFunctionArgs {
+                args: args.into_iter().map(detach).collect::<Result<_>>()?,
+                arg_fields: call.arg_fields.clone(),
+                number_rows: rows,
+                return_field: Arc::clone(&call.return_field),
+                config_options: Arc::clone(&call.config_options),
+            };
+            results.push(self.0.invoke_with_args(piece)?.into_array(rows)?);
+            (start, rows) = (start + rows, 2 * rows);
+        }
+        let results: Vec<&dyn Array> = results.iter().map(AsRef::as_ref).collect();
+        Ok(ColumnarValue::Array(concat(&results)?))
+    }
+}
+
 impl ScalarUDFImpl for Checked {
     fn invoke_with_args(&self, call: ScalarFunctionArgs) -> Result<ColumnarValue> {
         let is_constant = call.args.iter().all(|arg| matches!(arg, ColumnarValue::Scalar(_)));
         let rows = if is_constant { 1 } else { call.number_rows };
-        let result_bytes = result_bytes_max(self.name(), &call.args, rows);
-        let args_bytes = || call.args.iter().map(|arg| all_rows_bytes(arg, rows)).sum();
-        if rows <= 1 || result_bytes.unwrap_or_else(args_bytes) <= CALL_BYTES_MAX {
-            memory::expect(result_bytes.unwrap_or(0))?;
-            return self.0.invoke_with_args(call);
-        }
-        let half = rows / 2;
-        let first = self.invoke_with_args(slice(&call, 0, half))?.into_array(half)?;
-        let second = self.invoke_with_args(slice(&call, half, rows - half))?;
-        let second = second.into_array(rows - half)?;
-        memory::expect(first.get_buffer_memory_size() + second.get_buffer_memory_size())?;
-        Ok(ColumnarValue::Array(concat(&[&first, &second])?))
+        let Some(result_bytes) = self.fits(&call.args, rows) else {
+            return self.invoke_in_pieces(&call);
+        };
+        memory::expect(result_bytes)?;
+        self.0.invoke_with_args(call)
     }
 
     fn simplify(&self, args: Vec<Expr>, context: &SimplifyContext) -> Result<ExprSimplifyResult> {
@@ -227,18 +266,18 @@ impl ScalarUDFImpl for Checked {
     }
 }
 
-/// The operator `||` as a function with this result.
+/// A chain of the operator `||` as a function with this result.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct Concatenation(DataType);
 
 impl ScalarUDFImpl for Concatenation {
     fn name(&self) -> &str {
-        "||"
+        CONCATENATION
     }
 
     fn signature(&self) -> &Signature {
         static ANY: LazyLock<Signature> =
-            LazyLock::new(|| Signature::any(2, Volatility::Immutable));
+            LazyLock::new(|| Signature::variadic_any(Volatility::Immutable));
         &ANY
     }
 
@@ -257,7 +296,7 @@ impl ScalarUDFImpl for Concatenation {
 
     fn invoke_with_args(&self, call: ScalarFunctionArgs) -> Result<ColumnarValue> {
         let (mut fields, mut columns) = (Vec::new(), Vec::new());
-        let mut operands = call.args.into_iter().map(|arg| -> Arc<dyn PhysicalExpr> {
+        let operands = call.args.into_iter().map(|arg| -> Arc<dyn PhysicalExpr> {
             match arg {
                 ColumnarValue::Scalar(value) => Arc::new(expressions::Literal::new(value)),
                 ColumnarValue::Array(array) => {
@@ -267,12 +306,13 @@ impl ScalarUDFImpl for Concatenation {
                 }
             }
         });
-        let (Some(left), Some(right)) = (operands.next(), operands.next()) else {
-            return internal_err!("|| takes two operands");
-        };
+        let chain = operands.reduce(|left, right| {
+            Arc::new(expressions::BinaryExpr::new(left, Operator::StringConcat, right))
+        });
+        let Some(chain) = chain else { return internal_err!("|| has no operands") };
         let options = RecordBatchOptions::new().with_row_count(Some(call.number_rows));
         let rows =
             RecordBatch::try_new_with_options(Arc::new(Schema::new(fields)), columns, &options)?;
-        expressions::BinaryExpr::new(left, Operator::StringConcat, right).evaluate(&rows)
+        chain.evaluate(&rows)
     }
 }

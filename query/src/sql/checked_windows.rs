@@ -58,10 +58,6 @@ impl AggregateUDFImpl for CheckedWindow {
         self.function.return_field(fields)
     }
 
-    fn is_nullable(&self) -> bool {
-        self.function.is_nullable()
-    }
-
     fn default_value(&self, data_type: &DataType) -> Result<ScalarValue> {
         self.function.default_value(data_type)
     }

@@ -92,12 +92,21 @@ pub(crate) async fn get(query: &Arc<Query>, mut input: Input<'_>) -> Result<Resp
 
 pub(crate) async fn list(query: &Arc<Query>, mut input: Input<'_>) -> Result<Response> {
     let (name, wanted) = (IndexName::of(&mut input)?, Wanted::of(&mut input)?);
-    let size = input.number("maxResults", 1..=PAGE_VECTORS_MAX)?.unwrap_or(PAGE_VECTORS_DEFAULT);
+    let mut size =
+        input.number("maxResults", 1..=PAGE_VECTORS_MAX)?.unwrap_or(PAGE_VECTORS_DEFAULT);
     let (segment, token) = (Segment::of(&mut input)?, input.optional::<String>("nextToken")?);
     input.finish()?;
     let cursor = Cursor::open(query, &name, token.as_deref()).await?;
-    let (rows, next_token) = cursor.page(segment, size).await?;
-    respond(&cursor.source, &rows, wanted, |output| output.next_token = next_token).await
+    loop {
+        let (rows, token) = cursor.page(segment, size).await?;
+        match respond(&cursor.source, &rows, wanted, |output| output.next_token = token).await {
+            // A page may be short, so one that exceeds the query's memory is.
+            Err(error) if error.kind == ErrorKind::LimitExceeded && rows.len() > 1 => {
+                size = rows.len() / 2;
+            }
+            response => return response,
+        }
+    }
 }
 
 pub(crate) async fn nearest(query: &Arc<Query>, mut input: Input<'_>) -> Result<Response> {

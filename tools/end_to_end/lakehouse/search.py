@@ -106,6 +106,11 @@ class VectorTable(WrittenTable):
         entries = json.loads(body[4 - file.file_footer_size_in_bytes : -12])["blobs"]
         return [(each["type"], body[each["offset"] :][: each["length"]]) for each in entries]
 
+    def footer(self) -> Any:
+        """The footer of the current snapshot's statistics file."""
+        file = self.statistics()[self.load().metadata.current_snapshot_id]
+        return json.loads(self.content(file)[4 - file.file_footer_size_in_bytes : -12])
+
     def add_sketch(self, sketch: bytes) -> str:
         """Gives the current snapshot a statistics file as another engine would, and returns its location."""
         table = self.load()
