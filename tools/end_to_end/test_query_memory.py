@@ -73,11 +73,11 @@ def test_greedy_statements_succeed_or_are_refused_and_small_ones_go_on(query, se
 
 def test_the_refusal_names_the_limit_that_was_reached(query):
     def text(megabytes):
-        return f"SELECT length(replace(repeat('x', 1000), 'x', repeat('y', {megabytes * 1000})))"
+        return f"SELECT length(replace(repeat('x', {megabytes}), 'x', repeat('y', 1000000)))"
 
     with limited(query) as process:
         assert "RLIMIT_DATA (2GiB)" in refusal(process, text(1000))
-        assert "query.query_memory_bytes (1GiB" in refusal(process, text(16_000).replace("1000)", "1000000)", 1))
+        assert "query.query_memory_bytes (1GiB" in refusal(process, text(1_000_000))
         assert process.sql(text(20)) == [[20_000_000]]
 
 

@@ -96,7 +96,7 @@ def test_readers_start_again_when_another_process_has_deleted_their_cached_snaps
         assert query.sql(f"VACUUM {name}")[0][0] > 0
         return cursor
 
-    with query.start({"query.table_ttl": "1h"}, node_keys={}) as reader:
+    with query.start({"query.table_ttl": "1h"}) as reader:
         assert failure(fetch, reader, name, "rows", CACHED, cursor=outdate(reader)).status == 410
         outdate(reader)
         assert len(fetch(reader, name, "rows", CACHED).json()["rows"]) == 6
