@@ -15,7 +15,7 @@ use datafusion::arrow::ipc::writer::{
 use datafusion::error::DataFusionError;
 use datafusion::execution::SendableRecordBatchStream;
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
-use futures::{StreamExt, TryStreamExt, stream};
+use futures::{Stream, StreamExt, TryStreamExt, stream};
 use tonic::Status;
 
 use super::protocol::Messages;
@@ -49,19 +49,22 @@ pub fn plain_batch(batch: &RecordBatch, schema: &SchemaRef) -> Result<RecordBatc
 pub fn plain(rows: SendableRecordBatchStream) -> SendableRecordBatchStream {
     let schema = plain_schema(&rows.schema());
     let target = schema.clone();
-    let batches = rows.map_ok(|batch| stream::iter(pieces(batch)).map(Ok::<_, DataFusionError>));
-    let batches = batches.try_flatten().map(move |batch| Ok(plain_batch(&batch?, &target)?));
+    let batches = rows.map_ok(pieces).try_flatten();
+    let batches = batches.map(move |batch| Ok(plain_batch(&batch?, &target)?));
     Box::pin(RecordBatchStreamAdapter::new(schema, batches))
 }
 
 /// After a join, thousands of rows can share one long string, of which each gets its own copy.
-fn pieces(batch: RecordBatch) -> impl Iterator<Item = RecordBatch> {
-    let mut rest = Some(batch);
-    std::iter::from_fn(move || {
-        let batch = rest.take()?;
+fn pieces(batch: RecordBatch) -> impl Stream<Item = Result<RecordBatch, DataFusionError>> {
+    stream::unfold(Some(batch), |rest| async {
+        let batch = rest?;
         let (rows, all) = (rows_within(&batch, BATCH_BYTES_MAX), batch.num_rows());
-        rest = (rows < all).then(|| batch.slice(rows, all - rows));
-        Some(batch.slice(0, rows))
+        if rows == all {
+            return Some((Ok(batch), None));
+        }
+        // Lets a request that has been stopped end here.
+        tokio::task::yield_now().await;
+        Some((Ok(batch.slice(0, rows)), Some(batch.slice(rows, all - rows))))
     })
 }
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use datafusion::common::ScalarValue;
 use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
 use datafusion::error::Result;
-use datafusion::logical_expr::{Expr, LogicalPlan};
+use datafusion::logical_expr::{BinaryExpr, Expr, LogicalPlan, Operator};
 use datafusion::optimizer::{OptimizerConfig, OptimizerRule};
 use nilas_base::HashMap;
 use nilas_config::size_text;
@@ -24,6 +24,8 @@ const FACTOR_MAX: u64 = 4;
 const DEPTH_MAX: usize = 2000;
 /// The optimiser turns an `IN` list of up to so many values into comparisons.
 const INLINED_LIST_MAX: usize = 3;
+/// The same for the alternatives of a regular expression.
+const ALTERNATIVES_MAX: u64 = 4;
 /// The rules that copy expressions.
 const COPYING_RULES: [&str; 3] =
     ["simplify_expressions", "push_down_filter", "optimize_projections"];
@@ -202,8 +204,19 @@ fn copies(expr: &Expr, index: usize) -> u64 {
         Expr::InList(among) if index == 0 && among.list.len() <= INLINED_LIST_MAX => {
             among.list.len().max(1) as u64
         }
-        Expr::ScalarFunction(call) if index + 1 < call.args.len() => match call.name() {
-            "coalesce" | "nvl" => 2,
+        Expr::ScalarFunction(call) => match (call.name(), index) {
+            ("coalesce" | "nvl", _) if index + 1 < call.args.len() => 2,
+            ("regexp_like", 0) => ALTERNATIVES_MAX,
+            ("array_has", 1) => INLINED_LIST_MAX as u64,
+            _ => 1,
+        },
+        // `floor(x) = 1` becomes a range of `x`, and `x ~ '^(a|b)$'` a comparison for each alternative.
+        Expr::BinaryExpr(BinaryExpr { left, op, right }) => match (op, &**[left, right][index]) {
+            (Operator::RegexMatch | Operator::RegexNotMatch, _) if index == 0 => ALTERNATIVES_MAX,
+            (Operator::RegexIMatch | Operator::RegexNotIMatch, _) if index == 0 => ALTERNATIVES_MAX,
+            (_, Expr::ScalarFunction(call)) if !op.is_numerical_operators() => {
+                1 + u64::from(matches!(call.name(), "floor" | "date_part" | "date_trunc"))
+            }
             _ => 1,
         },
         Expr::Case(case) if case.expr.is_none() && index.is_multiple_of(2) => {

@@ -28,19 +28,37 @@ const ELEMENT_BYTES: f64 = 8.0;
 const SECONDS_PER_DAY: f64 = 86_400.0;
 /// DataFusion accepts 4,096 grouping sets, but lists all sets of a cube before it counts them.
 const CUBE_ITEMS_MAX: usize = 16;
+/// DataFusion plans `ANY` and `ALL` on a list with several copies of each operand.
+const NESTED_QUANTIFIERS_MAX: usize = 4;
 
-/// Refuses a `CUBE` with too many combinations.
-pub fn check_cubes(node: &impl Visit) -> crate::error::Result<()> {
+/// Refuses the syntax that is multiplied before there is a plan whose growth could be checked.
+pub fn check_syntax(node: &impl Visit) -> crate::error::Result<()> {
     walk::expressions(node, |expr| {
-        match expr {
-        ast::Expr::Cube(items) if items.len() > CUBE_ITEMS_MAX => {
-            Err(ErrorKind::LimitExceeded.error(format!(
+        let message = match expr {
+            ast::Expr::Cube(items) if items.len() > CUBE_ITEMS_MAX => format!(
                 "CUBE takes at most {CUBE_ITEMS_MAX} columns; list the combinations that you need in GROUPING SETS"
-            )))
-        }
-        _ => Ok(()),
-    }
+            ),
+            _ if quantifies_list(expr) && quantifiers(expr)? > NESTED_QUANTIFIERS_MAX => format!(
+                "at most {NESTED_QUANTIFIERS_MAX} comparisons with ANY or ALL of a list can be nested; use a subquery"
+            ),
+            _ => return Ok(()),
+        };
+        Err(ErrorKind::LimitExceeded.error(message))
     })
+}
+
+fn quantifies_list(expr: &ast::Expr) -> bool {
+    matches!(expr, ast::Expr::AnyOp { right, .. } | ast::Expr::AllOp { right, .. }
+        if !matches!(**right, ast::Expr::Subquery(_)))
+}
+
+fn quantifiers(expr: &ast::Expr) -> crate::error::Result<usize> {
+    let mut count = 0;
+    walk::expressions(expr, |inner| {
+        count += usize::from(quantifies_list(inner));
+        Ok(())
+    })?;
+    Ok(count)
 }
 
 /// The most rows that a batch of `plan` should have.

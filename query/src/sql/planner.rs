@@ -105,7 +105,7 @@ impl Planner {
     ) -> Result<Self> {
         let mut planner = Self::new(query, parameters);
         refusals::aggregate_clauses(node, planner.functions)?;
-        large_values::check_cubes(node)?;
+        large_values::check_syntax(node)?;
         let references = {
             let evaluate = &|expr| planner.constant(expr);
             take_references(query, node, Constants { evaluate, is_bound: parameters.is_some() })?
