@@ -198,3 +198,22 @@ def test_one_unreadable_table_fails_no_listing(query, fault):
         [catalog] = connection.adbc_get_objects(db_schema_filter=namespace).read_all().to_pylist()
         tables = catalog["catalog_db_schemas"][0]["db_schema_tables"]
         assert [len(each["table_columns"]) for each in sorted(tables, key=lambda each: each["table_name"])] == [0, 3]
+
+
+@pytest.mark.parametrize("version", [2, 3])
+def test_delta_replays_truncation_overwrites_and_repeated_deletes(query, version):
+    name = f"{query.namespace()}.t"
+    query.sql(f"CREATE TABLE {name} (id BIGINT) TBLPROPERTIES ('format-version' = '{version}')")
+    copy, since = collections.Counter(), None
+    for statement in [
+        "INSERT INTO {} SELECT value FROM range(5)",
+        "DELETE FROM {} WHERE id = 1",
+        "UPDATE {} SET id = 9 WHERE id = 2",
+        "DELETE FROM {} WHERE id = 9",
+        "INSERT OVERWRITE {} VALUES (3), (7)",
+        "TRUNCATE TABLE {}",
+    ]:
+        query.sql(statement.format(name))
+        copy = replay(read(query, name, "delta", since=since, limit=2), copy.elements())
+        since = get(query, name, "snapshot")["snapshot_id"]
+        assert copy == collections.Counter(read(query, name, "rows")), statement
