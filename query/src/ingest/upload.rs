@@ -147,7 +147,8 @@ where
 {
     let stop = Stop::default();
     let guard = stop.0.clone().drop_guard();
-    let task = tokio::task::spawn_blocking(move || work(&stop));
+    let account = crate::memory::Account::current();
+    let task = tokio::task::spawn_blocking(move || account.enter(|| work(&stop)));
     async move {
         let _guard = guard;
         task.await.map_err(|error| {

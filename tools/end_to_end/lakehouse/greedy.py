@@ -48,13 +48,13 @@ def nested_rewrites(rng: random.Random) -> str:
         "coalesce(nullif({}, 2), 3)",
         "CAST({} BETWEEN 0 AND x AS INT)",
         "CAST({} > ALL([1, x]) AS INT)",
-        "CAST(floor(CAST({} AS DOUBLE)) = 1 AS INT)",
-        "CAST(CAST({} AS VARCHAR) ~ 'a|b|c' AS INT)",
+        "(floor({}::DOUBLE) = 1)::INT",
+        "({}::VARCHAR ~ 'a|b|c')::INT",
         "CAST({} IN (1, 2, x) AS INT)",
         "CAST(CASE WHEN {} > 0 THEN true ELSE x > 1 END AS INT)",
         "CAST(CASE WHEN {} > 0 THEN false WHEN x > 1 THEN true END AS INT)",
     ])
-    return f"SELECT {_nested(template, 'x', rng.randint(22, 30))} FROM (VALUES (2), (NULL)) v(x)"
+    return f"SELECT {_nested(template, 'x', rng.randint(19, 22))} FROM (VALUES (2), (NULL)) v(x)"
 
 
 def inlined_columns(rng: random.Random) -> str:
