@@ -149,3 +149,11 @@ def test_keys_from_before_a_replacement_are_still_known(query):
     assert run_all() == run_all()
     assert table.rows() == [(11,), (21,)]
     assert refusal(query.sql, statements[0], headers={"Idempotency-Key": "key-2"}).status == 409
+
+
+def test_a_table_that_is_replaced_by_its_own_rows_keeps_its_uuid_columns(query):
+    key = "'f79c3e09-677c-4bbd-a479-3f349cb785e7'"
+    table = ChangedTable(query, "(id UUID, others UUID[])", f"({key}, [UUID {key}])")
+    query.sql(f"CREATE OR REPLACE TABLE {table} AS SELECT * FROM {table}")
+    assert [(field.field_id, str(field.field_type)) for field in table.load().schema().fields] == [(1, "uuid"), (2, "list<uuid>")]
+    assert query.sql(f"SELECT count(*) FROM {table} WHERE id = others[1]") == [[1]]

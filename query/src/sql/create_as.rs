@@ -23,7 +23,7 @@ pub(crate) async fn create(
     select: &Select,
     parameters: &Parameters,
 ) -> Result<WriteResult> {
-    let Content { layout, rows } = with_rows(target, table, select, parameters).await?;
+    let Content { layout, rows, .. } = with_rows(target, table, select, parameters).await?;
     let rows = |_| -> BoxFuture<'_, Result<SendableRecordBatchStream>> { rows() };
     match write::create_filled(target, layout, &rows).await {
         Err(error) if error.kind == ErrorKind::Conflict && table.if_not_exists => {
@@ -67,12 +67,12 @@ async fn with_rows<'a>(
         };
         labelled.boxed()
     };
-    Ok(Content { layout, rows: Box::new(rows) })
+    Ok(Content { layout, is_from_query: true, rows: Box::new(rows) })
 }
 
 fn without_rows<'a>(target: &Target<'_>, table: &CreateTable) -> Result<Content<'a>> {
     let layout = table.declared(&Planner::new(target.query, &None))?;
     let columns = arrow_schema(&layout.schema()?)?;
     let rows = move || ready(Ok(run::single(RecordBatch::new_empty(Arc::clone(&columns))))).boxed();
-    Ok(Content { layout, rows: Box::new(rows) })
+    Ok(Content { layout, is_from_query: false, rows: Box::new(rows) })
 }

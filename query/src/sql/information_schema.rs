@@ -162,11 +162,11 @@ impl InformationSchema {
         Ok(RecordBatch::try_new(Arc::clone(&self.schema), arrays)?)
     }
 
-    fn plan<'a>(
-        &'a self,
+    fn plan(
+        &self,
         filters: NameFilters,
         projection: Option<Vec<usize>>,
-    ) -> BoxFuture<'a, DataFusionResult<Arc<dyn ExecutionPlan>>> {
+    ) -> BoxFuture<'_, DataFusionResult<Arc<dyn ExecutionPlan>>> {
         Box::pin(async move {
             let batch = self.batch(&self.rows(&filters).await?)?;
             let plan = MemorySourceConfig::try_new_exec(&[vec![batch]], self.schema(), projection)?;

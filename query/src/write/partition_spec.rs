@@ -47,7 +47,8 @@ impl PartitionTerm {
             )));
         }
         if transform.result_type(kind).is_err() {
-            let message = format!("{transform} cannot be applied to \"{name}\" of type {kind}");
+            let message =
+                format!("the transform {transform} cannot be applied to \"{name}\" of type {kind}");
             return Err(ErrorKind::InvalidInput.error(message));
         }
         if transform == Transform::Identity && *kind == Type::Primitive(PrimitiveType::Uuid) {
@@ -184,8 +185,8 @@ impl<'a> NextSpec<'a> {
         // `iceberg`'s builder refuses two void fields of one column, which version 1 needs.
         let new = serde_json::from_value(json!({"spec-id": id, "fields": self.fields}));
         let new: PartitionSpec = new.map_err(|it| ErrorKind::Internal.error(it.to_string()))?;
-        let known = [self.metadata.default_partition_spec()].into_iter().chain(specs());
-        let same = known.into_iter().find(|spec| spec.is_compatible_with(&new));
+        let mut known = [self.metadata.default_partition_spec()].into_iter().chain(specs());
+        let same = known.find(|spec| spec.is_compatible_with(&new));
         Ok(same.map_or(new, |spec| PartitionSpec::clone(spec)))
     }
 

@@ -9,8 +9,8 @@ use futures::future::BoxFuture;
 use futures::{FutureExt, TryStreamExt};
 use iceberg::TableUpdate;
 use iceberg::spec::{
-    FormatVersion, NestedField, NestedFieldRef, Operation, PartitionSpec, Schema, SortOrder,
-    TableMetadata, Transform,
+    FormatVersion, NestedField, NestedFieldRef, Operation, PartitionSpec, PrimitiveType, Schema,
+    SortOrder, TableMetadata, Transform, Type,
 };
 use serde_json::json;
 
@@ -30,17 +30,23 @@ use super::snapshot::{Changes, write_snapshot};
 use super::{Target, WriteResult, fields, load, reload};
 use crate::error::{ErrorKind, QueryError, Result};
 use crate::lakehouse::{Access, Freshness, LAST_ADDED, Table};
+use crate::scan::children;
 use crate::service::INDEX_PROPERTY_PREFIX;
 
 /// Plans the new table from the current snapshots of its sources. It is called again after a conflict.
 pub type Replacement<'a> = &'a (dyn Fn() -> BoxFuture<'a, Result<Content<'a>>> + Send + Sync);
 
+type Start<'a> =
+    Box<dyn Fn() -> BoxFuture<'a, Result<SendableRecordBatchStream>> + Send + Sync + 'a>;
+
 /// A table's new definition, and its rows.
 pub struct Content<'a> {
     /// The definition. Its properties are added to the table's.
     pub layout: Layout,
+    /// Whether the columns are those of a query, and not declared.
+    pub is_from_query: bool,
     /// Starts the query.
-    pub rows: Box<dyn Fn() -> BoxFuture<'a, Result<SendableRecordBatchStream>> + Send + Sync + 'a>,
+    pub rows: Start<'a>,
 }
 
 /// Replaces a table, or creates it if there is none.
@@ -54,7 +60,7 @@ pub(crate) async fn create_or_replace(
     match lakehouse.load(&query.caller, name, Access::Admin, Freshness::Revalidate).await {
         Ok(_) => {}
         Err(error) if error.kind == ErrorKind::NotFound => {
-            let Content { layout, rows } = replacement().await?;
+            let Content { layout, rows, .. } = replacement().await?;
             let rows = |_| -> BoxFuture<'_, Result<SendableRecordBatchStream>> { rows() };
             match create_filled(target, layout, &rows).boxed().await {
                 // Another writer has created it meanwhile.
@@ -82,7 +88,11 @@ async fn replace(
             return Ok(result);
         }
         // The query reads this snapshot of the table or a later one, and after a later one the commit fails.
-        let content = replacement().await?;
+        let mut content = replacement().await?;
+        if content.is_from_query {
+            let earlier = table.metadata.current_schema().as_struct().fields();
+            content.layout.columns = with_uuids(&content.layout.columns, earlier);
+        }
         let (commit, empty) = redefine(target, &table, content.layout)?;
         let rows = (content.rows)().await?.map_err(QueryError::from);
         let added = write_rows(query, &empty, rows, Order::Arbitrary, files).await?;
@@ -142,6 +152,21 @@ fn redefine(target: &Target<'_>, table: &Table, layout: Layout) -> Result<(Commi
     }
     commit.change_properties(changes);
     Ok((commit, Arc::new(empty)))
+}
+
+/// A query returns a UUID as 16 plain bytes. Such a column stays a UUID if it was one.
+fn with_uuids(columns: &[NestedFieldRef], earlier: &[NestedFieldRef]) -> Vec<NestedFieldRef> {
+    let restore = |new: &NestedFieldRef| {
+        let Some(old) = earlier.iter().find(|old| old.name == new.name) else { return new.clone() };
+        let field_type = match (&*old.field_type, &*new.field_type) {
+            (Type::Primitive(PrimitiveType::Uuid), Type::Primitive(PrimitiveType::Fixed(16))) => {
+                PrimitiveType::Uuid.into()
+            }
+            (old, new) => fields::with_children(new, with_uuids(&children(new), &children(old))),
+        };
+        Arc::new(NestedField { field_type: Box::new(field_type), ..NestedField::clone(new) })
+    };
+    columns.iter().map(restore).collect()
 }
 
 /// A column keeps the ID of the one with its name, if that one's files could be read as its type. So does a column
