@@ -151,6 +151,26 @@ fn lists_are_read_by_ids_whatever_the_counts_are_called() {
 }
 
 #[test]
+fn whole_records_have_the_ids_and_values_of_their_fields() {
+    for codec in codecs() {
+        let bytes = SampleManifest { codec, ..SampleManifest::of_version(2) }.write(&odd_files());
+        let mut paths = Vec::new();
+        let read = read_records("m", &bytes, &mut |entry| {
+            let file = entry.iter().find(|field| field.id == Some(2)).ok_or("no file")?;
+            let Value::Record(fields) = &file.value else { return Err("no record".into()) };
+            let path = fields.iter().find(|field| field.id == Some(100)).ok_or("no path")?;
+            let Value::Text(path) = path.value else { return Err("no text".into()) };
+            paths.push(path.to_owned());
+            Ok(())
+        });
+        assert_eq!(read, Ok(()));
+        assert!(paths.iter().eq(odd_files().iter().map(|file| &file.path)));
+        let refused = read_records("m", &bytes, &mut |_| Err("unwanted".into()));
+        assert_eq!(refused, Err(Fault::damaged("m", "unwanted")));
+    }
+}
+
+#[test]
 fn a_manifest_without_entries_is_one() {
     let manifest = parse(&SampleManifest::of_version(2).write(&[]));
     assert!(manifest.is_empty());

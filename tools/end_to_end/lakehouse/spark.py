@@ -95,7 +95,7 @@ def installation():
     }
 
 
-def _session(properties):
+def session(properties):
     import pyspark.sql
 
     catalog = {"type": "rest", **properties}
@@ -156,8 +156,8 @@ def _undo_relocation(data):
 
 
 def _main(properties, statements):
-    with _session(properties) as session:
-        rows = [[row.asDict(recursive=True) for row in session.sql(each).collect()] for each in statements]
+    with session(properties) as spark:
+        rows = [[row.asDict(recursive=True) for row in spark.sql(each).collect()] for each in statements]
     pathlib.Path("rows.json").write_text(json.dumps(rows, default=str))
 
 

@@ -179,5 +179,6 @@ proptest! {
         }
         let _ = Manifest::parse(&path(), &bytes);
         let _ = ManifestList::parse("l", &bytes);
+        let _ = crate::manifest::read_records("r", &bytes, &mut |_| Ok(()));
     }
 }

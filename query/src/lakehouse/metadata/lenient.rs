@@ -133,3 +133,54 @@ fn adjust_history(document: &mut Value) {
         document["last-updated-ms"] = latest_ms.into();
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn document() -> Value {
+        let column =
+            json!({"id": 1, "name": "a", "required": false, "type": "int", "initial-default": 7});
+        let field = json!({"name": "p", "transform": "void", "source-ids": [2]});
+        json!({
+            "format-version": 2, "table-uuid": uuid::Uuid::nil().to_string(), "location": "s3://b/t",
+            "last-sequence-number": 0, "last-updated-ms": 1, "last-column-id": 2, "last-partition-id": 1000,
+            "schemas": [{"type": "struct", "schema-id": 0, "fields": [column]}], "current-schema-id": 0,
+            "partition-specs": [{"spec-id": 0, "fields": [field]}], "default-spec-id": 0,
+            "snapshots": [{"snapshot-id": 1, "timestamp-ms": 1, "manifest-list": "s3://b/t/list"}],
+            "snapshot-log": [{"snapshot-id": 1, "timestamp-ms": 1_000_000}], "properties": {"n": 1},
+        })
+    }
+
+    fn pointers(value: &Value, at: String) -> Vec<String> {
+        let children: Vec<(String, &Value)> = match value {
+            Value::Object(members) => members.iter().map(|(key, it)| (key.clone(), it)).collect(),
+            Value::Array(items) => (0..).zip(items).map(|(at, it)| (format!("{at}"), it)).collect(),
+            _ => Vec::new(),
+        };
+        let inner = children.into_iter().flat_map(|(key, it)| pointers(it, format!("{at}/{key}")));
+        inner.chain([at.clone()]).collect()
+    }
+
+    #[test]
+    fn a_document_with_every_departure_is_parsed_and_keeps_its_default() {
+        let metadata = parse(document().to_string().as_bytes()).unwrap();
+        assert!(metadata.current_schema().field_by_id(1).unwrap().initial_default.is_some());
+    }
+
+    proptest! {
+        #[test]
+        fn a_value_of_another_type_gives_an_error_or_the_same_table(
+            pointer in prop::sample::select(pointers(&document(), String::new())),
+            value in prop::sample::select(vec![json!(null), json!(-1), json!("x"), json!([[]]), json!({})]),
+        ) {
+            let mut changed = document();
+            *changed.pointer_mut(&pointer).unwrap() = value;
+            if let Ok(metadata) = parse(changed.to_string().as_bytes()) {
+                prop_assert!(metadata.uuid().is_nil());
+            }
+        }
+    }
+}
