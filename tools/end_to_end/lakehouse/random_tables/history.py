@@ -191,7 +191,7 @@ class History:
             return False
         column, kind = self.random.choice(choices)
         if done := self._write(writer, "widen_column", column, kind):
-            column.kind = kind
+            column.kind, column.was_widened = kind, True
         return done
 
     def add_partition_field(self, writer: Engine) -> bool:

@@ -27,6 +27,7 @@ class Column:
     name: str
     kind: Kind
     is_member: bool = False
+    was_widened: bool = False
 
     @property
     def path(self) -> tuple[str, ...]:

@@ -50,6 +50,9 @@ def _pyiceberg_can_read(model: Model, condition: Condition) -> bool:
             return False
         if any(field.column is test.column and _is_bucket_of_time(field) for field in model.partition_fields):
             return False
+        # PyArrow refuses a constant that is too wide for the decimals of an older file.
+        if test.column.was_widened and test.column.kind.sql.startswith("DECIMAL"):
+            return False
         # It compares a null partition value, and fails.
         if condition.joiner == "OR" and test.column in sources and test.operator in ("<", "<=", ">", ">="):
             return False
