@@ -191,7 +191,6 @@ def test_a_failed_create_table_as_leaves_no_table(query):
         ("(id INT) WITH ('write.parquet.compression-codec' = 'lzo')", "compression-codec"),
         ("(id INT) WITH ('encryption.key-id' = 'k')", "encryption"),
         ("(id INT) PARTITIONED BY (day(id))", "transform"),
-        ("(id UUID) PARTITIONED BY (id)", "bucket"),
         ("(_pos INT)", "reserved"),
     ],
 )

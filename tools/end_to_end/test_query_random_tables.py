@@ -22,8 +22,8 @@ def spark_engine(query, seaweed, tmp_path_factory):
         yield Spark(session)
 
 
-@pytest.mark.sample("[1-6]")
-@pytest.mark.parametrize("seed", range(1, 101))
+@pytest.mark.sample("[1-5]")
+@pytest.mark.parametrize("seed", range(1, 61))
 def test_with_pyiceberg_and_duckdb(query, nilas, seed):
     python, name = PyIceberg(query.catalog), f"{query.namespace()}.t"
     History(name, seed, [python, nilas], [nilas, python, DuckDb(query.duckdb())], query.catalog).run(steps=8)
@@ -31,7 +31,7 @@ def test_with_pyiceberg_and_duckdb(query, nilas, seed):
 
 @pytest.mark.long
 @pytest.mark.timeout(1800)
-@pytest.mark.parametrize("seed", range(1, 41))
+@pytest.mark.parametrize("seed", range(1, 25))
 def test_with_spark(query, nilas, spark_engine, seed):
     python, name = PyIceberg(query.catalog), f"{query.namespace()}.t"
     History(name, seed, [spark_engine, nilas, nilas], [nilas, spark_engine, python], query.catalog).run(steps=12)

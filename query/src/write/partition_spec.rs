@@ -3,8 +3,8 @@
 
 use datafusion::sql::sqlparser::ast::Ident;
 use iceberg::spec::{
-    FormatVersion, PartitionField, PartitionSpec, PrimitiveType, Schema, TableMetadata, Transform,
-    Type, UnboundPartitionSpec,
+    FormatVersion, PartitionField, PartitionSpec, Schema, TableMetadata, Transform,
+    UnboundPartitionSpec,
 };
 use serde_json::json;
 
@@ -50,11 +50,6 @@ impl PartitionTerm {
             let message =
                 format!("the transform {transform} cannot be applied to \"{name}\" of type {kind}");
             return Err(ErrorKind::InvalidInput.error(message));
-        }
-        if transform == Transform::Identity && *kind == Type::Primitive(PrimitiveType::Uuid) {
-            return Err(ErrorKind::Unsupported.error(format!(
-                "partitioning by a uuid is not supported; partition by a bucket of \"{name}\""
-            )));
         }
         Ok((found.field.id, name))
     }

@@ -85,6 +85,7 @@ class Model:
 
     def __init__(self, name: str, generator: random.Random, kinds: Sequence[str], version: int) -> None:
         self.name, self.random, self.kinds, self.version = name, generator, kinds, version
+        self.first_version = version
         self.key = Column("id", KINDS["long"])
         self.columns = [self.key]
         for is_member in [False] * generator.randint(3, 5) + [True] * generator.choice([0, 2]):

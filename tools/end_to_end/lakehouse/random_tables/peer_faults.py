@@ -24,6 +24,10 @@ def can_write(dialect: str, model: Model, action: str, arguments: tuple[Any, ...
     conditions = [argument for argument in arguments if isinstance(argument, Condition)]
     if not all(can_read(dialect, model, condition) for condition in conditions):
         return False
+    # Spark deletes a whole file whose bounds exclude the value, although rows with null do not match.
+    if dialect == "spark" and action == "delete":
+        tested = [test.column for test in conditions[0].tests if test.operator == "<>"]
+        return not any(row.get(column) is None for column in tested for row in model.rows)
     return dialect != "pyiceberg" or _pyiceberg_can_write(model, action, conditions)
 
 
@@ -35,11 +39,12 @@ def _duckdb_can_read(model: Model, condition: Condition) -> bool:
     # PyIceberg and Spark do not escape letters outside ASCII in a manifest's schema, and DuckDB aborts on them.
     if not all(field.first_name.isascii() for field in model.partition_fields):
         return False
-    # It computes the partitions of times before 1970 and of negative decimals wrongly.
-    tested = [test.column for test in condition.tests]
-    return not any(
-        field.column in tested and (field.transform == "day" or field.transform == "truncate[50]") for field in model.partition_fields
-    )
+    # It reads the manifest list of an upgraded table as one of the new version.
+    if model.first_version == 1 and model.version > 1:
+        return False
+    # It computes the partitions of times before 1970, of negative decimals and of UUIDs wrongly.
+    tested = [field for field in model.partition_fields for test in condition.tests if test.column is field.column]
+    return not any(field.transform in ("day", "truncate[50]") or field.column.kind.sql == "UUID" for field in tested)
 
 
 def _pyiceberg_can_read(model: Model, condition: Condition) -> bool:
@@ -52,6 +57,9 @@ def _pyiceberg_can_read(model: Model, condition: Condition) -> bool:
             return False
         # PyArrow refuses a constant that is too wide for the decimals of an older file.
         if test.column.was_widened and test.column.kind.sql.startswith("DECIMAL"):
+            return False
+        # It reads a double in a manifest as a float.
+        if test.column in sources and test.column.kind.sql == "DOUBLE":
             return False
         # It compares a null partition value, and fails.
         if condition.joiner == "OR" and test.column in sources and test.operator in ("<", "<=", ">", ">="):
@@ -69,7 +77,8 @@ def _pyiceberg_can_write(model: Model, action: str, conditions: list[Condition])
     if model.version == 3:
         return False
     # It cannot group rows by NaN, nor by a column whose name has a dot.
-    if any(_is_float(field.column) or _is_bucket_of_time(field) or "." in field.column.name for field in model.spec):
+    fields = model.partition_fields
+    if any(_is_float(field.column) or _is_bucket_of_time(field) or "." in field.column.name for field in fields):
         return False
     # It also deletes the rows for which the condition is null.
     tests = [test for condition in conditions for test in condition.tests if not test.operator.startswith("IS")]
