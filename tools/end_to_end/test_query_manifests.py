@@ -20,7 +20,7 @@ from pyiceberg.types import LongType, NestedField, StringType, StructType, UUIDT
 
 from lakehouse import handmade, manifest, oracle, raw_commits
 from lakehouse.query import CatalogRelay, QueryFailed, QueryProcess
-from lakehouse.query_files import WrittenTable
+from lakehouse.query_files import EXPIRE_AT_ONCE, WrittenTable
 from lakehouse.query_tables import NO_CACHE, TableCatalog, values
 from lakehouse.seaweed import OBJECT_BUCKET
 
@@ -269,6 +269,20 @@ def test_optimize_repairs_partition_values_that_were_written_as_null(query):
     entry = {"content": DataFileContent.POSITION_DELETES, "lower_bounds": bounds, "upper_bounds": bounds}
     raw_commits.commit(loaded, raw_commits.parquet_file(loaded, positions, [None], entry))
     assert_repaired(query, table, "event-type")
+
+
+def test_a_rollback_repairs_a_table_whose_last_commit_lost_its_files(query):
+    table = WrittenTable(query, "AS SELECT 1 AS id")
+    parent, before = table.load().current_snapshot().snapshot_id, table.stored()
+    query.sql(f"INSERT INTO {table} VALUES (2)")
+    for location in table.stored() - before:
+        bucket, key = handmade.place(location)
+        table.s3.delete_object(Bucket=bucket, Key=key)
+    query.sql(f"ALTER TABLE {table} ROLLBACK TO VERSION {parent}")
+    query.sql(f"INSERT INTO {table} VALUES (2)")
+    query.sql(f"ALTER TABLE {table} SET TBLPROPERTIES ({EXPIRE_AT_ONCE})")
+    query.sql(f"VACUUM {table}")
+    assert table.ids() == [1, 2] and len(table.load().snapshots()) == 1
 
 
 @pytest.mark.long

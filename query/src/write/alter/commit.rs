@@ -190,7 +190,7 @@ fn shows(update: &TableUpdate, before: &Table, now: &Table) -> bool {
             [LAST_ADDED, metadata.default_partition_spec_id()].contains(spec_id)
         }
         TableUpdate::UpgradeFormatVersion { format_version } => {
-            metadata.format_version() >= *format_version
+            now.format_version >= *format_version
         }
         TableUpdate::SetProperties { updates } => {
             updates.iter().all(|(key, value)| metadata.properties().get(key) == Some(value))
