@@ -1,38 +1,46 @@
-//! Loads an uploaded CSV, JSON Lines or Parquet file into a table, in one commit.
-//! The upload is spooled to a temporary file. Text is then read twice, in parallel blocks: a survey finds the
-//! types and spellings of the whole file, and a second pass converts it. Whatever has two readings is refused.
+//! Reads CSV, JSON and Parquet files, from an upload or a bucket, into a table in one commit or as a table of SQL.
+//! Text is read twice, in parallel blocks: a survey finds the types and spellings of the whole file, and a second
+//! pass converts it. Whatever has two readings is refused.
+//! An `input` is one file. `source` has all files surveyed by their format, and `table` offers the result to SQL.
 
+mod binary;
 mod blocks;
+mod bucket;
 mod column;
 mod csv;
 mod date;
 mod encoding;
+mod folders;
+mod input;
 mod json;
 mod names;
 mod number;
 mod options;
 mod parquet;
 mod profile;
+mod source;
 mod spool;
+mod table;
 mod upload;
 
 use std::sync::Arc;
 
-use datafusion::arrow::array::RecordBatch;
 use datafusion::arrow::datatypes::{FieldRef, Schema, SchemaRef};
+use datafusion::catalog::TableProvider;
 use datafusion::execution::SendableRecordBatchStream;
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use futures::future::{BoxFuture, ready};
-use futures::stream::BoxStream;
 use futures::{FutureExt, TryStreamExt};
 use serde::Serialize;
 
+use self::input::Input;
 pub use self::json::json_rows;
+pub use self::json::value::not_finite;
 use self::options::Format;
-pub use self::options::Options;
+pub use self::options::{Options, Parameters};
+use self::source::{Goal, Source};
 pub use self::spool::{Spool, SpoolWriter};
 pub use self::upload::Body;
-use self::upload::Upload;
 use crate::error::{ErrorKind, QueryError, Result};
 use crate::lakehouse::{Access, Freshness, NamespaceChange, Table, TableName};
 use crate::service::Query;
@@ -44,40 +52,40 @@ const COLUMNS_MAX: usize = 16_384;
 const NOTES_MAX: usize = 50;
 /// Characters of a value that a message shows.
 const SHOWN_CHARACTERS_MAX: usize = 80;
+/// `nilas ingest` recognises an existing table by the start of this message.
+const EMPTY_FILE: &str = "the file is empty, so nothing was loaded";
 
-/// A committed upload.
+/// A committed load.
 pub struct Outcome {
     /// The commit.
     pub written: WriteResult,
     /// Whether this request created the table.
     pub created: bool,
-    /// How the file was read.
+    /// How the files were read.
     pub detected: Detected,
-    /// The columns that the file filled.
+    /// The columns that the files filled.
     pub columns: SchemaRef,
 }
 
-/// How a file was read, whether by detection or by option.
-#[derive(Default, Serialize)]
+/// How a file was read, whether by detection or by option. Of several files, it describes the first.
+#[derive(Clone, Default, Serialize)]
 pub struct Detected {
     format: Format,
+    /// The number of files that were read from a bucket.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    files: Option<usize>,
     #[serde(skip_serializing_if = "Option::is_none")]
     compression: Option<&'static str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     encoding: Option<String>,
     #[serde(flatten)]
     csv: Option<csv::Detected>,
-    /// What the user should check: skipped lines, renamed columns, and why a column stayed text.
+    /// What the user should check in any file: skipped lines, renamed columns, and why a column stayed text.
     notes: Vec<String>,
 }
 
-/// A file that has been surveyed and can be converted.
-struct Source {
-    schema: SchemaRef,
-    batches: Box<dyn Fn() -> BoxStream<'static, Result<RecordBatch>> + Send + Sync>,
-}
-
-/// Appends the file in `body` to the table `name`, or creates the table from it if the options allow.
+/// Appends the file in `body`, or the files that the option `source` names, to the table `name`.
+/// Creates the table from them if the options allow.
 pub(crate) async fn ingest(
     query: &Arc<Query>,
     name: &TableName,
@@ -86,17 +94,13 @@ pub(crate) async fn ingest(
 ) -> Result<Outcome> {
     query.permit(Access::Write)?;
     let existing = existing_schema(query, name, options.create).await?;
-    let upload = Upload::receive(query, body, options).await?;
-    let target = Target { query, name, digest: upload.digest };
-    let mut detected = Detected::default();
-    let source = survey(query, upload, options, existing.as_ref(), &mut detected).await?;
-    if detected.notes.len() > NOTES_MAX {
-        let rest = detected.notes.split_off(NOTES_MAX).len();
-        detected.notes.push(format!("and {rest} more"));
-    }
+    let (inputs, digest) = inputs(query, options, body).boxed().await?;
+    let target = Target { query, name, digest };
+    let goal = existing.clone().map_or(Goal::NewTable, Goal::Table);
+    let source = Source::survey(inputs, options, &goal).boxed().await?;
 
     let rows = |_: Arc<Table>| -> BoxFuture<'_, Result<SendableRecordBatchStream>> {
-        let batches = (source.batches)().map_err(Into::into);
+        let batches = source.rows_to_write().map_err(Into::into);
         let stream = RecordBatchStreamAdapter::new(source.schema.clone(), batches);
         ready(Ok(Box::pin(stream) as SendableRecordBatchStream)).boxed()
     };
@@ -105,7 +109,39 @@ pub(crate) async fn ingest(
         None => create(&target, &source.schema, &rows).await?,
     };
     let created = existing.is_none() && !written.replayed;
-    Ok(Outcome { written, created, detected, columns: source.schema.clone() })
+    let (detected, columns) = (source.detected.clone(), source.schema.clone());
+    Ok(Outcome { written, created, detected, columns })
+}
+
+/// The files that `location` names, as a table for one statement.
+pub(crate) async fn files_table(
+    query: &Query,
+    location: &str,
+    options: &Options,
+) -> Result<Arc<dyn TableProvider>> {
+    let inputs = bucket::find(query, location).boxed().await?;
+    let source = Source::survey(inputs, options, &Goal::Query).boxed().await?;
+    Ok(Arc::new(table::FilesTable::new(location, source)))
+}
+
+/// The files of a request, and the digest that tells a repeat from another use of its idempotency key.
+async fn inputs(
+    query: &Query,
+    options: &Options,
+    mut body: Body,
+) -> Result<(Vec<Input>, [u8; 32])> {
+    let Some(location) = &options.source else {
+        let (file, digest) = upload::receive(query, body, options).await?;
+        return Ok((vec![Input::uploaded(query, file)?], digest));
+    };
+    while let Some(bytes) = body.chunks.try_next().await? {
+        if !bytes.is_empty() {
+            return Err(invalid("the request has both a body and the option source; send one"));
+        }
+    }
+    let inputs = bucket::find(query, location).await?;
+    let digest = bucket::digest(&inputs, options);
+    Ok((inputs, digest))
 }
 
 /// Creates the table with its rows, and its namespace if that is missing too.
@@ -146,33 +182,6 @@ async fn existing_schema(
     }
 }
 
-async fn survey(
-    query: &Arc<Query>,
-    upload: Upload,
-    options: &Options,
-    table: Option<&SchemaRef>,
-    detected: &mut Detected,
-) -> Result<Source> {
-    detected.compression = upload.gzipped.then_some("gzip");
-    if upload.is_parquet(options.format)? {
-        detected.format = Format::Parquet;
-        options.check_format(detected.format)?;
-        return parquet::survey(upload.file, table, query.service.config.upload_bytes).await;
-    }
-    let file = encoding::to_utf8(upload.file, options.encoding, detected).await?;
-    let start = file.start()?;
-    detected.format = match options.format {
-        Some(format) => format,
-        None if json::starts_like_json(&start) => Format::Jsonl,
-        None => Format::Csv,
-    };
-    options.check_format(detected.format)?;
-    match detected.format {
-        Format::Jsonl => json::survey(file, options, table, &mut detected.notes).await,
-        _ => csv::survey(file, options, table, detected).await,
-    }
-}
-
 fn schema_of(fields: impl IntoIterator<Item = FieldRef>) -> SchemaRef {
     Arc::new(Schema::new(fields.into_iter().collect::<Vec<_>>()))
 }
@@ -182,7 +191,7 @@ fn invalid(message: impl Into<String>) -> QueryError {
 }
 
 fn empty_file() -> QueryError {
-    invalid("the file is empty, so nothing was loaded")
+    invalid(EMPTY_FILE)
 }
 
 /// A value from the file as messages show it: quoted, escaped and cut short.

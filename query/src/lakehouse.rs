@@ -1,6 +1,7 @@
 //! Tables as one caller may see them: the catalogs, authorisation, files through the node, and the caches.
 //! `load` yields a [`Table`], which holds that caller's storage credentials; `change` sends commits and DDL.
 
+mod bucket;
 mod cache;
 mod catalog;
 mod change;
@@ -25,6 +26,7 @@ use std::sync::Arc;
 use nilas_base::Clock;
 use nilas_config::Config;
 
+pub use bucket::Bucket;
 pub use cache::CacheStatistics;
 pub use change::{CommitOutcome, NamespaceChange};
 pub use creation::LAST_ADDED;

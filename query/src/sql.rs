@@ -16,6 +16,7 @@ mod create;
 mod create_as;
 mod duplicates;
 mod expressions;
+mod files;
 mod filter;
 mod frames;
 mod functions;

@@ -73,8 +73,8 @@ enum Command {
     /// Run SQL on Iceberg tables, or open a prompt
     #[command(after_help = examples(&["sql", "sql --schema sales --format csv < report.sql > report.csv"]))]
     Sql(SqlArguments),
-    /// Append a CSV, JSON Lines or Parquet file to an Iceberg table
-    #[command(after_help = examples(&["ingest --create sales.orders orders.csv", "ingest sales.orders - --format jsonl --idempotency-key day-42 < orders.jsonl"]))]
+    /// Append CSV, JSON or Parquet files to an Iceberg table
+    #[command(after_help = examples(&["ingest --create sales.orders orders.csv", "ingest sales.orders 's3://lake/exports/*.parquet'", "ingest sales.orders - --format jsonl --idempotency-key day-42 < orders.jsonl"]))]
     Ingest(IngestArguments),
     /// List buckets or objects
     #[command(after_help = examples(&["ls", "ls --recursive s3://lake/events/"]))]

@@ -6,6 +6,7 @@ mod ingest;
 mod prompt;
 mod script;
 mod session;
+mod spelling;
 mod table;
 mod transfer;
 

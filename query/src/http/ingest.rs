@@ -1,5 +1,5 @@
-//! `POST /v1/ingest/{name}`: appends an uploaded file to a table, or creates the table from it.
-//! The response says how the file was read.
+//! `POST /v1/ingest/{name}`: appends an uploaded file, or files in a bucket, to a table, or creates the table from them.
+//! The response says how the files were read.
 
 use std::sync::Arc;
 

@@ -9,6 +9,7 @@ use futures::{StreamExt, TryStreamExt};
 use memchr::{memchr_iter, memchr2_iter};
 use nilas_base::MIB;
 
+use super::column::Budget;
 use super::invalid;
 use super::spool::Spool;
 use super::upload::{Stop, blocking};
@@ -34,18 +35,28 @@ pub struct Blocks {
 }
 
 impl Blocks {
-    /// Cuts the file from `first` on. `rows_end` is given bytes that start with a row, and returns
-    /// the offset after a line break that ends a row, usually the last.
+    /// Cuts the file from `first` on, about every `block_bytes`. `rows_end` is given bytes that
+    /// start with a row, and returns the offset at which a later row starts, usually the last.
     pub async fn cut(
         file: Spool,
         first: Start,
+        block_bytes: u64,
         rows_end: impl Fn(&[u8]) -> Option<usize> + Send + 'static,
     ) -> Result<Self> {
         blocking(move |stop| {
-            let starts = find_starts(&file, first, file.block_bytes(), rows_end, stop)?;
+            let starts = find_starts(&file, first, block_bytes, rows_end, stop)?;
             Ok(Self { file, starts: starts.into() })
         })
         .await
+    }
+
+    /// The blocks of an earlier cut, in another copy of the file.
+    pub fn at(file: Spool, starts: Arc<[Start]>) -> Self {
+        Self { file, starts }
+    }
+
+    pub fn starts(&self) -> Arc<[Start]> {
+        self.starts.clone()
     }
 
     /// Calls `work` with each block's text and first line. Results come in the order of the file.
@@ -59,8 +70,13 @@ impl Blocks {
     /// [`Self::map`] for results that are too large to go uncounted.
     pub fn batches(
         &self,
-        work: impl Fn(&str, u64) -> Result<RecordBatch> + Send + Sync + 'static,
+        work: impl Fn(&str, u64, Budget) -> Result<RecordBatch> + Send + Sync + 'static,
     ) -> BoxStream<'static, Result<RecordBatch>> {
+        let file = self.file.clone();
+        let work = move |text: &str, line| {
+            let usual_values = text.len() + file.block_bytes() as usize;
+            work(text, line, Budget::charged(file.reservation(), usual_values))
+        };
         self.run(work, RecordBatch::get_array_memory_size)
     }
 

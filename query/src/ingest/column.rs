@@ -149,7 +149,8 @@ impl Column {
                 let fits = number.digits == 0
                     || number.digits - number.scale <= i32::from(*precision) - scale;
                 let unscaled = number.rescale(scale).filter(|_| fits);
-                let misfit = || format!("does not fit decimal({precision},{scale}) without loss");
+                let misfit =
+                    || format!("does not fit decimal({precision},{scale}) without loss; {RETYPE}");
                 self.values.push(unscaled.ok_or_else(misfit)?);
             }
             DataType::Date32 => match notation.moment(text)? {
@@ -252,7 +253,9 @@ impl Notation {
     #[inline]
     fn integer<T: TryFrom<i128>>(&self, text: &str) -> Result<T, String> {
         let whole = self.number(text)?.rescale(0).and_then(|whole| T::try_from(whole).ok());
-        whole.ok_or_else(|| format!("is not a whole number of {} bits", size_of::<T>() * 8))
+        whole.ok_or_else(|| {
+            format!("is not a whole number of {} bits; {RETYPE}", size_of::<T>() * 8)
+        })
     }
 
     fn float<T>(&self, text: &str, parse: fn(&str, Mark) -> Option<T>) -> Result<T, String> {
@@ -274,6 +277,10 @@ impl Notation {
         }
     }
 }
+
+/// Iceberg can change neither the scale of a decimal nor an integer to a decimal.
+const RETYPE: &str = "correct the value, or give the column another type with CREATE OR REPLACE \
+                      TABLE t AS SELECT * REPLACE (CAST(c AS DECIMAL(38,9)) AS c) FROM t";
 
 const NOT_A_DATE: &str = "is not a valid date; write it as 2024-01-31 or 2024-01-31 13:30:00, or \
                           describe it with the option date_format, such as %d/%m/%y";

@@ -1,39 +1,40 @@
-//! Reads a CSV file: finds its layout, surveys all of its values, and converts them to batches.
-//! Every row must have the header's fields, so a stray delimiter or a cut-off line shifts nothing.
+//! Reads CSV files. Each has its own layout, quoting, decimal mark and order of dates.
+//! Their columns are united by name, and the values of all files decide a column's type.
 
+mod codes;
 mod columns;
+mod file;
 mod layout;
+mod quoting;
 mod rows;
 mod strays;
 
 use std::sync::Arc;
 
-use datafusion::arrow::array::RecordBatch;
-use datafusion::arrow::datatypes::SchemaRef;
-use futures::TryStreamExt;
-use memchr::memrchr2;
-use nilas_base::{MIB, counted};
+use datafusion::arrow::datatypes::{DataType, Field, Fields, SchemaRef};
+use datafusion::execution::memory_pool::MemoryReservation;
+use futures::{FutureExt, StreamExt, TryFutureExt, TryStreamExt};
+use nilas_base::{HashMap, counted};
 use serde::Serialize;
 
 use self::columns::Mapping;
-use self::layout::Layout;
-use self::rows::{Cell, Rows};
-use self::strays::{Strays, refuse_header};
+use self::file::{BlockReader, SurveyedFile};
 use super::blocks::{Blocks, Start};
-use super::column::{self, Budget, Column};
+use super::column::built_field;
+use super::input::{Input, Text};
 use super::names::Names;
-use super::options::{Header, Options};
+use super::number::Mark;
+use super::options::{Format, Options};
 use super::profile::Profile;
-use super::spool::Spool;
-use super::upload::blocking;
-use super::{Source, invalid, schema_of, shown};
+use super::source::{Batches, Goal, Part, Reader, Surveyed, Wanted, each, too_wide};
+use super::{COLUMNS_MAX, empty_file, invalid, shown};
 use crate::error::Result;
 
-/// Bytes in which the header must end.
-const SAMPLE_BYTES: u64 = MIB;
+/// An estimate of what is kept for each column of each file.
+const COLUMN_BYTES: usize = 200;
 
 /// How a CSV file was read.
-#[derive(Serialize)]
+#[derive(Clone, Serialize)]
 pub struct Detected {
     delimiter: char,
     header: bool,
@@ -42,48 +43,84 @@ pub struct Detected {
     empty_rows: u64,
 }
 
-/// What both passes need to read a block.
-struct Reader {
-    layout: Layout,
+/// What the survey of each file needs.
+struct Context {
     options: Options,
+    table: Option<SchemaRef>,
+    names: Option<Arc<Names>>,
 }
 
-/// What a pass over some rows found.
-#[derive(Default)]
-struct Survey {
+/// The result of the first pass over one file.
+struct File {
+    reader: FileReader,
+    /// One for each of the reader's mappings.
     profiles: Vec<Profile>,
     rows: u64,
-    empty_rows: u64,
-    strays: Strays,
+    detected: super::Detected,
 }
 
-/// Finds the columns of a CSV file, and their types if there is no `table`.
-pub(super) async fn survey(
-    file: Spool,
-    options: &Options,
-    table: Option<&SchemaRef>,
-    detected: &mut super::Detected,
-) -> Result<Source> {
-    let (source, options) = (file.clone(), options.clone());
-    let names = table.map(|table| Names::new(table.fields()));
-    let reader = Arc::new(blocking(move |_| Reader::new(&source, options, names.as_ref())).await?);
-    let Layout { dialect, header_line, data, .. } = reader.layout;
-    let first = Start { offset: file.offset + data.offset, ..data };
-    let blocks = Blocks::cut(file, first, move |bytes| dialect.rows_end(bytes)).await?;
+/// The second pass over one file.
+struct FileReader {
+    blocks: Arc<BlockReader>,
+    starts: Arc<[Start]>,
+    mappings: Vec<Mapping>,
+}
 
-    let shared = reader.clone();
-    let surveys = blocks.map(move |text, line| shared.survey(text, line));
-    let merge = |survey: Survey, later| std::future::ready(Ok(survey.merge(later)));
-    let survey = surveys.try_fold(reader.empty_survey(), merge).await?;
-    if survey.rows == 0 && table.is_none() {
+/// The columns of all files, in the order of their first occurrence.
+#[derive(Default)]
+struct United {
+    columns: Vec<(String, Profile)>,
+    indexes: HashMap<String, usize>,
+}
+
+/// Finds the columns of CSV files, and their types unless a table has them.
+pub(super) async fn survey(
+    inputs: Vec<Input>,
+    options: &Options,
+    goal: &Goal,
+    memory: &MemoryReservation,
+) -> Result<Surveyed> {
+    let table = goal.table().cloned();
+    let names = table.as_ref().map(|table| Arc::new(Names::new(table.fields())));
+    let context = Arc::new(Context { options: options.clone(), table, names: names.clone() });
+    let mut files = each(inputs, move |input| survey_file(input, context.clone()).boxed());
+    let (mut united, mut parts, mut rows, mut detected) = (United::default(), Vec::new(), 0, None);
+    while let Some((input, file)) = files.try_next().await? {
+        memory.try_grow(file.profiles.len() * COLUMN_BYTES)?;
+        let added = united.add(&file.reader.mappings, file.profiles, goal);
+        added.map_err(|error| input.error(error))?;
+        rows += file.rows;
+        super::Detected::add(&mut detected, &input, file.detected);
+        parts.push(Part { input, reader: Arc::new(file.reader) });
+    }
+    let mut detected = detected.ok_or_else(empty_file)?;
+    if rows == 0 && matches!(goal, Goal::NewTable) {
         return Err(invalid(
             "the file has a header but no rows, so the types of its columns are unknown; use \
              CREATE TABLE, or header=false if its only line is data",
         ));
     }
+    let columns = match goal.table().zip(names) {
+        Some((table, names)) => {
+            let indexes = united.columns.iter().filter_map(|(name, _)| names.exact(name));
+            indexes.map(|index| built_field(table.field(index))).collect()
+        }
+        None => united.infer(&parts, options, &mut detected.notes).await?,
+    };
+    Ok(Surveyed { columns, parts, rows, detected })
+}
 
+async fn survey_file(input: Input, context: Arc<Context>) -> Result<File> {
+    let Context { options, table, names } = &*context;
+    let Text { file, mut detected } = input.text(options).await?;
+    if detected.format != Format::Csv {
+        return Err(invalid("the file is JSON, unlike the first one; narrow the glob"));
+    }
     let notes = &mut detected.notes;
-    notes.extend_from_slice(&reader.layout.notes);
+    let SurveyedFile { reader, starts, mut survey } =
+        quoting::survey(&file, options, names.clone(), notes).await?;
+    let layout = &reader.layout;
+    notes.extend_from_slice(&layout.notes);
     if survey.empty_rows > 0 && survey.profiles.len() == 1 {
         let lines = counted(survey.empty_rows, "empty line");
         notes.push(format!(
@@ -93,147 +130,88 @@ pub(super) async fn survey(
     if survey.rows > 1 {
         survey.strays.report(notes)?;
     }
-    let (mappings, mark) =
-        columns::map(&reader.layout, &survey.profiles, &reader.options, table, notes)?;
+    let (mappings, mark) = columns::map(layout, &survey.profiles, options, table.as_ref(), notes)?;
     detected.csv = Some(Detected {
-        delimiter: dialect.delimiter.into(),
-        header: header_line.is_some(),
-        header_line,
+        delimiter: layout.dialect.delimiter.into(),
+        header: layout.header_line.is_some(),
+        header_line: layout.header_line,
         decimal: mark.character(),
         empty_rows: survey.empty_rows,
     });
-
-    let schema = schema_of(mappings.iter().map(|mapping| mapping.field.clone()));
-    let mappings = Arc::new(mappings);
-    let batches = move || {
-        let (reader, mappings) = (reader.clone(), mappings.clone());
-        blocks.batches(move |text, line| reader.convert(text, line, &mappings))
-    };
-    Ok(Source { schema, batches: Box::new(batches) })
+    let profiles = mappings.iter().map(|mapping| {
+        std::mem::take(&mut survey.profiles[mapping.position]).in_standard_notation(mark)
+    });
+    let profiles = profiles.collect();
+    let reader = FileReader { blocks: reader, starts, mappings };
+    Ok(File { reader, profiles, rows: survey.rows, detected })
 }
 
-impl Reader {
-    fn new(file: &Spool, options: Options, table: Option<&Names>) -> Result<Self> {
-        let mut sample = file.read(file.offset, SAMPLE_BYTES)?;
-        if file.offset + SAMPLE_BYTES < file.length {
-            // A final CR may be the first half of a CRLF.
-            sample.pop_if(|byte| *byte == b'\r');
-            let end = memrchr2(b'\n', b'\r', &sample).ok_or_else(|| {
-                invalid("line 1 is longer than 1 MiB, so the file is not CSV").at(1, 1)
-            })?;
-            sample.truncate(end + 1);
+impl United {
+    fn add(&mut self, mappings: &[Mapping], profiles: Vec<Profile>, goal: &Goal) -> Result<()> {
+        let is_unrelated = !mappings.iter().any(|it| self.indexes.contains_key(&it.name));
+        if is_unrelated && !self.columns.is_empty() && goal.table().is_none() {
+            return Err(invalid(
+                "the file has none of the columns of the files before it; narrow the glob, or \
+                 pass header=false if the files have no header",
+            ));
         }
-        let layout = Layout::detect(&String::from_utf8_lossy(&sample), &options, table)?;
-        Ok(Self { layout, options })
-    }
-
-    fn empty_survey(&self) -> Survey {
-        Survey { profiles: vec![Profile::default(); self.layout.names.len()], ..Survey::default() }
-    }
-
-    /// The cell's value, or `None` for a null. Only text keeps surrounding spaces or can be empty.
-    #[inline]
-    fn value<'a>(&self, cell: &'a Cell, is_text: bool) -> Option<&'a str> {
-        let text = if is_text { &cell.text } else { trim(&cell.text) };
-        let is_literal = is_text && cell.quoted && !self.layout.quotes_all;
-        let is_null = match &self.options.null {
-            _ if is_literal => false,
-            Some(null) => text == null || (text.is_empty() && !is_text),
-            None => text.is_empty(),
-        };
-        (!is_null).then_some(text)
-    }
-
-    fn survey(&self, text: &str, first_line: u64) -> Result<Survey> {
-        let mut survey = self.empty_survey();
-        let mut rows = Rows::new(text, first_line, self.layout.dialect);
-        let (mut cells, mut last, mut last_line) = (Vec::new(), Vec::new(), 0);
-        let format = self.options.date_format.as_deref();
-        while let Some(line) = rows.read(&mut cells)? {
-            self.check_width(&cells, line)?;
-            if self.options.header == Header::Detect {
-                refuse_header(&self.layout, &cells, line)?;
-            }
-            survey.strays.add(&cells, line);
-            for (profile, cell) in survey.profiles.iter_mut().zip(&cells) {
-                if let Some(value) = self.value(cell, false) {
-                    profile.add(value, line, format);
+        for (Mapping { name, .. }, profile) in mappings.iter().zip(profiles) {
+            match self.indexes.get(name) {
+                Some(&index) => self.columns[index].1.merge(profile),
+                None if self.columns.len() == COLUMNS_MAX => return Err(too_wide()),
+                None => {
+                    self.indexes.insert(name.clone(), self.columns.len());
+                    self.columns.push((name.clone(), profile));
                 }
             }
-            std::mem::swap(&mut cells, &mut last);
-            (last_line, survey.rows) = (line, survey.rows + 1);
         }
-        survey.strays.end(&last, last_line);
-        Ok(Survey { empty_rows: rows.empty_rows, ..survey })
+        Ok(())
     }
 
-    /// Empty fields after the header's last one are harmless.
-    #[inline]
-    fn check_width(&self, cells: &[Cell], line: u64) -> Result<()> {
-        let width = self.layout.names.len();
-        if cells.get(width..).is_some_and(|extra| extra.iter().all(Cell::is_blank)) {
-            return Ok(());
+    async fn infer(
+        &self,
+        parts: &[Part],
+        options: &Options,
+        notes: &mut Vec<String>,
+    ) -> Result<Fields> {
+        let is_unknown = |name: &&String| *name != "*" && !self.indexes.contains_key(*name);
+        if let Some(name) = options.text.iter().find(is_unknown) {
+            let name = shown(name);
+            return Err(invalid(format!("the option text names {name}, which is not a column")));
         }
-        let (position, advice) = match cells.get(width) {
-            Some(_) => (width, "put values that contain it in quotes, or set the option delimiter"),
-            None => (cells.len() - 1, "complete or remove the line; the file may be truncated"),
-        };
-        let model = match self.layout.header_line {
-            Some(line) => format!("the header in line {line}"),
-            None => "the first row".to_owned(),
-        };
-        Err(invalid(format!(
-            "line {line} has {} (at {}), but {model} has {width} with the delimiter {:?}; {advice}",
-            counted(cells.len() as u64, "field"),
-            shown(&cells[position].text),
-            char::from(self.layout.dialect.delimiter),
-        ))
-        .at(line, position as u64 + 1))
-    }
-
-    /// Converts a block that [`Self::survey`] has accepted.
-    fn convert(&self, text: &str, first_line: u64, mappings: &[Mapping]) -> Result<RecordBatch> {
-        let column =
-            |mapping: &Mapping| Column::new(mapping.field.clone(), mapping.notation.clone());
-        let mut columns: Vec<Column> = mappings.iter().map(column).collect();
-        let width = column::width(&mappings.iter().map(|mapping| mapping.field.clone()).collect());
-        let mut rows = Rows::new(text, first_line, self.layout.dialect);
-        let (mut cells, mut budget, mut count) = (Vec::new(), Budget::full(), 0);
-        while let Some(line) = rows.read(&mut cells)? {
-            budget.spend(width).map_err(|reason| invalid(format!("line {line}: {reason}")))?;
-            for (column, Mapping { position, .. }) in columns.iter_mut().zip(mappings) {
-                let pushed = match self.value(&cells[*position], column.is_text()) {
-                    Some(value) => column.push(value, &mut budget),
-                    None => column.push_null(),
-                };
-                pushed.map_err(|reason| {
-                    invalid(format!("line {line}, column {}: {reason}", shown(column.name())))
-                        .at(line, *position as u64 + 1)
-                })?;
+        let (mut fields, mut doubtful) = (Vec::new(), Vec::new());
+        for (name, profile) in &self.columns {
+            let data_type = match options.keeps_text(name) {
+                true => DataType::Utf8,
+                false => profile.infer(name, Mark::Point, Format::Csv, notes),
+            };
+            if data_type.is_decimal() && profile.may_be_codes(Mark::Point) {
+                match options.decimal {
+                    Some(_) => notes.push(codes::number_note(name)),
+                    None => doubtful.push(fields.len()),
+                }
             }
-            count += 1;
+            fields.push(Field::new(name, data_type, true));
         }
-        column::batch(columns, count)
+        codes::settle(parts, &mut fields, &doubtful, notes).await?;
+        Ok(fields.into())
     }
 }
 
-/// [`str::trim`], which need not decode anything for most values.
-#[inline]
-fn trim(text: &str) -> &str {
-    match text.as_bytes() {
-        [b'!'..=b'~', .., b'!'..=b'~'] | [b'!'..=b'~'] => text,
-        _ => text.trim(),
-    }
-}
-
-impl Survey {
-    fn merge(mut self, later: Self) -> Self {
-        self.profiles.iter_mut().zip(later.profiles).for_each(|(known, more)| known.merge(more));
-        if later.rows > 0 {
-            self.strays.merge(later.strays);
-        }
-        self.rows += later.rows;
-        self.empty_rows += later.empty_rows;
-        self
+impl Reader for FileReader {
+    fn read(self: Arc<Self>, input: Input, wanted: Wanted) -> Batches {
+        let mappings: HashMap<&String, &Mapping> =
+            self.mappings.iter().map(|mapping| (&mapping.name, mapping)).collect();
+        let columns = wanted.columns.iter().filter_map(|field| {
+            mappings.get(field.name()).map(|&mapping| (field.clone(), mapping.clone()))
+        });
+        let columns: Vec<_> = columns.collect();
+        let (reader, starts) = (self.blocks.clone(), self.starts.clone());
+        let start = async move {
+            let blocks = Blocks::at(input.text(&reader.options).await?.file, starts);
+            Ok(blocks
+                .batches(move |text, line, budget| reader.convert(text, line, &columns, budget)))
+        };
+        start.boxed().try_flatten_stream().boxed()
     }
 }

@@ -3,6 +3,8 @@
 
 use encoding_rs::{DecoderResult, Encoding, UTF_8, UTF_16BE, UTF_16LE, WINDOWS_1252};
 
+use super::binary::refuse_binary;
+use super::options::Options;
 use super::spool::{BUFFER_BYTES, Spool, SpoolWriter};
 use super::upload::{Stop, blocking};
 use super::{Detected, invalid};
@@ -12,13 +14,13 @@ use crate::error::{QueryError, Result};
 /// code pages and Shift JIS.
 const NOT_WESTERN: &[u8] = b"\x81\x8d\x8f\x90\x9d\x82\x83";
 
-/// The file as valid UTF-8. A byte order mark takes precedence over `given`.
+/// The file as valid UTF-8. A byte order mark takes precedence over the option.
 pub(crate) async fn to_utf8(
     mut file: Spool,
-    given: Option<&'static Encoding>,
+    options: &Options,
     detected: &mut Detected,
 ) -> Result<Spool> {
-    let start = file.start()?;
+    let (start, given, delimiter) = (file.start()?, options.encoding, options.delimiter);
     let marked = Encoding::for_bom(&start);
     file.offset = marked.map_or(0, |(_, length)| length as u64);
     let known = marked.map(|(encoding, _)| encoding).or(given).or_else(|| unmarked_utf16(&start));
@@ -26,7 +28,13 @@ pub(crate) async fn to_utf8(
     let source = file.clone();
     let encoding = match known {
         Some(encoding) if encoding != UTF_8 => encoding,
-        _ => blocking(move |stop| utf8_or_western(&source, known.is_none(), stop)).await?,
+        _ => {
+            let examine = move |stop: &Stop| {
+                refuse_binary(&source, delimiter, stop)?;
+                utf8_or_western(&source, known.is_none(), stop)
+            };
+            blocking(examine).await?
+        }
     };
     detected.encoding = Some(encoding.name().to_ascii_lowercase());
     if encoding == UTF_8 {
@@ -39,10 +47,10 @@ pub(crate) async fn to_utf8(
     }
     blocking(move |stop| {
         let mut converted = SpoolWriter::new(&file.runtime)?;
-        match decode(&file, encoding, stop, |text| converted.write(text))? {
-            None => converted.finish(),
-            Some(line) => Err(malformed(line, encoding)),
-        }
+        let malformed_line = decode(&file, encoding, stop, |text| converted.write(text))?;
+        let converted = converted.finish()?;
+        refuse_binary(&converted, delimiter, stop)?;
+        malformed_line.map_or(Ok(converted), |line| Err(malformed(line, encoding)))
     })
     .await
 }
@@ -97,7 +105,7 @@ fn looks_western(file: &Spool, stop: &Stop) -> Result<bool> {
     for offset in (0..file.length).step_by(BUFFER_BYTES as usize) {
         stop.check()?;
         let bytes = file.read(offset, BUFFER_BYTES)?;
-        if bytes.contains(&0) || bytes.utf8_chunks().any(|chunk| !chunk.valid().is_ascii()) {
+        if bytes.utf8_chunks().any(|chunk| !chunk.valid().is_ascii()) {
             return Ok(false);
         }
         for run in bytes.split(u8::is_ascii).filter(|run| !run.is_empty()) {

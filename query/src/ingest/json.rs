@@ -1,24 +1,28 @@
-//! Reads rows that are JSON objects: the lines of a JSON Lines file, or the rows of a commit request.
+//! Reads rows that are JSON objects: those in a file, or the rows of a commit request.
 //! Keys are matched with columns by name. An unknown or repeated key is an error.
 
+mod framing;
 mod shape;
 pub(super) mod value;
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use datafusion::arrow::array::RecordBatch;
 use datafusion::arrow::datatypes::{Fields, SchemaRef};
-use futures::TryStreamExt;
+use futures::{FutureExt, StreamExt, TryFutureExt, TryStreamExt};
 use serde_json::value::RawValue;
 
+use self::framing::Framing;
 use self::shape::{Keys, Walk};
 use self::value::Entries;
-use super::blocks::{Blocks, Start, line_ends};
+use super::blocks::Blocks;
 use super::column::{self, Budget, Record, built_field};
+use super::input::{Input, Text};
 use super::names::Names;
-use super::options::Options;
-use super::spool::Spool;
-use super::{Source, empty_file, invalid, schema_of, shown};
+use super::options::{Format, Options};
+use super::source::{Batches, Goal, Part, Reader, Surveyed, Wanted, each};
+use super::{Detected, empty_file, invalid, shown};
 use crate::error::{QueryError, Result};
 
 /// Converts objects to a batch of those columns of `schema` that occur in them. Errors name the
@@ -30,9 +34,9 @@ pub fn json_rows(rows: &[Box<RawValue>], schema: &SchemaRef) -> Result<RecordBat
             place.object(row.get()).map(|entries| (place, entries))
         })
     };
-    let keys = survey_keys(objects(), &Options::default(), false)?;
+    let (keys, _) = survey_keys(objects(), &Options::default(), false)?;
     let fields = used_fields(&keys, schema, "row")?;
-    convert(objects(), Record::new(&fields, &None))
+    convert(objects(), Record::new(&fields, &None), Budget::full())
 }
 
 /// Whether a file of unknown format is meant as JSON, even if a comment or code fence spoils it.
@@ -42,45 +46,103 @@ pub fn starts_like_json(start: &[u8]) -> bool {
     let mut bytes = content.filter(|byte| !byte.is_ascii_whitespace());
     matches!(
         (bytes.next(), bytes.next()),
-        (Some(b'{'), Some(b'"' | b'}')) | (Some(b'['), Some(b'{'))
+        (Some(b'{'), Some(b'"' | b'}')) | (Some(b'['), Some(b'{' | b'[' | b']' | b'"'))
     )
 }
 
-/// Finds the columns of a JSON Lines file, and their types if there is no `table`.
-pub(super) async fn survey(
-    file: Spool,
-    options: &Options,
-    table: Option<&SchemaRef>,
-    notes: &mut Vec<String>,
-) -> Result<Source> {
-    let first = Start { offset: file.offset, line: 1 };
-    let blocks = Blocks::cut(file.clone(), first, |bytes| line_ends(bytes).last()).await?;
-    let (shared, infers_types) = (options.clone(), table.is_none());
-    let mut surveys =
-        blocks.map(move |text, line| survey_keys(lines(text, line), &shared, infers_types));
-    let mut keys = Keys::default();
+/// Finds the columns of JSON files, and their types unless a table has them.
+pub(super) async fn survey(inputs: Vec<Input>, options: &Options, goal: &Goal) -> Result<Surveyed> {
+    let (options, infers_types) = (Arc::new(options.clone()), goal.table().is_none());
+    let shared = options.clone();
+    let mut files =
+        each(inputs, move |input| survey_file(input, shared.clone(), infers_types).boxed());
+    let (mut all_keys, mut rows, mut detected) = (Keys::default(), 0, None);
     let mut walk = Walk { line: 1, date_format: None, infers_types, keys: 0 };
-    while let Some(later) = surveys.try_next().await? {
-        keys.merge(later, &mut walk).map_err(|reason| Place::line(walk.line).error(&reason))?;
+    let mut surveyed = Vec::new();
+    while let Some((input, file)) = files.try_next().await? {
+        let own = goal.table().map(|table| used_fields(&file.keys, table, "line"));
+        let own = own.transpose().map_err(|error| input.error(error))?;
+        all_keys.merge(file.keys, &mut walk).map_err(|reason| input.error(invalid(reason)))?;
+        rows += file.rows;
+        Detected::add(&mut detected, &input, file.detected);
+        surveyed.push((input, own));
     }
-    if keys.keys.is_empty() {
+    let mut detected = detected.filter(|_| !all_keys.keys.is_empty()).ok_or_else(empty_file)?;
+    let columns = match goal.table() {
+        Some(table) => used_fields(&all_keys, table, "line")?,
+        None => all_keys.infer("", &mut detected.notes),
+    };
+    if rows == 1 && infers_types && columns.iter().any(|field| field.data_type().is_nested()) {
+        let note = "the file is one object and was read as one row; if it wraps the rows, send \
+                    their array alone";
+        detected.notes.push(note.to_owned());
+    }
+    let parts = surveyed.into_iter().map(|(input, own)| {
+        let fields = own.unwrap_or_else(|| columns.clone());
+        Part { input, reader: Arc::new(FileReader { fields, options: options.clone() }) }
+    });
+    Ok(Surveyed { parts: parts.collect(), columns, rows, detected })
+}
+
+struct SurveyedFile {
+    keys: Keys,
+    rows: u64,
+    detected: Detected,
+}
+
+async fn survey_file(
+    input: Input,
+    options: Arc<Options>,
+    infers_types: bool,
+) -> Result<SurveyedFile> {
+    let Text { file, mut detected } = input.text(&options).await?;
+    if detected.format == Format::Csv {
+        return Err(invalid("the file is not JSON, unlike the first one; narrow the glob"));
+    }
+    let (framing, file, first) = Framing::detect(file)?;
+    detected.format = if framing == Framing::Lines { Format::Jsonl } else { Format::Json };
+    let rows_end = move |bytes: &[u8]| framing.rows_end(bytes, usize::MAX);
+    let blocks = Blocks::cut(file.clone(), first, file.block_bytes(), rows_end).await?;
+    let mut surveys = blocks
+        .map(move |text, line| survey_keys(framing.objects(text, line), &options, infers_types));
+    let (mut keys, mut rows) = (Keys::default(), 0);
+    let mut walk = Walk { line: 1, date_format: None, infers_types, keys: 0 };
+    while let Some((later, count)) = surveys.try_next().await? {
+        keys.merge(later, &mut walk).map_err(|reason| Place::line(walk.line).error(&reason))?;
+        rows += count;
+    }
+    if rows == 0 {
         return Err(empty_file());
     }
-    let fields = match table {
-        Some(table) => used_fields(&keys, table, "line")?,
-        None => keys.infer("", notes),
-    };
+    Ok(SurveyedFile { keys, rows, detected })
+}
 
-    // Missing keys take no text, so a batch is also limited to one value for each byte of a block.
-    let lines_max = (file.block_bytes() as usize / column::width(&fields)).max(1);
-    let blocks =
-        Blocks::cut(file, first, move |bytes| line_ends(bytes).take(lines_max).last()).await?;
-    let (schema, format) = (schema_of(fields.iter().cloned()), options.date_format.clone());
-    let batches = move || {
-        let (fields, format) = (fields.clone(), format.clone());
-        blocks.batches(move |text, line| convert(lines(text, line), Record::new(&fields, &format)))
-    };
-    Ok(Source { schema, batches: Box::new(batches) })
+/// The second pass over one file.
+struct FileReader {
+    /// They have a place for every key in the file.
+    fields: Fields,
+    options: Arc<Options>,
+}
+
+impl Reader for FileReader {
+    fn read(self: Arc<Self>, input: Input, wanted: Wanted) -> Batches {
+        let start = async move {
+            let (framing, file, first) = Framing::detect(input.text(&self.options).await?.file)?;
+            // Missing keys take no text, so a batch is also limited to one value for each byte of a block.
+            let block_bytes = file.block_bytes();
+            let rows_max = (block_bytes as usize / column::width(&self.fields).max(1)).max(1);
+            let rows_end = move |bytes: &[u8]| framing.rows_end(bytes, rows_max);
+            let blocks = Blocks::cut(file, first, block_bytes, rows_end).await?;
+            let names = Names::new(&self.fields);
+            let kept: Vec<usize> =
+                wanted.columns.iter().filter_map(|field| names.exact(field.name())).collect();
+            Ok(blocks.batches(move |text, line, budget| {
+                let record = Record::new(&self.fields, &self.options.date_format);
+                Ok(convert(framing.objects(text, line), record, budget)?.project(&kept)?)
+            }))
+        };
+        start.boxed().try_flatten_stream().boxed()
+    }
 }
 
 /// A line of a file, or a row of a request.
@@ -105,51 +167,42 @@ impl Place {
     }
 
     fn object(self, text: &str) -> Result<Entries<'_>> {
-        value::object(text).map_err(|error| {
-            let rest = text.get(error.column().saturating_sub(1)..).unwrap_or_default();
-            if let Some(word) = ["NaN", "Infinity"].iter().find(|word| rest.starts_with(**word)) {
-                return self.error(&format!("JSON has no value {word}; write null instead"));
-            }
-            let reason = if text.starts_with('{') {
-                value::reason(&error)
-            } else {
-                "it does not start with {".into()
-            };
-            let (text, noun) = (shown(text), self.noun);
-            self.error(&format!(
-                "{text} is not a JSON object ({reason}); each {noun} must be one whole object, not \
-                 an array or part of one"
-            ))
-        })
+        value::object(text).map_err(|error| self.not_an_object(text, &error))
+    }
+
+    /// The error for `text`, which starts where a row should.
+    fn not_an_object(self, text: &str, error: &serde_json::Error) -> QueryError {
+        if let Some(word) = value::not_finite(text.as_bytes(), error) {
+            return self.error(&format!("JSON has no value {word}; write null instead"));
+        }
+        let reason = match text.starts_with('{') {
+            true => value::reason(error),
+            false => "it does not start with {".into(),
+        };
+        self.error(&format!(
+            "{} is not a JSON object ({reason}); each row must be one whole object, such as \
+             {{\"id\": 1}}",
+            shown(text)
+        ))
     }
 }
 
-/// The objects in a block. Blank lines are skipped, as are the byte order marks of joined files.
-fn lines(text: &str, first_line: u64) -> impl Iterator<Item = Result<(Place, Entries<'_>)>> {
-    let mut start = 0;
-    let ends = line_ends(text.as_bytes()).chain([text.len()]);
-    (first_line..).zip(ends).filter_map(move |(number, end)| {
-        let line = text[start..end].trim_start_matches('\u{feff}').trim_ascii();
-        start = end;
-        let place = Place::line(number);
-        (!line.is_empty()).then(|| place.object(line).map(|entries| (place, entries)))
-    })
-}
-
+/// The keys of some objects, and their number.
 fn survey_keys<'a>(
     objects: impl Iterator<Item = Result<(Place, Entries<'a>)>>,
     options: &Options,
     infers_types: bool,
-) -> Result<Keys> {
-    let mut keys = Keys::default();
+) -> Result<(Keys, u64)> {
+    let (mut keys, mut rows) = (Keys::default(), 0);
     let mut walk =
         Walk { line: 1, date_format: options.date_format.as_deref(), infers_types, keys: 0 };
     for object in objects {
         let (place, entries) = object?;
         walk.line = place.number;
         keys.add(&entries, &mut walk, 1).map_err(|reason| place.error(&reason))?;
+        rows += 1;
     }
-    Ok(keys)
+    Ok((keys, rows))
 }
 
 /// The table's columns that `keys` name, in the table's order.
@@ -166,8 +219,9 @@ fn used_fields(keys: &Keys, table: &SchemaRef, noun: &'static str) -> Result<Fie
 fn convert<'a>(
     objects: impl Iterator<Item = Result<(Place, Entries<'a>)>>,
     mut record: Record,
+    mut budget: Budget,
 ) -> Result<RecordBatch> {
-    let (mut budget, mut rows) = (Budget::full(), 0);
+    let mut rows = 0;
     for object in objects {
         let (place, entries) = object?;
         budget.spend(record.width).map_err(|reason| place.error(&reason))?;
@@ -187,9 +241,10 @@ mod tests {
     use super::*;
 
     fn load(text: &str) -> Result<RecordBatch> {
-        let fields =
-            survey_keys(lines(text, 1), &Options::default(), true)?.infer("", &mut Vec::new());
-        convert(lines(text, 1), Record::new(&fields, &None))
+        let objects = || Framing::Lines.objects(text, 1);
+        let (keys, _) = survey_keys(objects(), &Options::default(), true)?;
+        let fields = keys.infer("", &mut Vec::new());
+        convert(objects(), Record::new(&fields, &None), Budget::full())
     }
 
     fn any_value() -> impl Strategy<Value = Value> {

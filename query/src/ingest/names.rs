@@ -2,9 +2,10 @@
 //! An exact match wins. Otherwise letter case and surrounding spaces do not count, unless that fits two columns.
 
 use datafusion::arrow::datatypes::Fields;
-use nilas_base::HashMap;
+use nilas_base::{HashMap, HashSet};
 
 use super::shown;
+use crate::scan::{FILE_COLUMN, POSITION_COLUMN};
 
 /// Column names that a message lists.
 const LISTED_NAMES_MAX: usize = 20;
@@ -12,6 +13,44 @@ const LISTED_NAMES_MAX: usize = 20;
 /// A name in lower case, without surrounding spaces, and with one space for any run of white space.
 pub fn fold(name: &str) -> String {
     name.split_whitespace().collect::<Vec<_>>().join(" ").to_lowercase()
+}
+
+/// Gives the columns of a file names that differ in more than letter case.
+pub struct Namer {
+    /// All names in the file, folded, which no new name may take.
+    written: HashSet<String>,
+    taken: HashSet<String>,
+    /// The number that was last tried after each name.
+    numbers: HashMap<String, usize>,
+}
+
+impl Namer {
+    pub fn new<'a>(written: impl Iterator<Item = &'a str>) -> Self {
+        let taken = [FILE_COLUMN, POSITION_COLUMN].map(String::from).into_iter().collect();
+        Self { written: written.map(fold).collect(), taken, numbers: HashMap::default() }
+    }
+
+    /// The name for the field at `position`, and what was wrong with the written one, if anything.
+    pub fn name(&mut self, written: &str, position: usize) -> (String, Option<&'static str>) {
+        let (stem, last, problem) = match fold(written) {
+            folded if folded.is_empty() => ("column", position, "no name"),
+            folded if self.taken.contains(&folded) => (written, 1, "a repeated or reserved name"),
+            folded => {
+                self.taken.insert(folded);
+                return (written.to_owned(), None);
+            }
+        };
+        let number = self.numbers.entry(fold(stem)).or_default();
+        *number = last.max(*number);
+        // Ends, because each column rules out two names at most.
+        loop {
+            *number += 1;
+            let name = format!("{stem}_{number}");
+            if !self.written.contains(&fold(&name)) && self.taken.insert(fold(&name)) {
+                return (name, Some(problem));
+            }
+        }
+    }
 }
 
 /// The names of a table's columns, or of a struct's fields.
@@ -33,6 +72,11 @@ impl Names {
                 .or_insert(Some(index));
         }
         Self { fields: fields.clone(), exact, folded }
+    }
+
+    /// The index of the column with exactly this name.
+    pub fn exact(&self, name: &str) -> Option<usize> {
+        self.exact.get(name).copied()
     }
 
     /// The index of the column that `name` means.

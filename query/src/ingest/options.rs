@@ -1,4 +1,4 @@
-//! The options of an upload, as they arrive in the URL and as they are used.
+//! The options of a load, as they arrive in the URL or in SQL and as they are used.
 //! Each one overrides what would otherwise be detected.
 
 use std::sync::Arc;
@@ -7,6 +7,7 @@ use encoding_rs::Encoding;
 use serde::{Deserialize, Serialize};
 
 use super::date::DateFormat;
+use super::names::fold;
 use super::number::Mark;
 use super::{invalid, shown};
 use crate::error::{QueryError, Result};
@@ -25,6 +26,19 @@ pub struct Parameters {
     null: Option<String>,
     decimal: Option<String>,
     date_format: Option<String>,
+    // The digests of stored idempotency keys have none of the following, not even as null.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    quote: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    escape: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    comment: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    short_rows: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    text: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    source: Option<String>,
 }
 
 /// The kind of file.
@@ -33,6 +47,8 @@ pub struct Parameters {
 pub enum Format {
     #[default]
     Csv,
+    /// As an option, the same as `Jsonl`. As a result, JSON that is not one object to a line.
+    Json,
     Jsonl,
     Parquet,
 }
@@ -48,6 +64,21 @@ pub enum Header {
     Absent,
 }
 
+/// What encloses a CSV value that contains a delimiter or a line break.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Quote {
+    Character(u8),
+    /// Quotes are ordinary characters.
+    Absent,
+}
+
+/// How a quote is written within quotes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Escape {
+    Doubled,
+    Backslash,
+}
+
 /// Validated options.
 #[derive(Clone, Default)]
 pub struct Options {
@@ -59,6 +90,14 @@ pub struct Options {
     pub(super) null: Option<String>,
     pub(super) decimal: Option<Mark>,
     pub(super) date_format: Option<Arc<DateFormat>>,
+    pub(super) quote: Option<Quote>,
+    pub(super) escape: Option<Escape>,
+    pub(super) comment: Option<u8>,
+    pub(super) short_rows: bool,
+    /// The columns that stay text, or `*`.
+    pub(super) text: Vec<String>,
+    /// The path or glob of files in a bucket.
+    pub(super) source: Option<String>,
     /// The options as given, for the digest of the request.
     pub(super) given: String,
 }
@@ -70,7 +109,8 @@ impl Options {
             let expected = "a pattern with day, month and year, such as %d/%m/%Y, and without %Z";
             DateFormat::new(text).map(Arc::new).ok_or_else(|| wrong("date_format", text, expected))
         });
-        Ok(Self {
+        let text = parameters.text.iter().flat_map(|names| names.split(','));
+        let options = Self {
             format: parameters.format,
             create: parameters.create,
             delimiter: parameters.delimiter.as_deref().map(delimiter).transpose()?,
@@ -79,8 +119,34 @@ impl Options {
             null: parameters.null.clone(),
             decimal: parameters.decimal.as_deref().map(decimal).transpose()?,
             date_format: date_format.transpose()?,
+            quote: parameters.quote.as_deref().map(quote).transpose()?,
+            escape: parameters.escape.as_deref().map(escape).transpose()?,
+            comment: parameters.comment.as_deref().map(comment).transpose()?,
+            short_rows: parameters.short_rows.as_deref().map_or(Ok(false), short_rows)?,
+            text: text.map(fold).collect(),
+            source: parameters.source.clone(),
             given: serde_json::json!(parameters).to_string(),
-        })
+        };
+        let quote = options.quote_character();
+        let backslash = (options.escape == Some(Escape::Backslash)).then_some(b'\\');
+        let marks = [options.delimiter, quote, backslash, options.comment];
+        if (1..marks.len()).any(|at| marks[at].is_some() && marks[..at].contains(&marks[at])) {
+            return Err(invalid("the delimiter, quote, escape and comment character must differ"));
+        }
+        Ok(options)
+    }
+
+    pub(super) fn quote_character(&self) -> Option<u8> {
+        match self.quote {
+            None => Some(b'"'),
+            Some(Quote::Character(quote)) => Some(quote),
+            Some(Quote::Absent) => None,
+        }
+    }
+
+    /// Whether the option `text` names this column.
+    pub(super) fn keeps_text(&self, name: &str) -> bool {
+        self.text.iter().any(|given| given == "*" || given == name)
     }
 
     /// Refuses options that would have no effect on a file of this format.
@@ -91,13 +157,18 @@ impl Options {
             ("header", self.header != Header::Detect && !is_csv),
             ("null", self.null.is_some() && !is_csv),
             ("decimal", self.decimal.is_some() && !is_csv),
+            ("quote", self.quote.is_some() && !is_csv),
+            ("escape", self.escape.is_some() && !is_csv),
+            ("comment", self.comment.is_some() && !is_csv),
+            ("short_rows", self.short_rows && !is_csv),
+            ("text", !self.text.is_empty() && !is_csv),
             ("encoding", self.encoding.is_some() && !is_text),
             ("date_format", self.date_format.is_some() && !is_text),
         ];
         let Some((name, _)) = misplaced.iter().find(|(_, misplaced)| *misplaced) else {
             return Ok(());
         };
-        let format = if is_text { "JSON Lines" } else { "Parquet" };
+        let format = if is_text { "JSON" } else { "Parquet" };
         Err(invalid(format!("the option {name} does not apply to a {format} file; leave it out")))
     }
 }
@@ -131,6 +202,34 @@ fn decimal(text: &str) -> Result<Mark> {
         "," | "comma" => Ok(Mark::Comma),
         _ => Err(wrong("decimal", text, "\".\" or \",\"")),
     }
+}
+
+fn quote(text: &str) -> Result<Quote> {
+    match text {
+        "\"" | "double" => Ok(Quote::Character(b'"')),
+        "'" | "single" => Ok(Quote::Character(b'\'')),
+        "" | "none" => Ok(Quote::Absent),
+        _ => Err(wrong("quote", text, "double, single or none")),
+    }
+}
+
+fn escape(text: &str) -> Result<Escape> {
+    match text {
+        "\"" | "quote" => Ok(Escape::Doubled),
+        "\\" | "backslash" => Ok(Escape::Backslash),
+        _ => Err(wrong("escape", text, "backslash, or quote for doubled quotes")),
+    }
+}
+
+fn comment(text: &str) -> Result<u8> {
+    match text.as_bytes() {
+        &[byte] if byte.is_ascii_punctuation() => Ok(byte),
+        _ => Err(wrong("comment", text, "one ASCII punctuation character, such as #")),
+    }
+}
+
+fn short_rows(text: &str) -> Result<bool> {
+    text.parse().map_err(|_| wrong("short_rows", text, "true or false"))
 }
 
 fn wrong(option: &str, value: &str, expected: &str) -> QueryError {

@@ -1,185 +1,242 @@
-//! Reads an uploaded Parquet file, one batch at a time.
-//! Columns are matched by name here. The writer converts their values, and refuses what does not fit.
+//! Reads Parquet files where they are. The survey takes their columns from the footers, which are not kept.
+//! A column is decoded, given a type of tables, and then cast to the type that all files share.
+//! For an existing table the writer does that last step, and refuses what does not fit.
 
-use std::fmt::Display;
-use std::panic::{AssertUnwindSafe, catch_unwind};
+mod chunks;
+mod decoder;
+mod footer;
+mod leaves;
+mod pruning;
+mod types;
+mod union;
+
 use std::sync::Arc;
 
-use datafusion::arrow::array::RecordBatch;
-use datafusion::arrow::datatypes::{Field, SchemaRef, TimeUnit};
-use datafusion::datasource::physical_plan::parquet::Int96Coercer;
+use datafusion::arrow::array::{RecordBatch, RecordBatchOptions};
+use datafusion::arrow::datatypes::{Field, FieldRef, Fields, Schema, SchemaRef};
 use datafusion::execution::memory_pool::MemoryReservation;
-use datafusion::parquet::arrow::arrow_reader::{
-    ArrowReaderMetadata, ArrowReaderOptions, ParquetRecordBatchReader,
-    ParquetRecordBatchReaderBuilder,
-};
-use datafusion::parquet::basic::Type;
-use datafusion::parquet::column::reader::ColumnReaderImpl;
-use datafusion::parquet::data_type::Int96Type;
-use datafusion::parquet::file::metadata::RowGroupMetaData;
-use datafusion::parquet::file::serialized_reader::SerializedPageReader;
-use futures::StreamExt;
-use futures::stream::{self, BoxStream};
-use nilas_base::HashSet;
+use datafusion::parquet::arrow::arrow_reader::{ArrowReaderMetadata, ArrowReaderOptions};
+use datafusion::parquet::file::metadata::{ParquetMetaData, RowGroupMetaData};
+use futures::{FutureExt, StreamExt, TryFutureExt, TryStreamExt, stream};
+use nilas_base::{HashMap, HashSet};
 
+use self::chunks::{damaged, decoded};
+use self::decoder::{Decoder, Rows};
+use self::leaves::Examiner;
+use self::types::Typer;
+use super::column::{built_field, width};
+use super::input::Input;
 use super::names::Names;
-use super::spool::{Spool, disk_error};
+use super::options::Format;
+use super::source::{Batches, Goal, Part, Reader, Surveyed, Wanted, each, too_wide};
 use super::upload::{Stop, blocking, too_large};
-use super::{Source, invalid, schema_of, shown};
-use crate::error::{QueryError, Result};
+use super::{COLUMNS_MAX, Detected, empty_file, invalid, schema_of, shown, spool};
+use crate::error::Result;
+use crate::write;
 
-const BATCH_ROWS_MAX: u64 = 8192;
-/// A batch of wide rows aims at the size of this many blocks of text, as only one is in work.
-const BATCH_BLOCKS: u64 = 8;
+/// An estimate of what is kept for each column of each [`Layout`].
+const COLUMN_BYTES: usize = 600;
 
-/// Reads the footer. `bytes_max` limits the size of the pages after decompression.
-pub(crate) async fn survey(
-    file: Spool,
-    table: Option<&SchemaRef>,
-    bytes_max: u64,
-) -> Result<Source> {
-    let source = file.clone();
-    let metadata = blocking(move |stop| footer(&source, bytes_max, stop)).await?;
-    let row_bytes = metadata.metadata().row_groups().iter().map(row_bytes).max().unwrap_or(0);
-    let batch_bytes = file.block_bytes() * BATCH_BLOCKS;
-    let batch_rows = (batch_bytes / row_bytes.max(1)).clamp(1, BATCH_ROWS_MAX) as usize;
-
-    let schema = renamed(metadata.schema(), table)?;
-    let output = schema.clone();
-    let batches = move || {
-        let open = || {
-            let file = file.file.try_clone().map_err(disk_error)?;
-            let builder =
-                ParquetRecordBatchReaderBuilder::new_with_metadata(file, metadata.clone());
-            decoded(|| builder.with_batch_size(batch_rows).build())
-        };
-        match open() {
-            Ok(reader) => read(reader, output.clone(), file.reservation()),
-            Err(error) => stream::iter([Err(error)]).boxed(),
-        }
-    };
-    Ok(Source { schema, batches: Box::new(batches) })
+/// The columns of a file. Consecutive files with the same ones share it.
+struct Layout {
+    decoded: SchemaRef,
+    /// What the decoded fields become.
+    columns: Fields,
+    /// Their names in the table, or among the columns of all files.
+    names: Vec<String>,
+    /// Whether the writer casts them to the wanted types.
+    is_for_table: bool,
 }
 
-fn footer(file: &Spool, bytes_max: u64, stop: &Stop) -> Result<ArrowReaderMetadata> {
-    let metadata = decoded(|| ArrowReaderMetadata::load(&*file.file, ArrowReaderOptions::new()))?;
-    let groups = metadata.metadata().row_groups();
-    let chunks = groups.iter().flat_map(RowGroupMetaData::columns);
-    let sizes = chunks.map(|chunk| chunk.uncompressed_size().unsigned_abs());
-    if sizes.fold(0, u64::saturating_add) > bytes_max {
-        return Err(too_large("the decompressed file", bytes_max));
-    }
-    let unit = int96_unit(file, groups, stop)?;
-    decoded(|| {
-        match Int96Coercer::new(metadata.parquet_schema(), metadata.schema(), &unit).coerce() {
-            Some(schema) => {
-                let options = ArrowReaderOptions::new().with_schema(Arc::new(schema));
-                ArrowReaderMetadata::try_new(metadata.metadata().clone(), options)
+/// What the footer of one file says.
+struct File {
+    decoded: SchemaRef,
+    columns: Fields,
+    rows: u64,
+    groups: usize,
+    notes: Vec<String>,
+}
+
+struct FileReader {
+    layout: Arc<Layout>,
+    groups: usize,
+}
+
+/// Finds the columns of Parquet files.
+pub(super) async fn survey(
+    inputs: Vec<Input>,
+    goal: &Goal,
+    memory: &MemoryReservation,
+) -> Result<Surveyed> {
+    let reads_nanoseconds = matches!(goal, Goal::NewTable);
+    let mut files = each(inputs, move |input| {
+        blocking(move |stop| survey_file(&input, reads_nanoseconds, stop)).boxed()
+    });
+    let (mut columns, mut parts, mut rows, mut detected) = (Fields::empty(), Vec::new(), 0, None);
+    let mut last: Option<Arc<Layout>> = None;
+    while let Some((input, file)) = files.try_next().await? {
+        let is_alike = |it: &Arc<Layout>| it.decoded == file.decoded && it.columns == file.columns;
+        let layout = match last.filter(is_alike) {
+            Some(layout) => layout,
+            None => {
+                memory.try_grow(width(&file.columns) * COLUMN_BYTES)?;
+                let notes = file.notes.clone();
+                let own = Detected { format: Format::Parquet, notes, ..Detected::default() };
+                Detected::add(&mut detected, &input, own);
+                Arc::new(unite(&mut columns, &file, goal).map_err(|error| input.error(error))?)
             }
-            None => Ok(metadata.clone()),
-        }
+        };
+        last = Some(layout.clone());
+        rows = file.rows.saturating_add(rows);
+        parts.push(Part { input, reader: Arc::new(FileReader { layout, groups: file.groups }) });
+    }
+    let mut detected = detected.ok_or_else(empty_file)?;
+    if goal.table().is_none() {
+        let storable = |it: &FieldRef| union::storable(it, it.name(), goal, &mut detected.notes);
+        columns = columns.iter().map(storable).collect();
+    }
+    Ok(Surveyed { columns, parts, rows, detected })
+}
+
+fn survey_file(input: &Input, reads_nanoseconds: bool, stop: &Stop) -> Result<File> {
+    let memory = spool::reservation(&input.runtime, "the file's footer");
+    let footer = footer::load(input, &memory)?;
+    let chunks = footer.row_groups().iter().flat_map(RowGroupMetaData::columns);
+    let sizes = chunks.map(|chunk| chunk.uncompressed_size().unsigned_abs());
+    if input.object.is_none() && sizes.fold(0, u64::saturating_add) > input.bytes_max {
+        return Err(too_large("the decompressed file", input.bytes_max));
+    }
+    let stored = stored_schema(&footer)?;
+    let mut typer = Typer::new(Examiner { input, footer: &footer, reads_nanoseconds, stop });
+    let (decoded, columns) = typer.fields(stored.fields(), "")?;
+    Ok(File {
+        decoded: Arc::new(Schema::new(decoded)),
+        columns,
+        rows: footer.file_metadata().num_rows().unsigned_abs(),
+        groups: footer.num_row_groups(),
+        notes: typer.notes,
     })
 }
 
-/// The unit that holds all INT96 timestamps of the file. The decoder would silently cut them to
-/// microseconds, or wrap nanoseconds around after the year 2262.
-fn int96_unit(file: &Spool, groups: &[RowGroupMetaData], stop: &Stop) -> Result<TimeUnit> {
-    let (mut has_nanoseconds, mut is_far) = (false, false);
-    let chunks = groups.iter().flat_map(|group| group.columns().iter().map(move |it| (group, it)));
-    for (group, chunk) in chunks.filter(|(_, chunk)| chunk.column_type() == Type::INT96) {
-        let rows = group.num_rows() as usize;
-        let pages = decoded(|| SerializedPageReader::new(file.file.clone(), chunk, rows, None))?;
-        let mut reader =
-            ColumnReaderImpl::<Int96Type>::new(chunk.column_descr_ptr(), Box::new(pages));
-        loop {
-            stop.check()?;
-            let (mut values, count) = (Vec::new(), BATCH_ROWS_MAX as usize);
-            let (_, _, levels) = decoded(|| {
-                reader.read_records(
-                    count,
-                    Some(&mut Vec::new()),
-                    Some(&mut Vec::new()),
-                    &mut values,
-                )
-            })?;
-            if levels == 0 {
-                break;
-            }
-            for value in values {
-                has_nanoseconds |= value.to_nanos() != value.to_micros().wrapping_mul(1000);
-                is_far |= value.to_micros().unsigned_abs() >= i64::MAX.unsigned_abs() / 1000;
-            }
-        }
-    }
-    match (has_nanoseconds, is_far) {
-        (false, _) => Ok(TimeUnit::Microsecond),
-        (true, false) => Ok(TimeUnit::Nanosecond),
-        (true, true) => Err(invalid(
-            "the file's INT96 timestamps have both nanoseconds and years outside 1677 to 2262, which \
-             no column can hold; write the file with timestamps in microseconds",
-        )),
-    }
-}
-
-/// The average size of a row in memory, as far as the footer tells.
-fn row_bytes(group: &RowGroupMetaData) -> u64 {
-    let sizes = group.columns().iter().map(|chunk| {
-        let decoded = chunk.unencoded_byte_array_data_bytes().unwrap_or(0);
-        decoded
-            .max(chunk.uncompressed_size())
-            .max(chunk.num_values().saturating_mul(8))
-            .unsigned_abs()
-    });
-    sizes.fold(0, u64::saturating_add) / group.num_rows().unsigned_abs().max(1)
-}
-
-/// The file's columns under the names that the table has for them, all nullable.
-fn renamed(file: &SchemaRef, table: Option<&SchemaRef>) -> Result<SchemaRef> {
-    let table = table.map(|table| (table, Names::new(table.fields())));
-    let mut taken = HashSet::default();
-    let mut fields = Vec::new();
-    for field in file.fields() {
-        let name = match &table {
-            Some((table, names)) => {
-                let index = names.find(field.name());
-                table.field(index.map_err(|reason| invalid(format!("column {reason}")))?).name()
-            }
-            None => field.name(),
-        };
-        if !taken.insert(name) {
-            return Err(invalid(format!(
-                "the file has the column {} twice; remove one",
-                shown(name)
-            )));
-        }
-        fields.push(Arc::new(Field::clone(field).with_name(name).with_nullable(true)));
-    }
-    Ok(schema_of(fields))
-}
-
-/// `memory` holds the size of the batch that the writer is working on.
-fn read(
-    reader: ParquetRecordBatchReader,
-    schema: SchemaRef,
-    memory: MemoryReservation,
-) -> BoxStream<'static, Result<RecordBatch>> {
-    let step = move |(mut reader, memory): (ParquetRecordBatchReader, MemoryReservation)| {
-        let schema = schema.clone();
-        blocking(move |_| {
-            let Some(batch) = decoded(|| reader.next().transpose())? else { return Ok(None) };
-            memory.try_resize(batch.get_array_memory_size())?;
-            Ok(Some((RecordBatch::try_new(schema, batch.columns().to_vec())?, (reader, memory))))
-        })
+/// The Arrow schema in the footer tells durations from numbers. If it is unusable, Parquet's own serves.
+fn stored_schema(footer: &Arc<ParquetMetaData>) -> Result<SchemaRef> {
+    let with = |skips: bool| {
+        let options = ArrowReaderOptions::new().with_skip_arrow_metadata(skips);
+        decoded(|| ArrowReaderMetadata::try_new(footer.clone(), options))
     };
-    stream::try_unfold((reader, memory), step).boxed()
+    let schema = with(false).or_else(|_| with(true))?.schema().clone();
+    let roots = footer.file_metadata().schema().get_fields().len();
+    if roots == 0 || roots != schema.fields().len() {
+        return Err(damaged("it has no columns, or a struct without fields"));
+    }
+    Ok(schema)
 }
 
-/// Runs the decoder, which panics on some damaged files.
-fn decoded<T, E: Display>(work: impl FnOnce() -> Result<T, E>) -> Result<T> {
-    let result = catch_unwind(AssertUnwindSafe(work)).map_err(|_| damaged("a page is invalid"))?;
-    result.map_err(damaged)
+/// Adds the columns of a file to those of the files before it.
+fn unite(all: &mut Fields, file: &File, goal: &Goal) -> Result<Layout> {
+    let own = match goal.table() {
+        Some(table) => {
+            let (own, known) = (in_table(file, table)?, Names::new(all));
+            let new = own.iter().filter(|field| known.exact(field.name()).is_none());
+            *all = all.iter().chain(new).cloned().collect();
+            own
+        }
+        None => {
+            *all = union::fields(all, &file.columns, "").map_err(invalid)?;
+            file.columns.clone()
+        }
+    };
+    if width(all) > COLUMNS_MAX {
+        return Err(too_wide());
+    }
+    let known = Names::new(all);
+    let names = own.iter().filter_map(|field| known.get(field.name()));
+    Ok(Layout {
+        decoded: file.decoded.clone(),
+        columns: file.columns.clone(),
+        names: names.map(|index| all[index].name().clone()).collect(),
+        is_for_table: goal.table().is_some(),
+    })
 }
 
-fn damaged(cause: impl Display) -> QueryError {
-    invalid(format!("the file is truncated, damaged or not Parquet ({cause}); send it again"))
+/// The table's column for each of the file's.
+fn in_table(file: &File, table: &SchemaRef) -> Result<Fields> {
+    let (names, mut taken) = (Names::new(table.fields()), HashSet::default());
+    let columns = file.decoded.fields().iter().zip(&file.columns).map(|(stored, column)| {
+        let written = names.get(stored.name()).filter(|found| !taken.contains(found));
+        let index = written.map_or_else(|| names.find(column.name()), Ok);
+        let index = index.map_err(|reason| invalid(format!("column {reason}")))?;
+        if !taken.insert(index) {
+            let name = shown(column.name());
+            return Err(invalid(format!("the file has the column {name} twice; remove one")));
+        }
+        Ok(built_field(table.field(index)))
+    });
+    columns.collect()
+}
+
+impl Reader for FileReader {
+    fn read(self: Arc<Self>, input: Input, wanted: Wanted) -> Batches {
+        let layout = self.layout.clone();
+        let step = |mut reading: Reading| {
+            blocking(move |stop| {
+                let Some(rows) = reading.decoder.next(stop)? else { return Ok(None) };
+                Ok(Some((reading.batch(&rows)?, reading)))
+            })
+        };
+        let opened = blocking(move |_| Reading::open(input, layout, &wanted));
+        opened.map_ok(move |reading| stream::try_unfold(reading, step)).try_flatten_stream().boxed()
+    }
+
+    fn shares_max(&self) -> usize {
+        self.groups
+    }
+}
+
+/// One pass over one file.
+struct Reading {
+    decoder: Decoder,
+    layout: Arc<Layout>,
+    /// The wanted columns that the file has, each with its index there.
+    columns: Vec<(FieldRef, usize)>,
+    /// Those indexes in ascending order.
+    roots: Vec<usize>,
+    _footer_memory: MemoryReservation,
+}
+
+impl Reading {
+    fn open(input: Input, layout: Arc<Layout>, wanted: &Wanted) -> Result<Self> {
+        let memory = spool::reservation(&input.runtime, "the file's footer");
+        let footer = footer::load(&input, &memory)?;
+        let indexes: HashMap<&String, usize> = layout.names.iter().zip(0..).collect();
+        let columns = wanted.columns.iter();
+        let columns =
+            columns.filter_map(|field| Some((field.clone(), *indexes.get(field.name())?)));
+        let columns: Vec<_> = columns.collect();
+        let mut roots: Vec<usize> = columns.iter().map(|(_, index)| *index).collect();
+        roots.sort_unstable();
+        let groups = pruning::row_groups(&footer, &layout, wanted);
+        let options = ArrowReaderOptions::new().with_schema(layout.decoded.clone());
+        let metadata = decoded(|| ArrowReaderMetadata::try_new(footer, options))?;
+        let decoder = Decoder::new(input, metadata, &roots, groups);
+        Ok(Self { decoder, layout, columns, roots, _footer_memory: memory })
+    }
+
+    fn batch(&self, (decoded, count): &Rows) -> Result<RecordBatch> {
+        let (mut fields, mut arrays) = (Vec::new(), Vec::new());
+        for (wanted, index) in &self.columns {
+            let (name, own) = (wanted.name(), self.layout.columns[*index].data_type());
+            let array = &decoded[self.roots.partition_point(|root| root < index)];
+            let array = types::convert(array, own, name)?;
+            if self.layout.is_for_table {
+                fields.push(Arc::new(Field::new(name, own.clone(), true)));
+                arrays.push(array);
+            } else {
+                fields.push(wanted.clone());
+                arrays.push(write::cast(&array, wanted.data_type(), name)?);
+            }
+        }
+        let options = RecordBatchOptions::new().with_row_count(Some(*count));
+        Ok(RecordBatch::try_new_with_options(schema_of(fields), arrays, &options)?)
+    }
 }

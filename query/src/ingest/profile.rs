@@ -66,6 +66,10 @@ struct Extent {
     has_exponent: bool,
     exceeds_long: bool,
     exceeds_double: bool,
+    /// The most places of a fraction that ends in a zero, such as `1.10`, or 0.
+    padded_scale: i32,
+    /// The fewest places of a fraction that does not.
+    bare_scale: Option<i32>,
 }
 
 impl Extent {
@@ -80,7 +84,12 @@ impl Extent {
                 || (number.scale == 0 && number.unscaled.is_some_and(|n| n as f64 as i128 == n))
                 || number::survives_double(text, mark)
         };
+        let is_fraction = number.scale > 0 && !number.has_exponent;
+        let is_padded = is_fraction && text.ends_with('0');
+        let is_whole = || text.trim_end_matches('0').ends_with(mark.character());
         Self {
+            padded_scale: if is_padded && !is_whole() { number.scale } else { 0 },
+            bare_scale: (is_fraction && !is_padded).then_some(number.scale),
             whole_digits: number.digits - number.scale,
             scale: number.scale,
             has_exponent: number.has_exponent,
@@ -96,6 +105,11 @@ impl Extent {
         self.has_exponent |= other.has_exponent;
         self.exceeds_long |= other.exceeds_long;
         self.exceeds_double |= other.exceeds_double;
+        self.padded_scale = self.padded_scale.max(other.padded_scale);
+        self.bare_scale = match (self.bare_scale, other.bare_scale) {
+            (Some(one), Some(other)) => Some(one.min(other)),
+            (one, other) => one.or(other),
+        };
     }
 }
 
@@ -250,6 +264,26 @@ impl Profile {
         merge_firsts(&mut self.needs_mark, later.needs_mark);
         merge_firsts(&mut self.either_mark, later.either_mark);
         merge_firsts(&mut self.needs_order, later.needs_order);
+    }
+
+    /// The profile of a whole file with this decimal mark, as if it had points and the year first.
+    /// Such profiles can be merged without taking one file's notation for another's.
+    pub fn in_standard_notation(mut self, mark: Mark) -> Self {
+        if mark == Mark::Comma {
+            self.extents.reverse();
+            self.needs_mark.reverse();
+        }
+        if let Ok(order) = self.order() {
+            self.either_order.take_if(|_| order.is_some());
+            self.needs_order = Default::default();
+        }
+        self
+    }
+
+    /// Whether there are fractions such as `1.2` and `1.10`, which no program writes for numbers.
+    pub fn may_be_codes(&self, mark: Mark) -> bool {
+        let Extent { padded_scale, bare_scale, .. } = self.extents[mark as usize];
+        bare_scale.is_some_and(|scale| scale < padded_scale)
     }
 
     pub fn is_empty(&self) -> bool {

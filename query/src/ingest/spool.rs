@@ -48,18 +48,33 @@ impl Spool {
         self.read(self.offset, START_BYTES)
     }
 
-    /// The amount of text that becomes one batch. It shrinks if the query has little memory.
+    /// See [`block_bytes`].
     pub fn block_bytes(&self) -> u64 {
-        match self.runtime.memory_pool.memory_limit() {
-            MemoryLimit::Finite(bytes) => (bytes as u64 / BLOCKS_PER_QUERY).clamp(KIB, MIB),
-            _ => MIB,
-        }
+        block_bytes(&self.runtime)
     }
 
     /// An empty share of the query's memory.
     pub fn reservation(&self) -> MemoryReservation {
-        MemoryConsumer::new("the upload's rows").register(&self.runtime.memory_pool)
+        reservation(&self.runtime, "the file's rows")
     }
+}
+
+/// The most memory that the query can get.
+pub fn memory_bytes(runtime: &RuntimeEnv) -> u64 {
+    match runtime.memory_pool.memory_limit() {
+        MemoryLimit::Finite(bytes) => bytes as u64,
+        _ => u64::MAX,
+    }
+}
+
+/// The amount of text that becomes one batch. It shrinks if the query has little memory.
+pub fn block_bytes(runtime: &RuntimeEnv) -> u64 {
+    (memory_bytes(runtime) / BLOCKS_PER_QUERY).clamp(KIB, MIB)
+}
+
+/// An empty share of the query's memory. Errors name `purpose`.
+pub fn reservation(runtime: &RuntimeEnv, purpose: &str) -> MemoryReservation {
+    MemoryConsumer::new(purpose).register(&runtime.memory_pool)
 }
 
 /// A temporary file that is still growing.

@@ -10,27 +10,15 @@ use futures::stream::BoxStream;
 use sha2::{Digest, Sha256};
 use tokio_util::sync::CancellationToken;
 
-use super::options::{Format, Options};
+use super::invalid;
+use super::options::Options;
 use super::spool::{BUFFER_BYTES, Spool, SpoolWriter};
-use super::{empty_file, invalid};
 use crate::error::{ErrorKind, QueryError, Result};
 use crate::service::Query;
 
 /// A gzip file that has grown by this factor is refused at once if its trailer states too large a
 /// size. Ordinary files never get there, and the last bytes of a truncated one state nothing.
 const SUSPICIOUS_EXPANSION: u64 = 64;
-
-/// The first bytes of files that are often uploaded by mistake, and what to do about them.
-const FOREIGN: &[(&[u8], &str)] = &[
-    (b"PK\x03\x04", "a ZIP archive or an Excel workbook; unpack it, or save the sheet as CSV"),
-    (b"\xd0\xcf\x11\xe0", "an Excel workbook; save the sheet as CSV"),
-    (b"\x28\xb5\x2f\xfd", "compressed with zstd; send it plain or gzipped"),
-    (b"\xfd7zXZ\0", "compressed with xz; send it plain or gzipped"),
-    (b"BZh91AY", "compressed with bzip2; send it plain or gzipped"),
-    (b"\x1f\x8b", "gzipped twice; send it plain or gzipped once"),
-    (b"\xff\xfe\0\0", "encoded as UTF-32; save it as UTF-8"),
-    (b"\0\0\xfe\xff", "encoded as UTF-32; save it as UTF-8"),
-];
 
 /// A request's body.
 pub struct Body {
@@ -40,68 +28,38 @@ pub struct Body {
     pub length: Option<u64>,
 }
 
-/// A received and decompressed file.
-pub struct Upload {
-    pub file: Spool,
-    pub gzipped: bool,
-    /// Of the options and, if the request has an idempotency key, the bytes as sent.
-    pub digest: [u8; 32],
-}
-
-impl Upload {
-    pub async fn receive(query: &Query, mut body: Body, options: &Options) -> Result<Self> {
-        let bytes_max = query.service.config.upload_bytes;
-        if body.length.is_some_and(|length| length > bytes_max) {
+/// Stores the body. The digest is of the options and, if the request has an idempotency key, the bytes.
+pub async fn receive(
+    query: &Query,
+    mut body: Body,
+    options: &Options,
+) -> Result<(Spool, [u8; 32])> {
+    let bytes_max = query.service.config.upload_bytes;
+    if body.length.is_some_and(|length| length > bytes_max) {
+        return Err(too_large("the upload", bytes_max));
+    }
+    let mut writer = SpoolWriter::new(query.session().runtime_env())?;
+    let mut digest = Sha256::new_with_prefix(&options.given);
+    while let Some(bytes) = body.chunks.try_next().await? {
+        if writer.length() + bytes.len() as u64 > bytes_max {
             return Err(too_large("the upload", bytes_max));
         }
-        let mut writer = SpoolWriter::new(query.session().runtime_env())?;
-        let mut digest = Sha256::new_with_prefix(&options.given);
-        while let Some(bytes) = body.chunks.try_next().await? {
-            if writer.length() + bytes.len() as u64 > bytes_max {
-                return Err(too_large("the upload", bytes_max));
-            }
-            if query.options.idempotency_key.is_some() {
-                digest.update(&bytes);
-            }
-            writer.write(&bytes)?;
+        if query.options.idempotency_key.is_some() {
+            digest.update(&bytes);
         }
-        let length = writer.length();
-        // An HTTP/2 stream that is reset without an error code ends like a complete one.
-        if body.length.is_some_and(|announced| announced != length) {
-            return Err(invalid(format!(
-                "the upload is truncated after {length} bytes; send it again"
-            )));
-        }
-        let mut file = writer.finish()?;
-
-        let gzipped = file.start()?.starts_with(b"\x1f\x8b");
-        if gzipped {
-            file = blocking(move |stop| gunzip(&file, bytes_max, stop)).await?;
-        }
-        if file.length == 0 {
-            return Err(empty_file());
-        }
-        let start = file.start()?;
-        if let Some((_, advice)) = FOREIGN.iter().find(|(magic, _)| start.starts_with(magic)) {
-            return Err(invalid(format!("the file is {advice}")));
-        }
-        Ok(Self { file, gzipped, digest: digest.finalize().into() })
+        writer.write(&bytes)?;
     }
-
-    /// Whether to read the file as Parquet. Fails if it is one and `format` says otherwise.
-    pub fn is_parquet(&self, format: Option<Format>) -> Result<bool> {
-        let start = self.file.start()?;
-        // The magic number is followed by a Thrift field header, which is not text.
-        let is_parquet = matches!(start[..], [b'P', b'A', b'R', b'1', 0x15 | 0x26, ..]);
-        match format {
-            Some(Format::Parquet) => Ok(true),
-            Some(_) if is_parquet => Err(invalid("the file is Parquet; pass format=parquet")),
-            _ => Ok(is_parquet),
-        }
+    let length = writer.length();
+    // An HTTP/2 stream that is reset without an error code ends like a complete one.
+    if body.length.is_some_and(|announced| announced != length) {
+        return Err(invalid(format!(
+            "the upload is truncated after {length} bytes; send it again"
+        )));
     }
+    Ok((writer.finish()?, digest.finalize().into()))
 }
 
-fn gunzip(source: &Spool, bytes_max: u64, stop: &Stop) -> Result<Spool> {
+pub fn gunzip(source: &Spool, bytes_max: u64, stop: &Stop) -> Result<Spool> {
     let trailer = source.read(source.length.saturating_sub(4), 4)?;
     let stated_bytes = trailer.try_into().map_or(0, u32::from_le_bytes);
     let refused_after = match u64::from(stated_bytes) > bytes_max {

@@ -146,6 +146,11 @@ impl Authoriser {
         Ok(TableStore::new(Arc::clone(&self.node), keys))
     }
 
+    /// All that a node credential reaches by itself.
+    pub(super) fn own_store(&self, key: &NodeKey) -> TableStore {
+        TableStore::new(Arc::clone(&self.node), vec![node_key(key, String::new())])
+    }
+
     /// The key named by `query.storage_key`, confined to the table's location: a table's writers choose the paths
     /// in its metadata, and could otherwise read or delete whatever that key can.
     fn storage_key(&self, name: &TableName, entry: &CatalogEntry) -> Result<StorageKey> {

@@ -133,7 +133,7 @@ impl TableStore {
     }
 
     /// The client for a path's bucket, and the key within it.
-    fn route(&self, path: &Path) -> object_store::Result<(AmazonS3, Path)> {
+    pub(super) fn route(&self, path: &Path) -> object_store::Result<(AmazonS3, Path)> {
         let (index, bucket, key) = self.select(path).map_err(wrap)?;
         let mut clients = self.clients.lock().unwrap_or_else(PoisonError::into_inner);
         let slot = (index, bucket.to_owned());
@@ -160,7 +160,7 @@ impl TableStore {
     }
 
     /// Gives the failure of a request its kind. A missing object stays `NotFound`.
-    fn explain(&self, path: &Path, error: object_store::Error) -> object_store::Error {
+    pub(super) fn explain(&self, path: &Path, error: object_store::Error) -> object_store::Error {
         if QueryError::find(&error).is_some() {
             return error;
         }

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use datafusion::arrow::array::{ArrayRef, Float32Array, ListArray};
 use datafusion::arrow::buffer::OffsetBuffer;
-use datafusion::arrow::datatypes::FieldRef;
+use datafusion::arrow::datatypes::{DataType, FieldRef};
 use nilas_config::Mode;
 use nilas_search::vector::{DIMENSION_MAX, Hit, Index, Nearest, Search, Vectors};
 
@@ -46,8 +46,11 @@ impl Found {
         self.hits.iter().map(|hit| (hit.segment, hit.row)).collect()
     }
 
-    /// The vectors of the hits as lists of `element`, if they are in memory.
+    /// The vectors of the hits as lists of `element`, if they are in memory and were not rounded.
     pub fn vector_column(&self, element: &FieldRef) -> Option<ArrayRef> {
+        if *element.data_type() != DataType::Float32 {
+            return None;
+        }
         let vectors = self.hits.iter().map(|hit| self.vectors.get(hit.segment)?.get(hit.row));
         let vectors: Vec<&[f32]> = vectors.collect::<Option<_>>()?;
         let offsets = OffsetBuffer::from_lengths(vectors.iter().map(|vector| vector.len()));

@@ -40,7 +40,7 @@ pub(super) async fn search(
                 filter.mark(&batch.project(&filtered)?, set, |index| index as u32)?;
             }
             let mut vectors = Vectors::with_capacity(column.dimension, batch.num_rows());
-            append(&mut vectors, batch.column(place));
+            append(&mut vectors, batch.column(place))?;
             let mut nearest =
                 Nearest::new(metric, request.vector, request.k).map_err(invalid_vector)?;
             nearest.scan(file, &vectors, matching.as_ref());

@@ -1,4 +1,4 @@
-//! Decodes a `list<float>` column into vectors, which are cached per data file.
+//! Decodes a column of lists of numbers into vectors of 32-bit floats, which are cached per data file.
 //! A file's vectors include its deleted rows, so a row's number is its position and deletes invalidate nothing.
 
 use std::cmp::Reverse;
@@ -6,8 +6,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use datafusion::arrow::array::{Array, ArrayRef, AsArray};
-use datafusion::arrow::datatypes::Float32Type;
-use iceberg::spec::{PrimitiveType, Type};
+use datafusion::arrow::compute::cast;
+use datafusion::arrow::datatypes::{DataType, Float32Type};
+use iceberg::spec::PrimitiveType::{Decimal, Double, Float, Int, Long};
+use iceberg::spec::Type;
 use nilas_config::size_text;
 use nilas_search::vector::{RowSet, Segment, Vectors};
 use tokio::sync::SemaphorePermit;
@@ -28,13 +30,14 @@ pub fn vector_field(scan: &TableScan, column: usize) -> Result<i32> {
     let field = &scan.iceberg_schema().as_struct().fields()[column];
     let found = match &*field.field_type {
         Type::List(list) => match &*list.element_field.field_type {
-            Type::Primitive(PrimitiveType::Float) => return Ok(field.id),
+            Type::Primitive(Float | Double | Int | Long | Decimal { .. }) => return Ok(field.id),
             element => format!("list<{element}>"),
         },
         other => other.to_string(),
     };
     Err(ErrorKind::InvalidInput.error(format!(
-        "the column {} has the type {found}; vectors need list<float>, which is FLOAT[] in SQL",
+        "the column {} has the type {found}; vectors need a list of numbers, such as list<float>, \
+         which is FLOAT[] in SQL",
         field.name
     )))
 }
@@ -102,7 +105,7 @@ impl<'a> VectorColumn<'a> {
         let mut vectors = Vectors::with_capacity(self.dimension, count);
         let mut rows = self.source.read_raw(file, self.column, None)?;
         while let Some((batch, _)) = rows.next().await? {
-            append(&mut vectors, batch.column(0));
+            append(&mut vectors, batch.column(0))?;
         }
         if vectors.len() != count {
             return Err(ErrorKind::Internal.error("a file did not yield all of its rows"));
@@ -112,16 +115,18 @@ impl<'a> VectorColumn<'a> {
     }
 }
 
-/// Appends every row of a `list<float>` array. A list with a null element counts as null.
-pub(super) fn append(vectors: &mut Vectors, array: &ArrayRef) {
+/// Appends every row of an array of lists, rounded to floats. A list with a null element counts as null.
+pub(super) fn append(vectors: &mut Vectors, array: &ArrayRef) -> Result<()> {
     let lists = array.as_list::<i32>();
-    let elements = lists.values().as_primitive::<Float32Type>();
+    let elements = cast(lists.values(), &DataType::Float32)?;
+    let elements = elements.as_primitive::<Float32Type>();
     let nulls = elements.nulls().filter(|nulls| nulls.null_count() > 0);
     for (row, ends) in lists.value_offsets().windows(2).enumerate() {
         let (start, end) = (ends[0] as usize, ends[1] as usize);
         let is_whole = nulls.is_none_or(|nulls| nulls.slice(start, end - start).null_count() == 0);
         vectors.push((lists.is_valid(row) && is_whole).then(|| &elements.values()[start..end]));
     }
+    Ok(())
 }
 
 /// The files of a snapshot as `nilas-search` takes them.

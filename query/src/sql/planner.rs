@@ -32,7 +32,7 @@ use super::information_schema::InformationSchema;
 use super::names::{Reference, View, take_references};
 use super::relations::Relations;
 use super::spelling::Spellings;
-use super::{checked_calls, large_values, located, overflow, refusals, rewrite};
+use super::{checked_calls, files, large_values, located, overflow, refusals, rewrite};
 use crate::error::{ErrorKind, QueryError, Result};
 use crate::lakehouse::{Access, Table, TableName};
 use crate::memory;
@@ -141,6 +141,11 @@ impl Planner {
             };
             providers.push((name, provider));
         }
+        let file_calls = {
+            let (evaluate, is_bound) = (&|expr| planner.constant(expr), parameters.is_some());
+            files::take_calls(node, Constants { evaluate, is_bound }, providers.len())?
+        };
+        providers.extend(Box::pin(files::providers(query, file_calls)).await?);
         let mut columns: Vec<_> =
             providers.iter().map(|(_, provider)| provider.schema().fields().clone()).collect();
         if let Changed::Appended(table, _) = changed {

@@ -11,9 +11,12 @@ use serde::de::{self, Deserializer, Visitor};
 use serde_json::value::RawValue;
 
 use super::{invalid, unsupported};
-use crate::error::Result;
+use crate::error::{QueryError, Result};
+use crate::ingest::not_finite;
 
 const KEY_CHARACTERS_MAX: usize = 1024;
+/// How much of a request an error quotes before a value.
+const CONTEXT_BYTES: usize = 100;
 
 /// A JSON object whose values are parsed when they are taken.
 pub struct Input<'a>(BTreeMap<String, &'a RawValue>);
@@ -22,7 +25,7 @@ impl<'a> Input<'a> {
     pub fn parse(json: &'a [u8]) -> Result<Self> {
         let json = if json.is_empty() { b"{}" } else { json };
         let fields = serde_json::from_slice(json);
-        fields.map(Self).map_err(|error| invalid(format!("a JSON object was expected: {error}")))
+        fields.map(Self).map_err(|error| not_json(json, &error))
     }
 
     pub fn optional<T: Deserialize<'a>>(&mut self, name: &str) -> Result<Option<T>> {
@@ -43,9 +46,12 @@ impl<'a> Input<'a> {
         self.optional(name)?.map(|number| within(name, number, range)).transpose()
     }
 
-    /// The field `keys`.
+    /// The field `keys`, without repeats.
     pub fn keys(&mut self, count_max: usize) -> Result<Vec<String>> {
-        let keys: Vec<String> = self.required("keys")?;
+        let mut keys: Vec<String> = self.required("keys")?;
+        within("the number of keys", keys.len(), 1..=count_max)?;
+        let mut seen = HashSet::default();
+        keys.retain(|key| seen.insert(key.clone()));
         check_keys(keys.iter().map(String::as_str), count_max)?;
         Ok(keys)
     }
@@ -62,6 +68,20 @@ impl<'a> Input<'a> {
             self.0.iter().filter(|(_, value)| !matches!(value.get(), "null" | "{}" | "[]"));
         left.next().map_or(Ok(()), |(name, _)| Err(unsupported(name)))
     }
+}
+
+/// Python writes NaN and the infinities as bare words, for example for a gap in a pandas column.
+fn not_json(json: &[u8], error: &serde_json::Error) -> QueryError {
+    let Some(word) = not_finite(json, error) else {
+        return invalid(format!("a JSON object was expected: {error}"));
+    };
+    let line = json.split(|byte| *byte == b'\n').nth(error.line() - 1).unwrap_or_default();
+    let end = error.column().saturating_sub(1);
+    let before = String::from_utf8_lossy(&line[end.saturating_sub(CONTEXT_BYTES)..end]);
+    invalid(format!(
+        "JSON has no value {word}, but the request has one at `{before}{word}`; send null or leave \
+         the field out"
+    ))
 }
 
 pub fn within(name: &str, number: usize, range: RangeInclusive<usize>) -> Result<usize> {

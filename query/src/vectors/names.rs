@@ -76,14 +76,25 @@ impl IndexName {
         let arn = input.optional::<String>("indexArn")?;
         let bucket = input.optional::<String>("vectorBucketName")?;
         let index = input.optional::<String>("indexName")?;
-        let (bucket, index) = match (&arn, &bucket, &index) {
-            (None, Some(bucket), Some(index)) => (bucket.as_str(), index.as_str()),
-            (Some(arn), None, None) => resource(arn)?
-                .split_once("/index/")
-                .ok_or_else(|| invalid("indexArn must end in bucket/NAME/index/NAME"))?,
+        // LlamaIndex sends the bucket with every request, and its ARN if that is what it was given.
+        let bucket =
+            bucket.as_deref().map(|it| if it.starts_with("arn:") { resource(it) } else { Ok(it) });
+        let names = match (&arn, bucket.transpose()?, index.as_deref()) {
+            (None, Some(bucket), Some(index)) => (bucket, index),
+            (Some(arn), bucket, index) => {
+                let names = resource(arn)?.split_once("/index/");
+                let names =
+                    names.ok_or_else(|| invalid("indexArn must end in bucket/NAME/index/NAME"))?;
+                if bucket.is_some_and(|it| it != names.0) || index.is_some_and(|it| it != names.1) {
+                    return Err(invalid(
+                        "indexArn names another index than vectorBucketName or indexName; give one",
+                    ));
+                }
+                names
+            }
             _ => return Err(invalid("give either vectorBucketName and indexName, or indexArn")),
         };
-        Ok(Self { bucket: Name::new(bucket)?, index: Name::new(index)? })
+        Ok(Self { bucket: Name::new(names.0)?, index: Name::new(names.1)? })
     }
 
     pub fn arn(&self) -> String {

@@ -1,6 +1,7 @@
 //! GetVectors, ListVectors and QueryVectors. Each finds rows of one snapshot by file and position, and then
 //! takes the requested columns of those rows.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::body::Body;
@@ -124,6 +125,7 @@ pub(crate) async fn nearest(query: &Arc<Query>, mut input: Input<'_>) -> Result<
     input.finish()?;
     let vector = vector?;
     let index = Index::load(query, &name, Access::Read).await?;
+    let filter = filter.filter(|filter| !is_empty(filter.get()));
     let filter = filter.map(|filter| metadata_filter(&index, filter.get())).transpose()?;
     let source = index.source(query, &Version::Current).await?;
     let request = Request { column: VECTOR, vector: &vector, k, filter: filter.as_ref() };
@@ -135,6 +137,12 @@ pub(crate) async fn nearest(query: &Arc<Query>, mut input: Input<'_>) -> Result<
         }
     };
     respond(&source, &found.rows(), wanted, complete).await
+}
+
+/// Whether a filter has no condition, as clients send it when their user gave none.
+fn is_empty(filter: &str) -> bool {
+    let parsed = serde_json::from_str::<BTreeMap<String, [(); 0]>>(filter);
+    parsed.is_ok_and(|empty_lists| empty_lists.keys().all(|name| name == "$and"))
 }
 
 fn metadata_filter(index: &Index, text: &str) -> Result<Filter> {

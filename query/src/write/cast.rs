@@ -57,6 +57,9 @@ pub fn cast_exactly(source: &ArrayRef, to: &DataType) -> Result<ArrayRef, Misfit
         from if from == to => source.clone(),
         _ if source.logical_null_count() == source.len() => new_null_array(to, source.len()),
         DataType::Dictionary(_, values) => return cast_exactly(&cast(source, values)?, to),
+        // Widening is exact, but changes the bits of some NaNs.
+        DataType::Float16 => return cast_exactly(&cast(source, &DataType::Float32)?, to),
+        DataType::Float32 if *to == DataType::Float64 => cast(source, to)?,
         // Otherwise the comparison would take a UTC time for a local one.
         DataType::Timestamp(unit, Some(_)) if !to.is_string() => {
             convert(&cast(source, &DataType::Timestamp(*unit, Some("+00:00".into())))?, to)?

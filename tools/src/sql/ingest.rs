@@ -1,4 +1,4 @@
-//! `nilas ingest`: streams a file to `nilas-query`, which appends it to a table in one commit.
+//! `nilas ingest`: has `nilas-query` append a file, or files in a bucket, to a table in one commit.
 //! An upload that fails or is interrupted ends without its last bytes, so nothing is committed.
 
 use std::fs::File;
@@ -12,9 +12,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use clap::Args;
 use http_body_util::BodyExt;
-use hyper::Request;
-use hyper::body::{Body, Frame, SizeHint};
+use hyper::body::{Body, Frame, Incoming, SizeHint};
 use hyper::header::HeaderValue;
+use hyper::http::request::Builder;
+use hyper::{Request, Response};
 use nilas_base::{Clock, counted};
 use nilas_net::percent;
 use nilas_net::sigv4::PayloadHash;
@@ -22,7 +23,8 @@ use serde_json::Value;
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
 
-use super::client::{Client, ConnectionArguments, Payload};
+use super::client::{Client, ConnectionArguments, Payload, RequestError};
+use super::spelling::{as_in_sql, with_flags};
 use crate::admin::{list, number, text};
 use crate::exit::{Exit, Failure, Report, interruption};
 use crate::output::{escape, json_text, table};
@@ -37,13 +39,13 @@ const PIPE_END_DELAY: Duration = Duration::from_millis(100);
 pub(crate) struct IngestArguments {
     /// [CATALOG.]NAMESPACE.TABLE
     table: String,
-    /// A CSV, JSON Lines or Parquet file, plain or gzipped, or - for standard input
+    /// A CSV, JSON or Parquet file, plain or gzipped; - for standard input; or s3://BUCKET/GLOB
     file: PathBuf,
     /// Create the table if it is missing, with types inferred from the file
     #[arg(long)]
     create: bool,
     /// The file's format [default: detected]
-    #[arg(long, value_parser = ["csv", "jsonl", "parquet"])]
+    #[arg(long, value_parser = ["csv", "json", "jsonl", "parquet"])]
     format: Option<String>,
     /// Repeating the command with the same key and file adds no rows
     #[arg(long, value_name = "KEY")]
@@ -75,14 +77,41 @@ struct CsvArguments {
     /// How dates are written, such as %d/%m/%Y
     #[arg(long, value_name = "FORMAT")]
     date_format: Option<String>,
+    /// What encloses values: double, single, or none if quotes are ordinary characters
+    #[arg(long, value_name = "KIND")]
+    quote: Option<String>,
+    /// What precedes a quote within quotes: quote or backslash
+    #[arg(long, value_name = "KIND")]
+    escape: Option<String>,
+    /// Skip all lines that start with this character
+    #[arg(long, value_name = "CHARACTER")]
+    comment: Option<String>,
+    /// Read the fields that a row lacks at its end as null
+    #[arg(long)]
+    short_rows: bool,
+    /// Columns of a new table that stay text, separated by commas, or *
+    #[arg(long, value_name = "COLUMNS")]
+    text: Option<String>,
 }
 
 impl IngestArguments {
     pub(crate) async fn run(self, json: bool) -> Result<Report, Failure> {
         let client = Client::new(&self.connection)?;
-        let (file, length) = open(&self.file).map_err(|error| self.unreadable(&error))?;
+        let file = self.source().is_none().then(|| open(&self.file));
+        let file = file.transpose().map_err(|error| self.unreadable(&error))?;
         // A refusal in the middle of an upload can be lost with the connection.
         client.queries().await?;
+        let target = self.target(&self.table_name(&client).await);
+        let mut request = Request::post(target);
+        if let Some(key) = &self.idempotency_key {
+            request = request.header("idempotency-key", key);
+        }
+        let load = async {
+            match file {
+                Some((file, length)) => self.upload(&client, request, file, length).await,
+                None => outcome(&client, client.send(request, String::new().into()).await).await,
+            }
+        };
         let clock = Clock::system();
         let start = clock.now();
         let result = tokio::select! {
@@ -90,15 +119,37 @@ impl IngestArguments {
             failure = interruption() => return Err(failure.exit.because(
                 "interrupted; nothing is committed unless the upload had finished",
             )),
-            result = self.upload(&client, file, length) => result?,
+            result = load => result?,
         };
         let time = clock.now().since(start);
         Ok(if json { json_text(&result) } else { report(&result, time) }.into())
     }
 
+    /// The path or glob, if the files are in a bucket.
+    fn source(&self) -> Option<&str> {
+        self.file.to_str().filter(|path| path.starts_with("s3://") || path.starts_with("s3a://"))
+    }
+
+    /// The name as SQL reads it, unless a table has exactly the one that was typed.
+    async fn table_name(&self, client: &Client) -> String {
+        let folded = as_in_sql(&self.table);
+        if folded == self.table {
+            return folded;
+        }
+        // An empty upload writes nothing, and is refused as empty only if the table exists.
+        let probe = Request::post(format!("/v1/ingest/{}", encode(&self.table)));
+        match client.send(probe, String::new().into()).await {
+            Err(error) if error.failure.message.starts_with("the file is empty") => {
+                self.table.clone()
+            }
+            _ => folded,
+        }
+    }
+
     async fn upload(
         &self,
         client: &Client,
+        request: Builder,
         file: File,
         length: Option<u64>,
     ) -> Result<Value, Failure> {
@@ -108,10 +159,6 @@ impl IngestArguments {
         let (counter, bytes_sent) = watch::channel(0);
         let reading = tokio::task::spawn_blocking(move || read_chunks(file, length, &sender));
         let body = Upload { chunks, length, counter }.boxed();
-        let mut request = Request::post(self.target());
-        if let Some(key) = &self.idempotency_key {
-            request = request.header("idempotency-key", key);
-        }
         let unreadable = async {
             match reading.await.expect("reading does not panic") {
                 Ok(()) => std::future::pending().await,
@@ -124,33 +171,53 @@ impl IngestArguments {
             never = show_progress(bytes_sent, length) => match never {},
             response = client.send(request, Payload { body, hash: PayloadHash::Unsigned }) => response,
         };
-        client.document(response.map_err(|it| it.failure)?).await
+        outcome(client, response).await
     }
 
-    fn target(&self) -> String {
-        let encode = |text: &str| {
-            let mut encoded = Vec::new();
-            percent::encode_query(text.as_bytes(), &mut encoded);
-            String::from_utf8(encoded).expect("percent-encoding is ASCII")
-        };
-        let CsvArguments { delimiter, encoding, header, null, decimal, date_format } = &self.csv;
+    fn target(&self, table: &str) -> String {
+        let csv = &self.csv;
         let options = [
+            ("source", self.source()),
             ("format", self.format.as_deref()),
-            ("delimiter", delimiter.as_deref()),
-            ("encoding", encoding.as_deref()),
-            ("header", header.as_deref()),
-            ("null", null.as_deref()),
-            ("decimal", decimal.as_deref()),
-            ("date_format", date_format.as_deref()),
+            ("delimiter", csv.delimiter.as_deref()),
+            ("encoding", csv.encoding.as_deref()),
+            ("header", csv.header.as_deref()),
+            ("null", csv.null.as_deref()),
+            ("decimal", csv.decimal.as_deref()),
+            ("date_format", csv.date_format.as_deref()),
+            ("quote", csv.quote.as_deref()),
+            ("escape", csv.escape.as_deref()),
+            ("comment", csv.comment.as_deref()),
+            ("short_rows", csv.short_rows.then_some("true")),
+            ("text", csv.text.as_deref()),
         ];
         let pair =
             |(name, value): (&str, Option<&str>)| Some(format!("&{name}={}", encode(value?)));
         let options: String = options.into_iter().filter_map(pair).collect();
-        format!("/v1/ingest/{}?create={}{options}", encode(&self.table), self.create)
+        format!("/v1/ingest/{}?create={}{options}", encode(table), self.create)
     }
 
     fn unreadable(&self, error: &io::Error) -> Failure {
         Exit::InvalidInput.because(format!("cannot read {}: {error}", self.file.display()))
+    }
+}
+
+fn encode(text: &str) -> String {
+    let mut encoded = Vec::new();
+    percent::encode_query(text.as_bytes(), &mut encoded);
+    String::from_utf8(encoded).expect("percent-encoding is ASCII")
+}
+
+/// The result of a load, or its refusal with advice that can be typed.
+async fn outcome(
+    client: &Client,
+    response: Result<Response<Incoming>, RequestError>,
+) -> Result<Value, Failure> {
+    match response {
+        Ok(response) => client.document(response).await,
+        Err(RequestError { failure, .. }) => {
+            Err(failure.exit.because(with_flags(&failure.message)))
+        }
     }
 }
 
@@ -245,7 +312,8 @@ fn report(result: &Value, time: Duration) -> String {
     if !detected.is_empty() {
         lines.push(escape(&format!("detected: {}", detected.join(", "))));
     }
-    lines.extend(list(&result["detected"]["notes"]).map(|note| format!("note: {}", text(note))));
+    let notes = list(&result["detected"]["notes"]);
+    lines.extend(notes.map(|note| format!("note: {}", with_flags(&text(note)))));
     if result["created"] == true {
         let columns = list(&result["columns"]).map(|it| [text(&it["name"]), text(&it["type"])]);
         lines.push(format!("\n{}", table(["COLUMN", "TYPE"], columns)));

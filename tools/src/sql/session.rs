@@ -71,6 +71,9 @@ fn copy(mut reader: ResponseReader<'_>) -> Result<(), Failure> {
 
 fn with_position(error: RequestError, statement: &Statement<'_>) -> Failure {
     let RequestError { failure, position } = error;
+    let failure = failure
+        .exit
+        .because(failure.message.replace("or give the request a default ", "or pass --"));
     match position.and_then(|(line, column)| statement.point_at(line, column)) {
         Some(pointer) => failure.exit.because(format!("{}\n{pointer}", failure.message)),
         None => failure,

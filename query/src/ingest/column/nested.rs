@@ -4,10 +4,12 @@
 use std::sync::Arc;
 
 use datafusion::arrow::datatypes::{DataType, Fields};
+use datafusion::execution::memory_pool::MemoryReservation;
 use nilas_base::HashSet;
 use serde_json::value::RawValue;
 
 use super::{Column, Notation, width};
+use crate::error::QueryError;
 use crate::ingest::date::DateFormat;
 use crate::ingest::json::value::{Entries, Value};
 use crate::ingest::names::Names;
@@ -15,21 +17,44 @@ use crate::ingest::shown;
 
 /// The values, nulls included, that a batch may still take. Nulls need memory but no text, so the
 /// size of a block does not bound them.
-pub struct Budget(usize);
+pub struct Budget {
+    spent: usize,
+    /// The values that need no further memory from the query.
+    covered: usize,
+    memory: Option<MemoryReservation>,
+}
 
 impl Budget {
-    pub const VALUES_MAX: usize = 1 << 24;
+    const VALUES_MAX: usize = 1 << 24;
+    /// A number, in a buffer that has just doubled.
+    const VALUE_BYTES: usize = 16;
 
+    /// For rows that are not charged to a query.
     pub fn full() -> Self {
-        Self(Self::VALUES_MAX)
+        Self { spent: 0, covered: Self::VALUES_MAX, memory: None }
     }
 
+    /// A batch of more than `usual_values` is charged to `memory` while it is built.
+    pub fn charged(memory: MemoryReservation, usual_values: usize) -> Self {
+        Self { spent: 0, covered: usual_values.min(Self::VALUES_MAX), memory: Some(memory) }
+    }
+
+    #[inline]
     pub fn spend(&mut self, values: usize) -> Result<(), String> {
-        self.0 = self.0.checked_sub(values).ok_or_else(|| {
-            let limit = Self::VALUES_MAX;
-            format!("this row and those near it have over {limit} values and nulls; send fewer at a time")
-        })?;
-        Ok(())
+        self.spent += values;
+        if self.spent <= self.covered { Ok(()) } else { self.grow() }
+    }
+
+    fn grow(&mut self) -> Result<(), String> {
+        let limit = Self::VALUES_MAX;
+        let Some(memory) = self.memory.as_ref().filter(|_| self.spent <= limit) else {
+            return Err(format!(
+                "this row and those near it have over {limit} values and nulls; send fewer at a time"
+            ));
+        };
+        self.covered = limit.min(self.spent + self.spent / 4);
+        let charged = memory.try_resize(self.covered * Self::VALUE_BYTES);
+        charged.map_err(|error| QueryError::from(error).message)
     }
 }
 

@@ -1,25 +1,24 @@
-//! Turns the header and the survey of a CSV file into columns: their names, types and notation.
+//! Turns the header and the survey of a CSV file into columns: their names and notation.
 //! A file has one decimal mark. The order of day and month is decided for each column by its own dates.
 
-use std::sync::Arc;
-
-use datafusion::arrow::datatypes::{Field, FieldRef, SchemaRef};
+use datafusion::arrow::datatypes::{FieldRef, SchemaRef};
 use nilas_base::HashSet;
 
 use super::layout::Layout;
 use crate::error::{QueryError, Result};
-use crate::ingest::column::{Notation, built_field};
-use crate::ingest::names::{Names, fold};
+use crate::ingest::column::Notation;
+use crate::ingest::names::{Namer, Names, fold};
 use crate::ingest::number::Mark;
-use crate::ingest::options::{Format, Options};
+use crate::ingest::options::Options;
 use crate::ingest::profile::{Example, Profile};
 use crate::ingest::{invalid, shown};
 
 /// A field of the file and the column that it fills.
+#[derive(Clone)]
 pub struct Mapping {
     /// Counted from 0.
     pub position: usize,
-    pub field: FieldRef,
+    pub name: String,
     pub notation: Notation,
 }
 
@@ -43,52 +42,42 @@ pub fn map(
     if let Some(table) = table {
         match_table(&mut columns, layout, table)?;
     }
-    let mark =
-        options.decimal.map_or_else(|| decimal_mark(&columns, layout.dialect.delimiter), Ok)?;
+    let mark = match options.decimal {
+        Some(mark) => mark,
+        None => decimal_mark(&columns, layout.dialect.delimiter, options)?,
+    };
     let mut mappings = Vec::new();
     for Named { position, name, profile, target } in columns {
-        let field = target.unwrap_or_else(|| {
-            Arc::new(Field::new(&name, profile.infer(&name, mark, Format::Csv, notes), true))
-        });
-        let order = if field.data_type().is_temporal() { profile.order() } else { Ok(None) };
-        let order = order.map_err(|reason| {
-            invalid(format!("column {}: {reason}; write all dates alike", shown(&name)))
-        })?;
+        // In a new table, dates in both orders stay text.
+        let order = match (profile.order(), &target) {
+            (Err(reason), Some(field)) if field.data_type().is_temporal() => {
+                let name = shown(&name);
+                return Err(invalid(format!("column {name}: {reason}; write all dates alike")));
+            }
+            (order, _) => order.unwrap_or_default(),
+        };
         let notation = Notation { mark: Some(mark), order, format: options.date_format.clone() };
-        mappings.push(Mapping { position, field, notation });
+        let name = target.map_or(name, |field| field.name().clone());
+        mappings.push(Mapping { position, name, notation });
     }
     Ok((mappings, mark))
 }
 
 /// Gives each field a distinct name in lower case. Fields without a name and values are left out.
 fn name<'a>(layout: &Layout, profiles: &'a [Profile], notes: &mut Vec<String>) -> Vec<Named<'a>> {
-    let written: Vec<String> = layout.names.iter().map(|name| fold(name)).collect();
-    let reserved: HashSet<&String> = written.iter().collect();
-    let mut taken = HashSet::default();
+    let mut namer = Namer::new(layout.names.iter().map(String::as_str));
+    let has_header = layout.header_line.is_some();
     let mut columns = Vec::new();
-    for (position, (written, profile)) in written.iter().zip(profiles).enumerate() {
-        let has_header = layout.header_line.is_some();
+    for (position, (written, profile)) in layout.names.iter().zip(profiles).enumerate() {
+        let written = fold(written);
         if written.is_empty() && profile.is_empty() && has_header {
             continue;
         }
-        let mut name = written.clone();
-        if written.is_empty() || taken.contains(written) {
-            let (stem, first) =
-                if written.is_empty() { ("column", position + 1) } else { (&**written, 2) };
-            // Ends, because each column rules out two names at most.
-            let mut numbered = (first..).map(|number| format!("{stem}_{number}"));
-            name =
-                numbered.find(|n| !reserved.contains(n) && !taken.contains(n)).unwrap_or_default();
-            if has_header {
-                let problem = if written.is_empty() { "no name" } else { "a repeated name" };
-                notes.push(format!(
-                    "field {} has {problem} and is read as {}",
-                    position + 1,
-                    shown(&name)
-                ));
-            }
+        let (name, problem) = namer.name(&written, position);
+        if let Some(problem) = problem.filter(|_| has_header) {
+            let (field, name) = (position + 1, shown(&name));
+            notes.push(format!("field {field} has {problem} and is read as {name}"));
         }
-        taken.insert(name.clone());
         columns.push(Named { position, name, profile, target: None });
     }
     columns
@@ -118,17 +107,17 @@ fn match_table(columns: &mut [Named], layout: &Layout, table: &SchemaRef) -> Res
             }
             index = found;
         }
-        column.target = Some(built_field(table.field(index)));
+        column.target = Some(table.fields()[index].clone());
     }
     Ok(())
 }
 
 /// The mark that the file's numbers show. Fails if some number could then still be misread.
-fn decimal_mark(columns: &[Named], delimiter: u8) -> Result<Mark> {
+fn decimal_mark(columns: &[Named], delimiter: u8, options: &Options) -> Result<Mark> {
     let numeric = || {
         columns.iter().filter(|column| match &column.target {
             Some(field) => field.data_type().is_numeric(),
-            None => column.profile.is_numeric(),
+            None => column.profile.is_numeric() && !options.keeps_text(&column.name),
         })
     };
     let needing = |mark: Mark| {

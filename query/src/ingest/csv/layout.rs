@@ -1,6 +1,8 @@
 //! Finds the delimiter and the header of a CSV file from its first rows.
 //! Lines are skipped as a title only if something shows that the header is below them. Otherwise the user is asked.
 
+mod comments;
+
 use std::cmp::Reverse;
 
 use super::rows::{Cell, Dialect, Rows};
@@ -8,7 +10,7 @@ use crate::error::{QueryError, Result};
 use crate::ingest::blocks::{Start, line_ends};
 use crate::ingest::names::Names;
 use crate::ingest::number::{Mark, Number};
-use crate::ingest::options::{Header, Options};
+use crate::ingest::options::{Escape, Header, Options};
 use crate::ingest::{date, empty_file, invalid, shown};
 
 /// Rows that are examined.
@@ -30,6 +32,8 @@ pub struct Layout {
     pub data: Start,
     /// Whether even empty cells are quoted, so that `""` cannot mean an empty string.
     pub quotes_all: bool,
+    /// Whether comment lines above the header were skipped although no option names them.
+    pub has_comments: bool,
 }
 
 struct Row<'a> {
@@ -48,22 +52,15 @@ struct Sample<'a> {
 impl Layout {
     /// `text` is the start of the file, up to a line break. `table` has the existing columns.
     pub fn detect(text: &str, options: &Options, table: Option<&Names>) -> Result<Self> {
-        let (declared, mut start) = match declared_delimiter(text) {
-            Some((delimiter, offset)) => (Some(delimiter), Start { offset, line: 2 }),
-            None => (None, Start { offset: 0, line: 1 }),
+        let (declared, top) = first_line(text, options.header)?;
+        let below = comments::below(text, top, options);
+        let delimiter = match options.delimiter.or(declared) {
+            Some(delimiter) => delimiter,
+            // A header that starts with `#` can settle what the rows below it leave open.
+            None => delimiter(text, below, options).or_else(|_| delimiter(text, top, options))?,
         };
-        if let Header::Line(line) = options.header
-            && line > start.line
-        {
-            let offset =
-                line_ends(text.as_bytes()).nth(line as usize - 2).filter(|end| *end < text.len());
-            let missing =
-                || invalid(format!("header={line} names a line that is not near the file's start"));
-            start = Start { offset: offset.ok_or_else(missing)? as u64, line };
-        }
-        let delimiter =
-            options.delimiter.or(declared).map_or_else(|| delimiter(text, start), Ok)?;
-        let mut dialect = Dialect { delimiter, skips_spaces: delimiter != b' ' };
+        let mut dialect = Dialect::new(delimiter, options);
+        let start = comments::end(text, top, below, dialect, table);
         dialect.skips_spaces &= Sample::read(text, start, dialect).is_spaced();
         let sample = Sample::read(text, start, dialect);
         let Some(first) = sample.rows.first() else {
@@ -80,15 +77,19 @@ impl Layout {
                 first.line
             )
         }));
+        notes.extend((start != top).then(|| comments::note(top, start)));
         // The names of an existing table confirm the header, or the file is refused.
         if options.header == Header::Detect && table.is_none() {
             notes.extend(sample.doubt(index));
         }
+        let widths = sample.rows.iter().map(|row| row.cells.len());
+        let width = widths.max().filter(|_| options.short_rows).unwrap_or(first.cells.len());
         Ok(Self {
             dialect,
+            has_comments: start != top,
             names: match header {
                 Some(header) => header.cells.iter().map(|cell| cell.text.to_string()).collect(),
-                None => vec![String::new(); first.cells.len()],
+                None => vec![String::new(); width],
             },
             header_line: header.map(|header| header.line),
             notes,
@@ -99,6 +100,25 @@ impl Layout {
                 .all(|cell| cell.quoted)
                 && sample.rows[index].cells.len() > 1,
         })
+    }
+}
+
+/// The delimiter that the file declares, and the first line that may be the header.
+fn first_line(text: &str, header: Header) -> Result<(Option<u8>, Start)> {
+    let (declared, start) = match declared_delimiter(text) {
+        Some((delimiter, offset)) => (Some(delimiter), Start { offset, line: 2 }),
+        None => (None, Start { offset: 0, line: 1 }),
+    };
+    match header {
+        Header::Line(line) if line > start.line => {
+            let offset =
+                line_ends(text.as_bytes()).nth(line as usize - 2).filter(|end| *end < text.len());
+            let missing = || {
+                invalid(format!("line {line} is not near the file's start; see the option header"))
+            };
+            Ok((declared, Start { offset: offset.ok_or_else(missing)? as u64, line }))
+        }
+        _ => Ok((declared, start)),
     }
 }
 
@@ -114,13 +134,25 @@ fn declared_delimiter(text: &str) -> Option<(u8, u64)> {
 }
 
 /// The delimiter that gives the most rows the same number of fields.
-fn delimiter(text: &str, start: Start) -> Result<u8> {
-    let mut scores = DELIMITERS.map(|delimiter| {
-        (Sample::read(text, start, Dialect { delimiter, skips_spaces: true }).score(), delimiter)
-    });
+fn delimiter(text: &str, start: Start, options: &Options) -> Result<u8> {
+    let score = |dialect: Dialect| {
+        let sample = Sample::read(text, start, dialect);
+        if sample.error.is_none() {
+            return sample.score();
+        }
+        // The file may be quoted in another way, which is decided once the delimiter is known.
+        let escaped = Some(Dialect { escape: Escape::Backslash, ..dialect });
+        let plain = (dialect.delimiter == b'\t').then_some(Dialect { quote: None, ..dialect });
+        let others = escaped.into_iter().chain(plain);
+        others
+            .map(|other| Sample::read(text, start, other).score())
+            .fold(sample.score(), usize::max)
+    };
+    let candidates = DELIMITERS.into_iter().filter(|it| options.comment != Some(*it));
+    let mut scores: Vec<_> = candidates.map(|it| (score(Dialect::new(it, options)), it)).collect();
     scores.sort_by_key(|(score, _)| Reverse(*score));
-    match scores {
-        [(0, _), ..] => Ok(b','),
+    match scores[..] {
+        [] | [(0, _), ..] => Ok(b','),
         // Unlike the others, a tab is hardly ever part of a value.
         [(best, one), (second, other), ..] if best == second && one != b'\t' => {
             Err(invalid(format!(
@@ -178,9 +210,7 @@ impl<'a> Sample<'a> {
     /// The index of the header.
     fn header(&self, table: Option<&Names>) -> Result<usize> {
         let rows = &self.rows;
-        let is_known = |row: &Row| {
-            table.is_some_and(|names| row.filled().all(|cell| names.get(&cell.text).is_some()))
-        };
+        let is_known = |row: &Row| row.is_known(table);
         let index = self.below_title();
         let (first, candidate) = (&rows[0], &rows[index]);
         if is_known(first) && !(index > 0 && is_known(candidate)) {
@@ -275,6 +305,11 @@ impl Row<'_> {
         self.cells.iter().filter(|cell| !cell.is_blank())
     }
 
+    /// Whether it has only names of the table's columns.
+    fn is_known(&self, table: Option<&Names>) -> bool {
+        table.is_some_and(|names| self.filled().all(|cell| names.get(&cell.text).is_some()))
+    }
+
     fn has_values(&self) -> bool {
         self.cells.iter().any(is_value)
     }
@@ -327,6 +362,11 @@ mod tests {
             ("a,b\n1,2,\n3,4,\n", b',', 1),
             ("note\nx; y\nz\n", b',', 1),
             ("id,2023,2024\n1,5,6\n", b',', 1),
+            ("# station 7, hourly\n#in °C\nhour,heat\n0,1.5\n", b',', 3),
+            ("##VCF, 4.2\n#id\tn\n1\t2\n", b'\t', 2),
+            ("# of items,price\n1,2\n", b',', 1),
+            ("#colour,name\n#f00,red\nblue,blue\n", b',', 1),
+            ("#a;b\n1,5;2,5\n", b';', 1),
             ("sep=|\na,b|c\n1,2|3\n", b'|', 2),
         ] {
             let layout = detect(text).unwrap();
@@ -355,7 +395,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn data_starts_within_the_text(text in "(sep=)?[aé1,;\t\" \r\n]{0,30}") {
+        fn data_starts_within_the_text(text in "(sep=)?[aé1#,;\t\" \r\n]{0,30}") {
             if let Ok(layout) = detect(&text) {
                 prop_assert!(text.is_char_boundary(layout.data.offset as usize));
             }

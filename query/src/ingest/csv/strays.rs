@@ -113,6 +113,7 @@ pub fn refuse_header(layout: &Layout, cells: &[Cell], line: u64) -> Result<()> {
     };
     // A byte order mark in the middle of a file is text, and so are the quotes after it.
     let is_header = !names.is_empty()
+        && cells.len() > names.len()
         && names.iter().zip(&cells[1..]).all(|(name, cell)| cell.text == *name)
         && cells[0].text.trim_matches(['\u{feff}', '"']) == first;
     if !is_header {
@@ -122,4 +123,14 @@ pub fn refuse_header(layout: &Layout, cells: &[Cell], line: u64) -> Result<()> {
         "line {line} repeats the header; remove it, or pass header={header} to load it as data"
     ))
     .at(line, 1))
+}
+
+/// Fails for a comment among the rows of a file whose comments at the top were skipped.
+#[inline]
+pub fn refuse_comment(layout: &Layout, cells: &[Cell], line: u64) -> Result<()> {
+    if !layout.has_comments || cells[0].quoted || !cells[0].text.starts_with("# ") {
+        return Ok(());
+    }
+    let advice = "pass comment=# to skip all lines that start with #, or put the value in quotes";
+    Err(invalid(format!("line {line} looks like a comment; {advice}")).at(line, 1))
 }

@@ -1,4 +1,4 @@
-//! The keys and types that occur in a JSON Lines file, at every depth.
+//! The keys and types that occur in JSON files, at every depth.
 //! Objects become structs and arrays lists. A key whose values have no common type keeps their JSON text.
 
 use std::sync::Arc;

@@ -49,9 +49,14 @@ impl<'a> Value<'a> {
 
 /// Parses text that is exactly one object.
 pub fn object(text: &str) -> serde_json::Result<Entries<'_>> {
-    let mut deserializer = serde_json::Deserializer::from_str(text);
-    let entries = deserializer.deserialize_map(EntriesVisitor)?;
-    deserializer.end().map(|()| entries)
+    serde_json::from_str(text).map(|Object(entries)| entries)
+}
+
+/// Parses the object at the start of `text`, and returns it with its length.
+pub fn first_object(text: &str) -> serde_json::Result<(Entries<'_>, usize)> {
+    let mut objects = serde_json::Deserializer::from_str(text).into_iter();
+    let Object(entries) = objects.next().unwrap_or_else(|| serde_json::from_str(text))?;
+    Ok((entries, objects.byte_offset()))
 }
 
 /// The error without its position, which counts from the start of the value and not of the file.
@@ -60,8 +65,23 @@ pub fn reason(error: &serde_json::Error) -> String {
     message.rsplit_once(" at line ").map_or(message.as_str(), |(reason, _)| reason).to_owned()
 }
 
+/// The word at which parsing `json` failed, if it is Python's spelling of a float that is not finite.
+pub fn not_finite(json: &[u8], error: &serde_json::Error) -> Option<&'static str> {
+    let line = json.split(|byte| *byte == b'\n').nth(error.line().checked_sub(1)?)?;
+    let rest = line.get(error.column().saturating_sub(1)..)?;
+    ["NaN", "Infinity"].into_iter().find(|word| rest.starts_with(word.as_bytes()))
+}
+
 #[derive(Deserialize)]
 struct Key<'a>(#[serde(borrow)] Cow<'a, str>);
+
+struct Object<'a>(Entries<'a>);
+
+impl<'a> Deserialize<'a> for Object<'a> {
+    fn deserialize<D: Deserializer<'a>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_map(EntriesVisitor).map(Self)
+    }
+}
 
 struct EntriesVisitor;
 

@@ -10,6 +10,12 @@ use crate::ingest::{date, shown};
 
 /// The widest decimal that Parquet stores in 64 bits.
 const SMALL_PRECISION: u8 = 18;
+/// Iceberg cannot change the scale of a column, and the next file may have more places than this one.
+const SPARE_PLACES: i32 = 2;
+/// A spreadsheet drops the trailing zeros of prices, and keeps four places of a currency.
+const DECIMAL_SCALE_MIN: i32 = 4;
+/// Digits before the point that a narrow decimal has beyond the file's.
+const SPARE_DIGITS: i32 = 2;
 
 impl Profile {
     /// The type of the column `name`. Adds a note if it stays text for a reason worth knowing.
@@ -28,7 +34,7 @@ impl Profile {
         {
             notes.push(format!(
                 "column {}: {value} in line {line} was read as a number with thousands separators; \
-                 to keep it as text, create the table first",
+                 if it is a code, name the column with the option text",
                 shown(name)
             ));
         }
@@ -121,12 +127,19 @@ impl Profile {
             Ok(DataType::Int64)
         } else if self.not_finite > 0 || digits > i32::from(DECIMAL128_MAX_PRECISION) {
             Err("its numbers have more digits than a double or a decimal can hold".to_owned())
-        } else if digits <= i32::from(SMALL_PRECISION) {
-            Ok(DataType::Decimal128(SMALL_PRECISION, extent.scale as i8))
         } else {
-            Ok(DataType::Decimal128(DECIMAL128_MAX_PRECISION, extent.scale as i8))
+            Ok(roomy_decimal(extent.whole_digits.max(0), extent.scale))
         }
     }
+}
+
+/// A decimal for numbers of up to 38 digits, with room for later files.
+fn roomy_decimal(whole_digits: i32, scale: i32) -> DataType {
+    let wanted = if scale == 0 { 0 } else { DECIMAL_SCALE_MIN.max(scale + SPARE_PLACES) };
+    let scale = wanted.min(i32::from(DECIMAL128_MAX_PRECISION) - whole_digits);
+    let is_small = whole_digits + SPARE_DIGITS + scale <= i32::from(SMALL_PRECISION);
+    let precision = if is_small { SMALL_PRECISION } else { DECIMAL128_MAX_PRECISION };
+    DataType::Decimal128(precision, scale as i8)
 }
 
 /// Why a value of `kind` keeps a column of mostly `main` from having that type.
