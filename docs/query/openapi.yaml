@@ -74,12 +74,12 @@ paths:
   /v1/ingest/{name}:
     post:
       operationId: ingest
-      summary: Append a CSV, JSON Lines or Parquet file in one commit
+      summary: Append a CSV, JSON or Parquet file, or files in a bucket, in one commit
       description: The file may be gzipped. What no parameter says is detected from its content.
       parameters:
         - $ref: "#/components/parameters/table"
         - $ref: "#/components/parameters/idempotencyKey"
-        - {name: format, in: query, schema: {type: string, enum: [csv, jsonl, parquet]}}
+        - {name: format, in: query, schema: {type: string, enum: [csv, json, jsonl, parquet]}}
         - {name: create, in: query, schema: {type: boolean, default: false}, description: Create a missing table and its namespace}
         - {name: delimiter, in: query, schema: {type: string}, description: One ASCII character or `tab`}
         - {name: encoding, in: query, schema: {type: string}, description: A name such as `windows-1250`}
@@ -87,8 +87,14 @@ paths:
         - {name: "null", in: query, schema: {type: string}, description: The text of a null}
         - {name: decimal, in: query, schema: {type: string, enum: [".", ","]}}
         - {name: date_format, in: query, schema: {type: string}, description: A strftime pattern such as `%d/%m/%Y`}
+        - {name: quote, in: query, schema: {type: string}, description: "`double`, `single` or `none`"}
+        - {name: escape, in: query, schema: {type: string}, description: "`quote` or `backslash`"}
+        - {name: comment, in: query, schema: {type: string}, description: Lines that start with this character are skipped}
+        - {name: short_rows, in: query, schema: {type: boolean, default: false}, description: Missing fields at the end of a row are null}
+        - {name: text, in: query, schema: {type: string}, description: "Columns of a new table that stay text, separated by commas, or `*`"}
+        - {name: source, in: query, schema: {type: string}, description: "A path or glob such as `s3://lake/in/*.csv`, in place of a body"}
       requestBody:
-        required: true
+        required: false
         content:
           application/octet-stream: {}
       responses:
@@ -415,7 +421,8 @@ components:
           type: object
           required: [format, notes]
           properties:
-            format: {type: string, enum: [csv, jsonl, parquet]}
+            format: {type: string, enum: [csv, json, jsonl, parquet]}
+            files: {type: integer, description: The files read from a bucket. All other fields but the notes describe the first.}
             compression: {type: string}
             encoding: {type: string}
             delimiter: {type: string}

@@ -4,23 +4,21 @@ import datetime
 import decimal
 import gzip
 import http.client
-import io
 import json
 import pathlib
 import re
 import secrets
 import socket
-import urllib.parse
 
 import pyarrow as pa
-import pyarrow.parquet as pq
 import pytest
 
 from lakehouse.client import until
 from lakehouse.query import QueryFailed
+from lakehouse.uploads import Table, parquet, types
 
 CLEAN = 'id,name,amount,day,paid\n1,Åsa Öberg,1234.50,2024-01-02,true\n2,"Lee, ""Al""",-17.25,2024-03-25,false\n3,,,,\n'
-COLUMNS = {"id": "bigint", "name": "varchar", "amount": "decimal(18,2)", "day": "date", "paid": "boolean"}
+COLUMNS = {"id": "bigint", "name": "varchar", "amount": "decimal(18,4)", "day": "date", "paid": "boolean"}
 ROWS = [
     (1, "Åsa Öberg", decimal.Decimal("1234.50"), datetime.date(2024, 1, 2), True),
     (2, 'Lee, "Al"', decimal.Decimal("-17.25"), datetime.date(2024, 3, 25), False),
@@ -59,34 +57,6 @@ VARIANTS = {
 }
 
 
-class Table:
-    """The name of a table that does not exist yet."""
-
-    def __init__(self, query, namespace):
-        self.query, self.name = query, f"{namespace}.t{secrets.token_hex(4)}"
-
-    def load(self, body, headers=None, **options):
-        path = f"/v1/ingest/{self.name}?{urllib.parse.urlencode({'create': 'true', **options})}"
-        return self.query.request("POST", path, body, headers).checked().json()
-
-    def refusal(self, body, **options):
-        with pytest.raises(QueryFailed) as raised:
-            self.load(body, **options)
-        assert raised.value.status == 400, raised.value
-        return raised.value
-
-    def arrow(self):
-        body = {"sql": f"SELECT * FROM {self.name} ORDER BY 1"}
-        response = self.query.request("POST", "/v1/query", body, {"Accept": "application/vnd.apache.arrow.stream"})
-        return pa.ipc.open_stream(response.checked().body).read_all()
-
-    def rows(self):
-        return [tuple(row.values()) for row in self.arrow().to_pylist()]
-
-    def exists(self):
-        return self.query.catalog.table_exists(self.name)
-
-
 @pytest.fixture(scope="module")
 def namespace(query):
     return query.namespace()
@@ -95,16 +65,6 @@ def namespace(query):
 @pytest.fixture
 def table(query, namespace):
     return Table(query, namespace)
-
-
-def types(result):
-    return {column["name"]: column["type"] for column in result["columns"]}
-
-
-def parquet(table, **options):
-    sink = io.BytesIO()
-    pq.write_table(table, sink, **options)
-    return sink.getvalue()
 
 
 @pytest.mark.parametrize("variant", VARIANTS)
@@ -238,7 +198,7 @@ def test_a_broken_or_ambiguous_file_creates_nothing(table):
         (CLEAN, {"date_format": "dd/MM/yyyy"}, "date_format"),
         ('{"a":1}\n{"a":', {}, "line 2"),
         ('{"a": -Infinity}', {}, "no value Infinity"),
-        ('[{"a":1}]', {}, "not an array"),
+        ('{"a":1}\n[{"a":1}]', {}, "not a JSON object"),
         ('// rows\n{"a":1}', {}, "not a JSON object"),
         ('{"a":1,"a":2}', {}, "twice"),
         ('{"a":1}', {"decimal": ","}, "does not apply"),
@@ -343,10 +303,13 @@ def test_parquet_creates_a_table_that_text_can_append_to(table):
 
 
 def test_int96_timestamps_are_not_cut_to_microseconds(table):
-    fine, far = pa.array([None, [1_000_000_001]], pa.list_(pa.timestamp("ns"))), [datetime.datetime.max] * 2
-    for columns, cause in [({"at": fine}, "00:00:01.000000001"), ({"at": fine, "far": far}, "INT96")]:
-        body = parquet(pa.table(columns), use_deprecated_int96_timestamps=True, store_schema=False)
-        assert cause in table.refusal(body).message
+    def int96(**columns):
+        return parquet(pa.table(columns), use_deprecated_int96_timestamps=True, store_schema=False)
+
+    far = datetime.datetime.fromisoformat("9999-12-31T00:00:00")
+    table.load(int96(far=[far], at=pa.array([[1_000_000_001]], pa.list_(pa.timestamp("ns")))))
+    assert table.rows() == [(far, ["1970-01-01T00:00:01.000000001"])]
+    assert "00:00:01.000000001" in table.refusal(int96(far=pa.array([1_000_000_001], pa.timestamp("ns")))).message
 
 
 @pytest.mark.long

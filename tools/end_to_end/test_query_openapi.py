@@ -8,7 +8,7 @@ import urllib.parse
 import pytest
 import yaml
 
-from lakehouse.client import until
+from lakehouse.client import put, target, until
 from lakehouse.recorder import REPOSITORY
 
 pytestmark = pytest.mark.usefixtures("needs_node")
@@ -61,8 +61,8 @@ class Client:
             places[known[name]["in"]][name] = str(value).lower() if isinstance(value, bool) else value
         if isinstance(body, dict):
             validate(body, operation["requestBody"]["content"]["application/json"]["schema"])
-        target = f"{path.format(**places['path'])}?{urllib.parse.urlencode(places['query'])}".removesuffix("?")
-        response = self.query.request(method, target, body, places["header"], **options)
+        url = f"{path.format(**places['path'])}?{urllib.parse.urlencode(places['query'])}".removesuffix("?")
+        response = self.query.request(method, url, body, places["header"], **options)
         assert response.status == status, response.body
         described = resolve(operation["responses"].get(str(status)) or operation["responses"]["default"])
         headers = described.get("headers", {})
@@ -89,13 +89,15 @@ def test_every_operation_parameter_and_format_works_as_described(query):
     client, namespace = Client(query), query.namespace()
     table, fresh = {"name": f"{namespace}.t"}, {"Cache-Control": "no-cache"}
     options = {"format": "csv", "create": True, "delimiter": ";", "encoding": "utf-8", "header": "true", "null": "-", "decimal": ","}
-    file = gzip.compress(b"id;price;day\n1;1,5;02/01/2026\n2;-;-\n")
+    options |= {"quote": "double", "escape": "quote", "comment": "#", "short_rows": True, "text": "note"}
+    file = gzip.compress(b"id;price;day;note\n1;1,5;02/01/2026\n2;-;-\n")
     first = client.call("ingest", table | options | {"date_format": "%d/%m/%Y", "Idempotency-Key": "a"}, file)
-    client.call("ingest", table, b'{"id": 3}\n')
+    put(query.node.endpoint, f"{namespace}.json", b'{"id": 3}\n')
+    client.call("ingest", table | {"source": f"s3:/{target(namespace)}.json"})
     last = client.call("commitRows", table | {"Idempotency-Key": "b"}, {"rows": [{"id": 4}, {"id": 5}]})
     assert client.call("getSnapshot", table | fresh)["snapshot_id"] == last["snapshot_id"]
     select = {"sql": "SELECT * FROM t WHERE id = $1", "params": [1], "catalog": "lake", "schema": namespace}
-    assert client.call("query", fresh, select)["rows"] == [[1, "1.5", "2026-01-02"]]
+    assert client.call("query", fresh, select)["rows"] == [[1, "1.5000", "2026-01-02", None]]
     client.call("query", {"Idempotency-Key": "c"}, select | {"sql": "DELETE FROM t WHERE id = $1"})
     pages = {"getRows": {"columns": "id", "filter": "id > 1"}, "getDelta": {"since": first["snapshot_id"], "until": last["snapshot_id"]}}
     for operation, parameters in pages.items():

@@ -3,11 +3,12 @@
 //! For an existing table the writer does that last step, and refuses what does not fit.
 
 mod chunks;
+mod columns;
 mod decoder;
+mod dremio;
 mod footer;
 mod leaves;
 mod pruning;
-mod types;
 mod union;
 
 use std::sync::Arc;
@@ -21,9 +22,9 @@ use futures::{FutureExt, StreamExt, TryFutureExt, TryStreamExt, stream};
 use nilas_base::{HashMap, HashSet};
 
 use self::chunks::{damaged, decoded};
+use self::columns::Typer;
 use self::decoder::{Decoder, Rows};
 use self::leaves::Examiner;
-use self::types::Typer;
 use super::column::{built_field, width};
 use super::input::Input;
 use super::names::Names;
@@ -208,7 +209,7 @@ impl Reading {
     fn open(input: Input, layout: Arc<Layout>, wanted: &Wanted) -> Result<Self> {
         let memory = spool::reservation(&input.runtime, "the file's footer");
         let footer = footer::load(&input, &memory)?;
-        let indexes: HashMap<&String, usize> = layout.names.iter().zip(0..).collect();
+        let indexes: HashMap<String, usize> = layout.names.iter().cloned().zip(0..).collect();
         let columns = wanted.columns.iter();
         let columns =
             columns.filter_map(|field| Some((field.clone(), *indexes.get(field.name())?)));
@@ -227,7 +228,7 @@ impl Reading {
         for (wanted, index) in &self.columns {
             let (name, own) = (wanted.name(), self.layout.columns[*index].data_type());
             let array = &decoded[self.roots.partition_point(|root| root < index)];
-            let array = types::convert(array, own, name)?;
+            let array = columns::convert(array, own, name)?;
             if self.layout.is_for_table {
                 fields.push(Arc::new(Field::new(name, own.clone(), true)));
                 arrays.push(array);

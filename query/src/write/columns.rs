@@ -13,6 +13,7 @@ use datafusion::arrow::datatypes::{DataType, Field, Fields, SchemaRef};
 use datafusion::arrow::util::display::array_value_to_string;
 
 use iceberg::spec::{Literal, NestedField, NestedFieldRef, Schema, Type};
+use nilas_base::HashMap;
 
 use super::cast::{Misfit, cast_exactly};
 use super::{arrow58, schema};
@@ -69,9 +70,11 @@ impl Columns {
         targets: &Fields,
     ) -> Result<Vec<ArrayRef>> {
         let mut found = vec![None; fields.len()];
+        let indexes: HashMap<&String, usize> =
+            targets.iter().map(|it| it.name()).zip(0..).collect();
         for (given, array) in source.fields().iter().zip(source.columns()) {
             let name = given.name();
-            let Some((index, _)) = targets.find(name) else {
+            let Some(&index) = indexes.get(name) else {
                 let known: Vec<&str> = fields.iter().map(|field| self.name(field)).collect();
                 let known = known.join(", ");
                 return Err(invalid(format!("there is no column \"{name}\"; choose from {known}")));

@@ -7,13 +7,13 @@ use datafusion::execution::memory_pool::MemoryReservation;
 use datafusion::parquet::basic::ConvertedType;
 use datafusion::parquet::errors::Result as ParquetResult;
 use datafusion::parquet::file::metadata::{
-    FileMetaData, ParquetMetaData, ParquetMetaDataOptions, ParquetMetaDataReader,
-    ParquetStatisticsPolicy, RowGroupMetaData,
+    FileMetaData, ParquetMetaData, ParquetMetaDataReader, RowGroupMetaData,
 };
 use datafusion::parquet::schema::types::{SchemaDescriptor, Type, TypePtr};
 use nilas_base::KIB;
 
 use super::chunks::{damaged, decoded, range_of, read};
+use super::dremio;
 use crate::error::Result;
 use crate::ingest::input::Input;
 use crate::ingest::source::too_wide;
@@ -45,13 +45,9 @@ pub fn load(input: &Input, memory: &MemoryReservation) -> Result<Arc<ParquetMeta
         Some(within) => tail.slice(within..within + footer_bytes),
         None => read(input, start..end)?,
     };
-    // Dremio has stored something else where the statistics of sizes now are.
-    let lenient =
-        ParquetMetaDataOptions::new().with_size_stats_policy(ParquetStatisticsPolicy::SkipAll);
-    let footer = decoded(|| {
-        ParquetMetaDataReader::decode_metadata(&bytes).or_else(|_| {
-            ParquetMetaDataReader::decode_metadata_with_options(&bytes, Some(&lenient))
-        })
+    let footer = decoded(|| ParquetMetaDataReader::decode_metadata(&bytes)).or_else(|error| {
+        let repaired = dremio::without_own_fields(&bytes).ok_or(error)?;
+        decoded(|| ParquetMetaDataReader::decode_metadata(&repaired))
     })?;
     if footer.file_metadata().schema_descr().num_columns() > COLUMNS_MAX {
         return Err(too_wide());

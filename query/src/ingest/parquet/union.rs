@@ -7,7 +7,7 @@ use datafusion::arrow::datatypes::{
     DECIMAL128_MAX_PRECISION, DataType, Field, FieldRef, Fields, TimeUnit,
 };
 
-use super::types::{LONG_DIGITS, map_of};
+use super::columns::{LONG_DIGITS, map_of};
 use crate::ingest::names::Names;
 use crate::ingest::shown;
 use crate::ingest::source::Goal;
