@@ -3,6 +3,7 @@
 import gzip
 import random
 import secrets
+import urllib.parse
 
 import pyarrow as pa
 import pytest
@@ -24,7 +25,7 @@ def folder(query):
         name = f"f{secrets.token_hex(5)}"
         for key, body in files.items():
             body = parquet(pa.table(body)) if isinstance(body, dict) else body
-            put(query.node.endpoint, f"{name}/{key}", body.encode() if isinstance(body, str) else body)
+            put(query.node.endpoint, urllib.parse.quote(f"{name}/{key}"), body.encode() if isinstance(body, str) else body)
         return f"s3:/{target(name)}"
 
     return store
@@ -84,7 +85,7 @@ def test_parquet_is_read_only_where_the_statement_needs_it(query, folder):
 
 def test_the_names_of_folders_are_columns_that_filters_prune_by(query, folder):
     url = folder({
-        "day=2026-01-30/town=S%25C3%25A3o/part-0": {"n": [1]},
+        "day=2026-01-30/town=S%C3%A3o/part-0": {"n": [1]},
         "day=2026-01-31/town=__HIVE_DEFAULT_PARTITION__/part-0": {"n": [2]},
     })
     assert query.sql(f"SELECT * FROM read_parquet('{url}') ORDER BY n") == [[1, "2026-01-30", "São"], [2, "2026-01-31", None]]
@@ -138,6 +139,8 @@ def test_statements_write_what_they_read_from_files(query, folder):
     query.sql(f"CREATE TABLE {table.name} AS SELECT * FROM read_json('{url}/*.json')")
     query.sql(f"INSERT INTO {table.name} (id) SELECT id + 10 FROM read_json('{url}/1.json')")
     assert table.rows() == [(1, {"name": "Ann", "age": None}), (2.5, {"name": None, "age": 3}), (11, None)]
+    query.sql(f"MERGE INTO {table.name} t USING read_json('{url}') f ON t.id = f.id WHEN MATCHED THEN DELETE")
+    assert table.rows() == [(11, None)]
 
 
 def test_the_command_loads_a_glob_in_one_commit_or_not_at_all(query, folder):

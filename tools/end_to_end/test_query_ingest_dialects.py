@@ -41,6 +41,7 @@ def notes(result):
         ('n,s\n1,"C:\\"\n', {}, ["C:\\"], ""),
         ('# station 7, "hourly\n#in degrees, Celsius\n\nn,s\n1,a\n', {}, ["a"], "3 lines of comments"),
         ('n,s\n1,a\n;x,"y\n2,b\n;end', {"comment": ";"}, ["a", "b"], ""),
+        ("n,s\n1,a\0b\n", {"encoding": "utf-8"}, ["a\0b"], ""),
         ("n,s\n1,a\n2\n", {"short_rows": "true"}, ["a", None], ""),
         ("n,s\n1,1.1\n2,1.10\n3,1.2\n", {}, ["1.1", "1.10", "1.2"], "would become one number"),
         ("n;s\n1;2024,1\n2;2024,10\n", {}, ["2024,1", "2024,10"], "would become one number"),
@@ -73,7 +74,7 @@ def test_a_refusal_names_the_cause_and_the_option(table):
         ('[{"a": 1},\n{"a": 2}', "truncated"),
         ('[{"a": 1}\n{"a": 2}]', "line 2"),
         ('[{"a": 1}]\n[{"a": 2}]', "one array"),
-        ('[\n{"a": 1},\n{"a":\nNaN}]', "no value NaN"),
+        ('[\n{"a": 1},\n{"a":\nNaN}]', "line 4: JSON has no value NaN"),
         ('[["a", 1],\n["b", 2]]', "not a JSON object"),
         ("[]", "empty"),
     ]:
@@ -93,7 +94,7 @@ def test_json_rows_may_be_an_array_or_indented(query, table):
     rows = [{"id": number, "text": '"},\\' * 200, "tags": [{"n": number}]} for number in range(1200)]
     bodies = [json.dumps(rows[:2]), json.dumps(rows, indent=2), "\n".join(json.dumps(row, indent=1) for row in rows[:3])]
     assert [table.load(body)["rows"] for body in bodies] == [2, 1200, 3]
-    assert query.sql(f"SELECT sum(tags[1].n) FROM {table.name} WHERE text = $1", [rows[0]["text"]]) == [[sum(range(1200)) + 4]]
+    assert query.sql(f"SELECT sum(tags[1]['n']) FROM {table.name} WHERE text = $1", [rows[0]["text"]]) == [[sum(range(1200)) + 4]]
     assert table.refusal('[{"id": 1},\n\n {"id": "x"}]', format="json").position["line"] == 3
 
 

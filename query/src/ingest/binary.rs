@@ -4,6 +4,7 @@
 use memchr::memchr;
 
 use super::invalid;
+use super::options::Options;
 use super::spool::{BUFFER_BYTES, Spool};
 use super::upload::Stop;
 use crate::error::Result;
@@ -48,24 +49,27 @@ pub fn refuse_foreign(start: &[u8]) -> Result<()> {
     }
 }
 
-/// Fails unless the file is text in an encoding that extends ASCII. A `delimiter` that is a control
-/// character, as in Hive's files, allows all of them but zero.
-pub fn refuse_binary(file: &Spool, delimiter: Option<u8>, stop: &Stop) -> Result<()> {
+/// Fails unless the file is text in an encoding that extends ASCII. A delimiter that is a control
+/// character, as in Hive's files, allows all of them but zero. A stray zero needs a given encoding.
+pub fn refuse_binary(file: &Spool, options: &Options, stop: &Stop) -> Result<()> {
     let sample = file.read(file.offset, SAMPLE_BYTES as u64)?;
     let count = sample.iter().filter(|byte| is_control(**byte)).count();
     let is_dense = count > 1 && count * BYTES_PER_CONTROL_CHARACTER_MIN > sample.len();
-    if is_dense && (sample.contains(&0) || !delimiter.is_some_and(is_control)) {
+    if is_dense && (sample.contains(&0) || !options.delimiter.is_some_and(is_control)) {
         return Err(invalid(format!(
             "the file is binary, not text; {CONVERT}, or give the option delimiter if control \
              characters separate its fields"
         )));
     }
+    if options.encoding.is_some() {
+        return Ok(());
+    }
     for offset in (file.offset..file.length).step_by(BUFFER_BYTES as usize) {
         stop.check()?;
         if let Some(distance) = memchr(0, &file.read(offset, BUFFER_BYTES)?) {
             return Err(invalid(format!(
-                "the file is binary or damaged, as it has a zero byte at offset {}; remove that \
-                 byte, or {CONVERT}",
+                "the file is binary or damaged, as it has a zero byte at offset {}; if it is \
+                 text all the same, name its encoding with the option encoding",
                 offset + distance as u64
             )));
         }

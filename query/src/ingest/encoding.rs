@@ -20,17 +20,17 @@ pub(crate) async fn to_utf8(
     options: &Options,
     detected: &mut Detected,
 ) -> Result<Spool> {
-    let (start, given, delimiter) = (file.start()?, options.encoding, options.delimiter);
+    let (start, given, options) = (file.start()?, options.encoding, options.clone());
     let marked = Encoding::for_bom(&start);
     file.offset = marked.map_or(0, |(_, length)| length as u64);
     let known = marked.map(|(encoding, _)| encoding).or(given).or_else(|| unmarked_utf16(&start));
 
-    let source = file.clone();
+    let (source, for_source) = (file.clone(), options.clone());
     let encoding = match known {
         Some(encoding) if encoding != UTF_8 => encoding,
         _ => {
             let examine = move |stop: &Stop| {
-                refuse_binary(&source, delimiter, stop)?;
+                refuse_binary(&source, &for_source, stop)?;
                 utf8_or_western(&source, known.is_none(), stop)
             };
             blocking(examine).await?
@@ -49,7 +49,7 @@ pub(crate) async fn to_utf8(
         let mut converted = SpoolWriter::new(&file.runtime)?;
         let malformed_line = decode(&file, encoding, stop, |text| converted.write(text))?;
         let converted = converted.finish()?;
-        refuse_binary(&converted, delimiter, stop)?;
+        refuse_binary(&converted, &options, stop)?;
         malformed_line.map_or(Ok(converted), |line| Err(malformed(line, encoding)))
     })
     .await

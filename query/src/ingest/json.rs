@@ -173,7 +173,9 @@ impl Place {
     /// The error for `text`, which starts where a row should.
     fn not_an_object(self, text: &str, error: &serde_json::Error) -> QueryError {
         if let Some(word) = value::not_finite(text.as_bytes(), error) {
-            return self.error(&format!("JSON has no value {word}; write null instead"));
+            let lines_before = if self.noun == "line" { error.line() as u64 - 1 } else { 0 };
+            let place = Self { number: self.number + lines_before, ..self };
+            return place.error(&format!("JSON has no value {word}; write null instead"));
         }
         let reason = match text.starts_with('{') {
             true => value::reason(error),

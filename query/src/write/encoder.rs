@@ -46,7 +46,7 @@ impl Encoder {
     /// Adds rows, and ends the row group if that fills it. After an error the file cannot be used.
     pub async fn write(&mut self, batch: &RecordBatch) -> Result<()> {
         match &mut self.held {
-            Some(held) => held.push(batch)?,
+            Some(held) => held.push(batch, self.file.schema_descr().num_columns())?,
             None => self.write_columns(batch).await?,
         }
         self.rows += batch.num_rows();

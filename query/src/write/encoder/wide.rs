@@ -30,10 +30,12 @@ pub struct HeldRows {
 }
 
 impl HeldRows {
-    pub fn push(&mut self, batch: &RecordBatch) -> Result<()> {
+    /// `leaves` is the number of primitive columns.
+    pub fn push(&mut self, batch: &RecordBatch, leaves: usize) -> Result<()> {
+        self.bytes += leaves * ARRAY_BYTES;
         for array in batch.columns() {
             // All arrays of a batch may share one buffer, so its capacity says nothing.
-            self.bytes += ARRAY_BYTES + array.to_data().get_slice_memory_size()?;
+            self.bytes += array.to_data().get_slice_memory_size()?;
         }
         self.batches.push(batch.clone());
         Ok(())
