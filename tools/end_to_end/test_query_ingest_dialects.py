@@ -83,11 +83,14 @@ def test_a_refusal_names_the_cause_and_the_option(table):
     assert not table.exists()
 
 
-def test_the_next_file_may_have_more_decimal_places(table):
+def test_the_next_file_may_have_more_decimal_places(query, table):
     for price in ["4.5", "4.25", "1234.1255"]:
         table.load(f"price\n{price}\n")
     assert table.rows() == [(Decimal(price),) for price in ["4.25", "4.5", "1234.1255"]]
     assert "CREATE OR REPLACE" in table.refusal("price\n0.12345\n").message
+    query.sql(f"CREATE OR REPLACE TABLE {table.name} AS SELECT * REPLACE (CAST(price AS DECIMAL(38,9)) AS price) FROM {table.name}")
+    table.load("price\n0.12345\n")
+    assert table.rows()[:2] == [(Decimal("0.12345"),), (Decimal("4.25"),)]
 
 
 def test_json_rows_may_be_an_array_or_indented(query, table):
