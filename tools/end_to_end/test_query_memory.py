@@ -111,6 +111,8 @@ def test_large_calls_and_moderate_nesting_give_the_same_results(query):
     assert query.sql(f"SELECT sum(length(replace(x, 'a', repeat('c', 100))) * value) FROM {text}") == [[expected]]
     lists = "SELECT sum(array_concat(x, x)[1001 + value % 9]) FROM (SELECT value, range(1000 + value % 1) AS x FROM range(2500))"
     assert query.sql(lists) == [[sum(value % 9 for value in range(2500))]]
+    mixed = "SELECT 'a' || x || value || '-' || CAST(x AS VARCHAR) || 1 || x FROM (SELECT value, chr(98 + value) AS x FROM range(2))"
+    assert query.sql(mixed) == [["ab0-b1b"], ["ac1-c1c"]]
     nested = "coalesce(" * 6 + "x" + ", 1)" * 6
     chain = " || ".join(["x"] * 200)
     assert query.sql(f"SELECT {nested}, length('' || {chain}) FROM (VALUES (2), (NULL)) v(x)") == [[2, 200], [1, None]]

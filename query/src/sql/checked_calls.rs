@@ -306,13 +306,23 @@ impl ScalarUDFImpl for Concatenation {
                 }
             }
         });
-        let chain = operands.reduce(|left, right| {
-            Arc::new(expressions::BinaryExpr::new(left, Operator::StringConcat, right))
-        });
-        let Some(chain) = chain else { return internal_err!("|| has no operands") };
+        let operands: Vec<_> = operands.collect();
+        if operands.is_empty() {
+            return internal_err!("|| has no operands");
+        }
         let options = RecordBatchOptions::new().with_row_count(Some(call.number_rows));
         let rows =
             RecordBatch::try_new_with_options(Arc::new(Schema::new(fields)), columns, &options)?;
-        chain.evaluate(&rows)
+        concatenate(&operands).evaluate(&rows)
     }
+}
+
+/// A balanced tree, since a chain would copy the first operand once for each of the others.
+fn concatenate(operands: &[Arc<dyn PhysicalExpr>]) -> Arc<dyn PhysicalExpr> {
+    if let [only] = operands {
+        return Arc::clone(only);
+    }
+    let (left, right) = operands.split_at(operands.len() / 2);
+    let (left, right) = (concatenate(left), concatenate(right));
+    Arc::new(expressions::BinaryExpr::new(left, Operator::StringConcat, right))
 }
