@@ -1,16 +1,20 @@
 //! Runs one SQL statement. DataFusion plans and executes queries; this module resolves their tables, refuses
 //! what DataFusion would ignore, and turns each write into one query whose rows go to `write`.
 //! A statement passes through `tokens`, `parse` and `rewrite` (text to syntax tree), `names`, `spelling` and
-//! `planner` (to a logical plan), then `conversions`, `duplicates`, `overflow`, `frames` and `run` (to rows).
+//! `planner` (to a logical plan), then `lateral`, `subqueries`, `conversions`, `duplicates`, `comparisons`,
+//! `overflow`, `frames` and `run` (to rows).
 
 mod alter;
 mod ambiguity;
+mod calendar;
 mod calls;
 mod catalog;
 mod change;
 mod checked_calls;
 mod checked_windows;
+mod collisions;
 mod columns;
+mod comparisons;
 mod conversions;
 mod create;
 mod create_as;
@@ -24,21 +28,30 @@ mod graph;
 mod index;
 mod information_schema;
 mod insert;
+mod intervals;
 mod joins;
+mod json;
+mod kernel;
 mod labels;
 mod large_values;
+mod lateral;
 mod names;
+mod nans;
 mod overflow;
 mod overwrite;
 mod parse;
 mod planner;
 mod refusals;
 mod relations;
+mod restate;
 mod rewrite;
 mod run;
+mod shorthands;
 mod show_create;
 mod spelling;
+mod subqueries;
 mod sum;
+mod temporal;
 mod tokens;
 mod type_names;
 mod using;
@@ -270,6 +283,7 @@ fn parse_filter(query: &Query, schema: &DFSchema, text: &str) -> Result<Expr> {
     }
     let filter = filter.transform_up(|expr| conversions::rewrite(expr, schema))?.data;
     let filter = filter.rewrite(&mut TypeCoercionRewriter::new(schema))?.data;
+    let filter = filter.transform_up(|expr| comparisons::rewrite(expr, schema))?.data;
     Ok(checked_calls::check_expression(overflow::check_expression(filter, schema)?, schema)?)
 }
 

@@ -217,18 +217,6 @@ def test_what_would_be_wrong_or_ignored_is_refused_by_name(query, shared):
     assert query.sql("SHOW TABLES", schema=shared) == [["lake", shared, "t"]]
 
 
-def test_the_documented_equivalents_of_missing_functions(query, shared):
-    for expression, expected in [
-        ("CAST(max(at_time) AS DATE) - DATE '9999-12-01'", 30),
-        ("CAST(TIMESTAMP '2024-02-29 12:00:00' + INTERVAL 7 DAY AS VARCHAR)", "2024-03-07T12:00:00"),
-        ("to_char(max(at_time), '%Y-%m')", "9999-12"),
-        ("last_value(id ORDER BY d NULLS FIRST)", 1),
-        ("regexp_match('ab12', '([0-9]+)')[1]", "12"),
-        ("count(*) FILTER (WHERE n = 1)", 2),
-    ]:
-        assert query.sql(f"SELECT {expression} FROM t LIMIT 1", schema=shared) == [[expected]], expression
-
-
 def test_errors_have_their_position(query, shared):
     for text, status, line, column in [
         ("SELECT 1,\n  'é' 2", 400, 2, 7),

@@ -1,7 +1,7 @@
 //! Where a float meets a decimal, DataFusion converts the float to 15 decimal places: `1e-20 > 0.0` is false, and
 //! NaN fails. This pass, which runs before type coercion, converts the decimal instead, as other engines do.
 //! It also makes a cast to an integer round, where DataFusion would cut off the fraction, and reads text as a UUID
-//! where it is cast to one or compared with one.
+//! where it is cast to one or compared with one. The common types of dates and times come from `temporal`.
 
 use std::sync::Arc;
 
@@ -12,12 +12,15 @@ use datafusion::error::Result;
 use datafusion::functions::math::expr_fn::round;
 use datafusion::logical_expr::expr::{InSubquery, SetComparison};
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
+use datafusion::logical_expr::type_coercion::binary::comparison_coercion;
 use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{
-    Cast, Expr, ExprSchemable, LogicalPlan, LogicalPlanBuilder, Subquery, TryCast, Union, cast,
+    Cast, Expr, ExprSchemable, LogicalPlan, LogicalPlanBuilder, Operator, Subquery, TryCast, Union,
+    cast,
 };
 
 use super::functions::Function;
+use super::temporal::{self, cast_in_place};
 
 const UUID: DataType = DataType::FixedSizeBinary(16);
 /// Functions whose arguments get one common type.
@@ -38,7 +41,9 @@ pub fn apply(plan: LogicalPlan) -> Result<LogicalPlan> {
 /// Rewrites one expression, but not its operands.
 pub fn rewrite(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
     check_default(&expr, schema)?;
-    prefer_floats(expr, schema)?.transform_data(|expr| correct_cast(expr, schema))
+    unify_operands(expr, schema)?
+        .transform_data(|expr| correct_cast(expr, schema))?
+        .transform_data(|expr| temporal::rewrite(expr, schema))
 }
 
 /// DataFusion casts the default of `lag` and `lead` to the type of the value, which can cut off its fraction.
@@ -96,12 +101,23 @@ fn common_float(types: &[DataType]) -> Option<DataType> {
     float.filter(|_| types.iter().any(DataType::is_decimal))
 }
 
+/// The type that `types` are converted to, where DataFusion would choose badly.
+fn common_type(types: &[DataType]) -> Option<DataType> {
+    common_float(types).or_else(|| temporal::common_type(types))
+}
+
+pub fn is_comparison(op: Operator) -> bool {
+    use Operator::{Eq, Gt, GtEq, IsDistinctFrom, IsNotDistinctFrom, Lt, LtEq, NotEq};
+    matches!(op, Eq | NotEq | Lt | LtEq | Gt | GtEq | IsDistinctFrom | IsNotDistinctFrom)
+}
+
 /// An expression without a type is left for DataFusion to report.
-fn type_of(expr: &Expr, schema: &DFSchema) -> DataType {
+pub fn type_of(expr: &Expr, schema: &DFSchema) -> DataType {
     expr.get_type(schema).unwrap_or(DataType::Null)
 }
 
-fn unify<'a>(peers: impl IntoIterator<Item = &'a mut Expr>, schema: &DFSchema) -> bool {
+/// Casts those of `peers` that DataFusion would convert badly, and returns whether there were any.
+pub fn unify<'a>(peers: impl IntoIterator<Item = &'a mut Expr>, schema: &DFSchema) -> bool {
     let peers: Vec<&mut Expr> = peers.into_iter().collect();
     let types: Vec<DataType> = peers.iter().map(|peer| type_of(peer, schema)).collect();
     if types.contains(&UUID) && types.iter().any(DataType::is_string) {
@@ -109,11 +125,31 @@ fn unify<'a>(peers: impl IntoIterator<Item = &'a mut Expr>, schema: &DFSchema) -
         texts.for_each(|(text, _)| parse_uuid(text));
         return true;
     }
-    let Some(float) = common_float(&types) else { return false };
-    for (peer, _) in peers.into_iter().zip(types).filter(|(_, data_type)| data_type.is_decimal()) {
-        *peer = cast(std::mem::take(peer), float.clone());
+    let Some(common) = common_type(&types) else { return false };
+    for (peer, data_type) in peers.into_iter().zip(types) {
+        let is_converted = match data_type {
+            _ if common.is_floating() => data_type.is_decimal(),
+            DataType::Date32 | DataType::Duration(_) => data_type != common,
+            _ => data_type.is_string(),
+        };
+        if is_converted {
+            cast_in_place(peer, common.clone());
+        }
     }
     true
+}
+
+/// Gives a value and the elements of the list that is searched for it one type, where DataFusion finds none.
+pub fn unify_with_elements(list: &mut Expr, value: &mut Expr, schema: &DFSchema) {
+    let DataType::List(element) = type_of(list, schema) else { return };
+    let types = [element.data_type().clone(), type_of(value, schema)];
+    let is_left_open = types.iter().any(|it| it.is_decimal() || matches!(it, DataType::Struct(_)));
+    let common = common_type(&types)
+        .or_else(|| comparison_coercion(&types[0], &types[1]).filter(|_| is_left_open));
+    if let Some(common) = common.filter(|_| types[0] != types[1]) {
+        cast_in_place(list, DataType::new_list(common.clone(), true));
+        cast_in_place(value, common);
+    }
 }
 
 fn parse_uuid(text: &mut Expr) {
@@ -121,13 +157,10 @@ fn parse_uuid(text: &mut Expr) {
     *text = Function::Assign(uuid).call(vec![std::mem::take(text)]);
 }
 
-/// Casts the decimals among the operands of `expr` that are compared with a float or share a result with one.
-pub fn prefer_floats(mut expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
+/// Applies [`unify`] to the operands of `expr` that are compared or share a result.
+pub fn unify_operands(mut expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
     let is_changed = match &mut expr {
-        // Arithmetic is coerced correctly.
-        Expr::BinaryExpr(binary)
-            if !binary.op.is_numerical_operators() && !binary.op.is_logic_operator() =>
-        {
+        Expr::BinaryExpr(binary) if is_comparison(binary.op) => {
             unify([&mut *binary.left, &mut *binary.right], schema)
         }
         Expr::Between(between) => {
@@ -146,7 +179,8 @@ pub fn prefer_floats(mut expr: Expr, schema: &DFSchema) -> Result<Transformed<Ex
                 | results
         }
         Expr::ScalarFunction(call) if UNIFYING.contains(&call.func.name()) => {
-            unify(&mut call.args, schema)
+            // The first argument of `nvl2` is only tested.
+            unify(call.args.iter_mut().skip(usize::from(call.func.name() == "nvl2")), schema)
         }
         Expr::InSubquery(InSubquery { expr, subquery, .. })
         | Expr::SetComparison(SetComparison { expr, subquery, .. }) => {
@@ -164,11 +198,12 @@ fn unify_with_subquery(
 ) -> Result<bool> {
     let [column] = &subquery.subquery.schema().fields()[..] else { return Ok(false) };
     let types = [type_of(expr, schema), column.data_type().clone()];
-    let Some(float) = common_float(&types) else { return Ok(false) };
-    if types[0].is_decimal() {
-        *expr = cast(std::mem::take(expr), float);
-    } else {
-        subquery.subquery = cast_columns(&subquery.subquery, &[Some(float)])?;
+    let Some(common) = common_type(&types) else { return Ok(false) };
+    if types[0] != common {
+        cast_in_place(expr, common.clone());
+    }
+    if types[1] != common {
+        subquery.subquery = cast_columns(&subquery.subquery, &[Some(common)])?;
     }
     Ok(true)
 }
@@ -186,7 +221,7 @@ pub fn cast_columns(
     Ok(Arc::new(LogicalPlanBuilder::new_from_arc(Arc::clone(plan)).project(columns)?.build()?))
 }
 
-/// Unifies the columns of a union, and the keys of `USING`, `INTERSECT` and `EXCEPT`.
+/// Unifies the columns of a union or of `VALUES`, and the keys of `USING`, `INTERSECT` and `EXCEPT`.
 fn unify_inputs(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     match plan {
         LogicalPlan::Join(mut join) if !join.on.is_empty() => {
@@ -196,20 +231,23 @@ fn unify_inputs(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
             Ok(Transformed::new_transformed(LogicalPlan::Join(join), is_changed))
         }
         LogicalPlan::Union(union) => {
-            let float_of = |column: usize| {
-                let schemas =
-                    union.inputs.iter().map(|input| input.schema()).chain([&union.schema]);
-                let types = schemas.filter_map(|schema| schema.fields().get(column));
-                common_float(&types.map(|field| field.data_type().clone()).collect::<Vec<_>>())
+            let type_of_column = |column: usize| {
+                let fields = union.inputs.iter().map(|input| input.schema().fields());
+                let fields = fields.filter_map(|fields| fields.get(column));
+                let mut types: Vec<_> = fields.map(|field| field.data_type().clone()).collect();
+                let temporal = temporal::common_type(&types);
+                types.push(union.schema.field(column).data_type().clone());
+                common_float(&types).or(temporal)
             };
-            let floats: Vec<_> = (0..union.schema.fields().len()).map(float_of).collect();
-            if floats.iter().all(Option::is_none) {
+            let types: Vec<_> = (0..union.schema.fields().len()).map(type_of_column).collect();
+            if types.iter().all(Option::is_none) {
                 return Ok(Transformed::no(LogicalPlan::Union(union)));
             }
-            let inputs = union.inputs.iter().map(|input| cast_columns(input, &floats));
+            let inputs = union.inputs.iter().map(|input| cast_columns(input, &types));
             let union = Union::try_new_with_loose_types(inputs.collect::<Result<_>>()?)?;
             Ok(Transformed::yes(LogicalPlan::Union(union)))
         }
+        LogicalPlan::Values(values) => temporal::unify_values(values),
         other => Ok(Transformed::no(other)),
     }
 }

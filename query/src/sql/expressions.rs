@@ -4,10 +4,8 @@
 use std::sync::Arc;
 
 use datafusion::arrow::datatypes::{DataType, Field, FieldRef, TimeUnit};
-use datafusion::common::tree_node::TreeNode;
 use datafusion::common::{DFSchema, ScalarValue, plan_err};
 use datafusion::error::Result;
-use datafusion::functions::expr_fn::{date_part, signum};
 use datafusion::logical_expr::expr::{Placeholder, ScalarFunction};
 use datafusion::logical_expr::planner::{
     ExprPlanner, PlannerResult, RawAggregateExpr, RawBinaryExpr, RawScalarExpr, RawWindowExpr,
@@ -16,23 +14,31 @@ use datafusion::logical_expr::planner::{
 use datafusion::logical_expr::{Expr, ExprSchemable, cast, lit, when};
 use datafusion::sql::sqlparser::ast::{self, BinaryOperator, ExactNumberInfo, TimezoneInfo};
 
-use super::conversions::prefer_floats;
+use super::collisions::{self, Calls, INPUT, NUMBERED};
+use super::conversions::{type_of, unify, unify_operands, unify_with_elements};
 use super::functions::Function;
 use super::planner::Parameters;
 use super::rewrite::{CASE, PARAMETER};
+use super::tokens::JSON_ARROW;
+use super::{calendar, shorthands, temporal};
 
 /// Significant bits of a `REAL`.
 const REAL_BITS: u64 = 24;
-/// Functions of other engines that DataFusion lacks, and that are planned as other expressions.
-pub const SHORTHANDS: [&str; 6] = ["year", "month", "day", "if", "sign", "mod"];
+/// The functions that `rewrite` puts into a statement, and that are planned here.
+pub const MARKERS: [&str; 4] = [PARAMETER, CASE, INPUT, NUMBERED.name];
 
 /// Runs before DataFusion's own expression planners.
 #[derive(Debug)]
 pub struct Expressions {
-    pub parameters: Parameters,
+    parameters: Parameters,
+    calls: Calls,
 }
 
 impl Expressions {
+    pub fn new(parameters: Parameters) -> Self {
+        Self { parameters, calls: Calls::default() }
+    }
+
     fn parameter(&self, number: i64) -> Result<Expr> {
         let Some(values) = &self.parameters else {
             return Ok(Expr::Placeholder(Placeholder::new_with_field(format!("${number}"), None)));
@@ -54,44 +60,6 @@ fn average_in_doubles(function: &str, args: &mut [Expr]) {
     }
 }
 
-/// DataFusion merges calls by name, and a name leaves out casts: `max(x)` would collide with `max(CAST(x AS INT))`.
-fn name_casts(args: &mut [Expr]) -> Result<()> {
-    if let Some(value) = args.first_mut()
-        && value.exists(|expr| Ok(matches!(expr, Expr::Cast(_) | Expr::TryCast(_))))?
-    {
-        let name = value.to_string();
-        *value = std::mem::take(value).alias(name);
-    }
-    Ok(())
-}
-
-/// A date plus an interval is a date, so it becomes a timestamp unless the interval is known to be whole days.
-fn keep_time_of_day(date: &mut Expr, interval: &Expr, schema: &DFSchema) {
-    let is_days = matches!(interval.as_literal(),
-        Some(ScalarValue::IntervalMonthDayNano(Some(length))) if length.nanoseconds == 0);
-    if !is_days
-        && matches!(interval.get_type(schema), Ok(DataType::Interval(_) | DataType::Duration(_)))
-        && matches!(date.get_type(schema), Ok(DataType::Date32))
-    {
-        *date = cast(std::mem::take(date), DataType::Timestamp(TimeUnit::Microsecond, None));
-    }
-}
-
-fn expand_shorthand(name: &str, args: &[Expr], schema: &DFSchema) -> Result<Expr> {
-    Ok(match (name, args) {
-        ("year" | "month" | "day", [time]) => date_part(lit(name), time.clone()),
-        ("if", [condition, then, otherwise]) => {
-            let case = when(condition.clone(), then.clone()).otherwise(otherwise.clone())?;
-            prefer_floats(case, schema)?.data
-        }
-        ("sign", [number]) => {
-            cast(signum(Function::Inexact.call(vec![number.clone()])), DataType::Int32)
-        }
-        ("mod", [dividend, divisor]) => dividend.clone() % divisor.clone(),
-        _ => return plan_err!("{name} does not take {} arguments", args.len()),
-    })
-}
-
 /// DataFusion would return a pattern such as `YYYY-MM` as it is. Durations have named formats.
 fn is_foreign_pattern(value: &Expr, pattern: &Expr, schema: &DFSchema) -> bool {
     let text = pattern.as_literal().and_then(|pattern| pattern.try_as_str().flatten());
@@ -105,15 +73,30 @@ impl ExprPlanner for Expressions {
         mut expr: RawBinaryExpr,
         schema: &DFSchema,
     ) -> Result<PlannerResult<RawBinaryExpr>> {
-        if expr.op == BinaryOperator::Divide
-            && (is_decimal(&expr.right, schema) || is_decimal(&expr.left, schema))
-        {
-            let args = vec![expr.left, expr.right];
-            return Ok(PlannerResult::Planned(Function::Quotient.call(args)));
+        use BinaryOperator::{Custom, Divide, Eq, Gt, GtEq, LongArrow, Lt, LtEq, NotEq};
+        let RawBinaryExpr { op, left, right } = &mut expr;
+        if let Some(planned) = temporal::arithmetic(op, [left, right], schema) {
+            return Ok(PlannerResult::Planned(planned));
         }
-        if matches!(expr.op, BinaryOperator::Plus | BinaryOperator::Minus) {
-            keep_time_of_day(&mut expr.left, &expr.right, schema);
-            keep_time_of_day(&mut expr.right, &expr.left, schema);
+        let json = |function| shorthands::expand(function, &[left.clone(), right.clone()], schema);
+        match op {
+            Divide if is_decimal(right, schema) || is_decimal(left, schema) => {
+                let args = vec![expr.left, expr.right];
+                return Ok(PlannerResult::Planned(Function::Quotient.call(args)));
+            }
+            Custom(name) if name == JSON_ARROW => {
+                return json("json_extract").map(PlannerResult::Planned);
+            }
+            LongArrow => return json("json_extract_string").map(PlannerResult::Planned),
+            // DataFusion would refuse an interval beside text before `conversions` sees it.
+            Eq | NotEq | Lt | LtEq | Gt | GtEq
+                if [&*left, &*right]
+                    .iter()
+                    .any(|it| temporal::is_interval(&type_of(it, schema))) =>
+            {
+                unify([left, right], schema);
+            }
+            _ => {}
         }
         Ok(PlannerResult::Original(expr))
     }
@@ -123,6 +106,9 @@ impl ExprPlanner for Expressions {
         mut call: RawScalarExpr,
         schema: &DFSchema,
     ) -> Result<PlannerResult<RawScalarExpr>> {
+        if let Some(widened) = calendar::widen(&call, schema) {
+            return Ok(PlannerResult::Planned(widened));
+        }
         let planned = |call: RawScalarExpr| {
             Expr::ScalarFunction(ScalarFunction::new_udf(call.func, call.args))
         };
@@ -130,11 +116,35 @@ impl ExprPlanner for Expressions {
             (PARAMETER, [Expr::Literal(ScalarValue::Int64(Some(number)), _)]) => {
                 self.parameter(*number)?
             }
-            (CASE, [case]) => prefer_floats(std::mem::take(case), schema)?.data,
+            (CASE, [case]) => unify_operands(std::mem::take(case), schema)?.data,
             ("coalesce" | "nvl" | "nvl2" | "nullif" | "greatest" | "least", _) => {
-                prefer_floats(planned(call), schema)?.data
+                unify_operands(planned(call), schema)?.data
             }
-            (name, args) if SHORTHANDS.contains(&name) => expand_shorthand(name, args, schema)?,
+            (INPUT, [name]) => collisions::input_column(std::mem::take(name), schema),
+            (name, [_, _]) if name == NUMBERED.name => NUMBERED.call(call.args),
+            (name, args) if shorthands::contains(name) => shorthands::expand(name, args, schema)?,
+            ("array_has", [list, value]) => {
+                unify_with_elements(list, value, schema);
+                planned(call)
+            }
+            // DataFusion's counts are unsigned, which makes decimals of their sums with other integers.
+            ("array_position", [list, value, ..]) => {
+                unify_with_elements(list, value, schema);
+                cast(planned(call), DataType::Int64)
+            }
+            ("array_length" | "cardinality", _) => cast(planned(call), DataType::Int64),
+            // Nulls come last, as in `ORDER BY`.
+            ("array_sort", [_] | [_, _]) => {
+                call.args.resize(2, lit("ASC"));
+                call.args.push(lit("NULLS LAST"));
+                planned(call)
+            }
+            // DataFusion panics on a negative length in a column.
+            ("lpad" | "rpad", [_, length, ..]) if length.as_literal().is_none() => {
+                let count = cast(std::mem::take(length), DataType::Int64);
+                *length = when(count.clone().lt(lit(0_i64)), lit(0_i64)).otherwise(count)?;
+                planned(call)
+            }
             ("to_char", [value, pattern]) if is_foreign_pattern(value, pattern, schema) => {
                 return plan_err!(
                     "to_char and date_format take a pattern such as '%Y-%m-%d %H:%M:%S'"
@@ -158,13 +168,13 @@ impl ExprPlanner for Expressions {
         &self,
         mut call: RawAggregateExpr,
     ) -> Result<PlannerResult<RawAggregateExpr>> {
-        name_casts(&mut call.args)?;
+        self.calls.separate_aggregate(&mut call);
         average_in_doubles(call.func.name(), &mut call.args);
         Ok(PlannerResult::Original(call))
     }
 
     fn plan_window(&self, mut call: RawWindowExpr) -> Result<PlannerResult<RawWindowExpr>> {
-        name_casts(&mut call.args)?;
+        self.calls.separate_window(&mut call);
         average_in_doubles(call.func_def.name(), &mut call.args);
         Ok(PlannerResult::Original(call))
     }

@@ -5,6 +5,7 @@ use std::sync::{Arc, OnceLock};
 
 use datafusion::arrow::datatypes::{DataType, Schema, SchemaRef, TimeUnit};
 use datafusion::catalog::{TableFunctionArgs, TableProvider};
+use datafusion::common::tree_node::TreeNode;
 use datafusion::common::{DFSchema, ScalarValue, SchemaError, TableReference, plan_datafusion_err};
 use datafusion::config::ConfigOptions;
 use datafusion::datasource::cte_worktable::CteWorkTable;
@@ -26,13 +27,15 @@ use futures::future::try_join_all;
 
 use super::ambiguity::BareNames;
 use super::calls::{self, Constants};
-use super::expressions::{Expressions, SHORTHANDS, Types};
+use super::expressions::{Expressions, MARKERS, Types};
 use super::functions::Function;
 use super::information_schema::InformationSchema;
 use super::names::{Reference, View, take_references};
 use super::relations::Relations;
 use super::spelling::Spellings;
-use super::{checked_calls, files, large_values, located, overflow, refusals, rewrite};
+use super::{
+    checked_calls, comparisons, files, large_values, located, overflow, refusals, shorthands,
+};
 use crate::error::{ErrorKind, QueryError, Result};
 use crate::lakehouse::{Access, Table, TableName};
 use crate::memory;
@@ -89,7 +92,7 @@ impl Planner {
             config.options_mut().sql_parser.enable_subquery_sort_elimination = false;
             SessionStateBuilder::new_with_default_features().with_config(config).build()
         });
-        let own: Arc<dyn ExprPlanner> = Arc::new(Expressions { parameters: parameters.clone() });
+        let own: Arc<dyn ExprPlanner> = Arc::new(Expressions::new(parameters.clone()));
         let expressions =
             [own].into_iter().chain(functions.expr_planners().iter().cloned()).collect();
         let (snapshots, bare_names) = Default::default();
@@ -213,7 +216,9 @@ impl Planner {
             )
             .build();
         let (simplifier, schema) = (ExprSimplifier::new(context), DFSchema::empty());
-        let expr = overflow::check_expression(simplifier.coerce(expr, &schema)?, &schema)?;
+        let expr = simplifier.coerce(expr, &schema)?;
+        let expr = expr.transform_up(|expr| comparisons::rewrite(expr, &schema))?.data;
+        let expr = overflow::check_expression(expr, &schema)?;
         simplifier.simplify(checked_calls::check_expression(expr, &schema)?)
     }
 
@@ -349,7 +354,7 @@ impl ContextProvider for Planner {
     }
 
     fn get_function_meta(&self, name: &str) -> Option<Arc<ScalarUDF>> {
-        let mut markers = [rewrite::PARAMETER, rewrite::CASE].into_iter().chain(SHORTHANDS);
+        let mut markers = MARKERS.into_iter().chain(shorthands::names());
         match markers.find(|marker| *marker == name) {
             Some(marker) => Some(Function::Marker(marker).udf()),
             None => self.functions.scalar_functions().get(name).map(large_values::bounded),

@@ -7,8 +7,7 @@ use datafusion::sql::sqlparser::ast::{
     Spanned, Statement, TableAlias, TableFactor, TableVersion, Visit,
 };
 
-use super::expressions::SHORTHANDS;
-use super::{located, walk};
+use super::{located, shorthands, walk};
 use crate::error::{ErrorKind, Result};
 
 /// Fails with the first clause that is present.
@@ -138,7 +137,7 @@ pub fn aggregate_clauses(node: &impl Visit, state: &SessionState) -> Result<()> 
             || matches!(&call.args, FunctionArguments::List(list)
                 if list.duplicate_treatment.is_some() || !list.clauses.is_empty());
         let is_scalar =
-            |name: &str| state.scalar_functions().contains_key(name) || SHORTHANDS.contains(&name);
+            |name: &str| state.scalar_functions().contains_key(name) || shorthands::contains(name);
         let is_ignored = has_clause && is_scalar(&call.name.to_string().to_lowercase());
         let clause = "DISTINCT, ORDER BY, FILTER or OVER with a scalar function";
         refuse(expr, &[(is_ignored, clause)])

@@ -1,5 +1,5 @@
 //! Plans each numbered table reference as a scan of the provider that was loaded for it.
-//! It also completes the joins that `using` marked.
+//! It also completes the joins that `using` marked, and names the column of `UNNEST(list) AS name`.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use datafusion::logical_expr::planner::{
     PlannedRelation, RelationPlanner, RelationPlannerContext, RelationPlanning,
 };
 use datafusion::logical_expr::{Expr, LogicalPlanBuilder};
-use datafusion::sql::sqlparser::ast::TableFactor;
+use datafusion::sql::sqlparser::ast::{TableAliasColumnDef, TableFactor};
 
 use super::names::reference_number;
 use super::spelling::Spellings;
@@ -35,6 +35,20 @@ impl RelationPlanner for Relations {
         if using::take_mark(&mut relation) {
             let plan = using::merge_keys(context.plan(relation)?)?;
             return Ok(RelationPlanning::Planned(Box::new(PlannedRelation::new(plan, None))));
+        }
+        if let TableFactor::UNNEST { alias, .. } = &mut relation
+            && let Some(mut alias) = alias.take_if(|alias| alias.columns.is_empty())
+        {
+            let plan = context.plan(relation)?;
+            if plan.schema().fields().len() == 1 {
+                alias
+                    .columns
+                    .push(TableAliasColumnDef { name: alias.name.clone(), data_type: None });
+            }
+            return Ok(RelationPlanning::Planned(Box::new(PlannedRelation::new(
+                plan,
+                Some(alias),
+            ))));
         }
         let TableFactor::Table { name, alias, version: Some(version), .. } = relation else {
             return Ok(RelationPlanning::Original(Box::new(relation)));

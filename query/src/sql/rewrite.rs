@@ -4,17 +4,17 @@
 use std::ops::ControlFlow;
 
 use datafusion::sql::sqlparser::ast::{
-    CastKind, DataType, Distinct, ExactNumberInfo, Expr, Function, FunctionArg, FunctionArgExpr,
-    FunctionArgumentList, FunctionArguments, Ident, LimitClause, ObjectName, OrderBy, OrderByKind,
+    CastKind, DataType, Distinct, ExactNumberInfo, Expr, Ident, LimitClause, OrderBy, OrderByKind,
     Query, Select, SelectItem, SetExpr, Spanned, Statement, TableFactor, Update,
     UpdateTableFromKind, Value, ValueWithSpan, Values, VisitMut, VisitorMut,
 };
 use datafusion::sql::sqlparser::tokenizer::Span;
 use nilas_base::HashSet;
 
+use super::restate::{self, call};
 use super::tokens::STRING_MARK;
 use super::walk::{self, flow};
-use super::{located, refusals, using};
+use super::{collisions, located, refusals, using};
 use crate::error::{ErrorKind, QueryError, Result};
 
 /// The function that stands for a parameter, until planning replaces it with the value.
@@ -48,17 +48,20 @@ impl VisitorMut for Rewriter {
 
     fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<QueryError> {
         flow(refusals::query(query))?;
-        let mut bodies = vec![(&mut *query.body, query.order_by.as_ref())];
+        sort_distinct_by_alias(query);
+        let mut bodies = vec![(&mut *query.body, query.order_by.as_mut())];
         while let Some((body, order_by)) = bodies.pop() {
             match body {
-                SetExpr::Select(select) => flow(using::mark_select(select, order_by))?,
+                SetExpr::Select(select) => {
+                    flow(using::mark_select(select, order_by.as_deref()))?;
+                    collisions::separate(select, order_by);
+                }
                 SetExpr::SetOperation { left, right, .. } => {
                     bodies.extend([(&mut **left, None), (&mut **right, None)]);
                 }
                 _ => {}
             }
         }
-        sort_distinct_by_alias(query);
         flow(fetch_to_limit(query))
     }
 
@@ -78,15 +81,17 @@ impl VisitorMut for Rewriter {
         if let TableFactor::NestedJoin { alias: Some(_), .. } = table {
             using::mark_nested(table);
         }
+        restate::table(table);
         flow(refusals::table(table))
     }
 
     fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<QueryError> {
-        flow(refusals::expression(expr).and_then(|()| restate(expr)))
+        flow(refusals::expression(expr))?;
+        flow(restate::expression(expr).and_then(|()| prepare(expr)))
     }
 }
 
-fn restate(expr: &mut Expr) -> Result<()> {
+fn prepare(expr: &mut Expr) -> Result<()> {
     match expr {
         Expr::Value(ValueWithSpan { value: Value::Number(digits, _), span })
             if digits.contains(['e', 'E']) =>
@@ -102,7 +107,7 @@ fn restate(expr: &mut Expr) -> Result<()> {
                 *expr = Expr::Value(Value::SingleQuotedString(text.to_owned()).with_span(*span));
             } else if let Some(number) = name.strip_prefix('$') {
                 let number = Value::Number(number.to_owned(), false).with_span(*span);
-                *expr = call(PARAMETER, Expr::Value(number));
+                *expr = call(PARAMETER, vec![Expr::Value(number)]);
             } else {
                 let message = format!("invalid parameter {name}: use $1, $2... or ?");
                 return Err(located(ErrorKind::InvalidSql.error(message), *span));
@@ -116,7 +121,9 @@ fn restate(expr: &mut Expr) -> Result<()> {
                 *value = Value::SingleQuotedString(std::mem::take(digits));
             }
         }
-        Expr::Case { .. } => *expr = call(CASE, std::mem::replace(expr, Expr::value(Value::Null))),
+        Expr::Case { .. } => {
+            *expr = call(CASE, vec![std::mem::replace(expr, Expr::value(Value::Null))])
+        }
         _ => {}
     }
     Ok(())
@@ -130,23 +137,6 @@ fn double(digits: &str, span: Span) -> Expr {
         data_type: DataType::Double(ExactNumberInfo::None),
         format: None,
     }
-}
-
-fn call(name: &str, argument: Expr) -> Expr {
-    Expr::Function(Function {
-        name: ObjectName::from(Ident::new(name)),
-        uses_odbc_syntax: false,
-        parameters: FunctionArguments::None,
-        args: FunctionArguments::List(FunctionArgumentList {
-            duplicate_treatment: None,
-            args: vec![FunctionArg::Unnamed(FunctionArgExpr::Expr(argument))],
-            clauses: Vec::new(),
-        }),
-        within_group: Vec::new(),
-        filter: None,
-        null_treatment: None,
-        over: None,
-    })
 }
 
 fn fetch_to_limit(query: &mut Query) -> Result<()> {
@@ -164,17 +154,24 @@ fn fetch_to_limit(query: &mut Query) -> Result<()> {
     Ok(())
 }
 
-/// DataFusion needs distinct names. It derives an item's name from its expression, but leaves out casts and
-/// subqueries, and shows parameters by value.
+/// DataFusion needs distinct names. It derives an item's name from its expression, but leaves out casts, brackets
+/// and subqueries, and shows parameters by value.
 fn name_repeated_items(items: &mut [SelectItem]) {
     let mut seen = HashSet::default();
     for (index, item) in items.iter_mut().enumerate() {
         let SelectItem::UnnamedExpr(expr) = item else { continue };
+        // A column in brackets keeps its name.
+        if let Expr::Nested(inner) = expr
+            && matches!(**inner, Expr::Identifier(_) | Expr::CompoundIdentifier(_))
+        {
+            *expr = Expr::clone(inner);
+        }
         let mut may_clash = false;
         let _ = walk::expressions(&*expr, |expr| {
             may_clash |= matches!(
                 expr,
                 Expr::Cast { .. }
+                    | Expr::Nested(_)
                     | Expr::TypedString(_)
                     | Expr::Subquery(_)
                     | Expr::InSubquery { .. }

@@ -16,7 +16,10 @@ use datafusion::physical_plan::{ExecutionPlan, execute_stream};
 use futures::{FutureExt, StreamExt, stream};
 
 use super::planner::plan_error;
-use super::{checked_calls, conversions, duplicates, frames, joins, large_values, overflow};
+use super::{
+    checked_calls, comparisons, conversions, duplicates, frames, joins, large_values, lateral,
+    overflow, subqueries,
+};
 use crate::error::{ErrorKind, QueryError, Result};
 use crate::service::{add_null_safe_keys, limit_batches};
 
@@ -34,9 +37,12 @@ const RELEASE_PAUSES_MAX: usize = 400;
 /// The plan with its final types.
 pub fn analyze(state: &SessionState, plan: LogicalPlan) -> Result<LogicalPlan> {
     let options = state.config_options();
-    conversions::apply(plan)
+    lateral::apply(plan)
+        .and_then(subqueries::apply)
+        .and_then(conversions::apply)
         .and_then(|plan| state.analyzer().execute_and_check(plan, options, |_, _| {}))
         .and_then(duplicates::apply)
+        .and_then(comparisons::apply)
         .and_then(overflow::apply)
         .and_then(frames::apply)
         .and_then(checked_calls::apply)

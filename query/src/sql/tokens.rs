@@ -1,10 +1,14 @@
 //! The dialect, and the work on tokens before parsing: numbering parameters, accepting other engines' spellings
-//! of time travel, and bounding the depth of the syntax tree, which is later cloned and dropped recursively.
+//! of time travel, telling JSON's `->` from a lambda's, and bounding the depth of the syntax tree, which is later
+//! cloned and dropped recursively.
 
 use std::any::TypeId;
+use std::sync::LazyLock;
 
-use datafusion::sql::sqlparser::dialect::{Dialect, GenericDialect};
+use datafusion::execution::SessionStateDefaults;
+use datafusion::sql::sqlparser::dialect::{Dialect, GenericDialect, Precedence};
 use datafusion::sql::sqlparser::keywords::Keyword;
+use datafusion::sql::sqlparser::parser::{Parser, ParserError};
 use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan, Tokenizer, Whitespace};
 
 use super::located;
@@ -16,6 +20,8 @@ const DEPTH_MAX: usize = 1000;
 const PARAMETERS_MAX: usize = 65_535;
 /// Starts a placeholder that stands for the string in `VERSION AS OF 'name'`, where the parser allows no string.
 pub const STRING_MARK: char = '\'';
+/// The operator that `->` becomes where it does not belong to a lambda.
+pub const JSON_ARROW: &str = "->";
 
 /// The generic dialect with time travel, and without the extensions that DataFusion parses but ignores.
 #[derive(Debug)]
@@ -36,6 +42,13 @@ impl Dialect for Sql {
 
     fn is_identifier_part(&self, character: char) -> bool {
         character.is_alphanumeric() || character == '_' || character == '$'
+    }
+
+    /// The operators of JSON bind more tightly than `||` and arithmetic.
+    fn get_next_precedence(&self, parser: &Parser) -> Option<Result<u8, ParserError>> {
+        let token = &parser.peek_token_ref().token;
+        let is_json = matches!(token, Token::LongArrow | Token::CustomBinaryOperator(_));
+        is_json.then(|| Ok(self.prec_value(Precedence::AtTz)))
     }
 
     enable! {
@@ -64,6 +77,7 @@ pub fn tokenize(text: &str) -> Result<(Vec<TokenWithSpan>, usize)> {
     check_depth(&visible)?;
     let parameters = number_parameters(&mut visible)?;
     accept_time_travel(&mut visible);
+    mark_json_arrows(&mut visible);
     Ok((tokens, parameters))
 }
 
@@ -111,6 +125,48 @@ fn accept_time_travel(tokens: &mut [&mut TokenWithSpan]) {
         let value = &mut tokens[start + 3].token;
         if let (Keyword::VERSION, Token::SingleQuotedString(name)) = (kind, &*value) {
             *value = Token::Placeholder(format!("{STRING_MARK}{name}"));
+        }
+    }
+}
+
+fn takes_lambdas(function: &Token) -> bool {
+    static NAMES: LazyLock<Vec<String>> = LazyLock::new(|| {
+        let mut names = Vec::new();
+        for function in SessionStateDefaults::default_higher_order_functions() {
+            names.push(function.name().to_owned());
+            names.extend(function.aliases().iter().cloned());
+        }
+        names
+    });
+    matches!(function, Token::Word(word) if NAMES.iter().any(|it| it.eq_ignore_ascii_case(&word.value)))
+}
+
+/// The parser takes every `x -> ...` for a lambda. Only the first arrow in a later argument of a function such as
+/// `list_transform` is one.
+fn mark_json_arrows(tokens: &mut [&mut TokenWithSpan]) {
+    #[derive(Default)]
+    struct Brackets {
+        takes_lambdas: bool,
+        expects_arrow: bool,
+    }
+    let (mut outer, mut inner) = (Vec::new(), Brackets::default());
+    for index in 0..tokens.len() {
+        match &tokens[index].token {
+            Token::LParen | Token::LBracket | Token::LBrace => {
+                let takes_lambdas = index > 0 && takes_lambdas(&tokens[index - 1].token);
+                let opened = Brackets { takes_lambdas, expects_arrow: false };
+                outer.push(std::mem::replace(&mut inner, opened));
+            }
+            Token::RParen | Token::RBracket | Token::RBrace => {
+                inner = outer.pop().unwrap_or_default()
+            }
+            Token::Comma => inner.expects_arrow = inner.takes_lambdas,
+            Token::Arrow if !inner.expects_arrow => {
+                tokens[index].token = Token::CustomBinaryOperator(JSON_ARROW.to_owned());
+            }
+            // A colon ends the parameters of `lambda x: ...`.
+            Token::Arrow | Token::Colon => inner.expects_arrow = false,
+            _ => {}
         }
     }
 }

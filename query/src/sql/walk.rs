@@ -32,6 +32,22 @@ pub fn expressions(node: &impl Visit, check: impl FnMut(&ast::Expr) -> Result<()
     read(node, &mut Expressions(check))
 }
 
+/// Calls `change` on each expression in `node`, inner ones first.
+pub fn edit_expressions(node: &mut impl VisitMut, change: &mut dyn FnMut(&mut ast::Expr)) {
+    let _ = edit(node, &mut Changes(change));
+}
+
+struct Changes<'a>(&'a mut dyn FnMut(&mut ast::Expr));
+
+impl VisitorMut for Changes<'_> {
+    type Break = QueryError;
+
+    fn post_visit_expr(&mut self, expr: &mut ast::Expr) -> Flow {
+        self.0(expr);
+        ControlFlow::Continue(())
+    }
+}
+
 struct Expressions<F>(F);
 
 impl<F: FnMut(&ast::Expr) -> Result<()>> Visitor for Expressions<F> {

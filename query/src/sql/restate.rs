@@ -1,0 +1,174 @@
+//! Restates the syntax of other engines in forms that DataFusion plans: aggregates that are others with a filter or
+//! an order, units without quotes, intervals of a computed length, casts to JSON, and forms of `UNNEST`.
+
+use datafusion::sql::sqlparser::ast::{
+    BinaryOperator, CastKind, DataType, Expr, Function, FunctionArg, FunctionArgExpr,
+    FunctionArgumentClause, FunctionArgumentList, FunctionArguments, Ident, ObjectName,
+    OrderByExpr, OrderByOptions, OrderBySort, Spanned, TableFactor, Value,
+};
+
+use super::calendar::WITH_UNIT;
+use super::{located, walk};
+use crate::error::{ErrorKind, Result};
+
+/// The aggregates that are restated.
+pub const AGGREGATES: [&str; 5] = ["count_if", "max_by", "min_by", "arg_max", "arg_min"];
+
+pub fn call(name: &str, arguments: Vec<Expr>) -> Expr {
+    let args = arguments.into_iter().map(|it| FunctionArg::Unnamed(FunctionArgExpr::Expr(it)));
+    Expr::Function(Function {
+        name: ObjectName::from(Ident::new(name)),
+        uses_odbc_syntax: false,
+        parameters: FunctionArguments::None,
+        args: FunctionArguments::List(FunctionArgumentList {
+            duplicate_treatment: None,
+            args: args.collect(),
+            clauses: Vec::new(),
+        }),
+        within_group: Vec::new(),
+        filter: None,
+        null_treatment: None,
+        over: None,
+    })
+}
+
+pub fn number(value: usize) -> Expr {
+    Expr::value(Value::Number(value.to_string(), false))
+}
+
+fn binary(left: Expr, op: BinaryOperator, right: Expr) -> Expr {
+    Expr::BinaryOp { left: Box::new(left), op, right: Box::new(right) }
+}
+
+/// Restates one expression, but not its operands.
+pub fn expression(expr: &mut Expr) -> Result<()> {
+    match expr {
+        Expr::Function(function) => {
+            let name = function.name.to_string().to_lowercase();
+            if AGGREGATES.contains(&name.as_str()) {
+                aggregate(&name, function)?;
+            } else if WITH_UNIT.contains(&name.as_str()) {
+                quote_unit(function);
+            }
+        }
+        Expr::Interval(interval)
+            if interval.leading_field.is_some() && !is_literal(&interval.value) =>
+        {
+            let one = Expr::value(Value::SingleQuotedString("1".into()));
+            let count = std::mem::replace(&mut *interval.value, one);
+            *expr = binary(expr.clone(), BinaryOperator::Multiply, count);
+        }
+        Expr::Cast {
+            kind: CastKind::Cast | CastKind::DoubleColon,
+            expr: value,
+            data_type: DataType::JSON,
+            format: None,
+        } => *expr = call("json", vec![std::mem::replace(&mut **value, Expr::value(Value::Null))]),
+        _ => {}
+    }
+    Ok(())
+}
+
+fn is_literal(expr: &Expr) -> bool {
+    match expr {
+        Expr::UnaryOp { expr, .. } => is_literal(expr),
+        other => matches!(other, Expr::Value(_)),
+    }
+}
+
+fn quote_unit(function: &mut Function) {
+    if let FunctionArguments::List(list) = &mut function.args
+        && let [FunctionArg::Unnamed(FunctionArgExpr::Expr(unit)), _, _] = &mut list.args[..]
+        && let Expr::Identifier(Ident { value, quote_style: None, span }) = unit
+    {
+        *unit = Expr::Value(Value::SingleQuotedString(std::mem::take(value)).with_span(*span));
+    }
+}
+
+/// `count_if(c)` counts the rows where `c`. `max_by(x, y)` is the first `x` by descending `y`.
+fn aggregate(name: &str, function: &mut Function) -> Result<()> {
+    let span = function.name.span();
+    let invalid = |problem: &str| {
+        Err(located(ErrorKind::InvalidSql.error(format!("{name} {problem}")), span))
+    };
+    let list = match &mut function.args {
+        FunctionArguments::List(list)
+            if list.duplicate_treatment.is_none() && list.clauses.is_empty() =>
+        {
+            list
+        }
+        _ => return invalid("takes no DISTINCT or ORDER BY"),
+    };
+    let present = |value: &Expr| Expr::IsNotNull(Box::new(value.clone()));
+    let (replacement, condition) = match (name, &mut list.args[..]) {
+        ("count_if", [FunctionArg::Unnamed(FunctionArgExpr::Expr(condition))]) => {
+            ("count", std::mem::replace(condition, number(1)))
+        }
+        ("count_if", _) => return invalid("takes one condition"),
+        _ if function.over.is_some() => {
+            return invalid("is not a window function; use first_value(x) OVER (ORDER BY y)");
+        }
+        (
+            _,
+            [
+                FunctionArg::Unnamed(FunctionArgExpr::Expr(value)),
+                FunctionArg::Unnamed(FunctionArgExpr::Expr(key)),
+            ],
+        ) => {
+            let condition = match name.starts_with("arg") {
+                true => binary(present(key), BinaryOperator::And, present(value)),
+                false => present(key),
+            };
+            let sort = if name.contains("max") { OrderBySort::Desc } else { OrderBySort::Asc };
+            let options = OrderByOptions { sort: Some(sort), nulls_first: None };
+            let order = OrderByExpr { expr: key.clone(), options, with_fill: None };
+            list.clauses.push(FunctionArgumentClause::OrderBy(vec![order]));
+            list.args.truncate(1);
+            ("first_value", condition)
+        }
+        _ => return invalid("takes a value and the key to compare"),
+    };
+    function.name = ObjectName::from(Ident::with_span(span, replacement));
+    function.filter = Some(Box::new(match function.filter.take() {
+        Some(filter) => binary(*filter, BinaryOperator::And, condition),
+        None => condition,
+    }));
+    Ok(())
+}
+
+/// Restates the forms of `UNNEST` in `FROM`.
+pub fn table(table: &mut TableFactor) {
+    // `UNNEST` is always lateral, but after that keyword it is parsed as any other function.
+    if let TableFactor::Function { name, args, alias, with_ordinality, .. } = table
+        && name.to_string().eq_ignore_ascii_case("unnest")
+        && let Some(array_exprs) = args.iter().map(unnamed).collect()
+    {
+        *table = TableFactor::UNNEST {
+            alias: alias.take(),
+            array_exprs,
+            with_offset: false,
+            with_offset_alias: None,
+            with_ordinality: *with_ordinality,
+        };
+    }
+    let TableFactor::UNNEST { array_exprs, with_ordinality, .. } = table else { return };
+    // Within `[...]`, DataFusion does not find the columns of other tables.
+    walk::edit_expressions(array_exprs, &mut |expr| {
+        if let Expr::Array(list) = expr {
+            *expr = call("make_array", std::mem::take(&mut list.elem));
+        }
+    });
+    // The positions are one more list.
+    if std::mem::take(with_ordinality) {
+        let lengths = array_exprs.iter().map(|list| call("array_length", vec![list.clone()]));
+        let length = call("greatest", lengths.collect());
+        array_exprs.push(call("generate_series", vec![number(1), length]));
+    }
+}
+
+fn unnamed(argument: &FunctionArg) -> Option<Expr> {
+    match argument {
+        FunctionArg::Unnamed(FunctionArgExpr::Expr(expr)) => Some(expr.clone()),
+        _ => None,
+    }
+}

@@ -1,0 +1,122 @@
+//! Scalar functions of other engines that DataFusion lacks, and that are planned as other expressions.
+//! Those for dates are in `calendar`, and those for JSON in `json`.
+
+use std::sync::Arc;
+
+use datafusion::arrow::array::{ArrayRef, AsArray, BinaryArray, StringArray};
+use datafusion::arrow::datatypes::{DataType, Int64Type};
+use datafusion::common::{DFSchema, ScalarValue, exec_datafusion_err, plan_err};
+use datafusion::error::Result;
+use datafusion::functions::expr_fn::{decode, digest, encode, nanvl, signum, to_hex, upper};
+use datafusion::logical_expr::{Case, Expr, cast, lit};
+use regex::Regex;
+use sha1::{Digest, Sha1};
+
+use super::conversions::{type_of, unify_operands};
+use super::functions::Function;
+use super::kernel::{Kernel, LastParsed};
+use super::{calendar, json};
+
+/// DataFusion has some of these hashes, but returns them as bytes.
+const FUNCTIONS: [&str; 13] = [
+    "if",
+    "sign",
+    "mod",
+    "sha1",
+    "sha224",
+    "sha256",
+    "sha384",
+    "sha512",
+    "sha2",
+    "hex",
+    "from_hex",
+    "unhex",
+    "regexp_extract",
+];
+const SHA1: Kernel = Kernel { name: "sha1_digest", returns: |_| DataType::Binary, compute: sha1 };
+/// `(text, pattern, group)`. DataFusion's `regexp_match` leaves out groups that did not take part.
+const REGEXP_EXTRACT: Kernel =
+    Kernel { name: "regexp_extract", returns: |_| DataType::Utf8, compute: regexp_extract };
+
+/// The names of all shorthands.
+pub fn names() -> impl Iterator<Item = &'static str> {
+    let parts = calendar::PARTS.into_iter().map(|(function, _)| function);
+    FUNCTIONS.into_iter().chain(parts).chain(calendar::FUNCTIONS).chain(json::FUNCTIONS)
+}
+
+pub fn contains(name: &str) -> bool {
+    names().any(|shorthand| shorthand == name)
+}
+
+/// The expression for a call.
+pub fn expand(name: &str, args: &[Expr], schema: &DFSchema) -> Result<Expr> {
+    let hex = |bytes| encode(bytes, lit("hex"));
+    let text = |value: &Expr| cast(value.clone(), DataType::Utf8View);
+    Ok(match (name, args) {
+        ("if", [condition, then, otherwise]) => {
+            let branch = (Box::new(condition.clone()), Box::new(then.clone()));
+            let case = Expr::Case(Case::new(None, vec![branch], Some(Box::new(otherwise.clone()))));
+            unify_operands(case, schema)?.data
+        }
+        ("sign", [number]) => {
+            let sign = signum(Function::Inexact.call(vec![number.clone()]));
+            cast(nanvl(sign, lit(0.0)), DataType::Int32)
+        }
+        ("mod", [dividend, divisor]) => dividend.clone() % divisor.clone(),
+        ("sha1", [value]) => hex(SHA1.call([bytes(name, value, schema)?])),
+        ("sha224" | "sha256" | "sha384" | "sha512", [value]) => {
+            hex(digest(bytes(name, value, schema)?, lit(name)))
+        }
+        ("sha2", [value, bits]) => {
+            let bits = match bits.as_literal() {
+                Some(ScalarValue::Int64(Some(0))) => 256,
+                Some(ScalarValue::Int64(Some(bits @ (224 | 256 | 384 | 512)))) => *bits,
+                _ => return plan_err!("the length of sha2 must be 224, 256, 384 or 512"),
+            };
+            hex(digest(bytes(name, value, schema)?, lit(format!("sha{bits}"))))
+        }
+        ("hex", [number]) if type_of(number, schema).is_integer() => upper(to_hex(number.clone())),
+        ("hex", [value]) => upper(hex(bytes(name, value, schema)?)),
+        ("from_hex" | "unhex", [digits]) => {
+            decode(cast(digits.clone(), DataType::Utf8), lit("hex"))
+        }
+        ("regexp_extract", [value, pattern, group @ ..]) if group.len() <= 1 => {
+            let group = group.first().cloned().unwrap_or_else(|| lit(0));
+            REGEXP_EXTRACT.call([text(value), text(pattern), cast(group, DataType::Int64)])
+        }
+        _ => match calendar::expand(name, args, schema)? {
+            Some(expanded) => expanded,
+            None if let Some(expanded) = json::expand(name, args, schema) => expanded,
+            None => return plan_err!("{name} does not take {} arguments", args.len()),
+        },
+    })
+}
+
+fn bytes(function: &str, value: &Expr, schema: &DFSchema) -> Result<Expr> {
+    match type_of(value, schema) {
+        found if found.is_string() || found.is_binary() || found.is_null() => {
+            Ok(cast(value.clone(), DataType::Binary))
+        }
+        _ => plan_err!("{function} takes text or bytes; cast its argument to VARCHAR"),
+    }
+}
+
+fn sha1(args: &[ArrayRef]) -> Result<ArrayRef> {
+    let digests = args[0].as_binary::<i32>().iter().map(|bytes| bytes.map(Sha1::digest));
+    Ok(Arc::new(digests.collect::<BinaryArray>()))
+}
+
+fn regexp_extract(args: &[ArrayRef]) -> Result<ArrayRef> {
+    let compile = |pattern: &str| {
+        Regex::new(pattern).map_err(|error| exec_datafusion_err!("in regexp_extract: {error}"))
+    };
+    let mut last_pattern = LastParsed::new();
+    let patterns = args[1].as_string_view().iter().zip(args[2].as_primitive::<Int64Type>());
+    let extracts = args[0].as_string_view().iter().zip(patterns).map(|row| {
+        let (Some(text), (Some(pattern), Some(group))) = row else { return Ok(None) };
+        let groups = last_pattern.get(pattern, compile)?.captures(text);
+        let found = groups.and_then(|groups| groups.get(usize::try_from(group).ok()?));
+        Ok(Some(found.map_or("", |found| found.as_str())))
+    });
+    Ok(Arc::new(extracts.collect::<Result<StringArray>>()?))
+}
