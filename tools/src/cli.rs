@@ -1,10 +1,12 @@
 //! The `nilas` command line: its commands and help texts, and how their results are printed.
 //! Completions and man pages are generated from the same definitions. See docs/CLI.md.
 
+pub(crate) mod groups;
+
 use std::io::Write;
 use std::process::ExitCode;
 
-use clap::{CommandFactory, Parser, Subcommand};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use serde_json::json;
 
 use crate::block::BlockCommand;
@@ -109,7 +111,7 @@ enum Command {
     /// Switch write-back on or off, and show or flush its backlog
     #[command(subcommand)]
     WriteBack(WriteBackCommand),
-    /// Restore, archive and prune the write-ahead log of Postgres
+    /// Back up and recover Postgres, and manage its WAL archive
     #[command(subcommand)]
     Wal(WalCommand),
     /// Create, list, rotate and revoke client credentials
@@ -155,7 +157,7 @@ pub fn main() -> ExitCode {
         wal::abort_on_panic();
     }
     nilas_engine::origin::use_environment();
-    let Arguments { json, color, command } = match Arguments::try_parse() {
+    let Arguments { json, color, command } = match parse_arguments() {
         Ok(arguments) => arguments,
         Err(error) if is_wal && error.use_stderr() => {
             let _ = error.print();
@@ -173,6 +175,12 @@ pub fn main() -> ExitCode {
         if is_wal && failure.exit != Exit::Success { Exit::Aborted } else { failure.exit }
     });
     ExitCode::from(exit as u8)
+}
+
+fn parse_arguments() -> Result<Arguments, clap::Error> {
+    let mut command = groups::with_grouped_help(Arguments::command());
+    let mut matches = command.try_get_matches_from_mut(std::env::args_os())?;
+    Arguments::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut command))
 }
 
 /// A closed pipe does not change the report's exit code.
@@ -236,6 +244,17 @@ fn execute(command: Command, json: bool) -> Result<Report, Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn every_command_is_in_exactly_one_group() {
+        let root = Arguments::command();
+        let mut defined: Vec<&str> = root.get_subcommands().map(clap::Command::get_name).collect();
+        let mut grouped: Vec<&str> =
+            groups::GROUPS.iter().flat_map(|(_, names)| names.iter().copied()).collect();
+        defined.sort_unstable();
+        grouped.sort_unstable();
+        assert_eq!(grouped, defined);
+    }
 
     #[test]
     fn every_command_has_examples_that_parse() {

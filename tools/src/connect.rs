@@ -44,7 +44,7 @@ Lines that name `ca.pem` are needed only for a private CA. `SSL_CERT_FILE` repla
 bundle, so include the public CAs in that file if the process also connects elsewhere.
 
 `cargo verify --long` runs these clients with exactly the settings below, over HTTP and HTTPS, cold and
-warm ([how](CONFORMANCE.md#client-matrix)). A dash: the client has no API for the operation.
+warm ([how](TESTING.md#clients-and-engines)). A dash: the client has no API for the operation.
 ";
 
 /// Arguments of `nilas connect`.
@@ -143,7 +143,7 @@ fn reference() -> String {
         let note = if index >= clients.len() {
             SQL_NOTE
         } else if client.untested {
-            "\n\nNot in the client matrix; see [how it is tested](CONFORMANCE.md#printed-settings)."
+            "\n\n[Tested](TESTING.md#clients-and-engines) outside the matrix."
         } else {
             ""
         };

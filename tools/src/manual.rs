@@ -1,6 +1,8 @@
 //! `nilas completions` and `nilas man`, generated from the definitions in `cli`.
 
-use std::path::PathBuf;
+mod markdown;
+
+use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use clap::{Args, Command};
@@ -31,38 +33,45 @@ impl CompletionsArguments {
 #[derive(Args)]
 pub(crate) struct ManArguments {
     /// Where to write nilas.1 and one page for each command; created if missing
-    directory: PathBuf,
+    #[arg(required_unless_present = "reference")]
+    directory: Option<PathBuf>,
+    /// Print the list of commands as Markdown instead
+    #[arg(long, conflicts_with = "directory")]
+    reference: bool,
 }
 
 impl ManArguments {
     pub(crate) fn run(self, command: Command, json: bool) -> Result<Report, Failure> {
-        let directory = self.directory.display();
-        let files = self
-            .write_pages(command)
-            .map_err(|error| format!("cannot write to {directory}: {error}"))?;
+        let (Some(directory), false) = (self.directory, self.reference) else {
+            let page = markdown::reference(command);
+            return Ok(Report::from(if json { json_text(&json!({"page": page})) } else { page }));
+        };
+        let shown = directory.display();
+        let files = write_pages(&directory, command)
+            .map_err(|error| format!("cannot write to {shown}: {error}"))?;
         Ok(Report::from(match json {
             true => json_text(&json!({"files": files})),
-            false => format!("wrote {} man pages to {directory}", files.len()),
+            false => format!("wrote {} man pages to {shown}", files.len()),
         }))
     }
+}
 
-    fn write_pages(&self, command: Command) -> io::Result<Vec<String>> {
-        fs::create_dir_all(&self.directory)?;
-        let mut root = command.disable_help_subcommand(true);
-        root.build();
-        let (mut commands, mut files) = (vec![root], Vec::new());
-        while let Some(command) = commands.pop() {
-            commands.extend(command.get_subcommands().cloned());
-            let appendix = command.get_after_help().map(ToString::to_string).unwrap_or_default();
-            let man = Man::new(command.after_help(None));
-            let mut file = fs::File::create(self.directory.join(man.get_filename()))?;
-            man.render(&mut file)?;
-            sections(&appendix).to_writer(&mut file)?;
-            files.push(man.get_filename());
-        }
-        files.sort();
-        Ok(files)
+fn write_pages(directory: &Path, command: Command) -> io::Result<Vec<String>> {
+    fs::create_dir_all(directory)?;
+    let mut root = command.disable_help_subcommand(true);
+    root.build();
+    let (mut commands, mut files) = (vec![root], Vec::new());
+    while let Some(command) = commands.pop() {
+        commands.extend(command.get_subcommands().cloned());
+        let appendix = command.get_after_help().map(ToString::to_string).unwrap_or_default();
+        let man = Man::new(command.after_help(None));
+        let mut file = fs::File::create(directory.join(man.get_filename()))?;
+        man.render(&mut file)?;
+        sections(&appendix).to_writer(&mut file)?;
+        files.push(man.get_filename());
     }
+    files.sort();
+    Ok(files)
 }
 
 /// "Examples:" and "Exit codes:" as sections of their own, with their line breaks.

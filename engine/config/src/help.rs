@@ -2,10 +2,12 @@
 //! what a key does is said once, in `table`.
 
 use std::fmt::Write;
+use std::time::Duration;
 
-use super::key::{Key, brackets, sections};
+use super::key::{BUCKET_GROUPS, Key, KeyIndex, brackets, sections};
 use super::kind::Kind;
 use super::table::KEYS;
+use super::unit::{duration_text, size_text};
 
 /// Column at which a flag's meaning begins.
 const MEANING_COLUMN: usize = 6;
@@ -113,20 +115,54 @@ pub fn reference_markdown() -> String {
     for section in sections() {
         let brackets = brackets(section);
         let _ = writeln!(page, "\n## `{}{section}{}`\n", brackets.0, brackets.1);
-        page.push_str("| key | value | default | what it does |\n|---|---|---|---|\n");
+        page.push_str("| Key | Value | Meaning |\n|---|---|---|\n");
+        let mut origin_keys = Vec::new();
         for key in KEYS.iter().filter(|key| key.section == section) {
-            let default = match key.default {
-                Some("") => "none".to_owned(),
-                Some(default) => format!("`{default}`"),
-                None => String::new(),
-            };
-            let expected = key.kind.expected();
-            let mark = if key.is_reloadable() { " **Reloadable.**" } else { "" };
-            let _ =
-                writeln!(page, "| `{}` | {expected} | {default} | {}{mark} |", key.name, key.help);
+            if section == BUCKET_GROUPS && KeyIndex::find("origin", key.name).is_some() {
+                origin_keys.push(format!("`{}`", key.name));
+            } else if !key.is_value_file {
+                write_row(&mut page, key);
+            }
+        }
+        if !origin_keys.is_empty() {
+            let names = origin_keys.join(", ");
+            let _ = writeln!(page, "\nThese keys are as in `[origin]`: {names}.");
         }
     }
     page
+}
+
+/// A key's row, which also names its `_file` variant.
+fn write_row(page: &mut String, key: &Key) {
+    let _ = write!(page, "| `{}`", key.name);
+    let file_key = KeyIndex::find(key.section, &format!("{}_file", key.name)).map(KeyIndex::key);
+    if let Some(file_key) = file_key.filter(|file_key| file_key.is_value_file) {
+        let _ = write!(page, ", `{}`", file_key.name);
+    }
+    let _ = write!(page, " | {}", short_type(&key.kind));
+    if let Some(default) = key.default.filter(|default| !default.is_empty()) {
+        let _ = write!(page, " (`{default}`)");
+    }
+    let mark = if key.is_reloadable() { " **Reloadable.**" } else { "" };
+    let _ = writeln!(page, " | {}{mark} |", key.help);
+}
+
+/// A type in a word or two. Errors and `nilas config explain` describe it in full.
+fn short_type(kind: &Kind) -> String {
+    let duration = |nanoseconds: &u64| duration_text(Duration::from_nanos(*nanoseconds));
+    match kind {
+        Kind::Boolean => "boolean".to_owned(),
+        Kind::Choice(words) => words.join(", "),
+        Kind::Count { min, max } => format!("{min}–{max}"),
+        Kind::CountOrAuto { max } => format!("auto, 1–{max}"),
+        Kind::Decimal { max } => format!("decimal, 0–{max}"),
+        Kind::Size { min, max } => format!("{}–{}", size_text(*min), size_text(*max)),
+        Kind::PowerOfTwoSize { min, max } => {
+            format!("power of two, {}–{}", size_text(*min), size_text(*max))
+        }
+        Kind::Duration { min_ns, max_ns } => format!("{}–{}", duration(min_ns), duration(max_ns)),
+        _ => placeholder(kind),
+    }
 }
 
 #[cfg(test)]
@@ -142,6 +178,18 @@ mod tests {
         }
         let long = text.lines().find(|line| line.chars().count() > 110);
         assert_eq!(long, None, "a line is too long");
+    }
+
+    #[test]
+    fn the_reference_names_every_key_in_its_section() {
+        let page = reference_markdown();
+        for key in KEYS {
+            let (open, close) = brackets(key.section);
+            let heading = format!("`{open}{}{close}`", key.section);
+            let section = page.split("\n## ").find(|section| section.starts_with(&heading));
+            let name = format!("`{}`", key.name);
+            assert!(section.is_some_and(|section| section.contains(&name)), "{}", key.dotted());
+        }
     }
 
     #[test]

@@ -1,9 +1,9 @@
-//! Tidy: the house rules that neither the compiler nor clippy can say. Each finding names the
-//! file, the rule and what to do instead. Reads the tree and `cargo metadata`, changes nothing.
+//! The project's rules that neither the compiler nor clippy can check. Each finding names the file,
+//! the rule and the fix. It reads the tree and `cargo metadata`, and changes nothing.
 
 mod dead;
-mod floors;
 mod header;
+mod layers;
 mod naming;
 mod size;
 mod source;
@@ -16,9 +16,9 @@ use std::{fmt, fs, io};
 /// How much a finding weighs: warnings are shown, failures fail the run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Weight {
-    /// A question to the author.
+    /// Shown, but does not fail the run.
     Warning,
-    /// Must be mended.
+    /// Fails the run.
     Failure,
 }
 
@@ -29,7 +29,7 @@ pub struct Finding {
     pub weight: Weight,
     /// Relative to the root of the tree.
     pub path: PathBuf,
-    /// Counted from 1; 0 speaks of the whole file.
+    /// Counted from 1; 0 means the whole file.
     pub line: usize,
     /// What is wrong, and the replacement.
     pub text: String,
@@ -82,7 +82,7 @@ impl TextFile {
 /// Everything that is wrong in the tree at `root`, failures and warnings, in the files' order.
 pub fn check(root: &Path) -> io::Result<Vec<Finding>> {
     let files = tracked_files(root)?;
-    let mut findings = floors::check(&workspace_metadata(root)?);
+    let mut findings = layers::check(&workspace_metadata(root)?);
     findings.extend(check_files(&files));
     Ok(findings)
 }
@@ -93,7 +93,7 @@ fn check_files(files: &[TextFile]) -> Vec<Finding> {
     for file in files {
         findings.extend(naming::check(file));
         findings.extend(words::check(file));
-        findings.extend(floors::check_unsafe(file));
+        findings.extend(layers::check_unsafe(file));
         if file.is_rust() {
             findings.extend(header::check(file));
             findings.extend(size::check(file));
@@ -102,7 +102,7 @@ fn check_files(files: &[TextFile]) -> Vec<Finding> {
     findings
 }
 
-/// Files git knows or would add; what it ignores is nobody's business.
+/// Files that git tracks or would add.
 pub(crate) fn tracked_files(root: &Path) -> io::Result<Vec<TextFile>> {
     let listing =
         run(root, "git", &["ls-files", "-z", "--cached", "--others", "--exclude-standard"])?;

@@ -48,6 +48,15 @@ const steps = {
     assert(!(await page.content()).includes(token));
   },
 
+  async "shows in its header that a member is dead"() {
+    const member = (name, state) => ({ name, state, address: "127.0.0.1:9002", share: 0.5, is_self: name === "a", agrees: true });
+    const traffic = { requests: { served: 0, refused: 0, miss: 0 }, refusals: {}, received_bytes: 0, sent_bytes: 0, replica_bytes: 0, p50_us: 1, p99_us: 1 };
+    const cluster = { is_caught_up: true, traffic, members: [member("a", "active"), member("b", "dead")] };
+    await page.route("**/admin/live?*", async (route) => route.fulfill({ json: { ...(await (await route.fetch()).json()), cluster } }), { times: 2 });
+    await sees("#status.red", "ready · 1 member dead");
+    await sees("#status.green", /^ready$/);
+  },
+
   async "shows the lag and the problem of each WAL stream"() {
     assert(await page.isHidden("#wal-card"));
     const stream = { name: "orders", state: "full", error: "<b>no space</b>", timeline: 1, durable: "0/3000148" };

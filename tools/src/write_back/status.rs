@@ -183,7 +183,7 @@ pub(crate) fn problems(page: &Value) -> Vec<Finding> {
             format!("The layout is unusable: {}.", text(&page["problem"]).trim_end_matches('.')),
             "Running owners keep uploading, but no partition can get a new owner.",
             "Restart no node. Check the origin and the object that write_back.layout names; \
-             docs/WRITE_BACK.md has the steps if it is lost.",
+             docs/TROUBLESHOOTING.md#a-halted-layout has the steps if it is lost.",
         );
     }
     if page["problem"].is_null() && !page["layout_doubt"].is_null() {

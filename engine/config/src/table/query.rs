@@ -9,8 +9,8 @@ const OPTIONAL_BUDGET: Kind = Kind::Size { min: 0, max: 1 << 50 };
 #[rustfmt::skip]
 pub(super) const KEYS: &[Key] = &[
     key("query", "listen", Kind::Address, Some("127.0.0.1:9003"),
-        "Address on which nilas-query serves HTTP and Flight SQL, with the settings of [tls]. The node ignores this \
-         section."),
+        "Address on which nilas-query serves HTTP and Flight SQL, with the settings of [tls]. If it is set, \
+         the node's dashboard and nilas doctor monitor the process at this address."),
     key("query", "role", Kind::Choice(&["all", "query", "write"]), Some("all"),
         "query refuses writes, and write refuses queries, so that the two can run as separate processes."),
     key("query", "node", Kind::Endpoint, None,
@@ -50,7 +50,7 @@ pub(super) const KEYS: &[Key] = &[
         "Queries that one caller may have in the queue; further ones get 429."),
     key("search", "cache_bytes", BUDGET, Some("1GiB"),
         "Memory of nilas-query for decoded vectors, vector indexes, graphs and the columns that searches return. \
-         Larger tables are searched by a scan. The node ignores this section."),
+         Larger tables are searched by a scan."),
     key("search", "use_ancestor_index", Kind::Boolean, Some("false"),
         "Whether a snapshot without a vector index may use that of an ancestor. Rows deleted since then are masked, \
          and files added since then are scanned."),

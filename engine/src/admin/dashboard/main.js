@@ -3,7 +3,7 @@
 import { liveQuery, showLive } from "./live.js";
 import { showQuery } from "./query.js";
 import { showHeat, showOverview } from "./tables.js";
-import { byId, show, table, wrapped } from "./view.js";
+import { byId, counted, show, table, wrapped } from "./view.js";
 
 // Longer than what the admin port takes for a flood.
 const REQUEST_GAP_MS = 150;
@@ -40,7 +40,9 @@ async function loadLive() {
     feeds.live.isRequested = false;
     return showStatus("paused", "amber");
   }
-  showStatus(live.node.phase, live.node.phase === "ready" ? "green" : "amber");
+  const dead = live.cluster?.members.filter((member) => member.state === "dead").length;
+  if (dead) showStatus(`${live.node.phase} · ${counted(dead, "member")} dead`, "red");
+  else showStatus(live.node.phase, live.node.phase === "ready" ? "green" : "amber");
   const origin = "An origin is failing: cached data is served, but misses and writes are not. ";
   const disk = "The cache device is failing: reads go to the origin instead.";
   return (live.origin_breaker_open ? origin : "") + (live.disk_failing ? disk : "");

@@ -1,4 +1,4 @@
-//! `cargo tidy`: prints what breaks the house rules in this tree, and fails if
+//! `cargo tidy`: prints what breaks the project's rules in this tree, and fails if
 //! anything does. Warnings alone do not fail it.
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "a tool that speaks to a terminal")]
 

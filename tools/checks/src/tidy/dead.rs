@@ -1,5 +1,5 @@
 //! Dead files: a Rust file that no `mod` reaches, a page of docs/ that no page links.
-//! A file that the compiler never sees looks alive to a reader and rots.
+//! A file that the compiler never sees misleads readers and goes out of date.
 
 use std::path::{Component, Path, PathBuf};
 
@@ -32,7 +32,7 @@ fn dead_sources(files: &[TextFile]) -> Vec<Finding> {
     }
     let dead = files.iter().filter(|file| file.is_rust() && !reached.contains(&file.path));
     dead.map(|file| {
-        Finding::failure(&file.path, 0, "no `mod` reaches this file: name it or remove it")
+        Finding::failure(&file.path, 0, "no `mod` reaches this file: declare it or delete it")
     })
     .collect()
 }
@@ -64,9 +64,9 @@ fn modules_of(file: &TextFile) -> Vec<PathBuf> {
         let declares =
             previous == "mod" && code[start + word.len()..].trim_start().starts_with(';');
         if declares {
-            let room = room_of(&file.path);
-            paths.push(room.join(format!("{word}.rs")));
-            paths.push(room.join(word).join("mod.rs"));
+            let folder = module_folder(&file.path);
+            paths.push(folder.join(format!("{word}.rs")));
+            paths.push(folder.join(word).join("mod.rs"));
         }
         previous = word;
     }
@@ -81,7 +81,7 @@ fn explicit_paths(file: &TextFile) -> Vec<PathBuf> {
 }
 
 /// The folder where a file's modules live.
-fn room_of(path: &Path) -> PathBuf {
+fn module_folder(path: &Path) -> PathBuf {
     let folder = path.parent().unwrap_or(Path::new(""));
     match path.file_stem().and_then(|stem| stem.to_str()) {
         Some("lib" | "main" | "mod") => folder.into(),
@@ -105,8 +105,10 @@ fn dead_pages(files: &[TextFile]) -> Vec<Finding> {
             && !linked.contains(&file.path)
             && !file.path.starts_with("docs/record")
     });
-    dead.map(|file| Finding::failure(&file.path, 0, "no page links this one: link it or remove it"))
-        .collect()
+    dead.map(|file| {
+        Finding::failure(&file.path, 0, "no page links to this file: link to it or delete it")
+    })
+    .collect()
 }
 
 fn is_page(path: &Path) -> bool {

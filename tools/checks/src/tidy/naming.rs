@@ -1,18 +1,18 @@
-//! Names of files: singular nouns, no drawers for things without a place, no `mod.rs`.
+//! Names of files: no `mod.rs`, and no catch-all names such as `utils`.
 
 use super::{Finding, TextFile};
 
 /// Names that say nothing, and what to do instead.
 const NAMES_AVOIDED: &[(&str, &str)] = &[
-    ("mod", "name the door `room.rs` beside the folder `room/`"),
-    ("utils", "put each function in the room of the thing it serves"),
-    ("util", "put each function in the room of the thing it serves"),
+    ("mod", "use `name.rs` beside the folder `name/`"),
+    ("utils", "put each function in the module that it serves"),
+    ("util", "put each function in the module that it serves"),
     ("common", "name what is shared, or move it to `base`"),
     ("helpers", "name what it helps with"),
     ("helper", "name what it helps with"),
-    ("manager", "name what is kept or decided: a registry, a pool, a plan"),
-    ("misc", "give each thing its own room"),
-    ("types", "keep a type beside what it is for"),
+    ("manager", "name what it holds or decides: a registry, a pool, a plan"),
+    ("misc", "give each topic its own module"),
+    ("types", "keep a type beside the code that uses it"),
     ("constants", "keep a number beside what it limits"),
     ("traits", "keep a trait beside its first user"),
 ];
@@ -24,7 +24,7 @@ pub(super) fn check(file: &TextFile) -> Vec<Finding> {
     for stem in stems {
         for (avoided, instead) in NAMES_AVOIDED {
             if stem == *avoided || stem.ends_with(&format!("_{avoided}")) {
-                let text = format!("`{stem}` is a name we avoid: {instead}");
+                let text = format!("`{stem}` is not allowed as a name: {instead}");
                 findings.push(Finding::failure(&file.path, 0, text));
             }
         }

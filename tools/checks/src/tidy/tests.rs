@@ -1,12 +1,12 @@
 //! Small trees with one fault each, and the finding each must give.
-//! The words that tidy refuses are put together here, lest it find its own tests.
+//! The words that tidy refuses are put together here, so that this file passes the check.
 
 use std::path::Path;
 
 use super::source::Source;
-use super::{TextFile, Weight, check_files, floors};
+use super::{TextFile, Weight, check_files, layers};
 
-const HEADER: &str = "//! A room.\n//! It does nothing else.\n";
+const HEADER: &str = "//! A module.\n//! It does nothing else.\n";
 
 fn tree(files: &[(&str, &str)]) -> Vec<String> {
     let files: Vec<TextFile> = files
@@ -46,14 +46,14 @@ fn a_mod_in_a_comment_or_a_string_reaches_nothing() {
 }
 
 #[test]
-fn rooms_within_rooms_are_reached() {
-    let door = library("mod inner;\n#[cfg(test)]\nmod tests;\n");
+fn nested_modules_are_reached() {
+    let outer = library("mod inner;\n#[cfg(test)]\nmod tests;\n");
     finds(
         &[
-            ("a/src/lib.rs", &library("pub mod door;\n")),
-            ("a/src/door.rs", &door),
-            ("a/src/door/inner.rs", HEADER),
-            ("a/src/door/tests.rs", HEADER),
+            ("a/src/lib.rs", &library("pub mod outer;\n")),
+            ("a/src/outer.rs", &outer),
+            ("a/src/outer/inner.rs", HEADER),
+            ("a/src/outer/tests.rs", HEADER),
         ],
         &[],
     );
@@ -114,11 +114,15 @@ fn a_long_file_is_questioned_then_refused() {
 
 #[test]
 fn a_file_without_a_header_fails() {
-    finds(&[("a/src/lib.rs", "const A: u8 = 1;\n")], &["two to six lines"]);
+    finds(&[("a/src/lib.rs", "const A: u8 = 1;\n")], &["start the file with"]);
     let long = format!("//! One line.\n{}", "const A: u8 = 1;\n".repeat(150));
-    finds(&[("a/src/lib.rs", &long)], &["two to six lines"]);
+    finds(&[("a/src/lib.rs", &long)], &["at least two lines"]);
     finds(&[("a/src/lib.rs", "//! One line.\n"), ("a/tests/b.rs", &long)], &[]);
-    finds(&[("a/src/lib.rs", &"//! Line.\n".repeat(7))], &["at most six"]);
+}
+
+#[test]
+fn a_header_may_be_as_long_as_it_needs() {
+    finds(&[("a/src/lib.rs", &"//! Line.\n".repeat(60))], &[]);
 }
 
 #[test]
@@ -129,19 +133,19 @@ fn names_that_say_nothing_are_refused_with_their_replacement() {
         ("a/src/utils.rs", HEADER),
         ("a/src/cache_manager.rs", HEADER),
     ];
-    finds(&files, &["room of the thing it serves", "a registry, a pool"]);
+    finds(&files, &["the module that it serves", "a registry, a pool"]);
     finds(
         &[("a/src/lib.rs", &library[..0]), ("b/mod.rs", HEADER)],
-        &["b/mod.rs: no `mod`", "two to six", "door"],
+        &["b/mod.rs: no `mod`", "start the file with", "beside the folder"],
     );
 }
 
 #[test]
 fn numbers_of_issues_paths_of_a_machine_and_marks_are_refused() {
     let text = library(&format!("// See {}12.\n", '#'));
-    finds(&[("a/src/lib.rs", &text)], &["speaks of an issue"]);
+    finds(&[("a/src/lib.rs", &text)], &["refers to an issue"]);
     let text = format!("run {}ot/x", "/ro");
-    finds(&[("README.md", &text)], &["path of one machine"]);
+    finds(&[("README.md", &text)], &["machine-specific path"]);
     let text = library(&format!("// {}: later\n", concat!("TO", "DO")));
     finds(&[("a/src/lib.rs", &text)], &["do it now"]);
 }
@@ -153,12 +157,13 @@ fn headings_colours_and_attributes_are_not_issues() {
 }
 
 #[test]
-fn unsafe_lives_behind_its_door_with_a_reason() {
+fn unsafe_is_allowed_in_one_module_with_a_reason() {
     let body = "fn a() { unsafe { b() } }\n";
-    finds(&[("a/src/lib.rs", &library(body))], &["shards::sys alone"]);
-    let door = [("shards/src/lib.rs", library("mod sys;\n")), ("shards/src/sys.rs", library(body))];
-    let door: Vec<_> = door.iter().map(|(path, text)| (*path, text.as_str())).collect();
-    finds(&door, &["say why this is sound"]);
+    finds(&[("a/src/lib.rs", &library(body))], &["only in shards::sys"]);
+    let outer =
+        [("shards/src/lib.rs", library("mod sys;\n")), ("shards/src/sys.rs", library(body))];
+    let outer: Vec<_> = outer.iter().map(|(path, text)| (*path, text.as_str())).collect();
+    finds(&outer, &["say why this is sound"]);
     let reasoned = library(&format!("// SAFETY: it is.\n{body}"));
     finds(&[("shards/src/lib.rs", &library("mod sys;\n")), ("shards/src/sys.rs", &reasoned)], &[]);
 }
@@ -187,9 +192,9 @@ fn package(name: &str, uses: &[&str]) -> serde_json::Value {
 }
 
 #[test]
-fn a_crate_knows_only_lower_floors() {
-    assert_eq!(floors::check(&package("nilas-engine", &["nilas-net", "nilas-base"])), []);
-    assert_eq!(floors::check(&package("nilas-tools", &["nilas-engine"])), []);
+fn a_crate_knows_only_lower_layers() {
+    assert_eq!(layers::check(&package("nilas-engine", &["nilas-net", "nilas-base"])), []);
+    assert_eq!(layers::check(&package("nilas-tools", &["nilas-engine"])), []);
     for (name, used) in [
         ("nilas-base", "nilas-net"),
         ("nilas-net", "nilas-iceberg"),
@@ -197,7 +202,7 @@ fn a_crate_knows_only_lower_floors() {
         ("nilas-engine", "nilas-tools"),
         ("nilas-demo", "nilas-tools"),
     ] {
-        let findings = floors::check(&package(name, &[used]));
+        let findings = layers::check(&package(name, &[used]));
         assert_eq!(findings.len(), 1, "{name} uses {used}");
         assert_eq!(findings[0].weight, Weight::Failure);
         assert_eq!(findings[0].path, Path::new(name).join("Cargo.toml"));
@@ -205,7 +210,7 @@ fn a_crate_knows_only_lower_floors() {
 }
 
 #[test]
-fn a_crate_without_a_floor_is_refused() {
-    let findings = floors::check(&package("nilas-shed", &[]));
-    assert!(findings[0].text.contains("has no floor"), "{findings:?}");
+fn a_crate_without_a_layer_is_refused() {
+    let findings = layers::check(&package("nilas-shed", &[]));
+    assert!(findings[0].text.contains("has no layer"), "{findings:?}");
 }

@@ -7,7 +7,7 @@ use super::{Finding, TextFile};
 /// Only a file with one of these endings is read for words.
 const READ: &[&str] = &["rs", "md", "toml", "py", "sh", "yml", "yaml", "svg", "html"];
 
-/// Folders of one machine. Written in two halves, lest this file find itself.
+/// Folders of one machine. Written in two halves, so that this file passes the check.
 const MACHINE_PATHS: &[&str] =
     &[concat!("/ro", "ot/"), concat!("/ho", "me/"), concat!("/wo", "rk/"), concat!("/Use", "rs/")];
 
@@ -27,13 +27,13 @@ pub(super) fn check(file: &TextFile) -> Vec<Finding> {
     for (index, (line, comment)) in file.text.lines().zip(comments.lines()).enumerate() {
         let mut fail = |text: String| findings.push(Finding::failure(&file.path, index + 1, text));
         if let Some(path) = MACHINE_PATHS.iter().find(|path| is_absolute(line, path)) {
-            fail(format!("`{path}…` is a path of one machine: make it relative or a parameter"));
+            fail(format!("`{path}…` is a machine-specific path: make it relative or a parameter"));
         }
         if let Some(number) = issue_number(comment).filter(|_| extension != Some("svg")) {
-            fail(format!("`{number}` speaks of an issue: give the reason itself"));
+            fail(format!("`{number}` refers to an issue: state the reason instead"));
         }
         if let Some((_, mark)) = words(comment).find(|(_, word)| MARKS.contains(word)) {
-            fail(format!("`{mark}`: do it now or leave it out"));
+            fail(format!("`{mark}` marks unfinished work: do it now or remove the comment"));
         }
     }
     findings

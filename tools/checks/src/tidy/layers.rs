@@ -1,5 +1,5 @@
-//! The floors of the house: who may depend on whom, as drawn in docs/ARCHITECTURE.md, against what
-//! `cargo metadata` says. And the one door behind which `unsafe` lives.
+//! Checks the dependencies in `cargo metadata` against the layers of docs/ARCHITECTURE.md, and keeps
+//! `unsafe` in the modules that may use it.
 
 use std::path::Path;
 
@@ -8,9 +8,9 @@ use serde_json::Value;
 use super::source::{Source, words};
 use super::{Finding, TextFile};
 
-/// A package, its floor, and its folder. A package may use those of lower floors alone, so rooms of
-/// one floor do not know each other. Packages outside this list are refused until they have a place.
-const HOUSE: &[(&str, u8)] = &[
+/// Each package and its layer. A package may depend only on lower layers, never on its own. A package
+/// that is not listed is refused.
+const LAYERS: &[(&str, u8)] = &[
     ("nilas-base", 0),
     ("nilas-shards", 1),
     ("nilas-net", 2),
@@ -27,18 +27,18 @@ const HOUSE: &[(&str, u8)] = &[
     ("nilas-block", 6),
     ("nilas-engine", 7),
     ("nilas-checks", SIMULATOR),
-    ("nilas-tools", YARD),
-    ("nilas-lab", YARD + 1),
-    ("nilas-demo", YARD),
-    ("nilas-perf", YARD),
+    ("nilas-tools", TOOLS),
+    ("nilas-lab", TOOLS + 1),
+    ("nilas-demo", TOOLS),
+    ("nilas-perf", TOOLS),
     // At the top, so that no other program is built with DataFusion.
-    ("nilas-query", YARD + 1),
+    ("nilas-query", TOOLS + 1),
     ("nilas-sim", SIMULATOR),
 ];
 
-/// The yard may use every floor, and nothing may use the yard.
-const YARD: u8 = 9;
-/// The simulator: of the yard, but others there may play on it.
+/// Tools may depend on every layer, and the node depends on no tool.
+const TOOLS: u8 = 9;
+/// Below the tools, so that they can use the simulator.
 const SIMULATOR: u8 = 8;
 
 /// Where `unsafe` may be written.
@@ -55,9 +55,8 @@ fn check_package(package: &Value, root: &str) -> Vec<Finding> {
     let name = package["name"].as_str().unwrap_or("");
     let manifest = package["manifest_path"].as_str().unwrap_or("");
     let path = Path::new(manifest).strip_prefix(root).unwrap_or(Path::new(manifest));
-    let Some(floor) = floor_of(name) else {
-        let text =
-            format!("`{name}` has no floor: give it a place in tools/checks/src/tidy/floors.rs");
+    let Some(layer) = layer_of(name) else {
+        let text = format!("`{name}` has no layer: add it to tools/checks/src/tidy/layers.rs");
         return vec![Finding::failure(path, 0, text)];
     };
     let dependencies = package["dependencies"].as_array().map_or(&[][..], Vec::as_slice);
@@ -65,28 +64,29 @@ fn check_package(package: &Value, root: &str) -> Vec<Finding> {
     let wrong = inner.filter_map(|dependency| {
         let used = dependency["name"].as_str().unwrap_or("");
         // A crate may test itself through a dev-dependency on itself.
-        let lower = used == name || floor_of(used).is_some_and(|used| used < floor);
-        (!lower).then(|| format!("`{name}` must not use `{used}`: a crate knows only lower floors"))
+        let lower = used == name || layer_of(used).is_some_and(|used| used < layer);
+        (!lower)
+            .then(|| format!("`{name}` must not depend on `{used}`, which is not in a lower layer"))
     });
     wrong.map(|text| Finding::failure(path, 0, text)).collect()
 }
 
-fn floor_of(name: &str) -> Option<u8> {
-    HOUSE.iter().find(|(package, _)| *package == name).map(|(_, floor)| *floor)
+fn layer_of(name: &str) -> Option<u8> {
+    LAYERS.iter().find(|(package, _)| *package == name).map(|(_, layer)| *layer)
 }
 
-/// `unsafe` outside its door, or inside without a note that says why it is sound.
+/// Finds `unsafe` outside those modules, or inside them without a comment that says why it is sound.
 pub(super) fn check_unsafe(file: &TextFile) -> Vec<Finding> {
     if !file.is_rust() || file.path.starts_with("net/fuzz") {
         return Vec::new();
     }
     let source = Source::new(&file.text);
-    let behind_door = UNSAFE_PATHS.iter().any(|path| file.path.starts_with(path));
+    let is_allowed = UNSAFE_PATHS.iter().any(|path| file.path.starts_with(path));
     let mut findings = Vec::new();
     for (start, _) in words(&source.code).filter(|(_, word)| *word == "unsafe") {
         let line = source.line(start);
-        if !behind_door {
-            let text = "apart from the SQL process's allocator, `unsafe` lives in shards::sys alone: add a safe wrapper there";
+        if !is_allowed {
+            let text = "`unsafe` is allowed only in shards::sys and the allocator of nilas-query: add a safe wrapper there";
             findings.push(Finding::failure(&file.path, line, text));
         } else if !noted(&file.text, line) {
             findings.push(Finding::failure(
@@ -99,7 +99,7 @@ pub(super) fn check_unsafe(file: &TextFile) -> Vec<Finding> {
     findings
 }
 
-/// Lines above an `unsafe` among which its note stands.
+/// How far above an `unsafe` its safety comment may be.
 const NOTE_LINES_MAX: usize = 12;
 
 fn noted(text: &str, line: usize) -> bool {
