@@ -1,4 +1,4 @@
-// Shows the "not run" markers (docs/DOCUMENTATION.md), which are HTML comments, as captions.
+// Shows the "not run" markers (docs/TESTING.md#documentation), which are HTML comments, as captions.
 {
     const comments = document.createNodeIterator(document.querySelector("main"), NodeFilter.SHOW_COMMENT);
     for (let comment; (comment = comments.nextNode()); ) {

@@ -1,5 +1,5 @@
 //! A JSON record: machine, commit, settings, every round's figures and full histograms.
-//! `compare` tests the rounds and `report` plots the histograms; docs/PERF.md lists the fields.
+//! `compare` tests the rounds and `report` plots the histograms; perf/README.md lists the fields.
 
 mod table;
 

@@ -6,6 +6,7 @@ import re
 import subprocess
 import urllib.parse
 
+import markdown_it
 import pytest
 
 from lakehouse import programs
@@ -13,6 +14,9 @@ from lakehouse.docs import page
 from lakehouse.recorder import REPOSITORY
 
 FAILURE_MODES = 49
+WORDS_MAX = 75_000
+# Pages that name Rust modules and Python packages, which look like settings and metrics.
+CONTRIBUTOR_PAGES = ("docs/ARCHITECTURE.md", "docs/DECISIONS.md", "docs/TESTING.md", "perf/README.md")
 
 
 class Html(html.parser.HTMLParser):
@@ -49,6 +53,45 @@ def test_the_site_has_every_page_and_no_broken_link(tmp_path):
 
 
 @functools.cache
+def anchors(name):
+    """Those that GitHub and mdBook give a page's headings."""
+    tokens = markdown_it.MarkdownIt().parse(page.read(name))
+    titles = [tokens[index + 1].content for index, token in enumerate(tokens) if token.type == "heading_open"]
+    return {re.sub(r"[^\w -]", "", title.lower()).replace(" ", "-") for title in titles}
+
+
+def test_every_page_that_code_or_a_deployment_file_names_exists():
+    """Covers messages, comments, alerts, units and the assets of packages."""
+    excluded = [":!*.md", ":!tools/checks/src/tidy/tests.rs", ":!tools/end_to_end/released"]
+    pattern = r"((docs|perf)/[A-Za-z_/]+|\b[A-Z][A-Z0-9_]+)\.md(#[a-z0-9_-]+)?"
+    found = subprocess.check_output(["git", "grep", "-IoE", pattern, "--", *excluded], cwd=REPOSITORY, text=True).splitlines()
+    broken = []
+    for line in found:
+        name, _, anchor = line.partition(":")[2].partition("#")
+        pages = [it for it in (name, f"docs/{name}", f"site/{name}", f"tools/end_to_end/{name}") if (REPOSITORY / it).is_file()]
+        if not pages or (anchor and anchor not in anchors(pages[0])):
+            broken.append(line)
+    assert found and not broken, "\n".join(broken)
+
+
+def test_every_alert_has_one_entry_in_troubleshooting():
+    alerts = re.findall(r"alert: (\w+)", page.read("deploy/monitoring/alerts.yml"))
+    assert sorted(re.findall(r"`(Nilas[A-Z]\w+)`", page.read("docs/TROUBLESHOOTING.md"))) == sorted(alerts)
+
+
+def test_every_phrase_in_troubleshooting_is_in_a_message():
+    section = re.search(r"(?ms)^### Other phrases$(.*?)^#", page.read("docs/TROUBLESHOOTING.md"))[1]
+    phrases = [phrase for cell in re.findall(r"(?m)^\| (`.*?`) \|", section) for phrase in re.findall("`(.*?)`", cell)]
+    source = re.sub(r"\\\n\s*", "", "".join(path.read_text() for path in REPOSITORY.glob("engine/**/*.rs")))
+    assert phrases and [phrase for phrase in phrases if phrase not in source] == []
+
+
+def test_the_manual_stays_short():
+    manual = [name for name in page.PAGES if name == "README.md" or name.startswith("docs/")]
+    assert sum(len(page.read(name).split()) for name in manual) <= WORDS_MAX
+
+
+@functools.cache
 def defined_tests():
     """pytest functions, `#[test]` functions, and Rust tests that a macro lists to run them on each ring."""
     names = set()
@@ -62,7 +105,7 @@ def defined_tests():
 
 
 def test_every_failure_mode_names_tests_that_exist():
-    rows = re.findall(r"^\| (\d+) \|.*\| (.*) \|$", page.read("docs/FAILURE_MODES.md"), re.M)
+    rows = re.findall(r"^\| (\d+) \|.*\| (.*) \|$", page.read("tools/end_to_end/FAILURE_MODES.md"), re.M)
     assert [int(number) for number, _ in rows] == list(range(1, FAILURE_MODES + 1))
     named = {name.strip("`") for _, tests in rows for name in tests.split(", ")}
     assert sorted(named - defined_tests()) == []
@@ -71,19 +114,17 @@ def test_every_failure_mode_names_tests_that_exist():
 def test_every_pytest_function_and_file_that_a_page_names_exists():
     known = defined_tests() | {path.name for path in REPOSITORY.glob("tools/end_to_end/test_*.py")}
     for name in page.PAGES:
-        # That section names the tests of another project.
-        text = re.sub(r"(?s)## ceph's S3 suite.*?\n## ", "", page.read(name))
-        assert sorted(set(re.findall(r"`(test_\w+(?:\.py)?)`", text)) - known) == [], name
+        assert sorted(set(re.findall(r"`(test_\w+(?:\.py)?)`", page.read(name))) - known) == [], name
 
 
-@pytest.mark.parametrize("name", ["ARCHITECTURE", "BLOCK", "block/FORMAT", "CLUSTER", "CONCEPTS", "FAQ", "GLOSSARY", "HEAT", "OPERATIONS", "QUERY", "query/api", "query/ingest", "query/sql", "query/tables", "SEARCH", "search/GRAPHS", "SEMANTICS", "TLS", "WAL", "WRITE_BACK"])
+@pytest.mark.parametrize("name", [name for name in page.PAGES if name not in CONTRIBUTOR_PAGES])
 def test_every_setting_and_metric_that_a_guide_names_is_in_the_reference(name):
-    text = page.read(f"docs/{name}.md")
+    text = page.read(name)
     sections = re.findall(r"(?ms)^## `\[+(\w+)\]+`(.*?)(?=^## |\Z)", page.read("docs/CONFIGURATION.md"))
     assert sections
     for section, table in sections:
         for key in re.findall(rf"`{section}\.(\w+)", text):
-            assert f"| `{key}` |" in table, f"{section}.{key}"
+            assert f"`{key}`" in table, f"{section}.{key}"
     metrics = set(re.findall(r"nilas_\w+", page.read("docs/METRICS.md")))
     assert sorted(set(re.findall(r"`(nilas_\w+)[`{]", text)) - metrics) == []
 

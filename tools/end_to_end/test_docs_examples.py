@@ -1,4 +1,4 @@
-"""Every code block of the documentation works as pasted, or says why it is not run (docs/DOCUMENTATION.md)."""
+"""Every code block of the documentation works as pasted, or says why it is not run (docs/TESTING.md#documentation)."""
 
 import os
 

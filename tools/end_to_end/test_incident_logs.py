@@ -1,4 +1,4 @@
-"""Each incident in the log table of OPERATIONS.md is provoked once, and the node logs the phrase that the table gives."""
+"""Each incident in the log table of TROUBLESHOOTING.md is provoked once, and the node logs the phrase that the table gives."""
 
 import contextlib
 import json
@@ -31,7 +31,7 @@ DEFAULT_LOG = {"log.level": "warn"}
 
 def phrases():
     """The phrase to search for, by incident."""
-    section = re.search(r"(?ms)^### What to search the log for$(.*?)^#", page.read("docs/OPERATIONS.md"))[1]
+    section = re.search(r"(?ms)^## What to search the log for$(.*?)^#", page.read("docs/TROUBLESHOOTING.md"))[1]
     return dict(re.findall(r"(?m)^\| ([^|]+) \| `([^`]+)` \|", section))
 
 

@@ -16,12 +16,6 @@ from lakehouse.write_back import WriteBackCluster, refused_uploads
 pytestmark = pytest.mark.usefixtures("needs_node")
 
 
-def test_every_alert_for_streams_and_devices_has_a_runbook_entry():
-    rules = (REPOSITORY / "deploy" / "monitoring" / "alerts.yml").read_text()
-    alerts = re.findall(r"alert: (Nilas(?:NamedLog|Wal|Block)\w+)", rules)
-    assert alerts == re.findall(r"^### (\w+)$", (REPOSITORY / "docs" / "LOG_ALERTS.md").read_text(), re.MULTILINE)
-
-
 def test_failing_uploads_and_a_lost_server_show_in_a_streams_metrics(origin, tmp_path):
     with Site() as site, WriteBackCluster(origin, tmp_path) as cluster:
         primary, archive = site.create().start(), Archive(origin)

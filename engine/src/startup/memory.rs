@@ -11,7 +11,7 @@ use nilas_shards::Finding;
 use super::{fatal, warning};
 
 /// What the process needs beside the budgets: code, stacks, control runtime, origin connections,
-/// and what the allocator keeps. Measured as `docs/OPERATIONS.md` tells.
+/// and what the allocator keeps. Measured by `engine/tests/ceilings/memory.rs`.
 const PROCESS_OVERHEAD_BYTES: u64 = 48 * MIB;
 /// What a shard needs beside its share of the budgets: its ring's buffers and its pools.
 const SHARD_OVERHEAD_BYTES: u64 = 8 * MIB;

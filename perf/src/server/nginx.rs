@@ -1,6 +1,6 @@
 //! nginx: serving the objects as static files, the rival of every warm figure, or as a cache of slices
 //! before an origin, the rival of cold ones. Its settings are those it is fastest with for this work;
-//! see docs/BENCHMARKS.md.
+//! see perf/README.md.
 
 use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt;
@@ -51,7 +51,7 @@ fn files(root: &Path, listen_options: &str) -> String {
 }
 
 /// Starts nginx as a cache before `origin`, in slices, each a file in `memory_folder`. Its settings
-/// are those it is fastest with; see docs/BENCHMARKS.md.
+/// are those it is fastest with; see perf/README.md.
 pub fn start_slice_cache(
     origin: SocketAddr,
     memory_folder: &Path,

@@ -46,10 +46,10 @@ fn write_entries(page: &mut String, parent: &str, command: &Command) {
     let options = command
         .get_arguments()
         .filter(|argument| argument.get_long().is_some_and(|long| !SHARED_OPTIONS.contains(&long)));
-    for argument in command.get_positionals().chain(options) {
-        if !argument.is_hide_set() {
-            let _ = write!(syntax, " {}", argument_syntax(argument));
-        }
+    let mut arguments: Vec<&Arg> = command.get_positionals().chain(options).collect();
+    arguments.sort_by_key(|argument| argument.is_last_set());
+    for argument in arguments.into_iter().filter(|argument| !argument.is_hide_set()) {
+        let _ = write!(syntax, " {}", argument_syntax(argument));
     }
     let _ = writeln!(page, "- `{syntax}`\\\n  {}.", about(command).trim_end_matches('.'));
 }

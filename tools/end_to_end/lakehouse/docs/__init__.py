@@ -1,1 +1,1 @@
-"""Runs the code blocks of the documentation; see docs/DOCUMENTATION.md."""
+"""Runs the code blocks of the documentation; see docs/TESTING.md#documentation."""

@@ -7,7 +7,8 @@ import markdown_it
 
 from ..recorder import REPOSITORY
 
-PAGES = sorted(str(path.relative_to(REPOSITORY)) for glob in ("*.md", "docs/**/*.md") for path in REPOSITORY.glob(glob))
+GLOBS = ("*.md", "docs/**/*.md", "perf/README.md")
+PAGES = sorted(str(path.relative_to(REPOSITORY)) for glob in GLOBS for path in REPOSITORY.glob(glob))
 RUNNABLE = ("sh", "python", "sql", "toml")
 SAMPLE_OUTPUT = ("text", "json")
 MARKER = re.compile(r"<!-- (output|(?:not run|not run below|file|needs): \S.*|exit: \d+|node: stopped) -->")
