@@ -15,8 +15,8 @@ from lakehouse.recorder import REPOSITORY
 
 FAILURE_MODES = 49
 WORDS_MAX = 75_000
-# Pages that name Rust modules and Python packages, which look like settings and metrics.
-CONTRIBUTOR_PAGES = ("docs/ARCHITECTURE.md", "docs/DECISIONS.md", "docs/TESTING.md", "perf/README.md")
+# These also name Rust modules, Helm values or patterns, which look like settings and metrics.
+NOT_GUIDES = ("CHANGELOG.md", "docs/ARCHITECTURE.md", "docs/CONFIGURATION.md", "docs/DEPLOYMENT.md")
 
 
 class Html(html.parser.HTMLParser):
@@ -63,7 +63,7 @@ def anchors(name):
 def test_every_page_that_code_or_a_deployment_file_names_exists():
     """Covers messages, comments, alerts, units and the assets of packages."""
     excluded = [":!*.md", ":!tools/checks/src/tidy/tests.rs", ":!tools/end_to_end/released"]
-    pattern = r"((docs|perf)/[A-Za-z_/]+|\b[A-Z][A-Z0-9_]+)\.md(#[a-z0-9_-]+)?"
+    pattern = r"((docs|perf)/[A-Za-z0-9_/]+|\b[A-Z][A-Z0-9_]+)\.md(#[a-z0-9_-]+)?"
     found = subprocess.check_output(["git", "grep", "-IoE", pattern, "--", *excluded], cwd=REPOSITORY, text=True).splitlines()
     broken = []
     for line in found:
@@ -117,7 +117,7 @@ def test_every_pytest_function_and_file_that_a_page_names_exists():
         assert sorted(set(re.findall(r"`(test_\w+(?:\.py)?)`", page.read(name))) - known) == [], name
 
 
-@pytest.mark.parametrize("name", [name for name in page.PAGES if name not in CONTRIBUTOR_PAGES])
+@pytest.mark.parametrize("name", [name for name in page.PAGES if name not in NOT_GUIDES])
 def test_every_setting_and_metric_that_a_guide_names_is_in_the_reference(name):
     text = page.read(name)
     sections = re.findall(r"(?ms)^## `\[+(\w+)\]+`(.*?)(?=^## |\Z)", page.read("docs/CONFIGURATION.md"))

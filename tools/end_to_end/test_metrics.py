@@ -121,16 +121,15 @@ def labels_text(kind, samples):
     for label, value in re.findall(r'(\w+)="(.*?)"', samples):
         listed = [] if kind == "histogram" or label in OPEN_LABELS else [value]
         labels.setdefault(label, {}).update(dict.fromkeys(listed))
-    text = "; ".join(f"`{label}`" + (f": {', '.join(values)}" if values else "") for label, values in labels.items() if label != "le")
-    return f" By {text}." if text else ""
+    return "; ".join(f"`{label}`" + (f": {', '.join(values)}" if values else "") for label, values in labels.items() if label != "le")
 
 
 def test_the_reference_is_current(full, query):
-    sections = {title: f"\n## {title}\n\n| Metric | Type | Description |\n|---|---|---|\n" for title in SECTIONS}
+    sections = {title: f"\n## {title}\n\n| Metric | Type | Labels | Description |\n|---|---|---|---|\n" for title in SECTIONS}
     of_query = re.findall(FAMILY, query.request("GET", "/metrics").checked().body.decode())
     for name, description, kind, samples in families(full) + of_query:
         title = next(title for title, pattern in SECTIONS.items() if re.match(f"nilas_({pattern})", name))
-        sections[title] += f"| `{name}` | {kind} | {description}{labels_text(kind, samples)} |\n"
+        sections[title] += f"| `{name}` | {kind} | {labels_text(kind, samples)} | {description} |\n"
     page = REFERENCE.read_text().partition(GENERATED)[0] + GENERATED + "".join(sections.values())
     if os.environ.get("NILAS_UPDATE_DOCS"):
         REFERENCE.write_text(page)

@@ -2,14 +2,12 @@
 test_metrics.py tests the rules themselves."""
 
 import json
-import re
 
 import pytest
 
 from lakehouse.block import BlockCluster
 from lakehouse.cluster import wait_until
 from lakehouse.postgres import Site
-from lakehouse.recorder import REPOSITORY
 from lakehouse.wal import STREAM, Archive
 from lakehouse.write_back import WriteBackCluster, refused_uploads
 

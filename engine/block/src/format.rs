@@ -1,4 +1,4 @@
-//! What a device stores in the bucket and in its log, without I/O. docs/block/FORMAT.md describes the bytes.
+//! What a device stores in the bucket and in its log, without I/O. docs/FORMATS.md describes the bytes.
 //! A mutable [`Head`] names immutable map parts and packs, and an [`Image`] reads them without a node.
 
 mod extension;

@@ -1,4 +1,4 @@
-//! The Puffin blob `nilas-vamana-v1`, which docs/VECTOR_INDEX.md specifies: a header, the files, each
+//! The Puffin blob `nilas-vamana-v1`, which docs/FORMATS.md specifies: a header, the files, each
 //! node's rows and edges, and a checksum. The decoder checks every reference, and allocates only in
 //! proportion to the blob's length.
 

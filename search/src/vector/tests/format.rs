@@ -12,7 +12,7 @@ fn small_index() -> Index {
     table.build(None).index
 }
 
-/// Written from docs/VECTOR_INDEX.md, without the encoder.
+/// Written from docs/FORMATS.md, without the encoder.
 fn documented_blob() -> Vec<u8> {
     let numbers = |all: &[u32]| all.iter().flat_map(|it| it.to_le_bytes()).collect::<Vec<u8>>();
     let mut blob = [
