@@ -41,7 +41,7 @@ def life(version):
     """Statements that use each feature once. The table has the default location, and ends under another name."""
     return [
         f"CREATE TABLE t (id INT, kind VARCHAR, n INT) PARTITIONED BY (kind) WITH ('format-version' = {version})",
-        "INSERT INTO t SELECT value, 'k' || value % 3, value FROM range(30)",
+        "INSERT INTO t SELECT value, 'k' || (value % 3), value FROM range(30)",
         "ALTER TABLE t CREATE TAG first",
         "DELETE FROM t WHERE id % 7 = 0",
         "UPDATE t SET n = -n WHERE id % 5 = 0",
