@@ -15,7 +15,8 @@ from lakehouse.query import QueryFailed
 
 PROCESS_BYTES = 2 << 30
 WAIT_SECONDS_MAX = 120
-SMALL = {"query.query_memory_bytes": "64MiB", "query.memory_bytes": "128MiB"}
+# Some statements spill for minutes before they are refused.
+SMALL = {"query.query_memory_bytes": "64MiB", "query.memory_bytes": "128MiB", "query.timeout": "60s"}
 RESTART = "restarting with empty caches"
 # One step copies a list of 16 MB into 100 rows, and has no place at which it could fail.
 LARGE_STEP = """SELECT max(cardinality(x) + b.value)
