@@ -45,8 +45,8 @@ def life(version):
         "ALTER TABLE t CREATE TAG first",
         "DELETE FROM t WHERE id % 7 = 0",
         "UPDATE t SET n = -n WHERE id % 5 = 0",
-        "MERGE INTO t USING (VALUES (1), (99)) s(id) ON t.id = s.id WHEN MATCHED THEN DELETE "
-        "WHEN NOT MATCHED THEN INSERT VALUES (s.id, 'new', 0)",
+        """MERGE INTO t USING (VALUES (1), (99)) s(id) ON t.id = s.id
+           WHEN MATCHED THEN DELETE WHEN NOT MATCHED THEN INSERT VALUES (s.id, 'new', 0)""",
         "DELETE FROM t WHERE kind = 'k2'",
         "INSERT OVERWRITE t PARTITION (kind = 'new') VALUES (100, 1)",
         "ALTER TABLE t RENAME COLUMN n TO amount",

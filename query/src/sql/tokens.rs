@@ -47,8 +47,14 @@ impl Dialect for Sql {
     /// The operators of JSON bind more tightly than `||` and arithmetic.
     fn get_next_precedence(&self, parser: &Parser) -> Option<Result<u8, ParserError>> {
         let token = &parser.peek_token_ref().token;
-        let is_json = matches!(token, Token::LongArrow | Token::CustomBinaryOperator(_));
-        is_json.then(|| Ok(self.prec_value(Precedence::AtTz)))
+        match token {
+            Token::LongArrow | Token::CustomBinaryOperator(_) => {
+                Some(Ok(self.prec_value(Precedence::AtTz)))
+            }
+            // As in other engines, arithmetic binds more tightly than `||`, and comparisons less.
+            Token::StringConcat => Some(Ok(self.prec_value(Precedence::PlusMinus) - 1)),
+            _ => None,
+        }
     }
 
     enable! {
