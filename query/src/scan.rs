@@ -21,6 +21,7 @@ mod position_deletes;
 mod predicate;
 mod pruning;
 mod reads;
+mod reused_names;
 mod row_filter;
 mod schema;
 mod source;
@@ -46,9 +47,12 @@ pub use self::mapping::NAME_MAPPING_PROPERTY;
 pub(crate) use self::metadata_tables::metadata_table;
 pub(crate) use self::plan::{FileTask, LiveFile, plan_files, plan_files_in};
 pub(crate) use self::reads::{Reads, are_same_rows, current_files};
+pub(crate) use self::reused_names::{
+    are_alike, doubtful_names, imported_files, name_in_removed_files, replaced_column,
+};
 pub use self::schema::{arrow_schema, arrow_type, children, literal_value};
 pub use self::version::Version;
-use crate::error::Result;
+use crate::error::{ErrorKind, Result};
 use crate::lakehouse::Table;
 use crate::service::Query;
 
@@ -85,6 +89,16 @@ impl TableScan {
     /// Resolves `version`. Fails if there is no such snapshot or a column's type is unsupported.
     pub fn new(query: &Arc<Query>, table: Arc<Table>, version: &Version) -> Result<TableScan> {
         let (snapshot, schema) = version.resolve(&table)?;
+        if let Some(snapshot) = &snapshot
+            && let Some(column) = replaced_column(&table, snapshot, &schema)
+        {
+            return Err(ErrorKind::InvalidInput.error(format!(
+                "the column \"{column}\" of {} was replaced after the branch was written; read the \
+                 branch with its own columns, by VERSION AS OF {}",
+                table.name,
+                snapshot.snapshot_id()
+            )));
+        }
         let columns = arrow_schema(&schema)?;
         Ok(TableScan {
             query: Arc::downgrade(query),

@@ -391,3 +391,70 @@ def admin(node, method, path, body, headers):
 def listed_at(node, token):
     _, page = admin(node, "GET", "/admin/tables", None, {"Authorization": f"Bearer {token}"})
     return [table["name"] for table in page["tables"] if table["snapshot_id"]]
+
+
+@pytest.mark.parametrize("release", ["DROP COLUMN v", "RENAME COLUMN v TO w"])
+def test_a_name_in_another_letter_case_counts_as_reused(query, release):
+    table = ChangedTable(query, "(id BIGINT, v BIGINT)")
+    table.import_file({"id": [1], "v": [10]})
+    table.alter("CREATE TAG imported", release, 'ADD COLUMN "V" BIGINT')
+    table.import_file({"id": [2], "V": [20]})
+    assert table.rows() == ([(1, None), (2, 20)] if "DROP" in release else [(1, 10, None), (2, None, 20)])
+    assert query.sql(f"SELECT * FROM {table} VERSION AS OF 'imported'") == [[1, 10]]
+    table.alter('RENAME COLUMN "V" TO z')
+    table.refuses("ROLLBACK TO TAG imported", 400, "CREATE OR REPLACE")
+
+
+def test_add_and_drop_can_be_repeated_but_not_mixed(query):
+    table = ChangedTable(query, "(id INT)")
+    table.refuses("ADD COLUMN x INT, ADD text", 400, "")
+    table.refuses("ADD COLUMN x INT, DROP text", 400, "several statements")
+    table.refuses("ADD IF NOT EXISTS x INT, ADD id INT", 409, "id")
+    table.alter('ADD COLUMN x INT, ADD COLUMN y INT, ADD IF NOT EXISTS id INT, ADD z INT, "add" TEXT')
+    table.alter("DROP COLUMN x, DROP COLUMN IF EXISTS absent, DROP z")
+    assert table.load().schema().column_names == ["id", "y", "add"]
+
+
+def test_a_tag_whose_snapshot_is_gone_is_ignored(query, seaweed):
+    table = ChangedTable(query, "(id INT)", "(1)")
+
+    def add_tag(_, forward):
+        status, headers, body = forward()
+        if b'"metadata"' in body:
+            document = json.loads(body)
+            document["metadata"]["refs"]["gone"] = {"type": "tag", "snapshot-id": 1}
+            body = json.dumps(document).encode()
+        return status, headers, body
+
+    with CatalogRelay(seaweed) as relay, query.start(catalog_url=relay.url) as process:
+        relay.intercept = add_tag
+        process.sql(f"INSERT INTO {table} VALUES (2)")
+        assert process.sql(f"SELECT count(*) FROM {table}") == [[2]]
+        assert process.sql(f'SELECT name FROM {table.namespace}."t$refs"') == [["main"]]
+
+
+def test_an_append_does_not_commit_files_that_are_partitioned_by_a_dropped_column(query, faults):
+    table = ChangedTable(query, f"(id INT, v INT) PARTITIONED BY (v) WITH ({QUICK_RETRIES})")
+
+    def drop(forward):
+        table.alter("DROP PARTITION FIELD v", "DROP COLUMN v")
+        return forward()
+
+    assert refusal(faults.run, f"INSERT INTO {table} VALUES (3, 30)", drop).status == 409
+    assert table.load().current_snapshot() is None
+
+
+def test_a_rollback_to_imported_files_needs_a_name_mapping(query, faults):
+    table = ChangedTable(query, "(id BIGINT)")
+    table.import_file({"id": [1]})
+    table.alter("CREATE TAG imported")
+    query.sql(f"INSERT OVERWRITE {table} SELECT * FROM {table}")
+
+    # SeaweedFS generates a mapping for a table that has none.
+    def hide_mapping(_, forward):
+        status, headers, body = forward()
+        return status, headers, body.replace(b"schema.name-mapping.default", b"hidden")
+
+    faults.relay.intercept = hide_mapping
+    error = refusal(faults.process.sql, f"ALTER TABLE {table} ROLLBACK TO TAG imported")
+    assert error.status == 400 and "schema.name-mapping.default" in error.message

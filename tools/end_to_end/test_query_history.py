@@ -157,3 +157,40 @@ def test_a_table_that_is_replaced_by_its_own_rows_keeps_its_uuid_columns(query):
     query.sql(f"CREATE OR REPLACE TABLE {table} AS SELECT * FROM {table}")
     assert [(field.field_id, str(field.field_type)) for field in table.load().schema().fields] == [(1, "uuid"), (2, "list<uuid>")]
     assert query.sql(f"SELECT count(*) FROM {table} WHERE id = others[1]") == [[1]]
+
+
+@pytest.mark.parametrize("column", ["'x' AS v", 'v AS "V"'])
+def test_a_snapshot_from_before_a_column_was_replaced_is_not_read_as_null(query, column):
+    table = ChangedTable(query, "(id INT, v INT)")
+    first = table.insert("(1, 10)")
+    table.load().manage_snapshots().create_branch(int(first), "old").commit()
+    query.sql(f"CREATE OR REPLACE TABLE {table} AS SELECT id, {column} FROM {table}")
+    table.refuses(f"ROLLBACK TO VERSION {first}", 400, "CREATE OR REPLACE")
+    assert refusal(query.sql, f"CALL system.set_current_snapshot('{table}', {first})").status == 400
+    assert first in refusal(ids, table, "VERSION AS OF 'old'").message
+    assert query.sql(f"SELECT * FROM {table} VERSION AS OF {first}") == [[1, 10]]
+
+
+def test_a_rollback_does_not_restore_a_column_that_was_dropped_and_added(query):
+    table = ChangedTable(query, "(id INT)")
+    table.alter("ADD COLUMN v INT")
+    first, _ = table.insert("(1, 10)"), table.insert("(2, 20)")
+    table.alter("DROP COLUMN v", "ADD COLUMN v TEXT", f"ROLLBACK TO VERSION {first}")
+    assert table.rows() == [(1, None)]
+
+
+def test_a_tag_can_be_named_by_a_number_other_than_the_id_of_a_snapshot(query):
+    table = ChangedTable(query, "(id INT)", "(1)")
+    table.alter('CREATE TAG "123"')
+    second = table.insert("(2)")
+    assert (ids(table, "VERSION AS OF '123'"), ids(table, f"VERSION AS OF '{second}'")) == ([1], [1, 2])
+    table.refuses(f'CREATE TAG "{second}"', 400, "another name")
+
+
+def test_a_creation_is_replayed_after_its_source_was_dropped(query):
+    source, key = ChangedTable(query, "(id INT)", "(1)"), {"Idempotency-Key": "copy"}
+    statement = f"CREATE TABLE {source.namespace}.copied AS SELECT * FROM {source}"
+    first = query.sql(statement, headers=key)
+    query.sql(f"DROP TABLE {source}")
+    assert query.sql(statement, headers=key) == first
+    assert refusal(query.sql, statement, headers={"Idempotency-Key": "other"}).status == 404

@@ -10,6 +10,7 @@ from adbc_driver_flightsql import dbapi
 from pyiceberg.types import LongType, StringType
 
 from lakehouse.query import CatalogRelay, is_commit
+from lakehouse.query_definitions import ChangedTable
 from lakehouse.vectors import VectorIndex, vectors_client
 from test_query_flight import command, connect, field, log_in
 from test_query_tables import History, failure, fetch, get, read, replay, scripted  # noqa: F401
@@ -125,6 +126,27 @@ def test_delta_tells_a_follower_that_a_name_means_another_column(query, change):
     since = get(query, name, "rows")["snapshot_id"]
     query.sql(f"INSERT INTO {name} (id) VALUES (3)")
     assert [row[0] for row in read(query, name, "delta", since=since)] == [3]
+
+
+@pytest.mark.parametrize("release", ["DROP COLUMN v", "RENAME COLUMN v TO w"])
+def test_pages_never_give_the_values_of_imported_files_to_another_column(query, release):
+    table = ChangedTable(query, "(id BIGINT)")
+    name, since = table.name, table.insert("(0)")
+    table.alter("ADD COLUMN v BIGINT")
+    table.import_file({"id": [1, 2], "v": [10, 20]})
+    first = get(query, name, "rows", limit=1)
+    table.alter(release, "ADD COLUMN v BIGINT")
+    for start in [None, since]:
+        gone = failure(read, query, name, "delta", since=start)
+        assert gone.status == 410 and "imported" in gone.message
+    earlier = [(0, None), (1, 10), (2, 20)]
+    assert sorted([*map(tuple, first["rows"]), *read(query, name, "rows", cursor=first["next_cursor"])]) == earlier
+    assert sorted(replay(read(query, name, "delta", until=first["snapshot_id"]))) == earlier
+
+    since = table.insert(f"(3, {'' if 'DROP' in release else 'NULL, '}30)")
+    table.import_file({"id": [4], "v": [40]})
+    table.alter("RENAME COLUMN v TO z")
+    assert [(row[0], row[-3]) for row in read(query, name, "delta", since=since)] == [(4, 40)]
 
 
 def test_delta_and_cursors_follow_overwrites_new_types_and_a_rollback(query):

@@ -58,11 +58,13 @@ pub(super) async fn parse(
             let metadata = serde_json::from_slice(&json).or_else(|_| lenient::parse(&json));
             let metadata: TableMetadata = metadata.map_err(refuse)?;
             let Outline { format_version, refs } = serde_json::from_slice(&json).map_err(refuse)?;
+            let mut refs = refs.unwrap_or_default();
+            refs.retain(|_, reference| metadata.snapshot_by_id(reference.snapshot_id).is_some());
             let parsed = ParsedMetadata {
                 types: FieldTypes::new(&metadata).into(),
                 metadata: metadata.into(),
                 format_version,
-                refs: refs.unwrap_or_default().into(),
+                refs: refs.into(),
             };
             Ok((parsed, json.len() * METADATA_BYTES_PER_JSON_BYTE))
         }

@@ -6,12 +6,13 @@ use std::sync::Arc;
 use iceberg::spec::{Operation, SchemaRef, SnapshotRef, TableMetadata};
 use serde::{Deserialize, Serialize};
 
-use super::cursor::{Cursor, Place, check_repeated};
+use super::cursor::{Change, Cursor, Place, check_repeated};
 use super::page::{CHANGE_COLUMNS, Page, PageBuilder};
-use super::reader::Reader;
+use super::reader::{Part, Reader};
 use super::{PageRequest, changes, columns, unchanged};
 use crate::error::{ErrorKind, Result};
 use crate::lakehouse::TableName;
+use crate::scan;
 use crate::service::Query;
 
 /// Larger than that of `rows`, because each page compares its commits' lists of files again.
@@ -98,6 +99,7 @@ async fn fill(
         };
         let after = reader.plan(commit).await?;
         let mut parts = changes::between(&before, &after);
+        check_names(reader, history, index, &parts).await?;
         unchanged::exclude(reader, &mut parts).await?;
         if let Some(place) = page.fill(&parts, start.as_ref(), Some(commit.snapshot_id())).await? {
             return Ok(Some((index, Some(place))));
@@ -105,6 +107,35 @@ async fn fill(
         previous_files = Some(after);
     }
     Ok(None)
+}
+
+/// Fails if a commit's rows are in files without field IDs, under a name that may mean another column by now.
+async fn check_names(
+    reader: &Reader,
+    history: &History,
+    index: usize,
+    parts: &[Part],
+) -> Result<()> {
+    let (table, until) = (&reader.table, history.commits.last().map(AsRef::as_ref));
+    let sides =
+        [(Change::Delete, history.before(index)), (Change::Insert, history.commits.get(index))];
+    for (change, snapshot) in sides {
+        let Some(snapshot) = snapshot else { continue };
+        let names = scan::doubtful_names(&table.metadata, snapshot, &history.schema);
+        if names.is_empty() {
+            continue;
+        }
+        let changed = parts.iter().filter(|part| part.change == change);
+        let tasks = changed.map(|part| part.task.clone()).collect();
+        if let Some(name) = scan::name_in_removed_files(table, tasks, names, until).await? {
+            return Err(ErrorKind::Gone.error(format!(
+                "snapshot {} has imported files with the name {name}, which has belonged to several \
+                 columns; read the table again with `rows`, and continue from its snapshot_id",
+                snapshot.snapshot_id()
+            )));
+        }
+    }
+    Ok(())
 }
 
 fn begin(metadata: &TableMetadata, request: &PageRequest) -> Result<History> {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use iceberg::spec::{MappedField, NestedFieldRef, Schema, TableMetadata};
 
+use super::reused_names::are_alike;
 use super::schema::children;
 
 /// The top level of the mapping for files that are read in `schema`.
@@ -35,8 +36,11 @@ fn level(
     // Whether the field that the name is mapped to has got it after this schema.
     let has_passed = |name: &String| {
         let owner = entries.iter().find(|entry| entry.names().contains(name));
+        let has_alike =
+            |entry: &&Arc<MappedField>| entry.names().iter().any(|it| are_alike(it, name));
+        let owner = owner.or_else(|| entries.iter().find(has_alike));
         owner.and_then(|entry| entry.field_id()).is_some_and(|id| {
-            let is_named = |field: &NestedFieldRef| field.id == id && field.name == *name;
+            let is_named = |field: &NestedFieldRef| field.id == id && are_alike(&field.name, name);
             let mut schemas = metadata.schemas_iter();
             !fields.iter().any(is_named)
                 && schemas.any(|schema| schema.field_by_id(id).is_some_and(is_named))

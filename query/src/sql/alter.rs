@@ -27,10 +27,7 @@ pub struct AlterTable {
 
 enum Action {
     Rename(ObjectName),
-    AddColumns {
-        columns: Vec<NewColumn>,
-        if_not_exists: bool,
-    },
+    AddColumns(Vec<NewColumn>),
     SetType(Vec<Ident>, Column),
     SetTag {
         name: String,
@@ -50,6 +47,7 @@ struct NewColumn {
     parent: Vec<Ident>,
     column: Column,
     position: Position,
+    if_not_exists: bool,
 }
 
 /// Returns when the change has been committed.
@@ -72,8 +70,9 @@ pub(crate) async fn execute(
         Action::Rename(to) => {
             return write::rename_table(query, &name, &new_name(query, &name, to)?).await;
         }
-        Action::AddColumns { columns, if_not_exists } => {
-            let changes = columns.into_iter().map(|NewColumn { parent, column, position }| {
+        Action::AddColumns(columns) => {
+            let changes = columns.into_iter().map(|new| {
+                let NewColumn { parent, column, position, if_not_exists } = new;
                 let field = column.field(&planner)?;
                 Ok(ColumnChange::Add { parent, field, position, if_not_exists })
             });

@@ -127,7 +127,7 @@ pub fn parse_create_table(parser: &mut Parser, if_not_exists: bool) -> Parsed<Cr
 }
 
 /// Parses items between parentheses, separated by commas.
-pub fn list<T>(parser: &mut Parser, item: fn(&mut Parser) -> Parsed<T>) -> Parsed<Vec<T>> {
+pub fn list<T>(parser: &mut Parser, item: impl Fn(&mut Parser) -> Parsed<T>) -> Parsed<Vec<T>> {
     parser.expect_token(&Token::LParen)?;
     parser.prev_token();
     items(parser, item)

@@ -13,6 +13,7 @@ use super::parse::Select;
 use super::planner::{Parameters, Planner};
 use super::{plan_select, run};
 use crate::error::{ErrorKind, Result};
+use crate::lakehouse::Access;
 use crate::scan::arrow_schema;
 use crate::write::{self, Content, Target, WriteResult};
 
@@ -23,7 +24,10 @@ pub(crate) async fn create(
     select: &Select,
     parameters: &Parameters,
 ) -> Result<WriteResult> {
-    let Content { layout, rows, .. } = with_rows(target, table, select, parameters).await?;
+    let Content { layout, rows, .. } = match with_rows(target, table, select, parameters).await {
+        Ok(content) => content,
+        Err(error) => return earlier_result(target).boxed().await.ok_or(error),
+    };
     let rows = |_| -> BoxFuture<'_, Result<SendableRecordBatchStream>> { rows() };
     match write::create_filled(target, layout, &rows).await {
         Err(error) if error.kind == ErrorKind::Conflict && table.if_not_exists => {
@@ -31,6 +35,15 @@ pub(crate) async fn create(
         }
         outcome => outcome,
     }
+}
+
+/// The result of an earlier request with the same idempotency key, whose sources may have changed since.
+async fn earlier_result(target: &Target<'_>) -> Option<WriteResult> {
+    let Target { query, name, .. } = *target;
+    query.options.idempotency_key.as_ref()?;
+    query.permit(Access::Admin).ok()?;
+    let table = query.load(name, Access::Write).await.ok()?;
+    target.replay(&table).await.ok()?
 }
 
 /// Replaces a table, or creates it. Without a query, it has its declared columns and no rows.

@@ -187,8 +187,8 @@ impl Planner {
             };
         }
         match (value.try_as_str().flatten(), value.to_string().parse()) {
-            (_, Ok(id)) if !is_time => Ok(Version::Snapshot(id)),
             (Some(name), _) => Ok(Version::Reference(name.to_owned())),
+            (_, Ok(id)) if !is_time => Ok(Version::Snapshot(id)),
             _ => Err(invalid()),
         }
     }

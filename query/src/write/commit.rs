@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use futures::TryStreamExt;
+use iceberg::TableRequirement;
 use iceberg::spec::Operation;
 
 use super::alter::guards::check_append;
@@ -174,7 +175,12 @@ impl<'a> Statement<'a> {
         };
         let record = self.target.record(rows);
         let snapshot = write_snapshot(table, changes, old, record, &mut self.uncommitted).await?;
-        let request = Request::new(table, &snapshot);
+        let mut request = Request::new(table, &snapshot);
+        // Engines cannot read files that are partitioned by a column which was dropped just before their commit.
+        if table.metadata.partition_specs_iter().any(|spec| !spec.fields().is_empty()) {
+            let current_schema_id = table.metadata.current_schema_id();
+            request.requirements.push(TableRequirement::CurrentSchemaIdMatch { current_schema_id });
+        }
         let delivery = request.send(query, &mut self.uncommitted, retries).await?;
         if delivery == Delivery::Committed {
             query.service.searches.committed(&query.caller, table);

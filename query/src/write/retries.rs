@@ -67,8 +67,10 @@ impl Retries {
             return Ok(());
         }
         Err(ErrorKind::Conflict.error(format!(
-            "other writers kept changing {name}, and nothing was committed; try again, or raise \
-             the table's commit.retry.num-retries and commit.retry.total-timeout-ms"
+            "other writers kept changing {name}, and nothing was committed; try again, or allow \
+             more than the default of 4 retries with ALTER TABLE t SET TBLPROPERTIES \
+             ('commit.retry.num-retries' = 100, 'commit.retry.max-wait-ms' = 1000), within \
+             commit.retry.total-timeout-ms"
         )))
     }
 

@@ -1,7 +1,7 @@
 //! Table metadata that other readers accept and `iceberg` refuses. The document is adjusted in memory until the
 //! library takes it. Commits send only changes, so the catalog's copy stays as it is.
 
-use iceberg::spec::{Schema, TableMetadata, Transform};
+use iceberg::spec::{MAIN_BRANCH, Schema, TableMetadata, Transform};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -16,6 +16,7 @@ pub(super) fn parse(json: &[u8]) -> serde_json::Result<TableMetadata> {
     complete_optional_parts(&mut document);
     adjust_partition_specs(&mut document);
     adjust_history(&mut document);
+    remove_expired_references(&mut document);
     TableMetadata::deserialize(&document).or_else(|error| {
         // PyIceberg gives tables of any version column defaults, which the library allows only in version 3.
         if !matches!(document["format-version"].as_u64(), Some(1 | 2)) {
@@ -131,6 +132,14 @@ fn adjust_history(document: &mut Value) {
     }
     if document["last-updated-ms"].as_i64().is_some_and(|updated_ms| updated_ms < latest_ms) {
         document["last-updated-ms"] = latest_ms.into();
+    }
+}
+
+/// Some catalogs keep a tag or branch whose snapshot they have removed.
+fn remove_expired_references(document: &mut Value) {
+    let ids: Vec<_> = objects(document, "snapshots").map(|it| it["snapshot-id"].clone()).collect();
+    if let Some(refs) = document.get_mut("refs").and_then(Value::as_object_mut) {
+        refs.retain(|name, it| name == MAIN_BRANCH || ids.contains(&it["snapshot-id"]));
     }
 }
 

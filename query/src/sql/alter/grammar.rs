@@ -8,7 +8,7 @@ use super::{Action, AlterTable, NewColumn, history};
 use crate::sql::columns::{parse_definition, parse_type};
 use crate::sql::create::{Options, list, partition_field, partition_term, property_key};
 use crate::sql::parse::{Parsed, refuse};
-use crate::sql::words::{consume_word, expect_word, is_word, items, path, string};
+use crate::sql::words::{consume_word, expect_word, is_word, path, string};
 use crate::write::{Alteration, ColumnChange, PartitionChange, Position};
 
 type Grammar = fn(&mut Parser) -> Parsed<Action>;
@@ -88,19 +88,50 @@ fn is_about_columns(parser: &mut Parser) -> bool {
         || !OTHERS.into_iter().any(|word| is_word(parser.peek_token_ref(), word))
 }
 
+/// Parses the columns after `ADD` or `DROP`, and after each repetition of that `verb`. `item` is told whether its
+/// clause has the `condition`.
+fn column_clauses<T>(
+    parser: &mut Parser,
+    verb: &str,
+    condition: &str,
+    item: fn(&mut Parser, bool) -> Parsed<T>,
+) -> Parsed<Vec<T>> {
+    const VERBS: [&str; 4] = ["ADD", "DROP", "RENAME", "ALTER"];
+    let mut items = Vec::new();
+    let mut has_condition = consume_word(parser, condition);
+    loop {
+        if parser.peek_token_ref().token == Token::LParen {
+            items.extend(list(parser, |parser| item(parser, has_condition))?);
+        } else {
+            items.push(item(parser, has_condition)?);
+        }
+        if !parser.consume_token(&Token::Comma) {
+            return Ok(items);
+        }
+        if VERBS.into_iter().any(|word| is_word(parser.peek_token_ref(), word)) {
+            if !(consume_word(parser, verb) && is_about_columns(parser)) {
+                let message = "one ALTER TABLE can only add columns or only drop them; use several \
+                               statements, or double quotes for a column with this name";
+                return refuse(parser, message);
+            }
+            has_condition = consume_word(parser, condition);
+        }
+    }
+}
+
 fn add_columns(parser: &mut Parser) -> Parsed<Action> {
     if !is_about_columns(parser) {
         return unsupported(parser);
     }
-    let if_not_exists = consume_word(parser, "IF NOT EXISTS");
-    Ok(Action::AddColumns { columns: items(parser, new_column)?, if_not_exists })
+    Ok(Action::AddColumns(column_clauses(parser, "ADD", "IF NOT EXISTS", new_column)?))
 }
 
-fn new_column(parser: &mut Parser) -> Parsed<NewColumn> {
+fn new_column(parser: &mut Parser, if_not_exists: bool) -> Parsed<NewColumn> {
     let mut parent = path(parser)?;
     let name = parent.pop().expect("a path is not empty");
     let column = parse_definition(parser, name)?;
-    Ok(NewColumn { parent, column, position: position(parser)?.unwrap_or(Position::Last) })
+    let position = position(parser)?.unwrap_or(Position::Last);
+    Ok(NewColumn { parent, column, position, if_not_exists })
 }
 
 fn position(parser: &mut Parser) -> Parsed<Option<Position>> {
@@ -119,9 +150,9 @@ fn drop_columns(parser: &mut Parser) -> Parsed<Action> {
     if !is_about_columns(parser) {
         return unsupported(parser);
     }
-    let if_exists = consume_word(parser, "IF EXISTS");
-    let paths = items(parser, path)?.into_iter();
-    columns(paths.map(|path| ColumnChange::Drop { path, if_exists }).collect())
+    columns(column_clauses(parser, "DROP", "IF EXISTS", |parser, if_exists| {
+        Ok(ColumnChange::Drop { path: path(parser)?, if_exists })
+    })?)
 }
 
 fn rename_column(parser: &mut Parser) -> Parsed<Action> {

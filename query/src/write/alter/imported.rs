@@ -5,33 +5,26 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use futures::FutureExt;
 use futures::future::BoxFuture;
-use futures::{FutureExt, StreamExt, stream};
-use iceberg::spec::{DataFileFormat, Snapshot};
+use iceberg::spec::Snapshot;
 use nilas_base::HashSet;
 
 use crate::error::{ErrorKind, Result};
 use crate::lakehouse::Table;
-use crate::scan::{FileTask, plan_files};
+use crate::scan::{FileTask, are_alike, imported_files, plan_files};
 use crate::service::Query;
 use crate::write::{Compaction, Target, compact, reload};
 
-const FOOTERS_IN_FLIGHT_MAX: usize = 16;
-
 /// The locations of the current files without field IDs that have a field with one of these names.
 async fn with_names(table: &Table, names: &[String]) -> Result<HashSet<String>> {
-    matching(table, tasks(table).await?, &|name| names.iter().any(|wanted| wanted == name)).await
-}
-
-/// Whether a snapshot has a file without field IDs that has a field with this name.
-pub(super) async fn use_name(table: &Table, snapshot: &Snapshot, name: &str) -> Result<bool> {
-    let tasks = plan_files(table, snapshot, &[]).await?;
-    Ok(!matching(table, tasks, &|stored| stored == name).await?.is_empty())
+    let is_wanted = |name: &str| names.iter().any(|wanted| are_alike(wanted, name));
+    imported_files(table, tasks(table).await?, &is_wanted).await
 }
 
 /// Whether any current file has no field IDs.
 pub(super) async fn exist(table: &Table) -> Result<bool> {
-    Ok(!matching(table, tasks(table).await?, &|_| true).await?.is_empty())
+    Ok(!imported_files(table, tasks(table).await?, &|_| true).await?.is_empty())
 }
 
 /// Rewrites the files of [`with_names`] in a commit that changes no row. Returns a state of the table without any.
@@ -77,27 +70,12 @@ async fn tasks(table: &Table) -> Result<Vec<FileTask>> {
     }
 }
 
-async fn matching(
-    table: &Table,
-    tasks: Vec<FileTask>,
-    is_wanted: &(dyn Fn(&str) -> bool + Sync),
-) -> Result<HashSet<String>> {
-    let mut files: Vec<_> = tasks.into_iter().map(|task| task.data.entry).collect();
-    files.retain(|file| file.file_format() == DataFileFormat::Parquet);
-    let mut footers = stream::iter(0..files.len())
-        .map(|index| table.footer(files[index].file_path(), files[index].file_size_in_bytes()))
-        .buffered(FOOTERS_IN_FLIGHT_MAX)
-        .enumerate();
-    let mut found = HashSet::default();
-    while let Some((index, footer)) = footers.next().await {
-        let footer = footer?;
-        let mut leaves = footer.file_metadata().schema_descr().columns().iter();
-        if leaves.any(|leaf| {
-            let has_id = leaf.self_type().get_basic_info().has_id();
-            !has_id && leaf.path().parts().iter().any(|name| is_wanted(name))
-        }) {
-            found.insert(files[index].file_path().to_owned());
-        }
-    }
-    Ok(found)
+/// Whether a snapshot has files without field IDs that the current one lacks.
+pub(super) async fn would_return(table: &Table, snapshot: &Snapshot) -> Result<bool> {
+    // A rollback is also the repair of a table whose current snapshot cannot be read.
+    let current = tasks(table).await.unwrap_or_default();
+    let current: HashSet<_> = current.iter().map(|task| task.data.entry.file_path()).collect();
+    let mut returning = plan_files(table, snapshot, &[]).await?;
+    returning.retain(|task| !current.contains(task.data.entry.file_path()));
+    Ok(!imported_files(table, returning, &|_| true).await?.is_empty())
 }

@@ -1,10 +1,11 @@
 //! Keeps a table's name mapping current, by which all engines read files without field IDs.
-//! A renamed field keeps its old names and a dropped one its entry, until another field takes the name.
+//! A renamed field keeps its old names and a dropped one its entry, until another field takes the name in any
+//! letter case, which DuckDB ignores.
 
 use iceberg::spec::{MappedField, NameMapping, NestedFieldRef, Schema, TableMetadata};
 
 use crate::error::{ErrorKind, Result};
-use crate::scan::{NAME_MAPPING_PROPERTY, children};
+use crate::scan::{NAME_MAPPING_PROPERTY, are_alike, children};
 
 /// One field of the mapping, in a form that can be edited.
 #[derive(Clone, Debug, PartialEq)]
@@ -54,10 +55,11 @@ pub(super) fn reused_names(
         entries.extend(entry.children);
     }
     let has_lost = |owner: Option<i32>, name: &str| {
-        owner.and_then(|id| next.field_by_id(id)).is_none_or(|field| field.name != name)
+        owner.and_then(|id| next.field_by_id(id)).is_none_or(|field| !are_alike(&field.name, name))
     };
-    let is_reused =
-        |name: &&String| owners.iter().any(|(owner, old)| old == *name && has_lost(*owner, name));
+    let is_reused = |name: &&String| {
+        owners.iter().any(|(owner, old)| are_alike(old, name) && has_lost(*owner, name))
+    };
     Ok(named.iter().map(|(_, name)| name).filter(is_reused).cloned().collect())
 }
 
@@ -77,7 +79,8 @@ fn merge(entries: &mut Vec<Entry>, fields: &[NestedFieldRef], current: &Schema) 
         let is_newly_named = current.field_by_id(field.id).is_none_or(|old| old.name != *name);
         if is_newly_named {
             for other in entries.iter_mut().filter(|entry| entry.id != id) {
-                other.names.retain(|taken| taken != name);
+                let kept = fields.iter().find(|it| Some(it.id) == other.id).map(|it| &it.name);
+                other.names.retain(|taken| !are_alike(taken, name) || Some(taken) == kept);
             }
         }
         let is_taken = entries.iter().any(|entry| entry.names.contains(name));

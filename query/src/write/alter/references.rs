@@ -11,7 +11,7 @@ use super::commit::Commit;
 use super::{guards, imported, name_mapping};
 use crate::error::{ErrorKind, Result};
 use crate::lakehouse::Table;
-use crate::scan::Version;
+use crate::scan::{self, NAME_MAPPING_PROPERTY, Version};
 
 /// A tag to create or move.
 pub struct Tag {
@@ -51,6 +51,10 @@ pub(super) fn set_tag(table: &Table, tag: &Tag) -> Result<Commit> {
             )));
         }
         _ => {}
+    }
+    if old.is_none() && name.parse().is_ok_and(|id| table.metadata.snapshot_by_id(id).is_some()) {
+        let message = format!("{name:?} is the ID of a snapshot; give the tag another name");
+        return Err(ErrorKind::InvalidInput.error(message));
     }
     let retention = match (tag.retention_ms, old) {
         (None, Some(old)) => old.retention.clone(),
@@ -96,6 +100,14 @@ pub(super) async fn roll_back(
         )));
     }
     check_readable(table, &target).await?;
+    if !metadata.properties().contains_key(NAME_MAPPING_PROPERTY)
+        && imported::would_return(table, &target).await?
+    {
+        return Err(ErrorKind::InvalidInput.error(format!(
+            "snapshot {id} has files without field IDs; set the table property \
+             {NAME_MAPPING_PROPERTY} first"
+        )));
+    }
     // Setting a branch also sets its retention.
     let retention = table.refs.get(MAIN_BRANCH).map(|main| main.retention.clone());
     let retention = retention.unwrap_or(SnapshotRetention::branch(None, None, None));
@@ -145,10 +157,13 @@ async fn check_readable(table: &Table, snapshot: &SnapshotRef) -> Result<()> {
         |it: &&NestedFieldRef| own.field_by_id(it.id).is_none_or(|old| old.name != it.name);
     let newly_named = current.field_id_to_fields().values().filter(is_newly_named);
     let named: Vec<_> = newly_named.map(|field| (field.id, field.name.clone())).collect();
-    for name in name_mapping::reused_names(&table.metadata, current, &named)? {
-        if column.is_none() && imported::use_name(table, snapshot, &name).await? {
-            column = Some(name);
-        }
+    let mut names = name_mapping::reused_names(&table.metadata, current, &named)?;
+    names.extend(scan::doubtful_names(&table.metadata, snapshot, current));
+    column = column.or_else(|| scan::replaced_column(table, snapshot, current));
+    if column.is_none() && !names.is_empty() {
+        let tasks = scan::plan_files(table, snapshot, &[]).await?;
+        let latest = table.metadata.current_snapshot().map(AsRef::as_ref);
+        column = scan::name_in_removed_files(table, tasks, names, latest).await?;
     }
     let Some(column) = column else { return Ok(()) };
     let id = snapshot.snapshot_id();
