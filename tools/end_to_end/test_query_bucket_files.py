@@ -55,6 +55,14 @@ def test_a_path_a_folder_and_a_glob_name_the_files_that_spark_would_read(query, 
         assert refusal(query, f"SELECT * FROM read_parquet('{path}')").status == 404
 
 
+def test_the_files_of_a_delta_table_are_not_taken_for_its_rows(query, folder):
+    url = folder({"t/old.parquet": {"n": [1]}, "t/_delta_log/0.json": '{"remove": "old.parquet"}', "u/a.parquet": {"n": [2]}})
+    for path in ["/t", "/t/*.parquet", "/**/*.parquet"]:
+        assert "Delta Lake" in refusal(query, f"SELECT * FROM read_parquet('{url}{path}')").message
+    assert query.sql(f"SELECT n FROM read_parquet('{url}/*/a.parquet')") == [[2]]
+    assert query.sql(f"SELECT * FROM read_json('{url}/t/_delta_log/*.json')") == [["old.parquet"]]
+
+
 def test_parquet_files_are_united_by_name_or_refused(query, folder):
     url = folder({
         "1.parquet": {"id": pa.array([1], pa.int32()), "s": [{"a": 1}], "x": pa.nulls(1)},

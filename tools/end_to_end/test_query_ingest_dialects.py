@@ -194,3 +194,11 @@ def test_the_command_gives_advice_in_its_own_flags_and_reads_names_as_sql_does(q
     assert "option --date-format" in ingest("--create", "--short-rows", name.upper(), text="n,day\n1,01/02/2024\n2\n")
     ingest(name.title())
     assert query.sql(f"SELECT count(*) FROM {name.upper()}") == [[3]]
+
+
+@pytest.mark.parametrize("code", ["01234", "+4912345", "12E3"])
+def test_a_code_that_a_numeric_column_changes_gets_a_note(query, code):
+    path = f"/v1/ingest/{query.namespace()}.t?create=true"
+    assert query.request("POST", path, "id,zip\n1,12345\n").checked().json()["detected"]["notes"] == []
+    [note] = query.request("POST", path, f"id,zip\n2,{code}\n").checked().json()["detected"]["notes"]
+    assert code in note and "stored as a number" in note

@@ -3,8 +3,11 @@
 
 mod pattern;
 
+use std::collections::BTreeSet;
+
 use object_store::ObjectMeta;
 use object_store::list::PaginatedListOptions;
+use object_store::path::Path;
 use sha2::{Digest, Sha256};
 
 use self::pattern::Pattern;
@@ -21,6 +24,8 @@ const FILES_MAX: usize = 10_000;
 const LISTED_MAX: usize = 200_000;
 /// Twice the longest key of S3.
 const LOCATION_BYTES_MAX: usize = 2048;
+/// The folders in which other table formats record which of their files are current.
+const TABLE_LOGS: [(&str, &str); 2] = [("_delta_log/", "Delta Lake"), (".hoodie/", "Hudi")];
 
 /// The files in the order of their keys. There is at least one.
 pub async fn find(query: &Query, location: &str) -> Result<Vec<Input>> {
@@ -84,12 +89,15 @@ async fn list(bucket: &Bucket, pattern: &Pattern, location: &str) -> Result<Vec<
         ErrorKind::LimitExceeded.error(format!("{location} {problem}; narrow it"))
     };
     let (mut objects, mut listed, mut page_token) = (Vec::new(), 0, None);
+    let mut tables = BTreeSet::new();
     loop {
         let delimiter = (!pattern.spans_folders).then_some("/".into());
         let options = PaginatedListOptions { delimiter, page_token, ..Default::default() };
         let page = bucket.list(&pattern.prefix, options).await?;
         // An empty page counts too, so that the loop ends.
         listed += (page.result.objects.len() + page.result.common_prefixes.len()).max(1);
+        let keys = page.result.objects.iter().map(|object| &object.location);
+        tables.extend(keys.chain(&page.result.common_prefixes).filter_map(other_table));
         // Markers of folders are empty, and so are the files that Spark writes for no rows.
         let is_wanted = |it: &ObjectMeta| it.size > 0 && pattern.matches(it.location.as_ref());
         objects.extend(page.result.objects.into_iter().filter(is_wanted));
@@ -104,7 +112,39 @@ async fn list(bucket: &Bucket, pattern: &Pattern, location: &str) -> Result<Vec<
         page_token = page.page_token;
         if page_token.is_none() {
             objects.sort_by(|one, other| one.location.cmp(&other.location));
+            refuse_tables(&objects, &tables, location)?;
             return Ok(objects);
         }
     }
+}
+
+/// The folder, log and format of the table whose log a key belongs to.
+type OtherTable = (String, &'static str, &'static str);
+
+fn other_table(key: &Path) -> Option<OtherTable> {
+    let key = format!("/{key}/");
+    TABLE_LOGS.into_iter().find_map(|(log, format)| {
+        let end = key.find(&format!("/{log}"))?;
+        Some((key[1..=end].to_owned(), log, format))
+    })
+}
+
+/// The folder of such a table also has the files of deleted and replaced rows.
+fn refuse_tables(
+    objects: &[ObjectMeta],
+    tables: &BTreeSet<OtherTable>,
+    location: &str,
+) -> Result<()> {
+    for (folder, log, format) in tables {
+        let start = objects.partition_point(|object| object.location.as_ref() < folder.as_str());
+        let mut within =
+            objects[start..].iter().map_while(|it| it.location.as_ref().strip_prefix(folder));
+        if within.any(|name| !name.starts_with(log)) {
+            return Err(invalid(format!(
+                "{location} matches files of a {format} table, which may hold deleted rows; export \
+                 the table with an engine that reads {format}, and load the export"
+            )));
+        }
+    }
+    Ok(())
 }

@@ -56,6 +56,15 @@ pub fn map(
             }
             (order, _) => order.unwrap_or_default(),
         };
+        if target.as_ref().is_some_and(|field| field.data_type().is_numeric())
+            && let Some(Example { line, value }) = profile.possible_code()
+        {
+            notes.push(format!(
+                "column {}: {value} in line {line} was stored as a number; if it is a code, give the \
+                 table's column the type VARCHAR and load the file again",
+                shown(&name)
+            ));
+        }
         let notation = Notation { mark: Some(mark), order, format: options.date_format.clone() };
         let name = target.map_or(name, |field| field.name().clone());
         mappings.push(Mapping { position, name, notation });

@@ -107,6 +107,11 @@ impl Profile {
         }
     }
 
+    /// A CSV value that a number would change if it is a code, such as `01234` or `12E3`.
+    pub fn possible_code(&self) -> Option<&Example> {
+        self.firsts[Kind::Identifier as usize].as_ref().or(self.code(Format::Csv))
+    }
+
     /// A value such as `12E3`, unless others show that the column holds floats.
     fn code(&self, format: Format) -> Option<&Example> {
         let has_floats = self.not_finite > 0
