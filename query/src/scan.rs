@@ -189,7 +189,10 @@ impl TableScan {
         match (&self.files, &self.snapshot) {
             (Some(files), _) => Ok(files.to_vec()),
             (None, Some(snapshot)) => {
-                plan_files_in(&self.table, snapshot, &self.schema, filters).await
+                let tasks = plan_files_in(&self.table, snapshot, &self.schema, filters).await?;
+                reused_names::check_time_travel(&self.table, snapshot, &self.schema, &tasks)
+                    .await?;
+                Ok(tasks)
             }
             (None, None) => Ok(Vec::new()),
         }

@@ -106,6 +106,19 @@ def test_a_column_stays_while_files_are_partitioned_or_deleted_by_it(query):
     table.refuses("ADD COLUMN kind TEXT", 400, "partition field")
 
 
+def test_time_travel_never_loses_a_renamed_column_after_the_table_returns_to_its_schema(query):
+    table = ChangedTable(query, "(id BIGINT, v BIGINT)")
+    table.import_file({"id": [1], "v": [10]})
+    table.alter("RENAME COLUMN v TO w")
+    query.sql(f"INSERT INTO {table} VALUES (2, 20)")
+    table.alter("CREATE TAG renamed", "ADD COLUMN v BIGINT", "DROP COLUMN v")
+    assert table.rows() == [(1, 10), (2, 20)]
+    # Whether the schema's ID is used again, and so whether the snapshot is refused, is the catalog's choice.
+    sql = f"SELECT w FROM {table} VERSION AS OF 'renamed' ORDER BY id"
+    result = query.request("POST", "/v1/query", {"sql": sql}).json()
+    assert result.get("rows") == [[10], [20]] or "read a later snapshot" in result["message"]
+
+
 def test_imported_files_are_read_by_the_names_that_columns_have_and_had(query):
     table = ChangedTable(query, "(id BIGINT, s STRUCT<a BIGINT>)")
     # A mapping that SeaweedFS did not generate, and so does not maintain.

@@ -10,7 +10,7 @@ use nilas_base::HashSet;
 
 use super::plan::FileTask;
 use super::schema::children;
-use crate::error::Result;
+use crate::error::{ErrorKind, Result};
 use crate::lakehouse::Table;
 
 const FOOTERS_IN_FLIGHT_MAX: usize = 16;
@@ -104,6 +104,35 @@ pub(crate) async fn name_in_removed_files(
         }
     }
     Ok(None)
+}
+
+/// Fails if an earlier snapshot is read in the current schema and the name mapping may not fit its files. A table
+/// returns to an earlier schema when a new column is dropped, but its mapping does not.
+pub(super) async fn check_time_travel(
+    table: &Table,
+    snapshot: &Snapshot,
+    schema: &Schema,
+    tasks: &[FileTask],
+) -> Result<()> {
+    let metadata = &table.metadata;
+    if metadata.current_snapshot_id() == Some(snapshot.snapshot_id())
+        || metadata.current_schema_id() != schema.schema_id()
+    {
+        return Ok(());
+    }
+    let names = doubtful_names(metadata, snapshot, schema);
+    if names.is_empty() {
+        return Ok(());
+    }
+    let current = metadata.current_snapshot().map(AsRef::as_ref);
+    name_in_removed_files(table, tasks.to_vec(), names, current).await?.map_or(Ok(()), |name| {
+        Err(ErrorKind::Unsupported.error(format!(
+            "snapshot {} of {} has imported files with the name {name:?}, which has belonged to \
+             several columns since; read a later snapshot",
+            snapshot.snapshot_id(),
+            table.name
+        )))
+    })
 }
 
 /// A field of the snapshot to which `CREATE OR REPLACE TABLE` has given a new ID, so that it would be null in

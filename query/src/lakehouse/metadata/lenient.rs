@@ -125,10 +125,12 @@ fn adjust_history(document: &mut Value) {
     }
     // The library refuses logs whose writers' clocks differed by more than a minute.
     document["metadata-log"] = Value::Null;
-    let mut latest_ms = i64::MIN;
+    let mut latest_ms = 0;
     for entry in objects(document, "snapshot-log") {
-        latest_ms = latest_ms.max(entry["timestamp-ms"].as_i64().unwrap_or(latest_ms));
-        entry["timestamp-ms"] = latest_ms.into();
+        if let Some(logged_ms) = entry["timestamp-ms"].as_i64() {
+            latest_ms = latest_ms.max(logged_ms);
+            entry["timestamp-ms"] = latest_ms.into();
+        }
     }
     if document["last-updated-ms"].as_i64().is_some_and(|updated_ms| updated_ms < latest_ms) {
         document["last-updated-ms"] = latest_ms.into();
