@@ -17,6 +17,8 @@ SETUP = [
 ]
 LENGTHS = """(VALUES (1, INTERVAL '1 day'), (2, INTERVAL '24 hours'), (3, INTERVAL '36 hours'), (4, INTERVAL '1 month'),
     (5, INTERVAL '45 days'), (6, INTERVAL '-2 hours'), (7, NULL)) v (id, length)"""
+PRICES = "(VALUES (1, 100.00), (1, 200.00), (1, 300.00), (1, 400.00), (2, NULL)) v (g, x)"
+ORDERS = "(SELECT [{'sku': doc, 'n': id}] AS items, {'l': tags} AS s FROM t) e"
 START = "TIMESTAMP '2024-02-01'"
 
 SAME_AS_DUCKDB = {
@@ -77,6 +79,35 @@ SAME_AS_DUCKDB = {
         "SELECT o.id, count(*) FROM t CROSS JOIN UNNEST(t.tags) u(tag) JOIN t o ON o.id = tag GROUP BY o.id",
         "SELECT id, (SELECT count(*) FROM t, UNNEST(tags)) FROM t WHERE id IN (SELECT tag FROM t i, UNNEST(i.tags) u(tag))",
     ],
+    "structs and outer names in unnest": [
+        f"SELECT i.sku FROM {ORDERS} CROSS JOIN UNNEST(items) u(i) WHERE i.n > 1",
+        f"SELECT x, y FROM {ORDERS}, UNNEST(s.l) u(x), UNNEST(e.s.l) WITH ORDINALITY w(y, n)",
+        "SELECT id FROM t m WHERE id IN (SELECT tag FROM t o, UNNEST(tags) u(tag))",
+    ],
+    "percentiles": [
+        f"SELECT quantile_cont(x::DOUBLE * 1e4, 0.3) FROM {PRICES}",
+        f"SELECT g, percentile_cont(0.05) WITHIN GROUP (ORDER BY x DESC), quantile_cont(g, 0.1234567) FROM {PRICES} GROUP BY g",
+        f"SELECT quantile_cont(x::DOUBLE, 0.7) OVER (ORDER BY x), quantile_cont(x, 0.5) OVER (ORDER BY x ROWS 1 PRECEDING) FROM {PRICES}",
+        "SELECT median(id), median(amount), median(-amount), quantile_cont(DISTINCT id, 0.95), quantile_cont(amount, 1) FROM t",
+        "SELECT quantile_cont(amount, 0.3), quantile_cont(id, 0.3) FROM t WHERE id < 0",
+    ],
+    "lists and text": [
+        "SELECT id, length(tags), len(tags), array_length(tags), len(doc), concat(tags, [7]) FROM t",
+        """SELECT CAST('["a", null, "b,c"]' AS VARCHAR[]), TRY_CAST('[1, "x"]' AS INT[]), TRY_CAST('x' AS INT[])""",
+        "SELECT id, CAST(doc ->> 'n' AS INT[]) FROM t",
+        "SELECT id, n FROM t, UNNEST(CAST(doc -> 'n' AS VARCHAR[])) u(n)",
+        "SELECT split(doc, ':'), string_split('', ','), split('aé', ''), split('a', NULL), regexp_matches(doc, 'n.') FROM t",
+        "SELECT list(id ORDER BY id), listagg(doc, ';' ORDER BY id), approx_count_distinct(id) FROM t",
+    ],
+    "calls without an alias": [
+        "SELECT DISTINCT upper(doc) FROM t ORDER BY upper(doc) LIMIT 1",
+        "SELECT DISTINCT id % 2, ABS(id) FROM t ORDER BY abs(ID) DESC, id % 2 LIMIT 2",
+        "SELECT *, date(seen) FROM t",
+        "SELECT upper(doc) AS u, id % 2 AS id, sum(amount) + 1 FROM t GROUP BY ALL HAVING upper(doc) <> ''",
+        "SELECT date(seen), id FROM t ORDER BY seen DESC LIMIT 1",
+        "SELECT date(seen), seen, year(seen), date_part('year', seen), strptime('05/01/69', '%d/%m/%y') FROM t",
+        "SELECT date(seen), count(*) FROM t GROUP BY date(seen) ORDER BY date(seen) LIMIT 2",
+    ],
     "JSON operators": [
         "SELECT id, doc -> 'a' ->> 'b' || '!', doc::JSON -> 'n' -> -1, t.doc ->> 0 FROM t",
         "SELECT list_transform(['[1]', '[2]'], j -> CAST(j -> 0 AS INT) + 1), list_transform([1], v -> 'a')",
@@ -98,6 +129,15 @@ VALUES = {
     "to_timestamp('9999-12-31 01:00:00')": "9999-12-31T01:00:00Z",
     "to_timestamp('31.12.9999', '%Y-%m-%d', '%d.%m.%Y')": "9999-12-31T00:00:00Z",
     "to_unixtime('9999-12-31')": 253402214400,
+    "dateadd(day, 1, DATE '2024-02-28')": "2024-02-29",
+    "date_add(DATE '2024-02-28', 1)": "2024-02-29",
+    "to_date(CAST(20240131 AS VARCHAR), '%Y%m%d')": "2024-01-31",
+    f"(SELECT percentile_cont(0.95) WITHIN GROUP (ORDER BY x) FROM {PRICES})": "385.00",
+    "(SELECT quantile_cont(value * 1e6, 0.3) FROM range(1, 6))": 2200000,
+    "reverse([1, 2])": [2, 1],
+    "element_at([4, 5], -1)": 5,
+    "size(MAP {'a': 1})": 1,
+    "(SELECT approx_percentile(id, 0.5) FROM t WHERE id = 2)": 2,
     "year('9999-12-31')": 9999,
     "sha2('é', 512)": hashlib.sha512("é".encode()).hexdigest(),
     "json_extract('{\"a\": [1.10, 12345678901234567890123, 1e999]}', '$.a')": "[1.10,12345678901234567890123,1e999]",
@@ -121,6 +161,18 @@ REFUSED = {
     "strptime('31.02.2024', '%d.%m.%Y')": "31.02.2024",
     "json_extract('{', '$.a')": "json_valid",
     "json_extract(doc, '$.n[*]')": "wildcards",
+    "CAST(20240131 AS DATE)": "%Y%m%d",
+    "date(id)": "%Y%m%d",
+    "to_date(id)": "%Y%m%d",
+    "length({'a': 1})": "to_json",
+    "upper(tags)": "to_json",
+    "concat(tags, 'x')": "to_json",
+    "concat_ws(',', tags)": "array_to_string",
+    "regexp_extract(tags, '1')": "to_json",
+    "doc || {'a': 1}": "to_json",
+    "CAST(doc AS INT[])": "JSON array",
+    "CAST(id AS INT[])": "[x]",
+    "(SELECT 1 FROM 's3://bucket/a.csv')": "read_csv",
     "sha256(id)": "VARCHAR",
     "regexp_extract(doc, '(')": "regexp_extract",
     "max_by(id, seen) OVER ()": "first_value",
@@ -164,6 +216,18 @@ def test_writes_and_filters_compare_an_age_by_its_length(query):
     assert run(f"UPDATE t SET amount = 0 WHERE {age} > INTERVAL '1 month'")[0][0] == 1
     assert run(f"DELETE FROM t WHERE {age} < INTERVAL '30 days'")[0][0] == 3
     assert run("SELECT id, amount FROM t") == [[1, "0.00"]]
+
+
+def test_unnest_in_a_delete_reads_the_nearest_table(query):
+    run = functools.partial(query.sql, schema=with_table(query))
+    run("CREATE TABLE e AS SELECT id, tags, [{'sku': doc, 'n': id}] AS items FROM t")
+    assert run("SELECT i.n FROM e CROSS JOIN UNNEST(items) u(i) WHERE i.sku = '[7]'") == [[20]]
+    assert run("DELETE FROM t WHERE id IN (SELECT id FROM e, UNNEST(tags) u(tag) WHERE tag = 2)")[0][0] == 1
+
+
+def test_group_by_all_finds_its_keys_in_other_clauses(query, shared):
+    text = "SELECT year(seen), 7, count(*) FROM t GROUP BY ALL HAVING year(seen) > 0 ORDER BY year(seen)"
+    assert query.sql(text, schema=shared) == [[2024, 7, 3], [9999, 7, 1]]
 
 
 def test_functions_take_the_forms_of_trino_and_spark(query, shared):

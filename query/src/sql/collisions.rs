@@ -90,6 +90,11 @@ pub fn input_column(name: Expr, schema: &DFSchema) -> Expr {
 
 /// Rewrites one `SELECT`, with the `ORDER BY` that belongs to it.
 pub fn separate(select: &mut Select, mut order_by: Option<&mut OrderBy>) {
+    if matches!(&select.group_by, GroupByExpr::All(modifiers) if modifiers.is_empty())
+        && let Some(keys) = positions_of_keys(&select.projection)
+    {
+        select.group_by = GroupByExpr::Expressions(keys, Vec::new());
+    }
     let colliding = colliding_keys(select, order_by.as_deref());
     if !colliding.is_empty() {
         let mut rename = |expr: &mut ast::Expr| {
@@ -114,6 +119,42 @@ pub fn separate(select: &mut Select, mut order_by: Option<&mut OrderBy>) {
     }
 }
 
+/// The keys of `GROUP BY ALL`. DataFusion would group by their aliases, and not find them in `HAVING` or `ORDER BY`.
+/// `None` if there is no key, or if the syntax alone does not tell.
+fn positions_of_keys(items: &[SelectItem]) -> Option<Vec<ast::Expr>> {
+    let mut keys = Vec::new();
+    for (index, item) in items.iter().enumerate() {
+        let (SelectItem::UnnamedExpr(expr) | SelectItem::ExprWithAlias { expr, .. }) = item else {
+            return None;
+        };
+        let (mut has_aggregate, mut has_column, mut is_unclear) = (false, false, false);
+        let _ = walk::expressions(expr, |expr| {
+            match expr {
+                ast::Expr::Function(call) => {
+                    let name = call.name.to_string();
+                    has_aggregate |= is_aggregate(&name);
+                    is_unclear |= call.over.is_some() || name.eq_ignore_ascii_case("unnest");
+                }
+                ast::Expr::Identifier(_) | ast::Expr::CompoundIdentifier(_) => has_column = true,
+                ast::Expr::Subquery(_)
+                | ast::Expr::InSubquery { .. }
+                | ast::Expr::Exists { .. } => {
+                    is_unclear = true;
+                }
+                _ => {}
+            }
+            Ok(())
+        });
+        if is_unclear {
+            return None;
+        }
+        if has_column && !has_aggregate {
+            keys.push(restate::number(index + 1));
+        }
+    }
+    Some(keys).filter(|keys| !keys.is_empty())
+}
+
 fn is_aggregate(name: &str) -> bool {
     static NAMES: LazyLock<HashSet<String>> = LazyLock::new(|| {
         let mut names: HashSet<String> = AGGREGATES.map(str::to_owned).into_iter().collect();
@@ -123,7 +164,8 @@ fn is_aggregate(name: &str) -> bool {
         }
         names
     });
-    NAMES.contains(&name.to_lowercase())
+    let name = name.to_lowercase();
+    NAMES.contains(restate::synonym(&name).unwrap_or(&name))
 }
 
 fn aliased<'a>(select: &'a Select, name: &Ident) -> Option<&'a ast::Expr> {

@@ -20,9 +20,13 @@ use datafusion::logical_expr::{
 };
 
 use super::functions::Function;
+use super::json;
 use super::temporal::{self, cast_in_place};
 
 const UUID: DataType = DataType::FixedSizeBinary(16);
+/// DataFusion would count days since 1970.
+pub const NUMBER_AS_DATE: &str = "a number cannot be converted to DATE; \
+    use to_date(CAST(n AS VARCHAR), '%Y%m%d'), or date_add(DATE '1970-01-01', n) for a count of days";
 /// Functions whose arguments get one common type.
 const UNIFYING: [&str; 7] =
     ["coalesce", "nvl", "nvl2", "nullif", "greatest", "least", "make_array"];
@@ -263,6 +267,19 @@ fn correct_cast(mut expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> 
     match target {
         DataType::Timestamp(..) if source.is_numeric() => {
             return plan_err!("a number cannot be cast to TIMESTAMP; use to_timestamp(seconds)");
+        }
+        DataType::Date32 if source.is_numeric() => return plan_err!("{NUMBER_AS_DATE}"),
+        // DataFusion would make a list with the value as its one element.
+        DataType::List(element) | DataType::FixedSizeList(element, _)
+            if !source.is_nested() && !source.is_null() =>
+        {
+            if !source.is_string() || element.data_type().is_nested() {
+                return plan_err!(
+                    "only a list, or a JSON array of plain values, can be cast to a list; \
+                     write [x] for a list of one value, or cast to VARCHAR[] first"
+                );
+            }
+            **value = json::array_elements(std::mem::take(&mut **value), is_try);
         }
         _ if target.is_integer() && (source.is_floating() || source.is_decimal()) => {
             **value = round(vec![std::mem::take(&mut **value)]);

@@ -15,12 +15,12 @@ use datafusion::logical_expr::{Expr, ExprSchemable, cast, lit, when};
 use datafusion::sql::sqlparser::ast::{self, BinaryOperator, ExactNumberInfo, TimezoneInfo};
 
 use super::collisions::{self, Calls, INPUT, NUMBERED};
-use super::conversions::{type_of, unify, unify_operands, unify_with_elements};
+use super::conversions::{NUMBER_AS_DATE, type_of, unify, unify_operands, unify_with_elements};
 use super::functions::Function;
 use super::planner::Parameters;
 use super::rewrite::{CASE, PARAMETER};
 use super::tokens::JSON_ARROW;
-use super::{calendar, shorthands, temporal};
+use super::{calendar, nested, shorthands, temporal};
 
 /// Significant bits of a `REAL`.
 const REAL_BITS: u64 = 24;
@@ -88,6 +88,12 @@ impl ExprPlanner for Expressions {
                 return json("json_extract").map(PlannerResult::Planned);
             }
             LongArrow => return json("json_extract_string").map(PlannerResult::Planned),
+            BinaryOperator::StringConcat => {
+                let types = [&*left, &*right].map(|it| type_of(it, schema));
+                if types.iter().any(DataType::is_nested) && !types.iter().any(DataType::is_list) {
+                    return nested::refuse("||");
+                }
+            }
             // DataFusion would refuse an interval beside text before `conversions` sees it.
             Eq | NotEq | Lt | LtEq | Gt | GtEq
                 if [&*left, &*right]
@@ -108,6 +114,9 @@ impl ExprPlanner for Expressions {
     ) -> Result<PlannerResult<RawScalarExpr>> {
         if let Some(widened) = calendar::widen(&call, schema) {
             return Ok(PlannerResult::Planned(widened));
+        }
+        if let Some(on_lists) = nested::plan(&call, schema)? {
+            return Ok(PlannerResult::Planned(on_lists));
         }
         let planned = |call: RawScalarExpr| {
             Expr::ScalarFunction(ScalarFunction::new_udf(call.func, call.args))
@@ -149,6 +158,9 @@ impl ExprPlanner for Expressions {
                 return plan_err!(
                     "to_char and date_format take a pattern such as '%Y-%m-%d %H:%M:%S'"
                 );
+            }
+            ("to_date", [value, ..]) if type_of(value, schema).is_numeric() => {
+                return plan_err!("{NUMBER_AS_DATE}");
             }
             ("now", []) => {
                 cast(planned(call), DataType::Timestamp(TimeUnit::Microsecond, Some("UTC".into())))

@@ -62,6 +62,22 @@ const KEYS: Kernel = Kernel {
     compute: keys,
 };
 
+const ELEMENTS: Kernel = Kernel {
+    name: "json_elements",
+    returns: |_| DataType::new_list(DataType::Utf8, true),
+    compute: |args| element_lists(&args[0], Malformed::Fails),
+};
+const TRY_ELEMENTS: Kernel = Kernel {
+    name: "try_json_elements",
+    compute: |args| element_lists(&args[0], Malformed::IsNull),
+    ..ELEMENTS
+};
+
+/// The elements of a JSON array as a list of texts. With `is_try`, other text gives null.
+pub fn array_elements(text: Expr, is_try: bool) -> Expr {
+    if is_try { TRY_ELEMENTS } else { ELEMENTS }.call([cast(text, DataType::Utf8View)])
+}
+
 /// The expression for a call, or `None` if the function has no such form.
 pub fn expand(name: &str, args: &[Expr], schema: &DFSchema) -> Option<Expr> {
     let text = |value: Expr| cast(value, DataType::Utf8View);
@@ -162,6 +178,26 @@ fn keys(args: &[ArrayRef]) -> Result<ArrayRef> {
     };
     let mut lists = ListBuilder::new(StringBuilder::new());
     lists.extend(at_paths(args, Malformed::Fails, names)?);
+    Ok(Arc::new(lists.finish()))
+}
+
+fn element_lists(texts: &ArrayRef, on_malformed: Malformed) -> Result<ArrayRef> {
+    let parse = |text: &str| -> serde_json::Result<Option<Vec<Option<String>>>> {
+        let elements: Option<Vec<&RawValue>> = serde_json::from_str(text)?;
+        elements.map(|elements| elements.into_iter().map(unquoted).collect()).transpose()
+    };
+    let mut lists = ListBuilder::new(StringBuilder::new());
+    for text in texts.as_string_view() {
+        match text.map_or(Ok(None), parse) {
+            Err(error) if on_malformed == Malformed::Fails => {
+                return Err(exec_datafusion_err!(
+                    "text that is cast to a list must be a JSON array ({error}); \
+                     use TRY_CAST, or string_split for other text"
+                ));
+            }
+            list => lists.append_option(list.unwrap_or(None)),
+        }
+    }
     Ok(Arc::new(lists.finish()))
 }
 

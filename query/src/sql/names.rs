@@ -64,6 +64,10 @@ pub fn namespace(query: &Query, name: Option<&ObjectName>) -> Result<(String, Ve
 /// The table that `name` refers to, and what its suffix selects.
 pub fn reference(query: &Query, name: &ObjectName) -> Result<Reference> {
     let (mut parts, mut view, span) = (parts(name), View::Current, name.span());
+    if matches!(&parts[..], [only] if only.contains("://")) {
+        let message = "a file is not a table; use read_parquet('...'), read_csv or read_json";
+        return Err(located(ErrorKind::InvalidSql.error(message), span));
+    }
     let found = information_schema::find(query, &parts).map_err(|error| located(error, span))?;
     if let Some((name, listing)) = found {
         return Ok(Reference { name, view: View::Listing(listing), span, call: None });

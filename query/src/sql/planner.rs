@@ -34,7 +34,8 @@ use super::names::{Reference, View, take_references};
 use super::relations::Relations;
 use super::spelling::Spellings;
 use super::{
-    checked_calls, comparisons, files, large_values, located, overflow, refusals, shorthands,
+    checked_calls, comparisons, files, large_values, located, overflow, percentile, refusals,
+    shorthands,
 };
 use crate::error::{ErrorKind, QueryError, Result};
 use crate::lakehouse::{Access, Table, TableName};
@@ -366,7 +367,7 @@ impl ContextProvider for Planner {
     }
 
     fn get_aggregate_meta(&self, name: &str) -> Option<Arc<AggregateUDF>> {
-        self.functions.aggregate_functions().get(name).cloned()
+        self.functions.aggregate_functions().get(name).map(percentile::corrected)
     }
 
     fn get_window_meta(&self, name: &str) -> Option<Arc<WindowUDF>> {

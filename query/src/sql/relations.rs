@@ -15,7 +15,7 @@ use datafusion::sql::sqlparser::ast::{TableAliasColumnDef, TableFactor};
 
 use super::names::reference_number;
 use super::spelling::Spellings;
-use super::using;
+use super::{unnest_names, using};
 use crate::lakehouse::TableName;
 
 /// The tables of one statement.
@@ -35,6 +35,9 @@ impl RelationPlanner for Relations {
         if using::take_mark(&mut relation) {
             let plan = using::merge_keys(context.plan(relation)?)?;
             return Ok(RelationPlanning::Planned(Box::new(PlannedRelation::new(plan, None))));
+        }
+        if let TableFactor::UNNEST { array_exprs, .. } = &mut relation {
+            unnest_names::resolve(array_exprs, context);
         }
         if let TableFactor::UNNEST { alias, .. } = &mut relation
             && let Some(mut alias) = alias.take_if(|alias| alias.columns.is_empty())

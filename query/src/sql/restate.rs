@@ -14,6 +14,22 @@ use crate::error::{ErrorKind, Result};
 /// The aggregates that are restated.
 pub const AGGREGATES: [&str; 5] = ["count_if", "max_by", "min_by", "arg_max", "arg_min"];
 
+/// Other engines' names for DataFusion's functions.
+const SYNONYMS: [(&str, &str); 7] = [
+    ("len", "length"),
+    ("size", "length"),
+    ("regexp_matches", "regexp_like"),
+    ("list", "array_agg"),
+    ("listagg", "string_agg"),
+    ("approx_count_distinct", "approx_distinct"),
+    ("approx_percentile", "approx_percentile_cont"),
+];
+
+/// DataFusion's name for a function that it has under another one.
+pub fn synonym(name: &str) -> Option<&'static str> {
+    SYNONYMS.into_iter().find_map(|(other, own)| (other == name).then_some(own))
+}
+
 pub fn call(name: &str, arguments: Vec<Expr>) -> Expr {
     let args = arguments.into_iter().map(|it| FunctionArg::Unnamed(FunctionArgExpr::Expr(it)));
     Expr::Function(Function {
@@ -49,6 +65,8 @@ pub fn expression(expr: &mut Expr) -> Result<()> {
                 aggregate(&name, function)?;
             } else if WITH_UNIT.contains(&name.as_str()) {
                 quote_unit(function);
+            } else if let Some(own) = synonym(&name) {
+                function.name = ObjectName::from(Ident::with_span(function.name.span(), own));
             }
         }
         Expr::Interval(interval)

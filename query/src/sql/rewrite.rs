@@ -4,8 +4,8 @@
 use std::ops::ControlFlow;
 
 use datafusion::sql::sqlparser::ast::{
-    CastKind, DataType, Distinct, ExactNumberInfo, Expr, Ident, LimitClause, OrderBy, OrderByKind,
-    Query, Select, SelectItem, SetExpr, Spanned, Statement, TableFactor, Update,
+    CastKind, DataType, Distinct, ExactNumberInfo, Expr, Ident, LimitClause, ObjectName, OrderBy,
+    OrderByKind, Query, Select, SelectItem, SetExpr, Spanned, Statement, TableFactor, Update,
     UpdateTableFromKind, Value, ValueWithSpan, Values, VisitMut, VisitorMut,
 };
 use datafusion::sql::sqlparser::tokenizer::Span;
@@ -14,7 +14,7 @@ use nilas_base::HashSet;
 use super::restate::{self, call};
 use super::tokens::STRING_MARK;
 use super::walk::{self, flow};
-use super::{collisions, located, refusals, using};
+use super::{collisions, located, refusals, shorthands, unnest_names, using};
 use crate::error::{ErrorKind, QueryError, Result};
 
 /// The function that stands for a parameter, until planning replaces it with the value.
@@ -75,6 +75,11 @@ impl VisitorMut for Rewriter {
     fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<QueryError> {
         name_repeated_items(&mut select.projection);
         flow(refusals::select(select))
+    }
+
+    fn post_visit_select(&mut self, select: &mut Select) -> ControlFlow<QueryError> {
+        unnest_names::mark(select);
+        ControlFlow::Continue(())
     }
 
     fn pre_visit_table_factor(&mut self, table: &mut TableFactor) -> ControlFlow<QueryError> {
@@ -178,16 +183,50 @@ fn name_repeated_items(items: &mut [SelectItem]) {
                     | Expr::Exists { .. }
                     | Expr::Value(ValueWithSpan { value: Value::Placeholder(_), .. })
             );
+            may_clash |= matches!(expr, Expr::Function(call) if is_planned_as_another(&call.name));
             Ok(())
         });
         if !seen.insert(expr.to_string().to_lowercase()) || may_clash {
-            let alias = Ident::with_quote('"', format!("{expr}:{}", index + 1));
-            *item = SelectItem::ExprWithAlias { expr: expr.clone(), alias };
+            give_alias(item, index);
         }
     }
 }
 
-/// With `DISTINCT`, DataFusion does not find a sort key that has a cast among the select items.
+/// Whether a call can get the name of another function's call, or of its argument.
+fn is_planned_as_another(function: &ObjectName) -> bool {
+    let name = function.to_string().to_lowercase();
+    shorthands::contains(&name)
+        || restate::synonym(&name).is_some()
+        || matches!(name.as_str(), "to_timestamp" | "array_length" | "element_at")
+}
+
+fn give_alias(item: &mut SelectItem, index: usize) {
+    if let SelectItem::UnnamedExpr(expr) = item {
+        let alias = Ident::with_quote('"', format!("{expr}:{}", index + 1));
+        *item = SelectItem::ExprWithAlias { expr: expr.clone(), alias };
+    }
+}
+
+/// `expr` with its unquoted names in lower case.
+fn folded(expr: &Expr) -> Expr {
+    let fold = |name: &mut Ident| {
+        if name.quote_style.is_none() {
+            name.value = name.value.to_lowercase();
+        }
+    };
+    let mut folded = expr.clone();
+    walk::edit_expressions(&mut folded, &mut |expr| match expr {
+        Expr::Identifier(name) => fold(name),
+        Expr::CompoundIdentifier(names) => names.iter_mut().for_each(fold),
+        Expr::Function(call) => {
+            call.name = ObjectName::from(Ident::new(call.name.to_string().to_lowercase()));
+        }
+        _ => {}
+    });
+    folded
+}
+
+/// With `DISTINCT`, DataFusion does not find a computed sort key among the select items.
 fn sort_distinct_by_alias(query: &mut Query) {
     if let SetExpr::Select(select) = &mut *query.body
         && select.distinct == Some(Distinct::Distinct)
@@ -198,11 +237,17 @@ fn sort_distinct_by_alias(query: &mut Query) {
         for key in
             keys.iter_mut().filter(|key| !matches!(key.expr, Expr::Value(_) | Expr::Identifier(_)))
         {
-            let alias = select.projection.iter().find_map(|item| match item {
-                SelectItem::ExprWithAlias { expr, alias } if *expr == key.expr => Some(alias),
-                _ => None,
+            let wanted = folded(&key.expr);
+            let position = select.projection.iter().position(|item| match item {
+                SelectItem::UnnamedExpr(Expr::CompoundIdentifier(_)) => false,
+                SelectItem::UnnamedExpr(expr) | SelectItem::ExprWithAlias { expr, .. } => {
+                    folded(expr) == wanted
+                }
+                _ => false,
             });
-            if let Some(alias) = alias {
+            let Some(position) = position else { continue };
+            give_alias(&mut select.projection[position], position);
+            if let SelectItem::ExprWithAlias { alias, .. } = &select.projection[position] {
                 key.expr = Expr::Identifier(alias.clone());
             }
         }

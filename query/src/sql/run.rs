@@ -54,6 +54,10 @@ pub(crate) async fn start(
     mut state: SessionState,
     plan: LogicalPlan,
 ) -> Result<SendableRecordBatchStream> {
+    // DataFusion loses columns when it moves the access to a struct's member towards an `UNNEST`.
+    if lateral::unnests_anywhere(&plan)? {
+        state.config_mut().options_mut().optimizer.enable_leaf_expression_pushdown = false;
+    }
     let plan = match plan {
         LogicalPlan::Explain(_) => state.optimize(&plan),
         plan => state.optimizer().optimize(plan, &state, |_, _| {}),

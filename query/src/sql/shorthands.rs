@@ -3,7 +3,9 @@
 
 use std::sync::Arc;
 
-use datafusion::arrow::array::{ArrayRef, AsArray, BinaryArray, StringArray};
+use datafusion::arrow::array::{
+    ArrayRef, AsArray, BinaryArray, ListBuilder, StringArray, StringBuilder,
+};
 use datafusion::arrow::datatypes::{DataType, Int64Type};
 use datafusion::common::{DFSchema, ScalarValue, exec_datafusion_err, plan_err};
 use datafusion::error::Result;
@@ -15,10 +17,10 @@ use sha1::{Digest, Sha1};
 use super::conversions::{type_of, unify_operands};
 use super::functions::Function;
 use super::kernel::{Kernel, LastParsed};
-use super::{calendar, json};
+use super::{calendar, json, nested};
 
 /// DataFusion has some of these hashes, but returns them as bytes.
-const FUNCTIONS: [&str; 13] = [
+const FUNCTIONS: [&str; 15] = [
     "if",
     "sign",
     "mod",
@@ -32,11 +34,19 @@ const FUNCTIONS: [&str; 13] = [
     "from_hex",
     "unhex",
     "regexp_extract",
+    "split",
+    "string_split",
 ];
 const SHA1: Kernel = Kernel { name: "sha1_digest", returns: |_| DataType::Binary, compute: sha1 };
 /// `(text, pattern, group)`. DataFusion's `regexp_match` leaves out groups that did not take part.
 const REGEXP_EXTRACT: Kernel =
     Kernel { name: "regexp_extract", returns: |_| DataType::Utf8, compute: regexp_extract };
+/// `(text, separator)`. DataFusion's `string_to_array` differs for empty and null arguments.
+const SPLIT: Kernel = Kernel {
+    name: "string_split",
+    returns: |_| DataType::new_list(DataType::Utf8, true),
+    compute: split,
+};
 
 /// The names of all shorthands.
 pub fn names() -> impl Iterator<Item = &'static str> {
@@ -52,7 +62,15 @@ pub fn contains(name: &str) -> bool {
 pub fn expand(name: &str, args: &[Expr], schema: &DFSchema) -> Result<Expr> {
     let hex = |bytes| encode(bytes, lit("hex"));
     let text = |value: &Expr| cast(value.clone(), DataType::Utf8View);
+    if !matches!(name, "if" | "json" | "to_json")
+        && args.iter().any(|arg| type_of(arg, schema).is_nested())
+    {
+        return nested::refuse(name);
+    }
     Ok(match (name, args) {
+        ("split" | "string_split", [value, separator]) => {
+            SPLIT.call([text(value), text(separator)])
+        }
         ("if", [condition, then, otherwise]) => {
             let branch = (Box::new(condition.clone()), Box::new(then.clone()));
             let case = Expr::Case(Case::new(None, vec![branch], Some(Box::new(otherwise.clone()))));
@@ -104,6 +122,21 @@ fn bytes(function: &str, value: &Expr, schema: &DFSchema) -> Result<Expr> {
 fn sha1(args: &[ArrayRef]) -> Result<ArrayRef> {
     let digests = args[0].as_binary::<i32>().iter().map(|bytes| bytes.map(Sha1::digest));
     Ok(Arc::new(digests.collect::<BinaryArray>()))
+}
+
+fn split(args: &[ArrayRef]) -> Result<ArrayRef> {
+    let mut lists = ListBuilder::new(StringBuilder::new());
+    for row in args[0].as_string_view().iter().zip(args[1].as_string_view()) {
+        match row {
+            (None, _) => lists.append_null(),
+            (Some(text @ ""), _) | (Some(text), None) => lists.append_value([Some(text)]),
+            (Some(text), Some("")) => {
+                lists.append_value(text.split_inclusive(|_: char| true).map(Some))
+            }
+            (Some(text), Some(separator)) => lists.append_value(text.split(separator).map(Some)),
+        }
+    }
+    Ok(Arc::new(lists.finish()))
 }
 
 fn regexp_extract(args: &[ArrayRef]) -> Result<ArrayRef> {

@@ -31,6 +31,10 @@ fn parse_all(args: &[ArrayRef]) -> Result<ArrayRef> {
 fn parse(text: &str, pattern: &str) -> Option<i64> {
     let mut fields = Parsed::new();
     chrono::format::parse(&mut fields, text, StrftimeItems::new(pattern)).ok()?;
+    // `%y` stands for 1969 to 2068, as in POSIX. `chrono` starts at 1970.
+    if fields.year().is_none() && fields.year_mod_100() == Some(69) {
+        let _ = fields.set_year_div_100(19);
+    }
     // Fields that the pattern leaves out get their least values. A setter keeps a field that was read.
     if fields.timestamp().is_none() {
         let _ = fields.set_minute(0);
