@@ -18,6 +18,7 @@ mod comparisons;
 mod conversions;
 mod create;
 mod create_as;
+mod day_counts;
 mod duplicates;
 mod expressions;
 mod files;

@@ -25,7 +25,7 @@ COLUMNS = {
     "wide": ("DECIMAL(38, 4)", "(id - 50) * 1234567890123456.0001", "DECIMAL(38, 4)", "(id - 50) * 1234567890123456.0001"),
     "word": ("VARCHAR", "'é' || CAST(id % 4 AS VARCHAR) || ' a/b'", "VARCHAR", "'é' || CAST(id % 4 AS VARCHAR) || ' a/b'"),
     "raw": ("VARBINARY", "to_big_endian_64(id)", "BYTEA", "CAST(CAST(id AS VARCHAR) AS BYTEA)"),
-    "born": ("DATE", "date_add('day', id % 4, DATE '1969-12-30')", "DATE", "date_add(DATE '1969-12-30', id % 4)"),
+    "born": ("DATE", "date_add('day', id % 4, DATE '1969-12-30')", "DATE", "CAST(CAST(id % 4 - 2 AS INT) AS DATE)"),
     "clock": ("TIME(6)", "TIME '23:59:58.123456'", "TIME", "TIME '23:59:58.123456'"),
     "wall": (
         "TIMESTAMP(6)",

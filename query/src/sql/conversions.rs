@@ -20,13 +20,10 @@ use datafusion::logical_expr::{
 };
 
 use super::functions::Function;
-use super::json;
 use super::temporal::{self, cast_in_place};
+use super::{day_counts, json};
 
 const UUID: DataType = DataType::FixedSizeBinary(16);
-/// DataFusion would count days since 1970.
-pub const NUMBER_AS_DATE: &str = "a number cannot be converted to DATE; \
-    use to_date(CAST(n AS VARCHAR), '%Y%m%d'), or date_add(DATE '1970-01-01', n) for a count of days";
 /// Functions whose arguments get one common type.
 const UNIFYING: [&str; 7] =
     ["coalesce", "nvl", "nvl2", "nullif", "greatest", "least", "make_array"];
@@ -268,7 +265,8 @@ fn correct_cast(mut expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> 
         DataType::Timestamp(..) if source.is_numeric() => {
             return plan_err!("a number cannot be cast to TIMESTAMP; use to_timestamp(seconds)");
         }
-        DataType::Date32 if source.is_numeric() => return plan_err!("{NUMBER_AS_DATE}"),
+        DataType::Date32 if source.is_integer() && is_try => day_counts::OR_NULL.wrap(value),
+        DataType::Date32 if source.is_integer() => day_counts::CHECKED.wrap(value),
         // DataFusion would make a list with the value as its one element.
         DataType::List(element) | DataType::FixedSizeList(element, _)
             if !source.is_nested() && !source.is_null() =>

@@ -15,12 +15,12 @@ use datafusion::logical_expr::{Expr, ExprSchemable, cast, lit, when};
 use datafusion::sql::sqlparser::ast::{self, BinaryOperator, ExactNumberInfo, TimezoneInfo};
 
 use super::collisions::{self, Calls, INPUT, NUMBERED};
-use super::conversions::{NUMBER_AS_DATE, type_of, unify, unify_operands, unify_with_elements};
+use super::conversions::{type_of, unify, unify_operands, unify_with_elements};
 use super::functions::Function;
 use super::planner::Parameters;
 use super::rewrite::{CASE, PARAMETER};
 use super::tokens::JSON_ARROW;
-use super::{calendar, nested, shorthands, temporal};
+use super::{calendar, day_counts, nested, shorthands, temporal};
 
 /// Significant bits of a `REAL`.
 const REAL_BITS: u64 = 24;
@@ -160,7 +160,8 @@ impl ExprPlanner for Expressions {
                 );
             }
             ("to_date", [value, ..]) if type_of(value, schema).is_numeric() => {
-                return plan_err!("{NUMBER_AS_DATE}");
+                day_counts::CHECKED.wrap(value);
+                planned(call)
             }
             ("now", []) => {
                 cast(planned(call), DataType::Timestamp(TimeUnit::Microsecond, Some("UTC".into())))
