@@ -170,6 +170,13 @@ def test_thousands_of_columns_stay_within_memory(query, namespace, kind):
         assert peak_mib(fresh) - before < 200
 
 
+def test_more_columns_than_the_memory_can_describe_are_refused(query, namespace):
+    with query.start({"query.query_memory_bytes": "16MiB"}) as small:
+        table = Table(small, namespace)
+        assert "writing 1500 columns" in table.refusal(wide_files(1500, 1)["csv"]).message
+    assert not table.exists()
+
+
 @pytest.mark.parametrize("embedding", [[0.1, 0.9], [1, 9]])
 def test_loaded_embeddings_are_searched_and_keep_their_digits(query, table, embedding):
     table.load(json.dumps([{"id": 1, "e": embedding}, {"id": 2, "e": embedding[::-1]}]))

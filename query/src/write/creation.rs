@@ -7,6 +7,7 @@ use iceberg::TableCreation;
 
 use super::commit::Statement;
 use super::definition::{Layout, creation};
+use super::memory::check_width;
 use super::{Plan, TableDefinition, Target, WriteResult, append, load};
 use crate::error::{ErrorKind, QueryError, Result};
 use crate::lakehouse::{Access, Table, TableName};
@@ -37,6 +38,8 @@ pub(crate) async fn create_with_rows(
     definition: TableDefinition,
     rows: Plan<'_>,
 ) -> Result<WriteResult> {
+    let fields = definition.schema.flattened_fields();
+    check_width(target.query, fields.iter().filter(|it| !it.data_type().is_nested()).count())?;
     create_filled(target, definition.try_into()?, rows).await
 }
 

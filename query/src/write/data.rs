@@ -22,7 +22,7 @@ use iceberg::spec::Struct;
 use super::arrow58;
 use super::columns::Columns;
 use super::files::{FileSink, NewFiles, Placement};
-use super::memory::Allowance;
+use super::memory::{Allowance, check_width};
 use super::parquet_format::ParquetFormat;
 use super::partitions::{PARTITIONS_MAX, Partitions};
 use super::uncommitted::Uncommitted;
@@ -51,6 +51,8 @@ pub(crate) async fn write_rows(
     order: Order,
     uncommitted: &mut Uncommitted,
 ) -> Result<NewFiles> {
+    let fields = table.metadata.current_schema().field_id_to_fields().values();
+    check_width(query, fields.filter(|field| field.field_type.is_primitive()).count())?;
     let sink = FileSink::new(query, table, ParquetFormat::data(&table.metadata)?, uncommitted)?;
     fill(query, table, rows.boxed(), order, sink).await
 }

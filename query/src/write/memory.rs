@@ -2,11 +2,28 @@
 
 use datafusion::execution::memory_pool::{MemoryConsumer, MemoryReservation};
 
-use crate::error::Result;
+use crate::error::{ErrorKind, Result};
 use crate::service::Query;
 
 /// The share of a query's memory by which an [`Allowance`] may exceed the pool.
 const OVERDRAFT_DIVISOR: usize = 16;
+
+/// What a write needs for each column, however few its rows: schemas in four forms, and its part of the footer.
+/// A file of 12,000 columns took 146 to 163 MiB.
+const COLUMN_BYTES: usize = 12 << 10;
+
+/// Fails if the query's memory is too small to write so many primitive columns.
+pub fn check_width(query: &Query, columns: usize) -> Result<()> {
+    let needed_bytes = columns.saturating_mul(COLUMN_BYTES);
+    if needed_bytes <= query_bytes_max(query) {
+        return Ok(());
+    }
+    Err(ErrorKind::LimitExceeded.error(format!(
+        "writing {columns} columns takes about {} MiB, which is more than the query may use; raise \
+         query.query_memory_bytes, or write fewer columns",
+        needed_bytes.div_ceil(1 << 20)
+    )))
+}
 
 /// An empty reservation.
 pub fn reservation(query: &Query, purpose: &str) -> MemoryReservation {
