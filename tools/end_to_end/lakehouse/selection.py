@@ -28,6 +28,8 @@ SLOWEST_FILES = [
     "test_write_back_setup.py", "test_query_random_writes.py", "test_compaction.py",
     "test_block_storage.py", "test_wave.py", "test_vectors_writes.py",
     "test_write_back_listing.py", "test_many_manifests.py", "test_origin_engines.py",
+    "test_query_conflicts.py", "test_query_random_expressions.py", "test_query_changes.py",
+    "test_query_memory.py", "test_query_alter.py", "test_query_random_tables.py",
     "test_write_back_cli.py", "test_query_data_files.py", "test_bytes.py",
 ]
 
