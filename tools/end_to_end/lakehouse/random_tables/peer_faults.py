@@ -16,7 +16,10 @@ def can_read(dialect: str, model: Model, condition: Condition) -> bool:
         return False
     if dialect == "duckdb":
         return _duckdb_can_read(model, condition)
-    return dialect == "spark" or _pyiceberg_can_read(model, condition)
+    if dialect == "spark":
+        # It cannot tell that a struct is null if its first member is an identity partition.
+        return not any(field.column in model.members[:1] and field.transform == "identity" for field in model.partition_fields)
+    return _pyiceberg_can_read(model, condition)
 
 
 def can_write(dialect: str, model: Model, action: str, arguments: tuple[Any, ...]) -> bool:
@@ -79,6 +82,9 @@ def _pyiceberg_can_write(model: Model, action: str, conditions: list[Condition])
     # It cannot group rows by NaN, nor by a column whose name has a dot.
     fields = model.partition_fields
     if any(_is_float(field.column) or _is_bucket_of_time(field) or "." in field.column.name for field in fields):
+        return False
+    # PyArrow cannot group rows by a UUID.
+    if any(field.column.kind.sql == "UUID" and field.transform == "identity" for field in model.spec):
         return False
     # It also deletes the rows for which the condition is null.
     tests = [test for condition in conditions for test in condition.tests if not test.operator.startswith("IS")]
