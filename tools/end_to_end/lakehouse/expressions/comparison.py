@@ -21,6 +21,7 @@ DAY_MICROSECONDS = 86_400_000_000
 LISTED_REFUSALS = re.compile(
     r"[Oo]verflow|out of range|[Dd]ivide by zero|zero raised to a negative power|field position must not be zero"
     r"|RANGE window frames are not supported for ORDER BY type"
+    r"|Function 'substr' requires Int64, but received Int(8|16)|Error parsing timestamp from '[+-]"
 )
 
 Values = list[Any]
