@@ -44,6 +44,7 @@ SAME_AS_DUCKDB = {
         "SELECT strptime('31.12.9999 23:59:59.25', '%d.%m.%Y %H:%M:%S.%f'), strptime('0001-03', '%Y-%m')",
     ],
     "operators": ["SELECT 'k' || id % 3, id + 1 || '!', 'a' || 2 * id - 1 || 'b', doc ->> 'a' || '' = 'x' FROM t WHERE id > 1"],
+    "null lists": ["SELECT id, list_has_any(tags, CAST([] AS BIGINT[])), list_has_any([2], tags) FROM t"],
     "names": [
         "SELECT id, sum(amount) AS amount FROM t GROUP BY id ORDER BY sum(amount) DESC LIMIT 2",
         "SELECT id, count(*) AS amount FROM t GROUP BY id ORDER BY max(amount) - min(AMOUNT) / 2 LIMIT 1",

@@ -27,6 +27,11 @@ const REAL_BITS: u64 = 24;
 /// The functions that `rewrite` puts into a statement, and that are planned here.
 pub const MARKERS: [&str; 4] = [PARAMETER, CASE, INPUT, NUMBERED.name];
 
+/// A guard for `array_has_any`, in which DataFusion gives false for a null and an empty list.
+fn are_present(left: &Expr, right: &Expr) -> Expr {
+    left.clone().is_not_null().and(right.clone().is_not_null())
+}
+
 /// Runs before DataFusion's own expression planners.
 #[derive(Debug)]
 pub struct Expressions {
@@ -142,6 +147,7 @@ impl ExprPlanner for Expressions {
                 cast(planned(call), DataType::Int64)
             }
             ("array_length" | "cardinality", _) => cast(planned(call), DataType::Int64),
+            ("array_has_any", [a, b]) => when(are_present(a, b), planned(call)).end()?,
             // Nulls come last, as in `ORDER BY`.
             ("array_sort", [_] | [_, _]) => {
                 call.args.resize(2, lit("ASC"));
