@@ -23,7 +23,7 @@ pub fn statement(table: &Table) -> String {
     if !terms.is_empty() {
         text += &format!("\nPARTITIONED BY ({})", terms.join(", "));
     }
-    // The name mapping and Nilas's own properties hold field IDs, which a new table assigns anew.
+    // The name mapping and Nilas's own properties hold field IDs, which differ in a new table.
     let is_shown = |key: &str| !key.starts_with(OWN_PREFIX) && key != NAME_MAPPING_PROPERTY;
     let stored = metadata.properties().iter().map(|(key, value)| (key.as_str(), value.as_str()));
     let mut properties: BTreeMap<&str, &str> = stored.filter(|(key, _)| is_shown(key)).collect();

@@ -88,7 +88,7 @@ fn is_about_columns(parser: &mut Parser) -> bool {
         || !OTHERS.into_iter().any(|word| is_word(parser.peek_token_ref(), word))
 }
 
-/// Parses the columns after `ADD` or `DROP`, and after each repetition of that `verb`. `item` is told whether its
+/// Parses the columns after `ADD` or `DROP`, and after each repetition of that `verb`. The flag of `item` says whether its
 /// clause has the `condition`.
 fn column_clauses<T>(
     parser: &mut Parser,

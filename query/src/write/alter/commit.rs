@@ -1,6 +1,6 @@
 //! Sends a commit that changes a table's definition, and finds out from the table what became of it.
 //! Such a commit has no ID. While it may have been applied, only the very same commit is sent again, and only while
-//! its requirements hold: a `DROP COLUMN` that is planned anew could drop another writer's new column.
+//! its requirements hold: a `DROP COLUMN` that is planned again could drop another writer's new column.
 
 use iceberg::spec::{MAIN_BRANCH, PartitionSpec, Schema, TableMetadata};
 use iceberg::{TableRequirement, TableUpdate};
