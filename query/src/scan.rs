@@ -46,6 +46,7 @@ pub use self::lineage::lineage_fields;
 pub use self::mapping::NAME_MAPPING_PROPERTY;
 pub(crate) use self::metadata_tables::metadata_table;
 pub(crate) use self::plan::{FileTask, LiveFile, plan_files, plan_files_in};
+pub use self::position_deletes::{VECTOR_MAGIC, crc32};
 pub(crate) use self::reads::{Reads, are_same_rows, current_files};
 pub(crate) use self::reused_names::{
     are_alike, doubtful_names, imported_files, name_in_removed_files, replaced_column,

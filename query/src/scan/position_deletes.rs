@@ -16,7 +16,8 @@ use roaring::{RoaringBitmap, RoaringTreemap};
 use super::plan::{LiveFile, damaged};
 use super::storage::Storage;
 
-const VECTOR_MAGIC: [u8; 4] = [0xd1, 0xd3, 0x39, 0x64];
+/// Follows the length of a deletion vector.
+pub const VECTOR_MAGIC: [u8; 4] = [0xd1, 0xd3, 0x39, 0x64];
 
 /// What one delete file deletes. Positions beyond 32 bits are left out: such data files are refused.
 pub(super) struct Positions {
@@ -96,7 +97,8 @@ fn parse_vector(blob: &[u8]) -> Option<RoaringBitmap> {
     Some(low.map(|(_, bitmap)| bitmap.clone()).unwrap_or_default())
 }
 
-fn crc32(bytes: &[u8]) -> u32 {
+/// The checksum of a deletion vector.
+pub fn crc32(bytes: &[u8]) -> u32 {
     let mut crc = flate2::Crc::new();
     crc.update(bytes);
     crc.sum()

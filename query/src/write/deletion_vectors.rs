@@ -21,10 +21,9 @@ use super::uncommitted::Uncommitted;
 use super::upload::upload_failed;
 use crate::error::{ErrorKind, QueryError, Result};
 use crate::lakehouse::Table;
-use crate::scan::LiveFile;
+use crate::scan::{LiveFile, VECTOR_MAGIC, crc32};
 use crate::service::Query;
 
-const VECTOR_MAGIC: [u8; 4] = [0xd1, 0xd3, 0x39, 0x64];
 /// The first blob follows Puffin's magic number.
 const PUFFIN_HEADER_BYTES: usize = 4;
 /// A file ends once it reaches either limit, because some readers load all of it for one vector.
@@ -133,9 +132,8 @@ fn encode(positions: &RoaringTreemap) -> Result<Vec<u8>> {
     let length = i32::try_from(VECTOR_MAGIC.len() + positions.serialized_size()).map_err(failed)?;
     let mut blob = [length.to_be_bytes(), VECTOR_MAGIC].concat();
     positions.serialize_into(&mut blob).map_err(failed)?;
-    let mut checksum = flate2::Crc::new();
-    checksum.update(&blob[size_of_val(&length)..]);
-    blob.extend(checksum.sum().to_be_bytes());
+    let checksum = crc32(&blob[size_of_val(&length)..]);
+    blob.extend(checksum.to_be_bytes());
     Ok(blob)
 }
 
