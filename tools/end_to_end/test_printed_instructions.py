@@ -17,6 +17,8 @@ from lakehouse.process import Child, free_ports
 from lakehouse.recorder import BINARIES
 
 LANGUAGES = {"DuckDB": "sql", "Polars": "python", "PyIceberg": "python", "AWS CLI": "sh"}
+# The demo first generates its table, which takes half a minute of CPU time on a slow machine.
+OUTPUT_SECONDS_MAX = 270
 
 
 @contextlib.contextmanager
@@ -24,7 +26,8 @@ def printed_by(program, last_words, folder, *flags):
     """Runs the program in `folder`, yields its output, and ends it with Ctrl-C."""
     log = folder / "output"
     command = ["env", "--chdir", folder, BINARIES / program, *flags]
-    with Child(program, command, log, {"TMPDIR": str(folder)}, ready=lambda: last_words in log.read_text()) as child:
+    environment = {"TMPDIR": str(folder)}
+    with Child(program, command, log, environment, lambda: last_words in log.read_text(), OUTPUT_SECONDS_MAX) as child:
         yield child.text()
         child.process.send_signal(signal.SIGINT)
         assert child.process.wait() == 0

@@ -64,7 +64,7 @@ def suspend(pid: int) -> None:
 class Child:
     """One server process and its log file."""
 
-    def __init__(self, name, command, log, environment=None, ready=lambda: True):
+    def __init__(self, name, command, log, environment=None, ready=lambda: True, ready_seconds=START_SECONDS_MAX):
         self.name = name
         self.log = pathlib.Path(log)
         self.log.parent.mkdir(parents=True, exist_ok=True)
@@ -78,7 +78,7 @@ class Child:
                 start_new_session=True,
             )
         try:
-            self._wait_until(ready)
+            self._wait_until(ready, ready_seconds)
         except BaseException:
             self.stop()
             raise
@@ -102,8 +102,8 @@ class Child:
                 self.process.wait()
         return self.process.returncode
 
-    def _wait_until(self, ready):
-        deadline = time.monotonic() + START_SECONDS_MAX
+    def _wait_until(self, ready, seconds):
+        deadline = time.monotonic() + seconds
         while not ready():
             if self.process.poll() is not None:
                 status = self.process.returncode
