@@ -23,6 +23,12 @@ LISTED_REFUSALS = re.compile(
     r"|RANGE window frames are not supported for ORDER BY type"
     r"|Function 'substr' requires Int64, but received Int(8|16)|Error parsing timestamp from '[+-]"
 )
+# DuckDB's rewrites of comparisons turn some nulls into true or false, so it evaluates expressions as they are written.
+# It writes years outside 1 to 9999 in another way than ISO 8601, so it gives no value for text with them.
+DUCKDB_SETUP = """
+    SET TimeZone = 'UTC'; SET threads = 1; SET disabled_optimizers = 'expression_rewriter';
+    CREATE MACRO of_four_digits(moment) AS CASE WHEN year(moment) NOT BETWEEN 1 AND 9999 THEN error('year') ELSE moment END
+"""
 
 Values = list[Any]
 
@@ -89,7 +95,7 @@ class Comparison:
 
     def __init__(self, query: QueryProcess, setup: Sequence[str]) -> None:
         self.query, self.namespace, self.model = query, query.namespace(), duckdb.connect()
-        self.model.execute("SET TimeZone = 'UTC'; SET threads = 1")
+        self.model.execute(DUCKDB_SETUP)
         for statement in setup:
             self.model.execute(for_duckdb(statement))
             query.sql(statement, schema=self.namespace)
