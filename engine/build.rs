@@ -1,21 +1,30 @@
-//! Records the commit, the profile and the features for `nilas_engine::VERSION`. Only release builds
-//! ask git, so that a commit never invalidates a development build. `BUILD_COMMIT` overrides it.
+//! Records the commit, the profile and the features for the versions of the node and of `nilas-query`.
+//! Only release builds ask git, so that a commit never invalidates a development build. `BUILD_COMMIT` overrides it.
 
 use std::env;
 use std::path::Path;
 use std::process::Command;
 
-/// What the server is built from; a change in these marks the commit as dirty.
-const SOURCES: [&str; 12] = [
+/// What the program is built from, relative to its package; a change in these marks the commit as dirty.
+const SOURCES: [&str; 20] = [
     "src",
     "Cargo.toml",
+    // The node alone has these.
+    "block",
     "cache",
-    "config",
-    "origin",
+    "durable",
     "tables",
+    "wal",
+    "write_back",
     "../base/src",
+    "../ec/src",
+    "../engine/catalog_client",
+    "../engine/config",
+    "../engine/origin",
+    "../engine/service",
     "../iceberg/src",
     "../net/src",
+    "../search/src",
     "../shards/src",
     "../Cargo.toml",
     "../Cargo.lock",

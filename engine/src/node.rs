@@ -4,7 +4,6 @@
 pub mod assembly;
 mod block;
 mod catalogs;
-pub mod credentials;
 mod devices;
 mod error;
 mod live;
@@ -19,6 +18,8 @@ pub use live::LiveSettings;
 pub use nilas_cache::telemetry::give_way_to_shards;
 pub use wal::wal_server;
 pub use write_back::store_released;
+
+pub use nilas_config::live_credentials as credentials;
 
 use std::net::SocketAddr;
 use std::sync::Arc;

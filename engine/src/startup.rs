@@ -12,12 +12,9 @@ pub mod diagnosis;
 mod directory;
 mod generate;
 mod listeners;
-mod log;
 mod memory;
 pub(crate) mod port;
-mod privileges;
 pub(crate) mod socket_file;
-mod systemd;
 mod unix_socket;
 pub(crate) mod write_back;
 
@@ -30,11 +27,10 @@ pub use bucket::unknown_read_only;
 pub use check::check;
 pub use device::{open_cache_device, open_cache_devices};
 pub use generate::generate_credential;
-pub use log::{LogLevel, start_log};
-pub use memory::{control_threads, group_limit_bytes, meminfo_bytes};
+pub use memory::control_threads;
 pub use nilas_base::random_bytes;
-pub use privileges::drop_privileges;
-pub use systemd::notify_systemd;
+pub use nilas_config::{LogLevel, drop_privileges, start_log};
+pub use nilas_service::systemd::notify_systemd;
 pub use write_back::STORE_FILE_NAME;
 
 use nilas_block::nbd;

@@ -10,10 +10,10 @@ use base64::engine::general_purpose::STANDARD_NO_PAD;
 use http::header::AUTHORIZATION;
 use http::request::Parts;
 use nilas_base::{Secret, UnixMillis};
-use nilas_cache::s3::access::{AccessDoor, Grant, Scope};
 use nilas_config::Config;
-use nilas_engine::node::credentials::{CredentialSource, LiveCredentials};
+use nilas_config::live_credentials::{CredentialSource, LiveCredentials};
 use nilas_net::sigv4::{ALGORITHM, Credentials};
+use nilas_service::access::{AccessDoor, Grant, Scope};
 use sha2::{Digest, Sha256};
 use subtle::ConstantTimeEq;
 

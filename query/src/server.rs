@@ -14,9 +14,9 @@ use std::sync::Arc;
 
 use futures::FutureExt;
 use nilas_base::Clock;
-use nilas_cache::s3::tls::{Certificates, LiveCertificates};
+use nilas_config::LogLevel;
 use nilas_config::{Config, Inputs, Order};
-use nilas_engine::startup::{self, LogLevel};
+use nilas_service::tls::{Certificates, LiveCertificates};
 use tokio::net::TcpListener;
 use tokio::runtime::{Builder, Handle};
 use tokio::signal::unix::{SignalKind, signal};
@@ -76,7 +76,14 @@ fn obey() -> Result<(), Failure> {
             print(&format!("{USAGE}{}", all.split_once("\n[query]").unwrap_or_default().1));
         }
         Order::Reference => print(&nilas_config::reference_markdown()),
-        Order::Version => print(&format!("nilas-query {}\n", nilas_engine::VERSION)),
+        Order::Version => print(concat!(
+            "nilas-query ",
+            env!("CARGO_PKG_VERSION"),
+            " (",
+            env!("BUILD_DETAILS"),
+            ")",
+            "\n"
+        )),
         Order::Run { config, check_only } => start(*config, inputs, check_only)?,
     }
     Ok(())
@@ -93,7 +100,7 @@ struct Process {
 }
 
 fn start(config: Config, inputs: Inputs, check_only: bool) -> Result<(), Failure> {
-    let log = startup::start_log(&config.log);
+    let log = nilas_config::start_log(&config.log);
     config.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
     if config.lacks_credentials() {
         tracing::warn!(
@@ -105,7 +112,7 @@ fn start(config: Config, inputs: Inputs, check_only: bool) -> Result<(), Failure
     // Bound before the user is switched, so that the port may be below 1024.
     let socket = (!check_only).then(|| renewal::listen(address)).transpose();
     let socket = socket.map_err(|it| format!("cannot listen on {address} (query.listen): {it}"))?;
-    startup::drop_privileges(&config)?;
+    nilas_config::drop_privileges(&config)?;
     let tls = config.server.tls.as_ref().map(|tls| Certificates::load(tls, Clock::system()));
     let certificates = tls.transpose()?.map(LiveCertificates::new);
     let mut listeners = Builder::new_multi_thread();
@@ -161,13 +168,13 @@ async fn serve(process: Process, socket: Socket) -> Result<Option<Socket>, Failu
         reload::Targets { keys: Arc::clone(&service.keys), certificates, admin_token, log };
     tokio::spawn(Reloader::new(inputs, config, targets).follow(hangup));
     print(&format!("listening on {scheme}://{}\n", socket.local_addr()?));
-    startup::notify_systemd("READY=1");
+    nilas_service::systemd::notify_systemd("READY=1");
     let stop = async {
         tokio::select! {
             _ = terminate.recv() => {}
             _ = interrupt.recv() => {}
         }
-        startup::notify_systemd("STOPPING=1");
+        nilas_service::systemd::notify_systemd("STOPPING=1");
         tokio::time::sleep(drain.delay).await;
     };
     let listener = Arc::new(listener);

@@ -20,8 +20,8 @@ pub use label::{
     DiskCount, Failure, FillEnd, JournalCount, Operation, OriginEvent, PeerCount, PeerOutcome,
     PeerRefusal, PurgeKind, Resource, StatusClass, Tier, WriteAllocation,
 };
+pub use nilas_service::settings::Prices;
 pub use peer::PeerCells;
-pub use savings::Prices;
 pub use shard::{ShardCells, ShardCounters};
 
 /// The reading side of every shard's counters. Clones read the same cells.

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use nilas_base::{Glob, Network};
+use nilas_base::Glob;
 use nilas_net::target::Addressing;
 use nilas_origin::Routes;
+pub use nilas_service::settings::{ClientLimits, ProxyTrust, WriteAllocate};
 
 use crate::object::freshness::FreshnessRules;
 use crate::object::mapping::StoreClass;
@@ -45,23 +46,6 @@ pub struct NodeSettings {
     pub metadata_sector_bytes: u64,
 }
 
-/// Limits on a client's connection.
-#[derive(Clone, Copy, Debug)]
-pub struct ClientLimits {
-    /// Connections of one shard.
-    pub connections_max: usize,
-    /// For a head to arrive, once its first byte has.
-    pub header_timeout: Duration,
-    /// Between two pieces of a body.
-    pub body_idle_timeout: Duration,
-    /// For a client to take some of a send.
-    pub send_idle_timeout: Duration,
-    /// The same, while others wait for what the send keeps.
-    pub send_stall_max: Duration,
-    /// Between two requests.
-    pub keep_alive_idle: Duration,
-}
-
 impl NodeSettings {
     /// The sectors of a class's store, in bytes.
     pub fn sector_bytes(&self, class: StoreClass) -> u64 {
@@ -85,35 +69,6 @@ impl NodeSettings {
     pub fn allows_bucket(&self, bucket: &str) -> bool {
         self.bucket_globs.iter().any(|glob| glob.matches(bucket))
     }
-}
-
-/// Which uploads populate the cache as they pass.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum WriteAllocate {
-    /// None.
-    Off,
-    /// Those of what engines plan with.
-    Metadata,
-    /// All.
-    All,
-}
-
-impl WriteAllocate {
-    /// The one of a word of the configuration.
-    pub fn named(word: &str) -> WriteAllocate {
-        match word {
-            "off" => WriteAllocate::Off,
-            "all" => WriteAllocate::All,
-            _ => WriteAllocate::Metadata,
-        }
-    }
-}
-
-/// Whose PROXY headers are believed.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ProxyTrust {
-    /// Those from here; from anywhere where there is none.
-    pub networks: Vec<Network>,
 }
 
 /// A sector of the data store: what a miss fetches at least.

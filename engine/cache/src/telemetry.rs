@@ -12,7 +12,6 @@ mod log_file;
 mod otlp;
 mod queue;
 pub(crate) mod record;
-mod settings;
 pub(crate) mod top;
 pub mod trace;
 pub(crate) mod trace_context;
@@ -21,17 +20,19 @@ mod worker;
 use std::sync::Arc;
 
 use nilas_base::Clock;
+use nilas_service::settings::{QUEUED_RECORDS_MAX, QUEUED_SPANS_MAX, RECORD_BYTES};
 use tokio::runtime::Handle;
 
-pub use otlp::parse_headers;
+pub use nilas_service::settings::{TelemetrySettings, TracingSettings, parse_headers};
 pub(crate) use queue::Queues;
 pub use record::RequestId;
-pub use settings::{TelemetrySettings, TracingSettings};
 pub use worker::give_way_to_shards;
 
 use crate::metrics::Metrics;
 use live::Live;
 use worker::Worker;
+
+const _: () = assert!(size_of::<record::Record>() <= RECORD_BYTES);
 
 /// The queues and what was gathered from them; clones share both. The default records nothing.
 #[derive(Clone, Default)]
@@ -86,8 +87,8 @@ impl Telemetry {
         Telemetry(Arc::new(Shared {
             settings: settings.clone(),
             seed,
-            access_log: queues(settings.access_log_file.is_some(), access_log::QUEUED_RECORDS_MAX),
-            spans: queues(settings.tracing.is_some(), otlp::QUEUED_SPANS_MAX),
+            access_log: queues(settings.access_log_file.is_some(), QUEUED_RECORDS_MAX),
+            spans: queues(settings.tracing.is_some(), QUEUED_SPANS_MAX),
             live: Live::new(shards),
         }))
     }

@@ -7,7 +7,7 @@ mod tests;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use nilas_cache::s3::tls::TlsSettings;
+use nilas_service::tls::TlsSettings;
 
 use crate::write_back::parse_layout;
 use crate::{Config, UnixSocketConfig, Value};

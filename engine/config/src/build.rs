@@ -11,20 +11,20 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use nilas_base::{Glob, Secret};
-use nilas_cache::metrics::Prices;
-use nilas_cache::s3::access::Unproven;
-use nilas_cache::s3::tls::TlsSettings;
-use nilas_cache::settings::{ProxyTrust, WriteAllocate};
-use nilas_cache::telemetry::{TelemetrySettings, TracingSettings};
 use nilas_origin::{
     Addressing, CloudService, CloudSettings, CredentialSource, LocalDirectorySettings,
     OriginSettings, S3Settings,
 };
+use nilas_service::access::Unproven;
+use nilas_service::settings::Prices;
+use nilas_service::settings::{HeatSettings, Prefetch, TablesSettings, WarmRule};
+use nilas_service::settings::{ProxyTrust, WriteAllocate};
+use nilas_service::settings::{TelemetrySettings, TracingSettings};
+use nilas_service::tls::TlsSettings;
 use nilas_shards::admission::AdmissionKind;
 use nilas_shards::area::AreaPolicies;
 use nilas_shards::carry_over::CarryOverKind;
 use nilas_shards::eviction::EvictionKind;
-use nilas_tables::{HeatSettings, Prefetch, TablesSettings, WarmRule};
 use tracing::level_filters::LevelFilter;
 
 use super::error::{ConfigError, ConfigErrors};

@@ -3,8 +3,8 @@
 
 mod proxy;
 
+use nilas_catalog_client::{CatalogSettings, OAuth2Settings, ProofSource, SigV4Settings};
 use nilas_origin::CredentialSource;
-use nilas_tables::catalog::{CatalogSettings, OAuth2Settings, ProofSource, SigV4Settings};
 
 use super::error::ConfigError;
 use super::item::Item;

@@ -1,6 +1,6 @@
 //! The ways to write request headers. An error describes what was found, and never contains a value.
 
-use nilas_tables::catalog::RequestHeaders;
+use nilas_catalog_client::RequestHeaders;
 use toml::de::DeValue;
 
 /// Reads `name=value` pairs separated by commas.

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use nilas_base::{Glob, Secret};
-use nilas_tables::catalog::RequestHeaders;
+use nilas_catalog_client::RequestHeaders;
 
 use super::error::ConfigError;
 use super::key::KeyIndex;

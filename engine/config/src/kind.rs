@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use nilas_base::{Glob, Network, Secret};
+use nilas_catalog_client::RequestHeaders;
 use nilas_shards::UNIX_PATH_BYTES_MAX;
-use nilas_tables::catalog::RequestHeaders;
 use toml::de::DeValue;
 
 use super::unit::{

@@ -1,6 +1,6 @@
 //! Configuration: one TOML file, each key overridable by environment and flag, all from one table.
 //! [`load`] reads every layer and gives typed values, or everything that is wrong at once.
-//! Nothing here opens a port or writes a file; see `startup` for what the machine must have.
+//! Every process applies three parts in the same way, so those are here too: `log`, `live_credentials` and `privileges`.
 
 mod aws;
 mod block;
@@ -23,8 +23,11 @@ mod item;
 mod key;
 mod kind;
 mod list;
+pub mod live_credentials;
+mod log;
 mod pattern;
 mod placeholder;
+mod privileges;
 mod query;
 mod reload;
 mod setting;
@@ -45,7 +48,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use nilas_cache::settings::ClientLimits;
+use nilas_service::settings::ClientLimits;
 
 pub use block::BlockConfig;
 pub use cluster::{ClusterConfig, ClusterSecrets, PeerAddress};
@@ -57,6 +60,8 @@ pub use flag::Task;
 pub use help::{help_text, reference_markdown, wrapped};
 pub use key::{Key, KeyIndex, sections};
 pub use kind::{Kind, Value};
+pub use log::{LogLevel, start_log};
+pub use privileges::drop_privileges;
 pub use query::{QueryConfig, QueryRole, SearchConfig, endpoint_url};
 pub use setting::{Setting, SettingId, Settings, Source};
 pub use suggest::{nearest, nearest_setting};
@@ -71,15 +76,15 @@ use nilas_shards::area::AreaPolicies;
 use nilas_shards::device::DevicePlan;
 use nilas_shards::eviction::EvictionKind;
 
-use nilas_cache::metrics::Prices;
-pub use nilas_cache::s3::access::{LimitNumbers, Mode, Scope, Unproven};
+use nilas_catalog_client::CatalogSettings;
 use nilas_origin::{BucketGroup, OriginSettings, SigningKey};
-use nilas_tables::catalog::CatalogSettings;
+pub use nilas_service::access::{LimitNumbers, Mode, Scope, Unproven};
+use nilas_service::settings::Prices;
 
-use nilas_cache::s3::tls::TlsSettings;
-pub use nilas_cache::settings::{ProxyTrust, WriteAllocate};
-use nilas_cache::telemetry::TelemetrySettings;
-use nilas_tables::TablesSettings;
+use nilas_service::settings::TablesSettings;
+use nilas_service::settings::TelemetrySettings;
+pub use nilas_service::settings::{ProxyTrust, WriteAllocate};
+use nilas_service::tls::TlsSettings;
 
 /// What configuration is made from.
 #[derive(Clone, Debug, Default)]

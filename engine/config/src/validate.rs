@@ -60,7 +60,7 @@ pub(super) fn values(settings: &Settings, errors: &mut Vec<ConfigError>) -> Vec<
 
 fn tracing_headers(settings: &Settings) -> Option<ConfigError> {
     let Value::Secret(headers) = &settings.named("tracing", "headers")?.value else { return None };
-    nilas_cache::telemetry::parse_headers(headers.expose()).is_none().then(|| ConfigError::Value {
+    nilas_service::settings::parse_headers(headers.expose()).is_none().then(|| ConfigError::Value {
         place: "tracing.headers".to_owned(),
         found: "an invalid value (hidden)".to_owned(),
         expected: "name=value pairs separated by commas".to_owned(),

@@ -1,6 +1,6 @@
 //! What is to be at hand: each item of `[[warm]]`.
 
-use nilas_tables::WarmRule;
+use nilas_service::settings::WarmRule;
 
 use super::error::{ConfigError, ConfigWarning};
 use super::item::Item;

@@ -4,7 +4,6 @@ mod block;
 mod catalog;
 mod cluster;
 mod disk;
-mod exposition;
 mod family;
 mod monitoring;
 mod stats;
@@ -17,9 +16,9 @@ mod tests;
 
 pub(crate) use block::block_text;
 pub(crate) use cluster::{cluster_text, peer_traffic_json};
-pub use exposition::{CONTENT_TYPE, Exposition};
 pub use family::{NodeFacts, prometheus_text};
 pub(crate) use monitoring::monitoring_text;
+pub use nilas_service::exposition::{CONTENT_TYPE, Exposition};
 pub use stats::{stats_json, summary_json};
 pub use tables::tables_text;
 pub(crate) use wal::wal_text;

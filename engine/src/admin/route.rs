@@ -1,7 +1,6 @@
 //! The pages. `/healthz`, `/readyz` and the dashboard's files are open to all, hints of catalogs are signed; the
 //! others ask for the token where one is configured.
 
-use std::net::Ipv4Addr;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
@@ -13,9 +12,8 @@ use axum::routing::{get, post};
 use axum::{Router, http};
 use nilas_base::Secret;
 use nilas_origin::OriginSnapshot;
+use nilas_service::admin::bears;
 use serde_json::json;
-use sha2::{Digest, Sha256};
-use subtle::ConstantTimeEq;
 
 use super::listener::Backlogged;
 use super::pacer::{Lane, cpu_time};
@@ -108,40 +106,7 @@ async fn ask_for_token(
 
 /// The response to a request that may not see a page which `server.admin_token` protects.
 pub fn refusal(headers: &HeaderMap, token: Option<&Secret>) -> Option<Response> {
-    match token {
-        Some(token) if !bears(headers, token) => Some(
-            (
-                StatusCode::UNAUTHORIZED,
-                [(header::WWW_AUTHENTICATE, "Bearer")],
-                "send Authorization: Bearer with the value of server.admin_token\n",
-            )
-                .into_response(),
-        ),
-        None if is_for_a_domain(headers) => {
-            let message = "a domain name in Host is refused without a token; use localhost or an IP address, or set server.admin_token\n";
-            Some((StatusCode::FORBIDDEN, message).into_response())
-        }
-        _ => None,
-    }
-}
-
-/// A web page can point its own domain at loopback (DNS rebinding); its requests then name that domain.
-fn is_for_a_domain(headers: &HeaderMap) -> bool {
-    let host = headers.get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
-    let name = host.split(':').next().unwrap_or_default();
-    name.contains('.') && name.parse::<Ipv4Addr>().is_err()
-}
-
-/// Digests are compared, in constant time, so that the length tells nothing either.
-fn bears(headers: &HeaderMap, token: &Secret) -> bool {
-    let sent = headers.get(header::AUTHORIZATION).and_then(|value| {
-        let (scheme, sent) = value.as_bytes().split_at_checked("Bearer ".len())?;
-        scheme.eq_ignore_ascii_case(b"Bearer ").then_some(sent)
-    });
-    sent.is_some_and(|sent| {
-        let (sent, token) = (Sha256::digest(sent), Sha256::digest(token.expose()));
-        bool::from(sent.ct_eq(&token))
-    })
+    nilas_service::admin::refusal(headers, token).map(IntoResponse::into_response)
 }
 
 async fn liveness(State(state): State<Arc<AdminState>>) -> (StatusCode, &'static str) {

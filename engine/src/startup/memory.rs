@@ -2,10 +2,11 @@
 //! allow. More than the hard limit is refused, because the kernel would kill the node under load;
 //! more than is free now is a warning.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use nilas_base::MIB;
 use nilas_config::{CacheConfig, LimitsConfig, size_text};
+use nilas_service::memory::{group_limit_bytes, meminfo_bytes};
 use nilas_shards::Finding;
 
 use super::{fatal, warning};
@@ -21,8 +22,6 @@ const CONTROL_THREADS_MIN: u16 = 2;
 const CONTROL_THREAD_BYTES: u64 = 6 * MIB;
 /// What a connection needs: its task, and a head that has not ended.
 const CONNECTION_OVERHEAD_BYTES: u64 = 20 << 10;
-/// Control groups between this one and the root.
-const GROUP_DEPTH_MAX: usize = 64;
 
 /// Threads of the control runtime: one for every two shards, which follow the cores. Uploads and reads from Azure
 /// and GCS spend almost half of their CPU time there.
@@ -106,42 +105,6 @@ fn judge(needed_bytes: u64, memory: &Memory) -> Option<Finding> {
 /// Whole MiB: enough to choose a budget by.
 fn rounded(bytes: u64) -> String {
     size_text(bytes.div_ceil(MIB).saturating_mul(MIB))
-}
-
-/// The size after `name` in the text of `/proc/meminfo` or `/proc/self/status`.
-pub fn meminfo_bytes(facts: &str, name: &str) -> Option<u64> {
-    let line = facts.lines().find_map(|line| line.strip_prefix(name))?;
-    line.trim().strip_suffix("kB")?.trim().parse::<u64>().ok()?.checked_mul(1024)
-}
-
-/// The memory limit of this process, from the files below `root`.
-/// Both versions of control groups are looked at, each from this process's group up to the root
-/// of what is mounted; in a container that is the container's own group.
-pub fn group_limit_bytes(root: &Path) -> Option<u64> {
-    let groups = std::fs::read_to_string(root.join("proc/self/cgroup")).ok()?;
-    let limits = groups.lines().filter_map(|line| {
-        let (controllers, group) = line.split_once(':')?.1.split_once(':')?;
-        match controllers {
-            "" => least_limit(&root.join("sys/fs/cgroup"), group, "memory.max"),
-            "memory" => {
-                least_limit(&root.join("sys/fs/cgroup/memory"), group, "memory.limit_in_bytes")
-            }
-            _ => None,
-        }
-    });
-    limits.min()
-}
-
-fn least_limit(mount: &Path, group: &str, file: &str) -> Option<u64> {
-    let group: PathBuf = mount.join(group.trim_start_matches('/'));
-    group
-        .ancestors()
-        .take(GROUP_DEPTH_MAX)
-        .take_while(|directory| directory.starts_with(mount))
-        // Without a limit version 2 says `max`, version 1 a number that no machine has.
-        .filter_map(|directory| std::fs::read_to_string(directory.join(file)).ok())
-        .filter_map(|text| text.trim().parse().ok())
-        .min()
 }
 
 #[cfg(test)]

@@ -22,12 +22,12 @@ pub use report::{HeatRow, TableHeat};
 use nilas_cache::object::identity::ObjectName;
 use nilas_cache::telemetry::heat_sample::{HeatSample, HeatSamples};
 
+use super::HeatSettings;
 use super::footers::{Footers, Keep, ParquetFile};
 use super::index::Latest;
 use super::read::blocking;
 use super::reader::Reader;
 use super::registry::{Registry, TableId};
-use super::settings::HeatSettings;
 
 /// How often samples are taken.
 const DRAIN_INTERVAL: Duration = Duration::from_millis(100);

@@ -15,7 +15,7 @@ use nilas_iceberg::mapper::{FooterCache, Mapper, MapperBuilder, PathHash};
 use nilas_iceberg::state::TableState;
 use nilas_shards::processor_time;
 
-use super::location::Locations;
+use super::Locations;
 use super::read::blocking;
 use super::registry::{Generation, Registry, TableId, Warmth};
 use crate::catalog::Catalogs;

@@ -13,11 +13,11 @@ use nilas_iceberg::state::TableState;
 use tokio::runtime::Handle;
 use tokio::task::AbortHandle;
 
+use super::WarmRule;
 use super::faults::JobFault;
 use super::footers::Footers;
 use super::plan;
 use super::registry::{FAILURES_SHOWN_MAX, Registry, TableId};
-use super::settings::WarmRule;
 use super::work::{Progress, Want, Work, WorkFile};
 
 /// Jobs that are remembered; the oldest that has ended leaves first.

@@ -10,7 +10,6 @@ mod footers;
 mod heat;
 mod index;
 mod jobs;
-mod location;
 mod plan;
 mod prefetch;
 mod read;
@@ -18,7 +17,6 @@ mod reader;
 mod recheck;
 mod registry;
 mod repairs;
-mod settings;
 pub mod statistics;
 mod vended;
 mod warm;
@@ -34,9 +32,9 @@ use tokio::sync::Semaphore;
 
 pub use heat::{HeatCounts, HeatKeeper, HeatRow, PublishError, TableHeat};
 pub use jobs::{Cause, Job, Jobs, OrderError, PrefetchCounts, WarmOrder};
-pub use location::Locations;
+pub use nilas_catalog_client::Locations;
+pub use nilas_service::settings::{HeatSettings, Prefetch, TablesSettings, WarmRule};
 pub use registry::{RegisteredTable, Registry, TableId, Warmth};
-pub use settings::{HeatSettings, Prefetch, TablesSettings, WarmRule};
 pub use vended::VendedKeyUpdater;
 
 use nilas_cache::object::purge_log::{Purge, PurgeScope};

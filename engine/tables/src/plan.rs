@@ -13,8 +13,8 @@ use nilas_iceberg::metadata::{Snapshot, TableMetadata};
 use nilas_iceberg::residents::{self, Part, Resident, ResidentKind, ResidentPath};
 use nilas_iceberg::state::{TableState, Tier};
 
+use super::WarmRule;
 use super::reader::{Extent, Piece};
-use super::settings::WarmRule;
 
 /// Ranges of data that lie no further apart are read as one.
 const GAP_BYTES_MAX: u64 = 64 << 10;

@@ -11,12 +11,12 @@ use nilas_iceberg::heat::transition::{self, Heir};
 use nilas_iceberg::state::TableState;
 use tokio::task::AbortHandle;
 
+use super::Prefetch;
 use super::heat::HeatKeeper;
 use super::jobs::{JobHandle, Jobs};
 use super::read::blocking;
 use super::reader::Reader;
 use super::registry::{Registry, TableId};
-use super::settings::Prefetch;
 use super::work::{Want, Work, WorkFile};
 
 /// Prefetches of one table that run side by side; with one more they become one.

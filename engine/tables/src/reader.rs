@@ -13,7 +13,7 @@ use nilas_cache::settings::DATA_SECTOR_BYTES;
 use nilas_net::range::{RangeForm, SingleRange};
 use tokio::sync::Semaphore;
 
-use super::location::Locations;
+use super::Locations;
 
 /// How often a read is tried that finds no place.
 const TRIES_MAX: u32 = 5;

@@ -7,7 +7,7 @@ use nilas_base::HashMap;
 use nilas_iceberg::catalog::{StorageCredential, StorageCredentials, TableFolders};
 use nilas_origin::{SigningKey, VendedKey, VendedKeys};
 
-use super::location::Locations;
+use super::Locations;
 use super::registry::TableId;
 use crate::catalog::CatalogEvent;
 

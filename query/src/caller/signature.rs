@@ -4,10 +4,10 @@
 use http::header::HOST;
 use http::request::Parts;
 use nilas_base::UnixMillis;
-use nilas_cache::s3::access::Roster;
 use nilas_net::error::{Code, S3Error};
 use nilas_net::head::{Parsed, parse_head};
 use nilas_net::sigv4::{Presented, Verifier};
+use nilas_service::access::Roster;
 
 use super::NodeKey;
 use crate::error::{ErrorKind, QueryError, Result};

@@ -8,7 +8,7 @@ use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use http::{HeaderMap, StatusCode, header};
 use nilas_base::Secret;
-use nilas_engine::metrics::{CONTENT_TYPE, Exposition};
+use nilas_service::exposition::{CONTENT_TYPE, Exposition};
 use tokio::sync::watch;
 
 use crate::lakehouse::CacheStatistics;
@@ -25,8 +25,8 @@ pub(super) async fn page(
         let message = "query.listen is not a loopback address, so /metrics needs server.admin_token; set it\n";
         return (StatusCode::FORBIDDEN, message).into_response();
     }
-    if let Some(refusal) = nilas_engine::admin::refusal(&headers, token.as_ref()) {
-        return refusal;
+    if let Some(refusal) = nilas_service::admin::refusal(&headers, token.as_ref()) {
+        return refusal.into_response();
     }
     let mut page = Exposition::default();
     write_queries(&mut page, &service);

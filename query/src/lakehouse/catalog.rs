@@ -7,9 +7,9 @@ use std::time::Duration;
 use moka::future::Cache;
 use moka::policy::EvictionPolicy;
 use nilas_base::Clock;
+use nilas_catalog_client::{CatalogSession, CatalogSettings, ProofSource, Trouble};
 use nilas_config::Config;
 use nilas_iceberg::catalog::{Answer, CatalogError, Namespace, Question, Routes};
-use nilas_tables::catalog::{CatalogSession, CatalogSettings, ProofSource, Trouble};
 
 use super::name::unknown_catalog;
 use crate::caller::{Caller, Credential};

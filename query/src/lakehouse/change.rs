@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use iceberg::{TableRequirement, TableUpdate};
+use nilas_catalog_client::Trouble;
 use nilas_iceberg::catalog::{Answer, CatalogError, Namespace, Question, Routes};
-use nilas_tables::catalog::Trouble;
 use serde_json::{Value, json};
 
 use super::cache::detached;

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use iceberg::spec::{PartitionSpec, Schema, SortOrder, TableMetadata};
 use iceberg::{TableCreation, TableRequirement, TableUpdate};
+use nilas_catalog_client::Trouble;
 use nilas_iceberg::catalog::{Answer, LoadedTable, Question, TableAnswer};
-use nilas_tables::catalog::Trouble;
 use serde_json::{Value, json};
 
 use super::catalog::{Catalog, REPEATS_MAX, patiently};

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use nilas_base::Clock;
-use nilas_cache::s3::access::{Session, SessionIssuer};
+use nilas_catalog_client::Locations;
 use nilas_config::{Config, Mode, Scope};
 use nilas_iceberg::catalog::StorageCredential;
 use nilas_origin::{OriginSettings, SigningKey};
-use nilas_tables::Locations;
+use nilas_service::access::{Session, SessionIssuer};
 
 use super::store::{Node, StorageKey, TableStore};
 use super::table_cache::CatalogEntry;

@@ -12,9 +12,9 @@ use bytes::Bytes;
 use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt, TryFutureExt, TryStreamExt};
 use nilas_base::HashMap;
+use nilas_catalog_client::Locations;
 use nilas_config::Scope;
 use nilas_origin::SigningKey;
-use nilas_tables::Locations;
 use object_store::aws::{AmazonS3, AmazonS3Builder};
 use object_store::path::Path;
 use object_store::{

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use nilas_base::MIB;
-use nilas_engine::startup::{group_limit_bytes, meminfo_bytes};
+use nilas_service::memory::{group_limit_bytes, meminfo_bytes};
 use tokio::runtime::Builder;
 
 use super::{accounts, allocator};

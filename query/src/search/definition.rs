@@ -54,7 +54,7 @@ impl Definition {
     pub fn property(&self, field_id: i32) -> (String, String) {
         let Parameters { metric, degree, build_list, alpha } = self.parameters;
         let property = Property {
-            kind: nilas_tables::statistics::INDEX_BLOB_TYPE.to_owned(),
+            kind: nilas_catalog_client::statistics::INDEX_BLOB_TYPE.to_owned(),
             metric: metric.name().to_owned(),
             dimension: self.dimension,
             degree,
@@ -106,7 +106,7 @@ impl Definition {
     fn parse(text: &str) -> Result<Definition, String> {
         let Property { kind, metric, dimension, degree, build_list, alpha, search_list } =
             serde_json::from_str(text).map_err(|error| error.to_string())?;
-        if kind != nilas_tables::statistics::INDEX_BLOB_TYPE {
+        if kind != nilas_catalog_client::statistics::INDEX_BLOB_TYPE {
             return Err(format!("this version does not know the type {kind}"));
         }
         let parameters = Parameters { metric: metric.parse()?, degree, build_list, alpha };

@@ -6,8 +6,8 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use iceberg::spec::StatisticsFile;
 use iceberg::util::snapshot::ancestors_of;
+use nilas_catalog_client::statistics::{BlobEntry, FOOTER_BYTES_MAX, blob_entries, holds_index};
 use nilas_search::vector::Index;
-use nilas_tables::statistics::{BlobEntry, FOOTER_BYTES_MAX, blob_entries, holds_index};
 
 use super::{Definition, Source};
 use crate::error::{ErrorKind, QueryError, Result};

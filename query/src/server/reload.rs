@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use nilas_base::Secret;
-use nilas_cache::s3::tls::LiveCertificates;
+use nilas_config::LogLevel;
 use nilas_config::{Config, FileStamp, Inputs, Order};
-use nilas_engine::startup::LogLevel;
+use nilas_service::tls::LiveCertificates;
 use tokio::signal::unix::Signal;
 use tokio::sync::watch;
 

@@ -7,8 +7,10 @@ use bytes::Bytes;
 use iceberg::TableUpdate;
 use iceberg::spec::{Snapshot, StatisticsFile};
 use iceberg::util::snapshot::ancestors_of;
+use nilas_catalog_client::statistics::{
+    INDEX_BLOB_TYPE, blob_entries, holds_index, name_ending, rewrite,
+};
 use nilas_iceberg::puffin::{self, Blob};
-use nilas_tables::statistics::{INDEX_BLOB_TYPE, blob_entries, holds_index, name_ending, rewrite};
 use object_store::ObjectStoreExt;
 
 use super::memory::reservation;

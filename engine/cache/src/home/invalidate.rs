@@ -31,6 +31,16 @@ pub enum Touched<'a> {
     Bucket(&'a str),
 }
 
+impl nilas_service::access::KeysInBody for Touched<'_> {
+    fn keys_in_body(&self) -> Option<&[String]> {
+        match self {
+            Touched::Keys(_, keys) => Some(keys),
+            Touched::Bucket(_) => None,
+            Touched::Key(_) | Touched::Nothing => Some(&[]),
+        }
+    }
+}
+
 /// A relayed request, as far as it may change anything.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Write<'a> {

@@ -1,58 +1,24 @@
-//! What the origin was spared: what clients read, less what the node itself fetched, warming and prefetch included.
+//! The totals from which `Prices` computes what the origin was spared.
+//! Requests that the node rejected would not have reached the origin, so they do not count.
 
-use nilas_origin::{OriginOperation, OriginSnapshot};
-use serde::Serialize;
+use nilas_service::settings::ServedReads;
 
 use super::{HistogramSnapshot, Metrics, Operation, StatusClass, Tier};
 
-/// `[prices]`.
-#[derive(Clone, Debug)]
-pub struct Prices {
-    /// Of 1,000 GET or HEAD requests.
-    pub get_per_1000: f64,
-    /// Of 2^30 bytes from the origin.
-    pub transfer_per_gb: f64,
-    /// A label.
-    pub currency: String,
-}
-
-/// Net savings since the start; each is zero while the node has fetched more than it has served.
-#[derive(Serialize)]
-pub struct Savings<'a> {
-    requests: u64,
-    bytes: u64,
-    /// The same two with their signs, which the money is computed from.
-    balance: [i64; 2],
-    money: f64,
-    currency: &'a str,
-}
-
-impl Prices {
-    /// The savings at these prices.
-    pub fn savings(&self, metrics: &Metrics, origin: Option<&OriginSnapshot>) -> Savings<'_> {
+impl ServedReads for Metrics {
+    fn served_reads(&self) -> f64 {
         let mut rejected = HistogramSnapshot::default();
         let mut reads = 0;
         for operation in [Operation::GetObject, Operation::HeadObject] {
-            reads +=
-                StatusClass::ALL.iter().map(|it| metrics.requests(operation, *it)).sum::<u64>();
-            for shard in metrics.shards() {
+            reads += StatusClass::ALL.iter().map(|it| self.requests(operation, *it)).sum::<u64>();
+            for shard in self.shards() {
                 shard.latencies[operation.index()][Tier::Node.index()].add_to(&mut rejected);
             }
         }
-        let fetches = |operation| origin.map_or(0, |origin| origin.of(operation).requests);
-        let fetches = fetches(OriginOperation::GetObject) + fetches(OriginOperation::HeadObject);
-        let requests = reads as f64 - (rejected.count() + fetches) as f64;
-        let served_bytes =
-            metrics.sent_bytes(&[Tier::Data, Tier::Metadata, Tier::Disk, Tier::Peer, Tier::Origin]);
-        let bytes = served_bytes as f64 - origin.map_or(0, OriginSnapshot::bytes_received) as f64;
-        let money = requests / 1000.0 * self.get_per_1000
-            + bytes / f64::from(1 << 30) * self.transfer_per_gb;
-        Savings {
-            requests: requests as u64,
-            bytes: bytes as u64,
-            balance: [requests as i64, bytes as i64],
-            money: if money > 0.0 { money } else { 0.0 },
-            currency: &self.currency,
-        }
+        reads as f64 - rejected.count() as f64
+    }
+
+    fn served_bytes(&self) -> u64 {
+        self.sent_bytes(&[Tier::Data, Tier::Metadata, Tier::Disk, Tier::Peer, Tier::Origin])
     }
 }

@@ -1,22 +1,14 @@
 //! Who may ask, and as whom the origin is then asked. A request is admitted on its head alone: its
 //! signature, or the lack of one, against the credentials of the moment; then its bucket, and what
 //! its credential may do.
-//! What the credentials are is `roster`; where they come from, `source`; how they are replaced while
-//! the node runs, `door`. Short-lived ones from the catalog proxy are `session`.
+//! The credentials themselves are in `nilas_service::access`.
 
 mod bucket_policy;
-mod door;
-mod limits;
-mod roster;
-mod scope;
-mod session;
-mod terms;
 
-pub use door::{AccessDoor, AccessView};
-pub use limits::{Account, LimitNumbers, Limits};
-pub use roster::{Grant, Roster, Unproven};
-pub use scope::{Mode, Scope, is_administrative};
-pub use session::{Session, SessionIssuer};
+pub use nilas_service::access::{
+    AccessDoor, AccessView, Account, Grant, LimitNumbers, Limits, Mode, Roster, Scope, Session,
+    SessionIssuer, Unproven, is_administrative,
+};
 use std::sync::Arc;
 
 use nilas_base::UnixMillis;
@@ -184,3 +176,19 @@ const READ_ONLY: &str =
 const ANONYMOUS_REFUSED: &str = "Anonymous requests are not allowed. Sign the request with an \
     access key of this node, or have the operator set auth.anonymous.";
 const SIGV2_REFUSED: &str = "Signature version 2 is not enabled. Please use AWS4-HMAC-SHA256.";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::home::invalidate::Touched;
+
+    #[test]
+    fn every_key_of_a_list_must_be_covered() {
+        let scope = Scope { prefixes: vec!["a/".to_owned()], ..Scope::default() };
+        let keys = |keys: &[&str]| Touched::Keys("lake", keys.iter().map(|&k| k.into()).collect());
+        assert!(scope.admits_touched(&keys(&["a/1", "a/2"])).is_ok());
+        assert!(scope.admits_touched(&keys(&["a/1", "b/2"])).is_err());
+        assert!(scope.admits_touched(&Touched::Bucket("lake")).is_err());
+        assert!(Scope::default().admits_touched(&Touched::Bucket("lake")).is_ok());
+    }
+}

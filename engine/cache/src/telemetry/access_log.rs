@@ -7,8 +7,6 @@ use super::Queues;
 use super::worker::Worker;
 use crate::telemetry::log_file::LogFile;
 
-/// For each shard; with the interval, about 40,000 lines a second.
-pub(super) const QUEUED_RECORDS_MAX: usize = 4096;
 const FLUSH_INTERVAL: Duration = Duration::from_millis(100);
 const BATCH_RECORDS_MAX: usize = 256;
 

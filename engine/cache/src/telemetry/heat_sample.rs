@@ -6,14 +6,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use crossbeam_queue::ArrayQueue;
 use nilas_base::{ByteRange, ShardId};
+pub use nilas_service::settings::SAMPLE_BYTES;
 
 use crate::object::identity::ObjectName;
 
 /// One read.
 pub type HeatSample = (Arc<ObjectName>, ByteRange);
 
-/// What a place in a queue takes.
-pub const SAMPLE_BYTES: u64 = size_of::<(usize, HeatSample)>() as u64;
+const _: () = assert!(size_of::<(usize, HeatSample)>() as u64 <= SAMPLE_BYTES);
 
 /// A queue for each shard, or none where no heat is kept; clones are the same.
 #[derive(Clone, Default)]

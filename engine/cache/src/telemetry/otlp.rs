@@ -7,19 +7,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::header::{CONTENT_TYPE, RETRY_AFTER};
-use http::{HeaderMap, HeaderName, HeaderValue, Request, Response};
+use http::{HeaderMap, Request, Response};
 use http_body_util::Full;
 use hyper::body::Incoming;
 use nilas_base::Rng;
-use nilas_net::percent::{self, Plus};
 use nilas_origin::{Connector, Endpoint};
 
 use super::worker::Worker;
-use super::{Queues, TracingSettings};
+use super::{Queues, TracingSettings, parse_headers};
 use span::Encoder;
 
-/// For each shard.
-pub(super) const QUEUED_SPANS_MAX: usize = 2048;
 const EXPORT_INTERVAL: Duration = Duration::from_millis(500);
 const BATCH_SPANS_MAX: usize = 256;
 const ATTEMPT_TIME_MAX: Duration = Duration::from_secs(10);
@@ -53,18 +50,6 @@ pub(super) fn start(settings: &TracingSettings, queues: Queues) -> Result<Worker
             queues.settle(batch.len(), exported.is_ok());
         }
     })
-}
-
-/// Parses `name=value,...` with percent-encoded values, the format of `OTEL_EXPORTER_OTLP_HEADERS`.
-pub fn parse_headers(text: &str) -> Option<HeaderMap> {
-    let header = |pair: &str| {
-        let ((name, encoded), mut value) = (pair.split_once('=')?, Vec::new());
-        percent::decode(encoded.trim().as_bytes(), Plus::Literal, &mut value).ok()?;
-        let mut value = HeaderValue::from_bytes(&value).ok()?;
-        value.set_sensitive(true);
-        Some((name.trim().parse::<HeaderName>().ok()?, value))
-    };
-    text.split(',').map(header).collect()
 }
 
 struct Collector {

@@ -1,7 +1,7 @@
 //! The `proxy_` keys of a catalog, and the combinations in which a proxy would grant more than the catalog and the
 //! origin do.
 
-use nilas_tables::catalog::{ProofSource, ProxySettings};
+use nilas_catalog_client::{ProofSource, ProxySettings};
 
 use crate::error::ConfigError;
 use crate::item::Item;

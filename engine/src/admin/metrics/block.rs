@@ -3,7 +3,7 @@
 
 use nilas_block::{Counters, FLUSH_BOUNDS_US};
 
-use super::exposition::Exposition;
+use nilas_service::exposition::Exposition;
 
 /// The families of a node with `[block]`.
 pub(crate) fn block_text(counters: &Counters) -> String {

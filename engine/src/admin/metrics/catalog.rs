@@ -3,7 +3,7 @@
 
 use nilas_tables::catalog::{CatalogCount, CatalogSnapshot, ProxyOutcome};
 
-use super::exposition::Exposition;
+use nilas_service::exposition::Exposition;
 
 /// The families, in order; nothing where no catalog is watched.
 pub(super) fn write(page: &mut Exposition, catalogs: &[CatalogSnapshot]) {

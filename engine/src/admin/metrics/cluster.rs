@@ -5,9 +5,9 @@ use nilas_cache::cluster::MemberStatus;
 use nilas_cache::metrics::{HistogramSnapshot, Metrics, PeerCount, PeerOutcome, PeerRefusal};
 use serde_json::{Value, json};
 
-use super::exposition::Exposition;
 use super::stats::by_label;
 use crate::admin::ClusterView;
+use nilas_service::exposition::Exposition;
 
 /// The families of a member.
 pub(crate) fn cluster_text(view: &ClusterView, metrics: &Metrics) -> String {

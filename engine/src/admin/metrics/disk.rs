@@ -3,7 +3,7 @@
 
 use nilas_cache::metrics::{DiskCount, JournalCount, Metrics, Resource};
 
-use super::exposition::Exposition;
+use nilas_service::exposition::Exposition;
 
 /// Writes them, where there is a device.
 pub(super) fn write(metrics: &Metrics, page: &mut Exposition) {

@@ -1,5 +1,5 @@
 //! The families of the Prometheus page: what each cell is called, and what it means. Nothing is
-//! counted here; see `shard` for the cells and `exposition` for the format.
+//! counted here; see `shard` for the cells and `nilas_service::exposition` for the format.
 
 use nilas_cache::metrics::{
     Cell, Failure, FillEnd, Metrics, Operation, OriginEvent, PurgeKind, Resource, ShardCells,
@@ -11,7 +11,7 @@ use nilas_tables::catalog::CatalogSnapshot;
 
 use super::catalog;
 use super::disk;
-use super::exposition::{Exposition, Family, Labels};
+use nilas_service::exposition::{Exposition, Family, Labels};
 
 /// Tiers that answer lookups.
 pub(super) const LOOKUP_TIERS: [Tier; 3] = [Tier::Data, Tier::Metadata, Tier::Mapping];

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use nilas_cache::telemetry::Telemetry;
 
-use super::exposition::Exposition;
 use crate::admin::ReloadStatus;
+use nilas_service::exposition::Exposition;
 
 /// The families, given the admin thread's CPU time and its delays by lane.
 pub(crate) fn monitoring_text(

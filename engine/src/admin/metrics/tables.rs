@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use nilas_tables::{RegisteredTable, Tables};
 
-use super::exposition::Exposition;
+use nilas_service::exposition::Exposition;
 
 /// What is counted of one catalog's tables.
 #[derive(Default)]

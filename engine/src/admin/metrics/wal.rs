@@ -3,7 +3,7 @@
 
 use nilas_wal::{Report, State, Status};
 
-use super::exposition::Exposition;
+use nilas_service::exposition::Exposition;
 
 /// The families of a node with `[[wal]]`.
 pub(crate) fn wal_text(streams: &[Report]) -> String {

@@ -3,7 +3,7 @@
 
 use nilas_write_back::{Metrics, SYNC_BOUNDS_US};
 
-use super::exposition::Exposition;
+use nilas_service::exposition::Exposition;
 
 /// The families of a node with `[write_back]`.
 pub(crate) fn write_back_text(metrics: &Metrics) -> String {

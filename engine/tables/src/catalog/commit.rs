@@ -6,8 +6,8 @@ use nilas_iceberg::catalog::{Question, TableAnswer, TableName};
 use nilas_iceberg::metadata::TableMetadata;
 use serde_json::{Value, json};
 
+use super::CatalogSettings;
 use super::client::Client;
-use super::settings::CatalogSettings;
 
 /// A table at its catalog. Errors are sentences for the operator.
 pub struct OpenTable {

@@ -9,8 +9,8 @@ use nilas_iceberg::catalog::{
     CatalogError, Listed, Listing, ListingLimits, Namespace, Routes, TableName,
 };
 
+use super::CatalogSettings;
 use super::client::Client;
-use super::settings::CatalogSettings;
 use super::trouble::Trouble;
 
 /// Namespaces that one listing visits.

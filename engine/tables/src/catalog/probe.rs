@@ -8,9 +8,8 @@ use nilas_shards::{Finding, Severity};
 
 use super::client::Client;
 use super::discovery;
-use super::settings::{CatalogSettings, ProofSource};
-use super::status::CatalogStatus;
 use super::trouble::Trouble;
+use super::{CatalogSettings, ProofSource};
 
 /// Requests with which a catalog that refuses to list namespaces is probed instead.
 const DIRECT_REQUESTS_MAX: usize = 16;
@@ -23,8 +22,7 @@ pub async fn probe(settings: &CatalogSettings) -> Result<(), Finding> {
         cure: cure.to_owned(),
         severity: Severity::Fatal,
     };
-    let status = Arc::new(CatalogStatus::new(&settings.name, &settings.url));
-    let client = Client::new(settings, status, Clock::system())
+    let client = Client::new(settings, Arc::default(), Clock::system())
         .map_err(|cause| finding(cause, "Correct its [[catalog]] section."))?;
     let listed = async {
         let routes = client.routes(settings).await?;

@@ -10,6 +10,7 @@ use nilas_iceberg::catalog::TableName;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, mpsc};
 
+use super::CatalogSettings;
 use super::client::Client;
 use super::commit::OpenTable;
 use super::event::CatalogEvent;
@@ -17,7 +18,6 @@ use super::hint::{HintEnd, HintPort};
 use super::latest::{Latest, TableFacts};
 use super::peers;
 use super::proxy::{FileBarrier, ProxyContext, ProxyServer};
-use super::settings::CatalogSettings;
 use super::status::{CatalogSnapshot, CatalogStatus};
 use super::watcher::{Watcher, WatcherParts};
 
@@ -68,7 +68,7 @@ impl Catalogs {
         for settings in settings {
             let settings = Arc::new(settings.clone());
             let status = Arc::new(CatalogStatus::new(&settings.name, &settings.url));
-            let client = Client::new(&settings, Arc::clone(&status), clock.clone())
+            let client = Client::new(&settings, Arc::clone(&status.requests), clock.clone())
                 .map_err(|cause| format!("cannot use catalog {:?}: {cause}", settings.name))?;
             let (hints, queue) = HintPort::pair();
             let watcher = Watcher::new(WatcherParts {
@@ -157,7 +157,7 @@ impl Catalogs {
     ) -> Result<OpenTable, String> {
         let watched = self.watched.iter().find(|one| one.settings.name == catalog);
         let Watched { settings, status, .. } = watched.ok_or("the catalog is not configured")?;
-        let client = Client::new(settings, Arc::clone(status), clock.clone())?;
+        let client = Client::new(settings, Arc::clone(&status.requests), clock.clone())?;
         OpenTable::new(client, settings, table).await
     }
 

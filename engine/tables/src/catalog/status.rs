@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use nilas_base::UnixMillis;
+use nilas_catalog_client::counts::RequestCounts;
 use nilas_iceberg::catalog::TableName;
 
 use super::proxy::{ProxyStats, ProxyStatus};
@@ -133,6 +134,7 @@ impl CatalogSnapshot {
 pub(super) struct CatalogStatus {
     counts: [AtomicU64; CatalogCount::ALL.len()],
     shown: Mutex<CatalogSnapshot>,
+    pub(super) requests: Arc<RequestCounts>,
     pub(super) proxy: ProxyStatus,
 }
 
@@ -143,6 +145,7 @@ impl CatalogStatus {
         CatalogStatus {
             counts: Default::default(),
             shown: Mutex::new(shown),
+            requests: Arc::default(),
             proxy: ProxyStatus::new(),
         }
     }
@@ -190,6 +193,10 @@ impl CatalogStatus {
         for (number, count) in self.counts.iter().enumerate() {
             snapshot.counts[number] = count.load(Ordering::Relaxed);
         }
+        let RequestCounts { requests, token_requests, .. } = &*self.requests;
+        snapshot.counts[CatalogCount::Requests as usize] += requests.load(Ordering::Relaxed);
+        snapshot.counts[CatalogCount::TokenRequests as usize] +=
+            token_requests.load(Ordering::Relaxed);
         snapshot
     }
 }

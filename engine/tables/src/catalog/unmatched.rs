@@ -9,11 +9,10 @@ use nilas_base::{Clock, Glob};
 use nilas_iceberg::catalog::TableName;
 use nilas_shards::{Finding, Severity};
 
+use super::CatalogSettings;
 use super::client::Client;
 use super::discovery;
 use super::registry::Catalogs;
-use super::settings::CatalogSettings;
-use super::status::CatalogStatus;
 use super::trouble::Trouble;
 use crate::{TableId, WarmRule};
 
@@ -73,8 +72,7 @@ pub async fn log_unmatched(
 
 /// The tables that a watcher would find, or `None` if the listing is incomplete.
 async fn list(settings: &CatalogSettings) -> Option<BTreeSet<TableName>> {
-    let status = Arc::new(CatalogStatus::new(&settings.name, &settings.url));
-    let client = Client::new(settings, status, Clock::system()).ok()?;
+    let client = Client::new(settings, Arc::default(), Clock::system()).ok()?;
     let routes = client.routes(settings).await.ok()?;
     let listed = discovery::list(&client, &Arc::new(settings.clone()), &routes).await.ok()?;
     let mut tables = listed.troubles.is_empty().then_some(listed.tables)?;

@@ -16,13 +16,13 @@ use tokio::sync::{Notify, mpsc};
 use tokio::task::{Id, JoinError, JoinSet};
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::CatalogSettings;
 use super::client::Client;
 use super::discovery;
 use super::event::{CatalogEvent, TableSeen};
 use super::hint::HintQueue;
 use super::probe::login_cure;
 use super::schedule::{Ended, Intervals, Schedule, Task};
-use super::settings::CatalogSettings;
 use super::status::{CatalogCount, CatalogStatus, TableStatus};
 use super::trouble::{Trouble, is_login_failure};
 use request::{Found, Outcome, list, load, renew};

@@ -15,7 +15,7 @@ use nilas_iceberg::mapper::{
 use nilas_iceberg::state::TableState;
 
 use super::News;
-use crate::location::Locations;
+use crate::Locations;
 use crate::registry::{Generation, TableId};
 
 /// Builds an index; `footers` keeps those of its files that have not been rewritten.

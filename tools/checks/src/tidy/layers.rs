@@ -18,28 +18,33 @@ const LAYERS: &[(&str, u8)] = &[
     ("nilas-ec", 2),
     ("nilas-search", 2),
     ("nilas-origin", 3),
-    ("nilas-cache", 4),
-    ("nilas-tables", 5),
-    ("nilas-durable", 5),
-    ("nilas-config", 6),
-    ("nilas-write-back", 6),
-    ("nilas-wal", 6),
-    ("nilas-block", 6),
-    ("nilas-engine", 7),
+    ("nilas-service", 4),
+    ("nilas-catalog-client", 4),
+    ("nilas-config", 5),
+    ("nilas-cache", NODE),
+    ("nilas-tables", 7),
+    ("nilas-durable", 7),
+    ("nilas-write-back", 8),
+    ("nilas-wal", 8),
+    ("nilas-block", 8),
+    ("nilas-engine", 9),
     ("nilas-checks", SIMULATOR),
     ("nilas-tools", TOOLS),
     ("nilas-lab", TOOLS + 1),
     ("nilas-demo", TOOLS),
     ("nilas-perf", TOOLS),
-    // At the top, so that no other program is built with DataFusion.
-    ("nilas-query", TOOLS + 1),
+    ("nilas-compatibility", TOOLS + 1),
+    // Beside the cache, so that it is built without the node.
+    ("nilas-query", NODE),
     ("nilas-sim", SIMULATOR),
 ];
 
+/// The lowest layer of the node. Those below it are shared with the other processes.
+const NODE: u8 = 6;
 /// Tools may depend on every layer, and the node depends on no tool.
-const TOOLS: u8 = 9;
+const TOOLS: u8 = 11;
 /// Below the tools, so that they can use the simulator.
-const SIMULATOR: u8 = 8;
+const SIMULATOR: u8 = 10;
 
 /// Where `unsafe` may be written.
 const UNSAFE_PATHS: [&str; 3] =

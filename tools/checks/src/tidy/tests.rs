@@ -200,6 +200,8 @@ fn a_crate_knows_only_lower_layers() {
         ("nilas-net", "nilas-iceberg"),
         ("nilas-shards", "nilas-engine"),
         ("nilas-engine", "nilas-tools"),
+        ("nilas-query", "nilas-cache"),
+        ("nilas-config", "nilas-cache"),
         ("nilas-demo", "nilas-tools"),
     ] {
         let findings = layers::check(&package(name, &[used]));

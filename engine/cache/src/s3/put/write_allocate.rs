@@ -36,13 +36,11 @@ impl AsRef<[u8]> for InRoom {
     }
 }
 
-impl WriteAllocate {
-    fn takes(self, key: &str) -> bool {
-        match self {
-            WriteAllocate::Off => false,
-            WriteAllocate::Metadata => class_of(key) == StoreClass::Metadata,
-            WriteAllocate::All => true,
-        }
+fn takes(setting: WriteAllocate, key: &str) -> bool {
+    match setting {
+        WriteAllocate::Off => false,
+        WriteAllocate::Metadata => class_of(key) == StoreClass::Metadata,
+        WriteAllocate::All => true,
     }
 }
 
@@ -54,7 +52,7 @@ impl WriteAllocateBuffer {
         name: NameRef<'_>,
         upload: Option<&Upload>,
     ) -> Option<WriteAllocateBuffer> {
-        if !shard.settings.write_allocate.takes(name.key) || !is_plain(request) {
+        if !takes(shard.settings.write_allocate, name.key) || !is_plain(request) {
             return None;
         }
         let length = upload?.length().filter(|length| *length > 0)?;
@@ -185,9 +183,9 @@ mod tests {
     #[test]
     fn a_setting_takes_what_its_name_says() {
         let (metadata, data) = ("db/t/metadata/v1.metadata.json", "db/t/data/a.parquet");
-        for (word, takes) in [("off", [false; 2]), ("metadata", [true, false]), ("all", [true; 2])]
+        for (word, taken) in [("off", [false; 2]), ("metadata", [true, false]), ("all", [true; 2])]
         {
-            assert_eq!([metadata, data].map(|key| WriteAllocate::named(word).takes(key)), takes);
+            assert_eq!([metadata, data].map(|key| takes(WriteAllocate::named(word), key)), taken);
         }
     }
 }

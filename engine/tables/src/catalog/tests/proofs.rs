@@ -1,12 +1,12 @@
 //! How requests prove who asks, as a scripted catalog sees it.
 
 use nilas_base::{Secret, UnixMillis};
+use nilas_catalog_client::sigv4;
 use nilas_iceberg::catalog::CatalogError;
 use nilas_origin::{CredentialSource, Endpoint, SigningKey};
 
 use super::*;
 use crate::catalog::client::Client;
-use crate::catalog::sigv4;
 use crate::catalog::status::CatalogStatus;
 use crate::catalog::transport::Call;
 use crate::catalog::trouble::Trouble;
@@ -135,8 +135,7 @@ async fn a_failed_renewal_is_logged_once_while_the_old_token_is_valid() {
     });
     let stub = stub.await;
     let (settings, clock) = (oauth2(&stub), Clock::simulated(UnixMillis(0)));
-    let status = Arc::new(CatalogStatus::new(&settings.name, &settings.url));
-    let client = Client::new(&settings, status, clock.clone()).expect("valid settings");
+    let client = Client::new(&settings, Arc::default(), clock.clone()).expect("valid settings");
     client.routes(&settings).await.expect("the first token is issued");
     clock.advance_to(clock.now().after(Duration::from_secs(3590)));
     for _ in 0..2 {
@@ -188,24 +187,6 @@ async fn a_rotated_token_file_is_read_again() {
         }
     });
     waited.await.expect("it is taken again");
-}
-
-#[test]
-fn a_file_that_changes_under_its_facts_is_read_again_when_it_is_refused() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let path = folder.path().join("token");
-    std::fs::write(&path, "one").expect("the folder can be written");
-    let modified = std::fs::metadata(&path).and_then(|it| it.modified()).expect("it is there");
-    let file = crate::catalog::proof::TokenFile::new(path.clone());
-    let token = |is_refused| file.token(is_refused).expect("it is there").expose().to_owned();
-    assert_eq!(token(false), "one");
-    let handle = std::fs::OpenOptions::new().write(true).open(&path).expect("it is ours");
-    std::io::Write::write_all(&mut &handle, b"two").expect("it is ours");
-    handle.set_modified(modified).expect("it is ours");
-    assert_eq!(token(false), "one", "nothing shows that it has changed");
-    assert_eq!(token(true), "two");
-    std::fs::remove_file(&path).expect("it is ours");
-    assert_eq!(token(false), "two", "while it is being replaced, the last one is good");
 }
 
 #[tokio::test]

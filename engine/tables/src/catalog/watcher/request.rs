@@ -6,10 +6,10 @@ use nilas_iceberg::catalog::{
     CatalogError, Listed, Routes, StorageCredentials, TableAnswer, TableName, credentials_answer,
 };
 
+use crate::catalog::CatalogSettings;
 use crate::catalog::client::Client;
 use crate::catalog::discovery;
 use crate::catalog::schedule::Ended;
-use crate::catalog::settings::CatalogSettings;
 use crate::catalog::trouble::Trouble;
 
 /// What came of a task.

@@ -10,7 +10,6 @@ use nilas_iceberg::catalog::{Answer, Question, Routes};
 
 use super::client::Client;
 use super::settings::{CatalogSettings, ProofSource};
-use super::status::CatalogStatus;
 use super::trouble::Trouble;
 
 /// How long the response of `/v1/config` is used. A warehouse that is created again can get another prefix.
@@ -29,8 +28,7 @@ impl CatalogSession {
     /// The error says which setting is wrong.
     pub fn new(settings: &CatalogSettings, clock: Clock) -> Result<CatalogSession, String> {
         let settings = CatalogSettings { vended_credentials: false, ..settings.clone() };
-        let status = Arc::new(CatalogStatus::new(&settings.name, &settings.url));
-        let client = Client::new(&settings, status, clock.clone())?;
+        let client = Client::new(&settings, Arc::default(), clock.clone())?;
         Ok(CatalogSession { settings, client, routes: Mutex::default(), clock })
     }
 

@@ -24,18 +24,18 @@ const RETRY_AFTER_MAX: Duration = Duration::from_secs(600);
 
 /// A request.
 #[derive(Clone)]
-pub(super) struct Call {
-    pub(super) method: Method,
-    pub(super) endpoint: Endpoint,
+pub struct Call {
+    pub method: Method,
+    pub endpoint: Endpoint,
     /// Path and query, as they go out.
-    pub(super) target: String,
-    pub(super) headers: HeaderMap,
-    pub(super) body: Bytes,
+    pub target: String,
+    pub headers: HeaderMap,
+    pub body: Bytes,
 }
 
 impl Call {
     /// A header of this call.
-    pub(super) fn set(&mut self, name: HeaderName, value: &str) -> Result<(), Trouble> {
+    pub fn set(&mut self, name: HeaderName, value: &str) -> Result<(), Trouble> {
         let mut value = HeaderValue::from_str(value).map_err(|_| Trouble::Proof {
             cause: format!("the value for the {name} header contains invalid characters"),
         })?;
@@ -47,15 +47,15 @@ impl Call {
 
 /// How much an exchange may take.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Bounds {
-    pub(super) time_max: Duration,
-    pub(super) bytes_max: usize,
+pub struct Bounds {
+    pub time_max: Duration,
+    pub bytes_max: usize,
 }
 
 type Sender = nilas_origin::Sender<Full<Bytes>>;
 
 /// Sends calls.
-pub(super) struct Transport {
+pub struct Transport {
     connector: Connector,
     bounds: Bounds,
     clock: Clock,
@@ -63,12 +63,12 @@ pub(super) struct Transport {
 }
 
 impl Transport {
-    pub(super) fn new(connector: Connector, bounds: Bounds, clock: Clock) -> Transport {
+    pub fn new(connector: Connector, bounds: Bounds, clock: Clock) -> Transport {
         Transport { connector, bounds, clock, idle: Mutex::default() }
     }
 
     /// Sends a call and reads its answer to the end.
-    pub(super) async fn send(&self, call: &Call) -> Result<Answer, Trouble> {
+    pub async fn send(&self, call: &Call) -> Result<Answer, Trouble> {
         let waited = self.bounds.time_max;
         match tokio::time::timeout(waited, self.exchange(call)).await {
             Ok(result) => result,
@@ -83,7 +83,7 @@ impl Transport {
 
     /// Sends a call and waits for the response head; the caller bounds the time. A mutation gets a new connection and
     /// is never repeated: a second commit would conflict with the first, and its client delete committed files.
-    pub(super) async fn begin(&self, call: &Call) -> Result<(Response<Incoming>, Sender), Trouble> {
+    pub async fn begin(&self, call: &Call) -> Result<(Response<Incoming>, Sender), Trouble> {
         if call.method.is_safe()
             && let Some(mut sender) = self.take_idle(&call.endpoint)
             && let Ok(response) = sender.send_request(request(call)).await
@@ -159,7 +159,7 @@ impl Transport {
     }
 
     /// Keeps a connection whose response was read to the end.
-    pub(super) fn keep(&self, call: &Call, sender: Sender) {
+    pub fn keep(&self, call: &Call, sender: Sender) {
         let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
         if idle.len() < IDLE_CONNECTIONS_MAX {
             idle.push((call.endpoint.clone(), sender, self.clock.now()));

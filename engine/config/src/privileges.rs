@@ -2,7 +2,7 @@
 
 use std::io::ErrorKind;
 
-use nilas_config::Config;
+use crate::Config;
 use nilas_shards::confinement::{is_root, switch_user};
 
 /// Switches to `server.user`, if it is set. Call it while the process has one thread.

@@ -10,7 +10,7 @@ use nilas_iceberg::catalog::CatalogError;
 pub(super) const NO_CREDENTIALS: &str = "cannot obtain catalog credentials";
 
 /// Whether `cause` is the text of a [`Trouble`] that means missing or rejected credentials.
-pub(super) fn is_login_failure(cause: &str) -> bool {
+pub fn is_login_failure(cause: &str) -> bool {
     cause.starts_with(NO_CREDENTIALS) || cause.starts_with("authentication failed")
 }
 
@@ -54,7 +54,7 @@ pub enum Trouble {
 
 impl Trouble {
     /// Whether every other question would meet it too.
-    pub(super) fn is_of_catalog(&self) -> bool {
+    pub fn is_of_catalog(&self) -> bool {
         match self {
             Trouble::Unreachable { .. } | Trouble::Proof { .. } => true,
             Trouble::Answered(error) => {
@@ -65,7 +65,7 @@ impl Trouble {
     }
 
     /// Whether it may pass by itself.
-    pub(super) fn may_pass(&self) -> bool {
+    pub fn may_pass(&self) -> bool {
         !matches!(
             self,
             Trouble::Answered(CatalogError::Refused { .. } | CatalogError::Missing { .. })
@@ -73,12 +73,12 @@ impl Trouble {
     }
 
     /// Whether what was asked for is not there.
-    pub(super) fn is_missing(&self) -> bool {
+    pub fn is_missing(&self) -> bool {
         matches!(self, Trouble::Answered(CatalogError::Missing { .. }))
     }
 
     /// For how long the catalog asks to be left alone.
-    pub(super) fn retry_after(&self) -> Option<Duration> {
+    pub fn retry_after(&self) -> Option<Duration> {
         match self {
             Trouble::Answered(CatalogError::Busy { retry_after, .. }) => *retry_after,
             _ => None,

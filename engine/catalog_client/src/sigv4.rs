@@ -20,7 +20,7 @@ use super::trouble::Trouble;
 const ALGORITHM: &str = "AWS4-HMAC-SHA256";
 
 /// Signs a call: adds what proves it.
-pub(super) fn sign(
+pub fn sign(
     call: &mut Call,
     key: &SigningKey,
     (region, service): (&str, &str),

@@ -1,7 +1,7 @@
 //! The log: to standard error, quiet by default, for people or as JSON lines. Other crates' lines
 //! never go below warnings, whatever the level: at debug they tell of headers and signatures.
 
-use nilas_config::{LogConfig, LogFormat};
+use crate::{LogConfig, LogFormat};
 use tracing::Subscriber;
 use tracing::level_filters::LevelFilter;
 use tracing_subscriber::filter::Targets;
@@ -10,9 +10,11 @@ use tracing_subscriber::layer::{Layer, SubscriberExt};
 use tracing_subscriber::{Registry, reload};
 
 /// Our own crates' lines begin with this.
-const OWN_TARGETS: [&str; 15] = [
+const OWN_TARGETS: [&str; 17] = [
     "nilas_engine",
     "nilas_config",
+    "nilas_service",
+    "nilas_catalog_client",
     "nilas_tables",
     "nilas_write_back",
     "nilas_wal",

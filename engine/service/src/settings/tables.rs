@@ -4,7 +4,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use nilas_base::Glob;
-use nilas_cache::telemetry::heat_sample::SAMPLE_BYTES;
+
+/// What one sample of heat takes in a queue. The cache asserts this.
+pub const SAMPLE_BYTES: u64 = 32;
 
 /// How tables are read and warmed.
 #[derive(Clone, Debug)]

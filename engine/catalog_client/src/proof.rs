@@ -2,6 +2,7 @@
 //! that is renewed before it ends; or a signature. A refused proof is replaced once, if there is another.
 
 use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 
@@ -13,9 +14,9 @@ use nilas_iceberg::catalog::{Answer, token_answer, token_form};
 use nilas_origin::{Connector, Credentials, SigningKey};
 
 use super::client::Root;
+use super::counts::RequestCounts;
 use super::settings::{CatalogSettings, OAuth2Settings, ProofSource, SigV4Settings};
 use super::sigv4;
-use super::status::{CatalogCount, CatalogStatus};
 use super::transport::{Call, Transport};
 use super::trouble::{NO_CREDENTIALS, Trouble};
 
@@ -64,15 +65,12 @@ impl Proof {
             ProofSource::None => Proof::None,
             ProofSource::Token(token) => Proof::Fixed(token.clone()),
             ProofSource::TokenFile(path) => Proof::File(TokenFile::new(path.clone())),
-            ProofSource::OAuth2(settings) => {
-                let headers = catalog.headers.to_map();
-                Proof::OAuth2(Box::new(Tokens::new(
-                    settings.clone(),
-                    headers,
-                    root,
-                    clock.clone(),
-                )?))
-            }
+            ProofSource::OAuth2(settings) => Proof::OAuth2(Box::new(Tokens::new(
+                settings.clone(),
+                catalog,
+                root,
+                clock.clone(),
+            )?)),
             ProofSource::SigV4(settings) => {
                 let credentials = Credentials::new(
                     &settings.credentials,
@@ -90,13 +88,13 @@ impl Proof {
         &self,
         call: &mut Call,
         transport: &Transport,
-        status: &CatalogStatus,
+        counts: &RequestCounts,
     ) -> Result<Proved, Trouble> {
         let token = match self {
             Proof::None => return Ok(Proved::Nothing),
             Proof::Fixed(token) => token.clone(),
             Proof::File(file) => file.token(false)?,
-            Proof::OAuth2(tokens) => tokens.token(transport, status).await?,
+            Proof::OAuth2(tokens) => tokens.token(transport, counts).await?,
             Proof::SigV4 { settings, credentials, clock } => {
                 let key = credentials.key().await.map_err(|cause| Trouble::Proof { cause })?;
                 let Some(key) = key else { return Ok(Proved::Nothing) };
@@ -177,6 +175,8 @@ fn read_token(path: &Path) -> Result<Secret, String> {
 
 /// Tokens that a server gives for a client's credentials.
 pub(super) struct Tokens {
+    /// The catalog's name, for the log.
+    catalog: String,
     settings: OAuth2Settings,
     server: Root,
     headers: HeaderMap,
@@ -197,34 +197,42 @@ struct Kept {
 impl Tokens {
     fn new(
         settings: OAuth2Settings,
-        mut headers: HeaderMap,
+        catalog: &CatalogSettings,
         root: &Root,
         clock: Clock,
     ) -> Result<Tokens, String> {
+        let (mut headers, catalog) = (catalog.headers.to_map(), catalog.name.clone());
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/x-www-form-urlencoded"));
         let server = match &settings.server_url {
             Some(url) => Root::parse(url)?,
             None => root.below("/v1/oauth/tokens"),
         };
-        Ok(Tokens { settings, server, headers, clock, kept: tokio::sync::Mutex::default() })
+        Ok(Tokens {
+            catalog,
+            settings,
+            server,
+            headers,
+            clock,
+            kept: tokio::sync::Mutex::default(),
+        })
     }
 
     async fn token(
         &self,
         transport: &Transport,
-        status: &CatalogStatus,
+        counts: &RequestCounts,
     ) -> Result<Secret, Trouble> {
         let mut kept = self.kept.lock().await;
         let now = self.clock.now();
         if let Some(known) = kept.as_ref().filter(|known| now < known.renewed_at) {
             return Ok(known.token.clone());
         }
-        match self.ask(transport, status).await {
+        match self.ask(transport, counts).await {
             Ok(new) => Ok(kept.insert(new).token.clone()),
             Err(trouble) => match &mut *kept {
                 Some(known) if known.ends_at.is_none_or(|end| now < end) => {
                     if !std::mem::replace(&mut known.has_warned, true) {
-                        self.warn_of_renewal(&trouble, status);
+                        self.warn_of_renewal(&trouble);
                     }
                     Ok(known.token.clone())
                 }
@@ -233,20 +241,19 @@ impl Tokens {
         }
     }
 
-    fn warn_of_renewal(&self, trouble: &Trouble, status: &CatalogStatus) {
+    fn warn_of_renewal(&self, trouble: &Trouble) {
         let cause = match trouble {
             Trouble::Proof { cause } => cause.clone(),
             other => format!("the OAuth2 token request to {} failed: {other}", self.server),
         };
-        let catalog = Arc::clone(&status.shown().name);
         tracing::warn!(
-            catalog = &*catalog,
+            catalog = self.catalog,
             "{NO_CREDENTIALS}: {cause}; the node retries, and uses the current token until it \
              expires. Check the token server and the catalog.oauth2_* settings."
         );
     }
 
-    async fn ask(&self, transport: &Transport, status: &CatalogStatus) -> Result<Kept, Trouble> {
+    async fn ask(&self, transport: &Transport, counts: &RequestCounts) -> Result<Kept, Trouble> {
         let OAuth2Settings { client_id, client_secret, scope, .. } = &self.settings;
         let client_id = Some(client_id.as_str()).filter(|id| !id.is_empty());
         let form = token_form(client_id, client_secret.expose(), scope);
@@ -257,7 +264,7 @@ impl Tokens {
             headers: self.headers.clone(),
             body: Bytes::from(form),
         };
-        status.count(CatalogCount::TokenRequests);
+        counts.token_requests.fetch_add(1, Ordering::Relaxed);
         let asked_at = self.clock.now();
         let answer = transport.send(&call).await?;
         let token = token_answer(&answer).map_err(|error| Trouble::Proof {
@@ -275,5 +282,28 @@ impl Tokens {
         if kept.as_ref().is_some_and(|known| proved.is_token(&known.token)) {
             *kept = None;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_that_changes_under_its_facts_is_read_again_when_it_is_refused() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let path = folder.path().join("token");
+        std::fs::write(&path, "one").expect("the folder can be written");
+        let modified = std::fs::metadata(&path).and_then(|it| it.modified()).expect("it is there");
+        let file = TokenFile::new(path.clone());
+        let token = |is_refused| file.token(is_refused).expect("it is there").expose().to_owned();
+        assert_eq!(token(false), "one");
+        let handle = std::fs::OpenOptions::new().write(true).open(&path).expect("it is ours");
+        std::io::Write::write_all(&mut &handle, b"two").expect("it is ours");
+        handle.set_modified(modified).expect("it is ours");
+        assert_eq!(token(false), "one", "nothing shows that it has changed");
+        assert_eq!(token(true), "two");
+        std::fs::remove_file(&path).expect("it is ours");
+        assert_eq!(token(false), "two", "while it is being replaced, the last one is good");
     }
 }

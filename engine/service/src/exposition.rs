@@ -30,7 +30,7 @@ impl Exposition {
     }
 
     /// Begins a family of histograms in seconds.
-    pub(super) fn histogram(&mut self, name: &'static str, help: &str) -> Family<'_> {
+    pub fn histogram(&mut self, name: &'static str, help: &str) -> Family<'_> {
         debug_assert!(name.ends_with("_seconds"), "{name} is in seconds");
         self.family(name, "histogram", help)
     }
@@ -59,7 +59,7 @@ impl Family<'_> {
     }
 
     /// One histogram: cumulative counts at borders in microseconds, all of them, their sum.
-    pub(super) fn histogram_us(
+    pub fn histogram_us(
         &mut self,
         labels: Labels<'_>,
         borders: &[(u64, u64)],
@@ -76,7 +76,7 @@ impl Family<'_> {
     }
 
     /// One histogram without labels, from counts that are not cumulative: one for each bound, and one for the rest.
-    pub(super) fn buckets_us(&mut self, bounds_us: &[u64], counts: &[u64], sum_us: u64) {
+    pub fn buckets_us(&mut self, bounds_us: &[u64], counts: &[u64], sum_us: u64) {
         let cumulative = counts.iter().scan(0, |below, count| {
             *below += count;
             Some(*below)

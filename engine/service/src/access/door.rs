@@ -82,12 +82,12 @@ impl AccessView {
     }
 
     /// How often the roster has been replaced.
-    pub(crate) fn edition(&self) -> u64 {
+    pub fn edition(&self) -> u64 {
         self.door.0.edition.load(Ordering::Acquire)
     }
 
     /// What a request's session token grants; `None` if it has none, or this node accepts none.
-    pub(super) fn session(
+    pub fn session(
         &self,
         head: &RequestHead<'_>,
         now: UnixMillis,

@@ -90,7 +90,7 @@ impl RequestHeaders {
 
     /// Adds the tenant headers that a caller of the proxy left out. Any other header may be a credential, and would
     /// give every caller the node's rights.
-    pub(super) fn add_tenant_defaults(&self, request: &mut HeaderMap) {
+    pub fn add_tenant_defaults(&self, request: &mut HeaderMap) {
         for (name, value) in self.0.iter().filter(|it| TENANT_HEADERS.contains(&it.0.as_str())) {
             request.entry(name).or_insert_with(|| value.clone());
         }

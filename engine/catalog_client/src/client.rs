@@ -2,6 +2,7 @@
 //! once. What an answer means is the asker's.
 
 use std::fmt;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
@@ -11,23 +12,23 @@ use nilas_base::{Clock, Secret};
 use nilas_iceberg::catalog::{Answer, CatalogError, Question, Routes, ServerConfig};
 use nilas_origin::{Connector, Endpoint};
 
+use super::counts::RequestCounts;
 use super::proof::Proof;
 use super::settings::CatalogSettings;
-use super::status::{CatalogCount, CatalogStatus};
 use super::transport::{Bounds, Call, Transport};
 use super::trouble::Trouble;
 
 /// A place below which everything of a server lies.
 #[derive(Clone, Debug)]
-pub(super) struct Root {
-    pub(super) endpoint: Endpoint,
+pub struct Root {
+    pub endpoint: Endpoint,
     /// Without its last slash; empty of a host alone.
     path: String,
 }
 
 impl Root {
     /// Reads `http(s)://host[:port][/path]`.
-    pub(super) fn parse(url: &str) -> Result<Root, String> {
+    pub fn parse(url: &str) -> Result<Root, String> {
         let scheme_end = url.find("://").map_or(0, |at| at + 3);
         let path_at = url[scheme_end..].find('/').map_or(url.len(), |at| scheme_end + at);
         let endpoint = Endpoint::parse(&url[..path_at])?;
@@ -39,12 +40,12 @@ impl Root {
     }
 
     /// A place below this one.
-    pub(super) fn below(&self, path: &str) -> Root {
+    pub fn below(&self, path: &str) -> Root {
         Root { endpoint: self.endpoint.clone(), path: format!("{}{path}", self.path) }
     }
 
     /// What a request to a path below it asks for.
-    pub(super) fn target(&self, path: &str, query: &str) -> String {
+    pub fn target(&self, path: &str, query: &str) -> String {
         let mark = if query.is_empty() { "" } else { "?" };
         let target = format!("{}{path}{mark}{query}", self.path);
         if target.starts_with('/') { target } else { format!("/{target}") }
@@ -58,21 +59,21 @@ impl fmt::Display for Root {
 }
 
 /// Asks one catalog.
-pub(super) struct Client {
+pub struct Client {
     root: Root,
     wants_credentials: bool,
     /// The configured headers, merged with those of the latest `/v1/config`.
     headers: Mutex<HeaderMap>,
     transport: Arc<Transport>,
     proof: Proof,
-    status: Arc<CatalogStatus>,
+    counts: Arc<RequestCounts>,
 }
 
 impl Client {
     /// A client of the catalog that `settings` describe; the error says what is wrong with them. Nothing is asked yet.
-    pub(super) fn new(
+    pub fn new(
         settings: &CatalogSettings,
-        status: Arc<CatalogStatus>,
+        counts: Arc<RequestCounts>,
         clock: Clock,
     ) -> Result<Client, String> {
         let root = Root::parse(&settings.url)?;
@@ -82,28 +83,28 @@ impl Client {
         let transport = Arc::new(Transport::new(connector, Bounds { time_max, bytes_max }, clock));
         let wants_credentials = settings.vended_credentials;
         let headers = Mutex::new(settings.headers.to_map());
-        Ok(Client { root, wants_credentials, headers, transport, proof, status })
+        Ok(Client { root, wants_credentials, headers, transport, proof, counts })
     }
 
     /// A client for the owner of `token`, on the same connections. It asks for vended credentials.
-    pub(super) fn with_token(&self, token: Secret) -> Client {
+    pub fn with_token(&self, token: Secret) -> Client {
         Client {
             root: self.root.clone(),
             wants_credentials: true,
             headers: Mutex::default(),
             transport: Arc::clone(&self.transport),
             proof: Proof::Fixed(token),
-            status: Arc::clone(&self.status),
+            counts: Arc::clone(&self.counts),
         }
     }
 
     /// The same client, with the same headers, but with a token that the catalog has issued for one table.
-    pub(super) fn with_table_token(&self, token: Secret) -> Client {
+    pub fn with_table_token(&self, token: Secret) -> Client {
         Client { headers: Mutex::new(self.headers().clone()), ..self.with_token(token) }
     }
 
     /// Asks the server where it has things.
-    pub(super) async fn routes(&self, settings: &CatalogSettings) -> Result<Routes, Trouble> {
+    pub async fn routes(&self, settings: &CatalogSettings) -> Result<Routes, Trouble> {
         let call = self.call(&Routes::config(settings.warehouse.as_deref()))?;
         // Without the headers of an earlier response, which may be outdated.
         let config = self.send(Call { headers: settings.headers.to_map(), ..call }).await?;
@@ -124,19 +125,19 @@ impl Client {
     }
 
     /// Asks.
-    pub(super) async fn ask(&self, question: &Question) -> Result<Answer, Trouble> {
+    pub async fn ask(&self, question: &Question) -> Result<Answer, Trouble> {
         self.send(self.call(question)?).await
     }
 
     /// Sends JSON to where a question would go. It may arrive twice.
-    pub(super) async fn post(&self, to: &Question, body: Bytes) -> Result<Answer, Trouble> {
+    pub async fn post(&self, to: &Question, body: Bytes) -> Result<Answer, Trouble> {
         let mut call = Call { method: Method::POST, body, ..self.call(to)? };
         call.set(http::header::CONTENT_TYPE, "application/json")?;
         self.send(call).await
     }
 
     /// Sends a DELETE to the path of `to`.
-    pub(super) async fn delete(&self, to: &Question) -> Result<Answer, Trouble> {
+    pub async fn delete(&self, to: &Question) -> Result<Answer, Trouble> {
         self.send(Call { method: Method::DELETE, ..self.call(to)? }).await
     }
 
@@ -150,8 +151,8 @@ impl Client {
 
     /// Sends, and says whether to send again with another proof.
     async fn send_once(&self, mut call: Call) -> Result<(Answer, bool), Trouble> {
-        let proved = self.proof.prove(&mut call, &self.transport, &self.status).await?;
-        self.status.count(CatalogCount::Requests);
+        let proved = self.proof.prove(&mut call, &self.transport, &self.counts).await?;
+        self.counts.requests.fetch_add(1, Ordering::Relaxed);
         let answer = self.transport.send(&call).await?;
         let is_refused = proved.is_rejected_by(&answer) && self.proof.refused(&proved).await;
         Ok((answer, is_refused))

@@ -3,10 +3,16 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use http::{HeaderMap, HeaderName, HeaderValue};
 use nilas_base::Secret;
+use nilas_net::percent::{self, Plus};
 
-use super::record::Record;
-use super::{access_log, otlp};
+/// The length of each shard's queue for the access log; enough for about 40,000 lines a second.
+pub const QUEUED_RECORDS_MAX: usize = 4096;
+/// The length of each shard's queue for spans.
+pub const QUEUED_SPANS_MAX: usize = 2048;
+/// What one entry of those queues takes. The cache asserts this.
+pub const RECORD_BYTES: usize = 1472;
 
 /// What is recorded of single requests. The default is nothing.
 #[derive(Clone, Debug, Default)]
@@ -43,8 +49,20 @@ pub struct TracingSettings {
 impl TelemetrySettings {
     /// Memory that the optional queues take for each shard.
     pub fn queue_bytes_per_shard(&self) -> u64 {
-        let lines = self.access_log_file.as_ref().map_or(0, |_| access_log::QUEUED_RECORDS_MAX);
-        let spans = self.tracing.as_ref().map_or(0, |_| otlp::QUEUED_SPANS_MAX);
-        ((lines + spans) * size_of::<Record>()) as u64
+        let lines = self.access_log_file.as_ref().map_or(0, |_| QUEUED_RECORDS_MAX);
+        let spans = self.tracing.as_ref().map_or(0, |_| QUEUED_SPANS_MAX);
+        ((lines + spans) * RECORD_BYTES) as u64
     }
+}
+
+/// Parses `name=value,...` with percent-encoded values, the format of `OTEL_EXPORTER_OTLP_HEADERS`.
+pub fn parse_headers(text: &str) -> Option<HeaderMap> {
+    let header = |pair: &str| {
+        let ((name, encoded), mut value) = (pair.split_once('=')?, Vec::new());
+        percent::decode(encoded.trim().as_bytes(), Plus::Literal, &mut value).ok()?;
+        let mut value = HeaderValue::from_bytes(&value).ok()?;
+        value.set_sensitive(true);
+        Some((name.trim().parse::<HeaderName>().ok()?, value))
+    };
+    text.split(',').map(header).collect()
 }

@@ -5,12 +5,10 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use nilas_cache::s3::access::{AccessDoor, Grant, Limits, Roster};
-use nilas_config::{
-    AuthConfig, ClientCredential, Config, FileStamp, exposure, read_credentials_file,
-};
+use crate::{AuthConfig, ClientCredential, Config, FileStamp, exposure, read_credentials_file};
 use nilas_net::sigv4::Credentials;
 use nilas_origin::Signer;
+use nilas_service::access::{AccessDoor, Grant, Limits, Roster};
 
 /// How often the file is looked at: what was withdrawn in it is believed for so long.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
@@ -128,7 +126,7 @@ impl LiveCredentials {
         match read_credentials_file(path) {
             Ok(credentials) if credentials == source.of_file => {}
             Ok(credentials) => {
-                for warning in nilas_config::credentials_file_warnings(path) {
+                for warning in crate::credentials_file_warnings(path) {
                     tracing::warn!("{warning}");
                 }
                 if let Some(warning) = exposure(path) {
@@ -152,9 +150,9 @@ impl LiveCredentials {
 
 #[cfg(test)]
 mod tests {
+    use crate::LimitNumbers;
     use nilas_base::Monotonic;
-    use nilas_cache::s3::access::Unproven;
-    use nilas_config::LimitNumbers;
+    use nilas_service::access::Unproven;
 
     use super::*;
 

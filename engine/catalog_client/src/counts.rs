@@ -1,0 +1,14 @@
+//! The requests that the clients of one catalog have sent.
+//! The node shows these counts; other processes ignore them.
+
+use std::sync::atomic::AtomicU64;
+
+/// Requests to one catalog.
+#[derive(Default)]
+#[non_exhaustive]
+pub struct RequestCounts {
+    /// All but those for tokens.
+    pub requests: AtomicU64,
+    /// Those for tokens.
+    pub token_requests: AtomicU64,
+}
