@@ -34,6 +34,10 @@ SAME_AS_DUCKDB = {
         f"SELECT count(*) FROM (SELECT length FROM {LENGTHS} EXCEPT ALL SELECT INTERVAL '720 hours')",
         f"SELECT {START} + INTERVAL (id) DAY, {START} + 1.5 * INTERVAL '1 day', extract(hour FROM seen - {START}) FROM t",
     ],
+    "casts that fail": [
+        "SELECT TRY_CAST(id * 100 AS DECIMAL(4, 1)) = 0.0, TRY_CAST(amount * 2 AS DECIMAL(3, 2)) IN (2.40, 2.80) FROM t",
+        "SELECT id FROM t WHERE TRY_CAST(id AS DECIMAL(2, 1)) > 2.0",
+    ],
     "far dates": [
         "SELECT id FROM (SELECT id, CAST(seen AS DATE) AS day FROM t ORDER BY id LIMIT 9) WHERE day - DATE '2024-06-01' > 5",
         "SELECT id FROM t WHERE seen = '9999-12-31 00:00:00' AND seen > current_date AND seen IN (SELECT DATE '9999-12-31')",

@@ -153,6 +153,16 @@ def test_a_join_reads_only_the_files_that_its_small_side_can_match(query):
     assert (result["rows"], result["statistics"]["files_read"]) == ([[150]], 2)
 
 
+def test_a_sort_or_join_key_that_contains_another_key_hides_no_row(query):
+    name, table = create(query, unread=pyarrow.int64(), b=pyarrow.int64(), c=pyarrow.int64())
+    for start in range(0, 800, 100):
+        append(table, *({"unread": -1, "b": n % 3, "c": n} for n in range(start, start + 100)))
+    small, table = create(query, k=pyarrow.int64(), j=pyarrow.int64())
+    append(table, {"k": 700 + 1, "j": 1})
+    assert query.sql(f"SELECT c FROM {name} JOIN {small} ON c + b = k AND b = j") == [[700]]
+    assert query.sql(f"SELECT c FROM {name} ORDER BY c + b DESC, b LIMIT 1") == [[799]]
+
+
 def test_the_bounds_of_some_files_say_nothing_about_a_file_without_bounds(query):
     name, table = create(query, n=pyarrow.int64(), m=pyarrow.int64())
     append(table, {"n": 1, "m": 7}, {"n": 2, "m": 8})

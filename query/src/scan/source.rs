@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use datafusion::catalog::Session;
 use datafusion::common::ScalarValue;
-use datafusion::common::tree_node::TreeNodeRecursion;
+use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
 use datafusion::config::ConfigOptions;
 use datafusion::datasource::listing::PartitionedFile;
 use datafusion::datasource::physical_plan::{
@@ -17,6 +17,7 @@ use datafusion::datasource::table_schema::TableSchema;
 use datafusion::error::Result;
 use datafusion::execution::object_store::ObjectStoreUrl;
 use datafusion::logical_expr::{BinaryExpr, Expr, Operator};
+use datafusion::physical_expr::expressions::DynamicFilterPhysicalExpr;
 use datafusion::physical_expr::projection::ProjectionExprs;
 use datafusion::physical_expr::utils::collect_columns;
 use datafusion::physical_expr::{PhysicalExpr, conjunction};
@@ -129,8 +130,23 @@ impl IcebergSource {
         collect_columns(filter).iter().all(|column| {
             let data_type = self.columns.table_schema().field(column.index()).data_type();
             column.index() < self.fields.len() && !data_type.is_nested()
-        })
+        }) && !has_nested_keys(filter)
     }
+}
+
+/// Whether one key of a dynamic filter contains another, as in `ORDER BY a + b, b`. DataFusion maps such a filter's keys
+/// to the table's columns from the leaves up, and so leaves the outer key with the column numbers of another schema.
+fn has_nested_keys(filter: &Arc<dyn PhysicalExpr>) -> bool {
+    let contains = |outer: &Arc<dyn PhysicalExpr>,
+                    is_found: &dyn Fn(&Arc<dyn PhysicalExpr>) -> bool| {
+        outer.exists(|part| Ok(is_found(part))).unwrap_or(true)
+    };
+    contains(filter, &|part| {
+        let keys = part.children();
+        let mut operands = keys.iter().flat_map(|key| key.children());
+        part.is::<DynamicFilterPhysicalExpr>()
+            && operands.any(|operand| contains(operand, &|inner| keys.contains(&inner)))
+    })
 }
 
 impl FileSource for IcebergSource {

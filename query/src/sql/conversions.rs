@@ -20,6 +20,7 @@ use datafusion::logical_expr::{
 };
 
 use super::functions::Function;
+use super::kernel::Kernel;
 use super::temporal::{self, cast_in_place};
 use super::{day_counts, json};
 
@@ -44,7 +45,23 @@ pub fn rewrite(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
     check_default(&expr, schema)?;
     unify_operands(expr, schema)?
         .transform_data(|expr| correct_cast(expr, schema))?
-        .transform_data(|expr| temporal::rewrite(expr, schema))
+        .transform_data(|expr| temporal::rewrite(expr, schema))?
+        .transform_data(|expr| Ok(hide_try_cast(expr)))
+}
+
+/// DataFusion drops a cast to a decimal or timestamp from a comparison with a constant, although a value that does not
+/// fit would have become null. It does not look into a function call.
+fn hide_try_cast(expr: Expr) -> Transformed<Expr> {
+    const UNCHANGED: Kernel =
+        Kernel { name: "unchanged", returns: DataType::clone, compute: |args| Ok(args[0].clone()) };
+    let can_overflow =
+        |target: &DataType| target.is_decimal() || matches!(target, DataType::Timestamp(..));
+    match &expr {
+        Expr::TryCast(cast) if can_overflow(cast.field.data_type()) => {
+            Transformed::yes(UNCHANGED.call([expr]))
+        }
+        _ => Transformed::no(expr),
+    }
 }
 
 /// DataFusion casts the default of `lag` and `lead` to the type of the value, which can cut off its fraction.

@@ -27,7 +27,8 @@ LISTED_REFUSALS = re.compile(
 # It writes years outside 1 to 9999 in another way than ISO 8601, so it gives no value for text with them.
 DUCKDB_SETUP = """
     SET TimeZone = 'UTC'; SET threads = 1; SET disabled_optimizers = 'expression_rewriter';
-    CREATE MACRO of_four_digits(moment) AS CASE WHEN year(moment) NOT BETWEEN 1 AND 9999 THEN error('year') ELSE moment END
+    CREATE MACRO of_four_digits(moment) AS
+        CASE WHEN year(CAST(moment AS TIMESTAMP)) NOT BETWEEN 1 AND 9999 THEN error('year') ELSE moment END
 """
 
 Values = list[Any]

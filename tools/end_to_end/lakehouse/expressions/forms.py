@@ -83,7 +83,10 @@ FORMS = {
         "ascii($text)",
         "strpos($text, $text)", "octet_length($binary)", "bit_length($text)", "array_length($list)",
         "list_position($list, $small)",
-        "extract($part FROM $moment)", "date_part('$part', $moment)", "year($moment)", "quarter($moment)", "month($moment)",
+        # With a zone, DuckDB counts the years before 1 upwards.
+        "extract($part FROM $moment) <=> extract($1 FROM CAST($2 AS TIMESTAMP))",
+        "date_part('$part', $moment) <=> date_part('$1', CAST($2 AS TIMESTAMP))",
+        "year($moment) <=> year(CAST($1 AS TIMESTAMP))", "quarter($moment)", "month($moment)",
         "week($moment)", "day($moment)", "dayofmonth($moment)", "dayofyear($moment)", "day_of_week($moment) <=> isodow($1)",
         "hour($stamp)", "minute($stamp)", "second($stamp)", "hour($time)", "extract(second FROM $time)", "millisecond($stamp)",
         "extract(day FROM $interval)", "extract(hour FROM $timestamp - $date)", "extract(minute FROM $interval)",
