@@ -1,6 +1,11 @@
 //! Programs written against a release still compile. Each recording imports every public path of its release, calls every
 //! function, builds every struct and matches every enum. An error here is a break: undo it, and leave the recording as it is.
-#![allow(warnings, clippy::all, reason = "the recordings are generated, and never run")]
+#![allow(
+    warnings,
+    let_underscore_lock,
+    clippy::all,
+    reason = "the recordings are generated, and never run"
+)]
 
 use std::fmt::{Debug, Display};
 use std::hash::Hash;
