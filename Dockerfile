@@ -9,10 +9,10 @@ RUN apt-get update \
 WORKDIR /build
 COPY . .
 ARG BUILD_COMMIT
-RUN CARGO_PROFILE_RELEASE_DEBUG=false cargo build --locked --release \
+RUN cargo build --locked --release \
     --package nilas-engine --bin nilas-server --package nilas-tools --bin nilas
 ARG QUERY
-RUN [ "$QUERY" != 1 ] || CARGO_PROFILE_RELEASE_DEBUG=false cargo build --locked --profile release-query --package nilas-query
+RUN [ "$QUERY" != 1 ] || cargo build --locked --profile release-query --package nilas-query
 
 FROM debian:bookworm-slim
 LABEL org.opencontainers.image.title="Nilas" org.opencontainers.image.licenses="Apache-2.0"
