@@ -110,9 +110,9 @@ class Crate:
                 yield from self._call(path, details)
             elif kind in ("struct", "enum") and not is_generic(details):
                 is_closed = is_exhaustive(item) and path not in grown
-                shape = self._fields(path, details["kind"], is_closed) if kind == "struct" else self._variants(path, details, is_closed)
-                uses = [*shape, *self._members(path, details["impls"])]
-                yield "\n    ".join([f"{{ use {path} as T;", *(use.replace(f"{path}::", "T::") for use in uses)]) + " }"
+                shape = self._fields(details["kind"], is_closed) if kind == "struct" else self._variants(details, is_closed)
+                uses = [*shape, *self._members(details["impls"])]
+                yield "\n    ".join([f"{{ use {path} as T;", *uses]) + " }"
 
     def _call(self, path: str, function: Json) -> Iterator[str]:
         if not is_generic(function) and not function["header"]["is_unsafe"]:
@@ -136,14 +136,14 @@ class Crate:
         values = ", ".join(f"{field['name']}: {self._value(field['inner']['struct_field'])}" for field in fields)
         return f"let _ = {path} {{ {values} }};"
 
-    def _fields(self, path: str, shape: Json | str, is_closed: bool) -> Iterator[str]:
+    def _fields(self, shape: Json | str, is_closed: bool) -> Iterator[str]:
         fields, are_all = self._field_items(shape)
         if are_all and is_closed:
             yield self._literal("T", fields)
         else:
             yield from (f"let _: {self.spell(it['inner']['struct_field'])} = any::<T>().{it['name']};" for it in fields)
 
-    def _variants(self, path: str, enum: Json, is_closed: bool) -> Iterator[str]:
+    def _variants(self, enum: Json, is_closed: bool) -> Iterator[str]:
         variants = [self.item(number) for number in enum["variants"]]
         patterns = [f"T::{variant['name']} {{ .. }}" for variant in variants]
         others = [] if is_closed and not enum["has_stripped_variants"] else ["_"]
@@ -153,7 +153,7 @@ class Crate:
             if fields and are_all and is_exhaustive(variant) and is_closed:
                 yield self._literal(f"T::{variant['name']}", fields)
 
-    def _members(self, path: str, blocks: list[int]) -> Iterator[str]:
+    def _members(self, blocks: list[int]) -> Iterator[str]:
         traits = set()
         for block in (self.item(number)["inner"]["impl"] for number in blocks):
             if block["trait"] is not None:
