@@ -22,7 +22,7 @@ class Node:
     `catalogs` and `warm` are items too. Without an origin its keys name one. Unless it `waits`, the node may not be
     ready yet."""
 
-    def __init__(self, origin, folder, keys=None, shards=2, ring="auto", clients=(), has_own=True, catalogs=(), warm=(), ports=None, ca_bundle=None, environment=None, waits=True, server=SERVER):
+    def __init__(self, origin, folder, keys=None, shards=2, ring="auto", clients=(), has_own=True, catalogs=(), warm=(), ports=None, ca_bundle=None, environment=None, waits=True, server=None):
         port, self.admin_port = ports or free_ports(2)
         self.endpoint = Endpoint(port, NODE_ACCESS_KEY, NODE_SECRET_KEY, ca_bundle)
         settings = {
@@ -41,7 +41,7 @@ class Node:
         configuration = folder / "nilas.toml"
         own = [_client(self.endpoint)] if has_own else []
         configuration.write_text(configuration_text(settings, [*own, *clients], catalogs, warm))
-        command = [server, "--config", configuration]
+        command = [server or SERVER, "--config", configuration]
         log = folder / "node.log"
         ready = self.is_ready if waits else lambda: True
         self._child = Child("the node", command, log, {**quiet_environment(), **(environment or {})}, ready=ready)
@@ -86,10 +86,10 @@ class Node:
         return self._child.stop()
 
 
-def run(arguments, prepare=None, environment=None, cwd=None, server=SERVER):
+def run(arguments, prepare=None, environment=None, cwd=None, server=None):
     """Runs the server to its end; its status, and what it said."""
     done = subprocess.run(
-        [str(server), *map(str, arguments)],
+        [str(server or SERVER), *map(str, arguments)],
         env={**quiet_environment(), **(environment or {})},
         cwd=cwd,
         preexec_fn=prepare,
