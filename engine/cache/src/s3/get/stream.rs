@@ -42,6 +42,8 @@ pub(super) struct Stream<'a> {
     tier: Tier,
     /// Whether this shard has all of the bytes, whoever owns them.
     is_replica: bool,
+    /// Whether the last piece was waited for. Its receive was paced, and it is still in the processor's cache.
+    is_just_received: bool,
 }
 
 #[expect(
@@ -71,7 +73,18 @@ impl<'a> Stream<'a> {
         let Found { mapping, leases: first, is_replica, .. } = found;
         let ahead = if is_replica { u32::MAX } else { shard.geometry.block_index(bytes.start) + 1 };
         let kind = fill::read_kind(bytes);
-        Stream { shard, mapping, signer, rest: bytes, first, kind, ahead, tier, is_replica }
+        Stream {
+            shard,
+            mapping,
+            signer,
+            rest: bytes,
+            first,
+            kind,
+            ahead,
+            tier,
+            is_replica,
+            is_just_received: false,
+        }
     }
 
     /// Sends the head and all bytes.
@@ -88,7 +101,7 @@ impl<'a> Stream<'a> {
         };
         let mut head = Some(head::write(self.shard, request, (&self.mapping, self.signer), shape));
         loop {
-            if self.kind == ReadKind::Large {
+            if self.kind == ReadKind::Large && !self.is_just_received {
                 self.shard.reactor.pace(piece.iter().map(|lease| lease.len() as u64).sum()).await;
             }
             let mut parts = client.parts();
@@ -147,6 +160,7 @@ impl<'a> Stream<'a> {
         let want = fill::block_want(self.shard, &self.mapping, self.signer, self.rest)
             .expect("the rest is not empty");
         self.begin_ahead(want.index);
+        self.is_just_received = false;
         let owner = self.shard.geometry.owner(self.mapping.home_hash, want.index);
         if (owner == self.shard.id || self.is_replica)
             && let Some(leases) = fill::read_now(self.shard, &want, self.kind)
@@ -158,6 +172,7 @@ impl<'a> Stream<'a> {
             self.shard.read(owner, want, self.kind).await;
         match answer {
             ReadAnswer::Bytes(leases) => {
+                self.is_just_received = waited && !is_from_disk;
                 if waited && self.tier != Tier::Origin {
                     self.tier = match (is_from_disk, is_from_peer) {
                         (true, _) => Tier::Disk,
