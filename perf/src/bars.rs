@@ -19,9 +19,13 @@ use crate::error::Result;
 use crate::keep::Keep;
 use crate::machine::machine_facts;
 use crate::option::{from_flags, within};
+use crate::processor::usable_cores;
 use crate::record::Record;
 use crate::run::{NILAS, Ratio, Run};
 use crate::testbed::{NodeOptions, Rounds, progress};
+
+/// Two shards, the load and the origin.
+const SPARE_CORES_MIN: usize = 4;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, serde::Serialize)]
 #[serde(rename_all = "lowercase")]
@@ -86,13 +90,15 @@ struct Bars<'a> {
     keep: &'a Keep,
     /// Made by the first case that needs it.
     data_path: Option<Arc<DataPath>>,
+    cores: usize,
     run: Run,
 }
 
 /// Measures the chosen groups. One that fails leaves a ratio without a value, and the rest go on.
 pub fn measure(options: &BarsOptions, keep: &Keep) -> Result<Run> {
     let node = NodeOptions { server_binary: Some(options.node.binary()?), ..options.node.clone() };
-    let mut bars = Bars { options, node, keep, data_path: None, run: Run::begin("bars", options) };
+    let (cores, run) = (usable_cores()?.len(), Run::begin("bars", options));
+    let mut bars = Bars { options, node, keep, data_path: None, cores, run };
     let is_chosen = |group: &&Group| {
         if !options.cases.is_empty() {
             return options.cases.iter().any(|case| Group::of(case) == **group);
@@ -134,6 +140,14 @@ impl Bars<'_> {
     /// The aim is met where `holds(value, aim)`.
     fn aim(&mut self, name: &str, value: Option<f64>, holds: fn(&f64, &f64) -> bool, aim: f64) {
         self.run.add_ratio(name, value, holds, aim);
+    }
+
+    /// An upper bound that applies only where the load, the origin and the node need not share cores.
+    fn aim_with_spare_cores(&mut self, name: &str, value: Option<f64>, aim: f64) {
+        self.aim(name, value, f64::le, aim);
+        if let Some(ratio) = self.run.ratios.last_mut().filter(|_| self.cores < SPARE_CORES_MIN) {
+            (ratio.aim, ratio.met) = (None, ratio.value.is_some());
+        }
     }
 
     /// A figure without an aim.
@@ -190,7 +204,7 @@ impl Bars<'_> {
         };
         let outcome = disk_read::measure(&options, &mut stderr())?;
         let ratio = |row: usize| Some(outcome.rows[row].ratio);
-        self.aim("disk/get-64k-half-load/p99-vs-fio", ratio(1), f64::le, 1.5);
+        self.aim_with_spare_cores("disk/get-64k-half-load/p99-vs-fio", ratio(1), 1.5);
         self.state("disk/get-64k-half-load/service-p99-vs-fio", ratio(2));
         let record = Record { facts: [machine, outcome.facts].concat(), rows: outcome.rows };
         self.keep.write(disk_read::SUITE, "csv", &record.to_csv()).map(drop)

@@ -63,7 +63,7 @@ impl From<PathCase> for &'static str {
     }
 }
 
-const MISS: PathCase = PathCase::new("miss-1m", Tier::Origin, MIB, 1.15);
+const MISS: PathCase = PathCase::new("miss-1m", Tier::Origin, MIB, 1.0);
 
 impl PathCase {
     pub(crate) const ALL: [PathCase; 10] = [
@@ -86,6 +86,12 @@ impl PathCase {
     pub(crate) fn named(name: &str) -> std::result::Result<PathCase, String> {
         let found = PathCase::ALL.into_iter().find(|case| case.name == name);
         found.ok_or_else(|| format!("choose from {}", PathCase::ALL.map(|it| it.name).join(", ")))
+    }
+
+    /// The case that reads as many bytes from memory.
+    pub(crate) fn in_memory(&self) -> PathCase {
+        let is_it = |it: &PathCase| it.tier == Tier::Memory && it.range_bytes == self.range_bytes;
+        PathCase::ALL.into_iter().find(is_it).expect("every size is read from memory too")
     }
 
     pub(crate) fn connections(&self) -> usize {
@@ -231,6 +237,18 @@ impl DataPath {
         let misses = self.stream(&MISS, server, round);
         // Copying them would delay the hits in the generator.
         Stream { pace: Pace::Constant(FILL_RATE), discard: true, ..misses }
+    }
+
+    /// Measures the requests of `case` on a node of [`PathCase::in_memory`].
+    pub(crate) fn round_in_memory(
+        &self,
+        case: &PathCase,
+        node: &Server,
+        round: usize,
+    ) -> Result<(Figures, Tally)> {
+        let measured = node.observer().round(&[self.stream(case, node, round)], &self.phases)?;
+        check_tier(&case.in_memory(), &measured.0)?;
+        Ok(measured)
     }
 
     /// Measures round number `round`, from 1, on a node or its peer.

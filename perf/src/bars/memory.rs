@@ -103,7 +103,7 @@ impl Bars<'_> {
         )?;
         for case in cases {
             let ratio = self.run.ratio(case, names, Metric::CpuUs);
-            self.aim(&format!("shards/{case}/cpu-two-vs-one"), ratio, f64::le, 1.1);
+            self.aim_with_spare_cores(&format!("shards/{case}/cpu-two-vs-one"), ratio, 1.1);
             let floor = self.run.ratio(case, workers, Metric::CpuUs);
             self.state(&format!("shards/{case}/nginx-cpu-two-vs-one"), floor);
             // A warm request for a key of its own shard makes no call.
@@ -153,7 +153,7 @@ impl Bars<'_> {
         for (name, _) in &conditions[1..] {
             let [p99, cpu] =
                 [Metric::P99Us, Metric::CpuUs].map(|it| self.run.ratio(CASE, [name, "quiet"], it));
-            self.aim(&format!("admin/{name}/p99-vs-quiet"), p99, f64::le, 1.05);
+            self.aim_with_spare_cores(&format!("admin/{name}/p99-vs-quiet"), p99, 1.05);
             let share = cpu.map(|ratio| 1.0 - 1.0 / ratio);
             self.aim(&format!("admin/{name}/cpu-share"), share, f64::lt, 0.02);
             let control = self.summary(CASE, name, Metric::ControlCpuShare);

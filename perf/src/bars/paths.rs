@@ -4,11 +4,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use nilas_base::{Clock, MIB};
+use nilas_base::{Clock, KIB, MIB};
 
 use super::{Bars, Group};
 use crate::data_path::{DataPath, OBJECT_BYTES, OBJECTS, PathCase, Tier};
-use crate::disk_read::fio::{self, Direction, FioJob};
+use crate::disk_read::fio::{self, Direction, FioJob, Said};
 use crate::error::Result;
 use crate::link::pause_until;
 use crate::run::{Metric, NGINX, NILAS};
@@ -18,6 +18,9 @@ use crate::testbed::{progress, shuffled};
 
 /// A node publishes its device's counters once a second.
 const DEVICE_COUNTERS_AGE_MAX: Duration = Duration::from_millis(1200);
+/// The sides that disk hits are compared with.
+const MEMORY: &str = "nilas-memory";
+const FIO: &str = "fio";
 const SENT_FROM_DISK: &str = r#"nilas_sent_bytes_total{tier="disk"}"#;
 
 impl Bars<'_> {
@@ -105,17 +108,23 @@ impl Bars<'_> {
             runtime: data_path.phases.measured,
         };
         job.lay_out()?;
-        let (before, mut fio_rates) = (device_counters(node)?, Vec::new());
+        let warm = data_path.start_node(&case.in_memory(), &self.node)?;
+        let (before, mut fio_rounds) = (device_counters(node)?, Vec::new());
         for round in 1..=self.options.rounds.rounds {
-            for is_fio in shuffled([false, true]) {
-                if is_fio {
-                    fio_rates.push(job.run()?.operations_per_second);
-                } else {
-                    let measured = data_path.round(case, node, round)?;
-                    self.run.add(case.name, (NILAS, &node.version), measured);
-                }
+            for side in shuffled([NILAS, MEMORY, FIO]) {
+                let measured = match side {
+                    NILAS => data_path.round(case, node, round)?,
+                    MEMORY => data_path.round_in_memory(case, &warm, round)?,
+                    _ => {
+                        fio_rounds.push(job.run()?);
+                        continue;
+                    }
+                };
+                self.run.add(case.name, (side, &node.version), measured);
             }
         }
+        self.state_disk_cpu(case, &fio_rounds);
+        let fio_rates: Vec<f64> = fio_rounds.iter().map(|it| it.operations_per_second).collect();
         let after = device_counters(node)?;
         let [sent_bytes, read_bytes, reads] = [0, 1, 2].map(|at| after[at] - before[at]);
         let rates = self.run.values(case.name, NILAS, Metric::RequestsPerSecond);
@@ -133,6 +142,22 @@ impl Bars<'_> {
         ];
         self.state_medians(case, NILAS, &figures);
         Ok(())
+    }
+
+    /// A disk hit must do the work of a memory hit and of a read, so their sum is its reference.
+    fn state_disk_cpu(&mut self, case: &PathCase, fio_rounds: &[Said]) {
+        let [disk, memory] =
+            [NILAS, MEMORY].map(|it| self.run.values(case.name, it, Metric::CpuUs));
+        let fio: Vec<f64> = fio_rounds.iter().filter_map(|it| it.cpu_us).collect();
+        let sums: Vec<f64> = memory.iter().zip(&fio).map(|(hit, read)| hit + read).collect();
+        let (figure, ratio) = (name(case, "cpu-vs-memory-and-fio"), paired_ratio(&disk, &sums));
+        if case.range_bytes == 4 * KIB {
+            self.aim(&figure, ratio, f64::le, 1.1);
+        } else {
+            self.state(&figure, ratio);
+        }
+        self.state(&name(case, "memory-cpu-us"), median(&memory));
+        self.state(&name(case, "fio-cpu-us"), median(&fio));
     }
 
     /// The origin and the generator share a core, so fills delay hits even if the node never sees
@@ -154,7 +179,7 @@ impl Bars<'_> {
         }
         let [ratio, floor] =
             [filling, bypassed].map(|it| self.run.ratio(case.name, [it, quiet], Metric::P99Us));
-        self.aim(&name(case, "p99-vs-quiet"), ratio, f64::le, case.aim);
+        self.aim_with_spare_cores(&name(case, "p99-vs-quiet"), ratio, case.aim);
         self.state(&name(case, "bypassed-p99-vs-quiet"), floor);
         self.state_medians(case, filling, &[("p99-us", Metric::P99Us)]);
         self.state_medians(case, quiet, &[("quiet-p99-us", Metric::P99Us)]);

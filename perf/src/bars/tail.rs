@@ -66,7 +66,11 @@ impl Bars<'_> {
                 return Err(Error::Failed(format!("the scan caused no {}", metric.label())));
             }
         }
-        self.aim(&format!("tail/{CASE}/p99.9-vs-p50"), self.tail_ratio(NILAS), f64::le, 5.0);
+        self.aim_with_spare_cores(
+            &format!("tail/{CASE}/p99.9-vs-p50"),
+            self.tail_ratio(NILAS),
+            5.0,
+        );
         self.state(&format!("tail/{CASE}/requests-per-second"), Some(rate));
         self.tail_floors(&testbed, node.named("nilas-alone"), &plan.cores, rate)
     }

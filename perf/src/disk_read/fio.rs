@@ -40,6 +40,8 @@ pub(crate) struct Said {
     pub(crate) bytes_per_second: f64,
     /// From submission to completion.
     pub(crate) p99_us: Option<f64>,
+    /// CPU time per operation, with the kernel's.
+    pub(crate) cpu_us: Option<f64>,
 }
 
 /// Its version, which also says whether it is there.
@@ -103,15 +105,19 @@ impl FioJob {
 
 fn said(text: &str, direction: Direction) -> Result<Said> {
     let side = if direction == Direction::Write { "write" } else { "read" };
-    let number = |field: &str| {
+    let of_job = |field: &str| {
         let start = text.find('{')?;
         let value: Value = serde_json::from_str(&text[start..]).ok()?;
-        value["jobs"][0][side].pointer(field)?.as_f64()
+        value["jobs"][0].pointer(field)?.as_f64()
     };
+    let number = |field: &str| of_job(&format!("/{side}{field}"));
     match (number("/iops"), number("/bw_bytes")) {
         (Some(operations_per_second), Some(bytes_per_second)) => {
             let p99_us = number("/lat_ns/percentile/99.000000").map(|ns| ns / 1e3);
-            Ok(Said { operations_per_second, bytes_per_second, p99_us })
+            let percents = of_job("/usr_cpu").zip(of_job("/sys_cpu"));
+            let cpu_us =
+                percents.map(|(user, system)| (user + system) * 1e4 / operations_per_second);
+            Ok(Said { operations_per_second, bytes_per_second, p99_us, cpu_us })
         }
         _ => Err(Error::Answer(format!("fio does not say how fast it was: {text}"))),
     }
@@ -124,11 +130,16 @@ mod tests {
     #[test]
     fn what_fio_says_is_read_whatever_it_says_before() {
         let text = r#"fio: a note
-{"jobs": [{"read": {"iops": 12.5, "bw_bytes": 800}, "write": {"iops": 0, "bw_bytes": 0}}]}"#;
+{"jobs": [{"usr_cpu": 10, "sys_cpu": 15, "read": {"iops": 12.5, "bw_bytes": 800}, "write": {"iops": 0, "bw_bytes": 0}}]}"#;
         let read = said(text, Direction::RandomRead).expect("it is there");
         assert_eq!(
             read,
-            Said { operations_per_second: 12.5, bytes_per_second: 800.0, p99_us: None }
+            Said {
+                operations_per_second: 12.5,
+                bytes_per_second: 800.0,
+                p99_us: None,
+                cpu_us: Some(20_000.0)
+            }
         );
         assert!(said("fio: no", Direction::Write).is_err());
     }
