@@ -146,10 +146,11 @@ impl Node {
         let seed = clock.wall().0 ^ u64::from(std::process::id()).rotate_left(40);
         let (purges, purge_queue) = PurgePort::pair();
         let (inner_reads, read_queue) = ReadPort::pair();
-        let (authority, authority_queue) = TableIndexPort::pair();
+        let (authority, index_queue) = TableIndexPort::pair();
         let ports = TablesPorts { reads: inner_reads.clone(), authority };
-        let (tables, catalogs) =
+        let (mut tables, catalogs) =
             watch_tables(config, control.handle(), (&clock, seed), (ports, lent))?;
+        let scans = tables.follow_scans(config.server.shard_count, &config.tables, &control);
         let audit = audit(config, &clock)?;
         let log = audit.as_ref().map(|thread| thread.log().clone()).unwrap_or_default();
         let plan = Plan::new(config, origin.id(), clock, port).with_group_ports(group_ports);
@@ -194,7 +195,8 @@ impl Node {
             live,
             control: Control(Some(control)),
         };
-        let orders = Orders { purges: purge_queue, reads: read_queue, authority: authority_queue };
+        let orders =
+            Orders { purges: purge_queue, reads: read_queue, authority: index_queue, scans };
         node.open_devices(config)?;
         node.claim_nbd(config)?;
         node.start_shards(config, &plan, counters, orders)?;

@@ -13,6 +13,25 @@ from lakehouse.wave.run import Pass
 
 @pytest.mark.long
 @pytest.mark.timeout(900)
+def test_every_engine_reads_the_same_rows_with_and_without_prefetch():
+    options = ["--scans", "--scale", "0.01", "--no-record", "--server-binary", node.SERVER]
+    lines = subprocess.check_output([sys.executable, "-m", "lakehouse.wave", *options], cwd=engine.FOLDER, text=True).splitlines()
+    assert [line.endswith(", met") for line in lines if "origin_bytes" in line] == [True] * 12
+
+
+def test_nodes_run_the_binary_that_a_benchmark_has_chosen(monkeypatch, tmp_path):
+    chosen = tmp_path / "server"
+    chosen.write_text(f'#!/bin/sh\necho chosen\nexec "{node.SERVER}" "$@"\n')
+    chosen.chmod(0o755)
+    monkeypatch.setattr(node, "SERVER", chosen)
+    (tmp_path / "origin").mkdir()
+    started = node.Node(None, tmp_path, {"origin.path": tmp_path / "origin"})
+    started.stop()
+    assert started.text().startswith("chosen") and node.run(["--version"])[1].startswith("chosen")
+
+
+@pytest.mark.long
+@pytest.mark.timeout(900)
 def test_every_engine_reads_the_same_rows_in_every_way(tmp_path):
     try:
         programs.debian("nginx", "nginx-light")

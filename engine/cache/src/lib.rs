@@ -1,6 +1,6 @@
 //! Everything that runs on a shard. Modules import downward: `s3`, `peer` and `port` (entry points), `home`
-//! (mappings), `owner` (blocks), `cluster` (other nodes), `source` (origins), `object` and `metrics`. Only `shard`,
-//! which holds the state of all of them, imports upward.
+//! (mappings), `owner` (blocks), `cluster` (other nodes), `source` (origins), `object` and `metrics`. Only `shard`
+//! and `prefetch`, which hold state for all of them, import upward.
 
 pub mod call;
 pub mod cluster;
@@ -13,6 +13,7 @@ pub mod object;
 pub mod owner;
 mod peer;
 pub mod port;
+mod prefetch;
 pub mod reading;
 mod report;
 pub mod s3;

@@ -3,4 +3,5 @@
 pub mod pressure;
 pub mod purge;
 pub mod read;
+pub mod scan;
 pub mod table_index;

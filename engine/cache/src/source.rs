@@ -97,17 +97,20 @@ pub trait Source {
 }
 
 /// The system of record, whose response is final.
-pub struct Sources(Rc<dyn Source>);
+pub struct Sources {
+    origin: Rc<dyn Source>,
+    pub(crate) prefetch: Option<crate::prefetch::Prefetch>,
+}
 
 impl Sources {
     /// The origin alone.
     pub fn of_origin(origin: Rc<Origins>) -> Sources {
-        Sources(origin)
+        Sources { origin, prefetch: None }
     }
 
     /// Asks it.
     pub async fn ask(&self, question: &Question<'_>) -> Result<Reply, OriginError> {
-        self.0.ask(question).await
+        self.origin.ask(question).await
     }
 }
 

@@ -12,6 +12,7 @@ mod log_file;
 mod otlp;
 mod queue;
 pub(crate) mod record;
+pub mod scan_feed;
 pub(crate) mod top;
 pub mod trace;
 pub(crate) mod trace_context;

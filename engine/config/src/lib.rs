@@ -432,6 +432,12 @@ impl Config {
             .chain(self.bucket_groups.iter().map(|group| &group.origin))
     }
 
+    /// `cache.prefetch`.
+    pub fn prefetches(&self) -> bool {
+        let setting = self.settings.named("cache", "prefetch");
+        setting.is_some_and(|setting| matches!(setting.value, Value::Boolean(true)))
+    }
+
     /// Whether neither `[[credentials]]` nor a credentials file is configured.
     pub fn lacks_credentials(&self) -> bool {
         self.settings.items(key::CREDENTIALS) == 0 && self.auth.credentials_file.is_none()

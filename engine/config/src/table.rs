@@ -366,6 +366,8 @@ const NODE_KEYS: &[Key] = &[
     key("cache", "write_allocate", Kind::Choice(&["off", "metadata", "all"]), Some("metadata"),
         "Which uploads of at most 8MiB are cached as they pass through the node: none, Iceberg metadata, or all. \
          Multipart uploads are never cached this way."),
+    key("cache", "prefetch", Kind::Boolean, Some("true"),
+        "Whether the node fetches ahead of Parquet scans, and revalidates keys that are being read before they expire."),
     key("cache", "immutable_globs", Kind::Globs, Some(""),
         "Patterns of bucket/key for objects that never change, in addition to recognised Iceberg files. `*` stops at \
          a slash; `lake/raw/**` also matches nested keys."),

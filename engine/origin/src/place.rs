@@ -23,6 +23,7 @@ const UNIT_BYTES: u64 = 1 << 10;
 #[derive(Clone, Debug)]
 pub(super) struct Places {
     requests: Arc<Semaphore>,
+    requests_max: usize,
     units: Arc<Semaphore>,
     units_max: u32,
     /// Counts the shards' reads that wait for a place.
@@ -44,6 +45,7 @@ impl Places {
         let units_max = u32::try_from(limits.bytes_max / UNIT_BYTES).unwrap_or(u32::MAX).max(1);
         Places {
             requests: Arc::new(Semaphore::new(limits.in_flight_max)),
+            requests_max: limits.in_flight_max,
             units: Arc::new(Semaphore::new(units_max as usize)),
             units_max,
             waiting: Arc::new(Semaphore::new(limits.queue_max)),
@@ -86,6 +88,11 @@ impl Places {
 
     fn units_for(&self, body_bytes: u64) -> u32 {
         body_bytes.div_ceil(UNIT_BYTES).min(u64::from(self.units_max)) as u32
+    }
+
+    pub(super) fn is_mostly_free(&self) -> bool {
+        self.requests.available_permits() > self.requests_max.div_ceil(2)
+            && self.units.available_permits() > self.units_max as usize / 2
     }
 
     /// Memory reserved, and the most that may be.

@@ -20,6 +20,7 @@ pub use family::{NodeFacts, prometheus_text};
 pub(crate) use monitoring::monitoring_text;
 pub use nilas_service::exposition::{CONTENT_TYPE, Exposition};
 pub use stats::{stats_json, summary_json};
+pub(crate) use tables::scans_text;
 pub use tables::tables_text;
 pub(crate) use wal::wal_text;
 pub(crate) use write_back::{named_logs_text, write_back_text};

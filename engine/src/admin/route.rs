@@ -23,7 +23,7 @@ use super::{
 };
 use crate::admin::metrics::{
     CONTENT_TYPE, NodeFacts, block_text, cluster_text, monitoring_text, named_logs_text,
-    prometheus_text, stats_json, tables_text, write_back_text,
+    prometheus_text, scans_text, stats_json, tables_text, write_back_text,
 };
 
 /// The age up to which scrapes that queue behind each other share a page.
@@ -162,6 +162,7 @@ fn metrics_text(state: &AdminState, node: &NodeView) -> String {
     };
     let mut text =
         prometheus_text(&node.metrics, origin.as_ref(), &node.catalogs.snapshots(), facts);
+    text.push_str(&scans_text(&node.tables));
     text.push_str(&tables_text(&node.tables));
     text.extend(node.blocks.as_ref().map(|it| block_text(it.counters())));
     text.extend(node.cluster.as_ref().map(|view| cluster_text(view, &node.metrics)));

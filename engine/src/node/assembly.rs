@@ -36,6 +36,7 @@ use nilas_cache::tasks;
 use nilas_cache::telemetry::Telemetry;
 use nilas_cache::telemetry::audit::AuditLog;
 use nilas_cache::telemetry::heat_sample::HeatSamples;
+use nilas_cache::telemetry::scan_feed::ScanFeed;
 use nilas_cache::telemetry::trace::Tracer;
 use nilas_config::Config;
 use nilas_net::target::Addressing;
@@ -63,6 +64,8 @@ pub struct Plan {
     audit: AuditLog,
     tracer: Tracer,
     samples: HeatSamples,
+    /// `None` if prefetch is off.
+    scans: Option<Arc<ScanFeed>>,
     telemetry: Telemetry,
     pressure: Option<Pressure>,
     geometry: Geometry,
@@ -126,6 +129,7 @@ impl Plan {
             audit: AuditLog::default(),
             tracer: Tracer::default(),
             samples: HeatSamples::default(),
+            scans: config.prefetches().then(Arc::default),
             telemetry: Telemetry::default(),
             pressure: None,
             geometry: Geometry { origin_id, block_bytes: config.cache.block_bytes, shards },
@@ -213,7 +217,8 @@ impl Plan {
     #[must_use]
     pub fn with_tables(self, tables: &Tables) -> Plan {
         let pressure = self.settings.freshness.watches_catalogs.then(|| tables.pressure().clone());
-        Plan { samples: tables.samples().clone(), pressure, ..self }
+        let scans = self.scans.map(|_| Arc::clone(tables.scans().feed()));
+        Plan { samples: tables.samples().clone(), pressure, scans, ..self }
     }
 
     /// The same plan, whose shards sample requests.
@@ -288,7 +293,7 @@ impl Plan {
         let shard = Rc::new(Shard {
             id,
             exchange: tasks::join_exchange(seat, &reactor),
-            sources: Sources::of_origin(Rc::clone(&origin)),
+            sources: self.sources(&origin),
             origin,
             cluster: self.cluster_of_shard(id),
             sequential_reads: RefCell::new(SequentialReads::default()),
@@ -324,6 +329,14 @@ impl Plan {
         });
         self.start(&shard, listener);
         Ok(shard)
+    }
+
+    fn sources(&self, origins: &Rc<Origins>) -> Sources {
+        let sources = Sources::of_origin(Rc::clone(origins));
+        match &self.scans {
+            Some(scans) => sources.with_prefetch(Arc::clone(scans)),
+            None => sources,
+        }
     }
 
     fn s3_state(&self, id: ShardId, reactor: &Reactor, counters: &Rc<ShardCounters>) -> S3State {
@@ -407,7 +420,7 @@ impl Plan {
             (Resource::ExchangeCalls, calls),
             // Each is a call of some shard to this one.
             (Resource::WaitingReads, calls),
-            (Resource::Flights, calls + WRITTEN_MAX as u64),
+            (Resource::Flights, calls + (WRITTEN_MAX + open::REFRESHES_MAX) as u64),
         ] {
             counters.ceiling(resource, ceiling);
         }

@@ -15,6 +15,7 @@ use nilas_cache::metrics::ShardCounters;
 use nilas_cache::owner::disk::{self, DeviceAreas};
 use nilas_cache::port::purge::{self, PurgeQueue};
 use nilas_cache::port::read::{self, ReadQueue};
+use nilas_cache::port::scan::{self, ScanQueue};
 use nilas_cache::port::table_index::{self, TableIndexQueue};
 use nilas_cache::s3::drain;
 use nilas_cache::settings::ClientLimits;
@@ -37,6 +38,8 @@ pub(super) struct Orders {
     pub(super) reads: ReadQueue,
     /// What the catalogs say, for all shards.
     pub(super) authority: TableIndexQueue,
+    /// To be fetched ahead of scans.
+    pub(super) scans: ScanQueue,
 }
 
 /// What a shard's thread is started with.
@@ -142,9 +145,10 @@ fn prepare(start: Start) -> Result<(Rc<Shard>, SocketAddr), StartError> {
     if let Some(listener) = peers {
         shard.spawn(serve_peers(Rc::clone(&shard), listener, Arc::clone(&signals)));
     }
-    if let Some(Orders { purges, reads, authority }) = orders {
+    if let Some(Orders { purges, reads, authority, scans }) = orders {
         shard.spawn_caller(purge::serve(Rc::clone(&shard), purges));
         shard.spawn_caller(read::serve(Rc::clone(&shard), reads));
+        shard.spawn_caller(scan::serve(Rc::clone(&shard), scans));
         shard.spawn_caller(table_index::serve(Rc::clone(&shard), authority));
     }
     shard.spawn(super::live::follow_limits(Rc::clone(&shard), limits));

@@ -17,6 +17,7 @@ mod reader;
 mod recheck;
 mod registry;
 mod repairs;
+mod scan;
 pub mod statistics;
 mod vended;
 mod warm;
@@ -40,6 +41,7 @@ pub use vended::VendedKeyUpdater;
 use nilas_cache::object::purge_log::{Purge, PurgeScope};
 use nilas_cache::port::pressure::Pressure;
 use nilas_cache::port::read::ReadPort;
+use nilas_cache::port::scan::ScanPort;
 use nilas_cache::port::table_index::TableIndexPort;
 use nilas_cache::telemetry::heat_sample::HeatSamples;
 
@@ -75,6 +77,8 @@ pub struct Tables {
     places: Locations,
     reading: Arc<Reading>,
     room_bytes: u64,
+    /// Leads nowhere before [`Tables::follow_scans`].
+    scans: ScanPort,
 }
 
 /// The doors that tables are worked on through.
@@ -155,6 +159,7 @@ impl Tables {
             places,
             reading: Arc::new(reading),
             room_bytes: of_store(settings.metadata_bytes),
+            scans: ScanPort::pair(0, 0).0,
         }
     }
 

@@ -9,6 +9,7 @@ mod install;
 mod lookup;
 mod peer;
 mod plan;
+pub(crate) mod refresh;
 mod request;
 mod spread;
 pub mod table;
@@ -21,6 +22,7 @@ pub use install::install;
 pub use lookup::is_void;
 pub(crate) use lookup::permit;
 pub use plan::{FIRST_BODY_BYTES_MAX, class_of, first_question};
+pub use refresh::REFRESHES_MAX;
 pub(crate) use request::open;
 
 use std::cell::RefCell;
@@ -59,8 +61,18 @@ pub struct Flight {
     /// As whom the origin is asked: what it shows to one it need not show to another.
     signer: Signer,
     waiters: RefCell<Vec<Delivered<Call>>>,
-    /// Whether nobody has asked for it yet: who joins it asks again where it gives no answer.
-    is_beforehand: bool,
+    purpose: Purpose,
+}
+
+/// Why a flight was started.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Purpose {
+    /// A reader waits for it.
+    Read,
+    /// The object was just written. Readers that join it ask again if it fails.
+    AfterWrite,
+    /// The mapping is about to expire.
+    Refresh,
 }
 
 impl Flight {
@@ -151,7 +163,7 @@ fn board(shard: &Rc<Shard>, delivered: Delivered<Call>) {
     }
     let (want, signer, name) = (call.want, call.signer.clone(), name.to_name());
     let waiters = RefCell::new(vec![delivered]);
-    let flight = Rc::new(Flight { signer, waiters, is_beforehand: false });
+    let flight = Rc::new(Flight { signer, waiters, purpose: Purpose::Read });
     if shares {
         shard.flights.borrow_mut().insert(Arc::clone(&name), Rc::clone(&flight));
     }
@@ -165,7 +177,8 @@ pub fn ask_beforehand(
     name: &Arc<ObjectName>,
     signer: Signer,
 ) -> (Beforehand, impl Future<Output = ()> + 'static) {
-    let flight = Rc::new(Flight { signer, waiters: RefCell::default(), is_beforehand: true });
+    let flight =
+        Rc::new(Flight { signer, waiters: RefCell::default(), purpose: Purpose::AfterWrite });
     if may_share(shard, name.as_ref().as_ref()) {
         shard.flights.borrow_mut().insert(Arc::clone(name), Rc::clone(&flight));
     }
@@ -206,12 +219,16 @@ fn may_share(shard: &Shard, name: NameRef<'_>) -> bool {
 }
 
 async fn fly(shard: Rc<Shard>, flight: Rc<Flight>, name: Arc<ObjectName>, want: OpenWant) {
-    let outcome = ask(&shard, &name, want, &flight.signer).await;
+    let outcome = ask(&shard, &name, want, &flight).await;
     unlist(&shard, &name, &flight);
     match outcome {
         // A question that was not theirs is not to be their failure.
-        Outcome::Failed(_) if flight.is_beforehand => {
+        Outcome::Failed(_) if flight.purpose == Purpose::AfterWrite => {
             flight.waiters.take().into_iter().for_each(|waiter| board(&shard, waiter));
+        }
+        // The response to a HEAD that none of the waiters sent cannot be passed on.
+        Outcome::PassOn(answer) if flight.purpose != Purpose::Read => {
+            land(&shard, flight.waiters.take(), Outcome::Refused(answer.status));
         }
         outcome => land(&shard, flight.waiters.take(), outcome),
     }
@@ -302,7 +319,7 @@ async fn ask(
     shard: &Rc<Shard>,
     name: &Arc<ObjectName>,
     want: OpenWant,
-    signer: &Signer,
+    Flight { signer, purpose, .. }: &Flight,
 ) -> Outcome {
     let hash = shard.geometry.home_hash(name.as_ref().as_ref());
     let known = known(shard, name);
@@ -318,7 +335,12 @@ async fn ask(
         }
         Some(known)
             if &*known.etag != EMPTY_ETAG
-                && lookup::is_revalidated_by_head(shard, name.as_ref().as_ref(), want.body) =>
+                && (*purpose == Purpose::Refresh
+                    || lookup::is_revalidated_by_head(
+                        shard,
+                        name.as_ref().as_ref(),
+                        want.body,
+                    )) =>
         {
             // The new mapping must find the blocks of the known one.
             era = known.era;

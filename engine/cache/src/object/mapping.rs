@@ -3,12 +3,14 @@
 //! How one is learnt from an origin's answer, or refused for want of proof, is `learned`; what was told
 //! of an object's parts is in `part`.
 
+mod activity;
 mod learned;
 mod part;
 mod readers;
 mod table;
 mod transition;
 
+pub(crate) use activity::Activity;
 pub use learned::{Asked, Learned, OBJECT_BYTES_MAX, Subject, content_range, learn, strong_etag};
 pub use part::{Part, PartAsked, PartTable};
 pub use readers::Readers;

@@ -22,6 +22,7 @@ use crate::call::{BlockWant, Call, ReadAnswer, Requester};
 use crate::metrics::FillEnd;
 use crate::object::mapping::{Mapping, StoreClass};
 use crate::owner::disk::{self, FillSource};
+use crate::prefetch;
 use crate::shard::Shard;
 use wait_queue::{Lack, SMALL_ANSWER_BYTES_MAX};
 
@@ -220,6 +221,9 @@ fn begin_missing(shard: &Rc<Shard>, want: &BlockWant) -> Begun {
         let Some(permit) = permit(shard, want, run) else { return begun };
         begun = Begun::First;
         shard.counters.fill_begun();
+        if source != FillSource::Disk {
+            prefetch::note_miss(shard, want, run);
+        }
         shard.spawn(fill(Rc::clone(shard), want.clone(), permit, source));
     }
 }

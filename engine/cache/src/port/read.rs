@@ -244,7 +244,7 @@ pub(crate) async fn read(
         is_own: true,
         requester,
     };
-    let reader = Reader { uses, requester, is_own: true };
+    let reader = Reader { uses, requester, is_own: true, signer: &Signer::Node };
     for _ in 0..RESTARTS_MAX {
         let Found { mapping, leases, waited, .. } = open_own(shard, name, want).await?;
         drop(leases);
@@ -279,13 +279,24 @@ pub async fn read_version(
     mapping: Arc<Mapping>,
     range: ByteRange,
 ) -> Option<Result<Bytes, ReadError>> {
+    read_range(shard, mapping, range, &Signer::Node, false).await
+}
+
+/// The same with any identity, and as the node's own read if `is_own`.
+pub(super) async fn read_range(
+    shard: &Rc<Shard>,
+    mapping: Arc<Mapping>,
+    range: ByteRange,
+    signer: &Signer,
+    is_own: bool,
+) -> Option<Result<Bytes, ReadError>> {
     if range.is_empty() {
         return Some(Ok(Bytes::new()));
     }
     let range = RangeForm::Single(SingleRange::FromTo { first: range.start, last: range.end - 1 });
     let (bucket, key) = (String::new(), String::new());
     let what = ReadRequest { bucket, key, range, tail_start: None, gives_bytes: true };
-    let reader = Reader { uses: 0, requester: Requester::Local, is_own: false };
+    let reader = Reader { uses: 0, requester: Requester::Local, is_own, signer };
     Some(read_found(shard, &what, reader, mapping).await?.map(|it| it.bytes))
 }
 
@@ -304,7 +315,8 @@ async fn open_own(
 
 /// For whom a version is read; see [`crate::call::BlockWant`].
 #[derive(Clone, Copy)]
-struct Reader {
+struct Reader<'a> {
+    signer: &'a Signer,
     uses: u8,
     requester: Requester,
     is_own: bool,
@@ -314,7 +326,7 @@ struct Reader {
 async fn read_found(
     shard: &Rc<Shard>,
     what: &ReadRequest,
-    Reader { uses, requester, is_own }: Reader,
+    Reader { signer, uses, requester, is_own }: Reader<'_>,
     mapping: Arc<Mapping>,
 ) -> Option<Answer> {
     let mut waited = false;
@@ -329,7 +341,7 @@ async fn read_found(
     }
     let mut bytes = BytesMut::new();
     while !rest.is_empty() {
-        let mut want = fill::block_want(shard, &mapping, &Signer::Node, rest)?;
+        let mut want = fill::block_want(shard, &mapping, signer, rest)?;
         (want.is_own, want.uses, want.requester) = (is_own, uses, requester);
         let owner = shard.geometry.owner(mapping.home_hash, want.index);
         let kind = fill::read_kind(rest);

@@ -20,6 +20,7 @@ use crate::metrics::Failure;
 use crate::object::identity::NameRef;
 use crate::object::mapping::{Mapping, Part, PartAsked};
 use crate::object::naming::table_root_of_metadata;
+use crate::prefetch;
 use crate::s3::client::Client;
 use crate::s3::request::{Next, Request};
 use crate::s3::{answer, relay};
@@ -167,6 +168,7 @@ async fn answer_found(
     if want.body {
         let bytes = shape.bytes(mapping.length);
         shard.s3.tracer.note(mapping, bytes);
+        prefetch::note_read(shard, mapping, signer, bytes);
         Stream::new(shard, found, signer, bytes).send(client, request, shape).await
     } else {
         head::alone(shard, client, request, (mapping, signer), shape).await

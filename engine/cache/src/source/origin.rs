@@ -168,6 +168,11 @@ impl OriginSource {
         self.health.is_at_ease(&Prefix::of_object(name), self.reactor.clock().now())
     }
 
+    /// Whether a request that no client waits for may be sent: the origin is well, and clients keep enough slots.
+    pub(crate) fn has_spare_capacity(&self, name: NameRef<'_>) -> bool {
+        self.port.is_mostly_free() && self.is_at_ease(name)
+    }
+
     /// Asks, and a second time where the first byte is among the slowest; the first good answer
     /// wins, the other request is given up.
     async fn hedged(&self, request: &OriginRequest, prefix: &Prefix, is_own: bool) -> OriginResult {

@@ -35,6 +35,11 @@ impl ShardPort {
         self.port.reserved_bytes()
     }
 
+    /// Whether less than half of the requests in flight, and of their memory, is taken.
+    pub fn is_mostly_free(&self) -> bool {
+        self.port.places.is_mostly_free()
+    }
+
     /// See [`OriginPort::ask`].
     pub fn ask(&self, request: OriginRequest) -> impl Future<Output = OriginResult> {
         self.ask_tracked(request, Dequeued::default())

@@ -109,3 +109,16 @@ fn heat_families(page: &mut Exposition, tables: &Tables) {
         page.counter(name, help).sample(&[], value);
     }
 }
+
+/// The families of scan prefetch, which needs no catalog.
+#[rustfmt::skip]
+pub(crate) fn scans_text(tables: &Tables) -> String {
+    let (mut page, credit) = (Exposition::default(), tables.scans().credit());
+    for (name, help, value) in [
+        ("nilas_scan_prefetch_bytes_total", "Bytes requested ahead of Parquet scans.", credit.spent_bytes()),
+        ("nilas_scan_prefetch_used_bytes_total", "Bytes requested ahead of Parquet scans that clients then read.", credit.refunded_bytes()),
+    ] {
+        page.counter(name, help).sample(&[], value);
+    }
+    page.into_text()
+}

@@ -42,15 +42,22 @@ def queries(prefixes=("",)):
 
 
 def load(catalog, scale):
-    rows_a_file = int(ROWS_A_FILE * min(float(scale), 1))
-    tables.load(catalog, tables.generate(scale, GENERATED), rows_a_file=rows_a_file)
-    tables.load(catalog, _generate_tpcds(scale), TPCDS_TABLES, rows_a_file)
+    load_tpch(catalog, scale)
+    tables.load(catalog, _generate_tpcds(scale), TPCDS_TABLES, _rows_a_file(scale))
 
 
-def describe(catalog):
+def load_tpch(catalog: object, scale: str) -> None:
+    tables.load(catalog, tables.generate(scale, GENERATED), rows_a_file=_rows_a_file(scale))
+
+
+def _rows_a_file(scale: str) -> int:
+    return int(ROWS_A_FILE * min(float(scale), 1))
+
+
+def describe(catalog, names=TABLES):
     """Each table's current metadata file and data files."""
     described = {}
-    for name in TABLES:
+    for name in names:
         table = catalog.load_table(f"{tables.NAMESPACE}.{name}")
         files = [task.file.file_path for task in table.scan().plan_files()]
         described[name] = {"metadata": table.metadata_location, "files": files}

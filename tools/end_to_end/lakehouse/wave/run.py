@@ -153,11 +153,11 @@ def budget_mebibytes(scale):
 
 
 @contextlib.contextmanager
-def running_node(origin, folder, options, **more):
+def running_node(origin, folder, options, more_keys=None, **more):
     """A node that has recovered the device in `folder`."""
     budget = f"{budget_mebibytes(options.scale)}MiB"
     keys = {"cache.data_bytes": budget, "disk.path": folder, "disk.data_bytes": budget}
-    keys |= {"disk.metadata_bytes": "128MiB", "disk.mapping_bytes": "64MiB"}
+    keys |= {"disk.metadata_bytes": "128MiB", "disk.mapping_bytes": "64MiB", **(more_keys or {})}
     cache = node.Node(origin, folder, keys, options.shards, **more)
     try:
         until("the device is recovered", lambda: device.is_recovered(cache), RECOVERY_SECONDS_MAX)

@@ -1,7 +1,7 @@
 """One pass of one engine, in a process of its own and with its own caches off unless the job turns them on.
 
 Reads lines of JSON: a job, answered when the engine is ready, then queries, answered with seconds and a digest of the rows.
-Tables are opened by their metadata files, so no catalog is timed.
+Tables are opened by their metadata files or by a glob, so no catalog is timed.
 """
 
 import hashlib
@@ -20,13 +20,15 @@ CLICKHOUSE_CACHE = """<clickhouse><filesystem_caches><files>
 </files></filesystem_caches></clickhouse>"""
 
 
-def duckdb(endpoint, tables, as_parquet=False):
+def duckdb(endpoint, tables, as_parquet=False, by_glob=False):
     connection = engine.connect_duckdb(endpoint)
     connection.execute("SET enable_progress_bar = false")
     sources = {name: f"iceberg_scan('{table['metadata']}')" for name, table in tables.items()}
     if as_parquet:
         urls = {name: [_url(endpoint, file) for file in table["files"]] for name, table in tables.items()}
         sources = {name: f"read_parquet({files})" for name, files in urls.items()}
+    if by_glob:
+        sources = {name: f"read_parquet('{table['glob']}')" for name, table in tables.items()}
 
     def open_table(name):
         connection.execute(f"CREATE VIEW {name} AS FROM {sources[name]}")
@@ -34,7 +36,7 @@ def duckdb(endpoint, tables, as_parquet=False):
     return open_table, lambda sql: connection.execute(sql).to_arrow_table()
 
 
-def polars(endpoint, tables):
+def polars(endpoint, tables, by_glob=False):
     import polars
     from pyiceberg.table import StaticTable
 
@@ -44,13 +46,16 @@ def polars(endpoint, tables):
     properties = {"s3.endpoint": endpoint.url, "s3.region": REGION, **keys}
 
     def open_table(name):
+        if by_glob:
+            context.register(name, polars.scan_parquet(tables[name]["glob"], storage_options=options))
+            return
         table = StaticTable.from_metadata(tables[name]["metadata"], properties)
         context.register(name, polars.scan_iceberg(table, reader_override="native", storage_options=options))
 
     return open_table, lambda sql: context.execute(sql).collect().to_arrow()
 
 
-def chdb(endpoint, tables, caches_metadata=False, file_cache=None):
+def chdb(endpoint, tables, caches_metadata=False, file_cache=None, by_glob=False):
     """`file_cache` gives the `folder` and `mebibytes` of ClickHouse's filesystem cache."""
     import chdb.session
 
@@ -66,6 +71,10 @@ def chdb(endpoint, tables, caches_metadata=False, file_cache=None):
         session.query("SET use_iceberg_metadata_files_cache = 0, use_parquet_metadata_cache = 0")
 
     def open_table(name):
+        if by_glob:
+            url = _url(endpoint, tables[name]["glob"])
+            session.query(f"CREATE TABLE {name} ENGINE = S3('{url}', '{endpoint.access_key}', '{endpoint.secret_key}')")
+            return
         root, _, file = _url(endpoint, tables[name]["metadata"]).rpartition("/metadata/")
         session.query(
             f"CREATE TABLE {name} ENGINE = IcebergS3('{root}/', '{endpoint.access_key}', '{endpoint.secret_key}')"

@@ -7,13 +7,13 @@ use nilas_origin::{OriginAnswer, Signer};
 
 use super::lookup::is_foreign;
 use super::peer::PeerLease;
-use super::{Asking, table, torn};
+use super::{Asking, refresh, table, torn};
 use crate::home::{invalidate, persist};
 use crate::metrics::Tier;
 use crate::mutation::Mutation;
 use crate::object::epoch::Moment;
 use crate::object::identity::HomeHash;
-use crate::object::mapping::{Basis, Entry, Freshness, Mapping};
+use crate::object::mapping::{Activity, Basis, Entry, Freshness, Mapping};
 use crate::shard::Shard;
 use crate::source::is_missing;
 
@@ -31,6 +31,10 @@ pub(super) fn learn(shard: &Rc<Shard>, mapping: &Arc<Mapping>, asking: Asking<'_
         && let Some(entry) = shard.mappings.borrow_mut().peek(name)
     {
         entry.basis = Basis::Confirmed;
+    }
+    // A mapping from a peer is refreshed by that peer.
+    if let (Freshness::Until(expires), None) = (freshness, lease) {
+        refresh::schedule(shard, &mapping.name, signer, expires);
     }
     if was_journaled && freshness != Freshness::Immutable {
         // The journal still has the object as immutable, and a restart would bring that version back.
@@ -124,6 +128,7 @@ fn install_leased(
     entry.is_vended_only = signer.is_vended() || signer.pays() || is_foreign(shard, signer);
     entry.confirmation = shard.epochs.borrow().confirmation();
     entry.lease_until = lease.map_or(entry.lease_until, |lease| lease.until);
+    entry.activity = mappings.entry(name).map_or(Activity::starting(now), |old| old.activity);
     mappings.install(entry);
     shard.counters.mapping_installed();
     if let Some(entry) = mappings.peek(name) {

@@ -43,6 +43,13 @@ fn fresh(shard: &Shard, name: NameRef<'_>, signer: &Signer, when: Use) -> Option
     let mut mappings = shard.mappings.borrow_mut();
     let entry = mappings.look_up(name)?;
     let now = shard.reactor.clock().now();
+    match (entry.freshness, when) {
+        (Freshness::Until(until), Use::AtOnce) if until > now => entry.activity.note_read(now),
+        (Freshness::Until(_), Use::AtOnce) => {
+            entry.activity.note_late_read(now, shard.settings.freshness.mutable_ttl);
+        }
+        _ => {}
+    }
     if is_void(shard, entry)
         || shard.is_held(name, entry.mapping.home_hash)
         || !is_allowed(shard, entry, signer, now)

@@ -2,7 +2,7 @@
 //! shard learns the result. No read waits for it: until then, objects under the folder are revalidated as mutable ones.
 //! Each shard has one bounded `queue` of folders and one task that works through it.
 
-mod listing;
+pub(crate) mod listing;
 mod queue;
 
 use std::cell::RefCell;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use nilas_base::{HashMap, Monotonic};
 use nilas_origin::IdentityId;
 
-use super::{Mapping, Readers};
+use super::{Activity, Mapping, Readers};
 use crate::object::identity::{NameRef, ObjectName};
 use crate::object::revocation::{Revoker, Stamp};
 
@@ -48,6 +48,8 @@ pub struct Entry {
     /// To whom the origin has shown it; told only where not everybody is the same to the origin.
     readers: Readers,
     read_since: bool,
+    /// When it was read, if it is mutable.
+    pub(crate) activity: Activity,
     /// Whether it has replaced an entry of the same version, as after a revalidation.
     pub(crate) was_unchanged: bool,
     /// The checkpoint of the journal since which it is there; none where it is not.
@@ -95,6 +97,7 @@ impl Entry {
             bucket_generation,
             readers,
             read_since: false,
+            activity: Activity::starting(Monotonic(0)),
             was_unchanged: false,
             journaled: None,
             is_hearsay: false,

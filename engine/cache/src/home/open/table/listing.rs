@@ -7,6 +7,7 @@ use http::{HeaderMap, Method};
 use nilas_origin::{OriginRequest, RequestBody, Signer, is_token_error};
 use quick_xml::events::Event;
 
+use crate::object::identity::NameRef;
 use crate::object::naming::{metadata_prefix, table_root_of_metadata};
 use crate::shard::Shard;
 
@@ -21,19 +22,15 @@ const PAGE_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// `None` where the origin gave no answer. One that refuses the listing is believed to say no.
 pub(super) async fn holds_table_metadata(shard: &Shard, bucket: &str, root: &str) -> Option<bool> {
+    let prefix = metadata_prefix(root);
     let mut after = String::new();
     for _ in 0..LISTING_PAGES_MAX {
-        let request = listing(bucket, &metadata_prefix(root), &after);
-        let answer = shard.origin.of(bucket).ask_for(request, true).await.ok()?;
-        match answer.status {
-            200 => {}
-            429 | 500.. => return None,
-            _ if answer.error_code().is_some_and(is_token_error) => return None,
-            _ => return Some(false),
-        }
-        let page = answer.body.collect(LISTING_BYTES_MAX);
-        let page = shard.reactor.timeout(PAGE_TIME_MAX, page).await.ok()?.ok()?;
-        let page = Page::read(&page)?;
+        let start = NameRef { bucket, key: &after };
+        let page = match list_page(shard, start, &prefix, LISTING_KEYS_MAX, &Signer::Node).await {
+            Ok(page) => page,
+            Err(NoPage::Refused) => return Some(false),
+            Err(NoPage::Unavailable) => return None,
+        };
         if page.keys.iter().any(|key| table_root_of_metadata(key) == Some(root)) {
             return Some(true);
         }
@@ -46,8 +43,43 @@ pub(super) async fn holds_table_metadata(shard: &Shard, bucket: &str, root: &str
     Some(false)
 }
 
-fn listing(bucket: &str, prefix: &str, after: &str) -> OriginRequest {
-    let mut query = format!("list-type=2&max-keys={LISTING_KEYS_MAX}&prefix=").into_bytes();
+/// Why a listing failed.
+pub(crate) enum NoPage {
+    Refused,
+    Unavailable,
+}
+
+/// Lists the keys under `prefix` that follow `after`.
+pub(crate) async fn list_page(
+    shard: &Shard,
+    after: NameRef<'_>,
+    prefix: &str,
+    keys_max: usize,
+    signer: &Signer,
+) -> Result<Page, NoPage> {
+    let request = listing(after.bucket, prefix, after.key, keys_max, signer);
+    let answer = shard.origin.of(after.bucket).ask_for(request, true).await;
+    let answer = answer.map_err(|_| NoPage::Unavailable)?;
+    match answer.status {
+        200 => {}
+        429 | 500.. => return Err(NoPage::Unavailable),
+        _ if answer.error_code().is_some_and(is_token_error) => return Err(NoPage::Unavailable),
+        _ => return Err(NoPage::Refused),
+    }
+    match shard.reactor.timeout(PAGE_TIME_MAX, answer.body.collect(LISTING_BYTES_MAX)).await {
+        Ok(Ok(xml)) => Page::read(&xml).ok_or(NoPage::Unavailable),
+        _ => Err(NoPage::Unavailable),
+    }
+}
+
+fn listing(
+    bucket: &str,
+    prefix: &str,
+    after: &str,
+    keys_max: usize,
+    signer: &Signer,
+) -> OriginRequest {
+    let mut query = format!("list-type=2&max-keys={keys_max}&prefix=").into_bytes();
     nilas_net::percent::encode_query(prefix.as_bytes(), &mut query);
     if !after.is_empty() {
         query.extend_from_slice(b"&start-after=");
@@ -59,7 +91,7 @@ fn listing(bucket: &str, prefix: &str, after: &str) -> OriginRequest {
         key: None,
         path_raw: format!("/{bucket}"),
         query_raw: String::from_utf8(query).expect("what is percent-encoded is ASCII"),
-        signer: Signer::Node,
+        signer: signer.clone(),
         headers: HeaderMap::new(),
         body: RequestBody::Empty,
     }
@@ -67,8 +99,8 @@ fn listing(bucket: &str, prefix: &str, after: &str) -> OriginRequest {
 
 /// What one page of a listing says.
 #[derive(Debug, Default, PartialEq, Eq)]
-struct Page {
-    keys: Vec<String>,
+pub(crate) struct Page {
+    pub(crate) keys: Vec<String>,
     is_truncated: bool,
 }
 

@@ -1,0 +1,73 @@
+//! The account that bounds what prefetch wastes. It starts empty and earns a quarter of the bytes that clients need
+//! from the origin. A prefetch is paid for in full, and refunded once it is read. So the bytes that are never read
+//! cannot exceed a quarter of the needed ones, however wrong the predictions are.
+
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+
+const EARNING_DIVISOR: u64 = 4;
+/// The balance is at most one part in so many of the memory for data.
+const MEMORY_DIVISOR: u64 = 8;
+const BALANCE_BYTES_MAX: u64 = 256 << 20;
+
+/// One node's account, in bytes.
+#[derive(Debug, Default)]
+pub struct Credit {
+    balance: AtomicU64,
+    balance_max: u64,
+    spent: AtomicU64,
+    refunded: AtomicU64,
+}
+
+impl Credit {
+    /// An empty account for a node with so much memory for data.
+    pub fn new(data_bytes: u64) -> Credit {
+        let balance_max = (data_bytes / MEMORY_DIVISOR).min(BALANCE_BYTES_MAX);
+        Credit { balance_max, ..Credit::default() }
+    }
+
+    /// Counts bytes from the origin that a client has asked for.
+    pub fn earn(&self, needed_bytes: u64) {
+        self.add(needed_bytes / EARNING_DIVISOR);
+    }
+
+    /// Pays for a prefetch; returns false if the balance is too low.
+    pub fn spend(&self, bytes: u64) -> bool {
+        let is_paid =
+            self.balance.fetch_update(Relaxed, Relaxed, |it| it.checked_sub(bytes)).is_ok();
+        if is_paid {
+            self.spent.fetch_add(bytes, Relaxed);
+        }
+        is_paid
+    }
+
+    /// Returns the cost of a prefetch that a client has read.
+    pub fn refund(&self, bytes: u64) {
+        self.refunded.fetch_add(bytes, Relaxed);
+        self.add(bytes);
+    }
+
+    /// Drops the balance, so that one workload does not pay for a much later one.
+    pub fn clear(&self) {
+        self.balance.store(0, Relaxed);
+    }
+
+    /// What may be spent now.
+    pub fn balance_bytes(&self) -> u64 {
+        self.balance.load(Relaxed)
+    }
+
+    /// All that has been prefetched.
+    pub fn spent_bytes(&self) -> u64 {
+        self.spent.load(Relaxed)
+    }
+
+    /// The part of it that clients have read.
+    pub fn refunded_bytes(&self) -> u64 {
+        self.refunded.load(Relaxed)
+    }
+
+    fn add(&self, bytes: u64) {
+        self.balance.update(Relaxed, Relaxed, |it| (it + bytes).min(self.balance_max));
+    }
+}

@@ -1,0 +1,138 @@
+//! Carries out the orders of a [`super::ScanPort`] on a shard, through the same mappings and fills as clients' reads.
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use nilas_base::ByteRange;
+use nilas_net::range::{RangeForm, SingleRange};
+use nilas_origin::Signer;
+
+use super::{Credit, FileEnd, Order, ScanQueue, Skipped};
+use crate::call::{OpenAnswer, OpenWant, Requester};
+use crate::home::open::table::listing::list_page;
+use crate::home::{open, residency};
+use crate::object::identity::ObjectName;
+use crate::object::mapping::Mapping;
+use crate::object::naming::table_roots;
+use crate::owner::fill;
+use crate::port::read;
+use crate::shard::Shard;
+use crate::telemetry::scan_feed::is_parquet;
+
+const LISTED_KEYS_MAX: usize = 100;
+/// About the size of such a listing.
+const LISTING_COST_BYTES: u64 = 32 << 10;
+
+/// Serves orders until the port is dropped.
+pub async fn serve(shard: Rc<Shard>, mut queue: ScanQueue) {
+    while let Some((order, signer)) = queue.orders.recv().await {
+        let job = Job { shard: Rc::clone(&shard), credit: Arc::clone(&queue.credit), signer };
+        match order {
+            // One at a time, so that each sees the capacity that the earlier ones have taken.
+            Order::Fetch(name, range, reply) => {
+                let _ = reply.send(job.fetch(name, range).await);
+            }
+            Order::ReadEnd(name, count, reply) => shard.spawn_caller(async move {
+                let _ = reply.send(job.read_end(name, count).await);
+            }),
+            Order::List(name, folder, reply) => shard.spawn_caller(async move {
+                let _ = reply.send(job.list_after(&name, &folder).await);
+            }),
+        }
+    }
+}
+
+struct Job {
+    shard: Rc<Shard>,
+    credit: Arc<Credit>,
+    signer: Signer,
+}
+
+impl Job {
+    async fn fetch(&self, name: Arc<ObjectName>, range: ByteRange) -> Result<u64, Skipped> {
+        let mapping = residency::peek(&self.shard, name).await.ok_or(Skipped::Failed)?;
+        let whole = ByteRange::new(0, mapping.length);
+        let mut rest = range.intersection(whole).ok_or(Skipped::Failed)?;
+        let cost_bytes = self.pay_for_missing(&mapping, rest).await?;
+        while cost_bytes > 0
+            && let Some(mut want) = fill::block_want(&self.shard, &mapping, &self.signer, rest)
+        {
+            rest.start += want.range.len();
+            want.is_own = true;
+            fill::prepare(&self.shard, want);
+        }
+        Ok(cost_bytes)
+    }
+
+    async fn read_end(&self, name: Arc<ObjectName>, count: u64) -> Result<FileEnd, Skipped> {
+        let end_of = |it: &Mapping| ByteRange::new(it.length.saturating_sub(count), it.length);
+        let (cost_bytes, mapping) = match residency::peek(&self.shard, Arc::clone(&name)).await {
+            Some(mapping) => (self.pay_for_missing(&mapping, end_of(&mapping)).await?, mapping),
+            None => {
+                // With a sector more, most footers need no second request.
+                let sector_bytes = self.shard.settings.data_sector_bytes;
+                let cost_bytes = self.pay(&name, count + 2 * sector_bytes)?;
+                (cost_bytes, self.open_end(&name, count + sector_bytes).await?)
+            }
+        };
+        let (version, range) = (Arc::clone(&mapping), end_of(&mapping));
+        match read::read_range(&self.shard, version, range, &self.signer, true).await {
+            Some(Ok(bytes)) => Ok(FileEnd { mapping, bytes, cost_bytes }),
+            Some(Err(_)) | None => Err(Skipped::Failed),
+        }
+    }
+
+    async fn open_end(&self, name: &ObjectName, length: u64) -> Result<Arc<Mapping>, Skipped> {
+        let want = OpenWant {
+            body: true,
+            range: RangeForm::Single(SingleRange::Last { length }),
+            checksums: false,
+            tail_start: None,
+            // An own read would mark the mapping as confirmed by a catalog.
+            is_own: false,
+            requester: Requester::Local,
+        };
+        match open::open(&self.shard, name.as_ref(), want, &self.signer).await {
+            OpenAnswer::Found(found) => Ok(found.mapping),
+            _ => Err(Skipped::Failed),
+        }
+    }
+
+    async fn list_after(&self, name: &ObjectName, folder: &str) -> Result<Vec<String>, Skipped> {
+        let is_table = |root| self.shard.judge.borrow().knows_table(&name.bucket, root);
+        if table_roots(&name.key).any(is_table) {
+            return Err(Skipped::Failed);
+        }
+        self.pay(name, LISTING_COST_BYTES)?;
+        let page = list_page(&self.shard, name.as_ref(), folder, LISTED_KEYS_MAX, &self.signer);
+        let mut keys = page.await.map_err(|_| Skipped::Failed)?.keys;
+        keys.truncate(LISTED_KEYS_MAX);
+        keys.retain(|key| is_parquet(key));
+        Ok(keys)
+    }
+
+    /// Pays for the sectors of a range that are neither in memory nor on the device.
+    async fn pay_for_missing(&self, mapping: &Mapping, range: ByteRange) -> Result<u64, Skipped> {
+        let mut held = residency::resident(&self.shard, Arc::clone(&mapping.name), range).await;
+        held.sort_by_key(|part| part.start);
+        held.push(ByteRange::new(range.end, range.end));
+        let (mut cost_bytes, mut reached) = (0, range.start);
+        for part in held {
+            if part.start > reached {
+                let gap = ByteRange::new(reached, part.start);
+                cost_bytes += gap.rounded_out(self.shard.settings.data_sector_bytes).len();
+            }
+            reached = part.end;
+        }
+        if cost_bytes == 0 { Ok(0) } else { self.pay(&mapping.name, cost_bytes) }
+    }
+
+    fn pay(&self, name: &ObjectName, bytes: u64) -> Result<u64, Skipped> {
+        let origin = self.shard.origin.of(&name.bucket);
+        if origin.has_spare_capacity(name.as_ref()) && self.credit.spend(bytes) {
+            Ok(bytes)
+        } else {
+            Err(Skipped::Declined)
+        }
+    }
+}

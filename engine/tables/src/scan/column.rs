@@ -1,0 +1,116 @@
+//! The read-ahead window of one column. It opens when two of the column's chunks have been read whole, and widens as
+//! prefetched chunks are read. A chunk keeps its place in the window until it is read, so prefetch stops by itself
+//! where the engine prunes.
+
+use std::time::Duration;
+
+use nilas_base::{ByteRange, MIB, Monotonic};
+use nilas_cache::port::scan::Credit;
+
+use super::{Name, RETENTION, SCAN_PAUSE_MAX};
+
+const WINDOW_CHUNKS_MIN: usize = 2;
+const WINDOW_CHUNKS_MAX: usize = 16;
+/// Beyond its least size, a window ends at so many bytes.
+const WINDOW_BYTES_MAX: u64 = 16 * MIB;
+/// How long after a cold read the window is refilled, as credit is earned and further files are opened.
+const REFILL_TIME: Duration = Duration::from_secs(5);
+
+/// A chunk, and when something happened to it.
+#[derive(Clone)]
+pub(super) struct Position {
+    pub(super) name: Name,
+    pub(super) range: ByteRange,
+    pub(super) at: Monotonic,
+}
+
+impl Position {
+    fn is(&self, name: &Name, range: ByteRange) -> bool {
+        self.range.start == range.start && self.name == *name
+    }
+}
+
+struct Prefetched {
+    position: Position,
+    cost_bytes: u64,
+}
+
+#[derive(Default)]
+pub(super) struct Column {
+    last_read_at: Option<Monotonic>,
+    /// Whether the last chunk was read soon after another.
+    is_scanned: bool,
+    /// The last chunk that was read and had to come from the origin.
+    cold: Option<Position>,
+    unread: Vec<Prefetched>,
+    /// Prefetched chunks that this scan has read.
+    hits: usize,
+}
+
+impl Column {
+    /// A chunk has been read whole.
+    pub(super) fn note_read(&mut self, read: Position, credit: &Credit) {
+        self.is_scanned = self.last_read_at.is_some_and(|at| read.at.since(at) <= SCAN_PAUSE_MAX);
+        self.last_read_at = self.last_read_at.max(Some(read.at));
+        if !self.is_scanned {
+            self.hits = 0;
+        }
+        if let Some(index) = self.find(&read.name, read.range) {
+            let Prefetched { cost_bytes, .. } = self.unread.swap_remove(index);
+            credit.refund(cost_bytes);
+            credit.earn(cost_bytes.min(read.range.len()));
+            self.hits += 1;
+            self.cold = Some(read);
+        }
+    }
+
+    /// A chunk has been read whole, with a miss.
+    pub(super) fn note_cold_read(&mut self, read: Position) {
+        self.cold = Some(read);
+    }
+
+    /// Bytes of a chunk are being fetched for a client. If they had been prefetched, that was in vain.
+    pub(super) fn note_miss(&mut self, chunk: &Position, missed: ByteRange) {
+        if let Some(index) = self.find(&chunk.name, chunk.range) {
+            let Prefetched { position, cost_bytes } = &mut self.unread[index];
+            let lost_bytes = position.range.intersection(missed).map_or(0, ByteRange::len);
+            *cost_bytes = cost_bytes.saturating_sub(lost_bytes);
+        }
+    }
+
+    pub(super) fn note_prefetch(&mut self, position: Position, cost_bytes: u64) {
+        self.unread.push(Prefetched { position, cost_bytes });
+    }
+
+    pub(super) fn is_prefetched(&self, name: &Name, range: ByteRange) -> bool {
+        self.find(name, range).is_some()
+    }
+
+    /// The chunk after which to fetch, and how many chunks; `None` if there is nothing to do.
+    pub(super) fn wanted(&self, now: Monotonic) -> Option<(Position, usize)> {
+        let cold = self.cold.as_ref()?;
+        let chunks_max = ((WINDOW_BYTES_MAX / cold.range.len()) as usize)
+            .clamp(WINDOW_CHUNKS_MIN, WINDOW_CHUNKS_MAX);
+        let window = (WINDOW_CHUNKS_MIN + self.hits).min(chunks_max);
+        let count = window.saturating_sub(self.unread.len());
+        (self.is_scanned && count > 0 && now.since(cold.at) <= REFILL_TIME)
+            .then(|| (cold.clone(), count))
+    }
+
+    /// Whether a chunk may be fetched although nobody is known to scan the column.
+    pub(super) fn allows_guess(&self) -> bool {
+        self.unread.len() < WINDOW_CHUNKS_MIN
+    }
+
+    pub(super) fn expire(&mut self, now: Monotonic) {
+        let before = self.unread.len();
+        self.unread.retain(|it| now.since(it.position.at) <= RETENTION);
+        if self.unread.len() < before {
+            self.hits = 0;
+        }
+    }
+
+    fn find(&self, name: &Name, range: ByteRange) -> Option<usize> {
+        self.unread.iter().position(|it| it.position.is(name, range))
+    }
+}

@@ -1,0 +1,188 @@
+//! What is known of the reads of one table or folder. `plan` turns it into requests.
+
+mod plan;
+
+use std::sync::Arc;
+
+use nilas_base::{HashMap, Monotonic};
+use nilas_cache::object::identity::Digest16;
+use nilas_cache::port::scan::{Credit, Skipped};
+use nilas_iceberg::footer::Footer;
+
+use super::column::{Column, Position};
+use super::file::{Access, File, FooterState};
+use super::order::FileOrder;
+use super::{Name, RETENTION};
+pub(super) use plan::{Fetch, Load};
+
+const FILES_MAX: usize = 256;
+/// A column or a file takes about as much memory as so many chunks.
+const ENTRY_WEIGHT: usize = 12;
+
+/// A footer that has been read.
+pub(super) struct LoadedFooter {
+    pub(super) version: Digest16,
+    pub(super) footer: Footer,
+    pub(super) cost_bytes: u64,
+}
+
+pub(super) struct Dataset {
+    /// In the order in which they were last opened.
+    files: Vec<File>,
+    columns: Vec<Column>,
+    /// Indexes of `columns`, by path.
+    column_numbers: HashMap<Box<str>, usize>,
+    pub(super) order: FileOrder,
+    /// The last miss or prefetch. A warm dataset has no footers parsed.
+    cold_at: Option<Monotonic>,
+    /// Row groups in which a reader has had to wait since the last plan.
+    waits: Vec<(Name, u32)>,
+    credit: Arc<Credit>,
+}
+
+impl Dataset {
+    pub(super) fn new(credit: Arc<Credit>) -> Dataset {
+        Dataset {
+            files: Vec::new(),
+            columns: Vec::new(),
+            column_numbers: HashMap::default(),
+            order: FileOrder::default(),
+            cold_at: None,
+            waits: Vec::new(),
+            credit,
+        }
+    }
+
+    /// Notes an access to a version of a file that has `length` bytes.
+    pub(super) fn note(&mut self, name: &Name, version: Digest16, length: u64, access: Access) {
+        let index = self.find_or_add(name, access.at);
+        let file = &mut self.files[index];
+        if file.version.is_some_and(|known| known != version) {
+            *file = File::new(Arc::clone(name), access.at);
+        }
+        (file.version, file.used_at) = (Some(version), access.at);
+        self.credit.refund(std::mem::take(&mut file.footer_cost_bytes));
+        if access.is_miss {
+            self.credit.earn(access.range.len());
+            self.cold_at = Some(access.at);
+        }
+        // A read to the end is for the footer, for the whole file, or by a reader that hangs up once it has enough.
+        // None of them shows which columns are wanted.
+        if access.range.end == length {
+            self.files[index..].rotate_left(1);
+        } else if file.footer == FooterState::Loaded {
+            self.apply(index, access);
+        } else {
+            file.defer(access);
+        }
+    }
+
+    fn apply(&mut self, index: usize, access: Access) {
+        let name = Arc::clone(&self.files[index].name);
+        for chunk in self.files[index].overlapping(access.range) {
+            let column = &mut self.columns[chunk.column];
+            let position = Position { name: Arc::clone(&name), range: chunk.range, at: access.at };
+            chunk.forget_old_scan(access.at);
+            let (was_read, was_read_cold) = (chunk.is_read(), chunk.is_read_cold());
+            chunk.note(access);
+            if access.is_miss {
+                column.note_miss(&position, access.range);
+            }
+            if chunk.is_read() && !was_read {
+                column.note_read(position.clone(), &self.credit);
+            }
+            if chunk.is_read_cold() && !was_read_cold {
+                column.note_cold_read(position);
+                self.waits.push((Arc::clone(&name), chunk.row_group));
+                self.waits.dedup();
+            }
+        }
+    }
+
+    /// Takes the result of [`Load::Footer`].
+    pub(super) fn note_footer(&mut self, name: &Name, result: Result<LoadedFooter, Skipped>) {
+        let Some(index) = self.find(name) else { return };
+        let file = &mut self.files[index];
+        if file.footer != FooterState::Loading {
+            return;
+        }
+        match result {
+            Ok(loaded) if file.version.is_none_or(|version| version == loaded.version) => {
+                let paths = loaded.footer.columns.iter().map(|column| column.path.clone());
+                let numbers = paths.map(|path| {
+                    let next = self.column_numbers.len();
+                    *self.column_numbers.entry(path).or_insert(next)
+                });
+                file.set_chunks(&loaded.footer, &numbers.collect::<Vec<_>>());
+                (file.version, file.footer_cost_bytes) = (Some(loaded.version), loaded.cost_bytes);
+                self.columns.resize_with(self.column_numbers.len(), Column::default);
+            }
+            Err(Skipped::Declined) => {
+                file.footer = FooterState::Missing;
+                return;
+            }
+            Ok(_) | Err(_) => {}
+        }
+        file.footer = FooterState::Loaded;
+        for access in std::mem::take(&mut file.pending) {
+            self.apply(index, access);
+        }
+    }
+
+    /// Takes the cost of a fetch. It is zero if there was nothing to fetch.
+    pub(super) fn note_fetch(&mut self, fetch: &Fetch, cost_bytes: u64, now: Monotonic) {
+        let Some(index) = self.find(&fetch.name) else { return };
+        self.files[index].used_at = now;
+        for chunk in self.files[index].overlapping(fetch.range) {
+            match chunk.range.intersection(fetch.range).filter(|_| cost_bytes > 0) {
+                Some(range) => {
+                    let position = Position { name: Arc::clone(&fetch.name), range, at: now };
+                    let share_bytes = cost_bytes * range.len() / fetch.range.len();
+                    self.columns[chunk.column].note_prefetch(position, share_bytes);
+                    self.cold_at = Some(now);
+                }
+                None => chunk.mark_seen(now),
+            }
+        }
+    }
+
+    pub(super) fn expire(&mut self, now: Monotonic) {
+        self.files.retain(|file| now.since(file.used_at) <= RETENTION);
+        self.columns.iter_mut().for_each(|column| column.expire(now));
+        self.order.expire(now);
+    }
+
+    pub(super) fn cold_at(&self) -> Option<Monotonic> {
+        self.cold_at
+    }
+
+    /// Its memory, in chunks.
+    pub(super) fn weight(&self) -> usize {
+        let chunks: usize = self.files.iter().map(|file| file.chunks.len()).sum();
+        chunks + ENTRY_WEIGHT * (self.files.len() + self.columns.len())
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.files.is_empty()
+    }
+
+    pub(super) fn forget_oldest_file(&mut self) {
+        if let Some(index) = (0..self.files.len()).min_by_key(|&it| self.files[it].used_at) {
+            self.files.remove(index);
+        }
+    }
+
+    fn find(&self, name: &Name) -> Option<usize> {
+        self.files.iter().rposition(|file| file.name == *name)
+    }
+
+    fn find_or_add(&mut self, name: &Name, now: Monotonic) -> usize {
+        self.find(name).unwrap_or_else(|| {
+            if self.files.len() == FILES_MAX {
+                self.forget_oldest_file();
+            }
+            self.files.push(File::new(Arc::clone(name), now));
+            self.files.len() - 1
+        })
+    }
+}

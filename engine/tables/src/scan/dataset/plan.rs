@@ -1,0 +1,202 @@
+//! Chooses what to request next for a dataset.
+
+use std::sync::Arc;
+
+use nilas_base::{ByteRange, HashMap, MIB, Monotonic};
+
+use super::Dataset;
+use crate::scan::file::{Chunk, File, FooterState};
+use crate::scan::order::Next;
+use crate::scan::{Name, SCAN_PAUSE_MAX};
+
+/// How many files, and how many chunks in each, are searched for chunks that are not cached.
+const LOOK_AHEAD_MAX: usize = 32;
+/// The longest fetch. For the rest of a larger chunk, the client's own request reads ahead in time.
+const FETCH_BYTES_MAX: u64 = 8 * MIB;
+/// A chunk up to this size takes no longer to transfer than a round trip.
+const GUESSED_CHUNK_BYTES_MAX: u64 = 3 * MIB;
+/// Guesses for one row group.
+const GUESSED_CHUNKS_MAX: usize = 16;
+
+/// Adjacent chunks to fetch.
+#[derive(Debug)]
+pub(in crate::scan) struct Fetch {
+    pub(in crate::scan) name: Name,
+    pub(in crate::scan) range: ByteRange,
+    /// Lower ones are needed sooner.
+    rank: usize,
+}
+
+/// Something that planning lacks.
+#[derive(Debug, PartialEq, Eq)]
+pub(in crate::scan) enum Load {
+    Footer(Name),
+    FilesAfter(Name),
+}
+
+#[derive(Default)]
+struct Plan {
+    fetches: Vec<Fetch>,
+    loads: Vec<Load>,
+}
+
+/// The files that are expected to be read from one on, that one first.
+struct Route<'a> {
+    files: Vec<(&'a Name, Option<&'a File>)>,
+    /// The file whose successors should be asked for.
+    unlisted: Option<&'a Name>,
+}
+
+impl Dataset {
+    /// The fetches to start, the most urgent first, and up to `loads_max` loads, whose results must be reported.
+    pub(in crate::scan) fn plan(
+        &mut self,
+        now: Monotonic,
+        loads_max: usize,
+    ) -> (Vec<Fetch>, Vec<Load>) {
+        let mut plan = Plan::default();
+        if let Some(cold_at) = self.cold_at.filter(|at| now.since(*at) <= SCAN_PAUSE_MAX) {
+            let is_recent = |file: &&File| {
+                file.pending.back().is_some_and(|it| cold_at.since(it.at) <= SCAN_PAUSE_MAX)
+            };
+            let read = self.files.iter().rev().filter(is_recent);
+            plan.loads.extend(read.map(|file| Load::Footer(Arc::clone(&file.name))));
+        }
+        self.fill_windows(now, &mut plan);
+        for (name, row_group) in std::mem::take(&mut self.waits) {
+            self.guess(&name, row_group, now, &mut plan);
+        }
+        let loads = plan.loads.into_iter().filter(|load| self.begin(load, now)).take(loads_max);
+        (merged(plan.fetches), loads.collect())
+    }
+
+    fn fill_windows(&self, now: Monotonic, plan: &mut Plan) {
+        let mut routes: HashMap<Name, Route<'_>> = HashMap::default();
+        for (number, column) in self.columns.iter().enumerate() {
+            let Some((position, count)) = column.wanted(now) else { continue };
+            let route = routes.entry(position.name).or_insert_with_key(|name| self.route(name));
+            let (mut offset, mut rank) = (position.range.end, 0);
+            for &(name, file) in &route.files {
+                match file.filter(|file| file.footer == FooterState::Loaded) {
+                    Some(file) => {
+                        let chunks = file.column_from(number, offset).take(LOOK_AHEAD_MAX);
+                        let missing = chunks.filter(|chunk| self.may_lack(name, chunk, now));
+                        for chunk in missing.take(count - rank) {
+                            plan.fetches.push(Fetch::of(name, chunk, rank));
+                            rank += 1;
+                        }
+                    }
+                    None => {
+                        plan.loads.push(Load::Footer(Arc::clone(name)));
+                        rank += 1;
+                    }
+                }
+                offset = 0;
+                if rank == count {
+                    break;
+                }
+            }
+            if let Some(name) = route.unlisted.filter(|_| rank < count) {
+                plan.loads.push(Load::FilesAfter(Arc::clone(name)));
+            }
+        }
+    }
+
+    /// Files that were opened after this one come first: many engines read footers ahead, and only of files that they
+    /// have not pruned. Then come those that are listed after it, or without a list, those of the previous scan.
+    fn route(&self, from: &Name) -> Route<'_> {
+        let mut route = Route { files: Vec::new(), unlisted: None };
+        let Some(index) = self.find(from) else { return route };
+        let (earlier, later) = self.files.split_at(index);
+        route.files.extend(later.iter().take(LOOK_AHEAD_MAX).map(|it| (&it.name, Some(it))));
+        let mut name = &later[0].name;
+        for _ in 0..LOOK_AHEAD_MAX {
+            match self.order.after(name) {
+                Next::File(next) => {
+                    name = next;
+                    if route.files.iter().all(|(known, _)| *known != name) {
+                        route.files.push((name, self.find(name).map(|it| &self.files[it])));
+                    }
+                    continue;
+                }
+                Next::End => {}
+                Next::Unknown => route.unlisted = Some(name),
+                Next::Unavailable => {
+                    let earlier = earlier.iter().take(LOOK_AHEAD_MAX);
+                    route.files.extend(earlier.map(|it| (&it.name, Some(it))));
+                }
+            }
+            break;
+        }
+        route
+    }
+
+    /// The first row group of a scan cannot be predicted, and an engine may wait for its columns one after another.
+    /// So its smallest other chunks are fetched too, with half of the credit that the windows leave.
+    fn guess(&self, name: &Name, row_group: u32, now: Monotonic, plan: &mut Plan) {
+        let Some(index) = self.find(name) else { return };
+        let is_candidate = |chunk: &&Chunk| {
+            chunk.row_group == row_group
+                && chunk.range.len() <= GUESSED_CHUNK_BYTES_MAX
+                && self.columns[chunk.column].allows_guess()
+                && self.may_lack(name, chunk, now)
+        };
+        let mut chunks: Vec<&Chunk> =
+            self.files[index].chunks.iter().filter(is_candidate).collect();
+        chunks.sort_by_key(|chunk| chunk.range.len());
+        let planned_bytes = plan.fetches.iter().map(|fetch| fetch.range.len()).sum();
+        let mut spare_bytes = self.credit.balance_bytes().saturating_sub(planned_bytes) / 2;
+        for chunk in chunks.into_iter().take(GUESSED_CHUNKS_MAX) {
+            let Some(rest_bytes) = spare_bytes.checked_sub(chunk.range.len()) else { return };
+            spare_bytes = rest_bytes;
+            plan.fetches.push(Fetch::of(name, chunk, usize::MAX));
+        }
+    }
+
+    fn may_lack(&self, name: &Name, chunk: &Chunk, now: Monotonic) -> bool {
+        !chunk.is_seen(now) && !self.columns[chunk.column].is_prefetched(name, chunk.range)
+    }
+
+    /// Marks a load as started; returns false if it is not needed.
+    fn begin(&mut self, load: &Load, now: Monotonic) -> bool {
+        match load {
+            Load::FilesAfter(_) => !std::mem::replace(&mut self.order.is_loading, true),
+            Load::Footer(name) => {
+                let index = self.find_or_add(name, now);
+                let is_missing = self.files[index].footer == FooterState::Missing;
+                if is_missing {
+                    self.files[index].footer = FooterState::Loading;
+                }
+                is_missing
+            }
+        }
+    }
+}
+
+impl Fetch {
+    fn of(name: &Name, chunk: &Chunk, rank: usize) -> Fetch {
+        let end = chunk.range.end.min(chunk.range.start + FETCH_BYTES_MAX);
+        Fetch { name: Arc::clone(name), range: ByteRange::new(chunk.range.start, end), rank }
+    }
+}
+
+/// Drops duplicates, joins neighbours into one request, and sorts by rank.
+fn merged(mut fetches: Vec<Fetch>) -> Vec<Fetch> {
+    fetches.sort_by(|a, b| {
+        (&a.name.key, a.range.start, a.rank).cmp(&(&b.name.key, b.range.start, b.rank))
+    });
+    fetches.dedup_by(|next, fetch| {
+        if next.name != fetch.name {
+            return false;
+        }
+        if next.range.start == fetch.range.end
+            && next.rank == fetch.rank
+            && next.range.end - fetch.range.start <= FETCH_BYTES_MAX
+        {
+            fetch.range.end = next.range.end;
+        }
+        fetch.range.contains(next.range)
+    });
+    fetches.sort_by_key(|fetch| fetch.rank);
+    fetches
+}

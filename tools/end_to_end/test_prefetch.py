@@ -1,0 +1,195 @@
+"""`cache.prefetch`: the node fetches ahead of Parquet scans, and revalidates keys in use before they expire."""
+
+import io
+import random
+import re
+import time
+import uuid
+
+import pyarrow
+import pyarrow.parquet
+import pytest
+
+from lakehouse import engine, tables, watch
+from lakehouse.client import Client, put, target, until
+from lakehouse.seaweed import OBJECT_BUCKET
+
+pytestmark = pytest.mark.usefixtures("needs_node")
+
+FILES = 3
+ROW_GROUPS = 8
+GROUP_ROWS = 40_000
+FILE_ROWS = ROW_GROUPS * GROUP_ROWS
+WAIT_SECONDS = 30
+KEYS = {"cache.mutable_ttl": "1h", "origin.hedge": False}
+
+
+def rows(file, seed=0):
+    rng = random.Random(file + seed)
+
+    def noise():
+        return pyarrow.Array.from_buffers(pyarrow.int64(), FILE_ROWS, [None, pyarrow.py_buffer(rng.randbytes(8 * FILE_ROWS))])
+
+    return pyarrow.table({"id": range(file * FILE_ROWS, (file + 1) * FILE_ROWS), "a": noise(), "b": noise()})
+
+
+def parquet(table):
+    body = io.BytesIO()
+    pyarrow.parquet.write_table(table, body, row_group_size=GROUP_ROWS, use_dictionary=False, compression="none")
+    return body.getvalue()
+
+
+class File:
+    """A Parquet file, which is read as an engine would: its footer, and then the chunks of the column `a`."""
+
+    def __init__(self, path, body):
+        self.path, self.body = path, body
+        footer = pyarrow.parquet.read_metadata(io.BytesIO(body))
+        columns = [footer.row_group(group).column(1) for group in range(footer.num_row_groups)]
+        starts = [column.dictionary_page_offset or column.data_page_offset for column in columns]
+        self.chunks = [(start, start + it.total_compressed_size) for start, it in zip(starts, columns, strict=True)]
+
+    def scan(self, node):
+        client = Client(node.endpoint)
+        for start, end in [(len(self.body) - 16384, len(self.body)), *self.chunks]:
+            assert client.get(self.path, start, end - 1).body == self.body[start:end]
+        client.close()
+
+    def fetches_of_first_chunk(self, records):
+        middle = sum(self.chunks[0]) // 2
+        ranges = [watch.range_of(it["range"], len(self.body)) for it in records if it["path"] == self.path and it["range"]]
+        return sum(first <= middle <= last for first, last in ranges)
+
+
+@pytest.fixture(scope="module")
+def bodies():
+    return [parquet(rows(file)) for file in range(FILES)]
+
+
+@pytest.fixture()
+def folder():
+    return f"scans-{uuid.uuid4().hex}"
+
+
+@pytest.fixture()
+def files(origin, folder, bodies):
+    for number, body in enumerate(bodies):
+        put(origin, f"{folder}/{number}.parquet", body)
+    return [File(target(folder, f"{number}.parquet"), body) for number, body in enumerate(bodies)]
+
+
+def prefetched_bytes(node, kind=""):
+    return float(re.search(rf"^nilas_scan_prefetch{kind}_bytes_total (\S+)", node.admin("/metrics"), re.MULTILINE)[1])
+
+
+def earn_credit(node):
+    """Misses elsewhere, so that the outcome does not depend on what the node spends its credit on first."""
+    put(node.endpoint, "scans-credit/0.parquet", bytes(24 << 20))
+    for method in ("HEAD", "GET"):
+        assert Client(node.endpoint).ask(method, target("scans-credit/0.parquet")).status == 200
+
+
+def scan_until_the_last_is_prefetched(node, proxy, files):
+    earn_credit(node)
+    mark = proxy.mark()
+    for file in files[:-1]:
+        file.scan(node)
+    until("the next file is prefetched", lambda: files[-1].fetches_of_first_chunk(proxy.since(mark)), WAIT_SECONDS)
+    return mark
+
+
+def test_the_next_file_of_a_folder_is_fetched_before_it_is_opened(start_behind, proxy, files):
+    node = start_behind(keys=KEYS)
+    mark = scan_until_the_last_is_prefetched(node, proxy, files)
+    files[-1].scan(node)
+    assert files[-1].fetches_of_first_chunk(proxy.since(mark)) == 1
+    until("the use is counted", lambda: 0 < prefetched_bytes(node, "_used") <= prefetched_bytes(node), WAIT_SECONDS)
+
+
+def test_the_files_of_a_watched_table_are_fetched_in_the_order_of_its_manifests(start_behind, proxy, seaweed, origin):
+    catalog = tables.open_catalog(seaweed, origin)
+    catalog.create_namespace_if_not_exists("scans")
+    table = catalog.create_table("scans.t", rows(0).schema, properties={"write.parquet.row-group-limit": GROUP_ROWS})
+    for file in range(FILES):
+        table.append(rows(file))
+    paths = [task.file.file_path.removeprefix("s3:/") for task in table.scan().plan_files()]
+    node = start_behind(keys=KEYS, catalogs=[watch.catalog_settings(seaweed, include=["scans.*"])])
+    watch.wait_until_warm(node, {"t": table.metadata_location})
+    mark = scan_until_the_last_is_prefetched(node, proxy, [File(it, Client(origin).get(it).body) for it in paths])
+    assert not [it for it in proxy.since(mark) if "list-type" in (it["query"] or "")]
+    catalog.drop_table("scans.t")
+    catalog.drop_namespace("scans")
+
+
+def test_a_file_that_is_replaced_after_its_prefetch_is_read_in_its_new_version(start_behind, proxy, folder, files):
+    node = start_behind(keys=KEYS)
+    scan_until_the_last_is_prefetched(node, proxy, files)
+    body = parquet(rows(2, seed=7))
+    put(node.endpoint, f"{folder}/2.parquet", body)
+    File(files[2].path, body).scan(node)
+
+
+def test_files_that_are_not_parquet_are_passed_over(start_behind, proxy, origin, folder, files):
+    for name, body in {"empty": b"", "text": b"no footer here", "long": b"PAR1....\xff\xff\xff\x7fPAR1"}.items():
+        put(origin, f"{folder}/1{name}.parquet", body)
+    scan_until_the_last_is_prefetched(start_behind(keys=KEYS), proxy, files)
+
+
+@pytest.mark.parametrize("keys", [{"cache.prefetch": False}, {"origin.in_flight_requests_max": 1}], ids=["off", "no-slot"])
+def test_nothing_is_prefetched_if_that_is_off_or_would_hold_up_clients(start_behind, proxy, files, keys):
+    node, mark = start_behind(keys=KEYS | keys), proxy.mark()
+    for file in files[:-1]:
+        file.scan(node)
+    assert prefetched_bytes(node) == 0
+    assert {it["path"] for it in proxy.since(mark)} == {file.path for file in files[:-1]}
+
+
+@pytest.mark.parametrize(
+    "conditions",
+    [["true"], [f"id = {key}" for key in range(5, FILES * FILE_ROWS, 3 * GROUP_ROWS)], [f"id < {9 * GROUP_ROWS}"]],
+    ids=["all", "points", "range"],
+)
+@pytest.mark.usefixtures("files")
+def test_duckdb_gets_the_same_rows_for_at_most_three_tenths_more_bytes(start_behind, proxy, folder, conditions):
+    def run(prefetches):
+        node, mark = start_behind(keys=KEYS | {"cache.prefetch": prefetches}), proxy.mark()
+        with engine.connect_duckdb(node.endpoint) as connection:
+            query = f"SELECT count(*), sum(b) FROM 's3://{OBJECT_BUCKET}/{folder}/*.parquet' WHERE "
+            results = [connection.execute(query + condition).fetchall() for condition in conditions]
+        node.stop()
+        return results, sum(it["bytes_sent"] for it in proxy.since(mark))
+
+    (expected, needed_bytes), (results, sent_bytes) = run(False), run(True)
+    assert results == expected
+    assert sent_bytes <= 1.3 * needed_bytes
+
+
+def keep_reading(client, key, seconds):
+    end = time.monotonic() + seconds
+    until("the reads are over", lambda: client.get(target(key)).status == 200 and time.monotonic() > end, WAIT_SECONDS)
+
+
+def test_a_key_in_use_is_revalidated_without_a_reader_and_one_that_was_read_once_is_not(start_behind, proxy, origin, folder):
+    used, once = f"{folder}/used", f"{folder}/once"
+    for key in (used, once):
+        put(origin, key, b"old")
+    client, start = Client(start_behind(keys={"cache.mutable_ttl": "1s", "origin.hedge": False}).endpoint), proxy.mark()
+    client.get(target(once))
+    keep_reading(client, used, 2)
+    put(origin, used, b"new")
+    mark = proxy.mark()
+    until("three refreshes", lambda: len(proxy.since(mark)) >= 3, WAIT_SECONDS)
+    assert {(it["method"], it["path"]) for it in proxy.since(mark)} == {("HEAD", target(used))}
+    assert client.get(target(used)).body == b"new"
+    assert len([it for it in proxy.since(start) if it["path"] == target(once)]) == 1
+
+
+def test_a_failed_refresh_does_not_extend_freshness(start_behind, proxy, origin, folder):
+    put(origin, folder, b"old")
+    client = Client(start_behind(keys={"cache.mutable_ttl": "1s"}).endpoint)
+    keep_reading(client, folder, 1)
+    proxy.play({"fault": "reset", "prefix": target(folder)})
+    try:
+        until("the key has expired", lambda: client.get(target(folder)).status >= 500, WAIT_SECONDS)
+    finally:
+        proxy.lift()
