@@ -30,7 +30,7 @@ FAMILY = r"# HELP (\w+) (.*)\n# TYPE \1 (\w+)\n([^#]*)"
 OPEN_LABELS = {"shard", "catalog", "version", "commit", "device", "stream"}
 SECTIONS = {
     "Clients": "request|sent|received|connections|failures",
-    "Cache": "cache|evictions|fill|write_alloc|mappings|purges|leases|exchange|used|ceiling",
+    "Cache": "cache|evictions|fill|write_alloc|mappings|purges|leases|exchange|used|ceiling|scan",
     "Origin": "origin",
     "Cache device": "disk|journal",
     "Cluster": "cluster|peer",

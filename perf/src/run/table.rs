@@ -93,7 +93,12 @@ pub fn series_tables(run: &Run, case: &[&Series]) -> [Table; 2] {
 pub fn ratio_table(run: &Run) -> Table {
     let mut table = Table::new(["ratio", "value", "aim", "result"]);
     for Ratio { name, value, aim, met } in &run.ratios {
-        let result = if *met { "met" } else { value.map_or("failed", |_| "missed") };
+        let result = match (value, aim) {
+            (None, _) => "failed",
+            (_, None) => "not judged",
+            _ if *met => "met",
+            _ => "missed",
+        };
         let aim = aim.map(|aim| aim.to_string()).unwrap_or_default();
         table.0.push(vec![name.clone(), rounded(*value), aim, result.to_owned()]);
     }
