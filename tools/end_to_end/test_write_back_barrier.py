@@ -214,7 +214,8 @@ def test_a_manifest_list_waits_for_its_files_and_reads_only_its_new_manifests(wr
         write(clients, name, body)
         assert are_at_origin(cluster, staged.awaited[1:]) == [True]
     read = [each["path"] for each in cluster.proxy.since(mark) if each["method"] == "GET" and staged.root in each["path"]]
-    assert read == [staged.table.manifests[0].path.removeprefix("s3:/")]
+    # A list that was written in parts is itself read back into the cache.
+    assert [path for path in read if not path.endswith(key)] == [staged.table.manifests[0].path.removeprefix("s3:/")]
 
 
 def test_a_manifest_that_the_origin_fails_to_return_does_not_weaken_the_barrier(cluster):

@@ -365,7 +365,7 @@ const NODE_KEYS: &[Key] = &[
         "How long after cache.mutable_ttl a mutable object is still served while the origin is failing. 0s: never."),
     key("cache", "write_allocate", Kind::Choice(&["off", "metadata", "all"]), Some("metadata"),
         "Which uploads of at most 8MiB are cached as they pass through the node: none, Iceberg metadata, or all. \
-         Multipart uploads are never cached this way."),
+         Multipart uploads are cached only under a write-back policy, up to their first 64MiB."),
     key("cache", "prefetch", Kind::Boolean, Some("true"),
         "Whether the node fetches ahead of Parquet scans, and revalidates keys that are being read before they expire."),
     key("cache", "immutable_globs", Kind::Globs, Some(""),

@@ -12,10 +12,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use nilas_base::HashMap;
+use nilas_net::range::{RangeForm, SingleRange};
 use nilas_origin::Signer;
 use nilas_shards::Delivered;
 
-use crate::call::{Brought, Call, NameCall, Stage, WriteId, WrittenCall};
+use crate::call::{Brought, Call, NameCall, Requester, Stage, WriteId, WrittenCall};
 use crate::home::persist::End;
 use crate::home::{broadcast, invalidate, open};
 use crate::metrics::WriteAllocation;
@@ -23,6 +24,7 @@ use crate::mutation::Mutation;
 use crate::object::epoch::Moment;
 use crate::object::identity::{NameRef, ObjectName};
 use crate::object::mapping::Mapping;
+use crate::port::read::{self, ReadRequest};
 use crate::shard::Shard;
 
 /// Writes of which one home asks at a time; what others bring is not kept.
@@ -30,6 +32,9 @@ pub const WRITTEN_MAX: usize = 64;
 
 /// How long readers wait for the origin's answer about a write before they ask for themselves.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(1);
+
+/// How much of a multipart upload is read back into the cache.
+const READ_BACK_BYTES_MAX: u64 = 64 << 20;
 
 /// What one write has brought.
 pub struct Written {
@@ -119,6 +124,27 @@ fn keep(shard: &Rc<Shard>, name: NameRef<'_>, brought: Brought, signer: Signer) 
         forget(&keeping, &name, &written);
         keeping.written.borrow_mut().asking -= 1;
         keeping.counters.write_allocation(written.end.get());
+    });
+}
+
+/// Reads an object that was just written into the cache, in the background and unless the node or the origin is busy.
+pub(crate) fn read_back(shard: &Rc<Shard>, name: NameRef<'_>) {
+    if why_not(shard, name, true).is_some() {
+        return;
+    }
+    let request = ReadRequest {
+        bucket: name.bucket.to_owned(),
+        key: name.key.to_owned(),
+        range: RangeForm::Single(SingleRange::FromTo { first: 0, last: READ_BACK_BYTES_MAX - 1 }),
+        tail_start: None,
+        gives_bytes: false,
+    };
+    shard.written.borrow_mut().asking += 1;
+    let reading = Rc::clone(shard);
+    shard.spawn_caller(async move {
+        // After a failure, the first client's read fills the cache.
+        drop(read::read(&reading, &request, 0, Requester::Local).await);
+        reading.written.borrow_mut().asking -= 1;
     });
 }
 

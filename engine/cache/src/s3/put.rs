@@ -8,6 +8,7 @@ mod write_allocate;
 use std::collections::VecDeque;
 use std::rc::Rc;
 pub use write_allocate::WriteAllocateBuffer;
+pub(crate) use write_allocate::allocate_completed;
 
 use bytes::Bytes;
 use nilas_net::head::BodyLength;

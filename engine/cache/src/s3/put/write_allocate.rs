@@ -2,13 +2,16 @@
 //! told what it made of them. Nothing ever waits for this: an upload that finds no room, is too long
 //! or is none to be kept passes all the same. What becomes of them at the key's home is `written`.
 
+use std::rc::Rc;
+
 use bytes::Bytes;
 use nilas_net::operation::Operation;
-use nilas_origin::OriginAnswer;
+use nilas_origin::{OriginAnswer, Signer};
 
 use super::Upload;
 use crate::call::Brought;
 use crate::home::open::{FIRST_BODY_BYTES_MAX, class_of};
+use crate::home::written;
 use crate::metrics::WriteAllocation;
 use crate::object::identity::NameRef;
 use crate::object::mapping::{StoreClass, strong_etag};
@@ -41,6 +44,19 @@ fn takes(setting: WriteAllocate, key: &str) -> bool {
         WriteAllocate::Off => false,
         WriteAllocate::Metadata => class_of(key) == StoreClass::Metadata,
         WriteAllocate::All => true,
+    }
+}
+
+/// Caches the object of a multipart upload that was completed under a write-back policy. Its parts may have come through
+/// other nodes, so it is read back. The write must be settled, or its end would invalidate the read.
+pub(crate) fn allocate_completed(shard: &Rc<Shard>, request: &Request<'_>) {
+    if request.classified.operation == Operation::CompleteMultipartUpload
+        && request.sender.grant.signer == Signer::Node
+        && let Some(name) = request.name()
+        && takes(shard.settings.write_allocate, name.key)
+        && shard.judge.borrow().is_strict(name)
+    {
+        written::read_back(shard, name);
     }
 }
 

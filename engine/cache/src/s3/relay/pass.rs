@@ -15,6 +15,7 @@ use crate::metrics::{Failure, Tier};
 use crate::object::header::is_told_anew;
 use crate::s3::answer::{self, HeadSink};
 use crate::s3::client::Client;
+use crate::s3::put;
 use crate::s3::request::{Next, Request};
 use crate::shard::Shard;
 
@@ -43,6 +44,9 @@ pub(super) async fn pass_on_then(
     let mut passing = Passing::new(shard, &mut answer, write);
     let next = passed_on(shard, client, request, (&answer, &mut passing), next).await;
     passing.settle().await;
+    if answer.status == 200 {
+        put::allocate_completed(shard, request);
+    }
     request.count(shard, answer.status, Tier::Origin);
     next
 }
