@@ -82,7 +82,7 @@ pub fn plant(mutation: Option<Mutation>) {
     CHOSEN.set(mutation);
 }
 
-/// A planted way to lose acknowledged writes, each of which needs two faults in a row.
+/// A planted way to lose acknowledged writes, or to commit a table without them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Loss {
@@ -94,6 +94,8 @@ pub enum Loss {
     LateCallAccepted,
     /// A loss is accepted without asking whether the missing nodes still run.
     LossAcceptedBlindly,
+    /// The PUT that completes the upload of a manifest list does not wait for the list's files.
+    CompletionSkipsBarrier,
 }
 
 impl Loss {
@@ -103,6 +105,7 @@ impl Loss {
         Loss::TrustOneReplica,
         Loss::LateCallAccepted,
         Loss::LossAcceptedBlindly,
+        Loss::CompletionSkipsBarrier,
     ];
 
     /// Its name on a command line.
@@ -112,6 +115,7 @@ impl Loss {
             Loss::TrustOneReplica => "trust-one-replica",
             Loss::LateCallAccepted => "late-call-accepted",
             Loss::LossAcceptedBlindly => "loss-accepted-blindly",
+            Loss::CompletionSkipsBarrier => "completion-skips-barrier",
         }
     }
 

@@ -17,6 +17,7 @@ mod scenario;
 mod short_term;
 pub mod slowness;
 mod store;
+mod table;
 pub mod wal;
 mod xml;
 
@@ -48,6 +49,8 @@ use scenario::Scenario;
 use store::Stores;
 
 const LAYOUT_KEY: &str = "nilas/layout";
+/// Of the objects that hold the origin's IDs for uploads that a node has started.
+const ALIAS_PREFIX: &str = "nilas/layout.uploads/";
 const POLICY_PREFIX: &str = "w/";
 /// In the names of the objects with which `enable` tests the origin.
 const PROBE_MARK: &str = "nilas-probe";
@@ -239,6 +242,8 @@ impl Simulation {
         if self.run.rng.chance(1, 2) {
             self.add_old_object()?;
         }
+        let appends =
+            model.scenario.has_table.then(|| table::add_appends(&mut model.history.borrow_mut()));
         self.enable()?;
         if !model.scenario.has_faults() {
             self.run.pass(LAYOUT_SPREAD_TIME)?;
@@ -246,6 +251,9 @@ impl Simulation {
         model.has_origin_faults.set(true);
         model.chases_left.set(CHASES_MAX);
         let end = self.start_clients(model.scene.scenario.duration);
+        for append in appends.into_iter().flatten() {
+            model.scene.spawn(self.client().append(append));
+        }
         if model.scenario.switches_policy {
             let rng = Rng::from_seed(self.run.rng.next_u64());
             model.scene.spawn(fault::operator::switch_policy(Rc::clone(&model), rng, end));
@@ -349,6 +357,13 @@ impl Simulation {
             // A node that fails during `enable` cannot delete them.
             objects.retain(|name, _| !name.contains(PROBE_MARK));
         }
+        // An alias lasts as long as its upload, or longer if its deletion fails.
+        let may_remain = |alias: &Object| {
+            let id = String::from_utf8_lossy(&alias.bytes);
+            self.model.scenario.has_faults()
+                || self.model.bucket.borrow().uploads.contains_key(&*id)
+        };
+        objects.retain(|name, object| !(name.starts_with(ALIAS_PREFIX) && may_remain(object)));
         let stray = objects.into_keys().find(|name| name != LAYOUT_KEY);
         stray.map_or(Ok(()), |name| Err(format!("{name} is left in the bucket")))
     }

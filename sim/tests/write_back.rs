@@ -110,16 +110,16 @@ fn each_planted_fault_is_found_by_the_rule_that_is_there_for_it() {
     const STALE: &str = "not linearizable";
     const BACK: &str = "goes back";
     let known: [(Mutation, u64, &[&str]); 10] = [
-        (Mutation::AckEarly, 49, &[STALE, BACK]),
+        (Mutation::AckEarly, 11, &[STALE, BACK]),
         (Mutation::FenceTooFew, 64, &[STALE, BACK]),
         (Mutation::SkipConfirm, 343, &[STALE]),
-        (Mutation::ActivateWithoutClaim, 335, &[STALE, "not all keys can be read"]),
-        (Mutation::AttemptNotLogged, 208, &[BACK]),
+        (Mutation::ActivateWithoutClaim, 560, &[STALE, "not all keys can be read"]),
+        (Mutation::AttemptNotLogged, 285, &[BACK]),
         (Mutation::UnconditionalUpload, 3, &[BACK]),
-        (Mutation::UnresolvedIgnored, 109, &[BACK]),
+        (Mutation::UnresolvedIgnored, 180, &[BACK]),
         (Mutation::RelayWithoutFlush, 8, &[STALE, BACK]),
-        (Mutation::RelayNotLogged, 713, &["lands after written-back"]),
-        (Mutation::ListOriginFirst, 20, &[STALE]),
+        (Mutation::RelayNotLogged, 729, &["lands after written-back"]),
+        (Mutation::ListOriginFirst, 12, &[STALE]),
     ];
     assert_eq!(known.map(|(mutation, ..)| mutation), Mutation::ALL);
     let find = |(mutation, first_seed, words): (Mutation, u64, &[&str])| {
@@ -148,12 +148,14 @@ fn each_planted_loss_of_acknowledged_writes_is_found() {
 
     /// A change to the node moves the seeds, so this many are tried from the recorded one on.
     const SEEDS_MORE_MAX: u64 = 1000;
-    const SIGNS: [&str; 3] = ["not linearizable", "goes back", "not all keys can be read"];
+    const SIGNS: [&str; 4] =
+        ["not linearizable", "goes back", "not all keys can be read", "committed without"];
     let known = [
         (Loss::ReleaseTooEarly, 30),
         (Loss::TrustOneReplica, 303),
         (Loss::LateCallAccepted, 15),
         (Loss::LossAcceptedBlindly, 131),
+        (Loss::CompletionSkipsBarrier, 12),
     ];
     assert_eq!(known.map(|(loss, _)| loss), Loss::ALL);
     for (loss, first_seed) in known {

@@ -2,7 +2,7 @@
 //! [`nilas_ec::partition::Call`], with another first byte. Variants are only added at the end.
 
 use bytes::Bytes;
-use nilas_ec::partition::{Call, Name, Reply};
+use nilas_ec::partition::{Call, Completion, Headers, Name, Object, Reply};
 use nilas_ec::wire::{self, Payload};
 use serde::{Deserialize, Serialize};
 
@@ -29,6 +29,26 @@ pub(crate) enum CallV2 {
     FetchPart(PartId),
     /// The keys that hold something up: [`ReplyV2::Holds`].
     Holds,
+    /// Log a deferred upload with this ID: [`Reply::Done`] or [`Reply::Relay`].
+    OpenDeferred(Name, String, Headers),
+    /// Drop it with its parts: [`Reply::Done`] or [`Reply::Relay`].
+    CloseDeferred(Name, String),
+    /// Check its completion without logging it: [`ReplyV2::Assembled`] if it makes a PUT, or [`Reply::Relay`].
+    Assemble(Name, String, Completion),
+    /// Leave the sending of a part to the caller for a while: [`ReplyV2::Claimed`] or [`Reply::Refused`].
+    ClaimPart(PartClaim),
+    /// The claim with this ID has ended, and the origin has stored bytes with this MD5: [`Reply::Done`].
+    EndClaim(u64, Option<[u8; 16]>),
+}
+
+/// A part that its receiver sends to the origin.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct PartClaim {
+    pub(crate) name: Name,
+    pub(crate) upload_id: String,
+    pub(crate) number: u16,
+    /// Random.
+    pub(crate) id: u64,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -48,6 +68,9 @@ pub(crate) enum ReplyV2 {
     Part(Option<Payload>),
     /// The first holds, and the number of the others.
     Holds(Vec<Hold>, u64),
+    Assembled(Object),
+    /// The origin's ID of the upload.
+    Claimed(String),
 }
 
 /// A call that must not take effect after a later one.

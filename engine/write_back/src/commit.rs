@@ -13,7 +13,6 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use futures_util::future::{join_all, try_join_all};
-use nilas_durable::Patience;
 use nilas_ec::StreamId;
 use nilas_ec::partition::{Call, Name, Reply, Selector};
 use nilas_net::copy_source::parse_copy_source;
@@ -37,9 +36,6 @@ const HELD_BYTES_MAX: usize = 64 << 20;
 const SEARCH_TIME_MAX: Duration = Duration::from_secs(10);
 /// The hashes in one call, which must fit into a message.
 const HASHES_PER_CALL_MAX: usize = 1 << 16;
-/// For calls that the barrier can do without.
-const BRIEF_PATIENCE: Patience =
-    Patience { for_writer: Duration::ZERO, for_reply: Duration::from_secs(2), is_repeatable: true };
 
 /// What a commit through a catalog says about its files. All are locations, such as `s3://bucket/key`.
 #[derive(Clone, Debug, Default)]
@@ -131,7 +127,7 @@ async fn prepare(service: &Service, folders: Vec<Name>) -> Vec<StreamId> {
     let call = &CallV2::PrepareCommit(folders);
     let partitions = status::partitions(&service.local.view());
     let calls = partitions.map(|partition| async move {
-        match service.call_partition_v2(partition, call, BRIEF_PATIENCE).await {
+        match service.call_partition_v2(partition, call, Service::BRIEF_PATIENCE).await {
             Ok(ReplyV2::HasObjects(false) | ReplyV2::NoLog) => None,
             _ => Some(partition),
         }

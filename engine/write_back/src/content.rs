@@ -8,6 +8,8 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
 use futures_util::future::Either;
 use futures_util::{Stream, StreamExt, stream};
@@ -15,10 +17,11 @@ use nilas_base::ByteRange;
 use nilas_durable::{Lease, Log, Staged, Stager, Unreadable};
 use nilas_ec::partition::{Call, Content, Name, Part, Reply};
 use nilas_ec::wire::Payload;
-use nilas_net::checksum::{Algorithm, Hasher};
+use nilas_net::checksum::{Algorithm, Hasher, checksum};
 use nilas_origin::{BodyPart, BodySender, OriginError, OriginRequest, RequestBody};
 use tokio::sync::OwnedSemaphorePermit;
 
+use crate::multipart::tee::Tee;
 use crate::overlay::Failure;
 use crate::service::Service;
 use crate::{Error, request};
@@ -69,11 +72,12 @@ pub(crate) struct Received {
     /// Whether it may be committed. If not, it can only be relayed.
     pub(crate) is_durable: bool,
     lease: Option<Lease>,
+    tee: Option<Tee>,
 }
 
 /// Takes the body of a PUT, or of a part of an upload. `None`, with the body untouched, if it must be relayed.
 pub(crate) async fn receive(
-    service: &Service,
+    service: &Rc<Service>,
     name: &Name,
     upload: Option<(&str, u16)>,
     request: &mut OriginRequest,
@@ -106,7 +110,9 @@ pub(crate) async fn receive(
     {
         return Ok(None);
     }
-    let (md5, checksum) = consume(request, length, &mut stager, copy.as_mut()).await?;
+    let mut tee = upload.and_then(|part| Tee::start(service, name, part, request));
+    let (md5, checksum) =
+        consume(request, length, &mut stager, copy.as_mut(), tee.as_mut()).await?;
     let staged = match stager {
         Some(stager) => stager.finish().await,
         None => Staged::Lost,
@@ -120,7 +126,7 @@ pub(crate) async fn receive(
         (Staged::Lost, None) => return Err(too_few_stores().into()),
     };
     let part = Part { number: upload.map_or(0, |(_, number)| number), md5, checksum, content };
-    Ok(Some(Received { part, is_durable, lease }))
+    Ok(Some(Received { part, is_durable, lease, tee }))
 }
 
 /// The listener reports a client's broken body itself, so one that breaks off here is a restored one, and worth a retry.
@@ -144,6 +150,7 @@ async fn consume(
     length: u64,
     stager: &mut Option<Stager>,
     mut copy: Option<&mut BodyCopy>,
+    mut tee: Option<&mut Tee>,
 ) -> Result<([u8; 16], Option<(String, String)>), Failure> {
     let mut headers =
         request.headers.iter().filter(|(name, _)| request::is_checksum(name.as_str()));
@@ -151,7 +158,11 @@ async fn consume(
         headers.find_map(|(name, value)| Some((name.to_string(), value.to_str().ok()?.to_owned())));
     let (mut md5, mut remaining) = (Hasher::new(Algorithm::Md5), length);
     while let RequestBody::Stream(stream) = &mut request.body {
-        match stream.next().await.ok_or(OriginError::BodyAborted)? {
+        let piece = stream.next().await.ok_or(OriginError::BodyAborted)?;
+        if let Some(tee) = &mut tee {
+            tee.push(&piece);
+        }
+        match piece {
             BodyPart::Data(bytes) => {
                 remaining =
                     remaining.checked_sub(bytes.len() as u64).ok_or(OriginError::BodyAborted)?;
@@ -193,6 +204,7 @@ impl Received {
         match reply {
             Reply::Done => {
                 self.lease.into_iter().for_each(Lease::committed);
+                self.tee.into_iter().for_each(Tee::finish);
                 Ok(None)
             }
             // After a change of owner the write ID is void, but the fragments usually last long enough.
@@ -204,21 +216,37 @@ impl Received {
     /// Makes it the request's body again.
     pub(crate) fn restore(self, service: &Rc<Service>, request: &mut OriginRequest) {
         request::set_headers(&mut request.headers, &self.part.checksum);
-        request.body = match &self.part.content {
-            Content::Inline(payload) => RequestBody::whole(payload.0.clone()),
-            Content::Staged(blob) => {
-                let ((sender, body), feeding) =
-                    (RequestBody::channel(blob.length), Rc::clone(service));
-                service.shard.spawn(async move {
-                    // The origin discards a body that breaks off.
-                    let _ =
-                        feed(&feeding, &self.part.content, sender, None, &Cell::new(false)).await;
-                    drop(self);
-                });
-                body
-            }
-        };
+        request.body = request_body(service, self.part.content, self.lease);
     }
+}
+
+/// Content as the body of a request. The lease lasts until it is sent.
+pub(crate) fn request_body(
+    service: &Rc<Service>,
+    content: Content,
+    lease: Option<Lease>,
+) -> RequestBody {
+    if let Content::Inline(payload) = content {
+        return RequestBody::whole(payload.0);
+    }
+    let ((sender, body), feeding) = (RequestBody::channel(content.length()), Rc::clone(service));
+    service.shard.spawn(async move {
+        // The origin discards a body that breaks off.
+        let _ = feed(&feeding, &content, sender, None, &Cell::new(false)).await;
+        drop(lease);
+    });
+    body
+}
+
+/// Makes the origin verify a PUT or a part.
+pub(crate) fn set_digests(request: &mut OriginRequest, part: &Part) {
+    request::set_header(&mut request.headers, "content-md5", &BASE64.encode(part.md5));
+    request::set_headers(&mut request.headers, &part.checksum);
+}
+
+/// The quoted ETag of an object whose parts have these MD5s.
+pub(crate) fn multipart_etag(digests: &[[u8; 16]]) -> String {
+    format!("\"{}-{}\"", checksum(Algorithm::Md5, digests.as_flattened()).hex(), digests.len())
 }
 
 /// The quoted ETag of a PUT or a part.

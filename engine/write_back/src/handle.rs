@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use nilas_cache::shard::Shard;
 use nilas_durable::{Counter, Local, Mailboxes, Node};
@@ -11,7 +11,9 @@ use nilas_ec::partition::{Backlog, Name, Selector};
 use nilas_ec::store::Superblock;
 use nilas_ec::{Geometry, StreamId};
 use nilas_shards::File;
+use tokio::sync::Semaphore;
 
+use crate::multipart::tee;
 use crate::service::Service;
 use crate::{
     Commit, Error, LossForecast, Metrics, Settings, Status, StatusReport, commit, loss, policy,
@@ -27,6 +29,10 @@ pub(crate) struct Shared {
     pub(crate) settings: Settings,
     pub(crate) node: Arc<Node>,
     pub(crate) counters: Counters,
+    /// A permit for each byte of the parts that are sent to the origin while they are staged.
+    pub(crate) tee_bytes: Arc<Semaphore>,
+    /// Set once the origin has said whether the node may write the aliases of deferred uploads.
+    pub(crate) may_write_aliases: OnceLock<bool>,
     /// The backlog of each partition that this node owns, as of its last tick.
     backlogs: Mutex<BTreeMap<(StreamId, u64), Backlog>>,
     mailboxes: Mailboxes<Service>,
@@ -78,6 +84,8 @@ impl WriteBack {
             settings,
             node: Node::new(durable, file, superblock, shards, seed),
             counters: Counters::default(),
+            tee_bytes: Arc::new(Semaphore::new(tee::BYTES_MAX)),
+            may_write_aliases: OnceLock::new(),
             backlogs: Mutex::default(),
             mailboxes: Mailboxes::new(shards),
         }))

@@ -6,6 +6,7 @@
 mod call;
 mod commit;
 mod content;
+mod deferred;
 mod delete_objects;
 mod gate;
 mod handle;

@@ -1,8 +1,12 @@
 //! Multipart uploads to a key under a policy. The origin creates the upload, and the parts and the completion go to the log.
-//! If any step cannot, the staged parts are flushed, and the rest of that upload is relayed.
+//! If any step cannot, the staged parts are flushed, and the rest of that upload is relayed. Uploads of table files
+//! start without the origin; see `deferred`.
+
+pub(crate) mod tee;
 
 use std::rc::Rc;
 
+use nilas_durable::document::document;
 use nilas_ec::partition::{Call, Completion, Headers, Name, Reply};
 use nilas_net::error::put_element;
 use nilas_net::{Code, S3Error};
@@ -58,10 +62,21 @@ pub(crate) fn upload_id(request: &OriginRequest) -> String {
     request::parameter(request, "uploadId").unwrap_or_default()
 }
 
+pub(crate) fn is_checksum_choice(header: &str) -> bool {
+    matches!(header, "x-amz-checksum-algorithm" | "x-amz-checksum-type")
+}
+
+pub(crate) fn is_condition(header: &str) -> bool {
+    matches!(header, "if-match" | "if-none-match")
+}
+
+/// The headers to log with a new upload; `None` if it must be relayed.
+pub(crate) fn creation_headers(request: &OriginRequest) -> Option<Headers> {
+    request::object_headers(request, &["uploads"], is_checksum_choice)
+}
+
 pub(crate) async fn create(service: &Rc<Service>, name: &Name, request: OriginRequest) -> Handled {
-    let is_checksum_choice =
-        |name: &str| matches!(name, "x-amz-checksum-algorithm" | "x-amz-checksum-type");
-    let headers = request::object_headers(&request, &["uploads"], is_checksum_choice);
+    let headers = creation_headers(&request);
     let mut answer = service.forward(request, false).await?;
     if let Some(headers) =
         headers.filter(|_| answer.status == 200 && service.is_writing_back(name, |it| it.multipart))
@@ -90,13 +105,26 @@ pub(crate) async fn upload_part(
     name: &Name,
     mut request: OriginRequest,
 ) -> Handled {
-    let (id, counters) = (upload_id(&request), &service.shared.counters);
-    let number = request::parameter(&request, "partNumber").and_then(|it| it.parse().ok());
-    let is_known = |name: &str| request::is_checksum(name);
+    if let Some(answer) = stage_part(service, name, &mut request).await? {
+        return Ok(answer);
+    }
+    service.shared.counters.parts_relayed.add(1);
+    flush_upload(service, name, &request).await?;
+    service.forward(request, false).await.map_err(|error| content::blame_stores(error.into()))
+}
+
+/// `None` if the request, which then still has its body, must be relayed.
+pub(crate) async fn stage_part(
+    service: &Rc<Service>,
+    name: &Name,
+    request: &mut OriginRequest,
+) -> Result<Option<OriginAnswer>, Failure> {
+    let id = upload_id(request);
+    let number = request::parameter(request, "partNumber").and_then(|it| it.parse().ok());
     if let Some(number @ 1..=PART_NUMBER_MAX) = number
-        && request::understood(&request, &["uploadId", "partNumber"], is_known).is_some()
+        && request::understood(request, &["uploadId", "partNumber"], request::is_checksum).is_some()
         && let Some(received) =
-            content::receive(service, name, Some((&id, number)), &mut request).await?
+            content::receive(service, name, Some((&id, number)), request).await?
     {
         let answer = put::accepted(&received.part);
         let reply = match received.is_durable {
@@ -106,14 +134,12 @@ pub(crate) async fn upload_part(
             false => Reply::Relay,
         };
         let Some(received) = received.settle(&reply)? else {
-            counters.parts_staged.add(1);
-            return Ok(answer);
+            service.shared.counters.parts_staged.add(1);
+            return Ok(Some(answer));
         };
-        received.restore(service, &mut request);
+        received.restore(service, request);
     }
-    counters.parts_relayed.add(1);
-    flush_upload(service, name, &request).await?;
-    service.forward(request, false).await.map_err(|error| content::blame_stores(error.into()))
+    Ok(None)
 }
 
 pub(crate) async fn complete(
@@ -121,29 +147,51 @@ pub(crate) async fn complete(
     name: &Name,
     mut request: OriginRequest,
 ) -> Handled {
-    let is_known = |name: &str| {
-        request::is_checksum(name) || matches!(name, "x-amz-checksum-type" | "x-amz-mp-object-size")
-    };
-    if let Some(headers) = request::understood(&request, &["uploadId"], is_known) {
-        let Some(body) = request::read_body(&mut request.body, COMPLETION_BYTES_MAX).await? else {
-            return Ok(response::error(&S3Error::new(Code::MaxMessageLengthExceeded), &request));
-        };
-        if let Some(parts) = parse_parts(&body) {
-            let call =
-                Call::Complete(name.clone(), upload_id(&request), Completion { parts, headers });
-            match service.call(name, &call).await? {
-                Reply::Completed(etag, checksums) => {
-                    service.shared.counters.completions.add(1);
-                    return Ok(completed(service, name, &request, &etag, &checksums));
-                }
-                Reply::Relay => {}
-                _ => return Err(Failure::Ambiguous),
-            }
-        }
-        request.body = RequestBody::whole(body);
+    if let Some(completion) = read_completion(&mut request).await?
+        && let Some(answer) = log_completion(service, name, &request, completion).await?
+    {
+        return Ok(answer);
     }
     flush_upload(service, name, &request).await?;
     relay(service, name, request).await
+}
+
+/// `None` if the completion is not understood. Either way the request keeps its body.
+pub(crate) async fn read_completion(
+    request: &mut OriginRequest,
+) -> Result<Option<Completion>, Failure> {
+    let is_known = |name: &str| {
+        request::is_checksum(name)
+            || is_condition(name)
+            || matches!(name, "x-amz-checksum-type" | "x-amz-mp-object-size")
+    };
+    let Some(headers) = request::understood(request, &["uploadId"], is_known) else {
+        return Ok(None);
+    };
+    let body = request::read_body(&mut request.body, COMPLETION_BYTES_MAX).await?;
+    let body = body.ok_or(Failure::Refused(Code::MaxMessageLengthExceeded))?;
+    request.body = RequestBody::whole(body.clone());
+    Ok(parse_parts(&body).map(|parts| Completion { parts, headers }))
+}
+
+/// `None` if the completion must be relayed.
+pub(crate) async fn log_completion(
+    service: &Service,
+    name: &Name,
+    request: &OriginRequest,
+    completion: Completion,
+) -> Result<Option<OriginAnswer>, Failure> {
+    if completion.headers.iter().any(|(name, _)| is_condition(name)) {
+        return Ok(None);
+    }
+    match service.call(name, &Call::Complete(name.clone(), upload_id(request), completion)).await? {
+        Reply::Completed(etag, checksums) => {
+            service.shared.counters.completions.add(1);
+            Ok(Some(completed(service, name, request, &etag, &checksums)))
+        }
+        Reply::Relay => Ok(None),
+        _ => Err(Failure::Ambiguous),
+    }
 }
 
 /// Each part's number, MD5 and checksums; `None` if anything is unusual.
@@ -167,7 +215,7 @@ pub(crate) fn parse_parts(body: &[u8]) -> Option<Vec<(u16, [u8; 16], Headers)>> 
     document.parts.into_iter().map(part).collect()
 }
 
-fn completed(
+pub(crate) fn completed(
     service: &Service,
     name: &Name,
     request: &OriginRequest,
@@ -176,10 +224,7 @@ fn completed(
 ) -> OriginAnswer {
     // The listener replaces the origin's address with its own.
     let origin = service.shard.settings.origin_authority(&name.bucket).unwrap_or_default();
-    let mut xml = br#"<?xml version="1.0" encoding="UTF-8"?>"#.to_vec();
-    xml.extend_from_slice(
-        br#"<CompleteMultipartUploadResult xmlns="http://s3.amazonaws.com/doc/2006-03-01/">"#,
-    );
+    let mut xml = Vec::new();
     put_element(&mut xml, "Location", &format!("http://{origin}{}", request.path_raw));
     put_element(&mut xml, "Bucket", &name.bucket);
     put_element(&mut xml, "Key", &name.key);
@@ -187,8 +232,7 @@ fn completed(
     checksums
         .iter()
         .for_each(|(header, value)| put_element(&mut xml, &checksum_element(header), value));
-    xml.extend_from_slice(b"</CompleteMultipartUploadResult>");
-    response::xml(xml)
+    response::xml(document("CompleteMultipartUploadResult", &xml))
 }
 
 /// The origin authorises an abort, and only then are the staged parts dropped.

@@ -7,16 +7,17 @@ use std::rc::Rc;
 use http::Method;
 use nilas_cache::source::Overlay;
 use nilas_ec::partition::{Name, Selector};
-use nilas_net::S3Error;
 use nilas_net::copy_source::parse_copy_source;
 use nilas_net::operation::{Effect, Operation};
+use nilas_net::{Code, S3Error};
 use nilas_origin::{OriginError, OriginRequest, OriginResult};
 
 use crate::protection::layout_refusal;
 use crate::relay::{Relays, relay};
 use crate::service::Service;
 use crate::{
-    Error, commit, delete_objects, list, multipart, put, read, request, response, spelling,
+    Error, commit, deferred, delete_objects, list, multipart, put, read, request, response,
+    spelling,
 };
 
 /// Why a request has no response from the log or the origin.
@@ -27,6 +28,8 @@ pub(crate) enum Failure {
     Origin(OriginError),
     /// A write may or may not be in the log.
     Ambiguous,
+    /// The request is invalid.
+    Refused(Code),
 }
 
 impl From<Error> for Failure {
@@ -46,7 +49,11 @@ pub(crate) type Handled = Result<nilas_origin::OriginAnswer, Failure>;
 impl Overlay for Service {
     fn wants(&self, request: &OriginRequest) -> bool {
         let view = self.local.view();
-        if !view.is_known || self.is_layout_wrong() || self.needs_confirmed_layout(request) {
+        if !view.is_known
+            || self.is_layout_wrong()
+            || self.needs_confirmed_layout(request)
+            || deferred::is_named_by(request)
+        {
             return true;
         }
         match (matches!(request.method, Method::GET | Method::HEAD), &request.key) {
@@ -80,6 +87,7 @@ impl Overlay for Service {
                 Ok(answer) => answer,
                 Err(Failure::WriteBack(error)) => response::slow_down(&error, &path),
                 Err(Failure::Ambiguous) => response::ambiguous(&path),
+                Err(Failure::Refused(code)) => response::error_at(&S3Error::new(code), &path),
                 Err(Failure::Origin(error)) => return Err(error),
             };
             if response::is_own_error(&answer) {
@@ -90,25 +98,46 @@ impl Overlay for Service {
     }
 }
 
-async fn route(service: &Rc<Service>, mut request: OriginRequest, is_own: bool) -> Handled {
+async fn route(service: &Rc<Service>, request: OriginRequest, is_own: bool) -> Handled {
     service.wait_for_layout_while(|| service.needs_confirmed_layout(&request)).await?;
     let operation = request::operation(&request);
     let Some(name) = request.key.as_deref().map(|key| Name::new(&request.bucket, key)) else {
         return route_bucket(service, request, operation, is_own).await;
     };
-    let is_write =
-        operation.effect() != Effect::Reads || operation == Operation::CreateMultipartUpload;
-    if is_write && service.endangers_layout(&request, &name, operation) {
+    if is_write(operation) && service.endangers_layout(&request, &name, operation) {
         return Ok(response::error(&layout_refusal(), &request));
     }
     flush_copy_source(service, &request).await?;
+    if deferred::is_named_by(&request) {
+        return Box::pin(deferred::handle(service, &name, request, operation)).await;
+    }
+    if operation == Operation::CreateMultipartUpload
+        && let Some(answer) = Box::pin(deferred::create(service, &name, &request)).await
+    {
+        return Ok(answer);
+    }
+    route_object(service, &name, request, operation, is_own).await
+}
+
+fn is_write(operation: Operation) -> bool {
+    operation.effect() != Effect::Reads || operation == Operation::CreateMultipartUpload
+}
+
+/// Handles a request for an object, unless it concerns a deferred upload.
+pub(crate) async fn route_object(
+    service: &Rc<Service>,
+    name: &Name,
+    mut request: OriginRequest,
+    operation: Operation,
+    is_own: bool,
+) -> Handled {
     if request::committed_table(&name.key).is_some() {
         match operation {
             Operation::PutObject | Operation::CopyObject | Operation::CompleteMultipartUpload => {
-                Box::pin(commit::before_write(service, &name, &mut request, operation)).await?;
+                Box::pin(commit::before_write(service, name, &mut request, operation)).await?;
             }
             Operation::UploadPart => {
-                return Box::pin(commit::upload_part(service, &name, request, is_own)).await;
+                return Box::pin(commit::upload_part(service, name, request, is_own)).await;
             }
             _ => {}
         }
@@ -119,22 +148,22 @@ async fn route(service: &Rc<Service>, mut request: OriginRequest, is_own: bool) 
         return relay(service, &name.whole_bucket(), request).await;
     }
     if !service.is_managed(&name.bucket, &name.key) {
-        return forward_unmanaged(service, &name, request, operation, is_own).await;
+        return forward_unmanaged(service, name, request, operation, is_own).await;
     }
     match operation {
-        Operation::PutObject => put::put(service, &name, request).await,
-        Operation::DeleteObject => put::delete(service, &name, request).await,
-        Operation::CreateMultipartUpload => multipart::create(service, &name, request).await,
-        Operation::UploadPart => multipart::upload_part(service, &name, request).await,
-        Operation::CompleteMultipartUpload => multipart::complete(service, &name, request).await,
-        Operation::AbortMultipartUpload => multipart::abort(service, &name, request).await,
+        Operation::PutObject => put::put(service, name, request).await,
+        Operation::DeleteObject => put::delete(service, name, request).await,
+        Operation::CreateMultipartUpload => multipart::create(service, name, request).await,
+        Operation::UploadPart => multipart::upload_part(service, name, request).await,
+        Operation::CompleteMultipartUpload => multipart::complete(service, name, request).await,
+        Operation::AbortMultipartUpload => multipart::abort(service, name, request).await,
         Operation::ListParts | Operation::UploadPartCopy => {
-            multipart::flush_upload(service, &name, &request).await?;
+            multipart::flush_upload(service, name, &request).await?;
             Ok(service.forward(request, is_own).await?)
         }
         Operation::Preflight => Ok(service.forward(request, is_own).await?),
-        _ if is_write => relay(service, &name, request).await,
-        _ => read::read(service, &name, request, is_own).await,
+        _ if is_write(operation) => relay(service, name, request).await,
+        _ => read::read(service, name, request, is_own).await,
     }
 }
 

@@ -4,6 +4,7 @@
 
 mod calls;
 mod completion;
+mod deferred;
 mod flush;
 mod holds;
 mod order;
@@ -32,8 +33,9 @@ use tokio::sync::Notify;
 
 use crate::list::Index;
 use crate::service::Service;
+use deferred::Backings;
 use order::Changes;
-use parts::SentParts;
+use parts::{Claims, SentParts};
 use propagate::Work;
 use quiet::Quiet;
 use resolve::Completions;
@@ -55,6 +57,8 @@ pub(crate) struct Partition {
     /// The tasks that bring dirty keys to the origin.
     work: RefCell<BTreeMap<Name, Rc<Work>>>,
     sent_parts: SentParts,
+    claims: Claims,
+    backings: Backings,
     completions: Completions,
     /// How many relayed writes wait for the flush of each key, or of an upload to it. New writes are relayed meanwhile.
     flushing: RefCell<BTreeMap<(Name, Option<String>), usize>>,
@@ -88,6 +92,8 @@ impl Partition {
             index: RefCell::default(),
             work: RefCell::default(),
             sent_parts: SentParts::default(),
+            claims: Claims::default(),
+            backings: Backings::default(),
             completions: Completions::default(),
             flushing: RefCell::default(),
             progressed: Notify::new(),
@@ -97,6 +103,7 @@ impl Partition {
             inherited: RefCell::new(inherited),
             is_confirming_clean: Cell::new(false),
         });
+        partition.close_completed_uploads();
         // An attempt without an outcome is unresolved from now on.
         let timers = partition.state().timed();
         timers.into_iter().for_each(|timer| partition.restart_timer(timer));
@@ -209,20 +216,22 @@ impl Partition {
         state.keys().contains_key(name) && !state.has_relay(name) && !self.is_short()
     }
 
+    /// Whether the log has an upload, and is not about to leave it to the origin.
+    fn is_upload_open(&self, name: &Name, id: &str) -> bool {
+        self.state().uploads().contains_key(&(name.clone(), id.to_owned()))
+            && !self.flushing.borrow().contains_key(&(name.clone(), Some(id.to_owned())))
+    }
+
     /// Whether a key, or an upload to it, takes a write that adds so many bytes of records.
     fn admits(&self, name: &Name, upload: Option<&str>, bytes: usize) -> bool {
         let (state, flushing, limit) = (self.state(), self.flushing.borrow(), self.bytes_max());
-        let is_flushing =
-            |name: Name, id: Option<&str>| flushing.contains_key(&(name, id.map(str::to_owned)));
+        let is_flushing = |name: Name| flushing.contains_key(&(name, None));
         let is_free = match upload {
-            Some(id) => {
-                state.uploads().contains_key(&(name.clone(), id.to_owned()))
-                    && !is_flushing(name.clone(), upload)
-            }
+            Some(id) => self.is_upload_open(name, id),
             None => {
                 !state.has_relay(name)
-                    && !is_flushing(name.clone(), None)
-                    && !is_flushing(name.whole_bucket(), None)
+                    && !is_flushing(name.clone())
+                    && !is_flushing(name.whole_bucket())
             }
         };
         is_free

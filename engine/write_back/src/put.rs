@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use http::HeaderMap;
-use nilas_ec::partition::{Body, Call, Content, Name, Object, Part, Reply};
+use nilas_ec::partition::{Body, Call, Content, Headers, Name, Object, Part, Reply};
 use nilas_origin::{OriginAnswer, OriginRequest};
 
 use crate::overlay::{Failure, Handled};
@@ -33,7 +33,7 @@ async fn write_back(
     request: &mut OriginRequest,
 ) -> Result<Option<OriginAnswer>, Failure> {
     let headers = request::object_headers(request, &[], request::is_checksum);
-    let Some(mut headers) = headers.filter(|_| service.is_writing_back(name, |_| true)) else {
+    let Some(headers) = headers.filter(|_| service.is_writing_back(name, |_| true)) else {
         return Ok(None);
     };
     let Some(received) = content::receive(service, name, None, request).await? else {
@@ -41,12 +41,7 @@ async fn write_back(
     };
     let part = received.part.clone();
     let (answer, is_inline) = (accepted(&part), matches!(part.content, Content::Inline(_)));
-    headers.retain(|(name, _)| !request::is_checksum(name));
-    let kind =
-        part.checksum.iter().map(|_| ("x-amz-checksum-type".to_owned(), "FULL_OBJECT".to_owned()));
-    let checksums = part.checksum.iter().cloned().chain(kind).collect();
-    let object =
-        Object { etag: content::etag(&part.md5), headers, checksums, body: Body::Whole(part) };
+    let object = whole_object(headers, part);
     let reply = match received.is_durable {
         true => service.call(name, &Call::Put(name.clone(), object)).await?,
         false => Reply::Relay,
@@ -58,6 +53,16 @@ async fn write_back(
     let counters = &service.shared.counters;
     if is_inline { &counters.puts_inline } else { &counters.puts_staged }.add(1);
     Ok(Some(answer))
+}
+
+/// An object that goes to the origin by one PUT.
+pub(crate) fn whole_object(mut headers: Headers, part: Part) -> Object {
+    headers.retain(|(name, _)| !name.starts_with("x-amz-checksum-"));
+    let kind =
+        part.checksum.iter().map(|_| ("x-amz-checksum-type".to_owned(), "FULL_OBJECT".to_owned()));
+    let checksums = part.checksum.iter().cloned().chain(kind).collect();
+    let etag = content::etag(&part.md5);
+    Object { etag, headers, checksums, body: Body::Whole(Part { number: 0, ..part }) }
 }
 
 /// The response to a PUT or a part that is in the log.

@@ -66,13 +66,16 @@ pub(crate) fn committed_table(key: &str) -> Option<&str> {
     is_commit.then(|| directory.strip_suffix("metadata/").unwrap_or(directory))
 }
 
-/// Whether a key under a policy is ever written back. Origins differ in what they make of odd keys.
+/// Whether a key under a policy is ever written back.
 pub(crate) fn can_be_dirty(key: &str) -> bool {
+    is_ordinary_key(key) && !is_in_metadata_directory(key) && committed_table(key).is_none()
+}
+
+/// Origins differ in what they make of other keys.
+pub(crate) fn is_ordinary_key(key: &str) -> bool {
     key.len() <= KEY_BYTES_MAX
         && !key.contains(|character: char| character.is_control() || character == '\\')
         && key.split('/').all(|it| !matches!(it, "" | "." | "..") && it.len() <= SEGMENT_BYTES_MAX)
-        && !is_in_metadata_directory(key)
-        && committed_table(key).is_none()
 }
 
 /// The headers that `is_known` names, if the request has the node's own identity and nothing else of consequence.
@@ -181,6 +184,16 @@ pub(crate) fn upload_query(upload_id: &str) -> String {
     let mut query = b"uploadId=".to_vec();
     percent::encode_query(upload_id.as_bytes(), &mut query);
     String::from_utf8_lossy(&query).into_owned()
+}
+
+/// The query that names one of its parts.
+pub(crate) fn part_query(upload_id: &str, number: u16) -> String {
+    format!("partNumber={number}&{}", upload_query(upload_id))
+}
+
+/// A response's ETag, if it has the form of an MD5.
+pub(crate) fn etag_md5(headers: &HeaderMap) -> Option<[u8; 16]> {
+    hex::decode(header(headers, "etag")?.trim_matches('"')).ok()?.try_into().ok()
 }
 
 /// Sets headers that came from a request, and so are valid.

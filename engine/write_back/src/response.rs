@@ -41,7 +41,7 @@ pub(crate) fn error(error: &S3Error, request: &OriginRequest) -> OriginAnswer {
     error_at(error, &request.path_raw)
 }
 
-fn error_at(error: &S3Error, path: &str) -> OriginAnswer {
+pub(crate) fn error_at(error: &S3Error, path: &str) -> OriginAnswer {
     let mut body = Vec::new();
     error.write_xml(path, "", &mut body);
     let mut answer = OriginAnswer { status: error.status(), ..xml(body) };

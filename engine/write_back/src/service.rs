@@ -58,6 +58,12 @@ impl Service {
     /// For a call that only reads the owner's state.
     pub(crate) const READ_PATIENCE: Patience =
         Patience { for_writer: WAIT_MAX, for_reply: WAIT_MAX, is_repeatable: true };
+    /// For a call that the caller can do without.
+    pub(crate) const BRIEF_PATIENCE: Patience = Patience {
+        for_writer: Duration::ZERO,
+        for_reply: Duration::from_secs(2),
+        is_repeatable: true,
+    };
 
     pub(crate) fn start(shared: Arc<Shared>, shard: &Rc<Shard>) -> Rc<Service> {
         let local = shared.node.start(shard);
@@ -270,6 +276,16 @@ impl Service {
             true => self.call_to_write(stream, call).await,
             false => self.call_partition(stream, call, Service::patience(call)).await,
         }
+    }
+
+    /// The same for a call that an owner of release 28b3ed13 does not understand.
+    pub(crate) async fn call_v2(
+        &self,
+        name: &Name,
+        call: &CallV2,
+        patience: Patience,
+    ) -> Result<ReplyV2, Error> {
+        self.call_partition_v2(self.partition_of(name), call, patience).await
     }
 
     async fn call_all(&self, call: &Call) -> Result<Vec<Reply>, Error> {

@@ -1,6 +1,7 @@
 //! The clients of a write-back run. Short sessions start in bursts, so that requests race, and go through any ready
 //! node. Each response is checked as far as it can be alone, and is then added to the history.
 
+mod append;
 mod list;
 mod multipart;
 mod read;

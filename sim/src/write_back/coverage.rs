@@ -27,17 +27,19 @@ pub enum Count {
     RetiredStores,
 }
 
-/// Rare faults, which are only printed.
+/// Rare faults and other events, which are only printed.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum FaultCount {
     ShortTermLosses = Count::RetiredStores as isize + 1,
     LateLinks,
     AcceptLossCalls,
     PolicySwitches,
+    Appends,
+    Aliases,
 }
 
 /// In the order of [`Count`] and [`FaultCount`].
-const NAMES: [&str; 13] = [
+const NAMES: [&str; 15] = [
     "PUTs written back",
     "multipart uploads written back",
     "PUTs relayed",
@@ -51,6 +53,8 @@ const NAMES: [&str; 13] = [
     "links that delivered late",
     "calls of accept-loss",
     "switches of the policy",
+    "appends to a table",
+    "uploads handed over to the origin",
 ];
 
 /// The counts of one run or of many.

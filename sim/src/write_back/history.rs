@@ -24,6 +24,8 @@ pub enum Role {
     Data,
     /// A manifest list, written once behind the commit barrier.
     Commit,
+    /// A file of `table`, written once by its append.
+    Table,
 }
 
 /// One key.
@@ -31,6 +33,8 @@ pub struct Key {
     pub name: String,
     pub role: Role,
     pub reads: Vec<Operation>,
+    /// The keys that the origin must have before it stores this one.
+    pub named_files: Vec<usize>,
     /// The latest start of a write that has taken effect at the origin.
     origin_floor: Monotonic,
     /// The write that the origin holds.
@@ -67,6 +71,8 @@ pub struct Write {
     pub key: usize,
     /// `None` for a delete.
     pub content: Option<Content>,
+    /// Whether it is an upload in one part that may have the ETag of a PUT, and no ETag of it was seen yet.
+    pub may_become_put: bool,
     pub condition: Test,
     /// Of the request that commits it, until its response or failure.
     pub period: Period,
@@ -125,7 +131,14 @@ pub struct History {
 impl History {
     pub fn add_key(&mut self, name: String, role: Role) {
         let (reads, origin_floor, origin_write) = (Vec::new(), Monotonic(0), None);
-        self.keys.push(Key { name, role, reads, origin_floor, origin_write });
+        self.keys.push(Key {
+            name,
+            role,
+            reads,
+            named_files: Vec::new(),
+            origin_floor,
+            origin_write,
+        });
     }
 
     pub fn key_named(&self, name: &str) -> Option<usize> {
@@ -137,6 +150,7 @@ impl History {
         self.writes.push(Write {
             key,
             content,
+            may_become_put: false,
             condition: Test::Any,
             period: Period { start: NEVER, end: NEVER },
             outcome: Outcome::Void,
@@ -157,6 +171,17 @@ impl History {
             self.etags.push(etag.to_owned());
             self.etags.len() - 1
         })
+    }
+
+    /// The first ETag that is seen of an upload decides whether it has become a PUT. All later ones must be the same.
+    pub fn note_etag(&mut self, key: usize, etag: &str) {
+        let undecided = self.writes.iter_mut().find(|it| it.key == key && it.may_become_put);
+        let Some(write) = undecided else { return };
+        write.may_become_put = false;
+        if let Some(content) = write.content.as_mut().filter(|it| etag_of(&it.bytes) == etag) {
+            etag.clone_into(&mut content.etag);
+            self.etag_number(etag);
+        }
     }
 
     pub fn add_read(&mut self, key: usize, period: Period, test: Test) {
@@ -193,6 +218,7 @@ impl History {
             (None, None) => return self.note_tombstone(key, arrival),
             (None, Some(_)) => return Err("an object arrives without its metadata".to_owned()),
         };
+        object.inspect(|object| self.note_etag(key, &object.etag));
         let (write, origin_write) = (&self.writes[id], self.keys[key].origin_write);
         let expected = write.content.as_ref().map(|it| (&it.bytes, &it.etag));
         if object.map(|it| (&it.bytes, &it.etag)) != expected || write.outcome == Outcome::Void {
@@ -207,6 +233,10 @@ impl History {
         }
         if self.keys[key].role == Role::Commit {
             self.check_barrier(write.period.start)?;
+        }
+        let mut named = self.keys[key].named_files.iter().map(|file| &self.keys[*file]);
+        if let Some(missing) = named.find(|file| file.origin_write.is_none()) {
+            return Err(format!("the table is committed without {}", missing.name));
         }
         let (write, key) = (&mut self.writes[id], &mut self.keys[key]);
         write.has_reached_origin = true;
@@ -318,7 +348,7 @@ impl History {
         let mut operations: Vec<Operation> =
             writes.chain(self.keys[key].reads.iter().copied()).collect();
         for mut term in self.short_terms.lost(key) {
-            if self.keys[key].role == Role::Data {
+            if matches!(self.keys[key].role, Role::Data | Role::Table) {
                 // Caches go on serving an immutable object.
                 term.end = NEVER;
             }

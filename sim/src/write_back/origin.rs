@@ -18,7 +18,7 @@ use nilas_engine::origin::{
 use super::bucket::{Request, Response, header};
 use super::client::Client;
 use super::history::{Arrival, CLIENT_MARK, write_ids};
-use super::{Count, Event, LAYOUT_KEY, Model};
+use super::{ALIAS_PREFIX, Count, Event, FaultCount, LAYOUT_KEY, Model};
 use crate::cluster::timeline::ProcessId;
 use crate::scenario::happens;
 
@@ -192,6 +192,9 @@ impl Origin {
                 model.scene.spawn(Client::new(model, rng).chase(sender));
             }
             let (object, now) = (bucket.objects.get(&key), model.scene.now());
+            if key.starts_with(ALIAS_PREFIX) && object.is_some() {
+                model.count_fault(FaultCount::Aliases);
+            }
             if let Err(wrong) = model.history.borrow_mut().note_effect(&key, object, &arrival, now)
             {
                 model.violation(&format!("at the origin, {key}: {wrong}"));

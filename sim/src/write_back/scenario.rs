@@ -33,6 +33,8 @@ pub struct Scenario {
     pub repair_delay: Duration,
     pub scrub_interval: Duration,
     pub mutable_keys: usize,
+    /// Whether clients also append to an Iceberg table.
+    pub has_table: bool,
     /// Of writes to mutable keys.
     pub conditional_one_in: Option<u64>,
     pub delete_one_in: Option<u64>,
@@ -55,7 +57,9 @@ impl Scenario {
         let nodes = pick(rng, &[1, 2, 2, 2, 2, 3, 3, 3, 3, 3, 3, 3, 4, 4, 5, 6]) as usize;
         let mut scenario = Scenario::draw_for(rng, nodes);
         let cluster = &mut scenario.cluster;
-        match rng.below(16) {
+        let kind = rng.below(16);
+        scenario.has_table = kind < 6;
+        match kind {
             _ if cluster.fault_interval_max.is_none() => {}
             0 => {
                 scenario.switches_policy = true;
@@ -101,6 +105,7 @@ impl Scenario {
             works_during_drain,
             switches_policy: false,
             is_planned: false,
+            has_table: false,
             block: None,
             wal: None,
             cluster,

@@ -11,8 +11,8 @@ use nilas_ec::wire::Payload;
 use nilas_origin::{OriginError, OriginRequest};
 use serde::{Deserialize, Serialize};
 
+use super::Knowledge;
 use super::read::{self, Content};
-use super::{BRIEF_PATIENCE, Knowledge};
 use crate::call::{CallV2, ReplyV2};
 use crate::multipart::{self, COMPLETION_BYTES_MAX};
 use crate::overlay::Handled;
@@ -69,13 +69,12 @@ pub(crate) async fn upload_part(
     let upload_id = multipart::upload_id(&request);
     let (content, _permit) = read::peek(service, &mut request.body, PART_BYTES_MAX).await?;
     let answer = service.forward(request, is_own).await?;
-    let etag = request::header(&answer.headers, "etag")
-        .and_then(|etag| hex::decode(etag.trim_matches('"')).ok()?.try_into().ok());
+    let etag = request::etag_md5(&answer.headers);
     if let Some(etag) = etag.filter(|_| content != Err(Knowledge::Interrupted)) {
         let id = PartId { name: name.clone(), upload_id, etag };
         let call = CallV2::KeepPart(id, Payload(content.unwrap_or_default()));
         // Without it, the completion only waits for more.
-        let _ = service.call_partition_v2(service.partition_of(name), &call, BRIEF_PATIENCE).await;
+        let _ = service.call_v2(name, &call, Service::BRIEF_PATIENCE).await;
     }
     Ok(answer)
 }
@@ -94,7 +93,7 @@ pub(super) async fn content(
     };
     let id = PartId { name: name.clone(), upload_id: multipart::upload_id(request), etag };
     let call = CallV2::FetchPart(id);
-    Ok(match service.call_partition_v2(service.partition_of(name), &call, BRIEF_PATIENCE).await {
+    Ok(match service.call_v2(name, &call, Service::BRIEF_PATIENCE).await {
         Ok(ReplyV2::Part(Some(bytes))) => Ok(bytes.0),
         _ => Err(Knowledge::Interrupted),
     })

@@ -5,14 +5,15 @@ use std::rc::Rc;
 
 use nilas_ec::mutation::Mutation;
 use nilas_ec::partition::{
-    Call, Completion, Content, Found, Listed, Name, Object, Part, Record, Reply, Timer, Version,
-    Wanted,
+    Body, Call, Completion, Content, Found, Headers, Listed, Name, Object, Part, Record, Reply,
+    Timer, Version, Wanted,
 };
 use nilas_ec::placement::Presence;
 use nilas_ec::wire;
 
 use super::{Partition, completion};
 use crate::call::{CallV2, ReplyV2};
+use crate::{deferred, put, request};
 
 impl Partition {
     /// `None` if the call should be sent again later.
@@ -44,6 +45,30 @@ impl Partition {
                 Some(ReplyV2::Plain(Reply::Done))
             }
             CallV2::FetchPart(id) => Some(ReplyV2::Part(self.service.commits.parts.get(&id))),
+            CallV2::OpenDeferred(name, id, headers) => {
+                Some(self.confirmed(ReplyV2::Plain(self.open_upload(name, id, headers))).await)
+            }
+            CallV2::CloseDeferred(name, id) => {
+                Some(self.confirmed(ReplyV2::Plain(self.close_deferred(name, id))).await)
+            }
+            CallV2::Assemble(name, id, completion) => {
+                let reply = match self.assemble(&name, &id, completion) {
+                    Some(object @ Object { body: Body::Whole(_), .. }) => {
+                        ReplyV2::Assembled(object)
+                    }
+                    _ => ReplyV2::Plain(Reply::Relay),
+                };
+                Some(self.confirmed(reply).await)
+            }
+            // These two need no confirmation: the part is completed at the origin only after its record was confirmed.
+            CallV2::ClaimPart(claim) => {
+                let origin_id = Box::pin(self.claim_part(&claim)).await;
+                Some(origin_id.map_or(ReplyV2::Plain(Reply::Refused), ReplyV2::Claimed))
+            }
+            CallV2::EndClaim(id, md5) => {
+                self.claims.end(id, md5);
+                Some(ReplyV2::Plain(Reply::Done))
+            }
         }
     }
 
@@ -78,10 +103,7 @@ impl Partition {
                 return Some(self.end_relay(name, id, is_ambiguous));
             }
             Call::OpenUpload(name, id, headers) => {
-                if self.admits(&name, None, wire::size(&(&name, &id, &headers))) {
-                    self.append(Record::OpenUpload(name.clone(), id.clone(), headers));
-                    self.restart_timer(Timer::Upload(name, id));
-                }
+                self.open_upload(name, id, headers);
                 Reply::Done
             }
             Call::PutPart(name, id, part) => self.put_part(name, id, part),
@@ -140,6 +162,15 @@ impl Partition {
         Reply::Done
     }
 
+    fn open_upload(self: &Rc<Self>, name: Name, id: String, headers: Headers) -> Reply {
+        if !self.admits(&name, None, wire::size(&(&name, &id, &headers))) {
+            return Reply::Relay;
+        }
+        self.append(Record::OpenUpload(name.clone(), id.clone(), headers));
+        self.restart_timer(Timer::Upload(name, id));
+        Reply::Done
+    }
+
     fn put_part(self: &Rc<Self>, name: Name, id: String, part: Part) -> Reply {
         if !self.admits(&name, Some(&id), wire::size(&(&name, &id, &part)))
             || !self.is_redundant(&part.content)
@@ -156,25 +187,38 @@ impl Partition {
         Reply::Done
     }
 
+    /// The object that a completion makes; `None` if it must be relayed.
+    fn assemble(&self, name: &Name, id: &str, request: Completion) -> Option<Object> {
+        if !self.admits(name, Some(id), 0) {
+            return None;
+        }
+        let (state, part_bytes_min) = (self.state(), self.service.shared.settings.part_bytes_min);
+        let upload = &state.uploads()[&(name.clone(), id.to_owned())];
+        let object = completion::assemble(upload, id.to_owned(), request, part_bytes_min)?;
+        if let [part] = object.parts()
+            && deferred::may_become_put(&self.service, name, (id, part.number), object.length())
+        {
+            return Some(put::whole_object(upload.headers.clone(), part.clone()));
+        }
+        Some(object)
+    }
+
     fn complete(self: &Rc<Self>, name: &Name, id: String, request: Completion) -> Reply {
-        if !self.admits(name, Some(&id), 0) || !self.admits(name, None, 0) {
+        if !self.admits(name, None, 0) || !request::can_be_dirty(&name.key) {
             return Reply::Relay;
         }
-        let part_bytes_min = self.service.shared.settings.part_bytes_min;
-        let object = completion::assemble(
-            &self.state().uploads()[&(name.clone(), id.clone())],
-            id,
-            request,
-            part_bytes_min,
-        );
+        let object = self.assemble(name, &id, request);
         // The record must still fit when repairs have given its fragments holders with longer names.
-        let Some(object) = object
+        let Some(mut object) = object
             .filter(|it| wire::size(&(name, it)) <= self.service.local.record_bytes_max() / 4 * 3)
         else {
             return Reply::Relay;
         };
         let reply = Reply::Completed(object.etag.clone(), object.checksums.clone());
+        self.name_origin_upload(name, &mut object);
         self.append_version(name, self.next_version(name, Some(object)));
+        // The version has closed the upload only if it has the same ID.
+        self.close_deferred(name.clone(), id);
         reply
     }
 

@@ -7,6 +7,8 @@ use crc_fast::{CrcAlgorithm, checksum_combine};
 use nilas_ec::partition::{Body, Completion, Headers, Object, Part, Upload};
 use nilas_net::checksum::{Algorithm, Checksum, checksum};
 
+use crate::content;
+
 const TYPE_HEADER: &str = "x-amz-checksum-type";
 
 /// The object; `None` if the completion must be relayed.
@@ -43,8 +45,7 @@ pub(super) fn assemble(
         _ => find(&checksums, name) == Some(value),
     };
     headers.iter().all(holds).then_some(())?;
-    let digests: Vec<u8> = parts.iter().flat_map(|part| part.md5).collect();
-    let etag = format!("\"{}-{}\"", checksum(Algorithm::Md5, &digests).hex(), parts.len());
+    let etag = content::multipart_etag(&parts.iter().map(|part| part.md5).collect::<Vec<_>>());
     let body = Body::Parts { upload_id, parts, lists_checksums, headers };
     Some(Object { etag, headers: upload.headers.clone(), checksums, body })
 }

@@ -4,25 +4,29 @@
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use http::Method;
+use nilas_base::Monotonic;
 use nilas_ec::partition::{Name, Part, Record, Reply, Selector};
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, OwnedMutexGuard};
 
 use super::flush::Flushing;
 use super::propagate::Work;
 use super::send::{SendFailure, Sent};
 use super::{FLUSH_TIME_MAX, Partition};
-use crate::request;
+use crate::call::PartClaim;
+use crate::multipart::tee::CLAIM_TIME;
+use crate::{deferred, request};
 
 const PARTS_AT_ONCE: usize = 16;
 /// The longest pause after a part has failed.
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 
 /// The MD5 of a part as the origin has it. It is locked while the part is sent.
-type SentPart = Rc<Mutex<Option<[u8; 16]>>>;
+type SentPart = Arc<Mutex<Option<[u8; 16]>>>;
 
 /// By upload ID and part number.
 #[derive(Default)]
@@ -30,7 +34,7 @@ pub(super) struct SentParts(RefCell<BTreeMap<String, BTreeMap<u16, SentPart>>>);
 
 impl SentParts {
     fn get(&self, upload_id: &str, number: u16) -> SentPart {
-        Rc::clone(
+        Arc::clone(
             self.0.borrow_mut().entry(upload_id.to_owned()).or_default().entry(number).or_default(),
         )
     }
@@ -40,17 +44,54 @@ impl SentParts {
     }
 }
 
+/// The parts that their receivers are sending, by the claim's ID.
+#[derive(Default)]
+pub(super) struct Claims(RefCell<BTreeMap<u64, Claim>>);
+
+struct Claim {
+    sent: OwnedMutexGuard<Option<[u8; 16]>>,
+    expires_at: Monotonic,
+}
+
+impl Claims {
+    pub(super) fn end(&self, id: u64, md5: Option<[u8; 16]>) {
+        if let Some(mut claim) = self.0.borrow_mut().remove(&id) {
+            *claim.sent = md5;
+        }
+    }
+}
+
 impl Partition {
+    /// Leaves the first sending of a part to its receiver, and returns the origin's ID of the upload.
+    pub(super) async fn claim_part(&self, claim: &PartClaim) -> Option<String> {
+        let PartClaim { name, upload_id, number, id } = claim;
+        let expires_at = self.service.local.now().after(CLAIM_TIME);
+        let origin_id =
+            self.origin_upload_id(name, upload_id, 0, &Work::urgent(self)).await.ok()?;
+        let sent = self.sent_parts.get(&origin_id, *number).try_lock_owned().ok()?;
+        if sent.is_some() || self.log.is_closed() || !self.is_upload_open(name, upload_id) {
+            return None;
+        }
+        self.claims.0.borrow_mut().insert(*id, Claim { sent, expires_at });
+        Some(origin_id)
+    }
+
+    pub(super) fn expire_claims(&self) {
+        let now = self.service.local.now();
+        self.claims.0.borrow_mut().retain(|_, it| now < it.expires_at && !self.log.is_closed());
+    }
+
     /// Forgets the parts of uploads that have ended.
-    pub(super) fn forget_ended_uploads(&self) {
+    pub(super) fn forget_ended_uploads(self: &Rc<Self>) {
+        let backings = self.release_backings();
         let (mut sent, state) = (self.sent_parts.0.borrow_mut(), self.state());
         if !sent.is_empty() {
             let completed =
                 state.keys().values().filter_map(|key| key.version.as_deref()?.upload_id());
-            let needed: BTreeSet<&str> =
-                state.uploads().keys().map(|(_, id)| id.as_str()).chain(completed).collect();
+            let open = state.uploads().keys().map(|(_, id)| id).chain(&backings);
+            let needed: BTreeSet<&str> = open.map(String::as_str).chain(completed).collect();
             sent.retain(|id, parts| {
-                needed.contains(id.as_str()) || parts.values().any(|it| Rc::strong_count(it) > 1)
+                needed.contains(id.as_str()) || parts.values().any(|it| Arc::strong_count(it) > 1)
             });
         }
     }
@@ -68,10 +109,20 @@ impl Partition {
                     .get(&upload)
                     .and_then(|it| it.parts.get(&number).cloned());
                 let Some(part) = part.filter(|_| !partition.log.is_closed()) else { return };
-                if !is_transient(
-                    &Box::pin(partition.ensure_part(name, id, &part, since_ms, &Work::default()))
-                        .await,
+                if deferred::may_become_put(
+                    &partition.service,
+                    name,
+                    (id, number),
+                    part.content.length(),
                 ) {
+                    return;
+                }
+                let sending = async {
+                    let work = Work::default();
+                    let id = partition.origin_upload_id(name, id, since_ms, &work).await?;
+                    partition.ensure_part(name, &id, &part, since_ms, &work).await
+                };
+                if !is_transient(&Box::pin(sending).await) {
                     return;
                 }
                 partition.service.shard.reactor.sleep(partition.pause(failures, PAUSE_MAX)).await;
@@ -121,7 +172,7 @@ impl Partition {
         if self.log.is_closed() {
             return Err(SendFailure::Declined);
         }
-        let query = format!("partNumber={}&{}", part.number, request::upload_query(id));
+        let query = request::part_query(id, part.number);
         *sent = None;
         let result = self
             .send_part(request::object(Method::PUT, &name.bucket, &name.key, query), &part, false)
@@ -164,7 +215,20 @@ impl Partition {
                     .uploads()
                     .get(&upload)
                     .map(|it| it.parts.values().cloned().collect::<Vec<_>>());
-                let sent = self.send_parts(name, id, &parts.unwrap_or_default(), 0, &work).await;
+                let Some(parts) = parts else { break };
+                let sent = match self.hand_over(name, id, &work).await {
+                    Ok(id) => self.send_parts(name, &id, &parts, 0, &work).await,
+                    Err(SendFailure::Stuck(reason)) => {
+                        tracing::warn!(
+                            bucket = name.bucket,
+                            key = name.key,
+                            "an incomplete multipart upload cannot be moved to the origin, so its \
+                             client must start again: {reason}; check the node's permissions"
+                        );
+                        break;
+                    }
+                    Err(failure) => Err(failure),
+                };
                 // The origin reports a part that it has refused as missing.
                 if !is_transient(&sent) || self.log.is_closed() {
                     break;

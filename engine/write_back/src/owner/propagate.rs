@@ -17,6 +17,7 @@ use super::resolve::{self, Abort};
 use super::send::{SendFailure, Sent};
 use super::stuck::{self, Failing};
 use super::{FLUSH_TIME_MAX, Partition};
+use crate::deferred::is_deferred;
 use crate::gate::{Rank, STAGED_WEIGHT, Turn};
 use crate::request::{self, set_header};
 
@@ -70,7 +71,7 @@ struct Origin {
     is_doubted: bool,
     /// The failed conditions since it was last seen to have the key.
     absent_refusals: u32,
-    /// An upload that stands in for a lost one, with its version's sequence number.
+    /// An upload that stands in for a lost or deferred one, with its version's sequence number.
     upload: Option<(u64, String)>,
     /// The sequence number of a version that needs a new upload.
     lost_upload: Option<u64>,
@@ -329,6 +330,12 @@ impl Partition {
             origin.upload =
                 Some((version.sequence, self.create_upload(name, &object.headers).await?));
             origin.lost_upload = None;
+        }
+        if origin.upload.is_none()
+            && let Some(id) = version.upload_id().filter(|id| is_deferred(id))
+        {
+            let id = self.take_origin_upload(name, id, version.dirty_since_ms, work).await?;
+            origin.upload = Some((version.sequence, id));
         }
         let id = origin
             .upload

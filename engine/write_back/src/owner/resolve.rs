@@ -14,6 +14,7 @@ use http::Method;
 use nilas_ec::partition::{Action, Attempt, Name, Record, Timer, Version};
 
 use super::Partition;
+use crate::deferred::is_deferred;
 use crate::multipart::{RESULT_BYTES_MAX, ResultDocument};
 use crate::request;
 use crate::service::Service;
@@ -88,7 +89,7 @@ impl Partition {
     /// Aborts the upload of a key's version, which is about to be replaced or discarded.
     pub(super) fn abandon_upload_of(self: &Rc<Self>, name: &Name) {
         let id = self.state().version(name).and_then(|it| it.upload_id().map(str::to_owned));
-        if let Some(id) = id {
+        if let Some(id) = id.filter(|id| !is_deferred(id)) {
             self.abort_upload(name, id);
         }
     }

@@ -3,8 +3,6 @@
 
 use std::cell::Cell;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD as BASE64;
 use http::Method;
 use nilas_ec::partition::{Content, Headers, Name, Part};
 use nilas_net::error::put_element;
@@ -100,8 +98,7 @@ impl Partition {
         part: &Part,
         confirms: bool,
     ) -> Sent<()> {
-        set_header(&mut request.headers, "content-md5", &BASE64.encode(part.md5));
-        request::set_headers(&mut request.headers, &part.checksum);
+        content::set_digests(&mut request, part);
         let result = match &part.content {
             Content::Inline(payload) => {
                 request.body = RequestBody::whole(payload.0.clone());
@@ -127,7 +124,7 @@ impl Partition {
         check_etag(&etag_of(&result?), &content::etag(&part.md5))
     }
 
-    /// Creates an upload again, and returns its ID.
+    /// Creates an upload, and returns its ID.
     pub(super) async fn create_upload(&self, name: &Name, headers: &Headers) -> Sent<String> {
         let mut request =
             request::object(Method::POST, &name.bucket, &name.key, "uploads".to_owned());

@@ -9,6 +9,7 @@ use nilas_ec::partition::{Backlog, Name, Record, Stuck, Timer};
 use nilas_ec::{Blob, BlobId};
 
 use super::Partition;
+use crate::deferred::is_deferred;
 
 const TICK: Duration = Duration::from_millis(250);
 /// Work that walks all keys waits one more tick for every so many of them.
@@ -30,6 +31,7 @@ impl Partition {
                     break;
                 }
                 self.run_timers();
+                self.expire_claims();
                 self.end_quiet_if_due();
                 self.advance_short_term();
                 if self.has_garbage() {
@@ -55,6 +57,8 @@ impl Partition {
             .borrow_mut()
             .retain(|_, partition| partition.as_ptr() != Rc::as_ptr(&self));
         self.end_quiet_if_due();
+        self.expire_claims();
+        self.release_backings();
         self.wake_tasks();
         self.progressed.notify_waiters();
     }
@@ -120,8 +124,9 @@ impl Partition {
                 backlog.oldest_age_ms.max(now_ms.saturating_sub(version.dirty_since_ms));
             backlog.stuck_keys += u64::from(self.stuck_reason(name).is_some());
         }
-        for (_, upload) in state.uploads().iter().filter(|((name, _), _)| is_in_scope(name)) {
-            backlog.staged_parts += upload.parts.len() as u64;
+        for ((_, id), upload) in state.uploads().iter().filter(|((name, _), _)| is_in_scope(name)) {
+            // Only the log knows a deferred upload, so a drain must wait for it even before its first part.
+            backlog.staged_parts += (upload.parts.len() as u64).max(is_deferred(id).into());
             backlog.dirty_bytes +=
                 upload.parts.values().map(|part| part.content.length()).sum::<u64>();
         }

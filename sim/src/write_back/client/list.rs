@@ -11,11 +11,11 @@ use crate::key::BUCKET;
 use crate::scenario::pick;
 use crate::write_back::bucket::entry_of;
 use crate::write_back::linearizability::Test;
-use crate::write_back::{LAYOUT_KEY, POLICY_PREFIX, PROBE_MARK, xml};
+use crate::write_back::{ALIAS_PREFIX, LAYOUT_KEY, POLICY_PREFIX, PROBE_MARK, xml};
 
 const PREFIXES: [&str; 5] = ["", "w/", "w/", "w/d", "w/t/"];
 /// More than there are keys.
-const PAGES_MAX: usize = 32;
+const PAGES_MAX: usize = 64;
 
 /// One listing, and how far it has come.
 struct Listing {
@@ -69,6 +69,7 @@ impl Client {
         entries.sort();
         let is_truncated = xml::text(page, "IsTruncated").as_deref() == Some("true");
         let last = entries.last().map_or(&listing.after, |(name, _)| name).clone();
+        entries.retain(|(name, _)| !name.starts_with(ALIAS_PREFIX));
         let may_have_probes = self.model.scenario.switches_policy;
         if may_have_probes {
             entries.retain(|(name, _)| !name.contains(PROBE_MARK));
@@ -94,6 +95,7 @@ impl Client {
                 (None, _) if may_have_probes && name == POLICY_PREFIX => {}
                 (None, _) => history.listed_prefixes.push((period, keys)),
                 (Some((etag, size)), [key, ..]) => {
+                    history.note_etag(*key, &etag);
                     let mut contents =
                         history.writes_to(*key).filter_map(|it| it.1.content.as_ref());
                     if !contents.any(|it| it.etag == etag && it.bytes.len().to_string() == size) {

@@ -33,6 +33,9 @@ impl Client {
         let range = ask.headers.first().map(|(_, range)| range.clone());
         let Exchange { period, answer, .. } = self.request(ask, None).await;
         let Some(answer) = answer else { return false };
+        if let Some(etag) = answer.head.header("etag") {
+            self.model.history.borrow_mut().note_etag(key, etag);
+        }
         let test = match answer.head.status {
             404 => Ok(Test::Absent),
             416 if range.is_some() => Ok(Test::Present),

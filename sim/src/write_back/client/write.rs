@@ -28,12 +28,15 @@ impl Client {
         let is_conditional = happens(&mut self.rng, self.model.scenario.conditional_one_in);
         let is_delete = happens(&mut self.rng, self.model.scenario.delete_one_in);
         match (role, self.rng.below(16)) {
+            (Role::Table, _) => {}
             (Role::Data | Role::Commit, _) if is_written => {}
             (Role::Mutable, _) if is_conditional => self.put_if(key).await,
             (Role::Mutable, 0..4) if is_delete => self.delete_objects(key).await,
             (Role::Mutable, _) if is_delete => _ = self.delete(key).await,
             (Role::Mutable, 0) => self.put_spoiled(key).await,
-            (Role::Mutable, 1..4) | (Role::Data, 0..8) => self.upload_in_parts(key).await,
+            (Role::Mutable, 1..4) | (Role::Data | Role::Commit, 0..8) => {
+                self.upload_in_parts(key).await
+            }
             _ => {
                 let content = self.draw_content(key);
                 self.put(key, content).await;

@@ -1,0 +1,138 @@
+//! Sends a large part to the origin while it is being staged, which also saves reading it back from its fragments.
+//!
+//! The receiving node claims the part from the owner, which then waits for the outcome instead of sending it. The client
+//! never waits for the origin: what that has not taken yet is buffered. The last bytes follow only once the part is in
+//! the log, so the origin gets no part that the owner would not have sent. After any failure the owner sends the part.
+
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::BytesMut;
+use http::Method;
+use nilas_durable::Patience;
+use nilas_ec::partition::Name;
+use nilas_origin::{BodyPart, BodySender, BodyStream, OriginRequest, RequestBody};
+use tokio::sync::mpsc;
+
+use crate::call::{CallV2, PartClaim, ReplyV2};
+use crate::service::Service;
+use crate::{deferred, request};
+
+/// The length of all parts that a node sends this way at a time.
+pub(crate) const BYTES_MAX: usize = 64 << 20;
+/// How long a claim lasts. A commit can wait so long for a node that has died with one.
+pub(crate) const CLAIM_TIME: Duration = Duration::from_secs(10);
+
+/// Takes a copy of a body. Dropping it breaks the origin's request off.
+pub(crate) struct Tee {
+    /// Bounded by the part's share of [`BYTES_MAX`].
+    queue: mpsc::UnboundedSender<BodyPart>,
+    /// The last bytes so far. They are copied, because a short piece can keep a large receive buffer alive.
+    last: BytesMut,
+    piece_bytes: usize,
+    trailer: Option<BodyPart>,
+}
+
+/// The origin's end of a [`Tee`].
+struct Transfer {
+    request: OriginRequest,
+    queue: mpsc::UnboundedReceiver<BodyPart>,
+    body: BodySender,
+}
+
+impl Tee {
+    /// `None` if the part is left to the owner.
+    pub(crate) fn start(
+        service: &Rc<Service>,
+        name: &Name,
+        (id, number): (&str, u16),
+        request: &OriginRequest,
+    ) -> Option<Tee> {
+        let RequestBody::Stream(incoming) = &request.body else { return None };
+        let (length, settings) = (incoming.length?, &service.shared.settings);
+        if length < settings.part_bytes_min
+            || deferred::may_become_put(service, name, (id, number), length)
+        {
+            return None;
+        }
+        let permits = Arc::clone(&service.shared.tee_bytes);
+        let permit = permits.try_acquire_many_owned(length.try_into().ok()?).ok()?;
+        let (body, stream) = BodyStream::channel(Some(length), incoming.framing.clone());
+        let request = OriginRequest {
+            headers: request.headers.clone(),
+            body: RequestBody::Stream(stream),
+            ..request::object(Method::PUT, &name.bucket, &name.key, String::new())
+        };
+        let (queue, queued) = mpsc::unbounded_channel();
+        let transfer = Transfer { request, queue: queued, body };
+        let claim = PartClaim {
+            name: name.clone(),
+            upload_id: id.to_owned(),
+            number,
+            id: service.random(),
+        };
+        let sending = Rc::clone(service);
+        service.shard.spawn(async move {
+            let transfer = Box::pin(transfer.run(&sending, &claim));
+            let md5 = sending.shard.reactor.timeout(CLAIM_TIME, transfer).await.ok().flatten();
+            drop(permit);
+            // A claim that is not ended expires.
+            let call = CallV2::EndClaim(claim.id, md5);
+            drop(sending.call_v2(&claim.name, &call, Service::BRIEF_PATIENCE).await);
+        });
+        let piece_bytes = settings.chunk_bytes as usize;
+        Some(Tee { queue, last: BytesMut::new(), piece_bytes, trailer: None })
+    }
+
+    /// Takes the next piece of the body.
+    pub(crate) fn push(&mut self, piece: &BodyPart) {
+        match piece {
+            BodyPart::Data(bytes) if !bytes.is_empty() && !self.queue.is_closed() => {
+                if self.last.len() >= self.piece_bytes {
+                    drop(self.queue.send(BodyPart::Data(std::mem::take(&mut self.last).freeze())));
+                }
+                self.last.extend_from_slice(bytes);
+            }
+            BodyPart::Trailer(fields) => self.trailer = Some(BodyPart::Trailer(fields.clone())),
+            BodyPart::Data(_) | BodyPart::End => {}
+        }
+    }
+
+    /// Lets the body end, now that the part is in the log.
+    pub(crate) fn finish(self) {
+        let rest = [Some(BodyPart::Data(self.last.freeze())), self.trailer, Some(BodyPart::End)];
+        for piece in rest.into_iter().flatten() {
+            drop(self.queue.send(piece));
+        }
+    }
+}
+
+impl Transfer {
+    /// Returns the MD5 of what the origin has stored. The owner compares it with the part's.
+    async fn run(self, service: &Service, claim: &PartClaim) -> Option<[u8; 16]> {
+        let Transfer { mut request, mut queue, body } = self;
+        let patience = Patience { for_reply: CLAIM_TIME, ..Service::BRIEF_PATIENCE };
+        let call = CallV2::ClaimPart(claim.clone());
+        let Ok(ReplyV2::Claimed(origin_id)) = service.call_v2(&claim.name, &call, patience).await
+        else {
+            return None;
+        };
+        request.query_raw = request::part_query(&origin_id, claim.number);
+        let feeding = async move {
+            while let Some(piece) = queue.recv().await {
+                if body.send(piece).await.is_err() {
+                    break;
+                }
+            }
+            drop(body);
+            std::future::pending().await
+        };
+        let answer = tokio::select! {
+            biased;
+            answer = service.forward(request, true) => answer.ok()?,
+            () = feeding => return None,
+        };
+        request::etag_md5(&answer.headers).filter(|_| answer.status == 200)
+    }
+}
