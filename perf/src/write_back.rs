@@ -1,7 +1,8 @@
 //! `write-back`: the targets of write-back as ratios within one run, on real nodes with synced
-//! stores in front of SeaweedFS. `put`, `warm`, `iceberg`, `dirty` and `encode` hold the
+//! stores in front of SeaweedFS. `put`, `warm`, `append`, `iceberg`, `dirty` and `encode` hold the
 //! measurements. `members` starts the nodes, `origin` starts SeaweedFS, and `proxy` slows it down.
 
+mod append;
 mod batch;
 mod dirty;
 mod encode;
@@ -33,6 +34,7 @@ enum Group {
     Warm,
     Small,
     Large,
+    Append,
     Iceberg,
     Dirty,
 }
@@ -145,6 +147,7 @@ impl Processes {
             Group::Warm => self.bench(Shape::THREE, options, run)?.warm_gets(),
             Group::Small => self.bench(Shape::THREE, options, run)?.small_puts(),
             Group::Large => self.bench(Shape::THREE, options, run)?.large_puts(),
+            Group::Append => self.bench(Shape::THREE, options, run)?.appends(),
             Group::Iceberg => self.bench(Shape::THREE, options, run)?.iceberg(),
             Group::Dirty => self.bench(Shape::SIX, options, run)?.dirty_objects(),
         }

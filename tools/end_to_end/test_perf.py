@@ -340,7 +340,7 @@ def test_a_cluster_is_compared_with_a_single_node(tmp_path):
 @pytest.mark.timeout(600)
 def test_write_back_is_measured_against_every_target(tmp_path):
     record = recorded(tmp_path, "write-back", NODE, "--quick", f"--folder={tmp_path}")
-    assert sorted(ratio["aim"] for ratio in record["ratios"]) == [0.1, 0.5, 0.5, 0.55, 0.8, 1.05, 4]
+    assert sorted(ratio["aim"] for ratio in record["ratios"]) == [0.1, 0.35, 0.5, 0.5, 0.5, 0.55, 0.8, 1, 1.05, 4]
     figures = record["figures"]
     assert figures["small/put-4k/relayed-p50-us"] >= 30_000, "the origin's latency is included"
     assert figures["large/put-64m/relayed-p50-us"] >= (64 << 20) / 90, "the origin's rate is included"

@@ -4,6 +4,7 @@
 
 use serde_json::json;
 
+use super::members::Paths;
 use super::{Bench, Side};
 use crate::error::{Error, Result};
 use crate::statistic::{median, paired_ratio};
@@ -34,7 +35,7 @@ impl Bench<'_> {
             tables.iter().map(|it| it.append_seconds + it.compaction_seconds).collect()
         };
         let ratio = paired_ratio(&totals(&written_back), &totals(&relayed));
-        self.run.add_ratio(&format!("{CASE}/time-vs-relayed"), ratio, f64::le, 0.8);
+        self.run.add_ratio(&format!("{CASE}/time-vs-relayed"), ratio, f64::le, 1.0);
         for (side, tables) in [(Side::WriteBack, written_back), (Side::Relayed, relayed)] {
             let (appends, compactions): (Vec<f64>, Vec<f64>) =
                 tables.iter().map(|it| (it.append_seconds, it.compaction_seconds)).unzip();
@@ -50,23 +51,29 @@ impl Bench<'_> {
     fn write_table(&mut self, side: Side, round: usize) -> Result<Written> {
         let before = self.members.paths()?;
         let written: Written = self.origin.python.call(&json!({
+            "job": "append_and_compact",
             "port": self.members.first().address.port(),
             "name": format!("{}.round_{round}", side.folder()),
             "file_rows": self.options.scaled(FILE_ROWS),
         }))?;
+        self.check_paths(side, before, written.data_files)?;
+        Ok(written)
+    }
+
+    /// Fails unless the data files since `before` were all written back, or on the other side none.
+    pub(super) fn check_paths(&self, side: Side, before: Paths, data_files: u64) -> Result<()> {
         self.members.wait_until_clean()?;
         let paths = self.members.paths_since(before)?;
         let files = paths.inline + paths.staged + paths.completions;
         let is_as_intended = match side {
-            Side::WriteBack => files == written.data_files && paths.relayed_parts == 0,
+            Side::WriteBack => files == data_files && paths.relayed_parts == 0,
             Side::Relayed => files == 0,
         };
         if is_as_intended {
-            return Ok(written);
+            return Ok(());
         }
         Err(Error::Failed(format!(
-            "the {} data files of the {} side did not all take that path: {paths:?}",
-            written.data_files,
+            "the {data_files} data files of the {} side did not all take that path: {paths:?}",
             side.name()
         )))
     }

@@ -1,7 +1,7 @@
 """SeaweedFS and the Iceberg writers of `cargo perf write-back`. Each line of input is JSON and gets one line of JSON.
 
-The first line is the key pair of the nodes and their clients, and gets SeaweedFS's address. Each further line has the
-arguments of `Writers.write`. The process ends with its input.
+The first line is the key pair of the nodes and their clients, and gets SeaweedFS's address. Each further line names a
+method of `Writers` as its `job`, and has its arguments. The process ends with its input.
 """
 
 import json
@@ -33,13 +33,31 @@ class Writers:
 
     def __init__(self, seaweed: Seaweed, access_key: str, secret_key: str) -> None:
         self.seaweed, self.keys = seaweed, (access_key, secret_key)
+        self.tables: dict[str, Any] = {}
 
-    def write(self, port: int, name: str, file_rows: int) -> dict[str, float]:
-        """Creates a table with one append, then times a second append and a compaction of both."""
-        node = Endpoint(port, *self.keys)
+    def create(self, node: Endpoint, name: str) -> Any:
         table = tables.open_catalog(self.seaweed, node).create_table(name, schema=SCHEMA)
         with table.update_spec() as spec:
             spec.add_identity("day")
+        return table
+
+    def append(self, port: int, name: str, files: int, file_rows: int) -> dict[str, float]:
+        """Times one append. The first call creates the table."""
+        if name not in self.tables:
+            self.tables[name] = self.create(Endpoint(port, *self.keys), name)
+        table = self.tables[name]
+        rows = random_rows(file_rows, seed=len(table.snapshots()), files=files)
+        began, cpu_began = time.monotonic(), time.process_time()
+        table.append(rows)
+        times = {"seconds": time.monotonic() - began, "cpu_seconds": time.process_time() - cpu_began}
+        if len(self.files_at_origin(name)) != files * len(table.snapshots()):
+            sys.exit(f"an append to {name} did not add {files} files")
+        return times
+
+    def append_and_compact(self, port: int, name: str, file_rows: int) -> dict[str, float]:
+        """Creates a table with one append, then times a second append and a compaction of both."""
+        node = Endpoint(port, *self.keys)
+        table = self.create(node, name)
         first, second = random_rows(file_rows, seed=1), random_rows(file_rows, seed=2)
         table.append(first)
         compaction = self.compaction(node, name)
@@ -87,9 +105,9 @@ class Writers:
         return paths
 
 
-def random_rows(file_rows: int, seed: int) -> pyarrow.Table:
+def random_rows(file_rows: int, seed: int, files: int = DAYS) -> pyarrow.Table:
     """Random numbers, which take as many bytes whoever writes them."""
-    days, chance = [day for day in range(DAYS) for _ in range(file_rows)], random.Random(seed)
+    days, chance = [day for day in range(files) for _ in range(file_rows)], random.Random(seed)
     buffers = [pyarrow.py_buffer(chance.randbytes(8 * len(days))) for _ in COLUMNS]
     columns = [pyarrow.Array.from_buffers(pyarrow.int64(), len(days), [None, each]) for each in buffers]
     return pyarrow.table([days, *columns], schema=SCHEMA)
@@ -113,7 +131,8 @@ def main() -> None:
             print(json.dumps(seaweed.endpoint.host), flush=True)
             writers = Writers(seaweed, access_key, secret_key)
             for line in sys.stdin:
-                print(json.dumps(writers.write(**json.loads(line))), flush=True)
+                arguments = json.loads(line)
+                print(json.dumps(getattr(writers, arguments.pop("job"))(**arguments)), flush=True)
         finally:
             seaweed.stop()
 
