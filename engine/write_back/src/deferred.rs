@@ -213,6 +213,7 @@ async fn repeat_completion(
     completion: &Completion,
 ) -> Handled {
     let mut head = request::object(Method::HEAD, &name.bucket, &name.key, String::new());
+    head.signer = request.signer.clone();
     request::set_header(&mut head.headers, "x-amz-checksum-mode", "ENABLED");
     let found = route_object(service, name, head, Operation::HeadObject, false).await?;
     if !matches!(found.status, 200 | 403 | 404) {
