@@ -7,8 +7,9 @@ use nilas_base::MIB;
 
 use crate::format::{CHUNK_BYTES, PACK_CHUNKS_MAX};
 
-/// Packs that a node builds and uploads at a time.
-pub(crate) const UPLOADS_MAX: usize = 4;
+/// Packs that a node builds and uploads at a time. With little memory they get fewer first, and then smaller.
+const UPLOADS_MIN: usize = 4;
+const UPLOADS_MAX: usize = 8;
 
 /// How a node runs its devices.
 #[derive(Clone, Debug)]
@@ -57,14 +58,20 @@ impl Settings {
 
     /// The chunks of a full pack. All uploads together take at most a quarter of the memory.
     pub(crate) fn pack_chunks(&self) -> usize {
-        let fitting = self.dirty_bytes / 4 / UPLOADS_MAX as u64 / CHUNK_BYTES;
+        let fitting = self.dirty_bytes / 4 / UPLOADS_MIN as u64 / CHUNK_BYTES;
         (fitting as usize).min(self.pack_chunks_max).clamp(1, PACK_CHUNKS_MAX)
+    }
+
+    /// The packs that the node builds and uploads at a time.
+    pub(crate) fn uploads(&self) -> usize {
+        let fitting = self.dirty_bytes / 4 / (self.pack_chunks() as u64 * CHUNK_BYTES);
+        (fitting as usize).clamp(UPLOADS_MIN, UPLOADS_MAX)
     }
 
     /// The memory for writes. The uploads take their part, and a sixteenth is left for requests in flight and for the
     /// log's buffer.
     pub(crate) fn write_bytes_max(&self) -> u64 {
-        let upload_bytes = (UPLOADS_MAX * self.pack_chunks()) as u64 * CHUNK_BYTES;
+        let upload_bytes = (self.uploads() * self.pack_chunks()) as u64 * CHUNK_BYTES;
         self.dirty_bytes - upload_bytes.min(self.dirty_bytes / 4) - self.dirty_bytes / 16
     }
 }

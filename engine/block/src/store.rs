@@ -20,7 +20,6 @@ use nilas_shards::Reactor;
 use tokio::sync::Semaphore;
 
 use crate::format::{Extension, Head, Lineage, Writers, head_key};
-use crate::settings::UPLOADS_MAX;
 use crate::{Counters, Error, ErrorKind, Settings};
 
 /// The kind of the devices' logs.
@@ -46,11 +45,12 @@ pub(crate) struct Shared {
 
 impl Shared {
     pub(crate) fn new(settings: Settings) -> Shared {
+        let uploads = Semaphore::new(settings.uploads());
         Shared {
             settings,
             counters: Counters::default(),
             dirty_devices: Counter::default(),
-            uploads: Semaphore::new(UPLOADS_MAX),
+            uploads,
             is_stopping: AtomicBool::new(false),
         }
     }

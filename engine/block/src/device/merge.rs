@@ -10,7 +10,6 @@ use nilas_base::ByteRange;
 use super::{Device, RETRY_INTERVAL_MAX, RETRY_INTERVAL_MIN};
 use crate::dirty::overlay;
 use crate::format::{CHUNK_BYTES, Change, ObjectId, PAGE_BYTES, PackBuilder};
-use crate::settings::UPLOADS_MAX;
 use crate::{Error, ErrorKind};
 
 /// The old chunks that are read at a time for one pack.
@@ -35,7 +34,7 @@ impl Device {
         let batches = stream::iter(chunks.chunks(self.store.settings().pack_chunks()));
         let uploads = batches.map(|batch| self.upload_pack(batch, on_damage));
         // Unordered: a finished upload must not keep the next one from starting.
-        uploads.buffer_unordered(UPLOADS_MAX).try_concat().await
+        uploads.buffer_unordered(self.store.settings().uploads()).try_concat().await
     }
 
     async fn upload_pack(&self, chunks: &[u32], on_damage: OnDamage) -> Result<Vec<Change>, Error> {
