@@ -161,7 +161,7 @@ impl Node {
         }
         if let Some(write_back) = write_back::start(config)? {
             if let Some(blocks) = block::start(config, &write_back) {
-                plan = plan.with_blocks(blocks);
+                plan = plan.with_blocks(blocks.with_digests_on(control.handle().clone()));
             }
             plan = plan.with_write_back(write_back);
         }

@@ -1,6 +1,7 @@
 //! A node's block devices, as any thread sees them. Work on a device runs on its home shard, which follows from its
 //! name and is also the shard of its log.
 
+use std::cell::Cell;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -8,6 +9,7 @@ use std::sync::atomic::Ordering;
 use futures_util::{StreamExt, stream};
 use nilas_durable::{Durability, Local, LogUser, Mailboxes, Node, Objects};
 use serde::Serialize;
+use tokio::runtime;
 use tokio::sync::oneshot;
 
 use crate::clones::Source;
@@ -98,19 +100,46 @@ pub struct Blocks {
     shared: Arc<Shared>,
     node: Arc<Node>,
     mailboxes: Arc<Mailboxes<Devices>>,
+    digest_runtime: Option<runtime::Handle>,
+    reads_ahead: bool,
 }
 
 impl Blocks {
     /// For the durable log of a node with so many shards.
     pub fn new(settings: Settings, node: &Arc<Node>, shards: u16) -> Blocks {
         let (shared, mailboxes) = (Shared::new(settings), Mailboxes::new(shards));
-        Blocks { shared: Arc::new(shared), node: Arc::clone(node), mailboxes: Arc::new(mailboxes) }
+        Blocks {
+            shared: Arc::new(shared),
+            node: Arc::clone(node),
+            mailboxes: Arc::new(mailboxes),
+            digest_runtime: None,
+            reads_ahead: true,
+        }
+    }
+
+    /// Computes the digests of packs on a runtime instead of the shards. Call it before [`Blocks::start`].
+    pub fn with_digests_on(self, runtime: runtime::Handle) -> Blocks {
+        Blocks { digest_runtime: Some(runtime), ..self }
+    }
+
+    /// Sets whether data is loaded ahead of sequential readers, as it is by default. Call it before [`Blocks::start`].
+    pub fn with_read_ahead(self, reads_ahead: bool) -> Blocks {
+        Blocks { reads_ahead, ..self }
     }
 
     /// Starts a shard's part, before the shard's tasks run.
     pub fn start(&self, local: &Rc<Local>) {
-        let objects = Objects::new(local, &self.shared.settings.bucket);
-        let store = Store { shared: Arc::clone(&self.shared), local: Rc::clone(local), objects };
+        let mut objects = Objects::new(local, &self.shared.settings.bucket);
+        if let Some(runtime) = &self.digest_runtime {
+            objects = objects.with_digests_on(runtime.clone());
+        }
+        let store = Store {
+            shared: Arc::clone(&self.shared),
+            local: Rc::clone(local),
+            objects,
+            reads_ahead: self.reads_ahead,
+            lookups: Cell::new(0),
+        };
         let devices = Rc::new(Devices::new(store));
         local.add_user(LOG_KIND, Rc::downgrade(&devices) as Weak<dyn LogUser>);
         self.mailboxes.serve(&local.shard, devices);

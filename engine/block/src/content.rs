@@ -12,6 +12,7 @@ use nilas_durable::{CachedObject, ReadError};
 
 use crate::dirty::{Dirty, Fill, overlay};
 use crate::format::{ChunkMap, Lineage, ObjectId, Run, SECTOR_BYTES};
+use crate::read_ahead::Sequences;
 use crate::store::Store;
 use crate::{Error, ErrorKind};
 
@@ -36,6 +37,7 @@ pub(crate) struct Content {
     pub(crate) lineage: Lineage,
     pub(crate) map: RefCell<ChunkMap>,
     pub(crate) dirty: RefCell<Dirty>,
+    pub(crate) sequences: RefCell<Sequences>,
     /// The packs that have been read, each of which remembers its version in the cache.
     cached: RefCell<BTreeMap<ObjectId, CachedObject>>,
 }
@@ -43,7 +45,14 @@ pub(crate) struct Content {
 impl Content {
     pub(crate) fn new(store: &Rc<Store>, lineage: Lineage, map: ChunkMap) -> Content {
         let (store, map) = (Rc::clone(store), RefCell::new(map));
-        Content { store, lineage, map, dirty: RefCell::default(), cached: RefCell::default() }
+        Content {
+            store,
+            lineage,
+            map,
+            dirty: RefCell::default(),
+            sequences: RefCell::default(),
+            cached: RefCell::default(),
+        }
     }
 
     pub(crate) async fn read(&self, range: ByteRange) -> Result<Bytes, Error> {

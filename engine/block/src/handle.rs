@@ -46,6 +46,7 @@ impl Handle {
     /// Reads. It waits for an unavailable origin for [`crate::Settings::request_time_max`].
     pub async fn read(&self, offset: u64, length: usize) -> Result<Bytes, Error> {
         let (range, store) = (self.range(offset, length as u64)?, &self.content.store);
+        self.content.read_ahead(range);
         let (mut deadline, mut pause) = (None, RETRY_INTERVAL_MIN);
         loop {
             let result = self.content.read(range).await;

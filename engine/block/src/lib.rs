@@ -18,6 +18,7 @@ pub mod format;
 mod handle;
 pub mod mutation;
 pub mod nbd;
+mod read_ahead;
 mod settings;
 mod store;
 

@@ -1,6 +1,7 @@
 //! One shard's access to the bucket of the devices, and what all shards share.
 //! Heads and maps are read from the origin, and packs through the cache. Nothing here retries.
 
+use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -37,6 +38,8 @@ pub(crate) struct Shared {
     pub(crate) counters: Counters,
     /// The devices with writes in memory, among which it is divided.
     pub(crate) dirty_devices: Counter,
+    /// The readers among which the memory for read-ahead is divided.
+    pub(crate) sequential_readers: Counter,
     /// A permit for each pack in memory.
     pub(crate) uploads: Semaphore,
     /// Set by the last checkpoint, after which no write is accepted.
@@ -50,6 +53,7 @@ impl Shared {
             settings,
             counters: Counters::default(),
             dirty_devices: Counter::default(),
+            sequential_readers: Counter::default(),
             uploads,
             is_stopping: AtomicBool::new(false),
         }
@@ -93,6 +97,9 @@ pub(crate) struct Store {
     pub(crate) shared: Arc<Shared>,
     pub(crate) local: Rc<Local>,
     pub(crate) objects: Objects,
+    pub(crate) reads_ahead: bool,
+    /// The tasks of read-ahead that wait for the version of a pack.
+    pub(crate) lookups: Cell<usize>,
 }
 
 impl Store {

@@ -7,9 +7,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use nilas_base::ByteRange;
+use nilas_cache::object::identity::NameRef;
 use nilas_cache::object::mapping::Mapping;
+use nilas_cache::owner::fill;
 use nilas_cache::port::read::{ReadError, find_version, read_version};
 use nilas_cache::shard::Shard;
+use nilas_origin::Signer;
 use tokio::sync::oneshot;
 
 /// How often a read starts again because the version has gone from the origin.
@@ -43,9 +46,39 @@ impl CachedObject {
         self.0.shard.spawn_caller(async move { drop(reply.send(object.read(range).await)) });
         result.await.unwrap_or(Err(ReadError::Stopping))
     }
+
+    /// Starts to load a range into the cache, unless memory is short or the origin is in trouble. Failures are left for
+    /// a read to find.
+    ///
+    /// If the version is not known yet, nothing starts, and the returned future does the work. The caller bounds these
+    /// futures, and runs them with [`Shard::spawn_caller`].
+    #[must_use]
+    pub fn prefetch(&self, range: ByteRange) -> Option<impl Future<Output = ()> + use<>> {
+        let object = Rc::clone(&self.0);
+        let known = object.mapping.borrow().clone();
+        if let Some(mapping) = known {
+            object.begin_fills(mapping, range);
+            return None;
+        }
+        Some(async move {
+            let Inner { shard, bucket, key, .. } = &*object;
+            if shard.origin.of(bucket).is_at_ease(NameRef { bucket, key })
+                && let Ok(mapping) = find_version(shard, bucket, key).await
+            {
+                object.begin_fills(mapping, range);
+            }
+        })
+    }
 }
 
 impl Inner {
+    fn begin_fills(&self, mapping: Arc<Mapping>, range: ByteRange) {
+        if range.end <= mapping.length {
+            fill::prepare_all(&self.shard, &mapping, &Signer::Node, range);
+            self.mapping.replace(Some(mapping));
+        }
+    }
+
     async fn read(&self, range: ByteRange) -> Result<Bytes, ReadError> {
         for _ in 0..TRIES_MAX {
             let known = self.mapping.borrow().clone();

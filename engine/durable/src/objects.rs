@@ -2,6 +2,7 @@
 //! They invalidate nothing, so objects that change must be read here too. A write whose outcome is unknown is never
 //! retried. ETags are opaque: they need not be digests, and may change when the same content is written again.
 
+mod digest;
 mod listing;
 mod origin;
 
@@ -19,8 +20,9 @@ use nilas_base::ByteRange;
 use nilas_cache::object::identity::NameRef;
 use nilas_cache::object::mapping::content_range;
 use nilas_cache::source::object_request;
-use nilas_net::checksum::{Algorithm, Checksum, Hasher, checksum};
+use nilas_net::checksum::{Algorithm, Checksum, checksum};
 use nilas_origin::{AnswerBody, OriginAnswer, OriginError, OriginRequest, RequestBody, Signer};
+use tokio::runtime::Handle;
 
 use crate::Local;
 
@@ -29,8 +31,6 @@ const REQUEST_TIME_MAX: Duration = Duration::from_secs(30);
 const UPLOAD_BYTES_PER_SECOND_MIN: u64 = 1 << 20;
 /// Tries for a PUT that is rate-limited. A device's head often changes twice within a second.
 const RATE_LIMITED_TRIES_MAX: usize = 3;
-/// The part of a body that is hashed before other tasks get a turn.
-const HASH_STEP_BYTES: usize = 64 << 10;
 
 /// The condition of a write.
 #[derive(Clone, Copy, Debug)]
@@ -125,12 +125,18 @@ impl Local {
 pub struct Objects {
     local: Rc<Local>,
     bucket: String,
+    digest_runtime: Option<Handle>,
 }
 
 impl Objects {
     /// Sends no request yet.
     pub fn new(local: &Rc<Local>, bucket: impl Into<String>) -> Objects {
-        Objects { local: Rc::clone(local), bucket: bucket.into() }
+        Objects { local: Rc::clone(local), bucket: bucket.into(), digest_runtime: None }
+    }
+
+    /// Computes the digests of large uploads on a runtime instead of the shard.
+    pub fn with_digests_on(self, runtime: Handle) -> Objects {
+        Objects { digest_runtime: Some(runtime), ..self }
     }
 
     /// An object, or the part of a range that it has; `None` if the key does not exist. A range must not be empty.
@@ -210,13 +216,8 @@ impl Objects {
         body: Bytes,
         condition: Condition<'_>,
     ) -> Result<String, ObjectError> {
-        let mut md5 = Hasher::new(Algorithm::Md5);
-        for step in body.chunks(HASH_STEP_BYTES) {
-            // Hashing costs several times as much as sending, by which turns are measured.
-            self.local.shard.reactor.pace(4 * step.len() as u64).await;
-            md5.update(step);
-        }
-        let answer = self.send_put(key, body, &md5.finish(), condition).await?;
+        let md5 = self.md5(&body).await;
+        let answer = self.send_put(key, body, &md5, condition).await?;
         match (answer.status, condition, etag_header(&answer)) {
             (200, _, Some(etag)) => Ok(etag),
             (409 | 412, Condition::Absent | Condition::Matches(_), _) => Err(ObjectError::Conflict),

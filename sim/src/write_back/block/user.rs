@@ -29,6 +29,7 @@ const FENCED_TIME_MAX: Duration = Duration::from_secs(30);
 pub const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// The operations of a run, on average.
 const OPERATIONS: u32 = 60;
+const SCAN_READS_MAX: usize = 10;
 
 /// See the module.
 pub struct User {
@@ -132,7 +133,8 @@ impl User {
             15..17 => self.change(Command::Trim).await,
             17 => self.change(Command::WriteZeroes).await,
             18..25 => drop(self.execute(Operation::flush()).await),
-            25..31 => self.read().await,
+            25..29 => self.read().await,
+            29 | 30 => self.scan().await,
             31 | 32 => self.take_snapshot().await,
             33 => self.roll_back().await,
             34 => self.delete_snapshot().await,
@@ -178,6 +180,26 @@ impl User {
 
     async fn read(&mut self) {
         let (offset, length) = self.draw_range();
+        self.read_range(offset, length).await;
+    }
+
+    /// Reads sequentially, so that the node reads ahead, and sometimes changes the device meanwhile.
+    async fn scan(&mut self) {
+        let (size, length) =
+            (self.disk.content.len(), pick(&mut self.rng, &[1000, 4096, 12_288]) as usize);
+        let start = self.rng.below(size as u64) as usize;
+        for offset in (start..size).step_by(length).take(SCAN_READS_MAX) {
+            self.read_range(offset, length.min(size - offset)).await;
+            if self.connections.is_empty() {
+                return;
+            }
+            if self.rng.chance(1, 8) {
+                self.change(Command::Write).await;
+            }
+        }
+    }
+
+    async fn read_range(&mut self, offset: usize, length: usize) {
         let Some(found) = self.execute(Operation::new(Command::Read, offset, length)).await else {
             return;
         };
