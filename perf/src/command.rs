@@ -83,7 +83,7 @@ pub enum Harness {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         arguments: Vec<String>,
     },
-    /// Measures a block device beside nbdkit with fio, each target as a ratio.
+    /// Measures a block device beside nbdkit and beside plain objects, each target as a ratio.
     #[command(disable_help_flag = true)]
     Block {
         /// Passed on to `python -m lakehouse.block_speed`.

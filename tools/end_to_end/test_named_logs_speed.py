@@ -34,4 +34,6 @@ def test_every_target_of_block_devices_is_measured_and_recorded(tmp_path):
         "read-depth-1/time-vs-nbdkit": 1.25,
         "read-depth-32/time-vs-nbdkit": 1.25,
         "write-flush/time-vs-nbdkit": 1.25,
+        "write-to-bucket/time-vs-upload": 1.25,
+        "cold-read/time-vs-get": 1.5,
     }

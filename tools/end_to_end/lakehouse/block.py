@@ -4,6 +4,7 @@ import json
 import pathlib
 import secrets
 import subprocess
+import urllib.request
 from typing import Any
 
 from . import programs
@@ -11,6 +12,7 @@ from .cli import admin, environment, nilas
 from .cluster import Member, wait_until
 from .endpoint import Endpoint
 from .nbd import Connection
+from .node import Node
 from .process import free_ports
 from .seaweed import OBJECT_BUCKET
 from .write_back import WriteBackCluster
@@ -34,6 +36,20 @@ def run(name: str, *arguments: object, status: int | None = 0, home: object = "/
     done = subprocess.run(command, capture_output=True, text=True, env=variables, timeout=RUN_SECONDS_MAX, check=False, **options)
     assert status in (None, done.returncode), (command, done.returncode, done.stdout[-3000:], done.stderr[-3000:])
     return done
+
+
+def fio(port: int, export: str, options: str) -> dict:
+    """Runs one job, and returns its part of fio's report."""
+    job = f"--name=job --ioengine=nbd --uri=nbd://127.0.0.1:{port}/{export} --output-format=json {options}"
+    output = run("fio", *job.split()).stdout
+    [result] = json.loads(output[output.index("{") :])["jobs"]
+    return dict(result)
+
+
+def command(node: Node, path: str, **fields: object) -> None:
+    """Posts to a path under `/admin/`."""
+    url, body = f"http://127.0.0.1:{node.admin_port}/admin/{path}", json.dumps(fields).encode()
+    urllib.request.urlopen(urllib.request.Request(url, body, {"Content-Type": "application/json"}), timeout=RUN_SECONDS_MAX).close()
 
 
 class BlockCluster(WriteBackCluster):

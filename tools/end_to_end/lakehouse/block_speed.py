@@ -1,28 +1,29 @@
-"""Measures a block device beside nbdkit's file plugin on the same disk, with fio. Each target is a ratio."""
+"""Measures a block device beside nbdkit's file plugin on the same disk, and beside plain objects at a slow origin. Each target is a ratio."""
 
 import argparse
 import contextlib
 import dataclasses
 import functools
-import json
 import pathlib
 import re
 import sys
 import tempfile
 import time
-import urllib.request
 
 from . import node
-from .block import program, run
+from .block import command, fio, program, run
+from .block_transfer import LATENCY_MS, Transfers
 from .cluster import wait_until
+from .endpoint import Endpoint
 from .nbd import Connection
 from .process import Child, accepts, free_ports
 from .query_speed.report import Report, machine_facts
 from .query_speed.rounds import Case, measure
 from .query_speed.sides import Timed
-from .recorder import REPOSITORY
+from .recorder import REPOSITORY, Recorder
 from .seaweed import OBJECT_BUCKET, Seaweed
 from .version import MIB
+from .wave.run import build_recorder
 
 DEVICE = "disk"
 DIRTY_BYTES = 256 * MIB
@@ -58,13 +59,11 @@ class Servers:
         """Times a job and a final flush. Its result is the number of bytes moved, which must be equal on both sides."""
         # Otherwise the node's uploads would slow the next job down.
         wait_until(lambda: self.nilas.stats()["block"]["dirty_bytes"] == 0, self.nilas.text)
-        job = f"--name=job --ioengine=nbd --uri=nbd://127.0.0.1:{self.ports[side]}/{DEVICE} --output-format=json"
         with Connection(self.ports[side], DEVICE) as flusher:
-            output = run("fio", *f"{job} --size={self.size} --io_size={int(self.size * share)} {options}".split()).stdout
+            result = fio(self.ports[side], DEVICE, f"--size={self.size} --io_size={int(self.size * share)} {options}")
             start = time.perf_counter()
             flusher.flush()
             flush_seconds = time.perf_counter() - start
-        [result] = json.loads(output[output.index("{") :])["jobs"]
         return result["job_runtime"] / 1000 + flush_seconds, [(result["read"]["io_bytes"], result["write"]["io_bytes"])]
 
     def memory(self, field: str) -> int:
@@ -72,30 +71,47 @@ class Servers:
         return int(re.findall(rf"{field}:\s+(\d+) kB", status)[0]) << 10
 
 
-def start(stack: contextlib.ExitStack, size: int, shards: int, more_keys: dict[str, str]) -> Servers:
+def start_origin(stack: contextlib.ExitStack) -> tuple[Endpoint, pathlib.Path]:
+    """SeaweedFS, and a temporary folder."""
     folder = pathlib.Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="nilas-block-speed-")))
-    seaweed, ports = Seaweed(folder / "seaweed"), dict(zip(["nilas", "nbdkit"], free_ports(2), strict=True))
+    seaweed = Seaweed(folder / "seaweed")
     stack.callback(seaweed.stop)
-    keys = {
+    return seaweed.endpoint, folder
+
+
+def node_keys(folder: pathlib.Path, size: int, nbd_port: int) -> dict[str, object]:
+    return {
         "cache.data_bytes": f"{size // MIB * 3 // 2 + 64}MiB",
         "write_back.path": folder / "store",
         "write_back.bytes": f"{max(256, min(size // MIB * 4, 4096))}MiB",
         "write_back.layout": f"{OBJECT_BUCKET}/layout",
         "block.location": f"s3://{OBJECT_BUCKET}/devices",
-        "block.listen": f"127.0.0.1:{ports['nilas']}",
+        "block.listen": f"127.0.0.1:{nbd_port}",
         "block.dirty_bytes": f"{DIRTY_BYTES // MIB}MiB",
         "block.delete_delay": "5s",
     }
-    nilas = node.Node(seaweed.endpoint, folder / "node", keys | more_keys, shards=shards)
+
+
+def start(stack: contextlib.ExitStack, size: int, shards: int, more_keys: dict[str, str]) -> Servers:
+    (origin, folder), ports = start_origin(stack), dict(zip(["nilas", "nbdkit"], free_ports(2), strict=True))
+    nilas = node.Node(origin, folder / "node", node_keys(folder, size, ports["nilas"]) | more_keys, shards=shards)
     stack.callback(nilas.stop)
-    body = json.dumps({"device": DEVICE, "size_bytes": size}).encode()
-    url = f"http://127.0.0.1:{nilas.admin_port}/admin/block/create"
-    urllib.request.urlopen(urllib.request.Request(url, body, {"Content-Type": "application/json"})).close()
+    command(nilas, "block/create", device=DEVICE, size_bytes=size)
     with (folder / "image").open("wb") as image:
         image.truncate(size)
-    command = [program("nbdkit"), "--foreground", "--ipaddr=127.0.0.1", f"--port={ports['nbdkit']}", "file", folder / "image"]
-    stack.enter_context(Child("nbdkit", command, folder / "nbdkit.log", ready=lambda: accepts(ports["nbdkit"])))
+    nbdkit = [program("nbdkit"), "--foreground", "--ipaddr=127.0.0.1", f"--port={ports['nbdkit']}", "file", folder / "image"]
+    stack.enter_context(Child("nbdkit", nbdkit, folder / "nbdkit.log", ready=lambda: accepts(ports["nbdkit"])))
     return Servers(nilas, ports, size)
+
+
+def start_transfers(stack: contextlib.ExitStack, size: int, shards: int) -> Transfers:
+    build_recorder()
+    (origin, folder), [port] = start_origin(stack), free_ports(1)
+    slow = Recorder(origin, folder, LATENCY_MS)
+    stack.callback(slow.stop)
+    nilas = node.Node(slow.endpoint, folder / "node", node_keys(folder, size, port), shards=shards)
+    stack.callback(nilas.stop)
+    return Transfers(nilas, port, slow, folder / "image", size)
 
 
 def measure_memory(servers: Servers, report: Report) -> None:
@@ -124,6 +140,7 @@ def main() -> None:
     add("--size-mib", type=int, choices=range(16, 1 << 20), metavar="N", default=1024, help="of the device (default: %(default)s)")
     add("--rounds", type=int, choices=range(1, 100), metavar="N", default=3, help="default: %(default)s")
     add("--shards", type=int, choices=range(1, 65), metavar="N", default=1, help="default: %(default)s")
+    add("--only", choices=["nbdkit", "objects"], help="run one of the two comparisons")
     add("--server-binary", type=pathlib.Path, default=REPOSITORY / "target/release/nilas-server")
     add("--record", type=pathlib.Path, default=REPOSITORY / "perf/record", help="the record's folder")
     add("--no-record", action="store_true")
@@ -133,11 +150,16 @@ def main() -> None:
     node.SERVER = arguments.server_binary.absolute()
     versions = {name: run(name, "--version").stdout.strip() for name in ("nbdkit", "fio")}
     report = Report(machine_facts() | versions | {name: getattr(arguments, name) for name in ("size_mib", "shards", "rounds")})
-    with contextlib.ExitStack() as stack:
-        # Uploaded packs would otherwise enter the cache, which has a budget of its own.
-        measure_memory(start(stack, arguments.size_mib * MIB, arguments.shards, {"cache.write_allocate": "off"}), report)
-    with contextlib.ExitStack() as stack:
-        measure_times(start(stack, arguments.size_mib * MIB, arguments.shards, {}), report, arguments.rounds)
+    size, shards = arguments.size_mib * MIB, arguments.shards
+    if arguments.only != "objects":
+        with contextlib.ExitStack() as stack:
+            # Uploaded packs would otherwise enter the cache, which has a budget of its own.
+            measure_memory(start(stack, size, shards, {"cache.write_allocate": "off"}), report)
+        with contextlib.ExitStack() as stack:
+            measure_times(start(stack, size, shards, {}), report, arguments.rounds)
+    if arguments.only != "nbdkit":
+        with contextlib.ExitStack() as stack:
+            start_transfers(stack, size, shards).measure(report, arguments.rounds)
     print(report.json() if arguments.json else report.tables())
     if not arguments.no_record:
         print(f"recorded in {report.record(arguments.record, 'block')}", file=sys.stderr)
