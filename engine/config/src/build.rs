@@ -262,6 +262,8 @@ fn auth(reader: &Reader<'_>) -> AuthConfig {
 }
 
 fn cache(reader: &Reader<'_>) -> CacheConfig {
+    // `Config::prefetches` has this one.
+    reader.value("cache", "prefetch");
     CacheConfig {
         data_bytes: reader.size("cache", "data_bytes"),
         metadata_bytes: reader.size("cache", "metadata_bytes"),

@@ -367,7 +367,7 @@ const NODE_KEYS: &[Key] = &[
         "Which uploads of at most 8MiB are cached as they pass through the node: none, Iceberg metadata, or all. \
          Multipart uploads are cached only under a write-back policy, up to their first 64MiB."),
     key("cache", "prefetch", Kind::Boolean, Some("true"),
-        "Whether the node fetches ahead of Parquet scans, and revalidates keys that are being read before they expire."),
+        "Whether the node reads ahead of Parquet scans and block devices, and revalidates keys in use before they expire."),
     key("cache", "immutable_globs", Kind::Globs, Some(""),
         "Patterns of bucket/key for objects that never change, in addition to recognised Iceberg files. `*` stops at \
          a slash; `lake/raw/**` also matches nested keys."),

@@ -20,7 +20,8 @@ pub(super) fn start(config: &Config, write_back: &WriteBack) -> Option<Blocks> {
         delete_delay: own.delete_delay,
         ..Settings::new(own.bucket.clone(), own.prefix.clone())
     };
-    Some(Blocks::new(settings, write_back.durable(), config.server.shard_count))
+    let blocks = Blocks::new(settings, write_back.durable(), config.server.shard_count);
+    Some(blocks.with_read_ahead(config.prefetches()))
 }
 
 impl Node {
