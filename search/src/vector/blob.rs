@@ -114,7 +114,7 @@ fn put(blob: &mut Vec<u8>, numbers: &[u32]) {
     blob.extend(numbers.iter().flat_map(|number| number.to_le_bytes()));
 }
 
-fn checksum(bytes: &[u8]) -> u32 {
+pub(super) fn checksum(bytes: &[u8]) -> u32 {
     crc_fast::checksum(CrcAlgorithm::Crc32Iscsi, bytes) as u32
 }
 

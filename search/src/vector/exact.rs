@@ -21,11 +21,11 @@ pub struct Hit {
 /// Collects the k rows that are nearest to a query.
 #[derive(Debug)]
 pub struct Nearest {
-    metric: Metric,
+    pub(super) metric: Metric,
     scorer: Scorer,
-    query: Vec<f32>,
+    pub(super) query: Vec<f32>,
     inverse_norm: f32,
-    k: usize,
+    pub(super) k: usize,
     /// The score's bits, segment and row, farthest first. Non-negative floats order as their bits do.
     best: BinaryHeap<(u64, usize, u32)>,
 }
@@ -74,14 +74,32 @@ impl Nearest {
         self.scorer.estimate(Point { values: &self.query, inverse_norm: self.inverse_norm }, point)
     }
 
-    pub(super) fn consider(&mut self, segment: usize, row: u32, point: Point<'_>) {
-        if self.best.len() == self.k {
-            let farthest = self.best.peek().map_or(f64::MIN, |it| f64::from_bits(it.0));
-            if self.scorer.lower_bound(self.estimate(point)) > farthest {
-                return;
-            }
+    /// The exact score of a vector.
+    pub(super) fn score(&self, vector: &[f32]) -> f64 {
+        self.scorer.exact(&self.query, vector)
+    }
+
+    /// A row with a higher score is not among the nearest.
+    pub(super) fn farthest(&self) -> f64 {
+        if self.best.len() < self.k {
+            return f64::INFINITY;
         }
-        self.best.push((self.scorer.exact(&self.query, point.values).to_bits(), segment, row));
+        self.best.peek().map_or(f64::MIN, |it| f64::from_bits(it.0))
+    }
+
+    /// Forgets all rows.
+    pub(super) fn clear(&mut self) {
+        self.best.clear();
+    }
+
+    pub(super) fn consider(&mut self, segment: usize, row: u32, point: Point<'_>) {
+        if self.scorer.lower_bound(self.estimate(point)) <= self.farthest() {
+            self.add(segment, row, self.score(point.values));
+        }
+    }
+
+    pub(super) fn add(&mut self, segment: usize, row: u32, score: f64) {
+        self.best.push((score.to_bits(), segment, row));
         if self.best.len() > self.k {
             self.best.pop();
         }

@@ -5,6 +5,7 @@ mod distances;
 mod format;
 #[path = "../../../net/fuzz/targets/vamana.rs"]
 mod fuzz;
+mod quantized;
 mod recall;
 mod snapshots;
 

@@ -70,7 +70,7 @@ fn keep(
     }
     let mut numbers = vec![None; previous.files.len()];
     for (number, segment) in (0..).zip(segments) {
-        previous.file_of(segment).inspect(|old| numbers[*old] = Some(number));
+        previous.file_of(&segment.into()).inspect(|old| numbers[*old] = Some(number));
     }
     let moved = |&Location { file, row }: &Location| {
         let file: u32 = numbers[file as usize]?;

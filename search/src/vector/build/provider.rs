@@ -147,7 +147,7 @@ impl<'a> glue::InsertStrategy<'a, Graph, u32> for InPlace {
         node: u32,
     ) -> ANNResult<Inserting<'a>> {
         let entries = entry_nodes(node as usize).max(1);
-        Ok(Inserting { graph, point: graph.point(node), entries, batch: Batch::default() })
+        Ok(Inserting { graph, point: graph.point(node), entries, batch: Batch::new() })
     }
 
     fn prune_strategy(&self) -> InPlace {
@@ -174,7 +174,7 @@ pub(super) struct Inserting<'a> {
     graph: &'a Graph,
     point: Point<'a>,
     entries: u32,
-    batch: Batch<'a>,
+    batch: Batch<Point<'a>>,
 }
 
 impl provider::HasId for Inserting<'_> {

@@ -1,23 +1,27 @@
 //! Recall@10 through the graph with the default parameters, on generated clusters.
 //! Builds on one thread are deterministic, and so are these figures.
 
+use super::quantized::QuantizedTable;
 use super::*;
 
 const ROWS: usize = 4000;
 const QUERIES: usize = 40;
 
-/// Asserts a recall of 0.95, and returns the mean numbers of visited nodes and scanned rows.
+/// Asserts a recall of 0.95 on floats and on codes, and returns the mean numbers of visited nodes and scanned rows.
 #[track_caller]
 fn assert_recall(table: &Table, index: &Index, queries: &[Vec<f32>]) -> (usize, usize) {
     let (mut correct, mut visited, mut scanned) = (0, 0, 0);
+    let (quantized, mut correct_on_codes) = (QuantizedTable::new(table, || true), 0);
     for query in queries {
+        let found = quantized.search(index, query, 10, default_list(10)).unwrap();
+        correct_on_codes += table.check(query, 10, &found.hits);
         let found = table.search(index, query, 10, default_list(10));
         correct += table.check(query, 10, &found.hits);
         visited += found.visited_nodes as usize;
         scanned += found.scanned_rows as usize;
     }
-    let recall = correct as f64 / (10 * queries.len()) as f64;
-    assert!(recall >= 0.95, "the recall is {recall}");
+    let recalls = [correct, correct_on_codes].map(|it| it as f64 / (10 * queries.len()) as f64);
+    assert!(recalls.iter().all(|it| *it >= 0.95), "the recalls are {recalls:?}");
     (visited / queries.len(), scanned / queries.len())
 }
 

@@ -4,6 +4,7 @@
 use nilas_base::Rng;
 use proptest::prelude::*;
 
+use super::quantized::QuantizedTable;
 use super::*;
 
 /// A few distinct vectors, so that there are duplicates, ties, zero vectors and nulls.
@@ -39,6 +40,8 @@ proptest! {
             let share = 1 + rng.below(4);
             let filtered = table.filtered(|_| rng.chance(share, 4));
             filtered.check(&query, k, &filtered.search(&index, &query, k, list).hits);
+            let mixed = QuantizedTable::new(&filtered, || rng.chance(2, 3));
+            filtered.check(&query, k, &mixed.search(&index, &query, k, list).unwrap().hits);
         }
     }
 }
