@@ -104,7 +104,7 @@ pub enum Harness {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         arguments: Vec<String>,
     },
-    /// Measures vector search and graph traversal beside usearch, DuckDB and NetworkX.
+    /// Measures vector search and graph traversal beside FAISS, DuckDB and NetworkX.
     #[command(disable_help_flag = true)]
     Search {
         /// Passed on to `python -m lakehouse.search_speed`.

@@ -1,4 +1,4 @@
-//! `search`: vector search beside `usearch` and DuckDB, and graph traversal beside DuckDB and NetworkX.
+//! `search`: vector search beside FAISS and DuckDB, and graph traversal beside DuckDB and NetworkX.
 //! The measurements are Python: `lakehouse.search_speed` in tools/end_to_end. They start this program
 //! again as the process that holds the index (`worker`), and to draw the plot.
 

@@ -25,7 +25,7 @@ def measure(folder, *arguments):
 
 @pytest.fixture
 def one_core():
-    """Indexes are built with a thread per core. With several, usearch builds a different graph each time, and its recall varies."""
+    """Indexes are built with a thread per core. With several, FAISS builds a different graph each time, and its recall varies."""
     cores = os.sched_getaffinity(0)
     os.sched_setaffinity(0, {min(cores)})
     yield
@@ -58,14 +58,15 @@ def test_wordnet_is_read_whole_and_a_text_finds_its_meaning():
 def test_every_part_is_measured_recorded_and_plotted(tmp_path, one_core):
     aims, figures = measure(tmp_path, "--scale=0.005")
     assert aims == {
-        "index/query-time-at-0.95-vs-usearch": 1.429,
-        "index/build-time-vs-usearch": 2,
-        "index/memory-vs-usearch": 1.5,
+        "index/query-time-at-0.95-vs-faiss": 0.833,
+        "index/build-time-vs-faiss": 2,
+        "index/memory-vs-faiss": 0.5,
         "api/time-vs-duckdb": 0.1,
         "graph/time-vs-duckdb": 0.2,
         "graph/memory-vs-networkx": 0.2,
     }
-    assert all(figures[f"{part}/{side}-recall-at-list-400"] > 0.99 for part in ("index", "generated") for side in ("nilas", "usearch"))
+    assert all(figures[f"{part}/{side}-recall-at-list-400"] > 0.99 for part in ("index", "generated") for side in ("nilas", "faiss"))
+    assert figures["generated/nilas-file-MiB"] > figures["generated/nilas-loaded-MiB"]
     plots = [ElementTree.parse(path) for path in tmp_path.glob("*-search-*.svg")]
     assert [len(plot.findall(".//{*}polyline")) for plot in plots] == [2, 2]
     assert len(list(tmp_path.glob("*-search.csv"))) == 1

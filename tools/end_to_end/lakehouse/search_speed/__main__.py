@@ -1,4 +1,4 @@
-"""Measures vector search and graph traversal beside usearch, DuckDB and NetworkX, each target as a ratio."""
+"""Measures vector search and graph traversal beside FAISS, DuckDB and NetworkX, each target as a ratio."""
 
 import argparse
 import functools
@@ -22,7 +22,7 @@ def main() -> None:
     parser.add_argument("--perf-binary", type=pathlib.Path, default=perf, help="runs the index (default: this program)")
     arguments = command.parse(parser, [*INDEX_PARTS, *SERVER_PARTS], "the share of WordNet, and a factor of `generated`")
     options = Options(arguments.scale, arguments.rounds, peers=[sides.DUCKDB], program=arguments.query_binary.absolute())
-    versions = {name: importlib.metadata.version(name) for name in ("usearch", "networkx")}
+    versions = {name: importlib.metadata.version(name) for name in ("faiss-cpu", "networkx")}
     report = Report({name: value for name, value in facts(options).items() if name != "trino"} | versions)
     setup = indexes.Setup(arguments.perf_binary.absolute(), None if arguments.no_record else arguments.record)
     parts = {name: functools.partial(part, setup=setup) for name, part in INDEX_PARTS.items()}

@@ -53,4 +53,7 @@ def query_vectors(stack: Stack, report: Report) -> None:
             return checked(DUCKDB, sum(seconds for seconds, _ in found), [[row[0] for row in each] for _, each in found])
 
         times = measure("api", {"query": Case({NILAS: through_api, DUCKDB: through_duckdb})}, stack.options.rounds)
+        metrics = process.metrics()
+        report.add(f"api/{NILAS}-cache-MiB", metrics['nilas_query_cache_size_bytes{cache="search"}'] / 2**20)
+        report.add(f"api/{NILAS}-file-MiB", metrics["nilas_query_spill_bytes"] / 2**20)
     report.add_times("api", times, {DUCKDB: 0.1})

@@ -1,10 +1,15 @@
-"""`nilas-search` beside `usearch`, both with default parameters: build time, memory, and query rate against recall."""
+"""`nilas-search` beside FAISS's HNSW of the same degree: build time, memory, and query rate against recall.
+
+Memory is what a process holds after its searches. Nilas also reads floats from a temporary file, which is in the page
+cache while the rates are measured. So the report adds the memory with that file, and the rate without the page cache.
+"""
 
 import contextlib
 import dataclasses
 import functools
 import json
 import math
+import os
 import pathlib
 import subprocess
 import sys
@@ -23,13 +28,14 @@ from ..query_speed.worker import cores
 from ..wordnet import Matrix
 from . import workers
 
-USEARCH = "usearch"
+FAISS = "faiss"
 K = 10
 QUERIES = 1000
+UNCACHED_QUERIES = 100
 LISTS = (10, 14, 20, 28, 40, 56, 80, 100, 140, 200, 280, 400)
 RECALLS = (0.9, 0.95, 0.99)
-# Upper bounds of Nilas's figure divided by usearch's. The first is a query rate of at least 0.7 times.
-AIMS = {"query-time-at-0.95": round(1 / 0.7, 3), "build-time": 2, "memory": 1.5}
+# Upper bounds of Nilas's figure divided by FAISS's. The first is a query rate of at least 1.2 times.
+AIMS = {"query-time-at-0.95": round(1 / 1.2, 3), "build-time": 2, "memory": 0.5}
 GENERATED_ROWS = 1_176_590
 TOPICS = 1000
 LATENT_DIMENSION = 32
@@ -64,7 +70,7 @@ def generated(stack: Stack, report: Report, setup: Setup) -> None:
 
 
 def _query_count(stack: Stack) -> int:
-    return min(max(round(stack.options.scale * QUERIES), 20), QUERIES)
+    return min(max(round(10 * stack.options.scale * QUERIES), 20), QUERIES)
 
 
 def generate(count: int, seed: int) -> Matrix:
@@ -108,7 +114,7 @@ def rate_at(curve: Curve, recall: float) -> float | None:
 
 def _compare(part: str, data: tuple[Matrix, Matrix], stack: Stack, report: Report, setup: Setup) -> dict[str, Curve]:
     vectors, queries = data
-    commands = {NILAS: (str(setup.program), "search-worker"), USEARCH: workers.USEARCH_COMMAND}
+    commands = {NILAS: (str(setup.program), "search-worker"), FAISS: workers.FAISS_COMMAND}
     figures: dict[str, dict[str, float]] = {side: {} for side in commands}
     truth, recalls = Truth(vectors, queries), {}
     with tempfile.TemporaryDirectory(dir=stack.folder) as name, contextlib.ExitStack() as running:
@@ -123,8 +129,7 @@ def _compare(part: str, data: tuple[Matrix, Matrix], stack: Stack, report: Repor
                 figures[side] = {"build-time": built["seconds"], "build-peak-MiB": worker.added_bytes("VmHWM") / 2**20}
         loaded = {side: running.enter_context(workers.start(command)) for side, command in commands.items()}
         for side, worker in loaded.items():
-            worker.call("load", vectors=folder / "vectors", index=folder / side)
-            figures[side]["memory"] = worker.added_bytes("VmRSS") / 2**20
+            worker.call("load", vectors=folder / "vectors", index=folder / side, spill=folder / "spill")
 
         def search(side: str, size: int) -> Timed:
             found = loaded[side].call("search", queries=folder / "queries", k=K, list=size)
@@ -133,11 +138,29 @@ def _compare(part: str, data: tuple[Matrix, Matrix], stack: Stack, report: Repor
 
         cases = {f"list-{size}": Case({side: functools.partial(search, side, size) for side in loaded}) for size in LISTS}
         report.times[part] = times = measure(part, cases, stack.options.rounds)
+        for side, worker in loaded.items():
+            figures[side]["memory"] = worker.added_bytes("VmRSS") / 2**20
+        figures[NILAS]["file"] = (folder / "spill").stat().st_size / 2**20
+        size = next((size for size in LISTS if recalls[NILAS, size] >= 0.95), LISTS[-1])
+        rate = _uncached_rate(loaded[NILAS], folder, queries[:UNCACHED_QUERIES], size)
+        report.add(f"{part}/{NILAS}-queries-per-second-without-page-cache", rate)
     curves: dict[str, Curve] = {
         side: [(recalls[side, size], len(queries) / _seconds(times, side, size)) for size in LISTS] for side in commands
     }
     _add_figures(part, figures, curves, report)
     return curves
+
+
+def _uncached_rate(worker: workers.Worker, folder: pathlib.Path, queries: Matrix, size: int) -> float:
+    """Queries per second if the temporary file is dropped from the page cache before each."""
+    seconds = 0.0
+    with (folder / "spill").open("rb") as spill:
+        os.fsync(spill)
+        for query in queries:
+            query.astype("<f4").tofile(folder / "query")
+            os.posix_fadvise(spill.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+            seconds += worker.call("search", queries=folder / "query", k=K, list=size)["seconds"]
+    return len(queries) / seconds
 
 
 def _seconds(times: Times, side: str, size: int) -> float:
@@ -153,16 +176,19 @@ def _add_figures(part: str, figures: Mapping[str, Mapping[str, float]], curves: 
         for size, (recall, _) in zip(LISTS, curve, strict=True):
             report.add(f"{part}/{side}-recall-at-list-{size}", recall)
     for name in ("build-time", "memory"):
-        report.add(f"{part}/{name}-vs-{USEARCH}", figures[NILAS][name] / figures[USEARCH][name], aims.get(name))
+        report.add(f"{part}/{name}-vs-{FAISS}", figures[NILAS][name] / figures[FAISS][name], aims.get(name))
+    report.add(f"{part}/{NILAS}-file-MiB", figures[NILAS]["file"])
+    report.add(f"{part}/memory-and-file-vs-{FAISS}", (figures[NILAS]["memory"] + figures[NILAS]["file"]) / figures[FAISS]["memory"])
     for recall in RECALLS:
         rates = {side: rate for side, curve in curves.items() if (rate := rate_at(curve, recall))}
         for side, rate in rates.items():
             report.add(f"{part}/{side}-queries-per-second-at-{recall}", rate)
         name = f"query-time-at-{recall}"
         if len(rates) == len(curves):
-            report.add(f"{part}/{name}-vs-{USEARCH}", rates[USEARCH] / rates[NILAS], aims.get(name))
+            report.add(f"{part}/{name}-vs-{FAISS}", rates[FAISS] / rates[NILAS], aims.get(name))
+            report.add(f"{part}/query-rate-at-{recall}-vs-{FAISS}", rates[NILAS] / rates[FAISS])
         elif name in aims:
-            report.add_failure(f"{part}/{name}-vs-{USEARCH}")
+            report.add_failure(f"{part}/{name}-vs-{FAISS}")
 
 
 def _plot(part: str, subject: str, curves: Mapping[str, Curve], report: Report, setup: Setup) -> None:

@@ -1,4 +1,4 @@
-"""Each library in a process of its own, so that its memory can be measured. Run as a module, this is the one of `usearch`.
+"""Each library in a process of its own, so that its memory can be measured. Run as a module, this is the one of FAISS.
 
 A worker prints `{}` once it has started, and then responds to each line of JSON with one. Matrices are files of
 little-endian 32-bit floats. Times include no reading or writing of files.
@@ -6,7 +6,7 @@ little-endian 32-bit floats. Times include no reading or writing of files.
 | `command` | Fields | Response |
 |---|---|---|
 | `build` | `vectors`, `dimension`, `threads`, and the file `index` to write | `seconds` |
-| `load` | `vectors`, `index` | Nothing |
+| `load` | `vectors`, `index`, and the file `spill` for what Nilas keeps out of memory | Nothing |
 | `search` | `queries`, `k`, `list` | `seconds` on one thread, and each query's `rows` |
 """
 
@@ -23,7 +23,9 @@ import numpy
 from .. import engine
 from ..query_speed.worker import memory_bytes
 
-USEARCH_COMMAND = (sys.executable, "-m", "lakehouse.search_speed.workers")
+FAISS_COMMAND = (sys.executable, "-m", "lakehouse.search_speed.workers")
+# As Nilas's defaults: up to 64 edges in the lowest layer, chosen from a list of 100.
+HNSW_M, HNSW_BUILD_LIST = 32, 100
 
 
 class Worker:
@@ -54,27 +56,31 @@ def start(command: Sequence[str]) -> Iterator[Worker]:
 
 
 def main() -> None:
-    from usearch.index import Index
+    import faiss
 
     index: Any = None
     print("{}", flush=True)
     for request in map(json.loads, sys.stdin):
-        response = {}
+        response: dict[str, Any] = {}
         if request["command"] == "build":
             vectors = numpy.fromfile(request["vectors"], "<f4").reshape(-1, request["dimension"])
-            index = Index(ndim=request["dimension"], metric="cos", dtype="f32")
+            # All vectors have unit length, so the inner product orders them as the cosine does.
+            index = faiss.IndexHNSWFlat(request["dimension"], HNSW_M, faiss.METRIC_INNER_PRODUCT)
+            index.hnsw.efConstruction = HNSW_BUILD_LIST
+            faiss.omp_set_num_threads(request["threads"])
             began = time.perf_counter()
-            index.add(numpy.arange(len(vectors)), vectors, threads=request["threads"], copy=True)
+            index.add(vectors)
             response = {"seconds": time.perf_counter() - began}
-            index.save(request["index"])
+            faiss.write_index(index, request["index"])
         elif request["command"] == "load":
-            index = Index.restore(request["index"])
+            index = faiss.read_index(request["index"])
         else:
-            queries = numpy.fromfile(request["queries"], "<f4").reshape(-1, index.ndim)
-            index.expansion_search = request["list"]
+            queries = numpy.fromfile(request["queries"], "<f4").reshape(-1, index.d)
+            index.hnsw.efSearch = request["list"]
+            faiss.omp_set_num_threads(1)
             began = time.perf_counter()
-            found = index.search(queries, request["k"], threads=1)
-            response = {"seconds": time.perf_counter() - began, "rows": found.keys.tolist()}
+            _, rows = index.search(queries, request["k"])
+            response = {"seconds": time.perf_counter() - began, "rows": rows.tolist()}
         print(json.dumps(response), flush=True)
 
 
