@@ -11,7 +11,7 @@ mod sizes;
 mod system;
 
 pub use self::accounts::{Account, stalls};
-pub use self::allocator::{Allocator, overflow_to};
+pub use self::allocator::{Allocator, overflow_to, spills_to_disk};
 pub use self::limits::{configure, is_low, refresh};
 pub use self::scope::{follow_tasks, unowned};
 pub use self::sizes::{expanded_bytes, rows_within};

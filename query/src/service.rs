@@ -15,6 +15,7 @@ mod search;
 mod session;
 mod spill;
 mod stale;
+mod vector_files;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,6 +36,7 @@ pub use self::search::INDEX_PROPERTY_PREFIX;
 use self::search::Searches;
 use self::session::Sessions;
 pub use self::spill::limit_batches;
+pub use self::vector_files::VectorFiles;
 use crate::caller::{Caller, Keys};
 use crate::error::Result;
 use crate::lakehouse::Lakehouse;

@@ -76,6 +76,11 @@ pub fn overflow_to(directory: &Path, bytes_max: u64) {
     }
 }
 
+/// Whether the directory given to [`overflow_to`] is on a disk.
+pub fn spills_to_disk() -> bool {
+    FILES_DIRECTORY.get().is_some()
+}
+
 /// mimalloc, with accounts and limits.
 pub struct Allocator;
 

@@ -1,6 +1,7 @@
 //! Creates, updates and drops indexes.
 //! Builds take turns, run on threads of their own, and stop with their query.
 
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -106,7 +107,8 @@ impl<'a> Job<'a> {
         };
         vector_field(&source.scan, column)?;
         let Some(definition) = Definition::of(source.table(), field_id)? else { return Ok(None) };
-        let column = VectorColumn { source, column, dimension: definition.dimension };
+        let (dimension, metric) = (definition.dimension, definition.parameters.metric);
+        let column = VectorColumn { source, column, dimension, metric };
         column.check_size(definition.parameters.degree)?;
         Ok(Some(Self { column, field_id, definition }))
     }
@@ -145,17 +147,13 @@ impl<'a> Job<'a> {
     pub async fn count_rows(&self) -> Result<(u64, u64)> {
         let selections = self.column.source.selections(None).await?;
         let (vectors, _permit) = self.column.load().await?;
-        let Definition { parameters, dimension, .. } = &self.definition;
+        let VectorColumn { source, dimension, metric, .. } = self.column;
         let (mut valid, mut skipped) = (0, 0);
-        for (vectors, live) in vectors.iter().zip(&selections) {
-            let rows = 0..vectors.len() as u32;
-            for row in rows.filter(|&row| live.as_ref().is_none_or(|live| live.contains(row))) {
-                match vectors.get(row).map(|vector| parameters.metric.check(vector, *dimension)) {
-                    Some(Ok(())) => valid += 1,
-                    _ => skipped += 1,
-                }
-            }
-            self.column.source.pause().await?;
+        for (file, part) in self.column.parts(&vectors, &selections).iter().enumerate() {
+            let live = selections[file].as_ref().map_or(source.file_rows(file), |it| it.count());
+            let usable = part.usable(metric, dimension).count();
+            valid += usable as u64;
+            skipped += (live - usable) as u64;
         }
         Ok((valid, skipped))
     }
@@ -174,13 +172,15 @@ impl<'a> Job<'a> {
         let bytes = vector::build_bytes(source.rows() as usize, &parameters, threads);
         let memory = source.charge("the index build", bytes)?;
         let selections = source.selections(None).await?;
-        let vectors = self.column.load().await?.0;
+        let (columns, service) = (self.column.load().await?.0, Arc::clone(&source.query.service));
         let paths = source.files().iter().map(|task| task.data.entry.file_path().to_owned());
         let (paths, field_id): (Vec<String>, _) = (paths.collect(), self.field_id);
         let running = CancelOnDrop(Arc::default());
         let progress = Arc::clone(&running.0);
         let mut thread = tokio::task::spawn_blocking(move || {
             let _memory = memory;
+            let vectors: io::Result<Vec<_>> = columns.into_iter().map(|it| it.floats()).collect();
+            let vectors = vectors.map_err(|error| service.searches.files.fail(&error))?;
             let segments = &segments(paths.iter().map(String::as_str), &vectors, &selections);
             let (previous, progress) = (previous.as_deref(), &*progress);
             let build = Build {
@@ -193,7 +193,7 @@ impl<'a> Job<'a> {
                 threads,
                 progress,
             };
-            vector::build(&build).map(|built| (built, turn))
+            vector::build(&build).map(|built| (built, turn)).map_err(build_failed)
         });
         let shown = source.query.progress();
         let joined = loop {
@@ -203,10 +203,14 @@ impl<'a> Job<'a> {
             shown.vectors_indexed.store(running.0.done(), Relaxed);
             shown.vectors_to_index.store(running.0.total(), Relaxed);
         };
-        joined.map_err(|_| QueryError::panicked())?.map_err(|error| match error {
-            BuildError::Cancelled => ErrorKind::Cancelled.error("the index build was cancelled"),
-            BuildError::Invalid(reason) => ErrorKind::InvalidInput.error(reason),
-        })
+        joined.map_err(|_| QueryError::panicked())?
+    }
+}
+
+fn build_failed(error: BuildError) -> QueryError {
+    match error {
+        BuildError::Cancelled => ErrorKind::Cancelled.error("the index build was cancelled"),
+        BuildError::Invalid(reason) => ErrorKind::InvalidInput.error(reason),
     }
 }
 

@@ -9,10 +9,10 @@ use datafusion::arrow::array::{ArrayRef, Float32Array, ListArray};
 use datafusion::arrow::buffer::OffsetBuffer;
 use datafusion::arrow::datatypes::{DataType, FieldRef};
 use nilas_config::Mode;
-use nilas_search::vector::{DIMENSION_MAX, Hit, Index, Nearest, Search, Vectors};
+use nilas_search::vector::{Column, DIMENSION_MAX, Hit, Index, Nearest, SearchError};
 
 use super::stored::{self, Reach};
-use super::vectors::{self, VectorColumn, segments, vector_field};
+use super::vectors::{self, VectorColumn, vector_field};
 use super::{Definition, Filter, Source, streaming};
 use crate::caller::Credential;
 use crate::error::{ErrorKind, QueryError, Result};
@@ -37,7 +37,7 @@ pub struct Found {
     /// How the rows were found, for `EXPLAIN ANALYZE`.
     pub method: String,
     /// The vectors of each file, unless the search was streaming.
-    vectors: Vec<Arc<Vectors>>,
+    vectors: Vec<Arc<Column>>,
 }
 
 impl Found {
@@ -46,13 +46,14 @@ impl Found {
         self.hits.iter().map(|hit| (hit.segment, hit.row)).collect()
     }
 
-    /// The vectors of the hits as lists of `element`, if they are in memory and were not rounded.
+    /// The vectors of the hits as lists of `element`, if they are cached and were not rounded.
     pub fn vector_column(&self, element: &FieldRef) -> Option<ArrayRef> {
         if *element.data_type() != DataType::Float32 {
             return None;
         }
-        let vectors = self.hits.iter().map(|hit| self.vectors.get(hit.segment)?.get(hit.row));
-        let vectors: Vec<&[f32]> = vectors.collect::<Option<_>>()?;
+        let vectors =
+            self.hits.iter().map(|hit| self.vectors.get(hit.segment)?.get(hit.row).ok()?);
+        let vectors: Vec<Vec<f32>> = vectors.collect::<Option<_>>()?;
         let offsets = OffsetBuffer::from_lengths(vectors.iter().map(|vector| vector.len()));
         let values = Arc::new(Float32Array::from(vectors.concat()));
         Some(Arc::new(ListArray::try_new(Arc::clone(element), offsets, values, None).ok()?))
@@ -71,9 +72,9 @@ pub(crate) async fn nearest(source: &Source, request: &Request<'_>) -> Result<Fo
     };
     let metric = definition.as_ref().map(|it| it.parameters.metric).unwrap_or_default();
     metric.check(request.vector, dimension).map_err(invalid_vector)?;
-    let column = VectorColumn { source, column: request.column, dimension };
+    let column = VectorColumn { source, column: request.column, dimension, metric };
     let Ok(vector_bytes) = column.check_size(0) else {
-        let (hits, rows) = Box::pin(streaming::search(column, metric, request)).await?;
+        let (hits, rows) = Box::pin(streaming::search(column, request)).await?;
         counters.streaming.fetch_add(1, Relaxed);
         let method = format!("method=streaming, scanned_rows={rows}");
         return Ok(Found { hits, method, vectors: Vec::new() });
@@ -88,12 +89,14 @@ pub(crate) async fn nearest(source: &Source, request: &Request<'_>) -> Result<Fo
     };
     let selections = source.selections(request.filter).await?;
     let (vectors, _permit) = column.load().await?;
-    let paths = source.files().iter().map(|task| task.data.entry.file_path());
-    let segments = segments(paths, &vectors, &selections);
+    let (parts, files) = (column.parts(&vectors, &selections), &service.searches.files);
     let Request { vector: query, k, .. } = *request;
     let (hits, method) = if let (Some(index), Some(definition)) = (index, definition) {
-        let search = Search { query, k, list: definition.list(k), segments: &segments };
-        let found = index.search(&search).map_err(invalid_vector)?;
+        let found = match index.search_parts(query, k, definition.list(k), &parts) {
+            Ok(found) => found,
+            Err(SearchError::Read(error)) => return Err(files.fail(&error)),
+            Err(error) => return Err(invalid_vector(error)),
+        };
         counters.indexed.fetch_add(1, Relaxed);
         let method = format!(
             "method=index, index_snapshot={}, visited_nodes={}, scanned_rows={}",
@@ -104,8 +107,8 @@ pub(crate) async fn nearest(source: &Source, request: &Request<'_>) -> Result<Fo
         (found.hits, method)
     } else {
         let mut nearest = Nearest::new(metric, query, k).map_err(invalid_vector)?;
-        for (file, segment) in segments.iter().enumerate() {
-            nearest.scan(file, segment.vectors, segment.rows);
+        for (file, part) in parts.iter().enumerate() {
+            nearest.scan_part(file, part).map_err(|error| files.fail(&error))?;
             source.pause().await?;
         }
         counters.exact.fetch_add(1, Relaxed);

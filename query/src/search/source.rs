@@ -182,7 +182,7 @@ impl Source {
     }
 
     /// A warm search needs no session.
-    fn session(&self) -> &SessionState {
+    pub(super) fn session(&self) -> &SessionState {
         self.session.get_or_init(|| {
             let mut session = self.query.session();
             limit_batches(session.config_mut(), BATCH_ROWS_MAX);

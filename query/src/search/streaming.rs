@@ -1,7 +1,7 @@
 //! The exact search of a table that does not fit the cache. It holds one batch and the nearest rows so far.
 
 use nilas_base::HashSet;
-use nilas_search::vector::{Hit, Metric, Nearest, RowSet, Vectors};
+use nilas_search::vector::{Hit, Nearest, RowSet, Vectors};
 
 use super::nearest::{Request, invalid_vector};
 use super::vectors::{VectorColumn, append};
@@ -11,10 +11,9 @@ use crate::scan::plan_files_in;
 /// The nearest rows, and the number of rows that were read.
 pub(super) async fn search(
     column: VectorColumn<'_>,
-    metric: Metric,
     request: &Request<'_>,
 ) -> Result<(Vec<Hit>, u64)> {
-    let source = column.source;
+    let VectorColumn { source, metric, .. } = column;
     let Some(snapshot) = source.scan.snapshot() else { return Ok((Vec::new(), 0)) };
     let pruning = request.filter.map_or(&[][..], |filter| &filter.pruning);
     let tasks = plan_files_in(source.table(), snapshot, source.scan.iceberg_schema(), pruning);

@@ -1,8 +1,10 @@
-//! Decodes a column of lists of numbers into vectors of 32-bit floats, which are cached per data file.
+//! Decodes a column of lists of numbers into vectors, which are cached per data file. Large ones are quantised.
 //! A file's vectors include its deleted rows, so a row's number is its position and deletes invalidate nothing.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::hash::Hash;
+use std::io::Write;
 use std::sync::Arc;
 
 use datafusion::arrow::array::{Array, ArrayRef, AsArray};
@@ -11,12 +13,13 @@ use datafusion::arrow::datatypes::{DataType, Float32Type};
 use iceberg::spec::PrimitiveType::{Decimal, Double, Float, Int, Long};
 use iceberg::spec::Type;
 use nilas_config::size_text;
-use nilas_search::vector::{RowSet, Segment, Vectors};
+use nilas_search::vector::{Column, Metric, Part, Quantized, RowSet, Segment, Vectors};
 use tokio::sync::SemaphorePermit;
 
 use super::Source;
 use crate::error::{ErrorKind, Result};
 use crate::scan::TableScan;
+use crate::service::VectorFiles;
 
 /// The share of the cache, in percent, for a snapshot's vectors and index. The rest is for the returned columns.
 const CACHE_PERCENT: u64 = 75;
@@ -48,10 +51,12 @@ pub(super) struct VectorColumn<'a> {
     pub source: &'a Source,
     pub column: usize,
     pub dimension: usize,
+    pub metric: Metric,
 }
 
 impl<'a> VectorColumn<'a> {
     /// The size of the vectors together with an index of this degree, or with none for 0. Fails unless they fit the cache.
+    /// They count as floats, which a build needs and which any file may have to be cached as.
     pub fn check_size(&self, degree: u32) -> Result<u64> {
         let row_bytes = INDEX_ROW_BYTES + u64::from(degree) * size_of::<u32>() as u64;
         let index_bytes =
@@ -72,7 +77,7 @@ impl<'a> VectorColumn<'a> {
     }
 
     /// The vectors of every file. If some had to be loaded, also the permit for their memory.
-    pub async fn load(&self) -> Result<(Vec<Arc<Vectors>>, Option<SemaphorePermit<'a>>)> {
+    pub async fn load(&self) -> Result<(Vec<Arc<Column>>, Option<SemaphorePermit<'a>>)> {
         let (count, table) = (self.source.files().len(), self.source.table());
         let mut found = Vec::with_capacity(count);
         while found.len() < count
@@ -90,28 +95,89 @@ impl<'a> VectorColumn<'a> {
         Ok((Box::pin(Source::load_each(count, load)).await?, Some(permit)))
     }
 
+    /// The files of the snapshot as a search takes them.
+    pub fn parts(
+        &self,
+        columns: &'a [Arc<Column>],
+        selections: &'a [Option<Arc<RowSet>>],
+    ) -> Vec<Part<'a>> {
+        let paths = self.source.files().iter().map(|task| task.data.entry.file_path());
+        let files = paths.zip(columns).zip(selections);
+        files.map(|((path, column), rows)| column.part(path, rows.as_deref())).collect()
+    }
+
+    fn temporary_files(&self) -> &VectorFiles {
+        &self.source.query.service.searches.files
+    }
+
     fn bytes(&self) -> u64 {
         let files = 0..self.source.files().len();
         let bytes = |file| Vectors::estimate_bytes(self.dimension, self.source.file_rows(file));
         files.fold(0, |sum: u64, file| sum.saturating_add(bytes(file) as u64))
     }
 
-    fn key(&self, file: usize) -> ([u8; 32], [u8; 32], usize, usize) {
-        (self.source.schema_key, self.source.file_key(file).content, self.column, self.dimension)
+    /// Codes serve one metric, and are no longer found once a temporary file has failed.
+    fn key(&self, file: usize) -> impl Hash + use<> {
+        let Self { source, column, dimension, metric } = *self;
+        let codes = self.may_quantize(file).then_some(metric);
+        (source.schema_key, source.file_key(file).content, column, dimension, codes)
     }
 
-    async fn decode(&self, file: usize) -> Result<(Vectors, usize)> {
-        let count = self.source.file_rows(file);
-        let mut vectors = Vectors::with_capacity(self.dimension, count);
-        let mut rows = self.source.read_raw(file, self.column, None)?;
-        while let Some((batch, _)) = rows.next().await? {
-            append(&mut vectors, batch.column(0))?;
+    fn may_quantize(&self, file: usize) -> bool {
+        Quantized::is_worthwhile(self.dimension, self.source.file_rows(file))
+            && self.temporary_files().are_usable()
+    }
+
+    async fn decode(&self, file: usize) -> Result<(Column, usize)> {
+        let column = if let Some(quantized) = Box::pin(self.quantize(file)).await? {
+            Column::Quantized(Box::new(quantized))
+        } else {
+            let mut vectors = Vectors::with_capacity(self.dimension, self.source.file_rows(file));
+            self.read(file, |array| append(&mut vectors, array)).await?;
+            Column::Floats(Arc::new(vectors))
+        };
+        let bytes = column.bytes();
+        Ok((column, bytes))
+    }
+
+    /// `None` if the floats are to stay in memory.
+    async fn quantize(&self, file: usize) -> Result<Option<Quantized>> {
+        if !self.may_quantize(file) {
+            return Ok(None);
         }
-        if vectors.len() != count {
+        let (files, rows) = (self.temporary_files(), self.source.file_rows(file));
+        let disk = &self.source.session().runtime_env().disk_manager;
+        let Some((floats, mut writer)) =
+            files.create(disk, Quantized::file_bytes(self.dimension, rows))
+        else {
+            return Ok(None);
+        };
+        let read_at = move |buffer: &mut [u8], offset| floats.read_at(buffer, offset);
+        let mut quantized = Quantized::with_capacity(self.metric, self.dimension, rows, read_at);
+        let read = self.read(file, |array| {
+            let mut batch = Vectors::with_capacity(self.dimension, array.len());
+            append(&mut batch, array)?;
+            let written = quantized.append(&batch, &mut writer).and_then(|()| writer.flush());
+            written.map_err(|error| files.fail(&error))
+        });
+        match read.await {
+            Ok(()) => Ok(Some(quantized)),
+            Err(_) if !files.are_usable() => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Passes all rows of a file to `take`, in batches.
+    async fn read(&self, file: usize, mut take: impl FnMut(&ArrayRef) -> Result<()>) -> Result<()> {
+        let (mut rows, mut count) = (self.source.read_raw(file, self.column, None)?, 0);
+        while let Some((batch, _)) = rows.next().await? {
+            take(batch.column(0))?;
+            count += batch.num_rows();
+        }
+        if count != self.source.file_rows(file) {
             return Err(ErrorKind::Internal.error("a file did not yield all of its rows"));
         }
-        let bytes = vectors.bytes();
-        Ok((vectors, bytes))
+        Ok(())
     }
 }
 
@@ -129,7 +195,7 @@ pub(super) fn append(vectors: &mut Vectors, array: &ArrayRef) -> Result<()> {
     Ok(())
 }
 
-/// The files of a snapshot as `nilas-search` takes them.
+/// The files of a snapshot as a build takes them.
 pub(super) fn segments<'a>(
     paths: impl Iterator<Item = &'a str>,
     vectors: &'a [Arc<Vectors>],

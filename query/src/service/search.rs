@@ -9,6 +9,7 @@ use nilas_base::{Clock, HashMap, Monotonic};
 use nilas_config::SearchConfig;
 use tokio::sync::{Notify, Semaphore, SemaphorePermit};
 
+use super::VectorFiles;
 use crate::caller::Caller;
 use crate::lakehouse::{Table, TableName};
 
@@ -61,6 +62,8 @@ pub struct Searches {
     pub build_turn: Arc<tokio::sync::Mutex<()>>,
     /// Held while statistics files are replaced, so that no change of this process overwrites another.
     pub statistics_turn: tokio::sync::Mutex<()>,
+    /// The temporary files of quantised vectors.
+    pub files: VectorFiles,
     loads: Semaphore,
     load_permits_max: u32,
     schedule: Mutex<Schedule>,
@@ -76,6 +79,7 @@ impl Searches {
             counters: SearchCounters::default(),
             build_turn: Arc::default(),
             statistics_turn: tokio::sync::Mutex::default(),
+            files: VectorFiles::new(),
             loads: Semaphore::new(permits as usize),
             load_permits_max: permits,
             schedule: Mutex::default(),
