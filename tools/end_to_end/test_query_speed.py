@@ -44,6 +44,7 @@ def test_a_ratio_is_the_median_of_the_rounds_ratios_of_totals():
     seconds = {"q01": {"a": [1, 10, 3], "b": [1, 2, 1], "c": [4, 4, 4]}, "q02": {"a": [1, 2, 3], "b": [1, 4, 1], "c": [4, 4, 4]}}
     report.add_times("part", Times(seconds), {"b": 1.5})
     assert (report.ratios, report.figures) == ([Ratio("part/time-vs-b", 2, 1.5, False)], {"part/time-vs-c": 0.75})
+    assert Times(seconds).worst_ratio("a", "b") == 3
 
 
 def test_the_warm_up_does_not_count_and_a_wrong_row_in_any_round_fails():
@@ -78,7 +79,11 @@ def test_the_launcher_builds_only_the_binaries_that_are_not_named(tmp_path):
 def test_every_part_is_measured_and_recorded(tmp_path):
     aims, figures, rows = measure(tmp_path, "--rounds=2", "--queries", "1", "13", "--peers", "duckdb", "duckdb-uncached")
     assert aims == {
-        "tpch/time-vs-duckdb": 1.5,
+        "tpcds/time-vs-duckdb": 0.8,
+        "tpcds/worst-query-vs-duckdb": 1.5,
+        "tpcds/memory-vs-duckdb": 2,
+        "tpch/time-vs-duckdb": 0.8,
+        "tpch/worst-query-vs-duckdb": 1.5,
         "tpch/memory-vs-duckdb": 2,
         "point/time-vs-duckdb": 0.5,
         "deletes/time-vs-without": 3,

@@ -5,6 +5,7 @@ import fcntl
 import functools
 import pathlib
 import struct
+import tempfile
 import uuid
 from collections.abc import Iterator, Sequence
 from typing import Any
@@ -31,14 +32,19 @@ MANIFESTS = 1000
 EVENTS_PER_FILE = 100
 
 
+def _connect(benchmark: str, database: str = ":memory:") -> duckdb.DuckDBPyConnection:
+    connection = duckdb.connect(database)
+    duckdb_extensions.import_extension(benchmark, con=connection)
+    connection.load_extension(benchmark)
+    return connection
+
+
 @functools.cache
-def tpch_queries() -> dict[int, str]:
-    """SQL by query number. Every engine gets the same text."""
-    with duckdb.connect() as connection:
-        duckdb_extensions.import_extension("tpch", con=connection)
-        connection.load_extension("tpch")
-        rows = connection.execute("SELECT query_nr, query FROM tpch_queries()").fetchall()
-    return {number: trino.tpch_text(text) for number, text in rows}
+def queries(benchmark: str) -> dict[int, str]:
+    """The SQL of `tpch` or `tpcds`, by query number. Every engine gets the same text."""
+    with _connect(benchmark) as connection:
+        rows = connection.execute(f"SELECT query_nr, query FROM {benchmark}_queries()").fetchall()
+    return {number: trino.tpch_text(text) if benchmark == "tpch" else text for number, text in rows}
 
 
 @contextlib.contextmanager
@@ -56,11 +62,30 @@ def data_files(name: str, scale: float) -> list[pathlib.Path]:
     """A TPC-H table as Iceberg data files of up to a million rows, with the field IDs that a new table assigns."""
     with kept(f"{name}-{scale:g}") as (folder, is_new):
         if is_new:
-            source = pyarrow.parquet.ParquetFile(tables.generate(f"{scale:g}", GENERATED) / f"{name}.parquet")
-            schema = pyarrow.schema(_field(each, number) for number, each in enumerate(source.schema_arrow, 1))
-            for number, rows in enumerate(source.iter_batches(ROWS_A_FILE)):
-                pyarrow.parquet.write_table(pyarrow.table(rows).cast(schema), folder / f"{number:05}.parquet", **PARQUET)
+            _write_data_files(tables.generate(f"{scale:g}", GENERATED) / f"{name}.parquet", folder)
         return sorted(folder.glob("*.parquet"))
+
+
+def tpcds_files(scale: float) -> dict[str, list[pathlib.Path]]:
+    """The data files of each TPC-DS table, in the same form."""
+    with kept(f"tpcds-{scale:g}") as (folder, is_new):
+        if is_new:
+            with tempfile.TemporaryDirectory(dir=GENERATED) as scratch, _connect("tpcds", f"{scratch}/all.db") as connection:
+                connection.execute("SET enable_progress_bar = false")
+                connection.execute(f"CALL dsdgen(sf = {scale})")
+                for (name,) in connection.execute("SHOW TABLES").fetchall():
+                    exported = pathlib.Path(scratch) / "table.parquet"
+                    connection.table(name).write_parquet(str(exported))
+                    (folder / name).mkdir(exist_ok=True)
+                    _write_data_files(exported, folder / name)
+        return {table.name: sorted(table.glob("*.parquet")) for table in folder.iterdir() if table.is_dir()}
+
+
+def _write_data_files(path: pathlib.Path, folder: pathlib.Path) -> None:
+    source = pyarrow.parquet.ParquetFile(path)
+    schema = pyarrow.schema(_field(each, number) for number, each in enumerate(source.schema_arrow, 1))
+    for number, rows in enumerate(source.iter_batches(ROWS_A_FILE)):
+        pyarrow.parquet.write_table(pyarrow.table(rows).cast(schema), folder / f"{number:05}.parquet", **PARQUET)
 
 
 def _field(field: Any, number: int) -> Any:

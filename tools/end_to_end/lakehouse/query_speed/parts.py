@@ -41,26 +41,35 @@ CACHE_SETTINGS: dict[str, Mapping[str, object]] = {
 
 
 def tpch(stack: Stack, report: Report) -> None:
-    namespace = stack.tpch(stack.options.scale)
+    _benchmark(stack, report, "tpch", stack.tpch(stack.options.scale))
+
+
+def tpcds(stack: Stack, report: Report) -> None:
+    _benchmark(stack, report, "tpcds", stack.tpcds)
+
+
+def _benchmark(stack: Stack, report: Report, part: str, namespace: str) -> None:
     with engines(stack, [DUCKDB, DUCKDB_UNCACHED]) as running:
-        times = measure("tpch", _tpch_cases(stack, running, namespace), stack.options.rounds)
+        times = measure(part, _cases(stack, running, namespace, part), stack.options.rounds)
         peaks = {name: side.peak_bytes() for name, side in running.items()}
-    report.add_times("tpch", times, {DUCKDB: 1.5})
+    report.add_times(part, times, {DUCKDB: 0.8})
+    if DUCKDB in times.sides:
+        report.add(f"{part}/worst-query-vs-{DUCKDB}", times.worst_ratio(NILAS, DUCKDB), 1.5)
     for name, peak in peaks.items():
-        report.add(f"tpch/{name}-peak-MiB", peak / (1 << 20))
+        report.add(f"{part}/{name}-peak-MiB", peak / (1 << 20))
         if name != NILAS:
-            report.add(f"tpch/memory-vs-{name}", peaks[NILAS] / peak, 2 if name == DUCKDB else None)
+            report.add(f"{part}/memory-vs-{name}", peaks[NILAS] / peak, 2 if name == DUCKDB else None)
 
 
 def short(stack: Stack, report: Report) -> None:
     namespace, rounds = stack.tpch(SHORT_SCALE), stack.options.rounds
     with engines(stack, [DUCKDB, DUCKDB_UNCACHED]) as running:
         if len(running) > 1:
-            report.add_times("short", measure("short", _tpch_cases(stack, running, namespace), rounds), {})
+            report.add_times("short", measure("short", _cases(stack, running, namespace), rounds), {})
     # Apart from DuckDB, whose ratio the JVM's background threads would disturb.
     with engines(stack, [TRINO]) as running:
         if len(running) > 1:
-            times = measure("short-trino", _tpch_cases(stack, running, namespace), rounds, TRINO_WARM_UP_ROUNDS)
+            times = measure("short-trino", _cases(stack, running, namespace), rounds, TRINO_WARM_UP_ROUNDS)
             report.add_times("short-trino", times, {TRINO: 0.5})
 
 
@@ -101,7 +110,7 @@ def caches(stack: Stack, report: Report) -> None:
     namespace = stack.tpch(SHORT_SCALE)
     with contextlib.ExitStack() as processes:
         running = {name: sides.Nilas(processes.enter_context(stack.query_process(keys))) for name, keys in CACHE_SETTINGS.items()}
-        workloads = {"short": _tpch_cases(stack, running, namespace), "point": _point_cases(stack, running)}
+        workloads = {"short": _cases(stack, running, namespace), "point": _point_cases(stack, running)}
         for workload, cases in workloads.items():
             part = f"caches-{workload}"
             report.add_variants(part, measure(part, cases, stack.options.rounds))
@@ -122,8 +131,11 @@ def engines(stack: Stack, peers: Sequence[str]) -> Iterator[dict[str, Side]]:
         yield running
 
 
-def _tpch_cases(stack: Stack, running: Mapping[str, Side], namespace: str) -> dict[str, Case]:
-    return {f"q{number:02}": Case(_runs(running, lake.tpch_queries()[number], namespace)) for number in stack.options.queries}
+def _cases(stack: Stack, running: Mapping[str, Side], namespace: str, benchmark: str = "tpch") -> dict[str, Case]:
+    texts = {number: text for number, text in lake.queries(benchmark).items() if number in stack.options.queries}
+    if not texts:
+        raise ValueError(f"--queries selects no query of {benchmark}; leave out its parts with --only")
+    return {f"q{number:02}": Case(_runs(running, text, namespace)) for number, text in texts.items()}
 
 
 def _point_cases(stack: Stack, running: Mapping[str, Side]) -> dict[str, Case]:

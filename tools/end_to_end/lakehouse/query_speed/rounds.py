@@ -52,6 +52,10 @@ class Times:
         """The median of the rounds' ratios."""
         return statistics.median(one / two for one, two in zip(self.totals(side), self.totals(other), strict=True))
 
+    def worst_ratio(self, side: str, other: str) -> float:
+        """The highest `ratio` of a single case."""
+        return max(self.of([case]).ratio(side, other) for case in self.seconds)
+
 
 def measure(part: str, cases: Mapping[str, Case], rounds: int, warm_up: int = 1) -> Times:
     """Runs `warm_up` rounds that do not count, then `rounds`. The sides take turns at each case, in random order, so that

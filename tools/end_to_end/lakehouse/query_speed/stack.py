@@ -20,7 +20,7 @@ class Options:
 
     scale: float = 1
     rounds: int = 5
-    queries: Sequence[int] = range(1, 23)
+    queries: Sequence[int] = range(1, 100)
     peers: Sequence[str] = sides.PEERS
     program: pathlib.Path = QUERY
 
@@ -51,6 +51,14 @@ class Stack:
                 self.load(f"{namespace}.{name}", name, scale)
             self._tpch[scale] = namespace
         return self._tpch[scale]
+
+    @functools.cached_property
+    def tpcds(self) -> str:
+        """The namespace with the TPC-DS tables."""
+        namespace = self.namespace("tpcds")
+        for name, paths in lake.tpcds_files(self.options.scale).items():
+            lake.load(self.catalog, self.seaweed.endpoint, f"{namespace}.{name}", paths)
+        return namespace
 
     def load(self, identifier: str, name: str, scale: float) -> Any:
         """A new table with the rows of the TPC-H table `name`."""

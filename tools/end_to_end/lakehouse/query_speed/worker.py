@@ -46,6 +46,8 @@ def main() -> None:
     connection = engine.attach_duckdb(job["catalog"], job["node"], ATTACH_OPTIONS)
     settings = {
         "threads": cores(),
+        # As in `nilas-query`, so that the results are equal.
+        "integer_division": True,
         "enable_progress_bar": False,
         "enable_external_file_cache": job["caches_files"],
         # Iceberg's files never change.
