@@ -2,7 +2,7 @@
 //! what DataFusion would ignore, and turns each write into one query whose rows go to `write`.
 //! A statement passes through `tokens`, `parse` and `rewrite` (text to syntax tree), `names`, `spelling` and
 //! `planner` (to a logical plan), then `lateral`, `subqueries`, `conversions`, `duplicates`, `comparisons`,
-//! `overflow`, `frames` and `run` (to rows).
+//! `overflow`, `frames`, `optimize` and `run` (to rows).
 
 mod alter;
 mod ambiguity;
@@ -19,6 +19,7 @@ mod conversions;
 mod create;
 mod create_as;
 mod day_counts;
+mod decimals;
 mod duplicates;
 mod expressions;
 mod files;
@@ -26,6 +27,7 @@ mod filter;
 mod frames;
 mod functions;
 mod graph;
+mod grouping_sets;
 mod index;
 mod information_schema;
 mod insert;
@@ -36,9 +38,11 @@ mod kernel;
 mod labels;
 mod large_values;
 mod lateral;
+mod materialized;
 mod names;
 mod nans;
 mod nested;
+mod optimize;
 mod overflow;
 mod overwrite;
 mod parse;
@@ -49,6 +53,7 @@ mod relations;
 mod restate;
 mod rewrite;
 mod run;
+mod sharing;
 mod shorthands;
 mod show_create;
 mod spelling;

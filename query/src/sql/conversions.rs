@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use datafusion::arrow::datatypes::{DataType, Field};
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
 use datafusion::common::{DFSchema, plan_err};
 use datafusion::error::Result;
 use datafusion::functions::math::expr_fn::round;
@@ -93,6 +93,10 @@ pub fn rewrite_expressions(
     plan: LogicalPlan,
     rule: impl Fn(Expr, &DFSchema) -> Result<Transformed<Expr>>,
 ) -> Result<Transformed<LogicalPlan>> {
+    // Merging the schemas of a join is costly, and one that is written with a comma has no expressions.
+    if plan.apply_expressions(|_| Ok(TreeNodeRecursion::Stop))? != TreeNodeRecursion::Stop {
+        return Ok(Transformed::no(plan));
+    }
     let schema = match plan.inputs().as_slice() {
         [input] => Arc::clone(input.schema()),
         inputs => Arc::new(merge_schema(inputs)),

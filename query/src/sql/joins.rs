@@ -12,28 +12,29 @@ use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::error::Result;
 use datafusion::logical_expr::{Join, JoinType, LogicalPlan, Projection};
 
-use self::estimate::Estimator;
+pub use self::estimate::Estimator;
 
 /// An optimised plan with the same rows and, by the estimates, smaller intermediate results.
 pub(crate) async fn reorder(plan: LogicalPlan) -> Result<LogicalPlan> {
-    let (mut joins, mut scans) = (0, Vec::new());
+    let mut joins = 0;
     plan.apply_with_subqueries(|node| {
-        match node {
-            LogicalPlan::Join(_) => joins += 1,
-            LogicalPlan::TableScan(scan) => scans.push(scan.clone()),
-            _ => {}
-        }
+        joins += usize::from(matches!(node, LogicalPlan::Join(_)));
         Ok(TreeNodeRecursion::Continue)
     })?;
     if joins < 2 {
         return Ok(plan);
     }
-    let estimator = Estimator::load(scans).await?;
+    let estimator = Estimator::load(&plan).await?;
+    reorder_by(plan, &estimator)
+}
+
+/// [`reorder`] with the plan's statistics.
+pub fn reorder_by(plan: LogicalPlan, estimator: &Estimator) -> Result<LogicalPlan> {
     let plan = replace(plan, |node| match node {
-        LogicalPlan::Join(join) => Ok(lower_semi_join(join, &estimator)),
+        LogicalPlan::Join(join) => Ok(lower_semi_join(join, estimator)),
         _ => Ok(None),
     })?;
-    replace(plan, |node| order::improve(node, &estimator))
+    replace(plan, |node| order::improve(node, estimator))
 }
 
 fn replace(

@@ -1,5 +1,6 @@
 //! Turns a logical plan into a stream of rows. A hash join cannot spill, so a plan that has one and runs out
-//! of memory is run again with sort-merge joins.
+//! of memory is run again with sort-merge joins. A plan that reuses results needs room for them, and may compute a
+//! column for rows whose readers do not want it. If either fails, the statement is run again without reuse.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,15 +16,16 @@ use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::{ExecutionPlan, execute_stream};
 use futures::{FutureExt, StreamExt, stream};
 
+use super::optimize::{self, Optimized, Reuse};
 use super::planner::plan_error;
 use super::{
-    checked_calls, comparisons, conversions, duplicates, frames, joins, large_values, lateral,
-    overflow, subqueries,
+    checked_calls, comparisons, conversions, duplicates, frames, large_values, lateral, overflow,
+    subqueries,
 };
 use crate::error::{ErrorKind, QueryError, Result};
-use crate::service::{add_null_safe_keys, limit_batches};
+use crate::service::limit_batches;
 
-/// Output of a plan with a hash join that is held back. One partition can yield rows while another still builds
+/// Output of a plan that is held back for a retry. One partition can yield rows while another still builds
 /// its table, and a plan whose rows have been passed on cannot be run again.
 const HELD_BYTES_MAX: usize = 4 << 20;
 /// How long the first rows of a table wait for further ones, whose files may turn out to be missing.
@@ -54,19 +56,18 @@ pub(crate) async fn start(
     mut state: SessionState,
     plan: LogicalPlan,
 ) -> Result<SendableRecordBatchStream> {
-    // DataFusion loses columns when it moves the access to a struct's member towards an `UNNEST`.
-    if lateral::unnests_anywhere(&plan)? {
-        state.config_mut().options_mut().optimizer.enable_leaf_expression_pushdown = false;
+    optimize::select_rules(&mut state, &plan)?;
+    let reserved = state.runtime_env().memory_pool.reserved();
+    let mut optimized = prepare(&mut state, &plan, Reuse::Allowed).await?;
+    if optimized.reuses_results {
+        let rows = execute_stream(physical_plan(&state, &optimized.plan).await?, state.task_ctx())?;
+        match hold_back(rows, None).await {
+            Err(error) if may_come_from_reuse(&error) => await_release(&state, reserved).await,
+            outcome => return Ok(outcome?),
+        }
+        optimized = prepare(&mut state, &plan, Reuse::Never).await?;
     }
-    let plan = match plan {
-        LogicalPlan::Explain(_) => state.optimize(&plan),
-        plan => state.optimizer().optimize(plan, &state, |_, _| {}),
-    };
-    let plan = add_null_safe_keys(plan.map_err(plan_error)?, &state)?;
-    let plan = joins::reorder(plan).boxed().await?;
-    limit_batches(state.config_mut(), large_values::batch_rows_max(&plan)?);
-    let pool = Arc::clone(&state.runtime_env().memory_pool);
-    let reserved = pool.reserved();
+    let plan = optimized.plan;
     let physical = physical_plan(&state, &plan).await?;
     let has_hash_join = physical.exists(|node| Ok(node.is::<HashJoinExec>()))?;
     let rows = execute_stream(physical, state.task_ctx())?;
@@ -77,12 +78,7 @@ pub(crate) async fn start(
         Err(error) if matches!(error.find_root(), DataFusionError::ResourcesExhausted(_)) => {}
         outcome => return Ok(outcome?),
     }
-    for _ in 0..RELEASE_PAUSES_MAX {
-        if pool.reserved() <= reserved {
-            break;
-        }
-        tokio::time::sleep(RELEASE_PAUSE).await;
-    }
+    await_release(&state, reserved).await;
     limit_batches(state.config_mut(), RETRY_BATCH_ROWS_MAX);
     let options = state.config_mut().options_mut();
     options.optimizer.prefer_hash_join = false;
@@ -90,6 +86,27 @@ pub(crate) async fn start(
     options.execution.target_partitions = options.execution.target_partitions.max(2);
     let physical = physical_plan(&state, &plan).await?;
     Ok(execute_stream(physical, state.task_ctx())?)
+}
+
+async fn prepare(state: &mut SessionState, plan: &LogicalPlan, reuse: Reuse) -> Result<Optimized> {
+    let optimized = optimize::statement(state, plan, reuse).boxed().await.map_err(plan_error)?;
+    limit_batches(state.config_mut(), large_values::batch_rows_max(&optimized.plan)?);
+    Ok(optimized)
+}
+
+/// Not so if the query was stopped, or if a table could not be read.
+fn may_come_from_reuse(error: &DataFusionError) -> bool {
+    QueryError::find(error).is_none_or(|error| error.kind == ErrorKind::InvalidInput)
+}
+
+/// Waits until a failed plan has returned its memory.
+async fn await_release(state: &SessionState, reserved_before: usize) {
+    for _ in 0..RELEASE_PAUSES_MAX {
+        if state.runtime_env().memory_pool.reserved() <= reserved_before {
+            break;
+        }
+        tokio::time::sleep(RELEASE_PAUSE).await;
+    }
 }
 
 async fn physical_plan(state: &SessionState, plan: &LogicalPlan) -> Result<Arc<dyn ExecutionPlan>> {

@@ -3,17 +3,20 @@
 
 use std::sync::Arc;
 
+use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::common::{DFSchema, Statistics};
 use datafusion::datasource::source_as_provider;
 use datafusion::error::Result;
-use datafusion::logical_expr::{Aggregate, Expr, Join, JoinType, LogicalPlan, TableScan};
+use datafusion::logical_expr::{
+    Aggregate, Expr, Join, JoinType, LogicalPlan, MaterializedCteId, MaterializedCtePlan, TableScan,
+};
 use futures::future::try_join_all;
 
 use super::selectivity::{self, number};
 
 /// The values of a column in its table, before any filter.
 #[derive(Clone, Copy)]
-pub(super) struct Domain {
+pub struct Domain {
     pub table_rows: f64,
     /// The least and greatest value, in steps of the column's type.
     pub range: Option<(f64, f64)>,
@@ -26,8 +29,9 @@ impl Domain {
     }
 }
 
+/// The result of a plan.
 #[derive(Clone)]
-pub(super) struct Estimate {
+pub struct Estimate {
     pub rows: f64,
     /// In the order of the plan's schema.
     columns: Vec<Domain>,
@@ -68,14 +72,33 @@ pub(super) fn matching_share(keys: impl Iterator<Item = (Domain, Domain)>) -> f6
 }
 
 /// The statistics of each scan of one plan.
-pub(super) struct Estimator {
+pub struct Estimator {
     scans: Vec<(TableScan, Estimate)>,
+    materialized: Vec<(MaterializedCteId, Estimate)>,
 }
 
 impl Estimator {
-    pub async fn load(scans: Vec<TableScan>) -> Result<Self> {
+    pub async fn load(plan: &LogicalPlan) -> Result<Self> {
+        let (mut scans, mut bodies) = (Vec::new(), Vec::new());
+        plan.apply_with_subqueries(|node| {
+            match node {
+                LogicalPlan::TableScan(scan) => scans.push(scan.clone()),
+                LogicalPlan::MaterializedCte(MaterializedCtePlan::Cte(node)) => {
+                    bodies.push((node.id, Arc::clone(&node.cte)));
+                }
+                _ => {}
+            }
+            Ok(TreeNodeRecursion::Continue)
+        })?;
         let scans = try_join_all(scans.into_iter().map(load_scan)).await?;
-        Ok(Self { scans: scans.into_iter().flatten().collect() })
+        let scans = scans.into_iter().flatten().collect();
+        let mut estimator = Self { scans, materialized: Vec::new() };
+        for (id, body) in bodies {
+            if let Some(estimate) = estimator.of(&body) {
+                estimator.materialized.push((id, estimate));
+            }
+        }
+        Ok(estimator)
     }
 
     /// `None` if the plan reads anything but Iceberg tables.
@@ -98,6 +121,12 @@ impl Estimator {
             LogicalPlan::SubqueryAlias(alias) => self.of(&alias.input)?,
             LogicalPlan::Aggregate(aggregate) => self.of_aggregate(aggregate)?,
             LogicalPlan::Join(join) => self.of_join(join)?,
+            LogicalPlan::MaterializedCte(MaterializedCtePlan::Scan(scan)) => {
+                self.materialized.iter().find(|(id, _)| *id == scan.id)?.1.clone()
+            }
+            LogicalPlan::MaterializedCte(MaterializedCtePlan::Cte(node)) => {
+                self.of(&node.continuation)?
+            }
             _ if plan.inputs().is_empty() => return None,
             _ => {
                 let inputs = plan.inputs().into_iter().map(|input| Some(self.of(input)?.rows));

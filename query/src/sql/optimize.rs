@@ -1,0 +1,104 @@
+//! Optimises an analysed plan: DataFusion's rules first, and then the passes that need their result.
+
+use std::sync::Arc;
+
+use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
+use datafusion::error::Result;
+use datafusion::execution::SessionState;
+use datafusion::logical_expr::{Expr, LogicalPlan};
+
+use super::joins::{self, Estimator};
+use super::{decimals, grouping_sets, lateral, sharing};
+use crate::service::add_null_safe_keys;
+
+/// Whether a plan may compute a result once and store it for several readers.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Reuse {
+    Allowed,
+    Never,
+}
+
+/// A plan that is ready for the physical planner.
+pub struct Optimized {
+    pub plan: LogicalPlan,
+    /// Whether [`Reuse::Never`] would give another plan.
+    pub reuses_results: bool,
+}
+
+/// Turns off the rules that `plan` does not need or cannot take.
+pub fn select_rules(state: &mut SessionState, plan: &LogicalPlan) -> Result<()> {
+    let is_access =
+        |expr: &Expr| Ok(matches!(expr, Expr::ScalarFunction(call) if call.name() == "get_field"));
+    let mut reads_members = false;
+    plan.apply_with_subqueries(|node| {
+        node.apply_expressions(|expr| {
+            reads_members |= expr.exists(is_access)?;
+            Ok(TreeNodeRecursion::Continue)
+        })
+    })?;
+    // DataFusion loses columns when it moves the access to a struct's member towards an `UNNEST`.
+    state.config_mut().options_mut().optimizer.enable_leaf_expression_pushdown =
+        reads_members && !lateral::unnests_anywhere(plan)?;
+    Ok(())
+}
+
+/// Optimises a query, or the query of an `EXPLAIN`.
+pub(crate) async fn statement(
+    state: &SessionState,
+    plan: &LogicalPlan,
+    reuse: Reuse,
+) -> Result<Optimized> {
+    let (mut outer, inner) = match plan {
+        // This records the steps that `VERBOSE` shows.
+        LogicalPlan::Explain(explain) => (state.optimize(plan)?, &explain.plan),
+        LogicalPlan::Analyze(analyze) => (plan.clone(), &analyze.input),
+        _ => return query(state, plan, reuse).await,
+    };
+    let place = match &mut outer {
+        LogicalPlan::Explain(it) if it.logical_optimization_succeeded => &mut it.plan,
+        LogicalPlan::Analyze(it) => &mut it.input,
+        _ => return Ok(Optimized { plan: outer, reuses_results: false }),
+    };
+    let optimized = query(state, inner, reuse).await?;
+    *place = Arc::new(optimized.plan);
+    Ok(Optimized { plan: outer, ..optimized })
+}
+
+async fn query(state: &SessionState, plan: &LogicalPlan, reuse: Reuse) -> Result<Optimized> {
+    // The input of a recursive query changes from one step to the next.
+    let may_reuse = reuse == Reuse::Allowed && !is_recursive(plan)?;
+    let shared = if may_reuse { with_sharing(state, plan).await? } else { None };
+    let mut reuses_results = shared.is_some();
+    let mut plan = match shared {
+        Some(shared) => shared,
+        None => joins::reorder(with_rules(state, plan.clone())?).await?,
+    };
+    if may_reuse {
+        let cascaded = grouping_sets::apply(plan)?;
+        reuses_results |= cascaded.transformed;
+        plan = cascaded.data;
+    }
+    Ok(Optimized { plan: decimals::apply(plan)?, reuses_results })
+}
+
+fn with_rules(state: &SessionState, plan: LogicalPlan) -> Result<LogicalPlan> {
+    add_null_safe_keys(state.optimizer().optimize(plan, state, |_, _| {})?, state)
+}
+
+async fn with_sharing(state: &SessionState, plan: &LogicalPlan) -> Result<Option<LogicalPlan>> {
+    // An error that is not due to sharing recurs without it.
+    let Ok(Some(plan)) = sharing::apply(plan, &|plan| with_rules(state, plan)) else {
+        return Ok(None);
+    };
+    let estimator = Estimator::load(&plan).await?;
+    let plan = joins::reorder_by(plan, &estimator)?;
+    Ok(sharing::is_worthwhile(&plan, &estimator)?.then_some(plan))
+}
+
+fn is_recursive(plan: &LogicalPlan) -> Result<bool> {
+    let outcome = plan.apply_with_subqueries(|node| match node {
+        LogicalPlan::RecursiveQuery(_) => Ok(TreeNodeRecursion::Stop),
+        _ => Ok(TreeNodeRecursion::Continue),
+    });
+    Ok(outcome? == TreeNodeRecursion::Stop)
+}
