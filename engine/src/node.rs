@@ -159,12 +159,7 @@ impl Node {
             plan = plan.with_cluster(cluster.clone());
             catalogs.share_hints(cluster, control.handle());
         }
-        if let Some(write_back) = write_back::start(config)? {
-            if let Some(blocks) = block::start(config, &write_back) {
-                plan = plan.with_blocks(blocks.with_digests_on(control.handle().clone()));
-            }
-            plan = plan.with_write_back(write_back);
-        }
+        let plan = with_durable_storage(plan, config, &control)?;
         let wal = wal::start(config, plan.write_back(), control.handle())?;
         let plan = plan.with_wal(wal.clone());
         let (mut live, plan) =
@@ -409,6 +404,20 @@ impl Drop for Node {
     fn drop(&mut self) {
         self.end_shards();
     }
+}
+
+fn with_durable_storage(
+    mut plan: Plan,
+    config: &Config,
+    control: &Runtime,
+) -> Result<Plan, StartError> {
+    if let Some(write_back) = write_back::start(config)? {
+        if let Some(blocks) = block::start(config, &write_back) {
+            plan = plan.with_blocks(blocks.with_digests_on(control.handle().clone()));
+        }
+        plan = plan.with_write_back(write_back);
+    }
+    Ok(plan)
 }
 
 fn with_telemetry(

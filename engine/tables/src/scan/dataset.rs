@@ -1,4 +1,5 @@
 //! What is known of the reads of one table or folder. `plan` turns it into requests.
+//! Accesses to a file wait until its footer is loaded, and then count towards its chunks and their columns.
 
 mod plan;
 

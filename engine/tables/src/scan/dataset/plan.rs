@@ -1,4 +1,5 @@
-//! Chooses what to request next for a dataset.
+//! Chooses what to request next for a dataset: the chunks that fill each column's window, guesses beside a miss, and
+//! the footers and lists of files that are needed to find them.
 
 use std::sync::Arc;
 
