@@ -15,6 +15,8 @@ const WINDOW_CHUNKS_MAX: usize = 16;
 const WINDOW_BYTES_MAX: u64 = 16 * MIB;
 /// How long after a cold read the window is refilled, as credit is earned and further files are opened.
 const REFILL_TIME: Duration = Duration::from_secs(5);
+/// A request is reported before its misses. So a prefetch counts as used only if none has followed within this time.
+const CONFIRMATION_TIME: Duration = Duration::from_millis(20);
 
 /// A chunk, and when something happened to it.
 #[derive(Clone)]
@@ -43,22 +45,24 @@ pub(super) struct Column {
     /// The last chunk that was read and had to come from the origin.
     cold: Option<Position>,
     unread: Vec<Prefetched>,
+    /// Those that have just been requested, but may have been evicted before.
+    unconfirmed: Vec<Prefetched>,
     /// Prefetched chunks that this scan has read.
     hits: usize,
 }
 
 impl Column {
     /// A chunk has been read whole.
-    pub(super) fn note_read(&mut self, read: Position, credit: &Credit) {
+    pub(super) fn note_read(&mut self, read: Position) {
         self.is_scanned = self.last_read_at.is_some_and(|at| read.at.since(at) <= SCAN_PAUSE_MAX);
         self.last_read_at = self.last_read_at.max(Some(read.at));
         if !self.is_scanned {
             self.hits = 0;
         }
         if let Some(index) = self.find(&read.name, read.range) {
-            let Prefetched { cost_bytes, .. } = self.unread.swap_remove(index);
-            credit.refund(cost_bytes);
-            credit.earn(cost_bytes.min(read.range.len()));
+            let mut prefetched = self.unread.swap_remove(index);
+            prefetched.position.at = read.at;
+            self.unconfirmed.push(prefetched);
             self.hits += 1;
             self.cold = Some(read);
         }
@@ -71,11 +75,24 @@ impl Column {
 
     /// Bytes of a chunk are being fetched for a client. If they had been prefetched, that was in vain.
     pub(super) fn note_miss(&mut self, chunk: &Position, missed: ByteRange) {
-        if let Some(index) = self.find(&chunk.name, chunk.range) {
-            let Prefetched { position, cost_bytes } = &mut self.unread[index];
-            let lost_bytes = position.range.intersection(missed).map_or(0, ByteRange::len);
-            *cost_bytes = cost_bytes.saturating_sub(lost_bytes);
+        let mut all = self.unread.iter_mut().chain(&mut self.unconfirmed);
+        if let Some(prefetched) = all.find(|it| it.position.is(&chunk.name, chunk.range))
+            && prefetched.position.range.intersection(missed).is_some()
+        {
+            prefetched.cost_bytes = 0;
+            self.hits = 0;
         }
+    }
+
+    /// Refunds the prefetches that were used. Returns whether there were any.
+    pub(super) fn confirm(&mut self, now: Monotonic, credit: &Credit) -> bool {
+        let before = self.unconfirmed.len();
+        let is_due = |it: &mut Prefetched| now.since(it.position.at) >= CONFIRMATION_TIME;
+        for Prefetched { position, cost_bytes } in self.unconfirmed.extract_if(.., is_due) {
+            credit.refund(cost_bytes);
+            credit.earn(cost_bytes.min(position.range.len()));
+        }
+        self.unconfirmed.len() < before
     }
 
     pub(super) fn note_prefetch(&mut self, position: Position, cost_bytes: u64) {

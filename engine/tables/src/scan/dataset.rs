@@ -90,7 +90,7 @@ impl Dataset {
                 column.note_miss(&position, access.range);
             }
             if chunk.is_read() && !was_read {
-                column.note_read(position.clone(), &self.credit);
+                column.note_read(position.clone());
             }
             if chunk.is_read_cold() && !was_read_cold {
                 column.note_cold_read(position);
@@ -145,6 +145,11 @@ impl Dataset {
                 None => chunk.mark_seen(now),
             }
         }
+    }
+
+    /// Refunds the prefetches that were used, once all accesses before `now` are noted. Returns whether there were any.
+    pub(super) fn confirm(&mut self, now: Monotonic) -> bool {
+        self.columns.iter_mut().fold(false, |any, column| column.confirm(now, &self.credit) | any)
     }
 
     pub(super) fn expire(&mut self, now: Monotonic) {

@@ -93,6 +93,7 @@ impl Follower {
             self.note(&index, event);
         }
         self.limit_memory();
+        self.datasets.values_mut().for_each(|it| it.needs_plan |= it.dataset.confirm(now));
         for (id, followed) in self.datasets.iter_mut().filter(|(_, it)| it.needs_plan) {
             let Followed { dataset, signer, needs_plan } = followed;
             let (fetches, loads) = dataset.plan(now, LOADS_MAX - self.loads.len());

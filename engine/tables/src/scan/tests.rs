@@ -85,7 +85,6 @@ impl Model {
 
     /// Reads the first pages of a chunk. Row groups are numbered across files. Returns whether the reader waited.
     fn read(&mut self, row_group: u64, column: u64, pages: u64) -> bool {
-        self.now = self.now.after(Duration::from_millis(50));
         let name = name(row_group / ROW_GROUPS);
         let range = self.range(row_group % ROW_GROUPS, column, pages);
         self.note(&name, range, false);
@@ -108,6 +107,8 @@ impl Model {
     }
 
     fn settle(&mut self) {
+        self.now = self.now.after(Duration::from_millis(50));
+        self.dataset.confirm(self.now);
         self.dataset.expire(self.now);
         let mut needs_plan = true;
         while needs_plan {
@@ -155,6 +156,17 @@ fn prefetch_stops_when_row_groups_are_pruned() {
     let mut model = Model::with_credit(LARGE);
     model.scan((0..FILES * ROW_GROUPS).step_by(4), &[1]);
     assert_eq!(model.unread_chunks(), 2);
+}
+
+#[test]
+fn a_prefetch_that_is_evicted_before_its_read_is_not_refunded() {
+    let mut model = Model::new(LARGE);
+    for row_group in 0..FILES * ROW_GROUPS {
+        model.cached.clear();
+        model.read(row_group, 1, PAGES);
+    }
+    assert_eq!(model.credit.refunded_bytes(), 0);
+    assert!((1..=model.read.len() as u64 * LARGE / 4).contains(&model.credit.spent_bytes()));
 }
 
 #[test]

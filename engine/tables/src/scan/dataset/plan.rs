@@ -16,6 +16,8 @@ const LOOK_AHEAD_MAX: usize = 32;
 const FETCH_BYTES_MAX: u64 = 8 * MIB;
 /// A chunk up to this size takes no longer to transfer than a round trip.
 const GUESSED_CHUNK_BYTES_MAX: u64 = 3 * MIB;
+/// Credit that guesses leave to the windows, which need some to get started.
+const RESERVE_BYTES: u64 = 2 * MIB;
 /// Guesses for one row group.
 const GUESSED_CHUNKS_MAX: usize = 16;
 
@@ -145,8 +147,9 @@ impl Dataset {
         let mut chunks: Vec<&Chunk> =
             self.files[index].chunks.iter().filter(is_candidate).collect();
         chunks.sort_by_key(|chunk| chunk.range.len());
-        let planned_bytes = plan.fetches.iter().map(|fetch| fetch.range.len()).sum();
-        let mut spare_bytes = self.credit.balance_bytes().saturating_sub(planned_bytes) / 2;
+        let planned_bytes: u64 = plan.fetches.iter().map(|fetch| fetch.range.len()).sum();
+        let mut spare_bytes =
+            self.credit.balance_bytes().saturating_sub(planned_bytes + RESERVE_BYTES) / 2;
         for chunk in chunks.into_iter().take(GUESSED_CHUNKS_MAX) {
             let Some(rest_bytes) = spare_bytes.checked_sub(chunk.range.len()) else { return };
             spare_bytes = rest_bytes;
