@@ -12,7 +12,7 @@ import tempfile
 import pytest
 
 from lakehouse import selection, tables
-from lakehouse.node import Node
+from lakehouse.node import NO_PREFETCH, Node
 from lakehouse.query import QueryProcess, optimized_program
 from lakehouse.recorder import REPOSITORY, Recorder
 from lakehouse.seaweed import Seaweed
@@ -148,10 +148,10 @@ def stop_nodes_of_test():
 def started_nodes(recorder, folder):
     nodes = []
 
-    def start(outlives_test=False, **options):
+    def start(outlives_test=False, keys=None, **options):
         if not HAS_NODE:
             return NoNode(recorder)
-        node = Node(recorder.endpoint, folder / f"node-{len(nodes)}", **options)
+        node = Node(recorder.endpoint, folder / f"node-{len(nodes)}", NO_PREFETCH | (keys or {}), **options)
         nodes.append(node)
         if not outlives_test:
             _nodes_of_test.append(node)

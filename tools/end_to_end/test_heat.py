@@ -20,7 +20,7 @@ from lakehouse.client import Client, put, target, until
 from lakehouse.device import kill
 from lakehouse.handmade import POSITION_DELETES, File, Table, parquet, place, puffin
 from lakehouse.manifest import FIELDS
-from lakehouse.node import Node
+from lakehouse.node import NO_PREFETCH, Node
 from lakehouse.recorder import BINARIES
 from lakehouse.scripted_catalog import ScriptedCatalog
 from lakehouse.seaweed import OBJECT_BUCKET
@@ -58,7 +58,7 @@ class Lake:
         """A new node; `__` in a key's name is a dot."""
         settings = {"name": "lake", "url": self.catalog.url, "poll_interval": "1h", "hint_secret": HINT_SECRET}
         keys = {name.replace("__", "."): value for name, value in keys.items()}
-        self.node = Node(self.proxy.endpoint, self.folder / str(uuid.uuid4()), keys, catalogs=[settings])
+        self.node = Node(self.proxy.endpoint, self.folder / str(uuid.uuid4()), NO_PREFETCH | keys, catalogs=[settings])
         wait_until_warm(self.node, {"t": self.table.metadata_location})
         return self.node
 

@@ -21,7 +21,7 @@ ROW_GROUPS = 8
 GROUP_ROWS = 40_000
 FILE_ROWS = ROW_GROUPS * GROUP_ROWS
 WAIT_SECONDS = 30
-KEYS = {"cache.mutable_ttl": "1h", "origin.hedge": False}
+KEYS = {"cache.prefetch": True, "cache.mutable_ttl": "1h", "origin.hedge": False}
 
 
 def rows(file, seed=0):
@@ -173,7 +173,7 @@ def test_a_key_in_use_is_revalidated_without_a_reader_and_one_that_was_read_once
     used, once = f"{folder}/used", f"{folder}/once"
     for key in (used, once):
         put(origin, key, b"old")
-    client, start = Client(start_behind(keys={"cache.mutable_ttl": "1s", "origin.hedge": False}).endpoint), proxy.mark()
+    client, start = Client(start_behind(keys=KEYS | {"cache.mutable_ttl": "1s"}).endpoint), proxy.mark()
     client.get(target(once))
     keep_reading(client, used, 2)
     put(origin, used, b"new")
@@ -186,7 +186,7 @@ def test_a_key_in_use_is_revalidated_without_a_reader_and_one_that_was_read_once
 
 def test_a_failed_refresh_does_not_extend_freshness(start_behind, proxy, origin, folder):
     put(origin, folder, b"old")
-    client = Client(start_behind(keys={"cache.mutable_ttl": "1s"}).endpoint)
+    client = Client(start_behind(keys=KEYS | {"cache.mutable_ttl": "1s"}).endpoint)
     keep_reading(client, folder, 1)
     proxy.play({"fault": "reset", "prefix": target(folder)})
     try:

@@ -158,7 +158,12 @@ fn start_on(directory: &Path, ring: RingBody, flags: &[&str]) -> Node {
     .map(str::to_owned)
     .to_vec();
     // Tests count what the origin is asked: neither its pace nor that of a busy machine may add to it.
-    let defaults = [("--origin.hedge", "false"), ("--cache.mutable_ttl", "1h"), ("--shards", "2")];
+    let defaults = [
+        ("--origin.hedge", "false"),
+        ("--cache.prefetch", "false"),
+        ("--cache.mutable_ttl", "1h"),
+        ("--shards", "2"),
+    ];
     for (flag, value) in defaults {
         if !flags.contains(&flag) {
             arguments.extend([flag, value].map(str::to_owned));

@@ -86,6 +86,8 @@ fn configuration(folder: &TempDir) -> Result<Config, Box<dyn Error>> {
         ("origin.first_byte_latency", format!("{FIRST_BYTE_LATENCY_MS}ms")),
         // The table is written through the node, and its first reading is to be a cold one.
         ("cache.write_allocate", "off".to_owned()),
+        // A prefetch for the cold reading could otherwise be counted in the warm one.
+        ("cache.prefetch", "false".to_owned()),
     ];
     let arguments = keys.into_iter().flat_map(|(key, value)| [format!("--{key}"), value]).collect();
     load_config(arguments)

@@ -8,7 +8,7 @@ import signal
 import time
 
 from .client import Client, put, target, until
-from .node import Node
+from .node import NO_PREFETCH, Node
 from .version import MIB, content
 
 # Memory for a few objects, and room for all on the device, however they fall to two shards.
@@ -141,7 +141,7 @@ class Device:
         self._lives += 1
         folder = self.folder / f"life-{self._lives}"
         origin = origin or self._proxy.endpoint
-        node = Node(origin, folder, keys=self.keys, ring=self.ring, shards=shards, catalogs=catalogs)
+        node = Node(origin, folder, keys=NO_PREFETCH | self.keys, ring=self.ring, shards=shards, catalogs=catalogs)
         try:
             yield node
         finally:

@@ -14,6 +14,8 @@ NODE_ACCESS_KEY = "node-access"
 NODE_SECRET_KEY = "node-secret-51c7"
 SERVER = BINARIES / "nilas-server"
 RUN_SECONDS_MAX = 30
+# For tests that count origin requests: a prefetch reaches the origin at a time of its own.
+NO_PREFETCH = {"cache.prefetch": False}
 
 
 class Node:
