@@ -12,6 +12,7 @@ import pytest
 
 from lakehouse import engine, tables, watch
 from lakehouse.client import Client, put, target, until
+from lakehouse.recorder import reads_of_objects
 from lakehouse.seaweed import OBJECT_BUCKET
 
 pytestmark = pytest.mark.usefixtures("needs_node")
@@ -141,7 +142,7 @@ def test_nothing_is_prefetched_if_that_is_off_or_would_hold_up_clients(start_beh
     for file in files[:-1]:
         file.scan(node)
     assert prefetched_bytes(node) == 0
-    assert {it["path"] for it in proxy.since(mark)} == {file.path for file in files[:-1]}
+    assert {it["path"] for it in reads_of_objects(proxy.since(mark))} == {file.path for file in files[:-1]}
 
 
 @pytest.mark.parametrize(
@@ -178,8 +179,8 @@ def test_a_key_in_use_is_revalidated_without_a_reader_and_one_that_was_read_once
     keep_reading(client, used, 2)
     put(origin, used, b"new")
     mark = proxy.mark()
-    until("three refreshes", lambda: len(proxy.since(mark)) >= 3, WAIT_SECONDS)
-    assert {(it["method"], it["path"]) for it in proxy.since(mark)} == {("HEAD", target(used))}
+    until("three refreshes", lambda: len(reads_of_objects(proxy.since(mark))) >= 3, WAIT_SECONDS)
+    assert {(it["method"], it["path"]) for it in reads_of_objects(proxy.since(mark))} == {("HEAD", target(used))}
     assert client.get(target(used)).body == b"new"
     assert len([it for it in proxy.since(start) if it["path"] == target(once)]) == 1
 
