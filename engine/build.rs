@@ -1,4 +1,4 @@
-//! Records the commit, the profile and the features for the versions of the node and of `nilas-query`.
+//! Records the commit, the profile and the features for the versions of the three servers.
 //! Only release builds ask git, so that a commit never invalidates a development build. `BUILD_COMMIT` overrides it.
 
 use std::env;
@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Command;
 
 /// What the program is built from, relative to its package; a change in these marks the commit as dirty.
-const SOURCES: [&str; 20] = [
+const SOURCES: [&str; 25] = [
     "src",
     "Cargo.toml",
     // The node alone has these.
@@ -16,10 +16,16 @@ const SOURCES: [&str; 20] = [
     "tables",
     "wal",
     "write_back",
+    // The platform alone has these.
+    "catalog",
+    "launcher",
+    "migrations",
+    "../sdk",
     "../base/src",
     "../ec/src",
     "../engine/catalog_client",
     "../engine/config",
+    "../engine/http",
     "../engine/origin",
     "../engine/service",
     "../iceberg/src",

@@ -7,6 +7,7 @@ use std::error::Error;
 use datafusion::arrow::error::ArrowError;
 use datafusion::error::DataFusionError;
 use http::StatusCode;
+use nilas_http::caller::Unauthenticated;
 use serde::Serialize;
 
 /// The result of everything that can fail a request.
@@ -125,6 +126,12 @@ impl QueryError {
     pub fn find(error: &(dyn Error + 'static)) -> Option<Self> {
         std::iter::successors(Some(error), |&error| error.source())
             .find_map(|error| error.downcast_ref::<Self>().cloned())
+    }
+}
+
+impl From<Unauthenticated> for QueryError {
+    fn from(error: Unauthenticated) -> Self {
+        ErrorKind::Unauthenticated.error(error.to_string())
     }
 }
 

@@ -20,8 +20,7 @@ use axum::routing::{delete, get, post};
 use axum::{Extension, Json, Router};
 use http::header::{RETRY_AFTER, WWW_AUTHENTICATE};
 use http::{HeaderValue, Method, StatusCode, Uri, Version};
-use nilas_base::Secret;
-use tokio::sync::watch;
+use nilas_http::AdminToken;
 
 use crate::error::{ErrorKind, QueryError, Result};
 use crate::service::Service;
@@ -41,10 +40,7 @@ pub fn query_routes(service: &Arc<Service>) -> Router {
 }
 
 /// The routes that must respond however busy the queries are. None of them computes for long.
-pub fn control_routes(
-    service: &Arc<Service>,
-    admin_token: watch::Receiver<Option<Secret>>,
-) -> Router {
+pub fn control_routes(service: &Arc<Service>, admin_token: AdminToken) -> Router {
     Router::new()
         .route("/v1/queries", get(queries::list))
         .route("/v1/queries/{id}", delete(queries::cancel))

@@ -9,7 +9,6 @@ mod creation;
 mod derived;
 mod footer;
 mod grant;
-mod hint;
 mod listing;
 mod manifest;
 mod metadata;
@@ -19,12 +18,12 @@ mod schema_history;
 mod store;
 mod table;
 mod table_cache;
-mod transport;
 
 use std::sync::Arc;
 
 use nilas_base::Clock;
 use nilas_config::Config;
+use nilas_http::{Hints, Transport};
 
 pub use bucket::Bucket;
 pub use cache::CacheStatistics;
@@ -42,9 +41,7 @@ use crate::error::Result;
 use cache::FileCaches;
 use catalog::Catalogs;
 use grant::Authoriser;
-use hint::Hints;
 use table_cache::{CatalogEntry, TableCache};
-use transport::Transport;
 
 /// What a request does with a table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,14 +70,15 @@ pub struct Lakehouse {
     authoriser: Authoriser,
     tables: TableCache,
     files: Arc<FileCaches>,
-    hints: Hints,
+    /// Tells the node of commits.
+    pub hints: Hints,
 }
 
 impl Lakehouse {
     /// Connects to nothing yet. The error names a setting that cannot be used.
     pub fn new(config: &Config, keys: Arc<Keys>) -> Result<Lakehouse> {
         let clock = Clock::system();
-        let transport = Transport::new()?;
+        let transport = Transport::new().map_err(|cause| ErrorKind::Internal.error(cause))?;
         Ok(Lakehouse {
             catalogs: Catalogs::new(config, &clock)?,
             authoriser: Authoriser::new(config, keys, transport.clone(), clock.clone())?,

@@ -1,9 +1,8 @@
 //! SQL on Iceberg tables, read and written through a Nilas node.
 //! Each module imports only from those listed after it: `server`; `http`, `flight`, `vectors`; `ingest`, `rows`;
-//! `sql`; `graph`; `search`; `write`; `scan`; `service`; `lakehouse`; `memory`; `caller`, `error`.
+//! `sql`; `graph`; `search`; `write`; `scan`; `service`; `lakehouse`; `memory`; `error`.
 //! Free async functions are `pub(crate)`: the compiler generates the code of `pub` ones even if no test calls them.
 
-mod caller;
 mod error;
 mod flight;
 mod graph;
@@ -19,6 +18,8 @@ mod service;
 mod sql;
 mod vectors;
 mod write;
+
+use nilas_http::caller;
 
 #[global_allocator]
 static ALLOCATOR: memory::Allocator = memory::Allocator;

@@ -2,34 +2,27 @@
 //! the routes that must always respond; queries run on a second runtime (see `dispatch`).
 
 mod dispatch;
-mod listener;
-mod reload;
 mod renewal;
 mod request_body;
 
-use std::io::{self, Write};
 use std::net::TcpListener as Socket;
 use std::process::ExitCode;
 use std::sync::Arc;
 
 use futures::FutureExt;
-use nilas_base::Clock;
-use nilas_config::LogLevel;
-use nilas_config::{Config, Inputs, Order};
-use nilas_service::tls::{Certificates, LiveCertificates};
+use nilas_http::{Failure, Listener, Program, Startup, print};
+use nilas_service::tls::LiveCertificates;
 use tokio::net::TcpListener;
 use tokio::runtime::{Builder, Handle};
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::sync::watch;
 
 use self::dispatch::Dispatcher;
-use self::listener::Listener;
-use self::reload::Reloader;
 use crate::service::Service;
 
 /// Threads that accept connections, encrypt and send. With two, one large result does not delay the rest.
 const LISTENER_THREADS: usize = 2;
 
+const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (", env!("BUILD_DETAILS"), ")");
 const USAGE: &str = "\
 nilas-query: SQL on Iceberg tables, read and written through a Nilas node.
 
@@ -44,64 +37,23 @@ them all. It uses [[catalog]], [[credentials]], [auth], [tls], [log] and the sec
       --help             print this help
       --reference        print all settings as Markdown
       --version          print the version
-
-[query]";
-
-type Failure = Box<dyn std::error::Error + Send + Sync>;
+";
 
 /// Does what the command line asks.
 pub fn run() -> ExitCode {
-    let Err(failure) = obey() else { return ExitCode::SUCCESS };
-    // If standard error is closed, the exit status is all that can be reported.
-    let _ = writeln!(io::stderr(), "nilas-query: {failure}");
-    ExitCode::FAILURE
-}
-
-fn obey() -> Result<(), Failure> {
-    nilas_origin::use_environment();
-    let text = |text: std::ffi::OsString| text.to_string_lossy().into_owned();
-    let inputs = Inputs {
-        arguments: std::env::args_os().skip(1).map(text).collect(),
-        variables: std::env::vars_os().map(|(name, value)| (text(name), text(value))).collect(),
-        cores: std::thread::available_parallelism().map_or(1, usize::from),
-    };
-    let (order, warnings) = nilas_config::load_with_warnings(&inputs)?;
-    match order {
-        Order::Validated => {
-            warnings.iter().for_each(|warning| print(&format!("warning: {warning}\n")));
-            print("ok: the configuration is valid\n");
-        }
-        Order::Help => {
-            let all = nilas_config::help_text();
-            print(&format!("{USAGE}{}", all.split_once("\n[query]").unwrap_or_default().1));
-        }
-        Order::Reference => print(&nilas_config::reference_markdown()),
-        Order::Version => print(concat!(
-            "nilas-query ",
-            env!("CARGO_PKG_VERSION"),
-            " (",
-            env!("BUILD_DETAILS"),
-            ")",
-            "\n"
-        )),
-        Order::Run { config, check_only } => start(*config, inputs, check_only)?,
-    }
-    Ok(())
+    Program::new("nilas-query", VERSION, USAGE, &["query", "search"]).run(start)
 }
 
 /// What a process has before it accepts connections.
 struct Process {
-    config: Config,
-    inputs: Inputs,
-    log: LogLevel,
+    startup: Startup,
     service: Arc<Service>,
     certificates: Option<LiveCertificates>,
     workers: Handle,
 }
 
-fn start(config: Config, inputs: Inputs, check_only: bool) -> Result<(), Failure> {
-    let log = nilas_config::start_log(&config.log);
-    config.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+fn start(startup: Startup) -> Result<(), Failure> {
+    let config = &startup.config;
     if config.lacks_credentials() {
         tracing::warn!(
             "no [[credentials]] are configured, so only bearer tokens are accepted; the credential \
@@ -110,25 +62,23 @@ fn start(config: Config, inputs: Inputs, check_only: bool) -> Result<(), Failure
     }
     let address = config.query.listen;
     // Bound before the user is switched, so that the port may be below 1024.
-    let socket = (!check_only).then(|| renewal::listen(address)).transpose();
+    let socket = (!startup.check_only).then(|| renewal::listen(address)).transpose();
     let socket = socket.map_err(|it| format!("cannot listen on {address} (query.listen): {it}"))?;
-    nilas_config::drop_privileges(&config)?;
-    let tls = config.server.tls.as_ref().map(|tls| Certificates::load(tls, Clock::system()));
-    let certificates = tls.transpose()?.map(LiveCertificates::new);
+    nilas_config::drop_privileges(config)?;
+    let certificates = startup.load_certificates()?;
     let mut listeners = Builder::new_multi_thread();
     let listeners =
         listeners.worker_threads(LISTENER_THREADS).thread_name("listener").enable_all().build()?;
     let workers = dispatch::worker_runtime()?;
     let service = {
         let _entered = workers.enter();
-        Arc::new(Service::new(&config, listeners.handle().clone())?)
+        Arc::new(Service::new(config, listeners.handle().clone())?)
     };
     let Some(socket) = socket else {
         print("ok: the configuration, the TLS files and the spill directory can be used\n");
         return Ok(());
     };
-    let process =
-        Process { config, inputs, log, service, certificates, workers: workers.handle().clone() };
+    let process = Process { startup, service, certificates, workers: workers.handle().clone() };
     let served = listeners.block_on(serve(process, socket));
     if let Ok(Some(socket)) = served {
         return Err(renewal::execute(socket));
@@ -141,32 +91,23 @@ fn start(config: Config, inputs: Inputs, check_only: bool) -> Result<(), Failure
 
 /// Returns the socket if the process must be renewed.
 async fn serve(process: Process, socket: Socket) -> Result<Option<Socket>, Failure> {
-    let Process { config, inputs, log, service, certificates, workers } = process;
+    let Process { startup, service, certificates, workers } = process;
     socket.set_nonblocking(true)?;
     let socket = TcpListener::from_std(socket)?;
     let (mut terminate, mut interrupt) =
         (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
-    let hangup = signal(SignalKind::hangup())?;
-    let (admin_token, current_token) = watch::channel(config.server.admin_token.clone());
-    service.lakehouse.sign_hints_with(current_token.clone());
+    let config = startup.config.clone();
+    let acceptor = certificates.as_ref().map(LiveCertificates::acceptor);
+    let (drain, scheme) = (config.server.drain, if acceptor.is_some() { "https" } else { "http" });
+    let admin_token = startup.follow_files(&service.keys, certificates)?;
+    service.lakehouse.hints.sign_with(admin_token.clone());
     workers.spawn(crate::search::build_in_background(Arc::clone(&service)));
     tokio::spawn(Arc::clone(&service).watch_memory());
     let dispatcher = Dispatcher::new(workers, &config);
     let queries = crate::http::query_routes(&service)
         .layer(axum::middleware::from_fn_with_state(Arc::new(dispatcher), dispatch::dispatch));
-    let routes = crate::http::control_routes(&service, current_token).merge(queries);
-    let listener = Listener::new(routes, &config, certificates.as_ref().map(|it| it.acceptor()));
-    if let Some(certificates) = &certificates {
-        tokio::spawn(certificates.clone().follow());
-    }
-    if let Some(path) = &config.auth.credentials_file {
-        tokio::spawn(service.keys.updates().clone().follow(path.clone()));
-    }
-    let (drain, scheme) =
-        (config.server.drain, if certificates.is_some() { "https" } else { "http" });
-    let targets =
-        reload::Targets { keys: Arc::clone(&service.keys), certificates, admin_token, log };
-    tokio::spawn(Reloader::new(inputs, config, targets).follow(hangup));
+    let routes = crate::http::control_routes(&service, admin_token).merge(queries);
+    let listener = Listener::new(routes, &config, acceptor);
     print(&format!("listening on {scheme}://{}\n", socket.local_addr()?));
     nilas_service::systemd::notify_systemd("READY=1");
     let stop = async {
@@ -200,9 +141,4 @@ async fn serve(process: Process, socket: Socket) -> Result<Option<Socket>, Failu
     }
     let is_terminated = terminate.recv().now_or_never().is_some();
     Ok(socket.filter(|_| !is_terminated))
-}
-
-fn print(text: &str) {
-    // A closed standard output is no reason not to serve.
-    let _ = io::stdout().write_all(text.as_bytes()).and_then(|()| io::stdout().flush());
 }

@@ -85,12 +85,12 @@ impl Service {
 
     /// Identifies the sender of a request by Signature Version 4, Basic or Bearer.
     pub fn authenticate(&self, request: &Parts) -> Result<Arc<Caller>> {
-        self.keys.authenticate(request, self.clock.wall()).map(Arc::new)
+        Ok(Arc::new(self.keys.authenticate(request, self.clock.wall())?))
     }
 
     /// Identifies the sender of an `Authorization` header with the scheme Basic or Bearer.
     pub fn authenticate_header(&self, authorization: &str) -> Result<Arc<Caller>> {
-        self.keys.authenticate_header(authorization).map(Arc::new)
+        Ok(Arc::new(self.keys.authenticate_header(authorization)?))
     }
 
     /// Stops the queries that have exceeded a memory limit, so that their clients need not wait for the step that

@@ -2,6 +2,7 @@
 //! Nothing is judged: `validate` has done that, `kind` has bounded each value.
 
 mod block;
+mod platform;
 mod query;
 
 use std::cell::RefCell;
@@ -570,6 +571,7 @@ mod tests {
         block::read(&reader);
         query::read(&reader);
         query::search(&reader);
+        platform::read(&reader);
         origin(&reader);
         s3(&reader);
         azure(&reader);

@@ -12,9 +12,17 @@ use super::table::KEYS;
 const PREFIX: &str = "NILAS_";
 /// The variable that names the file; it is not a key.
 pub(super) const FILE_VARIABLE: &str = "NILAS_CONFIG";
-/// Variables of the `nilas` command, which may share a shell with the node.
-const COMMAND_VARIABLES: [&str; 4] =
-    ["NILAS_ADMIN_TOKEN", "NILAS_CREDENTIALS_FILE", "NILAS_SQL_ENDPOINT", "NILAS_SQL_TOKEN"];
+/// Variables of the `nilas` command and the SDKs, which may share a shell with the node.
+const COMMAND_VARIABLES: [&str; 8] = [
+    "NILAS_ADMIN_TOKEN",
+    "NILAS_CREDENTIALS_FILE",
+    "NILAS_SQL_ENDPOINT",
+    "NILAS_SQL_TOKEN",
+    "NILAS_PLATFORM_ENDPOINT",
+    "NILAS_TOKEN",
+    "NILAS_TRIGGER",
+    "NILAS_OUTPUT",
+];
 
 /// Reads the keys among `variables`. Variables in `exempt` are somebody's secrets, not keys.
 pub(super) fn parse(

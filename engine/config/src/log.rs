@@ -10,7 +10,7 @@ use tracing_subscriber::layer::{Layer, SubscriberExt};
 use tracing_subscriber::{Registry, reload};
 
 /// Our own crates' lines begin with this.
-const OWN_TARGETS: [&str; 17] = [
+const OWN_TARGETS: [&str; 21] = [
     "nilas_engine",
     "nilas_config",
     "nilas_service",
@@ -28,6 +28,10 @@ const OWN_TARGETS: [&str; 17] = [
     "nilas_server",
     "nilas_query",
     "nilas_search",
+    "nilas_http",
+    "nilas_platform",
+    "nilas_catalog",
+    "nilas_launcher",
 ];
 
 /// Changes the level of a log that has started.

@@ -53,11 +53,12 @@ impl Config {
     }
 
     /// The keys whose values differ in `other`, each with its value there, secrets hidden.
-    /// `[query]` and `[search]` are left out, because they do not affect the node.
+    /// `[query]`, `[search]` and `[platform]` are left out, because they do not affect the node.
     pub fn differences(&self, other: &Config) -> BTreeMap<String, serde_json::Value> {
         let (old, new) = (&self.settings, &other.settings);
         let changed = ids(old, new).into_iter().filter(|id| value(old, *id) != value(new, *id));
-        let changed = changed.filter(|id| !matches!(id.key.key().section, "query" | "search"));
+        let changed =
+            changed.filter(|id| !matches!(id.key.key().section, "query" | "search" | "platform"));
         changed.map(|id| (id.dotted(), value(new, id).map(effective::json_value).into())).collect()
     }
 

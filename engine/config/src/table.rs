@@ -2,6 +2,7 @@
 //! on it; a test compares this table with what `build` reads.
 
 mod block;
+mod platform;
 mod query;
 mod wal;
 
@@ -52,15 +53,21 @@ const LATENCY: Kind = Kind::Duration { min_ns: 0, max_ns: 60 * SECOND };
 
 /// Every key, in the order in which it is shown.
 pub static KEYS: &[Key] = &{
-    let mut keys =
-        [NODE_KEYS[0]; NODE_KEYS.len() + wal::KEYS.len() + block::KEYS.len() + query::KEYS.len()];
+    let mut keys = [NODE_KEYS[0];
+        NODE_KEYS.len()
+            + wal::KEYS.len()
+            + block::KEYS.len()
+            + query::KEYS.len()
+            + platform::KEYS.len()];
     let (of_node, rest) = keys.split_at_mut(NODE_KEYS.len());
     let (of_wal, rest) = rest.split_at_mut(wal::KEYS.len());
-    let (of_block, of_query) = rest.split_at_mut(block::KEYS.len());
+    let (of_block, rest) = rest.split_at_mut(block::KEYS.len());
+    let (of_query, of_platform) = rest.split_at_mut(query::KEYS.len());
     of_node.copy_from_slice(NODE_KEYS);
     of_wal.copy_from_slice(wal::KEYS);
     of_block.copy_from_slice(block::KEYS);
     of_query.copy_from_slice(query::KEYS);
+    of_platform.copy_from_slice(platform::KEYS);
     keys
 };
 

@@ -6,27 +6,21 @@ use std::sync::atomic::Ordering::Relaxed;
 use axum::Extension;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
-use http::{HeaderMap, StatusCode, header};
-use nilas_base::Secret;
+use http::{HeaderMap, header};
+use nilas_http::{AdminToken, metrics_refusal};
 use nilas_service::exposition::{CONTENT_TYPE, Exposition};
-use tokio::sync::watch;
 
 use crate::lakehouse::CacheStatistics;
 use crate::service::Service;
 
 pub(super) async fn page(
     State(service): State<Arc<Service>>,
-    Extension(admin_token): Extension<watch::Receiver<Option<Secret>>>,
+    Extension(admin_token): Extension<AdminToken>,
     headers: HeaderMap,
 ) -> Response {
-    let token = admin_token.borrow().clone();
-    // The admin port cannot leave loopback without a token, but this port can.
-    if token.is_none() && !service.config.listen.ip().is_loopback() {
-        let message = "query.listen is not a loopback address, so /metrics needs server.admin_token; set it\n";
-        return (StatusCode::FORBIDDEN, message).into_response();
-    }
-    if let Some(refusal) = nilas_service::admin::refusal(&headers, token.as_ref()) {
-        return refusal.into_response();
+    let listen = service.config.listen;
+    if let Some(refusal) = metrics_refusal(&headers, &admin_token, "query.listen", listen) {
+        return refusal;
     }
     let mut page = Exposition::default();
     write_queries(&mut page, &service);

@@ -181,7 +181,7 @@ impl Lakehouse {
             tables.invalidate(&name);
             // A change whose outcome is unknown may have succeeded, and a hint only makes the node look.
             if !sent.as_ref().is_ok_and(|response| (400..500).contains(&response.status)) {
-                hints.send(session.settings(), &name);
+                hints.send(session.settings(), &name.in_catalog());
             }
             Ok(sent)
         })

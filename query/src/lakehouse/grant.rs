@@ -7,13 +7,13 @@ use std::time::Duration;
 use nilas_base::Clock;
 use nilas_catalog_client::Locations;
 use nilas_config::{Config, Mode, Scope};
+use nilas_http::Transport;
 use nilas_iceberg::catalog::StorageCredential;
 use nilas_origin::{OriginSettings, SigningKey};
 use nilas_service::access::{Session, SessionIssuer};
 
 use super::store::{Node, StorageKey, TableStore};
 use super::table_cache::CatalogEntry;
-use super::transport::Transport;
 use super::{Access, TableName};
 use crate::caller::{Caller, Credential, Keys, NodeKey};
 use crate::error::{ErrorKind, Result};

@@ -51,7 +51,7 @@ impl Lakehouse {
             let sent = session.post(&request, body).await;
             for name in &names {
                 tables.invalidate(name);
-                hints.send(session.settings(), name);
+                hints.send(session.settings(), &name.in_catalog());
             }
             Ok(sent)
         });

@@ -14,6 +14,7 @@ use futures::{FutureExt, StreamExt, TryFutureExt, TryStreamExt};
 use nilas_base::HashMap;
 use nilas_catalog_client::Locations;
 use nilas_config::Scope;
+use nilas_http::Transport;
 use nilas_origin::SigningKey;
 use object_store::aws::{AmazonS3, AmazonS3Builder};
 use object_store::path::Path;
@@ -24,7 +25,6 @@ use object_store::{
 };
 
 use super::grant::covers;
-use super::transport::Transport;
 use crate::error::{ErrorKind, QueryError, Result};
 
 /// The node retries at the origin by itself. These retries bridge a closed connection or a 503 in about two seconds.

@@ -17,12 +17,12 @@ use http::response::Parts;
 use http_body::{Frame, SizeHint};
 use http_body_util::BodyExt;
 use nilas_config::Config;
+use nilas_http::Activity;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::sleep;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::listener::Activity;
 use super::request_body;
 use crate::error::{ErrorKind, QueryError};
 use crate::memory;

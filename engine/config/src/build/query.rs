@@ -14,13 +14,7 @@ pub(super) fn read(reader: &Reader<'_>) -> QueryConfig {
             "write" => QueryRole::Write,
             _ => QueryRole::All,
         },
-        node: match reader.optional_text("query", "node") {
-            Some(url) => url.trim_end_matches('/').to_owned(),
-            None => {
-                let is_tls = reader.path("tls", "certificate").is_some();
-                endpoint_url(reader.address("server", "listen"), is_tls)
-            }
-        },
+        node: url_or_listener(reader, reader.optional_text("query", "node"), "server"),
         storage_key: reader.optional_text("query", "storage_key"),
         table_ttl: reader.duration("query", "table_ttl"),
         table_cache_entries: count("table_cache_entries").into(),
@@ -35,6 +29,17 @@ pub(super) fn read(reader: &Reader<'_>) -> QueryConfig {
         upload_bytes: size("upload_bytes"),
         running_per_caller: count("running_per_caller"),
         queued_per_caller: count("queued_per_caller"),
+    }
+}
+
+/// `url`, or else the URL of the `listen` address in `section`.
+pub(super) fn url_or_listener(reader: &Reader<'_>, url: Option<String>, section: &str) -> String {
+    match url {
+        Some(url) => url.trim_end_matches('/').to_owned(),
+        None => {
+            let is_tls = reader.path("tls", "certificate").is_some();
+            endpoint_url(reader.address(section, "listen"), is_tls)
+        }
     }
 }
 

@@ -34,9 +34,16 @@ const LAYERS: &[(&str, u8)] = &[
     ("nilas-demo", TOOLS),
     ("nilas-perf", TOOLS),
     ("nilas-compatibility", TOOLS + 1),
-    // Beside the cache, so that it is built without the node.
-    ("nilas-query", NODE),
     ("nilas-sim", SIMULATOR),
+];
+
+/// The packages of the other processes, which are built without the node.
+const BESIDE_THE_NODE: &[(&str, u8)] = &[
+    ("nilas-http", NODE),
+    ("nilas-query", 7),
+    ("nilas-catalog", 7),
+    ("nilas-launcher", 7),
+    ("nilas-platform", 8),
 ];
 
 /// The lowest layer of the node. Those below it are shared with the other processes.
@@ -69,15 +76,27 @@ fn check_package(package: &Value, root: &str) -> Vec<Finding> {
     let wrong = inner.filter_map(|dependency| {
         let used = dependency["name"].as_str().unwrap_or("");
         // A crate may test itself through a dev-dependency on itself.
-        let lower = used == name || layer_of(used).is_some_and(|used| used < layer);
+        let lower = used == name
+            || layer_of(used).is_some_and(|below| {
+                below < layer
+                    && (below < NODE || is_beside_the_node(used) == is_beside_the_node(name))
+            });
         (!lower)
             .then(|| format!("`{name}` must not depend on `{used}`, which is not in a lower layer"))
     });
     wrong.map(|text| Finding::failure(path, 0, text)).collect()
 }
 
+fn is_beside_the_node(name: &str) -> bool {
+    BESIDE_THE_NODE.iter().any(|(package, _)| *package == name)
+}
+
 fn layer_of(name: &str) -> Option<u8> {
-    LAYERS.iter().find(|(package, _)| *package == name).map(|(_, layer)| *layer)
+    LAYERS
+        .iter()
+        .chain(BESIDE_THE_NODE)
+        .find(|(package, _)| *package == name)
+        .map(|(_, layer)| *layer)
 }
 
 /// Finds `unsafe` outside those modules, or inside them without a comment that says why it is sound.

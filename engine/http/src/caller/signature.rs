@@ -1,5 +1,5 @@
 //! Verifies Signature Version 4 with the node's verifier, so that any S3 signer works (service `s3`, any region).
-//! The body's digest is checked while the body is read, in `server/request_body`.
+//! The body's digest is left to the service, which checks it while the body is read.
 
 use http::header::HOST;
 use http::request::Parts;
@@ -9,8 +9,7 @@ use nilas_net::head::{Parsed, parse_head};
 use nilas_net::sigv4::{Presented, Verifier};
 use nilas_service::access::Roster;
 
-use super::NodeKey;
-use crate::error::{ErrorKind, QueryError, Result};
+use super::{NodeKey, Result, Unauthenticated};
 
 /// With `body_sha256`, the signature must be for the service `s3vectors` and cover that digest.
 pub(super) fn verify(
@@ -53,8 +52,8 @@ fn authenticate(
     })
 }
 
-fn refused(reason: &str) -> QueryError {
-    ErrorKind::Unauthenticated.error(format!("the signature was refused: {reason}"))
+fn refused(reason: &str) -> Unauthenticated {
+    Unauthenticated::new(format!("the signature was refused: {reason}"))
 }
 
 /// The verifier reads a request head in HTTP/1.1's format. No part can contain a line break.

@@ -17,7 +17,18 @@ use nilas_service::access::{AccessDoor, Grant, Scope};
 use sha2::{Digest, Sha256};
 use subtle::ConstantTimeEq;
 
-use crate::error::{ErrorKind, QueryError, Result};
+type Result<T, E = Unauthenticated> = std::result::Result<T, E>;
+
+/// Credentials are missing or wrong. The message says what to send.
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct Unauthenticated(String);
+
+impl Unauthenticated {
+    fn new(message: impl Into<String>) -> Self {
+        Self(message.into())
+    }
+}
 
 /// An authenticated client.
 #[derive(Clone, Debug)]
@@ -135,7 +146,7 @@ impl Keys {
         let decoded = STANDARD_NO_PAD.decode(encoded.trim_end_matches('=')).ok();
         let Some(pair) = decoded.and_then(|bytes| String::from_utf8(bytes).ok()) else {
             let message = "Basic credentials must be ACCESS_KEY:SECRET_KEY in Base64";
-            return Err(ErrorKind::Unauthenticated.error(message));
+            return Err(Unauthenticated::new(message));
         };
         // Both halves may contain colons. Digests are compared so that time reveals no length.
         let matching = pair.match_indices(':').take(ACCESS_KEY_BYTES_MAX).find_map(|(colon, _)| {
@@ -146,7 +157,7 @@ impl Keys {
         matching.ok_or_else(|| {
             let message =
                 "the access key or the secret key is wrong; use one of the node's [[credentials]]";
-            ErrorKind::Unauthenticated.error(message)
+            Unauthenticated::new(message)
         })
     }
 }
@@ -154,8 +165,8 @@ impl Keys {
 /// The longest access key that a configuration accepts.
 const ACCESS_KEY_BYTES_MAX: usize = 128;
 
-fn no_credentials() -> QueryError {
-    ErrorKind::Unauthenticated.error(
+fn no_credentials() -> Unauthenticated {
+    Unauthenticated::new(
         "send an Authorization header with one of the node's credentials (Basic or AWS Signature \
          Version 4), or with a token for the catalog (Bearer)",
     )

@@ -18,8 +18,6 @@ use object_store::client::{
 };
 use tokio::task::JoinSet;
 
-use crate::error::{ErrorKind, Result};
-
 const IDLE_CONNECTIONS_MAX: usize = 64;
 /// How long the node may be silent. It gives up on its origin sooner.
 const SILENCE_MAX: Duration = Duration::from_secs(120);
@@ -30,20 +28,20 @@ type Sender = SendRequest<HttpRequestBody>;
 
 /// Clones share their connections.
 #[derive(Clone, Debug)]
-pub(super) struct Transport {
+pub struct Transport {
     connector: Connector,
     idle: Arc<Mutex<Vec<(Endpoint, Sender)>>>,
 }
 
 impl Transport {
     /// Trusts the public roots, the system's store and `AWS_CA_BUNDLE`.
-    pub(super) fn new() -> Result<Transport> {
-        let connector = Connector::new(None).map_err(|cause| ErrorKind::Internal.error(cause))?;
+    pub fn new() -> Result<Transport, String> {
+        let connector = Connector::new(None)?;
         Ok(Transport { connector, idle: Arc::default() })
     }
 
     /// Sends a request with an absolute URI.
-    pub(super) async fn send(self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+    pub async fn send(self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let (mut parts, body) = request.into_parts();
         let endpoint = Endpoint::take_from(&mut parts);
         let endpoint = endpoint.map_err(|cause| failure(HttpErrorKind::Unknown, cause))?;

@@ -43,7 +43,6 @@ proptest! {
 
     #[test]
     fn other_headers_are_refused(header in "(Basic |Digest |)\\PC{0,20}") {
-        let error = keys("access", "secret").authenticate_header(&header).unwrap_err();
-        prop_assert_eq!(error.kind, ErrorKind::Unauthenticated);
+        prop_assert!(keys("access", "secret").authenticate_header(&header).is_err());
     }
 }

@@ -1,5 +1,5 @@
 //! Commit hints: tells the node's admin port that a table has changed, so that it warms the new files at once.
-//! No statement waits for a hint. One that is lost only delays the node until its next poll.
+//! No request waits for a hint. One that is lost only delays the node until its next poll.
 //! Without a `hint_secret`, it goes to a route that `server.admin_token` protects, and is signed with that token.
 
 use std::sync::{Arc, OnceLock};
@@ -11,29 +11,31 @@ use http::header::CONTENT_TYPE;
 use nilas_base::{Clock, Secret};
 use nilas_catalog_client::CatalogSettings;
 use nilas_config::Config;
+use nilas_iceberg::catalog::TableName;
 use serde_json::json;
 use sha2::Sha256;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::Semaphore;
 
-use super::transport::Transport;
-use super::{Lakehouse, TableName};
+use crate::{AdminToken, Transport};
 
 /// Further hints are dropped.
 const HINTS_IN_FLIGHT_MAX: usize = 64;
 const HINT_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// Sends hints to the node.
 #[derive(Clone)]
-pub(super) struct Hints {
+pub struct Hints {
     /// The admin port's URL, without a path.
     url: String,
-    admin_token: Arc<OnceLock<watch::Receiver<Option<Secret>>>>,
+    admin_token: Arc<OnceLock<AdminToken>>,
     transport: Transport,
     in_flight: Arc<Semaphore>,
     clock: Clock,
 }
 
 impl Hints {
-    pub(super) fn new(config: &Config, transport: Transport, clock: Clock) -> Hints {
+    /// The node is the one at `query.node`.
+    pub fn new(config: &Config, transport: Transport, clock: Clock) -> Hints {
         let (admin, is_tls) = (config.server.admin, config.server.admin_uses_tls);
         let node = config.query.node.parse::<http::Uri>().ok();
         // An admin port on all interfaces is on the node's host, and a certificate is for that name too.
@@ -49,16 +51,21 @@ impl Hints {
         Hints { url, admin_token: Arc::default(), transport, in_flight, clock }
     }
 
+    /// Supplies `server.admin_token`. Only the first call has an effect.
+    pub fn sign_with(&self, admin_token: AdminToken) {
+        self.admin_token.get_or_init(|| admin_token);
+    }
+
     /// Starts to send a hint.
-    pub(super) fn send(&self, catalog: &CatalogSettings, name: &TableName) {
+    pub fn send(&self, catalog: &CatalogSettings, name: &TableName) {
         let (route, secret) = match &catalog.hint_secret {
             Some(secret) => ("events", Some(secret.clone())),
-            None if !catalog.wants(&name.in_catalog()) => return,
+            None if !catalog.wants(name) => return,
             None => ("refresh", self.admin_token.get().and_then(|token| token.borrow().clone())),
         };
         let Ok(permit) = Arc::clone(&self.in_flight).try_acquire_owned() else { return };
         let body =
-            json!({"catalog": name.catalog, "namespace": name.namespace, "table": name.table});
+            json!({"catalog": catalog.name, "namespace": name.namespace.0, "table": name.name});
         let body = body.to_string();
         let mut request = Request::post(format!("{}/admin/catalog/{route}", self.url))
             .header(CONTENT_TYPE, "application/json");
@@ -87,12 +94,5 @@ impl Hints {
             .expect("a key may have any length");
         mac.update(format!("{seconds}.{body}").as_bytes());
         format!("t={seconds},v1={}", hex::encode(mac.finalize().into_bytes()))
-    }
-}
-
-impl Lakehouse {
-    /// Supplies `server.admin_token`, which a reload can change. Only the first call has an effect.
-    pub fn sign_hints_with(&self, admin_token: watch::Receiver<Option<Secret>>) {
-        self.hints.admin_token.get_or_init(|| admin_token);
     }
 }

@@ -1,4 +1,4 @@
-//! Connections to `query.listen`: plain or TLS, HTTP/1.1 or HTTP/2, bounded in number and in idle time.
+//! Connections to a service: plain or TLS, HTTP/1.1 or HTTP/2, bounded in number and in idle time.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ const ACCEPT_RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// Whether a connection has had a request lately. A request in progress holds a clone.
 #[derive(Clone, Default)]
-pub(super) struct Activity(Arc<AtomicBool>);
+pub struct Activity(Arc<AtomicBool>);
 
 impl Activity {
     /// Whether no request was in progress at any time since the previous call.
@@ -37,7 +37,8 @@ impl Activity {
     }
 }
 
-pub(super) struct Listener {
+/// Serves routes on the connections of a socket.
+pub struct Listener {
     routes: Router,
     /// The certificates, and the time that a handshake may take.
     tls: Option<(CurrentAcceptor, Duration)>,
@@ -48,7 +49,8 @@ pub(super) struct Listener {
 }
 
 impl Listener {
-    pub(super) fn new(routes: Router, config: &Config, acceptor: Option<CurrentAcceptor>) -> Self {
+    /// With an `acceptor`, all connections use TLS.
+    pub fn new(routes: Router, config: &Config, acceptor: Option<CurrentAcceptor>) -> Self {
         Self {
             routes,
             tls: acceptor.zip(config.server.tls.as_ref().map(|tls| tls.handshake_timeout)),
@@ -60,7 +62,7 @@ impl Listener {
     }
 
     /// Accepts connections until the future is dropped.
-    pub(super) async fn accept(self: &Arc<Self>, socket: &TcpListener) {
+    pub async fn accept(self: &Arc<Self>, socket: &TcpListener) {
         while let Ok(place) = Arc::clone(&self.places).acquire_owned().await {
             let Ok((stream, _)) = socket.accept().await else {
                 sleep(ACCEPT_RETRY_PAUSE).await;
@@ -75,7 +77,7 @@ impl Listener {
     }
 
     /// Lets the requests in progress finish, and waits until all connections are closed.
-    pub(super) async fn drain(&self) {
+    pub async fn drain(&self) {
         self.draining.cancel();
         drop(self.places.acquire_many(CONNECTIONS_MAX).await);
     }
@@ -104,7 +106,8 @@ impl Listener {
             routes.clone().oneshot(request)
         });
         let builder = Builder::new(TokioExecutor::new());
-        let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), handler));
+        let mut connection =
+            pin!(builder.serve_connection_with_upgrades(TokioIo::new(stream), handler));
         tokio::select! {
             _ = connection.as_mut() => return,
             () = until_idle(&activity, self.idle_timeout) => {}

@@ -7,25 +7,60 @@ use std::time::Duration;
 
 use nilas_base::Secret;
 use nilas_config::LogLevel;
-use nilas_config::{Config, FileStamp, Inputs, Order};
+use nilas_config::{Config, FileStamp, Inputs, Order, SettingId, Value};
 use nilas_service::tls::LiveCertificates;
-use tokio::signal::unix::Signal;
+use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
 
 use crate::caller::Keys;
+use crate::{Program, Startup};
 
 /// A change is applied when two polls agree, so that a half-written file is not loaded.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// What a reload changes.
-pub(super) struct Targets {
-    pub(super) keys: Arc<Keys>,
-    pub(super) certificates: Option<LiveCertificates>,
-    pub(super) admin_token: watch::Sender<Option<Secret>>,
-    pub(super) log: LogLevel,
+/// `server.admin_token`, which a reload can change.
+pub type AdminToken = watch::Receiver<Option<Secret>>;
+
+impl Startup {
+    /// Starts the tasks that apply changed files and SIGHUP, on the current runtime.
+    pub fn follow_files(
+        self,
+        keys: &Arc<Keys>,
+        certificates: Option<LiveCertificates>,
+    ) -> std::io::Result<AdminToken> {
+        let hangup = signal(SignalKind::hangup())?;
+        if let Some(certificates) = &certificates {
+            tokio::spawn(certificates.clone().follow());
+        }
+        if let Some(path) = &self.config.auth.credentials_file {
+            tokio::spawn(keys.updates().clone().follow(path.clone()));
+        }
+        let (admin_token, current_token) = watch::channel(self.config.server.admin_token.clone());
+        let reloader = Reloader {
+            program: self.program,
+            files: self.config.files(&self.inputs),
+            inputs: self.inputs,
+            in_force: self.config,
+            targets: Targets { keys: Arc::clone(keys), certificates, admin_token, log: self.log },
+            polled: Vec::new(),
+            loaded: Vec::new(),
+            logged_error: None,
+        };
+        tokio::spawn(reloader.follow(hangup));
+        Ok(current_token)
+    }
 }
 
-pub(super) struct Reloader {
+/// What a reload changes.
+struct Targets {
+    keys: Arc<Keys>,
+    certificates: Option<LiveCertificates>,
+    admin_token: watch::Sender<Option<Secret>>,
+    log: LogLevel,
+}
+
+struct Reloader {
+    program: Program,
     inputs: Inputs,
     in_force: Config,
     targets: Targets,
@@ -38,13 +73,8 @@ pub(super) struct Reloader {
 }
 
 impl Reloader {
-    pub(super) fn new(inputs: Inputs, in_force: Config, targets: Targets) -> Self {
-        let (files, polled, loaded) = (in_force.files(&inputs), Vec::new(), Vec::new());
-        Self { inputs, in_force, targets, files, polled, loaded, logged_error: None }
-    }
-
     /// Runs until the future is dropped.
-    pub(super) async fn follow(mut self, mut hangup: Signal) {
+    async fn follow(mut self, mut hangup: Signal) {
         loop {
             let is_signalled = tokio::time::timeout(POLL_INTERVAL, hangup.recv()).await.is_ok();
             tokio::task::block_in_place(|| self.poll(is_signalled));
@@ -89,11 +119,21 @@ impl Reloader {
         self.targets.keys.updates().reconfigure(&next);
         self.targets.admin_token.send_replace(next.server.admin_token.clone());
         self.targets.log.set(next.log.level);
-        if wanted.query != next.query {
-            tracing::warn!("the changes in [query] need a restart of nilas-query");
+        for section in self.program.sections {
+            if !values(&wanted, section).eq(values(&next, section)) {
+                tracing::warn!(
+                    "the changes in [{section}] need a restart of {}",
+                    self.program.name
+                );
+            }
         }
         self.files = wanted.files(&self.inputs);
         self.in_force = next;
         Ok(())
     }
+}
+
+fn values<'a>(config: &'a Config, section: &str) -> impl Iterator<Item = (SettingId, &'a Value)> {
+    let in_section = config.settings.iter().filter(move |(id, _)| id.key.key().section == section);
+    in_section.map(|(id, setting)| (*id, &setting.value))
 }

@@ -1,0 +1,32 @@
+//! From the keys of `[platform]` to typed values.
+
+use super::Reader;
+use super::query::url_or_listener;
+use crate::kind::Value;
+use crate::{Config, PlatformConfig, SandboxMode};
+
+impl Config {
+    /// The settings of `nilas-platform`.
+    pub fn platform(&self) -> PlatformConfig {
+        read(&Reader::new(&self.settings))
+    }
+}
+
+pub(super) fn read(reader: &Reader<'_>) -> PlatformConfig {
+    PlatformConfig {
+        listen: reader.address("platform", "listen"),
+        location: reader.text("platform", "location").trim_end_matches('/').to_owned(),
+        access_key: reader.optional_text("platform", "access_key"),
+        catalog: matches!(reader.value("platform", "catalog"), Value::Boolean(true)),
+        query: url_or_listener(reader, reader.optional_text("platform", "query"), "query"),
+        postgres: reader.secret("platform", "postgres"),
+        path: reader.path("platform", "path"),
+        secrets_path: reader.path("platform", "secrets_path"),
+        runs_max: reader.count("platform", "runs_max"),
+        sandbox: match reader.text("platform", "sandbox").as_str() {
+            "auto" => SandboxMode::Auto,
+            "off" => SandboxMode::Off,
+            _ => SandboxMode::Required,
+        },
+    }
+}

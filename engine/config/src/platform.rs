@@ -1,0 +1,45 @@
+//! The `[platform]` section, which configures the separate process `nilas-platform`.
+//! That process checks how the values fit together, so they can never keep a node from starting.
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+
+use nilas_base::Secret;
+
+/// Whether workers run in a sandbox.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum SandboxMode {
+    /// Always.
+    Required,
+    /// If the machine allows it.
+    Auto,
+    /// Never.
+    Off,
+}
+
+/// `[platform]`.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct PlatformConfig {
+    /// The address of the API; port 0 takes any free one.
+    pub listen: SocketAddr,
+    /// `s3://BUCKET/PREFIX`, without a trailing slash.
+    pub location: String,
+    /// The access key of the process's own credential.
+    pub access_key: Option<String>,
+    /// Whether the catalog is served.
+    pub catalog: bool,
+    /// The URL of `nilas-query`, without a trailing slash.
+    pub query: String,
+    /// A URL, or `managed`.
+    pub postgres: Option<Secret>,
+    /// The directory for local state.
+    pub path: Option<PathBuf>,
+    /// The directory of the deployments' secrets.
+    pub secrets_path: Option<PathBuf>,
+    /// Jobs that run at a time.
+    pub runs_max: usize,
+    /// Whether workers run in a sandbox.
+    pub sandbox: SandboxMode,
+}

@@ -1,0 +1,33 @@
+//! The keys of `[platform]`.
+//! Only `nilas-platform` acts on them; the node accepts them so that both processes can share a file.
+
+use super::{Key, Kind, file_key, key};
+
+#[rustfmt::skip]
+pub(super) const KEYS: &[Key] = &[
+    key("platform", "listen", Kind::Address, Some("127.0.0.1:9004"),
+        "Address on which nilas-platform serves its API, with the settings of [tls]."),
+    key("platform", "location", Kind::Text, Some("s3://lake/nilas"),
+        "The bucket and prefix of the catalog's state, of new tables and of workers' code. All requests go through \
+         query.node."),
+    key("platform", "access_key", Kind::Text, None,
+        "The access key of the credential that nilas-platform itself uses. It needs the mode admin, and must cover \
+         platform.location and all tables."),
+    key("platform", "catalog", Kind::Boolean, Some("false"),
+        "Whether to serve an Iceberg REST catalog under /catalog."),
+    key("platform", "query", Kind::Endpoint, None,
+        "The URL of nilas-query. Defaults to query.listen, with https if tls.certificate is set."),
+    key("platform", "postgres", Kind::Secret, None,
+        "The database for workers' jobs and queues: a postgres:// URL, or managed for a private server under \
+         platform.path, without backups. If unset, there are no workers."),
+    file_key("platform", "postgres_file"),
+    key("platform", "path", Kind::Path, None,
+        "A directory for unpacked code, running workers and the managed Postgres server. Workers need it."),
+    key("platform", "secrets_path", Kind::Path, None,
+        "A directory with one file for each secret that a deployment may name."),
+    key("platform", "runs_max", Kind::Count { min: 1, max: 10_000 }, Some("8"),
+        "Jobs that this process runs at a time."),
+    key("platform", "sandbox", Kind::Choice(&["required", "auto", "off"]), Some("required"),
+        "required: run workers only in a sandbox. auto: use one if the machine allows it. off: run workers as plain \
+         child processes, which can read this process's files."),
+];

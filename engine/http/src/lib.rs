@@ -1,0 +1,17 @@
+//! What the HTTP services beside a node, `nilas-query` and `nilas-platform`, have in common: the command line, the
+//! listener, authentication, reloading, and requests to the node.
+
+pub mod caller;
+mod hint;
+mod listener;
+mod metrics;
+mod program;
+mod reload;
+mod transport;
+
+pub use hint::Hints;
+pub use listener::{Activity, Listener};
+pub use metrics::metrics_refusal;
+pub use program::{Failure, Program, Startup, print};
+pub use reload::AdminToken;
+pub use transport::Transport;

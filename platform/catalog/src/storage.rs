@@ -1,0 +1,117 @@
+//! The platform's objects. Every request goes through the node, with the credential that `platform.access_key` names.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use nilas_config::Config;
+use nilas_http::Transport;
+use nilas_http::caller::Keys;
+use object_store::aws::{AmazonS3, AmazonS3Builder, AwsCredential};
+use object_store::path::Path;
+use object_store::{BackoffConfig, CredentialProvider, RetryConfig};
+
+use crate::location::Location;
+
+/// The node accepts any region.
+pub(crate) const REGION: &str = "us-east-1";
+/// The node retries at the origin by itself. These retries bridge a closed connection, a 503 or the node's start.
+const RETRIES: RetryConfig = RetryConfig {
+    backoff: BackoffConfig {
+        init_backoff: Duration::from_millis(10),
+        max_backoff: Duration::from_millis(500),
+        base: 3.0,
+    },
+    max_retries: 8,
+    retry_timeout: Duration::from_secs(30),
+};
+
+/// Clients for the node's buckets. Clones share their connections.
+#[derive(Clone)]
+pub struct Storage {
+    /// `platform.location`.
+    pub(crate) root: Location,
+    template: AmazonS3Builder,
+    own_bucket: AmazonS3,
+}
+
+impl Storage {
+    /// Fails with a message for the operator if the settings are wrong. It sends no request.
+    pub fn new(config: &Config, keys: &Arc<Keys>, transport: &Transport) -> Result<Self, String> {
+        let settings = config.platform();
+        let root = Location::parse(&settings.location)
+            .map_err(|problem| format!("platform.location: {problem}"))?;
+        let Some(access_key) = settings.access_key.filter(|key| keys.get(key).is_some()) else {
+            return Err("set platform.access_key to the access key of one of the [[credentials]] \
+                        with the mode admin"
+                .to_owned());
+        };
+        let template = AmazonS3Builder::new()
+            .with_endpoint(&config.query.node)
+            .with_allow_http(true)
+            .with_region(REGION)
+            .with_credentials(Arc::new(OwnKey { keys: Arc::clone(keys), access_key }))
+            .with_retry(RETRIES)
+            .with_http_connector(transport.clone());
+        let own_bucket = template.clone().with_bucket_name(root.bucket()).build();
+        let own_bucket = own_bucket.map_err(|error| format!("query.node: {error}"))?;
+        Ok(Self { root, template, own_bucket })
+    }
+
+    /// The bucket of `platform.location`.
+    pub fn store(&self) -> &AmazonS3 {
+        &self.own_bucket
+    }
+
+    /// The path in [`Storage::store`] of an object under `platform.location`, such as `_nilas/catalog.json`.
+    /// `relative` must not be a user's text.
+    pub fn path(&self, relative: &str) -> Path {
+        self.root.join(relative).path().clone()
+    }
+
+    /// The client for the bucket of a location.
+    pub(crate) fn client(&self, location: &Location) -> AmazonS3 {
+        if location.bucket() == self.root.bucket() {
+            return self.own_bucket.clone();
+        }
+        self.build(location, RETRIES)
+    }
+
+    /// A client for `platform.location` that sends each request once. A repeated conditional PUT would report a
+    /// conflict with its own first attempt.
+    pub(crate) fn store_without_retries(&self) -> AmazonS3 {
+        self.build(&self.root, RetryConfig { max_retries: 0, ..RETRIES })
+    }
+
+    fn build(&self, location: &Location, retries: RetryConfig) -> AmazonS3 {
+        let builder = self.template.clone().with_bucket_name(location.bucket()).with_retry(retries);
+        builder.build().expect("the same settings have made a client before")
+    }
+}
+
+/// Looks the secret key up for each request, so that a changed credentials file takes effect.
+struct OwnKey {
+    keys: Arc<Keys>,
+    access_key: String,
+}
+
+impl fmt::Debug for OwnKey {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "OwnKey({})", self.access_key)
+    }
+}
+
+#[async_trait]
+impl CredentialProvider for OwnKey {
+    type Credential = AwsCredential;
+
+    async fn get_credential(&self) -> object_store::Result<Arc<AwsCredential>> {
+        let key = self.keys.get(&self.access_key).ok_or_else(|| object_store::Error::Generic {
+            store: "node",
+            source: "the credential that platform.access_key names has been removed".into(),
+        })?;
+        let secret_key = key.secret_key.expose().to_owned();
+        Ok(Arc::new(AwsCredential { key_id: key.access_key, secret_key, token: None }))
+    }
+}

@@ -1,0 +1,1 @@
+//! Starts sandboxes and Postgres servers. It knows nothing of tables or jobs.

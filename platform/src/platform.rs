@@ -1,0 +1,78 @@
+//! What all parts of the process share: the settings, the credentials, and the way to the node.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use http::HeaderMap;
+use http::header::AUTHORIZATION;
+use nilas_base::Clock;
+use nilas_catalog::Storage;
+use nilas_config::{Config, PlatformConfig, endpoint_url};
+use nilas_http::caller::{Credential, Keys, NodeKey};
+use nilas_http::{Failure, Transport};
+use nilas_service::access::SessionIssuer;
+
+use crate::error::{ErrorKind, Result};
+
+/// The state of the process.
+pub struct Platform {
+    /// The configuration at the start.
+    pub config: Config,
+    /// Its `[platform]` section. `listen` has the port that was bound.
+    pub settings: PlatformConfig,
+    /// The node's credentials.
+    pub keys: Arc<Keys>,
+    /// Issues scoped credentials, if `auth.session_secret` is set.
+    pub issuer: Option<SessionIssuer>,
+    /// An HTTP client that reads whole responses.
+    pub transport: Transport,
+    /// The objects under `platform.location`.
+    pub storage: Storage,
+    /// The system's clock.
+    pub clock: Clock,
+}
+
+impl Platform {
+    /// Checks the settings. It sends no request.
+    pub fn new(config: &Config, listen: SocketAddr) -> Result<Self, Failure> {
+        let mut settings = config.platform();
+        settings.listen = listen;
+        let keys = Arc::new(Keys::new(config));
+        let secret = config.auth.session_secret.as_ref();
+        let issuer = secret.map(|secret| SessionIssuer::new(Some(secret))).transpose()?;
+        let transport = Transport::new()?;
+        let storage = Storage::new(config, &keys, &transport)?;
+        let (config, clock) = (config.clone(), Clock::system());
+        Ok(Self { config, settings, keys, issuer, transport, storage, clock })
+    }
+
+    /// This process's URL, for clients on the same machine.
+    pub fn url(&self) -> String {
+        endpoint_url(self.settings.listen, self.config.server.tls.is_some())
+    }
+
+    /// The credential that `platform.access_key` names, as it is configured now.
+    pub fn own_key(&self) -> Result<NodeKey> {
+        let key = self.settings.access_key.as_deref().and_then(|name| self.keys.get(name));
+        key.ok_or_else(|| {
+            ErrorKind::Unavailable
+                .error("the credential that platform.access_key names has been removed; restore it")
+        })
+    }
+
+    /// Identifies the holder of an access key (Basic) or of scoped credentials (Bearer).
+    pub fn authenticate(&self, headers: &HeaderMap) -> Result<NodeKey> {
+        let missing = || {
+            ErrorKind::Unauthenticated.error(
+                "send an Authorization header with one of the node's credentials (Basic), or with \
+                 scoped credentials (Bearer)",
+            )
+        };
+        let header = headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok());
+        let caller = self.keys.authenticate_header(header.ok_or_else(missing)?);
+        match caller.map_err(|it| ErrorKind::Unauthenticated.error(it.to_string()))?.credential {
+            Credential::Node(key) => Ok(key),
+            _ => Err(missing()),
+        }
+    }
+}

@@ -1,0 +1,39 @@
+//! The routes of the process as a whole.
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::response::{IntoResponse, Response};
+use axum::routing::get;
+use http::{HeaderMap, Uri, header};
+use nilas_http::{AdminToken, metrics_refusal};
+use nilas_service::exposition::{CONTENT_TYPE, Exposition};
+
+use crate::error::{ApiError, ErrorKind};
+use crate::platform::Platform;
+
+/// Everything that `platform.listen` serves.
+pub fn all(platform: &Arc<Platform>, admin_token: AdminToken) -> Router {
+    let shared = Arc::clone(platform);
+    Router::new()
+        .route("/healthz", get(|| async { "ok\n" }))
+        .route("/metrics", get(move |headers| metrics(shared, admin_token, headers)))
+        .fallback(unknown_path)
+}
+
+async fn metrics(platform: Arc<Platform>, admin_token: AdminToken, headers: HeaderMap) -> Response {
+    let listen = platform.settings.listen;
+    if let Some(refusal) = metrics_refusal(&headers, &admin_token, "platform.listen", listen) {
+        return refusal;
+    }
+    let page = Exposition::default();
+    ([(header::CONTENT_TYPE, CONTENT_TYPE)], page.into_text()).into_response()
+}
+
+async fn unknown_path(uri: Uri) -> ApiError {
+    ErrorKind::NotFound.error(format!(
+        "{} was not found; the catalog is under /catalog if platform.catalog is true, and workers \
+         are under /v1 if platform.postgres is set",
+        uri.path()
+    ))
+}

@@ -1,0 +1,96 @@
+//! The program: startup and shutdown.
+
+use std::net::TcpListener as Socket;
+use std::process::ExitCode;
+use std::sync::Arc;
+
+use nilas_http::{Failure, Listener, Program, Startup, print};
+use nilas_service::systemd::notify_systemd;
+use nilas_service::tls::LiveCertificates;
+use tokio::net::TcpListener;
+use tokio::runtime::Builder;
+use tokio::signal::unix::{SignalKind, signal};
+
+use crate::platform::Platform;
+
+/// The process mostly waits, and each thread costs memory.
+const THREADS_MAX: usize = 4;
+
+const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (", env!("BUILD_DETAILS"), ")");
+const USAGE: &str = "\
+nilas-platform: an Iceberg REST catalog and workers, beside a Nilas node.
+
+Usage: nilas-platform [FILE] [--section.key VALUE]...
+
+It takes the same file, flags and environment variables as nilas-server; nilas-server --help lists
+them all. It uses [[catalog]], [[credentials]], [auth], [tls], [log], query.node and [platform].
+
+      --config FILE      the TOML configuration file; the same as FILE [NILAS_CONFIG]
+      --check            check the configuration, its credential and the TLS files, then exit
+      --validate         check only the configuration
+      --help             print this help
+      --reference        print all settings as Markdown
+      --version          print the version
+";
+
+/// Does what the command line asks.
+pub fn run() -> ExitCode {
+    Program::new("nilas-platform", VERSION, USAGE, &["platform"]).run(start)
+}
+
+fn start(startup: Startup) -> Result<(), Failure> {
+    let address = startup.config.platform().listen;
+    // Bound before the user is switched, so that the port may be below 1024.
+    let socket = (!startup.check_only).then(|| Socket::bind(address)).transpose();
+    let socket =
+        socket.map_err(|it| format!("cannot listen on {address} (platform.listen): {it}"))?;
+    nilas_config::drop_privileges(&startup.config)?;
+    let certificates = startup.load_certificates()?;
+    let address = socket.as_ref().map_or(Ok(address), Socket::local_addr)?;
+    let platform = Arc::new(Platform::new(&startup.config, address)?);
+    let Some(socket) = socket else {
+        print("ok: the configuration, its credential and the TLS files can be used\n");
+        return Ok(());
+    };
+    let threads = std::thread::available_parallelism().map_or(1, usize::from).min(THREADS_MAX);
+    let runtime = Builder::new_multi_thread().worker_threads(threads).enable_all().build()?;
+    let served = runtime.block_on(serve(startup, platform, certificates, socket));
+    runtime.shutdown_background();
+    served
+}
+
+async fn serve(
+    startup: Startup,
+    platform: Arc<Platform>,
+    certificates: Option<LiveCertificates>,
+    socket: Socket,
+) -> Result<(), Failure> {
+    socket.set_nonblocking(true)?;
+    let socket = TcpListener::from_std(socket)?;
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let acceptor = certificates.as_ref().map(LiveCertificates::acceptor);
+    let admin_token = startup.follow_files(&platform.keys, certificates)?;
+    let routes = crate::routes::all(&platform, admin_token);
+    let listener = Arc::new(Listener::new(routes, &platform.config, acceptor));
+    print(&format!("listening on {}\n", platform.url()));
+    notify_systemd("READY=1");
+    let drain = platform.config.server.drain;
+    let stop = async {
+        tokio::select! {
+            _ = terminate.recv() => {}
+            _ = interrupt.recv() => {}
+        }
+        notify_systemd("STOPPING=1");
+        tokio::time::sleep(drain.delay).await;
+    };
+    tokio::select! {
+        () = listener.accept(&socket) => {}
+        () = stop => {}
+    }
+    drop(socket);
+    if tokio::time::timeout(drain.timeout, listener.drain()).await.is_err() {
+        tracing::warn!("requests were still running after server.drain_timeout and are aborted");
+    }
+    Ok(())
+}

@@ -1,0 +1,136 @@
+"""A node, `nilas-platform` with its catalog, and `nilas-query` as separate processes that a test can kill and restart."""
+
+import base64
+import contextlib
+import http.client
+import json
+import os
+import pathlib
+import secrets
+import signal
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING, Any, Self
+
+from .endpoint import Endpoint
+from .node import NODE_ACCESS_KEY, NODE_SECRET_KEY, Node, quiet_environment
+from .process import Child, accepts, free_ports
+from .query import RESPONSE_SECONDS_MAX, Credential, Response, Settings
+from .recorder import BINARIES
+
+if TYPE_CHECKING:
+    from pyiceberg.catalog.rest import RestCatalog
+
+ADMIN = (NODE_ACCESS_KEY, NODE_SECRET_KEY)
+SESSION_SECRET = "the session secret of the platform's tests"
+
+
+class Service:
+    """`nilas-platform` or `nilas-query` on a port that it keeps across restarts. `keys` override the file's settings."""
+
+    def __init__(self, program: pathlib.Path, configuration: pathlib.Path, port: int, keys: Settings) -> None:
+        self.port, self.url = port, f"http://127.0.0.1:{port}"
+        section = program.name.removeprefix("nilas-")
+        flags = [f"--{name}={value}" for name, value in {**keys, f"{section}.listen": f"127.0.0.1:{port}"}.items()]
+        self._command = [program, configuration, *flags]
+        self._log = configuration.with_name(f"{section}-{port}.log")
+        self.start()
+
+    def start(self) -> None:
+        self.child = Child(self._log.stem, self._command, self._log, quiet_environment(), lambda: accepts(self.port))
+
+    def kill(self) -> None:
+        os.kill(self.child.pid, signal.SIGKILL)
+        self.child.process.wait()
+
+    def stop(self) -> int:
+        return self.child.stop()
+
+    def request(
+        self,
+        method: str,
+        path: str,
+        body: Any = None,
+        *,
+        credential: Credential = ADMIN,
+        headers: Mapping[str, str] | None = None,
+    ) -> Response:
+        """A `body` that is not bytes is sent as JSON."""
+        sent = {}
+        if isinstance(credential, tuple):
+            sent["Authorization"] = "Basic " + base64.b64encode(":".join(credential).encode()).decode()
+        elif credential:
+            sent["Authorization"] = f"Bearer {credential}"
+        if body is not None and not isinstance(body, bytes):
+            body, sent["Content-Type"] = json.dumps(body).encode(), "application/json"
+        with contextlib.closing(http.client.HTTPConnection("127.0.0.1", self.port, timeout=RESPONSE_SECONDS_MAX)) as connection:
+            connection.request(method, path, body, {**sent, **(headers or {})})
+            response = connection.getresponse()
+            return Response(response.status, {name.lower(): value for name, value in response.getheaders()}, response.read())
+
+
+class Lake:
+    """The three processes with one configuration file, in which the catalog is named `lake`.
+
+    Without an `origin`, the bucket `lake` is the directory `data/lake` in `folder`. `keys` are further settings, and
+    `clients` further credentials. `nilas-query` starts when `query` is first used.
+    """
+
+    def __init__(
+        self,
+        folder: pathlib.Path,
+        keys: Settings | None = None,
+        *,
+        clients: Sequence[Settings] = (),
+        origin: Endpoint | None = None,
+        binaries: pathlib.Path = BINARIES,
+    ) -> None:
+        self.folder, self.data, self._binaries = folder, folder / "data", binaries
+        (self.data / "lake").mkdir(parents=True, exist_ok=True)
+        platform_port, self._query_port = free_ports(2)
+        self.catalog_url = f"http://127.0.0.1:{platform_port}/catalog"
+        settings = {
+            **({} if origin else {"origin.kind": "local", "origin.path": str(self.data)}),
+            "auth.session_secret": SESSION_SECRET,
+            "cache.write_allocate": "all",
+            "query.listen": f"127.0.0.1:{self._query_port}",
+            "query.table_ttl": "0s",
+            "platform.listen": f"127.0.0.1:{platform_port}",
+            "platform.access_key": NODE_ACCESS_KEY,
+            "platform.catalog": True,
+            **(keys or {}),
+        }
+        catalog = {"name": "lake", "url": self.catalog_url, "client_id": ADMIN[0], "client_secret": ADMIN[1], "hint_secret": secrets.token_hex(16)}
+        self._query: Service | None = None
+        with contextlib.ExitStack() as self._stops:
+            self.node = Node(origin, folder, settings, shards=1, clients=clients, catalogs=[catalog], server=binaries / "nilas-server")
+            self._stops.callback(self.node.stop)
+            self.platform = self._start("nilas-platform", platform_port, {})
+            started = self._stops.pop_all()
+        self._stops = started
+
+    @property
+    def query(self) -> Service:
+        self._query = self._query or self._start("nilas-query", self._query_port, {})
+        return self._query
+
+    def start_platform(self, keys: Settings | None = None) -> Service:
+        """A further process on the same state."""
+        return self._start("nilas-platform", free_ports(1)[0], keys or {})
+
+    def pyiceberg(self, credential: tuple[str, str] = ADMIN) -> "RestCatalog":
+        """A client that knows only the catalog's address and one key."""
+        from pyiceberg.catalog.rest import RestCatalog
+
+        tokens = {"oauth2-server-uri": f"{self.catalog_url}/v1/oauth/tokens"}
+        return RestCatalog("lake", uri=self.catalog_url, credential=":".join(credential), **tokens)
+
+    def _start(self, program: str, port: int, keys: Settings) -> Service:
+        service = Service(self._binaries / program, self.folder / "nilas.toml", port, keys)
+        self._stops.callback(service.stop)
+        return service
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._stops.close()
