@@ -114,6 +114,8 @@ impl Walk {
             (Some(Element::Delete), b"Quiet") => Element::Quiet,
             (Some(Element::Object), b"Key") => Element::Key,
             (Some(Element::Object), b"VersionId") => Element::VersionId,
+            // Parsers differ in which text of such a key they keep, so the origin might delete another one.
+            (Some(Element::Key), _) => return Err(malformed()),
             (Some(_), _) => Element::Other,
         };
         if self.open.len() == DEPTH_MAX {
@@ -191,6 +193,7 @@ mod tests {
             "<Delete><Object></Object></Delete>",
             "<Delete><Object><Key></Key></Object></Delete>",
             "<Delete><Object><Key>a</Key><Key>b</Key></Object></Delete>",
+            "<Delete><Object><Key>a<x>b</x></Key></Object></Delete>",
             "<Delete><Object><Key>k</Object></Key></Delete>",
             "<Delete><Object><Key>&unknown;</Key></Object></Delete>",
             "<Delete><Object><Key>&#xD800;</Key></Object></Delete>",

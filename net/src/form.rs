@@ -76,6 +76,11 @@ impl FormHead {
         found.map(|(_, value)| value.as_str())
     }
 
+    /// The names and values of all fields before the file.
+    pub fn fields(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.fields.iter().map(|(name, value)| (name.as_str(), value.as_str()))
+    }
+
     /// A field that is there more than once: whoever reads the form can take one or the other.
     pub fn repeated_field(&self) -> Option<&str> {
         let names = self.fields.iter().map(|(name, _)| name.as_str());

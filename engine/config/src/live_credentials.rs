@@ -49,7 +49,9 @@ impl CredentialSource {
         let all = self.configured.iter().chain(of_file);
         let grants = all.map(|one| self.grant(before, one)).collect();
         let roster = Roster::new(grants, self.auth.anonymous, self.auth.sigv2);
-        if self.has_public_buckets { roster.with_public_readers() } else { roster }
+        // Scoped credentials use the node's identity at the origin, as the readers of public buckets do.
+        let has_other_readers = self.has_public_buckets || self.auth.session_secret.is_some();
+        if has_other_readers { roster.with_public_readers() } else { roster }
     }
 
     fn grant(&self, before: &Roster, credential: &ClientCredential) -> Grant {

@@ -1,10 +1,11 @@
 //! Clients' credentials: `roster` has those in force, and `door` replaces them while a process runs.
-//! `scope` and `limits` restrict what each may do. Short-lived ones from the catalog proxy are in `session`.
+//! `scope` and `limits` restrict what each may do. Short-lived ones are in `session` and `scoped`.
 
 mod door;
 mod limits;
 mod roster;
 mod scope;
+mod scoped;
 mod session;
 mod terms;
 
@@ -12,4 +13,5 @@ pub use door::{AccessDoor, AccessView};
 pub use limits::{Account, LimitNumbers, Limits};
 pub use roster::{Grant, Roster, Unproven};
 pub use scope::{KeysInBody, Mode, Scope, is_administrative};
+pub use scoped::{PrefixGrant, ScopeError, ScopedSession, bearer_string, is_scoped_token};
 pub use session::{Session, SessionIssuer};

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use nilas_base::HashMap;
 use nilas_iceberg::catalog::{StorageCredential, StorageCredentials, TableFolders};
 use nilas_origin::{SigningKey, VendedKey, VendedKeys};
+use nilas_service::access::is_scoped_token;
 
 use super::Locations;
 use super::registry::TableId;
@@ -65,6 +66,10 @@ impl VendedKeyUpdater {
 
 fn signing_key(credential: &StorageCredential) -> Option<SigningKey> {
     let of = |name: &str| credential.config.get(name).cloned();
+    // Scoped credentials are valid at the node, not at the origin.
+    if of("s3.session-token").is_some_and(|token| is_scoped_token(&token)) {
+        return None;
+    }
     Some(SigningKey {
         access_key: of("s3.access-key-id")?,
         secret_key: of("s3.secret-access-key")?,

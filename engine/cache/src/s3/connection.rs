@@ -212,7 +212,7 @@ async fn answer_head(
 /// Whether its credential may do it, now.
 fn authorise(request: &Request<'_>, client: &mut Client) -> Result<(), S3Error> {
     let grant = &request.sender.grant;
-    grant.scope.admits(request.head, &request.target, request.classified.operation)?;
+    grant.admits(request.head, &request.target, request.classified)?;
     client.set_account(grant.enter(request.started)?);
     Ok(())
 }

@@ -56,7 +56,8 @@ pub async fn relay(shard: &Rc<Shard>, client: &mut Client, request: &Request<'_>
         Err(error) => return refused(shard, client, request, error).await,
     };
     let Admitted { touched, rewrite, _room, _buffers } = admitted;
-    if let Err(error) = request.sender.grant.scope.admits_touched(&touched) {
+    let bucket = request.target.bucket.unwrap_or_default();
+    if let Err(error) = request.sender.grant.admits_touched(bucket, &touched) {
         return refused(shard, client, request, UploadError::Check(error)).await;
     }
     let mut aside = match touched {

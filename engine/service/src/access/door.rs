@@ -14,7 +14,7 @@ use nilas_origin::Signer;
 
 use super::session::{self, SessionCache, SessionIssuer};
 use super::terms::TermsCache;
-use super::{Grant, Roster};
+use super::{Grant, Roster, is_scoped_token};
 
 /// Where a roster is hung up.
 #[derive(Clone, Debug)]
@@ -94,6 +94,16 @@ impl AccessView {
     ) -> Option<Result<Arc<Grant>, S3Error>> {
         let (issuer, token) = (self.door.0.issuer.get()?, session::token(head)?);
         Some(self.sessions.borrow_mut().grant(issuer, &token, now))
+    }
+
+    /// What a scoped token grants; `None` for any other token, or if this node accepts none.
+    pub fn scoped_session(
+        &self,
+        token: &str,
+        now: UnixMillis,
+    ) -> Option<Result<Arc<Grant>, S3Error>> {
+        let issuer = self.door.0.issuer.get().filter(|_| is_scoped_token(token))?;
+        Some(self.sessions.borrow_mut().grant(issuer, token, now))
     }
 
     /// The signer with these terms; `None` if only the origin knows its identity.

@@ -7,6 +7,8 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use nilas_base::Monotonic;
 
+use super::ScopedSession;
+
 /// What may come at once: a second's worth.
 const BURST_NS: u64 = 1_000_000_000;
 
@@ -32,6 +34,9 @@ pub struct Limits {
     requests_due_ns: AtomicU64,
     bytes_due_ns: AtomicU64,
     in_flight: AtomicUsize,
+    /// What scoped credentials are limited to. It is here because `Grant` and `Scope` are released with all their
+    /// fields public, and cannot gain one.
+    pub(super) scoped: Option<Arc<ScopedSession>>,
 }
 
 /// A request among those of its credential; it pays for its bytes and leaves when dropped.
@@ -42,6 +47,11 @@ impl Limits {
     /// Limits of which nothing is used yet.
     pub fn new(numbers: LimitNumbers) -> Limits {
         Limits { numbers, ..Limits::default() }
+    }
+
+    /// The limits of scoped credentials, which have no rates.
+    pub(super) fn of_scoped(session: ScopedSession) -> Limits {
+        Limits { scoped: Some(Arc::new(session)), ..Limits::default() }
     }
 
     /// What is allowed.

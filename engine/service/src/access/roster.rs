@@ -4,11 +4,15 @@
 use std::sync::Arc;
 
 use nilas_base::{HashMap, Monotonic};
+use nilas_net::form::FormHead;
+use nilas_net::head::RequestHead;
+use nilas_net::operation::Classified;
 use nilas_net::sigv4::{Credential, Credentials};
+use nilas_net::target::Target;
 use nilas_net::{Code, S3Error};
 use nilas_origin::Signer;
 
-use super::{Account, Limits, Scope};
+use super::{Account, KeysInBody, Limits, Scope, ScopedSession};
 
 /// What is done with a request that is not signed as this node asks for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -30,13 +34,54 @@ pub struct Grant {
     pub signer: Signer,
     /// Whether the origin knows the same key with the same secret.
     pub is_known_to_origin: bool,
-    /// What it may do.
+    /// What it may do. That of scoped credentials covers nothing: see [`Grant::scoped`].
     pub scope: Scope,
     /// How much of it.
     pub limits: Arc<Limits>,
 }
 
 impl Grant {
+    /// The session, if these are scoped credentials.
+    #[inline]
+    pub fn scoped(&self) -> Option<&Arc<ScopedSession>> {
+        self.limits.scoped.as_ref()
+    }
+
+    /// Checks that the holder may make a request, except for the keys in its body.
+    #[inline]
+    pub fn admits(
+        &self,
+        head: &RequestHead<'_>,
+        target: &Target<'_>,
+        classified: Classified,
+    ) -> Result<(), S3Error> {
+        match self.scoped() {
+            Some(session) => session.admits(head, target, classified),
+            None => self.scope.admits(head, target, classified.operation),
+        }
+    }
+
+    /// Checks that the holder may change the keys in the body of a request to `bucket`.
+    pub fn admits_touched(&self, bucket: &str, touched: &dyn KeysInBody) -> Result<(), S3Error> {
+        match self.scoped() {
+            Some(session) => session.admits_touched(bucket, touched),
+            None => self.scope.admits_touched(touched),
+        }
+    }
+
+    /// Checks that the holder may post a form to `bucket`.
+    pub fn admits_form(
+        &self,
+        bucket: &str,
+        head: &RequestHead<'_>,
+        form: &FormHead,
+    ) -> Result<(), S3Error> {
+        match self.scoped() {
+            Some(session) => session.admits_form(bucket, head, form),
+            None => self.scope.admits_form(bucket, form.key().as_deref()),
+        }
+    }
+
     /// Lets a request in that was found to be its holder's, unless one of its limits is reached.
     pub fn enter(&self, now: Monotonic) -> Result<Option<Account>, S3Error> {
         self.limits.enter(now).map_err(|_| S3Error::because(Code::SlowDown, LIMITED))
@@ -104,7 +149,7 @@ impl Roster {
         Roster { grants, by_access_key, anonymous, sigv2, has_one_identity }
     }
 
-    /// The same beside readers of public buckets, for whom the origin is asked as the node.
+    /// The same beside readers of public buckets or holders of scoped credentials, for whom the origin is asked as the node.
     pub fn with_public_readers(mut self) -> Roster {
         self.has_one_identity &= self.grants.iter().all(|grant| grant.signer == Signer::Node);
         self

@@ -115,9 +115,12 @@ impl Scope {
     }
 
     fn admits_key(&self, key: &str) -> Result<(), S3Error> {
+        if self.prefixes.is_empty() && self.buckets.is_empty() {
+            return Ok(());
+        }
         let is_covered =
             self.prefixes.is_empty() || self.prefixes.iter().any(|prefix| key.starts_with(prefix));
-        is_covered
+        (is_covered && !climbs(key))
             .then_some(())
             .ok_or_else(|| refusal("The scope of this access key does not cover this key."))
     }
@@ -151,12 +154,17 @@ impl Scope {
 
 const BAD_SOURCE: &str =
     "The source of the copy or rename cannot be checked against the scope of this access key.";
-const UNREADABLE_LIST: &str = "The keys in this request cannot be parsed, so they cannot be \
+pub(super) const UNREADABLE_LIST: &str = "The keys in this request cannot be parsed, so they cannot be \
     checked against the scope of this access key.";
 const WIDE_LISTING: &str =
     "The scope of this access key covers prefixes: a listing must set its prefix to one of them.";
 
-fn refusal(because: &'static str) -> S3Error {
+/// Whether a key has a `..` segment, by which it leaves its folder at an origin that treats keys as paths.
+pub(super) fn climbs(key: &str) -> bool {
+    key.contains("..") && key.split(['/', '\\']).any(|segment| segment == "..")
+}
+
+pub(super) fn refusal(because: &'static str) -> S3Error {
     S3Error::because(Code::AccessDenied, because)
 }
 
@@ -269,6 +277,8 @@ mod tests {
             ("GET /sea/a/k", "", false),
             ("GET /lake/c", "", false),
             ("GET /lake/a", "", false),
+            ("GET /lake/a/../c", "", false),
+            ("GET /lake/a/..c", "", true),
             ("GET /lake?prefix=a/", "", true),
             ("GET /lake?prefix=a%2Fdeep&list-type=2", "", true),
             ("GET /lake?prefix=", "", false),

@@ -1,6 +1,7 @@
 //! Session credentials: what the catalog proxy returns in place of a vended key. The session token is the vended key,
 //! its scope and its expiry under authenticated encryption, so the node stores nothing. The origin is asked with the
 //! vended key and never with the node's own: a session cannot do more than the key it wraps.
+//! The tokens of scoped credentials (`scoped`) are sealed in the same way, but wrap no key.
 
 use std::borrow::Cow;
 use std::io;
@@ -18,7 +19,8 @@ use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundK
 use ring::hmac;
 use serde::{Deserialize, Serialize};
 
-use super::{Grant, Mode, Scope};
+use super::scoped::{SCOPED_TOKEN_BYTES_MAX, SCOPED_TOKEN_PREFIX};
+use super::{Grant, Limits, Mode, Scope, ScopeError, ScopedSession, is_scoped_token};
 
 /// Marks a session token as ours, and versions its format.
 const TOKEN_PREFIX: &str = "nilas1.";
@@ -104,12 +106,32 @@ impl SessionIssuer {
         self.keys()[0].issue(session, further)
     }
 
+    /// Scoped credentials. Equal sessions get equal credentials.
+    pub fn issue_scoped(&self, session: &ScopedSession) -> Result<SigningKey, ScopeError> {
+        let key = self.keys()[0].for_scoped().seal(SCOPED_TOKEN_PREFIX, session.encode()?);
+        let token_bytes = key.session_token.as_ref().map_or(0, String::len);
+        if token_bytes > SCOPED_TOKEN_BYTES_MAX {
+            return Err(ScopeError::TooLong(token_bytes));
+        }
+        Ok(key)
+    }
+
+    /// What a scoped token grants, or else `InvalidToken` or `ExpiredToken`. The caller must still verify that the
+    /// sender has the secret key.
+    pub fn open_scoped(&self, token: &str, now: UnixMillis) -> Result<Arc<Grant>, S3Error> {
+        match self.keys().iter().find_map(|key| key.open_scoped(token)) {
+            Some((grant, expires_at)) if now < expires_at => Ok(grant),
+            Some(_) => Err(S3Error::new(Code::ExpiredToken)),
+            None => Err(S3Error::because(Code::InvalidToken, UNKNOWN_TOKEN)),
+        }
+    }
+
     fn with_keys(keys: Vec<SessionKey>) -> SessionIssuer {
         SessionIssuer(Arc::new(Keys { accepted: RwLock::new(keys), rotations: AtomicU64::new(0) }))
     }
 
     fn open(&self, token: &str) -> Option<(Arc<Grant>, UnixMillis)> {
-        self.keys().iter().find_map(|key| key.open(token))
+        self.keys().iter().find_map(|key| key.open(token).or_else(|| key.open_scoped(token)))
     }
 
     fn keys(&self) -> RwLockReadGuard<'_, Vec<SessionKey>> {
@@ -133,22 +155,56 @@ impl SessionKey {
 
     fn issue(&self, session: &Session, further: &[(Box<str>, Box<str>)]) -> SigningKey {
         let content = Content { session, further_prefixes: further.to_vec() };
-        let mut content = serde_json::to_vec(&content).expect("strings and a number");
+        self.seal(TOKEN_PREFIX, serde_json::to_vec(&content).expect("strings and a number"))
+    }
+
+    /// Each kind of token has its own key, so that one cannot pass for the other with a changed prefix.
+    fn for_scoped(&self) -> SessionKey {
+        SessionKey::new(&self.derive("scoped", b"1"))
+    }
+
+    fn seal(&self, prefix: &str, mut content: Vec<u8>) -> SigningKey {
         let id = self.derive("id", &content);
         let (cipher, nonce) = self.cipher(&id);
         cipher.seal_in_place_append_tag(nonce, Aad::empty(), &mut content).expect("it is short");
-        let token =
-            format!("{TOKEN_PREFIX}{}", URL_SAFE_NO_PAD.encode([&id[..], &content].concat()));
+        let token = format!("{prefix}{}", URL_SAFE_NO_PAD.encode([&id[..], &content].concat()));
         let (access_key, secret_key) = self.key_pair(&id);
         SigningKey { access_key, secret_key, session_token: Some(token) }
     }
 
-    fn open(&self, token: &str) -> Option<(Arc<Grant>, UnixMillis)> {
-        let mut bytes = URL_SAFE_NO_PAD.decode(token.strip_prefix(TOKEN_PREFIX)?).ok()?;
+    fn unseal(&self, prefix: &str, token: &str) -> Option<(SessionId, Vec<u8>)> {
+        let mut bytes = URL_SAFE_NO_PAD.decode(token.strip_prefix(prefix)?).ok()?;
         let (id, sealed) = bytes.split_first_chunk_mut()?;
         let (cipher, nonce) = self.cipher(id);
         let content = cipher.open_in_place(nonce, Aad::empty(), sealed).ok()?;
-        let Content { session, further_prefixes } = serde_json::from_slice(content).ok()?;
+        Some((*id, content.to_vec()))
+    }
+
+    fn open_scoped(&self, token: &str) -> Option<(Arc<Grant>, UnixMillis)> {
+        let key = self.for_scoped();
+        let (id, content) = key.unseal(SCOPED_TOKEN_PREFIX, token)?;
+        let session = ScopedSession::decode(&content)?;
+        let expires_at = session.expires_at;
+        let (access_key, secret_key) = key.key_pair(&id);
+        let grant = Grant {
+            access_key,
+            secret_key,
+            signer: Signer::Node,
+            is_known_to_origin: false,
+            // No bucket has an empty name, so code that looks only at this scope allows nothing.
+            scope: Scope {
+                mode: Mode::ReadOnly,
+                buckets: vec![Glob::new("")],
+                prefixes: Vec::new(),
+            },
+            limits: Arc::new(Limits::of_scoped(session)),
+        };
+        Some((Arc::new(grant), expires_at))
+    }
+
+    fn open(&self, token: &str) -> Option<(Arc<Grant>, UnixMillis)> {
+        let (id, content) = self.unseal(TOKEN_PREFIX, token)?;
+        let Content { session, further_prefixes } = serde_json::from_slice(&content).ok()?;
         let Session { vended, prefix, expires_at_ms } = session;
         // Of the whole key: where a catalog echoes table properties, a caller can have any access key vended.
         let digest = self.derive("identity", &serde_json::to_vec(&vended).ok()?);
@@ -163,7 +219,7 @@ impl SessionKey {
         if scope.prefixes.iter().any(String::is_empty) {
             scope.prefixes.clear();
         }
-        let (access_key, secret_key) = self.key_pair(id);
+        let (access_key, secret_key) = self.key_pair(&id);
         let signer = Signer::Vended(Arc::new(key), identity);
         let limits = Arc::default();
         let grant =
@@ -239,7 +295,7 @@ pub(super) fn token<'a>(head: &RequestHead<'a>) -> Option<Cow<'a, str>> {
         Some(value) => std::str::from_utf8(value).ok()?.into(),
         None => query::find(head.query_raw(), "X-Amz-Security-Token")?.decoded().ok()?,
     };
-    token.starts_with(TOKEN_PREFIX).then_some(token)
+    (token.starts_with(TOKEN_PREFIX) || is_scoped_token(&token)).then_some(token)
 }
 
 impl Credentials for Grant {

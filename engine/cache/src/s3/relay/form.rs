@@ -61,10 +61,16 @@ pub(super) async fn admit<'a>(
     let (form, read_bytes) = read.unwrap_or(Err(UploadError::Body(BodyError::Slow)))?;
     let proof = FormProof::of(&form);
     request.notes.access_key(proof.access_key().unwrap_or_default());
-    let proved = prove::prove(&shard.access.current(), proof, &form).map_err(refused)?;
+    let now = shard.reactor.clock().wall();
+    let token = form.field("x-amz-security-token");
+    let proved = match token.and_then(|token| shard.access.scoped_session(token, now)) {
+        Some(grant) => prove::prove_scoped(grant.map_err(refused)?, proof, &form),
+        None => prove::prove(&shard.access.current(), proof, &form),
+    };
+    let proved = proved.map_err(refused)?;
     let key = form.key();
     if let Some(grant) = proved.grant() {
-        grant.scope.admits_form(bucket, key.as_deref()).map_err(refused)?;
+        grant.admits_form(bucket, request.head, &form).map_err(refused)?;
         client.set_account(grant.enter(request.started).map_err(refused)?);
         client.pay(read_bytes);
     }
@@ -76,7 +82,6 @@ pub(super) async fn admit<'a>(
         // of those that are there twice another one, or what follows the file.
         Proved::LeftToOrigin(_) => Ok((Touched::Bucket(bucket), None)),
         Proved::JudgedHere(grant) => {
-            let now = shard.reactor.clock().wall();
             let length = upload.length();
             let rewrite = judge((&form, bucket, boundary), grant, length, now).map_err(refused)?;
             Ok((Touched::Keys(bucket, key.into_iter().collect()), Some(rewrite)))

@@ -9,6 +9,7 @@ use nilas_cache::s3::access::{Session, SessionIssuer};
 use nilas_iceberg::catalog::{CatalogError, Envelope, Properties, StorageCredential, TableFolders};
 use nilas_iceberg::location::{Location, Scheme};
 use nilas_origin::Routes;
+use nilas_service::access::is_scoped_token;
 
 use super::ProxyContext;
 use crate::Locations;
@@ -171,6 +172,10 @@ impl Rewriter {
     fn session(&self, credential: &StorageCredential) -> Option<Session> {
         let property =
             |name: &str| credential.config.get(name).filter(|it| !it.is_empty()).cloned();
+        // The node accepts scoped credentials as they are, and the origin would not.
+        if property("s3.session-token").is_some_and(|token| is_scoped_token(&token)) {
+            return None;
+        }
         let default_ms = self.clock.wall().0 + SESSION_LIFETIME_DEFAULT.as_millis() as u64;
         Some(Session {
             vended: (

@@ -64,6 +64,25 @@ pub(super) fn prove(
     }
 }
 
+/// Verifies a form that carries the token of the scoped credentials `grant`.
+pub(super) fn prove_scoped(
+    grant: Arc<Grant>,
+    proof: FormProof<'_>,
+    form: &FormHead,
+) -> Result<Proved, S3Error> {
+    if matches!(proof, FormProof::V2 { .. }) {
+        return Err(S3Error::because(Code::NotImplemented, UNKNOWN_TO_ORIGIN));
+    }
+    if proof.access_key() != Some(grant.access_key.as_str()) {
+        return Err(S3Error::new(Code::InvalidAccessKeyId));
+    }
+    FormProof::check_whole(form)?;
+    if !proof.holds(&grant.secret_key) {
+        return Err(S3Error::new(Code::SignatureDoesNotMatch));
+    }
+    Ok(Proved::JudgedHere(grant))
+}
+
 const UNSIGNED: &str = "Forms without a signed policy are not allowed.";
 const UNKNOWN_TO_ORIGIN: &str = "Signature version 2 is not supported for the form policy of an \
     access key that is unknown to the origin or limited to prefixes. Please use AWS4-HMAC-SHA256.";
