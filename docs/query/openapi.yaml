@@ -440,6 +440,9 @@ components:
           enum: [unauthenticated, forbidden, invalid_sql, invalid_input, unsupported, limit_exceeded, not_found, conflict, gone,
                  queue_full, cancelled, unavailable, internal]
         message: {type: string}
+        snapshot_id:
+          description: Only in the 409 for an `Idempotency-Key` that a different request has used. That request committed this snapshot.
+          type: string
         position:
           description: The place in the statement or file. Both numbers start at 1.
           type: object

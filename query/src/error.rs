@@ -65,7 +65,7 @@ impl ErrorKind {
 
     /// An error of this kind.
     pub fn error(self, message: impl Into<String>) -> QueryError {
-        QueryError { kind: self, message: message.into(), position: None }
+        QueryError { kind: self, message: message.into(), position: None, snapshot_id: None }
     }
 }
 
@@ -89,6 +89,9 @@ pub struct QueryError {
     /// Where in the statement or file, if known.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub position: Option<Position>,
+    /// For an idempotency key that another request has used, the snapshot that this other request committed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub snapshot_id: Option<Box<str>>,
 }
 
 impl QueryError {

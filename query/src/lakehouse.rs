@@ -81,7 +81,7 @@ impl Lakehouse {
         let transport = Transport::new().map_err(|cause| ErrorKind::Internal.error(cause))?;
         Ok(Lakehouse {
             catalogs: Catalogs::new(config, &clock)?,
-            authoriser: Authoriser::new(config, keys, transport.clone(), clock.clone())?,
+            authoriser: Authoriser::new(config, keys, transport.clone(), clock.clone()),
             tables: TableCache::new(&config.query, clock.clone()),
             files: Arc::new(FileCaches::new(config)),
             hints: Hints::new(config, transport, clock),
@@ -109,7 +109,16 @@ impl Lakehouse {
     ) -> Result<Arc<Table>> {
         grant::check_mode(caller, access)?;
         let entry = self.entry(caller, name, freshness).await?;
-        self.open(caller, name, &entry)
+        let table = self.open(caller, name, &entry)?;
+        if access != Access::Read {
+            self.check_writable(caller, &table)?;
+        }
+        Ok(table)
+    }
+
+    /// Checks that a node credential may change this table. A catalog's bearer token always passes.
+    pub fn check_writable(&self, caller: &Caller, table: &Table) -> Result<()> {
+        self.authoriser.check_writable(caller, table)
     }
 
     /// Makes every caller's next load of a table go to the catalog.

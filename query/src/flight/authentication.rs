@@ -19,7 +19,7 @@ use crate::service::Service;
 /// Tells these tokens from those that are meant for the catalog.
 const TOKEN_PREFIX: &str = "Bearer nilas-flight.";
 
-/// Accepts Basic credentials, a catalog's bearer token, or the token of a handshake.
+/// Accepts Basic credentials, scoped credentials, a catalog's bearer token, or the token of a handshake.
 pub fn authenticate(service: &Service, headers: &HeaderMap) -> Result<Arc<Caller>> {
     let header =
         headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok()).ok_or_else(|| {
@@ -47,7 +47,10 @@ pub fn authenticate(service: &Service, headers: &HeaderMap) -> Result<Arc<Caller
 /// The `authorization` header for a caller's further calls.
 pub fn token(caller: &Caller) -> Result<String> {
     match &caller.credential {
-        Credential::Node(key) => key_token(key),
+        Credential::Node(key) => match key.bearer_string() {
+            Some(scoped) => Ok(format!("Bearer {scoped}")),
+            None => key_token(key),
+        },
         Credential::Bearer(token) => Ok(format!("Bearer {}", token.expose())),
     }
 }

@@ -6,23 +6,22 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use nilas_config::Scope;
+use nilas_config::Mode;
 use object_store::aws::AmazonS3;
 use object_store::list::{PaginatedListOptions, PaginatedListResult, PaginatedListStore};
 use object_store::path::Path;
 use object_store::{GetOptions, ObjectMeta, ObjectStore, ObjectStoreExt};
 
 use super::Lakehouse;
-use super::grant::covers;
 use super::store::TableStore;
-use crate::caller::{Caller, Credential};
+use crate::caller::{Caller, Credential, NodeKey};
 use crate::error::{ErrorKind, QueryError, Result};
 
 /// One bucket as one caller reaches it.
 #[derive(Clone)]
 pub struct Bucket {
     name: Arc<str>,
-    scope: Arc<Scope>,
+    key: Arc<NodeKey>,
     store: TableStore,
 }
 
@@ -35,8 +34,8 @@ impl Lakehouse {
                  token gives access to tables alone",
             ));
         };
-        let (scope, store) = (Arc::new(key.scope.clone()), self.authoriser.own_store(key));
-        Ok(Bucket { name: name.into(), scope, store })
+        let store = self.authoriser.own_store(key);
+        Ok(Bucket { name: name.into(), key: Arc::new(key.clone()), store })
     }
 }
 
@@ -89,7 +88,7 @@ impl Bucket {
 
     /// The client and the path for `key`, if the caller may read all that starts with `prefix`.
     fn client(&self, prefix: &str, key: &str) -> Result<(AmazonS3, Path)> {
-        if !covers(&self.scope, &self.name, prefix) {
+        if !self.key.allows(&self.name, prefix, Mode::ReadOnly) {
             return Err(ErrorKind::Forbidden.error(format!(
                 "the buckets and prefixes of this access key do not cover {}",
                 self.url(prefix)

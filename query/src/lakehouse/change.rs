@@ -103,7 +103,7 @@ impl Lakehouse {
         mut requirements: Vec<TableRequirement>,
         updates: Vec<TableUpdate>,
     ) -> Result<CommitOutcome> {
-        check_mode(caller, Access::Write)?;
+        self.check_writable(caller, table)?;
         let name = &table.name;
         let catalog = self.catalogs.open(caller, &name.catalog).await?;
         let request = table_request(&catalog, name).await?;

@@ -6,15 +6,15 @@ use std::time::Duration;
 
 use nilas_base::Clock;
 use nilas_catalog_client::Locations;
-use nilas_config::{Config, Mode, Scope};
+use nilas_config::{Config, Mode};
 use nilas_http::Transport;
 use nilas_iceberg::catalog::StorageCredential;
 use nilas_origin::{OriginSettings, SigningKey};
-use nilas_service::access::{Session, SessionIssuer};
+use nilas_service::access::{Session, SessionIssuer, is_scoped_token};
 
 use super::store::{Node, StorageKey, TableStore};
 use super::table_cache::CatalogEntry;
-use super::{Access, TableName};
+use super::{Access, Table, TableName};
 use crate::caller::{Caller, Credential, Keys, NodeKey};
 use crate::error::{ErrorKind, Result};
 
@@ -42,23 +42,15 @@ pub(super) fn check_mode(caller: &Caller, access: Access) -> Result<()> {
         }
     };
     match &caller.credential {
-        Credential::Node(key) if key.scope.mode < needed => {
-            Err(ErrorKind::Forbidden.error(message))
-        }
+        Credential::Node(key) if key.mode() < needed => Err(ErrorKind::Forbidden.error(message)),
         _ => Ok(()),
     }
-}
-
-/// Whether a scope covers an object, or every object in a folder whose key ends with a slash.
-pub(super) fn covers(scope: &Scope, bucket: &str, key: &str) -> bool {
-    scope.covers_bucket(bucket)
-        && (scope.covers_every_key() || scope.prefixes.iter().any(|prefix| key.starts_with(prefix)))
 }
 
 /// Whether the caller may load every table that the catalog's configured identity may.
 pub(super) fn is_unrestricted(caller: &Caller) -> bool {
     matches!(&caller.credential, Credential::Node(key)
-        if key.scope.covers_every_bucket() && key.scope.covers_every_key())
+        if key.is_unrestricted())
 }
 
 /// Whether the caller has an access key for only some buckets or prefixes, of which the catalog knows nothing.
@@ -72,18 +64,15 @@ impl Authoriser {
         keys: Arc<Keys>,
         transport: Transport,
         clock: Clock,
-    ) -> Result<Authoriser> {
+    ) -> Authoriser {
         let directory = match &config.origin.settings {
             OriginSettings::LocalDirectory(local) => std::path::absolute(&local.path).ok(),
             OriginSettings::S3(_) | OriginSettings::Cloud(_) => None,
         };
         let locations = Locations { buckets: config.buckets_allow.clone(), directory };
         let node = Arc::new(Node { url: config.query.node.clone(), locations, transport });
-        let issuer = config.auth.session_secret.as_ref().map(|it| SessionIssuer::new(Some(it)));
-        let issuer = issuer.transpose().map_err(|error| {
-            ErrorKind::Internal.error(format!("the system provides no random numbers: {error}"))
-        })?;
-        Ok(Authoriser { node, keys, storage_key: config.query.storage_key.clone(), issuer, clock })
+        let issuer = config.auth.session_secret.as_ref().map(SessionIssuer::of_secret);
+        Authoriser { node, keys, storage_key: config.query.storage_key.clone(), issuer, clock }
     }
 
     /// Checks that a node credential covers a table's location. The error does not reveal the location.
@@ -93,14 +82,31 @@ impl Authoriser {
         name: &TableName,
         location: &str,
     ) -> Result<()> {
-        let Credential::Node(key) = &caller.credential else { return Ok(()) };
-        let folder = self.node.locations.folder(location);
-        if is_unrestricted(caller) || folder.is_some_and(|it| covers(&key.scope, &it.0, &it.1)) {
+        if self.allows(caller, location, Mode::ReadOnly) {
             return Ok(());
         }
         Err(ErrorKind::Forbidden.error(format!(
             "the buckets and prefixes of this access key do not cover the table {name}"
         )))
+    }
+
+    /// Checks that a node credential may change a table. Scoped credentials have a mode for each prefix, and the
+    /// catalog cannot check it: their commits are sent with its configured identity.
+    pub(super) fn check_writable(&self, caller: &Caller, table: &Table) -> Result<()> {
+        if self.allows(caller, table.metadata.location(), Mode::ReadWrite) {
+            return Ok(());
+        }
+        Err(ErrorKind::Forbidden
+            .error(format!("these credentials may only read the table {}", table.name)))
+    }
+
+    /// For a catalog's bearer token, the catalog decides.
+    fn allows(&self, caller: &Caller, location: &str, mode: Mode) -> bool {
+        let Credential::Node(key) = &caller.credential else { return true };
+        match self.node.locations.folder(location) {
+            Some((bucket, folder)) => key.allows(&bucket, &folder, mode),
+            None => key.is_unrestricted() && key.mode() >= mode,
+        }
     }
 
     /// Checks that a caller may make a table's writers put files into a folder. An access key must cover it. What a
@@ -121,7 +127,7 @@ impl Authoriser {
         }
         let table = table_location.and_then(|own| locations.folder(own));
         let refusal = match &caller.credential {
-            Credential::Node(own) if covers(&own.scope, &bucket, &key) => return Ok(()),
+            Credential::Node(own) if own.allows(&bucket, &key, Mode::ReadWrite) => return Ok(()),
             Credential::Node(_) => "the buckets and prefixes of this access key do not cover it",
             _ if table.is_some_and(|it| it.0 == bucket && key.starts_with(&*it.1)) => return Ok(()),
             _ => "with a bearer token, it must lie within the location of an existing table",
@@ -198,7 +204,7 @@ impl Authoriser {
         let secret_key = property("s3.secret-access-key")?;
         let session_token = property("s3.session-token");
         let is_known = match &session_token {
-            Some(token) => token.starts_with(NODE_TOKEN_PREFIX),
+            Some(token) => token.starts_with(NODE_TOKEN_PREFIX) || is_scoped_token(token),
             None => self.keys.get(&access_key).is_some(),
         };
         let Some(issuer) = self.issuer.as_ref().filter(|_| !is_known) else {
@@ -214,7 +220,5 @@ impl Authoriser {
 }
 
 fn node_key(key: &NodeKey, prefix: String) -> StorageKey {
-    let (access_key, secret_key) = (key.access_key.clone(), key.secret_key.expose().to_owned());
-    let scope = Some(key.scope.clone());
-    StorageKey { prefix, scope, key: SigningKey { access_key, secret_key, session_token: None } }
+    StorageKey { prefix, scope: Some(key.clone()), key: key.signing_key() }
 }

@@ -13,7 +13,7 @@ use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt, TryFutureExt, TryStreamExt};
 use nilas_base::HashMap;
 use nilas_catalog_client::Locations;
-use nilas_config::Scope;
+use nilas_config::Mode;
 use nilas_http::Transport;
 use nilas_origin::SigningKey;
 use object_store::aws::{AmazonS3, AmazonS3Builder};
@@ -24,7 +24,7 @@ use object_store::{
     RetryConfig, UploadPart,
 };
 
-use super::grant::covers;
+use crate::caller::NodeKey;
 use crate::error::{ErrorKind, QueryError, Result};
 
 /// The node retries at the origin by itself. These retries bridge a closed connection or a 503 in about two seconds.
@@ -55,8 +55,8 @@ pub(super) struct Node {
 #[derive(Clone)]
 pub(super) struct StorageKey {
     pub(super) prefix: String,
-    /// That of a node credential. It is checked here too, because a cache hit does not reach the node.
-    pub(super) scope: Option<Scope>,
+    /// The node credential, if it is one. Its scope is checked here too, because a cache hit does not reach the node.
+    pub(super) scope: Option<NodeKey>,
     pub(super) key: SigningKey,
 }
 
@@ -121,7 +121,7 @@ impl TableStore {
         let (bucket, key) = parts.ok_or_else(|| not_served(text))?;
         let index = self.keys.iter().position(|it| {
             text.starts_with(&it.prefix)
-                && it.scope.as_ref().is_none_or(|it| covers(it, bucket, key))
+                && it.scope.as_ref().is_none_or(|it| it.allows(bucket, key, Mode::ReadOnly))
         });
         let index = index.ok_or_else(|| {
             ErrorKind::Forbidden.error(format!(

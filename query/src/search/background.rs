@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use super::build::{Job, current};
 use super::definition::defined_fields;
-use crate::caller::{Caller, Credential};
+use crate::caller::Caller;
 use crate::error::{ErrorKind, Result};
 use crate::lakehouse::TableName;
 use crate::service::{Query, QueryOptions, Service};
@@ -39,15 +39,10 @@ pub(crate) async fn build_in_background(service: Arc<Service>) {
 
 async fn run(service: &Arc<Service>, name: &TableName, caller: Arc<Caller>) -> Result<()> {
     // The key may have been changed or revoked while the build waited.
-    let caller = match &caller.credential {
-        Credential::Bearer(_) => caller,
-        Credential::Node(key) => {
-            let key = service.keys.get(&key.access_key).ok_or_else(|| {
-                ErrorKind::Forbidden.error("the access key that scheduled it no longer exists")
-            })?;
-            Arc::new(key.into())
-        }
-    };
+    let caller = service.keys.revalidate(&caller).map(Arc::new).ok_or_else(|| {
+        ErrorKind::Forbidden
+            .error("the access key that scheduled it no longer exists, or has expired")
+    })?;
     let description = format!("background index build of {name}");
     let query = service.begin(caller, description, QueryOptions::default()).await?;
     query.run(update_indexes(&query, name)).await

@@ -8,7 +8,6 @@ use std::sync::atomic::Ordering::Relaxed;
 use datafusion::arrow::array::{ArrayRef, Float32Array, ListArray};
 use datafusion::arrow::buffer::OffsetBuffer;
 use datafusion::arrow::datatypes::{DataType, FieldRef};
-use nilas_config::Mode;
 use nilas_search::vector::{Column, DIMENSION_MAX, Hit, Index, Nearest, SearchError};
 
 use super::stored::{self, Reach};
@@ -141,11 +140,14 @@ async fn find_index(
     let reach = if config.use_ancestor_index { Reach::Ancestors } else { Reach::Own };
     let index = stored::find(source, field_id, definition, reach).await?;
     // Whether a bearer token may write shows only when it commits, which would be after the whole build.
-    let may_write = matches!(&query.caller.credential, Credential::Node(key) if key.scope.mode >= Mode::ReadWrite);
+    let may_write = || {
+        matches!(query.caller.credential, Credential::Node(_))
+            && query.service.lakehouse.check_writable(&query.caller, source.table()).is_ok()
+    };
     if index.as_ref().map(|index| index.snapshot_id()) != snapshot_id
         && snapshot_id == source.table().metadata.current_snapshot_id()
         && source.rows() >= config.index_rows_min
-        && may_write
+        && may_write()
         && query.permit(Access::Write).is_ok()
     {
         query.service.searches.request_build(&query.caller, &source.table().name);

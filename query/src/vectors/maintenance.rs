@@ -36,7 +36,7 @@ const FAILURE_PAUSE: Duration = Duration::from_secs(60);
 pub struct Maintenance {
     service: Arc<Service>,
     name: TableName,
-    access_key: String,
+    writer: Option<Caller>,
     next_compaction: Monotonic,
     /// None while no snapshot is waiting to expire.
     next_expiry: Option<Monotonic>,
@@ -47,14 +47,7 @@ pub struct Maintenance {
 impl Maintenance {
     pub fn new(service: Arc<Service>, name: TableName) -> Self {
         let (next_compaction, cleanup) = (service.clock.now(), JoinSet::new());
-        Self {
-            service,
-            name,
-            access_key: String::new(),
-            next_compaction,
-            next_expiry: None,
-            cleanup,
-        }
+        Self { service, name, writer: None, next_compaction, next_expiry: None, cleanup }
     }
 
     /// How long until [`Self::expire_if_due`] has work, if it will.
@@ -65,7 +58,7 @@ impl Maintenance {
     /// Compacts the table if it has too many files.
     pub async fn after_commit(&mut self, caller: &Caller) {
         let now = self.service.clock.now();
-        self.access_key.clone_from(&caller.id);
+        self.writer = Some(caller.clone());
         self.next_expiry.get_or_insert(now);
         if now >= self.next_compaction
             && let Err(error) = self.compact().boxed().await
@@ -95,11 +88,13 @@ impl Maintenance {
 
     /// The credential is looked up again, because it may have been changed or removed since the write.
     async fn begin(&self, action: &str) -> Result<Arc<Query>> {
-        let key = self.service.keys.get(&self.access_key).ok_or_else(|| {
-            ErrorKind::Forbidden.error("the access key of its last writer has been removed")
+        let writer = self.writer.as_ref().and_then(|writer| self.service.keys.revalidate(writer));
+        let writer = writer.ok_or_else(|| {
+            ErrorKind::Forbidden
+                .error("the access key of its last writer has been removed, or has expired")
         })?;
         let description = format!("{action} {}", self.name);
-        self.service.begin(Arc::new(key.into()), description, QueryOptions::default()).await
+        self.service.begin(Arc::new(writer), description, QueryOptions::default()).await
     }
 
     async fn compact(&self) -> Result<()> {

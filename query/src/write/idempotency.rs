@@ -5,7 +5,7 @@
 use iceberg::spec::{Snapshot, SnapshotRef, TableMetadata};
 
 use super::{Target, WriteResult};
-use crate::error::{ErrorKind, Result};
+use crate::error::{ErrorKind, QueryError, Result};
 use crate::lakehouse::Table;
 
 const KEY: &str = "nilas.idempotency-key";
@@ -72,12 +72,15 @@ impl Target<'_> {
             Some(rows) if summary.get(DIGEST) == Some(&hex::encode(self.digest)) => {
                 Ok(WriteResult { rows, snapshot_id: Some(snapshot.snapshot_id()), replayed: true })
             }
-            _ => Err(ErrorKind::Conflict.error(format!(
-                "the Idempotency-Key was used for a different request, in snapshot {} of {}; \
-                 use a new key",
-                snapshot.snapshot_id(),
-                self.name
-            ))),
+            _ => {
+                let id = snapshot.snapshot_id().to_string();
+                let error = ErrorKind::Conflict.error(format!(
+                    "the Idempotency-Key was used for a different request, in snapshot {id} of {}; \
+                     use a new key",
+                    self.name
+                ));
+                Err(QueryError { snapshot_id: Some(id.into()), ..error })
+            }
         }
     }
 }

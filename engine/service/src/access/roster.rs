@@ -12,7 +12,7 @@ use nilas_net::target::Target;
 use nilas_net::{Code, S3Error};
 use nilas_origin::Signer;
 
-use super::{Account, KeysInBody, Limits, Scope, ScopedSession};
+use super::{Account, KeysInBody, Limits, Mode, Scope, ScopedSession};
 
 /// What is done with a request that is not signed as this node asks for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -45,6 +45,17 @@ impl Grant {
     #[inline]
     pub fn scoped(&self) -> Option<&Arc<ScopedSession>> {
         self.limits.scoped.as_ref()
+    }
+
+    /// Whether the holder has `mode` for an object, or for a whole folder if `key` ends with a slash.
+    pub fn allows(&self, bucket: &str, key: &str, mode: Mode) -> bool {
+        let scope = &self.scope;
+        match self.scoped() {
+            Some(session) => session.allows(bucket, key, mode),
+            None => {
+                scope.mode >= mode && scope.covers_bucket(bucket) && scope.admits_key(key).is_ok()
+            }
+        }
     }
 
     /// Checks that the holder may make a request, except for the keys in its body.

@@ -114,7 +114,7 @@ impl Scope {
             .ok_or_else(|| refusal("The scope of this access key does not cover this bucket."))
     }
 
-    fn admits_key(&self, key: &str) -> Result<(), S3Error> {
+    pub(super) fn admits_key(&self, key: &str) -> Result<(), S3Error> {
         if self.prefixes.is_empty() && self.buckets.is_empty() {
             return Ok(());
         }

@@ -70,9 +70,15 @@ type SessionId = [u8; 32];
 impl SessionIssuer {
     /// An issuer keyed with `secret`, or at random.
     pub fn new(secret: Option<&Secret>) -> io::Result<SessionIssuer> {
-        let random: [u8; 32] = random_bytes()?;
-        let key = secret.map_or(&random[..], |secret| secret.expose().as_bytes());
-        Ok(SessionIssuer::with_keys(vec![SessionKey::new(key)]))
+        match secret {
+            Some(secret) => Ok(SessionIssuer::of_secret(secret)),
+            None => Ok(SessionIssuer::with_keys(vec![SessionKey::new(&random_bytes::<32>()?)])),
+        }
+    }
+
+    /// An issuer keyed with `auth.session_secret`.
+    pub fn of_secret(secret: &Secret) -> SessionIssuer {
+        SessionIssuer::with_keys(vec![SessionKey::new(secret.expose().as_bytes())])
     }
 
     /// An issuer whose key is derived from a cluster secret. It also opens the tokens of `also_accepted`.
