@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use nilas_base::Secret;
 use nilas_config::LogLevel;
-use nilas_config::{Config, FileStamp, Inputs, Order, SettingId, Value};
+use nilas_config::{Config, FileStamp, Inputs, Order};
 use nilas_service::tls::LiveCertificates;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
@@ -119,8 +119,9 @@ impl Reloader {
         self.targets.keys.updates().reconfigure(&next);
         self.targets.admin_token.send_replace(next.server.admin_token.clone());
         self.targets.log.set(next.log.level);
+        let unapplied = next.differences(&wanted);
         for section in self.program.sections {
-            if !values(&wanted, section).eq(values(&next, section)) {
+            if unapplied.keys().any(|name| name.starts_with(&format!("{section}."))) {
                 tracing::warn!(
                     "the changes in [{section}] need a restart of {}",
                     self.program.name
@@ -131,9 +132,4 @@ impl Reloader {
         self.in_force = next;
         Ok(())
     }
-}
-
-fn values<'a>(config: &'a Config, section: &str) -> impl Iterator<Item = (SettingId, &'a Value)> {
-    let in_section = config.settings.iter().filter(move |(id, _)| id.key.key().section == section);
-    in_section.map(|(id, setting)| (*id, &setting.value))
 }
