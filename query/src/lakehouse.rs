@@ -37,7 +37,7 @@ pub use store::is_missing_file;
 pub use table::Table;
 
 use crate::caller::{Caller, Keys};
-use crate::error::Result;
+use crate::error::{ErrorKind, Result};
 use cache::FileCaches;
 use catalog::Catalogs;
 use grant::Authoriser;

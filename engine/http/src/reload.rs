@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use nilas_base::Secret;
 use nilas_config::LogLevel;
-use nilas_config::{Config, FileStamp, Inputs, Order};
+use nilas_config::{Config, FileStamp, Inputs, KeyIndex, Order, SettingId, Value};
 use nilas_service::tls::LiveCertificates;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
@@ -119,9 +119,8 @@ impl Reloader {
         self.targets.keys.updates().reconfigure(&next);
         self.targets.admin_token.send_replace(next.server.admin_token.clone());
         self.targets.log.set(next.log.level);
-        let unapplied = next.differences(&wanted);
         for section in self.program.sections {
-            if unapplied.keys().any(|name| name.starts_with(&format!("{section}."))) {
+            if !values(&wanted, section).eq(values(&next, section)) {
                 tracing::warn!(
                     "the changes in [{section}] need a restart of {}",
                     self.program.name
@@ -132,4 +131,9 @@ impl Reloader {
         self.in_force = next;
         Ok(())
     }
+}
+
+fn values<'a>(config: &'a Config, section: &str) -> impl Iterator<Item = Option<&'a Value>> {
+    let keys = KeyIndex::all().filter(move |key| key.key().section == section);
+    keys.map(|key| config.settings.get(SettingId::of(key)).map(|setting| &setting.value))
 }

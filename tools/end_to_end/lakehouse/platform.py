@@ -99,7 +99,7 @@ class Lake:
             "platform.catalog": True,
             **(keys or {}),
         }
-        catalog = {"name": "lake", "url": self.catalog_url, "client_id": ADMIN[0], "client_secret": ADMIN[1], "hint_secret": secrets.token_hex(16)}
+        catalog = {"name": "lake", "url": self.catalog_url, "oauth2_client_id": ADMIN[0], "oauth2_client_secret": ADMIN[1], "hint_secret": secrets.token_hex(16)}
         self._query: Service | None = None
         with contextlib.ExitStack() as self._stops:
             self.node = Node(origin, folder, settings, shards=1, clients=clients, catalogs=[catalog], server=binaries / "nilas-server")
