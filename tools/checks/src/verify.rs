@@ -111,6 +111,10 @@ fn python_steps(
     if plan.includes("python-lint") {
         verifier.step("python-lint", || python_lint::check(root, &python));
     }
+    if plan.includes("js-lint") {
+        let mut lint = end_to_end::module(root, &python, "lakehouse.javascript_lint");
+        verifier.step("js-lint", || step::run(&mut lint));
+    }
     if plan.includes("end-to-end") {
         verifier.step("end-to-end", || end_to_end::run_in_parallel(root, &python, plan));
     }

@@ -10,6 +10,7 @@ ROOT = REPOSITORY / "target" / "npm"
 # Arguments of `install`.
 AZURITE = ("azurite", "azurite@3.37.0")
 DASHBOARD = ("dashboard", "playwright-core@1.64.1", "axe-core@4.14.1")
+SDK = ("sdk", "typescript@7.1.2", "@types/node@20.19.43", "eslint@10.17.0", "@eslint/js@10.0.1", "apache-arrow@21.2.0")
 # Azurite loads this telemetry client even with telemetry off. Its current version adds 200 packages.
 OVERRIDES = {"azurite": {"applicationinsights": "1.8.10"}}
 

@@ -48,7 +48,7 @@ def main() -> None:
     if absent := [program for program in DEBIAN if not programs.which(program)]:
         with _unless_missing():
             programs.debian(absent[0], *(package for program in absent for package in DEBIAN[program]))
-    for packages in (npm.AZURITE, npm.DASHBOARD):
+    for packages in (npm.AZURITE, npm.DASHBOARD, npm.SDK):
         with _unless_missing():
             npm.install(*packages)
     for program, package in [programs.MDBOOK, *((name, deployment.CONDA[name]) for name in CONDA)]:

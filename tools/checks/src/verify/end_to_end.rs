@@ -28,7 +28,7 @@ pub(super) fn prepare(root: &Path, plan: &Plan) -> io::Result<PathBuf> {
     Ok(interpreter)
 }
 
-fn module(root: &Path, interpreter: &Path, name: &str) -> Command {
+pub(super) fn module(root: &Path, interpreter: &Path, name: &str) -> Command {
     let mut command = crate::without_package_variables(interpreter);
     // The packages are installed without bytecode, and each process would compile them again.
     command.env_remove("PYTHONDONTWRITEBYTECODE");

@@ -1,0 +1,60 @@
+"""`python3 -m nilas MAIN` calls the `worker(ctx)` in that file. A file that does not define one runs as a script."""
+
+import os
+import sys
+
+from nilas._context import Context
+
+EXIT_WITHOUT_RETRY = 65
+
+
+def main() -> None:
+    if len(sys.argv) != 2:
+        sys.exit("usage: python3 -m nilas WORKER.py")
+    del sys.argv[0]
+    context = Context()
+    try:
+        try:
+            _run(os.path.abspath(sys.argv[0]), context)
+        finally:
+            context.close()
+    except Exception as error:  # noqa: BLE001 - it is printed, and decides the exit code.
+        _report(error)
+        sys.exit(EXIT_WITHOUT_RETRY if getattr(error, "key_reused", False) else 1)
+
+
+def _run(path: str, context: Context) -> None:
+    with open(path, "rb") as file:
+        code = compile(file.read(), path, "exec")
+    is_script = "worker" not in code.co_names
+    module = type(sys)("__main__" if is_script else "__worker__")
+    module.__file__ = path
+    sys.modules[module.__name__] = module
+    sys.path.insert(0, os.path.dirname(path))
+    exec(code, vars(module))  # noqa: S102 - running this file is the purpose.
+    if is_script and not hasattr(module, "worker"):
+        print(f"{os.path.basename(path)} defines no worker(ctx), so it ran as a script", file=sys.stderr)
+        return
+    result = module.worker(context)
+    if hasattr(result, "__await__"):
+        import asyncio
+
+        asyncio.run(result)
+    elif hasattr(result, "__next__") or hasattr(result, "__anext__"):
+        raise TypeError("worker(ctx) must not yield; pass rows to ctx.outputs[NAME].append")
+
+
+def _report(error: Exception) -> None:
+    import traceback
+
+    frames = error.__traceback__
+    while frames and frames.tb_frame.f_globals is globals():
+        frames = frames.tb_next
+    traceback.print_exception(type(error), error, frames)
+    # The last line becomes the run's error.
+    if "\n" in str(error):
+        print(f"{type(error).__name__}:", *str(error).split(), file=sys.stderr)
+
+
+if __name__ == "__main__":
+    main()
