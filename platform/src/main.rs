@@ -1,9 +1,15 @@
 //! `nilas-platform`: the built-in catalog, and workers.
 
+mod database;
 mod error;
+mod events;
+mod jobs;
+mod mutation;
 mod platform;
 mod routes;
+mod schedule;
 mod server;
+mod workers;
 
 fn main() -> std::process::ExitCode {
     server::run()

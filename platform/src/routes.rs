@@ -11,22 +11,36 @@ use nilas_service::exposition::{CONTENT_TYPE, Exposition};
 
 use crate::error::{ApiError, ErrorKind};
 use crate::platform::Platform;
+use crate::workers::{self, Workers};
 
 /// Everything that `platform.listen` serves.
-pub fn all(platform: &Arc<Platform>, admin_token: AdminToken) -> Router {
+pub fn all(
+    platform: &Arc<Platform>,
+    workers: Option<Arc<Workers>>,
+    admin_token: AdminToken,
+) -> Router {
     let shared = Arc::clone(platform);
     Router::new()
+        .merge(workers.as_ref().map(workers::routes).unwrap_or_default())
         .route("/healthz", get(|| async { "ok\n" }))
-        .route("/metrics", get(move |headers| metrics(shared, admin_token, headers)))
+        .route("/metrics", get(move |headers| metrics(shared, workers, admin_token, headers)))
         .fallback(unknown_path)
 }
 
-async fn metrics(platform: Arc<Platform>, admin_token: AdminToken, headers: HeaderMap) -> Response {
+async fn metrics(
+    platform: Arc<Platform>,
+    workers: Option<Arc<Workers>>,
+    admin_token: AdminToken,
+    headers: HeaderMap,
+) -> Response {
     let listen = platform.settings.listen;
     if let Some(refusal) = metrics_refusal(&headers, &admin_token, "platform.listen", listen) {
         return refusal;
     }
-    let page = Exposition::default();
+    let mut page = Exposition::default();
+    if let Some(workers) = &workers {
+        crate::jobs::metrics::write(workers, &mut page).await;
+    }
     ([(header::CONTENT_TYPE, CONTENT_TYPE)], page.into_text()).into_response()
 }
 

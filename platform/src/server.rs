@@ -12,6 +12,7 @@ use tokio::runtime::Builder;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::platform::Platform;
+use crate::workers::{self, Workers};
 
 /// The process mostly waits, and each thread costs memory.
 const THREADS_MAX: usize = 4;
@@ -49,6 +50,9 @@ fn start(startup: Startup) -> Result<(), Failure> {
     let address = socket.as_ref().map_or(Ok(address), Socket::local_addr)?;
     let platform = Arc::new(Platform::new(&startup.config, address)?);
     let Some(socket) = socket else {
+        if let Some(postgres) = &platform.settings.postgres {
+            crate::database::Database::check(postgres.expose())?;
+        }
         print("ok: the configuration, its credential and the TLS files can be used\n");
         return Ok(());
     };
@@ -71,7 +75,8 @@ async fn serve(
     let mut interrupt = signal(SignalKind::interrupt())?;
     let acceptor = certificates.as_ref().map(LiveCertificates::acceptor);
     let admin_token = startup.follow_files(&platform.keys, certificates)?;
-    let routes = crate::routes::all(&platform, admin_token);
+    let workers = Workers::new(&platform).await?;
+    let routes = crate::routes::all(&platform, workers.clone(), admin_token);
     let listener = Arc::new(Listener::new(routes, &platform.config, acceptor));
     print(&format!("listening on {}\n", platform.url()));
     notify_systemd("READY=1");
@@ -84,13 +89,25 @@ async fn serve(
         notify_systemd("STOPPING=1");
         tokio::time::sleep(drain.delay).await;
     };
-    tokio::select! {
-        () = listener.accept(&socket) => {}
-        () = stop => {}
-    }
-    drop(socket);
-    if tokio::time::timeout(drain.timeout, listener.drain()).await.is_err() {
-        tracing::warn!("requests were still running after server.drain_timeout and are aborted");
+    let serving = async {
+        tokio::select! {
+            () = listener.accept(&socket) => {}
+            () = stop => {}
+        }
+        drop(socket);
+        if let Some(workers) = &workers {
+            workers.shutdown.cancel();
+        }
+        if tokio::time::timeout(drain.timeout, listener.drain()).await.is_err() {
+            tracing::warn!(
+                "requests were still running after server.drain_timeout and are aborted"
+            );
+        }
+    };
+    // This stays on the main thread, because a managed Postgres ends with the thread that starts it.
+    match workers.clone() {
+        Some(workers) => workers::run(workers, serving).await?,
+        None => serving.await,
     }
     Ok(())
 }

@@ -1,1 +1,3 @@
 //! Starts sandboxes and Postgres servers. It knows nothing of tables or jobs.
+
+pub mod postgres;

@@ -1,0 +1,53 @@
+//! Keeps the private Postgres server running.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use nilas_launcher::postgres::Server;
+
+use super::{Database, Status};
+
+const RESTART_MIN: Duration = Duration::from_millis(100);
+const RESTART_MAX: Duration = Duration::from_secs(10);
+/// After this the server is left to end with the process, and recovers from its log at the next start.
+const STOP_MAX: Duration = Duration::from_secs(3);
+
+/// Starts the server whenever it is not running, also if it is installed only later. The caller owns `server`, so that
+/// it can cancel this function and then stop the server cleanly.
+pub(super) async fn supervise(database: &Database, server: &mut Option<Server>) -> Infallible {
+    let Some(directory) = &database.managed else { return std::future::pending().await };
+    let mut pause = RESTART_MIN;
+    loop {
+        match directory.start().await {
+            Ok(Some(started)) => {
+                // Every topic fires when the connection is made.
+                let mut connected = database.subscribe("connected");
+                let ended = server.insert(started).wait().await;
+                *server = None;
+                if connected.take() {
+                    pause = RESTART_MIN;
+                }
+                let cause =
+                    ended.map_or_else(|it| it.to_string(), |()| "it was stopped".to_owned());
+                database.report(format!("the managed Postgres is being restarted: {cause}"));
+            }
+            // The previous server is still ending, or belongs to another platform with the same directory.
+            Ok(None) if database.status() == Status::Ready => {}
+            Ok(None) => pause = RESTART_MIN,
+            Err(error) => database.report(cannot_start(&error)),
+        }
+        tokio::time::sleep(pause).await;
+        pause = (pause * 2).min(RESTART_MAX);
+    }
+}
+
+pub(super) fn cannot_start(error: &std::io::Error) -> String {
+    format!("the managed Postgres cannot start: {error}")
+}
+
+pub(super) async fn stop(server: Option<Server>) {
+    let Some(server) = server else { return };
+    if !matches!(tokio::time::timeout(STOP_MAX, server.stop()).await, Ok(Ok(()))) {
+        tracing::warn!("the managed Postgres did not stop cleanly, and recovers at the next start");
+    }
+}

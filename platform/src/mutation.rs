@@ -1,0 +1,19 @@
+//! Faults that the kill test must find. The variable `PLANTED_MUTATION` chooses one in a debug build. In a release build
+//! every check is a constant `false`.
+
+/// A planted fault.
+#[derive(Clone, Copy)]
+pub(crate) enum Mutation {
+    /// An output is committed without its idempotency key.
+    CommitWithoutKey,
+    /// A result counts although the job has been claimed again.
+    OldGenerationAccepted,
+}
+
+pub(crate) fn is_planted(mutation: Mutation) -> bool {
+    let name = match mutation {
+        Mutation::CommitWithoutKey => "commit-without-key",
+        Mutation::OldGenerationAccepted => "old-generation-accepted",
+    };
+    cfg!(debug_assertions) && std::env::var_os("PLANTED_MUTATION").is_some_and(|it| it == name)
+}
