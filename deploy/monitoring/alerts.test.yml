@@ -492,3 +492,33 @@ tests:
       - expr: count(ALERTS{alertname="NilasWalFollowingStandby", alertstate="firing", stream="orders"})
         eval_time: 95m
         exp_samples: [{labels: "{}", value: 1}]
+  - interval: 1m
+    input_series:
+      - series: nilas_platform_postgres_up{job="nilas",instance="a"}
+        values: 1+0x40 0+0x60
+    alert_rule_test:
+      - {alertname: NilasWorkersWithoutPostgres, eval_time: 40m, exp_alerts: []}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="NilasWorkersWithoutPostgres", alertstate="firing", instance="a"})
+        eval_time: 95m
+        exp_samples: [{labels: "{}", value: 1}]
+  - interval: 1m
+    input_series:
+      - series: nilas_platform_oldest_waiting_job_seconds{job="nilas",instance="a"}
+        values: 5+0x40 60+60x60
+    alert_rule_test:
+      - {alertname: NilasJobsWaiting, eval_time: 40m, exp_alerts: []}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="NilasJobsWaiting", alertstate="firing", instance="a"})
+        eval_time: 95m
+        exp_samples: [{labels: "{}", value: 1}]
+  - interval: 1m
+    input_series:
+      - series: nilas_platform_runs_total{job="nilas",instance="a",outcome="failed"}
+        values: 0+0x40 1+0x60
+    alert_rule_test:
+      - {alertname: NilasJobsFailing, eval_time: 40m, exp_alerts: []}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="NilasJobsFailing", alertstate="firing", instance="a"})
+        eval_time: 95m
+        exp_samples: [{labels: "{}", value: 1}]

@@ -305,3 +305,23 @@ groups:
         annotations:
           summary: Clients write to block devices faster than the node uploads.
           description: For bursts, raise block.dirty_bytes or use a larger store. Otherwise the bandwidth to the origin is the limit.
+      - alert: NilasWorkersWithoutPostgres
+        expr: nilas_platform_postgres_up == 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: The platform cannot use Postgres, so no worker runs and events are refused.
+          description: The platform's log has the cause. Check the server and platform.postgres.
+      - alert: NilasJobsWaiting
+        expr: nilas_platform_oldest_waiting_job_seconds > 900
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: A job has been due for more than 15 minutes.
+          description: Find it with nilas runs. Raise its deployment's concurrency or platform.runs_max, or add a platform.
+      - alert: NilasJobsFailing
+        expr: increase(nilas_platform_runs_total{outcome="failed"}[1h]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: A job has failed and is not retried.
+          description: Find it with nilas runs, read nilas logs, fix the worker, and use nilas retry.

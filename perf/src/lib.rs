@@ -49,5 +49,6 @@ pub mod upload;
 mod wal;
 pub mod warm_get;
 pub mod wave;
+mod workers;
 pub mod workload;
 pub mod write_back;

@@ -19,6 +19,7 @@ from lakehouse.process import Child, accepts, free_ports
 from lakehouse.recorder import REPOSITORY
 from lakehouse.scripted_catalog import ScriptedCatalog
 from lakehouse.seaweed import OBJECT_BUCKET
+from lakehouse.workers import Workers
 
 pytestmark = pytest.mark.usefixtures("needs_node")
 
@@ -40,6 +41,7 @@ SECTIONS = {
     "Catalogs": "catalog",
     "Tables and heat": "table|heat|prefetch|background",
     "The query process": "query|search",
+    "The platform": "platform",
     "Node": "",
 }
 
@@ -77,6 +79,12 @@ def full(origin, tmp_path_factory):
             watch.wait_until_warm(node, {"t": table.metadata_location})
             assert {node.get(path.removeprefix("s3:/")).status for path in table.paths() * 2} == {200}
             yield node
+
+
+@pytest.fixture(scope="module")
+def platform(tmp_path_factory):
+    with Workers(tmp_path_factory.mktemp("platform"), {"platform.sandbox": "off"}) as workers:
+        yield workers.platform
 
 
 def families(node):
@@ -124,10 +132,10 @@ def labels_text(kind, samples):
     return "; ".join(f"`{label}`" + (f": {', '.join(values)}" if values else "") for label, values in labels.items() if label != "le")
 
 
-def test_the_reference_is_current(full, query):
+def test_the_reference_is_current(full, query, platform):
     sections = {title: f"\n## {title}\n\n| Metric | Type | Labels | Description |\n|---|---|---|---|\n" for title in SECTIONS}
-    of_query = re.findall(FAMILY, query.request("GET", "/metrics").checked().body.decode())
-    for name, description, kind, samples in families(full) + of_query:
+    of_others = re.findall(FAMILY, "".join(each.request("GET", "/metrics").checked().body.decode() for each in (query, platform)))
+    for name, description, kind, samples in families(full) + of_others:
         title = next(title for title, pattern in SECTIONS.items() if re.match(f"nilas_({pattern})", name))
         sections[title] += f"| `{name}` | {kind} | {labels_text(kind, samples)} | {description} |\n"
     page = REFERENCE.read_text().partition(GENERATED)[0] + GENERATED + "".join(sections.values())
@@ -144,7 +152,7 @@ def test_every_alert_is_quiet_when_healthy_and_fires_when_not():
     promtool("test", "rules", "alerts.test.yml")
 
 
-def test_every_query_of_the_alerts_and_of_grafana_finds_real_series(full, tmp_path):
+def test_every_query_of_the_alerts_and_of_grafana_finds_real_series(full, platform, tmp_path):
     def api(path, **parameters):
         answer = requests.get(f"http://127.0.0.1:{port}/api/v1/{path}", parameters)
         assert answer.ok, (parameters, answer.text)
@@ -155,7 +163,7 @@ def test_every_query_of_the_alerts_and_of_grafana_finds_real_series(full, tmp_pa
 
     (port,) = free_ports(1)
     job = {"job_name": "nilas", "scrape_interval": "1s", "authorization": {"credentials": TOKEN}}
-    job["static_configs"] = [{"targets": [f"127.0.0.1:{full.admin_port}"]}]
+    job["static_configs"] = [{"targets": [f"127.0.0.1:{full.admin_port}", f"127.0.0.1:{platform.port}"]}]
     (tmp_path / "config.yml").write_text(json.dumps({"rule_files": [str(MONITORING / "alerts.yml")], "scrape_configs": [job]}))
     flags = [f"--config.file={tmp_path}/config.yml", f"--storage.tsdb.path={tmp_path}/data", f"--web.listen-address=127.0.0.1:{port}"]
     with Child("Prometheus", [program("prometheus"), *flags], tmp_path / "log", ready=lambda: accepts(port)):

@@ -1,0 +1,152 @@
+"""A lakehouse that runs workers, and a worker whose attempts a test controls."""
+
+import io
+import pathlib
+import socket
+import subprocess
+import tarfile
+import time
+from collections.abc import Mapping
+from typing import Any, Self
+
+from . import cli, postgres, programs
+from .cluster import WAIT_SECONDS_MAX, wait_until
+from .platform import Lake, Service
+from .query import Settings
+
+RUN_SECONDS_MAX = 180
+
+
+def archive(record: str, files: Mapping[str, str]) -> bytes:
+    """What `nilas deploy` sends. Files that start with `#!` are executable."""
+    buffer = io.BytesIO()
+    with tarfile.open(fileobj=buffer, mode="w") as tar:
+        for name, text in {"deployment.toml": record, **files}.items():
+            entry = tarfile.TarInfo(name)
+            entry.size, entry.mode = len(text.encode()), 0o755 if text.startswith("#!") else 0o644
+            tar.addfile(entry, io.BytesIO(text.encode()))
+    return buffer.getvalue()
+
+
+def wait_for_postgres(platform: Service, state: str = "ready") -> None:
+    wait_until(lambda: platform.request("GET", "/v1/workers").json()["state"] == state, platform.child.text)
+
+
+class Workers(Lake):
+    """A `Lake` with `nilas-query` and Postgres: the given `server`, or else a managed one."""
+
+    def __init__(
+        self, folder: pathlib.Path, keys: Settings | None = None, *, server: postgres.Postgres | None = None, **options: Any
+    ) -> None:
+        self._psql = postgres.binaries() / "psql"
+        programs.debian("runc", "runc")
+        self.server, self.path, self.secrets = server, folder / "platform", folder / "secrets"
+        self.secrets.mkdir(parents=True, exist_ok=True)
+        settings = {
+            "platform.postgres": f"postgresql://postgres@127.0.0.1:{server.port}/postgres" if server else "managed",
+            "platform.path": str(self.path),
+            "platform.secrets_path": str(self.secrets),
+            "platform.sandbox": "auto",
+        }
+        super().__init__(folder, {**settings, **(keys or {})}, **options)
+        try:
+            self.endpoints = {"NILAS_SQL_ENDPOINT": self.query.url, "NILAS_PLATFORM_ENDPOINT": self.platform.url}
+            wait_for_postgres(self.platform)
+            wait_until(lambda: self.platform.request("GET", "/catalog/v1/config").status != 503, self.platform.child.text)
+        except BaseException:
+            self.__exit__()
+            raise
+
+    def call(self, method: str, path: str, body: Any = None, **options: Any) -> Any:
+        """The JSON of the platform's response. Raises `QueryFailed` for an error."""
+        response = self.platform.request(method, path, body, **options).checked()
+        return response.json() if response.body else None
+
+    def nilas(self, *arguments: object, **options: Any) -> "subprocess.CompletedProcess[str]":
+        return cli.nilas(*arguments, env=cli.environment(self.node.endpoint, **self.endpoints), **options)
+
+    def deploy(self, record: str, files: Mapping[str, str]) -> Any:
+        return self.call("POST", "/v1/deployments", archive(record, files))
+
+    def deploy_script(self, name: str, script: str = "", settings: str = "") -> Any:
+        """Deploys a Bash script. `settings` is the rest of its record."""
+        return self.deploy(f'name = "{name}"\nkind = "worker"\nmain = "run"\n{settings}', {"run": f"#!/bin/bash\n{script}\n"})
+
+    def start_run(self, name: str, data: Any = None) -> int:
+        return self.call("POST", f"/v1/deployments/{name}/runs", {"data": data})["id"]
+
+    def runs(self, name: str) -> list[dict[str, Any]]:
+        """The last thousand, oldest first."""
+        return self.call("GET", f"/v1/runs?deployment={name}&limit=1000")["runs"][::-1]
+
+    def finished(self, run_id: int) -> dict[str, Any]:
+        """Waits for the end of a run, and returns it."""
+        deadline = time.monotonic() + RUN_SECONDS_MAX
+        while not (run := self.call("GET", f"/v1/runs/{run_id}?wait=10"))["finished_at"]:
+            assert time.monotonic() < deadline, (run, self.platform.child.text())
+        return run
+
+    def sql(self, text: str) -> list[list[Any]]:
+        return self.query.request("POST", "/v1/query", {"sql": text}).checked().json()["rows"]
+
+    def postgres(self, text: str) -> str:
+        """Runs statements on the platform's schema, in one transaction. Columns are separated by `|`."""
+        # The path of the managed server's socket may be too long for an address.
+        target = self.server.connection if self.server else "host=/proc/self/cwd user=postgres"
+        command = [str(self._psql), f"{target} options=--search_path=nilas", "-XAtq", "--command", text]
+        folder = None if self.server else self.path / "postgres"
+        done = subprocess.run(command, cwd=folder, env={}, capture_output=True, text=True, check=False)
+        if done.returncode:
+            raise postgres.PostgresError(done.stderr)
+        return done.stdout.strip()
+
+    def skip_waits(self) -> None:
+        """Ends all leases and pauses before retries, as a jump of the database's clock would."""
+        self.postgres(
+            "UPDATE jobs SET lease_until = least(lease_until, now()), run_at = least(run_at, now()) WHERE id IN"
+            " (SELECT id FROM jobs WHERE finished_at IS NULL FOR NO KEY UPDATE SKIP LOCKED); NOTIFY nilas, 'jobs'"
+        )
+
+    def secret(self, name: str, value: str) -> None:
+        (self.secrets / name).write_bytes(value.encode())
+
+
+class Attempt:
+    """A running program of a `Gate`, which waits for one line of Bash."""
+
+    def __init__(self, connection: socket.socket) -> None:
+        self.connection = connection
+        connection.settimeout(WAIT_SECONDS_MAX)
+        with connection.makefile() as lines:
+            self.run, self.number = map(int, lines.readline().split())
+
+    def end(self, command: str = "exit 0") -> None:
+        self.connection.sendall(f"{command}\n".encode())
+        self.wait_for_exit()
+
+    def wait_for_exit(self) -> None:
+        with self.connection:
+            assert self.connection.recv(1) == b""
+
+
+class Gate:
+    """Deploys workers that report to the test when they start."""
+
+    def __init__(self, workers: Workers) -> None:
+        self._workers, self._listener = workers, socket.create_server(("127.0.0.1", 0))
+        self._listener.settimeout(WAIT_SECONDS_MAX)
+
+    def deploy(self, name: str, settings: str = "") -> None:
+        script = f"""exec 3<>/dev/tcp/127.0.0.1/{self._listener.getsockname()[1]} || exit 65
+            echo "$NILAS_RUN_ID $NILAS_ATTEMPT" >&3
+            read -r command <&3 && eval "$command" """
+        self._workers.deploy_script(name, script, f'network = "host"\n{settings}')
+
+    def next(self) -> Attempt:
+        return Attempt(self._listener.accept()[0])
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._listener.close()
