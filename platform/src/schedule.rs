@@ -111,8 +111,10 @@ impl Schedule {
     }
 
     /// Ticks are whole seconds, so searches start from one.
-    fn local(&self, time: Timestamp) -> jiff::Zoned {
-        Timestamp::from_second(time.as_second()).unwrap_or(time).to_zoned(self.zone.clone())
+    fn local(&self, time: Timestamp) -> jiff::ZonedDateTime {
+        Timestamp::from_second(time.as_second())
+            .unwrap_or(time)
+            .to_zoned_datetime(self.zone.clone())
     }
 
     fn tick_after(&self, time: Timestamp) -> Timestamp {

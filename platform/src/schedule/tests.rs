@@ -42,7 +42,7 @@ fn a_daily_schedule_ticks_once_on_each_day_of_twenty_years() {
         let days = daily.local(first.start).date().series(1.day()).take(7305);
         for (day, interval) in days.zip(daily.intervals(first)) {
             let wanted = day.at(2, 15, 0, 0);
-            let earliest = daily.zone.to_ambiguous_zoned(wanted).earlier().unwrap();
+            let earliest = daily.zone.to_ambiguous_zoned_datetime(wanted).earlier().unwrap();
             // A time that does not exist is replaced by the end of the gap.
             let expected = if earliest.datetime() == wanted {
                 earliest.timestamp()
