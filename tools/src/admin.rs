@@ -2,6 +2,7 @@
 //! The node's error messages are passed on to the user.
 
 use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -14,11 +15,12 @@ use serde_json::{Value, json};
 
 use crate::exit::{Exit, Failure};
 use crate::output::escape;
+use crate::up::variables::variable;
 
 #[cfg(test)]
 mod tests;
 
-pub(crate) const DEFAULT_URL: &str = "http://127.0.0.1:9001";
+const DEFAULT_URL: &str = "http://127.0.0.1:9001";
 /// The second is the node's own, so that commands work inside its container.
 const TOKEN_VARIABLES: [&str; 2] = ["NILAS_ADMIN_TOKEN", "NILAS_SERVER_ADMIN_TOKEN"];
 /// For commands without `--timeout`.
@@ -36,8 +38,8 @@ pub(crate) enum Purge {
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "Node options")]
 pub(crate) struct NodeArguments {
-    /// The node's admin port
-    #[arg(long, value_name = "URL", default_value = DEFAULT_URL)]
+    /// The node's admin port [env: NILAS_ADMIN_ENDPOINT]
+    #[arg(long, value_name = "URL", default_value = default_url())]
     admin: String,
     #[command(flatten)]
     access: AccessArguments,
@@ -46,8 +48,8 @@ pub(crate) struct NodeArguments {
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "Node options")]
 pub(crate) struct NodesArguments {
-    /// The nodes' admin ports; repeat it or use commas
-    #[arg(long, value_name = "URL", default_value = DEFAULT_URL, value_delimiter = ',')]
+    /// The nodes' admin ports; repeat it or use commas [env: NILAS_ADMIN_ENDPOINT]
+    #[arg(long, value_name = "URL", default_value = default_url(), value_delimiter = ',')]
     admin: Vec<String>,
     /// How long to wait for each node
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = parse_duration)]
@@ -114,6 +116,12 @@ impl TokenArguments {
             }
         }
     }
+}
+
+/// The admin port of commands without `--admin`.
+pub(crate) fn default_url() -> &'static str {
+    static URL: LazyLock<Option<String>> = LazyLock::new(|| variable("NILAS_ADMIN_ENDPOINT"));
+    URL.as_deref().unwrap_or(DEFAULT_URL)
 }
 
 pub(crate) fn parse_duration(text: &str) -> Result<Duration, &'static str> {

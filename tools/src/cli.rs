@@ -11,6 +11,7 @@ use serde_json::json;
 
 use crate::block::BlockCommand;
 use crate::cache::command::{CacheArguments, InspectArguments};
+use crate::catalog::CatalogCommand;
 use crate::cluster::ClusterCommand;
 use crate::config::ConfigCommand;
 use crate::connect::ConnectArguments;
@@ -27,13 +28,15 @@ use crate::status::StatusArguments;
 use crate::tables::{HeatArguments, TablesArguments, WarmArguments};
 use crate::top::TopArguments;
 use crate::trace::RecordArguments;
+use crate::up::UpArguments;
+use crate::up::variables::EnvArguments;
 use crate::wal::{self, WalCommand};
 use crate::write_back::WriteBackCommand;
 
 /// Operate Nilas, an Iceberg-aware S3 cache
 #[derive(Parser)]
 #[command(name = "nilas", version = nilas_engine::VERSION, after_help = format!("{}\n\n{EXIT_CODES}", examples(&[
-    "doctor --config nilas.toml", "status", "connect duckdb", "help get",
+    "up", "doctor --config nilas.toml", "status", "connect duckdb", "help get",
 ])))]
 struct Arguments {
     /// Print JSON
@@ -54,6 +57,15 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Command {
+    /// Run a lakehouse in a directory: S3, an Iceberg catalog, SQL and workers
+    #[command(after_help = examples(&["up", "up lake --port 0", "up lake --bucket s3://my-bucket/lake"]))]
+    Up(UpArguments),
+    /// Wait for `nilas up`, and print the variables that point a shell at it
+    #[command(after_help = examples(&["env lake --json"]) + "\n  eval \"$(nilas env lake)\"")]
+    Env(EnvArguments),
+    /// Export the tables of the built-in catalog
+    #[command(subcommand)]
+    Catalog(CatalogCommand),
     /// Show health, cache usage, hit ratio and origin savings
     #[command(after_help = examples(&["status", "status --admin http://node-0:9001,http://node-1:9001"]))]
     Status(StatusArguments),
@@ -64,13 +76,16 @@ enum Command {
     ///
     /// Changes nothing and is safe beside a running node. Run it where the node runs,
     /// with the same limits. Exits with 1 if there is a warning or an error.
-    #[command(verbatim_doc_comment, after_help = examples(&["doctor --config nilas.toml", "doctor -- --disk.path /var/cache/nilas"]))]
+    #[command(verbatim_doc_comment, after_help = examples(&["doctor lake", "doctor --config nilas.toml", "doctor -- --disk.path /var/cache/nilas"]))]
     Doctor(DoctorArguments),
     /// Validate a configuration, or explain a setting
     #[command(subcommand)]
     Config(ConfigCommand),
     /// Print the settings that point a query engine or client at a node
-    #[command(after_help = examples(&["connect duckdb", "connect spark --endpoint https://nilas.example:9000"]))]
+    ///
+    /// In a shell with the variables of `nilas env`, they have that lakehouse's addresses,
+    /// catalog and key, unless --endpoint or --platform is given.
+    #[command(verbatim_doc_comment, after_help = examples(&["connect duckdb", "connect spark --endpoint https://nilas.example:9000"]))]
     Connect(ConnectArguments),
     /// Run SQL on Iceberg tables, or open a prompt
     #[command(after_help = examples(&["sql", "sql --schema sales --format csv < report.sql > report.csv"]))]
@@ -152,6 +167,10 @@ pub(crate) fn examples(lines: &[&str]) -> String {
 
 /// Runs the command that the process's arguments name.
 pub fn main() -> ExitCode {
+    if let Err(error) = crate::up::child::become_program() {
+        output::warn(&format!("nilas: cannot start the server: {error}"));
+        return ExitCode::FAILURE;
+    }
     let is_wal = wal::is_invoked(std::env::args_os().skip(1), &Arguments::command());
     if is_wal {
         wal::abort_on_panic();
@@ -211,6 +230,9 @@ pub(crate) fn runtime() -> Result<tokio::runtime::Runtime, Failure> {
 
 fn execute(command: Command, json: bool) -> Result<Report, Failure> {
     match command {
+        Command::Up(it) => block_on(it.run(json)),
+        Command::Env(it) => block_on(it.run(json)),
+        Command::Catalog(CatalogCommand::Export(it)) => block_on(it.run(json)),
         Command::Status(it) => block_on(it.run(json)),
         Command::Top(it) => block_on(it.run(json)),
         Command::Doctor(it) => it.run(json),

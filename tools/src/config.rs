@@ -21,6 +21,10 @@ pub(crate) struct ConfigSource {
 }
 
 impl ConfigSource {
+    pub(crate) fn new(file: &str, server_flags: Vec<String>) -> ConfigSource {
+        ConfigSource { config: Some(file.to_owned()), server_flags }
+    }
+
     /// The configuration, or all of its errors.
     pub(crate) fn load(&self) -> Result<Box<Config>, Vec<String>> {
         let text = |text: std::ffi::OsString| text.to_string_lossy().into_owned();

@@ -5,10 +5,14 @@ use std::fmt::Write;
 use std::sync::LazyLock;
 
 use clap::builder::{PossibleValue, PossibleValuesParser};
-use nilas_engine::startup::connect::{ClientSettings, Endpoint, clients, sql_clients};
+use nilas_engine::startup::connect::{
+    ClientSettings, Endpoint, catalog_clients, clients, sql_clients,
+};
 
+use crate::catalog::catalog_url;
 use crate::exit::{Exit, Failure, Report};
 use crate::output::{Style, json_text};
+use crate::up::variables::{exported_key, variable};
 
 /// The operations of the client matrix.
 const OPERATIONS: [&str; 10] = [
@@ -56,6 +60,9 @@ pub struct ConnectArguments {
     /// The node's S3 endpoint; for adbc and jdbc, that of nilas-query [default: http://127.0.0.1:9000, or port 9003]
     #[arg(long, value_name = "URL")]
     endpoint: Option<String>,
+    /// The URL of nilas-platform, to connect DuckDB, PyIceberg, Spark or Trino to its catalog
+    #[arg(long, value_name = "URL")]
+    platform: Option<String>,
     /// The PEM file of the private CA that issued the node's certificate.
     #[arg(long, value_name = "FILE")]
     ca_bundle: Option<String>,
@@ -66,6 +73,7 @@ pub struct ConnectArguments {
 
 impl ConnectArguments {
     /// What to print. The keys are placeholders, so that no secret reaches a terminal.
+    /// The exception is the local key of `nilas env`, which that command prints too.
     pub(crate) fn run(&self, json: bool) -> Result<Report, Failure> {
         if self.reference {
             return Ok(if json {
@@ -79,16 +87,39 @@ impl ConnectArguments {
             self.client.as_ref().is_some_and(|name| slug(name) == slug(&client.name))
         };
         let is_sql = sql_clients(SQL_EXAMPLE).iter().any(is_named);
-        let default = if is_sql { crate::sql::DEFAULT_ENDPOINT } else { "http://127.0.0.1:9000" };
-        let url = self.endpoint.as_deref().unwrap_or(default).trim_end_matches('/');
+        let key = exported_key().filter(|_| self.endpoint.is_none() && self.platform.is_none());
+        let exported = |name| key.as_ref().and_then(|_| variable(name));
+        let (name, default) = match is_sql {
+            true => ("NILAS_SQL_ENDPOINT", crate::sql::DEFAULT_ENDPOINT),
+            false => ("AWS_ENDPOINT_URL", "http://127.0.0.1:9000"),
+        };
+        let url = self.endpoint.clone().or_else(|| exported(name));
+        let url = url.as_deref().unwrap_or(default).trim_end_matches('/');
         nilas_engine::origin::Endpoint::parse(url)
             .map_err(|error| Exit::InvalidInput.because(error))?;
-        let endpoint = Endpoint { url, ca_bundle: self.ca_bundle.as_deref(), ..EXAMPLE };
+        let mut endpoint = Endpoint { url, ca_bundle: self.ca_bundle.as_deref(), ..EXAMPLE };
+        if let Some(key) = &key {
+            endpoint.access_key = &key.access_key;
+            endpoint.secret_key = &key.secret_key;
+        }
         let mut chosen = if is_sql { sql_clients(endpoint) } else { clients(endpoint) };
         chosen.retain(|it| self.client.is_none() || is_named(it));
+        if let Some(platform) =
+            self.platform.clone().or_else(|| exported("NILAS_PLATFORM_ENDPOINT"))
+        {
+            for with_catalog in catalog_clients(endpoint, &catalog_url(&platform)?) {
+                if let Some(client) = chosen.iter_mut().find(|it| it.name == with_catalog.name) {
+                    *client = with_catalog;
+                }
+            }
+        }
+        let note = match key {
+            Some(_) => "this contains the lakehouse's secret key",
+            None => "replace the upper-case placeholders",
+        };
         Ok(Report::from(match &chosen[..] {
             _ if json => json_text(&chosen),
-            [only] => pasteable(only),
+            [only] => pasteable(only, note),
             _ => chosen.iter().map(ClientSettings::to_string).collect(),
         }))
     }
@@ -111,7 +142,7 @@ fn names() -> Vec<PossibleValue> {
 }
 
 /// Valid source in the client's language: what belongs in a shell is a comment.
-fn pasteable(client: &ClientSettings) -> String {
+fn pasteable(client: &ClientSettings, note: &str) -> String {
     let mark = match client.language.as_str() {
         "sql" => "--",
         "js" | "rust" => "//",
@@ -126,7 +157,7 @@ fn pasteable(client: &ClientSettings) -> String {
             .map(|line| comment(format!("In the shell first: {line}")))
             .collect(),
     };
-    let title = comment(format!("{}: replace the upper-case placeholders.", client.name));
+    let title = comment(format!("{}: {note}.", client.name));
     format!("{title}{environment}{}{}", client.code, client.example).trim_end().to_owned()
 }
 

@@ -1,15 +1,17 @@
 //! `nilas doctor`: runs every check for a configuration and prints each finding with its fix.
 //! The machine's checks are the server's start-up probes (`nilas_engine::startup::diagnosis`);
-//! `origin`, `buckets`, `clock`, `cluster`, `write_back`, `wal` and `query` use the network. Nothing is written anywhere.
+//! `origin`, `buckets`, `clock`, `cluster`, `write_back`, `wal`, `query` and `platform` use the network. Nothing is written anywhere.
 
 mod buckets;
 mod clock;
 mod cluster;
 mod origin;
+mod platform;
 mod query;
 mod wal;
 mod write_back;
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
@@ -36,6 +38,9 @@ const TEXT_COLUMN: usize = 22;
 
 #[derive(Args)]
 pub(crate) struct DoctorArguments {
+    /// A directory of `nilas up`, instead of --config
+    #[arg(conflicts_with_all = ["config", "server_flags"], value_hint = clap::ValueHint::DirPath)]
+    directory: Option<PathBuf>,
     /// A bucket to test the origin's credentials on [default: from buckets.allow]
     #[arg(long)]
     bucket: Option<String>,
@@ -47,7 +52,10 @@ pub(crate) struct DoctorArguments {
 }
 
 impl DoctorArguments {
-    pub(crate) fn run(self, json: bool) -> Result<Report, Failure> {
+    pub(crate) fn run(mut self, json: bool) -> Result<Report, Failure> {
+        if let Some(directory) = &self.directory {
+            self.source = crate::up::enter_configuration(directory)?;
+        }
         let invalid = |cause: String| {
             let cause = if cause.ends_with('?') { cause } else { cause + "." };
             let cure = "Correct the setting; `nilas config explain KEY` describes it.";
@@ -126,6 +134,7 @@ impl DoctorArguments {
             checks.extend(wal::check(config, stream, node("").ok()).await);
         }
         checks.extend(query::check(config, running.is_some()).await);
+        checks.extend(platform::check(config, running.is_some()).await);
         checks
     }
 }

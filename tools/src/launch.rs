@@ -57,13 +57,17 @@ fn parse_scale(text: &str) -> Result<f64, &'static str> {
         .ok_or("expected a positive number")
 }
 
+/// Whether Cargo started this process, and the source tree is still there.
+pub(crate) fn is_under_cargo() -> bool {
+    std::env::var_os("CARGO").is_some() && root().is_dir()
+}
+
 /// Runs the program beside this one, or else builds it. Returns only if neither works.
 fn exec(name: &str, flags: impl IntoIterator<Item = String>, json: bool) -> Failure {
     let sibling =
         std::env::current_exe().unwrap_or_default().with_file_name(format!("nilas-{name}"));
     // Under `cargo nilas` the sibling may be out of date.
-    let is_under_cargo = std::env::var_os("CARGO").is_some() && root().is_dir();
-    let mut command = if !is_under_cargo && sibling.is_file() {
+    let mut command = if !is_under_cargo() && sibling.is_file() {
         Command::new(sibling)
     } else {
         let mut cargo = cargo();

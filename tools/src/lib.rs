@@ -5,6 +5,7 @@
 mod admin;
 mod block;
 mod cache;
+mod catalog;
 pub mod cli;
 mod cluster;
 mod config;
@@ -24,6 +25,7 @@ mod status;
 mod tables;
 mod top;
 mod trace;
+mod up;
 mod wal;
 mod write_back;
 

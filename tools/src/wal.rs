@@ -22,7 +22,7 @@ use nilas_engine::wal::archive::Location;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
-use crate::admin::{AdminPort, DEFAULT_URL, NodesArguments, TokenArguments, list};
+use crate::admin::{AdminPort, NodesArguments, TokenArguments, default_url, list};
 use crate::cli::examples;
 use crate::exit::{Exit, Failure, Report};
 use crate::object::EndpointArguments;
@@ -79,7 +79,7 @@ pub(crate) struct ResetArguments {
 #[command(next_help_heading = "Node options")]
 struct AdminArguments {
     /// The admin ports of the nodes that may run the stream; repeat it or use commas
-    #[arg(long, value_name = "URL", default_value = DEFAULT_URL, value_delimiter = ',')]
+    #[arg(long, value_name = "URL", default_value = default_url(), value_delimiter = ',')]
     admin: Vec<String>,
     #[command(flatten)]
     token: TokenArguments,

@@ -55,23 +55,34 @@ impl fmt::Display for ClientSettings {
 
 /// The settings of every client.
 pub fn clients(endpoint: Endpoint<'_>) -> Vec<ClientSettings> {
-    filled(include_str!("connect/clients.toml"), endpoint)
+    filled(include_str!("connect/clients.toml"), endpoint, &[])
 }
 
 /// The settings of every Flight SQL client, for the endpoint of `nilas-query`.
 pub fn sql_clients(endpoint: Endpoint<'_>) -> Vec<ClientSettings> {
-    filled(include_str!("connect/sql_clients.toml"), endpoint)
+    filled(include_str!("connect/sql_clients.toml"), endpoint, &[])
 }
 
-fn filled(table: &str, endpoint: Endpoint<'_>) -> Vec<ClientSettings> {
+/// The settings of every client of the built-in catalog, which is at `catalog_url`.
+pub fn catalog_clients(endpoint: Endpoint<'_>, catalog_url: &str) -> Vec<ClientSettings> {
+    let more = [
+        ("catalog_url", catalog_url.to_owned()),
+        ("token_url", format!("{catalog_url}/v1/oauth/tokens")),
+        ("credential", format!("{}:{}", endpoint.access_key, endpoint.secret_key)),
+    ];
+    filled(include_str!("connect/catalog_clients.toml"), endpoint, &more)
+}
+
+/// `more` has the values of further placeholders.
+fn filled(table: &str, endpoint: Endpoint<'_>, more: &[(&str, String)]) -> Vec<ClientSettings> {
     #[derive(Deserialize)]
     struct Table {
         client: Vec<ClientSettings>,
     }
     let mut table: Table = toml::from_str(table).expect("the tests parse the table");
     for client in &mut table.client {
-        client.environment = endpoint.fill(&client.environment, "sh");
-        client.code = endpoint.fill(&client.code, &client.language);
+        client.environment = endpoint.fill(&client.environment, "sh", more);
+        client.code = endpoint.fill(&client.code, &client.language, more);
     }
     table.client
 }
@@ -83,13 +94,17 @@ pub fn text(endpoint: Endpoint<'_>) -> String {
 
 impl Endpoint<'_> {
     /// In one pass, because a secret may itself look like a placeholder.
-    fn fill(&self, template: &str, language: &str) -> String {
+    fn fill(&self, template: &str, language: &str, more: &[(&str, String)]) -> String {
+        let value = |name: &str| match more.iter().find(|(other, _)| *other == name) {
+            Some((_, text)) => Some(quoted(text, language)),
+            None => self.value(name, language),
+        };
         let mut text = String::new();
         let applies = |line: &&str| self.ca_bundle.is_some() || !line.contains("{ca_bundle}");
         for line in template.lines().filter(applies) {
             for piece in line.split_inclusive('}') {
                 let found = piece.strip_suffix('}').and_then(|piece| piece.rsplit_once('{'));
-                match found.and_then(|(before, name)| Some((before, self.value(name, language)?))) {
+                match found.and_then(|(before, name)| Some((before, value(name)?))) {
                     Some((before, value)) => text.extend([before, &value]),
                     None => text.push_str(piece),
                 }

@@ -1,5 +1,7 @@
 //! The doctor's check of `[query]`: whether `nilas-query` can run with these settings, and whether it does.
 
+use std::net::SocketAddr;
+
 use nilas_base::counted;
 use nilas_engine::admin::QueryProcess;
 use nilas_engine::config::Config;
@@ -36,21 +38,33 @@ pub(super) async fn check(config: &Config, is_node_running: bool) -> Vec<Check> 
     }]
 }
 
-fn problems(config: &Config) -> Vec<Finding> {
-    let (listen, consequence) = (config.query.listen, "nilas-query cannot work.");
+/// The other listeners that use the address of the setting `own`.
+pub(super) fn port_conflicts(
+    config: &Config,
+    own: &str,
+    listen: SocketAddr,
+    consequence: &str,
+) -> Vec<Finding> {
     let mut findings = Vec::new();
     let others = [
         ("server.listen", Some(config.server.listen)),
         ("server.admin", Some(config.server.admin)),
         ("cluster.listen", config.cluster.as_ref().map(|cluster| cluster.listen)),
+        ("query.listen", Some(config.query.listen)),
     ];
     for (key, other) in others.into_iter().filter_map(|(key, other)| Some((key, other?))) {
         let is_any = listen.ip().is_unspecified() || other.ip().is_unspecified();
-        if listen.port() == other.port() && (is_any || listen.ip() == other.ip()) {
-            let cause = format!("query.listen and {key} both use port {}.", listen.port());
-            findings.push(error(cause, consequence, "Give query.listen another port."));
+        if key != own && listen.port() == other.port() && (is_any || listen.ip() == other.ip()) {
+            let cause = format!("{own} and {key} both use port {}.", listen.port());
+            findings.push(error(cause, consequence, &format!("Give {own} another port.")));
         }
     }
+    findings
+}
+
+fn problems(config: &Config) -> Vec<Finding> {
+    let consequence = "nilas-query cannot work.";
+    let mut findings = port_conflicts(config, "query.listen", config.query.listen, consequence);
     if config.catalogs.is_empty() {
         let cause = "No catalog is configured.".to_owned();
         findings.push(error(cause, consequence, "Add a [[catalog]]."));

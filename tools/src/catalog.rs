@@ -1,0 +1,159 @@
+//! `nilas catalog export`: lists each table with its metadata file, through the catalog's REST routes.
+//! People move their tables by this list, so it is printed whole or not at all.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use futures_util::{StreamExt, TryStreamExt, stream};
+use nilas_base::{Clock, Secret};
+use nilas_engine::catalog::{
+    CatalogSession, CatalogSettings, OAuth2Settings, ProofSource, RequestHeaders, Trouble,
+};
+use nilas_iceberg::catalog::{CatalogError, Listing, ListingLimits, TableAnswer, TableName};
+use serde_json::json;
+
+use crate::cli::examples;
+use crate::exit::{Exit, Failure, Report};
+use crate::output::escape;
+use crate::up::variables::variable;
+
+const DEFAULT_ENDPOINT: &str = "http://127.0.0.1:9004";
+/// For tables and for namespaces; far above what the built-in catalog holds.
+const NAMES_MAX: usize = 1_000_000;
+const LOADS_IN_FLIGHT_MAX: usize = 8;
+const RESPONSE_TIME_MAX: Duration = Duration::from_secs(60);
+const RESPONSE_BYTES_MAX: usize = 256 << 20;
+
+#[derive(Subcommand)]
+pub(crate) enum CatalogCommand {
+    /// Print each table's name and metadata file, to register them in another catalog
+    ///
+    /// Stop all writers first. Each table is one line, with a tab between the two. With --json,
+    /// a line has `namespace`, `name` and `metadata-location`, which is exact for any name.
+    #[command(verbatim_doc_comment, after_help = examples(&["catalog export", "catalog export --json > tables.jsonl"]))]
+    Export(ExportArguments),
+}
+
+#[derive(Args)]
+pub(crate) struct ExportArguments {
+    /// The URL of nilas-platform [env: NILAS_PLATFORM_ENDPOINT] [default: http://127.0.0.1:9004]
+    #[arg(long, value_name = "URL")]
+    endpoint: Option<String>,
+    /// PEM file of the CAs to trust [env: AWS_CA_BUNDLE]
+    #[arg(long, value_name = "FILE")]
+    ca_bundle: Option<PathBuf>,
+}
+
+impl ExportArguments {
+    pub(crate) async fn run(self, json: bool) -> Result<Report, Failure> {
+        let session = CatalogSession::new(&self.settings()?, Clock::system());
+        let session = session.map_err(|error| Exit::InvalidInput.because(error))?;
+        let tables =
+            list(&session).await.map_err(|it| failure(&session, "list the tables", &it))?;
+        let line = async |table: TableName| {
+            let file = metadata_file(&session, &table).await;
+            let file = file.map_err(|it| failure(&session, &format!("load {table}"), &it))?;
+            Ok::<_, Failure>(if json {
+                let TableName { namespace, name } = table;
+                json!({"namespace": namespace.0, "name": name, "metadata-location": file})
+                    .to_string()
+            } else {
+                format!("{}\t{}", escape(&table.to_string()), escape(&file))
+            })
+        };
+        let lines = stream::iter(tables).map(&line).buffered(LOADS_IN_FLIGHT_MAX);
+        Ok(lines.try_collect::<Vec<_>>().await?.join("\n").into())
+    }
+
+    fn settings(self) -> Result<CatalogSettings, Failure> {
+        let endpoint = self.endpoint.or_else(|| variable("NILAS_PLATFORM_ENDPOINT"));
+        Ok(CatalogSettings {
+            name: String::new(),
+            url: catalog_url(endpoint.as_deref().unwrap_or(DEFAULT_ENDPOINT))?,
+            proof: credentials()?,
+            ca_bundle: self.ca_bundle,
+            requests_in_flight_max: LOADS_IN_FLIGHT_MAX,
+            request_timeout: RESPONSE_TIME_MAX,
+            answer_bytes_max: RESPONSE_BYTES_MAX,
+            warehouse: None,
+            prefix: None,
+            headers: RequestHeaders::default(),
+            vended_credentials: false,
+            // Only a node's watcher reads the rest.
+            include: Vec::new(),
+            exclude: Vec::new(),
+            poll_interval: Duration::ZERO,
+            listing_interval: Duration::ZERO,
+            tables_max: NAMES_MAX,
+            hint_secret: None,
+            proxy: None,
+        })
+    }
+}
+
+/// The built-in catalog's URL, from that of the platform or from itself.
+pub(crate) fn catalog_url(platform: &str) -> Result<String, Failure> {
+    let platform = platform.trim_end_matches('/');
+    let root =
+        platform.strip_suffix("/catalog").filter(|it| !it.ends_with('/')).unwrap_or(platform);
+    nilas_engine::origin::Endpoint::parse(root).map_err(|it| Exit::InvalidInput.because(it))?;
+    Ok(format!("{root}/catalog"))
+}
+
+fn credentials() -> Result<ProofSource, Failure> {
+    if let Some(token) = variable("NILAS_TOKEN") {
+        return Ok(ProofSource::Token(Secret::new(token)));
+    }
+    let key = variable("AWS_ACCESS_KEY_ID").zip(variable("AWS_SECRET_ACCESS_KEY"));
+    let (client_id, secret) = key.ok_or_else(|| {
+        Exit::Denied.because(
+            "no credentials; set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY to a key of the node, as `nilas env` does",
+        )
+    })?;
+    Ok(ProofSource::OAuth2(OAuth2Settings {
+        client_id,
+        client_secret: Secret::new(secret),
+        scope: "catalog".to_owned(),
+        server_url: None,
+    }))
+}
+
+async fn list(session: &CatalogSession) -> Result<Vec<TableName>, Trouble> {
+    let limits = ListingLimits { tables_max: NAMES_MAX, namespaces_max: NAMES_MAX };
+    let mut listing = Listing::new(session.routes().await?, limits, Box::new(|_| true));
+    while let Some(request) = listing.question() {
+        let response = session.get(&request).await?;
+        if let Some(error) = response.error() {
+            return Err(error.into());
+        }
+        listing.take(&response);
+    }
+    let listed = listing.finish();
+    if !listed.unsure.is_empty() {
+        return Err(CatalogError::Unusable { cause: listed.troubles.join("; ") }.into());
+    }
+    Ok(listed.tables.into_iter().collect())
+}
+
+async fn metadata_file(session: &CatalogSession, table: &TableName) -> Result<String, Trouble> {
+    let response = session.get(&session.routes().await?.table(table, None)).await?;
+    let file = match TableAnswer::read(&response, false)? {
+        TableAnswer::Loaded(table) => table.metadata_location,
+        TableAnswer::Unchanged => None,
+    };
+    file.ok_or_else(|| CatalogError::Unusable { cause: "it has no metadata file".into() }.into())
+}
+
+fn failure(session: &CatalogSession, action: &str, trouble: &Trouble) -> Failure {
+    let (exit, hint) = match trouble {
+        Trouble::Unreachable { .. } | Trouble::Slow { .. } => {
+            (Exit::Unreachable, "; check --endpoint and that nilas-platform is running")
+        }
+        Trouble::Proof { .. } | Trouble::Answered(CatalogError::Unauthorised { .. }) => {
+            (Exit::Denied, "; check AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY")
+        }
+        _ => (Exit::Failed, ""),
+    };
+    exit.because(format!("cannot {action} at {}: {trouble}{hint}", session.settings().url))
+}

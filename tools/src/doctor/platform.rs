@@ -1,0 +1,84 @@
+//! The doctor's check of `[platform]`: whether `nilas-platform` runs, and whether it can run and isolate workers.
+
+use nilas_engine::config::{Config, Source, endpoint_url};
+use nilas_engine::startup::diagnosis::Check;
+use nilas_shards::{Finding, Severity};
+
+use super::error;
+use super::query::port_conflicts;
+use crate::admin::{list, text};
+use crate::up::probe::{Key, get};
+
+const NAME: &str = "platform";
+const CONSEQUENCE: &str = "nilas-platform cannot work.";
+
+/// Finds nothing unless the section has a setting, since the process is optional.
+pub(super) async fn check(config: &Config, is_node_running: bool) -> Vec<Check> {
+    let mut settings = config.settings.iter();
+    if !settings.any(|(id, it)| id.key.key().section == NAME && it.source != Source::Default) {
+        return Vec::new();
+    }
+    let platform = config.platform();
+    let conflicts = port_conflicts(config, "platform.listen", platform.listen, CONSEQUENCE);
+    if !conflicts.is_empty() {
+        return conflicts.into_iter().map(|finding| Check::found(NAME, finding)).collect();
+    }
+    let Some(key) = Key::of_platform(config) else {
+        let cure = "Set platform.access_key to one of the node's admin keys.";
+        let finding = error("The platform has no key.".to_owned(), CONSEQUENCE, cure);
+        return vec![Check::found(NAME, finding)];
+    };
+    let url = endpoint_url(platform.listen, config.server.tls.is_some());
+    match get(&url, "/healthz", None).await {
+        Ok(_) => {}
+        Err(_) if !is_node_running => {
+            return vec![Check::skipped(NAME, "neither the node nor nilas-platform runs")];
+        }
+        Err(cause) => {
+            let cure = "Start nilas-platform with this configuration; for a private CA, set AWS_CA_BUNDLE.";
+            return vec![warning(NAME, &cause, "Its catalog and workers are unavailable.", cure)];
+        }
+    }
+    let mut checks = vec![Check::new(NAME, None, format!("nilas-platform runs at {url}"))];
+    if platform.postgres.is_some() {
+        checks.push(workers(&url, &key).await);
+        checks.extend(sandbox(&url, &key).await);
+    }
+    checks
+}
+
+async fn workers(url: &str, key: &Key) -> Check {
+    let cause = match get(url, "/v1/workers", Some(key)).await {
+        Ok(status) if status["state"] == "ready" => {
+            return Check::new("workers", None, "Postgres is ready".to_owned());
+        }
+        Ok(status) if status["state"] == "starting" => {
+            return Check::skipped("workers", "Postgres is starting");
+        }
+        Ok(status) => text(&status["message"]),
+        Err(cause) => cause,
+    };
+    let cure = "Make Postgres available, or remove platform.postgres.";
+    warning("workers", &cause, "No worker runs.", cure)
+}
+
+async fn sandbox(url: &str, key: &Key) -> Vec<Check> {
+    let status = match get(url, "/v1/sandbox", Some(key)).await {
+        Ok(status) => status,
+        Err(cause) => return vec![Check::skipped("sandbox", &cause)],
+    };
+    let cure = "Correct that and restart nilas-platform, or deploy only code that you trust.";
+    let checks: Vec<Check> = list(&status["warnings"])
+        .map(|it| warning("sandbox", &text(it), "Workers cannot be fully confined.", cure))
+        .collect();
+    match (checks.is_empty(), status["isolated"] == true) {
+        (false, _) => checks,
+        (true, true) => vec![Check::new("sandbox", None, "workers are isolated".to_owned())],
+        (true, false) => vec![Check::skipped("sandbox", "platform.sandbox is off")],
+    }
+}
+
+fn warning(name: &'static str, cause: &str, consequence: &str, cure: &str) -> Check {
+    let finding = error(format!("{}.", cause.trim_end_matches('.')), consequence, cure);
+    Check::found(name, Finding { severity: Severity::Warning, ..finding })
+}

@@ -1,0 +1,144 @@
+//! `nilas up`: runs the node, `nilas-query` and `nilas-platform` on one directory until it is stopped.
+//! It changes into that directory, because the paths in the configuration are relative to it.
+//! See docs/STANDALONE.md.
+
+mod bucket;
+pub(crate) mod child;
+mod directory;
+mod log;
+mod ports;
+pub(crate) mod probe;
+mod programs;
+mod running;
+mod supervisor;
+mod template;
+pub(crate) mod variables;
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use clap::{Args, ValueHint};
+use nilas_engine::config::Config;
+use serde_json::json;
+
+use self::directory::{CONFIG_FILE, Directory};
+use self::ports::Ports;
+use self::running::Running;
+use self::supervisor::Supervisor;
+use crate::config::ConfigSource;
+use crate::exit::{Exit, Failure, Report, interruption};
+use crate::object::Location;
+use crate::output;
+
+const DEFAULT_DIRECTORY: &str = "nilas-lake";
+/// How long the processes may take to become ready.
+const START_TIME_MAX: Duration = Duration::from_secs(120);
+
+#[derive(Args)]
+pub(crate) struct UpArguments {
+    /// The directory for the configuration, data and logs; the first start creates it
+    #[arg(default_value = DEFAULT_DIRECTORY, value_hint = ValueHint::DirPath)]
+    directory: PathBuf,
+    /// Keep the tables in this bucket, which is reached with the usual AWS variables
+    #[arg(long, value_name = "s3://BUCKET/PREFIX", value_parser = bucket::parse)]
+    bucket: Option<Location>,
+    /// Use the ports from N to N+4, or free ones for 0 [default: as in nilas.toml, at first 9000]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(..=ports::FIRST_MAX))]
+    port: Option<u16>,
+}
+
+impl UpArguments {
+    /// Must run on the main thread; see `child`.
+    pub(crate) async fn run(self, json: bool) -> Result<Report, Failure> {
+        let programs = programs::find()?;
+        let directory = Directory::enter(&self.directory)?;
+        let config = self.configure(&directory).await?;
+        let ports = Ports::reserve(&config, self.port)?;
+        let running = Running::new(&config, &ports)?;
+        directory.complete(self.bucket.is_none())?;
+        let _published = running.publish()?;
+
+        let interrupted = interruption();
+        let mut supervisor = Supervisor::start(programs, &running.flags, &directory.path)?;
+        let announce = async {
+            probe::wait_until_ready(&running, START_TIME_MAX).await?;
+            // A closed standard output is no reason to stop.
+            let _ = output::write_line(&self.announcement(&running, &directory.path, json));
+            if let Some(problem) = probe::wait_for_workers(&running, START_TIME_MAX).await {
+                output::warn(&format!("nilas: workers are unavailable: {problem}"));
+            }
+            std::future::pending().await
+        };
+        let outcome = tokio::select! {
+            _ = interrupted => Ok(String::new().into()),
+            failure = supervisor.keep_running() => Err(failure),
+            not_ready = announce => not_ready,
+        };
+        supervisor.stop().await;
+        outcome
+    }
+
+    /// Loads and checks the directory's configuration, or the draft of a new one.
+    async fn configure(&self, directory: &Directory) -> Result<Box<Config>, Failure> {
+        let file = if directory.is_new {
+            let origin = self.bucket.as_ref().map(bucket::Bucket::from_environment).transpose()?;
+            let port = self.port.filter(|port| *port != 0).unwrap_or(ports::FIRST_DEFAULT);
+            directory.write_draft(&template::render(port, origin.as_ref())?)?
+        } else {
+            CONFIG_FILE
+        };
+        let invalid = |problem: String| {
+            let path = directory.path.join(CONFIG_FILE);
+            Exit::InvalidInput.because(format!("cannot start with {}: {problem}", path.display()))
+        };
+        let config =
+            ConfigSource::new(file, Vec::new()).load().map_err(|all| invalid(all.join("\n")))?;
+        if config.server.user.is_some() {
+            // The kernel forgets the parent-death signal of a process that changes its user.
+            return Err(invalid("remove server.user, and run `nilas up` as that user".to_owned()));
+        }
+        if let Some(wanted) = &self.bucket {
+            bucket::require_same(&config, wanted).map_err(invalid)?;
+        }
+        variables::restart_if_misleading(&config, &directory.started_in)?;
+        bucket::check_access(&config).await?;
+        Ok(config)
+    }
+
+    fn announcement(&self, running: &Running, directory: &Path, json: bool) -> String {
+        let urls = &running.urls;
+        if json {
+            let mut line = json!(urls);
+            line["directory"] = json!(directory.to_string_lossy());
+            return line.to_string();
+        }
+        let rows = [
+            ("Dashboard", Some(&urls.admin)),
+            ("S3", Some(&urls.s3)),
+            ("SQL", Some(&urls.sql)),
+            ("Catalog", urls.catalog.as_ref()),
+            ("Platform", Some(&urls.platform)),
+        ];
+        let rows: String = rows
+            .iter()
+            .filter_map(|(name, url)| Some(format!("  {name:11}{}\n", (*url)?)))
+            .collect();
+        format!(
+            "Nilas is running in {}\n{rows}\nNext, in any shell:\n  eval \"$({} env {})\"",
+            output::escape(&self.directory.to_string_lossy()),
+            variables::quoted(&programs::own_command()),
+            variables::quoted(&directory.to_string_lossy()),
+        )
+    }
+}
+
+/// Changes into a directory of `nilas up`. Returns its configuration, with the ports that are in use now.
+pub(crate) fn enter_configuration(path: &Path) -> Result<ConfigSource, Failure> {
+    let flags = Running::read(path)?.map(|running| running.flags).unwrap_or_default();
+    let started_in = directory::change_to(path)?;
+    let source = ConfigSource::new(CONFIG_FILE, flags);
+    if let Ok(config) = source.load() {
+        variables::restart_if_misleading(&config, &started_in)?;
+    }
+    Ok(source)
+}

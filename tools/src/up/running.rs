@@ -1,0 +1,103 @@
+//! `up.json`, in which a running `nilas up` tells other commands its addresses and key.
+//! The file counts only while its writer holds a lock on it, so one that a crash or a copy left behind is ignored.
+
+use std::fs::{self, File, TryLockError};
+use std::io::{self, BufReader};
+use std::path::Path;
+
+use nilas_engine::config::{Config, endpoint_url};
+use serde::{Deserialize, Serialize};
+
+use super::directory::write_private;
+use super::ports::Ports;
+use super::probe::Key;
+use crate::exit::{Exit, Failure};
+
+const FILE: &str = "up.json";
+const DRAFT_FILE: &str = ".up.json.draft";
+const VERSION: u32 = 1;
+
+#[derive(Deserialize, Serialize)]
+pub(super) struct Running {
+    version: u32,
+    pub(super) pid: u32,
+    pub(super) urls: Urls,
+    pub(super) key: Key,
+    /// What the servers are given in addition to the configuration file.
+    pub(super) flags: Vec<String>,
+}
+
+#[derive(Deserialize, Serialize)]
+pub(super) struct Urls {
+    pub(super) s3: String,
+    pub(super) admin: String,
+    pub(super) sql: String,
+    pub(super) platform: String,
+    /// Absent if `platform.catalog` is off.
+    pub(super) catalog: Option<String>,
+}
+
+/// Holds the lock, and removes the file when it is dropped.
+pub(super) struct Published {
+    _lock: File,
+}
+
+impl Drop for Published {
+    fn drop(&mut self) {
+        let _ = fs::remove_file(FILE);
+    }
+}
+
+impl Running {
+    pub(super) fn new(config: &Config, ports: &Ports) -> Result<Running, Failure> {
+        let key = Key::of_platform(config).ok_or_else(|| {
+            Exit::InvalidInput.because(
+                "nilas.toml has no key for the platform; set platform.access_key to one of its [[credentials]]",
+            )
+        })?;
+        let url = |address| endpoint_url(address, config.server.tls.is_some());
+        let platform = url(ports.platform.address);
+        let urls = Urls {
+            s3: url(ports.s3.address),
+            admin: endpoint_url(ports.admin.address, config.server.admin_uses_tls),
+            sql: url(ports.sql.address),
+            catalog: config.platform().catalog.then(|| format!("{platform}/catalog")),
+            platform,
+        };
+        let flags = ports.flags(config, urls.catalog.as_deref());
+        Ok(Running { version: VERSION, pid: std::process::id(), urls, key, flags })
+    }
+
+    /// Writes the file into the working directory.
+    pub(super) fn publish(&self) -> Result<Published, Failure> {
+        let write = || -> io::Result<Published> {
+            let file = write_private(DRAFT_FILE, &serde_json::to_string(self)?)?;
+            file.lock()?;
+            fs::rename(DRAFT_FILE, FILE)?;
+            Ok(Published { _lock: file })
+        };
+        write().map_err(|error| format!("cannot write {FILE}: {error}").into())
+    }
+
+    /// `None` if no `nilas up` runs in the directory.
+    pub(super) fn read(directory: &Path) -> Result<Option<Running>, Failure> {
+        let path = directory.join(FILE);
+        let failed = |cause: String| {
+            Exit::InvalidInput.because(format!("cannot read {}: {cause}", path.display()))
+        };
+        let file = match File::open(&path) {
+            Ok(file) => file,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            Err(error) => return Err(failed(error.to_string())),
+        };
+        match file.try_lock_shared() {
+            Ok(()) => return Ok(None),
+            Err(TryLockError::WouldBlock) => {}
+            Err(TryLockError::Error(error)) => return Err(failed(error.to_string())),
+        }
+        match serde_json::from_reader::<_, Running>(BufReader::new(file)) {
+            Ok(running) if running.version == VERSION => Ok(Some(running)),
+            _ => Err(failed("it is damaged or of another version; restart `nilas up`".to_owned())),
+        }
+    }
+}

@@ -1,0 +1,173 @@
+//! The `nilas.toml` that a first start writes.
+
+use std::path::Path;
+
+use nilas_base::{GIB, MIB, random_bytes};
+use nilas_engine::startup::generate_credential;
+use nilas_service::memory::{group_limit_bytes, meminfo_bytes};
+use toml_edit::Value;
+
+use super::bucket::Bucket;
+use super::ports::{ADMIN_OFFSET, PLATFORM_OFFSET, SQL_OFFSET};
+use super::variables::ACCESS_KEY_PREFIX;
+use crate::exit::Failure;
+
+/// Assumed if the kernel does not report the machine's memory.
+const MEMORY_BYTES_DEFAULT: u64 = 4 * GIB;
+/// The smallest total of which every share is a valid setting.
+const BUDGET_BYTES_MIN: u64 = 200 * MIB;
+/// SQL needs most of the cores, so the node gets one shard for this many, and for each GiB of the budget.
+const CORES_PER_SHARD: usize = 4;
+
+pub(super) fn render(port: u16, bucket: Option<&Bucket>) -> Result<String, Failure> {
+    let services = services(port, bucket).map_err(|error| error.to_string())?;
+    let resources = resources(port, memory_bytes(), nilas_shards::available_cores());
+    let freshness = match bucket {
+        Some(_) => "mutable_ttl = \"0s\"  # another node may serve the same catalog\n",
+        None => "",
+    };
+    Ok(format!("{services}{resources}{freshness}"))
+}
+
+fn services(port: u16, bucket: Option<&Bucket>) -> std::io::Result<String> {
+    let credential = generate_credential()?;
+    let access_key =
+        format!("{ACCESS_KEY_PREFIX}{}", &credential.access_key[ACCESS_KEY_PREFIX.len()..]);
+    let secret_key = credential.secret_key.expose();
+    let session_secret = hex::encode(random_bytes::<32>()?);
+    let hint_secret = hex::encode(random_bytes::<32>()?);
+    let platform_port = port + PLATFORM_OFFSET;
+    let location = Value::from(match bucket {
+        Some(Bucket { location, .. }) => format!("s3://{}/{}", location.bucket, location.key),
+        None => "s3://lake/nilas".to_owned(),
+    });
+    let origin = match bucket {
+        Some(bucket) => format!(
+            "kind = \"s3\"\nendpoint = {}\nregion = {}\n\n[buckets]\nallow = [{}]",
+            Value::from(&bucket.endpoint),
+            Value::from(&bucket.region),
+            Value::from(&bucket.location.bucket),
+        ),
+        None => "kind = \"local\"\npath = \"data\"".to_owned(),
+    };
+    Ok(format!(
+        r#"# Written by the first `nilas up`, which never changes it again. Paths are relative to this directory.
+# `nilas config explain KEY` describes a setting. Restart `nilas up` after a change.
+
+[origin]
+{origin}
+
+[[credentials]]
+access_key = "{access_key}"
+secret_key = "{secret_key}"
+
+[auth]
+session_secret = "{session_secret}"
+
+[platform]
+listen = "127.0.0.1:{platform_port}"
+location = {location}
+access_key = "{access_key}"
+catalog = true
+postgres = "managed"
+path = "platform"
+secrets_path = "secrets"
+sandbox = "auto"
+
+[[catalog]]
+name = "lake"
+url = "http://127.0.0.1:{platform_port}/catalog"
+oauth2_client_id = "{access_key}"
+oauth2_client_secret = "{secret_key}"
+hint_secret = "{hint_secret}"
+"#
+    ))
+}
+
+/// The sections that depend on the machine. The text ends within `[cache]`.
+fn resources(port: u16, memory_bytes: u64, cores: usize) -> String {
+    let budget = (memory_bytes / 4).max(BUDGET_BYTES_MIN);
+    let percent = |share: u64| format!("\"{}MiB\"", budget * share / 100 / MIB);
+    format!(
+        r#"
+[server]
+listen = "127.0.0.1:{port}"
+admin = "127.0.0.1:{admin_port}"
+shards = {shards}
+pin = false
+drain_idle_timeout = "50ms"
+
+# The sizes below add up to about a quarter of the memory of the machine at the first start.
+[query]
+listen = "127.0.0.1:{sql_port}"
+table_ttl = "0s"
+memory_bytes = {all_queries}
+query_memory_bytes = {one_query}
+manifest_cache_bytes = {small}
+footer_cache_bytes = {small}
+
+[search]
+cache_bytes = {search}
+
+[tables]
+memory_bytes = {medium}
+footer_bytes = {tiny}
+
+[heat]
+memory_bytes = {tiny}
+
+[limits]
+buffer_bytes = {medium}
+
+[cache]
+data_bytes = {data}
+metadata_bytes = {medium}
+mapping_bytes = {small}
+write_allocate = "all"
+"#,
+        admin_port = port + ADMIN_OFFSET,
+        sql_port = port + SQL_OFFSET,
+        shards = ((cores / CORES_PER_SHARD) as u64).min(budget / GIB).max(1),
+        all_queries = percent(40),
+        one_query = percent(30),
+        data = percent(25),
+        search = percent(12),
+        medium = percent(5),
+        small = percent(2),
+        tiny = percent(1),
+    )
+}
+
+/// Of the machine, or of the container if that has less.
+fn memory_bytes() -> u64 {
+    let meminfo = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
+    let total = meminfo_bytes(&meminfo, "MemTotal:").unwrap_or(MEMORY_BYTES_DEFAULT);
+    group_limit_bytes(Path::new("/")).map_or(total, |limit| limit.min(total))
+}
+
+#[cfg(test)]
+mod tests {
+    use nilas_engine::config::{self, Inputs, parse_size};
+
+    use super::*;
+
+    #[test]
+    fn the_file_is_valid_and_fits_a_quarter_of_any_machine() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        for memory_bytes in [256 * MIB, GIB, 7 * GIB + 1, 64 * GIB, 4096 * GIB] {
+            for cores in [1, 2, 16, 384] {
+                let text = services(9000, None).unwrap() + &resources(9000, memory_bytes, cores);
+                std::fs::write(&file, &text).unwrap();
+                let arguments = vec![file.path().display().to_string()];
+                let inputs = Inputs { arguments, variables: Vec::new(), cores };
+                assert!(config::load_with_warnings(&inputs).unwrap().1.is_empty());
+
+                let budgets = text.lines().filter(|line| !line.starts_with("query_memory_bytes"));
+                let sizes = budgets.filter_map(|line| line.split_once("_bytes = "));
+                let total: u64 = sizes.map(|it| parse_size(it.1.trim_matches('"')).unwrap()).sum();
+                assert!(total <= (memory_bytes / 4).max(BUDGET_BYTES_MIN), "{text}");
+                assert!(total > memory_bytes / 5, "{text}");
+            }
+        }
+    }
+}

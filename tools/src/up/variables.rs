@@ -1,0 +1,151 @@
+//! `nilas env`, and how other commands recognise a shell that has its variables.
+
+use std::collections::BTreeMap;
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use clap::{Args, ValueHint};
+use nilas_engine::config::Config;
+use nilas_engine::origin::{CredentialSource, DEFAULT_REGION, OriginSettings};
+
+use super::probe::{self, Attempt, Key};
+use super::running::Running;
+use super::{DEFAULT_DIRECTORY, programs};
+use crate::admin::parse_duration;
+use crate::exit::{Exit, Failure, Report};
+use crate::output::{self, json_text};
+
+/// Tells the access keys that `nilas up` generates from those of an object store.
+pub(super) const ACCESS_KEY_PREFIX: &str = "NILASUP";
+/// In the order of the values in [`exported`].
+const AWS_VARIABLES: [&str; 5] = [
+    "AWS_ACCESS_KEY_ID",
+    "AWS_SECRET_ACCESS_KEY",
+    "AWS_ENDPOINT_URL",
+    "AWS_REGION",
+    "AWS_DEFAULT_REGION",
+];
+/// These would override or spoil the exported variables.
+const CONFLICTING: [&str; 5] = [
+    "AWS_SESSION_TOKEN",
+    "AWS_SECURITY_TOKEN",
+    "AWS_ENDPOINT_URL_S3",
+    "NILAS_SQL_TOKEN",
+    "NILAS_TOKEN",
+];
+const LOOPBACK: &str = "127.0.0.1";
+
+#[derive(Args)]
+pub(crate) struct EnvArguments {
+    /// The directory of `nilas up`
+    #[arg(default_value = DEFAULT_DIRECTORY, value_hint = ValueHint::DirPath)]
+    directory: PathBuf,
+    /// How long to wait for it to be ready
+    #[arg(long, default_value = "60s", value_name = "DURATION", value_parser = parse_duration)]
+    timeout: Duration,
+}
+
+impl EnvArguments {
+    pub(crate) async fn run(self, json: bool) -> Result<Report, Failure> {
+        let running = self.wait().await?;
+        let exceptions = proxy_exceptions();
+        let mut variables = exported(&running);
+        if let Some(hosts) = &exceptions {
+            variables.extend(["no_proxy", "NO_PROXY"].map(|name| (name, hosts.as_str())));
+        }
+        if json {
+            return Ok(json_text(&variables).into());
+        }
+        let conflicting = CONFLICTING.iter().filter(|name| std::env::var_os(name).is_some());
+        let mut lines: Vec<String> = conflicting.map(|name| format!("unset {name};")).collect();
+        lines.extend(
+            variables.iter().map(|(name, value)| format!("export {name}={};", quoted(value))),
+        );
+        if let Some(directory) = programs::directory_missing_from_path() {
+            lines.push(format!("export PATH=\"$PATH\":{};", quoted(&directory.to_string_lossy())));
+        }
+        Ok(lines.join("\n").into())
+    }
+
+    /// After `nilas up &`, even the directory may not exist yet.
+    async fn wait(&self) -> Result<Running, Failure> {
+        let command = format!("`nilas up {}`", quoted(&self.directory.to_string_lossy()));
+        let mut was_running = false;
+        let attempt = async || match Running::read(&self.directory)? {
+            Some(running) => {
+                was_running = true;
+                let ready = probe::check_ready(&running).await;
+                Ok(ready.map_or_else(Attempt::Pending, |()| Attempt::Done(running)))
+            }
+            None if was_running => {
+                Err(Exit::Unreachable.because(format!("{command} has stopped; see its output")))
+            }
+            None => Ok(Attempt::Pending(format!("{command} is not running"))),
+        };
+        probe::poll(self.timeout, attempt).await
+    }
+}
+
+fn exported(running: &Running) -> BTreeMap<&str, &str> {
+    let Running { urls, key, .. } = running;
+    let aws = [&key.access_key, &key.secret_key, &urls.s3, DEFAULT_REGION, DEFAULT_REGION];
+    let endpoints = [
+        ("NILAS_ADMIN_ENDPOINT", urls.admin.as_str()),
+        ("NILAS_SQL_ENDPOINT", &urls.sql),
+        ("NILAS_PLATFORM_ENDPOINT", &urls.platform),
+    ];
+    AWS_VARIABLES.into_iter().zip(aws).chain(endpoints).collect()
+}
+
+/// A new `NO_PROXY`, if clients would otherwise send their requests, and so the key, to a proxy.
+fn proxy_exceptions() -> Option<String> {
+    ["http_proxy", "HTTP_PROXY", "all_proxy", "ALL_PROXY"].into_iter().find_map(variable)?;
+    match ["no_proxy", "NO_PROXY"].into_iter().find_map(variable) {
+        Some(hosts) if hosts.split(',').any(|host| [LOOPBACK, "*"].contains(&host.trim())) => None,
+        Some(hosts) => Some(format!("{hosts},{LOOPBACK}")),
+        None => Some(LOOPBACK.to_owned()),
+    }
+}
+
+/// The key in the environment, if `nilas env` put it there.
+pub(crate) fn exported_key() -> Option<Key> {
+    let access_key =
+        variable("AWS_ACCESS_KEY_ID").filter(|it| it.starts_with(ACCESS_KEY_PREFIX))?;
+    Some(Key { access_key, secret_key: variable("AWS_SECRET_ACCESS_KEY")? })
+}
+
+/// An empty variable counts as unset.
+pub(crate) fn variable(name: &str) -> Option<String> {
+    std::env::var(name).ok().filter(|value| !value.is_empty())
+}
+
+/// Runs this command again without the AWS variables of `nilas env`, if they would be taken for an origin's.
+/// A process with threads cannot safely change its own environment.
+pub(super) fn restart_if_misleading(config: &Config, started_in: &Path) -> Result<(), Failure> {
+    let reads_variables = |origin: &OriginSettings| match origin {
+        OriginSettings::S3(s3) => {
+            matches!(s3.credentials, CredentialSource::Default { profile: None })
+        }
+        _ => false,
+    };
+    if exported_key().is_none() || !config.origins().any(reads_variables) {
+        return Ok(());
+    }
+    output::warn(
+        "nilas: ignoring the AWS variables of `nilas env`; if they replaced the bucket's own keys, use a new shell",
+    );
+    let mut command = Command::new(std::env::current_exe().unwrap_or_default());
+    for name in AWS_VARIABLES {
+        command.env_remove(name);
+    }
+    let error = command.args(std::env::args_os().skip(1)).current_dir(started_in).exec();
+    Err(format!("cannot restart without them: {error}").into())
+}
+
+/// One word for a shell.
+pub(super) fn quoted(text: &str) -> String {
+    let quoter = shlex::Quoter::new().allow_nul(true);
+    quoter.quote(text).expect("only a NUL can be refused").into_owned()
+}
