@@ -1,5 +1,6 @@
 # docker build --build-arg BUILD_COMMIT=$(git rev-parse --short=12 HEAD) --tag nilas:0.1.0 .
 # --build-arg QUERY=1 adds nilas-query, which takes much longer to compile.
+# --build-arg PLATFORM=1 adds nilas-platform, with Postgres and what workers need. `nilas up` needs both.
 # Docker's default seccomp profile denies io_uring, so the node falls back to epoll. For io_uring, run
 # it with --security-opt seccomp=deploy/seccomp.json. See docs/DEPLOYMENT.md.
 FROM rust:1.95-slim-bookworm AS build
@@ -13,6 +14,8 @@ RUN cargo build --locked --release \
     --package nilas-engine --bin nilas-server --package nilas-tools --bin nilas
 ARG QUERY
 RUN [ "$QUERY" != 1 ] || cargo build --locked --profile release-query --package nilas-query
+ARG PLATFORM
+RUN [ "$PLATFORM" != 1 ] || cargo build --locked --release --package nilas-platform
 
 FROM debian:bookworm-slim
 LABEL org.opencontainers.image.title="Nilas" org.opencontainers.image.licenses="Apache-2.0"
@@ -22,8 +25,13 @@ RUN apt-get update \
     && groupadd --gid 10001 nilas \
     && useradd --uid 10001 --gid 10001 --home-dir /data --shell /usr/sbin/nologin nilas \
     && install --directory --owner=nilas --group=nilas /data /var/cache/nilas
+ARG PLATFORM
+RUN [ "$PLATFORM" != 1 ] || { apt-get update \
+    && apt-get install --yes --no-install-recommends postgresql-15 runc python3-pip nodejs npm \
+    && rm -rf /var/lib/apt/lists/* /var/lib/postgresql/15 /etc/postgresql/15; }
 # A pattern may match nothing.
-COPY --from=build /build/target/release/nilas-server /build/target/release/nilas /build/target/release*/nilas-quer[y] /usr/local/bin/
+COPY --from=build /build/target/release/nilas-server /build/target/release/nilas /build/target/release*/nilas-quer[y] \
+    /build/target/release/nilas-platfor[m] /usr/local/bin/
 COPY --from=build /build/NOTICE /usr/share/doc/nilas/
 # Numeric, so that Kubernetes can verify runAsNonRoot.
 USER 10001:10001
@@ -31,7 +39,8 @@ WORKDIR /data
 # To be reachable, the node needs NILAS_SERVER_LISTEN=0.0.0.0:9000, and for that, credentials.
 # 9002 is for the other members of a cluster, with NILAS_CLUSTER_LISTEN=0.0.0.0:9002.
 # 9003 is for nilas-query: --entrypoint nilas-query, with NILAS_QUERY_LISTEN=0.0.0.0:9003.
-EXPOSE 9000 9001 9002 9003
+# 9004 is for nilas-platform, in the same way.
+EXPOSE 9000 9001 9002 9003 9004
 # Change it together with server.admin or tls.admin. For nilas-query: http://127.0.0.1:9003/healthz.
 ENV HEALTHCHECK_URL=http://127.0.0.1:9001/readyz
 HEALTHCHECK --interval=10s --timeout=3s --start-period=60s \

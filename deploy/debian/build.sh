@@ -1,26 +1,27 @@
 #!/bin/sh
-# Builds target/debian/nilas_*.deb with cargo-deb, which gets any further arguments.
-# With --prebuilt-debug first, packages the binaries in target/debug instead of compiling.
-# With --query next, builds the optional package nilas-query instead.
+# Builds target/debian/nilas_*.deb with cargo-deb, which gets any further arguments. ../packages.py builds all packages.
+# With --prebuilt-debug or --staged first, packages the binaries in target/debug or target/staged instead of compiling.
+# With --query or --platform next, builds the optional package nilas-query or nilas-platform instead.
 set -eu
 cd "$(dirname "$0")/../.."
 
 profile=release nilas=target/release/nilas
-if [ "${1-}" = --prebuilt-debug ]; then
-    shift
-    profile=dev nilas=target/debug/nilas
-fi
+case "${1-}" in
+--prebuilt-debug) shift; profile=dev nilas=target/debug/nilas ;;
+--staged) shift; profile=staged nilas=target/staged/nilas ;;
+esac
 
-if [ "${1-}" = --query ]; then
+if [ "${1-}" = --query ] || [ "${1-}" = --platform ]; then
+    package=nilas-${1#--}
     shift
     if [ "$profile" = release ]; then
-        profile=release-query
-        cargo build --locked --profile "$profile" --package nilas-query
+        [ "$package" != nilas-query ] || profile=release-query
+        cargo build --locked --profile "$profile" --package "$package"
     fi
-    exec cargo deb --package nilas-query --no-build --profile "$profile" "$@"
+    exec cargo deb --package "$package" --no-build --profile "$profile" "$@"
 fi
 
-[ "$profile" = dev ] || cargo build --locked --release --package nilas-engine --bin nilas-server --package nilas-tools --bin nilas
+[ "$profile" != release ] || cargo build --locked --release --package nilas-engine --bin nilas-server --package nilas-tools --bin nilas
 assets=target/debian-assets
 rm -rf "$assets"
 mkdir -p "$assets/man"

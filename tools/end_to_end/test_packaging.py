@@ -208,7 +208,7 @@ def test_the_binaries_from_a_git_url_serve_and_query_a_table(seaweed, tmp_path):
     for fingerprint in glob.glob("*/.fingerprint/nilas-*", root_dir=environment["CARGO_TARGET_DIR"]):
         shutil.rmtree(os.path.join(environment["CARGO_TARGET_DIR"], fingerprint))
     output("sh", "-ec", "\n".join(commands), cwd=tmp_path, env=environment)
-    assert sorted(os.listdir(tmp_path / "bin")) == ["nilas", "nilas-query", "nilas-server"]
+    assert sorted(os.listdir(tmp_path / "bin")) == ["nilas", "nilas-platform", "nilas-query", "nilas-server"]
     table, variables = FirstTable(seaweed), {"PATH": f"{tmp_path / 'bin'}:{PATH}"}
     (tmp_path / "nilas.toml").write_text(table.configuration)
 

@@ -70,6 +70,29 @@ query:
   nodeSelector: {}
   tolerations: []
 
+platform:
+  # The built-in catalog and workers, in pods of their own. Needs an image built with --build-arg PLATFORM=1.
+  # Its settings go into config.platform; see docs/DEPLOYMENT.md#the-platform-process.
+  enabled: false
+  replicas: 1
+  # A Secret whose keys are the secrets that workers may name. It should not be existingSecret.
+  workerSecret: ""
+  resources:
+    requests:
+      cpu: 500m
+      memory: 512Mi
+    limits:
+      # Workers run within this limit.
+      memory: 4Gi
+  service:
+    type: ClusterIP
+    port: 9004
+    annotations: {}
+  # As in `query`.
+  env: []
+  nodeSelector: {}
+  tolerations: []
+
 tls:
   # A kubernetes.io/tls Secret. With it, the S3 port and the admin port accept only TLS.
   existingSecret: ""

@@ -60,7 +60,7 @@ cluster:
   {{- range $table := ternary $content (list $content) $isList -}}
     {{- printf (ternary "[[%s]]\n" "[%s]\n" $isList) $section -}}
     {{- range $key, $value := $table -}}
-      {{- if regexMatch "(secret|secret_key|account_key|token|^headers)$" $key -}}
+      {{- if regexMatch "(secret|secret_key|account_key|token|^headers|^postgres)$" $key -}}
         {{- fail (printf "config.%s.%s would be stored in a ConfigMap: put it into existingSecret and set %s_file" $section $key $key) -}}
       {{- end -}}
       {{- printf "%s = %s\n" $key (toJson $value) -}}
@@ -69,11 +69,11 @@ cluster:
 {{- end -}}
 {{- end -}}
 
-{{/* Rolls the pods when `config` changes, except for the limits, the rate and the log level, which reload, and [query]. */}}
+{{/* Rolls the pods when `config` changes, except for the limits, the rate and the log level, which reload, and other processes' sections. */}}
 {{- define "nilas.restartChecksum" -}}
 {{- $config := .Values.config -}}
 {{- $limits := pick ($config.limits | default dict) "buffer_bytes" -}}
 {{- $log := omit ($config.log | default dict) "level" -}}
 {{- $tables := omit ($config.tables | default dict) "bytes_per_second" -}}
-{{- list (omit $config "limits" "log" "tables" "query") $limits $log $tables | toJson | sha256sum -}}
+{{- list (omit $config "limits" "log" "tables" "query" "platform") $limits $log $tables | toJson | sha256sum -}}
 {{- end -}}

@@ -12,12 +12,14 @@ spec:
             matchLabels: {{- include "nilas.selector" . | nindent 14 }}
       ports:
         - {port: 9002}
-    {{- if (.Values.query).enabled }}
+    {{- range $process := list "query" "platform" }}
+    {{- if (get $.Values $process | default dict).enabled }}
     - from:
         - podSelector:
-            matchLabels: {{- include "nilas.querySelector" . | nindent 14 }}
+            matchLabels: {{- include "nilas.processSelector" (dict "process" $process "Release" $.Release) | nindent 14 }}
       ports:
         - {port: 9000}
+    {{- end }}
     {{- end }}
     # A policy closes every port that it does not list.
     - from: {{ .Values.cluster.networkPolicy.clients | default list | toJson }}

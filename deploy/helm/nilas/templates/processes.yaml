@@ -1,36 +1,41 @@
-{{- if (.Values.query).enabled }}
-{{- $query := .Values.query -}}
-{{- $name := printf "%s-query" (include "nilas.name" .) -}}
+{{- range $process, $port := dict "query" 9003 "platform" 9004 }}
+{{- $values := get $.Values $process | default dict }}
+{{- if $values.enabled }}
+{{- with dict "process" $process "Values" $.Values "Release" $.Release "Chart" $.Chart }}
+{{- $name := printf "%s-%s" (include "nilas.name" .) $process -}}
 {{- $scheme := empty .Values.tls.existingSecret | ternary "http" "https" -}}
-{{- $config := include "nilas.queryConfig" . -}}
+{{- $config := include "nilas.processConfig" . }}
+---
 apiVersion: v1
 kind: ConfigMap
-metadata: {{- include "nilas.queryMetadata" . | nindent 2 }}
+metadata: {{- include "nilas.processMetadata" . | nindent 2 }}
 data:
   nilas.toml: | {{- $config | trim | nindent 4 }}
 ---
 apiVersion: v1
 kind: Service
-metadata: {{- include "nilas.queryMetadata" . | nindent 2 }}
-  annotations: {{ toJson $query.service.annotations }}
+metadata: {{- include "nilas.processMetadata" . | nindent 2 }}
+  annotations: {{ toJson $values.service.annotations }}
 spec:
-  type: {{ $query.service.type }}
+  type: {{ $values.service.type }}
+  {{- if eq $process "query" }}
   # Each pod has its own list of queries and its own table cache.
   sessionAffinity: ClientIP
-  selector: {{- include "nilas.querySelector" . | nindent 4 }}
+  {{- end }}
+  selector: {{- include "nilas.processSelector" . | nindent 4 }}
   ports:
-    - {name: query, port: {{ $query.service.port }}, targetPort: query}
+    - {name: {{ $process }}, port: {{ $values.service.port }}, targetPort: {{ $process }}}
 ---
 apiVersion: apps/v1
 kind: Deployment
-metadata: {{- include "nilas.queryMetadata" . | nindent 2 }}
+metadata: {{- include "nilas.processMetadata" . | nindent 2 }}
 spec:
-  replicas: {{ $query.replicas }}
+  replicas: {{ $values.replicas }}
   selector:
-    matchLabels: {{- include "nilas.querySelector" . | nindent 6 }}
+    matchLabels: {{- include "nilas.processSelector" . | nindent 6 }}
   template:
     metadata:
-      labels: {{- include "nilas.querySelector" . | nindent 8 }}
+      labels: {{- include "nilas.processSelector" . | nindent 8 }}
         {{- with .Values.podLabels }}{{ toYaml . | nindent 8 }}{{ end }}
       annotations:
         checksum/config: {{ sha256sum $config | quote }}
@@ -40,8 +45,8 @@ spec:
       enableServiceLinks: false
       terminationGracePeriodSeconds: {{ add .Values.drain.delaySeconds .Values.drain.timeoutSeconds 5 }}
       imagePullSecrets: {{ toJson .Values.image.pullSecrets }}
-      nodeSelector: {{ toJson $query.nodeSelector }}
-      tolerations: {{ toJson $query.tolerations }}
+      nodeSelector: {{ toJson $values.nodeSelector }}
+      tolerations: {{ toJson $values.tolerations }}
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001
@@ -49,22 +54,22 @@ spec:
         fsGroup: 10001
         seccompProfile: {type: RuntimeDefault}
       containers:
-        - name: query
+        - name: {{ $process }}
           image: "{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
           imagePullPolicy: {{ .Values.image.pullPolicy }}
-          command: [nilas-query]
+          command: [nilas-{{ $process }}]
           args: [--config, /etc/nilas/config/nilas.toml]
-          env: {{ concat .Values.env $query.env | default list | toJson }}
-          resources: {{ toJson $query.resources }}
+          env: {{ concat .Values.env $values.env | default list | toJson }}
+          resources: {{ toJson $values.resources }}
           terminationMessagePolicy: FallbackToLogsOnError
           ports:
-            - {name: query, containerPort: 9003}
+            - {name: {{ $process }}, containerPort: {{ $port }}}
           readinessProbe:
-            httpGet: {path: /healthz, port: query, scheme: {{ upper $scheme }}}
+            httpGet: {path: /healthz, port: {{ $process }}, scheme: {{ upper $scheme }}}
             periodSeconds: 3
             timeoutSeconds: 3
           livenessProbe:
-            httpGet: {path: /healthz, port: query, scheme: {{ upper $scheme }}}
+            httpGet: {path: /healthz, port: {{ $process }}, scheme: {{ upper $scheme }}}
             periodSeconds: 15
             timeoutSeconds: 5
             failureThreshold: 6
@@ -79,6 +84,12 @@ spec:
             - {name: tls, mountPath: /etc/nilas/tls, readOnly: true}
             {{- end }}
             - {name: spill, mountPath: /var/cache/nilas}
+            {{- if eq $process "platform" }}
+            - {name: spill, mountPath: /tmp, subPath: tmp}
+            {{- end }}
+            {{- if $values.workerSecret }}
+            - {name: workers, mountPath: /etc/nilas/workers, readOnly: true}
+            {{- end }}
       volumes:
         - name: config
           configMap: {name: {{ $name }}}
@@ -88,20 +99,24 @@ spec:
         - name: tls
           secret: {secretName: {{ quote . }}, defaultMode: 0440}
         {{- end }}
+        {{- with $values.workerSecret }}
+        - name: workers
+          secret: {secretName: {{ quote . }}, defaultMode: 0440}
+        {{- end }}
         - name: spill
           emptyDir: {}
 {{- if .Values.serviceMonitor.enabled }}
 ---
 apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor
-metadata: {{- include "nilas.queryMetadata" . | nindent 2 }}
+metadata: {{- include "nilas.processMetadata" . | nindent 2 }}
     {{- with .Values.serviceMonitor.labels }}{{ toYaml . | nindent 4 }}{{ end }}
 spec:
   jobLabel: app.kubernetes.io/name
   selector:
-    matchLabels: {{- include "nilas.querySelector" . | nindent 6 }}
+    matchLabels: {{- include "nilas.processSelector" . | nindent 6 }}
   endpoints:
-    - port: query
+    - port: {{ $process }}
       path: /metrics
       interval: {{ .Values.serviceMonitor.interval }}
       authorization:
@@ -110,5 +125,7 @@ spec:
       scheme: https
       tlsConfig: {{ toJson .Values.serviceMonitor.tlsConfig }}
       {{- end }}
+{{- end }}
+{{- end }}
 {{- end }}
 {{- end }}
