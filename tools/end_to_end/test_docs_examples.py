@@ -6,7 +6,7 @@ import pytest
 
 from lakehouse import programs, spark
 from lakehouse.docs import page
-from lakehouse.docs.runner import QUICKSTART
+from lakehouse.docs.runner import TUTORIAL
 from lakehouse.docs.sandbox import SEARCH_PATH, sandbox
 from lakehouse.matrix import install
 
@@ -17,11 +17,11 @@ NODE_KEY = {"AWS_ACCESS_KEY_ID": "quickstart", "AWS_SECRET_ACCESS_KEY": "quickst
 
 @pytest.fixture(scope="module")
 def run_page(tmp_path_factory):
-    """A sandbox in which the quickstart has been followed, and its origin is still running."""
+    """A sandbox in which the cache tutorial has been followed, and its origin is still running."""
     try:
         with sandbox(tmp_path_factory.mktemp("docs")) as run:
-            errors = run(text=page.read(QUICKSTART), variables={}, has_node=False)["errors"]
-            assert not errors, "\n".join([QUICKSTART, *errors])
+            errors = run(text=page.read(TUTORIAL), variables={}, has_node=False)["errors"]
+            assert not errors, "\n".join([TUTORIAL, *errors])
             yield run
     except programs.Missing as missing:
         pytest.skip(str(missing))
@@ -41,7 +41,7 @@ def case(name):
     return pytest.param(name, marks=[pytest.mark.long] if "\n<!-- needs: " in page.read(name) else [])
 
 
-@pytest.mark.parametrize("name", [case(name) for name in page.PAGES if name not in (QUICKSTART, CLIENTS)])
+@pytest.mark.parametrize("name", [case(name) for name in page.PAGES if name not in (TUTORIAL, CLIENTS)])
 def test_the_examples_work_as_pasted(name, request, tmp_path):
     text = page.read(name)
     if not (blocks := page.examples(text)):
@@ -50,7 +50,8 @@ def test_the_examples_work_as_pasted(name, request, tmp_path):
     variables = {} if is_engine else dict(NODE_KEY)
     for need in {block.markers["needs"] for block in blocks if "needs" in block.markers}:
         variables |= variables_for(need, tmp_path)
-    result = request.getfixturevalue("run_page")(text=text, variables=variables)
+    has_node = not any("nilas up" in block.code for block in blocks)
+    result = request.getfixturevalue("run_page")(text=text, variables=variables, has_node=has_node)
     assert not result["errors"], "\n".join([name, *result["errors"]])
     if is_engine:
         assert result["requests"] and all(result["requests"]), "a query bypassed the node"

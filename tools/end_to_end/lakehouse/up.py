@@ -1,29 +1,35 @@
 """`nilas up` on a directory, and the clients of a shell that has the variables of `nilas env`."""
 
 import contextlib
+import itertools
 import json
 import pathlib
+import re
 import subprocess
 import tempfile
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Self
 
 from . import cli
 from .process import Child
+from .recorder import REPOSITORY
 
 STOP_SECONDS_MAX = 60
+SERVERS = ("nilas-server", "nilas-query", "nilas-platform")
+# The same as --port 0, for commands that must run as they are written.
+FREE_PORTS = {f"NILAS_{key}": "127.0.0.1:0" for key in ("SERVER_LISTEN", "SERVER_ADMIN", "QUERY_LISTEN", "PLATFORM_LISTEN")}
 
 
 class Up:
-    """Starts on free ports, unless `port` says otherwise. `variables` are added to the environment of `nilas up`.
+    """Starts on free ports. `variables` are added to its environment, and `prefix` goes before its command.
 
     `info` is the line of `--json`, and `variables` afterwards is a whole environment for clients.
     """
 
-    def __init__(self, directory: pathlib.Path, *flags: str, variables: Mapping[str, str] | None = None, port: int | None = 0):
+    def __init__(self, directory: pathlib.Path, *flags: str, variables: Mapping[str, str] | None = None, prefix: Sequence = ()):
         self.directory = directory
         self._log = tempfile.NamedTemporaryFile(prefix="nilas-up-")
-        command = [cli.NILAS, "up", "--json", directory, *flags, *([] if port is None else [f"--port={port}"])]
+        command = [*prefix, cli.NILAS, "up", "--json", directory, *flags, "--port=0"]
         environment = cli.environment() | dict(variables or {})
         self.child = Child("nilas up", command, self._log.name, environment, ready=self._announcement)
         self.info = self._announcement()
@@ -60,6 +66,20 @@ class Up:
     def __exit__(self, *_: object) -> None:
         self.stop()
         self._log.close()
+
+
+@contextlib.contextmanager
+def first_steps(home: pathlib.Path, variables: Mapping[str, str], prefix: Sequence[str] = ()) -> Iterator[str]:
+    """Pastes the README's first example into a shell, and yields its output while the lakehouse still runs."""
+    example = (REPOSITORY / "README.md").read_text().split("```")[1].removeprefix("sh\n")
+    # The shell stops `nilas up` when its input closes, so also if the test is killed.
+    script = f"trap 'kill $!; wait $!' EXIT\n{example}echo END\ncat"
+    command = [*prefix, "setpriv", "--pdeathsig=clear", "sh", "-ec", script]
+    with subprocess.Popen(command, cwd=home, env=variables, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as shell:
+        printed = "".join(itertools.takewhile(lambda line: line != "END\n", shell.stdout or ()))
+        assert re.search(r"(?m)^Oslo +9$", printed), printed
+        yield printed
+    assert shell.returncode == 0
 
 
 def processes() -> dict[int, tuple[str, int]]:

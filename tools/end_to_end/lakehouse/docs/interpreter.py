@@ -31,6 +31,8 @@ def main():
                     for row in connection().execute(code).fetchall():
                         print(*row)
                 else:
+                    if "import duckdb" in code:
+                        connection()  # Installs the extensions.
                     exec(code, variables)
                 status = 0
             except Exception:

@@ -16,7 +16,7 @@ from ..process import Child, accepts
 from . import page
 from .terminal import Terminal
 
-QUICKSTART = "docs/QUICKSTART.md"
+TUTORIAL = "docs/TUTORIAL.md"
 ADMIN_PORT = 9001
 SECRET = "0123456789abcdef" * 4
 DIRECTORIES = ["/etc/nilas", "/run/nilas", "/run/secrets", "/var/cache/nilas", "/var/log/nilas"]
@@ -27,14 +27,14 @@ NODE_FLAGS = f"""
 """.split()
 
 
-class QuickstartNode:
-    """The quickstart's node, with the optional features that other pages use. It starts on demand."""
+class TutorialNode:
+    """The cache tutorial's node, with the optional features that other pages use. It starts on demand."""
 
     def __init__(self, home):
         for directory in DIRECTORIES:
             shutil.rmtree(directory, ignore_errors=True)
             os.mkdir(directory)
-        [configuration] = [block.code for block in page.examples(page.read(QUICKSTART)) if block.language == "toml"]
+        [configuration] = [block.code for block in page.examples(page.read(TUTORIAL)) if block.language == "toml"]
         for folder in (home, "/etc/nilas"):
             pathlib.Path(folder, "nilas.toml").write_text(configuration)
         self._log, self._child = home / "node.log", None
@@ -101,7 +101,7 @@ def run_block(block, terminal, node, previous_output):
 def run_page(folder, text, variables, has_node=True):
     """Returns the page's errors, and for each block with an expected output the requests that it sent to the node."""
     home = pathlib.Path(tempfile.mkdtemp(dir=folder))
-    node = QuickstartNode(home) if has_node else None
+    node = TutorialNode(home) if has_node else None
     errors, requests, output, counts = [], [], "", [0, 0]
     with Terminal(home, {"PATH": f"{folder}/bin", "HINT_SECRET": SECRET, **variables}) as terminal:
         for block in page.examples(text):

@@ -15,7 +15,7 @@ from ..recorder import BINARIES
 from .terminal import call
 
 PROGRAMS = """
-    nilas nilas-server nilas-query nilas-demo weed aws python python3 curl jq openssl
+    nilas nilas-server nilas-query nilas-platform nilas-demo weed aws python python3 curl jq openssl
     awk bash cat chmod cmp cp cut date diff env grep head ls mkdir sed sh sleep sort tail tee timeout tr wc
 """.split()
 SEARCH_PATH = os.pathsep.join([str(BINARIES), str(pathlib.Path(sys.executable).parent), os.environ["PATH"]])

@@ -1,0 +1,239 @@
+"""`nilas up`, `nilas env` and the commands around them: the first steps, supervision, copies, buckets and refusals."""
+
+import json
+import os
+import pathlib
+import secrets
+import shutil
+import signal
+import socket
+import subprocess
+import tempfile
+
+import duckdb
+import duckdb_extensions
+import pytest
+
+from lakehouse import postgres
+from lakehouse.cli import NILAS, environment, nilas, nilas_json
+from lakehouse.deployment import wait
+from lakehouse.process import Child, free_ports
+from lakehouse.recorder import BINARIES
+from lakehouse.seaweed import OBJECT_BUCKET
+from lakehouse.up import FREE_PORTS, SERVERS, Up, descendants, first_steps, processes
+
+LOG_BYTES_MAX = 8 << 20
+
+
+def install(folder, names):
+    """Puts programs of the build into a directory of their own, which any user can read."""
+    folder.mkdir(exist_ok=True)
+    folder.chmod(0o755)
+    for name in names:
+        try:
+            os.link(BINARIES / name, folder / name)
+        except OSError:
+            shutil.copy(BINARIES / name, folder)
+        (folder / name).chmod(0o755)
+    return folder / "nilas"
+
+
+def with_scripts(folder, scripts):
+    """A `nilas` whose servers are shell scripts."""
+    command = install(folder, ["nilas"])
+    for name in SERVERS:
+        (folder / name).write_text(f"#!/bin/sh\n{scripts.get(name, 'exec sleep 300')}\n")
+        (folder / name).chmod(0o755)
+    return command
+
+
+def create_table(up):
+    up.nilas("ingest", "--create", "shop.t", "-", "--format=csv", input="n\n1\n")
+
+
+def checks(up):
+    report = json.loads(up.nilas("doctor", "--json", up.directory, status=None).stdout)
+    return {it["check"]: it["status"] for it in report["checks"]}
+
+
+def test_the_readme_works_as_pasted_for_an_ordinary_user_and_engines_share_its_table():
+    postgres.binaries()
+    with tempfile.TemporaryDirectory(prefix="nilas-up-") as temporary:
+        programs = pathlib.Path(temporary)
+        install(programs, ["nilas", *SERVERS])
+        home = programs / "my lakehouse"
+        home.mkdir()
+        if os.geteuid() == 0:
+            shutil.chown(home, "nobody")
+        # Nothing listens at the proxy's port, so whatever uses it fails.
+        proxy = f"http://127.0.0.1:{free_ports(1)[0]}"
+        variables = environment(PATH=f"{programs}:/usr/bin:/bin", AWS_SESSION_TOKEN="stale", http_proxy=proxy, **FREE_PORTS)
+        with first_steps(home, variables, postgres.unprivileged()) as printed:
+            assert (home / "lake").stat().st_mode & 0o777 == 0o700
+            assert (home / "lake/nilas.toml").stat().st_uid != 0
+            shell = variables | nilas_json("env", home / "lake", env=variables) | {"AWS_SESSION_TOKEN": ""}
+            assert shell["no_proxy"] == "127.0.0.1"
+            settings = nilas("connect", "duckdb", env=shell).stdout
+            assert settings in printed
+
+            database = duckdb.connect()
+            for extension in ("httpfs", "avro", "iceberg"):
+                duckdb_extensions.import_extension(extension, con=database)
+            database.execute(settings)
+            database.execute("INSERT INTO lake.shop.coffee FROM lake.shop.coffee WHERE city = 'Turku'")
+            names = {}
+            exec(nilas("connect", "pyiceberg", env=shell).stdout, names)
+            table = names["catalog"].load_table("shop.coffee")
+            table.append(table.scan().to_arrow())
+            assert database.execute("SELECT count(*) FROM lake.shop.coffee").fetchall() == [(8,)]
+            assert nilas_json("sql", "SELECT count(*) FROM shop.coffee", env=shell)["rows"] == [[8]]
+            wait("the node follows the table", lambda: "lake.shop.coffee" in nilas("tables", env=shell).stdout)
+            assert nilas("catalog", "export", env=shell).stdout == f"shop.coffee\t{table.metadata_location}\n"
+            nilas("deployments", env=shell)
+
+
+def test_killed_servers_restart_and_none_outlives_up(tmp_path):
+    postgres.binaries()
+    with Up(tmp_path / "lake") as up:
+        create_table(up)
+        killed = {name: up.pid_of(name) for name in SERVERS}
+        for pid in killed.values():
+            os.kill(pid, signal.SIGKILL)
+        wait("all are restarted", lambda: all(up.pid_of(name) not in (None, pid) for name, pid in killed.items()))
+        assert nilas_json("env", up.directory).items() <= up.variables.items()
+        up.sql("INSERT INTO shop.t VALUES (2)")
+        up.nilas("deployments")
+        assert checks(up).items() >= dict.fromkeys(["origin", "catalog", "query", "platform", "workers"], "ok").items()
+        assert f"already running in {up.directory} as process {up.child.pid}" in nilas("up", up.directory, status=1).stderr
+
+        started = descendants(up.child.pid)
+        assert {*SERVERS, "postgres"} <= set(started.values())
+        up.child.process.kill()
+        wait("no process is left", lambda: not started.keys() & processes().keys())
+    assert "is not running" in nilas("env", up.directory, "--timeout=100ms", status=3).stderr
+    with Up(up.directory, variables=up.variables) as again:
+        assert again.sql("SELECT sum(n) FROM shop.t") == [[3]]
+        assert again.stop() == 0
+
+
+def test_a_copy_has_all_tables_and_runs_beside_its_original(tmp_path):
+    with Up(tmp_path / "lake") as up:
+        create_table(up)
+        up.catalog().create_namespace(("shop", "a.b"))
+        odd = up.catalog().create_table(("shop", "a.b", "c/d\té"), up.catalog().load_table("shop.t").schema())
+    configuration = (up.directory / "nilas.toml").read_bytes()
+    moved = tmp_path / "it's a copy"
+    subprocess.run(["cp", "-r", up.directory, moved], check=True)
+    with Up(up.directory) as original, Up(moved, variables=original.variables) as copy:
+        copy.sql("INSERT INTO shop.t VALUES (2)")
+        assert [it.sql("SELECT sum(n) FROM shop.t") for it in (original, copy)] == [[[1]], [[3]]]
+        _, last = map(json.loads, copy.nilas("catalog", "export", "--json").stdout.splitlines())
+        assert last == {"namespace": ["shop", "a.b"], "name": "c/d\té", "metadata-location": odd.metadata_location}
+        nilas("catalog", "export", env=copy.variables | {"AWS_SECRET_ACCESS_KEY": "wrong"}, status=4)
+        copy.nilas("deployments")
+    assert (moved / "nilas.toml").read_bytes() == configuration
+
+
+def test_a_deleted_catalog_is_reported_and_can_be_restored(tmp_path):
+    with Up(tmp_path / "lake") as up:
+        create_table(up)
+    state, log = up.directory / "data/lake/nilas/_nilas/catalog.json", tmp_path / "up.log"
+    backup = state.rename(tmp_path / "backup.json")
+    command = [NILAS, "up", up.directory, "--port=0"]
+    with Child("nilas up", command, log, environment(), ready=lambda: "catalog.json" in log.read_text()):
+        assert "is running" not in log.read_text() and not state.exists()
+        backup.rename(state)
+        shell = environment(**nilas_json("env", up.directory))
+        assert nilas_json("sql", "SELECT n FROM shop.t", env=shell)["rows"] == [[1]]
+
+
+def test_two_directories_share_the_tables_of_a_bucket(origin, tmp_path):
+    prefix, aws = f"up-{secrets.token_hex(4)}", environment(origin)
+    bucket, lake = f"--bucket=s3://{OBJECT_BUCKET}/{prefix}/", tmp_path / "one"
+    assert "403" in nilas("up", lake, bucket, "--port=0", env=aws | {"AWS_SECRET_ACCESS_KEY": "wrong"}, status=4).stderr
+    assert "create the bucket" in nilas("up", lake, "--bucket=s3://no-such-bucket/x", "--port=0", env=aws, status=5).stderr
+    with Up(lake, bucket, variables=aws) as one, Up(tmp_path / "two", bucket, variables=aws) as two:
+        create_table(one)
+        two.sql("INSERT INTO shop.t VALUES (2)")
+        assert one.sql("SELECT sum(n) FROM shop.t") == [[3]]
+        assert one.catalog().load_table("shop.t").scan().to_arrow().num_rows == 2
+        assert "new shell" in one.nilas("up", tmp_path / "three", bucket, "--port=0", status=2).stderr
+    nilas("head", f"s3://{OBJECT_BUCKET}/{prefix}/_nilas/catalog.json", env=aws)
+    assert origin.secret_key not in (lake / "nilas.toml").read_text() and not (lake / "data").exists()
+    assert "leave out --bucket" in nilas("up", lake, bucket + "other", "--port=0", env=aws, status=2).stderr
+
+    # The variables of `nilas env` have replaced the bucket's keys, so only a profile can supply them.
+    assert "new shell" in one.nilas("up", lake, "--port=0", status=4).stderr
+    profiles = tmp_path / "credentials"
+    profiles.write_text(f"[default]\naws_access_key_id={origin.access_key}\naws_secret_access_key={origin.secret_key}\n")
+    with Up(lake, variables=one.variables | {"AWS_SHARED_CREDENTIALS_FILE": str(profiles)}) as again:
+        assert again.sql("SELECT sum(n) FROM shop.t") == [[3]]
+
+
+def test_without_postgres_the_rest_starts_and_up_says_how_to_install_it(tmp_path):
+    hide = 'for it in /usr/lib/postgresql /usr/pgsql-*; do [ ! -d $it ] || mount -t tmpfs none $it; done; PATH=/none exec "$@"'
+    enter = ["unshare", "--mount", *(["--map-root-user"] if os.geteuid() else []), "sh", "-ec", hide, "hide"]
+    with Up(tmp_path / "lake", prefix=enter) as up:
+        create_table(up)
+        wait("up names the package", lambda: "install postgresql" in up.child.text())
+        assert checks(up)["workers"] == "warning"
+
+
+def test_ctrl_c_stops_the_platform_then_sql_then_the_node(tmp_path):
+    script = """trap 'echo "${0##*/}" >>order; sleep 0.1; echo done >>order; exit' TERM INT
+        touch "${0##*/}.started"; while :; do sleep 0.05; done"""
+    lake = tmp_path / "lake"
+    command = [with_scripts(tmp_path / "bin", dict.fromkeys(SERVERS, script)), "up", lake, "--port=0"]
+    with Child("nilas up", command, tmp_path / "log", environment(), lambda: len(list(lake.glob("*.started"))) == 3) as up:
+        # No script listens, so only the reservation can keep another `nilas up` from this port.
+        port = json.loads((lake / "up.json").read_text())["urls"]["s3"].rpartition(":")[2]
+        assert "(server.listen): Address already in use" in nilas("up", tmp_path / "other", "--port", port, status=1).stderr
+        os.killpg(up.pid, signal.SIGINT)
+        assert up.process.wait(60) == 0
+    assert (lake / "order").read_text().split() == ["nilas-platform", "done", "nilas-query", "done", "nilas-server", "done"]
+
+
+def test_five_failures_stop_up_with_the_end_of_a_bounded_log(tmp_path):
+    script = f"echo >>starts; yes noise | head -c {LOG_BYTES_MAX // 2}; echo 'the last words' >&2; exit 7"
+    command, lake = with_scripts(tmp_path / "bin", {"nilas-query": script}), tmp_path / "lake"
+    message = nilas("up", lake, "--port=0", command=[command], status=1).stderr
+    assert "nilas-query failed 5 times in a row (exit status: 7)" in message and message.endswith("the last words\n")
+    assert (lake / "starts").read_text() == "\n" * 5
+    sizes = [log.stat().st_size for log in (lake / "logs").iterdir()]
+    assert len(sizes) == 2 and max(sizes) <= LOG_BYTES_MAX
+
+
+def test_a_port_in_use_is_refused_and_the_first_start_can_be_repeated(tmp_path):
+    with socket.create_server(("127.0.0.1", free_ports(1)[0]), reuse_port=True) as listener:
+        port = listener.getsockname()[1]
+        message = nilas("up", tmp_path, "--port", port, status=1).stderr
+        assert f"127.0.0.1:{port}" in message and "--port 0" in message
+    # This is what a start leaves behind that is killed just before its last step.
+    [draft] = tmp_path.iterdir()
+    draft.write_text("[orig")
+    (tmp_path / "data/lake").mkdir(parents=True)
+    with Up(tmp_path) as up:
+        assert "lake" in up.nilas("ls").stdout
+
+
+def test_a_missing_program_is_refused_before_anything_is_created(tmp_path):
+    command = with_scripts(tmp_path / "bin", {})
+    (tmp_path / "bin/nilas-query").unlink()
+    message = nilas("up", tmp_path / "lake", "--port=0", command=[command], env=environment(PATH="/none"), status=1).stderr
+    assert "nilas-query is neither beside" in message and not (tmp_path / "lake").exists()
+
+
+@pytest.mark.parametrize(
+    ("name", "text", "expected"),
+    [
+        ("notes.txt", "mine", "is not empty and has no nilas.toml"),
+        ("nilas.toml", "[cache]\ndata_byte = 1", "data_bytes"),
+        ("nilas.toml", "", "set platform.access_key"),
+        ("nilas.toml", "[server]\nuser = 'nobody'", "remove server.user"),
+    ],
+)
+def test_an_unusable_directory_is_refused_and_left_alone(tmp_path, name, text, expected):
+    (tmp_path / name).write_text(text)
+    assert expected in nilas("up", tmp_path, "--port=0", status=2).stderr
+    assert "name a directory" in nilas("up", tmp_path / name, "--port=0", status=2).stderr
+    assert {path.name: path.read_text() for path in tmp_path.iterdir()} == {name: text}
