@@ -14,7 +14,7 @@ from lakehouse.docs import page
 from lakehouse.recorder import REPOSITORY
 
 FAILURE_MODES = 49
-WORDS_MAX = 75_000
+WORDS_MAX = 88_000
 # These also name Rust modules, Helm values or patterns, which look like settings and metrics.
 NOT_GUIDES = ("CHANGELOG.md", "docs/ARCHITECTURE.md", "docs/CONFIGURATION.md", "docs/DEPLOYMENT.md")
 

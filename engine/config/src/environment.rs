@@ -13,7 +13,8 @@ const PREFIX: &str = "NILAS_";
 /// The variable that names the file; it is not a key.
 pub(super) const FILE_VARIABLE: &str = "NILAS_CONFIG";
 /// Variables of the `nilas` command and the SDKs, which may share a shell with the node.
-const COMMAND_VARIABLES: [&str; 8] = [
+const COMMAND_VARIABLES: [&str; 9] = [
+    "NILAS_ADMIN_ENDPOINT",
     "NILAS_ADMIN_TOKEN",
     "NILAS_CREDENTIALS_FILE",
     "NILAS_SQL_ENDPOINT",

@@ -1,6 +1,6 @@
 //! The doctor's check of `[platform]`: whether `nilas-platform` runs, and whether it can run and isolate workers.
 
-use nilas_engine::config::{Config, Source, endpoint_url};
+use nilas_engine::config::{Config, endpoint_url};
 use nilas_engine::startup::diagnosis::Check;
 use nilas_shards::{Finding, Severity};
 
@@ -12,13 +12,12 @@ use crate::up::probe::{Key, get};
 const NAME: &str = "platform";
 const CONSEQUENCE: &str = "nilas-platform cannot work.";
 
-/// Finds nothing unless the section has a setting, since the process is optional.
+/// Finds nothing unless the catalog or workers are configured, since the process is optional.
 pub(super) async fn check(config: &Config, is_node_running: bool) -> Vec<Check> {
-    let mut settings = config.settings.iter();
-    if !settings.any(|(id, it)| id.key.key().section == NAME && it.source != Source::Default) {
+    let platform = config.platform();
+    if !platform.catalog && platform.postgres.is_none() {
         return Vec::new();
     }
-    let platform = config.platform();
     let conflicts = port_conflicts(config, "platform.listen", platform.listen, CONSEQUENCE);
     if !conflicts.is_empty() {
         return conflicts.into_iter().map(|finding| Check::found(NAME, finding)).collect();
