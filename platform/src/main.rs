@@ -3,6 +3,7 @@
 mod database;
 mod error;
 mod events;
+mod hints;
 mod jobs;
 mod mutation;
 mod platform;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use http::HeaderMap;
 use http::header::AUTHORIZATION;
 use nilas_base::Clock;
-use nilas_catalog::Storage;
+use nilas_catalog::{Catalog, Storage};
 use nilas_config::{Config, PlatformConfig, endpoint_url};
 use nilas_http::caller::{Credential, Keys, NodeKey};
 use nilas_http::{Failure, Transport};
@@ -28,6 +28,8 @@ pub struct Platform {
     pub transport: Transport,
     /// The objects under `platform.location`.
     pub storage: Storage,
+    /// The built-in catalog, if `platform.catalog` is set.
+    pub catalog: Option<Arc<Catalog>>,
     /// The system's clock.
     pub clock: Clock,
 }
@@ -42,8 +44,11 @@ impl Platform {
         let issuer = secret.map(|secret| SessionIssuer::new(Some(secret))).transpose()?;
         let transport = Transport::new()?;
         let storage = Storage::new(config, &keys, &transport)?;
+        let catalog = settings.catalog.then(|| {
+            Arc::new(Catalog::new(config, Arc::clone(&keys), storage.clone(), issuer.clone()))
+        });
         let (config, clock) = (config.clone(), Clock::system());
-        Ok(Self { config, settings, keys, issuer, transport, storage, clock })
+        Ok(Self { config, settings, keys, issuer, transport, storage, catalog, clock })
     }
 
     /// This process's URL, for clients on the same machine.

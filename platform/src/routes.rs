@@ -20,8 +20,13 @@ pub fn all(
     admin_token: AdminToken,
 ) -> Router {
     let shared = Arc::clone(platform);
+    let catalog = platform.catalog.as_ref().map_or_else(Router::new, |catalog| {
+        crate::hints::start(platform, catalog, admin_token.clone());
+        catalog.start()
+    });
     Router::new()
         .merge(workers.as_ref().map(workers::routes).unwrap_or_default())
+        .merge(catalog)
         .route("/healthz", get(|| async { "ok\n" }))
         .route("/metrics", get(move |headers| metrics(shared, workers, admin_token, headers)))
         .fallback(unknown_path)

@@ -1,6 +1,99 @@
 //! An Iceberg REST catalog whose state is one object in the bucket.
+//!
+//! `api` turns requests into calls of [`Catalog`]. A commit (`commit`) applies its updates to the table's `metadata`,
+//! writes the result as a new file (`files`), and then changes the table's entry in the `state`, on the condition that
+//! the entry still names the file that it started from. Nothing else is shared, so any number of processes can serve
+//! one catalog.
 
+mod access;
+mod api;
+mod commit;
+mod error;
+mod files;
 mod location;
+mod metadata;
+mod names;
+mod state;
 mod storage;
+mod tables;
+mod vending;
 
-pub use storage::Storage;
+use std::sync::Arc;
+
+use axum::Router;
+use nilas_base::Clock;
+use nilas_config::Config;
+use nilas_http::caller::Keys;
+use nilas_iceberg::catalog::TableName;
+use nilas_service::access::SessionIssuer;
+use tokio::sync::broadcast;
+
+use crate::commit::TableLocks;
+use crate::files::MetadataFiles;
+use crate::state::StateStore;
+pub use crate::storage::Storage;
+use crate::vending::Vendor;
+
+/// A subscriber that is further behind is told that it has missed some.
+const CHANGES_QUEUED_MAX: usize = 1024;
+
+/// One process's view of the catalog.
+pub struct Catalog {
+    keys: Arc<Keys>,
+    storage: Storage,
+    state: Arc<StateStore>,
+    files: MetadataFiles,
+    locks: TableLocks,
+    vendor: Option<Vendor>,
+    changes: broadcast::Sender<TableName>,
+    clock: Clock,
+}
+
+impl Catalog {
+    /// Sends no request. Without an `issuer`, loads carry no credentials.
+    pub fn new(
+        config: &Config,
+        keys: Arc<Keys>,
+        storage: Storage,
+        issuer: Option<SessionIssuer>,
+    ) -> Self {
+        Self {
+            keys,
+            state: Arc::new(StateStore::new(storage.clone())),
+            files: MetadataFiles::new(storage.clone()),
+            storage,
+            locks: TableLocks::default(),
+            vendor: issuer.map(|issuer| Vendor { issuer, endpoint: config.query.node.clone() }),
+            changes: broadcast::Sender::new(CHANGES_QUEUED_MAX),
+            clock: Clock::system(),
+        }
+    }
+
+    /// Begins to read the state and to test the origin, and returns the routes under `/catalog`.
+    pub fn start(self: &Arc<Self>) -> Router {
+        let state = Arc::clone(&self.state);
+        tokio::spawn(async move { state.prepare().await });
+        api::routes(Arc::clone(self))
+    }
+
+    /// The tables that this process has, or may have, created, changed, renamed or dropped.
+    pub fn changes(&self) -> broadcast::Receiver<TableName> {
+        self.changes.subscribe()
+    }
+
+    /// Changes the state as [`StateStore::change`] does, and announces `tables` unless the change was refused.
+    async fn change_tables(
+        &self,
+        tables: Vec<TableName>,
+        change: impl state::Change,
+    ) -> error::Result<()> {
+        let outcome = self.state.change(change).await;
+        if outcome.as_ref().err().is_none_or(error::Error::may_have_applied) {
+            for table in tables {
+                // Fails only if nobody listens.
+                let _ = self.changes.send(table);
+            }
+        }
+        outcome
+    }
+}

@@ -8,13 +8,15 @@ use serde::{Deserialize, Serialize};
 
 /// S3's limit for a key.
 const KEY_BYTES_MAX: usize = 1024;
-const SCHEMES: [&str; 3] = ["s3", "s3a", "s3n"];
+const SCHEMES: [Scheme; 3] = ["s3", "s3a", "s3n"];
+
+type Scheme = &'static str;
 
 /// An object or a folder in a bucket of the node.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub(crate) struct Location {
-    scheme: &'static str,
+    scheme: Scheme,
     bucket: String,
     path: Path,
 }

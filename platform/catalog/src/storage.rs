@@ -75,17 +75,7 @@ impl Storage {
         if location.bucket() == self.root.bucket() {
             return self.own_bucket.clone();
         }
-        self.build(location, RETRIES)
-    }
-
-    /// A client for `platform.location` that sends each request once. A repeated conditional PUT would report a
-    /// conflict with its own first attempt.
-    pub(crate) fn store_without_retries(&self) -> AmazonS3 {
-        self.build(&self.root, RetryConfig { max_retries: 0, ..RETRIES })
-    }
-
-    fn build(&self, location: &Location, retries: RetryConfig) -> AmazonS3 {
-        let builder = self.template.clone().with_bucket_name(location.bucket()).with_retry(retries);
+        let builder = self.template.clone().with_bucket_name(location.bucket());
         builder.build().expect("the same settings have made a client before")
     }
 }

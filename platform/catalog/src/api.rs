@@ -1,0 +1,132 @@
+//! The REST API: which operation a request names, and who sends it.
+//! One table both routes the requests and lists the endpoints in `/v1/config`.
+
+mod call;
+mod namespaces;
+mod tables;
+mod token;
+
+use std::sync::Arc;
+
+use axum::extract::{Request, State};
+use axum::response::{IntoResponse, Response};
+use axum::routing::any;
+use axum::{Json, Router};
+use http::Method;
+use serde_json::json;
+
+use self::call::{Call, Target};
+use crate::Catalog;
+use crate::error::{Kind, Result};
+
+#[derive(Clone, Copy)]
+enum Operation {
+    ListNamespaces,
+    CreateNamespace,
+    LoadNamespace,
+    CheckNamespace,
+    DropNamespace,
+    UpdateProperties,
+    ListTables,
+    CreateTable,
+    RegisterTable,
+    LoadTable,
+    CheckTable,
+    CommitTable,
+    DropTable,
+    LoadCredentials,
+    RenameTable,
+    CommitTransaction,
+}
+
+const ENDPOINTS: [(Method, &str, Operation); 16] = [
+    (Method::GET, "namespaces", Operation::ListNamespaces),
+    (Method::POST, "namespaces", Operation::CreateNamespace),
+    (Method::GET, "namespaces/{namespace}", Operation::LoadNamespace),
+    (Method::HEAD, "namespaces/{namespace}", Operation::CheckNamespace),
+    (Method::DELETE, "namespaces/{namespace}", Operation::DropNamespace),
+    (Method::POST, "namespaces/{namespace}/properties", Operation::UpdateProperties),
+    (Method::GET, "namespaces/{namespace}/tables", Operation::ListTables),
+    (Method::POST, "namespaces/{namespace}/tables", Operation::CreateTable),
+    (Method::POST, "namespaces/{namespace}/register", Operation::RegisterTable),
+    (Method::GET, "namespaces/{namespace}/tables/{table}", Operation::LoadTable),
+    (Method::HEAD, "namespaces/{namespace}/tables/{table}", Operation::CheckTable),
+    (Method::POST, "namespaces/{namespace}/tables/{table}", Operation::CommitTable),
+    (Method::DELETE, "namespaces/{namespace}/tables/{table}", Operation::DropTable),
+    (Method::GET, "namespaces/{namespace}/tables/{table}/credentials", Operation::LoadCredentials),
+    (Method::POST, "tables/rename", Operation::RenameTable),
+    (Method::POST, "transactions/commit", Operation::CommitTransaction),
+];
+
+pub(crate) fn routes(catalog: Arc<Catalog>) -> Router {
+    let paths = ["/catalog", "/catalog/", "/catalog/{*path}"].into_iter();
+    paths.fold(Router::new(), |router, path| router.route(path, any(handle))).with_state(catalog)
+}
+
+async fn handle(State(catalog): State<Arc<Catalog>>, request: Request) -> Result<Response> {
+    let (head, body) = request.into_parts();
+    // Clients append to a URL that may end with a slash.
+    let path = head.uri.path().trim_start_matches("/catalog").trim_matches('/');
+    if head.method == Method::POST && path == "v1/oauth/tokens" {
+        return token::issue(&catalog, &head.headers, body).await;
+    }
+    let key = match token::authenticate(&catalog, &head.headers) {
+        Ok(key) => key,
+        Err(error) => {
+            call::discard(body);
+            return Err(error);
+        }
+    };
+    let body = call::read_body(body, call::REQUEST_BYTES_MAX).await?;
+    if head.method == Method::GET && path == "v1/config" {
+        return configuration(&catalog).await;
+    }
+    let route = ENDPOINTS.into_iter().filter(|it| it.0 == head.method).find_map(
+        |(_, template, operation)| {
+            Some((operation, Target::parse(template, path.strip_prefix("v1/")?, &head.headers)?))
+        },
+    );
+    let Some((operation, target)) = route else {
+        return Err(Kind::NoSuchRoute.error(format!(
+            "the catalog has no endpoint {} /{path}; /catalog/v1/config lists them",
+            head.method
+        )));
+    };
+    let is_read = head.method.is_safe();
+    let response = run(operation, Call { catalog, key, target, head, body });
+    if is_read {
+        return response.await;
+    }
+    // A change finishes, with its clean-up, even if the client disconnects.
+    tokio::spawn(response).await.unwrap_or_else(|_| {
+        Err(Kind::CommitStateUnknown.error("the request hit a bug; the catalog's log has details"))
+    })
+}
+
+async fn run(operation: Operation, call: Call) -> Result<Response> {
+    match operation {
+        Operation::ListNamespaces => namespaces::list(call).await,
+        Operation::CreateNamespace => namespaces::create(call).await,
+        Operation::LoadNamespace => namespaces::load(call).await,
+        Operation::CheckNamespace => namespaces::load(call).await.map(|_| call::no_content()),
+        Operation::DropNamespace => namespaces::remove(call).await,
+        Operation::UpdateProperties => namespaces::update_properties(call).await,
+        Operation::ListTables => namespaces::list_tables(call).await,
+        Operation::CreateTable => tables::create(call).await,
+        Operation::RegisterTable => tables::register(call).await,
+        Operation::LoadTable => tables::load(call).await,
+        Operation::CheckTable => tables::entry(&call).await.map(|_| call::no_content()),
+        Operation::CommitTable => tables::commit(call).await,
+        Operation::DropTable => tables::remove(call).await,
+        Operation::LoadCredentials => tables::credentials(call).await,
+        Operation::RenameTable => tables::rename(call).await,
+        Operation::CommitTransaction => tables::commit_transaction(call).await,
+    }
+}
+
+/// There is one warehouse, so any name for it is accepted. A client learns here already if the state is unusable.
+async fn configuration(catalog: &Catalog) -> Result<Response> {
+    catalog.state.current().await?;
+    let endpoints = ENDPOINTS.map(|(method, path, _)| format!("{method} /v1/{{prefix}}/{path}"));
+    Ok(Json(json!({"defaults": {}, "overrides": {}, "endpoints": endpoints})).into_response())
+}

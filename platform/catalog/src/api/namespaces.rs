@@ -1,0 +1,127 @@
+//! The endpoints for namespaces, and the listings of what they contain.
+//! A page token is the last name of its page, so changes between pages neither repeat nor skip other names.
+
+use std::collections::BTreeSet;
+use std::num::NonZeroUsize;
+
+use axum::Json;
+use axum::response::{IntoResponse, Response};
+use nilas_config::Mode;
+use nilas_iceberg::catalog::{Namespace, Properties};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use tokio::sync::watch;
+
+use super::call::{Call, no_content, split_levels};
+use crate::access::{check_admin, covers, sees_namespace};
+use crate::error::{Kind, Result, bad_request};
+use crate::metadata::or_default;
+use crate::names::Identifier;
+use crate::state::{State, no_namespace};
+
+#[derive(Serialize, Deserialize)]
+struct Description {
+    namespace: Vec<String>,
+    #[serde(default, deserialize_with = "or_default")]
+    properties: Properties,
+}
+
+#[derive(Deserialize)]
+struct PropertyChanges {
+    #[serde(default, deserialize_with = "or_default")]
+    removals: BTreeSet<String>,
+    #[serde(default, deserialize_with = "or_default")]
+    updates: Properties,
+}
+
+pub(super) async fn create(call: Call) -> Result<Response> {
+    check_admin(&call.key)?;
+    let description: Description = call.json()?;
+    let response = Json(&description).into_response();
+    let (name, properties) = (Namespace(description.namespace), description.properties);
+    let create = move |state: &mut State| state.create_namespace(&name, &properties);
+    call.catalog.state.change(create).await?;
+    Ok(response)
+}
+
+pub(super) async fn load(call: Call) -> Result<Response> {
+    let state = call.catalog.state.current().await?;
+    let properties = visible(&call, &state, &call.target.namespace)?.clone();
+    Ok(Json(Description { namespace: call.target.namespace.0, properties }).into_response())
+}
+
+pub(super) async fn remove(call: Call) -> Result<Response> {
+    check_admin(&call.key)?;
+    let name = call.target.namespace;
+    call.catalog.state.change(move |state: &mut State| state.drop_namespace(&name)).await?;
+    Ok(no_content())
+}
+
+pub(super) async fn update_properties(call: Call) -> Result<Response> {
+    check_admin(&call.key)?;
+    let PropertyChanges { removals, updates } = call.json()?;
+    if let Some(both) = removals.iter().find(|name| updates.contains_key(*name)) {
+        let message = format!("the property {both:?} cannot be both updated and removed");
+        return Err(Kind::Unprocessable.error(message));
+    }
+    let name = call.target.namespace;
+    // The change's last run is the one that is stored.
+    let (report, last_report) = watch::channel(json!({}));
+    let update = move |state: &mut State| {
+        let mut properties = state.namespace(&name)?.clone();
+        let (removed, missing): (Vec<_>, Vec<_>) =
+            removals.iter().partition(|name| properties.remove(*name).is_some());
+        properties.extend(updates.clone());
+        let updated = Vec::from_iter(updates.keys());
+        report.send_replace(json!({"updated": updated, "removed": removed, "missing": missing}));
+        state.set_properties(&name, properties)
+    };
+    call.catalog.state.change(update).await?;
+    Ok(Json(&*last_report.borrow()).into_response())
+}
+
+pub(super) async fn list(call: Call) -> Result<Response> {
+    let state = call.catalog.state.current().await?;
+    let mut parent = Namespace::default();
+    if let Some(text) = call.parameter("parent").filter(|text| !text.is_empty()) {
+        parent = split_levels(&text);
+        visible(&call, &state, &parent)?;
+    }
+    let children = state.children(&parent).filter(|it| sees_namespace(&call.key, &state, it));
+    page(&call, "namespaces", children.map(|it| (it.0[parent.0.len()].as_str(), &it.0)))
+}
+
+pub(super) async fn list_tables(call: Call) -> Result<Response> {
+    let state = call.catalog.state.current().await?;
+    let namespace = &call.target.namespace;
+    visible(&call, &state, namespace)?;
+    let tables = state.tables_under(namespace).take_while(|(name, _)| name.namespace == *namespace);
+    let tables = tables.filter(|(_, table)| covers(&call.key, &table.location, Mode::ReadOnly));
+    page(&call, "identifiers", tables.map(|(it, _)| (it.name.as_str(), Identifier::from(it))))
+}
+
+fn visible<'a>(call: &Call, state: &'a State, name: &Namespace) -> Result<&'a Properties> {
+    if !sees_namespace(&call.key, state, name) {
+        return Err(no_namespace(name));
+    }
+    state.namespace(name)
+}
+
+/// `items` are in the order of their names. A client that does not ask for pages gets them all.
+fn page<'a>(
+    call: &Call,
+    member: &str,
+    items: impl Iterator<Item = (&'a str, impl Serialize)>,
+) -> Result<Response> {
+    let size = call.parameter("pageSize").map_or(Ok(NonZeroUsize::MAX), |text| text.parse());
+    let size = size.map_err(|_| bad_request("pageSize must be a positive number"))?.get();
+    let after = hex::decode(call.parameter("pageToken").unwrap_or_default());
+    let after = after.map_err(|_| bad_request("pageToken must be empty, or from a response"))?;
+    let mut items = items.skip_while(|(name, _)| name.as_bytes() <= after.as_slice());
+    let (names, page): (Vec<_>, Vec<_>) = items.by_ref().take(size).unzip();
+    let mut body = json!({member: page});
+    if let Some(last) = names.last().filter(|_| items.next().is_some()) {
+        body["next-page-token"] = hex::encode(last).into();
+    }
+    Ok(Json(body).into_response())
+}

@@ -1,0 +1,166 @@
+//! The endpoints for tables.
+//! A response holds the metadata file's own bytes, beside the credentials for this caller.
+
+use std::sync::Arc;
+
+use axum::Json;
+use axum::response::{IntoResponse, Response};
+use http::StatusCode;
+use http::header::{CACHE_CONTROL, CONTENT_TYPE, ETAG, IF_NONE_MATCH};
+use nilas_config::Mode;
+use nilas_iceberg::catalog::{Properties, TableName};
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use serde::Deserialize;
+use serde_json::{Value, json};
+use sha2::{Digest, Sha256};
+
+use super::call::{Call, no_content};
+use crate::access::{check_admin, check_table};
+use crate::error::{Result, bad_request};
+use crate::metadata::{Changes, Creation};
+use crate::names::{Identifier, SEPARATOR};
+use crate::state::Entry;
+use crate::tables::Table;
+
+#[derive(Deserialize)]
+#[serde(rename_all = "kebab-case")]
+struct Registration {
+    name: String,
+    metadata_location: String,
+    overwrite: Option<bool>,
+}
+
+#[derive(Deserialize)]
+struct Rename {
+    source: Identifier,
+    destination: Identifier,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "kebab-case")]
+struct Transaction {
+    table_changes: Vec<Changes>,
+}
+
+/// The table that the path names, if the caller may see it.
+pub(super) async fn entry(call: &Call) -> Result<Arc<Entry>> {
+    let name = call.target.table();
+    let entry = Arc::clone(call.catalog.state.current().await?.table(&name)?);
+    check_table(&call.key, &name, &entry, Mode::ReadOnly)?;
+    Ok(entry)
+}
+
+pub(super) async fn load(call: Call) -> Result<Response> {
+    let name = call.target.table();
+    let table = call.catalog.load(&call.key, &name).await?;
+    Ok(describe(&call, &table, Some(&name)))
+}
+
+pub(super) async fn credentials(call: Call) -> Result<Response> {
+    let entry = entry(&call).await?;
+    let body = json!({"storage-credentials": by_prefix(&entry, vend(&call, &entry).as_ref())});
+    Ok(([(CACHE_CONTROL, "no-store")], Json(body)).into_response())
+}
+
+pub(super) async fn create(call: Call) -> Result<Response> {
+    check_admin(&call.key)?;
+    let creation: Creation = call.json()?;
+    let (name, is_staged) = (call.target.table_named(creation.name.clone()), creation.stage_create);
+    let changes = creation.into_changes().map_err(bad_request)?;
+    if is_staged {
+        let table = call.catalog.stage(&call.key, &name, &changes).await?;
+        return Ok(describe(&call, &table, None));
+    }
+    let table = call.catalog.create(&call.key, &name, changes).await?;
+    Ok(describe(&call, &table, Some(&name)))
+}
+
+pub(super) async fn register(call: Call) -> Result<Response> {
+    let Registration { name, metadata_location, overwrite } = call.json()?;
+    let (name, overwrite) = (call.target.table_named(name), overwrite.unwrap_or_default());
+    let table = call.catalog.register(&call.key, &name, &metadata_location, overwrite).await?;
+    Ok(describe(&call, &table, Some(&name)))
+}
+
+pub(super) async fn commit(call: Call) -> Result<Response> {
+    let changes = [(call.target.table(), call.json()?)];
+    let table = call.catalog.commit(&call.key, &changes).await?.swap_remove(0);
+    Ok(with_metadata(&json!({"metadata-location": table.entry.metadata}).to_string(), &table))
+}
+
+pub(super) async fn commit_transaction(call: Call) -> Result<Response> {
+    let mut named = Vec::new();
+    for mut changes in call.json::<Transaction>()?.table_changes {
+        let missing = || bad_request("each item of table-changes needs an identifier");
+        named.push((changes.identifier.take().ok_or_else(missing)?.into(), changes));
+    }
+    call.catalog.commit(&call.key, &named).await?;
+    Ok(no_content())
+}
+
+pub(super) async fn rename(call: Call) -> Result<Response> {
+    let Rename { source, destination } = call.json()?;
+    call.catalog.rename(call.key, source.into(), destination.into()).await?;
+    Ok(no_content())
+}
+
+pub(super) async fn remove(call: Call) -> Result<Response> {
+    // PyIceberg sends `True`.
+    let purge = call.parameter("purgeRequested").map_or(Ok(false), |it| it.to_lowercase().parse());
+    let purge = purge.map_err(|_| bad_request("purgeRequested must be true or false"))?;
+    call.catalog.drop_table(&call.key, call.target.table(), purge).await?;
+    Ok(no_content())
+}
+
+fn vend(call: &Call, table: &Entry) -> Option<Properties> {
+    let folders: Vec<_> = table.folders().collect();
+    call.catalog.vendor.as_ref()?.vend(&call.key, &folders, call.catalog.clock.wall())
+}
+
+/// Java's client accepts only one item when it renews credentials, so several folders share one for all of S3.
+fn by_prefix(table: &Entry, credentials: Option<&Properties>) -> Value {
+    let prefix =
+        if table.other_folders.is_empty() { table.location.to_string() } else { "s3".to_owned() };
+    credentials.iter().map(|config| json!({"prefix": prefix, "config": config})).collect()
+}
+
+/// A staged table has no `name` yet, and no metadata file.
+fn describe(call: &Call, table: &Table, name: Option<&TableName>) -> Response {
+    let credentials = vend(call, &table.entry);
+    let mut members = json!({"config": {}});
+    if let Some(credentials) = &credentials {
+        members["config"] = json!(credentials);
+        members["storage-credentials"] = by_prefix(&table.entry, Some(credentials));
+    }
+    if let Some(name) = name {
+        members["metadata-location"] = json!(table.entry.metadata);
+        if credentials.is_some() {
+            members["config"]["client.refresh-credentials-endpoint"] = renewal_path(name).into();
+        }
+    }
+    let members = members.to_string();
+    // It covers the credentials, so that a client which keeps getting 304 is not left with expired ones.
+    let digest = Sha256::new().chain_update(&members).chain_update(&table.entry.digest).finalize();
+    let etag = hex::encode(&digest[..16]);
+    let mut known = call.head.headers.get_all(IF_NONE_MATCH).iter().flat_map(|it| it.to_str());
+    let is_known = call.head.method.is_safe() && known.any(|it| it == "*" || it.contains(&etag));
+    let headers = [(ETAG, format!("\"{etag}\"")), (CACHE_CONTROL, "private, no-cache".to_owned())];
+    if is_known {
+        return (StatusCode::NOT_MODIFIED, headers).into_response();
+    }
+    (headers, with_metadata(&members, table)).into_response()
+}
+
+/// Relative to the catalog's URL.
+fn renewal_path(table: &TableName) -> String {
+    let levels = table.namespace.0.join(SEPARATOR);
+    let encode = |text| utf8_percent_encode(text, NON_ALPHANUMERIC);
+    format!("v1/namespaces/{}/tables/{}/credentials", encode(&levels), encode(&table.name))
+}
+
+/// Adds `metadata` to a JSON object that has other members, without parsing the file again.
+fn with_metadata(members: &str, table: &Table) -> Response {
+    let open = members.strip_suffix('}').expect("it is an object");
+    let body = [open.as_bytes(), b",\"metadata\":", &table.file.json, b"}"].concat();
+    ([(CONTENT_TYPE, "application/json")], body).into_response()
+}

@@ -1,0 +1,232 @@
+//! Commits to one or several tables. The new metadata files are written first, and then all entries are swapped in one
+//! change of the state. If another commit to one of the tables came between, the requirements are checked again.
+
+use std::collections::BTreeSet;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::sync::Arc;
+
+use futures::future::join_all;
+use nilas_config::Mode;
+use nilas_http::caller::NodeKey;
+use nilas_iceberg::catalog::TableName;
+use tokio::sync::{Mutex, MutexGuard};
+use uuid::Uuid;
+
+use crate::error::{Kind, Result, bad_request};
+use crate::files::MetadataFile;
+use crate::location::Location;
+use crate::metadata::{Changes, Metadata};
+use crate::state::{Entry, State, Swap};
+use crate::tables::Table;
+use crate::{Catalog, access, names};
+
+const TABLES_PER_TRANSACTION_MAX: usize = 100;
+/// How often commits through other processes may come between, before the client gets 409.
+const ATTEMPTS_MAX: usize = 10;
+/// Scoped credentials list them all.
+const OTHER_FOLDERS_MAX: usize = 16;
+const LOCKS: usize = 1024;
+
+/// Lets this process's commits to one table take turns instead of overtaking each other. It only saves work.
+pub(crate) struct TableLocks(Vec<Mutex<()>>);
+
+impl Default for TableLocks {
+    fn default() -> Self {
+        Self((0..LOCKS).map(|_| Mutex::new(())).collect())
+    }
+}
+
+impl TableLocks {
+    /// All callers lock in the same order.
+    async fn lock(&self, names: &BTreeSet<&TableName>) -> Vec<MutexGuard<'_, ()>> {
+        let mut indexes = BTreeSet::new();
+        for name in names {
+            let mut hasher = DefaultHasher::new();
+            name.hash(&mut hasher);
+            indexes.insert(hasher.finish() as usize % LOCKS);
+        }
+        let mut guards = Vec::new();
+        for index in indexes {
+            guards.push(self.0[index].lock().await);
+        }
+        guards
+    }
+}
+
+/// One table's part of a commit, before anything is written.
+pub(crate) struct Prepared {
+    pub(crate) swap: Swap,
+    file: Arc<MetadataFile>,
+    /// Metadata files to delete once the commit is stored.
+    expired: Vec<Location>,
+}
+
+impl Prepared {
+    fn has_new_file(&self) -> bool {
+        self.swap.expected.as_ref() != Some(&self.swap.next)
+    }
+
+    pub(crate) fn into_table(self) -> Table {
+        Table { entry: self.swap.next, file: self.file }
+    }
+}
+
+impl Catalog {
+    /// Applies all changes or none. Returns the tables as they were committed, in the same order.
+    pub(crate) async fn commit(
+        &self,
+        key: &NodeKey,
+        changes: &[(TableName, Changes)],
+    ) -> Result<Vec<Table>> {
+        let names: BTreeSet<_> = changes.iter().map(|(name, _)| name).collect();
+        if names.len() < changes.len() || names.len() > TABLES_PER_TRANSACTION_MAX {
+            return Err(bad_request(format!(
+                "a transaction can change at most {TABLES_PER_TRANSACTION_MAX} tables, and must \
+                 name each only once"
+            )));
+        }
+        let locks = self.locks.lock(&names).await;
+        let mut attempts = 1;
+        let mut prepared = loop {
+            match self.attempt(key, changes).await {
+                Err(it) if it.kind == Kind::Overtaken && attempts < ATTEMPTS_MAX => attempts += 1,
+                outcome => break outcome?,
+            }
+        };
+        drop(locks);
+        let expired = prepared.iter_mut().flat_map(|it| std::mem::take(&mut it.expired)).collect();
+        self.files.delete(expired).await;
+        Ok(prepared.into_iter().map(Prepared::into_table).collect())
+    }
+
+    async fn attempt(
+        &self,
+        key: &NodeKey,
+        changes: &[(TableName, Changes)],
+    ) -> Result<Vec<Prepared>> {
+        let state = self.state.current().await?;
+        let mut prepared = Vec::new();
+        for (name, changes) in changes {
+            prepared.push(self.prepare(key, &state, name, changes).await?);
+        }
+        let swaps: Vec<Swap> = prepared.iter().map(|it| it.swap.clone()).collect();
+        // Before any file is written, since a refused location can be another table's.
+        state.check_swaps(&swaps)?;
+        let changed: Vec<&Prepared> = prepared.iter().filter(|it| it.has_new_file()).collect();
+        if !changed.is_empty() {
+            self.store(&changed, swaps).await?;
+        }
+        Ok(prepared)
+    }
+
+    async fn store(&self, changed: &[&Prepared], swaps: Vec<Swap>) -> Result<()> {
+        let writes: Vec<_> =
+            changed.iter().map(|it| self.files.write(&it.swap.next.metadata, &it.file)).collect();
+        join_all(writes).await.into_iter().collect::<Result<()>>()?;
+        let names = changed.iter().map(|it| it.swap.name.clone()).collect();
+        let outcome = self.change_tables(names, move |state: &mut State| state.swap(&swaps)).await;
+        let mut unused = Vec::new();
+        for Prepared { swap, .. } in changed {
+            match (&outcome, &swap.expected) {
+                (Ok(()), Some(previous)) => self.files.forget(previous).await,
+                (Err(error), _) if !error.may_have_applied() => {
+                    self.files.forget(&swap.next).await;
+                    unused.push(swap.next.metadata.clone());
+                }
+                _ => {}
+            }
+        }
+        self.files.delete(unused).await;
+        outcome
+    }
+
+    /// Checks one table's changes against a state, and works out their result.
+    pub(crate) async fn prepare(
+        &self,
+        key: &NodeKey,
+        state: &State,
+        name: &TableName,
+        changes: &Changes,
+    ) -> Result<Prepared> {
+        let now_ms = i64::try_from(self.clock.wall().0).unwrap_or(i64::MAX);
+        if changes.creates_table() && state.find(name).is_none() {
+            access::check_admin(key)?;
+            let folder = |uuid| self.storage.root.join(&names::default_folder(name, uuid));
+            let metadata = changes.create(now_ms, |uuid| folder(uuid).to_string())?;
+            return self.with_new_file(key, name, None, metadata);
+        }
+        let Table { entry, file } = self.open(key, state, name, Mode::ReadWrite).await?;
+        let Some(mut metadata) = changes.apply(&file.metadata, now_ms)? else {
+            let swap = Swap { name: name.clone(), expected: Some(Arc::clone(&entry)), next: entry };
+            return Ok(Prepared { swap, file, expired: Vec::new() });
+        };
+        let expired = metadata.log_previous(entry.metadata.to_string(), &file.metadata);
+        let mut prepared = self.with_new_file(key, name, Some(Arc::clone(&entry)), metadata)?;
+        // The log of a registered table can name any file.
+        let expired = expired.iter().filter(|file| file.contains(".metadata.json"));
+        let expired = expired.filter_map(|file| Location::parse(file).ok());
+        prepared.expired = expired.filter(|file| entry.owns(file)).collect();
+        Ok(prepared)
+    }
+
+    fn with_new_file(
+        &self,
+        key: &NodeKey,
+        name: &TableName,
+        expected: Option<Arc<Entry>>,
+        metadata: Metadata,
+    ) -> Result<Prepared> {
+        let version = expected.as_ref().map_or(0, |it| version_after(&it.metadata));
+        let folder = metadata.metadata_folder();
+        let location = format!("{folder}/{version:05}-{}.metadata.json", Uuid::new_v4());
+        let file = MetadataFile::encode(metadata)?;
+        let next = self.new_entry(key, expected.as_deref(), &location, &file)?;
+        let swap = Swap { name: name.clone(), expected, next };
+        Ok(Prepared { swap, file, expired: Vec::new() })
+    }
+
+    /// The entry for a metadata file. Credentials are vended for its folders, so gaining one counts as a move.
+    pub(crate) fn new_entry(
+        &self,
+        key: &NodeKey,
+        previous: Option<&Entry>,
+        file_location: &str,
+        file: &MetadataFile,
+    ) -> Result<Arc<Entry>> {
+        let parse = |text| Location::parse(text).map_err(bad_request);
+        let location = parse(file.metadata.location())?;
+        if previous.is_none_or(|previous| previous.location != location) {
+            access::check_new_folder(key, &self.storage.root, &location)?;
+        }
+        let mut folders: Vec<Location> =
+            previous.into_iter().flat_map(Entry::folders).cloned().collect();
+        for folder in file.metadata.folders_in_properties() {
+            let folder = parse(folder)?;
+            if previous.is_none_or(|previous| !previous.owns(&folder)) {
+                access::check_new_folder(key, &self.storage.root, &folder)?;
+                folders.push(folder);
+            }
+        }
+        let (metadata, digest) = (parse(file_location)?, file.digest.clone());
+        let mut entry = Entry { location, other_folders: Vec::new(), metadata, digest };
+        for folder in folders {
+            if !entry.owns(&folder) {
+                entry.other_folders.push(folder);
+            }
+        }
+        if entry.other_folders.len() > OTHER_FOLDERS_MAX {
+            return Err(bad_request(format!(
+                "a table can have had at most {OTHER_FOLDERS_MAX} folders outside its location; \
+                 use one of those"
+            )));
+        }
+        Ok(Arc::new(entry))
+    }
+}
+
+/// Files are named `00007-UUID.metadata.json`, so that the newest of a table can be found without the catalog.
+fn version_after(file: &Location) -> u64 {
+    let name = file.path().filename().unwrap_or_default().trim_start_matches('v');
+    let digits = name.split(['-', '.']).next().unwrap_or_default();
+    digits.parse::<u64>().map_or(0, |version| version.saturating_add(1))
+}

@@ -1,0 +1,128 @@
+//! Writes the state. Changes that wait while a PUT is in flight share the next one.
+//!
+//! The PUT is conditional on the ETag of the state that the changes were applied to. If it fails in any way, even with
+//! 412, an earlier attempt may have been applied, or may still arrive. So the failure itself decides nothing. The
+//! counter only rises, which leaves three cases for the state that is read afterwards:
+//! - It has not changed. The same PUT is sent again; of all its copies, at most one can succeed.
+//! - It has changed, and lists the ID of this write. The changes are committed.
+//! - It has changed, and lists another ID in that place. No copy can succeed any more, and the changes are applied
+//!   to the new state.
+
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use object_store::{ObjectStore, PutMode, PutPayload, UpdateVersion};
+use tokio::sync::{mpsc, oneshot};
+
+use super::store::Stored;
+use super::{State, StateStore, format};
+use crate::error::{Kind, Result, storage_failure};
+
+/// Further requests wait for a place.
+const CHANGES_QUEUED_MAX: usize = 256;
+/// How often other processes may win before a batch is given up.
+const CONFLICTS_MAX: u32 = 100;
+/// PUTs of one state whose outcome stays unknown. Each has the retries of [`crate::Storage`].
+const ATTEMPTS_MAX: u32 = 4;
+const ATTEMPT_PAUSE: Duration = Duration::from_millis(100);
+
+/// A change of the state. It may run several times, and must change nothing if it fails.
+pub(crate) trait Change: Fn(&mut State) -> Result<()> + Send + Sync + 'static {}
+impl<T: Fn(&mut State) -> Result<()> + Send + Sync + 'static> Change for T {}
+
+pub(super) struct Waiting {
+    change: Box<dyn Change>,
+    outcome: oneshot::Sender<Result<()>>,
+}
+
+/// Leads to the writing task, which the first change starts.
+pub(super) type Queue = OnceLock<mpsc::Sender<Waiting>>;
+
+impl StateStore {
+    /// Applies a change to the newest state, and waits until the result is stored. After any error but
+    /// [`Kind::CommitStateUnknown`], it has not been stored and never will be.
+    pub(crate) async fn change(self: &Arc<Self>, change: impl Change) -> Result<()> {
+        let queue = self.queue.get_or_init(|| {
+            let (sender, receiver) = mpsc::channel(CHANGES_QUEUED_MAX);
+            tokio::spawn(Arc::clone(self).write_batches(receiver));
+            sender
+        });
+        let (outcome, received) = oneshot::channel();
+        // A failure drops `outcome`, and is reported below.
+        let _ = queue.send(Waiting { change: Box::new(change), outcome }).await;
+        received.await.unwrap_or_else(|_| {
+            Err(Kind::CommitStateUnknown.error("the catalog's writer has failed; see its log"))
+        })
+    }
+
+    async fn write_batches(self: Arc<Self>, mut queue: mpsc::Receiver<Waiting>) {
+        let mut batch = Vec::new();
+        while queue.recv_many(&mut batch, CHANGES_QUEUED_MAX).await > 0 {
+            let outcomes = self.write_batch(&batch).await;
+            let outcomes = outcomes.unwrap_or_else(|error| vec![Err(error); batch.len()]);
+            for (waiting, outcome) in batch.drain(..).zip(outcomes) {
+                // Fails only if the request is gone.
+                let _ = waiting.outcome.send(outcome);
+            }
+        }
+    }
+
+    /// Refusals are reported only once the batch is stored, since an earlier change in it may be their cause.
+    async fn write_batch(&self, batch: &[Waiting]) -> Result<Vec<Result<()>>> {
+        let mut base = self.revalidated().await?;
+        self.check_origin().await?;
+        for _ in 0..CONFLICTS_MAX {
+            let mut next = State::clone(&base.state);
+            let outcomes: Vec<_> = batch.iter().map(|it| (it.change)(&mut next)).collect();
+            if outcomes.iter().all(Result::is_err) {
+                return Ok(outcomes);
+            }
+            next.advance();
+            match self.replace(&base, next).await? {
+                Replacement::Stored => return Ok(outcomes),
+                Replacement::LostTo(newer) => base = newer,
+            }
+        }
+        Err(Kind::Unavailable
+            .error("other processes keep changing the catalog; nothing was changed, so try again"))
+    }
+
+    async fn replace(&self, base: &Stored, next: State) -> Result<Replacement> {
+        let json = PutPayload::from(format::encode(&next));
+        let mut etag = base.etag.clone();
+        let (store, path) = (self.storage.store(), self.object.path());
+        let mut cause = String::new();
+        for _ in 0..ATTEMPTS_MAX {
+            let mode = PutMode::Update(UpdateVersion { e_tag: etag.clone(), version: None });
+            match store.put_opts(path, json.clone(), mode.into()).await {
+                Ok(written) => {
+                    self.remember(Stored { state: Arc::new(next), etag: written.e_tag });
+                    return Ok(Replacement::Stored);
+                }
+                Err(it) => cause = storage_failure(&format!("write {}", self.object), &it).message,
+            }
+            match self.revalidated().await {
+                // A copy of the object has the same state, but can have another ETag.
+                Ok(found) if found.state == base.state => etag = found.etag,
+                Ok(found) => match found.state.descends_from(&next) {
+                    Some(true) => return Ok(Replacement::Stored),
+                    Some(false) => return Ok(Replacement::LostTo(found)),
+                    None => break,
+                },
+                Err(_) => {}
+            }
+            tokio::time::sleep(ATTEMPT_PAUSE).await;
+        }
+        tracing::error!("the outcome of a catalog commit is unknown: {cause}");
+        Err(Kind::CommitStateUnknown.error(format!(
+            "it is unknown whether the change was applied; keep its files and load the table to \
+             find out ({cause})"
+        )))
+    }
+}
+
+enum Replacement {
+    Stored,
+    /// Another process wrote first, and this is the state since.
+    LostTo(Stored),
+}

@@ -1,0 +1,197 @@
+//! Loading, creating, registering, renaming and dropping tables.
+
+use std::sync::Arc;
+
+use futures::{StreamExt, TryStreamExt, stream};
+use nilas_config::Mode;
+use nilas_http::caller::NodeKey;
+use nilas_iceberg::catalog::TableName;
+use object_store::ObjectStore;
+use object_store::path::Path;
+
+use crate::Catalog;
+use crate::access::{check_admin, check_table};
+use crate::error::{Kind, Result, bad_request, storage_failure};
+use crate::files::MetadataFile;
+use crate::location::Location;
+use crate::metadata::Changes;
+use crate::state::{Entry, State, Swap, already_exists};
+
+/// How often commits may delete the file that a load is about to read.
+const LOAD_ATTEMPTS_MAX: usize = 10;
+/// Their names are held in memory.
+const PURGED_FILES_MAX: usize = 1_000_000;
+
+/// A table at one moment.
+pub(crate) struct Table {
+    pub(crate) entry: Arc<Entry>,
+    pub(crate) file: Arc<MetadataFile>,
+}
+
+impl Catalog {
+    pub(crate) async fn load(&self, key: &NodeKey, name: &TableName) -> Result<Table> {
+        for _ in 0..LOAD_ATTEMPTS_MAX {
+            let state = self.state.current().await?;
+            match self.open(key, &state, name, Mode::ReadOnly).await {
+                Err(error) if error.kind == Kind::Overtaken => {}
+                outcome => return outcome,
+            }
+        }
+        Err(Kind::Unavailable.error(format!(
+            "commits delete the metadata files of {name} faster than they can be read; raise its \
+             write.metadata.previous-versions-max"
+        )))
+    }
+
+    /// A table as `state` has it. [`Kind::Overtaken`] means that a later commit has deleted that version.
+    pub(crate) async fn open(
+        &self,
+        key: &NodeKey,
+        state: &State,
+        name: &TableName,
+        mode: Mode,
+    ) -> Result<Table> {
+        let entry = state.table(name)?;
+        check_table(key, name, entry, mode)?;
+        let error = match self.files.of(entry).await {
+            Ok(file) => return Ok(Table { entry: Arc::clone(entry), file }),
+            Err(error) => error,
+        };
+        if error.kind == Kind::DamagedTable && self.state.current().await?.find(name) != Some(entry)
+        {
+            return Err(Kind::Overtaken.error(format!("the table {name} has changed; try again")));
+        }
+        Err(error)
+    }
+
+    /// Works out a new table without storing anything. Its client writes files, and then creates it with a commit.
+    pub(crate) async fn stage(
+        &self,
+        key: &NodeKey,
+        name: &TableName,
+        creation: &Changes,
+    ) -> Result<Table> {
+        check_admin(key)?;
+        let state = self.state.current().await?;
+        state.check_vacant(name)?;
+        let prepared = self.prepare(key, &state, name, creation).await?;
+        state.check_swaps(std::slice::from_ref(&prepared.swap))?;
+        Ok(prepared.into_table())
+    }
+
+    pub(crate) async fn create(
+        &self,
+        key: &NodeKey,
+        name: &TableName,
+        creation: Changes,
+    ) -> Result<Table> {
+        check_admin(key)?;
+        match self.commit(key, &[(name.clone(), creation)]).await {
+            Ok(mut tables) => Ok(tables.swap_remove(0)),
+            Err(error) if error.kind == Kind::CommitFailed => Err(already_exists(name)),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Adds a table whose metadata file exists. With `overwrite`, it replaces one of that name.
+    pub(crate) async fn register(
+        &self,
+        key: &NodeKey,
+        name: &TableName,
+        file_location: &str,
+        overwrite: bool,
+    ) -> Result<Table> {
+        check_admin(key)?;
+        let state = self.state.current().await?;
+        let expected = state.find(name).filter(|_| overwrite).cloned();
+        match &expected {
+            Some(replaced) => check_table(key, name, replaced, Mode::Admin)?,
+            None => state.check_vacant(name)?,
+        }
+        let location = Location::parse(file_location).map_err(bad_request)?;
+        if !key.allows(location.bucket(), location.path().as_ref(), Mode::Admin) {
+            let message = format!("the buckets and prefixes of this key do not cover {location}");
+            return Err(Kind::Forbidden.error(message));
+        }
+        let file = self.files.read(&location).await.map_err(|error| match error.kind {
+            Kind::DamagedTable => bad_request(error.message),
+            _ => error,
+        })?;
+        let entry = self.new_entry(key, expected.as_deref(), file_location, &file)?;
+        if !entry.owns(&location) {
+            return Err(bad_request(format!(
+                "the metadata file lies outside its table's location; copy it into {}",
+                file.metadata.metadata_folder()
+            )));
+        }
+        let swaps = [Swap { name: name.clone(), expected, next: Arc::clone(&entry) }];
+        let swap = move |state: &mut State| state.swap(&swaps);
+        match self.change_tables(vec![name.clone()], swap).await {
+            Err(error) if error.kind == Kind::Overtaken && !overwrite => Err(already_exists(name)),
+            outcome => outcome.map(|()| Table { entry, file }),
+        }
+    }
+
+    pub(crate) async fn rename(&self, key: NodeKey, from: TableName, to: TableName) -> Result<()> {
+        check_admin(&key)?;
+        let names = vec![from.clone(), to.clone()];
+        let rename = move |state: &mut State| {
+            check_table(&key, &from, state.table(&from)?, Mode::Admin)?;
+            state.rename_table(&from, &to)
+        };
+        self.change_tables(names, rename).await
+    }
+
+    /// With `purge`, it also deletes the files in the table's location. They are listed before the drop, while the
+    /// location is still reserved, so none can belong to a table that takes the location afterwards.
+    pub(crate) async fn drop_table(
+        &self,
+        key: &NodeKey,
+        name: TableName,
+        purge: bool,
+    ) -> Result<()> {
+        check_admin(key)?;
+        let entry = Arc::clone(self.state.current().await?.table(&name)?);
+        check_table(key, &name, &entry, Mode::Admin)?;
+        let files = if purge { self.list_files(&entry.location).await? } else { Vec::new() };
+        let (names, location) = (vec![name.clone()], entry.location.clone());
+        let remove = move |state: &mut State| {
+            if state.table(&name)?.location != location {
+                let message =
+                    format!("the table {name} was moved or replaced meanwhile; try again");
+                return Err(Kind::CommitFailed.error(message));
+            }
+            state.drop_table(&name);
+            Ok(())
+        };
+        self.change_tables(names, remove).await?;
+        self.files.forget(&entry).await;
+        let files = stream::iter(files).map(Ok).boxed();
+        let mut deletions = self.storage.client(&entry.location).delete_stream(files);
+        while let Some(deletion) = deletions.next().await {
+            if let Err(error) = deletion {
+                tracing::warn!(
+                    "a purge has left files in {}; delete them: {error}",
+                    entry.location
+                );
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    async fn list_files(&self, folder: &Location) -> Result<Vec<Path>> {
+        let listing = self.storage.client(folder).list(Some(folder.path()));
+        let files = listing.map_ok(|file| file.location).take(PURGED_FILES_MAX + 1).try_collect();
+        let files: Vec<Path> =
+            files.await.map_err(|error| storage_failure(&format!("list {folder}"), &error))?;
+        if files.len() > PURGED_FILES_MAX {
+            return Err(bad_request(format!(
+                "a purge deletes at most {PURGED_FILES_MAX} files; drop the table without it, and \
+                 delete {folder} yourself"
+            )));
+        }
+        // A folder marker is listed without its slash, which names an object outside the folder.
+        Ok(files.into_iter().filter(|file| file != folder.path()).collect())
+    }
+}

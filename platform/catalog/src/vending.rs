@@ -1,0 +1,61 @@
+//! Scoped credentials for one table, as the properties that Iceberg's S3 clients read.
+
+use nilas_base::UnixMillis;
+use nilas_config::Mode;
+use nilas_http::caller::NodeKey;
+use nilas_iceberg::catalog::Properties;
+use nilas_service::access::{PrefixGrant, ScopedSession, SessionIssuer};
+
+use crate::access::covers;
+use crate::location::Location;
+use crate::storage::REGION;
+
+const LIFETIME_MS: u64 = 3_600_000;
+/// Loads within one period get the same credentials, so that they have the same ETag and the node opens one token.
+const PERIOD_MS: u64 = 300_000;
+
+pub(crate) struct Vendor {
+    pub(crate) issuer: SessionIssuer,
+    /// The node's S3 endpoint.
+    pub(crate) endpoint: String,
+}
+
+impl Vendor {
+    /// Credentials that allow in `folders` what `key` allows there, and that do not outlive it.
+    pub(crate) fn vend(
+        &self,
+        key: &NodeKey,
+        folders: &[&Location],
+        now: UnixMillis,
+    ) -> Option<Properties> {
+        if !key.can_be_vended() {
+            return None;
+        }
+        let grants = folders.iter().filter_map(|folder| {
+            let mut modes = [Mode::ReadWrite, Mode::ReadOnly].into_iter();
+            let mode = modes.find(|mode| covers(key, folder, *mode))?;
+            Some(PrefixGrant::new(folder.bucket(), folder.prefix(), mode))
+        });
+        let end = UnixMillis(now.0 - now.0 % PERIOD_MS + LIFETIME_MS);
+        let expires_at = key.expires_at().map_or(end, |own_end| own_end.min(end));
+        // Not the subject of `key` itself, which can have rights beyond its tables.
+        let subject = match key.subject() {
+            Some(vended) if vended.starts_with("key:") => vended.to_owned(),
+            other => format!("key:{}", other.unwrap_or(&key.access_key)),
+        };
+        let session = ScopedSession::new(subject, expires_at, grants.collect());
+        // Folders that fit no token leave the client with its own key.
+        let issued = self.issuer.issue_scoped(&session).ok()?;
+        let properties = [
+            ("s3.access-key-id", issued.access_key),
+            ("s3.secret-access-key", issued.secret_key),
+            ("s3.session-token", issued.session_token?),
+            ("s3.session-token-expires-at-ms", expires_at.0.to_string()),
+            ("s3.endpoint", self.endpoint.clone()),
+            ("s3.path-style-access", "true".to_owned()),
+            ("s3.region", REGION.to_owned()),
+            ("client.region", REGION.to_owned()),
+        ];
+        Some(properties.into_iter().map(|(name, value)| (name.to_owned(), value)).collect())
+    }
+}
