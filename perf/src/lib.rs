@@ -26,6 +26,7 @@ pub mod matrix;
 pub mod object;
 mod option;
 pub mod peers;
+pub mod platform;
 pub mod processor;
 mod query;
 pub mod record;

@@ -18,6 +18,7 @@ use nilas_perf::keep::Keep;
 use nilas_perf::link::Link;
 use nilas_perf::machine::machine_facts;
 use nilas_perf::mapper::{self, MapperOptions, mapper_table};
+use nilas_perf::platform::PlatformCommand;
 use nilas_perf::record::{Record, RecordRow};
 use nilas_perf::recovery::{self, RecoveryOptions, RecoveryOutcome, recovery_table};
 use nilas_perf::replay::{self, ReplayOptions, device_table, replay_table};
@@ -41,6 +42,8 @@ struct Command {
 enum Action {
     #[command(flatten)]
     Harness(Harness),
+    #[command(flatten)]
+    Platform(PlatformCommand),
     /// Signed warm GETs through nilas-server beside nginx serving the same files unsigned.
     ServeMatrix {
         #[command(flatten)]
@@ -185,6 +188,7 @@ fn main() -> ExitCode {
 fn run(action: Action) -> Result<()> {
     match action {
         Action::Harness(harness) => harness.run(),
+        Action::Platform(command) => command.run(),
         Action::ServeMatrix { options, run, keep, gate } => {
             let facts = machine_facts(&Clock::system());
             let outcome = warm_get::measure(&options, &run, &mut stderr())?;

@@ -5,7 +5,7 @@ use crate::error::Result;
 use crate::server::build;
 use crate::wave::{Binary, NODE, run_module};
 
-const CLI: Binary =
+pub(crate) const CLI: Binary =
     Binary { flag: "--cli-binary", build: || build("release", "nilas-tools", "nilas") };
 
 /// Runs the measurements with `arguments`, on optimised builds unless they name the binaries.

@@ -6,7 +6,6 @@ import dataclasses
 import functools
 import pathlib
 import re
-import sys
 import tempfile
 import time
 
@@ -17,7 +16,7 @@ from .cluster import wait_until
 from .endpoint import Endpoint
 from .nbd import Connection
 from .process import Child, accepts, free_ports
-from .query_speed.report import Report, machine_facts
+from .query_speed.report import Report, add_output_flags, machine_facts
 from .query_speed.rounds import Case, measure
 from .query_speed.sides import Timed
 from .recorder import REPOSITORY, Recorder
@@ -142,10 +141,7 @@ def main() -> None:
     add("--shards", type=int, choices=range(1, 65), metavar="N", default=1, help="default: %(default)s")
     add("--only", choices=["nbdkit", "objects"], help="run one of the two comparisons")
     add("--server-binary", type=pathlib.Path, default=REPOSITORY / "target/release/nilas-server")
-    add("--record", type=pathlib.Path, default=REPOSITORY / "perf/record", help="the record's folder")
-    add("--no-record", action="store_true")
-    add("--json", action="store_true", help="print one line of JSON instead of tables")
-    add("--gate", action="store_true", help="fail when a target is missed")
+    add_output_flags(parser)
     arguments = parser.parse_args()
     node.SERVER = arguments.server_binary.absolute()
     versions = {name: run(name, "--version").stdout.strip() for name in ("nbdkit", "fio")}
@@ -160,11 +156,7 @@ def main() -> None:
     if arguments.only != "nbdkit":
         with contextlib.ExitStack() as stack:
             start_transfers(stack, size, shards).measure(report, arguments.rounds)
-    print(report.json() if arguments.json else report.tables())
-    if not arguments.no_record:
-        print(f"recorded in {report.record(arguments.record, 'block')}", file=sys.stderr)
-    if missed := [each.name for each in report.ratios if arguments.gate and not each.met]:
-        sys.exit(f"missed: {', '.join(missed)}")
+    report.finish("block", arguments)
 
 
 if __name__ == "__main__":

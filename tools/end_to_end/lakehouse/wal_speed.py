@@ -7,7 +7,6 @@ import dataclasses
 import functools
 import pathlib
 import re
-import sys
 import time
 
 from . import node
@@ -15,7 +14,7 @@ from .cli import environment
 from .cluster import wait_until
 from .postgres import Postgres, Site
 from .process import Child
-from .query_speed.report import Report, machine_facts
+from .query_speed.report import Report, add_output_flags, machine_facts
 from .query_speed.rounds import Case, measure
 from .query_speed.sides import Timed
 from .recorder import REPOSITORY
@@ -126,10 +125,7 @@ def main() -> None:
         add(f"--{name}", type=int, choices=range(1, 1 << 24), metavar="N", default=default, help=f"{meaning} (default: %(default)s)")
     add("--server-binary", type=pathlib.Path, default=REPOSITORY / "target/release/nilas-server")
     add("--cli-binary", type=pathlib.Path, default=REPOSITORY / "target/release/nilas")
-    add("--record", type=pathlib.Path, default=REPOSITORY / "perf/record", help="the record's folder")
-    add("--no-record", action="store_true")
-    add("--json", action="store_true", help="print one line of JSON instead of tables")
-    add("--gate", action="store_true", help="fail when a target is missed")
+    add_output_flags(parser)
     arguments = parser.parse_args()
     node.SERVER = arguments.server_binary.absolute()
     facts = machine_facts() | {name: getattr(arguments, name) for name in ("transactions", "scale", "segments", "rounds", "shards")}
@@ -138,11 +134,7 @@ def main() -> None:
         report = Report(facts | {"postgres": servers.site.run("postgres", "--version")})
         measure_commits(servers, report, arguments.transactions, arguments.rounds)
         measure_replay(servers, report, arguments.segments, arguments.rounds)
-    print(report.json() if arguments.json else report.tables())
-    if not arguments.no_record:
-        print(f"recorded in {report.record(arguments.record, 'wal')}", file=sys.stderr)
-    if missed := [each.name for each in report.ratios if arguments.gate and not each.met]:
-        sys.exit(f"missed: {', '.join(missed)}")
+    report.finish("wal", arguments)
 
 
 if __name__ == "__main__":

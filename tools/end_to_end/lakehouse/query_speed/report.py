@@ -1,5 +1,6 @@
 """A run's ratios and figures: as tables, as a line of JSON, and as a record with the time of every round."""
 
+import argparse
 import csv
 import dataclasses
 import importlib.metadata
@@ -9,6 +10,7 @@ import pathlib
 import platform
 import re
 import subprocess
+import sys
 import time
 from collections.abc import Mapping, Sequence
 
@@ -56,6 +58,14 @@ def facts(options: Options) -> dict[str, object]:
     }
 
 
+def add_output_flags(parser: argparse.ArgumentParser) -> None:
+    """The flags that `Report.finish` obeys."""
+    parser.add_argument("--record", type=pathlib.Path, default=REPOSITORY / "perf/record", help="the record's folder")
+    parser.add_argument("--no-record", action="store_true")
+    parser.add_argument("--json", action="store_true", help="print one line of JSON instead of tables")
+    parser.add_argument("--gate", action="store_true", help="fail when a target is missed")
+
+
 class Report:
     def __init__(self, facts: Mapping[str, object]) -> None:
         self.facts = facts
@@ -86,6 +96,14 @@ class Report:
         first, *others = times.sides
         for other in others:
             self.add(f"{part}/{other}-vs-{first}", times.ratio(other, first))
+
+    def finish(self, suite: str, arguments: argparse.Namespace) -> None:
+        """Prints and records the report."""
+        print(self.json() if arguments.json else self.tables())
+        if not arguments.no_record:
+            print(f"recorded in {self.record(arguments.record, suite)}", file=sys.stderr)
+        if missed := [each.name for each in self.ratios if arguments.gate and not each.met]:
+            sys.exit(f"missed: {', '.join(missed)}")
 
     def json(self) -> str:
         totals = {f"{part}/{side}-ms": round(1000 * it.median(side), 3) for part, it in self.times.items() for side in it.sides}

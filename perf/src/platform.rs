@@ -1,0 +1,47 @@
+//! The benchmarks of `nilas-platform`. This file builds the binaries and starts the measurements, which are Python
+//! modules in tools/end_to_end.
+
+use crate::error::Result;
+use crate::query::QUERY;
+use crate::server::build;
+use crate::wal::CLI;
+use crate::wave::{Binary, NODE, run_module};
+
+const PLATFORM: Binary = Binary {
+    flag: "--platform-binary",
+    build: || build("release", "nilas-platform", "nilas-platform"),
+};
+
+/// The commands.
+#[derive(Debug, clap::Subcommand)]
+#[non_exhaustive]
+pub enum PlatformCommand {
+    /// Measures nilas up and its catalog beside SeaweedFS and its catalog, each target as a ratio.
+    #[command(disable_help_flag = true)]
+    Standalone {
+        /// Passed on to `python -m lakehouse.standalone_speed`.
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+        arguments: Vec<String>,
+    },
+    /// Measures workers beside runc, and their queue beside graphile-worker, each target as a ratio.
+    #[command(disable_help_flag = true)]
+    Workers {
+        /// Passed on to `python -m lakehouse.workers_speed`.
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+        arguments: Vec<String>,
+    },
+}
+
+impl PlatformCommand {
+    /// Runs the command, on optimised builds unless its arguments name the binaries.
+    pub fn run(self) -> Result<()> {
+        match self {
+            Self::Standalone { arguments } => {
+                run_module("lakehouse.standalone_speed", &arguments, &[NODE, QUERY, PLATFORM, CLI])
+            }
+            Self::Workers { arguments } => {
+                run_module("lakehouse.workers_speed", &arguments, &[NODE, QUERY, PLATFORM])
+            }
+        }
+    }
+}
