@@ -2,8 +2,10 @@
 
 With NILAS_THROUGH=recorder the tests run against the origin through the recorder alone: what they
 claim of bytes must hold there too, and what they claim of the cache is skipped.
+With TEST_CATALOG=built-in, the catalog is that of nilas-platform instead of SeaweedFS's.
 """
 
+import contextlib
 import gc
 import os
 import pathlib
@@ -13,12 +15,14 @@ import pytest
 
 from lakehouse import selection, tables
 from lakehouse.node import NO_PREFETCH, Node
+from lakehouse.platform import in_place_of_its_catalog
 from lakehouse.query import QueryProcess, optimized_program
 from lakehouse.recorder import REPOSITORY, Recorder
 from lakehouse.seaweed import Seaweed
 
 SCALE = os.environ.get("NILAS_SCALE", "0.1")
 HAS_NODE = os.environ.get("NILAS_THROUGH", "node") == "node"
+HAS_BUILT_IN_CATALOG = os.environ.get("TEST_CATALOG") == "built-in"
 RINGS = ["io_uring", "epoll"]
 
 # Installers may need the machine's proxy, but neither nodes nor clients may use it for loopback.
@@ -66,7 +70,8 @@ def workspace():
 @pytest.fixture(scope="session")
 def seaweed(workspace):
     origin = Seaweed(workspace / "seaweed")
-    yield origin
+    with in_place_of_its_catalog(origin, workspace / "platform") if HAS_BUILT_IN_CATALOG else contextlib.nullcontext():
+        yield origin
     origin.stop()
 
 

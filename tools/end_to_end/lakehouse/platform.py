@@ -16,6 +16,7 @@ from .node import NODE_ACCESS_KEY, NODE_SECRET_KEY, Node, quiet_environment
 from .process import Child, accepts, free_ports
 from .query import RESPONSE_SECONDS_MAX, Credential, Response, Settings
 from .recorder import BINARIES
+from .seaweed import OBJECT_BUCKET, Seaweed
 
 if TYPE_CHECKING:
     from pyiceberg.catalog.rest import RestCatalog
@@ -81,6 +82,7 @@ class Lake:
         keys: Settings | None = None,
         *,
         clients: Sequence[Settings] = (),
+        catalog_keys: Settings | None = None,
         origin: Endpoint | None = None,
         binaries: pathlib.Path = BINARIES,
     ) -> None:
@@ -100,10 +102,12 @@ class Lake:
             **(keys or {}),
         }
         catalog = {"name": "lake", "url": self.catalog_url, "oauth2_client_id": ADMIN[0], "oauth2_client_secret": ADMIN[1], "hint_secret": secrets.token_hex(16)}
+        catalog |= catalog_keys or {}
         self._query: Service | None = None
         with contextlib.ExitStack() as self._stops:
             self.node = Node(origin, folder, settings, shards=1, clients=clients, catalogs=[catalog], server=binaries / "nilas-server")
             self._stops.callback(self.node.stop)
+            self.endpoint = self.node.endpoint
             self.platform = self._start("nilas-platform", platform_port, {})
             started = self._stops.pop_all()
         self._stops = started
@@ -134,3 +138,14 @@ class Lake:
 
     def __exit__(self, *_: object) -> None:
         self._stops.close()
+
+
+def in_place_of_its_catalog(seaweed: Seaweed, folder: pathlib.Path) -> Lake:
+    """Makes `seaweed.catalog_url` that of a built-in catalog. It vends nothing, so clients keep their own endpoints."""
+    origin = seaweed.endpoint
+    own = {"access_key": origin.access_key, "secret_key": origin.secret_key}
+    client = own | {f"origin_{name}": value for name, value in own.items()}
+    keys = {"platform.location": f"s3://{OBJECT_BUCKET}/built-in"}
+    lake = Lake(folder, keys, clients=[client], catalog_keys={"include": ["none.*"]}, origin=origin)
+    seaweed.catalog_url = lake.catalog_url
+    return lake

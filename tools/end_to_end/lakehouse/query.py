@@ -246,7 +246,8 @@ class CatalogRelay(HttpService):
     """
 
     def __init__(self, seaweed: Seaweed) -> None:
-        self._port = int(seaweed.catalog_url.rsplit(":", 1)[1])
+        url = urllib.parse.urlsplit(seaweed.catalog_url)
+        self._port, self._path = url.port or 80, url.path
         self.seen: list[tuple[Request, int]] = []
         self.intercept: Callable[[Request, Callable[[], Reply]], Reply] = lambda _, forward: forward()
         super().__init__(self._respond)
@@ -257,7 +258,7 @@ class CatalogRelay(HttpService):
         return reply
 
     def _forward(self, request: Request) -> Reply:
-        target = f"{urllib.parse.quote(request.path)}?{urllib.parse.urlencode(request.query)}".removesuffix("?")
+        target = f"{self._path}{urllib.parse.quote(request.path)}?{urllib.parse.urlencode(request.query)}".removesuffix("?")
         response = _exchange(self._port, request.method, target, request.body, request.headers)
         headers = {name: value for name, value in response.headers.items() if name in ("content-type", "etag")}
         return response.status, headers, response.body

@@ -32,7 +32,7 @@ def open_catalog(seaweed, endpoint, **properties):
             "type": "rest",
             "uri": seaweed.catalog_url,
             "warehouse": f"s3://{TABLE_BUCKET}",
-            "prefix": TABLE_BUCKET,
+            "prefix": "" if seaweed.catalog_url.endswith("/catalog") else TABLE_BUCKET,
             "credential": f"{origin.access_key}:{origin.secret_key}",
             "oauth2-server-uri": f"{seaweed.catalog_url}/v1/oauth/tokens",
             "s3.endpoint": endpoint.url,
