@@ -31,6 +31,7 @@ use crate::trace::RecordArguments;
 use crate::up::UpArguments;
 use crate::up::variables::EnvArguments;
 use crate::wal::{self, WalCommand};
+use crate::workers::WorkerCommand;
 use crate::write_back::WriteBackCommand;
 
 /// Operate Nilas, an Iceberg-aware S3 cache
@@ -93,6 +94,8 @@ enum Command {
     /// Append CSV, JSON or Parquet files to an Iceberg table
     #[command(after_help = examples(&["ingest --create sales.orders orders.csv", "ingest sales.orders 's3://lake/exports/*.parquet'", "ingest sales.orders - --format jsonl --idempotency-key day-42 < orders.jsonl"]))]
     Ingest(IngestArguments),
+    #[command(flatten)]
+    Workers(WorkerCommand),
     /// List buckets or objects
     #[command(after_help = examples(&["ls", "ls --recursive s3://lake/events/"]))]
     Ls(ListArguments),
@@ -240,6 +243,7 @@ fn execute(command: Command, json: bool) -> Result<Report, Failure> {
         Command::Connect(it) => it.run(json),
         Command::Sql(it) => it.run(json),
         Command::Ingest(it) => block_on(it.run(json)),
+        Command::Workers(it) => block_on(it.run(json)),
         Command::Ls(it) => block_on(it.run(json)),
         Command::Head(it) => block_on(it.run(json)),
         Command::Get(it) => block_on(it.run(json)),

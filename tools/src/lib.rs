@@ -27,6 +27,7 @@ mod top;
 mod trace;
 mod up;
 mod wal;
+mod workers;
 mod write_back;
 
 pub use nilas_checks::{python, root, tidy, verify};

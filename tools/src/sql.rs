@@ -1,7 +1,7 @@
 //! `nilas sql` and `nilas ingest`: HTTP clients of `nilas-query`. This file has the options of `sql`
 //! and runs scripts; `prompt` reads statements from a terminal, and `session` runs one.
 
-mod client;
+pub(crate) mod client;
 mod ingest;
 mod prompt;
 mod script;
@@ -15,7 +15,7 @@ use std::io::{self, IsTerminal, Read};
 use clap::{Args, ValueEnum};
 
 pub(crate) use client::DEFAULT_ENDPOINT;
-pub(crate) use ingest::IngestArguments;
+pub(crate) use ingest::{IngestArguments, encode};
 
 use crate::exit::{Exit, Failure, Report};
 use client::ConnectionArguments;

@@ -11,6 +11,8 @@ pub(crate) const GROUPS: &[(&str, &[&str])] = &[
     ("Setup", &["doctor", "config", "connect", "credential"]),
     ("Monitoring", &["status", "top", "tables", "heat", "trace"]),
     ("SQL", &["sql", "ingest"]),
+    ("Deployment", &["init", "check", "deploy", "deployments", "history", "pause", "resume", "rollback", "undeploy"]),
+    ("Worker", &["run", "runs", "logs", "retry", "cancel", "backfill", "queue"]),
     ("Object", &["ls", "head", "get", "put"]),
     ("Cache", &["warm", "purge", "cluster", "inspect", "cache"]),
     ("Durable Storage", &["write-back", "wal", "block"]),

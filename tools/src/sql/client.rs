@@ -1,8 +1,9 @@
-//! The connection to `nilas-query`: its options, signed requests, and errors with exit codes.
+//! The connection to `nilas-query` or `nilas-platform`: its options, authentication, and errors with exit codes.
 //! Each request has its own connection and is sent once, so dropping it cancels the query.
 
 use std::path::PathBuf;
 
+use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
 use http_body_util::combinators::BoxBody;
 use http_body_util::{BodyExt, Full, Limited};
@@ -19,49 +20,78 @@ use crate::exit::{Exit, Failure};
 
 /// Where `nilas-query` listens by default.
 pub(crate) const DEFAULT_ENDPOINT: &str = "http://127.0.0.1:9003";
-/// For responses that are read whole: errors, the list of queries and the result of an ingest.
-const DOCUMENT_BYTES_MAX: usize = 16 << 20;
+/// For responses that are read whole: errors, listings and the result of an ingest.
+const DOCUMENT_BYTES_MAX: usize = 64 << 20;
+
+const QUERY: Server = Server {
+    section: "query",
+    default_endpoint: DEFAULT_ENDPOINT,
+    endpoint_variable: "NILAS_SQL_ENDPOINT",
+    token_variable: "NILAS_SQL_TOKEN",
+    verifies_signatures: true,
+    credentials_advice: "use --token-file",
+};
+
+/// What differs between the two programs.
+pub(crate) struct Server {
+    /// Its section of the configuration, which is also the end of its name.
+    pub(crate) section: &'static str,
+    pub(crate) default_endpoint: &'static str,
+    pub(crate) endpoint_variable: &'static str,
+    pub(crate) token_variable: &'static str,
+    /// Otherwise a key is sent with the scheme Basic.
+    pub(crate) verifies_signatures: bool,
+    /// What a user without a key can do.
+    pub(crate) credentials_advice: &'static str,
+}
 
 #[derive(clap::Args)]
 #[command(next_help_heading = "Connection options")]
-pub(super) struct ConnectionArguments {
+pub(crate) struct ConnectionArguments {
     /// The URL of nilas-query [env: NILAS_SQL_ENDPOINT] [default: http://127.0.0.1:9003]
     #[arg(long, value_name = "URL")]
-    endpoint: Option<String>,
+    pub(crate) endpoint: Option<String>,
     /// The AWS profile with the node's key, even if AWS_ACCESS_KEY_ID is set [env: AWS_PROFILE]
     #[arg(long)]
-    profile: Option<String>,
+    pub(crate) profile: Option<String>,
     /// A file with a catalog's bearer token, to use instead of a key [env: NILAS_SQL_TOKEN]
     #[arg(long, value_name = "FILE", conflicts_with = "profile")]
-    token_file: Option<PathBuf>,
+    pub(crate) token_file: Option<PathBuf>,
     /// PEM file of the CAs to trust [env: AWS_CA_BUNDLE]
     #[arg(long, value_name = "FILE")]
-    ca_bundle: Option<PathBuf>,
+    pub(crate) ca_bundle: Option<PathBuf>,
 }
 
-pub(super) struct Client {
+pub(crate) struct Client {
     pub(super) endpoint: Endpoint,
+    server: &'static Server,
     connector: Connector,
     token: Option<String>,
     credentials: Credentials,
 }
 
 /// A request body, and what the signature says about it.
-pub(super) struct Payload {
+pub(crate) struct Payload {
     pub(super) body: BoxBody<Bytes, std::io::Error>,
     pub(super) hash: PayloadHash,
 }
 
 impl From<String> for Payload {
     fn from(text: String) -> Payload {
-        let hash = PayloadHash::Sha256(Sha256::digest(&text).into());
-        Payload { body: Full::from(text).map_err(|never| match never {}).boxed(), hash }
+        Bytes::from(text).into()
+    }
+}
+
+impl From<Bytes> for Payload {
+    fn from(bytes: Bytes) -> Payload {
+        let hash = PayloadHash::Sha256(Sha256::digest(&bytes).into());
+        Payload { body: Full::from(bytes).map_err(|never| match never {}).boxed(), hash }
     }
 }
 
 /// A failed request, with the line and column that the server names.
-pub(super) struct RequestError {
-    pub(super) failure: Failure,
+pub(crate) struct RequestError {
+    pub(crate) failure: Failure,
     pub(super) position: Option<(usize, usize)>,
 }
 
@@ -73,17 +103,21 @@ impl From<Failure> for RequestError {
 
 impl Client {
     pub(super) fn new(arguments: &ConnectionArguments) -> Result<Client, Failure> {
+        Client::of(&QUERY, arguments)
+    }
+
+    pub(crate) fn of(server: &'static Server, arguments: &ConnectionArguments) -> Result<Client, Failure> {
         let invalid = |message: String| Exit::InvalidInput.because(message);
         let variable = |name| std::env::var(name).ok().filter(|it| !it.is_empty());
-        let url = arguments.endpoint.clone().or_else(|| variable("NILAS_SQL_ENDPOINT"));
-        let endpoint = Endpoint::parse(url.as_deref().unwrap_or(DEFAULT_ENDPOINT));
+        let url = arguments.endpoint.clone().or_else(|| variable(server.endpoint_variable));
+        let endpoint = Endpoint::parse(url.as_deref().unwrap_or(server.default_endpoint));
         let connector = Connector::new(arguments.ca_bundle.as_deref()).map_err(invalid)?;
         let token = match &arguments.token_file {
             Some(path) => Some(
                 nilas_base::read_secret_text(path)
                     .map_err(|error| invalid(format!("cannot read {}: {error}", path.display())))?,
             ),
-            None => variable("NILAS_SQL_TOKEN").filter(|_| arguments.profile.is_none()),
+            None => variable(server.token_variable).filter(|_| arguments.profile.is_none()),
         };
         let source = match token {
             Some(_) => CredentialSource::Anonymous,
@@ -91,11 +125,11 @@ impl Client {
         };
         let credentials =
             Credentials::new(&source, DEFAULT_REGION, connector.clone(), Clock::system());
-        Ok(Client { endpoint: endpoint.map_err(invalid)?, connector, token, credentials })
+        Ok(Client { endpoint: endpoint.map_err(invalid)?, server, connector, token, credentials })
     }
 
     /// The response, if its status is 2xx.
-    pub(super) async fn send(
+    pub(crate) async fn send(
         &self,
         request: http::request::Builder,
         payload: Payload,
@@ -106,8 +140,8 @@ impl Client {
             Exit::InvalidInput.because("a key or token has characters that a header cannot hold")
         })?;
         let mut sender = self.connector.open(&self.endpoint).await.map_err(|error| {
-            let failure = Failure::from(error);
-            failure.exit.because(format!("{} and that nilas-query is running", failure.message))
+            let Failure { exit, message } = error.into();
+            exit.because(format!("{message} and that nilas-{} is running", self.server.section))
         })?;
         let response = sender.send_request(request).await.map_err(|error| self.broken(&error))?;
         match response.status().is_success() {
@@ -127,10 +161,14 @@ impl Client {
 
     /// The body of a response, which must be a JSON object.
     pub(super) async fn document(&self, response: Response<Incoming>) -> Result<Value, Failure> {
-        let body = Limited::new(response.into_body(), DOCUMENT_BYTES_MAX).collect().await;
-        let body = body.map_err(|error| self.broken(&*error))?.to_bytes();
+        let body = self.body(response).await?;
         let document = serde_json::from_slice(&body).ok().filter(Value::is_object);
         document.ok_or_else(|| self.wrong_endpoint())
+    }
+
+    pub(crate) async fn body(&self, response: Response<Incoming>) -> Result<Bytes, Failure> {
+        let body = Limited::new(response.into_body(), DOCUMENT_BYTES_MAX).collect().await;
+        Ok(body.map_err(|error| self.broken(&*error))?.to_bytes())
     }
 
     async fn authenticate(
@@ -139,7 +177,7 @@ impl Client {
         payload: PayloadHash,
     ) -> Result<http::request::Builder, Failure> {
         let key = self.credentials.key().await.map_err(|cause| {
-            let cause = cause.replace("give the keys in the configuration", "use --token-file");
+            let cause = cause.replace("give the keys in the configuration", self.server.credentials_advice);
             Exit::Denied.because(format!("no credentials: {cause}"))
         })?;
         let (Some(key), Some(method), Some(uri)) = (key, request.method_ref(), request.uri_ref())
@@ -147,6 +185,10 @@ impl Client {
             let token = self.token.as_deref().unwrap_or_default();
             return Ok(request.header(AUTHORIZATION, format!("Bearer {token}")));
         };
+        if !self.server.verifies_signatures {
+            let pair = BASE64_STANDARD.encode(format!("{}:{}", key.access_key, key.secret_key));
+            return Ok(request.header(AUTHORIZATION, format!("Basic {pair}")));
+        }
         let identity = SigningIdentity {
             access_key: &key.access_key,
             secret: &key.secret_key,
@@ -190,9 +232,10 @@ impl Client {
         RequestError { failure: exit.because(format!("{message}{hint}")), position }
     }
 
-    pub(super) fn wrong_endpoint(&self) -> Failure {
+    pub(crate) fn wrong_endpoint(&self) -> Failure {
+        let section = self.server.section;
         format!(
-            "{} does not respond like nilas-query; set --endpoint to its query.listen",
+            "{} does not respond like nilas-{section}; set --endpoint to its {section}.listen",
             self.endpoint
         )
         .into()

@@ -202,7 +202,8 @@ impl IngestArguments {
     }
 }
 
-fn encode(text: &str) -> String {
+/// Percent-encodes a path segment or a parameter.
+pub(crate) fn encode(text: &str) -> String {
     let mut encoded = Vec::new();
     percent::encode_query(text.as_bytes(), &mut encoded);
     String::from_utf8(encoded).expect("percent-encoding is ASCII")
