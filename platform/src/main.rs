@@ -7,9 +7,12 @@ mod hints;
 mod jobs;
 mod mutation;
 mod platform;
+mod record;
+mod registry;
 mod routes;
 mod schedule;
 mod server;
+mod tables;
 mod workers;
 
 fn main() -> std::process::ExitCode {

@@ -34,6 +34,8 @@ const SECRET_BYTES_MAX: usize = 64 << 10;
 pub(crate) struct Workers {
     pub platform: Arc<Platform>,
     pub database: Database,
+    pub tables: crate::tables::Tables,
+    pub journal: crate::registry::Journal,
     /// Cancelled when the process begins to stop.
     pub shutdown: CancellationToken,
     pub metrics: crate::jobs::metrics::Metrics,
@@ -46,6 +48,8 @@ impl Workers {
         Ok(Some(Arc::new(Workers {
             platform: Arc::clone(platform),
             database: Database::new(postgres.expose(), platform.settings.path.as_deref())?,
+            tables: crate::tables::Tables::new(platform)?,
+            journal: Default::default(),
             shutdown: CancellationToken::new(),
             metrics: Default::default(),
         })))
@@ -127,6 +131,7 @@ pub(crate) fn routes(workers: &Arc<Workers>) -> Router {
         .route("/v1/workers", get(status))
         .merge(crate::events::routes())
         .merge(crate::jobs::routes())
+        .merge(crate::registry::routes())
         .merge(crate::schedule::routes())
         .with_state(Arc::clone(workers))
 }
@@ -147,6 +152,7 @@ pub(crate) async fn run(
         let mut tasks = JoinSet::new();
         tasks.spawn(crate::jobs::dispatch::run(workers.clone()));
         tasks.spawn(crate::jobs::retention::run(workers.clone()));
+        tasks.spawn(crate::registry::recover(workers.clone()));
         tasks.spawn(crate::schedule::ticker::run(workers.clone()));
         while let Some(Some(ended)) = workers.shutdown.run_until_cancelled(tasks.join_next()).await
         {

@@ -232,9 +232,7 @@ pub(crate) async fn require_keys(
     deployment: &str,
     since: Timestamp,
 ) -> Result<()> {
-    if workers.shutdown.is_cancelled()
-    /* crate::registry::keeps_keys_since(workers, deployment, since).await? */
-    {
+    if crate::registry::keeps_keys_since(workers, deployment, since).await? {
         return Ok(());
     }
     Err(ErrorKind::Conflict.error(format!(

@@ -106,7 +106,10 @@ impl Client {
         Client::of(&QUERY, arguments)
     }
 
-    pub(crate) fn of(server: &'static Server, arguments: &ConnectionArguments) -> Result<Client, Failure> {
+    pub(crate) fn of(
+        server: &'static Server,
+        arguments: &ConnectionArguments,
+    ) -> Result<Client, Failure> {
         let invalid = |message: String| Exit::InvalidInput.because(message);
         let variable = |name| std::env::var(name).ok().filter(|it| !it.is_empty());
         let url = arguments.endpoint.clone().or_else(|| variable(server.endpoint_variable));
@@ -177,7 +180,8 @@ impl Client {
         payload: PayloadHash,
     ) -> Result<http::request::Builder, Failure> {
         let key = self.credentials.key().await.map_err(|cause| {
-            let cause = cause.replace("give the keys in the configuration", self.server.credentials_advice);
+            let cause =
+                cause.replace("give the keys in the configuration", self.server.credentials_advice);
             Exit::Denied.because(format!("no credentials: {cause}"))
         })?;
         let (Some(key), Some(method), Some(uri)) = (key, request.method_ref(), request.uri_ref())

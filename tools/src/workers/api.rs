@@ -42,7 +42,8 @@ pub(crate) struct ConnectionArguments {
 impl ConnectionArguments {
     pub(crate) fn connect(self) -> Result<Api, Failure> {
         let Self { endpoint, profile, ca_bundle } = self;
-        let arguments = client::ConnectionArguments { endpoint, profile, token_file: None, ca_bundle };
+        let arguments =
+            client::ConnectionArguments { endpoint, profile, token_file: None, ca_bundle };
         Client::of(&PLATFORM, &arguments).map(Api)
     }
 }
@@ -58,12 +59,20 @@ impl Api {
         self.send_json(Request::post(target), body).await
     }
 
-    pub(super) async fn send_json<T: DeserializeOwned>(&self, request: Builder, body: &impl Serialize) -> Result<T, Failure> {
+    pub(super) async fn send_json<T: DeserializeOwned>(
+        &self,
+        request: Builder,
+        body: &impl Serialize,
+    ) -> Result<T, Failure> {
         let body = serde_json::to_vec(body).expect("all keys are strings");
         self.send(request.header(CONTENT_TYPE, "application/json"), body.into()).await
     }
 
-    pub(super) async fn send<T: DeserializeOwned>(&self, request: Builder, body: Bytes) -> Result<T, Failure> {
+    pub(super) async fn send<T: DeserializeOwned>(
+        &self,
+        request: Builder,
+        body: Bytes,
+    ) -> Result<T, Failure> {
         let response = self.0.send(request, body.into()).await.map_err(|error| error.failure)?;
         serde_json::from_slice(&self.0.body(response).await?).map_err(|_| self.0.wrong_endpoint())
     }
@@ -76,14 +85,18 @@ pub(super) fn deployment_path(name: &str) -> String {
 
 /// A path with those parameters that have a value.
 pub(super) fn with_query(path: &str, parameters: &[(&str, Option<String>)]) -> String {
-    let pairs = parameters.iter().filter_map(|(name, value)| Some(format!("{name}={}", encode(value.as_ref()?))));
+    let pairs = parameters
+        .iter()
+        .filter_map(|(name, value)| Some(format!("{name}={}", encode(value.as_ref()?))));
     format!("{path}?{}", pairs.collect::<Vec<_>>().join("&"))
 }
 
 /// A user's JSON as it was written, so that its numbers stay exact.
 pub(super) fn raw_json(what: &str, text: &str) -> Result<Box<RawValue>, Failure> {
     serde_json::from_str(text).map_err(|error| {
-        Exit::InvalidInput.because(format!("{what} is not JSON ({error}); write it as '{{\"id\": 1}}' or '\"text\"'"))
+        Exit::InvalidInput.because(format!(
+            "{what} is not JSON ({error}); write it as '{{\"id\": 1}}' or '\"text\"'"
+        ))
     })
 }
 

@@ -44,7 +44,11 @@ impl DeploymentsArguments {
         let listing = api.get("/v1/deployments").await?;
         let deployments = items(&listing["deployments"]);
         if json || deployments.is_empty() {
-            return Ok(report(&listing, json, "Nothing is deployed. Start with `nilas init`.".into()));
+            return Ok(report(
+                &listing,
+                json,
+                "Nothing is deployed. Start with `nilas init`.".into(),
+            ));
         }
         let summary = api.get("/v1/runs/summary").await?;
         let summary = by_deployment(&summary["deployments"]);
@@ -52,7 +56,8 @@ impl DeploymentsArguments {
         let schedules = by_deployment(&schedules["schedules"]);
         let rows = deployments.iter().map(|deployment| {
             let name = cell(&deployment["name"]);
-            let count = |state| summary.get(&name).map_or("0".to_owned(), |runs| cell(&runs[state]));
+            let count =
+                |state| summary.get(&name).map_or("0".to_owned(), |runs| cell(&runs[state]));
             [
                 name.clone(),
                 cell(&deployment["state"]),
@@ -64,7 +69,16 @@ impl DeploymentsArguments {
                 triggers(&deployment["record"]),
             ]
         });
-        let heads = ["NAME", "STATE", "REVISION", "WAITING", "RUNNING", "FAILED (24 H)", "NEXT", "TRIGGERS"];
+        let heads = [
+            "NAME",
+            "STATE",
+            "REVISION",
+            "WAITING",
+            "RUNNING",
+            "FAILED (24 H)",
+            "NEXT",
+            "TRIGGERS",
+        ];
         Ok(table(heads, rows).into())
     }
 }
@@ -83,7 +97,11 @@ impl NameArguments {
                 cell(&revision["author"]),
             ]
         });
-        Ok(report(&history, json, table(["REVISION", "TIME", "ACTION", "STATE", "CODE", "BY"], rows)))
+        Ok(report(
+            &history,
+            json,
+            table(["REVISION", "TIME", "ACTION", "STATE", "CODE", "BY"], rows),
+        ))
     }
 
     pub(super) async fn change(self, action: &str, json: bool) -> Result<Report, Failure> {
@@ -100,7 +118,10 @@ impl NameArguments {
 impl RollbackArguments {
     pub(super) async fn run(self, json: bool) -> Result<Report, Failure> {
         let path = format!("{}/rollback", deployment_path(&self.name));
-        Ok(changed(&self.connection.connect()?.post(&path, &json!({"revision": self.to})).await?, json))
+        Ok(changed(
+            &self.connection.connect()?.post(&path, &json!({"revision": self.to})).await?,
+            json,
+        ))
     }
 }
 
@@ -114,7 +135,11 @@ pub(super) fn changed(revision: &Value, json: bool) -> Report {
         _ => format!("Triggers: {}", triggers(&revision["record"])),
     };
     let code = short_code(revision);
-    report(revision, json, format!("{name} is {novelty}{state} (revision {number}, code {code}).\n{advice}"))
+    report(
+        revision,
+        json,
+        format!("{name} is {novelty}{state} (revision {number}, code {code}).\n{advice}"),
+    )
 }
 
 fn short_code(revision: &Value) -> String {

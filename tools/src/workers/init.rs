@@ -69,9 +69,15 @@ impl Trigger {
     fn example(self) -> Example {
         match self {
             Self::Cron => example!("on_cron", "It adds rows to example.orders every hour."),
-            Self::Commit => example!("on_commit", "It sums up each commit to example.orders, which the cron example creates."),
-            Self::Webhook => example!("on_webhook", "It sends each request to the queue signups. First write a secret into the file \
-                 WEBHOOK_SECRET in platform.secrets_path."),
+            Self::Commit => example!(
+                "on_commit",
+                "It sums up each commit to example.orders, which the cron example creates."
+            ),
+            Self::Webhook => example!(
+                "on_webhook",
+                "It sends each request to the queue signups. First write a secret into the file \
+                 WEBHOOK_SECRET in platform.secrets_path."
+            ),
             Self::Queue => example!("on_queue", "It stores the queue signups in example.signups."),
         }
     }

@@ -82,10 +82,13 @@ impl Tail {
                 Some(lines) => ("limit", Some(lines.to_string())),
                 None => ("after", Some(self.after.to_string())),
             };
-            let filters = [("deployment", self.deployment.clone()), ("run", self.run.clone()), start];
+            let filters =
+                [("deployment", self.deployment.clone()), ("run", self.run.clone()), start];
             let page = api.get(&with_query("/v1/logs", &filters)).await?;
             let entries = items(&page["entries"]);
-            for entry in entries.iter().filter(|it| it["attempt"].as_u64() > Some(self.skipped_attempts)) {
+            for entry in
+                entries.iter().filter(|it| it["attempt"].as_u64() > Some(self.skipped_attempts))
+            {
                 output::write_line(&if json { entry.to_string() } else { line(entry) })?;
             }
             match page["next"].as_u64() {
@@ -105,6 +108,7 @@ fn line(entry: &Value) -> String {
         "log" => Style::Dim,
         _ => Style::Cyan,
     };
-    let message = escape_lines(&entry["message"].as_str().unwrap_or_default().replace('\t', "    "));
+    let message =
+        escape_lines(&entry["message"].as_str().unwrap_or_default().replace('\t', "    "));
     format!("{origin} {} {message}", style.paint(&format!("{kind:7}")))
 }

@@ -35,7 +35,8 @@ pub(super) fn pack(directory: &Path) -> Result<Bytes, Failure> {
         refusal(Path::new(RECORD_FILE), &cause)
     })?;
     let archive = tar::Builder::new(Vec::new());
-    let mut packer = Packer { root, archive, pending: vec![PathBuf::new()], entries: 0, code_bytes: 0 };
+    let mut packer = Packer { root, archive, pending: Vec::new(), entries: 0, code_bytes: 0 };
+    packer.add(Path::new("")).map_err(|cause| refusal(Path::new(""), &cause))?;
     while let Some(folder) = packer.pending.pop() {
         let unreadable = |error| refusal(&folder, &error);
         for entry in fs::read_dir(packer.root.join(&folder)).map_err(unreadable)? {
@@ -87,11 +88,17 @@ impl Packer {
         Ok(self.archive.append_data(&mut header, path, &content[..])?)
     }
 
-    fn add_directory(&mut self, path: &Path, target: &Path) -> Result<(), Box<dyn std::error::Error>> {
+    fn add_directory(
+        &mut self,
+        path: &Path,
+        target: &Path,
+    ) -> Result<(), Box<dyn std::error::Error>> {
         if target.join("nilas.toml").exists() {
-            return Err("this directory has a nilas.toml, whose keys must not be uploaded; give the \
+            return Err(
+                "this directory has a nilas.toml, whose keys must not be uploaded; give the \
                         worker a directory of its own"
-                .into());
+                    .into(),
+            );
         }
         for outer in path.ancestors().skip(1) {
             if self.root.join(outer).canonicalize()? == target {

@@ -102,7 +102,8 @@ impl QueueCommand {
             Self::Seek(SeekArguments { name, group, to, connection }) => {
                 let body = json!({"group": group, "to": to});
                 let moved = connection.connect()?.post(&path(&name, "seek"), &body).await?;
-                let text = format!("The group continues after offset {}.", cell(&moved["position"]));
+                let text =
+                    format!("The group continues after offset {}.", cell(&moved["position"]));
                 Ok(report(&moved, json, text))
             }
         }
@@ -122,11 +123,21 @@ async fn list(api: &Api, json: bool) -> Result<Report, Failure> {
             groups => groups,
         };
         for group in groups {
-            let row = [&queue["name"], &queue["last_offset"], &group["name"], &group["position"], &group["waiting"]];
+            let row = [
+                &queue["name"],
+                &queue["last_offset"],
+                &group["name"],
+                &group["position"],
+                &group["waiting"],
+            ];
             rows.push(row.map(cell));
         }
     }
-    Ok(report(&listing, json, table(["QUEUE", "LAST OFFSET", "GROUP", "POSITION", "WAITING"], rows)))
+    Ok(report(
+        &listing,
+        json,
+        table(["QUEUE", "LAST OFFSET", "GROUP", "POSITION", "WAITING"], rows),
+    ))
 }
 
 impl SendArguments {
@@ -145,7 +156,11 @@ impl SendArguments {
         let body = BTreeMap::from([("messages", messages)]);
         let sent: Value = self.connection.connect()?.send_json(request, &body).await?;
         let verb = if sent["replayed"] == true { "Already sent" } else { "Sent" };
-        let text = format!("{verb} as offsets {} to {}.", cell(&sent["first_offset"]), cell(&sent["last_offset"]));
+        let text = format!(
+            "{verb} as offsets {} to {}.",
+            cell(&sent["first_offset"]),
+            cell(&sent["last_offset"])
+        );
         Ok(report(&sent, json, text))
     }
 }
@@ -165,16 +180,23 @@ impl ReceiveArguments {
     async fn run(self, json: bool) -> Result<Report, Failure> {
         let api = self.connection.connect()?;
         let wait_seconds = self.wait.unwrap_or_default().as_secs();
-        let wanted = json!({"group": self.group, "limit": self.limit, "wait_seconds": wait_seconds});
-        let batch: Batch = api.send_json(Request::post(path(&self.name, "receive")), &wanted).await?;
+        let wanted =
+            json!({"group": self.group, "limit": self.limit, "wait_seconds": wait_seconds});
+        let batch: Batch =
+            api.send_json(Request::post(path(&self.name, "receive")), &wanted).await?;
         for message in &batch.messages {
-            let text = if json { serde_json::to_string(message) } else { serde_json::to_string(&message.body) };
+            let text = if json {
+                serde_json::to_string(message)
+            } else {
+                serde_json::to_string(&message.body)
+            };
             // In JSON, a line break can only be white space.
             output::write_line(&text.expect("it is JSON already").replace(['\r', '\n'], ""))?;
         }
         // A batch that could not be printed is delivered again.
         if let Some(receipt) = batch.receipt {
-            api.post(&path(&self.name, "ack"), &json!({"group": self.group, "receipt": receipt})).await?;
+            api.post(&path(&self.name, "ack"), &json!({"group": self.group, "receipt": receipt}))
+                .await?;
         }
         Ok(String::new().into())
     }

@@ -6,7 +6,8 @@ use clap::Args;
 use serde_json::{Value, json};
 
 use super::api::{
-    Api, ConnectionArguments, cell, deployment_path, items, raw_json, report, time, time_cell, with_query,
+    Api, ConnectionArguments, cell, deployment_path, items, raw_json, report, time, time_cell,
+    with_query,
 };
 use super::logs::Tail;
 use crate::exit::{Exit, Failure, Report};
@@ -102,7 +103,8 @@ impl RunArguments {
 impl RetryArguments {
     pub(super) async fn run(self, json: bool) -> Result<Report, Failure> {
         let api = self.connection.connect()?;
-        let run = api.post(&format!("/v1/runs/{}/retry", self.id), &json!({"force": self.force})).await?;
+        let run =
+            api.post(&format!("/v1/runs/{}/retry", self.id), &json!({"force": self.force})).await?;
         self.wait.report(&api, &run, json).await
     }
 }
@@ -113,7 +115,9 @@ impl WaitArguments {
         let mut run = api.get(&format!("/v1/runs/{id}")).await?;
         let name = cell(&run["deployment"]);
         if api.get(&deployment_path(&name)).await.is_ok_and(|it| it["state"] == "paused") {
-            output::warn(&format!("{name} is paused, so the run starts after `nilas resume {name}`"));
+            output::warn(&format!(
+                "{name} is paused, so the run starts after `nilas resume {name}`"
+            ));
         }
         if !self.wait {
             let text = format!("Run {id} is queued. `nilas logs {id} --follow` shows its log.");
@@ -206,8 +210,11 @@ impl BackfillArguments {
         let path = format!("{}/backfill", deployment_path(&self.name));
         let range = json!({"from": self.from, "to": self.to, "force": self.force});
         let counts = self.connection.connect()?.post(&path, &range).await?;
-        let [created, retried, skipped] = ["created", "retried", "skipped"].map(|it| cell(&counts[it]));
-        let text = format!("Intervals: {created} queued, {retried} retried, {skipped} already done or queued.");
+        let [created, retried, skipped] =
+            ["created", "retried", "skipped"].map(|it| cell(&counts[it]));
+        let text = format!(
+            "Intervals: {created} queued, {retried} retried, {skipped} already done or queued."
+        );
         Ok(report(&counts, json, text))
     }
 }

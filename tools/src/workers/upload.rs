@@ -64,7 +64,11 @@ impl CheckArguments {
         let mut lines = Vec::new();
         for step in items(&result["steps"]) {
             let problems = items(&step["problems"]);
-            let mark = if problems.is_empty() { Style::Green.paint("ok    ") } else { Style::Red.paint("FAILED") };
+            let mark = if problems.is_empty() {
+                Style::Green.paint("ok    ")
+            } else {
+                Style::Red.paint("FAILED")
+            };
             lines.push(format!("{mark}  {}", cell(&step["name"])));
             lines.extend(problems.iter().map(|problem| format!("        {}", cell(problem))));
         }

@@ -1,0 +1,788 @@
+openapi: 3.1.0
+info:
+  title: Nilas platform API
+  version: "1"
+  description: >-
+    The routes of nilas-platform for workers, which exist if platform.postgres is set. Unless a route says otherwise, it needs an
+    admin key that is not limited to buckets or prefixes. A change that gets 503 may still take effect.
+  license: {name: Apache-2.0, identifier: Apache-2.0}
+servers:
+  - url: http://127.0.0.1:9004
+security: [{key: []}]
+
+paths:
+  /v1/deployments:
+    get:
+      operationId: listDeployments
+      summary: List the newest revision of each deployment
+      responses:
+        "200":
+          description: In the order of their names
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [deployments]
+                properties:
+                  deployments: {type: array, items: {$ref: "#/components/schemas/Revision"}}
+        default: {$ref: "#/components/responses/Error"}
+    post:
+      operationId: deploy
+      summary: Deploy a directory
+      requestBody: {$ref: "#/components/requestBodies/Code"}
+      responses:
+        "200": {$ref: "#/components/responses/Revision"}
+        default: {$ref: "#/components/responses/Error"}
+
+  /v1/deployments/{name}:
+    get:
+      operationId: getDeployment
+      summary: Get the newest revision
+      parameters:
+        - $ref: "#/components/parameters/name"
+      responses:
+        "200": {$ref: "#/components/responses/Revision"}
+        default: {$ref: "#/components/responses/Error"}
+    delete:
+      operationId: undeploy
+      summary: Remove a deployment and cancel its runs
+      parameters:
+        - $ref: "#/components/parameters/name"
+      responses:
+        "200": {$ref: "#/components/responses/Revision"}
+        default: {$ref: "#/components/responses/Error"}
+
+  /v1/deployments/{name}/history:
+    get:
+      operationId: getHistory
+      summary: List the last 1,000 revisions, also of a removed deployment
+      parameters:
+        - $ref: "#/components/parameters/name"
+      responses:
+        "200":
+          description: Newest first
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [revisions]
+                properties:
+                  revisions: {type: array, items: {$ref: "#/components/schemas/Revision"}}
+        default: {$ref: "#/components/responses/Error"}
+
+  /v1/deployments/{name}/pause:
+    post:
+      operationId: pause
+      summary: Start no more runs
+      parameters:
+        - $ref: "#/components/parameters/name"
+      responses:
+        "200": {$ref: "#/components/responses/Revision"}
+        default: {$ref: "#/components/responses/Error"}
+
+  /v1/deployments/{name}/resume:
+    post:
+      operationId: resume
+      summary: End a pause
+      parameters:
+        - $ref: "#/components/parameters/name"
+      responses:
+        "200": {$ref: "#/components/responses/Revision"}
+        default: {$ref: "#/components/responses/Error"}
+
+  /v1/deployments/{name}/rollback:
+    post:
+      operationId: rollback
+      summary: Deploy the code of an earlier revision
+      parameters:
+        - $ref: "#/components/parameters/name"
+      requestBody:
+        content:
+          application/json:
+            schema:
+              type: object
+              properties:
+                revision: {type: [integer, "null"], description: By default the newest one whose code is not deployed now}
+      responses:
+        "200": {$ref: "#/components/responses/Revision"}
+        default: {$ref: "#/components/responses/Error"}
+
+  /v1/deployments/{name}/runs:
+    post:
+      operationId: startRun
+      summary: Run a worker once
+      parameters:
+        - $ref: "#/components/parameters/name"
+      requestBody:
+        content:
+          application/json:
+            schema:
+              type: object
+              properties:
+                data: {description: The data of the event}
+      responses:
+        "202": {$ref: "#/components/responses/Enqueued"}
+        default: {$ref: "#/components/responses/Error"}
+
+  /v1/deployments/{name}/backfill:
+    post:
+      operationId: backfill
+      summary: Run the intervals that start in a range, have ended, and have not succeeded
+      parameters:
+        - $ref: "#/components/parameters/name"
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema:
+              type: object
+              required: [from, to]
+              properties:
+                from: {type: string, description: "Inclusive. RFC 3339, or a date or time in the schedule's zone."}
+                to: {type: string, description: Exclusive}
+                force: {$ref: "#/components/schemas/Force"}
+      responses:
+        "202":
+          description: The numbers of intervals
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [created, retried, skipped]
+                properties:
+                  created: {type: integer}
+                  retried: {type: integer}
+                  skipped: {type: integer}
+        default: {$ref: "#/components/responses/Error"}
+
+  /v1/check:
+    post:
+      operationId: check
+      summary: Run a directory against scratch tables, undisturbed and with kills
+      parameters:
+        - {name: data, in: query, description: The sample event's data as JSON, schema: {type: string}}
+        - {name: event, in: query, description: A whole CloudEvent as JSON, schema: {type: string}}
+      requestBody: {$ref: "#/components/requestBodies/Code"}
+      responses:
+        "200":
+          description: The findings, which can take minutes
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [passed, runs, steps, log]
+                properties:
+                  passed: {type: boolean}
+                  runs: {type: integer}
+                  steps: {type: array, items: {$ref: "#/components/schemas/CheckStep"}}
+                  log: {$ref: "#/components/schemas/Strings"}
+        default: {$ref: "#/components/responses/Error"}
+
+  /v1/schedules:
+    get:
+      operationId: listSchedules
+      summary: List the schedules and their next intervals
+      parameters:
+        - $ref: "#/components/parameters/deployment"
+      responses:
+        "200":
+          description: In the order of their deployments
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [schedules]
+                properties:
+                  schedules: {type: array, items: {$ref: "#/components/schemas/Schedule"}}
+        default: {$ref: "#/components/responses/Error"}
+
+  /v1/runs:
+    get:
+      operationId: listRuns
+      summary: List runs
+      parameters:
+        - $ref: "#/components/parameters/deployment"
+        - {name: state, in: query, schema: {$ref: "#/components/schemas/RunState"}}
+        - {name: before, in: query, description: The last ID of the previous page, schema: {type: integer}}
+        - {name: limit, in: query, schema: {type: integer, default: 100, minimum: 1, maximum: 1000}}
+      responses:
+        "200":
+          description: Newest first
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [runs]
+                properties:
+                  runs: {type: array, items: {$ref: "#/components/schemas/Run"}}
+        default: {$ref: "#/components/responses/Error"}
+
+  /v1/runs/summary:
+    get:
+      operationId: summariseRuns
+      summary: Count the unfinished runs, and those that ended in the last 24 hours
+      responses:
+        "200":
+          description: Only deployments with such runs
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [deployments]
+                properties:
+                  deployments: {type: array, items: {$ref: "#/components/schemas/RunCounts"}}
+        default: {$ref: "#/components/responses/Error"}
+
+  /v1/runs/{id}:
+    get:
+      operationId: getRun
+      summary: Get a run and its event
+      parameters:
+        - $ref: "#/components/parameters/id"
+        - {name: wait, in: query, description: Seconds to wait for its end, schema: {type: integer, default: 0, maximum: 60}}
+      responses:
+        "200": {$ref: "#/components/responses/Run"}
+        default: {$ref: "#/components/responses/Error"}
+
+  /v1/runs/{id}/retry:
+    post:
+      operationId: retryRun
+      summary: Repeat a failed or cancelled run
+      parameters:
+        - $ref: "#/components/parameters/id"
+      requestBody:
+        content:
+          application/json:
+            schema:
+              type: object
+              properties:
+                force: {$ref: "#/components/schemas/Force"}
+      responses:
+        "200": {$ref: "#/components/responses/Run"}
+        default: {$ref: "#/components/responses/Error"}
+
+  /v1/runs/{id}/cancel:
+    post:
+      operationId: cancelRun
+      summary: Cancel a waiting or running run
+      parameters:
+        - $ref: "#/components/parameters/id"
+      responses:
+        "200": {$ref: "#/components/responses/Run"}
+        default: {$ref: "#/components/responses/Error"}
+
+  /v1/logs:
+    get:
+      operationId: getLogs
+      summary: Read log entries
+      parameters:
+        - $ref: "#/components/parameters/deployment"
+        - {name: run, in: query, schema: {type: integer}}
+        - {name: after, in: query, description: "0, or the previous `next`. Without it, the last entries.", schema: {type: integer}}
+        - {name: limit, in: query, schema: {type: integer, default: 1000, minimum: 1, maximum: 10000}}
+      responses:
+        "200":
+          description: Oldest first
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [entries, next]
+                properties:
+                  entries: {type: array, items: {$ref: "#/components/schemas/LogEntry"}}
+                  next: {type: integer}
+        default: {$ref: "#/components/responses/Error"}
+
+  /v1/logs/flush:
+    post:
+      operationId: flushLogs
+      summary: Copy the log to nilas_sys.logs now
+      responses:
+        "204":
+          description: All entries are committed
+        default: {$ref: "#/components/responses/Error"}
+
+  /v1/events:
+    post:
+      operationId: postEvents
+      summary: Publish CloudEvents 1.0
+      description: Needs a key that may write to all buckets, or a run's token. In binary mode, the attributes are `ce-` headers.
+      security: [{key: []}, {token: []}]
+      requestBody:
+        content:
+          application/cloudevents+json: {schema: {$ref: "#/components/schemas/CloudEvent"}}
+          application/cloudevents-batch+json: {schema: {type: array, items: {$ref: "#/components/schemas/CloudEvent"}}}
+          "*/*": {}
+      responses:
+        "202":
+          description: The durable run for each event and subscriber
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [runs]
+                properties:
+                  runs: {type: array, items: {$ref: "#/components/schemas/Enqueued"}}
+        default: {$ref: "#/components/responses/Error"}
+
+  /v1/hooks/{name}:
+    post:
+      operationId: postWebhook
+      summary: Trigger a deployment's webhook
+      security: [{webhookSecret: []}, {webhookSignature: []}]
+      parameters:
+        - $ref: "#/components/parameters/name"
+        - $ref: "#/components/parameters/idempotencyKey"
+        - {name: X-GitHub-Delivery, in: header, description: Works like Idempotency-Key, schema: {type: string}}
+      requestBody: {content: {"*/*": {}}}
+      responses:
+        "202": {$ref: "#/components/responses/Enqueued"}
+        default: {$ref: "#/components/responses/Error"}
+
+  /v1/queues:
+    get:
+      operationId: listQueues
+      summary: List the queues and their groups
+      responses:
+        "200":
+          description: In the order of their names
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [queues]
+                properties:
+                  queues: {type: array, items: {$ref: "#/components/schemas/Queue"}}
+        default: {$ref: "#/components/responses/Error"}
+
+  /v1/queues/{name}/messages:
+    post:
+      operationId: sendMessages
+      summary: Append messages, all or none
+      description: The routes of a queue need a key that may write to all buckets, or the token of a run that is granted the queue.
+      security: [{key: []}, {token: []}]
+      parameters:
+        - $ref: "#/components/parameters/name"
+        - $ref: "#/components/parameters/idempotencyKey"
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema:
+              type: object
+              required: [messages]
+              properties:
+                messages: {type: array, maxItems: 10000, description: JSON values of up to 1 MiB each}
+      responses:
+        "202":
+          description: The messages are durable
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [first_offset, last_offset, replayed]
+                properties:
+                  first_offset: {type: integer}
+                  last_offset: {type: integer}
+                  replayed: {type: boolean}
+        default: {$ref: "#/components/responses/Error"}
+
+  /v1/queues/{name}/receive:
+    post:
+      operationId: receiveMessages
+      summary: Lease a group's next batch
+      description: A group that has fallen behind retention gets 410 until it seeks.
+      security: [{key: []}, {token: []}]
+      parameters:
+        - $ref: "#/components/parameters/name"
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema:
+              type: object
+              required: [group]
+              properties:
+                group: {type: string}
+                limit: {type: integer, default: 100}
+                wait_seconds: {type: number, default: 0, maximum: 60}
+                lease_seconds: {type: number, default: 30}
+      responses:
+        "200":
+          description: The batch, which has no receipt if it is empty
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [receipt, deliveries, messages]
+                properties:
+                  receipt: {type: [string, "null"]}
+                  deliveries: {type: integer}
+                  messages: {type: array, items: {$ref: "#/components/schemas/Message"}}
+        default: {$ref: "#/components/responses/Error"}
+
+  /v1/queues/{name}/ack:
+    post:
+      operationId: acknowledge
+      summary: Move a group past its batch
+      description: The status is 409 if the batch has been delivered again since.
+      security: [{key: []}, {token: []}]
+      parameters:
+        - $ref: "#/components/parameters/name"
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema:
+              type: object
+              required: [group, receipt]
+              properties:
+                group: {type: string}
+                receipt: {type: string}
+      responses:
+        "200": {$ref: "#/components/responses/Position"}
+        default: {$ref: "#/components/responses/Error"}
+
+  /v1/queues/{name}/seek:
+    post:
+      operationId: seek
+      summary: Move a group to the start or the end
+      security: [{key: []}, {token: []}]
+      parameters:
+        - $ref: "#/components/parameters/name"
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema:
+              type: object
+              required: [group, to]
+              properties:
+                group: {type: string}
+                to: {enum: [earliest, latest]}
+      responses:
+        "200": {$ref: "#/components/responses/Position"}
+        default: {$ref: "#/components/responses/Error"}
+
+  /v1/queues/{name}/groups/{group}:
+    delete:
+      operationId: deleteGroup
+      summary: Remove a consumer group
+      security: [{key: []}, {token: []}]
+      parameters:
+        - $ref: "#/components/parameters/name"
+        - {name: group, in: path, required: true, schema: {type: string}}
+      responses:
+        "204":
+          description: The group is gone
+        default: {$ref: "#/components/responses/Error"}
+
+  /v1/state/{key}:
+    get:
+      operationId: getState
+      summary: Read a value of a deployment
+      description: A run's token reaches its own deployment's values. An admin key must name the deployment.
+      security: [{key: []}, {token: []}]
+      parameters:
+        - $ref: "#/components/parameters/key"
+        - $ref: "#/components/parameters/deployment"
+      responses:
+        "200":
+          description: The value
+          headers: {etag: {required: true, schema: {type: string}}}
+          content: {application/json: {schema: {description: Any value}}}
+        default: {$ref: "#/components/responses/Error"}
+    put:
+      operationId: putState
+      summary: Store a value
+      security: [{key: []}, {token: []}]
+      parameters:
+        - $ref: "#/components/parameters/key"
+        - $ref: "#/components/parameters/deployment"
+        - $ref: "#/components/parameters/ifMatch"
+        - {name: If-None-Match, in: header, description: "With `*`, the key must be new", schema: {type: string}}
+      requestBody:
+        required: true
+        content: {application/json: {schema: {description: Any value of up to 1 MiB}}}
+      responses:
+        "204":
+          description: The value is durable
+          headers: {etag: {required: true, schema: {type: string}}}
+        default: {$ref: "#/components/responses/Error"}
+    delete:
+      operationId: deleteState
+      summary: Remove a value
+      security: [{key: []}, {token: []}]
+      parameters:
+        - $ref: "#/components/parameters/key"
+        - $ref: "#/components/parameters/deployment"
+        - $ref: "#/components/parameters/ifMatch"
+      responses:
+        "204":
+          description: The value is gone
+        default: {$ref: "#/components/responses/Error"}
+
+  /v1/feed:
+    get:
+      operationId: followFeed
+      summary: Follow the commits of the tables that the caller may read
+      security: [{key: []}, {token: []}]
+      parameters:
+        - {name: table, in: query, schema: {type: string}}
+        - {name: after, in: query, description: The last `seq` that was received, schema: {type: integer}}
+      responses:
+        "200":
+          description: Server-sent events, each with a `Commit` as its data
+          content: {text/event-stream: {}}
+        "101": {description: A WebSocket with a `Commit` in each text message}
+        default: {$ref: "#/components/responses/Error"}
+
+  /v1/workers:
+    get:
+      operationId: getStatus
+      summary: Tell whether this process can reach Postgres
+      responses:
+        "200":
+          description: The state, without waiting
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [state, message]
+                properties:
+                  state: {enum: [starting, ready, unavailable]}
+                  message: {type: [string, "null"]}
+        default: {$ref: "#/components/responses/Error"}
+
+  /v1/sandbox:
+    get:
+      operationId: getSandbox
+      summary: Tell what this process's machine can enforce
+      responses:
+        "200":
+          description: The findings
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [mode, isolated, limits, warnings]
+                properties:
+                  mode: {enum: [required, auto, "off"]}
+                  isolated: {type: boolean}
+                  limits: {type: boolean}
+                  warnings: {$ref: "#/components/schemas/Strings"}
+        default: {$ref: "#/components/responses/Error"}
+
+components:
+  securitySchemes:
+    key: {type: http, scheme: basic, description: An access key of the node and its secret}
+    token: {type: http, scheme: bearer, description: A run's NILAS_TOKEN}
+    webhookSecret: {type: http, scheme: bearer, description: The webhook's secret}
+    webhookSignature: {type: apiKey, in: header, name: X-Hub-Signature-256, description: "`sha256=` and the body's HMAC under the secret"}
+
+  parameters:
+    name: {name: name, in: path, required: true, schema: {type: string}}
+    id: {name: id, in: path, required: true, schema: {type: integer}}
+    key: {name: key, in: path, required: true, schema: {type: string}}
+    deployment: {name: deployment, in: query, schema: {type: string}}
+    idempotencyKey: {name: Idempotency-Key, in: header, description: A repeat with this key adds nothing, schema: {type: string}}
+    ifMatch: {name: If-Match, in: header, description: The ETag that the value must have, schema: {type: string}}
+
+  requestBodies:
+    Code:
+      description: An uncompressed tar archive of regular files, with deployment.toml at its top
+      required: true
+      content: {application/x-tar: {}}
+
+  responses:
+    Revision:
+      description: The deployment's newest revision
+      content: {application/json: {schema: {$ref: "#/components/schemas/Revision"}}}
+    Run:
+      description: The run as it is now
+      content: {application/json: {schema: {$ref: "#/components/schemas/Run"}}}
+    Enqueued:
+      description: The run is durable
+      content: {application/json: {schema: {$ref: "#/components/schemas/Enqueued"}}}
+    Position:
+      description: The offset after which the group continues
+      content: {application/json: {schema: {type: object, required: [position], properties: {position: {type: integer}}}}}
+    Error:
+      description: "The status for each kind, in their order: 400, 401, 403, 404, 409, 410, 412, 413, 429, 500, 503"
+      content: {application/json: {schema: {$ref: "#/components/schemas/Error"}}}
+
+  schemas:
+    Strings: {type: array, items: {type: string}}
+    Time: {type: string, format: date-time}
+    OptionalTime: {type: [string, "null"], format: date-time}
+    Force: {type: boolean, default: false, description: Run even if an earlier attempt's idempotency keys may have expired}
+    Catchup: {enum: [none, sequential, parallel]}
+    RunState: {enum: [waiting, running, succeeded, failed, cancelled]}
+    CloudEvent: {type: object, required: [specversion, id, source, type]}
+    Error:
+      type: object
+      required: [kind, message]
+      properties:
+        kind: {enum: [invalid_input, unauthenticated, forbidden, not_found, conflict, gone, precondition_failed, too_large, queue_full, internal, unavailable]}
+        message: {type: string}
+    Revision:
+      type: object
+      required: [sequence, name, revision, action, state, record, code, author, created_at]
+      properties:
+        sequence: {type: integer, description: Counts the changes of all deployments}
+        name: {type: string}
+        revision: {type: integer}
+        action: {enum: [deploy, pause, resume, rollback, undeploy, recover]}
+        state: {enum: [active, paused, undeployed]}
+        record: {$ref: "#/components/schemas/Record"}
+        code: {type: string, description: The SHA-256 of the stored archive}
+        author: {type: string, description: An access key}
+        created_at: {$ref: "#/components/schemas/Time"}
+        changed: {type: boolean, description: Whether this request has added the revision}
+    Record:
+      type: object
+      required: [name, kind, main, placement, network, secrets, env, timeout_ms, memory_bytes, cpu, attempts, concurrency, triggers, outputs, grants]
+      properties:
+        name: {type: string}
+        kind: {enum: [worker]}
+        main: {type: string}
+        placement: {enum: [local]}
+        network: {enum: [isolated, host]}
+        secrets: {$ref: "#/components/schemas/Strings"}
+        env: {type: object, additionalProperties: {type: string}}
+        timeout_ms: {type: integer}
+        memory_bytes: {type: integer}
+        cpu: {type: number}
+        attempts: {type: integer}
+        concurrency: {type: integer}
+        triggers: {type: array, items: {$ref: "#/components/schemas/Trigger"}}
+        outputs: {type: object, additionalProperties: {$ref: "#/components/schemas/Output"}}
+        grants: {$ref: "#/components/schemas/Grants"}
+    Trigger:
+      type: object
+      required: [kind]
+      properties:
+        kind: {enum: [cron, webhook, event, queue], description: Decides which other fields are present}
+        cron: {type: string}
+        timezone: {type: string}
+        start: {$ref: "#/components/schemas/OptionalTime"}
+        catchup: {$ref: "#/components/schemas/Catchup"}
+        secret: {type: string, description: The name of the webhook's secret}
+        event_type: {type: string}
+        source: {type: [string, "null"]}
+        subject: {type: [string, "null"]}
+        queue: {type: string}
+        batch: {type: integer}
+    Output:
+      type: object
+      required: [table, columns]
+      properties:
+        table: {type: string}
+        columns: {$ref: "#/components/schemas/Strings"}
+    Grants:
+      type: object
+      required: [read, write, queues, hosts]
+      properties:
+        read: {$ref: "#/components/schemas/Strings"}
+        write: {$ref: "#/components/schemas/Strings"}
+        queues: {$ref: "#/components/schemas/Strings"}
+        hosts: {type: array, items: {type: object, required: [name, port], properties: {name: {type: string}, port: {type: integer}}}}
+    CheckStep:
+      type: object
+      required: [name, problems]
+      properties:
+        name: {type: string}
+        problems: {$ref: "#/components/schemas/Strings"}
+    Schedule:
+      type: object
+      required: [deployment, cron, timezone, catchup, paused, interval_start, next_tick, blocked_by]
+      properties:
+        deployment: {type: string}
+        cron: {type: string}
+        timezone: {type: string}
+        catchup: {$ref: "#/components/schemas/Catchup"}
+        paused: {type: boolean}
+        interval_start: {$ref: "#/components/schemas/Time"}
+        next_tick: {$ref: "#/components/schemas/Time"}
+        blocked_by: {type: [integer, "null"], description: The failed or cancelled run for which a sequential schedule waits}
+    Enqueued:
+      type: object
+      required: [id, is_new]
+      properties:
+        id: {type: integer}
+        is_new: {type: boolean, description: False if the same event has made this run before}
+    Run:
+      type: object
+      required: [id, deployment, trigger, state, attempt, revision, created_at, run_at, started_at, finished_at, interval_start, interval_end, error]
+      properties:
+        id: {type: integer}
+        deployment: {type: string}
+        trigger: {enum: [cron, webhook, event, queue, manual]}
+        state: {$ref: "#/components/schemas/RunState"}
+        attempt: {type: integer, description: The number of attempts that have started}
+        revision: {type: [integer, "null"]}
+        created_at: {$ref: "#/components/schemas/Time"}
+        run_at: {$ref: "#/components/schemas/Time"}
+        started_at: {$ref: "#/components/schemas/OptionalTime"}
+        finished_at: {$ref: "#/components/schemas/OptionalTime"}
+        interval_start: {$ref: "#/components/schemas/OptionalTime"}
+        interval_end: {$ref: "#/components/schemas/OptionalTime"}
+        error: {type: [string, "null"]}
+        event: {$ref: "#/components/schemas/CloudEvent"}
+    RunCounts:
+      type: object
+      required: [deployment, waiting, running, succeeded, failed, cancelled, oldest_waiting_seconds]
+      properties:
+        deployment: {type: string}
+        waiting: {type: integer}
+        running: {type: integer}
+        succeeded: {type: integer}
+        failed: {type: integer}
+        cancelled: {type: integer}
+        oldest_waiting_seconds: {type: number}
+    LogEntry:
+      type: object
+      required: [seq, time, deployment, run, attempt, kind, message]
+      properties:
+        seq: {type: integer}
+        time: {$ref: "#/components/schemas/Time"}
+        deployment: {type: string}
+        run: {type: integer}
+        attempt: {type: integer}
+        kind: {enum: [start, log, warning, commit, error, end]}
+        message: {type: string}
+    Queue:
+      type: object
+      required: [name, first_offset, last_offset, groups]
+      properties:
+        name: {type: string}
+        first_offset: {type: integer}
+        last_offset: {type: integer}
+        groups: {type: array, items: {$ref: "#/components/schemas/Group"}}
+    Group:
+      type: object
+      required: [name, position, waiting, leased]
+      properties:
+        name: {type: string, description: "For a trigger, `worker:` and the deployment's name"}
+        position: {type: integer}
+        waiting: {type: integer}
+        leased: {type: boolean}
+    Message:
+      type: object
+      required: [offset, sent_at, body]
+      properties:
+        offset: {type: integer}
+        sent_at: {$ref: "#/components/schemas/Time"}
+        body: {}
+    Commit:
+      type: object
+      required: [seq, table, table_uuid, snapshot_id, parent_snapshot_id, operation, committed_at, reset]
+      properties:
+        seq: {type: integer}
+        table: {type: string}
+        table_uuid: {type: string}
+        snapshot_id: {type: [string, "null"]}
+        parent_snapshot_id: {type: [string, "null"]}
+        operation: {type: string}
+        committed_at: {$ref: "#/components/schemas/Time"}
+        reset: {type: boolean, description: The table's history does not lead here from the previous entry}

@@ -1,0 +1,180 @@
+//! The record of a deployment: what `deployment.toml` says, with all defaults filled in.
+//! Its JSON form is stored with each revision and returned by the API, so fields may only be added.
+
+mod document;
+mod parse;
+#[cfg(test)]
+mod tests;
+mod trigger;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+
+pub use document::{Lines, RecordError};
+pub use parse::parse;
+
+use crate::schedule::{Catchup, Schedule};
+use crate::tables::TableName;
+
+/// The record's file, at the top of a deployment's directory.
+pub const FILE_NAME: &str = "deployment.toml";
+/// The type of the event for a table's commit. Its subject is the table's name.
+pub const COMMIT_EVENT: &str = "org.apache.iceberg.snapshot.committed";
+/// The length of a DNS label, so that a name fits into host and container names.
+const NAME_BYTES_MAX: usize = 63;
+
+/// What to run, when, and with which rights.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Record {
+    pub name: String,
+    pub kind: Kind,
+    /// The program's path within the code.
+    pub main: String,
+    pub placement: Placement,
+    pub network: Network,
+    /// Files in `platform.secrets_path`, which a run gets as variables of the same names.
+    pub secrets: Vec<String>,
+    pub env: BTreeMap<String, String>,
+    pub timeout_ms: u64,
+    pub memory_bytes: u64,
+    /// In cores.
+    pub cpu: f64,
+    /// How often a job runs before it has finally failed.
+    pub attempts: u32,
+    /// The most jobs that run at once, over all processes.
+    pub concurrency: u32,
+    /// At most one is a schedule, and at most one a webhook.
+    pub triggers: Vec<Trigger>,
+    pub outputs: BTreeMap<String, Output>,
+    pub grants: Grants,
+}
+
+/// What a deployment is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Kind {
+    /// A program that runs once for each event.
+    Worker,
+}
+
+/// Where a deployment runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Placement {
+    /// On the machine of a platform process.
+    Local,
+}
+
+/// What a run can connect to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Network {
+    /// Nilas and the granted hosts.
+    Isolated,
+    /// Everything that the machine can.
+    Host,
+}
+
+/// A source of jobs.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "kind", rename_all = "snake_case")]
+pub enum Trigger {
+    Cron(Cron),
+    /// Requests that prove knowledge of the secret with this name.
+    Webhook {
+        secret: String,
+    },
+    /// Events of a type. An attribute that is `None` matches every value.
+    Event {
+        event_type: String,
+        source: Option<String>,
+        subject: Option<String>,
+    },
+    /// Up to `batch` messages for each job.
+    Queue {
+        queue: String,
+        batch: u32,
+    },
+}
+
+/// A schedule.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Cron {
+    pub cron: String,
+    /// An IANA name.
+    pub timezone: String,
+    /// No interval begins before this.
+    pub start: Option<Timestamp>,
+    pub catchup: Catchup,
+}
+
+impl Cron {
+    /// The error says what to change.
+    pub fn schedule(&self) -> Result<Schedule, String> {
+        Schedule::new(&self.cron, Some(&self.timezone), self.start, self.catchup)
+    }
+}
+
+/// A table to which the platform commits a run's rows.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Output {
+    pub table: TableName,
+    /// SQL column definitions. Without any, the table has to exist.
+    pub columns: Vec<String>,
+}
+
+/// What a run may use besides its outputs.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Grants {
+    pub read: Vec<TableName>,
+    pub write: Vec<TableName>,
+    pub queues: Vec<String>,
+    pub hosts: Vec<Host>,
+}
+
+/// A TCP server outside Nilas.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Host {
+    /// A DNS name in lower case, or an IPv4 address.
+    pub name: String,
+    pub port: u16,
+}
+
+impl Record {
+    /// How long one attempt may take.
+    pub fn timeout(&self) -> Duration {
+        Duration::from_millis(self.timeout_ms)
+    }
+
+    /// The queues that are granted or consumed.
+    pub fn queues(&self) -> BTreeSet<&str> {
+        let consumed = self.triggers.iter().filter_map(|trigger| match trigger {
+            Trigger::Queue { queue, .. } => Some(queue),
+            _ => None,
+        });
+        self.grants.queues.iter().chain(consumed).map(String::as_str).collect()
+    }
+
+    /// The tables of the outputs, and those granted for writing.
+    pub fn written_tables(&self) -> impl Iterator<Item = &TableName> {
+        self.outputs.values().map(|output| &output.table).chain(&self.grants.write)
+    }
+}
+
+/// Checks the name of a deployment, output or queue. Such a name is safe in paths, URLs and metric labels.
+pub fn check_name(name: &str) -> Result<(), String> {
+    let is_allowed = |byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'_' | b'-');
+    if name.starts_with(|first: char| first.is_ascii_lowercase())
+        && name.bytes().all(is_allowed)
+        && name.len() <= NAME_BYTES_MAX
+    {
+        return Ok(());
+    }
+    Err(format!(
+        "{name:?} is not a valid name; use up to {NAME_BYTES_MAX} of the characters a-z, 0-9, _ \
+         and -, starting with a letter"
+    ))
+}

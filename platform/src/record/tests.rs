@@ -1,0 +1,118 @@
+//! Tests of reading `deployment.toml`.
+
+use proptest::prelude::*;
+use serde_json::json;
+
+use super::*;
+
+const HEAD: &str = "name = 'hourly'\nmain = 'worker.py'\n";
+const BODY: &str = r#"secrets = ["API_KEY"]
+timeout = "1m30s"
+env = { REGION = "eu" }
+
+[[trigger]]
+cron = "0  * * * *"
+timezone = "Europe/Berlin"
+start = 2026-01-01
+catchup = "sequential"
+
+[[trigger]]
+queue = "orders"
+
+[output.totals]
+table = "shop.totals"
+columns = ["hour timestamp", "amount decimal(18,2)"]
+
+[grants]
+read = [
+  "shop.orders",
+]
+hosts = ["API.example.com:443"]
+"#;
+
+#[test]
+fn a_record_has_its_stored_form_however_the_file_was_saved() {
+    let stored = json!({
+        "name": "hourly", "kind": "worker", "main": "worker.py", "placement": "local",
+        "network": "isolated", "secrets": ["API_KEY"], "env": {"REGION": "eu"},
+        "timeout_ms": 90_000, "memory_bytes": 512 << 20, "cpu": 1.0, "attempts": 5, "concurrency": 1,
+        "triggers": [
+            {"kind": "cron", "cron": "0 * * * *", "timezone": "Europe/Berlin",
+             "start": "2025-12-31T23:00:00Z", "catchup": "sequential"},
+            {"kind": "queue", "queue": "orders", "batch": 100},
+        ],
+        "outputs": {"totals": {"table": "shop.totals",
+                               "columns": ["hour timestamp", "amount decimal(18,2)"]}},
+        "grants": {"read": ["shop.orders"], "write": [], "queues": [],
+                   "hosts": [{"name": "api.example.com", "port": 443}]},
+    });
+    let text = format!("{HEAD}{BODY}");
+    for saved in [format!("\u{feff}{}", text.replace('\n', "\r\n")), text] {
+        let (record, lines) = parse(saved.as_bytes()).unwrap();
+        assert_eq!(json!(record), stored);
+        assert_eq!(lines.error("grants.read.0", "x").to_string(), "deployment.toml:22: x");
+        assert_eq!(lines.error("trigger.1", "x").to_string(), "deployment.toml:13: x");
+    }
+}
+
+#[test]
+fn each_mistake_is_reported_with_its_line_and_what_to_change() {
+    for (body, line, advice) in [
+        ("timeot = '1m'", 3, "did you mean timeout?"),
+        ("timeout = 15", 3, "such as \"15m\""),
+        ("memory = '512'", 3, "such as \"512MiB\""),
+        ("cpu = nan", 3, "number of cores"),
+        ("attempts = 0", 3, "from 1 to 100"),
+        ("attempts = 1.5", 3, "whole number"),
+        ("name = 'again'", 3, "not valid TOML"),
+        ("image = 'x'\nkind = 'container'", 4, "must be \"worker\""),
+        ("secrets = 'A'", 3, "must be a list"),
+        ("secrets = [\n'A',\n'../b']", 5, "as in API_KEY"),
+        ("secrets = ['A']\nenv.A = 'x'", 4, "also in secrets"),
+        ("env.NILAS_TOKEN = 'x'", 3, "reserves"),
+        ("env.A = \"\\u0000\"", 3, "zero byte"),
+        ("[env]\ntimeout = '1m'", 4, "move it up"),
+        ("[grants]\nattempts = 1", 4, "move it up"),
+        ("[trigger]\ncron = '@daily'", 3, "[[trigger]]"),
+        ("[[trigger]]\ncron = '@daily'\nqueue = 'q'", 3, "exactly one"),
+        ("[[trigger]]\nqueue = 'q'\ncatchup = 'none'", 5, "unknown key"),
+        ("[[trigger]]\ncron = '@daily'\ncatchup = true", 5, "or \"parallel\""),
+        ("[[trigger]]\ncron = '@daily'\ntimezone = 'Berlin'", 5, "IANA"),
+        ("[[trigger]]\ncron = '@daily'\nstart = 08:00:00", 5, "a date or time"),
+        ("[[trigger]]\ncron = '@daily'\n[[trigger]]\ncron = '@hourly'", 5, "one schedule"),
+        ("[[trigger]]\ncron = '0 25 * * *'", 4, "is invalid"),
+        ("[[trigger]]\nevent = 'shop.*'", 4, "exact value"),
+        ("[output]\ntable = 'a.b'", 3, "[output.NAME]"),
+        ("[output.\"../a\"]\ntable = 'a.b'", 3, "not a valid name"),
+        ("\n[output.a]\ncolumns = []", 4, "table is missing"),
+        ("[output.a]\ntable = 'nilas_sys.logs'", 4, "another namespace"),
+        ("[output.a]\ntable = 'a.b'\ncolumns = ['a int, b int']", 5, "not one column"),
+        ("[grants]\nread = ['orders']", 4, "NAMESPACE.TABLE"),
+        ("[grants]\nhosts = ['https://example.com']", 4, "without a scheme"),
+    ] {
+        let error = parse(format!("{HEAD}{body}").as_bytes()).unwrap_err().to_string();
+        assert!(error.starts_with(&format!("deployment.toml:{line}: ")), "{body}: {error}");
+        assert!(error.contains(advice), "{body}: {error}");
+    }
+}
+
+proptest! {
+    #[test]
+    fn an_edited_file_is_refused_at_one_of_its_lines_or_can_be_stored(
+        start in 0..BODY.len(),
+        removed in 0..8_usize,
+        inserted in "[\\[\\]\"'=.,#\n a0é-]{0,3}",
+    ) {
+        let end = BODY.len().min(start + removed);
+        let text = format!("{HEAD}{}{inserted}{}", &BODY[..start], &BODY[end..]);
+        match parse(text.as_bytes()) {
+            Ok((record, _)) => {
+                prop_assert_eq!(serde_json::from_value::<Record>(json!(record)).unwrap(), record);
+            }
+            Err(error) => {
+                let line: usize = error.to_string().split(':').nth(1).unwrap().parse().unwrap();
+                prop_assert!((3..=text.lines().count() + 1).contains(&line), "{}", error);
+            }
+        }
+    }
+}

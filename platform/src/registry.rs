@@ -1,0 +1,161 @@
+//! The registry of deployments, and its routes. Every change is a revision, and revisions are never rewritten.
+//!
+//! `prepare` checks an upload, `code` stores it, `change` decides the next revision, and `journal` makes that durable.
+
+mod activate;
+mod archive;
+mod change;
+pub mod code;
+mod cycles;
+mod journal;
+mod prepare;
+mod revision;
+mod system_table;
+
+use std::sync::Arc;
+
+use axum::body::{Body, HttpBody};
+use axum::extract::{FromRequestParts, Path, State};
+use axum::routing::{get, post};
+use axum::{Json, Router};
+use bytes::Bytes;
+use http::request::Parts;
+use jiff::Timestamp;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+pub use activate::Deployed;
+pub use journal::{Journal, recover};
+pub use prepare::{Prepared, prepare};
+
+use crate::error::{ApiError, ErrorKind, Result};
+use crate::record::check_name;
+use crate::workers::caller::Admin;
+use crate::workers::{Workers, request};
+use archive::ARCHIVE_BYTES_MAX;
+use change::Change;
+use journal::Applied;
+use revision::Revision;
+
+pub fn routes() -> Router<Arc<Workers>> {
+    Router::new()
+        .route("/v1/deployments", get(list).post(deploy))
+        .route("/v1/deployments/{name}", get(show).delete(undeploy))
+        .route("/v1/deployments/{name}/history", get(history))
+        .route("/v1/deployments/{name}/pause", post(pause))
+        .route("/v1/deployments/{name}/resume", post(resume))
+        .route("/v1/deployments/{name}/rollback", post(rollback))
+}
+
+/// The archive in a request. A body that announces too great a length is not read.
+pub async fn read_archive(body: Body) -> Result<Bytes> {
+    let too_large = || ErrorKind::TooLarge.error(archive::too_large());
+    if body.size_hint().lower() > ARCHIVE_BYTES_MAX as u64 {
+        return Err(too_large());
+    }
+    match request::bytes(body, ARCHIVE_BYTES_MAX).await {
+        Err(error) if error.kind == ErrorKind::TooLarge => Err(too_large()),
+        result => result,
+    }
+}
+
+/// Whether the tables that a deployment writes still have all idempotency keys from `since` on.
+pub async fn keeps_keys_since(
+    workers: &Workers,
+    deployment: &str,
+    since: Timestamp,
+) -> Result<bool> {
+    let current = revision::live(&workers.database.client().await?, deployment).await?;
+    for name in current.record.written_tables() {
+        if workers.tables.load(name).await?.is_some_and(|it| !it.keeps_snapshots_since(since)) {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+async fn list(_: Admin, State(workers): State<Arc<Workers>>) -> Result<Json<Value>> {
+    let deployments = revision::all_live(&workers.database.client().await?).await?;
+    Ok(Json(json!({"deployments": deployments})))
+}
+
+async fn show(
+    _: Admin,
+    State(workers): State<Arc<Workers>>,
+    Name(name): Name,
+) -> Result<Json<Revision>> {
+    Ok(Json(revision::live(&workers.database.client().await?, &name).await?))
+}
+
+async fn history(
+    _: Admin,
+    State(workers): State<Arc<Workers>>,
+    Name(name): Name,
+) -> Result<Json<Value>> {
+    let revisions = revision::history(&workers.database.client().await?, &name).await?;
+    Ok(Json(json!({"revisions": revisions})))
+}
+
+async fn deploy(author: Author, body: Body) -> Result<Json<Applied>> {
+    let prepared = prepare(&author.workers, read_archive(body).await?).await?;
+    author.apply(Change::Deploy(Box::new(prepared))).await
+}
+
+async fn pause(author: Author, Name(name): Name) -> Result<Json<Applied>> {
+    author.apply(Change::Pause(name)).await
+}
+
+async fn resume(author: Author, Name(name): Name) -> Result<Json<Applied>> {
+    author.apply(Change::Resume(name)).await
+}
+
+async fn undeploy(author: Author, Name(name): Name) -> Result<Json<Applied>> {
+    author.apply(Change::Undeploy(name)).await
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct RollbackRequest {
+    revision: Option<i64>,
+}
+
+async fn rollback(author: Author, Name(name): Name, body: Body) -> Result<Json<Applied>> {
+    let RollbackRequest { revision } = request::json(body).await?;
+    author.apply(Change::Rollback { name, revision }).await
+}
+
+/// An administrator who changes a deployment.
+struct Author {
+    workers: Arc<Workers>,
+    access_key: String,
+}
+
+impl Author {
+    async fn apply(self, change: Change) -> Result<Json<Applied>> {
+        journal::apply(self.workers, change, self.access_key).await.map(Json)
+    }
+}
+
+impl FromRequestParts<Arc<Workers>> for Author {
+    type Rejection = ApiError;
+
+    async fn from_request_parts(parts: &mut Parts, workers: &Arc<Workers>) -> Result<Author> {
+        Admin::from_request_parts(parts, workers).await?;
+        let access_key = workers.platform.authenticate(&parts.headers)?.access_key;
+        Ok(Author { workers: Arc::clone(workers), access_key })
+    }
+}
+
+/// A valid name in the path. No deployment has any other.
+struct Name(String);
+
+impl FromRequestParts<Arc<Workers>> for Name {
+    type Rejection = ApiError;
+
+    async fn from_request_parts(parts: &mut Parts, workers: &Arc<Workers>) -> Result<Name> {
+        let path = Path::<String>::from_request_parts(parts, workers).await;
+        let Path(name) = path.map_err(|error| ErrorKind::InvalidInput.error(error.body_text()))?;
+        check_name(&name).map_err(|_| revision::not_deployed(&name))?;
+        Ok(Name(name))
+    }
+}

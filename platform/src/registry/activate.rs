@@ -1,0 +1,62 @@
+//! Hands a revision to the scheduler, in the transaction that stores it.
+
+use deadpool_postgres::Transaction;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use super::revision::{Revision, State};
+use crate::error::{ErrorKind, Result};
+use crate::events::Subscription;
+use crate::jobs::deployment::{self, Deployment};
+use crate::record::{Record, Trigger};
+
+/// What a job needs of its deployment.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Deployed {
+    pub record: Record,
+    /// The SHA-256 of the archive.
+    pub code: String,
+}
+
+/// `is_restored` says that the deployment's earlier jobs were lost with their database.
+pub(super) async fn activate(
+    transaction: &Transaction<'_>,
+    revision: &Revision,
+    is_restored: bool,
+) -> Result<()> {
+    if revision.state == State::Undeployed {
+        return deployment::remove(transaction, &revision.name).await;
+    }
+    deployment::put(transaction, &settings(revision, is_restored)?).await
+}
+
+fn settings(revision: &Revision, is_restored: bool) -> Result<Deployment> {
+    let record = &revision.record;
+    let mut deployment = Deployment {
+        name: revision.name.clone(),
+        revision: revision.revision,
+        is_paused: revision.state == State::Paused,
+        is_restored,
+        concurrency: record.concurrency.cast_signed(),
+        attempts: record.attempts.cast_signed(),
+        schedule: None,
+        subscriptions: Vec::new(),
+        webhook_secret: None,
+        record: json!(Deployed { record: record.clone(), code: revision.code.clone() }),
+    };
+    for trigger in record.triggers.iter().cloned() {
+        match trigger {
+            Trigger::Cron(cron) => {
+                let invalid =
+                    |cause| ErrorKind::Internal.error(format!("{}: {cause}", record.name));
+                deployment.schedule = Some(cron.schedule().map_err(invalid)?);
+            }
+            Trigger::Webhook { secret } => deployment.webhook_secret = Some(secret),
+            Trigger::Event { event_type: kind, source, subject } => {
+                deployment.subscriptions.push(Subscription { kind, source, subject });
+            }
+            Trigger::Queue { .. } => {}
+        }
+    }
+    Ok(deployment)
+}

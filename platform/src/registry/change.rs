@@ -1,0 +1,109 @@
+//! The changes that a client can ask for, and the state to which each leads. This runs under the registry's lock.
+
+use deadpool_postgres::Transaction;
+
+use super::prepare::{self, Prepared};
+use super::revision::{self, Action, Revision, State};
+use super::{code, cycles};
+use crate::error::{ApiError, Result};
+use crate::record::Record;
+use crate::workers::Workers;
+
+/// A request. Each string is a deployment's name.
+pub(super) enum Change {
+    Deploy(Box<Prepared>),
+    Pause(String),
+    Resume(String),
+    Rollback { name: String, revision: Option<i64> },
+    Undeploy(String),
+}
+
+/// A deployment as it shall be.
+pub(super) struct Target {
+    pub action: Action,
+    pub state: State,
+    pub record: Record,
+    pub code: String,
+}
+
+impl Target {
+    pub(super) fn is_met_by(&self, revision: &Revision) -> bool {
+        self.state == revision.state && self.code == revision.code && self.record == revision.record
+    }
+}
+
+impl Change {
+    /// Checks the change against the current revisions, and creates the output tables that it needs.
+    pub(super) async fn target(
+        &self,
+        workers: &Workers,
+        transaction: &Transaction<'_>,
+    ) -> Result<Target> {
+        let (name, action, state) = match self {
+            Change::Deploy(prepared) => {
+                return with_code(workers, transaction, prepared, Action::Deploy).await;
+            }
+            Change::Rollback { name, revision } => {
+                let earlier = revision::rollback_target(transaction, name, *revision).await?;
+                return rollback(workers, transaction, &earlier).await.map_err(|error| ApiError {
+                    message: format!("cannot roll back to revision {}: {error}", earlier.revision),
+                    ..error
+                });
+            }
+            Change::Pause(name) => (name, Action::Pause, State::Paused),
+            Change::Resume(name) => (name, Action::Resume, State::Active),
+            Change::Undeploy(name) => (name, Action::Undeploy, State::Undeployed),
+        };
+        let Revision { record, code, .. } = revision::live(transaction, name).await?;
+        Ok(Target { action, state, record, code })
+    }
+}
+
+/// Secrets, tables and other workers may have changed, so the old code is checked like new code.
+async fn rollback(
+    workers: &Workers,
+    transaction: &Transaction<'_>,
+    earlier: &Revision,
+) -> Result<Target> {
+    let archive = code::fetch(&workers.platform, &earlier.code).await?;
+    let (record, lines) = prepare::check(workers, &archive).await?;
+    let prepared = Prepared { record, code: earlier.code.clone(), lines };
+    with_code(workers, transaction, &prepared, Action::Rollback).await
+}
+
+async fn with_code(
+    workers: &Workers,
+    transaction: &Transaction<'_>,
+    prepared: &Prepared,
+    action: Action,
+) -> Result<Target> {
+    check_cycles(workers, transaction, prepared).await?;
+    prepared.create_outputs(&workers.tables).await?;
+    let latest = revision::latest(transaction, &prepared.record.name).await?;
+    // Only `resume` ends a pause, so that an automated deploy cannot undo an operator's decision.
+    let is_paused = latest.is_some_and(|latest| latest.state == State::Paused);
+    let state = if is_paused { State::Paused } else { State::Active };
+    Ok(Target { action, state, record: prepared.record.clone(), code: prepared.code.clone() })
+}
+
+/// Paused deployments count, so that `resume` cannot close a cycle.
+async fn check_cycles(
+    workers: &Workers,
+    transaction: &Transaction<'_>,
+    prepared: &Prepared,
+) -> Result<()> {
+    let Prepared { record, lines, .. } = prepared;
+    if !cycles::is_possible(record) {
+        return Ok(());
+    }
+    let records = revision::all_live(transaction).await?.into_iter().map(|it| it.record);
+    let others: Vec<Record> = records.filter(|other| other.name != record.name).collect();
+    let Some(cycle) = cycles::find(record, &others, workers.tables.default_catalog()) else {
+        return Ok(());
+    };
+    let message = format!(
+        "this trigger closes a cycle: {}; remove one of its triggers, outputs or grants",
+        cycle.path
+    );
+    Err(lines.error(&format!("trigger.{}", cycle.trigger), message).into())
+}

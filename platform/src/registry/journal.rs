@@ -1,0 +1,228 @@
+//! Makes revisions durable, first in the Iceberg table `nilas_sys.deployments` and then in Postgres.
+//!
+//! A revision exists once Iceberg has it. A change holds a lock in Postgres, copies the revisions that Postgres lacks,
+//! appends its own to Iceberg, and copies that in the transaction of the lock.
+//!
+//! - A process that stops after its append leaves a revision that only Iceberg has. The next change, start or
+//!   reconnect of any process copies it.
+//! - An append can arrive after its sender has lost the lock. Its idempotency key is its sequence number, so only one
+//!   append for each number succeeds. A holder of the lock that loses this race starts again.
+//! - Each row names the database that held the lock. Rows of another database mean that Postgres was lost, with the
+//!   record of which jobs have run, so their deployments are paused.
+//! - If the Iceberg table was dropped or rolled back, it gets its rows again from Postgres.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use deadpool_postgres::{Client, Transaction};
+use jiff::Timestamp;
+use serde::Serialize;
+use tokio::sync::Mutex;
+
+use super::activate::activate;
+use super::change::Change;
+use super::revision::{self, Action, Revision, State};
+use super::system_table::{self, PAGE_ROWS, Row};
+use crate::database;
+use crate::error::{ErrorKind, Result};
+use crate::workers::Workers;
+
+/// Notified when Iceberg may have a revision that Postgres lacks.
+const TOPIC: &str = "registry";
+/// How often a change takes the lock. A lost race uses two: one to lose, and one to copy the winner.
+const ROUNDS_MAX: usize = 6;
+
+/// The changes of one process take turns, so that those that wait hold no connection.
+#[derive(Default)]
+pub struct Journal {
+    turn: Mutex<()>,
+}
+
+/// The response to a change.
+#[derive(Serialize)]
+pub(super) struct Applied {
+    #[serde(flatten)]
+    revision: Revision,
+    /// False if the deployment was in this state already, and so has no new revision.
+    changed: bool,
+}
+
+/// Brings Postgres up to date at the start, after each reconnect and after a change with an unknown outcome.
+pub async fn recover(workers: Arc<Workers>) {
+    let step = || async {
+        let _turn = workers.journal.turn.lock().await;
+        let mut client = workers.database.client().await?;
+        let mut locked = Locked::new(&workers, &mut client).await?;
+        locked.catch_up().await?;
+        locked.transaction.commit().await?;
+        Ok(None)
+    };
+    workers.repeat("reading nilas_sys.deployments", TOPIC, step).await;
+}
+
+/// Makes a change. It runs to its end even if the client disconnects.
+pub(super) async fn apply(
+    workers: Arc<Workers>,
+    change: Change,
+    author: String,
+) -> Result<Applied> {
+    let task = tokio::spawn(async move {
+        let _turn = workers.journal.turn.lock().await;
+        let result = apply_in_rounds(&workers, &change, &author).await;
+        // If Postgres is down, the reconnect takes the place of this notification.
+        if result.as_ref().is_err_and(|error| error.kind == ErrorKind::Unavailable)
+            && let Ok(client) = workers.database.client().await
+        {
+            let _ = database::notify(&client, TOPIC).await;
+        }
+        result
+    });
+    task.await.map_err(|error| ErrorKind::Internal.error(format!("the change failed: {error}")))?
+}
+
+async fn apply_in_rounds(workers: &Workers, change: &Change, author: &str) -> Result<Applied> {
+    for _ in 0..ROUNDS_MAX {
+        let mut client = workers.database.client().await?;
+        let mut locked = Locked::new(workers, &mut client).await?;
+        if locked.catch_up().await? {
+            // The copy must stay even if the change is refused.
+            locked.transaction.commit().await?;
+            continue;
+        }
+        let target = change.target(workers, &locked.transaction).await?;
+        let latest = revision::latest(&locked.transaction, &target.record.name).await?;
+        let number = latest.as_ref().map_or(1, |latest| latest.revision + 1);
+        if let Some(revision) = latest.filter(|latest| target.is_met_by(latest)) {
+            return Ok(Applied { revision, changed: false });
+        }
+        let revision = Revision {
+            sequence: locked.last_sequence + 1,
+            name: target.record.name.clone(),
+            revision: number,
+            action: target.action,
+            state: target.state,
+            record: target.record,
+            code: target.code,
+            author: author.to_owned(),
+            created_at: locked.now,
+        };
+        match locked.commit(&revision).await {
+            Ok(()) => return Ok(Applied { revision, changed: true }),
+            Err(error) if error.kind == ErrorKind::Conflict => {}
+            Err(error) => {
+                let message = format!(
+                    "{error}; the change may still take effect, so check `nilas history {}`",
+                    revision.name
+                );
+                return Err(ErrorKind::Unavailable.error(message));
+            }
+        }
+    }
+    Err(ErrorKind::Conflict.error(
+        "another writer keeps changing nilas_sys.deployments; check that all platforms of this \
+         catalog have the same platform.postgres, and try again",
+    ))
+}
+
+/// A transaction that holds the registry's lock.
+struct Locked<'a> {
+    workers: &'a Workers,
+    transaction: Transaction<'a>,
+    database_id: String,
+    /// The highest sequence number in Postgres, including this transaction's.
+    last_sequence: i64,
+    now: Timestamp,
+}
+
+impl<'a> Locked<'a> {
+    async fn new(workers: &'a Workers, client: &'a mut Client) -> Result<Locked<'a>> {
+        let transaction = client.transaction().await?;
+        let registry =
+            transaction.query_one("SELECT database_id FROM registry FOR UPDATE", &[]).await?;
+        // Only a statement that starts after the wait for the lock sees the previous holder's revisions.
+        let sql = "SELECT coalesce(max(sequence), 0), clock_timestamp() FROM revisions";
+        let state = transaction.query_one(sql, &[]).await?;
+        Ok(Locked {
+            workers,
+            transaction,
+            database_id: registry.get(0),
+            last_sequence: state.get(0),
+            now: state.get(1),
+        })
+    }
+
+    async fn commit(mut self, revision: &Revision) -> Result<()> {
+        self.append(std::slice::from_ref(revision)).await?;
+        activate(&self.transaction, revision, false).await?;
+        Ok(self.transaction.commit().await?)
+    }
+
+    async fn append(&mut self, revisions: &[Revision]) -> Result<()> {
+        let Some(first) = revisions.first() else { return Ok(()) };
+        assert_eq!(first.sequence, self.last_sequence + 1, "revisions are numbered without gaps");
+        let key = format!("revision-{}", first.sequence);
+        system_table::append(&self.workers.tables, &key, &self.database_id, revisions).await?;
+        self.last_sequence += revisions.len() as i64;
+        revision::insert(&self.transaction, revisions).await
+    }
+
+    /// Gives both stores the same revisions. Returns whether Postgres has changed.
+    async fn catch_up(&mut self) -> Result<bool> {
+        let last_in_iceberg = system_table::last_sequence(&self.workers.tables).await?;
+        if last_in_iceberg <= self.last_sequence {
+            self.refill_iceberg(last_in_iceberg).await?;
+            return Ok(false);
+        }
+        let mut pauses = Vec::new();
+        for Row { mut revision, database_id } in self.copy_from_iceberg().await? {
+            let is_restored = database_id != self.database_id || revision.action == Action::Recover;
+            if is_restored && revision.state == State::Active {
+                revision = Revision {
+                    sequence: self.last_sequence + 1 + pauses.len() as i64,
+                    revision: revision.revision + 1,
+                    action: Action::Recover,
+                    state: State::Paused,
+                    author: self.workers.platform.own_key()?.access_key,
+                    created_at: self.now,
+                    ..revision
+                };
+                pauses.push(revision.clone());
+            }
+            activate(&self.transaction, &revision, is_restored).await?;
+        }
+        self.append(&pauses).await?;
+        if !pauses.is_empty() {
+            tracing::warn!(
+                "this Postgres database is new; restored {} from nilas_sys.deployments, paused; \
+                 continue each with `nilas resume`",
+                nilas_base::counted(pauses.len() as u64, "deployment")
+            );
+        }
+        Ok(true)
+    }
+
+    /// Returns the newest of the copied rows for each name.
+    async fn copy_from_iceberg(&mut self) -> Result<Vec<Row>> {
+        let mut newest = BTreeMap::new();
+        loop {
+            let rows = system_table::read_after(&self.workers.tables, self.last_sequence).await?;
+            let Some(last) = rows.last() else { return Ok(newest.into_values().collect()) };
+            self.last_sequence = last.revision.sequence;
+            let revisions: Vec<Revision> = rows.iter().map(|row| row.revision.clone()).collect();
+            revision::insert(&self.transaction, &revisions).await?;
+            newest.extend(rows.into_iter().map(|row| (row.revision.name.clone(), row)));
+        }
+    }
+
+    async fn refill_iceberg(&self, mut last_in_iceberg: i64) -> Result<()> {
+        while last_in_iceberg < self.last_sequence {
+            tracing::warn!("nilas_sys.deployments has lost rows; copying them from Postgres");
+            let page = revision::after(&self.transaction, last_in_iceberg, PAGE_ROWS).await?;
+            // DELETE does not free the keys with which the rows were first appended.
+            let key = format!("refill-{last_in_iceberg}-{}", self.now);
+            system_table::append(&self.workers.tables, &key, &self.database_id, &page).await?;
+            last_in_iceberg = page.last().map_or(self.last_sequence, |last| last.sequence);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,64 @@
+"""docs/WORKERS.md works as pasted in both languages, and DuckDB reads the results, the registry and the logs."""
+
+import datetime
+import functools
+
+import duckdb
+import duckdb_extensions
+import pytest
+
+from lakehouse import postgres, programs
+from lakehouse.cluster import wait_until
+from lakehouse.docs import page
+from lakehouse.docs.sandbox import SEARCH_PATH
+from lakehouse.docs.terminal import Terminal
+from lakehouse.up import Up
+
+
+def follow(blocks, terminal):
+    """Like a reader, it repeats a query until the workers have produced the output that the page shows."""
+    outputs = []
+
+    def shows(code, expected):
+        outputs.append(terminal.paste("sh", code))
+        return expected in outputs[-1]
+
+    for block, following in zip(blocks, [*blocks[1:], None], strict=True):
+        if following and "output" in following.markers:
+            wait_until(functools.partial(shows, block.code, following.code), lambda: terminal.paste("sh", "nilas logs"))
+        elif block.language == "sh":
+            outputs.append(terminal.paste("sh", block.code, int(block.markers.get("exit", 0))))
+    return outputs
+
+
+@pytest.mark.parametrize("language", ["python", "javascript"])
+def test_the_guide_works_as_pasted(tmp_path, language):
+    postgres.binaries()
+    for program in ("curl", "jq", "openssl", "runc"):
+        programs.debian(program)
+    text = page.read("docs/WORKERS.md").replace("<!-- not run below -->", "")
+    start, *blocks = page.examples(text.replace("--language python", f"--language {language}"))
+    with Up(tmp_path / "lake") as up, Terminal(tmp_path, {"PATH": SEARCH_PATH, "AWS_EC2_METADATA_DISABLED": "true"}) as terminal:
+        # `Up` stands for the first line, with free ports.
+        terminal.paste("sh", start.code.removeprefix("nilas up lake &\n"))
+        *_, failed_log, retried = follow(blocks, terminal)
+        assert "found 2 orders" in failed_log and "town" in failed_log
+        assert "succeeded" in retried and "town" not in retried
+        terminal.paste("sh", 'curl -sX POST -u "$AWS_ACCESS_KEY_ID:$AWS_SECRET_ACCESS_KEY" "$NILAS_PLATFORM_ENDPOINT/v1/logs/flush"')
+
+        database = duckdb.connect()
+        for extension in ("httpfs", "avro", "iceberg"):
+            duckdb_extensions.import_extension(extension, con=database)
+        database.execute(up.nilas("connect", "duckdb").stdout)
+
+        def rows(query):
+            return database.execute(query).fetchall()
+
+        hours = [datetime.datetime(2026, 1, 1, hour, tzinfo=datetime.UTC).timestamp() for hour in (0, 1)]
+        backfilled = rows("SELECT epoch(hour), city, cups FROM lake.example.orders ORDER BY ALL LIMIT 4")
+        assert backfilled == [(hour, *order) for hour in hours for order in [("Lima", 5), ("Oslo", 3)]]
+        assert rows("SELECT DISTINCT sum(cups) FROM lake.example.totals GROUP BY snapshot_id") == [(8,)]
+        assert rows("FROM lake.example.signups") == [("first@example.com",)]
+        revisions = rows("SELECT action, record->>'attempts' FROM lake.nilas_sys.deployments WHERE name = 'orders' ORDER BY revision")
+        assert revisions == [("deploy", "5"), ("deploy", "1"), ("rollback", "5")]
+        assert rows("SELECT DISTINCT deployment, message FROM lake.nilas_sys.logs WHERE kind = 'log'") == [("orders", "found 2 orders")]
