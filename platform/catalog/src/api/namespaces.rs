@@ -8,6 +8,7 @@ use axum::Json;
 use axum::response::{IntoResponse, Response};
 use nilas_config::Mode;
 use nilas_iceberg::catalog::{Namespace, Properties};
+use percent_encoding::percent_decode_str;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::sync::watch;
@@ -85,6 +86,10 @@ pub(super) async fn list(call: Call) -> Result<Response> {
     let mut parent = Namespace::default();
     if let Some(text) = call.parameter("parent").filter(|text| !text.is_empty()) {
         parent = split_levels(&text);
+        // PyIceberg encodes this parameter twice.
+        if state.namespace(&parent).is_err() {
+            parent = split_levels(&percent_decode_str(&text).decode_utf8_lossy());
+        }
         visible(&call, &state, &parent)?;
     }
     let children = state.children(&parent).filter(|it| sees_namespace(&call.key, &state, it));
