@@ -108,8 +108,9 @@ def main() -> None:
     if options.only != "debian":
         print(build_wheel(programs, output), flush=True)
     if options.only != "wheel":
+        flags = ["--no-strip", "-Zgzip", "--compress-system", f"--output={output}/"]
         for package in ([], ["--query"], ["--platform"]):
-            print(run(ROOT / "deploy/debian/build.sh", "--staged", *package, "--no-strip", f"--output={output}/"), end="")
+            print(run(ROOT / "deploy/debian/build.sh", "--staged", *package, *flags), end="")
 
 
 if __name__ == "__main__":

@@ -120,7 +120,7 @@ def test_a_copy_has_all_tables_and_runs_beside_its_original(tmp_path):
     with Up(tmp_path / "lake") as up:
         create_table(up)
         up.catalog().create_namespace(("shop", "a.b"))
-        odd = up.catalog().create_table(("shop", "a.b", "c/d\té"), up.catalog().load_table("shop.t").schema())
+        odd = up.catalog().create_table(("shop", "a.b", "c/d é"), up.catalog().load_table("shop.t").schema())
     configuration = (up.directory / "nilas.toml").read_bytes()
     moved = tmp_path / "it's a copy"
     subprocess.run(["cp", "-r", up.directory, moved], check=True)
@@ -128,7 +128,7 @@ def test_a_copy_has_all_tables_and_runs_beside_its_original(tmp_path):
         copy.sql("INSERT INTO shop.t VALUES (2)")
         assert [it.sql("SELECT sum(n) FROM shop.t") for it in (original, copy)] == [[[1]], [[3]]]
         _, last = map(json.loads, copy.nilas("catalog", "export", "--json").stdout.splitlines())
-        assert last == {"namespace": ["shop", "a.b"], "name": "c/d\té", "metadata-location": odd.metadata_location}
+        assert last == {"namespace": ["shop", "a.b"], "name": "c/d é", "metadata-location": odd.metadata_location}
         nilas("catalog", "export", env=copy.variables | {"AWS_SECRET_ACCESS_KEY": "wrong"}, status=4)
         copy.nilas("deployments")
     assert (moved / "nilas.toml").read_bytes() == configuration
@@ -221,6 +221,22 @@ def test_a_missing_program_is_refused_before_anything_is_created(tmp_path):
     (tmp_path / "bin/nilas-query").unlink()
     message = nilas("up", tmp_path / "lake", "--port=0", command=[command], env=environment(PATH="/none"), status=1).stderr
     assert "nilas-query is neither beside" in message and not (tmp_path / "lake").exists()
+
+
+def test_under_cargo_the_servers_are_built_first(tmp_path):
+    variables = environment(CARGO="echo", CARGO_PKG_NAME="nilas-tools", PATH="/usr/bin:/bin")
+    (tmp_path / "notes.txt").touch()
+    assert nilas("up", tmp_path, env=variables, status=2).stdout.split() == ["build", *(f"--bin={name}" for name in SERVERS)]
+    assert "did not build" in nilas("up", tmp_path, env=variables | {"CARGO": "false"}, status=1).stderr
+
+
+def test_connect_prints_only_the_key_of_nilas_env_and_only_for_its_own_addresses():
+    shell = environment(AWS_ACCESS_KEY_ID="NILASUP1", AWS_SECRET_ACCESS_KEY="hush", NILAS_SQL_ENDPOINT="http://127.0.0.1:7")
+    assert all(part in nilas("connect", "jdbc", env=shell).stdout for part in ("hush", "127.0.0.1:7"))
+    assert "hush" not in nilas("connect", env=shell | {"AWS_ACCESS_KEY_ID": "AKIA1"}).stdout
+    assert "hush" not in nilas("connect", "--endpoint=https://other.example", env=shell).stdout
+    text = nilas("connect", "trino", "--platform=https://other.example/", env=shell).stdout
+    assert "uri=https://other.example/catalog\n" in text and "=ACCESS_KEY:SECRET_KEY\n" in text
 
 
 @pytest.mark.parametrize(

@@ -68,12 +68,15 @@ class Up:
         self._log.close()
 
 
+def readme_example() -> str:
+    return (REPOSITORY / "README.md").read_text().split("```")[1].removeprefix("sh\n")
+
+
 @contextlib.contextmanager
 def first_steps(home: pathlib.Path, variables: Mapping[str, str], prefix: Sequence[str] = ()) -> Iterator[str]:
     """Pastes the README's first example into a shell, and yields its output while the lakehouse still runs."""
-    example = (REPOSITORY / "README.md").read_text().split("```")[1].removeprefix("sh\n")
     # The shell stops `nilas up` when its input closes, so also if the test is killed.
-    script = f"trap 'kill $!; wait $!' EXIT\n{example}echo END\ncat"
+    script = f"trap 'kill $!; wait $!' EXIT\n{readme_example()}echo END\ncat"
     command = [*prefix, "setpriv", "--pdeathsig=clear", "sh", "-ec", script]
     with subprocess.Popen(command, cwd=home, env=variables, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as shell:
         printed = "".join(itertools.takewhile(lambda line: line != "END\n", shell.stdout or ()))

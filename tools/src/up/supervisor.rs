@@ -14,6 +14,7 @@ use super::child;
 use super::directory::CONFIG_FILE;
 use super::log::{self, Log};
 use super::programs::Program;
+use super::variables::proxy_exceptions;
 use crate::exit::{Failure, interruption};
 use crate::output;
 
@@ -83,7 +84,7 @@ impl Server {
         let spawn = || -> io::Result<(Child, Log)> {
             let (log, pipe) = Log::open(log_path(&program))?;
             let mut command = child::command(&program.path);
-            command.args(["--config", CONFIG_FILE]).args(flags);
+            command.args(["--config", CONFIG_FILE]).args(flags).envs(proxy_exceptions());
             command.stdin(Stdio::null()).stdout(pipe.try_clone()?).stderr(pipe);
             Ok((command.spawn()?, log))
         };

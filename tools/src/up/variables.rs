@@ -52,9 +52,7 @@ impl EnvArguments {
         let running = self.wait().await?;
         let exceptions = proxy_exceptions();
         let mut variables = exported(&running);
-        if let Some(hosts) = &exceptions {
-            variables.extend(["no_proxy", "NO_PROXY"].map(|name| (name, hosts.as_str())));
-        }
+        variables.extend(exceptions.iter().map(|(name, hosts)| (*name, hosts.as_str())));
         if json {
             return Ok(json_text(&variables).into());
         }
@@ -99,14 +97,19 @@ fn exported(running: &Running) -> BTreeMap<&str, &str> {
     AWS_VARIABLES.into_iter().zip(aws).chain(endpoints).collect()
 }
 
-/// A new `NO_PROXY`, if clients would otherwise send their requests, and so the key, to a proxy.
-fn proxy_exceptions() -> Option<String> {
-    ["http_proxy", "HTTP_PROXY", "all_proxy", "ALL_PROXY"].into_iter().find_map(variable)?;
-    match ["no_proxy", "NO_PROXY"].into_iter().find_map(variable) {
-        Some(hosts) if hosts.split(',').any(|host| [LOOPBACK, "*"].contains(&host.trim())) => None,
-        Some(hosts) => Some(format!("{hosts},{LOOPBACK}")),
-        None => Some(LOOPBACK.to_owned()),
+/// The variables that keep requests to the servers, and so the key, away from a proxy. Empty if none are needed.
+pub(super) fn proxy_exceptions() -> Vec<(&'static str, String)> {
+    let proxies = ["http_proxy", "HTTP_PROXY", "all_proxy", "ALL_PROXY"];
+    if proxies.into_iter().find_map(variable).is_none() {
+        return Vec::new();
     }
+    let names = ["no_proxy", "NO_PROXY"];
+    let hosts = match names.into_iter().find_map(variable) {
+        Some(hosts) if hosts.split(',').any(|host| [LOOPBACK, "*"].contains(&host.trim())) => hosts,
+        Some(hosts) => format!("{hosts},{LOOPBACK}"),
+        None => LOOPBACK.to_owned(),
+    };
+    names.map(|name| (name, hosts.clone())).to_vec()
 }
 
 /// The key in the environment, if `nilas env` put it there.
