@@ -19,7 +19,7 @@ use jiff::Timestamp;
 use nilas_service::access::Mode;
 use serde_json::{Value, json};
 
-use crate::database::{in_time, notify};
+use crate::database::in_time;
 use crate::error::{ErrorKind, Result};
 use crate::jobs::{self, Enqueued, Trigger};
 use crate::workers::caller::Caller;
@@ -118,9 +118,10 @@ async fn store(workers: &Workers, caller: &Caller, events: &[CloudEvent]) -> Res
         );
     }
     // Only the catalog can say that a commit happened. A posted one makes the feed look.
-    let (commits, others): (Vec<_>, Vec<_>) = events.iter().partition(|it| it.kind == COMMIT_TYPE);
-    if !commits.is_empty() {
-        notify(&transaction, "commit-hint").await?;
+    let (commits, others): (Vec<&CloudEvent>, _) =
+        events.iter().partition(|it| it.kind == COMMIT_TYPE);
+    for commit in &commits {
+        workers.feed.hint(commit.subject.as_deref());
     }
     let jobs = publish_all(&transaction, &others).await?;
     transaction.commit().await?;

@@ -61,6 +61,11 @@ impl Tables {
         Tables { token: Some(Secret::new(bearer)), ..self.clone() }
     }
 
+    /// A session for each `[[catalog]]`.
+    pub fn catalogs(&self) -> &[CatalogSession] {
+        &self.catalogs
+    }
+
     /// The catalog of `nilas_sys`, and of names without a catalog.
     pub fn default_catalog(&self) -> &str {
         &self.catalogs[0].settings().name

@@ -34,6 +34,7 @@ const SECRET_BYTES_MAX: usize = 64 << 10;
 pub(crate) struct Workers {
     pub platform: Arc<Platform>,
     pub database: Database,
+    pub feed: crate::feed::Feed,
     pub tables: crate::tables::Tables,
     pub journal: crate::registry::Journal,
     /// Cancelled when the process begins to stop.
@@ -45,10 +46,12 @@ impl Workers {
     /// It does not wait for Postgres.
     pub async fn new(platform: &Arc<Platform>) -> Result<Option<Arc<Workers>>, Failure> {
         let Some(postgres) = &platform.settings.postgres else { return Ok(None) };
+        let tables = crate::tables::Tables::new(platform)?;
         Ok(Some(Arc::new(Workers {
             platform: Arc::clone(platform),
             database: Database::new(postgres.expose(), platform.settings.path.as_deref())?,
-            tables: crate::tables::Tables::new(platform)?,
+            feed: crate::feed::Feed::new(&tables),
+            tables,
             journal: Default::default(),
             shutdown: CancellationToken::new(),
             metrics: Default::default(),
@@ -130,6 +133,9 @@ pub(crate) fn routes(workers: &Arc<Workers>) -> Router {
     Router::new()
         .route("/v1/workers", get(status))
         .merge(crate::events::routes())
+        .merge(crate::feed::routes())
+        .merge(crate::queues::routes())
+        .merge(crate::state::routes())
         .merge(crate::jobs::routes())
         .merge(crate::registry::routes())
         .merge(crate::schedule::routes())
@@ -150,6 +156,8 @@ pub(crate) async fn run(
             return Ok(());
         }
         let mut tasks = JoinSet::new();
+        tasks.spawn(crate::feed::run(workers.clone()));
+        tasks.spawn(crate::queues::run(workers.clone()));
         tasks.spawn(crate::jobs::dispatch::run(workers.clone()));
         tasks.spawn(crate::jobs::retention::run(workers.clone()));
         tasks.spawn(crate::registry::recover(workers.clone()));

@@ -8,8 +8,11 @@ use crate::error::{ErrorKind, Result};
 pub(super) const TOPIC: &str = "schema";
 
 /// A released migration never changes. Append a new one instead.
-const MIGRATIONS: &[&str] =
-    &[include_str!("../../migrations/1_jobs.sql"), include_str!("../../migrations/2_registry.sql")];
+const MIGRATIONS: &[&str] = &[
+    include_str!("../../migrations/1_jobs.sql"),
+    include_str!("../../migrations/2_registry.sql"),
+    include_str!("../../migrations/4_queues.sql"),
+];
 
 /// `IF NOT EXISTS` would demand the right to create schemas from a user who already owns this one.
 const PREPARE: &str = "

@@ -24,7 +24,9 @@ pub(super) async fn activate(
     revision: &Revision,
     is_restored: bool,
 ) -> Result<()> {
-    if revision.state == State::Undeployed {
+    let is_deployed = revision.state != State::Undeployed;
+    crate::queues::declare(transaction, &revision.record, is_deployed).await?;
+    if !is_deployed {
         return deployment::remove(transaction, &revision.name).await;
     }
     deployment::put(transaction, &settings(revision, is_restored)?).await

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use jiff::Timestamp;
 use nilas_catalog_client::{CatalogSession, Locations, Trouble};
-use nilas_iceberg::catalog::{self as rest, Question, TableAnswer, TableFolders};
+use nilas_iceberg::catalog::{Question, TableAnswer, TableFolders};
 use nilas_origin::OriginSettings;
 use serde::Deserialize;
 
@@ -87,11 +87,11 @@ impl Tables {
             )));
         };
         let routes = session.routes().await.map_err(|trouble| failure(name, trouble))?;
-        let namespace = rest::Namespace(name.namespace.clone());
-        Ok((session, routes.table(&rest::TableName { namespace, name: name.table.clone() }, None)))
+        Ok((session, routes.table(&name.in_catalog(), None)))
     }
 
-    fn locations(&self) -> Locations {
+    /// Maps the locations in tables to the node's buckets.
+    pub fn locations(&self) -> Locations {
         let config = &self.platform.config;
         let directory = match &config.origin.settings {
             OriginSettings::LocalDirectory(local) => std::path::absolute(&local.path).ok(),

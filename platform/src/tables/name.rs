@@ -3,6 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
+use nilas_iceberg::catalog as rest;
 use serde::{Deserialize, Serialize};
 
 /// The namespace of the platform's own tables.
@@ -29,6 +30,14 @@ impl TableName {
     /// Whether it is in the platform's namespace. Some catalogs ignore letter case.
     pub fn is_system(&self) -> bool {
         self.namespace.first().is_some_and(|level| level.eq_ignore_ascii_case(SYSTEM_NAMESPACE))
+    }
+
+    /// The name for a request to its catalog.
+    pub fn in_catalog(&self) -> rest::TableName {
+        rest::TableName {
+            namespace: rest::Namespace(self.namespace.clone()),
+            name: self.table.clone(),
+        }
     }
 
     /// The name for a statement.
