@@ -97,13 +97,6 @@ pub enum Harness {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         arguments: Vec<String>,
     },
-    /// Measures workers beside runc, and their queue beside graphile-worker, each target as a ratio.
-    #[command(disable_help_flag = true)]
-    Workers {
-        /// Passed on to `python -m lakehouse.workers_speed`.
-        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
-        arguments: Vec<String>,
-    },
     /// Measures nilas-query beside DuckDB and Trino on the same tables, each target as a ratio.
     #[command(disable_help_flag = true)]
     Query {
@@ -155,7 +148,6 @@ impl Harness {
                 crate::wave::run_module("lakehouse.block_speed", &arguments, &[crate::wave::NODE])
             }
             Harness::Wal { arguments } => crate::wal::run(&arguments),
-            Harness::Workers { arguments } => crate::workers::run(&arguments),
             Harness::Query { arguments } => crate::query::run(&arguments),
             Harness::Search { arguments } => crate::search::run(&arguments),
             Harness::SearchWorker => crate::search::worker::serve(),

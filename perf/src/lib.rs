@@ -50,6 +50,5 @@ pub mod upload;
 mod wal;
 pub mod warm_get;
 pub mod wave;
-mod workers;
 pub mod workload;
 pub mod write_back;
