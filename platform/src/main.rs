@@ -1,23 +1,35 @@
 //! `nilas-platform`: the built-in catalog, and workers.
 
+mod check;
 mod database;
 mod error;
 mod events;
 mod feed;
+mod harness;
 mod hints;
 mod jobs;
+mod logs;
 mod mutation;
 mod platform;
 mod queues;
 mod record;
 mod registry;
 mod routes;
+mod runner;
 mod schedule;
+mod sdk;
 mod server;
 mod state;
 mod tables;
+mod upkeep;
 mod workers;
 
+use nilas_launcher::sandbox;
+
 fn main() -> std::process::ExitCode {
-    server::run()
+    match std::env::args_os().nth(1) {
+        Some(command) if command == harness::COMMAND => harness::main(),
+        Some(command) if command == sandbox::PARENT_COMMAND => sandbox::run_parent(),
+        _ => server::run(),
+    }
 }

@@ -131,7 +131,7 @@ impl Schedule {
         self.starting_at(tick.map_or(time, |tick| tick.timestamp()))
     }
 
-    fn last_ended(&self, now: Timestamp) -> Interval {
+    pub fn last_ended(&self, now: Timestamp) -> Interval {
         self.containing(self.containing(now).start - SignedDuration::from_secs(1))
     }
 
@@ -191,7 +191,7 @@ impl Schedule {
     }
 
     /// Its identity omits the expression, so that writing `@hourly` for `0 * * * *` repeats no interval.
-    fn event(&self, deployment: &str, Interval { start, end }: Interval) -> CloudEvent {
+    pub fn event(&self, deployment: &str, Interval { start, end }: Interval) -> CloudEvent {
         let data = json!({
             "interval_start": start,
             "interval_end": end,

@@ -19,7 +19,7 @@ use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::{Value, json};
 
 pub use catalog::Table;
-pub use name::{TableName, column_name};
+pub use name::{SCRATCH_NAMESPACE_PREFIX, TableName, column_name};
 
 use crate::error::{ApiError, ErrorKind, Result};
 use crate::platform::Platform;

@@ -33,6 +33,8 @@ const SECRET_BYTES_MAX: usize = 64 << 10;
 /// It exists if `platform.postgres` is set.
 pub(crate) struct Workers {
     pub platform: Arc<Platform>,
+    pub runner: crate::runner::Runner,
+    pub exporter: crate::logs::Exporter,
     pub database: Database,
     pub feed: crate::feed::Feed,
     pub tables: crate::tables::Tables,
@@ -49,6 +51,8 @@ impl Workers {
         let tables = crate::tables::Tables::new(platform)?;
         Ok(Some(Arc::new(Workers {
             platform: Arc::clone(platform),
+            runner: crate::runner::Runner::new(platform).await?,
+            exporter: Default::default(),
             database: Database::new(postgres.expose(), platform.settings.path.as_deref())?,
             feed: crate::feed::Feed::new(&tables),
             tables,
@@ -132,6 +136,9 @@ impl Workers {
 pub(crate) fn routes(workers: &Arc<Workers>) -> Router {
     Router::new()
         .route("/v1/workers", get(status))
+        .merge(crate::check::routes())
+        .merge(crate::logs::routes())
+        .merge(crate::runner::routes())
         .merge(crate::events::routes())
         .merge(crate::feed::routes())
         .merge(crate::queues::routes())
@@ -159,6 +166,8 @@ pub(crate) async fn run(
         tasks.spawn(crate::feed::run(workers.clone()));
         tasks.spawn(crate::queues::run(workers.clone()));
         tasks.spawn(crate::jobs::dispatch::run(workers.clone()));
+        tasks.spawn(crate::logs::run(workers.clone()));
+        tasks.spawn(crate::upkeep::run(workers.clone()));
         tasks.spawn(crate::jobs::retention::run(workers.clone()));
         tasks.spawn(crate::registry::recover(workers.clone()));
         tasks.spawn(crate::schedule::ticker::run(workers.clone()));

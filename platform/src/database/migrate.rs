@@ -11,6 +11,7 @@ pub(super) const TOPIC: &str = "schema";
 const MIGRATIONS: &[&str] = &[
     include_str!("../../migrations/1_jobs.sql"),
     include_str!("../../migrations/2_registry.sql"),
+    include_str!("../../migrations/3_logs.sql"),
     include_str!("../../migrations/4_queues.sql"),
 ];
 

@@ -63,8 +63,7 @@ async fn launch(workers: &Arc<Workers>, job: &Job, stop: CancellationToken) -> O
     if job.record.is_null() {
         return Outcome::Succeeded;
     }
-    let _ = (workers, stop);
-    Outcome::Fatal("this build has no runner".to_owned())
+    crate::runner::run(workers, job, stop).await
 }
 
 /// Renews the lease for as long as the run may continue, and then returns why it may not.

@@ -8,6 +8,8 @@ use serde::{Deserialize, Serialize};
 
 /// The namespace of the platform's own tables.
 const SYSTEM_NAMESPACE: &str = "nilas_sys";
+/// How the namespaces of `nilas check` begin.
+pub const SCRATCH_NAMESPACE_PREFIX: &str = "nilas_check_";
 
 /// A table's name, in the catalog's letter case. Its text is that of the table routes of `nilas-query`:
 /// `NAMESPACE.TABLE` or `CATALOG.NAMESPACE.TABLE`, where a part with dots has double quotes.
@@ -27,9 +29,12 @@ impl TableName {
         TableName { catalog: None, namespace: vec![SYSTEM_NAMESPACE.into()], table: table.into() }
     }
 
-    /// Whether it is in the platform's namespace. Some catalogs ignore letter case.
+    /// Whether it is in one of the platform's namespaces. Some catalogs ignore letter case.
     pub fn is_system(&self) -> bool {
-        self.namespace.first().is_some_and(|level| level.eq_ignore_ascii_case(SYSTEM_NAMESPACE))
+        self.namespace.first().is_some_and(|level| {
+            level.eq_ignore_ascii_case(SYSTEM_NAMESPACE)
+                || level.starts_with(SCRATCH_NAMESPACE_PREFIX)
+        })
     }
 
     /// The name for a request to its catalog.

@@ -1,0 +1,79 @@
+//! Accepts connections on the sockets that listen inside a sandbox, and copies their bytes to the real destinations.
+
+use std::io::{self, IoSliceMut};
+use std::mem::MaybeUninit;
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
+use std::time::Duration;
+
+use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags};
+use tokio::io::Interest;
+use tokio::net::{TcpListener, TcpStream, UnixStream};
+use tokio::sync::Semaphore;
+use tokio::task::JoinSet;
+
+use super::network::Route;
+
+/// Open connections of one sandbox. Further ones are closed at once.
+const CONNECTIONS_MAX: usize = 256;
+const CONNECT_TIME_MAX: Duration = Duration::from_secs(30);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
+const BUFFER_BYTES: usize = 32 << 10;
+
+/// Takes a listening socket for each route from the parent. Dropping the result ends all connections.
+pub(super) async fn start(control: &UnixStream, routes: Vec<Route>) -> io::Result<JoinSet<()>> {
+    let mut relays = JoinSet::new();
+    let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    for route in routes {
+        // A parent that has failed sends no more, and its output says why.
+        let Some(socket) = control.async_io(Interest::READABLE, || receive(control)).await? else {
+            break;
+        };
+        let listener = std::net::TcpListener::from(socket);
+        listener.set_nonblocking(true)?;
+        relays.spawn(serve(TcpListener::from_std(listener)?, route, slots.clone()));
+    }
+    Ok(relays)
+}
+
+fn receive(control: &UnixStream) -> io::Result<Option<OwnedFd>> {
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
+    let mut ancillary = RecvAncillaryBuffer::new(&mut space);
+    let flags = RecvFlags::CMSG_CLOEXEC;
+    rustix::net::recvmsg(control, &mut [IoSliceMut::new(&mut [0])], &mut ancillary, flags)?;
+    Ok(ancillary.drain().find_map(|message| match message {
+        RecvAncillaryMessage::ScmRights(mut descriptors) => descriptors.next(),
+        _ => None,
+    }))
+}
+
+async fn serve(listener: TcpListener, route: Route, slots: Arc<Semaphore>) {
+    let mut connections = JoinSet::new();
+    loop {
+        let Ok((inside, _)) = listener.accept().await else {
+            tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
+            continue;
+        };
+        while connections.try_join_next().is_some() {}
+        let Ok(slot) = slots.clone().try_acquire_owned() else { continue };
+        let (host, port) = (route.host.clone(), route.inside.port());
+        connections.spawn(async move {
+            if let Err(error) = copy(inside, &host, port).await {
+                tracing::debug!(host, port, %error, "a connection of a sandbox failed");
+            }
+            drop(slot);
+        });
+    }
+}
+
+async fn copy(mut inside: TcpStream, host: &str, port: u16) -> io::Result<()> {
+    // Until the copy has ended well, closing resets the connection, so that a response that broke off does not look whole.
+    rustix::net::sockopt::set_socket_linger(&inside, Some(Duration::ZERO))?;
+    let connecting = tokio::time::timeout(CONNECT_TIME_MAX, TcpStream::connect((host, port)));
+    let mut outside = connecting.await??;
+    inside.set_nodelay(true)?;
+    outside.set_nodelay(true)?;
+    tokio::io::copy_bidirectional_with_sizes(&mut inside, &mut outside, BUFFER_BYTES, BUFFER_BYTES)
+        .await?;
+    Ok(rustix::net::sockopt::set_socket_linger(&inside, None)?)
+}

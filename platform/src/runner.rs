@@ -1,0 +1,185 @@
+//! Runs one attempt of a job: prepares its code and credentials, starts the harness in a sandbox, and logs its reports.
+
+mod assignment;
+mod cache;
+mod dependencies;
+mod machine;
+mod runtimes;
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use nilas_config::duration_text;
+use nilas_launcher::sandbox::Spec;
+use tokio::sync::OnceCell;
+use tokio_util::sync::CancellationToken;
+
+pub use self::assignment::credentials;
+use self::machine::Machine;
+pub use self::machine::routes;
+use self::runtimes::Runtimes;
+use crate::error::ApiError;
+use crate::harness::{self, Assignment, Failure, Report};
+use crate::jobs::{Job, Outcome};
+use crate::logs::{self, Kind, Log};
+use crate::platform::Platform;
+use crate::registry::Deployed;
+use crate::workers::Workers;
+
+/// A sandbox's exit code is this plus the signal that ended it.
+const SIGNAL_CODE_BASE: i32 = 128;
+
+/// What all runs of this process share.
+pub struct Runner {
+    machine: Arc<Machine>,
+    /// Found at the first run.
+    runtimes: OnceCell<Runtimes>,
+    /// The directory of the code cache.
+    cache: PathBuf,
+}
+
+impl Runner {
+    /// Fails if `platform.sandbox` requires a sandbox that the machine cannot provide.
+    pub async fn new(platform: &Platform) -> Result<Runner, String> {
+        let path = platform.settings.path.as_ref();
+        let path = path.ok_or("workers need a directory for their code; set platform.path")?;
+        let machine = Machine::new(platform, &path.join("sandboxes")).await?;
+        let cache = cache::create(&path.join("code"))
+            .map_err(|error| format!("cannot use {} (platform.path): {error}", path.display()))?;
+        Ok(Runner { machine, runtimes: OnceCell::new(), cache })
+    }
+
+    async fn runtimes(&self) -> &Runtimes {
+        self.runtimes.get_or_init(Runtimes::find).await
+    }
+}
+
+/// One execution of a deployment's program.
+pub struct Attempt<'a> {
+    pub workers: &'a Workers,
+    pub deployed: &'a Deployed,
+    pub run_id: i64,
+    /// Counted from 1.
+    pub number: i64,
+    /// The trigger's identity, which all attempts share.
+    pub identity: &'a str,
+    /// The subject of its credentials.
+    pub subject: &'a str,
+    pub event: &'a str,
+    /// A URL that replaces those of `nilas-query` and the platform.
+    pub proxy: Option<&'a str>,
+    pub log: &'a Log,
+    /// Kills the program.
+    pub stop: &'a CancellationToken,
+}
+
+impl From<ApiError> for Failure {
+    fn from(error: ApiError) -> Self {
+        Self::retryable(error.message)
+    }
+}
+
+/// Runs a claimed job. Its log is stored before this returns, so whoever sees the outcome can read all of it.
+pub async fn run(workers: &Arc<Workers>, job: &Job, stop: CancellationToken) -> Outcome {
+    let deployed: Deployed = match serde_json::from_value(job.record.clone()) {
+        Ok(deployed) => deployed,
+        Err(error) => {
+            return Outcome::Failed(format!("cannot read the record ({error}); deploy it again"));
+        }
+    };
+    let (log, entries) = Log::new();
+    let execute = async move {
+        let attempt = Attempt {
+            workers,
+            deployed: &deployed,
+            run_id: job.run.job,
+            number: job.run.generation,
+            identity: &job.identity,
+            subject: &job.run.to_string(),
+            event: &job.event,
+            proxy: None,
+            log: &log,
+            stop: &stop,
+        };
+        log.write(Kind::Start, format!("revision {}", job.revision)).await;
+        let result = attempt.execute().await;
+        match &result {
+            Ok(()) => log.write(Kind::End, "succeeded").await,
+            Err(failure) => log.write(Kind::Error, &failure.message).await,
+        }
+        result
+    };
+    match tokio::join!(execute, logs::store(workers, &job.run, entries)).0 {
+        Ok(()) => Outcome::Succeeded,
+        Err(Failure { message, is_fatal: true }) => Outcome::Fatal(message),
+        Err(Failure { message, is_fatal: false }) => Outcome::Failed(message),
+    }
+}
+
+impl Attempt<'_> {
+    /// Runs the program and commits its outputs.
+    pub async fn execute(&self) -> Result<(), Failure> {
+        let prepare = async {
+            let directory = cache::prepare(self).await?;
+            assignment::build(self, &directory).await
+        };
+        let prepared = self.stop.run_until_cancelled(Box::pin(prepare)).await;
+        let (spec, assignment) = prepared.ok_or_else(stopped)??;
+        self.supervise(spec, &assignment, self.deployed.record.timeout()).await
+    }
+
+    /// Starts the harness and follows it to its end.
+    async fn supervise(
+        &self,
+        mut spec: Spec,
+        assignment: &Assignment,
+        timeout: Duration,
+    ) -> Result<(), Failure> {
+        let runner = &self.workers.runner;
+        let launcher = runner.machine.launcher().await;
+        spec.command = vec![launcher.program().into(), harness::COMMAND.into()];
+        spec.input = serde_json::to_string(assignment).map_err(std::io::Error::from)? + "\n";
+        spec.hidden.clone_from(&runner.machine.private_paths);
+        runner.runtimes().await.add_to(&mut spec);
+        let mut sandbox = launcher.start(spec).await?;
+        // Whatever is not a report comes from runc or the sandbox's parent.
+        let mut diagnostic = String::new();
+        let reports = async {
+            loop {
+                let line = sandbox.next_line().await?;
+                match serde_json::from_str(&line) {
+                    Ok(Report::Entry(kind, message)) => self.log.write(kind, message).await,
+                    Ok(Report::Finished(result)) => return Some(result),
+                    Err(_) => diagnostic = line,
+                }
+            }
+        };
+        let interruption = tokio::select! {
+            result = reports => match result {
+                // The parent removes the sandbox, and the result need not wait for that.
+                Some(result) => return result,
+                None => None,
+            },
+            () = self.stop.cancelled() => Some(stopped()),
+            () = tokio::time::sleep(timeout) => Some(Failure::retryable(format!(
+                "the program was killed at its timeout of {}; raise `timeout` in deployment.toml \
+                 if it needs longer",
+                duration_text(timeout)
+            ))),
+        };
+        let status = sandbox.stop().await?;
+        Err(interruption.unwrap_or_else(|| match status.code() {
+            Some(code) if code > SIGNAL_CODE_BASE => Failure::killed(code - SIGNAL_CODE_BASE),
+            _ => Failure::retryable(
+                format!("the sandbox ended early ({status}) {diagnostic}").trim_end(),
+            ),
+        }))
+    }
+}
+
+fn stopped() -> Failure {
+    Failure::retryable(
+        "the run was stopped: it was cancelled, its lease was lost, or the platform is shutting down",
+    )
+}

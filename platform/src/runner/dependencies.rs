@@ -1,0 +1,101 @@
+//! Installs `requirements.txt` and `package.json`. Packages run their own code while they install, so that happens in
+//! a sandbox which has the network, but neither credentials nor the deployment's secrets.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use nilas_launcher::sandbox::{Mount, Spec};
+use serde_json::Value;
+
+use super::Attempt;
+use super::cache::{CODE, INSIDE, PACKAGES};
+use crate::harness::{self, Assignment, Failure};
+use crate::logs::Kind;
+
+/// An installation gets the deployment's own limits where those are higher.
+const INSTALL_TIME: Duration = Duration::from_secs(15 * 60);
+const INSTALL_MEMORY_BYTES: u64 = 2 << 30;
+const INSTALL_CPU: f64 = 2.0;
+/// The platform's variables that installers get, by the start of their names in upper case.
+const PASSED_PREFIXES: [&str; 5] = ["PIP_", "NPM_CONFIG_", "HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY"];
+/// Those that name a file of certificates, which the sandbox then needs too.
+const CERTIFICATE_VARIABLES: [&str; 4] =
+    ["PIP_CERT", "NPM_CONFIG_CAFILE", "SSL_CERT_FILE", "NODE_EXTRA_CA_CERTS"];
+
+struct Installer {
+    file: &'static str,
+    program: PathBuf,
+    arguments: String,
+}
+
+/// Installs what the code in the new cache entry `root` asks for.
+pub(super) async fn install(attempt: &Attempt<'_>, root: &Path) -> Result<(), Failure> {
+    let (runtimes, code) = (attempt.workers.runner.runtimes().await, root.join(CODE));
+    let file = "requirements.txt";
+    if code.join(file).is_file() {
+        let arguments = format!(
+            "-m pip install --no-input --no-cache-dir --disable-pip-version-check \
+             --progress-bar off --target ../{PACKAGES} -r {file}"
+        );
+        run(attempt, root, Installer { file, program: runtimes.python()?.into(), arguments })
+            .await?;
+    }
+    let file = "package.json";
+    if fs::read(code.join(file)).is_ok_and(|manifest| needs_npm(&manifest)) {
+        let verb = if code.join("package-lock.json").is_file() { "ci" } else { "install" };
+        let arguments = format!("{verb} --omit=dev --no-audit --no-fund --no-update-notifier");
+        run(attempt, root, Installer { file, program: runtimes.npm()?, arguments }).await?;
+    }
+    Ok(())
+}
+
+/// Many manifests only set `"type": "module"`. One that is not plain JSON is left for npm to judge.
+fn needs_npm(manifest: &[u8]) -> bool {
+    let Ok(manifest) = serde_json::from_slice::<Value>(manifest) else { return true };
+    let sections = ["dependencies", "optionalDependencies", "peerDependencies", "workspaces"];
+    sections.iter().any(|section| manifest.get(section).is_some())
+}
+
+async fn run(attempt: &Attempt<'_>, root: &Path, installer: Installer) -> Result<(), Failure> {
+    let Installer { file, program, arguments } = installer;
+    attempt.log.write(Kind::Log, format!("installing {file}")).await;
+    let (record, mount) = (&attempt.deployed.record, Mount::writable(root, INSIDE));
+    let directory = attempt.workers.runner.machine.launcher().await.path_of(&mount).join(CODE);
+    let mut spec = Spec::default();
+    spec.mounts.push(mount);
+    spec.has_host_network = true;
+    spec.memory_bytes = record.memory_bytes.max(INSTALL_MEMORY_BYTES);
+    spec.cpu = record.cpu.max(INSTALL_CPU);
+    let environment = passed_variables(&mut spec);
+    let assignment = Assignment {
+        version: harness::VERSION,
+        program,
+        arguments: arguments.split(' ').map(str::to_owned).collect(),
+        directory,
+        secrets: environment.values().filter_map(|url| user_and_password(url)).collect(),
+        environment,
+        ..Assignment::default()
+    };
+    let result = attempt.supervise(spec, &assignment, record.timeout().max(INSTALL_TIME)).await;
+    result.map_err(|it| Failure::retryable(format!("installing {file} failed: {}", it.message)))
+}
+
+fn passed_variables(spec: &mut Spec) -> BTreeMap<String, String> {
+    let mut passed = BTreeMap::new();
+    for (name, value) in std::env::vars_os() {
+        let (Ok(name), Ok(value)) = (name.into_string(), value.into_string()) else { continue };
+        let upper = name.to_ascii_uppercase();
+        if CERTIFICATE_VARIABLES.contains(&&*upper) {
+            passed.extend(super::assignment::share_file(spec, &value).map(|path| (name, path)));
+        } else if PASSED_PREFIXES.iter().any(|prefix| upper.starts_with(prefix)) {
+            passed.insert(name, value);
+        }
+    }
+    passed
+}
+
+fn user_and_password(url: &str) -> Option<String> {
+    Some(url.split_once("://")?.1.split_once('@')?.0.to_owned())
+}

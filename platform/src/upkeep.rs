@@ -1,0 +1,121 @@
+//! Once a day, one process compacts the tables that the platform created, and expires their snapshots and old logs.
+//! An idempotency key expires with its snapshot, so `VACUUM` is left out while a retry could still need one.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use nilas_service::access::{Mode, bearer_string};
+use serde_json::Value;
+
+use crate::error::{ErrorKind, Result};
+use crate::registry::Deployed;
+use crate::tables::{CREATED_BY, Table, TableName, Tables};
+use crate::workers::Workers;
+use crate::{check, database, logs, runner};
+
+/// Iceberg's default for `history.expire.max-snapshot-age-ms`.
+const SNAPSHOT_AGE_DEFAULT: Duration = Duration::from_secs(5 * 86_400);
+/// Covers jobs that start between the look at the queue and the `VACUUM`, and clocks that differ.
+const KEY_MARGIN: Duration = Duration::from_secs(3600);
+const CREDENTIALS_LIFETIME: Duration = Duration::from_secs(6 * 3600);
+
+/// A pass that does not finish is started again after an hour.
+const CLAIM: &str = "UPDATE upkeep SET due_at = now() + interval '1 hour' WHERE due_at <= now()";
+const FINISH: &str = "UPDATE upkeep SET due_at = now() + interval '1 day'";
+const SECONDS_LEFT: &str = "SELECT extract(epoch FROM due_at - now())::float8 FROM upkeep";
+const OLDEST_UNFINISHED_SECONDS: &str = "
+    SELECT extract(epoch FROM now() - min(first_started_at))::float8 FROM jobs
+    WHERE deployment = ANY($1) AND (state = 'waiting' OR state = 'running')";
+
+pub async fn run(workers: Arc<Workers>) {
+    workers.repeat("table maintenance", "upkeep", || step(&workers)).await;
+}
+
+async fn step(workers: &Workers) -> Result<Option<Duration>> {
+    let is_claimed = workers.database.client().await?.execute(CLAIM, &[]).await? > 0;
+    if is_claimed {
+        maintain_outputs(workers).await?;
+        maintain_system(workers).await?;
+        workers.database.client().await?.execute(FINISH, &[]).await?;
+    }
+    let left = workers.database.client().await?.query_one(SECONDS_LEFT, &[]).await?;
+    Ok(database::pause(left.get(0)))
+}
+
+async fn maintain_outputs(workers: &Workers) -> Result<()> {
+    let select = "SELECT record FROM deployments WHERE record <> 'null' ORDER BY name";
+    let rows = workers.database.client().await?.query(select, &[]).await?;
+    let records = rows.iter().map(|row| serde_json::from_value(row.get(0)));
+    let records: Vec<Deployed> = records.collect::<Result<_, _>>().map_err(|error| {
+        ErrorKind::Internal.error(format!("cannot read a deployment's record: {error}"))
+    })?;
+    let mut writers: BTreeMap<&TableName, Vec<&str>> = BTreeMap::new();
+    for Deployed { record, .. } in &records {
+        for name in record.written_tables() {
+            writers.entry(name).or_default().push(&record.name);
+        }
+    }
+    for (name, writers) in writers {
+        if let Err(error) = maintain_output(workers, name, &writers).await {
+            tracing::warn!("cannot maintain {name}; trying again in a day: {error}");
+        }
+    }
+    Ok(())
+}
+
+/// A worker chooses the paths in its table's metadata, so the statements get credentials for that table alone.
+async fn maintain_output(workers: &Workers, name: &TableName, writers: &[&str]) -> Result<()> {
+    let Some(table) = workers.tables.load(name).await? else { return Ok(()) };
+    if !table.properties.contains_key(CREATED_BY) {
+        return Ok(());
+    }
+    let grant = BTreeMap::from([(name, Mode::ReadWrite)]);
+    let key = runner::credentials(workers, grant, "upkeep", CREDENTIALS_LIFETIME).await?;
+    let tables = workers.tables.with_token(&bearer_string(&key));
+    maintain(workers, &tables, name, &table, writers).await
+}
+
+async fn maintain_system(workers: &Workers) -> Result<()> {
+    // A batch of logs that is on its way needs its key too.
+    logs::flush(workers).await?;
+    logs::expire(workers).await?;
+    for name in [logs::table(), TableName::system("deployments")] {
+        if let Some(table) = workers.tables.load(&name).await? {
+            maintain(workers, &workers.tables, &name, &table, &[]).await?;
+        }
+    }
+    check::drop_abandoned(workers).await
+}
+
+async fn maintain(
+    workers: &Workers,
+    tables: &Tables,
+    name: &TableName,
+    table: &Table,
+    writers: &[&str],
+) -> Result<()> {
+    tables.sql(&format!("OPTIMIZE TABLE {}", name.sql()), &[]).await?;
+    let oldest =
+        workers.database.client().await?.query_one(OLDEST_UNFINISHED_SECONDS, &[&writers]).await?;
+    let needed = database::pause(oldest.get(0)).unwrap_or_default() + KEY_MARGIN;
+    if snapshot_age_max(table) < needed {
+        tracing::warn!(
+            "{name} is not vacuumed, because retries need its snapshots of the last {} hours; finish \
+             or cancel old runs, or raise its history.expire.max-snapshot-age-ms",
+            needed.as_secs().div_ceil(3600)
+        );
+        return Ok(());
+    }
+    tables.sql(&format!("VACUUM {}", name.sql()), &[]).await?;
+    Ok(())
+}
+
+/// How long `VACUUM` keeps the snapshots of `main`.
+fn snapshot_age_max(table: &Table) -> Duration {
+    let metadata: Value = serde_json::from_slice(&table.metadata).unwrap_or_default();
+    let of_branch = metadata["refs"]["main"]["max-snapshot-age-ms"].as_u64();
+    let property = table.properties.get("history.expire.max-snapshot-age-ms");
+    let of_table = property.map(|text| text.parse().unwrap_or_default());
+    of_branch.or(of_table).map_or(SNAPSHOT_AGE_DEFAULT, Duration::from_millis)
+}

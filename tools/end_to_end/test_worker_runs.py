@@ -1,0 +1,199 @@
+"""What happens within a run: commits, logs, dependencies, and the modes of `platform.sandbox`."""
+
+import json
+import os
+import pathlib
+import secrets
+import signal
+import tarfile
+import zipfile
+from collections.abc import Iterator
+
+import pytest
+
+from lakehouse import programs, runs, up
+from lakehouse.cluster import wait_until
+from lakehouse.runs import output, python, run_once, shell
+from lakehouse.workers import Workers, wait_for_postgres
+
+
+@pytest.fixture(scope="module")
+def index(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    """The URL of a package index that has `greeting`, for pip and as an archive for npm."""
+    root = tmp_path_factory.mktemp("index")
+    (root / "greeting").mkdir()
+    with zipfile.ZipFile(root / "greeting/greeting-1-py3-none-any.whl", "w") as wheel:
+        wheel.writestr("greeting.py", "TEXT = 'hello'")
+        wheel.writestr("greeting-1.dist-info/METADATA", "Metadata-Version: 2.1\nName: greeting\nVersion: 1\n")
+        wheel.writestr("greeting-1.dist-info/WHEEL", "Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: py3-none-any\n")
+        wheel.writestr("greeting-1.dist-info/RECORD", "")
+    (root / "package").mkdir()
+    script = "echo \"module.exports = 'hello$NILAS_TOKEN$AWS_SECRET_ACCESS_KEY$API_KEY'\" > index.js"
+    (root / "package/package.json").write_text(json.dumps({"name": "greeting", "version": "1.0.0", "scripts": {"install": script}}))
+    with tarfile.open(root / "greeting.tgz", "w:gz") as tar:
+        tar.add(root / "package", "package")
+    with runs.file_server(root) as port:
+        yield f"http://127.0.0.1:{port}"
+
+
+@pytest.fixture(scope="module")
+def workers(tmp_path_factory: pytest.TempPathFactory, index: str) -> Iterator[Workers]:
+    programs.debian("npm", "nodejs", "npm")
+    with Workers(tmp_path_factory.mktemp("runs"), {"query.upload_bytes": "4MiB", "platform.runs_max": 4}) as started:
+        started.platform.stop()
+        with pytest.MonkeyPatch.context() as patch:
+            for name in [it for it in os.environ if it.upper().startswith(("PIP_", "NPM_", "HTTP_PROXY", "HTTPS_PROXY"))]:
+                patch.delenv(name)
+            patch.setenv("PIP_INDEX_URL", index)
+            patch.setenv("PIP_CONFIG_FILE", os.devnull)
+            patch.setenv("NPM_CONFIG_REGISTRY", index)
+            started.platform.start()
+        wait_for_postgres(started.platform)
+        yield started
+
+
+@pytest.fixture
+def table() -> str:
+    return f"runs.t{secrets.token_hex(4)}"
+
+
+@pytest.mark.parametrize(
+    ("file", "content", "rows"),
+    [
+        ("rows.jsonl", '{"id": 9007199254740993}', [[9007199254740993, None]]),
+        ("rows.csv", "\ufeffname;id\\r\\nÅse;1\\r\\n", [[1, "Åse"]]),
+        ("rows.csv", "id,name\\n", []),
+        ("rows.jsonl", "\\n", []),
+    ],
+)
+def test_an_output_is_committed(workers: Workers, table: str, file: str, content: str, rows: list) -> None:
+    assert run_once(workers, shell(f"printf '{content}' > \"$NILAS_OUTPUT/{file}\""), output(table)).printed() == []
+    assert workers.sql(f"SELECT * FROM {table}") == rows
+
+
+@pytest.mark.parametrize(
+    ("script", "error"),
+    [
+        ("echo x,y >> rows.csv", "line 3"),
+        ("touch row.csv", '"row.csv" in $NILAS_OUTPUT is not the file of an output'),
+        ("echo {} > rows.jsonl", "several files"),
+        ("yes 1,a | head -c 4M >> rows.csv", "query.upload_bytes allows 4194304"),
+        ("echo bad event; exit 65", "code 65: bad event"),
+    ],
+)
+def test_a_lasting_failure_commits_nothing_and_is_not_retried(workers: Workers, table: str, script: str, error: str) -> None:
+    run = run_once(workers, shell(f"cd \"$NILAS_OUTPUT\"; printf 'id,name\\n1,a\\n' > rows.csv; {script}"), output(table), 5)
+    assert (run.state, run.attempt, run.messages("error")) == ("failed", 1, [run.error]) and error in run.error
+    assert workers.sql(f"SELECT * FROM {table}") == []
+
+
+def test_the_first_commit_of_each_output_stays(workers: Workers, table: str) -> None:
+    body = """
+        attempt = int(os.environ["NILAS_ATTEMPT"])
+        ctx.outputs["a"].append({"id": 0, "name": "stable"})
+        ctx.outputs["b"].append({"id": attempt, "name": "unstable"})
+        ctx.outputs["c"].append({"id": "not a number" if attempt == 1 else attempt, "name": "late"})
+    """
+    first = run_once(workers, python(body), "".join(output(table, name) for name in "abc"))
+    workers.call("POST", f"/v1/runs/{first.id}/retry")
+    kinds = [entry["kind"] for entry in runs.finished(workers, first.id).entries]
+    assert kinds == ["start", "commit", "commit", "error", "start", "commit", "warning", "commit", "end"]
+    assert workers.sql(f"SELECT * FROM {table} ORDER BY id") == [[0, "stable"], [1, "unstable"], [2, "late"]]
+
+
+def test_secrets_are_masked_and_any_bytes_can_be_logged(workers: Workers, table: str) -> None:
+    workers.secret("API_KEY", 'pass"word/+\r\n')
+    workers.secret("PEM", "first line\r\nsecond line\n")
+    body = r"""
+        import json, urllib.parse
+        key = ctx.env["API_KEY"]
+        print(key, json.dumps(key), urllib.parse.urlencode({"key": key}), ctx.env["PEM"])
+        print(*(os.environ[name] for name in ("NILAS_TOKEN", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN")))
+        os.write(2, b'{"Finished": {"Ok": null}}\n\0\xff no line break')
+        ctx.outputs["rows"].append({"id": key})
+    """
+    run = run_once(workers, python(body), 'secrets = ["API_KEY", "PEM"]\n' + output(table))
+    masked = ['*** "***" key=*** ***', "***", "*** *** ***"]
+    assert run.messages() == [*masked, '{"Finished": {"Ok": null}}', "\ufffd\ufffd no line break"]
+    assert "***" in run.error and "word" not in run.error
+
+
+@pytest.mark.parametrize("script", ["sleep 600 & echo done", "trap '' TERM; kill 0; cat; echo done > /dev/stderr"])
+def test_habits_of_shell_scripts_do_not_disturb_a_run(workers: Workers, script: str) -> None:
+    assert run_once(workers, shell(script)).printed() == ["done"]
+
+
+def test_a_full_log_keeps_the_error_and_is_exported_once(workers: Workers) -> None:
+    run = run_once(workers, python("for _ in range(170): print('x' * 65536)\nraise ValueError('the cause')"))
+    assert sum(map(len, run.messages())) == 10 << 20 and "10MiB" in run.messages("warning")[0]
+    assert run.error.endswith("ValueError: the cause")
+    assert workers.call("GET", f"/v1/logs?run={run.id}&limit=2")["entries"] == run.entries[-2:]
+    # As after a crash between a batch's commit and the note of it.
+    workers.postgres("ALTER TABLE log_export ADD CONSTRAINT stuck CHECK (exported_seq < batch_seq) NOT VALID")
+    assert workers.platform.request("POST", "/v1/logs/flush").status >= 500
+    workers.postgres("ALTER TABLE log_export DROP CONSTRAINT stuck")
+    workers.call("POST", "/v1/logs/flush")
+    totals = "SELECT count(*), sum(seq), sum(length(message)) FROM"
+    assert workers.sql(f"{totals} nilas_sys.logs") == [[int(it) for it in workers.postgres(f"{totals} run_logs").split("|")]]
+
+
+def test_bad_filters_of_logs_are_refused(workers: Workers) -> None:
+    for query in ("limit=0", "limit=10001", "run=x", "deployment=%00", "job=1"):
+        assert workers.platform.request("GET", f"/v1/logs?{query}").json()["kind"] == "invalid_input"
+
+
+def test_requirements_are_installed_once_even_after_a_cancel(workers: Workers) -> None:
+    files = python("import greeting; print(greeting.TEXT)") | {"requirements.txt": "\ufeff# libraries\r\ngreeting==1\r\n"}
+    name = runs.deploy(workers, files, "concurrency = 3")
+    cancelled = workers.start_run(name)
+    wait_until(lambda: len(runs.entries(workers, cancelled)) > 1, workers.platform.child.text)
+    workers.platform.request("POST", f"/v1/runs/{cancelled}/cancel")
+    started = [workers.start_run(name) for _ in range(2)]
+    cached, other = sorted((runs.finished(workers, run).printed() for run in started), key=len)
+    assert cached == ["hello"] and other[-1] == "hello"
+
+
+def test_a_missing_package_is_named(workers: Workers) -> None:
+    error = run_once(workers, python("pass") | {"requirements.txt": "greeting==2"}).error
+    assert error.startswith("installing requirements.txt failed") and "greeting==2" in error
+
+
+def test_npm_packages_are_installed_without_credentials(workers: Workers, index: str) -> None:
+    workers.secret("API_KEY", "private")
+    files = {
+        "worker.js": 'import text from "greeting"; import "nilas"; export const worker = (ctx) => ctx.log(text);',
+        "package.json": json.dumps({"type": "module", "dependencies": {"greeting": f"{index}/greeting.tgz"}}),
+    }
+    assert run_once(workers, files, 'secrets = ["API_KEY"]').printed()[-1] == "hello"
+
+
+def test_code_that_is_no_longer_used_leaves_the_cache_and_returns(workers: Workers) -> None:
+    name = runs.deploy(workers, shell("echo here"))
+    workers.finished(workers.start_run(name))
+    old = list((workers.path / "code").glob("v1-*"))
+    for path in old:
+        os.utime(path, (0, 0))
+    run_once(workers, shell(""))
+    wait_until(lambda: not any(path.exists() for path in old), lambda: old)
+    assert runs.finished(workers, workers.start_run(name)).printed() == ["here"]
+
+
+def test_without_a_working_runc_only_a_required_sandbox_stops_the_start(
+    tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch, table: str
+) -> None:
+    (tmp_path / "runc").write_text("#!/bin/sh\necho no namespaces here >&2; exit 1\n")
+    (tmp_path / "runc").chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path), prepend=":")
+    with Workers(tmp_path / "lake") as workers:
+        with pytest.raises(RuntimeError, match=r"platform.sandbox is required.*no namespaces here"):
+            workers.start_platform({"platform.sandbox": "required", "platform.path": str(tmp_path / "second")})
+        report = workers.call("GET", "/v1/sandbox")
+        assert not report["isolated"] and "no namespaces here" in report["warnings"][0]
+        run_once(workers, python("ctx.outputs['rows'].append({'id': 1})"), output(table)).printed()
+        assert workers.sql(f"SELECT id FROM {table}") == [[1]]
+        workers.start_run(runs.deploy(workers, shell("sleep 600 & wait")))
+        platform = workers.platform.child
+        wait_until(lambda: "sleep" in up.descendants(platform.pid).values(), platform.text)
+        started = up.descendants(platform.pid)
+        os.killpg(platform.pid, signal.SIGKILL)
+        wait_until(lambda: not started.keys() & up.processes().keys(), lambda: started)
