@@ -30,6 +30,9 @@ _exceptions = os.environ.get("no_proxy") or os.environ.get("NO_PROXY")
 if _exceptions != "*":
     os.environ["no_proxy"] = os.environ["NO_PROXY"] = ",".join(filter(None, [_exceptions, "127.0.0.1,localhost"]))
 
+# Clients in this process must never look for a real instance metadata service.
+os.environ["AWS_EC2_METADATA_DISABLED"] = "true"
+
 # SeaweedFS needs about a sixth less CPU time if Go collects its garbage less often.
 os.environ.setdefault("GOGC", "400")
 os.environ.setdefault("GOMEMLIMIT", "2GiB")

@@ -44,8 +44,8 @@ class Side:
 
     def create_with_rows(self, draw):
         name = self.any_name(draw)
-        # The oracle checks these only at the commit, or not at all.
-        if self.catalog.namespace_exists(name[:-1]) and not self.catalog.table_exists(name):
+        # The oracle checks these only at the commit, or not at all, and stages no table in a nested namespace.
+        if len(name) == 2 and self.catalog.namespace_exists(name[:-1]) and not self.catalog.table_exists(name):
             with self.catalog.create_table_transaction(name, SCHEMA) as transaction:
                 transaction.append(rows(draw))
 
