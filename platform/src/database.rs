@@ -136,6 +136,7 @@ impl Database {
             never = self.stay_connected() => match never {},
             never = managed::supervise(self, &mut server) => match never {},
         };
+        self.drop_idle_connections();
         managed::stop(server).await;
         result
     }
@@ -176,9 +177,7 @@ impl Database {
             client.batch_execute("LISTEN nilas").await?;
             migrate::run(&mut client).await?;
             // After a failover, these may lead to the old server.
-            for pool in [&self.pool, &self.reserved] {
-                pool.retain(|_, _| false);
-            }
+            self.drop_idle_connections();
             if self.status.send_replace(Status::Ready) != Status::Ready {
                 tracing::info!("Postgres is connected, and workers can run");
             }
@@ -192,6 +191,12 @@ impl Database {
         tokio::select! {
             () = deliver => Ok(()),
             failed = prepare => Result::<()>::map_err(failed, |error| error.message),
+        }
+    }
+
+    fn drop_idle_connections(&self) {
+        for pool in [&self.pool, &self.reserved] {
+            pool.retain(|_, _| false);
         }
     }
 

@@ -14,6 +14,7 @@ from .wave import lake
 
 # Debian's packages, by the program that shows them to be installed.
 DEBIAN = {
+    "/usr/lib/postgresql/15/bin/postgres": ["postgresql-15"],
     "chromium": ["chromium"],
     "curl": ["curl"],
     "faketime": ["faketime"],

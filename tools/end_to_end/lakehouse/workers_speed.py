@@ -10,7 +10,6 @@ import os
 import pathlib
 import re
 import subprocess
-import sys
 import tempfile
 import time
 import uuid
@@ -19,7 +18,7 @@ from . import node, npm
 from .cluster import wait_until
 from .postgres import Postgres, Site
 from .process import Child
-from .query_speed.report import Report, machine_facts
+from .query_speed.report import Report, add_output_flags, machine_facts
 from .query_speed.rounds import Case, measure
 from .query_speed.sides import Timed
 from .recorder import REPOSITORY
@@ -190,20 +189,13 @@ def main() -> None:
         parser.add_argument(f"--{name}", type=int, choices=range(1, 100_001), metavar="N", default=default, help=meaning)
     for name, profile in {"server": "release", "platform": "release", "query": "release-query"}.items():
         parser.add_argument(f"--{name}-binary", type=pathlib.Path, default=REPOSITORY / f"target/{profile}/nilas-{name}")
-    parser.add_argument("--record", type=pathlib.Path, default=REPOSITORY / "perf/record", help="the record's folder")
-    parser.add_argument("--no-record", action="store_true")
-    parser.add_argument("--json", action="store_true", help="print one line of JSON instead of tables")
-    parser.add_argument("--gate", action="store_true", help="fail when a target is missed")
+    add_output_flags(parser)
     arguments = parser.parse_args()
     node.SERVER = arguments.server_binary.absolute()
     report = Report(machine_facts() | {name: getattr(arguments, name) for name in sizes} | {PEER: PEER_VERSION})
     with contextlib.ExitStack() as stack:
         measure_all(stack, arguments, report)
-    print(report.json() if arguments.json else report.tables())
-    if not arguments.no_record:
-        print(f"recorded in {report.record(arguments.record, 'workers')}", file=sys.stderr)
-    if missed := [each.name for each in report.ratios if arguments.gate and not each.met]:
-        sys.exit(f"missed: {', '.join(missed)}")
+    report.finish("workers", arguments)
 
 
 if __name__ == "__main__":
