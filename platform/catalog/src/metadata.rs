@@ -5,13 +5,13 @@
 mod changes;
 mod creation;
 mod definition;
+mod field;
 mod history;
 mod layout;
 mod requirement;
 mod schema;
 #[cfg(test)]
 mod tests;
-mod types;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,5 @@
 //! Loading, creating, registering, renaming and dropping tables.
+//! Each checks its caller against the same entry that it then reads or changes.
 
 use std::sync::Arc;
 

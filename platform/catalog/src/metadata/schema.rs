@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use super::field::{Field, Type, primitive_name};
 use super::or_default;
-use super::types::{Field, Type, primitive_name};
 
 /// Keeps the document within the 128 levels that JSON parsers commonly accept.
 const DEPTH_MAX: usize = 32;
