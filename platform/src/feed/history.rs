@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use nilas_iceberg::metadata::{Snapshot, TableMetadata};
+use nilas_iceberg::metadata::{Operation, Snapshot, TableMetadata};
 
 /// A snapshot that the feed has recorded. It may have expired since.
 #[derive(Clone, Copy, PartialEq)]
@@ -36,6 +36,10 @@ pub(super) fn news<'a>(metadata: &'a TableMetadata, known: &Known) -> News<'a> {
         Some(last) => match main.iter().position(|it| it.id == last.snapshot_id) {
             Some(index) if known.replaces_another => (index, true),
             Some(index) => (index + 1, false),
+            // VACUUM after OPTIMIZE expires the last commit of a quiet table at once, but no row has changed.
+            None if main.first().is_some_and(|oldest| compacts(oldest, last)) => {
+                (0, known.replaces_another)
+            }
             None => {
                 // After a rollback this is its target. Format version 1 has only the times.
                 let age = (last.sequence_number, last.timestamp_ms);
@@ -51,6 +55,11 @@ pub(super) fn news<'a>(metadata: &'a TableMetadata, known: &Known) -> News<'a> {
         }
     };
     News { snapshots: main.split_off(start), is_reset }
+}
+
+fn compacts(snapshot: &Snapshot, parent: Recorded) -> bool {
+    snapshot.parent_id == Some(parent.snapshot_id)
+        && snapshot.summary.operation == Some(Operation::Replace)
 }
 
 /// The retained history of `main`, oldest first.

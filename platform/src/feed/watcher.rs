@@ -70,17 +70,26 @@ impl Watcher {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    fn full_name(&self, name: &Name) -> TableName {
+        let catalog = Some(self.settings().name.clone());
+        TableName { catalog, namespace: name.namespace.0.clone(), table: name.name.clone() }
+    }
+
+    fn is_included(&self, name: &Name) -> bool {
+        self.settings().wants(name) && !self.full_name(name).is_system()
+    }
+
     /// Watches a table, whether or not the catalog's settings include it.
     pub fn watch(&self, name: Name) {
-        if !self.state().watched.contains_key(&name) {
+        if !self.full_name(&name).is_system() && !self.state().watched.contains_key(&name) {
             self.state().watched.insert(name.clone(), None);
             self.hint(name);
         }
     }
 
     pub fn hint(&self, name: Name) {
-        let (mut state, settings) = (self.state(), self.settings());
-        if settings.wants(&name) && state.watched.len() < settings.tables_max {
+        let mut state = self.state();
+        if self.is_included(&name) && state.watched.len() < self.settings().tables_max {
             state.watched.entry(name.clone()).or_default();
         }
         if state.hints.len() >= HINTS_MAX {
@@ -131,9 +140,9 @@ impl Watcher {
         let rows = workers.database.client().await?.query(select, &[&self.settings().name]).await?;
         let mut state = self.state();
         state.watched.values_mut().for_each(|version| *version = None);
-        state.watched.extend(
-            names(&rows).filter(|name| self.settings().wants(name)).map(|name| (name, None)),
-        );
+        state
+            .watched
+            .extend(names(&rows).filter(|name| self.is_included(name)).map(|name| (name, None)));
         self.poll_now.notify_one();
         Ok(None)
     }
@@ -153,7 +162,7 @@ impl Watcher {
         watched.retain(|name, version| {
             *version != Some(Version::Missing) || subjects.contains(name) || hints.contains(name)
         });
-        for name in listed.tables {
+        for name in listed.tables.into_iter().filter(|name| self.is_included(name)) {
             watched.entry(name).or_insert_with(|| {
                 self.poll_now.notify_one();
                 None
@@ -178,12 +187,7 @@ impl Watcher {
     }
 
     async fn look(&self, workers: &Workers, name: Name) -> Result<()> {
-        let catalog = Some(self.settings().name.clone());
-        let full_name =
-            TableName { catalog, namespace: name.namespace.0.clone(), table: name.name.clone() };
-        if full_name.is_system() {
-            return Ok(());
-        }
+        let full_name = self.full_name(&name);
         let recorded = self.state().watched.get(&name).cloned().flatten();
         let Some(mut table) =
             catalog::load_if_changed(self.session(), &name, recorded.as_ref()).await?

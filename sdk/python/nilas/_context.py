@@ -67,9 +67,9 @@ class Context:
     def outputs(self) -> dict[str, Output]:
         """The record's outputs, by name."""
         if self._outputs is None:
-            from ._output import declared
+            from ._output import DECLARED
 
-            self._outputs = declared()
+            self._outputs = DECLARED
         return self._outputs
 
     def changes(self) -> list[dict[str, Any]]:

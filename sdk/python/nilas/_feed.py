@@ -65,6 +65,9 @@ def changes(platform: Server, table: Table, since: str | int | None) -> Iterator
                 _tolerate(error)
 
     for commit in commits(platform, table.name, None, resume=False):
+        if commit and commit["operation"] == "replace" and since and commit["parent_snapshot_id"] == since:
+            # A compaction changes no row, and its parent may have expired already.
+            since = commit["snapshot_id"]
         if commit is None or commit["snapshot_id"] != since:
             rows = Rows(page, since=since)
             yield from rows

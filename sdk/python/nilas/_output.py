@@ -44,5 +44,5 @@ class _Outputs(dict[str, Output]):
         raise KeyError(f"there is no output {name}; add [output.{name}] to deployment.toml")
 
 
-def declared() -> dict[str, Output]:
-    return _Outputs({name: Output(name) for name in json.loads(os.environ.get("NILAS_OUTPUTS", "{}"))})
+# The lock of the import makes all threads share these.
+DECLARED = _Outputs({name: Output(name) for name in json.loads(os.environ.get("NILAS_OUTPUTS", "{}"))})

@@ -84,6 +84,8 @@ export async function* changes(platform, query, { table, since, signal }) {
     }
   };
   for await (const commit of commits(platform, { table, signal, resume: false })) {
+    // A compaction changes no row, and its parent may have expired already.
+    if (commit?.operation === "replace" && since && commit.parent_snapshot_id === since) since = commit.snapshot_id;
     if (commit && commit.snapshot_id === since) continue;
     const rows = new Rows(await fetchPatiently({ since }), fetchPatiently);
     yield* rows;
