@@ -108,6 +108,7 @@ async fn receive(
 
 /// Stores the jobs of all events, or of none.
 async fn store(workers: &Workers, caller: &Caller, events: &[CloudEvent]) -> Result<Vec<Enqueued>> {
+    crate::registry::require_restored(workers).await?;
     let mut client = workers.database.client().await?;
     let transaction = client.transaction().await?;
     if let Some(run) = &caller.run

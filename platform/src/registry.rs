@@ -25,7 +25,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 pub use activate::Deployed;
-pub use journal::{Journal, recover};
+pub use journal::{Journal, recover, require_restored};
 pub use prepare::{Prepared, prepare};
 
 use crate::error::{ApiError, ErrorKind, Result};
@@ -75,6 +75,7 @@ pub async fn keeps_keys_since(
 }
 
 async fn list(_: Admin, State(workers): State<Arc<Workers>>) -> Result<Json<Value>> {
+    require_restored(&workers).await?;
     let deployments = revision::all_live(&workers.database.client().await?).await?;
     Ok(Json(json!({"deployments": deployments})))
 }

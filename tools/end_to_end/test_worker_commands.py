@@ -198,6 +198,7 @@ def test_altered_code_is_not_run_and_a_deploy_repairs_it(workers, tmp_path):
         (output("shop.new").replace("n int", "n integr"), 5, "integr"),
         (output("shop.new") + ON_COMMIT + 'subject = "lake.shop.new"', 6, "refused -> table shop.new -> refused"),
         ('grants.write = ["lake.shop.orders"]\n' + ON_COMMIT, 4, "closes a cycle"),
+        ("cpu =\u00a02", 3, "spaces and quotes"),
         ("#" * 70_000, 1, "longer than"),
     ],
     ids=lambda value: str(value)[-20:],

@@ -9,8 +9,11 @@ import pytest
 
 from lakehouse import postgres
 from lakehouse.cluster import WAIT_SECONDS_MAX, wait_until
+from lakehouse.query import catalog_item
+from lakehouse.seaweed import OBJECT_BUCKET, Seaweed
 from lakehouse.workers import Workers, archive, wait_for_postgres
 
+ONE_ROW = """echo '{"n": 1}' > "$NILAS_OUTPUT/rows.jsonl" """
 REFUSE_COPIES = "ALTER TABLE revisions ADD CONSTRAINT refuse CHECK (false) NOT VALID"
 ACCEPT_COPIES = "ALTER TABLE revisions DROP CONSTRAINT refuse"
 
@@ -134,7 +137,7 @@ def test_of_two_racing_halves_of_a_cycle_one_is_refused(workers):
 def test_deployments_return_paused_when_postgres_is_lost_even_if_recovery_is_interrupted(workers):
     settings = """trigger = [{cron = "0 0 1 1 *", start = 2999-01-01}, {queue = "kept"}]
         output.rows = {table = "recovery.rows", columns = ["n int"]}"""
-    before = workers.deploy_script("kept", """echo '{"n": 1}' > "$NILAS_OUTPUT/rows.jsonl" """, settings)
+    before = workers.deploy_script("kept", ONE_ROW, settings)
     for name, method, action in [("idle", "POST", "/pause"), ("gone", "DELETE", "")]:
         deploy(workers.platform, name).checked()
         workers.call(method, f"/v1/deployments/{name}{action}")
@@ -142,6 +145,9 @@ def test_deployments_return_paused_when_postgres_is_lost_even_if_recovery_is_int
         workers.postgres("DROP SCHEMA nilas CASCADE")
         workers.query.kill()
     assert b"nilas-query does not respond" in deploy(workers.platform, "too-soon").body
+    event = {"ce-specversion": "1.0", "ce-id": "1", "ce-source": "/test", "ce-type": "ping"}
+    for method, path in [("POST", "/v1/events"), ("POST", "/v1/hooks/kept"), ("GET", "/v1/deployments")]:
+        assert workers.platform.request(method, path, headers=event).status == 503
     with killed(workers):
         workers.postgres(REFUSE_COPIES.replace("false", "document->>'action' <> 'recover'"))
         workers.query.start()
@@ -171,3 +177,23 @@ def test_the_iceberg_table_is_filled_again_from_postgres(workers, statement):
     workers.call("POST", f"/v1/deployments/{name}/pause")
     assert history(workers, name) == ["deploy active", "pause paused"]
     assert_stores_agree(workers)
+
+
+@pytest.mark.long
+def test_an_outside_catalog_holds_the_outputs_and_restores_a_running_platform(tmp_path):
+    with contextlib.ExitStack() as stack:
+        seaweed = Seaweed(tmp_path / "seaweed")
+        stack.callback(seaweed.stop)
+        server = stack.enter_context(postgres.Site()).create().start()
+        keys = {"platform.catalog": False, "platform.location": f"s3://{OBJECT_BUCKET}/nilas"}
+        outside = Workers(tmp_path, keys, server=server, origin=seaweed.endpoint, catalog_keys=catalog_item(seaweed))
+        stack.enter_context(outside)
+        outside.deploy_script("far", ONE_ROW, 'output.rows = {table = "shop.rows", columns = ["n int"]}')
+        empty = server.site.create()
+        empty.port = server.port
+        server.destroy()
+        empty.start()
+        wait_for_history(outside, "far", "deploy active", "recover paused")
+        outside.nilas("resume", "far")
+        outside.nilas("run", "far", "--wait")
+        assert outside.sql("SELECT n FROM shop.rows") == [[1]]

@@ -75,6 +75,7 @@ pub(super) async fn receive(
 }
 
 async fn secret_of(workers: &Workers, deployment: &str) -> Result<Option<String>> {
+    crate::registry::require_restored(workers).await?;
     if deployment.contains('\0') {
         return Ok(None);
     }

@@ -8,6 +8,9 @@ use toml::de::{DeTable, DeValue};
 
 use super::FILE_NAME;
 
+/// The no-break space and the curly quotes, which text gets when it is copied from a document.
+const TYPESET: [char; 5] = ['\u{a0}', '‘', '’', '“', '”'];
+
 pub(super) type Result<T> = std::result::Result<T, RecordError>;
 
 /// What is wrong with a record, and where.
@@ -39,9 +42,14 @@ pub(super) struct Document<'a> {
 impl<'a> Document<'a> {
     pub(super) fn parse(text: &'a str) -> Result<Document<'a>> {
         let line_ends: Vec<usize> = text.match_indices('\n').map(|(offset, _)| offset).collect();
-        let table = DeTable::parse(text).map_err(|error| RecordError {
-            line: line_at(&line_ends, error.span().map_or(0, |span| span.start)),
-            message: format!("this is not valid TOML: {}", error.message()),
+        let table = DeTable::parse(text).map_err(|error| {
+            let line = line_at(&line_ends, error.span().map_or(0, |span| span.start));
+            let is_typeset = text.lines().nth(line - 1).is_some_and(|it| it.contains(TYPESET));
+            let advice = if is_typeset { "; type the line's spaces and quotes again" } else { "" };
+            RecordError {
+                line,
+                message: format!("this is not valid TOML: {}{advice}", error.message()),
+            }
         })?;
         Ok(Document { root: DeValue::Table(table.into_inner()), line_ends })
     }

@@ -13,11 +13,13 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use deadpool_postgres::{Client, Transaction};
 use jiff::Timestamp;
 use serde::Serialize;
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, MutexGuard};
 
 use super::activate::activate;
 use super::change::Change;
@@ -31,11 +33,24 @@ use crate::workers::Workers;
 const TOPIC: &str = "registry";
 /// How often a change takes the lock. A lost race uses two: one to lose, and one to copy the winner.
 const ROUNDS_MAX: usize = 6;
+const TURN_WAIT_MAX: Duration = Duration::from_secs(60);
 
-/// The changes of one process take turns, so that those that wait hold no connection.
+/// What one process knows about the registry.
 #[derive(Default)]
 pub struct Journal {
+    /// Changes take turns, so that those that wait hold no connection.
     turn: Mutex<()>,
+    /// Whether Postgres has been compared with Iceberg since the last reconnect.
+    is_compared: AtomicBool,
+}
+
+impl Journal {
+    async fn take_turn(&self) -> Result<MutexGuard<'_, ()>> {
+        tokio::time::timeout(TURN_WAIT_MAX, self.turn.lock()).await.map_err(|_| {
+            ErrorKind::Unavailable
+                .error("earlier changes of deployments are still in progress; try again")
+        })
+    }
 }
 
 /// The response to a change.
@@ -50,14 +65,31 @@ pub(super) struct Applied {
 /// Brings Postgres up to date at the start, after each reconnect and after a change with an unknown outcome.
 pub async fn recover(workers: Arc<Workers>) {
     let step = || async {
-        let _turn = workers.journal.turn.lock().await;
-        let mut client = workers.database.client().await?;
-        let mut locked = Locked::new(&workers, &mut client).await?;
-        locked.catch_up().await?;
-        locked.transaction.commit().await?;
-        Ok(None)
+        workers.journal.is_compared.store(false, Ordering::Relaxed);
+        compare(&workers).await.map(|()| None)
     };
     workers.repeat("reading nilas_sys.deployments", TOPIC, step).await;
+}
+
+/// Fails while Postgres may be a new database whose deployments have not returned. An event would find no
+/// subscriber there, and be lost.
+pub async fn require_restored(workers: &Workers) -> Result<()> {
+    if workers.journal.is_compared.load(Ordering::Relaxed) {
+        return Ok(());
+    }
+    let sql = "SELECT FROM deployments LIMIT 1";
+    let has_any = workers.database.client().await?.query_opt(sql, &[]).await?.is_some();
+    if has_any { Ok(()) } else { compare(workers).await }
+}
+
+async fn compare(workers: &Workers) -> Result<()> {
+    let _turn = workers.journal.take_turn().await?;
+    let mut client = workers.database.client().await?;
+    let mut locked = Locked::new(workers, &mut client).await?;
+    locked.catch_up().await?;
+    locked.transaction.commit().await?;
+    workers.journal.is_compared.store(true, Ordering::Relaxed);
+    Ok(())
 }
 
 /// Makes a change. It runs to its end even if the client disconnects.
@@ -67,7 +99,7 @@ pub(super) async fn apply(
     author: String,
 ) -> Result<Applied> {
     let task = tokio::spawn(async move {
-        let _turn = workers.journal.turn.lock().await;
+        let _turn = workers.journal.take_turn().await?;
         let result = apply_in_rounds(&workers, &change, &author).await;
         // If Postgres is down, the reconnect takes the place of this notification.
         if result.as_ref().is_err_and(|error| error.kind == ErrorKind::Unavailable)
