@@ -548,10 +548,10 @@ paths:
             application/json:
               schema:
                 type: object
-                required: [state, message]
+                required: [state]
                 properties:
                   state: {enum: [starting, ready, unavailable]}
-                  message: {type: [string, "null"]}
+                  message: {type: string, description: Why it is unavailable}
         default: {$ref: "#/components/responses/Error"}
 
   /v1/sandbox:

@@ -161,7 +161,9 @@ def test_the_digest_depends_only_on_the_code(workers, tmp_path):
 
     add(long_name, "package.json")
     (directory / "shared").symlink_to("lib")
-    by_tar = workers.call("POST", "/v1/deployments", subprocess.check_output(["tar", "-C", directory, "-ch", "--hard-dereference", "."]))
+    by_tar = workers.call(
+        "POST", "/v1/deployments", subprocess.check_output(["tar", "-C", directory, "-ch", "--hard-dereference", "."])
+    )
     add(".env", ".git/config", "lib/__pycache__/a.pyc", "node_modules/a.js", "env/pyvenv.cfg")
     (directory / ".#run").symlink_to("missing")
     os.utime(directory / "run", (1, 1))
@@ -175,7 +177,9 @@ def test_altered_code_is_not_run_and_a_deploy_repairs_it(workers, tmp_path):
     directory = write(tmp_path, "altered", "attempts = 1", "echo right")
     path = stored(workers, as_json(workers, "deploy", directory))
     with contextlib.closing(Client(workers.node.endpoint)) as s3:
-        assert s3.ask("PUT", f"/{path.relative_to(workers.data)}", body=path.read_bytes().replace(b"right", b"wrong")).status == 200
+        assert (
+            s3.ask("PUT", f"/{path.relative_to(workers.data)}", body=path.read_bytes().replace(b"right", b"wrong")).status == 200
+        )
     assert "deploy it again" in workers.nilas("run", "altered", "--wait", status=1).stdout
     workers.nilas("deploy", directory)
     assert " right\n" in workers.nilas("run", "altered", "--wait").stdout

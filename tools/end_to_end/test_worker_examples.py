@@ -13,6 +13,7 @@ from lakehouse.docs import page
 from lakehouse.docs.sandbox import SEARCH_PATH
 from lakehouse.docs.terminal import Terminal
 from lakehouse.up import Up
+from lakehouse.workers import Workers
 
 
 def follow(blocks, terminal):
@@ -44,7 +45,9 @@ def test_the_guide_works_as_pasted(tmp_path, language):
         *_, failed_log, retried = follow(blocks, terminal)
         assert "found 2 orders" in failed_log and "town" in failed_log
         assert "succeeded" in retried and "town" not in retried
-        terminal.paste("sh", 'curl -sX POST -u "$AWS_ACCESS_KEY_ID:$AWS_SECRET_ACCESS_KEY" "$NILAS_PLATFORM_ENDPOINT/v1/logs/flush"')
+        terminal.paste(
+            "sh", 'curl -sX POST -u "$AWS_ACCESS_KEY_ID:$AWS_SECRET_ACCESS_KEY" "$NILAS_PLATFORM_ENDPOINT/v1/logs/flush"'
+        )
 
         database = duckdb.connect()
         for extension in ("httpfs", "avro", "iceberg"):
@@ -59,6 +62,25 @@ def test_the_guide_works_as_pasted(tmp_path, language):
         assert backfilled == [(hour, *order) for hour in hours for order in [("Lima", 5), ("Oslo", 3)]]
         assert rows("SELECT DISTINCT sum(cups) FROM lake.example.totals GROUP BY snapshot_id") == [(8,)]
         assert rows("FROM lake.example.signups") == [("first@example.com",)]
-        revisions = rows("SELECT action, record->>'attempts' FROM lake.nilas_sys.deployments WHERE name = 'orders' ORDER BY revision")
+        revisions = rows(
+            "SELECT action, record->>'attempts' FROM lake.nilas_sys.deployments WHERE name = 'orders' ORDER BY revision"
+        )
         assert revisions == [("deploy", "5"), ("deploy", "1"), ("rollback", "5")]
-        assert rows("SELECT DISTINCT deployment, message FROM lake.nilas_sys.logs WHERE kind = 'log'") == [("orders", "found 2 orders")]
+        assert rows("SELECT DISTINCT deployment, message FROM lake.nilas_sys.logs WHERE kind = 'log'") == [
+            ("orders", "found 2 orders")
+        ]
+
+
+@pytest.mark.long
+def test_check_passes_every_example_and_finds_the_mistake_of_the_guide(tmp_path):
+    with Workers(tmp_path / "lake") as workers:
+        workers.secret("WEBHOOK_SECRET", "the-secret-of-the-hook")
+        for trigger in ("cron", "commit", "webhook", "queue"):
+            workers.nilas("init", tmp_path / trigger, "--trigger", trigger)
+            workers.nilas("check", tmp_path / trigger)
+            if trigger == "cron":
+                workers.nilas("deploy", tmp_path / trigger)
+                workers.nilas("run", trigger, "--wait")
+        program = tmp_path / "cron/worker.py"
+        program.write_text(program.read_text().replace("(city, cups)", "(town, cups)"))
+        assert "town" in workers.nilas("check", program.parent, status=1).stdout

@@ -113,7 +113,9 @@ def test_an_append_that_arrives_after_its_lock_was_lost_replaces_no_revision(wor
 
     def overtake(forward):
         if not statuses:
-            workers.postgres("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE backend_xid = (SELECT xmax FROM registry)")
+            workers.postgres(
+                "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE backend_xid = (SELECT xmax FROM registry)"
+            )
             statuses.append(deploy(workers.platform, "early").status)
         response = forward()
         statuses.append(response.status)

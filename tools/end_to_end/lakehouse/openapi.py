@@ -15,7 +15,8 @@ def routes_in(sources: Iterable[pathlib.Path]) -> set[tuple[str, str]]:
     """The methods and paths of axum's routers."""
     source = "".join(path.read_text() for path in sources)
     routes = re.findall(r'\.route\(\s*"([^"]+)",\s*((?:\w+\([\w:]+\)\s*\.)*\w+\()', source)
-    return {(method.upper(), path.replace("*", "")) for path, calls in routes for method in re.findall(r"(\w+)\(", calls)}
+    called = {(name, path) for path, calls in routes for name in re.findall(r"(\w+)\(", calls)}
+    return {(name.upper(), path.replace("*", "")) for name, path in called if name != "layer"}
 
 
 def error_kinds_in(source: pathlib.Path) -> list[str]:
