@@ -223,6 +223,12 @@ def test_a_name_that_is_used_again_gets_another_location(space):
     assert succeeded(space.create("t"))["metadata"]["location"] != first
 
 
+def test_a_namespace_suggests_a_usable_location(lake, space):
+    folder = succeeded(lake.platform.request("GET", space.path))["properties"]["location"]
+    assert folder == f"s3://lake/nilas/tables/{space.name}"
+    succeeded(space.create("t", location=f"{folder}/t"))
+
+
 def test_registering_checks_the_file_and_trusts_no_path_in_it(lake, space):
     other = succeeded(space.create("other"))
     log = [{"timestamp-ms": 1, "metadata-file": other["metadata-location"]}]

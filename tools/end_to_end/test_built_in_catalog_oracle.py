@@ -126,7 +126,8 @@ class Side:
         return sorted(name for namespace in self.namespaces() for name in self.catalog.list_tables(namespace))
 
     def state(self):
-        properties = {namespace: self.catalog.load_namespace_properties(namespace) for namespace in self.namespaces()}
+        # The oracle gives a namespace no default location.
+        properties = {it: self.catalog.load_namespace_properties(it) | {"location": None} for it in self.namespaces()}
         return properties, {name: describe(self.catalog.load_table(name).metadata) for name in self.names()}
 
     def contents(self):

@@ -57,10 +57,14 @@ pub(crate) fn check_name(name: &str) -> Result<()> {
 
 /// The folder of a new table within `platform.location`. The end of its UUID is random.
 pub(crate) fn default_folder(table: &TableName, uuid: Uuid) -> String {
+    format!("{}-{}", folder_for(&table.to_string()), hex::encode(&uuid.as_bytes()[10..]))
+}
+
+/// A folder within `platform.location` that is named after a namespace or a table. Its name has no hyphen.
+pub(crate) fn folder_for(name: &str) -> String {
     let plain = |it: char| if it.is_ascii_alphanumeric() { it } else { '_' };
-    let name: String =
-        table.to_string().chars().map(plain).take(FOLDER_NAME_CHARACTERS_MAX).collect();
+    let name: String = name.chars().map(plain).take(FOLDER_NAME_CHARACTERS_MAX).collect();
     // Hadoop hides folders that begin with an underscore.
-    let name = Some(name.trim_start_matches('_')).filter(|it| !it.is_empty()).unwrap_or("table");
-    format!("tables/{name}-{}", hex::encode(&uuid.as_bytes()[10..]))
+    let name = Some(name.trim_start_matches('_')).filter(|it| !it.is_empty()).unwrap_or("other");
+    format!("tables/{name}")
 }
