@@ -20,9 +20,11 @@ from lakehouse.deployment import wait
 from lakehouse.process import Child, free_ports
 from lakehouse.recorder import BINARIES
 from lakehouse.seaweed import OBJECT_BUCKET
-from lakehouse.up import FREE_PORTS, SERVERS, Up, descendants, first_steps, processes
+from lakehouse.up import FREE_PORTS, SERVERS, Up, connect_pyiceberg, descendants, first_steps, processes
 
 LOG_BYTES_MAX = 8 << 20
+# Saves the creation of a database in tests that use no workers.
+NO_POSTGRES = {"NILAS_PLATFORM_POSTGRES": "postgres:///nilas?host=/nonexistent&user=nilas"}
 
 
 def install(folder, names):
@@ -81,9 +83,7 @@ def test_the_readme_works_as_pasted_for_an_ordinary_user_and_engines_share_its_t
                 duckdb_extensions.import_extension(extension, con=database)
             database.execute(settings)
             database.execute("INSERT INTO lake.shop.coffee FROM lake.shop.coffee WHERE city = 'Turku'")
-            names = {}
-            exec(nilas("connect", "pyiceberg", env=shell).stdout, names)
-            table = names["catalog"].load_table("shop.coffee")
+            table = connect_pyiceberg(shell).load_table("shop.coffee")
             table.append(table.scan().to_arrow())
             assert database.execute("SELECT count(*) FROM lake.shop.coffee").fetchall() == [(8,)]
             assert nilas_json("sql", "SELECT count(*) FROM shop.coffee", env=shell)["rows"] == [[8]]
@@ -117,10 +117,12 @@ def test_killed_servers_restart_and_none_outlives_up(tmp_path):
 
 
 def test_a_copy_has_all_tables_and_runs_beside_its_original(tmp_path):
+    postgres.binaries()
     with Up(tmp_path / "lake") as up:
         create_table(up)
         up.catalog().create_namespace(("shop", "a.b"))
         odd = up.catalog().create_table(("shop", "a.b", "c/d é"), up.catalog().load_table("shop.t").schema())
+        up.nilas("deployments")
     configuration = (up.directory / "nilas.toml").read_bytes()
     moved = tmp_path / "it's a copy"
     subprocess.run(["cp", "-r", up.directory, moved], check=True)
@@ -135,12 +137,12 @@ def test_a_copy_has_all_tables_and_runs_beside_its_original(tmp_path):
 
 
 def test_a_deleted_catalog_is_reported_and_can_be_restored(tmp_path):
-    with Up(tmp_path / "lake") as up:
+    with Up(tmp_path / "lake", variables=NO_POSTGRES) as up:
         create_table(up)
     state, log = up.directory / "data/lake/nilas/_nilas/catalog.json", tmp_path / "up.log"
     backup = state.rename(tmp_path / "backup.json")
     command = [NILAS, "up", up.directory, "--port=0"]
-    with Child("nilas up", command, log, environment(), ready=lambda: "catalog.json" in log.read_text()):
+    with Child("nilas up", command, log, environment(**NO_POSTGRES), ready=lambda: "catalog.json" in log.read_text()):
         assert "is running" not in log.read_text() and not state.exists()
         backup.rename(state)
         shell = environment(**nilas_json("env", up.directory))
@@ -148,7 +150,7 @@ def test_a_deleted_catalog_is_reported_and_can_be_restored(tmp_path):
 
 
 def test_two_directories_share_the_tables_of_a_bucket(origin, tmp_path):
-    prefix, aws = f"up-{secrets.token_hex(4)}", environment(origin)
+    prefix, aws = f"up-{secrets.token_hex(4)}", environment(origin, **NO_POSTGRES)
     bucket, lake = f"--bucket=s3://{OBJECT_BUCKET}/{prefix}/", tmp_path / "one"
     assert "403" in nilas("up", lake, bucket, "--port=0", env=aws | {"AWS_SECRET_ACCESS_KEY": "wrong"}, status=4).stderr
     assert "create the bucket" in nilas("up", lake, "--bucket=s3://no-such-bucket/x", "--port=0", env=aws, status=5).stderr
@@ -166,7 +168,7 @@ def test_two_directories_share_the_tables_of_a_bucket(origin, tmp_path):
     assert "new shell" in one.nilas("up", lake, "--port=0", status=4).stderr
     profiles = tmp_path / "credentials"
     profiles.write_text(f"[default]\naws_access_key_id={origin.access_key}\naws_secret_access_key={origin.secret_key}\n")
-    with Up(lake, variables=one.variables | {"AWS_SHARED_CREDENTIALS_FILE": str(profiles)}) as again:
+    with Up(lake, variables=one.variables | NO_POSTGRES | {"AWS_SHARED_CREDENTIALS_FILE": str(profiles)}) as again:
         assert again.sql("SELECT sum(n) FROM shop.t") == [[3]]
 
 
@@ -212,7 +214,7 @@ def test_a_port_in_use_is_refused_and_the_first_start_can_be_repeated(tmp_path):
     [draft] = tmp_path.iterdir()
     draft.write_text("[orig")
     (tmp_path / "data/lake").mkdir(parents=True)
-    with Up(tmp_path) as up:
+    with Up(tmp_path, variables=NO_POSTGRES) as up:
         assert "lake" in up.nilas("ls").stdout
 
 

@@ -28,7 +28,7 @@ class Up:
 
     def __init__(self, directory: pathlib.Path, *flags: str, variables: Mapping[str, str] | None = None, prefix: Sequence = ()):
         self.directory = directory
-        self._log = tempfile.NamedTemporaryFile(prefix="nilas-up-")
+        self._log = tempfile.NamedTemporaryFile(prefix="nilas-up-")  # noqa: SIM115
         command = [*prefix, cli.NILAS, "up", "--json", directory, *flags, "--port=0"]
         environment = cli.environment() | dict(variables or {})
         self.child = Child("nilas up", command, self._log.name, environment, ready=self._announcement)
@@ -47,10 +47,7 @@ class Up:
         return [list(json.loads(line).values()) for line in lines]
 
     def catalog(self) -> Any:
-        """PyIceberg's catalog, as `nilas connect` configures it."""
-        names: dict[str, Any] = {}
-        exec(self.nilas("connect", "pyiceberg").stdout, names)
-        return names["catalog"]
+        return connect_pyiceberg(self.variables)
 
     def pid_of(self, program: str) -> int | None:
         """The server of that name, if it runs."""
@@ -66,6 +63,13 @@ class Up:
     def __exit__(self, *_: object) -> None:
         self.stop()
         self._log.close()
+
+
+def connect_pyiceberg(variables: Mapping[str, str]) -> Any:
+    """PyIceberg's catalog, from the code that `nilas connect` prints."""
+    names: dict[str, Any] = {}
+    exec(cli.nilas("connect", "pyiceberg", env=variables).stdout, names)  # noqa: S102
+    return names["catalog"]
 
 
 def readme_example() -> str:

@@ -1,4 +1,5 @@
 //! Asks the servers whether they are ready, for `nilas up`, `nilas env` and `nilas doctor`.
+//! It uses the routes that clients use, so a server that is ready here is ready for them.
 
 use std::error::Error;
 use std::time::Duration;

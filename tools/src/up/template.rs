@@ -1,4 +1,5 @@
 //! The `nilas.toml` that a first start writes.
+//! Users go on to edit it, so it is written as text with comments.
 
 use std::path::Path;
 

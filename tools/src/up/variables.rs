@@ -1,4 +1,5 @@
 //! `nilas env`, and how other commands recognise a shell that has its variables.
+//! They take the place of the shell's AWS variables, which must then not be used for an object store.
 
 use std::collections::BTreeMap;
 use std::os::unix::process::CommandExt;
