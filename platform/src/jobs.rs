@@ -95,8 +95,6 @@ pub(crate) struct Job {
     pub run: RunId,
     /// 64 hexadecimal digits, which depend only on the trigger and the event.
     pub identity: String,
-    /// Counted from 1.
-    pub attempt: i32,
     /// The deployment's revision at the time of the claim.
     pub revision: i64,
     /// What the registry stored for that revision.

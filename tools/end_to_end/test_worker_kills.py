@@ -37,7 +37,8 @@ RUNS_PER_ROUND = 2
 
 @pytest.fixture(scope="module")
 def workers(tmp_path_factory):
-    with Site() as site, Workers(tmp_path_factory.mktemp("lake"), {"platform.runs_max": 1}, server=site.create().start()) as workers:
+    keys = {"platform.runs_max": 1}
+    with Site() as site, Workers(tmp_path_factory.mktemp("lake"), keys, server=site.create().start()) as workers:
         yield workers
 
 
@@ -58,12 +59,6 @@ def second_platform(workers):
         platform.stop()
 
 
-def restart(platform):
-    platform.stop()
-    platform.start()
-    wait_until(lambda: platform.request("GET", "/catalog/v1/config").status == 200, platform.child.text)
-
-
 def output(name, table):
     return f'[output.{table}]\ntable = "{name}.{table}"\ncolumns = ["n bigint"]\n'
 
@@ -82,8 +77,8 @@ def lose_the_result_of_a_commit(workers, name, gate):
         service.kill()
     workers.server.start()
     workers.query.start()
-    restart(workers.platform)
     workers.skip_waits()
+    workers.restart()
     gate.next().end(WRITE)
     assert workers.finished(run)["state"] == "succeeded"
     assert rows(workers, name) == [1], "the rows were written twice"
@@ -134,13 +129,13 @@ def test_faults_at_the_worst_moment_change_no_table(workers, name, scenario):
 )
 def test_a_planted_mistake_is_found(workers, name, monkeypatch, mutation, scenario, finding):
     monkeypatch.setenv("PLANTED_MUTATION", mutation)
-    restart(workers.platform)
+    workers.restart()
     try:
         with pytest.raises(AssertionError, match=finding):
             play(scenario, workers, name)
     finally:
         monkeypatch.undo()
-        restart(workers.platform)
+        workers.restart()
 
 
 @pytest.mark.parametrize("count", [12, pytest.param(1000, marks=[pytest.mark.long, pytest.mark.timeout(14400)])])
@@ -180,9 +175,9 @@ def test_random_pairs_of_kills_leave_the_tables_of_an_undisturbed_run(workers, n
             # This also takes leases from runs that are alive, so that attempts overlap.
             workers.skip_waits()
             while len(unfinished().splitlines()) > (RUNS_PER_ROUND if len(jobs) < count else 0):
-                workers.postgres("UPDATE jobs SET run_at = now() WHERE state = 'waiting' AND run_at > now(); NOTIFY nilas, 'jobs'")
+                workers.skip_waits(leases=False)
                 time.sleep(0.3)
-    wait_for_postgres(workers.platform)
+    workers.wait_until_ready()
     runs = workers.runs(name)
     assert len(runs) == count and [run for run in runs if run["state"] != "succeeded"] == []
     assert sum(run["attempt"] for run in runs) > count

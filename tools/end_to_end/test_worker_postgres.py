@@ -16,6 +16,7 @@ from lakehouse.workers import Workers, wait_for_postgres
 pytestmark = pytest.mark.usefixtures("needs_node")
 
 KEYS = {"platform.sandbox": "off"}
+CONNECTIONS = "pg_stat_activity WHERE application_name = 'nilas-platform'"
 EVENT = {"specversion": "1.0", "type": "t", "source": "s", "id": "1"}
 
 
@@ -58,7 +59,7 @@ def test_a_managed_server_is_restarted_dies_with_the_platform_and_can_be_copied(
         fcntl.flock(lock, fcntl.LOCK_EX)
         os.close(lock)
         subprocess.run(["cp", "-r", "--no-preserve=mode", workers.path / "postgres", tmp_path], check=True)
-        workers.platform.start()
+        workers.restart()
         assert_a_job_runs(workers)
 
         # The copy names a server that is alive, and at first a version that is not installed.
@@ -87,8 +88,9 @@ def test_events_are_refused_while_postgres_is_down_or_a_standby_and_jobs_run_aft
 
 def test_a_job_whose_notification_was_lost_starts_after_the_reconnect(workers):
     run = workers.finished(workers.start_run("empty"))["id"]
-    workers.postgres(f"SET session_replication_role = replica; UPDATE jobs SET state = 'waiting', finished_at = NULL WHERE id = {run}")
-    workers.postgres("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE application_name = 'nilas-platform'")
+    without_triggers = "SET session_replication_role = replica"
+    workers.postgres(f"{without_triggers}; UPDATE jobs SET state = 'waiting', finished_at = NULL WHERE id = {run}")
+    workers.postgres(f"SELECT pg_terminate_backend(pid) FROM {CONNECTIONS}")
     state = f"SELECT state FROM jobs WHERE id = {run}"
     wait_until(lambda: workers.postgres(state) == "succeeded", workers.platform.child.text)
 
@@ -126,7 +128,7 @@ def test_a_url_with_tls_verifies_the_server(workers):
 @pytest.mark.parametrize("seconds", [3, pytest.param(70, marks=pytest.mark.long)])
 def test_an_idle_platform_sends_no_statement_even_when_it_is_scraped(workers, seconds):
     assert_a_job_runs(workers)
-    silence = "SELECT extract(epoch FROM now() - max(query_start)) FROM pg_stat_activity WHERE application_name = 'nilas-platform'"
+    silence = f"SELECT extract(epoch FROM now() - max(query_start)) FROM {CONNECTIONS}"
     # The run's log is exported after a minute.
     deadline = time.monotonic() + seconds + 150
     while float(workers.postgres(silence)) < seconds:

@@ -102,7 +102,7 @@ def test_each_catchup_policy_runs_exactly_its_intervals(workers, name, catchup, 
     elif cause == "outage":
         workers.platform.kill()
         workers.postgres(three_days_pass)
-        workers.platform.start()
+        workers.restart()
     assert succeeded_intervals(workers, name) == ([] if catchup == "none" else days(-3, -2, -1))
 
 
@@ -215,7 +215,7 @@ def test_a_clean_restart_costs_a_job_no_attempt(workers, name, gate):
     run, attempt = workers.start_run(name), gate.next()
     assert workers.platform.stop() == 0
     attempt.wait_for_exit()
-    workers.platform.start()
+    workers.restart()
     gate.next().end()
     assert workers.finished(run)["state"] == "succeeded"
 
@@ -232,7 +232,7 @@ def test_a_lease_is_renewed_and_a_run_is_killed_when_it_cannot_be(workers, name,
     attempt = gate.next()
     # Only the passing of time ends this lease.
     workers.platform.kill()
-    workers.platform.start()
+    workers.restart()
     gate.next().end()
     assert workers.finished(run)["attempt"] == 3
 

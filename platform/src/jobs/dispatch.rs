@@ -129,7 +129,6 @@ fn claimed(row: &Row) -> Job {
     Job {
         run: RunId { deployment: row.get("deployment"), job: row.get("id"), generation },
         identity: row.get("identity"),
-        attempt: i32::try_from(generation).unwrap_or(i32::MAX),
         revision: row.get("revision"),
         record: row.get("record"),
         event: row.get("event"),

@@ -51,11 +51,20 @@ class Workers(Lake):
         super().__init__(folder, {**settings, **(keys or {})}, **options)
         try:
             self.endpoints = {"NILAS_SQL_ENDPOINT": self.query.url, "NILAS_PLATFORM_ENDPOINT": self.platform.url}
-            wait_for_postgres(self.platform)
-            wait_until(lambda: self.platform.request("GET", "/catalog/v1/config").status != 503, self.platform.child.text)
+            self.wait_until_ready()
         except BaseException:
             self.__exit__()
             raise
+
+    def wait_until_ready(self) -> None:
+        wait_for_postgres(self.platform)
+        wait_until(lambda: self.platform.request("GET", "/catalog/v1/config").status != 503, self.platform.child.text)
+
+    def restart(self) -> None:
+        """Stops the platform if it is running, and starts it again."""
+        self.platform.stop()
+        self.platform.start()
+        self.wait_until_ready()
 
     def call(self, method: str, path: str, body: Any = None, **options: Any) -> Any:
         """The JSON of the platform's response. Raises `QueryFailed` for an error."""
@@ -100,11 +109,12 @@ class Workers(Lake):
             raise postgres.PostgresError(done.stderr)
         return done.stdout.strip()
 
-    def skip_waits(self) -> None:
-        """Ends all leases and pauses before retries, as a jump of the database's clock would."""
+    def skip_waits(self, *, leases: bool = True) -> None:
+        """Ends the pauses before retries, and the leases, as a jump of the database's clock would."""
+        chosen = "finished_at IS NULL" if leases else "state = 'waiting'"
         self.postgres(
             "UPDATE jobs SET lease_until = least(lease_until, now()), run_at = least(run_at, now()) WHERE id IN"
-            " (SELECT id FROM jobs WHERE finished_at IS NULL FOR NO KEY UPDATE SKIP LOCKED); NOTIFY nilas, 'jobs'"
+            f" (SELECT id FROM jobs WHERE {chosen} FOR NO KEY UPDATE SKIP LOCKED); NOTIFY nilas, 'jobs'"
         )
 
     def secret(self, name: str, value: str) -> None:
