@@ -1,4 +1,5 @@
 //! The state that all modules for workers share, their routes, and their background tasks.
+//! The tasks start once the database is ready. The rest of the process does not wait for that.
 
 pub(crate) mod caller;
 pub(crate) mod request;

@@ -203,7 +203,8 @@ def test_concurrency_and_cancellation_hold_across_platforms(workers, name, gate)
         for run in (ids[2], first.run):
             other.request("POST", f"/v1/runs/{run}/cancel").checked()
         first.wait_for_exit()
-        assert (third := gate.next()).run == ids[3]
+        third = gate.next()
+        assert third.run == ids[3]
         workers.call("DELETE", f"/v1/deployments/{name}")
         second.wait_for_exit()
         third.wait_for_exit()

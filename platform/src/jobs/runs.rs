@@ -1,4 +1,5 @@
 //! The routes that list, start, retry and cancel runs.
+//! They only change rows in Postgres, so any process can serve them, wherever the job runs.
 
 use std::sync::Arc;
 use std::time::Duration;
