@@ -18,6 +18,7 @@ from lakehouse import postgres, sdk, tables
 from lakehouse.cluster import WAIT_SECONDS_MAX, wait_until
 from lakehouse.platform import ADMIN
 from lakehouse.query import CatalogRelay, catalog_item
+from lakehouse.scoped import READ_ONLY, Scoped
 from lakehouse.seaweed import Seaweed
 from lakehouse.workers import Workers, wait_for_postgres
 
@@ -30,8 +31,10 @@ SCHEMA = pyarrow.schema([("id", pyarrow.int64())])
 def lake(tmp_path_factory):
     key = {"access_key": CONFINED[0], "secret_key": CONFINED[1], "mode": "read_only", "prefixes": ["open/"]}
     with postgres.Site() as site:
-        server = site.create().start({"log_statement": "all"})
-        with Workers(tmp_path_factory.mktemp("feed"), server=server, clients=[key]) as lake:
+        server = site.create().start()
+        # No poll makes up for a lost hint.
+        catalog = {"poll_interval": "1h"}
+        with Workers(tmp_path_factory.mktemp("feed"), server=server, clients=[key], catalog_keys=catalog) as lake:
             lake.sql("CREATE SCHEMA shop")
             yield lake
 
@@ -79,7 +82,7 @@ def without_postgres(lake):
         wait_for_postgres(lake.platform, "unavailable")
         yield
     finally:
-        lake.server.start({"log_statement": "all"})
+        lake.server.start()
         wait_for_postgres(lake.platform)
 
 
@@ -188,12 +191,15 @@ def test_a_caller_sees_only_its_tables_and_bad_requests_are_refused(lake):
             commit(client.table(f"shop.{name}"))
             entry = next(client.follow(f"shop.{name}", after=0))
         assert take(1) == [entry]
+    token = Scoped.issue(("lake", "open/t/", READ_ONLY)).bearer
+    assert next(sdk.connect(lake, token=token).follow(after=0)) == entry
     lake.postgres("UPDATE feed_entries SET recorded_at = recorded_at - interval '8 days'")
     last = commit(client.table("shop.open"))
     assert next(client.follow("shop.open", after=entry["seq"]))["snapshot_id"] == last
     for parameters, credential, status in [
         ("", None, 401),
         ("table=shop.open2", CONFINED, 403),
+        ("table=shop.open2", token, 403),
         ("table=shop.absent", ADMIN, 404),
         ("table=absent.shop.open", ADMIN, 404),
         ("table=open", ADMIN, 400),
@@ -272,6 +278,22 @@ def test_commits_through_a_process_without_postgres_are_found_after_a_hint(lake)
         other.stop()
         sdk.connect(lake).emit(COMMITTED)
         assert brief(take(1)) == [("reset", first)]
+
+
+def test_a_new_database_takes_no_commit_before_its_deployments_have_returned(lake):
+    table = create(lake, "shop.restored")
+    jobs = subscribe(lake, "restored", table.name)
+    commit(table)
+    lake.platform.kill()
+    lake.query.kill()
+    lake.postgres("DROP SCHEMA nilas CASCADE")
+    lake.platform.start()
+    with feed(lake.platform, "table=shop.restored") as take:
+        snapshot = commit(lake.pyiceberg().load_table(table.name))
+        sent = lake.platform.request("POST", "/v1/queues/any/messages", {"messages": [1]})
+        lake.query.start()
+        assert sent.status == 503
+        assert brief(take(1)) == brief(jobs()) == [snapshot]
 
 
 class TestOutsideCatalog:

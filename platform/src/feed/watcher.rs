@@ -15,6 +15,7 @@ use super::store;
 use crate::database::in_time;
 use crate::error::Result;
 use crate::events::COMMIT_TYPE;
+use crate::registry;
 use crate::tables::{TableName, Tables};
 use crate::workers::Workers;
 
@@ -44,6 +45,8 @@ struct State {
     /// The subjects of triggers. They are polled even while they do not exist.
     subjects: BTreeSet<Name>,
     hints: BTreeSet<Name>,
+    /// Whether the last poll failed. Its backoff then decides when to try again.
+    is_failing: bool,
 }
 
 impl Watcher {
@@ -108,9 +111,11 @@ impl Watcher {
     /// Never returns.
     pub async fn run(&self, workers: &Workers) {
         let settings = self.settings();
-        let poll = || {
+        let poll = || async {
             let names = self.state().watched.keys().cloned().collect();
-            self.look_at_all(workers, names)
+            let outcome = self.look_at_all(workers, names).await;
+            self.state().is_failing = outcome.is_err();
+            outcome
         };
         tokio::join!(
             workers
@@ -127,8 +132,8 @@ impl Watcher {
         loop {
             self.hinted.notified().await;
             let names = std::mem::take(&mut self.state().hints);
-            if let Err(error) = self.look_at_all(workers, names).await {
-                tracing::debug!("a hint is left to the next poll: {error}");
+            if self.look_at_all(workers, names).await.is_err() && !self.state().is_failing {
+                self.poll_now.notify_one();
             }
         }
     }
@@ -158,7 +163,7 @@ impl Watcher {
 
     async fn list(&self) -> Result<()> {
         let listed = catalog::list(self.session()).await?;
-        let State { watched, subjects, hints } = &mut *self.state();
+        let State { watched, subjects, hints, .. } = &mut *self.state();
         watched.retain(|name, version| {
             *version != Some(Version::Missing) || subjects.contains(name) || hints.contains(name)
         });
@@ -199,6 +204,7 @@ impl Watcher {
                 in_time(store::position(&workers.database.client().await?, &full_name)).await?;
             let mut has_arrived = store::is_current(position.as_ref(), table.metadata.as_ref());
             if !has_arrived {
+                registry::require_restored(workers).await?;
                 // `advance` needs a load that began after the position was read.
                 let newer =
                     catalog::load_if_changed(self.session(), &name, Some(&table.version)).await?;

@@ -38,6 +38,7 @@ pub(super) async fn send(
     let key = idempotency_key(&headers)?;
     let messages = parse(&request::bytes(body, REQUEST_BYTES_MAX).await?)?;
     let bodies: Vec<&str> = messages.iter().map(|message| message.get()).collect();
+    crate::registry::require_restored(&workers).await?;
     in_time(async {
         let mut client = workers.database.client().await?;
         let transaction = client.transaction().await?;
