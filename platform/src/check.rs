@@ -226,7 +226,8 @@ impl Effects {
             problems.push(format!(
                 "the rows of {table} differ from those of the first run ({} then, {} now; {example}); \
                  derive them from the event, not from the clock, random values, or state that the run \
-                 changes before its rows are committed, and give each direct write an Idempotency-Key",
+                 changes before its rows are committed, and give each direct write the same key in \
+                 every attempt",
                 expected.len(),
                 rows.len()
             ));

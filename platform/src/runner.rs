@@ -180,6 +180,7 @@ impl Attempt<'_> {
 
 fn stopped() -> Failure {
     Failure::retryable(
-        "the run was stopped: it was cancelled, its lease was lost, or the platform is shutting down",
+        "the run was stopped: it was cancelled, its lease was lost, or the \
+         platform is shutting down",
     )
 }

@@ -9,8 +9,9 @@ from typing import Any
 
 import pytest
 
-from lakehouse import runs
+from lakehouse import cli, runs, up
 from lakehouse.cluster import wait_until
+from lakehouse.process import Child
 from lakehouse.runs import output, python, shell
 from lakehouse.workers import Workers, archive
 
@@ -30,12 +31,12 @@ def check(workers: Workers, files: Mapping[str, str], settings: str = SETTINGS, 
     """The report of a check, which must leave no trace."""
 
     def table_files() -> set[pathlib.Path]:
-        return {it for it in (workers.data / "lake/nilas/tables").rglob("*") if "nilas_sys" not in str(it) and it.is_file()}
+        return {it for name in ("stock", "totals") for it in workers.data.glob(f"lake/nilas/tables/*{name}-*/*/*")}
 
     before = table_files()
     query = urllib.parse.urlencode({name: json.dumps(value) for name, value in parameters.items()})
     report = workers.call("POST", f"/v1/check?{query}", archive(runs.record(files, settings), files))
-    assert table_files() == before
+    assert before and table_files() == before
     assert "nilas_check" not in str([report, workers.call("GET", "/catalog/v1/namespaces")])
     return report
 
@@ -65,7 +66,7 @@ def test_a_sound_worker_is_killed_around_each_commit_and_passes(workers: Workers
     ("body", "expected"),
     [
         ("ctx.outputs['rows'].append({'id': 1, 'extra': 2})", r"first run: .*shop\.totals.*extra"),
-        ("ctx.client.table('shop.stock').append([{'id': None}])", "first run: .*null"),
+        ("ctx.client.table('shop.stock').append([{'id': None}])", "first run: .*the table requires one"),
         ("ctx.outputs['rows'].append({'name': os.urandom(8).hex()})", "second run: the rows of shop.totals differ"),
         (
             "ctx.outputs['rows'].append({'id': 1} if os.environ['NILAS_ATTEMPT'] == '1' else {'id': 1, 'name': None})",
@@ -83,6 +84,7 @@ def test_a_sound_worker_is_killed_around_each_commit_and_passes(workers: Workers
     ],
     ids=["unknown column", "null", "unstable rows", "drifting schema", "unstable key", "early watermark", "real table"],
 )
+@pytest.mark.sample("unstable*", "drifting*", "early*", "real*")
 def test_a_fault_is_reported(workers: Workers, body: str, expected: str) -> None:
     assert re.match(expected, problem(check(workers, python(body))), re.IGNORECASE)
 
@@ -94,6 +96,20 @@ def test_the_sample_fits_the_trigger_or_is_given(workers: Workers) -> None:
     show = shell('cat "$NILAS_TRIGGER"; exit 1')
     assert json.loads(*check(workers, show, "", data=[2**70])["log"])["data"] == [2**70]
     assert json.loads(*check(workers, show, "", event={"type": "own"})["log"]) == {"type": "own"}
+
+
+def test_an_abandoned_check_ends_its_run_and_drops_its_tables(workers: Workers, tmp_path: pathlib.Path) -> None:
+    files = python("os.system('sleep 600')")
+    for name, text in {"deployment.toml": runs.record(files, SETTINGS), **files}.items():
+        (tmp_path / name).write_text(text)
+
+    def is_running() -> bool:
+        return "sleep" in up.descendants(workers.platform.child.pid).values()
+
+    variables = cli.environment(workers.node.endpoint, **workers.endpoints)
+    Child("nilas check", [cli.NILAS, "check", tmp_path], workers.folder / "check.log", variables, is_running).stop()
+    wait_until(lambda: not is_running() and not workers.postgres("TABLE scratch_tables"), workers.platform.child.text)
+    assert "nilas_check" not in str(workers.call("GET", "/catalog/v1/namespaces"))
 
 
 def make_older(workers: Workers, table: str, days: int) -> None:

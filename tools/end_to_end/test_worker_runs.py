@@ -5,7 +5,9 @@ import os
 import pathlib
 import secrets
 import signal
+import subprocess
 import tarfile
+import time
 import zipfile
 from collections.abc import Iterator
 
@@ -13,6 +15,8 @@ import pytest
 
 from lakehouse import programs, runs, up
 from lakehouse.cluster import wait_until
+from lakehouse.node import quiet_environment
+from lakehouse.recorder import BINARIES
 from lakehouse.runs import output, python, run_once, shell
 from lakehouse.workers import Workers, wait_for_postgres
 
@@ -39,6 +43,8 @@ def index(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 @pytest.fixture(scope="module")
 def workers(tmp_path_factory: pytest.TempPathFactory, index: str) -> Iterator[Workers]:
     programs.debian("npm", "nodejs", "npm")
+    if subprocess.check_output(["python3", "-c", "import sys; print(sys.base_prefix)"]) == b"/usr\n":
+        programs.debian_file(pathlib.Path("/usr/bin/pip3"), "python3-pip")
     with Workers(tmp_path_factory.mktemp("runs"), {"query.upload_bytes": "4MiB", "platform.runs_max": 4}) as started:
         started.platform.stop()
         with pytest.MonkeyPatch.context() as patch:
@@ -124,17 +130,29 @@ def test_habits_of_shell_scripts_do_not_disturb_a_run(workers: Workers, script: 
 
 
 def test_a_full_log_keeps_the_error_and_is_exported_once(workers: Workers) -> None:
+    # As after a crash between a batch's commit and the note of it.
+    workers.postgres("ALTER TABLE log_export ADD CONSTRAINT stuck CHECK (exported_seq < batch_seq) NOT VALID")
     run = run_once(workers, python("for _ in range(170): print('x' * 65536)\nraise ValueError('the cause')"))
     assert sum(map(len, run.messages())) == 10 << 20 and "10MiB" in run.messages("warning")[0]
     assert run.error.endswith("ValueError: the cause")
     assert workers.call("GET", f"/v1/logs?run={run.id}&limit=2")["entries"] == run.entries[-2:]
-    # As after a crash between a batch's commit and the note of it.
-    workers.postgres("ALTER TABLE log_export ADD CONSTRAINT stuck CHECK (exported_seq < batch_seq) NOT VALID")
     assert workers.platform.request("POST", "/v1/logs/flush").status >= 500
     workers.postgres("ALTER TABLE log_export DROP CONSTRAINT stuck")
     workers.call("POST", "/v1/logs/flush")
     totals = "SELECT count(*), sum(seq), sum(length(message)) FROM"
     assert workers.sql(f"{totals} nilas_sys.logs") == [[int(it) for it in workers.postgres(f"{totals} run_logs").split("|")]]
+
+
+def test_no_file_grows_without_limit(workers: Workers) -> None:
+    assert "query.upload_bytes" in run_once(workers, shell('exec truncate -s 1G "$NILAS_OUTPUT/rows.csv"')).error
+
+
+@pytest.mark.long
+def test_logs_are_exported_without_a_request(workers: Workers) -> None:
+    run = run_once(workers, shell("echo later"))
+    while int(workers.postgres("SELECT exported_seq FROM log_export")) < run.entries[-1]["seq"]:
+        time.sleep(1)
+    assert workers.sql(f"SELECT message FROM nilas_sys.logs WHERE run = {run.id} AND kind = 'log'") == [["later"]]
 
 
 def test_bad_filters_of_logs_are_refused(workers: Workers) -> None:
@@ -153,6 +171,7 @@ def test_requirements_are_installed_once_even_after_a_cancel(workers: Workers) -
     assert cached == ["hello"] and other[-1] == "hello"
 
 
+@pytest.mark.long
 def test_a_missing_package_is_named(workers: Workers) -> None:
     error = run_once(workers, python("pass") | {"requirements.txt": "greeting==2"}).error
     assert error.startswith("installing requirements.txt failed") and "greeting==2" in error
@@ -185,8 +204,10 @@ def test_without_a_working_runc_only_a_required_sandbox_stops_the_start(
     (tmp_path / "runc").chmod(0o755)
     monkeypatch.setenv("PATH", str(tmp_path), prepend=":")
     with Workers(tmp_path / "lake") as workers:
-        with pytest.raises(RuntimeError, match=r"platform.sandbox is required.*no namespaces here"):
-            workers.start_platform({"platform.sandbox": "required", "platform.path": str(tmp_path / "second")})
+        command = [BINARIES / "nilas-platform", workers.folder / "nilas.toml", "--platform.sandbox=required"]
+        command += ["--platform.listen=127.0.0.1:0", f"--platform.path={tmp_path}"]
+        refused = subprocess.run(command, env=quiet_environment(), capture_output=True, text=True, check=False)
+        assert refused.returncode and "required, but no sandbox can be started (no namespaces here)" in refused.stderr
         report = workers.call("GET", "/v1/sandbox")
         assert not report["isolated"] and "no namespaces here" in report["warnings"][0]
         run_once(workers, python("ctx.outputs['rows'].append({'id': 1})"), output(table)).printed()

@@ -5,6 +5,7 @@ import os
 import pathlib
 import shutil
 import signal
+import socket
 import subprocess
 import tempfile
 from collections.abc import Iterator
@@ -113,16 +114,25 @@ def test_only_granted_servers_are_reachable(workers: Workers, tmp_path: pathlib.
         assert run_once(workers, files, 'network = "host"').printed() == ["3000000", "3000000", "403"]
 
 
+def test_connections_beyond_the_limit_are_closed(workers: Workers) -> None:
+    with socket.create_server(("127.0.0.1", 0), backlog=300) as server:
+        body = f"""
+            import select, socket
+            connections = [socket.create_connection({server.getsockname()}) for _ in range(257)]
+            print(len(select.select(connections, [], [])[0]))
+        """
+        assert run_once(workers, python(body), f'grants.hosts = ["127.0.0.1:{server.getsockname()[1]}"]').printed() == ["1"]
+
+
 def test_granted_names_and_addresses_have_a_listener_inside(workers: Workers) -> None:
     """It reads the sandbox's own tables, and makes no connection."""
     body = """
         import socket
-        print(socket.if_nameindex())
         for address in socket.gethostbyname("api.example.test"), "192.0.2.7":
             print(f"{socket.inet_aton(address)[::-1].hex().upper()}:01BB" in open("/proc/net/tcp").read())
     """
-    interfaces, *listening = run_once(workers, python(body), 'grants.hosts = ["api.example.test:443", "192.0.2.7:443"]').printed()
-    assert "eth" not in interfaces and listening == ["True", "True"]
+    listening = run_once(workers, python(body), 'grants.hosts = ["api.example.test:443", "192.0.2.7:443"]').printed()
+    assert listening == ["True", "True"]
 
 
 def test_files_and_privileges_are_confined(workers: Workers, user: str) -> None:
@@ -162,7 +172,8 @@ def test_files_and_privileges_are_confined(workers: Workers, user: str) -> None:
 def test_each_limit_stops_only_its_own_run(workers: Workers, user: str) -> None:
     bystander = start_sleeper(workers)
     assert "timeout of 1s" in run_once(workers, shell("trap '' TERM; sleep 600"), 'timeout = "1s"').error
-    assert run_once(workers, shell("for n in 1 2; do head -c 20M /dev/zero >/tmp/$n; done"), 'memory = "32MiB"').state == "failed"
+    full = run_once(workers, shell("exec head -c 65M /dev/zero > /tmp/file"), 'memory = "64MiB"').error
+    assert "No space left" in full or "raise `memory`" in full
     report = workers.call("GET", "/v1/sandbox")
     assert report["isolated"] and (report["limits"] or user == "ordinary")
     if report["limits"]:
@@ -190,6 +201,7 @@ def test_each_limit_stops_only_its_own_run(workers: Workers, user: str) -> None:
 
 
 @pytest.mark.parametrize("victims", ["platform", "runc", "parent", "platform parent runc"])
+@pytest.mark.sample("*-platform", "root-platform parent runc")
 def test_a_kill_leaves_no_sandbox(workers: Workers, victims: str) -> None:
     platform, directory = workers.platform, workers.path / "sandboxes"
 

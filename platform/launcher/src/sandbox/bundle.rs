@@ -89,7 +89,7 @@ pub(super) fn write(
         },
     });
     if limits != Limits::None {
-        // A relative path keeps the cgroup within the launcher's part of the hierarchy.
+        // runc puts a relative path below the launcher's cgroup, or with cgroup v2 beside it.
         config["linux"]["cgroupsPath"] = json!(parent::container_id(directory).to_string_lossy());
         config["linux"]["resources"] = resources(spec, limits);
     }
@@ -127,7 +127,9 @@ fn system_mounts(root: &Path) -> io::Result<Vec<Mount>> {
 }
 
 fn private_mounts(spec: &Spec) -> Vec<Value> {
-    let mount = |kind: &str, target: &str, options: &[&str]| json!({"type": kind, "source": kind, "destination": target, "options": options});
+    fn mount(kind: &str, target: &str, options: &[&str]) -> Value {
+        json!({"type": kind, "source": kind, "destination": target, "options": options})
+    }
     let size = format!("size={}", spec.memory_bytes);
     vec![
         mount("proc", "/proc", &["nosuid", "nodev", "noexec"]),
