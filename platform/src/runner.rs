@@ -1,4 +1,5 @@
 //! Runs one attempt of a job: prepares its code and credentials, starts the harness in a sandbox, and logs its reports.
+//! Jobs come through [`run`]. A check builds an [`Attempt`] itself, and has no job.
 
 mod assignment;
 mod cache;

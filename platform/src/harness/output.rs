@@ -1,4 +1,5 @@
 //! Turns what a program prints into reports: whole lines, without secrets, and within the limits of a run's log.
+//! A line is masked only once it is complete, so a secret that arrives in two reads is still found.
 
 use std::io::{Stdout, Write};
 

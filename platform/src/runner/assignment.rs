@@ -1,4 +1,5 @@
 //! Derives from a record what one attempt gets: its command, variables, credentials, and the hosts that it can reach.
+//! Nothing here depends on the content of the event, so an event adds no right.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
