@@ -1,4 +1,5 @@
 //! Typed access to a TOML document, with the line and the key in every error.
+//! Serde would lose the positions that checks against the catalog need later.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;

@@ -1,4 +1,5 @@
 //! Reads `deployment.toml`. This checks all that the file alone decides; `registry` checks the rest.
+//! docs/workers/deployments.md lists the keys and their defaults.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;

@@ -1,4 +1,5 @@
 //! Names of tables and definitions of columns as users write them, and their safe form in SQL.
+//! Neither can be a parameter of a statement, so names are quoted and definitions are checked.
 
 use std::fmt;
 use std::str::FromStr;

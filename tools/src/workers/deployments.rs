@@ -1,4 +1,5 @@
 //! The commands that list deployments and their revisions, and those that change their state.
+//! Every change prints the revision that it has led to.
 
 use std::collections::BTreeMap;
 

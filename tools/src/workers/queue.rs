@@ -1,4 +1,5 @@
 //! `nilas queue`. Messages pass through as JSON text, so their numbers stay exact.
+//! A received batch is acknowledged only after it has been printed.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read};

@@ -1,4 +1,5 @@
 //! The commands that start, list, repeat and cancel runs.
+//! Interrupting `--wait` does not cancel the run.
 
 use std::collections::BTreeMap;
 
