@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Command;
 
 /// What the program is built from, relative to its package; a change in these marks the commit as dirty.
-const SOURCES: [&str; 25] = [
+const SOURCES: [&str; 26] = [
     "src",
     "Cargo.toml",
     // The node alone has these.
@@ -25,6 +25,7 @@ const SOURCES: [&str; 25] = [
     "../ec/src",
     "../engine/catalog_client",
     "../engine/config",
+    "../engine/dashboard",
     "../engine/http",
     "../engine/origin",
     "../engine/service",

@@ -6,7 +6,6 @@ mod block;
 mod catalog;
 mod cluster;
 mod configured;
-mod dashboard;
 mod heat;
 mod hint;
 mod lifecycle;
@@ -51,6 +50,7 @@ use nilas_cache::telemetry::Telemetry;
 use nilas_cache::telemetry::audit::AuditLog;
 use nilas_cache::telemetry::trace::Tracer;
 use nilas_config::Config;
+use nilas_dashboard::{Dashboard, Page};
 use nilas_origin::Origin;
 use nilas_tables::Tables;
 use nilas_tables::catalog::Catalogs;
@@ -136,6 +136,7 @@ pub struct AdminState {
     prices: Prices,
     buckets_allow: Vec<Glob>,
     is_layout_outside_s3: bool,
+    dashboard: Dashboard,
     pacer: Pacer,
     /// The last `/metrics` page, and when it was rendered.
     scraped: Mutex<Option<(Monotonic, bytes::Bytes)>>,
@@ -153,6 +154,7 @@ impl AdminState {
             prices: config.prices.clone(),
             buckets_allow: config.buckets_allow.clone(),
             is_layout_outside_s3: write_back::is_layout_outside_s3(config),
+            dashboard: Dashboard::new(Page::Node, config),
             pacer: Pacer::new(config.admin_cpu, clock.clone()),
             scraped: Mutex::default(),
             reachability: Reachability::new(clock.clone()),

@@ -11,6 +11,7 @@ use axum::extract::State;
 use axum::routing::get;
 use axum::{Json, Router};
 use futures::future::{FutureExt, try_join};
+use nilas_dashboard::{Dashboard, Page};
 use nilas_http::Failure;
 use tokio::io::AsyncReadExt;
 use tokio::task::JoinSet;
@@ -140,6 +141,7 @@ pub(crate) fn routes(workers: &Arc<Workers>) -> Router {
         .merge(crate::check::routes())
         .merge(crate::logs::routes())
         .merge(crate::runner::routes())
+        .merge(Dashboard::new(Page::Workers, &workers.platform.config).routes())
         .merge(crate::events::routes())
         .merge(crate::feed::routes())
         .merge(crate::queues::routes())

@@ -10,6 +10,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use futures::FutureExt;
+use nilas_dashboard::{Dashboard, Page};
 use nilas_http::{Failure, Listener, Program, Startup, print};
 use nilas_service::tls::LiveCertificates;
 use tokio::net::TcpListener;
@@ -106,7 +107,9 @@ async fn serve(process: Process, socket: Socket) -> Result<Option<Socket>, Failu
     let dispatcher = Dispatcher::new(workers, &config);
     let queries = crate::http::query_routes(&service)
         .layer(axum::middleware::from_fn_with_state(Arc::new(dispatcher), dispatch::dispatch));
-    let routes = crate::http::control_routes(&service, admin_token).merge(queries);
+    let routes = crate::http::control_routes(&service, admin_token)
+        .merge(Dashboard::new(Page::Sql, &config).routes())
+        .merge(queries);
     let listener = Listener::new(routes, &config, acceptor);
     print(&format!("listening on {scheme}://{}\n", socket.local_addr()?));
     nilas_service::systemd::notify_systemd("READY=1");

@@ -3,12 +3,8 @@ with NILAS_SCREENSHOTS=FOLDER they leave screenshots there."""
 
 import copy
 import io
-import json
-import os
-import pathlib
 import random
 import re
-import subprocess
 import time
 import urllib.parse
 import uuid
@@ -16,7 +12,8 @@ import uuid
 import pyarrow.parquet
 import pytest
 
-from lakehouse import npm, programs, watch
+from lakehouse import programs, watch
+from lakehouse.browser import HOSTILE, Browser
 from lakehouse.client import until
 from lakehouse.handmade import File, Table, parquet
 from lakehouse.monitoring import SECONDS_MAX, TOKEN, MonitoredNode, repeating
@@ -27,8 +24,6 @@ from lakehouse.seaweed import OBJECT_BUCKET
 from lakehouse.selection import sizes
 
 pytestmark = [pytest.mark.usefixtures("needs_node"), sizes("tables", small=200, full=10_000, scope="module")]
-
-HOSTILE = "\"'><img src=x onerror=alert(1)><script>alert(2)</script>&#" + "W" * 100
 
 
 def fill(catalog, origin, tables):
@@ -109,13 +104,10 @@ def busy_query(busy, seaweed, tmp_path):
 @pytest.mark.usefixtures("busy_query")
 def test_the_dashboard_in_a_browser(busy, tables, tmp_path):
     try:
-        chromium = programs.debian("chromium")
-        packages = npm.install(*npm.DASHBOARD)
+        browser = Browser()
     except programs.Missing as missing:
         pytest.skip(str(missing))
     with MonitoredNode(tmp_path) as bare:
         until("the URL is printed", lambda: "dashboard: " in bare.text(), SECONDS_MAX)
         url, bare_url = (re.search(r"dashboard: (\S+)", node.text())[1] for node in (busy, bare))
-        inputs = {"chromium": chromium, "url": url, "bareUrl": bare_url, "token": TOKEN, "hostile": HOSTILE, "tables": tables}
-        script = pathlib.Path(__file__).with_name("lakehouse") / "dashboard.cjs"
-        subprocess.run(["node", script, json.dumps(inputs)], env={**os.environ, "NODE_PATH": str(packages / "node_modules")}, check=True)
+        browser.run("dashboard.cjs", url=url, bareUrl=bare_url, token=TOKEN, tables=tables)

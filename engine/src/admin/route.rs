@@ -18,8 +18,8 @@ use serde_json::json;
 use super::listener::Backlogged;
 use super::pacer::{Lane, cpu_time};
 use super::{
-    AdminState, NodeView, Phase, block, catalog, cluster, dashboard, heat, hint, live, overview,
-    purge, query, record, tables, trace, write_back,
+    AdminState, NodeView, Phase, block, catalog, cluster, heat, hint, live, overview, purge, query,
+    record, tables, trace, write_back,
 };
 use crate::admin::metrics::{
     CONTENT_TYPE, NodeFacts, block_text, cluster_text, monitoring_text, named_logs_text,
@@ -62,9 +62,9 @@ pub(super) fn routes(state: Arc<AdminState>) -> Router {
         .route("/admin/catalog/events", post(hint::answer).fallback(hint::only_post))
         .route("/admin/catalog/refresh", post(hint::refresh).fallback(hint::only_post))
         .merge(guarded)
-        .merge(dashboard::routes())
+        .merge(state.dashboard.routes())
         .fallback(unknown)
-        .layer(middleware::map_response(dashboard::add_security_headers))
+        .layer(middleware::map_response(nilas_dashboard::add_security_headers))
         .with_state(state)
 }
 
@@ -76,7 +76,7 @@ pub(super) fn lane(
     is_back_to_back: bool,
 ) -> Lane {
     match path {
-        _ if path.starts_with("/admin/catalog/") || dashboard::has(path) => Lane::Public,
+        _ if path.starts_with("/admin/catalog/") || nilas_dashboard::has(path) => Lane::Public,
         _ if is_back_to_back => Lane::Bulk,
         "/healthz" | "/readyz" => Lane::Probe,
         _ if state.configured().token.as_ref().is_some_and(|token| !bears(headers, token)) => {

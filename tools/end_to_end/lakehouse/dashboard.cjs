@@ -1,11 +1,9 @@
 // One visit to the dashboard, step by step. test_dashboard.py starts the nodes.
 
 const assert = require("node:assert/strict");
-const axe = require("axe-core");
-const playwright = require("playwright-core");
+const { audit, errors, requests, visit } = require("./browser.cjs");
 
 const { chromium, url, bareUrl, token, hostile, tables } = JSON.parse(process.argv[2]);
-const [requests, errors] = [[], []];
 let page;
 
 const shown = (count) => count.toLocaleString("en-US");
@@ -18,20 +16,12 @@ async function signIn(text) {
   await page.keyboard.press("Enter");
 }
 
-async function audit(name) {
-  if (process.env.NILAS_SCREENSHOTS) await page.screenshot({ path: `${process.env.NILAS_SCREENSHOTS}/${name}.png`, fullPage: true });
-  const { violations, passes } = await page.evaluate(() => axe.run({ preload: false }));
-  assert.deepEqual(violations.flatMap((rule) => rule.nodes.map((node) => `${name}: ${node.target}: ${node.failureSummary}`)), []);
-  assert(passes.some((rule) => rule.id === "color-contrast"));
-  assert(await page.evaluate(() => document.documentElement.scrollWidth <= innerWidth), `${name} scrolls sideways`);
-}
-
 const steps = {
   async "asks for the token and rejects a wrong one"() {
     await page.goto(url);
     await signIn("wrong");
     await sees("#problem", "rejected");
-    await audit("sign-in");
+    await audit(page, "sign-in");
     await signIn(token);
     await sees("#status", "ready");
   },
@@ -115,14 +105,14 @@ const steps = {
     await page.click("#pause");
     await sees("#status", "paused");
     const [sent, light] = [requests.length, await background()];
-    await audit("light");
+    await audit(page, "light");
     await page.emulateMedia({ colorScheme: "dark" });
     assert.notEqual(await background(), light);
-    await audit("dark");
+    await audit(page, "dark");
     await page.selectOption("#theme", "light");
     assert.equal(await background(), light);
     await page.setViewportSize({ width: 360, height: 800 });
-    await audit("narrow");
+    await audit(page, "narrow");
     await page.clock.runFor(5000);
     assert.deepEqual(requests.slice(sent).filter((each) => each.includes("/admin/")), []);
   },
@@ -169,33 +159,11 @@ const steps = {
     assert(await page.isHidden("#block-card"));
     assert(await page.isHidden("#write-back-card"));
     assert(await page.isHidden("#query-card"));
+    assert(await page.isHidden("#pages"));
     assert.doesNotMatch(await page.innerHTML("body"), /NaN|undefined|null|Cannot update/);
     await page.click("#sign-out");
     await sees("#status", "signed out");
   },
 };
 
-async function main() {
-  const args = ["--disable-gpu", "--disable-quic", "--disable-background-networking", "--disable-component-update", "--disable-sync"];
-  const browser = await playwright.chromium.launch({ executablePath: chromium, args });
-  try {
-    page = await browser.newPage({ viewport: { width: 1360, height: 900 } });
-    page.setDefaultTimeout(60_000);
-    await page.clock.install();
-    await page.addInitScript(axe.source);
-    page.on("request", (request) => requests.push(request.url()));
-    page.on("pageerror", (error) => errors.push(error.message));
-    page.on("console", (message) => message.type() === "error" && errors.push(message.text()));
-    for (const [claim, step] of Object.entries(steps)) {
-      console.log(claim);
-      await step();
-    }
-  } catch (error) {
-    console.error(errors, await page?.innerText("body"));
-    throw error;
-  } finally {
-    await browser.close();
-  }
-}
-
-main();
+visit(chromium, steps, (opened) => (page = opened));

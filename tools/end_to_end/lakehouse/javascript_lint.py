@@ -17,7 +17,7 @@ from .recorder import REPOSITORY
 _DASHBOARD = ("block", "chart", "cluster", "live", "main", "query", "tables", "view", "wal")
 # These have no type annotations.
 EXEMPT = {
-    *(f"engine/src/admin/dashboard/{name}.js" for name in _DASHBOARD),
+    *(f"engine/dashboard/files/{name}.js" for name in _DASHBOARD),
     "site/site.js",
     "tools/end_to_end/lakehouse/dashboard.cjs",
     "tools/end_to_end/lakehouse/matrix/javascript.cjs",

@@ -21,6 +21,7 @@ const LAYERS: &[(&str, u8)] = &[
     ("nilas-service", 4),
     ("nilas-catalog-client", 4),
     ("nilas-config", 5),
+    (DASHBOARD, NODE),
     ("nilas-cache", NODE),
     ("nilas-tables", 7),
     ("nilas-durable", 7),
@@ -48,6 +49,8 @@ const BESIDE_THE_NODE: &[(&str, u8)] = &[
 
 /// The lowest layer of the node. Those below it are shared with the other processes.
 const NODE: u8 = 6;
+/// Shared too, although it is above the configuration. Its layer keeps it from depending on the node.
+const DASHBOARD: &str = "nilas-dashboard";
 /// Tools may depend on every layer, and the node depends on no tool.
 const TOOLS: u8 = 11;
 /// Below the tools, so that they can use the simulator.
@@ -79,7 +82,9 @@ fn check_package(package: &Value, root: &str) -> Vec<Finding> {
         let lower = used == name
             || layer_of(used).is_some_and(|below| {
                 below < layer
-                    && (below < NODE || is_beside_the_node(used) == is_beside_the_node(name))
+                    && (below < NODE
+                        || used == DASHBOARD
+                        || is_beside_the_node(used) == is_beside_the_node(name))
             });
         (!lower)
             .then(|| format!("`{name}` must not depend on `{used}`, which is not in a lower layer"))

@@ -1,5 +1,6 @@
 // Polling, sign-in and controls. One request is in flight at a time, and none while the tab is hidden or paused.
 
+import "./header.js";
 import { liveQuery, showLive } from "./live.js";
 import { showQuery } from "./query.js";
 import { showHeat, showOverview } from "./tables.js";
@@ -131,11 +132,6 @@ async function poll() {
   setTimeout(poll, REQUEST_GAP_MS);
 }
 
-function setTheme(theme) {
-  document.documentElement.style.colorScheme = byId("theme").value = theme;
-  localStorage.setItem("theme", theme);
-}
-
 const requestAll = () => Object.values(feeds).forEach((feed) => request(feed));
 
 byId("sign-in").onsubmit = (event) => {
@@ -159,8 +155,6 @@ byId("search").oninput = byId("faulty").onchange = () => turnTo(0, TYPING_MS);
 byId("previous").onclick = () => state.overview && turnTo(state.overview.offset - state.overview.page_size);
 byId("next").onclick = () => state.overview && turnTo(state.overview.offset + state.overview.page_size);
 byId("defaults").onchange = showConfig;
-byId("theme").onchange = (event) => setTheme(event.target.value);
 
-setTheme(localStorage.getItem("theme") ?? "light dark");
 requestAll();
 poll();

@@ -1,0 +1,99 @@
+// The list of tables, and the columns and snapshots of the selected one.
+
+import { find, messageOf } from "../session.js";
+import { NONE, clipped, count, counted, element, show, table } from "../view.js";
+import { cell, execute, notice, quotedName } from "./statement.js";
+
+/** @typedef {import("./result.js").Row} Row */
+
+const PREVIEW_ROWS = 100;
+const TABLES = `SELECT table_catalog, table_schema, table_name FROM information_schema.tables
+  WHERE strpos(lower(table_catalog || '.' || table_schema || '.' || table_name), lower($1)) > 0 ORDER BY 1, 2, 3`;
+const COLUMNS = `SELECT column_name, data_type, lower(is_nullable), coalesce(comment, '') FROM information_schema.columns
+  WHERE table_catalog = $1 AND table_schema = $2 AND table_name = $3 ORDER BY ordinal_position`;
+
+/** The selected table's catalog, namespace and name as JSON, or empty. */
+let selected = "";
+// A newer request replaces the one in flight.
+let listing = new AbortController();
+let describing = new AbortController();
+
+export async function listTables() {
+  listing.abort();
+  const { signal } = (listing = new AbortController());
+  const search = find("search", HTMLInputElement).value.trim();
+  try {
+    const { rows, statistics } = await execute(TABLES, [search], signal);
+    if (statistics && !search && !rows.some((row) => JSON.stringify(row) === selected)) selectTable("");
+    show("tables", rows.map(listItem));
+    if (!statistics) show("tables-note", `The first ${count(rows.length)} tables. Search to find others.`);
+    else show("tables-note", rows.length || search ? counted(rows.length, "table") : "No tables yet. Upload a file to create one.");
+  } catch (error) {
+    if (!signal.aborted) show("tables-note", element("span", { class: "red" }, `Cannot list the tables: ${messageOf(error)}`));
+  }
+}
+
+/** @param {Row} name */
+function listItem(name) {
+  const choice = JSON.stringify(name);
+  const attributes = { type: "button", "data-choice": choice, "aria-pressed": choice === selected };
+  return element("li", {}, element("button", attributes, clipped(name.join("."))));
+}
+
+/** @param {string} choice */
+export function selectTable(choice) {
+  selected = choice;
+  for (const button of document.querySelectorAll("#tables button")) {
+    button.ariaPressed = String(button.getAttribute("data-choice") === choice);
+  }
+  find("table-card", HTMLElement).hidden = !choice;
+  show("columns", "Loading…");
+  show("snapshots", "Loading…");
+  describeTable();
+}
+
+export function describeTable() {
+  describing.abort();
+  describing = new AbortController();
+  if (!selected) return;
+  const [catalog, namespace, name] = JSON.parse(selected);
+  show("table-name", `${catalog}.${namespace}.${name}`);
+  fill("columns", COLUMNS, [catalog, namespace, name], (rows) =>
+    table(["Name", "Type", "Nullable", "Comment"], rows.map((row) => row.map(cell)), "The columns cannot be read."));
+  const snapshots = `SELECT snapshot_id, committed_at, operation, summary
+    FROM ${quotedName([catalog, namespace, `${name}$snapshots`])} ORDER BY sequence_number DESC, committed_at DESC`;
+  fill("snapshots", snapshots, [], (rows) =>
+    table(["ID", "Committed", "Operation", "Records added", "Data files"], rows.map(snapshotRow), "Nothing has been written yet."));
+}
+
+/**
+ * @param {string} id
+ * @param {string} sql
+ * @param {string[]} params
+ * @param {(rows: Row[]) => Node} render
+ */
+async function fill(id, sql, params, render) {
+  const { signal } = describing;
+  try {
+    const { rows, statistics } = await execute(sql, params, signal);
+    show(id, statistics ? [] : notice("amber", `Only the first ${count(rows.length)} are shown.`), render(rows));
+  } catch (error) {
+    if (!signal.aborted) show(id, notice("message red", messageOf(error)));
+  }
+}
+
+/** @param {Row} row */
+function snapshotRow([id, time, operation, summary]) {
+  const counts = JSON.parse(summary ?? "{}");
+  const button = element("button", { type: "button", class: "link", "data-choice": id }, id);
+  return [button, time, operation ?? NONE, counts["added-records"] ?? NONE, counts["total-data-files"] ?? NONE];
+}
+
+/**
+ * The query for the selected table's first rows.
+ * @param {string} [snapshotId]
+ */
+export function previewStatement(snapshotId) {
+  const version = snapshotId ? ` VERSION AS OF '${BigInt(snapshotId)}'` : "";
+  return `SELECT * FROM ${quotedName(JSON.parse(selected))}${version} LIMIT ${PREVIEW_ROWS}`;
+}

@@ -1,0 +1,76 @@
+// The deployments with their triggers and next ticks, and the grants of one.
+
+import { NONE, bytes, count, counted, duration, element, show, small, table, wrapped } from "../view.js";
+import { localTime, selector } from "./runs.js";
+
+/**
+ * @typedef {object} Settings
+ * @property {Record<string, string>[]} triggers
+ * @property {Record<string, {table: string}>} outputs
+ * @property {{read: string[], write: string[], queues: string[], hosts: {name: string, port: number}[]}} grants
+ * @property {string[]} secrets
+ * @property {string} network
+ * @property {number} timeout_ms
+ * @property {number} memory_bytes
+ * @property {number} cpu
+ * @property {number} attempts
+ * @property {number} concurrency
+ */
+/**
+ * @typedef {{name: string, revision: number, state: string, record: Settings}} Deployment
+ * @typedef {{deployment: string, paused: boolean, next_tick: string | null, blocked_by: number | null}} Schedule
+ * @typedef {{deployment: string, waiting: number, running: number, succeeded: number, failed: number}} Summary
+ */
+
+/**
+ * @param {Deployment[]} deployments
+ * @param {Schedule[]} schedules
+ * @param {Summary[]} summaries
+ * @param {string} selected
+ */
+export function showDeployments(deployments, schedules, summaries, selected) {
+  const rows = deployments.map(({ name, revision, state, record }) => {
+    const { waiting = 0, running = 0, succeeded = 0, failed = 0 } = summaries.find((each) => each.deployment === name) ?? {};
+    return [
+      selector(name, selected),
+      element("span", { class: state === "active" ? "green" : "amber" }, state),
+      String(revision),
+      record.triggers.length ? record.triggers.map((trigger) => wrapped(triggerText(trigger))) : "manual",
+      nextTick(schedules.find((each) => each.deployment === name)),
+      ...[waiting, running, succeeded].map((number) => count(number)),
+      element("span", { class: failed ? "red" : "" }, count(failed)),
+    ];
+  });
+  const headings = ["Name", "State", "Revision", "Triggers", "Next tick", "Waiting", "Running", "Succeeded, 24 h", "Failed, 24 h"];
+  show("deployments", table(headings, rows, "Nothing is deployed. Start with nilas init and nilas deploy."));
+}
+
+/** @param {Record<string, string>} trigger */
+function triggerText({ kind, cron, timezone, queue, event_type, source, subject }) {
+  const details = [cron, timezone, queue, event_type, source && `from ${source}`, subject && `for ${subject}`];
+  return [kind, ...details.filter(Boolean)].join(" ");
+}
+
+/** @param {Schedule | undefined} schedule */
+function nextTick(schedule) {
+  if (!schedule || schedule.paused) return NONE;
+  return [localTime(schedule.next_tick), schedule.blocked_by ? small(`waits for run ${schedule.blocked_by}`) : ""];
+}
+
+/** @param {Deployment} deployment */
+export function showGrants({ name, record }) {
+  const { read, write, queues, hosts } = record.grants;
+  const lists = {
+    "Reads": read,
+    "Writes": write,
+    "Outputs": Object.entries(record.outputs).map(([output, { table }]) => `${output} → ${table}`),
+    "Sends to queues": queues,
+    "Connects to": record.network === "host" ? ["any host"] : hosts.map((host) => `${host.name}:${host.port}`),
+    "Secrets": record.secrets,
+    "Each attempt": [`${duration(record.timeout_ms / 1000)}, ${bytes(record.memory_bytes)}, ${counted(record.cpu, "core")}`],
+    "Runs": [`${record.concurrency} at a time, ${counted(record.attempts, "attempt")} each`],
+  };
+  show("grants-name", `of ${name}`);
+  show("grants", Object.entries(lists).map(([label, values]) =>
+    element("div", {}, element("dt", {}, label), element("dd", {}, values.length ? values.map((value) => wrapped(value)) : NONE))));
+}

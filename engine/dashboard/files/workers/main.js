@@ -1,0 +1,101 @@
+// The workers page's polling and controls. It only reads, one request at a time, and not while the tab is hidden.
+
+import "../header.js";
+import { find, messageOf, onChoice, request, requireSignIn } from "../session.js";
+import { show } from "../view.js";
+import { showDeployments, showGrants } from "./deployments.js";
+import { LOG_ENTRIES_MAX, showLog, showRuns } from "./runs.js";
+
+const INTERVAL_MS = 5000;
+const TIMEOUT_MS = 40_000;
+const PAGE_RUNS_MAX = 100;
+
+const states = find("state", HTMLSelectElement);
+const selected = { deployment: "", run: "" };
+/** @type {number[]} The last run of each newer page. */
+let cursors = [];
+/** @type {number | null} The last run of this page, if there are older ones. */
+let nextCursor = null;
+/** @type {AbortController | null} */
+let updating = null;
+
+/**
+ * @param {AbortSignal} signal
+ * @param {string} path
+ * @param {Record<string, string | number | undefined>} filters Empty ones are left out.
+ */
+async function get(signal, path, filters = {}) {
+  const query = new URLSearchParams(Object.entries(filters).flatMap(([name, value]) => (value ? [[name, String(value)]] : [])));
+  return (await request(`v1/${path}?${query}`, { signal })).json();
+}
+
+/** @param {AbortSignal} signal */
+async function load(signal) {
+  /** @type {{deployments: import("./deployments.js").Deployment[]}} */
+  const { deployments } = await get(signal, "deployments");
+  const deployment = deployments.find(({ name }) => name === selected.deployment);
+  if (!deployment) selected.deployment = "";
+  const { schedules } = await get(signal, "schedules");
+  const summary = await get(signal, "runs/summary");
+  const filters = { deployment: selected.deployment, state: states.value, before: cursors.at(-1), limit: PAGE_RUNS_MAX + 1 };
+  const { runs } = await get(signal, "runs", filters);
+  const log = selected.run && (await get(signal, "logs", { run: selected.run, limit: LOG_ENTRIES_MAX + 1 }));
+
+  const focused = document.activeElement?.id;
+  showDeployments(deployments, schedules, summary.deployments, selected.deployment);
+  find("grants-card", HTMLElement).hidden = !deployment;
+  if (deployment) showGrants(deployment);
+  show("runs-name", deployment ? `of ${deployment.name}; choose it again for all` : "of all deployments");
+  showRuns(runs.slice(0, PAGE_RUNS_MAX), selected.run);
+  nextCursor = runs.length > PAGE_RUNS_MAX ? runs[PAGE_RUNS_MAX - 1].id : null;
+  find("older", HTMLElement).ariaDisabled = String(!nextCursor);
+  find("newer", HTMLElement).ariaDisabled = String(!cursors.length);
+  find("log-card", HTMLElement).hidden = !log;
+  if (log) showLog(selected.run, log.entries);
+  if (focused) document.getElementById(focused)?.focus({ preventScroll: true });
+}
+
+/** Replaces an update that is in progress. */
+async function update() {
+  updating?.abort();
+  const { signal } = (updating = new AbortController());
+  try {
+    await load(AbortSignal.any([signal, AbortSignal.timeout(TIMEOUT_MS)]));
+    show("problem");
+  } catch (error) {
+    if (!signal.aborted) show("problem", `Cannot update (${messageOf(error)}). What is shown may be stale.`);
+  }
+  if (!signal.aborted) updating = null;
+}
+
+/** @param {number[]} newerPages */
+function turnTo(newerPages) {
+  cursors = newerPages;
+  nextCursor = null;
+  update();
+}
+
+/** @param {string} run */
+async function selectRun(run) {
+  selected.run = run;
+  await update();
+  find("log-card", HTMLElement).scrollIntoView({ block: "nearest" });
+}
+
+onChoice("deployments", (name) => {
+  selected.deployment = name === selected.deployment ? "" : name;
+  selected.run = "";
+  turnTo([]);
+});
+onChoice("runs", selectRun);
+onChoice("timeline", selectRun);
+states.onchange = () => turnTo([]);
+find("newer", HTMLElement).onclick = () => turnTo(cursors.slice(0, -1));
+find("older", HTMLElement).onclick = () => nextCursor && turnTo([...cursors, nextCursor]);
+
+show("zone", `choose one for its grants and runs; times are in ${new Intl.DateTimeFormat().resolvedOptions().timeZone}`);
+requireSignIn("v1/workers", update);
+setInterval(() => {
+  const isWatched = !document.hidden && !find("panels", HTMLElement).hidden && find("follow", HTMLInputElement).checked;
+  if (isWatched && !updating) update();
+}, INTERVAL_MS);

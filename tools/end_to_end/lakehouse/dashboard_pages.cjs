@@ -1,0 +1,242 @@
+// Visits to the SQL page and the workers page, step by step. test_dashboard_pages.py starts the lakehouse.
+
+const assert = require("node:assert/strict");
+const fs = require("node:fs");
+const { audit, errors, requests, visit } = require("./browser.cjs");
+
+/** @typedef {import("playwright-core").Route} Route */
+
+const { chromium, hostile, subject, urls, admin, reader, folder } = JSON.parse(process.argv[2]);
+const ENDLESS = "generate_series(1, 1000000000000) AS t(n)";
+const hostileTable = `shop."${hostile.replaceAll('"', '""')}"`;
+/** @type {import("./browser.cjs").Page} */
+let page;
+
+/** @type {(selector: string, hasText?: string | RegExp) => Promise<void>} */
+const sees = (selector, hasText) => page.locator(selector, { hasText }).first().waitFor();
+/** @type {(selector: string, hasText: string) => Promise<void>} */
+const choose = (selector, hasText) => page.locator(`${selector} button`, { hasText }).click();
+/** @type {(selector: string) => Promise<string[]>} */
+const texts = (selector) => page.locator(selector).allTextContents();
+
+/** @param {string} name */
+async function follow(name) {
+  await page.goto(await page.getByRole("link", { name }).getAttribute("href"));
+}
+
+/** @param {string[]} credentials */
+async function signIn([key, secret]) {
+  await page.fill("#access-key", key);
+  await page.fill("#secret-key", secret);
+  await page.keyboard.press("Enter");
+}
+
+/** @type {(sql: string, colour: string, outcome?: string | RegExp) => Promise<string[]>} */
+async function run(sql, colour, outcome) {
+  await page.fill("#statement", sql);
+  await page.keyboard.press("Control+Enter");
+  await sees(`#outcome .${colour}`, outcome);
+  return texts("#result td");
+}
+
+/** @type {(table: string, content: string, outcome: string | RegExp) => Promise<void>} */
+async function upload(table, content, outcome) {
+  const path = `${fs.mkdtempSync(`${folder}/upload`)}/my file.csv`;
+  fs.writeFileSync(path, content);
+  await page.setInputFiles("#file", path);
+  await page.fill("#target", table);
+  await page.click("#send");
+  await sees("#uploaded", outcome);
+}
+
+/** @param {boolean} isExpected */
+async function waitForEndlessQuery(isExpected) {
+  const headers = { authorization: `Basic ${btoa(admin.join(":"))}` };
+  const deadline = Date.now() + 60_000;
+  while ((await (await page.request.get(`${urls.sql}/v1/queries`, { headers })).text()).includes(ENDLESS) !== isExpected) {
+    assert(Date.now() < deadline, `the query is ${isExpected ? "not" : "still"} running`);
+    await page.waitForTimeout(50);
+  }
+}
+
+const common = {
+  async "is accessible in light, and in dark and narrow"() {
+    await audit(page, `${subject}-light`);
+    await page.selectOption("#theme", "dark");
+    await page.setViewportSize({ width: 360, height: 800 });
+    await audit(page, `${subject}-narrow`);
+  },
+
+  async "stores no credentials, and does nothing that its policy forbids"() {
+    assert.equal(await page.locator("main img, main script").count(), 0);
+    assert.deepEqual(await page.evaluate(() => [{ ...localStorage }, { ...sessionStorage }, document.cookie]), [{ theme: "dark" }, {}, ""]);
+    assert.equal(await page.inputValue("#secret-key"), "");
+    assert.deepEqual(requests.filter((url) => url.includes(admin[0]) || decodeURIComponent(url).includes(admin[1])), []);
+    assert.deepEqual(errors.filter((error) => !error.startsWith("Failed to load resource")), []);
+    await assert.rejects(page.evaluate(() => (document.body.innerHTML = "<b>")), /TrustedHTML/);
+    await assert.rejects(page.evaluate((/** @type {string} */ other) => fetch(other, { mode: "no-cors" }), urls.admin));
+  },
+};
+
+const sql = {
+  async "is linked from the node, says where the credentials are, and rejects wrong ones"() {
+    await page.goto(urls.admin);
+    await follow("SQL");
+    await sees("#sign-in", "nilas env");
+    await signIn([admin[0], "wrong"]);
+    await sees("#rejection", "secret key is wrong");
+    await audit(page, "sql-sign-in");
+    await signIn(admin);
+    await sees("#tables-note", /table/);
+  },
+
+  async "creates a table from a file, refuses a bad file, and appends with options"() {
+    await upload("Shop.Orders", "\ufeffid;city\r\n1;Tromsø\r\n2;Oslo\r\n", "Created lake.shop.orders with 2 rows");
+    await upload("shop.orders", "id,city\n3,Bern\n<img src=x>,Rome\n", /line 3.*<img src=x>/);
+    await page.uncheck("#create");
+    await upload("shop.typo", "id\n1\n", /typo.*(not found|not exist)/);
+    await page.fill("#options", "header = false\n\ndelimiter==");
+    await upload("shop.orders", "3=Bern\n", "Appended 1 row to");
+    await page.fill("#options", "");
+    await page.check("#create");
+  },
+
+  async "loads a file once if the response to its first upload is lost"() {
+    const content = "id,city\n4,Rome\n";
+    await page.route("**/v1/ingest/*", (/** @type {Route} */ route) => route.fetch({ postData: content }).then(() => route.abort()), { times: 1 });
+    await upload("shop.orders", content, "The upload failed");
+    await page.click("#send");
+    await sees("#uploaded", "The earlier attempt had loaded 1 row");
+    assert.deepEqual(await run("SELECT city FROM shop.orders ORDER BY id;", "green", "4 rows"), ["Tromsø", "Oslo", "Bern", "Rome"]);
+  },
+
+  async "shows columns and snapshots, and the rows of an old snapshot"() {
+    await choose("#tables", "shop.orders");
+    await sees("#columns", /idbigint.*cityvarchar/);
+    await page.click("#snapshots tr:nth-child(3) button");
+    await sees("#outcome", "2 rows");
+    assert.match(await page.inputValue("#statement"), /^SELECT city.*VERSION AS OF/s);
+    await run("DROP TABLE shop.orders", "green");
+    await page.waitForSelector("#table-card", { state: "hidden" });
+  },
+
+  async "shows values exactly, and NULL unlike any text"() {
+    const numbers = "9223372036854775807, CAST('12345678901234567890.10' AS DECIMAL(38,2)), [9007199254740993]";
+    const shown = await run(`SELECT ${numbers}, CAST(NULL AS BIGINT), 'NULL', '', ' a  b', repeat('x', 2001)`, "green");
+    assert.deepEqual(shown.slice(0, -1), ["9223372036854775807", "12345678901234567890.10", "[9007199254740993]", "NULL", "NULL", "", " a  b"]);
+    assert.equal(await page.locator("#result .null").count(), 1);
+    await choose("#result", "Show the rest");
+    await sees("#result td", /^x{2001}$/);
+  },
+
+  async "points at an error, also within a selection"() {
+    await run("SELECT 1,\n  '😀', missing", "red", "missing");
+    await sees("#outcome", "Line 2, column 8");
+    await page.keyboard.insertText("1 AS ");
+    assert.equal(await page.inputValue("#statement"), "SELECT 1,\n  '😀', 1 AS missing");
+    await page.fill("#statement", "SELECT 1;\n\nSELECT absent");
+    await page.keyboard.press("Shift+Home");
+    await page.click("#run");
+    await sees("#outcome", "Line 3, column 8");
+    assert.deepEqual(await texts("#outcome mark"), ["absent"]);
+  },
+
+  async "stops a query at the row limit or when it is cancelled"() {
+    assert.equal((await run(`SELECT n FROM ${ENDLESS}`, "amber", /^Incomplete.*1,000 rows/)).length, 1000);
+    await waitForEndlessQuery(false);
+    await page.fill("#statement", `SELECT max(n % 7) FROM ${ENDLESS}`);
+    await page.click("#run");
+    await waitForEndlessQuery(true);
+    await page.click("#cancel");
+    await sees("#outcome", "Cancelled");
+    assert.deepEqual(await texts("#result td"), []);
+    await waitForEndlessQuery(false);
+  },
+
+  async "shows no rows of a query that fails after its first ones"() {
+    const late = "SELECT 1 UNION ALL SELECT 1 / (max(n) - 3000000) FROM generate_series(1, 3000000) AS t(n)";
+    assert.deepEqual(await run(late, "red", /No complete result|zero/), []);
+  },
+
+  async "shows hostile names, values and errors as text"() {
+    await run(`SELECT * FROM ${hostileTable}`, "red", "<script>");
+    await upload(hostileTable, JSON.stringify({ id: 1, note: null, [hostile]: hostile }), "Created");
+    await page.fill("#search", hostile);
+    await sees("#tables-note", /^1 table$/);
+    await choose("#tables", hostile);
+    await page.click("#preview");
+    for (const place of ["#uploaded", "#table-name", "#columns", "#result th", "#result td"]) await sees(place, hostile);
+    await sees("#snapshots", "append");
+  },
+
+  ...common,
+
+  async "rejects a wrong token, and lets a read-only key read but not write"() {
+    await page.click("#sign-out");
+    await page.check("#is-token");
+    await signIn(["", "nilas2.wrong.token"]);
+    await sees("#rejection", "token is damaged");
+    await page.uncheck("#is-token");
+    await signIn(reader);
+    await run(`DELETE FROM ${hostileTable}`, "red", "read_write");
+    await upload(hostileTable, "id\n2\n", "read_write");
+    assert.deepEqual(await run(`SELECT id FROM ${hostileTable}`, "green"), ["1"]);
+  },
+};
+
+const workers = {
+  async "is linked from the node, and needs an admin key"() {
+    await page.goto(urls.admin);
+    await follow("Workers");
+    await signIn([admin[0], "wrong"]);
+    await sees("#rejection", "secret key is wrong");
+    await signIn(reader);
+    await sees("#rejection", "admin");
+    await signIn(admin);
+  },
+
+  async "lists deployments with their next tick, and pages through runs"() {
+    await sees("#deployments tr", /^yearlyactive1cron 0 12 15 6 \* UTCevent .*220\d-06-1\d .*0011$/);
+    await sees("#deployments tr", /^heldpaused2manual–100000$/);
+    await page.uncheck("#follow");
+    assert.equal(await page.locator(".lane .amber").count(), 100);
+    await page.click("#older");
+    await sees("#runs", /failed.*succeeded/s);
+    await page.click("#newer");
+    await sees("#runs", "waiting");
+    await page.selectOption("#state", "failed");
+    await sees("#runs tbody tr:only-child", hostile);
+    await page.selectOption("#state", "");
+  },
+
+  async "shows a deployment's grants, and its runs in the order of time"() {
+    await page.press("#choose-yearly", "Enter");
+    await sees("#choose-yearly[aria-pressed=true]:focus");
+    await sees("#grants", /Readsjobs\.source.*totals → jobs\.totals.*queuesmail.*api\.example\.com:443/);
+    await sees("#deployments", hostile);
+    const [first, second] = await Promise.all(["green", "red"].map((colour) => page.locator(`.lane .${colour}`).boundingBox()));
+    assert(first.x < second.x);
+  },
+
+  async "shows the log of the chosen run as text"() {
+    await page.click("#runs tbody tr:last-child button");
+    await sees("#log", "all is well");
+    await page.click(".lane .red");
+    await sees("#log", hostile);
+    assert(!(await page.innerText("#log")).includes("all is well"));
+  },
+
+  ...common,
+
+  async "reports an outage and recovers"() {
+    await page.context().setOffline(true);
+    await page.check("#follow");
+    await page.clock.fastForward(5000);
+    await sees("#problem", "stale");
+    await page.context().setOffline(false);
+    await page.clock.fastForward(5000);
+    await page.waitForSelector("#problem:empty", { state: "attached" });
+  },
+};
+
+visit(chromium, subject === "sql" ? sql : workers, (opened) => (page = opened));

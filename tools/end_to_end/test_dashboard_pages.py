@@ -1,0 +1,92 @@
+"""The SQL page and the workers page in Chromium, after `nilas up`. The steps are in lakehouse/dashboard_pages.cjs."""
+
+import json
+import shlex
+
+import pytest
+import requests
+
+from lakehouse import postgres, programs
+from lakehouse.browser import HOSTILE, Browser
+from lakehouse.cluster import wait_until
+from lakehouse.up import Up
+from lakehouse.workers import archive
+
+pytestmark = pytest.mark.usefixtures("needs_node")
+
+READER = {"ACCESS_KEY": "reader", "SECRET_KEY": "a-secret:that-only-reads", "MODE": "read_only"}
+YEARLY = f"""
+attempts = 1
+[[trigger]]
+cron = "0 12 15 6 *"
+start = "2200-01-01T00:00:00Z"
+[[trigger]]
+event = "order.placed"
+subject = {json.dumps(HOSTILE)}
+[output.totals]
+table = "jobs.totals"
+columns = ["n bigint"]
+[grants]
+read = ["jobs.source"]
+queues = ["mail"]
+hosts = ["api.example.com:443"]
+"""
+PROGRAM = f"""#!/bin/sh
+if grep -q broken "$NILAS_TRIGGER"; then echo {shlex.quote(HOSTILE)} >&2; exit 1; fi
+echo all is well
+"""
+
+
+@pytest.fixture(scope="module")
+def browser():
+    try:
+        postgres.binaries()
+        return Browser()
+    except programs.Missing as missing:
+        pytest.skip(str(missing))
+
+
+@pytest.fixture
+def lake(browser, tmp_path):
+    with Up(tmp_path / "lake", variables={f"NILAS_CREDENTIALS_1_{key}": value for key, value in READER.items()}) as up:
+        yield up
+
+
+def admin_key(lake):
+    return lake.variables["AWS_ACCESS_KEY_ID"], lake.variables["AWS_SECRET_ACCESS_KEY"]
+
+
+def visit(browser, lake, subject):
+    keys = {"admin": admin_key(lake), "reader": [READER["ACCESS_KEY"], READER["SECRET_KEY"]]}
+    browser.run("dashboard_pages.cjs", subject=subject, urls=lake.info, folder=str(lake.directory.parent), **keys)
+
+
+def test_results_are_read_exactly_and_a_cut_one_is_never_complete(browser):
+    browser.run("dashboard_result.mjs")
+
+
+def test_the_sql_page(browser, lake):
+    visit(browser, lake, "sql")
+
+
+def test_the_workers_page(browser, lake):
+    def call(method, path, **options):
+        response = requests.request(method, f"{lake.info['platform']}/v1/{path}", auth=admin_key(lake), timeout=120, **options)
+        assert response.ok, response.text
+        return response.json()
+
+    def run(data):
+        started = call("POST", "deployments/yearly/runs", json={"data": data})
+        wait_until(lambda: call("GET", f"runs/{started['id']}?wait=10")["finished_at"], lake.child.text)
+
+    lake.sql("CREATE SCHEMA jobs")
+    lake.sql("CREATE TABLE jobs.source (n BIGINT)")
+    wait_until(lambda: call("GET", "workers")["state"] == "ready", lake.child.text)
+    for name, settings in {"yearly": YEARLY, "held": ""}.items():
+        call("POST", "deployments", data=archive(f'name = "{name}"\nmain = "run"\n{settings}', {"run": PROGRAM}))
+    run("fine")
+    run("broken")
+    call("POST", "deployments/held/pause")
+    for _ in range(100):
+        call("POST", "deployments/held/runs")
+    visit(browser, lake, "workers")
