@@ -15,14 +15,13 @@ import pytest
 
 from lakehouse import selection, tables
 from lakehouse.node import NO_PREFETCH, Node
-from lakehouse.platform import in_place_of_its_catalog
+from lakehouse.platform import HAS_BUILT_IN_CATALOG, in_place_of_its_catalog
 from lakehouse.query import QueryProcess, optimized_program
 from lakehouse.recorder import REPOSITORY, Recorder
 from lakehouse.seaweed import Seaweed
 
 SCALE = os.environ.get("NILAS_SCALE", "0.1")
 HAS_NODE = os.environ.get("NILAS_THROUGH", "node") == "node"
-HAS_BUILT_IN_CATALOG = os.environ.get("TEST_CATALOG") == "built-in"
 RINGS = ["io_uring", "epoll"]
 
 # Installers may need the machine's proxy, but neither nodes nor clients may use it for loopback.

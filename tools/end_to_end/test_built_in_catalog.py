@@ -86,7 +86,7 @@ def test_names_are_data(lake, name):
     catalog.create_namespace(identifier[:2])
     catalog.create_table(identifier, ROWS.schema).append(ROWS)
     table = catalog.load_table(identifier)
-    assert re.fullmatch(r"s3://lake/nilas/tables/[A-Za-z0-9]\w*-[0-9a-f]{12}", table.location(), re.ASCII)
+    assert re.fullmatch(r"s3://lake/nilas/tables/(tables|\w+-[0-9a-f]{16})/namespaces/\w+-[0-9a-f]{12}", table.location(), re.ASCII)
     assert table.scan().to_arrow() == ROWS
     assert (catalog.list_namespaces(identifier[:1]), catalog.list_tables(identifier[:2])) == ([identifier[:2]], [identifier])
     renewed = succeeded(lake.platform.request("GET", f"/catalog/{table.config['client.refresh-credentials-endpoint']}"))

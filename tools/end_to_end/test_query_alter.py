@@ -12,6 +12,7 @@ from pyiceberg.transforms import IdentityTransform
 
 from lakehouse import raw_commits
 from lakehouse.client import until
+from lakehouse.platform import HAS_BUILT_IN_CATALOG
 from lakehouse.query import CatalogRelay, catalog_item, is_commit
 from lakehouse.query_definitions import ChangedTable, refusal, rows_everywhere
 from lakehouse.seaweed import OBJECT_BUCKET
@@ -157,7 +158,8 @@ def test_properties_are_checked_follow_their_columns_and_upgrade_the_table(query
         "DROP COLUMN gone",
     )
     stored = {key: value for key, value in table.load().properties.items() if not key.startswith(("nilas.", "schema.", "format"))}
-    assert (stored, table.load().format_version) == ({f"{metrics}.t.a": "none", "a": "it's"}, 3)
+    by_catalog = {"write.metadata.delete-after-commit.enabled": "true"} if HAS_BUILT_IN_CATALOG else {}
+    assert (stored, table.load().format_version) == (by_catalog | {f"{metrics}.t.a": "none", "a": "it's"}, 3)
     assert table.spec() == [(1000, "id_bucket_4", "bucket[4]")]
     assert table.rows() == [(1, {"a": 2})]
     table.insert("(2, {'a': 3})")
@@ -249,8 +251,9 @@ def test_a_table_is_renamed_within_its_schema_or_into_another(query):
 
 def test_a_key_cannot_reach_beyond_its_mode_and_prefixes(query):
     table, outside = ChangedTable(query, "(id INT)"), ChangedTable(query, "(id INT)")
+    folder = table.load().location().split("/", 3)[3].rpartition("/")[0]
     clients = [
-        {"access_key": mode, "secret_key": f"{mode}-secret", "mode": mode, "prefixes": [f"{table.namespace}/"]}
+        {"access_key": mode, "secret_key": f"{mode}-secret", "mode": mode, "prefixes": [f"{folder}/"]}
         for mode in ("read_only", "read_write", "admin")
     ]
     with query.start(clients=clients) as process:
@@ -271,7 +274,7 @@ def test_a_key_cannot_reach_beyond_its_mode_and_prefixes(query):
             ("admin", f"CREATE TABLE {table.namespace}.u (a INT) WITH ('write.data.path' = '{elsewhere}')"),
         ]:
             assert refusal(run, mode, statement).status == 403, statement
-        own = f"s3://{OBJECT_BUCKET}/{table.namespace}/files"
+        own = f"s3://{OBJECT_BUCKET}/{folder}/files"
         run("read_write", f"ALTER TABLE {table} SET TBLPROPERTIES ('write.data.path' = '{own}')")
         run("admin", f"ALTER TABLE {table} RENAME TO u")
         run("read_write", f"INSERT INTO {table.namespace}.u VALUES (1)")

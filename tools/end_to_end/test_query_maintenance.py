@@ -7,6 +7,7 @@ from pyiceberg.transforms import BucketTransform
 from pyiceberg.types import LongType
 
 from lakehouse import raw_commits
+from lakehouse.platform import HAS_BUILT_IN_CATALOG
 from lakehouse.query import CatalogRelay, QueryFailed, is_commit
 from lakehouse.query_files import EXPIRE_AT_ONCE, WrittenTable
 
@@ -118,7 +119,9 @@ def test_vacuum_keeps_a_tag_in_format_version_1(query):
 def test_vacuum_deletes_nothing_outside_the_location_and_nothing_without_gc(query):
     table = WrittenTable(query, f"(id INT) WITH ({EXPIRE_AT_ONCE}, 'gc.enabled' = false)")
     # The neighbour's location starts with the table's.
-    query.sql(f"CREATE TABLE {table}2 AS SELECT CAST(1 AS INT) AS id")
+    if HAS_BUILT_IN_CATALOG:
+        query.catalog.create_table(f"{table}2", table.load().schema(), table.load().location() + "2")
+    query.sql(f"CREATE OR REPLACE TABLE {table}2 AS SELECT CAST(1 AS INT) AS id")
     neighbour = query.catalog.load_table(f"{table}2")
     assert neighbour.location() == table.load().location() + "2"
     [borrowed] = [task.file for task in neighbour.scan().plan_files()]

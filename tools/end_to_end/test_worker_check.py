@@ -31,7 +31,7 @@ def check(workers: Workers, files: Mapping[str, str], settings: str = SETTINGS, 
     """The report of a check, which must leave no trace."""
 
     def table_files() -> set[pathlib.Path]:
-        return {it for name in ("stock", "totals") for it in workers.data.glob(f"lake/nilas/tables/*{name}-*/*/*")}
+        return {it for name in ("stock", "totals") for it in workers.data.glob(f"lake/nilas/tables/*/*{name}-*/*/*")}
 
     before = table_files()
     query = urllib.parse.urlencode({name: json.dumps(value) for name, value in parameters.items()})

@@ -151,6 +151,7 @@ impl Catalog {
         let now_ms = i64::try_from(self.clock.wall().0).unwrap_or(i64::MAX);
         if changes.creates_table() && state.find(name).is_none() {
             access::check_admin(key)?;
+            state.check_vacant(name)?;
             let folder = |uuid| self.storage.root.join(&names::default_folder(name, uuid));
             let metadata = changes.create(now_ms, |uuid| folder(uuid).to_string())?;
             return self.with_new_file(key, name, None, metadata);

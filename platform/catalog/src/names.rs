@@ -3,6 +3,7 @@
 
 use nilas_iceberg::catalog::{Namespace, TableName};
 use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
 use uuid::Uuid;
 
 use crate::error::{Result, bad_request};
@@ -57,14 +58,27 @@ pub(crate) fn check_name(name: &str) -> Result<()> {
 
 /// The folder of a new table within `platform.location`. The end of its UUID is random.
 pub(crate) fn default_folder(table: &TableName, uuid: Uuid) -> String {
-    format!("{}-{}", folder_for(&table.to_string()), hex::encode(&uuid.as_bytes()[10..]))
+    let suffix = hex::encode(&uuid.as_bytes()[10..]);
+    format!("{}/{}-{suffix}", namespace_folder(&table.namespace), plain(&table.name))
 }
 
-/// A folder within `platform.location` that is named after a namespace or a table. Its name has no hyphen.
-pub(crate) fn folder_for(name: &str) -> String {
-    let plain = |it: char| if it.is_ascii_alphanumeric() { it } else { '_' };
-    let name: String = name.chars().map(plain).take(FOLDER_NAME_CHARACTERS_MAX).collect();
+/// The folder of a namespace within `platform.location`. No two share one, so a key can be limited to it.
+pub(crate) fn namespace_folder(namespace: &Namespace) -> String {
+    let mut folder = "tables".to_owned();
+    for level in &namespace.0 {
+        let name = plain(level);
+        folder += &format!("/{name}");
+        if name != *level {
+            folder += &format!("-{}", hex::encode(&Sha256::digest(level)[..8]));
+        }
+    }
+    folder
+}
+
+/// Only letters, digits and underscores.
+fn plain(name: &str) -> String {
+    let replace = |it: char| if it.is_ascii_alphanumeric() { it } else { '_' };
+    let name: String = name.chars().map(replace).take(FOLDER_NAME_CHARACTERS_MAX).collect();
     // Hadoop hides folders that begin with an underscore.
-    let name = Some(name.trim_start_matches('_')).filter(|it| !it.is_empty()).unwrap_or("other");
-    format!("tables/{name}")
+    if name.starts_with(char::is_alphanumeric) { name } else { format!("x{name}") }
 }

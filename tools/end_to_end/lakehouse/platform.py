@@ -22,6 +22,8 @@ if TYPE_CHECKING:
     from pyiceberg.catalog.rest import RestCatalog
 
 ADMIN = (NODE_ACCESS_KEY, NODE_SECRET_KEY)
+# Whether the tests of other features use the built-in catalog.
+HAS_BUILT_IN_CATALOG = os.environ.get("TEST_CATALOG") == "built-in"
 SESSION_SECRET = "the session secret of the platform's tests"
 
 
@@ -101,6 +103,7 @@ class Lake:
             "platform.catalog": True,
             **(keys or {}),
         }
+        settings = {name: value for name, value in settings.items() if value is not None}
         catalog = {"name": "lake", "url": self.catalog_url, "oauth2_client_id": ADMIN[0], "oauth2_client_secret": ADMIN[1], "hint_secret": secrets.token_hex(16)}
         catalog |= catalog_keys or {}
         self._query: Service | None = None
@@ -143,9 +146,8 @@ class Lake:
 def in_place_of_its_catalog(seaweed: Seaweed, folder: pathlib.Path) -> Lake:
     """Makes `seaweed.catalog_url` that of a built-in catalog. It vends nothing, so clients keep their own endpoints."""
     origin = seaweed.endpoint
-    own = {"access_key": origin.access_key, "secret_key": origin.secret_key}
-    client = own | {f"origin_{name}": value for name, value in own.items()}
-    keys = {"platform.location": f"s3://{OBJECT_BUCKET}/built-in"}
+    client = {"access_key": origin.access_key, "secret_key": origin.secret_key}
+    keys = {"platform.location": f"s3://{OBJECT_BUCKET}/built-in", "auth.session_secret": None}
     lake = Lake(folder, keys, clients=[client], catalog_keys={"include": ["none.*"]}, origin=origin)
     seaweed.catalog_url = lake.catalog_url
     return lake

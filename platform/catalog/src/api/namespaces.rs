@@ -17,7 +17,7 @@ use super::call::{Call, no_content, split_levels};
 use crate::access::{check_admin, covers, sees_namespace};
 use crate::error::{Kind, Result, bad_request};
 use crate::metadata::or_default;
-use crate::names::{Identifier, folder_for};
+use crate::names::{Identifier, namespace_folder};
 use crate::state::{State, no_namespace};
 
 #[derive(Serialize, Deserialize)]
@@ -49,7 +49,7 @@ pub(super) async fn load(call: Call) -> Result<Response> {
     let state = call.catalog.state.current().await?;
     let mut properties = visible(&call, &state, &call.target.namespace)?.clone();
     // Trino chooses the locations of its tables itself, and fails without one to start from.
-    let folder = call.catalog.storage.root.join(&folder_for(&call.target.namespace.to_string()));
+    let folder = call.catalog.storage.root.join(&namespace_folder(&call.target.namespace));
     properties.entry("location".to_owned()).or_insert_with(|| folder.to_string());
     Ok(Json(Description { namespace: call.target.namespace.0, properties }).into_response())
 }
