@@ -32,7 +32,6 @@ def worker(ctx):
         os.kill(os.getpid(), 9)
     ctx.outputs["second"].append([{"n": n}])
 """
-RUNS_PER_ROUND = 2
 
 
 @pytest.fixture(scope="module")
@@ -138,8 +137,10 @@ def test_a_planted_mistake_is_found(workers, name, monkeypatch, mutation, scenar
         workers.restart()
 
 
-@pytest.mark.parametrize("count", [12, pytest.param(1000, marks=[pytest.mark.long, pytest.mark.timeout(14400)])])
-def test_random_pairs_of_kills_leave_the_tables_of_an_undisturbed_run(workers, name, count):
+@pytest.mark.parametrize(
+    ("count", "per_round"), [(12, 2), pytest.param(1000, 5, marks=[pytest.mark.long, pytest.mark.timeout(14400)])]
+)
+def test_random_pairs_of_kills_leave_the_tables_of_an_undisturbed_run(workers, name, count, per_round):
     record = f'name = "{name}"\nkind = "worker"\nmain = "worker.py"\nattempts = 100\nconcurrency = 2\n'
     record += f'[[trigger]]\nevent = "{name}"\n{output(name, "first")}{output(name, "second")}'
     workers.deploy(record, {"worker.py": WORKER})
@@ -161,10 +162,10 @@ def test_random_pairs_of_kills_leave_the_tables_of_an_undisturbed_run(workers, n
     with second_platform(workers) as second:
         platforms = [workers.platform, second]
         pairs = list(itertools.combinations([*platforms, workers.query, workers.server], 2))
-        rounds = zip(range(0, count, RUNS_PER_ROUND), itertools.cycle(random.sample(pairs, len(pairs))))
+        rounds = zip(range(0, count, per_round), itertools.cycle(random.sample(pairs, len(pairs))))
         for first, pair in rounds:
             # Both platforms get each new event, and those of the previous round again.
-            for platform, n in itertools.product(platforms, numbers[max(0, first - RUNS_PER_ROUND) : first + RUNS_PER_ROUND]):
+            for platform, n in itertools.product(platforms, numbers[max(0, first - per_round) : first + per_round]):
                 wait_until(lambda platform=platform, n=n: send(platform, n), platform.child.text)
             for victim in random.sample(pair, 2):
                 # This only chooses the moment of the fault.
@@ -174,7 +175,7 @@ def test_random_pairs_of_kills_leave_the_tables_of_an_undisturbed_run(workers, n
                 victim.start()
             # This also takes leases from runs that are alive, so that attempts overlap.
             workers.skip_waits()
-            while len(unfinished().splitlines()) > (RUNS_PER_ROUND if len(jobs) < count else 0):
+            while len(unfinished().splitlines()) > (per_round if len(jobs) < count else 0):
                 workers.skip_waits(leases=False)
                 time.sleep(0.3)
     workers.wait_until_ready()
