@@ -110,8 +110,7 @@ fn python_steps(
     };
     if plan.includes("python-lint") {
         verifier.step("python-lint", || python_lint::check(root, &python));
-    }
-    if plan.includes("js-lint") {
+        // It is started from Python, and the length of `STEPS` is part of a released type.
         let mut lint = end_to_end::module(root, &python, "lakehouse.javascript_lint");
         verifier.step("js-lint", || step::run(&mut lint));
     }

@@ -1,19 +1,10 @@
 //! Which steps and tests one run of `cargo verify` covers.
 
 /// The steps that `--only` accepts by name.
-pub const STEPS: [&str; 9] = [
-    "format",
-    "tidy",
-    "rust",
-    "clippy",
-    "simulation",
-    "python-lint",
-    "js-lint",
-    "end-to-end",
-    "demo",
-];
+pub const STEPS: [&str; 8] =
+    ["format", "tidy", "rust", "clippy", "simulation", "python-lint", "end-to-end", "demo"];
 const LONG_STEPS: [&str; 3] = ["rust", "simulation", "end-to-end"];
-const PYTHON_STEPS: [&str; 3] = ["python-lint", "js-lint", "end-to-end"];
+const PYTHON_STEPS: [&str; 2] = ["python-lint", "end-to-end"];
 const TEST_STEPS: [&str; 2] = ["rust", "end-to-end"];
 
 /// What to run. The default is what CI runs.
