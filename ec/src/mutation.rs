@@ -96,6 +96,10 @@ pub enum Loss {
     LossAcceptedBlindly,
     /// The PUT that completes the upload of a manifest list does not wait for the list's files.
     CompletionSkipsBarrier,
+    /// The receiver of a PUT finishes its upload without waiting for the owner to log an attempt.
+    EarlyPutNotLogged,
+    /// The owner takes such an upload for failed when it does not know the outcome.
+    EarlyPutAssumedFailed,
 }
 
 impl Loss {
@@ -106,6 +110,8 @@ impl Loss {
         Loss::LateCallAccepted,
         Loss::LossAcceptedBlindly,
         Loss::CompletionSkipsBarrier,
+        Loss::EarlyPutNotLogged,
+        Loss::EarlyPutAssumedFailed,
     ];
 
     /// Its name on a command line.
@@ -116,6 +122,8 @@ impl Loss {
             Loss::LateCallAccepted => "late-call-accepted",
             Loss::LossAcceptedBlindly => "loss-accepted-blindly",
             Loss::CompletionSkipsBarrier => "completion-skips-barrier",
+            Loss::EarlyPutNotLogged => "early-put-not-logged",
+            Loss::EarlyPutAssumedFailed => "early-put-assumed-failed",
         }
     }
 

@@ -7,6 +7,7 @@ mod bucket;
 mod client;
 pub mod corruption;
 mod coverage;
+pub mod early_put;
 mod fault;
 mod history;
 pub mod hot_key;
@@ -56,6 +57,8 @@ const POLICY_PREFIX: &str = "w/";
 const PROBE_MARK: &str = "nilas-probe";
 /// Some need care in URLs and XML. Two share a folder, which their deletion empties.
 const MUTABLE_NAMES: [&str; 4] = ["w/d/a", "w/b", "w/d/c+ &é", "w/d-e"];
+/// One seed in so many has large PUTs.
+const LARGE_PUT_SEED_INTERVAL: u64 = 8;
 const DATA_KEYS: usize = 4;
 const COMMIT_KEYS: usize = 2;
 /// The takeovers of a run that clients follow with a session.
@@ -72,7 +75,9 @@ pub fn run(seed: u64, mistake: Option<Mistake>, keeps_journal: bool) -> (Outcome
     let mut coverage = Coverage::default();
     let outcome = catch_panic(seed, mistake, || {
         let mut rng = Rng::from_seed(seed);
-        let mut simulation = Simulation::start(Scenario::draw(&mut rng), rng, keeps_journal);
+        let has_large_puts = seed % LARGE_PUT_SEED_INTERVAL == 2;
+        let scenario = Scenario { has_large_puts, ..Scenario::draw(&mut rng) };
+        let mut simulation = Simulation::start(scenario, rng, keeps_journal);
         let result = simulation.play();
         coverage = simulation.coverage();
         simulation.outcome(seed, result)
@@ -204,8 +209,9 @@ impl Simulation {
         let scene = Scene::new(&world, scenario.cluster.clone(), keeps_journal);
         scene.note(|| format!("{scenario:?}"));
         let mut history = History::default();
+        let suffix = if scenario.has_large_puts { ".orc" } else { "" };
         for name in &MUTABLE_NAMES[..scenario.mutable_keys] {
-            history.add_key((*name).to_owned(), Role::Mutable);
+            history.add_key(format!("{name}{suffix}"), Role::Mutable);
         }
         (0..DATA_KEYS).for_each(|it| history.add_key(format!("w/t/data/{it}.parquet"), Role::Data));
         for number in 0..COMMIT_KEYS {
@@ -291,8 +297,9 @@ impl Simulation {
         headers.insert(WRITE_HEADER, HeaderValue::from(id));
         let object = Object { bytes: content.bytes, etag: content.etag, headers };
         let arrival = Arrival { at, is_relayed: true, writes: vec![id] };
-        history.note_effect(MUTABLE_NAMES[0], Some(&object), &arrival, at)?;
-        self.model.bucket.borrow_mut().objects.insert(MUTABLE_NAMES[0].to_owned(), object);
+        let name = history.keys[0].name.clone();
+        history.note_effect(&name, Some(&object), &arrival, at)?;
+        self.model.bucket.borrow_mut().objects.insert(name, object);
         Ok(())
     }
 
@@ -376,7 +383,8 @@ impl Simulation {
                 && write.relayed != NEVER
                 && Some(write.period.end) < history.drain_start
         });
-        let relayed = relayed.filter(|_| !scenario.has_faults() && scenario.has_room);
+        let has_room = scenario.has_room && !scenario.has_large_puts;
+        let relayed = relayed.filter(|_| !scenario.has_faults() && has_room);
         relayed.map_or(Ok(()), |id| Err(format!("write {id} is relayed without a fault")))
     }
 

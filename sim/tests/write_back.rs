@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use nilas_ec::Geometry;
 use nilas_sim::write_back::corruption::DirtyObject;
+use nilas_sim::write_back::early_put::put_and_delete;
 use nilas_sim::write_back::hot_key::flush_during_overwrites;
 use nilas_sim::write_back::retirement::takeovers_after_retirement;
 use nilas_sim::write_back::slowness::{surplus_layout_changes, writes_across_pause};
@@ -62,6 +63,13 @@ fn a_flush_finishes_while_its_key_is_overwritten_faster_than_the_origin_responds
     for seed in 1..=3 {
         let writes = flush_during_overwrites(seed).unwrap();
         assert!(writes > 10, "seed {seed}: {writes} writes");
+    }
+}
+
+#[test]
+fn a_file_that_was_uploaded_while_it_was_staged_stays_deleted() {
+    for seed in 1..=6 {
+        assert_eq!(put_and_delete(seed), Vec::<String>::new(), "seed {seed}");
     }
 }
 
@@ -156,18 +164,24 @@ fn each_planted_loss_of_acknowledged_writes_is_found() {
         (Loss::LateCallAccepted, 15),
         (Loss::LossAcceptedBlindly, 131),
         (Loss::CompletionSkipsBarrier, 12),
+        (Loss::EarlyPutNotLogged, 4),
+        (Loss::EarlyPutAssumedFailed, 1),
     ];
     assert_eq!(known.map(|(loss, _)| loss), Loss::ALL);
     for (loss, first_seed) in known {
+        let violations = |seed| match loss {
+            Loss::EarlyPutNotLogged | Loss::EarlyPutAssumedFailed => put_and_delete(seed),
+            _ => run(seed, None, false).0.violations,
+        };
         let shows_it = |seed: &u64| {
             plant_loss(Some(loss));
-            let (outcome, _) = run(*seed, None, false);
+            let found = violations(*seed);
             plant_loss(None);
-            outcome.violations.iter().any(|found| SIGNS.iter().any(|it| found.contains(it)))
+            found.iter().any(|found| SIGNS.iter().any(|it| found.contains(it)))
         };
         let seed = (first_seed..=first_seed + SEEDS_MORE_MAX).find(shows_it);
         let seed = seed.unwrap_or_else(|| panic!("{loss:?} is not found"));
         println!("{loss:?}: seed {seed}");
-        assert_eq!(run(seed, None, false).0.violations, Vec::<String>::new(), "seed {seed}");
+        assert_eq!(violations(seed), Vec::<String>::new(), "seed {seed}");
     }
 }

@@ -148,6 +148,8 @@ def test_a_cluster_with_dirty_data_is_upgraded_node_by_node_and_loses_no_write(o
                 restart(clients, name, True, server=SERVER)
                 write_and_read_held_keys()
                 wait_for_progress()
+                assert name == NAMES[-1] or not cluster.issues_upload_id(cluster[name], f"{prefix}/")
+            wait_until(lambda: cluster.issues_upload_id(cluster["a"], f"{prefix}/"), cluster.describe)
             assert not any(cluster.at_origin(key) for key in held)
         cluster.flush()
         cluster.wait_until_clean()

@@ -204,6 +204,17 @@ def test_a_checksum_is_returned_on_request_and_stored_at_the_origin(form, length
     assert direct.head_object(**name, ChecksumMode="ENABLED")[field] == expected
 
 
+def test_a_data_file_that_is_uploaded_while_it_is_staged_keeps_its_trailing_checksum(name, cluster, direct):
+    key, body = f"{name['Key']}.parquet", random.randbytes(PART)
+    upload(cluster)
+    with contextlib.closing(Wire(cluster["a"].endpoint)) as wire:
+        assert wire.ask(with_trailer(key, body, crc32(body))).status == 200
+    cluster.flush()
+    stored = direct.get_object(Bucket=OBJECT_BUCKET, Key=key, ChecksumMode="ENABLED")
+    assert (stored["ChecksumCRC32"], stored.get("ContentEncoding")) == (crc32(body), None) and stored["Body"].read() == body
+    assert [each["method"] for each in cluster.proxy.since(0) if each["path"].endswith(key)] == ["PUT"]
+
+
 @pytest.mark.parametrize("length", [3_000, 3 * MIB + 5])
 def test_ranges(length, name, s3):
     body = random.randbytes(length)

@@ -1,15 +1,22 @@
-"""Multipart uploads of table files start without the origin, and continue at the origin whenever they have to."""
+"""Multipart uploads of table files start without the origin, and continue at the origin whenever they have to.
 
+Large data files go there while they are staged, also if they are single PUTs.
+"""
+
+import base64
+import contextlib
 import hashlib
 import random
 import uuid
+import zlib
 
 import pytest
 from botocore.exceptions import ClientError
 
+from lakehouse.client import Client, target
 from lakehouse.cluster import wait_until
 from lakehouse.seaweed import OBJECT_BUCKET
-from lakehouse.write_back import WriteBackCluster, refused_uploads
+from lakehouse.write_back import WriteBackCluster, delayed_uploads, refused_uploads
 
 pytestmark = pytest.mark.usefixtures("needs_node")
 
@@ -179,6 +186,56 @@ def test_an_upload_id_is_valid_only_for_its_key(cluster, s3):
         s3[0].abort_multipart_upload(**upload.name | {"Key": upload.key + ".avro"})
     upload.complete()
     assert cluster.at_origin(upload.key) == b"body"
+
+
+def new_data_key():
+    return f"{POLICY}{uuid.uuid4().hex}/{DATA}"
+
+
+@pytest.mark.parametrize("is_intact", [True, False])
+def test_a_large_put_starts_at_the_origin_before_its_end_and_is_stored_only_if_intact(is_intact, cluster, direct):
+    key, crc32 = new_data_key(), base64.b64encode(zlib.crc32(LARGE).to_bytes(4)).decode()
+    headers = {"Content-Length": str(len(LARGE)), "Content-Type": "text/x-test", "x-amz-checksum-crc32": crc32}
+
+    def body():
+        yield LARGE[:-1000]
+        wait_until(lambda: cluster.proxy.met() == [1], cluster.describe)
+        assert cluster.at_origin(key) is None
+        yield LARGE[-1000:] if is_intact else bytes(1000)
+
+    with cluster.faults(*delayed_uploads(key, 1)), contextlib.closing(Client(cluster["a"].endpoint)) as client:
+        response = client.ask("PUT", target(key), headers, body())
+        cluster.flush()
+        assert cluster.proxy.met() == [1]
+    assert (response.status, cluster.at_origin(key)) == ((200, LARGE) if is_intact else (400, None))
+    if is_intact:
+        stored = direct.head_object(Bucket=OBJECT_BUCKET, Key=key, ChecksumMode="ENABLED")
+        assert (stored["ETag"], stored["ContentType"], stored["ChecksumCRC32"]) == (response.headers["etag"], "text/x-test", crc32)
+
+
+def test_a_large_put_is_acknowledged_while_the_origin_refuses_it_and_can_be_overwritten(cluster):
+    key = new_data_key()
+    with cluster.faults(*refused_uploads(key)):
+        cluster["a"].write(key, LARGE)
+        assert (cluster["b"].read(key), cluster.at_origin(key)) == (LARGE, None)
+    cluster.flush()
+    assert cluster.at_origin(key) == LARGE
+    cluster["b"].write(key, LARGE[::-1])
+    cluster.flush()
+    assert cluster.at_origin(key) == LARGE[::-1]
+
+
+def test_no_upload_id_is_issued_while_a_member_is_not_known_to_be_upgraded(cluster):
+    """A member without a store reports no release. The upgrade test does the same with the released binary."""
+    no_store = dict.fromkeys(["write_back.path", "write_back.bytes", "write_back.layout"])
+    assert cluster.issues_upload_id(cluster["a"], POLICY)
+    cluster.start("plain", {"cluster.seeds": [node.address for node in cluster]} | no_store)
+    try:
+        wait_until(lambda: "Member plain has no store" in cluster.command("status").stdout, cluster.describe)
+        assert not cluster.issues_upload_id(cluster["a"], POLICY)
+    finally:
+        cluster.members.pop("plain").stop()
+    wait_until(lambda: all(cluster.issues_upload_id(cluster[name], POLICY) for name in "ab"), cluster.describe)
 
 
 def test_open_uploads_outlive_their_policy(cluster, s3):

@@ -2,6 +2,7 @@
 //! [`nilas_ec::partition::Call`], with another first byte. Variants are only added at the end.
 
 use bytes::Bytes;
+use nilas_ec::BlobId;
 use nilas_ec::partition::{Call, Completion, Headers, Name, Object, Reply};
 use nilas_ec::wire::{self, Payload};
 use serde::{Deserialize, Serialize};
@@ -39,6 +40,21 @@ pub(crate) enum CallV2 {
     ClaimPart(PartClaim),
     /// The claim with this ID has ended, and the origin has stored bytes with this MD5: [`Reply::Done`].
     EndClaim(u64, Option<[u8; 16]>),
+    /// The caller sends the body of this blob to the origin, up to its last bytes: [`Reply::Done`] or [`Reply::Refused`].
+    OfferPut(Name, BlobId),
+    /// Wait until the caller may send those: [`Reply::Done`] or [`Reply::Refused`].
+    FinishPut(Name, BlobId),
+    /// The caller has stopped sending: [`Reply::Done`].
+    EndPut(BlobId, PutOutcome),
+}
+
+/// The outcome of a PUT that its receiver has sent to the origin.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum PutOutcome {
+    /// It can have no further effect. If the origin has stored it, this is its MD5.
+    Ended(Option<[u8; 16]>),
+    /// It may have taken effect, or may yet.
+    Ambiguous,
 }
 
 /// A part that its receiver sends to the origin.

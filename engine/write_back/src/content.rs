@@ -15,7 +15,7 @@ use futures_util::future::Either;
 use futures_util::{Stream, StreamExt, stream};
 use nilas_base::ByteRange;
 use nilas_durable::{Lease, Log, Staged, Stager, Unreadable};
-use nilas_ec::partition::{Call, Content, Name, Part, Reply};
+use nilas_ec::partition::{Call, Content, Headers, Name, Part, Reply};
 use nilas_ec::wire::Payload;
 use nilas_net::checksum::{Algorithm, Hasher, checksum};
 use nilas_origin::{BodyPart, BodySender, OriginError, OriginRequest, RequestBody};
@@ -23,6 +23,7 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use crate::multipart::tee::Tee;
 use crate::overlay::Failure;
+use crate::put::early;
 use crate::service::Service;
 use crate::{Error, request};
 
@@ -75,11 +76,20 @@ pub(crate) struct Received {
     tee: Option<Tee>,
 }
 
+/// What a body is for.
+#[derive(Clone, Copy)]
+pub(crate) enum Target<'a> {
+    /// An object with these headers.
+    Object(&'a Headers),
+    /// A part, by upload ID and number.
+    Part(&'a str, u16),
+}
+
 /// Takes the body of a PUT, or of a part of an upload. `None`, with the body untouched, if it must be relayed.
 pub(crate) async fn receive(
     service: &Rc<Service>,
     name: &Name,
-    upload: Option<(&str, u16)>,
+    target: Target<'_>,
     request: &mut OriginRequest,
 ) -> Result<Option<Received>, Failure> {
     let length = match &request.body {
@@ -91,7 +101,11 @@ pub(crate) async fn receive(
     else {
         return Ok(None);
     };
-    let (mut stager, mut lease) = (None, None);
+    let upload = match target {
+        Target::Object(_) => None,
+        Target::Part(id, number) => Some((id, number)),
+    };
+    let (mut stager, mut lease, mut blob) = (None, None, None);
     if length > service.shared.settings.inline_bytes_max {
         let begin = Call::Begin(name.clone(), upload.map(|(id, _)| id.to_owned()));
         let Reply::Staging(id) = service.call(name, &begin).await? else { return Ok(None) };
@@ -102,7 +116,7 @@ pub(crate) async fn receive(
         else {
             return Ok(None);
         };
-        stager = Some(placed);
+        (stager, blob) = (Some(placed), Some(id));
     }
     let mut copy = BodyCopy::new(service, length);
     if let (Some(stager), None) = (&mut stager, &copy)
@@ -110,7 +124,12 @@ pub(crate) async fn receive(
     {
         return Ok(None);
     }
-    let mut tee = upload.and_then(|part| Tee::start(service, name, part, request));
+    let mut tee = match target {
+        Target::Object(headers) => {
+            blob.and_then(|blob| early::start(service, name, (blob, length), headers, request))
+        }
+        Target::Part(id, number) => Tee::start(service, name, (id, number), request),
+    };
     let (md5, checksum) =
         consume(request, length, &mut stager, copy.as_mut(), tee.as_mut()).await?;
     let staged = match stager {

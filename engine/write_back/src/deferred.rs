@@ -49,11 +49,16 @@ pub(crate) fn is_named_by(request: &OriginRequest) -> bool {
     is_deferred(&multipart::upload_id(request))
 }
 
+/// Whether a key ends as the data and delete files of a table do.
+pub(crate) fn has_data_suffix(key: &str) -> bool {
+    DATA_SUFFIXES.iter().any(|suffix| key.ends_with(suffix))
+}
+
 /// Only table files are deferred, because their writers neither list uploads nor compute multipart ETags.
 fn is_table_file(key: &str) -> bool {
     if request::can_be_dirty(key) {
         let is_in_data_directory = key.starts_with("data/") || key.contains("/data/");
-        return is_in_data_directory && DATA_SUFFIXES.iter().any(|suffix| key.ends_with(suffix));
+        return is_in_data_directory && has_data_suffix(key);
     }
     request::is_ordinary_key(key) && (key.ends_with(".avro") || is_table_metadata(key))
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
+use futures_util::future::join;
 use nilas_cache::shard::Shard;
 use nilas_durable::{Counter, Local, Mailboxes, Node};
 use nilas_ec::partition::{Backlog, Name, Selector};
@@ -14,6 +15,7 @@ use nilas_shards::File;
 use tokio::sync::Semaphore;
 
 use crate::multipart::tee;
+use crate::put::early;
 use crate::service::Service;
 use crate::{
     Commit, Error, LossForecast, Metrics, Settings, Status, StatusReport, commit, loss, policy,
@@ -29,8 +31,10 @@ pub(crate) struct Shared {
     pub(crate) settings: Settings,
     pub(crate) node: Arc<Node>,
     pub(crate) counters: Counters,
-    /// A permit for each byte of the parts that are sent to the origin while they are staged.
+    /// A permit for each byte of the bodies that are sent to the origin while they are staged.
     pub(crate) tee_bytes: Arc<Semaphore>,
+    /// A permit for each of those PUTs whose outcome an owner may be waiting for.
+    pub(crate) finishing_puts: Semaphore,
     /// Set once the origin has said whether the node may write the aliases of deferred uploads.
     pub(crate) may_write_aliases: OnceLock<bool>,
     /// The backlog of each partition that this node owns, as of its last tick.
@@ -85,6 +89,7 @@ impl WriteBack {
             node: Node::new(durable, file, superblock, shards, seed),
             counters: Counters::default(),
             tee_bytes: Arc::new(Semaphore::new(tee::BYTES_MAX)),
+            finishing_puts: Semaphore::new(early::FINISHING_MAX as usize),
             may_write_aliases: OnceLock::new(),
             backlogs: Mutex::default(),
             mailboxes: Mailboxes::new(shards),
@@ -214,7 +219,13 @@ impl WriteBack {
     /// Prepares the node's exit, once its clients are done: its uploads in flight end, so that none stays unresolved.
     /// Takes 16 s at most.
     pub async fn stop(&self) {
-        self.0.node.stop().await;
+        let early_puts = async {
+            match self.0.finishing_puts.try_acquire_many(early::FINISHING_MAX) {
+                Ok(all) => all.forget(),
+                Err(_) => _ = self.0.mailboxes.run(0, early::stop).await,
+            }
+        };
+        join(early_puts, self.0.node.stop()).await;
     }
 
     /// Lets an unavailable partition or named log go on with the replicas that remain. The caller purges the policies' prefixes.

@@ -124,7 +124,7 @@ pub(crate) async fn stage_part(
     if let Some(number @ 1..=PART_NUMBER_MAX) = number
         && request::understood(request, &["uploadId", "partNumber"], request::is_checksum).is_some()
         && let Some(received) =
-            content::receive(service, name, Some((&id, number)), request).await?
+            content::receive(service, name, content::Target::Part(&id, number), request).await?
     {
         let answer = put::accepted(&received.part);
         let reply = match received.is_durable {

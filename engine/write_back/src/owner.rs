@@ -7,6 +7,7 @@ mod completion;
 mod deferred;
 mod flush;
 mod holds;
+mod offers;
 mod order;
 mod parts;
 mod propagate;
@@ -34,6 +35,7 @@ use tokio::sync::Notify;
 use crate::list::Index;
 use crate::service::Service;
 use deferred::Backings;
+use offers::Offers;
 use order::Changes;
 use parts::{Claims, SentParts};
 use propagate::Work;
@@ -58,6 +60,7 @@ pub(crate) struct Partition {
     work: RefCell<BTreeMap<Name, Rc<Work>>>,
     sent_parts: SentParts,
     claims: Claims,
+    offers: Offers,
     backings: Backings,
     completions: Completions,
     /// How many relayed writes wait for the flush of each key, or of an upload to it. New writes are relayed meanwhile.
@@ -93,6 +96,7 @@ impl Partition {
             work: RefCell::default(),
             sent_parts: SentParts::default(),
             claims: Claims::default(),
+            offers: Offers::default(),
             backings: Backings::default(),
             completions: Completions::default(),
             flushing: RefCell::default(),

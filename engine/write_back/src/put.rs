@@ -1,11 +1,14 @@
 //! PutObject and DeleteObject for a key under a policy.
 
+pub(crate) mod early;
+
 use std::rc::Rc;
 
 use http::HeaderMap;
 use nilas_ec::partition::{Body, Call, Content, Headers, Name, Object, Part, Reply};
 use nilas_origin::{OriginAnswer, OriginRequest};
 
+use crate::content::Target;
 use crate::overlay::{Failure, Handled};
 use crate::relay::{Relays, relay};
 use crate::service::Service;
@@ -36,7 +39,8 @@ async fn write_back(
     let Some(headers) = headers.filter(|_| service.is_writing_back(name, |_| true)) else {
         return Ok(None);
     };
-    let Some(received) = content::receive(service, name, None, request).await? else {
+    let Some(received) = content::receive(service, name, Target::Object(&headers), request).await?
+    else {
         return Ok(None);
     };
     let part = received.part.clone();

@@ -36,10 +36,11 @@ pub(super) enum FaultCount {
     PolicySwitches,
     Appends,
     Aliases,
+    EarlyPuts,
 }
 
 /// In the order of [`Count`] and [`FaultCount`].
-const NAMES: [&str; 15] = [
+const NAMES: [&str; 16] = [
     "PUTs written back",
     "multipart uploads written back",
     "PUTs relayed",
@@ -55,6 +56,7 @@ const NAMES: [&str; 15] = [
     "switches of the policy",
     "appends to a table",
     "uploads handed over to the origin",
+    "PUTs uploaded while they were staged",
 ];
 
 /// The counts of one run or of many.

@@ -79,6 +79,15 @@ impl Origin {
         }
         let (arrival, is_struck) = self.register(sender, &request, arrived);
         let is_upload = !arrival.is_relayed && request.key.as_deref() != Some(LAYOUT_KEY);
+        // Only the owner knows the MD5 before it sends a body.
+        if is_upload
+            && request.method == Method::PUT
+            && request.headers.contains_key("if-none-match")
+            && !request.headers.contains_key("content-md5")
+            && !arrival.writes.is_empty()
+        {
+            model.count_fault(FaultCount::EarlyPuts);
+        }
         if model.throttles.get() > 0 && is_upload && !is_read(&request) {
             self.delay(false, deadline).await;
             return reply(replier, &request, Response::error(503, "SlowDown"));

@@ -17,6 +17,8 @@ use crate::scenario::pick;
 
 pub const CHUNK_BYTES: u64 = 1024;
 pub const INLINE_BYTES_MAX: u64 = 300;
+/// From this length on, a data file goes to the origin while its PUT is staged.
+pub const LARGE_PUT_BYTES: u64 = 40 * CHUNK_BYTES;
 /// How long a run lasts that switches the policy: enough for a drain, an activation and work after both.
 const SWITCHING_TIME: Duration = Duration::from_secs(32);
 
@@ -35,6 +37,8 @@ pub struct Scenario {
     pub mutable_keys: usize,
     /// Whether clients also append to an Iceberg table.
     pub has_table: bool,
+    /// Whether many PUTs reach [`LARGE_PUT_BYTES`], and mutable keys are named as data files. The stores may then fill up.
+    pub has_large_puts: bool,
     /// Of writes to mutable keys.
     pub conditional_one_in: Option<u64>,
     pub delete_one_in: Option<u64>,
@@ -106,6 +110,7 @@ impl Scenario {
             switches_policy: false,
             is_planned: false,
             has_table: false,
+            has_large_puts: false,
             block: None,
             wal: None,
             cluster,

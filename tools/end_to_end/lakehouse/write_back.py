@@ -141,6 +141,13 @@ class WriteBackCluster(Cluster):
         with contextlib.closing(Client(self.direct)) as client:
             return body_of(client.get(target(key)))
 
+    def issues_upload_id(self, node: Member, prefix: str) -> bool:
+        """Whether a node starts the multipart upload of a data file without the origin."""
+        s3, name = node.endpoint.boto3(), {"Bucket": OBJECT_BUCKET, "Key": f"{prefix}data/{secrets.token_hex(8)}.parquet"}
+        upload_id: str = s3.create_multipart_upload(**name)["UploadId"]
+        s3.abort_multipart_upload(**name, UploadId=upload_id)
+        return upload_id.startswith("nilas-")
+
     def logs(self) -> dict[int, dict]:
         """Each partition's entry in the layout object."""
         return {int(number): log for number, log in json.loads(self.at_origin(self.layout_key) or "")["logs"].items()}

@@ -3,6 +3,7 @@
 //! The receiving node claims the part from the owner, which then waits for the outcome instead of sending it. The client
 //! never waits for the origin: what that has not taken yet is buffered. The last bytes follow only once the part is in
 //! the log, so the origin gets no part that the owner would not have sent. After any failure the owner sends the part.
+//! `put::early` uses the same buffer for whole objects.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -13,20 +14,22 @@ use http::Method;
 use nilas_durable::Patience;
 use nilas_ec::partition::Name;
 use nilas_origin::{BodyPart, BodySender, BodyStream, OriginRequest, RequestBody};
-use tokio::sync::mpsc;
+use tokio::sync::{OwnedSemaphorePermit, mpsc};
 
 use crate::call::{CallV2, PartClaim, ReplyV2};
 use crate::service::Service;
 use crate::{deferred, request};
 
-/// The length of all parts that a node sends this way at a time.
-pub(crate) const BYTES_MAX: usize = 64 << 20;
+/// The length of all parts and PUTs that a node sends this way at a time.
+pub(crate) const BYTES_MAX: usize = 128 << 20;
+/// The longest of them.
+const BODY_BYTES_MAX: u64 = 64 << 20;
 /// How long a claim lasts. A commit can wait so long for a node that has died with one.
 pub(crate) const CLAIM_TIME: Duration = Duration::from_secs(10);
 
 /// Takes a copy of a body. Dropping it breaks the origin's request off.
 pub(crate) struct Tee {
-    /// Bounded by the part's share of [`BYTES_MAX`].
+    /// Bounded by the body's share of [`BYTES_MAX`].
     queue: mpsc::UnboundedSender<BodyPart>,
     /// The last bytes so far. They are copied, because a short piece can keep a large receive buffer alive.
     last: BytesMut,
@@ -35,13 +38,36 @@ pub(crate) struct Tee {
 }
 
 /// The origin's end of a [`Tee`].
-struct Transfer {
-    request: OriginRequest,
-    queue: mpsc::UnboundedReceiver<BodyPart>,
-    body: BodySender,
+pub(crate) struct Transfer {
+    /// A PUT of the key, at first without headers and query.
+    pub(crate) request: OriginRequest,
+    pub(crate) queue: mpsc::UnboundedReceiver<BodyPart>,
+    pub(crate) body: BodySender,
+    pub(crate) permit: OwnedSemaphorePermit,
 }
 
 impl Tee {
+    /// Both ends for the body of a request. `None` if the node has no room for it.
+    pub(crate) fn new(
+        service: &Service,
+        name: &Name,
+        request: &OriginRequest,
+    ) -> Option<(Tee, Transfer)> {
+        let RequestBody::Stream(incoming) = &request.body else { return None };
+        let length = incoming.length.filter(|length| *length <= BODY_BYTES_MAX)?;
+        let permits = Arc::clone(&service.shared.tee_bytes);
+        let permit = permits.try_acquire_many_owned(length.try_into().ok()?).ok()?;
+        let (body, stream) = BodyStream::channel(Some(length), incoming.framing.clone());
+        let request = OriginRequest {
+            body: RequestBody::Stream(stream),
+            ..request::object(Method::PUT, &name.bucket, &name.key, String::new())
+        };
+        let (queue, queued) = mpsc::unbounded_channel();
+        let piece_bytes = service.shared.settings.chunk_bytes as usize;
+        let tee = Tee { queue, last: BytesMut::new(), piece_bytes, trailer: None };
+        Some((tee, Transfer { request, queue: queued, body, permit }))
+    }
+
     /// `None` if the part is left to the owner.
     pub(crate) fn start(
         service: &Rc<Service>,
@@ -56,16 +82,8 @@ impl Tee {
         {
             return None;
         }
-        let permits = Arc::clone(&service.shared.tee_bytes);
-        let permit = permits.try_acquire_many_owned(length.try_into().ok()?).ok()?;
-        let (body, stream) = BodyStream::channel(Some(length), incoming.framing.clone());
-        let request = OriginRequest {
-            headers: request.headers.clone(),
-            body: RequestBody::Stream(stream),
-            ..request::object(Method::PUT, &name.bucket, &name.key, String::new())
-        };
-        let (queue, queued) = mpsc::unbounded_channel();
-        let transfer = Transfer { request, queue: queued, body };
+        let (tee, mut transfer) = Tee::new(service, name, request)?;
+        transfer.request.headers = request.headers.clone();
         let claim = PartClaim {
             name: name.clone(),
             upload_id: id.to_owned(),
@@ -76,13 +94,11 @@ impl Tee {
         service.shard.spawn(async move {
             let transfer = Box::pin(transfer.run(&sending, &claim));
             let md5 = sending.shard.reactor.timeout(CLAIM_TIME, transfer).await.ok().flatten();
-            drop(permit);
             // A claim that is not ended expires.
             let call = CallV2::EndClaim(claim.id, md5);
             drop(sending.call_v2(&claim.name, &call, Service::BRIEF_PATIENCE).await);
         });
-        let piece_bytes = settings.chunk_bytes as usize;
-        Some(Tee { queue, last: BytesMut::new(), piece_bytes, trailer: None })
+        Some(tee)
     }
 
     /// Takes the next piece of the body.
@@ -99,7 +115,7 @@ impl Tee {
         }
     }
 
-    /// Lets the body end, now that the part is in the log.
+    /// Lets the body end, now that it is in the log.
     pub(crate) fn finish(self) {
         let rest = [Some(BodyPart::Data(self.last.freeze())), self.trailer, Some(BodyPart::End)];
         for piece in rest.into_iter().flatten() {
@@ -111,7 +127,7 @@ impl Tee {
 impl Transfer {
     /// Returns the MD5 of what the origin has stored. The owner compares it with the part's.
     async fn run(self, service: &Service, claim: &PartClaim) -> Option<[u8; 16]> {
-        let Transfer { mut request, mut queue, body } = self;
+        let Transfer { mut request, mut queue, body, permit: _permit } = self;
         let patience = Patience { for_reply: CLAIM_TIME, ..Service::BRIEF_PATIENCE };
         let call = CallV2::ClaimPart(claim.clone());
         let Ok(ReplyV2::Claimed(origin_id)) = service.call_v2(&claim.name, &call, patience).await

@@ -69,6 +69,15 @@ impl Partition {
                 self.claims.end(id, md5);
                 Some(ReplyV2::Plain(Reply::Done))
             }
+            // Nor do these: the last bytes are granted only after their attempt was confirmed.
+            CallV2::OfferPut(name, blob) => Some(ReplyV2::Plain(self.offer_put(&name, blob))),
+            CallV2::FinishPut(name, blob) => {
+                Some(ReplyV2::Plain(self.finish_put(&name, blob).await))
+            }
+            CallV2::EndPut(blob, outcome) => {
+                self.end_put(blob, outcome);
+                Some(ReplyV2::Plain(Reply::Done))
+            }
         }
     }
 

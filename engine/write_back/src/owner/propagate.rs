@@ -13,6 +13,7 @@ use nilas_ec::partition::{Action, Attempt, Body, Content, Name, Record, Version}
 use nilas_origin::OriginRequest;
 use tokio::sync::Notify;
 
+use super::offers::Offer;
 use super::resolve::{self, Abort};
 use super::send::{SendFailure, Sent};
 use super::stuck::{self, Failing};
@@ -77,6 +78,13 @@ struct Origin {
     lost_upload: Option<u64>,
     /// An upload that has met a conflict. It is aborted before another one is created, which `resolve` relies on.
     conflicting_upload: Option<String>,
+}
+
+impl Origin {
+    /// Whether the next PUT has `If-None-Match: *`, without a HEAD before it.
+    fn is_presumed_absent(&self) -> bool {
+        self.etag.is_none() && !self.is_doubted && self.absent_refusals < ABSENT_REFUSALS_MAX
+    }
 }
 
 impl Partition {
@@ -276,7 +284,14 @@ impl Partition {
             upload_id = Some(Box::pin(self.prepare_upload(name, version, work, origin)).await?);
         }
         let content = if let Some(Body::Whole(part)) = body { Some(&part.content) } else { None };
-        let _turn = self.turn(name, version.dirty_since_ms, content, work).await;
+        let offer = match content.and_then(Content::blob) {
+            Some(blob) => self.take_offer(blob.id, origin.is_presumed_absent()).await,
+            None => None,
+        };
+        let _turn = match offer {
+            Some(_) => None,
+            None => Some(self.turn(name, version.dirty_since_ms, content, work).await),
+        };
         // Repair may have moved its fragments meanwhile.
         let current =
             self.state().version(name).cloned().filter(|it| it.sequence == version.sequence);
@@ -286,7 +301,8 @@ impl Partition {
         if let Some(id) = version.upload_id().filter(|id| upload_id.as_deref() == Some(*id)) {
             self.adopt_completions(name, &version, id);
         }
-        let sent = Box::pin(self.attempt(name, &version, upload_id.as_deref(), origin)).await;
+        let sent =
+            Box::pin(self.attempt(name, &version, upload_id.as_deref(), offer, origin)).await;
         self.service.gate(&name.bucket).note_origin(sent != Err(SendFailure::Down));
         match (&sent, upload_id) {
             (Ok(()), id) => {
@@ -358,6 +374,7 @@ impl Partition {
         name: &Name,
         version: &Version,
         upload_id: Option<&str>,
+        offer: Option<Offer<'_>>,
         origin: &mut Origin,
     ) -> Sent<()> {
         if origin.is_doubted && version.object.is_some() {
@@ -395,7 +412,10 @@ impl Partition {
             version.object.as_ref().map(|it| (&it.body, &it.etag)),
         ) {
             (false, _) => Err(SendFailure::Declined),
-            (_, Some((Body::Whole(part), _))) => self.send_part(request, part, true).await,
+            (_, Some((Body::Whole(part), _))) => match offer {
+                Some(offer) => offer.grant(part).await,
+                None => self.send_part(request, part, true).await,
+            },
             (_, Some((Body::Parts { parts, lists_checksums, .. }, etag))) => {
                 self.send_completion(request, parts, *lists_checksums, etag).await
             }

@@ -32,6 +32,7 @@ impl Partition {
                 }
                 self.run_timers();
                 self.expire_claims();
+                self.expire_offers();
                 self.end_quiet_if_due();
                 self.advance_short_term();
                 if self.has_garbage() {
@@ -58,6 +59,7 @@ impl Partition {
             .retain(|_, partition| partition.as_ptr() != Rc::as_ptr(&self));
         self.end_quiet_if_due();
         self.expire_claims();
+        self.expire_offers();
         self.release_backings();
         self.wake_tasks();
         self.progressed.notify_waiters();

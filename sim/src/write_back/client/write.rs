@@ -16,7 +16,7 @@ use crate::write_back::Event;
 use crate::write_back::bucket::md5;
 use crate::write_back::history::{Content, Outcome, Role, WRITES_MARK};
 use crate::write_back::linearizability::Test;
-use crate::write_back::scenario::INLINE_BYTES_MAX;
+use crate::write_back::scenario::{INLINE_BYTES_MAX, LARGE_PUT_BYTES};
 use crate::write_back::xml;
 
 impl Client {
@@ -59,6 +59,7 @@ impl Client {
         let length = match self.rng.below(16) {
             0 => 0,
             1..7 => self.rng.below(INLINE_BYTES_MAX + 2),
+            7..15 if self.model.scenario.has_large_puts => LARGE_PUT_BYTES + self.rng.below(2000),
             _ => self.rng.below(self.model.scene.scenario.object_bytes_max),
         };
         let earlier = self.draw_earlier(key, 3).map(|content| content.bytes);
@@ -162,7 +163,7 @@ impl Client {
     }
 
     /// Returns whether the delete was acknowledged.
-    pub(super) async fn delete(&mut self, key: usize) -> bool {
+    pub async fn delete(&mut self, key: usize) -> bool {
         let id = self.add_write(key, None);
         let exchange = self.commit(&[id], self.ask("DELETE", key), None).await;
         let Some(answer) = exchange.answer else { return false };
