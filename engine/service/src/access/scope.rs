@@ -118,9 +118,12 @@ impl Scope {
         if self.prefixes.is_empty() && self.buckets.is_empty() {
             return Ok(());
         }
-        let is_covered =
-            self.prefixes.is_empty() || self.prefixes.iter().any(|prefix| key.starts_with(prefix));
-        (is_covered && !climbs(key))
+        let covers = |key: &str| {
+            self.prefixes.is_empty() || self.prefixes.iter().any(|prefix| key.starts_with(prefix))
+        };
+        let covers_as_path =
+            |separators: &[char]| as_path(key, separators).is_some_and(|it| covers(&it));
+        (covers(key) && (!climbs(key) || covers_as_path(&['/']) && covers_as_path(&['/', '\\'])))
             .then_some(())
             .ok_or_else(|| refusal("The scope of this access key does not cover this key."))
     }
@@ -162,6 +165,19 @@ const WIDE_LISTING: &str =
 /// Whether a key has a `..` segment, by which it leaves its folder at an origin that treats keys as paths.
 pub(super) fn climbs(key: &str) -> bool {
     key.contains("..") && key.split(['/', '\\']).any(|segment| segment == "..")
+}
+
+/// The key that such an origin would use, or `None` if that is outside the bucket.
+fn as_path(key: &str, separators: &[char]) -> Option<String> {
+    let mut segments = Vec::new();
+    for segment in key.split(separators).filter(|segment| !matches!(*segment, "" | ".")) {
+        if segment == ".." {
+            segments.pop()?;
+        } else {
+            segments.push(segment);
+        }
+    }
+    Some(segments.join("/"))
 }
 
 pub(super) fn refusal(because: &'static str) -> S3Error {
@@ -278,6 +294,10 @@ mod tests {
             ("GET /lake/c", "", false),
             ("GET /lake/a", "", false),
             ("GET /lake/a/../c", "", false),
+            ("GET /lake/a/x/../c", "", true),
+            ("GET /lake/a//../c", "", false),
+            ("GET /lake/a/x%5Cy/../../c", "", false),
+            ("GET /lake/a/../../a/c", "", false),
             ("GET /lake/a/..c", "", true),
             ("GET /lake?prefix=a/", "", true),
             ("GET /lake?prefix=a%2Fdeep&list-type=2", "", true),
