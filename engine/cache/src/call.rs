@@ -316,6 +316,18 @@ pub struct OpenWant {
     pub requester: Requester,
 }
 
+impl OpenWant {
+    /// A local client's HEAD.
+    pub(crate) const HEAD: OpenWant = OpenWant {
+        body: false,
+        range: RangeForm::Absent,
+        checksums: false,
+        tail_start: None,
+        is_own: false,
+        requester: Requester::Local,
+    };
+}
+
 /// What the home found.
 #[derive(Debug)]
 #[expect(

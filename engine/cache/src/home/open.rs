@@ -31,7 +31,7 @@ use std::sync::Arc;
 
 use nilas_base::ByteRange;
 use nilas_net::peer::Lifetime;
-use nilas_net::range::{RangeForm, Resolved};
+use nilas_net::range::Resolved;
 use nilas_origin::{AnswerBody, OriginAnswer, OriginError, Signer, is_token_error};
 use nilas_shards::Delivered;
 use nilas_shards::store::Leases;
@@ -182,14 +182,7 @@ pub fn ask_beforehand(
     if may_share(shard, name.as_ref().as_ref()) {
         shard.flights.borrow_mut().insert(Arc::clone(name), Rc::clone(&flight));
     }
-    let want = OpenWant {
-        body: false,
-        range: RangeForm::Absent,
-        checksums: true,
-        tail_start: None,
-        is_own: false,
-        requester: Requester::Local,
-    };
+    let want = OpenWant { checksums: true, ..OpenWant::HEAD };
     let asked = Beforehand(Rc::clone(&flight));
     (asked, fly(Rc::clone(shard), flight, Arc::clone(name), want))
 }

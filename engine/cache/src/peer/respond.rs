@@ -94,14 +94,7 @@ impl Serving<'_> {
     }
 
     fn want(&self, requester: Requester) -> OpenWant {
-        OpenWant {
-            body: false,
-            range: RangeForm::Absent,
-            checksums: false,
-            tail_start: None,
-            is_own: self.is_own,
-            requester,
-        }
+        OpenWant { is_own: self.is_own, requester, ..OpenWant::HEAD }
     }
 
     async fn open(&self, request: &Open) -> Result<(), Failure> {

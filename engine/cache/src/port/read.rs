@@ -261,14 +261,7 @@ pub async fn find_version(
     bucket: &str,
     key: &str,
 ) -> Result<Arc<Mapping>, ReadError> {
-    let want = OpenWant {
-        body: false,
-        range: RangeForm::Absent,
-        checksums: false,
-        tail_start: None,
-        is_own: true,
-        requester: Requester::Local,
-    };
+    let want = OpenWant { is_own: true, ..OpenWant::HEAD };
     Ok(open_own(shard, NameRef { bucket, key }, want).await?.mapping)
 }
 

@@ -9,11 +9,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use nilas_base::Monotonic;
-use nilas_net::range::RangeForm;
 use nilas_origin::Signer;
 
 use super::{Flight, Purpose, fly, is_void, may_share};
-use crate::call::{OpenWant, Requester};
+use crate::call::OpenWant;
 use crate::object::identity::ObjectName;
 use crate::object::mapping::Freshness;
 use crate::prefetch;
@@ -101,17 +100,9 @@ fn is_wanted(shard: &Shard, refresh: &Refresh) -> bool {
 fn start(shard: &Rc<Shard>, Refresh { name, signer, .. }: Refresh) {
     let flight = Rc::new(Flight { signer, waiters: RefCell::default(), purpose: Purpose::Refresh });
     shard.flights.borrow_mut().insert(Arc::clone(&name), Rc::clone(&flight));
-    let want = OpenWant {
-        body: false,
-        range: RangeForm::Absent,
-        checksums: false,
-        tail_start: None,
-        is_own: false,
-        requester: Requester::Local,
-    };
     let home = Rc::clone(shard);
     shard.spawn(async move {
-        fly(Rc::clone(&home), flight, name, want).await;
+        fly(Rc::clone(&home), flight, name, OpenWant::HEAD).await;
         if let Some(prefetch) = &home.sources.prefetch {
             prefetch.refreshes.in_flight.update(|count| count - 1);
         }

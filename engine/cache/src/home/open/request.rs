@@ -2,7 +2,6 @@
 
 use std::rc::Rc;
 
-use nilas_net::range::RangeForm;
 use nilas_origin::Signer;
 
 use crate::call::{Call, NameCall, OpenAnswer, OpenCall, OpenWant, Requester};
@@ -57,14 +56,7 @@ impl OpenCall {
     fn empty() -> OpenCall {
         OpenCall {
             name: NameCall::default(),
-            want: OpenWant {
-                body: false,
-                range: RangeForm::Absent,
-                checksums: false,
-                tail_start: None,
-                is_own: false,
-                requester: Requester::Local,
-            },
+            want: OpenWant::HEAD,
             signer: Signer::Node,
             answer: OpenAnswer::Pending,
         }
