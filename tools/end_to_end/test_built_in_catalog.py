@@ -159,6 +159,7 @@ def test_modes_and_prefixes_decide_what_a_key_may_do(space):
     for request, expected in [
         (("GET", "tables/t"), [200, 200, 403]),
         (("POST", "tables/t", {"updates": [set_properties({"a": "b"})]}), [403, 200, 403]),
+        (("POST", "properties", {"updates": {"location": own["location"]}}), [403, 403, 403]),
         (("DELETE", "tables/t"), [403, 403, 403]),
         (("POST", "tables", own | {"location": None}), [403, 403, 403]),
         (("POST", "tables", own), [403, 403, 200]),
@@ -213,6 +214,8 @@ def test_only_a_purge_deletes_files_and_only_in_the_location(lake, space):
     everything, own = files_in(lake, root), files_in(lake, table.location())
     catalog.drop_table(name)
     assert catalog.register_table(name, table.metadata_location).scan().to_arrow() == ROWS
+    succeeded(space.commit("orders2", set_properties({"gc.enabled": "false"})))
+    assert "gc.enabled" in refusal(space.request("DELETE", "tables/orders2?purgeRequested=true"))
     catalog.purge_table(name)
     assert own and files_in(lake, root) == everything - own
 

@@ -12,8 +12,7 @@ import pytest
 from pyiceberg.catalog.sql import SqlCatalog
 
 from lakehouse import cli, engine, spark
-from lakehouse.endpoint import REGION
-from lakehouse.platform import ADMIN, Lake
+from lakehouse.platform import ADMIN, Lake, file_io
 from lakehouse.seaweed import OBJECT_BUCKET
 from lakehouse.trino import Trino, seaweed_catalog
 
@@ -64,8 +63,7 @@ def test_another_catalog_takes_over_after_an_export(origin, tmp_path):
             catalog.create_table(name, rows.schema, properties={"format-version": version}).append(rows)
         variables = cli.environment(lake.node.endpoint, NILAS_PLATFORM_ENDPOINT=lake.platform.url)
         exported = cli.nilas("catalog", "export", "--json", env=variables).stdout
-    s3 = {"endpoint": origin.url, "access-key-id": origin.access_key, "secret-access-key": origin.secret_key, "region": REGION}
-    other = SqlCatalog("other", uri="sqlite:///:memory:", **{f"s3.{name}": value for name, value in s3.items()})
+    other = SqlCatalog("other", uri="sqlite:///:memory:", **file_io(origin))
     read = {}
     for table in map(json.loads, exported.splitlines()):
         name = (*table["namespace"], table["name"])

@@ -11,14 +11,17 @@ import secrets
 import threading
 import time
 
+import pyarrow
 import pytest
+from pyiceberg.table import StaticTable
 
 from lakehouse.client import until
 from lakehouse.http_service import HttpService
-from lakehouse.platform import Lake
+from lakehouse.platform import SESSION_SECRET, Lake, file_io
 from lakehouse.recorder import Recorder
 from lakehouse.rest import STATE_KEY, Namespace, refusal, set_properties, succeeded
 from lakehouse.seaweed import OBJECT_BUCKET
+from lakehouse.write_back import WriteBackCluster, delayed_uploads
 
 STATE = {"path": f"/lake/{STATE_KEY}"}
 CONNECTION_ERRORS = (OSError, http.client.HTTPException)
@@ -160,8 +163,40 @@ def test_an_unknown_outcome_is_reported_and_deletes_nothing(lake):
         commit = append(metadata, 1)
         assert refusal(space.request("POST", "tables/t", commit)).startswith("500 CommitStateUnknownException")
     # A client that sends it again must not be told to delete its files.
+    assert history(succeeded(direct.request("POST", "tables/t", commit))["metadata"]) == [1]
+    succeeded(direct.commit("t", {"action": "remove-snapshot-ref", "ref-name": "main"}))
     assert refusal(direct.request("POST", "tables/t", commit)).startswith("500 CommitStateUnknownException")
-    assert history(direct.load("t")["metadata"]) == [1]
+
+
+def test_a_node_with_an_old_state_decides_no_commit(origin, tmp_path):
+    keys = {"platform.location": f"s3://{OBJECT_BUCKET}/{secrets.token_hex(6)}", "cache.mutable_ttl": "1h"}
+    with Lake(tmp_path / "a", keys, origin=origin) as first:
+        here = Namespace(first.platform)
+        metadata = succeeded(here.create("t", properties={"a": "1"}))["metadata"]
+        with Lake(tmp_path / "b", keys, origin=origin) as second:
+            there = Namespace(second.platform, here.name)
+            there.load("t")
+            metadata = succeeded(here.request("POST", "tables/t", append(metadata, 1)))["metadata"]
+            resent = append(metadata, 2)
+            succeeded(here.request("POST", "tables/t", resent))
+            assert history(succeeded(there.request("POST", "tables/t", resent))["metadata"]) == [1, 2]
+            changed = succeeded(here.commit("t", set_properties({"a": "2"})))
+            restored = succeeded(there.commit("t", set_properties({"a": "1"})))["metadata"]
+    assert restored["metadata-log"][-1]["metadata-file"] == changed["metadata-location"]
+
+
+def test_with_write_back_a_committed_table_is_in_the_bucket(origin, lake):
+    prefix, rows = secrets.token_hex(6), pyarrow.table({"id": [1, 2, 3]})
+    with WriteBackCluster(origin, lake.folder / "cluster", {"auth.session_secret": SESSION_SECRET}) as cluster:
+        cluster.form("a", "b", "c")
+        cluster.enable(f"{OBJECT_BUCKET}/{prefix}/")
+        platform = lake.start_platform({"query.node": cluster["a"].endpoint.url, "platform.location": f"s3://{OBJECT_BUCKET}/{prefix}"})
+        lake.catalog_url = f"{platform.url}/catalog"
+        table = lake.pyiceberg().create_table((Namespace(platform).name, "t"), rows.schema)
+        with cluster.faults(*delayed_uploads(table.location().split("/", 3)[3] + "/data/", 500)):
+            table.append(rows)
+            state = json.load(origin.boto3().get_object(Bucket=OBJECT_BUCKET, Key=f"{prefix}/_nilas/catalog.json")["Body"])
+            assert StaticTable.from_metadata(state["tables"][0]["metadata"], file_io(origin)).scan().to_arrow() == rows
 
 
 @pytest.mark.parametrize("location", [None, "s3://lake/elsewhere"])

@@ -111,7 +111,7 @@ def test_the_files_of_a_commit_that_may_still_arrive_are_kept(writer, table, on_
     statement = f"INSERT INTO {table} VALUES (1)"
     with pytest.raises(QueryFailed, match="503.*unknown whether"):
         writer.sql(statement, headers=keyed("late"))
-    assert [forward()[0] for forward in delayed] == ([200, 500, 500] if HAS_BUILT_IN_CATALOG else [200, 409, 409])
+    assert [forward()[0] for forward in delayed] == ([200, 200, 200] if HAS_BUILT_IN_CATALOG else [200, 409, 409])
     assert writer.sql(statement, headers=keyed("late"))[0][0] == 1
     assert table.ids() == [1]
 

@@ -86,17 +86,59 @@ impl Catalog {
             )));
         }
         let locks = self.locks.lock(&names).await;
-        let mut attempts = 1;
-        let mut prepared = loop {
-            match self.attempt(key, changes).await {
-                Err(it) if it.kind == Kind::Overtaken && attempts < ATTEMPTS_MAX => attempts += 1,
-                outcome => break outcome?,
-            }
-        };
+        let outcome = self.attempt_until_decided(key, changes).await;
         drop(locks);
+        let mut prepared = match outcome {
+            Err(error) if error.kind == Kind::CommitFailed || error.may_have_applied() => {
+                return self.load_if_applied(key, changes).await.ok_or(error);
+            }
+            outcome => outcome?,
+        };
         let expired = prepared.iter_mut().flat_map(|it| std::mem::take(&mut it.expired)).collect();
         self.files.delete(expired).await;
         Ok(prepared.into_iter().map(Prepared::into_table).collect())
+    }
+
+    /// The node's copy of the state can lack what was committed through another node. A write reveals that, so a
+    /// commit that writes nothing by itself is decided only after one.
+    async fn attempt_until_decided(
+        &self,
+        key: &NodeKey,
+        changes: &[(TableName, Changes)],
+    ) -> Result<Vec<Prepared>> {
+        let mut outcome = self.attempt(key, changes).await;
+        let is_unconfirmed = match &outcome {
+            Ok(prepared) => !prepared.is_empty() && !prepared.iter().any(Prepared::has_new_file),
+            Err(error) => error.kind == Kind::CommitFailed,
+        };
+        if is_unconfirmed {
+            self.state.change(|_: &mut State| Ok(())).await?;
+            outcome = self.attempt(key, changes).await;
+        }
+        for _ in 1..ATTEMPTS_MAX {
+            if !outcome.as_ref().is_err_and(|error| error.kind == Kind::Overtaken) {
+                break;
+            }
+            outcome = self.attempt(key, changes).await;
+        }
+        outcome
+    }
+
+    /// The tables, if their snapshots show that this very commit has been applied.
+    async fn load_if_applied(
+        &self,
+        key: &NodeKey,
+        changes: &[(TableName, Changes)],
+    ) -> Option<Vec<Table>> {
+        if !changes.iter().any(|(_, changes)| changes.adds_snapshots()) {
+            return None;
+        }
+        let mut tables = Vec::new();
+        for (name, changes) in changes {
+            let table = self.load(key, name).await.ok();
+            tables.push(table.filter(|table| changes.has_snapshots_in(&table.file.metadata))?);
+        }
+        Some(tables)
     }
 
     async fn attempt(
@@ -122,9 +164,11 @@ impl Catalog {
     async fn store(&self, changed: &[&Prepared], swaps: Vec<Swap>) -> Result<()> {
         let writes: Vec<_> =
             changed.iter().map(|it| self.files.write(&it.swap.next.metadata, &it.file)).collect();
-        join_all(writes).await.into_iter().collect::<Result<()>>()?;
-        let names = changed.iter().map(|it| it.swap.name.clone()).collect();
-        let outcome = self.change_tables(names, move |state: &mut State| state.swap(&swaps)).await;
+        let mut outcome: Result<()> = join_all(writes).await.into_iter().collect();
+        if outcome.is_ok() {
+            let names = changed.iter().map(|it| it.swap.name.clone()).collect();
+            outcome = self.change_tables(names, move |state: &mut State| state.swap(&swaps)).await;
+        }
         let mut unused = Vec::new();
         for Prepared { swap, .. } in changed {
             match (&outcome, &swap.expected) {

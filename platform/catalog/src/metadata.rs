@@ -8,6 +8,7 @@ mod definition;
 mod field;
 mod history;
 mod layout;
+mod repetition;
 mod requirement;
 mod schema;
 #[cfg(test)]
@@ -180,6 +181,11 @@ impl Metadata {
             Some(folder) => folder.trim_end_matches('/').to_owned(),
             None => format!("{}/metadata", self.location.trim_end_matches('/')),
         }
+    }
+
+    /// A table whose files others use as well has `gc.enabled` set to false.
+    pub(crate) fn shares_files(&self) -> bool {
+        self.property("gc.enabled").is_some_and(|value| !value.eq_ignore_ascii_case("true"))
     }
 
     /// The folders that properties direct writers to.

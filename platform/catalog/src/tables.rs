@@ -154,7 +154,7 @@ impl Catalog {
         check_admin(key)?;
         let entry = Arc::clone(self.state.current().await?.table(&name)?);
         check_table(key, &name, &entry, Mode::Admin)?;
-        let files = if purge { self.list_files(&entry.location).await? } else { Vec::new() };
+        let files = if purge { self.files_to_purge(&entry).await? } else { Vec::new() };
         let (names, location) = (vec![name.clone()], entry.location.clone());
         let remove = move |state: &mut State| {
             if state.table(&name)?.location != location {
@@ -181,7 +181,11 @@ impl Catalog {
         Ok(())
     }
 
-    async fn list_files(&self, folder: &Location) -> Result<Vec<Path>> {
+    async fn files_to_purge(&self, table: &Entry) -> Result<Vec<Path>> {
+        if self.files.of(table).await?.metadata.shares_files() {
+            return Err(bad_request("gc.enabled is false for this table; drop it without a purge"));
+        }
+        let folder = &table.location;
         let listing = self.storage.client(folder).list(Some(folder.path()));
         let files = listing.map_ok(|file| file.location).take(PURGED_FILES_MAX + 1).try_collect();
         let files: Vec<Path> =

@@ -11,7 +11,7 @@ import signal
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Self
 
-from .endpoint import Endpoint
+from .endpoint import REGION, Endpoint
 from .node import NODE_ACCESS_KEY, NODE_SECRET_KEY, Node, quiet_environment
 from .process import Child, accepts, free_ports
 from .query import RESPONSE_SECONDS_MAX, Credential, Response, Settings
@@ -141,6 +141,12 @@ class Lake:
 
     def __exit__(self, *_: object) -> None:
         self._stops.close()
+
+
+def file_io(endpoint: Endpoint) -> dict[str, str]:
+    """PyIceberg's properties for reading files at `endpoint`."""
+    keys = {"s3.access-key-id": endpoint.access_key, "s3.secret-access-key": endpoint.secret_key}
+    return {"s3.endpoint": endpoint.url, "s3.region": REGION, **keys}
 
 
 def in_place_of_its_catalog(seaweed: Seaweed, folder: pathlib.Path) -> Lake:

@@ -40,6 +40,9 @@ pub(super) async fn create(call: Call) -> Result<Response> {
     let description: Description = call.json()?;
     let response = Json(&description).into_response();
     let (name, properties) = (Namespace(description.namespace), description.properties);
+    if !properties.is_empty() {
+        check_owner(&call, &name)?;
+    }
     let create = move |state: &mut State| state.create_namespace(&name, &properties);
     call.catalog.state.change(create).await?;
     Ok(response)
@@ -63,6 +66,7 @@ pub(super) async fn remove(call: Call) -> Result<Response> {
 
 pub(super) async fn update_properties(call: Call) -> Result<Response> {
     check_admin(&call.key)?;
+    check_owner(&call, &call.target.namespace)?;
     let PropertyChanges { removals, updates } = call.json()?;
     if let Some(both) = removals.iter().find(|name| updates.contains_key(*name)) {
         let message = format!("the property {both:?} cannot be both updated and removed");
@@ -106,6 +110,16 @@ pub(super) async fn list_tables(call: Call) -> Result<Response> {
     let tables = state.tables_under(namespace).take_while(|(name, _)| name.namespace == *namespace);
     let tables = tables.filter(|(_, table)| covers(&call.key, &table.location, Mode::ReadOnly));
     page(&call, "identifiers", tables.map(|(it, _)| (it.name.as_str(), Identifier::from(it))))
+}
+
+/// A namespace's `location` decides where some engines put its tables, and so who can read them.
+fn check_owner(call: &Call, name: &Namespace) -> Result<()> {
+    let folder = call.catalog.storage.root.join(&namespace_folder(name));
+    if !covers(&call.key, &folder, Mode::Admin) {
+        return Err(Kind::Forbidden
+            .error(format!("setting properties of {name} needs a key that covers {folder}")));
+    }
+    Ok(())
 }
 
 fn visible<'a>(call: &Call, state: &'a State, name: &Namespace) -> Result<&'a Properties> {

@@ -11,7 +11,7 @@ use nilas_config::Mode;
 use nilas_iceberg::catalog::{Properties, TableName};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::json;
 use sha2::{Digest, Sha256};
 
 use super::call::{Call, no_content};
@@ -58,7 +58,11 @@ pub(super) async fn load(call: Call) -> Result<Response> {
 
 pub(super) async fn credentials(call: Call) -> Result<Response> {
     let entry = entry(&call).await?;
-    let body = json!({"storage-credentials": by_prefix(&entry, vend(&call, &entry).as_ref())});
+    // Java's client accepts only one item here, so several folders share one for all of S3.
+    let prefix =
+        if entry.other_folders.is_empty() { entry.location.to_string() } else { "s3".to_owned() };
+    let item = vend(&call, &entry).map(|config| json!({"prefix": prefix, "config": config}));
+    let body = json!({"storage-credentials": item.as_slice()});
     Ok(([(CACHE_CONTROL, "no-store")], Json(body)).into_response())
 }
 
@@ -117,20 +121,14 @@ fn vend(call: &Call, table: &Entry) -> Option<Properties> {
     call.catalog.vendor.as_ref()?.vend(&call.key, &folders, call.catalog.clock.wall())
 }
 
-/// Java's client accepts only one item when it renews credentials, so several folders share one for all of S3.
-fn by_prefix(table: &Entry, credentials: Option<&Properties>) -> Value {
-    let prefix =
-        if table.other_folders.is_empty() { table.location.to_string() } else { "s3".to_owned() };
-    credentials.iter().map(|config| json!({"prefix": prefix, "config": config})).collect()
-}
-
 /// A staged table has no `name` yet, and no metadata file.
 fn describe(call: &Call, table: &Table, name: Option<&TableName>) -> Response {
     let credentials = vend(call, &table.entry);
     let mut members = json!({"config": {}});
     if let Some(credentials) = &credentials {
         members["config"] = json!(credentials);
-        members["storage-credentials"] = by_prefix(&table.entry, Some(credentials));
+        members["storage-credentials"] =
+            table.entry.folders().map(|it| json!({"prefix": it, "config": credentials})).collect();
     }
     if let Some(name) = name {
         members["metadata-location"] = json!(table.entry.metadata);

@@ -23,6 +23,8 @@ use crate::names::Identifier;
 /// Stands for the schema, partition spec or sort order that the same commit has added last.
 pub(super) const LAST_ADDED: i32 = -1;
 pub(super) const FORMAT_VERSION_PROPERTY: &str = "format-version";
+/// Each can take time in proportion to the table's snapshots. Some clients expire snapshots one by one.
+const UPDATES_MAX: usize = 50_000;
 const FORMAT_VERSION_DEFAULT: u8 = 2;
 
 #[derive(Deserialize)]
@@ -66,9 +68,9 @@ pub(super) enum Update {
 #[derive(Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(super) struct NamedReference {
-    ref_name: String,
+    pub(super) ref_name: String,
     #[serde(flatten)]
-    reference: Reference,
+    pub(super) reference: Reference,
 }
 
 /// Reads `{"action": A, ...}` as `{A: {...}}`. Serde's own internal tags buffer the input, which would lose its text.
@@ -81,8 +83,11 @@ fn by_action<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Update>, 
         let action = Value::from(update.parse::<Tag>()?.action);
         serde_json::from_str(&format!("{{{action}:{}}}", update.0))
     };
-    let updates = Vec::<Verbatim>::deserialize(deserializer)?.into_iter().map(parse);
-    updates.collect::<serde_json::Result<_>>().map_err(Error::custom)
+    let updates = Vec::<Verbatim>::deserialize(deserializer)?;
+    if updates.len() > UPDATES_MAX {
+        return Err(Error::custom(format!("a commit can have {UPDATES_MAX} updates; split it")));
+    }
+    updates.into_iter().map(parse).collect::<serde_json::Result<_>>().map_err(Error::custom)
 }
 
 /// The IDs that [`LAST_ADDED`] stands for.
@@ -142,26 +147,22 @@ impl Changes {
         Ok(Some(table))
     }
 
-    /// A client or a proxy that has lost a response may send the commit again. Its requirements then fail, and after
-    /// a 409 the client would delete files that the table uses.
-    fn check_not_repeated(&self, base: &Metadata) -> Result<()> {
-        for update in &self.updates {
-            if let Update::AddSnapshot { snapshot } = update
-                && base.snapshot(snapshot.id()).is_some()
-            {
-                return Err(Kind::CommitStateUnknown.error(format!(
-                    "the table already has the snapshot {}, so an earlier copy of this commit was \
-                     applied; keep its files",
-                    snapshot.id()
-                )));
-            }
-        }
-        Ok(())
-    }
-
     fn updated(&self, base: &Metadata, now_ms: i64) -> Result<Metadata> {
         let (mut table, mut added) = (base.clone(), Added::default());
-        self.updates.iter().try_for_each(|update| table.update(update, &mut added, now_ms))?;
+        let adds_snapshots = self.adds_snapshots();
+        for update in &self.updates {
+            table.update(update, &mut added, now_ms)?;
+            let (requested, assigned) = match update {
+                Update::AddSchema { schema, .. } => (schema.schema_id, added.schema),
+                Update::AddSpec { spec } => (spec.spec_id, added.spec),
+                _ => continue,
+            };
+            // The new manifests carry the requested ID. A client that leaves the choice to the catalog sends 0.
+            if adds_snapshots && requested > 0 && assigned != Some(requested) {
+                return Err(Kind::CommitFailed
+                    .error(format!("another commit has taken the schema or spec ID {requested}")));
+            }
+        }
         Ok(table)
     }
 }
@@ -206,7 +207,7 @@ impl Metadata {
             }
             Update::SetProperties { updates } => self.set_properties(updates)?,
             Update::RemoveProperties { removals } => {
-                self.properties.retain(|name, _| !removals.contains(name))
+                removals.iter().for_each(|name| drop(self.properties.remove(name)))
             }
             Update::SetStatistics { statistics } => self.set_statistics(statistics)?,
             Update::RemoveStatistics { snapshot_id } => {
@@ -259,12 +260,16 @@ impl Metadata {
     }
 
     fn set_statistics(&mut self, file: &StatisticsFile) -> Result<()> {
-        let has =
-            |name: &str, is_valid: fn(&Value) -> bool| file.other.get(name).is_some_and(is_valid);
-        if !has("blob-metadata", Value::is_array)
-            || !has("file-footer-size-in-bytes", Value::is_i64)
-        {
-            return Err(bad_request("statistics need blob-metadata and file-footer-size-in-bytes"));
+        let is_blob = |blob: &Value| {
+            blob["type"].is_string()
+                && blob["fields"].is_array()
+                && blob["snapshot-id"].is_i64()
+                && blob["sequence-number"].is_i64()
+        };
+        let blobs = file.other.get("blob-metadata").and_then(Value::as_array);
+        let has_footer = file.other.get("file-footer-size-in-bytes").is_some_and(Value::is_i64);
+        if !has_footer || !blobs.is_some_and(|blobs| blobs.iter().all(is_blob)) {
+            return Err(bad_request("statistics need complete blob-metadata and a footer size"));
         }
         self.statistics.retain(|it| it.snapshot_id != file.snapshot_id);
         self.statistics.push(file.clone());

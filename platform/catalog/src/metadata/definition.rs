@@ -4,13 +4,14 @@
 
 use std::sync::Arc;
 
-use super::layout::{PartitionSpec, SortOrder};
+use super::layout::{PartitionSpec, SortOrder, check_names};
 use super::schema::Schema;
 use super::{Metadata, NO_PARTITION_FIELD_ID};
 use crate::error::{Kind, Result, bad_request};
 
 /// Reserved for the order without fields.
 const UNSORTED_ID: i32 = 0;
+const PARTITION_FIELDS_MAX: usize = 10_000;
 
 impl Metadata {
     pub(super) fn current_schema(&self) -> Option<&Schema> {
@@ -56,6 +57,13 @@ impl Metadata {
     }
 
     pub(super) fn add_spec(&mut self, spec: &PartitionSpec) -> Result<i32> {
+        let all = self.partition_specs.iter().chain([spec]);
+        if all.map(|spec| spec.fields.len()).sum::<usize>() > PARTITION_FIELDS_MAX {
+            return Err(bad_request(format!(
+                "a table's specs can have {PARTITION_FIELDS_MAX} fields in all; remove unused ones"
+            )));
+        }
+        spec.fields.iter().try_for_each(|field| field.term.check_form()).map_err(bad_request)?;
         let mut fields = spec.fields.clone();
         let given_ids = fields.iter().filter_map(|field| field.field_id);
         self.last_partition_id = given_ids.fold(self.last_partition_id, i32::max);
@@ -82,6 +90,7 @@ impl Metadata {
     }
 
     pub(super) fn add_sort_order(&mut self, order: &SortOrder) -> Result<i32> {
+        order.fields.iter().try_for_each(|field| field.term.check_form()).map_err(bad_request)?;
         let known = self.sort_orders.iter().map(|it| (it.order_id, it.fields == order.fields));
         let order_id = if order.fields.is_empty() {
             UNSORTED_ID
@@ -108,11 +117,13 @@ impl Metadata {
             .ok_or_else(|| missing("sort order", self.default_sort_order_id))?;
         let has_new_schema = base.current_schema() != Some(schema);
         if has_new_schema
+            || base.partition_specs != self.partition_specs
             || base.default_spec() != Some(spec)
             || base.default_sort_order() != Some(order)
         {
             let columns = schema.columns(self.format_version).map_err(bad_request)?;
             spec.check(&columns).and_then(|()| order.check(&columns)).map_err(bad_request)?;
+            check_names(&self.partition_specs, &columns).map_err(bad_request)?;
         }
         let has = |metadata: &Self, id| metadata.schemas.iter().any(|it| it.schema_id == id);
         let removed = base.schemas.iter().map(|it| it.schema_id).filter(|id| !has(self, *id));

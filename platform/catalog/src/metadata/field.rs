@@ -49,6 +49,24 @@ pub(super) enum Type {
     Primitive(String),
 }
 
+impl Field {
+    /// Checks that its default values are the right kind of JSON.
+    pub(super) fn check_defaults(&self) -> Result<(), String> {
+        let Type::Primitive(kind) = &self.kind else { return Ok(()) };
+        let fits = |value: &Verbatim| match kind.as_str() {
+            "boolean" => value.parse::<bool>().is_ok(),
+            "int" => value.parse::<i32>().is_ok(),
+            "long" => value.parse::<i64>().is_ok(),
+            "float" | "double" => value.parse::<f64>().is_ok(),
+            _ => value.parse::<String>().is_ok(),
+        };
+        if !self.initial_default.iter().chain(&self.write_default).all(fits) {
+            return Err(format!("the default of {:?} is not a JSON value for {kind}", self.name));
+        }
+        Ok(())
+    }
+}
+
 /// Checks a primitive type, and returns its name without parameters.
 pub(super) fn primitive_name(text: &str, format_version: u8) -> Result<&str, String> {
     let (name, parameters) = text.split_at(text.find(['(', '[']).unwrap_or(text.len()));

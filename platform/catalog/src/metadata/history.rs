@@ -2,7 +2,6 @@
 //! A refusal that another commit can have caused is a conflict, so that the client tries again.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::num::{NonZeroU32, NonZeroU64};
 
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -48,11 +47,11 @@ pub(super) struct Reference {
     pub(super) snapshot_id: i64,
     r#type: ReferenceType,
     #[serde(skip_serializing_if = "Option::is_none")]
-    min_snapshots_to_keep: Option<NonZeroU32>,
+    min_snapshots_to_keep: Option<i32>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    max_snapshot_age_ms: Option<NonZeroU64>,
+    max_snapshot_age_ms: Option<i64>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    max_ref_age_ms: Option<NonZeroU64>,
+    max_ref_age_ms: Option<i64>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
@@ -83,6 +82,10 @@ pub(super) struct StatisticsFile {
 impl Snapshot {
     pub(super) fn id(&self) -> i64 {
         self.numbers.snapshot_id
+    }
+
+    pub(super) fn parent_id(&self) -> Option<i64> {
+        self.numbers.parent_snapshot_id
     }
 
     pub(super) fn schema_id(&self) -> Option<i32> {
@@ -175,6 +178,14 @@ impl Metadata {
             reference.min_snapshots_to_keep.is_some() || reference.max_snapshot_age_ms.is_some();
         if reference.r#type == ReferenceType::Tag && (name == MAIN_BRANCH || keeps_history) {
             return Err(bad_request("only a branch can be named main or retain earlier snapshots"));
+        }
+        let limits = [
+            reference.min_snapshots_to_keep.map(i64::from),
+            reference.max_snapshot_age_ms,
+            reference.max_ref_age_ms,
+        ];
+        if limits.into_iter().flatten().any(|limit| limit <= 0) {
+            return Err(bad_request(format!("the retention of {name} must be positive")));
         }
         self.refs.insert(name.to_owned(), reference.clone());
         Ok(())

@@ -1,7 +1,7 @@
 //! Partition specs and sort orders, and whether they fit a schema.
 //! Readers refuse a table whose current ones do not.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -81,21 +81,23 @@ impl PartitionSpec {
             term.check(columns)
                 .map_err(|problem| format!("the partition field {name:?} {problem}"))?;
         }
-        let named_alike = columns.iter().filter(|(_, column)| names.contains(&column.path));
-        for (id, column) in named_alike {
-            let is_own = |it: &PartitionField| {
-                it.name == column.path
-                    && (it.term.source_id == Some(*id) || it.term.transform == "void")
-            };
-            if !self.fields.iter().any(is_own) {
-                return Err(format!(
-                    "the partition field {:?} has the name of another column; rename one of them",
-                    column.path
-                ));
-            }
-        }
         Ok(())
     }
+}
+
+/// Java binds earlier specs to the current schema too, and refuses a field that is named after another column.
+pub(super) fn check_names(specs: &[PartitionSpec], columns: &Columns) -> Result<(), String> {
+    let ids: BTreeMap<_, _> = columns.iter().map(|(id, column)| (&column.path, *id)).collect();
+    for PartitionField { name, term, .. } in specs.iter().flat_map(|spec| &spec.fields) {
+        let source = term.source_id.filter(|id| columns.contains_key(id));
+        if source.zip(ids.get(name)).is_some_and(|(source, named)| source != *named) {
+            return Err(format!(
+                "{name:?} would name both a column and a current or earlier partition field of \
+                 another column; choose another name"
+            ));
+        }
+    }
+    Ok(())
 }
 
 impl SortOrder {
@@ -110,10 +112,18 @@ impl Term {
         self.source_id.iter_mut().chain(&mut self.source_ids)
     }
 
-    fn check(&self, columns: &Columns) -> Result<(), String> {
-        if self.source_id.is_none() && self.source_ids.is_empty() {
-            return Err("has no source-id".to_owned());
+    /// Checks what does not depend on the schema. No transform of several columns is defined yet.
+    pub(super) fn check_form(&self) -> Result<(), String> {
+        let transform = &self.transform;
+        let is_known =
+            transform == "void" || applies(transform, "long") || applies(transform, "timestamp");
+        if !is_known || self.source_id.is_none() {
+            return Err(format!("{transform:?} must be an Iceberg transform, with a source-id"));
         }
+        Ok(())
+    }
+
+    fn check(&self, columns: &Columns) -> Result<(), String> {
         // Version 1 keeps a dropped partition field as a `void` one, whose column may be dropped in turn.
         if self.transform == "void" {
             return Ok(());

@@ -53,6 +53,7 @@ impl Schema {
 
     /// Checks the schema, and returns its fields by ID.
     pub(super) fn columns(&self, format_version: u8) -> Result<Columns<'_>, String> {
+        self.fields.iter().try_for_each(Field::check_defaults)?;
         let mut pending = Vec::new();
         for Field { id, name, required, kind, .. } in &self.fields {
             let (id, path, is_required) = (*id, name.clone(), *required);
@@ -69,6 +70,9 @@ impl Schema {
             let Visit { id, kind, path, is_required, is_repeated, .. } = visit;
             if !paths.insert(path.clone()) {
                 return Err(format!("two fields have the name {path:?}; rename one"));
+            }
+            if let Type::Struct { fields } = kind {
+                fields.iter().try_for_each(Field::check_defaults)?;
             }
             let scalar = match kind {
                 Type::Primitive(text) => Some(primitive_name(text, format_version)?),

@@ -130,6 +130,37 @@ fn declaring_the_definition_again_changes_nothing() {
     assert_eq!(commit(&table, &updates), Ok(table));
 }
 
+#[test]
+fn a_snapshot_cannot_use_a_spec_whose_id_was_taken() {
+    let spec =
+        |fields: Value| json!({"action": "add-spec", "spec": {"spec-id": 1, "fields": fields}});
+    let base = commit(&table(2), &[spec(json!([]))]).unwrap();
+    let late = spec(json!([{"name": "id", "source-id": 2, "transform": "identity"}]));
+    assert_eq!(commit(&base, &[late.clone(), snapshot(1, None, 1)]), Err(Kind::CommitFailed));
+    assert_eq!(commit(&base, &[late]).unwrap().partition_specs.len(), 3);
+}
+
+#[test]
+fn a_column_that_java_would_refuse_cannot_be_added() {
+    let unpartition = [
+        json!({"action": "add-spec", "spec": {"fields": []}}),
+        json!({"action": "set-default-spec", "spec-id": -1}),
+    ];
+    let base = commit(&table(3), &unpartition).unwrap();
+    for (name, default, is_accepted) in
+        [("new", json!(1), true), ("new", json!("one"), false), ("part", json!(1), false)]
+    {
+        let mut schema = document(&base)["schemas"][0].take();
+        let field = json!({"id": 4, "name": name, "required": false, "type": "int", "write-default": default});
+        schema["fields"].as_array_mut().unwrap().push(field);
+        let updates = [
+            json!({"action": "add-schema", "schema": schema}),
+            json!({"action": "set-current-schema", "schema-id": -1}),
+        ];
+        assert_eq!(commit(&base, &updates).is_ok(), is_accepted, "{name}, {default}");
+    }
+}
+
 fn any_update() -> impl Strategy<Value = Value> {
     let name = || prop::sample::select(vec!["main", "side", "tag"]);
     let kind = prop::sample::select(vec!["long", "date", "double", "timestamp_ns", "text"]);
