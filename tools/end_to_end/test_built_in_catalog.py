@@ -211,10 +211,10 @@ def test_only_a_purge_deletes_files_and_only_in_the_location(lake, space):
     catalog.create_table((space.name, "orders2"), ROWS.schema, f"{root}/orders2").append(ROWS)
     table = catalog.create_table(name, ROWS.schema, f"{root}/orders", properties={"write.data.path": f"{root}/orders-data"})
     table.append(ROWS)
+    succeeded(space.commit("orders2", set_properties({"gc.enabled": "false"})))
     everything, own = files_in(lake, root), files_in(lake, table.location())
     catalog.drop_table(name)
     assert catalog.register_table(name, table.metadata_location).scan().to_arrow() == ROWS
-    succeeded(space.commit("orders2", set_properties({"gc.enabled": "false"})))
     assert "gc.enabled" in refusal(space.request("DELETE", "tables/orders2?purgeRequested=true"))
     catalog.purge_table(name)
     assert own and files_in(lake, root) == everything - own

@@ -151,6 +151,27 @@ def test_a_lost_response_is_resolved_even_if_others_have_committed_since(lake):
         assert space.load("t")["metadata"] == direct.load("t")["metadata"]
 
 
+@pytest.mark.long
+def test_a_busy_process_leaves_another_a_turn(lake):
+    def keep_busy():
+        while not done.is_set():
+            Namespace(lake.platform)
+
+    done = threading.Event()
+    with recorder_before(lake.node.endpoint, lake.folder) as recorder, concurrent.futures.ThreadPoolExecutor(4) as pool:
+        lake.platform, other = (lake.start_platform({"query.node": recorder.endpoint.url}) for _ in range(2))
+        Namespace(other)
+        recorder.play({"fault": "delay", "method": "PUT", "ms": 100, **STATE})
+        writers = [pool.submit(keep_busy) for _ in range(4)]
+        try:
+            until("the first process is busy", lambda: recorder.met()[0] > 3, 60)
+            assert Namespace(other).request("GET", "tables").status == 200
+        finally:
+            done.set()
+        for writer in writers:
+            writer.result()
+
+
 def test_an_unknown_outcome_is_reported_and_deletes_nothing(lake):
     direct = Namespace(lake.platform)
     metadata = succeeded(direct.create("t"))["metadata"]

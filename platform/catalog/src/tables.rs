@@ -87,6 +87,7 @@ impl Catalog {
         creation: Changes,
     ) -> Result<Table> {
         check_admin(key)?;
+        self.state.current().await?.check_vacant(name)?;
         match self.commit(key, &[(name.clone(), creation)]).await {
             Ok(mut tables) => Ok(tables.swap_remove(0)),
             Err(error) if error.kind == Kind::CommitFailed => Err(already_exists(name)),

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use object_store::{ObjectStore, PutMode, PutPayload, UpdateVersion};
 use tokio::sync::{mpsc, oneshot};
+use tokio::time::Instant;
 
 use super::store::Stored;
 use super::{State, StateStore, format};
@@ -25,6 +26,12 @@ const CONFLICTS_MAX: u32 = 100;
 /// PUTs of one state whose outcome stays unknown. Each has the retries of [`crate::Storage`].
 const ATTEMPTS_MAX: u32 = 4;
 const ATTEMPT_PAUSE: Duration = Duration::from_millis(100);
+/// The process that wrote last need not read the state again, so it wins every race, and cannot know that there was
+/// one. After this many writes, it leaves a turn to any others.
+const WRITES_IN_A_ROW_MAX: u32 = 32;
+/// The length of that turn, in which another process must finish a failed write, read, and write again.
+const WRITES_PER_TURN: u32 = 4;
+const TURN_MAX: Duration = Duration::from_secs(2);
 
 /// A change of the state. It may run several times, and must change nothing if it fails.
 pub(crate) trait Change: Fn(&mut State) -> Result<()> + Send + Sync + 'static {}
@@ -57,12 +64,19 @@ impl StateStore {
 
     async fn write_batches(self: Arc<Self>, mut queue: mpsc::Receiver<Waiting>) {
         let mut batch = Vec::new();
+        let (mut writes_in_a_row, mut turn_ends) = (0, Instant::now());
         while queue.recv_many(&mut batch, CHANGES_QUEUED_MAX).await > 0 {
+            let started = Instant::now();
+            writes_in_a_row = if started < turn_ends { writes_in_a_row + 1 } else { 1 };
             let outcomes = self.write_batch(&batch).await;
             let outcomes = outcomes.unwrap_or_else(|error| vec![Err(error); batch.len()]);
             for (waiting, outcome) in batch.drain(..).zip(outcomes) {
                 // Fails only if the request is gone.
                 let _ = waiting.outcome.send(outcome);
+            }
+            turn_ends = Instant::now() + (started.elapsed() * WRITES_PER_TURN).min(TURN_MAX);
+            if writes_in_a_row == WRITES_IN_A_ROW_MAX {
+                tokio::time::sleep_until(turn_ends).await;
             }
         }
     }
