@@ -39,6 +39,7 @@ pub const FILES: &[(&str, &str)] = &[
     node!("src/index.js"),
     node!("src/json.js"),
     node!("src/keys.js"),
+    node!("src/options.js"),
     node!("src/queue.js"),
     node!("src/run.js"),
     node!("src/state.js"),

@@ -240,7 +240,7 @@ SLOW_MODULES = "{'json', 'typing', 're', 'ssl', 'decimal'}"
     [
         ("w.py", f"import sys\ndef worker(ctx): assert not {SLOW_MODULES} & set(sys.modules)", 0, "", []),
         ("w.py", "\ufeffdef worker(ctx):\r\n ctx.log(ctx.messages, ctx.interval_end.year)\r\n", 0, "[1] 2026", []),
-        ("w.py", "if __name__ == '__main__': open('out.csv', 'w')", 0, "ran as a script", ["out.csv"]),
+        ("w.py", "if __name__ == '__main__': open('o/out.csv', 'w')", 0, "ran as a script", ["out.csv"]),
         ("w.py", "def worker(ctx): ctx.outputs['typo']", 1, "add [output.typo]", []),
         ("w.py", "def worker(ctx): ctx.interval_start", 1, "cron trigger", []),
         ("w.py", "def worker(ctx): ctx.changes()", 1, "read the whole table", []),
@@ -261,20 +261,95 @@ SLOW_MODULES = "{'json', 'typing', 're', 'ssl', 'decimal'}"
 def test_the_entry_points_run_files_as_people_write_them(tmp_path, main, code, status, last_line, files):
     done = run_entry_point(tmp_path, main, code, "-S")
     assert done.returncode == status and last_line in done.stdout.strip().rpartition("\n")[2], done.stdout
-    assert [path.name for path in tmp_path.glob("out.*")] == files
+    assert [path.name for path in tmp_path.glob("o/*")] == files
+
+
+@pytest.mark.parametrize(
+    ("main", "code", "advice"),
+    [
+        ("w.py", "def main(ctx): ctx.outputs['out'].append({})", "def worker(ctx)"),
+        ("w.py", "def worker(ctx): return [{'id': 1}]", "returned rows"),
+        ("w.py", "async def worker(ctx): return [{'id': 1}]", "returned rows"),
+        ("w.py", "import pyarrow\ndef worker(ctx): return pyarrow.table({'id': [1]})", "returned rows"),
+        ("w.py", "def worker(ctx): ctx.outputs['out'] = [{}]", "cannot be assigned"),
+        ("w.mjs", "function worker(ctx) { ctx.outputs.out.append({}) }", "export function worker(ctx)"),
+        ("w.cjs", "exports.handler = (context) => context.messages", "export function worker(ctx)"),
+        ("w.cjs", "exports.worker = async () => [{ id: 1 }]", "returned rows"),
+        ("w.cjs", "exports.worker = (ctx) => { ctx.outputs.out = [{}] }", "cannot be assigned"),
+        ("w.cjs", "exports.worker = (ctx) => { ctx.outputs = { out: [{}] } }", "cannot be assigned"),
+        ("w.cjs", "exports.worker = (ctx) => ctx.outputs.out.append({}, {})", "one array"),
+        ("w.cjs", "exports.worker = (ctx) => ctx.outputs.out.append({ text: new RangeError('x') })", "Error cannot be sent"),
+        ("w.cjs", "exports.worker = (ctx) => ctx.outputs.out.append(new Response('{}'))", "Response cannot be sent"),
+    ],
+)
+def test_a_mistake_that_would_lose_rows_fails_the_run(tmp_path, main, code, advice):
+    done = run_entry_point(tmp_path, main, code)
+    assert done.returncode == 1 and advice in done.stdout.splitlines()[-1], done.stdout
+
+
+@pytest.mark.parametrize(
+    ("main", "code"),
+    [
+        ("w.py", "import nilas\nctx = nilas.Context()\nctx.outputs['out'].append({})"),
+        ("w.py", "def worker(ctx): return {'status': 200}"),
+        ("w.py", "def worker(ctx):\n ctx.outputs['out'].append({})\n return [{}]"),
+        ("w.cjs", "console.log('a script')"),
+        ("w.cjs", "exports.worker = () => ({ status: 200 })"),
+        ("w.cjs", "exports.worker = (ctx) => { setTimeout(() => ctx.outputs.out.append({})); return [{}] }"),
+    ],
+)
+def test_scripts_and_harmless_return_values_succeed(tmp_path, main, code):
+    done = run_entry_point(tmp_path, main, code, "-S")
+    assert done.returncode == 0, done.stdout
+
+
+def test_javascript_refuses_options_that_it_would_ignore():
+    code = """
+        import assert from "node:assert";
+        import { Client, connect } from "./src/index.js";
+        const client = new Client();
+        for (const call of [
+          () => connect({ sql_endpoint: "" }),
+          () => client.sql("DELETE FROM a.b", [], "key"),
+          () => client.arrow("DELETE FROM a.b", [], "key"),
+          () => client.emit("type", {}, { key: "a" }),
+          () => client.follow("a.b", 7).next(),
+          () => client.followRows("a.b", { after: 7 }),
+          () => client.table("a.b").rows({ where: "id = 1" }),
+          () => client.table("a.b").append({ id: 1 }, { id: 2 }),
+          () => client.queue("q").send([1], { idempotencyKey: "a" }),
+          () => client.queue("q").receive("group", { leaseSeconds: 600 }),
+          () => client.state.set("key", 1, 0),
+          () => client.state.delete("key", 3),
+        ]) await assert.rejects(async () => call(), /the options are/, String(call));"""
+    run("node", "--input-type=module", "--eval", code, cwd=sdk.JAVASCRIPT)
+
+
+@pytest.mark.parametrize(
+    ("main", "code"),
+    [
+        ("ungranted-py.py", "def worker(ctx): ctx.client.sql('DELETE FROM shop.ungranted')"),
+        ("ungranted-js.mjs", "export const worker = (ctx) => ctx.client.sql('DELETE FROM shop.ungranted')"),
+    ],
+)
+def test_a_refused_worker_is_told_about_grants(lake, client, main, code):
+    client.sql("CREATE TABLE IF NOT EXISTS shop.ungranted (id bigint)")
+    sdk.deploy(lake, main, code, 'attempts = 1\ngrants = { read = ["shop.ungranted"] }')
+    assert "[grants]" in lake.finished(lake.start_run(main.partition(".")[0]))["error"]
 
 
 def test_arrow_outputs_are_complete_after_an_early_exit(tmp_path):
     code = "import pyarrow\ndef worker(ctx):\n for n in 1, 2: ctx.outputs['out'].append(pyarrow.table({'id': [n]}))\n exit()"
     assert run_entry_point(tmp_path, "w.py", code).returncode == 0
-    assert polars.read_parquet(tmp_path / "out.parquet").rows() == [(1,), (2,)]
+    assert polars.read_parquet(tmp_path / "o/out.parquet").rows() == [(1,), (2,)]
 
 
 def run_entry_point(folder, main, code, *python_flags):
     data = {"messages": [{"body": 1}], "interval_end": "2026-01-01T00:00:00Z", "table": "a.b", "snapshot_id": "1", "reset": True}
     (folder / "event").write_text(json.dumps({"data": data}))
+    (folder / "o").mkdir()
     (folder / main).write_bytes(code.encode())
-    variables = {"NILAS_TRIGGER": "event", "NILAS_OUTPUT": ".", "NILAS_OUTPUTS": '{"out": "a.b"}', "PYTHONPATH": str(sdk.PYTHON)}
+    variables = {"NILAS_TRIGGER": "event", "NILAS_OUTPUT": "o", "NILAS_OUTPUTS": '{"out": "a.b"}', "PYTHONPATH": str(sdk.PYTHON)}
     entry = [sys.executable, *python_flags, "-m", "nilas"] if main.endswith(".py") else ["node", sdk.JAVASCRIPT / "src/run.js"]
     pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "text": True}
     return subprocess.run([*entry, main], cwd=folder, env=os.environ | variables, check=False, **pipes)

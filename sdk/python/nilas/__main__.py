@@ -25,7 +25,8 @@ def main() -> None:
 
 def _run(path: str, context: Context) -> None:
     with open(path, "rb") as file:
-        code = compile(file.read(), path, "exec")
+        source = file.read()
+    code = compile(source, path, "exec")
     is_script = "worker" not in code.co_names
     module = type(sys)("__main__" if is_script else "__worker__")
     module.__file__ = path
@@ -33,26 +34,47 @@ def _run(path: str, context: Context) -> None:
     sys.path.insert(0, os.path.dirname(path))
     exec(code, vars(module))  # noqa: S102 - running this file is the purpose.
     if is_script and not hasattr(module, "worker"):
+        if _expects_context(source):
+            raise TypeError(f"{os.path.basename(path)} defines no worker; write `def worker(ctx)`")
         print(f"{os.path.basename(path)} defines no worker(ctx), so it ran as a script", file=sys.stderr)
         return
     result = module.worker(context)
     if hasattr(result, "__await__"):
         import asyncio
 
-        asyncio.run(result)
+        result = asyncio.run(result)
     elif hasattr(result, "__next__") or hasattr(result, "__anext__"):
         raise TypeError("worker(ctx) must not yield; pass rows to ctx.outputs[NAME].append")
+    if _is_rows(result) and context.outputs and not os.listdir(os.environ["NILAS_OUTPUT"]):
+        raise TypeError("worker(ctx) returned rows but wrote no output; pass them to ctx.outputs[NAME].append, or return nothing")
+
+
+def _expects_context(source: bytes) -> bool:
+    """Whether the code uses a context that it does not create. As a script it would consume its event without effect."""
+    import re
+
+    return bool(re.search(rb"\b(ctx|context)\.(outputs|client|messages|changes)\b", source)) and b"Context(" not in source
+
+
+def _is_rows(value: object) -> bool:
+    if isinstance(value, list | tuple):
+        return bool(value) and isinstance(value[0], dict)
+    return hasattr(value, "__arrow_c_stream__") and hasattr(value, "__len__") and len(value) > 0
 
 
 def _report(error: Exception) -> None:
     import traceback
+
+    from nilas._error import NilasError
 
     frames = error.__traceback__
     while frames and frames.tb_frame.f_globals is globals():
         frames = frames.tb_next
     traceback.print_exception(type(error), error, frames)
     # The last line becomes the run's error.
-    if "\n" in str(error):
+    if isinstance(error, NilasError) and error.status == 403:
+        print(f"NilasError: {error}; check [grants] in deployment.toml", file=sys.stderr)
+    elif "\n" in str(error):
         print(f"{type(error).__name__}:", *str(error).split(), file=sys.stderr)
 
 

@@ -43,6 +43,9 @@ class _Outputs(dict[str, Output]):
     def __missing__(self, name: str) -> Output:
         raise KeyError(f"there is no output {name}; add [output.{name}] to deployment.toml")
 
+    def __setitem__(self, name: str, value: Output) -> None:
+        raise TypeError("an output cannot be assigned; pass rows to ctx.outputs[NAME].append")
+
 
 # The lock of the import makes all threads share these.
 DECLARED = _Outputs({name: Output(name) for name in json.loads(os.environ.get("NILAS_OUTPUTS", "{}"))})

@@ -6,6 +6,7 @@ import { changes, commits } from "./feed.js";
 import { Server, json, path } from "./http.js";
 import { parameter, stringify } from "./json.js";
 import { classify, keyForWrite } from "./keys.js";
+import { checkOptions } from "./options.js";
 import { Queue } from "./queue.js";
 import { State } from "./state.js";
 import { Table } from "./table.js";
@@ -27,6 +28,7 @@ import { decode } from "./values.js";
  * @param {ConnectOptions} options
  */
 export function connect(options = {}) {
+  checkOptions(options, ["sqlEndpoint", "platformEndpoint", "token", "accessKey", "secretKey", "deployment", "timeout"]);
   const { env } = process;
   const token = options.token || (!options.accessKey && env.NILAS_TOKEN);
   const { accessKey = env.AWS_ACCESS_KEY_ID, secretKey = env.AWS_SECRET_ACCESS_KEY, timeout = 900 } = options;
@@ -39,7 +41,7 @@ export function connect(options = {}) {
   return new Client(new Server(query, authorization, timeout), new Server(platform, authorization, timeout), options.deployment);
 }
 
-/** Made by `connect`. Every method that writes takes `key`, which names the write so that a repeat has no effect. */
+/** Made by `connect`. The option `key` names a write, so that a repeat has no effect. */
 export class Client {
   #query;
   #platform;
@@ -61,7 +63,8 @@ export class Client {
    * @param {unknown[]} params The values of `$1`, `$2` and so on.
    * @param {{key?: string}} options
    */
-  async sql(sql, params = [], { key } = {}) {
+  async sql(sql, params = [], options = {}) {
+    const { key } = checkOptions(options, ["key"]);
     return decode(json(await this.#statement(sql, params, key, "application/json")));
   }
 
@@ -72,7 +75,8 @@ export class Client {
    * @param {{key?: string}} options
    * @returns {Promise<any>}
    */
-  async arrow(sql, params = [], { key } = {}) {
+  async arrow(sql, params = [], options = {}) {
+    const { key } = checkOptions(options, ["key"]);
     const { tableFromIPC } = loadArrow();
     return tableFromIPC((await this.#statement(sql, params, key, "application/vnd.apache.arrow.stream")).body);
   }
@@ -94,9 +98,10 @@ export class Client {
    * @param {{source?: string, subject?: string, id?: string}} options
    * @returns {Promise<number[]>}
    */
-  async emit(type, data, { source, subject, id = keyForWrite(`event ${type}`) } = {}) {
-    source ??= process.env.NILAS_DEPLOYMENT ? `/deployments/${process.env.NILAS_DEPLOYMENT}` : "/sdk";
-    const event = { specversion: "1.0", type, source, id, subject, data };
+  async emit(type, data, options = {}) {
+    const { source, subject, id = keyForWrite(`event ${type}`) } = checkOptions(options, ["source", "subject", "id"]);
+    const ownSource = process.env.NILAS_DEPLOYMENT ? `/deployments/${process.env.NILAS_DEPLOYMENT}` : "/sdk";
+    const event = { specversion: "1.0", type, source: source ?? ownSource, id, subject, data };
     const { runs } = await this.#platform.post(path(["events"]), event, { "content-type": "application/cloudevents+json" });
     return runs.map((/** @type {{id: number}} */ run) => run.id);
   }
@@ -106,7 +111,8 @@ export class Client {
    * @param {string} [table]
    * @param {{after?: number, signal?: AbortSignal}} options
    */
-  async *follow(table, { after, signal } = {}) {
+  async *follow(table, options = {}) {
+    const { after, signal } = checkOptions(options, ["after", "signal"]);
     for await (const commit of commits(this.#platform, { table, after, signal, resume: true })) {
       if (commit) yield commit;
     }
@@ -117,7 +123,8 @@ export class Client {
    * @param {string} table
    * @param {{since?: import("./table.js").SnapshotId, signal?: AbortSignal}} options
    */
-  followRows(table, { since, signal } = {}) {
+  followRows(table, options = {}) {
+    const { since, signal } = checkOptions(options, ["since", "signal"]);
     return changes(this.#platform, this.#query, { table, since, signal });
   }
 

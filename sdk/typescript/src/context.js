@@ -31,8 +31,16 @@ export class Context {
    */
   env = process.env;
 
+  #outputs = declaredOutputs();
+
   /** The record's outputs, by name. */
-  outputs = declaredOutputs();
+  get outputs() {
+    return this.#outputs;
+  }
+
+  set outputs(_) {
+    refuseAssignment();
+  }
 
   /** A client with the run's grants. */
   get client() {
@@ -105,14 +113,24 @@ export class Output {
    * @param {import("./values.js").RowsToWrite} rows
    */
   append(rows) {
+    if (arguments.length > 1) throw new TypeError("append takes one row or one array; write append([first, second])");
     for (const chunk of lines(rows)) appendFileSync(this.#path, chunk);
   }
+}
+
+/**
+ * Freezing is not enough, because CommonJS code ignores a failed assignment.
+ * @returns {never}
+ */
+function refuseAssignment() {
+  throw new TypeError("an output cannot be assigned; pass rows to ctx.outputs[NAME].append");
 }
 
 /** @returns {Record<string, Output>} */
 function declaredOutputs() {
   const names = Object.keys(JSON.parse(process.env.NILAS_OUTPUTS ?? "{}"));
   return new Proxy(Object.fromEntries(names.map((name) => [name, new Output(name)])), {
+    set: refuseAssignment,
     get(outputs, name) {
       if (typeof name === "symbol" || name in outputs || name === "toJSON") return Reflect.get(outputs, name);
       throw new Error(`there is no output ${name}; add [output.${name}] to deployment.toml`);

@@ -52,7 +52,13 @@ export function stringify(value) {
   if (value instanceof Map) return members([...value]);
   if (typeof value.toJSON === "function") return stringify(value.toJSON());
   if (Symbol.iterator in value) return `[${Array.from(value, stringify)}]`;
-  return members(Object.entries(value));
+  const entries = Object.entries(value);
+  // Built-in objects such as Error, Response and Blob keep their content outside their enumerable properties.
+  const kind = Object.prototype.toString.call(value).slice("[object ".length, -1);
+  if (kind === "Error" || (kind !== "Object" && !entries.length)) {
+    throw new TypeError(`this ${kind} cannot be sent; convert it to a string or a plain object`);
+  }
+  return members(entries);
 }
 
 /** @param {[unknown, unknown][]} entries */

@@ -2,6 +2,7 @@
 
 import { path } from "./http.js";
 import { keyForWrite } from "./keys.js";
+import { checkOptions } from "./options.js";
 
 /** @typedef {{offset: number, sent_at: string, body: any}} Message */
 
@@ -31,7 +32,8 @@ export class Queue {
    * @param {{key?: string}} options
    * @returns {Promise<{first_offset: number, last_offset: number, replayed: boolean}>}
    */
-  async send(messages, { key } = {}) {
+  async send(messages, options = {}) {
+    const { key } = checkOptions(options, ["key"]);
     if (!Array.isArray(messages)) throw new TypeError("send takes an array of messages; write send([message])");
     return this.#post("messages", { messages }, { "idempotency-key": keyForWrite(`queue ${this.name}`, key) });
   }
@@ -42,7 +44,8 @@ export class Queue {
    * @param {{limit?: number, wait?: number, lease?: number}} options
    * @returns {Promise<Batch | null>}
    */
-  async receive(group, { limit, wait, lease } = {}) {
+  async receive(group, options = {}) {
+    const { limit, wait, lease } = checkOptions(options, ["limit", "wait", "lease"]);
     const request = { group, limit, wait_seconds: wait, lease_seconds: lease };
     const { receipt, messages, deliveries } = await this.#post("receive", request);
     if (!receipt) return null;

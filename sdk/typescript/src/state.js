@@ -2,6 +2,7 @@
 
 import { NilasError, json, path } from "./http.js";
 import { stringify } from "./json.js";
+import { checkOptions } from "./options.js";
 
 export class State {
   #server;
@@ -46,7 +47,8 @@ export class State {
    * @param {unknown} value
    * @param {{version?: number}} options
    */
-  async set(key, value, { version } = {}) {
+  async set(key, value, options = {}) {
+    const { version } = checkOptions(options, ["version"]);
     return versionOf(await this.#request("PUT", key, version, stringify(value)));
   }
 
@@ -54,7 +56,8 @@ export class State {
    * @param {string} key
    * @param {{version?: number}} options
    */
-  async delete(key, { version } = {}) {
+  async delete(key, options = {}) {
+    const { version } = checkOptions(options, ["version"]);
     await this.#request("DELETE", key, version);
   }
 

@@ -3,6 +3,7 @@
 import { json, path } from "./http.js";
 import { lines } from "./json.js";
 import { keyForWrite } from "./keys.js";
+import { checkOptions } from "./options.js";
 import { decode } from "./values.js";
 
 /** @import { Server } from "./http.js" */
@@ -83,7 +84,8 @@ export class Table {
    * The current rows. `filter` is a SQL condition.
    * @param {{columns?: string[], filter?: string}} options
    */
-  async rows({ columns, filter } = {}) {
+  async rows(options = {}) {
+    const { columns, filter } = checkOptions(options, ["columns", "filter"]);
     const names = columns?.map((name) => `"${name.replaceAll('"', '""')}"`).join(",");
     const fetchPage = pages(this.#server, this.name, "rows");
     return new Rows(await fetchPage({ columns: names, filter }), fetchPage);
@@ -105,7 +107,8 @@ export class Table {
    * @param {{key?: string}} options
    * @returns {Promise<{rows: number, snapshot_id: string | null, replayed: boolean}>}
    */
-  async append(rows, { key } = {}) {
+  async append(rows, options = {}) {
+    const { key } = checkOptions(options, ["key"]);
     const headers = { "idempotency-key": keyForWrite(`table ${this.name}`, key), "content-type": "application/x-ndjson" };
     const body = Buffer.concat(Array.from(lines(rows), (chunk) => Buffer.from(chunk)));
     if (!body.length) return { rows: 0, snapshot_id: null, replayed: false };
