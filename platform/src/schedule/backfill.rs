@@ -68,7 +68,8 @@ impl Backfill {
         let intervals: Vec<Interval> = chosen.take(INTERVALS_MAX + 1).collect();
         if intervals.is_empty() {
             return Err(ErrorKind::InvalidInput.error(format!(
-                "no interval that has ended starts from {from} to before {to}; widen the range"
+                "no interval that has ended starts from {from} to before {to}; the range must \
+                 begin before it ends, and cover the start of a past interval"
             )));
         }
         if let Some(Interval { start, .. }) = intervals.get(INTERVALS_MAX) {
