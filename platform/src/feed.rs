@@ -21,6 +21,8 @@ use crate::workers::Workers;
 pub(crate) use follow::routes;
 use watcher::Watcher;
 
+/// The source of a commit event is this and the catalog's name.
+pub(crate) const CATALOG_SOURCE: &str = "/catalogs/";
 /// Notified when entries are added.
 const TOPIC: &str = "feed";
 const RETENTION_DAYS: i32 = 7;

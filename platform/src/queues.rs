@@ -19,6 +19,7 @@ use deadpool_postgres::{GenericClient, Transaction};
 use nilas_service::access::Mode;
 use serde_json::{Value, json};
 
+pub(crate) use self::log::RETENTION_DAYS;
 use crate::database::in_time;
 use crate::error::{ApiError, ErrorKind, Result};
 use crate::jobs;

@@ -21,8 +21,6 @@ use crate::tables::TableName;
 
 /// The record's file, at the top of a deployment's directory.
 pub const FILE_NAME: &str = "deployment.toml";
-/// The type of the event for a table's commit. Its subject is the table's name.
-pub const COMMIT_EVENT: &str = "org.apache.iceberg.snapshot.committed";
 /// The length of a DNS label, so that a name fits into host and container names.
 const NAME_BYTES_MAX: usize = 63;
 

@@ -59,19 +59,14 @@ pub async fn read_archive(body: Body) -> Result<Bytes> {
     }
 }
 
-/// Whether the tables that a deployment writes still have all idempotency keys from `since` on.
+/// Whether the tables and queues that a deployment writes still have all idempotency keys from `since` on.
 pub async fn keeps_keys_since(
     workers: &Workers,
     deployment: &str,
     since: Timestamp,
 ) -> Result<bool> {
     let current = revision::live(&workers.database.client().await?, deployment).await?;
-    for name in current.record.written_tables() {
-        if workers.tables.load(name).await?.is_some_and(|it| !it.keeps_snapshots_since(since)) {
-            return Ok(false);
-        }
-    }
-    Ok(true)
+    crate::runner::keys::are_kept_since(workers, &current.record, since).await
 }
 
 async fn list(_: Admin, State(workers): State<Arc<Workers>>) -> Result<Json<Value>> {

@@ -4,6 +4,7 @@
 mod assignment;
 mod cache;
 mod dependencies;
+pub mod keys;
 mod machine;
 mod runtimes;
 
@@ -11,6 +12,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::TryFutureExt;
 use nilas_config::duration_text;
 use nilas_launcher::sandbox::Spec;
 use tokio::sync::OnceCell;
@@ -104,7 +106,7 @@ pub async fn run(workers: &Arc<Workers>, job: &Job, stop: CancellationToken) -> 
             stop: &stop,
         };
         log.write(Kind::Start, format!("revision {}", job.revision)).await;
-        let result = attempt.execute().await;
+        let result = keys::check_retry(&attempt).and_then(|()| attempt.execute()).await;
         match &result {
             Ok(()) => log.write(Kind::End, "succeeded").await,
             Err(failure) => log.write(Kind::Error, &failure.message).await,

@@ -2,6 +2,8 @@
 //! The built-in catalog is reached like any other, through its `[[catalog]]` entry.
 
 mod catalog;
+mod column_type;
+mod history;
 mod name;
 
 use std::sync::Arc;
@@ -19,7 +21,9 @@ use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::{Value, json};
 
 pub use catalog::Table;
-pub use name::{SCRATCH_NAMESPACE_PREFIX, TableName, column_name};
+pub use column_type::fits_type;
+pub use history::History;
+pub use name::{SCRATCH_NAMESPACE_PREFIX, TableName, split_column};
 
 use crate::error::{ApiError, ErrorKind, Result};
 use crate::platform::Platform;
@@ -97,7 +101,7 @@ impl Tables {
         Ok(())
     }
 
-    /// Creates a table and its namespace, unless they exist. A user's columns must have passed [`column_name`].
+    /// Creates a table and its namespace, unless they exist. A user's columns must have passed [`split_column`].
     pub async fn create(
         &self,
         name: &TableName,

@@ -1,16 +1,18 @@
 //! Once a day, one process compacts the tables that the platform created, and expires their snapshots and old logs.
-//! An idempotency key expires with its snapshot, so `VACUUM` is left out while a retry could still need one.
+//! `VACUUM` is left out while it could expire a snapshot that an unfinished job needs: one with the job's idempotency
+//! keys, or the commit that triggered the job, or that commit's parent.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use jiff::Timestamp;
 use nilas_service::access::{Mode, bearer_string};
 use serde_json::Value;
 
 use crate::error::{ErrorKind, Result};
 use crate::registry::Deployed;
-use crate::tables::{CREATED_BY, Table, TableName, Tables};
+use crate::tables::{CREATED_BY, History, Table, TableName, Tables};
 use crate::workers::Workers;
 use crate::{check, database, logs, runner};
 
@@ -24,9 +26,12 @@ const CREDENTIALS_LIFETIME: Duration = Duration::from_secs(6 * 3600);
 const CLAIM: &str = "UPDATE upkeep SET due_at = now() + interval '1 hour' WHERE due_at <= now()";
 const FINISH: &str = "UPDATE upkeep SET due_at = now() + interval '1 day'";
 const SECONDS_LEFT: &str = "SELECT extract(epoch FROM due_at - now())::float8 FROM upkeep";
-const OLDEST_UNFINISHED_SECONDS: &str = "
-    SELECT extract(epoch FROM now() - min(first_started_at))::float8 FROM jobs
-    WHERE deployment = ANY($1) AND (state = 'waiting' OR state = 'running')";
+/// The first start of the writers' jobs, and the first event that contains a text. Postgres cannot parse every event.
+const OLDEST_UNFINISHED: &str = "
+    WITH unfinished AS NOT MATERIALIZED (SELECT * FROM jobs WHERE state = 'waiting' OR state = 'running')
+    SELECT now(),
+        (SELECT min(first_started_at) FROM unfinished WHERE deployment = ANY($1)),
+        (SELECT event FROM unfinished WHERE trigger = 'event' AND strpos(event, $2) > 0 ORDER BY created_at, id LIMIT 1)";
 
 pub async fn run(workers: Arc<Workers>) {
     workers.repeat("table maintenance", "upkeep", || step(&workers)).await;
@@ -96,12 +101,10 @@ async fn maintain(
     writers: &[&str],
 ) -> Result<()> {
     tables.sql(&format!("OPTIMIZE TABLE {}", name.sql()), &[]).await?;
-    let oldest =
-        workers.database.client().await?.query_one(OLDEST_UNFINISHED_SECONDS, &[&writers]).await?;
-    let needed = database::pause(oldest.get(0)).unwrap_or_default() + KEY_MARGIN;
+    let needed = snapshot_age_needed(workers, table, writers).await? + KEY_MARGIN;
     if snapshot_age_max(table) < needed {
         tracing::warn!(
-            "{name} is not vacuumed, because retries need its snapshots of the last {} hours; finish \
+            "{name} is not vacuumed, because runs need its snapshots of the last {} hours; finish \
              or cancel old runs, or raise its history.expire.max-snapshot-age-ms",
             needed.as_secs().div_ceil(3600)
         );
@@ -109,6 +112,28 @@ async fn maintain(
     }
     tables.sql(&format!("VACUUM {}", name.sql()), &[]).await?;
     Ok(())
+}
+
+/// The age of the oldest snapshot that an unfinished job needs.
+async fn snapshot_age_needed(
+    workers: &Workers,
+    table: &Table,
+    writers: &[&str],
+) -> Result<Duration> {
+    let history = History::of(table)?;
+    let of_table = history.table_uuid.as_ref().map(|uuid| format!(r#""table_uuid":"{uuid}""#));
+    let client = workers.database.client().await?;
+    let row = client.query_one(OLDEST_UNFINISHED, &[&writers, &of_table]).await?;
+    let (now, first_start, event): (Timestamp, Option<Timestamp>, Option<&str>) =
+        (row.get(0), row.get(1), row.get(2));
+    let since = first_start.into_iter().chain(event.and_then(commit_time)).min();
+    let oldest_ms = since.and_then(|since| history.oldest_needed_ms(since));
+    let age_ms = oldest_ms.map_or(0, |it| now.as_millisecond().saturating_sub(it));
+    Ok(Duration::from_millis(age_ms.try_into().unwrap_or(0)))
+}
+
+fn commit_time(event: &str) -> Option<Timestamp> {
+    serde_json::from_str::<Value>(event).ok()?["data"]["committed_at"].as_str()?.parse().ok()
 }
 
 /// How long `VACUUM` keeps the snapshots of `main`.

@@ -1,4 +1,4 @@
-"""`nilas check` finds workers whose retries change the result, and daily maintenance keeps the keys that retries need."""
+"""`nilas check` finds workers whose retries change the result."""
 
 import json
 import pathlib
@@ -109,52 +109,4 @@ def test_an_abandoned_check_ends_its_run_and_drops_its_tables(workers: Workers, 
     variables = cli.environment(workers.node.endpoint, **workers.endpoints)
     Child("nilas check", [cli.NILAS, "check", tmp_path], workers.folder / "check.log", variables, is_running).stop()
     wait_until(lambda: not is_running() and not workers.postgres("TABLE scratch_tables"), workers.platform.child.text)
-    assert "nilas_check" not in str(workers.call("GET", "/catalog/v1/namespaces"))
-
-
-def make_older(workers: Workers, table: str, days: int) -> None:
-    """Registers the table again with all its times moved back."""
-    namespace, name = table.split(".")
-    route = f"/catalog/v1/namespaces/{namespace}"
-    metadata = workers.call("GET", f"{route}/tables/{name}")["metadata"]
-    for entry in metadata["snapshots"] + metadata["snapshot-log"]:
-        entry["timestamp-ms"] -= days * 86_400_000
-    location = f"{metadata['location']}/metadata/older.metadata.json"
-    (workers.data / location.removeprefix("s3://")).write_text(json.dumps(metadata))
-    workers.call("DELETE", f"{route}/tables/{name}")
-    workers.call("POST", f"{route}/register", {"name": name, "metadata-location": location})
-
-
-def maintain(workers: Workers) -> None:
-    workers.postgres("UPDATE upkeep SET due_at = now(); NOTIFY nilas, 'upkeep'")
-    wait_until(lambda: workers.postgres("SELECT due_at > now() + '2h' FROM upkeep") == "t", workers.platform.child.text)
-
-
-def test_maintenance_keeps_the_keys_of_a_job_that_waits_for_days(workers: Workers) -> None:
-    def counts(table: str) -> list[int]:
-        return [workers.sql(f'SELECT count(*) FROM daily."{table}{part}"')[0][0] for part in ("", "$files", "$snapshots")]
-
-    workers.sql("CREATE SCHEMA daily")
-    workers.sql("CREATE TABLE daily.theirs (id bigint, name varchar)")
-    script = """cd "$NILAS_OUTPUT"; echo '{"id": 1}' | tee a.jsonl b.jsonl"""
-    name = runs.deploy(workers, shell(script), output("daily.ours", "a") + output("daily.theirs", "b"))
-    first, _ = [workers.finished(workers.start_run(name))["id"] for _ in range(2)]
-    # As if its result had been lost just before a pause of a week.
-    workers.call("POST", f"/v1/deployments/{name}/pause")
-    week_ago = "now() - interval '7 days'"
-    workers.postgres(f"UPDATE jobs SET state = 'waiting', finished_at = NULL, first_started_at = {week_ago} WHERE id = {first}")
-    make_older(workers, "daily.ours", 7)
-    maintain(workers)
-    assert (counts("ours"), counts("theirs")) == ([2, 1, 3], [2, 2, 2])
-
-    workers.call("POST", f"/v1/deployments/{name}/resume")
-    assert "by an earlier attempt" in runs.finished(workers, first).messages("commit")[-2]
-    workers.postgres(f"UPDATE run_logs SET time = time - interval '31 days' WHERE run = {first} AND attempt = 1")
-    workers.sql("CREATE SCHEMA nilas_check_0")
-    workers.sql("CREATE TABLE nilas_check_0.abandoned (id bigint)")
-    workers.postgres(f"INSERT INTO scratch_tables VALUES ('nilas_check_0.abandoned', {week_ago})")
-    maintain(workers)
-    assert counts("ours") == [2, 1, 1]
-    assert {entry["attempt"] for entry in runs.entries(workers, first)} == {2}
-    assert workers.sql(f"SELECT count(DISTINCT attempt) FROM nilas_sys.logs WHERE run = {first}") == [[2]]
     assert "nilas_check" not in str(workers.call("GET", "/catalog/v1/namespaces"))

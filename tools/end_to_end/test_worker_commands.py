@@ -13,6 +13,7 @@ import pytest
 
 from lakehouse import cli
 from lakehouse.client import Client
+from lakehouse.query import QueryFailed
 from lakehouse.workers import Workers, archive
 
 WRITER = {"access_key": "writer", "secret_key": "the-secret-of-the-writer", "mode": "read_write"}
@@ -199,7 +200,9 @@ def test_altered_code_is_not_run_and_a_deploy_repairs_it(workers, tmp_path):
         (ON_COMMIT + 'subject = "shop.orders"\nsource = "spark"', 6, "/catalogs/lake"),
         ('[output.rows]\ntable = "shop.new"', 4, "add columns"),
         (output("shop.orders"), 5, "ADD COLUMN n int"),
+        (output("shop.orders").replace("n int", "ID Decimal(9, 2) NOT NULL"), 5, "has the type bigint"),
         (output("shop.new").replace("n int", "n integr"), 5, "integr"),
+        (output("shop.new") + '[output.second]\ntable = "shop.second"\ncolumns = ["n intgr"]', 8, "intgr"),
         (output("shop.new") + ON_COMMIT + 'subject = "lake.shop.new"', 6, "refused -> table shop.new -> refused"),
         ('grants.write = ["lake.shop.orders"]\n' + ON_COMMIT, 4, "closes a cycle"),
         ("cpu =\u00a02", 3, "spaces and quotes"),
@@ -213,6 +216,20 @@ def test_a_bad_record_is_refused_with_its_file_and_line(workers, tmp_path, setti
     assert error.startswith(f"nilas: {directory}/deployment.toml:{line}: ") and advice in error
     assert workers.platform.request("GET", "/v1/deployments/refused/history").status == 404
     assert workers.query.request("GET", "/v1/tables/shop.new/snapshot").status == 404
+
+
+def test_declared_types_fit_the_table_that_they_created_also_after_widening(workers):
+    types = ["int", "real", "decimal(9, 2)", "numeric(9)", "decimal", "smallint NOT NULL", "float", "double precision", "text"]
+    types += ["varchar(9)", "bool", "date", "time", "timestamp", "timestamptz", "timestamp(6) with time zone", "int[]", "uuid"]
+    columns = [f"c{number} {name}" for number, name in enumerate(types)]
+    settings = f"output.rows = {{table = 'shop.typed', columns = {columns}}}"
+    workers.deploy_script("typed", settings=settings)
+    for number, wider in enumerate(["bigint", "double", "decimal(12,2)"]):
+        workers.sql(f"ALTER TABLE shop.typed ALTER COLUMN c{number} TYPE {wider}")
+    assert not workers.deploy_script("typed", settings=settings)["changed"]
+    for old, new in [("(9, 2)", "(9, 4)"), ("(9, 2)", "(18, 2)"), ("timestamptz", "timestamp"), ("smallint", "bigint")]:
+        with pytest.raises(QueryFailed, match="has the type"):
+            workers.deploy_script("typed", settings=settings.replace(old, new))
 
 
 def test_neither_a_pause_nor_a_rollback_hides_a_cycle(workers, tmp_path):

@@ -6,8 +6,9 @@ use serde_json::value::RawValue;
 use serde_json::{Map, Value, json};
 
 use crate::error::{ErrorKind, Result};
-use crate::events::CloudEvent;
-use crate::record::{COMMIT_EVENT, Record, Trigger};
+use crate::events::{COMMIT_TYPE, CloudEvent};
+use crate::feed::CATALOG_SOURCE;
+use crate::record::{Record, Trigger};
 use crate::tables::TableName;
 use crate::workers::{Workers, request};
 
@@ -36,7 +37,7 @@ pub(super) async fn event(workers: &Workers, record: &Record, options: Options) 
             event.time.get_or_insert_with(Timestamp::now);
             if let Some(data) = data {
                 event.data = Some(request::parse::<Box<RawValue>>(data.as_bytes())?);
-            } else if event.kind == COMMIT_EVENT {
+            } else if event.kind == COMMIT_TYPE {
                 let data = last_commit(workers, &event).await?;
                 event = event.with_data(&data);
             }
@@ -80,7 +81,7 @@ async fn last_commit(workers: &Workers, event: &CloudEvent) -> Result<Value> {
     };
     let mut name: TableName =
         event.subject.as_ref().and_then(|it| it.parse().ok()).ok_or_else(missing)?;
-    name.catalog = event.source.strip_prefix("/catalogs/").map(str::to_owned);
+    name.catalog = event.source.strip_prefix(CATALOG_SOURCE).map(str::to_owned);
     let table = workers.tables.load(&name).await?.ok_or_else(missing)?;
     let metadata: Value = request::parse(&table.metadata)?;
     let snapshots = metadata["snapshots"].as_array().ok_or_else(missing)?;

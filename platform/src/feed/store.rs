@@ -266,5 +266,5 @@ impl Writer<'_> {
 
 /// The `source` of a catalog's events.
 pub(super) fn source(catalog: &str) -> String {
-    format!("/catalogs/{catalog}")
+    format!("{}{catalog}", super::CATALOG_SOURCE)
 }

@@ -11,7 +11,7 @@ use crate::database::pause;
 use crate::error::{ErrorKind, Result};
 use crate::workers::Workers;
 
-pub(super) const RETENTION_DAYS: i32 = 7;
+pub(crate) const RETENTION_DAYS: i32 = 7;
 /// For one message, and for the bodies of a batch together.
 pub(super) const BYTES_MAX: usize = 1 << 20;
 /// In one request or batch.

@@ -10,7 +10,7 @@ use nilas_config::{nearest, parse_duration, parse_size};
 
 use super::document::{Document, Entry, Lines, Result};
 use super::{Grants, Host, Kind, Network, Output, Placement, Record, check_name, trigger};
-use crate::tables::{TableName, column_name};
+use crate::tables::{TableName, split_column};
 
 const FILE_BYTES_MAX: u64 = 64 * KIB;
 const TOP_KEYS: [&str; 15] = [
@@ -173,7 +173,7 @@ fn outputs(section: Entry<'_>) -> Result<BTreeMap<String, Output>> {
 
 fn column(entry: Entry<'_>) -> Result<String> {
     let definition = entry.text()?;
-    column_name(&definition).map_err(|cause| entry.error(cause))?;
+    split_column(&definition).map_err(|cause| entry.error(cause))?;
     Ok(definition)
 }
 

@@ -9,7 +9,8 @@ use toml::de::DeValue;
 
 use super::document::{Entry, Result};
 use super::parse::{check_keys, name, table, variable};
-use super::{COMMIT_EVENT, Catchup, Cron, Trigger};
+use super::{Catchup, Cron, Trigger};
+use crate::events::COMMIT_TYPE;
 
 const TRIGGERS_MAX: usize = 32;
 const BATCH_DEFAULT: u32 = 100;
@@ -110,7 +111,7 @@ fn instant(entry: Entry<'_>, zone: &TimeZone) -> Result<Timestamp> {
 }
 
 fn event(entry: Entry<'_>, event_type: String) -> Result<Trigger> {
-    if event_type == COMMIT_EVENT
+    if event_type == COMMIT_TYPE
         && let Some(subject) = entry.get("subject")
         && table(subject)?.is_system()
     {

@@ -26,10 +26,14 @@ pub(super) async fn activate(
 ) -> Result<()> {
     let is_deployed = revision.state != State::Undeployed;
     crate::queues::declare(transaction, &revision.record, is_deployed).await?;
-    if !is_deployed {
-        return deployment::remove(transaction, &revision.name).await;
+    // An undeployed schedule gets its position back too. Without one, deploying it again would repeat all its intervals.
+    if is_deployed || is_restored {
+        deployment::put(transaction, &settings(revision, is_restored)?).await?;
     }
-    deployment::put(transaction, &settings(revision, is_restored)?).await
+    if !is_deployed {
+        deployment::remove(transaction, &revision.name).await?;
+    }
+    Ok(())
 }
 
 fn settings(revision: &Revision, is_restored: bool) -> Result<Deployment> {

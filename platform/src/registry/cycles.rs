@@ -3,8 +3,9 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use super::prepare::CATALOG_SOURCE;
-use crate::record::{COMMIT_EVENT, Record, Trigger};
+use crate::events::COMMIT_TYPE;
+use crate::feed::CATALOG_SOURCE;
+use crate::record::{Record, Trigger};
 use crate::tables::TableName;
 
 /// What one worker can write and another can be triggered by.
@@ -58,7 +59,7 @@ pub(super) fn find(new: &Record, others: &[Record], default_catalog: &str) -> Op
 
 fn source(trigger: &Trigger) -> Option<Channel> {
     match trigger {
-        Trigger::Event { event_type, source, subject } if event_type == COMMIT_EVENT => {
+        Trigger::Event { event_type, source, subject } if event_type == COMMIT_TYPE => {
             Some(Channel::Commits { source: source.clone(), subject: subject.clone() })
         }
         Trigger::Queue { queue, .. } => Some(Channel::Queue(queue.clone())),

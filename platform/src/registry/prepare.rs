@@ -1,19 +1,21 @@
 //! Checks an uploaded deployment against its own files, the secrets and the catalog.
 //! Each refusal names the line of `deployment.toml` that causes it.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 
 use super::archive::Archive;
 use super::code;
 use crate::error::{ApiError, ErrorKind, Result};
-use crate::record::{self, COMMIT_EVENT, FILE_NAME, Lines, Output, Record, RecordError, Trigger};
-use crate::tables::{CREATED_BY, TableName, Tables, column_name};
+use crate::events::COMMIT_TYPE;
+use crate::feed::CATALOG_SOURCE;
+use crate::record::{self, FILE_NAME, Lines, Output, Record, RecordError, Trigger};
+use crate::tables::{CREATED_BY, History, TableName, Tables, fits_type, split_column};
 use crate::workers::Workers;
 
 /// These run in an interpreter, and so need not be executable.
 const SCRIPT_ENDINGS: [&str; 4] = [".py", ".js", ".mjs", ".cjs"];
-/// The source of a commit event is this and the catalog's name.
-pub(super) const CATALOG_SOURCE: &str = "/catalogs/";
 
 /// A deployment that can run once its output tables exist.
 pub struct Prepared {
@@ -66,16 +68,37 @@ pub(super) async fn check(workers: &Workers, archive: &Archive) -> Result<(Recor
 }
 
 impl Prepared {
+    /// If one table is refused, the others are dropped again, so that the corrected record can declare them anew.
     pub(super) async fn create_outputs(&self, tables: &Tables) -> Result<()> {
         let properties = [(CREATED_BY, self.record.name.as_str())];
+        let mut created = Vec::new();
         for (name, Output { table, columns }) in &self.record.outputs {
-            if tables.load(table).await?.is_none() {
-                let created = tables.create(table, columns, &properties).await;
-                created.map_err(located(&self.lines, &format!("output.{name}.columns")))?;
+            if tables.load(table).await?.is_some() {
+                continue;
             }
+            if let Err(error) = tables.create(table, columns, &properties).await {
+                for table in created {
+                    if let Err(error) = drop_if_unused(tables, table).await {
+                        tracing::warn!("a refused deploy has left the table {table}: {error}");
+                    }
+                }
+                return Err(located(&self.lines, &format!("output.{name}.columns"))(error));
+            }
+            created.push(table);
         }
         Ok(())
     }
+}
+
+/// Another client may have created the table first, or written to it since.
+async fn drop_if_unused(tables: &Tables, name: &TableName) -> Result<()> {
+    if let Some(table) = tables.load(name).await?
+        && table.properties.contains_key(CREATED_BY)
+        && History::of(&table)?.is_empty()
+    {
+        tables.sql(&format!("DROP TABLE {}", name.sql()), &[]).await?;
+    }
+    Ok(())
 }
 
 /// Adds the line to an error, unless that is an outage, which the record did not cause.
@@ -150,19 +173,25 @@ async fn check_output(tables: &Tables, output: &Output, lines: &Lines, path: &st
     }
     let described = tables.sql(&format!("DESCRIBE {}", table.sql()), &[]).await;
     let described = described.map_err(located(lines, &table_path))?;
-    let present: Vec<String> =
-        described.iter().filter_map(|row| Some(row.first()?.as_str()?.to_lowercase())).collect();
+    let present: BTreeMap<String, &str> = described
+        .iter()
+        .filter_map(|row| Some((row.first()?.as_str()?.to_lowercase(), row.get(1)?.as_str()?)))
+        .collect();
     for (index, definition) in columns.iter().enumerate() {
-        if let Ok(column) = column_name(definition)
-            && !present.contains(&column.to_lowercase())
-        {
-            let message = format!(
+        let Ok((column, declared)) = split_column(definition) else { continue };
+        let message = match present.get(&column.to_lowercase()) {
+            Some(actual) if fits_type(declared, actual) => continue,
+            Some(actual) => format!(
+                "the column {column} of {table} has the type {actual}; declare that, or change the \
+                 table with ALTER TABLE"
+            ),
+            None => format!(
                 "the table {table} exists without the column {column}; add it with ALTER TABLE {} \
                  ADD COLUMN {definition}",
                 table.sql()
-            );
-            return Err(lines.error(&format!("{path}.columns.{index}"), message).into());
-        }
+            ),
+        };
+        return Err(lines.error(&format!("{path}.columns.{index}"), message).into());
     }
     Ok(())
 }
@@ -190,7 +219,7 @@ fn watched_tables(
         let Trigger::Event { event_type, source, subject: Some(subject) } = trigger else {
             continue;
         };
-        if event_type != COMMIT_EVENT {
+        if event_type != COMMIT_TYPE {
             continue;
         }
         let path = format!("trigger.{index}.subject");

@@ -131,11 +131,6 @@ impl Attempt<'_> {
             ("NILAS_PLATFORM_ENDPOINT", self.proxy.map_or_else(|| platform.url(), str::to_owned)),
         ]
     }
-
-    /// It leaves out the revision, so that a retry after a deploy repeats no write.
-    fn key_prefix(&self) -> String {
-        format!("{}/{}", self.deployed.record.name, self.identity)
-    }
 }
 
 fn variables(attempt: &Attempt<'_>, root: &Path, key: &SigningKey) -> BTreeMap<String, String> {
@@ -175,7 +170,7 @@ fn destinations(attempt: &Attempt<'_>) -> BTreeMap<String, Destination> {
         let destination = Destination {
             table: output.table.to_string(),
             url: format!("{}/v1/ingest/{segment}", attempt.sql_url()),
-            idempotency_key: has_keys.then(|| format!("{}/output/{name}", attempt.key_prefix())),
+            idempotency_key: has_keys.then(|| attempt.output_key(name)),
         };
         destinations.insert(name.clone(), destination);
     }

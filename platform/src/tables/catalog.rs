@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use jiff::Timestamp;
 use nilas_catalog_client::{CatalogSession, Locations, Trouble};
 use nilas_iceberg::catalog::{Question, TableAnswer, TableFolders};
 use nilas_origin::OriginSettings;
@@ -24,22 +23,6 @@ pub struct Table {
 #[derive(Deserialize)]
 struct Properties {
     properties: Option<BTreeMap<String, Option<String>>>,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "kebab-case")]
-struct History {
-    current_snapshot_id: Option<i64>,
-    snapshots: Option<Vec<Snapshot>>,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "kebab-case")]
-struct Snapshot {
-    snapshot_id: i64,
-    parent_snapshot_id: Option<i64>,
-    sequence_number: Option<i64>,
-    timestamp_ms: i64,
 }
 
 impl Tables {
@@ -98,24 +81,6 @@ impl Tables {
             _ => None,
         };
         Locations { buckets: config.buckets_allow.clone(), directory }
-    }
-}
-
-impl Table {
-    /// Whether the history of `main` certainly has every snapshot that was committed from `since` on.
-    pub fn keeps_snapshots_since(&self, since: Timestamp) -> bool {
-        let Ok(history) = serde_json::from_slice::<History>(&self.metadata) else { return false };
-        let snapshots = history.snapshots.iter().flatten();
-        let by_id: BTreeMap<i64, &Snapshot> = snapshots.map(|it| (it.snapshot_id, it)).collect();
-        let find = |id: Option<i64>| by_id.get(&id?).copied();
-        let ancestors = std::iter::successors(find(history.current_snapshot_id), |it| {
-            find(it.parent_snapshot_id)
-        });
-        ancestors.take(by_id.len()).last().is_none_or(|oldest| {
-            // Some writers clear the parent's ID when they expire the parent.
-            let is_first = oldest.parent_snapshot_id.is_none() && oldest.sequence_number <= Some(1);
-            is_first || oldest.timestamp_ms < since.as_millisecond()
-        })
     }
 }
 

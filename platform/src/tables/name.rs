@@ -127,11 +127,13 @@ fn identifier(text: &str, is_end: fn(char) -> bool) -> Option<(String, &str)> {
     (!name.is_empty()).then_some((name, rest))
 }
 
-/// The name in a definition such as `amount decimal(18,2) NOT NULL`. It refuses text that could reach beyond one
-/// column of `CREATE TABLE`; `nilas-query` checks the type.
-pub fn column_name(definition: &str) -> Result<String, String> {
+/// The name and the rest of a definition such as `amount decimal(18,2) NOT NULL`. It refuses text that could reach
+/// beyond one column of `CREATE TABLE`; `nilas-query` checks the type.
+pub fn split_column(definition: &str) -> Result<(String, &str), String> {
     match identifier(definition.trim(), |it| !it.is_alphanumeric() && it != '_') {
-        Some((name, rest)) if rest.starts_with(' ') && is_self_contained(definition) => Ok(name),
+        Some((name, rest)) if rest.starts_with(' ') && is_self_contained(definition) => {
+            Ok((name, rest))
+        }
         _ => Err(format!(
             "{definition:?} is not one column; give its name and SQL type, as in \"amount \
              decimal(18,2)\", with double quotes around an unusual name"
@@ -180,10 +182,13 @@ mod tests {
 
     #[test]
     fn a_definition_cannot_reach_beyond_its_column() {
-        assert_eq!(column_name("m map<string, decimal(9,2)[]> COMMENT 'it''s; )'").unwrap(), "m");
-        assert_eq!(column_name("\"unit (€)\" double").unwrap(), "unit (€)");
+        assert_eq!(
+            split_column("m map<string, decimal(9,2)[]> COMMENT 'it''s; )'").unwrap().0,
+            "m"
+        );
+        assert_eq!(split_column("\"unit (€)\" double").unwrap().0, "unit (€)");
         for text in ["", "id", "id: int", "a int, b int", "a int) AS (b", "a int --", "a int '"] {
-            assert!(column_name(text).is_err(), "{text}");
+            assert!(split_column(text).is_err(), "{text}");
         }
     }
 

@@ -26,6 +26,7 @@ DEBIAN = {
     "openssl": ["openssl"],
     "perf": ["linux-perf"],
     "promtool": ["prometheus"],
+    "runc": ["runc"],
     "s3fs": ["s3fs"],
     "scmp_sys_resolver": ["seccomp"],
     "strace": ["strace"],
