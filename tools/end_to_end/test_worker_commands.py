@@ -196,6 +196,7 @@ def test_altered_code_is_not_run_and_a_deploy_repairs_it(workers, tmp_path):
         ('[[trigger]]\nwebhook = "ABSENT"', 4, "secrets/ABSENT"),
         (output("shop.new") + '[grants]\nread = ["shop.orders",\n"shop.absent"]', 8, "shop.absent does not exist"),
         ('grants.write = ["other.shop.orders"]', 3, "no catalog is named other"),
+        (ON_COMMIT.replace("committed", "commited"), 4, "did you mean org.apache"),
         (ON_COMMIT + 'subject = "absent.orders"', 5, "does not exist"),
         (ON_COMMIT + 'subject = "shop.orders"\nsource = "spark"', 6, "/catalogs/lake"),
         ('[output.rows]\ntable = "shop.new"', 4, "add columns"),

@@ -5,6 +5,7 @@ use std::ops::RangeInclusive;
 use jiff::Timestamp;
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
+use nilas_config::nearest;
 use toml::de::DeValue;
 
 use super::document::{Entry, Result};
@@ -74,7 +75,7 @@ fn trigger(entry: Entry<'_>) -> Result<Trigger> {
     match selector.key {
         "cron" => schedule(entry, selector).map(Trigger::Cron),
         "webhook" => Ok(Trigger::Webhook { secret: variable(selector, &selector.text()?)? }),
-        "event" => event(entry, attribute(selector)?),
+        "event" => event(entry, selector),
         _ => {
             let batch = entry.optional("batch", |it| it.count(BATCH))?;
             Ok(Trigger::Queue { queue: name(selector)?, batch: batch.unwrap_or(BATCH_DEFAULT) })
@@ -110,7 +111,11 @@ fn instant(entry: Entry<'_>, zone: &TimeZone) -> Result<Timestamp> {
     instant.ok_or_else(|| entry.expected("a date or time since 1970, such as 2026-01-01T00:00:00Z"))
 }
 
-fn event(entry: Entry<'_>, event_type: String) -> Result<Trigger> {
+fn event(entry: Entry<'_>, selector: Entry<'_>) -> Result<Trigger> {
+    let event_type = attribute(selector)?;
+    if event_type != COMMIT_TYPE && nearest(&event_type, [COMMIT_TYPE]).is_some() {
+        return Err(selector.error(format!("unknown type of event; did you mean {COMMIT_TYPE}?")));
+    }
     if event_type == COMMIT_TYPE
         && let Some(subject) = entry.get("subject")
         && table(subject)?.is_system()
