@@ -223,7 +223,7 @@ async fn retry(
     if !force && let Some(since) = run.first_started_at {
         require_keys(&workers, &run.deployment, since).await?;
     }
-    revive(&workers.database.client().await?, &[run.id]).await?;
+    revive(&workers.database.client().await?, &[run.id], force).await?;
     load(&workers, &id).await.map(Json)
 }
 
@@ -244,11 +244,13 @@ pub(crate) async fn require_keys(
 }
 
 /// Gives those of the jobs that failed or were cancelled all their attempts again. Returns their number.
-pub(crate) async fn revive(client: &impl GenericClient, ids: &[i64]) -> Result<u64> {
+/// With `force`, later attempts no longer require the keys of earlier ones.
+pub(crate) async fn revive(client: &impl GenericClient, ids: &[i64], force: bool) -> Result<u64> {
     let update =
-        "UPDATE jobs SET state = 'waiting', failures = 0, run_at = now(), finished_at = NULL
+        "UPDATE jobs SET state = 'waiting', failures = 0, run_at = now(), finished_at = NULL,
+            first_started_at = CASE WHEN NOT $2 THEN first_started_at END
         WHERE id = ANY ($1) AND state IN ('failed', 'cancelled')";
-    Ok(client.execute(update, &[&ids]).await?)
+    Ok(client.execute(update, &[&ids, &force]).await?)
 }
 
 async fn cancel(

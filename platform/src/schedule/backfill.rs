@@ -52,7 +52,7 @@ pub(super) async fn post(
     let transaction = client.transaction().await?;
     let jobs = ticker::enqueue(&transaction, &name, &schedule, &intervals).await?;
     let existing: Vec<i64> = jobs.iter().filter(|job| !job.is_new).map(|job| job.id).collect();
-    let retried = runs::revive(&transaction, &existing).await?;
+    let retried = runs::revive(&transaction, &existing, backfill.force).await?;
     transaction.commit().await?;
     let (created, skipped) = (jobs.len() - existing.len(), existing.len() as u64 - retried);
     let counts = json!({ "created": created, "retried": retried, "skipped": skipped });
