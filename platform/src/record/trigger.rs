@@ -5,7 +5,6 @@ use std::ops::RangeInclusive;
 use jiff::Timestamp;
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
-use nilas_config::nearest;
 use toml::de::DeValue;
 
 use super::document::{Entry, Result};
@@ -113,7 +112,7 @@ fn instant(entry: Entry<'_>, zone: &TimeZone) -> Result<Timestamp> {
 
 fn event(entry: Entry<'_>, selector: Entry<'_>) -> Result<Trigger> {
     let event_type = attribute(selector)?;
-    if event_type != COMMIT_TYPE && nearest(&event_type, [COMMIT_TYPE]).is_some() {
+    if event_type != COMMIT_TYPE && event_type.starts_with("org.apache.iceberg.snapshot") {
         return Err(selector.error(format!("unknown type of event; did you mean {COMMIT_TYPE}?")));
     }
     if event_type == COMMIT_TYPE
