@@ -237,7 +237,7 @@ pub(crate) async fn require_keys(
         return Ok(());
     }
     Err(ErrorKind::Conflict.error(format!(
-        "an earlier attempt may have written rows since {since:.0}, and snapshots with their \
+        "an earlier attempt may have written rows or messages since {since:.0}, and their \
          idempotency keys may have expired, so the rows could be written twice; check the tables \
          of {deployment}, and then use --force"
     )))
