@@ -27,6 +27,7 @@ mod schema;
 mod source;
 mod statistics;
 mod storage;
+mod truth_table;
 mod version;
 
 use std::fmt;
@@ -52,6 +53,7 @@ pub(crate) use self::reused_names::{
     are_alike, doubtful_names, imported_files, name_in_removed_files, replaced_column,
 };
 pub use self::schema::{arrow_schema, arrow_type, children, literal_value};
+pub use self::statistics::value_bytes;
 pub use self::version::Version;
 use crate::error::{ErrorKind, Result};
 use crate::lakehouse::Table;

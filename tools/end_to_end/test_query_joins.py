@@ -65,6 +65,25 @@ def test_null_keys_match_only_where_the_condition_says_so(query, namespace, peer
     assert "NestedLoopJoin" not in dict(query.sql(f"EXPLAIN {text}", schema=namespace))["physical_plan"]
 
 
+@pytest.mark.parametrize("tables", ["large l JOIN medium m", "medium m JOIN large l", "medium m LEFT JOIN large l"])
+def test_the_side_that_is_smaller_after_its_filters_is_hashed(query, namespace, peer, tables):
+    text = f"SELECT count(l.s), sum(l.id) FROM {tables} ON l.b = m.id AND l.s LIKE '%1' AND l.id % 3 = 0"
+    assert "on=[(b@" in dict(query.sql(f"EXPLAIN {text}", schema=namespace))["physical_plan"]
+    assert oracle.typed_rows(query, text, schema=namespace) == peer.execute(text).fetchall()
+
+
+@pytest.mark.parametrize(("kind", "first"), [("INT", -20), ("BIGINT", -(2**63)), ("BIGINT", 2**63 - 40)])
+def test_a_scan_keeps_every_row_that_has_a_key_of_the_hashed_side(query, kind, first):
+    namespace, peer = query.namespace(), duckdb.connect()
+    for name, offsets in {"facts": "SELECT nullif(range % 41, 40) FROM range(1001)", "keys": "VALUES (0), (20), (39), (NULL)"}.items():
+        peer.execute(f"CREATE TABLE {name} AS SELECT ({first} + n::HUGEINT)::{kind} AS k, n FROM ({offsets}) t(n)")
+        content = peer.table(name).to_arrow_table()
+        query.catalog.create_table(f"{namespace}.{name}", schema=content.schema).append(content)
+    for condition in ["f.k = s.k", "f.k = s.k AND s.n > 0", "f.k = s.k AND s.n < 39", "f.k IS NOT DISTINCT FROM s.k"]:
+        text = f"SELECT count(*), sum(f.n) FROM facts f JOIN keys s ON {condition}"
+        assert oracle.typed_rows(query, text, schema=namespace) == peer.execute(text).fetchall(), text
+
+
 def random_join(chance):
     """Three to five inputs, linked by every kind of join and condition."""
 

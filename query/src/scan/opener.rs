@@ -51,7 +51,6 @@ pub(super) struct Opener {
     /// The indexes of the scan's columns that the projection uses.
     needed: Arc<[usize]>,
     needed_schema: SchemaRef,
-    row_filter: RowFilter,
     projector: Projector,
 }
 
@@ -70,7 +69,6 @@ impl Opener {
             projection.try_map_exprs(|expr| reassign_expr_columns(expr, &needed_schema))?;
         let projector = projection.make_projector(&needed_schema)?;
         Ok(Self {
-            row_filter: RowFilter::new(source.predicate.as_ref(), &needed_schema)?,
             source: Arc::new(source),
             store_url,
             needed: needed.into(),
@@ -79,10 +77,7 @@ impl Opener {
         })
     }
 
-    async fn read(
-        mut self,
-        part: PartitionedFile,
-    ) -> Result<BoxStream<'static, Result<RecordBatch>>> {
+    async fn read(self, part: PartitionedFile) -> Result<BoxStream<'static, Result<RecordBatch>>> {
         let Some(file) = part.extension::<Arc<ScannedFile>>().cloned() else {
             return datafusion::common::internal_err!("{} is not a file of the scan", part.path());
         };
@@ -103,10 +98,13 @@ impl Opener {
         let parquet = self.parquet_source(&file, &deletes, &footer, &part)?;
         let metrics =
             PruningMetrics { file: parquet.metrics().clone(), scan: self.source.metrics.clone() };
+        let mut row_filter =
+            RowFilter::new(self.source.predicate.as_ref(), &self.needed_schema, rows as usize)?;
         let batches = self.decode(parquet, part, rows as usize)?;
         let batches = batches.map(move |batch| {
             let _until_dropped = &metrics;
-            self.finish(&batch?, (!file.deletes.is_empty()).then_some(&deletes))
+            let rows = self.live_rows(&batch?, (!file.deletes.is_empty()).then_some(&deletes))?;
+            self.projector.project_batch(&row_filter.apply(rows)?)
         });
         Ok(batches.boxed())
     }
@@ -236,7 +234,7 @@ impl Opener {
             .build()
     }
 
-    fn finish(&mut self, batch: &RecordBatch, deletes: Option<&Deletes>) -> Result<RecordBatch> {
+    fn live_rows(&self, batch: &RecordBatch, deletes: Option<&Deletes>) -> Result<RecordBatch> {
         let (needed, for_deletes) = batch.columns().split_at(self.needed.len());
         let options = RecordBatchOptions::new().with_row_count(Some(batch.num_rows()));
         let mut rows = RecordBatch::try_new_with_options(
@@ -247,7 +245,7 @@ impl Opener {
         if let Some(deletes) = deletes {
             rows = filter_record_batch(&rows, &deletes.surviving(for_deletes, batch.num_rows())?)?;
         }
-        self.projector.project_batch(&self.row_filter.apply(rows)?)
+        Ok(rows)
     }
 }
 

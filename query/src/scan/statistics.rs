@@ -12,6 +12,11 @@ use super::schema::primitive_value;
 /// The assumed size of a string, or of another value of variable width.
 const VARIABLE_VALUE_BYTES: usize = 32;
 
+/// The likely size of a value in memory.
+pub fn value_bytes(data_type: &DataType) -> usize {
+    data_type.primitive_width().unwrap_or(VARIABLE_VALUE_BYTES)
+}
+
 /// Estimates for the `projection` of `columns`, whose first ones are `fields`.
 /// Only a row count without deletes is exact. A range must still cover every row, because a filter
 /// concludes even from an inexact one that a column is constant or that no row passes.
@@ -28,8 +33,7 @@ pub(super) fn of_scan(
     let mut total_bytes = 0_usize;
     for &index in projection {
         let data_type = columns.field(index).data_type();
-        let bytes =
-            rows.saturating_mul(data_type.primitive_width().unwrap_or(VARIABLE_VALUE_BYTES));
+        let bytes = rows.saturating_mul(value_bytes(data_type));
         total_bytes = total_bytes.saturating_add(bytes);
         let column = &mut statistics.column_statistics[index];
         column.byte_size = Precision::Inexact(bytes);

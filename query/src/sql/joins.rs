@@ -1,35 +1,22 @@
-//! Chooses the order of joins from the tables' statistics. DataFusion joins in the order of the text, and
-//! only decides which side of each join is hashed.
+//! Chooses the order of joins and their hashed sides from the tables' statistics. DataFusion joins in the order of the text.
 
 mod estimate;
 mod order;
 mod selectivity;
+mod sides;
 
 use std::sync::Arc;
 
 use datafusion::common::Column;
-use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
+use datafusion::common::tree_node::Transformed;
 use datafusion::error::Result;
 use datafusion::logical_expr::{Join, JoinType, LogicalPlan, Projection};
 
 pub use self::estimate::Estimator;
+pub use self::sides::HashedSides;
 
 /// An optimised plan with the same rows and, by the estimates, smaller intermediate results.
-pub(crate) async fn reorder(plan: LogicalPlan) -> Result<LogicalPlan> {
-    let mut joins = 0;
-    plan.apply_with_subqueries(|node| {
-        joins += usize::from(matches!(node, LogicalPlan::Join(_)));
-        Ok(TreeNodeRecursion::Continue)
-    })?;
-    if joins < 2 {
-        return Ok(plan);
-    }
-    let estimator = Estimator::load(&plan).await?;
-    reorder_by(plan, &estimator)
-}
-
-/// [`reorder`] with the plan's statistics.
-pub fn reorder_by(plan: LogicalPlan, estimator: &Estimator) -> Result<LogicalPlan> {
+pub fn reorder(plan: LogicalPlan, estimator: &Estimator) -> Result<LogicalPlan> {
     let plan = replace(plan, |node| match node {
         LogicalPlan::Join(join) => Ok(lower_semi_join(join, estimator)),
         _ => Ok(None),

@@ -41,15 +41,6 @@ fn has_unnest(plan: &LogicalPlan) -> Result<bool> {
     plan.exists(|node| Ok(matches!(node, LogicalPlan::Unnest(_))))
 }
 
-/// Whether a plan or one of its subqueries has an `UNNEST`.
-pub fn unnests_anywhere(plan: &LogicalPlan) -> Result<bool> {
-    let end = plan.apply_with_subqueries(|node| match node {
-        LogicalPlan::Unnest(_) => Ok(TreeNodeRecursion::Stop),
-        _ => Ok(TreeNodeRecursion::Continue),
-    })?;
-    Ok(end == TreeNodeRecursion::Stop)
-}
-
 /// `None` if the join has another form.
 fn unnest_join(join: &Join) -> Result<Option<LogicalPlan>> {
     let keys = join.on.iter().map(|(left, right)| left.clone().eq(right.clone()));

@@ -7,8 +7,9 @@ use datafusion::error::Result;
 use datafusion::execution::SessionState;
 use datafusion::logical_expr::{Expr, LogicalPlan};
 
-use super::joins::{self, Estimator};
-use super::{decimals, grouping_sets, lateral, sharing};
+use super::joins::{self, Estimator, HashedSides};
+use super::subqueries::has_node;
+use super::{decimals, grouping_sets, sharing};
 use crate::service::add_null_safe_keys;
 
 /// Whether a plan may compute a result once and store it for several readers.
@@ -21,6 +22,7 @@ pub enum Reuse {
 /// A plan that is ready for the physical planner.
 pub struct Optimized {
     pub plan: LogicalPlan,
+    pub sides: Arc<HashedSides>,
     /// Whether [`Reuse::Never`] would give another plan.
     pub reuses_results: bool,
 }
@@ -38,7 +40,7 @@ pub fn select_rules(state: &mut SessionState, plan: &LogicalPlan) -> Result<()> 
     })?;
     // DataFusion loses columns when it moves the access to a struct's member towards an `UNNEST`.
     state.config_mut().options_mut().optimizer.enable_leaf_expression_pushdown =
-        reads_members && !lateral::unnests_anywhere(plan)?;
+        reads_members && !has_node(plan, &|node| matches!(node, LogicalPlan::Unnest(_)))?;
     Ok(())
 }
 
@@ -57,7 +59,7 @@ pub(crate) async fn statement(
     let place = match &mut outer {
         LogicalPlan::Explain(it) if it.logical_optimization_succeeded => &mut it.plan,
         LogicalPlan::Analyze(it) => &mut it.input,
-        _ => return Ok(Optimized { plan: outer, reuses_results: false }),
+        _ => return Ok(Optimized { plan: outer, sides: Arc::default(), reuses_results: false }),
     };
     let optimized = query(state, inner, reuse).await?;
     *place = Arc::new(optimized.plan);
@@ -66,39 +68,48 @@ pub(crate) async fn statement(
 
 async fn query(state: &SessionState, plan: &LogicalPlan, reuse: Reuse) -> Result<Optimized> {
     // The input of a recursive query changes from one step to the next.
-    let may_reuse = reuse == Reuse::Allowed && !is_recursive(plan)?;
+    let is_recursive = |node: &LogicalPlan| matches!(node, LogicalPlan::RecursiveQuery(_));
+    let may_reuse = reuse == Reuse::Allowed && !has_node(plan, &is_recursive)?;
     let shared = if may_reuse { with_sharing(state, plan).await? } else { None };
     let mut reuses_results = shared.is_some();
-    let mut plan = match shared {
+    let (mut plan, estimator) = match shared {
         Some(shared) => shared,
-        None => joins::reorder(with_rules(state, plan.clone())?).await?,
+        None => without_sharing(state, plan).await?,
     };
+    let sides = Arc::new(HashedSides::new(&plan, &estimator)?);
     if may_reuse {
         let cascaded = grouping_sets::apply(plan)?;
         reuses_results |= cascaded.transformed;
         plan = cascaded.data;
     }
-    Ok(Optimized { plan: decimals::apply(plan)?, reuses_results })
+    Ok(Optimized { plan: decimals::apply(plan)?, sides, reuses_results })
 }
 
 fn with_rules(state: &SessionState, plan: LogicalPlan) -> Result<LogicalPlan> {
     add_null_safe_keys(state.optimizer().optimize(plan, state, |_, _| {})?, state)
 }
 
-async fn with_sharing(state: &SessionState, plan: &LogicalPlan) -> Result<Option<LogicalPlan>> {
+async fn with_sharing(
+    state: &SessionState,
+    plan: &LogicalPlan,
+) -> Result<Option<(LogicalPlan, Estimator)>> {
     // An error that is not due to sharing recurs without it.
     let Ok(Some(plan)) = sharing::apply(plan, &|plan| with_rules(state, plan)) else {
         return Ok(None);
     };
     let estimator = Estimator::load(&plan).await?;
-    let plan = joins::reorder_by(plan, &estimator)?;
-    Ok(sharing::is_worthwhile(&plan, &estimator)?.then_some(plan))
+    let plan = joins::reorder(plan, &estimator)?;
+    Ok(sharing::is_worthwhile(&plan, &estimator)?.then_some((plan, estimator)))
 }
 
-fn is_recursive(plan: &LogicalPlan) -> Result<bool> {
-    let outcome = plan.apply_with_subqueries(|node| match node {
-        LogicalPlan::RecursiveQuery(_) => Ok(TreeNodeRecursion::Stop),
-        _ => Ok(TreeNodeRecursion::Continue),
-    });
-    Ok(outcome? == TreeNodeRecursion::Stop)
+async fn without_sharing(
+    state: &SessionState,
+    plan: &LogicalPlan,
+) -> Result<(LogicalPlan, Estimator)> {
+    let plan = with_rules(state, plan.clone())?;
+    if !has_node(&plan, &|node| matches!(node, LogicalPlan::Join(_)))? {
+        return Ok((plan, Estimator::default()));
+    }
+    let estimator = Estimator::load(&plan).await?;
+    Ok((joins::reorder(plan, &estimator)?, estimator))
 }

@@ -60,15 +60,14 @@ pub(crate) async fn start(
     let reserved = state.runtime_env().memory_pool.reserved();
     let mut optimized = prepare(&mut state, &plan, Reuse::Allowed).await?;
     if optimized.reuses_results {
-        let rows = execute_stream(physical_plan(&state, &optimized.plan).await?, state.task_ctx())?;
+        let rows = execute_stream(physical_plan(&state, &optimized).await?, state.task_ctx())?;
         match hold_back(rows, None).await {
             Err(error) if may_come_from_reuse(&error) => await_release(&state, reserved).await,
             outcome => return Ok(outcome?),
         }
         optimized = prepare(&mut state, &plan, Reuse::Never).await?;
     }
-    let plan = optimized.plan;
-    let physical = physical_plan(&state, &plan).await?;
+    let physical = physical_plan(&state, &optimized).await?;
     let has_hash_join = physical.exists(|node| Ok(node.is::<HashJoinExec>()))?;
     let rows = execute_stream(physical, state.task_ctx())?;
     if !has_hash_join {
@@ -84,7 +83,7 @@ pub(crate) async fn start(
     options.optimizer.prefer_hash_join = false;
     // With one partition, DataFusion plans a hash join regardless.
     options.execution.target_partitions = options.execution.target_partitions.max(2);
-    let physical = physical_plan(&state, &plan).await?;
+    let physical = physical_plan(&state, &optimized).await?;
     Ok(execute_stream(physical, state.task_ctx())?)
 }
 
@@ -109,7 +108,12 @@ async fn await_release(state: &SessionState, reserved_before: usize) {
     }
 }
 
-async fn physical_plan(state: &SessionState, plan: &LogicalPlan) -> Result<Arc<dyn ExecutionPlan>> {
+async fn physical_plan(
+    state: &SessionState,
+    optimized: &Optimized,
+) -> Result<Arc<dyn ExecutionPlan>> {
+    let with_sides = optimized.sides.added_to(state);
+    let (state, plan) = (with_sides.as_ref().unwrap_or(state), &optimized.plan);
     state.query_planner().create_physical_plan(plan, state).await.map_err(|error| {
         match QueryError::from(error) {
             // The optimiser has left a subquery that it could not turn into a join.

@@ -46,6 +46,10 @@ impl Estimate {
         }
     }
 
+    pub(super) fn key(&self, expr: &Expr, schema: &DFSchema) -> Key {
+        Key { domain: self.domain(expr, schema), rows: self.rows }
+    }
+
     /// The domain of an expression on the plan's `schema`.
     pub fn domain(&self, expr: &Expr, schema: &DFSchema) -> Domain {
         let known = match expr {
@@ -61,17 +65,29 @@ impl Estimate {
     }
 }
 
+/// One side's key of a join.
+pub(super) struct Key {
+    domain: Domain,
+    rows: f64,
+}
+
 /// The share of all pairs of rows whose `keys` are equal.
-pub(super) fn matching_share(keys: impl Iterator<Item = (Domain, Domain)>) -> f64 {
+pub(super) fn matching_share(keys: impl Iterator<Item = (Key, Key)>) -> f64 {
     let (mut combinations, mut table_rows) = (1.0, 1.0_f64);
     for (left, right) in keys {
-        combinations *= left.distinct().max(right.distinct());
-        table_rows = table_rows.max(left.table_rows.min(right.table_rows));
+        table_rows = table_rows.max(left.domain.table_rows.min(right.domain.table_rows));
+        let is_left_narrow = left.domain.distinct() < right.domain.distinct();
+        let (narrow, wide) = if is_left_narrow { (left, right) } else { (right, left) };
+        // A query that selects a year from a calendar of centuries selects one for which there is data.
+        let is_within = narrow.domain.distinct() < narrow.domain.table_rows
+            && wide.rows <= narrow.domain.distinct();
+        combinations *= if is_within { narrow.domain.distinct() } else { wide.domain.distinct() };
     }
     1.0 / table_rows.min(combinations)
 }
 
 /// The statistics of each scan of one plan.
+#[derive(Default)]
 pub struct Estimator {
     scans: Vec<(TableScan, Estimate)>,
     materialized: Vec<(MaterializedCteId, Estimate)>,
@@ -151,10 +167,7 @@ impl Estimator {
     fn of_join(&self, join: &Join) -> Option<Estimate> {
         let (left, right) = (self.of(&join.left)?, self.of(&join.right)?);
         let keys = join.on.iter().map(|(left_key, right_key)| {
-            (
-                left.domain(left_key, join.left.schema()),
-                right.domain(right_key, join.right.schema()),
-            )
+            (left.key(left_key, join.left.schema()), right.key(right_key, join.right.schema()))
         });
         let pairs = left.rows * right.rows * matching_share(keys);
         let rows = match join.join_type {

@@ -9,7 +9,7 @@ use datafusion::logical_expr::utils::{conjunction, split_conjunction};
 use datafusion::logical_expr::{Expr, Join, JoinConstraint, JoinType, LogicalPlan, Projection};
 use nilas_base::HashMap;
 
-use super::estimate::{Domain, Estimate, Estimator, matching_share};
+use super::estimate::{Estimate, Estimator, Key, matching_share};
 use super::is_inner;
 
 /// A bit for each input of the tree. Of a tree with more inputs, only parts are reordered.
@@ -146,14 +146,14 @@ impl Sizes {
     fn new(tree: &Tree<'_>, estimator: &Estimator) -> Option<Self> {
         let estimates: Vec<Estimate> =
             tree.inputs.iter().map(|input| estimator.of(input)).collect::<Option<_>>()?;
-        let domain = |key: &Expr| {
+        let key_of = |key: &Expr| {
             let index = tree.inputs_of(key).trailing_zeros() as usize;
-            Some(estimates.get(index)?.domain(key, tree.inputs[index].schema()))
+            Some(estimates.get(index)?.key(key, tree.inputs[index].schema()))
         };
-        let mut keys: HashMap<Inputs, Vec<(Domain, Domain)>> = HashMap::default();
+        let mut keys: HashMap<Inputs, Vec<(Key, Key)>> = HashMap::default();
         for (one, other) in &tree.keys {
             let inputs = tree.inputs_of(one) | tree.inputs_of(other);
-            keys.entry(inputs).or_default().push((domain(one)?, domain(other)?));
+            keys.entry(inputs).or_default().push((key_of(one)?, key_of(other)?));
         }
         let links =
             keys.into_iter().map(|(inputs, keys)| (inputs, matching_share(keys.into_iter())));
@@ -188,7 +188,7 @@ impl Sizes {
                 results[index + 1..].iter().map(move |&right| (left, right))
             });
             let Some((one, other)) = pairs.min_by_key(|pair| rank(*pair)) else { return steps };
-            // The left side is hashed, unless DataFusion's own estimates say otherwise.
+            // The left side is hashed, unless its rows are much wider.
             steps.push(if self.rows(one) <= self.rows(other) {
                 (one, other)
             } else {

@@ -7,6 +7,7 @@ use datafusion::logical_expr::{
 };
 
 use crate::sql::joins::Estimator;
+use crate::sql::subqueries::has_subquery;
 
 /// Storing rows costs about as much as reading them again, so a query must reduce most of its input.
 const UNREDUCED_SHARE_MAX: f64 = 0.25;
@@ -30,15 +31,6 @@ pub fn is_worthwhile(mut plan: &LogicalPlan, estimator: &Estimator) -> Result<bo
         plan = &shared.continuation;
     }
     Ok(true)
-}
-
-/// Whether any subquery of `plan` has such a node.
-fn has_subquery(plan: &LogicalPlan, is_wanted: &dyn Fn(&LogicalPlan) -> bool) -> Result<bool> {
-    let stop_at = |node: &LogicalPlan| {
-        Ok(if is_wanted(node) { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
-    };
-    let outcome = plan.apply(|node| node.apply_subqueries(|it| it.apply_with_subqueries(stop_at)));
-    Ok(outcome? == TreeNodeRecursion::Stop)
 }
 
 #[derive(Default)]
