@@ -40,8 +40,7 @@ impl Platform {
         let mut settings = config.platform();
         settings.listen = listen;
         let keys = Arc::new(Keys::new(config));
-        let secret = config.auth.session_secret.as_ref();
-        let issuer = secret.map(|secret| SessionIssuer::new(Some(secret))).transpose()?;
+        let issuer = config.auth.session_secret.as_ref().map(SessionIssuer::of_secret);
         let transport = Transport::new()?;
         let storage = Storage::new(config, &keys, &transport)?;
         let catalog = settings.catalog.then(|| {

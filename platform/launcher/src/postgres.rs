@@ -12,7 +12,7 @@ use std::collections::VecDeque;
 use std::fs::{self, File, Permissions, TryLockError};
 use std::io;
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::{MetadataExt, PermissionsExt, lchown};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
@@ -20,9 +20,10 @@ use rustix::process::{Pid, Signal, geteuid, kill_process};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, Command};
 
+use crate::nobody::{NOBODY, give_to_nobody};
+
 /// The superuser, and the name of the database.
 pub const USER: &str = "postgres";
-const NOBODY: u32 = 65534;
 /// The directory, as the server's processes see it.
 const HOME: &str = "/proc/self/fd/9";
 /// Moves the directory from standard input to its descriptor. A parent that died before `setpriv` ran sends no signal,
@@ -163,23 +164,6 @@ impl Server {
         }
         self.wait().await
     }
-}
-
-/// Changes the owner of a new or copied tree. A directory comes after its content, so its owner shows that all is done.
-fn give_to_nobody(path: &Path) -> io::Result<()> {
-    let metadata = path.symlink_metadata()?;
-    if metadata.uid() == NOBODY {
-        return Ok(());
-    }
-    if metadata.is_dir() {
-        for entry in path.read_dir()? {
-            give_to_nobody(&entry?.path())?;
-        }
-    }
-    lchown(path, Some(NOBODY), Some(NOBODY)).map_err(|error| {
-        let path = path.display();
-        io::Error::other(format!("cannot give {path} to nobody: {error}; run as an ordinary user"))
-    })
 }
 
 fn unless_missing<T>(result: io::Result<T>) -> io::Result<Option<T>> {

@@ -3,15 +3,15 @@
 
 use std::fs;
 use std::io;
-use std::os::unix::fs::{lchown, symlink};
+use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
 use rustix::fs::StatVfsMountFlags;
 use serde_json::{Value, json};
 
 use super::{Limits, Mount, PROGRAM_INSIDE, Plan, SCRATCH_INSIDE, Spec, network, parent};
+use crate::nobody::{NOBODY, give_to_nobody};
 
-const NOBODY: u32 = 65534;
 /// Processes and threads of a sandbox.
 const PROCESSES_MAX: u32 = 512;
 const CPU_PERIOD_MICROS: u64 = 100_000;
@@ -148,15 +148,6 @@ fn bind(mount: &Mount) -> Value {
         options.push("noexec");
     }
     json!({"type": "bind", "source": mount.source, "destination": mount.target, "options": options})
-}
-
-fn give_to_nobody(path: &Path) -> io::Result<()> {
-    if fs::symlink_metadata(path)?.is_dir() {
-        for entry in fs::read_dir(path)? {
-            give_to_nobody(&entry?.path())?;
-        }
-    }
-    lchown(path, Some(NOBODY), Some(NOBODY))
 }
 
 /// Every place at which a hidden path would appear within a mounted directory.
