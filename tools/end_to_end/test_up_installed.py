@@ -3,6 +3,7 @@
 import os
 import pathlib
 import re
+import shutil
 import sys
 
 import pytest
@@ -44,8 +45,10 @@ def test_up_works_from_a_git_url(tmp_path):
     If that directory has a release build of `nilas-query`, its profile is kept, so that DataFusion is not compiled again.
     """
     target = pathlib.Path(os.environ.get("CARGO_TARGET_DIR", REPOSITORY / "target" / "install")).resolve()
-    # Cargo would take the crates of an earlier commit at the same URL for up to date.
-    clone = tmp_path / output("git", "rev-parse", "HEAD", cwd=REPOSITORY).strip()
+    # Cargo would take the crates of an earlier commit for up to date.
+    for fingerprint in target.glob("*/.fingerprint/nilas-*"):
+        shutil.rmtree(fingerprint)
+    clone = tmp_path / "nilas.git"
     output("git", "clone", "--bare", REPOSITORY, clone)
     variables = {"REPOSITORY_URL": clone.as_uri(), "CARGO_TARGET_DIR": str(target), "CARGO_INSTALL_ROOT": str(tmp_path)}
     variables |= {f"CARGO_PROFILE_DEV_{name}": value for name, value in {"OPT_LEVEL": "0", "DEBUG": "0", "INCREMENTAL": "false"}.items()}
