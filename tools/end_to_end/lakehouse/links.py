@@ -62,7 +62,8 @@ class LinkedCluster(WriteBackCluster):
     def __init__(self, origin: Endpoint, folder: pathlib.Path, keys: dict | None = None, **options: Any) -> None:
         super().__init__(origin, folder, keys, **options)
         self._cut: set[tuple[str, str]] = set()
-        self._dialers: dict[tuple[str, int], str | None] = {}
+        # Each connection has threads of its own. Its port does not identify it, since another node can reuse that.
+        self._connection = threading.local()
         self._proxies: list[Proxy] = []
         self._seed: str | None = None
         self.origin = Endpoint(self.front(ORIGIN, self.origin.port), origin.access_key, origin.secret_key)
@@ -78,7 +79,7 @@ class LinkedCluster(WriteBackCluster):
     @contextlib.contextmanager
     def broken(self, *links: tuple[str, str]) -> Iterator[None]:
         """Inside the block, the first node of each pair cannot use its connections to the second."""
-        self._dialers, self._cut = {}, set(links)
+        self._cut = set(links)
         try:
             yield
         finally:
@@ -96,10 +97,11 @@ class LinkedCluster(WriteBackCluster):
         def is_cut(client_port: int) -> bool:
             if not any(target == name for _, target in self._cut):
                 return False
-            dialers = self._dialers
-            if (name, client_port) not in dialers:
-                dialers[name, client_port] = self._dialer(client_port, proxy.port)
-            return (dialers[name, client_port], name) in self._cut
+            if not hasattr(self._connection, "dialer"):
+                # A read of /proc/net/tcp can skip rows while other sockets close.
+                found = (self._dialer(client_port, proxy.port) for _ in range(3))
+                self._connection.dialer = next(filter(None, found), None)
+            return (self._connection.dialer, name) in self._cut
 
         proxy = Proxy(port, is_cut)
         self._proxies.append(proxy)
