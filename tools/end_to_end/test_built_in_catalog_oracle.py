@@ -161,7 +161,7 @@ def describe(metadata):
 def outcome(operation, side, seed):
     try:
         return operation(side, random.Random(seed))
-    except Exception as error:
+    except Exception as error:  # noqa: BLE001 - its type is the result that is compared.
         print(f"{type(side.catalog).__name__}: {error!r}")
         return type(error)
 
