@@ -6,6 +6,7 @@ import random
 import pyarrow
 import pytest
 from pyiceberg.catalog.sql import SqlCatalog
+from pyiceberg.exceptions import CommitFailedException
 from pyiceberg.transforms import BucketTransform, IdentityTransform
 from pyiceberg.types import ListType, LongType, StringType
 
@@ -14,6 +15,18 @@ from lakehouse.platform import Lake
 NESTED = pyarrow.struct([("x", pyarrow.list_(pyarrow.int32())), ("y", pyarrow.map_(pyarrow.string(), pyarrow.float64()))])
 SCHEMA = pyarrow.schema([("nested", NESTED), ("id", pyarrow.int64())])
 NAMESPACES = [("a",), ("b",), ("a", "inner")]
+
+
+class Oracle(SqlCatalog):
+    """With one intended difference: losing a sequence number to another branch is a conflict, which clients retry."""
+
+    def commit_table(self, *arguments):
+        try:
+            return super().commit_table(*arguments)
+        except ValueError as error:
+            if "older than last sequence number" not in str(error):
+                raise
+            raise CommitFailedException(error) from error
 
 
 class Side:
@@ -172,7 +185,7 @@ def test_random_operations_agree_with_the_oracle(tmp_path, seed):
     draw, succeeded = random.Random(seed), collections.Counter()
     with Lake(tmp_path / "lake") as lake:
         ours = Side(lake.pyiceberg())
-        oracle = Side(SqlCatalog("oracle", uri="sqlite:///:memory:", warehouse=(tmp_path / "oracle").as_uri()))
+        oracle = Side(Oracle("oracle", uri="sqlite:///:memory:", warehouse=(tmp_path / "oracle").as_uri()))
         for operation in [Side.create_namespace] * 4 + [Side.create] * 3 + draw.choices(OPERATIONS, k=80):
             step_seed = draw.random()
             print(operation.__name__)
