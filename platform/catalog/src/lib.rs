@@ -34,7 +34,7 @@ use crate::state::StateStore;
 pub use crate::storage::Storage;
 use crate::vending::Vendor;
 
-/// A subscriber that is further behind is told that it has missed some.
+/// A subscriber that falls further behind gets `RecvError::Lagged`.
 const CHANGES_QUEUED_MAX: usize = 1024;
 
 /// One process's view of the catalog.

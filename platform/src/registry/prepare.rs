@@ -68,7 +68,7 @@ pub(super) async fn check(workers: &Workers, archive: &Archive) -> Result<(Recor
 }
 
 impl Prepared {
-    /// If one table is refused, the others are dropped again, so that the corrected record can declare them anew.
+    /// If one table is refused, the others are dropped, so that the corrected record can declare other columns.
     pub(super) async fn create_outputs(&self, tables: &Tables) -> Result<()> {
         let properties = [(CREATED_BY, self.record.name.as_str())];
         let mut created = Vec::new();

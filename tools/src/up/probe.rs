@@ -23,7 +23,7 @@ const RESPONSE_TIME_MAX: Duration = Duration::from_secs(15);
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
 const PAUSE_MIN: Duration = Duration::from_millis(2);
 const PAUSE_MAX: Duration = Duration::from_millis(250);
-/// After this long, the user is told what the command is waiting for.
+/// After this long, the command prints what it is waiting for.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
 
 /// One of the node's credentials.
