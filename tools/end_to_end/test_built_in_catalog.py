@@ -123,6 +123,37 @@ def test_bad_requests_are_refused_and_change_nothing(space):
     assert succeeded(space.request("GET", "tables"))["identifiers"] == [space.identifier("t")]
 
 
+def test_missing_and_empty_can_be_told_apart(lake, space):
+    send, missing = lake.platform.request, Namespace(lake.platform, "missing")
+    assert succeeded(space.request("GET", "tables")) == {"identifiers": []}
+    assert succeeded(send("GET", f"/catalog/v1/namespaces?parent={space.name}")) == {"namespaces": []}
+    for path in (f"{missing.path}/tables", "/catalog/v1/namespaces?parent=missing"):
+        assert refusal(send("GET", path)).startswith("404 NoSuchNamespaceException")
+    succeeded(space.create("t"))
+    paths = [space.path, f"{space.path}/tables/t", missing.path, f"{space.path}/tables/u"]
+    assert [send("HEAD", path).status for path in paths] == [204, 204, 404, 404]
+    assert refusal(send("DELETE", space.path)).startswith("409 NamespaceNotEmptyException")
+
+
+def test_a_replacement_with_an_old_sequence_number_does_not_lower_the_tables(space):
+    def add(snapshot_id, number):
+        ids = {"snapshot-id": snapshot_id, "sequence-number": number, "timestamp-ms": 1}
+        snapshot = ids | {"manifest-list": "s3://lake/list", "summary": {"operation": "append"}}
+        return space.commit("t", {"action": "add-snapshot", "snapshot": snapshot})
+
+    succeeded(space.create("t"))
+    assert [add(*each).status for each in enumerate([2, 2, 1, -1], 1)] == [200, 200, 200, 400]
+    assert space.load("t")["metadata"]["last-sequence-number"] == 2
+
+
+def test_registering_replaces_a_table_only_on_request(space):
+    first = {"name": "t", "metadata-location": succeeded(space.create("t"))["metadata-location"]}
+    succeeded(space.commit("t", set_properties({"a": "b"})))
+    assert refusal(space.request("POST", "register", first)).startswith("409 AlreadyExistsException")
+    succeeded(space.request("POST", "register", first | {"overwrite": True}))
+    assert space.load("t")["metadata-location"] == first["metadata-location"]
+
+
 def test_no_two_tables_share_a_folder(lake, space):
     root = f"s3://lake/{space.name}"
     for name in ("orders", "orders2"):

@@ -11,7 +11,7 @@ import pytest
 from lakehouse import pki
 from lakehouse.cluster import wait_until
 from lakehouse.postgres import Site
-from lakehouse.workers import Workers, wait_for_postgres
+from lakehouse.workers import Gate, Workers, wait_for_postgres
 
 pytestmark = pytest.mark.usefixtures("needs_node")
 
@@ -135,3 +135,18 @@ def test_an_idle_platform_sends_no_statement_even_when_it_is_scraped(workers, se
         assert time.monotonic() < deadline, workers.postgres("SELECT query_start, query FROM pg_stat_activity")
         assert b"nilas_platform_postgres_up 1" in workers.platform.request("GET", "/metrics").body
         time.sleep(0.5)
+
+
+def test_the_database_can_be_named_in_a_file_and_metrics_show_its_waiting_job(tmp_path):
+    (tmp_path / "url").write_text("managed\r\n")
+    keys = {"platform.postgres": None, "platform.postgres_file": str(tmp_path / "url")}
+    with Workers(tmp_path / "lake", keys) as workers, Gate(workers) as gate:
+        gate.deploy("busy")
+        workers.start_run("busy")
+        running = gate.next()
+        workers.start_run("busy")
+        workers.postgres("UPDATE jobs SET run_at = now() - interval '1 hour' WHERE state = 'waiting'")
+        page = workers.platform.request("GET", "/metrics").body.decode().splitlines()
+        [age] = [line.split()[-1] for line in page if line.startswith("nilas_platform_oldest_waiting_job_seconds")]
+        assert 3600 <= float(age) < 4000
+        running.end()
