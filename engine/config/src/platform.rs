@@ -42,4 +42,22 @@ pub struct PlatformConfig {
     pub runs_max: usize,
     /// Whether workers run in a sandbox.
     pub sandbox: SandboxMode,
+    /// The address for requests to containers.
+    pub gateway_listen: SocketAddr,
+    /// The address for connections to databases.
+    pub postgres_listen: SocketAddr,
+    /// The name or address at which others reach this process.
+    pub host: Option<String>,
+    /// The bound on all reservations of memory, in bytes.
+    pub memory_max: Option<u64>,
+    /// The bound on all reservations of CPU, in cores.
+    pub cpu_max: Option<f64>,
+    /// Where Pods run. Without it, there is no placement `kubernetes`.
+    pub kubernetes_namespace: Option<String>,
+    /// The image in which Pods run code and databases.
+    pub kubernetes_image: Option<String>,
+    /// The runtime class of all Pods.
+    pub kubernetes_runtime_class: Option<String>,
+    /// The bytes that a new claim requests.
+    pub kubernetes_claim_size: u64,
 }

@@ -28,5 +28,14 @@ pub(super) fn read(reader: &Reader<'_>) -> PlatformConfig {
             "off" => SandboxMode::Off,
             _ => SandboxMode::Required,
         },
+        gateway_listen: reader.address("platform", "gateway_listen"),
+        postgres_listen: reader.address("platform", "postgres_listen"),
+        host: reader.optional_text("platform", "host"),
+        memory_max: Some(reader.size("platform", "memory_max")).filter(|bytes| *bytes > 0),
+        cpu_max: Some(reader.decimal("platform", "cpu_max")).filter(|cores| *cores > 0.0),
+        kubernetes_namespace: reader.optional_text("platform", "kubernetes_namespace"),
+        kubernetes_image: reader.optional_text("platform", "kubernetes_image"),
+        kubernetes_runtime_class: reader.optional_text("platform", "kubernetes_runtime_class"),
+        kubernetes_claim_size: reader.size("platform", "kubernetes_claim_size"),
     }
 }

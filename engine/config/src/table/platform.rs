@@ -22,7 +22,8 @@ pub(super) const KEYS: &[Key] = &[
          platform.path, without backups. If unset, there are no workers."),
     file_key("platform", "postgres_file"),
     key("platform", "path", Kind::Path, None,
-        "A directory for unpacked code, running workers and the managed Postgres server. Workers need it."),
+        "A directory for unpacked code and images, sandboxes, volumes, databases and the managed Postgres server. \
+         Workers, containers and databases need it."),
     key("platform", "secrets_path", Kind::Path, None,
         "A directory with one file for each secret that a deployment may name."),
     key("platform", "runs_max", Kind::Count { min: 1, max: 10_000 }, Some("8"),
@@ -30,4 +31,26 @@ pub(super) const KEYS: &[Key] = &[
     key("platform", "sandbox", Kind::Choice(&["required", "auto", "off"]), Some("required"),
         "required: run workers only in a sandbox. auto: use one if the machine allows it. off: run workers as plain \
          child processes, which can read this process's files."),
+    key("platform", "gateway_listen", Kind::Address, Some("127.0.0.1:9005"),
+        "Address on which containers are served, by the first label of the host name, with the settings of [tls]."),
+    key("platform", "postgres_listen", Kind::Address, Some("127.0.0.1:9006"),
+        "Address on which databases are served, with the certificate of [tls]."),
+    key("platform", "host", Kind::Text, None,
+        "The DNS name or IP address, without a port, at which clients, nodes and Pods reach nilas-platform. Defaults \
+         to the address of each listener."),
+    key("platform", "memory_max", Kind::Size { min: 0, max: 1 << 50 }, Some("0"),
+        "The memory that runs, containers and databases may reserve on this machine. Further work waits. 0 means \
+         no limit."),
+    key("platform", "cpu_max", Kind::Decimal { max: 100_000 }, Some("0"),
+        "The cores that runs, containers and databases may reserve on this machine. Further work waits. 0 means no \
+         limit."),
+    key("platform", "kubernetes_namespace", Kind::Text, None,
+        "The namespace for the Pods of the placement kubernetes. The cluster is found through KUBECONFIG or the \
+         service account. If unset, that placement is refused."),
+    key("platform", "kubernetes_image", Kind::Text, None,
+        "The image in which Pods run code and databases: this version of Nilas with Python, Node and Postgres."),
+    key("platform", "kubernetes_runtime_class", Kind::Text, None,
+        "The runtime class of all Pods, such as one for Kata Containers or gVisor."),
+    key("platform", "kubernetes_claim_size", Kind::Size { min: 1 << 20, max: 1 << 50 }, Some("10GiB"),
+        "The storage that the claim of a new volume or database requests."),
 ];
