@@ -109,6 +109,15 @@ impl Database {
         self.take(&self.reserved).await
     }
 
+    /// A connection outside the pools, and the future that drives it until it closes.
+    pub async fn dedicated_client(
+        &self,
+    ) -> Result<(tokio_postgres::Client, impl Future<Output = ()> + use<>)> {
+        let connecting = async { Ok(self.target.config.connect(self.target.tls.clone()).await?) };
+        let (client, connection) = in_time(connecting).await?;
+        Ok((client, async { drop(connection.await) }))
+    }
+
     async fn take(&self, pool: &Pool) -> Result<Client> {
         in_time(async {
             let _ = self.status.subscribe().wait_for(|status| *status != Status::Starting).await;

@@ -1,4 +1,4 @@
-//! `nilas-platform`: the built-in catalog, and workers.
+//! `nilas-platform`: the built-in catalog, workers, containers and databases.
 
 mod check;
 mod database;
@@ -19,6 +19,7 @@ mod runner;
 mod schedule;
 mod sdk;
 mod server;
+mod services;
 mod state;
 mod tables;
 mod upkeep;

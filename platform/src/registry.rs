@@ -15,7 +15,7 @@ mod system_table;
 use std::sync::Arc;
 
 use axum::body::{Body, HttpBody};
-use axum::extract::{FromRequestParts, Path, State};
+use axum::extract::{self, FromRequestParts, Path};
 use axum::routing::{get, post};
 use axum::{Json, Router};
 use bytes::Bytes;
@@ -27,6 +27,7 @@ use serde_json::{Value, json};
 pub use activate::Deployed;
 pub use journal::{Journal, recover, require_restored};
 pub use prepare::{Prepared, prepare};
+pub use revision::{Revision, State};
 
 use crate::error::{ApiError, ErrorKind, Result};
 use crate::record::check_name;
@@ -35,7 +36,6 @@ use crate::workers::{Workers, request};
 use archive::ARCHIVE_BYTES_MAX;
 use change::Change;
 use journal::Applied;
-use revision::Revision;
 
 pub fn routes() -> Router<Arc<Workers>> {
     Router::new()
@@ -69,7 +69,13 @@ pub async fn keeps_keys_since(
     crate::runner::keys::are_kept_since(workers, &current.record, since).await
 }
 
-async fn list(_: Admin, State(workers): State<Arc<Workers>>) -> Result<Json<Value>> {
+/// The newest revision of each name that has changed after a sequence number.
+pub async fn latest_after(workers: &Workers, sequence: i64) -> Result<Vec<Revision>> {
+    require_restored(workers).await?;
+    revision::latest_after(&workers.database.client().await?, sequence).await
+}
+
+async fn list(_: Admin, workers: extract::State<Arc<Workers>>) -> Result<Json<Value>> {
     require_restored(&workers).await?;
     let deployments = revision::all_live(&workers.database.client().await?).await?;
     Ok(Json(json!({"deployments": deployments})))
@@ -77,7 +83,7 @@ async fn list(_: Admin, State(workers): State<Arc<Workers>>) -> Result<Json<Valu
 
 async fn show(
     _: Admin,
-    State(workers): State<Arc<Workers>>,
+    workers: extract::State<Arc<Workers>>,
     Name(name): Name,
 ) -> Result<Json<Revision>> {
     Ok(Json(revision::live(&workers.database.client().await?, &name).await?))
@@ -85,7 +91,7 @@ async fn show(
 
 async fn history(
     _: Admin,
-    State(workers): State<Arc<Workers>>,
+    workers: extract::State<Arc<Workers>>,
     Name(name): Name,
 ) -> Result<Json<Value>> {
     let revisions = revision::history(&workers.database.client().await?, &name).await?;

@@ -19,7 +19,7 @@ const THREADS_MAX: usize = 4;
 
 const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (", env!("BUILD_DETAILS"), ")");
 const USAGE: &str = "\
-nilas-platform: an Iceberg REST catalog and workers, beside a Nilas node.
+nilas-platform: an Iceberg REST catalog, workers, containers and databases, beside a Nilas node.
 
 Usage: nilas-platform [FILE] [--section.key VALUE]...
 
@@ -48,7 +48,8 @@ fn start(startup: Startup) -> Result<(), Failure> {
     nilas_config::drop_privileges(&startup.config)?;
     let certificates = startup.load_certificates()?;
     let address = socket.as_ref().map_or(Ok(address), Socket::local_addr)?;
-    let platform = Arc::new(Platform::new(&startup.config, address)?);
+    let acceptor = certificates.as_ref().map(LiveCertificates::acceptor);
+    let platform = Arc::new(Platform::new(&startup.config, address, acceptor)?);
     let Some(socket) = socket else {
         if let Some(postgres) = &platform.settings.postgres {
             crate::database::Database::check(postgres.expose())?;
@@ -73,11 +74,10 @@ async fn serve(
     let socket = TcpListener::from_std(socket)?;
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
-    let acceptor = certificates.as_ref().map(LiveCertificates::acceptor);
     let admin_token = startup.follow_files(&platform.keys, certificates)?;
     let workers = Workers::new(&platform).await?;
     let routes = crate::routes::all(&platform, workers.clone(), admin_token);
-    let listener = Arc::new(Listener::new(routes, &platform.config, acceptor));
+    let listener = Arc::new(Listener::new(routes, &platform.config, platform.acceptor.clone()));
     print(&format!("listening on {}\n", platform.url()));
     notify_systemd("READY=1");
     let drain = platform.config.server.drain;

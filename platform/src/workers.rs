@@ -10,7 +10,7 @@ use std::time::Duration;
 use axum::extract::State;
 use axum::routing::get;
 use axum::{Json, Router};
-use futures::future::{FutureExt, try_join};
+use futures::future::{FutureExt, try_join3};
 use nilas_dashboard::{Dashboard, Page};
 use nilas_http::Failure;
 use tokio::io::AsyncReadExt;
@@ -41,6 +41,8 @@ pub(crate) struct Workers {
     pub feed: crate::feed::Feed,
     pub tables: crate::tables::Tables,
     pub journal: crate::registry::Journal,
+    pub services: crate::services::Services,
+    pub capacity: crate::services::capacity::Capacity,
     /// Cancelled when the process begins to stop.
     pub shutdown: CancellationToken,
     pub metrics: crate::jobs::metrics::Metrics,
@@ -59,6 +61,8 @@ impl Workers {
             feed: crate::feed::Feed::new(&tables),
             tables,
             journal: Default::default(),
+            services: Default::default(),
+            capacity: crate::services::capacity::Capacity::new(&platform.settings),
             shutdown: CancellationToken::new(),
             metrics: Default::default(),
         })))
@@ -185,5 +189,6 @@ pub(crate) async fn run(
         }
         Ok(())
     };
-    workers.database.maintain_during(try_join(work, serving.map(Ok))).await.map(drop)
+    let services = tokio::spawn(crate::services::run(Arc::clone(&workers)));
+    workers.database.maintain_during(try_join3(work, services, serving.map(Ok))).await.map(drop)
 }

@@ -13,6 +13,7 @@ const MIGRATIONS: &[&str] = &[
     include_str!("../../migrations/2_registry.sql"),
     include_str!("../../migrations/3_logs.sql"),
     include_str!("../../migrations/4_queues.sql"),
+    include_str!("../../migrations/5_leader.sql"),
 ];
 
 /// `IF NOT EXISTS` would demand the right to create schemas from a user who already owns this one.

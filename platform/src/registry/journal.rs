@@ -99,8 +99,13 @@ pub(super) async fn apply(
     author: String,
 ) -> Result<Applied> {
     let task = tokio::spawn(async move {
-        let _turn = workers.journal.take_turn().await?;
+        let turn = workers.journal.take_turn().await?;
         let result = apply_in_rounds(&workers, &change, &author).await;
+        drop(turn);
+        if result.is_ok() {
+            // The client's next request must find the change. After a failure here, the notification brings it.
+            let _ = workers.services.refresh(&workers).await;
+        }
         // If Postgres is down, the reconnect takes the place of this notification.
         if result.as_ref().is_err_and(|error| error.kind == ErrorKind::Unavailable)
             && let Ok(client) = workers.database.client().await

@@ -13,7 +13,7 @@ const HISTORY_MAX: i64 = 1000;
 
 /// The whole state of a deployment after one change.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct Revision {
+pub struct Revision {
     /// Counts the changes of all deployments, from 1.
     pub sequence: i64,
     pub name: String,
@@ -31,7 +31,7 @@ pub(super) struct Revision {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum Action {
+pub enum Action {
     Deploy,
     Pause,
     Resume,
@@ -43,7 +43,7 @@ pub(super) enum Action {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum State {
+pub enum State {
     Active,
     Paused,
     Undeployed,
@@ -65,6 +65,16 @@ pub(super) async fn live(client: &impl GenericClient, name: &str) -> Result<Revi
 pub(super) async fn all_live(client: &impl GenericClient) -> Result<Vec<Revision>> {
     let sql = "SELECT document FROM latest_revisions WHERE document->>'state' <> 'undeployed' ORDER BY name";
     select(client, sql, &[]).await
+}
+
+/// The newest revision of each name that has changed after a sequence number.
+pub(super) async fn latest_after(
+    client: &impl GenericClient,
+    sequence: i64,
+) -> Result<Vec<Revision>> {
+    let sql = "SELECT DISTINCT ON (name) document FROM revisions WHERE sequence > $1
+        ORDER BY name, sequence DESC";
+    select(client, sql, &[&sequence]).await
 }
 
 /// Newest first.
@@ -116,7 +126,7 @@ pub(super) async fn insert(client: &impl GenericClient, revisions: &[Revision]) 
         SELECT (value->>'sequence')::bigint, value->>'name', (value->>'revision')::bigint, value
         FROM jsonb_array_elements($1) ON CONFLICT DO NOTHING";
     client.execute(sql, &[&Json(revisions)]).await?;
-    Ok(())
+    crate::database::notify(client, crate::services::TOPIC).await
 }
 
 async fn select(

@@ -33,6 +33,10 @@ class Service:
     def __init__(self, program: pathlib.Path, configuration: pathlib.Path, port: int, keys: Settings) -> None:
         self.port, self.url = port, f"http://127.0.0.1:{port}"
         section = program.name.removeprefix("nilas-")
+        if section == "platform":
+            self.gateway_port, self.postgres_port = free_ports(2)
+            listeners = {"platform.gateway_listen": self.gateway_port, "platform.postgres_listen": self.postgres_port}
+            keys = {**{name: f"127.0.0.1:{number}" for name, number in listeners.items()}, **keys}
         flags = [f"--{name}={value}" for name, value in {**keys, f"{section}.listen": f"127.0.0.1:{port}"}.items()]
         self._command = [program, configuration, *flags]
         self._log = configuration.with_name(f"{section}-{port}.log")

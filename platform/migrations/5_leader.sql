@@ -1,0 +1,9 @@
+-- One row: the process that last took the lock for containers and databases. src/services/election.rs has the protocol.
+
+CREATE TABLE leader (
+    -- New at each start of a process.
+    id text NOT NULL,
+    -- Its API.
+    url text NOT NULL
+);
+INSERT INTO leader VALUES ('', '');

@@ -1,0 +1,151 @@
+//! What containers and databases share. One process, the leader, runs them all.
+//!
+//! The time for which a process leads is its term. A term continues while Postgres is down, so the leader keeps the
+//! latest revisions in memory, and nothing on the path of a request uses Postgres.
+
+pub mod capacity;
+mod election;
+mod forward;
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::net::{TcpListener, TcpSocket};
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+pub use self::forward::on_leader;
+use crate::error::Result;
+use crate::registry::{self, Revision};
+use crate::workers::Workers;
+
+/// Notified with each new revision.
+pub const TOPIC: &str = "revisions";
+const BIND_RETRY: Duration = Duration::from_millis(200);
+/// Room for all the requests that may wait for a container. The kernel lowers it to `somaxconn`.
+const BACKLOG: u32 = 4096;
+
+/// The latest revision of every name, including those that are undeployed.
+pub type Revisions = Arc<BTreeMap<String, Arc<Revision>>>;
+
+#[derive(Default)]
+pub struct Services {
+    revisions: watch::Sender<Revisions>,
+    is_loaded: watch::Sender<bool>,
+    is_elected: watch::Sender<bool>,
+    is_leading: watch::Sender<bool>,
+}
+
+impl Services {
+    /// They are complete before a term begins. A name is never removed, and never returns to an earlier revision.
+    pub fn revisions(&self) -> watch::Receiver<Revisions> {
+        self.revisions.subscribe()
+    }
+
+    pub fn revision(&self, name: &str) -> Option<Arc<Revision>> {
+        self.revisions.borrow().get(name).cloned()
+    }
+
+    /// Whether this process runs the containers and databases.
+    pub fn is_leading(&self) -> bool {
+        *self.is_leading.borrow()
+    }
+
+    /// Reads the revisions that are new in Postgres. The caller must not hold the registry's lock.
+    pub async fn refresh(&self, workers: &Workers) -> Result<()> {
+        let known = self.revisions.borrow().values().map(|it| it.sequence).max();
+        let newer = registry::latest_after(workers, known.unwrap_or(0)).await?;
+        self.revisions.send_if_modified(|revisions| {
+            let mut is_modified = false;
+            for revision in newer {
+                if revisions.get(&revision.name).is_none_or(|it| it.sequence < revision.sequence) {
+                    Arc::make_mut(revisions).insert(revision.name.clone(), Arc::new(revision));
+                    is_modified = true;
+                }
+            }
+            is_modified
+        });
+        self.is_loaded.send_replace(true);
+        Ok(())
+    }
+}
+
+/// Serves a term whenever this process is elected. At shutdown, it keeps the lock until everything has stopped.
+pub async fn run(workers: Arc<Workers>) {
+    let services = &workers.services;
+    let refresh = || async { services.refresh(&workers).await.map(|()| None) };
+    let terms = async {
+        let elected = || async {
+            until(&services.is_loaded, true).await;
+            until(&services.is_elected, true).await;
+        };
+        while workers.shutdown.run_until_cancelled(elected()).await.is_some() {
+            serve_term(&workers).await;
+        }
+    };
+    let work = futures::future::join(terms, workers.repeat("reading revisions", TOPIC, refresh));
+    tokio::select! {
+        _ = work => {}
+        never = election::campaign(&workers) => match never {},
+    }
+}
+
+/// The parts stop in turn, since requests in progress need their containers, and containers their databases.
+async fn serve_term(workers: &Arc<Workers>) {
+    let services = &workers.services;
+    let [gateway, containers, databases] = std::array::from_fn(|_| CancellationToken::new());
+    tracing::info!("this process runs the containers and databases");
+    tokio::join!(
+        // DATABASES: replace with crate::databases::serve(Arc::clone(workers), databases.clone()),
+        databases.cancelled(),
+        async {
+            // SCALE: replace with crate::containers::serve(Arc::clone(workers), containers.clone()).await;
+            containers.cancelled().await;
+            databases.cancel();
+        },
+        async {
+            gateway.cancelled().await;
+            containers.cancel();
+        },
+        async {
+            services.is_leading.send_replace(true);
+            workers.shutdown.run_until_cancelled(until(&services.is_elected, false)).await;
+            services.is_leading.send_replace(false);
+            gateway.cancel();
+        },
+    );
+}
+
+async fn until(flag: &watch::Sender<bool>, value: bool) {
+    let _ = flag.subscribe().wait_for(|it| *it == value).await;
+}
+
+/// Binds a port of the leader, or returns `None` at the end of the term. The previous leader may still hold the port.
+pub async fn listen(
+    address: SocketAddr,
+    setting: &str,
+    term: &CancellationToken,
+) -> Option<TcpListener> {
+    let bind = || {
+        let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+        socket.set_reuseaddr(true)?;
+        socket.bind(address)?;
+        socket.listen(BACKLOG)
+    };
+    let mut is_reported = false;
+    loop {
+        match bind() {
+            Ok(listener) => return Some(listener),
+            Err(error) if !is_reported => {
+                tracing::warn!(
+                    "cannot listen on {address} ({error}); free the port, or change {setting}"
+                );
+                is_reported = true;
+            }
+            Err(_) => {}
+        }
+        term.run_until_cancelled(tokio::time::sleep(BIND_RETRY)).await?;
+    }
+}

@@ -1,0 +1,99 @@
+//! Chooses the leader with an advisory lock, which a connection of its own holds.
+//!
+//! The holder names itself in the table `leader`. Losing the connection ends nothing: a leader resigns only when it
+//! finds another name there. So two processes can both lead while one of them is cut off from Postgres. What must
+//! never run twice is therefore guarded by a file lock or a Pod's name, and not by this election.
+//!
+//! Volumes and data directories are on the leader's machine, so a restart of Postgres should not move the lead. A process
+//! that finds the lock free leaves it to the previous leader for a while, if that one still responds.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use http::Request;
+use tokio::time::{Instant, sleep, timeout};
+use tokio_postgres::Client;
+
+use crate::database::in_time;
+use crate::error::{ErrorKind, Result};
+use crate::workers::Workers;
+
+/// A statement that waited for the lock would hold a snapshot, and keep `VACUUM` from cleaning the job queue.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// How long a running leader has to take the lock again.
+const PRECEDENCE: Duration = Duration::from_secs(15);
+const PROBE_TIME_MAX: Duration = Duration::from_secs(5);
+/// Postgres frees the lock 20 seconds after the leader's machine has vanished.
+const KEEPALIVE: &str =
+    "SET tcp_keepalives_idle = 5; SET tcp_keepalives_interval = 5; SET tcp_keepalives_count = 3";
+const TRY_LOCK: &str = "SELECT pg_try_advisory_lock(hashtext('nilas services'), 0)";
+
+/// Keeps `is_elected` up to date.
+pub(super) async fn campaign(workers: &Workers) -> Infallible {
+    let id = uuid::Uuid::new_v4().to_string();
+    loop {
+        workers.database.ready().await;
+        if let Err(error) = hold_lock(workers, &id).await {
+            tracing::debug!("the election of a leader starts again: {error}");
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// The URL of the process that was last elected, which is empty if none was.
+pub(super) async fn leader_url(workers: &Workers) -> Result<String> {
+    let client = workers.database.client().await?;
+    Ok(client.query_one("SELECT url FROM leader", &[]).await?.get(0))
+}
+
+/// Waits for the lock, and holds it until the connection ends.
+async fn hold_lock(workers: &Workers, id: &str) -> Result<()> {
+    let (client, connection) = workers.database.dedicated_client().await?;
+    let hold = async {
+        take_lock(workers, &client, id).await?;
+        workers.services.is_elected.send_replace(true);
+        std::future::pending().await
+    };
+    tokio::select! {
+        () = connection => Err(ErrorKind::Unavailable.error("Postgres closed the connection")),
+        failed = hold => failed,
+    }
+}
+
+async fn take_lock(workers: &Workers, client: &Client, id: &str) -> Result<()> {
+    let own_url = workers.platform.advertised_url();
+    let query = |sql| in_time(async move { Ok(client.query_one(sql, &[]).await?) });
+    client.batch_execute(KEEPALIVE).await?;
+    let mut free_since = None;
+    loop {
+        let has_lock: bool = query(TRY_LOCK).await?.get(0);
+        let leader = query("SELECT id, url FROM leader").await?;
+        let (leader_id, leader_url): (&str, &str) = (leader.get(0), leader.get(1));
+        let is_another = !leader_id.is_empty() && leader_id != id;
+        if is_another && workers.services.is_elected.send_replace(false) {
+            tracing::warn!("{leader_url} has taken over the containers and databases");
+        }
+        if has_lock {
+            let must_wait = is_another
+                && leader_url != own_url
+                && free_since.get_or_insert_with(Instant::now).elapsed() < PRECEDENCE
+                && responds(workers, leader_url).await;
+            if !must_wait {
+                client.execute("UPDATE leader SET id = $1, url = $2", &[&id, &own_url]).await?;
+                return Ok(());
+            }
+            query("SELECT pg_advisory_unlock_all()").await?;
+        } else {
+            free_since = None;
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+async fn responds(workers: &Workers, url: &str) -> bool {
+    let Ok(request) = Request::get(format!("{url}/healthz")).body(String::new().into()) else {
+        return false;
+    };
+    let response = timeout(PROBE_TIME_MAX, workers.platform.transport.clone().send(request)).await;
+    matches!(response, Ok(Ok(_)))
+}

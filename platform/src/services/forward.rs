@@ -1,0 +1,71 @@
+//! Passes requests to the leader, so that clients may use the API of any process.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use axum::body::Body;
+use axum::extract::{Request, State};
+use axum::middleware::{self, Next};
+use axum::response::Response;
+use http::header::{AUTHORIZATION, CONTENT_TYPE};
+
+use super::{election, until};
+use crate::error::{ErrorKind, Result};
+use crate::workers::{Workers, request};
+
+/// Marks a forwarded request, so that it cannot circle.
+const FORWARDED: &str = "x-nilas-forwarded";
+/// How long a request waits for a process that has just started to be elected.
+const ELECTION_WAIT_MAX: Duration = Duration::from_secs(10);
+
+/// Has the leader handle these routes. Their bodies have at most 1 MiB, and their responses do not stream.
+pub fn on_leader(workers: &Arc<Workers>, routes: Router<Arc<Workers>>) -> Router<Arc<Workers>> {
+    routes.route_layer(middleware::from_fn_with_state(Arc::clone(workers), dispatch))
+}
+
+async fn dispatch(
+    State(workers): State<Arc<Workers>>,
+    request: Request,
+    next: Next,
+) -> Result<Response> {
+    let services = &workers.services;
+    if !services.is_leading() {
+        let url = election::leader_url(&workers).await?;
+        let is_elsewhere = !url.is_empty() && url != workers.platform.advertised_url();
+        if is_elsewhere && !request.headers().contains_key(FORWARDED) {
+            return forward(&workers, &url, request).await;
+        }
+        services.refresh(&workers).await?;
+        let elected = tokio::time::timeout(ELECTION_WAIT_MAX, until(&services.is_leading, true));
+        elected.await.map_err(|_| {
+            ErrorKind::Unavailable.error(
+                "the process that runs containers and databases cannot be found; try again, and \
+                 check that each machine has its own platform.host",
+            )
+        })?;
+    }
+    Ok(next.run(request).await)
+}
+
+async fn forward(workers: &Workers, url: &str, request: Request) -> Result<Response> {
+    let (parts, body) = request.into_parts();
+    let target = parts.uri.path_and_query().map_or("/", |it| it.as_str());
+    let mut forwarded = Request::builder().method(parts.method).uri(format!("{url}{target}"));
+    for name in [AUTHORIZATION, CONTENT_TYPE] {
+        if let Some(value) = parts.headers.get(&name) {
+            forwarded = forwarded.header(name, value);
+        }
+    }
+    let unreachable = |cause: String| {
+        ErrorKind::Unavailable.error(format!(
+            "{url}, which runs containers and databases, did not respond ({cause}); check whether \
+             the request took effect, and try again"
+        ))
+    };
+    let body = request::bytes(body, request::BODY_BYTES_MAX).await?;
+    let forwarded = forwarded.header(FORWARDED, "1").body(body.into());
+    let forwarded = forwarded.map_err(|error| unreachable(error.to_string()))?;
+    let response = workers.platform.transport.clone().send(forwarded).await;
+    Ok(response.map_err(|error| unreachable(error.to_string()))?.map(Body::new))
+}
