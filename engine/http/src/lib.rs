@@ -1,6 +1,7 @@
 //! What the HTTP services beside a node, `nilas-query` and `nilas-platform`, have in common: the command line, the
 //! listener, authentication, reloading, and requests to the node.
 
+pub mod body;
 pub mod caller;
 mod hint;
 mod listener;

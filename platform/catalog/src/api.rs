@@ -73,7 +73,7 @@ async fn handle(State(catalog): State<Arc<Catalog>>, request: Request) -> Result
     let key = match token::authenticate(&catalog, &head.headers) {
         Ok(key) => key,
         Err(error) => {
-            call::discard(body);
+            nilas_http::body::discard(body);
             return Err(error);
         }
     };

@@ -2,27 +2,22 @@
 //! All of them are bounded before an operation sees them.
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use axum::body::{Body, HttpBody};
+use axum::body::Body;
 use axum::response::{IntoResponse, Response};
 use http::request::Parts;
 use http::{HeaderMap, StatusCode};
-use http_body_util::BodyExt;
+use nilas_http::body::{self, BodyError};
 use nilas_http::caller::NodeKey;
 use nilas_iceberg::catalog::{Namespace, TableName};
 use percent_encoding::percent_decode_str;
 use serde::de::DeserializeOwned;
-use tokio::time::timeout;
 
 use crate::Catalog;
 use crate::error::{Kind, Result, bad_request};
 use crate::names::SEPARATOR;
 
 pub(super) const REQUEST_BYTES_MAX: usize = 16 << 20;
-const BODY_TIME_MAX: Duration = Duration::from_secs(60);
-/// How long the rest of a refused body is read, so that a client that is still sending gets to see the error.
-const DISCARD_TIME_MAX: Duration = Duration::from_secs(5);
 
 pub(super) struct Call {
     pub(super) catalog: Arc<Catalog>,
@@ -92,24 +87,11 @@ pub(super) fn no_content() -> Response {
     StatusCode::NO_CONTENT.into_response()
 }
 
-pub(super) async fn read_body(mut body: Body, bytes_max: usize) -> Result<Vec<u8>> {
-    let read = async move {
-        let mut bytes = Vec::new();
-        while body.size_hint().lower().saturating_add(bytes.len() as u64) <= bytes_max as u64 {
-            let Some(frame) = body.frame().await else { return Ok(bytes) };
-            let frame = frame.map_err(|it| bad_request(format!("the body is truncated: {it}")))?;
-            bytes.extend_from_slice(&frame.into_data().unwrap_or_default());
-        }
-        discard(body);
-        Err(Kind::TooLarge.error(format!("the request exceeds {bytes_max} bytes; split it")))
-    };
-    let too_slow = |_| Err(bad_request("the body did not arrive within a minute; send it again"));
-    timeout(BODY_TIME_MAX, read).await.unwrap_or_else(too_slow)
-}
-
-pub(super) fn discard(mut body: Body) {
-    let read_all = async move { while let Some(Ok(_)) = body.frame().await {} };
-    tokio::spawn(timeout(DISCARD_TIME_MAX, read_all));
+pub(super) async fn read_body(body: Body, bytes_max: usize) -> Result<Vec<u8>> {
+    body::read(body, bytes_max).await.map_err(|error| match error {
+        BodyError::TooLarge(_) => Kind::TooLarge.error(format!("{error}; split it")),
+        _ => bad_request(format!("{error}; send it again")),
+    })
 }
 
 #[cfg(test)]
