@@ -5,6 +5,7 @@ mod database;
 mod error;
 mod events;
 mod feed;
+mod gateway;
 mod harness;
 mod hints;
 mod jobs;

@@ -12,7 +12,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::net::{TcpListener, TcpSocket};
+use rustix::net::sockopt;
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -23,6 +24,8 @@ use crate::workers::Workers;
 
 /// Notified with each new revision.
 pub const TOPIC: &str = "revisions";
+/// With Linux's nine probes, a client that has vanished is noticed after 150 seconds.
+const KEEPALIVE: Duration = Duration::from_secs(15);
 const BIND_RETRY: Duration = Duration::from_millis(200);
 /// Room for all the requests that may wait for a container. The kernel lowers it to `somaxconn`.
 const BACKLOG: u32 = 4096;
@@ -148,4 +151,13 @@ pub async fn listen(
         }
         term.run_until_cancelled(tokio::time::sleep(BIND_RETRY)).await?;
     }
+}
+
+/// Prepares a client's connection. Without probes, a client that has vanished would keep its service awake.
+pub fn keep_alive(stream: &TcpStream) {
+    // These fail only if the connection has ended.
+    let _ = stream.set_nodelay(true);
+    let _ = sockopt::set_tcp_keepidle(stream, KEEPALIVE);
+    let _ = sockopt::set_tcp_keepintvl(stream, KEEPALIVE);
+    let _ = sockopt::set_socket_keepalive(stream, true);
 }

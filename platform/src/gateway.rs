@@ -1,0 +1,5 @@
+//! The gateway.
+
+mod pool;
+
+pub use pool::Pool;
