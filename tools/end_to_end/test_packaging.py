@@ -1,4 +1,4 @@
-"""The image under runc, the packages under systemd, `cargo install`, the chart on an API server, the module against its provider.
+"""The image under runc, the packages under systemd, `cargo install`, the module against its provider.
 
 Opt-in, as root: NILAS_PACKAGING=1. Downloads about 1 GB and needs cargo-deb. The binaries of target/debug stand in
 for the release build, except in `cargo install`, which takes about an hour on two cores.
@@ -11,20 +11,19 @@ import re
 import secrets
 import shlex
 import shutil
-import ssl
 import subprocess
 import sys
-import urllib.request
 
 import pytest
 
-from lakehouse import pki, tables
+from lakehouse import dockerfile, tables
 from lakehouse.cli import environment as cli_environment
-from lakehouse.deployment import CHART, CREDENTIAL, DEPLOY, SMALL, TOKEN, Host, output, tool, wait
+from lakehouse.deployment import CREDENTIAL, DEPLOY, SMALL, Host, output, tool
+from lakehouse.dockerfile import PATH, chroot
 from lakehouse.docs import page
 from lakehouse.endpoint import Endpoint
 from lakehouse.node import configuration_text, s3_origin
-from lakehouse.process import Child, accepts, free_ports
+from lakehouse.process import Child, free_ports
 from lakehouse.query import catalog_item
 from lakehouse.recorder import BINARIES, REPOSITORY
 from lakehouse.seaweed import OBJECT_BUCKET
@@ -32,41 +31,21 @@ from lakehouse.up import readme_example
 
 pytestmark = [pytest.mark.skipif(not os.environ.get("NILAS_PACKAGING"), reason="set NILAS_PACKAGING=1"), pytest.mark.timeout(1800)]
 
-PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
-
 
 @pytest.fixture
 def root(tmp_path):
     """A fresh minimal Debian 12."""
-    base = REPOSITORY / "target" / "programs" / "bookworm"
-    if not base.exists():
-        output(tool("debootstrap"), "--variant=minbase", "bookworm", tmp_path / "base")
-        shutil.move(tmp_path / "base", base)
-    output("cp", "--archive", base, tmp_path / "debian")
-    for name in ["hosts", "resolv.conf"]:
-        shutil.copy(f"/etc/{name}", tmp_path / "debian" / "etc")
-    return tmp_path / "debian"
-
-
-def chroot(root, script):
-    return output("chroot", root, "sh", "-ec", script, env={**os.environ, "PATH": PATH, "DEBIAN_FRONTEND": "noninteractive"})
+    return dockerfile.debian(tmp_path / "debian")
 
 
 def replay_last_stage(root):
     """Runs the Dockerfile's RUN and COPY; returns its instructions by name."""
-    stage = (REPOSITORY / "Dockerfile").read_text().replace("\\\n", "").split("FROM debian:bookworm-slim\n")[1]
-    instructions = re.findall(r"^([A-Z]+) (.*)$", stage, re.MULTILINE)
-    for name, arguments in instructions:
-        if name == "RUN":
-            chroot(root, arguments)
-        elif name == "COPY":
-            _, *sources, destination = arguments.split()
-            os.makedirs(f"{root}{destination}", exist_ok=True)
-            for source in sources:
-                built = re.sub(r"^/build/target/[^/]+", str(BINARIES), source).removeprefix("/build/")
-                for path in glob.glob(str(REPOSITORY / built)) if "[" in built else [REPOSITORY / built]:
-                    shutil.copy(path, f"{root}{destination}")
-    return dict(instructions)
+    for script in dockerfile.scripts():
+        chroot(root, script)
+    for source, destination in dockerfile.copies(BINARIES):
+        (root / destination).parent.mkdir(parents=True, exist_ok=True)
+        shutil.copy(source, root / destination)
+    return dict(dockerfile.instructions())
 
 
 def test_the_image_runs_under_runc_with_and_without_io_uring(root, tmp_path):
@@ -248,43 +227,6 @@ def test_the_binaries_from_a_git_url_serve_and_query_a_table(seaweed, tmp_path):
     with start("nilas-server"), start("nilas-query"):
         output("sh", "-exc", table.script, cwd=tmp_path, env=variables)
     table.assert_stored()
-
-
-def test_an_api_server_accepts_the_chart_under_the_restricted_pod_security_standard(tmp_path):
-    client, peer, port = free_ports(3)
-    store, url = f"http://127.0.0.1:{client}", f"https://127.0.0.1:{port}"
-    authority = pki.Certificate(is_ca=True)
-    bundle = pki.write(tmp_path / "ca.pem", authority.pem)
-    certificate, key = pki.Certificate(authority).install(tmp_path).values()
-    (tmp_path / "tokens").write_text(f"{TOKEN},admin,1,system:masters\n")
-    etcd = [tool("etcd"), f"--data-dir={tmp_path}/etcd", f"--listen-peer-urls=http://127.0.0.1:{peer}"]
-    etcd += [f"--listen-client-urls={store}", f"--advertise-client-urls={store}"]
-    server = [tool("kube-apiserver"), f"--etcd-servers={store}", "--bind-address=127.0.0.1", f"--secure-port={port}"]
-    server += [f"--tls-cert-file={certificate}", f"--tls-private-key-file={key}", f"--token-auth-file={tmp_path}/tokens"]
-    server += [f"--service-account-{it}" for it in [f"issuer={url}", f"key-file={certificate}", f"signing-key-file={key}"]]
-    server += ["--advertise-address=192.0.2.1", "--service-cluster-ip-range=10.0.0.0/24"]
-
-    def api(path, body=None):
-        headers = {"Authorization": f"Bearer {TOKEN}", "Content-Type": "application/json"}
-        request = urllib.request.Request(url + path, body and json.dumps(body).encode(), headers)
-        try:
-            return urllib.request.urlopen(request, context=ssl.create_default_context(cafile=bundle)).read()
-        except OSError:
-            return None
-
-    with Child("etcd", etcd, tmp_path / "etcd.log"), Child("the API server", server, tmp_path / "api.log", ready=lambda: accepts(port)):
-        wait("the API server is ready", lambda: api("/readyz"))
-        assert api("/api/v1/namespaces", {"metadata": {"name": "lake", "labels": {"pod-security.kubernetes.io/enforce": "restricted"}}})
-        helm = [tool("helm"), f"--kube-apiserver={url}", f"--kube-token={TOKEN}", f"--kube-ca-file={bundle}", "--kubeconfig=/dev/null"]
-        helm += ["upgrade", "--install", "nilas", CHART, "--namespace=lake", "--set=existingSecret=keys,config.origin.endpoint=https://o"]
-        output(*helm)
-        helm.append("--set=cluster.existingSecret=keys")
-        output(*helm, "--set=tls.existingSecret=tls,seccompProfile.type=Localhost,seccompProfile.localhostProfile=nilas.json")
-        spec = json.loads(api("/apis/apps/v1/namespaces/lake/statefulsets/nilas"))["spec"]["template"]["spec"]
-        spec["volumes"].append({"name": "cache", "persistentVolumeClaim": {"claimName": "cache-nilas-0"}})
-        pods = "/api/v1/namespaces/lake/pods?dryRun=All"
-        assert api(pods, {"metadata": {"name": "nilas-0"}, "spec": spec})
-        assert not api(pods, {"metadata": {"name": "nilas-0"}, "spec": spec | {"securityContext": {}}})
 
 
 def test_the_module_validates_and_plans_with_the_schema_of_the_aws_provider(tmp_path):

@@ -71,21 +71,29 @@ query:
   tolerations: []
 
 platform:
-  # The built-in catalog and workers, in pods of their own. Needs an image built with --build-arg PLATFORM=1.
-  # Its settings go into config.platform; see docs/DEPLOYMENT.md#the-platform-process.
+  # The built-in catalog, workers, containers and databases. Needs an image built with --build-arg PLATFORM=1.
+  # Its settings go into config.platform; see docs/services/kubernetes.md.
   enabled: false
+  # At most 1 with config.platform.postgres_file.
   replicas: 1
   # A Secret whose keys are the secrets that workers may name. It should not be existingSecret.
   workerSecret: ""
+  networkPolicy:
+    # Only the platform may connect to the Pods that it starts. They may reach Nilas and DNS, and with a `hosts`
+    # grant all public addresses.
+    enabled: true
+    # A NetworkPolicy `to` list that such a grant also opens, e.g. [{ipBlock: {cidr: 10.1.2.0/24}}].
+    privateHosts: []
   resources:
     requests:
       cpu: 500m
       memory: 512Mi
     limits:
-      # Workers run within this limit.
+      # Work with the placement `local` runs within this limit.
       memory: 4Gi
   service:
     type: ClusterIP
+    # Containers are on 9005 and databases on 9006.
     port: 9004
     annotations: {}
   # As in `query`.

@@ -36,6 +36,7 @@ WAIT_SECONDS_MAX = 60
 SMALL = {f"NILAS_{key.replace('.', '_').upper()}": value for key, value in {**LEAST, "server.shards": "2"}.items()}
 CONDA = {
     "cargo-deny": "cargo-deny=0.19.0",
+    "coredns": "coredns=1.8.4",
     "docker-compose": "docker-compose=5.5.1",
     "etcd": "etcd=3.4.16",
     "helm": "kubernetes-helm=4.2.0",

@@ -20,7 +20,7 @@ def _day(offset):
 class Certificate:
     """A certificate and its key; self-signed without an issuer. `days` is its validity from today."""
 
-    def __init__(self, issuer=None, is_ca=False, days=(-1, 2), host=None, key=None, uris=()):
+    def __init__(self, issuer=None, is_ca=False, days=(-1, 2), host=None, key=None, uris=(), names=()):
         self.key = key or ec.generate_private_key(ec.SECP256R1())
         self.serial = x509.random_serial_number()
         self.name = x509.Name.from_rfc4514_string(f"CN=test {self.serial:x}")
@@ -30,7 +30,7 @@ class Certificate:
         for extension, is_critical in [
             (x509.BasicConstraints(is_ca, None), True),
             (x509.KeyUsage(True, False, False, False, False, is_ca, is_ca, False, False), True),
-            (x509.SubjectAlternativeName([x509.DNSName(host) if host else LOOPBACK, *map(x509.UniformResourceIdentifier, uris)]), False),
+            (x509.SubjectAlternativeName([x509.DNSName(host) if host else LOOPBACK, *names, *map(x509.UniformResourceIdentifier, uris)]), False),
             (x509.SubjectKeyIdentifier.from_public_key(public), False),
             (x509.AuthorityKeyIdentifier.from_issuer_public_key(signer.key.public_key()), False),
         ]:

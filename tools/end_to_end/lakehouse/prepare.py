@@ -34,7 +34,7 @@ DEBIAN = {
     "valgrind": ["valgrind"],
     "varnishd": ["varnish"],
 }
-CONDA = ["cargo-deny", "docker-compose", "helm", "tofu"]
+CONDA = ["cargo-deny", "docker-compose", "etcd", "helm", "kube-apiserver", "tofu"]
 
 
 @contextlib.contextmanager

@@ -7,6 +7,24 @@
 {{- (.Values.cluster).existingSecret | default "" -}}
 {{- end -}}
 
+{{- define "nilas.image" -}}
+{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}
+{{- end -}}
+
+{{/* Not empty if the platform has Postgres. Without it, the platform is only a catalog, and needs no Role. */}}
+{{- define "nilas.startsPods" -}}
+{{- if and (.Values.platform).enabled (.Values.config.platform).postgres_file }}true{{ end -}}
+{{- end -}}
+
+{{/* Not empty if the nodes are the databases' standby. The platform then needs their settings and their admin port. */}}
+{{- define "nilas.streamsWal" -}}
+{{- if and (include "nilas.startsPods" .) .Values.config.write_back }}true{{ end -}}
+{{- end -}}
+
+{{- define "nilas.podNamespace" -}}
+{{- .Values.config.platform.kubernetes_namespace | default .Release.Namespace -}}
+{{- end -}}
+
 {{- define "nilas.selector" -}}
 app.kubernetes.io/name: nilas
 app.kubernetes.io/instance: {{ .Release.Name | quote }}

@@ -6,9 +6,10 @@ app.kubernetes.io/name: nilas-{{ .process }}
 app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{- end -}}
 
+{{/* `suffix` and `namespace` are optional. */}}
 {{- define "nilas.processMetadata" -}}
-name: {{ include "nilas.name" . }}-{{ .process }}
-namespace: {{ .Release.Namespace | quote }}
+name: {{ include "nilas.name" . }}-{{ .process }}{{ .suffix }}
+namespace: {{ .namespace | default .Release.Namespace | quote }}
 labels: {{- include "nilas.processSelector" . | nindent 2 }}
   app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
   app.kubernetes.io/managed-by: {{ .Release.Service }}
@@ -22,6 +23,25 @@ labels: {{- include "nilas.processSelector" . | nindent 2 }}
 {{- if and $section.postgres_file (not (.Values.query).enabled) -}}
   {{- fail "workers need SQL: set query.enabled" -}}
 {{- end -}}
+{{- if and $section.postgres_file (gt (int .Values.platform.replicas) 1) -}}
+  {{- fail "only one process serves containers and databases, and the Service cannot tell which: set platform.replicas to 1" -}}
+{{- end -}}
+{{- end -}}
+
+{{/* The keys of [platform] that the chart sets. */}}
+{{- define "nilas.managedPlatform" -}}
+{{- $scheme := empty .Values.tls.existingSecret | ternary "http" "https" -}}
+listen: 0.0.0.0:9004
+query: {{ $scheme }}://{{ include "nilas.name" . }}-query.{{ .Release.Namespace }}.svc:{{ ((.Values.query).service).port | default 9003 }}
+path: /var/cache/nilas
+{{- if .Values.platform.workerSecret }}
+secrets_path: /etc/nilas/workers
+{{- end }}
+{{- if include "nilas.startsPods" . }}
+gateway_listen: 0.0.0.0:9005
+postgres_listen: 0.0.0.0:9006
+host: {{ include "nilas.name" . }}-platform.{{ .Release.Namespace }}.svc
+{{- end }}
 {{- end -}}
 
 {{/* The nodes' configuration without what needs their volumes, and with the addresses of the process. */}}
@@ -30,13 +50,19 @@ labels: {{- include "nilas.processSelector" . | nindent 2 }}
 {{- $host := printf "%s://%s" $scheme (include "nilas.name" .) -}}
 {{- $node := printf "%s.%s.svc:%v" $host .Release.Namespace .Values.service.port -}}
 {{- $config := deepCopy (omit .Values.config "cluster" "write_back") -}}
+{{- $values := omit .Values "cluster" -}}
+{{- if and (eq .process "platform") (include "nilas.streamsWal" .) -}}
+  {{- $node = printf "%s-internal.%s.svc:9000" $host .Release.Namespace -}}
+  {{- $config = deepCopy .Values.config -}}
+  {{- $values = omit .Values -}}
+{{- end -}}
 {{- $managed := dict "query" (dict "listen" "0.0.0.0:9003" "node" $node "spill_path" "/var/cache/nilas") -}}
 {{- if eq .process "platform" -}}
   {{- include "nilas.checkPlatform" . -}}
-  {{- $sql := printf "%s-query.%s.svc:%v" $host .Release.Namespace (((.Values.query).service).port | default 9003) -}}
-  {{- $_ := set $managed "platform" (dict "listen" "0.0.0.0:9004" "query" $sql "path" "/var/cache/nilas") -}}
-  {{- if .Values.platform.workerSecret -}}
-    {{- $_ := set $managed.platform "secrets_path" "/etc/nilas/workers" -}}
+  {{- $_ := set $managed "platform" (include "nilas.managedPlatform" . | fromYaml) -}}
+  {{- if include "nilas.startsPods" . -}}
+    {{- $defaults := dict "kubernetes_namespace" (include "nilas.podNamespace" .) "kubernetes_image" (include "nilas.image" .) -}}
+    {{- $_ := merge $config.platform $defaults -}}
   {{- end -}}
 {{- else if not $config.catalog -}}
   {{- fail "query.enabled needs a catalog: set config.catalog" -}}
@@ -50,6 +76,6 @@ labels: {{- include "nilas.processSelector" . | nindent 2 }}
   {{- end -}}
   {{- $_ := set $config $name (merge $section $settings) -}}
 {{- end -}}
-{{- $values := set (set (omit .Values "cluster") "config" $config) "persistence" dict -}}
+{{- $values = set (set $values "config" $config) "persistence" dict -}}
 {{- include "nilas.config" (dict "Values" $values "Release" .Release) -}}
 {{- end -}}

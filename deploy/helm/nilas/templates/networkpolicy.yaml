@@ -19,7 +19,19 @@ spec:
             matchLabels: {{- include "nilas.processSelector" (dict "process" $process "Release" $.Release) | nindent 14 }}
       ports:
         - {port: 9000}
+        {{- if and (eq $process "platform") (include "nilas.streamsWal" $) }}
+        - {port: 9001}
+        {{- end }}
     {{- end }}
+    {{- end }}
+    {{- if include "nilas.startsPods" . }}
+    - from:
+        - namespaceSelector:
+            matchLabels: {kubernetes.io/metadata.name: {{ include "nilas.podNamespace" . | quote }}}
+          podSelector:
+            matchLabels: {app.kubernetes.io/managed-by: nilas-platform}
+      ports:
+        - {port: 9000}
     {{- end }}
     # A policy closes every port that it does not list.
     - from: {{ .Values.cluster.networkPolicy.clients | default list | toJson }}

@@ -4,6 +4,8 @@
 {{- with dict "process" $process "Values" $.Values "Release" $.Release "Chart" $.Chart }}
 {{- $name := printf "%s-%s" (include "nilas.name" .) $process -}}
 {{- $scheme := empty .Values.tls.existingSecret | ternary "http" "https" -}}
+{{- $startsPods := and (eq $process "platform") (include "nilas.startsPods" .) -}}
+{{- $clusterSecret := and $startsPods (include "nilas.streamsWal" .) (include "nilas.clusterSecret" .) -}}
 {{- $config := include "nilas.processConfig" . }}
 ---
 apiVersion: v1
@@ -25,12 +27,27 @@ spec:
   selector: {{- include "nilas.processSelector" . | nindent 4 }}
   ports:
     - {name: {{ $process }}, port: {{ $values.service.port }}, targetPort: {{ $process }}}
+    {{- if $startsPods }}
+    {{- if ne (int $values.service.port) $port }}
+    # The platform tells its Pods the port that it listens on.
+    - {name: pods, port: {{ $port }}, targetPort: {{ $process }}}
+    {{- end }}
+    - {name: gateway, port: 9005, targetPort: gateway}
+    - {name: postgres, port: 9006, targetPort: postgres}
+    {{- end }}
 ---
 apiVersion: apps/v1
 kind: Deployment
 metadata: {{- include "nilas.processMetadata" . | nindent 2 }}
 spec:
   replicas: {{ $values.replicas }}
+  {{- if $startsPods }}
+  # A second pod would get connections while only the first serves containers and databases.
+  strategy: {type: Recreate}
+  {{- else if eq $process "platform" }}
+  # The default. Unless it is written out, server-side apply cannot change it to Recreate.
+  strategy: {type: RollingUpdate, rollingUpdate: {maxSurge: 25%, maxUnavailable: 25%}}
+  {{- end }}
   selector:
     matchLabels: {{- include "nilas.processSelector" . | nindent 6 }}
   template:
@@ -41,7 +58,7 @@ spec:
         checksum/config: {{ sha256sum $config | quote }}
         {{- with .Values.podAnnotations }}{{ toYaml . | nindent 8 }}{{ end }}
     spec:
-      serviceAccountName: {{ include "nilas.name" . }}
+      serviceAccountName: {{ empty $startsPods | ternary (include "nilas.name" .) $name }}
       enableServiceLinks: false
       terminationGracePeriodSeconds: {{ add .Values.drain.delaySeconds .Values.drain.timeoutSeconds 5 }}
       imagePullSecrets: {{ toJson .Values.image.pullSecrets }}
@@ -55,15 +72,21 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: {{ $process }}
-          image: "{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
+          image: {{ include "nilas.image" . | quote }}
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           command: [nilas-{{ $process }}]
           args: [--config, /etc/nilas/config/nilas.toml]
-          env: {{ concat .Values.env $values.env | default list | toJson }}
+          {{- $env := concat .Values.env $values.env }}
+          {{- if $clusterSecret }}{{ $env = include "nilas.clusterEnv" . | fromYamlArray | concat $env }}{{ end }}
+          env: {{ $env | default list | toJson }}
           resources: {{ toJson $values.resources }}
           terminationMessagePolicy: FallbackToLogsOnError
           ports:
             - {name: {{ $process }}, containerPort: {{ $port }}}
+            {{- if $startsPods }}
+            - {name: gateway, containerPort: 9005}
+            - {name: postgres, containerPort: 9006}
+            {{- end }}
           readinessProbe:
             httpGet: {path: /healthz, port: {{ $process }}, scheme: {{ upper $scheme }}}
             periodSeconds: 3
@@ -83,6 +106,9 @@ spec:
             {{- if .Values.tls.existingSecret }}
             - {name: tls, mountPath: /etc/nilas/tls, readOnly: true}
             {{- end }}
+            {{- if $clusterSecret }}
+            - {name: cluster, mountPath: /etc/nilas/cluster, readOnly: true}
+            {{- end }}
             - {name: spill, mountPath: /var/cache/nilas}
             {{- if eq $process "platform" }}
             - {name: spill, mountPath: /tmp, subPath: tmp}
@@ -98,6 +124,10 @@ spec:
         {{- with .Values.tls.existingSecret }}
         - name: tls
           secret: {secretName: {{ quote . }}, defaultMode: 0440}
+        {{- end }}
+        {{- with $clusterSecret }}
+        - name: cluster
+          secret: {secretName: {{ quote . }}, items: [{key: cluster-secret, path: cluster-secret}], defaultMode: 0440}
         {{- end }}
         {{- with $values.workerSecret }}
         - name: workers

@@ -13,8 +13,23 @@ spec:
     - {name: catalog-{{ $index }}, port: {{ splitList ":" . | last }}}
     {{- end }}
     {{- end }}
+{{- if include "nilas.streamsWal" . }}
 ---
-# Only this Service has the admin port, so that a LoadBalancer never publishes it.
+# The platform looks for the admin port at the address of the S3 port, and needs a node that is ready.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ include "nilas.name" . }}-internal
+  namespace: {{ .Release.Namespace | quote }}
+  labels: {{- include "nilas.labels" . | nindent 4 }}
+spec:
+  selector: {{- include "nilas.selector" . | nindent 4 }}
+  ports:
+    - {name: s3, port: 9000, targetPort: s3}
+    - {name: admin, port: 9001, targetPort: admin}
+{{- end }}
+---
+# The first Service lacks the admin port, so that a LoadBalancer never publishes it.
 apiVersion: v1
 kind: Service
 metadata:

@@ -42,7 +42,7 @@ spec:
         seccompProfile: {{ toJson .Values.seccompProfile }}
       containers:
         - name: nilas
-          image: "{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
+          image: {{ include "nilas.image" . | quote }}
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           args: [--config, /etc/nilas/config/nilas.toml]
           # For `kubectl exec POD -- nilas doctor` and `nilas status`.
