@@ -29,6 +29,7 @@ use self::scratch::{Contents, Scratch};
 use crate::error::{ErrorKind, Result};
 use crate::harness::Failure;
 use crate::logs::Log;
+use crate::record::{Kind, Record};
 use crate::registry::{self, Deployed, Prepared};
 use crate::runner::Attempt;
 use crate::workers::caller::Admin;
@@ -91,6 +92,7 @@ async fn check(
         ErrorKind::QueueFull.error(format!("{CHECKS_MAX} checks are running; try again later"))
     })?;
     let Prepared { record, code, .. } = registry::prepare(&workers, archive).await?;
+    require_checkable(&record)?;
     let event = sample::event(&workers, &record, options).await?;
     let scratch = Arc::new(Scratch::new(&workers.tables, &record));
     let deployed = Deployed { record: scratch.redirected(&record), code };
@@ -108,6 +110,18 @@ async fn check(
         result.map(|()| Json(check.report))
     });
     task.await.map_err(|error| ErrorKind::Internal.error(error.to_string()))?
+}
+
+fn require_checkable(record: &Record) -> Result<()> {
+    let cause = if record.kind != Kind::Worker {
+        "is a container, and a check tests the retries of a worker; use `nilas deploy`"
+    } else if !record.grants.databases.is_empty() {
+        "is granted a database, whose real data a check would change; check it without \
+         grants.databases"
+    } else {
+        return Ok(());
+    };
+    Err(ErrorKind::InvalidInput.error(format!("{} {cause}", record.name)))
 }
 
 impl Check {

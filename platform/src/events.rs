@@ -94,7 +94,7 @@ async fn receive(
     body: Body,
 ) -> Result<(StatusCode, Json<Value>)> {
     let may_write_all = caller.key.is_unrestricted() && caller.key.mode() != Mode::ReadOnly;
-    if caller.run.is_none() && !may_write_all {
+    if caller.deployment().is_none() && !may_write_all {
         return Err(ErrorKind::Forbidden.error(
             "events need an access key that may write to all buckets, or a run's token; give other \
              senders a webhook",
@@ -111,13 +111,7 @@ async fn store(workers: &Workers, caller: &Caller, events: &[CloudEvent]) -> Res
     crate::registry::require_restored(workers).await?;
     let mut client = workers.database.client().await?;
     let transaction = client.transaction().await?;
-    if let Some(run) = &caller.run
-        && !jobs::is_live(&transaction, run).await?
-    {
-        return Err(
-            ErrorKind::Forbidden.error("this token's attempt has ended, so it cannot emit events")
-        );
-    }
+    caller.require_live(&transaction, "emit events").await?;
     // Only the catalog can say that a commit happened. A posted one makes the feed look.
     let (commits, others): (Vec<&CloudEvent>, _) =
         events.iter().partition(|it| it.kind == COMMIT_TYPE);

@@ -1,7 +1,9 @@
-//! The logs of runs. Entries go to Postgres as they arrive, and `export` copies them to `nilas_sys.logs`.
+//! The logs of runs and services. Entries go to Postgres as they arrive, and `export` copies them to `nilas_sys.logs`.
 
 mod export;
+mod mask;
 mod routes;
+mod service;
 
 use std::time::Duration;
 
@@ -11,11 +13,17 @@ use tokio::sync::mpsc::{self, Receiver, Sender};
 use tokio_postgres::Row;
 
 pub use self::export::{Exporter, expire, flush, run, table};
+pub use self::mask::Mask;
 pub use self::routes::routes;
+pub use self::service::{Backlog, ServiceLog, store_during};
 use crate::error::Result;
 use crate::jobs::RunId;
 use crate::workers::Workers;
 
+/// The rest of a longer line is dropped.
+pub const LINE_BYTES_MAX: usize = 64 << 10;
+/// How much of a program's last line an error quotes.
+pub const QUOTED_BYTES_MAX: usize = 1000;
 /// Entries of a run that wait for Postgres. A program that prints faster is slowed down.
 const WAITING_ENTRIES_MAX: usize = 512;
 /// How long one insert is retried before its entries are dropped.
@@ -24,9 +32,10 @@ const RETRY_DELAY: Duration = Duration::from_millis(250);
 
 /// The lock makes entries visible in the order of `seq`, so a reader that continues after one misses none.
 /// The commit does not wait for the disk: that of the run's outcome does, and covers it.
-const INSERT: &str = "
+const TAKE_TURN: &str = "
     WITH turn AS MATERIALIZED (
-        SELECT pg_advisory_xact_lock('run_logs'::regclass::oid::bigint), set_config('synchronous_commit', 'off', true))
+        SELECT pg_advisory_xact_lock('run_logs'::regclass::oid::bigint), set_config('synchronous_commit', 'off', true))";
+const INSERT: &str = "
     INSERT INTO run_logs (deployment, run, attempt, line, time, kind, message)
     SELECT $1, $2, $3, $4::bigint + number, time, kind, message
     FROM turn, unnest($5::timestamptz[], $6::text[], $7::text[]) WITH ORDINALITY AS entry (time, kind, message, number)
@@ -42,6 +51,12 @@ pub enum Kind {
     Commit,
     End,
     Error,
+}
+
+impl Kind {
+    fn name(self) -> String {
+        format!("{self:?}").to_lowercase()
+    }
 }
 
 pub struct Entry {
@@ -70,8 +85,11 @@ struct StoredEntry {
     seq: i64,
     time: Timestamp,
     deployment: String,
-    run: i64,
-    attempt: i64,
+    run: Option<i64>,
+    attempt: Option<i64>,
+    /// The replica or database server, if there is no run.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    instance: Option<String>,
     kind: String,
     message: String,
 }
@@ -84,6 +102,7 @@ impl From<&Row> for StoredEntry {
             deployment: row.get("deployment"),
             run: row.get("run"),
             attempt: row.get("attempt"),
+            instance: row.get("instance"),
             kind: row.get("kind"),
             message: row.get("message"),
         }
@@ -115,11 +134,10 @@ pub async fn store(workers: &Workers, run: &RunId, mut entries: Receiver<Entry>)
 
 async fn insert(workers: &Workers, run: &RunId, earlier_lines: i64, batch: &[Entry]) -> Result<()> {
     let times: Vec<_> = batch.iter().map(|entry| entry.time).collect();
-    let kinds: Vec<_> =
-        batch.iter().map(|entry| format!("{:?}", entry.kind).to_lowercase()).collect();
+    let kinds: Vec<_> = batch.iter().map(|entry| entry.kind.name()).collect();
     let messages: Vec<_> = batch.iter().map(|entry| &entry.message).collect();
     let client = workers.database.client().await?;
-    let statement = client.prepare_cached(INSERT).await?;
+    let statement = client.prepare_cached(&format!("{TAKE_TURN}{INSERT}")).await?;
     let RunId { deployment, job, generation } = run;
     client
         .execute(

@@ -22,7 +22,6 @@ use serde_json::{Value, json};
 pub(crate) use self::log::RETENTION_DAYS;
 use crate::database::in_time;
 use crate::error::{ApiError, ErrorKind, Result};
-use crate::jobs;
 use crate::record::Record;
 use crate::workers::Workers;
 use crate::workers::caller::{Admin, Caller};
@@ -69,23 +68,18 @@ fn topic(queue: &str) -> String {
 
 /// A run's attempt stays the current one until the transaction ends.
 async fn authorise(transaction: &impl GenericClient, caller: &Caller, queue: &str) -> Result<()> {
-    let Some(run) = &caller.run else {
+    let Some(deployment) = caller.deployment() else {
         if caller.key.is_unrestricted() && caller.key.mode() != Mode::ReadOnly {
             return Ok(());
         }
         return Err(ErrorKind::Forbidden
             .error("queues need an access key that may write to all buckets, or a run's token"));
     };
-    if !jobs::is_live(transaction, run).await? {
-        return Err(
-            ErrorKind::Forbidden.error("this token's attempt has ended, so it cannot use queues")
-        );
-    }
+    caller.require_live(transaction, "use queues").await?;
     let select = "SELECT FROM queue_grants WHERE deployment = $1 AND queue = $2";
-    if transaction.query_opt(select, &[&run.deployment, &queue]).await?.is_none() {
+    if transaction.query_opt(select, &[&deployment, &queue]).await?.is_none() {
         return Err(ErrorKind::Forbidden.error(format!(
-            "{} may not use the queue {queue:?}; add it to grants.queues in deployment.toml",
-            run.deployment
+            "{deployment} may not use the queue {queue:?}; add it to grants.queues in deployment.toml"
         )));
     }
     Ok(())

@@ -1,6 +1,8 @@
 //! The record of a deployment: what `deployment.toml` says, with all defaults filled in.
 //! Its JSON form is stored with each revision and returned by the API, so fields may only be added.
 
+mod container;
+mod database;
 mod document;
 mod parse;
 #[cfg(test)]
@@ -8,11 +10,15 @@ mod tests;
 mod trigger;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 use std::time::Duration;
 
 use jiff::Timestamp;
+use nilas_base::MIB;
 use serde::{Deserialize, Serialize};
 
+pub use container::{Container, Image, OnIdle, Shape, WebSockets};
+pub use database::{Database, Durability};
 pub use document::{Lines, RecordError};
 pub use parse::parse;
 
@@ -23,13 +29,16 @@ use crate::tables::TableName;
 pub const FILE_NAME: &str = "deployment.toml";
 /// The length of a DNS label, so that a name fits into host and container names.
 const NAME_BYTES_MAX: usize = 63;
+const TIMEOUT_DEFAULT_MS: u64 = 15 * 60 * 1000;
+const MEMORY_DEFAULT_BYTES: u64 = 512 * MIB;
+const ATTEMPTS_DEFAULT: u32 = 5;
 
 /// What to run, when, and with which rights.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Record {
     pub name: String,
     pub kind: Kind,
-    /// The program's path within the code.
+    /// The program's path within the code. It is empty for an image or a database.
     pub main: String,
     pub placement: Placement,
     pub network: Network,
@@ -48,6 +57,12 @@ pub struct Record {
     pub triggers: Vec<Trigger>,
     pub outputs: BTreeMap<String, Output>,
     pub grants: Grants,
+    /// Present if the kind is `Container`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub container: Option<Container>,
+    /// Present if the kind is `Database`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub database: Option<Database>,
 }
 
 /// What a deployment is.
@@ -56,6 +71,20 @@ pub struct Record {
 pub enum Kind {
     /// A program that runs once for each event.
     Worker,
+    /// An HTTP service that scales to zero.
+    Container,
+    /// A Postgres server that sleeps when it is idle.
+    Database,
+}
+
+impl fmt::Display for Kind {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(match self {
+            Kind::Worker => "worker",
+            Kind::Container => "container",
+            Kind::Database => "database",
+        })
+    }
 }
 
 /// Where a deployment runs.
@@ -64,6 +93,8 @@ pub enum Kind {
 pub enum Placement {
     /// On the machine of a platform process.
     Local,
+    /// In Pods of `platform.kubernetes_namespace`.
+    Kubernetes,
 }
 
 /// What a run can connect to.
@@ -131,6 +162,8 @@ pub struct Grants {
     pub write: Vec<TableName>,
     pub queues: Vec<String>,
     pub hosts: Vec<Host>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub databases: Vec<String>,
 }
 
 /// A TCP server outside Nilas.
@@ -142,6 +175,34 @@ pub struct Host {
 }
 
 impl Record {
+    /// A record with the defaults that all kinds share.
+    pub fn new(name: impl Into<String>, kind: Kind) -> Record {
+        Record {
+            name: name.into(),
+            kind,
+            main: String::new(),
+            placement: Placement::Local,
+            network: Network::Isolated,
+            secrets: Vec::new(),
+            env: BTreeMap::new(),
+            timeout_ms: TIMEOUT_DEFAULT_MS,
+            memory_bytes: MEMORY_DEFAULT_BYTES,
+            cpu: 1.0,
+            attempts: ATTEMPTS_DEFAULT,
+            concurrency: 1,
+            triggers: Vec::new(),
+            outputs: BTreeMap::new(),
+            grants: Grants::default(),
+            container: None,
+            database: None,
+        }
+    }
+
+    /// The image of a container that has one.
+    pub fn image(&self) -> Option<&Image> {
+        self.container.as_ref()?.image.as_ref()
+    }
+
     /// How long one attempt may take.
     pub fn timeout(&self) -> Duration {
         Duration::from_millis(self.timeout_ms)
@@ -175,4 +236,9 @@ pub fn check_name(name: &str) -> Result<(), String> {
         "{name:?} is not a valid name; use up to {NAME_BYTES_MAX} of the characters a-z, 0-9, _ \
          and -, starting with a letter"
     ))
+}
+
+/// The variable in which a deployment finds its login to a database.
+pub fn database_variable(database: &str) -> String {
+    format!("NILAS_DATABASE_{}_URL", database.to_ascii_uppercase().replace('-', "_"))
 }

@@ -8,6 +8,7 @@ mod change;
 pub mod code;
 mod cycles;
 mod journal;
+mod placement;
 mod prepare;
 mod revision;
 mod system_table;
@@ -26,11 +27,12 @@ use serde_json::{Value, json};
 
 pub use activate::Deployed;
 pub use journal::{Journal, recover, require_restored};
+pub use placement::check_placement;
 pub use prepare::{Prepared, prepare};
-pub use revision::{Revision, State};
+pub use revision::{Revision, State, is_container};
 
 use crate::error::{ApiError, ErrorKind, Result};
-use crate::record::check_name;
+use crate::record::{Kind, check_name};
 use crate::workers::caller::Admin;
 use crate::workers::{Workers, request};
 use archive::ARCHIVE_BYTES_MAX;
@@ -75,9 +77,22 @@ pub async fn latest_after(workers: &Workers, sequence: i64) -> Result<Vec<Revisi
     revision::latest_after(&workers.database.client().await?, sequence).await
 }
 
+/// Explains why a container or a database has no runs.
+pub fn require_worker(workers: &Workers, name: &str) -> Result<()> {
+    let live = workers.services.revision(name).filter(|it| it.state != State::Undeployed);
+    let Some(revision) = live else { return Ok(()) };
+    revision.refuse_database()?;
+    if let Some(url) = revision.url(&workers.platform) {
+        let message = format!("{name} is a container, which has no runs; send a request to {url}");
+        return Err(ErrorKind::Conflict.error(message));
+    }
+    Ok(())
+}
+
 async fn list(_: Admin, workers: extract::State<Arc<Workers>>) -> Result<Json<Value>> {
     require_restored(&workers).await?;
-    let deployments = revision::all_live(&workers.database.client().await?).await?;
+    let mut deployments = revision::all_live(&workers.database.client().await?).await?;
+    deployments.retain(|it| it.record.kind != Kind::Database);
     Ok(Json(json!({"deployments": deployments})))
 }
 
@@ -86,7 +101,9 @@ async fn show(
     workers: extract::State<Arc<Workers>>,
     Name(name): Name,
 ) -> Result<Json<Revision>> {
-    Ok(Json(revision::live(&workers.database.client().await?, &name).await?))
+    let revision = revision::live(&workers.database.client().await?, &name).await?;
+    revision.refuse_database()?;
+    Ok(Json(revision))
 }
 
 async fn history(
@@ -127,9 +144,9 @@ async fn rollback(author: Author, Name(name): Name, body: Body) -> Result<Json<A
 }
 
 /// An administrator who changes a deployment.
-struct Author {
-    workers: Arc<Workers>,
-    access_key: String,
+pub struct Author {
+    pub workers: Arc<Workers>,
+    pub access_key: String,
 }
 
 impl Author {
@@ -142,14 +159,14 @@ impl FromRequestParts<Arc<Workers>> for Author {
     type Rejection = ApiError;
 
     async fn from_request_parts(parts: &mut Parts, workers: &Arc<Workers>) -> Result<Author> {
-        Admin::from_request_parts(parts, workers).await?;
-        let access_key = workers.platform.authenticate(&parts.headers)?.access_key;
-        Ok(Author { workers: Arc::clone(workers), access_key })
+        let key = workers.platform.authenticate(&parts.headers)?;
+        Admin::require(&key)?;
+        Ok(Author { workers: Arc::clone(workers), access_key: key.access_key })
     }
 }
 
 /// A valid name in the path. No deployment has any other.
-struct Name(String);
+pub struct Name(pub String);
 
 impl FromRequestParts<Arc<Workers>> for Name {
     type Rejection = ApiError;

@@ -1,8 +1,10 @@
 //! Runs one attempt of a job: prepares its code and credentials, starts the harness in a sandbox, and logs its reports.
-//! Jobs come through [`run`]. A check builds an [`Attempt`] itself, and has no job.
+//! Jobs come through [`run`]. A check builds an [`Attempt`] itself, and has no job. Replicas use [`Program`] and [`Access`].
 
+mod access;
 mod assignment;
 mod cache;
+mod code;
 mod dependencies;
 pub mod keys;
 mod machine;
@@ -18,7 +20,8 @@ use nilas_launcher::sandbox::Spec;
 use tokio::sync::OnceCell;
 use tokio_util::sync::CancellationToken;
 
-pub use self::assignment::credentials;
+pub use self::access::{Access, credentials, table_modes};
+pub use self::code::Code;
 use self::machine::Machine;
 pub use self::machine::routes;
 use self::runtimes::Runtimes;
@@ -56,6 +59,22 @@ impl Runner {
     async fn runtimes(&self) -> &Runtimes {
         self.runtimes.get_or_init(Runtimes::find).await
     }
+
+    /// Shows a sandbox the machine's interpreters, and hides the platform's own files.
+    async fn add_system(&self, spec: &mut Spec) {
+        spec.hidden.clone_from(&self.machine.private_paths);
+        self.runtimes().await.add_to(spec);
+    }
+}
+
+/// A deployment's code on its way into a sandbox.
+pub struct Program<'a> {
+    pub workers: &'a Workers,
+    pub deployed: &'a Deployed,
+    /// Gets the output of the installers and of a run.
+    pub log: &'a Log,
+    /// Kills them.
+    pub stop: &'a CancellationToken,
 }
 
 /// One execution of a deployment's program.
@@ -123,15 +142,21 @@ pub async fn run(workers: &Arc<Workers>, job: &Job, stop: CancellationToken) -> 
 impl Attempt<'_> {
     /// Runs the program and commits its outputs.
     pub async fn execute(&self) -> Result<(), Failure> {
+        let Attempt { workers, deployed, log, stop, .. } = *self;
+        let program = Program { workers, deployed, log, stop };
+        let mut spec = Spec::default();
         let prepare = async {
-            let directory = cache::prepare(self).await?;
-            assignment::build(self, &directory).await
+            // The credentials come second, since an installation can take longer than they last.
+            let code = program.add_code(&mut spec).await?;
+            assignment::build(self, &code, &mut spec).await.map(|assignment| (assignment, code))
         };
-        let prepared = self.stop.run_until_cancelled(Box::pin(prepare)).await;
-        let (spec, assignment) = prepared.ok_or_else(stopped)??;
-        self.supervise(spec, &assignment, self.deployed.record.timeout()).await
+        let prepared = stop.run_until_cancelled(Box::pin(prepare)).await;
+        let (assignment, _code) = prepared.ok_or_else(stopped)??;
+        program.supervise(spec, &assignment, deployed.record.timeout()).await
     }
+}
 
+impl Program<'_> {
     /// Starts the harness and follows it to its end.
     async fn supervise(
         &self,
@@ -143,8 +168,6 @@ impl Attempt<'_> {
         let launcher = runner.machine.launcher().await;
         spec.command = vec![launcher.program().into(), harness::COMMAND.into()];
         spec.input = serde_json::to_string(assignment).map_err(std::io::Error::from)? + "\n";
-        spec.hidden.clone_from(&runner.machine.private_paths);
-        runner.runtimes().await.add_to(&mut spec);
         let mut sandbox = launcher.start(spec).await?;
         // Whatever is not a report comes from runc or the sandbox's parent.
         let mut diagnostic = String::new();

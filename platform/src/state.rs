@@ -1,5 +1,5 @@
 //! `/v1/state/{key}`: the JSON values of a deployment, such as watermarks. Only a job's current attempt can use them,
-//! so one that has lost its lease cannot overwrite what its successor has stored.
+//! so one that has lost its lease cannot overwrite what its successor has stored. A container's replicas share them.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use axum::body::Body;
 use axum::extract::{FromRequestParts, Path, State};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use deadpool_postgres::{GenericClient, Transaction};
+use deadpool_postgres::Transaction;
 use http::header::{CACHE_CONTROL, CONTENT_TYPE, ETAG, IF_MATCH, IF_NONE_MATCH};
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, StatusCode};
@@ -17,7 +17,6 @@ use serde_json::value::RawValue;
 
 use crate::database::in_time;
 use crate::error::{ApiError, ErrorKind, Result};
-use crate::jobs::{self, RunId};
 use crate::record::check_name;
 use crate::workers::caller::{Admin, Caller};
 use crate::workers::{Workers, request};
@@ -40,34 +39,30 @@ struct Parameters {
 struct Target {
     deployment: String,
     key: String,
-    /// `None` for an admin key.
-    run: Option<RunId>,
+    caller: Caller,
 }
 
 impl FromRequestParts<Arc<Workers>> for Target {
     type Rejection = ApiError;
 
     async fn from_request_parts(parts: &mut Parts, workers: &Arc<Workers>) -> Result<Target> {
-        let Caller { run, .. } = Caller::from_request_parts(parts, workers).await?;
+        let caller = Caller::from_request_parts(parts, workers).await?;
         let Parameters { deployment } = request::query(&parts.uri)?;
-        let deployment = match &run {
-            Some(run) if deployment.as_ref().is_none_or(|name| *name == run.deployment) => {
-                run.deployment.clone()
-            }
+        let deployment = match caller.deployment() {
+            Some(own) if deployment.as_ref().is_none_or(|name| name == own) => own.to_owned(),
             Some(_) => {
-                return Err(
-                    ErrorKind::Forbidden.error("a run can use only its own deployment's state")
-                );
+                return Err(ErrorKind::Forbidden
+                    .error("a run or replica can use only its own deployment's state"));
             }
             None => {
-                Admin::from_request_parts(parts, workers).await?;
+                Admin::require(&caller.key)?;
                 let message = "name the deployment whose state this is, with ?deployment=NAME or in connect()";
                 deployment.ok_or_else(|| ErrorKind::InvalidInput.error(message))?
             }
         };
         check_name(&deployment).map_err(|cause| ErrorKind::InvalidInput.error(cause))?;
         match Path::<String>::from_request_parts(parts, workers).await {
-            Ok(Path(key)) if key.len() <= KEY_BYTES_MAX => Ok(Target { deployment, key, run }),
+            Ok(Path(key)) if key.len() <= KEY_BYTES_MAX => Ok(Target { deployment, key, caller }),
             _ => Err(ErrorKind::InvalidInput
                 .error(format!("a key must be UTF-8 of at most {KEY_BYTES_MAX} bytes"))),
         }
@@ -75,19 +70,9 @@ impl FromRequestParts<Arc<Workers>> for Target {
 }
 
 impl Target {
-    async fn check_attempt(&self, client: &impl GenericClient) -> Result<()> {
-        if let Some(run) = &self.run
-            && !jobs::is_live(client, run).await?
-        {
-            return Err(ErrorKind::Forbidden
-                .error("this token's attempt has ended, so it cannot use state"));
-        }
-        Ok(())
-    }
-
     /// Deletes the value, and returns whether there was one. If a condition fails, the transaction must not commit.
     async fn take(&self, transaction: &Transaction<'_>, headers: &HeaderMap) -> Result<bool> {
-        self.check_attempt(transaction).await?;
+        self.caller.require_live(transaction, "use state").await?;
         // A row lock would not cover a key that does not exist yet.
         let lock = "SELECT pg_advisory_xact_lock(hashtext('nilas state'), hashtext($1))";
         transaction.execute(lock, &[&self.deployment]).await?;
@@ -120,7 +105,7 @@ async fn read(target: Target, State(workers): State<Arc<Workers>>) -> Result<Res
     let Target { deployment, key, .. } = &target;
     let row = in_time(async {
         let client = workers.database.client().await?;
-        target.check_attempt(&client).await?;
+        target.caller.require_live(&client, "use state").await?;
         let select = "SELECT version, value FROM state_values WHERE deployment = $1 AND key = $2";
         Ok(client.query_opt(select, &[deployment, key]).await?)
     });

@@ -37,6 +37,8 @@ pub(crate) struct Workers {
     pub platform: Arc<Platform>,
     pub runner: crate::runner::Runner,
     pub exporter: crate::logs::Exporter,
+    pub backlog: crate::logs::Backlog,
+    pub holders: crate::credentials::Holders,
     pub database: Database,
     pub feed: crate::feed::Feed,
     pub tables: crate::tables::Tables,
@@ -57,6 +59,8 @@ impl Workers {
             platform: Arc::clone(platform),
             runner: crate::runner::Runner::new(platform).await?,
             exporter: Default::default(),
+            backlog: Default::default(),
+            holders: Default::default(),
             database: Database::new(postgres.expose(), platform.settings.path.as_deref())?,
             feed: crate::feed::Feed::new(&tables),
             tables,
@@ -143,6 +147,7 @@ pub(crate) fn routes(workers: &Arc<Workers>) -> Router {
     Router::new()
         .route("/v1/workers", get(status))
         .merge(crate::check::routes())
+        .merge(crate::credentials::routes(workers))
         .merge(crate::logs::routes())
         .merge(crate::runner::routes())
         .merge(Dashboard::new(Page::Workers, &workers.platform.config).routes())
@@ -189,6 +194,7 @@ pub(crate) async fn run(
         }
         Ok(())
     };
-    let services = tokio::spawn(crate::services::run(Arc::clone(&workers)));
+    let services = crate::services::run(Arc::clone(&workers));
+    let services = tokio::spawn(crate::logs::store_during(Arc::clone(&workers), services));
     workers.database.maintain_during(try_join3(work, services, serving.map(Ok))).await.map(drop)
 }

@@ -4,24 +4,16 @@
 use std::io::{Stdout, Write};
 
 use super::{Failure, Report};
-use crate::logs::Kind;
+use crate::logs::{Kind, LINE_BYTES_MAX, Mask, QUOTED_BYTES_MAX};
 
 const LOG_BYTES_MAX: usize = 10 << 20;
 /// Each line is a row in Postgres, however short it is.
 const LINES_MAX: usize = 100_000;
-/// The rest of a longer line is dropped.
-const LINE_BYTES_MAX: usize = 64 << 10;
-/// How much of the last line an error quotes.
-const QUOTED_BYTES_MAX: usize = 1000;
-/// Shorter lines of a secret with several, such as the braces of a JSON file, are not masked.
-const SECRET_LINE_BYTES_MIN: usize = 4;
-const MASK: &str = "***";
 
 /// Writes all reports, so that none can miss the masking.
 pub(super) struct Reporter<W = Stdout> {
     out: W,
-    /// The spellings of the secrets. None has a line break.
-    patterns: Vec<String>,
+    mask: Mask,
     /// Enough of a line to recognise a secret that starts just before the cut.
     kept_bytes_max: usize,
     line: Vec<u8>,
@@ -32,12 +24,10 @@ pub(super) struct Reporter<W = Stdout> {
 
 impl<W: Write> Reporter<W> {
     pub(super) fn new(secrets: &[String], out: W) -> Self {
-        let mut patterns: Vec<_> = secrets.iter().flat_map(|secret| spellings(secret)).collect();
-        patterns.dedup();
-        let longest = patterns.iter().map(String::len).max().unwrap_or_default();
-        let kept_bytes_max = LINE_BYTES_MAX + longest + 1;
+        let mask = Mask::new(secrets);
+        let kept_bytes_max = LINE_BYTES_MAX + mask.pattern_bytes_max() + 1;
         let (line, last_line) = (Vec::new(), Vec::new());
-        Self { out, patterns, kept_bytes_max, line, last_line, lines: 0, bytes: 0 }
+        Self { out, mask, kept_bytes_max, line, last_line, lines: 0, bytes: 0 }
     }
 
     /// Takes the program's next bytes.
@@ -57,16 +47,16 @@ impl<W: Write> Reporter<W> {
             self.end_line();
         }
         let line = String::from_utf8_lossy(self.last_line.trim_ascii());
-        (!line.is_empty()).then(|| self.masked(&line, QUOTED_BYTES_MAX))
+        (!line.is_empty()).then(|| self.mask.apply(&line, QUOTED_BYTES_MAX))
     }
 
     pub(super) fn entry(&mut self, kind: Kind, message: &str) {
-        self.send(&Report::Entry(kind, self.masked(message, LINE_BYTES_MAX)));
+        self.send(&Report::Entry(kind, self.mask.apply(message, LINE_BYTES_MAX)));
     }
 
     pub(super) fn finish(mut self, mut result: Result<(), Failure>) {
         if let Err(failure) = &mut result {
-            failure.message = self.masked(&failure.message, LINE_BYTES_MAX);
+            failure.message = self.mask.apply(&failure.message, LINE_BYTES_MAX);
         }
         self.send(&Report::Finished(result));
     }
@@ -78,7 +68,8 @@ impl<W: Write> Reporter<W> {
     fn end_line(&mut self) {
         let line = std::mem::take(&mut self.line);
         if !self.is_full() {
-            let text = self.masked(&String::from_utf8_lossy(line.trim_ascii_end()), LINE_BYTES_MAX);
+            let text =
+                self.mask.apply(&String::from_utf8_lossy(line.trim_ascii_end()), LINE_BYTES_MAX);
             self.lines += 1;
             self.bytes += text.len();
             if self.is_full() {
@@ -94,51 +85,11 @@ impl<W: Write> Reporter<W> {
         }
     }
 
-    /// The start of `text`, in which one mask replaces each stretch of secrets, even if they overlap.
-    fn masked(&self, text: &str, bytes_max: usize) -> String {
-        let cut = text.floor_char_boundary(bytes_max);
-        let matches = self.patterns.iter().flat_map(|pattern| text.match_indices(pattern));
-        let mut spans: Vec<_> = matches.map(|(start, found)| start..start + found.len()).collect();
-        spans.sort_by_key(|span| span.start);
-        let (mut result, mut position) = (String::new(), 0);
-        for span in spans.into_iter().take_while(|span| span.start < cut) {
-            if span.start >= position {
-                result += &text[position..span.start];
-                result += MASK;
-            }
-            position = position.max(span.end);
-        }
-        result += &text[position.min(cut)..cut];
-        if cut < text.len() {
-            result += " [truncated]";
-        }
-        // Postgres cannot store a zero byte in text.
-        result.replace('\0', "\u{fffd}")
-    }
-
     fn send(&mut self, report: &Report) {
         let line = serde_json::to_string(report).expect("a report is JSON") + "\n";
         // If the platform is gone, the sandbox is about to be removed.
         let _ = self.out.write_all(line.as_bytes());
     }
-}
-
-/// Each line of a secret as it is, in a JSON string, and in a URL.
-fn spellings(secret: &str) -> Vec<String> {
-    let bytes_min = if secret.trim().contains('\n') { SECRET_LINE_BYTES_MIN } else { 1 };
-    let in_url = |byte: u8| match byte {
-        b'-' | b'.' | b'_' | b'~' | b'0'..=b'9' | b'a'..=b'z' | b'A'..=b'Z' => {
-            char::from(byte).to_string()
-        }
-        _ => format!("%{byte:02X}"),
-    };
-    let mut spellings = Vec::new();
-    for line in secret.lines().map(str::trim).filter(|line| line.len() >= bytes_min) {
-        let quoted = serde_json::Value::from(line).to_string();
-        let in_json = quoted[1..quoted.len() - 1].to_owned();
-        spellings.extend([line.to_owned(), in_json, line.bytes().map(in_url).collect()]);
-    }
-    spellings
 }
 
 #[cfg(test)]

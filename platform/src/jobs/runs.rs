@@ -189,6 +189,7 @@ async fn start(
     Path(name): Path<String>,
     body: Body,
 ) -> Result<(StatusCode, Json<Enqueued>)> {
+    crate::registry::require_worker(&workers, &name)?;
     let id = uuid::Uuid::new_v4().to_string();
     let mut event = CloudEvent::new("nilas.manual", &format!("/deployments/{name}"), &id);
     event.data = request::json::<Start>(body).await?.data;

@@ -15,11 +15,14 @@ const INTERVAL: Duration = Duration::from_secs(60);
 const BATCH_BYTES_MAX: u64 = 8 << 20;
 const BATCH_ENTRIES_MAX: i64 = 20_000;
 /// The most that an entry's JSON has besides its message.
-const ENTRY_OVERHEAD_BYTES: i32 = 256;
+const ENTRY_OVERHEAD_BYTES: i32 = 320;
 /// As long as finished jobs.
 const RETENTION_DAYS: i32 = 30;
 const EXPIRED_ENTRIES_MAX: i64 = 50_000;
-const COLUMNS: [&str; 7] = [
+const VERSION_PROPERTY: &str = "nilas.logs-version";
+/// A table that was created with version 1 may lack it.
+const INSTANCE_COLUMN: &str = "instance varchar";
+const COLUMNS: [&str; 8] = [
     "seq bigint",
     "time timestamptz",
     "deployment varchar",
@@ -27,6 +30,7 @@ const COLUMNS: [&str; 7] = [
     "attempt bigint",
     "kind varchar",
     "message varchar",
+    INSTANCE_COLUMN,
 ];
 
 /// Fixes the next batch, of at least one entry, unless another is on its way.
@@ -81,8 +85,13 @@ pub async fn flush(workers: &Workers) -> Result<()> {
     if exported >= goal {
         return Ok(());
     }
-    if workers.tables.load(&table()).await?.is_none() {
-        workers.tables.create(&table(), &COLUMNS, &[("nilas.logs-version", "1")]).await?;
+    match workers.tables.load(&table()).await? {
+        None => workers.tables.create(&table(), &COLUMNS, &[(VERSION_PROPERTY, "2")]).await?,
+        Some(found) if found.properties.get(VERSION_PROPERTY).is_some_and(|it| it == "1") => {
+            let add = format!("ADD COLUMN IF NOT EXISTS {INSTANCE_COLUMN}");
+            workers.tables.sql(&format!("ALTER TABLE {} {add}", table().sql()), &[]).await?;
+        }
+        Some(_) => {}
     }
     while export_batch(workers).await?.is_some_and(|exported| exported < goal) {}
     Ok(())

@@ -155,6 +155,10 @@ impl<'a> Entry<'a> {
         }
     }
 
+    pub(super) fn boolean(self) -> Result<bool> {
+        self.value.as_bool().ok_or_else(|| self.expected("true or false, without quotes"))
+    }
+
     /// An integer or a float.
     pub(super) fn number(self) -> Option<f64> {
         match self.value {

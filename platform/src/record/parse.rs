@@ -9,36 +9,27 @@ use nilas_base::{GIB, KIB, MIB};
 use nilas_config::{nearest, parse_duration, parse_size};
 
 use super::document::{Document, Entry, Lines, Result};
-use super::{Grants, Host, Kind, Network, Output, Placement, Record, check_name, trigger};
+use super::{
+    Grants, Host, Kind, Network, Output, Placement, Record, check_name, container,
+    database_variable, trigger,
+};
 use crate::tables::{TableName, split_column};
 
 const FILE_BYTES_MAX: u64 = 64 * KIB;
-const TOP_KEYS: [&str; 15] = [
-    "name",
-    "kind",
-    "main",
-    "placement",
-    "network",
-    "secrets",
-    "env",
-    "timeout",
-    "memory",
-    "cpu",
-    "attempts",
-    "concurrency",
-    "trigger",
-    "output",
-    "grants",
-];
-const TIMEOUT_DEFAULT_MS: u64 = 15 * 60 * 1000;
+/// The top-level keys of both workers and containers.
+const COMMON_KEYS: [&str; 10] =
+    ["name", "kind", "main", "placement", "network", "secrets", "env", "memory", "cpu", "grants"];
+const WORKER_KEYS: [&str; 5] = ["timeout", "attempts", "concurrency", "trigger", "output"];
+const PLACEMENTS: [(&str, Placement); 2] =
+    [("local", Placement::Local), ("kubernetes", Placement::Kubernetes)];
+const NETWORKS: [(&str, Network); 2] = [("isolated", Network::Isolated), ("host", Network::Host)];
 const TIMEOUTS: RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_secs(24 * 3600);
-const MEMORY_DEFAULT_BYTES: u64 = 512 * MIB;
 const MEMORY_BYTES: RangeInclusive<u64> = 32 * MIB..=1024 * GIB;
 const CORES: RangeInclusive<f64> = 0.01..=1024.0;
-const ATTEMPTS_DEFAULT: u32 = 5;
 const ATTEMPTS: RangeInclusive<u32> = 1..=100;
 const CONCURRENCY: RangeInclusive<u32> = 1..=1000;
 const HOSTS_MAX: usize = 64;
+const DATABASES_MAX: usize = 64;
 const HOST_NAME_BYTES_MAX: usize = 253;
 /// A run gets its credentials in these, and in variables that begin with `NILAS_`.
 const RESERVED_VARIABLES: [&str; 4] =
@@ -56,30 +47,64 @@ pub fn parse(bytes: &[u8]) -> Result<(Record, Lines)> {
 }
 
 fn record(top: Entry<'_>) -> Result<Record> {
-    // The kind decides which keys exist.
-    let kind = top.optional("kind", |it| it.choice(&[("worker", Kind::Worker)]))?;
-    check_keys(top, &TOP_KEYS)?;
-    let placement = top.optional("placement", |it| it.choice(&[("local", Placement::Local)]))?;
-    let networks = [("isolated", Network::Isolated), ("host", Network::Host)];
+    let kind = top.optional("kind", kind)?.unwrap_or(Kind::Worker);
+    check_top_keys(top, kind)?;
+    let is_container = kind == Kind::Container;
     let secrets = top.list("secrets", |it| variable(it, &it.text()?))?;
+    let default = Record::new("", kind);
     Ok(Record {
         // These come first, because they explain a top-level key that is below a heading.
         triggers: top.optional("trigger", trigger::triggers)?.unwrap_or_default(),
         outputs: top.optional("output", outputs)?.unwrap_or_default(),
         grants: top.optional("grants", grants)?.unwrap_or_default(),
-        env: top.optional("env", |it| environment(it, &secrets))?.unwrap_or_default(),
+        env: top.optional("env", |it| environment(it, kind, &secrets))?.unwrap_or_default(),
         secrets,
-        name: name(top.require("name", "hourly")?)?,
-        kind: kind.unwrap_or(Kind::Worker),
-        main: top.require("main", "worker.py")?.text()?.trim_start_matches("./").to_owned(),
-        placement: placement.unwrap_or(Placement::Local),
-        network: top.optional("network", |it| it.choice(&networks))?.unwrap_or(Network::Isolated),
-        timeout_ms: top.optional("timeout", timeout_ms)?.unwrap_or(TIMEOUT_DEFAULT_MS),
-        memory_bytes: top.optional("memory", memory_bytes)?.unwrap_or(MEMORY_DEFAULT_BYTES),
-        cpu: top.optional("cpu", cores)?.unwrap_or(1.0),
-        attempts: top.optional("attempts", |it| it.count(ATTEMPTS))?.unwrap_or(ATTEMPTS_DEFAULT),
-        concurrency: top.optional("concurrency", |it| it.count(CONCURRENCY))?.unwrap_or(1),
+        name: match kind {
+            Kind::Container => host_label(top.require("name", "api")?)?,
+            _ => name(top.require("name", "hourly")?)?,
+        },
+        container: is_container.then(|| container::container(top)).transpose()?,
+        main: match top.get("image") {
+            Some(_) => String::new(),
+            None => top.require("main", "worker.py")?.text()?.trim_start_matches("./").to_owned(),
+        },
+        placement: top
+            .optional("placement", |it| it.choice(&PLACEMENTS))?
+            .unwrap_or(default.placement),
+        network: top.optional("network", |it| it.choice(&NETWORKS))?.unwrap_or(default.network),
+        timeout_ms: top.optional("timeout", timeout_ms)?.unwrap_or(default.timeout_ms),
+        memory_bytes: top.optional("memory", memory_bytes)?.unwrap_or(default.memory_bytes),
+        cpu: top.optional("cpu", cores)?.unwrap_or(default.cpu),
+        attempts: top.optional("attempts", |it| it.count(ATTEMPTS))?.unwrap_or(default.attempts),
+        concurrency: top
+            .optional("concurrency", |it| it.count(CONCURRENCY))?
+            .unwrap_or(default.concurrency),
+        ..default
     })
+}
+
+fn kind(entry: Entry<'_>) -> Result<Kind> {
+    if entry.value.as_str() == Some("database") {
+        return Err(entry.error("a database needs no file; create it with `nilas db create NAME`"));
+    }
+    entry.choice(&[("worker", Kind::Worker), ("container", Kind::Container)])
+}
+
+fn top_keys(kind: Kind) -> Vec<&'static str> {
+    let own: &[&str] = if kind == Kind::Container { &container::KEYS } else { &WORKER_KEYS };
+    [&COMMON_KEYS, own].concat()
+}
+
+/// The kind decides which keys exist.
+fn check_top_keys(top: Entry<'_>, kind: Kind) -> Result<()> {
+    let (foreign, advice): (&[&str], _) = match kind {
+        Kind::Container => (&WORKER_KEYS, "is only for workers; remove it"),
+        _ => (&container::KEYS, "is only for containers; set kind = \"container\", or remove it"),
+    };
+    if let Some(entry) = top.members()?.into_iter().find(|it| foreign.contains(&it.key)) {
+        return Err(entry.error(format!("{} {advice}", entry.key)));
+    }
+    check_keys(top, &top_keys(kind))
 }
 
 /// Refuses a table that has any other key than these.
@@ -87,7 +112,8 @@ pub(super) fn check_keys(table: Entry<'_>, known: &[&'static str]) -> Result<()>
     let Some(unknown) = table.members()?.into_iter().find(|it| !known.contains(&it.key)) else {
         return Ok(());
     };
-    check_not_top_key(unknown)?;
+    check_not_top_key(unknown, Kind::Worker)?;
+    check_not_top_key(unknown, Kind::Container)?;
     let advice = match nearest(unknown.key, known.iter().copied()) {
         Some(similar) => format!("did you mean {similar}?"),
         None => format!("the keys here are {}", known.join(", ")),
@@ -96,8 +122,8 @@ pub(super) fn check_keys(table: Entry<'_>, known: &[&'static str]) -> Result<()>
 }
 
 /// A line that is added at the end of a TOML file belongs to the last heading.
-fn check_not_top_key(entry: Entry<'_>) -> Result<()> {
-    if TOP_KEYS.contains(&entry.key) {
+fn check_not_top_key(entry: Entry<'_>, kind: Kind) -> Result<()> {
+    if top_keys(kind).contains(&entry.key) {
         return Err(entry.expected("above the first heading in square brackets; move it up"));
     }
     Ok(())
@@ -106,6 +132,17 @@ fn check_not_top_key(entry: Entry<'_>) -> Result<()> {
 pub(super) fn name(entry: Entry<'_>) -> Result<String> {
     let name = entry.text()?;
     check_name(&name).map_err(|cause| entry.error(cause))?;
+    Ok(name)
+}
+
+/// A container's name is the first label of its host name. Certificates and many clients allow no underscore there.
+fn host_label(entry: Entry<'_>) -> Result<String> {
+    let name = name(entry)?;
+    let label = name.replace('_', "-");
+    let label = label.trim_end_matches('-');
+    if label != name {
+        return Err(entry.error(format!("{name} cannot be part of a host name; use {label:?}")));
+    }
     Ok(name)
 }
 
@@ -125,10 +162,14 @@ pub(super) fn variable(entry: Entry<'_>, name: &str) -> Result<String> {
     Ok(name.to_owned())
 }
 
-fn environment(table: Entry<'_>, secrets: &[String]) -> Result<BTreeMap<String, String>> {
+fn environment(
+    table: Entry<'_>,
+    kind: Kind,
+    secrets: &[String],
+) -> Result<BTreeMap<String, String>> {
     let mut variables = BTreeMap::new();
     for member in table.members()? {
-        check_not_top_key(member)?;
+        check_not_top_key(member, kind)?;
         let name = variable(member, member.key)?;
         if secrets.contains(&name) {
             return Err(member.error(format!("{name} is also in secrets; remove one of the two")));
@@ -178,7 +219,7 @@ fn column(entry: Entry<'_>) -> Result<String> {
 }
 
 fn grants(section: Entry<'_>) -> Result<Grants> {
-    check_keys(section, &["read", "write", "queues", "hosts"])?;
+    check_keys(section, &["read", "write", "queues", "hosts", "databases"])?;
     let mut hosts = Vec::new();
     for host in section.list("hosts", host)? {
         if !hosts.contains(&host) {
@@ -195,7 +236,26 @@ fn grants(section: Entry<'_>) -> Result<Grants> {
         write: section.list("write", writable_table)?,
         queues: section.list("queues", name)?,
         hosts,
+        databases: section.optional("databases", databases)?.unwrap_or_default(),
     })
+}
+
+fn databases(list: Entry<'_>) -> Result<Vec<String>> {
+    let mut names: Vec<String> = Vec::new();
+    for item in list.items()? {
+        let name = name(item)?;
+        let variable = database_variable(&name);
+        if let Some(other) = names.iter().find(|it| database_variable(it) == variable) {
+            return Err(
+                item.error(format!("{other} and {name} would both set {variable}; remove one"))
+            );
+        }
+        if names.len() == DATABASES_MAX {
+            return Err(item.expected(format!("a list of at most {DATABASES_MAX} names")));
+        }
+        names.push(name);
+    }
+    Ok(names)
 }
 
 pub(super) fn table(entry: Entry<'_>) -> Result<TableName> {

@@ -29,6 +29,17 @@ read = [
 ]
 hosts = ["API.example.com:443"]
 "#;
+const CONTAINER_HEAD: &str = "name = 'api'\nkind = 'container'\nimage = 'example.com/api:1'\n";
+const CONTAINER_BODY: &str = r#"command = ["serve", "-v"]
+port = 80
+health = "/healthz?deep=1"
+shape = "stateful"
+idle = "1m30s"
+public = true
+volume = "/data/"
+writable = ["/var//cache", "/tmp", "/var/cache/", "/data2"]
+grants = { databases = ["app"] }
+"#;
 
 #[test]
 fn a_record_has_its_stored_form_however_the_file_was_saved() {
@@ -65,7 +76,11 @@ fn each_mistake_is_reported_with_its_line_and_what_to_change() {
         ("attempts = 0", 3, "from 1 to 100"),
         ("attempts = 1.5", 3, "whole number"),
         ("name = 'again'", 3, "not valid TOML"),
-        ("image = 'x'\nkind = 'container'", 4, "must be \"worker\""),
+        ("image = 'x'\nkind = 'service'", 4, "must be \"worker\" or \"container\""),
+        ("kind = 'database'", 3, "nilas db create"),
+        ("port = 80", 3, "set kind = \"container\""),
+        ("placement = 'k8s'", 3, "or \"kubernetes\""),
+        ("grants.databases = ['a-b',\n'a_b']", 4, "both set NILAS_DATABASE_A_B_URL"),
         ("secrets = 'A'", 3, "must be a list"),
         ("secrets = [\n'A',\n'../b']", 5, "as in API_KEY"),
         ("secrets = ['A']\nenv.A = 'x'", 4, "also in secrets"),
@@ -90,21 +105,73 @@ fn each_mistake_is_reported_with_its_line_and_what_to_change() {
         ("[grants]\nread = ['orders']", 4, "NAMESPACE.TABLE"),
         ("[grants]\nhosts = ['https://example.com']", 4, "without a scheme"),
     ] {
-        let error = parse(format!("{HEAD}{body}").as_bytes()).unwrap_err().to_string();
-        assert!(error.starts_with(&format!("deployment.toml:{line}: ")), "{body}: {error}");
-        assert!(error.contains(advice), "{body}: {error}");
+        assert_refused(&format!("{HEAD}{body}"), line, advice);
     }
+}
+
+#[test]
+fn a_container_has_its_stored_form() {
+    let (record, _) = parse(format!("{CONTAINER_HEAD}{CONTAINER_BODY}").as_bytes()).unwrap();
+    let stored = json!({
+        "image": {"reference": "example.com/api:1", "digest": "", "user": null}, "files": null,
+        "command": ["serve", "-v"], "port": 80, "health": "/healthz?deep=1", "shape": "stateful",
+        "replicas_max": 1, "requests_per_replica": 16, "idle_ms": 90_000, "public": true,
+        "writable": ["/var/cache", "/data2"], "volume": "/data", "on_idle": "suspend",
+        "websockets": "proxy",
+    });
+    assert_eq!(json!(record)["container"], stored);
+    assert_eq!(json!(record)["grants"]["databases"], json!(["app"]));
+}
+
+#[test]
+fn each_mistake_of_a_container_is_reported_with_its_line_and_what_to_change() {
+    for (body, line, advice) in [
+        ("main = 'server.py'", 4, "either image or main"),
+        ("replica_max = 2", 4, "did you mean replicas_max?"),
+        ("[[trigger]]\ncron = '@daily'", 4, "only for workers"),
+        ("port = '8080:80'", 4, "from 1 to 65535"),
+        ("env.PORT = '80'", 4, "use the key port"),
+        ("command = 'serve -v'", 4, "must be a list"),
+        ("health = 'http://localhost/healthz'", 4, "such as \"/healthz\""),
+        ("health = \"/a\\r\\nHost: b\"", 4, "such as \"/healthz\""),
+        ("health = '/a#b'", 4, "such as \"/healthz\""),
+        ("public = 'false'", 4, "without quotes"),
+        ("idle = '0'", 4, "such as \"5m\""),
+        ("replicas_max = 0", 4, "from 1 to 1000"),
+        ("volume = '/data'", 4, "needs shape"),
+        ("shape = 'stateful'\nreplicas_max = 2", 5, "one instance"),
+        ("shape = 'stateful'\nvolume = '/srv/api:/data'", 5, "within the container"),
+        ("shape = 'stateful'\nvolume = '/tmp/data'", 5, "outside /tmp"),
+        ("shape = 'stateful'\nvolume = '/a/b'\nwritable = ['/a']", 6, "overlaps /a/b"),
+        ("writable = ['/']", 4, "within the container"),
+        ("writable = ['/a/../proc']", 4, "within the container"),
+        ("writable = ['//proc/./sys']", 4, "reserves /proc"),
+        ("[grants]\npublic = true", 5, "move it up"),
+        ("[env]\nshape = 'stateful'", 5, "move it up"),
+    ] {
+        assert_refused(&format!("{CONTAINER_HEAD}{body}"), line, advice);
+    }
+    assert_refused("kind = 'container'\nname = 'my_api_'", 2, "use \"my-api\"");
+    assert_refused("kind = 'container'\nname = 'api'", 1, "add image");
+}
+
+fn assert_refused(text: &str, line: usize, advice: &str) {
+    let error = parse(text.as_bytes()).unwrap_err().to_string();
+    assert!(error.starts_with(&format!("deployment.toml:{line}: ")), "{text}: {error}");
+    assert!(error.contains(advice), "{text}: {error}");
 }
 
 proptest! {
     #[test]
     fn an_edited_file_is_refused_at_one_of_its_lines_or_can_be_stored(
-        start in 0..BODY.len(),
+        (head, body) in prop::sample::select(vec![(HEAD, BODY), (CONTAINER_HEAD, CONTAINER_BODY)]),
+        start in any::<prop::sample::Index>(),
         removed in 0..8_usize,
         inserted in "[\\[\\]\"'=.,#\n a0é-]{0,3}",
     ) {
-        let end = BODY.len().min(start + removed);
-        let text = format!("{HEAD}{}{inserted}{}", &BODY[..start], &BODY[end..]);
+        let start = start.index(body.len());
+        let end = body.len().min(start + removed);
+        let text = format!("{head}{}{inserted}{}", &body[..start], &body[end..]);
         match parse(text.as_bytes()) {
             Ok((record, _)) => {
                 prop_assert_eq!(serde_json::from_value::<Record>(json!(record)).unwrap(), record);

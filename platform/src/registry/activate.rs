@@ -8,7 +8,7 @@ use super::revision::{Revision, State};
 use crate::error::{ErrorKind, Result};
 use crate::events::Subscription;
 use crate::jobs::deployment::{self, Deployment};
-use crate::record::{Record, Trigger};
+use crate::record::{Kind, Record, Trigger};
 
 /// What a job needs of its deployment.
 #[derive(Clone, Serialize, Deserialize)]
@@ -26,6 +26,10 @@ pub(super) async fn activate(
 ) -> Result<()> {
     let is_deployed = revision.state != State::Undeployed;
     crate::queues::declare(transaction, &revision.record, is_deployed).await?;
+    if revision.record.kind != Kind::Worker {
+        // Of several revisions that are copied at once, only the newest is activated. An earlier one may be a worker's.
+        return deployment::remove(transaction, &revision.name).await;
+    }
     // An undeployed schedule gets its position back too. Without one, deploying it again would repeat all its intervals.
     if is_deployed || is_restored {
         deployment::put(transaction, &settings(revision, is_restored)?).await?;

@@ -83,6 +83,13 @@ impl Archive {
         self.0.get(path)
     }
 
+    /// The same files but one. Their contents are shared.
+    pub(super) fn without(&self, path: &str) -> Archive {
+        let mut files = self.0.clone();
+        files.remove(path);
+        Archive(files)
+    }
+
     /// The archive in its stored form: sorted, and without owners or times.
     pub(super) fn pack(&self) -> io::Result<Bytes> {
         let mut builder = tar::Builder::new(Vec::new());

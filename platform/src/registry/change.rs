@@ -6,7 +6,7 @@ use super::prepare::{self, Prepared};
 use super::revision::{self, Action, Revision, State};
 use super::{code, cycles};
 use crate::error::{ApiError, Result};
-use crate::record::Record;
+use crate::record::{Kind, Record};
 use crate::workers::Workers;
 
 /// A request. Each string is a deployment's name.
@@ -54,8 +54,9 @@ impl Change {
             Change::Resume(name) => (name, Action::Resume, State::Active),
             Change::Undeploy(name) => (name, Action::Undeploy, State::Undeployed),
         };
-        let Revision { record, code, .. } = revision::live(transaction, name).await?;
-        Ok(Target { action, state, record, code })
+        let current = revision::live(transaction, name).await?;
+        current.refuse_database()?;
+        Ok(Target { action, state, record: current.record, code: current.code })
     }
 }
 
@@ -65,8 +66,13 @@ async fn rollback(
     transaction: &Transaction<'_>,
     earlier: &Revision,
 ) -> Result<Target> {
+    earlier.refuse_database()?;
     let archive = code::fetch(&workers.platform, &earlier.code).await?;
-    let (record, lines) = prepare::check(workers, &archive).await?;
+    let (mut record, lines) = prepare::check(workers, &archive).await?;
+    if let Some(container) = &mut record.container {
+        // The tag may name another image by now.
+        container.image = earlier.record.image().cloned();
+    }
     let prepared = Prepared { record, code: earlier.code.clone(), lines };
     with_code(workers, transaction, &prepared, Action::Rollback).await
 }
@@ -77,13 +83,42 @@ async fn with_code(
     prepared: &Prepared,
     action: Action,
 ) -> Result<Target> {
+    let latest = revision::latest(transaction, &prepared.record.name).await?;
+    if let Some(latest) = &latest {
+        check_kind(prepared, latest)?;
+    }
+    check_databases(transaction, prepared).await?;
     check_cycles(workers, transaction, prepared).await?;
     prepared.create_outputs(&workers.tables).await?;
-    let latest = revision::latest(transaction, &prepared.record.name).await?;
     // Only `resume` ends a pause, so that an automated deploy cannot undo an operator's decision.
     let is_paused = latest.is_some_and(|latest| latest.state == State::Paused);
     let state = if is_paused { State::Paused } else { State::Active };
     Ok(Target { action, state, record: prepared.record.clone(), code: prepared.code.clone() })
+}
+
+/// A copied record with a forgotten name must not replace something else.
+fn check_kind(prepared: &Prepared, latest: &Revision) -> Result<()> {
+    let Record { name, kind, .. } = &latest.record;
+    if latest.state == State::Undeployed || *kind == prepared.record.kind {
+        return Ok(());
+    }
+    let mut message = format!("{name} is the name of a {kind}; choose another");
+    if *kind != Kind::Database {
+        message += &format!(", or first run `nilas undeploy {name}`");
+    }
+    Err(prepared.lines.error("name", message).into())
+}
+
+async fn check_databases(transaction: &Transaction<'_>, prepared: &Prepared) -> Result<()> {
+    for (index, name) in prepared.record.grants.databases.iter().enumerate() {
+        let latest = revision::latest(transaction, name).await?;
+        if latest.is_none_or(|it| it.state == State::Undeployed || it.record.kind != Kind::Database)
+        {
+            let message = format!("no database is named {name}; run `nilas db create {name}`");
+            return Err(prepared.lines.error(&format!("grants.databases.{index}"), message).into());
+        }
+    }
+    Ok(())
 }
 
 /// Paused deployments count, so that `resume` cannot close a cycle.

@@ -10,6 +10,7 @@ use sha2::{Digest, Sha256};
 use super::archive::Archive;
 use crate::error::{ErrorKind, Result};
 use crate::platform::Platform;
+use crate::record::FILE_NAME;
 
 /// Stores an archive and returns its digest. An existing object is replaced, so deploying again repairs it.
 pub(super) async fn store(platform: &Platform, archive: Archive) -> Result<String> {
@@ -19,6 +20,12 @@ pub(super) async fn store(platform: &Platform, archive: Archive) -> Result<Strin
     stored
         .map_err(|error| ErrorKind::Unavailable.error(format!("cannot store the code: {error}")))?;
     Ok(sha256)
+}
+
+/// The digest of the code alone, which stays the same when only the record changes.
+pub(super) async fn files_digest(archive: &Archive) -> Result<String> {
+    let files = archive.without(FILE_NAME);
+    blocking("pack", move || files.pack().map(|tar| digest(&tar))).await
 }
 
 pub(super) async fn fetch(platform: &Platform, sha256: &str) -> Result<Archive> {

@@ -8,7 +8,7 @@
 //! - An append can arrive after its sender has lost the lock. Its idempotency key is its sequence number, so only one
 //!   append for each number succeeds. A holder of the lock that loses this race starts again.
 //! - Each row names the database that held the lock. Rows of another database mean that Postgres was lost, with the
-//!   record of which jobs have run, so their deployments are paused.
+//!   record of which jobs have run, so their workers are paused. Containers and databases have no jobs, and continue.
 //! - If the Iceberg table was dropped or rolled back, it gets its rows again from Postgres.
 
 use std::collections::BTreeMap;
@@ -23,10 +23,12 @@ use tokio::sync::{Mutex, MutexGuard};
 
 use super::activate::activate;
 use super::change::Change;
+use super::placement;
 use super::revision::{self, Action, Revision, State};
 use super::system_table::{self, PAGE_ROWS, Row};
 use crate::database;
 use crate::error::{ErrorKind, Result};
+use crate::record::Kind;
 use crate::workers::Workers;
 
 /// Notified when Iceberg may have a revision that Postgres lacks.
@@ -60,6 +62,25 @@ pub(super) struct Applied {
     revision: Revision,
     /// False if the deployment was in this state already, and so has no new revision.
     changed: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    url: Option<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    warnings: Vec<&'static str>,
+}
+
+impl Applied {
+    /// `earlier` was the latest revision before the change.
+    fn new(workers: &Workers, revision: Revision, earlier: Option<&Revision>) -> Applied {
+        Applied {
+            changed: earlier.is_none_or(|earlier| earlier.sequence != revision.sequence),
+            url: revision.url(&workers.platform),
+            warnings: match revision.state {
+                State::Undeployed => Vec::new(),
+                _ => placement::warnings(&revision.record, earlier.map(|it| &it.record)),
+            },
+            revision,
+        }
+    }
 }
 
 /// Brings Postgres up to date at the start, after each reconnect and after a change with an unknown outcome.
@@ -77,7 +98,7 @@ pub async fn require_restored(workers: &Workers) -> Result<()> {
     if workers.journal.is_compared.load(Ordering::Relaxed) {
         return Ok(());
     }
-    let sql = "SELECT FROM deployments LIMIT 1";
+    let sql = "SELECT FROM deployments UNION ALL SELECT FROM revisions LIMIT 1";
     let has_any = workers.database.client().await?.query_opt(sql, &[]).await?.is_some();
     if has_any { Ok(()) } else { compare(workers).await }
 }
@@ -129,8 +150,8 @@ async fn apply_in_rounds(workers: &Workers, change: &Change, author: &str) -> Re
         let target = change.target(workers, &locked.transaction).await?;
         let latest = revision::latest(&locked.transaction, &target.record.name).await?;
         let number = latest.as_ref().map_or(1, |latest| latest.revision + 1);
-        if let Some(revision) = latest.filter(|latest| target.is_met_by(latest)) {
-            return Ok(Applied { revision, changed: false });
+        if let Some(latest) = latest.as_ref().filter(|latest| target.is_met_by(latest)) {
+            return Ok(Applied::new(workers, latest.clone(), Some(latest)));
         }
         let revision = Revision {
             sequence: locked.last_sequence + 1,
@@ -144,7 +165,7 @@ async fn apply_in_rounds(workers: &Workers, change: &Change, author: &str) -> Re
             created_at: locked.now,
         };
         match locked.commit(&revision).await {
-            Ok(()) => return Ok(Applied { revision, changed: true }),
+            Ok(()) => return Ok(Applied::new(workers, revision, latest.as_ref())),
             Err(error) if error.kind == ErrorKind::Conflict => {}
             Err(error) => {
                 let message = format!(
@@ -213,7 +234,10 @@ impl<'a> Locked<'a> {
         let mut pauses = Vec::new();
         for Row { mut revision, database_id } in self.copy_from_iceberg().await? {
             let is_restored = database_id != self.database_id || revision.action == Action::Recover;
-            if is_restored && revision.state == State::Active {
+            if is_restored
+                && revision.state == State::Active
+                && revision.record.kind == Kind::Worker
+            {
                 revision = Revision {
                     sequence: self.last_sequence + 1 + pauses.len() as i64,
                     revision: revision.revision + 1,

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::archive::Archive;
-use super::code;
+use super::{check_placement, code};
 use crate::error::{ApiError, ErrorKind, Result};
 use crate::events::COMMIT_TYPE;
 use crate::feed::CATALOG_SOURCE;
@@ -45,7 +45,13 @@ pub(super) async fn check(workers: &Workers, archive: &Archive) -> Result<(Recor
         ErrorKind::InvalidInput.error(message)
     })?;
     let (mut record, lines) = record::parse(&file.content)?;
-    check_main(archive, &record.main).map_err(|cause| lines.error("main", cause))?;
+    if record.image().is_none() {
+        check_main(archive, &record.main).map_err(|cause| lines.error("main", cause))?;
+        if let Some(container) = &mut record.container {
+            container.files = Some(code::files_digest(archive).await?);
+        }
+    }
+    check_placement(workers, &record).map_err(|(key, cause)| lines.error(key, cause))?;
     check_secrets(workers, &record, &lines).await?;
     let tables = &workers.tables;
     for (name, output) in &mut record.outputs {

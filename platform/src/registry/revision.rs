@@ -1,12 +1,17 @@
 //! A revision, and the queries on the revisions in Postgres.
 
+use std::net::IpAddr;
+
 use deadpool_postgres::GenericClient;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
+use serde_json::json;
+use sha2::{Digest, Sha256};
 use tokio_postgres::types::{Json, ToSql};
 
 use crate::error::{ApiError, ErrorKind, Result};
-use crate::record::Record;
+use crate::platform::Platform;
+use crate::record::{Container, Kind, Record};
 
 /// The revisions that the history shows. `nilas_sys.deployments` has all.
 const HISTORY_MAX: i64 = 1000;
@@ -27,6 +32,42 @@ pub struct Revision {
     /// The access key that made the change.
     pub author: String,
     pub created_at: Timestamp,
+}
+
+impl Revision {
+    /// A digest of all that is fixed when a container's instance starts. An instance or a snapshot can serve every
+    /// revision with the same key. Snapshots are stored under it, so it must not change between releases.
+    pub fn instance_key(&self) -> String {
+        let Record { main, placement, network, secrets, env, grants, .. } = &self.record;
+        let container = self.record.container.as_ref().map(|container| {
+            let Container { image, files, command, port, shape, writable, volume, .. } = container;
+            let digest = image.as_ref().map(|image| &image.digest);
+            json!([digest, files, command, port, shape, writable, volume])
+        });
+        let hosts: Vec<_> = grants.hosts.iter().map(|host| (&host.name, host.port)).collect();
+        // The grants of queues are looked up with each request.
+        let grants = json!([grants.read, grants.write, grants.databases, hosts]);
+        let fixed = json!([container, main, placement, network, secrets, env, grants]);
+        hex::encode(Sha256::digest(fixed.to_string()))
+    }
+
+    /// Where the gateway serves it, if it is a container.
+    pub(super) fn url(&self, platform: &Platform) -> Option<String> {
+        self.record.container.as_ref()?;
+        let (host, port) = platform.advertised(platform.settings.gateway_listen);
+        let is_address = host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
+        let domain = if is_address { "localhost" } else { &host };
+        Some(format!("{}://{}.{domain}:{port}/", platform.scheme(), self.name))
+    }
+
+    /// Databases share the names and the history of deployments, but have their own commands.
+    pub(super) fn refuse_database(&self) -> Result<()> {
+        if self.record.kind == Kind::Database {
+            let message = format!("{} is a database; see `nilas db --help`", self.name);
+            return Err(ErrorKind::Conflict.error(message));
+        }
+        Ok(())
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -77,6 +118,12 @@ pub(super) async fn latest_after(
     select(client, sql, &[&sequence]).await
 }
 
+/// Whether a container of this name is deployed.
+pub async fn is_container(client: &impl GenericClient, name: &str) -> Result<bool> {
+    let latest = latest(client, name).await?;
+    Ok(latest.is_some_and(|it| it.state != State::Undeployed && it.record.kind == Kind::Container))
+}
+
 /// Newest first.
 pub(super) async fn history(client: &impl GenericClient, name: &str) -> Result<Vec<Revision>> {
     let sql = "SELECT document FROM revisions WHERE name = $1 ORDER BY sequence DESC LIMIT $2";
@@ -87,7 +134,7 @@ pub(super) async fn history(client: &impl GenericClient, name: &str) -> Result<V
     Ok(revisions)
 }
 
-/// The revision with this number. Without one, it is the newest whose code is not deployed now.
+/// The revision with this number. Without one, it is the newest of the same kind whose code or image is not deployed now.
 pub(super) async fn rollback_target(
     client: &impl GenericClient,
     name: &str,
@@ -100,13 +147,17 @@ pub(super) async fn rollback_target(
         let found = select(client, sql, &[&name, &number]).await?.pop();
         return found.ok_or_else(|| ErrorKind::NotFound.error(message));
     }
+    current.refuse_database()?;
     if current.state == State::Undeployed {
         return Ok(current);
     }
-    let sql = "SELECT document FROM revisions WHERE name = $1 AND document->>'code' <> $2
+    let sql = "SELECT document FROM revisions WHERE name = $1 AND document#>>'{record,kind}' = $2
+        AND (document->>'code' <> $3 OR document#>>'{record,container,image,digest}' <> $4)
         ORDER BY sequence DESC LIMIT 1";
+    let kind = current.record.kind.to_string();
+    let digest = current.record.image().map(|image| &image.digest);
     let message = format!("{name} has never had other code; pause it, or deploy a correction");
-    let found = select(client, sql, &[&name, &current.code]).await?.pop();
+    let found = select(client, sql, &[&name, &kind, &current.code, &digest]).await?.pop();
     found.ok_or_else(|| ErrorKind::Conflict.error(message))
 }
 

@@ -9,7 +9,8 @@ use crate::tables::{TableName, Tables};
 
 /// The rows in one request.
 pub(super) const PAGE_ROWS: i64 = 1000;
-const FORMAT_VERSION: i64 = 1;
+/// Version 2 adds containers, databases and the placement `kubernetes`.
+const FORMAT_VERSION: i64 = 2;
 const COLUMNS: [(&str, &str); 11] = [
     ("sequence", "bigint"),
     ("name", "varchar"),
@@ -58,7 +59,7 @@ pub(super) async fn read_after(tables: &Tables, sequence: i64) -> Result<Vec<Row
 fn decode(cells: Vec<Value>) -> Result<Row> {
     let mut row: Value = COLUMNS.iter().map(|(column, _)| *column).zip(cells).collect();
     let place = format!("the row of {} with the sequence {}", name(), row["sequence"]);
-    if row["format_version"] != FORMAT_VERSION {
+    if row["format_version"].as_i64().is_none_or(|version| version > FORMAT_VERSION) {
         let message = format!("{place} is from a newer release; upgrade nilas-platform");
         return Err(ErrorKind::Unavailable.error(message));
     }

@@ -12,7 +12,7 @@ use sha2::{Digest, Sha256};
 use tokio::process::Command;
 use tokio::task::spawn_blocking;
 
-use super::{Attempt, dependencies};
+use super::{Program, dependencies};
 use crate::harness::Failure;
 use crate::{registry, sdk};
 
@@ -26,7 +26,6 @@ pub(super) const PACKAGES: &str = "packages";
 pub(super) const PYTHON_SDK: &str = "python";
 /// Part of each entry's name, so that another layout never finds these entries.
 const LAYOUT_VERSION: u32 = 1;
-/// Longer than any run.
 const UNUSED_TIME_MAX: Duration = Duration::from_secs(14 * 86_400);
 const LOCK_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -42,19 +41,18 @@ pub(super) fn create(cache: &Path) -> io::Result<PathBuf> {
     cache.canonicalize()
 }
 
-/// The entry for an attempt's code, which is built if it is missing.
-pub(super) async fn prepare(attempt: &Attempt<'_>) -> Result<PathBuf, Failure> {
-    let runner = &attempt.workers.runner;
+/// The entry for a program's code, which is built if it is missing. It is not removed while the file is open.
+pub(super) async fn prepare(program: &Program<'_>) -> Result<(PathBuf, File), Failure> {
+    let runner = &program.workers.runner;
     // A copy of the cache may have lost its permissions, so the path counts too.
     let mut digest = SDK_DIGEST.clone().chain_update(runner.cache.as_os_str().as_encoded_bytes());
-    digest.update(&attempt.deployed.code);
+    digest.update(&program.deployed.code);
     runner.runtimes().await.versions().for_each(|version| digest.update(version));
     let entry = runner.cache.join(format!("v{LAYOUT_VERSION}-{}", hex::encode(digest.finalize())));
     let now =
-        SystemTime::UNIX_EPOCH + Duration::from_millis(attempt.workers.platform.clock.wall().0);
-    let touch = || File::open(&entry)?.set_modified(now);
-    if touch().is_ok() {
-        return Ok(entry);
+        SystemTime::UNIX_EPOCH + Duration::from_millis(program.workers.platform.clock.wall().0);
+    if let Ok(held) = hold(&entry, now) {
+        return Ok((entry, held));
     }
     let cache = create(&runner.cache)?;
     // The lock only saves work. Its holder is limited by the time for an installation.
@@ -62,15 +60,26 @@ pub(super) async fn prepare(attempt: &Attempt<'_>) -> Result<PathBuf, Failure> {
     while matches!(lock.try_lock(), Err(TryLockError::WouldBlock)) {
         tokio::time::sleep(LOCK_INTERVAL).await;
     }
-    if touch().is_err() {
-        build(attempt, &entry).await?;
+    if !entry.is_dir() {
+        build(program, &entry).await?;
         spawn_blocking(move || remove_unused(&cache, now - UNUSED_TIME_MAX));
     }
-    Ok(entry)
+    let held = hold(&entry, now)?;
+    Ok((entry, held))
 }
 
-async fn build(attempt: &Attempt<'_>, entry: &Path) -> Result<(), Failure> {
-    let Attempt { workers, deployed, .. } = attempt;
+/// Marks an entry as used. The time alone would not protect the code of a replica that runs for weeks.
+fn hold(entry: &Path, now: SystemTime) -> io::Result<File> {
+    let directory = File::open(entry)?;
+    directory.set_modified(now)?;
+    // This waits at most for one rename. On a file system without locks, nothing is removed.
+    let _ = directory.lock_shared();
+    fs::metadata(entry)?;
+    Ok(directory)
+}
+
+async fn build(program: &Program<'_>, entry: &Path) -> Result<(), Failure> {
+    let Program { workers, deployed, .. } = program;
     let staging = tempfile::tempdir_in(&workers.runner.cache)?;
     let root = staging.path();
     registry::code::unpack(&workers.platform, &deployed.code, &root.join(CODE)).await?;
@@ -85,7 +94,7 @@ async fn build(attempt: &Attempt<'_>, entry: &Path) -> Result<(), Failure> {
         python.args(["-I", "-S", "-m", "compileall", "-q"]).arg(root.join(PYTHON_SDK));
         python.kill_on_drop(true).output().await?;
     }
-    dependencies::install(attempt, root).await?;
+    dependencies::install(program, root).await?;
     let entry = entry.to_owned();
     let publish = spawn_blocking(move || {
         seal(staging.path())?;
@@ -115,7 +124,10 @@ fn remove_unused(cache: &Path, cutoff: SystemTime) -> io::Result<()> {
     // Entries lose their names before they lose their files.
     let trash = tempfile::tempdir_in(cache)?;
     for entry in fs::read_dir(cache)?.flatten() {
-        if entry.metadata().and_then(|it| it.modified()).is_ok_and(|used| used < cutoff) {
+        if entry.metadata().and_then(|it| it.modified()).is_ok_and(|used| used < cutoff)
+            && let Ok(file) = File::open(entry.path())
+            && file.try_lock().is_ok()
+        {
             fs::rename(entry.path(), trash.path().join(entry.file_name()))?;
         }
     }

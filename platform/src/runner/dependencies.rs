@@ -9,7 +9,7 @@ use std::time::Duration;
 use nilas_launcher::sandbox::{Mount, Spec};
 use serde_json::Value;
 
-use super::Attempt;
+use super::Program;
 use super::cache::{CODE, INSIDE, PACKAGES};
 use crate::harness::{self, Assignment, Failure};
 use crate::logs::Kind;
@@ -31,22 +31,22 @@ struct Installer {
 }
 
 /// Installs what the code in the new cache entry `root` asks for.
-pub(super) async fn install(attempt: &Attempt<'_>, root: &Path) -> Result<(), Failure> {
-    let (runtimes, code) = (attempt.workers.runner.runtimes().await, root.join(CODE));
+pub(super) async fn install(program: &Program<'_>, root: &Path) -> Result<(), Failure> {
+    let (runtimes, code) = (program.workers.runner.runtimes().await, root.join(CODE));
     let file = "requirements.txt";
     if code.join(file).is_file() {
         let arguments = format!(
             "-m pip install --no-input --no-cache-dir --disable-pip-version-check \
              --progress-bar off --target ../{PACKAGES} -r {file}"
         );
-        run(attempt, root, Installer { file, program: runtimes.python()?.into(), arguments })
+        run(program, root, Installer { file, program: runtimes.python()?.into(), arguments })
             .await?;
     }
     let file = "package.json";
     if fs::read(code.join(file)).is_ok_and(|manifest| needs_npm(&manifest)) {
         let verb = if code.join("package-lock.json").is_file() { "ci" } else { "install" };
         let arguments = format!("{verb} --omit=dev --no-audit --no-fund --no-update-notifier");
-        run(attempt, root, Installer { file, program: runtimes.npm()?, arguments }).await?;
+        run(program, root, Installer { file, program: runtimes.npm()?, arguments }).await?;
     }
     Ok(())
 }
@@ -58,27 +58,28 @@ fn needs_npm(manifest: &[u8]) -> bool {
     sections.iter().any(|section| manifest.get(section).is_some())
 }
 
-async fn run(attempt: &Attempt<'_>, root: &Path, installer: Installer) -> Result<(), Failure> {
-    let Installer { file, program, arguments } = installer;
-    attempt.log.write(Kind::Log, format!("installing {file}")).await;
-    let (record, mount) = (&attempt.deployed.record, Mount::writable(root, INSIDE));
-    let directory = attempt.workers.runner.machine.launcher().await.path_of(&mount).join(CODE);
+async fn run(program: &Program<'_>, root: &Path, installer: Installer) -> Result<(), Failure> {
+    let Installer { file, program: path, arguments } = installer;
+    program.log.write(Kind::Log, format!("installing {file}")).await;
+    let (record, mount) = (&program.deployed.record, Mount::writable(root, INSIDE));
+    let directory = program.workers.runner.machine.launcher().await.path_of(&mount).join(CODE);
     let mut spec = Spec::default();
     spec.mounts.push(mount);
+    program.workers.runner.add_system(&mut spec).await;
     spec.has_host_network = true;
     spec.memory_bytes = record.memory_bytes.max(INSTALL_MEMORY_BYTES);
     spec.cpu = record.cpu.max(INSTALL_CPU);
     let environment = passed_variables(&mut spec);
     let assignment = Assignment {
         version: harness::VERSION,
-        program,
+        program: path,
         arguments: arguments.split(' ').map(str::to_owned).collect(),
         directory,
         secrets: environment.values().filter_map(|url| user_and_password(url)).collect(),
         environment,
         ..Assignment::default()
     };
-    let result = attempt.supervise(spec, &assignment, record.timeout().max(INSTALL_TIME)).await;
+    let result = program.supervise(spec, &assignment, record.timeout().max(INSTALL_TIME)).await;
     result.map_err(|it| Failure::retryable(format!("installing {file} failed: {}", it.message)))
 }
 
@@ -88,7 +89,7 @@ fn passed_variables(spec: &mut Spec) -> BTreeMap<String, String> {
         let (Ok(name), Ok(value)) = (name.into_string(), value.into_string()) else { continue };
         let upper = name.to_ascii_uppercase();
         if CERTIFICATE_VARIABLES.contains(&&*upper) {
-            passed.extend(super::assignment::share_file(spec, &value).map(|path| (name, path)));
+            passed.extend(super::access::share_file(spec, &value).map(|path| (name, path)));
         } else if PASSED_PREFIXES.iter().any(|prefix| upper.starts_with(prefix)) {
             passed.insert(name, value);
         }

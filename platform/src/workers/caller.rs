@@ -3,19 +3,48 @@
 use std::sync::Arc;
 
 use axum::extract::FromRequestParts;
+use deadpool_postgres::GenericClient;
 use http::request::Parts;
 use nilas_http::caller::NodeKey;
 use nilas_service::access::Mode;
 
 use super::Workers;
+use crate::credentials::ReplicaId;
 use crate::error::{ApiError, ErrorKind, Result};
-use crate::jobs::RunId;
+use crate::jobs::{self, RunId};
+use crate::registry;
 
 /// The holder of an access key or of scoped credentials.
 pub(crate) struct Caller {
     pub key: NodeKey,
     /// The attempt for which the credentials were issued. It may have ended since.
     pub run: Option<RunId>,
+    /// The same for a container's replica.
+    pub replica: Option<ReplicaId>,
+}
+
+impl Caller {
+    /// The deployment of a run or replica.
+    pub fn deployment(&self) -> Option<&str> {
+        match (&self.run, &self.replica) {
+            (Some(run), _) => Some(&run.deployment),
+            (None, Some(replica)) => Some(&replica.deployment),
+            (None, None) => None,
+        }
+    }
+
+    /// Refuses an attempt that has ended, and a replica of a container that is no longer deployed. In a transaction,
+    /// an attempt stays the current one until the commit. `action` completes "it cannot".
+    pub async fn require_live(&self, client: &impl GenericClient, action: &str) -> Result<()> {
+        let cause = match (&self.run, &self.replica) {
+            (Some(run), _) if !jobs::is_live(client, run).await? => "attempt has ended",
+            (_, Some(replica)) if !registry::is_container(client, &replica.deployment).await? => {
+                "container is not deployed"
+            }
+            _ => return Ok(()),
+        };
+        Err(ErrorKind::Forbidden.error(format!("this token's {cause}, so it cannot {action}")))
+    }
 }
 
 impl FromRequestParts<Arc<Workers>> for Caller {
@@ -23,7 +52,8 @@ impl FromRequestParts<Arc<Workers>> for Caller {
 
     async fn from_request_parts(parts: &mut Parts, workers: &Arc<Workers>) -> Result<Caller> {
         let key = workers.platform.authenticate(&parts.headers)?;
-        Ok(Caller { run: key.subject().and_then(RunId::parse), key })
+        let subject = key.subject().unwrap_or_default();
+        Ok(Caller { run: RunId::parse(subject), replica: ReplicaId::parse(subject), key })
     }
 }
 
@@ -34,7 +64,12 @@ impl FromRequestParts<Arc<Workers>> for Admin {
     type Rejection = ApiError;
 
     async fn from_request_parts(parts: &mut Parts, workers: &Arc<Workers>) -> Result<Admin> {
-        let key = workers.platform.authenticate(&parts.headers)?;
+        Admin::require(&workers.platform.authenticate(&parts.headers)?)
+    }
+}
+
+impl Admin {
+    pub fn require(key: &NodeKey) -> Result<Admin> {
         if !key.is_unrestricted() || key.mode() != Mode::Admin {
             return Err(ErrorKind::Forbidden.error(
                 "this needs an access key with the mode admin that is not limited to buckets or \

@@ -1,0 +1,129 @@
+//! The credentials of replicas, and `GET /v1/credentials`, which renews them.
+//!
+//! A replica can be suspended for longer than its credentials last, so expired ones still identify it here. In return,
+//! only a replica that the leader has registered as live gets new ones. Those of any other expire within an hour.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
+
+use axum::extract::State;
+use axum::response::IntoResponse;
+use axum::routing::get;
+use axum::{Json, Router};
+use http::HeaderMap;
+use http::header::{AUTHORIZATION, CACHE_CONTROL};
+use jiff::Timestamp;
+use nilas_base::UnixMillis;
+use nilas_origin::SigningKey;
+use serde_json::json;
+use subtle::ConstantTimeEq;
+
+use crate::error::{ErrorKind, Result};
+use crate::registry::Revision;
+use crate::workers::Workers;
+use crate::{runner, services};
+
+pub const PATH: &str = "/v1/credentials";
+/// boto3 renews credentials before every request once they have less than 15 minutes left.
+const LIFETIME: Duration = Duration::from_secs(3600);
+
+/// One instance of a container. As text, it is the subject of the instance's credentials.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ReplicaId {
+    pub deployment: String,
+    pub instance: String,
+}
+
+impl ReplicaId {
+    pub fn parse(subject: &str) -> Option<ReplicaId> {
+        let (deployment, instance) = subject.strip_prefix("replica:")?.split_once(':')?;
+        Some(ReplicaId { deployment: deployment.to_owned(), instance: instance.to_owned() })
+    }
+}
+
+impl fmt::Display for ReplicaId {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "replica:{}:{}", self.deployment, self.instance)
+    }
+}
+
+/// A replica that can renew its credentials until this is dropped.
+pub struct Holder {
+    id: ReplicaId,
+    /// The revision that it was started with. An old replica needs its tables until a new one has taken over.
+    revision: Arc<Revision>,
+}
+
+impl Holder {
+    pub async fn issue(&self, workers: &Workers) -> Result<SigningKey> {
+        let modes = runner::table_modes(&self.revision.record);
+        runner::credentials(workers, modes, &self.id.to_string(), LIFETIME).await
+    }
+}
+
+/// The live replicas of this process.
+#[derive(Default)]
+pub struct Holders(Mutex<BTreeMap<ReplicaId, Weak<Holder>>>);
+
+impl Holders {
+    pub fn register(&self, revision: &Arc<Revision>, instance: &str) -> Arc<Holder> {
+        let id = ReplicaId { deployment: revision.name.clone(), instance: instance.to_owned() };
+        let holder = Arc::new(Holder { id: id.clone(), revision: Arc::clone(revision) });
+        let mut holders = self.lock();
+        holders.retain(|_, other| other.strong_count() > 0);
+        holders.insert(id, Arc::downgrade(&holder));
+        holder
+    }
+
+    fn find(&self, id: &ReplicaId) -> Option<Arc<Holder>> {
+        self.lock().get(id)?.upgrade()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<ReplicaId, Weak<Holder>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+pub fn routes(workers: &Arc<Workers>) -> Router<Arc<Workers>> {
+    services::on_leader(workers, Router::new().route(PATH, get(renew)))
+}
+
+/// The response has the format that AWS SDKs expect at `AWS_CONTAINER_CREDENTIALS_FULL_URI`.
+async fn renew(
+    State(workers): State<Arc<Workers>>,
+    headers: HeaderMap,
+) -> Result<impl IntoResponse> {
+    let id = identify(&workers, &headers).ok_or_else(|| {
+        ErrorKind::Unauthenticated.error(
+            "only a container's replica can renew its credentials; send its NILAS_TOKEN as a bearer token",
+        )
+    })?;
+    let holder = workers.holders.find(&id).ok_or_else(|| {
+        ErrorKind::Forbidden.error("this token's replica has ended, so it gets no new credentials")
+    })?;
+    // Taken first, so that it is not later than the real end.
+    let expiration = Timestamp::now() + LIFETIME;
+    let key = holder.issue(&workers).await?;
+    let body = json!({
+        "AccessKeyId": key.access_key,
+        "SecretAccessKey": key.secret_key,
+        "Token": key.session_token,
+        "Expiration": format!("{expiration:.0}"),
+    });
+    Ok(([(CACHE_CONTROL, "no-store")], Json(body)))
+}
+
+/// The replica whose bearer string a request has, however old that is.
+fn identify(workers: &Workers, headers: &HeaderMap) -> Option<ReplicaId> {
+    let (scheme, bearer) = headers.get(AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
+    let (token, secret_key) = bearer.trim().rsplit_once('.')?;
+    let grant = workers.platform.issuer.as_ref()?.open_scoped(token, UnixMillis(0)).ok()?;
+    // The token alone proves nothing, because presigned URLs reveal it.
+    let has_secret: bool = secret_key.as_bytes().ct_eq(grant.secret_key.as_bytes()).into();
+    if !scheme.eq_ignore_ascii_case("bearer") || !has_secret {
+        return None;
+    }
+    ReplicaId::parse(&grant.scoped()?.subject)
+}

@@ -1,0 +1,52 @@
+//! Checks that a record can run where it asks to, and says what will differ there.
+
+use crate::record::{Network, OnIdle, Placement, Record};
+use crate::services::capacity::Resources;
+use crate::workers::Workers;
+
+/// The error has the key of the record to change, and the cause.
+pub fn check_placement(workers: &Workers, record: &Record) -> Result<(), (&'static str, String)> {
+    match record.placement {
+        Placement::Local => {
+            let fits = |key, wanted| workers.capacity.check(wanted).map_err(|cause| (key, cause));
+            fits("memory", Resources::new(record.memory_bytes, 0.0))?;
+            fits("cpu", Resources::new(0, record.cpu))
+        }
+        Placement::Kubernetes => {
+            let settings = &workers.platform.settings;
+            let missing = if settings.kubernetes_namespace.is_none() {
+                "kubernetes_namespace"
+            } else if settings.kubernetes_image.is_none() && record.image().is_none() {
+                "kubernetes_image"
+            } else {
+                return Ok(());
+            };
+            Err(("placement", format!("this needs Pods; set platform.{missing}")))
+        }
+    }
+}
+
+/// What the author of a change may not expect. `earlier` is the record that it replaces.
+pub(super) fn warnings(record: &Record, earlier: Option<&Record>) -> Vec<&'static str> {
+    let mut warnings = Vec::new();
+    if record.placement == Placement::Kubernetes {
+        if !record.grants.hosts.is_empty() && record.network == Network::Isolated {
+            warnings.push(
+                "a NetworkPolicy cannot match host names, so grants.hosts opens all public addresses",
+            );
+        }
+        if record.container.as_ref().is_some_and(|it| it.on_idle == OnIdle::Suspend) {
+            warnings.push(
+                "Kubernetes cannot suspend a Pod, so it keeps running; to scale to zero, set \
+                 on_idle = \"stop\"",
+            );
+        }
+    }
+    if let Some(earlier) = earlier
+        && earlier.placement != record.placement
+        && earlier.container.as_ref().is_some_and(|it| it.volume.is_some())
+    {
+        warnings.push("the volume stays in the earlier placement, and is not copied");
+    }
+    warnings
+}

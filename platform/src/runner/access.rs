@@ -1,0 +1,154 @@
+//! Derives from a record what its program may use: credentials, secrets, databases and hosts, and the variables that
+//! lead to them. Runs and replicas get the same. Nothing here depends on an event or a request, so neither adds a right.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::time::Duration;
+
+use futures::future::try_join_all;
+use http::Uri;
+use nilas_base::UnixMillis;
+use nilas_config::Mode;
+use nilas_launcher::sandbox::{Mount, Spec};
+use nilas_origin::SigningKey;
+use nilas_service::access::{PrefixGrant, ScopedSession, bearer_string};
+
+use crate::error::{ErrorKind, Result};
+use crate::record::{Network, Placement, Record};
+use crate::tables::TableName;
+use crate::workers::Workers;
+
+/// The node accepts any region.
+const REGION: &str = "us-east-1";
+
+/// What one run or replica is given.
+pub struct Access {
+    /// They have the credentials only as `NILAS_TOKEN`.
+    pub variables: BTreeMap<String, String>,
+    /// Values that must not appear in the log.
+    pub secrets: Vec<String>,
+    pub sql_url: String,
+    pub platform_url: String,
+    destinations: Vec<(String, u16)>,
+}
+
+impl Access {
+    /// `proxy` is a URL that replaces those of `nilas-query` and the platform.
+    pub async fn new(
+        workers: &Workers,
+        record: &Record,
+        key: &SigningKey,
+        proxy: Option<&str>,
+    ) -> Result<Access> {
+        let platform = &workers.platform;
+        let sql_url = proxy.unwrap_or(&platform.settings.query).to_owned();
+        let platform_url = match (proxy, record.placement) {
+            (Some(proxy), _) => proxy.to_owned(),
+            (None, Placement::Local) => platform.url(),
+            (None, Placement::Kubernetes) => platform.advertised_url(),
+        };
+        let mut variables = BTreeMap::from([
+            ("AWS_REGION".to_owned(), REGION.to_owned()),
+            ("NILAS_DEPLOYMENT".to_owned(), record.name.clone()),
+            ("NILAS_TOKEN".to_owned(), bearer_string(key)),
+            ("PYTHONUNBUFFERED".to_owned(), "1".to_owned()),
+        ]);
+        variables.extend(record.env.clone());
+        let mut destinations = Vec::new();
+        for (name, url) in [
+            ("AWS_ENDPOINT_URL", &platform.config.query.node),
+            ("NILAS_SQL_ENDPOINT", &sql_url),
+            ("NILAS_PLATFORM_ENDPOINT", &platform_url),
+        ] {
+            variables.insert(name.to_owned(), url.clone());
+            destinations.extend(host_and_port(url));
+        }
+        destinations.extend(record.grants.hosts.iter().map(|host| (host.name.clone(), host.port)));
+        let mut secrets = vec![bearer_string(key), key.secret_key.clone()];
+        secrets.extend(key.session_token.clone());
+        for name in &record.secrets {
+            let value = workers.secret(name).await?;
+            variables.insert(name.clone(), value.clone());
+            secrets.push(value);
+        }
+        // DATABASES: for grant in crate::databases::grants(workers, record)? { variables.insert(grant.variable, grant.url); secrets.push(grant.password); destinations.push(grant.destination); }
+        Ok(Access { variables, secrets, sql_url, platform_url, destinations })
+    }
+
+    /// Adds the variables in which AWS SDKs look first for credentials. They never renew these.
+    pub fn set_aws_key(&mut self, key: &SigningKey) {
+        self.set("AWS_ACCESS_KEY_ID", &key.access_key);
+        self.set("AWS_SECRET_ACCESS_KEY", &key.secret_key);
+        self.set("AWS_SESSION_TOKEN", key.session_token.as_deref().unwrap_or_default());
+    }
+
+    pub fn set(&mut self, variable: &str, value: impl Into<String>) {
+        self.variables.insert(variable.to_owned(), value.into());
+    }
+
+    /// Gives a sandbox the record's limits and network.
+    pub fn confine(&self, record: &Record, spec: &mut Spec) {
+        spec.memory_bytes = record.memory_bytes;
+        spec.cpu = record.cpu;
+        spec.has_host_network = record.network == Network::Host;
+        spec.destinations.clone_from(&self.destinations);
+        let bundle = std::env::var("AWS_CA_BUNDLE").ok();
+        if let Some(path) = bundle.and_then(|path| share_file(spec, &path)) {
+            spec.environment.insert("AWS_CA_BUNDLE".into(), path.clone());
+            spec.environment.insert("NODE_EXTRA_CA_CERTS".into(), path);
+        }
+    }
+}
+
+/// The tables that a record may use.
+pub fn table_modes(record: &Record) -> BTreeMap<&TableName, Mode> {
+    let mut modes: BTreeMap<_, _> =
+        record.grants.read.iter().map(|name| (name, Mode::ReadOnly)).collect();
+    modes.extend(record.written_tables().map(|name| (name, Mode::ReadWrite)));
+    modes
+}
+
+/// Scoped credentials for these tables. Their locations are looked up each time, since a
+/// table that is dropped and created again has another.
+pub async fn credentials(
+    workers: &Workers,
+    modes: BTreeMap<&TableName, Mode>,
+    subject: &str,
+    lifetime: Duration,
+) -> Result<SigningKey> {
+    let issuer = workers.platform.issuer.as_ref().ok_or_else(|| {
+        ErrorKind::Unavailable.error("deployments need scoped credentials; set auth.session_secret")
+    })?;
+    let tables = try_join_all(modes.keys().map(|name| workers.tables.load(name))).await?;
+    let mut grants = Vec::new();
+    for ((name, mode), table) in modes.into_iter().zip(tables) {
+        let table = table.ok_or_else(|| {
+            let message = format!("the table {name} no longer exists; create it, or deploy again");
+            ErrorKind::NotFound.error(message)
+        })?;
+        let mut folders = table.folders;
+        // A token has little room, and most folders lie within the table's location.
+        folders.sort();
+        folders.dedup_by(|inner, outer| inner.0 == outer.0 && inner.1.starts_with(&outer.1));
+        grants.extend(
+            folders.into_iter().map(|(bucket, prefix)| PrefixGrant::new(bucket, prefix, mode)),
+        );
+    }
+    let expires_at = UnixMillis(workers.platform.clock.wall().0 + lifetime.as_millis() as u64);
+    let issued = issuer.issue_scoped(&ScopedSession::new(subject, expires_at, grants));
+    issued
+        .map_err(|error| ErrorKind::InvalidInput.error(format!("cannot grant the tables: {error}")))
+}
+
+/// Shows a file in the sandbox, if it exists, and returns its path there.
+pub(super) fn share_file(spec: &mut Spec, path: &str) -> Option<String> {
+    let path = Path::new(path).canonicalize().ok().filter(|path| path.is_file())?;
+    spec.mounts.push(Mount::read_only(&path, &path));
+    Some(path.display().to_string())
+}
+
+fn host_and_port(url: &str) -> Option<(String, u16)> {
+    let url: Uri = url.parse().ok()?;
+    let default_port = if url.scheme_str() == Some("https") { 443 } else { 80 };
+    Some((url.host()?.to_owned(), url.port_u16().unwrap_or(default_port)))
+}
