@@ -20,6 +20,7 @@ use rustix::process::{Pid, Signal, geteuid, kill_process};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, Command};
 
+use crate::files::unless_missing;
 use crate::nobody::{NOBODY, give_to_nobody};
 
 /// The superuser, and the name of the database.
@@ -163,12 +164,5 @@ impl Server {
             kill_process(pid, Signal::INT)?;
         }
         self.wait().await
-    }
-}
-
-fn unless_missing<T>(result: io::Result<T>) -> io::Result<Option<T>> {
-    match result {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        other => other.map(Some),
     }
 }

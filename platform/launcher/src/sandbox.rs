@@ -8,27 +8,48 @@
 //!
 //! The parent is this same program, started with [`PARENT_COMMAND`]. It removes the sandbox when the socket closes,
 //! which killing `runc` would not do. The namespace has no route, so the command reaches only the listening sockets,
-//! whose connections this process relays. Without isolation, the parent runs the command as a process group.
+//! whose connections this process relays. For the other direction, the parent sends unconnected sockets of the
+//! namespace, so requests need no relay. Without isolation, the parent runs the command as its child.
 
 mod bundle;
+mod directory;
+mod handle;
+mod home;
 mod network;
 mod parent;
+mod plan;
+mod ports;
 mod probe;
+mod processes;
 mod relay;
+pub(crate) mod snapshot;
+mod supervision;
 
-use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::fs::File;
+use std::hash::{BuildHasher, RandomState};
 use std::io;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::UnixStream;
 use tokio::process::{Child, ChildStdout, Command};
-use tokio::task::JoinSet;
+use tokio::sync::{Mutex, OnceCell};
+use tokio::task::{JoinSet, spawn_blocking};
+use tokio::time::Instant;
 
+pub use self::handle::Handle;
+use self::handle::Shared;
+pub use self::home::Home;
 pub use self::parent::run_parent;
+use self::plan::Plan;
+use self::ports::Ports;
+use crate::{Images, Suspension};
+pub use crate::{Mount, Spec};
 
 /// The argument with which the program must call [`run_parent`].
 pub const PARENT_COMMAND: &str = "sandbox-parent";
@@ -38,50 +59,8 @@ const PROGRAM_INSIDE: &str = "/nilas/program";
 const SCRATCH_INSIDE: &str = "/nilas/run";
 /// Longer lines of output are split.
 const LINE_BYTES_MAX: u64 = 1 << 20;
-
-/// What to run, and what it may use besides the read-only system directories.
-#[derive(Default, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct Spec {
-    /// The program and its arguments. It starts in an empty directory on disk, which is removed with the sandbox.
-    pub command: Vec<String>,
-    /// All its variables. They are written to disk, so secrets belong in `input`.
-    pub environment: BTreeMap<String, String>,
-    /// Sent to standard input, which then stays open for as long as the parent lives.
-    pub input: String,
-    /// Further files and directories.
-    pub mounts: Vec<Mount>,
-    /// Paths of the machine that appear empty, even if they lie within a mounted directory.
-    pub hidden: Vec<PathBuf>,
-    /// Whether it shares the machine's network.
-    pub has_host_network: bool,
-    /// Otherwise, the hosts and TCP ports that it can reach.
-    pub destinations: Vec<(String, u16)>,
-    /// The limit of memory, which includes `/tmp`.
-    pub memory_bytes: u64,
-    /// The limit of CPU time, in cores.
-    pub cpu: f64,
-}
-
-/// A file or directory of the machine that a sandbox can see.
-#[derive(Clone, Serialize, Deserialize)]
-pub struct Mount {
-    source: PathBuf,
-    target: PathBuf,
-    is_writable: bool,
-}
-
-impl Mount {
-    /// Shows `source` at `target`. Both are absolute.
-    pub fn read_only(source: impl Into<PathBuf>, target: impl Into<PathBuf>) -> Mount {
-        Mount { source: source.into(), target: target.into(), is_writable: false }
-    }
-
-    /// The same for writing. Under root, all of `source` is given to the sandbox's user.
-    pub fn writable(source: impl Into<PathBuf>, target: impl Into<PathBuf>) -> Mount {
-        Mount { is_writable: true, ..Mount::read_only(source, target) }
-    }
-}
+/// Starts the name of each sandbox.
+const ID_PREFIX: &str = "nilas-";
 
 /// Which cgroup limits the machine lets this user set.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -95,23 +74,19 @@ enum Limits {
 #[derive(Clone, Serialize, Deserialize)]
 struct Isolation {
     runc: PathBuf,
+    /// Where runc finds CRIU.
+    search_path: OsString,
     limits: Limits,
 }
 
-/// The one message to the parent.
-#[derive(Serialize, Deserialize)]
-struct Plan {
-    launcher: Launcher,
-    spec: Spec,
-}
-
 /// Starts sandboxes on this machine.
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Clone)]
 pub struct Launcher {
     /// Has a subdirectory for each sandbox.
     directory: PathBuf,
     program: PathBuf,
     isolation: Option<Isolation>,
+    suspension: Arc<OnceCell<Suspension>>,
 }
 
 impl Launcher {
@@ -135,13 +110,67 @@ impl Launcher {
         if self.is_isolated() { PROGRAM_INSIDE } else { "/proc/self/exe" }
     }
 
+    /// The cache of images, which lies beside the launcher's directory.
+    pub fn images(&self) -> Images {
+        Images { directory: self.directory.with_file_name("images") }
+    }
+
     /// Starts a command. Later failures to set up the sandbox show in its output and exit status.
     pub async fn start(&self, spec: Spec) -> io::Result<Sandbox> {
-        let is_relayed = self.is_isolated() && !spec.has_host_network;
-        let routes = if is_relayed { network::routes(&spec.destinations) } else { Vec::new() };
+        Box::pin(self.execute(Plan::new(self, spec))).await
+    }
+
+    async fn execute(&self, mut plan: Plan) -> io::Result<Sandbox> {
+        let image = self.open_image(&mut plan).await?;
+        let has_own_network = self.is_isolated() && !plan.spec.has_host_network;
+        let ports = Ports::choose(&mut plan.spec, has_own_network)?;
+        let mut home = None;
+        if let Some(path) = &plan.spec.home {
+            let locked = Arc::new(self.lock(path).await?);
+            home = Some(Arc::clone(&locked));
+            plan = spawn_blocking(move || plan.add_home(&locked).map(|()| plan)).await??;
+        }
+        let (mut parent, control) = self.spawn_parent(&plan).await?;
+        let routes = network::routes(if has_own_network { &plan.spec.destinations } else { &[] });
+        let relays = relay::start(&control, routes).await?;
+        let shared = Arc::new(Shared {
+            directory: plan.directory,
+            isolation: plan.isolation,
+            has_own_network,
+            parent: parent.id().expect("it has not been waited for"),
+            control,
+            ports,
+            home: home.as_ref().map(Arc::downgrade).unwrap_or_default(),
+            measured: Mutex::new((Instant::now(), 0)),
+        });
+        let output = BufReader::new(parent.stdout.take().expect("it is piped"));
+        Ok(Sandbox {
+            shared,
+            parent,
+            output,
+            line: Vec::new(),
+            _relays: relays,
+            _home: home,
+            _image: image,
+        })
+    }
+
+    async fn open_image(&self, plan: &mut Plan) -> io::Result<Option<File>> {
+        let Some(image) = &plan.spec.image else { return Ok(None) };
+        if !self.is_isolated() {
+            return Err(io::Error::other(
+                "an image needs a sandbox; `nilas doctor` says why there is none",
+            ));
+        }
+        let (unpacked, in_use) = self.images().open(image).await?;
+        plan.add_image(unpacked)?;
+        Ok(Some(in_use))
+    }
+
+    async fn spawn_parent(&self, plan: &Plan) -> io::Result<(Child, UnixStream)> {
         let (control, remote) = std::os::unix::net::UnixStream::pair()?;
         // In its own process group, the parent survives a signal to ours and cleans up.
-        let mut parent = Command::new("/proc/self/exe")
+        let parent = Command::new("/proc/self/exe")
             .arg0(&self.program)
             .arg(PARENT_COMMAND)
             .env_clear()
@@ -149,49 +178,75 @@ impl Launcher {
             .stdin(OwnedFd::from(remote))
             .stdout(Stdio::piped())
             .spawn()?;
-        let output = BufReader::new(parent.stdout.take().expect("it is piped"));
         control.set_nonblocking(true)?;
         let mut control = UnixStream::from_std(control)?;
-        let mut plan = serde_json::to_vec(&Plan { launcher: self.clone(), spec })?;
-        plan.push(b'\n');
-        control.write_all(&plan).await?;
-        let relays = relay::start(&control, routes).await?;
-        let directory = self.directory.clone();
-        Ok(Sandbox { directory, parent, control, output, line: Vec::new(), _relays: relays })
+        let mut line = serde_json::to_vec(plan)?;
+        line.push(b'\n');
+        control.write_all(&line).await?;
+        Ok((parent, control))
     }
 }
 
 /// A running command. Dropping this kills it and all that it started.
 pub struct Sandbox {
-    /// That of the launcher.
-    directory: PathBuf,
+    shared: Arc<Shared>,
     parent: Child,
-    control: UnixStream,
     output: BufReader<ChildStdout>,
     /// The part of a line that has been read.
     line: Vec<u8>,
     _relays: JoinSet<()>,
+    _home: Option<Arc<Home>>,
+    /// Keeps the image in the cache.
+    _image: Option<File>,
 }
 
 impl Sandbox {
-    /// The next line of standard output or error, or `None` once the sandbox is gone. It is cancel safe.
+    /// The next line of standard output or error, or `None` once it is time for [`Self::stop`]. It is cancel safe.
     pub async fn next_line(&mut self) -> Option<String> {
         let mut output = (&mut self.output).take(LINE_BYTES_MAX - self.line.len() as u64);
-        output.read_until(b'\n', &mut self.line).await.ok()?;
+        let is_parent_killed =
+            async { self.parent.wait().await.is_ok() && self.shared.directory.path.exists() };
+        tokio::select! {
+            read = output.read_until(b'\n', &mut self.line) => read.ok()?,
+            // The command may still run, and keep the pipe open.
+            true = is_parent_killed => return None,
+        };
         let line = std::mem::take(&mut self.line);
         (!line.is_empty()).then(|| String::from_utf8_lossy(&line).trim_end().to_owned())
+    }
+
+    pub(crate) fn handle(&self) -> Handle {
+        Handle(Arc::downgrade(&self.shared))
     }
 
     /// Kills the command if it still runs, and waits until the sandbox is removed.
     /// A command that a signal ended has the exit code 128 plus that signal.
     pub async fn stop(mut self) -> io::Result<ExitStatus> {
-        drop(self.control);
-        drop(self.output);
+        self.close_control();
+        // runc does not exit before it has written all output.
+        while self.next_line().await.is_some() {}
         let status = self.parent.wait().await?;
-        if status.code().is_none() {
+        if self.shared.directory.path.exists() {
             // The parent itself was killed.
-            tokio::task::spawn_blocking(move || probe::remove_abandoned(&self.directory)).await??;
+            let directory = self.shared.directory.clone();
+            spawn_blocking(move || directory.remove_if_abandoned()).await??;
         }
         Ok(status)
     }
+
+    /// A handle may be using the socket, so dropping it is not enough.
+    fn close_control(&self) {
+        let _ = rustix::net::shutdown(&self.shared.control, rustix::net::Shutdown::Both);
+    }
+}
+
+impl Drop for Sandbox {
+    fn drop(&mut self) {
+        self.close_control();
+    }
+}
+
+/// For names and ports, which need not be secret.
+fn random() -> u64 {
+    RandomState::new().hash_one(())
 }

@@ -1,7 +1,7 @@
 """Installs and generates what the tests of `cargo verify` would otherwise fetch on first use.
 
 `python -m lakehouse.prepare` needs no Nilas binary, so it can run during the build. With `--long`, it also installs
-Spark and Trino, embeds all of WordNet, and builds the release binary of `nilas-query`.
+Spark, Trino and CRIU, embeds all of WordNet, and builds the release binary of `nilas-query`.
 """
 
 import contextlib
@@ -9,14 +9,16 @@ import subprocess
 import sys
 from collections.abc import Iterator
 
-from . import deployment, npm, programs, query, spark, tables, trino, wordnet
+from . import criu, deployment, npm, programs, query, spark, tables, trino, wordnet
 from .wave import lake
 
 # Debian's packages, by the program that shows them to be installed.
 DEBIAN = {
     "/usr/lib/postgresql/15/bin/postgres": ["postgresql-15"],
+    "busybox": ["busybox-static"],
     "chromium": ["chromium"],
     "curl": ["curl"],
+    "docker-registry": ["docker-registry"],
     "faketime": ["faketime"],
     "ip": ["iproute2"],
     "jq": ["jq"],
@@ -29,8 +31,10 @@ DEBIAN = {
     "runc": ["runc"],
     "s3fs": ["s3fs"],
     "scmp_sys_resolver": ["seccomp"],
+    "skopeo": ["skopeo"],
     "strace": ["strace"],
     "systemd-analyze": ["systemd"],
+    "umoci": ["umoci"],
     "valgrind": ["valgrind"],
     "varnishd": ["varnish"],
 }
@@ -67,6 +71,8 @@ def main() -> None:
             wordnet.embedded(None)
         with _unless_missing():
             spark.install()
+        with _unless_missing():
+            criu.install()
         with _unless_missing():
             programs.conda(*trino.PACKAGE)
         query.optimized_program()

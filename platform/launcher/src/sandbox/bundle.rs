@@ -1,16 +1,18 @@
-//! Writes the OCI bundle that runc starts: an almost empty root file system, and `config.json`.
+//! Writes the OCI bundle that runc starts: an almost empty root file system unless there is an image, and `config.json`.
 //! Only listed paths of the machine are mounted. Most of `/etc` is not, since it holds configurations and keys.
 
-use std::fs;
-use std::io;
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::os::fd::AsRawFd;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
-use rustix::fs::StatVfsMountFlags;
+use rustix::fs::{MemfdFlags, StatVfsMountFlags};
 use serde_json::{Value, json};
 
-use super::{Limits, Mount, PROGRAM_INSIDE, Plan, SCRATCH_INSIDE, Spec, network, parent};
-use crate::nobody::{NOBODY, give_to_nobody};
+use super::{Limits, Mount, PROGRAM_INSIDE, Plan, SCRATCH_INSIDE, Spec, network, snapshot};
+use crate::nobody::{User, give_to};
 
 /// Processes and threads of a sandbox.
 const PROCESSES_MAX: u32 = 512;
@@ -30,7 +32,20 @@ const SYSTEM_SETTINGS: [&str; 7] = [
     "/etc/pki/tls/certs",
     "/etc/pki/ca-trust",
 ];
-const MASKED_PATHS: [&str; 4] = ["/usr/local/etc", "/proc/kcore", "/proc/keys", "/proc/timer_list"];
+/// The one directory of configurations within the system directories.
+const LOCAL_SETTINGS: &str = "/usr/local/etc";
+const MASKED_PATHS: [&str; 7] = [
+    "/proc/acpi",
+    "/proc/asound",
+    "/proc/kcore",
+    "/proc/keys",
+    "/proc/latency_stats",
+    "/proc/scsi",
+    "/proc/timer_list",
+];
+/// User 0 could change the machine through these, even without capabilities.
+const READ_ONLY_PATHS: [&str; 5] =
+    ["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"];
 /// Calls that change the machine, leave the namespaces, or expose large parts of the kernel.
 const DENIED_CALLS: &str = "acct add_key bpf chroot clock_settime delete_module finit_module \
     fsconfig fsmount fsopen fspick init_module kexec_file_load kexec_load keyctl mount move_mount \
@@ -40,60 +55,88 @@ const DENIED_CALLS: &str = "acct add_key bpf chroot clock_settime delete_module 
 /// A filter cannot see what these do. Libraries fall back to older calls if they appear to be missing.
 const MISSING_CALLS: [&str; 2] = ["clone3", "io_uring_setup"];
 
-/// Fills `directory`. Call it before entering a user namespace, in which every user is root.
-pub(super) fn write(
-    plan: &Plan,
-    limits: Limits,
-    directory: &Path,
-    scratch: &Path,
-) -> io::Result<()> {
-    let spec = &plan.spec;
+/// Fills the plan's directory. Call it before entering a user namespace, in which every user is root.
+/// `config.json` has secrets, so it is a link to the returned file in memory, which runc inherits.
+pub(super) fn write(plan: &Plan, limits: Limits, scratch: &Path) -> io::Result<File> {
+    let (spec, directory) = (&plan.spec, &plan.directory.path);
+    let is_root = rustix::process::geteuid().is_root();
     // An ordinary user can map only their own ID, and runc needs that to be 0.
-    let user = if rustix::process::geteuid().is_root() { NOBODY } else { 0 };
-    let root = directory.join("rootfs");
-    write_settings(&root.join("etc"), spec, user)?;
-    let mut binds = system_mounts(&root)?;
-    for mount in &spec.mounts {
-        let is_in_system = |name: &&str| mount.target.starts_with(Path::new("/").join(name));
-        if !SYSTEM_DIRECTORIES.iter().any(is_in_system) {
-            binds.push(mount.clone());
-        }
-    }
-    binds.push(Mount::read_only(&plan.launcher.program, PROGRAM_INSIDE));
-    binds.push(Mount::writable(scratch, SCRATCH_INSIDE));
-    let mut mounts = private_mounts(spec);
+    let user = if is_root { plan.user } else { User::ROOT };
+    let own_root = directory.join("rootfs");
+    write_settings(&own_root.join("etc"), spec, user.uid)?;
+    let binds = match plan.root {
+        Some(_) => image_binds(spec, &own_root),
+        None => machine_binds(plan, &own_root, scratch)?,
+    };
+    let mut mounts = private_mounts(plan, user, limits);
     for mount in &binds {
-        if mount.is_writable && user == NOBODY {
-            give_to_nobody(&mount.source)?;
+        if mount.is_writable && is_root {
+            give_to(user, &mount.source)?;
         }
         mounts.push(bind(mount));
     }
+    // A mount comes after those that contain it.
+    mounts
+        .sort_by_cached_key(|it| it["destination"].as_str().map(|it| Path::new(it).iter().count()));
+    let mut masked = masked_paths(&binds, &spec.hidden);
+    masked.extend(plan.root.is_none().then(|| LOCAL_SETTINGS.into()));
     let environment = spec.environment.iter().map(|(name, value)| format!("{name}={value}"));
     let mut config = json!({
         "ociVersion": "1.0.2",
         "hostname": "localhost",
-        "root": {"path": "rootfs", "readonly": true},
+        "root": {"path": plan.root.as_ref().unwrap_or(&own_root), "readonly": true},
         "mounts": mounts,
         "process": {
             "args": spec.command,
             "env": Vec::from_iter(environment),
-            "cwd": SCRATCH_INSIDE,
-            "user": {"uid": user, "gid": user},
+            "cwd": spec.workdir.as_deref().unwrap_or(Path::new(SCRATCH_INSIDE)),
+            "user": user,
             "capabilities": {},
             "noNewPrivileges": true,
         },
         "linux": {
             "namespaces": [{"type": "pid"}, {"type": "ipc"}, {"type": "uts"}, {"type": "mount"}],
-            "maskedPaths": masked_paths(&binds, &spec.hidden),
+            "maskedPaths": masked,
             "seccomp": seccomp(),
         },
     });
+    if is_root && user.uid == 0 {
+        config["linux"]["readonlyPaths"] = json!(READ_ONLY_PATHS);
+    }
     if limits != Limits::None {
         // runc puts a relative path below the launcher's cgroup, or with cgroup v2 beside it.
-        config["linux"]["cgroupsPath"] = json!(parent::container_id(directory).to_string_lossy());
-        config["linux"]["resources"] = resources(spec, limits);
+        config["linux"]["cgroupsPath"] = json!(plan.directory.id().to_string_lossy());
+        config["linux"]["resources"] = resources(spec.memory_bytes, spec.cpu, limits);
     }
-    fs::write(directory.join("config.json"), config.to_string())
+    if spec.home.is_some() {
+        fs::write(directory.join("criu.conf"), snapshot::CRIU_SETTINGS)?;
+        config["annotations"] = json!({"org.criu.config": directory.join("criu.conf")});
+    }
+    let mut file = File::from(rustix::fs::memfd_create("config.json", MemfdFlags::empty())?);
+    file.write_all(config.to_string().as_bytes())?;
+    symlink(format!("/proc/self/fd/{}", file.as_raw_fd()), directory.join("config.json"))?;
+    Ok(file)
+}
+
+/// runc creates missing mount points, and resolves symbolic links within the image.
+fn image_binds(spec: &Spec, own_root: &Path) -> Vec<Mount> {
+    let names = ["etc/hosts", "etc/resolv.conf", "etc/nsswitch.conf"].into_iter();
+    let settings =
+        names.map(|name| Mount::read_only(own_root.join(name), Path::new("/").join(name)));
+    settings.filter(|mount| mount.source.exists()).chain(spec.mounts.iter().cloned()).collect()
+}
+
+fn machine_binds(plan: &Plan, own_root: &Path, scratch: &Path) -> io::Result<Vec<Mount>> {
+    let mut binds = system_mounts(own_root)?;
+    for mount in &plan.spec.mounts {
+        let is_in_system = |name: &&str| mount.target.starts_with(Path::new("/").join(name));
+        if mount.is_writable || !SYSTEM_DIRECTORIES.iter().any(is_in_system) {
+            binds.push(mount.clone());
+        }
+    }
+    binds.push(Mount::read_only(&plan.program, PROGRAM_INSIDE));
+    binds.push(Mount::writable(scratch, SCRATCH_INSIDE));
+    Ok(binds)
 }
 
 fn write_settings(etc: &Path, spec: &Spec, user: u32) -> io::Result<()> {
@@ -126,17 +169,26 @@ fn system_mounts(root: &Path) -> io::Result<Vec<Mount>> {
     Ok(paths.iter().filter(|path| path.exists()).map(|path| Mount::read_only(path, path)).collect())
 }
 
-fn private_mounts(spec: &Spec) -> Vec<Value> {
-    fn mount(kind: &str, target: &str, options: &[&str]) -> Value {
-        json!({"type": kind, "source": kind, "destination": target, "options": options})
+fn private_mounts(plan: &Plan, User { uid, gid }: User, limits: Limits) -> Vec<Value> {
+    fn mount(kind: &str, target: impl AsRef<Path>, options: &str) -> Value {
+        let options = Vec::from_iter(options.split(','));
+        json!({"type": kind, "source": kind, "destination": target.as_ref(), "options": options})
     }
-    let size = format!("size={}", spec.memory_bytes);
-    vec![
-        mount("proc", "/proc", &["nosuid", "nodev", "noexec"]),
-        mount("tmpfs", "/dev", &["nosuid", "mode=755", "size=64k"]),
-        mount("tmpfs", "/dev/shm", &["nosuid", "nodev", "mode=1777", &size]),
-        mount("tmpfs", "/tmp", &["nosuid", "nodev", "mode=1777", &size]),
-    ]
+    let spec = &plan.spec;
+    // A resize cannot change this size, so there the cgroup is the only limit.
+    let is_resizable = spec.home.is_some() && limits != Limits::None;
+    let size = if is_resizable { "100%".to_owned() } else { spec.memory_bytes.to_string() };
+    // runc replaces the mode with that of an existing directory, so the owner matters.
+    let memory = format!("nosuid,nodev,mode=1777,uid={uid},gid={gid},size={size}");
+    let mut mounts = vec![
+        mount("proc", "/proc", "nosuid,nodev,noexec"),
+        mount("tmpfs", "/dev", "nosuid,mode=755,size=64k"),
+        mount("tmpfs", "/dev/shm", &memory),
+    ];
+    let paths = spec.writable.iter().map(PathBuf::as_path).chain([Path::new("/tmp")]);
+    let options = if plan.root.is_some() { memory + ",tmpcopyup" } else { memory };
+    mounts.extend(BTreeSet::from_iter(paths).iter().map(|path| mount("tmpfs", path, &options)));
+    mounts
 }
 
 fn bind(mount: &Mount) -> Value {
@@ -162,12 +214,12 @@ fn masked_paths(mounts: &[Mount], hidden: &[PathBuf]) -> Vec<PathBuf> {
     masked
 }
 
-fn resources(spec: &Spec, limits: Limits) -> Value {
-    let quota = ((spec.cpu * CPU_PERIOD_MICROS as f64) as u64).max(CPU_QUOTA_MICROS_MIN);
+pub(super) fn resources(memory_bytes: u64, cpu: f64, limits: Limits) -> Value {
+    let quota = ((cpu * CPU_PERIOD_MICROS as f64) as u64).max(CPU_QUOTA_MICROS_MIN);
     // `swap` limits the sum of memory and swap.
-    let swap = (limits == Limits::All).then_some(spec.memory_bytes);
+    let swap = (limits == Limits::All).then_some(memory_bytes);
     json!({
-        "memory": {"limit": spec.memory_bytes, "swap": swap},
+        "memory": {"limit": memory_bytes, "swap": swap},
         "cpu": {"quota": quota, "period": CPU_PERIOD_MICROS},
         "pids": {"limit": PROCESSES_MAX},
     })

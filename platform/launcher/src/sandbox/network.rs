@@ -6,9 +6,13 @@ use std::io::{self, IoSlice};
 use std::mem::MaybeUninit;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
 use std::os::fd::AsFd;
+use std::thread;
+use std::time::Duration;
 
+use rustix::io::Errno;
 use rustix::net::{
-    AddressFamily, RecvFlags, SendAncillaryBuffer, SendAncillaryMessage, SendFlags, SocketType,
+    AddressFamily, RecvFlags, SendAncillaryBuffer, SendAncillaryMessage, SendFlags, SocketFlags,
+    SocketType,
 };
 use rustix::process::{getegid, geteuid};
 use rustix::thread::UnshareFlags;
@@ -19,6 +23,9 @@ use super::Spec;
 const FIRST_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 1, 0, 1);
 const LOOPBACK_INDEX: u32 = 1;
 const NETLINK_HEADER_BYTES: usize = 16;
+/// Each socket in transit takes most of a KiB of this buffer, which the kernel doubles. So about ten are ready.
+const CONTROL_BUFFER_BYTES: usize = 4 << 10;
+const SUPPLY_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Connections to `inside` go to the same port of `host`.
 pub(super) struct Route {
@@ -69,7 +76,27 @@ pub(super) fn enter_namespaces(spec: &Spec) -> io::Result<()> {
     for Route { host, inside } in routes(&spec.destinations) {
         listen(inside).map_err(|error| failed(&format!("relay {host}"), error))?;
     }
+    if !spec.ports.is_empty() {
+        // The command has no capabilities, but may listen on port 80. This applies only to the new namespace.
+        let _ = fs::write("/proc/sys/net/ipv4/ip_unprivileged_port_start", "0");
+        rustix::net::sockopt::set_socket_send_buffer_size(io::stdin(), CONTROL_BUFFER_BYTES)?;
+        thread::spawn(supply_sockets);
+    }
     Ok(())
+}
+
+/// Sends the launcher sockets with which it can connect to the command, and blocks while it has enough.
+fn supply_sockets() {
+    let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
+    loop {
+        match rustix::net::socket_with(AddressFamily::INET, SocketType::STREAM, flags, None)
+            .and_then(send)
+        {
+            Ok(()) => {}
+            Err(Errno::PIPE) => return,
+            Err(_) => thread::park_timeout(SUPPLY_RETRY_DELAY),
+        }
+    }
 }
 
 fn failed(action: &str, error: io::Error) -> io::Error {
@@ -85,8 +112,11 @@ fn listen(address: SocketAddr) -> io::Result<()> {
     if !address.ip().is_loopback() {
         add_address(address.ip())?;
     }
-    let listener = TcpListener::bind(address)?;
-    let descriptors = [listener.as_fd()];
+    Ok(send(TcpListener::bind(address)?)?)
+}
+
+fn send(socket: impl AsFd) -> Result<(), Errno> {
+    let descriptors = [socket.as_fd()];
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
     let mut ancillary = SendAncillaryBuffer::new(&mut space);
     ancillary.push(SendAncillaryMessage::ScmRights(&descriptors));

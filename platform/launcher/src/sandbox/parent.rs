@@ -1,44 +1,40 @@
 //! The parent process of one sandbox. It ends the command when its standard input closes, and then removes all traces.
+//! The first line of that input is the [`Plan`]. Any other asks for termination, with a grace period in milliseconds.
 
-use std::ffi::OsStr;
-use std::fs::{self, File, Permissions};
+use std::fs::{self, File};
 use std::io::{self, Write};
-use std::os::unix::fs::PermissionsExt;
-use std::os::unix::process::{CommandExt, ExitStatusExt};
+use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
-use std::process::{Command, ExitCode, ExitStatus, Stdio};
-use std::sync::mpsc::{self, RecvTimeoutError};
-use std::thread;
-use std::time::Duration;
+use std::process::{Command, ExitCode, ExitStatus};
 
 use rustix::fs::Mode;
-use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process_group, waitid};
 
-use super::{Limits, Plan, bundle, network};
+use super::supervision::{PID_FILE, Supervision};
+use super::{Isolation, Limits, Plan, bundle, network, probe, snapshot};
+use crate::files;
 
 /// The exit code if the sandbox could not be set up, as in Docker.
 const SETUP_FAILED: u8 = 125;
-/// `runc kill` fails while the container is being created, so it is repeated.
-const KILL_INTERVAL: Duration = Duration::from_millis(200);
-const KILLS_MAX: usize = 100;
-
-enum Event {
-    Exited,
-    Abandoned,
-}
 
 /// The `main` of the parent. The process must have no other thread yet, or it cannot enter a user namespace.
 pub fn run_parent() -> ExitCode {
+    if std::env::args_os().nth(2).is_some_and(|it| it == probe::TRIAL_SERVER) {
+        return probe::run_trial_server();
+    }
     match run() {
         Ok(status) => {
             let code = status.code().or(status.signal().map(|signal| 128 + signal));
             ExitCode::from(code.map_or(SETUP_FAILED, |code| code as u8))
         }
         Err(error) => {
-            let _ = writeln!(io::stdout(), "the sandbox could not be set up: {error}");
+            say(&format!("the sandbox could not be set up: {error}"));
             ExitCode::from(SETUP_FAILED)
         }
     }
+}
+
+fn say(line: &str) {
+    let _ = writeln!(io::stdout(), "{line}");
 }
 
 fn run() -> io::Result<ExitStatus> {
@@ -47,101 +43,71 @@ fn run() -> io::Result<ExitStatus> {
     let plan: Plan = serde_json::from_str(&line)?;
     // The sandbox's user must be able to read its root file system.
     rustix::process::umask(Mode::from_raw_mode(0o022));
-    let mut names = tempfile::Builder::new();
-    let directory = names.prefix("nilas-").rand_bytes(12).tempdir_in(&plan.launcher.directory)?;
-    let lock = File::open(&directory)?;
+    let directory = &plan.directory.path;
+    if plan.spec.home.is_none() {
+        files::create_private(directory)?;
+    }
+    let lock = File::open(directory)?;
     lock.lock()?;
-    let directory = directory.keep();
-    let runc = plan.launcher.isolation.as_ref().map(|it| it.runc.as_path());
-    let status = prepare(&plan, &directory)
-        .and_then(|command| supervise(command, plan.spec.input.clone(), &directory, runc));
-    remove(&directory, runc);
+    let scratch = directory.join("scratch");
+    let status = fs::create_dir(&scratch).and_then(|()| match &plan.isolation {
+        Some(isolation) => run_isolated(&plan, isolation, &scratch),
+        None => run_plain(&plan, &scratch),
+    });
+    for path in plan.snapshot.iter().chain([directory]) {
+        let _ = files::remove_tree(path);
+    }
     status
 }
 
-fn prepare(plan: &Plan, directory: &Path) -> io::Result<Command> {
-    let scratch = directory.join("scratch");
-    fs::create_dir(&scratch)?;
-    let Some(isolation) = &plan.launcher.isolation else {
-        let (program, arguments) =
-            plan.spec.command.split_first().ok_or(io::ErrorKind::InvalidInput)?;
-        let mut command = Command::new(program);
-        command.args(arguments).envs(&plan.spec.environment).current_dir(scratch);
-        return Ok(command);
-    };
-    bundle::write(plan, isolation.limits, directory, &scratch)?;
-    network::enter_namespaces(&plan.spec)?;
-    let mut command = runc_command(&isolation.runc, directory);
+fn run_plain(plan: &Plan, scratch: &Path) -> io::Result<ExitStatus> {
+    let spec = &plan.spec;
+    let (program, arguments) = spec.command.split_first().ok_or(io::ErrorKind::InvalidInput)?;
+    let mut command = Command::new(program);
+    if spec.workdir.is_some() {
+        // It has no private `/tmp`, and would not find this directory otherwise.
+        command.env("HOME", scratch).env("TMPDIR", scratch);
+    }
+    command.args(arguments).envs(&spec.environment);
+    command.current_dir(spec.workdir.as_deref().unwrap_or(scratch));
+    Supervision::new(plan)?.run(command, &spec.input)
+}
+
+fn run_isolated(plan: &Plan, isolation: &Isolation, scratch: &Path) -> io::Result<ExitStatus> {
+    let (spec, directory) = (&plan.spec, &plan.directory);
+    let _configuration = bundle::write(plan, isolation.limits, scratch)?;
+    network::enter_namespaces(spec)?;
+    for (variable, port) in &spec.ports {
+        if plan.root.is_some() && spec.environment[variable] != port.to_string() {
+            let real = &spec.environment[variable];
+            say(&format!(
+                "port {port} is not available here; listen on ${variable}, which is {real}"
+            ));
+        }
+    }
     // The flag only decides whether runc ignores the errors of cgroups.
-    command.arg(format!("--rootless={}", isolation.limits == Limits::None));
-    command.args(["run", "--no-new-keyring", "--bundle"]).arg(directory);
-    command.arg(container_id(directory));
-    Ok(command)
-}
-
-fn supervise(
-    mut command: Command,
-    input: String,
-    directory: &Path,
-    runc: Option<&Path>,
-) -> io::Result<ExitStatus> {
-    let mut child = command.process_group(0).stdin(Stdio::piped()).stderr(io::stdout()).spawn()?;
-    let pid = Pid::from_child(&child);
-    let mut stdin = child.stdin.take().expect("it is piped");
-    // The handle holds the thread's result, and so keeps the pipe open.
-    let _writer = thread::spawn(move || stdin.write_all(input.as_bytes()).map(|()| stdin));
-    let (abandoned, events) = mpsc::sync_channel(2);
-    let exited = abandoned.clone();
-    thread::spawn(move || {
-        let _ = io::copy(&mut io::stdin(), &mut io::sink());
-        let _ = abandoned.send(Event::Abandoned);
-    });
-    thread::spawn(move || {
-        // The child is not reaped yet, so no other process can get its ID before the kill below.
-        let _ = waitid(WaitId::Pid(pid), WaitIdOptions::EXITED | WaitIdOptions::NOWAIT);
-        let _ = exited.send(Event::Exited);
-    });
-    if let (Ok(Event::Abandoned), Some(runc)) = (events.recv(), runc) {
-        for _ in 0..KILLS_MAX {
-            let mut kill = runc_command(runc, directory);
-            let _ = kill.arg("kill").arg(container_id(directory)).arg("KILL").output();
-            if !matches!(events.recv_timeout(KILL_INTERVAL), Err(RecvTimeoutError::Timeout)) {
-                break;
-            }
+    let rootless = format!("--rootless={}", isolation.limits == Limits::None);
+    let runc = |action| {
+        let mut command =
+            directory.runc(&isolation.runc, &[&rootless, action, "--pid-file", PID_FILE]);
+        command.current_dir(&directory.path).env("PATH", &isolation.search_path);
+        command
+    };
+    let mut supervision = Supervision::new(plan)?;
+    if let Some(snapshot) = &plan.snapshot {
+        let mut restore = runc("restore");
+        snapshot::set_directory(&mut restore, snapshot);
+        let status = supervision.run(restore, "")?;
+        if supervision.is_stopping() || directory.path.join(PID_FILE).exists() {
+            return Ok(status);
         }
+        let cause =
+            snapshot::first_error(&snapshot.join("restore.log")).unwrap_or(status.to_string());
+        say(&format!(
+            "the snapshot could not be restored ({cause}); starting with only the volume"
+        ));
     }
-    let _ = kill_process_group(pid, Signal::KILL);
-    child.wait()
-}
-
-/// Removes a sandbox's directory, and its container and cgroups unless `runc run` has done so.
-pub(super) fn remove(directory: &Path, runc: Option<&Path>) {
-    let id = container_id(directory);
-    if let Some(runc) = runc.filter(|_| directory.join("state").join(id).exists()) {
-        let _ = runc_command(runc, directory).args(["delete", "--force"]).arg(id).output();
-    }
-    if fs::remove_dir_all(directory).is_err() {
-        make_writable(directory);
-        let _ = fs::remove_dir_all(directory);
-    }
-}
-
-/// A command may leave read-only directories, which only root can empty.
-fn make_writable(directory: &Path) {
-    let _ = fs::set_permissions(directory, Permissions::from_mode(0o700));
-    for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
-        if entry.file_type().is_ok_and(|it| it.is_dir()) {
-            make_writable(&entry.path());
-        }
-    }
-}
-
-fn runc_command(runc: &Path, directory: &Path) -> Command {
-    let mut command = Command::new(runc);
-    command.arg("--root").arg(directory.join("state"));
-    command
-}
-
-pub(super) fn container_id(directory: &Path) -> &OsStr {
-    directory.file_name().unwrap_or_default()
+    let mut run = runc("run");
+    run.arg("--no-new-keyring");
+    supervision.run(run, &spec.input)
 }

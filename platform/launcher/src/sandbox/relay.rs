@@ -26,7 +26,7 @@ pub(super) async fn start(control: &UnixStream, routes: Vec<Route>) -> io::Resul
     let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     for route in routes {
         // A parent that has failed sends no more, and its output says why.
-        let Some(socket) = control.async_io(Interest::READABLE, || receive(control)).await? else {
+        let Some(socket) = receive(control).await? else {
             break;
         };
         let listener = std::net::TcpListener::from(socket);
@@ -36,7 +36,12 @@ pub(super) async fn start(control: &UnixStream, routes: Vec<Route>) -> io::Resul
     Ok(relays)
 }
 
-fn receive(control: &UnixStream) -> io::Result<Option<OwnedFd>> {
+/// The next socket from the parent, or `None` if it has ended. It is cancel safe, and tasks may call it concurrently.
+pub(super) async fn receive(control: &UnixStream) -> io::Result<Option<OwnedFd>> {
+    control.async_io(Interest::READABLE, || try_receive(control)).await
+}
+
+fn try_receive(control: &UnixStream) -> io::Result<Option<OwnedFd>> {
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
     let mut ancillary = RecvAncillaryBuffer::new(&mut space);
     let flags = RecvFlags::CMSG_CLOEXEC;

@@ -1,0 +1,95 @@
+//! Snapshots of a sandbox's memory, which runc writes and restores with CRIU.
+//!
+//! In a home, `snapshot.new` becomes `snapshot` once it is on disk, together with the volume. Every start renames that
+//! to `snapshot.used` before any process runs. So memory is never restored beside a volume that has changed since.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::task::spawn_blocking;
+
+use super::home::Home;
+use crate::{files, tool};
+
+const NEW: &str = "snapshot.new";
+const READY: &str = "snapshot";
+const USED: &str = "snapshot.used";
+/// The number is the version of the directory's layout.
+const LABEL_FILE: &str = "label-1";
+const CHECKPOINT_TIME_MAX: Duration = Duration::from_secs(600);
+
+/// The other ends of connections do not survive, and a restored sandbox has new cgroups, perhaps with other limits.
+pub(super) const CRIU_SETTINGS: &str = "tcp-established
+tcp-close
+skip-in-flight
+network-lock skip
+file-locks
+manage-cgroups ignore
+";
+
+/// The label of the snapshot in a home, if it has one.
+pub fn snapshot_label(home: &Path) -> Option<String> {
+    fs::read_to_string(home.join(READY).join(LABEL_FILE)).ok()
+}
+
+/// Uses up the snapshot. Returns its directory, which the caller removes, if it has the wanted label.
+pub(super) fn take(home: &Home, wanted: Option<&str>) -> io::Result<Option<PathBuf>> {
+    let is_wanted = wanted.is_some() && snapshot_label(&home.path).as_deref() == wanted;
+    let used = home.path.join(USED);
+    files::remove_tree(&home.path.join(NEW))?;
+    files::remove_tree(&used)?;
+    if files::unless_missing(fs::rename(home.path.join(READY), &used))?.is_some() {
+        File::open(&home.path)?.sync_all()?;
+    }
+    if is_wanted {
+        return Ok(Some(used));
+    }
+    files::remove_tree(&used)?;
+    Ok(None)
+}
+
+/// Runs `checkpoint`, a command of runc without the options for its directory, in the network of the process `parent`.
+/// Elsewhere, CRIU would take the network for a part of the snapshot.
+pub(super) async fn write(
+    home: Arc<Home>,
+    checkpoint: Command,
+    parent: u32,
+    label: String,
+) -> io::Result<()> {
+    let new = home.path.join(NEW);
+    files::create_private(&new)?;
+    // This comes first, so that a full disk cannot cause a failure once the processes have ended.
+    fs::write(new.join(LABEL_FILE), label)?;
+    let mut command = Command::new("nsenter");
+    command.arg(format!("--net=/proc/{parent}/ns/net")).env("PATH", super::probe::search_path());
+    command.arg(checkpoint.get_program()).args(checkpoint.get_args());
+    set_directory(&mut command, &new);
+    let written = tool::run(command, CHECKPOINT_TIME_MAX).await;
+    let finishing = spawn_blocking(move || {
+        if let Err(error) = written {
+            let cause = first_error(&new.join("dump.log")).map_or(error, io::Error::other);
+            files::remove_tree(&new)?;
+            return Err(cause);
+        }
+        files::publish(&new, &home.path.join(READY))
+    });
+    finishing.await?
+}
+
+/// Adds the options for a snapshot's files and CRIU's log.
+pub(super) fn set_directory(runc: &mut Command, directory: &Path) {
+    runc.arg("--image-path").arg(directory).arg("--work-path").arg(directory);
+}
+
+/// runc says only that CRIU failed.
+pub(super) fn first_error(log: &Path) -> Option<String> {
+    let log = fs::read(log).ok()?;
+    let log = String::from_utf8_lossy(&log);
+    let (_, cause) =
+        log.lines().find_map(|line| line.split_once("Error (")?.1.split_once("): "))?;
+    Some(format!("CRIU: {cause}"))
+}
