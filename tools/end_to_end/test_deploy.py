@@ -239,6 +239,12 @@ def test_the_chart_refuses_bad_values(value, message):
         render_chart(VALUES, "--set", value)
 
 
+def test_the_chart_takes_null_for_an_absent_setting_and_a_number_for_a_tag():
+    objects = render_chart(VALUES | {"image": {"tag": 20260301}}, "--set=config.cache.mutable_ttl=null,config.catalog=null")
+    assert objects["ConfigMap"] == render_chart(VALUES)["ConfigMap"]
+    assert objects["StatefulSet"]["spec"]["template"]["spec"]["containers"][0]["image"] == "nilas:20260301"
+
+
 def test_the_chart_opens_the_peer_port_to_members_only_and_only_in_a_cluster():
     assert not re.search("9002|cluster[]/]|NetworkPolicy", json.dumps(render_chart(VALUES)))
     assert render_chart(VALUES, "--set=cluster=null") == render_chart(VALUES)

@@ -57,13 +57,16 @@ cluster:
 {{- if not .Values.persistence.enabled }}{{ $config = omit $config "disk" }}{{ end -}}
 {{- range $section, $content := $config -}}
   {{- $isList := kindIs "slice" $content -}}
-  {{- range $table := ternary $content (list $content) $isList -}}
+  {{- range $table := ternary $content (without (list $content) nil) $isList -}}
     {{- printf (ternary "[[%s]]\n" "[%s]\n" $isList) $section -}}
     {{- range $key, $value := $table -}}
-      {{- if regexMatch "(secret|secret_key|account_key|token|^headers|^postgres)$" $key -}}
+      {{- if kindIs "invalid" $value -}}
+        {{- /* Helm removes a null only if values.yaml has the key. */ -}}
+      {{- else if regexMatch "(secret|secret_key|account_key|token|^headers|^postgres)$" $key -}}
         {{- fail (printf "config.%s.%s would be stored in a ConfigMap: put it into existingSecret and set %s_file" $section $key $key) -}}
+      {{- else -}}
+        {{- printf "%s = %s\n" $key (toJson $value) -}}
       {{- end -}}
-      {{- printf "%s = %s\n" $key (toJson $value) -}}
     {{- end -}}
   {{- end -}}
 {{- end -}}

@@ -7,8 +7,9 @@
 {{- (.Values.cluster).existingSecret | default "" -}}
 {{- end -}}
 
+{{/* Helm would print a tag such as 20260301 with an exponent. */}}
 {{- define "nilas.image" -}}
-{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}
+{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion | toJson | trimAll "\"" }}
 {{- end -}}
 
 {{/* Not empty if the platform has Postgres. Without it, the platform is only a catalog, and needs no Role. */}}
