@@ -41,6 +41,7 @@ CONDA = {
     "etcd": "etcd=3.4.16",
     "helm": "kubernetes-helm=4.2.0",
     "kube-apiserver": "kubernetes-server=1.34.3",
+    "kubectl": "kubernetes-client=1.34.3",
     "tofu": "opentofu=1.11.5",
 }
 

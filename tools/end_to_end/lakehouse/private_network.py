@@ -32,6 +32,18 @@ def private_network() -> Iterator[None]:
 
 
 @contextlib.contextmanager
+def network_of(pid: int) -> Iterator[None]:
+    """Moves this thread into the namespace of another process."""
+    libc = ctypes.CDLL(None, use_errno=True)
+    with open("/proc/thread-self/ns/net", "rb") as outside, open(f"/proc/{pid}/ns/net", "rb") as inside:
+        assert libc.setns(inside.fileno(), CLONE_NEWNET) == 0, os.strerror(ctypes.get_errno())
+        try:
+            yield
+        finally:
+            assert libc.setns(outside.fileno(), CLONE_NEWNET) == 0, os.strerror(ctypes.get_errno())
+
+
+@contextlib.contextmanager
 def dropped_packets(ports: list[int]) -> Iterator[None]:
     """Silently drops all TCP packets to and from these ports."""
     assert os.readlink("/proc/thread-self/ns/net") != os.readlink(f"/proc/{os.getppid()}/ns/net"), "not in a private network"
