@@ -64,10 +64,10 @@ pub(super) fn memory_bytes(config: &Config) -> u64 {
 /// Examines the store, if one is configured, and changes nothing. `is_held` says that the running node has its lock.
 pub(super) fn check(config: &Config, is_held: bool) -> Option<Result<Prospect, Finding>> {
     let own = config.write_back.as_ref()?;
-    Some(with_target(config, own, |target, wanted| {
+    Some(with_target(config, own, |target, wanted, ids| {
         let file = if is_held { Some(target.open_to_read()?) } else { target.open_existing()? };
         let existing =
-            file.as_ref().map(|it| content::recognise(it, &wanted)).transpose()?.flatten();
+            file.as_ref().map(|it| content::recognise(it, &wanted, ids)).transpose()?.flatten();
         let (is_new, wanted_bytes) = (existing.is_none(), wanted.bytes);
         let superblock = existing.unwrap_or(wanted);
         let place = file.map_or_else(|| target.open_directory(), Ok)?;
@@ -81,9 +81,9 @@ pub(super) fn check(config: &Config, is_held: bool) -> Option<Result<Prospect, F
 /// Opens and locks the store, and formats it if it is blank, or unused and made for other settings.
 /// The lock lasts while a clone of the file is open.
 pub(crate) fn open(config: &Config, own: &WriteBackConfig) -> Result<(File, Superblock), Finding> {
-    with_target(config, own, |target, wanted| {
+    with_target(config, own, |target, wanted, ids| {
         let file = target.open()?;
-        let existing = content::recognise(&file, &wanted)?;
+        let existing = content::recognise(&file, &wanted, ids)?;
         let (is_new, wanted_bytes) = (existing.is_none(), wanted.bytes);
         let superblock = existing.unwrap_or(wanted);
         space::check(&file, superblock.bytes)?;
@@ -117,7 +117,7 @@ pub(crate) fn open(config: &Config, own: &WriteBackConfig) -> Result<(File, Supe
         let (path, size) = (target.path.display(), size_text(superblock.bytes));
         let done = if is_new { "formatted" } else { "reusing" };
         tracing::info!("{done} the write-back store {path} ({size}, ID {})", superblock.store);
-        Ok((File::from(file), superblock))
+        Ok((File::from(file), Superblock { cluster: ids.absolute, ..superblock }))
     })
 }
 
@@ -125,7 +125,7 @@ pub(crate) fn open(config: &Config, own: &WriteBackConfig) -> Result<(File, Supe
 fn with_target<T>(
     config: &Config,
     own: &WriteBackConfig,
-    work: impl FnOnce(&Target, Superblock) -> Result<T, Problem>,
+    work: impl FnOnce(&Target, Superblock, &ClusterIds) -> Result<T, Problem>,
 ) -> Result<T, Finding> {
     let target = Target::find(&own.path).map_err(|problem| problem.finding(&own.path))?;
     let run = || {
@@ -134,22 +134,49 @@ fn with_target<T>(
         }
         let id = StoreId(u64::from_le_bytes(random_bytes().map_err(failed("given a random ID"))?));
         let shards = config.server.shard_count;
-        work(&target, Superblock::new(id, cluster_id(config, own)?, own.bytes, shards))
+        let ids = ClusterIds::of(config, own)?;
+        work(&target, Superblock::new(id, ids.stored, own.bytes, shards), &ids)
     };
     run().map_err(|problem| problem.finding(&target.path))
 }
 
 /// Identifies the layout object. It leaves out the other origins, so that bucket groups can be added and removed.
-fn cluster_id(config: &Config, own: &WriteBackConfig) -> Result<[u8; 16], Problem> {
-    let number = Routes::new(&config.bucket_groups).origin_of(&own.layout_bucket);
-    let settings = config.origins().nth(number).expect("routes lead to configured origins");
-    let origin = nilas_origin::build_one(settings, &Clock::system(), &VendedKeys::default())
-        .map_err(|error| Problem::Origin(error.to_string()))?;
-    let digest = Sha256::new_with_prefix("write-back\n")
-        .chain_update(origin.id())
-        .chain_update(format!("{}/{}", own.layout_bucket, own.layout_key))
-        .finalize();
-    Ok(digest[..16].try_into().expect("a SHA-256 has 32 bytes"))
+struct ClusterIds {
+    /// By the origin's address. Members compare this one.
+    absolute: [u8; 16],
+    /// What a new store records. If both the store and a local origin have relative paths, it leaves out the working
+    /// directory, so that they can be moved together.
+    stored: [u8; 16],
+}
+
+impl ClusterIds {
+    fn of(config: &Config, own: &WriteBackConfig) -> Result<ClusterIds, Problem> {
+        let number = Routes::new(&config.bucket_groups).origin_of(&own.layout_bucket);
+        let settings = config.origins().nth(number).expect("routes lead to configured origins");
+        let origin = nilas_origin::build_one(settings, &Clock::system(), &VendedKeys::default())
+            .map_err(|error| Problem::Origin(error.to_string()))?;
+        let id = |origin: &[u8]| -> [u8; 16] {
+            let digest = Sha256::new_with_prefix("write-back\n")
+                .chain_update(origin)
+                .chain_update(format!("{}/{}", own.layout_bucket, own.layout_key))
+                .finalize();
+            digest[..16].try_into().expect("a SHA-256 has 32 bytes")
+        };
+        let absolute = id(&origin.id());
+        let stored = match settings {
+            OriginSettings::LocalDirectory(local)
+                if local.path.is_relative() && own.path.is_relative() =>
+            {
+                id(format!("{}\n", local.path.display()).as_bytes())
+            }
+            _ => absolute,
+        };
+        Ok(ClusterIds { absolute, stored })
+    }
+
+    fn has(&self, id: [u8; 16]) -> bool {
+        id == self.absolute || id == self.stored
+    }
 }
 
 /// Whether the store would be an object of a local origin.

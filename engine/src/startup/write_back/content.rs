@@ -10,6 +10,7 @@ use std::os::unix::fs::FileExt;
 use nilas_base::MIB;
 use nilas_ec::store::{PAGE_BYTES, Superblock, SuperblockError};
 
+use super::ClusterIds;
 use super::problem::{Problem, failed};
 use super::unused::is_unused;
 
@@ -17,8 +18,12 @@ use super::unused::is_unused;
 const BLANK_BYTES: u64 = MIB;
 const MARKER: &[u8] = b"This Nilas write-back store is being formatted and holds no data.\n";
 
-/// The superblock of a usable store, or `None` if the file may be formatted as `wanted`.
-pub(super) fn recognise(file: &File, wanted: &Superblock) -> Result<Option<Superblock>, Problem> {
+/// The superblock of a usable store, or `None` if the file may be formatted as `wanted`. Its cluster must be one of `ids`.
+pub(super) fn recognise(
+    file: &File,
+    wanted: &Superblock,
+    ids: &ClusterIds,
+) -> Result<Option<Superblock>, Problem> {
     let length = length(file)?;
     let read = |offset: u64, bytes: u64| {
         let mut buffer = vec![0; bytes as usize];
@@ -40,12 +45,12 @@ pub(super) fn recognise(file: &File, wanted: &Superblock) -> Result<Option<Super
         }
         return Ok(None);
     }
-    let differs = |it: &Superblock| (it.cluster, it.bytes) != (wanted.cluster, wanted.bytes);
+    let differs = |it: &Superblock| !ids.has(it.cluster) || it.bytes != wanted.bytes;
     match Superblock::decode(&first) {
         Ok(found) if differs(&found) && length >= found.bytes && is_unused(file, &found) => {
             Ok(None)
         }
-        Ok(found) if found.cluster != wanted.cluster => Err(Problem::OtherCluster),
+        Ok(found) if !ids.has(found.cluster) => Err(Problem::OtherCluster),
         Ok(found) if length < found.bytes => Err(Problem::Truncated { length, bytes: found.bytes }),
         Ok(found) => Ok(Some(found)),
         Err(SuperblockError::Foreign) => Err(Problem::Foreign),
