@@ -96,7 +96,7 @@ pub struct NodeView {
     pub cluster: Option<ClusterView>,
     /// Its write-back, if it has `[write_back]`.
     pub write_back: Option<WriteBack>,
-    /// Its WAL streams, if it has `[[wal]]`.
+    /// Its WAL streams, if it has `[write_back]`.
     pub wal: Option<nilas_wal::Wal>,
     /// Loads objects into its cache.
     pub reads: ReadPort,
@@ -135,6 +135,8 @@ pub struct AdminState {
     start_time_s: u64,
     prices: Prices,
     buckets_allow: Vec<Glob>,
+    /// `block.location`, with a final slash.
+    block_location: Option<String>,
     is_layout_outside_s3: bool,
     dashboard: Dashboard,
     pacer: Pacer,
@@ -153,6 +155,10 @@ impl AdminState {
             start_time_s: clock.wall().0 / 1000,
             prices: config.prices.clone(),
             buckets_allow: config.buckets_allow.clone(),
+            block_location: config
+                .block
+                .as_ref()
+                .map(|it| format!("s3://{}/{}", it.bucket, it.prefix)),
             is_layout_outside_s3: write_back::is_layout_outside_s3(config),
             dashboard: Dashboard::new(Page::Node, config),
             pacer: Pacer::new(config.admin_cpu, clock.clone()),

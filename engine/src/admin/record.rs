@@ -78,8 +78,19 @@ pub(super) fn note_command(
     subject: &Subject,
     status: StatusCode,
 ) {
+    note_request(state, peer, (operation, "POST"), subject, status);
+}
+
+/// The same for a request with any method.
+pub(super) fn note_request(
+    state: &AdminState,
+    peer: String,
+    (operation, method): (&'static str, &'static str),
+    subject: &Subject,
+    status: StatusCode,
+) {
     let Some(node) = state.node.get() else { return };
-    let record = Record::new(operation, "POST", Outcome::of(status.as_u16()))
+    let record = Record::new(operation, method, Outcome::of(status.as_u16()))
         .from(peer, "")
         .about(subject.bucket.as_deref(), subject.key.as_deref())
         .under(subject.prefix.as_deref())

@@ -77,7 +77,8 @@ pub(super) fn lane(
 ) -> Lane {
     match path {
         _ if path.starts_with("/admin/catalog/") || nilas_dashboard::has(path) => Lane::Public,
-        _ if is_back_to_back => Lane::Bulk,
+        // Commits wait for a stream to be attached, and many databases may wake at once.
+        _ if is_back_to_back && !path.starts_with("/admin/wal") => Lane::Bulk,
         "/healthz" | "/readyz" => Lane::Probe,
         _ if state.configured().token.as_ref().is_some_and(|token| !bears(headers, token)) => {
             Lane::Bulk
@@ -168,7 +169,8 @@ fn metrics_text(state: &AdminState, node: &NodeView) -> String {
     text.extend(node.cluster.as_ref().map(|view| cluster_text(view, &node.metrics)));
     text.extend(node.write_back.as_ref().map(|it| write_back_text(&it.metrics())));
     text.extend(node.write_back.as_ref().map(|it| named_logs_text(&it.named_log_counts())));
-    text.extend(node.wal.as_ref().map(|it| super::metrics::wal_text(&it.reports())));
+    let streams = node.wal.as_ref().map(|wal| wal.reports()).filter(|it| !it.is_empty());
+    text.extend(streams.map(|it| super::metrics::wal_text(&it)));
     let reload = state.configured().reload.clone();
     text + &monitoring_text(&node.telemetry, &reload, cpu_time(), state.pacer.delayed())
 }
@@ -224,7 +226,7 @@ async fn unknown(uri: http::Uri) -> Response {
                  /admin/cluster /admin/cluster/locate /admin/cluster/drain /admin/write-back \
                  /admin/write-back/enable /admin/write-back/flush /admin/write-back/drain \
                  /admin/write-back/discard /admin/write-back/accept-loss /admin/query \
-                 /admin/wal /admin/wal/flush /admin/wal/reset /admin/wal/prefetch";
+                 /admin/wal /admin/wal/flush /admin/wal/reset /admin/wal/prefetch /admin/wal/streams/NAME";
     (StatusCode::NOT_FOUND, format!("{} was not found; the paths are {pages}\n", uri.path()))
         .into_response()
 }

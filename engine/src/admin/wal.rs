@@ -1,5 +1,7 @@
 //! The WAL routes: `GET /admin/wal` lists this node's streams, `flush` and `reset` act on one that runs here, and
-//! `prefetch` loads segments of any archive into the cache.
+//! `prefetch` loads segments of any archive into the cache. `attach` adds and removes streams.
+
+mod attach;
 
 use std::sync::Arc;
 
@@ -7,7 +9,7 @@ use axum::Router;
 use axum::extract::{Request, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Json, Response};
-use axum::routing::{get, post};
+use axum::routing::{get, post, put};
 use nilas_wal::archive::Location;
 use nilas_wal::name::SegmentSize;
 use nilas_wal::{RequestError, Wal};
@@ -43,16 +45,18 @@ pub(super) fn routes() -> Router<Arc<AdminState>> {
         .route("/admin/wal/flush", post(flush))
         .route("/admin/wal/reset", post(reset))
         .route("/admin/wal/prefetch", post(prefetch))
+        .route("/admin/wal/streams/{name}", put(attach::put).delete(attach::delete))
 }
 
-/// The status of each `[[wal]]` entry. No shard is asked.
+/// The status of each stream. No shard is asked.
 pub(super) fn streams_json(node: &NodeView) -> Value {
     json!(node.wal.as_ref().map(Wal::reports).unwrap_or_default())
 }
 
 async fn status(State(state): State<Arc<AdminState>>) -> Response {
     let Some(node) = state.node.get() else { return super::route::starting() };
-    Json(json!({"streams": streams_json(node)})).into_response()
+    let logs = node.wal.as_ref().map(Wal::logs).unwrap_or_default();
+    Json(json!({"streams": streams_json(node), "logs": logs})).into_response()
 }
 
 async fn flush(State(state): State<Arc<AdminState>>, request: Request) -> Response {

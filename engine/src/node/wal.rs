@@ -16,13 +16,13 @@ pub fn wal_server(stream: &WalConfig) -> Result<Server, String> {
     Ok(Server { host, port, user, password: stream.password.clone(), tls })
 }
 
-/// `None` without entries.
+/// `None` without `[write_back]`.
 pub(super) fn start(
     config: &Config,
     write_back: Option<&WriteBack>,
     control: &Handle,
 ) -> Result<Option<Wal>, StartError> {
-    let Some(write_back) = write_back.filter(|_| !config.wal.is_empty()) else { return Ok(None) };
+    let Some(write_back) = write_back else { return Ok(None) };
     let settings = config.wal.iter().map(|stream| {
         let string = config.wal_connection(stream);
         Connector::check_files(&string).map_err(StartError::Tls)?;
@@ -42,7 +42,7 @@ pub(super) fn start(
 }
 
 impl Node {
-    /// Its WAL streams, if it has `[[wal]]`.
+    /// Its WAL streams, if it has `[write_back]`.
     pub fn wal(&self) -> Option<&Wal> {
         self.wal.as_ref()
     }

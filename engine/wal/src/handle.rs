@@ -1,6 +1,11 @@
 //! The node's `[[wal]]` entries, for any thread, and their part on each shard. Every node with an entry stands by for
 //! its log, and the one that owns the log runs the stream. A log is named after its location, so that two entries can
-//! never write to one archive, and renaming an entry loses nothing.
+//! never write to one archive, and renaming an entry loses nothing. `attach` adds and removes entries at run time.
+
+mod attach;
+mod entry;
+mod forward;
+mod layout;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -11,9 +16,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use nilas_durable::{Local, Log, LogError, LogName, LogUser, Mailboxes, Node, StreamId, Urgency};
-use nilas_net::postgres::Host;
 use tokio::runtime::Handle;
 
+use self::attach::Changes;
+pub(crate) use self::entry::Entry;
+use self::entry::idle_status;
+use self::forward::Call;
+use self::layout::KnownLogs;
 use crate::archive::Location;
 use crate::status::{Report, State, Status};
 use crate::stream::{RETRY_INTERVAL_MAX, RETRY_INTERVAL_MIN, Stream};
@@ -26,9 +35,6 @@ const OPEN_TIME_MAX: Duration = Duration::from_secs(15);
 const FLUSH_TIME_MAX: Duration = Duration::from_secs(50);
 /// The pause before a location that the origin's probe has refused is tried again.
 const INVALID_RETRY_INTERVAL: Duration = Duration::from_secs(60);
-const STANDBY_WARNING: &str = "the server is a standby, so a primary that names this stream as \
-    its synchronous standby cannot commit; list the primary among the hosts, or set \
-    target_session_attrs=any if this is intended";
 
 /// Why a request was not carried out. Each message says what to do.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -41,95 +47,12 @@ pub enum RequestError {
     Unavailable(String),
 }
 
-/// One `[[wal]]` entry and its status.
-pub(crate) struct Entry {
-    pub(crate) settings: StreamSettings,
-    pub(crate) connector: Connector,
-    pub(crate) log: LogName,
-    status: Mutex<Status>,
-    /// The server of the latest connection, and whether it is a standby.
-    source: Mutex<Option<(String, bool)>>,
-}
-
-impl Entry {
-    fn new(settings: StreamSettings, connector: Connector) -> Entry {
-        let Location { bucket, prefix } = &settings.location;
-        Entry {
-            log: LogName::new(KIND, format!("{bucket}/{prefix}")),
-            status: Mutex::new(idle_status(&settings)),
-            source: Mutex::default(),
-            settings,
-            connector,
-        }
-    }
-
-    /// Logs each change of the server.
-    pub(crate) fn set_source(&self, host: &Host, is_standby: bool) {
-        let (source, stream) = (Some((host.to_string(), is_standby)), &self.settings.name);
-        let mut known = self.source.lock().unwrap_or_else(PoisonError::into_inner);
-        if *known != source {
-            *known = source;
-            match self.warning(is_standby) {
-                Some(warning) => tracing::warn!(stream, "connected to {host}, but {warning}"),
-                None => tracing::info!(stream, "connected to the {} {host}", role(is_standby)),
-            }
-        }
-    }
-
-    fn warning(&self, is_standby: bool) -> Option<&'static str> {
-        (is_standby && self.connector.string.target.is_none()).then_some(STANDBY_WARNING)
-    }
-
-    fn report(&self) -> Report {
-        let status = self.status().clone();
-        let source = self.source.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        let (server, is_standby) = source.filter(|_| status.state == State::Streaming).unzip();
-        let warning = self.warning(is_standby == Some(true));
-        Report { status, server, server_role: is_standby.map(role), warning }
-    }
-
-    pub(crate) fn status(&self) -> MutexGuard<'_, Status> {
-        self.status.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Logs each new error once, and the return to streaming.
-    pub(crate) fn set_state(&self, state: State, error: Option<&str>) {
-        let (mut status, stream) = (self.status(), &self.settings.name);
-        let before = std::mem::replace(&mut status.state, state);
-        let is_new = status.error.as_deref() != error;
-        match (error, state) {
-            (Some(error), State::Stopped) if is_new => {
-                tracing::error!(stream, "the WAL stream is stopped: {error}");
-            }
-            (Some(error), _) if is_new => tracing::warn!(stream, "no WAL is received: {error}"),
-            (None, State::Streaming)
-                if is_new || !matches!(before, State::Streaming | State::Full) =>
-            {
-                tracing::info!(stream, "receiving WAL on timeline {}", status.timeline);
-            }
-            _ => {}
-        }
-        if is_new {
-            status.error = error.map(str::to_owned);
-        }
-    }
-}
-
-fn role(is_standby: bool) -> &'static str {
-    if is_standby { "standby" } else { "primary" }
-}
-
-fn idle_status(settings: &StreamSettings) -> Status {
-    let (name, location) = (settings.name.clone(), settings.location.to_string());
-    Status { name, location, ..Status::default() }
-}
-
 /// See the module. Clones reach the same streams.
 #[derive(Clone)]
 pub struct Wal(Arc<Shared>);
 
 struct Shared {
-    entries: Vec<Arc<Entry>>,
+    entries: Mutex<Vec<Arc<Entry>>>,
     node: Arc<Node>,
     mailboxes: Mailboxes<Streams>,
 }
@@ -156,18 +79,23 @@ impl Wal {
         shards: u16,
     ) -> Wal {
         let entry = |(settings, connector)| Arc::new(Entry::new(settings, connector));
-        let entries = entries.into_iter().map(entry).collect();
+        let entries = Mutex::new(entries.into_iter().map(entry).collect());
         let mailboxes = Mailboxes::new(shards);
         Wal(Arc::new(Shared { entries, node: Arc::clone(node), mailboxes }))
     }
 
     /// Starts a shard's part, before the shard's tasks run.
     pub fn start(&self, local: &Rc<Local>) {
-        let (wal, open) = (self.clone(), RefCell::default());
-        let streams = Rc::new(Streams { wal, local: Rc::clone(local), open });
+        let streams = Rc::new(Streams {
+            wal: self.clone(),
+            local: Rc::clone(local),
+            open: RefCell::default(),
+            changes: Changes::default(),
+            known_logs: KnownLogs::default(),
+        });
         local.add_user(KIND, Rc::downgrade(&streams) as Weak<dyn LogUser>);
         self.0.mailboxes.serve(&local.shard, streams);
-        for entry in &self.0.entries {
+        for entry in self.entries().iter() {
             if self.0.node.home_shard(&entry.log) == local.shard.id.index() {
                 local.shard.spawn(watch_log(Rc::clone(local), Arc::clone(entry)));
                 if local.shard.cluster.is_some() {
@@ -179,37 +107,39 @@ impl Wal {
 
     /// The status of each entry.
     pub fn statuses(&self) -> Vec<Status> {
-        self.0.entries.iter().map(|entry| entry.status().clone()).collect()
+        self.entries().iter().map(|entry| entry.status().clone()).collect()
     }
 
     /// The same, with the server of each stream.
     pub fn reports(&self) -> Vec<Report> {
-        self.0.entries.iter().map(|entry| entry.report()).collect()
+        self.entries().iter().map(|entry| entry.report()).collect()
     }
 
-    /// Uploads all acknowledged WAL of a location. Only the node that owns its log can do so.
+    /// The locations of the logs of all members, including those that no stream uses.
+    pub fn logs(&self) -> Vec<String> {
+        let view = self.0.node.view();
+        view.layout.named_logs(KIND).map(|(_, log, _)| format!("s3://{}", log.name)).collect()
+    }
+
+    /// Uploads all acknowledged WAL of a location. For a `[[wal]]` entry, only the node that owns its log can do so.
     pub async fn flush(&self, location: &Location) -> Result<(), RequestError> {
-        self.at_home(location, |streams, entry| async move {
-            let reactor = &streams.local.shard.reactor;
-            let recovered = || streams.find(&entry).filter(|stream| stream.is_recovered.get());
-            let deadline = reactor.clock().now().after(OPEN_TIME_MAX);
-            while recovered().is_none() && reactor.clock().now() < deadline {
-                reactor.sleep(RETRY_INTERVAL_MIN).await;
+        self.at_home(location, |streams, location| async move {
+            match streams.entry(&log_name(&location)) {
+                Some(entry) => streams.flush(&entry).await,
+                None => {
+                    let result = streams.forward(&location, Call::Flush).await;
+                    result.unwrap_or_else(|| Err(RequestError::unknown(&location)))
+                }
             }
-            let stream = recovered().ok_or_else(|| streams.not_open(&entry))?;
-            let failure = match reactor.timeout(FLUSH_TIME_MAX, stream.flush()).await {
-                Ok(Ok(())) => return Ok(()),
-                Ok(Err(problem)) => problem.message().to_owned(),
-                Err(_) => "the origin is too slow; try again".to_owned(),
-            };
-            Err(RequestError::Unavailable(format!("the stream cannot upload its WAL: {failure}")))
         })
         .await
     }
 
     /// Lets a stream that is stopped at a gap continue with the WAL that its server still has.
     pub async fn reset(&self, location: &Location) -> Result<(), RequestError> {
-        self.at_home(location, |streams, entry| async move {
+        self.at_home(location, |streams, location| async move {
+            let entry = streams.entry(&log_name(&location));
+            let entry = entry.ok_or_else(|| RequestError::unknown(&location))?;
             let stream = streams.find(&entry).ok_or_else(|| streams.not_open(&entry))?;
             let problem = "the stream is not stopped at a gap, so there is nothing to accept";
             stream.accept_gap().then_some(()).ok_or(RequestError::Invalid(problem.to_owned()))
@@ -231,20 +161,23 @@ impl Wal {
                 }
             })
         };
-        for stopping in self.0.entries.iter().map(stop).collect::<Vec<_>>() {
+        let all: Vec<_> = self.entries().iter().map(stop).collect();
+        for stopping in all {
             stopping.await;
         }
     }
 
-    async fn at_home<F: Future<Output = Result<(), RequestError>> + 'static>(
+    fn entries(&self) -> MutexGuard<'_, Vec<Arc<Entry>>> {
+        self.0.entries.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    async fn at_home<T: Send + 'static, F: Future<Output = Result<T, RequestError>> + 'static>(
         &self,
         location: &Location,
-        work: impl FnOnce(Rc<Streams>, Arc<Entry>) -> F + Send + 'static,
-    ) -> Result<(), RequestError> {
-        let entry = self.0.entries.iter().find(|entry| entry.settings.location == *location);
-        let entry = Arc::clone(entry.ok_or_else(|| RequestError::unknown(location))?);
-        let home = self.0.node.home_shard(&entry.log);
-        let result = self.0.mailboxes.run(home, move |streams| work(streams, entry)).await;
+        work: impl FnOnce(Rc<Streams>, Location) -> F + Send + 'static,
+    ) -> Result<T, RequestError> {
+        let (home, location) = (self.0.node.home_shard(&log_name(location)), location.clone());
+        let result = self.0.mailboxes.run(home, move |streams| work(streams, location)).await;
         result.unwrap_or(Err(RequestError::Unavailable("the node is stopping".to_owned())))
     }
 }
@@ -258,6 +191,10 @@ impl RequestError {
     }
 }
 
+fn log_name(Location { bucket, prefix }: &Location) -> LogName {
+    LogName::new(KIND, format!("{bucket}/{prefix}"))
+}
+
 /// Adds the log to the layout, which needs the origin, and then reports what keeps it from opening.
 async fn watch_log(local: Rc<Local>, entry: Arc<Entry>) {
     let StreamSettings { location, durability, .. } = &entry.settings;
@@ -267,15 +204,18 @@ async fn watch_log(local: Rc<Local>, entry: Arc<Entry>) {
         }
     };
     let (bucket, prefix) = (&location.bucket, location.key(""));
-    while let Err(error) = local.create_log(&entry.log, *durability, bucket, &prefix).await {
-        report(Some(format!("its log cannot be opened: {error}")));
-        let is_refused = matches!(error, LogError::Invalid(_));
-        let pause = if is_refused { INVALID_RETRY_INTERVAL } else { RETRY_INTERVAL_MAX };
-        local.shard.reactor.sleep(pause).await;
-    }
     loop {
-        report(local.log_problem(&entry.log));
-        local.shard.reactor.sleep(RETRY_INTERVAL_MAX).await;
+        while let Err(error) = local.create_log(&entry.log, *durability, bucket, &prefix).await {
+            report(Some(format!("its log cannot be opened: {error}")));
+            let is_refused = matches!(error, LogError::Invalid(_));
+            let pause = if is_refused { INVALID_RETRY_INTERVAL } else { RETRY_INTERVAL_MAX };
+            local.shard.reactor.sleep(pause).await;
+        }
+        // Another member removes the log if it is asked to detach this location.
+        while local.view().layout.find(&entry.log).is_some() {
+            report(local.log_problem(&entry.log));
+            local.shard.reactor.sleep(RETRY_INTERVAL_MAX).await;
+        }
     }
 }
 
@@ -284,15 +224,33 @@ struct Streams {
     wal: Wal,
     local: Rc<Local>,
     open: RefCell<BTreeMap<LogName, Rc<Stream>>>,
+    changes: Changes,
+    known_logs: KnownLogs,
 }
 
 impl Streams {
-    fn entry(&self, name: &LogName) -> Option<&Arc<Entry>> {
-        self.wal.0.entries.iter().find(|entry| entry.log == *name)
+    fn entry(&self, name: &LogName) -> Option<Arc<Entry>> {
+        self.wal.entries().iter().find(|entry| entry.log == *name).cloned()
     }
 
     fn find(&self, entry: &Entry) -> Option<Rc<Stream>> {
         self.open.borrow().get(&entry.log).cloned()
+    }
+
+    async fn flush(&self, entry: &Entry) -> Result<(), RequestError> {
+        let reactor = &self.local.shard.reactor;
+        let recovered = || self.find(entry).filter(|stream| stream.is_recovered.get());
+        let deadline = reactor.clock().now().after(OPEN_TIME_MAX);
+        while recovered().is_none() && reactor.clock().now() < deadline {
+            reactor.sleep(RETRY_INTERVAL_MIN).await;
+        }
+        let stream = recovered().ok_or_else(|| self.not_open(entry))?;
+        let failure = match reactor.timeout(FLUSH_TIME_MAX, stream.flush()).await {
+            Ok(Ok(())) => return Ok(()),
+            Ok(Err(problem)) => problem.message().to_owned(),
+            Err(_) => "the origin is too slow; try again".to_owned(),
+        };
+        Err(RequestError::Unavailable(format!("the stream cannot upload its WAL: {failure}")))
     }
 
     fn not_open(&self, entry: &Entry) -> RequestError {
@@ -310,8 +268,15 @@ impl Streams {
 }
 
 impl LogUser for Streams {
+    fn view_changed(&self, is_new_layout: bool) {
+        if is_new_layout {
+            self.remove_moved_entries();
+        }
+    }
+
     fn opened(self: Rc<Self>, log: Rc<Log>, records: Vec<Bytes>) {
-        let Some(entry) = self.entry(log.name()).cloned() else { return };
+        // A later entry needs the records, and gets them only if the log is opened again.
+        let Some(entry) = self.entry(log.name()) else { return log.close() };
         let streams = Rc::clone(&self);
         let stream = Rc::new(Stream::new(Arc::clone(&entry), log, &self.local));
         self.open.borrow_mut().insert(entry.log.clone(), Rc::clone(&stream));
@@ -325,11 +290,21 @@ impl LogUser for Streams {
         });
     }
 
-    fn call(self: Rc<Self>, _: StreamId, _: Bytes) -> Pin<Box<dyn Future<Output = Option<Bytes>>>> {
-        Box::pin(async { None })
+    fn call(
+        self: Rc<Self>,
+        log: StreamId,
+        call: Bytes,
+    ) -> Pin<Box<dyn Future<Output = Option<Bytes>>>> {
+        Box::pin(async move { self.respond(log, &call).await })
     }
 
     fn is_busy(&self, name: &LogName) -> bool {
+        // No member stands by for an attached stream, so it leaves a draining node only by being attached elsewhere.
+        let view = self.local.view();
+        let is_draining = view.directory.nodes.iter().any(|node| node.is_self && node.is_draining);
+        if is_draining && self.entry(name).is_some_and(|entry| entry.is_attached) {
+            return false;
+        }
         self.open.borrow().get(name).is_some_and(|stream| !stream.is_cut_off())
     }
 

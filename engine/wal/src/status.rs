@@ -9,7 +9,7 @@ use crate::name::Lsn;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum State {
-    /// Its log is not open here: another node has it, or it cannot be opened yet.
+    /// Its log is not open here: another node has it, or it cannot be opened yet. Or it is being detached.
     #[default]
     Waiting,
     /// It is not connected to Postgres, and keeps trying.

@@ -43,7 +43,7 @@ pub(crate) const RETRY_INTERVAL_MAX: Duration = Duration::from_secs(2);
 /// See the module.
 pub(crate) struct Stream {
     entry: Arc<Entry>,
-    log: Rc<Log>,
+    pub(crate) log: Rc<Log>,
     objects: Objects,
     reactor: Reactor,
     is_in_cluster: bool,
@@ -68,6 +68,7 @@ pub(crate) struct Stream {
     reaches_postgres: Cell<bool>,
     reaches_origin: Cell<bool>,
     upload_due: Notify,
+    detaching: Notify,
     stopping: Notify,
 }
 
@@ -93,6 +94,7 @@ impl Stream {
             reaches_postgres: Cell::new(true),
             reaches_origin: Cell::new(true),
             upload_due: Notify::new(),
+            detaching: Notify::new(),
             stopping: Notify::new(),
         }
     }
@@ -103,7 +105,7 @@ impl Stream {
         let working = async {
             self.recover(records).await;
             self.is_recovered.set(true);
-            tokio::join!(biased; self.keep_receiving(), self.keep_uploading());
+            tokio::join!(biased; self.receive_until_detached(), self.keep_uploading());
         };
         tokio::select! {
             biased;
@@ -112,6 +114,24 @@ impl Stream {
             () = working => {}
             () = self.watch_origin() => {}
         }
+    }
+
+    async fn receive_until_detached(&self) {
+        if !self.entry.is_detaching() {
+            // The order ensures that nothing is appended or acknowledged after `stop_receiving`.
+            tokio::select! {
+                biased;
+                () = self.detaching.notified() => {}
+                () = self.keep_receiving() => {}
+            }
+        }
+        self.reaches_postgres.set(false);
+        self.set_state(State::Waiting, None);
+    }
+
+    /// Disconnects from Postgres for good. Uploads continue.
+    pub(crate) fn stop_receiving(&self) {
+        self.detaching.notify_one();
     }
 
     /// Ends all background work. An upload can still be requested.
