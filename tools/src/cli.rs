@@ -58,7 +58,7 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Run a lakehouse in a directory: S3, an Iceberg catalog, SQL and workers
+    /// Run a lakehouse in a directory: S3, an Iceberg catalog, SQL, workers and services
     #[command(after_help = examples(&["up", "up lake --port 0", "up lake --bucket s3://my-bucket/lake"]))]
     Up(UpArguments),
     /// Wait for `nilas up`, and print the variables that point a shell at it

@@ -42,7 +42,7 @@ pub(crate) struct UpArguments {
     /// Keep the tables in this bucket, which is reached with the usual AWS variables
     #[arg(long, value_name = "s3://BUCKET/PREFIX", value_parser = bucket::parse)]
     bucket: Option<Location>,
-    /// Use the ports from N to N+4, or free ones for 0 [default: as in nilas.toml, at first 9000]
+    /// Use the ports from N to N+6, or free ones for 0 [default: as in nilas.toml, at first 9000]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(..=ports::FIRST_MAX))]
     port: Option<u16>,
 }
@@ -118,6 +118,8 @@ impl UpArguments {
             ("SQL", Some(&urls.sql)),
             ("Catalog", urls.catalog.as_ref()),
             ("Platform", Some(&urls.platform)),
+            ("Gateway", urls.gateway.as_ref()),
+            ("Databases", urls.postgres.as_ref()),
         ];
         let rows: String = rows
             .iter()

@@ -1,6 +1,7 @@
 //! The commands for workers, which are HTTP clients of `nilas-platform`. See docs/WORKERS.md.
 
 pub(crate) mod api;
+mod db;
 mod deployments;
 mod init;
 mod logs;
@@ -13,6 +14,7 @@ use clap::Subcommand;
 
 use crate::cli::examples;
 use crate::exit::{Failure, Report};
+use db::DbCommand;
 use deployments::{DeploymentsArguments, NameArguments, RollbackArguments};
 use init::InitArguments;
 use logs::LogsArguments;
@@ -70,6 +72,9 @@ pub(crate) enum WorkerCommand {
     /// List queues, and send or receive messages
     #[command(subcommand)]
     Queue(QueueCommand),
+    /// Manage Postgres databases that sleep when idle
+    #[command(subcommand)]
+    Db(DbCommand),
 }
 
 impl WorkerCommand {
@@ -91,6 +96,7 @@ impl WorkerCommand {
             Self::Cancel(it) => it.run(json).await,
             Self::Backfill(it) => it.run(json).await,
             Self::Queue(it) => it.run(json).await,
+            Self::Db(it) => it.run(json).await,
         }
     }
 }

@@ -16,8 +16,9 @@ from .recorder import REPOSITORY
 
 STOP_SECONDS_MAX = 60
 SERVERS = ("nilas-server", "nilas-query", "nilas-platform")
+LISTENERS = ("SERVER_LISTEN", "SERVER_ADMIN", "QUERY_LISTEN", "PLATFORM_LISTEN", "PLATFORM_GATEWAY_LISTEN", "PLATFORM_POSTGRES_LISTEN")
 # The same as --port 0, for commands that must run as they are written.
-FREE_PORTS = {f"NILAS_{key}": "127.0.0.1:0" for key in ("SERVER_LISTEN", "SERVER_ADMIN", "QUERY_LISTEN", "PLATFORM_LISTEN")}
+FREE_PORTS = {f"NILAS_{key}": "127.0.0.1:0" for key in LISTENERS}
 
 
 class Up:

@@ -14,6 +14,7 @@ pub(crate) const GROUPS: &[(&str, &[&str])] = &[
     ("Worker", &["init", "check", "deploy", "queue"]),
     ("Deployment", &["deployments", "history", "pause", "resume", "rollback", "undeploy"]),
     ("Run", &["run", "runs", "logs", "retry", "cancel", "backfill"]),
+    ("Database", &["db"]),
     ("Object", &["ls", "head", "get", "put"]),
     ("Cache", &["warm", "purge", "cluster", "inspect", "cache"]),
     ("Durable Storage", &["write-back", "wal", "block"]),

@@ -7,7 +7,7 @@ use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr as UnixAddress, UnixDatagram};
 
 use nilas_engine::catalog::{CatalogSettings, ProofSource};
-use nilas_engine::config::Config;
+use nilas_engine::config::{Config, SettingId, Source};
 use tokio::net::TcpSocket;
 
 use crate::exit::Failure;
@@ -17,13 +17,17 @@ pub(super) const FIRST_DEFAULT: u16 = 9000;
 pub(super) const ADMIN_OFFSET: u16 = 1;
 pub(super) const SQL_OFFSET: u16 = 3;
 pub(super) const PLATFORM_OFFSET: u16 = 4;
-pub(super) const FIRST_MAX: i64 = (u16::MAX - PLATFORM_OFFSET) as i64;
+pub(super) const GATEWAY_OFFSET: u16 = 5;
+pub(super) const POSTGRES_OFFSET: u16 = 6;
+pub(super) const FIRST_MAX: i64 = (u16::MAX - POSTGRES_OFFSET) as i64;
 
 pub(super) struct Ports {
     pub(super) s3: Port,
     pub(super) admin: Port,
     pub(super) sql: Port,
     pub(super) platform: Port,
+    pub(super) gateway: Port,
+    pub(super) postgres: Port,
 }
 
 pub(super) struct Port {
@@ -51,17 +55,41 @@ impl Ports {
                 )
             })
         };
+        // Without the setting, the port follows the S3 port. Nobody has asked for it, so another will do if it is taken.
+        let reserve_optional = |setting, address: SocketAddr, offset: u16| {
+            if is_set(config, setting) {
+                return reserve(setting, address, offset);
+            }
+            let s3 = first.unwrap_or(config.server.listen.port());
+            let wanted = s3.checked_add(offset).filter(|_| s3 != 0).unwrap_or(0);
+            let at = |port| Port::reserve(setting, SocketAddr::new(address.ip(), port));
+            at(wanted)
+                .or_else(|_| at(0))
+                .map_err(|error| format!("no port is free for {setting}: {error}"))
+        };
+        let platform = config.platform();
         Ok(Ports {
             s3: reserve("server.listen", config.server.listen, 0)?,
             admin: reserve("server.admin", config.server.admin, ADMIN_OFFSET)?,
             sql: reserve("query.listen", config.query.listen, SQL_OFFSET)?,
-            platform: reserve("platform.listen", config.platform().listen, PLATFORM_OFFSET)?,
+            platform: reserve("platform.listen", platform.listen, PLATFORM_OFFSET)?,
+            gateway: reserve_optional(
+                "platform.gateway_listen",
+                platform.gateway_listen,
+                GATEWAY_OFFSET,
+            )?,
+            postgres: reserve_optional(
+                "platform.postgres_listen",
+                platform.postgres_listen,
+                POSTGRES_OFFSET,
+            )?,
         })
     }
 
     /// The flags that make the servers listen here, and use the built-in catalog at `catalog_url`.
     pub(super) fn flags(&self, config: &Config, catalog_url: Option<&str>) -> Vec<String> {
-        let ports = [&self.s3, &self.admin, &self.sql, &self.platform];
+        let ports =
+            [&self.s3, &self.admin, &self.sql, &self.platform, &self.gateway, &self.postgres];
         let mut flags = ports.map(|port| format!("--{}={}", port.setting, port.address)).to_vec();
         let item = config.catalogs.iter().position(|catalog| is_built_in(catalog, config));
         if let (Some(item), Some(url)) = (item, catalog_url) {
@@ -80,6 +108,11 @@ impl Port {
         let name = UnixAddress::from_abstract_name(format!("nilas-up-{address}"))?;
         Ok(Port { address, setting, _socket: socket, _claim: UnixDatagram::bind_addr(&name)? })
     }
+}
+
+fn is_set(config: &Config, setting: &str) -> bool {
+    let setting = SettingId::from_dotted(setting).and_then(|id| config.settings.get(id));
+    setting.is_some_and(|it| !matches!(it.source, Source::Default))
 }
 
 /// Decided by the entry's key, because its port is out of date once `platform.listen` has been edited.

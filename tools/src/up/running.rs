@@ -35,6 +35,9 @@ pub(super) struct Urls {
     pub(super) platform: String,
     /// Absent if `platform.catalog` is off.
     pub(super) catalog: Option<String>,
+    /// Both are absent without `platform.postgres`.
+    pub(super) gateway: Option<String>,
+    pub(super) postgres: Option<String>,
 }
 
 /// Holds the lock, and removes the file when it is dropped.
@@ -57,12 +60,15 @@ impl Running {
         })?;
         let url = |address| endpoint_url(address, config.server.tls.is_some());
         let platform = url(ports.platform.address);
+        let has_services = config.platform().postgres.is_some();
         let urls = Urls {
             s3: url(ports.s3.address),
             admin: endpoint_url(ports.admin.address, config.server.admin_uses_tls),
             sql: url(ports.sql.address),
             catalog: config.platform().catalog.then(|| format!("{platform}/catalog")),
             platform,
+            gateway: has_services.then(|| url(ports.gateway.address)),
+            postgres: has_services.then(|| format!("postgres://{}", ports.postgres.address)),
         };
         let flags = ports.flags(config, urls.catalog.as_deref());
         Ok(Running { version: VERSION, pid: std::process::id(), urls, key, flags })

@@ -9,7 +9,7 @@ use nilas_service::memory::{group_limit_bytes, meminfo_bytes};
 use toml_edit::Value;
 
 use super::bucket::Bucket;
-use super::ports::{ADMIN_OFFSET, PLATFORM_OFFSET, SQL_OFFSET};
+use super::ports::{ADMIN_OFFSET, GATEWAY_OFFSET, PLATFORM_OFFSET, POSTGRES_OFFSET, SQL_OFFSET};
 use super::variables::ACCESS_KEY_PREFIX;
 use crate::exit::Failure;
 
@@ -19,6 +19,9 @@ const MEMORY_BYTES_DEFAULT: u64 = 4 * GIB;
 const BUDGET_BYTES_MIN: u64 = 200 * MIB;
 /// SQL needs most of the cores, so the node gets one shard for this many, and for each GiB of the budget.
 const CORES_PER_SHARD: usize = 4;
+/// Gives the logs of a shard 32 MiB, which is two segments of WAL. The store is allocated at once, hence the limit.
+const STORE_BYTES_PER_SHARD: u64 = 256 * MIB;
+const STORE_BYTES_MAX: u64 = GIB;
 
 pub(super) fn render(port: u16, bucket: Option<&Bucket>) -> Result<String, Failure> {
     let services = services(port, bucket).map_err(|error| error.to_string())?;
@@ -30,6 +33,7 @@ pub(super) fn render(port: u16, bucket: Option<&Bucket>) -> Result<String, Failu
     Ok(format!("{services}{resources}{freshness}"))
 }
 
+/// The text ends within `[write_back]`.
 fn services(port: u16, bucket: Option<&Bucket>) -> std::io::Result<String> {
     let credential = generate_credential()?;
     let access_key =
@@ -38,10 +42,13 @@ fn services(port: u16, bucket: Option<&Bucket>) -> std::io::Result<String> {
     let session_secret = hex::encode(random_bytes::<32>()?);
     let hint_secret = hex::encode(random_bytes::<32>()?);
     let platform_port = port + PLATFORM_OFFSET;
-    let location = Value::from(match bucket {
+    let (gateway_port, postgres_port) = (port + GATEWAY_OFFSET, port + POSTGRES_OFFSET);
+    let location = match bucket {
         Some(Bucket { location, .. }) => format!("s3://{}/{}", location.bucket, location.key),
         None => "s3://lake/nilas".to_owned(),
-    });
+    };
+    let layout = Value::from(format!("{location}/_nilas/layout.json"));
+    let location = Value::from(location);
     let origin = match bucket {
         Some(bucket) => format!(
             "kind = \"s3\"\nendpoint = {}\nregion = {}\n\n[buckets]\nallow = [{}]",
@@ -67,6 +74,8 @@ session_secret = "{session_secret}"
 
 [platform]
 listen = "127.0.0.1:{platform_port}"
+gateway_listen = "127.0.0.1:{gateway_port}"
+postgres_listen = "127.0.0.1:{postgres_port}"
 location = {location}
 access_key = "{access_key}"
 catalog = true
@@ -81,16 +90,24 @@ url = "http://127.0.0.1:{platform_port}/catalog"
 oauth2_client_id = "{access_key}"
 oauth2_client_secret = "{secret_key}"
 hint_secret = "{hint_secret}"
+
+# The node keeps the WAL of databases here until it is in the bucket. Other writes go straight to the bucket.
+[write_back]
+path = "nilas.store"
+layout = {layout}
 "#
     ))
 }
 
-/// The sections that depend on the machine. The text ends within `[cache]`.
+/// The settings that depend on the machine. The text begins within `[write_back]`, and ends within `[cache]`.
 fn resources(port: u16, memory_bytes: u64, cores: usize) -> String {
     let budget = (memory_bytes / 4).max(BUDGET_BYTES_MIN);
     let percent = |share: u64| format!("\"{}MiB\"", budget * share / 100 / MIB);
+    let shards = ((cores / CORES_PER_SHARD) as u64).min(budget / GIB).max(1);
+    let store_mib = (shards * STORE_BYTES_PER_SHARD).min(STORE_BYTES_MAX) / MIB;
     format!(
-        r#"
+        r#"bytes = "{store_mib}MiB"
+
 [server]
 listen = "127.0.0.1:{port}"
 admin = "127.0.0.1:{admin_port}"
@@ -128,7 +145,6 @@ write_allocate = "all"
 "#,
         admin_port = port + ADMIN_OFFSET,
         sql_port = port + SQL_OFFSET,
-        shards = ((cores / CORES_PER_SHARD) as u64).min(budget / GIB).max(1),
         all_queries = percent(40),
         one_query = percent(30),
         data = percent(25),

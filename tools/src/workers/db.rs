@@ -1,0 +1,200 @@
+//! `nilas db`: Postgres databases that sleep when idle. The platform checks all values. See docs/services/databases.md.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use clap::{Args, Subcommand};
+use hyper::Request;
+use nilas_base::human_duration;
+use serde::Serialize;
+use serde_json::{Value, json};
+
+use super::api::{ConnectionArguments, cell, items, report, time_cell};
+use crate::cli::examples;
+use crate::exit::{Failure, Report};
+use crate::output::table;
+use crate::sql::encode;
+
+const PATH: &str = "/v1/databases";
+
+#[derive(Subcommand)]
+pub(crate) enum DbCommand {
+    /// Create a database, and take its first backup
+    #[command(after_help = examples(&["db create app", "db create app --retention 30d --idle 1m"]))]
+    Create(CreateArguments),
+    /// List the databases, without waking them
+    #[command(after_help = examples(&["db list"]))]
+    List(ListArguments),
+    /// Print the URL of a database, with the password of its owner
+    #[command(after_help = examples(&["db url app"]))]
+    Url(NameArguments),
+    /// Take a backup now
+    #[command(after_help = examples(&["db backup app"]))]
+    Backup(NameArguments),
+    /// Copy a database into a new one, as it is now or was earlier
+    #[command(after_help = examples(&["db restore app --as app_copy", "db restore app --to 2026-03-01T12:00:00Z --as app_before"]))]
+    Restore(RestoreArguments),
+    /// Rebuild a lost data directory from the bucket
+    #[command(after_help = examples(&["db recover app"]))]
+    Recover(NameArguments),
+    /// Delete a database; its backups stay for the retention period
+    #[command(after_help = examples(&["db delete app_copy"]))]
+    Delete(NameArguments),
+}
+
+/// Also the body of the request.
+#[derive(Args, Serialize)]
+pub(crate) struct CreateArguments {
+    /// Lower-case letters, digits, hyphens and underscores
+    name: String,
+    /// How far back it can be restored [default: 7d]
+    #[arg(long, value_name = "DURATION")]
+    retention: Option<String>,
+    /// How long it stays awake without activity [default: 5m]
+    #[arg(long, value_name = "DURATION")]
+    idle: Option<String>,
+    /// Whether a commit waits for one node, or for two of a cluster [default: local]
+    #[arg(long, value_parser = ["local", "quorum"])]
+    durability: Option<String>,
+    /// Where it runs [default: local]
+    #[arg(long, value_parser = ["local", "kubernetes"])]
+    placement: Option<String>,
+    /// The memory that it may use [default: 512MiB]
+    #[arg(long, value_name = "SIZE")]
+    memory: Option<String>,
+    /// The cores that it may use [default: 1]
+    #[arg(long, value_name = "CORES")]
+    cpu: Option<serde_json::Number>,
+    #[command(flatten)]
+    #[serde(skip)]
+    connection: ConnectionArguments,
+}
+
+#[derive(Args)]
+pub(crate) struct ListArguments {
+    #[command(flatten)]
+    connection: ConnectionArguments,
+}
+
+#[derive(Args)]
+pub(crate) struct NameArguments {
+    /// The database
+    name: String,
+    #[command(flatten)]
+    connection: ConnectionArguments,
+}
+
+#[derive(Args)]
+pub(crate) struct RestoreArguments {
+    /// The name of the new database
+    #[arg(long = "as", value_name = "NAME")]
+    copy: String,
+    /// A time with its offset from UTC, such as 2026-03-01T12:00:00Z [default: the latest commit]
+    #[arg(long, value_name = "TIME")]
+    to: Option<String>,
+    #[command(flatten)]
+    source: NameArguments,
+}
+
+impl DbCommand {
+    pub(super) async fn run(self, json: bool) -> Result<Report, Failure> {
+        let (response, describe): (Value, fn(&Value) -> String) = match self {
+            Self::Create(it) => (it.send().await?, created),
+            Self::List(it) => (it.connection.connect()?.get(PATH).await?, listing),
+            Self::Url(it) => (it.url().await?, |response| cell(&response["url"])),
+            Self::Backup(it) => (it.post("backup", json!({})).await?, backed_up),
+            Self::Restore(RestoreArguments { copy, to, source }) => {
+                (source.post("restore", json!({"name": copy, "to": to})).await?, created)
+            }
+            Self::Recover(it) => (it.post("recover", json!({})).await?, recovered),
+            Self::Delete(it) => (it.delete().await?, deleted),
+        };
+        Ok(report(&response, json, describe(&response)))
+    }
+}
+
+impl CreateArguments {
+    async fn send(self) -> Result<Value, Failure> {
+        let mut body = json!(self);
+        if let Value::Object(fields) = &mut body {
+            fields.retain(|_, value| !value.is_null());
+        }
+        self.connection.connect()?.post(PATH, &body).await
+    }
+}
+
+impl NameArguments {
+    fn path(&self) -> String {
+        format!("{PATH}/{}", encode(&self.name))
+    }
+
+    async fn url(self) -> Result<Value, Failure> {
+        let path = format!("{}/url", self.path());
+        self.connection.connect()?.get(&path).await
+    }
+
+    async fn post(self, action: &str, body: Value) -> Result<Value, Failure> {
+        let path = format!("{}/{action}", self.path());
+        self.connection.connect()?.post(&path, &body).await
+    }
+
+    async fn delete(self) -> Result<Value, Failure> {
+        let request = Request::delete(self.path());
+        self.connection.connect()?.send(request, Bytes::new()).await
+    }
+}
+
+fn created(database: &Value) -> String {
+    let name = cell(&database["name"]);
+    let protection = match database["wal"].as_str() {
+        Some("streaming") => "Each commit waits until the node has its WAL.",
+        _ => {
+            "Its WAL is archived once a minute; with [write_back], the node protects every commit."
+        }
+    };
+    format!("Created {name}. {protection}\nConnect with: psql \"$(nilas db url {name})\"")
+}
+
+fn backed_up(database: &Value) -> String {
+    format!("Backed up {} at {}.", cell(&database["name"]), time_cell(&database["last_backup_at"]))
+}
+
+fn recovered(database: &Value) -> String {
+    let [name, generation] = ["name", "generation"].map(|field| cell(&database[field]));
+    format!("Recovered {name} from the bucket, as generation {generation}.")
+}
+
+fn deleted(response: &Value) -> String {
+    let (name, until) = (cell(&response["name"]), time_cell(&response["backups_kept_until"]));
+    format!("Deleted {name}. Until {until}, `nilas db restore {name} --as NAME` brings it back.")
+}
+
+fn listing(response: &Value) -> String {
+    let databases = items(&response["databases"]);
+    if databases.is_empty() {
+        return "There are no databases. Start with `nilas db create NAME`.".to_owned();
+    }
+    let rows = databases.iter().map(|database| {
+        let wal = match cell(&database["wal"]) {
+            wal if wal == "streaming" => format!("{wal} ({})", cell(&database["durability"])),
+            wal => wal,
+        };
+        [
+            cell(&database["name"]),
+            cell(&database["state"]),
+            cell(&database["connections"]),
+            cell(&database["placement"]),
+            wal,
+            time_cell(&database["last_backup_at"]),
+            duration_cell(&database["retention_ms"]),
+        ]
+    });
+    let heads = ["NAME", "STATE", "CONNECTIONS", "PLACEMENT", "WAL", "LAST BACKUP", "RETENTION"];
+    let failed = databases.iter().filter(|database| !database["error"].is_null());
+    let errors = failed.map(|it| format!("{}: {}", cell(&it["name"]), cell(&it["error"])));
+    [table(heads, rows)].into_iter().chain(errors).collect::<Vec<_>>().join("\n\n")
+}
+
+fn duration_cell(ms: &Value) -> String {
+    ms.as_u64().map_or_else(|| cell(ms), |ms| human_duration(Duration::from_millis(ms)))
+}
