@@ -78,7 +78,7 @@ pub(crate) struct ResetArguments {
 #[derive(Args)]
 #[command(next_help_heading = "Node options")]
 struct AdminArguments {
-    /// The admin ports of the nodes that may run the stream; repeat it or use commas
+    /// The admin ports of the nodes that may run the stream; repeat it or use commas, or '' for none
     #[arg(long, value_name = "URL", default_value = default_url(), value_delimiter = ',')]
     admin: Vec<String>,
     #[command(flatten)]
@@ -86,10 +86,10 @@ struct AdminArguments {
 }
 
 impl AdminArguments {
-    /// At least one.
     fn ports(&self, endpoint: &EndpointArguments) -> Result<Vec<AdminPort>, Failure> {
         let (token, ca_bundle) = (self.token.read()?, endpoint.ca_bundle.as_deref());
-        self.admin.iter().map(|url| AdminPort::new(url, token.as_deref(), ca_bundle)).collect()
+        let urls = self.admin.iter().filter(|url| !url.is_empty());
+        urls.map(|url| AdminPort::new(url, token.as_deref(), ca_bundle)).collect()
     }
 }
 
@@ -156,6 +156,9 @@ async fn ask_owner(
     verb: &str,
     location: &Location,
 ) -> Result<AdminPort, Failure> {
+    if ports.is_empty() {
+        return Err("--admin names no node".to_owned().into());
+    }
     let mut requests = JoinSet::new();
     for port in ports {
         let (path, body) = (format!("{PATH}/{verb}"), json!({"location": location.to_string()}));

@@ -44,6 +44,9 @@ pub(crate) struct RecoverArguments {
     /// Use only what the bucket has, because the receiving node is lost
     #[arg(long)]
     archive_only: bool,
+    /// Accept a time after the last commit, because the server has archived all its WAL since
+    #[arg(long, requires = "to")]
+    fully_archived: bool,
     /// End the recovery at a gap or at damage, and lose what follows, instead of failing
     #[arg(long)]
     allow_incomplete: bool,

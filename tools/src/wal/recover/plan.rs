@@ -38,7 +38,8 @@ impl Plan {
         if marker.is_streamed && !arguments.archive_only {
             stream = flush(arguments.nodes.ports(&arguments.endpoint)?, location).await?;
         }
-        let is_current = stream["state"] == "streaming" && stream["lag_bytes"] == 0;
+        let is_current = arguments.fully_archived
+            || (stream["state"] == "streaming" && stream["lag_bytes"] == 0);
         let catalog = Catalog::load(archive).await?;
         let mut index = Index::load(archive, marker.segment_bytes).await?;
         index.add_stream(&stream);

@@ -62,10 +62,14 @@ impl Restore<'_> {
 
     /// Asks for the following segments. A recovery is only slower if that fails.
     fn prefetch(&self, segment: Segment, found: &SegmentFile) -> JoinHandle<()> {
-        let (port, location) = (self.ports[0].clone(), self.archive.location.to_string());
+        let (port, location) = (self.ports.first().cloned(), self.archive.location.to_string());
         let (segment, bytes) = (segment.to_string(), found.size.bytes());
         let body = json!({"location": location, "after": segment, "segment_bytes": bytes});
-        tokio::spawn(async move { drop(port.order(&format!("{PATH}/prefetch"), &body).await) })
+        tokio::spawn(async move {
+            if let Some(port) = port {
+                let _ = port.order(&format!("{PATH}/prefetch"), &body).await;
+            }
+        })
     }
 
     /// A copy of a database keeps its system identifier, but writes its own timelines to its own archive.
