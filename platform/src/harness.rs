@@ -121,7 +121,7 @@ fn run(assignment: &Assignment, reporter: &mut Reporter) -> Result<(), Failure> 
 }
 
 /// Standard input closes if the sandbox's parent is killed, and then nothing else would stop the program.
-fn end_with_parent() {
+pub fn end_with_parent() {
     let _ = io::copy(&mut io::stdin(), &mut io::sink());
     // When the first process of a PID namespace exits, the kernel kills the others.
     if !getpid().is_init() {

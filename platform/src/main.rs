@@ -23,6 +23,7 @@ mod sdk;
 mod server;
 mod services;
 mod state;
+mod supervisor;
 mod tables;
 mod upkeep;
 mod workers;
@@ -33,6 +34,7 @@ fn main() -> std::process::ExitCode {
     match std::env::args_os().nth(1) {
         Some(command) if command == harness::COMMAND => harness::main(),
         Some(command) if command == sandbox::PARENT_COMMAND => sandbox::run_parent(),
+        Some(command) if command == supervisor::COMMAND => supervisor::main(),
         _ => server::run(),
     }
 }

@@ -20,7 +20,7 @@ use nilas_launcher::sandbox::Spec;
 use tokio::sync::OnceCell;
 use tokio_util::sync::CancellationToken;
 
-pub use self::access::{Access, credentials, table_modes};
+pub use self::access::{Access, credentials, host_and_port, table_modes};
 pub use self::code::Code;
 use self::machine::Machine;
 pub use self::machine::routes;
@@ -62,8 +62,17 @@ impl Runner {
 
     /// Shows a sandbox the machine's interpreters, and hides the platform's own files.
     async fn add_system(&self, spec: &mut Spec) {
-        spec.hidden.clone_from(&self.machine.private_paths);
+        self.hide_own_files(spec);
         self.runtimes().await.add_to(spec);
+    }
+
+    pub fn hide_own_files(&self, spec: &mut Spec) {
+        spec.hidden.clone_from(&self.machine.private_paths);
+    }
+
+    /// Starts plain child processes.
+    pub fn plain_launcher(&self) -> &nilas_launcher::sandbox::Launcher {
+        &self.machine.plain
     }
 }
 

@@ -11,6 +11,7 @@ pub mod sandbox;
 mod spec;
 mod tool;
 
+pub use self::files::unless_missing;
 pub use self::images::{Image, Images};
 pub use self::placement::{Handle, Instance, Launcher, Suspension, Usage};
 pub use self::sandbox::snapshot::snapshot_label;

@@ -16,10 +16,12 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
-use rustix::process::{Pid, Signal, geteuid, kill_process};
+use rustix::process::{Gid, Pid, Signal, Uid, geteuid, kill_process};
+use rustix::thread::{set_thread_gid, set_thread_groups, set_thread_uid};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, Command};
 
+pub use self::programs::find as find_programs;
 use crate::files::unless_missing;
 use crate::nobody::{NOBODY, give_to_nobody};
 
@@ -51,6 +53,17 @@ log_min_error_statement = panic
 /// Fails, with the command that installs it, if no version of Postgres is found.
 pub fn check_installed() -> io::Result<()> {
     programs::find(None).map(drop)
+}
+
+/// If this process is root, gives these directories to `nobody` and becomes that user. It must have only one thread.
+pub fn leave_root(directories: &[&Path]) -> io::Result<()> {
+    if !geteuid().is_root() {
+        return Ok(());
+    }
+    directories.iter().try_for_each(|path| give_to_nobody(path))?;
+    set_thread_groups(&[])?;
+    set_thread_gid(Gid::from_raw(NOBODY))?;
+    Ok(set_thread_uid(Uid::from_raw(NOBODY))?)
 }
 
 /// The directory of a server, with its socket and `data/`.

@@ -147,7 +147,7 @@ pub(super) fn share_file(spec: &mut Spec, path: &str) -> Option<String> {
     Some(path.display().to_string())
 }
 
-fn host_and_port(url: &str) -> Option<(String, u16)> {
+pub fn host_and_port(url: &str) -> Option<(String, u16)> {
     let url: Uri = url.parse().ok()?;
     let default_port = if url.scheme_str() == Some("https") { 443 } else { 80 };
     Some((url.host()?.to_owned(), url.port_u16().unwrap_or(default_port)))

@@ -23,7 +23,7 @@ const UNLIMITED: &str = "the memory, CPU and processes of workers are not limite
 
 pub(super) struct Machine {
     mode: SandboxMode,
-    plain: Launcher,
+    pub(super) plain: Launcher,
     /// The launcher of sandboxes, or why there is none.
     isolated: OnceCell<Result<Launcher, String>>,
     /// What a sandbox must not show, even within a system directory.

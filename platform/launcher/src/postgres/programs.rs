@@ -8,12 +8,11 @@ use std::process::Command;
 const VERSIONS: std::ops::RangeInclusive<u32> = 13..=40;
 
 /// The first installation on the path, or else the newest. Existing data needs the major `version` that created it.
-pub(super) fn find(version: Option<&str>) -> io::Result<PathBuf> {
+pub fn find(version: Option<&str>) -> io::Result<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let mut candidates: Vec<PathBuf> = std::env::split_paths(&path).collect();
     for major in VERSIONS.rev() {
-        candidates.push(format!("/usr/lib/postgresql/{major}/bin").into());
-        candidates.push(format!("/usr/pgsql-{major}/bin").into());
+        candidates.extend(packaged(&major.to_string()));
     }
     for directory in candidates {
         let server = directory.join("postgres");
@@ -21,6 +20,10 @@ pub(super) fn find(version: Option<&str>) -> io::Result<PathBuf> {
             continue;
         }
         let Some(version) = version else { return Ok(directory) };
+        // Running the program would add to each wake of a database.
+        if packaged(version).contains(&directory) {
+            return Ok(directory);
+        }
         // It prints, for example, "postgres (PostgreSQL) 15.8 (Debian 15.8-0+deb12u1)".
         let output = Command::new(server).arg("--version").output()?;
         if String::from_utf8_lossy(&output.stdout).contains(&format!(") {version}")) {
@@ -37,4 +40,9 @@ pub(super) fn find(version: Option<&str>) -> io::Result<PathBuf> {
             .to_owned(),
     };
     Err(io::Error::new(io::ErrorKind::NotFound, message))
+}
+
+/// Where Debian and Red Hat install a major version.
+fn packaged(major: &str) -> [PathBuf; 2] {
+    [format!("/usr/lib/postgresql/{major}/bin").into(), format!("/usr/pgsql-{major}/bin").into()]
 }

@@ -1,0 +1,174 @@
+//! Takes the daily backups of a running server, and keeps a copy of each ledger for the status and for `retention`.
+
+mod retention;
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use jiff::Timestamp;
+use nilas_base::MIB;
+use nilas_service::exposition::Exposition;
+use tokio::sync::Notify;
+
+pub(super) use self::retention::purge;
+pub use self::retention::serve;
+use super::ledger::{self, Ledger, Position};
+pub use super::recovery::routes;
+use super::server::Server;
+use crate::error::Result;
+use crate::record::Record;
+use crate::workers::Workers;
+
+const BACKUP_INTERVAL: Duration = Duration::from_secs(24 * 3600);
+/// The pause after a backup has failed or was not needed.
+const RETRY_INTERVAL: Duration = Duration::from_secs(300);
+/// Stops and checkpoints write WAL too. Without a transaction, it counts as grown only beyond this.
+const IDLE_WAL_BYTES_MAX: i64 = 64 * MIB as i64;
+
+/// What this process knows about the backups of all databases.
+#[derive(Default)]
+pub struct Backups {
+    /// By the database's ID.
+    entries: Mutex<BTreeMap<String, Entry>>,
+    changed: Notify,
+}
+
+#[derive(Default)]
+struct Entry {
+    /// The newest that this process has read or written.
+    ledger: Option<Arc<Ledger>>,
+    /// The servers of this process, including those that start or stop.
+    servers: usize,
+    /// When the last of them ended, or the ledger was first read.
+    unused_since: Timestamp,
+    /// Since when a backup is needed.
+    overdue_since: Option<Timestamp>,
+}
+
+impl Backups {
+    fn entries(&self) -> MutexGuard<'_, BTreeMap<String, Entry>> {
+        self.entries.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn with_entry<T>(&self, id: &str, work: impl FnOnce(&mut Entry) -> T) -> T {
+        let new = || Entry { unused_since: Timestamp::now(), ..Entry::default() };
+        work(self.entries().entry(id.to_owned()).or_insert_with(new))
+    }
+
+    pub(super) fn remember(&self, ledger: &Ledger) {
+        self.with_entry(ledger.id(), |entry| {
+            if entry.ledger.as_ref().is_some_and(|known| known.counter >= ledger.counter) {
+                return;
+            }
+            entry.overdue_since.take_if(|since| ledger.last_backup_at() >= Some(*since));
+            entry.ledger = Some(Arc::new(ledger.clone()));
+            self.changed.notify_one();
+        });
+    }
+
+    fn ledger(&self, id: &str) -> Option<Arc<Ledger>> {
+        self.entries().get(id)?.ledger.clone()
+    }
+}
+
+/// Shows that this process has a server for a database, so that an unfinished one is not taken for abandoned.
+pub(super) struct InUse {
+    workers: Arc<Workers>,
+    id: String,
+}
+
+impl InUse {
+    pub(super) fn new(workers: &Arc<Workers>, id: &str) -> InUse {
+        workers.databases.backups.with_entry(id, |entry| entry.servers += 1);
+        InUse { workers: Arc::clone(workers), id: id.to_owned() }
+    }
+}
+
+impl Drop for InUse {
+    fn drop(&mut self) {
+        let backups = &self.workers.databases.backups;
+        if let Some(entry) = backups.entries().get_mut(&self.id) {
+            // A purge forgets the count.
+            entry.servers = entry.servers.saturating_sub(1);
+            entry.unused_since = Timestamp::now();
+        }
+        backups.changed.notify_one();
+    }
+}
+
+/// Must be polled while the server has clients.
+pub async fn maintain(workers: &Arc<Workers>, record: &Record, server: &Server) -> Infallible {
+    let backing_up = async {
+        loop {
+            let pause = back_up_if_due(workers, record, server).await.unwrap_or_else(|error| {
+                tracing::warn!("the database {} is not backed up: {error}", record.name);
+                RETRY_INTERVAL
+            });
+            workers.sleep(Some(pause)).await;
+        }
+    };
+    tokio::select! {
+        never = server.watch() => never,
+        never = backing_up => never,
+    }
+}
+
+/// Returns the time until the next look.
+async fn back_up_if_due(
+    workers: &Arc<Workers>,
+    record: &Record,
+    server: &Server,
+) -> Result<Duration> {
+    let (id, backups) = (&record.database().id, &workers.databases.backups);
+    let Some(ledger) = backups.ledger(id) else { return Ok(RETRY_INTERVAL) };
+    let due_in = time_until(ledger.last_backup_at().unwrap_or_default() + BACKUP_INTERVAL);
+    if !due_in.is_zero() {
+        return Ok(due_in.min(BACKUP_INTERVAL));
+    }
+    if has_grown(ledger.current()?.backed_up, server.position().await?)
+        && let Some(_awake) = workers.databases.keep_awake(id)
+    {
+        backups.with_entry(id, |entry| *entry.overdue_since.get_or_insert_with(Timestamp::now));
+        server.back_up().await?;
+    }
+    Ok(RETRY_INTERVAL)
+}
+
+fn has_grown(before: Position, now: Position) -> bool {
+    now.next_transaction != before.next_transaction
+        || now.wal_bytes - before.wal_bytes > IDLE_WAL_BYTES_MAX
+}
+
+/// Zero for a time in the past.
+fn time_until(time: Timestamp) -> Duration {
+    time.duration_since(Timestamp::now()).try_into().unwrap_or_default()
+}
+
+/// `None` while the ledger cannot be read.
+pub async fn last_backup_at(workers: &Workers, record: &Record) -> Option<Timestamp> {
+    let id = &record.database().id;
+    match workers.databases.backups.ledger(id) {
+        Some(ledger) => ledger.last_backup_at(),
+        None => ledger::read(workers, id).await.ok()?.last_backup_at(),
+    }
+}
+
+pub fn write_metrics(workers: &Workers, page: &mut Exposition) {
+    let help =
+        "How long a database's daily backup has been running or failing. 0 while none is needed.";
+    let mut overdue = page.gauge("nilas_platform_database_backup_overdue_seconds", help);
+    for entry in workers.databases.backups.entries().values() {
+        if let Some(ledger) = entry.ledger.as_ref().filter(|it| is_live(workers, it)) {
+            let waited = entry.overdue_since.map(|since| Timestamp::now().duration_since(since));
+            let seconds = waited.unwrap_or_default().as_secs_f64();
+            overdue.sample(&[("database", &ledger.record.name)], seconds);
+        }
+    }
+}
+
+/// Whether the registry has this database, and not a later one of its name.
+fn is_live(workers: &Workers, ledger: &Ledger) -> bool {
+    super::find(workers, &ledger.record.name).is_ok_and(|it| it.record.database().id == ledger.id())
+}

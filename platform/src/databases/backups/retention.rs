@@ -1,0 +1,221 @@
+//! The leader's work on archives: pruning, purging, and finishing what a crash or an outage has interrupted.
+//! The ledgers say when each chore is due, so nothing is polled.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use jiff::Timestamp;
+use nilas_config::Mode;
+use object_store::ObjectStoreExt;
+use tokio::process::Command;
+use tokio_util::sync::CancellationToken;
+
+use super::{Entry, is_live, time_until};
+use crate::databases::archives::{self, Location, unavailable};
+use crate::databases::ledger::{self, Ledger};
+use crate::databases::stream::Method;
+use crate::databases::{self, server};
+use crate::error::{ErrorKind, Result};
+use crate::registry;
+use crate::supervisor::tools;
+use crate::workers::Workers;
+
+/// The pause before a chore is repeated. It doubles each time.
+const RETRY_MIN: Duration = Duration::from_secs(2);
+const RETRY_MAX: Duration = Duration::from_secs(3600);
+/// As long as `archive_timeout`. Usually a client wakes the database earlier.
+const ARCHIVING_DELAY: Duration = Duration::from_secs(60);
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Chore {
+    /// Delete what the retention period no longer needs.
+    Prune,
+    /// Wake a database that has stopped with WAL that only its directory has.
+    Archive,
+    /// Delete the directory that an interrupted deletion or creation has left.
+    Remove,
+    /// Delete all objects of a deleted database.
+    Purge,
+}
+
+/// When a chore that is still due may be repeated.
+struct Retry {
+    at: Timestamp,
+    pause: Duration,
+}
+
+/// Runs until the end of the term.
+pub async fn serve(workers: Arc<Workers>, term: CancellationToken) {
+    let backups = &workers.databases.backups;
+    let working = async {
+        let mut pause = RETRY_MIN;
+        while let Err(error) = read_ledgers(&workers).await {
+            tracing::warn!("the backups of databases cannot be listed yet: {error}");
+            workers.sleep(Some(pause)).await;
+            pause = RETRY_MAX.min(2 * pause);
+        }
+        let mut retries = BTreeMap::new();
+        loop {
+            let pause = run_next(&workers, &mut retries).await;
+            tokio::select! {
+                () = backups.changed.notified() => {}
+                () = workers.sleep(pause) => {}
+            }
+        }
+    };
+    term.run_until_cancelled(working).await;
+}
+
+async fn read_ledgers(workers: &Workers) -> Result<()> {
+    for id in archives::database_ids(workers).await? {
+        match ledger::read(workers, &id).await {
+            Err(error) if error.kind == ErrorKind::Unavailable => return Err(error),
+            Err(error) => tracing::warn!("the backups of a database are not pruned: {error}"),
+            Ok(_) => {}
+        }
+    }
+    Ok(())
+}
+
+/// Does the earliest chore if it is due. Returns the time until the next call.
+async fn run_next(
+    workers: &Arc<Workers>,
+    retries: &mut BTreeMap<(String, Chore), Retry>,
+) -> Option<Duration> {
+    let mut due = BTreeMap::new();
+    for (id, entry) in &*workers.databases.backups.entries() {
+        due.extend(chores(workers, entry).into_iter().map(|(it, time)| ((id.clone(), it), time)));
+    }
+    retries.retain(|key, _| due.contains_key(key));
+    let delayed = |(key, time): (_, Timestamp)| {
+        (retries.get(&key).map_or(time, |retry| retry.at.max(time)), key)
+    };
+    let (time, key) = due.into_iter().map(delayed).min()?;
+    if time > Timestamp::now() {
+        return Some(time_until(time));
+    }
+    let (id, chore) = &key;
+    let mut pause = RETRY_MIN;
+    if let Err(error) = run(workers, id, *chore).await {
+        pause = retries.get(&key).map_or(RETRY_MIN, |retry| RETRY_MAX.min(2 * retry.pause));
+        let name = workers.databases.backups.ledger(id).map(|it| it.record.name.clone());
+        tracing::warn!(
+            "the upkeep of the database {} ({id}) failed, and is repeated in {pause:?}: {error}",
+            name.unwrap_or_default()
+        );
+    }
+    retries.insert(key, Retry { at: Timestamp::now() + pause, pause });
+    Some(Duration::ZERO)
+}
+
+fn chores(workers: &Workers, entry: &Entry) -> Vec<(Chore, Timestamp)> {
+    let Some(ledger) = &entry.ledger else { return Vec::new() };
+    let expiry = |time: Timestamp| time.checked_add(ledger.retention()).unwrap_or(Timestamp::MAX);
+    if !is_live(workers, ledger) {
+        return match ledger.removed_at {
+            _ if entry.servers > 0 => Vec::new(),
+            Some(time) if ledger.archives.is_empty() => vec![(Chore::Purge, time)],
+            Some(time) => vec![(Chore::Purge, expiry(time))],
+            // The request that deletes it gets the first try.
+            None => vec![(Chore::Remove, entry.unused_since + RETRY_MIN)],
+        };
+    }
+    // The oldest backup is needed until the next one is older than the period.
+    let second = ledger.backups().nth(1);
+    let mut chores = Vec::from_iter(second.map(|time| (Chore::Prune, expiry(time))));
+    let is_behind =
+        ledger.current().is_ok_and(|it| it.method == Method::Archiving && !it.is_complete);
+    if is_behind && entry.servers == 0 {
+        chores.push((Chore::Archive, entry.unused_since + ARCHIVING_DELAY));
+    }
+    chores
+}
+
+async fn run(workers: &Arc<Workers>, id: &str, chore: Chore) -> Result<()> {
+    let backups = &workers.databases.backups;
+    let known = backups.ledger(id);
+    let ledger = match ledger::read(workers, id).await {
+        Err(error) if error.kind == ErrorKind::Gone => {
+            backups.entries().remove(id);
+            return Ok(());
+        }
+        // The chore was derived from an older ledger.
+        Ok(ledger) if known.is_none_or(|known| known.counter < ledger.counter) => return Ok(()),
+        result => result?,
+    };
+    match chore {
+        Chore::Prune => prune(workers, &ledger).await,
+        Chore::Archive => {
+            databases::wake(workers, &ledger.record).await?.server().archive_wal().await
+        }
+        Chore::Remove => remove(workers, &ledger).await,
+        Chore::Purge => purge(workers, &ledger).await,
+    }
+}
+
+/// Keeps the newest backup that is older than the period, all later ones, and their WAL.
+async fn prune(workers: &Workers, ledger: &Ledger) -> Result<()> {
+    let start = ledger.retained_since();
+    let Some(oldest) = ledger.archives.iter().rfind(|it| it.began_at <= start) else {
+        return Ok(());
+    };
+    let location = Location::new(workers, ledger.id(), oldest.number);
+    let key = archives::credentials(workers, ledger.id(), &location.grant(Mode::ReadWrite))?;
+    let failed = |error: std::io::Error| ErrorKind::Unavailable.error(error.to_string());
+    let mut command = Command::new(tools::find_nilas().map_err(failed)?);
+    command.args(["wal", "prune", &location.url()]);
+    command.arg(format!("--retain={}ms", ledger.retention().as_millis()));
+    command.arg(format!("--endpoint={}", workers.platform.config.query.node));
+    command.env("AWS_ACCESS_KEY_ID", key.access_key).env("AWS_SECRET_ACCESS_KEY", key.secret_key);
+    tools::run(command.env("AWS_SESSION_TOKEN", key.session_token)).await.map_err(failed)?;
+    let pruned = ledger::update(workers, ledger.id(), |ledger| {
+        ledger.archives.retain(|archive| archive.number >= oldest.number);
+        for archive in &mut ledger.archives {
+            let kept = archive.backups.iter().rposition(|time| *time <= start);
+            archive.backups.drain(..kept.unwrap_or(0));
+        }
+        Ok(())
+    });
+    archives::delete_unlisted(workers, &pruned.await?).await
+}
+
+/// A database that the registry merely lacks is kept, since the registry may be what is incomplete.
+async fn remove(workers: &Arc<Workers>, ledger: &Ledger) -> Result<()> {
+    if ledger.archives.is_empty() {
+        // A former leader that is still creating it must fail, or else this must.
+        let revoking = ledger::update(workers, ledger.id(), |ledger| {
+            ledger.server.clear();
+            Ok(())
+        });
+        if !revoking.await?.archives.is_empty() {
+            return Ok(());
+        }
+    } else {
+        let deleted = registry::databases::deleted(workers).await?;
+        if !deleted.iter().any(|revision| revision.record.database().id == ledger.id()) {
+            return Err(ErrorKind::NotFound.error(format!(
+                "it is not in the registry, as after an interrupted creation; if it is not needed, \
+                 delete {} in the bucket, and its directory",
+                archives::folder(workers, ledger.id())
+            )));
+        }
+    }
+    server::remove(workers, &ledger.record).await
+}
+
+/// Deletes all objects of a database whose directory has been removed. The ledger is last, so this can be repeated.
+pub(in crate::databases) async fn purge(workers: &Workers, ledger: &Ledger) -> Result<()> {
+    let emptied = ledger::update(workers, ledger.id(), |ledger| {
+        if ledger.removed_at.is_none() {
+            return Err(ErrorKind::Conflict.error("it is in use again"));
+        }
+        ledger.archives.clear();
+        Ok(())
+    });
+    archives::delete_unlisted(workers, &emptied.await?).await?;
+    let path = ledger::path(workers, ledger.id());
+    workers.platform.storage.store().delete(&path).await.map_err(unavailable)?;
+    workers.databases.backups.entries().remove(ledger.id());
+    Ok(())
+}

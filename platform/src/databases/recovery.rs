@@ -1,0 +1,170 @@
+//! The routes that take a backup, restore a copy of a database, and recover a lost data directory.
+
+use std::sync::Arc;
+
+use axum::body::Body;
+use axum::extract::{Path, State};
+use axum::routing::post;
+use axum::{Json, Router};
+use jiff::Timestamp;
+use nilas_base::human_duration;
+use serde::Deserialize;
+
+use super::ledger::{self, Archive, Ledger};
+use super::server::{CopySource, Source};
+use super::{Description, archives, describe, detached, exclusive, find, stream, wake};
+use crate::error::{ErrorKind, Result};
+use crate::record::{Database, Record};
+use crate::registry::{self, Author};
+use crate::workers::caller::Admin;
+use crate::workers::{Workers, request};
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Restore {
+    /// Of the new database.
+    name: String,
+    to: Option<String>,
+}
+
+pub fn routes() -> Router<Arc<Workers>> {
+    Router::new()
+        .route("/v1/databases/{name}/backup", post(back_up))
+        .route("/v1/databases/{name}/recover", post(recover))
+        .route("/v1/databases/{name}/restore", post(restore))
+}
+
+async fn back_up(
+    _: Admin,
+    State(workers): State<Arc<Workers>>,
+    Path(name): Path<String>,
+) -> Result<Json<Description>> {
+    detached(async move {
+        wake(&workers, &find(&workers, &name)?.record).await?.server().back_up().await?;
+        describe(&workers, &name).await
+    })
+    .await
+}
+
+async fn recover(
+    Author { workers, access_key }: Author,
+    Path(name): Path<String>,
+) -> Result<Json<Description>> {
+    let record = find(&workers, &name)?.record.clone();
+    detached(async move {
+        let exclusive = exclusive(&workers, &record).await?;
+        let awake = exclusive.start(record.clone(), Source::Recovery).await?;
+        drop(exclusive);
+        // The ledger has decided it. The revision is only for the history.
+        let generation = awake.server().generation();
+        let recording = registry::databases::recover(&workers, &record, generation, &access_key);
+        if let Err(error) = recording.await {
+            tracing::warn!("the recovery of the database {name} is not in its history: {error}");
+        }
+        describe(&workers, &name).await
+    })
+    .await
+}
+
+async fn restore(
+    Author { workers, access_key }: Author,
+    Path(source): Path<String>,
+    body: Body,
+) -> Result<Json<Description>> {
+    let Restore { name, to } = request::json(body).await?;
+    let to = to.as_deref().map(parse_past_time).transpose()?;
+    detached(async move {
+        let ledger = find_source(&workers, &source, to).await?;
+        let id = Database::new_id();
+        let database = Database { id, generation: 1, ..ledger.record.database().clone() };
+        let record =
+            Record { name: name.clone(), database: Some(database), ..ledger.record.clone() };
+        let mut archive = archive_at(&ledger, to)?.clone();
+        if archive.number == ledger.current()?.number && !archive.is_complete {
+            match catch_up(&workers, &ledger, &archive).await {
+                Ok(()) => archive.is_complete = true,
+                // The replay then insists on a later commit, which shows that nothing before it is missing.
+                Err(_) if to.is_some() => {}
+                // A deleted database will archive nothing more.
+                Err(error) if error.kind == ErrorKind::NotFound => {}
+                Err(error) => {
+                    let problem = format!("the bucket may lack the last commits of {source}");
+                    return Err(error.kind.error(format!("{problem}, because {error}")));
+                }
+            }
+        }
+        let copy = CopySource::new(&workers, ledger.id(), &archive, to).await?;
+        super::create(&workers, record, Source::Copy(Box::new(copy)), &access_key).await?;
+        describe(&workers, &name).await
+    })
+    .await
+}
+
+fn parse_past_time(text: &str) -> Result<Timestamp> {
+    let problem = match text.trim().parse::<Timestamp>() {
+        Ok(time) if time <= Timestamp::now() => return Ok(time),
+        Ok(time) => format!("{time} is in the future; check its offset from UTC, or give no time"),
+        Err(_) => "the time needs an offset from UTC, as in 2026-03-01T13:30:00Z or \
+            '2026-03-01 14:30:00+01'"
+            .to_owned(),
+    };
+    Err(ErrorKind::InvalidInput.error(problem))
+}
+
+/// The database that had a name at a time, or else the last that has had it.
+async fn find_source(workers: &Workers, name: &str, to: Option<Timestamp>) -> Result<Ledger> {
+    let had_begun = |ledger: &Ledger| {
+        ledger.archives.first().is_some_and(|first| to.is_none_or(|to| first.began_at <= to))
+    };
+    let mut found = match find(workers, name) {
+        Ok(live) => Ok(ledger::read(workers, &live.record.database().id).await?),
+        Err(unknown) => Err(unknown),
+    };
+    if found.as_ref().is_ok_and(had_begun) {
+        return found;
+    }
+    for deletion in registry::databases::deleted(workers).await?.iter().filter(|it| it.name == name)
+    {
+        // For a time after this deletion, only its successor could be meant.
+        if found.as_ref().is_ok_and(|it| had_begun(it) || to > Some(deletion.created_at)) {
+            break;
+        }
+        found = match ledger::read(workers, &deletion.record.database().id).await {
+            Ok(ledger) if !ledger.archives.is_empty() => Ok(ledger),
+            Err(error) if error.kind != ErrorKind::Gone => return Err(error),
+            _ => {
+                let time = deletion.created_at;
+                let message =
+                    format!("{name} was deleted at {time:.0}, and its backups have expired");
+                return Err(ErrorKind::Gone.error(message));
+            }
+        };
+    }
+    found
+}
+
+/// The archive that was current at a time within the retained period.
+fn archive_at(ledger: &Ledger, to: Option<Timestamp>) -> Result<&Archive> {
+    let Some(to) = to else { return ledger.current() };
+    let oldest = ledger.backups().next().unwrap_or_default().max(ledger.retained_since());
+    let archive = ledger.archives.iter().rfind(|archive| archive.began_at <= to && oldest <= to);
+    archive.ok_or_else(|| {
+        let (name, period) = (&ledger.record.name, human_duration(ledger.retention()));
+        ErrorKind::Gone.error(format!(
+            "{to} is outside the retained period of {name}, which begins at {oldest} with a \
+             retention of {period}; choose a later time"
+        ))
+    })
+}
+
+/// Succeeds once the current archive has every commit that has been acknowledged.
+async fn catch_up(workers: &Arc<Workers>, ledger: &Ledger, archive: &Archive) -> Result<()> {
+    match archives::stream_of(workers, &ledger.record, archive) {
+        Some(stream) if !archive.is_closed => stream::flush(workers, &stream).await?,
+        _ => wake(workers, &ledger.record).await?.server().archive_wal().await?,
+    }
+    if ledger::read(workers, ledger.id()).await?.current()?.number != archive.number {
+        return Err(ErrorKind::Unavailable.error("it has just begun a new archive; try again"));
+    }
+    Ok(())
+}

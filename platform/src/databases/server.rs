@@ -1,0 +1,282 @@
+//! One run of a database's Postgres server, from its start to its stop.
+//!
+//! `instance` launches the supervisor and talks to it. `start` checks or builds the data directory, and claims the
+//! ledger. [`Server::open`] then makes a new archive the current one, and only after that may clients connect.
+
+mod instance;
+mod start;
+
+use std::convert::Infallible;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use jiff::Timestamp;
+use nilas_config::Mode;
+use nilas_service::access::PrefixGrant;
+use tokio::net::TcpStream;
+use tokio::sync::Mutex;
+
+use self::instance::Instance;
+pub use self::start::{CopySource, Source};
+use super::archives::{self, Location};
+use super::backups::{self, InUse};
+use super::ledger::{self, Archive, Ledger, Position, Status};
+use super::stream::{self, Method, Stream};
+use crate::error::{ApiError, ErrorKind, Result};
+use crate::logs::Kind;
+use crate::record::Record;
+use crate::supervisor::protocol::{Backup, Order, Stopped};
+use crate::workers::Workers;
+
+/// How often a running server checks its claim, and attaches its stream again.
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// After this the server is killed, and recovers from its WAL at the next start.
+const STOP_TIME_MAX: Duration = Duration::from_secs(120);
+const ARCHIVING_TIME_MAX: Duration = Duration::from_secs(60);
+const ARCHIVING_POLL_INTERVAL: Duration = Duration::from_millis(25);
+
+/// Dropping it kills the server.
+pub struct Server {
+    workers: Arc<Workers>,
+    record: Record,
+    instance: Instance,
+    /// Its ID in the ledger.
+    claim: String,
+    generation: u64,
+    /// The archive that it writes, as that was at the start. A new one has no backups.
+    archive: Archive,
+    /// Held during a backup.
+    backing_up: Mutex<()>,
+    _in_use: InUse,
+}
+
+impl Server {
+    fn method(&self) -> Method {
+        self.archive.method
+    }
+
+    pub fn generation(&self) -> u64 {
+        self.generation
+    }
+
+    /// A connection to Postgres's port.
+    pub async fn connect(&self) -> io::Result<TcpStream> {
+        self.instance.connect().await
+    }
+
+    /// A session in the database `postgres`, whose commits do not wait for the stream.
+    pub async fn superuser(&self) -> Result<tokio_postgres::Client> {
+        self.instance.superuser().await
+    }
+
+    /// Waits until it is gone, and returns the cause. It is cancel safe.
+    pub async fn exited(&self) -> String {
+        self.instance.exited().await
+    }
+
+    /// Takes the first backup of a new archive, and enters that into the ledger. The node must be able to connect.
+    pub async fn open(&self) -> Result<()> {
+        if !self.archive.backups.is_empty() {
+            return Ok(());
+        }
+        self.superuser().await?.batch_execute(&self.setup_statements()).await?;
+        // A backup needs an archive that exists.
+        match self.stream() {
+            Some(stream) => stream::streaming(&self.workers, &stream).await?,
+            None => self.archive_wal().await?,
+        }
+        let (began_at, backed_up) = self.store_backup().await?;
+        let archive =
+            Archive { began_at, backups: vec![began_at], backed_up, ..self.archive.clone() };
+        self.update(|ledger| {
+            if ledger.generation != self.generation {
+                (ledger.generation, ledger.checkpoint) = (self.generation, 0);
+            }
+            ledger.status = Status::Started;
+            ledger.archives.retain(|it| it.number != archive.number);
+            ledger.archives.push(archive.clone());
+            Ok(())
+        })
+        .await
+    }
+
+    /// As a setting of all roles, the timeout spares replication, which pauses while the node uses the bucket.
+    fn setup_statements(&self) -> String {
+        let mut statements = format!(
+            "ALTER ROLE ALL SET idle_session_timeout = {};
+            DO $$ DECLARE old name; BEGIN
+                FOR old IN SELECT rolname FROM pg_roles WHERE rolreplication AND NOT rolsuper LOOP
+                    EXECUTE format('ALTER ROLE %I NOLOGIN NOREPLICATION PASSWORD NULL', old);
+                END LOOP;
+            END $$;",
+            self.record.database().idle_ms.min(i32::MAX as u64)
+        );
+        if let Some(Stream { name, password, .. }) = self.stream() {
+            statements += &format!("CREATE ROLE {name} LOGIN REPLICATION PASSWORD '{password}'");
+        }
+        statements
+    }
+
+    /// Returns once the backup and its WAL are in the archive.
+    pub(super) async fn back_up(&self) -> Result<()> {
+        let Ok(_only_one) = self.backing_up.try_lock() else {
+            return Err(ErrorKind::Conflict.error("a backup is running; try again after it"));
+        };
+        let (time, position) = self.store_backup().await?;
+        self.update(|ledger| {
+            let archive = ledger.current_mut()?;
+            archive.backups.push(time);
+            archive.backed_up = position;
+            Ok(())
+        })
+        .await
+    }
+
+    async fn store_backup(&self) -> Result<(Timestamp, Position)> {
+        let backup = self.instance.order_with::<Backup>(&self.grant(), Order::Backup).await;
+        let Backup { consistent_at } = backup.map_err(|error| {
+            let message = format!("the backup failed: {error}");
+            self.instance.log.write(Kind::Error, &message);
+            ErrorKind::Unavailable.error(message)
+        })?;
+        self.instance.log.line(&format!("stored a backup that recovers from {consistent_at} on"));
+        Ok((consistent_at, self.position().await?))
+    }
+
+    pub(super) async fn position(&self) -> Result<Position> {
+        let select = "SELECT pg_snapshot_xmax(pg_current_snapshot())::text::bigint,
+            (pg_current_wal_lsn() - '0/0')::bigint";
+        let row = self.superuser().await?.query_one(select, &[]).await?;
+        Ok(Position { next_transaction: row.try_get(0)?, wal_bytes: row.try_get(1)? })
+    }
+
+    /// Returns once the bucket has all acknowledged commits.
+    pub(super) async fn archive_wal(&self) -> Result<()> {
+        if let Some(stream) = self.stream() {
+            return stream::flush(&self.workers, &stream).await;
+        }
+        self.instance.renew(&self.grant()).await?;
+        let client = self.superuser().await?;
+        // The reload wakes an archiver that pauses after failures.
+        let switch = "SELECT pg_walfile_name(pg_switch_wal()) || '.ready', pg_reload_conf()";
+        let last: String = client.query_one(switch, &[]).await?.try_get(0)?;
+        let pending = "SELECT FROM pg_ls_archive_statusdir()
+            WHERE name LIKE '%.ready' AND name <= $1 LIMIT 1";
+        let waiting = async {
+            while client.query_opt(pending, &[&last]).await?.is_some() {
+                tokio::time::sleep(ARCHIVING_POLL_INTERVAL).await;
+            }
+            Ok(())
+        };
+        tokio::time::timeout(ARCHIVING_TIME_MAX, waiting).await.map_err(|_| {
+            let name = &self.record.name;
+            ErrorKind::Unavailable
+                .error(format!("its WAL is not archived; see `nilas logs {name}`"))
+        })?
+    }
+
+    /// Keeps the credentials fresh and the stream attached. Ends the server if it must not take further commits.
+    pub(super) async fn watch(&self) -> Infallible {
+        let checking = async {
+            // The start has just made the claim.
+            self.attach().await;
+            loop {
+                tokio::time::sleep(CHECK_INTERVAL).await;
+                // A recovery detaches the stream to cut this server off, so attaching needs proof that there was none.
+                let Ok(ledger) = ledger::read(&self.workers, self.id()).await else { continue };
+                match ledger.check_claim(&self.claim) {
+                    Ok(()) => self.attach().await,
+                    Err(error) => self.instance.kill(&error.message).await,
+                }
+            }
+        };
+        let grant = self.grant();
+        tokio::select! {
+            never = checking => never,
+            never = self.instance.keep_renewing(&grant) => never,
+        }
+    }
+
+    /// Commits wait through other failures. A gap would make them wait for ever, so it closes the archive.
+    async fn attach(&self) {
+        let Some(stream) = self.stream() else { return };
+        if let Err(ApiError { kind: ErrorKind::Conflict, message }) =
+            stream::attach(&self.workers, &stream).await
+            && self
+                .update(|ledger| ledger.current_mut().map(|it| it.is_closed = true))
+                .await
+                .is_ok()
+        {
+            let cause = format!("its next start begins a new archive, because {message}");
+            self.instance.kill(&cause).await;
+        }
+    }
+
+    /// Stops it cleanly if it still runs, and records what the archive has. It is gone afterwards, also after an error.
+    pub async fn stop(&self) -> Result<()> {
+        let (workers, grant) = (&*self.workers, self.grant());
+        let stopping = self.instance.order_with::<Stopped>(&grant, Order::Stop);
+        let stopped = tokio::time::timeout(STOP_TIME_MAX, stopping).await.ok().and_then(Result::ok);
+        match stopped {
+            Some(_) => drop(self.instance.exited().await),
+            None => self.instance.kill("it did not stop cleanly").await,
+        }
+        let is_complete = match self.stream() {
+            Some(stream) => stream::detach(workers, &stream).await.is_ok(),
+            None => stopped.as_ref().is_some_and(|it| !it.has_unarchived_wal),
+        };
+        let newest = archives::newest_segment(workers, self.id(), &self.archive).await?;
+        self.update(|ledger| {
+            let own = ledger.archives.last_mut().filter(|it| it.number == self.archive.number);
+            let Some(archive) = own else { return Ok(()) };
+            archive.is_complete = is_complete && !archive.is_closed;
+            match &newest {
+                Some(newest) => archive.newest_segment.clone_from(newest),
+                None => archive.is_closed = true,
+            }
+            (ledger.status, ledger.checkpoint) = match &stopped {
+                Some(stopped) => (Status::Stopped, stopped.checkpoint),
+                None => (Status::Crashed, ledger.checkpoint),
+            };
+            Ok(())
+        })
+        .await
+    }
+
+    /// Changes the ledger, unless another server has claimed it.
+    async fn update(&self, change: impl Fn(&mut Ledger) -> Result<()>) -> Result<()> {
+        let checked = |ledger: &mut Ledger| {
+            ledger.check_claim(&self.claim)?;
+            change(ledger)
+        };
+        ledger::update(&self.workers, self.id(), checked).await.map(drop)
+    }
+
+    fn id(&self) -> &str {
+        &self.record.database().id
+    }
+
+    fn stream(&self) -> Option<Stream> {
+        archives::stream_of(&self.workers, &self.record, &self.archive)
+    }
+
+    fn grant(&self) -> PrefixGrant {
+        Location::new(&self.workers, self.id(), self.archive.number).grant(Mode::ReadWrite)
+    }
+}
+
+/// Deletes the data directories of a database that has been deleted, or was not created. Its backups expire later.
+pub async fn remove(workers: &Arc<Workers>, record: &Record) -> Result<()> {
+    instance::remove_volume(workers, record).await?;
+    let marking = ledger::update(workers, &record.database().id, |ledger| {
+        ledger.server.clear();
+        ledger.removed_at.get_or_insert_with(Timestamp::now);
+        Ok(())
+    });
+    match marking.await {
+        Ok(ledger) if ledger.archives.is_empty() => backups::purge(workers, &ledger).await,
+        Err(error) if error.kind != ErrorKind::Gone => Err(error),
+        _ => Ok(()),
+    }
+}
