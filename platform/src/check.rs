@@ -29,7 +29,7 @@ use self::scratch::{Contents, Scratch};
 use crate::error::{ErrorKind, Result};
 use crate::harness::Failure;
 use crate::logs::Log;
-use crate::record::{Kind, Record};
+use crate::record::{Kind, Placement, Record};
 use crate::registry::{self, Deployed, Prepared};
 use crate::runner::Attempt;
 use crate::workers::caller::Admin;
@@ -80,6 +80,19 @@ pub fn routes() -> Router<Arc<Workers>> {
     Router::new().route("/v1/check", post(check))
 }
 
+/// A check's proxy listens on loopback, so its runs are never Pods. Code that expects one is not run unconfined.
+async fn place_locally(workers: &Workers, record: &mut Record) -> Result<()> {
+    let launcher = workers.runner.launcher(workers, Placement::Local).await;
+    if record.placement != Placement::Local && !launcher.is_ok_and(|it| it.is_isolated()) {
+        return Err(ErrorKind::InvalidInput.error(
+            "a check does not run in Pods, and this platform has no sandbox; check the worker \
+             with the placement local, such as under `nilas up`",
+        ));
+    }
+    record.placement = Placement::Local;
+    Ok(())
+}
+
 async fn check(
     _: Admin,
     State(workers): State<Arc<Workers>>,
@@ -91,8 +104,9 @@ async fn check(
     let slot = SLOTS.try_acquire().map_err(|_| {
         ErrorKind::QueueFull.error(format!("{CHECKS_MAX} checks are running; try again later"))
     })?;
-    let Prepared { record, code, .. } = registry::prepare(&workers, archive).await?;
+    let Prepared { mut record, code, .. } = registry::prepare(&workers, archive).await?;
     require_checkable(&record)?;
+    place_locally(&workers, &mut record).await?;
     let event = sample::event(&workers, &record, options).await?;
     let scratch = Arc::new(Scratch::new(&workers.tables, &record));
     let deployed = Deployed { record: scratch.redirected(&record), code };

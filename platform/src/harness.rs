@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use self::output::Reporter;
 use crate::logs::Kind;
+use crate::pods::Bundle;
 
 /// The argument that starts the harness.
 pub const COMMAND: &str = "run";
@@ -41,6 +42,8 @@ pub struct Assignment {
     pub output_bytes_max: u64,
     /// The size to which the program can grow any file.
     pub file_bytes_max: Option<u64>,
+    /// Where an installer's Pod stores its work.
+    pub upload: Option<Bundle>,
 }
 
 /// Where an output is committed.
@@ -101,7 +104,7 @@ pub fn main() -> ExitCode {
         let _ = writeln!(
             io::stderr(),
             "only a platform of the same version can start `nilas-platform run`; \
-             restart nilas-platform after an upgrade"
+             restart nilas-platform after an upgrade, and check platform.kubernetes_image"
         );
         return ExitCode::FAILURE;
     };
@@ -117,6 +120,11 @@ fn run(assignment: &Assignment, reporter: &mut Reporter) -> Result<(), Failure> 
     let outputs = std::path::absolute(Path::new("output"))?;
     std::fs::create_dir(&outputs)?;
     runtime.block_on(program::run(assignment, &outputs, reporter))?;
+    if let Some(bundle) = &assignment.upload {
+        let stored = runtime.block_on(bundle.upload());
+        stored
+            .map_err(|error| Failure::retryable(format!("cannot store the packages: {error}")))?;
+    }
     runtime.block_on(commit::all(assignment, &outputs, reporter))
 }
 

@@ -74,6 +74,17 @@ impl Log {
         (Log(sender), receiver)
     }
 
+    /// A function that writes warnings. It never waits, and does not keep the log open.
+    pub fn warner(&self) -> impl Fn(&str) + use<> {
+        let sender = self.0.downgrade();
+        move |message| {
+            if let Some(sender) = sender.upgrade() {
+                let (time, message) = (Timestamp::now(), message.to_owned());
+                let _ = sender.try_send(Entry { time, kind: Kind::Warning, message });
+            }
+        }
+    }
+
     pub async fn write(&self, kind: Kind, message: impl Into<String>) {
         let _ = self.0.send(Entry { time: Timestamp::now(), kind, message: message.into() }).await;
     }

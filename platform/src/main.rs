@@ -13,6 +13,7 @@ mod jobs;
 mod logs;
 mod mutation;
 mod platform;
+mod pods;
 mod queues;
 mod record;
 mod registry;
@@ -28,13 +29,14 @@ mod tables;
 mod upkeep;
 mod workers;
 
-use nilas_launcher::sandbox;
+use nilas_launcher::{kubernetes, sandbox};
 
 fn main() -> std::process::ExitCode {
     match std::env::args_os().nth(1) {
         Some(command) if command == harness::COMMAND => harness::main(),
         Some(command) if command == sandbox::PARENT_COMMAND => sandbox::run_parent(),
         Some(command) if command == supervisor::COMMAND => supervisor::main(),
+        Some(command) if command == kubernetes::PARENT_COMMAND => pods::main(),
         _ => server::run(),
     }
 }

@@ -3,6 +3,7 @@
 
 mod access;
 mod assignment;
+mod bundles;
 mod cache;
 mod code;
 mod dependencies;
@@ -16,11 +17,12 @@ use std::time::Duration;
 
 use futures::TryFutureExt;
 use nilas_config::duration_text;
-use nilas_launcher::sandbox::Spec;
+use nilas_launcher::{Launcher, Spec, kubernetes};
 use tokio::sync::OnceCell;
 use tokio_util::sync::CancellationToken;
 
 pub use self::access::{Access, credentials, host_and_port, table_modes};
+pub use self::cache::INSIDE;
 pub use self::code::Code;
 use self::machine::Machine;
 pub use self::machine::routes;
@@ -30,6 +32,8 @@ use crate::harness::{self, Assignment, Failure, Report};
 use crate::jobs::{Job, Outcome};
 use crate::logs::{self, Kind, Log};
 use crate::platform::Platform;
+use crate::pods;
+use crate::record::Placement;
 use crate::registry::Deployed;
 use crate::workers::Workers;
 
@@ -43,6 +47,7 @@ pub struct Runner {
     runtimes: OnceCell<Runtimes>,
     /// The directory of the code cache.
     cache: PathBuf,
+    bundles: bundles::Locks,
 }
 
 impl Runner {
@@ -53,7 +58,23 @@ impl Runner {
         let machine = Machine::new(platform, &path.join("sandboxes")).await?;
         let cache = cache::create(&path.join("code"))
             .map_err(|error| format!("cannot use {} (platform.path): {error}", path.display()))?;
-        Ok(Runner { machine, runtimes: OnceCell::new(), cache })
+        Ok(Runner { machine, runtimes: OnceCell::new(), cache, bundles: Default::default() })
+    }
+
+    pub async fn launcher(
+        &self,
+        workers: &Workers,
+        placement: Placement,
+    ) -> Result<Launcher, String> {
+        Ok(match placement {
+            Placement::Local => Launcher::Local(self.machine.launcher().await?.clone()),
+            Placement::Kubernetes => Launcher::Kubernetes(pods::launcher(workers).await?.clone()),
+        })
+    }
+
+    /// Fails if nothing may run on this machine.
+    pub fn check_local(&self) -> Result<(), String> {
+        self.machine.check()
     }
 
     async fn runtimes(&self) -> &Runtimes {
@@ -155,6 +176,9 @@ impl Attempt<'_> {
         let program = Program { workers, deployed, log, stop };
         let mut spec = Spec::default();
         let prepare = async {
+            if deployed.record.placement == Placement::Kubernetes {
+                self.prepare_pod(&mut spec).await;
+            }
             // The credentials come second, since an installation can take longer than they last.
             let code = program.add_code(&mut spec).await?;
             assignment::build(self, &code, &mut spec).await.map(|assignment| (assignment, code))
@@ -163,9 +187,23 @@ impl Attempt<'_> {
         let (assignment, _code) = prepared.ok_or_else(stopped)??;
         program.supervise(spec, &assignment, deployed.record.timeout()).await
     }
+
+    async fn prepare_pod(&self, spec: &mut Spec) {
+        let record = &self.deployed.record;
+        spec.name = format!("{}/{}/{}", record.name, self.run_id, self.number);
+        spec.pod = pods::options(record, self.log.warner());
+        spec.pod.run = Some((self.run_id, self.number));
+        spec.pod.wait_max = Some(record.timeout());
+        pods::leftovers::await_runs(self.workers, &record.name).await;
+    }
 }
 
 impl Program<'_> {
+    async fn launcher(&self) -> Result<Launcher, Failure> {
+        let launcher = self.workers.runner.launcher(self.workers, self.deployed.record.placement);
+        launcher.await.map_err(Failure::retryable)
+    }
+
     /// Starts the harness and follows it to its end.
     async fn supervise(
         &self,
@@ -173,12 +211,18 @@ impl Program<'_> {
         assignment: &Assignment,
         timeout: Duration,
     ) -> Result<(), Failure> {
-        let runner = &self.workers.runner;
-        let launcher = runner.machine.launcher().await;
+        let launcher = self.launcher().await?;
+        let is_pod = matches!(launcher, Launcher::Kubernetes(_));
+        spec.pod.lifetime = Some(timeout + kubernetes::START_TIME_MAX);
         spec.command = vec![launcher.program().into(), harness::COMMAND.into()];
         spec.input = serde_json::to_string(assignment).map_err(std::io::Error::from)? + "\n";
-        let mut sandbox = launcher.start(spec).await?;
-        // Whatever is not a report comes from runc or the sandbox's parent.
+        let mut sandbox = if is_pod {
+            let started = self.stop.run_until_cancelled(launcher.start(spec)).await;
+            started.ok_or_else(stopped)?.map_err(|error| Failure::retryable(error.to_string()))?
+        } else {
+            launcher.start(spec).await?
+        };
+        // Whatever is not a report comes from runc, the parent or the cluster.
         let mut diagnostic = String::new();
         let reports = async {
             loop {
@@ -203,13 +247,20 @@ impl Program<'_> {
                 duration_text(timeout)
             ))),
         };
-        let status = sandbox.stop().await?;
-        Err(interruption.unwrap_or_else(|| match status.code() {
+        let status = sandbox.stop().await;
+        if let Some(failure) = interruption {
+            return Err(failure);
+        }
+        if is_pod && !diagnostic.is_empty() {
+            return Err(Failure::retryable(diagnostic));
+        }
+        let status = status?;
+        Err(match status.code() {
             Some(code) if code > SIGNAL_CODE_BASE => Failure::killed(code - SIGNAL_CODE_BASE),
             _ => Failure::retryable(
                 format!("the sandbox ended early ({status}) {diagnostic}").trim_end(),
             ),
-        }))
+        })
     }
 }
 

@@ -118,6 +118,7 @@ async fn serve_term(workers: &Arc<Workers>) {
             services.is_leading.send_replace(false);
             gateway.cancel();
         },
+        crate::pods::leftovers::serve(workers, &gateway),
     );
 }
 

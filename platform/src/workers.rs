@@ -36,6 +36,7 @@ const SECRET_BYTES_MAX: usize = 64 << 10;
 pub(crate) struct Workers {
     pub platform: Arc<Platform>,
     pub runner: crate::runner::Runner,
+    pub pods: crate::pods::Pods,
     pub exporter: crate::logs::Exporter,
     pub backlog: crate::logs::Backlog,
     pub holders: crate::credentials::Holders,
@@ -58,6 +59,7 @@ impl Workers {
         Ok(Some(Arc::new(Workers {
             platform: Arc::clone(platform),
             runner: crate::runner::Runner::new(platform).await?,
+            pods: Default::default(),
             exporter: Default::default(),
             backlog: Default::default(),
             holders: Default::default(),
@@ -179,6 +181,7 @@ pub(crate) async fn run(
         tasks.spawn(crate::queues::run(workers.clone()));
         tasks.spawn(crate::jobs::dispatch::run(workers.clone()));
         tasks.spawn(crate::logs::run(workers.clone()));
+        tasks.spawn(crate::pods::leftovers::run(workers.clone()));
         tasks.spawn(crate::upkeep::run(workers.clone()));
         tasks.spawn(crate::jobs::retention::run(workers.clone()));
         tasks.spawn(crate::registry::recover(workers.clone()));

@@ -64,6 +64,11 @@ impl Storage {
         &self.own_bucket
     }
 
+    /// That bucket's name.
+    pub fn bucket(&self) -> &str {
+        self.root.bucket()
+    }
+
     /// The path in [`Storage::store`] of an object under `platform.location`, such as `_nilas/catalog.json`.
     /// `relative` must not be a user's text.
     pub fn path(&self, relative: &str) -> Path {

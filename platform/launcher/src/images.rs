@@ -180,3 +180,12 @@ fn remove_if_unused(entry: &Path) -> io::Result<()> {
     }
     Ok(())
 }
+
+/// That of this machine, as images and Kubernetes name it.
+pub(crate) fn architecture() -> &'static str {
+    match std::env::consts::ARCH {
+        "x86_64" => "amd64",
+        "aarch64" => "arm64",
+        other => other,
+    }
+}

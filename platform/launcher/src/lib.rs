@@ -1,9 +1,10 @@
-//! Starts sandboxes and Postgres servers. It knows nothing of tables or jobs.
+//! Starts sandboxes, Pods and Postgres servers. It knows nothing of tables or jobs.
 //!
 //! A [`Launcher`] turns a [`Spec`] into an [`Instance`], in the same way for every placement.
 
 mod files;
 mod images;
+pub mod kubernetes;
 mod nobody;
 mod placement;
 pub mod postgres;

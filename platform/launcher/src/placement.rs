@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::net::TcpStream;
 
-use crate::{Mount, Spec, sandbox};
+use crate::{Mount, Spec, kubernetes, sandbox};
 
 /// The best way in which an idle instance can keep its memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,6 +34,8 @@ pub struct Usage {
 pub enum Launcher {
     /// On this machine.
     Local(sandbox::Launcher),
+    /// As Pods.
+    Kubernetes(kubernetes::Launcher),
 }
 
 impl Launcher {
@@ -41,6 +43,7 @@ impl Launcher {
     pub async fn start(&self, spec: Spec) -> io::Result<Instance> {
         match self {
             Self::Local(launcher) => launcher.start(spec).await.map(Instance::Local),
+            Self::Kubernetes(launcher) => launcher.start(spec).await.map(Instance::Kubernetes),
         }
     }
 
@@ -48,6 +51,7 @@ impl Launcher {
     pub fn is_isolated(&self) -> bool {
         match self {
             Self::Local(launcher) => launcher.is_isolated(),
+            Self::Kubernetes(_) => true,
         }
     }
 
@@ -55,6 +59,7 @@ impl Launcher {
     pub fn program(&self) -> &'static str {
         match self {
             Self::Local(launcher) => launcher.program(),
+            Self::Kubernetes(_) => kubernetes::PROGRAM,
         }
     }
 
@@ -62,6 +67,7 @@ impl Launcher {
     pub fn path_of<'a>(&self, mount: &'a Mount) -> &'a Path {
         match self {
             Self::Local(launcher) => launcher.path_of(mount),
+            Self::Kubernetes(_) => &mount.target,
         }
     }
 
@@ -69,6 +75,7 @@ impl Launcher {
     pub async fn suspension(&self) -> Suspension {
         match self {
             Self::Local(launcher) => launcher.suspension().await,
+            Self::Kubernetes(_) => Suspension::None,
         }
     }
 }
@@ -77,6 +84,8 @@ impl Launcher {
 pub enum Instance {
     /// On this machine.
     Local(sandbox::Sandbox),
+    /// In a cluster.
+    Kubernetes(kubernetes::Pod),
 }
 
 impl Instance {
@@ -85,6 +94,7 @@ impl Instance {
     pub async fn next_line(&mut self) -> Option<String> {
         match self {
             Self::Local(sandbox) => sandbox.next_line().await,
+            Self::Kubernetes(pod) => pod.next_line().await,
         }
     }
 
@@ -92,6 +102,7 @@ impl Instance {
     pub fn handle(&self) -> Handle {
         match self {
             Self::Local(sandbox) => Handle::Local(sandbox.handle()),
+            Self::Kubernetes(pod) => Handle::Kubernetes(pod.handle()),
         }
     }
 
@@ -100,6 +111,7 @@ impl Instance {
     pub async fn stop(self) -> io::Result<ExitStatus> {
         match self {
             Self::Local(sandbox) => sandbox.stop().await,
+            Self::Kubernetes(pod) => pod.stop().await,
         }
     }
 }
@@ -109,6 +121,8 @@ impl Instance {
 pub enum Handle {
     /// On this machine.
     Local(sandbox::Handle),
+    /// In a cluster.
+    Kubernetes(kubernetes::Handle),
 }
 
 impl Handle {
@@ -116,6 +130,7 @@ impl Handle {
     pub async fn connect(&self, port: u16) -> io::Result<TcpStream> {
         match self {
             Self::Local(handle) => handle.connect(port).await,
+            Self::Kubernetes(handle) => handle.connect(port).await,
         }
     }
 
@@ -123,6 +138,10 @@ impl Handle {
     pub async fn terminate(&self, grace: Duration) -> io::Result<()> {
         match self {
             Self::Local(handle) => handle.terminate(grace).await,
+            Self::Kubernetes(handle) => {
+                handle.terminate(grace);
+                Ok(())
+            }
         }
     }
 
@@ -130,6 +149,7 @@ impl Handle {
     pub async fn usage(&self) -> io::Result<Usage> {
         match self {
             Self::Local(handle) => handle.usage().await,
+            Self::Kubernetes(handle) => handle.usage().await,
         }
     }
 
@@ -137,13 +157,15 @@ impl Handle {
     pub async fn resize(&self, memory_bytes: u64, cpu: f64) -> io::Result<()> {
         match self {
             Self::Local(handle) => handle.resize(memory_bytes, cpu).await,
+            Self::Kubernetes(handle) => handle.resize(memory_bytes, cpu).await,
         }
     }
 
     /// Tells the placement's scheduler what to set aside for it. On this machine, that is the caller's job.
-    pub async fn reserve(&self, _usage: Usage) -> io::Result<()> {
+    pub async fn reserve(&self, usage: Usage) -> io::Result<()> {
         match self {
             Self::Local(_) => Ok(()),
+            Self::Kubernetes(handle) => handle.reserve(usage).await,
         }
     }
 
@@ -166,6 +188,7 @@ impl Handle {
     fn local(&self) -> io::Result<&sandbox::Handle> {
         match self {
             Self::Local(handle) => Ok(handle),
+            Self::Kubernetes(_) => Err(io::ErrorKind::Unsupported.into()),
         }
     }
 }

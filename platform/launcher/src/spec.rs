@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-use crate::Image;
+use crate::{Image, kubernetes};
 
 /// Tells a command where its volume is.
 pub const VOLUME_VARIABLE: &str = "NILAS_VOLUME";
@@ -31,7 +31,7 @@ pub struct Spec {
     pub ports: BTreeMap<String, u16>,
     /// Further files and directories.
     pub mounts: Vec<Mount>,
-    /// Directories in private memory, besides `/tmp`. They start with the image's content.
+    /// Directories in private memory, besides `/tmp`. In a sandbox, they start with the image's content.
     pub writable: Vec<PathBuf>,
     /// Paths of the machine that appear empty, even if they lie within a mounted directory.
     pub hidden: Vec<PathBuf>,
@@ -49,6 +49,9 @@ pub struct Spec {
     pub memory_bytes: u64,
     /// The limit of CPU time, in cores.
     pub cpu: f64,
+    /// What only a Pod needs.
+    #[serde(skip)]
+    pub pod: kubernetes::Options,
 }
 
 /// A file or directory of the machine that a sandbox can see.

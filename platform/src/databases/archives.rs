@@ -29,8 +29,7 @@ pub(super) struct Location {
 
 impl Location {
     pub(super) fn new(workers: &Workers, id: &str, number: u64) -> Location {
-        let root = &workers.platform.settings.location;
-        let bucket = root.split('/').nth(2).expect("platform.location has a bucket").to_owned();
+        let bucket = workers.platform.storage.bucket().to_owned();
         Location { bucket, folder: folder(workers, id).join(number.to_string()) }
     }
 

@@ -83,7 +83,7 @@ impl Dispatcher {
         let cancelled = self.workers.database.subscribe(CANCEL_TOPIC);
         let leased_at = Instant::now();
         let rows = self.call(i32::try_from(slots).unwrap_or(i32::MAX)).await?;
-        self.ended.clear();
+        let stored = std::mem::take(&mut self.ended);
         let mut pause = None;
         for row in rows {
             match (row.get::<_, Option<i64>>("id"), row.get("state")) {
@@ -94,7 +94,12 @@ impl Dispatcher {
                     let workers = Arc::clone(&self.workers);
                     self.running.spawn(attempt::run(workers, job, leased_at, cancelled.clone()));
                 }
-                (Some(_), Some(state)) => self.workers.metrics.count_attempt(state),
+                (Some(id), Some(state)) => {
+                    self.workers.metrics.count_attempt(state);
+                    if stored.iter().all(|it| it.run.job != id) {
+                        self.workers.pods.lease_expired.notify_one();
+                    }
+                }
                 (Some(id), None) => {
                     tracing::warn!(
                         "the result of run {id} is ignored: its attempt had already ended"

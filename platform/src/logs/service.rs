@@ -127,6 +127,12 @@ impl ServiceLog {
         workers.backlog.push(row.to_string());
     }
 
+    /// A function that writes warnings.
+    pub fn warner(&self) -> impl Fn(&str) + use<> {
+        let log = self.clone();
+        move |message| log.write(Kind::Warning, message)
+    }
+
     /// The program's last line with text, even if the log had no room for it.
     pub fn last_line(&self) -> Option<String> {
         let line = &lock(&self.0.printed).last_line;

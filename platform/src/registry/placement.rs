@@ -8,16 +8,21 @@ use crate::workers::Workers;
 pub fn check_placement(workers: &Workers, record: &Record) -> Result<(), (&'static str, String)> {
     match record.placement {
         Placement::Local => {
+            workers.runner.check_local().map_err(|cause| ("placement", cause))?;
             let fits = |key, wanted| workers.capacity.check(wanted).map_err(|cause| (key, cause));
             fits("memory", Resources::new(record.memory_bytes, 0.0))?;
             fits("cpu", Resources::new(0, record.cpu))
         }
         Placement::Kubernetes => {
             let settings = &workers.platform.settings;
+            let address = settings.listen.ip();
             let missing = if settings.kubernetes_namespace.is_none() {
                 "kubernetes_namespace"
             } else if settings.kubernetes_image.is_none() && record.image().is_none() {
                 "kubernetes_image"
+            } else if settings.host.is_none() && (address.is_loopback() || address.is_unspecified())
+            {
+                "host to the address at which they reach this machine"
             } else {
                 return Ok(());
             };

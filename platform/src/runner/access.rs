@@ -14,6 +14,7 @@ use nilas_origin::SigningKey;
 use nilas_service::access::{PrefixGrant, ScopedSession, bearer_string};
 
 use crate::error::{ErrorKind, Result};
+use crate::pods;
 use crate::record::{Network, Placement, Record};
 use crate::tables::TableName;
 use crate::workers::Workers;
@@ -41,7 +42,8 @@ impl Access {
         proxy: Option<&str>,
     ) -> Result<Access> {
         let platform = &workers.platform;
-        let sql_url = proxy.unwrap_or(&platform.settings.query).to_owned();
+        let endpoint = |url| pods::endpoint(platform, record.placement, url);
+        let sql_url = endpoint(proxy.unwrap_or(&platform.settings.query));
         let platform_url = match (proxy, record.placement) {
             (Some(proxy), _) => proxy.to_owned(),
             (None, Placement::Local) => platform.url(),
@@ -56,7 +58,7 @@ impl Access {
         variables.extend(record.env.clone());
         let mut destinations = Vec::new();
         for (name, url) in [
-            ("AWS_ENDPOINT_URL", &platform.config.query.node),
+            ("AWS_ENDPOINT_URL", &endpoint(&platform.config.query.node)),
             ("NILAS_SQL_ENDPOINT", &sql_url),
             ("NILAS_PLATFORM_ENDPOINT", &platform_url),
         ] {
@@ -92,11 +94,7 @@ impl Access {
         spec.cpu = record.cpu;
         spec.has_host_network = record.network == Network::Host;
         spec.destinations.clone_from(&self.destinations);
-        let bundle = std::env::var("AWS_CA_BUNDLE").ok();
-        if let Some(path) = bundle.and_then(|path| share_file(spec, &path)) {
-            spec.environment.insert("AWS_CA_BUNDLE".into(), path.clone());
-            spec.environment.insert("NODE_EXTRA_CA_CERTS".into(), path);
-        }
+        share_certificates(spec);
     }
 }
 
@@ -116,9 +114,6 @@ pub async fn credentials(
     subject: &str,
     lifetime: Duration,
 ) -> Result<SigningKey> {
-    let issuer = workers.platform.issuer.as_ref().ok_or_else(|| {
-        ErrorKind::Unavailable.error("deployments need scoped credentials; set auth.session_secret")
-    })?;
     let tables = try_join_all(modes.keys().map(|name| workers.tables.load(name))).await?;
     let mut grants = Vec::new();
     for ((name, mode), table) in modes.into_iter().zip(tables) {
@@ -134,10 +129,32 @@ pub async fn credentials(
             folders.into_iter().map(|(bucket, prefix)| PrefixGrant::new(bucket, prefix, mode)),
         );
     }
+    issue(workers, grants, subject, lifetime)
+}
+
+/// Scoped credentials for these folders.
+pub fn issue(
+    workers: &Workers,
+    grants: Vec<PrefixGrant>,
+    subject: &str,
+    lifetime: Duration,
+) -> Result<SigningKey> {
+    let issuer = workers.platform.issuer.as_ref().ok_or_else(|| {
+        ErrorKind::Unavailable.error("deployments need scoped credentials; set auth.session_secret")
+    })?;
     let expires_at = UnixMillis(workers.platform.clock.wall().0 + lifetime.as_millis() as u64);
     let issued = issuer.issue_scoped(&ScopedSession::new(subject, expires_at, grants));
     issued
         .map_err(|error| ErrorKind::InvalidInput.error(format!("cannot grant the tables: {error}")))
+}
+
+/// Lets a program trust the same servers as the platform.
+pub(super) fn share_certificates(spec: &mut Spec) {
+    let bundle = std::env::var("AWS_CA_BUNDLE").ok();
+    if let Some(path) = bundle.and_then(|path| share_file(spec, &path)) {
+        spec.environment.insert("AWS_CA_BUNDLE".into(), path.clone());
+        spec.environment.insert("NODE_EXTRA_CA_CERTS".into(), path);
+    }
 }
 
 /// Shows a file in the sandbox, if it exists, and returns its path there.

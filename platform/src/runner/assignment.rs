@@ -3,13 +3,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use nilas_launcher::sandbox::Spec;
+use nilas_launcher::{Spec, kubernetes};
 use nilas_service::access::bearer_string;
 use serde_json::json;
 
 use super::{Access, Attempt, Code, credentials, table_modes};
 use crate::harness::{self, Assignment, Destination, Failure};
 use crate::mutation::{self, Mutation};
+use crate::record::Placement;
 
 /// Credentials are issued before the sandbox starts, and the timeout counts from after that.
 const START_ALLOWANCE: Duration = Duration::from_secs(5);
@@ -21,7 +22,10 @@ pub(super) async fn build(
     spec: &mut Spec,
 ) -> Result<Assignment, Failure> {
     let (workers, record) = (attempt.workers, &attempt.deployed.record);
-    let lifetime = record.timeout() + START_ALLOWANCE;
+    let mut lifetime = record.timeout() + START_ALLOWANCE;
+    if record.placement == Placement::Kubernetes {
+        lifetime += kubernetes::START_TIME_MAX;
+    }
     let key = credentials(workers, table_modes(record), attempt.subject, lifetime).await?;
     let mut access = Access::new(workers, record, &key, attempt.proxy).await?;
     access.confine(record, spec);
@@ -50,6 +54,7 @@ pub(super) async fn build(
         output_bytes_max,
         // An output that this limit cuts short is still too large, so it is never committed.
         file_bytes_max: Some(record.memory_bytes.max(output_bytes_max + 1)),
+        upload: None,
     })
 }
 

@@ -17,7 +17,7 @@ use crate::harness::Failure;
 use crate::{registry, sdk};
 
 /// Where a sandbox has the entry.
-pub(super) const INSIDE: &str = "/nilas/worker";
+pub const INSIDE: &str = "/nilas/worker";
 /// The subdirectory with the deployment's files.
 pub(super) const CODE: &str = "code";
 /// The subdirectory with Python packages. Node's are within [`CODE`].
@@ -25,11 +25,11 @@ pub(super) const PACKAGES: &str = "packages";
 /// The subdirectory with the Python SDK.
 pub(super) const PYTHON_SDK: &str = "python";
 /// Part of each entry's name, so that another layout never finds these entries.
-const LAYOUT_VERSION: u32 = 1;
+pub(super) const LAYOUT_VERSION: u32 = 1;
 const UNUSED_TIME_MAX: Duration = Duration::from_secs(14 * 86_400);
 const LOCK_INTERVAL: Duration = Duration::from_millis(50);
 
-static SDK_DIGEST: LazyLock<Sha256> = LazyLock::new(|| {
+pub(super) static SDK_DIGEST: LazyLock<Sha256> = LazyLock::new(|| {
     let add =
         |digest: Sha256, (path, text): &(&str, &str)| digest.chain_update(path).chain_update(text);
     sdk::FILES.iter().fold(Sha256::new(), add)
@@ -82,12 +82,7 @@ async fn build(program: &Program<'_>, entry: &Path) -> Result<(), Failure> {
     let Program { workers, deployed, .. } = program;
     let staging = tempfile::tempdir_in(&workers.runner.cache)?;
     let root = staging.path();
-    registry::code::unpack(&workers.platform, &deployed.code, &root.join(CODE)).await?;
-    for (path, text) in sdk::FILES {
-        let path = root.join(path);
-        fs::create_dir_all(path.parent().unwrap_or(root))?;
-        fs::write(path, text)?;
-    }
+    unpack(program, root).await?;
     if deployed.record.main.ends_with(".py") {
         // The entry is read-only, so Python would otherwise compile the SDK in every run.
         let mut python = Command::new(workers.runner.runtimes().await.python()?);
@@ -102,6 +97,18 @@ async fn build(program: &Program<'_>, entry: &Path) -> Result<(), Failure> {
             .or_else(|error| if entry.is_dir() { Ok(()) } else { Err(error) })
     });
     Ok(publish.await.map_err(io::Error::from)??)
+}
+
+/// Writes the code and the SDKs into a new entry.
+pub(super) async fn unpack(program: &Program<'_>, root: &Path) -> Result<(), Failure> {
+    let Program { workers, deployed, .. } = program;
+    registry::code::unpack(&workers.platform, &deployed.code, &root.join(CODE)).await?;
+    for (path, text) in sdk::FILES {
+        let path = root.join(path);
+        fs::create_dir_all(path.parent().unwrap_or(root))?;
+        fs::write(path, text)?;
+    }
+    Ok(())
 }
 
 /// Makes a tree readable for the sandbox's user, whatever the umask was, and writes it to disk.

@@ -1,13 +1,14 @@
 //! Puts a deployment's code, its packages and its interpreter into a sandbox, for a run or a replica.
 
 use std::fs::File;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use nilas_launcher::sandbox::{Mount, Spec};
 
-use super::Program;
 use super::cache::{self, CODE, INSIDE, PACKAGES, PYTHON_SDK};
+use super::{Program, Runtimes, bundles};
 use crate::harness::Failure;
+use crate::record::Placement;
 
 /// The script of the SDK that loads a worker.
 const NODE_ENTRY: &str = "node_modules/nilas/src/run.js";
@@ -33,21 +34,29 @@ impl Program<'_> {
     /// Fetches the code and installs its packages, unless they are cached. The result must outlive the sandbox.
     pub async fn add_code(&self, spec: &mut Spec) -> Result<Code, Failure> {
         let (runner, record) = (&self.workers.runner, &self.deployed.record);
-        let (entry, lock) = cache::prepare(self).await?;
-        let mount = Mount::read_only(entry, INSIDE);
-        let root = runner.machine.launcher().await.path_of(&mount).to_owned();
-        spec.mounts.push(mount);
-        runner.add_system(spec).await;
-        let runtimes = runner.runtimes().await;
+        let (root, lock, runtimes) = if record.placement == Placement::Kubernetes {
+            Box::pin(bundles::add_to(self, spec)).await?;
+            (PathBuf::from(INSIDE), None, None)
+        } else {
+            let (entry, lock) = cache::prepare(self).await?;
+            let mount = Mount::read_only(entry, INSIDE);
+            let root = self.launcher().await?.path_of(&mount).to_owned();
+            spec.mounts.push(mount);
+            runner.add_system(spec).await;
+            (root, Some(lock), Some(runner.runtimes().await))
+        };
+        // A Pod has them on its image's `PATH`.
+        let python = runtimes.map_or(Ok(Path::new("python3")), Runtimes::python);
+        let node = runtimes.map_or(Ok(Path::new("node")), Runtimes::node);
         let interpreter = match record.main.rsplit_once('.').unwrap_or_default().1 {
-            "py" => Some(Interpreter::Python(runtimes.python()?.into())),
-            "js" | "mjs" | "cjs" => Some(Interpreter::Node(runtimes.node()?.into())),
+            "py" => Some(Interpreter::Python(python?.into())),
+            "js" | "mjs" | "cjs" => Some(Interpreter::Node(node?.into())),
             _ => None,
         };
         let mut python_path = format!("{0}/{PYTHON_SDK}:{0}/{PACKAGES}", root.display());
         python_path.extend(record.env.get("PYTHONPATH").map(|own| format!(":{own}")));
         let main = root.join(CODE).join(&record.main).display().to_string();
-        Ok(Code { root, main, interpreter, python_path, _lock: Some(lock) })
+        Ok(Code { root, main, interpreter, python_path, _lock: lock })
     }
 }
 

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use nilas_launcher::sandbox::{Mount, Spec};
@@ -13,6 +13,7 @@ use super::Program;
 use super::cache::{CODE, INSIDE, PACKAGES};
 use crate::harness::{self, Assignment, Failure};
 use crate::logs::Kind;
+use crate::record::Record;
 
 /// An installation gets the deployment's own limits where those are higher.
 const INSTALL_TIME: Duration = Duration::from_secs(15 * 60);
@@ -24,31 +25,51 @@ const PASSED_PREFIXES: [&str; 5] = ["PIP_", "NPM_CONFIG_", "HTTP_PROXY", "HTTPS_
 const CERTIFICATE_VARIABLES: [&str; 4] =
     ["PIP_CERT", "NPM_CONFIG_CAFILE", "SSL_CERT_FILE", "NODE_EXTRA_CA_CERTS"];
 
-struct Installer {
+pub(super) struct Installer {
     file: &'static str,
-    program: PathBuf,
+    /// Its name on the `PATH`.
+    pub(super) program: &'static str,
     arguments: String,
 }
 
 /// Installs what the code in the new cache entry `root` asks for.
 pub(super) async fn install(program: &Program<'_>, root: &Path) -> Result<(), Failure> {
-    let (runtimes, code) = (program.workers.runner.runtimes().await, root.join(CODE));
+    let runner = &program.workers.runner;
+    for installer in installers(&root.join(CODE)) {
+        let path = match installer.program {
+            "npm" => runner.runtimes().await.npm()?,
+            _ => runner.runtimes().await.python()?.into(),
+        };
+        let mount = Mount::writable(root, INSIDE);
+        let directory = program.launcher().await?.path_of(&mount).join(CODE);
+        let mut spec = Spec::default();
+        spec.mounts.push(mount);
+        runner.add_system(&mut spec).await;
+        spec.has_host_network = true;
+        let assignment = Assignment { program: path, directory, ..Assignment::default() };
+        installer.run(program, spec, assignment).await?;
+    }
+    Ok(())
+}
+
+/// Those that the files in `code` ask for.
+pub(super) fn installers(code: &Path) -> Vec<Installer> {
+    let mut installers = Vec::new();
     let file = "requirements.txt";
     if code.join(file).is_file() {
         let arguments = format!(
             "-m pip install --no-input --no-cache-dir --disable-pip-version-check \
              --progress-bar off --target ../{PACKAGES} -r {file}"
         );
-        run(program, root, Installer { file, program: runtimes.python()?.into(), arguments })
-            .await?;
+        installers.push(Installer { file, program: "python3", arguments });
     }
     let file = "package.json";
     if fs::read(code.join(file)).is_ok_and(|manifest| needs_npm(&manifest)) {
         let verb = if code.join("package-lock.json").is_file() { "ci" } else { "install" };
         let arguments = format!("{verb} --omit=dev --no-audit --no-fund --no-update-notifier");
-        run(program, root, Installer { file, program: runtimes.npm()?, arguments }).await?;
+        installers.push(Installer { file, program: "npm", arguments });
     }
-    Ok(())
+    installers
 }
 
 /// Many manifests only set `"type": "module"`. One that is not plain JSON is left for npm to judge.
@@ -58,29 +79,34 @@ fn needs_npm(manifest: &[u8]) -> bool {
     sections.iter().any(|section| manifest.get(section).is_some())
 }
 
-async fn run(program: &Program<'_>, root: &Path, installer: Installer) -> Result<(), Failure> {
-    let Installer { file, program: path, arguments } = installer;
-    program.log.write(Kind::Log, format!("installing {file}")).await;
-    let (record, mount) = (&program.deployed.record, Mount::writable(root, INSIDE));
-    let directory = program.workers.runner.machine.launcher().await.path_of(&mount).join(CODE);
-    let mut spec = Spec::default();
-    spec.mounts.push(mount);
-    program.workers.runner.add_system(&mut spec).await;
-    spec.has_host_network = true;
-    spec.memory_bytes = record.memory_bytes.max(INSTALL_MEMORY_BYTES);
-    spec.cpu = record.cpu.max(INSTALL_CPU);
-    let environment = passed_variables(&mut spec);
-    let assignment = Assignment {
-        version: harness::VERSION,
-        program: path,
-        arguments: arguments.split(' ').map(str::to_owned).collect(),
-        directory,
-        secrets: environment.values().filter_map(|url| user_and_password(url)).collect(),
-        environment,
-        ..Assignment::default()
-    };
-    let result = program.supervise(spec, &assignment, record.timeout().max(INSTALL_TIME)).await;
-    result.map_err(|it| Failure::retryable(format!("installing {file} failed: {}", it.message)))
+impl Installer {
+    /// `spec` has the code and the network, and `assignment` the paths.
+    pub(super) async fn run(
+        &self,
+        program: &Program<'_>,
+        mut spec: Spec,
+        assignment: Assignment,
+    ) -> Result<(), Failure> {
+        let (file, record) = (self.file, &program.deployed.record);
+        program.log.write(Kind::Log, format!("installing {file}")).await;
+        spec.memory_bytes = record.memory_bytes.max(INSTALL_MEMORY_BYTES);
+        spec.cpu = record.cpu.max(INSTALL_CPU);
+        let environment = passed_variables(&mut spec);
+        let assignment = Assignment {
+            version: harness::VERSION,
+            arguments: self.arguments.split(' ').map(str::to_owned).collect(),
+            secrets: environment.values().filter_map(|url| user_and_password(url)).collect(),
+            environment,
+            ..assignment
+        };
+        let result = program.supervise(spec, &assignment, time_max(record)).await;
+        result.map_err(|it| Failure::retryable(format!("installing {file} failed: {}", it.message)))
+    }
+}
+
+/// How long one installer may take.
+pub(super) fn time_max(record: &Record) -> Duration {
+    record.timeout().max(INSTALL_TIME)
 }
 
 fn passed_variables(spec: &mut Spec) -> BTreeMap<String, String> {

@@ -31,20 +31,18 @@ pub(super) struct Machine {
 }
 
 impl Machine {
-    /// Only a required sandbox is tried before this returns.
+    /// Only a required sandbox is tried before this returns. A platform that can start Pods runs without it.
     pub(super) async fn new(platform: &Platform, directory: &Path) -> Result<Arc<Self>, String> {
         let plain = Launcher::new(directory)
             .map_err(|it| format!("cannot use {} (platform.path): {it}", directory.display()))?;
         let mode = platform.settings.sandbox;
         let private_paths = private_paths(&platform.config.settings);
         let machine = Arc::new(Self { mode, plain, isolated: OnceCell::new(), private_paths });
-        if mode == SandboxMode::Required
-            && let Err(cause) = machine.isolated().await
-        {
-            return Err(format!(
-                "platform.sandbox is required, but no sandbox can be started ({cause}); {REMEDY}, \
-                 or set platform.sandbox to auto"
-            ));
+        if mode == SandboxMode::Required {
+            machine.isolated().await;
+        }
+        if platform.settings.kubernetes_namespace.is_none() {
+            machine.check()?;
         }
         let reporting = Arc::clone(&machine);
         tokio::spawn(async move {
@@ -55,10 +53,22 @@ impl Machine {
         Ok(machine)
     }
 
-    pub(super) async fn launcher(&self) -> &Launcher {
+    /// Fails if a sandbox is required and there is none.
+    pub(super) fn check(&self) -> Result<(), String> {
+        match self.isolated.get() {
+            Some(Err(cause)) if self.mode == SandboxMode::Required => Err(format!(
+                "platform.sandbox is required, but no sandbox can be started ({cause}); {REMEDY}, \
+                 or set platform.sandbox to auto, or use the placement kubernetes"
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    pub(super) async fn launcher(&self) -> Result<&Launcher, String> {
+        self.check()?;
         match self.mode {
-            SandboxMode::Off => &self.plain,
-            _ => self.isolated().await.as_ref().unwrap_or(&self.plain),
+            SandboxMode::Off => Ok(&self.plain),
+            _ => Ok(self.isolated().await.as_ref().unwrap_or(&self.plain)),
         }
     }
 
@@ -72,6 +82,9 @@ impl Machine {
         }
         match self.isolated().await {
             Ok(launcher) => (!launcher.has_limits()).then(|| UNLIMITED.to_owned()),
+            Err(cause) if self.mode == SandboxMode::Required => {
+                Some(format!("only Pods can run, since no sandbox can be started ({cause})"))
+            }
             Err(cause) => Some(format!("{UNCONFINED} ({cause}); {REMEDY}")),
         }
     }
@@ -104,11 +117,11 @@ pub fn routes() -> Router<Arc<Workers>> {
 
 async fn report(_: Admin, State(workers): State<Arc<Workers>>) -> Json<serde_json::Value> {
     let machine = &workers.runner.machine;
-    let (launcher, warning) = (machine.launcher().await, machine.warning().await);
+    let (launcher, warning) = (machine.launcher().await.ok(), machine.warning().await);
     Json(json!({
         "mode": format!("{:?}", machine.mode).to_lowercase(),
-        "isolated": launcher.is_isolated(),
-        "limits": launcher.has_limits(),
+        "isolated": launcher.is_some_and(Launcher::is_isolated),
+        "limits": launcher.is_some_and(Launcher::has_limits),
         "warnings": warning.as_slice(),
     }))
 }

@@ -79,10 +79,14 @@ impl Runtimes {
             directories.filter(|it| !SYSTEM_PATH.split(':').any(|name| *it == Path::new(name)));
         let path: String = own.map(|directory| format!("{}:", directory.display())).collect();
         spec.environment.insert("PATH".into(), path + SYSTEM_PATH);
-        spec.environment.insert("LANG".into(), "C.UTF-8".into());
-        // A run must give the same rows on every machine.
-        spec.environment.insert("TZ".into(), "UTC".into());
+        set_locale(spec);
     }
+}
+
+/// A run must give the same rows on every machine.
+pub(super) fn set_locale(spec: &mut Spec) {
+    spec.environment.insert("LANG".into(), "C.UTF-8".into());
+    spec.environment.insert("TZ".into(), "UTC".into());
 }
 
 async fn query(program: &str, arguments: &[&str]) -> Option<Runtime> {

@@ -76,11 +76,7 @@ pub(super) async fn fetch(image: &Image, work: &Path, target: &Path) -> io::Resu
 }
 
 fn check_architecture(Configuration { os, architecture, .. }: &Configuration) -> io::Result<()> {
-    let own = match std::env::consts::ARCH {
-        "x86_64" => "amd64",
-        "aarch64" => "arm64",
-        other => other,
-    };
+    let own = super::architecture();
     if os == "linux" && [own, std::env::consts::ARCH].contains(&architecture.as_str()) {
         return Ok(());
     }

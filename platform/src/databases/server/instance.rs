@@ -23,7 +23,7 @@ use crate::record::{Placement, Record};
 use crate::supervisor::protocol::{self, Assignment, CONTROL_PORT, Order, POSTGRES_PORT, Request};
 use crate::supervisor::{self, tools};
 use crate::workers::Workers;
-use crate::{runner, services};
+use crate::{pods, runner, services};
 
 /// Beyond the record's memory, so that a backup does not get Postgres killed.
 const BACKUP_MEMORY_BYTES: u64 = 200 * MIB;
@@ -58,7 +58,9 @@ impl Instance {
         let token = ledger::random_id();
         let starting = async {
             let launcher = launcher(workers, record).await?;
-            launcher.start(spec(workers, record, &launcher, &token)?).await
+            let mut spec = spec(workers, record, &launcher, &token)?;
+            spec.pod = pods::options(record, log.warner());
+            launcher.start(spec).await
         };
         let started = starting.await.map_err(failed);
         let started = started.inspect_err(|error| log.write(Kind::Error, &error.message))?;
@@ -214,13 +216,14 @@ async fn launcher(workers: &Workers, record: &Record) -> io::Result<Launcher> {
 }
 
 fn spec(workers: &Workers, record: &Record, launcher: &Launcher, token: &str) -> io::Result<Spec> {
+    let platform = &workers.platform;
     let bundle = std::env::var_os("AWS_CA_BUNDLE");
     let mut assignment = Assignment {
         version: protocol::VERSION,
         token: token.to_owned(),
         address: Ipv4Addr::UNSPECIFIED.into(),
         nilas: None,
-        endpoint: workers.platform.config.query.node.clone(),
+        endpoint: pods::endpoint(platform, record.placement, &platform.config.query.node),
         certificates: bundle.and_then(|path| std::fs::read_to_string(path).ok()),
     };
     let mut spec = Spec::default();
@@ -258,6 +261,7 @@ pub(super) async fn remove_volume(workers: &Workers, record: &Record) -> Result<
                 let _unused = launcher.lock(&home).await?;
                 tokio::fs::remove_dir_all(home).await
             }
+            Launcher::Kubernetes(launcher) => launcher.remove_volume(&record.database().id).await,
         }
     };
     removing.await.map_err(failed)
