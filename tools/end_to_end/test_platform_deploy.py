@@ -1,5 +1,6 @@
 """`nilas-platform` in the Helm chart and under systemd's checks."""
 
+import ipaddress
 import json
 import re
 import tomllib
@@ -8,6 +9,7 @@ import pytest
 from pyiceberg.catalog import load_catalog
 
 from lakehouse.deployment import CHART, CLUSTER_SECRETS, CREDENTIAL, DEPLOY, Host, chart_inputs, output, tool
+from lakehouse.kubernetes import PLATFORM_VALUES
 from lakehouse.process import accepts, free_ports
 from lakehouse.recorder import BINARIES, REPOSITORY
 from lakehouse.seaweed import OBJECT_BUCKET
@@ -25,7 +27,8 @@ def test_platform_pods_are_optional_and_leave_the_nodes_alone():
     assert "nilas-platform" not in json.dumps(without)
     kinds = ("ConfigMap", "Deployment", "Service", "ServiceMonitor")
     assert objects.keys() - without.keys() == {f"{kind}/nilas-platform" for kind in kinds}
-    assert objects["StatefulSet/nilas"] == without["StatefulSet/nilas"]
+    for name in ("StatefulSet/nilas", "ConfigMap/nilas", "Deployment/nilas-query"):
+        assert objects[name] == without[name]
     pod = objects["Deployment/nilas-platform"]["spec"]["template"]
     rule = {"from": [{"podSelector": {"matchLabels": pod["metadata"]["labels"]}}], "ports": [{"port": 9000}]}
     assert rule in objects["NetworkPolicy/nilas"]["spec"]["ingress"]
@@ -48,6 +51,60 @@ def test_platform_pods_are_optional_and_leave_the_nodes_alone():
 def test_the_chart_refuses_bad_platform_values(value, message):
     with pytest.raises(AssertionError, match=message):
         render(VALUES, f"--set=config.platform.{value}")
+
+
+def test_the_chart_refuses_a_standby_platform_behind_the_same_service():
+    render(VALUES, "--set=platform.replicas=2")
+    with pytest.raises(AssertionError, match="set platform.replicas to 1"):
+        render(PLATFORM_VALUES, "--set=platform.replicas=2")
+
+
+def is_peer(peer, namespace, end):
+    """Whether a peer of a policy in `namespace` matches `end`, which is an address or a Pod's namespace and labels."""
+    if isinstance(end, str):
+        block, address = peer.get("ipBlock"), ipaddress.ip_address(end)
+        matches = [address in ipaddress.ip_network(it) for it in [block["cidr"], *block.get("except", [])]] if block else [False]
+        return matches[0] and not any(matches[1:])
+    if "namespaceSelector" in peer:
+        namespace = peer["namespaceSelector"]["matchLabels"]["kubernetes.io/metadata.name"]
+    return "podSelector" in peer and end[0] == namespace and peer["podSelector"]["matchLabels"].items() <= end[1].items()
+
+
+def is_allowed(policies, source, target, port):
+    """A model of NetworkPolicy, which no program of the tests enforces."""
+    for direction, key, near, far in [("Egress", "to", source, target), ("Ingress", "from", target, source)]:
+        verdicts = []
+        for policy in policies:
+            namespace, spec = policy["metadata"]["namespace"], policy["spec"]
+            if direction in spec["policyTypes"] and is_peer(spec, namespace, near):
+                for rule in spec[direction.lower()]:
+                    has_peer = not rule.get(key) or any(is_peer(peer, namespace, far) for peer in rule[key])
+                    verdicts.append(has_peer and ("ports" not in rule or any(it["port"] == port for it in rule["ports"])))
+        if verdicts and not any(verdicts):
+            return False
+    return True
+
+
+def test_the_network_policies_let_pods_reach_only_nilas_and_what_they_are_granted():
+    objects = render(
+        PLATFORM_VALUES,
+        "--set=config.platform.kubernetes_namespace=pods,config.write_back.bytes=1GiB,cluster.existingSecret=keys",
+        "--set=cluster.networkPolicy.clients[0].ipBlock.cidr=10.9.0.0/16",
+        "--set=platform.networkPolicy.privateHosts[0].ipBlock.cidr=10.1.2.0/24",
+    )
+    policies = [it for it in objects.values() if it["kind"] == "NetworkPolicy"]
+    workloads = ["StatefulSet/nilas", "Deployment/nilas-query", "Deployment/nilas-platform"]
+    node, query, platform = [("lake", objects[name]["spec"]["template"]["metadata"]["labels"]) for name in workloads]
+    label = {"app.kubernetes.io/managed-by": "nilas-platform"}
+    plain, granted, unconfined = [("pods", label | {"nilas/egress": it}) for it in ("nilas", "public", "all")]
+    nilas = [(node, 9000), (query, 9003), (platform, 9004), (platform, 9006), ("10.96.0.10", 53)]
+    hosts = [("203.0.113.7", 443), ("2001:db8::1", 443), ("10.1.2.3", 5432)]
+    private = [("10.0.0.1", 443), ("169.254.0.1", 80), ("fd00::1", 80), (("other", query[1]), 9003)]
+    targets = [*nilas, *hosts, *private, (node, 9001), (node, 9002), (plain, 8080)]
+    for pod, expected in [(plain, nilas), (granted, nilas + hosts), (unconfined, nilas + hosts + private)]:
+        assert [it for it in targets if is_allowed(policies, pod, *it)] == expected
+    for target in [(plain, 8080), (node, 9001)]:
+        assert [it for it in (platform, query, ("other", platform[1])) if is_allowed(policies, it, *target)] == [platform]
 
 
 def test_a_platform_pod_serves_the_catalog_through_the_nodes(start_node, origin, tmp_path):

@@ -9,7 +9,7 @@ import subprocess
 import sys
 from collections.abc import Iterator
 
-from . import criu, deployment, npm, programs, query, spark, tables, trino, wordnet
+from . import criu, deployment, kubernetes_confinement, kubernetes_node, npm, programs, query, spark, tables, trino, wordnet
 from .wave import lake
 
 # Debian's packages, by the program that shows them to be installed.
@@ -75,6 +75,9 @@ def main() -> None:
             criu.install()
         with _unless_missing():
             programs.conda(*trino.PACKAGE)
+        if kubernetes_confinement.is_possible():
+            with _unless_missing():
+                kubernetes_node.install()
         query.optimized_program()
 
 

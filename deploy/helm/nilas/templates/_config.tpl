@@ -55,6 +55,8 @@ cluster:
 {{- end -}}
 {{- $config = mergeOverwrite $config $managed -}}
 {{- if not .Values.persistence.enabled }}{{ $config = omit $config "disk" }}{{ end -}}
+{{- /* With [platform], `nilas doctor` and the dashboard would look for that process in their own pod. */ -}}
+{{- if ne (.process | default "") "platform" }}{{ $config = omit $config "platform" }}{{ end -}}
 {{- range $section, $content := $config -}}
   {{- $isList := kindIs "slice" $content -}}
   {{- range $table := ternary $content (without (list $content) nil) $isList -}}

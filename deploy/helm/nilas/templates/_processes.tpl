@@ -54,7 +54,7 @@ host: {{ include "nilas.name" . }}-platform.{{ .Release.Namespace }}.svc
 {{- if and (eq .process "platform") (include "nilas.streamsWal" .) -}}
   {{- $node = printf "%s-internal.%s.svc:9000" $host .Release.Namespace -}}
   {{- $config = deepCopy .Values.config -}}
-  {{- $values = omit .Values -}}
+  {{- $values = set $values "cluster" .Values.cluster -}}
 {{- end -}}
 {{- $managed := dict "query" (dict "listen" "0.0.0.0:9003" "node" $node "spill_path" "/var/cache/nilas") -}}
 {{- if eq .process "platform" -}}
@@ -77,5 +77,5 @@ host: {{ include "nilas.name" . }}-platform.{{ .Release.Namespace }}.svc
   {{- $_ := set $config $name (merge $section $settings) -}}
 {{- end -}}
 {{- $values = set (set $values "config" $config) "persistence" dict -}}
-{{- include "nilas.config" (dict "Values" $values "Release" .Release) -}}
+{{- include "nilas.config" (dict "process" .process "Values" $values "Release" .Release) -}}
 {{- end -}}

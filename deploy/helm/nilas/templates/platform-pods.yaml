@@ -1,6 +1,6 @@
 {{- if include "nilas.startsPods" . }}
-{{- $platform := dict "process" "platform" "Values" .Values "Release" .Release "Chart" .Chart }}
-{{- $pods := set (omit $platform) "namespace" (include "nilas.podNamespace" .) }}
+{{- $platform := dict "process" "platform" "Release" .Release "Chart" .Chart }}
+{{- $pods := dict "process" "platform" "namespace" (include "nilas.podNamespace" .) "Release" .Release "Chart" .Chart }}
 # An account of its own, so that the nodes and the query process do not get the Role.
 apiVersion: v1
 kind: ServiceAccount
@@ -73,5 +73,15 @@ spec:
         {{- range .Values.platform.networkPolicy.privateHosts }}
         - {{ toJson . }}
         {{- end }}
+---
+# For records with network = "host".
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata: {{- include "nilas.processMetadata" (set $pods "suffix" "-open") | nindent 2 }}
+spec:
+  podSelector:
+    matchLabels: {app.kubernetes.io/managed-by: nilas-platform, nilas/egress: all}
+  policyTypes: [Egress]
+  egress: [{}]
 {{- end }}
 {{- end }}

@@ -60,7 +60,8 @@ spec:
     spec:
       serviceAccountName: {{ empty $startsPods | ternary (include "nilas.name" .) $name }}
       enableServiceLinks: false
-      terminationGracePeriodSeconds: {{ add .Values.drain.delaySeconds .Values.drain.timeoutSeconds 5 }}
+      {{- /* After the drain, the platform stops its containers and then its databases. */}}
+      terminationGracePeriodSeconds: {{ add .Values.drain.delaySeconds .Values.drain.timeoutSeconds (empty $startsPods | ternary 5 240) }}
       imagePullSecrets: {{ toJson .Values.image.pullSecrets }}
       nodeSelector: {{ toJson $values.nodeSelector }}
       tolerations: {{ toJson $values.tolerations }}
