@@ -3,6 +3,7 @@
 mod check;
 mod credentials;
 mod database;
+mod databases;
 mod error;
 mod events;
 mod feed;

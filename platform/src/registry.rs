@@ -7,6 +7,7 @@ mod archive;
 mod change;
 pub mod code;
 mod cycles;
+pub mod databases;
 mod journal;
 mod placement;
 mod prepare;

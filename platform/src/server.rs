@@ -75,7 +75,7 @@ async fn serve(
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     let admin_token = startup.follow_files(&platform.keys, certificates)?;
-    let workers = Workers::new(&platform).await?;
+    let workers = Workers::new(&platform, admin_token.clone()).await?;
     let routes = crate::routes::all(&platform, workers.clone(), admin_token);
     let listener = Arc::new(Listener::new(routes, &platform.config, platform.acceptor.clone()));
     print(&format!("listening on {}\n", platform.url()));

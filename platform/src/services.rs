@@ -101,8 +101,7 @@ async fn serve_term(workers: &Arc<Workers>) {
     let [gateway, containers, databases] = std::array::from_fn(|_| CancellationToken::new());
     tracing::info!("this process runs the containers and databases");
     tokio::join!(
-        // DATABASES: replace with crate::databases::serve(Arc::clone(workers), databases.clone()),
-        databases.cancelled(),
+        crate::databases::serve(Arc::clone(workers), databases.clone()),
         async {
             // SCALE: replace with crate::containers::serve(Arc::clone(workers), containers.clone()).await;
             containers.cancelled().await;

@@ -12,7 +12,7 @@ use axum::routing::get;
 use axum::{Json, Router};
 use futures::future::{FutureExt, try_join3};
 use nilas_dashboard::{Dashboard, Page};
-use nilas_http::Failure;
+use nilas_http::{AdminToken, Failure};
 use tokio::io::AsyncReadExt;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -41,6 +41,8 @@ pub(crate) struct Workers {
     pub backlog: crate::logs::Backlog,
     pub holders: crate::credentials::Holders,
     pub database: Database,
+    pub databases: crate::databases::Databases,
+    pub streams: crate::databases::stream::Streams,
     pub feed: crate::feed::Feed,
     pub tables: crate::tables::Tables,
     pub journal: crate::registry::Journal,
@@ -53,7 +55,10 @@ pub(crate) struct Workers {
 
 impl Workers {
     /// It does not wait for Postgres.
-    pub async fn new(platform: &Arc<Platform>) -> Result<Option<Arc<Workers>>, Failure> {
+    pub async fn new(
+        platform: &Arc<Platform>,
+        admin_token: AdminToken,
+    ) -> Result<Option<Arc<Workers>>, Failure> {
         let Some(postgres) = &platform.settings.postgres else { return Ok(None) };
         let tables = crate::tables::Tables::new(platform)?;
         Ok(Some(Arc::new(Workers {
@@ -64,6 +69,8 @@ impl Workers {
             backlog: Default::default(),
             holders: Default::default(),
             database: Database::new(postgres.expose(), platform.settings.path.as_deref())?,
+            databases: Default::default(),
+            streams: crate::databases::stream::Streams::new(platform, admin_token),
             feed: crate::feed::Feed::new(&tables),
             tables,
             journal: Default::default(),
@@ -154,6 +161,7 @@ pub(crate) fn routes(workers: &Arc<Workers>) -> Router {
         .merge(crate::runner::routes())
         .merge(Dashboard::new(Page::Workers, &workers.platform.config).routes())
         .merge(crate::events::routes())
+        .merge(crate::services::on_leader(workers, crate::databases::routes()))
         .merge(crate::feed::routes())
         .merge(crate::queues::routes())
         .merge(crate::state::routes())

@@ -4,7 +4,7 @@ use deadpool_postgres::Transaction;
 
 use super::prepare::{self, Prepared};
 use super::revision::{self, Action, Revision, State};
-use super::{code, cycles};
+use super::{code, cycles, databases};
 use crate::error::{ApiError, Result};
 use crate::record::{Kind, Record};
 use crate::workers::Workers;
@@ -16,6 +16,7 @@ pub(super) enum Change {
     Resume(String),
     Rollback { name: String, revision: Option<i64> },
     Undeploy(String),
+    Database(Action, Box<Record>),
 }
 
 /// A deployment as it shall be.
@@ -49,6 +50,9 @@ impl Change {
                     message: format!("cannot roll back to revision {}: {error}", earlier.revision),
                     ..error
                 });
+            }
+            Change::Database(action, record) => {
+                return databases::target(transaction, *action, record).await;
             }
             Change::Pause(name) => (name, Action::Pause, State::Paused),
             Change::Resume(name) => (name, Action::Resume, State::Active),

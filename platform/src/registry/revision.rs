@@ -78,7 +78,7 @@ pub enum Action {
     Resume,
     Rollback,
     Undeploy,
-    /// The platform paused the deployment, because Postgres was lost.
+    /// The platform paused the deployment, because Postgres was lost. Or a database was rebuilt from the bucket.
     Recover,
 }
 
@@ -180,7 +180,7 @@ pub(super) async fn insert(client: &impl GenericClient, revisions: &[Revision]) 
     crate::database::notify(client, crate::services::TOPIC).await
 }
 
-async fn select(
+pub(super) async fn select(
     client: &impl GenericClient,
     sql: &str,
     parameters: &[&(dyn ToSql + Sync)],

@@ -73,7 +73,11 @@ impl Access {
             variables.insert(name.clone(), value.clone());
             secrets.push(value);
         }
-        // DATABASES: for grant in crate::databases::grants(workers, record)? { variables.insert(grant.variable, grant.url); secrets.push(grant.password); destinations.push(grant.destination); }
+        for grant in crate::databases::grants(workers, record)? {
+            variables.insert(grant.variable, grant.url);
+            secrets.push(grant.password);
+            destinations.push(grant.destination);
+        }
         Ok(Access { variables, secrets, sql_url, platform_url, destinations })
     }
 

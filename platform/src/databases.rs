@@ -1,0 +1,179 @@
+//! Postgres servers that sleep when they are idle, with their WAL and backups in the bucket.
+//!
+//! A connection comes in at `port`, which wakes the database's `slot` and then runs `relay`. A wake spawns a `lifecycle`,
+//! which starts the `server` and gives it the `roles` for its `logins`. `stream`, `backups` and `recovery` keep the data
+//! in the bucket and bring it back.
+
+mod archives;
+mod backups;
+mod ledger;
+mod lifecycle;
+mod logins;
+mod options;
+mod port;
+mod recovery;
+mod relay;
+mod roles;
+mod routes;
+mod server;
+mod slot;
+mod startup;
+mod status;
+pub mod stream;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+pub use logins::grants;
+pub use routes::routes;
+pub use status::write_metrics;
+
+use crate::error::{ApiError, ErrorKind, Result};
+use crate::record::{Kind, Record};
+use crate::registry::{self, Revision, State};
+use crate::services;
+use crate::workers::Workers;
+use server::Source;
+use slot::{Awake, Phase, Slot, exclusive};
+use status::{Description, describe};
+
+#[derive(Default)]
+pub struct Databases {
+    /// By database ID. A database that has never been used in this process has none.
+    slots: Mutex<BTreeMap<String, Arc<Slot>>>,
+    /// The current or last term.
+    term: watch::Sender<Option<CancellationToken>>,
+    backups: backups::Backups,
+}
+
+impl Databases {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Arc<Slot>>> {
+        self.slots.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn slot(&self, record: &Record) -> Arc<Slot> {
+        Arc::clone(self.lock().entry(record.database().id.clone()).or_default())
+    }
+
+    fn existing_slot(&self, id: &str) -> Option<Arc<Slot>> {
+        self.lock().get(id).cloned()
+    }
+
+    fn slots(&self) -> Vec<Arc<Slot>> {
+        self.lock().values().cloned().collect()
+    }
+
+    /// Returns `None` unless the database is running.
+    fn keep_awake(&self, id: &str) -> Option<Awake> {
+        self.existing_slot(id)?.state.borrow().keep_awake()
+    }
+
+    fn term(&self) -> Result<CancellationToken> {
+        self.term.borrow().clone().filter(|term| !term.is_cancelled()).ok_or_else(not_leading)
+    }
+}
+
+/// Runs the databases until the term has ended and all servers have stopped.
+pub async fn serve(workers: Arc<Workers>, term: CancellationToken) {
+    workers.databases.term.send_replace(Some(term.clone()));
+    let port = async {
+        let address = workers.platform.settings.postgres_listen;
+        match services::listen(address, "platform.postgres_listen", &term).await {
+            Some(listener) => port::accept(&workers, listener).await,
+            None => std::future::pending().await,
+        }
+    };
+    let servers = async {
+        tokio::join!(
+            backups::serve(Arc::clone(&workers), term.clone()),
+            stream::serve(Arc::clone(&workers), term.clone()),
+            term.cancelled()
+        );
+        for slot in workers.databases.slots() {
+            slot.until(|state| state.phase == Phase::Asleep).await;
+        }
+    };
+    // The port outlives the servers, because each sends its last WAL through it.
+    tokio::select! {
+        () = servers => {}
+        never = port => match never {},
+    }
+}
+
+fn is_live(revision: &Revision) -> bool {
+    revision.record.kind == Kind::Database && revision.state != State::Undeployed
+}
+
+/// The latest revision of a database that has not been deleted.
+fn find(workers: &Workers, name: &str) -> Result<Arc<Revision>> {
+    workers.services.revision(name).filter(|it| is_live(it)).ok_or_else(|| unknown(name))
+}
+
+/// The same for all databases, in the order of their names.
+fn all(workers: &Workers) -> Vec<Arc<Revision>> {
+    workers.services.revisions().borrow().values().filter(|it| is_live(it)).cloned().collect()
+}
+
+async fn wake(workers: &Arc<Workers>, record: &Record) -> Result<Awake> {
+    workers.databases.slot(record).wake(workers, record, None).await
+}
+
+/// The revision comes last, so every database that exists has its data and a backup.
+async fn create(
+    workers: &Arc<Workers>,
+    record: Record,
+    source: Source,
+    author: &str,
+) -> Result<()> {
+    options::check(workers, &record)?;
+    registry::databases::check_create(workers, &record).await?;
+    let exclusive = exclusive(workers, &record).await?;
+    let error = match exclusive.start(record.clone(), source).await {
+        Ok(_awake) => match registry::databases::create(workers, &record, author).await {
+            // After any other error, the revision may exist.
+            Err(error) if error.kind == ErrorKind::Conflict => error,
+            result => return result,
+        },
+        Err(error) => error,
+    };
+    exclusive.stop().await;
+    remove(workers, &record).await;
+    Err(error)
+}
+
+async fn delete(workers: &Arc<Workers>, record: &Record, author: &str) -> Result<()> {
+    // A refusal must not end any session.
+    registry::databases::check_delete(workers, record).await?;
+    let _exclusive = exclusive(workers, record).await?;
+    registry::databases::delete(workers, record, author).await?;
+    remove(workers, record).await;
+    Ok(())
+}
+
+/// Frees the directory and the slot of a stopped database that has no live revision.
+async fn remove(workers: &Arc<Workers>, record: &Record) {
+    let id = &record.database().id;
+    if let Err(error) = server::remove(workers, record).await {
+        tracing::warn!("the data directory of {} (ID {id}) was not removed: {error}", record.name);
+    }
+    workers.databases.lock().remove(id);
+}
+
+/// Runs a request's work to its end, even if the client disconnects.
+async fn detached<T: Send + 'static>(
+    work: impl Future<Output = Result<T>> + Send + 'static,
+) -> Result<T> {
+    tokio::spawn(work).await.map_err(|error| ErrorKind::Internal.error(error.to_string()))?
+}
+
+/// Tools look for the wording of Postgres.
+fn unknown(name: &str) -> ApiError {
+    ErrorKind::NotFound.error(format!("database {name:?} does not exist; see `nilas db list`"))
+}
+
+fn not_leading() -> ApiError {
+    ErrorKind::Unavailable.error("this platform process is stopping its databases; try again")
+}

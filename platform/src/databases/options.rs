@@ -1,0 +1,84 @@
+//! The options of a new database, their defaults and their limits.
+
+use std::ops::RangeInclusive;
+
+use nilas_base::{GIB, MIB};
+use nilas_config::{parse_duration, parse_size};
+use serde::Deserialize;
+
+use super::{logins, stream};
+use crate::error::{ApiError, ErrorKind, Result};
+use crate::record::{Database, Durability, Kind, Placement, Record, check_name};
+use crate::registry::check_placement;
+use crate::workers::Workers;
+
+const DAY_MS: u64 = 24 * 3600 * 1000;
+/// `idle_session_timeout` has 31 bits.
+const IDLE_MS: RangeInclusive<u64> = 1000..=24 * DAY_MS;
+const RETENTION_MS: RangeInclusive<u64> = 1000..=3650 * DAY_MS;
+/// A backup needs memory beside the server's.
+const MEMORY_BYTES: RangeInclusive<u64> = 256 * MIB..=1024 * GIB;
+const CORES: RangeInclusive<f64> = 0.1..=1024.0;
+/// Every server has databases with these names already.
+const RESERVED_NAMES: [&str; 3] = ["postgres", "template0", "template1"];
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Options {
+    name: String,
+    idle: Option<String>,
+    retention: Option<String>,
+    durability: Option<Durability>,
+    placement: Option<Placement>,
+    memory: Option<String>,
+    cpu: Option<f64>,
+}
+
+impl Options {
+    /// The record has a new ID.
+    pub fn into_record(self) -> Result<Record> {
+        let mut record = Record::new(self.name, Kind::Database);
+        record.placement = self.placement.unwrap_or(record.placement);
+        if let Some(text) = self.memory {
+            let bytes = parse_size(&text).filter(|bytes| MEMORY_BYTES.contains(bytes));
+            record.memory_bytes =
+                bytes.ok_or_else(|| invalid("memory must be a size from 256MiB to 1TiB"))?;
+        }
+        record.cpu = self.cpu.unwrap_or(record.cpu);
+        if !CORES.contains(&record.cpu) {
+            return Err(invalid("cpu must be a number of cores from 0.1 to 1024"));
+        }
+        record.database = Some(Database {
+            id: Database::new_id(),
+            generation: 1,
+            idle_ms: milliseconds(self.idle.as_deref().unwrap_or("5m"), IDLE_MS)
+                .ok_or_else(|| invalid("idle must be a duration from 1s to 24d, such as 5m"))?,
+            retention_ms: milliseconds(self.retention.as_deref().unwrap_or("7d"), RETENTION_MS)
+                .ok_or_else(|| {
+                    invalid("retention must be a duration from 1s to 3650d, such as 7d")
+                })?,
+            durability: self.durability.unwrap_or(Durability::Local),
+        });
+        Ok(record)
+    }
+}
+
+/// Checks that this platform can run a new or restored database.
+pub fn check(workers: &Workers, record: &Record) -> Result<()> {
+    let name = record.name.as_str();
+    check_name(name).map_err(invalid)?;
+    if RESERVED_NAMES.contains(&name) {
+        return Err(invalid(format!("Postgres reserves the name {name}; choose another")));
+    }
+    check_placement(workers, record).map_err(|(_, cause)| invalid(cause))?;
+    stream::method(workers, record)?;
+    logins::admin(workers, record).map(drop)
+}
+
+fn milliseconds(text: &str, range: RangeInclusive<u64>) -> Option<u64> {
+    parse_duration(text).map(|duration| duration.as_millis() as u64).filter(|it| range.contains(it))
+}
+
+fn invalid(message: impl Into<String>) -> ApiError {
+    ErrorKind::InvalidInput.error(message)
+}

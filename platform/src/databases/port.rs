@@ -1,0 +1,223 @@
+//! The Postgres port. It ends TLS, reads the startup message, and hands the connection to its database's server.
+//! It checks only that the user exists, so that strangers wake nothing. Postgres checks the password.
+
+use std::convert::Infallible;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use nilas_service::tls::CurrentAcceptor;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio_rustls::TlsAcceptor;
+
+use super::server::Server;
+use super::startup::{self, Message, Refusal, code};
+use super::{logins, relay};
+use crate::services;
+use crate::workers::Workers;
+
+/// Further connections wait in the kernel's backlog.
+const CONNECTIONS_MAX: usize = 4096;
+/// The process may be out of file descriptors.
+const ACCEPT_RETRY: Duration = Duration::from_millis(100);
+/// Until the startup message is complete, including the TLS handshake.
+const STARTUP_TIME_MAX: Duration = Duration::from_secs(10);
+/// A request for GSSAPI, one for TLS, and the startup message.
+const STARTUP_MESSAGES_MAX: usize = 3;
+/// A start continues after its clients have given up.
+const WAKE_TIME_MAX: Duration = Duration::from_secs(60);
+const CANCEL_TIME_MAX: Duration = Duration::from_secs(5);
+/// How long a refused client has to read the reason.
+const LINGER_MAX: Duration = Duration::from_secs(1);
+/// The first byte of a TLS handshake. No valid length begins with it.
+const TLS_HANDSHAKE: u8 = 0x16;
+const ALPN: &[u8] = b"postgresql";
+
+/// A connection with or without TLS.
+pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
+
+/// Serves connections, which end when the future is dropped.
+pub async fn accept(workers: &Arc<Workers>, listener: TcpListener) -> Infallible {
+    let mut connections = JoinSet::new();
+    loop {
+        tokio::select! {
+            Some(_) = connections.join_next() => {}
+            accepted = listener.accept(), if connections.len() < CONNECTIONS_MAX => match accepted {
+                Ok((socket, _)) => drop(connections.spawn(serve(Arc::clone(workers), socket))),
+                Err(_) => sleep(ACCEPT_RETRY).await,
+            },
+        }
+    }
+}
+
+/// An error means that the client has left, or that it cannot be sent a reason.
+async fn serve(workers: Arc<Workers>, socket: TcpStream) -> io::Result<()> {
+    services::keep_alive(&socket);
+    let tls = workers.platform.acceptor.as_ref();
+    let mut client = Client::open(socket, tls).await?;
+    let mut outcome = Err(Refusal::malformed());
+    for _ in 0..STARTUP_MESSAGES_MAX {
+        let missing_tls = tls.filter(|_| !client.is_encrypted);
+        outcome = match (client.next_message().await, missing_tls) {
+            (Ok(Message::TlsRequest), Some(tls)) => {
+                client.stream.write_all(b"S").await?;
+                client = client.encrypt(tls).await?;
+                continue;
+            }
+            (Ok(Message::TlsRequest | Message::GssRequest), _) => {
+                relay::send(&mut client.stream, b"N").await?;
+                continue;
+            }
+            // Most clients send this without TLS, whatever their session uses.
+            (Ok(Message::Cancel), _) => {
+                cancel(&workers, &client.message).await;
+                Ok(())
+            }
+            (Ok(Message::Startup { .. }), Some(_)) => Err(Refusal::new(
+                code::INVALID_AUTHORIZATION,
+                "this port needs TLS; connect with sslmode=require or verify-full",
+            )),
+            (Ok(Message::Startup { user, database }), None) => match replicated_id(&user) {
+                Some(id) => client.replicate(&workers, id).await,
+                None => client.use_database(&workers, &user, &database).await,
+            },
+            (Err(refusal), _) => Err(refusal),
+        };
+        break;
+    }
+    timeout(LINGER_MAX, client.close(outcome.err())).await?
+}
+
+/// The node streams a database's WAL as the user `wal_ID_ARCHIVE`.
+fn replicated_id(user: &str) -> Option<&str> {
+    user.strip_prefix("wal_")?.split('_').next()
+}
+
+/// Only the server that issued the key acts on it. A client takes the end of this connection to mean that its next
+/// query cannot be hit, so this waits until the servers have closed theirs.
+async fn cancel(workers: &Workers, request: &[u8]) {
+    let instances = workers.databases.slots().into_iter().filter_map(|slot| slot.instance());
+    let deliveries = instances.map(|instance| {
+        timeout(CANCEL_TIME_MAX, async move {
+            forward(&instance.server, request).await.ok()?.read_u8().await.ok()
+        })
+    });
+    join_all(deliveries).await;
+}
+
+/// A new connection to a server, which has been sent its first message.
+async fn forward(server: &Server, message: &[u8]) -> Result<TcpStream, Refusal> {
+    let unreachable = |error: io::Error| {
+        let message = format!("the database's server cannot be reached ({error}); connect again");
+        Refusal::new(code::CANNOT_CONNECT_NOW, message)
+    };
+    let mut stream = server.connect().await.map_err(unreachable)?;
+    services::keep_alive(&stream);
+    stream.write_all(message).await.map_err(unreachable)?;
+    Ok(stream)
+}
+
+struct Client {
+    /// It has no read buffer, so bytes from before a TLS handshake can never pass for encrypted ones.
+    stream: Box<dyn Stream>,
+    is_encrypted: bool,
+    startup_deadline: Instant,
+    /// The last message that was read, with its length.
+    message: Vec<u8>,
+}
+
+impl Client {
+    /// With `sslnegotiation=direct`, a client begins the handshake without asking.
+    async fn open(socket: TcpStream, tls: Option<&CurrentAcceptor>) -> io::Result<Client> {
+        let startup_deadline = Instant::now() + STARTUP_TIME_MAX;
+        let mut first = [0];
+        timeout_at(startup_deadline, socket.peek(&mut first)).await??;
+        let stream = Box::new(socket);
+        let client = Client { stream, is_encrypted: false, startup_deadline, message: Vec::new() };
+        match tls {
+            Some(tls) if first == [TLS_HANDSHAKE] => client.encrypt(tls).await,
+            _ => Ok(client),
+        }
+    }
+
+    async fn encrypt(self, tls: &CurrentAcceptor) -> io::Result<Client> {
+        let mut config = tls.borrow().without_client_auth();
+        Arc::make_mut(&mut config).alpn_protocols = vec![ALPN.to_vec()];
+        let handshake = Box::pin(TlsAcceptor::from(config).accept(self.stream));
+        let stream = Box::new(timeout_at(self.startup_deadline, handshake).await??);
+        Ok(Client { stream, is_encrypted: true, ..self })
+    }
+
+    async fn next_message(&mut self) -> Result<Message, Refusal> {
+        let read = async {
+            let mut header = [0; 4];
+            self.stream.read_exact(&mut header).await.map_err(|_| Refusal::malformed())?;
+            self.message = header.to_vec();
+            self.message.resize(startup::length(header)?, 0);
+            let body = &mut self.message[header.len()..];
+            self.stream.read_exact(body).await.map_err(|_| Refusal::malformed())?;
+            startup::parse(body)
+        };
+        timeout_at(self.startup_deadline, read).await.map_err(|_| {
+            let message = format!("the startup message took more than {STARTUP_TIME_MAX:?}");
+            Refusal::new(code::PROTOCOL_VIOLATION, message)
+        })?
+    }
+
+    async fn use_database(
+        &mut self,
+        workers: &Arc<Workers>,
+        user: &str,
+        name: &str,
+    ) -> Result<(), Refusal> {
+        let revision = super::find(workers, name)
+            .map_err(|error| Refusal::new(code::UNKNOWN_DATABASE, error.message))?;
+        let record = &revision.record;
+        if !logins::exists_soon(workers, record, user).await {
+            let message = format!(
+                "{user:?} has no login to the database {name}; use `nilas db url {name}`, or add \
+                 it to grants.databases of the deployment"
+            );
+            return Err(Refusal::new(code::INVALID_AUTHORIZATION, message));
+        }
+        let slot = workers.databases.slot(record);
+        let _place = slot.admit()?;
+        let woken = timeout(WAKE_TIME_MAX, slot.wake(workers, record, Some(user))).await;
+        let mut awake = woken.map_err(|_| {
+            let message = format!(
+                "the database {name} was not ready within {WAKE_TIME_MAX:?}; see \
+                 `nilas logs {name}`, and connect again"
+            );
+            Refusal::new(code::CANNOT_CONNECT_NOW, message)
+        })??;
+        let server = forward(awake.server(), &self.message).await?;
+        // A revocation ends the sessions that Postgres lists, which a login in progress is not among.
+        let is_allowed = || logins::exists(workers, record, user);
+        awake.used_at = relay::run(&mut *self.stream, server, is_allowed).await;
+        Ok(())
+    }
+
+    /// The node neither wakes a database nor keeps it awake. A server needs it while it starts and stops.
+    async fn replicate(&mut self, workers: &Workers, id: &str) -> Result<(), Refusal> {
+        let asleep = || Refusal::new(code::CANNOT_CONNECT_NOW, "the database is not running");
+        let slot = workers.databases.existing_slot(id).ok_or_else(asleep)?;
+        let started = timeout(WAKE_TIME_MAX, slot.started_instance()).await;
+        let instance = started.ok().flatten().ok_or_else(asleep)?;
+        let server = forward(&instance.server, &self.message).await?;
+        relay::run(&mut *self.stream, server, || true).await;
+        Ok(())
+    }
+
+    async fn close(mut self, refusal: Option<Refusal>) -> io::Result<()> {
+        let Some(refusal) = refusal else { return self.stream.shutdown().await };
+        self.stream.write_all(&refusal.encode()).await?;
+        self.stream.shutdown().await?;
+        // Closing with unread input resets the connection, which can discard the reason.
+        tokio::io::copy(&mut self.stream, &mut tokio::io::sink()).await.map(drop)
+    }
+}

@@ -1,0 +1,98 @@
+//! What the API and the metrics say about databases. Nothing here wakes one.
+
+use axum::Json;
+use futures::future::join_all;
+use jiff::Timestamp;
+use nilas_service::exposition::Exposition;
+use serde::Serialize;
+
+use super::slot::Phase;
+use super::stream::{self, Method};
+use super::{backups, logins};
+use crate::error::Result;
+use crate::record::{Database, Placement, Record};
+use crate::workers::Workers;
+
+#[derive(Serialize)]
+pub struct Description {
+    name: String,
+    #[serde(flatten)]
+    database: Database,
+    placement: Placement,
+    memory_bytes: u64,
+    cpu: f64,
+    state: &'static str,
+    error: Option<String>,
+    connections: usize,
+    /// `None` if the node's settings no longer allow the database's durability.
+    wal: Option<Method>,
+    last_backup_at: Option<Timestamp>,
+    granted_to: Vec<String>,
+}
+
+impl Description {
+    pub async fn new(workers: &Workers, record: &Record) -> Description {
+        let last_backup_at = backups::last_backup_at(workers, record).await;
+        let database = record.database().clone();
+        let slot = workers.databases.existing_slot(&database.id).unwrap_or_default();
+        let (phase, error) = {
+            let state = slot.state.borrow();
+            (state.phase, state.error.as_ref().map(ToString::to_string))
+        };
+        Description {
+            name: record.name.clone(),
+            placement: record.placement,
+            memory_bytes: record.memory_bytes,
+            cpu: record.cpu,
+            state: match phase {
+                Phase::Asleep if error.is_some() => "failed",
+                Phase::Asleep => "asleep",
+                Phase::Starting => "starting",
+                Phase::Running => "running",
+                Phase::Stopping => "stopping",
+            },
+            error: error.or_else(|| stream::problem(workers, &database.id)),
+            connections: slot.clients(),
+            wal: stream::method(workers, record).ok(),
+            last_backup_at,
+            granted_to: logins::grantees(workers, record),
+            database,
+        }
+    }
+}
+
+pub async fn describe(workers: &Workers, name: &str) -> Result<Json<Description>> {
+    Ok(Json(Description::new(workers, &super::find(workers, name)?.record).await))
+}
+
+pub async fn describe_all(workers: &Workers) -> Vec<Description> {
+    join_all(super::all(workers).iter().map(|it| Description::new(workers, &it.record))).await
+}
+
+/// Only the leader has samples.
+pub fn write_metrics(workers: &Workers, page: &mut Exposition) {
+    let mut slots = Vec::new();
+    for revision in super::all(workers).iter().filter(|_| workers.services.is_leading()) {
+        let slot = workers.databases.existing_slot(&revision.record.database().id);
+        slots.push((revision.name.clone(), slot.unwrap_or_default()));
+    }
+    let help = "1 if the database's server is running, and 0 if it sleeps, starts or stops.";
+    let mut running = page.gauge("nilas_platform_database_running", help);
+    for (name, slot) in &slots {
+        running
+            .sample(&[("database", name)], u8::from(slot.state.borrow().phase == Phase::Running));
+    }
+    let help = "Clients that are connected to the database, or wait for it to start.";
+    let mut connections = page.gauge("nilas_platform_database_connections", help);
+    for (name, slot) in &slots {
+        connections.sample(&[("database", name)], slot.clients());
+    }
+    let help = "Starts of the database's server, by outcome: succeeded or failed.";
+    let mut starts = page.counter("nilas_platform_database_starts_total", help);
+    for (name, slot) in &slots {
+        let state = slot.state.borrow();
+        starts.sample(&[("database", name), ("outcome", "succeeded")], state.starts_succeeded);
+        starts.sample(&[("database", name), ("outcome", "failed")], state.starts_failed);
+    }
+    backups::write_metrics(workers, page);
+}

@@ -1,0 +1,72 @@
+"""A database of `nilas-platform`, and its clients."""
+
+import contextlib
+import pathlib
+import subprocess
+from typing import Any, Self
+
+import psycopg
+
+from . import postgres
+from .cli import SECONDS_MAX
+from .cluster import wait_until
+from .platform import Service
+
+
+class Database:
+    """An existing database. `url` is the administrator's."""
+
+    def __init__(self, platform: Service, name: str) -> None:
+        self.platform, self.name = platform, name
+        self.id: str = self.status()["id"]
+        self.url: str = self.call("GET", "/url")["url"]
+
+    @classmethod
+    def create(cls, platform: Service, name: str, **options: object) -> Self:
+        wait_for_leader(platform)
+        platform.request("POST", "/v1/databases", {"name": name, **options}).checked()
+        return cls(platform, name)
+
+    def call(self, method: str, suffix: str = "", body: Any = None) -> Any:
+        return self.platform.request(method, f"/v1/databases/{self.name}{suffix}", body).checked().json()
+
+    def status(self) -> dict[str, Any]:
+        return self.call("GET")
+
+    def wait_for(self, state: str) -> None:
+        wait_until(lambda: self.status()["state"] == state, lambda: (self.status(), self.platform.child.text()))
+
+    def connect(self, **parameters: Any) -> psycopg.Connection:
+        """A session with autocommit that stays open while it is idle. `parameters` override those of the URL."""
+        return psycopg.connect(self.url, autocommit=True, **{"options": "-c idle_session_timeout=0", **parameters})
+
+    def sql(self, *statements: str, **parameters: Any) -> list[tuple[Any, ...]]:
+        """Runs each in its own transaction, in a new session, and returns the rows of the last."""
+        with self.connect(**parameters) as session:
+            last = [session.execute(each.encode()) for each in statements][-1]
+            return last.fetchall() if last.description else []
+
+    def run(self, program: str, *arguments: object) -> str:
+        """The output of a program of Postgres, which gets the URL as its last argument."""
+        command = [str(each) for each in (postgres.binaries() / program, *arguments, self.url)]
+        environment = {"PGOPTIONS": "-c idle_session_timeout=0"}
+        done = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=SECONDS_MAX, check=False)
+        if done.returncode:
+            raise postgres.PostgresError(done.stderr)
+        return done.stdout.strip()
+
+    def processes(self) -> list[int]:
+        """The local processes that have mounted or opened its directory, or work in it."""
+        found = []
+        for process in pathlib.Path("/proc").glob("[0-9]*"):
+            with contextlib.suppress(OSError):
+                links = [process / "cwd", *(process / "fd").iterdir()]
+                home = f"/platform/databases/{self.id}"
+                if home in (process / "mountinfo").read_text() or any(home in str(link.readlink()) for link in links):
+                    found.append(int(process.name))
+        return sorted(found)
+
+
+def wait_for_leader(platform: Service) -> None:
+    """Waits until this process, or another one, serves the databases."""
+    wait_until(lambda: platform.request("GET", "/v1/databases").status == 200, platform.child.text)
