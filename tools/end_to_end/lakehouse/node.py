@@ -46,7 +46,12 @@ class Node:
         command = [server or SERVER, "--config", configuration]
         log = folder / "node.log"
         ready = self.is_ready if waits else lambda: True
-        self._child = Child("the node", command, log, {**quiet_environment(), **(environment or {})}, ready=ready)
+        self._spawn = lambda: Child("the node", command, log, {**quiet_environment(), **(environment or {})}, ready=ready)
+        self._child = self._spawn()
+
+    def start_again(self) -> None:
+        """After it has ended."""
+        self._child = self._spawn()
 
     @property
     def pid(self):
