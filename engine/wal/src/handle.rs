@@ -8,7 +8,7 @@ mod forward;
 mod layout;
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::pin::Pin;
 use std::rc::{Rc, Weak};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -55,6 +55,8 @@ struct Shared {
     entries: Mutex<Vec<Arc<Entry>>>,
     node: Arc<Node>,
     mailboxes: Mailboxes<Streams>,
+    /// Those that have passed the probe for an attached stream. Held during a probe.
+    probed_buckets: tokio::sync::Mutex<BTreeSet<String>>,
 }
 
 impl Wal {
@@ -81,7 +83,8 @@ impl Wal {
         let entry = |(settings, connector)| Arc::new(Entry::new(settings, connector));
         let entries = Mutex::new(entries.into_iter().map(entry).collect());
         let mailboxes = Mailboxes::new(shards);
-        Wal(Arc::new(Shared { entries, node: Arc::clone(node), mailboxes }))
+        let probed_buckets = tokio::sync::Mutex::default();
+        Wal(Arc::new(Shared { entries, node: Arc::clone(node), mailboxes, probed_buckets }))
     }
 
     /// Starts a shard's part, before the shard's tasks run.

@@ -1,17 +1,20 @@
 //! Adds the logs of attached streams to the layout, and removes them.
 //!
-//! A database that sleeps does both many times a day. So a log that returns gets its former number: a store keeps a fence
-//! for every number that it has seen, and a new log needs a probe of the origin. This is safe because terms are revisions of
-//! the layout, so each new term is above all those of the removed log.
+//! A database that sleeps does both many times a day. So a log that returns gets its former number, since a store keeps a
+//! fence for every number that it has seen. This is safe because terms are revisions of the layout, so each new term is above
+//! all those of the removed log.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
-use nilas_durable::{Durability, Log, LogError, LogName, StreamId};
+use nilas_durable::{Durability, Log, LogError, LogName, Objects, StreamId};
 
 use super::{Entry, Streams};
 use crate::StreamSettings;
+use crate::archive::{MARKER_BYTES_MAX, MARKER_NAME, Marker};
 
+/// The limit that `Local::create_log` has too.
+const NAMED_LOGS_MAX: usize = 1024;
 /// The numbers that a shard remembers.
 const KNOWN_LOGS_MAX: usize = 4096;
 
@@ -30,30 +33,58 @@ impl Streams {
 
     /// Adds an entry's log if the layout lacks it, and sets its durability.
     pub(super) async fn add_log(&self, entry: &Entry) -> Result<(), LogError> {
-        let known = self.known_logs.borrow().get(&entry.log).copied();
-        let Some(number) = known else { return self.create_log(entry).await };
+        let former = self.known_logs.borrow().get(&entry.log).copied();
+        if former.is_none() {
+            self.probe(entry).await?;
+        }
         let (name, tolerate) = (entry.log.clone(), entry.settings.durability.tolerance());
         let adding = self.wal.0.mailboxes.run(0, move |first| async move {
             let updating = first.local.update_layout(|layout| {
-                let number = layout.find(&name).unwrap_or(number);
+                let named = layout.logs.keys().filter(|number| number.is_named()).count();
+                let number = match layout.find(&name) {
+                    Some(number) => number,
+                    None if named >= NAMED_LOGS_MAX => return,
+                    None => former.unwrap_or(name.stream(layout.revision)),
+                };
                 let log = layout.logs.entry(number).or_default();
                 (log.name, log.tolerate) = (Some(name.clone()), tolerate);
             });
             updating.await
         });
-        adding.await.ok_or_else(stopping)??;
-        Ok(())
-    }
-
-    async fn create_log(&self, entry: &Entry) -> Result<(), LogError> {
-        let StreamSettings { location, durability, .. } = &entry.settings;
-        let (bucket, prefix) = (&location.bucket, location.key(""));
-        let number = self.local.create_log(&entry.log, *durability, bucket, &prefix).await?;
+        let Some(number) = adding.await.ok_or_else(stopping)??.find(&entry.log) else {
+            return Err(LogError::Unavailable(format!(
+                "a cluster has at most {NAMED_LOGS_MAX} WAL streams and block devices; remove one"
+            )));
+        };
         let mut known = self.known_logs.borrow_mut();
         if known.len() >= KNOWN_LOGS_MAX {
             known.clear();
         }
         known.insert(entry.log.clone(), number);
+        Ok(())
+    }
+
+    /// Tests the origin's conditional writes, which takes many seconds at some. So it is done once for a bucket, and not
+    /// for an archive that has had a stream: the first commit after a wake would wait for it.
+    async fn probe(&self, entry: &Entry) -> Result<(), LogError> {
+        let StreamSettings { location, durability, .. } = &entry.settings;
+        // This waits for the store of a node that is starting.
+        match self.local.find_log(&entry.log).await {
+            Err(LogError::NotFound) => {}
+            result => return result.map(drop),
+        }
+        let objects = Objects::new(&self.local, location.bucket.clone());
+        if let Ok(Some(stored)) =
+            objects.get(&location.key(MARKER_NAME), None, MARKER_BYTES_MAX).await
+            && Marker::decode(&stored.bytes, location).is_ok_and(|marker| marker.is_streamed)
+        {
+            return Ok(());
+        }
+        let (bucket, mut probed) = (&location.bucket, self.wal.0.probed_buckets.lock().await);
+        if !probed.contains(bucket) {
+            self.local.create_log(&entry.log, *durability, bucket, &location.key("")).await?;
+            probed.insert(bucket.clone());
+        }
         Ok(())
     }
 
