@@ -7,7 +7,7 @@ mod bucket;
 mod file;
 mod index;
 mod prune;
-mod recover;
+pub(crate) mod recover;
 mod restore;
 pub(crate) mod status;
 mod verify;

@@ -113,7 +113,7 @@ impl RecoverArguments {
 }
 
 /// Reads a time as RFC 3339, Postgres and `date` write it. One without an offset could be off by hours, and is refused.
-fn parse_time(text: &str) -> Result<Timestamp, &'static str> {
+pub(crate) fn parse_time(text: &str) -> Result<Timestamp, &'static str> {
     let text = text.trim();
     let text = match text.rsplit_once(' ') {
         Some((time, "UTC" | "GMT" | "Z")) => format!("{time}Z"),

@@ -1,4 +1,4 @@
-//! `nilas db`: Postgres databases that sleep when idle. The platform checks all values. See docs/services/databases.md.
+//! `nilas db`: Postgres databases that sleep when idle. See docs/services/databases.md.
 
 use std::time::Duration;
 
@@ -14,6 +14,7 @@ use crate::cli::examples;
 use crate::exit::{Failure, Report};
 use crate::output::table;
 use crate::sql::encode;
+use crate::wal::recover::parse_time;
 
 const PATH: &str = "/v1/databases";
 
@@ -90,8 +91,8 @@ pub(crate) struct RestoreArguments {
     #[arg(long = "as", value_name = "NAME")]
     copy: String,
     /// A time with its offset from UTC, such as 2026-03-01T12:00:00Z [default: the latest commit]
-    #[arg(long, value_name = "TIME")]
-    to: Option<String>,
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    to: Option<jiff::Timestamp>,
     #[command(flatten)]
     source: NameArguments,
 }
@@ -104,6 +105,7 @@ impl DbCommand {
             Self::Url(it) => (it.url().await?, |response| cell(&response["url"])),
             Self::Backup(it) => (it.post("backup", json!({})).await?, backed_up),
             Self::Restore(RestoreArguments { copy, to, source }) => {
+                let to = to.map(|time| time.to_string());
                 (source.post("restore", json!({"name": copy, "to": to})).await?, created)
             }
             Self::Recover(it) => (it.post("recover", json!({})).await?, recovered),
