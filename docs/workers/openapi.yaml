@@ -3,7 +3,7 @@ info:
   title: Nilas platform API
   version: "1"
   description: >-
-    The routes of nilas-platform for workers, which exist if platform.postgres is set. Unless a route says otherwise, it needs an
+    The routes of nilas-platform for workers, containers and databases, which exist if platform.postgres is set. Unless a route says otherwise, it needs an
     admin key that is not limited to buckets or prefixes. A change that gets 503 may still take effect.
   license: {name: Apache-2.0, identifier: Apache-2.0}
 servers:
@@ -29,6 +29,8 @@ paths:
     post:
       operationId: deploy
       summary: Deploy a directory
+      parameters:
+        - {name: directory, in: query, description: Where an image's relative path starts on the platform's machine, schema: {type: string}}
       requestBody: {$ref: "#/components/requestBodies/Code"}
       responses:
         "200": {$ref: "#/components/responses/Revision"}
@@ -300,6 +302,27 @@ paths:
       responses:
         "204":
           description: All entries are committed
+        default: {$ref: "#/components/responses/Error"}
+
+  /v1/credentials:
+    get:
+      operationId: renewCredentials
+      summary: Get new credentials for a live replica
+      description: The token may have expired. The new one is `Token`, a dot and `SecretAccessKey`.
+      security: [{token: []}]
+      responses:
+        "200":
+          description: In the format of AWS container credentials, valid for an hour
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [AccessKeyId, SecretAccessKey, Token, Expiration]
+                properties:
+                  AccessKeyId: {type: string}
+                  SecretAccessKey: {type: string}
+                  Token: {type: string}
+                  Expiration: {$ref: "#/components/schemas/Time"}
         default: {$ref: "#/components/responses/Error"}
 
   /v1/events:
@@ -576,7 +599,7 @@ paths:
 components:
   securitySchemes:
     key: {type: http, scheme: basic, description: An access key of the node and its secret}
-    token: {type: http, scheme: bearer, description: A run's NILAS_TOKEN}
+    token: {type: http, scheme: bearer, description: The NILAS_TOKEN of a run or replica}
     webhookSecret: {type: http, scheme: bearer, description: The webhook's secret}
     webhookSignature: {type: apiKey, in: header, name: X-Hub-Signature-256, description: "`sha256=` and the body's HMAC under the secret"}
 
@@ -639,14 +662,16 @@ components:
         author: {type: string, description: An access key}
         created_at: {$ref: "#/components/schemas/Time"}
         changed: {type: boolean, description: Whether this request has added the revision}
+        url: {type: string, description: "After a change, where the gateway serves a container"}
+        warnings: {$ref: "#/components/schemas/Strings"}
     Record:
       type: object
       required: [name, kind, main, placement, network, secrets, env, timeout_ms, memory_bytes, cpu, attempts, concurrency, triggers, outputs, grants]
       properties:
         name: {type: string}
-        kind: {enum: [worker]}
+        kind: {enum: [worker, container, database]}
         main: {type: string}
-        placement: {enum: [local]}
+        placement: {enum: [local, kubernetes]}
         network: {enum: [isolated, host]}
         secrets: {$ref: "#/components/schemas/Strings"}
         env: {type: object, additionalProperties: {type: string}}
@@ -658,6 +683,32 @@ components:
         triggers: {type: array, items: {$ref: "#/components/schemas/Trigger"}}
         outputs: {type: object, additionalProperties: {$ref: "#/components/schemas/Output"}}
         grants: {$ref: "#/components/schemas/Grants"}
+        container: {$ref: "#/components/schemas/ContainerRecord"}
+        database: {type: object, description: The settings of a database}
+    ContainerRecord:
+      type: object
+      required: [image, files, command, port, health, shape, replicas_max, requests_per_replica, idle_ms, public, writable, volume, on_idle, websockets]
+      properties:
+        image:
+          type: [object, "null"]
+          required: [reference, digest]
+          properties:
+            reference: {type: string}
+            digest: {type: string}
+            user: {type: integer}
+        files: {type: [string, "null"], description: The SHA-256 of the code without deployment.toml}
+        command: {$ref: "#/components/schemas/Strings"}
+        port: {type: integer}
+        health: {type: [string, "null"]}
+        shape: {enum: [stateless, stateful]}
+        replicas_max: {type: integer}
+        requests_per_replica: {type: integer}
+        idle_ms: {type: integer}
+        public: {type: boolean}
+        writable: {$ref: "#/components/schemas/Strings"}
+        volume: {type: [string, "null"]}
+        on_idle: {enum: [suspend, stop]}
+        websockets: {enum: [proxy, hibernate]}
     Trigger:
       type: object
       required: [kind]
@@ -686,6 +737,7 @@ components:
         read: {$ref: "#/components/schemas/Strings"}
         write: {$ref: "#/components/schemas/Strings"}
         queues: {$ref: "#/components/schemas/Strings"}
+        databases: {$ref: "#/components/schemas/Strings"}
         hosts: {type: array, items: {type: object, required: [name, port], properties: {name: {type: string}, port: {type: integer}}}}
     CheckStep:
       type: object
@@ -747,8 +799,9 @@ components:
         seq: {type: integer}
         time: {$ref: "#/components/schemas/Time"}
         deployment: {type: string}
-        run: {type: integer}
-        attempt: {type: integer}
+        run: {type: [integer, "null"]}
+        attempt: {type: [integer, "null"]}
+        instance: {type: string, description: "The replica or database server, if there is no run"}
         kind: {enum: [start, log, warning, commit, error, end]}
         message: {type: string}
     Queue:

@@ -12,20 +12,21 @@ use axum::extract::State;
 use axum::response::IntoResponse;
 use axum::routing::get;
 use axum::{Json, Router};
-use http::HeaderMap;
 use http::header::{AUTHORIZATION, CACHE_CONTROL};
+use http::{HeaderMap, Uri};
 use jiff::Timestamp;
 use nilas_base::UnixMillis;
 use nilas_origin::SigningKey;
+use nilas_service::access::bearer_string;
 use serde_json::json;
 use subtle::ConstantTimeEq;
 
 use crate::error::{ErrorKind, Result};
 use crate::registry::Revision;
+use crate::runner::{self, Access};
+use crate::services;
 use crate::workers::Workers;
-use crate::{runner, services};
 
-pub const PATH: &str = "/v1/credentials";
 /// boto3 renews credentials before every request once they have less than 15 minutes left.
 const LIFETIME: Duration = Duration::from_secs(3600);
 
@@ -86,8 +87,28 @@ impl Holders {
     }
 }
 
+/// Sets the variables from which AWS SDKs get a replica's credentials.
+pub fn offer_to_aws_sdks(access: &mut Access, key: &SigningKey) {
+    if can_aws_sdks_renew_at(&access.platform_url) {
+        let url = format!("{}/v1/credentials", access.platform_url);
+        access.set("AWS_CONTAINER_CREDENTIALS_FULL_URI", url);
+        access.set("AWS_CONTAINER_AUTHORIZATION_TOKEN", format!("Bearer {}", bearer_string(key)));
+    } else {
+        access.set_aws_key(key);
+    }
+}
+
+/// They use plain HTTP only on loopback, and boto3 ignores `AWS_CA_BUNDLE` for this request.
+pub fn can_aws_sdks_renew_at(platform_url: &str) -> bool {
+    let url: Uri = platform_url.parse().unwrap_or_default();
+    match url.scheme_str() {
+        Some("https") => std::env::var_os("AWS_CA_BUNDLE").is_none(),
+        _ => matches!(url.host(), Some("127.0.0.1" | "[::1]" | "localhost")),
+    }
+}
+
 pub fn routes(workers: &Arc<Workers>) -> Router<Arc<Workers>> {
-    services::on_leader(workers, Router::new().route(PATH, get(renew)))
+    services::on_leader(workers, Router::new().route("/v1/credentials", get(renew)))
 }
 
 /// The response has the format that AWS SDKs expect at `AWS_CONTAINER_CREDENTIALS_FULL_URI`.

@@ -15,9 +15,10 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use nilas_base::MIB;
+use nilas_launcher::Image;
 use serde::{Deserialize, Serialize};
 
-pub use container::{Container, Image, OnIdle, Shape, WebSockets};
+pub use container::{Container, OnIdle, Shape, WebSockets};
 pub use database::{Database, Durability};
 pub use document::{Lines, RecordError};
 pub use parse::parse;

@@ -8,12 +8,14 @@ mod change;
 pub mod code;
 mod cycles;
 pub mod databases;
+mod images;
 mod journal;
 mod placement;
 mod prepare;
 mod revision;
 mod system_table;
 
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use axum::body::{Body, HttpBody};
@@ -21,6 +23,7 @@ use axum::extract::{self, FromRequestParts, Path};
 use axum::routing::{get, post};
 use axum::{Json, Router};
 use bytes::Bytes;
+use http::Uri;
 use http::request::Parts;
 use jiff::Timestamp;
 use serde::Deserialize;
@@ -116,8 +119,17 @@ async fn history(
     Ok(Json(json!({"revisions": revisions})))
 }
 
-async fn deploy(author: Author, body: Body) -> Result<Json<Applied>> {
-    let prepared = prepare(&author.workers, read_archive(body).await?).await?;
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct DeployParameters {
+    directory: Option<PathBuf>,
+}
+
+async fn deploy(author: Author, uri: Uri, body: Body) -> Result<Json<Applied>> {
+    let archive = read_archive(body).await?;
+    let DeployParameters { directory } = request::query(&uri)?;
+    let mut prepared = prepare(&author.workers, archive).await?;
+    images::pin(&author.workers, &mut prepared, directory.as_deref()).await?;
     author.apply(Change::Deploy(Box::new(prepared))).await
 }
 
@@ -141,6 +153,13 @@ struct RollbackRequest {
 
 async fn rollback(author: Author, Name(name): Name, body: Body) -> Result<Json<Applied>> {
     let RollbackRequest { revision } = request::json(body).await?;
+    let client = author.workers.database.client().await?;
+    // The target is chosen again under the lock, which also reports an error.
+    let target = revision::rollback_target(&client, &name, revision).await;
+    drop(client);
+    if let Ok(earlier) = target {
+        images::require(&author.workers, &earlier).await?;
+    }
     author.apply(Change::Rollback { name, revision }).await
 }
 
@@ -152,7 +171,11 @@ pub struct Author {
 
 impl Author {
     async fn apply(self, change: Change) -> Result<Json<Applied>> {
-        journal::apply(self.workers, change, self.access_key).await.map(Json)
+        let applied = journal::apply(Arc::clone(&self.workers), change, self.access_key).await?;
+        if applied.revision.record.kind == Kind::Container {
+            tokio::spawn(images::remove_unused(self.workers));
+        }
+        Ok(Json(applied))
     }
 }
 

@@ -24,13 +24,13 @@ use upload::{CheckArguments, DeployArguments};
 
 #[derive(Subcommand)]
 pub(crate) enum WorkerCommand {
-    /// Write an example worker into a directory
-    #[command(after_help = examples(&["init orders", "init hook --trigger webhook --language javascript"]))]
+    /// Write an example worker or container into a directory
+    #[command(after_help = examples(&["init orders", "init hook --trigger webhook --language javascript", "init api --container"]))]
     Init(InitArguments),
     /// Test on scratch tables that a worker is safe to repeat
     #[command(after_help = examples(&["check orders"]))]
     Check(CheckArguments),
-    /// Upload a worker and create its output tables
+    /// Upload a worker or container, and create its output tables
     #[command(after_help = examples(&["deploy orders"]))]
     Deploy(DeployArguments),
     /// List the deployments
@@ -39,13 +39,13 @@ pub(crate) enum WorkerCommand {
     /// List a deployment's revisions
     #[command(after_help = examples(&["history orders"]))]
     History(NameArguments),
-    /// Start no more runs of a deployment; its events wait
+    /// Stop a container, or start no more runs of a worker; its events wait
     #[command(after_help = examples(&["pause orders"]))]
     Pause(NameArguments),
     /// End a pause
     #[command(after_help = examples(&["resume orders"]))]
     Resume(NameArguments),
-    /// Deploy the code of an earlier revision again
+    /// Deploy the code or image of an earlier revision again
     #[command(after_help = examples(&["rollback orders --to 3"]))]
     Rollback(RollbackArguments),
     /// Remove a deployment and cancel its runs; its tables stay
@@ -57,7 +57,7 @@ pub(crate) enum WorkerCommand {
     /// List runs, newest first
     #[command(after_help = examples(&["runs orders --state failed"]))]
     Runs(RunsArguments),
-    /// Print the log of a deployment or a run
+    /// Print the log of a deployment, a database or a run
     #[command(after_help = examples(&["logs orders --follow", "logs 42"]))]
     Logs(LogsArguments),
     /// Repeat a failed or cancelled run with the current code

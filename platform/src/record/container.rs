@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use http::uri::PathAndQuery;
 use nilas_config::parse_duration;
+use nilas_launcher::Image;
 use serde::{Deserialize, Serialize};
 
 use super::document::{Entry, Result};
@@ -45,7 +46,7 @@ const SOCKET_MODES: [(&str, WebSockets); 2] =
 /// An HTTP service that starts on its first request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Container {
-    /// Without one, the record's `main` runs like a worker's code.
+    /// The registry pins its digest. Without one, the record's `main` runs like a worker's code.
     pub image: Option<Image>,
     /// With `main`, the SHA-256 of the code without `deployment.toml`. The registry fills it in.
     pub files: Option<String>,
@@ -68,17 +69,6 @@ pub struct Container {
     /// `Stop` if it is stateless.
     pub on_idle: OnIdle,
     pub websockets: WebSockets,
-}
-
-/// An image, pinned to the content that it had when it was deployed.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Image {
-    /// A name in a registry, or an `oci:` or `docker-archive:` path.
-    pub reference: String,
-    /// `sha256:` and the digest of its manifest. The registry fills it in.
-    pub digest: String,
-    /// The image's `USER`, if that is a number.
-    pub user: Option<u32>,
 }
 
 /// How many instances a container can have.
@@ -190,7 +180,7 @@ fn image(entry: Entry<'_>) -> Result<Image> {
     if reference.is_empty() || reference.len() > PATH_BYTES_MAX {
         return Err(entry.expected("a name such as \"registry.example.com/api:1\""));
     }
-    Ok(Image { reference, digest: String::new(), user: None })
+    Ok(Image { reference, ..Image::default() })
 }
 
 fn health(entry: Entry<'_>) -> Result<String> {

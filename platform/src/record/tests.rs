@@ -113,7 +113,7 @@ fn each_mistake_is_reported_with_its_line_and_what_to_change() {
 fn a_container_has_its_stored_form() {
     let (record, _) = parse(format!("{CONTAINER_HEAD}{CONTAINER_BODY}").as_bytes()).unwrap();
     let stored = json!({
-        "image": {"reference": "example.com/api:1", "digest": "", "user": null}, "files": null,
+        "image": {"reference": "example.com/api:1", "digest": ""}, "files": null,
         "command": ["serve", "-v"], "port": 80, "health": "/healthz?deep=1", "shape": "stateful",
         "replicas_max": 1, "requests_per_replica": 16, "idle_ms": 90_000, "public": true,
         "writable": ["/var/cache", "/data2"], "volume": "/data", "on_idle": "suspend",

@@ -59,7 +59,7 @@ impl Journal {
 #[derive(Serialize)]
 pub(super) struct Applied {
     #[serde(flatten)]
-    revision: Revision,
+    pub revision: Revision,
     /// False if the deployment was in this state already, and so has no new revision.
     changed: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -76,7 +76,7 @@ impl Applied {
             url: revision.url(&workers.platform),
             warnings: match revision.state {
                 State::Undeployed => Vec::new(),
-                _ => placement::warnings(&revision.record, earlier.map(|it| &it.record)),
+                _ => placement::warnings(workers, &revision.record, earlier.map(|it| &it.record)),
             },
             revision,
         }

@@ -3,6 +3,7 @@
 use crate::record::{Network, OnIdle, Placement, Record};
 use crate::services::capacity::Resources;
 use crate::workers::Workers;
+use crate::{credentials, pods, runner};
 
 /// The error has the key of the record to change, and the cause.
 pub fn check_placement(workers: &Workers, record: &Record) -> Result<(), (&'static str, String)> {
@@ -32,7 +33,11 @@ pub fn check_placement(workers: &Workers, record: &Record) -> Result<(), (&'stat
 }
 
 /// What the author of a change may not expect. `earlier` is the record that it replaces.
-pub(super) fn warnings(record: &Record, earlier: Option<&Record>) -> Vec<&'static str> {
+pub(super) fn warnings(
+    workers: &Workers,
+    record: &Record,
+    earlier: Option<&Record>,
+) -> Vec<&'static str> {
     let mut warnings = Vec::new();
     if record.placement == Placement::Kubernetes {
         if !record.grants.hosts.is_empty() && record.network == Network::Isolated {
@@ -46,6 +51,14 @@ pub(super) fn warnings(record: &Record, earlier: Option<&Record>) -> Vec<&'stati
                  on_idle = \"stop\"",
             );
         }
+    }
+    let url = pods::endpoint(&workers.platform, record.placement, &workers.platform.url());
+    let has_tables = !runner::table_modes(record).is_empty();
+    if record.container.is_some() && has_tables && !credentials::can_aws_sdks_renew_at(&url) {
+        warnings.push(
+            "AWS SDKs cannot renew credentials at this platform's address, so theirs expire an hour \
+             after a replica starts; the Nilas SDKs are not affected (see docs/SERVICES.md#credentials)",
+        );
     }
     if let Some(earlier) = earlier
         && earlier.placement != record.placement

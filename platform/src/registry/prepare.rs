@@ -10,7 +10,7 @@ use super::{check_placement, code};
 use crate::error::{ApiError, ErrorKind, Result};
 use crate::events::COMMIT_TYPE;
 use crate::feed::CATALOG_SOURCE;
-use crate::record::{self, FILE_NAME, Lines, Output, Record, RecordError, Trigger};
+use crate::record::{self, FILE_NAME, Lines, Output, Placement, Record, RecordError, Trigger};
 use crate::tables::{CREATED_BY, History, TableName, Tables, fits_type, split_column};
 use crate::workers::Workers;
 
@@ -52,6 +52,9 @@ pub(super) async fn check(workers: &Workers, archive: &Archive) -> Result<(Recor
         }
     }
     check_placement(workers, &record).map_err(|(key, cause)| lines.error(key, cause))?;
+    if record.image().is_some() && record.placement == Placement::Local {
+        require_sandbox(workers).await.map_err(|cause| lines.error("image", cause))?;
+    }
     check_secrets(workers, &record, &lines).await?;
     let tables = &workers.tables;
     for (name, output) in &mut record.outputs {
@@ -139,6 +142,15 @@ fn check_main(archive: &Archive, main: &str) -> Result<(), String> {
         ));
     }
     Ok(())
+}
+
+async fn require_sandbox(workers: &Workers) -> Result<(), String> {
+    if workers.runner.launcher(workers, Placement::Local).await?.is_isolated() {
+        return Ok(());
+    }
+    Err("an image needs a sandbox, and this platform has none; see `nilas doctor`, or deploy code \
+         with main"
+        .to_owned())
 }
 
 async fn check_secrets(workers: &Workers, record: &Record, lines: &Lines) -> Result<()> {

@@ -3,10 +3,10 @@
 import base64
 import json
 import os
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
-from . import _feed, _keys
+from . import _feed, _keys, _renewal
 from ._http import Server, path
 from ._json import dumps, parameter
 from ._queue import Queue
@@ -83,20 +83,26 @@ def connect(
     deployment: str | None = None,
     timeout: float = 900,
 ) -> Client:
-    """A client. Nothing is sent yet. The defaults are the variables that `nilas env` prints, or those of the run.
+    """A client. Nothing is sent yet. The defaults are the variables that `nilas env` prints, or those of the run or replica.
 
     `deployment` selects whose state an admin key uses. `timeout` is how many seconds a server may stay silent.
     """
     variable = os.environ.get
+    query = sql_endpoint or variable("NILAS_SQL_ENDPOINT") or "http://127.0.0.1:9003"
+    platform = platform_endpoint or variable("NILAS_PLATFORM_ENDPOINT") or "http://127.0.0.1:9004"
+    authorization = _authorization(platform, token, access_key, secret_key)
+    return Client(Server(query, authorization, timeout), Server(platform, authorization, timeout), deployment)
+
+
+def _authorization(platform: str, token: str | None, access_key: str | None, secret_key: str | None) -> Callable[[], str]:
+    variable = os.environ.get
     if not token and not access_key:
         token, access_key = variable("NILAS_TOKEN"), variable("AWS_ACCESS_KEY_ID")
     secret_key = secret_key or variable("AWS_SECRET_ACCESS_KEY")
+    if token and token == variable("NILAS_TOKEN") and variable("NILAS_REPLICA"):
+        return _renewal.shared(platform, token).authorization
     if token:
-        authorization = f"Bearer {token}"
-    elif access_key and secret_key:
-        authorization = "Basic " + base64.b64encode(f"{access_key}:{secret_key}".encode()).decode()
-    else:
-        raise ValueError("no credentials; set NILAS_TOKEN, or AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY as `nilas env` does")
-    query = sql_endpoint or variable("NILAS_SQL_ENDPOINT") or "http://127.0.0.1:9003"
-    platform = platform_endpoint or variable("NILAS_PLATFORM_ENDPOINT") or "http://127.0.0.1:9004"
-    return Client(Server(query, authorization, timeout), Server(platform, authorization, timeout), deployment)
+        return lambda: f"Bearer {token}"
+    if access_key and secret_key:
+        return lambda: "Basic " + base64.b64encode(f"{access_key}:{secret_key}".encode()).decode()
+    raise ValueError("no credentials; set NILAS_TOKEN, or AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY as `nilas env` does")

@@ -7,7 +7,7 @@ import json
 import os
 import ssl
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any, NamedTuple
 from urllib.parse import quote, urlencode, urlsplit
 
@@ -15,6 +15,7 @@ from ._error import NilasError
 from ._json import dumps, loads
 
 RETRY_DELAYS_SECONDS = (0.1, 0.4, 1.5, 3.0)
+HEADERS = {"Cache-Control": "no-cache", "Content-Type": "application/json"}
 
 
 class Response(NamedTuple):
@@ -29,11 +30,11 @@ def path(*segments: str, **parameters: object) -> str:
 
 
 class Server:
-    def __init__(self, url: str, authorization: str, timeout: float) -> None:
+    def __init__(self, url: str, authorization: Callable[[], str], timeout: float) -> None:
         self._url = urlsplit(url)
         if self._url.scheme not in ("http", "https"):
             raise ValueError(f"the endpoint {url} must start with http:// or https://")
-        self._headers = {"Authorization": authorization, "Cache-Control": "no-cache", "Content-Type": "application/json"}
+        self._authorization = authorization
         self._timeout = timeout
 
     def get(self, target: str) -> Any:
@@ -61,11 +62,12 @@ class Server:
         self, method: str, target: str, body: bytes | None = None, headers: dict[str, str] | None = None, timeout: float = 0
     ) -> Iterator[http.client.HTTPResponse]:
         """A successful response, whose body has not been read."""
+        headers = {**HEADERS, "Authorization": self._authorization(), **(headers or {})}
         try:
             with contextlib.closing(self._connection(timeout or self._timeout)) as connection:
                 # A server that refuses a large body closes the connection, but its response says why.
                 with contextlib.suppress(BrokenPipeError, ConnectionResetError):
-                    connection.request(method, self._url.path.rstrip("/") + target, body, self._headers | (headers or {}))
+                    connection.request(method, self._url.path.rstrip("/") + target, body, headers)
                 response = connection.getresponse()
                 if response.status >= 300:
                     raise _refusal(response)

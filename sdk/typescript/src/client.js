@@ -8,6 +8,7 @@ import { parameter, stringify } from "./json.js";
 import { classify, keyForWrite } from "./keys.js";
 import { checkOptions } from "./options.js";
 import { Queue } from "./queue.js";
+import { renewedAuthorization } from "./renewal.js";
 import { State } from "./state.js";
 import { Table } from "./table.js";
 import { decode } from "./values.js";
@@ -24,7 +25,7 @@ import { decode } from "./values.js";
  */
 
 /**
- * A client. Nothing is sent yet. The defaults are the variables that `nilas env` prints, or those of the run.
+ * A client. Nothing is sent yet. The defaults are the variables that `nilas env` prints, or those of the run or replica.
  * @param {ConnectOptions} options
  */
 export function connect(options = {}) {
@@ -35,9 +36,11 @@ export function connect(options = {}) {
   if (!token && !(accessKey && secretKey)) {
     throw new Error("no credentials; set NILAS_TOKEN, or AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY as `nilas env` does");
   }
-  const authorization = token ? `Bearer ${token}` : `Basic ${Buffer.from(`${accessKey}:${secretKey}`).toString("base64")}`;
+  const fixed = token ? `Bearer ${token}` : `Basic ${Buffer.from(`${accessKey}:${secretKey}`).toString("base64")}`;
   const query = options.sqlEndpoint || env.NILAS_SQL_ENDPOINT || "http://127.0.0.1:9003";
   const platform = options.platformEndpoint || env.NILAS_PLATFORM_ENDPOINT || "http://127.0.0.1:9004";
+  const isReplica = env.NILAS_REPLICA && token === env.NILAS_TOKEN;
+  const authorization = () => (isReplica ? renewedAuthorization(platform) : fixed);
   return new Client(new Server(query, authorization, timeout), new Server(platform, authorization, timeout), options.deployment);
 }
 

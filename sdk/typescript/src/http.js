@@ -6,6 +6,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { parse, stringify } from "./json.js";
 
 const RETRY_DELAYS_MS = [100, 400, 1500, 3000];
+const HEADERS = { "cache-control": "no-cache", "content-type": "application/json" };
 
 /**
  * @typedef {object} RequestOptions
@@ -54,18 +55,18 @@ export function json({ body }) {
 
 export class Server {
   #url;
-  #headers;
+  #authorization;
   #timeout;
 
   /**
    * @param {string} url
-   * @param {string} authorization
+   * @param {() => string | Promise<string>} authorization
    * @param {number} timeout
    */
   constructor(url, authorization, timeout) {
     if (!/^https?:\/\//.test(url)) throw new Error(`the endpoint ${url} must start with http:// or https://`);
     this.#url = new URL(url);
-    this.#headers = { authorization, "cache-control": "no-cache", "content-type": "application/json" };
+    this.#authorization = authorization;
     this.#timeout = timeout;
   }
 
@@ -110,7 +111,7 @@ export class Server {
     const request = transport.request(this.#url, {
       method,
       path: this.#url.pathname.replace(/\/$/, "") + target,
-      headers: { ...this.#headers, ...headers },
+      headers: { ...HEADERS, authorization: await this.#authorization(), ...headers },
       // A pooled connection may have been closed, which would fail a request that cannot be repeated.
       agent: false,
       ca: isSecure && process.env.AWS_CA_BUNDLE ? readFileSync(process.env.AWS_CA_BUNDLE) : undefined,

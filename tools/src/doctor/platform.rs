@@ -1,11 +1,12 @@
 //! The doctor's check of `[platform]`: whether `nilas-platform` runs, and whether it can run and isolate workers.
+//! It also reports containers and databases that fail.
 
 use nilas_engine::config::{Config, endpoint_url};
 use nilas_engine::startup::diagnosis::Check;
 use nilas_shards::{Finding, Severity};
 
 use super::error;
-use super::query::port_conflicts;
+use super::query::{platform_listeners, port_conflicts};
 use crate::admin::{list, text};
 use crate::up::probe::{Key, get};
 
@@ -18,7 +19,10 @@ pub(super) async fn check(config: &Config, is_node_running: bool) -> Vec<Check> 
     if !platform.catalog && platform.postgres.is_none() {
         return Vec::new();
     }
-    let conflicts = port_conflicts(config, "platform.listen", platform.listen, CONSEQUENCE);
+    let listeners = platform_listeners(config).into_iter();
+    let conflicts: Vec<Finding> = listeners
+        .flat_map(|(key, listen)| port_conflicts(config, key, listen, CONSEQUENCE))
+        .collect();
     if !conflicts.is_empty() {
         return conflicts.into_iter().map(|finding| Check::found(NAME, finding)).collect();
     }
@@ -42,6 +46,9 @@ pub(super) async fn check(config: &Config, is_node_running: bool) -> Vec<Check> 
     if platform.postgres.is_some() {
         checks.push(workers(&url, &key).await);
         checks.extend(sandbox(&url, &key).await);
+        for kind in ["containers", "databases"] {
+            checks.extend(services(&url, &key, kind).await);
+        }
     }
     checks
 }
@@ -75,6 +82,26 @@ async fn sandbox(url: &str, key: &Key) -> Vec<Check> {
         (true, true) => vec![Check::new("sandbox", None, "workers are isolated".to_owned())],
         (true, false) => vec![Check::skipped("sandbox", "platform.sandbox is off")],
     }
+}
+
+/// Reports each container or database that has failed. It wakes none.
+async fn services(url: &str, key: &Key, kind: &'static str) -> Vec<Check> {
+    let listing = match get(url, &format!("/v1/{kind}"), Some(key)).await {
+        Ok(listing) => listing,
+        Err(cause) => return vec![Check::skipped(kind, &cause)],
+    };
+    let mut checks = Vec::new();
+    for service in list(&listing[kind]).filter(|it| it["error"].is_string()) {
+        let name = text(&service["name"]);
+        let cause = format!("{name}: {}", text(&service["error"]));
+        let cure = format!("See `nilas logs {name}`.");
+        checks.push(warning(kind, &cause, "Its clients may wait or get errors.", &cure));
+    }
+    let count = list(&listing[kind]).count();
+    if checks.is_empty() && count > 0 {
+        checks.push(Check::new(kind, None, format!("none of {count} has failed")));
+    }
+    checks
 }
 
 fn warning(name: &'static str, cause: &str, consequence: &str, cure: &str) -> Check {

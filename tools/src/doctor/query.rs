@@ -52,7 +52,10 @@ pub(super) fn port_conflicts(
         ("cluster.listen", config.cluster.as_ref().map(|cluster| cluster.listen)),
         ("query.listen", Some(config.query.listen)),
     ];
-    for (key, other) in others.into_iter().filter_map(|(key, other)| Some((key, other?))) {
+    let others = others.into_iter().filter_map(|(key, other)| Some((key, other?)));
+    // Only those after `own`, so that each pair is reported once.
+    let later = platform_listeners(config).into_iter().skip_while(|(key, _)| *key != own);
+    for (key, other) in others.chain(later) {
         let is_any = listen.ip().is_unspecified() || other.ip().is_unspecified();
         if key != own && listen.port() == other.port() && (is_any || listen.ip() == other.ip()) {
             let cause = format!("{own} and {key} both use port {}.", listen.port());
@@ -60,6 +63,17 @@ pub(super) fn port_conflicts(
         }
     }
     findings
+}
+
+/// The addresses that `nilas-platform` binds, with their settings.
+pub(super) fn platform_listeners(config: &Config) -> Vec<(&'static str, SocketAddr)> {
+    let platform = config.platform();
+    let mut listeners = vec![("platform.listen", platform.listen)];
+    if platform.postgres.is_some() {
+        listeners.push(("platform.gateway_listen", platform.gateway_listen));
+        listeners.push(("platform.postgres_listen", platform.postgres_listen));
+    }
+    listeners
 }
 
 fn problems(config: &Config) -> Vec<Finding> {

@@ -8,7 +8,7 @@ use clap::Args;
 use hyper::Request;
 use serde_json::{Value, json};
 
-use super::api::{ConnectionArguments, cell, deployment_path, items, report, time_cell};
+use super::api::{Api, ConnectionArguments, cell, deployment_path, items, report, time_cell};
 use crate::exit::{Failure, Report};
 use crate::output::table;
 
@@ -51,37 +51,83 @@ impl DeploymentsArguments {
                 "Nothing is deployed. Start with `nilas init`.".into(),
             ));
         }
-        let summary = api.get("/v1/runs/summary").await?;
-        let summary = by_deployment(&summary["deployments"]);
-        let schedules = api.get("/v1/schedules").await?;
-        let schedules = by_deployment(&schedules["schedules"]);
-        let rows = deployments.iter().map(|deployment| {
-            let name = cell(&deployment["name"]);
-            let count =
-                |state| summary.get(&name).map_or("0".to_owned(), |runs| cell(&runs[state]));
-            [
-                name.clone(),
-                cell(&deployment["state"]),
-                cell(&deployment["revision"]),
-                count("waiting"),
-                count("running"),
-                count("failed"),
-                next_tick(schedules.get(&name).copied()),
-                triggers(&deployment["record"]),
-            ]
-        });
-        let heads = [
-            "NAME",
-            "STATE",
-            "REVISION",
-            "WAITING",
-            "RUNNING",
-            "FAILED (24 H)",
-            "NEXT",
-            "TRIGGERS",
-        ];
-        Ok(table(heads, rows).into())
+        let (containers, workers): (Vec<_>, Vec<_>) =
+            deployments.iter().partition(|it| it["record"]["kind"] == "container");
+        let mut tables = Vec::new();
+        if !workers.is_empty() {
+            tables.push(worker_table(&api, &workers).await?);
+        }
+        if !containers.is_empty() {
+            tables.push(container_table(&api, &containers).await?);
+        }
+        Ok(tables.join("\n\n").into())
     }
+}
+
+async fn worker_table(api: &Api, deployments: &[&Value]) -> Result<String, Failure> {
+    let summary = api.get("/v1/runs/summary").await?;
+    let summary = by_deployment(&summary["deployments"]);
+    let schedules = api.get("/v1/schedules").await?;
+    let schedules = by_deployment(&schedules["schedules"]);
+    let rows = deployments.iter().map(|deployment| {
+        let name = cell(&deployment["name"]);
+        let count = |state| summary.get(&name).map_or("0".to_owned(), |runs| cell(&runs[state]));
+        [
+            name.clone(),
+            cell(&deployment["state"]),
+            cell(&deployment["revision"]),
+            count("waiting"),
+            count("running"),
+            count("failed"),
+            next_tick(schedules.get(&name).copied()),
+            triggers(&deployment["record"]),
+        ]
+    });
+    let heads =
+        ["NAME", "STATE", "REVISION", "WAITING", "RUNNING", "FAILED (24 H)", "NEXT", "TRIGGERS"];
+    Ok(table(heads, rows))
+}
+
+async fn container_table(api: &Api, deployments: &[&Value]) -> Result<String, Failure> {
+    let statuses = api.get("/v1/containers").await?;
+    let mut rows = Vec::new();
+    let mut failures = String::new();
+    for deployment in deployments {
+        let status =
+            items(&statuses["containers"]).iter().find(|it| it["name"] == deployment["name"]);
+        let status = status.unwrap_or(&Value::Null);
+        let (name, record) = (cell(&deployment["name"]), &deployment["record"]);
+        let container = &record["container"];
+        if status["error"].is_string() {
+            failures += &format!("\n{name}: {}", cell(&status["error"]));
+        }
+        let when_idle = match status["suspension"].as_str() {
+            Some("none") => "keep running".to_owned(),
+            Some(_) => cell(&status["suspension"]),
+            None => cell(&container["on_idle"]),
+        };
+        rows.push([
+            name,
+            cell(&status["state"]),
+            cell(&deployment["revision"]),
+            format!("{}/{}", items(&status["replicas"]).len(), container["replicas_max"]),
+            cell(&status["in_flight"]),
+            cell(&status["waiting"]),
+            when_idle,
+            cell(container["image"].get("reference").unwrap_or(&record["main"])),
+        ]);
+    }
+    let heads = [
+        "CONTAINER",
+        "STATE",
+        "REVISION",
+        "REPLICAS",
+        "REQUESTS",
+        "WAITING",
+        "WHEN IDLE",
+        "PROGRAM",
+    ];
+    Ok(table(heads, rows) + &failures)
 }
 
 impl NameArguments {
@@ -133,18 +179,27 @@ pub(super) fn changed(revision: &Value, json: bool) -> Report {
     let advice = match state.as_str() {
         "paused" => format!("`nilas resume {name}` lets it run again."),
         "undeployed" => format!("`nilas rollback {name}` brings it back."),
+        _ if revision["url"].is_string() => format!("URL: {}", cell(&revision["url"])),
         _ => format!("Triggers: {}", triggers(&revision["record"])),
     };
+    let what = if image_digest(revision).is_some() { "image" } else { "code" };
     let code = short_code(revision);
-    report(
-        revision,
-        json,
-        format!("{name} is {novelty}{state} (revision {number}, code {code}).\n{advice}"),
-    )
+    let mut text =
+        format!("{name} is {novelty}{state} (revision {number}, {what} {code}).\n{advice}");
+    for warning in items(&revision["warnings"]) {
+        text += &format!("\nWarning: {}.", cell(warning));
+    }
+    report(revision, json, text)
 }
 
+fn image_digest(revision: &Value) -> Option<&Value> {
+    revision.pointer("/record/container/image/digest")
+}
+
+/// The start of the digest of the image, or else of the code.
 fn short_code(revision: &Value) -> String {
-    format!("{:.12}", cell(&revision["code"]))
+    let digest = cell(image_digest(revision).unwrap_or(&revision["code"]));
+    format!("{:.12}", digest.trim_start_matches("sha256:"))
 }
 
 fn by_deployment(list: &Value) -> BTreeMap<String, &Value> {

@@ -1,4 +1,4 @@
-//! `nilas init`: writes one of the workers in `examples/` into a directory. It never overwrites a file.
+//! `nilas init`: writes one of the deployments in `examples/` into a directory. It never overwrites a file.
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -22,10 +22,13 @@ pub(crate) struct InitArguments {
     /// The directory, whose name the deployment gets
     #[arg(default_value = ".")]
     directory: PathBuf,
+    /// Write an HTTP service that scales to zero, instead of a worker
+    #[arg(long, conflicts_with = "trigger")]
+    container: bool,
     /// What starts the worker
     #[arg(long, default_value = "cron")]
     trigger: Trigger,
-    /// The worker's language
+    /// The program's language
     #[arg(long, default_value = "python")]
     language: Language,
 }
@@ -85,12 +88,20 @@ impl Trigger {
 
 impl InitArguments {
     pub(super) fn run(self, json: bool) -> Result<Report, Failure> {
-        let example = self.trigger.example();
-        let (main, program) = match self.language {
-            Language::Python => ("worker.py", example.python),
-            Language::Javascript => ("worker.mjs", example.javascript),
+        let (kind, stem, example) = if self.container {
+            (
+                "container",
+                "server",
+                example!("container", "It responds to HTTP requests with a query's result."),
+            )
+        } else {
+            ("worker", "worker", self.trigger.example())
         };
-        let paths = [RECORD_FILE, main].map(|file| self.directory.join(file));
+        let (main, program) = match self.language {
+            Language::Python => (format!("{stem}.py"), example.python),
+            Language::Javascript => (format!("{stem}.mjs"), example.javascript),
+        };
+        let paths = [RECORD_FILE, &main].map(|file| self.directory.join(file));
         if let Some(path) = paths.iter().find(|path| path.symlink_metadata().is_ok()) {
             let message = format!("{} exists already; name a new directory", path.display());
             return Err(Exit::InvalidInput.because(message));
@@ -98,8 +109,12 @@ impl InitArguments {
         let shown = self.directory.to_string_lossy();
         let unwritable = |error| format!("cannot write to {shown}: {error}");
         fs::create_dir_all(&self.directory).map_err(unwritable)?;
-        let name = deployment_name(&self.directory.canonicalize().map_err(unwritable)?);
-        let record = example.record.replace("NAME", &name).replace("MAIN", main);
+        let mut name = deployment_name(&self.directory.canonicalize().map_err(unwritable)?, kind);
+        if self.container {
+            // It becomes part of a host name.
+            name = name.replace('_', "-").trim_end_matches('-').to_owned();
+        }
+        let record = example.record.replace("NAME", &name).replace("MAIN", &main);
         let record = record.replace("\"START\"", &previous_hour().to_string());
         for (path, text) in paths.iter().zip([record.as_str(), program]) {
             let mut file = File::create_new(path).map_err(unwritable)?;
@@ -107,7 +122,7 @@ impl InitArguments {
         }
         let quoted = escape(&shlex::try_quote(&shown).unwrap_or_default());
         let text = format!(
-            "Wrote the worker {name}: {RECORD_FILE} and {main}.\n{}\nNext: nilas deploy {quoted}",
+            "Wrote the {kind} {name}: {RECORD_FILE} and {main}.\n{}\nNext: nilas deploy {quoted}",
             example.description
         );
         let files = paths.map(|path| path.display().to_string());
@@ -116,12 +131,12 @@ impl InitArguments {
 }
 
 /// The nearest valid name to the directory's.
-fn deployment_name(directory: &Path) -> String {
+fn deployment_name(directory: &Path, kind: &str) -> String {
     let given = directory.file_name().unwrap_or_default().to_string_lossy().to_lowercase();
     let words = given.split(|it: char| !it.is_ascii_alphanumeric() && it != '_');
     let mut words: Vec<&str> = words.filter(|word| !word.is_empty()).collect();
     if !words.first().is_some_and(|word| word.starts_with(char::is_alphabetic)) {
-        words.insert(0, "worker");
+        words.insert(0, kind);
     }
     format!("{:.NAME_BYTES_MAX$}", words.join("-"))
 }

@@ -15,7 +15,7 @@ const FOLLOW_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Args)]
 pub(crate) struct LogsArguments {
-    /// A deployment, or the ID of a run [default: all]
+    /// A deployment, a database, or the ID of a run [default: all]
     #[arg(value_name = "NAME|ID")]
     subject: Option<String>,
     /// Keep printing new lines; for a run, until it ends
@@ -86,9 +86,10 @@ impl Tail {
                 [("deployment", self.deployment.clone()), ("run", self.run.clone()), start];
             let page = api.get(&with_query("/v1/logs", &filters)).await?;
             let entries = items(&page["entries"]);
-            for entry in
-                entries.iter().filter(|it| it["attempt"].as_u64() > Some(self.skipped_attempts))
-            {
+            let is_shown = |entry: &&Value| {
+                entry["attempt"].as_u64().is_none_or(|it| it > self.skipped_attempts)
+            };
+            for entry in entries.iter().filter(is_shown) {
                 output::write_line(&if json { entry.to_string() } else { line(entry) })?;
             }
             match page["next"].as_u64() {
@@ -100,8 +101,10 @@ impl Tail {
 }
 
 fn line(entry: &Value) -> String {
-    let [deployment, run, kind] = ["deployment", "run", "kind"].map(|field| cell(&entry[field]));
-    let origin = Style::Dim.paint(&format!("{} {deployment} {run}", time_cell(&entry["time"])));
+    let source = if entry["run"].is_null() { "instance" } else { "run" };
+    let [deployment, source, kind] =
+        ["deployment", source, "kind"].map(|field| cell(&entry[field]));
+    let origin = Style::Dim.paint(&format!("{} {deployment} {source}", time_cell(&entry["time"])));
     let style = match kind.as_str() {
         "error" => Style::Red,
         "warning" => Style::Yellow,

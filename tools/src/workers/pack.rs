@@ -7,12 +7,14 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use toml_edit::DocumentMut;
 
 use crate::exit::{Exit, Failure};
 
 pub(super) const RECORD_FILE: &str = "deployment.toml";
 /// The platform's limits. Here they keep the wrong directory from being read to its end.
 const CODE_BYTES_MAX: u64 = 64 << 20;
+const RECORD_BYTES_MAX: u64 = 64 << 10;
 const FILES_MAX: usize = 10_000;
 
 struct Packer {
@@ -36,7 +38,9 @@ pub(super) fn pack(directory: &Path) -> Result<Bytes, Failure> {
     })?;
     let archive = tar::Builder::new(Vec::new());
     let mut packer = Packer { root, archive, pending: Vec::new(), entries: 0, code_bytes: 0 };
-    packer.add(Path::new("")).map_err(|cause| refusal(Path::new(""), &cause))?;
+    // The other files beside an image's record are its sources, or the image itself.
+    let start = Path::new(if has_image(directory) { RECORD_FILE } else { "" });
+    packer.add(start).map_err(|cause| refusal(start, &cause))?;
     while let Some(folder) = packer.pending.pop() {
         let unreadable = |error| refusal(&folder, &error);
         for entry in fs::read_dir(packer.root.join(&folder)).map_err(unreadable)? {
@@ -47,6 +51,16 @@ pub(super) fn pack(directory: &Path) -> Result<Bytes, Failure> {
         }
     }
     Ok(packer.archive.into_inner().expect("a vector takes every write").into())
+}
+
+/// The platform reports what is wrong with a record that cannot be read here.
+pub(super) fn has_image(directory: &Path) -> bool {
+    let read = || {
+        let path = directory.join(RECORD_FILE);
+        fs::metadata(&path).ok().filter(|it| it.is_file() && it.len() <= RECORD_BYTES_MAX)?;
+        nilas_base::decode_text(&fs::read(path).ok()?).ok()?.parse::<DocumentMut>().ok()
+    };
+    read().is_some_and(|record| record.contains_key("image"))
 }
 
 impl Packer {

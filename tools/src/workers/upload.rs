@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use super::api::{ConnectionArguments, cell, items, report, with_query};
 use super::deployments;
-use super::pack::{RECORD_FILE, pack};
+use super::pack::{RECORD_FILE, has_image, pack};
 use crate::exit::{Exit, Failure, Report};
 use crate::output::Style;
 
@@ -36,14 +36,22 @@ pub(crate) struct CheckArguments {
 
 impl DeployArguments {
     pub(super) async fn run(self, json: bool) -> Result<Report, Failure> {
-        Ok(deployments::changed(&self.send("/v1/deployments").await?, json))
+        // The path of an image may be relative to the record.
+        let directory = self.directory().canonicalize().ok().filter(|it| has_image(it));
+        let directory = directory.map(|path| path.display().to_string());
+        let target = with_query("/v1/deployments", &[("directory", directory)]);
+        Ok(deployments::changed(&self.send(&target).await?, json))
+    }
+
+    fn directory(&self) -> PathBuf {
+        if self.directory.ends_with(RECORD_FILE) {
+            return Path::new(".").join(&self.directory).with_file_name("");
+        }
+        self.directory.clone()
     }
 
     async fn send(self, target: &str) -> Result<Value, Failure> {
-        let mut directory = self.directory;
-        if directory.ends_with(RECORD_FILE) {
-            directory = Path::new(".").join(directory).with_file_name("");
-        }
+        let directory = self.directory();
         let archive = pack(&directory)?;
         let api = self.connection.connect()?;
         // A server that refuses the key closes the connection, which would break the upload and hide the reason.
