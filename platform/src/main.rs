@@ -1,6 +1,7 @@
 //! `nilas-platform`: the built-in catalog, workers, containers and databases.
 
 mod check;
+mod containers;
 mod credentials;
 mod database;
 mod databases;

@@ -45,6 +45,7 @@ async fn metrics(
     let mut page = Exposition::default();
     if let Some(workers) = &workers {
         crate::databases::write_metrics(workers, &mut page);
+        crate::containers::metrics::write(workers, &mut page);
         crate::jobs::metrics::write(workers, &mut page).await;
     }
     ([(header::CONTENT_TYPE, CONTENT_TYPE)], page.into_text()).into_response()

@@ -103,8 +103,7 @@ async fn serve_term(workers: &Arc<Workers>) {
     tokio::join!(
         crate::databases::serve(Arc::clone(workers), databases.clone()),
         async {
-            // SCALE: replace with crate::containers::serve(Arc::clone(workers), containers.clone()).await;
-            containers.cancelled().await;
+            crate::containers::serve(Arc::clone(workers), containers.clone()).await;
             databases.cancel();
         },
         async {

@@ -43,6 +43,7 @@ pub(crate) struct Workers {
     pub database: Database,
     pub databases: crate::databases::Databases,
     pub streams: crate::databases::stream::Streams,
+    pub containers: crate::containers::Containers,
     pub feed: crate::feed::Feed,
     pub tables: crate::tables::Tables,
     pub journal: crate::registry::Journal,
@@ -71,6 +72,7 @@ impl Workers {
             database: Database::new(postgres.expose(), platform.settings.path.as_deref())?,
             databases: Default::default(),
             streams: crate::databases::stream::Streams::new(platform, admin_token),
+            containers: Default::default(),
             feed: crate::feed::Feed::new(&tables),
             tables,
             journal: Default::default(),
@@ -162,6 +164,7 @@ pub(crate) fn routes(workers: &Arc<Workers>) -> Router {
         .merge(Dashboard::new(Page::Workers, &workers.platform.config).routes())
         .merge(crate::events::routes())
         .merge(crate::services::on_leader(workers, crate::databases::routes()))
+        .merge(crate::containers::routes(workers))
         .merge(crate::feed::routes())
         .merge(crate::queues::routes())
         .merge(crate::state::routes())

@@ -15,5 +15,5 @@ mod tool;
 pub use self::files::unless_missing;
 pub use self::images::{Image, Images};
 pub use self::placement::{Handle, Instance, Launcher, Suspension, Usage};
-pub use self::sandbox::snapshot::snapshot_label;
+pub use self::sandbox::snapshot::{discard_snapshot, snapshot_label};
 pub use self::spec::{Mount, Spec, VOLUME_VARIABLE};

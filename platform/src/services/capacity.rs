@@ -63,6 +63,15 @@ impl Capacity {
         ))
     }
 
+    /// What is not reserved now.
+    pub fn free(&self) -> Resources {
+        let reserved = *self.reserved.borrow();
+        Resources {
+            memory_bytes: self.limit.memory_bytes.saturating_sub(reserved.memory_bytes),
+            millicores: self.limit.millicores.saturating_sub(reserved.millicores),
+        }
+    }
+
     /// Waits until there is room, which is for ever if [`Self::check`] fails. It can be cancelled safely.
     pub async fn reserve(&self, wanted: Resources) -> Reservation {
         let mut changes = self.reserved.subscribe();

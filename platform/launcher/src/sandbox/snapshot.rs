@@ -36,6 +36,12 @@ pub fn snapshot_label(home: &Path) -> Option<String> {
     fs::read_to_string(home.join(READY).join(LABEL_FILE)).ok()
 }
 
+/// Removes the snapshot in a home. The label goes first, so that a remainder is never restored.
+pub fn discard_snapshot(home: &Path) -> io::Result<()> {
+    files::unless_missing(fs::remove_file(home.join(READY).join(LABEL_FILE)))?;
+    files::remove_tree(&home.join(READY))
+}
+
 /// Uses up the snapshot. Returns its directory, which the caller removes, if it has the wanted label.
 pub(super) fn take(home: &Home, wanted: Option<&str>) -> io::Result<Option<PathBuf>> {
     let is_wanted = wanted.is_some() && snapshot_label(&home.path).as_deref() == wanted;

@@ -1,0 +1,336 @@
+//! What is known about one container: its revisions, its replicas, its demand and its failures. There is no I/O here.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use nilas_launcher::Suspension;
+use serde::Serialize;
+use tokio::time::Instant;
+
+use super::peak::Peak;
+use super::service::Endpoint;
+use crate::record::{Container, Placement, Shape};
+use crate::registry::{Revision, State};
+use crate::services::capacity::Resources;
+
+/// The pause after a failure. It doubles with each further one.
+const BACKOFF_MIN: Duration = Duration::from_secs(1);
+const BACKOFF_MAX: Duration = Duration::from_secs(30);
+/// Earlier failures are forgotten after this much time in good health.
+const STABLE_AFTER: Duration = Duration::from_secs(10);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Mode {
+    Active,
+    Paused,
+    Undeployed,
+    /// The leader's term is ending.
+    Closing,
+}
+
+impl Mode {
+    pub fn of(revision: &Revision) -> Mode {
+        match (&revision.record.container, revision.state) {
+            (Some(_), State::Active) => Mode::Active,
+            (Some(_), State::Paused) => Mode::Paused,
+            _ => Mode::Undeployed,
+        }
+    }
+}
+
+/// The first four are in the order in which surplus replicas are given up.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Phase {
+    /// It waits for room in the allocation.
+    Queued,
+    /// It is being started, restored or thawed.
+    Starting,
+    /// It was ready, and gets no requests until it passes a health check.
+    Unhealthy,
+    Ready,
+    /// It finishes its requests, and gets no more.
+    Draining,
+    Suspending,
+    Frozen,
+    /// It could not be suspended, and keeps running.
+    Idle,
+    Stopping,
+}
+
+impl Phase {
+    /// Whether it takes requests, or is expected to.
+    pub fn is_active(self) -> bool {
+        self <= Phase::Ready
+    }
+}
+
+pub(super) struct Replica {
+    pub number: u64,
+    /// Its name in logs and credentials. It is empty until the replica's task has chosen it.
+    pub id: String,
+    /// The number of its [`Version`].
+    pub version: i64,
+    /// The newest revision of that version.
+    pub revision: Arc<Revision>,
+    pub phase: Phase,
+    pub phase_since: Instant,
+    pub created_at: Instant,
+    pub in_flight: usize,
+    pub reserved: Resources,
+    /// Requests wait for new ceilings, since they may need the memory.
+    pub is_resizing: bool,
+    /// Why its last health check failed.
+    pub problem: Option<String>,
+    /// Set before it is first ready.
+    pub endpoint: Option<Arc<Endpoint>>,
+}
+
+impl Replica {
+    pub fn enter(&mut self, phase: Phase, now: Instant) {
+        (self.phase, self.phase_since) = (phase, now);
+    }
+}
+
+/// Revisions that the same replicas can serve, such as two that differ only in `idle`.
+pub(super) struct Version {
+    /// That of its first revision.
+    pub number: i64,
+    /// The newest.
+    pub revision: Arc<Revision>,
+    /// How its instance was last suspended, which may be worse than what the machine offers.
+    pub suspension: Option<Suspension>,
+    has_served: bool,
+    failure: Option<Failure>,
+}
+
+struct Failure {
+    cause: String,
+    /// Of the failures in a row.
+    count: u32,
+    at: Instant,
+    retry_at: Instant,
+    /// When a replica next became healthy.
+    recovered_at: Option<Instant>,
+}
+
+impl Version {
+    fn new(revision: &Arc<Revision>) -> Version {
+        let revision = Arc::clone(revision);
+        Version {
+            number: revision.revision,
+            revision,
+            suspension: None,
+            has_served: false,
+            failure: None,
+        }
+    }
+
+    /// A stateless replica is replaced for new ceilings or a new health check, so that a mistake in them causes no outage.
+    fn includes(&self, other: &Revision) -> bool {
+        let own = &self.revision;
+        let is_checked_alike = settings(own).health == settings(other).health;
+        own.instance_key() == other.instance_key()
+            && (is_stateful(own) || (is_checked_alike && ceilings(own) == ceilings(other)))
+    }
+
+    /// The cause of the last failure, unless a replica has become healthy since.
+    pub fn error(&self) -> Option<&str> {
+        self.failure.as_ref().filter(|it| it.recovered_at.is_none()).map(|it| it.cause.as_str())
+    }
+
+    pub fn is_backing_off(&self, now: Instant) -> bool {
+        self.failure.as_ref().is_some_and(|it| now < it.retry_at)
+    }
+
+    /// Replicas that started together and fail together count once. A first crash is retried at once.
+    fn fail(&mut self, replica: &Replica, cause: String, now: Instant) {
+        let is_recent = |it: &&Failure| it.recovered_at.is_none_or(|at| now - at < STABLE_AFTER);
+        let count = match self.failure.as_ref().filter(is_recent) {
+            Some(earlier) if replica.created_at < earlier.at => return,
+            Some(earlier) => earlier.count.saturating_add(1),
+            None => u32::from(replica.phase <= Phase::Starting),
+        };
+        let pause = BACKOFF_MIN.saturating_mul(2_u32.saturating_pow(count) / 2).min(BACKOFF_MAX);
+        self.failure =
+            Some(Failure { cause, count, at: now, retry_at: now + pause, recovered_at: None });
+    }
+}
+
+pub(super) struct Fleet {
+    pub mode: Mode,
+    pub latest: Version,
+    /// The stateless version that serves until `latest` is healthy.
+    pub previous: Option<Version>,
+    pub replicas: Vec<Replica>,
+    /// How many replicas the demand called for when it was last measured.
+    pub wanted: usize,
+    demand: Peak,
+    used_at: Option<Instant>,
+    replicas_created: u64,
+}
+
+impl Fleet {
+    pub fn new(revision: &Arc<Revision>) -> Fleet {
+        Fleet {
+            mode: Mode::of(revision),
+            latest: Version::new(revision),
+            previous: None,
+            replicas: Vec::new(),
+            wanted: 0,
+            demand: Peak::default(),
+            used_at: None,
+            replicas_created: 0,
+        }
+    }
+
+    /// Takes the name's latest revision, which may be known already or of another kind.
+    pub fn revise(&mut self, revision: &Arc<Revision>) {
+        let was_undeployed = self.mode == Mode::Undeployed;
+        self.mode = Mode::of(revision);
+        if self.mode == Mode::Undeployed || revision.revision == self.latest.revision.revision {
+            return;
+        }
+        if was_undeployed {
+            (self.latest, self.previous) = (Version::new(revision), None);
+        } else if let Some(rolled_back) = self.previous.take_if(|it| it.includes(revision)) {
+            self.latest = rolled_back;
+        } else if !self.latest.includes(revision) {
+            let replaced = std::mem::replace(&mut self.latest, Version::new(revision));
+            if replaced.has_served && !is_stateful(&replaced.revision) {
+                self.previous = Some(replaced);
+            }
+        }
+        if self.mode == Mode::Paused || is_stateful(revision) {
+            self.previous = None;
+        }
+        (self.latest.revision, self.latest.failure) = (Arc::clone(revision), None);
+        for replica in self.replicas.iter_mut().filter(|it| it.version == self.latest.number) {
+            replica.is_resizing |= revision.record.placement == Placement::Local
+                && ceilings(revision) != ceilings(&replica.revision);
+            replica.revision = Arc::clone(revision);
+        }
+    }
+
+    pub fn close(&mut self) {
+        self.mode = Mode::Closing;
+    }
+
+    /// Sets `wanted`. `requests` is the most that were in flight or waiting at once since the last call.
+    pub fn measure(&mut self, requests: usize, now: Instant) {
+        if requests > 0 {
+            self.used_at = Some(now);
+        }
+        let idle = settings(&self.latest.revision).idle();
+        if self.mode == Mode::Active && self.used_at.is_some_and(|at| now - at < idle) {
+            let peak = self.demand.record(now, requests as u64);
+            self.wanted = self.replicas_for(peak as usize);
+        } else {
+            (self.wanted, self.demand, self.used_at) = (0, Peak::default(), None);
+        }
+    }
+
+    pub fn replicas_for(&self, requests: usize) -> usize {
+        let settings = settings(&self.latest.revision);
+        let count = requests.div_ceil(settings.requests_per_replica as usize);
+        count.clamp(1, settings.replicas_max as usize)
+    }
+
+    pub fn in_flight(&self) -> usize {
+        self.replicas.iter().map(|it| it.in_flight).sum()
+    }
+
+    pub fn count(&self, phase: Phase) -> usize {
+        self.replicas.iter().filter(|it| it.phase == phase).count()
+    }
+
+    /// The replica for the next request.
+    pub fn choose(&mut self) -> Option<&mut Replica> {
+        let (latest, previous) = (self.latest.number, self.previous.as_ref().map(|it| it.number));
+        let serves = |it: &Replica| it.version == latest || Some(it.version) == previous;
+        let ready = self.replicas.iter_mut().filter(|it| it.phase == Phase::Ready && serves(it));
+        ready.filter(|it| !it.is_resizing).min_by_key(|it| it.in_flight)
+    }
+
+    pub fn find(&mut self, number: u64) -> Option<&mut Replica> {
+        self.replicas.iter_mut().find(|it| it.number == number)
+    }
+
+    pub fn version(&mut self, number: i64) -> Option<&mut Version> {
+        self.previous.iter_mut().chain([&mut self.latest]).find(|it| it.number == number)
+    }
+
+    /// Adds a replica of the latest or previous version, and returns its number.
+    pub fn add(&mut self, version: i64, now: Instant) -> u64 {
+        let revision = Arc::clone(&self.version(version).expect("no other is started").revision);
+        assert!(self.replicas.is_empty() || !is_stateful(&revision), "a second stateful instance");
+        self.replicas_created += 1;
+        self.replicas.push(Replica {
+            number: self.replicas_created,
+            id: String::new(),
+            version,
+            revision,
+            phase: Phase::Starting,
+            phase_since: now,
+            created_at: now,
+            in_flight: 0,
+            reserved: Resources::default(),
+            is_resizing: false,
+            problem: None,
+            endpoint: None,
+        });
+        self.replicas_created
+    }
+
+    /// Notes a passed health check. The first one of the latest version makes it take over.
+    pub fn mark_healthy(&mut self, number: u64, now: Instant) {
+        let Some(replica) = self.find(number) else { return };
+        replica.problem = None;
+        if !matches!(replica.phase, Phase::Starting | Phase::Unhealthy) {
+            return;
+        }
+        replica.enter(Phase::Ready, now);
+        let version = replica.version;
+        if version == self.latest.number {
+            self.previous = None;
+        }
+        if let Some(version) = self.version(version) {
+            version.has_served = true;
+            if let Some(failure) = &mut version.failure {
+                failure.recovered_at.get_or_insert(now);
+            }
+        }
+    }
+
+    /// Keeps further requests from a replica.
+    pub fn mark_unhealthy(&mut self, number: u64, now: Instant) {
+        if let Some(replica) = self.find(number).filter(|it| it.phase == Phase::Ready) {
+            replica.enter(Phase::Unhealthy, now);
+        }
+    }
+
+    /// Forgets a replica whose processes have ended, with the cause if it failed.
+    pub fn remove(&mut self, number: u64, failure: Option<String>, now: Instant) {
+        let index = self.replicas.iter().position(|it| it.number == number);
+        let replica = self.replicas.remove(index.expect("a replica ends once"));
+        if let (Some(cause), Some(version)) = (failure, self.version(replica.version)) {
+            version.fail(&replica, cause, now);
+        }
+        // They get time to take the freed room, before more is made for them.
+        for queued in self.replicas.iter_mut().filter(|it| it.phase == Phase::Queued) {
+            queued.phase_since = now;
+        }
+    }
+}
+
+pub(super) fn settings(revision: &Revision) -> &Container {
+    revision.record.container.as_ref().expect("a fleet has only revisions of containers")
+}
+
+pub(super) fn is_stateful(revision: &Revision) -> bool {
+    settings(revision).shape == Shape::Stateful
+}
+
+pub(super) fn ceilings(revision: &Revision) -> Resources {
+    Resources::new(revision.record.memory_bytes, revision.record.cpu)
+}

@@ -1,0 +1,159 @@
+//! The directory of a stateful container, which has its lock, its volume and its snapshot.
+//!
+//! The lock keeps a second instance off this machine, but not off another. So the directory has a random ID, and a claim
+//! in the bucket names the one directory in which the container may run. A leader whose directory is another, or is
+//! lost, refuses to start the container. An undeploy releases the claim.
+
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, Write};
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+
+use object_store::{ObjectStore, ObjectStoreExt, PutMode, UpdateVersion};
+use serde::{Deserialize, Serialize};
+use tokio::task::spawn_blocking;
+
+use super::fleet::settings;
+use crate::record::OnIdle;
+use crate::registry::Revision;
+use crate::workers::Workers;
+
+const ID_FILE: &str = "id";
+const CLAIM_VERSION: u32 = 1;
+
+/// The object `_nilas/containers/NAME.json`.
+#[derive(Serialize, Deserialize)]
+struct Claim {
+    version: u32,
+    /// The content of the directory's [`ID_FILE`].
+    directory_id: String,
+    /// The newest revision that was started there.
+    revision: i64,
+    /// Where that was, for messages.
+    location: String,
+}
+
+pub(super) struct Home {
+    pub path: PathBuf,
+}
+
+/// Ties a snapshot to the revisions that may restore it, and to the replica's ID.
+pub(super) fn snapshot_label(revision: &Revision, id: &str) -> String {
+    format!("{}/{id}", revision.instance_key())
+}
+
+impl Home {
+    pub fn new(workers: &Workers, name: &str) -> Home {
+        let root = workers.platform.settings.path.as_ref().expect("workers need platform.path");
+        let path = root.join("containers").join(name);
+        Home { path: std::path::absolute(&path).unwrap_or(path) }
+    }
+
+    /// The ID of the replica in the snapshot, if there is one that this revision restores.
+    pub fn suspended_id(&self, revision: &Revision) -> Option<String> {
+        if settings(revision).on_idle != OnIdle::Suspend {
+            return None;
+        }
+        let label = nilas_launcher::snapshot_label(&self.path)?;
+        label.strip_prefix(&snapshot_label(revision, "")).map(str::to_owned)
+    }
+
+    /// Removes the snapshot, unless the deployed revision restores it.
+    pub async fn discard_stale_snapshot(&self, deployed: Option<&Revision>) {
+        let is_stale = deployed.and_then(|it| self.suspended_id(it)).is_none();
+        if is_stale && nilas_launcher::snapshot_label(&self.path).is_some() {
+            let path = self.path.clone();
+            if let Ok(Err(error)) =
+                spawn_blocking(move || nilas_launcher::discard_snapshot(&path)).await
+            {
+                tracing::warn!("cannot remove the snapshot in {}: {error}", self.path.display());
+            }
+        }
+    }
+
+    /// Fails unless the container belongs to this directory, or to none so far.
+    pub async fn claim(&self, workers: &Workers, revision: &Revision) -> Result<(), String> {
+        let (name, path) = (&revision.name, self.path.display());
+        let storage = &workers.platform.storage;
+        let object = storage.path("_nilas/containers").join(format!("{name}.json"));
+        let unusable = |error: io::Error| format!("cannot use {path} (platform.path): {error}");
+        let stored = read_claim(storage.store(), &object).await;
+        let stored = stored.map_err(|error| format!("cannot read {object}: {error}"))?;
+        let own_id = read_id(&self.path).map_err(unusable)?;
+        if let Some((claim, _)) = &stored {
+            let is_own = own_id.as_ref() == Some(&claim.directory_id);
+            if is_own && claim.revision >= revision.revision {
+                return Ok(());
+            }
+            if !is_own && !was_undeployed_after(workers, name, claim.revision).await {
+                return Err(format!(
+                    "its directory is lost or on another machine, and was last {}; move it to \
+                     {path} on this machine, or run `nilas undeploy {name}` and deploy again to \
+                     start without it",
+                    claim.location
+                ));
+            }
+        }
+        let directory_id = match own_id {
+            Some(id) => id,
+            None => {
+                let path = self.path.clone();
+                let created = spawn_blocking(move || create_id(&path)).await;
+                created.unwrap_or_else(|error| Err(error.into())).map_err(unusable)?
+            }
+        };
+        let location = format!("{path} at {}", workers.platform.advertised_url());
+        let claim =
+            Claim { version: CLAIM_VERSION, directory_id, revision: revision.revision, location };
+        let json = serde_json::to_vec(&claim).expect("it has only strings and numbers");
+        let mode = stored.map_or(PutMode::Create, |(_, version)| PutMode::Update(version));
+        let written = storage.store().put_opts(&object, json.into(), mode.into()).await;
+        written.map(drop).map_err(|error| format!("cannot write {object}: {error}"))
+    }
+}
+
+async fn read_claim(
+    store: &impl ObjectStore,
+    object: &object_store::path::Path,
+) -> Result<Option<(Claim, UpdateVersion)>, nilas_http::Failure> {
+    let response = match store.get(object).await {
+        Err(object_store::Error::NotFound { .. }) => return Ok(None),
+        response => response?,
+    };
+    let version = UpdateVersion { e_tag: response.meta.e_tag.clone(), version: None };
+    let claim: Claim = serde_json::from_slice(&response.bytes().await?)?;
+    if claim.version > CLAIM_VERSION {
+        return Err("a newer version of Nilas wrote it; upgrade nilas-platform".into());
+    }
+    Ok(Some((claim, version)))
+}
+
+/// While Postgres is down, the claim stands.
+async fn was_undeployed_after(workers: &Workers, name: &str, revision: i64) -> bool {
+    let sql = "SELECT FROM revisions
+        WHERE name = $1 AND revision > $2 AND document->>'state' = 'undeployed' LIMIT 1";
+    let Ok(client) = workers.database.client().await else { return false };
+    matches!(client.query_opt(sql, &[&name, &revision]).await, Ok(Some(_)))
+}
+
+fn read_id(directory: &Path) -> io::Result<Option<String>> {
+    match fs::read_to_string(directory.join(ID_FILE)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        id => id.map(Some),
+    }
+}
+
+/// The ID is durable before a claim names it.
+fn create_id(directory: &Path) -> io::Result<String> {
+    let id = uuid::Uuid::new_v4().to_string();
+    DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
+    let mut file = tempfile::NamedTempFile::new_in(directory)?;
+    file.write_all(id.as_bytes())?;
+    file.as_file().sync_all()?;
+    file.persist_noclobber(directory.join(ID_FILE))?;
+    // The directory itself, `containers` and `platform.path`.
+    for changed in directory.ancestors().take(3) {
+        File::open(changed)?.sync_all()?;
+    }
+    Ok(id)
+}

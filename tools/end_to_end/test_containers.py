@@ -1,0 +1,184 @@
+"""Stateless containers: scaling, revisions, health, failures and the allocation."""
+
+import pathlib
+import resource
+import time
+from collections.abc import Iterator
+
+import pytest
+
+from lakehouse import postgres
+from lakehouse.containers import Container, response_of
+from lakehouse.workers import Workers, wait_for_postgres
+
+ALLOCATION = "4GiB"
+STARTS, FAILED_STARTS = ("starts_total", 'outcome="succeeded"'), ("starts_total", 'outcome="failed"')
+
+
+@pytest.fixture(scope="module")
+def workers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Workers]:
+    _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
+    with Workers(tmp_path_factory.mktemp("containers"), {"platform.memory_max": ALLOCATION}) as workers:
+        yield workers
+
+
+def scale_through_a_revision(container: Container) -> None:
+    """Takes a new container, in any placement, from zero to its maximum, through a revision and back to zero."""
+    keys = {"replicas_max": 3, "requests_per_replica": 2, "idle": "1s", "health": "/healthz", "memory": "256MiB"}
+    assert container.deploy("1", **keys).status()["state"] == "asleep"
+    with container.load(clients=8) as histories:
+
+        def instances(version: str) -> set[str]:
+            return {it["instance"] for history in histories for it in history if it["version"] == version}
+
+        container.wait_until(lambda: len(instances("1")) >= 3)
+        container.deploy("2", **keys)
+        container.wait_until(lambda: len(instances("2")) >= 3 and container.replicas() == ["ready"] * 3)
+    container.await_state("asleep")
+    assert len(instances("1")) == len(instances("2")) == 3
+    for history in histories:
+        assert history == sorted(history, key=lambda it: it["version"])
+    assert (container.metric(*STARTS), container.metric(*FAILED_STARTS), container.metric("replicas")) == (6, 0, 0)
+
+
+def start_with_a_burst(container: Container) -> None:
+    """Sends a new container, in any placement, 500 first requests at once."""
+    container.deploy(replicas_max=3, memory="256MiB")
+    connections = [container.send(method="POST", headers={"Content-Length": "1"}) for _ in range(500)]
+    container.wait_until(lambda: container.metric("requests", 'state="in_flight"') == 500)
+    assert {response_of(it, b".").status for it in connections} == {200}
+    container.wait_until(lambda: container.replicas() == ["ready"] * 3)
+    assert (container.metric(*STARTS), container.metric(*FAILED_STARTS)) == (3, 0)
+
+
+def test_load_takes_it_to_its_maximum_through_a_revision_and_back_to_zero(workers: Workers) -> None:
+    with Container(workers.platform, "scaled") as container:
+        scale_through_a_revision(container)
+        container.wait_until(lambda: container.log().count("got SIGTERM") == 6)
+
+
+def test_500_first_requests_start_no_more_than_the_maximum(workers: Workers) -> None:
+    with Container(workers.platform, "burst") as container:
+        start_with_a_burst(container)
+
+
+def test_a_request_outlasts_a_revision_a_pause_and_an_undeploy(workers: Workers) -> None:
+    container = Container(workers.platform, "draining").deploy("1")
+    finish = container.hold()
+    container.deploy("2")
+    container.wait_until(lambda: container.replicas() == ["draining", "ready"])
+    assert container.get()["version"] == "2"
+    container.change("pause")
+    refused = container.request()
+    assert (refused.status, refused.headers["retry-after"]) == (503, "1") and b"nilas resume draining" in refused.body
+    container.wait_until(lambda: container.replicas() == ["draining"])
+    container.change("resume")
+    assert container.get()["version"] == "2"
+    container.undeploy()
+    assert (container.request().status, container.status()) == (404, {})
+    assert finish().json()["version"] == "1"
+    container.wait_until(lambda: container.log().count("got SIGTERM") == 3)
+
+
+def test_a_broken_revision_never_takes_over(workers: Workers) -> None:
+    with Container(workers.platform, "mistake", idle="1s").deploy("1") as container:
+        with container.load(clients=2) as histories:
+            container.await_state("running")
+            container.deploy("broken").await_state("failing")
+        assert {it["version"] for history in histories for it in history} == {"1"}
+        container.wait_until(lambda: container.replicas() == [])
+        assert "this version is broken" in container.status()["error"]
+        assert container.get()["version"] == "1"
+        container.change("rollback")
+        assert (container.get()["version"], container.status()["error"]) == ("1", None)
+
+
+def test_a_program_that_exits_gives_502_and_is_retried_with_backoff(workers: Workers) -> None:
+    with Container(workers.platform, "exits").deploy("broken") as container:
+        began = time.monotonic()
+        assert {container.request().status for _ in range(20)} == {502}
+        container.wait_until(lambda: container.metric(*FAILED_STARTS) >= 2)
+        assert container.metric(*FAILED_STARTS) <= 1 + time.monotonic() - began
+        assert container.metric("refusals_total") == 20
+        container.await_log("it exited with code 1; its last output was: this version is broken")
+        assert container.deploy("2", health="/status/302").get()["version"] == "2"
+
+
+def test_requests_go_to_the_least_busy_replica_that_listens(workers: Workers) -> None:
+    with Container(workers.platform, "deaf", requests_per_replica=1, replicas_max=2).deploy() as container:
+        finish = container.hold()
+        container.get()
+        container.wait_until(lambda: container.replicas() == ["ready", "ready"])
+        deaf = container.get("/deafen")["instance"]
+        busy = container.get()["instance"]
+        assert deaf != busy == finish().json()["instance"]
+        assert container.replicas() == ["ready", "unhealthy"]
+
+
+def test_a_revision_replaces_one_that_fills_the_allocation(workers: Workers) -> None:
+    with Container(workers.platform, "large", memory=ALLOCATION).deploy("1") as container, container.load(clients=2):
+        container.await_state("running")
+        container.deploy("broken").await_state("failing")
+        assert container.get()["version"] == "1"
+        container.deploy("2")
+        container.wait_until(lambda: container.get()["version"] == "2")
+        assert container.replicas() == ["ready"]
+
+
+def test_1000_requests_wait_for_room_and_those_that_leave_are_forgotten(workers: Workers) -> None:
+    with Container(workers.platform, "waiting", replicas_max=1).deploy() as container:
+        with Container(workers.platform, "filler", memory=ALLOCATION).deploy() as filler:
+            filler.get()
+            patient, *others = [container.send() for _ in range(1000)]
+            container.wait_until(lambda: container.status()["waiting"] == 1000 and container.replicas() == ["queued"])
+            refused = container.request()
+            assert (refused.status, refused.headers["retry-after"]) == (503, "1")
+            for connection in others:
+                connection.close()
+            container.wait_until(lambda: container.status()["waiting"] == 1)
+        assert response_of(patient).json()["count"] == 1
+
+
+@pytest.mark.long
+def test_a_minute_without_health_gives_502_and_one_without_room_503(workers: Workers) -> None:
+    with (
+        Container(workers.platform, "never", health="/status/404").deploy() as never,
+        Container(workers.platform, "sick", health="/healthz").deploy() as sick,
+        Container(workers.platform, "crowded", memory=ALLOCATION).deploy() as crowded,
+    ):
+        first = sick.get("/sicken")["instance"]
+        unhealthy, queued = map(response_of, [never.send(), crowded.send()])
+        assert (unhealthy.status, queued.status) == (502, 503) and b"platform.memory_max" in queued.body
+        never.await_log("it is not healthy: GET /status/404 returned 404 Not Found")
+        sick.await_log("it was not healthy for 30s: GET /healthz returned 500")
+        assert sick.get()["instance"] != first
+
+
+@pytest.mark.long
+def test_short_requests_keep_it_awake_and_none_fails_while_it_goes_to_sleep(workers: Workers) -> None:
+    def instances(pauses: list[float]) -> set[str]:
+        found = set()
+        for pause in pauses:
+            time.sleep(pause)
+            found.add(container.get()["instance"])
+        return found
+
+    with Container(workers.platform, "sparse").deploy(idle="5s") as container:
+        assert len(instances([1.0] * 8)) == 1
+        container.deploy(idle="1s")
+        assert len(instances([1 + step / 100 for step in range(30)] + [3])) > 1
+
+
+@pytest.mark.long
+def test_replicas_start_without_a_sandbox_and_without_postgres(tmp_path: pathlib.Path) -> None:
+    with postgres.Site() as site:
+        server = site.create().start()
+        with Workers(tmp_path, {"platform.sandbox": "off"}, server=server) as workers:
+            scale_through_a_revision(Container(workers.platform, "plain"))
+            counter = Container(workers.platform, "counter", shape="stateful", volume="/data", idle="1s").deploy()
+            server.kill()
+            wait_for_postgres(workers.platform, "unavailable")
+            assert counter.get()["count"] == 1
+            counter.wait_until(lambda: counter.replicas() == ["idle"])
+            assert (counter.get()["count"], counter.status()["suspension"]) == (2, "none")
