@@ -136,10 +136,12 @@ impl Supervisor {
             }
             Order::Start(settings) => json!(self.start(settings).await?),
             Order::Backup => {
-                let Running { directory, location, .. } = running()?;
+                let Running { postmaster, location, .. } = running()?;
                 let mut command = self.workspace.wal_command("backup", location);
-                command.arg("--json").arg("--pg-basebackup");
-                command.arg(directory.programs()?.join("pg_basebackup"));
+                command
+                    .arg("--json")
+                    .arg("--pg-basebackup")
+                    .arg(postmaster.programs.join("pg_basebackup"));
                 serde_json::from_slice(&tools::run(&mut command).await?)?
             }
             Order::Stop => {

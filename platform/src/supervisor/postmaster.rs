@@ -4,6 +4,7 @@ use std::fs::{self, Permissions};
 use std::io::{self, Write};
 use std::net::IpAddr;
 use std::os::unix::fs::PermissionsExt;
+use std::path::PathBuf;
 use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
@@ -65,6 +66,8 @@ pub(super) fn wal_command(workspace: &Workspace, verb: &str, location: &str) -> 
 
 /// The main process of a server. It is killed when the runtime ends.
 pub(super) struct Postmaster {
+    /// The directory of its version's programs.
+    pub(super) programs: PathBuf,
     pid: Pid,
     exit: Arc<SetOnce<Result<(), String>>>,
 }
@@ -79,7 +82,8 @@ impl Postmaster {
         // Kubernetes opens a claim's files to the Pod's group, which Postgres refuses.
         fs::set_permissions(&directory.path, Permissions::from_mode(0o700))?;
         unless_missing(fs::remove_file(directory.path.join(PID_FILE)))?;
-        let mut command = workspace.command(directory.programs()?.join("postgres"));
+        let programs = directory.programs()?;
+        let mut command = workspace.command(programs.join("postgres"));
         command.arg("-D").arg(&directory.path).args(["-h", "", "-k", &workspace.private.path()]);
         command.arg(format!("--hba_file={}", workspace.private.join(ACCESS_RULES).display()));
         command.args(["--log_checkpoints=off", "--log_line_prefix="]);
@@ -89,7 +93,7 @@ impl Postmaster {
         let exit = Arc::new(SetOnce::new());
         let result = Arc::clone(&exit);
         tokio::spawn(async move { result.set(watch(child).await) });
-        Ok(Self { pid: pid.expect("a new child has an ID"), exit })
+        Ok(Self { programs, pid: pid.expect("a new child has an ID"), exit })
     }
 
     /// Waits until it accepts writes, however long its recovery takes.

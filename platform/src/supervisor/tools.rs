@@ -29,6 +29,9 @@ pub async fn run(command: &mut Command) -> io::Result<Vec<u8>> {
         return Ok(output.stdout);
     }
     let text = String::from_utf8_lossy(&output.stderr);
+    // With `--json`, `nilas` writes its errors as JSON too.
+    let json: serde_json::Value = serde_json::from_str(&text).unwrap_or_default();
+    let text = json["error"]["message"].as_str().unwrap_or(&text);
     Err(io::Error::other(match text.trim().trim_start_matches("nilas: ") {
         "" => format!("{program} ended with {}", output.status),
         text => quote(text),

@@ -19,6 +19,9 @@ pub fn find(version: Option<&str>) -> io::Result<PathBuf> {
         if directory.is_relative() || !server.is_file() || !directory.join("initdb").is_file() {
             continue;
         }
+        // The path may have links to only some of the programs.
+        let real = server.canonicalize()?.with_file_name("");
+        let directory = if real.join("initdb").is_file() { real } else { directory };
         let Some(version) = version else { return Ok(directory) };
         // Running the program would add to each wake of a database.
         if packaged(version).contains(&directory) {

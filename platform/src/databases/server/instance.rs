@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use nilas_base::MIB;
-use nilas_launcher::postgres::USER;
+use nilas_launcher::postgres::{USER, find_programs};
 use nilas_launcher::{Handle, Launcher, Mount, Spec};
 use nilas_service::access::PrefixGrant;
 use serde::de::DeserializeOwned;
@@ -232,7 +232,7 @@ fn spec(workers: &Workers, record: &Record, launcher: &Launcher, token: &str) ->
         assignment.address = Ipv4Addr::LOCALHOST.into();
         assignment.nilas = Some(launcher.path_of(&nilas).to_owned());
         spec.mounts.push(nilas);
-        spec.environment.extend(std::env::var("PATH").ok().map(|it| ("PATH".to_owned(), it)));
+        add_postgres(&mut spec);
         workers.runner.hide_own_files(&mut spec);
     }
     spec.name.clone_from(&record.database().id);
@@ -245,6 +245,18 @@ fn spec(workers: &Workers, record: &Record, launcher: &Launcher, token: &str) ->
     spec.memory_bytes = record.memory_bytes + BACKUP_MEMORY_BYTES;
     spec.cpu = record.cpu;
     Ok(spec)
+}
+
+/// Lets the supervisor find Postgres, also outside the system's directories. It reports a missing one itself.
+fn add_postgres(spec: &mut Spec) {
+    let mut path = std::env::var("PATH").unwrap_or_default();
+    if let Ok(programs) = find_programs(None) {
+        path = format!("{}:{path}", programs.display());
+        let parts = ["bin", "lib", "share"].map(|name| programs.with_file_name(name));
+        spec.mounts
+            .extend(parts.iter().filter(|it| it.is_dir()).map(|it| Mount::read_only(it, it)));
+    }
+    spec.environment.insert("PATH".to_owned(), path);
 }
 
 fn home(workers: &Workers, record: &Record) -> PathBuf {
