@@ -6,7 +6,7 @@ use Phase::{Draining, Frozen, Idle, Queued, Ready, Starting, Stopping, Suspendin
 use proptest::prelude::*;
 
 use super::*;
-use crate::registry::{Action, Revision, State};
+use crate::registry::{Revision, State};
 
 const STATEFUL: &str = "shape = 'stateful'";
 const NEW_CODE: &str = "port = 2";
@@ -17,7 +17,7 @@ fn revision(number: i64, state: State, keys: &str) -> Arc<Revision> {
         sequence: number,
         name: "api".into(),
         revision: number,
-        action: Action::Deploy,
+        action: serde_json::from_value("deploy".into()).unwrap(),
         state,
         record: crate::record::parse(text.as_bytes()).unwrap().0,
         code: String::new(),
