@@ -11,6 +11,7 @@ from . import postgres
 from .cli import SECONDS_MAX
 from .cluster import wait_until
 from .platform import Service
+from .query import Settings
 
 
 class Database:
@@ -70,3 +71,8 @@ class Database:
 def wait_for_leader(platform: Service) -> None:
     """Waits until this process, or another one, serves the databases."""
     wait_until(lambda: platform.request("GET", "/v1/databases").status == 200, platform.child.text)
+
+
+def streaming(folder: pathlib.Path) -> Settings:
+    """The settings with which the node of a lake in `folder` is the standby of its databases."""
+    return {"write_back.path": str(folder / "store"), "write_back.bytes": "1GiB", "write_back.layout": "lake/layout.json"}
