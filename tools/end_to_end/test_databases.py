@@ -140,13 +140,13 @@ def test_connections_during_a_stop_wait_and_share_one_start(
     with database.connect() as session:
         session.execute("CREATE TABLE stopped AS SELECT 7")
         before = starts(database)
-        suspend(workers.node.child.pid)
+        suspend(workers.node.pid)
     try:
         database.wait_for("stopping")
         results = [threads.submit(database.sql, "TABLE stopped") for _ in range(10)]
         wait_until(lambda: database.status()["connections"] == 10, database.status)
     finally:
-        os.kill(workers.node.child.pid, signal.SIGCONT)
+        os.kill(workers.node.pid, signal.SIGCONT)
     assert [it.result() for it in results] == [[(7,)]] * 10
     assert starts(database) == before + 1
 

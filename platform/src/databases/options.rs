@@ -16,8 +16,7 @@ const DAY_MS: u64 = 24 * 3600 * 1000;
 /// `idle_session_timeout` has 31 bits.
 const IDLE_MS: RangeInclusive<u64> = 1000..=24 * DAY_MS;
 const RETENTION_MS: RangeInclusive<u64> = 1000..=3650 * DAY_MS;
-/// A backup needs memory beside the server's.
-const MEMORY_BYTES: RangeInclusive<u64> = 256 * MIB..=1024 * GIB;
+const MEMORY_BYTES: RangeInclusive<u64> = 64 * MIB..=1024 * GIB;
 const CORES: RangeInclusive<f64> = 0.1..=1024.0;
 /// Every server has databases with these names already.
 const RESERVED_NAMES: [&str; 3] = ["postgres", "template0", "template1"];
@@ -42,7 +41,7 @@ impl Options {
         if let Some(text) = self.memory {
             let bytes = parse_size(&text).filter(|bytes| MEMORY_BYTES.contains(bytes));
             record.memory_bytes =
-                bytes.ok_or_else(|| invalid("memory must be a size from 256MiB to 1TiB"))?;
+                bytes.ok_or_else(|| invalid("memory must be a size from 64MiB to 1TiB"))?;
         }
         record.cpu = self.cpu.unwrap_or(record.cpu);
         if !CORES.contains(&record.cpu) {
