@@ -362,6 +362,129 @@ paths:
         "202": {$ref: "#/components/responses/Enqueued"}
         default: {$ref: "#/components/responses/Error"}
 
+  /v1/databases:
+    get:
+      operationId: listDatabases
+      summary: List the databases, without waking any
+      responses:
+        "200":
+          description: In the order of their names
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [databases]
+                properties:
+                  databases: {type: array, items: {$ref: "#/components/schemas/Database"}}
+        default: {$ref: "#/components/responses/Error"}
+    post:
+      operationId: createDatabase
+      summary: Create a database, and wait for its first backup
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema:
+              type: object
+              required: [name]
+              properties:
+                name: {type: string}
+                idle: {type: string, default: 5m}
+                retention: {type: string, default: 7d}
+                durability: {enum: [local, quorum], default: local}
+                placement: {enum: [local, kubernetes], default: local}
+                memory: {type: string, default: 512MiB}
+                cpu: {type: number, default: 1}
+      responses:
+        "200": {$ref: "#/components/responses/Database"}
+        default: {$ref: "#/components/responses/Error"}
+
+  /v1/databases/{name}:
+    get:
+      operationId: getDatabase
+      summary: Get a database, without waking it
+      parameters:
+        - $ref: "#/components/parameters/name"
+      responses:
+        "200": {$ref: "#/components/responses/Database"}
+        default: {$ref: "#/components/responses/Error"}
+    delete:
+      operationId: deleteDatabase
+      summary: End its sessions and delete its directory, unless a deployment has a grant
+      parameters:
+        - $ref: "#/components/parameters/name"
+      responses:
+        "200":
+          description: It can be restored while its backups are kept
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [name, id, backups_kept_until]
+                properties:
+                  name: {type: string}
+                  id: {type: string}
+                  backups_kept_until: {$ref: "#/components/schemas/Time"}
+        default: {$ref: "#/components/responses/Error"}
+
+  /v1/databases/{name}/url:
+    get:
+      operationId: getDatabaseUrl
+      summary: Get the administrator's login
+      parameters:
+        - $ref: "#/components/parameters/name"
+      responses:
+        "200":
+          description: A postgresql:// URL with the password
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [url]
+                properties:
+                  url: {type: string}
+        default: {$ref: "#/components/responses/Error"}
+
+  /v1/databases/{name}/backup:
+    post:
+      operationId: backUpDatabase
+      summary: Take a backup, and wait until its WAL is archived
+      parameters:
+        - $ref: "#/components/parameters/name"
+      responses:
+        "200": {$ref: "#/components/responses/Database"}
+        default: {$ref: "#/components/responses/Error"}
+
+  /v1/databases/{name}/recover:
+    post:
+      operationId: recoverDatabase
+      summary: Rebuild its data directory from the bucket, as a new generation
+      parameters:
+        - $ref: "#/components/parameters/name"
+      responses:
+        "200": {$ref: "#/components/responses/Database"}
+        default: {$ref: "#/components/responses/Error"}
+
+  /v1/databases/{name}/restore:
+    post:
+      operationId: restoreDatabase
+      summary: Create another database from the backups of this one, which may be deleted
+      parameters:
+        - $ref: "#/components/parameters/name"
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema:
+              type: object
+              required: [name]
+              properties:
+                name: {type: string, description: The new database}
+                to: {type: [string, "null"], description: A time with an offset from UTC. By default all commits are restored.}
+      responses:
+        "200": {$ref: "#/components/responses/Database"}
+        default: {$ref: "#/components/responses/Error"}
+
   /v1/queues:
     get:
       operationId: listQueues
@@ -624,6 +747,9 @@ components:
     Run:
       description: The run as it is now
       content: {application/json: {schema: {$ref: "#/components/schemas/Run"}}}
+    Database:
+      description: The database as it is now
+      content: {application/json: {schema: {$ref: "#/components/schemas/Database"}}}
     Enqueued:
       description: The run is durable
       content: {application/json: {schema: {$ref: "#/components/schemas/Enqueued"}}}
@@ -812,6 +938,26 @@ components:
         first_offset: {type: integer}
         last_offset: {type: integer}
         groups: {type: array, items: {$ref: "#/components/schemas/Group"}}
+    Database:
+      type: object
+      required: [name, id, generation, idle_ms, retention_ms, durability, placement, memory_bytes, cpu, state, error, connections, wal,
+        last_backup_at, granted_to]
+      properties:
+        name: {type: string}
+        id: {type: string}
+        generation: {type: integer, description: Rises with each recovery}
+        idle_ms: {type: integer}
+        retention_ms: {type: integer}
+        durability: {enum: [local, quorum]}
+        placement: {enum: [local, kubernetes]}
+        memory_bytes: {type: integer}
+        cpu: {type: number}
+        state: {enum: [asleep, starting, running, stopping, failed]}
+        error: {type: [string, "null"], description: "Why the last start or server failed, or why commits wait"}
+        connections: {type: integer, description: Including clients that wait for a start}
+        wal: {enum: [streaming, archiving, null], description: Null if the node's settings do not allow its durability}
+        last_backup_at: {$ref: "#/components/schemas/OptionalTime"}
+        granted_to: {$ref: "#/components/schemas/Strings"}
     Group:
       type: object
       required: [name, position, waiting, leased]

@@ -4,10 +4,12 @@ import concurrent.futures
 import contextlib
 import os
 import pathlib
+import random
 import re
 import signal
 import socket
 import struct
+import subprocess
 import time
 from collections.abc import Iterator
 
@@ -16,10 +18,11 @@ import pytest
 from psycopg.conninfo import conninfo_to_dict
 from psycopg_pool import ConnectionPool
 
-from lakehouse import pki, postgres, runs
+from lakehouse import cli, pki, postgres, runs
 from lakehouse.cluster import WAIT_SECONDS_MAX, wait_until
 from lakehouse.databases import Database, streaming, wait_for_leader
 from lakehouse.process import accepts, suspend
+from lakehouse.recorder import BINARIES, REPOSITORY
 from lakehouse.workers import Workers
 
 IDLE_SECONDS = 1
@@ -301,17 +304,24 @@ def test_bad_options_are_refused(workers: Workers, database: Database) -> None:
     assert workers.platform.request("GET", "/v1/databases/bad").status == 404
 
 
+def run_example(workers: Workers) -> str:
+    [script] = re.findall(r"```sh\n(.*?)```", (REPOSITORY / "docs/services/databases.md").read_text(), re.DOTALL)
+    environment = cli.environment(workers.endpoint, **workers.endpoints) | {"PATH": f"{BINARIES}:{postgres.binaries()}"}
+    wait_for_leader(workers.platform)
+    return subprocess.check_output(["/bin/sh", "-ec", script], env=environment, text=True)
+
+
 def test_it_survives_a_killed_platform_and_a_new_secret_and_then_serves_tls(
     tmp_path: pathlib.Path, threads: concurrent.futures.Executor
 ) -> None:
     with Workers(tmp_path, streaming(tmp_path)) as workers:
-        old = Database.create(workers.platform, "app")
-        old.sql("CREATE TABLE kept AS SELECT 7")
+        assert "streaming" in run_example(workers)
+        old = Database(workers.platform, "notes")
         workers.platform.kill()
         wait_until(lambda: not old.processes(), old.processes)
     with Workers(tmp_path, {**streaming(tmp_path), "auth.session_secret": "another secret, of 32 characters or more"}) as workers:
         wait_for_leader(workers.platform)
-        database = Database(workers.platform, "app")
+        database = Database(workers.platform, "notes")
         workers.platform.stop()
         authority = pki.Certificate(is_ca=True)
         keys = pki.Certificate(authority).install(tmp_path)
@@ -320,7 +330,7 @@ def test_it_survives_a_killed_platform_and_a_new_secret_and_then_serves_tls(
         database.url = psycopg.conninfo.make_conninfo(database.url, port=port, sslmode="verify-full", sslrootcert=str(roots))
         wait_until(lambda: accepts(port), database.platform.child.text)
 
-        assert database.run("psql", "-XAtqc", "INSERT INTO kept VALUES (8); TABLE kept") == "7\n8"
+        assert database.run("psql", "-XAtqc", "INSERT INTO notes VALUES ('again'); TABLE notes") == "hello\nagain"
         with database.connect(sslnegotiation="direct") as session:
             large = os.urandom(4 << 20)
             assert session.execute("SELECT %b", [large], binary=True).fetchall() == [(large,)]
@@ -331,3 +341,50 @@ def test_it_survives_a_killed_platform_and_a_new_secret_and_then_serves_tls(
         # What is sent before the handshake gets a TLS alert.
         assert rest_of(send(database, message(TLS_REQUEST) + startup(database))).startswith(b"S\x15")
         assert (database.platform.stop(), database.processes()) == (0, [])
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("rounds", [30])
+def test_no_client_fails_around_the_moment_of_a_stop(database: Database, rounds: int) -> None:
+    database.sql("CREATE TABLE rounds (number int)")
+    before, pauses = starts(database), random.Random(rounds)
+    for number in range(rounds):
+        time.sleep(IDLE_SECONDS + pauses.uniform(-0.02, 0.02))
+        assert database.sql(f"INSERT INTO rounds VALUES ({number})", "SELECT count(*) FROM rounds") == [(number + 1,)]
+    assert starts(database) > before
+
+
+@pytest.mark.long
+def test_a_name_has_one_database_at_a_time(workers: Workers, database: Database, threads: concurrent.futures.Executor) -> None:
+    body = {"name": "twice", "memory": "64MiB"}
+    responses = threads.map(lambda _: workers.platform.request("POST", "/v1/databases", body), range(2))
+    assert sorted(it.status for it in responses) == [200, 409]
+    first = Database(workers.platform, "twice")
+    assert {it.name for it in (workers.path / "databases").iterdir()} == {database.id, first.id}
+    with contextlib.closing(first.connect()) as session:
+        session.execute("CREATE TABLE old AS SELECT 7")
+        first.call("DELETE")
+        assert b"terminating connection" in rest_of(socket_of(session))
+    second = Database.create(workers.platform, "twice")
+    assert "has no login" in refusal(first.url)
+    assert second.sql("SELECT to_regclass('old')") == [(None,)]
+    second.call("DELETE")
+
+
+@pytest.mark.long
+def test_a_standby_platform_takes_over_and_wakes_it_while_its_own_postgres_is_down(tmp_path: pathlib.Path) -> None:
+    with postgres.Site() as site, Workers(tmp_path, server=(server := site.create().start())) as workers:
+        wait_for_leader(workers.platform)
+        standby = workers.start_platform({"platform.postgres_listen": f"127.0.0.1:{workers.platform.postgres_port}"})
+        database = Database.create(standby, "app", idle=f"{IDLE_SECONDS}s")
+        with contextlib.closing(database.connect()) as session:
+            session.execute("CREATE TABLE kept AS SELECT 7")
+            assert workers.platform.stop() == 0
+        wait_for_leader(standby)
+        wait_until(lambda: accepts(workers.platform.postgres_port), standby.child.text)
+        server.kill()
+        for _ in range(2):
+            assert database.sql("TABLE kept") == [(7,)]
+            database.wait_for("asleep")
+        assert standby.request("DELETE", "/v1/databases/app").status == 503
+        assert database.sql("TABLE kept") == [(7,)]

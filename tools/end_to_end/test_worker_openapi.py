@@ -35,7 +35,7 @@ def test_every_operation_and_parameter_works_as_described(tmp_path):
     with Workers(tmp_path, clients=[WRITER]) as workers:
         client = Client(API, workers.platform)
         workers.secret("HOOK", "the-secret-of-the-hook")
-        for step in (call_deployments, call_runs, call_triggers, call_queues, call_state, call_without_rights):
+        for step in (call_deployments, call_runs, call_triggers, call_queues, call_state, call_databases, call_without_rights):
             step(client.call)
         # This response never ends, so `client` cannot read it.
         login = {"Authorization": "Basic " + base64.b64encode(":".join(ADMIN).encode()).decode()}
@@ -82,6 +82,18 @@ def call_triggers(call):
     for header in ("Idempotency-Key", "X-GitHub-Delivery"):
         twice = [call("postWebhook", NAME | {header: header}, b"", credential="the-secret-of-the-hook", status=202) for _ in "12"]
         assert [it["is_new"] for it in twice] == [True, False]
+
+
+def call_databases(call):
+    name = {"name": "app"}
+    options = {"idle": "1h", "retention": "1d", "durability": "local", "placement": "local", "memory": "256MiB", "cpu": 1.5}
+    assert call("createDatabase", None, name | options)["idle_ms"] == 3600_000
+    assert [call("getDatabase", name)] == call("listDatabases")["databases"]
+    assert call("getDatabaseUrl", name)["url"].startswith("postgresql://")
+    call("backUpDatabase", name)
+    assert call("recoverDatabase", name)["generation"] == 2
+    assert call("restoreDatabase", name, {"name": "copy", "to": None})["name"] == "copy"
+    call("deleteDatabase", name)
 
 
 def call_queues(call):
