@@ -12,8 +12,9 @@ from collections.abc import Iterator
 
 import pytest
 
-from lakehouse import programs, runs, up
+from lakehouse import postgres, programs, runs, up
 from lakehouse.cluster import wait_until
+from lakehouse.databases import Database
 from lakehouse.recorder import BINARIES
 from lakehouse.runs import python, run_once, shell
 from lakehouse.workers import Workers, wait_for_postgres
@@ -33,7 +34,8 @@ def install(prefix: pathlib.Path, lake: pathlib.Path, switches_user: bool) -> No
     (prefix / "bin").mkdir(mode=0o755)
     node = subprocess.check_output([programs.debian("node", "nodejs"), "-p", "process.execPath"], text=True)
     link_or_copy(pathlib.Path(node.strip()), prefix / "bin/node")
-    link_or_copy(BINARIES / "nilas-platform", prefix / "bin/nilas-platform")
+    for name in ("nilas-platform", "nilas"):
+        link_or_copy(BINARIES / name, prefix / "bin" / name)
     for name in ("nilas-server", "nilas-query"):
         (prefix / name).symlink_to(BINARIES / name)
     start = f'PATH="{prefix}/bin:$PATH" exec'
@@ -167,6 +169,17 @@ def test_files_and_privileges_are_confined(workers: Workers, user: str) -> None:
     for _ in range(2):
         [seen] = runs.finished(workers, workers.start_run(name)).printed()
         assert json.loads(seen) == expected | {"user": NOBODY if user == "root" else 0}
+
+
+@pytest.mark.sample("ordinary")
+def test_a_worker_wakes_a_granted_database_and_cannot_reach_it_otherwise(workers: Workers) -> None:
+    database = Database.create(workers.platform, "app", idle="1s")
+    database.sql("CREATE TABLE kept AS SELECT 7")
+    database.wait_for("asleep")
+    psql = f"PGOPTIONS=--idle_session_timeout=0 {postgres.binaries()}/psql -XAtc 'TABLE kept'"
+    assert run_once(workers, shell(f'{psql} "$NILAS_DATABASE_APP_URL"'), 'grants.databases = ["app"]').printed() == ["7"]
+    assert "Connection refused" in run_once(workers, shell(f"{psql} '{database.url}'")).messages()[0]
+    database.call("DELETE")
 
 
 def test_each_limit_stops_only_its_own_run(workers: Workers, user: str) -> None:
