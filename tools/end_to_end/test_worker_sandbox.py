@@ -179,7 +179,7 @@ def test_a_worker_wakes_a_granted_database_and_cannot_reach_it_otherwise(workers
     psql = f"PGOPTIONS=--idle_session_timeout=0 {postgres.binaries()}/psql -XAtc 'TABLE kept'"
     assert run_once(workers, shell(f'{psql} "$NILAS_DATABASE_APP_URL"'), 'grants.databases = ["app"]').printed() == ["7"]
     assert "Connection refused" in run_once(workers, shell(f"{psql} '{database.url}'")).messages()[0]
-    database.call("DELETE")
+    database.wait_for("asleep")
 
 
 def test_each_limit_stops_only_its_own_run(workers: Workers, user: str) -> None:
