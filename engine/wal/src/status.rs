@@ -1,12 +1,12 @@
 //! What a stream reports about itself: the body of `GET /admin/wal`, and the source of its metrics.
 //! The stream's shard updates it, and any thread may copy it.
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use crate::name::Lsn;
 
 /// What a stream is doing on this node.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum State {
     /// Its log is not open here: another node has it, or it cannot be opened yet. Or it is being detached.

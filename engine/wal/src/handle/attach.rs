@@ -28,7 +28,7 @@ const QUEUE_TIME_MAX: Duration = Duration::from_secs(20);
 
 impl Wal {
     /// Starts a stream, or changes how an attached one connects. Returns once its log is open, without waiting for
-    /// Postgres. If another member is receiving the location's WAL, the stream stays there and is reported as waiting.
+    /// Postgres. If another member is receiving the location's WAL, the stream stays there, and the report has no positions.
     pub async fn attach(
         &self,
         settings: StreamSettings,
@@ -73,7 +73,10 @@ impl Streams {
             self.local.acquire_log(&entry.log).await
         };
         match opening.await.inspect_err(|_| self.remove(&entry)) {
-            Ok(_) | Err(LogError::Busy { .. }) => Ok(entry.report()),
+            Ok(_) => Ok(entry.report()),
+            Err(busy @ LogError::Busy { .. }) => {
+                self.remote_report(&entry).await.ok_or_else(|| log_failure(busy))
+            }
             Err(error) => Err(log_failure(error)),
         }
     }

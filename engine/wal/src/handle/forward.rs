@@ -1,5 +1,5 @@
 //! Passes a request for an attached stream to the member that runs it, so that clients can use a load balancer.
-//! A call is a JSON string. The reply is `null`, or a string with the cause of the failure.
+//! Calls and replies are JSON. A member ignores a call that it does not know.
 
 use std::time::Duration;
 
@@ -7,8 +7,9 @@ use bytes::Bytes;
 use nilas_durable::{Patience, StreamId};
 use serde::{Deserialize, Serialize};
 
-use super::{FLUSH_TIME_MAX, RequestError, Streams, log_name};
+use super::{Entry, FLUSH_TIME_MAX, RequestError, Streams, log_name};
 use crate::archive::Location;
+use crate::{Report, State, Status};
 
 const PATIENCE: Patience =
     Patience { for_writer: Duration::ZERO, for_reply: FLUSH_TIME_MAX, is_repeatable: true };
@@ -18,6 +19,17 @@ const PATIENCE: Patience =
 pub(super) enum Call {
     Flush,
     Detach,
+    Status,
+}
+
+/// The stream's state after a call.
+#[derive(Serialize, Deserialize)]
+struct Reply {
+    /// Why the call failed.
+    failure: Option<String>,
+    state: State,
+    error: Option<String>,
+    upload_error: Option<String>,
 }
 
 impl Streams {
@@ -27,11 +39,22 @@ impl Streams {
         location: &Location,
         call: Call,
     ) -> Option<Result<(), RequestError>> {
+        let reply = self.call_owner(location, call).await?;
+        Some(reply.failure.map_or(Ok(()), |cause| Err(RequestError::Unavailable(cause))))
+    }
+
+    /// The report of an entry, with the state and the errors that its stream has on another member.
+    pub(super) async fn remote_report(&self, entry: &Entry) -> Option<Report> {
+        let Reply { state, error, upload_error, .. } =
+            self.call_owner(&entry.settings.location, Call::Status).await?;
+        let report = entry.report();
+        Some(Report { status: Status { state, error, upload_error, ..report.status }, ..report })
+    }
+
+    async fn call_owner(&self, location: &Location, call: Call) -> Option<Reply> {
         let log = self.local.view().layout.find(&log_name(location))?;
         let call = serde_json::to_vec(&call).ok()?;
-        let reply = self.local.call(log, call.into(), PATIENCE).await.ok()?;
-        let failure: Option<String> = serde_json::from_slice(&reply).ok()?;
-        Some(failure.map_or(Ok(()), |cause| Err(RequestError::Unavailable(cause))))
+        serde_json::from_slice(&self.local.call(log, call.into(), PATIENCE).await.ok()?).ok()
     }
 
     pub(super) async fn respond(&self, log: StreamId, call: &[u8]) -> Option<Bytes> {
@@ -42,12 +65,14 @@ impl Streams {
             Call::Detach => {
                 self.detach(entry.settings.name.clone(), &entry.settings.location).await
             }
+            Call::Status => Ok(()),
         };
         let failure = result.err().map(|error| match error {
             RequestError::Unknown(cause)
             | RequestError::Invalid(cause)
             | RequestError::Unavailable(cause) => cause,
         });
-        serde_json::to_vec(&failure).ok().map(Bytes::from)
+        let Status { state, error, upload_error, .. } = entry.status().clone();
+        serde_json::to_vec(&Reply { failure, state, error, upload_error }).ok().map(Bytes::from)
     }
 }

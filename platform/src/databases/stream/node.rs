@@ -54,7 +54,7 @@ pub(super) struct Status {
 #[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum State {
-    /// Another member runs it, or it is being detached.
+    /// Its log is not open, or it is being detached.
     Waiting,
     Streaming,
     Stopped,
