@@ -35,6 +35,7 @@ PROGRAM = f"""#!/bin/sh
 if grep -q broken "$NILAS_TRIGGER"; then echo {shlex.quote(HOSTILE)} >&2; exit 1; fi
 echo all is well
 """
+CRASH = f"#!/bin/sh\necho {shlex.quote(HOSTILE)}; exit 1"
 
 
 @pytest.fixture(scope="module")
@@ -89,4 +90,9 @@ def test_the_workers_page(browser, lake):
     call("POST", "deployments/held/pause")
     for _ in range(100):
         call("POST", "deployments/held/runs")
+    lake.nilas("db", "create", "app", "--idle=1s")
+    for name, settings in {"api": 'grants = { databases = ["app"] }', "broken": ""}.items():
+        call("POST", "deployments", data=archive(f'name = "{name}"\nkind = "container"\nmain = "run"\n{settings}', {"run": CRASH}))
+    assert requests.get(lake.info["gateway"], headers={"Host": "broken.localhost"}, auth=admin_key(lake), timeout=120).status_code == 502
+    wait_until(lambda: call("GET", "databases/app")["state"] == "asleep", lake.child.text)
     visit(browser, lake, "workers")

@@ -1,4 +1,4 @@
-// The node's WAL streams. A node without [[wal]] shows no card.
+// The node's WAL streams. A node without any shows no card.
 
 import { NONE, bar, byId, bytes, element, show, table, wrapped } from "./view.js";
 

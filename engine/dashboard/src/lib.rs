@@ -40,6 +40,7 @@ const FILES: &[(&str, &str)] = files![
     "workers/deployments.js",
     "workers/main.js",
     "workers/runs.js",
+    "workers/services.js",
 ];
 const LINKS_PATH: &str = "/dashboard/links.json";
 

@@ -30,7 +30,7 @@ pub(crate) fn of(current: Page, config: &Config) -> Value {
     let links = [
         link(Page::Node, "Node", true, config.server.admin_uses_tls),
         link(Page::Sql, "SQL", has_query, has_tls),
-        link(Page::Workers, "Workers", has_workers, has_tls),
+        link(Page::Workers, "Workers and services", has_workers, has_tls),
     ];
     links.into_iter().flatten().collect()
 }

@@ -209,6 +209,20 @@ const workers = {
     await page.selectOption("#state", "");
   },
 
+  async "shows containers and databases with their failures, grants and logs, and wakes none"() {
+    await sees("#containers", hostile);
+    await choose("#containers", "broken");
+    await sees("#log", hostile);
+    await choose("#containers", "api");
+    await sees("#grants", /Databasesapp.*need a credential.*up to 8/);
+    await choose("#databases", "app");
+    await sees("#log", "stored a backup");
+    await sees("#containers tr", /^apiasleep1statelesslocal000–$/);
+    await sees("#databases tr", /^appasleep0localstreaming \(local\)20.*7 dapi$/);
+    assert.deepEqual(await texts("#deployments button"), ["held", "yearly"]);
+    await audit(page, "services");
+  },
+
   async "shows a deployment's grants, and its runs in the order of time"() {
     await page.press("#choose-yearly", "Enter");
     await sees("#choose-yearly[aria-pressed=true]:focus");

@@ -7,7 +7,9 @@ import { localTime, selector } from "./runs.js";
  * @typedef {object} Settings
  * @property {Record<string, string>[]} triggers
  * @property {Record<string, {table: string}>} outputs
- * @property {{read: string[], write: string[], queues: string[], hosts: {name: string, port: number}[]}} grants
+ * @property {{read: string[], write: string[], queues: string[], databases?: string[], hosts: {name: string, port: number}[]}} grants
+ * @property {{image: {reference: string} | null, replicas_max: number, idle_ms: number, public: boolean}} [container]
+ * @property {string} main
  * @property {string[]} secrets
  * @property {string} network
  * @property {number} timeout_ms
@@ -42,7 +44,7 @@ export function showDeployments(deployments, schedules, summaries, selected) {
     ];
   });
   const headings = ["Name", "State", "Revision", "Triggers", "Next tick", "Waiting", "Running", "Succeeded, 24 h", "Failed, 24 h"];
-  show("deployments", table(headings, rows, "Nothing is deployed. Start with nilas init and nilas deploy."));
+  show("deployments", table(headings, rows, "No worker is deployed. Start with nilas init and nilas deploy."));
 }
 
 /** @param {Record<string, string>} trigger */
@@ -57,18 +59,38 @@ function nextTick(schedule) {
   return [localTime(schedule.next_tick), schedule.blocked_by ? small(`waits for run ${schedule.blocked_by}`) : ""];
 }
 
+/**
+ * @param {Settings} record
+ * @returns {Record<string, string[]>}
+ */
+function limits({ container, main, memory_bytes, cpu, timeout_ms, concurrency, attempts }) {
+  const resources = `${bytes(memory_bytes)}, ${counted(cpu, "core")}`;
+  if (!container) {
+    return {
+      "Each attempt": [`${duration(timeout_ms / 1000)}, ${resources}`],
+      "Runs": [`${concurrency} at a time, ${counted(attempts, "attempt")} each`],
+    };
+  }
+  return {
+    "Program": [container.image?.reference ?? main],
+    "Callers": [container.public ? "anyone" : "need a credential"],
+    "Replicas": [`up to ${container.replicas_max}, each with ${resources}`],
+    "Sleeps after": [duration(container.idle_ms / 1000)],
+  };
+}
+
 /** @param {Deployment} deployment */
 export function showGrants({ name, record }) {
-  const { read, write, queues, hosts } = record.grants;
+  const { read, write, queues, hosts, databases = [] } = record.grants;
   const lists = {
     "Reads": read,
     "Writes": write,
-    "Outputs": Object.entries(record.outputs).map(([output, { table }]) => `${output} → ${table}`),
+    ...(record.container ? {} : { "Outputs": Object.entries(record.outputs).map(([output, { table }]) => `${output} → ${table}`) }),
+    "Databases": databases,
     "Sends to queues": queues,
     "Connects to": record.network === "host" ? ["any host"] : hosts.map((host) => `${host.name}:${host.port}`),
     "Secrets": record.secrets,
-    "Each attempt": [`${duration(record.timeout_ms / 1000)}, ${bytes(record.memory_bytes)}, ${counted(record.cpu, "core")}`],
-    "Runs": [`${record.concurrency} at a time, ${counted(record.attempts, "attempt")} each`],
+    ...limits(record),
   };
   show("grants-name", `of ${name}`);
   show("grants", Object.entries(lists).map(([label, values]) =>

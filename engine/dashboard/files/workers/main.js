@@ -5,13 +5,14 @@ import { find, messageOf, onChoice, request, requireSignIn } from "../session.js
 import { show } from "../view.js";
 import { showDeployments, showGrants } from "./deployments.js";
 import { LOG_ENTRIES_MAX, showLog, showRuns } from "./runs.js";
+import { showContainers, showDatabases } from "./services.js";
 
 const INTERVAL_MS = 5000;
 const TIMEOUT_MS = 40_000;
 const PAGE_RUNS_MAX = 100;
 
 const states = find("state", HTMLSelectElement);
-const selected = { deployment: "", run: "" };
+const selected = { deployment: "", run: "", service: "" };
 /** @type {number[]} The last run of each newer page. */
 let cursors = [];
 /** @type {number | null} The last run of this page, if there are older ones. */
@@ -30,29 +31,62 @@ async function get(signal, path, filters = {}) {
 }
 
 /** @param {AbortSignal} signal */
-async function load(signal) {
+async function loadServices(signal) {
+  const { containers } = await get(signal, "containers");
+  const { databases } = await get(signal, "databases");
+  if (![...containers, ...databases].some(({ name }) => name === selected.service)) selected.service = "";
+
+  const focused = document.activeElement?.id;
+  find("containers-card", HTMLElement).hidden = !containers.length;
+  showContainers(containers, selected.service);
+  find("databases-card", HTMLElement).hidden = !databases.length;
+  showDatabases(databases, selected.service);
+  restoreFocus(focused);
+}
+
+/** @param {AbortSignal} signal */
+async function loadWorkers(signal) {
   /** @type {{deployments: import("./deployments.js").Deployment[]}} */
   const { deployments } = await get(signal, "deployments");
-  const deployment = deployments.find(({ name }) => name === selected.deployment);
+  const deployment = deployments.find(({ name }) => name === (selected.deployment || selected.service));
   if (!deployment) selected.deployment = "";
   const { schedules } = await get(signal, "schedules");
   const summary = await get(signal, "runs/summary");
   const filters = { deployment: selected.deployment, state: states.value, before: cursors.at(-1), limit: PAGE_RUNS_MAX + 1 };
   const { runs } = await get(signal, "runs", filters);
-  const log = selected.run && (await get(signal, "logs", { run: selected.run, limit: LOG_ENTRIES_MAX + 1 }));
+  const { run, service } = selected;
+  const log = (run || service) && (await get(signal, "logs", { run, deployment: service, limit: LOG_ENTRIES_MAX + 1 }));
 
   const focused = document.activeElement?.id;
-  showDeployments(deployments, schedules, summary.deployments, selected.deployment);
+  showDeployments(deployments.filter(({ record }) => !record.container), schedules, summary.deployments, selected.deployment);
   find("grants-card", HTMLElement).hidden = !deployment;
   if (deployment) showGrants(deployment);
-  show("runs-name", deployment ? `of ${deployment.name}; choose it again for all` : "of all deployments");
-  showRuns(runs.slice(0, PAGE_RUNS_MAX), selected.run);
+  find("runs-card", HTMLElement).hidden = Boolean(service);
+  show("runs-name", deployment ? `of ${deployment.name}; choose it again for all` : "of all workers");
+  showRuns(runs.slice(0, PAGE_RUNS_MAX), run);
   nextCursor = runs.length > PAGE_RUNS_MAX ? runs[PAGE_RUNS_MAX - 1].id : null;
   find("older", HTMLElement).ariaDisabled = String(!nextCursor);
   find("newer", HTMLElement).ariaDisabled = String(!cursors.length);
   find("log-card", HTMLElement).hidden = !log;
-  if (log) showLog(selected.run, log.entries);
-  if (focused) document.getElementById(focused)?.focus({ preventScroll: true });
+  if (log) showLog({ run, service }, log.entries);
+  restoreFocus(focused);
+}
+
+/** @param {string | undefined} id */
+function restoreFocus(id) {
+  if (id) document.getElementById(id)?.focus({ preventScroll: true });
+}
+
+/**
+ * Services need the leader and workers need Postgres, so one part can be shown while the other fails.
+ * @param {AbortSignal} signal
+ */
+async function load(signal) {
+  try {
+    await loadServices(signal);
+  } finally {
+    await loadWorkers(signal);
+  }
 }
 
 /** Replaces an update that is in progress. */
@@ -78,13 +112,23 @@ function turnTo(newerPages) {
 /** @param {string} run */
 async function selectRun(run) {
   selected.run = run;
+  selected.service = "";
   await update();
   find("log-card", HTMLElement).scrollIntoView({ block: "nearest" });
 }
 
+/** @param {string} name */
+function selectService(name) {
+  selected.service = name === selected.service ? "" : name;
+  selected.deployment = selected.run = "";
+  turnTo([]);
+}
+
+onChoice("containers", selectService);
+onChoice("databases", selectService);
 onChoice("deployments", (name) => {
   selected.deployment = name === selected.deployment ? "" : name;
-  selected.run = "";
+  selected.run = selected.service = "";
   turnTo([]);
 });
 onChoice("runs", selectRun);

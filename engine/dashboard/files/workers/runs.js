@@ -15,7 +15,7 @@ import { NONE, clipped, count, duration, element, show, small, table, wrapped } 
  * @property {string | null} interval_start
  * @property {string | null} error
  */
-/** @typedef {{time: string, attempt: number, kind: string, message: string}} LogEntry */
+/** @typedef {{time: string, attempt: number | null, instance?: string, kind: string, message: string}} LogEntry */
 
 export const LOG_ENTRIES_MAX = 1000;
 const SPAN_MS_MIN = 1000;
@@ -75,13 +75,13 @@ function timeline(runs) {
 }
 
 /**
- * @param {string} run
+ * @param {{run: string, service: string}} subject One of the two is empty.
  * @param {LogEntry[]} entries The last ones. More than the limit means that there are earlier ones.
  */
-export function showLog(run, entries) {
+export function showLog({ run, service }, entries) {
   const rest = entries.length > LOG_ENTRIES_MAX ? `: the last ${count(LOG_ENTRIES_MAX)} entries; nilas logs shows earlier ones` : "";
-  show("log-name", `of run ${run}${rest}`);
-  const rows = entries.slice(-LOG_ENTRIES_MAX).map(({ time, attempt, kind, message }) =>
-    [localTime(time), String(attempt), kind, wrapped(message, kind === "error" ? "red" : "")]);
-  show("log", table(["Time", "Attempt", "Kind", "Message"], rows, "This run has no log entries."));
+  show("log-name", service ? `of ${service}${rest}` : `of run ${run}${rest}`);
+  const rows = entries.slice(-LOG_ENTRIES_MAX).map(({ time, attempt, instance, kind, message }) =>
+    [localTime(time), String(instance ?? attempt ?? NONE), kind, wrapped(message, kind === "error" ? "red" : "")]);
+  show("log", table(["Time", service ? "Instance" : "Attempt", "Kind", "Message"], rows, "There are no log entries."));
 }
