@@ -522,3 +522,37 @@ tests:
       - expr: count(ALERTS{alertname="NilasJobsFailing", alertstate="firing", instance="a"})
         eval_time: 95m
         exp_samples: [{labels: "{}", value: 1}]
+  - interval: 1m
+    input_series:
+      - series: nilas_platform_container_starts_total{job="nilas",instance="a",container="old",outcome="failed"}
+        values: 3+0x90 4+0x10
+      - series: nilas_platform_container_starts_total{job="nilas",instance="a",container="new",outcome="failed"}
+        values: _x90 1+0x10
+    alert_rule_test:
+      - {alertname: NilasContainerStartsFailing, eval_time: 40m, exp_alerts: []}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="NilasContainerStartsFailing", alertstate="firing"})
+        eval_time: 95m
+        exp_samples: [{labels: "{}", value: 2}]
+  - interval: 1m
+    input_series:
+      - series: nilas_platform_database_starts_total{job="nilas",instance="a",database="old",outcome="failed"}
+        values: 3+0x90 4+0x10
+      - series: nilas_platform_database_starts_total{job="nilas",instance="a",database="new",outcome="failed"}
+        values: _x90 1+0x10
+    alert_rule_test:
+      - {alertname: NilasDatabaseStartsFailing, eval_time: 40m, exp_alerts: []}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="NilasDatabaseStartsFailing", alertstate="firing"})
+        eval_time: 95m
+        exp_samples: [{labels: "{}", value: 2}]
+  - interval: 1m
+    input_series:
+      - series: nilas_platform_database_backup_overdue_seconds{job="nilas",instance="a",database="app"}
+        values: 0+0x20 0+60x80
+    alert_rule_test:
+      - {alertname: NilasDatabaseBackupOverdue, eval_time: 40m, exp_alerts: []}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="NilasDatabaseBackupOverdue", alertstate="firing", database="app"})
+        eval_time: 95m
+        exp_samples: [{labels: "{}", value: 1}]

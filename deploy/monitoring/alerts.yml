@@ -325,3 +325,29 @@ groups:
         annotations:
           summary: A job has failed and is not retried.
           description: Find it with nilas runs, read nilas logs, fix the worker, and use nilas retry.
+      - alert: NilasContainerStartsFailing
+        # The second part covers a failure before the first scrape, which is no increase.
+        expr: |
+          increase(nilas_platform_container_starts_total{outcome="failed"}[15m]) > 0
+          or (nilas_platform_container_starts_total{outcome="failed"} > 0
+              unless last_over_time(nilas_platform_container_starts_total{outcome="failed"}[1d] offset 15m))
+        labels: {severity: warning}
+        annotations:
+          summary: Container {{ $labels.container }} has failed to start.
+          description: nilas deployments and nilas logs give the cause. Fix it and deploy, or use nilas rollback.
+      - alert: NilasDatabaseStartsFailing
+        expr: |
+          increase(nilas_platform_database_starts_total{outcome="failed"}[15m]) > 0
+          or (nilas_platform_database_starts_total{outcome="failed"} > 0
+              unless last_over_time(nilas_platform_database_starts_total{outcome="failed"}[1d] offset 15m))
+        labels: {severity: critical}
+        annotations:
+          summary: Database {{ $labels.database }} has failed to start.
+          description: nilas db list and nilas logs give the cause. If its directory is lost, use nilas db recover.
+      - alert: NilasDatabaseBackupOverdue
+        # A database is not woken for a backup, so the age of its last one alone means nothing.
+        expr: nilas_platform_database_backup_overdue_seconds > 3600
+        labels: {severity: warning}
+        annotations:
+          summary: The daily backup of database {{ $labels.database }} is overdue, so a recovery has more WAL to replay.
+          description: Run nilas db backup, which gives the cause if it fails.
