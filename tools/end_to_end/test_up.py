@@ -3,6 +3,7 @@
 import json
 import os
 import pathlib
+import re
 import secrets
 import shutil
 import signal
@@ -134,6 +135,19 @@ def test_a_copy_has_all_tables_and_runs_beside_its_original(tmp_path):
         nilas("catalog", "export", env=copy.variables | {"AWS_SECRET_ACCESS_KEY": "wrong"}, status=4)
         copy.nilas("deployments")
     assert (moved / "nilas.toml").read_bytes() == configuration
+
+
+def test_a_configuration_from_before_services_still_starts(tmp_path):
+    with Up(tmp_path / "lake", variables=NO_POSTGRES) as up:
+        create_table(up)
+        up.nilas("put", "-", "s3://lake/plain", input="x")
+        assert (up.directory / "data/lake/plain").read_text() == "x"
+    file, store = up.directory / "nilas.toml", up.directory / "nilas.store"
+    file.write_text(re.sub(r"(gateway|postgres)_listen = .*\n|\[write_back]\n(.+\n)+", "", file.read_text()))
+    store.unlink()
+    with Up(up.directory, variables=NO_POSTGRES) as old:
+        assert old.sql("SELECT n FROM shop.t") == [[1]] and not store.exists()
+        assert not {old.info[name].rpartition(":")[2] for name in ("gateway", "postgres")} & {"0", "9005", "9006"}
 
 
 def test_a_deleted_catalog_is_reported_and_can_be_restored(tmp_path):
