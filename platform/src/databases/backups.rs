@@ -18,7 +18,7 @@ use super::ledger::{self, Ledger, Position};
 pub use super::recovery::routes;
 use super::server::Server;
 use crate::error::Result;
-use crate::record::Record;
+use crate::record::{Database, Record};
 use crate::workers::Workers;
 
 const BACKUP_INTERVAL: Duration = Duration::from_secs(24 * 3600);
@@ -39,8 +39,8 @@ pub struct Backups {
 struct Entry {
     /// The newest that this process has read or written.
     ledger: Option<Arc<Ledger>>,
-    /// The servers of this process, including those that start or stop.
-    servers: usize,
+    /// The number of [`InUse`]s.
+    users: usize,
     /// When the last of them ended, or the ledger was first read.
     unused_since: Timestamp,
     /// Since when a backup is needed.
@@ -73,7 +73,7 @@ impl Backups {
     }
 }
 
-/// Shows that this process has a server for a database, so that an unfinished one is not taken for abandoned.
+/// Shows that this process runs or removes a database, so that `retention` leaves it alone.
 pub(super) struct InUse {
     workers: Arc<Workers>,
     id: String,
@@ -81,7 +81,7 @@ pub(super) struct InUse {
 
 impl InUse {
     pub(super) fn new(workers: &Arc<Workers>, id: &str) -> InUse {
-        workers.databases.backups.with_entry(id, |entry| entry.servers += 1);
+        workers.databases.backups.with_entry(id, |entry| entry.users += 1);
         InUse { workers: Arc::clone(workers), id: id.to_owned() }
     }
 }
@@ -91,7 +91,7 @@ impl Drop for InUse {
         let backups = &self.workers.databases.backups;
         if let Some(entry) = backups.entries().get_mut(&self.id) {
             // A purge forgets the count.
-            entry.servers = entry.servers.saturating_sub(1);
+            entry.users = entry.users.saturating_sub(1);
             entry.unused_since = Timestamp::now();
         }
         backups.changed.notify_one();
@@ -127,8 +127,8 @@ async fn back_up_if_due(
     if !due_in.is_zero() {
         return Ok(due_in.min(BACKUP_INTERVAL));
     }
-    if has_grown(ledger.current()?.backed_up, server.position().await?)
-        && let Some(_awake) = workers.databases.keep_awake(id)
+    if let Some(_awake) = workers.databases.keep_awake(id)
+        && has_grown(ledger.current()?.backed_up, server.position().await?)
     {
         backups.with_entry(id, |entry| *entry.overdue_since.get_or_insert_with(Timestamp::now));
         server.back_up().await?;
@@ -153,6 +153,12 @@ pub async fn last_backup_at(workers: &Workers, record: &Record) -> Option<Timest
         Some(ledger) => ledger.last_backup_at(),
         None => ledger::read(workers, id).await.ok()?.last_backup_at(),
     }
+}
+
+/// The registry lacks a recovery that ended while the platform's Postgres was down.
+pub fn generation(workers: &Workers, database: &Database) -> u64 {
+    let ledger = workers.databases.backups.ledger(&database.id);
+    ledger.map_or(0, |ledger| ledger.generation).max(database.generation)
 }
 
 pub fn write_metrics(workers: &Workers, page: &mut Exposition) {

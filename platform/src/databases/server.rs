@@ -268,6 +268,7 @@ impl Server {
 
 /// Deletes the data directories of a database that has been deleted, or was not created. Its backups expire later.
 pub async fn remove(workers: &Arc<Workers>, record: &Record) -> Result<()> {
+    let _in_use = InUse::new(workers, &record.database().id);
     instance::remove_volume(workers, record).await?;
     let marking = ledger::update(workers, &record.database().id, |ledger| {
         ledger.server.clear();

@@ -33,7 +33,8 @@ pub struct Description {
 impl Description {
     pub async fn new(workers: &Workers, record: &Record) -> Description {
         let last_backup_at = backups::last_backup_at(workers, record).await;
-        let database = record.database().clone();
+        let generation = backups::generation(workers, record.database());
+        let database = Database { generation, ..record.database().clone() };
         let slot = workers.databases.existing_slot(&database.id).unwrap_or_default();
         let (phase, error) = {
             let state = slot.state.borrow();

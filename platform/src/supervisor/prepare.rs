@@ -22,21 +22,30 @@ pub(super) async fn run(
     preparation: &Preparation,
 ) -> io::Result<()> {
     let directory = workspace.directory(generation);
-    match preparation {
-        Preparation::Check(progress) => {
-            let Some(defect) = find_defect(workspace, &directory, progress).await? else {
-                return Ok(());
-            };
-            return Err(io::Error::other(format!(
-                "its data directory (generation {generation}) {defect}; put the right one back, or \
-                 rebuild it from the bucket with `nilas db recover`"
-            )));
+    let built = match preparation {
+        Preparation::Check(progress) => return check(workspace, generation, progress).await,
+        Preparation::LeaveArchive => return leave_archive(workspace, &directory, &[]).await,
+        _ if directory.path.exists() => {
+            let message = format!("the new generation {generation} has a directory; try again");
+            return Err(io::Error::other(message));
         }
-        Preparation::Initialise => initialise(workspace, &directory).await?,
-        Preparation::Replay(source) => replay(workspace, &directory, source).await?,
-        Preparation::LeaveArchive => leave_archive(workspace, &directory, &[]).await?,
+        Preparation::Initialise => initialise(workspace, &directory).await,
+        Preparation::Replay(source) => replay(workspace, &directory, source).await,
+    };
+    // The previous generation may need the room.
+    built.inspect_err(|_| drop(fs::remove_dir_all(&directory.path)))?;
+    // It was written without syncs, which would take seconds for its many small files.
+    Ok(rustix::fs::syncfs(File::open(&directory.path)?)?)
+}
+
+async fn check(workspace: &Workspace, generation: u64, progress: &Progress) -> io::Result<()> {
+    match find_defect(workspace, &workspace.directory(generation), progress).await? {
+        None => Ok(()),
+        Some(defect) => Err(io::Error::other(format!(
+            "its data directory (generation {generation}) {defect}; put the right one back, or \
+             rebuild it from the bucket with `nilas db recover`"
+        ))),
     }
-    File::open(workspace.volume.path())?.sync_all()
 }
 
 /// Why the directory must not be started. An older copy of it, as from a disk's snapshot, would lose commits in silence.
@@ -74,7 +83,8 @@ async fn initialise(workspace: &Workspace, directory: &DataDirectory) -> io::Res
     command.arg(&directory.path).args(["--username", USER, "--auth=reject", "--data-checksums"]);
     // Indexes in this order stay valid on a machine with another C library.
     command.args(["--encoding=UTF8", "--locale=C", "--lc-ctype=C.UTF-8"]);
-    tools::run(command.arg(format!("--wal-segsize={SEGMENT_MIB}"))).await.map(drop)
+    command.args(["--no-sync", &format!("--wal-segsize={SEGMENT_MIB}")]);
+    tools::run(&mut command).await.map(drop)
 }
 
 async fn replay(
@@ -100,7 +110,7 @@ async fn replay(
         copy_wal(predecessor, directory, &source.newest_segment)?;
     }
     let restore = format!("restore_command={restore} --archive-only --admin= %f %p");
-    leave_archive(workspace, directory, &[restore]).await?;
+    leave_archive(workspace, directory, &[restore, "fsync=off".to_owned()]).await?;
     let reached = directory.control()?.checkpoint;
     if predecessor.and_then(|it| it.control().ok()).is_some_and(|it| it.checkpoint > reached) {
         return Err(io::Error::other(

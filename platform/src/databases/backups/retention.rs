@@ -114,7 +114,7 @@ fn chores(workers: &Workers, entry: &Entry) -> Vec<(Chore, Timestamp)> {
     let expiry = |time: Timestamp| time.checked_add(ledger.retention()).unwrap_or(Timestamp::MAX);
     if !is_live(workers, ledger) {
         return match ledger.removed_at {
-            _ if entry.servers > 0 => Vec::new(),
+            _ if entry.users > 0 => Vec::new(),
             Some(time) if ledger.archives.is_empty() => vec![(Chore::Purge, time)],
             Some(time) => vec![(Chore::Purge, expiry(time))],
             // The request that deletes it gets the first try.
@@ -126,7 +126,7 @@ fn chores(workers: &Workers, entry: &Entry) -> Vec<(Chore, Timestamp)> {
     let mut chores = Vec::from_iter(second.map(|time| (Chore::Prune, expiry(time))));
     let is_behind =
         ledger.current().is_ok_and(|it| it.method == Method::Archiving && !it.is_complete);
-    if is_behind && entry.servers == 0 {
+    if is_behind && entry.users == 0 {
         chores.push((Chore::Archive, entry.unused_since + ARCHIVING_DELAY));
     }
     chores

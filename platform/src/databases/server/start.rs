@@ -96,6 +96,12 @@ impl Server {
     }
 
     async fn start_from(&mut self, source: Source, ledger: &Ledger) -> Result<()> {
+        if ledger.generation < self.record.database().generation {
+            return Err(ErrorKind::Conflict.error(format!(
+                "the object {} is from before its last recovery; put back its last version",
+                ledger::path(&self.workers, self.id())
+            )));
+        }
         match source {
             Source::New => self.prepare(None, Preparation::Initialise).await?,
             Source::Copy(copy) => self.replay(*copy).await?,

@@ -2,7 +2,7 @@
 //! Parts are compressed, sent and retried by themselves, so memory stays bounded and no origin needs multipart uploads.
 
 use std::io::{self, Read};
-use std::path::Path;
+use std::path::{Component, Path};
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
@@ -147,7 +147,7 @@ pub(in crate::wal) async fn unpack(
     let ((sender, parts), target) = (mpsc::channel(1), folder.to_owned());
     let extracting = spawn_blocking(move || {
         let mut joined = Joined { part: Bytes::new(), parts };
-        tar::Archive::new(&mut joined).unpack(target)?;
+        extract(tar::Archive::new(&mut joined), &target)?;
         io::copy(&mut joined, &mut io::sink())
     });
     let download = |(name, checksum): (String, _)| async move {
@@ -179,4 +179,23 @@ pub(in crate::wal) async fn unpack(
         let causes: Vec<String> = causes.map(ToString::to_string).collect();
         format!("cannot extract the backup into {}: {}", folder.display(), causes.join(": ")).into()
     })
+}
+
+/// The library resolves each path, so that no link leads out of the folder. That fails for a folder that this user reaches
+/// only through an inherited descriptor. There, links are refused instead.
+fn extract(mut tar: tar::Archive<impl io::Read>, folder: &Path) -> io::Result<()> {
+    if folder.canonicalize().is_ok() {
+        return tar.unpack(folder);
+    }
+    for entry in tar.entries()? {
+        let mut entry = entry?;
+        let (path, kind) = (entry.path()?.into_owned(), entry.header().entry_type());
+        let is_inside =
+            path.components().all(|it| matches!(it, Component::Normal(_) | Component::CurDir));
+        if !is_inside || !(kind.is_file() || kind.is_dir()) {
+            return Err(io::Error::other(format!("{path:?} is a link, or outside the directory")));
+        }
+        entry.unpack(folder.join(path))?;
+    }
+    Ok(())
 }
