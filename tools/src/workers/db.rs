@@ -64,8 +64,8 @@ pub(crate) struct CreateArguments {
     #[arg(long, value_name = "SIZE")]
     memory: Option<String>,
     /// The cores that it may use [default: 1]
-    #[arg(long, value_name = "CORES")]
-    cpu: Option<serde_json::Number>,
+    #[arg(long, value_name = "CORES", value_parser = parse_cores)]
+    cpu: Option<f64>,
     #[command(flatten)]
     #[serde(skip)]
     connection: ConnectionArguments,
@@ -144,6 +144,14 @@ impl NameArguments {
         let request = Request::delete(self.path());
         self.connection.connect()?.send(request, Bytes::new()).await
     }
+}
+
+/// JSON would turn an infinite number into null, and so into the default.
+fn parse_cores(text: &str) -> Result<f64, &'static str> {
+    text.parse()
+        .ok()
+        .filter(|cores: &f64| cores.is_finite())
+        .ok_or("expected a number, such as 0.5")
 }
 
 fn created(database: &Value) -> String {

@@ -1,11 +1,11 @@
-//! The Prometheus families of WAL streams, one series for each `[[wal]]` entry.
+//! The Prometheus families of WAL streams, one series for each stream.
 //! The time of a flush is `nilas_write_back_sync_seconds`, since the streams use that store.
 
 use nilas_wal::{Report, State, Status};
 
 use nilas_service::exposition::Exposition;
 
-/// The families of a node with `[[wal]]`.
+/// The families of a node with streams.
 pub(crate) fn wal_text(streams: &[Report]) -> String {
     let mut page = Exposition::default();
     let mut gauge = |name, help, value: fn(&Status) -> u64| {
