@@ -25,7 +25,7 @@ def workers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Workers]:
 
 def scale_through_a_revision(container: Container) -> None:
     """Takes a new container, in any placement, from zero to its maximum, through a revision and back to zero."""
-    keys = {"replicas_max": 3, "requests_per_replica": 2, "idle": "1s", "health": "/healthz", "memory": "256MiB"}
+    keys = {"replicas_max": 3, "requests_per_replica": 2, "health": "/healthz", "memory": "256MiB"}
     assert container.deploy("1", **keys).status()["state"] == "asleep"
     with container.load(clients=8) as histories:
 
@@ -35,7 +35,7 @@ def scale_through_a_revision(container: Container) -> None:
         container.wait_until(lambda: len(instances("1")) >= 3)
         container.deploy("2", **keys)
         container.wait_until(lambda: len(instances("2")) >= 3 and container.replicas() == ["ready"] * 3)
-    container.await_state("asleep")
+    container.deploy("2", **keys, idle="1s").await_state("asleep")
     assert len(instances("1")) == len(instances("2")) == 3
     for history in histories:
         assert history == sorted(history, key=lambda it: it["version"])
@@ -110,12 +110,15 @@ def test_requests_go_to_the_least_busy_replica_that_listens(workers: Workers) ->
         finish = container.hold()
         container.get()
         container.wait_until(lambda: container.replicas() == ["ready", "ready"])
+        container.await_requests(1)
         deaf = container.get("/deafen")["instance"]
+        container.await_requests(1)
         busy = container.get()["instance"]
         assert deaf != busy == finish().json()["instance"]
         assert container.replicas() == ["ready", "unhealthy"]
 
 
+@pytest.mark.long
 def test_a_revision_replaces_one_that_fills_the_allocation(workers: Workers) -> None:
     with Container(workers.platform, "large", memory=ALLOCATION).deploy("1") as container, container.load(clients=2):
         container.await_state("running")

@@ -75,9 +75,9 @@ class Container:
 
     def hold(self) -> Callable[[], Response]:
         """Keeps a request in flight, by withholding its body until the result is called."""
-        before = self.status()["in_flight"]
+        self.await_requests(0)
         connection = self.send(method="POST", headers={"Content-Length": "1"})
-        self.wait_until(lambda: self.status()["in_flight"] > before)
+        self.await_requests(1)
         return lambda: response_of(connection, b".")
 
     @contextlib.contextmanager
@@ -123,6 +123,9 @@ class Container:
 
     def await_state(self, state: str) -> None:
         self.wait_until(lambda: self.status()["state"] == state)
+
+    def await_requests(self, in_flight: int) -> None:
+        self.wait_until(lambda: self.status()["in_flight"] == in_flight)
 
     def await_log(self, text: str) -> None:
         self.wait_until(lambda: text in self.log())
