@@ -137,7 +137,7 @@ def test_an_open_transaction_keeps_it_awake_but_a_pool_does_not(database: Databa
             assert session.execute("TABLE pooled").fetchall() == [(7,)]
 
 
-def test_connections_during_a_stop_wait_and_share_one_start(
+def test_connections_during_a_stop_wait_until_they_give_up_or_share_one_start(
     workers: Workers, database: Database, threads: concurrent.futures.Executor
 ) -> None:
     with database.connect() as session:
@@ -147,6 +147,8 @@ def test_connections_during_a_stop_wait_and_share_one_start(
     try:
         database.wait_for("stopping")
         results = [threads.submit(database.sql, "TABLE stopped") for _ in range(10)]
+        with send(database, startup(database)):
+            wait_until(lambda: database.status()["connections"] == 11, database.status)
         wait_until(lambda: database.status()["connections"] == 10, database.status)
     finally:
         os.kill(workers.node.pid, signal.SIGCONT)

@@ -187,7 +187,11 @@ impl Client {
         }
         let slot = workers.databases.slot(record);
         let _place = slot.admit()?;
-        let woken = timeout(WAKE_TIME_MAX, slot.wake(workers, record, Some(user))).await;
+        let woken = tokio::select! {
+            biased;
+            woken = timeout(WAKE_TIME_MAX, slot.wake(workers, record, Some(user))) => woken,
+            () = self.until_closed() => return Ok(()),
+        };
         let mut awake = woken.map_err(|_| {
             let message = format!(
                 "the database {name} was not ready within {WAKE_TIME_MAX:?}; see \
@@ -200,6 +204,14 @@ impl Client {
         let is_allowed = || logins::exists(workers, record, user);
         awake.used_at = relay::run(&mut *self.stream, server, is_allowed).await;
         Ok(())
+    }
+
+    /// Clients that time out and retry must not pile up. If one sends more instead, that goes to the server too.
+    async fn until_closed(&mut self) {
+        if let Ok(byte) = self.stream.read_u8().await {
+            self.message.push(byte);
+            std::future::pending().await
+        }
     }
 
     /// The node neither wakes a database nor keeps it awake. A server needs it while it starts and stops.
