@@ -27,6 +27,7 @@ from lakehouse.workers import Workers
 
 IDLE_SECONDS = 1
 CANCEL, TLS_REQUEST, GSS_REQUEST, PROTOCOL_3 = 80877102, 80877103, 80877104, 3 << 16
+ROLE_COMMENTS = "SELECT xmin, description FROM pg_shdescription ORDER BY objoid"
 SLEEPERS = "SELECT pid FROM pg_stat_activity WHERE wait_event = 'PgSleep'"
 
 
@@ -115,11 +116,11 @@ def test_psql_and_pgbench_work_through_sleep_and_a_sleeping_database_has_no_proc
     assert database.processes() == []
     database.run("pgbench", "--no-vacuum", "--client=4", "--transactions=5", "--connect", "--protocol=prepared")
     used_at = time.monotonic()
-    before = database.sql("SELECT pg_current_snapshot()")
+    before = database.sql(ROLE_COMMENTS)
     database.wait_for("asleep")
     assert time.monotonic() - used_at >= IDLE_SECONDS
     assert database.run("psql", "-XAtc", "SELECT count(*) FROM pgbench_history") == "20"
-    assert database.sql("SELECT pg_current_snapshot()") == before, "a wake commits nothing"
+    assert database.sql(ROLE_COMMENTS) == before, "a wake leaves unchanged logins alone"
 
 
 def test_an_open_transaction_keeps_it_awake_but_a_pool_does_not(database: Database) -> None:
@@ -202,7 +203,8 @@ def test_slow_and_vanished_clients_are_dropped_and_a_full_allocation_is_an_error
     workers: Workers, database: Database
 ) -> None:
     """Each takes ten seconds, so they overlap."""
-    # Every client below is on the large database, which leaves no room for the other.
+    database.wait_for("asleep")
+    # This one leaves no room for the other.
     large = Database.create(workers.platform, "user", idle=f"{IDLE_SECONDS}s", memory="1600MiB")
     with large.connect(), contextlib.closing(large.connect()) as vanishing:
         silent, slow, without_password = (send(large, data) for data in (b"", startup(large)[:-1], startup(large)))

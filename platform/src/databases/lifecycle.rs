@@ -1,4 +1,5 @@
 //! The task of a database from a wake to the next sleep: it starts the server, keeps its logins current, and stops it.
+//! However the task ends, the slot returns to `Asleep`.
 
 use std::convert::Infallible;
 use std::sync::Arc;
