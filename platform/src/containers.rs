@@ -20,6 +20,7 @@ mod scaling;
 mod service;
 mod sizing;
 mod status;
+mod version;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

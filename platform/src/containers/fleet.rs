@@ -1,23 +1,23 @@
-//! What is known about one container: its revisions, its replicas, its demand and its failures. There is no I/O here.
+//! What is known about one container: its versions, its replicas and its demand. There is no I/O here.
+//!
+//! ```text
+//! Queued ◀─▶ Starting ─▶ Ready ◀─▶ Draining ─▶ Stopping
+//!               ▲          ↕          └─▶ Suspending ─▶ Frozen, Idle, or a snapshot without a replica
+//!               │      Unhealthy                          │
+//!               └─────────────────────────────────────────┘
+//! ```
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use nilas_launcher::Suspension;
 use serde::Serialize;
 use tokio::time::Instant;
 
 use super::peak::Peak;
 use super::service::Endpoint;
+use super::version::Version;
 use crate::record::{Container, Placement, Shape};
 use crate::registry::{Revision, State};
 use crate::services::capacity::Resources;
-
-/// The pause after a failure. It doubles with each further one.
-const BACKOFF_MIN: Duration = Duration::from_secs(1);
-const BACKOFF_MAX: Duration = Duration::from_secs(30);
-/// Earlier failures are forgotten after this much time in good health.
-const STABLE_AFTER: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Mode {
@@ -92,71 +92,6 @@ impl Replica {
     }
 }
 
-/// Revisions that the same replicas can serve, such as two that differ only in `idle`.
-pub(super) struct Version {
-    /// That of its first revision.
-    pub number: i64,
-    /// The newest.
-    pub revision: Arc<Revision>,
-    /// How its instance was last suspended, which may be worse than what the machine offers.
-    pub suspension: Option<Suspension>,
-    has_served: bool,
-    failure: Option<Failure>,
-}
-
-struct Failure {
-    cause: String,
-    /// Of the failures in a row.
-    count: u32,
-    at: Instant,
-    retry_at: Instant,
-    /// When a replica next became healthy.
-    recovered_at: Option<Instant>,
-}
-
-impl Version {
-    fn new(revision: &Arc<Revision>) -> Version {
-        let revision = Arc::clone(revision);
-        Version {
-            number: revision.revision,
-            revision,
-            suspension: None,
-            has_served: false,
-            failure: None,
-        }
-    }
-
-    /// A stateless replica is replaced for new ceilings or a new health check, so that a mistake in them causes no outage.
-    fn includes(&self, other: &Revision) -> bool {
-        let own = &self.revision;
-        let is_checked_alike = settings(own).health == settings(other).health;
-        own.instance_key() == other.instance_key()
-            && (is_stateful(own) || (is_checked_alike && ceilings(own) == ceilings(other)))
-    }
-
-    /// The cause of the last failure, unless a replica has become healthy since.
-    pub fn error(&self) -> Option<&str> {
-        self.failure.as_ref().filter(|it| it.recovered_at.is_none()).map(|it| it.cause.as_str())
-    }
-
-    pub fn is_backing_off(&self, now: Instant) -> bool {
-        self.failure.as_ref().is_some_and(|it| now < it.retry_at)
-    }
-
-    /// Replicas that started together and fail together count once. A first crash is retried at once.
-    fn fail(&mut self, replica: &Replica, cause: String, now: Instant) {
-        let is_recent = |it: &&Failure| it.recovered_at.is_none_or(|at| now - at < STABLE_AFTER);
-        let count = match self.failure.as_ref().filter(is_recent) {
-            Some(earlier) if replica.created_at < earlier.at => return,
-            Some(earlier) => earlier.count.saturating_add(1),
-            None => u32::from(replica.phase <= Phase::Starting),
-        };
-        let pause = BACKOFF_MIN.saturating_mul(2_u32.saturating_pow(count) / 2).min(BACKOFF_MAX);
-        self.failure =
-            Some(Failure { cause, count, at: now, retry_at: now + pause, recovered_at: None });
-    }
-}
-
 pub(super) struct Fleet {
     pub mode: Mode,
     pub latest: Version,
@@ -204,7 +139,7 @@ impl Fleet {
         if self.mode == Mode::Paused || is_stateful(revision) {
             self.previous = None;
         }
-        (self.latest.revision, self.latest.failure) = (Arc::clone(revision), None);
+        self.latest.adopt(revision);
         for replica in self.replicas.iter_mut().filter(|it| it.version == self.latest.number) {
             replica.is_resizing |= revision.record.placement == Placement::Local
                 && ceilings(revision) != ceilings(&replica.revision);
@@ -295,10 +230,7 @@ impl Fleet {
             self.previous = None;
         }
         if let Some(version) = self.version(version) {
-            version.has_served = true;
-            if let Some(failure) = &mut version.failure {
-                failure.recovered_at.get_or_insert(now);
-            }
+            version.mark_healthy(now);
         }
     }
 

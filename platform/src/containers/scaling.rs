@@ -12,7 +12,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::fleet::{Fleet, Mode, Phase, Replica, Version, ceilings, is_stateful, settings};
+use super::fleet::{Fleet, Mode, Phase, Replica, ceilings, is_stateful, settings};
+use super::version::Version;
 use crate::record::{OnIdle, Placement};
 use crate::services::capacity::Resources;
 

@@ -1,4 +1,5 @@
 //! Gives each request of one container a replica. With a ready replica, that takes one lock and no other task.
+//! Otherwise the request joins a queue, from which the controller serves or refuses it.
 
 use std::collections::BTreeMap;
 use std::io;
