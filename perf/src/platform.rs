@@ -30,6 +30,13 @@ pub enum PlatformCommand {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         arguments: Vec<String>,
     },
+    /// Measures containers beside runc and nginx, and databases beside pg_ctl and PgBouncer, each target as a ratio.
+    #[command(disable_help_flag = true)]
+    Services {
+        /// Passed on to `python -m lakehouse.services_speed`.
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+        arguments: Vec<String>,
+    },
 }
 
 impl PlatformCommand {
@@ -41,6 +48,9 @@ impl PlatformCommand {
             }
             Self::Workers { arguments } => {
                 run_module("lakehouse.workers_speed", &arguments, &[NODE, QUERY, PLATFORM])
+            }
+            Self::Services { arguments } => {
+                run_module("lakehouse.services_speed", &arguments, &[NODE, QUERY, PLATFORM, CLI])
             }
         }
     }

@@ -34,6 +34,8 @@ pub enum ErrorKind {
     QueueFull,
     /// Postgres, the node, the catalog or `nilas-query` did not respond.
     Unavailable,
+    /// A container did not start, or gave no valid response.
+    ContainerFailed,
     /// A fault in this process.
     Internal,
 }
@@ -51,6 +53,7 @@ impl ErrorKind {
             Self::PreconditionFailed => StatusCode::PRECONDITION_FAILED,
             Self::QueueFull => StatusCode::TOO_MANY_REQUESTS,
             Self::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
+            Self::ContainerFailed => StatusCode::BAD_GATEWAY,
             Self::Internal => StatusCode::INTERNAL_SERVER_ERROR,
         }
     }

@@ -1,5 +1,111 @@
-//! The gateway.
+//! The gateway: finds the container that a request names, checks the credential, and passes the request on.
+//!
+//! `listener` has the clients' connections and `pool` those to replicas. `upstream` sends one request, with the headers
+//! of `headers`. A WebSocket is either tunnelled here or held by `hibernation`.
 
+mod headers;
+mod hibernation;
+mod listener;
+mod mailbox;
 mod pool;
+mod sockets;
+mod upstream;
 
-pub use pool::Pool;
+use std::sync::Arc;
+
+use axum::body::Body;
+use axum::response::{IntoResponse, Response};
+use http::header::{AUTHORIZATION, EXPECT};
+use http::request::Parts;
+use http::{Method, Request, StatusCode};
+use http_body_util::Either;
+use hyper::body::Incoming;
+use hyper::upgrade::OnUpgrade;
+use hyper_util::rt::TokioIo;
+
+use self::listener::Client;
+pub use self::listener::serve;
+pub use self::pool::Pool;
+pub use self::sockets::{Sockets, routes};
+use self::upstream::{Reply, Target};
+use crate::containers::Lease;
+use crate::error::{ErrorKind, Result};
+use crate::workers::Workers;
+
+async fn handle(client: Arc<Client>, request: Request<Incoming>) -> Response {
+    let (mut head, body) = request.into_parts();
+    let (target, lease) = match admit(&client.workers, &mut head).await {
+        Ok(admitted) => admitted,
+        Err(error) => {
+            // Reading the body would ask a client that waits for `100 Continue` to send it.
+            if !head.headers.contains_key(EXPECT) {
+                nilas_http::body::discard(Body::new(body));
+            }
+            return error.into_response();
+        }
+    };
+    let is_websocket = headers::asks_for_websocket(&head);
+    headers::prepare_request(&mut head, &client.address, client.workers.platform.scheme());
+    let response = if !is_websocket {
+        let request = Request::from_parts(head, Either::Left(body));
+        target.send(&client.workers, lease, request).await.and_then(Reply::into_response)
+    } else if hibernation::applies(lease.revision()) {
+        Box::pin(hibernation::open(client, target, lease, head)).await
+    } else {
+        Box::pin(tunnel(client, target, lease, head)).await
+    };
+    response.into_response()
+}
+
+/// Authenticates the request, and waits for a replica.
+async fn admit(workers: &Workers, head: &mut Parts) -> Result<(Target, Lease)> {
+    if head.method == Method::CONNECT {
+        return Err(ErrorKind::InvalidInput.error("CONNECT is not supported; use a WebSocket"));
+    }
+    let name = headers::container_name(head)?;
+    let is_authenticated = head.headers.contains_key(AUTHORIZATION)
+        && workers.platform.authenticate(&head.headers).is_ok();
+    // A public container gets any other credential, which may be its own.
+    if is_authenticated {
+        head.headers.remove(AUTHORIZATION);
+    }
+    let target = Target { name, is_authenticated };
+    let lease = target.acquire(workers).await.map_err(|error| match error.kind {
+        // This says what is wrong with the credential.
+        ErrorKind::Unauthenticated => {
+            workers.platform.authenticate(&head.headers).err().unwrap_or(error)
+        }
+        _ => error,
+    })?;
+    Ok((target, lease))
+}
+
+/// Passes a WebSocket's handshake to the replica, and then copies bytes. It is a request in flight until it closes.
+async fn tunnel(
+    client: Arc<Client>,
+    target: Target,
+    lease: Lease,
+    mut head: Parts,
+) -> Result<Response> {
+    let Some(outer) = head.extensions.remove::<OnUpgrade>() else {
+        return Err(ErrorKind::InvalidInput.error("a WebSocket needs HTTP/1.1"));
+    };
+    headers::add_upgrade(&mut head.headers);
+    let request = Request::from_parts(head, Either::Right(Default::default()));
+    let mut reply = target.send(&client.workers, lease, request).await?;
+    if reply.response.status() != StatusCode::SWITCHING_PROTOCOLS {
+        return reply.into_response();
+    }
+    let inner = hyper::upgrade::on(&mut reply.response);
+    let Reply { response, lease, .. } = reply;
+    tokio::spawn(async move {
+        let copy = async {
+            let (outer, inner) = tokio::try_join!(outer, inner).ok()?;
+            let (mut outer, mut inner) = (TokioIo::new(outer), TokioIo::new(inner));
+            tokio::io::copy_bidirectional(&mut outer, &mut inner).await.ok()
+        };
+        client.term.run_until_cancelled(copy).await;
+        drop(lease);
+    });
+    Ok(response.map(|_| Body::empty()))
+}

@@ -107,7 +107,7 @@ async fn serve_term(workers: &Arc<Workers>) {
             databases.cancel();
         },
         async {
-            gateway.cancelled().await;
+            crate::gateway::serve(Arc::clone(workers), gateway.clone()).await;
             containers.cancel();
         },
         async {

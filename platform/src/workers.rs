@@ -44,6 +44,7 @@ pub(crate) struct Workers {
     pub databases: crate::databases::Databases,
     pub streams: crate::databases::stream::Streams,
     pub containers: crate::containers::Containers,
+    pub sockets: crate::gateway::Sockets,
     pub feed: crate::feed::Feed,
     pub tables: crate::tables::Tables,
     pub journal: crate::registry::Journal,
@@ -74,6 +75,7 @@ impl Workers {
             streams: crate::databases::stream::Streams::new(platform, admin_token),
             containers: Default::default(),
             feed: crate::feed::Feed::new(&tables),
+            sockets: Default::default(),
             tables,
             journal: Default::default(),
             services: Default::default(),
@@ -166,6 +168,7 @@ pub(crate) fn routes(workers: &Arc<Workers>) -> Router {
         .merge(crate::services::on_leader(workers, crate::databases::routes()))
         .merge(crate::containers::routes(workers))
         .merge(crate::feed::routes())
+        .merge(crate::gateway::routes(workers))
         .merge(crate::queues::routes())
         .merge(crate::state::routes())
         .merge(crate::jobs::routes())
