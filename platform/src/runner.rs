@@ -35,6 +35,7 @@ use crate::platform::Platform;
 use crate::pods;
 use crate::record::Placement;
 use crate::registry::Deployed;
+use crate::services::capacity::{Reservation, Resources};
 use crate::workers::Workers;
 
 /// A sandbox's exit code is this plus the signal that ended it.
@@ -175,9 +176,11 @@ impl Attempt<'_> {
         let Attempt { workers, deployed, log, stop, .. } = *self;
         let program = Program { workers, deployed, log, stop };
         let mut spec = Spec::default();
+        let mut _reservation = None;
         let prepare = async {
-            if deployed.record.placement == Placement::Kubernetes {
-                self.prepare_pod(&mut spec).await;
+            match deployed.record.placement {
+                Placement::Local => _reservation = Some(self.reserve().await?),
+                Placement::Kubernetes => self.prepare_pod(&mut spec).await,
             }
             // The credentials come second, since an installation can take longer than they last.
             let code = program.add_code(&mut spec).await?;
@@ -186,6 +189,19 @@ impl Attempt<'_> {
         let prepared = stop.run_until_cancelled(Box::pin(prepare)).await;
         let (assignment, _code) = prepared.ok_or_else(stopped)??;
         program.supervise(spec, &assignment, deployed.record.timeout()).await
+    }
+
+    /// The wait does not count towards the timeout.
+    async fn reserve(&self) -> Result<Reservation, Failure> {
+        let (capacity, record) = (&self.workers.capacity, &self.deployed.record);
+        let wanted = Resources::new(record.memory_bytes, record.cpu);
+        capacity.check(wanted).map_err(Failure::retryable)?;
+        if let Some(reservation) = capacity.try_reserve(wanted) {
+            return Ok(reservation);
+        }
+        let message = "waiting for room within platform.memory_max and platform.cpu_max";
+        self.log.write(Kind::Warning, message).await;
+        Ok(capacity.reserve(wanted).await)
     }
 
     async fn prepare_pod(&self, spec: &mut Spec) {
