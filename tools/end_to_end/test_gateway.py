@@ -248,7 +248,7 @@ def test_with_tls_a_stopping_platform_finishes_its_requests(tmp_path):
         wait_until(lambda: accepts(platform.gateway_port), platform.child.text)
         context = ssl.create_default_context(cadata=authority.pem.decode())
         context.set_alpn_protocols(["h2", "http/1.1"])
-        client = Wire(context.wrap_socket(socket.create_connection(("127.0.0.1", platform.gateway_port)), server_hostname="localhost"))
+        client = Wire(context.wrap_socket(socket.create_connection(("127.0.0.1", platform.gateway_port)), server_hostname="127.0.0.1"))
         client.send(f"GET / HTTP/1.1\r\nHost: api\r\nAuthorization: {AUTHORIZATION}\r\n\r\n".encode())
         server = api.accept()
         assert (client.connection.selected_alpn_protocol(), server.head()[1]["x-forwarded-proto"]) == ("http/1.1", "https")

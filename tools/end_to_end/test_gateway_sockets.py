@@ -84,7 +84,7 @@ def closing_of(client):
 
 def events_of(container, identity):
     container.await_log(f"{identity} close")
-    return [line.split()[-1] for line in container.log().splitlines() if identity in line]
+    return [line.split()[-1] for line in container.log().splitlines() if line.split()[1:2] == [identity]]
 
 
 def test_a_socket_outlives_its_replicas_and_a_revision_without_losing_a_message(workers):
