@@ -23,6 +23,7 @@ use crate::files;
 /// The unpacked image. The number is the version of its layout.
 const UNPACKED: &str = "unpacked-1";
 const FETCH_LOCK: &str = "fetch.lock";
+const LOCK_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// A pulled image is kept this long even if nothing refers to it, because its deploy may not have finished.
 const KEPT_MIN: Duration = Duration::from_secs(600);
 
@@ -134,7 +135,10 @@ async fn open_entry(entry: PathBuf, image: Image) -> io::Result<(Unpacked, File)
         return Ok((unpacked, in_use));
     }
     let lock = File::create(entry.join(FETCH_LOCK))?;
-    let _fetching = spawn_blocking(move || lock.lock().map(|()| lock)).await??;
+    // The holder's fetch has a time limit.
+    while !files::try_lock(&lock)? {
+        tokio::time::sleep(LOCK_RETRY_DELAY).await;
+    }
     if unpack::read(&target).is_err() {
         let path = entry.clone();
         spawn_blocking(move || clear(&path)).await??;
@@ -187,5 +191,25 @@ pub(crate) fn architecture() -> &'static str {
         "x86_64" => "amd64",
         "aarch64" => "arm64",
         other => other,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn only_old_images_that_nobody_needs_are_removed() {
+        let directory = tempfile::tempdir().unwrap();
+        let entries = ["a", "b", "c", "d"].map(|it| directory.path().join(it.repeat(64)));
+        let [deployed, running, _new, unused] = &entries;
+        entries.iter().for_each(|entry| files::create_private(&entry.join(UNPACKED)).unwrap());
+        for entry in [deployed, running, unused] {
+            File::open(entry).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
+        }
+        let _in_use = lock_shared(running).unwrap();
+        let images = Images { directory: directory.path().to_owned() };
+        images.retain([format!("sha256:{}", "a".repeat(64))].into()).await;
+        assert_eq!(entries.map(|entry| entry.exists()), [true, true, true, false]);
     }
 }

@@ -91,7 +91,7 @@ impl Source {
 
     /// Writes the OCI layout `image` in `directory`.
     pub(super) async fn copy(&self, directory: &Path, image: &str) -> io::Result<()> {
-        let mut command = Command::new("skopeo");
+        let mut command = skopeo();
         command.args(["copy", "--quiet", "--remove-signatures", "--retry-times=2"]);
         // umoci before 0.5 cannot read Zstandard.
         command.args(["--dest-compress-format=gzip", "--dest-compress-level=1"]);
@@ -102,7 +102,7 @@ impl Source {
     }
 
     async fn inspect(&self, part: &str) -> io::Result<Vec<u8>> {
-        let mut command = Command::new("skopeo");
+        let mut command = skopeo();
         command.args(["inspect", part]).args(self.is_on_loopback().then_some("--tls-verify=false"));
         command.arg(self.argument());
         tool::run(command, INSPECT_TIME_MAX).await.map_err(explain)
@@ -123,6 +123,16 @@ impl Source {
         let address = host.parse().map(|it: SocketAddr| it.ip()).or(host.parse::<IpAddr>());
         host.split(':').next() == Some("localhost") || address.is_ok_and(|it| it.is_loopback())
     }
+}
+
+fn skopeo() -> Command {
+    let mut command = Command::new("skopeo");
+    // Without a session, it looks for credentials here. Once root has logged in, that fails for all other users.
+    let logins = format!("/run/containers/{}", rustix::process::getuid().as_raw());
+    if std::env::var_os("XDG_RUNTIME_DIR").is_none() && Path::new(&logins).try_exists().is_err() {
+        command.env("XDG_RUNTIME_DIR", "/");
+    }
+    command
 }
 
 fn explain(error: io::Error) -> io::Error {

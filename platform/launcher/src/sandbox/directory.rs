@@ -3,11 +3,12 @@
 //! The parent locks the directory, and removes it at the end. If the parent is killed, whoever gets that lock kills the
 //! processes in its place: the container through runc, which also works if it is frozen, and the process group of the
 //! parent's child. That child and its descendants inherit a lock on the file `child`. So a process that has left the
-//! group still keeps the directory from being removed.
+//! group is found too, and keeps the directory from being removed even if it is in another PID namespace.
 
 use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io::{self, Write};
+use std::os::fd::{AsRawFd, RawFd};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -33,6 +34,8 @@ struct Child {
     /// Where the IDs are valid.
     numbering: String,
     process: Process,
+    /// The number under which it inherited this file.
+    descriptor: RawFd,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -67,7 +70,9 @@ impl Directory {
             io::Error::other(format!("cannot run {}: {error}", command.get_program().display()))
         })?;
         if let Some(process) = Process::find(child.id()) {
-            let record = json!(Child { numbering: numbering(), process }).to_string();
+            let record =
+                json!(Child { numbering: numbering(), process, descriptor: file.as_raw_fd() })
+                    .to_string();
             // On a full disk the child still needs its parent, and the lock alone prevents a second instance.
             let _ = file.write_all(record.as_bytes());
         }
@@ -103,7 +108,7 @@ impl Directory {
         let path = self.path.join(CHILD_FILE);
         let child = fs::read(&path).ok().and_then(|it| serde_json::from_slice::<Child>(&it).ok());
         let child = child.filter(|it| it.numbering == numbering());
-        let survivors = child.as_ref().map(|it| group_of(&it.process)).unwrap_or_default();
+        let survivors = child.as_ref().map(|it| it.survivors(&path)).unwrap_or_default();
         survivors.iter().for_each(|process| process.signal(Signal::KILL));
         // The order matters: while runc lives, it could still create the container.
         let is_unlocked =
@@ -125,12 +130,17 @@ pub(super) fn remove_abandoned(directory: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// The members of a leader's group, and their descendants. Its ID is not reused while the group has members.
-fn group_of(leader: &Process) -> Vec<Process> {
-    if Process::find(leader.id).is_some_and(|it| it.start_ticks != leader.start_ticks) {
-        return Vec::new();
+impl Child {
+    /// The members of its group, the processes that inherited its `file`, and their descendants.
+    fn survivors(&self, file: &Path) -> Vec<Process> {
+        let Process { id, session, start_ticks, .. } = self.process;
+        // The kernel does not reuse the ID while the group has members.
+        let is_reused = Process::find(id).is_some_and(|it| it.start_ticks != start_ticks);
+        processes::trees(|it| {
+            (!is_reused && it.group == id && it.session == session)
+                || (it.start_ticks >= start_ticks && it.shares_lock(self.descriptor, file))
+        })
     }
-    processes::trees(|it| it.group == leader.id && it.session == leader.session)
 }
 
 /// Identifies this boot and PID namespace.

@@ -1,6 +1,8 @@
 //! What `/proc` says about the processes of a sandbox. The fields are those of proc(5).
 
 use std::fs;
+use std::os::fd::RawFd;
+use std::path::Path;
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde::{Deserialize, Serialize};
@@ -59,6 +61,12 @@ impl Process {
         let masks = ["SigCgt:", "SigBlk:", "SigIgn:"].map(|name| value(&status, name));
         let mut masks = masks.into_iter().filter_map(|it| u64::from_str_radix(it?, 16).ok());
         was_waiting || masks.any(|mask| mask & (1 << (libc::SIGTERM - 1)) != 0) || is_waiting()
+    }
+
+    /// Whether this descriptor of it has a shared lock on the file. A program that merely reads the file has none.
+    pub(super) fn shares_lock(&self, descriptor: RawFd, file: &Path) -> bool {
+        fs::read_link(format!("/proc/{}/fd/{descriptor}", self.id)).is_ok_and(|it| it == file)
+            && read(self.id, &format!("fdinfo/{descriptor}")).contains(" READ ")
     }
 
     /// Its share of the memory that no file backs.

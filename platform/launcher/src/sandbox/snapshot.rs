@@ -23,11 +23,13 @@ const LABEL_FILE: &str = "label-1";
 const CHECKPOINT_TIME_MAX: Duration = Duration::from_secs(600);
 
 /// The other ends of connections do not survive, and a restored sandbox has new cgroups, perhaps with other limits.
+/// Ghosts are open files without a name, as most temporary files are.
 pub(super) const CRIU_SETTINGS: &str = "tcp-established
 tcp-close
 skip-in-flight
 network-lock skip
 file-locks
+ghost-limit 1G
 manage-cgroups ignore
 ";
 

@@ -1,0 +1,127 @@
+"""The memory of a stateful container survives on disk, through a real CRIU, and is restored only once."""
+
+import os
+import pathlib
+import secrets
+import socket
+from collections.abc import Iterator
+
+import pytest
+
+from lakehouse import criu, images, up
+from lakehouse.containers import SERVER, Container
+from lakehouse.process import accepts
+from lakehouse.workers import Workers
+
+pytestmark = [pytest.mark.long, pytest.mark.skipif(os.geteuid() != 0, reason="needs root")]
+
+
+@pytest.fixture(scope="module")
+def workers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Workers]:
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("PATH", str(criu.install()), prepend=os.pathsep)
+        with Workers(tmp_path_factory.mktemp("snapshots") / "my lake", {"platform.sandbox": "required"}) as started:
+            yield started
+
+
+@pytest.fixture(scope="module")
+def image(tmp_path_factory: pytest.TempPathFactory) -> str:
+    """With user 0, it can be saved even where root lacks CAP_SYS_RESOURCE."""
+    return images.build(tmp_path_factory.mktemp("image"), {"/server.py": SERVER}, ["python3", "server.py"], user="0", python=True)
+
+
+@pytest.fixture
+def counter(workers: Workers, image: str) -> Iterator[Container]:
+    keys = {"image": image, "shape": "stateful", "volume": "/data", "idle": "1s", "memory": "64MiB"}
+    with Container(workers.platform, f"c{secrets.token_hex(4)}", **keys).deploy() as container:
+        yield container
+
+
+def after(statements: str) -> list[str]:
+    """The command of a server that first runs these statements."""
+    return ["python3", "-c", f"import os, server, socket\n{statements}\nserver.main()"]
+
+
+def snapshot_of(workers: Workers, container: Container) -> pathlib.Path:
+    container.await_state("snapshot")
+    return workers.path / "containers" / container.name / "snapshot"
+
+
+def restart(workers: Workers, container: Container) -> None:
+    workers.restart()
+    container.wait_until(lambda: accepts(workers.platform.gateway_port))
+
+
+def test_a_counter_survives_snapshots_during_which_it_has_no_process(workers: Workers, counter: Container) -> None:
+    first = counter.get()
+    for count in (2, 3, 4):
+        counter.await_state("snapshot")
+        assert not {"runc", "python3"} & set(up.descendants(workers.platform.child.pid).values())
+        assert not os.listdir(workers.path / "sandboxes")
+        assert counter.get() == first | {"count": count}
+    assert counter.status()["suspension"] == "snapshot"
+    counter.deploy(on_idle="stop")
+    counter.await_log("got SIGTERM")
+
+
+def test_a_snapshot_outlives_the_platform_and_gets_the_new_ceilings(workers: Workers, counter: Container) -> None:
+    first = counter.get()
+    counter.await_state("snapshot")
+    workers.platform.kill()
+    restart(workers, counter)
+    counter.deploy(memory="160MiB")
+    assert counter.get("/allocate/100") == first | {"count": 2}
+    assert counter.request("/allocate/200").status == 502
+
+
+def test_a_snapshot_is_not_restored_again_after_a_crash(workers: Workers, counter: Container) -> None:
+    counter.get()
+    counter.await_state("snapshot")
+    assert counter.deploy(idle="1h").get()["count"] == 2
+    workers.platform.kill()
+    restart(workers, counter)
+    assert counter.get().items() >= {"count": 1, "starts": ["alone", "alone"]}.items()
+    assert not list(workers.path.glob(f"containers/{counter.name}/snapshot*"))
+
+
+def test_a_kill_during_a_checkpoint_leaves_all_of_the_memory_or_none(workers: Workers, counter: Container) -> None:
+    counter.deploy(memory="512MiB").get("/allocate/300")
+    counter.wait_until(lambda: list(workers.path.glob(f"containers/{counter.name}/snapshot*/pages-*")))
+    workers.platform.kill()
+    restart(workers, counter)
+    seen = counter.get()
+    assert (seen["count"], seen["starts"]) in [(2, ["alone"]), (1, ["alone", "alone"])]
+
+
+def test_only_the_volume_survives_a_damaged_snapshot(workers: Workers, counter: Container) -> None:
+    counter.get()
+    os.truncate(next(snapshot_of(workers, counter).glob("pages-*")), 4096)
+    assert counter.get().items() >= {"count": 1, "starts": ["alone", "alone"]}.items()
+    counter.await_log("the snapshot could not be restored")
+
+
+def test_temporary_files_survive_and_connections_are_closed(counter: Container) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as peer:
+        peer.settimeout(60)
+        statements = f"""held = socket.create_connection({peer.getsockname()})
+file = open("/tmp/deleted", "w+"); file.write("kept" * 500_000); file.flush(); os.unlink(file.name)
+def report(handler):
+    socket.create_connection({peer.getsockname()}).sendall(os.pread(file.fileno(), 4, 0))
+    handler.do_GET()
+server.Handler.do_PUT = report"""
+        counter.deploy(command=after(statements), grants={"hosts": [f"127.0.0.1:{peer.getsockname()[1]}"]}).get()
+        with peer.accept()[0] as held:
+            counter.await_state("snapshot")
+            assert held.recv(1) == b""
+        assert counter.request(method="PUT").json()["count"] == 2
+        with peer.accept()[0] as new:
+            assert new.recv(4) == b"kept"
+
+
+def test_an_instance_that_cannot_be_saved_is_frozen(counter: Container) -> None:
+    """CRIU refuses a socket with UDP_CORK."""
+    corked = "udp = socket.socket(type=socket.SOCK_DGRAM); udp.setsockopt(socket.IPPROTO_UDP, 1, 1)"
+    first = counter.deploy(command=after(corked)).get()
+    counter.await_state("frozen")
+    counter.await_log("CRIU: ")
+    assert counter.get() == first | {"count": 2}
