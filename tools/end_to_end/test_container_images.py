@@ -15,6 +15,7 @@ from lakehouse import images, programs, runs, up
 from lakehouse.cluster import wait_until
 from lakehouse.containers import Container
 from lakehouse.images import Link
+from lakehouse.process import accepts
 from lakehouse.query import QueryFailed
 from lakehouse.workers import Workers
 from test_worker_sandbox import install
@@ -50,6 +51,7 @@ def workers(user: str) -> Iterator[Workers]:
         patch.setenv("HOME", str(lake))
         patch.setenv("REGISTRY_AUTH_FILE", str(lake / "auth.json"))
         with Workers(lake, {"platform.sandbox": "required"}, binaries=prefix) as started:
+            wait_until(lambda: accepts(started.platform.gateway_port), started.platform.child.text)
             yield started
 
 
@@ -77,6 +79,7 @@ def stop_replicas(container: Container) -> None:
     container.change("resume")
 
 
+@pytest.mark.sample("root")
 def test_it_runs_as_its_configuration_says(workers: Workers, folder: pathlib.Path, user: str) -> None:
     files = {
         **SHELL,
@@ -106,6 +109,7 @@ def test_user_0_has_no_privileges(workers: Workers, folder: pathlib.Path, user: 
         assert user == "ordinary" or " /proc/sys proc ro," in shell(container, "cat /proc/mounts")
 
 
+@pytest.mark.sample("root")
 def test_links_at_mount_points_stay_within_the_image(workers: Workers, folder: pathlib.Path) -> None:
     outside = folder / "outside"
     files = {**SHELL, "/run/app/seed": "a", "/var/run": Link("/run"), "/data": Link("/srv"), "/etc/hosts": Link(str(outside))}
@@ -119,14 +123,11 @@ def test_links_at_mount_points_stay_within_the_image(workers: Workers, folder: p
         assert shell(container, append).split() == ["ab", "b", "b", "bb"]
 
 
-@pytest.mark.sample("root")
-def test_nginx_runs_as_in_its_usual_image(workers: Workers, folder: pathlib.Path, user: str) -> None:
-    # As user 0, its master would change the workers' groups, which no sandbox may do.
-    settings = "user nginx;" if user == "root" else "user root; master_process off;"
-    settings += """daemon off; error_log /var/log/nginx/error.log notice; events {}
+def test_nginx_runs_as_in_its_usual_image(workers: Workers, folder: pathlib.Path) -> None:
+    settings = """user nginx; daemon off; error_log /var/log/nginx/error.log notice; events {}
         http { server { listen 80; root /www; } }"""
     logs = {"/var/log/nginx/access.log": Link("/dev/stdout"), "/var/log/nginx/error.log": Link("/dev/stderr")}
-    accounts = {"/etc/passwd": "root:x:0:0::/root:\n", "/etc/group": "root:x:0:\n"}
+    accounts = {"/etc/passwd": "nginx:x:101:101::/:\n", "/etc/group": "nginx:x:101:\n"}
     program = images.with_libraries(pathlib.Path(programs.debian("nginx", "nginx-light")))
     files = {**program, **logs, **accounts, "/etc/nginx/nginx.conf": settings, "/www/index.html": "welcome"}
     image = images.build(folder, files, ["nginx"], stop_signal="SIGQUIT")
@@ -263,7 +264,7 @@ def kill_and_start_again(workers: Workers, container: Container, victims: str) -
 
 
 @pytest.mark.parametrize("victims", VICTIMS)
-@pytest.mark.sample("root-platform parent child", "*-parent")
+@pytest.mark.sample("root-platform parent child", "ordinary-parent")
 def test_no_process_outlives_its_instance_even_if_frozen(workers: Workers, folder: pathlib.Path, user: str, victims: str) -> None:
     image = images.build(folder, {}, ["sh", "-c", COUNT_STARTS])
     # On the machine's network, it is frozen even if snapshots work.

@@ -125,3 +125,10 @@ def test_an_instance_that_cannot_be_saved_is_frozen(counter: Container) -> None:
     counter.await_state("frozen")
     counter.await_log("CRIU: ")
     assert counter.get() == first | {"count": 2}
+
+
+def test_code_keeps_its_memory_whether_or_not_root_can_save_another_user(workers: Workers) -> None:
+    with Container(workers.platform, "code", shape="stateful", idle="1s").deploy() as container:
+        first = container.get()
+        container.wait_until(lambda: container.status()["state"] in ("snapshot", "frozen"))
+        assert container.get() == first | {"count": 2}

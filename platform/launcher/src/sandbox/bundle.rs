@@ -54,6 +54,10 @@ const DENIED_CALLS: &str = "acct add_key bpf chroot clock_settime delete_module 
     userfaultfd";
 /// A filter cannot see what these do. Libraries fall back to older calls if they appear to be missing.
 const MISSING_CALLS: [&str; 2] = ["clone3", "io_uring_setup"];
+/// An ordinary user's sandbox has only user 0. Servers such as nginx then try to become another, and exit if that fails.
+/// They have no privileges to drop, so in images these calls succeed without effect.
+const USER_CALLS: &str = "chown fchown fchownat lchown setgid setgroups setregid setresgid setresuid \
+    setreuid setuid";
 
 /// Fills the plan's directory. Call it before entering a user namespace, in which every user is root.
 /// `config.json` has secrets, so it is a link to the returned file in memory, which runc inherits.
@@ -97,7 +101,7 @@ pub(super) fn write(plan: &Plan, limits: Limits, scratch: &Path) -> io::Result<F
         "linux": {
             "namespaces": [{"type": "pid"}, {"type": "ipc"}, {"type": "uts"}, {"type": "mount"}],
             "maskedPaths": masked,
-            "seccomp": seccomp(),
+            "seccomp": seccomp(if plan.root.is_some() && !is_root { USER_CALLS } else { "" }),
         },
     });
     if is_root && user.uid == 0 {
@@ -225,7 +229,7 @@ pub(super) fn resources(memory_bytes: u64, cpu: f64, limits: Limits) -> Value {
     })
 }
 
-fn seccomp() -> Value {
+fn seccomp(ignored_calls: &str) -> Value {
     let action = "SCMP_ACT_ERRNO";
     let new_user = libc::CLONE_NEWUSER;
     json!({
@@ -233,6 +237,7 @@ fn seccomp() -> Value {
         "syscalls": [
             {"names": Vec::from_iter(DENIED_CALLS.split(' ')), "action": action},
             {"names": MISSING_CALLS, "action": action, "errnoRet": libc::ENOSYS},
+            {"names": Vec::from_iter(ignored_calls.split_whitespace()), "action": action, "errnoRet": 0},
             {"names": ["clone"], "action": action, "args": [
                 {"index": 0, "op": "SCMP_CMP_MASKED_EQ", "value": new_user, "valueTwo": new_user},
             ]},
