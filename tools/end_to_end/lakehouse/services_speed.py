@@ -15,14 +15,14 @@ import subprocess
 import tempfile
 import time
 import uuid
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 
 import psycopg
 
 from . import images, node, programs
 from .cluster import wait_until
 from .containers import AUTHORIZATION, Container, response_of
-from .databases import Database
+from .databases import Database, streaming
 from .postgres import Site, unprivileged
 from .process import Child, accepts, free_ports
 from .query_speed.report import Report, add_output_flags, machine_facts
@@ -249,13 +249,18 @@ def measure_all(stack: contextlib.ExitStack, arguments: argparse.Namespace, repo
     for flag, program in PROGRAMS.items():
         shutil.copy(getattr(arguments, f"{flag}_binary"), folder / pathlib.Path(program).name)
     site = stack.enter_context(Site(program=pathlib.Path("/bin/true")))
-    server = site.create().start()
-    workers = stack.enter_context(Workers(folder / "lake", {"platform.sandbox": "required"}, server=server, binaries=folder))
+    server, keys = site.create().start(), {"platform.sandbox": "required"}
+    workers = stack.enter_context(Workers(folder / "lake", keys, server=server, binaries=folder))
     web = Web(workers)
-    parts = {
+
+    def measure_wake_with_streaming() -> None:
+        with Workers(folder / "streaming", keys | dict(streaming(folder)), binaries=folder) as second:
+            measure_wake(second, site, report, arguments.rounds * 2)
+
+    parts: dict[str, Callable[[], None]] = {
         "start": lambda: measure_start(web, report, arguments.rounds * 4),
         "gateway": lambda: measure_gateway(workers, web, report, arguments),
-        "wake": lambda: measure_wake(workers, site, report, arguments.rounds * 2),
+        "wake": measure_wake_with_streaming,
         "port": lambda: measure_port(workers, site, report, arguments),
         "memory": lambda: measure_memory(workers, web, start_peer(stack, server, folder / "peer")[0], report, arguments.services),
     }
