@@ -74,6 +74,25 @@ def test_a_snapshot_outlives_the_platform_and_gets_the_new_ceilings(workers: Wor
     assert counter.request("/allocate/200").status == 502
 
 
+def test_a_request_during_a_checkpoint_waits_for_the_restore(workers: Workers, counter: Container) -> None:
+    first = counter.deploy(memory="512MiB").get("/allocate/300")
+    counter.wait_until(lambda: list(workers.path.glob(f"containers/{counter.name}/snapshot*/pages-*")))
+    assert counter.get() == first | {"count": 2}
+
+
+def test_memory_survives_a_clean_restart_and_a_pause_but_not_new_code(workers: Workers, counter: Container) -> None:
+    first = counter.deploy(idle="1h").get()
+    restart(workers, counter)
+    counter.get()
+    counter.change("pause")
+    counter.wait_until(lambda: counter.replicas() == [])
+    counter.change("resume")
+    assert counter.deploy().get() == first | {"count": 3}
+    snapshot = snapshot_of(workers, counter)
+    counter.deploy("2").wait_until(lambda: not snapshot.exists())
+    assert counter.get().items() >= {"count": 1, "starts": ["alone", "alone"]}.items()
+
+
 def test_a_snapshot_is_not_restored_again_after_a_crash(workers: Workers, counter: Container) -> None:
     counter.get()
     counter.await_state("snapshot")

@@ -28,8 +28,8 @@ pub enum Refusal {
     Unknown,
     /// It is paused or overloaded. The message is for the client.
     Unavailable(String),
-    /// Its replicas exit or stay unhealthy. The cause may contain their output.
-    Failed(String),
+    /// Its replicas exit or stay unhealthy. The log has the cause.
+    Failed,
 }
 
 impl Refusal {
@@ -178,8 +178,7 @@ impl Service {
         let has_prospect = !fleet.latest.is_backing_off(now)
             || fleet.previous.as_ref().is_some_and(|it| !it.is_backing_off(now))
             || fleet.replicas.iter().any(|it| it.phase.is_active());
-        let failure = fleet.latest.error().filter(|_| !has_prospect);
-        let failure = failure.map(|cause| Refusal::Failed(cause.to_owned()));
+        let failure = (!has_prospect).then_some(Refusal::Failed);
         let refusal = self.check_mode(fleet).err().or(failure);
         let sharers = fleet.count(Phase::Ready) + fleet.count(Phase::Starting);
         let share = state.demand().div_ceil(sharers.max(1));
@@ -198,8 +197,8 @@ impl Service {
 
     fn explain_timeout(&self) -> Refusal {
         let fleet = &self.state().fleet;
-        if let Some(problem) = fleet.replicas.iter().find_map(|it| it.problem.clone()) {
-            return Refusal::Failed(problem);
+        if fleet.replicas.iter().any(|it| it.problem.is_some()) {
+            return Refusal::Failed;
         }
         let reason = match fleet.count(Phase::Queued) {
             0 => "is still starting",

@@ -48,7 +48,7 @@ impl Target {
             Refusal::Unknown => self.unknown(),
             Refusal::Unavailable(message) => ErrorKind::Unavailable.error(message),
             // The cause can quote the container's output, which only administrators may read.
-            Refusal::Failed(_) => self.failed("did not start"),
+            Refusal::Failed => self.failed("did not start"),
         })?;
         self.check(Some(lease.revision()))?;
         Ok(lease)
