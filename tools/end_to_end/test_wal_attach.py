@@ -6,8 +6,10 @@ import contextlib
 import json
 import os
 import pathlib
+import random
 import signal
 import socket
+import time
 from collections.abc import Iterator
 
 import pytest
@@ -61,6 +63,14 @@ def running(folder: pathlib.Path, keys: dict) -> Iterator[Node]:
         yield node
     finally:
         node.stop()
+
+
+@contextlib.contextmanager
+def three_members(folder: pathlib.Path) -> Iterator[Cluster]:
+    with Cluster(None, folder, local_origin(folder)) as cluster:
+        members = [cluster.start(name, store(folder, name)) for name in "abc"]
+        wait_until(lambda: all(node.is_ready() for node in members), cluster.describe)
+        yield cluster
 
 
 def call(node: Node, method: str, path: str, body: object = None, status: int = 200) -> dict:
@@ -154,9 +164,8 @@ def test_cycles_leave_no_gap_and_reuse_one_log(tmp_path: pathlib.Path, site: Sit
 
 def test_any_member_takes_the_requests_and_a_quorum_survives_its_owner(tmp_path: pathlib.Path, site: Site) -> None:
     primary = site.create().start()
-    with Cluster(None, tmp_path, local_origin(tmp_path)) as cluster:
-        a, b, c = (cluster.start(name, store(tmp_path, name)) for name in "abc")
-        wait_until(lambda: all(node.is_ready() for node in cluster), cluster.describe)
+    with three_members(tmp_path) as cluster:
+        a, b, c = cluster
         archive = Archive(c.endpoint)
         attach(a, archive, primary, durability="quorum")
         primary.require_standby(STREAM)
@@ -179,6 +188,46 @@ def test_any_member_takes_the_requests_and_a_quorum_survives_its_owner(tmp_path:
         detach(c, archive)
         wait_until(lambda: is_empty(b) and is_empty(c), cluster.describe)
         assert acknowledged <= commits_in_bucket(site, backup, archive, c.endpoint)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("durability", ["local", "quorum"])
+def test_racing_requests_to_all_members_lose_no_commit(tmp_path: pathlib.Path, site: Site, durability: str) -> None:
+    def churn(node: Node) -> None:
+        for _ in range(40):
+            # A request that loses a race may fail.
+            with contextlib.suppress(AssertionError):
+                attach(node, archive, primary, durability=durability)
+                time.sleep(random.random() / 2)
+                detach(node, archive)
+
+    primary = site.create().start()
+    with three_members(tmp_path) as cluster, concurrent.futures.ThreadPoolExecutor() as pool:
+        node, archive = cluster["a"], Archive(cluster["a"].endpoint)
+        attach(node, archive, primary, durability=durability)
+        primary.require_standby(STREAM)
+        backup = primary.base_backup()
+        with primary.load(clients=1) as acknowledged:
+            list(pool.map(churn, cluster))
+            detach(node, archive)
+        wait_until(lambda: all(map(is_empty, cluster)), cluster.describe)
+        assert acknowledged.total() > 100 and acknowledged <= commits_in_bucket(site, backup, archive, node.endpoint)
+
+
+@pytest.mark.long
+def test_a_stream_leaves_a_draining_member_and_a_missing_store_fails_the_detach(tmp_path: pathlib.Path, site: Site) -> None:
+    primary = site.create().start()
+    with three_members(tmp_path) as cluster:
+        a, b, c = cluster
+        archive = Archive(c.endpoint)
+        attach(a, archive, primary)
+        primary.require_standby(STREAM)
+        requests.post(f"http://127.0.0.1:{a.admin_port}/admin/cluster/drain", json={}, timeout=SECONDS_MAX).raise_for_status()
+        wait_until(lambda: attach(b, archive, primary) and call(b, "GET", "")["streams"], cluster.describe)
+        primary.sql(COMMITS_TABLE)
+        b.kill()
+        assert "accept-loss" in detach(c, archive, status=503)["error"]
+        assert call(c, "GET", "") == {"streams": [], "logs": [archive.location]}
 
 
 @pytest.mark.parametrize("count", [4, pytest.param(100, marks=pytest.mark.long)])
