@@ -1,9 +1,23 @@
 """The chart and the platform's Pods on a real API server, under the chart's Role and the `restricted` standard."""
 
+import concurrent.futures
+import json
+
 import pytest
 
+from lakehouse import images, runs
+from lakehouse.containers import Container, response_of
+from lakehouse.databases import wait_for_leader
 from lakehouse.deployment import CHART
 from lakehouse.kubernetes import PLATFORM_VALUES, api_server
+from lakehouse.platform import Service
+from lakehouse.pods import IN_PODS, path_of, platform_with_pods
+from lakehouse.recorder import BINARIES
+from lakehouse.runs import shell
+from lakehouse.workers import archive, wait_for_postgres
+
+SUCCEEDED = {"terminated": {"exitCode": 0, "message": '{"Finished":{"Ok":null}}'}}
+UNSCHEDULABLE = {"type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": "0/3 nodes are available"}
 
 
 @pytest.fixture(scope="module")
@@ -48,3 +62,200 @@ def test_only_the_platform_has_the_role_and_only_in_the_namespace_of_its_pods(ap
     refused = [(platform, f"{home}/pods"), (platform, f"{pods}/secrets"), (platform, f"{pods}/secrets/any"), (nodes, f"{pods}/pods")]
     for token, path in refused:
         assert api.request("GET", f"/api/v1/namespaces/{path}", token=token).status == 403, path
+
+
+@pytest.fixture(scope="module")
+def pods(api, tmp_path_factory):
+    """The tests play the kubelet. No Pod has a log, as if every stream were broken."""
+    api.call("POST", "/apis/node.k8s.io/v1/runtimeclasses", {"metadata": {"name": "gvisor"}, "handler": "runsc"})
+    keys = {"platform.host": "127.0.0.1", "platform.kubernetes_image": "nilas:test", "platform.kubernetes_runtime_class": "gvisor"}
+    with platform_with_pods(api, tmp_path_factory.mktemp("pods"), keys) as started:
+        yield started
+
+
+def await_warning(pods, run, text):
+    pods.wait_until(lambda: any(text in it["message"] for it in runs.entries(pods.workers, run) if it["kind"] == "warning"))
+
+
+def test_a_run_is_a_pod_whose_secrets_hold_its_credentials_and_the_largest_event(pods):
+    workers, name, data = pods.workers, "long_" * 12 + "an_", '"é' * 131_000
+    workers.secret("API_KEY", "swordfish")
+    workers.deploy_script(name, settings=IN_PODS + 'secrets = ["API_KEY"]')
+    run, pod = workers.start_run(name, data), pods.one(name)
+    assignment = json.loads(pods.input(pod))
+    assert json.loads(assignment["event"])["data"] == data and assignment["environment"]["API_KEY"] == "swordfish"
+    bundle = json.loads(pods.variable(pod, "NILAS_BUNDLE"))
+    assert not [it for it in ["kube-api-access", bundle["secret_key"], *assignment["secrets"]] if it in json.dumps(pod)]
+    assert (pod["spec"]["runtimeClassName"], pod["metadata"]["labels"]["nilas/egress"]) == ("gvisor", "nilas")
+    pods.report(pod, conditions=[UNSCHEDULABLE])
+    await_warning(pods, run, "0/3 nodes are available")
+    # An injected sidecar keeps the phase from changing.
+    pods.report(pod, SUCCEEDED, phase="Running")
+    assert workers.finished(run)["state"] == "succeeded"
+    pods.await_none(name)
+
+
+def test_a_run_fails_with_the_reason_of_the_cluster(pods):
+    name = runs.deploy(pods.workers, shell(""), IN_PODS)
+    for reason, status in {
+        "ErrImagePull: not found": {"state": {"waiting": {"reason": "ErrImagePull", "message": "not found"}}},
+        "Evicted: low on disk": {"phase": "Failed", "reason": "Evicted", "message": "low on disk"},
+        "(OOMKilled); raise `memory`": {"state": {"terminated": {"exitCode": 137, "reason": "OOMKilled"}}},
+        "ended early": {"state": {"terminated": {"exitCode": 0}}, "phase": "Succeeded"},
+    }.items():
+        run = pods.workers.start_run(name)
+        pods.report(pods.one(name), **status)
+        assert reason in pods.workers.finished(run)["error"]
+        pods.await_none(name)
+
+
+def test_a_run_waits_for_a_quota_or_a_node_until_its_timeout(pods):
+    workers, none = pods.workers, {"pods": "0"}
+    hasty, patient = (runs.deploy(workers, shell(""), IN_PODS + f'timeout = "{it}"') for it in ("1s", "5m"))
+    run = workers.start_run(hasty)
+    pods.report(pod := pods.one(hasty), conditions=[UNSCHEDULABLE])
+    assert "Unschedulable: 0/3 nodes are available" in workers.finished(run)["error"]
+    pods.call("POST", "resourcequotas", {"metadata": {"name": "full"}, "spec": {"hard": none}})
+    try:
+        pods.call("PATCH", "resourcequotas/full/status", {"status": {"hard": none, "used": none}})
+        trial = f"/api/v1/namespaces/{pods.namespace}/pods?dryRun=All", {"metadata": {"name": "trial"}, "spec": pod["spec"]}
+        pods.wait_until(lambda: b"exceeded quota" in pods.api.request("POST", *trial).body)
+        await_warning(pods, run := workers.start_run(patient), "exceeded quota: full")
+        assert "exceeded quota: full" in workers.finished(workers.start_run(hasty))["error"]
+    finally:
+        pods.call("DELETE", "resourcequotas/full")
+    pods.report(pods.one(patient), SUCCEEDED)
+    assert workers.finished(run)["state"] == "succeeded"
+
+
+def test_an_installer_has_the_network_but_no_secrets_and_goes_with_a_cancelled_run(pods):
+    pods.workers.secret("API_KEY", "swordfish")
+    name = runs.deploy(pods.workers, shell("") | {"requirements.txt": "greeting"}, IN_PODS + 'secrets = ["API_KEY"]')
+    run, pod = pods.workers.start_run(name), pods.one(name)
+    assert [pod["metadata"]["labels"][it] for it in ("nilas/role", "nilas/egress")] == ["install", "public"]
+    assert "swordfish" not in pods.input(pod) and "NILAS_TOKEN" not in pods.input(pod)
+    pods.workers.call("POST", f"/v1/runs/{run}/cancel")
+    assert pods.workers.finished(run)["state"] == "cancelled"
+    pods.await_none(name)
+
+
+def test_an_image_for_root_is_accepted_and_a_failed_pull_gives_502(pods, tmp_path):
+    keys = {"placement": "kubernetes", "port": 80, "writable": ["/var/run"], "grants": {"hosts": ["example.test:443"]}}
+    with images.registry(tmp_path) as registry:
+        image = registry.push(images.build(tmp_path / "image", command=["httpd"], user="0"), "web:1")
+        container = Container(pods.workers.platform, "w" * 63, image=image, **keys).deploy()
+    with container:
+        request, pod = container.send(), pods.one(container.name)
+        assert "/web@sha256:" in pod["spec"]["containers"][0]["image"] and pod["metadata"]["labels"]["nilas/egress"] == "public"
+        pods.report(pod, {"waiting": {"reason": "ImagePullBackOff", "message": "no such manifest"}})
+        assert response_of(request).status == 502
+        container.await_log("ImagePullBackOff: no such manifest")
+    pods.await_none(container.name)
+
+
+def test_a_database_is_accepted_and_a_failed_creation_leaves_no_claim(pods):
+    with concurrent.futures.ThreadPoolExecutor() as pool:
+        creation = pool.submit(pods.workers.platform.request, "POST", "/v1/databases", {"name": "my_app", "placement": "kubernetes"})
+        pod, [claim] = pods.one("my_app"), pods.of("my_app", "persistentvolumeclaims")
+        pods.report(pod, {"waiting": {"reason": "InvalidImageName"}})
+        assert "InvalidImageName" in creation.result().json()["message"]
+    assert claim["spec"]["resources"]["requests"] == {"storage": str(10 << 30)}
+    pods.await_none("my_app")
+    pods.wait_until(lambda: all("deletionTimestamp" in it["metadata"] for it in pods.of("my_app", "persistentvolumeclaims")))
+
+
+def publish_usage(pods, pod, usage):
+    """A custom resource stands in for the metrics server."""
+    schema = {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": True}}
+    versions = [{"name": "v1beta1", "served": True, "storage": True, "schema": schema}]
+    definition = {
+        "metadata": {"name": "pods.metrics.k8s.io", "annotations": {"api-approved.kubernetes.io": "unapproved"}},
+        "spec": {"group": "metrics.k8s.io", "scope": "Namespaced", "names": {"plural": "pods", "kind": "PodMetrics"}, "versions": versions},
+    }
+    pods.api.call("POST", "/apis/apiextensions.k8s.io/v1/customresourcedefinitions", definition)
+    sample = {"apiVersion": "metrics.k8s.io/v1beta1", "kind": "PodMetrics", "metadata": {"name": pod["metadata"]["name"]}}
+    sample["containers"] = [{"name": "sidecar", "usage": {"cpu": "1", "memory": "1Gi"}}, {"name": "main", "usage": usage}]
+    path = f"/apis/metrics.k8s.io/v1beta1/namespaces/{pods.namespace}/pods"
+    pods.wait_until(lambda: pods.api.request("POST", path, sample).status == 201)
+
+
+def test_the_requests_of_a_stateful_pod_follow_its_use_and_its_limits_the_record(pods, tmp_path):
+    with (
+        runs.file_server(tmp_path) as port,
+        Container(pods.workers.platform, "sized", placement="kubernetes", shape="stateful", port=port).deploy() as container,
+    ):
+        request, pod = container.send(), pods.one("sized")
+        publish_usage(pods, pod, {"cpu": "70000000n", "memory": "51200Ki"})
+        pods.report(pod, {"running": {}}, phase="Running", podIP="127.0.0.1")
+        assert response_of(request).status == 200
+        container.deploy(cpu=2, memory="1GiB")
+        resized = pods.one("sized", lambda it: it["spec"]["containers"][0]["resources"]["limits"]["cpu"] == "2")
+        pods.report(resized, {"running": {}})
+        expected = {"limits": {"cpu": "2", "memory": str(1 << 30)}, "requests": {"cpu": "100m", "memory": str(64 << 20)}}
+        resized = pods.one("sized", lambda it: it["spec"]["containers"][0]["resources"] == expected)
+        assert resized["metadata"]["uid"] == pod["metadata"]["uid"]
+
+
+def test_the_pods_of_a_killed_platform_are_deleted_but_never_by_force(pods):
+    workers = pods.workers
+    name = runs.deploy(workers, shell(""), IN_PODS, attempts=2)
+    with Container(workers.platform, "single", placement="kubernetes", shape="stateful", volume="/data").deploy() as container:
+        run, request = workers.start_run(name), container.send()
+        first, single = pods.one(name), pods.one("single")
+        pods.call("POST", f"{path_of(single)}/binding", {"metadata": {"name": single["metadata"]["name"]}, "target": {"name": "lost"}})
+        labels = single["metadata"]["labels"] | {"nilas/installation": "another", "nilas/deployment": "foreign"}
+        pods.call("POST", "pods", {"metadata": {"name": "foreign", "labels": labels}, "spec": single["spec"]})
+        workers.platform.kill()
+        request.close()
+        workers.restart()
+        assert pods.one("single", lambda it: "deletionTimestamp" in it["metadata"])["metadata"]["deletionGracePeriodSeconds"] == 30
+        workers.skip_waits()
+        second = pods.one(name, lambda it: path_of(it) != path_of(first))
+        assert len(pods.of(name)) == len(pods.of("foreign")) == 1
+        pods.report(second, SUCCEEDED)
+        assert workers.finished(run)["state"] == "succeeded"
+
+        request = container.send()
+        container.await_log("an earlier Pod with its name has not stopped yet")
+        # This is how the kubelet confirms the end.
+        assert pods.call("DELETE", path_of(single), {"gracePeriodSeconds": 0})["metadata"]["uid"] == single["metadata"]["uid"]
+        assert path_of(pods.one("single")) == path_of(single) and len(pods.of("single", "persistentvolumeclaims")) == 1
+        request.close()
+
+
+def test_a_platform_without_its_required_sandbox_runs_nothing_itself(pods, tmp_path, monkeypatch):
+    (tmp_path / "runc").write_text("#!/bin/sh\nexit 1\n")
+    (tmp_path / "runc").chmod(0o755)
+    files, workers = shell(""), pods.workers
+    earlier = runs.deploy(workers, files)
+    workers.platform.stop()
+    with monkeypatch.context() as patch:
+        patch.setenv("PATH", str(tmp_path), prepend=":")
+        platform = Service(BINARIES / "nilas-platform", workers.folder / "nilas.toml", workers.platform.port, {"platform.sandbox": "required"})
+    try:
+        wait_for_postgres(platform)
+        assert "no sandbox can be started" in workers.finished(workers.start_run(earlier))["error"]
+        for route, settings, cause in [("deployments", "", "use the placement kubernetes"), ("check", IN_PODS, "has no sandbox")]:
+            assert cause in platform.request("POST", f"/v1/{route}", archive(runs.record(files, settings), files)).json()["message"]
+    finally:
+        platform.stop()
+        workers.restart()
+        wait_for_leader(workers.platform)
+
+
+@pytest.mark.long
+def test_runs_outlast_an_outage_of_the_api_server(api, pods):
+    workers = pods.workers
+    earlier, cancelled, later = (runs.deploy(workers, shell(""), IN_PODS) for _ in range(3))
+    started = {name: workers.start_run(name) for name in (earlier, cancelled)}
+    pods.report(pods.one(earlier), {"running": {}}, podIP="127.0.0.1")
+    pods.one(cancelled)
+    with api.outage():
+        started[later] = workers.start_run(later)
+        await_warning(pods, started[later], "the Kubernetes API server did not respond")
+        workers.call("POST", f"/v1/runs/{started[cancelled]}/cancel")
+        assert workers.finished(started[cancelled])["state"] == "cancelled"
+    for name in (earlier, later):
+        pods.report(pods.one(name), SUCCEEDED)
+        assert workers.finished(started[name])["state"] == "succeeded"
+    pods.await_none(cancelled)

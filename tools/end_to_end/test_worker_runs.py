@@ -6,14 +6,12 @@ import pathlib
 import secrets
 import signal
 import subprocess
-import tarfile
 import time
-import zipfile
 from collections.abc import Iterator
 
 import pytest
 
-from lakehouse import programs, runs, up
+from lakehouse import packages, programs, runs, up
 from lakehouse.cluster import wait_until
 from lakehouse.node import quiet_environment
 from lakehouse.recorder import BINARIES
@@ -23,20 +21,7 @@ from lakehouse.workers import Workers, wait_for_postgres
 
 @pytest.fixture(scope="module")
 def index(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    """The URL of a package index that has `greeting`, for pip and as an archive for npm."""
-    root = tmp_path_factory.mktemp("index")
-    (root / "greeting").mkdir()
-    with zipfile.ZipFile(root / "greeting/greeting-1-py3-none-any.whl", "w") as wheel:
-        wheel.writestr("greeting.py", "TEXT = 'hello'")
-        wheel.writestr("greeting-1.dist-info/METADATA", "Metadata-Version: 2.1\nName: greeting\nVersion: 1\n")
-        wheel.writestr("greeting-1.dist-info/WHEEL", "Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: py3-none-any\n")
-        wheel.writestr("greeting-1.dist-info/RECORD", "")
-    (root / "package").mkdir()
-    script = "echo \"module.exports = 'hello$NILAS_TOKEN$AWS_SECRET_ACCESS_KEY$API_KEY'\" > index.js"
-    (root / "package/package.json").write_text(json.dumps({"name": "greeting", "version": "1.0.0", "scripts": {"install": script}}))
-    with tarfile.open(root / "greeting.tgz", "w:gz") as tar:
-        tar.add(root / "package", "package")
-    with runs.file_server(root) as port:
+    with packages.index(tmp_path_factory.mktemp("index")) as port:
         yield f"http://127.0.0.1:{port}"
 
 
@@ -47,12 +32,7 @@ def workers(tmp_path_factory: pytest.TempPathFactory, index: str) -> Iterator[Wo
         programs.debian_file(pathlib.Path("/usr/bin/pip3"), "python3-pip")
     with Workers(tmp_path_factory.mktemp("runs"), {"query.upload_bytes": "4MiB", "platform.runs_max": 4}) as started:
         started.platform.stop()
-        with pytest.MonkeyPatch.context() as patch:
-            for name in [it for it in os.environ if it.upper().startswith(("PIP_", "NPM_", "HTTP_PROXY", "HTTPS_PROXY"))]:
-                patch.delenv(name)
-            patch.setenv("PIP_INDEX_URL", index)
-            patch.setenv("PIP_CONFIG_FILE", os.devnull)
-            patch.setenv("NPM_CONFIG_REGISTRY", index)
+        with packages.only_from(index):
             started.platform.start()
         wait_for_postgres(started.platform)
         yield started
