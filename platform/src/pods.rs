@@ -45,7 +45,7 @@ pub async fn launcher(workers: &Workers) -> Result<&Launcher, String> {
     Box::pin(workers.pods.launcher.get_or_try_init(create)).await
 }
 
-/// What the Pods of a record have in common. `warn` is told why one is slow to start.
+/// What the Pods of a record have in common. `warn` writes to its log.
 pub fn options(record: &Record, warn: impl Fn(&str) + Send + Sync + 'static) -> Options {
     let mut options = Options::default();
     options.role = match record.kind {
@@ -55,7 +55,7 @@ pub fn options(record: &Record, warn: impl Fn(&str) + Send + Sync + 'static) -> 
     };
     options.deployment.clone_from(&record.name);
     options.has_public_egress = !record.grants.hosts.is_empty();
-    options.on_delay = Some(Arc::new(warn));
+    options.warn = Some(Arc::new(warn));
     options
 }
 

@@ -87,8 +87,8 @@ pub struct Options {
     pub lifetime: Option<Duration>,
     /// How long it waits for a node, a quota or the API server, if less than [`START_TIME_MAX`].
     pub wait_max: Option<Duration>,
-    /// Is told why the start is delayed.
-    pub on_delay: Option<Notify>,
+    /// Is told why the start is delayed, and of a new claim.
+    pub warn: Option<Notify>,
 }
 
 /// A Pod of this installation.

@@ -6,7 +6,7 @@ use http::Method;
 use serde_json::{Value, json};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::api::{self, Api, Backoff, Error, ErrorKind, items, text};
+use super::api::{self, Backoff, Error, ErrorKind, items, text};
 use super::manifest::Manifests;
 use super::pod::Tracker;
 use super::status::{Progress, explain};
@@ -14,14 +14,18 @@ use super::{Notify, Options, START_TIME_MAX};
 
 /// Reasons may contain figures that keep changing.
 const NOTICES_MAX: usize = 10;
+/// A refusal this soon after a transient error is not final. An API server that restarts refuses until it has read its Roles.
+const SETTLING_TIME: Duration = Duration::from_secs(15);
 
 /// The deadlines of one start, and the delays that it has reported.
 pub(super) struct Creation<'a> {
     tracker: &'a Tracker,
     began: Instant,
     wait_max: Duration,
-    on_delay: Option<Notify>,
+    warn: Option<Notify>,
     reported: Vec<String>,
+    /// Whether a request to create the Pod has been sent.
+    pub may_exist: bool,
 }
 
 impl<'a> Creation<'a> {
@@ -30,26 +34,74 @@ impl<'a> Creation<'a> {
             tracker,
             began: Instant::now(),
             wait_max: options.wait_max.unwrap_or(START_TIME_MAX).min(START_TIME_MAX),
-            on_delay: options.on_delay,
+            warn: options.warn,
             reported: Vec::new(),
+            may_exist: false,
         }
     }
 
     /// It gives up only between requests, so that no Pod appears after the tracker has looked for it.
     pub(super) async fn create(&mut self, mut manifests: Manifests) -> Result<(), String> {
         let mut backoff = Backoff::default();
+        let mut unsettled_until = self.began;
         loop {
-            let Err(error) = create_missing(self.tracker, &mut manifests).await else {
+            let Err(error) = self.create_missing(&mut manifests).await else {
                 return Ok(());
             };
-            let is_final = matches!(error.kind, ErrorKind::Refused | ErrorKind::NotFound);
-            if is_final || self.began.elapsed() >= self.wait_max {
+            if !matches!(error.kind, ErrorKind::Refused | ErrorKind::NotFound) {
+                unsettled_until = Instant::now() + SETTLING_TIME;
+            }
+            if Instant::now() >= unsettled_until || self.began.elapsed() >= self.wait_max {
                 return Err(error.message);
             }
             self.report(&error.message);
             backoff.pause().await;
             if self.tracker.is_stopping() {
                 return Err(error.message);
+            }
+        }
+    }
+
+    async fn create_missing(&mut self, manifests: &mut Manifests) -> api::Result<()> {
+        let tracker = self.tracker;
+        let (api, name) = (&tracker.api, &tracker.name);
+        let pod = match api.find(&format!("pods/{name}")).await? {
+            Some(pod) if tracker.owns(&pod) => pod,
+            Some(earlier) => {
+                api.delete_pod(name, text(&earlier["metadata"]["uid"]), None).await?;
+                return Err(Error::unavailable("an earlier Pod with its name has not stopped yet"));
+            }
+            None => {
+                if let Some(claim) = &manifests.claim {
+                    self.create_claim(claim).await?;
+                }
+                self.may_exist = true;
+                api.send(Method::POST, "pods", &manifests.pod).await?
+            }
+        };
+        let uid = &pod["metadata"]["uid"];
+        let owners = json!([{"apiVersion": "v1", "kind": "Pod", "name": name, "uid": uid}]);
+        for secret in &mut manifests.secrets {
+            secret["metadata"]["ownerReferences"] = owners.clone();
+            match api.send(Method::POST, "secrets", secret).await {
+                Err(error) if error.kind != ErrorKind::Exists => return Err(error),
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    async fn create_claim(&self, claim: &Value) -> api::Result<()> {
+        let Tracker { api, name, .. } = self.tracker;
+        match api.find(&format!("persistentvolumeclaims/{name}")).await? {
+            Some(found) if found["metadata"]["deletionTimestamp"].is_string() => {
+                Err(Error::unavailable("its claim is being deleted"))
+            }
+            Some(_) => Ok(()),
+            None => {
+                api.send(Method::POST, "persistentvolumeclaims", claim).await?;
+                self.warn(&format!("its volume is the new, empty claim {name}"));
+                Ok(())
             }
         }
     }
@@ -79,10 +131,15 @@ impl<'a> Creation<'a> {
     }
 
     fn report(&mut self, reason: &str) {
-        let Some(on_delay) = &self.on_delay else { return };
         if self.reported.len() < NOTICES_MAX && !self.reported.iter().any(|it| it == reason) {
-            on_delay(&format!("the Pod {} is waiting: {reason}", self.tracker.name));
+            self.warn(&format!("the Pod {} is waiting: {reason}", self.tracker.name));
             self.reported.push(reason.to_owned());
+        }
+    }
+
+    fn warn(&self, message: &str) {
+        if let Some(warn) = &self.warn {
+            warn(message);
         }
     }
 
@@ -96,42 +153,5 @@ impl<'a> Creation<'a> {
                 .map_or_else(|| "it has no events".to_owned(), explain),
             Err(error) => error.message,
         }
-    }
-}
-
-async fn create_missing(tracker: &Tracker, manifests: &mut Manifests) -> api::Result<()> {
-    let (api, name) = (&tracker.api, &tracker.name);
-    let pod = match api.find(&format!("pods/{name}")).await? {
-        Some(pod) if tracker.owns(&pod) => pod,
-        Some(earlier) => {
-            api.delete_pod(name, text(&earlier["metadata"]["uid"]), None).await?;
-            return Err(Error::unavailable("an earlier Pod with its name has not stopped yet"));
-        }
-        None => {
-            if let Some(claim) = &manifests.claim {
-                create_claim(api, name, claim).await?;
-            }
-            api.send(Method::POST, "pods", &manifests.pod).await?
-        }
-    };
-    let uid = &pod["metadata"]["uid"];
-    let owners = json!([{"apiVersion": "v1", "kind": "Pod", "name": name, "uid": uid}]);
-    for secret in &mut manifests.secrets {
-        secret["metadata"]["ownerReferences"] = owners.clone();
-        match api.send(Method::POST, "secrets", secret).await {
-            Err(error) if error.kind != ErrorKind::Exists => return Err(error),
-            _ => {}
-        }
-    }
-    Ok(())
-}
-
-async fn create_claim(api: &Api, name: &str, claim: &Value) -> api::Result<()> {
-    match api.find(&format!("persistentvolumeclaims/{name}")).await? {
-        Some(found) if found["metadata"]["deletionTimestamp"].is_string() => {
-            Err(Error::unavailable("its claim is being deleted"))
-        }
-        Some(_) => Ok(()),
-        None => api.send(Method::POST, "persistentvolumeclaims", claim).await.map(drop),
     }
 }

@@ -137,6 +137,10 @@ impl Tracker {
     ) {
         let mut creation = Creation::new(&self, options);
         let created = creation.create(manifests).await;
+        if !creation.may_exist {
+            let _ = report.send(created);
+            return;
+        }
         let start = async {
             let _ = report.send(if created.is_ok() { creation.started().await } else { created });
         };
@@ -152,8 +156,13 @@ impl Tracker {
 
     async fn watch_until_gone(&self) {
         let mut backoff = Backoff::default();
+        let mut is_reported = false;
         while !self.status.borrow().is_gone {
             match timeout(WATCH_TIME, self.watch()).await {
+                Ok(Err(error)) if !is_reported => {
+                    tracing::warn!("cannot watch the Pod {}, and trying again: {error}", self.name);
+                    is_reported = true;
+                }
                 Ok(_) => backoff.pause().await,
                 Err(_) => backoff = Backoff::default(),
             }
@@ -165,6 +174,9 @@ impl Tracker {
         let path = format!("pods?fieldSelector=metadata.name%3D{}", self.name);
         let list = self.api.get(&path).await?;
         self.observe(&list["items"][0], false);
+        if self.status.borrow().is_gone {
+            return Ok(());
+        }
         let version = text(&list["metadata"]["resourceVersion"]);
         let path = format!("{path}&watch=true&resourceVersion={version}");
         let mut events = self.api.stream(&path).await?.lines();
