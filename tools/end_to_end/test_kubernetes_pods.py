@@ -7,7 +7,7 @@ import pytest
 
 from lakehouse import images, packages, postgres, programs, runs
 from lakehouse.containers import Container
-from lakehouse.databases import Database, wait_for_leader
+from lakehouse.databases import Database, streaming, wait_for_leader
 from lakehouse.kubernetes_cluster import HOST, one_node_cluster
 from lakehouse.pods import IN_PODS, platform_with_pods
 from lakehouse.runs import output, python, run_once, shell
@@ -181,10 +181,17 @@ def test_a_stateful_container_is_resized_in_place_and_never_runs_twice(pods):
         container.wait_until(lambda: container.request().status == 200)
         kill_and_restart(pods.workers)
         assert container.get()["starts"] == ["alone"] * 3
-        assert "do not apply" not in container.log()
+        assert "do not apply" not in container.log() and container.log().count("new, empty claim") == 1
 
 
-def test_a_database_keeps_its_rows_through_sleep_faults_and_the_loss_of_its_claim(pods):
+@pytest.fixture(params=["archiving", "streaming"])
+def pods_with_wal(request, cluster, keys, tmp_path):
+    with platform_with_pods(cluster, tmp_path, keys | (streaming(tmp_path) if request.param == "streaming" else {})) as started:
+        yield started
+
+
+def test_a_database_keeps_its_rows_through_sleep_faults_and_the_loss_of_its_claim(pods_with_wal):
+    pods = pods_with_wal
     database = Database.create(pods.workers.platform, "my_app", idle="2s", placement="kubernetes")
     database.sql("CREATE TABLE notes AS SELECT 1 AS id")
     database.wait_for("asleep")
