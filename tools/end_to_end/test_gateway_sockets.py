@@ -88,7 +88,11 @@ def events_of(container, identity):
 
 
 def test_a_socket_outlives_its_replicas_and_a_revision_without_losing_a_message(workers):
-    room = deploy(workers, "room")
+    outlive_replicas(workers)
+
+
+def outlive_replicas(workers, placement=""):
+    room = deploy(workers, "room", placement)
     with connect(room, subprotocols=["v1", "v2"]) as (client, identity):
         room.await_state("asleep")
         assert client.ping().wait(WAIT_SECONDS_MAX)
@@ -97,7 +101,7 @@ def test_a_socket_outlives_its_replicas_and_a_revision_without_losing_a_message(
         messages = [str(number) for number in range(200)] + [b"text as binary", b"\xff" * (1 << 20)]
         for message in ["", *messages]:
             client.send(message)
-        deploy(workers, "room", 'env = { VERSION = "2" }')
+        deploy(workers, "room", placement + 'env = { VERSION = "2" }')
         assert [receive(client) for _ in messages] == messages
         room.await_state("asleep")
         client.send(["in ", "fragments"])

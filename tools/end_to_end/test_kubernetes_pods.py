@@ -12,6 +12,7 @@ from lakehouse.kubernetes_cluster import HOST, one_node_cluster
 from lakehouse.pods import IN_PODS, platform_with_pods
 from lakehouse.runs import output, python, run_once, shell
 from test_containers import scale_through_a_revision, start_with_a_burst
+from test_gateway_sockets import outlive_replicas
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(1800)]
 
@@ -153,6 +154,11 @@ def test_a_container_scales(pods, scenario):
     with Container(pods.workers.platform, scenario.__name__.replace("_", "-"), **SMALL) as container:
         scenario(container)
     pods.await_none(container.name)
+
+
+def test_a_hibernating_socket_outlives_its_pods(pods):
+    outlive_replicas(pods.workers, WORKER)
+    pods.await_none("room")
 
 
 def test_an_image_for_root_serves_port_80_with_its_text_unchanged(pods, tmp_path):
