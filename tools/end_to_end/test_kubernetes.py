@@ -14,7 +14,7 @@ from lakehouse.platform import Service
 from lakehouse.pods import IN_PODS, path_of, platform_with_pods
 from lakehouse.recorder import BINARIES
 from lakehouse.runs import shell
-from lakehouse.workers import archive, wait_for_postgres
+from lakehouse.workers import archive
 
 SUCCEEDED = {"terminated": {"exitCode": 0, "message": '{"Finished":{"Ok":null}}'}}
 UNSCHEDULABLE = {"type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": "0/3 nodes are available"}
@@ -59,7 +59,12 @@ def test_only_the_platform_has_the_role_and_only_in_the_namespace_of_its_pods(ap
     home, pods = release
     platform, nodes = api.token(home, "nilas-platform"), api.token(home, "nilas")
     api.wait_for_access(pods, platform)
-    refused = [(platform, f"{home}/pods"), (platform, f"{pods}/secrets"), (platform, f"{pods}/secrets/any"), (nodes, f"{pods}/pods")]
+    refused = [
+        (platform, f"{home}/pods"),
+        (platform, f"{pods}/secrets"),
+        (platform, f"{pods}/secrets/any"),
+        (nodes, f"{pods}/pods"),
+    ]
     for token, path in refused:
         assert api.request("GET", f"/api/v1/namespaces/{path}", token=token).status == 403, path
 
@@ -68,7 +73,11 @@ def test_only_the_platform_has_the_role_and_only_in_the_namespace_of_its_pods(ap
 def pods(api, tmp_path_factory):
     """The tests play the kubelet. No Pod has a log, as if every stream were broken."""
     api.call("POST", "/apis/node.k8s.io/v1/runtimeclasses", {"metadata": {"name": "gvisor"}, "handler": "runsc"})
-    keys = {"platform.host": "127.0.0.1", "platform.kubernetes_image": "nilas:test", "platform.kubernetes_runtime_class": "gvisor"}
+    keys = {
+        "platform.host": "127.0.0.1",
+        "platform.kubernetes_image": "nilas:test",
+        "platform.kubernetes_runtime_class": "gvisor",
+    }
     with platform_with_pods(api, tmp_path_factory.mktemp("pods"), keys) as started:
         yield started
 
@@ -155,7 +164,9 @@ def test_an_image_for_root_is_accepted_and_a_failed_pull_gives_502(pods, tmp_pat
 
 def test_a_database_is_accepted_and_a_failed_creation_leaves_no_claim(pods):
     with concurrent.futures.ThreadPoolExecutor() as pool:
-        creation = pool.submit(pods.workers.platform.request, "POST", "/v1/databases", {"name": "my_app", "placement": "kubernetes"})
+        creation = pool.submit(
+            pods.workers.platform.request, "POST", "/v1/databases", {"name": "my_app", "placement": "kubernetes"}
+        )
         pod, [claim] = pods.one("my_app"), pods.of("my_app", "persistentvolumeclaims")
         pods.report(pod, {"waiting": {"reason": "InvalidImageName"}})
         assert "InvalidImageName" in creation.result().json()["message"]
@@ -170,7 +181,12 @@ def publish_usage(pods, pod, usage):
     versions = [{"name": "v1beta1", "served": True, "storage": True, "schema": schema}]
     definition = {
         "metadata": {"name": "pods.metrics.k8s.io", "annotations": {"api-approved.kubernetes.io": "unapproved"}},
-        "spec": {"group": "metrics.k8s.io", "scope": "Namespaced", "names": {"plural": "pods", "kind": "PodMetrics"}, "versions": versions},
+        "spec": {
+            "group": "metrics.k8s.io",
+            "scope": "Namespaced",
+            "names": {"plural": "pods", "kind": "PodMetrics"},
+            "versions": versions,
+        },
     }
     pods.api.call("POST", "/apis/apiextensions.k8s.io/v1/customresourcedefinitions", definition)
     sample = {"apiVersion": "metrics.k8s.io/v1beta1", "kind": "PodMetrics", "metadata": {"name": pod["metadata"]["name"]}}
@@ -202,14 +218,18 @@ def test_the_pods_of_a_killed_platform_are_deleted_but_never_by_force(pods):
     with Container(workers.platform, "single", placement="kubernetes", shape="stateful", volume="/data").deploy() as container:
         run, request = workers.start_run(name), container.send()
         first, single = pods.one(name), pods.one("single")
-        pods.call("POST", f"{path_of(single)}/binding", {"metadata": {"name": single["metadata"]["name"]}, "target": {"name": "lost"}})
+        pods.call(
+            "POST", f"{path_of(single)}/binding", {"metadata": {"name": single["metadata"]["name"]}, "target": {"name": "lost"}}
+        )
         labels = single["metadata"]["labels"] | {"nilas/installation": "another", "nilas/deployment": "foreign"}
         pods.call("POST", "pods", {"metadata": {"name": "foreign", "labels": labels}, "spec": single["spec"]})
         workers.platform.kill()
         request.close()
         workers.restart()
-        assert pods.one("single", lambda it: "deletionTimestamp" in it["metadata"])["metadata"]["deletionGracePeriodSeconds"] == 30
-        workers.skip_waits()
+        assert (
+            pods.one("single", lambda it: "deletionTimestamp" in it["metadata"])["metadata"]["deletionGracePeriodSeconds"] == 30
+        )
+        workers.postgres(f"UPDATE jobs SET lease_until = now() WHERE id = {run} AND generation = 1; NOTIFY nilas, 'jobs'")
         second = pods.one(name, lambda it: path_of(it) != path_of(first))
         assert len(pods.of(name)) == len(pods.of("foreign")) == 1
         pods.report(second, SUCCEEDED)
@@ -231,12 +251,16 @@ def test_a_platform_without_its_required_sandbox_runs_nothing_itself(pods, tmp_p
     workers.platform.stop()
     with monkeypatch.context() as patch:
         patch.setenv("PATH", str(tmp_path), prepend=":")
-        platform = Service(BINARIES / "nilas-platform", workers.folder / "nilas.toml", workers.platform.port, {"platform.sandbox": "required"})
+        platform = Service(
+            BINARIES / "nilas-platform", workers.folder / "nilas.toml", workers.platform.port, {"platform.sandbox": "required"}
+        )
     try:
-        wait_for_postgres(platform)
+        workers.wait_until_ready()
         assert "no sandbox can be started" in workers.finished(workers.start_run(earlier))["error"]
         for route, settings, cause in [("deployments", "", "use the placement kubernetes"), ("check", IN_PODS, "has no sandbox")]:
-            assert cause in platform.request("POST", f"/v1/{route}", archive(runs.record(files, settings), files)).json()["message"]
+            assert (
+                cause in platform.request("POST", f"/v1/{route}", archive(runs.record(files, settings), files)).json()["message"]
+            )
     finally:
         platform.stop()
         workers.restart()

@@ -88,11 +88,20 @@ def test_a_run_gets_its_text_unchanged_and_prints_what_it_does_locally(pods):
         assert printed == ["$(HOME) $$ *** None True", "", "1 False", "é" * 30_000, *map(str, range(3000))]
 
 
-def test_a_result_survives_the_rotation_of_the_log(pods):
-    # Escapes make this 15 MB in the Pod's log. The kubelet rotates it at 10 MiB, and looks every 10 s.
-    files = python("import time\nfor line in range(50): print(line, '\\1' * 50_000)\ntime.sleep(12)\nprint('last')")
+def test_a_log_continues_without_repeats_after_a_rotation_and_in_a_new_stream(pods):
+    files = python("""
+        import time
+        # Escapes make this 15 MB in the Pod's log. The kubelet rotates it at 10 MiB, and looks every 10 s.
+        for line in range(50):
+            print(line, chr(1) * 50_000)
+        time.sleep(12)
+        print("rotated")
+        # The platform opens a stream again after a minute of silence.
+        time.sleep(65)
+        print("last")
+    """)
     lines = [line.split()[0] for line in run_once(pods.workers, files, WORKER).printed()]
-    assert lines == [*map(str, range(50)), "last"]
+    assert lines == [*map(str, range(50)), "rotated", "last"]
 
 
 @pytest.mark.parametrize(
@@ -145,7 +154,9 @@ def test_deleting_pods_and_killing_the_platform_duplicates_no_row(pods):
     pods.wait_until(lambda: have_logged("it was deleted") and have_logged("attempt 2"))
     kill_and_restart(workers)
     assert [workers.finished(run)["state"] for run in started] == ["succeeded"] * 2
-    assert workers.sql("SELECT * FROM faults.rows ORDER BY 1, 2") == [[run, how] for run in started for how in ("direct", "output")]
+    assert workers.sql("SELECT * FROM faults.rows ORDER BY 1, 2") == [
+        [run, how] for run in started for how in ("direct", "output")
+    ]
     pods.await_none(name)
 
 
@@ -180,7 +191,9 @@ def test_a_stateful_container_is_resized_in_place_and_never_runs_twice(pods):
     with Container(pods.workers.platform, "counter", shape="stateful", volume="/data", idle="1s", **SMALL) as container:
         assert container.deploy(memory="96MiB").get()["count"] == 1
         container.deploy(memory="256MiB")
-        pod = pods.one("counter", lambda it: it["status"]["containerStatuses"][0]["resources"]["limits"]["memory"] != str(96 << 20))
+        pod = pods.one(
+            "counter", lambda it: it["status"]["containerStatuses"][0]["resources"]["limits"]["memory"] != str(96 << 20)
+        )
         assert container.get("/allocate/150")["count"] == 2
         pods.delete(pod)
         container.await_log("it was deleted")

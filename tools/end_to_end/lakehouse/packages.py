@@ -23,7 +23,9 @@ def index(root: pathlib.Path) -> contextlib.AbstractContextManager[int]:
         wheel.writestr("greeting-1.dist-info/RECORD", "")
     (root / "package").mkdir()
     script = "echo \"module.exports = 'hello$NILAS_TOKEN$AWS_SECRET_ACCESS_KEY$API_KEY'\" > index.js"
-    (root / "package/package.json").write_text(json.dumps({"name": "greeting", "version": "1.0.0", "scripts": {"install": script}}))
+    (root / "package/package.json").write_text(
+        json.dumps({"name": "greeting", "version": "1.0.0", "scripts": {"install": script}})
+    )
     with tarfile.open(root / "greeting.tgz", "w:gz") as tar:
         tar.add(root / "package", "package")
     return file_server(root)

@@ -33,7 +33,9 @@ class Pods:
         return self.api.items(self.namespace, f"{resource}?labelSelector=nilas/deployment={deployment.rstrip('_-')}")
 
     def wait_until(self, holds: Callable[[], object]) -> None:
-        wait_until(holds, lambda: ([it["status"] for it in self.call("GET", "pods")["items"]], self.workers.platform.child.text()))
+        wait_until(
+            holds, lambda: ([it["status"] for it in self.call("GET", "pods")["items"]], self.workers.platform.child.text())
+        )
 
     def one(self, deployment: str, matches: Callable[[Pod], object] = lambda _: True) -> Pod:
         """Waits for a Pod of the deployment."""
@@ -71,7 +73,9 @@ class Pods:
     def report(self, pod: Pod, state: dict[str, Any] | None = None, **status: Any) -> None:
         """Sets a Pod's status and its container's `state`, where there is no kubelet to do so."""
         if state:
-            status["containerStatuses"] = [{"name": "main", "state": state, "resources": pod["spec"]["containers"][0]["resources"]}]
+            status["containerStatuses"] = [
+                {"name": "main", "state": state, "resources": pod["spec"]["containers"][0]["resources"]}
+            ]
         self.call("PATCH", f"{path_of(pod)}/status", {"status": status})
 
 
