@@ -1,4 +1,5 @@
 //! Creates the objects of a Pod and waits for its container. Each step can be repeated after a lost response.
+//! A full quota or cluster is waited for, since other Pods end and autoscalers add nodes. A failed pull is not.
 
 use std::time::Duration;
 

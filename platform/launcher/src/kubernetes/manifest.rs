@@ -1,4 +1,5 @@
 //! Turns a [`Spec`] into a Pod that meets the `restricted` Pod Security Standard, with its Secrets and its claim.
+//! Every variable is in a Secret, so whoever may only read Pods sees no credentials.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
