@@ -95,4 +95,5 @@ def test_the_workers_page(browser, lake):
         call("POST", "deployments", data=archive(f'name = "{name}"\nkind = "container"\nmain = "run"\n{settings}', {"run": CRASH}))
     assert requests.get(lake.info["gateway"], headers={"Host": "broken.localhost"}, auth=admin_key(lake), timeout=120).status_code == 502
     wait_until(lambda: call("GET", "databases/app")["state"] == "asleep", lake.child.text)
+    wait_until(lambda: "<script>" in lake.nilas("logs", "broken").stdout, lake.child.text)
     visit(browser, lake, "workers")

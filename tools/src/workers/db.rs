@@ -1,4 +1,5 @@
 //! `nilas db`: Postgres databases that sleep when idle. See docs/services/databases.md.
+//! Each command is one request, and the platform has the defaults and limits.
 
 use std::time::Duration;
 
