@@ -42,7 +42,7 @@ impl Launcher {
     /// Fails with [`io::ErrorKind::ResourceBusy`] while another instance has the same home.
     pub async fn start(&self, spec: Spec) -> io::Result<Instance> {
         match self {
-            Self::Local(launcher) => launcher.start(spec).await.map(Instance::Local),
+            Self::Local(launcher) => launcher.start(spec).await.map(Box::new).map(Instance::Local),
             Self::Kubernetes(launcher) => launcher.start(spec).await.map(Instance::Kubernetes),
         }
     }
@@ -83,7 +83,7 @@ impl Launcher {
 /// A running command. Dropping this ends it and all that it started.
 pub enum Instance {
     /// On this machine.
-    Local(sandbox::Sandbox),
+    Local(Box<sandbox::Sandbox>),
     /// In a cluster.
     Kubernetes(kubernetes::Pod),
 }
