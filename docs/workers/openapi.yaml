@@ -757,7 +757,7 @@ components:
       description: The offset after which the group continues
       content: {application/json: {schema: {type: object, required: [position], properties: {position: {type: integer}}}}}
     Error:
-      description: "The status for each kind, in their order: 400, 401, 403, 404, 409, 410, 412, 413, 429, 500, 503"
+      description: "The status for each kind, in their order: 400, 401, 403, 404, 409, 410, 412, 413, 429, 500, 502, 503"
       content: {application/json: {schema: {$ref: "#/components/schemas/Error"}}}
 
   schemas:
@@ -772,7 +772,7 @@ components:
       type: object
       required: [kind, message]
       properties:
-        kind: {enum: [invalid_input, unauthenticated, forbidden, not_found, conflict, gone, precondition_failed, too_large, queue_full, internal, unavailable]}
+        kind: {enum: [invalid_input, unauthenticated, forbidden, not_found, conflict, gone, precondition_failed, too_large, queue_full, internal, container_failed, unavailable]}
         message: {type: string}
     Revision:
       type: object

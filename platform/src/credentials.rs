@@ -23,7 +23,7 @@ use subtle::ConstantTimeEq;
 
 use crate::error::{ErrorKind, Result};
 use crate::registry::Revision;
-use crate::runner::{self, Access};
+use crate::runner::{self, Access, Code};
 use crate::services;
 use crate::workers::Workers;
 
@@ -88,11 +88,13 @@ impl Holders {
 }
 
 /// Sets the variables from which AWS SDKs get a replica's credentials.
-pub fn offer_to_aws_sdks(access: &mut Access, key: &SigningKey) {
+pub fn offer_to_aws_sdks(access: &mut Access, key: &SigningKey, code: Option<&Code>) {
     if can_aws_sdks_renew_at(&access.platform_url) {
         let url = format!("{}/v1/credentials", access.platform_url);
         access.set("AWS_CONTAINER_CREDENTIALS_FULL_URI", url);
         access.set("AWS_CONTAINER_AUTHORIZATION_TOKEN", format!("Bearer {}", bearer_string(key)));
+    } else if let Some(code) = code {
+        access.variables.entry("AWS_CONFIG_FILE".to_owned()).or_insert_with(|| code.aws_config());
     } else {
         access.set_aws_key(key);
     }

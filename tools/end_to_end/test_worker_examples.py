@@ -1,35 +1,17 @@
 """docs/WORKERS.md works as pasted in both languages, and DuckDB reads the results, the registry and the logs."""
 
 import datetime
-import functools
 
 import duckdb
 import duckdb_extensions
 import pytest
 
 from lakehouse import postgres, programs
-from lakehouse.cluster import wait_until
 from lakehouse.docs import page
 from lakehouse.docs.sandbox import SEARCH_PATH
-from lakehouse.docs.terminal import Terminal
+from lakehouse.docs.terminal import Terminal, follow
 from lakehouse.up import Up
 from lakehouse.workers import Workers
-
-
-def follow(blocks, terminal):
-    """Like a reader, it repeats a query until the workers have produced the output that the page shows."""
-    outputs = []
-
-    def shows(code, expected):
-        outputs.append(terminal.paste("sh", code))
-        return expected in outputs[-1]
-
-    for block, following in zip(blocks, [*blocks[1:], None], strict=True):
-        if following and "output" in following.markers:
-            wait_until(functools.partial(shows, block.code, following.code), lambda: terminal.paste("sh", "nilas logs"))
-        elif block.language == "sh":
-            outputs.append(terminal.paste("sh", block.code, int(block.markers.get("exit", 0))))
-    return outputs
 
 
 @pytest.mark.parametrize("language", ["python", "javascript"])

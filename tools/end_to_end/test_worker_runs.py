@@ -28,8 +28,7 @@ def index(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 @pytest.fixture(scope="module")
 def workers(tmp_path_factory: pytest.TempPathFactory, index: str) -> Iterator[Workers]:
     programs.debian("npm", "nodejs", "npm")
-    if subprocess.check_output(["python3", "-c", "import sys; print(sys.base_prefix)"]) == b"/usr\n":
-        programs.debian_file(pathlib.Path("/usr/bin/pip3"), "python3-pip")
+    runs.install_pip()
     with Workers(tmp_path_factory.mktemp("runs"), {"query.upload_bytes": "4MiB", "platform.runs_max": 4}) as started:
         started.platform.stop()
         with packages.only_from(index):

@@ -67,7 +67,7 @@ async fn describe(
     let mut access = Access::new(workers, record, &key, None).await?;
     access.confine(record, &mut spec);
     access.set("NILAS_REPLICA", instance);
-    credentials::offer_to_aws_sdks(&mut access, &key);
+    credentials::offer_to_aws_sdks(&mut access, &key, code.as_ref());
     if let Some(code) = &code {
         access.set("PYTHONPATH", &code.python_path);
     }

@@ -54,7 +54,7 @@ pub(super) fn warnings(
     }
     let url = pods::endpoint(&workers.platform, record.placement, &workers.platform.url());
     let has_tables = !runner::table_modes(record).is_empty();
-    if record.container.is_some() && has_tables && !credentials::can_aws_sdks_renew_at(&url) {
+    if record.image().is_some() && has_tables && !credentials::can_aws_sdks_renew_at(&url) {
         warnings.push(
             "AWS SDKs cannot renew credentials at this platform's address, so theirs expire an hour \
              after a replica starts; the Nilas SDKs are not affected (see docs/SERVICES.md#credentials)",

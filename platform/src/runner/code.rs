@@ -9,6 +9,7 @@ use super::cache::{self, CODE, INSIDE, PACKAGES, PYTHON_SDK};
 use super::{Program, Runtimes, bundles};
 use crate::harness::Failure;
 use crate::record::Placement;
+use crate::sdk;
 
 /// The script of the SDK that loads a worker.
 const NODE_ENTRY: &str = "node_modules/nilas/src/run.js";
@@ -64,6 +65,11 @@ impl Code {
     /// The working directory.
     pub fn directory(&self) -> PathBuf {
         self.root.join(CODE)
+    }
+
+    /// The path of [`sdk::AWS_CONFIG`].
+    pub fn aws_config(&self) -> String {
+        self.root.join(sdk::AWS_CONFIG).display().to_string()
     }
 
     /// The program and arguments with which the SDK calls the `worker` function of `main`.

@@ -54,6 +54,12 @@ class Client:
         accepted = self._platform.post(path("events"), present, {"Content-Type": "application/cloudevents+json"})
         return [run["id"] for run in accepted["runs"]]
 
+    def send_to_socket(self, socket_id: str, message: str | bytes) -> None:
+        """Sends to a hibernating WebSocket, without retries. Fails with `not_found` if that has closed."""
+        content_type = "text/plain" if isinstance(message, str) else "application/octet-stream"
+        body = message.encode() if isinstance(message, str) else message
+        self._platform.request("POST", path("sockets", socket_id), body, {"Content-Type": content_type}, retry=False)
+
     def follow(self, table: str | None = None, *, after: int | None = None) -> Iterator[_feed.Commit]:
         """Yields each commit once, from the start of the iteration or after the `seq` given. It reconnects by itself."""
         return (commit for commit in _feed.commits(self._platform, table, after) if commit)

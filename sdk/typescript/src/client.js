@@ -110,6 +110,16 @@ export class Client {
   }
 
   /**
+   * Sends to a hibernating WebSocket, without retries. Fails with `not_found` if that has closed.
+   * @param {string} socketId
+   * @param {string | Uint8Array} message
+   */
+  async sendToSocket(socketId, message) {
+    const headers = { "content-type": typeof message === "string" ? "text/plain" : "application/octet-stream" };
+    await this.#platform.request("POST", path(["sockets", socketId]), { body: message, headers, retry: false });
+  }
+
+  /**
    * Yields each commit once, from the start of the iteration or after the `seq` given. It reconnects by itself.
    * @param {string} [table]
    * @param {{after?: number, signal?: AbortSignal}} options

@@ -6,11 +6,13 @@ import functools
 import http.server
 import pathlib
 import secrets
+import subprocess
 import textwrap
 import threading
 from collections.abc import Iterator, Mapping
 from typing import Any
 
+from . import programs
 from .workers import Workers
 
 
@@ -83,3 +85,9 @@ def file_server(directory: pathlib.Path) -> Iterator[int]:
             yield server.server_port
         finally:
             server.shutdown()
+
+
+def install_pip() -> None:
+    """Debian's Python comes without it."""
+    if subprocess.check_output(["python3", "-c", "import sys; print(sys.base_prefix)"]) == b"/usr\n":
+        programs.debian_file(pathlib.Path("/usr/bin/pip3"), "python3-pip")

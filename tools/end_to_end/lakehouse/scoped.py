@@ -25,10 +25,10 @@ class Scoped:
     token: str
 
     @classmethod
-    def issue(cls, *grants: tuple[str, str, bool], seconds: int = 3600, secret: str = SESSION_SECRET) -> Self:
+    def issue(cls, *grants: tuple[str, str, bool], seconds: int = 3600, secret: str = SESSION_SECRET, subject: str = "test") -> Self:
         """Each grant is a bucket, a prefix, and `READ_ONLY` or `READ_WRITE`."""
         key = hmac.digest(secret.encode(), b"scoped:1", "sha256")
-        content = json.dumps(["test", int(time.time() + seconds) * 1000, grants], separators=(",", ":")).encode()
+        content = json.dumps([subject, int(time.time() + seconds) * 1000, grants], separators=(",", ":")).encode()
         session = hmac.digest(key, b"id:" + content, "sha256")
         sealed = ChaCha20Poly1305(hmac.digest(key, b"cipher:" + session, "sha256")).encrypt(bytes(12), content, None)
         token = "nilas2." + base64.urlsafe_b64encode(session + sealed).decode().rstrip("=")

@@ -1,5 +1,6 @@
 """A reader's terminal: shell, Python and SQL are pasted into it, and state carries over between pastes."""
 
+import functools
 import json
 import os
 import pathlib
@@ -7,6 +8,8 @@ import signal
 import subprocess
 import sys
 import tempfile
+
+from ..cluster import wait_until
 
 SHELL_SECONDS_MAX = 200
 INTERPRETER = pathlib.Path(__file__).with_name("interpreter.py")
@@ -63,3 +66,19 @@ def call(process, request):
     reply = process.stdout.readline()
     assert reply, f"{process.args} exited with {process.wait()}"
     return json.loads(reply)
+
+
+def follow(blocks, terminal):
+    """Like a reader, it repeats a command until it has the output that the page shows."""
+    outputs = []
+
+    def shows(code, expected):
+        outputs.append(terminal.paste("sh", code))
+        return expected in outputs[-1]
+
+    for block, following in zip(blocks, [*blocks[1:], None], strict=True):
+        if following and "output" in following.markers:
+            wait_until(functools.partial(shows, block.code, following.code), lambda: terminal.paste("sh", "nilas logs"))
+        elif block.language == "sh":
+            outputs.append(terminal.paste("sh", block.code, int(block.markers.get("exit", 0))))
+    return outputs
