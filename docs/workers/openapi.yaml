@@ -304,6 +304,38 @@ paths:
           description: All entries are committed
         default: {$ref: "#/components/responses/Error"}
 
+  /v1/containers:
+    get:
+      operationId: listContainers
+      summary: Report what each container is doing, without waking it
+      responses:
+        "200":
+          description: The deployed containers
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [containers]
+                properties:
+                  containers: {type: array, items: {$ref: "#/components/schemas/Container"}}
+        default: {$ref: "#/components/responses/Error"}
+
+  /v1/sockets/{id}:
+    post:
+      operationId: sendToSocket
+      summary: Send a message to a hibernating WebSocket
+      description: Needs an admin key, or the token of one of that container's replicas. A closed socket gives 404.
+      security: [{key: []}, {token: []}]
+      parameters:
+        - {name: id, in: path, required: true, description: The value of X-Nilas-Socket, schema: {type: string}}
+      requestBody:
+        description: It is sent as text, unless its type is application/octet-stream or it is not UTF-8
+        content: {"*/*": {}}
+      responses:
+        "202":
+          description: The message is queued
+        default: {$ref: "#/components/responses/Error"}
+
   /v1/credentials:
     get:
       operationId: renewCredentials
@@ -811,6 +843,30 @@ components:
         grants: {$ref: "#/components/schemas/Grants"}
         container: {$ref: "#/components/schemas/ContainerRecord"}
         database: {type: object, description: The settings of a database}
+    Container:
+      type: object
+      required: [name, revision, placement, shape, state, suspension, in_flight, waiting, error, replicas]
+      properties:
+        name: {type: string}
+        revision: {type: integer}
+        placement: {enum: [local, kubernetes]}
+        shape: {enum: [stateless, stateful]}
+        state: {enum: [asleep, starting, running, stopping, frozen, snapshot, paused, failing]}
+        suspension: {enum: [snapshot, freeze, none, null], description: What on_idle = "suspend" does here}
+        in_flight: {type: integer}
+        waiting: {type: integer}
+        error: {type: [string, "null"]}
+        replicas: {type: array, items: {$ref: "#/components/schemas/Replica"}}
+    Replica:
+      type: object
+      required: [id, revision, state, in_flight, memory_bytes, cpu]
+      properties:
+        id: {type: string}
+        revision: {type: integer}
+        state: {enum: [queued, starting, ready, unhealthy, idle, draining, stopping, suspending, frozen]}
+        in_flight: {type: integer}
+        memory_bytes: {type: integer, description: Its reservation}
+        cpu: {type: number, description: "Its reservation, in cores"}
     ContainerRecord:
       type: object
       required: [image, files, command, port, health, shape, replicas_max, requests_per_replica, idle_ms, public, writable, volume, on_idle, websockets]

@@ -4,59 +4,22 @@ import json
 import os
 import pathlib
 import re
-import socket
 import subprocess
 import sys
-import textwrap
 import time
 from collections.abc import Iterator, Mapping
 from typing import Any
 
 import nilas
 import pytest
-import websockets.sync.client
 
 from lakehouse import cli, images, postgres, programs, runs, sdk
 from lakehouse.cluster import WAIT_SECONDS_MAX
 from lakehouse.containers import Container
 from lakehouse.databases import Database, wait_for_leader
+from lakehouse.probe import Probe
 from lakehouse.scoped import Scoped
 from lakehouse.workers import Workers, archive
-
-# Runs the Python in each request's body, and responds with the value of its last line or with its error.
-PROBE = """
-import http.server, json, os, sys, time, urllib.request
-import nilas
-client = nilas.connect()
-class Handler(http.server.BaseHTTPRequestHandler):
-    def do_POST(self):
-        code = self.rfile.read(int(self.headers["Content-Length"] or 0)).decode()
-        statements, _, last = code.rpartition("\\n")
-        try:
-            exec(statements, globals())
-            result = eval(last) if last else self.headers["X-Nilas-Socket"]
-        except Exception as error:
-            result = getattr(error, "kind", repr(error))
-        self.send_response_only(200)
-        self.end_headers()
-        self.wfile.write(json.dumps(result).encode())
-http.server.HTTPServer((os.environ["HOST"], int(os.environ["PORT"])), Handler).serve_forever()
-"""
-
-
-class Probe(Container):
-    def __init__(self, workers: Workers, name: str, settings: str = "") -> None:
-        super().__init__(workers.platform, name)
-        workers.deploy(f'name = "{name}"\nkind = "container"\nmain = "probe.py"\n{settings}', {"probe.py": PROBE})
-
-    def run(self, code: str) -> Any:
-        response = self.request(method="POST", body=textwrap.dedent(code).strip().encode())
-        assert response.status == 200, (response.body, self.describe())
-        return response.json()
-
-    def variables(self) -> dict[str, str]:
-        """Those with which a program outside the sandbox acts as the replica."""
-        return {name: value for name, value in self.run("dict(os.environ)").items() if name.startswith(("AWS_", "NILAS_"))}
 
 
 @pytest.fixture(scope="module")
@@ -248,13 +211,11 @@ def test_sdks_renew_expired_credentials_while_the_replica_lives(workers: Workers
 
 
 def test_sdks_send_to_a_hibernating_socket(workers: Workers) -> None:
-    with Probe(workers, "chat", 'websockets = "hibernate"\npublic = true') as probe:
-        connection = socket.create_connection(("127.0.0.1", workers.platform.gateway_port))
-        with websockets.sync.client.connect("ws://chat.localhost/", sock=connection, open_timeout=WAIT_SECONDS_MAX) as client:
-            quoted_id = str(client.recv(WAIT_SECONDS_MAX))
-            probe.run(f"[client.send_to_socket({quoted_id}, it) for it in ('é', b'a')]")
-            javascript(f"for (const it of ['é', Buffer.from('a')]) await client.sendToSocket({quoted_id}, it);", probe.variables())
-            assert [client.recv(WAIT_SECONDS_MAX) for _ in range(4)] == ["é", b"a"] * 2
+    with Probe(workers, "chat", 'websockets = "hibernate"') as probe, probe.open_socket() as client:
+        quoted_id = str(client.recv(WAIT_SECONDS_MAX))
+        probe.run(f"[client.send_to_socket({quoted_id}, it) for it in ('é', b'a')]")
+        javascript(f"for (const it of ['é', Buffer.from('a')]) await client.sendToSocket({quoted_id}, it);", probe.variables())
+        assert [client.recv(WAIT_SECONDS_MAX) for _ in range(4)] == ["é", b"a"] * 2
 
 
 def test_a_log_is_masked_limited_and_exported_to_a_table_of_version_1(workers: Workers) -> None:

@@ -8,6 +8,7 @@ import urllib.request
 from lakehouse.cluster import WAIT_SECONDS_MAX
 from lakehouse.openapi import Client, Description, error_kinds_in, routes_in
 from lakehouse.platform import ADMIN
+from lakehouse.probe import Probe
 from lakehouse.recorder import REPOSITORY
 from lakehouse.workers import Workers, archive
 
@@ -37,6 +38,7 @@ def test_every_operation_and_parameter_works_as_described(tmp_path):
         workers.secret("HOOK", "the-secret-of-the-hook")
         for step in (call_deployments, call_runs, call_triggers, call_queues, call_state, call_databases, call_without_rights):
             step(client.call)
+        call_containers(client.call, workers)
         # This response never ends, so `client` cannot read it.
         login = {"Authorization": "Basic " + base64.b64encode(":".join(ADMIN).encode()).decode()}
         request = urllib.request.Request(f"{workers.platform.url}/v1/feed?table=api.rows&after=0", headers=login)
@@ -52,7 +54,7 @@ def call_deployments(call):
     call("getSandbox")
     for sample in ({"data": "1"}, {"event": json.dumps(EVENT)}):
         assert call("check", sample, archive(HEAD, FILES))["passed"]
-    call("deploy", None, archive(HEAD + SETTINGS, FILES))
+    call("deploy", {"directory": "/unused"}, archive(HEAD + SETTINGS, FILES))
     call("undeploy", NAME)
     call("rollback", NAME, {"revision": 1})
     assert call("resume", NAME)["changed"] is False
@@ -96,6 +98,15 @@ def call_databases(call):
     call("deleteDatabase", name)
 
 
+def call_containers(call, workers):
+    with Probe(workers, "chat", 'websockets = "hibernate"\ngrants.databases = ["copy"]') as probe, probe.open_socket() as socket:
+        token = probe.variables()["NILAS_TOKEN"]
+        call("renewCredentials", credential=token)
+        call("sendToSocket", {"id": json.loads(socket.recv(WAIT_SECONDS_MAX))}, b"hello", credential=token, status=202)
+        assert call("listContainers")["containers"][0]["replicas"] and call("resume", {"name": "chat"})["url"]
+        probe.wait_until(lambda: call("getLogs", {"deployment": "chat"})["entries"])
+
+
 def call_queues(call):
     group = {"group": "readers"}
     call("sendMessages", NAME | {"Idempotency-Key": "a"}, {"messages": [{"n": 1}]}, status=202)
@@ -117,7 +128,7 @@ def call_state(call):
 
 def call_without_rights(call):
     for name, (_, path, operation) in API.operations.items():
-        parameters = {it: 1 if it == "id" else "all" for it in re.findall(r"\{(\w+)\}", path)}
+        parameters = {it: 1 if path.startswith("/v1/runs/") else "all" for it in re.findall(r"\{(\w+)\}", path)}
         call(name, parameters, credential=None, status=401)
         if "security" not in operation:
             call(name, parameters, credential=(WRITER["access_key"], WRITER["secret_key"]), status=403)
