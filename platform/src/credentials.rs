@@ -12,6 +12,7 @@ use axum::extract::State;
 use axum::response::IntoResponse;
 use axum::routing::get;
 use axum::{Json, Router};
+use futures::future::try_join_all;
 use http::header::{AUTHORIZATION, CACHE_CONTROL};
 use http::{HeaderMap, Uri};
 use jiff::Timestamp;
@@ -58,9 +59,13 @@ pub struct Holder {
 }
 
 impl Holder {
+    /// A table that has been dropped is left out, so that it does not take the rest of the service with it.
     pub async fn issue(&self, workers: &Workers) -> Result<SigningKey> {
         let modes = runner::table_modes(&self.revision.record);
-        runner::credentials(workers, modes, &self.id.to_string(), LIFETIME).await
+        let tables = try_join_all(modes.keys().map(|name| workers.tables.load(name))).await?;
+        let found = tables.into_iter().zip(modes.into_values());
+        let found = found.filter_map(|(table, mode)| Some((table?, mode)));
+        runner::credentials_for(workers, found.collect(), &self.id.to_string(), LIFETIME)
     }
 }
 

@@ -21,7 +21,7 @@ use nilas_launcher::{Launcher, Spec, kubernetes};
 use tokio::sync::OnceCell;
 use tokio_util::sync::CancellationToken;
 
-pub use self::access::{Access, credentials, host_and_port, table_modes};
+pub use self::access::{Access, credentials, credentials_for, host_and_port, table_modes};
 pub use self::cache::INSIDE;
 pub use self::code::Code;
 use self::machine::Machine;

@@ -4,22 +4,26 @@ import json
 import os
 import pathlib
 import re
+import ssl
 import subprocess
 import sys
 import time
+import urllib.request
 from collections.abc import Iterator, Mapping
 from typing import Any
 
 import nilas
 import pytest
 
-from lakehouse import cli, images, postgres, programs, runs, sdk
-from lakehouse.cluster import WAIT_SECONDS_MAX
+from lakehouse import cli, images, pki, postgres, programs, runs, sdk
+from lakehouse.cluster import WAIT_SECONDS_MAX, wait_until
 from lakehouse.containers import Container
 from lakehouse.databases import Database, wait_for_leader
+from lakehouse.node import quiet_environment
 from lakehouse.probe import Probe
+from lakehouse.process import accepts
 from lakehouse.scoped import Scoped
-from lakehouse.workers import Workers, archive
+from lakehouse.workers import Workers, archive, wait_for_postgres
 
 
 @pytest.fixture(scope="module")
@@ -73,7 +77,7 @@ def test_a_failed_start_shows_in_the_list_and_in_the_doctor(workers: Workers) ->
         assert probe.request().status == 502
         probe.await_log("the secret LOST")
         assert "failing: the secret LOST" in workers.nilas("deployments").stdout
-        assert "failing: the secret LOST" in cli.nilas("doctor", workers.folder / "nilas.toml", status=None).stdout
+        assert "failing: the secret LOST" in cli.nilas("doctor", "--config", workers.folder / "nilas.toml", status=None).stdout
 
 
 def test_a_rollback_returns_to_the_digest_even_if_the_record_is_the_same(workers: Workers, tmp_path: pathlib.Path) -> None:
@@ -114,6 +118,16 @@ def test_records_that_cannot_run_here_are_refused_at_their_line(workers: Workers
         for kind in ("worker", "container"):
             message = refusal(workers, f'name = "refused"\nkind = "{kind}"\n{line}')
             assert message.startswith("deployment.toml:4: ") and advice in message
+
+
+def test_an_image_needs_a_sandbox(workers: Workers) -> None:
+    unconfined = workers.start_platform({"platform.sandbox": "off", "platform.path": str(workers.folder / "unconfined")})
+    try:
+        wait_for_postgres(unconfined)
+        record = archive('name = "image"\nkind = "container"\nimage = "oci:/absent"', {})
+        assert b"deployment.toml:3: an image needs a sandbox" in unconfined.request("POST", "/v1/deployments", record).body
+    finally:
+        unconfined.stop()
 
 
 def test_a_name_changes_its_kind_only_after_an_undeploy(workers: Workers) -> None:
@@ -208,6 +222,29 @@ def test_sdks_renew_expired_credentials_while_the_replica_lives(workers: Workers
             patch.setattr(time, "time", lambda: start + 80 * 60)
             with pytest.raises(nilas.NilasError, match="replica has ended"):
                 client.sql("SELECT n FROM shop.granted")
+
+
+def test_with_a_private_ca_code_renews_through_a_process(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    with Workers(tmp_path) as workers:
+        Probe(workers, "secure", "public = true")
+        workers.platform.stop()
+        authority, bundle = pki.Certificate(is_ca=True), tmp_path / "authority.pem"
+        bundle.write_bytes(authority.pem)
+        monkeypatch.setattr("lakehouse.platform.quiet_environment", lambda: quiet_environment() | {"AWS_CA_BUNDLE": str(bundle)})
+        keys = pki.Certificate(authority).install(tmp_path)
+        platform = workers.start_platform({**keys, "query.node": workers.endpoint.url, "platform.query": workers.query.url})
+        wait_until(lambda: accepts(platform.gateway_port), platform.child.text)
+        code = b"os.popen(open(os.environ['AWS_CONFIG_FILE']).read().partition('credential_process =')[2]).read()"
+        request = urllib.request.Request(f"https://127.0.0.1:{platform.gateway_port}/", code, {"Host": "secure"})
+        with urllib.request.urlopen(request, context=ssl.create_default_context(cafile=bundle)) as response:
+            assert '"SessionToken": "nilas2.' in json.load(response)
+
+
+def test_a_dropped_table_leaves_the_other_grants(workers: Workers) -> None:
+    workers.sql("CREATE TABLE shop.dropped (n int)")
+    with Probe(workers, "partial", 'grants.read = ["shop.dropped", "shop.granted"]') as probe:
+        workers.sql("DROP TABLE shop.dropped")
+        assert probe.run("client.sql('SELECT n FROM shop.granted')") == [{"n": 1}]
 
 
 def test_sdks_send_to_a_hibernating_socket(workers: Workers) -> None:

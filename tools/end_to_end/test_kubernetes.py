@@ -148,6 +148,18 @@ def test_an_installer_has_the_network_but_no_secrets_and_goes_with_a_cancelled_r
     pods.await_none(name)
 
 
+def test_deploy_says_what_differs_in_a_pod(pods, tmp_path):
+    record = 'name = "moved"\nkind = "container"\nshape = "stateful"\nvolume = "/data"\n'
+    record += 'grants.hosts = ["example.test:443"]\n'
+    assert "warnings" not in pods.workers.deploy(f'{record}main = "a.py"', {"a.py": ""})
+    with images.registry(tmp_path) as registry, Container(pods.workers.platform, "moved"):
+        image = registry.push(images.build(tmp_path / "image", command=["httpd"]), "moved:1")
+        (tmp_path / "deployment.toml").write_text(f'{record}{IN_PODS}image = "{image}"')
+        printed = pods.workers.nilas("deploy", tmp_path).stdout
+    for phrase in ("opens all public addresses", "cannot suspend a Pod", "is not copied"):
+        assert phrase in printed
+
+
 def test_an_image_for_root_is_accepted_and_a_failed_pull_gives_502(pods, tmp_path):
     keys = {"placement": "kubernetes", "port": 80, "writable": ["/var/run"], "grants": {"hosts": ["example.test:443"]}}
     with images.registry(tmp_path) as registry:

@@ -16,7 +16,7 @@ use nilas_service::access::{PrefixGrant, ScopedSession, bearer_string};
 use crate::error::{ErrorKind, Result};
 use crate::pods;
 use crate::record::{Network, Placement, Record};
-use crate::tables::TableName;
+use crate::tables::{Table, TableName};
 use crate::workers::Workers;
 
 /// The node accepts any region.
@@ -119,12 +119,26 @@ pub async fn credentials(
     lifetime: Duration,
 ) -> Result<SigningKey> {
     let tables = try_join_all(modes.keys().map(|name| workers.tables.load(name))).await?;
-    let mut grants = Vec::new();
+    let mut found = Vec::new();
     for ((name, mode), table) in modes.into_iter().zip(tables) {
         let table = table.ok_or_else(|| {
             let message = format!("the table {name} no longer exists; create it, or deploy again");
             ErrorKind::NotFound.error(message)
         })?;
+        found.push((table, mode));
+    }
+    credentials_for(workers, found, subject, lifetime)
+}
+
+/// The same for tables that have been looked up.
+pub fn credentials_for(
+    workers: &Workers,
+    tables: Vec<(Table, Mode)>,
+    subject: &str,
+    lifetime: Duration,
+) -> Result<SigningKey> {
+    let mut grants = Vec::new();
+    for (table, mode) in tables {
         let mut folders = table.folders;
         // A token has little room, and most folders lie within the table's location.
         folders.sort();

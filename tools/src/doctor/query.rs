@@ -57,7 +57,8 @@ pub(super) fn port_conflicts(
     let later = platform_listeners(config).into_iter().skip_while(|(key, _)| *key != own);
     for (key, other) in others.chain(later) {
         let is_any = listen.ip().is_unspecified() || other.ip().is_unspecified();
-        if key != own && listen.port() == other.port() && (is_any || listen.ip() == other.ip()) {
+        let is_same_port = listen.port() == other.port() && listen.port() != 0;
+        if key != own && is_same_port && (is_any || listen.ip() == other.ip()) {
             let cause = format!("{own} and {key} both use port {}.", listen.port());
             findings.push(error(cause, consequence, &format!("Give {own} another port.")));
         }
