@@ -108,7 +108,7 @@ def test_the_documented_database_and_worker_run_in_pods(release):
     [database] = json.loads(release.run("nilas db list --json"))["databases"]
     assert database["wal"] == ("streaming" if release.scheme == "https" else "archiving")
     # The node has two cores, and the worker requests one.
-    release.run("nilas db delete app --yes; nilas run orders --wait; nilas undeploy orders")
+    release.run("nilas db delete app; nilas run orders --wait; nilas undeploy orders")
     assert value(release, "SELECT max(cups) FROM example.orders WHERE city = 'Lima'") == "5"
     wait_for_no_pods(release)
 
@@ -128,5 +128,19 @@ def test_a_container_and_its_database_keep_their_data_through_an_upgrade_and_sle
     assert release.run(request) == "6"
     wait_for_no_pods(release)
     assert release.run(request) == "9"
-    release.run("nilas undeploy api; nilas db delete visits --yes")
+    release.run("nilas undeploy api; nilas db delete visits")
     wait_for_no_pods(release)
+
+
+def test_a_database_outlives_the_release_and_then_its_claim(release):
+    release.run("nilas db create ledger --placement kubernetes --idle 20s --cpu 0.5")
+    psql = f"psql '{release.run('nilas db url ledger')}' -XAtqc"
+    release.run(f"{psql} 'CREATE TABLE entries AS SELECT 1 AS entry'")
+    release.reinstall()
+    release.run(f"{psql} 'INSERT INTO entries VALUES (2)'")
+    wait_for_no_pods(release)
+    release.administer(f"kubectl --namespace {release.pods} delete pvc --selector nilas/deployment=ledger")
+    assert "nilas db recover" in release.run(f"! {psql} 'TABLE entries' 2>&1")
+    release.run("nilas db recover ledger")
+    assert release.run(f"{psql} 'TABLE entries ORDER BY 1'").split() == ["1", "2"]
+    release.run("nilas db delete ledger")

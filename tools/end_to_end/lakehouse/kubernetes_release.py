@@ -53,7 +53,8 @@ class Release:
             self._patch_keys({"origin": self.origin.secret_key})
             values |= self._issue_certificate() if has_tls else {}
             values["image.repository"], values["image.tag"] = cluster.nilas_image().split(":")
-            self.administer(install + "".join(f" --set '{name}={value}'" for name, value in values.items()))
+            self._install = install + "".join(f" --set '{name}={value}'" for name, value in values.items())
+            self.administer(self._install)
             self._start_client()
             started = self._stops.pop_all()
         self._stops = started
@@ -76,6 +77,9 @@ class Release:
 
     def upgrade(self, values: str) -> None:
         self.administer(f"helm --namespace {self.home} upgrade nilas deploy/helm/nilas --reuse-values --wait --set {values}")
+
+    def reinstall(self) -> None:
+        self.administer(f"helm --namespace {self.home} uninstall nilas --cascade foreground --wait\n{self._install}")
 
     def describe(self) -> str:
         return "\n".join(self.cluster.describe(namespace) for namespace in (self.home, self.pods))

@@ -1,7 +1,7 @@
 """Installs and generates what the tests of `cargo verify` would otherwise fetch on first use.
 
 `python -m lakehouse.prepare` needs no Nilas binary, so it can run during the build. With `--long`, it also installs
-Spark, Trino and CRIU, embeds all of WordNet, and builds the release binary of `nilas-query`.
+Spark, Trino, CRIU and a Kubernetes node, embeds all of WordNet, and builds the release binary of `nilas-query`.
 """
 
 import contextlib
