@@ -6,8 +6,6 @@ import os
 
 import pytest
 
-from lakehouse.client import until
-from lakehouse.kubernetes import WAIT_SECONDS_MAX
 from lakehouse.kubernetes_cluster import one_node_cluster
 from lakehouse.kubernetes_release import Release
 
@@ -76,10 +74,6 @@ def value(release, sql):
     return release.run(f'nilas sql --format csv "{sql}"').splitlines()[-1]
 
 
-def wait_for_no_pods(release):
-    until("no Pod is left", lambda: not release.cluster.items(release.pods, "pods"), WAIT_SECONDS_MAX)
-
-
 def test_the_pods_serve_an_s3_read_and_a_query(release):
     text = os.urandom(100_000).hex()
     release.origin.boto3().put_object(Bucket="lake", Key="object", Body=text.encode())
@@ -110,7 +104,7 @@ def test_the_documented_database_and_worker_run_in_pods(release):
     # The node has two cores, and the worker requests one.
     release.run("nilas db delete app; nilas run orders --wait; nilas undeploy orders")
     assert value(release, "SELECT max(cups) FROM example.orders WHERE city = 'Lima'") == "5"
-    wait_for_no_pods(release)
+    release.wait_for_no_pods(release.pods)
 
 
 def test_the_platform_runs_nothing_in_its_own_pod(release):
@@ -122,14 +116,14 @@ def test_the_platform_runs_nothing_in_its_own_pod(release):
 def test_a_container_and_its_database_keep_their_data_through_an_upgrade_and_sleep(release):
     release.run(CONTAINER)
     options = '-sS --fail-with-body --user "$AWS_ACCESS_KEY_ID:$AWS_SECRET_ACCESS_KEY" --connect-to ::nilas-platform:9005'
-    request = f"curl {options} --retry 5 --retry-connrefused {release.scheme}://api.apps.example.com/"
+    request = f"curl {options} {release.scheme}://api.apps.example.com/"
     assert release.run(request) == "3"
     release.upgrade("podAnnotations.upgraded=yes")
     assert release.run(request) == "6"
-    wait_for_no_pods(release)
+    release.wait_for_no_pods(release.pods)
     assert release.run(request) == "9"
     release.run("nilas undeploy api; nilas db delete visits")
-    wait_for_no_pods(release)
+    release.wait_for_no_pods(release.pods)
 
 
 def test_a_database_outlives_the_release_and_then_its_claim(release):
@@ -138,7 +132,7 @@ def test_a_database_outlives_the_release_and_then_its_claim(release):
     release.run(f"{psql} 'CREATE TABLE entries AS SELECT 1 AS entry'")
     release.reinstall()
     release.run(f"{psql} 'INSERT INTO entries VALUES (2)'")
-    wait_for_no_pods(release)
+    release.wait_for_no_pods(release.pods)
     release.administer(f"kubectl --namespace {release.pods} delete pvc --selector nilas/deployment=ledger")
     assert "nilas db recover" in release.run(f"! {psql} 'TABLE entries' 2>&1")
     release.run("nilas db recover ledger")

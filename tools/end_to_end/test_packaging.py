@@ -16,7 +16,7 @@ import sys
 
 import pytest
 
-from lakehouse import dockerfile, tables
+from lakehouse import dockerfile, images, tables
 from lakehouse.cli import environment as cli_environment
 from lakehouse.deployment import CREDENTIAL, DEPLOY, SMALL, Host, output, tool
 from lakehouse.dockerfile import PATH, chroot
@@ -194,16 +194,28 @@ printf 'name = "hello"\nkind = "worker"\nmain = "main"\nattempts = 1\n' >worker/
 printf '#!/bin/sh\ntest ! -e /etc/nilas/nilas.toml\n' >worker/main && chmod +x worker/main
 nilas deploy worker
 nilas run hello --wait
+nilas db create app
+psql "$(nilas db url app)" -c 'CREATE TABLE kept AS SELECT 7'
+mkdir site
+printf 'name = "site"\nkind = "container"\nimage = "%s"\npublic = true\n' "$(cat /image-name)" >site/deployment.toml
+nilas deploy site
+curl -sS --fail-with-body http://site.localhost:9005/page | grep served
+systemctl restart nilas-platform
+until url=$(nilas db url app); do sleep 0.5; done
+test "$(psql "$url" -Atc 'TABLE kept')" = 7
 systemctl stop nilas-platform
 touch /passed
 """
 
 
-def test_the_three_packages_run_nilas_up_and_a_sandboxed_worker_under_systemd(root):
+def test_the_three_packages_run_nilas_up_a_worker_a_database_and_a_container_under_systemd(root):
     output(sys.executable, DEPLOY / "packages.py", "--only=debian", "--programs", BINARIES, "--output", root)
     chroot(root, "printf '#!/bin/sh\\nexit 101' >/usr/sbin/policy-rc.d; chmod +x /usr/sbin/policy-rc.d")
     chroot(root, "apt-get update; apt-get install --yes --no-install-recommends /nilas*.deb")
     (root / "first-steps.sh").write_text(f"trap 'kill $!; wait $!' EXIT\n{readme_example()}nilas env lake >variables\n")
+    image = images.build(root / "srv", files={"/www/page": "served"}, command=["httpd", "-f", "-p", "8080", "-h", "/www"])
+    output("chmod", "-R", "a+rX", root / "srv")
+    (root / "image-name").write_text(image.replace(str(root), ""))
     boot(root, PLATFORM_LIFE, "--private-network")
 
 

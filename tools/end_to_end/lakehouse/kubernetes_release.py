@@ -15,9 +15,11 @@ from typing import Any, Self
 from cryptography import x509
 
 from . import pki, postgres
+from .client import until
 from .deployment import DEPLOY, tool
 from .device import LEAST
 from .docs import page
+from .kubernetes import WAIT_SECONDS_MAX
 from .kubernetes_cluster import HOST, Cluster
 from .recorder import BINARIES
 from .seaweed import Seaweed
@@ -48,7 +50,7 @@ class Release:
         with contextlib.ExitStack() as self._stops:
             values = SMALL | self._start_origin() | values
             url = self._start_postgres()
-            self._stops.callback(self.administer, f"kubectl delete namespace {self.home} {self.pods} --ignore-not-found")
+            self._stops.callback(self._remove)
             self.administer(f"POSTGRES_URL={url}\n{preparation}")
             self._patch_keys({"origin": self.origin.secret_key})
             values |= self._issue_certificate() if has_tls else {}
@@ -56,6 +58,7 @@ class Release:
             self._install = install + "".join(f" --set '{name}={value}'" for name, value in values.items())
             self.administer(self._install)
             self._start_client()
+            self._wait_for_services()
             started = self._stops.pop_all()
         self._stops = started
 
@@ -77,12 +80,27 @@ class Release:
 
     def upgrade(self, values: str) -> None:
         self.administer(f"helm --namespace {self.home} upgrade nilas deploy/helm/nilas --reuse-values --wait --set {values}")
+        self._wait_for_services()
 
     def reinstall(self) -> None:
         self.administer(f"helm --namespace {self.home} uninstall nilas --cascade foreground --wait\n{self._install}")
+        self._wait_for_services()
 
     def describe(self) -> str:
         return "\n".join(self.cluster.describe(namespace) for namespace in (self.home, self.pods))
+
+    def wait_for_no_pods(self, namespace: str) -> None:
+        until(f"{namespace} has no Pod", lambda: not self.cluster.items(namespace, "pods"), WAIT_SECONDS_MAX)
+
+    def _wait_for_services(self) -> None:
+        """The platform is ready once it serves the catalog, which it needs itself before it opens its other ports."""
+        self.run("for port in 9005 9006; do until (: </dev/tcp/nilas-platform/$port) 2>/dev/null; do sleep 0.2; done; done")
+
+    def _remove(self) -> None:
+        # A namespace itself stays for half of its Pods' longest grace period.
+        for namespace in (self.pods, self.home):
+            self.cluster.request("DELETE", f"/api/v1/namespaces/{namespace}")
+            self.wait_for_no_pods(namespace)
 
     def _start_origin(self) -> dict[str, object]:
         seaweed = Seaweed(self.folder / "seaweed")
