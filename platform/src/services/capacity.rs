@@ -104,10 +104,6 @@ pub struct Reservation {
 }
 
 impl Reservation {
-    pub fn amount(&self) -> Resources {
-        self.amount
-    }
-
     /// Follows an instance's use. This can exceed the allocation, since the memory is in use already. Nothing else
     /// starts until the sum fits again.
     pub fn set(&mut self, amount: Resources) {
