@@ -9,7 +9,7 @@ from collections.abc import Iterator
 import pytest
 
 from lakehouse import criu, images, up
-from lakehouse.containers import SERVER, Container
+from lakehouse.containers import SERVER, Container, response_of
 from lakehouse.process import accepts
 from lakehouse.workers import Workers
 
@@ -60,6 +60,7 @@ def test_a_counter_survives_snapshots_during_which_it_has_no_process(workers: Wo
         assert not os.listdir(workers.path / "sandboxes")
         assert counter.get() == first | {"count": count}
     assert counter.status()["suspension"] == "snapshot"
+    counter.deploy(idle="1h").get()
     counter.deploy(on_idle="stop")
     counter.await_log("got SIGTERM")
 
@@ -112,11 +113,32 @@ def test_a_kill_during_a_checkpoint_leaves_all_of_the_memory_or_none(workers: Wo
     assert (seen["count"], seen["starts"]) in [(2, ["alone"]), (1, ["alone", "alone"])]
 
 
-def test_only_the_volume_survives_a_damaged_snapshot(workers: Workers, counter: Container) -> None:
+@pytest.mark.parametrize("fault", ["a truncated snapshot", "an open file with another mode"])
+def test_only_the_volume_survives_a_failed_restore(workers: Workers, counter: Container, fault: str) -> None:
     counter.get()
-    os.truncate(next(snapshot_of(workers, counter).glob("pages-*")), 4096)
+    snapshot = snapshot_of(workers, counter)
+    if "truncated" in fault:
+        os.truncate(next(snapshot.glob("pages-*")), 4096)
+    else:
+        (snapshot.parent / "volume/starts").chmod(0o600)
     assert counter.get().items() >= {"count": 1, "starts": ["alone", "alone"]}.items()
     counter.await_log("the snapshot could not be restored")
+
+
+def test_a_restore_that_hangs_gets_no_request_and_leaves_no_mount_or_cgroup(workers: Workers, counter: Container) -> None:
+    counter.get()
+    snapshot = snapshot_of(workers, counter)
+    pages = next(snapshot.glob("pages-*"))
+    pages.rename(snapshot / "padding.img")
+    pages.touch()
+    waiting = counter.send()
+    counter.wait_until(lambda: list(snapshot.parent.glob("snapshot.used/.criu.cgyard.*")))
+    [sandbox] = os.listdir(workers.path / "sandboxes")
+    assert counter.name not in pathlib.Path("/proc/self/mounts").read_text()
+    assert counter.replicas() == ["starting"]
+    counter.deploy("2")
+    assert response_of(waiting).json()["starts"] == ["alone", "alone"]
+    assert not [path for path, _, _ in os.walk("/sys/fs/cgroup") if sandbox in path]
 
 
 def test_temporary_files_survive_and_connections_are_closed(counter: Container) -> None:

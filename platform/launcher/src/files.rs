@@ -5,6 +5,8 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::Path;
 
+use rustix::process::geteuid;
+
 /// Creates a directory and its parents, if they are missing, for this user only.
 pub(crate) fn create_private(directory: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(directory)
@@ -27,13 +29,30 @@ pub fn unless_missing<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     }
 }
 
-/// Removes a directory with its content, if it exists.
+/// Removes a directory with its content, if it exists. It refuses one with a mount, whose files belong to others.
 pub(crate) fn remove_tree(directory: &Path) -> io::Result<()> {
-    if unless_missing(fs::remove_dir_all(directory)).is_err() {
-        make_writable(directory);
-        unless_missing(fs::remove_dir_all(directory))?;
+    let Some(real) = unless_missing(directory.canonicalize())? else { return Ok(()) };
+    if has_mount(&String::from_utf8_lossy(&fs::read("/proc/self/mounts")?), &real) {
+        let path = directory.display();
+        return Err(io::Error::other(format!(
+            "cannot remove {path}; unmount what is mounted in it"
+        )));
     }
-    Ok(())
+    match unless_missing(fs::remove_dir_all(directory)) {
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied && !geteuid().is_root() => {
+            make_writable(directory);
+            fs::remove_dir_all(directory)
+        }
+        result => result.map(drop),
+    }
+}
+
+/// `mounts` has the format of fstab(5).
+fn has_mount(mounts: &str, directory: &Path) -> bool {
+    let escape = |path: String, it: char| path.replace(it, &format!("\\{:03o}", it as u8));
+    let escaped = "\\ \t\n".chars().fold(directory.to_string_lossy().into_owned(), escape);
+    let mut targets = mounts.lines().filter_map(|line| line.split(' ').nth(1));
+    targets.any(|target| Path::new(target).starts_with(&escaped))
 }
 
 /// Only root can empty a read-only directory.
@@ -50,4 +69,19 @@ fn make_writable(directory: &Path) {
 pub(crate) fn publish(directory: &Path, target: &Path) -> io::Result<()> {
     rustix::fs::syncfs(File::open(directory)?)?;
     fs::rename(directory, target)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn mounts_are_found_in_and_at_a_directory() {
+        let mounts = "root / ext4 rw 0 0\nnone /my\\040lake/a\\134b/cpu cgroup rw 0 0\n";
+        let directories = ["/my lake", "/my lake/a\\b/cpu", "/my", "/my lake/other"];
+        assert_eq!(
+            directories.map(|it| has_mount(mounts, Path::new(it))),
+            [true, true, false, false]
+        );
+    }
 }

@@ -137,6 +137,7 @@ impl Launcher {
             directory: plan.directory,
             isolation: plan.isolation,
             has_own_network,
+            has_snapshot: plan.snapshot.is_some() && self.is_isolated(),
             parent: parent.id().expect("it has not been waited for"),
             control,
             ports,

@@ -23,6 +23,8 @@ use super::probe::find_program;
 use super::processes::{self, Process};
 use crate::files::{self, unless_missing};
 
+/// For the option `--pid-file` of runc.
+pub(super) const PID_FILE: &str = "pid";
 const CHILD_FILE: &str = "child";
 /// Killed processes usually end within milliseconds.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
@@ -59,6 +61,11 @@ impl Directory {
     /// What runc knows about the container.
     pub(super) fn state_file(&self) -> PathBuf {
         self.path.join("state").join(self.id()).join("state.json")
+    }
+
+    /// The ID of the container's first process, once runc has started or restored it.
+    pub(super) fn first_process(&self) -> Option<u32> {
+        fs::read_to_string(self.path.join(PID_FILE)).ok()?.parse().ok()
     }
 
     /// Starts the parent's child, as the leader of a process group.

@@ -27,6 +27,7 @@ pub(super) struct Shared {
     pub(super) directory: Directory,
     pub(super) isolation: Option<Isolation>,
     pub(super) has_own_network: bool,
+    pub(super) has_snapshot: bool,
     pub(super) parent: u32,
     pub(super) control: UnixStream,
     pub(super) ports: Ports,
@@ -43,6 +44,10 @@ impl Handle {
     pub(crate) async fn connect(&self, port: u16) -> io::Result<TcpStream> {
         let sandbox = self.sandbox()?;
         let port = *sandbox.ports.real.get(&port).ok_or(io::ErrorKind::AddrNotAvailable)?;
+        // CRIU restores the listening socket early, and may still fail.
+        if sandbox.has_snapshot && sandbox.directory.first_process().is_none() {
+            return Err(io::ErrorKind::ConnectionRefused.into());
+        }
         let socket = if sandbox.has_own_network {
             TcpSocket::from_std_stream(
                 relay::receive(&sandbox.control).await?.ok_or_else(ended)?.into(),

@@ -9,7 +9,8 @@ use std::process::{Command, ExitCode, ExitStatus};
 
 use rustix::fs::Mode;
 
-use super::supervision::{PID_FILE, Supervision};
+use super::directory::PID_FILE;
+use super::supervision::Supervision;
 use super::{Isolation, Limits, Plan, bundle, network, probe, snapshot};
 use crate::files;
 
@@ -87,27 +88,29 @@ fn run_isolated(plan: &Plan, isolation: &Isolation, scratch: &Path) -> io::Resul
     }
     // The flag only decides whether runc ignores the errors of cgroups.
     let rootless = format!("--rootless={}", isolation.limits == Limits::None);
-    let runc = |action| {
-        let mut command =
-            directory.runc(&isolation.runc, &[&rootless, action, "--pid-file", PID_FILE]);
+    let runc =
+        |action| directory.runc(&isolation.runc, &[&rootless, action, "--pid-file", PID_FILE]);
+    let in_bundle = |mut command: Command| {
         command.current_dir(&directory.path).env("PATH", &isolation.search_path);
         command
     };
     let mut supervision = Supervision::new(plan)?;
     if let Some(snapshot) = &plan.snapshot {
-        let mut restore = runc("restore");
-        snapshot::set_directory(&mut restore, snapshot);
-        let status = supervision.run(restore, "")?;
-        if supervision.is_stopping() || directory.path.join(PID_FILE).exists() {
-            return Ok(status);
-        }
-        let cause =
-            snapshot::first_error(&snapshot.join("restore.log")).unwrap_or(status.to_string());
+        let cause = if snapshot::is_whole(snapshot) {
+            let restore = in_bundle(snapshot::in_directory(&runc("restore"), snapshot));
+            let status = supervision.run(restore, "")?;
+            if supervision.is_stopping() || directory.first_process().is_some() {
+                return Ok(status);
+            }
+            snapshot::first_error(&snapshot.join("restore.log")).unwrap_or(status.to_string())
+        } else {
+            "its files are incomplete".to_owned()
+        };
         say(&format!(
             "the snapshot could not be restored ({cause}); starting with only the volume"
         ));
     }
-    let mut run = runc("run");
+    let mut run = in_bundle(runc("run"));
     run.arg("--no-new-keyring");
     supervision.run(run, &spec.input)
 }

@@ -20,6 +20,8 @@ const READY: &str = "snapshot";
 const USED: &str = "snapshot.used";
 /// The number is the version of the directory's layout.
 const LABEL_FILE: &str = "label-1";
+/// The total size of CRIU's files. It does not fail on a truncated one, but reads it forever.
+const SIZE_FILE: &str = "size";
 const CHECKPOINT_TIME_MAX: Duration = Duration::from_secs(600);
 
 /// The other ends of connections do not survive, and a restored sandbox has new cgroups, perhaps with other limits.
@@ -70,12 +72,14 @@ pub(super) async fn write(
 ) -> io::Result<()> {
     let new = home.path.join(NEW);
     files::create_private(&new)?;
-    // This comes first, so that a full disk cannot cause a failure once the processes have ended.
+    // These come first, so that a full disk cannot cause a failure once the processes have ended.
     fs::write(new.join(LABEL_FILE), label)?;
-    let mut command = Command::new("nsenter");
-    command.arg(format!("--net=/proc/{parent}/ns/net")).env("PATH", super::probe::search_path());
-    command.arg(checkpoint.get_program()).args(checkpoint.get_args());
-    set_directory(&mut command, &new);
+    fs::write(new.join(SIZE_FILE), "0")?;
+    let mut entering = Command::new("nsenter");
+    entering.arg(format!("--net=/proc/{parent}/ns/net"));
+    entering.arg(checkpoint.get_program()).args(checkpoint.get_args());
+    let mut command = in_directory(&entering, &new);
+    command.env("PATH", super::probe::search_path());
     let written = tool::run(command, CHECKPOINT_TIME_MAX).await;
     let finishing = spawn_blocking(move || {
         if let Err(error) = written {
@@ -83,14 +87,30 @@ pub(super) async fn write(
             files::remove_tree(&new)?;
             return Err(cause);
         }
+        fs::write(new.join(SIZE_FILE), size(&new)?.to_string())?;
         files::publish(&new, &home.path.join(READY))
     });
     finishing.await?
 }
 
-/// Adds the options for a snapshot's files and CRIU's log.
-pub(super) fn set_directory(runc: &mut Command, directory: &Path) {
-    runc.arg("--image-path").arg(directory).arg("--work-path").arg(directory);
+/// Completes a checkpoint or restore with the directory for the snapshot's files and CRIU's log.
+/// It gets a mount namespace, because CRIU mounts all cgroups of the machine there, and leaves them if it is killed.
+pub(super) fn in_directory(runc: &Command, directory: &Path) -> Command {
+    let mut command = Command::new("unshare");
+    command.args(["--mount", "--propagation=slave"]).arg(runc.get_program()).args(runc.get_args());
+    command.arg("--image-path").arg(directory).arg("--work-path").arg(directory);
+    command
+}
+
+pub(super) fn is_whole(snapshot: &Path) -> bool {
+    let expected = fs::read_to_string(snapshot.join(SIZE_FILE)).unwrap_or_default();
+    size(snapshot).is_ok_and(|size| size.to_string() == expected)
+}
+
+fn size(snapshot: &Path) -> io::Result<u64> {
+    let paths = fs::read_dir(snapshot)?.flatten().map(|entry| entry.path());
+    let images = paths.filter(|path| path.extension().is_some_and(|it| it == "img"));
+    images.map(|path| Ok(path.metadata()?.len())).sum()
 }
 
 /// runc says only that CRIU failed.

@@ -1,6 +1,5 @@
 //! Follows the parent's child, which is runc or the plain command, until it and all its descendants are gone.
 
-use std::fs;
 use std::io::{self, Write};
 use std::os::unix::process::ExitStatusExt;
 use std::process::{Command, ExitStatus, Stdio};
@@ -15,8 +14,6 @@ use tokio::time::Instant;
 use super::Plan;
 use super::processes::{self, Process};
 
-/// runc writes the ID of the container's first process here, once that runs.
-pub(super) const PID_FILE: &str = "pid";
 /// `runc kill` fails while the container is being created, so it is repeated.
 const KILL_INTERVAL: Duration = Duration::from_millis(200);
 const KILLS_MAX: usize = 100;
@@ -73,14 +70,13 @@ impl<'a> Supervision<'a> {
             self.terminate(child.id());
         }
         if let Some(isolation) = &self.plan.isolation {
-            self.kill_container();
+            self.kill_container(child.id());
             directory.delete_container(Some(&isolation.runc));
         }
         // This has no limit: the directory must stay locked for as long as a process refuses to die.
         while self.has_children {
             if self.status.is_none() || !self.receive(CHECK_INTERVAL) {
-                let left = processes::descendants(std::process::id());
-                left.iter().for_each(|process| process.signal(Signal::KILL));
+                kill_descendants(std::process::id());
                 self.receive(KILL_INTERVAL);
             }
         }
@@ -111,10 +107,7 @@ impl<'a> Supervision<'a> {
     /// it on. In both cases the other processes get it, and the first is killed as soon as they have ended.
     fn terminate(&mut self, child: u32) {
         let first = match self.plan.isolation {
-            Some(_) => {
-                let id = fs::read_to_string(self.plan.directory.path.join(PID_FILE));
-                id.ok().and_then(|it| it.parse().ok())
-            }
+            Some(_) => self.plan.directory.first_process(),
             None => Some(child),
         };
         let Some(first) = first.and_then(Process::find) else { return };
@@ -140,12 +133,16 @@ impl<'a> Supervision<'a> {
     }
 
     /// Leaves runc itself alive, so that it removes the cgroups.
-    fn kill_container(&mut self) {
+    fn kill_container(&mut self, runc: u32) {
         for _ in 0..KILLS_MAX {
             if self.status.is_some() {
                 return;
             }
             self.runc("kill", Some("KILL"));
+            if self.plan.snapshot.is_some() {
+                // There is no container before CRIU has finished, which it may never do.
+                kill_descendants(runc);
+            }
             self.receive(KILL_INTERVAL);
         }
     }
@@ -157,6 +154,10 @@ impl<'a> Supervision<'a> {
                 self.plan.directory.runc(&isolation.runc, &[action, "--"]).args(signal).output();
         }
     }
+}
+
+fn kill_descendants(id: u32) {
+    processes::descendants(id).iter().for_each(|process| process.signal(Signal::KILL));
 }
 
 fn reap(child: Pid, events: &SyncSender<Event>) {
