@@ -147,6 +147,9 @@ async fn create(
 async fn delete(workers: &Arc<Workers>, record: &Record, author: &str) -> Result<()> {
     // A refusal must not end any session.
     registry::databases::check_delete(workers, record).await?;
+    if let Err(error) = recovery::complete_archive(workers, record).await {
+        tracing::warn!("the backups of {} may lack its last commits: {error}", record.name);
+    }
     let _exclusive = exclusive(workers, record).await?;
     registry::databases::delete(workers, record, author).await?;
     remove(workers, record).await;

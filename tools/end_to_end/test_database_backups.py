@@ -42,6 +42,15 @@ def assert_no_restore(source: Subject, to: str | None, reason: str) -> None:
     assert source.installation.traces() <= before
 
 
+def backups_after_a_day(database: Subject) -> int:
+    database.wait_for("asleep")
+    with database.changed_ledger() as ledger:
+        ledger["archives"][0]["backups"] = [days_from_now(-1)]
+    database.numbers()
+    database.wait_for("asleep")
+    return len(database.ledger()["archives"][0]["backups"])
+
+
 @sizes("rounds", 2, 50)
 def test_a_recovery_returns_every_acknowledged_commit(streaming: Installation, rounds: int) -> None:
     database = streaming.create()
@@ -137,14 +146,6 @@ def test_a_recovery_keeps_commits_that_only_the_old_directory_has(archiving: Ins
 
 
 def test_a_daily_backup_needs_a_write_and_a_wake(archiving: Installation) -> None:
-    def backups_after_a_day(database: Subject) -> int:
-        database.wait_for("asleep")
-        with database.changed_ledger() as ledger:
-            ledger["archives"][0]["backups"] = [days_from_now(-1)]
-        database.numbers()
-        database.wait_for("asleep")
-        return len(database.ledger()["archives"][0]["backups"])
-
     database = archiving.create(idle="1s")
     assert backups_after_a_day(database) == 2
     assert backups_after_a_day(database) == 1
@@ -260,3 +261,31 @@ def test_a_damaged_ledger_starts_nothing(archiving: Installation) -> None:
     database.write("state.json", good)
     database.wait_until_usable()
     assert database.numbers() == [1]
+
+
+@pytest.mark.long
+def test_a_deletion_after_a_crash_keeps_the_last_commits(installation: Installation) -> None:
+    database = installation.create()
+    database.insert(1)
+    database.kill()
+    database.call("DELETE")
+    assert database.restore().numbers() == [1]
+
+
+@pytest.mark.long
+def test_a_failed_backup_is_overdue_until_one_succeeds(archiving: Installation) -> None:
+    def overdue_seconds() -> float:
+        page = archiving.platform.request("GET", "/metrics").body.decode()
+        return float(page.partition(f'backup_overdue_seconds{{database="{database.name}"}}')[2].split()[0])
+
+    database = archiving.create(idle="1s")
+    unreadable = database.directory() / "unreadable"
+    unreadable.touch(0)
+    assert backups_after_a_day(database) == 1
+    assert overdue_seconds() > 0
+    with pytest.raises(QueryFailed, match=r"unreadable.*Permission denied"):
+        database.call("POST", "/backup")
+    unreadable.unlink()
+    database.wait_for("asleep")
+    database.call("POST", "/backup")
+    assert overdue_seconds() == 0

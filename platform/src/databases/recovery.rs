@@ -157,6 +157,15 @@ fn archive_at(ledger: &Ledger, to: Option<Timestamp>) -> Result<&Archive> {
     })
 }
 
+/// Uploads what a crash has left only in the data directory, before that is deleted.
+pub(super) async fn complete_archive(workers: &Arc<Workers>, record: &Record) -> Result<()> {
+    let ledger = ledger::read(workers, &record.database().id).await?;
+    match ledger.current()? {
+        archive if archive.is_complete => Ok(()),
+        archive => catch_up(workers, &ledger, archive).await,
+    }
+}
+
 /// Succeeds once the current archive has every commit that has been acknowledged.
 async fn catch_up(workers: &Arc<Workers>, ledger: &Ledger, archive: &Archive) -> Result<()> {
     match archives::stream_of(workers, &ledger.record, archive) {

@@ -15,7 +15,7 @@ use jiff::Timestamp;
 use nilas_config::Mode;
 use nilas_service::access::PrefixGrant;
 use tokio::net::TcpStream;
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, Semaphore};
 
 use self::instance::Instance;
 pub use self::start::{CopySource, Source};
@@ -33,6 +33,8 @@ use crate::workers::Workers;
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// After this the server is killed, and recovers from its WAL at the next start.
 const STOP_TIME_MAX: Duration = Duration::from_secs(120);
+/// Running and waiting.
+const BACKUPS_MAX: usize = 2;
 const ARCHIVING_TIME_MAX: Duration = Duration::from_secs(60);
 const ARCHIVING_POLL_INTERVAL: Duration = Duration::from_millis(25);
 
@@ -48,6 +50,7 @@ pub struct Server {
     archive: Archive,
     /// Held during a backup.
     backing_up: Mutex<()>,
+    backup_places: Semaphore,
     _in_use: InUse,
 }
 
@@ -120,9 +123,13 @@ impl Server {
 
     /// Returns once the backup and its WAL are in the archive.
     pub(super) async fn back_up(&self) -> Result<()> {
-        let Ok(_only_one) = self.backing_up.try_lock() else {
-            return Err(ErrorKind::Conflict.error("a backup is running; try again after it"));
+        // A request that wakes the database can meet its daily backup.
+        let Ok(_place) = self.backup_places.try_acquire() else {
+            return Err(
+                ErrorKind::Conflict.error("one backup runs and another waits; try again later")
+            );
         };
+        let _only_one = self.backing_up.lock().await;
         let (time, position) = self.store_backup().await?;
         self.update(|ledger| {
             let archive = ledger.current_mut()?;
@@ -216,15 +223,19 @@ impl Server {
     /// Stops it cleanly if it still runs, and records what the archive has. It is gone afterwards, also after an error.
     pub async fn stop(&self) -> Result<()> {
         let (workers, grant) = (&*self.workers, self.grant());
-        let stopping = self.instance.order_with::<Stopped>(&grant, Order::Stop);
-        let stopped = tokio::time::timeout(STOP_TIME_MAX, stopping).await.ok().and_then(Result::ok);
-        match stopped {
-            Some(_) => drop(self.instance.exited().await),
-            None => self.instance.kill("it did not stop cleanly").await,
+        let stopping = async {
+            let stopped: Stopped = self.instance.order_with(&grant, Order::Stop).await?;
+            self.instance.exited().await;
+            Ok(stopped)
+        };
+        let too_slow = |_| Err(ErrorKind::Unavailable.error("its shutdown took too long"));
+        let stopped = tokio::time::timeout(STOP_TIME_MAX, stopping).await.unwrap_or_else(too_slow);
+        if let Err(error) = &stopped {
+            self.instance.kill(&error.message).await;
         }
         let is_complete = match self.stream() {
             Some(stream) => stream::detach(workers, &stream).await.is_ok(),
-            None => stopped.as_ref().is_some_and(|it| !it.has_unarchived_wal),
+            None => stopped.as_ref().is_ok_and(|it| !it.has_unarchived_wal),
         };
         let newest = archives::newest_segment(workers, self.id(), &self.archive).await?;
         self.update(|ledger| {
@@ -236,12 +247,13 @@ impl Server {
                 None => archive.is_closed = true,
             }
             (ledger.status, ledger.checkpoint) = match &stopped {
-                Some(stopped) => (Status::Stopped, stopped.checkpoint),
-                None => (Status::Crashed, ledger.checkpoint),
+                Ok(stopped) => (Status::Stopped, stopped.checkpoint),
+                Err(_) => (Status::Crashed, ledger.checkpoint),
             };
             Ok(())
         })
-        .await
+        .await?;
+        stopped.map(drop)
     }
 
     /// Changes the ledger, unless another server has claimed it.

@@ -189,7 +189,9 @@ class Subject(Database):
     def kill_under_load(self, first_number: int) -> collections.Counter[int]:
         """Has each client of pgbench insert a number of its own, and returns the commits that were acknowledged."""
         script = self.installation.folder / new_name()
-        script.write_text(f"INSERT INTO numbers VALUES ({first_number} + :client_id);\n")
+        # With the padding, the commits span segments.
+        padding = "pg_logical_emit_message(true, 'padding', repeat('x', 50000))"
+        script.write_text(f"INSERT INTO numbers SELECT {first_number} + :client_id FROM {padding};\n")
         options = ["--no-vacuum", "--client=4", "--time=3600", f"--file={script}", "--log", f"--log-prefix={script}"]
         with Child("pgbench", [postgres.binaries() / "pgbench", *options, self.url], f"{script}.log", {}) as pgbench:
             wait_until(lambda: self.sql(f"SELECT 1 FROM numbers WHERE number >= {first_number} HAVING count(*) > 100"), pgbench.text)

@@ -5,9 +5,10 @@ use std::sync::Arc;
 use futures::future::{join, try_join};
 use jiff::Timestamp;
 use nilas_config::Mode;
+use tokio::sync::{Mutex, Semaphore};
 
 use super::instance::Instance;
-use super::{CHECK_INTERVAL, Server};
+use super::{BACKUPS_MAX, CHECK_INTERVAL, Server};
 use crate::databases::archives::{self, Location};
 use crate::databases::backups::InUse;
 use crate::databases::ledger::{self, Archive, Ledger, Status};
@@ -85,7 +86,8 @@ impl Server {
             claim,
             generation: 1,
             archive: Archive::new(1, method),
-            backing_up: Default::default(),
+            backing_up: Mutex::new(()),
+            backup_places: Semaphore::new(BACKUPS_MAX),
             _in_use: in_use,
         };
         if let Err(error) = async { server.start_from(source, &ledger?).await }.await {
