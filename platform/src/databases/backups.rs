@@ -1,4 +1,5 @@
 //! Takes the daily backups of a running server, and keeps a copy of each ledger for the status and for `retention`.
+//! A sleeping database costs only that copy: no task, no timer of its own and no request.
 
 mod retention;
 

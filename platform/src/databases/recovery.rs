@@ -1,4 +1,5 @@
 //! The routes that take a backup, restore a copy of a database, and recover a lost data directory.
+//! A restore chooses its source and archive here, and `server` does the replay. All continue if the client disconnects.
 
 use std::sync::Arc;
 

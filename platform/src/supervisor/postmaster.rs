@@ -1,4 +1,5 @@
 //! Starts, watches and stops Postgres. Its settings are arguments, so no backup carries them into another database.
+//! Readiness is read from `postmaster.pid`, as `pg_ctl` does, but far more often, since a client is waiting.
 
 use std::fs::{self, Permissions};
 use std::io::{self, Write};

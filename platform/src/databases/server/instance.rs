@@ -1,4 +1,5 @@
 //! Launches a database's supervisor, copies its output to the log, and sends it orders.
+//! Results come through the control port, because the output of a Pod can be late or incomplete.
 
 use std::convert::Infallible;
 use std::io;

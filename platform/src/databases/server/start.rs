@@ -1,4 +1,5 @@
 //! The ways in which a server gets its data directory and its archive. Only a new database ever gets an empty directory.
+//! A wake checks the directory before it claims the ledger, so an attempt on the wrong machine ends no running server.
 
 use std::sync::Arc;
 
