@@ -1,4 +1,5 @@
 //! Sends one request to a replica. It is repeated, on another connection or replica, only if none of it was sent.
+//! The replica counts it as in flight until the body of its response has been passed on.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
