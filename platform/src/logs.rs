@@ -1,4 +1,5 @@
 //! The logs of runs and services. Entries go to Postgres as they arrive, and `export` copies them to `nilas_sys.logs`.
+//! A run waits for Postgres to take its entries. A replica or database does not; see `service`.
 
 mod export;
 mod mask;

@@ -1,4 +1,5 @@
 //! The part of a record that only a container has, and how it is read from `deployment.toml`.
+//! docs/SERVICES.md lists the keys and their defaults.
 
 use std::ops::RangeInclusive;
 use std::path::Path;

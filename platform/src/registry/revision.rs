@@ -1,4 +1,5 @@
 //! A revision, and the queries on the revisions in Postgres.
+//! Workers, containers and databases share one set of names, and a name keeps its history when its kind changes.
 
 use std::net::IpAddr;
 
