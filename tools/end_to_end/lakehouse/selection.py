@@ -13,7 +13,7 @@ import pytest
 # Workers take these files first, so that none of them is left running alone at the end. The first file of each row
 # mostly waits and the other two compute, so the workers do not all wait at once.
 SLOWEST_FILES = [
-    "test_write_back_maintenance.py", "test_write_back_limits.py",
+    "test_write_back_maintenance.py", "test_write_back_limits.py", "test_database_backups.py",
     "test_wal_failovers.py", "test_wal_backup.py", "test_wal_restore.py",
     "test_wal.py", "test_instructions.py", "test_search.py",
     "test_write_back_failures.py", "test_tables.py", "test_table_reports.py",
