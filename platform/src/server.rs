@@ -88,6 +88,9 @@ async fn serve(
         }
         notify_systemd("STOPPING=1");
         tokio::time::sleep(drain.delay).await;
+        if let Some(workers) = &workers {
+            workers.services.stop().await;
+        }
     };
     let serving = async {
         tokio::select! {

@@ -39,6 +39,7 @@ pub struct Services {
     is_loaded: watch::Sender<bool>,
     is_elected: watch::Sender<bool>,
     is_leading: watch::Sender<bool>,
+    stopping: CancellationToken,
 }
 
 impl Services {
@@ -54,6 +55,12 @@ impl Services {
     /// Whether this process runs the containers and databases.
     pub fn is_leading(&self) -> bool {
         *self.is_leading.borrow()
+    }
+
+    /// Ends the last term, and waits for its containers. They need the API for their last requests and after SIGTERM.
+    pub async fn stop(&self) {
+        self.stopping.cancel();
+        until(&self.is_leading, false).await;
     }
 
     /// Reads the revisions that are new in Postgres. The caller must not hold the registry's lock.
@@ -84,7 +91,7 @@ pub async fn run(workers: Arc<Workers>) {
             until(&services.is_loaded, true).await;
             until(&services.is_elected, true).await;
         };
-        while workers.shutdown.run_until_cancelled(elected()).await.is_some() {
+        while services.stopping.run_until_cancelled(elected()).await.is_some() {
             serve_term(&workers).await;
         }
     };
@@ -104,6 +111,7 @@ async fn serve_term(workers: &Arc<Workers>) {
         crate::databases::serve(Arc::clone(workers), databases.clone()),
         async {
             crate::containers::serve(Arc::clone(workers), containers.clone()).await;
+            services.is_leading.send_replace(false);
             databases.cancel();
         },
         async {
@@ -112,8 +120,10 @@ async fn serve_term(workers: &Arc<Workers>) {
         },
         async {
             services.is_leading.send_replace(true);
-            workers.shutdown.run_until_cancelled(until(&services.is_elected, false)).await;
-            services.is_leading.send_replace(false);
+            let replaced = until(&services.is_elected, false);
+            if services.stopping.run_until_cancelled(replaced).await.is_some() {
+                services.is_leading.send_replace(false);
+            }
             gateway.cancel();
         },
         crate::pods::leftovers::serve(workers, &gateway),

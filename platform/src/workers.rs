@@ -50,7 +50,7 @@ pub(crate) struct Workers {
     pub journal: crate::registry::Journal,
     pub services: crate::services::Services,
     pub capacity: crate::services::capacity::Capacity,
-    /// Cancelled when the process begins to stop.
+    /// Cancelled when the process stops, once its containers have ended.
     pub shutdown: CancellationToken,
     pub metrics: crate::jobs::metrics::Metrics,
 }

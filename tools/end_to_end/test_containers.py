@@ -173,6 +173,36 @@ def test_short_requests_keep_it_awake_and_none_fails_while_it_goes_to_sleep(work
         assert len(instances([1 + step / 100 for step in range(30)] + [3])) > 1
 
 
+SAVES_AT_SIGTERM = """
+import http.server, os, signal, urllib.request
+
+def call(method, path, body=None):
+    headers = {"Authorization": f"Bearer {os.environ['NILAS_TOKEN']}"}
+    return urllib.request.urlopen(urllib.request.Request(os.environ["NILAS_PLATFORM_ENDPOINT"] + path, body, headers, method=method))
+
+def save(*_):
+    try:
+        call("GET", "/v1/credentials")
+        call("PUT", "/v1/state/last", b"1")
+        print("it has saved")
+    finally:
+        os._exit(0)
+
+signal.signal(signal.SIGTERM, save)
+http.server.HTTPServer((os.environ["HOST"], int(os.environ["PORT"])), http.server.SimpleHTTPRequestHandler).serve_forever()
+"""
+
+
+def test_a_stopping_platform_serves_its_api_until_the_replicas_have_ended(tmp_path: pathlib.Path) -> None:
+    with Workers(tmp_path) as workers:
+        workers.deploy('name = "saver"\nkind = "container"\nmain = "server.py"', {"server.py": SAVES_AT_SIGTERM})
+        assert Container(workers.platform, "saver").request().status == 200
+        assert workers.platform.stop() == 0
+        platform = workers.start_platform()
+        wait_for_postgres(platform)
+        assert "it has saved" in Container(platform, "saver").log()
+
+
 @pytest.mark.long
 def test_replicas_start_without_a_sandbox_and_without_postgres(tmp_path: pathlib.Path) -> None:
     with postgres.Site() as site:

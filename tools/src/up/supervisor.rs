@@ -23,8 +23,8 @@ const FAILURES_IN_A_ROW_MAX: u32 = 5;
 const STABLE_AFTER: Duration = Duration::from_secs(10);
 /// Doubles with each failure in a row.
 const FIRST_BACKOFF: Duration = Duration::from_millis(100);
-/// For each server; twice the default of `server.drain_timeout`.
-const STOP_TIME_MAX: Duration = Duration::from_secs(60);
+/// For each server. The platform drains its requests, and then writes snapshots and stops its databases.
+const STOP_TIME_MAX: Duration = Duration::from_secs(300);
 /// Signals closer together count as one: supervisors send it to the process and to its group.
 const SIGNALS_APART_MIN: Duration = Duration::from_millis(200);
 
