@@ -28,6 +28,8 @@ use crate::runner::{self, Access, Code};
 use crate::services;
 use crate::workers::Workers;
 
+/// How the session token and the bearer string of scoped credentials begin.
+pub const TOKEN_PREFIX: &str = "nilas2.";
 /// boto3 renews credentials before every request once they have less than 15 minutes left.
 const LIFETIME: Duration = Duration::from_secs(3600);
 

@@ -1,7 +1,7 @@
 //! The gateway: finds the container that a request names, checks the credential, and passes the request on.
 //!
 //! `listener` has the clients' connections and `pool` those to replicas. `upstream` sends one request, with the headers
-//! of `headers`. A WebSocket is either tunnelled here or held by `hibernation`.
+//! of `headers`. A WebSocket is either passed on by `tunnel` or held by `hibernation`.
 
 mod headers;
 mod hibernation;
@@ -9,6 +9,7 @@ mod listener;
 mod mailbox;
 mod pool;
 mod sockets;
+mod tunnel;
 mod upstream;
 
 use std::sync::Arc;
@@ -17,11 +18,9 @@ use axum::body::Body;
 use axum::response::{IntoResponse, Response};
 use http::header::{AUTHORIZATION, EXPECT};
 use http::request::Parts;
-use http::{Method, Request, StatusCode};
+use http::{Method, Request};
 use http_body_util::Either;
 use hyper::body::Incoming;
-use hyper::upgrade::OnUpgrade;
-use hyper_util::rt::TokioIo;
 
 use self::listener::Client;
 pub use self::listener::serve;
@@ -50,9 +49,11 @@ async fn handle(client: Arc<Client>, request: Request<Incoming>) -> Response {
         let request = Request::from_parts(head, Either::Left(body));
         target.send(&client.workers, lease, request).await.and_then(Reply::into_response)
     } else if hibernation::applies(lease.revision()) {
-        Box::pin(hibernation::open(client, target, lease, head)).await
+        // A container that accepts a socket must get its `close`, even if the client leaves meanwhile.
+        let opening = tokio::spawn(hibernation::open(client, target, lease, head));
+        opening.await.unwrap_or_else(|error| Err(ErrorKind::Internal.error(error.to_string())))
     } else {
-        Box::pin(tunnel(client, target, lease, head)).await
+        Box::pin(tunnel::open(client, target, lease, head)).await
     };
     response.into_response()
 }
@@ -65,10 +66,6 @@ async fn admit(workers: &Workers, head: &mut Parts) -> Result<(Target, Lease)> {
     let name = headers::container_name(head)?;
     let is_authenticated = head.headers.contains_key(AUTHORIZATION)
         && workers.platform.authenticate(&head.headers).is_ok();
-    // A public container gets any other credential, which may be its own.
-    if is_authenticated {
-        head.headers.remove(AUTHORIZATION);
-    }
     let target = Target { name, is_authenticated };
     let lease = target.acquire(workers).await.map_err(|error| match error.kind {
         // This says what is wrong with the credential.
@@ -77,35 +74,9 @@ async fn admit(workers: &Workers, head: &mut Parts) -> Result<(Target, Lease)> {
         }
         _ => error,
     })?;
-    Ok((target, lease))
-}
-
-/// Passes a WebSocket's handshake to the replica, and then copies bytes. It is a request in flight until it closes.
-async fn tunnel(
-    client: Arc<Client>,
-    target: Target,
-    lease: Lease,
-    mut head: Parts,
-) -> Result<Response> {
-    let Some(outer) = head.extensions.remove::<OnUpgrade>() else {
-        return Err(ErrorKind::InvalidInput.error("a WebSocket needs HTTP/1.1"));
-    };
-    headers::add_upgrade(&mut head.headers);
-    let request = Request::from_parts(head, Either::Right(Default::default()));
-    let mut reply = target.send(&client.workers, lease, request).await?;
-    if reply.response.status() != StatusCode::SWITCHING_PROTOCOLS {
-        return reply.into_response();
+    // A public container gets any other credential, which may be its own.
+    if is_authenticated || headers::has_scoped_token(&head.headers) {
+        head.headers.remove(AUTHORIZATION);
     }
-    let inner = hyper::upgrade::on(&mut reply.response);
-    let Reply { response, lease, .. } = reply;
-    tokio::spawn(async move {
-        let copy = async {
-            let (outer, inner) = tokio::try_join!(outer, inner).ok()?;
-            let (mut outer, mut inner) = (TokioIo::new(outer), TokioIo::new(inner));
-            tokio::io::copy_bidirectional(&mut outer, &mut inner).await.ok()
-        };
-        client.term.run_until_cancelled(copy).await;
-        drop(lease);
-    });
-    Ok(response.map(|_| Body::empty()))
+    Ok((target, lease))
 }

@@ -43,6 +43,7 @@ asyncio.run(main())
 """
 DONE = b"HTTP/1.1 200 OK\r\nContent-Length: 4\r\nConnection: close\r\n\r\ndone"
 CHUNKED = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\nConnection: close\r\n\r\n"
+HANDSHAKE = ["Connection: Upgrade", "Upgrade: websocket", "Sec-WebSocket-Version: 13", f"Sec-WebSocket-Key: {'A' * 22}=="]
 
 
 class Wire:
@@ -140,7 +141,7 @@ def test_bad_requests_are_refused_without_waking_the_container(workers):
 
 def test_a_public_container_gets_its_own_credentials_and_never_those_of_nilas(workers):
     site = Relayed(workers, "site", "public = true")
-    for sent, received in [(None, None), ("Bearer own", "Bearer own"), (AUTHORIZATION, None)]:
+    for sent, received in [(None, None), ("Bearer own", "Bearer own"), (AUTHORIZATION, None), ("Bearer nilas2.expired", None)]:
         client = site.open(authorization=sent)
         assert (site.respond()[1]["authorization"], status_of(client)) == (received, 200)
     site.configure("")
@@ -236,6 +237,26 @@ def test_a_websocket_is_in_flight_and_outlasts_the_idle_times(workers):
             client.send("é" * 100_000)
             assert (client.recv(60), client.subprotocol, chat.status()["in_flight"]) == ("é" * 100_000, "v1", 1)
         chat.await_state("asleep")
+
+
+def test_a_websocket_ends_with_its_client_even_if_the_server_keeps_it_open(workers):
+    feed = Relayed(workers, "feed")
+    feed.configure("", RELAY.replace("writer.close()", "await asyncio.sleep(3600)"))
+    client = feed.open("GET / HTTP/1.1", *HANDSHAKE)
+    feed.respond(b"HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n")
+    assert status_of(client) == 101
+    feed.await_requests(0)
+
+
+def test_a_hibernating_socket_gets_its_close_if_the_client_leaves_during_the_open(workers):
+    room = Relayed(workers, "room", 'websockets = "hibernate"')
+    client, server = room.open("GET / HTTP/1.1", *HANDSHAKE), room.accept()
+    opened = server.head()[1]
+    client.connection.shutdown(socket.SHUT_WR)
+    assert client.file.read() == b""
+    server.send(DONE)
+    closed = room.respond()[1]
+    assert (closed["x-nilas-event"], closed["x-nilas-socket"]) == ("close", opened["x-nilas-socket"])
 
 
 def test_with_tls_a_stopping_platform_finishes_its_requests(tmp_path):

@@ -1,11 +1,13 @@
 //! What the gateway reads and changes in the heads of requests and responses (RFC 9110, section 7.6).
 
 use http::header::{
-    CONNECTION, CONTENT_LENGTH, EXPECT, HOST, PROXY_AUTHORIZATION, TRANSFER_ENCODING, UPGRADE,
+    AUTHORIZATION, CONNECTION, CONTENT_LENGTH, EXPECT, HOST, PROXY_AUTHORIZATION,
+    TRANSFER_ENCODING, UPGRADE,
 };
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Uri, Version};
 
+use crate::credentials::TOKEN_PREFIX;
 use crate::error::{ErrorKind, Result};
 
 /// The ID of a hibernating socket. Containers trust it, so no client can set it.
@@ -27,6 +29,12 @@ pub(super) fn container_name(head: &mut Parts) -> Result<String> {
         return Err(ErrorKind::InvalidInput.error(message));
     };
     Ok(host.split(['.', ':']).next().unwrap_or_default().to_ascii_lowercase())
+}
+
+/// Such a token stays secret after it has expired, because that of a replica can be renewed.
+pub(super) fn has_scoped_token(headers: &HeaderMap) -> bool {
+    let mut words = tokens(headers, AUTHORIZATION).flat_map(str::split_whitespace);
+    words.any(|word| word.starts_with(TOKEN_PREFIX))
 }
 
 /// Other upgrades are ignored. After one to HTTP/2, the gateway would no longer see the requests.

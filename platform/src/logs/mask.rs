@@ -2,11 +2,11 @@
 
 use std::ops::Range;
 
+use crate::credentials::TOKEN_PREFIX;
+
 /// Shorter lines of a secret with several, such as the braces of a JSON file, are not masked.
 const SECRET_LINE_BYTES_MIN: usize = 4;
 const MASK: &str = "***";
-/// How the session token and the bearer string of scoped credentials begin.
-const TOKEN_PREFIX: &str = "nilas2.";
 /// Every token is longer, since its ID and its authentication tag alone take this much in Base64.
 const TOKEN_BYTES_MIN: usize = 64;
 
