@@ -44,7 +44,8 @@ pub(super) async fn run(workers: Arc<Workers>, service: Arc<Service>) {
             if state.fleet.mode == Mode::Closing && replicas.is_empty() {
                 return;
             }
-            state.fleet.wanted > 0 || state.fleet.count(Phase::Draining) > 0
+            let fleet = &state.fleet;
+            fleet.wanted > 0 || fleet.count(Phase::Draining) + fleet.count(Phase::Starting) > 0
         };
         service.controlled.send_replace(());
         tokio::select! {

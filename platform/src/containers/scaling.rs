@@ -8,6 +8,7 @@
 #[cfg(test)]
 mod tests;
 
+use std::cmp::Reverse;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -23,6 +24,8 @@ const DRAIN_MAX: Duration = Duration::from_secs(15 * 60);
 const URGENT_DRAIN_MAX: Duration = Duration::from_secs(30);
 /// The same at the end of a term, when the gateway has waited for the requests already.
 const CLOSING_DRAIN_MAX: Duration = Duration::from_millis(500);
+/// How long a pause or the end of a term waits for an instance that is waking, so that it can be suspended again.
+const WAKE_WAIT_MAX: Duration = Duration::from_secs(30);
 /// A new version that takes longer to start leaves the waiting requests to the previous one.
 const TAKEOVER_WAIT_MAX: Duration = Duration::from_secs(30);
 /// How long a new version waits for room before a replica of the previous one is stopped for it.
@@ -106,7 +109,12 @@ impl Situation<'_> {
             Phase::Frozen => self.keeps_memory(instance) && *mode != Mode::Closing,
             Phase::Idle => self.keeps_memory(instance) && *mode == Mode::Active,
             // Stopping it because its client has left would lose the memory that is being restored.
-            Phase::Starting | Phase::Unhealthy => *mode == Mode::Active,
+            Phase::Starting | Phase::Unhealthy if *mode == Mode::Active => true,
+            Phase::Starting => {
+                self.keeps_memory(instance)
+                    && (latest.has_served || *mode == Mode::Paused)
+                    && self.now - instance.phase_since < WAKE_WAIT_MAX
+            }
             _ => is_wanted,
         };
         if is_kept { None } else { retire(instance) }
@@ -132,7 +140,9 @@ impl Situation<'_> {
         let replicas_max = settings(&version.revision).replicas_max as usize;
         let (active, count) = (self.active(version).count(), count.min(replicas_max));
         if active > count {
-            return retire(self.active(version).min_by_key(|it| (it.phase, it.in_flight))?);
+            // The oldest has come furthest, and may be installing the packages that the others wait for.
+            let worth = |it: &&Replica| (it.phase, it.in_flight, Reverse(it.number));
+            return retire(self.active(version).min_by_key(worth)?);
         }
         if active == count {
             return None;

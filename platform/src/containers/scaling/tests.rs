@@ -190,6 +190,31 @@ fn a_long_request_delays_the_next_stateful_instance_for_a_limited_time() {
     assert_eq!(world.after(0), [(2, Starting)]);
 }
 
+#[test]
+fn a_pause_or_shutdown_gives_a_waking_instance_time_to_be_suspended_again() {
+    for mode in [Mode::Paused, Mode::Closing] {
+        for outcome in [Suspending, Stopping] {
+            let mut world = World::serving(STATEFUL, 1);
+            world.enter(0, Starting);
+            world.fleet.mode = mode;
+            assert_eq!(world.after(29), [(1, Starting)]);
+            if outcome == Suspending {
+                world.heal(0);
+            }
+            assert_eq!(world.after(1), [(1, outcome)]);
+        }
+    }
+}
+
+#[test]
+fn the_replica_that_has_been_starting_longest_is_kept() {
+    let mut world = World::serving("", 0);
+    world.waiting = 32;
+    world.after(0);
+    world.waiting = 1;
+    assert_eq!(world.after(60), [(1, Starting), (1, Stopping)]);
+}
+
 /// One event that a client, an operator or a replica's task can cause.
 fn disturb(world: &mut World, event: u8, choice: usize) {
     let records = ["", NEW_CODE, "cpu = 2", STATEFUL, "shape = 'stateful'\non_idle = 'stop'"];
