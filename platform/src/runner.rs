@@ -35,7 +35,7 @@ use crate::platform::Platform;
 use crate::pods;
 use crate::record::Placement;
 use crate::registry::Deployed;
-use crate::services::capacity::{Reservation, Resources};
+use crate::services::capacity::{Reservation, Resources, WAITING_FOR_ROOM};
 use crate::workers::Workers;
 
 /// A sandbox's exit code is this plus the signal that ended it.
@@ -199,8 +199,7 @@ impl Attempt<'_> {
         if let Some(reservation) = capacity.try_reserve(wanted) {
             return Ok(reservation);
         }
-        let message = "waiting for room within platform.memory_max and platform.cpu_max";
-        self.log.write(Kind::Warning, message).await;
+        self.log.write(Kind::Warning, WAITING_FOR_ROOM).await;
         Ok(capacity.reserve(wanted).await)
     }
 

@@ -8,7 +8,7 @@ use std::path::Path;
 use rustix::process::geteuid;
 
 /// Creates a directory and its parents, if they are missing, for this user only.
-pub(crate) fn create_private(directory: &Path) -> io::Result<()> {
+pub fn create_private(directory: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(directory)
 }
 
@@ -30,7 +30,7 @@ pub fn unless_missing<T>(result: io::Result<T>) -> io::Result<Option<T>> {
 }
 
 /// Removes a directory with its content, if it exists. It refuses one with a mount, whose files belong to others.
-pub(crate) fn remove_tree(directory: &Path) -> io::Result<()> {
+pub fn remove_tree(directory: &Path) -> io::Result<()> {
     let Some(real) = unless_missing(directory.canonicalize())? else { return Ok(()) };
     if has_mount(&String::from_utf8_lossy(&fs::read("/proc/self/mounts")?), &real) {
         let path = directory.display();

@@ -12,7 +12,7 @@ pub mod sandbox;
 mod spec;
 mod tool;
 
-pub use self::files::unless_missing;
+pub use self::files::{create_private, remove_tree, unless_missing};
 pub use self::images::{Image, Images};
 pub use self::placement::{Handle, Instance, Launcher, Suspension, Usage};
 pub use self::sandbox::snapshot::{discard_snapshot, snapshot_label};

@@ -4,6 +4,7 @@ use std::io;
 use std::os::unix::fs::{MetadataExt, lchown};
 use std::path::Path;
 
+use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
 use serde::{Deserialize, Serialize};
 
 pub(crate) const NOBODY: u32 = 65534;
@@ -21,6 +22,7 @@ impl User {
 }
 
 /// Changes the owner of a new or copied tree. A directory comes after its content, so its owner shows that all is done.
+/// It follows no link, and enters nothing that is mounted below `path`.
 pub(crate) fn give_to(user: User, path: &Path) -> io::Result<()> {
     let metadata = path.symlink_metadata()?;
     if metadata.uid() == user.uid {
@@ -28,7 +30,10 @@ pub(crate) fn give_to(user: User, path: &Path) -> io::Result<()> {
     }
     if metadata.is_dir() {
         for entry in path.read_dir()? {
-            give_to(user, &entry?.path())?;
+            let child = entry?.path();
+            if !is_mount_point(&child) {
+                give_to(user, &child)?;
+            }
         }
     }
     lchown(path, Some(user.uid), Some(user.gid)).map_err(|error| {
@@ -39,6 +44,42 @@ pub(crate) fn give_to(user: User, path: &Path) -> io::Result<()> {
     })
 }
 
+/// Linux reports this since 5.8.
+fn is_mount_point(path: &Path) -> bool {
+    let status = statx(CWD, path, AtFlags::SYMLINK_NOFOLLOW, StatxFlags::empty());
+    status.is_ok_and(|it| it.stx_attributes.contains(StatxAttributes::MOUNT_ROOT))
+}
+
 pub(crate) fn give_to_nobody(path: &Path) -> io::Result<()> {
     give_to(User::NOBODY, path)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Read;
+    use std::process::{Command, Stdio};
+
+    use super::*;
+
+    /// Builds the tree in memory, and keeps its mount namespace until the end of the input.
+    const SETUP: &str = r#"mount -t tmpfs none "$0" && cd "$0" && mkdir -p other own/mount &&
+        touch other/file own/file && ln -s ../other own/link && mount --bind other own/mount &&
+        echo && read line"#;
+
+    #[test]
+    fn files_behind_links_and_mounts_keep_their_owner() {
+        let directory = tempfile::tempdir().unwrap();
+        let mut command = Command::new("unshare");
+        command.args(["--mount", "--propagation=private", "sh", "-c", SETUP]).arg(directory.path());
+        let mut shell = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+        let may_mount = shell.stdout.as_mut().unwrap().read_exact(&mut [0]).is_ok();
+        if may_mount {
+            let tree = Path::new("/proc").join(shell.id().to_string()).join("cwd");
+            give_to_nobody(&tree.join("own")).unwrap();
+            let owners = ["own", "own/file", "other", "other/file"]
+                .map(|name| tree.join(name).metadata().unwrap().uid());
+            assert_eq!(owners, [NOBODY, NOBODY, 0, 0]);
+        }
+        shell.wait().unwrap();
+    }
 }

@@ -9,7 +9,7 @@
 mod programs;
 
 use std::collections::VecDeque;
-use std::fs::{self, File, Permissions, TryLockError};
+use std::fs::{self, File, Permissions};
 use std::io;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::PermissionsExt;
@@ -22,7 +22,7 @@ use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, Command};
 
 pub use self::programs::find as find_programs;
-use crate::files::unless_missing;
+use crate::files::{try_lock, unless_missing};
 use crate::nobody::{NOBODY, give_to_nobody};
 
 /// The superuser, and the name of the database.
@@ -89,10 +89,8 @@ impl Directory {
     /// while processes of another server use the directory. The server ends if the calling thread does.
     pub async fn start(&self) -> io::Result<Option<Server>> {
         let lock = File::open(&self.path)?;
-        match lock.try_lock() {
-            Ok(()) => {}
-            Err(TryLockError::WouldBlock) => return Ok(None),
-            Err(TryLockError::Error(error)) => return Err(error),
+        if !try_lock(&lock)? {
+            return Ok(None);
         }
         let data = self.path.join("data");
         let version = unless_missing(fs::read_to_string(data.join("PG_VERSION")))?;

@@ -4,11 +4,11 @@
 //! in the bucket names the one directory in which the container may run. A leader whose directory is another, or is
 //! lost, refuses to start the container. An undeploy releases the claim.
 
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, File};
 use std::io::{self, Write};
-use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
+use nilas_launcher::{create_private, unless_missing};
 use object_store::{ObjectStore, ObjectStoreExt, PutMode, UpdateVersion};
 use serde::{Deserialize, Serialize};
 use tokio::task::spawn_blocking;
@@ -79,7 +79,8 @@ impl Home {
         let unusable = |error: io::Error| format!("cannot use {path} (platform.path): {error}");
         let stored = read_claim(storage.store(), &object).await;
         let stored = stored.map_err(|error| format!("cannot read {object}: {error}"))?;
-        let own_id = read_id(&self.path).map_err(unusable)?;
+        let own_id =
+            unless_missing(fs::read_to_string(self.path.join(ID_FILE))).map_err(unusable)?;
         if let Some((claim, _)) = &stored {
             let is_own = own_id.as_ref() == Some(&claim.directory_id);
             if is_own && claim.revision >= revision.revision {
@@ -136,17 +137,10 @@ async fn was_undeployed_after(workers: &Workers, name: &str, revision: i64) -> b
     matches!(client.query_opt(sql, &[&name, &revision]).await, Ok(Some(_)))
 }
 
-fn read_id(directory: &Path) -> io::Result<Option<String>> {
-    match fs::read_to_string(directory.join(ID_FILE)) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        id => id.map(Some),
-    }
-}
-
 /// The ID is durable before a claim names it.
 fn create_id(directory: &Path) -> io::Result<String> {
     let id = uuid::Uuid::new_v4().to_string();
-    DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
+    create_private(directory)?;
     let mut file = tempfile::NamedTempFile::new_in(directory)?;
     file.write_all(id.as_bytes())?;
     file.as_file().sync_all()?;

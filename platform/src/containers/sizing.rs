@@ -14,7 +14,7 @@ use super::replica::Task;
 use crate::logs::Kind;
 use crate::record::Placement;
 use crate::registry::Revision;
-use crate::services::capacity::{Reservation, Resources};
+use crate::services::capacity::{Reservation, Resources, WAITING_FOR_ROOM};
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 /// The default resolution of Kubernetes's metrics server.
@@ -49,8 +49,7 @@ impl Size {
                 break (Some(reservation), revision);
             }
             task.advance(Phase::Starting, Phase::Queued);
-            let message = "waiting for room within platform.memory_max and platform.cpu_max";
-            task.log.write(Kind::Warning, message);
+            task.log.write(Kind::Warning, WAITING_FOR_ROOM);
             tokio::select! {
                 reservation = capacity.reserve(wanted) => break (Some(reservation), revision),
                 _ = task.until(|it| ceilings(&it.revision) != wanted) => {}

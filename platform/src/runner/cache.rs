@@ -1,9 +1,9 @@
 //! The local cache of code. An entry is a directory with one version of a deployment, its packages and the SDKs.
 //! It gets its name only when it is complete and on disk, so a crash or a cancelled run never leaves half of one.
 
-use std::fs::{self, DirBuilder, File, Permissions, TryLockError};
+use std::fs::{self, File, Permissions, TryLockError};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 use std::time::{Duration, SystemTime};
@@ -37,7 +37,7 @@ pub(super) static SDK_DIGEST: LazyLock<Sha256> = LazyLock::new(|| {
 
 /// Creates the cache, and returns its absolute path.
 pub(super) fn create(cache: &Path) -> io::Result<PathBuf> {
-    DirBuilder::new().recursive(true).mode(0o700).create(cache)?;
+    nilas_launcher::create_private(cache)?;
     cache.canonicalize()
 }
 

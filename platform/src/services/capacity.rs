@@ -8,6 +8,10 @@ use std::sync::Arc;
 use nilas_config::{PlatformConfig, size_text};
 use tokio::sync::watch;
 
+/// For the log of a run or replica.
+pub const WAITING_FOR_ROOM: &str =
+    "waiting for room within platform.memory_max and platform.cpu_max";
+
 /// An amount of memory and CPU.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Resources {

@@ -272,7 +272,7 @@ pub(super) async fn remove_volume(workers: &Workers, record: &Record) -> Result<
             Launcher::Local(launcher) => {
                 let home = home(workers, record);
                 let _unused = launcher.lock(&home).await?;
-                tokio::fs::remove_dir_all(home).await
+                tokio::task::spawn_blocking(move || nilas_launcher::remove_tree(&home)).await?
             }
             Launcher::Kubernetes(launcher) => launcher.remove_volume(&record.database().id).await,
         }
