@@ -83,7 +83,7 @@ def stop_replicas(container: Container) -> None:
 def test_it_runs_as_its_configuration_says(workers: Workers, folder: pathlib.Path, user: str) -> None:
     files = {
         **SHELL,
-        "/etc/passwd": "app:x:1234:2345::/home/app:/bin/sh\n",
+        "/etc/passwd": "app:x:1234:2345::/srv/app:/bin/sh\n",
         "/usr/local/etc/app.conf": "settings",
         "/start": '#!/bin/sh\nexport STARTED="$PWD|$1|$#"; echo "to the log" > /dev/stderr; exec httpd -f -h /www -p 80',
     }
@@ -92,7 +92,7 @@ def test_it_runs_as_its_configuration_says(workers: Workers, folder: pathlib.Pat
     secret = secrets.token_hex()
     workers.secret("KEY", secret)
     with deploy(workers, image, port=80, secrets=["KEY"]) as container:
-        assert shell(container, 'echo "$STARTED|$VERSION|$OPTIONS|$HOME|$KEY"') == f"/new|$two words|1|1|a=b c|/home/app|{secret}"
+        assert shell(container, 'echo "$STARTED|$VERSION|$OPTIONS|$HOME|$KEY"') == f"/new|$two words|1|1|a=b c|/srv/app|{secret}"
         assert shell(container, "echo $(id -u):$(id -g)") == ("1234:2345" if user == "root" else "0:0")
         assert shell(container, "cat /usr/local/etc/app.conf") == "settings"
         assert "Read-only file system" in shell(container, "touch /www/new")

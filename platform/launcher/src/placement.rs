@@ -1,4 +1,5 @@
 //! The one interface for starting and controlling instances, wherever they run.
+//! One task owns an [`Instance`] and reads its output, while others use its [`Handle`].
 
 use std::io;
 use std::path::Path;

@@ -1,4 +1,5 @@
 //! Reads an image from a registry or a file, with `skopeo`.
+//! A tag is looked up once, and all later reads use its digest, since the tag may move meanwhile.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};

@@ -1,4 +1,5 @@
 //! Connects to a running sandbox, and measures, resizes, suspends and terminates it.
+//! Only termination is left to the parent, which enforces the grace period. The rest uses runc and `/proc` directly.
 
 use std::fs;
 use std::io;

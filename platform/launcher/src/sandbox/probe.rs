@@ -1,4 +1,5 @@
 //! Finds out what the machine can enforce, and whether it can take snapshots, by starting real sandboxes.
+//! Versions and permissions do not tell: the result also depends on the kernel and on any surrounding container.
 
 use std::ffi::OsString;
 use std::fs::File;

@@ -1,4 +1,5 @@
 //! Follows the parent's child, which is runc or the plain command, until it and all its descendants are gone.
+//! Two threads turn the launcher's orders and the exits of children into events, so an idle parent never wakes.
 
 use std::io::{self, Write};
 use std::os::unix::process::ExitStatusExt;
