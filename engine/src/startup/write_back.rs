@@ -147,6 +147,8 @@ struct ClusterIds {
     /// What a new store records. If both the store and a local origin have relative paths, it leaves out the working
     /// directory, so that they can be moved together.
     stored: [u8; 16],
+    /// By each relative path of a local origin. Such a store stays valid however the paths are written later.
+    relative: Vec<[u8; 16]>,
 }
 
 impl ClusterIds {
@@ -163,19 +165,24 @@ impl ClusterIds {
             digest[..16].try_into().expect("a SHA-256 has 32 bytes")
         };
         let absolute = id(&origin.id());
-        let stored = match settings {
-            OriginSettings::LocalDirectory(local)
-                if local.path.is_relative() && own.path.is_relative() =>
-            {
-                id(format!("{}\n", local.path.display()).as_bytes())
+        let mut ids = ClusterIds { absolute, stored: absolute, relative: Vec::new() };
+        if let OriginSettings::LocalDirectory(local) = settings {
+            let path = std::path::absolute(&local.path);
+            let path = path.map_err(|error| Problem::Origin(error.to_string()))?;
+            let written = local.path.strip_prefix(".").unwrap_or(&local.path);
+            for suffix in path.ancestors().filter_map(|base| path.strip_prefix(base).ok()) {
+                let relative = id(format!("{}\n", suffix.display()).as_bytes());
+                ids.relative.push(relative);
+                if suffix == written && own.path.is_relative() {
+                    ids.stored = relative;
+                }
             }
-            _ => absolute,
-        };
-        Ok(ClusterIds { absolute, stored })
+        }
+        Ok(ids)
     }
 
     fn has(&self, id: [u8; 16]) -> bool {
-        id == self.absolute || id == self.stored
+        id == self.absolute || self.relative.contains(&id)
     }
 }
 

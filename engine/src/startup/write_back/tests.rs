@@ -166,6 +166,30 @@ fn a_store_of_another_layout_or_origin_is_refused() {
 }
 
 #[test]
+fn a_store_with_relative_paths_is_recognised_however_they_are_written_later() {
+    let ids = |store: &str, origin: &str| {
+        let kept = FLAGS.iter().filter(|flag| !flag.starts_with("--origin."));
+        let mut arguments: Vec<String> = kept.map(|flag| (*flag).to_owned()).collect();
+        arguments.push("--origin.kind=local".to_owned());
+        arguments.extend([format!("--origin.path={origin}"), format!("--write_back.path={store}")]);
+        let Ok(Order::Run { config, .. }) = load(&Inputs { arguments, ..Inputs::default() }) else {
+            panic!("the flags are invalid");
+        };
+        ClusterIds::of(&config, config.write_back.as_ref().unwrap()).ok().unwrap()
+    };
+    let directories = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let here = std::env::current_dir().unwrap();
+    let root = vec![".."; here.components().count()].join("/");
+    let [origin, other] = directories.each_ref().map(|it| format!("{root}{}", it.path().display()));
+    let ClusterIds { stored, absolute, .. } = ids("store", &origin);
+    assert_ne!(stored, absolute);
+    assert!(ids("/disk/store", &origin).has(stored));
+    assert!(ids("store", &format!("./{origin}/")).has(stored));
+    assert!(ids("store", here.join(&origin).to_str().unwrap()).has(stored));
+    assert!(!ids("store", &other).has(stored));
+}
+
+#[test]
 fn a_store_is_formatted_again_for_other_settings_unless_it_has_seen_logs_or_is_damaged() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("store");
