@@ -23,6 +23,7 @@ pub mod stream;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -37,8 +38,11 @@ use crate::registry::{self, Revision, State};
 use crate::services;
 use crate::workers::Workers;
 use server::Source;
-use slot::{Awake, Phase, Slot, exclusive};
+use slot::{Awake, Exclusive, Phase, Slot, exclusive};
 use status::{Description, describe};
+
+/// How long a deletion waits for the WAL that a crash has left in the directory.
+const LAST_WAL_TIME_MAX: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
 pub struct Databases {
@@ -147,13 +151,24 @@ async fn create(
 async fn delete(workers: &Arc<Workers>, record: &Record, author: &str) -> Result<()> {
     // A refusal must not end any session.
     registry::databases::check_delete(workers, record).await?;
-    if let Err(error) = recovery::complete_archive(workers, record).await {
-        tracing::warn!("the backups of {} may lack its last commits: {error}", record.name);
+    let exclusive = exclusive(workers, record).await?;
+    // A database that cannot start must be deletable too.
+    let archiving = archive_last_wal(workers, record, &exclusive);
+    if !matches!(tokio::time::timeout(LAST_WAL_TIME_MAX, archiving).await, Ok(Ok(()))) {
+        tracing::warn!("the backups of the database {} may lack its last commits", record.name);
     }
-    let _exclusive = exclusive(workers, record).await?;
+    exclusive.stop().await;
     registry::databases::delete(workers, record, author).await?;
     remove(workers, record).await;
     Ok(())
+}
+
+/// Starts the server if the bucket may lack commits that its directory has.
+async fn archive_last_wal(workers: &Workers, record: &Record, exclusive: &Exclusive) -> Result<()> {
+    if ledger::read(workers, &record.database().id).await?.current()?.is_complete {
+        return Ok(());
+    }
+    exclusive.start(record.clone(), Source::Existing).await?.server().archive_wal().await
 }
 
 /// Frees the directory and the slot of a stopped database that has no live revision.

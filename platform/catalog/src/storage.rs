@@ -5,12 +5,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use http::header::{HeaderValue, ORIGIN};
 use nilas_config::Config;
 use nilas_http::Transport;
 use nilas_http::caller::Keys;
 use object_store::aws::{AmazonS3, AmazonS3Builder, AwsCredential};
+use object_store::client::{
+    HttpClient, HttpConnector, HttpError, HttpRequest, HttpResponse, HttpService,
+};
 use object_store::path::Path;
-use object_store::{BackoffConfig, CredentialProvider, RetryConfig};
+use object_store::{BackoffConfig, ClientOptions, CredentialProvider, RetryConfig};
 
 use crate::location::Location;
 
@@ -34,6 +38,7 @@ pub struct Storage {
     pub(crate) root: Location,
     template: AmazonS3Builder,
     own_bucket: AmazonS3,
+    uncached: AmazonS3,
 }
 
 impl Storage {
@@ -54,14 +59,23 @@ impl Storage {
             .with_credentials(Arc::new(OwnKey { keys: Arc::clone(keys), access_key }))
             .with_retry(RETRIES)
             .with_http_connector(transport.clone());
-        let own_bucket = template.clone().with_bucket_name(root.bucket()).build();
-        let own_bucket = own_bucket.map_err(|error| format!("query.node: {error}"))?;
-        Ok(Self { root, template, own_bucket })
+        let build = |builder: AmazonS3Builder| {
+            let client = builder.with_bucket_name(root.bucket()).build();
+            client.map_err(|error| format!("query.node: {error}"))
+        };
+        let own_bucket = build(template.clone())?;
+        let uncached = build(template.clone().with_http_connector(Relayed(transport.clone())))?;
+        Ok(Self { root, template, own_bucket, uncached })
     }
 
     /// The bucket of `platform.location`.
     pub fn store(&self) -> &AmazonS3 {
         &self.own_bucket
+    }
+
+    /// The same bucket, for reads that must see what was just written through another node.
+    pub fn uncached(&self) -> &AmazonS3 {
+        &self.uncached
     }
 
     /// That bucket's name.
@@ -82,6 +96,24 @@ impl Storage {
         }
         let builder = self.template.clone().with_bucket_name(location.bucket());
         builder.build().expect("the same settings have made a client before")
+    }
+}
+
+/// Adds the header `Origin`, with which a node relays a request and does not use its cache.
+#[derive(Clone, Debug)]
+struct Relayed(Transport);
+
+impl HttpConnector for Relayed {
+    fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
+        Ok(HttpClient::new(self.clone()))
+    }
+}
+
+#[async_trait]
+impl HttpService for Relayed {
+    async fn call(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        request.headers_mut().insert(ORIGIN, HeaderValue::from_static("null"));
+        self.0.call(request).await
     }
 }
 

@@ -42,6 +42,8 @@ struct Entry {
     ledger: Option<Arc<Ledger>>,
     /// The number of [`InUse`]s.
     users: usize,
+    /// How many of them are restores.
+    restores: usize,
     /// When the last of them ended, or the ledger was first read.
     unused_since: Timestamp,
     /// Since when a backup is needed.
@@ -74,16 +76,25 @@ impl Backups {
     }
 }
 
-/// Shows that this process runs or removes a database, so that `retention` leaves it alone.
+/// Shows that this process runs, restores or removes a database, so that `retention` leaves it alone.
 pub(super) struct InUse {
     workers: Arc<Workers>,
     id: String,
+    is_restore: bool,
 }
 
 impl InUse {
     pub(super) fn new(workers: &Arc<Workers>, id: &str) -> InUse {
         workers.databases.backups.with_entry(id, |entry| entry.users += 1);
-        InUse { workers: Arc::clone(workers), id: id.to_owned() }
+        InUse { workers: Arc::clone(workers), id: id.to_owned(), is_restore: false }
+    }
+
+    /// Also delays pruning, since the time of a restore can leave the retained period before it has ended.
+    pub(super) fn by_restore(workers: &Arc<Workers>, id: &str) -> InUse {
+        let mut in_use = InUse::new(workers, id);
+        workers.databases.backups.with_entry(id, |entry| entry.restores += 1);
+        in_use.is_restore = true;
+        in_use
     }
 }
 
@@ -93,6 +104,7 @@ impl Drop for InUse {
         if let Some(entry) = backups.entries().get_mut(&self.id) {
             // A purge forgets the count.
             entry.users = entry.users.saturating_sub(1);
+            entry.restores = entry.restores.saturating_sub(self.is_restore.into());
             entry.unused_since = Timestamp::now();
         }
         backups.changed.notify_one();

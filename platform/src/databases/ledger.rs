@@ -208,7 +208,8 @@ async fn read_version(workers: &Workers, id: &str) -> Result<(Ledger, UpdateVers
     let path = path(workers, id);
     let refuse =
         |kind: ErrorKind, problem: &str| kind.error(format!("the object {path} {problem}"));
-    let object = match workers.platform.storage.store().get(&path).await {
+    // A cached copy could hide the claim of another server, or call an archive complete that has grown since.
+    let object = match workers.platform.storage.uncached().get(&path).await {
         Err(object_store::Error::NotFound { .. }) => {
             return Err(refuse(ErrorKind::Gone, "is missing; restore it from a copy"));
         }

@@ -11,6 +11,7 @@ use jiff::Timestamp;
 use nilas_base::human_duration;
 use serde::Deserialize;
 
+use super::backups::InUse;
 use super::ledger::{self, Archive, Ledger};
 use super::server::{CopySource, Source};
 use super::{Description, archives, describe, detached, exclusive, find, stream, wake};
@@ -76,6 +77,7 @@ async fn restore(
     let to = to.as_deref().map(parse_past_time).transpose()?;
     detached(async move {
         let ledger = find_source(&workers, &source, to).await?;
+        let _retained = InUse::by_restore(&workers, ledger.id());
         let id = Database::new_id();
         let database = Database { id, generation: 1, ..ledger.record.database().clone() };
         let record =
@@ -158,20 +160,15 @@ fn archive_at(ledger: &Ledger, to: Option<Timestamp>) -> Result<&Archive> {
     })
 }
 
-/// Uploads what a crash has left only in the data directory, before that is deleted.
-pub(super) async fn complete_archive(workers: &Arc<Workers>, record: &Record) -> Result<()> {
-    let ledger = ledger::read(workers, &record.database().id).await?;
-    match ledger.current()? {
-        archive if archive.is_complete => Ok(()),
-        archive => catch_up(workers, &ledger, archive).await,
-    }
-}
-
 /// Succeeds once the current archive has every commit that has been acknowledged.
 async fn catch_up(workers: &Arc<Workers>, ledger: &Ledger, archive: &Archive) -> Result<()> {
-    match archives::stream_of(workers, &ledger.record, archive) {
-        Some(stream) if !archive.is_closed => stream::flush(workers, &stream).await?,
-        _ => wake(workers, &ledger.record).await?.server().archive_wal().await?,
+    match wake(workers, &ledger.record).await {
+        Ok(awake) => awake.server().archive_wal().await?,
+        // Without the directory, the node's log is all that there is.
+        Err(error) => match archives::stream_of(workers, &ledger.record, archive) {
+            Some(stream) if !archive.is_closed => stream::flush(workers, &stream).await?,
+            _ => return Err(error),
+        },
     }
     if ledger::read(workers, ledger.id()).await?.current()?.number != archive.number {
         return Err(ErrorKind::Unavailable.error("it has just begun a new archive; try again"));

@@ -158,20 +158,29 @@ impl Server {
         Ok(Position { next_transaction: row.try_get(0)?, wal_bytes: row.try_get(1)? })
     }
 
-    /// Returns once the bucket has all acknowledged commits.
+    /// Returns once the bucket has all acknowledged commits. With streaming, [`Self::watch`] must be running.
     pub(super) async fn archive_wal(&self) -> Result<()> {
         if let Some(stream) = self.stream() {
+            // A node that has lost its store must first receive them again.
+            let pending = "SELECT WHERE NOT EXISTS
+                (SELECT FROM pg_stat_replication WHERE flush_lsn >= $1::text::pg_lsn)";
+            self.wait_for_wal("SELECT pg_current_wal_flush_lsn()::text", pending).await?;
             return stream::flush(&self.workers, &stream).await;
         }
         self.instance.renew(&self.grant()).await?;
-        let client = self.superuser().await?;
         // The reload wakes an archiver that pauses after failures.
         let switch = "SELECT pg_walfile_name(pg_switch_wal()) || '.ready', pg_reload_conf()";
-        let last: String = client.query_one(switch, &[]).await?.try_get(0)?;
         let pending = "SELECT FROM pg_ls_archive_statusdir()
             WHERE name LIKE '%.ready' AND name <= $1 LIMIT 1";
+        self.wait_for_wal(switch, pending).await
+    }
+
+    /// Waits until the query `pending` has no row for the end of the WAL, which `select_end` gives as text.
+    async fn wait_for_wal(&self, select_end: &str, pending: &str) -> Result<()> {
+        let client = self.superuser().await?;
+        let end: String = client.query_one(select_end, &[]).await?.try_get(0)?;
         let waiting = async {
-            while client.query_opt(pending, &[&last]).await?.is_some() {
+            while client.query_opt(pending, &[&end]).await?.is_some() {
                 tokio::time::sleep(ARCHIVING_POLL_INTERVAL).await;
             }
             Ok(())
@@ -186,16 +195,16 @@ impl Server {
     /// Keeps the credentials fresh and the stream attached. Ends the server if it must not take further commits.
     pub(super) async fn watch(&self) -> Infallible {
         let checking = async {
-            // The start has just made the claim.
-            self.attach().await;
             loop {
-                tokio::time::sleep(CHECK_INTERVAL).await;
                 // A recovery detaches the stream to cut this server off, so attaching needs proof that there was none.
-                let Ok(ledger) = ledger::read(&self.workers, self.id()).await else { continue };
-                match ledger.check_claim(&self.claim) {
-                    Ok(()) => self.attach().await,
-                    Err(error) => self.instance.kill(&error.message).await,
+                // That includes the first time, since a start after a crash can take minutes.
+                if let Ok(ledger) = ledger::read(&self.workers, self.id()).await {
+                    match ledger.check_claim(&self.claim) {
+                        Ok(()) => self.attach().await,
+                        Err(error) => self.instance.kill(&error.message).await,
+                    }
                 }
+                tokio::time::sleep(CHECK_INTERVAL).await;
             }
         };
         let grant = self.grant();
@@ -224,7 +233,9 @@ impl Server {
     pub async fn stop(&self) -> Result<()> {
         let (workers, grant) = (&*self.workers, self.grant());
         let stopping = async {
-            let stopped: Stopped = self.instance.order_with(&grant, Order::Stop).await?;
+            // This fails on a full disk, where Postgres may still stop cleanly with the credentials that it has.
+            let _ = self.instance.renew(&grant).await;
+            let stopped: Stopped = self.instance.order(Order::Stop).await?;
             self.instance.exited().await;
             Ok(stopped)
         };

@@ -14,7 +14,6 @@ use tokio_util::sync::CancellationToken;
 use super::{Entry, is_live, time_until};
 use crate::databases::archives::{self, Location, unavailable};
 use crate::databases::ledger::{self, Ledger};
-use crate::databases::stream::Method;
 use crate::databases::{self, server};
 use crate::error::{ErrorKind, Result};
 use crate::registry;
@@ -31,7 +30,7 @@ const ARCHIVING_DELAY: Duration = Duration::from_secs(60);
 enum Chore {
     /// Delete what the retention period no longer needs.
     Prune,
-    /// Wake a database that has stopped with WAL that only its directory has.
+    /// Wake a database that has stopped with WAL that the bucket may lack.
     Archive,
     /// Delete the directory that an interrupted deletion or creation has left.
     Remove,
@@ -55,11 +54,13 @@ pub async fn serve(workers: Arc<Workers>, term: CancellationToken) {
             workers.sleep(Some(pause)).await;
             pause = RETRY_MAX.min(2 * pause);
         }
-        let mut retries = BTreeMap::new();
+        let (mut retries, mut revisions) = (BTreeMap::new(), workers.services.revisions());
         loop {
             let pause = run_next(&workers, &mut retries).await;
             tokio::select! {
                 () = backups.changed.notified() => {}
+                // A deletion can take effect after its request has failed.
+                Ok(()) = revisions.changed() => {}
                 () = workers.sleep(pause) => {}
             }
         }
@@ -122,10 +123,9 @@ fn chores(workers: &Workers, entry: &Entry) -> Vec<(Chore, Timestamp)> {
         };
     }
     // The oldest backup is needed until the next one is older than the period.
-    let second = ledger.backups().nth(1);
+    let second = ledger.backups().nth(1).filter(|_| entry.restores == 0);
     let mut chores = Vec::from_iter(second.map(|time| (Chore::Prune, expiry(time))));
-    let is_behind =
-        ledger.current().is_ok_and(|it| it.method == Method::Archiving && !it.is_complete);
+    let is_behind = ledger.current().is_ok_and(|it| !it.is_complete);
     if is_behind && entry.users == 0 {
         chores.push((Chore::Archive, entry.unused_since + ARCHIVING_DELAY));
     }
