@@ -57,6 +57,7 @@ def test_a_recovery_returns_every_acknowledged_commit(streaming: Installation, r
     acknowledged: collections.Counter[int] = collections.Counter()
     for number in range(rounds):
         acknowledged += database.kill_under_load(10 * number)
+        assert "backend>" not in database.status()["error"]
         database.lose_directory()
         with pytest.raises(psycopg.OperationalError, match=r"is missing.*nilas db recover"):
             database.connect()

@@ -89,7 +89,8 @@ impl Postmaster {
         command.arg(format!("--hba_file={}", workspace.private.join(ACCESS_RULES).display()));
         command.args(["--log_checkpoints=off", "--log_line_prefix="]);
         command.args(options.iter().map(|option| format!("--{option}")));
-        let child = command.stderr(Stdio::piped()).spawn()?;
+        // Sessions that lose their postmaster during a commit print a prompt to standard output.
+        let child = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn()?;
         let pid = child.id().and_then(|id| Pid::from_raw(id.cast_signed()));
         let exit = Arc::new(SetOnce::new());
         let result = Arc::clone(&exit);
