@@ -134,6 +134,9 @@ impl Supervisor {
             Order::Prepare { generation, preparation } => {
                 json!(prepare::run(&self.workspace, generation, &preparation).await?)
             }
+            Order::HasWal(generation) => {
+                json!(self.workspace.directory(generation).wal().try_exists()?)
+            }
             Order::Start(settings) => json!(self.start(settings).await?),
             Order::Backup => {
                 let Running { postmaster, location, .. } = running()?;

@@ -2,6 +2,7 @@
 
 import concurrent.futures
 import contextlib
+import datetime
 import json
 import os
 import pathlib
@@ -9,11 +10,13 @@ import signal
 import time
 from collections.abc import Iterator
 
+import psycopg
 import pytest
 
 from lakehouse import cli
 from lakehouse.cluster import wait_until
 from lakehouse.database_faults import Installation, Subject
+from lakehouse.query import QueryFailed
 
 
 @pytest.fixture(scope="module")
@@ -103,3 +106,23 @@ def test_the_commits_of_a_lost_store_are_uploaded_without_a_client(without_store
     without_store.lose_directory()
     without_store.recover()
     assert without_store.numbers() == [1]
+
+
+@pytest.mark.long
+def test_a_recovery_from_the_old_directory_does_not_declare_its_archive_complete(without_store: Subject) -> None:
+    before_recovery = datetime.datetime.now(datetime.UTC).isoformat()
+    without_store.recover()
+    assert without_store.numbers() == [1]
+    with pytest.raises(QueryFailed, match="no further commit"):
+        without_store.restore(before_recovery)
+
+
+def test_a_stream_that_is_attached_too_late_cannot_reach_a_replaced_server(tmp_path: pathlib.Path) -> None:
+    with Installation(tmp_path, "streaming") as installation:
+        database = installation.create()
+        login = {"user": f"wal_{database.id}_1", "password": database.ledger()["archives"][0]["password"], "replication": "true"}
+        database.connect(**login).close()
+        with database.changed_ledger() as ledger:
+            ledger["server"] = "a recovery on another machine"
+        with pytest.raises(psycopg.OperationalError):
+            database.connect(**login)

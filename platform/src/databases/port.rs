@@ -83,7 +83,7 @@ async fn serve(workers: Arc<Workers>, socket: TcpStream) -> io::Result<()> {
                 "this port needs TLS; connect with sslmode=require or verify-full",
             )),
             (Ok(Message::Startup { user, database }), None) => match replicated_id(&user) {
-                Some(id) => client.replicate(&workers, id).await,
+                Some(id) => client.replicate(&workers, &user, id).await,
                 None => client.use_database(&workers, &user, &database).await,
             },
             (Err(refusal), _) => Err(refusal),
@@ -215,11 +215,13 @@ impl Client {
     }
 
     /// The node neither wakes a database nor keeps it awake. A server needs it while it starts and stops.
-    async fn replicate(&mut self, workers: &Workers, id: &str) -> Result<(), Refusal> {
+    async fn replicate(&mut self, workers: &Workers, user: &str, id: &str) -> Result<(), Refusal> {
         let asleep = || Refusal::new(code::CANNOT_CONNECT_NOW, "the database is not running");
         let slot = workers.databases.existing_slot(id).ok_or_else(asleep)?;
         let started = timeout(WAKE_TIME_MAX, slot.started_instance()).await;
         let instance = started.ok().flatten().ok_or_else(asleep)?;
+        let admitted = instance.server.admit_stream(user).await;
+        admitted.map_err(|error| Refusal::new(code::CANNOT_CONNECT_NOW, error.message))?;
         let server = forward(&instance.server, &self.message).await?;
         relay::run(&mut *self.stream, server, || true).await;
         Ok(())

@@ -196,8 +196,7 @@ impl Server {
     pub(super) async fn watch(&self) -> Infallible {
         let checking = async {
             loop {
-                // A recovery detaches the stream to cut this server off, so attaching needs proof that there was none.
-                // That includes the first time, since a start after a crash can take minutes.
+                // A recovery detaches the stream to cut this server off. `admit_stream` covers one after this check.
                 if let Ok(ledger) = ledger::read(&self.workers, self.id()).await {
                     match ledger.check_claim(&self.claim) {
                         Ok(()) => self.attach().await,
@@ -212,6 +211,15 @@ impl Server {
             never = checking => never,
             never = self.instance.keep_renewing(&grant) => never,
         }
+    }
+
+    /// Decides on a connection of the node, whose stream is therefore attached. If the claim still holds now, a recovery
+    /// has yet to make its own, and its detach will end this connection. So no delay lets a replaced server commit.
+    pub(super) async fn admit_stream(&self, name: &str) -> Result<()> {
+        if self.stream().is_none_or(|stream| stream.name != name) {
+            return Err(ErrorKind::Conflict.error("the database has another archive"));
+        }
+        ledger::read(&self.workers, self.id()).await?.check_claim(&self.claim)
     }
 
     /// Commits wait through other failures. A gap would make them wait for ever, so it closes the archive.

@@ -49,6 +49,8 @@ pub enum Order {
     Credentials(Key),
     /// Works on the data directory of a generation, before `Start`.
     Prepare { generation: u64, preparation: Preparation },
+    /// Responds with whether the WAL directory of a generation exists.
+    HasWal(u64),
     /// Responds once Postgres accepts connections.
     Start(Settings),
     /// Responds with a [`Backup`] once the archive has it and its WAL.

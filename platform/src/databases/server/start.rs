@@ -179,7 +179,7 @@ impl Server {
         let ledger = claiming.await?;
         (self.generation, self.archive.number) = (ledger.last_number, ledger.last_number);
         if ledger.status == Status::Started {
-            // A server that runs elsewhere finds the claim meanwhile, and does not attach its stream again.
+            // A server that runs elsewhere finds the claim meanwhile, and ends its sessions.
             tokio::time::sleep(2 * CHECK_INTERVAL).await;
         }
         let (workers, current) = (&*self.workers, ledger.current()?);
@@ -187,7 +187,10 @@ impl Server {
             _ if current.is_complete => {}
             Some(stream) => {
                 stream::detach(workers, &stream).await?;
-                self.update(|ledger| ledger.current_mut().map(|it| it.is_complete = !it.is_closed))
+                // If the node has lost its store, the old directory adds commits that this archive never gets.
+                let has_wal: bool = self.instance.order(Order::HasWal(ledger.generation)).await?;
+                let is_complete = !has_wal && !current.is_closed;
+                self.update(|ledger| ledger.current_mut().map(|it| it.is_complete = is_complete))
                     .await?;
             }
             None => self.instance.log.write(
