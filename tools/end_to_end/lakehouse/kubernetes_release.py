@@ -83,7 +83,9 @@ class Release:
         self._wait_for_services()
 
     def reinstall(self) -> None:
-        self.administer(f"helm --namespace {self.home} uninstall nilas --cascade foreground --wait\n{self._install}")
+        self.administer(f"helm --namespace {self.home} uninstall nilas")
+        self.kubectl("wait pods --for=delete --selector app.kubernetes.io/instance=nilas --timeout=9m")
+        self.administer(self._install)
         self._wait_for_services()
 
     def describe(self) -> str:
