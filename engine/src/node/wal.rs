@@ -42,8 +42,13 @@ pub(super) fn start(
 }
 
 impl Node {
-    /// Its WAL streams, if it has `[write_back]`.
+    /// Its WAL streams, if it has any.
     pub fn wal(&self) -> Option<&Wal> {
+        self.wal_handle().filter(|wal| !wal.reports().is_empty())
+    }
+
+    /// Present with `[write_back]`, so that streams can be attached.
+    pub(crate) fn wal_handle(&self) -> Option<&Wal> {
         self.wal.as_ref()
     }
 
