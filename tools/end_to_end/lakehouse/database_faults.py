@@ -35,7 +35,7 @@ class Installation(Workers):
         self.prefix, self.store = f"{root}/_nilas/databases", folder / "store"
         settings = {"platform.location": f"s3://{self.bucket}/{root}", **(keys or {})}
         if method == "streaming":
-            settings |= {**streaming(folder), "write_back.bytes": "256MiB", "write_back.layout": f"{self.bucket}/{root}.layout"}
+            settings |= {**streaming(folder), "write_back.layout": f"{self.bucket}/{root}.layout"}
         super().__init__(folder, settings, origin=origin)
         self._stops.callback(self.store.unlink, missing_ok=True)
         self.s3 = self.endpoint.boto3()

@@ -75,4 +75,4 @@ def wait_for_leader(platform: Service) -> None:
 
 def streaming(folder: pathlib.Path) -> Settings:
     """The settings with which the node of a lake in `folder` is the standby of its databases."""
-    return {"write_back.path": str(folder / "store"), "write_back.bytes": "1GiB", "write_back.layout": "lake/layout.json"}
+    return {"write_back.path": str(folder / "store"), "write_back.bytes": "256MiB", "write_back.layout": "lake/layout.json"}
