@@ -22,7 +22,7 @@ pub use answer::Answer;
 pub use credential::{StorageCredential, StorageCredentials, credentials_answer};
 pub use envelope::Envelope;
 pub use error::CatalogError;
-pub use folders::TableFolders;
+pub use folders::{FOLDER_PROPERTIES, TableFolders};
 pub use listing::{Listed, Listing, ListingLimits};
 pub use name::{Namespace, TableName};
 pub use page::PAGES_MAX;

@@ -7,7 +7,7 @@ use super::{Properties, StorageCredential, lenient};
 use crate::location::{Location, Scheme};
 
 /// Table properties that move files out of the table's location. The last two are deprecated, but still honoured.
-const FOLDER_PROPERTIES: [&str; 4] = [
+pub const FOLDER_PROPERTIES: &[&str] = &[
     "write.data.path",
     "write.metadata.path",
     "write.object-storage.path",

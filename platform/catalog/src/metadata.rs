@@ -17,6 +17,7 @@ mod tests;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use nilas_iceberg::catalog::FOLDER_PROPERTIES;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::Value;
@@ -39,8 +40,6 @@ const DELETE_AFTER_COMMIT: &str = "write.metadata.delete-after-commit.enabled";
 const PREVIOUS_VERSIONS_MAX: &str = "write.metadata.previous-versions-max";
 const PREVIOUS_VERSIONS_DEFAULT: usize = 100;
 const METADATA_PATH: &str = "write.metadata.path";
-const FOLDER_PROPERTIES: [&str; 4] =
-    [METADATA_PATH, "write.data.path", "write.object-storage.path", "write.folder-storage.path"];
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 #[serde(rename_all = "kebab-case")]
@@ -190,7 +189,7 @@ impl Metadata {
 
     /// The folders that properties direct writers to.
     pub(crate) fn folders_in_properties(&self) -> impl Iterator<Item = &str> {
-        FOLDER_PROPERTIES.into_iter().filter_map(|name| self.property(name))
+        FOLDER_PROPERTIES.iter().filter_map(|name| self.property(name))
     }
 
     /// Appends the file that this metadata replaces to the log. Returns the files that are to be deleted.
