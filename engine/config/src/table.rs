@@ -341,7 +341,7 @@ const NODE_KEYS: &[Key] = &[
     key("auth", "session_secret", Kind::Secret, None,
         "The secret that protects the catalog proxy's session credentials: 32 or more random characters, the same on \
          all nodes behind one endpoint. If unset, it is derived from the cluster secret; without a cluster, a \
-         restart ends all sessions. Scoped credentials need it to be set."),
+         restart ends all sessions. Scoped credentials and databases' passwords need it to be set."),
     file_key("auth", "session_secret_file"),
     key("auth", "anonymous", Kind::Choice(&["deny", "relay"]), Some("deny"),
         "s3: how to handle unsigned requests. deny: refuse them. relay: forward them unsigned, so that the origin \

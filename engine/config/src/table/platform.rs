@@ -8,7 +8,7 @@ pub(super) const KEYS: &[Key] = &[
     key("platform", "listen", Kind::Address, Some("127.0.0.1:9004"),
         "Address on which nilas-platform serves its API, with the settings of [tls]."),
     key("platform", "location", Kind::Text, Some("s3://lake/nilas"),
-        "The bucket and prefix of the catalog's state, of new tables and of workers' code. All requests go through \
+        "The bucket and prefix of the catalog's state, new tables, code and databases' backups. All requests go through \
          query.node."),
     key("platform", "access_key", Kind::Text, None,
         "The access key of the credential that nilas-platform itself uses. It needs the mode admin, and must cover \
@@ -19,7 +19,7 @@ pub(super) const KEYS: &[Key] = &[
         "The URL of nilas-query. Defaults to query.listen, with https if tls.certificate is set."),
     key("platform", "postgres", Kind::Secret, None,
         "The database for workers' jobs and queues: a postgres:// URL, or managed for a private server under \
-         platform.path, without backups. If unset, there are no workers."),
+         platform.path, without backups. If unset, there are no workers, containers or databases."),
     file_key("platform", "postgres_file"),
     key("platform", "path", Kind::Path, None,
         "A directory for unpacked code and images, sandboxes, volumes, databases and the managed Postgres server. \
