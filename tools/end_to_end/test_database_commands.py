@@ -7,6 +7,7 @@ import re
 import secrets
 import shutil
 import signal
+import socket
 
 import psycopg
 import pytest
@@ -66,6 +67,9 @@ def test_a_database_outlives_kills_and_a_move_of_the_lakehouse(tmp_path: pathlib
     moved = up.directory.rename(tmp_path / "moved")
     shutil.rmtree(moved / "platform/databases" / database["id"])
     with Up(moved, variables=WITH_TOKEN) as up:
+        # `nilas env` has returned, so clients that know their URL can connect.
+        for name in ("gateway", "postgres"):
+            socket.create_connection(("127.0.0.1", int(up.info[name].rpartition(":")[2]))).close()
         wait_until(lambda: streams(up) == NO_STREAMS, lambda: streams(up))
         with pytest.raises(psycopg.OperationalError, match="db recover"):
             rows(up, "app")

@@ -54,7 +54,7 @@ impl UpArguments {
         let directory = Directory::enter(&self.directory)?;
         let config = self.configure(&directory).await?;
         let ports = Ports::reserve(&config, self.port)?;
-        let running = Running::new(&config, &ports)?;
+        let running = Running::new(&config, &ports, !directory.is_new)?;
         directory.complete(self.bucket.is_none())?;
         let _published = running.publish()?;
 

@@ -151,3 +151,14 @@ pub(super) async fn wait_for_workers(running: &Running, timeout: Duration) -> Op
     };
     tokio::time::timeout(timeout, problem).await.ok()?
 }
+
+/// Waits until the ports of containers and databases are open. It cannot fail, since tables work without them.
+pub(super) async fn wait_for_services(running: &Running, timeout: Duration) {
+    let opened = async {
+        if wait_for_workers(running, timeout).await.is_none() {
+            // This route waits for a leader, which has opened both ports.
+            let _ = get(&running.urls.platform, "/v1/containers", Some(&running.key)).await;
+        }
+    };
+    let _ = tokio::time::timeout(timeout, opened).await;
+}

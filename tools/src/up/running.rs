@@ -25,6 +25,9 @@ pub(super) struct Running {
     pub(super) key: Key,
     /// What the servers are given in addition to the configuration file.
     pub(super) flags: Vec<String>,
+    /// Whether the directory existed before, and so may have containers and databases.
+    #[serde(default)]
+    pub(super) is_restart: bool,
 }
 
 #[derive(Deserialize, Serialize)]
@@ -52,7 +55,11 @@ impl Drop for Published {
 }
 
 impl Running {
-    pub(super) fn new(config: &Config, ports: &Ports) -> Result<Running, Failure> {
+    pub(super) fn new(
+        config: &Config,
+        ports: &Ports,
+        is_restart: bool,
+    ) -> Result<Running, Failure> {
         let key = Key::of_platform(config).ok_or_else(|| {
             Exit::InvalidInput.because(
                 "nilas.toml has no key for the platform; set platform.access_key to one of its [[credentials]]",
@@ -71,7 +78,7 @@ impl Running {
             postgres: has_services.then(|| format!("postgres://{}", ports.postgres.address)),
         };
         let flags = ports.flags(config, urls.catalog.as_deref());
-        Ok(Running { version: VERSION, pid: std::process::id(), urls, key, flags })
+        Ok(Running { version: VERSION, pid: std::process::id(), urls, key, flags, is_restart })
     }
 
     /// Writes the file into the working directory.

@@ -83,7 +83,11 @@ impl EnvArguments {
             }
             None => Ok(Attempt::Pending(format!("{command} is not running"))),
         };
-        probe::poll(self.timeout, attempt).await
+        let running = probe::poll(self.timeout, attempt).await?;
+        if running.is_restart {
+            probe::wait_for_services(&running, self.timeout).await;
+        }
+        Ok(running)
     }
 }
 
