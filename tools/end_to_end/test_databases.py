@@ -288,6 +288,18 @@ def test_commits_survive_a_crash_and_a_failed_start_is_an_error(workers: Workers
     assert (database.sql("TABLE crashed"), database.status()["error"]) == ([(7,)], None)
 
 
+def test_a_killed_session_ends_the_server_and_the_next_client_waits_for_its_recovery(database: Database) -> None:
+    with contextlib.closing(database.connect()) as session:
+        session.execute("CREATE TABLE outlived AS SELECT 7")
+        for pid in database.processes():
+            with contextlib.suppress(OSError):
+                if session.info.user in pathlib.Path(f"/proc/{pid}/cmdline").read_text():
+                    os.kill(pid, signal.SIGKILL)
+        database.wait_for("failed")
+    assert "--memory" in database.status()["error"]
+    assert database.sql("TABLE outlived") == [(7,)]
+
+
 def test_bad_options_are_refused(workers: Workers, database: Database) -> None:
     for options, status, expected in [
         ({"name": database.name}, 409, "choose another"),

@@ -39,6 +39,8 @@ pub(super) fn serving(workspace: &Workspace, address: IpAddr, settings: &Setting
         format!("effective_cache_size={}kB", memory_kib / 4 * 3),
         "client_connection_check_interval=10s".to_owned(),
         "max_logical_replication_workers=0".to_owned(),
+        // During its own restart, Postgres refuses clients and can hang in a stop. A wake does neither.
+        "restart_after_crash=off".to_owned(),
     ];
     match &settings.standby {
         // A stop waits for a silent standby until the timeout.
@@ -148,8 +150,14 @@ async fn copy_output(output: &mut BufReader<ChildStderr>, cause: &mut Option<Str
     let mut line = Vec::new();
     while let Ok(1..) = output.take(LINE_BYTES_MAX).read_until(b'\n', &mut line).await {
         let _ = io::stderr().write_all(&line);
-        if let Some(message) = line.strip_prefix(b"FATAL:").or(line.strip_prefix(b"PANIC:")) {
-            *cause = Some(quote(&String::from_utf8_lossy(message)));
+        let text = String::from_utf8_lossy(&line);
+        if let Some(message) = text.strip_prefix("FATAL:").or(text.strip_prefix("PANIC:")) {
+            // Clients that are refused after a crash are not its cause.
+            if !message.contains("the database system is") {
+                *cause = Some(quote(message));
+            }
+        } else if text.starts_with("LOG:") && text.contains("was terminated by signal 9") {
+            *cause = Some("a process was killed, perhaps for exceeding --memory".to_owned());
         }
         line.clear();
     }
