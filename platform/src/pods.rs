@@ -17,6 +17,7 @@ use tokio::sync::{Notify, OnceCell};
 pub use self::bundle::Bundle;
 use crate::platform::Platform;
 use crate::record::{Kind, Placement, Record};
+use crate::runner::{INSIDE, search_path};
 use crate::workers::Workers;
 
 const NO_NAMESPACE: &str =
@@ -75,10 +76,12 @@ pub fn endpoint(platform: &Platform, placement: Placement, url: &str) -> String 
 pub fn main() -> ExitCode {
     let run = || -> Result<ExitCode, BoxError> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let mut path = None;
         if let Some(bundle) = Bundle::from_variable()? {
             runtime.block_on(bundle.download())?;
+            path = std::env::var("PATH").ok().map(|it| search_path(INSIDE.as_ref(), &it));
         }
-        Ok(runtime.block_on(kubernetes::run_parent(Bundle::VARIABLE))?)
+        Ok(runtime.block_on(kubernetes::run_parent(Bundle::VARIABLE, path))?)
     };
     run().unwrap_or_else(|error| {
         let _ = writeln!(io::stderr(), "{error}");

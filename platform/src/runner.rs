@@ -23,7 +23,7 @@ use tokio_util::sync::CancellationToken;
 
 pub use self::access::{Access, credentials, credentials_for, host_and_port, table_modes};
 pub use self::cache::INSIDE;
-pub use self::code::Code;
+pub use self::code::{Code, search_path};
 use self::machine::Machine;
 pub use self::machine::routes;
 use self::runtimes::Runtimes;

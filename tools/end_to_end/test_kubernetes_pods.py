@@ -120,7 +120,7 @@ def test_a_failed_run_has_its_cause(pods, script, settings, cause):
 def test_packages_are_installed_once_and_without_credentials(pods, index):
     workers = pods.workers
     workers.secret("API_KEY", "private")
-    files = shell("""python3 -c 'import greeting; print(greeting.TEXT)'; node -p 'require("greeting")'; wc -c <large""") | {
+    files = shell("greet-py; greet-js; wc -c <large") | {
         "requirements.txt": f"\ufeff--trusted-host {HOST}\r\ngreeting==1\r\n",
         "package.json": json.dumps({"dependencies": {"greeting": f"{index}/greeting.tgz"}}),
         "large": "x" * 9_000_000,

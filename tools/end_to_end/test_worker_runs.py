@@ -140,7 +140,7 @@ def test_bad_filters_of_logs_are_refused(workers: Workers) -> None:
 
 
 def test_requirements_are_installed_once_even_after_a_cancel(workers: Workers) -> None:
-    files = python("import greeting; print(greeting.TEXT)") | {"requirements.txt": "\ufeff# libraries\r\ngreeting==1\r\n"}
+    files = python("import greeting; os.system('greet-py')") | {"requirements.txt": "\ufeff# libraries\r\ngreeting==1\r\n"}
     name = runs.deploy(workers, files, "concurrency = 3")
     cancelled = workers.start_run(name)
     wait_until(lambda: len(runs.entries(workers, cancelled)) > 1, workers.platform.child.text)
@@ -159,10 +159,11 @@ def test_a_missing_package_is_named(workers: Workers) -> None:
 def test_npm_packages_are_installed_without_credentials(workers: Workers, index: str) -> None:
     workers.secret("API_KEY", "private")
     files = {
-        "worker.js": 'import text from "greeting"; import "nilas"; export const worker = (ctx) => ctx.log(text);',
+        "worker.js": """import text from "greeting"; import "nilas"; import { execSync } from "node:child_process";
+            export const worker = (ctx) => ctx.log(`${text} ${execSync("greet-js")}`.trim());""",
         "package.json": json.dumps({"type": "module", "dependencies": {"greeting": f"{index}/greeting.tgz"}}),
     }
-    assert run_once(workers, files, 'secrets = ["API_KEY"]').printed()[-1] == "hello"
+    assert run_once(workers, files, 'secrets = ["API_KEY"]').printed()[-1] == "hello hello"
 
 
 def test_code_that_is_no_longer_used_leaves_the_cache_and_returns(workers: Workers) -> None:

@@ -44,6 +44,7 @@ impl Program<'_> {
             let root = self.launcher().await?.path_of(&mount).to_owned();
             spec.mounts.push(mount);
             runner.add_system(spec).await;
+            spec.environment.entry("PATH".into()).and_modify(|it| *it = search_path(&root, it));
             (root, Some(lock), Some(runner.runtimes().await))
         };
         // A Pod has them on its image's `PATH`.
@@ -59,6 +60,11 @@ impl Program<'_> {
         let main = root.join(CODE).join(&record.main).display().to_string();
         Ok(Code { root, main, interpreter, python_path, _lock: lock })
     }
+}
+
+/// A `PATH` on which the programs of the packages in the entry `root` come before those of `system`.
+pub fn search_path(root: &Path, system: &str) -> String {
+    format!("{0}/{PACKAGES}/bin:{0}/{CODE}/node_modules/.bin:{system}", root.display())
 }
 
 impl Code {

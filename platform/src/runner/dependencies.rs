@@ -57,9 +57,10 @@ pub(super) fn installers(code: &Path) -> Vec<Installer> {
     let mut installers = Vec::new();
     let file = "requirements.txt";
     if code.join(file).is_file() {
+        // pip would report conflicts with the machine's own packages as errors.
         let arguments = format!(
             "-m pip install --no-input --no-cache-dir --disable-pip-version-check \
-             --progress-bar off --target ../{PACKAGES} -r {file}"
+             --no-warn-conflicts --progress-bar off --target ../{PACKAGES} -r {file}"
         );
         installers.push(Installer { file, program: "python3", arguments });
     }
@@ -110,7 +111,8 @@ pub(super) fn time_max(record: &Record) -> Duration {
 }
 
 fn passed_variables(spec: &mut Spec) -> BTreeMap<String, String> {
-    let mut passed = BTreeMap::new();
+    // A rootless sandbox looks like root to pip. Unlike the flag, the variable suits old versions too.
+    let mut passed = BTreeMap::from([("PIP_ROOT_USER_ACTION".to_owned(), "ignore".to_owned())]);
     for (name, value) in std::env::vars_os() {
         let (Ok(name), Ok(value)) = (name.into_string(), value.into_string()) else { continue };
         let upper = name.to_ascii_uppercase();

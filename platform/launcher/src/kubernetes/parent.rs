@@ -24,10 +24,11 @@ const LINE_BYTES_MAX: u64 = 1 << 20;
 const DRAIN_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// Runs the command in this process's arguments without the variable `hidden`, and returns its exit code.
+/// `path` replaces its `PATH`.
 ///
 /// A command with input is one of ours, whose last line is its result. That line also becomes the termination
 /// message. Other commands may print secrets, which must stay out of the Pod's status.
-pub async fn run_parent(hidden: &str) -> io::Result<ExitCode> {
+pub async fn run_parent(hidden: &str, path: Option<String>) -> io::Result<ExitCode> {
     let mut arguments = std::env::args_os().skip(2);
     let (Some(workdir), Some(program)) = (arguments.next(), arguments.next()) else {
         return Err(io::Error::other("only the platform can start this command"));
@@ -37,6 +38,7 @@ pub async fn run_parent(hidden: &str) -> io::Result<ExitCode> {
     fs::create_dir_all(&workdir)?;
     let mut command = Command::new(&program);
     command.args(arguments).current_dir(workdir).env_remove(hidden).process_group(0);
+    command.envs(path.map(|path| ("PATH", path)));
     let last_line = if fs::exists(INPUT)? { Some(connect(&mut command)?) } else { None };
     let child = command.spawn().map(|child| Pid::from_child(&child)).map_err(|error| {
         io::Error::other(format!("{} could not be started: {error}", program.display()))
