@@ -90,6 +90,11 @@ impl Database {
         Ok(database)
     }
 
+    /// Whether other processes may use it too. A managed server is private.
+    pub fn is_shared(&self) -> bool {
+        self.managed.is_none()
+    }
+
     pub fn status(&self) -> Status {
         self.status.borrow().clone()
     }

@@ -404,3 +404,14 @@ def test_a_standby_platform_takes_over_and_wakes_it_while_its_own_postgres_is_do
             database.wait_for("asleep")
         assert standby.request("DELETE", "/v1/databases/app").status == 503
         assert database.sql("TABLE kept") == [(7,)]
+
+
+def test_a_copied_directory_passes_no_request_to_its_original(tmp_path: pathlib.Path) -> None:
+    with Workers(tmp_path) as copy, socket.create_server(("127.0.0.1", 0)) as original:
+        wait_for_leader(copy.platform)
+        copy.postgres(f"UPDATE leader SET url = 'http://127.0.0.1:{original.getsockname()[1]}'")
+        copy.restart()
+        wait_for_leader(copy.platform)
+        original.setblocking(False)
+        with pytest.raises(BlockingIOError):
+            original.accept()

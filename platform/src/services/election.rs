@@ -75,6 +75,7 @@ async fn take_lock(workers: &Workers, client: &Client, id: &str) -> Result<()> {
         }
         if has_lock {
             let must_wait = is_another
+                && workers.database.is_shared()
                 && leader_url != own_url
                 && free_since.get_or_insert_with(Instant::now).elapsed() < PRECEDENCE
                 && responds(workers, leader_url).await;

@@ -32,7 +32,10 @@ async fn dispatch(
     let services = &workers.services;
     if !services.is_leading() {
         let url = election::leader_url(&workers).await?;
-        let is_elsewhere = !url.is_empty() && url != workers.platform.advertised_url();
+        // In a private Postgres, another URL is an earlier port, or the original of a copied directory.
+        let is_elsewhere = workers.database.is_shared()
+            && !url.is_empty()
+            && url != workers.platform.advertised_url();
         if is_elsewhere && !request.headers().contains_key(FORWARDED) {
             return forward(&workers, &url, request).await;
         }
