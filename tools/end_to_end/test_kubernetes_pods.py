@@ -191,9 +191,8 @@ def test_a_stateful_container_is_resized_in_place_and_never_runs_twice(pods):
     with Container(pods.workers.platform, "counter", shape="stateful", volume="/data", idle="1s", **SMALL) as container:
         assert container.deploy(memory="96MiB").get()["count"] == 1
         container.deploy(memory="256MiB")
-        pod = pods.one(
-            "counter", lambda it: it["status"]["containerStatuses"][0]["resources"]["limits"]["memory"] != str(96 << 20)
-        )
+        container.wait_until(lambda: container.status()["replicas"][0]["memory_bytes"] == 256 << 20)
+        pod = pods.one("counter")
         assert container.get("/allocate/150")["count"] == 2
         pods.delete(pod)
         container.await_log("it was deleted")

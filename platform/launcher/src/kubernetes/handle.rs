@@ -61,8 +61,8 @@ impl Handle {
     /// Changes the limits, and waits until the kubelet has applied them.
     pub async fn resize(&self, memory_bytes: u64, cpu: f64) -> io::Result<()> {
         let pod = self.patch(|it| it.limits = Usage { memory_bytes, cpu }).await?;
-        let limits = &main_container(&pod["spec"])["resources"]["limits"];
-        let is_applied = |status: &Status| status.container()["resources"]["limits"] == *limits;
+        let wanted = limits(main_container(&pod["spec"]));
+        let is_applied = |status: &Status| limits(status.container()) == wanted;
         let settled = self.tracker.until(|status| is_applied(status) || status.has_ended());
         timeout(RESIZE_TIME_MAX, settled).await.map_err(|_| {
             let status = self.tracker.status.borrow();
@@ -97,6 +97,12 @@ fn main_container(parent: &Value) -> &Value {
     items(&parent["containers"]).find(|it| it["name"] == CONTAINER).unwrap_or(&Value::Null)
 }
 
+/// In thousandths. The kubelet reports them in units of its own choice, so their text cannot be compared.
+fn limits(container: &Value) -> [Option<f64>; 2] {
+    let limits = &container["resources"]["limits"];
+    ["memory", "cpu"].map(|name| quantity(text(&limits[name])).map(|it| (it * 1000.0).round()))
+}
+
 /// Parses a Kubernetes quantity, such as `250m` or `12Mi`.
 fn quantity(text: &str) -> Option<f64> {
     let number = text.trim_end_matches(char::is_alphabetic);
@@ -113,6 +119,14 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    #[test]
+    fn limits_are_compared_by_value() {
+        let of =
+            |memory, cpu| limits(&json!({"resources": {"limits": {"memory": memory, "cpu": cpu}}}));
+        assert_eq!(of("268435456", "0.7"), of("256Mi", "700m"));
+        assert_ne!(of("256M", "1"), of("256Mi", "1"));
+    }
 
     proptest! {
         #[test]
