@@ -4,6 +4,8 @@ CREATE TABLE leader (
     -- New at each start of a process.
     id text NOT NULL,
     -- Its API.
-    url text NOT NULL
+    url text NOT NULL,
+    -- The backend of the connection that took the lock.
+    pid integer
 );
 INSERT INTO leader VALUES ('', '');

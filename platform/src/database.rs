@@ -90,7 +90,7 @@ impl Database {
         Ok(database)
     }
 
-    /// Whether other processes may use it too. A managed server is private.
+    /// Whether processes with another `platform.path` may use it too.
     pub fn is_shared(&self) -> bool {
         self.managed.is_none()
     }

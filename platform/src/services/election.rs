@@ -40,10 +40,12 @@ pub(super) async fn campaign(workers: &Workers) -> Infallible {
     }
 }
 
-/// The URL of the process that was last elected, which is empty if none was.
-pub(super) async fn leader_url(workers: &Workers) -> Result<String> {
+/// The URL of the process that was last elected. In a managed Postgres it must still be connected, since the row may
+/// name an earlier port, or the original of a copied directory.
+pub(super) async fn leader_url(workers: &Workers) -> Result<Option<String>> {
+    let select = "SELECT url FROM leader WHERE url <> '' AND ($1 OR pid IN (SELECT pid FROM pg_stat_activity))";
     let client = workers.database.client().await?;
-    Ok(client.query_one("SELECT url FROM leader", &[]).await?.get(0))
+    Ok(client.query_opt(select, &[&workers.database.is_shared()]).await?.map(|row| row.get(0)))
 }
 
 /// Waits for the lock, and holds it until the connection ends.
@@ -80,7 +82,8 @@ async fn take_lock(workers: &Workers, client: &Client, id: &str) -> Result<()> {
                 && free_since.get_or_insert_with(Instant::now).elapsed() < PRECEDENCE
                 && responds(workers, leader_url).await;
             if !must_wait {
-                client.execute("UPDATE leader SET id = $1, url = $2", &[&id, &own_url]).await?;
+                let update = "UPDATE leader SET id = $1, url = $2, pid = pg_backend_pid()";
+                client.execute(update, &[&id, &own_url]).await?;
                 return Ok(());
             }
             query("SELECT pg_advisory_unlock_all()").await?;

@@ -31,12 +31,10 @@ async fn dispatch(
 ) -> Result<Response> {
     let services = &workers.services;
     if !services.is_leading() {
-        let url = election::leader_url(&workers).await?;
-        // In a private Postgres, another URL is an earlier port, or the original of a copied directory.
-        let is_elsewhere = workers.database.is_shared()
-            && !url.is_empty()
-            && url != workers.platform.advertised_url();
-        if is_elsewhere && !request.headers().contains_key(FORWARDED) {
+        if let Some(url) = election::leader_url(&workers).await?
+            && url != workers.platform.advertised_url()
+            && !request.headers().contains_key(FORWARDED)
+        {
             return forward(&workers, &url, request).await;
         }
         services.refresh(&workers).await?;
