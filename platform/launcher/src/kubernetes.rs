@@ -87,7 +87,7 @@ pub struct Options {
     pub lifetime: Option<Duration>,
     /// How long it waits for a node, a quota or the API server, if less than [`START_TIME_MAX`].
     pub wait_max: Option<Duration>,
-    /// Is told why the start is delayed, and of a new claim.
+    /// Receives a warning when the start is delayed or a new claim is created.
     pub warn: Option<Notify>,
 }
 

@@ -1,4 +1,4 @@
-//! What a sandbox's parent is told: the [`Spec`], completed from its image and its home.
+//! The input of a sandbox's parent: the [`Spec`], completed from its image and its home.
 
 use std::io;
 use std::path::PathBuf;
