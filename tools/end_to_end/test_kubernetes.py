@@ -76,6 +76,7 @@ def pods(api, tmp_path_factory):
     keys = {
         "platform.host": "127.0.0.1",
         "platform.kubernetes_image": "nilas:test",
+        "platform.kubernetes_claim_size": "3GiB",
         "platform.kubernetes_runtime_class": "gvisor",
     }
     with platform_with_pods(api, tmp_path_factory.mktemp("pods"), keys) as started:
@@ -182,7 +183,7 @@ def test_a_database_is_accepted_and_a_failed_creation_leaves_no_claim(pods):
         pod, [claim] = pods.one("my_app"), pods.of("my_app", "persistentvolumeclaims")
         pods.report(pod, {"waiting": {"reason": "InvalidImageName"}})
         assert "InvalidImageName" in creation.result().json()["message"]
-    assert claim["spec"]["resources"]["requests"] == {"storage": str(10 << 30)}
+    assert claim["spec"]["resources"]["requests"] == {"storage": str(3 << 30)}
     pods.await_none("my_app")
     pods.wait_until(lambda: all("deletionTimestamp" in it["metadata"] for it in pods.of("my_app", "persistentvolumeclaims")))
 
