@@ -11,6 +11,7 @@ mod feed;
 mod gateway;
 mod harness;
 mod hints;
+mod id;
 mod jobs;
 mod logs;
 mod mutation;

@@ -16,6 +16,7 @@ use super::home::{self, Home};
 use super::launch::{self, Launch, Registration};
 use super::service::{Endpoint, Service};
 use super::sizing::Size;
+use crate::id::random_id;
 use crate::logs::{Kind, ServiceLog};
 use crate::record::Placement;
 use crate::registry::Revision;
@@ -61,9 +62,7 @@ pub(super) async fn run(workers: Arc<Workers>, service: Arc<Service>, number: u6
     let revision = revision.expect("only its own task removes a replica");
     let home = Home::new(&workers, &service.name);
     // A restored process still has the token that was made for its ID.
-    let id = home
-        .suspended_id(&revision)
-        .unwrap_or_else(|| uuid::Uuid::new_v4().simple().to_string()[..ID_DIGITS].to_owned());
+    let id = home.suspended_id(&revision).unwrap_or_else(|| random_id()[..ID_DIGITS].to_owned());
     let log = ServiceLog::new(&workers, &service.name, &id, &[]);
     let task = Task { workers, service, number, log, id, home };
     task.with(|replica| replica.id.clone_from(&task.id));

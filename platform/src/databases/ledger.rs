@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 use super::archives::{self, unavailable};
 use super::stream::Method;
 use crate::error::{ApiError, ErrorKind, Result};
+use crate::id::random_id;
 use crate::record::Record;
 use crate::workers::Workers;
 
@@ -142,10 +143,6 @@ impl Ledger {
 
 fn unfinished() -> ApiError {
     ErrorKind::Conflict.error("its creation was not finished; delete it, and create it again")
-}
-
-pub(super) fn random_id() -> String {
-    uuid::Uuid::new_v4().simple().to_string()
 }
 
 pub(super) fn path(workers: &Workers, id: &str) -> Path {

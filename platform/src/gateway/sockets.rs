@@ -12,6 +12,7 @@ use http::{HeaderMap, StatusCode};
 
 use super::mailbox::{MESSAGE_BYTES_MAX, Payload, Sender};
 use crate::error::{ErrorKind, Result};
+use crate::id::random_id;
 use crate::services;
 use crate::workers::caller::{Admin, Caller};
 use crate::workers::{Workers, request};
@@ -35,7 +36,7 @@ impl Sockets {
     }
 
     pub(super) fn register(&self, container: &str, outbox: Sender) -> Registration {
-        let id = uuid::Uuid::new_v4().simple().to_string();
+        let id = random_id();
         let entry = Entry { container: container.to_owned(), outbox: outbox.clone() };
         self.entries().insert(id.clone(), entry);
         Registration { sockets: self.clone(), id, outbox }

@@ -7,6 +7,8 @@ use object_store::{Error, ObjectStore, ObjectStoreExt, PutMode};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
+use crate::id::random_id;
+
 const OBJECT: &str = "_nilas/installation.json";
 const VERSION: u32 = 1;
 
@@ -26,7 +28,7 @@ async fn read_or_create(storage: &Storage) -> Result<String, BoxError> {
     let (store, path) = (storage.store(), storage.path(OBJECT));
     let mut found = store.get(&path).await;
     if matches!(found, Err(Error::NotFound { .. })) {
-        let new = Installation { version: VERSION, id: Uuid::new_v4().simple().to_string() };
+        let new = Installation { version: VERSION, id: random_id() };
         let body = serde_json::to_vec(&new)?.into();
         match store.put_opts(&path, body, PutMode::Create.into()).await {
             Ok(_) | Err(Error::AlreadyExists { .. }) => found = store.get(&path).await,

@@ -5,6 +5,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::Record;
+use crate::id::random_id;
 
 /// A Postgres server that sleeps when idle.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,7 +32,7 @@ pub enum Durability {
 
 impl Database {
     pub fn new_id() -> String {
-        uuid::Uuid::new_v4().simple().to_string()
+        random_id()
     }
 
     /// How long a session, and the server, may be unused.

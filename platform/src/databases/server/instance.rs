@@ -17,8 +17,9 @@ use tokio::net::TcpStream;
 use tokio::sync::{SetOnce, mpsc};
 use tokio::time::{sleep, timeout};
 
-use crate::databases::{archives, ledger};
+use crate::databases::archives;
 use crate::error::{ApiError, ErrorKind, Result};
+use crate::id::random_id;
 use crate::logs::{Kind, ServiceLog};
 use crate::record::{Placement, Record};
 use crate::supervisor::protocol::{self, Assignment, CONTROL_PORT, Order, POSTGRES_PORT, Request};
@@ -54,9 +55,9 @@ pub(super) struct Instance {
 impl Instance {
     /// Returns once the supervisor has locked the volume and takes orders.
     pub(super) async fn launch(workers: &Arc<Workers>, record: &Record) -> Result<Instance> {
-        let log = ServiceLog::new(workers, &record.name, &ledger::random_id()[..8], &[]);
+        let log = ServiceLog::new(workers, &record.name, &random_id()[..8], &[]);
         log.write(Kind::Start, "the server is starting");
-        let token = ledger::random_id();
+        let token = random_id();
         let starting = async {
             let launcher = launcher(workers, record).await?;
             let mut spec = spec(workers, record, &launcher, &token)?;

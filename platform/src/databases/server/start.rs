@@ -15,6 +15,7 @@ use crate::databases::backups::InUse;
 use crate::databases::ledger::{self, Archive, Ledger, Status};
 use crate::databases::stream::{self, Method};
 use crate::error::{ErrorKind, Result};
+use crate::id::random_id;
 use crate::logs::Kind;
 use crate::record::Record;
 use crate::supervisor::protocol::{Order, Preparation, Progress, Replay, Settings};
@@ -71,7 +72,7 @@ impl CopySource {
 impl Server {
     /// Returns once Postgres accepts writes. After an error, no process is left.
     pub async fn start(workers: &Arc<Workers>, record: &Record, source: Source) -> Result<Server> {
-        let (id, claim) = (&record.database().id, ledger::random_id());
+        let (id, claim) = (&record.database().id, random_id());
         let method = stream::method(workers, record)?;
         let in_use = InUse::new(workers, id);
         if matches!(source, Source::New | Source::Copy(_)) {
