@@ -213,12 +213,13 @@ fn uploads_that_find_no_room_pass_all_the_same(ring: RingBody) {
             });
         }
     });
-    let ends = [WriteAllocation::Kept, WriteAllocation::NoRoom, WriteAllocation::Unproven];
+    // Keys share write epochs by hash, so a concurrent write to another key can overtake an upload.
     eventually("all were counted", || {
-        ends.iter().map(|end| allocations(&node, *end)).sum::<u64>() == 33
+        WriteAllocation::ALL.iter().map(|end| allocations(&node, *end)).sum::<u64>() == 33
     });
     assert!(allocations(&node, WriteAllocation::Kept) > 0);
     assert_eq!(allocations(&node, WriteAllocation::Unproven), 0);
+    assert_eq!(allocations(&node, WriteAllocation::Refused), 0);
     let last = target("t/metadata/last.avro");
     assert_eq!(put(&node, "t/metadata/last.avro", &[], &fits), 200);
     assert!(node.client().get(&last, &[]).body == fits);
