@@ -181,6 +181,13 @@ fn image(entry: Entry<'_>) -> Result<Image> {
     if reference.is_empty() || reference.len() > PATH_BYTES_MAX {
         return Err(entry.expected("a name such as \"registry.example.com/api:1\""));
     }
+    // Later checks repeat the reference in their errors, and run after this file is stored in the bucket.
+    let is_file = matches!(reference.split_once(':'), Some(("oci" | "docker-archive", _)));
+    if !is_file && reference.split_once('@').is_some_and(|(_, rest)| rest.contains('/')) {
+        return Err(entry.error(
+            "image must not contain a user or password; run `skopeo login` as the platform's user",
+        ));
+    }
     Ok(Image { reference, ..Image::default() })
 }
 

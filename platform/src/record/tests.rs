@@ -155,6 +155,18 @@ fn each_mistake_of_a_container_is_reported_with_its_line_and_what_to_change() {
     assert_refused("kind = 'container'\nname = 'api'", 1, "add image");
 }
 
+#[test]
+fn a_login_in_an_image_is_refused_and_not_repeated() {
+    let parsed = |image| parse(CONTAINER_HEAD.replace("example.com/api:1", image).as_bytes());
+    for image in ["ci:hunter2@example.com/api", "https://ci:a/@hunter2@example.com/api@sha256:0"] {
+        let error = parsed(image).unwrap_err().to_string();
+        assert!(error.contains("skopeo login") && !error.contains("hunter2"), "{error}");
+    }
+    for image in ["example.com/api:1@sha256:0", "oci:/srv/job@2/api", "docker-archive:@a/b.tar"] {
+        parsed(image).unwrap();
+    }
+}
+
 fn assert_refused(text: &str, line: usize, advice: &str) {
     let error = parse(text.as_bytes()).unwrap_err().to_string();
     assert!(error.starts_with(&format!("deployment.toml:{line}: ")), "{text}: {error}");
