@@ -138,14 +138,22 @@ fn skopeo() -> Command {
 
 fn explain(error: io::Error) -> io::Error {
     const LOG_IN: &str = "; check its name, or run `skopeo login` as the platform's user";
-    const REMEDIES: [(&str, &str); 5] = [
+    const REMEDIES: [(&str, &str); 7] = [
+        (
+            "unknown authority",
+            "; save the registry's CA as /etc/containers/certs.d/HOST[:PORT]/ca.crt",
+        ),
+        (
+            "getting username",
+            "; remove the login file, and run `skopeo login` as the platform's user",
+        ),
         ("unauthorized", LOG_IN),
         ("resource is denied", LOG_IN),
         ("manifest unknown", "; check its name and tag, or push it"),
         ("no such file", "; the path must exist on the platform's machine"),
         ("no image found", "; build it for that architecture"),
     ];
-    let text = error.to_string();
+    let text = error.to_string().replace("\n\t*", "");
     // `skopeo` calls every failure to open an image an error in its name.
     let cause = text.split_once("parsing image name").and_then(|(_, it)| it.split_once("\": "));
     let cause = cause.map_or(&*text, |(_, cause)| cause.trim());
@@ -186,6 +194,20 @@ mod tests {
                 let argument = source.argument();
                 prop_assert!(argument.starts_with("docker://") || argument.starts_with("oci:/"));
             }
+        }
+    }
+
+    #[test]
+    fn certificate_and_login_errors_are_one_line_with_a_remedy() {
+        for (cause, remedy) in [
+            ("x509: certificate signed by unknown authority", "certs.d"),
+            (
+                "getting username and password: 1 error occurred:\n\t* illegal base64",
+                "skopeo login",
+            ),
+        ] {
+            let text = explain(io::Error::other(cause)).to_string();
+            assert!(text.contains(remedy) && !text.contains(['\n', '\t']), "{text}");
         }
     }
 
