@@ -9,6 +9,7 @@ mod listener;
 mod mailbox;
 mod pool;
 mod sockets;
+mod throttle;
 mod tunnel;
 mod upstream;
 

@@ -12,7 +12,7 @@ from lakehouse.containers import AUTHORIZATION, Container
 from lakehouse.workers import Workers, wait_for_postgres
 
 SERVER = """
-import http.server, os, urllib.error, urllib.request
+import http.server, os, threading, urllib.error, urllib.request
 
 def push(socket, text):
     url = f"{os.environ['NILAS_PLATFORM_ENDPOINT']}/v1/sockets/{socket}"
@@ -20,6 +20,8 @@ def push(socket, text):
         return urllib.request.urlopen(urllib.request.Request(url, text, {"Authorization": f"Bearer {os.environ['NILAS_TOKEN']}"})).status
     except urllib.error.HTTPError as error:
         return error.code
+
+active, pair = set(), threading.Barrier(2)
 
 class Handler(http.server.BaseHTTPRequestHandler):
     def do_POST(self):
@@ -36,6 +38,11 @@ class Handler(http.server.BaseHTTPRequestHandler):
                 self.send_header("Sec-WebSocket-Protocol", "v2")
         elif body.startswith(b"push "):
             body = b"%d" % push(body[5:].decode(), b"pushed")
+        elif body == b"count":
+            active.add(socket)
+            pair.wait()
+            body = b"%d" % len(active)
+            active.remove(socket)
         self.send_header("Content-Type", self.headers["Content-Type"])
         self.end_headers()
         self.wfile.write(bytes(2 << 20) if body == b"grow" else body)
@@ -141,6 +148,18 @@ def test_a_message_waits_while_the_container_is_paused(workers):
         assert client.ping().wait(WAIT_SECONDS_MAX)
         paused.change("resume")
         assert receive(client) == "kept"
+
+
+def test_a_burst_of_messages_is_posted_no_faster_than_the_replicas_take_it(workers):
+    small = deploy(workers, "small", "replicas_max = 1\nrequests_per_replica = 2")
+    with contextlib.ExitStack() as stack:
+        clients = [stack.enter_context(connect(small))[0] for _ in range(40)]
+        small.await_state("asleep")
+        for client in clients:
+            client.send("count")
+        status = small.status()
+        assert status["in_flight"] + status["waiting"] <= 2
+        assert max(int(receive(client)) for client in clients) == 2
 
 
 def test_the_container_or_a_wrong_credential_can_refuse_a_socket(chat):

@@ -21,6 +21,7 @@ use http::header::{CONTENT_LENGTH, CONTENT_TYPE, SEC_WEBSOCKET_PROTOCOL, SET_COO
 use http::request::Parts;
 use http::{HeaderValue, Method, Request};
 use http_body_util::{Either, Full};
+use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -176,16 +177,23 @@ impl Socket {
     }
 
     async fn exchange(&self, event: &'static str, payload: Payload) -> Result<Payload> {
-        let response = self.post(self.acquire().await?, event, payload).await?;
+        let deadline = Instant::now() + WAIT_MAX;
+        let _permit = self.await_turn().await;
+        let response = self.post(self.acquire(deadline).await?, event, payload).await?;
         if !response.status().is_success() {
             return Err(self.target.failed(&format!("responded with {}", response.status())));
         }
         self.payload_of(response).await
     }
 
+    /// `None` if the container is gone, which [`Self::acquire`] reports.
+    async fn await_turn(&self) -> Option<OwnedSemaphorePermit> {
+        let revision = self.client.workers.services.revision(&self.target.name)?;
+        Some(self.client.throttle.admit(&revision.name, revision.record.container.as_ref()?).await)
+    }
+
     /// A client cannot retry a message as it would a request, so a refusal is retried here.
-    async fn acquire(&self) -> Result<Lease> {
-        let deadline = Instant::now() + WAIT_MAX;
+    async fn acquire(&self, deadline: Instant) -> Result<Lease> {
         loop {
             let error = match self.target.acquire(&self.client.workers).await {
                 Ok(lease) if applies(lease.revision()) => return Ok(lease),

@@ -19,6 +19,7 @@ use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 
+use super::throttle::Throttle;
 use crate::services;
 use crate::workers::Workers;
 
@@ -35,6 +36,8 @@ pub(super) struct Client {
     /// The peer's IP address.
     pub address: HeaderValue,
     pub term: CancellationToken,
+    /// All connections share it.
+    pub throttle: Arc<Throttle>,
     _place: OwnedSemaphorePermit,
 }
 
@@ -45,6 +48,7 @@ pub async fn serve(workers: Arc<Workers>, term: CancellationToken) {
         return;
     };
     let places = Arc::new(Semaphore::new(CONNECTIONS_MAX as usize));
+    let throttle = Arc::default();
     let mut connections = JoinSet::new();
     let accept = async {
         while let Ok(place) = Arc::clone(&places).acquire_owned().await {
@@ -62,6 +66,7 @@ pub async fn serve(workers: Arc<Workers>, term: CancellationToken) {
                 address: address.try_into().expect("an address is ASCII"),
                 // Each poll of a token takes its lock, so connections do not share one.
                 term: term.child_token(),
+                throttle: Arc::clone(&throttle),
                 _place: place,
             };
             connections.spawn(open(Arc::new(client), stream));
