@@ -35,7 +35,7 @@ use crate::platform::Platform;
 use crate::pods;
 use crate::record::Placement;
 use crate::registry::Deployed;
-use crate::services::capacity::{Reservation, Resources, WAITING_FOR_ROOM};
+use crate::services::capacity::{Demand, Reservation, WAITING_FOR_ROOM};
 use crate::workers::Workers;
 
 /// A sandbox's exit code is this plus the signal that ended it.
@@ -194,13 +194,12 @@ impl Attempt<'_> {
     /// The wait does not count towards the timeout.
     async fn reserve(&self) -> Result<Reservation, Failure> {
         let (capacity, record) = (&self.workers.capacity, &self.deployed.record);
-        let wanted = Resources::new(record.memory_bytes, record.cpu);
-        capacity.check(wanted).map_err(Failure::retryable)?;
-        if let Some(reservation) = capacity.try_reserve(wanted) {
+        let demand = Demand::of(self.workers, record).map_err(Failure::retryable)?;
+        if let Some(reservation) = capacity.try_reserve(&demand) {
             return Ok(reservation);
         }
         self.log.write(Kind::Warning, WAITING_FOR_ROOM).await;
-        Ok(capacity.reserve(wanted).await)
+        Ok(capacity.reserve(&demand).await)
     }
 
     async fn prepare_pod(&self, spec: &mut Spec) {

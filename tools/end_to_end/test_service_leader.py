@@ -8,6 +8,7 @@ import pytest
 from lakehouse import postgres
 from lakehouse.cluster import wait_until
 from lakehouse.containers import Container, response_of
+from lakehouse.databases import Database
 from lakehouse.process import accepts
 from lakehouse.workers import Gate, Workers, wait_for_postgres
 
@@ -65,3 +66,20 @@ def test_runs_and_containers_wait_for_each_other(tmp_path, limit):
         assert "ready" not in api.replicas()
         attempt.end()
         assert (attempt.number, workers.finished(run)["state"]) == (1, "succeeded")
+
+
+def test_runs_and_replicas_leave_room_for_their_sleeping_database(tmp_path):
+    with Workers(tmp_path, {"platform.cpu_max": 2}) as workers, Gate(workers) as gate:
+        database = Database.create(workers.platform, "app", idle="1s", cpu=1)
+        gate.deploy("job", 'cpu = 1\ngrants = { databases = ["app"] }')
+        api = Container(workers.platform, "api", cpu=1, idle="1s", requests_per_replica=1, grants={"databases": ["app"]}).deploy()
+        database.wait_for("asleep")
+        requests = [api.send(method="POST", headers={"Content-Length": "1"}) for _ in range(2)]
+        api.await_requests(2)
+        workers.start_run("job")
+        Container(workers.platform, "job").await_log("waiting for room")
+        with database.connect():
+            assert sorted(api.replicas()) == ["queued", "ready"]
+            assert [response_of(it, b".").status for it in requests] == [200, 200]
+            # A database that is awake counts only once.
+            gate.next().end()

@@ -10,6 +10,7 @@ use super::fleet::{Mode, Phase};
 use super::home::Home;
 use super::service::Service;
 use super::{replica, scaling};
+use crate::services::capacity::Demand;
 use crate::workers::Workers;
 
 /// The precision of `idle` and the other deadlines. Requests and replicas wake the controller at once.
@@ -36,7 +37,10 @@ pub(super) async fn run(workers: Arc<Workers>, service: Arc<Service>) {
             let (state, now) = (&mut *service.state(), Instant::now());
             let (demand, waiting) = (state.take_demand_max(), state.waiting());
             state.fleet.measure(demand, now);
-            for number in scaling::settle(&mut state.fleet, waiting, workers.capacity.free(), now) {
+            let next = Demand::of(&workers, &state.fleet.latest.revision.record);
+            // A replica that can never fit fails, so none waits for room.
+            let shortfall = next.map(|it| workers.capacity.shortfall(&it)).unwrap_or_default();
+            for number in scaling::settle(&mut state.fleet, waiting, shortfall, now) {
                 let task = replica::run(Arc::clone(&workers), Arc::clone(&service), number);
                 replicas.spawn(task);
             }

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::fleet::{Fleet, Mode, Phase, Replica, ceilings, is_stateful, settings};
+use super::fleet::{Fleet, Mode, Phase, Replica, is_stateful, settings};
 use super::version::Version;
 use crate::record::{OnIdle, Placement};
 use crate::services::capacity::Resources;
@@ -38,12 +38,17 @@ pub(super) enum Step {
 }
 
 /// Takes steps until none is left, and returns the numbers of the new replicas.
-pub(super) fn settle(fleet: &mut Fleet, waiting: usize, free: Resources, now: Instant) -> Vec<u64> {
+pub(super) fn settle(
+    fleet: &mut Fleet,
+    waiting: usize,
+    shortfall: Resources,
+    now: Instant,
+) -> Vec<u64> {
     // A replica moves at most three times, and each of two versions starts at most what is wanted.
     let steps_max = 3 * fleet.replicas.len() + 2 * fleet.wanted;
     let mut added = Vec::new();
     for _ in 0..steps_max {
-        match (Situation { fleet, waiting, free, now }).next_step() {
+        match (Situation { fleet, waiting, shortfall, now }).next_step() {
             Some(Step::Start { version }) => added.push(fleet.add(version, now)),
             Some(Step::Move { replica, to }) => {
                 fleet.find(replica).expect("a step names a replica of the fleet").enter(to, now);
@@ -58,8 +63,8 @@ struct Situation<'a> {
     fleet: &'a Fleet,
     /// The requests that have no replica yet.
     waiting: usize,
-    /// What is left of the allocation.
-    free: Resources,
+    /// What the allocation lacks for a replica of the latest version.
+    shortfall: Resources,
     now: Instant,
 }
 
@@ -165,17 +170,12 @@ impl Situation<'_> {
         let latest = &self.fleet.latest;
         let is_stuck =
             |it: &Replica| it.phase == Phase::Queued && self.now - it.phase_since >= ROOM_WAIT_MAX;
-        let held = || self.replicas(previous).map(|it| it.reserved);
-        let memory_bytes =
-            self.free.memory_bytes.saturating_add(held().map(|it| it.memory_bytes).sum());
-        let millicores = self.free.millicores.saturating_add(held().map(|it| it.millicores).sum());
-        let needed = ceilings(&latest.revision);
+        let held = self.replicas(previous).fold(Resources::default(), |sum, it| sum + it.reserved);
         previous.revision.record.placement == Placement::Local
             && self.replicas(latest).next().is_some()
             && self.replicas(latest).all(is_stuck)
             && self.replicas(previous).all(|it| it.phase.is_active())
-            && needed.memory_bytes <= memory_bytes
-            && needed.millicores <= millicores
+            && self.shortfall.fits_in(held)
     }
 
     fn finish_draining(&self, replica: &Replica) -> Option<Step> {

@@ -14,7 +14,7 @@ use super::replica::Task;
 use crate::logs::Kind;
 use crate::record::Placement;
 use crate::registry::Revision;
-use crate::services::capacity::{Reservation, Resources, WAITING_FOR_ROOM};
+use crate::services::capacity::{Demand, Reservation, Resources, WAITING_FOR_ROOM};
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 /// The default resolution of Kubernetes's metrics server.
@@ -44,14 +44,14 @@ impl Size {
             if revision.record.placement != Placement::Local {
                 break (None, revision);
             }
-            capacity.check(wanted)?;
-            if let Some(reservation) = capacity.try_reserve(wanted) {
+            let demand = Demand::of(&task.workers, &revision.record)?;
+            if let Some(reservation) = capacity.try_reserve(&demand) {
                 break (Some(reservation), revision);
             }
             task.advance(Phase::Starting, Phase::Queued);
             task.log.write(Kind::Warning, WAITING_FOR_ROOM);
             tokio::select! {
-                reservation = capacity.reserve(wanted) => break (Some(reservation), revision),
+                reservation = capacity.reserve(&demand) => break (Some(reservation), revision),
                 _ = task.until(|it| ceilings(&it.revision) != wanted) => {}
             }
         };

@@ -14,7 +14,7 @@ use super::slot::{Instance, Phase, Slot, Usage};
 use super::{backups, logins, roles};
 use crate::error::{ApiError, ErrorKind, Result};
 use crate::record::{Placement, Record};
-use crate::services::capacity::{Reservation, Resources};
+use crate::services::capacity::{Demand, Reservation};
 use crate::workers::Workers;
 
 /// Short enough that most clients still wait for the reason.
@@ -74,9 +74,9 @@ impl Lifecycle {
             return Ok(None);
         }
         let capacity = &self.workers.capacity;
-        let wanted = Resources::new(self.record.memory_bytes, self.record.cpu);
-        capacity.check(wanted).map_err(|cause| ErrorKind::InvalidInput.error(cause))?;
-        timeout(ALLOCATION_WAIT_MAX, capacity.reserve(wanted)).await.map(Some).map_err(|_| {
+        let demand = Demand::of(&self.workers, &self.record);
+        let demand = demand.map_err(|cause| ErrorKind::InvalidInput.error(cause))?;
+        timeout(ALLOCATION_WAIT_MAX, capacity.reserve(&demand)).await.map(Some).map_err(|_| {
             ErrorKind::QueueFull.error(
                 "other work has reserved the allocation; try again, or raise platform.memory_max \
                  or platform.cpu_max",

@@ -6,6 +6,7 @@ use Phase::{Draining, Frozen, Idle, Queued, Ready, Starting, Stopping, Suspendin
 use proptest::prelude::*;
 
 use super::*;
+use crate::containers::fleet::ceilings;
 use crate::registry::{Revision, State};
 
 const STATEFUL: &str = "shape = 'stateful'";
@@ -52,10 +53,10 @@ impl World {
     fn after(&mut self, seconds: u64) -> Vec<(i64, Phase)> {
         self.now += Duration::from_secs(seconds) + Duration::from_micros(1);
         let (fleet, waiting, now) = (&mut self.fleet, self.waiting, self.now);
-        let free = Resources::default();
+        let shortfall = ceilings(&fleet.latest.revision);
         fleet.measure(waiting + fleet.in_flight(), now);
-        settle(fleet, waiting, free, now);
-        assert_eq!(Situation { fleet, waiting, free, now }.next_step(), None);
+        settle(fleet, waiting, shortfall, now);
+        assert_eq!(Situation { fleet, waiting, shortfall, now }.next_step(), None);
         self.now += Duration::from_micros(1);
         fleet.replicas.iter().map(|it| (it.version, it.phase)).collect()
     }
