@@ -20,7 +20,6 @@ use nilas_base::UnixMillis;
 use nilas_origin::SigningKey;
 use nilas_service::access::bearer_string;
 use serde_json::json;
-use subtle::ConstantTimeEq;
 
 use crate::error::{ErrorKind, Result};
 use crate::registry::Revision;
@@ -148,12 +147,6 @@ async fn renew(
 /// The replica whose bearer string a request has, however old that is.
 fn identify(workers: &Workers, headers: &HeaderMap) -> Option<ReplicaId> {
     let (scheme, bearer) = headers.get(AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
-    let (token, secret_key) = bearer.trim().rsplit_once('.')?;
-    let grant = workers.platform.issuer.as_ref()?.open_scoped(token, UnixMillis(0)).ok()?;
-    // The token alone proves nothing, because presigned URLs reveal it.
-    let has_secret: bool = secret_key.as_bytes().ct_eq(grant.secret_key.as_bytes()).into();
-    if !scheme.eq_ignore_ascii_case("bearer") || !has_secret {
-        return None;
-    }
-    ReplicaId::parse(&grant.scoped()?.subject)
+    let key = workers.platform.keys.check_bearer_string(bearer.trim(), UnixMillis(0)).ok()?;
+    ReplicaId::parse(key.subject()?).filter(|_| scheme.eq_ignore_ascii_case("bearer"))
 }

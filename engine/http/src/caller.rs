@@ -134,7 +134,7 @@ impl Keys {
             self.check_password(value).map(Caller::from)
         } else if scheme.eq_ignore_ascii_case("bearer") {
             if is_scoped_token(value) {
-                return self.check_bearer_string(value).map(Caller::from);
+                return self.check_bearer_string(value, self.clock.wall()).map(Caller::from);
             }
             // No access key contains a slash, so the kinds of ID cannot collide.
             let id = format!("token/{}", hex::encode(Sha256::digest(value)));
@@ -144,13 +144,14 @@ impl Keys {
         }
     }
 
-    fn check_bearer_string(&self, text: &str) -> Result<NodeKey> {
+    /// Checks the bearer string of scoped credentials, which must not have expired at `now`.
+    pub fn check_bearer_string(&self, text: &str, now: UnixMillis) -> Result<NodeKey> {
         let parts = text.rsplit_once('.').filter(|(token, _)| is_scoped_token(token));
         let Some((token, secret_key)) = parts else {
             let message = "a session token alone is not accepted; send SESSION_TOKEN.SECRET_KEY";
             return Err(Unauthenticated::new(message));
         };
-        let grant = self.open_scoped(token, self.clock.wall())?;
+        let grant = self.open_scoped(token, now)?;
         if !is_same_secret(secret_key, &grant.secret_key) {
             return Err(Unauthenticated::new(
                 "the secret key does not belong to the session token",
