@@ -202,7 +202,7 @@ impl Client {
         let server = forward(awake.server(), &self.message).await?;
         // A revocation ends the sessions that Postgres lists, which a login in progress is not among.
         let is_allowed = || logins::exists(workers, record, user);
-        awake.used_at = relay::run(&mut *self.stream, server, is_allowed).await;
+        awake.used_at = relay::run(&mut *self.stream, server, is_allowed).await?;
         Ok(())
     }
 
@@ -223,8 +223,7 @@ impl Client {
         let admitted = instance.server.admit_stream(user).await;
         admitted.map_err(|error| Refusal::new(code::CANNOT_CONNECT_NOW, error.message))?;
         let server = forward(&instance.server, &self.message).await?;
-        relay::run(&mut *self.stream, server, || true).await;
-        Ok(())
+        relay::run(&mut *self.stream, server, || true).await.map(drop)
     }
 
     async fn close(mut self, refusal: Option<Refusal>) -> io::Result<()> {

@@ -30,7 +30,7 @@ pub enum Message {
     Startup { user: String, database: String },
 }
 
-/// Why a connection ends before it reaches a server.
+/// Why a connection ends before its session begins.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Refusal {
     code: &'static str,
