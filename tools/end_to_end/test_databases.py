@@ -214,7 +214,7 @@ def test_slow_and_vanished_clients_are_dropped_and_a_full_allocation_is_an_error
         assert "raise platform.memory_max" in refusal(database.url)
     assert rest_of(silent) == b""
     assert b"took more than 10s" in rest_of(slow)
-    assert b"SCRAM" in rest_of(without_password)
+    assert re.search(b"SCRAM.*the login took more than 10s", rest_of(without_password), re.DOTALL)
     large.wait_for("asleep")
     wait_until(lambda: accepts_login(database), database.status)
     assert "has no login" in refusal(large.url, dbname=database.name)
@@ -404,6 +404,29 @@ def test_a_standby_platform_takes_over_and_wakes_it_while_its_own_postgres_is_do
             database.wait_for("asleep")
         assert standby.request("DELETE", "/v1/databases/app").status == 503
         assert database.sql("TABLE kept") == [(7,)]
+
+
+@pytest.mark.long
+def test_a_standby_platform_waits_for_a_slow_backup_but_not_for_a_silent_leader(
+    tmp_path: pathlib.Path, threads: concurrent.futures.Executor
+) -> None:
+    with postgres.Site() as site, Workers(tmp_path, server=site.create().start()) as workers:
+        wait_for_leader(workers.platform)
+        standby = workers.start_platform()
+        database = Database.create(standby, "app")
+        [checkpointer] = [it for it in database.processes() if "checkpointer" in pathlib.Path(f"/proc/{it}/cmdline").read_text()]
+        os.kill(checkpointer, signal.SIGSTOP)
+        backup = threads.submit(database.call, "POST", "/backup", {})
+        # Longer than the platform waits for a response of the node.
+        concurrent.futures.wait([backup], 130)
+        was_waiting = not backup.done()
+        os.kill(checkpointer, signal.SIGCONT)
+        assert backup.result()["name"] == "app" and was_waiting
+
+        suspend(workers.platform.child.process.pid)
+        response = standby.request("GET", "/v1/databases")
+        workers.platform.child.process.send_signal(signal.SIGCONT)
+        assert response.status == 503 and b"did not respond" in response.body
 
 
 def test_a_copied_directory_passes_no_request_to_its_original(tmp_path: pathlib.Path) -> None:

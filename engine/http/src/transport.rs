@@ -31,13 +31,19 @@ type Sender = SendRequest<HttpRequestBody>;
 pub struct Transport {
     connector: Connector,
     idle: Arc<Mutex<Vec<(Endpoint, Sender)>>>,
+    silence_max: Duration,
 }
 
 impl Transport {
     /// Trusts the public roots, the system's store and `AWS_CA_BUNDLE`.
     pub fn new() -> Result<Transport, String> {
         let connector = Connector::new(None)?;
-        Ok(Transport { connector, idle: Arc::default() })
+        Ok(Transport { connector, idle: Arc::default(), silence_max: SILENCE_MAX })
+    }
+
+    /// For a caller that decides itself how long to wait for a response.
+    pub fn without_time_limit(self) -> Transport {
+        Transport { silence_max: Duration::MAX, ..self }
     }
 
     /// Sends a request with an absolute URI.
@@ -46,7 +52,8 @@ impl Transport {
         let endpoint = Endpoint::take_from(&mut parts);
         let endpoint = endpoint.map_err(|cause| failure(HttpErrorKind::Unknown, cause))?;
         let mut sender = self.sender(&endpoint).await?;
-        let response = within_limit(sender.send_request(Request::from_parts(parts, body))).await?;
+        let response =
+            self.within_limit(sender.send_request(Request::from_parts(parts, body))).await?;
         let response = response.map_err(|error| HttpError::new(HttpErrorKind::Request, error))?;
         let (parts, mut body) = response.into_parts();
         let too_long = || {
@@ -58,7 +65,7 @@ impl Transport {
             return Err(too_long());
         }
         let mut bytes = Vec::with_capacity(announced);
-        while let Some(frame) = within_limit(body.frame()).await? {
+        while let Some(frame) = self.within_limit(body.frame()).await? {
             let frame = frame.map_err(|error| HttpError::new(HttpErrorKind::Interrupted, error))?;
             bytes.extend_from_slice(frame.data_ref().map_or(&[][..], |data| &data[..]));
             if bytes.len() > RESPONSE_BYTES_MAX {
@@ -74,7 +81,7 @@ impl Transport {
 
     async fn sender(&self, endpoint: &Endpoint) -> Result<Sender, HttpError> {
         while let Some(mut sender) = self.take_idle(endpoint) {
-            if within_limit(sender.ready()).await.is_ok_and(|ready| ready.is_ok()) {
+            if self.within_limit(sender.ready()).await.is_ok_and(|ready| ready.is_ok()) {
                 return Ok(sender);
             }
         }
@@ -95,11 +102,11 @@ impl Transport {
     fn idle(&self) -> MutexGuard<'_, Vec<(Endpoint, Sender)>> {
         self.idle.lock().unwrap_or_else(PoisonError::into_inner)
     }
-}
 
-async fn within_limit<T>(step: impl Future<Output = T>) -> Result<T, HttpError> {
-    let result = tokio::time::timeout(SILENCE_MAX, step).await;
-    result.map_err(|error| HttpError::new(HttpErrorKind::Timeout, error))
+    async fn within_limit<T>(&self, step: impl Future<Output = T>) -> Result<T, HttpError> {
+        let result = tokio::time::timeout(self.silence_max, step).await;
+        result.map_err(|error| HttpError::new(HttpErrorKind::Timeout, error))
+    }
 }
 
 fn failure(kind: HttpErrorKind, cause: String) -> HttpError {

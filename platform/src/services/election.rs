@@ -94,7 +94,7 @@ async fn take_lock(workers: &Workers, client: &Client, id: &str) -> Result<()> {
     }
 }
 
-async fn responds(workers: &Workers, url: &str) -> bool {
+pub(super) async fn responds(workers: &Workers, url: &str) -> bool {
     let Ok(request) = Request::get(format!("{url}/healthz")).body(String::new().into()) else {
         return false;
     };

@@ -18,6 +18,9 @@ use crate::workers::{Workers, request};
 const FORWARDED: &str = "x-nilas-forwarded";
 /// How long a request waits for a process that has just started to be elected.
 const ELECTION_WAIT_MAX: Duration = Duration::from_secs(10);
+/// A restore can take hours, so a request has no time limit while the leader passes health checks.
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+const FAILED_CHECKS_MAX: usize = 3;
 
 /// Has the leader handle these routes. Their bodies have at most 1 MiB, and their responses do not stream.
 pub fn on_leader(workers: &Arc<Workers>, routes: Router<Arc<Workers>>) -> Router<Arc<Workers>> {
@@ -67,6 +70,17 @@ async fn forward(workers: &Workers, url: &str, request: Request) -> Result<Respo
     let body = request::bytes(body, request::BODY_BYTES_MAX).await?;
     let forwarded = forwarded.header(FORWARDED, "1").body(body.into());
     let forwarded = forwarded.map_err(|error| unreachable(error.to_string()))?;
-    let response = workers.platform.transport.clone().send(forwarded).await;
+    let response = tokio::select! {
+        response = workers.platform.transport.clone().without_time_limit().send(forwarded) => response,
+        () = until_silent(workers, url) => return Err(unreachable("it fails health checks".into())),
+    };
     Ok(response.map_err(|error| unreachable(error.to_string()))?.map(Body::new))
+}
+
+async fn until_silent(workers: &Workers, url: &str) {
+    let mut failures = 0;
+    while failures < FAILED_CHECKS_MAX {
+        tokio::time::sleep(CHECK_INTERVAL).await;
+        failures = if election::responds(workers, url).await { 0 } else { failures + 1 };
+    }
 }
