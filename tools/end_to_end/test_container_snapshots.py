@@ -132,7 +132,9 @@ def test_a_restore_that_hangs_gets_no_request_and_leaves_no_mount_or_cgroup(work
     pages.rename(snapshot / "padding.img")
     pages.touch()
     waiting = counter.send()
-    counter.wait_until(lambda: list(snapshot.parent.glob("snapshot.used/.criu.cgyard.*")))
+    log = snapshot.with_suffix(".used") / "restore.log"
+    counter.wait_until(lambda: log.exists() and "Forking task" in log.read_text())
+    assert not list(log.parent.glob(".criu.cgyard.*")), "CRIU manages cgroups"
     [sandbox] = os.listdir(workers.path / "sandboxes")
     assert counter.name not in pathlib.Path("/proc/self/mounts").read_text()
     assert counter.replicas() == ["starting"]

@@ -25,14 +25,14 @@ const SIZE_FILE: &str = "size";
 const CHECKPOINT_TIME_MAX: Duration = Duration::from_secs(600);
 
 /// The other ends of connections do not survive, and a restored sandbox has new cgroups, perhaps with other limits.
-/// Ghosts are open files without a name, as most temporary files are.
+/// Ghosts are open files without a name, as most temporary files are. CRIU skips an optional value without `=`.
 pub(super) const CRIU_SETTINGS: &str = "tcp-established
 tcp-close
 skip-in-flight
 network-lock skip
 file-locks
 ghost-limit 1G
-manage-cgroups ignore
+manage-cgroups=ignore
 ";
 
 /// The label of the snapshot in a home, if it has one.
@@ -94,7 +94,7 @@ pub(super) async fn write(
 }
 
 /// Completes a checkpoint or restore with the directory for the snapshot's files and CRIU's log.
-/// It gets a mount namespace, because CRIU mounts all cgroups of the machine there, and leaves them if it is killed.
+/// It gets a mount namespace, because CRIU leaves its mounts in that directory if it is killed.
 pub(super) fn in_directory(runc: &Command, directory: &Path) -> Command {
     let mut command = Command::new("unshare");
     command.args(["--mount", "--propagation=slave"]).arg(runc.get_program()).args(runc.get_args());
