@@ -16,7 +16,7 @@ import sys
 
 import pytest
 
-from lakehouse import dockerfile, images, tables
+from lakehouse import dockerfile, tables
 from lakehouse.cli import environment as cli_environment
 from lakehouse.deployment import CREDENTIAL, DEPLOY, SMALL, Host, output, tool
 from lakehouse.dockerfile import PATH, chroot
@@ -27,7 +27,6 @@ from lakehouse.process import Child, free_ports
 from lakehouse.query import catalog_item
 from lakehouse.recorder import BINARIES, REPOSITORY
 from lakehouse.seaweed import OBJECT_BUCKET
-from lakehouse.up import readme_example
 
 pytestmark = [pytest.mark.skipif(not os.environ.get("NILAS_PACKAGING"), reason="set NILAS_PACKAGING=1"), pytest.mark.timeout(1800)]
 
@@ -176,47 +175,6 @@ def test_both_packages_serve_and_query_a_table_under_systemd(root, seaweed):
     start = "dpkg --install /nilas.deb /nilas-query.deb\ncat /nilas.toml >/etc/nilas/nilas.toml\nsystemctl enable --now nilas nilas-query\n"
     boot(root, f"{start}{table.script}touch /passed\n")
     table.assert_stored()
-
-
-# The services take over the configuration that `nilas up` wrote for an ordinary user.
-PLATFORM_LIFE = r"""
-cd /tmp
-runuser -u nobody -- sh -ex /first-steps.sh | grep -E '^Oslo +9$'
-sed '/^secrets_path/d; s/"auto"/"required"/; s,^path = "platform",path = "/var/lib/nilas-platform",' lake/nilas.toml >/etc/nilas/nilas.toml
-install --directory --owner=nilas /var/lib/nilas
-cp -r lake/data /var/lib/nilas && chown -R nilas /var/lib/nilas
-systemctl enable --now nilas nilas-query nilas-platform
-trap 'journalctl -u nilas-platform' EXIT
-. ./variables
-until nilas sql 'SELECT * FROM shop.coffee'; do sleep 0.5; done
-mkdir worker
-printf 'name = "hello"\nkind = "worker"\nmain = "main"\nattempts = 1\n' >worker/deployment.toml
-printf '#!/bin/sh\ntest ! -e /etc/nilas/nilas.toml\n' >worker/main && chmod +x worker/main
-nilas deploy worker
-nilas run hello --wait
-nilas db create app
-psql "$(nilas db url app)" -c 'CREATE TABLE kept AS SELECT 7'
-mkdir site
-printf 'name = "site"\nkind = "container"\nimage = "%s"\npublic = true\n' "$(cat /image-name)" >site/deployment.toml
-nilas deploy site
-curl -sS --fail-with-body http://site.localhost:9005/page | grep served
-systemctl restart nilas-platform
-until url=$(nilas db url app); do sleep 0.5; done
-test "$(psql "$url" -Atc 'TABLE kept')" = 7
-systemctl stop nilas-platform
-touch /passed
-"""
-
-
-def test_the_three_packages_run_nilas_up_a_worker_a_database_and_a_container_under_systemd(root):
-    output(sys.executable, DEPLOY / "packages.py", "--only=debian", "--programs", BINARIES, "--output", root)
-    chroot(root, "printf '#!/bin/sh\\nexit 101' >/usr/sbin/policy-rc.d; chmod +x /usr/sbin/policy-rc.d")
-    chroot(root, "apt-get update; apt-get install --yes --no-install-recommends /nilas*.deb")
-    (root / "first-steps.sh").write_text(f"trap 'kill $!; wait $!' EXIT\n{readme_example()}nilas env lake >variables\n")
-    image = images.build(root / "srv", files={"/www/page": "served"}, command=["httpd", "-f", "-p", "8080", "-h", "/www"])
-    output("chmod", "-R", "a+rX", root / "srv")
-    (root / "image-name").write_text(image.replace(str(root), ""))
-    boot(root, PLATFORM_LIFE, "--private-network")
 
 
 @pytest.mark.timeout(14400)

@@ -1,4 +1,4 @@
-"""`nilas up` outside the checkout, installed from the wheel and from a git URL. test_packaging.py has the Debian packages."""
+"""`nilas up` outside the checkout, installed from the wheel and from a git URL. See also test_platform_package.py."""
 
 import os
 import pathlib

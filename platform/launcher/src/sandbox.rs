@@ -12,6 +12,7 @@
 //! namespace, so requests need no relay. Without isolation, the parent runs the command as its child.
 
 mod bundle;
+mod cgroup;
 mod directory;
 mod handle;
 mod home;

@@ -2,7 +2,6 @@
 
 import os
 import pathlib
-import shlex
 import subprocess
 import tempfile
 
@@ -10,6 +9,11 @@ from . import programs
 
 SUITE = "forky"
 FOLDER = programs.ROOT / f"criu-{SUITE}"
+SCRIPT = f"""#!/bin/sh
+root="${{0%/*}}/../root"
+libraries="$root/usr/lib/{os.uname().machine}-linux-gnu"
+exec "$libraries"/ld-linux* --library-path "$libraries" "$root/usr/sbin/criu" "$@"
+"""
 
 
 def install() -> pathlib.Path:
@@ -21,11 +25,9 @@ def install() -> pathlib.Path:
         with tempfile.TemporaryDirectory() as state:
             for package in _download(pathlib.Path(state)):
                 programs.run_installer(["dpkg-deb", "--extract", package, root])
-        libraries = root / f"usr/lib/{os.uname().machine}-linux-gnu"
-        command = [next(libraries.glob("ld-linux*")), "--library-path", libraries, root / "usr/sbin/criu"]
         script.parent.mkdir(exist_ok=True)
         script.touch(0o755)
-        script.write_text(f'#!/bin/sh\nexec {shlex.join(map(str, command))} "$@"\n')
+        script.write_text(SCRIPT)
     return script.parent
 
 

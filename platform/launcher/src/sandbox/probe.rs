@@ -14,7 +14,7 @@ use rustix::process::{Resource, Rlimit, geteuid, getrlimit, setrlimit};
 use tokio::io::AsyncReadExt;
 
 use super::directory::remove_abandoned;
-use super::{Isolation, Launcher, Limits, PARENT_COMMAND, Plan, Sandbox, Spec};
+use super::{Isolation, Launcher, Limits, PARENT_COMMAND, Plan, Sandbox, Spec, cgroup};
 use crate::nobody::User;
 use crate::{Suspension, files};
 
@@ -40,8 +40,11 @@ pub(super) fn find_program(name: &str) -> Option<PathBuf> {
 
 impl Launcher {
     /// A launcher without isolation, whose files are in `directory`. Processes may share that.
-    /// It removes the sandboxes that a crash left there.
+    /// It removes the sandboxes that a crash left there. Call it before starting any other process.
     pub fn new(directory: &Path) -> io::Result<Launcher> {
+        if let Err(error) = cgroup::move_to_leaf() {
+            tracing::debug!("this process has no delegated cgroup: {error}");
+        }
         files::create_private(directory)?;
         // runc refuses a root file system whose path has a symbolic link.
         let directory = directory.canonicalize()?;

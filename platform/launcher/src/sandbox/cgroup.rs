@@ -1,0 +1,27 @@
+//! Makes room for the cgroups of sandboxes within a cgroup that systemd has delegated to this process.
+//!
+//! In cgroup v2, a cgroup has either processes or limited children. So runc creates a sandbox's cgroup beside its own,
+//! which is within the delegated one only if this process has moved down a level.
+
+use std::fs;
+use std::io;
+use std::path::Path;
+
+const ROOT: &str = "/sys/fs/cgroup";
+const LEAF: &str = "platform";
+
+/// Does nothing with cgroup v1, or in a cgroup that has other processes, such as a shell's.
+pub(super) fn move_to_leaf() -> io::Result<()> {
+    let membership = fs::read_to_string("/proc/self/cgroup")?;
+    let Some(name) = membership.lines().find_map(|line| line.strip_prefix("0::/")) else {
+        return Ok(());
+    };
+    let (own, process) = (Path::new(ROOT).join(name), std::process::id().to_string());
+    // Beside v1 hierarchies, that of v2 is not mounted at the root.
+    if !fs::read_to_string(own.join("cgroup.procs")).is_ok_and(|all| all.trim_end() == process) {
+        return Ok(());
+    }
+    let leaf = own.join(LEAF);
+    fs::create_dir_all(&leaf)?;
+    fs::write(leaf.join("cgroup.procs"), process)
+}
