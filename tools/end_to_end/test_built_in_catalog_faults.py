@@ -289,3 +289,11 @@ def test_an_origin_that_ignores_conditions_is_refused(lake):
         platform = lake.start_platform({"query.node": store.url})
         assert re.match("503 .*does not enforce If-Match", refusal(platform.request("GET", "/catalog/v1/config")))
     assert STATE["path"] not in written
+
+
+def test_a_missing_bucket_is_explained_and_can_be_created_later(tmp_path):
+    with Lake(tmp_path, {"platform.location": "s3://later/nilas"}) as lake:
+        response = lake.platform.request("GET", "/catalog/v1/namespaces")
+        assert response.status == 503 and b"the bucket does not exist; create it" in response.body, response.body
+        lake.endpoint.boto3().create_bucket(Bucket="later")
+        assert lake.platform.request("GET", "/catalog/v1/namespaces").status == 200

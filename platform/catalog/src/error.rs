@@ -77,6 +77,10 @@ pub(crate) fn bad_request(message: impl Into<String>) -> Error {
 pub(crate) fn storage_failure(action: &str, error: &object_store::Error) -> Error {
     let causes = std::iter::successors(Some(error as &dyn std::error::Error), |&it| it.source());
     let cause = causes.last().map(ToString::to_string).unwrap_or_default();
+    if cause.contains("<Code>NoSuchBucket</Code>") {
+        let message = format!("cannot {action}: the bucket does not exist; create it");
+        return Kind::Unavailable.error(message);
+    }
     Kind::Unavailable.error(format!("cannot {action} through the node (query.node): {cause}"))
 }
 
