@@ -26,6 +26,8 @@ use crate::workers::Workers;
 pub const TOPIC: &str = "revisions";
 /// With Linux's nine probes, a client that has vanished is noticed after 150 seconds.
 const KEEPALIVE: Duration = Duration::from_secs(15);
+/// No term begins while the previous one is ending, or at shutdown.
+const TERM_WAIT_MAX: Duration = Duration::from_secs(2);
 const BIND_RETRY: Duration = Duration::from_millis(200);
 /// Room for all the requests that may wait for a container. The kernel lowers it to `somaxconn`.
 const BACKLOG: u32 = 4096;
@@ -55,6 +57,13 @@ impl Services {
     /// Whether this process runs the containers and databases.
     pub fn is_leading(&self) -> bool {
         *self.is_leading.borrow()
+    }
+
+    /// Waits until an elected process has opened its ports, which it does only after its first [`Self::refresh`].
+    pub async fn await_term(&self) {
+        if *self.is_elected.borrow() {
+            let _ = tokio::time::timeout(TERM_WAIT_MAX, until(&self.is_leading, true)).await;
+        }
     }
 
     /// Ends the last term, and waits for its containers. They need the API for their last requests and after SIGTERM.

@@ -125,7 +125,9 @@ pub(super) async fn apply(
         drop(turn);
         if result.is_ok() {
             // The client's next request must find the change. After a failure here, the notification brings it.
-            let _ = workers.services.refresh(&workers).await;
+            if workers.services.refresh(&workers).await.is_ok() {
+                workers.services.await_term().await;
+            }
         }
         // If Postgres is down, the reconnect takes the place of this notification.
         if result.as_ref().is_err_and(|error| error.kind == ErrorKind::Unavailable)
