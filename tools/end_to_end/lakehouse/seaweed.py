@@ -38,6 +38,8 @@ class Seaweed:
             "-admin.ui=false",
             "-master.telemetry=false",
             "-s3.port.lance=0",
+            # Each bucket takes a volume, and by default there is only one for each free GiB of the disk.
+            "-volume.max=1000",
             f"-s3.config={known}",
             f"-bucket={OBJECT_BUCKET}",
             f"-tableBucket={TABLE_BUCKET}",
