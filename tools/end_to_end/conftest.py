@@ -20,6 +20,8 @@ from lakehouse.query import QueryProcess, optimized_program
 from lakehouse.recorder import REPOSITORY, Recorder
 from lakehouse.seaweed import Seaweed
 
+pytest_plugins = ["lakehouse.disk_space"]
+
 SCALE = os.environ.get("NILAS_SCALE", "0.1")
 HAS_NODE = os.environ.get("NILAS_THROUGH", "node") == "node"
 RINGS = ["io_uring", "epoll"]
