@@ -19,7 +19,8 @@ const UNCONFINED: &str =
     "workers run without a sandbox, and can use the network and all files of the platform's user";
 const REMEDY: &str = "install runc, and run the platform as root or allow user namespaces";
 const UNLIMITED: &str = "the memory, CPU and processes of workers are not limited, because the \
-    platform cannot create cgroups; run it as root, or as a systemd unit with Delegate=yes";
+    platform cannot create cgroups; run it as root, or run nilas-platform as the only process of a \
+    systemd unit with Delegate=yes";
 
 pub(super) struct Machine {
     mode: SandboxMode,
